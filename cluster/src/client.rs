@@ -212,7 +212,8 @@ async fn resolve(peer: &Peer, name: &str) -> Result<Vec<SocketAddr>, String> {
     if let Ok(address) = name.parse() {
         return Ok(vec![address]);
     }
-    let (permit, owned) = (peer.lookup.clone().acquire_owned().await, name.to_owned());
+    let permit = peer.lookup.clone().acquire_owned().await;
+    let owned = name.to_owned();
     let lookup = tokio::task::spawn_blocking(move || {
         let _permit = permit;
         owned.to_socket_addrs().map(Iterator::collect)

@@ -76,10 +76,13 @@ impl Config {
     /// The same settings, on the same port.
     pub(crate) fn try_clone(&self) -> std::io::Result<Self> {
         let peers = self.peers.as_ref().map(|peers| {
-            let (addresses, tls) = (peers.addresses.clone(), peers.tls.clone());
+            let addresses = peers.addresses.clone();
+            let tls = peers.tls.clone();
             peers.listener.try_clone().map(|listener| Peers { addresses, listener, tls, ..*peers })
         });
-        let (job_uid, build, directory) = (self.job_uid.clone(), self.build.clone(), self.directory.clone());
+        let job_uid = self.job_uid.clone();
+        let build = self.build.clone();
+        let directory = self.directory.clone();
         Ok(Self {
             job_uid,
             build,

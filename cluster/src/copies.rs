@@ -33,7 +33,8 @@ pub(crate) fn send(
     worker: usize,
     message: Vec<u8>,
 ) -> mpsc::Receiver<Result<Vec<u8>, String>> {
-    let (context, (sender, receiver)) = (context.clone(), mpsc::channel());
+    let context = context.clone();
+    let (sender, receiver) = mpsc::channel();
     runtime.spawn(async move {
         let idle = &context.peers[worker].idle_for_copies;
         let slot = lock(idle).pop().unwrap_or_default();

@@ -50,13 +50,16 @@ pub(crate) async fn assign_seats<F: Future>(
     resign: impl AsyncFn(),
 ) -> Infallible {
     let Some(failover_timeout) = context.failover_timeout else { return std::future::pending().await };
-    let (own, mut judge) = (context.identity.ordinal, None);
-    let (mut awake_since, mut polled) = (Instant::now(), Instant::now());
+    let own = context.identity.ordinal;
+    let mut judge = None;
+    let mut awake_since = Instant::now();
+    let mut polled = Instant::now();
     loop {
         let pause = if judge.is_some() { POLL_INTERVAL } else { PAUSE_MIN / 4 };
         let _ = timeout(pause, context.seats_may_move.notified()).await;
         if std::mem::replace(&mut polled, Instant::now()).elapsed() > PAUSE_MIN {
-            (awake_since, judge) = (polled, None);
+            awake_since = polled;
+            judge = None;
         }
         if lock(&context.status).role != Role::Leader {
             judge = None;
@@ -78,7 +81,8 @@ pub(crate) async fn assign_seats<F: Future>(
             (ready.unwrap_or(if is_lost { Presence::Lost } else { Presence::Away }), report)
         };
         let (mut workers, reports): (Vec<_>, Vec<_>) = context.peers.iter().map(see).unzip();
-        let (mut state, before) = (context.log.state(), lock(&context.status).excluded.clone());
+        let mut state = context.log.state();
+        let before = lock(&context.status).excluded.clone();
         if !state.has_checkpointed && context.is_start_committed() {
             Arc::make_mut(&mut state).has_checkpointed = true;
         }
@@ -108,7 +112,8 @@ fn of_absent(state: &State, absent: &BTreeMap<usize, usize>, workers: &[Presence
     if state.has_checkpointed || absent.is_empty() {
         return None;
     }
-    let (mut state, mut workers) = (state.clone(), workers.to_vec());
+    let mut state = state.clone();
+    let mut workers = workers.to_vec();
     state.has_checkpointed = true;
     for (worker, presence) in workers.iter_mut().enumerate() {
         if *presence == Presence::Lost && !absent.contains_key(&worker) {

@@ -56,7 +56,8 @@ fn answers_of_members(context: &Context) -> Vec<(usize, Answer)> {
 
 /// Adopts the group that names this volume, or forms one when no peer has a group, and all have answered or are gone.
 async fn find_group(context: &Context) -> Result<Group, Error> {
-    let (identity, volume) = (&context.identity, context.process.volume);
+    let identity = &context.identity;
+    let volume = context.process.volume;
     loop {
         let answers = answers(context);
         let groups = || answers.iter().filter_map(|(_, answer)| answer.group.as_ref()).filter(|group| group.matches(identity));
@@ -73,7 +74,9 @@ async fn find_group(context: &Context) -> Result<Group, Error> {
         if !is_formed && is_complete(context, |peer| answers.iter().any(|(ordinal, _)| *ordinal == peer.ordinal)) {
             let mut volumes = vec![Group::ABSENT; identity.workers];
             volumes[identity.ordinal] = volume;
-            answers.iter().for_each(|(ordinal, answer)| volumes[*ordinal] = answer.greeting.process.volume);
+            for (ordinal, answer) in &answers {
+                volumes[*ordinal] = answer.greeting.process.volume;
+            }
             return Ok(Group::new(identity, volumes));
         }
         context.greeted.notified().await;
@@ -102,7 +105,8 @@ async fn confirm_volume(context: &Context, store: &Store) -> Result<(), Error> {
         // Without failover a checkpoint needs every worker, so none can have completed while this one was away.
         let is_missed = |answer: &Answer| context.failover_timeout.is_none() && answer.complete > context.checkpoint;
         if let Some((peer, answer)) = answers_of_members(context).iter().find(|(_, answer)| is_missed(answer)) {
-            let (complete, own) = (answer.complete, context.checkpoint);
+            let complete = answer.complete;
+            let own = context.checkpoint;
             let has = if own == 0 { "this volume has none".to_owned() } else { format!("this volume's newest is {own}") };
             return Err(lost(
                 context,

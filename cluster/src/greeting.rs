@@ -108,7 +108,8 @@ impl Identity {
 }
 
 fn greeting(context: &Context) -> Greeting {
-    let (report, excluded) = (context.report(), lock(&context.status).excluded.clone());
+    let report = context.report();
+    let excluded = lock(&context.status).excluded.clone();
     Greeting {
         process: context.process,
         group: context.group.get().map(|group| group.id.clone()),
@@ -170,7 +171,8 @@ fn record(context: &Context, peer: &Peer, greeting: &Greeting) {
     }
     drop(status);
     let mut state = peer.state();
-    (state.advertised, state.runs_raft) = (greeting.address, greeting.runs_raft);
+    state.advertised = greeting.address;
+    state.runs_raft = greeting.runs_raft;
     if context.group.get().is_some_and(|group| Some(&group.id) == greeting.group.as_ref()) {
         state.progress.raise(greeting.progress);
     }
@@ -206,10 +208,13 @@ pub(crate) fn answer(context: &Context, request: &[u8]) -> Bytes {
             }
             // A member gives up the group for what it has heard of the others.
             if theirs.has_lost_state && state.answer.is_some() {
-                context.others().for_each(|other| other.greet.notify_one());
+                for other in context.others() {
+                    other.greet.notify_one();
+                }
             }
             if state.answer.is_none() || known == Some(theirs.process) {
-                (state.answer, state.refusal) = (None, Some(error.clone()));
+                state.answer = None;
+                state.refusal = Some(error.clone());
             }
             drop(state);
             context.reject(error);
@@ -251,8 +256,10 @@ pub(crate) async fn keep_greeting(context: Arc<Context>, ordinal: usize) -> Infa
 
 /// Updates what is known about a peer, and returns whether it is reachable.
 fn take_reply(context: &Context, peer: &Peer, asked: Instant, reply: Result<Bytes, RequestError>) -> bool {
-    let (ordinal, address) = (peer.ordinal, peer.state().address.clone());
-    let (mut is_in_other_group, mut is_outsider) = (false, false);
+    let ordinal = peer.ordinal;
+    let address = peer.state().address.clone();
+    let mut is_in_other_group = false;
+    let mut is_outsider = false;
     let result = match reply {
         Ok(bytes) => decode::<Answer>(&context.identity, &bytes).and_then(|(from, answer)| {
             if from != ordinal {
@@ -269,8 +276,10 @@ fn take_reply(context: &Context, peer: &Peer, asked: Instant, reply: Result<Byte
             if state.answer.take().is_some() {
                 tracing::warn!("worker {ordinal} is unreachable: {reason}");
             }
-            (state.is_in_other_group, state.is_outsider) = (false, false);
-            (state.was_greeted, state.last_error) = (true, Some(reason));
+            state.is_in_other_group = false;
+            state.is_outsider = false;
+            state.was_greeted = true;
+            state.last_error = Some(reason);
             state.silent_since.get_or_insert_with(Instant::now);
             return false;
         }
@@ -280,7 +289,9 @@ fn take_reply(context: &Context, peer: &Peer, asked: Instant, reply: Result<Byte
         peer.set_process(answer.greeting.process);
     }
     let mut state = peer.state();
-    (state.was_greeted, state.is_in_other_group, state.is_outsider) = (true, is_in_other_group, is_outsider);
+    state.was_greeted = true;
+    state.is_in_other_group = is_in_other_group;
+    state.is_outsider = is_outsider;
     state.silent_since = None;
     match result {
         Ok(answer) => {
@@ -295,7 +306,9 @@ fn take_reply(context: &Context, peer: &Peer, asked: Instant, reply: Result<Byte
             if state.answer.replace(answer).is_none() {
                 tracing::info!("worker {ordinal} is reachable");
             }
-            (state.last_seen, state.last_error, state.refusal) = (SystemTime::now(), None, None);
+            state.last_seen = SystemTime::now();
+            state.last_error = None;
+            state.refusal = None;
             true
         }
         Err(error) => {
@@ -303,8 +316,10 @@ fn take_reply(context: &Context, peer: &Peer, asked: Instant, reply: Result<Byte
                 tracing::warn!("refused a peer: {error}");
             }
             // Another pod may have got the address that it advertised.
-            (state.answer, state.advertised) = (None, None);
-            (state.last_error, state.refusal) = (Some(error.to_string()), Some(error));
+            state.answer = None;
+            state.advertised = None;
+            state.last_error = Some(error.to_string());
+            state.refusal = Some(error);
             false
         }
     }

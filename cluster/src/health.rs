@@ -96,9 +96,12 @@ struct Exclusion {
 impl Judge {
     /// `excluded` are the verdicts of the previous leader.
     pub fn new(leader: usize, workers: usize, timeout: Duration, excluded: &[(usize, Fault)], now: Instant) -> Self {
-        let (workers, deadline) = (vec![Record::default(); workers], timeout * DEADLINE_TIMEOUTS);
+        let workers = vec![Record::default(); workers];
+        let deadline = timeout * DEADLINE_TIMEOUTS;
         let mut judge = Self { leader, timeout, workers, barrier: None, deadline, complete: 0 };
-        excluded.iter().for_each(|(worker, fault)| judge.exclude(*worker, *fault, now));
+        for (worker, fault) in excluded {
+            judge.exclude(*worker, *fault, now);
+        }
         judge
     }
 
@@ -108,7 +111,8 @@ impl Judge {
             *self = Self::new(self.leader, self.workers.len(), self.timeout, &[], now);
             return Vec::new();
         }
-        let (all, is_ready) = (0..presences.len(), |worker: usize| matches!(presences[worker], Presence::Ready { .. }));
+        let all = 0..presences.len();
+        let is_ready = |worker: usize| matches!(presences[worker], Presence::Ready { .. });
         let is_moved = |worker: usize| state.leases[worker].is_some_and(|lease| usize::from(lease.worker) != worker);
         let faults = find_faults(self.leader, reports, is_ready, is_moved);
         let is_fit = |worker: &usize| is_ready(*worker) && faults[*worker].is_none();
@@ -130,12 +134,14 @@ impl Judge {
                 // Nobody has taken over, and the job runs again.
                 (Some(_), _) if !is_moved(worker) && !is_waiting => record.exclusion = None,
                 (Some(exclusion), fault) if !is_fit(&worker) => {
-                    (exclusion.fault, exclusion.last_faulty) = (fault.unwrap_or(exclusion.fault), now);
+                    exclusion.fault = fault.unwrap_or(exclusion.fault);
+                    exclusion.last_faulty = now;
                 }
                 // Its return ends the run, so without a checkpoint in between the job might never have one.
                 (Some(exclusion), _) => {
                     if !has_quorum || now - exclusion.last_faulty >= record.probation && state.complete > exclusion.complete {
-                        (record.exclusion, record.released) = (None, Some(now));
+                        record.exclusion = None;
+                        record.released = Some(now);
                     }
                 }
             }
@@ -145,7 +151,8 @@ impl Judge {
         // A seat that is late on a second worker is slow by itself.
         if let Some(worker) = state.awaited().find(|seat| is_due && fit.contains(seat) && !is_moved(*seat) && !is_needed(*seat)) {
             self.exclude(worker, Fault::Late, now);
-            (self.barrier, self.deadline) = (None, WAIT_MAX.min(self.deadline * 2));
+            self.barrier = None;
+            self.deadline = WAIT_MAX.min(self.deadline * 2);
         }
 
         let verdict = |worker: usize| {

@@ -56,7 +56,8 @@ impl Node {
         let (running, ended) = mpsc::channel();
         // Runtimes are made and dropped on the new thread, as dropping one inside the caller's would panic.
         let thread = std::thread::Builder::new().name("raft".to_owned()).spawn({
-            let (context, stop) = (context.clone(), stop.clone());
+            let context = context.clone();
+            let stop = stop.clone();
             move || {
                 let _running: mpsc::Sender<()> = running;
                 match Threads::new(context, volume, listener) {
@@ -97,7 +98,9 @@ impl Node {
     /// Tells the leader which seats this process can run.
     pub fn set_readiness(&self, readiness: Readiness) {
         if std::mem::replace(&mut *lock(&self.context.readiness), readiness) != readiness {
-            self.context.others().for_each(|peer| peer.greet.notify_one());
+            for peer in self.context.others() {
+                peer.greet.notify_one();
+            }
             self.context.seats_may_move.notify_one();
         }
     }
@@ -159,7 +162,9 @@ impl Node {
 
     /// Follows workers that have moved; `addresses` is as in [`Peers`](crate::Peers).
     pub fn set_addresses(&self, addresses: &[String]) {
-        self.context.peers.iter().zip(addresses).for_each(|(peer, address)| peer.state().address.clone_from(address));
+        for (peer, address) in self.context.peers.iter().zip(addresses) {
+            peer.state().address.clone_from(address);
+        }
     }
 
     /// Tells the leader what this process has found out about itself.
@@ -207,7 +212,8 @@ impl Node {
     /// The current status. Doesn't wait for I/O.
     #[must_use]
     pub fn status(&self) -> Status {
-        let (context, counters) = (&self.context, &self.network.counters);
+        let context = &self.context;
+        let counters = &self.network.counters;
         let mut status = lock(&context.status).clone();
         status.peers = context.others().map(Peer::status).collect();
         // Raft remembers a leader until there is a new one, and without a quorum there never is.
@@ -215,7 +221,9 @@ impl Node {
         let is_present = |leader: &usize| *leader == context.identity.ordinal || present().any(|ordinal| ordinal == *leader);
         status.leader = status.leader.filter(|leader| is_present(leader) && context.is_quorum_with(present()));
         if context.failure.get().is_some() || self.stop.is_cancelled() {
-            (status.in_group, status.leader, status.role) = (false, None, Role::Stopped);
+            status.in_group = false;
+            status.leader = None;
+            status.role = Role::Stopped;
         }
         status.pending_proposals = context.log.pending();
         status.sent_bytes = counters.sent_bytes.load(Ordering::Relaxed);
@@ -265,7 +273,8 @@ fn check(config: &Config) -> Result<(), Error> {
         return invalid("the link timeout must be greater than zero".to_owned());
     }
     let Some(peers) = &config.peers else { return Ok(()) };
-    let (ordinal, workers) = (peers.ordinal, peers.addresses.len());
+    let ordinal = peers.ordinal;
+    let workers = peers.addresses.len();
     if workers > WORKERS_MAX {
         return invalid(format!("a job can have at most {WORKERS_MAX} workers, not {workers}"));
     }
@@ -384,7 +393,9 @@ impl Threads {
             let _ = timeout(DRAIN_TIMEOUT, raft.shutdown()).await;
         }
         // Greetings go on, so that the peers can report a lost volume too.
-        context.others().for_each(|peer| peer.greet.notify_one());
+        for peer in context.others() {
+            peer.greet.notify_one();
+        }
         stop.cancelled().await;
     }
 }

@@ -78,7 +78,8 @@ impl Peer {
             acknowledged: None,
             known_commit: 0,
         };
-        let (process, lookup) = (watch::Sender::new(None), Arc::new(Semaphore::new(1)));
+        let process = watch::Sender::new(None);
+        let lookup = Arc::new(Semaphore::new(1));
         Self {
             ordinal,
             process,

@@ -114,7 +114,8 @@ impl Volume {
 
     /// Creates the log of a new group, records the group, and removes all other logs.
     pub fn join(&mut self, group: &Group) -> Result<Store, Error> {
-        let (directory, name) = (self.directory.clone(), log_name(group));
+        let directory = self.directory.clone();
+        let name = log_name(group);
         let failed = |error| cannot_use(&directory, &error);
         self.remove_logs(|other| other == name).map_err(failed)?;
         // The log comes first, so a recorded group without one proves a loss.

@@ -25,9 +25,15 @@ fn with_known_formats(definition: CustomResourceDefinition) -> CustomResourceDef
                 if map.get("format").is_some_and(|f| f == "uint32" || f == "uint64" || f == "uint16") {
                     map.insert("format".to_owned(), "int64".into());
                 }
-                map.values_mut().for_each(visit);
+                for value in map.values_mut() {
+                    visit(value);
+                }
             }
-            serde_json::Value::Array(items) => items.iter_mut().for_each(visit),
+            serde_json::Value::Array(items) => {
+                for item in items.iter_mut() {
+                    visit(item);
+                }
+            }
             _ => {}
         }
     }

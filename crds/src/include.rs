@@ -25,7 +25,8 @@ pub fn join<'a>(included: impl IntoIterator<Item = (&'a ConfigMapKey, String)>, 
 /// The name and the range of each included text, and where the job's own begins.
 #[must_use]
 pub fn split(joined: &str) -> (Vec<(&str, Range<usize>)>, usize) {
-    let (mut parts, mut at) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut at = 0;
     while let Some((name, rest)) = joined[at..].strip_prefix(BEGIN).and_then(|rest| rest.split_once('\n'))
         && let Some(length) = rest.find(END)
     {

@@ -21,7 +21,8 @@ pub fn texts(bytes: u64) -> Vec<String> {
     let thousands = [("k", 3), ("M", 6), ("G", 9), ("T", 12)].map(|(unit, power)| (unit, 10_u128.pow(power)));
     let text = |(unit, factor): (&str, u128)| {
         let thousandths = u128::from(bytes) * 1000;
-        let (whole, rest) = (thousandths / factor / 1000, thousandths / factor % 1000);
+        let whole = thousandths / factor / 1000;
+        let rest = thousandths / factor % 1000;
         let is_exact = thousandths % factor == 0 && (whole > 0 || rest > 0);
         let fraction = format!("{rest:03}");
         let fraction = fraction.trim_end_matches('0');

@@ -265,7 +265,8 @@ impl<'t> Reader<'t> {
                 Node { value: Value::List { items, is_flow }, span, is_in_flow }
             }
             Event::MappingStart(style, ..) => {
-                let (mut entries, mut keys) = (Vec::<Entry>::new(), HashSet::new());
+                let mut entries = Vec::<Entry>::new();
+                let mut keys = HashSet::new();
                 let end = loop {
                     let (event, source) = self.next_inside(&start)?;
                     if event == Event::MappingEnd {

@@ -150,7 +150,9 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Measurements> {
             Ok(())
         })
         .await?;
-        let (writes_then, (cpu_then, _), then) = (writes().await?, operator.usage()?, Instant::now());
+        let writes_then = writes().await?;
+        let (cpu_then, _) = operator.usage()?;
+        let then = Instant::now();
         tokio::time::sleep(STEADY).await;
         let (cpu_now, memory) = operator.usage()?;
         let passed = then.elapsed().as_secs_f64();
@@ -316,7 +318,9 @@ async fn simulate_kubelet(client: Client, workers: Workers) -> Result<()> {
     let seen = RefCell::new(HashSet::new());
     stream
         .for_each_concurrent(PARALLEL, |pod| {
-            let (pods, workers, seen) = (pods.clone(), workers.clone(), &seen);
+            let pods = pods.clone();
+            let workers = workers.clone();
+            let seen = &seen;
             async move {
                 match pod {
                     Ok(pod) => update_pod(&pods, &workers, seen, &pod).await,
@@ -411,7 +415,8 @@ async fn simulate_workers(certificates: Arc<Certificates>, workers: Workers) -> 
     let listener = tokio::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, ADMIN_PORT)).await?;
     loop {
         let (stream, _) = listener.accept().await?;
-        let (acceptor, workers) = (acceptor.clone(), workers.clone());
+        let acceptor = acceptor.clone();
+        let workers = workers.clone();
         let std::net::IpAddr::V4(address) = stream.local_addr()?.ip() else { continue };
         tokio::spawn(async move {
             let Ok(mut stream) = acceptor.accept(stream).await else { return };

@@ -360,7 +360,8 @@ impl Chaos {
         })
         .await?;
         for at in 0..JOBS {
-            let (job, wanted) = (self.job(at), self.wanted[at]);
+            let job = self.job(at);
+            let wanted = self.wanted[at];
             match wanted {
                 Wanted::Running(first) => {
                     job.ready_within("Running", CONVERGE_MAX)

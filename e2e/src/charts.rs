@@ -65,7 +65,8 @@ mod tests {
     /// The chart's files are the generated definitions, byte by byte.
     #[test]
     fn definitions_of_the_chart_are_up_to_date() {
-        let (from, to) = (checkout().join("crds/yaml"), checkout().join("charts/tiderace-crds/files"));
+        let from = checkout().join("crds/yaml");
+        let to = checkout().join("charts/tiderace-crds/files");
         let names = |folder: &Path| {
             let mut names: Vec<_> = std::fs::read_dir(folder).unwrap().map(|e| e.unwrap().file_name()).collect();
             names.sort();

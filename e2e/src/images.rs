@@ -29,9 +29,11 @@ mod tests {
 
     #[test]
     fn the_dockerfile_names_only_what_is_there() {
-        let (root, cargo) = (checkout(), read("Cargo.toml"));
+        let root = checkout();
+        let cargo = read("Cargo.toml");
         let all = instructions(&read("images/Dockerfile"));
-        let (mut stages, mut programs) = (Vec::new(), Vec::new());
+        let mut stages = Vec::new();
+        let mut programs = Vec::new();
         for (word, rest) in &all {
             match word.as_str() {
                 "FROM" => {
@@ -109,11 +111,14 @@ mod tests {
             return;
         }
         let folder = std::env::temp_dir().join(format!("tiderace-images-{}", std::process::id()));
-        let (programs, one, two) = (folder.join("programs"), folder.join("one"), folder.join("two"));
+        let programs = folder.join("programs");
+        let one = folder.join("one");
+        let two = folder.join("two");
         std::fs::create_dir_all(&programs).unwrap();
         // Any file will do: it is packed, not run.
         std::fs::copy("/proc/self/exe", programs.join("tiderace-operator")).unwrap();
-        let (first, second) = (build(&programs, &one), build(&programs, &two));
+        let first = build(&programs, &one);
+        let second = build(&programs, &two);
         let digest = |line: &str| line.split("sha256:").nth(1).unwrap().trim().to_owned();
         assert_eq!(digest(&first), digest(&second));
         let archive = |folder: &Path| std::fs::read(folder.join("tiderace-operator.tar")).unwrap();

@@ -47,7 +47,8 @@ fn build_images(programs: &Path) -> Result<Vec<PathBuf>> {
         // All build directories share the cache.
         let made_of = format!("{} {} {:?}", binary.display(), found.len(), found.modified()?);
         let folder = cache()?.join("images");
-        let (archive, note) = (folder.join(format!("{program}.tar")), folder.join(format!("{program}.made-of")));
+        let archive = folder.join(format!("{program}.tar"));
+        let note = folder.join(format!("{program}.made-of"));
         if !archive.is_file() || std::fs::read_to_string(&note).unwrap_or_default() != made_of {
             let mut build = Command::new(crate::cluster::checkout().join("images/build"));
             build.arg(program).arg("--from").arg(programs).arg("--out").arg(&folder);
@@ -64,7 +65,8 @@ pub async fn tag_next_images(cluster: &Cluster) -> Result<()> {
     let nodes = Api::<k8s_openapi::api::core::v1::Node>::all(cluster.client()).list(&ListParams::default()).await?;
     for node in nodes {
         for image in ["localhost/tiderace", "localhost/tiderace-operator"] {
-            let (now, next) = (format!("{image}:{TAG}"), format!("{image}:{NEXT_TAG}"));
+            let now = format!("{image}:{TAG}");
+            let next = format!("{image}:{NEXT_TAG}");
             cluster.on_node(&node.name_any(), &["ctr", "-n", "k8s.io", "images", "tag", "--force", &now, &next]).await?;
         }
     }

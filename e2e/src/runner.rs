@@ -70,7 +70,8 @@ impl Outcome {
             && let Err(error) = stage(ns).await
         {
             println!("FAILED  {:<40} cleanup\n    {error:#}", self.name);
-            (self.error, self.terminating) = (Some(format!("{error:#}")), None);
+            self.error = Some(format!("{error:#}"));
+            self.terminating = None;
         }
     }
 }

@@ -12,7 +12,9 @@ use tiderace_engine::format::Format;
 fn bids(count: u64) -> String {
     let mut out = String::new();
     for i in 0..count {
-        let (auction, bidder, price) = (1000 + i * 7 % 900, 2000 + i * 13 % 700, 100 + i * 104_729 % 100_000_000);
+        let auction = 1000 + i * 7 % 900;
+        let bidder = 2000 + i * 13 % 700;
+        let price = 100 + i * 104_729 % 100_000_000;
         let time = 1_700_000_000_000 + i;
         let extra: String = (0..90).map(|k| char::from(b'a' + ((i * 31 + k * 17) % 26) as u8)).collect();
         writeln!(

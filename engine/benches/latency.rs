@@ -67,7 +67,8 @@ fn main() {
     println!(
         "| query | mode | events/s | p50 µs | p99 | p99.9 | maximum | p99 from the push |\n|---|---|---|---|---|---|---|---|"
     );
-    let (rates, seconds) = (number("--rate").map_or(RATES.to_vec(), |rate| vec![rate]), number("--seconds").unwrap_or(5));
+    let rates = number("--rate").map_or(RATES.to_vec(), |rate| vec![rate]);
+    let seconds = number("--seconds").unwrap_or(5);
     for &rate in &rates {
         print("no job", "spinning", rate, (in_thread(|| measure_machine(rate, seconds)), Vec::new()));
         print("empty call", "inline", rate, in_thread(|| measure_empty_call(rate, seconds)));
@@ -114,8 +115,10 @@ fn pin(index: usize) {
 
 /// The latencies without a job, ns.
 fn measure_machine(rate: i64, seconds: i64) -> Vec<i64> {
-    let (period_ns, end) = (1_000_000_000 / rate, rate * seconds);
-    let (sent, returned) = (AtomicI64::new(0), AtomicI64::new(0));
+    let period_ns = 1_000_000_000 / rate;
+    let end = rate * seconds;
+    let sent = AtomicI64::new(0);
+    let returned = AtomicI64::new(0);
     thread::scope(|scope| {
         scope.spawn(|| {
             pin(0);
@@ -126,7 +129,8 @@ fn measure_machine(rate: i64, seconds: i64) -> Vec<i64> {
         pin(1);
         let mut latencies = vec![1; end as usize];
         thread::sleep(WARM_UP);
-        let (mut answered, start) = (0, Instant::now());
+        let mut answered = 0;
+        let start = Instant::now();
         while answered < end {
             sent.fetch_max((start.elapsed().as_nanos() as i64 / period_ns + 1).min(end), Ordering::Relaxed);
             while answered < returned.load(Ordering::Relaxed) {
@@ -140,7 +144,9 @@ fn measure_machine(rate: i64, seconds: i64) -> Vec<i64> {
 
 fn measure_empty_call(rate: i64, seconds: i64) -> Latencies {
     pin(1);
-    let (mut latencies, mut calls, start) = (touched(rate * seconds), touched(rate * seconds), Instant::now());
+    let mut latencies = touched(rate * seconds);
+    let mut calls = touched(rate * seconds);
+    let start = Instant::now();
     let now_ns = || start.elapsed().as_nanos() as i64;
     let call: fn() = || {};
     for due_ns in (0..rate * seconds).map(|number| number * (1_000_000_000 / rate)) {
@@ -171,7 +177,9 @@ fn measure(sql: &str, is_inline: bool, answers: Answers, rate: i64, seconds: i64
     // Events keep coming until the last counted one has its result, even with the longest tick.
     let end = log.counted.end + rate / 4;
     let mut calls = touched(rate * seconds);
-    let (mut next, mut batch, start) = (0, event(&events, 0, 0), Instant::now());
+    let mut next = 0;
+    let mut batch = event(&events, 0, 0);
+    let start = Instant::now();
     let now_ns = || start.elapsed().as_nanos() as i64;
     while next < end {
         let pushed_ns = now_ns();

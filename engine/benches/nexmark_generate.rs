@@ -47,7 +47,8 @@ fn source(columns: Vec<Field>) -> SourceRef {
 /// Reads all events as the runtime does, and drops them; returns how many there were.
 fn read(source: &SourceRef) -> u64 {
     let mut reader = source.open(CoreInit { core: CoreId(0), cores: 1 }).expect("a generator opens");
-    let (mut events, mut rows) = (Vec::new(), 0);
+    let mut events = Vec::new();
+    let mut rows = 0;
     loop {
         let poll = reader.poll(ROWS_MAX, &mut events).expect("a generator does not fail");
         for event in events.drain(..) {

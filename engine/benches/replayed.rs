@@ -84,7 +84,8 @@ fn main() {
                     }
                 };
                 let rate = |run: &Figures| events as f64 / run.seconds / *cores as f64 / 1e6;
-                let (usual, least) = (median(runs.iter().map(rate)), runs.iter().map(rate).fold(f64::MAX, f64::min));
+                let usual = median(runs.iter().map(rate));
+                let least = runs.iter().map(rate).fold(f64::MAX, f64::min);
                 // CPU time comes in steps of 10 ms.
                 let by_cpu = median(runs.iter().map(|run| events as f64 / run.cpu_seconds.max(0.01) / 1e6));
                 let beside = match peer.filter(|_| *cores == 1 && *sink == "plain") {

@@ -69,7 +69,8 @@ impl Core {
 
     fn call<T>(&mut self, work: impl FnOnce(&mut WindowAggregate, &mut OpCx<'_>, &mut Output) -> T) -> (T, usize) {
         let rows = &mut self.accounts;
-        let (epoch, watermark) = (Epoch(1), Watermark::MIN);
+        let epoch = Epoch(1);
+        let watermark = Watermark::MIN;
         let mut cx = OpCx { shard: &mut self.shard, core: CoreId(0), epoch, watermark, time_us: 0, may_wait: true, rows };
         let mut out = Output::default();
         let answer = work(&mut self.operator, &mut cx, &mut out);
@@ -87,7 +88,8 @@ impl Core {
     /// Closes all windows. Returns the rows emitted and the durations of the longest calls.
     fn fire(&mut self) -> (usize, Vec<Duration>) {
         let mark = EpochMark { epoch: Epoch(1), time_us: 0, watermark: Watermark::MAX, last: true };
-        let (mut rows, mut calls) = (0, Vec::new());
+        let mut rows = 0;
+        let mut calls = Vec::new();
         loop {
             let start = Instant::now();
             let (progress, emitted) = self.call(|operator, cx, out| operator.on_mark(&mark, cx, out).unwrap());
@@ -114,9 +116,9 @@ fn window_fire(c: &mut Criterion) {
             b.iter_batched_ref(
                 || Core::new(spec),
                 |core| {
-                    rows.iter().for_each(|batch| {
+                    for batch in &rows {
                         core.call(|operator, cx, out| operator.on_delta(0, batch.clone(), cx, out).unwrap());
-                    })
+                    }
                 },
                 BatchSize::PerIteration,
             );

@@ -27,7 +27,8 @@ fn is_private(arguments: &RecordBatch) -> Result<ArrayRef, FunctionError> {
 }
 
 fn hops(arguments: &RecordBatch) -> Result<TableRows, FunctionError> {
-    let (mut counts, mut addresses) = (vec![0; arguments.num_rows()], StringViewBuilder::new());
+    let mut counts = vec![0; arguments.num_rows()];
+    let mut addresses = StringViewBuilder::new();
     for (header, count) in arguments.column(0).as_string_view().iter().zip(&mut counts) {
         for address in header.unwrap_or_default().split_terminator(',') {
             addresses.append_value(address.trim());

@@ -8,7 +8,8 @@ use tiderace_runtime::runtime::{CheckpointOptions, JobOptions};
 
 /// The options of a job without checkpoints. `cores` are those of one process.
 pub fn job_options(plan: &JobPlan, name: &str, cores: usize, max_parallelism: u32) -> JobOptions {
-    let (settings, defaults) = (&plan.settings, JobOptions::default());
+    let settings = &plan.settings;
+    let defaults = JobOptions::default();
     JobOptions {
         name: name.to_owned(),
         cores,
@@ -22,7 +23,8 @@ pub fn job_options(plan: &JobPlan, name: &str, cores: usize, max_parallelism: u3
 }
 
 pub fn checkpoint_options(plan: &JobPlan, directory: PathBuf, reopens_finished: bool) -> CheckpointOptions {
-    let (interval_ms, definition) = (millis(plan.settings.checkpoint_interval).max(1), plan.definition().to_owned());
+    let interval_ms = millis(plan.settings.checkpoint_interval).max(1);
+    let definition = plan.definition().to_owned();
     CheckpointOptions { directory, interval_ms, definition, reopens_finished }
 }
 

@@ -48,16 +48,20 @@ impl Restore {
         StatePolicy { savepoint, previous, allow_dropped_state }: StatePolicy<'_>,
     ) -> Result<(Self, JobPlan), Diagnostics> {
         let own = StoredCheckpoint::open(working.path())?;
-        savepoint.iter().try_for_each(|(savepoint, mode)| savepoint.check_restore(own.as_ref(), *mode))?;
+        if let Some((savepoint, mode)) = &savepoint {
+            savepoint.check_restore(own.as_ref(), *mode)?;
+        }
         let stored = savepoint.as_ref().map(|(savepoint, _)| savepoint.checkpoint()).or(own.as_ref());
         let mut options = RestoreOptions::default();
         options.previous = previous.zip(stored).map_or(Ok(None), |(previous, stored)| previous(stored))?;
-        (options.allow_dropped_state, options.is_savepoint) = (allow_dropped_state, savepoint.is_some());
+        options.allow_dropped_state = allow_dropped_state;
+        options.is_savepoint = savepoint.is_some();
         options.resync = crate::resync::read(working.path())?;
         options.lists_tables = true;
         let mut planned = planner.plan_restore(sql, fresh, stored, &options)?;
         planned.check(&options)?;
-        let (verdicts, changes) = (planned.verdicts.clone(), std::mem::take(&mut planned.changes));
+        let verdicts = planned.verdicts.clone();
+        let changes = std::mem::take(&mut planned.changes);
         let (plan, migration) = planned.into_parts();
         let planner = planner.clone().edition(plan.edition()).version(plan.version()).inherit(&migration.record);
         Ok((

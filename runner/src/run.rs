@@ -57,6 +57,8 @@ impl Run {
 
     /// See [`Job::abandon`].
     pub fn abandon(self) {
-        Arc::into_inner(self.job).into_iter().for_each(Job::abandon);
+        if let Some(job) = Arc::into_inner(self.job) {
+            job.abandon();
+        }
     }
 }

@@ -81,7 +81,8 @@ impl<'a> Runner<'a> {
             let mut end = self.watch(&mut run, membership, events);
             events.ended(&run, &mut end);
             let RunEnd::Interrupted(reason) = end else { return Ok((end, Some(run))) };
-            let (pause, began) = (backoff.after(run.open_for().unwrap_or_default()), Instant::now());
+            let pause = backoff.after(run.open_for().unwrap_or_default());
+            let began = Instant::now();
             drop(run);
             events.rejoining(&reason, pause);
             events.idle();

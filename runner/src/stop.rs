@@ -48,6 +48,8 @@ impl StopSignal {
     /// Also applies a request that has arrived while the run was being started.
     pub(crate) fn attach(&self, job: &Arc<Job>) {
         self.state().1 = Arc::downgrade(job);
-        self.requested().into_iter().for_each(|stop| self.request(stop));
+        if let Some(stop) = self.requested() {
+            self.request(stop);
+        }
     }
 }

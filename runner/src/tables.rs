@@ -23,14 +23,20 @@ impl TableWatch {
     /// `None` if the job copies no database.
     pub fn start(plan: &JobPlan) -> Result<Option<Self>> {
         let Some(check) = plan.table_check() else { return Ok(None) };
-        let (change, (alive, dropped)) = (Arc::new(OnceLock::new()), channel());
+        let change = Arc::new(OnceLock::new());
+        let (alive, dropped) = channel();
         let this = Self { change: Arc::clone(&change), _alive: alive };
         let watch = move || {
-            let (mut pause, mut has_warned) = (CHECK_INTERVAL, false);
+            let mut pause = CHECK_INTERVAL;
+            let mut has_warned = false;
             while change.get().is_none() && dropped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 let began = Instant::now();
                 match check.change() {
-                    Ok(found) => found.into_iter().for_each(|found| drop(change.set(found))),
+                    Ok(found) => {
+                        if let Some(found) = found {
+                            _ = change.set(found);
+                        }
+                    }
                     // The source says itself that it waits for its server.
                     Err(error) if error.code == Code::SourceUnavailable || std::mem::replace(&mut has_warned, true) => {}
                     Err(error) => tracing::warn!(code = %error.code, "cannot look for new and altered tables: {}", error.message),

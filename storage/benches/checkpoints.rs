@@ -49,7 +49,8 @@ impl Times {
     }
 
     fn measure<T>(&mut self, call: impl FnOnce() -> T) -> T {
-        let (cpu, wall) = (cpu_ns(), Instant::now());
+        let cpu = cpu_ns();
+        let wall = Instant::now();
         let result = call();
         self.wall.record(wall.elapsed().as_nanos() as u64).unwrap();
         self.cpu.record(cpu_ns() - cpu).unwrap();
@@ -109,7 +110,9 @@ fn fill(shard: &mut Shard, rows: &mut Rows, keys: u64) {
 
 /// Runs batches of updates for `seconds`; returns the rate per CPU second. `between` is called after each batch.
 fn work(shard: &mut Shard, rows: &mut Rows, keys: u64, seconds: f64, mut between: impl FnMut(&mut Shard)) -> f64 {
-    let (start, cpu, mut at) = (Instant::now(), cpu_ns(), 0_u64);
+    let start = Instant::now();
+    let cpu = cpu_ns();
+    let mut at = 0_u64;
     while start.elapsed().as_secs_f64() < seconds {
         rows.update(shard, (0..BATCH as u64).map(|i| mix(at + i) % keys));
         at += BATCH as u64;
@@ -126,7 +129,9 @@ const TURN: u64 = 1 << 20;
 fn shard_part(keys: u64, seconds: f64, every: f64, slice_bytes: usize) {
     let directory = tempfile::tempdir().unwrap();
     let new = || Shard::new(ShardOptions { budget_bytes: usize::MAX });
-    let (mut plain, mut shard, mut rows) = (new(), new(), Rows::new());
+    let mut plain = new();
+    let mut shard = new();
+    let mut rows = Rows::new();
     fill(&mut plain, &mut rows, keys);
     fill(&mut shard, &mut rows, keys);
     let (to_writer, blocks) = mpsc::sync_channel::<Message>(1024);
@@ -149,10 +154,19 @@ fn shard_part(keys: u64, seconds: f64, every: f64, slice_bytes: usize) {
         }
         cpu_ns() - begin
     });
-    let (mut cuts, mut slices) = (Times::new(), Times::new());
-    let (mut version, mut base, mut last, mut out) = (0_u64, None, 0.0, Vec::new());
-    let (mut changes, mut running, mut records, mut at) = (0, false, 0, 0);
-    let (mut without, mut with, mut clock) = (0_u64, 0_u64, 0.0);
+    let mut cuts = Times::new();
+    let mut slices = Times::new();
+    let mut version = 0_u64;
+    let mut base = None;
+    let mut last = 0.0;
+    let mut out = Vec::new();
+    let mut changes = 0;
+    let mut running = false;
+    let mut records = 0;
+    let mut at = 0;
+    let mut without = 0_u64;
+    let mut with = 0_u64;
+    let mut clock = 0.0;
     while clock < seconds.max(every * 3.5) {
         let begin = cpu_ns();
         for from in (at..at + TURN).step_by(BATCH) {
@@ -176,7 +190,9 @@ fn shard_part(keys: u64, seconds: f64, every: f64, slice_bytes: usize) {
             }
             if shard.is_capturing() {
                 let more = slices.measure(|| shard.capture_slice(slice_bytes, &mut out));
-                out.drain(..).for_each(|block| to_writer.send(Message::Block(block)).unwrap());
+                for block in out.drain(..) {
+                    to_writer.send(Message::Block(block)).unwrap();
+                }
                 if !more {
                     to_writer.send(Message::End(records)).unwrap();
                 }
@@ -189,7 +205,9 @@ fn shard_part(keys: u64, seconds: f64, every: f64, slice_bytes: usize) {
     }
     while shard.is_capturing() {
         shard.capture_slice(1 << 20, &mut out);
-        out.drain(..).for_each(|block| to_writer.send(Message::Block(block)).unwrap());
+        for block in out.drain(..) {
+            to_writer.send(Message::Block(block)).unwrap();
+        }
         if !shard.is_capturing() {
             to_writer.send(Message::End(records)).unwrap();
         }
@@ -235,13 +253,16 @@ fn pages_part(device: &str, keys: u64, seconds: f64, every: f64) {
     let wanted =
         DeviceOptions { io_uring: device.contains("io_uring"), direct_io: device.contains("direct"), ..DeviceOptions::default() };
     let opened = open_device_with(directory.path(), &wanted).unwrap();
-    let (backend, direct_io) = (opened.backend.clone(), opened.direct_io.clone());
+    let backend = opened.backend.clone();
+    let direct_io = opened.direct_io.clone();
     let mut shard = open_pages(opened.device);
     let mut rows = Rows::new();
     fill(&mut shard, &mut rows, keys);
     let without = work(&mut shard, &mut rows, keys, seconds, |s| s.maintain().unwrap());
-    let (mut cuts, mut slices) = (Times::new(), Times::new());
-    let (mut version, mut last) = (0, Instant::now());
+    let mut cuts = Times::new();
+    let mut slices = Times::new();
+    let mut version = 0;
+    let mut last = Instant::now();
     let with = work(&mut shard, &mut rows, keys, seconds.max(every * 3.5), |shard| {
         shard.maintain().unwrap();
         if !shard.is_checkpointing() && last.elapsed().as_secs_f64() >= every {
@@ -274,7 +295,9 @@ fn kv_part(keys: u64, threads: usize, seconds: f64, every: f64) {
     let mut batch = KvKeys::default();
     for from in (0..keys).step_by(BATCH) {
         batch.clear();
-        (from..keys.min(from + BATCH as u64)).for_each(|k| assert!(batch.push(&mix(k).to_le_bytes())));
+        for k in from..keys.min(from + BATCH as u64) {
+            assert!(batch.push(&mix(k).to_le_bytes()));
+        }
         session.upsert_batch(&batch, |_| &[1; 8]).unwrap();
     }
     println!(
@@ -283,21 +306,31 @@ fn kv_part(keys: u64, threads: usize, seconds: f64, every: f64) {
     );
     let mut rates = Vec::new();
     for checkpoints in [false, true] {
-        let (stop, done) = (AtomicBool::new(false), AtomicU64::new(0));
+        let stop = AtomicBool::new(false);
+        let done = AtomicU64::new(0);
         let barrier = Barrier::new(threads + 1);
         let latencies = std::sync::Mutex::new(Histogram::<u64>::new(3).unwrap());
-        let (mut taken, mut longest) = (0, Duration::ZERO);
+        let mut taken = 0;
+        let mut longest = Duration::ZERO;
         let mut elapsed = 0.0;
         std::thread::scope(|scope| {
             for thread in 0..threads as u64 {
-                let (kv, stop, done, barrier, latencies) = (&kv, &stop, &done, &barrier, &latencies);
+                let kv = &kv;
+                let stop = &stop;
+                let done = &done;
+                let barrier = &barrier;
+                let latencies = &latencies;
                 scope.spawn(move || {
                     let mut session = kv.start_session().unwrap();
-                    let (mut batch, mut own, mut at) = (KvKeys::default(), Histogram::<u64>::new(3).unwrap(), thread << 40);
+                    let mut batch = KvKeys::default();
+                    let mut own = Histogram::<u64>::new(3).unwrap();
+                    let mut at = thread << 40;
                     barrier.wait();
                     while !stop.load(Ordering::Relaxed) {
                         batch.clear();
-                        (at..at + BATCH as u64).for_each(|i| assert!(batch.push(&mix(mix(i) % keys).to_le_bytes())));
+                        for i in at..at + BATCH as u64 {
+                            assert!(batch.push(&mix(mix(i) % keys).to_le_bytes()));
+                        }
                         at += BATCH as u64;
                         let begin = Instant::now();
                         session
@@ -350,9 +383,11 @@ fn kv_part(keys: u64, threads: usize, seconds: f64, every: f64) {
 /// Time for one core to restore all records.
 fn recovery_part(keys: u64) {
     let timed = |what: &str, call: &mut dyn FnMut() -> u64| {
-        let (start, cpu) = (Instant::now(), cpu_ns());
+        let start = Instant::now();
+        let cpu = cpu_ns();
         let records = call();
-        let (wall, cpu) = (start.elapsed().as_secs_f64(), (cpu_ns() - cpu) as f64 / 1e9);
+        let wall = start.elapsed().as_secs_f64();
+        let cpu = (cpu_ns() - cpu) as f64 / 1e9;
         println!(
             "  {what:<52} {records} records in {wall:.2} s ({cpu:.2} s of CPU, {:.0} ns a record)",
             wall * 1e9 / records as f64
@@ -368,12 +403,17 @@ fn recovery_part(keys: u64) {
         let mut checkpoints = Checkpoints::open(FileDevice::open(directory.path()).unwrap(), 2).unwrap();
         for version in 1..3 {
             let kind = shard.begin_capture(version, (version > 1).then_some(1)).unwrap();
-            let (mut writer, mut out) = (checkpoints.begin(version, VNODES).unwrap(), Vec::new());
+            let mut writer = checkpoints.begin(version, VNODES).unwrap();
+            let mut out = Vec::new();
             writer.begin_all(kind);
             while shard.capture_slice(1 << 20, &mut out) {
-                out.drain(..).for_each(|block| writer.push(&block).unwrap());
+                for block in out.drain(..) {
+                    writer.push(&block).unwrap();
+                }
             }
-            out.drain(..).for_each(|block| writer.push(&block).unwrap());
+            for block in out.drain(..) {
+                writer.push(&block).unwrap();
+            }
             writer.commit(shard.point(TABLE, 8).len() as u64, b"").unwrap();
             // A tenth of the keys changes before the second checkpoint, which is therefore incremental.
             for from in (0..keys / 10).step_by(BATCH) {
@@ -401,10 +441,13 @@ fn recovery_part(keys: u64) {
     let open = || ShardedKv::open(FileDevice::open(directory.path()).unwrap(), KvOptions::new(2)).unwrap();
     {
         let kv = open();
-        let (mut session, mut batch) = (kv.start_session().unwrap(), KvKeys::default());
+        let mut session = kv.start_session().unwrap();
+        let mut batch = KvKeys::default();
         for from in (0..keys).step_by(BATCH) {
             batch.clear();
-            (from..keys.min(from + BATCH as u64)).for_each(|k| assert!(batch.push(&mix(k).to_le_bytes())));
+            for k in from..keys.min(from + BATCH as u64) {
+                assert!(batch.push(&mix(k).to_le_bytes()));
+            }
             session.upsert_batch(&batch, |_| &[1; 8]).unwrap();
         }
         kv.checkpoint(Duration::from_secs(60)).unwrap();
@@ -429,8 +472,16 @@ fn main() {
         for part in &parts {
             match part.as_str() {
                 "shard" => shard_part(keys, seconds, every, slice_kib << 10),
-                "pages" => devices.iter().for_each(|device| pages_part(device, keys, seconds, every)),
-                "kv" => numbers(&arguments, "--threads", vec![2, 12]).into_iter().for_each(|t| kv_part(keys, t, seconds, every)),
+                "pages" => {
+                    for device in &devices {
+                        pages_part(device, keys, seconds, every);
+                    }
+                }
+                "kv" => {
+                    for t in numbers(&arguments, "--threads", vec![2, 12]) {
+                        kv_part(keys, t, seconds, every);
+                    }
+                }
                 "recovery" => recovery_part(keys),
                 other => println!("no part is named {other}"),
             }

@@ -67,7 +67,8 @@ fn cpu_ns() -> f64 {
 
 fn report(name: &str, total: usize, mut group: impl FnMut(usize, usize)) {
     let mut histogram = Histogram::<u64>::new(3).unwrap();
-    let (begin, begin_cpu) = (Instant::now(), cpu_ns());
+    let begin = Instant::now();
+    let begin_cpu = cpu_ns();
     let mut from = 0;
     while from < total {
         let len = GROUP.min(total - from);
@@ -186,7 +187,8 @@ fn point(count: usize) {
     );
     report("churn: remove + entries of new", ops / 2, |from, len| {
         for i in from..from + len {
-            let (hash, key) = (trace.hashes[i], &trace.bytes[i * 8..i * 8 + 8]);
+            let hash = trace.hashes[i];
+            let key = &trace.bytes[i * 8..i * 8 + 8];
             table.remove(hash, key);
             entries.clear();
             table.entries(&trace.batch(ops - 1 - i, 1), &mut entries);
@@ -230,9 +232,17 @@ fn ordered(count: usize) {
     let mut shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
     let table = shard.ordered(TableId(0));
     let mut sum = 0;
-    report("put, random", count, |from, len| keys[from..from + len].iter().for_each(|k| table.put(k, &k[..8])));
+    report("put, random", count, |from, len| {
+        for k in &keys[from..from + len] {
+            table.put(k, &k[..8]);
+        }
+    });
     println!("{:<34} {:>8.1} B/key", "memory", table.used_bytes() as f64 / count as f64);
-    report("get, random", count, |from, len| keys[from..from + len].iter().for_each(|k| sum += table.get(k).unwrap().len()));
+    report("get, random", count, |from, len| {
+        for k in &keys[from..from + len] {
+            sum += table.get(k).unwrap().len();
+        }
+    });
     report("range of ~10, random", count / 10, |from, len| {
         for key in &keys[from..from + len] {
             sum += table.range(Bound::Included(key), Bound::Unbounded).take(10).map(|(_, v)| v.len()).sum::<usize>();
@@ -245,7 +255,11 @@ fn ordered(count: usize) {
     let gone = table.remove_below(&(count as u64 / 2).to_be_bytes());
     println!("remove_below half: {gone} in {:?}", start.elapsed());
     let rest: Vec<_> = keys.iter().filter(|k| table.get(*k).is_some()).collect();
-    report("remove, random", rest.len(), |from, len| rest[from..from + len].iter().for_each(|k| assert!(table.remove(*k))));
+    report("remove, random", rest.len(), |from, len| {
+        for k in &rest[from..from + len] {
+            assert!(table.remove(*k));
+        }
+    });
 
     let mut map: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
     report("BTreeMap: put, random", count, |from, len| {
@@ -254,7 +268,9 @@ fn ordered(count: usize) {
         }
     });
     report("BTreeMap: get, random", count, |from, len| {
-        keys[from..from + len].iter().for_each(|k| sum += map[k.as_slice()].len())
+        for k in &keys[from..from + len] {
+            sum += map[k.as_slice()].len();
+        }
     });
     let start = Instant::now();
     sum += map.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>();

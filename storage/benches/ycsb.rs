@@ -138,17 +138,24 @@ fn measure<W: FnMut(usize, &mut Histogram<u64>) -> u64>(
     seconds: f64,
     make: impl Fn(usize) -> W + Sync,
 ) -> Outcome {
-    let (stop, operations) = (AtomicBool::new(false), AtomicU64::new(0));
+    let stop = AtomicBool::new(false);
+    let operations = AtomicU64::new(0);
     let latencies = Mutex::new(Histogram::new(3).unwrap());
     let barrier = Barrier::new(threads + 1);
-    let (mut elapsed, mut cpu) = (0.0, 0.0);
+    let mut elapsed = 0.0;
+    let mut cpu = 0.0;
     std::thread::scope(|scope| {
         for thread in 0..threads {
-            let (make, stop, operations, latencies, barrier) = (&make, &stop, &operations, &latencies, &barrier);
+            let make = &make;
+            let stop = &stop;
+            let operations = &operations;
+            let latencies = &latencies;
+            let barrier = &barrier;
             scope.spawn(move || {
                 let mut work = make(thread);
                 let mut own = Histogram::new(3).unwrap();
-                let (mut done, mut at) = (0, 0);
+                let mut done = 0;
+                let mut at = 0;
                 barrier.wait();
                 while !stop.load(Ordering::Relaxed) {
                     done += work(at, &mut own);
@@ -161,12 +168,14 @@ fn measure<W: FnMut(usize, &mut Histogram<u64>) -> u64>(
             });
         }
         barrier.wait();
-        let (start, cpu_start) = (Instant::now(), cpu_seconds());
+        let start = Instant::now();
+        let cpu_start = cpu_seconds();
         std::thread::sleep(Duration::from_secs_f64(seconds));
         stop.store(true, Ordering::Relaxed);
         // A second barrier keeps all threads alive until their CPU time has been read.
         barrier.wait();
-        (elapsed, cpu) = (start.elapsed().as_secs_f64(), cpu_seconds() - cpu_start);
+        elapsed = start.elapsed().as_secs_f64();
+        cpu = cpu_seconds() - cpu_start;
         barrier.wait();
     });
     Outcome {
@@ -199,13 +208,17 @@ fn kv_part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f64) {
     let name = |what: &str, how: &str| format!("{what:<4} {keys:>9} keys {value_bytes:>4} B {how}");
     // Load: in batches, by one thread.
     let mut session = kv.start_session().unwrap();
-    let (mut batch, value) = (KvKeys::default(), vec![7_u8; value_bytes]);
-    let (start, cpu) = (Instant::now(), cpu_seconds());
+    let mut batch = KvKeys::default();
+    let value = vec![7_u8; value_bytes];
+    let start = Instant::now();
+    let cpu = cpu_seconds();
     let mut histogram = Histogram::new(3).unwrap();
     for from in (0..keys).step_by(BATCH) {
         let begin = Instant::now();
         batch.clear();
-        (from..keys.min(from + BATCH as u64)).for_each(|k| assert!(batch.push(&mix(k).to_le_bytes())));
+        for k in from..keys.min(from + BATCH as u64) {
+            assert!(batch.push(&mix(k).to_le_bytes()));
+        }
         session.upsert_batch(&batch, |_| &value).unwrap();
         histogram.record(begin.elapsed().as_nanos() as u64 / batch.len() as u64).unwrap();
     }
@@ -222,7 +235,8 @@ fn kv_part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f64) {
         for (letter, workload) in [("A", Workload::A), ("B", Workload::B), ("C", Workload::C), ("F", Workload::F)] {
             for count in threads {
                 let alone = measure(*count, seconds, |thread| {
-                    let (plan, mut session) = (Plan::new(workload, choice, keys, thread as u64), kv.start_session().unwrap());
+                    let plan = Plan::new(workload, choice, keys, thread as u64);
+                    let mut session = kv.start_session().unwrap();
                     let value = vec![9_u8; value_bytes];
                     let mut one = KvKeys::default();
                     move |at, histogram| {
@@ -248,9 +262,11 @@ fn kv_part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f64) {
                 });
                 print(&name(letter, &format!("{spread}, {count} threads, alone")), &alone);
                 let batched = measure(*count, seconds, |thread| {
-                    let (plan, mut session) = (Plan::new(workload, choice, keys, thread as u64), kv.start_session().unwrap());
+                    let plan = Plan::new(workload, choice, keys, thread as u64);
+                    let mut session = kv.start_session().unwrap();
                     let value = vec![9_u8; value_bytes];
-                    let (mut reads, mut writes) = (KvKeys::default(), KvKeys::default());
+                    let mut reads = KvKeys::default();
+                    let mut writes = KvKeys::default();
                     let mut sum = 0_u64;
                     move |at, histogram| {
                         let begin = Instant::now();
@@ -282,18 +298,22 @@ fn kv_part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f64) {
     drop(kv);
     // The baseline: a single-threaded map, without locks, versions, sessions or checkpoints.
     let mut map: HashMap<[u8; 8], Box<[u8]>, foldhash::fast::FixedState> = HashMap::default();
-    (0..keys).for_each(|k| drop(map.insert(mix(k).to_le_bytes(), value.clone().into_boxed_slice())));
+    for k in 0..keys {
+        map.insert(mix(k).to_le_bytes(), value.clone().into_boxed_slice());
+    }
     let mut inline: HashMap<[u8; 8], [u8; 8], foldhash::fast::FixedState> = HashMap::default();
     if value_bytes == 8 {
         drop(std::mem::take(&mut map));
         inline.extend((0..keys).map(|k| (mix(k).to_le_bytes(), [7; 8])));
     }
-    let (map, inline) = (Mutex::new(map), Mutex::new(inline));
+    let map = Mutex::new(map);
+    let inline = Mutex::new(inline);
     for (spread, choice) in [("uniform", Choice::Uniform), ("zipfian", Choice::zipfian(keys))] {
         for (letter, workload) in [("C", Workload::C), ("F", Workload::F)] {
             let outcome = measure(1, seconds, |_| {
                 let plan = Plan::new(workload, choice, keys, 0);
-                let (mut map, mut inline) = (map.lock().unwrap(), inline.lock().unwrap());
+                let mut map = map.lock().unwrap();
+                let mut inline = inline.lock().unwrap();
                 move |at, histogram| {
                     for i in 0..64 {
                         let i = (at * 64 + i) % plan.keys.len();
@@ -341,7 +361,8 @@ fn checkpoints(kv: &ShardedKv<FileDevice>, keys: u64, value_bytes: usize, second
             }
         });
         outcome = Some(measure(1, seconds * 2.0, |_| {
-            let (plan, mut session) = (Plan::new(Workload::F, Choice::Uniform, keys, 0), kv.start_session().unwrap());
+            let plan = Plan::new(Workload::F, Choice::Uniform, keys, 0);
+            let mut session = kv.start_session().unwrap();
             let mut writes = KvKeys::default();
             move |at, histogram| {
                 writes.clear();

@@ -135,7 +135,9 @@ fn apply(files: &mut Files, changes: &[(Index, Change)]) {
             Change::Number { at, number } => {
                 let at = place(data, at) & !3;
                 let bytes = number.to_le_bytes();
-                data.iter_mut().skip(at).zip(bytes).for_each(|(to, from)| *to = from);
+                for (to, from) in data.iter_mut().skip(at).zip(bytes) {
+                    *to = from;
+                }
             }
             Change::Fill { at, bytes, byte } => {
                 let at = place(data, at);
@@ -174,10 +176,12 @@ fn set(bytes: &mut [u8], at: usize, number: u32) {
 fn reseal_segment(data: &mut [u8]) -> Option<()> {
     let crc = crc32c(data.get(..60)?);
     set(data, 60, crc);
-    let (salt, base) = (data.get(24..32)?.to_vec(), u64_at(data, 32)?);
+    let salt = data.get(24..32)?.to_vec();
+    let base = u64_at(data, 32)?;
     let mut at = 4096;
     loop {
-        let (length, flags) = (u32_at(data, at)? as usize, u32_at(data, at + 12)? & 0xFF);
+        let length = u32_at(data, at)? as usize;
+        let flags = u32_at(data, at + 12)? & 0xFF;
         if length < 8 {
             return None;
         }
@@ -210,8 +214,10 @@ fn reseal_blocks(manifest: &mut [u8], files: &mut Files) -> Option<()> {
     let blocks = list.checked_add(4 + 16 * count)?;
     for i in 0..(u32_at(manifest, blocks)? as usize).min(4096) {
         let entry = blocks + 4 + 24 * i;
-        let (file, offset) = (u32_at(manifest, entry)? as usize, u64_at(manifest, entry + 4)?);
-        let (bytes, part) = (u32_at(manifest, entry + 12)? as usize, u32_at(manifest, entry + 16)?);
+        let file = u32_at(manifest, entry)? as usize;
+        let offset = u64_at(manifest, entry + 4)?;
+        let bytes = u32_at(manifest, entry + 12)? as usize;
+        let part = u32_at(manifest, entry + 16)?;
         let Some(version) = versions.get(file) else { continue };
         let Some(data) = files.get_mut(&format!("shard-{version:020}.data")) else { continue };
         let start = usize::try_from(offset).ok()?;
@@ -237,7 +243,8 @@ fn reseal_pages(manifest: &mut [u8], files: &mut Files) -> Option<()> {
         let pages = u32_at(manifest, at + 24)? as usize;
         at += 28;
         for _ in 0..pages.min(4096) {
-            let (segment, sector) = (u32_at(manifest, at + 8)?, u32_at(manifest, at + 12)? as usize);
+            let segment = u32_at(manifest, at + 8)?;
+            let sector = u32_at(manifest, at + 12)? as usize;
             let sectors = u32_at(manifest, at + 16)? as usize;
             if let Some(data) = files.get_mut(&format!("pages-{segment:010}.seg"))
                 && let Some(frame) = data.get_mut(sector * 512..(sector + sectors) * 512)
@@ -315,7 +322,8 @@ fn read_log(files: &Files) -> Read {
 fn held(shard: &mut Shard) -> Vec<Vec<u8>> {
     let mut content = Vec::new();
     for table in [0, 1, 3] {
-        let (mut records, points) = (Vec::new(), shard.point(TableId(table), 8));
+        let mut records = Vec::new();
+        let points = shard.point(TableId(table), 8);
         assert_eq!(points.scan(0, usize::MAX, &mut records), None);
         content.extend(records.iter().map(|r| [&[table as u8], points.key(*r), b"=", points.value(*r)].concat()));
     }

@@ -317,7 +317,8 @@ fn a_write_ahead_log_keeps_what_it_acknowledged_however_often_its_process_is_kil
         }
         let lines = lines_until_killed(start("child_wal", directory.path()), Some(lifetime(round, round * 41 % 150)));
         last = acknowledged(&lines).max(last);
-        let (mut numbers, mut epochs) = (Vec::new(), Vec::new());
+        let mut numbers = Vec::new();
+        let mut epochs = Vec::new();
         let (device, _) = open_device(directory.path(), round % 2 == 0).unwrap();
         let wal = Wal::open(device, options(salt()), |_, entry| match entry {
             WalEntry::Record(payload) => numbers.push(number(payload)),
@@ -357,7 +358,9 @@ fn a_store_keeps_each_acknowledged_checkpoint_however_often_its_process_is_kille
         }
         let mut expected = std::collections::BTreeMap::new();
         for (id, last) in &serials {
-            (1..=*last).for_each(|serial| *expected.entry(key(*id, serial).to_vec()).or_insert(0_u64) += 1);
+            for serial in 1..=*last {
+                *expected.entry(key(*id, serial).to_vec()).or_insert(0_u64) += 1;
+            }
         }
         let mut found = std::collections::BTreeMap::new();
         kv.for_each(|k, v| assert!(found.insert(k.to_vec(), u64::from_le_bytes(v.try_into().unwrap())).is_none())).unwrap();
@@ -381,9 +384,12 @@ fn a_shard_keeps_each_acknowledged_checkpoint_of_its_pages_however_often_its_pro
         let mut expected = BTreeMap::new();
         for (set, removed) in (1..=version).map(changes_of) {
             expected.extend(set);
-            removed.iter().for_each(|key| drop(expected.remove(key)));
+            for key in &removed {
+                expected.remove(key);
+            }
         }
-        let (mut records, table) = (Vec::new(), shard.point(TableId(0), 8));
+        let mut records = Vec::new();
+        let table = shard.point(TableId(0), 8);
         assert_eq!(table.scan(0, usize::MAX, &mut records), None);
         let key = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().unwrap());
         let found: BTreeMap<_, _> = records.iter().map(|r| (key(table.key(*r)), table.value(*r).to_vec())).collect();
@@ -422,7 +428,8 @@ impl Mounted {
 
     /// Waits while files are open: a child that another test is starting holds copies of our descriptors until it calls exec.
     fn remount(&self, how: &str) {
-        let (mut mount, began) = (Command::new("mount"), Instant::now());
+        let mut mount = Command::new("mount");
+        let began = Instant::now();
         mount.args(["-o", &format!("remount,{how}")]).arg(self.0.path());
         while !mount.status().unwrap().success() {
             assert!(began.elapsed() < SOON, "cannot remount the file system as {how}");
@@ -465,7 +472,8 @@ fn a_full_disk_ends_a_log_with_an_error_and_loses_nothing_that_was_acknowledged(
     assert!(error.starts_with("error ") && error.contains(expected), "{error}");
     let last = acknowledged(&lines).unwrap();
     let mut beside = ReadOnlyLog::open(ReadOnlyDevice::open(&directory).unwrap()).unwrap();
-    let (mut cursor, mut numbers) = (beside.begin(), Vec::new());
+    let mut cursor = beside.begin();
+    let mut numbers = Vec::new();
     while let Some(record) = beside.next(&mut cursor).unwrap() {
         numbers.push(number(record.payload));
     }
@@ -475,7 +483,9 @@ fn a_full_disk_ends_a_log_with_an_error_and_loses_nothing_that_was_acknowledged(
     assert!(run_of(&log_numbers(&log)).is_some_and(|(_, end)| end >= last));
     let until = log.truncate_before(log.durable().unwrap()).unwrap();
     log.wait_for_commit(until, SOON).unwrap();
-    mounted.iter().for_each(|mounted| mounted.await_free_bytes(512 << 10));
+    if let Some(mounted) = &mounted {
+        mounted.await_free_bytes(512 << 10);
+    }
     for i in 0..200 {
         log.append_or_wait(&[&record(i)], SOON).unwrap();
     }

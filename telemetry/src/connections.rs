@@ -138,7 +138,9 @@ mod tests {
         let all = Connections::new(2);
         let peer = IpAddr::from([10, 0, 0, 1]);
         let both = [all.take_in(peer).unwrap(), all.take_in(peer).unwrap()];
-        both.iter().for_each(|place| place.set_busy(true));
+        for place in &both {
+            place.set_busy(true);
+        }
         assert!(all.take_in(peer).is_none());
         both[1].set_busy(false);
         assert!(all.take_in(peer).is_some());

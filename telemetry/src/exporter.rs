@@ -149,7 +149,8 @@ impl Exporter {
             return;
         }
         self.logged = Some(Instant::now());
-        let (failed, overflowed) = (std::mem::take(&mut self.failed), self.overflowed.swap(0, Ordering::Relaxed));
+        let failed = std::mem::take(&mut self.failed);
+        let overflowed = self.overflowed.swap(0, Ordering::Relaxed);
         tracing::warn!(endpoint = %self.endpoint, failed, overflowed, reason = failure, "spans were dropped");
     }
 }
@@ -252,7 +253,8 @@ mod tests {
         assert_eq!(value(resource, "service.instance.id")["stringValue"], "pod-1");
         let spans = spans(&received);
         assert_eq!(spans.iter().map(|s| s["name"].as_str().unwrap()).collect::<Vec<_>>(), ["observe", "reconcile"]);
-        let (inner, outer) = (&spans[0], &spans[1]);
+        let inner = &spans[0];
+        let outer = &spans[1];
         assert_eq!(inner["traceId"], outer["traceId"]);
         assert_eq!(inner["parentSpanId"], outer["spanId"]);
         assert!(outer.get("parentSpanId").is_none());
@@ -299,7 +301,11 @@ mod tests {
         let subscriber = tracing_subscriber::registry().with(layer);
         tracing::subscriber::with_default(subscriber, || {
             let long = tracing::info_span!("long");
-            long.in_scope(|| (0..EVENTS_MAX + 5).for_each(|n| tracing::info!(n, "line")));
+            long.in_scope(|| {
+                for n in 0..EVENTS_MAX + 5 {
+                    tracing::info!(n, "line");
+                }
+            });
             drop(long);
             for _ in 0..QUEUE_SPANS_MAX + 9 {
                 tracing::info_span!("short").in_scope(|| {});

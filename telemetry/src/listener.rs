@@ -122,7 +122,8 @@ impl Service<SocketAddr> for Admission {
             self.observer.dropped();
             return ready(Err(io::Error::other("too many requests in progress")));
         };
-        let (router, permit) = (self.router.clone(), Arc::new(permit));
+        let router = self.router.clone();
+        let permit = Arc::new(permit);
         ready(Ok(Session { router, peer, permit, certificate: None, opened: Instant::now(), age_max: self.limits.age }))
     }
 }
@@ -154,7 +155,8 @@ impl Service<Request<Incoming>> for Session {
         }
         let busy = Arc::new(OnceLock::new());
         let request = request.map(|body| Upload { body, place: self.permit.clone(), busy: busy.clone() }.begin());
-        let (response, is_expired) = (self.router.call(request), self.opened.elapsed() >= self.age_max);
+        let response = self.router.call(request);
+        let is_expired = self.opened.elapsed() >= self.age_max;
         Box::pin(async move {
             let mut response = response.await?;
             drop(busy);
@@ -219,7 +221,8 @@ impl Accept<TcpStream, Session> for PlainAcceptor {
     fn accept(&self, stream: TcpStream, session: Session) -> Self::Future {
         // Don't delay small responses.
         let _unimportant: io::Result<()> = stream.set_nodelay(true);
-        let (permit, observer) = (session.permit.clone(), self.observer.clone());
+        let permit = session.permit.clone();
+        let observer = self.observer.clone();
         let evicted: BoxFuture<()> = Box::pin(async move { permit.closed().await });
         observer.opened();
         ready(Ok((LimitedStream { stream, evicted: Some(evicted), stall: self.stall, stalled: None, observer }, session)))

@@ -75,7 +75,8 @@ fn the_tests_of_one_crate_reuse_what_the_workspace_has_built() {
     let mut command = Command::new(env!("CARGO"));
     command.args("build --workspace --bins --tests --locked -Zunstable-options --unit-graph".split(' ')).current_dir(ROOT);
     let graph: Value = serde_json::from_slice(&command.env("RUSTC_BOOTSTRAP", "1").output().unwrap().stdout).unwrap();
-    let (units, roots) = (graph["units"].as_array().unwrap(), graph["roots"].as_array().unwrap());
+    let units = graph["units"].as_array().unwrap();
+    let roots = graph["roots"].as_array().unwrap();
     let below = |roots: &[&Value]| {
         let mut seen = BTreeSet::new();
         for root in roots {
@@ -84,12 +85,13 @@ fn the_tests_of_one_crate_reuse_what_the_workspace_has_built() {
         seen
     };
     let unit = |root: &Value| &units[root.as_u64().unwrap() as usize];
-    let (all, linked) =
-        (below(&Vec::from_iter(roots)), roots.iter().find(|root| unit(root)["target"]["name"] == "linked").unwrap());
+    let all = below(&Vec::from_iter(roots));
+    let linked = roots.iter().find(|root| unit(root)["target"]["name"] == "linked").unwrap();
     for root in roots {
         let own = below(&[root, linked]);
         if let Some((at, _)) = own.iter().find(|(at, _)| all.contains(&(*at, false)) && !own.contains(&(*at, false))) {
-            let (missing, package) = (&units[*at]["pkg_id"], &unit(root)["pkg_id"]);
+            let missing = &units[*at]["pkg_id"];
+            let package = &unit(root)["pkg_id"];
             panic!("the tests of {package} compile {missing} again: add it to the dev-dependencies of features/Cargo.toml");
         }
     }

@@ -116,7 +116,8 @@ impl Comparison {
         let (restore, stored): (RestorePlan, _) = if holds_state(&arguments.old) {
             let (copy, stored) = open_stored(console, &arguments.old).map_err(alone)?;
             let previous = arguments.consent.previous.as_deref().map(|path| previous_job(path, &given, stored.shape().cores));
-            (options.previous, options.is_savepoint) = (previous.transpose().map_err(alone)?, copy.is_savepoint());
+            options.previous = previous.transpose().map_err(alone)?;
+            options.is_savepoint = copy.is_savepoint();
             let restore = planner.plan_restore(&file.sql, planner.plan(&file.sql), Some(&stored), &options);
             (restore.map_err(in_new)?, Some((stored.version(), stored.shape())))
         } else {

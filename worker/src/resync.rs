@@ -50,7 +50,8 @@ pub(crate) fn run(console: &Console, arguments: &ResyncArgs) -> Exit {
 fn only_meaning(job: &Path) -> Result<PathBuf, Diagnostic> {
     let checkpoints = checkpoints_of(job)?;
     if job.is_dir() && job.canonicalize().ok() != checkpoints.canonicalize().ok() {
-        let (name, other) = (job.display(), checkpoints.display());
+        let name = job.display();
+        let other = checkpoints.display();
         return Err(Diagnostic::new(Code::InvalidConfig, format!("'{name}' is both a folder and a running job"))
             .hint(format!("write ./{name} for the folder, or {other} for the job")));
     }

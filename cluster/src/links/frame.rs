@@ -29,7 +29,8 @@ fn check_length(bytes: usize) -> Result<(), LinkError> {
 /// Reads the next frame, skipping pings. `silence` limits the time without a byte, not the time for a frame.
 pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin), silence: Duration) -> Result<Vec<u8>, LinkError> {
     loop {
-        let (mut header, mut filled) = ([0; HEADER_BYTES], 0);
+        let mut header = [0; HEADER_BYTES];
+        let mut filled = 0;
         while filled < HEADER_BYTES {
             filled += some_bytes(stream.read(&mut header[filled..]), silence).await?;
         }

@@ -52,7 +52,8 @@ pub(crate) struct LinkNetwork {
 
 impl LinkNetwork {
     pub fn new(context: Arc<Context>, runtime: Option<Handle>) -> Self {
-        let (expected, tasks) = (watch::Sender::default(), watch::Sender::new(()));
+        let expected = watch::Sender::default();
+        let tasks = watch::Sender::new(());
         Self { context, runtime, expected, closed: CancellationToken::new(), tasks, counters: Arc::default() }
     }
 
@@ -90,13 +91,15 @@ pub(crate) struct SeatNetwork {
 
 impl Network for SeatNetwork {
     fn connect(&self, run: u64, receiver: Arc<dyn Receiver>) -> Arc<dyn Links> {
-        let (network, own) = (&self.network, self.seat);
+        let network = &self.network;
+        let own = self.seat;
         let closed = network.closed.child_token();
         let mut queues: Vec<_> = network.context.peers.iter().map(|_| None).collect();
         if let Some(runtime) = &network.runtime {
             let _entered = runtime.enter();
             // A new lease ends the run, so these are the run's unless it is over.
-            let (state, mut slots) = (network.context.log.state(), BTreeMap::new());
+            let state = network.context.log.state();
+            let mut slots = BTreeMap::new();
             for peer in (0..network.context.peers.len()).filter(|peer| *peer != own) {
                 let incoming = (peer < own).then(|| {
                     let (slot, incoming) = oneshot::channel();
@@ -108,7 +111,9 @@ impl Network for SeatNetwork {
                     receiver
                 });
                 let host = state.leases[peer].map_or(peer, |lease| usize::from(lease.worker));
-                let (context, counters, task) = (network.context.clone(), network.counters.clone(), network.tasks.subscribe());
+                let context = network.context.clone();
+                let counters = network.counters.clone();
+                let task = network.tasks.subscribe();
                 let link = Link { context, counters, run, own, peer, host, receiver: receiver.clone(), closed: closed.clone() };
                 runtime.spawn(async move {
                     link.run(incoming, queue).await;

@@ -92,7 +92,9 @@ impl Writer {
         let mut bytes = Vec::with_capacity(4 + head.len() + self.tail.iter().map(Bytes::len).sum::<usize>());
         bytes.extend_from_slice(&(head.len() as u32).to_le_bytes());
         bytes.extend_from_slice(head);
-        self.tail.iter().for_each(|blob| bytes.extend_from_slice(blob));
+        for blob in &self.tail {
+            bytes.extend_from_slice(blob);
+        }
         bytes.into()
     }
 }

@@ -87,7 +87,9 @@ fn failed(context: &Context, error: impl std::fmt::Display) -> Error {
 
 /// Spares a new group the election timeout: its first worker asks for votes as soon as a quorum can give them.
 async fn elect_first_leader(context: &Context, raft: &Raft) -> Infallible {
-    context.others().for_each(|peer| peer.greet.notify_one());
+    for peer in context.others() {
+        peer.greet.notify_one();
+    }
     let is_first = (0..context.identity.ordinal).all(|worker| context.was_absent(worker));
     while is_first && raft.metrics().borrow_watched().current_term == 0 {
         let running = context.others().filter(|peer| peer.state().runs_raft).map(|peer| peer.ordinal);
@@ -104,7 +106,8 @@ async fn elect_first_leader(context: &Context, raft: &Raft) -> Infallible {
 /// Keeps the status current and the log small. Returns when Raft has stopped.
 async fn follow(context: &Context, raft: &Raft, store: &Store, leader: &watch::Sender<Option<(u64, usize)>>) -> Error {
     let mut receiver = raft.metrics();
-    let (mut last_leader, mut last_positions) = (None, None);
+    let mut last_leader = None;
+    let mut last_positions = None;
     loop {
         let metrics = receiver.borrow_watched().clone();
         if let Err(fatal) = &metrics.running_state {

@@ -29,7 +29,8 @@ impl<D: Device> Journal<D> {
     pub fn open(device: D, salt: u64) -> io::Result<(Self, Contents)> {
         let mut contents = Contents::default();
         let mut partial: Option<Vec<u8>> = None;
-        let (mut has_base, mut malformed) = (false, None);
+        let mut has_base = false;
+        let mut malformed = None;
         let options = WalOptions { segment_bytes: SEGMENT_BYTES, ..WalOptions::new(salt) };
         let wal = Wal::open(device, options, |_, entry| {
             let WalEntry::Record([flags, chunk @ ..]) = entry else { return };
@@ -61,7 +62,8 @@ impl<D: Device> Journal<D> {
 
     /// Appends a record. It is durable after the next [`Self::sync`].
     pub fn append(&mut self, record: &Record) -> Result<(), WalError> {
-        let (start, bytes) = (self.wal.tail(), record.encode());
+        let start = self.wal.tail();
+        let bytes = record.encode();
         let count = bytes.len().div_ceil(CHUNK_BYTES);
         for (index, chunk) in bytes.chunks(CHUNK_BYTES).enumerate() {
             let flags = if index == 0 { FIRST } else { 0 } | if index + 1 == count { LAST } else { 0 };

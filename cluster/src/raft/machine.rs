@@ -35,7 +35,8 @@ impl Machine {
     }
 
     fn restore(&mut self, state: State, meta: SnapshotMeta) {
-        (self.state, self.meta) = (Arc::new(state), meta);
+        self.state = Arc::new(state);
+        self.meta = meta;
         self.log.publish(self.state.clone());
     }
 }

@@ -65,7 +65,8 @@ impl Request {
         let (head, mut reader) = Reader::new(bytes)?;
         let request = match codec::decode(&head)? {
             Head::Append { vote, previous, commit, entries } => {
-                let (prev_log_id, entries) = (previous.map(LogId::from), reader.entries(entries)?);
+                let prev_log_id = previous.map(LogId::from);
+                let entries = reader.entries(entries)?;
                 let first = prev_log_id.map_or(0, |id| u128::from(id.index) + 1);
                 if !entries.iter().zip(first..).all(|(entry, index)| u128::from(entry.log_id.index) == index) {
                     return Err(Malformed("its entries are not consecutive"));

@@ -39,8 +39,10 @@ fn unexpected() -> Unreachable<Types> {
 type Appended = Result<AppendEntriesResponse<Types>, Unreachable<Types>>;
 
 async fn append(client: Client, request: AppendEntriesRequest<Types>) -> Appended {
-    let (peer, vote) = (client.peer(), request.vote);
-    let (start, commit) = (request.prev_log_id.next_index(), request.leader_commit.next_index());
+    let peer = client.peer();
+    let vote = request.vote;
+    let start = request.prev_log_id.next_index();
+    let commit = request.leader_commit.next_index();
     let end = start + request.entries.len() as u64;
     let acknowledged = peer.acknowledged(vote);
     let Reply::Append(response) = call(&client, &Request::Append(request)).await? else { return Err(unexpected()) };

@@ -148,7 +148,8 @@ impl RaftLogReader<Types> for Store {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let inner = lock(&self.inner);
-        let (mut entries, mut bytes) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         // If `start` was purged meanwhile, this returns nothing, which openraft tolerates, rather than a batch with a gap.
         for entry in (start..end).map_while(|index| inner.contents.entries.get(&index)) {
             bytes += payload_bytes(entry);

@@ -65,7 +65,9 @@ fn requests() {
     for request in requests {
         let valid = request.encode();
         assert_eq!(format!("{:?}", Request::decode(valid.clone()).unwrap()), format!("{request:?}"));
-        mutations(&valid).for_each(|bytes| drop(Request::decode(bytes)));
+        for bytes in mutations(&valid) {
+            _ = Request::decode(bytes);
+        }
     }
     assert!(Request::decode(append(vec![entry(2, 6, 0)]).encode()).is_err());
     assert!(Request::decode(Request::Propose(Bytes::from_static(b"no proposal")).encode()).is_err());
@@ -74,7 +76,9 @@ fn requests() {
 #[test]
 fn snapshots() {
     let mut state = State::new(1);
-    proposals().into_iter().for_each(|proposal| state.apply(proposal));
+    for proposal in proposals() {
+        state.apply(proposal);
+    }
     let valid = codec::encode(&state);
     assert_eq!(codec::decode::<State>(&valid).unwrap(), state);
     assert!(mutations(&valid).filter(|bytes| codec::decode::<State>(bytes).is_err()).count() > 0);

@@ -12,8 +12,10 @@ use super::peers::group_id;
 fn the_seat_of_a_lost_leader_moves_and_returns_within_the_group() {
     let mut job = Job::with_failover(3);
     job.run(1);
-    let (lost, group) = (job.leader(), group_id(&job, 0));
-    let (heir, mut holders) = (if lost == 2 { 1 } else { 2 }, [0, 1, 2]);
+    let lost = job.leader();
+    let group = group_id(&job, 0);
+    let heir = if lost == 2 { 1 } else { 2 };
+    let mut holders = [0, 1, 2];
     holders[lost] = heir;
     job.stop(lost);
     let state = job.await_holders(&holders);
@@ -36,7 +38,9 @@ fn emptied_volumes_get_a_new_group_once_all_workers_answer() {
     }
     wait_until("both seats to move", || job.node(2).log().state().leases.iter().flatten().all(|lease| lease.worker > 1));
     job.start(0);
-    (2..5).for_each(|worker| drop(wait_for("a refusal", || job.refusal(worker, 0))));
+    for worker in 2..5 {
+        wait_for("a refusal", || job.refusal(worker, 0));
+    }
     let ticket = job.join(2);
     wait_until("a commit", || job.node(3).log().state().members[2].ticket == Some(ticket));
     assert!(job.healthy() == [0, 2, 3, 4] && job.node(0).context.raft.get().is_none());
@@ -86,7 +90,9 @@ fn a_majority_of_emptied_volumes_and_a_missing_log_get_a_new_group() {
         job.stop(worker);
         fs::remove_dir_all(job.directory(worker)).unwrap();
     }
-    [0, 1].into_iter().for_each(|worker| job.start(worker));
+    for worker in [0, 1] {
+        job.start(worker);
+    }
     job.await_holders(&[0, 1, 2]);
 
     let group = group_id(&job, 0);

@@ -32,7 +32,9 @@ fn one_worker_applies_proposals_in_order_and_starts_anew() {
         assert_eq!((job.node(0).incarnation(), job.node(0).log().state().applied), (incarnation, 0));
         // Each step counts only after the one before it.
         let ticket = job.join(0);
-        steps(20).into_iter().for_each(|(_, command)| job.propose(0, ticket, command));
+        for (_, command) in steps(20) {
+            job.propose(0, ticket, command);
+        }
         assert_eq!(job.agree(|state| state.complete == 20).run, 1);
         assert_eq!((job.leader(), logs(&job.directory(0)).len()), (0, 1));
         job.stop(0);
@@ -87,7 +89,9 @@ fn a_restarted_group_replays_its_snapshot_and_log() {
     job.start_all();
     let before = job.run(3);
     job.stop_all();
-    (0..3).for_each(|worker| job.start_with(worker, |config| config.checkpoint = 3));
+    for worker in 0..3 {
+        job.start_with(worker, |config| config.checkpoint = 3);
+    }
     let after = job.agree(|state| state.applied >= before.applied);
     assert_eq!((&after.checkpoint, after.phase, job.healthy().len()), (&before.checkpoint, Phase::Run, 3));
 }
@@ -126,7 +130,9 @@ fn nothing_is_committed_without_a_quorum() {
     let before = job.commit(0);
     let leader = job.leader();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    others.into_iter().for_each(|worker| job.stop(worker));
+    for worker in others {
+        job.stop(worker);
+    }
     let ticket = job.join(leader);
     wait_until("missing peers", || job.node(leader).status().peers.iter().all(|peer| peer.missing_since.is_some()));
     let state = job.node(leader).log().wait(u64::MAX, Duration::from_millis(500));
@@ -144,7 +150,9 @@ fn workers_after_the_fifth_are_learners() {
         assert_eq!(job.node(worker).status().role == Role::Learner, worker >= 5);
     }
     // Three of seven are a quorum of the voters.
-    [0, 1, 5, 6].into_iter().for_each(|worker| job.stop(worker));
+    for worker in [0, 1, 5, 6] {
+        job.stop(worker);
+    }
     job.commit(4);
     job.start_with(6, |config| config.checkpoint = 1);
     job.commit(6);
@@ -167,13 +175,9 @@ fn host_names_are_resolved() {
     let mut job = Job::new(2);
     for worker in 0..2 {
         job.start_with(worker, |config| {
-            config
-                .peers
-                .as_mut()
-                .unwrap()
-                .addresses
-                .iter_mut()
-                .for_each(|address| *address = address.replace("127.0.0.1", "localhost"));
+            for address in &mut config.peers.as_mut().unwrap().addresses {
+                *address = address.replace("127.0.0.1", "localhost");
+            }
         });
     }
     job.commit(1);
@@ -183,7 +187,9 @@ fn host_names_are_resolved() {
 fn the_largest_entry_replicates_and_a_larger_one_fails_the_node() {
     let mut job = Job::new(2);
     // On a busy machine the entry takes longer than the usual timeout, and each election would have it sent again.
-    (0..2).for_each(|worker| job.start_with(worker, |config| config.election_ms = (20_000, 30_000)));
+    for worker in 0..2 {
+        job.start_with(worker, |config| config.election_ms = (20_000, 30_000));
+    }
     job.commit(0);
     let follower = 1 - job.leader();
     let ticket = job.join_with_plan(follower, "p".repeat(ENTRY_BYTES_MAX - 1024));
@@ -227,7 +233,9 @@ fn the_queue_of_proposals_is_bounded() {
     }
     assert!(job.node(0).status().pending_proposals <= 20);
     assert_eq!(job.node(0).failure(), None);
-    (0..PENDING_MAX).for_each(|_| job.propose(0, Ticket::default(), Command::Leave));
+    for _ in 0..PENDING_MAX {
+        job.propose(0, Ticket::default(), Command::Leave);
+    }
     assert!(matches!(job.failure(0), Error::RaftFailed(_)));
     assert_eq!(job.node(0).status().pending_proposals, PENDING_MAX);
 }

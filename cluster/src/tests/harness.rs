@@ -209,7 +209,8 @@ impl Job {
 
     pub fn config(&self, worker: usize) -> Config {
         let mut config = Config::new("orders", self.epoch, "1.0", self.directory(worker));
-        (config.snapshot_entries, config.link_timeout) = (self.snapshot_entries, self.link_timeout);
+        config.snapshot_entries = self.snapshot_entries;
+        config.link_timeout = self.link_timeout;
         config.failover_timeout = self.failover_timeout;
         let addresses = self.listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect();
         let listener = self.listeners[worker].try_clone().unwrap();
@@ -229,7 +230,9 @@ impl Job {
     }
 
     pub fn start_all(&mut self) {
-        (0..self.nodes.len()).for_each(|worker| self.start(worker));
+        for worker in 0..self.nodes.len() {
+            self.start(worker);
+        }
     }
 
     /// Stops a worker. Its port closes new connections.
@@ -244,7 +247,9 @@ impl Job {
     }
 
     pub fn stop_all(&mut self) {
-        (0..self.nodes.len()).for_each(|worker| self.stop(worker));
+        for worker in 0..self.nodes.len() {
+            self.stop(worker);
+        }
     }
 
     pub fn node(&self, worker: usize) -> &Node {

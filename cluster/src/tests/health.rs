@@ -22,11 +22,12 @@ struct World {
 
 impl World {
     fn new(workers: usize) -> Self {
-        let (mut state, now) = (State::new(workers), Instant::now());
+        let mut state = State::new(workers);
+        let now = Instant::now();
         state.has_checkpointed = true;
         let judge = Judge::new(0, workers, Duration::from_secs(TIMEOUT_SECONDS), &[], now);
-        let (reports, presences) =
-            (vec![Report::default(); workers], vec![Presence::Ready { process: 1, takes_guests: true }; workers]);
+        let reports = vec![Report::default(); workers];
+        let presences = vec![Presence::Ready { process: 1, takes_guests: true }; workers];
         let mut world = Self { judge, state, reports, presences, now, stuck: Vec::new(), excluded: Vec::new() };
         world.after(1);
         world
@@ -36,9 +37,11 @@ impl World {
     fn after(&mut self, seconds: u64) -> Vec<u16> {
         for _ in 0..seconds {
             self.now += Duration::from_secs(1);
-            let (state, mut presences) = (&mut self.state, self.presences.clone());
-            (state.phase, state.started_us, state.complete) =
-                (Phase::Run, Some(0), state.complete + u64::from(self.stuck.is_empty()));
+            let state = &mut self.state;
+            let mut presences = self.presences.clone();
+            state.phase = Phase::Run;
+            state.started_us = Some(0);
+            state.complete += u64::from(self.stuck.is_empty());
             for (seat, member) in state.members.iter_mut().enumerate() {
                 member.has_reported = !self.stuck.is_empty() && !self.stuck.contains(&seat);
             }
@@ -56,7 +59,8 @@ impl World {
 fn a_worker_without_the_bucket_returns_after_a_probation_that_grows() {
     let mut world = World::new(3);
     for probation in [30, 60] {
-        (world.reports[2].health.fault, world.stuck) = (Some(Fault::Bucket), vec![2]);
+        world.reports[2].health.fault = Some(Fault::Bucket);
+        world.stuck = vec![2];
         assert_eq!(world.after(TIMEOUT_SECONDS), [0, 1, 2]);
         assert_eq!((world.after(1), &world.excluded), (vec![0, 1, 1], &vec![(2, Fault::Bucket)]));
         assert_eq!(world.after(500), [0, 1, 1]);
@@ -72,12 +76,16 @@ fn nobody_is_replaced_if_most_have_the_same_trouble_or_the_job_does_not_mind() {
     world.reports[2].unreachable = vec![1];
     assert_eq!(world.after(1000), [0, 1, 2]);
     world.reports = vec![Report::default(); 3];
-    (1..3).for_each(|worker| world.reports[worker].health.fault = Some(Fault::Bucket));
+    for worker in 1..3 {
+        world.reports[worker].health.fault = Some(Fault::Bucket);
+    }
     world.stuck = vec![2];
     assert_eq!(world.after(1000), [0, 1, 2]);
-    (world.reports, world.stuck) = (vec![Report::default(); 3], vec![1, 2]);
+    world.reports = vec![Report::default(); 3];
+    world.stuck = vec![1, 2];
     assert_eq!(world.after(1000), [0, 1, 2]);
-    (world.reports[2].health.waits_for_connector, world.stuck) = (true, vec![2]);
+    world.reports[2].health.waits_for_connector = true;
+    world.stuck = vec![2];
     assert_eq!(world.after(1000), [0, 1, 2]);
 }
 
@@ -92,7 +100,9 @@ fn the_fewest_workers_are_left_out_for_broken_links() {
     ];
     for (links, expected) in cases {
         let mut world = World::new(5);
-        links.iter().for_each(|(from, to)| world.reports[*from].unreachable.push(*to));
+        for (from, to) in links {
+            world.reports[*from].unreachable.push(*to);
+        }
         world.stuck = expected.to_vec();
         let holders = world.after(1000);
         assert_eq!(Vec::from_iter((0..5).filter(|worker| !holders.contains(&(*worker as u16)))), expected, "{links:?}");
@@ -116,7 +126,8 @@ fn a_late_worker_is_replaced_once_and_the_deadline_grows() {
 #[test]
 fn a_stuck_core_counts_although_no_worker_has_reached_the_barrier() {
     let mut world = World::new(3);
-    (world.reports[2].health.fault, world.stuck) = (Some(Fault::StuckCore), vec![0, 1, 2]);
+    world.reports[2].health.fault = Some(Fault::StuckCore);
+    world.stuck = vec![0, 1, 2];
     assert_eq!(world.after(TIMEOUT_SECONDS + 1), [0, 1, 1]);
 }
 
@@ -132,7 +143,8 @@ fn a_probation_ends_when_the_worker_is_needed() {
 #[test]
 fn a_faulty_worker_keeps_its_seat_if_nobody_can_take_over() {
     let mut world = World::new(3);
-    (world.reports[2].health.fault, world.stuck) = (Some(Fault::Volume), vec![2]);
+    world.reports[2].health.fault = Some(Fault::Volume);
+    world.stuck = vec![2];
     world.presences.fill(Presence::Ready { process: 1, takes_guests: false });
     assert_eq!((world.after(100), &world.excluded), (vec![0, 1, 2], &vec![(2, Fault::Volume)]));
     world.presences[2] = Presence::Ready { process: 2, takes_guests: false };

@@ -52,7 +52,8 @@ impl End {
 }
 
 fn pair(job: &Job, run: u64) -> (End, End) {
-    let (first, second) = (End::new(job, 0, run), End::new(job, 1, run));
+    let first = End::new(job, 0, run);
+    let second = End::new(job, 1, run);
     assert_eq!((first.next(), second.next()), (Event::Connected(1), Event::Connected(0)));
     (first, second)
 }
@@ -105,7 +106,9 @@ fn frames_arrive_in_order_between_all_workers() {
             let links = end.links.clone();
             scope.spawn(move || {
                 for number in 0..FRAMES {
-                    others.clone().for_each(|to| links.send(to, payload(worker, to, number)));
+                    for to in others.clone() {
+                        links.send(to, payload(worker, to, number));
+                    }
                 }
             });
             scope.spawn(move || {

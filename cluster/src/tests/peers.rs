@@ -20,7 +20,8 @@ pub fn send(job: &Job, worker: usize, tls: Arc<ClientConfig>, request: &str) -> 
     let socket = TcpStream::connect(job.listeners[worker].local_addr().unwrap()).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
     let mut stream = StreamOwned::new(ClientConnection::new(tls, worker_name()).unwrap(), socket);
-    let (mut head, mut byte) = (String::new(), [0]);
+    let mut head = String::new();
+    let mut byte = [0];
     let _ = stream.write_all(request.as_bytes());
     while !head.ends_with("\r\n\r\n") && stream.read_exact(&mut byte).is_ok() {
         head.push(byte[0].into());

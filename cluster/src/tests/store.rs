@@ -58,14 +58,17 @@ pub fn history(bytes: usize) -> Vec<Record> {
         Record::Snapshot(snapshot(id(1, 2))),
     ];
     let mut base = after(&records);
-    (base.entries, base.purged) = (base.entries.split_off(&3), Some(id(1, 2)));
+    base.entries = base.entries.split_off(&3);
+    base.purged = Some(id(1, 2));
     records.extend([Record::Base(base), Record::Entries(vec![entry(2, 4, 10)])]);
     records
 }
 
 fn after(records: &[Record]) -> Contents {
     let mut contents = Contents::default();
-    records.iter().for_each(|record| contents.apply(record.clone()));
+    for record in records {
+        contents.apply(record.clone());
+    }
     contents
 }
 
@@ -91,7 +94,8 @@ fn a_power_loss_at_any_operation_keeps_what_was_synced() {
         reopened.append(&Record::Vote(Vote::new(9, 0))).and_then(|()| reopened.sync()).unwrap();
         let (_, mut again) = Journal::open(reopened.device().crash(operation), 3).unwrap();
         assert_eq!(again.vote, Some(Vote::new(9, 0)));
-        (again.vote, again.progress.term) = (found.vote, found.progress.term);
+        again.vote = found.vote;
+        again.progress.term = found.progress.term;
         assert!(is_same(&again, &found));
         if !journal.device().is_off() {
             assert!(operation > records.len() as u64 && found.progress.entries == 6);

@@ -12,8 +12,10 @@ use crate::{corrected, is_recording, releases_with, tiderace};
 #[test]
 fn expressions_give_the_values_of_a_release() {
     for release in releases_with("answers") {
-        let (file, known) = (release.join("answers"), corrected(&release, "answer"));
-        let (mut today, mut changed) = (String::new(), Vec::new());
+        let file = release.join("answers");
+        let known = corrected(&release, "answer");
+        let mut today = String::new();
+        let mut changed = Vec::new();
         for paragraph in fs::read_to_string(&file).unwrap().split("\n\n") {
             let (query, cases) = paragraph.split_once('\n').unwrap();
             let cases: Vec<_> = cases.lines().map(|line| line.rsplit_once(" => ").unwrap_or((line, ""))).collect();

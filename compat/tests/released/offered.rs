@@ -16,7 +16,8 @@ use crate::{corrected, is_recording, releases_with};
 /// The table rows of a generated page: the heading they stand under, and their cells.
 fn tables(page: &str) -> Vec<(String, Vec<String>)> {
     let text = fs::read_to_string(root().join("docs/reference").join(page)).unwrap();
-    let (mut heading, mut rows) = (String::new(), Vec::new());
+    let mut heading = String::new();
+    let mut rows = Vec::new();
     for line in text.lines() {
         if let Some(name) = line.strip_prefix("## ") {
             heading = name.replace('`', "").replace("Format ", "");
@@ -73,7 +74,9 @@ fn arguments(lines: &mut BTreeSet<String>, path: &str, command: &clap::Command) 
 fn values(lines: &mut BTreeSet<String>, path: &str, value: &Value) {
     match value {
         Value::Object(fields) if !fields.is_empty() => {
-            fields.iter().for_each(|(name, value)| values(lines, &format!("{path}.{name}"), value));
+            for (name, value) in fields {
+                values(lines, &format!("{path}.{name}"), value);
+            }
         }
         _ => drop(lines.insert(path.to_owned())),
     }

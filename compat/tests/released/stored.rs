@@ -115,7 +115,8 @@ fn jobs_killed_under_a_release_go_on() {
                 let (then, now) = change.split_once(" => ").unwrap();
                 expected = expected.replace(then, now);
             }
-            let (rows, expected): (Vec<&str>, Vec<&str>) = (rows.lines().collect(), expected.lines().collect());
+            let rows: Vec<&str> = rows.lines().collect();
+            let expected: Vec<&str> = expected.lines().collect();
             let missing: Vec<_> = expected.iter().filter(|line| !rows.contains(line)).take(5).collect();
             let extra: Vec<_> = rows.iter().filter(|line| !expected.contains(line)).take(5).collect();
             assert!(missing.is_empty() && extra.is_empty(), "{}\nwanted {missing:#?}\ngot {extra:#?}", job.display());

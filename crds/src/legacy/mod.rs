@@ -323,7 +323,8 @@ mod tests {
             "stateBudgetBytes": 6, "startedMs": 7,
         });
         let mut full = short.clone();
-        (full["noticesVersion"], full["checkpointsCompleted"]) = (json!(8), json!(9));
+        full["noticesVersion"] = json!(8);
+        full["checkpointsCompleted"] = json!(9);
         let reply: admin::FullStatusReply = from_value(full.clone()).unwrap();
         assert_eq!((to_value(&reply).unwrap(), to_value(&reply.status).unwrap()), (full, short));
     }

@@ -65,7 +65,8 @@ fn each_rule_refuses_what_it_is_for() {
 fn autoscale_needs_checkpoints_and_bounds_that_the_job_can_have() {
     let messages = |change: Value| {
         let mut job = job();
-        (job["spec"]["storage"], job["spec"]["autoscale"]) = (json!({"size": "1Gi"}), json!({"maxReplicas": 32}));
+        job["spec"]["storage"] = json!({"size": "1Gi"});
+        job["spec"]["autoscale"] = json!({"maxReplicas": 32});
         job["spec"].as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
         verdict(&from_value(job).unwrap())
     };

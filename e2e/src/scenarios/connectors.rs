@@ -104,7 +104,9 @@ async fn change_sends_the_old_outbox_first(ns: &Namespace, servers: &Servers, jo
     let records = servers.run("read copies 6", "").await?;
     let number = |line: &str| serde_json::from_str::<Value>(line).ok()?["after"]["n"].as_u64();
     let mut numbers: Vec<u64> = records.lines().filter_map(number).collect();
-    numbers.chunks_mut(3).for_each(<[u64]>::sort_unstable);
+    for chunk in numbers.chunks_mut(3) {
+        chunk.sort_unstable();
+    }
     ensure!(numbers == [11, 12, 13, 21, 22, 23], "the topic has {records}");
     has_unsent(job, 0).await
 }

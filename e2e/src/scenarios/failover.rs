@@ -81,7 +81,8 @@ pub(super) async fn pod(job: &Job, name: &str) -> Result<Pod> {
 /// Waits until the status and the metrics of the pod `witness` say that every worker's state has two copies.
 pub(super) async fn until_copied(job: &Job, witness: &str) -> Result<()> {
     until("every state has two copies", RECOVERY, async || {
-        let (pod, job) = (pod(job, witness).await?, job.get().await?);
+        let pod = pod(job, witness).await?;
+        let job = job.get().await?;
         let copies = (metric(&pod, "tiderace_copies").await?, metric(&pod, "tiderace_copies_wanted").await?);
         ensure!(copies == (2.0, 2.0), "{witness} reports {copies:?}");
         let workers = &job["status"]["workers"];
@@ -95,7 +96,8 @@ pub(super) async fn until_copied(job: &Job, witness: &str) -> Result<()> {
 /// Under load and with copies, one worker becomes three, four and then two, in the pods that they have. A container that is killed
 /// afterwards comes back as a worker of the new size.
 pub async fn rescales_keep_the_pods(ns: Namespace) -> Result<()> {
-    let (cluster, servers) = (ns.cluster(), prepare(&ns).await?);
+    let cluster = ns.cluster();
+    let servers = prepare(&ns).await?;
     let load = Load::start()?;
     let job = start_with(&ns, with(totals("", None), "/storage/copies", json!(2)), 1).await?;
     let processes = async |count: usize| {
@@ -111,7 +113,8 @@ pub async fn rescales_keep_the_pods(ns: Namespace) -> Result<()> {
         let after = processes(staying).await?;
         ensure!(after == before && status["workers"]["count"] == workers, "pods were {before:?} and are {after:?}: {status}");
     }
-    let (second, epoch) = (pod(&job, "totals-1").await?, job.get().await?["status"]["epoch"].clone());
+    let second = pod(&job, "totals-1").await?;
+    let epoch = job.get().await?["status"]["epoch"].clone();
     cluster.kill_in_pod(&second.uid().context("no uid")?, "tiderace")?;
     until("the container has restarted", RECOVERY, async || {
         ensure!(processes(2).await?.last() == Some(&(second.uid(), Some(1))), "not yet");
@@ -141,15 +144,18 @@ async fn until_vnodes(job: &Job, expected: [f64; 3]) -> Result<()> {
 /// drained: the others share its vnodes, and take an edit without it. In the end the job shrinks.
 pub async fn copies_outlive_a_lost_and_a_drained_node(ns: Namespace) -> Result<()> {
     const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
-    let (cluster, servers) = (ns.cluster(), prepare(&ns).await?);
-    let (load, job) = (light_load()?, autoscaled(with(apart(totals(COSTLY, None)), "/storage/copies", json!(2)), 2));
+    let cluster = ns.cluster();
+    let servers = prepare(&ns).await?;
+    let load = light_load()?;
+    let job = autoscaled(with(apart(totals(COSTLY, None)), "/storage/copies", json!(2)), 2);
     // It keeps its third worker until the faults are over.
     let job = start_with(&ns, with(job, "/autoscale/scaleDownDelaySeconds", json!(3600)), 2).await?;
     grow(&job, &load, 3).await?;
     lighten(&load);
     until_copied(&job, "totals-1").await?;
     let get_volume = ["-n", ns.name(), "get", "pvc", "work-totals-0", "-o", "jsonpath={.spec.volumeName}"];
-    let (node, volume) = (node_of(&pod(&job, "totals-0").await?)?, cluster.kubectl(&get_volume).await?.trim().to_owned());
+    let node = node_of(&pod(&job, "totals-0").await?)?;
+    let volume = cluster.kubectl(&get_volume).await?.trim().to_owned();
 
     cluster.run(&["node", "kill", &node]).await?;
     let outcome = async {
@@ -254,7 +260,8 @@ pub(super) async fn handed_back(job: &Job) -> Result<()> {
 /// The node of worker 0, which commits to PostgreSQL, is cut off while its pod runs on. When it is back, it undoes nothing
 /// that the others have written.
 pub async fn isolated_worker_fails_over(ns: Namespace) -> Result<()> {
-    let (cluster, servers) = (ns.cluster(), prepare(&ns).await?);
+    let cluster = ns.cluster();
+    let servers = prepare(&ns).await?;
     servers.run("postgres start", "").await?;
     servers.run("postgres sql", SCHEMA).await?;
     let load = Load::start()?;

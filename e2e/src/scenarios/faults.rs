@@ -85,7 +85,8 @@ pub async fn exceptions_outlive_the_process(ns: Namespace) -> Result<()> {
             ensure!(page.contains("TR-") && page.contains("count"), "it shows {page}");
             return Ok(());
         }
-        let (before, uid) = (job.restarts().await?, job.worker().await?.uid().context("no uid")?);
+        let before = job.restarts().await?;
+        let uid = job.worker().await?.uid().context("no uid")?;
         ns.cluster().kill_in_pod(&uid, "tiderace")?;
         until("the container has restarted", secs(60), async || {
             let now = job.restarts().await?;

@@ -67,7 +67,8 @@ pub async fn foreign_labelled_objects_are_kept(ns: Namespace) -> Result<()> {
     .await?;
     for (object, uid) in theirs.iter().zip(&uids) {
         let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
-        let (kind, name) = (text("/kind"), text("/metadata/name"));
+        let kind = text("/kind");
+        let name = text("/metadata/name");
         let now = ns.get(text("/apiVersion"), kind, name).await.with_context(|| format!("the {kind} {name} is gone"))?;
         ensure!(now["metadata"]["uid"] == *uid && now["metadata"]["deletionTimestamp"].is_null(), "the {kind} {name} is {now}");
         let asked = now.pointer("/spec/resources/requests/storage");

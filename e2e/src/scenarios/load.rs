@@ -50,7 +50,8 @@ impl Load {
         let mut producer = Servers::command("write-keyed orders").stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
         let is_over = Arc::new(AtomicBool::new(false));
         let burst = Arc::new(AtomicU64::new(BURST.0));
-        let (seen, size) = (Arc::clone(&is_over), Arc::clone(&burst));
+        let seen = Arc::clone(&is_over);
+        let size = Arc::clone(&burst);
         let task = tokio::task::spawn_blocking(move || {
             let mut input = producer.stdin.take().context("no stdin")?;
             for id in (orders(&totals) + 1..).take_while(|_| !seen.load(Ordering::Relaxed)) {
@@ -132,7 +133,8 @@ mod tests {
     fn repeated_output_is_noticed() {
         let records =
             |counts: &[u64]| counts.iter().map(|n| json!({"customer": 7, "n": n, "ids": 9}).to_string() + "\n").collect();
-        let (growing, repeated): (String, String) = (records(&[1, 3]), records(&[1, 3, 3, 4]));
+        let growing: String = records(&[1, 3]);
+        let repeated: String = records(&[1, 3, 3, 4]);
         assert_eq!(totals_of(&growing).unwrap(), Totals::from([(7, (3, 9))]));
         assert!(totals_of(&repeated).is_err());
     }

@@ -228,7 +228,8 @@ pub async fn io_uring_by_seccomp_profile(ns: Namespace) -> Result<()> {
     let nodes = Api::<Node>::all(ns.client()).list(&ListParams::default()).await?.items;
     for node in &nodes {
         for (file, profile) in [(&source, ALLOWED), (&other, REFUSED)] {
-            let (file, to) = (file.display().to_string(), format!("/var/lib/kubelet/seccomp/{profile}"));
+            let file = file.display().to_string();
+            let to = format!("/var/lib/kubelet/seccomp/{profile}");
             cluster.on_node(&node.name_any(), &["install", "-D", "-m", "0644", &file, &to]).await?;
         }
     }

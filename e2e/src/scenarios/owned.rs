@@ -65,7 +65,8 @@ pub async fn deleted_objects_come_back(ns: Namespace) -> Result<()> {
     .await?;
     job.ready("Running").await?;
     job.row(2).await?;
-    let (around, old_set) = (job.incarnation().await?, sets.get("owner").await?.uid());
+    let around = job.incarnation().await?;
+    let old_set = sets.get("owner").await?.uid();
     sets.delete(
         "owner",
         &DeleteParams { propagation_policy: Some(kube::api::PropagationPolicy::Orphan), ..DeleteParams::default() },
@@ -74,7 +75,8 @@ pub async fn deleted_objects_come_back(ns: Namespace) -> Result<()> {
     until("the StatefulSet is there again", READY, async || sets.get("owner").await.map(drop).map_err(Into::into)).await?;
     // The pod belongs to the old StatefulSet, is orphaned, and is then adopted by the new one.
     until("the same worker belongs to the new StatefulSet", secs(60), async || {
-        let (set, pod) = (sets.get("owner").await?.uid(), job.worker().await?);
+        let set = sets.get("owner").await?.uid();
+        let pod = job.worker().await?;
         ensure!(set != old_set, "the old StatefulSet still exists");
         ensure!(pod.owner_references().iter().any(|owner| Some(&owner.uid) == set.as_ref()), "it isn't adopted yet");
         ensure!(job.incarnation().await? == around, "a StatefulSet that went without its pods took the worker along");

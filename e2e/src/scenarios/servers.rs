@@ -30,7 +30,8 @@ impl Servers {
     }
 
     pub(super) async fn run(&self, words: &str, input: &str) -> Result<String> {
-        let (mut command, input) = (Self::command(words), input.to_owned());
+        let mut command = Self::command(words);
+        let input = input.to_owned();
         tokio::task::spawn_blocking(move || output_with_input(&mut command, &input)).await?
     }
 }

@@ -59,7 +59,8 @@ impl Client<'_> {
 
     /// Sends the `nth` order, and waits until the totals have exactly that many.
     async fn order(&self, nth: u32) -> Result<()> {
-        let (key, expected) = (format!("Idempotency-Key: {nth}"), format!("ann|{nth}|{:.2}", 12.5 * f64::from(nth)));
+        let key = format!("Idempotency-Key: {nth}");
+        let expected = format!("ann|{nth}|{:.2}", 12.5 * f64::from(nth));
         until(format!("the totals are {expected}"), secs(120), async || {
             self.curl("/v1/tables/orders", &["-H", &key, "-d", ORDER]).await?;
             let totals = self.psql("SELECT * FROM totals").await?;
@@ -110,7 +111,8 @@ async fn start(ns: &Namespace) -> Result<(Job, Client<'_>)> {
 
 /// While the node of worker 0 is drained, the Service leads to its standby.
 pub async fn clients_follow_a_failover(ns: Namespace) -> Result<()> {
-    let ((job, client), cluster) = (start(&ns).await?, ns.cluster());
+    let (job, client) = start(&ns).await?;
+    let cluster = ns.cluster();
     job.patch(json!({"replicas": 3, "storage": {"copies": 2}})).await?;
     job.ready_within("Running", secs(180)).await?;
     until_copied(&job, "shop-1").await?;

@@ -108,7 +108,8 @@ pub async fn edit_snapshot_and_restore(ns: Namespace) -> Result<()> {
     ensure!(snapshot["status"]["source"]["revision"] == first, "the snapshot is of another revision: {snapshot}");
 
     let waits = async {
-        let (pod, lossy) = (job.incarnation().await?, counter("counter", "GROUP BY n % 2"));
+        let pod = job.incarnation().await?;
+        let lossy = counter("counter", "GROUP BY n % 2");
         let text = printed(&ns, &["diff", "-f", "-"], Some(lossy.to_string()), 3).await?;
         let revision = text.trim_end().rsplit(' ').next().context("no revision")?;
         Job::apply(&ns, &lossy).await?;
@@ -208,7 +209,8 @@ async fn start_store(ns: &Namespace, servers: &Servers, store: &str) -> Result<(
 
 /// Starts the servers, and moves Tiderace's own pods off [`NODES`].
 pub(super) async fn prepare(ns: &Namespace) -> Result<Servers> {
-    let (cluster, servers) = (ns.cluster(), Servers::start(ns).await?);
+    let cluster = ns.cluster();
+    let servers = Servers::start(ns).await?;
     servers.run("kafka topic copies 2", "").await?;
     start_store(ns, &servers, "s3").await?;
 
@@ -280,7 +282,8 @@ async fn load_bad_image(cluster: &Cluster) -> Result<()> {
 
 /// Switches off the node of a worker while `meanwhile` runs, and then gives up its pod and its volume, as an administrator would.
 pub(super) async fn lose_node(ns: &Namespace, job: &Job, pod: &str, meanwhile: impl Future<Output = Result<()>>) -> Result<()> {
-    let (cluster, claim) = (ns.cluster(), format!("work-{pod}"));
+    let cluster = ns.cluster();
+    let claim = format!("work-{pod}");
     let node = node_of(job.pods().await?.iter().find(|found| found.name_any() == pod).context("the pod is missing")?)?;
     cluster.run(&["node", "kill", &node]).await?;
     let outcome = async {
@@ -319,7 +322,8 @@ pub(super) async fn check(load: Load, servers: &Servers) -> Result<()> {
 }
 
 async fn every_change(ns: &Namespace, is_in_s3: bool) -> Result<()> {
-    let (cluster, servers) = (ns.cluster(), prepare(ns).await?);
+    let cluster = ns.cluster();
+    let servers = prepare(ns).await?;
     load_bad_image(cluster).await?;
     let load = Load::start()?;
     let job = Job::apply(ns, &totals("", is_in_s3.then_some("first"))).await?;

@@ -95,7 +95,8 @@ async fn pod_uids(job: &Job) -> Result<BTreeSet<String>> {
 
 /// Under load the leader's process is killed, and then the leader's pod is deleted. Every order is counted once.
 pub async fn three_workers(ns: Namespace) -> Result<()> {
-    let (cluster, servers) = (ns.cluster(), Servers::start(&ns).await?);
+    let cluster = ns.cluster();
+    let servers = Servers::start(&ns).await?;
     let load = Load::start()?;
     let job = start_totals(&ns, 3).await?;
     let run = works_after(&job, 0.0).await?;
@@ -124,7 +125,8 @@ pub async fn three_workers(ns: Namespace) -> Result<()> {
 
 /// Under load the processes of two of five workers, one of them the leader, are killed together. Every order is counted once.
 pub async fn five_workers(ns: Namespace) -> Result<()> {
-    let (cluster, servers) = (ns.cluster(), Servers::start(&ns).await?);
+    let cluster = ns.cluster();
+    let servers = Servers::start(&ns).await?;
     let load = Load::start()?;
     // Each worker requests one core, the minimum, which every node of the test cluster has free.
     let job = start_totals(&ns, 5).await?;
@@ -142,14 +144,16 @@ pub async fn five_workers(ns: Namespace) -> Result<()> {
 
 /// The leader's node is cut off. The others elect a leader and wait, and no order is lost or repeated.
 pub async fn worker_cut_off(ns: Namespace) -> Result<()> {
-    let (cluster, servers) = (ns.cluster(), Servers::start(&ns).await?);
+    let cluster = ns.cluster();
+    let servers = Servers::start(&ns).await?;
     let load = Load::start()?;
     let job = start_totals(&ns, 3).await?;
     let run = works_after(&job, 0.0).await?;
     let nodes: BTreeSet<String> = job.pods().await?.iter().map(node_of).collect::<Result<_>>()?;
     ensure!(nodes.len() == 3, "the workers are on {nodes:?}");
     let (pod, _) = leader(&job, "").await?;
-    let (name, node) = (pod.name_any(), node_of(&pod)?);
+    let name = pod.name_any();
+    let node = node_of(&pod)?;
     operators_off(cluster, &node).await?;
     cluster.run(&["node", "partition", &node]).await?;
     let outcome = async {

@@ -127,7 +127,8 @@ impl DeltaBatch {
     pub fn take_front(&mut self, count: usize) -> Self {
         let left = self.num_rows() - count;
         let front = Self { rows: self.rows.slice(0, count), weights: self.weights.slice(0, count) };
-        (self.rows, self.weights) = (self.rows.slice(count, left), self.weights.slice(count, left));
+        self.rows = self.rows.slice(count, left);
+        self.weights = self.weights.slice(count, left);
         front
     }
 

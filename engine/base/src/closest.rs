@@ -18,7 +18,8 @@ pub fn closest<'c>(word: &str, choices: impl IntoIterator<Item = &'c str>) -> Op
 
 /// The optimal string alignment distance: insertions, deletions, substitutions and swaps of neighbours.
 fn edits(a: &str, b: &str) -> usize {
-    let (a, b): (Vec<char>, Vec<char>) = (a.chars().take(64).collect(), b.chars().take(64).collect());
+    let a: Vec<char> = a.chars().take(64).collect();
+    let b: Vec<char> = b.chars().take(64).collect();
     let mut rows = vec![vec![0usize; b.len() + 1]; a.len() + 1];
     for (i, row) in rows.iter_mut().enumerate() {
         row[0] = i;

@@ -56,7 +56,8 @@ impl SourceReader for Reader {
         if polled != SourcePoll::Finished || is_last {
             return Ok(polled);
         }
-        (self.reader, self.done) = (self.looping.source.planned().open(self.init)?, self.done + 1);
+        self.reader = self.looping.source.planned().open(self.init)?;
+        self.done += 1;
         Ok(SourcePoll::More)
     }
 }

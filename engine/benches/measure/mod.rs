@@ -83,7 +83,9 @@ pub fn run(plan: Result<JobPlan, Diagnostics>, cores: usize, sink: &str) {
 }
 
 fn measured(plan: JobPlan, cores: usize, sink: &str) -> Result<Figures, Missing> {
-    let (start_bytes, cpu, start) = (memory_bytes("VmRSS:"), cpu_time(), Instant::now());
+    let start_bytes = memory_bytes("VmRSS:");
+    let cpu = cpu_time();
+    let start = Instant::now();
     let interval_ms = plan.settings.tick.as_millis() as u64;
     if plan.settings.checkpoint_directory.is_some() {
         return Err(Missing::Failed("this benchmark takes no checkpoints; use make bench-state".to_owned()));
@@ -117,7 +119,8 @@ fn measured(plan: JobPlan, cores: usize, sink: &str) -> Result<Figures, Missing>
     };
     let cpu_seconds = (cpu_time() - cpu).as_secs_f64();
     let idle_ms = report.progress.cores.iter().map(|core| core.idle.as_millis()).collect();
-    let (core_rows, peak_bytes) = (job.rows_by_core(), memory_bytes("VmHWM:"));
+    let core_rows = job.rows_by_core();
+    let peak_bytes = memory_bytes("VmHWM:");
     Ok(Figures { seconds, cpu_seconds, idle_ms, core_rows, start_bytes, peak_bytes, state_bytes, rows, digest })
 }
 

@@ -138,8 +138,10 @@ impl Outbox {
         if magic != MAGIC {
             return Err(damaged("unsupported outbox format"));
         }
-        let (mut at, mut records) = (MAGIC.len() as u64, 0);
-        let (mut stored, mut plain) = (Vec::new(), Vec::new());
+        let mut at = MAGIC.len() as u64;
+        let mut records = 0;
+        let mut stored = Vec::new();
+        let mut plain = Vec::new();
         while at < piece.bytes {
             let mut head = [[0; 4]; 3];
             file.read_exact(head.as_flattened_mut()).map_err(failed)?;
@@ -161,7 +163,8 @@ impl Outbox {
                 let parts = behind.split_at_checked(u32::from_le_bytes(*length) as usize);
                 let (record, behind) = parts.ok_or_else(|| damaged("a record is longer than its block"))?;
                 each(record)?;
-                (rest, records) = (behind, records + 1);
+                rest = behind;
+                records += 1;
             }
         }
         if records == piece.records { Ok(()) } else { Err(damaged("records are missing")) }
@@ -245,7 +248,9 @@ impl OutboxWriter {
             return Err(Diagnostic::new(Code::RecordTooLong, message));
         }
         self.block.extend_from_slice(&(length as u32).to_le_bytes());
-        parts.iter().for_each(|part| self.block.extend_from_slice(part));
+        for part in parts {
+            self.block.extend_from_slice(part);
+        }
         self.records += 1;
         if self.block.len() >= BLOCK_BYTES { self.guarded(Self::write_block) } else { Ok(()) }
     }

@@ -118,7 +118,8 @@ impl Call<'_> {
 
     /// Calls `each` for every row, with `None` if an argument is NULL.
     pub(crate) fn each_row(&self, each: &mut dyn FnMut(Option<Row<'_>>) -> Result<()>) -> Result<()> {
-        let (mut args, mut nulls) = (Vec::with_capacity(self.arity()), None);
+        let mut args = Vec::with_capacity(self.arity());
+        let mut nulls = None;
         for at in 0..self.arity() {
             nulls = NullBuffer::union(nulls.as_ref(), self.nulls(at).as_ref());
             args.push(match self.data_type(at) {
@@ -133,7 +134,8 @@ impl Call<'_> {
 
     /// A column of the strings that `write` appends to an empty buffer. It returns false for NULL.
     pub(crate) fn map_to_text(&self, write: &mut dyn FnMut(Row<'_>, &mut String) -> Result<bool>) -> Result<ArrayRef> {
-        let (mut out, mut buffer) = (StringViewBuilder::with_capacity(self.rows), String::new());
+        let mut out = StringViewBuilder::with_capacity(self.rows);
+        let mut buffer = String::new();
         self.each_row(&mut |row| {
             buffer.clear();
             let is_valid = row.map_or(Ok(false), |row| write(row, &mut buffer))?;
@@ -146,7 +148,8 @@ impl Call<'_> {
 
     /// As [`Self::map_to_text`], for BYTES.
     pub(crate) fn map_to_bytes(&self, write: &mut dyn FnMut(Row<'_>, &mut Vec<u8>) -> Result<bool>) -> Result<ArrayRef> {
-        let (mut out, mut buffer) = (BinaryBuilder::new(), Vec::new());
+        let mut out = BinaryBuilder::new();
+        let mut buffer = Vec::new();
         self.each_row(&mut |row| {
             buffer.clear();
             let is_valid = row.map_or(Ok(false), |row| write(row, &mut buffer))?;

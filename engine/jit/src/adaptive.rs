@@ -121,7 +121,8 @@ impl<C: Computation> Adaptive<C> {
         let total = Duration::from_nanos(self.interpreted_ns.fetch_add(spent_ns, Relaxed) + spent_ns);
         if total >= HOT_AFTER && !self.is_submitted.swap(true, Relaxed) {
             // A job that has ended meanwhile needs no code.
-            let (shared, schema) = (Arc::downgrade(&self.shared), rows.schema());
+            let shared = Arc::downgrade(&self.shared);
+            let schema = rows.schema();
             let is_queued = compiler.submit(move || {
                 if let Some(shared) = shared.upgrade() {
                     shared.compile(&schema);
@@ -214,7 +215,9 @@ mod tests {
     fn feed(adaptive: &Adaptive<Fake>, batches: usize, rows: usize) -> usize {
         let batch = RecordBatch::try_from_iter([("a", Arc::new(NullArray::new(rows)) as ArrayRef)]).unwrap();
         let before = adaptive.compiled_rows();
-        (0..batches).for_each(|_| drop(adaptive.evaluate(&batch).unwrap()));
+        for _ in 0..batches {
+            adaptive.evaluate(&batch).unwrap();
+        }
         let (done, is_done) = channel();
         assert!(Compiler::get().unwrap().submit(move || done.send(()).unwrap()));
         is_done.recv().unwrap();
@@ -239,7 +242,8 @@ mod tests {
     fn compiled_code_runs_only_while_it_is_faster() {
         let adaptive = adaptive(|| Some(()));
         feed(&adaptive, hot_batches(), 100);
-        let (in_trial, when_faster) = (TRIAL_BATCHES / 2, PERIOD_BATCHES - TRIAL_BATCHES / 2);
+        let in_trial = TRIAL_BATCHES / 2;
+        let when_faster = PERIOD_BATCHES - TRIAL_BATCHES / 2;
         for (time, expected) in [(KERNEL_TIME / 2, when_faster), (KERNEL_TIME, in_trial), (KERNEL_TIME / 2, when_faster)] {
             COMPILED.set((time, true));
             assert_eq!(feed(&adaptive, PERIOD_BATCHES, 100), expected);

@@ -21,7 +21,13 @@ impl Compiler {
         running.upgrade().or_else(|| {
             let (sender, tasks) = sync_channel::<Task>(QUEUED_MAX);
             let thread = std::thread::Builder::new().name("compiler".into()).stack_size(STACK_BYTES);
-            thread.spawn(move || tasks.into_iter().for_each(|task| task())).ok()?;
+            thread
+                .spawn(move || {
+                    for task in tasks {
+                        task();
+                    }
+                })
+                .ok()?;
             let compiler = Arc::new(Self(sender));
             *running = Arc::downgrade(&compiler);
             Some(compiler)

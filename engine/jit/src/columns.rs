@@ -71,7 +71,8 @@ impl InputBuffer {
         if layout == Layout::Bitmap {
             return Self::bitmap(array.as_boolean().values());
         }
-        let (data, width) = (array.to_data(), layout.value_bytes());
+        let data = array.to_data();
+        let width = layout.value_bytes();
         let full = data.buffers()[0].slice_with_length(data.offset() * width, data.len() * width);
         let rest = &full[data.len() / BLOCK_ROWS * layout.block_bytes()..];
         let mut last = Vec::new();

@@ -71,9 +71,11 @@ impl Emitter<'_, '_> {
 
     /// Declines unless an integer input is within ±[`SMALL_END`]. This one check replaces most of the overflow checks.
     pub(crate) fn expect_small(&mut self, input: usize) {
-        let (b, Operand { vector, valid, .. }) = (&mut *self.builder, self.inputs[input]);
+        let b = &mut *self.builder;
+        let Operand { vector, valid, .. } = self.inputs[input];
         let [least, most] = [-SMALL_END, SMALL_END].map(|bound| b.integers(bound));
-        let (above_least, below_most) = (b.ins().isub(vector, least), b.ins().isub(most, vector));
+        let above_least = b.ins().isub(vector, least);
+        let below_most = b.ins().isub(most, vector);
         let is_outside = b.ins().bor(above_least, below_most);
         self.decline(is_outside, valid);
         self.inputs[input].bounds = ((-SMALL_END).into(), SMALL_END.into());
@@ -133,7 +135,8 @@ impl Emitter<'_, '_> {
     }
 
     fn case(&mut self, branches: &[(Expr, Expr)], otherwise: &Expr, needed: Mask) -> Result<Operand, CompileError> {
-        let (mut remaining, mut values) = (needed, Vec::with_capacity(branches.len()));
+        let mut remaining = needed;
+        let mut values = Vec::with_capacity(branches.len());
         for (when, then) in branches {
             let when = self.condition(when, remaining)?;
             let holds = self.is(when, true);
@@ -149,7 +152,8 @@ impl Emitter<'_, '_> {
             }
             result.vector = b.choose(holds, then.vector, result.vector);
             if then.valid != result.valid {
-                let (then, otherwise) = (b.explicit(then.valid), b.explicit(result.valid));
+                let then = b.explicit(then.valid);
+                let otherwise = b.explicit(result.valid);
                 result.valid = Some(b.choose(holds, then, otherwise));
             }
             result.bounds = (result.bounds.0.min(then.bounds.0), result.bounds.1.max(then.bounds.1));
@@ -196,10 +200,13 @@ impl Emitter<'_, '_> {
                 operand
             }
             (Unary::RoundedQuotient(divisor @ 1..), Kind::Integer) => {
-                let (is_negative, down, up) = (b.is_negative(vector), b.integers(-(divisor / 2)), b.integers(divisor / 2));
+                let is_negative = b.is_negative(vector);
+                let down = b.integers(-(divisor / 2));
+                let up = b.integers(divisor / 2);
                 let half = i128::from(divisor / 2);
                 let half = Operand::integer(b.choose(is_negative, down, up), None, (-half, half));
-                let (dividend, divisor) = (self.sum(false, operand, half, needed), self.emit(&Expr::Integer(divisor), None)?);
+                let dividend = self.sum(false, operand, half, needed);
+                let divisor = self.emit(&Expr::Integer(divisor), None)?;
                 self.quotient(false, dividend, divisor, needed)
             }
             (Unary::ToFloat, Kind::Integer) => Operand::new(Kind::Float, b.ins().fcvt_from_sint(F64X2, vector), valid),
@@ -223,7 +230,8 @@ impl Emitter<'_, '_> {
     /// Declines for NaN, and for a magnitude of `end` or more.
     fn decline_from(&mut self, end: f64, floats: Value, rows: Mask) {
         let b = &mut *self.builder;
-        let (magnitude, end) = (b.ins().fabs(floats), b.floats(end));
+        let magnitude = b.ins().fabs(floats);
+        let end = b.floats(end);
         let is_below = b.ins().fcmp(FloatCC::LessThan, magnitude, end);
         let is_beyond = b.ins().bnot(is_below);
         self.decline(is_beyond, rows);
@@ -234,7 +242,9 @@ impl Emitter<'_, '_> {
             return Err(CompileError::Invalid);
         }
         let b = &mut *self.builder;
-        let (x, y, valid) = (left.vector, right.vector, b.both(left.valid, right.valid));
+        let x = left.vector;
+        let y = right.vector;
+        let valid = b.both(left.valid, right.valid);
         Ok(match (op, left.kind) {
             (Binary::Add, Kind::Float) => Operand::new(Kind::Float, b.ins().fadd(x, y), valid),
             (Binary::Subtract, Kind::Float) => Operand::new(Kind::Float, b.ins().fsub(x, y), valid),
@@ -266,27 +276,34 @@ impl Emitter<'_, '_> {
             Comparison::GreaterOrEqual => (IntCC::SignedGreaterThanOrEqual, FloatCC::GreaterThanOrEqual),
         };
         let b = &mut *self.builder;
-        let (x, y, valid) = (left.vector, right.vector, b.both(left.valid, right.valid));
+        let x = left.vector;
+        let y = right.vector;
+        let valid = b.both(left.valid, right.valid);
         if left.kind == Kind::Integer {
             return Operand::new(Kind::Boolean, b.ins().icmp(of_integers, x, y), valid);
         }
         let holds = b.ins().fcmp(of_floats, x, y);
-        let (has_nan, checked) = (b.ins().fcmp(FloatCC::Unordered, x, y), b.both(needed, valid));
+        let has_nan = b.ins().fcmp(FloatCC::Unordered, x, y);
+        let checked = b.both(needed, valid);
         self.decline(has_nan, checked);
         Operand::new(Kind::Boolean, holds, valid)
     }
 
     fn sum(&mut self, subtracts: bool, left: Operand, right: Operand, needed: Mask) -> Operand {
         let b = &mut *self.builder;
-        let (x, y, valid) = (left.vector, right.vector, b.both(left.valid, right.valid));
+        let x = left.vector;
+        let y = right.vector;
+        let valid = b.both(left.valid, right.valid);
         let result = if subtracts { b.ins().isub(x, y) } else { b.ins().iadd(x, y) };
         let added = if subtracts { (-right.bounds.1, -right.bounds.0) } else { right.bounds };
         let bounds = (left.bounds.0 + added.0, left.bounds.1 + added.1);
         if may_overflow(bounds) {
             // A sum overflows if its sign differs from that of both terms. In a difference, `x` is the sum.
             let (sum, term) = if subtracts { (x, result) } else { (result, x) };
-            let (from_term, from_y) = (b.ins().bxor(sum, term), b.ins().bxor(sum, y));
-            let (overflows, checked) = (b.ins().band(from_term, from_y), b.both(needed, valid));
+            let from_term = b.ins().bxor(sum, term);
+            let from_y = b.ins().bxor(sum, y);
+            let overflows = b.ins().band(from_term, from_y);
+            let checked = b.both(needed, valid);
             self.decline(overflows, checked);
         }
         Operand::integer(result, valid, bounds)
@@ -295,7 +312,8 @@ impl Emitter<'_, '_> {
     fn product(&mut self, left: Operand, right: Operand, needed: Mask) -> Operand {
         let b = &mut *self.builder;
         let valid = b.both(left.valid, right.valid);
-        let ((x_min, x_max), (y_min, y_max)) = (left.bounds, right.bounds);
+        let (x_min, x_max) = left.bounds;
+        let (y_min, y_max) = right.bounds;
         let mut corners = [x_min * y_min, x_min * y_max, x_max * y_min, x_max * y_max];
         corners.sort_unstable();
         let bounds = (corners[0], corners[3]);
@@ -328,7 +346,8 @@ impl Emitter<'_, '_> {
                     .map(|(operand, value)| b.ins().icmp(IntCC::Equal, operand, value));
                 let overflows = b.ins().band(by_minus_one, of_least);
                 let traps = b.ins().bor(by_zero, overflows);
-                let (divisors, checked) = (b.choose(traps, one, right.vector), b.both(needed, valid));
+                let divisors = b.choose(traps, one, right.vector);
+                let checked = b.both(needed, valid);
                 self.decline(traps, checked);
                 self.builder.split(divisors)
             }

@@ -50,7 +50,8 @@ pub(crate) fn build(
 
     b.append_block_params_for_function_params(entry);
     b.switch_to_block(entry);
-    let (table, blocks) = (b.block_params(entry)[0], b.block_params(entry)[1]);
+    let table = b.block_params(entry)[0];
+    let blocks = b.block_params(entry)[1];
     let columns: Vec<Column> = (0..definition.inputs.len() + definition.outputs.len())
         .map(|at| {
             let [values, validity] =
@@ -58,7 +59,9 @@ pub(crate) fn build(
             Column { values, validity }
         })
         .collect();
-    let (first_row, no_lanes, no_flag) = (b.ins().iconst(I64, 0), b.integers(0), b.ins().iconst(I8, 0));
+    let first_row = b.ins().iconst(I64, 0);
+    let no_lanes = b.integers(0);
+    let no_flag = b.ins().iconst(I8, 0);
     let rows = b.ins().imul_imm_s(blocks, BLOCK_ROWS as i64);
     let [row, declined, declined_flag] = [first_row, no_lanes, no_flag].map(|initial| variable(&mut b, initial));
     b.ins().jump(block_start, &[]);
@@ -70,7 +73,8 @@ pub(crate) fn build(
     b.ins().brif(has_more, block_start, &[], exit, &[]);
 
     b.switch_to_block(exit);
-    let (lanes, flag) = (b.use_var(declined), b.use_var(declined_flag));
+    let lanes = b.use_var(declined);
+    let flag = b.use_var(declined_flag);
     let signs = b.is_negative(lanes);
     let any = b.ins().vany_true(signs);
     let result = b.ins().bor(any, flag);
@@ -104,13 +108,15 @@ fn block(
         })
         .collect();
     // Each lane has the bit of its row in the words of this block.
-    let (first_bits, no_bits) = (b.constant([1, 2]), b.integers(0));
+    let first_bits = b.constant([1, 2]);
+    let no_bits = b.integers(0);
     let row_bits = variable(b, first_bits);
     let collected: Vec<[Variable; 2]> = outputs.iter().map(|_| [(); 2].map(|()| variable(b, no_bits))).collect();
     b.ins().jump(vector_start, &[]);
 
     b.switch_to_block(vector_start);
-    let (at, bits) = (b.use_var(row), b.use_var(row_bits));
+    let at = b.use_var(row);
+    let bits = b.use_var(row_bits);
     let mut emitter =
         Emitter { declined: b.use_var(declined), declined_flag: b.use_var(declined_flag), inputs: Vec::new(), builder: b };
     for ((column, layout), words) in inputs.iter().zip(definition.inputs).zip(words) {
@@ -118,7 +124,9 @@ fn block(
         let vector = value.unwrap_or_else(|| {
             let address = address(emitter.builder, *column, *layout, at);
             let (vector, too_long) = emitter.builder.load_lanes(*layout, address);
-            too_long.into_iter().for_each(|too_long| emitter.decline(too_long, valid));
+            if let Some(too_long) = too_long {
+                emitter.decline(too_long, valid);
+            }
             vector
         });
         let mut input = Operand::new(layout.kind(), vector, valid);
@@ -128,7 +136,9 @@ fn block(
         }
         emitter.inputs.push(input);
     }
-    definition.small_inputs.iter().for_each(|input| emitter.expect_small(*input));
+    for input in definition.small_inputs {
+        emitter.expect_small(*input);
+    }
     let mut bitmaps: Vec<(Value, Variable)> = Vec::new();
     let mut writes_validity = Vec::with_capacity(outputs.len());
     for (((expr, layout), column), [values, validity]) in definition.outputs.iter().zip(outputs).zip(collected) {
@@ -150,8 +160,10 @@ fn block(
         }
         writes_validity.push(result.valid.is_some());
     }
-    let (lanes, flag) = (emitter.declined, emitter.declined_flag);
-    let (next, next_bits) = (b.ins().iadd_imm_s(at, LANES as i64), b.ins().ishl_imm_u(bits, LANES as i64));
+    let lanes = emitter.declined;
+    let flag = emitter.declined_flag;
+    let next = b.ins().iadd_imm_s(at, LANES as i64);
+    let next_bits = b.ins().ishl_imm_u(bits, LANES as i64);
     for (variable, value) in [(declined, lanes), (declined_flag, flag), (row, next), (row_bits, next_bits)] {
         b.def_var(variable, value);
     }
@@ -162,7 +174,8 @@ fn block(
     for (bitmap, collected) in bitmaps {
         let collected = b.use_var(collected);
         let [even, odd] = b.split(collected);
-        let (word, address) = (b.ins().bor(even, odd), b.ins().iadd(bitmap, word_offset));
+        let word = b.ins().bor(even, odd);
+        let address = b.ins().iadd(bitmap, word_offset);
         b.ins().store(MemFlagsData::trusted(), word, address, 0);
     }
     Ok(writes_validity)
@@ -187,7 +200,8 @@ fn is_set(b: &mut FunctionBuilder<'_>, word: Value, bits: Value) -> Value {
 
 /// Sets the bits of the lanes in `mask`.
 fn collect(b: &mut FunctionBuilder<'_>, word: Variable, mask: Value, bits: Value) {
-    let (before, own) = (b.use_var(word), b.ins().band(mask, bits));
+    let before = b.use_var(word);
+    let own = b.ins().band(mask, bits);
     let after = b.ins().bor(before, own);
     b.def_var(word, after);
 }

@@ -95,7 +95,8 @@ impl Program {
 
     /// The loop is this program's, and [`Self::run`] has checked `inputs`.
     fn run_loop(&self, Loop { code, reads_validity, .. }: &Loop, inputs: &[ArrayRef], rows: usize) -> Option<Vec<ArrayRef>> {
-        let (full_blocks, blocks) = (rows / BLOCK_ROWS, rows.div_ceil(BLOCK_ROWS));
+        let full_blocks = rows / BLOCK_ROWS;
+        let blocks = rows.div_ceil(BLOCK_ROWS);
 
         let mut read: Vec<Option<InputBuffer>> = Vec::with_capacity(2 * inputs.len());
         for (array, (_, layout)) in inputs.iter().zip(&self.inputs) {
@@ -131,7 +132,8 @@ impl Program {
         });
         let of_inputs = |output: usize| columns::any_null(self.strict_inputs.as_ref()?[output].iter().map(|at| &inputs[*at]));
         let arrays = self.outputs.iter().enumerate().map(|(at, (data_type, _))| {
-            let (values, validity) = (filled.next()??, filled.next()?);
+            let values = filled.next()??;
+            let validity = filled.next()?;
             columns::array(data_type, rows, values, validity.map(|bits| columns::nulls(bits, rows)).or_else(|| of_inputs(at)))
         });
         arrays.collect()
@@ -196,7 +198,9 @@ mod tests {
             for value in [0, -7, SMALL_END, -SMALL_END, SMALL_END + 1, -SMALL_END - 1, 1 << 32, i64::MAX, i64::MIN] {
                 let product = value.checked_mul(-factor).and_then(|left| left.checked_mul(value));
                 for other in [None, Some(1)] {
-                    program.loops.iter().for_each(|one| one.batches_to_skip.store(0, Relaxed));
+                    for one in &program.loops {
+                        one.batches_to_skip.store(0, Relaxed);
+                    }
                     let expected = product.map(|product| vec![integers([other.map(|_| -factor), Some(product)])]);
                     assert_eq!(program.run(&[integers([other, Some(value)])], 2), expected, "{factor}, {value}");
                     assert_eq!(program.loops[0].batches_to_skip.load(Relaxed) == 0, (-SMALL_END..=SMALL_END).contains(&value));

@@ -235,7 +235,8 @@ impl FusedChain {
 
     /// Steps without an entry in `evaluators` use the kernels.
     fn run(&self, batch: &DeltaBatch, evaluators: &[Option<Arc<dyn Evaluator>>]) -> Result<DeltaBatch, DataFusionError> {
-        let (mut rows, mut weights) = (Cow::Borrowed(&batch.rows), batch.weights.clone());
+        let mut rows = Cow::Borrowed(&batch.rows);
+        let mut weights = batch.weights.clone();
         for (at, step) in self.steps.iter().enumerate() {
             let columns = match evaluators.get(at) {
                 Some(Some(evaluator)) => evaluator.evaluate(&rows),
@@ -254,7 +255,8 @@ impl FusedChain {
                         .and_then(AsArray::as_boolean_opt)
                         .ok_or_else(|| DataFusionError::Internal("a filter is not boolean".into()))?;
                     let passed = filter(&rows, &weights, mask, keep, schema)?;
-                    (rows, weights) = (Cow::Owned(passed.0), passed.1);
+                    rows = Cow::Owned(passed.0);
+                    weights = passed.1;
                 }
                 Step::Project { schema, .. } => rows = Cow::Owned(assemble(schema, columns?, rows.num_rows())?),
             }
@@ -301,12 +303,15 @@ impl FusedChain {
                 arrow::compute::concat_batches(&self.output, parts.iter().map(|h| &h.rows)).map_err(Diagnostic::internal)?;
             Ok(DeltaBatch::new(rows, weights))
         };
-        let (mut joined, mut start, mut bytes) = (Vec::new(), 0, 0usize);
+        let mut joined = Vec::new();
+        let mut start = 0;
+        let mut bytes = 0usize;
         for (at, part) in parts.iter().enumerate() {
             let more = rows_bytes(&part.rows);
             if at > start && bytes + more > Self::JOINED_BYTES_MAX {
                 joined.push(join(&parts[start..at])?);
-                (start, bytes) = (at, 0);
+                start = at;
+                bytes = 0;
             }
             bytes += more;
         }
@@ -555,7 +560,9 @@ impl Operator for ChainOperator {
     }
 
     fn restore(&mut self, saved: &[u64]) -> Result<()> {
-        self.failures.withheld.iter_mut().for_each(|withheld| *withheld = Withheld::restored(saved));
+        if let Some(withheld) = &mut self.failures.withheld {
+            *withheld = Withheld::restored(saved);
+        }
         Ok(())
     }
 

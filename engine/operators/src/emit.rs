@@ -246,7 +246,8 @@ mod tests {
 
         fn epoch(&mut self, rows: &[(Option<i64>, i64, i64)], time_us: i64, watermark: i64, last: bool) -> ZSet {
             let mut net = ZSet::new();
-            let (before, rows_account) = (self.mark, &mut self.accounts);
+            let before = self.mark;
+            let rows_account = &mut self.accounts;
             let mut cx = OpCx {
                 shard: &mut self.shard,
                 core: CoreId(0),
@@ -350,8 +351,10 @@ mod tests {
         ) {
             let mut every = Bench::new(EmitEvery::new(&schema(), 1000, TableId(1)).unwrap());
             let mut after = Bench::new(EmitAfterWatermark::new(&schema(), 0, TableId(1)).unwrap());
-            let (mut held_every, mut held_after) = (ZSet::new(), ZSet::new());
-            let (mut watermark, mut time_us) = (-20, 0);
+            let mut held_every = ZSet::new();
+            let mut held_after = ZSet::new();
+            let mut watermark = -20;
+            let mut time_us = 0;
             for (i, (rows, step, time_step)) in epochs.iter().enumerate() {
                 let last = i + 1 == epochs.len();
                 let old_time_us = time_us;

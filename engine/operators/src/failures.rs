@@ -140,11 +140,15 @@ impl Failures {
     pub(crate) fn settle(&mut self, mark: &EpochMark, accounts: &mut RowAccounts) -> Result<Progress> {
         if let Some(withheld) = self.withheld.as_mut().filter(|_| accounts.policy == RowPolicy::Fail) {
             self.bytes = 0;
-            std::mem::take(&mut self.held).into_iter().for_each(|(row, (weight, bad))| withheld.add(row, weight, bad, accounts));
+            for (row, (weight, bad)) in std::mem::take(&mut self.held) {
+                withheld.add(row, weight, bad, accounts);
+            }
             return withheld.end_epoch(mark.last && mark.watermark == Watermark::MAX, accounts).map(|()| Progress::Done);
         }
         // The policy has changed, and retractions are no longer counted.
-        self.withheld.iter_mut().for_each(|withheld| *withheld = Withheld::default());
+        if let Some(withheld) = &mut self.withheld {
+            *withheld = Withheld::default();
+        }
         for _ in 0..SLICE_ROWS {
             let Some(mut first) = self.held.first_entry() else {
                 self.bytes = 0;
@@ -171,8 +175,8 @@ mod tests {
 
     /// The numbers of two new cores.
     fn redistributed(saved: &[u64]) -> [Vec<u64>; 2] {
-        let (mut shards, mut numbers) =
-            ([(); 2].map(|()| Shard::new(ShardOptions { budget_bytes: 0 })), [Vec::new(), Vec::new()]);
+        let mut shards = [(); 2].map(|()| Shard::new(ShardOptions { budget_bytes: 0 }));
+        let mut numbers = [Vec::new(), Vec::new()];
         let parts = shards.iter_mut().zip(&mut numbers).map(|(shard, numbers)| StatePart::new(shard, numbers));
         Withheld::redistribute(saved, 0, &mut Redistribution::new(parts.collect(), CoreId(0), &|_| 0));
         numbers

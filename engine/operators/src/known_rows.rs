@@ -80,7 +80,6 @@ impl KnownRows {
         let codec = KeyCodec::new(schema, identity)?;
         let routed_by = route.to_vec();
         let route = if route == identity { None } else { Some((KeyCodec::new(schema, route)?, Keys::default())) };
-        let (emptied, keys, entries) = Default::default();
         Ok(Self {
             schema: schema.clone(),
             identity: identity.to_vec(),
@@ -90,10 +89,10 @@ impl KnownRows {
             codec,
             route,
             consistency,
-            emptied,
+            emptied: Keys::default(),
             settled: 0,
-            keys,
-            entries,
+            keys: Keys::default(),
+            entries: Vec::new(),
             horizon: None,
             filter: None,
         })
@@ -124,7 +123,8 @@ impl KnownRows {
         let has_more = horizon.timers.take_due(cx.shard, horizon.passed_us, SLICE_ROWS, &mut horizon.due);
         let Due { keys: rows, values, .. } = &horizon.due;
         for (at, value) in values.iter().enumerate() {
-            let (hash, row) = (rows.hashes[at], rows.key(at));
+            let hash = rows.hashes[at];
+            let row = rows.key(at);
             if let Some((filter, (key_hash, key))) = self.filter.as_ref().zip(value.split_first_chunk()) {
                 let count = cx.shard.point(self.rows, WEIGHT_BYTES).get(hash, row).map_or(0, weight);
                 filter.add(cx.shard, u64::from_le_bytes(*key_hash), key, -count);
@@ -138,7 +138,9 @@ impl KnownRows {
         self.codec.encode(rows, &mut self.keys)?;
         if let Some((codec, routes)) = &mut self.route {
             codec.encode(rows, routes)?;
-            self.keys.hashes.iter_mut().zip(&routes.hashes).for_each(|(own, route)| *own = hash_under(*route, *own));
+            for (own, route) in self.keys.hashes.iter_mut().zip(&routes.hashes) {
+                *own = hash_under(*route, *own);
+            }
         }
         Ok(())
     }
@@ -152,7 +154,11 @@ impl Operator for KnownRows {
     }
 
     fn restore(&mut self, saved: &[u64]) -> Result<()> {
-        self.horizon.iter_mut().zip(saved).for_each(|(horizon, passed_us)| horizon.passed_us = *passed_us as i64);
+        if let Some(horizon) = &mut self.horizon
+            && let Some(passed_us) = saved.first()
+        {
+            horizon.passed_us = *passed_us as i64;
+        }
         Ok(())
     }
 
@@ -184,7 +190,8 @@ impl Operator for KnownRows {
         let table = cx.shard.point(self.rows, WEIGHT_BYTES);
         self.entries.clear();
         table.entries(&self.keys.as_batch(), &mut self.entries);
-        let (mut passed, mut weights) = (Vec::with_capacity(batch.num_rows()), Vec::with_capacity(batch.num_rows()));
+        let mut passed = Vec::with_capacity(batch.num_rows());
+        let mut weights = Vec::with_capacity(batch.num_rows());
         for (row, entry) in self.entries.iter().enumerate() {
             let value = table.value_mut(entry.record);
             let before = weight(value);
@@ -240,7 +247,8 @@ impl Operator for KnownRows {
         if self.settled < self.emptied.hashes.len() {
             return Ok(Progress::More);
         }
-        (self.emptied, self.settled) = (Keys::default(), 0);
+        self.emptied = Keys::default();
+        self.settled = 0;
         Ok(if self.forget(mark, cx) { Progress::More } else { Progress::Done })
     }
 }
@@ -267,11 +275,16 @@ mod tests {
             RecordBatch::try_from_iter([("ts", Arc::new(TimestampMicrosecondArray::from(times.to_vec())) as ArrayRef)]).unwrap()
         };
         let new = || KnownRows::by(&rows(&[]).schema(), &[0], &[0], Consistency::Strict, NodeId(0)).unwrap().within(0, 10);
-        let (mut shard, mut saved) = (Shard::new(ShardOptions { budget_bytes: 1 << 20 }), Vec::new());
+        let mut shard = Shard::new(ShardOptions { budget_bytes: 1 << 20 });
+        let mut saved = Vec::new();
         // Returns the number of rows that pass, and that are kept.
         let mut epoch = |times: &[i64], weight: i64, watermark_us: i64| {
-            let (mut known, mut out, accounts) = (new(), Output::default(), &mut RowAccounts::default());
-            let (core, epoch, watermark) = (CoreId(0), Epoch(1), Watermark(watermark_us));
+            let mut known = new();
+            let mut out = Output::default();
+            let accounts = &mut RowAccounts::default();
+            let core = CoreId(0);
+            let epoch = Epoch(1);
+            let watermark = Watermark(watermark_us);
             let mut cx = OpCx { shard: &mut shard, core, epoch, watermark, time_us: 0, may_wait: true, rows: accounts };
             known.restore(&saved)?;
             known.on_delta(0, DeltaBatch::new(rows(times), Weights::from_vec(vec![weight; times.len()])), &mut cx, &mut out)?;

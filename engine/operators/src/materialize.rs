@@ -96,8 +96,17 @@ impl ViewHandle {
     pub fn new(name: impl Into<String>, schema: SchemaRef) -> Self {
         let parts = Mutex::new(BTreeMap::new());
         let keeps_final_rows = AtomicBool::new(true);
-        let (cores, key, indexes) = Default::default();
-        Self { shared: Arc::new(Shared { name: name.into(), schema, cores, keeps_final_rows, parts, key, indexes }) }
+        Self {
+            shared: Arc::new(Shared {
+                name: name.into(),
+                schema,
+                cores: OnceLock::new(),
+                keeps_final_rows,
+                parts,
+                key: OnceLock::new(),
+                indexes: Mutex::default(),
+            }),
+        }
     }
 
     /// Sets the columns that identify a row. Only the first call counts.
@@ -403,7 +412,8 @@ impl Materialize {
         let keyed = if key.is_empty() {
             None
         } else {
-            let (keys, images) = (Keys::default(), Keys::default());
+            let keys = Keys::default();
+            let images = Keys::default();
             let table = tables.point("rows by key", 1, 0);
             Some(Keyed { table, key: KeyCodec::new(schema, key)?, row: RowCodec::new(schema)?, keys, images })
         };
@@ -570,7 +580,9 @@ impl Keyed {
             if (weight < 0) != deletes {
                 continue;
             }
-            let (hash, key, row) = (self.keys.hashes[i], self.keys.as_batch().key(i), self.images.as_batch().key(i));
+            let hash = self.keys.hashes[i];
+            let key = self.keys.as_batch().key(i);
+            let row = self.images.as_batch().key(i);
             let present = table.get(hash, key);
             let (code, message) = if deletes {
                 if weight == -1 && present == Some(row) {
@@ -627,7 +639,8 @@ mod tests {
     fn content(batches: &[RecordBatch]) -> Vec<(i64, i64)> {
         let mut rows = Vec::new();
         for b in batches {
-            let (k, v) = (b.column(0).as_primitive::<Int64Type>(), b.column(1).as_primitive::<Int64Type>());
+            let k = b.column(0).as_primitive::<Int64Type>();
+            let v = b.column(1).as_primitive::<Int64Type>();
             rows.extend((0..b.num_rows()).map(|i| (k.value(i), v.value(i))));
         }
         rows.sort_unstable();
@@ -685,7 +698,8 @@ mod tests {
         let cores: Vec<_> = (0..2_u16)
             .map(|id| {
                 let mut core = Core::new(&handle, id, &[]);
-                let (stop, ended) = (stop.clone(), ended.clone());
+                let stop = stop.clone();
+                let ended = ended.clone();
                 std::thread::spawn(move || {
                     let mut e = 0;
                     loop {

@@ -444,7 +444,8 @@ mod tests {
                 shard.complete_pending(Duration::ZERO);
             }
         }
-        let (watermark, rows) = (Watermark::MIN, &mut RowAccounts::default());
+        let watermark = Watermark::MIN;
+        let rows = &mut RowAccounts::default();
         let mut cx = OpCx { shard: &mut shard, core: CoreId(0), epoch: Epoch(1), watermark, time_us: 0, may_wait: true, rows };
         let (from, to) = (10_u32.to_be_bytes(), 110_u32.to_be_bytes());
         let range = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));

@@ -98,7 +98,8 @@ impl TemporalFilter {
         self.codec.encode(&kept.rows, &mut self.keys)?;
         self.format.encode(&kept.rows, &mut self.encoded)?;
         for (at, row) in self.encoded.iter().enumerate() {
-            let (value, hash) = (values.value(at), self.keys.hashes[at]);
+            let value = values.value(at);
+            let hash = self.keys.hashes[at];
             let before = self.waiting.get(shard, value, hash, row).map_or(Ok(0), |mut weight| take_i64(&mut weight))?;
             match before.saturating_add(kept.weights.get(at)) {
                 0 => _ = self.waiting.cancel(shard, value, hash, row),

@@ -107,8 +107,11 @@ impl Unnest {
         let named = fields.into_iter().zip(names).map(|(field, name)| field.with_name(name)).collect::<Vec<_>>();
         let schema = Arc::new(Schema::new(named));
         let deepest = lists.iter().map(|(_, depth)| *depth).max().unwrap_or(0);
-        let (lists, structs, null_handling) = (lists.to_vec(), structs.to_vec(), options.null_handling);
-        let (rows_max, bytes_max) = (SLICE_ROWS, SLICE_BYTES);
+        let lists = lists.to_vec();
+        let structs = structs.to_vec();
+        let null_handling = options.null_handling;
+        let rows_max = SLICE_ROWS;
+        let bytes_max = SLICE_BYTES;
         Ok(Self { lists, structs, null_handling, schema, deepest, element: 0, open: Vec::new(), rows_max, bytes_max })
     }
 
@@ -157,7 +160,8 @@ impl Unnest {
         let element_bytes = |row: usize, count: usize| -> usize { lists.iter().map(|list| list.bytes(row, count)).sum() };
         let first = wanted(at.row).saturating_sub(at.element);
         let mut lengths = vec![first];
-        let (mut sum, mut longest) = (first, first);
+        let mut sum = first;
+        let mut longest = first;
         for row in at.row + 1..row_count {
             let length = wanted(row);
             if sum + length > self.rows_max {
@@ -379,9 +383,9 @@ impl<'a> Spans<'a> {
             return Ok(self.values.slice(first, sum));
         }
         let mut indices: Vec<Option<u64>> = Vec::with_capacity(lengths.iter().sum());
-        ranges.for_each(|(start, count, length)| {
+        for (start, count, length) in ranges {
             indices.extend((0..length).map(|i| (i < count).then_some((start + i) as u64)));
-        });
+        }
         take(&self.values, &UInt64Array::from(indices), None).map_err(Diagnostic::internal)
     }
 }
@@ -427,7 +431,8 @@ mod tests {
     fn run(operator: &mut Unnest, mut batch: DeltaBatch) -> Vec<DeltaBatch> {
         let mut shard = Shard::new(ShardOptions { budget_bytes: 1 << 20 });
         let mut accounts = RowAccounts::default();
-        let (watermark, rows) = (Watermark::MIN, &mut accounts);
+        let watermark = Watermark::MIN;
+        let rows = &mut accounts;
         let mut cx = OpCx { shard: &mut shard, core: CoreId(0), epoch: Epoch(1), watermark, time_us: 0, may_wait: true, rows };
         let mut given = Vec::new();
         loop {
@@ -503,7 +508,8 @@ mod tests {
         let columns: Vec<Column> = columns.iter().map(|c| Column::from_name(*c)).collect();
         let (mut operator, expected) = oracle(rows, weights, columns, options);
         for (rows_max, bytes_max) in limits.iter().copied().chain([(SLICE_ROWS, SLICE_BYTES)]) {
-            (operator.rows_max, operator.bytes_max) = (rows_max, bytes_max);
+            operator.rows_max = rows_max;
+            operator.bytes_max = bytes_max;
             let out = run(&mut operator, DeltaBatch::new(rows.clone(), Weights::from_vec(weights.to_vec())));
             assert!(out.iter().all(|batch| batch.num_rows() <= rows_max), "cut at {rows_max} rows");
             assert_eq!(counted(out.iter().map(|b| (&b.rows, b.weights.clone()))), expected, "{rows_max} rows, {bytes_max} bytes");
@@ -594,10 +600,13 @@ mod tests {
             batch_of(vec![("a", lists(&[short(), Some((0..100_000).map(Some).collect()), short()])), ("t", Arc::new(texts))]);
         let names = ["a".to_owned(), "t".to_owned()];
         let mut operator = Unnest::new(&batch.schema(), &[(0, 1)], &[], &UnnestOptions::new(), &names).unwrap();
-        let (mut shard, mut accounts) = (Shard::new(ShardOptions { budget_bytes: 1 << 20 }), RowAccounts::default());
-        let (watermark, rows) = (Watermark::MIN, &mut accounts);
+        let mut shard = Shard::new(ShardOptions { budget_bytes: 1 << 20 });
+        let mut accounts = RowAccounts::default();
+        let watermark = Watermark::MIN;
+        let rows = &mut accounts;
         let mut cx = OpCx { shard: &mut shard, core: CoreId(0), epoch: Epoch(1), watermark, time_us: 0, may_wait: true, rows };
-        let (mut rest, mut seen) = (DeltaBatch::append(batch), 0);
+        let mut rest = DeltaBatch::append(batch);
+        let mut seen = 0;
         for _ in 0..50 {
             let mut out = Output::default();
             let (largest, progress) = largest_of(|| operator.on_part(0, &mut rest, &mut cx, &mut out).unwrap());

@@ -106,7 +106,8 @@ impl Operator for UpsertNormalize {
         let mut weights = Vec::with_capacity(2 * batch.num_rows());
         let mut may_have_displaced = self.has_displaced_rows(cx.shard);
         for (at, row) in self.rows.iter().enumerate() {
-            let (hash, key) = (self.keys.hashes[at], self.keys.key(at));
+            let hash = self.keys.hashes[at];
+            let key = self.keys.key(at);
             let displacement = Displacement::of_weight(batch.weights.get(at));
             let displaced = if may_have_displaced { take(cx.shard.point(self.displaced_rows, 0), hash, key) } else { None };
             let mut new = match displacement {
@@ -199,8 +200,8 @@ mod tests {
     }
 
     fn last_row(operator: &mut UpsertNormalize, policy: RowPolicy, upserts: &[Upsert]) -> Result<RecordBatch, Code> {
-        let (shard, rows) =
-            (&mut Shard::new(ShardOptions { budget_bytes: 1 << 20 }), &mut RowAccounts { policy, ..RowAccounts::default() });
+        let shard = &mut Shard::new(ShardOptions { budget_bytes: 1 << 20 });
+        let rows = &mut RowAccounts { policy, ..RowAccounts::default() };
         let mut cx =
             OpCx { shard, core: CoreId(0), epoch: Epoch(1), watermark: Watermark::MIN, time_us: 0, may_wait: true, rows };
         let mut out = Output::default();
@@ -218,7 +219,8 @@ mod tests {
 
     #[test]
     fn the_update_of_an_unknown_key_is_reported_if_its_old_row_matters() {
-        let (insert, update) = ((1, Some("a"), None, None), (1, Some("a"), None, Some(0)));
+        let insert = (1, Some("a"), None, None);
+        let update = (1, Some("a"), None, Some(0));
         assert_eq!(last_row(&mut operator(&[2]), RowPolicy::Skip, &[update]), Ok(batch(&[insert])));
         let mut strict = operator(&[2]).reporting_unknown_deletes(Some(Consistency::Strict));
         assert_eq!(last_row(&mut strict, RowPolicy::Fail, &[update]), Err(Code::NegativeWeight));

@@ -64,7 +64,8 @@ pub(crate) fn withholds_failures(plan: &StreamPlan, node: &StreamNode) -> bool {
 }
 
 fn role(id: NodeId, node: &StreamNode, withholds: bool) -> Result<Role> {
-    let (schema, window_start) = (node.schema.clone(), node.window_start);
+    let schema = node.schema.clone();
+    let window_start = node.window_start;
     let table = move |core| TableIds::of(id, core).next();
     match node.op.clone() {
         StreamOp::Source(source) => Ok(Role::Source(source.spec)),

@@ -139,7 +139,9 @@ impl World {
     }
 
     fn new_epoch(&mut self) {
-        (0..self.volumes.len()).for_each(|worker| self.crash(worker));
+        for worker in 0..self.volumes.len() {
+            self.crash(worker);
+        }
         self.history = vec![State::new(self.volumes.len())];
         self.delayed.clear();
         // A run that no volume has recorded has had no effect, and its number is used again.
@@ -239,11 +241,15 @@ impl World {
 
     fn join(&mut self, worker: usize) {
         self.download(worker);
-        let (volume, process) = (&self.volumes[worker], &mut self.processes[worker]);
+        let volume = &self.volumes[worker];
+        let process = &mut self.processes[worker];
         process.attempts += 1;
         let incarnation = process.lease.map_or(volume.incarnation, |lease| lease.number);
         process.ticket = Some(Ticket { incarnation, process: 0, attempt: process.attempts });
-        (process.reported, process.run, process.sending, process.waiting) = (None, None, None, None);
+        process.reported = None;
+        process.run = None;
+        process.sending = None;
+        process.waiting = None;
         let join = Join {
             cores: self.cores,
             vnodes: 256,
@@ -255,7 +261,8 @@ impl World {
     }
 
     fn work(&mut self, worker: usize, phase: Phase, state: &State) -> Checked {
-        let (version, hurries) = (state.version(), self.without == Some(phase));
+        let version = state.version();
+        let hurries = self.without == Some(phase);
         if !self.write_record(worker, self.processes[worker].run.is_none()) {
             return Ok(());
         }
@@ -315,7 +322,8 @@ impl World {
     /// Returns whether the volume has the worker's part.
     fn store(&mut self, worker: usize, state: &State) -> Checked<bool> {
         let cores = self.volumes.len() * usize::from(self.cores);
-        let (volume, process) = (&mut self.volumes[worker], &mut self.processes[worker]);
+        let volume = &mut self.volumes[worker];
+        let process = &mut self.processes[worker];
         let is_start = process.run.replace(state.run).is_none();
         let own = (is_start && self.without == Some(Phase::Join)).then(|| volume.manifest.clone());
         let checkpoint = own.unwrap_or_else(|| state.checkpoint.clone());
@@ -338,7 +346,8 @@ impl World {
         }
         let key = |checkpoint: &Option<Checkpoint>| checkpoint.as_ref().map(|checkpoint| (checkpoint.run, checkpoint.version));
         volume.is_published &= key(&volume.manifest) == key(&checkpoint);
-        (volume.last_run, volume.manifest) = (state.run, checkpoint);
+        volume.last_run = state.run;
+        volume.manifest = checkpoint;
         Ok(true)
     }
 
@@ -359,7 +368,8 @@ impl World {
         let Some(batch) = self.processes[worker].sending.clone() else { return Ok(()) };
         // The target is not fenced here: what a zombie still has to send was committed, and is recognized.
         if is_noted && self.write_record(worker, false) {
-            let (volume, process) = (&mut self.volumes[worker], &mut self.processes[worker]);
+            let volume = &mut self.volumes[worker];
+            let process = &mut self.processes[worker];
             volume.is_published |= volume.manifest.as_ref().is_some_and(|manifest| manifest.version == batch.version);
             process.sending = process.waiting.take();
         }
@@ -388,7 +398,9 @@ impl World {
 
     /// A worker's report of the next checkpoint, its piece and the piece's rows. Aligned marks give all workers the same cut.
     fn report(&self, worker: usize, state: &State) -> (Command, String, Range<u64>) {
-        let (run, version, start) = (state.run, state.version() + 1, self.processes[worker].position);
+        let run = state.run;
+        let version = state.version() + 1;
+        let start = self.processes[worker].position;
         let end = (start + 1 + (run + version) % 2).min(INPUT);
         let piece = format!("{worker}-{run}-{version}");
         let cores = vec![CorePart { version, checksum: Some(run) }; self.cores.into()];
@@ -494,7 +506,8 @@ fn workers_that_do_not_belong_together_start_no_run() {
     let join = || Join { cores: 1, vnodes: 2, ..Join::default() };
     let holding = |job: &str| {
         let parts = vec![Part { cores: vec![CorePart { version: 1, checksum: None }], ..Part::default() }; 2];
-        let (job, definition) = (job.to_owned(), String::new());
+        let job = job.to_owned();
+        let definition = String::new();
         let checkpoint =
             Checkpoint { job, definition, run: 1, version: 1, time_us: 0, finished: false, owners: vec![0, 1], parts };
         Join { checkpoint: Some(checkpoint), ..join() }
@@ -515,7 +528,8 @@ fn workers_that_do_not_belong_together_start_no_run() {
 
 #[test]
 fn a_volume_that_repeats_an_incarnation_is_superseded() {
-    let (mut state, first) = (State::new(2), Ticket { incarnation: 3, process: 1, attempt: 1 });
+    let mut state = State::new(2);
+    let first = Ticket { incarnation: 3, process: 1, attempt: 1 };
     let second = Ticket { process: 2, attempt: 5, ..first };
     for ticket in [first, second] {
         state.apply(Proposal { worker: 0, ticket, command: Command::Join(Box::default()) });

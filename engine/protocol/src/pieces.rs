@@ -46,7 +46,9 @@ impl Part {
             return Vec::new();
         }
         // Only the sender computes it, so it needn't be stable.
-        let (mut hasher, mut entries, mut bytes) = (DefaultHasher::new(), Vec::<Vec<_>>::new(), ENTRY_BYTES);
+        let mut hasher = DefaultHasher::new();
+        let mut entries = Vec::<Vec<_>>::new();
+        let mut bytes = ENTRY_BYTES;
         for (at, list) in (0..).zip(self.lists()) {
             list.hash(&mut hasher);
             for piece in std::mem::take(list) {
@@ -55,10 +57,13 @@ impl Part {
                     bytes = 0;
                 }
                 bytes += size(&piece);
-                entries.last_mut().into_iter().zip([piece]).for_each(|(entry, piece)| entry.push((at, piece)));
+                for (entry, piece) in entries.last_mut().into_iter().zip([piece]) {
+                    entry.push((at, piece));
+                }
             }
         }
-        let (hash, count) = (hasher.finish(), entries.len() as u32);
+        let hash = hasher.finish();
+        let count = entries.len() as u32;
         self.pieces.push(Awaited { hash, sender, entries: count }.entry());
         (0..count).rev().zip(entries).map(|(left, pieces)| Pieces { hash, left, pieces }).collect()
     }
@@ -77,7 +82,9 @@ impl Part {
         self.pieces.pop();
         let mut lists: Vec<_> = self.lists().collect();
         for (at, piece) in &entry.pieces {
-            lists.get_mut(*at as usize).into_iter().for_each(|list| list.push(piece.clone()));
+            if let Some(list) = lists.get_mut(*at as usize) {
+                list.push(piece.clone());
+            }
         }
         self.pieces.extend((entry.left > 0).then(|| Awaited { entries: entry.left, ..awaited }.entry()));
     }
@@ -109,8 +116,10 @@ mod tests {
 
     #[test]
     fn large_parts_reach_a_worker_that_lacks_them_and_the_next_checkpoint_in_small_entries() {
-        let (mut state, parts) = (State::new(2), vec![large("x"), large("y")]);
-        let (job, definition) = (String::new(), String::new());
+        let mut state = State::new(2);
+        let parts = vec![large("x"), large("y")];
+        let job = String::new();
+        let definition = String::new();
         let whole = Checkpoint { job, definition, run: 1, version: 2, time_us: 0, finished: false, owners: vec![0, 1], parts };
         let mut named = whole.clone();
         let entries: Vec<Pieces> = named.parts.iter_mut().flat_map(|part| part.reduce(1, 1000)).collect();
@@ -126,13 +135,17 @@ mod tests {
 
         let restored = Command::Restored { now_us: 0, digests: Vec::new() };
         for command in [Command::Stored { version: 2 }, Command::Published { version: 2, next_cut: 0 }, restored] {
-            [0, 1].into_iter().for_each(|worker| apply(&mut state, worker, command.clone()));
+            for worker in [0, 1] {
+                apply(&mut state, worker, command.clone());
+            }
         }
         for worker in [0, 1] {
             let mut part = large("z");
             let entries = part.reduce(worker, 1000);
             apply(&mut state, worker, Command::Prepared { version: 3, part, time_us: 0, ending: None, withheld: Vec::new() });
-            entries.into_iter().for_each(|entry| apply(&mut state, worker, Command::Pieces(Box::new(entry))));
+            for entry in entries {
+                apply(&mut state, worker, Command::Pieces(Box::new(entry)));
+            }
         }
         assert_eq!(state.checkpoint.unwrap().parts, [large("z"), large("z")]);
     }

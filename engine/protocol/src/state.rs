@@ -239,7 +239,9 @@ impl State {
     /// Applies a proposal. One that is outdated or repeated changes nothing but [`Self::applied`].
     pub fn apply(&mut self, Proposal { worker, ticket, command }: Proposal) {
         self.applied += 1;
-        let (at, phase, version) = (usize::from(worker), self.phase, self.version());
+        let at = usize::from(worker);
+        let phase = self.phase;
+        let version = self.version();
         let Some(member) = self.members.get_mut(at) else { return };
         if let Command::Assign(lease) = command {
             return self.assign(worker, lease);
@@ -263,14 +265,23 @@ impl State {
             (Phase::Publish, Command::Published { version: published, next_cut }) if published == version => {
                 self.next_cut = self.next_cut.max(next_cut);
             }
-            (Phase::Restore, Command::Restored { now_us, digests }) => (member.time_us, member.digests) = (now_us, digests),
+            (Phase::Restore, Command::Restored { now_us, digests }) => {
+                member.time_us = now_us;
+                member.digests = digests;
+            }
             (Phase::Run, Command::Prepared { version: prepared, part, time_us, ending, withheld }) if prepared == version + 1 => {
-                (member.part, member.time_us, member.ending, member.withheld) = (part, time_us, ending, withheld);
+                member.part = part;
+                member.time_us = time_us;
+                member.ending = ending;
+                member.withheld = withheld;
             }
             (Phase::Run, Command::Pieces(pieces)) if member.part.awaited().is_some() => member.part.fill(&pieces),
             (Phase::Store, Command::Pieces(pieces)) => {
                 let stored = self.checkpoint.iter_mut().chain(self.revisions.iter_mut().map(|(_, checkpoint)| checkpoint));
-                return stored.flat_map(|checkpoint| &mut checkpoint.parts).for_each(|part| part.fill(&pieces));
+                for part in stored.flat_map(|checkpoint| &mut checkpoint.parts) {
+                    part.fill(&pieces);
+                }
+                return;
             }
             (Phase::Run | Phase::Store, Command::Postpone { version: late, epoch }) if late == self.complete + 1 => {
                 self.postponed_cut = self.postponed_cut.max(epoch);
@@ -307,7 +318,8 @@ impl State {
             let has_moved = self.leases[at].is_some_and(|before| before.worker != lease.worker);
             self.end(Outcome::Aborted { worker, cause: if has_moved { Cause::Moved(lease.worker) } else { Cause::Restarted } });
         }
-        (self.members[at], self.leases[at]) = (Member::default(), Some(lease));
+        self.members[at] = Member::default();
+        self.leases[at] = Some(lease);
     }
 
     fn join(&mut self, worker: u16, ticket: Ticket, join: Box<Join>) {
@@ -321,7 +333,8 @@ impl State {
             member.outcome = Some(Outcome::Finished);
             return;
         }
-        (member.join, member.has_reported) = (Some(join), true);
+        member.join = Some(join);
+        member.has_reported = true;
         if self.awaited().next().is_none() {
             self.advance();
         }
@@ -346,7 +359,10 @@ impl State {
         let is_whole = |checkpoint: &Checkpoint| checkpoint.parts.iter().all(|part| part.awaited().is_none());
         self.checkpoint.take_if(|checkpoint| !is_whole(checkpoint));
         self.revisions.retain(|(_, checkpoint)| is_whole(checkpoint));
-        (self.phase, self.started_us, self.stop, self.last_outcome) = (Phase::Join, None, None, Some(outcome));
+        self.phase = Phase::Join;
+        self.started_us = None;
+        self.stop = None;
+        self.last_outcome = Some(outcome);
     }
 
     /// Passes the current barrier.
@@ -361,7 +377,9 @@ impl State {
         match next {
             Ok(phase) => {
                 self.phase = phase;
-                self.members.iter_mut().for_each(|member| member.has_reported = false);
+                for member in &mut self.members {
+                    member.has_reported = false;
+                }
             }
             Err(outcome) => self.end(outcome),
         }
@@ -404,13 +422,16 @@ impl State {
         self.checkpoint = newest;
         self.revisions = newest_by_revision(&joins);
         self.definition.clone_from(&first.definition);
-        (self.joined_us, self.reopens_finished) = (first.now_us, first.reopens_finished);
-        (self.next_cut, self.postponed_cut) = (0, 0);
+        self.joined_us = first.now_us;
+        self.reopens_finished = first.reopens_finished;
+        self.next_cut = 0;
+        self.postponed_cut = 0;
         Ok(Phase::Store)
     }
 
     fn complete_checkpoint(&mut self) -> Result<Phase, Outcome> {
-        (self.complete, self.next_cut) = (self.version(), self.next_cut.max(self.postponed_cut));
+        self.complete = self.version();
+        self.next_cut = self.next_cut.max(self.postponed_cut);
         if self.started_us.is_none() {
             return Ok(Phase::Restore);
         }
@@ -519,7 +540,9 @@ mod tests {
     use crate::CorePart;
 
     fn report(state: &mut State, command: impl Fn(usize) -> Command) {
-        (0..2).for_each(|at| state.apply(Proposal { worker: at as u16, ticket: Ticket::default(), command: command(at) }));
+        for at in 0..2 {
+            state.apply(Proposal { worker: at as u16, ticket: Ticket::default(), command: command(at) });
+        }
     }
 
     /// The state after two workers have prepared their first checkpoint, and withhold these numbers of rows.

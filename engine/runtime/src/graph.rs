@@ -32,7 +32,8 @@ impl Graph {
     /// The sinks, each once however many statements write to it, with the name of its first node.
     #[must_use]
     pub fn sinks(&self) -> Vec<(&str, &SinkRef)> {
-        let (mut sinks, mut seen) = (Vec::<(&str, &SinkRef)>::new(), std::collections::BTreeSet::new());
+        let mut sinks = Vec::<(&str, &SinkRef)>::new();
+        let mut seen = std::collections::BTreeSet::new();
         for node in &self.nodes {
             if let Role::Sink(spec) = &node.role
                 && seen.insert(Arc::as_ptr(&spec.sink).addr())
@@ -96,7 +97,9 @@ impl Graph {
             // Only a checkpoint brings the pieces of several workers together.
             let commits_alone = if sink.commits_globally { !has_checkpoints } else { has_transactions && sink.may_hold_back };
             if commits_alone || sink.needs_one_publisher {
-                node.inputs.iter_mut().for_each(|input| input.route = Route::Single);
+                for input in &mut node.inputs {
+                    input.route = Route::Single;
+                }
             }
         }
     }

@@ -62,9 +62,11 @@ mod tests {
 
     #[test]
     fn no_wake_up_is_lost() {
-        let (wake, work) = (Arc::new(Wake::default()), Arc::new(AtomicUsize::new(0)));
+        let wake = Arc::new(Wake::default());
+        let work = Arc::new(AtomicUsize::new(0));
         let sleeper = {
-            let (wake, work) = (wake.clone(), work.clone());
+            let wake = wake.clone();
+            let work = work.clone();
             thread::spawn(move || {
                 wake.attach();
                 for seen in 0..2_000 {

@@ -59,7 +59,8 @@ impl Inline {
     }
 
     pub(super) fn run_within(&self, timeout: Duration) -> Result<()> {
-        let (mut step, mut since) = (InlineStep::Reading, None);
+        let mut step = InlineStep::Reading;
+        let mut since = None;
         loop {
             step = self.life.run_inline(step);
             match step {
@@ -106,7 +107,9 @@ impl Inline {
 
     /// Wakes a task when a subscription is read.
     pub(super) fn remember(&self, cx: &Context<'_>) {
-        self.outlets.iter().for_each(|outlet| outlet.queue.look().remember(cx));
+        for outlet in &self.outlets {
+            outlet.queue.look().remember(cx);
+        }
     }
 
     /// Waits a little for a full subscription. Fails after the timeout, since this thread may be the only one that reads it.

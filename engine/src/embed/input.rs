@@ -77,7 +77,9 @@ impl End {
         self.has_come.store(true, Ordering::Release);
         let cores = std::mem::take(&mut *self.cores());
         self.news.notify_all();
-        cores.into_iter().for_each(Waker::wake);
+        for waker in cores {
+            waker.wake();
+        }
     }
 
     pub(super) fn has_come(&self) -> bool {
@@ -244,7 +246,9 @@ impl Input {
             let Some(next) = fed.take() else { return Poll::Ready(Ok(())) };
             // Register the waker first, so that space freed right after the offer wakes this task.
             self.feed.queue.look().remember(cx);
-            self.feed.inline.get().into_iter().for_each(|inline| inline.remember(cx));
+            if let Some(inline) = self.feed.inline.get() {
+                inline.remember(cx);
+            }
             match self.feed.offer(next, bytes, self.feed.bytes_max) {
                 Ok(OfferOutcome::Taken) => Poll::Ready(Ok(())),
                 Ok(OfferOutcome::Full(back)) => {
@@ -416,7 +420,9 @@ impl Feed {
 
     fn tell_reader(&self, waiting: MutexGuard<'_, Waiting<FeedItem>>) {
         self.queue.tell(waiting);
-        self.reader.get().into_iter().for_each(Waker::wake_by_ref);
+        if let Some(waker) = self.reader.get() {
+            waker.wake_by_ref();
+        }
     }
 
     /// Queues rows given up front. They are already in memory, so the limit doesn't apply.
@@ -430,7 +436,9 @@ impl Feed {
         waiting.is_closed = true;
         self.tell_reader(waiting);
         // A failure ends the job, whose subscriptions and `wait` report it.
-        drop(self.inline.get().map(|inline| inline.run()));
+        if let Some(inline) = self.inline.get() {
+            _ = inline.run();
+        }
     }
 
     /// Rejects further rows until the next start.

@@ -81,7 +81,9 @@ impl Pipeline {
         run.job.pulse().call_at_end(Waker::from(tables.clone()));
         let inline = tables.life.is_inline.then(|| Arc::new(Inline::new(&tables, patience)));
         if let Some(inline) = &inline {
-            tables.feeds().iter().for_each(|feed| _ = feed.inline.set(inline.clone()));
+            for feed in &tables.feeds() {
+                _ = feed.inline.set(inline.clone());
+            }
         }
         Self { run, tables, checkpoints, patience, restored, inline }
     }
@@ -253,7 +255,9 @@ impl Pipeline {
             .collect();
         let completed = || self.run.job.completed_checkpoints().map_or(0, |(count, _)| count);
         // A checkpoint in flight may have been cut before this call, so wait for the one after it.
-        let (first, mut seen, mut failure) = (completed(), None, None);
+        let first = completed();
+        let mut seen = None;
+        let mut failure = None;
         let deadline = Instant::now() + self.patience;
         self.wait_for(deadline, "complete a checkpoint", || {
             let count = completed();
@@ -297,7 +301,9 @@ impl Pipeline {
     /// The job's error, if it failed.
     pub fn finish(&self) -> Result<JobReport> {
         self.drain();
-        self.tables.feeds().iter().for_each(|feed| feed.close());
+        for feed in &self.tables.feeds() {
+            feed.close();
+        }
         self.wait()
     }
 
@@ -308,7 +314,9 @@ impl Pipeline {
     /// The job's error, if it failed.
     pub fn stop(&self) -> Result<JobReport> {
         let feeds = self.tables.feeds();
-        feeds.iter().for_each(|feed| feed.stop());
+        for feed in &feeds {
+            feed.stop();
+        }
         self.drain();
         for feed in feeds {
             let mut waiting = feed.queue.look();

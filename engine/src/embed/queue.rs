@@ -74,12 +74,15 @@ impl<T> Queue<T> {
 
     /// Wakes all waiters.
     pub(super) fn tell(&self, mut waiting: MutexGuard<'_, Waiting<T>>) {
-        let (wakers, has_sleepers) = (std::mem::take(&mut waiting.wakers), waiting.sleepers > 0);
+        let wakers = std::mem::take(&mut waiting.wakers);
+        let has_sleepers = waiting.sleepers > 0;
         drop(waiting);
         if has_sleepers {
             self.news.notify_all();
         }
-        wakers.into_iter().for_each(Waker::wake);
+        for waker in wakers {
+            waker.wake();
+        }
     }
 }
 

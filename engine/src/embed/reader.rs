@@ -178,7 +178,8 @@ impl SourceReader for FeedReader {
             out.push(SourceEvent::SplitOpened(SPLIT));
         }
         let Some(mut waiting) = lock_queue(&self.feed) else { return Ok(SourcePoll::More) };
-        let (mut rows, mut bytes) = (0, 0);
+        let mut rows = 0;
+        let mut bytes = 0;
         while rows < rows_max.max(1)
             && bytes < POLL_BYTES_MAX
             && let Some(fed) = waiting.take()

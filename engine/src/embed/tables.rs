@@ -84,7 +84,8 @@ impl Tables {
     }
 
     pub(super) fn outlet(&self, name: &str) -> Result<Arc<Outlet>> {
-        let (outlets, results) = (lock(&self.outlets), lock(&self.results));
+        let outlets = lock(&self.outlets);
+        let results = lock(&self.results);
         find(&outlets, name).or_else(|| find(&results, name)).ok_or_else(|| {
             let all: BTreeMap<_, _> = outlets.iter().chain(results.iter()).map(|(name, _)| (name.clone(), ())).collect();
             let error = unknown("output", name, &all);

@@ -28,7 +28,8 @@ fn run(folder: &Path, query: &str, setting: &str, ahead: Duration) -> Result<(),
         start_us,
         ..JobOptions::default()
     };
-    let (job, since) = (Job::start_tuned(None, plan.graph, options, plan.tuning), Instant::now());
+    let job = Job::start_tuned(None, plan.graph, options, plan.tuning);
+    let since = Instant::now();
     while !job.is_settled() && job.completed_checkpoints().is_none_or(|(count, _)| count < 4) {
         assert!(since.elapsed() < Duration::from_secs(120), "no checkpoints");
         std::thread::sleep(Duration::from_millis(5));
@@ -39,11 +40,13 @@ fn run(folder: &Path, query: &str, setting: &str, ahead: Duration) -> Result<(),
 
 #[test]
 fn a_time_from_a_wrong_clock_is_refused_until_it_is_reset() {
-    let (folder, now_s) = (tempfile::tempdir().unwrap(), UNIX_EPOCH.elapsed().unwrap().as_secs());
+    let folder = tempfile::tempdir().unwrap();
+    let now_s = UNIX_EPOCH.elapsed().unwrap().as_secs();
     let query = format!("SELECT CAST(round((extract(epoch FROM p) - {now_s}) / {}) AS BIGINT) FROM t", YEAR.as_secs());
     let count = |years: i64| lines(&folder.path().join("o")).iter().filter(|row| row["years"] == years).count();
     run(folder.path(), &query, "", YEAR).unwrap();
-    let (wrong, error) = (count(1), run(folder.path(), &query, "", Duration::ZERO).unwrap_err());
+    let wrong = count(1);
+    let error = run(folder.path(), &query, "", Duration::ZERO).unwrap_err();
     assert_eq!(error.code, Code::CheckpointInFuture, "{error}");
     let setting = format!("SET {};", error.hint.unwrap().split_once(", set ").unwrap().1);
     for _ in 0..2 {

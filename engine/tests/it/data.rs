@@ -291,7 +291,8 @@ pub fn run_on_workers(
     (workers, cores_each): (usize, usize),
     seed: u64,
 ) -> Result<BTreeMap<String, i64>, String> {
-    let (mut rng, cores) = (Rng::new(seed), workers * cores_each);
+    let mut rng = Rng::new(seed);
+    let cores = workers * cores_each;
     let owners = (0..256).map(|_| rng.below(cores as u64) as u16).collect();
     let edge_bytes_max = if rng.below(2) == 0 { 1 } else { 4 << 20 };
     let options = JobOptions { cores, edge_bytes_max, ..JobOptions::default() };
@@ -338,7 +339,8 @@ fn run_graph(
     options: JobOptions,
     drive: impl FnOnce(Graph, JobOptions) -> Result<JobReport, String>,
 ) -> Result<(BTreeMap<String, i64>, JobReport), String> {
-    let (cores, job_options) = (options.cores, options);
+    let cores = options.cores;
+    let job_options = options;
     let mut text = String::new();
     let mut names = Vec::new();
     for (table, input) in tables.iter().zip(inputs) {

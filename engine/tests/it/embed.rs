@@ -210,7 +210,8 @@ fn a_program_that_is_too_fast_is_held_back_and_loses_nothing() {
     let changes = pipeline.results().unwrap();
     let orders = pipeline.input("orders").unwrap();
     let batch = orders.batch(&vec![order("x", 1); 50_000]).unwrap();
-    let (mut pushed, deadline) = (0, Instant::now() + Duration::from_secs(60));
+    let mut pushed = 0;
+    let deadline = Instant::now() + Duration::from_secs(60);
     // The queues between the two hold some tens of megabytes.
     let mut full_since: Option<Instant> = None;
     while full_since.is_none_or(|since| since.elapsed() < Duration::from_millis(300)) {

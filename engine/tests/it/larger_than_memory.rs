@@ -65,7 +65,8 @@ pub fn check(table: Table, sql: &str, batch: Option<&str>, cores: usize, seed: u
 
 #[test]
 fn without_a_directory_such_state_has_no_place() {
-    let (tables, sql) = ([table(60_000, 0, 3)], "SELECT s, count(*), sum(v), max(k), min(d), avg(v) FROM t GROUP BY s");
+    let tables = [table(60_000, 0, 3)];
+    let sql = "SELECT s, count(*), sum(v), max(k), min(d), avg(v) FROM t GROUP BY s";
     let error = run_with(&tables, vec![cut(&tables[0], &mut Rng::new(13))], sql, 13, options(1, None)).unwrap_err();
     assert!(error.contains("TR-2009") && error.contains("--state-dir"), "{sql}: {error}");
 }
@@ -164,7 +165,8 @@ fn windows() {
 
 /// Runs `sql` with checkpoints and a state directory, aborts it three times, and compares its rows with those of a run in memory.
 fn check_with_aborts(table: Table, sql: &str, seed: u64) {
-    let (tables, folder) = ([table], tempfile::tempdir().unwrap());
+    let tables = [table];
+    let folder = tempfile::tempdir().unwrap();
     let input = || vec![cut(&tables[0], &mut Rng::new(seed))];
     let (expected, _) = run_with(&tables, input(), sql, seed, JobOptions { memory_bytes: 1 << 30, ..options(1, None) }).unwrap();
     let directory = folder.path().join("checkpoints");

@@ -24,7 +24,8 @@ fn rows(seconds: &[i64]) -> DeltaBatch {
 pub fn run(test: &str, batches: &[&[i64]], insert: &str) -> (Vec<(RowKind, String)>, Vec<String>, JobReport) {
     let batches: Vec<DeltaBatch> = batches.iter().map(|b| rows(b)).collect();
     let input = MemoryInput::new(batches[0].rows.schema(), batches).unwrap();
-    let (out, late) = (MemoryOutput::default(), MemoryOutput::default());
+    let out = MemoryOutput::default();
+    let late = MemoryOutput::default();
     let names = [
         input.register(&format!("{test}-in")).unwrap(),
         out.register(&format!("{test}-out")).unwrap(),

@@ -50,7 +50,8 @@ fn an_aggregate_changes_as_soon_as_the_input_is_idle() {
     let check = |cores: usize, spin: &str| {
         let sql = "SELECT k, sum(v) AS total FROM (SELECT k, v FROM t UNION ALL SELECT k, v FROM u) GROUP BY k";
         let pipeline = builder("10 s", sql).cores(cores).setting("engine.spin", spin).start().unwrap();
-        let (mut results, deadline) = (pipeline.results().unwrap(), Instant::now() + TIMEOUT);
+        let mut results = pipeline.results().unwrap();
+        let deadline = Instant::now() + TIMEOUT;
         let mut totals = [0; 7];
         for v in 1..50 {
             let k = v % 7;
@@ -79,7 +80,9 @@ fn a_window_closes_as_soon_as_its_watermark_arrives() {
     for cores in [1, 3] {
         let sql = "SELECT k, sum(v) AS total FROM TUMBLE(t, ts, INTERVAL '1' SECOND) GROUP BY window_start, window_end, k";
         let pipeline = builder("10 s", sql).cores(cores).start().unwrap();
-        let (mut results, t, deadline) = (pipeline.results().unwrap(), pipeline.input("t").unwrap(), Instant::now() + TIMEOUT);
+        let mut results = pipeline.results().unwrap();
+        let t = pipeline.input("t").unwrap();
+        let deadline = Instant::now() + TIMEOUT;
         for k in 0..50 {
             t.push_rows(&[Row { k, v: k, ts: k * 1_000_000 }, Row { k, v: 1, ts: k * 1_000_000 + 5 }]).unwrap();
             t.advance_watermark((k + 1) * 1_000_000).unwrap();
@@ -96,7 +99,9 @@ fn early_epochs_neither_move_the_clock_nor_bring_checkpoints_forward() {
     let builder = builder("10 s", sql).cores(2).checkpoints(folder.path()).checkpoint_interval(TIMEOUT * 2);
     let started = Instant::now();
     let pipeline = builder.start().unwrap();
-    let (mut results, t, deadline) = (pipeline.results().unwrap(), pipeline.input("t").unwrap(), Instant::now() + TIMEOUT);
+    let mut results = pipeline.results().unwrap();
+    let t = pipeline.input("t").unwrap();
+    let deadline = Instant::now() + TIMEOUT;
     let mut times = Vec::new();
     for count in 1..200 {
         t.push_rows(&[Row { k: 0, v: 0, ts: 0 }]).unwrap();
@@ -117,7 +122,9 @@ fn killed_jobs_count_each_row_once() {
         let mut rows = || Vec::from_iter((0..1500).map(|ts| Row { k: random.below(40) as i64, v: random.below(100) as i64, ts }));
         let tables = [("t", rows()), ("u", rows())];
         let mut expected = BTreeMap::new();
-        tables.iter().flat_map(|(_, rows)| rows).for_each(|row| *expected.entry(row.k).or_insert(0) += row.v);
+        for row in tables.iter().flat_map(|(_, rows)| rows) {
+            *expected.entry(row.k).or_insert(0) += row.v;
+        }
         let folder = tempfile::tempdir().unwrap();
         for run in 0..6 {
             let builder = builder("2 ms", sql).cores(1 + random.below(4) as usize).patience(TIMEOUT);
@@ -149,9 +156,14 @@ fn killed_jobs_count_each_row_once() {
 #[test]
 fn rows_keep_their_order_while_the_subscriber_falls_behind_and_catches_up() {
     let pipeline = builder("5 ms", "SELECT k, v AS total FROM t").input_bytes(4096).output_bytes(4096).start().unwrap();
-    let (results, t) = (pipeline.results().unwrap(), pipeline.input("t").unwrap());
+    let results = pipeline.results().unwrap();
+    let t = pipeline.input("t").unwrap();
     thread::scope(|scope| {
-        scope.spawn(|| (0..3000).for_each(|k| t.push_rows(&[Row { k, v: 0, ts: 0 }]).unwrap()));
+        scope.spawn(|| {
+            for k in 0..3000 {
+                t.push_rows(&[Row { k, v: 0, ts: 0 }]).unwrap();
+            }
+        });
         let rows = results.flat_map(|batch| batch.unwrap().to_serde::<Total>().unwrap());
         for (k, (_, row)) in (0..3000).zip(rows) {
             assert_eq!(row.k, k);
@@ -176,7 +188,9 @@ fn rows_pass_a_spinning_core_without_waking_a_thread() {
     const ROWS: u64 = 200;
     let job = builder("10 s", "SELECT k, v AS total FROM t").name("spinning").cores(1).setting("engine.spin", "10 s");
     let pipeline = job.start().unwrap();
-    let (mut results, t, deadline) = (pipeline.results().unwrap(), pipeline.input("t").unwrap(), Instant::now() + TIMEOUT);
+    let mut results = pipeline.results().unwrap();
+    let t = pipeline.input("t").unwrap();
+    let deadline = Instant::now() + TIMEOUT;
     let mut send = |k| {
         t.push_rows(&[Row { k, v: 0, ts: 0 }]).unwrap();
         thread::sleep(Duration::from_millis(1));
@@ -186,7 +200,9 @@ fn rows_pass_a_spinning_core_without_waking_a_thread() {
     assert_eq!(sleeps("spinning-so0"), None, "the source has a thread");
     let count = || ["spinning-core0", "spinning-si0"].map(|name| sleeps(name).unwrap_or(0));
     let before = count();
-    (0..ROWS as i64).for_each(send);
+    for n in 0..ROWS as i64 {
+        send(n);
+    }
     let after = count();
     assert!(sleeps("spinning-core0").is_some() && sleeps("spinning-si0").is_some());
     assert!(after[0] - before[0] < ROWS / 2 && after[1] - before[1] < ROWS / 2, "from {before:?} to {after:?}");
@@ -195,11 +211,15 @@ fn rows_pass_a_spinning_core_without_waking_a_thread() {
 #[test]
 fn single_rows_that_queue_up_are_joined() {
     let pipeline = builder("10 s", "SELECT k, v AS total FROM t").cores(1).start().unwrap();
-    let (mut results, t, deadline) = (pipeline.results().unwrap(), pipeline.input("t").unwrap(), Instant::now() + TIMEOUT);
+    let mut results = pipeline.results().unwrap();
+    let t = pipeline.input("t").unwrap();
+    let deadline = Instant::now() + TIMEOUT;
     let row = t.batch(&[Row { k: 0, v: 0, ts: 0 }]).unwrap();
     loop {
         assert!(Instant::now() < deadline, "each row is a batch");
-        (0..100).for_each(|_| t.push(InputBatch::new(row.clone())).unwrap());
+        for _ in 0..100 {
+            t.push(InputBatch::new(row.clone())).unwrap();
+        }
         let mut sizes = (0..100).map(|_| results.next().unwrap().unwrap().to_serde::<Total>().unwrap().len());
         if sizes.any(|rows| rows > 1) {
             break;

@@ -107,7 +107,9 @@ pub fn lines(folder: &Path) -> Vec<Value> {
 /// Rows with their multiplicities.
 fn count(rows: impl Iterator<Item = (String, i64)>) -> BTreeMap<String, i64> {
     let mut counts = BTreeMap::new();
-    rows.for_each(|(row, n)| *counts.entry(row).or_default() += n);
+    for (row, n) in rows {
+        *counts.entry(row).or_default() += n;
+    }
     counts.retain(|_, n| *n != 0);
     counts
 }
@@ -132,7 +134,8 @@ pub fn check(rows: &[Row], folder: &Path) {
     }
     let distinct = |rows: &[&Row]| rows.iter().map(|row| row.v).collect::<BTreeSet<_>>().len();
     let expected = keys.iter().map(|(k, rows)| {
-        let (sum, longest) = (rows.iter().map(|row| row.v).sum::<i64>(), rows.iter().map(|row| &row.name).max().unwrap());
+        let sum = rows.iter().map(|row| row.v).sum::<i64>();
+        let longest = rows.iter().map(|row| &row.name).max().unwrap();
         (format!("{k}|{}|{sum}|{}|{longest}|", rows.len(), distinct(rows)), 1)
     });
     let changes = lines(&folder.join("per_key"));
@@ -148,7 +151,8 @@ pub fn check(rows: &[Row], folder: &Path) {
 
 /// Kills a job at random moments until it finishes. Returns the number of kills and of runs that resumed from a checkpoint.
 fn run_to_the_end(sql: &str, folder: &Path, cores: usize, random: &mut Rng) -> (usize, usize) {
-    let (mut kills, mut resumed) = (0, 0);
+    let mut kills = 0;
+    let mut resumed = 0;
     let options = checkpoints(folder, sql);
     let deadline = Instant::now() + Duration::from_secs(600);
     loop {
@@ -233,7 +237,9 @@ fn random_queries_that_are_killed_end_with_the_rows_of_the_batch() {
     let number = |name: &str| std::env::var(name).ok().and_then(|v| v.parse::<u64>().ok());
     let only = number("TIDERACE_SEED");
     let count = number("TIDERACE_QUERIES").unwrap_or(rounds(10, 25));
-    let (mut compared, mut kills, mut resumed) = (0, 0, 0);
+    let mut compared = 0;
+    let mut kills = 0;
+    let mut resumed = 0;
     for seed in only.map_or(1..count + 1, |seed| seed..seed + 1) {
         let mut rng = Rng::new(seed * 104_729);
         let tables = [table(seed, seed.is_multiple_of(3))];
@@ -348,7 +354,8 @@ fn stopped_again_and_again(count: u64) -> u64 {
     write(&rows, &folder.path().join("in"));
     let sql = sql(folder.path());
     let of = checkpoints(folder.path(), &sql);
-    let (mut stops, mut read) = (0, 0);
+    let mut stops = 0;
+    let mut read = 0;
     let taken = folder.path().join("taken");
     fs::create_dir_all(&taken).unwrap();
     while find_checkpoint(&of, 2, 256).unwrap().is_none_or(|found| !found.finished) {

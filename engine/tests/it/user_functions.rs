@@ -160,13 +160,15 @@ fn whether_a_row_fails_does_not_depend_on_its_batch() {
 #[test]
 fn a_restore_sees_a_changed_module_and_retracts_with_the_old_one() {
     let folder = tempfile::tempdir().unwrap();
-    let (module, source) = (folder.path().join("module.wat"), fs::read_to_string(MODULE).unwrap());
+    let module = folder.path().join("module.wat");
+    let source = fs::read_to_string(MODULE).unwrap();
     let sql = format!(
         "CREATE FUNCTION slowly(n BIGINT) RETURNS BIGINT IMMUTABLE STRICT {WASM};
          CREATE MATERIALIZED VIEW v AS SELECT slowly(sum(n)) AS x FROM t;
          SELECT slowly(sum(n)) AS x FROM t"
     );
-    let (mut written, mut identities) = (0, Vec::new());
+    let mut written = 0;
+    let mut identities = Vec::new();
     let tripling = source.replace("(i64.const 2)", "(i64.const 3)");
     for (text, expected) in [(source.clone(), 10), (source + ";; a comment", 20), (tripling, 45)] {
         fs::write(&module, text).unwrap();

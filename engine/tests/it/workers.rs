@@ -61,7 +61,9 @@ impl Cluster {
         let jobs = self.start();
         until("checkpoints complete", || completed(&jobs[0]) >= 4);
         jobs[0].stop();
-        ends(&jobs).into_iter().for_each(|end| drop(end.unwrap()));
+        for end in ends(&jobs) {
+            end.unwrap();
+        }
     }
 
     /// The ids in the table `o`, sorted.
@@ -123,22 +125,27 @@ fn replace(folder: &Path, files: &[(PathBuf, Vec<u8>)]) {
 }
 
 fn aborted_again_and_again(workers: usize, cores: usize, seed: u64) {
-    let (rows, mut random) = (rows(30_000, seed), Rng::new(seed));
+    let rows = rows(30_000, seed);
+    let mut random = Rng::new(seed);
     let mut cluster = Cluster::new(workers, cores, sql);
     write(&rows, &cluster.folder.path().join("in"));
     // The owners of the first run must last, although later groups would assign vnodes evenly.
     let owners = (0..256).map(|_| random.below((workers * cores) as u64) as u16).collect();
     cluster.workers = Worker::in_process_with_owners(workers, owners);
-    let (mut aborts, mut sent_rows) = (0, 0);
+    let mut aborts = 0;
+    let mut sent_rows = 0;
     loop {
         let jobs = cluster.start();
-        let (checkpoints, victim) = (random.below(2) + aborts / 4, random.below(workers as u64) as usize);
+        let checkpoints = random.below(2) + aborts / 4;
+        let victim = random.below(workers as u64) as usize;
         until("the run gets going", || completed(&jobs[victim]) >= checkpoints || jobs.iter().all(Job::is_settled));
         std::thread::park_timeout(Duration::from_micros(random.below(30_000)));
         jobs[victim].abort();
         until("the victim ends", || jobs[victim].is_settled());
         // Workers that were still waiting for it wait on.
-        jobs.iter().for_each(Job::abort);
+        for job in &jobs {
+            job.abort();
+        }
         for end in ends(&jobs) {
             assert!(end.as_ref().err().is_none_or(|error| error.code == Code::RunInterrupted), "{end:?}");
         }
@@ -227,7 +234,8 @@ fn an_empty_or_outdated_volume_is_refused_and_changes_nothing() {
     cluster.run_a_while();
     let outdated = contents(&cluster.volume(1));
     cluster.run_a_while();
-    let (current, output) = (contents(&cluster.volume(1)), cluster.ids());
+    let current = contents(&cluster.volume(1));
+    let output = cluster.ids();
     for files in [&outdated[..], &outdated[..0]] {
         replace(&cluster.volume(1), files);
         cluster.new_epoch();
@@ -240,7 +248,9 @@ fn an_empty_or_outdated_volume_is_refused_and_changes_nothing() {
     let ids = cluster.ids();
     assert!(ids.len() >= output.len() && ids.windows(2).all(|pair| pair[0] < pair[1]));
     // With all volumes gone, only the operator knows that there was a checkpoint.
-    (0..2).for_each(|worker| replace(&cluster.volume(worker), &[]));
+    for worker in 0..2 {
+        replace(&cluster.volume(worker), &[]);
+    }
     cluster.workers = Worker::in_process(2).into_iter().map(|worker| worker.expecting_checkpoint(true)).collect();
     assert_eq!(codes(&cluster.start()), [Some(Code::StateLost); 2]);
 }
@@ -285,7 +295,8 @@ fn another_plan_or_number_of_workers_is_refused() {
     assert_eq!(codes(&cluster.start()), [Some(Code::PeerMismatch); 2]);
     cluster.new_epoch();
     cluster.run_a_while();
-    (cluster.workers, cluster.cores) = (Worker::in_process(1), 2);
+    cluster.workers = Worker::in_process(1);
+    cluster.cores = 2;
     let refused = ends(&cluster.start()).remove(0).unwrap_err();
     assert!(refused.code == Code::CheckpointMismatch && refused.message.contains("2 workers, not 1"), "{refused}");
 }

@@ -67,7 +67,8 @@ impl Arguments {
             }
             (DataType::List(_), _) => {
                 let lists = column.as_list::<i32>();
-                let (first, last) = (lists.offsets()[0] as usize, lists.offsets()[lists.len()] as usize);
+                let first = lists.offsets()[0] as usize;
+                let last = lists.offsets()[lists.len()] as usize;
                 self.add_offsets(at, lists.offsets().lengths());
                 self.buffer(at + VALUES);
                 self.add_columns(&[lists.values().slice(first, last - first)])?;
@@ -77,24 +78,30 @@ impl Arguments {
                 let values = || strings.as_binary_view().iter().map(Option::unwrap_or_default);
                 self.add_offsets(at, values().map(<[u8]>::len));
                 let buffer = self.buffer(at + VALUES);
-                values().for_each(|value| buffer.extend_from_slice(value));
+                for value in values() {
+                    buffer.extend_from_slice(value);
+                }
             }
         }
         Ok(())
     }
 
     fn add_fixed(&mut self, at: usize, column: &dyn Array, width: usize) {
-        let (data, buffer) = (column.to_data(), self.buffer(at + VALUES));
+        let data = column.to_data();
+        let buffer = self.buffer(at + VALUES);
         let start = buffer.len();
         buffer.extend_from_slice(&data.buffers()[0][data.offset() * width..][..data.len() * width]);
         // Arrow leaves the value of a NULL undefined, but equal rows must give equal results.
         if let Some(nulls) = column.nulls() {
-            (!nulls.inner()).set_indices().for_each(|row| buffer[start + row * width..][..width].fill(0));
+            for row in (!nulls.inner()).set_indices() {
+                buffer[start + row * width..][..width].fill(0);
+            }
         }
     }
 
     fn add_offsets(&mut self, at: usize, lengths: impl Iterator<Item = usize>) {
-        let (buffer, mut end) = (self.buffer(at + OFFSETS), 0);
+        let buffer = self.buffer(at + OFFSETS);
+        let mut end = 0;
         for length in std::iter::once(0).chain(lengths) {
             end += length;
             // A block with larger offsets exceeds every memory limit, and is never copied.

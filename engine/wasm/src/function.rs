@@ -59,7 +59,9 @@ impl Function {
     }
 
     fn call_in_parts(&self, caller: &mut Caller, batch: &RecordBatch) -> Result<ArrayRef> {
-        let (mut parts, mut done, mut bytes) = (Vec::new(), 0, 0);
+        let mut parts = Vec::new();
+        let mut done = 0;
+        let mut bytes = 0;
         while done < batch.num_rows() {
             let part = self.call_first_rows(caller, &batch.slice(done, batch.num_rows() - done))?;
             done += part.len();
@@ -75,7 +77,8 @@ impl Function {
     /// The results for at least one row.
     fn call_first_rows(&self, caller: &mut Caller, batch: &RecordBatch) -> Result<ArrayRef> {
         loop {
-            let (rows, is_new) = (batch.num_rows().min(caller.rows_max), caller.instance.is_none());
+            let rows = batch.num_rows().min(caller.rows_max);
+            let is_new = caller.instance.is_none();
             let mut instance =
                 caller.instance.take().map_or_else(|| Instance::new(&self.module, &self.export, self.limits), Ok)?;
             match instance.call(&batch.slice(0, rows), &self.returns) {

@@ -55,7 +55,8 @@ pub(crate) struct Instance {
 
 impl Instance {
     pub(crate) fn new(module: &Module, export: &str, limits: Limits) -> Result<Self> {
-        let (module, explain) = (&module.translated, |error| limits.explain(&error));
+        let module = &module.translated;
+        let explain = |error| limits.explain(&error);
         let pages = module.get_export(MEMORY).and_then(|export| export.memory().map(|memory| memory.minimum()));
         if pages.is_some_and(|pages| pages * PAGE_BYTES > limits.memory_bytes as u64) {
             return Err(Error::Memory(limits.memory_bytes));
@@ -81,7 +82,8 @@ impl Instance {
 
     /// After an error, the instance's memory may be in any state.
     pub(crate) fn call(&mut self, batch: &RecordBatch, returns: &Returns) -> Result<ArrayRef> {
-        let (limits, arguments) = (self.limits, Arguments::new(batch.columns())?);
+        let limits = self.limits;
+        let arguments = Arguments::new(batch.columns())?;
         let explain = |error| limits.explain(&error);
         if arguments.size_bytes() > limits.memory_bytes {
             return Err(Error::Memory(limits.memory_bytes));

@@ -27,7 +27,8 @@ impl Module {
         config.set_max_recursion_depth(CALL_DEPTH_MAX).wasm_multi_memory(false).ignore_custom_sections(true);
         let translated = wasmi::Module::new(&Engine::new(&config), &binary).map_err(|error| Error::Module(error.to_string()))?;
         if let Some(import) = translated.imports().next() {
-            let (module, name) = (import.module(), import.name());
+            let module = import.module();
+            let name = import.name();
             return Err(Error::Module(format!("it imports `{module}.{name}`, but a module can have no imports")));
         }
         Ok(Self { translated, binary: binary.into() })

@@ -25,11 +25,13 @@ struct Mock {
 
 impl Mock {
     fn answering(answers: &'static [(u16, &str)]) -> Self {
-        let (listener, (sender, requests)) = (TcpListener::bind("127.0.0.1:0").unwrap(), channel());
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (sender, requests) = channel();
         let url = format!("http://{}", listener.local_addr().unwrap());
         std::thread::spawn(move || {
             for (status, body) in answers {
-                let (mut socket, mut request) = (BufReader::new(listener.accept().unwrap().0), String::new());
+                let mut socket = BufReader::new(listener.accept().unwrap().0);
+                let mut request = String::new();
                 while socket.read_line(&mut request).unwrap() > "\r\n".len() {}
                 let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
                 socket.by_ref().take(length.unwrap_or(0)).read_to_string(&mut request).unwrap();
@@ -71,8 +73,8 @@ async fn failure(store: &Arc<dyn Store>) -> Failure {
 async fn gke_tokens_are_cached_and_renewed_and_a_refusal_is_no_missing_object() {
     let mock = Mock::answering(&[EXPIRED, DELETED, LASTING, DELETED, DELETED, (404, ""), (503, "")]);
     let connect = || gcs::connect("box", &mock.setup(&[("GCE_METADATA_HOST", &mock.url["http://".len()..])])).unwrap();
-    let (store, login) =
-        (connect(), ["GET /computeMetadata/v1/instance/service-accounts/default/token", "metadata-flavor: Google"]);
+    let store = connect();
+    let login = ["GET /computeMetadata/v1/instance/service-accounts/default/token", "metadata-flavor: Google"];
     mock.assert_requests(&store, &[&login, &["DELETE /box/a%20b", "Bearer first"]]).await;
     mock.assert_requests(&store, &[&login, &["Bearer second"]]).await;
     mock.assert_requests(&store, &[&["Bearer second"]]).await;
@@ -85,7 +87,8 @@ async fn gke_tokens_are_cached_and_renewed_and_a_refusal_is_no_missing_object() 
 async fn a_service_account_key_signs_its_own_token() {
     let pem = String::from_utf8(Command::new("openssl").args(["genrsa", "2048"]).output().unwrap().stdout).unwrap();
     let key = json!({"type": "service_account", "private_key": pem, "private_key_id": "1", "client_email": "job@localhost"});
-    let (mock, mut file) = (Mock::answering(&[DELETED, DELETED]), tempfile::NamedTempFile::new().unwrap());
+    let mock = Mock::answering(&[DELETED, DELETED]);
+    let mut file = tempfile::NamedTempFile::new().unwrap();
     write!(file, "{key}").unwrap();
     let mut inline = mock.setup(&[]);
     inline.options.insert(gcs::CREDENTIALS, key.to_string());
@@ -97,7 +100,8 @@ async fn a_service_account_key_signs_its_own_token() {
 #[tokio::test]
 async fn aks_exchanges_the_pods_current_token() {
     const REFUSED: (u16, &str) = (400, r#"{"error_description":"AADSTS700213: no identity for pod-2"}"#);
-    let (mock, file) = (Mock::answering(&[EXPIRED, DELETED, LASTING, DELETED, REFUSED]), tempfile::NamedTempFile::new().unwrap());
+    let mock = Mock::answering(&[EXPIRED, DELETED, LASTING, DELETED, REFUSED]);
+    let file = tempfile::NamedTempFile::new().unwrap();
     let token_file = ("AZURE_FEDERATED_TOKEN_FILE", file.path().to_str().unwrap());
     let setup = mock.setup(&[("AZURE_CLIENT_ID", "app"), ("AZURE_TENANT_ID", "tenant"), token_file]);
     let store = azure::connect(CONTAINER, &setup).unwrap();

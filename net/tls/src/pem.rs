@@ -37,8 +37,11 @@ pub fn certificates(name: &str, pem: &[u8]) -> Result<Vec<Certificate>, String> 
 
 /// Like [`certificates`], and each must be usable as a CA.
 pub fn authorities(name: &str, pem: &[u8]) -> Result<Vec<Certificate>, String> {
-    let (all, mut roots) = (certificates(name, pem)?, RootCertStore::empty());
-    all.iter().try_for_each(|root| roots.add(root.clone())).map_err(|error| format!("{name}: {error}"))?;
+    let all = certificates(name, pem)?;
+    let mut roots = RootCertStore::empty();
+    for root in &all {
+        roots.add(root.clone()).map_err(|error| format!("{name}: {error}"))?;
+    }
     Ok(all)
 }
 

@@ -8,7 +8,8 @@ use tiderace_tls::{Trust, certificates, client, has_name, https_server, mutual_c
 
 /// A self-signed certificate and its key.
 fn issue(name: &str, last_year: i32) -> (Vec<u8>, Vec<u8>) {
-    let (mut params, key) = (rcgen::CertificateParams::new([name.to_owned()]).unwrap(), rcgen::KeyPair::generate().unwrap());
+    let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
+    let key = rcgen::KeyPair::generate().unwrap();
     params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
     (params.self_signed(&key).unwrap().pem().into_bytes(), key.serialize_pem().into_bytes())
 }
@@ -32,7 +33,8 @@ fn connects(client: ClientConfig, name: &'static str, server: &Arc<ServerConfig>
 fn a_client_checks_the_issuer_the_name_and_the_expiry_unless_the_certificate_is_pinned() {
     let parse = |pem: &[u8]| certificates("ca.crt", pem).unwrap();
     for (last_year, is_valid) in [(3000, true), (2000, false)] {
-        let ((own, key), (other, _)) = (issue("db", last_year), issue("db", 3000));
+        let (own, key) = issue("db", last_year);
+        let (other, _) = issue("db", 3000);
         let server = https_server(None, &own, &key).unwrap();
         for (trust, name, expected) in [
             (Trust::Authorities(parse(&own)), "db", is_valid),
@@ -52,7 +54,8 @@ fn a_client_checks_the_issuer_the_name_and_the_expiry_unless_the_certificate_is_
 
 #[test]
 fn a_server_with_a_ca_requires_a_certificate_from_it() {
-    let ((own, key), (other, other_key)) = (issue("db", 3000), issue("db", 3000));
+    let (own, key) = issue("db", 3000);
+    let (other, other_key) = issue("db", 3000);
     let (peer_server, peer) = peers(&own, &own, &key).unwrap();
     for server in [https_server(Some(&own), &own, &key).unwrap(), Arc::new(peer_server)] {
         assert!(connects(peer.clone(), "db", &server) && connects(mutual_client(&own, &own, &key).unwrap(), "db", &server));
@@ -70,14 +73,16 @@ fn a_byte_order_mark_is_skipped() {
 
 #[test]
 fn a_damaged_ca_is_named() {
-    let ((own, key), damaged) = (issue("db", 3000), b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n");
+    let (own, key) = issue("db", 3000);
+    let damaged = b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     assert!(mutual_client(damaged, &own, &key).unwrap_err().starts_with("ca.crt: "));
     assert!(https_server(Some(damaged), &own, &key).unwrap_err().starts_with("ca.crt: "));
 }
 
 #[test]
 fn the_certificate_finds_its_key_among_several() {
-    let ((own, key), (_, other)) = (issue("db", 3000), issue("db", 3000));
+    let (own, key) = issue("db", 3000);
+    let (_, other) = issue("db", 3000);
     for blocks in [[&own, &key, &other], [&other, &key, &own]] {
         let file: Vec<u8> = blocks.into_iter().flatten().copied().collect();
         https_server(None, &file, &file).unwrap();

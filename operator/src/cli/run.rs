@@ -72,7 +72,8 @@ async fn serve(args: RunArgs, defaults: JobDefaults) -> Result<bool> {
         .await
         .with_context(|| format!("cannot listen on port {}", args.health_port))?;
     tracing::info!(address = %listener.local_addr()?, version = env!("CARGO_PKG_VERSION"), "serving health and metrics");
-    let (router, counters) = (health.clone().router(), metrics.clone());
+    let router = health.clone().router();
+    let counters = metrics.clone();
     tokio::spawn(async move {
         if let Err(error) = listener::serve(listener, None, router, ("health", Limits::default()), &counters, Handle::new()).await
         {

@@ -99,7 +99,9 @@ pub fn asked(method: &Method, path: &str, query: &str) -> Option<Asked> {
     if rest.first() == Some(&"namespaces") && rest.len() > 2 {
         rest.drain(..2);
     }
-    let (plural, name, sub) = (rest.first()?, rest.get(1), rest.get(2));
+    let plural = rest.first()?;
+    let name = rest.get(1);
+    let sub = rest.get(2);
     let verb = match (method.as_str(), name) {
         ("GET", None) if query.contains("watch=true") => "watch",
         ("GET", None) => "list",

@@ -51,8 +51,10 @@ fn both(one: &NodeSelector, other: &NodeSelector) -> NodeSelector {
 fn is_met(node: &Node, term: &NodeSelectorTerm) -> bool {
     let label = |name: &str| node.metadata.labels.as_ref()?.get(name).map(String::as_str);
     let field = |name: &str| node.metadata.name.as_deref().filter(|_| name == "metadata.name");
-    let (labels, fields) = (term.match_expressions.as_deref(), term.match_fields.as_deref());
-    let (labels, fields) = (labels.unwrap_or_default(), fields.unwrap_or_default());
+    let labels = term.match_expressions.as_deref();
+    let fields = term.match_fields.as_deref();
+    let labels = labels.unwrap_or_default();
+    let fields = fields.unwrap_or_default();
     // An empty term selects nothing.
     !(labels.is_empty() && fields.is_empty())
         && labels.iter().all(|wanted| holds(wanted, label(&wanted.key)))
@@ -76,7 +78,8 @@ fn holds(wanted: &NodeSelectorRequirement, found: Option<&str>) -> bool {
 
 fn is_tolerated(taint: &Taint, toleration: &Toleration) -> bool {
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
-    let (key, effect) = (text(&toleration.key), text(&toleration.effect));
+    let key = text(&toleration.key);
+    let effect = text(&toleration.effect);
     let is_value = toleration.operator.as_deref() == Some("Exists") || text(&toleration.value) == text(&taint.value);
     is_value && (key.is_empty() || key == taint.key) && (effect.is_empty() || effect == taint.effect)
 }

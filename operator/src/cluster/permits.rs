@@ -111,9 +111,11 @@ mod tests {
 
     #[tokio::test]
     async fn begun_passes_end_before_many_others_begin() {
-        let (permits, begun) = (Permits::new(2), Arc::new(AtomicUsize::new(0)));
+        let permits = Permits::new(2);
+        let begun = Arc::new(AtomicUsize::new(0));
         let pass = |_| {
-            let (permits, begun) = (permits.clone(), begun.clone());
+            let permits = permits.clone();
+            let begun = begun.clone();
             let work = async move {
                 let at_once = begun.fetch_add(1, Ordering::Relaxed) + 1;
                 tokio::task::yield_now().await;

@@ -134,7 +134,8 @@ impl Context {
             StateAction::ScaleSet { seen, replicas } => {
                 let Some(deployed) = &status.deployed else { return Ok(()) };
                 let claim_size = observation.observed.set.as_ref().and_then(|set| set.claim_size.as_deref());
-                let (epoch, renderer_version) = (deployed.epoch, deployed.renderer_version);
+                let epoch = deployed.epoch;
+                let renderer_version = deployed.renderer_version;
                 let scale = Scale { epoch, replicas: *replicas, claim_size, renderer_version };
                 self.apply_set(job, observation, status, (&deployed.revision, &deployed.image), scale, Some(seen)).await
             }

@@ -138,7 +138,8 @@ fn is_stored(object: &DynamicObject, status: &StreamingJobStatus) -> bool {
         "/operation/order/restore/portableId",
     ];
     // Compare as JSON: the value sent may be more precise than the one that the API server returns.
-    let (stored, mut sent) = (json!(read_status(object)), json!(status));
+    let stored = json!(read_status(object));
+    let mut sent = json!(status);
     for (parent, field) in LATER.iter().filter(|path| stored.pointer(path).is_none()).filter_map(|path| path.rsplit_once('/')) {
         sent.pointer_mut(parent).and_then(Value::as_object_mut).map(|fields| fields.remove(field));
     }
@@ -206,7 +207,8 @@ pub(crate) async fn write_conditions(
     reason: &str,
     message: &str,
 ) -> Result<DynamicObject, kube::Error> {
-    let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
+    let name = object.name_any();
+    let namespace = object.namespace().unwrap_or_default();
     let generation = object.metadata.generation.unwrap_or_default();
     let message: String = message.chars().take(1000).collect();
     let old: Vec<Value> = object.data.pointer("/status/conditions").and_then(Value::as_array).cloned().unwrap_or_default();

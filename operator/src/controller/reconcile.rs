@@ -241,7 +241,8 @@ async fn write_progress(key: &JobKey, context: &Context, poll: &HealthPoll, stor
     let lag = progress.iter().filter_map(|one| one.lag).max_by_key(|lag| lag.seconds);
     context.metrics.set_lag([&key.0, &key.1], lag);
     let mut status = stored.status.clone();
-    (status.rows, status.lag) = (Some(rows), lag);
+    status.rows = Some(rows);
+    status.lag = lag;
     if let Some(reading) = reading {
         status.state.last_checkpoint = reading.last_checkpoint().or(status.state.last_checkpoint);
         context.update_sizing(&stored.uid, reading, &mut status);
@@ -264,7 +265,8 @@ async fn write_progress(key: &JobKey, context: &Context, poll: &HealthPoll, stor
 
 /// Gives `status` the figures of `before` that change all the time.
 fn keep_progress(before: &StreamingJobStatus, status: &mut StreamingJobStatus) {
-    (status.rows, status.lag) = (before.rows, before.lag);
+    status.rows = before.rows;
+    status.lag = before.lag;
     status.state.last_checkpoint.clone_from(&before.state.last_checkpoint);
     if let (Some(before), Some(now)) = (&before.autoscale, &mut status.autoscale)
         && autoscale::step::differs_only_in_figures(before, now)
@@ -433,7 +435,8 @@ async fn report_too_new(context: &Context, object: &DynamicObject, part: &str) -
 /// Reports a custom resource that the API server accepted but this operator can't parse: it is from a newer version, or has a
 /// value that no rule rejects.
 async fn report_unreadable(context: &Context, object: &DynamicObject, error: &str) -> Result<Option<Duration>, ReconcileError> {
-    let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
+    let name = object.name_any();
+    let namespace = object.namespace().unwrap_or_default();
     if object.metadata.deletion_timestamp.is_some() {
         // Anything that ran is owned by the job and is deleted with it.
         let api = context.api(names::API_VERSION, "StreamingJob", &namespace);

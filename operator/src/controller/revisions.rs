@@ -103,7 +103,8 @@ impl Context {
         unused.sort_by_key(|map| map.metadata.creation_timestamp.as_ref().map(|t| t.0));
         let excess = unused.len().saturating_sub(REVISIONS_KEPT);
         try_join_all(unused.iter().take(excess).map(|map| {
-            let (name, params) = (map.metadata.name.clone().unwrap_or_default(), only(&uid_of(&map.metadata)));
+            let name = map.metadata.name.clone().unwrap_or_default();
+            let params = only(&uid_of(&map.metadata));
             let maps = maps.clone();
             async move { gone(maps.delete(&name, &params).await.map(drop)).or_else(at(format!("deleting the ConfigMap {name}"))) }
         }))

@@ -75,7 +75,8 @@ impl ServingChanges {
 
     /// A role without a password is left out, so deleting its Secret revokes it.
     fn entry(&mut self, role: &ServingRole, secrets: &BTreeMap<String, Contents>) -> Option<RoleEntry> {
-        let (name, key) = (&role.password_secret_ref.name, &role.password_secret_ref.key);
+        let name = &role.password_secret_ref.name;
+        let key = &role.password_secret_ref.key;
         let problem = match secrets.get(name).map(|data| data.get(key).map(|text| text.trim_end_matches(['\r', '\n']))) {
             Some(Some(password)) if (1..=PASSWORD_BYTES_MAX).contains(&password.len()) => {
                 return Some(RoleEntry::new(role, password));
@@ -125,8 +126,9 @@ impl Context {
         let ready_readers = self.observe_readers(job, &input, &mut changes).await?;
         if job.spec.serving.is_some() {
             let status = changes.status.insert(ServingStatus::default());
-            (status.host, status.sql_port, status.https_port) =
-                (names::sql_host(&job.name, &job.namespace), SQL_PORT, HTTPS_PORT);
+            status.host = names::sql_host(&job.name, &job.namespace);
+            status.sql_port = SQL_PORT;
+            status.https_port = HTTPS_PORT;
             status.reader_host = ready_readers.map(|_| format!("{}.{}.svc", names::readers(&job.name), job.namespace));
             status.ready_readers = ready_readers;
             status.ca_config_map = is_issued.then(|| names::ca_config_map(&job.name));
@@ -197,8 +199,10 @@ impl Context {
         ca: &Contents,
         changes: &mut ServingChanges,
     ) -> Result<(), kube::Error> {
-        let (api, name) = (Api::<Secret>::namespaced(self.client.clone(), &job.namespace), names::serving_secret(&job.name));
-        let (serving, mut secrets) = (job.spec.serving.clone().unwrap_or_default(), BTreeMap::new());
+        let api = Api::<Secret>::namespaced(self.client.clone(), &job.namespace);
+        let name = names::serving_secret(&job.name);
+        let serving = job.spec.serving.clone().unwrap_or_default();
+        let mut secrets = BTreeMap::new();
         for name in secret_names(&serving) {
             secrets.extend(api.get_opt(&name).await?.map(|secret| (name, contents(secret))));
         }

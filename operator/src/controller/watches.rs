@@ -299,7 +299,8 @@ fn job_of<K>(
 where
     K: kube::Resource<DynamicType = ()> + 'static,
 {
-    let (resource, context) = (resource.clone(), Arc::clone(context));
+    let resource = resource.clone();
+    let context = Arc::clone(context);
     move |object| owner(&object.metadata, &resource, &context, part)
 }
 
@@ -310,13 +311,15 @@ fn jobs_of_input<K>(
     context: &Arc<Context>,
     readers: fn(&Context, &str, &str, Option<&str>) -> Vec<JobKey>,
 ) -> impl Fn(PartialObjectMeta<K>) -> Vec<ObjectRef<DynamicObject>> + Send + Sync + use<K> {
-    let (resource, context) = (resource.clone(), Arc::clone(context));
+    let resource = resource.clone();
+    let context = Arc::clone(context);
     move |object| {
         let metadata = &object.metadata;
         if metadata.labels.as_ref().and_then(|labels| labels.get(MANAGED_BY_LABEL)).is_some_and(|by| by == FIELD_MANAGER) {
             return owner(metadata, &resource, &context, Part::Setting).into_iter().collect();
         }
-        let (namespace, name) = (metadata.namespace.as_deref().unwrap_or_default(), metadata.name.as_deref().unwrap_or_default());
+        let namespace = metadata.namespace.as_deref().unwrap_or_default();
+        let name = metadata.name.as_deref().unwrap_or_default();
         let jobs = readers(&context, namespace, name, metadata.resource_version.as_deref());
         jobs.iter().map(|(namespace, job)| ObjectRef::new_with(job, resource.clone()).within(namespace)).collect()
     }

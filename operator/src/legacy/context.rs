@@ -183,8 +183,10 @@ impl Context {
         let mut decision = decide::Decision::from(decision.clone());
         let stored = read_status(object);
         for status in [&mut before, &mut decision.status] {
-            (status.workers, status.state) = (stored.workers.clone(), stored.state.clone());
-            (status.history, status.advice) = (stored.history.clone(), stored.advice.clone());
+            status.workers = stored.workers.clone();
+            status.state = stored.state.clone();
+            status.history = stored.history.clone();
+            status.advice = stored.advice.clone();
             status.autoscale.clone_from(&stored.autoscale);
         }
         if before.deployed.as_ref().map(|d| &d.revision) != decision.status.deployed.as_ref().map(|d| &d.revision) {

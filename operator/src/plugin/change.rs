@@ -77,7 +77,8 @@ pub(super) async fn change(
     is_acted_on: impl Fn(&StreamingJob) -> bool,
     out: &mut dyn Write,
 ) -> anyhow::Result<Outcome> {
-    let (name, namespace) = (arguments.job.as_str(), session.namespace.as_str());
+    let name = arguments.job.as_str();
+    let namespace = session.namespace.as_str();
     let api: Api<StreamingJob> = Api::namespaced(session.client.clone(), namespace);
     let what = format!("the StreamingJob {namespace}/{name}");
     let parameters = PatchParams { field_manager: Some("kubectl-tiderace".to_owned()), ..PatchParams::default() };

@@ -15,7 +15,8 @@ use crate::controller::render::names::{self, WORKER_CONTAINER};
 /// Runs the command. The destination appears only once it is complete.
 pub(crate) fn run(session: &Session, arguments: &CopyArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
     let (job, path) = arguments.source.split_once(':').filter(|(job, _)| !job.is_empty()).context("expected JOB:PATH")?;
-    let (source, destination) = (Path::new(WORK_DIRECTORY).join(path), &arguments.destination);
+    let source = Path::new(WORK_DIRECTORY).join(path);
+    let destination = &arguments.destination;
     let name = source.file_name().with_context(|| format!("'{path}' does not name a file or folder"))?;
     anyhow::ensure!(!destination.exists(), "{} already exists: name a file or folder to create", destination.display());
     let staging = destination.with_file_name(format!(".tiderace-cp-{}", std::process::id()));
@@ -48,12 +49,15 @@ fn fetch(session: &Session, pod: &str, source: &Path, folder: &Path) -> anyhow::
 
 /// Unpacks files and folders, and nothing that could lead out of `folder`. Returns the number of files and their size.
 fn unpack(input: impl Read, folder: &Path) -> std::io::Result<(u64, u64)> {
-    let (mut archive, mut files, mut size) = (tar::Archive::new(input), 0, 0);
+    let mut archive = tar::Archive::new(input);
+    let mut files = 0;
+    let mut size = 0;
     for entry in archive.entries()? {
         let mut entry = entry?;
         let kind = entry.header().entry_type();
         if (kind.is_file() || kind.is_dir()) && entry.unpack_in(folder)? && kind.is_file() {
-            (files, size) = (files + 1, size + entry.size());
+            files += 1;
+            size += entry.size();
         }
     }
     // kubectl fails if its last bytes are not read.

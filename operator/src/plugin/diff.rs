@@ -55,7 +55,8 @@ pub(super) async fn assess(
     planning: &PlanningArgs,
     out: &mut dyn Write,
 ) -> anyhow::Result<(Outcome, String)> {
-    let (name, status) = (wanted.name_any(), live.and_then(|live| live.status.clone()).unwrap_or_default());
+    let name = wanted.name_any();
+    let status = live.and_then(|live| live.status.clone()).unwrap_or_default();
     let mut sized = wanted.clone();
     sized.spec.replicas = autoscale::size(&wanted.spec, &status);
     let wanted = &sized;

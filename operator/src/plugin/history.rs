@@ -49,8 +49,10 @@ pub(crate) async fn roll_back(session: &Session, arguments: &RollbackArgs, out: 
     // A job that an earlier operator started has no history.
     if let Some(deployed) = status.deployed.clone().filter(|_| status.history.is_empty()) {
         let mut entry = HistoryEntry::default();
-        (entry.revision, entry.image, entry.at, entry.was_ready) =
-            (deployed.revision, deployed.image, Some(deployed.at), deployed.was_ready);
+        entry.revision = deployed.revision;
+        entry.image = deployed.image;
+        entry.at = Some(deployed.at);
+        entry.was_ready = deployed.was_ready;
         status.history.push(entry);
     }
     // The ConfigMap may be the very thing that is broken.
@@ -75,7 +77,8 @@ pub(crate) async fn roll_back(session: &Session, arguments: &RollbackArgs, out: 
                 session.namespace
             )?;
         }
-        (wanted.spec.sql.inline, wanted.spec.sql_include) = (Some(old_sql), Vec::new());
+        wanted.spec.sql.inline = Some(old_sql);
+        wanted.spec.sql_include = Vec::new();
     }
     if wanted.spec.image.is_none() && status.deployed.as_ref().is_some_and(|deployed| deployed.image != entry.image) {
         writeln!(out, "note: spec.image is set to {}, which was the operator's default then", entry.image)?;
@@ -126,12 +129,17 @@ fn with_workers_of(live: &StreamingJobSpec, old: StreamingJobSpec) -> StreamingJ
             account.name = None;
         }
     }
-    (spec.sql, spec.image, spec.image_pull_secrets) = (old.sql, old.image, old.image_pull_secrets);
-    (spec.config, spec.resources, spec.seccomp) = (old.config, old.resources, old.seccomp);
+    spec.sql = old.sql;
+    spec.image = old.image;
+    spec.image_pull_secrets = old.image_pull_secrets;
+    spec.config = old.config;
+    spec.resources = old.resources;
+    spec.seccomp = old.seccomp;
     if spec.autoscale.is_none() {
         spec.replicas = old.replicas;
     }
-    (spec.peer_port, spec.sql_include) = (old.peer_port, old.sql_include);
+    spec.peer_port = old.peer_port;
+    spec.sql_include = old.sql_include;
     spec
 }
 

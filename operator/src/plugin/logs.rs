@@ -53,7 +53,8 @@ pub(crate) async fn run(session: &Session, arguments: &LogsArgs, out: &mut dyn W
         tail_lines: Some(arguments.tail),
         ..LogParams::default()
     };
-    let (mut streams, mut errors) = (Vec::new(), Vec::new());
+    let mut streams = Vec::new();
+    let mut errors = Vec::new();
     for pod in &pods {
         let name = pod.name_any();
         match api.log_stream(&name, &parameters).await {

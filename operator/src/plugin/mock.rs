@@ -36,9 +36,11 @@ fn now() -> Timestamp {
 /// A session served by `answers`, which gets each call and the number of calls before it.
 pub(crate) fn session(answers: impl Answers) -> (Session, Calls) {
     let calls = Calls::default();
-    let (seen, answers) = (calls.clone(), Arc::new(answers));
+    let seen = calls.clone();
+    let answers = Arc::new(answers);
     let service = tower::service_fn(move |request: Request<Body>| {
-        let (seen, answers) = (seen.clone(), answers.clone());
+        let seen = seen.clone();
+        let answers = answers.clone();
         async move {
             let (parts, body) = request.into_parts();
             let bytes = body.collect_bytes().await.unwrap_or_default();

@@ -66,7 +66,11 @@ pub(crate) fn object(value: &mut Value) {
                 }
             }
         }
-        Value::Array(items) => items.iter_mut().for_each(object),
+        Value::Array(items) => {
+            for item in items.iter_mut() {
+                object(item);
+            }
+        }
         Value::String(text) => *text = self::text(text),
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }

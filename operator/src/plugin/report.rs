@@ -36,7 +36,8 @@ struct Report {
 
 /// Runs the command.
 pub(crate) async fn run(session: &Session, arguments: &ReportArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
-    let (name, namespace) = (arguments.job.as_str(), session.namespace.as_str());
+    let name = arguments.job.as_str();
+    let namespace = session.namespace.as_str();
     // Fetch the job untyped, to keep fields that this version doesn't know.
     let job =
         Api::<DynamicObject>::namespaced_with(session.client.clone(), namespace, &resource(names::API_VERSION, "StreamingJob"))
@@ -125,7 +126,8 @@ impl Report {
     }
 
     async fn logs(&mut self, session: &Session, namespace: &str, pod: &Pod) {
-        let (name, api) = (pod.name_any(), Api::<Pod>::namespaced(session.client.clone(), namespace));
+        let name = pod.name_any();
+        let api = Api::<Pod>::namespaced(session.client.clone(), namespace);
         for container in pod.spec.iter().flat_map(|spec| &spec.containers) {
             let restarted = pod
                 .status

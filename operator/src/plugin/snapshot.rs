@@ -19,7 +19,8 @@ pub(crate) async fn create(session: &Session, arguments: &SnapshotArgs, out: &mu
     let job = session.job(&arguments.change.job).await?.name_any();
     let name = arguments.name.clone().unwrap_or_else(|| format!("{job}-{}", (session.now)().strftime("%Y%m%d-%H%M%S")));
     let mut spec = StreamingSnapshotSpec::new(&job);
-    (spec.uri, spec.storage_class_name) = (arguments.uri.clone(), arguments.storage_class.clone());
+    spec.uri = arguments.uri.clone();
+    spec.storage_class_name = arguments.storage_class.clone();
     spec.deletion_policy = arguments.retain.then_some(DeletionPolicy::Retain);
     let api = Api::<StreamingSnapshot>::namespaced(session.client.clone(), &session.namespace);
     let what = format!("the StreamingSnapshot {}/{name}", session.namespace);
@@ -33,7 +34,8 @@ pub(crate) async fn create(session: &Session, arguments: &SnapshotArgs, out: &mu
     let mut printed = String::new();
     loop {
         let snapshot = api.get(&name).await.map_err(|error| explain_error(error, &what))?;
-        let (phase, line) = (phase_of(&snapshot), format!("{name}: {:?}: {}", phase_of(&snapshot), message_of(&snapshot)));
+        let phase = phase_of(&snapshot);
+        let line = format!("{name}: {:?}: {}", phase_of(&snapshot), message_of(&snapshot));
         if line != printed {
             writeln!(out, "{line}")?;
             printed = line;

@@ -26,7 +26,8 @@ fn old_spec() -> Value {
 
 fn live_spec() -> Value {
     let mut spec = spec("SELECT 2");
-    (spec["config"], spec["replicas"]) = (json!({"engine.tick": "1s"}), json!(3));
+    spec["config"] = json!({"engine.tick": "1s"});
+    spec["replicas"] = json!(3);
     spec
 }
 
@@ -121,7 +122,8 @@ async fn diff_fails_until_the_manifest_names_the_revision_that_drops_state() {
 
 #[tokio::test]
 async fn diff_gives_no_verdict_with_an_old_image_that_the_change_would_replace() {
-    let ((session, _), file) = (session("Kept", 0), tempfile::NamedTempFile::new().unwrap());
+    let (session, _) = session("Kept", 0);
+    let file = tempfile::NamedTempFile::new().unwrap();
     let mut wanted = spec("SELECT 3");
     std::fs::write(&file, manifest(&wanted).to_string()).unwrap();
     let error = command(&session, &["diff", "-f", file.path().to_str().unwrap()]).await.0.unwrap_err();
@@ -154,7 +156,8 @@ async fn rollback_restores_the_fields_of_the_previous_revision() {
 #[tokio::test]
 async fn an_autoscaled_job_shows_its_decisions_and_keeps_its_size() {
     let mut applied = live_spec();
-    (applied["replicas"], applied["autoscale"]) = (json!(2), json!({"maxReplicas": 8}));
+    applied["replicas"] = json!(2);
+    applied["autoscale"] = json!({"maxReplicas": 8});
     let (session, calls) = session_with("Kept", 3, |live| {
         live["spec"] = applied.clone();
         let status = &mut live["status"];
@@ -235,7 +238,8 @@ async fn snapshots_are_created_awaited_and_listed() {
 
 #[tokio::test]
 async fn cp_creates_its_destination_only_if_all_arrived() {
-    let (pod, local) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let pod = tempfile::tempdir().unwrap();
+    let local = tempfile::tempdir().unwrap();
     std::fs::create_dir(pod.path().join("totals")).unwrap();
     std::fs::write(pod.path().join("totals/part-0.csv"), "ann,12\n").unwrap();
     std::os::unix::fs::symlink("part-0.csv", pod.path().join("totals/link")).unwrap();

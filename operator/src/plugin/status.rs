@@ -134,7 +134,8 @@ pub(crate) fn leader(pods: &[PodFacts]) -> Option<String> {
 }
 
 async fn gather(session: &Session, name: &str) -> anyhow::Result<Facts> {
-    let (client, namespace) = (&session.client, session.namespace.as_str());
+    let client = &session.client;
+    let namespace = session.namespace.as_str();
     let job = session.job(name).await?;
     let selector = ListParams::default().labels(&format!("{}={name}", names::JOB_LABEL));
     // Omit forbidden objects, so that a user with few permissions still sees the job.
@@ -342,7 +343,8 @@ fn group_lines(tree: &mut Tree, facts: &Facts) {
     let newest = |name: &str| facts.pods.iter().filter_map(|pod| pod.metric(name)).reduce(f64::max);
     if newest("tiderace_workers").is_some_and(|workers| workers > 1.0) {
         let leader = leader(&facts.pods).map_or_else(|| "no leader".to_owned(), |pod| format!("leader {pod}"));
-        let (term, run) = (newest("tiderace_raft_term").unwrap_or(0.0), newest("tiderace_run").unwrap_or(0.0));
+        let term = newest("tiderace_raft_term").unwrap_or(0.0);
+        let run = newest("tiderace_run").unwrap_or(0.0);
         tree.line(1, &format!("Raft  {leader}, term {term}, run {run}"));
     }
     if let Some(vnodes) = newest("tiderace_moving_vnodes").filter(|vnodes| *vnodes > 0.0) {
@@ -361,7 +363,8 @@ fn group_lines(tree: &mut Tree, facts: &Facts) {
 
 /// The pods that have a copy of a pod's state, as the operator last saw them; `None` for a job without copies.
 pub(crate) fn standbys(job: &StreamingJob, pod: &str) -> Option<String> {
-    let (name, workers) = (job.name_any(), &job.status.as_ref()?.workers);
+    let name = job.name_any();
+    let workers = &job.status.as_ref()?.workers;
     let member = workers.members.get(names::ordinal(&name, pod)? as usize).filter(|_| workers.copies.is_some())?;
     let pods: Vec<String> = member.standbys.iter().map(|ordinal| names::pod(&name, *ordinal)).collect();
     Some(if pods.is_empty() { "none".to_owned() } else { pods.join(",") })
@@ -372,10 +375,12 @@ fn state_lines(tree: &mut Tree, facts: &Facts, status: &StreamingJobStatus) {
     let newest = |name: &str| facts.pods.iter().filter_map(|pod| pod.metric(name)).reduce(f64::max);
     // The status is updated only every few minutes.
     if let Some(time) = newest("tiderace_checkpoint_timestamp_seconds") {
-        let (version, age) = (newest("tiderace_checkpoint_version").unwrap_or(0.0), facts.now.as_second() - time as i64);
+        let version = newest("tiderace_checkpoint_version").unwrap_or(0.0);
+        let age = facts.now.as_second() - time as i64;
         tree.line(1, &format!("Checkpoint  {version}, {} ago", seconds(age.max(0))));
     } else if let Some(last) = &status.state.last_checkpoint {
-        let (version, age) = (last.version.unwrap_or(0), age(last.time.as_ref(), facts.now));
+        let version = last.version.unwrap_or(0);
+        let age = age(last.time.as_ref(), facts.now);
         tree.line(1, &format!("Checkpoint  {version}, {age} ago, as last reported to the operator"));
     } else if status.state.volatile {
         tree.line(1, "Checkpoint  none: a restart drops the job's state");
@@ -396,10 +401,13 @@ fn state_lines(tree: &mut Tree, facts: &Facts, status: &StreamingJobStatus) {
 fn autoscale_lines(tree: &mut Tree, facts: &Facts, status: &StreamingJobStatus) {
     let (Some(spec), Some(autoscale)) = (&facts.job.spec.autoscale, &status.autoscale) else { return };
     let bounds = format!("{} to {}", spec.min_replicas.unwrap_or(1), spec.max_replicas);
-    let (replicas, reason) = (autoscale.replicas, &autoscale.reason);
+    let replicas = autoscale.replicas;
+    let reason = &autoscale.reason;
     tree.line(1, &format!("Autoscale  {replicas} worker(s) of {bounds}, {reason}: {}", one_line(&autoscale.message)));
     for rescale in autoscale.history.iter().rev().take(RESCALES_SHOWN_MAX) {
-        let (when, from, to) = (age(Some(&rescale.at), facts.now), rescale.from, rescale.to);
+        let when = age(Some(&rescale.at), facts.now);
+        let from = rescale.from;
+        let to = rescale.to;
         tree.line(2, &format!("{when} ago  {from} to {to}, {}: {}", rescale.reason, one_line(&rescale.message)));
         let pause = rescale.pause_seconds.map(|pause| format!(", paused for {}", seconds(pause.into()))).unwrap_or_default();
         let why = rescale.result_message.as_deref().map(|why| format!(": {}", one_line(why))).unwrap_or_default();
@@ -463,7 +471,8 @@ fn metrics_lines(tree: &mut Tree, first: &Page, second: &Page, apart: Duration) 
             bytes(second.sum("tiderace_memory_peak_bytes").unwrap_or(0.0)),
         ),
     );
-    let (before, after) = (first.by("tiderace_rows_in_total", "source"), second.by("tiderace_rows_in_total", "source"));
+    let before = first.by("tiderace_rows_in_total", "source");
+    let after = second.by("tiderace_rows_in_total", "source");
     for (source, rows) in &after {
         let since = rows - before.get(source).copied().unwrap_or(0.0);
         let lag =
@@ -474,7 +483,8 @@ fn metrics_lines(tree: &mut Tree, first: &Page, second: &Page, apart: Duration) 
         let rate = short(since / apart.as_secs_f64());
         tree.line(2, &format!("source {source}  {} rows, {rate}/s{lag}{silent}", count(*rows as u64)));
     }
-    let (before, after) = (first.by("tiderace_rows_out_total", "sink"), second.by("tiderace_rows_out_total", "sink"));
+    let before = first.by("tiderace_rows_out_total", "sink");
+    let after = second.by("tiderace_rows_out_total", "sink");
     for (sink, rows) in &after {
         let since = rows - before.get(sink).copied().unwrap_or(0.0);
         tree.line(2, &format!("sink {sink}  {} rows, {}/s", count(*rows as u64), short(since / apart.as_secs_f64())));
@@ -511,7 +521,8 @@ fn events(tree: &mut Tree, facts: &Facts) {
         .iter()
         .map(|event| {
             let since = when(event).map_or_else(|| "?".to_owned(), |time| seconds(facts.now.as_second() - time.as_second()));
-            let (kind, reason) = (event.type_.clone().unwrap_or_default(), event.reason.clone().unwrap_or_default());
+            let kind = event.type_.clone().unwrap_or_default();
+            let reason = event.reason.clone().unwrap_or_default();
             vec![since, kind, reason, one_line(event.message.as_deref().unwrap_or_default())]
         })
         .collect();

@@ -66,8 +66,10 @@ pub async fn serve(
     let bodies = Bodies { limits, permits: Arc::new(Semaphore::new(limits.bodies_max)) };
     let router = router.layer(middleware::from_fn_with_state(bodies, read_body));
     let mut connection = listener::Limits::default();
-    (connection.connections_max, connection.handshake) = (limits.connections_max, limits.handshake);
-    (connection.head, connection.stall) = (limits.head, limits.stall);
+    connection.connections_max = limits.connections_max;
+    connection.handshake = limits.handshake;
+    connection.head = limits.head;
+    connection.stall = limits.stall;
     listener::serve(listener, tls, router, connection, Arc::new(PortMetrics { port, metrics: metrics.clone() }), handle).await
 }
 
@@ -125,7 +127,8 @@ mod tests {
     /// A server with small limits, and its metrics.
     async fn start(limits: Limits) -> io::Result<(SocketAddr, Metrics)> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let (address, metrics) = (listener.local_addr()?, Metrics::new());
+        let address = listener.local_addr()?;
+        let metrics = Metrics::new();
         let router = Router::new()
             .route("/livez", get(async || "ok"))
             .route("/large", get(async || "x".repeat(LARGE)))
@@ -205,7 +208,8 @@ mod tests {
         stream.write_all(PROBE.replace("livez", "large").as_bytes()).await?;
         stream.read_u8().await?;
         until("the connection to close", || metrics.connections("test").get() == 0).await;
-        let (mut rest, mut count) = (vec![0; 1 << 20], 0);
+        let mut rest = vec![0; 1 << 20];
+        let mut count = 0;
         while let Ok(read @ 1..) = stream.read(&mut rest).await {
             count += read;
         }

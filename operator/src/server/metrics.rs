@@ -388,7 +388,8 @@ mod tests {
 
     fn job(uid: &str) -> Job {
         let spec = serde_json::from_value(json!({"sql": {"inline": "SELECT 1"}})).unwrap();
-        let (name, namespace) = ("orders".to_owned(), "shop".to_owned());
+        let name = "orders".to_owned();
+        let namespace = "shop".to_owned();
         Job {
             name,
             namespace,
@@ -405,7 +406,8 @@ mod tests {
 
     fn status(phase: Phase, lag: Option<i64>) -> StreamingJobStatus {
         let mut status = StreamingJobStatus::default();
-        (status.phase, status.lag) = (Some(phase), lag.map(|seconds| Lag { seconds }));
+        status.phase = Some(phase);
+        status.lag = lag.map(|seconds| Lag { seconds });
         status
     }
 

@@ -140,7 +140,8 @@ impl Decider<'_> {
     fn recover(mut self, location: Location) -> Step {
         let mut status = match location.status {
             Some(saved) => {
-                let (message, completed_at) = (saved_text(&saved), saved.completed_at.clone());
+                let message = saved_text(&saved);
+                let completed_at = saved.completed_at.clone();
                 self.status = saved;
                 let message = format!("{message}, as this object recorded before it was recreated; the files were not checked");
                 let mut status = self.enter(SnapshotPhase::Complete, "Recreated", message);
@@ -157,7 +158,8 @@ impl Decider<'_> {
     }
 
     fn begin(mut self) -> Step {
-        let (spec, name) = (&self.snapshot.spec, &self.snapshot.spec.job_ref.name);
+        let spec = &self.snapshot.spec;
+        let name = &self.snapshot.spec.job_ref.name;
         let Some(job) = self.job else {
             return match trigger_of(self.snapshot) {
                 Some(_) => self.job_deleted(),
@@ -174,10 +176,14 @@ impl Decider<'_> {
         let mut source = SnapshotSource::default();
         (source.revision, source.image) =
             pin_of(self.snapshot).map_or_else(|| (job.revision.clone(), job.image.clone()), |pin| (pin.revision, pin.image));
-        (source.job_uid, source.max_parallelism, source.config_map_name) = (job.uid.clone(), job.max_parallelism, id.clone());
+        source.job_uid = job.uid.clone();
+        source.max_parallelism = job.max_parallelism;
+        source.config_map_name = id.clone();
         let base = spec.uri.as_ref().or(job.uri.as_ref().filter(|_| spec.storage_class_name.is_none()));
         self.status.uri = base.map(|base| format!("{}/{id}", base.trim_end_matches('/')));
-        (self.status.source, self.status.copied_by, self.status.holds_pin) = (Some(source), Some(job.image.clone()), true);
+        self.status.source = Some(source);
+        self.status.copied_by = Some(job.image.clone());
+        self.status.holds_pin = true;
         Step::Begin(self.enter(SnapshotPhase::Taking, "Taking", "waiting for a checkpoint".to_owned()))
     }
 
@@ -193,7 +199,8 @@ impl Decider<'_> {
             Some(Answer::Unavailable(why)) => return self.wait("WorkerUnavailable", format!("waiting for worker 0: {why}")),
             Some(Answer::Refused(why)) => return self.fail("Refused", format!("the worker refused the snapshot: {why}")),
             Some(Answer::Unknown) if may_request => {
-                (self.status.uri, self.status.holds_pin) = (None, false);
+                self.status.uri = None;
+                self.status.holds_pin = false;
                 return self
                     .fail("WorkerTooOld", format!("the image {} cannot take snapshots: upgrade the job's image", job.image));
             }
@@ -207,8 +214,9 @@ impl Decider<'_> {
             (SnapshotState::Pinned, false) => {
                 let claim = id_of(self.snapshot);
                 let message = copying(&claim);
-                (self.status.checkpoint, self.status.bytes, self.status.claim_name) =
-                    (reply.checkpoint, reply.bytes, Some(claim));
+                self.status.checkpoint = reply.checkpoint;
+                self.status.bytes = reply.bytes;
+                self.status.claim_name = Some(claim);
                 Step::Record(self.enter(SnapshotPhase::Copying, "Copying", message))
             }
             _ => self.wait("Taking", reply.message.clone().unwrap_or_else(|| "waiting for a checkpoint".to_owned())),
@@ -307,12 +315,13 @@ impl Decider<'_> {
     /// Stays in the current phase, until the deadline. It is checked last, so that finished work counts after an outage of the
     /// operator.
     fn wait(self, reason: &'static str, message: String) -> Step {
-        let (since, seconds) =
-            (self.status.started_at.as_ref().map_or(self.now, |at| at.0), self.snapshot.spec.deadline_seconds());
+        let since = self.status.started_at.as_ref().map_or(self.now, |at| at.0);
+        let seconds = self.snapshot.spec.deadline_seconds();
         if self.now.duration_since(since) >= SignedDuration::from_secs(seconds.into()) {
             return self.fail("DeadlineExceeded", format!("not complete within {seconds} s: {message}"));
         }
-        let (snapshot, poll) = (self.snapshot, self.poll(since));
+        let snapshot = self.snapshot;
+        let poll = self.poll(since);
         let status = self.enter(phase_of(snapshot), reason, message);
         if snapshot.status.as_ref() == Some(&status) { poll } else { Step::Record(status) }
     }

@@ -23,7 +23,8 @@ pub(super) fn ensure_leading(context: &Context) -> Result<(), ExecuteError> {
 /// Creates an object unless it exists, and returns it.
 pub(super) async fn ensure(context: &Context, namespace: &str, object: Value) -> Result<DynamicObject, ExecuteError> {
     let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
-    let (kind, name) = (text("/kind"), text("/metadata/name"));
+    let kind = text("/kind");
+    let name = text("/metadata/name");
     let api = context.api(&text("/apiVersion"), &kind, namespace);
     if let Some(found) = api.get_opt(&name).await.or_else(at(format!("reading the {kind} {name}")))? {
         return Ok(found);
@@ -85,7 +86,8 @@ pub(super) async fn certify(
     role: HelperRole<'_>,
     seconds: u64,
 ) -> Result<(), ExecuteError> {
-    let (name, secrets) = (helper.name_any(), context.api("v1", "Secret", &job.namespace));
+    let name = helper.name_any();
+    let secrets = context.api("v1", "Secret", &job.namespace);
     if secrets.get_metadata_opt(&name).await.or_else(at(format!("reading the Secret {name}")))?.is_some() {
         return Ok(());
     }
@@ -101,7 +103,8 @@ pub(super) fn condition<'a>(helper: &'a DynamicObject, kind: &str) -> Option<&'a
 
 /// How a Job stands.
 pub(super) async fn state(context: &Context, helper: &DynamicObject) -> Result<Helper, ExecuteError> {
-    let (name, now) = (helper.name_any(), context.now());
+    let name = helper.name_any();
+    let now = context.now();
     let api = Api::<Pod>::namespaced(context.client.clone(), &helper.namespace().unwrap_or_default());
     let listed = api.list(&ListParams::default().labels(&format!("{POD_OF_LABEL}={name}"))).await;
     let mut pods = listed.or_else(at(format!("listing the pods of the Job {name}")))?.items;

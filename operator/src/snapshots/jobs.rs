@@ -168,7 +168,8 @@ async fn annotate(context: &Context, namespace: &str, name: &str, metadata: Valu
 
 /// Whether, and from where, a job can restore a snapshot.
 fn judge(job: &Job, snapshot: &StreamingSnapshot) -> RestoreFacts {
-    let (namespace, status) = (snapshot.namespace().unwrap_or_default(), snapshot.status.clone().unwrap_or_default());
+    let namespace = snapshot.namespace().unwrap_or_default();
+    let status = snapshot.status.clone().unwrap_or_default();
     let what = format!("the StreamingSnapshot {namespace}/{}", snapshot.name_any());
     match phase_of(snapshot) {
         SnapshotPhase::Complete => {}

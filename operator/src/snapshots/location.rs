@@ -39,7 +39,9 @@ pub(super) fn update(snapshot: &StreamingSnapshot) -> Option<String> {
     }
     let mut status = snapshot.status.clone().filter(|_| phase == SnapshotPhase::Complete);
     if let Some(status) = &mut status {
-        (status.conditions, status.holds_pin, status.observed_generation) = (Vec::new(), false, None);
+        status.conditions = Vec::new();
+        status.holds_pin = false;
+        status.observed_generation = None;
     }
     let wanted = Location { name: snapshot.name_any(), uid: snapshot.uid().unwrap_or_default(), status };
     serde_json::to_string(&wanted).ok().filter(|_| recorded(snapshot).as_ref() != Some(&wanted))

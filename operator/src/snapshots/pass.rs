@@ -124,7 +124,8 @@ impl Pass<'_> {
             obstacle: worker.as_ref().err().cloned(),
             is_settled: matches!(job_status.phase, Some(Phase::Running | Phase::Finished)),
         });
-        (self.job, self.worker) = (Some(job), worker.ok());
+        self.job = Some(job);
+        self.worker = worker.ok();
         Ok(())
     }
 
@@ -146,7 +147,8 @@ impl Pass<'_> {
         let Some(identity) = certificates::client_identity(&helpers::authority(self.context, job).await?) else {
             return Ok(Err("its certificates are missing".to_owned()));
         };
-        let (server_name, token) = (names::server_name(&job.name, &job.namespace), self.context.leadership.token());
+        let server_name = names::server_name(&job.name, &job.namespace);
+        let token = self.context.leadership.token();
         Ok(Ok((Target { address, server_name, identity: Arc::new(identity.for_job(&job.uid)), token }, deployed.epoch)))
     }
 
@@ -176,7 +178,8 @@ impl Pass<'_> {
     async fn patch_metadata(&mut self, mut metadata: serde_json::Value) -> Result<(), ExecuteError> {
         metadata["resourceVersion"] = json!(self.snapshot.resource_version());
         let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
-        let (api, patch) = (object::api(self.context, self.namespace), Patch::Merge(json!({"metadata": metadata})));
+        let api = object::api(self.context, self.namespace);
+        let patch = Patch::Merge(json!({"metadata": metadata}));
         self.snapshot = api.patch(&self.snapshot.name_any(), &params, &patch).await.or_else(at("writing the metadata"))?;
         Ok(())
     }
@@ -201,12 +204,14 @@ impl Pass<'_> {
     }
 
     async fn record(&mut self, status: &StreamingSnapshotStatus) -> Result<(), ExecuteError> {
-        let (name, had_ended) = (self.snapshot.name_any(), has_ended(&self.snapshot));
+        let name = self.snapshot.name_any();
+        let had_ended = has_ended(&self.snapshot);
         let patch = json!({
             "apiVersion": API_VERSION, "kind": KIND, "status": status,
             "metadata": {"name": name, "namespace": self.namespace, "resourceVersion": self.snapshot.resource_version()},
         });
-        let (api, params) = (object::api(self.context, self.namespace), PatchParams::apply(STATUS_MANAGER).force());
+        let api = object::api(self.context, self.namespace);
+        let params = PatchParams::apply(STATUS_MANAGER).force();
         self.snapshot = api.patch_status(&name, &params, &Patch::Apply(&patch)).await.or_else(at("writing the status"))?;
         if self.snapshot.status.as_ref().and_then(|stored| stored.phase) != status.phase {
             let message = "the installed StreamingSnapshot CRD lacks status.phase: upgrade the tiderace-crds chart";

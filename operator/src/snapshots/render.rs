@@ -121,7 +121,9 @@ fn mount_data(template: &mut Value, name: &str, claim: &str, is_read_only: bool)
 
 /// The Job that pulls the pin from worker 0 into the snapshot's volume.
 pub(super) fn copy_job(snapshot: &StreamingSnapshot, check: &Value) -> Value {
-    let (id, name, job) = (id_of(snapshot), copy_name(snapshot), &snapshot.spec.job_ref.name);
+    let id = id_of(snapshot);
+    let name = copy_name(snapshot);
+    let job = &snapshot.spec.job_ref.name;
     let namespace = snapshot.namespace().unwrap_or_default();
     let from = format!("https://{}.{}.{namespace}.svc:{ADMIN_PORT}", names::first_pod(job), names::headless_service(job));
     let mut template =
@@ -164,7 +166,8 @@ pub(super) fn server_job(name: &str, (job, job_uid): (&str, &str), claim: &str, 
 
 /// The Service and the NetworkPolicy of a serving Job, which owns them.
 pub(super) fn server_network(name: &str, uid: &str, job: &str) -> [Value; 2] {
-    let (pods, ports) = (json!({POD_OF_LABEL: name}), json!([{"port": ADMIN_PORT, "protocol": "TCP"}]));
+    let pods = json!({POD_OF_LABEL: name});
+    let ports = json!([{"port": ADMIN_PORT, "protocol": "TCP"}]);
     let service = json!({"spec": {"clusterIP": "None", "selector": pods, "ports": ports}});
     let rule = json!({"from": [{"podSelector": {"matchLabels": names::selector(job)}}], "ports": ports});
     let policy = json!({"spec": {"podSelector": {"matchLabels": pods}, "policyTypes": ["Ingress"], "ingress": [rule]}});

@@ -107,7 +107,8 @@ async fn pass(context: &Context, namespace: &str, name: &str) -> Result<Option<D
     let found = context.api(API_VERSION, "StreamingJob", namespace).get_opt(name).await.or_else(at("reading the job"))?;
     let Some(object) = found.filter(|object| object.metadata.deletion_timestamp.is_none()) else { return Ok(None) };
     let Ok((job, status)) = job_of(&object) else { return Ok(None) };
-    let (settings, now) = (job.spec.snapshots.clone().unwrap_or_default(), context.now());
+    let settings = job.spec.snapshots.clone().unwrap_or_default();
+    let now = context.now();
     let snapshots = object::list(context, &job).await.or_else(at("listing the job's snapshots"))?;
     let mut waits = Vec::from_iter(settings.max_age_seconds.map(|seconds| Duration::from_secs(seconds.into()) / 10 + RETRY));
     // The job's own controller reports an invalid schedule.
@@ -138,7 +139,8 @@ async fn pass(context: &Context, namespace: &str, name: &str) -> Result<Option<D
                 object::api(context, namespace).patch(&snapshot.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await;
             resource_version = marked.or_else(at(format!("expiring the snapshot {}", snapshot.name_any())))?.resource_version();
             // A retained volume has no owner.
-            let (claims, claim) = (context.api("v1", "PersistentVolumeClaim", namespace), id_of(snapshot));
+            let claims = context.api("v1", "PersistentVolumeClaim", namespace);
+            let claim = id_of(snapshot);
             gone(claims.delete(&claim, &DeleteParams::background()).await.map(drop))
                 .or_else(at(format!("deleting the claim {claim}")))?;
         }
@@ -185,7 +187,8 @@ mod tests {
 
     #[test]
     fn a_due_snapshot_is_taken_once_and_not_beside_another() {
-        let (due, created) = (at("2026-11-21T12:00:00Z"), at("2026-11-21T01:00:00Z"));
+        let due = at("2026-11-21T12:00:00Z");
+        let created = at("2026-11-21T01:00:00Z");
         assert!(is_owed(due, created, &[snapshot(3, "Schedule", "Complete"), snapshot(13, "Upgrade", "Taking")]));
         assert!(!is_owed(due, created, &[snapshot(12, "Schedule", "Failed")]));
         assert!(!is_owed(due, created, &[snapshot(11, "Schedule", "Copying")]));

@@ -60,7 +60,8 @@ impl WorkerBackoff {
 
     /// The last error of an address that is in backoff.
     fn last_error(&self, address: IpAddr) -> Option<String> {
-        let (now, unresponsive) = (self.clock.now(), self.unresponsive.lock().unwrap_or_else(PoisonError::into_inner));
+        let now = self.clock.now();
+        let unresponsive = self.unresponsive.lock().unwrap_or_else(PoisonError::into_inner);
         unresponsive.get(&address).filter(|entry| now < entry.until).map(|entry| entry.error.clone())
     }
 

@@ -294,8 +294,8 @@ pub(crate) fn for_clients(
             ]
         };
         // `localhost` is for forwarded ports.
-        let (host, all) =
-            (names::sql_host(job, namespace), services.into_iter().flat_map(spellings).chain(["localhost".to_owned()]).collect());
+        let host = names::sql_host(job, namespace);
+        let all = services.into_iter().flat_map(spellings).chain(["localhost".to_owned()]).collect();
         let issuer = Issuer::from_ca_cert_pem(&signer, &key).ok()?;
         leaf(&issuer, &host, all, vec![ExtendedKeyUsagePurpose::ServerAuth], lifetimes, now).ok()
     })
@@ -440,7 +440,8 @@ mod tests {
         assert!(is_valid_for_peers(&contents(&issued.worker)) && !is_valid_for_peers(&contents(&issued.authority)));
         let key = KeyPair::from_pem(&issued.authority[CA_KEY]).unwrap();
         let issuer = Issuer::from_ca_cert_pem(&issued.authority[CA_CERTIFICATE], &key).unwrap();
-        let (names, usages) = (vec![names::server_name("orders", "shop")], vec![ExtendedKeyUsagePurpose::ServerAuth]);
+        let names = vec![names::server_name("orders", "shop")];
+        let usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let (certificate, key) = leaf(&issuer, "worker", names, usages, Lifetimes::default(), at(0)).unwrap();
         issued.worker.extend([(CERTIFICATE, certificate), (KEY, key)]);
         assert!(!due(&issued, 1) && !is_valid_for_peers(&contents(&issued.worker)));
@@ -531,9 +532,11 @@ mod tests {
     /// A failed write can leave the two Secrets inconsistent; the next issuance repairs them.
     #[test]
     fn secrets_that_were_written_by_half_are_put_right() {
-        let (first, second) = (renew(None, 0), renew(None, 0));
+        let first = renew(None, 0);
+        let second = renew(None, 0);
         for (ca, worker) in [(&first, &second), (&second, &first)] {
-            let (ca, mut worker) = (contents(&ca.authority), contents(&worker.worker));
+            let ca = contents(&ca.authority);
+            let mut worker = contents(&worker.worker);
             assert!(is_due(Some(&ca), Some(&worker), at(0)));
             // Even where somebody copied the newer CA beside the older certificate.
             for is_copied in [false, true] {

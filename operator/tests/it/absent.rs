@@ -140,7 +140,8 @@ async fn a_restart_waits_only_until_the_vnodes_are_shared() {
 async fn survivors_share_the_vnodes_and_give_them_back_whenever_the_operator_dies() {
     async fn share_and_return(fault: impl FnOnce(usize) -> Fault) -> (World, usize) {
         let mut world = with_copies(json!({"mode": "Savepoint"})).await;
-        let (pods, history) = (pod_uids(&world.server), status(&world)["history"].clone());
+        let pods = pod_uids(&world.server);
+        let history = status(&world)["history"].clone();
         evict(&mut world, "orders-2", false).await;
         let calls = world.server.state().calls;
         world.server.state().fault = fault(calls);

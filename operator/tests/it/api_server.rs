@@ -392,7 +392,8 @@ impl State {
     }
 
     fn list(&self, place: &Place, query: &str) -> Value {
-        let (labels, fields) = (parameter(query, "labelSelector"), parameter(query, "fieldSelector"));
+        let labels = parameter(query, "labelSelector");
+        let fields = parameter(query, "fieldSelector");
         let items: Vec<Value> = self
             .objects
             .iter()
@@ -440,7 +441,8 @@ impl State {
             }
             return (404, status(404, "not found"));
         };
-        let (version, uid) = (&change["metadata"]["resourceVersion"], &change["metadata"]["uid"]);
+        let version = &change["metadata"]["resourceVersion"];
+        let uid = &change["metadata"]["uid"];
         if !version.is_null() && *version != old["metadata"]["resourceVersion"] {
             return (409, status(409, "the object has been modified"));
         }
@@ -594,7 +596,8 @@ impl State {
             if change.key.0 != watch.plural || (!watch.namespace.is_empty() && change.key.1 != watch.namespace) {
                 continue;
             }
-            let (before, after) = (change.before.as_ref().filter(is_seen), change.after.as_ref().filter(is_seen));
+            let before = change.before.as_ref().filter(is_seen);
+            let after = change.after.as_ref().filter(is_seen);
             let (kind, object) = match (before, after) {
                 (None, Some(object)) => ("ADDED", object),
                 (Some(_), Some(object)) => ("MODIFIED", object),

@@ -49,7 +49,8 @@ async fn a_worker_stays_where_its_volume_is() {
     let pod = server.get("pods", "orders-0").unwrap()["metadata"]["uid"].clone();
     {
         let workers = &mut server.state().workers;
-        (workers.has_planner, workers.no_room) = (true, true);
+        workers.has_planner = true;
+        workers.no_room = true;
     }
     world.change(json!({"template": zone("b")}));
     world.passes(20).await;

@@ -237,7 +237,8 @@ impl State {
                 );
                 self.objects.contains_key(&at)
             };
-            let (map, secret) = (revision_of(volume), &volume["secret"]["secretName"]);
+            let map = revision_of(volume);
+            let secret = &volume["secret"]["secretName"];
             let is_required = !map.is_null() && volume["configMap"]["optional"] != true;
             if (is_required && !has("configmaps", map)) || (!secret.is_null() && !has("secrets", secret)) {
                 return Some(waits("ContainerCreating", ""));

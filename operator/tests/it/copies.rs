@@ -27,7 +27,8 @@ fn put_node(server: &ApiServer, ordinal: u32, ready: &str, taint: Option<&str>) 
     let ready = json!({"type": "Ready", "status": ready, "lastTransitionTime": server.state().time(0)});
     let taints: Vec<Value> = taint.iter().map(|key| json!({"key": key, "effect": "NoExecute"})).collect();
     let metadata = json!({"name": name, "labels": {"kubernetes.io/hostname": name}});
-    let (spec, status) = (json!({"taints": taints}), json!({"conditions": [ready]}));
+    let spec = json!({"taints": taints});
+    let status = json!({"conditions": [ready]});
     server.apply("nodes", json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata, "spec": spec, "status": status}));
 }
 
@@ -37,7 +38,8 @@ async fn on_local_disks(workers: u32) -> World {
     spec["replicas"] = json!(workers);
     let mut world = running(spec).await;
     for n in 0..workers {
-        let (server, node) = (&world.server, format!("node-{n}"));
+        let server = &world.server;
+        let node = format!("node-{n}");
         put_node(server, n, "True", None);
         edit(server, "pods", &format!("orders-{n}"), |pod| pod["spec"]["nodeName"] = json!(node));
         edit(server, CLAIMS, &format!("work-orders-{n}"), |claim| claim["spec"]["volumeName"] = json!(node));
@@ -117,7 +119,8 @@ async fn missing_copies_are_named_and_hold_drains_back() {
 #[tokio::test]
 async fn a_worker_gets_a_new_volume_when_its_node_has_been_away_for_five_minutes() {
     let mut world = on_local_disks(3).await;
-    let (pods, claims) = (pod_uids(&world.server), claim_uids(&world.server));
+    let pods = pod_uids(&world.server);
+    let claims = claim_uids(&world.server);
     lose_node(&world.server, 0, None);
     until_reason(&mut world, "WorkerMissing", "HostedBySurvivor").await;
     world.advance(280);
@@ -154,7 +157,8 @@ async fn the_operator_may_die_at_any_call_of_a_replacement() {
 #[tokio::test]
 async fn a_volume_that_can_move_is_kept_and_a_pod_that_tolerates_its_lost_node_stays() {
     let mut world = on_local_disks(3).await;
-    let (pods, claims) = (pod_uids(&world.server), claim_uids(&world.server));
+    let pods = pod_uids(&world.server);
+    let claims = claim_uids(&world.server);
     world.server.state().workers.cut_off("orders-0");
     put_node(&world.server, 0, "Unknown", None);
     world.advance(3600);
@@ -170,7 +174,8 @@ async fn a_volume_that_can_move_is_kept_and_a_pod_that_tolerates_its_lost_node_s
 #[tokio::test]
 async fn a_drained_worker_keeps_its_volume_and_holds_a_rescale_back_until_its_node_is_deleted() {
     let mut world = on_local_disks(3).await;
-    let (pods, claims) = (pod_uids(&world.server), claim_uids(&world.server));
+    let pods = pod_uids(&world.server);
+    let claims = claim_uids(&world.server);
     drain(&world.server, 1);
     edit(&world.server, JOBS, "orders", |job| job["metadata"]["annotations"]["tiderace.dev/restart"] = json!("1"));
     assert!(until_reason(&mut world, "Warning", "WorkerUnavailable").await.contains("the restart waits for the pod orders-1"));

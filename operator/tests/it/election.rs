@@ -47,7 +47,8 @@ const SECOND: Duration = Duration::from_secs(1);
 #[tokio::test]
 async fn the_first_leads_and_the_second_waits_until_the_lease_has_run_out_by_its_own_clock() {
     let server = ApiServer::new(&Arc::default());
-    let (mut first, mut second) = (Process::new(&server, "a", 0), Process::new(&server, "b", 5_000_000));
+    let mut first = Process::new(&server, "a", 0);
+    let mut second = Process::new(&server, "b", 5_000_000);
     assert!(first.attempt().await && first.leadership.is_held());
     assert!(!second.attempt().await && !second.leadership.is_held());
     let token = first.leadership.token();
@@ -92,7 +93,8 @@ async fn of_two_that_take_over_at_once_one_is_refused() {
     let server = ApiServer::new(&Arc::default());
     let mut holder = Process::new(&server, "a", 0);
     assert!(holder.attempt().await);
-    let (mut second, mut third) = (Process::new(&server, "b", 0), Process::new(&server, "c", 0));
+    let mut second = Process::new(&server, "b", 0);
+    let mut third = Process::new(&server, "c", 0);
     assert!(!second.attempt().await && !third.attempt().await);
     for process in [&mut second, &mut third] {
         process.pass(LEASE_DURATION + SECOND);
@@ -117,7 +119,8 @@ async fn a_holder_whose_lease_was_written_by_another_leads_no_more_at_once() {
 #[tokio::test]
 async fn a_lease_that_was_given_away_is_taken_without_waiting() {
     let server = ApiServer::new(&Arc::default());
-    let (mut first, mut second) = (Process::new(&server, "a", 0), Process::new(&server, "b", 0));
+    let mut first = Process::new(&server, "a", 0);
+    let mut second = Process::new(&server, "b", 0);
     assert!(first.attempt().await && !second.attempt().await);
     first.candidate.release().await;
     assert!(!first.leadership.is_held());

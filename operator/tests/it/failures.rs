@@ -28,7 +28,8 @@ async fn what_may_not_be_read_is_said_and_mended() {
             world.change(json!({"sql": {"inline": "SELECT 2"}}));
             world.passes(3).await;
             let job = world.server.get(JOBS, "orders").unwrap();
-            let (ready, stalled) = (condition(&job, "Ready"), condition(&job, "Stalled"));
+            let ready = condition(&job, "Ready");
+            let stalled = condition(&job, "Stalled");
             assert_eq!((&ready["status"], &stalled["status"]), (&json!("Unknown"), &json!("True")), "{job:#}");
             assert_eq!(
                 (&stalled["reason"], &stalled["observedGeneration"]),
@@ -65,7 +66,8 @@ async fn a_stopping_leader_holds_the_lease_until_its_passes_end() {
         let mut candidate = Candidate::new(leases, "operator", "a", Leadership::by_clock(Monotonic::test(Arc::default())));
         assert!(candidate.attempt().await.unwrap());
         let holder = || server.get("leases.coordination", "operator").unwrap()["spec"]["holderIdentity"].clone();
-        let (controllers, stop) = (CancellationToken::new(), CancellationToken::new());
+        let controllers = CancellationToken::new();
+        let stop = CancellationToken::new();
         let (end, ended) = tokio::sync::oneshot::channel::<()>();
         let mut running = JoinSet::new();
         running.spawn(async move { ended.await.unwrap_or_default() });

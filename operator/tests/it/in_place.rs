@@ -34,12 +34,14 @@ async fn pods_that_stay_are_kept_with_volumes_and_with_a_bucket() {
         let mut world = new_world();
         {
             let workers = &mut world.server.state().workers;
-            (workers.rescale_in_place, workers.ordered.is_shared) = (true, is_shared);
+            workers.rescale_in_place = true;
+            workers.ordered.is_shared = is_shared;
         }
         start(&mut world, json!({"replicas": 3})).await;
         world.server.state().workers.kill("orders-0");
         world.passes(20).await;
-        let (pods, failures) = (pod_uids(&world.server), status(&world)["restarts"]["count"].clone());
+        let pods = pod_uids(&world.server);
+        let failures = status(&world)["restarts"]["count"].clone();
         for (replicas, staying) in [(4, 3), (2, 2), (3, 2), (1, 1), (2, 1)] {
             scale(&mut world, replicas).await;
             assert_eq!(pod_uids(&world.server)[..staying], pods[..staying], "{replicas} workers");
@@ -55,7 +57,8 @@ async fn changed_tables_get_a_new_order_in_the_same_pods() {
         let mut world = new_world();
         world.server.state().workers.rescale_in_place = true;
         start(&mut world, json!({"replicas": replicas})).await;
-        let (pods, before) = (pod_uids(&world.server), status(&world));
+        let pods = pod_uids(&world.server);
+        let before = status(&world);
         let notice = Notice { condition: Notice::TABLES_CHANGED.to_owned(), message: "table `t` is new".to_owned() };
         world.server.state().workers.notices = (vec![notice], 1);
         world.until("another epoch", |server| job(server)["status"]["epoch"] != before["epoch"]).await;
@@ -78,7 +81,8 @@ async fn a_single_worker_keeps_its_pod_unless_that_cannot_reach_peers() {
         start(&mut world, more).await;
         world.server.state().workers.kill("orders-0");
         world.passes(20).await;
-        let (pods, failures) = (pod_uids(&world.server), status(&world)["restarts"]["count"].clone());
+        let pods = pod_uids(&world.server);
+        let failures = status(&world)["restarts"]["count"].clone();
         scale(&mut world, 3).await;
         assert_eq!((pod_uids(&world.server)[0] == pods[0], &status(&world)["restarts"]["count"]), (is_kept, &failures));
     }
@@ -111,7 +115,8 @@ async fn no_worker_is_stopped_before_all_have_fetched_their_new_vnodes() {
 async fn the_operator_may_die_at_any_write_of_a_rescale() {
     async fn grow_and_shrink(fault: impl FnOnce(usize) -> Fault) -> (World, usize) {
         let mut world = three_workers(json!({})).await;
-        let (pods, calls) = (pod_uids(&world.server), world.server.state().calls);
+        let pods = pod_uids(&world.server);
+        let calls = world.server.state().calls;
         world.server.state().fault = fault(calls);
         scale(&mut world, 4).await;
         scale(&mut world, 2).await;
@@ -132,7 +137,8 @@ async fn rows_flow_while_new_pods_find_no_node_and_when_the_rescale_is_taken_bac
     let pods = pod_uids(&world.server);
     {
         let workers = &mut world.server.state().workers;
-        (workers.has_planner, workers.no_room) = (true, true);
+        workers.has_planner = true;
+        workers.no_room = true;
     }
     world.change(json!({"replicas": 4}));
     world.until("the new pod waits", |server| server.get("pods", "orders-3").is_some()).await;
@@ -174,7 +180,8 @@ async fn the_autoscaler_gives_up_pods_without_room_and_stops_no_worker() {
         let mut state = world.server.state();
         let second = state.now_ms() / 1000;
         state.workers.work.push((second, 300));
-        (state.workers.has_planner, state.workers.no_room) = (true, true);
+        state.workers.has_planner = true;
+        state.workers.no_room = true;
     }
     world.until("the new pod waits", |server| server.get("pods", "orders-3").is_some()).await;
     world.until("the new pod is gone", |server| server.get("pods", "orders-3").is_none()).await;

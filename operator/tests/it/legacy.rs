@@ -19,7 +19,8 @@ use crate::operator::{World, condition};
 #[tokio::test]
 async fn the_released_steps_start_the_same_revision() {
     let mut world = World::new();
-    let (options, workers) = (world.context.options.clone(), Arc::new(world.server.clone()));
+    let options = world.context.options.clone();
+    let workers = Arc::new(world.server.clone());
     let context = Context::new(world.server.client(), options, workers, Metrics::new(), Leadership::alone(), "test");
     let context = context.with_clock(Clock::Test(Arc::clone(&world.clock)));
     world.change(json!({"serviceAccount": {"name": "reader"}}));

@@ -496,7 +496,8 @@ async fn certificates_are_renewed_and_the_worker_runs_on() {
     let mut world = World::new();
     world.change(json!({}));
     world.until_ready("Running").await;
-    let (pod, secret) = (world.server.get("pods", "orders-0"), world.server.get("secrets", "orders-worker-tls").unwrap());
+    let pod = world.server.get("pods", "orders-0");
+    let secret = world.server.get("secrets", "orders-worker-tls").unwrap();
     world.clock.fetch_add(61 * 86_400_000, std::sync::atomic::Ordering::SeqCst);
     for _ in 0..3 {
         world.pass().await.unwrap();

@@ -133,10 +133,12 @@ impl Timeline {
 
     /// What watches do with changes.
     fn deliver_changes(&mut self) {
-        let (soon, context) = (self.now() + 100, Arc::clone(&self.world.context));
+        let soon = self.now() + 100;
+        let context = Arc::clone(&self.world.context);
         let changes = std::mem::take(&mut self.world.server.state().changes);
         for change in changes {
-            let (name, object) = (change.key.2, change.after.as_ref().or(change.before.as_ref()).unwrap());
+            let name = change.key.2;
+            let object = change.after.as_ref().or(change.before.as_ref()).unwrap();
             let key = |name: &str| (NAMESPACE.to_owned(), name.to_owned());
             if change.key.0 == JOBS {
                 let told = |job: &Option<Value>| {
@@ -217,7 +219,9 @@ impl Cluster {
         context.set_concurrency(concurrency);
         let stop = CancellationToken::new();
         tokio::spawn(controllers::jobs(server.client(), None, Arc::clone(&context), stop.clone()));
-        let (living, ended, start) = (server.clone(), stop.clone(), Instant::now());
+        let living = server.clone();
+        let ended = stop.clone();
+        let start = Instant::now();
         tokio::spawn(async move {
             while !ended.is_cancelled() {
                 tokio::time::sleep(Duration::from_millis(50)).await;

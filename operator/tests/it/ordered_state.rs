@@ -136,17 +136,21 @@ impl OrderedState {
         };
         let lineage = match (&newest, restore) {
             (Some(newest), _) if is_done => {
-                (from.pin, from.dropped, from.is_committed) = (newest.from.pin.clone(), newest.from.dropped.clone(), true);
+                from.pin = newest.from.pin.clone();
+                from.dropped = newest.from.dropped.clone();
+                from.is_committed = true;
                 return Ok(Start { lineage: newest.lineage, from, restores });
             }
             (_, Some(restore)) => {
-                (from.source, from.uri) = (StartSource::Savepoint, Some(restore.uri.clone()));
+                from.source = StartSource::Savepoint;
+                from.uri = Some(restore.uri.clone());
                 restore.uri.strip_prefix("pin:").map_or(self.snapshot, |pin| self.pins[pin].lineage)
             }
             (Some(newest), None) if is_kept(newest) => newest.lineage,
             (Some(_), None) if order.state == StatePolicy::Keep => return Err(MISMATCH),
             (_, None) => {
-                (from.source, from.message) = (StartSource::Empty, "started with empty state".to_owned());
+                from.source = StartSource::Empty;
+                from.message = "started with empty state".to_owned();
                 from.changes.extend(newest.as_ref().map(|_| dropped()));
                 from.dropped.extend(newest.as_ref().map(|_| dropped().name));
                 from.advice.clone_from(&self.advice);

@@ -10,7 +10,8 @@ use crate::pods::{add_policy, held_back, running};
 use crate::several_workers::three;
 
 pub fn put_quota(server: &ApiServer, line: &str, used: &str, hard: &str) {
-    let (spec, status) = (json!({"hard": {line: hard}}), json!({"used": {line: used}}));
+    let spec = json!({"hard": {line: hard}});
+    let status = json!({"used": {line: used}});
     let quota =
         json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "small"}, "spec": spec, "status": status});
     server.apply("resourcequotas", quota);

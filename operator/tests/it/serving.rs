@@ -45,7 +45,8 @@ async fn roles_certificates_and_peers_change_without_a_restart() {
     let server = world.server.clone();
     let pod = || server.get("pods", "orders-0").unwrap()["metadata"].clone();
     let clients = || server.get("networkpolicies.networking", "orders").unwrap()["spec"]["ingress"][3]["from"].clone();
-    let (first_pod, issued) = (pod(), mounted(&server, "tls.crt"));
+    let first_pod = pod();
+    let issued = mounted(&server, "tls.crt");
     assert!(mounted(&server, "roles.json").contains(r#""password":"hunter-1""#));
     assert_eq!(
         server.get("configmaps", "orders-sql-ca").unwrap()["data"],
@@ -145,7 +146,8 @@ async fn readers_come_and_go_without_the_workers_and_outlast_an_edit() {
     let mut world = serving_world().await;
     let server = world.server.clone();
     let kinds = ["statefulsets.apps", "services", "networkpolicies.networking", "poddisruptionbudgets.policy"];
-    let (readers, worker) = (|| kinds.map(|kind| server.get(kind, "orders-read")), server.get("pods", "orders-0").unwrap());
+    let readers = || kinds.map(|kind| server.get(kind, "orders-read"));
+    let worker = server.get("pods", "orders-0").unwrap();
     world.change(json!({"serving": {"replicas": 2, "resources": {"memory": "2Gi"}}}));
     world.passes(4).await;
     let [set, ..] = readers().map(Option::unwrap);

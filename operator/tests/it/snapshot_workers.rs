@@ -44,7 +44,10 @@ fn reply(name: &str, state: SnapshotState) -> SnapshotReply {
             reply.error = serde_json::from_value(json!({"code": "TR-4004", "message": "access denied"})).ok()
         }
         SnapshotState::Pending => {}
-        _ => (reply.checkpoint, reply.bytes) = (Some(7), Some(3 << 30)),
+        _ => {
+            reply.checkpoint = Some(7);
+            reply.bytes = Some(3 << 30);
+        }
     }
     reply
 }
@@ -160,7 +163,8 @@ impl World {
             for (_, namespace, name) in keys {
                 let trigger: DynamicObject =
                     serde_json::from_value(json!({"metadata": {"name": name, "namespace": namespace}})).unwrap();
-                let (trigger, context) = (Arc::new(trigger), Arc::clone(&self.context));
+                let trigger = Arc::new(trigger);
+                let context = Arc::clone(&self.context);
                 let result = if plural == JOBS {
                     reconcile_schedule(trigger, context).await
                 } else {

@@ -66,7 +66,8 @@ async fn the_marker_reaches_running_pods() {
     let mut world = World::new();
     world.change(three());
     world.until_ready("Running").await;
-    let (pods, pod) = (pod_uids(&world.server), world.server.get("pods", "orders-1").unwrap());
+    let pods = pod_uids(&world.server);
+    let pod = world.server.get("pods", "orders-1").unwrap();
     assert!(!sees_marker(&world.server.state(), &pod));
     world.server.state().workers.take_checkpoints = true;
     world.passes(2).await;

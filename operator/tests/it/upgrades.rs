@@ -141,7 +141,8 @@ async fn the_advice_of_the_workers_replaces_a_way_back_that_would_not_work() {
 #[tokio::test]
 async fn turning_checkpoints_off_is_a_change_that_drops_state() {
     let mut world = running(json!({})).await;
-    let (storage, pods) = (|is_on: bool| json!({"storage": {"size": "1Gi", "checkpoints": is_on}}), pod_uids(&world.server));
+    let storage = |is_on: bool| json!({"storage": {"size": "1Gi", "checkpoints": is_on}});
+    let pods = pod_uids(&world.server);
     apply(&mut world, storage(true)).await;
     assert_eq!(pod_uids(&world.server), pods);
     // The planner and the workers of this stand-in do not read the field; the pod of a check does.
@@ -158,7 +159,8 @@ async fn stateless_starts_empty_and_says_so_until_that_is_accepted() {
     assert_eq!(lineage(&world), 1);
     apply(&mut world, sql(FITTING)).await;
     assert_eq!((lineage(&world), &condition(&job(&world.server), "StateDropped")["status"]), (2, &json!("True")));
-    let (pods, revision) = (pod_uids(&world.server), status(&world)["deployed"]["revision"].clone());
+    let pods = pod_uids(&world.server);
+    let revision = status(&world)["deployed"]["revision"].clone();
     apply(&mut world, json!({"upgrade": {"mode": "Stateless", "allowDroppedState": revision}})).await;
     assert!(condition(&job(&world.server), "StateDropped").is_null() && pod_uids(&world.server) == pods);
 }
@@ -259,7 +261,9 @@ async fn workers_that_find_other_state_than_the_check_wait_for_consent_too() {
     let mut world = running(mode("LastState")).await;
     world.change(json!({"state": "Suspended"}));
     world.until_ready("Suspended").await;
-    world.server.state().workers.ordered.stored.values_mut().for_each(|part| part.statements = OTHER.to_owned());
+    for part in world.server.state().workers.ordered.stored.values_mut() {
+        part.statements = OTHER.to_owned();
+    }
     world.change(json!({"state": "Running", "sql": {"inline": FITTING}}));
     let message = until_stalled(&mut world, "StartRefused").await;
     let revision = status(&world)["deployed"]["revision"].clone();
@@ -543,7 +547,8 @@ async fn a_check_on_a_lost_node_is_replaced() {
 
     // Evicted, but no kubelet confirms its end.
     let mut lost = world.server.get("pods", &name).unwrap();
-    (lost["metadata"]["name"], lost["metadata"]["finalizers"]) = (json!("lost"), json!(["example.com/no-kubelet"]));
+    lost["metadata"]["name"] = json!("lost");
+    lost["metadata"]["finalizers"] = json!(["example.com/no-kubelet"]);
     world.server.state().put(&("pods".into(), "shop".into(), "lost".into()), lost, false);
     world.server.delete("pods", "lost");
     world.until("it is checked again", |server| check(server).is_some() && check(server) != first).await;
@@ -927,7 +932,11 @@ proptest! {
                         let mut state = world.server.state();
                         state.fault = Fault::DiesAfter(state.calls + calls);
                     }
-                    Happening::Absence(turns) => (0..turns).for_each(|_| world.server.live()),
+                    Happening::Absence(turns) => {
+                        for _ in 0..turns {
+                        world.server.live();
+                    }
+                    }
                     Happening::HoldCheckpoints(holds) => world.server.state().workers.ordered.holds_checkpoints = holds,
                     Happening::LosePod(n) if world.server.get("pods", &format!("orders-{n}")).is_some() => {
                         world.server.delete("pods", &format!("orders-{n}"));

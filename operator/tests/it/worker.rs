@@ -262,7 +262,8 @@ impl Process {
             start: None,
         };
         if process.workers > 1 {
-            let (worker, time) = (&process.certificates.0, Timestamp::from_millisecond(now as i64).unwrap());
+            let worker = &process.certificates.0;
+            let time = Timestamp::from_millisecond(now as i64).unwrap();
             is_trusted(&worker["ca.crt"], &worker["tls.crt"], Some("tiderace-worker"), time).unwrap();
             is_trusted(&worker["ca.crt"], &worker["tls.crt"], None, time).unwrap();
         }
@@ -271,7 +272,8 @@ impl Process {
         }
         let previous_workers = process.order.as_ref().map_or(0, |order| order.previous_workers as usize);
         if process.ordinal() >= process.workers.max(previous_workers) {
-            (process.state, process.order) = (WorkerState::Starting, None);
+            process.state = WorkerState::Starting;
+            process.order = None;
             return process;
         }
         let ended = process.volume.as_ref().and_then(|volume| state.workers.volumes.get(volume));
@@ -284,17 +286,26 @@ impl Process {
         } else if process.statements.contains("fails") || process.statements.contains("nope") {
             process.state = WorkerState::Failed;
         } else if let Some(cause) = state.workers.fail_with {
-            (process.state, process.cause) = (WorkerState::Failed, cause);
+            process.state = WorkerState::Failed;
+            process.cause = cause;
         } else if !is_old && process.order.is_none() && sees_marker(state, pod) && !state.workers.has_checkpoint(&process) {
-            (process.state, process.cause) = (WorkerState::Failed, "TR-5003: the volume has no checkpoint");
+            process.state = WorkerState::Failed;
+            process.cause = "TR-5003: the volume has no checkpoint";
         }
         process
     }
 
     fn follow(&mut self, request: &RescaleRequest, now: u64) {
-        (self.epoch, self.workers, self.order) = (request.epoch, request.workers as usize, Some(request.order.clone()));
-        (self.state, self.started, self.copies) = (WorkerState::Running, now, self.copies.min(self.workers));
-        (self.start, self.drains_since, self.operation_id, self.prefetch) = (None, None, None, None);
+        self.epoch = request.epoch;
+        self.workers = request.workers as usize;
+        self.order = Some(request.order.clone());
+        self.state = WorkerState::Running;
+        self.started = now;
+        self.copies = self.copies.min(self.workers);
+        self.start = None;
+        self.drains_since = None;
+        self.operation_id = None;
+        self.prefetch = None;
     }
 
     fn ordinal(&self) -> usize {
@@ -344,7 +355,9 @@ impl Workers {
     /// Loads the state once all pods that the order needs are up, and writes a checkpoint if one is due.
     fn follow_order(&mut self, uid: &str, is_drained: bool) {
         let Some((process, order)) = self.processes.get(uid).and_then(|p| Some((p, p.order.clone()?))) else { return };
-        let (workers, statements, group) = (process.workers, process.statements.clone(), self.group(&process.job));
+        let workers = process.workers;
+        let statements = process.statements.clone();
+        let group = self.group(&process.job);
         let pod_of = |ordinal: usize| group.iter().find(|uid| self.processes[*uid].ordinal() == ordinal);
         let is_absent = |ordinal: usize| order.absent.iter().any(|absent| absent.ordinal as usize == ordinal);
         let present = Vec::from_iter((0..workers).filter_map(pod_of).cloned());
@@ -379,7 +392,10 @@ impl Workers {
             let process = self.processes.get_mut(uid).unwrap();
             match &start {
                 Ok(start) => process.start = Some(start.clone()),
-                Err(cause) => (process.state, process.cause) = (WorkerState::Failed, cause),
+                Err(cause) => {
+                    process.state = WorkerState::Failed;
+                    process.cause = cause;
+                }
             }
         }
     }
@@ -543,7 +559,8 @@ pub fn is_trusted(authorities: &str, certificate: &str, server: Option<&str>, no
     for der in CertificateDer::pem_slice_iter(authorities.as_bytes()) {
         roots.add(der.map_err(|e| e.to_string())?).map_err(|e| e.to_string())?;
     }
-    let (roots, now) = (std::sync::Arc::new(roots), UnixTime::since_unix_epoch(Duration::from_secs(now.as_second() as u64)));
+    let roots = std::sync::Arc::new(roots);
+    let now = UnixTime::since_unix_epoch(Duration::from_secs(now.as_second() as u64));
     let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|e| e.to_string())?;
     match server {
         Some(name) => {
@@ -584,7 +601,9 @@ impl State {
         let worker = &self.workers.processes[&uid].certificates.0;
         let get = |key: &str| worker.get(key).cloned().unwrap_or_default();
         let day = now / 86_400_000;
-        let (identity, authorities, certificate) = (&target.identity, get("ca.crt"), get("tls.crt"));
+        let identity = &target.identity;
+        let authorities = get("ca.crt");
+        let certificate = get("tls.crt");
         let pair =
             format!("{}{}{authorities}{certificate}{}{day}", identity.authorities, identity.certificate, target.server_name);
         let time = Timestamp::from_millisecond(now as i64).unwrap();
@@ -593,7 +612,8 @@ impl State {
             is_trusted(&authorities, &identity.certificate, None, time)
         });
         shaken.clone().map_err(|error| CallError::Unreachable(format!("TLS: {error}")))?;
-        let (meant, ours) = (identity.job_uid.as_str(), self.workers.processes[&uid].job_uid.as_deref());
+        let meant = identity.job_uid.as_str();
+        let ours = self.workers.processes[&uid].job_uid.as_deref();
         if !meant.is_empty() && ours.is_some_and(|ours| ours != meant) {
             return Err(refused(409, "the call means another job of this name"));
         }
@@ -602,7 +622,8 @@ impl State {
     }
 
     fn status_of(&mut self, target: &Target) -> Result<StatusReply, CallError> {
-        let (uid, now) = (self.reach(target)?, self.now_ms());
+        let uid = self.reach(target)?;
+        let now = self.now_ms();
         let process = &self.workers.processes[&uid];
         let rows = if self.workers.rows_move { now / 100 } else { 3 };
         let reply = json!({
@@ -622,7 +643,8 @@ impl State {
     }
 
     fn rescale(&mut self, target: &Target, request: &RescaleRequest) -> Result<(), CallError> {
-        let (id, now) = (self.reach(target)?, self.now_ms());
+        let id = self.reach(target)?;
+        let now = self.now_ms();
         if self.workers.processes[&id].epoch == request.epoch {
             return Ok(());
         }
@@ -642,7 +664,8 @@ impl State {
     }
 
     pub fn stop(&mut self, target: &Target, order: &StopRequest) -> Result<(), CallError> {
-        let (uid, now) = (self.reach(target)?, self.now_ms());
+        let uid = self.reach(target)?;
+        let now = self.now_ms();
         if !is_operator(&target.identity.certificate) {
             return Err(refused(403, "only the operator's certificate may order that"));
         }
@@ -687,7 +710,8 @@ impl Workers {
         let percent = |second| self.work.iter().rfind(|(since, _)| *since <= second).map_or(0, |(_, percent)| *percent);
         let seconds = process.started / 1000..now;
         let rows: u64 = seconds.clone().map(|second| (percent(second) / process.workers as u64).min(100)).sum();
-        let (busy, idle) = (rows as f64 / 100.0, (seconds.count() as u64 * 100 - rows) as f64 / 100.0);
+        let busy = rows as f64 / 100.0;
+        let idle = (seconds.count() as u64 * 100 - rows) as f64 / 100.0;
         Some(format!(
             "tiderace_rows_in_total {rows}\ntiderace_core_busy_seconds_total {busy}\ntiderace_core_idle_seconds_total {idle}\n"
         ))
@@ -700,7 +724,8 @@ impl Workers {
             reply.cluster = (process.ordinal() != ordinal).then(|| serde_json::from_value(view).unwrap());
         }
         let Some(start) = &process.start else { return };
-        (reply.started_from, reply.plan_version) = (Some(start.from.clone()), Some(2));
+        reply.started_from = Some(start.from.clone());
+        reply.plan_version = Some(2);
         reply.has_shared_checkpoints = self.ordered.is_shared;
         reply.checkpoints_completed = process.volume.as_ref().map(|_| start.from.is_committed.into());
         reply.checkpoint_format = reply.checkpoints_completed.filter(|count| *count > 0).map(|_| self.ordered.format());
@@ -713,7 +738,8 @@ impl Workers {
 
     /// Each state's standbys are the first other workers that are up.
     fn view_with_copies(&self, process: &Process, host: usize) -> Value {
-        let (up, hosted) = (self.group(&process.job), self.hosted(process));
+        let up = self.group(&process.job);
+        let hosted = self.hosted(process);
         let peer = |ordinal: usize| {
             let host = hosted.contains(&ordinal).then_some(host);
             let others = up.iter().map(|uid| self.processes[uid].ordinal()).filter(|other| *other != host.unwrap_or(ordinal));
@@ -813,7 +839,8 @@ impl worker_client::WorkerApi for ApiServer {
             return Box::pin(async move { Ok(page) });
         }
         let page = state.workers.busy_percent.map(|percent| {
-            let (busy, idle) = (seconds * percent / 100, seconds * (100 - percent) / 100);
+            let busy = seconds * percent / 100;
+            let idle = seconds * (100 - percent) / 100;
             format!(
                 "tiderace_rows_in_total {seconds}\ntiderace_core_busy_seconds_total {busy}\ntiderace_core_idle_seconds_total {idle}\n\
                  tiderace_checkpoint_timestamp_seconds {seconds}\ntiderace_checkpoint_version 9\n"

@@ -84,7 +84,8 @@ fn try_claim(link: &Link<'_>, own: Own) -> Outcome<Result<Claimed, String>> {
         }
     }
     fetched?;
-    let (settings, holder) = (&link.copies.settings, link.ordinal());
+    let settings = &link.copies.settings;
+    let holder = link.ordinal();
     // The others stay current until this holder has loaded the state and goes on without them. A job without copies never tells them.
     current.retain(|_| settings.wanted > 1);
     current.insert(holder);
@@ -103,7 +104,8 @@ fn try_claim(link: &Link<'_>, own: Own) -> Outcome<Result<Claimed, String>> {
 }
 
 fn plan(link: &Link<'_>, survey: &Survey, own: Own) -> Outcome<Plan> {
-    let (seat, ordinal) = (link.seat, link.ordinal());
+    let seat = link.seat;
+    let ordinal = link.ordinal();
     let as_it_is = || Ok(Plan::Use(vec![ordinal], BTreeSet::new()));
     let lost = |why: &str| if own == Own::LastResort { as_it_is() } else { Err(Trouble::Failed(lost(seat, why))) };
     let record = match survey.finding() {
@@ -156,7 +158,8 @@ fn lost(seat: usize, why: &str) -> Diagnostic {
 
 /// Makes this worker's copy equal to that of `source`, or only adds its metadata. The copy then doesn't count as whole.
 pub(super) fn copy_from(link: &Link<'_>, source: usize, is_metadata_only: bool) -> Outcome<()> {
-    let (mut theirs, ordinal) = (link.list(source, is_metadata_only)?, link.ordinal());
+    let mut theirs = link.list(source, is_metadata_only)?;
+    let ordinal = link.ordinal();
     if theirs.position.is_none() && !is_metadata_only {
         return Err(Trouble::Peer(format!("that of worker {source} is damaged")));
     }
@@ -171,11 +174,14 @@ pub(super) fn copy_from(link: &Link<'_>, source: usize, is_metadata_only: bool) 
         batch.fingerprint = Some(fingerprint(theirs.files.iter().map(|(path, digest)| (path, digest.bytes))));
     }
     theirs.files.retain(|path, digest| ours.files.get(path) != Some(digest));
-    let (total_bytes, done_bytes) = (theirs.files.values().map(|digest| digest.bytes).fold(0, u64::saturating_add), Cell::new(0));
+    let total_bytes = theirs.files.values().map(|digest| digest.bytes).fold(0, u64::saturating_add);
+    let done_bytes = Cell::new(0);
     let mut upload = Upload::new(*link, ordinal);
     for (path, expected) in theirs.files {
         let (file, digest) = upload.add(expected.bytes, |offset, _| {
-            let (seat, tenths, total) = (link.seat, done_bytes.get() / total_bytes.div_ceil(10), total_bytes.div_ceil(1 << 20));
+            let seat = link.seat;
+            let tenths = done_bytes.get() / total_bytes.div_ceil(10);
+            let total = total_bytes.div_ceil(1 << 20);
             link.copies.set_wait(
                 seat,
                 Some(format!("the state of worker {seat} from worker {source}: {} % of {total} MiB", 10 * tenths)),

@@ -184,7 +184,8 @@ impl Holder {
 
     /// Asks a worker what it has. With `compares_logs` no log may change until the view is used, so the caller needs the turn.
     pub fn view_of(&self, link: &Link<'_>, worker: usize, compares_logs: bool) -> Outcome<View> {
-        let (listing, found) = (link.list(worker, false)?, self.scan()?);
+        let listing = link.list(worker, false)?;
+        let found = self.scan()?;
         let compare = |(path, digest): (String, Digest)| {
             let log = found.get(&path).filter(|file| Kind::of(&path) == Kind::Log && (compares_logs || file.is_sealed));
             let inode = log
@@ -203,7 +204,8 @@ impl Holder {
         staged: &mut Staged,
         pace: &dyn Fn(usize),
     ) -> Outcome<u64> {
-        let (mut upload, mut bytes) = (Upload::new(*link, worker), 0);
+        let mut upload = Upload::new(*link, worker);
+        let mut bytes = 0;
         let mut added = Staged::new();
         for (path, file) in self.scan()?.into_iter().filter(|(path, file)| Kind::of(path) == Kind::Data || file.is_sealed) {
             let is_staged = staged.get(&path).is_some_and(|(known, ..)| *known == file);
@@ -235,7 +237,9 @@ impl Holder {
     ) -> Outcome<()> {
         // What has replaced a file is there once that file is gone, so the second scan finds it.
         let before = may_remove.map(|_| self.scan()).transpose()?;
-        let (found, mut upload, mut files) = (self.scan()?, Upload::new(*link, worker), view.files.clone());
+        let found = self.scan()?;
+        let mut upload = Upload::new(*link, worker);
+        let mut files = view.files.clone();
         let mut batch = Batch { base: view.position, clears_staged: staged.is_some(), ..Batch::default() };
         for (path, file) in found.iter().filter(|(path, _)| staged.is_some() || Kind::of(path) != Kind::Data) {
             if !self.has(view, path, file)? {
@@ -261,7 +265,9 @@ impl Holder {
                     |path: &String| state.gone.entry(path.clone()).or_insert_with(Instant::now).elapsed() >= REMOVAL_DELAY;
                 batch.removals.retain(|path| !self.layout.is_irreplaceable(path) || is_due(path));
             }
-            batch.removals.iter().for_each(|path| _ = files.remove(path));
+            for path in &batch.removals {
+                files.remove(path);
+            }
             lock(&self.digests).0.retain(|path, _| found.contains_key(path));
         }
         // A position of this generation keeps the late writes of earlier holders out.
@@ -270,8 +276,8 @@ impl Holder {
         }
         state.batches += 1;
         let position = Some((self.generation, state.batches));
-        (batch.position, batch.fingerprint) =
-            (position, Some(fingerprint(files.iter().map(|(path, (digest, _))| (path, digest.bytes)))));
+        batch.position = position;
+        batch.fingerprint = Some(fingerprint(files.iter().map(|(path, (digest, _))| (path, digest.bytes))));
         upload.commit(batch)?;
         *view = View { position, files };
         Ok(())
@@ -296,7 +302,8 @@ impl Holder {
         mut step: impl FnMut(&mut State, (usize, &mut View), bool) -> Outcome<()>,
     ) -> Outcome<()> {
         for worker in Vec::from_iter(state.standbys.keys().copied()) {
-            let (began, mut may_repeat) = (Instant::now(), true);
+            let began = Instant::now();
+            let mut may_repeat = true;
             // A step that is cancelled or fails may have been applied, so the view is put back only after a success.
             let mut known = state.standbys.insert(worker, None).flatten();
             let mut is_listed = false;
@@ -315,7 +322,8 @@ impl Holder {
                         continue;
                     }
                     Err(Trouble::Peer(_)) if attempt < ATTEMPTS_MAX && began.elapsed() < QUICK_FAILURE && may_repeat => {
-                        (known, may_repeat) = (None, false);
+                        known = None;
+                        may_repeat = false;
                         continue;
                     }
                     Err(Trouble::Peer(reason)) => state.remove(worker, self.seat, &reason),
@@ -336,7 +344,8 @@ impl Holder {
             CopyScope::Metadata => (false, None),
         };
         // Tables take long, so they are staged while writes to logs go on.
-        let (mut staged, mut failed) = (BTreeMap::<usize, Staged>::new(), Vec::new());
+        let mut staged = BTreeMap::<usize, Staged>::new();
+        let mut failed = Vec::new();
         if matches!(scope, CopyScope::Data) {
             let views = self.turn(link)?.standbys.clone();
             for (worker, view) in views.iter().filter_map(|(worker, view)| Some((*worker, view.as_ref()?))) {
@@ -349,9 +358,13 @@ impl Holder {
             }
         }
         let mut state = self.turn(link)?;
-        failed.iter().for_each(|(worker, reason)| state.remove(*worker, self.seat, reason));
+        for (worker, reason) in &failed {
+            state.remove(*worker, self.seat, reason);
+        }
         if matches!(scope, CopyScope::Start(_)) {
-            state.standbys.values_mut().for_each(|view| *view = None);
+            for view in state.standbys.values_mut() {
+                *view = None;
+            }
         }
         self.for_each_standby(link, &mut state, |state, (worker, view), is_listed| {
             let none = Staged::new();

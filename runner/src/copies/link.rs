@@ -160,8 +160,8 @@ impl Link<'_> {
         operation: Operation,
         is_enough: impl Fn(&BTreeMap<usize, Reply>) -> bool,
     ) -> Outcome<BTreeMap<usize, Reply>> {
-        let (request, (own, others)) =
-            (self.request(operation), workers.partition::<Vec<_>, _>(|worker| *worker == self.ordinal()));
+        let request = self.request(operation);
+        let (own, others) = workers.partition::<Vec<_>, _>(|worker| *worker == self.ordinal());
         let mut replies = BTreeMap::from_iter(own.into_iter().map(|own| (own, self.copies.handle(&request, &[]).0)));
         let message = message::encode(&request, &[]);
         let mut pending = Vec::from_iter(others.into_iter().map(|worker| (worker, self.transport.send(worker, message.clone()))));

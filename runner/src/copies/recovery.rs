@@ -104,7 +104,8 @@ impl Copies {
 
 /// Also returns whether the seat was last claimed by another start.
 fn find(link: &Link<'_>, patience: Duration) -> Outcome<(Whereabouts, bool)> {
-    let (seat, mut unattended_since) = (link.seat, None);
+    let seat = link.seat;
+    let mut unattended_since = None;
     loop {
         let survey = Survey::take(link, Operation::Read)?;
         let record = match survey.finding() {

@@ -114,7 +114,9 @@ impl Survey {
 
 /// Returns once a majority has stored the record, or with `needs_all` every worker.
 pub(super) fn write(link: &Link<'_>, record: &Record, needs_all: bool) -> Outcome<()> {
-    let (all, voters, majority) = (link.transport.workers(), voters(record.workers), majority(record.workers));
+    let all = link.transport.workers();
+    let voters = voters(record.workers);
+    let majority = majority(record.workers);
     let write = |enrolls| Operation::Write { record: record.clone(), enrolls };
     let is_done = |replies: &BTreeMap<usize, Reply>, worker: &usize| matches!(replies.get(worker), Some(Reply::Done));
     let votes = |replies: &_| (0..voters).filter(|voter| is_done(replies, voter)).count();

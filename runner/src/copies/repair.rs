@@ -54,7 +54,9 @@ pub(super) fn at_start(holder: &Holder, link: &Link<'_>) -> Outcome<()> {
 /// Makes the chosen workers the standbys. Returns whether nothing is left to do or to wait for.
 pub(super) fn check(holder: &Holder, link: &Link<'_>) -> Outcome<bool> {
     let Ok(mut repairs) = holder.repairs.try_lock() else { return Ok(false) };
-    let (seat, own, count) = (holder.seat, link.ordinal(), holder.copies.wanted() - 1);
+    let seat = holder.seat;
+    let own = link.ordinal();
+    let count = holder.copies.wanted() - 1;
     let survey = Survey::take(link, Operation::Read)?;
     if survey.answers.values().any(|standing| standing.record.as_ref().is_some_and(|record| record.generation > link.generation))
     {
@@ -131,7 +133,8 @@ pub(super) fn choose(
     mut candidates: BTreeMap<usize, &Place>,
     count: usize,
 ) -> Vec<usize> {
-    let (mut chosen, mut taken) = (Vec::new(), vec![own]);
+    let mut chosen = Vec::new();
+    let mut taken = vec![own];
     while chosen.len() < count {
         let rank = |(worker, place): &(&usize, &&Place)| {
             let shares =
@@ -147,7 +150,9 @@ pub(super) fn choose(
 }
 
 fn add(holder: &Holder, link: &Link<'_>, worker: usize) -> Outcome<()> {
-    let (began, mut staged, mut bytes) = (Instant::now(), Staged::new(), 0);
+    let began = Instant::now();
+    let mut staged = Staged::new();
+    let mut bytes = 0;
     link.call(worker, Operation::Unstage, &[])?;
     let view = holder.view_of(link, worker, false)?;
     let pace = |bytes: usize| thread::sleep(Duration::from_secs_f64(bytes as f64 / REPAIR_BYTES_PER_SECOND));
@@ -168,9 +173,11 @@ fn add(holder: &Holder, link: &Link<'_>, worker: usize) -> Outcome<()> {
     }
     // It gets every write from here on, even if the record takes a while.
     state.standbys.insert(worker, Some(view));
-    (state.is_recorded, state.extended) = (false, Instant::now());
+    state.is_recorded = false;
+    state.extended = Instant::now();
     holder.record(link, &mut state)?;
-    let (seat, elapsed_ms) = (holder.seat, began.elapsed().as_millis() as u64);
+    let seat = holder.seat;
+    let elapsed_ms = began.elapsed().as_millis() as u64;
     tracing::info!(bytes, elapsed_ms, "worker {worker} now has a current copy of the state of worker {seat}");
     Ok(())
 }

@@ -219,7 +219,8 @@ impl Replica {
     }
 
     pub fn fetch(&self, path: &str, offset: u64) -> Result<Vec<u8>, Error> {
-        let (mut file, mut content) = (File::open(self.file(path)?).map_err(refused)?, Vec::new());
+        let mut file = File::open(self.file(path)?).map_err(refused)?;
+        let mut content = Vec::new();
         file.seek(SeekFrom::Start(offset))
             .and_then(|_| file.take(CONTENT_BYTES_MAX as u64).read_to_end(&mut content))
             .map_err(refused)?;
@@ -234,7 +235,8 @@ impl Replica {
         }
         for chunk in chunks {
             let part = content.split_off(..chunk.bytes).ok_or_else(|| Error::Refused("a message is truncated".to_owned()))?;
-            let (path, is_first) = (folder.join(staged_name(generation, chunk.file)), chunk.offset == 0);
+            let path = folder.join(staged_name(generation, chunk.file));
+            let is_first = chunk.offset == 0;
             let file = File::options().write(true).create(is_first).truncate(is_first).open(&path).map_err(refused)?;
             if file.metadata().map_err(refused)?.len() < chunk.offset {
                 return Err(Error::Refused("a part of a file is missing".to_owned()));
@@ -256,15 +258,20 @@ impl Replica {
             return Ok(());
         }
         self.check_base(batch.base)?;
-        batch.puts.keys().chain(&batch.removals).try_for_each(|path| self.file(path).map(drop))?;
+        for path in batch.puts.keys().chain(&batch.removals) {
+            self.file(path)?;
+        }
         let mut lengths =
             BTreeMap::from_iter(self.layout.scan().map_err(refused)?.into_iter().map(|(path, file)| (path, file.bytes)));
-        batch.removals.iter().for_each(|path| _ = lengths.remove(path));
+        for path in &batch.removals {
+            lengths.remove(path);
+        }
         lengths.extend(batch.puts.iter().map(|(path, (_, digest))| (path.clone(), digest.bytes)));
         if batch.fingerprint.is_some_and(|expected| expected != fingerprint(lengths.iter().map(|(path, bytes)| (path, *bytes)))) {
             return Err(Error::Refused("its copy has other files than expected".to_owned()));
         }
-        let (staging, mut digests) = (self.folder.join(STAGING_FOLDER), self.index.digests.clone());
+        let staging = self.folder.join(STAGING_FOLDER);
+        let mut digests = self.index.digests.clone();
         let mut logs = Vec::new();
         let mut changes = BTreeMap::from_iter(batch.removals.iter().map(|path| (path.clone(), None)));
         for (path, (number, digest)) in &batch.puts {
@@ -298,7 +305,9 @@ impl Replica {
     /// Removes the staged files. One that stays only takes space.
     pub fn unstage(&mut self) {
         let staged = fs::read_dir(self.folder.join(STAGING_FOLDER)).into_iter().flatten().flatten();
-        staged.for_each(|unused| drop(fs::remove_file(unused.path())));
+        for unused in staged {
+            _ = fs::remove_file(unused.path());
+        }
         self.has_staged = false;
     }
 
@@ -325,7 +334,8 @@ impl Replica {
 
     /// Removes the copy. Never call it for the folder of this worker's own seat.
     pub fn discard(&mut self) -> io::Result<()> {
-        (self.index, self.has_staged) = (Index::default(), false);
+        self.index = Index::default();
+        self.has_staged = false;
         self.damage = None;
         remove_file(&self.folder, INDEX_FILE)?;
         self.lengths.remove_others(self.lengths.entries(), std::iter::empty());
@@ -357,7 +367,8 @@ impl Replica {
     }
 
     fn apply(&mut self) -> io::Result<()> {
-        let (root, staging) = (&self.layout.root, self.folder.join(STAGING_FOLDER));
+        let root = &self.layout.root;
+        let staging = self.folder.join(STAGING_FOLDER);
         let mut changes = Vec::from_iter(std::mem::take(&mut self.index.changes));
         // A start may read the folder meanwhile, and takes a marker of published output without its manifest for damage.
         changes.sort_by_key(|(path, staged)| (staged.is_none(), path.ends_with("-shown.json")));
@@ -372,7 +383,9 @@ impl Replica {
             if_found(staged.map_or_else(|| fs::remove_file(&target), |name| fs::rename(staging.join(name), &target)))?;
             touched.insert(folder);
         }
-        touched.iter().try_for_each(|folder| if_found(sync_directory(folder)).map(drop))?;
+        for folder in &touched {
+            if_found(sync_directory(folder))?;
+        }
         for folder in touched.iter().rev() {
             // This fails for one that has files.
             let _kept = folder.ancestors().take_while(|folder| folder != root).try_for_each(fs::remove_dir);

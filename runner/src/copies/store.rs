@@ -139,7 +139,9 @@ impl Copies {
 
     /// Notices files that are missing or changed.
     pub(crate) fn verify(&self) {
-        (0..WORKERS_MAX).for_each(|seat| drop(self.change(seat, Replica::verify)));
+        for seat in 0..WORKERS_MAX {
+            _ = self.change(seat, Replica::verify);
+        }
     }
 
     /// Reads all copies slowly, to notice any other damage. `pause` returns false to end that.
@@ -266,7 +268,8 @@ impl Copies {
     }
 
     fn perform(&self, request: &Request, content: &[u8], fetched: &mut Vec<u8>) -> Result<Reply, Error> {
-        let (at, generation) = (request.seat, request.generation);
+        let at = request.seat;
+        let generation = request.generation;
         let seat = &self.seats[at];
         match &request.operation {
             Operation::Read => return Ok(Reply::Standing(self.standing(at))),
@@ -344,7 +347,8 @@ impl Seat {
         if (stored.promised, &stored.record) != (promised, &known) {
             write_checked(&self.folder, RECORD_FILE, &stored).map_err(Error::Fatal)?;
             let mut standing = lock(&self.standing);
-            (standing.promised, standing.record) = (stored.promised, stored.record);
+            standing.promised = stored.promised;
+            standing.record = stored.record;
         }
         Ok(Reply::Done)
     }

@@ -99,8 +99,10 @@ impl Job {
     }
 
     fn open(&self, ordinal: usize) -> Arc<Copies> {
-        let ((workers, wanted, epoch), volume) = (self.shape, self.volume(ordinal));
-        let (folder, layout) = (volume.join(".copies"), Layout::of_pod(&volume, Path::new("./checkpoints"), ".ingest"));
+        let (workers, wanted, epoch) = self.shape;
+        let volume = self.volume(ordinal);
+        let folder = volume.join(".copies");
+        let layout = Layout::of_pod(&volume, Path::new("./checkpoints"), ".ingest");
         Copies::open(Settings { ordinal, workers, wanted, start: epoch.to_string(), folder, layout, place: Place::default() })
             .unwrap()
     }
@@ -124,7 +126,9 @@ impl Job {
         let files = [self.file(0, 0, MANIFEST), self.volume(0).join(".copies/worker-0/index.json")];
         let saved = files.map(|file| (fs::read(&file).unwrap(), file));
         move || {
-            saved.into_iter().for_each(|(content, file)| fs::write(file, content).unwrap());
+            for (content, file) in saved {
+                fs::write(file, content).unwrap();
+            }
             self.restart(0);
         }
     }
@@ -381,7 +385,9 @@ fn losing_every_copy_is_an_error_unless_the_start_needs_none() {
     for workers in [3, 5] {
         let (mut job, claim) = Job::running(workers, 2);
         drop(claim);
-        [0, 1].into_iter().for_each(|worker| job.empty(worker));
+        for worker in [0, 1] {
+            job.empty(worker);
+        }
         assert_eq!(job.run(0, 0).unwrap_err().code, Code::StateLost);
         assert_eq!(job.recover(0, true).unwrap_err().code, Code::StateLost, "the same start has had a checkpoint");
         job.deploy(workers, 2, workers);
@@ -427,9 +433,9 @@ fn a_worker_that_returns_gets_only_what_it_lacks_and_the_spare_copy_goes() {
 fn files_leave_a_copy_only_while_the_volume_is_whole() {
     let (job, claim) = Job::running(3, 2);
     fs::remove_file(job.file(0, 0, TABLES)).unwrap();
-    [CopyScope::Metadata, CopyScope::Data, CopyScope::Commit(&|| false)]
-        .into_iter()
-        .for_each(|scope| copy(&claim, scope).unwrap());
+    for scope in [CopyScope::Metadata, CopyScope::Data, CopyScope::Commit(&|| false)] {
+        copy(&claim, scope).unwrap();
+    }
     assert!(job.read(1, 0, TABLES).is_some());
     copy(&claim, CopyScope::Commit(&|| true)).unwrap();
     assert!(job.read(1, 0, TABLES).is_none());
@@ -456,7 +462,9 @@ fn an_edit_of_the_checkpoint_directory_can_be_taken_back() {
 fn a_record_that_is_left_from_an_earlier_time_with_copies_refuses_no_start() {
     let (mut job, claim) = Job::running(3, 2);
     drop(claim);
-    [0, 1].into_iter().for_each(|worker| fs::remove_dir_all(job.volume(worker).join(".copies")).unwrap());
+    for worker in [0, 1] {
+        fs::remove_dir_all(job.volume(worker).join(".copies")).unwrap();
+    }
     job.deploy(3, 2, 3);
     job.recover(0, false).unwrap();
     assert_eq!(job.read(0, 0, MANIFEST).unwrap(), b"first");
@@ -465,7 +473,8 @@ fn a_record_that_is_left_from_an_earlier_time_with_copies_refuses_no_start() {
 #[test]
 fn a_damaged_copy_is_found_and_fetched_again() {
     let (job, claim) = Job::running(3, 2);
-    let (standby, file) = (job.copies(1), job.file(1, 0, TABLES));
+    let standby = job.copies(1);
+    let file = job.file(1, 0, TABLES);
     let damages: [(&dyn Fn(), &dyn Fn()); 2] =
         [(&|| flip_a_bit(&file), &|| standby.scrub(&|_| true)), (&|| fs::remove_file(&file).unwrap(), &|| standby.verify())];
     for (damage, find) in damages {

@@ -107,7 +107,8 @@ impl Layout {
 
     /// All files that are copied. Links are not followed.
     pub(super) fn scan(&self) -> io::Result<BTreeMap<String, Found>> {
-        let (mut files, mut folders) = (BTreeMap::new(), Vec::from_iter(self.logs.iter().chain([&self.checkpoints]).cloned()));
+        let mut files = BTreeMap::new();
+        let mut folders = Vec::from_iter(self.logs.iter().chain([&self.checkpoints]).cloned());
         while let Some(folder) = folders.pop() {
             let entries = fs::read_dir(self.root.join(&folder)).and_then(Iterator::collect::<io::Result<Vec<_>>>);
             for entry in if_found(entries)?.unwrap_or_default() {

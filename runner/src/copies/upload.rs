@@ -22,7 +22,9 @@ impl<'a> Upload<'a> {
 
     /// Stages a file of this length, and returns its number. `read` returns up to that many bytes at an offset.
     pub fn add(&mut self, bytes: u64, read: impl Fn(u64, usize) -> Outcome<Vec<u8>>) -> Outcome<(u64, Digest)> {
-        let (file, mut hasher, mut offset) = (self.link.copies.next_staged(), XxHash3_64::new(), 0);
+        let file = self.link.copies.next_staged();
+        let mut hasher = XxHash3_64::new();
+        let mut offset = 0;
         loop {
             let wanted = CONTENT_BYTES_MAX.min(usize::try_from(bytes - offset).unwrap_or(usize::MAX));
             let part = if wanted == 0 { Vec::new() } else { read(offset, wanted)? };
@@ -55,7 +57,8 @@ impl<'a> Upload<'a> {
     }
 
     fn put(&mut self, batch: Option<Batch>) -> Outcome<()> {
-        let (chunks, content) = (std::mem::take(&mut self.chunks), std::mem::take(&mut self.content));
+        let chunks = std::mem::take(&mut self.chunks);
+        let content = std::mem::take(&mut self.content);
         self.link.call(self.worker, Operation::Put { chunks, batch }, &content).map(drop)
     }
 }

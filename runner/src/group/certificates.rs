@@ -14,7 +14,8 @@ pub struct Pem {
 
 impl Pem {
     pub fn generate() -> Result<Self, rcgen::Error> {
-        let (ca_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
+        let ca_key = KeyPair::generate()?;
+        let key = KeyPair::generate()?;
         let mut ca = CertificateParams::new(Vec::new())?;
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         ca.distinguished_name.push(DnType::CommonName, "tiderace run");

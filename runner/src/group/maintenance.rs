@@ -15,7 +15,8 @@ const SCRUB_INTERVAL: Duration = Duration::from_secs(600);
 /// Returns when the sender of `end` is dropped.
 pub(super) fn run(group: &Group, copies: &Copies, end: &Receiver<()>) {
     let pause = |time| end.recv_timeout(time) == Err(RecvTimeoutError::Timeout);
-    let (mut scrubbed, mut is_tidy) = (Instant::now(), false);
+    let mut scrubbed = Instant::now();
+    let mut is_tidy = false;
     while pause(VERIFY_INTERVAL) {
         if !is_tidy && group.state().has_checkpointed {
             copies.remove_unused();

@@ -66,10 +66,13 @@ impl Member<'_> {
 impl Runner<'_> {
     /// Runs this process's worker, first with `plan`, and beside it those that it takes over.
     pub fn run_as(&self, member: &Member<'_>, plan: JobPlan, events: &mut dyn Events) -> Result<(RunEnd, Option<Run>)> {
-        let (group, failover) = (member.group, member.failover.as_ref());
+        let group = member.group;
+        let failover = member.failover.as_ref();
         group.warm.set_ordinal(group.ordinal);
         group.ends_preloads.store(false, Ordering::Relaxed);
-        failover.into_iter().for_each(|failover| standby::prepare(group, failover));
+        if let Some(failover) = failover {
+            standby::prepare(group, failover);
+        }
         let ended = thread::scope(|scope| {
             let [(_checking, end), (_maintaining, maintenance_end), (_loading, loading_end)] = [(); 3].map(|()| mpsc::channel());
             if let Some(copies) = &group.copies {
@@ -85,7 +88,11 @@ impl Runner<'_> {
                 }
             }
             // The lease of an absent worker may come at once, and whoever gets it looks for the markers of all others.
-            failover.into_iter().filter(|_| !group.has_stopped_takeovers()).for_each(|failover| failover.output.mark());
+            if let Some(failover) = failover
+                && !group.has_stopped_takeovers()
+            {
+                failover.output.mark();
+            }
             group.announce();
             let probe = |failover: &Failover<'_>| match failover.mirror {
                 Some(mirror) => mirror.probe(),
@@ -122,9 +129,11 @@ impl Runner<'_> {
     /// A worker that takes its seat back before its volume is current would stop the job until it has fetched the rest.
     /// Returns whether another worker does its work.
     fn wait_for_repair(&self, group: &Group, events: &mut dyn Events) -> Result<bool> {
-        let (Some(copies), events, failure) = (group.copies(), RefCell::new(events), RefCell::new(None)) else {
+        let Some(copies) = group.copies() else {
             return Ok(false);
         };
+        let events = RefCell::new(events);
+        let failure = RefCell::new(None);
         let is_cancelled = || {
             events.borrow_mut().idle();
             self.stop.is_requested() || group.renew().map_err(|error| failure.replace(Some(error))).is_err()
@@ -167,15 +176,14 @@ impl<'a> LeaseHolder<'a> {
         mirror: Option<&'a WorkingDirectory>,
         before_run: &'a mut dyn FnMut(&Leases) -> Result<()>,
     ) -> Self {
-        let (unused_plan, joined_with, identity) = Default::default();
         Self {
             member,
             ordinal,
             mirror,
             before_run,
-            unused_plan,
-            joined_with,
-            identity,
+            unused_plan: None,
+            joined_with: Leases::default(),
+            identity: None,
             overwrites: 0,
             claim: None,
             suspected: None,
@@ -184,7 +192,8 @@ impl<'a> LeaseHolder<'a> {
 
     /// A process waits for its own lease, which without failover it always holds, but not for that of another worker.
     fn await_lease(&mut self, stop: &StopSignal, events: &mut dyn Events) -> Result<Option<(u64, u64)>> {
-        let (group, is_own) = (self.member.group, self.ordinal == self.member.group.ordinal);
+        let group = self.member.group;
+        let is_own = self.ordinal == self.member.group.ordinal;
         while !stop.is_requested() {
             if is_own {
                 group.renew()?;
@@ -203,19 +212,23 @@ impl<'a> LeaseHolder<'a> {
 
     /// A process that wakes up may meet its successor at a server before it hears from the other workers that it has one.
     fn await_lost_lease(&self, error: &Diagnostic, stop: &StopSignal) {
-        let (group, ordinal) = (self.member.group, self.ordinal);
+        let group = self.member.group;
+        let ordinal = self.ordinal;
         let is_open = || group.leases().of(ordinal) == self.joined_with.of(ordinal) && !stop.is_requested();
         // Counted, as the clock goes on while a process is paused.
         let polls = group.takeover_time().as_millis() / IDLE_POLL_INTERVAL.as_millis();
         if matches!(error.code, Code::SinkFenced | Code::CommitMismatch | Code::ChangesGone) && polls > 0 && is_open() {
             tracing::info!("waiting to hear whether another process runs worker {ordinal}: {}", error.message);
-            (0..polls).take_while(|_| is_open()).for_each(|_| thread::sleep(IDLE_POLL_INTERVAL));
+            for _ in (0..polls).take_while(|_| is_open()) {
+                thread::sleep(IDLE_POLL_INTERVAL);
+            }
         }
     }
 
     /// With copies, waits until this process has the seat's files. Returns false if its leases have changed first.
     fn claim_files(&mut self, lease: (u64, u64), stop: &StopSignal, events: &mut dyn Events) -> Result<bool> {
-        let (group, events) = (self.member.group, RefCell::new(events));
+        let group = self.member.group;
+        let events = RefCell::new(events);
         let Some(copies) = group.copies().filter(|_| self.claim.is_none()) else { return Ok(true) };
         let is_cancelled = || {
             events.borrow_mut().idle();
@@ -239,9 +252,12 @@ impl Membership for LeaseHolder<'_> {
                 break lease;
             }
         };
-        let (member, ordinal) = (self.member, self.ordinal);
+        let member = self.member;
+        let ordinal = self.ordinal;
         let plan = self.unused_plan.take().map_or_else(|| events.replanning().and_then(|()| (member.plan)(ordinal)), Ok)?;
-        plan.views.values().for_each(|view| view.set_keeps_final_rows(false));
+        for view in plan.views.values() {
+            view.set_keeps_final_rows(false);
+        }
         if self.identity.take_if(|(known, _)| *known != lease).is_some() {
             self.overwrites = 0;
         }
@@ -253,7 +269,8 @@ impl Membership for LeaseHolder<'_> {
         });
         let worker = &worker.clone().with_standbys(self.claim.as_ref().map(|(_, claim)| claim.standbys()));
         // The workers in this process share its memory and its CPUs.
-        let (mut options, workers) = (runner.options.clone(), self.joined_with.numbers.keys().copied());
+        let mut options = runner.options.clone();
+        let workers = self.joined_with.numbers.keys().copied();
         options.pin &= workers.len() == 1;
         options.memory_bytes = member.group.absent.share(member.state_bytes(&options, &self.joined_with), ordinal, workers);
         let run =
@@ -274,7 +291,9 @@ impl Membership for LeaseHolder<'_> {
 
     /// A failure that failover has caused counts as an interruption.
     fn end_of(&mut self, job: &Job, stop: &StopSignal) -> RunEnd {
-        let (group, ordinal, before) = (self.member.group, self.ordinal, &self.joined_with);
+        let group = self.member.group;
+        let ordinal = self.ordinal;
+        let before = &self.joined_with;
         let end = group.end_of(job, || stop.is_requested());
         if !group.has_failover() {
             return end;
@@ -317,7 +336,8 @@ impl Membership for LeaseHolder<'_> {
                     && group.copies().is_some_and(|copies| !copies.standbys(ordinal).is_empty())
                     && self.suspected != before.of(ordinal) =>
             {
-                (self.suspected, self.claim) = (before.of(ordinal), None);
+                self.suspected = before.of(ordinal);
+                self.claim = None;
                 format!("fetching the state of worker {ordinal} from another copy: {}", error.message)
             }
             RunEnd::Failed(error) if self.overwrites < OVERWRITES_MAX && self.mirror.is_some_and(is_behind) => {

@@ -109,7 +109,8 @@ impl Group {
     /// Starts the node, without waiting for its peers. A job that keeps copies must have a failover timeout.
     pub fn start(mut config: Config, copies: Option<Arc<Copies>>) -> Result<Self, Diagnostic> {
         config.copies = copies.clone().filter(|copies| copies.wanted() > 1).map(|copies| copies as _);
-        let (copies, failover_timeout) = (copies.filter(|copies| copies.is_used()), config.failover_timeout);
+        let copies = copies.filter(|copies| copies.is_used());
+        let failover_timeout = config.failover_timeout;
         let (ordinal, workers) = config.peers.as_ref().map_or((0, 1), |peers| (peers.ordinal, peers.addresses.len()));
         let takeovers = config.failover_timeout.map(|_| Mutex::default());
         let node = RwLock::new(Arc::new(Node::start(config).map_err(|error| diagnostic(&error))?));
@@ -206,9 +207,11 @@ impl Group {
     /// Waits for `time`, or until `is_due` holds. That is checked at each new entry of the log and then ever less often, as most
     /// things follow an entry closely.
     fn pause(&self, time: Duration, is_due: &dyn Fn() -> bool) {
-        let (log, began) = (self.node().log(), Instant::now());
+        let log = self.node().log();
+        let began = Instant::now();
         loop {
-            let (applied, left) = (log.state().applied, time.saturating_sub(began.elapsed()));
+            let applied = log.state().applied;
+            let left = time.saturating_sub(began.elapsed());
             if left.is_zero() || is_due() {
                 return;
             }
@@ -238,7 +241,8 @@ impl Group {
 
     /// Whether this worker can only wait for others, so that a lack of progress is not its fault.
     pub fn waits_for_peers(&self) -> bool {
-        let (status, state) = (self.status(), self.state());
+        let status = self.status();
+        let state = self.state();
         let has_reported = state.members.get(self.ordinal).is_some_and(|member| member.has_reported);
         let waits_for_copies = self.copies().is_some_and(|copies| copies.waiting_for().is_some());
         self.workers > 1
@@ -250,7 +254,8 @@ impl Group {
 
     /// What the job is waiting for, such as `worker 2 to join`.
     pub fn waiting_for(&self) -> Option<String> {
-        let (status, state) = (self.status(), self.state());
+        let status = self.status();
+        let state = self.state();
         if let Some((worker, fault)) = status.excluded.iter().find(|(worker, _)| *worker == self.ordinal)
             && let Some(standby) = standby_for(&state, *worker)
         {
@@ -289,7 +294,8 @@ impl Group {
 
     /// Waits for the threads of a run. `is_asked` tells whether this process was asked to stop.
     fn end_of(&self, job: &Job, is_asked: impl FnOnce() -> bool) -> RunEnd {
-        let (waited, node) = (job.wait(), self.node());
+        let waited = job.wait();
+        let node = self.node();
         if let Some(failure) = self.failure_of_copies() {
             return RunEnd::Failed(failure);
         }
@@ -318,7 +324,8 @@ impl Group {
     /// Stops the node once all workers have seen the end of the last run, or after [`LEAVE_TIMEOUT`]. If the job goes on and has
     /// copies, a standby takes over at once, and the node stays until rows flow again, as it may be the leader.
     pub fn leave(&self) {
-        let (log, deadline) = (self.node().log(), Instant::now() + LEAVE_TIMEOUT);
+        let log = self.node().log();
+        let deadline = Instant::now() + LEAVE_TIMEOUT;
         let mut state = log.state();
         let run = state.run;
         let is_standby =

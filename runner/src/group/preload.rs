@@ -24,7 +24,9 @@ struct Rest {
 
 /// Returns when the sender of `end` is dropped.
 pub(super) fn run(member: &Member<'_>, options: &JobOptions, end: &Receiver<()>) {
-    let (group, mut loaded, mut has_run) = (member.group, (0, 0, Vec::new()), false);
+    let group = member.group;
+    let mut loaded = (0, 0, Vec::new());
+    let mut has_run = false;
     let mut rest = Rest { until: Instant::now(), idle: Duration::ZERO };
     while end.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         // A claim changes the record after the lease, so in this order a worker that is being taken over is in one of the two.
@@ -32,7 +34,8 @@ pub(super) fn run(member: &Member<'_>, options: &JobOptions, end: &Receiver<()>)
         let running = Vec::from_iter(group.leases().numbers.into_keys());
         followed.retain(|worker| !running.contains(worker));
         group.warm.trim(&[&running[..], &[group.ordinal]].concat(), &followed, member.state_bytes(options, &group.leases()));
-        let (state, began) = (group.state(), Instant::now());
+        let state = group.state();
+        let began = Instant::now();
         // Until then, it is unknown how much memory this worker's own state needs, and the copies may be those before a rescale.
         has_run |= state.started_us.is_some() && state.has_checkpointed && !running.is_empty();
         let wanted = (state.complete, state.run, followed.clone());
@@ -40,10 +43,12 @@ pub(super) fn run(member: &Member<'_>, options: &JobOptions, end: &Receiver<()>)
         // While no rows flow, a takeover may be near.
         let is_urgent = is_new || state.started_us.is_none() || state.stop.is_some();
         if has_run && wanted != loaded && (is_urgent || began >= rest.until || idle_time(group) >= rest.idle) {
-            followed.into_iter().for_each(|worker| load(member, options, worker));
+            for worker in followed {
+                load(member, options, worker);
+            }
             let took = began.elapsed();
-            (loaded, rest) =
-                (wanted, Rest { until: Instant::now() + took * REST_FACTOR, idle: idle_time(group) + took * IDLE_FACTOR });
+            loaded = wanted;
+            rest = Rest { until: Instant::now() + took * REST_FACTOR, idle: idle_time(group) + took * IDLE_FACTOR };
         }
     }
 }

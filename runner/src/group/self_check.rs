@@ -29,7 +29,9 @@ impl Heartbeats {
     fn silence(&mut self, beats: &[u64], now: Instant) -> Duration {
         self.0.resize(beats.len(), (0, now));
         let changed = self.0.iter_mut().zip(beats).filter(|((known, _), beat)| known != *beat || **beat == 0);
-        changed.for_each(|(known, beat)| *known = (*beat, now));
+        for (known, beat) in changed {
+            *known = (*beat, now);
+        }
         self.0.iter().map(|(_, since)| now - *since).max().unwrap_or_default()
     }
 }
@@ -64,7 +66,8 @@ impl Check {
             tracing::warn!("this worker {}: {failure}", self.fault);
         }
         if (is_wanted || self.is_failing) && self.running.is_none() && self.began.elapsed() >= timeout / CHECKS_PER_TIMEOUT {
-            let (probe, write) = (probe.clone(), self.write);
+            let probe = probe.clone();
+            let write = self.write;
             self.running = thread::Builder::new()
                 .name("storage-check".to_owned())
                 .spawn(move || write(&probe))
@@ -77,10 +80,12 @@ impl Check {
 
 /// Keeps this worker's health current until the sender of `end` is dropped.
 pub(super) fn run(group: &Group, probe: StorageProbe, end: &Receiver<()>) {
-    let (probe, timeout) = (Arc::new(probe), group.node().fault_timeout());
+    let probe = Arc::new(probe);
+    let timeout = group.node().fault_timeout();
     let mut checks =
         [Check::new(Fault::Volume, StorageProbe::write_volume), Check::new(Fault::Bucket, StorageProbe::write_bucket)];
-    let (mut progressed, mut complete) = (Instant::now(), 0);
+    let mut progressed = Instant::now();
+    let mut complete = 0;
     let mut heartbeats = Heartbeats::default();
     while end.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         let state = group.state();
@@ -91,7 +96,9 @@ pub(super) fn run(group: &Group, probe: StorageProbe, end: &Receiver<()>) {
         }
         let is_late = progressed.elapsed() >= timeout / CHECKS_PER_TIMEOUT;
         let is_wanted = is_late || standby_for(&state, group.ordinal).is_some();
-        checks.iter_mut().for_each(|check| check.poll(&probe, is_wanted, timeout));
+        for check in &mut checks {
+            check.poll(&probe, is_wanted, timeout);
+        }
         let job = lock(&group.own_job).upgrade();
         let silence = heartbeats.silence(&job.as_ref().map_or_else(Vec::new, |job| job.heartbeats()), Instant::now());
         let mut health = Health::default();
@@ -109,7 +116,8 @@ mod tests {
 
     #[test]
     fn only_a_core_that_runs_can_be_silent() {
-        let (mut heartbeats, start) = (Heartbeats::default(), Instant::now());
+        let mut heartbeats = Heartbeats::default();
+        let start = Instant::now();
         let beats = [[0, 0], [0, 0], [1, 1], [2, 1], [3, 1], [4, 0], [5, 0]];
         let silence =
             |(second, beats): (u64, &[u64; 2])| heartbeats.silence(beats, start + Duration::from_secs(second)).as_secs();

@@ -43,7 +43,8 @@ pub(super) fn spawn<'s>(
     failover: &'s Failover<'s>,
     ordinal: usize,
 ) {
-    let (group, mut identity) = (member.group, None);
+    let group = member.group;
+    let mut identity = None;
     let stand_by = move || {
         while !group.has_stopped_takeovers() {
             group.announce();
@@ -77,7 +78,8 @@ fn take_over(
     let location = failover.mirror.map(|mirror| location_of(mirror.path()));
     let source = location.as_ref().map_or_else(|| "its copies".to_owned(), |location| location.display().to_string());
     tracing::warn!("worker {ordinal} is lost: taking over from it, with its state from {source}");
-    let (work, workers) = (failover.work.join(DIRECTORY), member.group.workers);
+    let work = failover.work.join(DIRECTORY);
+    let workers = member.group.workers;
     let (prepared, refresh) = group.absent.take_bucket(ordinal).map(|bucket| (bucket.mirror, bucket.refresh)).unzip();
     let download = |location: PathBuf| WorkingDirectory::of_worker(&location, &work, workers, ordinal, &log);
     let mirror = prepared.map(Ok).or_else(|| location.map(download)).transpose()?;

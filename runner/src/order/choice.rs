@@ -141,7 +141,9 @@ impl Found {
         let mut started = StartedFrom::new(&order.id, StartSource::Checkpoint, format!("resumed from checkpoint {version}"));
         started.checkpoint = Some(version);
         if let Some(StartRecord { started: first, .. }) = self.start.clone().filter(|_| self.is_of(order)) {
-            (started.changes, started.dropped, started.pin) = (first.changes, first.dropped, first.pin);
+            started.changes = first.changes;
+            started.dropped = first.dropped;
+            started.pin = first.pin;
             started.advice = first.advice;
             started.is_committed = true;
         }
@@ -236,7 +238,8 @@ impl Starting<'_> {
         gathered: &dyn Gathered,
         earlier: &[String],
     ) -> Result<Outcome, Diagnostics> {
-        let (policy, is_done) = (self.order.state, newest.is_of(self.order));
+        let policy = self.order.state;
+        let is_done = newest.is_of(self.order);
         let is_outdated = !is_done
             && match self.moved {
                 Move::None => false,
@@ -249,7 +252,8 @@ impl Starting<'_> {
         if is_outdated && (!newest.is_same_job || self.has_slot) {
             let message = "started with empty state, as the checkpoint in its directory is not of the revision that ran last";
             let mut started = StartedFrom::new(&self.order.id, StartSource::Empty, message);
-            (started.dropped, started.pin) = (vec![ALL_OPERATORS.to_owned()], self.pin(gathered, self.mirror.is_some())?);
+            started.pin = self.pin(gathered, self.mirror.is_some())?;
+            started.dropped = vec![ALL_OPERATORS.to_owned()];
             return self.start_empty(volumes, started, Some(&newest.stored));
         }
         let source = if is_outdated { StartSource::EarlierCheckpoint } else { StartSource::Checkpoint };
@@ -271,7 +275,8 @@ impl Starting<'_> {
         }
         let mut left = StartedFrom::new(&self.order.id, StartSource::Empty, "");
         let verdicts = self.plan(&self.planner, &newest.stored, false).map(|planned| planned.verdicts).unwrap_or_default();
-        (left.changes, left.dropped) = (changes::changes(&verdicts, self.secrets), all_state(&verdicts));
+        left.changes = changes::changes(&verdicts, self.secrets);
+        left.dropped = all_state(&verdicts);
         // The folder stays for some time as an earlier revision. A bucket has only one.
         left.pin = self.pin(gathered, self.mirror.is_some())?;
         if let Some((found, gathered)) = &way_back {
@@ -315,7 +320,9 @@ impl Starting<'_> {
             self.describe(&mut started, &found.stored, &planned);
         }
         if let Some(left) = left {
-            (started.changes, started.dropped, started.pin) = (left.changes, left.dropped, left.pin);
+            started.changes = left.changes;
+            started.dropped = left.dropped;
+            started.pin = left.pin;
         } else if let Some(gathered) = gathered.filter(|_| !is_done && (self.order.pin.is_some() || !started.dropped.is_empty()))
         {
             started.pin = self.pin(gathered, true)?;
@@ -435,7 +442,8 @@ impl Starting<'_> {
         self.check(&planned)?;
         let message = format!("restored checkpoint {} from {uri}", stored.version());
         let mut started = StartedFrom::new(&self.order.id, StartSource::Savepoint, message);
-        (started.checkpoint, started.uri) = (Some(stored.version()), Some(uri.clone()));
+        started.checkpoint = Some(stored.version());
+        started.uri = Some(uri.clone());
         self.describe(&mut started, stored, &planned);
         started.message += effect;
         let (folder, fresh);
@@ -468,7 +476,8 @@ impl Starting<'_> {
 
     fn plan(&self, planner: &Planner, stored: &StoredCheckpoint, is_savepoint: bool) -> Result<RestorePlan, Diagnostics> {
         let mut options = RestoreOptions::default();
-        (options.previous, options.is_savepoint) = (self.previous.clone(), is_savepoint);
+        options.previous = self.previous.clone();
+        options.is_savepoint = is_savepoint;
         // Other workers may have resumed by themselves from a checkpoint of this order, with its tables.
         let start = stored.record().map(StartRecord::of).transpose()?.flatten();
         options.lists_tables = self.shape.workers == 1 || start.is_none_or(|start| start.started.order_id != self.order.id);
@@ -491,7 +500,8 @@ impl Starting<'_> {
     /// Adds what the start does to the state of `stored`.
     fn describe(&self, started: &mut StartedFrom, stored: &StoredCheckpoint, planned: &RestorePlan) {
         let verdicts = &planned.verdicts;
-        (started.changes, started.dropped) = (changes::changes(verdicts, self.secrets), changes::dropped(verdicts));
+        started.changes = changes::changes(verdicts, self.secrets);
+        started.dropped = changes::dropped(verdicts);
         let (from, to) = (stored.shape(), self.shape);
         if (from.workers, from.cores) != (to.workers, to.cores) {
             started.message += &format!(", rescaled from {from} to {to}");
@@ -574,7 +584,8 @@ impl Starting<'_> {
         let again = planner.plan(self.sql)?;
         start.identity = hash_of(&[again.identity()]);
         migration.record = start.added_to(&migration.record)?;
-        let (definition, scratch) = (again.definition(), self.scratch.clone());
+        let definition = again.definition();
+        let scratch = self.scratch.clone();
         let mut target = match (gathered, stored) {
             (Some(gathered), _) if self.mirror.is_none() || self.shape.workers > 1 => {
                 Target::of_workers(gathered.directory(), self.shape, definition, scratch)
@@ -593,14 +604,17 @@ impl Starting<'_> {
         let fetch = || self.download_tables().and_then(|()| gathered.map_or(Ok(()), Gathered::fetch_state));
         let fetch_outboxes = || gathered.map_or(Ok(()), Gathered::fetch_outboxes);
         let mut request = Request::new(stored, &plan.graph, &migration, &plan_again);
-        (request.fetch_outboxes, request.exporters) = (&fetch_outboxes, gathered.and_then(Gathered::exporters));
+        request.fetch_outboxes = &fetch_outboxes;
+        request.exporters = gathered.and_then(Gathered::exporters);
         request.progress = self.progress;
         request.is_cancelled = self.is_cancelled;
-        (request.fetch, request.can_plan_again) = (fetch_savepoint.unwrap_or(&fetch), can_plan_again);
+        request.fetch = fetch_savepoint.unwrap_or(&fetch);
+        request.can_plan_again = can_plan_again;
         let prepared = restore::prepare(request, &target)?;
         // Staged state of a finished job must be committed too, or it would still need the volumes that it came from.
         let reopens_finished = prepared.reopens_finished || prepared.is_staged;
-        let (folder, idle_workers) = (folder.to_owned(), prepared.idle_workers);
+        let folder = folder.to_owned();
+        let idle_workers = prepared.idle_workers;
         Ok(Outcome { folder, record: migration.record, started, reopens_finished, format: None, idle_workers })
     }
 }

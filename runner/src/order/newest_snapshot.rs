@@ -16,7 +16,8 @@ pub(super) fn find(folder: &str, job: &str) -> Result<String, Diagnostic> {
 
 fn choose(newest_first: &[ListedSavepoint], folder: &str, job: &str) -> Result<String, Diagnostic> {
     let own: Vec<&ListedSavepoint> = newest_first.iter().filter(|snapshot| is_of(snapshot, job)).collect();
-    let (jobs, all_jobs) = (owners(own.iter().copied()), owners(newest_first.iter()));
+    let jobs = owners(own.iter().copied());
+    let all_jobs = owners(newest_first.iter());
     let unreadable = newest_first.iter().find_map(|snapshot| snapshot.error.as_deref());
     let message = match own.first() {
         _ if let Some(error) = unreadable => format!("a snapshot in {folder} may be the newest, but is unreadable: {error}"),
@@ -73,7 +74,8 @@ mod tests {
         ]
         .map(|(name, owner)| {
             let mut snapshot = ListedSavepoint::default();
-            (snapshot.uri, snapshot.owner) = (format!("s3://b/{name}"), owner.map(str::to_owned));
+            snapshot.uri = format!("s3://b/{name}");
+            snapshot.owner = owner.map(str::to_owned);
             snapshot
         });
         let chosen = |job: &str| choose(&newest_first, "s3://b", job);

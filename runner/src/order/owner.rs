@@ -65,7 +65,8 @@ impl Starting<'_> {
         let Some(mirror) = self.mirror else { return Ok(false) };
         let age = (UNIX_EPOCH + Duration::from_micros(newest.stored.time_us().max(0) as u64)).elapsed().unwrap_or_default();
         let silence = self.checkpoint_interval.saturating_mul(2).saturating_add(SILENCE_MARGIN).min(SILENCE_MAX);
-        let (end, mut next_poll) = (Instant::now() + silence.saturating_sub(age), Instant::now());
+        let end = Instant::now() + silence.saturating_sub(age);
+        let mut next_poll = Instant::now();
         let mut is_written = false;
         volumes.wait_for(&format!("proof that no other job writes to {directory}"), &mut || {
             let now = Instant::now();

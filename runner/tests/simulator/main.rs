@@ -144,7 +144,9 @@ fn run_tests(arguments: &[&str]) -> TestResult {
 
 fn simulate(seed: u64, defect: Option<Defect>) -> Report {
     let result = machine::sandbox::run(|| {
-        defect.into_iter().for_each(Defect::enable);
+        if let Some(defect) = defect {
+            defect.enable();
+        }
         scenario::run(seed);
     });
     result.map(|bytes| serde_json::from_slice(&bytes).unwrap()).unwrap_or_else(|status| {
@@ -167,12 +169,19 @@ fn replay(seed: u64) -> TestResult {
 
 /// Prints each violation as it is found. Returns how often each kind of fault had an effect.
 fn explore(seeds: impl Iterator<Item = u64>) -> Result<BTreeMap<String, u64>, String> {
-    let (mut counts, mut tried, mut failed) = (BTreeMap::<String, u64>::new(), 0, 0);
+    let mut counts = BTreeMap::<String, u64>::new();
+    let mut tried = 0;
+    let mut failed = 0;
     for seed in seeds {
         let report = simulate(seed, None);
-        report.violations.iter().for_each(|(promise, text)| println!("seed {seed}: {promise:?}: {text}"));
-        report.counts.into_iter().for_each(|(what, count)| *counts.entry(what).or_default() += count);
-        (tried, failed) = (tried + 1, failed + u64::from(!report.violations.is_empty()));
+        for (promise, text) in &report.violations {
+            println!("seed {seed}: {promise:?}: {text}");
+        }
+        for (what, count) in report.counts {
+            *counts.entry(what).or_default() += count;
+        }
+        tried += 1;
+        failed += u64::from(!report.violations.is_empty());
     }
     println!("{tried} seeds: {}", counts.iter().map(|(what, count)| format!("{count} {what}")).collect::<Vec<_>>().join(", "));
     match failed {
@@ -212,7 +221,8 @@ fn a_flipped_bit_in_any_file_loses_no_row() -> TestResult {
 fn a_seed_replays_exactly_in_another_process() -> TestResult {
     for seed in seeds_with(|script| script.faults == [Fault::LostHost]).take(rounds(1, 3)).chain(0..rounds(1, 6)) {
         let output = Command::new(program()).args(["--replay", &seed.to_string()]).output().unwrap();
-        let (first, second) = (text(&simulate(seed, None)), String::from_utf8(output.stdout).unwrap());
+        let first = text(&simulate(seed, None));
+        let second = String::from_utf8(output.stdout).unwrap();
         if first != second {
             let lines = first.lines().zip(second.lines()).find(|(first, second)| first != second);
             return Err(format!("two runs of seed {seed} differ, first in {lines:#?}"));

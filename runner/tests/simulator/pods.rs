@@ -81,7 +81,9 @@ impl Gathered for Downloaded<'_> {
 }
 
 pub fn prepare(deployment: Deployment, planner: Planner, order_id: u64) -> Result<Launch> {
-    let (mirror, layout, workers) = (open(&deployment, 0, None)?, deployment.layout, deployment.layout.processes());
+    let mirror = open(&deployment, 0, None)?;
+    let layout = deployment.layout;
+    let workers = deployment.layout.processes();
     let mut order = StartOrder::new(order_id.to_string(), StatePolicy::Keep);
     // The savepoint may have been restored without an order.
     if let Some(uri) = deployment.savepoint.as_ref().and_then(|savepoint| savepoint.to_str())

@@ -136,7 +136,8 @@ fn copies_settings(location: &Path, ordinal: usize, (workers, wanted): (usize, u
 
 /// Does nothing for a location without copies.
 fn bring_home(location: &Path) -> Result<()> {
-    let (workers, start) = (COPYING_WORKERS.load(Ordering::Relaxed), format!("at {}", scheduler::now_us()));
+    let workers = COPYING_WORKERS.load(Ordering::Relaxed);
+    let start = format!("at {}", scheduler::now_us());
     let volumes =
         Vec::from_iter((0..workers).map(|ordinal| copies_settings(location, ordinal, (workers, workers), start.clone())));
     if volumes.iter().any(|volume| volume.folder.exists()) { recover_all(volumes.into_iter(), 0..0) } else { Ok(()) }
@@ -185,8 +186,8 @@ impl Deployment {
 
     fn prepare_directory(self, planner: &Planner) -> Result<Launch> {
         self.prepare_copies()?;
-        let (working, mut policy) =
-            (WorkingDirectory::open(&self.location, self.layout.processes(), &say)?, StatePolicy::default());
+        let working = WorkingDirectory::open(&self.location, self.layout.processes(), &say)?;
+        let mut policy = StatePolicy::default();
         if let (Some(savepoint), None) = (&self.savepoint, StoredCheckpoint::open(working.path())?) {
             trace::count("restored savepoints");
             policy.savepoint = Some((Savepoint::open(savepoint, &say)?, RestoreMode::Continue));
@@ -207,8 +208,8 @@ impl Deployment {
     }
 
     fn options(&self, plan: &JobPlan, worker: usize) -> JobOptions {
-        let (Layout { cores_each, max_parallelism, .. }, Tuning { poll_rows, edge_bytes_max, spills, .. }) =
-            (self.layout, self.tuning);
+        let Layout { cores_each, max_parallelism, .. } = self.layout;
+        let Tuning { poll_rows, edge_bytes_max, spills, .. } = self.tuning;
         let mut options =
             JobOptions { poll_rows, edge_bytes_max, pin: false, ..job_options(plan, JOB, cores_each, max_parallelism) };
         if spills {
@@ -223,14 +224,17 @@ impl Deployment {
 impl Launch {
     /// Runs the job in one process, or takes part in its runs as `worker`, until it ends or `must_stop` is set.
     pub fn run(&self, worker: usize, epoch: &Epoch, must_stop: Arc<AtomicBool>) -> Result<Exit> {
-        let (deployment, stop) = (&self.deployment, Arc::<StopSignal>::default());
+        let deployment = &self.deployment;
+        let stop = Arc::<StopSignal>::default();
         let new_plan = |_| self.planner.plan(&deployment.sql).map_err(first_error);
         let plan = new_plan(worker)?;
-        let (mut checkpoints, mut mirror) = (checkpoint_options(&plan, PathBuf::new(), self.reopens_finished), None);
+        let mut checkpoints = checkpoint_options(&plan, PathBuf::new(), self.reopens_finished);
+        let mut mirror = None;
         let mut is_start_committed = false;
         match &self.state {
             State::Shared { target, .. } => {
-                (checkpoints.directory, checkpoints.definition) = (target.volumes[worker].clone(), target.definition.clone())
+                checkpoints.directory = target.volumes[worker].clone();
+                checkpoints.definition = target.definition.clone();
             }
             State::Pods(deliveries) => {
                 let delivery = deliveries[worker].lock().unwrap().take();
@@ -246,7 +250,8 @@ impl Launch {
                 runner.run_alone(Arc::new(plan), &mut observer).inspect(|_| drop(restore::discard(target)))?
             }
             _ => {
-                let (layout, work) = (deployment.layout, &deployment.folder_of(worker));
+                let layout = deployment.layout;
+                let work = &deployment.folder_of(worker);
                 let find = || find_checkpoint(&checkpoints, layout.processes() * layout.cores_each, layout.max_parallelism);
                 let found = (layout.copies == 1).then(find).transpose()?.flatten();
                 // The process stays up after the job's end, so that the others keep their quorum.
@@ -276,9 +281,12 @@ impl Launch {
     fn join(&self, worker: usize, epoch: &Epoch, checkpoint: u64, is_start_committed: bool) -> Result<Group> {
         let addresses =
             Vec::from_iter((0..self.deployment.layout.processes()).map(|worker| format!("127.0.0.1:{}", 8000 + worker)));
-        let (listener, tls) = (TcpListener::bind(&addresses[worker]).unwrap(), Arc::new(epoch.certificates.configs().unwrap()));
+        let listener = TcpListener::bind(&addresses[worker]).unwrap();
+        let tls = Arc::new(epoch.certificates.configs().unwrap());
         let mut config = Config::new(JOB, epoch.number, group::build(), self.deployment.folder_of(worker).join("raft"));
-        (config.checkpoint, config.link_timeout, config.is_start_committed) = (checkpoint, LINK_TIMEOUT, is_start_committed);
+        config.checkpoint = checkpoint;
+        config.link_timeout = LINK_TIMEOUT;
+        config.is_start_committed = is_start_committed;
         config.failover_timeout = self.deployment.has_failover().then_some(FAILOVER_TIMEOUT);
         config.peers = Some(Peers::new(worker, addresses, listener, tls));
         let Deployment { layout, location, .. } = &self.deployment;

@@ -41,7 +41,9 @@ pub fn named(name: &str) -> &'static Query {
 
 fn groups<T: Copy, K: Ord>(all: &[T], key: impl Fn(&T) -> K) -> impl Iterator<Item = Vec<T>> {
     let mut groups = BTreeMap::<K, Vec<T>>::new();
-    all.iter().for_each(|one| groups.entry(key(one)).or_default().push(*one));
+    for one in all {
+        groups.entry(key(one)).or_default().push(*one);
+    }
     groups.into_values()
 }
 

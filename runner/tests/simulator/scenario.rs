@@ -52,7 +52,8 @@ struct Scenario {
 /// Runs the simulation of a seed, in a process of its own.
 pub fn run(seed: u64) -> ! {
     let mut script = Script::of(seed);
-    let (random, faults) = (&mut script.random, script.faults.clone());
+    let random = &mut script.random;
+    let faults = script.faults.clone();
     sandbox::set_environment(&[&bucket::ENVIRONMENT[..], &[("XDG_CACHE_HOME", &format!("{}/cache", sandbox::ROOT))]].concat());
     let timing = Timing { step_us_max: random.pick(&[20, 100, 300]), stall_odds: random.pick(&[1_000, 5_000, u64::MAX]) };
     scheduler::start(random.next(), timing);
@@ -88,7 +89,8 @@ pub fn create_topics(random: &mut Random) -> Input {
     };
     let input = Input { t: records(60..=160), u: records(3..=8) };
     for (table, records) in [("t", &input.t), ("u", &input.u), ("upserts", &input.t), ("changes", &input.t)] {
-        let (partitions, ring) = (random.within(1..=4) as usize, if random.one_in(5) { Ring::Core } else { Ring::Io });
+        let partitions = random.within(1..=4) as usize;
+        let ring = if random.one_in(5) { Ring::Core } else { Ring::Io };
         source::create(
             table,
             records.clone(),
@@ -119,7 +121,9 @@ impl Scenario {
         };
         // On the slowest disks a checkpoint takes longer than its interval.
         let sync_us_max = random.pick(&[200, 1_000, 3_000, 3_000, 10_000, if has_bucket { 200 } else { 60_000 }]);
-        (0..WORKERS_MAX).for_each(|host| disk::of_host(host, |disk| disk.sync_us_max = sync_us_max));
+        for host in 0..WORKERS_MAX {
+            disk::of_host(host, |disk| disk.sync_us_max = sync_us_max);
+        }
         network().latency_us_max = random.pick(&[200, 3_000]);
         trace::note(format_args!("{tuning:?}, syncs take up to {sync_us_max} µs"));
         if has_bucket {
@@ -173,7 +177,8 @@ impl Scenario {
 
     /// Every worker must get its work back, and a standby.
     fn expect_copies(&mut self) {
-        let (since_us, layout) = (scheduler::now_us(), self.deployment.layout);
+        let since_us = scheduler::now_us();
+        let layout = self.deployment.layout;
         let are_copied = |_: &Supervisor| COPIED_US[..layout.processes()].iter().all(|at| at.load(Ordering::Relaxed) > since_us);
         if layout.copies > 1 && !self.run_until(STUCK_US, are_copied) {
             trace::fail(Promise::Progress, "the copies are not repaired".to_owned());
@@ -182,7 +187,8 @@ impl Scenario {
 
     /// Waits for up to two checkpoints, and then for some effects. Returns the slot of the process that is about to have the next.
     fn await_moment(&mut self, checkpoints_max: u64) -> usize {
-        let (count, layout) = (checkpoints() + self.random.within(0..=checkpoints_max), self.deployment.layout);
+        let count = checkpoints() + self.random.within(0..=checkpoints_max);
+        let layout = self.deployment.layout;
         self.run_until(MOMENT_US_MAX, |_| checkpoints() >= count);
         trace::count_down(self.random.within(1..=40 * (layout.processes() * layout.cores_each) as u64));
         self.run_until(MOMENT_US_MAX, |_| trace::counted_down().is_some());
@@ -206,9 +212,12 @@ impl Scenario {
             self.expect_rows(&format!("before {fault:?}"));
             self.expect_copies();
         }
-        let (victim, workers) = (self.await_moment(if needs_rows { 0 } else { 2 }), self.deployment.layout.processes());
-        let (other, duration_us) = ((victim + 1) % workers, self.random.within(10_000..=400_000));
-        let (until_us, long_us) = (scheduler::now_us() + duration_us, 16 * duration_us);
+        let victim = self.await_moment(if needs_rows { 0 } else { 2 });
+        let workers = self.deployment.layout.processes();
+        let other = (victim + 1) % workers;
+        let duration_us = self.random.within(10_000..=400_000);
+        let until_us = scheduler::now_us() + duration_us;
+        let long_us = 16 * duration_us;
         let all_others = (0..workers).filter(|host| *host != victim).chain([bucket::HOST]);
         trace::note(format_args!("FAULT {fault:?} at host {victim}"));
         match fault {
@@ -219,7 +228,11 @@ impl Scenario {
             Fault::FailedSync => disk::of_host(victim, |disk| disk.fails_next_sync = true),
             Fault::TargetOutage => sinks::server().down_until_us = until_us + 2 * duration_us,
             Fault::LostReply => sinks::server().loses_next_reply = true,
-            Fault::BrokenLink => network().reset([victim, other]).then_some("broken links").into_iter().for_each(trace::count),
+            Fault::BrokenLink => {
+                if network().reset([victim, other]) {
+                    trace::count("broken links");
+                }
+            }
             Fault::OneWayCut => {
                 trace::count("one-way cuts");
                 network().cuts.push(self.random.pick(&[Cut::Packets(victim, other), Cut::Connections(victim, other)]));
@@ -232,7 +245,8 @@ impl Scenario {
                 trace::count("outages of the bucket");
                 network().cuts.extend((0..workers).map(|host| Cut::Packets(host, bucket::HOST)));
                 self.run_until(long_us, |_| false);
-                let (table, before) = (self.workload.main_table(), checkpoints());
+                let table = self.workload.main_table();
+                let before = checkpoints();
                 self.produce(2);
                 let is_new = long_us >= POSTPONED_US && !source::is_newest_read(table);
                 if is_new && self.run_until(POSTPONED_US, |_| source::is_newest_read(table)) && checkpoints() == before {
@@ -411,7 +425,8 @@ impl Scenario {
             trace::fail(Promise::Termination, "a savepoint doesn't complete".to_owned());
         }
         if self.supervisor.has_finished() {
-            (self.deployment.location, self.deployment.savepoint) = (new_location("checkpoints", self.has_bucket), Some(to));
+            self.deployment.location = new_location("checkpoints", self.has_bucket);
+            self.deployment.savepoint = Some(to);
         }
     }
 

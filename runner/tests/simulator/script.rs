@@ -88,8 +88,10 @@ impl Script {
             };
         }
         let has_bucket = random.one_in(4);
-        let (workload, layout) = (Workload::draw(seed, has_bucket, &mut random), draw_layout(has_bucket, &mut random));
-        let (mut faults, mut current) = (Vec::new(), layout);
+        let workload = Workload::draw(seed, has_bucket, &mut random);
+        let layout = draw_layout(has_bucket, &mut random);
+        let mut faults = Vec::new();
+        let mut current = layout;
         for _ in 0..random.within(1..=FAULTS_MAX) {
             faults.push(draw_fault(seed, current, has_bucket, &mut random));
             if let Some(Fault::Rescale(next) | Fault::Savepoint(next)) = faults.last() {
@@ -114,9 +116,11 @@ fn draw_fault(seed: u64, layout: Layout, has_bucket: bool, random: &mut Random) 
     use {Fault::*, Trouble::*};
     let trouble =
         [MissesPeer, CannotConnect, CannotAccept, if has_bucket { MissesBucket } else { HungDisk }, HungDisk][seed as usize % 5];
-    let (next, backlog) = (draw_layout(has_bucket, random), BACKLOG_BYTES[usize::from(random.one_in(LARGE_BACKLOG_ODDS))]);
+    let next = draw_layout(has_bucket, random);
+    let backlog = BACKLOG_BYTES[usize::from(random.one_in(LARGE_BACKLOG_ODDS))];
     let (on_disk, in_bucket) = if has_bucket { (0, 3) } else { (3, 0) };
-    let (in_group, with_copies) = (3 * usize::from(layout.processes() > 1), 6 * usize::from(layout.copies > 1));
+    let in_group = 3 * usize::from(layout.processes() > 1);
+    let with_copies = 6 * usize::from(layout.copies > 1);
     let with_failover = (2 * in_bucket + with_copies) * usize::from(layout.processes() > 2);
     let weights: [(usize, &[Fault]); 9] = [
         (1, &[FullDisk, StalledDisk, FailedSync, TargetOutage, LostReply, Backlog(backlog)]),

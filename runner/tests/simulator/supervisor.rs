@@ -68,28 +68,27 @@ pub struct Supervisor {
 
 impl Supervisor {
     pub fn new(clock_skew_us_max: u64) -> Self {
-        let (wrong_clock, tolerated, lost_host, order, launch, checkpoints_at_launch, slots, lingering, must_stop) =
-            Default::default();
         let epoch = Epoch { number: 0, certificates: Pem::generate().unwrap() };
         Self {
             clock_skew_us_max,
-            wrong_clock,
-            tolerated,
-            lost_host,
-            order,
-            launch,
-            checkpoints_at_launch,
+            wrong_clock: None,
+            tolerated: Vec::new(),
+            lost_host: None,
+            order: None,
+            launch: None,
+            checkpoints_at_launch: 0,
             epoch,
-            slots,
-            lingering,
-            must_stop,
+            slots: Vec::new(),
+            lingering: Vec::new(),
+            must_stop: Arc::default(),
         }
     }
 
     /// Kills what runs, and carries out the order.
     pub fn start(&mut self, order: Order) {
         self.kill_all();
-        (self.launch, self.slots) = (None, vec![Slot::Starting { at_us: 0 }]);
+        self.launch = None;
+        self.slots = vec![Slot::Starting { at_us: 0 }];
         self.must_stop = Arc::default();
         if let Order::Run(launch) = self.order.insert(order).clone() {
             self.take(launch);
@@ -102,8 +101,12 @@ impl Supervisor {
     }
 
     pub fn kill_all(&mut self) {
-        self.lingering.drain(..).for_each(|id| process::kill(id, false));
-        self.slots.drain(..).for_each(|slot| _ = slot.kill());
+        for id in self.lingering.drain(..) {
+            process::kill(id, false);
+        }
+        for slot in self.slots.drain(..) {
+            slot.kill();
+        }
     }
 
     /// Kills a process, which is started again later.
@@ -175,7 +178,8 @@ impl Supervisor {
                 self.slots[index] = self.spawn(index)
             }
             Slot::Running { id, exit } => {
-                let (id, Some(exit)) = (*id, exit.lock().unwrap().take()) else { return false };
+                let id = *id;
+                let Some(exit) = exit.lock().unwrap().take() else { return false };
                 match exit {
                     Ok(Exit::Finished | Exit::Stopped) => self.lingering.push(id),
                     _ => process::kill(id, false),
@@ -188,10 +192,12 @@ impl Supervisor {
     }
 
     fn spawn(&mut self, index: usize) -> Slot {
-        let (order, must_stop) = (self.launch.clone().map(Order::Run).or(self.order.clone()).unwrap(), self.must_stop.clone());
+        let order = self.launch.clone().map(Order::Run).or(self.order.clone()).unwrap();
+        let must_stop = self.must_stop.clone();
         let role = if matches!(order, Order::Run(_)) { format!("worker {index}") } else { "a command".to_owned() };
         let exit = Arc::<Mutex<_>>::default();
-        let (own_exit, epoch) = (exit.clone(), self.epoch.clone());
+        let own_exit = exit.clone();
+        let epoch = self.epoch.clone();
         let skew_us = scheduler::random(|random| random.within(0..=self.clock_skew_us_max)) as i64;
         let skew_us = self.wrong_clock.filter(|(host, _)| *host == index).map_or(skew_us, |(_, skew_us)| skew_us);
         let id = process::spawn(index, skew_us, move || {
@@ -239,7 +245,8 @@ impl Supervisor {
         let is_alone = self.launch.as_ref().is_some_and(|launch| launch.deployment.layout.workers.is_none());
         if matches!(self.order, Some(Order::Prepare(..))) && (is_alone || self.has_pods() && !self.is_committed()) {
             self.kill_all();
-            (self.launch, self.slots) = (None, vec![Slot::Starting { at_us: after_us(RESTART_US_MAX) }]);
+            self.launch = None;
+            self.slots = vec![Slot::Starting { at_us: after_us(RESTART_US_MAX) }];
         }
     }
 }

@@ -60,7 +60,8 @@ pub fn effect(text: fmt::Arguments<'_>) {
     let is_last = {
         let (left, process) = &mut *COUNTDOWN.lock().unwrap();
         let is_last = *left == 1;
-        (*left, *process) = (left.saturating_sub(1), scheduler::process());
+        *left = left.saturating_sub(1);
+        *process = scheduler::process();
         is_last
     };
     if is_last {

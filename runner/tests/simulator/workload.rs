@@ -118,7 +118,9 @@ impl Workload {
     fn sql_with(&self, mut sql: String) -> String {
         for (name, target) in &self.sinks {
             sql += &declaration(queries::named(name), *target);
-            queries::named(name).sql.split(';').for_each(|select| write!(sql, "INSERT INTO {name} {select};").unwrap());
+            for select in queries::named(name).sql.split(';') {
+                write!(sql, "INSERT INTO {name} {select};").unwrap();
+            }
         }
         for (name, definition) in DEFINITIONS {
             if sql.split([' ', '(', ',', ';', '.']).any(|word| word == name) {
@@ -155,7 +157,8 @@ impl Workload {
 
 fn declaration(query: &Query, target: Target) -> String {
     let columns: Vec<String> = (0..query.columns).map(|at| format!("c{at} BIGINT")).collect();
-    let (table, format) = (query.name, if query.output == Output::Appends { "json" } else { "changelog-json" });
+    let table = query.name;
+    let format = if query.output == Output::Appends { "json" } else { "changelog-json" };
     let (key, options) = match target {
         Target::Ledger => ("", "'ledger'".to_owned()),
         Target::Store => (", PRIMARY KEY (c0) NOT ENFORCED", "'store'".to_owned()),
@@ -172,7 +175,8 @@ pub fn output_files() -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 fn published_rows(query: &Query) -> Rows {
-    let (mut rows, folder) = (Rows::new(), Path::new(OUTPUT_FOLDER).join(query.name));
+    let mut rows = Rows::new();
+    let folder = Path::new(OUTPUT_FOLDER).join(query.name);
     let is_visible = |path: &Path| !path.file_name().unwrap().as_encoded_bytes().starts_with(b".");
     for (path, content) in output_files().into_iter().filter(|(path, _)| path.starts_with(&folder) && is_visible(path)) {
         for line in serde_json::Deserializer::from_slice(&content).into_iter::<Value>() {

@@ -115,7 +115,8 @@ impl Access {
 
     /// Checks the limit and counts the outcome under one lock, so that parallel attempts get no extra guesses.
     fn conclude(&self, address: IpAddr, role: &str, protocol: &str, proven: Option<&Account>) -> Result<Login> {
-        let (mut throttle, now) = (lock(&self.0.throttle), Instant::now());
+        let mut throttle = lock(&self.0.throttle);
+        let now = Instant::now();
         if throttle.is_blocked(address, role, now) {
             return Err(throttled());
         }

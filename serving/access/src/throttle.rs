@@ -84,8 +84,10 @@ mod tests {
 
     #[test]
     fn failures_block_only_their_own_role_for_one_window() {
-        let (mut throttle, now) = (Throttle::default(), Instant::now());
-        let (here, elsewhere) = (IpAddr::from([127, 0, 0, 1]), IpAddr::from([127, 0, 0, 2]));
+        let mut throttle = Throttle::default();
+        let now = Instant::now();
+        let here = IpAddr::from([127, 0, 0, 1]);
+        let elsewhere = IpAddr::from([127, 0, 0, 2]);
         for _ in 0..ROLE_FAILURES_MAX {
             assert!(!throttle.is_blocked(here, "a", now));
             throttle.succeeded(here, "a", "http", now);
@@ -104,7 +106,8 @@ mod tests {
 
     #[test]
     fn memory_and_log_lines_are_bounded() {
-        let (mut throttle, now) = (Throttle::default(), Instant::now());
+        let mut throttle = Throttle::default();
+        let now = Instant::now();
         let logged = (0..COUNTS_MAX as u32).filter(|n| throttle.failed(n.to_be_bytes().into(), "a", now)).count();
         assert_eq!(logged, LOG_LINES_MAX as usize);
         assert!(throttle.failures.counts.len() <= COUNTS_MAX);

@@ -26,7 +26,9 @@ impl Errors {
     pub fn add(&mut self, node: Option<&str>, mut problem: Problem, count: u64, at_ms: i64) {
         problem.message.truncate(problem.message.floor_char_boundary(MESSAGE_BYTES_MAX));
         if let Some(known) = self.0.iter_mut().find(|cause| cause.node.as_deref() == node && cause.problem.code == problem.code) {
-            (known.problem, known.count, known.last_ms) = (problem, known.count + count, at_ms);
+            known.problem = problem;
+            known.count += count;
+            known.last_ms = at_ms;
             return;
         }
         self.0.insert(0, Cause { node: node.map(str::to_owned), problem, count, first_ms: at_ms, last_ms: at_ms });

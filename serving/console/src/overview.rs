@@ -21,16 +21,21 @@ pub(crate) struct Reports {
 impl Reports {
     pub fn push(&mut self, mut sample: Sample, now_ms: i64) {
         self.cores.resize_with(sample.cores.len(), CoreWindow::default);
-        self.cores.iter_mut().zip(sample.cores.drain(..)).for_each(|(window, core)| window.push(core, now_ms));
+        for (window, core) in self.cores.iter_mut().zip(sample.cores.drain(..)) {
+            window.push(core, now_ms);
+        }
         if sample.waiting_for != self.last.waiting_for {
             self.waiting_since_ms = now_ms;
         }
-        (self.last, self.received_ms) = (sample, Some(now_ms));
+        self.last = sample;
+        self.received_ms = Some(now_ms);
     }
 
     fn expire(&mut self, now_ms: i64) {
         let has_ended = self.last.nodes.iter().all(|node| node.ended);
-        self.cores.iter_mut().for_each(|core| core.expire(now_ms, has_ended));
+        for core in &mut self.cores {
+            core.expire(now_ms, has_ended);
+        }
     }
 }
 
@@ -94,7 +99,9 @@ pub(crate) struct Holder {
 
 impl Overview {
     pub fn new(plan: &Plan, workers: &mut [Reports], now_ms: i64) -> Self {
-        workers.iter_mut().for_each(|reports| reports.expire(now_ms));
+        for reports in workers.iter_mut() {
+            reports.expire(now_ms);
+        }
         let mut nodes: Vec<Node> = Vec::with_capacity(plan.nodes.len());
         for (at, planned) in plan.nodes.iter().enumerate() {
             let upstream = planned.inputs.iter().filter_map(|edge| nodes.get(edge.from)?.held_by.clone());

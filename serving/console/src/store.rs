@@ -81,7 +81,9 @@ impl Store {
 
     pub fn set_plan(&mut self, plan: Plan, now_ms: i64) {
         if self.plan != plan {
-            (self.plan, self.planned_ms, self.history) = (plan, now_ms, History::default());
+            self.plan = plan;
+            self.planned_ms = now_ms;
+            self.history = History::default();
             self.workers.fill_with(Reports::default);
         }
     }

@@ -34,7 +34,8 @@ fn sample(worker: usize, second: u64) -> Sample {
 
 /// The status after one second, with changes to the sample of worker 1.
 fn status_with(change: impl Fn(&mut Sample)) -> Value {
-    let (mut store, mut changed) = (store(), sample(1, 1));
+    let mut store = store();
+    let mut changed = sample(1, 1);
     change(&mut changed);
     store.record(sample(0, 1), 1000);
     store.record(changed, 1000);
@@ -69,7 +70,8 @@ fn the_bottleneck_is_the_cause_of_back_pressure_not_its_victim() {
 fn only_a_lasting_wait_for_other_workers_is_shown() {
     let mut store = store();
     for second in 1..=20 {
-        let (now_ms, waiting_for) = (second as i64 * 1000, Some(format!("worker 0 to store checkpoint {}", second.min(10))));
+        let now_ms = second as i64 * 1000;
+        let waiting_for = Some(format!("worker 0 to store checkpoint {}", second.min(10)));
         store.record(sample(0, second), now_ms);
         store.record(Sample { waiting_for, ..sample(1, second) }, now_ms);
         assert_eq!(store.status(now_ms)["diagnosis"]["health"], if second < 15 { "running" } else { "waiting" });
@@ -81,7 +83,8 @@ fn the_busiest_node_of_all_saturated_cores_is_named() {
     let mut store = store();
     for (worker, (core_us, node_us)) in [(950_000, 800_000), (990_000, 600_000)].into_iter().enumerate() {
         let mut sample = sample(worker, 1);
-        (sample.cores[0].busy_us, sample.cores[0].nodes[worker].busy_us) = (core_us, node_us);
+        sample.cores[0].busy_us = core_us;
+        sample.cores[0].nodes[worker].busy_us = node_us;
         store.record(sample, 0);
     }
     assert_eq!(store.status(0)["diagnosis"]["node"], 0);

@@ -95,7 +95,9 @@ impl Client {
 
     /// Starts a statement.
     pub async fn open(&mut self, sql: &str, parameters: Vec<ScalarValue>) -> Result<Batches> {
-        let (source, began, time_max) = (source(sql)?, Instant::now(), self.reader.catalog.settings.statement_timeout());
+        let source = source(sql)?;
+        let began = Instant::now();
+        let time_max = self.reader.catalog.settings.statement_timeout();
         let open = async {
             self.reader.settle(&source).await?;
             let described = self.reader.describe(&source, &declared(&parameters)).await?;

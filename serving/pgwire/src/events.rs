@@ -75,14 +75,20 @@ async fn open(server: &Server, login: Login, view: String, request: &Parts) -> R
         return Err(Error::new(Code::BadRequest, "'after' cannot be combined with snapshot=true or read=latest"));
     }
     let (mut reader, slot) = server.admit(login)?;
-    options.read.iter().try_for_each(|read| reader.catalog.settings.set("tiderace.read", read, false))?;
+    if let Some(read) = &options.read {
+        reader.catalog.settings.set("tiderace.read", read, false)?;
+    }
     let writes = request.headers.get("tiderace-after").map(|tokens| String::from_utf8_lossy(tokens.as_bytes()));
-    writes.iter().try_for_each(|tokens| reader.catalog.settings.set("tiderace.after", tokens, false))?;
+    if let Some(tokens) = &writes {
+        reader.catalog.settings.set("tiderace.after", tokens, false)?;
+    }
     let last_id = request.headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
-    let (view, has_snapshot) = (Name { text: view, is_quoted: false }, options.snapshot.unwrap_or(true));
+    let view = Name { text: view, is_quoted: false };
+    let has_snapshot = options.snapshot.unwrap_or(true);
     let filter = options.condition.map(|condition| parse_filter(&reader.catalog.view(&view)?.name, &condition)).transpose()?;
     let subscribe = Subscribe { view, filter, has_snapshot, has_progress: true, after: last_id.or(options.after) };
-    let (subscription, catalog) = (reader.subscribe(&subscribe, None).await?, reader.catalog);
+    let subscription = reader.subscribe(&subscribe, None).await?;
+    let catalog = reader.catalog;
     let (sender, mut receiver) = mpsc::channel(QUEUED_CHUNKS_MAX);
     // A task, as the body isn't polled while the client doesn't read.
     tokio::spawn(async move {
@@ -102,7 +108,8 @@ async fn open(server: &Server, login: Login, view: String, request: &Parts) -> R
 }
 
 async fn forward(mut subscription: Changes, has_snapshot: bool, sender: &mpsc::Sender<String>) -> Result<()> {
-    let (mut chunk, mut writer) = (format!("event: start\ndata: {{\"snapshot\":{has_snapshot}}}\n\n"), None);
+    let mut chunk = format!("event: start\ndata: {{\"snapshot\":{has_snapshot}}}\n\n");
+    let mut writer = None;
     let mut heartbeat = interval_at(Instant::now() + HEARTBEAT, HEARTBEAT);
     send(sender, std::mem::take(&mut chunk)).await?;
     loop {
@@ -123,7 +130,8 @@ async fn forward(mut subscription: Changes, has_snapshot: bool, sender: &mpsc::S
             Ok(Some(Change::Rows { time, rows, diffs })) => {
                 let rows = with_interval_texts(&rows).map_err(Diagnostic::internal)?;
                 let known = writer.take().map_or_else(|| RecordWriter::new(rows.schema_ref(), JsonOptions::default()), Ok)?;
-                let (cells, mut object) = (known.cells(&rows)?, String::new());
+                let cells = known.cells(&rows)?;
+                let mut object = String::new();
                 for (row, diff) in diffs.iter().enumerate() {
                     object.clear();
                     known.write(&cells, row, &mut object);

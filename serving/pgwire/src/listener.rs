@@ -62,7 +62,8 @@ async fn connection(
     if socket.set_nodelay(true).and_then(|()| SockRef::from(&socket).set_tcp_keepalive(&KEEPALIVE)).is_err() {
         return;
     }
-    let (deadline, mut first) = (Instant::now() + LOGIN_TIMEOUT, [0]);
+    let deadline = Instant::now() + LOGIN_TIMEOUT;
+    let mut first = [0];
     tokio::select! {
         _ = timeout_at(deadline, socket.peek(&mut first)) => {}
         _ = &mut evicted => return,
@@ -82,7 +83,8 @@ async fn connection(
         _ = evicted => None,
     };
     let Some((mut wire, (reader, _slot))) = admitted else { return };
-    let (catalog, (key, cancels)) = (reader.catalog.clone(), server.register_cancel());
+    let catalog = reader.catalog.clone();
+    let (key, cancels) = server.register_cancel();
     let outcome: Result<()> = tokio::select! {
         biased;
         error = catalog.closed() => Err(error),

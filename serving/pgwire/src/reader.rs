@@ -146,7 +146,8 @@ impl Reader {
     }
 
     async fn fresh_snapshot(&self) -> Result<Snapshot> {
-        let (settings, views) = (&self.catalog.settings, &self.catalog.run.views);
+        let settings = &self.catalog.settings;
+        let views = &self.catalog.run.views;
         let late = |_| {
             Error::new(
                 Code::QueryCanceled,
@@ -166,11 +167,13 @@ impl Reader {
         if query.explain.is_some() || !query.words.iter().any(|word| is_about_catalog(word)) {
             return Err(None);
         }
-        let (sql, declared) = (query.sql.clone(), declared.to_vec());
+        let sql = query.sql.clone();
+        let declared = declared.to_vec();
         let bind = move || Ok(Interpreted::bind(&sql, &declared).map(|bound| (bound.schema(), bound.parameters()))?);
         let (schema, pg_types) = self.catalog.run.views.run_blocking(bind).await?;
-        let (columns, parameters, run) =
-            (Column::all(&schema), pg_types.iter().map(types::storage).collect(), Arc::downgrade(&self.catalog.run));
+        let columns = Column::all(&schema);
+        let parameters = pg_types.iter().map(types::storage).collect();
+        let run = Arc::downgrade(&self.catalog.run);
         let fits = columns.len() <= COLUMNS_MAX;
         fits.then_some(Description {
             columns,
@@ -187,7 +190,8 @@ impl Reader {
         // A text may stand for a name, such as that of a `regclass`.
         let declared =
             Vec::from_iter(description.parameters.iter().map(|known| Some(known.clone()).filter(|known| !known.is_string())));
-        let (sql, catalog) = (query.sql.clone(), self.catalog.clone());
+        let sql = query.sql.clone();
+        let catalog = self.catalog.clone();
         let run = move || Ok(Interpreted::bind(&sql, &declared).and_then(|bound| bound.run(&catalog, &values)));
         let (rows, assignments) = self.catalog.run.views.run_blocking(run).await??;
         self.assignments = assignments;
@@ -212,10 +216,12 @@ impl Reader {
 
     async fn describe_query(&self, query: &Query, declared: &[Option<DataType>]) -> Result<Description> {
         let plan = self.plan(query, &self.infer_arrays(query, declared).await?).await?;
-        let (columns, parameters) = (columns(&plan.statement), plan.statement.parameters().to_vec());
+        let columns = columns(&plan.statement);
+        let parameters = plan.statement.parameters().to_vec();
         let bytes = (query.sql.len() + columns.len()) * PLAN_BYTES_PER_ITEM;
         let permit = plan.reusable_in.and_then(|_| self.plan_bytes.clone().try_acquire_many_owned(bytes as u32).ok());
-        let (fields, run) = (plan.statement.schema().fields().clone(), Arc::downgrade(&self.catalog.run));
+        let fields = plan.statement.schema().fields().clone();
+        let run = Arc::downgrade(&self.catalog.run);
         let implied = uuid_parameters(plan.statement.plan()).map_err(Diagnostic::internal)?;
         Ok(Description {
             columns,
@@ -264,7 +270,8 @@ impl Reader {
     }
 
     pub fn end_transaction(&mut self) {
-        (self.pinned, self.has_read) = (None, false);
+        self.pinned = None;
+        self.has_read = false;
         self.catalog.settings.end_transaction();
     }
 
@@ -313,7 +320,9 @@ impl Reader {
     }
 
     async fn execute(&mut self, statement: &Statement, columns: Columns, values: Vec<ScalarValue>) -> Result<Cursor> {
-        statement.views().iter().try_for_each(|view| self.catalog.login.require_select(view))?;
+        for view in statement.views() {
+            self.catalog.login.require_select(view)?;
+        }
         let (snapshot, deadline) =
             if statement.views().is_empty() { (Snapshot::default(), self.deadline()) } else { self.snapshot().await? };
         Ok(Cursor::query(columns, statement.execute(&snapshot, values), deadline))
@@ -323,7 +332,8 @@ impl Reader {
         if let Some((lease, deadline)) = &self.pinned {
             return lease.with(|snapshot| (snapshot.clone(), *deadline));
         }
-        let (snapshot, deadline) = (self.fresh_snapshot().await?, self.deadline());
+        let snapshot = self.fresh_snapshot().await?;
+        let deadline = self.deadline();
         self.pinned = self.catalog.settings.is_repeatable().then(|| (Lease::new(snapshot.clone(), deadline), deadline));
         self.has_read = true;
         Ok((snapshot, deadline))

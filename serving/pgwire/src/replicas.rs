@@ -17,7 +17,8 @@ const QUEUED_FRAMES_MAX: usize = 4;
 
 pub(crate) async fn replicate(State(server): State<Server>, request: Parts) -> Result<Body, HttpError> {
     let (reader, slot) = server.admit(server.access.authenticate(&request)?).map_err(|error| error.diagnostic)?;
-    let (catalog, (sender, mut receiver)) = (reader.catalog, mpsc::channel(QUEUED_FRAMES_MAX));
+    let catalog = reader.catalog;
+    let (sender, mut receiver) = mpsc::channel(QUEUED_FRAMES_MAX);
     tokio::spawn(async move {
         let mut frames = catalog.run.views.replicate(&catalog.run.name, |view| catalog.login.may_select(view));
         let failed = |error: &_| tracing::warn!(%error, "cannot send the views to a reader");

@@ -77,7 +77,9 @@ impl Server {
     pub fn replace_views(&self, job_name: &str, views: Views, job: JobInfo) {
         let ended = self.run.borrow().as_ref().map(|run| run.ended.clone()).unwrap_or_default();
         let run = Run { name: job_name.to_owned(), views, job, replaced: ended.child_token(), ended };
-        self.run.send_replace(Some(Arc::new(run))).iter().for_each(|previous| previous.replaced.cancel());
+        if let Some(previous) = &self.run.send_replace(Some(Arc::new(run))) {
+            previous.replaced.cancel();
+        }
     }
 
     /// Serves a new run, and ends the previous one.

@@ -52,7 +52,8 @@ mod tests {
     fn a_role_that_takes_all_connections_leaves_a_reserve_for_each_other() {
         let slots = Slots::default();
         let take_all = |role: &str| Vec::from_iter(std::iter::from_fn(|| slots.take(role, CONNECTIONS_MAX)));
-        let (greedy, other) = (take_all("till"), take_all("office"));
+        let greedy = take_all("till");
+        let other = take_all("office");
         assert_eq!((greedy.len(), other.len()), (CONNECTIONS_MAX, ROLE_RESERVE));
         let many: Vec<_> = (0..100).flat_map(|role| take_all(&role.to_string())).collect();
         assert_eq!(slots.taken(), CONNECTIONS_MAX + RESERVE_MAX);

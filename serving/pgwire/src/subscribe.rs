@@ -54,7 +54,8 @@ pub(crate) async fn start(
         Some(token) => (Read::Committed, Start::After(token.clone())),
         None => (catalog.settings.read(), if request.has_snapshot { Start::Snapshot } else { Start::Now }),
     };
-    let (views, view) = (&catalog.run.views, catalog.view(&request.view)?);
+    let views = &catalog.run.views;
+    let view = catalog.view(&request.view)?;
     let subscription = match filter {
         Some((query, values)) => views.subscribe_to_rows(&query, values, read, start).await?,
         None => views.subscribe(&view.name, read, start).await?,

@@ -41,7 +41,8 @@ impl Server {
             _ => return Err(Error::unsupported("a statement other than SELECT or SHOW").hint("run it in psql")),
         };
         let columns = cursor.columns.iter().map(|column| (column.name.clone(), column.is_numeric())).collect();
-        let (mut result, mut bytes_left) = (TextRows { columns, ..TextRows::default() }, TEXT_BYTES_MAX);
+        let mut result = TextRows { columns, ..TextRows::default() };
+        let mut bytes_left = TEXT_BYTES_MAX;
         while let Some(batch) = cursor.next(usize::MAX).await? {
             let mut encoder = RowEncoder::new(&batch, &cursor.columns, &Formats::default(), reader.catalog.settings.style())?;
             for row in 0..batch.num_rows() {

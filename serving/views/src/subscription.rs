@@ -118,7 +118,9 @@ impl Subscription {
                 .hint("run SET tiderace.read = 'committed' first"));
         }
         let snapshot = store.snapshot(read, &[]).await?;
-        let (time, digest, scan) = (snapshot.time, store.content(&snapshot, view)?.digest, Scan::of_changes(Vec::new()));
+        let time = snapshot.time;
+        let digest = store.content(&snapshot, view)?.digest;
+        let scan = Scan::of_changes(Vec::new());
         let shared_time = Arc::new(AtomicU64::new(time));
         store.with_history(read, view, |history| history.add_subscriber(&shared_time));
         let mut updates = store.published.subscribe();
@@ -139,7 +141,8 @@ impl Subscription {
     pub(crate) async fn open_at(store: Arc<Store>, view: usize, Delivered { after, part }: Delivered) -> Result<Self> {
         let mut this =
             Self::open(store, view, None, Read::Committed, after.clone().map_or(Start::Snapshot, Start::After)).await?;
-        let (Some((token, skipped)), from) = (part, after.map(|_| this.time)) else { return Ok(this) };
+        let Some((token, skipped)) = part else { return Ok(this) };
+        let from = after.map(|_| this.time);
         this.resume(&token).await?;
         let past = this.store.past(view).filter(|past| past.history.at(from.unwrap_or(this.time)).is_some());
         let past = past.ok_or_else(|| this.expired())?;
@@ -173,7 +176,8 @@ impl Subscription {
         let (start, digest) = updates.borrow().timeline(self.read).histories[self.view].start();
         // No history is needed for a time in which the rows have not changed.
         if self.time < start && self.token(self.time, digest) == token {
-            (self.time, self.digest) = (start, digest);
+            self.time = start;
+            self.digest = digest;
             return Ok(());
         }
         self.digest = self.digest_at(self.time)?;
@@ -248,7 +252,8 @@ impl Subscription {
             (Phase::Snapshot(_), Some(filter)) => filter.rows.1.clone(),
             (_, Some(filter)) => filter.changes.clone(),
         };
-        (self.phase, self.scan) = (phase, Scan::of_changes(ranges));
+        self.phase = phase;
+        self.scan = Scan::of_changes(ranges);
         self.shared_time.store(self.time, Ordering::Relaxed);
     }
 
@@ -280,7 +285,8 @@ impl Subscription {
             return self.read_decoded(step);
         }
         let read = self.scan.read(Sum::of(std::slice::from_ref(&step.changes)), usize::MAX)?;
-        let (deletions, insertions) = (read.iter().filter(|entry| entry.1 < 0), read.iter().filter(|entry| entry.1 > 0));
+        let deletions = read.iter().filter(|entry| entry.1 < 0);
+        let insertions = read.iter().filter(|entry| entry.1 > 0);
         let entries = match (&self.phase, self.scan.is_done()) {
             (Phase::Waiting, true) => deletions.chain(insertions).collect(),
             (Phase::Insertions, _) => insertions.collect(),
@@ -296,7 +302,8 @@ impl Subscription {
     }
 
     fn read_decoded(&mut self, step: &Step) -> Result<Option<Change>> {
-        let (time, (rows, diffs)) = (step.time, &*self.store.decoded.get(&step.changes, &self.store.decoders[self.view][0])?);
+        let time = step.time;
+        let (rows, diffs) = &*self.store.decoded.get(&step.changes, &self.store.decoders[self.view][0])?;
         self.finish(step);
         let Some(filter) = &self.filter else { return Ok(Some(Change::Rows { time, rows: rows.clone(), diffs: diffs.clone() })) };
         let passed = Vec::from_iter(filter.passed(rows)?.set_indices_u32());
@@ -312,7 +319,8 @@ impl Subscription {
     }
 
     fn finish(&mut self, step: &Step) {
-        (self.time, self.digest) = (step.time, step.digest);
+        self.time = step.time;
+        self.digest = step.digest;
         self.enter(Phase::Progress);
     }
 

@@ -106,7 +106,11 @@ impl Views {
     /// epoch or an earlier one.
     pub fn write_listener(&self) -> impl Fn(u64, u64, u64) + Send + Sync + use<> {
         let store = Arc::downgrade(&self.store);
-        move |origin, next, epoch| store.upgrade().iter().for_each(|store| store.expect_writes(origin, next, epoch))
+        move |origin, next, epoch| {
+            if let Some(store) = &store.upgrade() {
+                store.expect_writes(origin, next, epoch);
+            }
+        }
     }
 
     /// The stream from which a reader copies the views that it may select.
@@ -117,7 +121,9 @@ impl Views {
 
     /// Plans one query. `declared` has the types that the client gave to `$1`, `$2`, ….
     pub async fn prepare(&self, sql: &str, declared: &[Option<DataType>], scope: Arc<dyn Scope>) -> Result<Statement> {
-        let (Self { store, executor }, sql, declared) = (self.clone(), sql.to_owned(), declared.to_vec());
+        let Self { store, executor } = self.clone();
+        let sql = sql.to_owned();
+        let declared = declared.to_vec();
         self.executor.plan(move || Statement::new(&store, executor, &sql, &declared, &*scope)).await
     }
 

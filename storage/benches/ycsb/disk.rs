@@ -103,7 +103,8 @@ pub(super) fn part(device: &str, data_bytes: u64, value_bytes: usize, threads: &
             .map(|directory| {
                 let opened = open_device_with(directory.path(), &options(device)).unwrap();
                 println!("     {:?}, {:?}, budget {} MiB a thread", opened.backend, opened.direct_io, budget_bytes >> 20);
-                let (layout, store) = (TableLayout::for_device(), StoreOptions::default());
+                let layout = TableLayout::for_device();
+                let store = StoreOptions::default();
                 Mutex::new(Shard::with_device(ShardOptions { budget_bytes }, layout, opened.device, store).unwrap())
             })
             .collect();

@@ -47,13 +47,18 @@ impl Keys {
 }
 
 pub(super) fn load(shard: &mut Shard, keys: u64, value_bytes: usize) -> Outcome {
-    let (start, cpu, mut latencies) = (Instant::now(), cpu_seconds(), Histogram::new(3).unwrap());
-    let (mut batch, mut entries) = (Keys::default(), Vec::new());
+    let start = Instant::now();
+    let cpu = cpu_seconds();
+    let mut latencies = Histogram::new(3).unwrap();
+    let mut batch = Keys::default();
+    let mut entries = Vec::new();
     let table = shard.point(TABLE, value_bytes);
     for from in (0..keys).step_by(BATCH) {
         let begin = Instant::now();
         batch.clear();
-        (from..keys.min(from + BATCH as u64)).for_each(|k| batch.push(k));
+        for k in from..keys.min(from + BATCH as u64) {
+            batch.push(k);
+        }
         entries.clear();
         table.entries(&batch.as_batch(), &mut entries);
         for entry in &entries {
@@ -109,8 +114,11 @@ pub(super) fn part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f6
                 let batched = measure(*count, seconds, |thread| {
                     let plan = Plan::new(workload, choice, each, thread as u64);
                     let mut shard = shards[thread].lock().unwrap();
-                    let (mut reads, mut writes) = (Keys::default(), Keys::default());
-                    let (mut found, mut entries, mut sum) = (Vec::new(), Vec::new(), 0_u64);
+                    let mut reads = Keys::default();
+                    let mut writes = Keys::default();
+                    let mut found = Vec::new();
+                    let mut entries = Vec::new();
+                    let mut sum = 0_u64;
                     move |at, histogram| {
                         let begin = Instant::now();
                         let table = shard.point(TABLE, value_bytes);

@@ -37,7 +37,8 @@ impl Chase {
         let count = CHASE_BYTES / LINE_BYTES;
         let mut lines: Vec<[u64; LINE_BYTES / 8]> = Vec::with_capacity(count);
         // Whole pages inside of the vector's memory.
-        let (start, end) = (lines.as_ptr() as usize, lines.as_ptr() as usize + CHASE_BYTES);
+        let start = lines.as_ptr() as usize;
+        let end = lines.as_ptr() as usize + CHASE_BYTES;
         let (start, end) = (start.next_multiple_of(4096), end / 4096 * 4096);
         // SAFETY: the range is ours, and nobody has written to it yet; the call is advice and changes no content.
         let _ = unsafe { libc::madvise(start as *mut libc::c_void, end - start, libc::MADV_HUGEPAGE) };
@@ -47,7 +48,8 @@ impl Chase {
         for i in (1..count).rev() {
             let other = (random.next() % i as u64) as usize;
             let (a, b) = (lines[i][0], lines[other][0]);
-            (lines[i][0], lines[other][0]) = (b, a);
+            lines[i][0] = b;
+            lines[other][0] = a;
         }
         Self { lines, at: 0 }
     }
@@ -108,7 +110,8 @@ pub(super) fn part(keys: u64, value_bytes: usize, rounds: usize) {
     let mut random = Random(11);
     let mut reads = Rounds { plan: Plan::new(Workload::F, Choice::Uniform, keys, 3), at: 0 };
     let mut batch = Keys::default();
-    let (mut found, mut entries): (Vec<Option<RecordRef>>, Vec<Entry>) = (Vec::new(), Vec::new());
+    let mut found: Vec<Option<RecordRef>> = Vec::new();
+    let mut entries: Vec<Entry> = Vec::new();
     let names = [
         "memory: loads that wait for each other",
         "memory: loads that don't",
@@ -147,7 +150,9 @@ pub(super) fn part(keys: u64, value_bytes: usize, rounds: usize) {
                     let table = shard.point(TABLE, value_bytes);
                     for keys in keys.chunks(BATCH) {
                         batch.clear();
-                        keys.iter().for_each(|key| batch.push(*key));
+                        for key in keys {
+                            batch.push(*key);
+                        }
                         found.clear();
                         table.find(&batch.as_batch(), &mut found);
                         let sum: u64 = found.iter().flatten().map(|record| u64::from(table.value(*record)[0])).sum();
@@ -173,7 +178,9 @@ pub(super) fn part(keys: u64, value_bytes: usize, rounds: usize) {
                     let table = shard.point(TABLE, value_bytes);
                     for keys in keys.chunks(BATCH) {
                         batch.clear();
-                        keys.iter().for_each(|key| batch.push(*key));
+                        for key in keys {
+                            batch.push(*key);
+                        }
                         entries.clear();
                         table.entries(&batch.as_batch(), &mut entries);
                         for entry in &entries {

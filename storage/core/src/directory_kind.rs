@@ -57,15 +57,18 @@ mod tests {
     #[test]
     fn a_directory_is_foreign_by_files_of_another_kind_where_none_is_its_own() {
         let file = |name: &str| (FileName::new(name).unwrap(), 1);
-        let (wal, log) = (file("wal-00000000000000000000.seg"), file("log-00000000000000000008.seg"));
-        let (pages, spilled) = (file("pages-manifest-00000000000000000001"), file("pages-0000000001.seg"));
+        let wal = file("wal-00000000000000000000.seg");
+        let log = file("log-00000000000000000008.seg");
+        let pages = file("pages-manifest-00000000000000000001");
+        let spilled = file("pages-0000000001.seg");
         let others =
             [file("notes.txt"), file("wal-1.seg"), spilled.clone(), file("before-repair-1-wal-00000000000000000000.seg")];
         for wanted in DirectoryKind::ALL.map(Some).into_iter().chain([None]) {
             assert_eq!(foreign_file(&others, wanted), None);
             assert_eq!(foreign_file(&[], wanted), None);
         }
-        let (of_wal, of_pages) = (Some(DirectoryKind::WriteAheadLog), Some(DirectoryKind::Pages));
+        let of_wal = Some(DirectoryKind::WriteAheadLog);
+        let of_pages = Some(DirectoryKind::Pages);
         assert_eq!(foreign_file(std::slice::from_ref(&log), of_wal), Some((log.0.clone(), "a log")));
         assert_eq!(foreign_file(&[log, wal.clone()], of_wal), None);
         assert_eq!(foreign_file(&[spilled, wal.clone()], of_pages), Some((wal.0, "a write-ahead log")));

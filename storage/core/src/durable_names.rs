@@ -144,7 +144,8 @@ mod tests {
 
     #[test]
     fn each_folder_is_durable_before_there_is_one_in_it() {
-        let (create, sync) = (|path: &str| Step::Create(path.into()), |path: &str| Step::Sync(path.into()));
+        let create = |path: &str| Step::Create(path.into());
+        let sync = |path: &str| Step::Sync(path.into());
         let made =
             steps(Path::new("/a/b/c/d"), |path| path.starts_with("/a/b") && path.iter().count() == 3 || path == Path::new("/"));
         assert_eq!(made, [sync("/a"), create("/a/b/c"), sync("/a/b"), create("/a/b/c/d"), sync("/a/b/c")]);

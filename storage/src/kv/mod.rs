@@ -258,7 +258,8 @@ impl Inner {
     }
 
     fn has_room(&self) -> Result<(), KvError> {
-        let (used_bytes, budget_bytes) = (self.used_bytes.load(Ordering::Relaxed), self.options.budget_bytes);
+        let used_bytes = self.used_bytes.load(Ordering::Relaxed);
+        let budget_bytes = self.options.budget_bytes;
         if used_bytes > budget_bytes { Err(KvError::Full { used_bytes, budget_bytes }) } else { Ok(()) }
     }
 
@@ -285,7 +286,8 @@ impl<D: Device> ShardedKv<D> {
     pub fn open(device: D, mut options: KvOptions) -> Result<Self, KvError> {
         let mut checkpoints = Checkpoints::open(device, options.keep.max(2))?;
         let newest = checkpoints.newest()?;
-        let (mut version, mut table) = (1, None);
+        let mut version = 1;
+        let mut table = None;
         if let Some(checkpoint) = &newest {
             version = checkpoint.version();
             let foreign = |because: String| KvError::Foreign { version, because };
@@ -310,7 +312,8 @@ impl<D: Device> ShardedKv<D> {
             used += shard.used_bytes();
             shards.push(CachePadded::new(Mutex::new(Locked { shard, version, cut: None })));
         }
-        let (gate, mut sessions) = (Gate::new(version), Sessions::default());
+        let gate = Gate::new(version);
+        let mut sessions = Sessions::default();
         if let Some(table) = table {
             sessions.next = table.next_session;
             gate.slots().extend(table.serials.iter().map(|(id, serial)| Arc::new(Slot::new(*id, *serial, version))));
@@ -452,7 +455,9 @@ impl<D: Device> ShardedKv<D> {
                 let more = locked.shard.capture_slice(SLICE_BYTES, &mut blocks);
                 inner.account(before, locked.shard.used_bytes());
                 drop(locked);
-                blocks.drain(..).try_for_each(|block| writer.push(&block))?;
+                for block in blocks.drain(..) {
+                    writer.push(&block)?;
+                }
                 if more {
                     at += 1;
                 } else {
@@ -470,11 +475,14 @@ impl<D: Device> ShardedKv<D> {
         for shard in 0..self.inner.shards.len() {
             let mut locked = self.inner.shards[shard].lock().map_err(|_| KvError::Poisoned)?;
             let table = locked.shard.point(TABLE, self.inner.options.value_bytes);
-            let (mut cursor, mut found) = (Some(0), Vec::new());
+            let mut cursor = Some(0);
+            let mut found = Vec::new();
             while let Some(at) = cursor {
                 found.clear();
                 cursor = table.scan(at, 1024, &mut found);
-                found.iter().for_each(|record| f(table.key(*record), table.value(*record)));
+                for record in &found {
+                    f(table.key(*record), table.value(*record));
+                }
             }
         }
         Ok(())

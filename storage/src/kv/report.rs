@@ -36,7 +36,8 @@ pub fn inspect_kv(device: &mut (impl Device + ?Sized), version: Option<u64>, rea
     if let Some(note) = checkpoint_note(device, report.checkpoint.version)? {
         match SessionTable::decode(&note) {
             Ok(table) => {
-                (report.value_bytes, report.next_session) = (table.value_bytes, table.next_session);
+                report.value_bytes = table.value_bytes;
+                report.next_session = table.next_session;
                 report.sessions =
                     table.serials.iter().map(|(session, serial)| SessionReport { session: *session, serial: *serial }).collect();
             }

@@ -34,7 +34,8 @@ impl std::fmt::Debug for Session {
 
 impl Session {
     pub(super) fn new(inner: Arc<Inner>, slot: Arc<Slot>) -> Self {
-        let (groups, group) = (Groups::default(), KvKeys::default());
+        let groups = Groups::default();
+        let group = KvKeys::default();
         Self { inner, slot, known: 0, wait: BATCH_WAIT_MAX, groups, group, entries: Vec::new(), found: Vec::new() }
     }
 
@@ -165,7 +166,9 @@ impl Session {
         let Self { inner, slot, known, wait, groups, group, entries, .. } = self;
         inner.has_room()?;
         check_key(keys.longest_bytes())?;
-        (0..keys.len()).try_for_each(|i| check_value(value(i).len()))?;
+        for i in 0..keys.len() {
+            check_value(value(i).len())?;
+        }
         groups.of(keys.hashes(), inner.options.shards);
         let width = inner.options.value_bytes;
         let batch = Self::enter(inner, slot, known, *wait)?;

@@ -54,10 +54,13 @@ fn change(shard: &mut Shard, model: &mut Model, random: &mut Random, count: u64)
             (_, false) if random.below(3) == 0 => {
                 // In place, as operators do: an existing value keeps its length.
                 let batch = tiderace_storage::KeyBatch { bytes: &key, offsets: &[0, key.len() as u32], hashes: &[hash(&key)] };
-                let (points, mut entries) = (shard.point(id, 8), Vec::new());
+                let points = shard.point(id, 8);
+                let mut entries = Vec::new();
                 points.entries(&batch, &mut entries);
                 let place = points.value_mut(entries[0].record);
-                place.iter_mut().zip(value.iter().chain(std::iter::repeat(&7))).for_each(|(to, from)| *to = *from);
+                for (to, from) in place.iter_mut().zip(value.iter().chain(std::iter::repeat(&7))) {
+                    *to = *from;
+                }
                 let now = place.to_vec();
                 model.insert((table, key), now);
                 continue;
@@ -99,7 +102,9 @@ struct History {
 /// Changes a shard and takes checkpoints of it, with changes between the slices, until the device fails or `rounds` are over.
 fn work(device: &mut SimDevice, seed: u64, rounds: u64, history: &mut History) -> Result<(), CheckpointError> {
     let mut checkpoints = Checkpoints::open(&mut *device, 2)?;
-    let (mut random, mut shard, mut model) = (Random(seed), shard(), Model::new());
+    let mut random = Random(seed);
+    let mut shard = shard();
+    let mut model = Model::new();
     if let Some(newest) = checkpoints.newest()? {
         checkpoints.restore(&newest, &mut shard, 0..VNODES, |_, _| true)?;
         model = history.cuts[&newest.version()].clone();
@@ -134,7 +139,9 @@ fn work(device: &mut SimDevice, seed: u64, rounds: u64, history: &mut History) -
         let mut blocks: Vec<CapturedBlock> = Vec::new();
         loop {
             let more = shard.capture_slice(1 + random.below(900) as usize, &mut blocks);
-            blocks.drain(..).try_for_each(|block| writer.push(&block))?;
+            for block in blocks.drain(..) {
+                writer.push(&block)?;
+            }
             if !more {
                 break;
             }
@@ -173,7 +180,8 @@ fn judge(device: SimDevice, history: &History) -> Result<(), String> {
             let extra: Vec<_> = held.keys().filter(|k| !cut.contains_key(*k)).take(3).collect();
             return Err(format!("version {version} differs at {differs:?}, has besides {extra:?}"));
         }
-        let (one, mut some) = (version as u32 % VNODES, shard());
+        let one = version as u32 % VNODES;
+        let mut some = shard();
         checkpoints.restore(&checkpoint, &mut some, one..one + 1, |_, _| false).map_err(|e| e.to_string())?;
         let mut wanted = cut.clone();
         wanted.retain(|(table, key), _| table.is_multiple_of(2) && vnode_of(hash(key), VNODES) == one);
@@ -185,7 +193,8 @@ fn judge(device: SimDevice, history: &History) -> Result<(), String> {
 }
 
 fn whole(seed: u64, rounds: u64) -> (SimDevice, History) {
-    let (mut device, mut history) = (SimDevice::new(seed), History::default());
+    let mut device = SimDevice::new(seed);
+    let mut history = History::default();
     work(&mut device, seed, rounds, &mut history).unwrap();
     judge(device.crash(0), &history).unwrap_or_else(|e| panic!("workload {seed}: {e}"));
     (device, history)
@@ -195,7 +204,9 @@ fn whole(seed: u64, rounds: u64) -> (SimDevice, History) {
 #[test]
 fn changes_that_are_captured_beside_the_work_come_back_as_they_were_cut() {
     let base = setting("TIDERACE_CRASH_SEED", 1);
-    let (mut changes, mut abandoned, mut taken) = (0, 0, 0);
+    let mut changes = 0;
+    let mut abandoned = 0;
+    let mut taken = 0;
     for seed in base..base + setting("TIDERACE_CRASH_ROUNDS", 150).min(20_000) {
         let (_, history) = whole(seed, 9);
         changes += history.changes;
@@ -216,7 +227,8 @@ fn checkpoints_of_changes_survive_a_crash_at_every_operation() {
     for seed in base..base + setting("TIDERACE_CRASH_ROUNDS", 16).min(2000) {
         let rounds = 7;
         for at in 0..whole(seed, rounds).0.submitted() {
-            let (mut device, mut history) = (SimDevice::new(seed), History::default());
+            let mut device = SimDevice::new(seed);
+            let mut history = History::default();
             device.inject(at, Fault::PowerOff);
             let _ = work(&mut device, seed, rounds, &mut history);
             for crash in 0..6 {
@@ -251,7 +263,8 @@ fn every_damaged_byte_of_any_layer_is_an_error_and_never_other_content() {
         })
         .expect("one of them does");
     let newest = *history.committed.last().unwrap();
-    let (mut errors, mut same) = (0, 0);
+    let mut errors = 0;
+    let mut same = 0;
     for (file, len) in &files {
         for offset in (0..*len as usize).step_by(5) {
             let mut damaged = device.crash(1);
@@ -276,7 +289,8 @@ fn every_damaged_byte_of_any_layer_is_an_error_and_never_other_content() {
 
 #[test]
 fn old_layers_are_rewritten_and_their_files_removed() {
-    let (mut device, mut history) = (SimDevice::new(4), History::default());
+    let mut device = SimDevice::new(4);
+    let mut history = History::default();
     work(&mut device, 4, 60, &mut history).unwrap();
     let Done::Files(files) = device.execute(DeviceOp::List).unwrap() else { panic!("files") };
     let bytes: u64 = files.iter().map(|(_, len)| len).sum();

@@ -72,7 +72,9 @@ struct History {
 /// Changes a shard and takes checkpoints of it until the device fails or `rounds` are over.
 fn work(device: &mut SimDevice, seed: u64, rounds: u64, history: &mut History) -> Result<(), CheckpointError> {
     let mut checkpoints = Checkpoints::open(&mut *device, 2)?;
-    let (mut random, mut shard, mut model) = (Random(seed), shard(), Model::new());
+    let mut random = Random(seed);
+    let mut shard = shard();
+    let mut model = Model::new();
     let first = checkpoints.versions().last().copied().unwrap_or(0) + 1;
     for version in first..first + rounds {
         change(&mut shard, &mut model, &mut random);
@@ -132,7 +134,8 @@ fn committed_checkpoints_survive_a_crash_at_every_operation() {
         let mut whole = SimDevice::new(seed);
         work(&mut whole, seed, 4, &mut History::default()).unwrap();
         for at in 0..whole.submitted() {
-            let (mut device, mut history) = (SimDevice::new(seed), History::default());
+            let mut device = SimDevice::new(seed);
+            let mut history = History::default();
             device.inject(at, Fault::PowerOff);
             let _ = work(&mut device, seed, 4, &mut history);
             for crash in 0..8 {
@@ -164,7 +167,8 @@ fn an_error_stops_checkpoints_and_leaves_those_before() {
             let mut whole = SimDevice::new(seed);
             work(&mut whole, seed, 4, &mut History::default()).unwrap();
             for at in 0..whole.submitted() {
-                let (mut device, mut history) = (SimDevice::new(seed), History::default());
+                let mut device = SimDevice::new(seed);
+                let mut history = History::default();
                 device.inject(at, fault);
                 let result = work(&mut device, seed, 4, &mut history);
                 assert!(result.is_err(), "operation {at} of workload {seed} failed and nobody said so");
@@ -182,7 +186,8 @@ fn an_error_stops_checkpoints_and_leaves_those_before() {
 
 #[test]
 fn every_damaged_byte_is_an_error_and_never_other_content() {
-    let (mut device, mut history) = (SimDevice::new(5), History::default());
+    let mut device = SimDevice::new(5);
+    let mut history = History::default();
     work(&mut device, 5, 3, &mut history).unwrap();
     let Done::Files(files) = device.execute(DeviceOp::List).unwrap() else { panic!("files") };
     assert_eq!(files.len(), 4, "{files:?}");
@@ -219,7 +224,8 @@ fn every_damaged_byte_is_an_error_and_never_other_content() {
 
 #[test]
 fn restoring_one_vnode_reads_its_blocks_alone() {
-    let (mut device, mut history) = (SimDevice::new(8), History::default());
+    let mut device = SimDevice::new(8);
+    let mut history = History::default();
     work(&mut device, 8, 1, &mut history).unwrap();
     let mut checkpoints = Checkpoints::open(device, 2).unwrap();
     let checkpoint = checkpoints.newest().unwrap().unwrap();

@@ -35,7 +35,11 @@ fn hash(key: u64) -> u64 {
 
 fn open(device: &Shared, at: OpenAt) -> Result<(Shard, Option<u64>), CheckpointError> {
     let store = StoreOptions { shard: 2, segment_bytes: 6 << 10, batch_bytes: 2 << 10 };
-    device.with(|d| (0..200).for_each(|_| tiderace_storage::Device::poll(d, &mut Vec::new())));
+    device.with(|d| {
+        for _ in 0..200 {
+            tiderace_storage::Device::poll(d, &mut Vec::new());
+        }
+    });
     let options = ShardOptions { budget_bytes: BUDGET };
     let (shard, recovered) = Shard::open(options, LAYOUT, Box::new(device.clone()), store, 2, at)?;
     Ok((shard, recovered.map(|r| r.version)))
@@ -162,7 +166,8 @@ fn work(device: &Shared, seed: u64, rounds: u64, history: &mut History) -> Resul
 }
 
 fn content(shard: &mut Shard) -> Result<Model, String> {
-    let (mut model, mut cursor) = (Model::new(), Some(0));
+    let mut model = Model::new();
+    let mut cursor = Some(0);
     while let Some(at) = cursor {
         let mut records = Vec::new();
         let table = shard.point(TABLE, WIDTH);
@@ -215,7 +220,8 @@ fn judge(device: SimDevice, history: &History) -> Result<(), String> {
 
 /// Counts the operations of a full workload. It must exercise the mechanisms under test, or its crash points prove nothing.
 fn whole(seed: u64) -> u64 {
-    let (device, mut history) = (Shared::new(SimDevice::new(seed)), History::default());
+    let device = Shared::new(SimDevice::new(seed));
+    let mut history = History::default();
     work(&device, seed, ROUNDS, &mut history).unwrap();
     judge(device.with(|d| d.crash(0)), &history).unwrap();
     let counts = history.counts;
@@ -235,7 +241,8 @@ fn compaction_growth_and_eviction_survive_a_crash_at_every_operation() {
     for seed in base..base + setting("TIDERACE_CRASH_ROUNDS", 12).min(500) {
         let operations = whole(seed);
         for at in 0..operations {
-            let (device, mut history) = (Shared::new(SimDevice::new(seed)), History::default());
+            let device = Shared::new(SimDevice::new(seed));
+            let mut history = History::default();
             device.with(|d| d.inject(at, Fault::PowerOff));
             let _ = work(&device, seed, ROUNDS, &mut history);
             for crash in 0..3 {

@@ -26,7 +26,9 @@ fn change(session: &mut Session, model: &mut Model, random: &mut Random) -> Resu
     match random.below(3) {
         0 => {
             session.delete_batch(&batch)?;
-            keys.iter().for_each(|k| drop(model.remove(k)));
+            for k in &keys {
+                model.remove(k);
+            }
         }
         _ => {
             let by = random.below(200) as u8;
@@ -62,7 +64,8 @@ fn work(device: SimDevice, seed: u64, history: &mut History) -> (Result<(), KvEr
             let at = random.below(3) as usize;
             change(&mut sessions[at], &mut model, &mut random).unwrap();
         }
-        let (cut, serials) = (model.clone(), kv.sessions());
+        let cut = model.clone();
+        let serials = kv.sessions();
         // The version is one above the last, whether that was committed or not.
         let next = history.cuts.keys().next_back().map_or(2, |v| v + 1);
         history.cuts.insert(next, (cut, serials));
@@ -102,7 +105,8 @@ fn checkpoints_of_a_store_are_cuts_of_all_sessions_after_a_crash_at_every_operat
         let (result, whole) = work(SimDevice::new(seed), seed, &mut History::default());
         result.unwrap();
         for at in 1..whole.submitted() {
-            let (mut device, mut history) = (SimDevice::new(seed), History::default());
+            let mut device = SimDevice::new(seed);
+            let mut history = History::default();
             device.inject(at, Fault::PowerOff);
             let (_, device) = work(device, seed, &mut history);
             for crash in 0..8 {

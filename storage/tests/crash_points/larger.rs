@@ -84,7 +84,8 @@ fn run(seed: u64, layout: TableLayout, keys: u64, budget_bytes: usize, ops: u64)
         let key = if random.below(4) == 0 { random.below(10) } else { random.below(keys) };
         let before = model.get(&key).cloned();
         let what = random.below(10);
-        let (fresh, add) = (value(&mut random, 200), random.next() as u8);
+        let fresh = value(&mut random, 200);
+        let add = random.next() as u8;
         let answer = match what {
             0..=2 => Answer::Value(before),
             3..=5 => Answer::Done { existed: model.insert(key, fresh.clone()).is_some() },
@@ -133,7 +134,8 @@ fn check(shard: &mut Shard, model: &BTreeMap<u64, Vec<u8>>, keys: u64, seed: u64
         assert_eq!(found.as_ref(), model.get(&key), "seed {seed}, key {key}");
         shard.maintain().unwrap();
     }
-    let (mut cursor, mut seen) = (Some(0), BTreeMap::new());
+    let mut cursor = Some(0);
+    let mut seen = BTreeMap::new();
     while let Some(at) = cursor {
         let mut out = Vec::new();
         let table = shard.point(TABLE, WIDTH);
@@ -339,7 +341,8 @@ fn a_shard_on_real_files_is_what_it_was_after_it_is_opened_anew() {
             let (mut shard, recovered) = open();
             assert_eq!(recovered.map(|r| r.version), (version > 1).then(|| version - 1));
             for _ in 0..6000 {
-                let (key, fresh) = (random.below(8000), value(&mut random, 600));
+                let key = random.below(8000);
+                let fresh = value(&mut random, 600);
                 if random.below(8) == 0 {
                     patiently(&mut shard, |s| s.submit(TABLE, WIDTH, hash(key), &key.to_be_bytes(), Operation::Delete));
                     model.remove(&key);

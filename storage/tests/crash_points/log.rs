@@ -121,7 +121,8 @@ fn recover(device: SimDevice, salt: u64) -> Result<Found, String> {
     if beside.end() != end || beside.begin() != begin {
         return Err(format!("the reader sees {:?} to {:?}, the writer {begin:?} to {end:?}", beside.begin(), beside.end()));
     }
-    let (mut cursor, mut records) = (begin, Vec::new());
+    let mut cursor = begin;
+    let mut records = Vec::new();
     while let Some(record) = beside.next(&mut cursor).map_err(|e| format!("scan: {e}"))? {
         records.push((record.lsn.0, record.payload.to_vec()));
     }
@@ -167,7 +168,8 @@ fn go_on(history: &History, found: &Found) -> History {
 }
 
 fn run(seed: u64, at: Option<(u64, Fault)>) -> (SimDevice, History) {
-    let (mut device, mut history) = (SimDevice::new(seed), History::default());
+    let mut device = SimDevice::new(seed);
+    let mut history = History::default();
     if let Some((number, fault)) = at {
         device.inject(number, fault);
     }

@@ -47,7 +47,8 @@ impl Tally {
 
     /// Prints the totals; fails on any violation, or if there were fewer than `least` checks.
     pub fn finish(&self, part: &str, least: u64) {
-        let (points, violations) = (self.points.load(Ordering::Relaxed), self.violations.load(Ordering::Relaxed));
+        let points = self.points.load(Ordering::Relaxed);
+        let violations = self.violations.load(Ordering::Relaxed);
         println!("{part}: crash points checked: {points}, violations: {violations}");
         // Parts end one after the other; the last line that a run prints is the sum of all.
         let all = ALL.0.fetch_add(points, Ordering::SeqCst) + points;

@@ -34,7 +34,11 @@ fn open_with(
     at: OpenAt,
 ) -> Result<(Shard, Option<u64>), CheckpointError> {
     let store = StoreOptions { shard: 4, segment_bytes: 12 << 10, batch_bytes: 3 << 10 };
-    device.with(|d| (0..200).for_each(|_| Device::poll(d, &mut Vec::new())));
+    device.with(|d| {
+        for _ in 0..200 {
+            Device::poll(d, &mut Vec::new());
+        }
+    });
     let (shard, recovered) = Shard::open(ShardOptions { budget_bytes }, layout, Box::new(device.clone()), store, 2, at)?;
     Ok((shard, recovered.map(|r| r.version)))
 }
@@ -69,7 +73,8 @@ impl Run<'_> {
             self.shard.maintain()?;
             self.shard.complete_pending(Duration::from_micros(100));
         }
-        let (used, busy) = (self.shard.used_bytes(), call(&mut self.shard).err());
+        let used = self.shard.used_bytes();
+        let busy = call(&mut self.shard).err();
         panic!("no room in 1000 turns: {used} B of {}, {busy:?}, {:?}", self.budget_bytes, self.shard.store_counts());
     }
 
@@ -84,10 +89,12 @@ impl Run<'_> {
         let id = if self.random.below(6) == 0 { OTHER } else { ORDERED };
         // Half of the changes are among few keys.
         let n = if self.random.below(2) == 0 { 1000 + self.random.below(60) } else { self.random.below(KEYS) };
-        let (key, value) = (key_of(n), vec![n as u8; self.random.below(if n % 50 == 0 { 900 } else { 50 }) as usize]);
+        let key = key_of(n);
+        let value = vec![n as u8; self.random.below(if n % 50 == 0 { 900 } else { 50 }) as usize];
         let end = key_of(n + self.random.below(12));
         let (from, to) = if key <= end { (key.clone(), end) } else { (end, key.clone()) };
-        let (kind, fetches) = (self.random.below(24), self.random.below(3) > 0);
+        let kind = self.random.below(24);
+        let fetches = self.random.below(3) > 0;
         let room = self.shard.ordered(id).room_for(1, key.len() + value.len());
         self.patiently(|shard| shard.reserve(room))?;
         let is_range = (9..=12).contains(&kind) && from != to && fetches;
@@ -152,7 +159,8 @@ impl Run<'_> {
         }
         assert_eq!(held, right, "{kind} at {key:?}");
         let counts = self.shard.store_counts();
-        let (used, limit) = (self.shard.used_bytes(), self.budget_bytes);
+        let used = self.shard.used_bytes();
+        let limit = self.budget_bytes;
         if counts.pages_waited_for == waited {
             assert!(used <= limit, "{used} B of {limit}, {kind}");
         } else {
@@ -196,7 +204,8 @@ fn work(device: &Shared, seed: u64, rounds: u64, changes: u64, history: &mut His
     let mut run = Run { shard, model: &mut model, random: Random(seed), budget_bytes: BUDGET };
     if recovered.is_none() {
         for n in 0..KEYS {
-            let (key, value) = (key_of(n), vec![n as u8; 30]);
+            let key = key_of(n);
+            let value = vec![n as u8; 30];
             let room = run.shard.ordered(ORDERED).room_for(1, key.len() + value.len());
             run.patiently(|shard| shard.reserve(room))?;
             run.fetch(ORDERED, &key, &key)?;
@@ -279,7 +288,8 @@ fn judge(device: SimDevice, history: &History) -> Result<(), String> {
 
 /// Counts the operations of a full workload, which must exercise the mechanisms under test.
 fn whole(seed: u64, changes: u64) -> u64 {
-    let (device, mut history) = (Shared::new(SimDevice::new(seed)), History::default());
+    let device = Shared::new(SimDevice::new(seed));
+    let mut history = History::default();
     work(&device, seed, ROUNDS, changes, &mut history).unwrap();
     assert_eq!(history.committed.len() as u64, ROUNDS);
     judge(device.with(|d| d.crash(0)), &history).unwrap();
@@ -299,7 +309,8 @@ fn an_ordered_table_larger_than_memory_survives_a_crash_at_every_operation() {
         let operations = whole(seed, CHANGES);
         // The first part is always the same initial load.
         for at in (0..operations).step_by(tiderace_testing::rounds(4, 1)).filter(|at| *at > operations / 3 || at % 8 == 0) {
-            let (device, mut history) = (Shared::new(SimDevice::new(seed)), History::default());
+            let device = Shared::new(SimDevice::new(seed));
+            let mut history = History::default();
             device.with(|d| d.inject(at, Fault::PowerOff));
             let _ = work(&device, seed, ROUNDS, CHANGES, &mut history);
             for crash in 0..2 {
@@ -337,7 +348,8 @@ fn damage_and_errors_under_an_ordered_table_are_errors_and_never_absence() {
     for fault in [Fault::BitFlip, Fault::Io, Fault::Misdirected(512), Fault::Lost, Fault::Zeroed, Fault::NoSpace] {
         for seed in 1..12 {
             let operations = whole(seed, CHANGES);
-            let (device, mut history) = (Shared::new(SimDevice::new(seed)), History::default());
+            let device = Shared::new(SimDevice::new(seed));
+            let mut history = History::default();
             device.with(|d| d.inject(Random(seed).below(operations), fault));
             // `one` compares each answer with the model, unless the store reports a failure.
             match work(&device, seed, ROUNDS, CHANGES, &mut history) {
@@ -362,7 +374,8 @@ fn blocks_that_live_long_are_moved_so_that_space_comes_back() {
     let mut model = Model::new();
     let mut run = Run { shard, model: &mut model, random: Random(5), budget_bytes: budget };
     let put = |run: &mut Run<'_>, n: u64, fill: u8| {
-        let (key, value) = (n.to_be_bytes(), vec![fill; 60]);
+        let key = n.to_be_bytes();
+        let value = vec![fill; 60];
         let room = run.shard.ordered(ORDERED).room_for(1, key.len() + value.len());
         run.patiently(|shard| shard.reserve(room)).unwrap();
         run.fetch(ORDERED, &key, &key).unwrap();
@@ -371,7 +384,9 @@ fn blocks_that_live_long_are_moved_so_that_space_comes_back() {
         run.shard.maintain().unwrap();
     };
     let keys = 4000;
-    (0..keys).for_each(|n| put(&mut run, n, 1));
+    for n in 0..keys {
+        put(&mut run, n, 1);
+    }
     let on_disk = || -> u64 {
         let Done::Files(files) = device.with(|d| d.execute(DeviceOp::List)).unwrap() else { panic!("files") };
         files.iter().map(|(_, len)| len).sum()

@@ -53,7 +53,11 @@ fn open(device: &Shared, keep: usize, at: OpenAt) -> Result<(Shard, Option<(u64,
     let store = StoreOptions { shard: 5, segment_bytes: 8 << 10, batch_bytes: 2 << 10 };
     let options = ShardOptions { budget_bytes: BUDGET };
     // Drain the operations that the previous shard left in flight.
-    device.with(|d| (0..200).for_each(|_| d.poll(&mut Vec::new())));
+    device.with(|d| {
+        for _ in 0..200 {
+            d.poll(&mut Vec::new());
+        }
+    });
     let (shard, recovered) = Shard::open(options, LAYOUT, Box::new(device.clone()), store, keep, at)?;
     Ok((shard, recovered.map(|r| (r.version, r.note))))
 }
@@ -127,7 +131,8 @@ fn content(shard: &mut Shard) -> Model {
             let found = shard.point(TableId(table), 8);
             assert_eq!(found.scan(0, usize::MAX, &mut records), None);
             for record in records {
-                let (key, value) = (found.key(record).to_vec(), found.value(record).to_vec());
+                let key = found.key(record).to_vec();
+                let value = found.value(record).to_vec();
                 assert!(model.insert((table, key.clone()), value).is_none(), "{key:?} twice");
             }
             assert_eq!(found.len(), model.range((table, Vec::new())..(table + 1, Vec::new())).count());
@@ -211,7 +216,8 @@ fn judge(device: SimDevice, history: &History) -> Result<(), String> {
 }
 
 fn whole(seed: u64) -> (u64, History) {
-    let (device, mut history) = (Shared::new(SimDevice::new(seed)), History::default());
+    let device = Shared::new(SimDevice::new(seed));
+    let mut history = History::default();
     work(&device, seed, 4, &mut history).unwrap();
     assert_eq!(history.committed.len(), 4);
     judge(device.with(|d| d.crash(0)), &history).unwrap();
@@ -224,7 +230,8 @@ fn checkpoints_of_pages_survive_a_crash_at_every_operation() {
     let base = setting("TIDERACE_CRASH_SEED", 1);
     for seed in base..base + setting("TIDERACE_CRASH_ROUNDS", tiderace_testing::rounds(10, 40)).min(3000) {
         for at in 0..whole(seed).0 {
-            let (device, mut history) = (Shared::new(SimDevice::new(seed)), History::default());
+            let device = Shared::new(SimDevice::new(seed));
+            let mut history = History::default();
             device.with(|d| d.inject(at, Fault::PowerOff));
             let _ = work(&device, seed, 4, &mut history);
             for crash in 0..4 {
@@ -267,7 +274,8 @@ fn move_vnode(from: &Shared, to: &Shared, vnode: u32, moved: &mut bool) -> Resul
 fn a_vnode_that_moves_is_in_one_shard_or_the_other_whatever_crashes() {
     let tally = Tally::default();
     for seed in 1..6 {
-        let (from, mut history) = (Shared::new(SimDevice::new(seed)), History::default());
+        let from = Shared::new(SimDevice::new(seed));
+        let mut history = History::default();
         work(&from, seed, 2, &mut history).unwrap();
         let whole = history.cuts[history.committed.last().unwrap()].clone();
         let before = from.with(|d| d.crash(1));
@@ -281,7 +289,8 @@ fn a_vnode_that_moves_is_in_one_shard_or_the_other_whatever_crashes() {
         // Each device in turn loses power at each of its operations.
         for side in 0..2 {
             for at in 0..200 {
-                let (source, target) = (Shared::new(before.crash(1)), Shared::new(SimDevice::new(seed)));
+                let source = Shared::new(before.crash(1));
+                let target = Shared::new(SimDevice::new(seed));
                 [&source, &target][side].with(|d| d.inject(d.submitted() + at, Fault::PowerOff));
                 let mut moved = false;
                 let _ = move_vnode(&source, &target, vnode, &mut moved);
@@ -310,7 +319,8 @@ fn an_error_stops_a_shards_checkpoints_and_leaves_those_before() {
     for fault in [Fault::Io, Fault::NoSpace] {
         for seed in 1..4 {
             for at in 0..whole(seed).0 {
-                let (device, mut history) = (Shared::new(SimDevice::new(seed)), History::default());
+                let device = Shared::new(SimDevice::new(seed));
+                let mut history = History::default();
                 device.with(|d| d.inject(at, fault));
                 // A failed file removal is the only error that may go unreported.
                 let _ = work(&device, seed, 4, &mut history);
@@ -329,11 +339,13 @@ fn an_error_stops_a_shards_checkpoints_and_leaves_those_before() {
 // Damage anywhere in a checkpoint's data is an error; never wrong content, never an empty shard.
 #[test]
 fn every_damaged_byte_of_a_page_or_manifest_is_an_error() {
-    let (device, mut history) = (Shared::new(SimDevice::new(5)), History::default());
+    let device = Shared::new(SimDevice::new(5));
+    let mut history = History::default();
     work(&device, 5, 2, &mut history).unwrap();
     let Done::Files(files) = device.with(|d| d.execute(DeviceOp::List)).unwrap() else { panic!("files") };
     let newest = *history.committed.last().unwrap();
-    let (mut errors, mut same) = (0, 0);
+    let mut errors = 0;
+    let mut same = 0;
     for (file, len) in &files {
         for offset in (0..*len as usize).step_by(7) {
             let mut damaged = device.with(|d| d.crash(1));
@@ -357,7 +369,8 @@ fn every_damaged_byte_of_a_page_or_manifest_is_an_error() {
 
 #[test]
 fn an_unreadable_newest_manifest_fails_the_open_unless_told_otherwise() {
-    let (device, mut history) = (Shared::new(SimDevice::new(6)), History::default());
+    let device = Shared::new(SimDevice::new(6));
+    let mut history = History::default();
     work(&device, 6, 3, &mut history).unwrap();
     let newest = *history.committed.last().unwrap();
     let file = tiderace_storage::FileName::new(&format!("pages-manifest-{newest:020}")).unwrap();
@@ -550,7 +563,8 @@ fn a_cut_waits_for_operations_that_wait_for_the_device() {
 fn one_vnodes_tables_are_restored_without_reading_the_others() {
     let device = Shared::new(SimDevice::new(10));
     let (mut shard, _) = open(&device, 2, OpenAt::Newest).unwrap();
-    let (mut models, mut random) = (vec![Model::new(); 8], Random(10));
+    let mut models = vec![Model::new(); 8];
+    let mut random = Random(10);
     let table = |vnode: usize, is_ordered: bool| TableId(vnode as u64 * 2 + u64::from(is_ordered));
     for version in 1..6 {
         for _ in 0..600 {
@@ -593,12 +607,14 @@ fn one_vnodes_tables_are_restored_without_reading_the_others() {
     }
     // All vnodes together have read each page once.
     let mut source = device.with(|d| d.crash(3));
-    let (before, mut all) = (source.submitted(), Shard::with_layout(ShardOptions { budget_bytes: usize::MAX }, LAYOUT));
+    let before = source.submitted();
+    let mut all = Shard::with_layout(ShardOptions { budget_bytes: usize::MAX }, LAYOUT);
     all.restore_tables(&mut source, 5, 5, |_| true).unwrap();
     assert_eq!(source.submitted() - before - 1, reads);
     // Damage is an error only on a page that is read.
     let Done::Files(files) = source.execute(DeviceOp::List).unwrap() else { panic!("files") };
-    let (mut errors, mut same) = (0, 0);
+    let mut errors = 0;
+    let mut same = 0;
     for (file, len) in files.iter().filter(|(file, _)| file.as_str().starts_with("pages-0")) {
         for offset in (0..*len as usize).step_by(512) {
             let mut damaged = device.with(|d| d.crash(3));

@@ -79,7 +79,8 @@ impl Model {
 }
 
 fn content(shard: &mut Shard, now_us: i64) -> Content {
-    let (mut content, mut records) = (Content::new(), Vec::new());
+    let mut content = Content::new();
+    let mut records = Vec::new();
     for id in [POINT, CLEARED] {
         let table = shard.point(id, 8);
         assert_eq!(table.scan(0, usize::MAX, &mut records), None);
@@ -97,7 +98,8 @@ fn content(shard: &mut Shard, now_us: i64) -> Content {
 }
 
 fn fetch(shard: &mut Shard, table: TableId, keys: &[Vec<u8>]) {
-    let (bytes, hashes) = (keys.concat(), keys.iter().map(|key| hash(key)).collect::<Vec<_>>());
+    let bytes = keys.concat();
+    let hashes = keys.iter().map(|key| hash(key)).collect::<Vec<_>>();
     let offsets: Vec<u32> = (0..=keys.len() as u32).map(|i| 4 * i).collect();
     let batch = KeyBatch { bytes: &bytes, offsets: &offsets, hashes: &hashes };
     for _ in 0..100_000 {
@@ -171,7 +173,11 @@ impl Workload {
             }
             (_, 50..90, _) => {
                 let mut expected = model.content.get(&(table, key.clone())).cloned().unwrap_or(vec![0; 8]);
-                let add = |value: &mut [u8]| value.iter_mut().for_each(|byte| *byte = byte.wrapping_add(1));
+                let add = |value: &mut [u8]| {
+                    for byte in value.iter_mut() {
+                        *byte = byte.wrapping_add(1);
+                    }
+                };
                 shard.point(table, 8).change(hash(&key), &key, |value, _| add(value));
                 add(&mut expected);
                 value = Some(expected);
@@ -213,7 +219,8 @@ struct History {
 }
 
 fn assert_holds(shard: &mut Shard, model: &Model, what: &str) {
-    let (held, expected) = (content(shard, model.now_us), model.visible());
+    let held = content(shard, model.now_us);
+    let expected = model.visible();
     let wrong: Vec<_> =
         expected.iter().filter(|(key, value)| held.get(*key) != Some(*value)).map(|(key, _)| key).take(3).collect();
     let extra: Vec<_> = held.keys().filter(|key| !expected.contains_key(*key)).take(3).collect();
@@ -242,7 +249,8 @@ fn run(setup: Setup, device: &mut SimDevice, seed: u64, history: &mut History) -
         let changes = [0, 30, 100, 1500][work.random.below(4) as usize];
         work.change(changes);
         let base = checkpoints.base(VNODES).filter(|_| work.random.below(6) > 0);
-        let (kind, records) = (work.shard.begin_capture(version, base)?, work.shard.records());
+        let kind = work.shard.begin_capture(version, base)?;
+        let records = work.shard.records();
         let cut = work.model.clone();
         if work.random.below(10) == 0 {
             work.shard.capture_slice(3000, &mut Vec::new());
@@ -253,16 +261,20 @@ fn run(setup: Setup, device: &mut SimDevice, seed: u64, history: &mut History) -
         }
         history.cuts.insert(version, cut.clone());
         history.incremental += u64::from(kind == CaptureKind::Changes);
-        let (mut writer, mut blocks) = (checkpoints.begin(version, VNODES)?, Vec::new());
+        let mut writer = checkpoints.begin(version, VNODES)?;
+        let mut blocks = Vec::new();
         writer.begin_all(kind);
         // Sometimes all that is in memory at the cut is evicted before the first slice.
-        let (delay, pace) = ([0, 0, 1500][work.random.below(3) as usize], 1 + work.random.below(4));
+        let delay = [0, 0, 1500][work.random.below(3) as usize];
+        let pace = 1 + work.random.below(4);
         work.change(delay);
         while work.shard.is_capturing() {
             work.shard.capture_slice(1 + work.random.below(4000) as usize, &mut blocks);
             assert!(work.shard.used_bytes() <= work.shard.budget_bytes(), "{what}");
             history.waits += u64::from(work.shard.is_capture_waiting());
-            blocks.drain(..).try_for_each(|block| writer.push(&block))?;
+            for block in blocks.drain(..) {
+                writer.push(&block)?;
+            }
             let changes = work.random.below(pace);
             work.change(changes);
         }
@@ -280,7 +292,9 @@ fn run(setup: Setup, device: &mut SimDevice, seed: u64, history: &mut History) -
     history.records_compacted += work.shard.store_counts().records_compacted;
     assert_holds(&mut work.shard, &work.model, &what);
     // Captures have left nothing behind, in memory or on the device.
-    [POINT, CLEARED, EXPIRING, SORTED, QUEUE].into_iter().for_each(|table| work.shard.drop_table(table));
+    for table in [POINT, CLEARED, EXPIRING, SORTED, QUEUE] {
+        work.shard.drop_table(table);
+    }
     while work.shard.reclaim(1) {}
     for _ in 0..100 {
         work.shard.maintain().unwrap();
@@ -293,15 +307,18 @@ fn run(setup: Setup, device: &mut SimDevice, seed: u64, history: &mut History) -
 #[test]
 fn checkpoints_hold_the_state_at_their_cut_through_evictions_and_crashes() {
     let base = setting("TIDERACE_CRASH_SEED", 1);
-    let (rounds, mut totals) = (setting("TIDERACE_CRASH_ROUNDS", 4).min(5000), [0; 3]);
+    let rounds = setting("TIDERACE_CRASH_ROUNDS", 4).min(5000);
+    let mut totals = [0; 3];
     let is_covered = |totals: &[u64; 3]| rounds < 4 || totals.iter().all(|total| *total > 20);
     // The order of a checkpoint's blocks varies between runs, and with it what a seed compacts; so more seeds may be needed.
     for seed in base..base + rounds + 60 {
         if seed >= base + rounds && is_covered(&totals) {
             break;
         }
-        let (setup, mut random) = (SETUPS[seed as usize % SETUPS.len()], Random(seed));
-        let (mut device, mut history) = (SimDevice::new(seed), History::default());
+        let setup = SETUPS[seed as usize % SETUPS.len()];
+        let mut random = Random(seed);
+        let mut device = SimDevice::new(seed);
+        let mut history = History::default();
         for start in 0..4 {
             if start % 2 == 1 {
                 device.inject(random.below(400), Fault::PowerOff);
@@ -332,9 +349,11 @@ fn large_shard(device: SimDevice) -> Shard {
 /// Captures the shard; returns the blocks, and the most reads that one slice has started.
 fn capture(shard: &mut Shard, version: u64) -> (Vec<CapturedBlock>, u64) {
     shard.begin_capture(version, Some(version - 1)).unwrap();
-    let (mut blocks, mut most_reads) = (Vec::new(), 0);
+    let mut blocks = Vec::new();
+    let mut most_reads = 0;
     while shard.is_capturing() {
-        let (count, reads) = (blocks.len(), shard.store_counts().pages_read);
+        let count = blocks.len();
+        let reads = shard.store_counts().pages_read;
         shard.capture_slice(16 << 10, &mut blocks);
         assert!(blocks.len() <= count + 2 && shard.used_bytes() <= shard.budget_bytes());
         most_reads = most_reads.max(shard.store_counts().pages_read - reads);
@@ -374,7 +393,9 @@ fn slices_never_block_and_fetched_records_are_no_changes() {
 fn a_capture_that_cannot_read_a_page_is_never_committed() {
     let mut device = SimDevice::new(1);
     // These faults only affect reads.
-    (0..100_000).for_each(|number| device.inject(number, Fault::BitFlip));
+    for number in 0..100_000 {
+        device.inject(number, Fault::BitFlip);
+    }
     let setup = Setup { layout: TableLayout::for_device(), budget_bytes: Some(1 << 20), keys: KEYS };
     let mut shard = setup.shard_on(device);
     // Ascending keys of an ordered table are written without reading any.
@@ -396,7 +417,8 @@ fn a_capture_that_cannot_read_a_page_is_never_committed() {
 fn scattered_changes_of_an_ordered_table_cost_their_entries() {
     for budget_bytes in [None, Some(2 << 20)] {
         let mut shard = Setup { layout: TableLayout::for_device(), budget_bytes, keys: 0 }.shard_on(SimDevice::new(1));
-        let (mut model, mut random) = (Model::default(), Random(5));
+        let mut model = Model::default();
+        let mut random = Random(5);
         let mut checkpoints = Checkpoints::open(SimDevice::new(2), 2).unwrap();
         let mut sizes = Vec::new();
         for version in 1..=120_u64 {
@@ -414,16 +436,22 @@ fn scattered_changes_of_an_ordered_table_cost_their_entries() {
             }
             // A table that is replaced each time leaves files that are mostly unused, so the log's blocks are moved.
             shard.drop_table(QUEUE);
-            (0..3).for_each(|key| shard.ordered(QUEUE).put(&key_of(key), &[0; 100_000]));
+            for key in 0..3 {
+                shard.ordered(QUEUE).put(&key_of(key), &[0; 100_000]);
+            }
 
             sizes.push(checkpoint(&mut shard, &mut checkpoints, version).saturating_sub(300_000));
         }
-        let (whole, rewrites) = (sizes[0], sizes[1..].iter().filter(|bytes| **bytes > 300 * 40 + 200).count());
+        let whole = sizes[0];
+        let rewrites = sizes[1..].iter().filter(|bytes| **bytes > 300 * 40 + 200).count();
         assert!(whole > 4_000_000 && (1..=2).contains(&rewrites), "{sizes:?}");
-        (0..3).for_each(|key| drop(model.content.insert((QUEUE, key_of(key)), vec![0; 100_000])));
+        for key in 0..3 {
+            model.content.insert((QUEUE, key_of(key)), vec![0; 100_000]);
+        }
         let report = inspect_checkpoint(checkpoints.device_mut(), None, true).unwrap();
         assert!(report.problems.is_empty() && report.data_bytes < 4 * whole as u64, "{report:?}");
-        let (newest, mut restored) = (checkpoints.newest().unwrap().unwrap(), in_memory(TINY));
+        let newest = checkpoints.newest().unwrap().unwrap();
+        let mut restored = in_memory(TINY);
         checkpoints.restore(&newest, &mut restored, 0..VNODES, |_, _| true).unwrap();
         assert_holds(&mut restored, &model, "all keys");
         let mut even = in_memory(TINY);
@@ -436,10 +464,13 @@ fn scattered_changes_of_an_ordered_table_cost_their_entries() {
 /// Takes a checkpoint, and returns the bytes captured.
 fn checkpoint(shard: &mut Shard, checkpoints: &mut Checkpoints<SimDevice>, version: u64) -> usize {
     let kind = shard.begin_capture(version, checkpoints.base(VNODES)).unwrap();
-    let (mut writer, mut blocks) = (checkpoints.begin(version, VNODES).unwrap(), Vec::new());
+    let mut writer = checkpoints.begin(version, VNODES).unwrap();
+    let mut blocks = Vec::new();
     writer.begin_all(kind);
     while shard.capture_slice(64 << 10, &mut blocks) {}
-    blocks.iter().try_for_each(|block| writer.push(block)).unwrap();
+    for block in &blocks {
+        writer.push(block).unwrap();
+    }
     writer.compact().unwrap();
     writer.commit(shard.records(), b"").unwrap();
     bytes(&blocks)

@@ -162,7 +162,8 @@ fn judge(history: &History, recovered: &[(Lsn, Item)], wal: &Wal<SimDevice>) -> 
 
 /// After recovery the log continues: the model is what was recovered.
 fn go_on(history: &History, recovered: Vec<(Lsn, Item)>, wal: &Wal<SimDevice>) -> History {
-    let (tail, commit_before) = (wal.tail(), wal.last_commit().cloned());
+    let tail = wal.tail();
+    let commit_before = wal.last_commit().cloned();
     let group = |lsn: &Lsn| history.appended.iter().find(|(l, ..)| l == lsn).map_or(0, |(.., g)| *g);
     let appended = recovered.into_iter().map(|(lsn, payload)| (lsn, payload, group(&lsn))).collect();
     History { appended, durable: tail.0, truncated: history.truncated, commit_before }
@@ -291,7 +292,8 @@ fn an_error_poisons_the_log_and_what_it_acknowledged_survives() {
 /// the last write began.
 fn settled(seed: u64) -> (SimDevice, Vec<(Lsn, Item)>, u64) {
     let mut wal = Wal::open(SimDevice::new(seed), options(seed), |_, _| {}).unwrap();
-    let (mut random, mut records) = (Random(seed), Vec::new());
+    let mut random = Random(seed);
+    let mut records = Vec::new();
     for _ in 0..30 {
         let payload: Vec<u8> = (0..1 + random.below(700)).map(|_| random.next() as u8).collect();
         let lsn = wal.append(&payload).unwrap();
@@ -305,7 +307,8 @@ fn settled(seed: u64) -> (SimDevice, Vec<(Lsn, Item)>, u64) {
 
 #[test]
 fn damage_inside_is_an_error_and_never_garbage_or_emptiness() {
-    let (mut errors, mut cut) = (0, 0);
+    let mut errors = 0;
+    let mut cut = 0;
     let (device, records, last) = settled(3);
     let Done::Files(files) = device.crash(1).execute(DeviceOp::List).unwrap() else { panic!("files") };
     assert!(files.len() >= 3);
@@ -373,7 +376,8 @@ fn lying_writes_are_found_out_when_later_ones_prove_them() {
         for at in 4..whole.submitted() - 8 {
             let mut wal = Wal::open(SimDevice::new(5), options(5), |_, _| {}).unwrap();
             wal.device_mut().inject(at, fault);
-            let (mut random, mut records) = (Random(5), Vec::new());
+            let mut random = Random(5);
+            let mut records = Vec::new();
             for _ in 0..30 {
                 let payload: Vec<u8> = (0..1 + random.below(700)).map(|_| random.next() as u8).collect();
                 let Ok(lsn) = wal.append(&payload) else { break };
@@ -440,7 +444,8 @@ fn files_of_others_are_left_alone() {
 /// A log of groups, several in a segment, with the numbers of their groups.
 fn grouped(seed: u64) -> (SimDevice, Vec<(Lsn, Item, u64)>) {
     let mut wal = Wal::open(SimDevice::new(seed), options(seed), |_, _| {}).unwrap();
-    let (mut random, mut history) = (Random(seed), Model::new());
+    let mut random = Random(seed);
+    let mut history = Model::new();
     for group in 0..40 {
         let payloads: Vec<Vec<u8>> = (0..1 + random.below(3)).map(|_| payload(&mut random)).collect();
         let views: Vec<_> = payloads.iter().map(Vec::as_slice).collect();

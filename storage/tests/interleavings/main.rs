@@ -111,7 +111,9 @@ fn appends_race_commits_and_closing() {
                     })
                 })
                 .collect();
-            appenders.into_iter().for_each(|a| a.join().unwrap());
+            for a in appenders {
+                a.join().unwrap();
+            }
             Arc::into_inner(log).unwrap().close().unwrap();
             let log = disk.log();
             let found = records(&log);
@@ -212,16 +214,21 @@ fn checkpoints_race_batches_and_sessions() {
                 .collect();
             let first = kv.checkpoint(SOON).unwrap();
             let last = kv.checkpoint(SOON).unwrap();
-            workers.into_iter().for_each(|w| w.join().unwrap());
+            for w in workers {
+                w.join().unwrap();
+            }
             let went_back = |(id, s): &(u64, u64)| last.serials.iter().any(|(i, later)| i == id && later < s);
             assert!(first.version < last.version && !first.serials.iter().any(went_back));
             drop(_idle);
             let device = Arc::into_inner(kv).unwrap().into_device().unwrap();
             let kv = ShardedKv::open(device.crash(1), options).unwrap();
             assert_eq!(kv.sessions(), last.serials);
-            let (mut expected, mut found) = (BTreeMap::new(), BTreeMap::new());
+            let mut expected = BTreeMap::new();
+            let mut found = BTreeMap::new();
             for (id, last) in &last.serials {
-                (1..=*last).for_each(|serial| *expected.entry(key(*id, serial).to_vec()).or_insert(0_u8) += 1);
+                for serial in 1..=*last {
+                    *expected.entry(key(*id, serial).to_vec()).or_insert(0_u8) += 1;
+                }
             }
             kv.for_each(|key, value| assert!(found.insert(key.to_vec(), value[0]).is_none())).unwrap();
             assert_eq!(found, expected);

@@ -33,8 +33,10 @@ fn layouts() -> [TableLayout; 3] {
 
 #[test]
 fn room_is_made_in_a_shard_that_was_filled_to_just_below_its_budget() {
-    let (options, device) = (ShardOptions { budget_bytes: 4 << 20 }, Box::new(SimDevice::new(1)));
-    let (mut shard, mut key) = (Shard::with_device(options, TableLayout::for_device(), device, store()).unwrap(), 0_u64);
+    let options = ShardOptions { budget_bytes: 4 << 20 };
+    let device = Box::new(SimDevice::new(1));
+    let mut shard = Shard::with_device(options, TableLayout::for_device(), device, store()).unwrap();
+    let mut key = 0_u64;
     while shard.used_bytes() + (64 << 10) < shard.budget_bytes() {
         shard.point(POINT, 0).put(mix(key), &key.to_le_bytes(), &[7; 1500]);
         key += 1;
@@ -97,7 +99,9 @@ impl Run {
             }
             self.turn();
         }
-        let (used, budget, busy) = (self.shard.used_bytes(), self.shard.budget_bytes(), call(&mut self.shard).err());
+        let used = self.shard.used_bytes();
+        let budget = self.shard.budget_bytes();
+        let busy = call(&mut self.shard).err();
         panic!("{}: no room in 300 turns: {used} B of {budget}, {busy:?}, {:?}", self.what, self.shard.store_counts());
     }
 
@@ -139,7 +143,8 @@ impl Run {
 
     fn ordered(&mut self, keys: u64, value_bytes: u64) {
         let n = self.below(keys);
-        let (key, value) = (n.to_be_bytes(), vec![mix(self.random) as u8; self.below(value_bytes) as usize]);
+        let key = n.to_be_bytes();
+        let value = vec![mix(self.random) as u8; self.below(value_bytes) as usize];
         let room = self.shard.ordered(ORDERED).room_for(1, key.len() + value.len());
         self.patiently(|shard| shard.reserve(room));
         self.patiently(|shard| match shard.fetch_range(ORDERED, Bound::Included(&key), Bound::Included(&key))? {
@@ -171,7 +176,8 @@ fn run(layout: TableLayout, budget_bytes: usize, seed: u64, is_durable: bool) {
     let mut run = Run { shard, random: seed, model: BTreeMap::new(), ordered: BTreeMap::new(), expected: BTreeMap::new(), what };
     // About three times the memory, most of it in the point table, whose index takes a part of that.
     let value_bytes = [100, 300, 1500][seed as usize % 3];
-    let (keys, entries) = (2 * budget_bytes as u64 / (value_bytes + 24), budget_bytes as u64 / (value_bytes / 2 + 16));
+    let keys = 2 * budget_bytes as u64 / (value_bytes + 24);
+    let entries = budget_bytes as u64 / (value_bytes / 2 + 16);
     let operations = 3 * (keys + entries);
     let mut version = 0;
     for i in 0..operations.min(60_000) {
@@ -206,7 +212,8 @@ fn run(layout: TableLayout, budget_bytes: usize, seed: u64, is_durable: bool) {
         run.turn();
     }
     assert!(run.expected.is_empty(), "{}: {} operations wait for ever", run.what, run.expected.len());
-    let (model, ordered) = (std::mem::take(&mut run.model), std::mem::take(&mut run.ordered));
+    let model = std::mem::take(&mut run.model);
+    let ordered = std::mem::take(&mut run.ordered);
     for (key, value) in model.iter().step_by(7) {
         let found = run.shard.point(POINT, 8).get(mix(*key), &key.to_be_bytes()).map(<[u8]>::to_vec);
         assert_eq!(found.as_ref(), Some(value), "{}: key {key}", run.what);
@@ -225,11 +232,13 @@ fn run(layout: TableLayout, budget_bytes: usize, seed: u64, is_durable: bool) {
 #[test]
 fn workloads_larger_than_memory_make_progress_in_every_budget() {
     for layout in layouts() {
-        let (mut budget, mut seed) = (Shard::least_budget_bytes(&layout), 0);
+        let mut budget = Shard::least_budget_bytes(&layout);
+        let mut seed = 0;
         while budget <= 4 << 20 {
             run(layout, budget, seed, seed % 2 == 0);
             // 32, 40, 52, 67 …: not just powers of two.
-            (budget, seed) = (budget / 10 * 13, seed + 1);
+            budget = budget / 10 * 13;
+            seed += 1;
         }
     }
 }
@@ -246,7 +255,8 @@ struct Asker {
 
 impl Asker {
     fn open(layout: TableLayout, budget_bytes: usize, seed: u64, is_durable: bool) -> Self {
-        let (options, device) = (ShardOptions { budget_bytes }, Box::new(SimDevice::new(seed)));
+        let options = ShardOptions { budget_bytes };
+        let device = Box::new(SimDevice::new(seed));
         let shard = if is_durable {
             Shard::open(options, layout, device, store(), 2, OpenAt::Newest).unwrap().0
         } else {

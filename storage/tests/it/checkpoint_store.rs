@@ -14,7 +14,8 @@ fn name(text: &str) -> FileName {
 }
 
 async fn conforms(store: Arc<dyn CheckpointStore>) {
-    let (one, two) = (name("shard-1.data"), name("manifest-1"));
+    let one = name("shard-1.data");
+    let two = name("manifest-1");
     assert_eq!(store.list("").await.unwrap(), []);
     assert_eq!(store.create(&one, Bytes::from_static(b"0123456789")).await.unwrap(), Created::Now);
     assert_eq!(store.create(&one, Bytes::from_static(b"0123456789")).await.unwrap(), Created::Before);
@@ -107,7 +108,8 @@ fn a_file_that_was_moved_and_linked_is_listed_and_a_link_that_leads_nowhere_is_a
     let store = DirectoryStore::open(&directory.path().join("store")).unwrap();
     run(async {
         store.create(&name("v1.json"), Bytes::from_static(b"one")).await.unwrap();
-        let (here, there) = (directory.path().join("store/v1.json"), directory.path().join("elsewhere"));
+        let here = directory.path().join("store/v1.json");
+        let there = directory.path().join("elsewhere");
         std::fs::rename(&here, &there).unwrap();
         std::os::unix::fs::symlink(&there, &here).unwrap();
         assert_eq!(store.list("v").await.unwrap(), [(name("v1.json"), 3)]);
@@ -195,7 +197,8 @@ fn an_s3_compatible_service_keeps_the_promises_of_a_store() {
     block_on(store.check_conditional_writes()).unwrap();
     run(fences(Arc::new(store.clone())));
 
-    let (folder, file) = (store.folder(&name("core-0")), name("large"));
+    let folder = store.folder(&name("core-0"));
+    let file = name("large");
     let content: Vec<u8> = (0..=250).collect::<Vec<u8>>().repeat(70_000);
     for bytes in [0, 1000, content.len()] {
         folder.upload(&file, bytes as u64, &mut content.as_slice()).unwrap();
@@ -237,7 +240,8 @@ fn service(answers: &'static [(&'static str, &'static str)]) -> (String, std::th
         let mut asked = Vec::new();
         for (status, body) in answers {
             let mut stream = BufReader::new(listener.accept().unwrap().0);
-            let (mut head, mut length) = (String::new(), 0);
+            let mut head = String::new();
+            let mut length = 0;
             stream.read_line(&mut head).unwrap();
             loop {
                 let mut line = String::new();

@@ -77,7 +77,8 @@ fn hash(key: u64) -> u64 {
 /// 25 MB of records in 8 MiB of memory; the first half of the keys is evicted.
 fn filled(device: Box<dyn Device + Send>) -> (Shard, Arc<Mutex<Reads>>) {
     let reads = Arc::new(Mutex::new(Reads::default()));
-    let (options, device) = (ShardOptions { budget_bytes: 8 << 20 }, Box::new(Counting(device, reads.clone())));
+    let options = ShardOptions { budget_bytes: 8 << 20 };
+    let device = Box::new(Counting(device, reads.clone()));
     let mut shard = Shard::with_device(options, TableLayout::for_device(), device, StoreOptions::default()).unwrap();
     for key in 0..KEYS {
         shard.point(TABLE, WIDTH).put(hash(key), &key.to_le_bytes(), &[key as u8; WIDTH]);
@@ -114,7 +115,9 @@ fn a_cold_key_takes_one_read_of_about_a_kilobyte() {
         let (mut shard, reads) = filled(device);
         // Scattered over the evicted half, and no key twice.
         let keys: Vec<u64> = (0..5000).map(|i| i * 61_803 % (KEYS / 2)).collect();
-        keys.chunks(500).try_for_each(|batch| fetch(&mut shard, batch)).unwrap();
+        for batch in keys.chunks(500) {
+            fetch(&mut shard, batch).unwrap();
+        }
         let reads = reads.lock().unwrap();
         assert!((keys.len() * 9 / 10..=keys.len() * 11 / 10).contains(&reads.count), "{reads:?}");
         assert!(reads.bytes <= keys.len() * 1200, "{reads:?}");
@@ -173,7 +176,9 @@ fn only_what_the_page_cache_lacks_is_queued() {
 #[test]
 fn a_scan_of_keys_sees_each_once_and_never_waits() {
     let (mut shard, reads) = filled(Box::new(SimDevice::new(1)));
-    let (waited, mut seen, mut cursor) = (shard.store_counts().pages_waited_for, Vec::new(), Some(0));
+    let waited = shard.store_counts().pages_waited_for;
+    let mut seen = Vec::new();
+    let mut cursor = Some(0);
     for turn in 0.. {
         let Some(at) = cursor else { break };
         reads.lock().unwrap().is_stalled = turn % 8 < 4;

@@ -195,7 +195,9 @@ proptest! {
             possible[*sector].push(*byte);
             if i == synced {
                 device.execute(DeviceOp::Sync { file: file.clone() }).unwrap();
-                possible.iter_mut().for_each(|p| *p = vec![*p.last().unwrap()]);
+                for p in &mut possible {
+                    *p = vec![*p.last().unwrap()];
+                }
             }
         }
         let after = device.crash(crash_seed);
@@ -287,7 +289,8 @@ fn many_operations(options: DeviceOptions) {
     device.execute(DeviceOp::Create { file: file.clone() }).unwrap();
     let mut tokens: std::collections::BTreeSet<_> = (0..1000_u64)
         .map(|i| {
-            let (offset, data) = (i * 4096, vec![i as u8; 4096]);
+            let offset = i * 4096;
+            let data = vec![i as u8; 4096];
             let op = DeviceOp::Write { file: file.clone(), offset, data };
             device.submit(if i % 100 == 0 { DeviceOp::Sync { file: file.clone() } } else { op })
         })
@@ -316,7 +319,8 @@ fn a_device_dropped_with_operations_on_their_way_waits_for_them() {
         let file = name("file");
         device.execute(DeviceOp::Create { file: file.clone() }).unwrap();
         for i in 0..50_u64 {
-            let (offset, data) = (i * 102_400, vec![9; 102_400]);
+            let offset = i * 102_400;
+            let data = vec![9; 102_400];
             device.submit(DeviceOp::WriteSync { file: file.clone(), offset, data });
         }
         drop(device);
@@ -333,7 +337,8 @@ fn reads_on_their_way_get_each_their_own_bytes() {
         let file = name("file");
         device.execute(DeviceOp::Create { file: file.clone() }).unwrap();
         for i in 0..120_u64 {
-            let (offset, data) = (i * 66_048, vec![i as u8; 66_048]);
+            let offset = i * 66_048;
+            let data = vec![i as u8; 66_048];
             device.execute(DeviceOp::Write { file: file.clone(), offset, data }).unwrap();
         }
         let mut expected: BTreeMap<_, _> = (0..120_u64)

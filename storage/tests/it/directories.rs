@@ -113,7 +113,8 @@ fn read_log(device: Box<dyn Device + Send>) -> Read {
 fn held(shard: &mut Shard) -> Vec<Vec<u8>> {
     let mut content = Vec::new();
     for table in [0, 1, 3] {
-        let (mut records, points) = (Vec::new(), shard.point(TableId(table), 8));
+        let mut records = Vec::new();
+        let points = shard.point(TableId(table), 8);
         assert_eq!(points.scan(0, usize::MAX, &mut records), None);
         content.extend(records.iter().map(|r| [&[table as u8], points.key(*r), b"=", points.value(*r)].concat()));
     }
@@ -185,7 +186,9 @@ fn read_directory(directory: &Path) -> Files {
 
 fn write_directory(files: &Files) -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
-    files.iter().for_each(|(name, data)| fs::write(directory.path().join(name), data).unwrap());
+    for (name, data) in files {
+        fs::write(directory.path().join(name), data).unwrap();
+    }
     directory
 }
 
@@ -236,9 +239,11 @@ fn newest(files: &Files, prefix: &str) -> String {
 #[test]
 fn a_file_that_was_cut_off_anywhere_is_an_error_or_makes_no_difference() {
     for kind in Kind::ALL {
-        let (whole, expected) = (kind.fixture(), expected(kind));
+        let whole = kind.fixture();
+        let expected = expected(kind);
         let last_segment = whole.keys().rfind(|file| file.ends_with(".seg")).cloned();
-        let (mut errors, mut same) = (0, 0);
+        let mut errors = 0;
+        let mut same = 0;
         for (file, data) in &whole {
             // Each length of small files, some of large ones.
             let step = (data.len() / 400).max(1);
@@ -266,7 +271,8 @@ fn a_file_that_was_cut_off_anywhere_is_an_error_or_makes_no_difference() {
 #[test]
 fn a_log_that_was_cut_off_is_repaired_to_all_that_is_left() {
     for policy in [RepairPolicy::Truncate, RepairPolicy::Skip] {
-        let (whole, expected) = (Kind::Wal.fixture(), expected(Kind::Wal));
+        let whole = Kind::Wal.fixture();
+        let expected = expected(Kind::Wal);
         for (number, (file, data)) in whole.iter().enumerate() {
             let is_last = number + 1 == whole.len();
             for len in (64..data.len()).step_by(301) {
@@ -332,10 +338,13 @@ fn foreign_files_are_left_alone_and_disturb_nobody() {
 #[test]
 fn a_file_that_was_moved_away_and_linked_is_read_and_none_is_overlooked_where_a_link_or_a_folder_stands_for_it() {
     for kind in Kind::ALL {
-        let (whole, expected) = (kind.fixture(), expected(kind));
+        let whole = kind.fixture();
+        let expected = expected(kind);
         for file in whole.keys() {
-            let (directory, elsewhere) = (write_directory(&whole), tempfile::tempdir().unwrap());
-            let (place, moved) = (directory.path().join(file), elsewhere.path().join("moved"));
+            let directory = write_directory(&whole);
+            let elsewhere = tempfile::tempdir().unwrap();
+            let place = directory.path().join(file);
+            let moved = elsewhere.path().join("moved");
             fs::rename(&place, &moved).unwrap();
             std::os::unix::fs::symlink(&moved, &place).unwrap();
             assert!(kind.read(real(directory.path())).unwrap() == expected, "{kind:?}: {file} is a link");
@@ -591,7 +600,8 @@ fn segments_that_an_unreadable_manifest_kept_are_removed_when_it_is_gone() {
 #[test]
 fn setting_checkpoints_aside_may_crash_anywhere_and_be_done_again() {
     for kind in [Kind::Checkpoints, Kind::Pages] {
-        let (whole, prefix) = (kind.fixture(), if kind == Kind::Pages { "pages-manifest" } else { "manifest" });
+        let whole = kind.fixture();
+        let prefix = if kind == Kind::Pages { "pages-manifest" } else { "manifest" };
         let aside = |device: &mut SimDevice| match kind {
             Kind::Pages => set_damaged_pages_aside(device),
             _ => set_damaged_checkpoints_aside(device),

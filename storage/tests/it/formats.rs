@@ -48,7 +48,9 @@ fn checked_in(name: &str, made: &Files) -> Files {
     if std::env::var_os("UPDATE").is_some() {
         let _ = std::fs::remove_dir_all(&directory);
         std::fs::create_dir_all(&directory).unwrap();
-        made.iter().for_each(|(file, data)| std::fs::write(directory.join(file), data).unwrap());
+        for (file, data) in made {
+            std::fs::write(directory.join(file), data).unwrap();
+        }
     }
     read_directory(&directory)
 }
@@ -271,7 +273,9 @@ fn change(shard: &mut Shard, round: u8, content: &mut Content) {
         put(shard, 3, b"of a table that is cleared", b"12345678", content);
         put(shard, 3, b"", b"of an empty key", content);
     } else {
-        (10..15).for_each(|i| remove(shard, 1, &[i, 1], content));
+        for i in 10..15 {
+            remove(shard, 1, &[i, 1], content);
+        }
         remove(shard, 9, &[0, 2], content);
         shard.point(TableId(3), 8).clear();
         content.remove(&3);
@@ -282,7 +286,8 @@ fn change(shard: &mut Shard, round: u8, content: &mut Content) {
 #[test]
 fn checkpoints_of_changes_open_are_written_alike_and_are_as_documented() {
     let mut shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
-    let (mut device, mut content) = (SimDevice::new(1), Content::new());
+    let mut device = SimDevice::new(1);
+    let mut content = Content::new();
     let mut checkpoints = Checkpoints::open(&mut device, 2).unwrap();
     let mut cuts = Vec::new();
     for round in 0..2_u8 {
@@ -290,10 +295,13 @@ fn checkpoints_of_changes_open_are_written_alike_and_are_as_documented() {
         let version = 4 + u64::from(round);
         let kind = shard.begin_capture(version, checkpoints.base(8)).unwrap();
         assert_eq!(kind == CaptureKind::Changes, round == 1);
-        let (mut writer, mut blocks) = (checkpoints.begin(version, 8).unwrap(), Vec::new());
+        let mut writer = checkpoints.begin(version, 8).unwrap();
+        let mut blocks = Vec::new();
         writer.begin_all(kind);
         while shard.capture_slice(1000, &mut blocks) {}
-        blocks.iter().try_for_each(|block| writer.push(block)).unwrap();
+        for block in &blocks {
+            writer.push(block).unwrap();
+        }
         writer.commit(content.values().map(|t| t.len() as u64).sum(), b"a note").unwrap();
         cuts.push(content.clone());
     }
@@ -312,7 +320,8 @@ fn checkpoints_of_changes_open_are_written_alike_and_are_as_documented() {
         assert!(held(&mut target) == *cut, "version {version}");
     }
     // The concurrent store's checkpoint in the previous format: one data file, no layers.
-    let (kv, content) = (fixture_files("kv-v1"), &from_the_documentation::checkpoint(&fixture_files("kv-v1"), 2));
+    let kv = fixture_files("kv-v1");
+    let content = &from_the_documentation::checkpoint(&fixture_files("kv-v1"), 2);
     assert_eq!((content.vnodes, content.content[&0].len()), (4, 101));
     assert_eq!(content.content[&0][b"long".as_slice()], [8; 100]);
     assert_eq!(from_the_documentation::sessions(&content.note), (8, 1, vec![(0, 101)]));
@@ -322,7 +331,8 @@ fn checkpoints_of_changes_open_are_written_alike_and_are_as_documented() {
 #[test]
 fn logs_of_ordered_tables_build_on_the_previous_format_and_are_as_documented() {
     let old = fixture_files("checkpoints-v2");
-    let (mut device, mut content) = (self::device(&old), from_the_documentation::checkpoint(&old, 5).content);
+    let mut device = self::device(&old);
+    let mut content = from_the_documentation::checkpoint(&old, 5).content;
     let mut checkpoints = Checkpoints::open(&mut device, 2).unwrap();
     let layout = TableLayout { block_bits: 7, chunk_blocks: 32, ..TableLayout::default() };
     let mut shard = Shard::with_layout(ShardOptions { budget_bytes: usize::MAX }, layout);
@@ -336,10 +346,13 @@ fn logs_of_ordered_tables_build_on_the_previous_format_and_are_as_documented() {
         remove(&mut shard, 9, &[200, version], &mut content);
         let kind = shard.begin_capture(version.into(), checkpoints.base(8)).unwrap();
         assert_eq!(kind, CaptureKind::Changes);
-        let (mut writer, mut blocks) = (checkpoints.begin(version.into(), 8).unwrap(), Vec::new());
+        let mut writer = checkpoints.begin(version.into(), 8).unwrap();
+        let mut blocks = Vec::new();
         writer.begin_all(kind);
         while shard.capture_slice(1000, &mut blocks) {}
-        blocks.iter().try_for_each(|block| writer.push(block)).unwrap();
+        for block in &blocks {
+            writer.push(block).unwrap();
+        }
         writer.commit(shard.records(), b"a note").unwrap();
     }
     drop(checkpoints);
@@ -381,7 +394,8 @@ fn pages_of_shards_open_are_written_alike_and_are_as_documented() {
         Shard::open(ShardOptions { budget_bytes: 1 << 20 }, layout, device, store, 2, at).unwrap()
     };
     let (mut shard, _) = open(directory.path(), OpenAt::Newest);
-    let (mut content, mut cuts) = (Content::new(), Vec::new());
+    let mut content = Content::new();
+    let mut cuts = Vec::new();
     for round in 0..2_u8 {
         change(&mut shard, round, &mut content);
         shard.checkpoint_now(4 + u64::from(round), b"a note").unwrap();
@@ -397,7 +411,9 @@ fn pages_of_shards_open_are_written_alike_and_are_as_documented() {
         assert!(read == *cut, "version {version}");
         assert_eq!(note, b"a note");
         let copy = tempfile::tempdir().unwrap();
-        whole.iter().for_each(|(file, data)| std::fs::write(copy.path().join(file), data).unwrap());
+        for (file, data) in &whole {
+            std::fs::write(copy.path().join(file), data).unwrap();
+        }
         let (mut shard, recovered) = open(copy.path(), OpenAt::Version(version));
         assert_eq!(recovered.unwrap().note, b"a note");
         assert!(held(&mut shard) == *cut, "version {version}");
@@ -407,7 +423,8 @@ fn pages_of_shards_open_are_written_alike_and_are_as_documented() {
 fn held(shard: &mut Shard) -> Content {
     let mut content = Content::new();
     for table in [1, 3] {
-        let (mut records, points) = (Vec::new(), shard.point(TableId(table), 8));
+        let mut records = Vec::new();
+        let points = shard.point(TableId(table), 8);
         assert_eq!(points.scan(0, usize::MAX, &mut records), None);
         content.insert(table, records.iter().map(|r| (points.key(*r).to_vec(), points.value(*r).to_vec())).collect());
     }
@@ -467,11 +484,15 @@ mod from_the_documentation {
         assert_eq!(bytes[..64], bytes[2048..2112]);
         assert_eq!(u64_at(bytes, 32), base);
         let salt = &bytes[24..32];
-        let (mut records, mut group, mut at, mut end) = (Vec::new(), Vec::new(), 4096, base);
+        let mut records = Vec::new();
+        let mut group = Vec::new();
+        let mut at = 4096;
+        let mut end = base;
         loop {
             let position = base + (at as u64 - 4096);
             let Some(header) = bytes.get(at..at + 16) else { break };
-            let (length, flags) = (u32_at(header, 0) as usize, u32_at(header, 12) & 0xFF);
+            let length = u32_at(header, 0) as usize;
+            let flags = u32_at(header, 12) & 0xFF;
             if length < 8 || at + 8 + length > bytes.len() {
                 break;
             }
@@ -535,7 +556,8 @@ mod from_the_documentation {
         let (format, body) = sealed(&files[&format!("manifest-{version:020}")], b"TRMANIFE");
         let mut body = Reader(body);
         assert_eq!(body.u64(), version);
-        let (vnodes, records) = (body.u32(), body.u64());
+        let vnodes = body.u32();
+        let records = body.u64();
         let data_bytes = if format == 1 { body.u64() } else { 0 };
         let note_bytes = body.u32() as usize;
         let note = body.bytes(note_bytes).to_vec();
@@ -565,7 +587,10 @@ mod from_the_documentation {
             assert_eq!(crc32c(&place), crc);
             let mut payload = Reader(payload);
             while !payload.0.is_empty() {
-                let (table, _width, kind, records) = (payload.u64(), payload.u32(), payload.u32(), payload.u32());
+                let table = payload.u64();
+                let _width = payload.u32();
+                let kind = payload.u32();
+                let records = payload.u32();
                 let table = held.entry(table).or_default();
                 if kind == 3 {
                     assert_eq!(records, 0);
@@ -573,7 +598,8 @@ mod from_the_documentation {
                 }
                 for _ in 0..records {
                     let hash = if kind == 1 || kind == 4 { None } else { Some(payload.u64()) };
-                    let (key, value) = (payload.u32() as usize, payload.u32());
+                    let key = payload.u32() as usize;
+                    let value = payload.u32();
                     let is_removed = kind == 4 && value == u32::MAX;
                     let key = payload.bytes(key).to_vec();
                     let value = payload.bytes(if is_removed { 0 } else { value as usize }).to_vec();
@@ -601,7 +627,9 @@ mod from_the_documentation {
     pub(super) fn sessions(note: &[u8]) -> (u32, u64, Vec<(u64, u64)>) {
         let mut note = Reader(note);
         assert_eq!((note.bytes(8), note.u32()), (b"TRKVSESS".as_slice(), 1));
-        let (value_bytes, next, count) = (note.u32(), note.u64(), note.u32());
+        let value_bytes = note.u32();
+        let next = note.u64();
+        let count = note.u32();
         let sessions = (0..count).map(|_| (note.u64(), note.u64())).collect();
         assert!(note.0.is_empty());
         (value_bytes, next, sessions)
@@ -616,10 +644,18 @@ mod from_the_documentation {
         let note = body.bytes(note_bytes).to_vec();
         let mut content = Content::new();
         for _ in 0..body.u32() {
-            let (table, kind, _width, next, count) = (body.u64(), body.u32(), body.u32(), body.u64(), body.u32());
+            let table = body.u64();
+            let kind = body.u32();
+            let _width = body.u32();
+            let next = body.u64();
+            let count = body.u32();
             let mut pages = Vec::new();
             for _ in 0..count {
-                let (number, segment, sector, sectors, crc) = (body.u64(), body.u32(), body.u32(), body.u32(), body.u32());
+                let number = body.u64();
+                let segment = body.u32();
+                let sector = body.u32();
+                let sectors = body.u32();
+                let crc = body.u32();
                 assert!(number <= next);
                 let from = sector as usize * 512;
                 let frame = &files[&format!("pages-{segment:010}.seg")][from..from + sectors as usize * 512];
@@ -638,8 +674,10 @@ mod from_the_documentation {
                 for (_, block) in pages {
                     let mut block = Reader(block);
                     while !block.0.is_empty() {
-                        let (key, value) = (block.u32() as usize, block.u32() as usize);
-                        let (key, value) = (block.bytes(key).to_vec(), block.bytes(value).to_vec());
+                        let key = block.u32() as usize;
+                        let value = block.u32() as usize;
+                        let key = block.bytes(key).to_vec();
+                        let value = block.bytes(value).to_vec();
                         assert!(last.as_ref().is_none_or(|last| *last < key), "ascending over all blocks");
                         last = Some(key.clone());
                         of.insert(key, value);
@@ -653,8 +691,9 @@ mod from_the_documentation {
                 let mut at = 0;
                 while at + 24 <= page.len() {
                     let word = u64_at(page, at);
-                    let (value_bytes, key_bytes, flags) =
-                        ((word >> 32) as usize, (word >> 6) as usize & ((1 << 26) - 1), word & 63);
+                    let value_bytes = (word >> 32) as usize;
+                    let key_bytes = (word >> 6) as usize & ((1 << 26) - 1);
+                    let flags = word & 63;
                     assert_eq!(flags & 0b11_0000, 0);
                     let padded = value_bytes.next_multiple_of(8);
                     if flags & 3 != 0 {
@@ -681,7 +720,8 @@ fn a_reader_written_from_the_documentation_reads_all_fixtures() {
     let base = |name: &str| name[4..24].parse::<u64>().unwrap();
     for (fixture, count) in [("wal-v1", 80), ("wal-v1-torn", 79), ("wal-v1-repaired", 77), ("log-v1", 60)] {
         let magic = if fixture.starts_with("wal") { b"TRWALSEG" } else { b"TRLOGSEG" };
-        let (mut records, mut end) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut end = 0;
         for entry in std::fs::read_dir(self::fixture(fixture))
             .unwrap()
             .collect::<Result<Vec<_>, _>>()

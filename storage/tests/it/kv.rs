@@ -78,7 +78,9 @@ fn expected(serials: &[(u64, u64)]) -> BTreeMap<Vec<u8>, u64> {
     let mut model = BTreeMap::new();
     for (session, last) in serials {
         let keys = changes(*session, 1..last + 1);
-        (0..keys.len()).for_each(|i| *model.entry(keys.key(i).to_vec()).or_insert(0) += 1);
+        for i in 0..keys.len() {
+            *model.entry(keys.key(i).to_vec()).or_insert(0) += 1;
+        }
     }
     model
 }
@@ -114,7 +116,8 @@ fn each_checkpoint_under_load_is_a_prefix_of_every_session() {
         let mut last: Option<KvCheckpoint> = None;
         std::thread::scope(|scope| {
             for _ in 0..12 {
-                let (mut session, stop) = (kv.start_session().unwrap(), &stop);
+                let mut session = kv.start_session().unwrap();
+                let stop = &stop;
                 scope.spawn(move || change_until(&mut session, stop, u64::MAX / 2));
             }
             for _ in 0..3 + round {
@@ -341,7 +344,9 @@ fn only_one_checkpoint_is_taken_at_a_time() {
     let stop = AtomicBool::new(false);
     // A device in memory is not shared between threads by itself, the store's lock does that.
     std::thread::scope(|scope| {
-        let (kv, stop, taken) = (&kv, &stop, &taken);
+        let kv = &kv;
+        let stop = &stop;
+        let taken = &taken;
         scope.spawn(move || change_until(&mut kv.start_session().unwrap(), stop, u64::MAX / 2));
         let checkpoints: Vec<_> = (0..3)
             .map(|_| {
@@ -355,7 +360,9 @@ fn only_one_checkpoint_is_taken_at_a_time() {
                 })
             })
             .collect();
-        checkpoints.into_iter().for_each(|c| c.join().unwrap());
+        for c in checkpoints {
+            c.join().unwrap();
+        }
         stop.store(true, Ordering::Relaxed);
     });
     assert!(taken.load(Ordering::Relaxed) >= 20);
@@ -404,7 +411,9 @@ proptest! {
                     let values: Vec<_> = pairs.iter().map(|(k, v)| vec![*v; if k % 5 == 0 { bytes } else { 8 }]).collect();
                     session.upsert_batch(&keys, |i| &values[i]).unwrap();
                     serial += pairs.len() as u64;
-                    pairs.iter().zip(values).for_each(|((k, _), v)| drop(model.insert(vec![*k; 3], v)));
+                    for ((k, _), v) in pairs.iter().zip(values) {
+                        model.insert(vec![*k; 3], v);
+                    }
                 }
                 Step::Rmw(keys) => {
                     session.rmw_batch(&batch(&keys), |i, slot| {

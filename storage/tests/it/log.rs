@@ -36,7 +36,8 @@ fn all(log: &Log) -> Vec<(Lsn, Vec<u8>)> {
 fn appends_beyond_the_buffer_are_refused_and_none_that_was_accepted_is_lost() {
     let directory = tempfile::tempdir().unwrap();
     let log = open(directory.path(), 1);
-    let (mut expected, mut refused) = (Vec::new(), 0);
+    let mut expected = Vec::new();
+    let mut refused = 0;
     for i in 0..1000_u64 {
         let payload = [i.to_le_bytes().as_slice(), &[i as u8; 92]].concat();
         match log.append(&payload) {
@@ -90,7 +91,8 @@ struct SharedDevice {
 impl Clone for SharedDevice {
     fn clone(&self) -> Self {
         let Self { sim, writes, syncs_of_directory, hangs, .. } = self;
-        let (writes, syncs_of_directory) = (Arc::clone(writes), Arc::clone(syncs_of_directory));
+        let writes = Arc::clone(writes);
+        let syncs_of_directory = Arc::clone(syncs_of_directory);
         Self { done: Vec::new(), sim: Arc::clone(sim), writes, syncs_of_directory, hangs: Arc::clone(hangs) }
     }
 }
@@ -196,10 +198,13 @@ fn records_of_racing_appenders_are_whole_and_in_order_and_batches_stay_together(
     });
     log.close().unwrap();
     let log = open(directory.path(), 2);
-    let (mut next, mut batch) = (BTreeMap::new(), None);
+    let mut next = BTreeMap::new();
+    let mut batch = None;
     for (lsn, record) in all(&log) {
         let number = |at: usize| u64::from_le_bytes(record[at..at + 8].try_into().unwrap());
-        let (thread, i, part) = (number(0), number(8), number(16));
+        let thread = number(0);
+        let i = number(8);
+        let part = number(16);
         assert!(record[24..].iter().all(|b| *b == (thread * 31 + i) as u8) && record.len() == 24 + (i % 90) as usize, "{lsn:?}");
         assert_eq!(*next.entry(thread).or_insert(0), i, "thread {thread}");
         assert!(part == 0 || batch == Some((thread, i, part - 1)), "batch of {thread} at {i} is torn");
@@ -218,7 +223,8 @@ fn a_commit_costs_one_write_and_its_sync() {
     let options = LogOptions { commit_interval_us: u64::MAX / 2, ..LogOptions::new(1) };
     let log = device.log(LogOptions { segment_bytes: 1 << 20, ..options }).unwrap();
     log.append_and_wait(&[1; 100], SOON).unwrap();
-    let (writes, syncs) = (device.writes.load(Ordering::SeqCst), device.syncs_of_directory.load(Ordering::SeqCst));
+    let writes = device.writes.load(Ordering::SeqCst);
+    let syncs = device.syncs_of_directory.load(Ordering::SeqCst);
     for _ in 0..50 {
         log.append_and_wait(&[1; 100], SOON).unwrap();
     }
@@ -431,14 +437,17 @@ fn a_clock_that_goes_back_makes_no_record_wait_longer() {
     // The clock jumps back by an hour, then advances again.
     log.poll(10).unwrap();
     assert!(log.durable() <= lsn, "it waits for others, as long as it may");
-    (0..100).for_each(|i| log.poll(600 + i).unwrap());
+    for i in 0..100 {
+        log.poll(600 + i).unwrap();
+    }
     assert!(log.durable() > lsn);
 }
 
 #[test]
 fn a_log_is_opened_with_other_settings_than_it_was_written_with() {
     let directory = tempfile::tempdir().unwrap();
-    let (mut expected, mut random) = (Vec::new(), 7_u64);
+    let mut expected = Vec::new();
+    let mut random = 7_u64;
     for round in 0..16_u64 {
         let mut below = |end: u64| {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

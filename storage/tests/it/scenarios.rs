@@ -97,8 +97,10 @@ impl Store {
                 }
             }
         }
-        let (shard, waiting) = (&self.shard, self.expected.len());
-        let (used, budget) = (shard.used_bytes(), shard.budget_bytes());
+        let shard = &self.shard;
+        let waiting = self.expected.len();
+        let used = shard.used_bytes();
+        let budget = shard.budget_bytes();
         panic!("key {key}: no room in 10000 turns: {used} B of {budget}, {busy:?}, {waiting} wait, {:?}", shard.store_counts());
     }
 
@@ -176,9 +178,13 @@ const BUDGET: usize = 448 << 10;
 #[test]
 fn compaction_keeps_what_lives() {
     everywhere(BUDGET, |store| {
-        (1..=KEYS).for_each(|key| store.upsert(key, &stored(key), false));
+        for key in 1..=KEYS {
+            store.upsert(key, &stored(key), false);
+        }
         store.compact();
-        (1..=KEYS).for_each(|key| store.expect(key, number(key)));
+        for key in 1..=KEYS {
+            store.expect(key, number(key));
+        }
         store.settle();
     });
 }
@@ -187,13 +193,23 @@ fn compaction_keeps_what_lives() {
 #[test]
 fn what_was_deleted_stays_deleted_through_compaction_until_it_is_inserted_anew() {
     everywhere(BUDGET, |store| {
-        (1..=KEYS).for_each(|key| store.upsert(key, &stored(key), false));
-        (1..=KEYS).filter(|key| key % 2 == 1).for_each(|key| store.delete(key, true));
+        for key in 1..=KEYS {
+            store.upsert(key, &stored(key), false);
+        }
+        for key in (1..=KEYS).filter(|key| key % 2 == 1) {
+            store.delete(key, true);
+        }
         store.compact();
-        (1..=KEYS).for_each(|key| store.expect(key, if key % 2 == 0 { number(key) } else { None }));
-        (1..=KEYS).filter(|key| key % 2 == 1).for_each(|key| store.upsert(key, &stored(key * 5), false));
+        for key in 1..=KEYS {
+            store.expect(key, if key % 2 == 0 { number(key) } else { None });
+        }
+        for key in (1..=KEYS).filter(|key| key % 2 == 1) {
+            store.upsert(key, &stored(key * 5), false);
+        }
         store.compact();
-        (1..=KEYS).for_each(|key| store.expect(key, number(if key % 2 == 0 { key } else { key * 5 })));
+        for key in 1..=KEYS {
+            store.expect(key, number(if key % 2 == 0 { key } else { key * 5 }));
+        }
         store.settle();
     });
 }
@@ -202,18 +218,24 @@ fn what_was_deleted_stays_deleted_through_compaction_until_it_is_inserted_anew()
 #[test]
 fn read_modify_writes_around_compactions_are_each_applied_once() {
     everywhere(BUDGET, |store| {
-        (1..=KEYS).for_each(|key| store.add(key, 5, false));
+        for key in 1..=KEYS {
+            store.add(key, 5, false);
+        }
         let times = |n: u64| shuffled((1..=KEYS).flat_map(|key| (0..n).map(move |_| key)).collect(), n);
         for key in times(4) {
             store.add(key, 1, true);
         }
         store.compact();
-        (1..=KEYS).for_each(|key| store.expect(key, number(9)));
+        for key in 1..=KEYS {
+            store.expect(key, number(9));
+        }
         for key in times(8) {
             store.add(key, 1_u64.wrapping_neg(), true);
         }
         store.compact();
-        (1..=KEYS).for_each(|key| store.expect(key, number(1)));
+        for key in 1..=KEYS {
+            store.expect(key, number(1));
+        }
         store.settle();
     });
 }
@@ -222,7 +244,9 @@ fn read_modify_writes_around_compactions_are_each_applied_once() {
 #[test]
 fn newer_values_win_over_compacted_ones_and_their_space_comes_back() {
     everywhere(BUDGET, |store| {
-        (1..=KEYS).for_each(|key| store.upsert(key, &stored(key), false));
+        for key in 1..=KEYS {
+            store.upsert(key, &stored(key), false);
+        }
         for round in 2..8 {
             for key in (1..=KEYS).filter(|key| key % 2 == 1) {
                 store.upsert(key, &stored(key * round), true);
@@ -230,7 +254,9 @@ fn newer_values_win_over_compacted_ones_and_their_space_comes_back() {
         }
         store.compact();
         assert!(store.shard.store_counts().segments_removed > 0, "{:?}", store.shard.store_counts());
-        (1..=KEYS).for_each(|key| store.expect(key, number(if key % 2 == 1 { key * 7 } else { key })));
+        for key in 1..=KEYS {
+            store.expect(key, number(if key % 2 == 1 { key * 7 } else { key }));
+        }
         store.settle();
     });
 }
@@ -240,15 +266,23 @@ fn newer_values_win_over_compacted_ones_and_their_space_comes_back() {
 fn compaction_between_checkpoints_loses_nothing_of_either() {
     let disk = Disk(Arc::new(Mutex::new(SimDevice::new(4))));
     let mut store = Store::open(Box::new(disk.clone()), BUDGET);
-    (1..=KEYS).for_each(|key| store.upsert(key, &stored(key), false));
-    (1..=KEYS).filter(|key| key % 3 == 0).for_each(|key| store.delete(key, true));
+    for key in 1..=KEYS {
+        store.upsert(key, &stored(key), false);
+    }
+    for key in (1..=KEYS).filter(|key| key % 3 == 0) {
+        store.delete(key, true);
+    }
     store.settle();
     store.shard.checkpoint_now(1, b"first").unwrap();
     store.compact();
-    (1..=KEYS).filter(|key| key % 3 == 1).for_each(|key| store.add(key, 1000, true));
+    for key in (1..=KEYS).filter(|key| key % 3 == 1) {
+        store.add(key, 1000, true);
+    }
     store.compact();
     store.shard.checkpoint_now(2, b"second").unwrap();
-    (1..=KEYS).for_each(|key| store.upsert(key, b"after the checkpoint", key % 3 != 0));
+    for key in 1..=KEYS {
+        store.upsert(key, b"after the checkpoint", key % 3 != 0);
+    }
     store.compact();
     for (version, added) in [(2, 1000), (1, 0)] {
         let after = Disk(Arc::new(Mutex::new(disk.0.lock().unwrap().crash(version))));
@@ -273,8 +307,12 @@ fn large_records_on_the_device_are_read_and_changed() {
     let value = |key: u64, fill: u8| [key.to_le_bytes().as_slice(), &vec![fill; 992]].concat();
     everywhere(BUDGET, |store| {
         let keys = 2000;
-        (0..keys).for_each(|key| store.upsert(key, &value(key, 1), false));
-        (0..keys).for_each(|key| store.expect(key, Some(value(key, 1))));
+        for key in 0..keys {
+            store.upsert(key, &value(key, 1), false);
+        }
+        for key in 0..keys {
+            store.expect(key, Some(value(key, 1)));
+        }
         for key in shuffled((0..keys).collect(), 3) {
             store.submit(key, Answer::Done { existed: true }, move || {
                 Operation::Rmw(Box::new(move |old| old.unwrap().iter().map(|b| b.wrapping_add(1)).collect()))
@@ -284,7 +322,9 @@ fn large_records_on_the_device_are_read_and_changed() {
             let changed: Vec<u8> = value(key, 1).iter().map(|b| b.wrapping_add(1)).collect();
             store.expect(key, Some(changed));
         }
-        (keys..2 * keys).for_each(|key| store.expect(key, None));
+        for key in keys..2 * keys {
+            store.expect(key, None);
+        }
         store.settle();
         assert!(store.shard.store_counts().pages_read > 100, "{:?}", store.shard.store_counts());
     });
@@ -308,7 +348,9 @@ fn values_grow_and_shrink_by_read_modify_writes() {
                     }))
                 });
             }
-            (0..keys).for_each(|key| store.expect(key, Some(of_length(key, len + (key % 5) as usize))));
+            for key in 0..keys {
+                store.expect(key, Some(of_length(key, len + (key % 5) as usize)));
+            }
         }
         store.settle();
     });
@@ -318,13 +360,17 @@ fn values_grow_and_shrink_by_read_modify_writes() {
 #[test]
 fn a_conditional_insert_changes_nothing_that_is_there() {
     everywhere(BUDGET, |store| {
-        (0..KEYS).filter(|key| key % 4 == 0).for_each(|key| store.upsert(key, &stored(key), false));
+        for key in (0..KEYS).filter(|key| key % 4 == 0) {
+            store.upsert(key, &stored(key), false);
+        }
         for key in 0..KEYS {
             store.submit(key, Answer::Done { existed: key % 4 == 0 }, move || {
                 Operation::Rmw(Box::new(|old| old.map_or_else(|| stored(7), <[u8]>::to_vec)))
             });
         }
-        (0..KEYS).for_each(|key| store.expect(key, number(if key % 4 == 0 { key } else { 7 })));
+        for key in 0..KEYS {
+            store.expect(key, number(if key % 4 == 0 { key } else { 7 }));
+        }
         store.settle();
     });
 }
@@ -571,7 +617,8 @@ fn change(shard: &mut Shard, model: &mut Model, seed: u64, count: u64) {
 const SORTED: TableId = TableId(2);
 
 fn assert_holds(shard: &mut Shard, model: &Model, what: &str) {
-    let (mut records, table) = (Vec::new(), shard.point(TABLE, WIDTH));
+    let mut records = Vec::new();
+    let table = shard.point(TABLE, WIDTH);
     assert_eq!(table.scan(0, usize::MAX, &mut records), None);
     let found: BTreeMap<_, _> = records.iter().map(|r| (table.key(*r).to_vec(), table.value(*r).to_vec())).collect();
     assert_eq!(found.len(), records.len(), "{what}: a key stands there twice");
@@ -584,7 +631,9 @@ fn assert_holds(shard: &mut Shard, model: &Model, what: &str) {
 
 fn open_pages(disk: &Disk, budget_bytes: usize, layout: TableLayout, store: StoreOptions, keep: usize, at: OpenAt) -> Shard {
     // Drain the operations that the previous shard left in flight.
-    (0..200).for_each(|_| disk.0.lock().unwrap().poll(&mut Vec::new()));
+    for _ in 0..200 {
+        disk.0.lock().unwrap().poll(&mut Vec::new());
+    }
     Shard::open(ShardOptions { budget_bytes }, layout, Box::new(disk.clone()), store, keep, at).unwrap().0
 }
 
@@ -598,7 +647,8 @@ const STORE: StoreOptions = StoreOptions { shard: 2, segment_bytes: 32 << 10, ba
 fn each_checkpoint_that_is_kept_of_many_can_be_recovered() {
     let disk = Disk(Arc::new(Mutex::new(SimDevice::new(6))));
     let mut shard = open_pages(&disk, 256 << 10, SMALL, STORE, 5, OpenAt::Newest);
-    let (mut model, mut cuts) = (Model::default(), BTreeMap::new());
+    let mut model = Model::default();
+    let mut cuts = BTreeMap::new();
     for version in 1..=14_u64 {
         change(&mut shard, &mut model, version, if version % 4 == 0 { 0 } else { 500 });
         shard.checkpoint_now(version * 10, &[version as u8]).unwrap();
@@ -626,8 +676,9 @@ fn each_checkpoint_that_is_kept_of_many_can_be_recovered() {
         assert!(matches!(gone.map(drop), Err(CheckpointError::NoSuchVersion { version: 7 })));
     }
 
-    let (mut shard, mut model, mut cuts) =
-        (Shard::new(ShardOptions { budget_bytes: usize::MAX }), Model::default(), BTreeMap::new());
+    let mut shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
+    let mut model = Model::default();
+    let mut cuts = BTreeMap::new();
     let mut checkpoints = Checkpoints::open(SimDevice::new(6), 5).unwrap();
     for version in 1..=14_u64 {
         change(&mut shard, &mut model, version + 100, if version % 4 == 0 { 0 } else { 500 });
@@ -650,10 +701,13 @@ fn each_checkpoint_that_is_kept_of_many_can_be_recovered() {
 /// Checkpoints an in-memory shard, incrementally where possible.
 fn capture(shard: &mut Shard, checkpoints: &mut Checkpoints<SimDevice>, version: u64, model: &Model) {
     let kind = shard.begin_capture(version, checkpoints.base(4)).unwrap();
-    let (mut writer, mut blocks) = (checkpoints.begin(version, 4).unwrap(), Vec::new());
+    let mut writer = checkpoints.begin(version, 4).unwrap();
+    let mut blocks = Vec::new();
     writer.begin_all(kind);
     while shard.capture_slice(2000, &mut blocks) {}
-    blocks.iter().try_for_each(|block| writer.push(block)).unwrap();
+    for block in &blocks {
+        writer.push(block).unwrap();
+    }
     writer.commit((model.0.len() + model.1.len()) as u64, b"").unwrap();
 }
 
@@ -698,7 +752,8 @@ fn a_shard_is_opened_with_other_settings_than_it_was_written_with() {
     ];
     let disk = Disk(Arc::new(Mutex::new(SimDevice::new(8))));
     let mut model = Model::default();
-    let (mut largest, mut refused) = (0, 0);
+    let mut largest = 0;
+    let mut refused = 0;
     for round in 0..30_u64 {
         let layout = layouts[(mix(round) % 5) as usize];
         let budget = Shard::least_budget_bytes(&layout).max(128 << 10) * (1 + (mix(round + 50) % 3) as usize);
@@ -707,8 +762,11 @@ fn a_shard_is_opened_with_other_settings_than_it_was_written_with() {
             batch_bytes: (2 << 10) << (mix(round + 70) % 4),
             ..STORE
         };
-        (0..200).for_each(|_| disk.0.lock().unwrap().poll(&mut Vec::new()));
-        let (options, keep) = (ShardOptions { budget_bytes: budget }, 2 + (round % 3) as usize);
+        for _ in 0..200 {
+            disk.0.lock().unwrap().poll(&mut Vec::new());
+        }
+        let options = ShardOptions { budget_bytes: budget };
+        let keep = 2 + (round % 3) as usize;
         let mut shard = match Shard::open(options, layout, Box::new(disk.clone()), store, keep, OpenAt::Newest) {
             Ok((shard, _)) => shard,
             // Pages may be larger than the existing ones, not smaller.
@@ -746,7 +804,9 @@ fn records_longer_than_a_page_are_kept_like_others() {
         store.shard.checkpoint_now(round + 1, b"").unwrap();
     }
     drop(store);
-    (0..200).for_each(|_| disk.0.lock().unwrap().poll(&mut Vec::new()));
+    for _ in 0..200 {
+        disk.0.lock().unwrap().poll(&mut Vec::new());
+    }
     let mut store = Store::open(Box::new(disk), 2 << 20);
     for key in 0..120 {
         store.expect(key, Some(value(key, 3)));
@@ -806,7 +866,9 @@ fn a_scan_in_steps_sees_each_key_that_stays_once_while_others_come_and_go() {
     for key in 0..3000_u64 {
         table.put(mix(key), &key.to_le_bytes(), &stored(key));
     }
-    let (mut cursor, mut seen, mut step) = (Some(0), BTreeMap::new(), 0_u64);
+    let mut cursor = Some(0);
+    let mut seen = BTreeMap::new();
+    let mut step = 0_u64;
     while let Some(at) = cursor {
         let mut found = Vec::new();
         cursor = table.scan(at, 17, &mut found);

@@ -23,7 +23,8 @@ pub(super) fn with_file(path: &Path, mut command_line: Vec<OsString>) -> Result<
     }
     let text = text_of(bytes).map_err(|_| invalid("it is not a text file in UTF-8 or UTF-16"))?;
     let document: DocumentMut = text.parse().map_err(|error: toml_edit::TomlError| invalid(&error.to_string()))?;
-    let (serve, mut flags) = (ServeArgs::augment_args(clap::Command::new("serve")), Vec::new());
+    let serve = ServeArgs::augment_args(clap::Command::new("serve"));
+    let mut flags = Vec::new();
     for (key, item) in document.iter() {
         let name = key.replace('_', "-");
         let Some(flag) = serve.get_arguments().find(|flag| flag.get_long() == Some(&name) && name != "config") else {

@@ -149,7 +149,9 @@ impl Console {
                 );
                 let of_operator = Vec::from_iter(plan_check::refused_by_operator(&file));
                 let notes = [of_operator, plan.notes.clone(), plan.changed_meanings(), of_storage].concat();
-                plan_check::notes(&notes, &file).iter().for_each(|note| self.info(note));
+                for note in &plan_check::notes(&notes, &file) {
+                    self.info(note);
+                }
                 let count = |is: fn(&Role) -> bool| plan.graph.nodes.iter().filter(|node| is(&node.role)).count();
                 let sources = counted(count(|role| matches!(role, Role::Source(_))) as u64, "source");
                 let sinks = counted(count(|role| matches!(role, Role::Sink(_))) as u64, "sink");

@@ -214,7 +214,9 @@ fn kv_answer(report: &KvReport) -> Findings {
         report.value_bytes
     );
     let mut sessions = TextTable::new(["session", "last serial"]).numeric([0, 1]);
-    report.sessions.iter().for_each(|s| sessions.row([s.session.to_string(), s.serial.to_string()]));
+    for s in &report.sessions {
+        sessions.row([s.session.to_string(), s.serial.to_string()]);
+    }
     if !sessions.is_empty() {
         text += &sessions.plain();
     }
@@ -280,14 +282,18 @@ fn segments_answer(report: &SegmentsReport) -> Findings {
         let _infallible =
             writeln!(text, "{} commits, the latest in epoch {}, watermark {watermark}", report.commits, commit.epoch);
         let mut offsets = TextTable::new(["source", "partition", "offset"]).numeric([0]);
-        commit.offsets.iter().for_each(|(s, p, o)| offsets.row([s.to_string(), p.clone(), o.clone()]));
+        for (s, p, o) in &commit.offsets {
+            offsets.row([s.to_string(), p.clone(), o.clone()]);
+        }
         if !offsets.is_empty() {
             text += &offsets.plain();
         }
     }
     if !report.iterators.is_empty() {
         let mut iterators = TextTable::new(["iterator", "position"]).numeric([1]);
-        report.iterators.iter().for_each(|(name, at)| iterators.row([name.clone(), at.to_string()]));
+        for (name, at) in &report.iterators {
+            iterators.row([name.clone(), at.to_string()]);
+        }
         text.push('\n');
         text += &iterators.plain();
     }
@@ -337,7 +343,9 @@ fn manifest_answer(r: &CheckpointReport) -> Findings {
     let mut text = head(r);
     if !r.largest_vnodes.is_empty() {
         let mut table = TextTable::new(["largest vnodes", "bytes"]).numeric([0, 1]);
-        r.largest_vnodes.iter().for_each(|(vnode, bytes)| table.row([vnode.to_string(), bytes.to_string()]));
+        for (vnode, bytes) in &r.largest_vnodes {
+            table.row([vnode.to_string(), bytes.to_string()]);
+        }
         text.push('\n');
         text += &table.plain();
     }

@@ -232,8 +232,11 @@ impl<'p> Survey<'p> {
         Ok(match &self.chosen {
             None => title + &self.overview(),
             Some((node, _)) if self.is_source(*node) => {
-                let (mut table, entries) = (TextTable::new(["core", "position"]).numeric([0]), &self.nodes[*node].position);
-                entries.iter().take(self.rows_max).for_each(|(core, entry)| table.row([core.to_string(), flattened(entry)]));
+                let mut table = TextTable::new(["core", "position"]).numeric([0]);
+                let entries = &self.nodes[*node].position;
+                for (core, entry) in entries.iter().take(self.rows_max) {
+                    table.row([core.to_string(), flattened(entry)]);
+                }
                 format!("{title}{}({} of {})\n", table.plain(), table.len(), counted(entries.len() as u64, "row"))
             }
             Some((_, rows)) => title + &rows.text(is_terminal)?,
@@ -244,7 +247,8 @@ impl<'p> Survey<'p> {
         let mut operators = TextTable::new(["operator", "id", "records", "size", "watermark"]).numeric([2, 3]);
         let mut sources = TextTable::new(["source", "id", "watermark", "position"]);
         for (at, node) in self.listed() {
-            let (name, id) = (self.name(at).to_owned(), node.id.clone().unwrap_or_default());
+            let name = self.name(at).to_owned();
+            let id = node.id.clone().unwrap_or_default();
             let watermark = node.watermark_us.filter(|us| *us != i64::MIN).map_or_else(|| "none".to_owned(), timestamp);
             if self.is_source(at) {
                 sources.row([name, id, watermark, in_short(&node.position)]);
@@ -263,7 +267,8 @@ impl<'p> Survey<'p> {
             if self.is_source(at) {
                 object["position"] = node.position.iter().map(|(core, entry)| json!({"core": core, "entry": entry})).collect();
             } else {
-                (object["records"], object["bytes"]) = (node.records.into(), node.bytes.into());
+                object["records"] = node.records.into();
+                object["bytes"] = node.bytes.into();
             }
             object
         };

@@ -86,7 +86,8 @@ impl StoredRows {
             );
             return Err(Diagnostic::new(Code::InvalidConfig, message).hint("give --key once for each of the first columns"));
         }
-        let (mut rows, mut text): (Vec<u32>, _) = ((0..batch.num_rows() as u32).collect(), String::new());
+        let mut rows: Vec<u32> = (0..batch.num_rows() as u32).collect();
+        let mut text = String::new();
         for ((value, column), formatter) in self.key.iter().zip(batch.columns()).zip(formatters(batch)?) {
             let wanted = as_shown(value, column)?;
             rows.retain(|row| {
@@ -125,11 +126,14 @@ impl StoredRows {
         let mut tables = Vec::new();
         for part in self.parts.iter().filter(|part| part.found > 0) {
             let rows = self.rows(part)?;
-            let (schema, formatters) = (rows.schema(), formatters(&rows)?);
+            let schema = rows.schema();
+            let formatters = formatters(&rows)?;
             let numeric = (0..rows.num_columns()).filter(|at| schema.field(*at).data_type().is_numeric());
             let table = TextTable::new(schema.fields().iter().map(|field| field.name().as_str())).numeric(numeric);
             let mut table = if is_terminal { table.for_terminal() } else { table };
-            (0..rows.num_rows()).for_each(|row| table.row(formatters.iter().map(|column| column.value(row).to_string())));
+            for row in 0..rows.num_rows() {
+                table.row(formatters.iter().map(|column| column.value(row).to_string()));
+            }
             let count = match counted(part.found, "row") {
                 all if part.found == part.shown as u64 => all,
                 all => format!("{} of {all}; use --key or --rows for others", grouped(part.shown as u64)),

@@ -67,7 +67,8 @@ pub(crate) fn check_takeover(plan: &JobPlan, file: &JobFile) -> Result<(), Diagn
 
 /// The warning for a job that asks for more copies than it has workers.
 pub(crate) fn too_many_copies(file: &JobFile) -> Option<Diagnostic> {
-    let (copies, workers) = (file.copies, file.replicas);
+    let copies = file.copies;
+    let workers = file.replicas;
     (copies > workers).then(|| {
         let message =
             format!("spec.storage.copies is {copies}, but spec.replicas is {workers}, and each worker keeps one copy at most");

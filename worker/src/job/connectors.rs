@@ -60,7 +60,8 @@ pub(crate) struct Waits(BTreeMap<String, BTreeSet<String>>);
 
 impl Waits {
     pub fn changes(&mut self, now: &[ConnectorReport]) -> Vec<String> {
-        let (mut lines, mut waiting) = (Vec::new(), BTreeSet::new());
+        let mut lines = Vec::new();
+        let mut waiting = BTreeSet::new();
         for (kind, name, status) in now {
             let Some(what) = &status.waits_for else { continue };
             let who = format!("{} `{name}`", kind_name(*kind));

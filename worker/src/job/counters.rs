@@ -29,9 +29,13 @@ pub(crate) fn carry(now: &mut JobProgress, earlier: &JobProgress) {
 
 /// The last counts of a run whose state is freed.
 pub(crate) fn without_state(mut progress: JobProgress) -> JobProgress {
-    progress.cores.iter_mut().for_each(|core| core.state_bytes = 0);
+    for core in &mut progress.cores {
+        core.state_bytes = 0;
+    }
     for node in &mut progress.nodes {
-        (node.state_bytes, node.queued_bytes, node.outbound_bytes) = (0, 0, 0);
+        node.state_bytes = 0;
+        node.queued_bytes = 0;
+        node.outbound_bytes = 0;
     }
     progress
 }
@@ -64,7 +68,8 @@ mod tests {
     fn counters_add_up_and_gauges_are_current() {
         let mut now = progress(7);
         carry(&mut now, &progress(3));
-        let (node, core) = (&now.nodes[0], &now.cores[0]);
+        let node = &now.nodes[0];
+        let core = &now.cores[0];
         assert_eq!([node.rows_in, node.rejected[0].1, core.busy.as_secs(), now.epoch.0, now.elapsed.as_secs()], [10; 5]);
         assert_eq!([node.state_bytes, core.state_bytes, node.watermark.0 as u64], [7; 3]);
     }

@@ -177,7 +177,8 @@ impl JobFile {
             }
         };
         let spec = manifest.job.spec;
-        let (mut names, mut texts) = (Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut texts = Vec::new();
         for (at, text) in spec.sql_include.iter().zip(manifest.included).filter(|_| !is_joined(&sql)) {
             let found = match text {
                 Some(text) => SourceText { name: format!("{}/{}", at.name, at.key), text },
@@ -186,11 +187,13 @@ impl JobFile {
             names.push(found.name);
             texts.push((at, found.text));
         }
-        let (sql, mut names) = (include::join(texts, &sql), names.into_iter());
+        let sql = include::join(texts, &sql);
+        let mut names = names.into_iter();
         let (included, own_start) = include::split(&sql);
         let included =
             included.into_iter().map(|(name, range)| (names.next().unwrap_or_else(|| name.to_owned()), range)).collect();
-        let (folders, allows_checkpoints) = (Some(PodFolders::of(&spec)), spec.allows_checkpoints());
+        let folders = Some(PodFolders::of(&spec));
+        let allows_checkpoints = spec.allows_checkpoints();
         let chooses_checkpoints = spec.storage.as_ref().is_some_and(|storage| storage.checkpoints.is_some());
         let copies = spec.copies() as usize;
         let operator_refusal = validation::invalid(&spec);
@@ -260,7 +263,8 @@ impl JobFile {
     fn offset(&self, at: usize) -> usize {
         let at = at.min(self.sql.len()).saturating_sub(self.own_start);
         let SqlLines::Block { in_sql, in_file } = &self.lines else { return at };
-        let (line, end) = (in_sql.partition_point(|start| *start <= at) - 1, self.source.text.len());
+        let line = in_sql.partition_point(|start| *start <= at) - 1;
+        let end = self.source.text.len();
         in_file.get(line).map_or(end, |start| (start + at - in_sql[line]).min(end))
     }
 }

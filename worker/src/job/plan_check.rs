@@ -57,7 +57,8 @@ fn check_file(
     given: &Given,
     previous: Result<Option<Previous>, Diagnostics>,
 ) -> Result<PlanCheckReply, Vec<Problem>> {
-    let (workers, cores) = (file.replicas, planned_cores(file));
+    let workers = file.replicas;
+    let cores = planned_cores(file);
     let compare = |plan: &JobPlan| match &previous {
         Ok(previous) => state_diff::compare(file, given, plan, previous.as_ref()?),
         Err(errors) => Some(state_diff::unreadable(errors)),
@@ -84,7 +85,9 @@ fn check_file(
     let mut reply = PlanCheckReply::new(true, env!("CARGO_PKG_VERSION"));
     reply.plan_hash = Some(plan_hash(&plan, file));
     reply.warnings = bounded(warnings.iter().map(|one| problem(one, Some(file))), warnings.len());
-    (reply.state, reply.checkpoint_format, reply.has_checkpoints) = (state, Some(CHECKPOINT_FORMAT), Some(directory.is_some()));
+    reply.state = state;
+    reply.checkpoint_format = Some(CHECKPOINT_FORMAT);
+    reply.has_checkpoints = Some(directory.is_some());
     Ok(reply)
 }
 
@@ -318,7 +321,8 @@ mod tests {
             assert!(checked.valid && checked.checkpoint_format == Some(4), "{checked:?}");
             (checked.has_checkpoints.unwrap(), checked.warnings.into_iter().map(|one| one.code).collect::<Vec<_>>().join(" "))
         };
-        let (print, storage) = ("WITH (connector = 'print')", json!({"storage": {"size": "1Gi"}}));
+        let print = "WITH (connector = 'print')";
+        let storage = json!({"storage": {"size": "1Gi"}});
         let directory = |directory: &str| json!({"config": {"checkpoint.directory": directory}});
         assert_eq!(check(print, json!({})), (false, String::new()));
         assert_eq!(check(print, storage.clone()), (true, String::new()));
@@ -400,7 +404,8 @@ mod tests {
         };
         let total = "SELECT k, sum(v) FROM t GROUP BY k";
         let diff = |query: &str, spec: serde_json::Value, plan_version: Option<u32>| {
-            let (mut request, mut previous) = (PlanCheckRequest::new(job(query, spec)), PreviousJob::new(job(total, json!({}))));
+            let mut request = PlanCheckRequest::new(job(query, spec));
+            let mut previous = PreviousJob::new(job(total, json!({})));
             previous.plan_version = plan_version;
             request.previous = Some(previous);
             check_request(&request).state

@@ -41,7 +41,9 @@ pub(crate) fn filled_by_state(cores: &[CoreProgress], held_bytes: u64, available
     let state_bytes: u64 = cores.iter().map(|core| core.state_bytes).sum();
     let spills = cores.iter().any(|core| core.state_io.is_some());
     (!spills && held_bytes >= available_bytes / 100 * HELD_PERCENT_MAX && state_bytes >= available_bytes / 4).then(|| {
-        let (held, available, state) = (bytes(held_bytes), bytes(available_bytes), bytes(state_bytes));
+        let held = bytes(held_bytes);
+        let available = bytes(available_bytes);
+        let state = bytes(state_bytes);
         Diagnostic::new(
             Code::MemoryExceeded,
             format!("the worker holds {held} of its {available} of memory, {state} of it for state"),

@@ -106,7 +106,9 @@ impl Starting<'_> {
             } else if from != to {
                 console.info(&format!("changing maxParallelism from {} to {}", from.max_parallelism, to.max_parallelism));
             }
-            restore.changes.iter().for_each(|change| console.info(change));
+            for change in &restore.changes {
+                console.info(change);
+            }
             // What a changed table means for its operators is no news.
             let is_told = |one: &&OperatorVerdict| match one.verdict {
                 Verdict::Keep => false,

@@ -99,7 +99,8 @@ fn timeline(
     console: &Console,
     problems: &mut Vec<Diagnostic>,
 ) -> (Timeline, TableRows) {
-    let (mut timeline, mut tables) = (Timeline::new(case.start_us), TableRows::new());
+    let mut timeline = Timeline::new(case.start_us);
+    let mut tables = TableRows::new();
     let mut sources: Vec<Source<'_>> = job.inputs().map(Source::new).collect();
     let names: Vec<String> = sources.iter().map(|source| source.table.name.clone()).collect();
     let mut rows = 0;
@@ -127,7 +128,9 @@ fn timeline(
                         rows += steps.iter().map(|step| step.rows.num_rows()).sum::<usize>();
                         tables.entry(names[at].clone()).or_default().extend(steps.iter().cloned());
                         if !sources[at].is_lookup {
-                            steps.into_iter().for_each(|step| timeline.give(&names[at], step));
+                            for step in steps {
+                                timeline.give(&names[at], step);
+                            }
                         }
                     }
                     Err(found) => problems.extend(found),

@@ -75,7 +75,9 @@ pub(super) fn run(job: &TestedJob, mut plan: JobPlan, timeline: &Timeline, cores
         start_us: Some(timeline.start_us()),
         ..JobOptions::default()
     };
-    plan.views.values().for_each(|view| view.start(cores));
+    for view in plan.views.values() {
+        view.start(cores);
+    }
     let started = Instant::now();
     let running = Job::start(plan.graph, options);
     let mut pause = Duration::from_micros(50);

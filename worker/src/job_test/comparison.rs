@@ -61,11 +61,14 @@ impl Rule<'_> {
         for (at, row) in came.iter().enumerate() {
             alike.entry((row.kind, self.exact(row))).or_default().came.push(at);
         }
-        let (mut missing, mut extra) = (Vec::new(), Vec::new());
+        let mut missing = Vec::new();
+        let mut extra = Vec::new();
         for rows in alike.values() {
             let mut partners: HashMap<usize, usize> = HashMap::new();
             let mut equal: HashMap<&[String], Vec<usize>> = HashMap::new();
-            rows.came.iter().rev().for_each(|at| equal.entry(&came[*at].cells).or_default().push(*at));
+            for at in rows.came.iter().rev() {
+                equal.entry(&came[*at].cells).or_default().push(*at);
+            }
             let mut left = Vec::new();
             for at in &rows.wanted {
                 if let Some(other) = equal.get_mut(wanted[*at].cells.as_slice()).and_then(Vec::pop) {
@@ -178,7 +181,8 @@ fn paired(wanted: &[SinkRow], came: &[SinkRow], missing: Vec<usize>, mut extra: 
     let mut differences = Vec::with_capacity(missing.len() + extra.len());
     for at in missing {
         let alike = |other: usize| {
-            let (row, other) = (&wanted[at], &came[other]);
+            let row = &wanted[at];
+            let other = &came[other];
             let same = row.cells.iter().zip(&other.cells).filter(|(a, b)| a == b).count();
             (row.kind == other.kind && same > 0 && 2 * same >= row.cells.len()).then_some(same)
         };
@@ -218,7 +222,8 @@ mod tests {
 
     #[test]
     fn rows_are_a_bag_unless_order_is_asked_for() {
-        let (wanted, came) = ([(0, "1 0.5"), (0, "1 0.5"), (0, "2 1.0")], [(1, "2 1.0"), (2, "1 0.5"), (3, "1 0.5")]);
+        let wanted = [(0, "1 0.5"), (0, "1 0.5"), (0, "2 1.0")];
+        let came = [(1, "2 1.0"), (2, "1 0.5"), (3, "1 0.5")];
         assert!(compare(&wanted, &came, 0.0, false).is_equal());
         assert!(compare(&wanted, &came, 0.0, true).is_out_of_order);
         let at_once = [(1, "2 1.0"), (1, "1 0.5"), (1, "1 0.5")];

@@ -32,7 +32,8 @@ impl Differences<'_> {
         }
         let differences = &self.comparison.differences;
         let count = |is: fn(&Difference) -> bool| differences.iter().filter(|one| is(one)).count();
-        let (missing, extra) = (count(|d| matches!(d, Difference::Missing(_))), count(|d| matches!(d, Difference::Extra(_))));
+        let missing = count(|d| matches!(d, Difference::Missing(_)));
+        let extra = count(|d| matches!(d, Difference::Extra(_)));
         let changed = differences.len() - missing - extra;
         let told = [(missing, "missing"), (extra, "unexpected"), (changed, "changed (expected -> actual)")];
         let told: Vec<_> =

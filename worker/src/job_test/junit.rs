@@ -47,7 +47,9 @@ fn seconds(time: Duration) -> String {
 fn write_suite(writer: &mut Writer<Vec<u8>>, suite: &Suite) -> io::Result<()> {
     let file = valid(&suite.file);
     let time = seconds(suite.outcomes.iter().map(|one| one.elapsed).sum());
-    let (tests, failures, errors) = (tests(suite).to_string(), failures(suite).to_string(), errors(suite).to_string());
+    let tests = tests(suite).to_string();
+    let failures = failures(suite).to_string();
+    let errors = errors(suite).to_string();
     writer
         .create_element("testsuite")
         .with_attributes([
@@ -58,7 +60,9 @@ fn write_suite(writer: &mut Writer<Vec<u8>>, suite: &Suite) -> io::Result<()> {
             ("time", time.as_str()),
         ])
         .write_inner_content(|writer| {
-            suite.outcomes.iter().try_for_each(|outcome| write_case(writer, &file, outcome))?;
+            for outcome in &suite.outcomes {
+                write_case(writer, &file, outcome)?;
+            }
             let Some(error) = &suite.error else { return Ok(()) };
             writer
                 .create_element("testcase")
@@ -70,7 +74,8 @@ fn write_suite(writer: &mut Writer<Vec<u8>>, suite: &Suite) -> io::Result<()> {
 }
 
 fn write_case(writer: &mut Writer<Vec<u8>>, file: &str, outcome: &Outcome) -> io::Result<()> {
-    let (name, time) = (valid(&outcome.name).replace(['\n', '\r', '\t'], " "), seconds(outcome.elapsed));
+    let name = valid(&outcome.name).replace(['\n', '\r', '\t'], " ");
+    let time = seconds(outcome.elapsed);
     let case = writer.create_element("testcase").with_attributes([
         ("name", name.as_str()),
         ("classname", file),
@@ -120,7 +125,8 @@ mod tests {
         let text = String::from_utf8(document(&suites, Duration::from_secs(1)).unwrap()).unwrap();
         assert!(text.contains(r#"tests="3" failures="1" errors="1" time="1.000""#), "{text}");
         let mut reader = Reader::from_str(&text);
-        let (mut names, mut texts) = (Vec::new(), String::new());
+        let mut names = Vec::new();
+        let mut texts = String::new();
         loop {
             match reader.read_event().unwrap() {
                 Event::Start(element) | Event::Empty(element) => {

@@ -158,7 +158,8 @@ impl Tester<'_> {
         }
         let folder = path.parent().map(Path::to_path_buf).unwrap_or_default();
         // Validate all cases first, so that all errors are reported together.
-        let (mut cases, mut errors) = (Vec::new(), Vec::new());
+        let mut cases = Vec::new();
+        let mut errors = Vec::new();
         for case in &file.cases {
             match Bound::new(case, &job, &folder, self.console) {
                 Ok(bound) => cases.push((case, bound)),
@@ -207,7 +208,8 @@ impl Tester<'_> {
                 }
                 verdict.count("late", case.late.as_ref(), ran.late);
                 verdict.count("rejected", case.rejected.as_ref(), ran.rejected);
-                (verdict.late, verdict.rejected) = (ran.late, ran.rejected);
+                verdict.late = ran.late;
+                verdict.rejected = ran.rejected;
             }
         }
         if self.arguments.update && verdict.edits_shared_text(text) {
@@ -269,7 +271,8 @@ impl Verdict {
             if comparison.is_equal() {
                 continue;
             }
-            let (sink, columns) = (bound.sink.as_str(), &bound.columns);
+            let sink = bound.sink.as_str();
+            let columns = &bound.columns;
             let differences = Differences { sink, columns, wanted: &bound.rows, came: &came, comparison: &comparison };
             self.failures.push(differences.render(is_terminal));
             match &wanted.rows {

@@ -101,7 +101,10 @@ impl Written {
             let (count, moment) = rows.entry(row.cells).or_default();
             match row.kind {
                 Some(RowKind::UpdateBefore | RowKind::Delete) => *count -= 1,
-                _ => (*count, *moment) = (*count + 1, row.moment),
+                _ => {
+                    *count += 1;
+                    *moment = row.moment;
+                }
             }
         }
         let mut last = Vec::new();

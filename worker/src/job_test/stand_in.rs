@@ -61,7 +61,8 @@ impl PlannedSource for StandIn {
     }
 
     fn open(&self, _init: CoreInit) -> Result<Box<dyn SourceReader>> {
-        let (rows, rejected) = (self.rows()?, self.given.iter().flat_map(|given| given.rejected.clone()).collect());
+        let rows = self.rows()?;
+        let rejected = self.given.iter().flat_map(|given| given.rejected.clone()).collect();
         let weights = Weights::Ones(rows.num_rows());
         Ok(Box::new(AllRows(Some(SourceBatch { split: SplitId(0), rows, weights, rejected }))))
     }
@@ -98,7 +99,8 @@ impl KeyedRows {
         let own: Vec<ArrayRef> = self.key.iter().map(|column| self.rows.column(*column).clone()).collect();
         let keys = keys.columns().iter().zip(&own).map(|(key, own)| cast(key, own.data_type())).collect::<Result<Vec<_>, _>>()?;
         let converter = RowConverter::new(own.iter().map(|column| SortField::new(column.data_type().clone())).collect())?;
-        let (own, keys) = (converter.convert_columns(&own)?, converter.convert_columns(&keys)?);
+        let own = converter.convert_columns(&own)?;
+        let keys = converter.convert_columns(&keys)?;
         let keys: HashSet<_> = keys.iter().collect();
         filter_record_batch(&self.rows, &own.iter().map(|row| Some(keys.contains(&row))).collect::<BooleanArray>())
     }

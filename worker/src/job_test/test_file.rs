@@ -178,7 +178,9 @@ impl Case {
         let mut given = Vec::new();
         match fields.get("given") {
             Some(node) if node.items().is_some() => {
-                node.items().into_iter().flatten().for_each(|step| steps(step, true, &mut given, problems));
+                for step in node.items().into_iter().flatten() {
+                    steps(step, true, &mut given, problems);
+                }
             }
             Some(node) => steps(node, false, &mut given, problems),
             None => {}
@@ -199,7 +201,8 @@ impl Case {
             let rows = fields.parsed(key, "a number of rows", problems, |text| text.parse().ok())?;
             Some(Count { rows, span })
         };
-        let (late, rejected) = (count("late"), count("rejected"));
+        let late = count("late");
+        let rejected = count("rejected");
         let fails = fields.parsed("fails", "the code of an error, such as TR-2002", problems, |text| {
             Code::ALL.iter().copied().find(|code| code.to_string().eq_ignore_ascii_case(text))
         });
@@ -281,7 +284,8 @@ impl Rows {
     }
 
     fn in_fields(fields: &mut Fields<'_>, node: &Node, problems: &mut Vec<Diagnostic>) -> Result<Self, Diagnostic> {
-        let (rows, file) = (fields.get("rows"), fields.get("file"));
+        let rows = fields.get("rows");
+        let file = fields.get("file");
         let format = fields.parsed("format", "the name of a format", problems, |text| Some(text.to_owned()));
         let options = fields.get("options");
         match (rows, file) {

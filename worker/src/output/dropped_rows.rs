@@ -69,7 +69,8 @@ impl LeftOut {
                     .iter()
                     .map(|(code, rows)| json!({"code": code.to_string(), "rows": rows, "example": node.example(*code)}))
                     .collect();
-                let (rows, rows_in) = (node.rows(), node.rows_in);
+                let rows = node.rows();
+                let rows_in = node.rows_in;
                 let line = json!({"level": "warn", "event": "left_out", "name": node.name, "rows": rows, "rows_in": rows_in, "causes": causes});
                 format!("{line}\n")
             }
@@ -79,7 +80,8 @@ impl LeftOut {
 }
 
 fn text(node: &NodeDrops) -> String {
-    let (dropped, all) = (grouped(node.rows()), grouped(node.rows_in));
+    let dropped = grouped(node.rows());
+    let all = grouped(node.rows_in);
     let mut text = format!("warning: {} dropped most of its input ({dropped} of {all} rows)\n", node.name);
     for (code, rows) in &node.causes {
         text.push_str(&format!("  {} with {code} {}\n", grouped(*rows), code.title()));
@@ -109,7 +111,9 @@ mod tests {
         };
         let mut node = NodeProgress::new(NodeId(0), "bids", NodeKind::Source);
         node.rejected = if rejected > 0 { vec![(Code::FieldType, rejected)] } else { vec![] };
-        (node.rows_in, node.late_rows, node.last_rejected) = (rows_in, late_rows, vec![example]);
+        node.rows_in = rows_in;
+        node.late_rows = late_rows;
+        node.last_rejected = vec![example];
         JobProgress { nodes: vec![node], cores: vec![], epoch: Epoch(1), elapsed: Duration::ZERO, finished: true }
     }
 

@@ -114,7 +114,9 @@ mod tests {
             tracing::error!(target: "tiderace_storage_core::log", "not shown");
             tracing::error!(target: "openraft", "not shown");
             assert_eq!(events.take(), ["warning: cannot log in with SECRET 'db' (partition=3)"]);
-            (0..QUEUED_MAX + 2).for_each(|_| tracing::info!(target: "tiderace_postgres", "reconnected"));
+            for _ in 0..QUEUED_MAX + 2 {
+                tracing::info!(target: "tiderace_postgres", "reconnected");
+            }
             assert_eq!(events.take()[QUEUED_MAX - 1..], ["reconnected", "… and 2 more messages from connectors"]);
         });
     }

@@ -31,8 +31,11 @@ impl Excerpt {
         let line_start = |offset: usize| source[..offset].rfind('\n').map_or(0, |at| at + 1);
         let own_start = line_start(span.start);
         let mut offset = own_start.checked_sub(1).map_or(0, line_start);
-        let (first_line, column) = (source[..offset].matches('\n').count(), source[own_start..span.start].chars().count());
-        let (mut text, mut start, mut end) = (String::new(), 0, 0);
+        let first_line = source[..offset].matches('\n').count();
+        let column = source[own_start..span.start].chars().count();
+        let mut text = String::new();
+        let mut start = 0;
+        let mut end = 0;
         for line in source[offset..].split_inclusive('\n').take(SPAN_LINES_MAX) {
             let content = line.strip_suffix('\n').unwrap_or(line);
             let is_long = content.chars().nth(LINE_CHARS_MAX).is_some();
@@ -68,7 +71,8 @@ impl SourceCode for Excerpt {
         let found = self.text.read_span(span, lines_before, lines_after)?;
         // The position in the report's header is read without context.
         let column = if lines_before == 0 { self.column } else { found.column() };
-        let (name, line) = (self.name.clone(), self.first_line + found.line());
+        let name = self.name.clone();
+        let line = self.first_line + found.line();
         Ok(Box::new(MietteSpanContents::new_named(name, found.data(), *found.span(), line, column, found.line_count())))
     }
 }

@@ -56,7 +56,9 @@ impl Layout {
         }
         // Take columns alternately from the start and the end.
         let mut columns = narrowed(CELL_WIDTH_WITH_GAP);
-        let (mut first, mut last, mut used) = (0, columns.len(), 1 + SEPARATOR.len());
+        let mut first = 0;
+        let mut last = columns.len();
+        let mut used = 1 + SEPARATOR.len();
         while first < last {
             let next = if first <= columns.len() - last { first } else { last - 1 };
             used += space(&columns[next]);
@@ -67,7 +69,9 @@ impl Layout {
         }
         let gap = (last < columns.len()).then_some(first);
         columns.drain(first..last);
-        columns.iter_mut().for_each(|column| column.width = column.width.min(screen));
+        for column in &mut columns {
+            column.width = column.width.min(screen);
+        }
         Self { columns, gap, truncates: true }
     }
 

@@ -162,8 +162,10 @@ fn draw(plan: &Plan) -> String {
         let count = node.inputs.len();
         for (at, input) in node.inputs.iter().enumerate() {
             let from = &boxes[input.from];
-            let (x1, y1) = (from.x + from.width / 2, from.y + from.height);
-            let (x2, y2) = (to.x + to.width * (at + 1) / (count + 1), to.y);
+            let x1 = from.x + from.width / 2;
+            let y1 = from.y + from.height;
+            let x2 = to.x + to.width * (at + 1) / (count + 1);
+            let y2 = to.y;
             let middle = usize::midpoint(y1, y2);
             let is_local = input.exchange == "local";
             let class = if is_local { "" } else { " class=\"exchange\"" };
@@ -229,7 +231,8 @@ fn arrange(plan: &Plan) -> Vec<NodeBox> {
         }
         let longest = lines.iter().map(|line| line.chars().count()).max().unwrap_or(0);
         let place = &mut boxes[node.id];
-        (place.width, place.height) = (longest * CHARACTER + 2 * PADDING + 8, lines.len() * LINE + 2 * PADDING);
+        place.width = longest * CHARACTER + 2 * PADDING + 8;
+        place.height = lines.len() * LINE + 2 * PADDING;
         place.lines = lines;
     }
     let row_width = |row: &[usize], boxes: &[NodeBox]| row.iter().map(|id| boxes[*id].width + GAP_X).sum::<usize>();
@@ -245,7 +248,8 @@ fn arrange(plan: &Plan) -> Vec<NodeBox> {
         let mut x = GAP_X + (widest - row_width(row, &boxes)) / 2;
         let height = row.iter().map(|id| boxes[*id].height).max().unwrap_or(0);
         for id in row.iter() {
-            (boxes[*id].x, boxes[*id].y) = (x, y);
+            boxes[*id].x = x;
+            boxes[*id].y = y;
             x += boxes[*id].width + GAP_X;
         }
         y += height + GAP_Y;

@@ -52,7 +52,8 @@ impl ResultTable {
     /// The table and the number of its rows. On a terminal, long cells are cut.
     pub fn render(&self, is_terminal: bool) -> Result<String> {
         let rows = with_interval_texts(&self.rows).map_err(Diagnostic::internal)?;
-        let (schema, formatters) = (rows.schema(), formatters(&rows)?);
+        let schema = rows.schema();
+        let formatters = formatters(&rows)?;
         let numeric = schema.fields().iter().enumerate().filter(|(_, f)| f.data_type().is_numeric()).map(|(i, _)| i);
         let mut table = TextTable::new(schema.fields().iter().map(|f| f.name().as_str())).numeric(numeric);
         if is_terminal {

@@ -113,7 +113,9 @@ mod tests {
     fn one_huge_cell_does_not_widen_thousands_of_lines() {
         let mut table = TextTable::new(["a", "b"]);
         table.row(["x".repeat(100_000), "1".to_owned()]);
-        (0..1000).for_each(|_| table.row(["y", "2"]));
+        for _ in 0..1000 {
+            table.row(["y", "2"]);
+        }
         let text = table.with_rule();
         assert!(text.len() < 2 << 20 && text.contains(&"x".repeat(100_000)));
     }

@@ -108,8 +108,12 @@ impl<'c> Asker<'c> {
             if let Some(signal) = self.interrupt.signal() {
                 return Asked::Refused(Exit::Interrupted(signal));
             }
-            self.session.take_notes().iter().for_each(|note| self.console.info(note));
-            self.events.take().iter().for_each(|note| self.console.info(note));
+            for note in &self.session.take_notes() {
+                self.console.info(note);
+            }
+            for note in &self.events.take() {
+                self.console.info(note);
+            }
             report_skipped(self.console, &reading);
             match outcome {
                 Ok(true) => {}

@@ -44,7 +44,9 @@ impl Output {
                 target.write_all(listed(&text, columns).as_bytes())
             }
             Reply::Rows(answer) => {
-                answer.notes().iter().for_each(|note| console.info(note));
+                for note in answer.notes() {
+                    console.info(note);
+                }
                 return self.rows(*answer, target);
             }
         };

@@ -97,7 +97,9 @@ impl Words {
 
 /// The quote that is still open at the end of `text`, if any, and the offset after it.
 fn open_quote(text: &str) -> Option<(char, usize)> {
-    let (mut open, mut is_comment, mut last) = (None, false, ' ');
+    let mut open = None;
+    let mut is_comment = false;
+    let mut last = ' ';
     for (at, c) in text.char_indices() {
         match (open, c) {
             _ if is_comment => is_comment = c != '\n',

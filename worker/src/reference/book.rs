@@ -88,7 +88,8 @@ mod tests {
 
     /// All Markdown files under `docs/`.
     fn all_pages() -> Vec<PathBuf> {
-        let (mut folders, mut pages) = (vec![docs()], Vec::new());
+        let mut folders = vec![docs()];
+        let mut pages = Vec::new();
         while let Some(folder) = folders.pop() {
             for entry in std::fs::read_dir(folder).unwrap() {
                 let path = entry.unwrap().path();

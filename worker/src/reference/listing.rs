@@ -112,7 +112,8 @@ pub fn everything_markdown() -> String {
         options_markdown(WATERMARK_OPTIONS),
         options_markdown(LOOKUP_OPTIONS)
     );
-    let (connectors, formats) = (connectors(), formats());
+    let connectors = connectors();
+    let formats = formats();
     let sections = connectors.iter().map(spec_markdown).chain(formats.iter().map(format_markdown));
     std::iter::once(every).chain(sections).collect::<Vec<_>>().join("\n")
 }
@@ -290,7 +291,8 @@ fn options_markdown(options: &[OptionSpec]) -> String {
     }
     let mut out = "\n| option | type | default | |\n|---|---|---|---|\n".to_owned();
     for option in options {
-        let (kind, default) = (kind_name(option.kind), default_name(option));
+        let kind = kind_name(option.kind);
+        let default = default_name(option);
         out += &format!("| `{}` | {} | {} | {} |\n", option.key, cell(&kind), cell(default), cell(option.doc));
     }
     out

@@ -66,7 +66,9 @@ impl<'a> Listening<'a> {
         console.info(FINISHED_NOTE);
         while signals.recv_timeout(SAMPLE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             self.poll(job, format);
-            events.take().iter().for_each(|text| console.info(text));
+            for text in &events.take() {
+                console.info(text);
+            }
         }
     }
 }

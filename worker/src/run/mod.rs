@@ -92,13 +92,17 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
         Ok((plan, restore)) => (Arc::new(plan), restore),
         Err(errors) => return console.refuse(&Located::in_sql(&errors, file), &errors),
     };
-    plan_check::notes(&plan.notes, file).iter().for_each(|note| console.info(note));
+    for note in &plan_check::notes(&plan.notes, file) {
+        console.info(note);
+    }
     let serving = match Listen::decide(&arguments.serving, &plan, restore.as_ref().map(Restore::directory)) {
         Ok(serving) => serving,
         Err(error) => return console.refuse_alone(error),
     };
     // Planning a query turns this on again for the views that it reads.
-    plan.views.values().for_each(|view| view.set_keeps_final_rows(false));
+    for view in plan.views.values() {
+        view.set_keeps_final_rows(false);
+    }
     let queries: Result<Vec<_>, _> =
         arguments.query.iter().map(|sql| ViewQuery::plan(&plan.views, plan.settings.zone, sql)).collect();
     let queries = match queries {
@@ -139,14 +143,17 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
         restarts.watch(&plan)?;
         let target = restore.target(&plan, &options, None)?;
         let prepared = starting.prepare(restore, &plan, &target)?;
-        restore.stored().into_iter().for_each(|stored| console.info(&resume_note(stored, &prepared, has_queries)));
+        if let Some(stored) = restore.stored() {
+            console.info(&resume_note(stored, &prepared, has_queries));
+        }
         Ok((checkpoint_options(&plan, target.directory.clone(), has_queries || prepared.reopens_finished), target))
     };
     let (checkpoints, target) = match restore.as_ref().map(prepare).transpose() {
         Ok(prepared) => prepared.unzip(),
         Err(error) => return console.refuse_alone(error),
     };
-    let (totals, stop) = (Totals::of(&plan.graph), StopSignal::default());
+    let totals = Totals::of(&plan.graph);
+    let stop = StopSignal::default();
     let terminal = Terminal { console, name: &file.name, totals, events, signals, restarts, stop: &stop };
     let mut watch = Watch::new(terminal, restore.as_ref(), listening.as_mut(), feed);
     let (end, run) = match Runner::new(JobOptions { checkpoints, ..options }, &stop).run_alone(plan.clone(), &mut watch) {
@@ -155,7 +162,9 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
         Err(error) => return console.refuse_alone(error),
     };
     let has_failed_unasked = matches!(end, RunEnd::Failed(_)) && !stop.is_requested();
-    has_failed_unasked.then(|| restarts.after_failure(&plan)).flatten().iter().for_each(|why| console.info(why));
+    if has_failed_unasked && let Some(why) = &restarts.after_failure(&plan) {
+        console.info(why);
+    }
     let aborted_by = watch.aborted_by();
     let (ending, failure) = match end {
         RunEnd::Finished => (Ending::Finished, None),
@@ -164,14 +173,25 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
     };
     log_checkpoints(console, run.job.checkpoint_stats().filter(|_| matches!(ending, Ending::Finished | Ending::Stopped)));
     let progress = run.job.progress();
-    let (summary, left_out) = (summary(file, demand.cores, &progress, ending), LeftOut::of(&progress));
-    listening.iter().zip(&failure).for_each(|(listening, error)| listening.show_failure(error));
+    let summary = summary(file, demand.cores, &progress, ending);
+    let left_out = LeftOut::of(&progress);
+    if let Some(listening) = &listening
+        && let Some(error) = &failure
+    {
+        listening.show_failure(error);
+    }
     drop(listening.take_if(|_| summary.ending != Ending::Finished));
     // What is left was for a start that has failed; the next one would remove it, too.
-    drop(target.as_ref().map(discard));
-    events.take().iter().for_each(|text| console.info(text));
+    if let Some(target) = &target {
+        _ = discard(target);
+    }
+    for text in &events.take() {
+        console.info(text);
+    }
     if restarts.is_due() {
-        failure.iter().filter(|_| !has_failed_unasked).for_each(|error| console.info(&given.secrets.redact(&error.message)));
+        if !has_failed_unasked && let Some(error) = &failure {
+            console.info(&given.secrets.redact(&error.message));
+        }
         return Exit::Success;
     }
     for (_, slot) in Slots::of(&plan.graph).taken() {
@@ -274,7 +294,8 @@ pub(crate) fn show_results(console: &Console, plan: &JobPlan, queries: &[ViewQue
 /// The options of each of the job's `processes`, without checkpoints.
 pub(crate) fn job_options(file: &JobFile, arguments: &RunArgs, plan: &JobPlan, processes: usize, cores: usize) -> JobOptions {
     let mut options = tiderace_runner::job_options(plan, &file.name, cores, file.max_parallelism);
-    (options.memory_bytes, options.pin) = (memory_bytes(arguments, plan, file, processes), !arguments.pinning.no_pin);
+    options.memory_bytes = memory_bytes(arguments, plan, file, processes);
+    options.pin = !arguments.pinning.no_pin;
     options.state_directory = arguments.state_dir.clone().or(options.state_directory);
     options
 }

@@ -27,13 +27,16 @@ pub(crate) struct Restarts {
 impl Restarts {
     /// Calls `start` until no restart is due after it.
     pub fn repeat(arguments: &RunArgs, start: impl Fn(&RunArgs, &Self) -> Exit) -> Exit {
-        let (restarts, mut arguments) = (Self::default(), arguments.clone());
+        let restarts = Self::default();
+        let mut arguments = arguments.clone();
         loop {
             let exit = start(&arguments, &restarts);
             if !restarts.withdraw() {
                 return exit;
             }
-            (arguments.restore.restore_from, arguments.restore.rewind, arguments.restore.fork) = (None, false, false);
+            arguments.restore.restore_from = None;
+            arguments.restore.rewind = false;
+            arguments.restore.fork = false;
         }
     }
 
@@ -50,7 +53,9 @@ impl Restarts {
     /// Call it often while the job runs. An answer tells the user why the job must now be drained.
     pub fn poll(&self, restore: Option<&Restore>) -> Option<String> {
         let is_time = self.checked.get().is_none_or(|time| time.elapsed() >= CHECK_INTERVAL);
-        is_time.then(|| self.checked.set(Some(Instant::now())));
+        if is_time {
+            self.checked.set(Some(Instant::now()));
+        }
         let request = (is_time && restore?.has_new_requests()).then_some("requested by `tiderace resync`");
         self.begin(request.or_else(|| self.tables.borrow().as_ref()?.change().and(Some(CHANGED))))
     }

@@ -59,8 +59,20 @@ impl<'a, 'l> Watch<'a, 'l> {
         feed: Option<ViewFeed>,
     ) -> Self {
         let startup = Startup::new(restore.and_then(Restore::stored).map(StoredCheckpoint::version));
-        let ((shown, socket, waits, silences, aborted_by), moved) = (Default::default(), (0, Instant::now()));
-        Self { terminal, restore, listening, feed, startup, shown, socket, waits, silences, moved, aborted_by }
+        let moved = (0, Instant::now());
+        Self {
+            terminal,
+            restore,
+            listening,
+            feed,
+            startup,
+            shown: None,
+            socket: None,
+            waits: Waits::default(),
+            silences: Silences::default(),
+            moved,
+            aborted_by: None,
+        }
     }
 
     /// The signal that has aborted the job while it was draining.
@@ -69,7 +81,9 @@ impl<'a, 'l> Watch<'a, 'l> {
     }
 
     fn drain(&self, why: &str) {
-        self.shown.iter().for_each(|(screen, ..)| screen.say(self.terminal.console, why));
+        if let Some((screen, ..)) = &self.shown {
+            screen.say(self.terminal.console, why);
+        }
         self.terminal.stop.request(Stop::Drain);
     }
 }
@@ -90,17 +104,23 @@ impl tiderace_runner::Events for Watch<'_, '_> {
 
     fn running(&mut self, Run { job, plan, .. }: &Run) -> Option<RunEnd> {
         let Terminal { console, name, totals, events, stop, restarts, .. } = &self.terminal;
-        let (now, connectors, (screen, last, sampled)) = (job.progress(), job.connectors(), self.shown.as_mut()?);
+        let now = job.progress();
+        let connectors = job.connectors();
+        let (screen, last, sampled) = self.shown.as_mut()?;
         let mut notes = Vec::from_iter(self.startup.update(job.is_open(), now.elapsed));
         if !stop.is_requested() {
             notes.extend(self.silences.news(&job.silent_sources()));
         }
-        notes.iter().chain(&events.take()).chain(&self.waits.changes(&connectors)).for_each(|text| screen.say(console, text));
+        for text in notes.iter().chain(&events.take()).chain(&self.waits.changes(&connectors)) {
+            screen.say(console, text);
+        }
         if let Some(addresses) = self.listening.as_mut().and_then(|listening| listening.poll(job, console.style.format)) {
             screen.print(console, &addresses);
         }
         let sample = || Sample { waiting_for: self.startup.waiting_for().map(str::to_owned), ..Sample::of(name, job) };
-        self.socket.iter().for_each(|socket| socket.answer(sample));
+        if let Some(socket) = &self.socket {
+            socket.answer(sample);
+        }
         if sampled.elapsed() >= top::INTERVAL {
             let before = std::mem::replace(last, sample());
             screen.set_bottleneck(last, &before);
@@ -134,7 +154,8 @@ impl tiderace_runner::Events for Watch<'_, '_> {
                 self.drain("stopping: draining rows to the sinks (press Ctrl-C again to abort)")
             }
             Ok(signal) => {
-                (self.shown, self.aborted_by) = (None, Some(signal));
+                self.shown = None;
+                self.aborted_by = Some(signal);
                 console.info("aborting: some rows may not have reached the sinks");
                 stop.request(Stop::Abandon);
             }
@@ -150,7 +171,9 @@ impl tiderace_runner::Events for Watch<'_, '_> {
         } else {
             Vec::new()
         };
-        silent.iter().chain(&connectors::at_end(&run.job.connectors())).for_each(|text| self.terminal.console.info(text));
+        for text in silent.iter().chain(&connectors::at_end(&run.job.connectors())) {
+            self.terminal.console.info(text);
+        }
     }
 
     fn ended(&mut self, _run: &Run, end: &mut RunEnd) {
@@ -158,6 +181,8 @@ impl tiderace_runner::Events for Watch<'_, '_> {
         if self.socket.as_ref().is_some_and(Socket::is_asked_to_stop) {
             self.terminal.restarts.withdraw();
         }
-        self.socket.iter().filter(|_| has_drained).for_each(Socket::confirm_stop);
+        if has_drained && let Some(socket) = &self.socket {
+            socket.confirm_stop();
+        }
     }
 }

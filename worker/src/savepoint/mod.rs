@@ -126,7 +126,8 @@ pub(crate) fn checkpoints_of(job: &Path) -> Result<PathBuf, Diagnostic> {
 
 /// The job that runs on the source's directory; `None` if none does.
 fn job_to_stop(source: &SavepointSource, location: &Path) -> Result<Option<Sample>, Diagnostic> {
-    let (directory, began) = (source.directory().canonicalize().ok(), Instant::now());
+    let directory = source.directory().canonicalize().ok();
+    let began = Instant::now();
     let is_own = |job: &Sample| job.checkpoint_directory.as_ref().is_some_and(|own| own.canonicalize().ok() == directory);
     while !source.is_download() && began.elapsed() < FIND_TIME_MAX {
         if !source.is_running() {
@@ -143,12 +144,15 @@ fn job_to_stop(source: &SavepointSource, location: &Path) -> Result<Option<Sampl
 }
 
 fn report(console: &Console, arguments: &SavepointArgs, pinned: &PinnedCheckpoint) {
-    let (checkpoint, destination) = (pinned.checkpoint(), arguments.destination.display().to_string());
+    let checkpoint = pinned.checkpoint();
+    let destination = arguments.destination.display().to_string();
     console.note(&match console.style.format {
         LogFormat::Text => {
             let verb = if arguments.dry_run { "would save" } else { "saved" };
-            let (version, time) = (checkpoint.version(), timestamp(checkpoint.time_us()));
-            let (files, size) = (counted(pinned.file_count() as u64, "file"), bytes(pinned.bytes()));
+            let version = checkpoint.version();
+            let time = timestamp(checkpoint.time_us());
+            let files = counted(pinned.file_count() as u64, "file");
+            let size = bytes(pinned.bytes());
             format!("{verb} checkpoint {version} of {time} to {destination}: {files}, {size}\n")
         }
         LogFormat::Json => {

@@ -52,14 +52,24 @@ impl std::fmt::Debug for Clients {
 impl Clients {
     /// Starts serving for the rest of the deploy epoch.
     pub(super) async fn start(host: &Arc<Host>, flags: &ServeArgs, ordinal: usize, transfer: Arc<Transfer>) -> Result<()> {
-        let (flags, runtime) = (flags.clone(), tokio::runtime::Handle::current());
-        let (server, credentials, forwarder, workers, is_reload_failing) = Default::default();
-        let this = Arc::new(Self { ordinal, flags, runtime, server, credentials, forwarder, workers, is_reload_failing });
+        let flags = flags.clone();
+        let runtime = tokio::runtime::Handle::current();
+        let this = Arc::new(Self {
+            ordinal,
+            flags,
+            runtime,
+            server: Mutex::default(),
+            credentials: Mutex::default(),
+            forwarder: Mutex::default(),
+            workers: Mutex::default(),
+            is_reload_failing: AtomicBool::default(),
+        });
         if ordinal == 0 {
             this.open(host).await?;
         }
         host.set_clients(this.clone());
-        let (builder, shared) = (std::thread::Builder::new().name("samples".to_owned()), host.clone());
+        let builder = std::thread::Builder::new().name("samples".to_owned());
+        let shared = host.clone();
         let spawned = host.threads.spawn(builder, move || this.maintain(&shared, &transfer));
         spawned.map_err(|error| Diagnostic::new(Code::Internal, format!("cannot start a thread: {error}")))
     }
@@ -91,7 +101,9 @@ impl Clients {
     pub fn close(&self, host: &Host) {
         let _port = lock(&self.forwarder);
         let server = lock(&self.server).take();
-        server.iter().for_each(|server| server.close());
+        if let Some(server) = &server {
+            server.close();
+        }
         *lock(&self.credentials) = None;
         host.set_unserved_views(Vec::new());
     }
@@ -100,10 +112,14 @@ impl Clients {
         let mut connection = None;
         loop {
             if let Some(server) = self.server() {
-                self.samples(host).into_iter().for_each(|sample| server.record(sample));
+                for sample in self.samples(host) {
+                    server.record(sample);
+                }
                 if let Some(credentials) = &mut *lock(&self.credentials) {
                     self.is_reload_failing.store(!credentials.reload(), Ordering::Relaxed);
-                    server.views().iter().for_each(|views| host.set_unserved_views(unserved(views, &credentials.roles)));
+                    if let Some(views) = &server.views() {
+                        host.set_unserved_views(unserved(views, &credentials.roles));
+                    }
                 }
             } else {
                 let serving = host.group().and_then(|group| standby_for(&group.state(), 0)).unwrap_or(0);

@@ -24,8 +24,10 @@ pub(super) struct Credentials {
 
 impl Credentials {
     pub fn load(folder: &Path) -> Result<Self> {
-        let (roles, pair) = (read_roles(folder)?, read_pair(folder)?);
-        let (access, tls) = (Access::new(roles.iter().map(role)), RustlsConfig::from_config(server_config(folder, &pair)?));
+        let roles = read_roles(folder)?;
+        let pair = read_pair(folder)?;
+        let access = Access::new(roles.iter().map(role));
+        let tls = RustlsConfig::from_config(server_config(folder, &pair)?);
         Ok(Self { folder: folder.to_owned(), access, roles, tls, pair, errors: Vec::new() })
     }
 

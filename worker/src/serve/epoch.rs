@@ -46,7 +46,8 @@ pub(super) async fn serve(
     arguments: &ServeArgs,
     file: Option<Result<JobFile, Unusable>>,
 ) -> Result<End, Diagnostic> {
-    let (certificates, requests) = (process.certificates.clone(), process.requests.clone());
+    let certificates = process.certificates.clone();
+    let requests = process.requests.clone();
     let order = setup::order_of(arguments)?;
     let previous_workers = order.as_ref().map_or(0, |order| order.previous_workers.min(WORKERS_MAX) as usize);
     let health_listener = listener::bind(arguments.listen_address, arguments.health_port).await?;
@@ -91,7 +92,8 @@ pub(super) async fn serve(
             if let Some(machines) = process.machines.clone() {
                 tokio::spawn(machines.follow(host.clone(), transfer.clone()));
             }
-            let (shared, flags) = (host.clone(), arguments.clone());
+            let shared = host.clone();
+            let flags = arguments.clone();
             let work = move || match file {
                 Ok(file) => host_job(&shared, &file, &flags, membership, &Orders { order, transfer }),
                 Err(unusable) => shared.fail(&plan_check::problems_of(&unusable.diagnostics)),

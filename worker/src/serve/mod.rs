@@ -160,7 +160,9 @@ async fn serve(mut arguments: ServeArgs, hidden: Hidden) -> Exit {
     let follow = certificates.clone().map(|certificates| tokio::spawn(certificates.follow()));
     let mut process = Process { certificates, hidden, signals, machines, requests: Requests::default(), warm: Arc::default() };
     let exit = serve_epochs(&mut process, &mut arguments, file).await.unwrap_or_else(|error| refuse(&arguments, &error));
-    follow.iter().for_each(tokio::task::JoinHandle::abort);
+    if let Some(task) = &follow {
+        task.abort();
+    }
     tracing::info!(exit = exit.code(), "exiting");
     exit
 }
@@ -176,7 +178,9 @@ async fn serve_epochs(
         if let Some(request) = &next {
             tracing::info!(epoch = request.epoch, workers = request.workers, "following a rescale");
             rescale::apply(request, arguments)?;
-            file.iter_mut().flatten().for_each(|file| file.replicas = request.workers as usize);
+            for file in file.iter_mut().flatten() {
+                file.replicas = request.workers as usize;
+            }
         }
         match epoch::serve(process, arguments, file.clone()).await? {
             End::Exit(exit) => return Ok(exit),

@@ -56,11 +56,14 @@ impl Membership {
         let mut peers = None;
         if let Some(certificates) = tls.filter(|_| workers > 1 && ordinal < workers) {
             let (addresses, own_port) = addresses(flags, ordinal, pods)?;
-            let (tls, port) = (certificates.for_peers()?, flags.peer_port.unwrap_or(own_port));
+            let tls = certificates.for_peers()?;
+            let port = flags.peer_port.unwrap_or(own_port);
             let listener = listener::bind_std(flags.listen_address, port, "--peer-port").await?;
             peers.insert(Peers::new(ordinal, addresses, listener, tls)).advertise = flags.pod_ip;
         }
-        let (link_timeout, failover_timeout, pin) = (flags.link_timeout, flags.failover_timeout, !flags.pinning.no_pin);
+        let link_timeout = flags.link_timeout;
+        let failover_timeout = flags.failover_timeout;
+        let pin = !flags.pinning.no_pin;
         Ok(Self { ordinal, workers, pods, peers, link_timeout, failover_timeout, pin })
     }
 
@@ -98,7 +101,9 @@ impl Membership {
         let has_copies = copies.wanted() > 1;
         let link_timeout = self.link_timeout.unwrap_or(if has_copies { COPIES_LINK_TIMEOUT } else { LINK_TIMEOUT_DEFAULT });
         let mut config = Config::new(start.identity(), start.epoch, group::build(), work.join(RAFT_DIRECTORY));
-        (config.checkpoint, config.link_timeout, config.peers) = (checkpoint, link_timeout, self.peers.take());
+        config.checkpoint = checkpoint;
+        config.link_timeout = link_timeout;
+        config.peers = self.peers.take();
         config.failover_timeout = (has_copies || is_remote && self.workers > 1).then_some(self.failover_timeout(has_copies));
         config.fault_timeout = self.failover_timeout.is_none().then_some(FAILOVER_TIMEOUT);
         config.is_start_committed = host.started_from().is_some_and(|started| started.is_committed);
@@ -168,7 +173,8 @@ pub(crate) fn vnodes(state: &State, worker: usize, cores: usize) -> u32 {
 
 /// The job as this worker sees it. `cores` is the count of each worker.
 pub(crate) fn cluster_status(group: &Group, cores: usize) -> ClusterStatus {
-    let (status, state) = (group.status(), group.state());
+    let status = group.status();
+    let state = group.state();
     let is_present =
         |worker: &usize| *worker == group.ordinal || status.peers.iter().any(|peer| peer.ordinal == *worker && peer.reachable);
     let worker = |ordinal: usize| {

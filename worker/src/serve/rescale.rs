@@ -38,7 +38,8 @@ pub(super) fn last(arguments: &ServeArgs) -> Result<Option<RescaleRequest>> {
 /// Gives `arguments` the values that a new pod of that epoch has.
 pub(super) fn apply(request: &RescaleRequest, arguments: &mut ServeArgs) -> Result<()> {
     arguments.start_order = Some(serde_json::to_string(&request.order).map_err(Diagnostic::internal)?);
-    (arguments.deploy_epoch, arguments.workers) = (request.epoch, request.workers as u16);
+    arguments.deploy_epoch = request.epoch;
+    arguments.workers = request.workers as u16;
     // The revision that wrote the state differs from the pod's own only in its size.
     arguments.previous_directory.clone_from(&arguments.job_directory);
     Ok(())

@@ -74,7 +74,8 @@ pub(crate) fn run_job(
         }),
     };
     setup.note_slots(host, &plan);
-    let (refresh, open) = (|| setup.refresh(host), |plan: &JobPlan| setup.open(host, plan));
+    let refresh = || setup.refresh(host);
+    let open = |plan: &JobPlan| setup.open(host, plan);
     let mut reporter = Reporter::new(host, group, &refresh, &open);
     // The process may stay up for a long time, so the last run is dropped, with the content of its views.
     let ended = Runner::new(setup.options.clone(), &host.stop).run_as(&member, plan, &mut reporter).map(|(end, _)| end);

@@ -161,7 +161,8 @@ impl<'a> Setup<'a> {
         has_ended: bool,
     ) -> Result<(Self, JobPlan), Problems> {
         let secrets = read_secrets(host, &arguments.secrets_directory, file)?;
-        let (workers, ordinal) = (membership.workers(), membership.ordinal());
+        let workers = membership.workers();
+        let ordinal = membership.ordinal();
         if workers == 1 {
             // A job's only worker always loads its state.
             host.warm.clear();
@@ -233,7 +234,8 @@ impl<'a> Setup<'a> {
                 log_resume_point(found.version, found.time_us, found.finished);
             }
             let version = found.map_or(0, |found| found.version);
-            let (stored, absent) = ((version, mirror.is_some()), (orders.transfer.absent(), absent));
+            let stored = (version, mirror.is_some());
+            let absent = (orders.transfer.absent(), absent);
             membership.join(host, start, &arguments.work_directory, stored, copies, absent).map_err(one)?;
         }
 
@@ -268,7 +270,8 @@ impl<'a> Setup<'a> {
             if !secrets::are_equal(&now, before) {
                 host.hide(now.clone());
                 tracing::info!("the next run uses the changed secrets");
-                (*planner, *before) = (planner.clone().secrets(now.clone()), now);
+                *planner = planner.clone().secrets(now.clone());
+                *before = now;
             }
         }
         self.repeat.as_ref().zip(self.mirror.as_ref()).map_or(Ok(()), |(transfer, mirror)| transfer.follow_again(mirror.path()))
@@ -280,7 +283,9 @@ impl<'a> Setup<'a> {
     }
 
     pub fn note_slots(&self, host: &Host, plan: &JobPlan) {
-        self.keeps_slots.into_iter().for_each(|are_kept| host.set_slots(Slots::of(&plan.graph), are_kept));
+        if let Some(are_kept) = self.keeps_slots {
+            host.set_slots(Slots::of(&plan.graph), are_kept);
+        }
     }
 
     /// Opens the views and webhooks of a run to clients.
@@ -304,7 +309,9 @@ pub(super) fn donate(
     let plan = planning::plan_in_any_version(file, &given, 1, 1).map_err(|errors| plan_check::problems_in(&errors, file))?;
     let directory = plan.settings.checkpoint_directory.as_deref().unwrap_or(Path::new(checkpoints::DIRECTORY_DEFAULT));
     copies::open((file, arguments), membership, orders, Some(directory), false).map_err(one)?;
-    let (work, ordinal, workers) = (&arguments.work_directory, membership.ordinal(), membership.workers());
+    let work = &arguments.work_directory;
+    let ordinal = membership.ordinal();
+    let workers = membership.workers();
     let say = |text: &str| host.set_waiting(Some(format!("its checkpoints: {text}")));
     let download = is_remote(directory).then(|| WorkingDirectory::of_worker(directory, work, workers, ordinal, &say));
     let download = download.transpose().map_err(one)?;

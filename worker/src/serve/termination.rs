@@ -99,7 +99,8 @@ mod tests {
             let text = problems_text(&problems);
             assert!(text.len() <= TERMINATION_BYTES_MAX && text.starts_with("TR-1001"));
             let mut reply = PlanCheckReply::new(false, "1");
-            (reply.warnings, reply.errors) = (problems.clone(), problems);
+            reply.warnings = problems.clone();
+            reply.errors = problems;
             let text = plan_check_text(&reply);
             assert!(text.len() <= TERMINATION_BYTES_MAX);
             let back: PlanCheckReply = serde_json::from_str(&text).unwrap();
@@ -111,8 +112,8 @@ mod tests {
     fn a_long_state_diff_keeps_its_outcome_and_its_first_reason() {
         let mut reply = PlanCheckReply::new(true, "1");
         let operators = (0..20).map(|at| OperatorChange::new(at.to_string(), "dropped", "x".repeat(400)));
-        (reply.state, reply.warnings) =
-            (Some(StateDiff::new(StateOutcome::Dropped, operators.collect())), vec![problem("w"); 90]);
+        reply.state = Some(StateDiff::new(StateOutcome::Dropped, operators.collect()));
+        reply.warnings = vec![problem("w"); 90];
         let text = plan_check_text(&reply);
         let state = serde_json::from_str::<PlanCheckReply>(&text).unwrap().state.unwrap();
         assert!(text.len() <= TERMINATION_BYTES_MAX && state.outcome == StateOutcome::Dropped && state.operators[0].name == "0");

@@ -120,15 +120,18 @@ struct Worker {
 
 impl Worker {
     async fn start(limits: Limits, time_max: Duration) -> Self {
-        let (authority, folder) = (Authority::new(), tempfile::tempdir().unwrap());
+        let authority = Authority::new();
+        let folder = tempfile::tempdir().unwrap();
         authority.server_files(folder.path());
         let certificates = Certificates::load(folder.path()).unwrap();
         let client = authority.client(Some(&authority.issue(ExtendedKeyUsagePurpose::ClientAuth)));
         let host = Arc::new(Host::new("orders", 3).with_uid(Some("uid-1".to_owned())));
         let requests = Requests::default();
         let bind = || listener::bind(Some([127, 0, 0, 1].into()), 0);
-        let (admin_listener, health_listener) = (bind().await.unwrap(), bind().await.unwrap());
-        let (admin, health) = (admin_listener.local_addr().unwrap(), health_listener.local_addr().unwrap());
+        let admin_listener = bind().await.unwrap();
+        let health_listener = bind().await.unwrap();
+        let admin = admin_listener.local_addr().unwrap();
+        let health = health_listener.local_addr().unwrap();
         let (over, shutdown) = watch::channel(false);
         let facts = Health {
             host: Some(host.clone()),
@@ -183,7 +186,8 @@ impl Worker {
         let planned =
             Planned { plan_hash: "sha256:x".to_owned(), cores: 1, budget_bytes: 1 << 24, kept, checkpoint_interval: None };
         let config = tiderace_cluster::Config::new("uid", 3, group::build(), self.folder.path().join("raft"));
-        let (host, group) = (self.host.clone(), Arc::new(Group::start(config, None).unwrap()));
+        let host = self.host.clone();
+        let group = Arc::new(Group::start(config, None).unwrap());
         host.set_planned(planned);
         host.set_group(group.clone());
         std::thread::spawn(move || {
@@ -192,7 +196,8 @@ impl Worker {
                 on_start(&host);
                 Ok(None)
             };
-            let (plan_hash, again) = ("sha256:x", |_| panic!("the run was interrupted"));
+            let plan_hash = "sha256:x";
+            let again = |_| panic!("the run was interrupted");
             let member =
                 Member { group: &group, plan: &again, plan_hash, expects_checkpoint: false, job_uid: None, failover: None };
             let mut reporter = Reporter::new(&host, &group, &|| Ok(()), &starting);

@@ -66,10 +66,13 @@ impl Listen {
     /// Tells the user how to connect.
     pub fn announcement(&self, job: &str, plan: &JobPlan, is_running: bool, format: LogFormat) -> String {
         let encoded = |text: &str| utf8_percent_encode(text, URL_RESERVED).to_string();
-        let ([sql_port, http_port], login) = (self.ports, format!("{ROLE}:{}@127.0.0.1", encoded(&self.password)));
-        let (sql, http) = (format!("postgresql://{login}:{sql_port}/{}", encoded(job)), format!("http://127.0.0.1:{http_port}"));
+        let [sql_port, http_port] = self.ports;
+        let login = format!("{ROLE}:{}@127.0.0.1", encoded(&self.password));
+        let sql = format!("postgresql://{login}:{sql_port}/{}", encoded(job));
+        let http = format!("http://127.0.0.1:{http_port}");
         let console = tiderace_console::address(&http, ROLE, &self.password);
-        let (mut tables, mut commands) = (Vec::new(), String::new());
+        let mut tables = Vec::new();
+        let mut commands = String::new();
         for name in ingest::tables(plan) {
             let signature_header = tiderace_webhook::signature_header(ingest::sources(plan), &name);
             let host = if signature_header.is_some() { "127.0.0.1" } else { &login };

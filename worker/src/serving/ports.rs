@@ -66,9 +66,11 @@ impl Ports {
             let _inside = runtime.enter();
             listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener))
         };
-        let (sql, http) = (sql.map(register).transpose()?, register(http)?);
+        let sql = sql.map(register).transpose()?;
+        let http = register(http)?;
         let sql_tls = tls.clone().map(|config| Arc::new(move || config.get_inner()) as tiderace_pgwire::Tls);
-        let (handle, mut limits) = (Handle::new(), Limits::default());
+        let handle = Handle::new();
+        let mut limits = Limits::default();
         limits.connections_max = HTTP_CONNECTIONS_MAX.max(server.as_ref().map_or(0, |server| 2 * server.connections_max()));
         if let Some((server, sql)) = server.zip(sql) {
             runtime.spawn(async move { server.serve(sql, sql_tls).await });

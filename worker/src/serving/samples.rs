@@ -33,7 +33,10 @@ pub(crate) fn sample(worker: usize, job: Option<&Job>, raft: Option<&Status>) ->
     let mut warnings: Vec<String> = job.silent_sources().iter().map(silence_text).collect();
     for (kind, name, status) in job.connectors() {
         match progress.nodes.iter().position(|node| node.kind == kind && node.name == name) {
-            Some(at) => (nodes[at].backlog, nodes[at].waiting_for) = (status.behind, status.waits_for),
+            Some(at) => {
+                nodes[at].backlog = status.behind;
+                nodes[at].waiting_for = status.waits_for;
+            }
             None => warnings.extend(status.waits_for.map(|what| format!("lookup table `{name}` is waiting for {what}"))),
         }
     }

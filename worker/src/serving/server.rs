@@ -50,7 +50,9 @@ pub(crate) struct Server {
 impl Server {
     /// Until the first run, only the console answers.
     pub fn open(job: &str, workers: usize, listeners: Listeners, access: Access) -> Result<Self> {
-        let (sql, webhooks, console) = (sql_server(job, access.clone()), Webhooks::new(), Console::new(job, workers));
+        let sql = sql_server(job, access.clone());
+        let webhooks = Webhooks::new();
+        let console = Console::new(job, workers);
         let router = sql.router().merge(webhooks.router(access.clone())).merge(console.router(access, query_box(sql.clone())));
         let ports = Ports::open(listeners, Some(sql.clone()), router)?;
         let status = Arc::new(Mutex::new(status_rows(workers, &samples::sample(0, None, None))));

@@ -26,7 +26,8 @@ impl Keys {
 
     /// Waits up to `time` for `q` or Ctrl-C.
     pub fn quits_within(&self, time: Duration) -> bool {
-        let (start, mut key) = (Instant::now(), [0_u8]);
+        let start = Instant::now();
+        let mut key = [0_u8];
         while start.elapsed() < time {
             if rustix::io::read(io::stdin(), &mut key) == Ok(1) && matches!(key, [b'q' | b'Q' | CTRL_C]) {
                 return true;

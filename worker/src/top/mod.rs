@@ -91,7 +91,8 @@ fn not_running(wanted: Option<&str>, running: &[Sample]) -> Diagnostic {
 fn fit_to_screen(text: &str) -> String {
     let size = rustix::termios::tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_row > 2 && size.ws_col > 0);
     let Some(size) = size else { return text.to_owned() };
-    let (mut shown, mut rows) = (String::new(), 2);
+    let mut shown = String::new();
+    let mut rows = 2;
     for line in text.lines() {
         rows += line.width().div_ceil(size.ws_col.into()).max(1);
         if rows > size.ws_row.into() {

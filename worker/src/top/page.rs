@@ -20,7 +20,8 @@ pub(super) fn render(now: &Sample, before: &Sample, width: usize) -> String {
     let mut page = format!("{}  process {}  up {age}{checkpoints}  {}\n", now.job, now.process, now.status(before));
     for (number, (core, share)) in now.cores.iter().zip(now.busy_shares(before)).enumerate() {
         let bar = "━".repeat((share * BAR_CHARS as f64).round() as usize);
-        let (state, budget) = (bytes(core.state_bytes), bytes(core.budget_bytes));
+        let state = bytes(core.state_bytes);
+        let budget = bytes(core.budget_bytes);
         page += &format!("core {number:<2} {bar:╌<BAR_CHARS$} {:3.0} %  state {state} of {budget}\n", share * 100.0);
     }
     let seconds = now.elapsed_ms.saturating_sub(before.elapsed_ms).max(1) as f64 / 1000.0;
@@ -48,7 +49,9 @@ pub(super) fn render(now: &Sample, before: &Sample, width: usize) -> String {
 fn table(rows: &[[String; HEADERS.len()]], omitted: &[&str]) -> String {
     let shown: Vec<usize> = (0..HEADERS.len()).filter(|column| !omitted.contains(&HEADERS[*column])).collect();
     let mut table = TextTable::new(shown.iter().map(|column| HEADERS[*column])).numeric(1..shown.len() - 1).for_terminal();
-    rows.iter().for_each(|row| table.row(shown.iter().map(|column| row[*column].as_str())));
+    for row in rows {
+        table.row(shown.iter().map(|column| row[*column].as_str()));
+    }
     table.plain()
 }
 
@@ -58,7 +61,8 @@ mod tests {
 
     #[test]
     fn a_narrow_terminal_gets_fewer_columns() {
-        let (name, watermark_us) = ("TumbleAggregate#12".to_owned(), 1_700_000_000_000_000);
+        let name = "TumbleAggregate#12".to_owned();
+        let watermark_us = 1_700_000_000_000_000;
         let node = NodeSample { name, rows_in: 1 << 30, state_bytes: 5 << 20, watermark_us, ..NodeSample::default() };
         let sample = Sample { nodes: vec![node], ..Sample::default() };
         assert!(render(&sample, &sample, usize::MAX).contains("1 073 741 824"));

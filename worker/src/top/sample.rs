@@ -99,7 +99,8 @@ impl Sample {
     /// The share of its time that each core has worked since `before`.
     pub fn busy_shares(&self, before: &Self) -> Vec<f64> {
         let share = |(now, then): (&CoreSample, &CoreSample)| {
-            let (busy, idle) = (now.busy_ms.saturating_sub(then.busy_ms), now.idle_ms.saturating_sub(then.idle_ms));
+            let busy = now.busy_ms.saturating_sub(then.busy_ms);
+            let idle = now.idle_ms.saturating_sub(then.idle_ms);
             busy as f64 / (busy + idle).max(1) as f64
         };
         self.cores.iter().zip(&before.cores).map(share).collect()

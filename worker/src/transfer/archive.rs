@@ -14,7 +14,8 @@ pub(super) fn write(path: &Path, output: impl Write) -> Result<()> {
         Diagnostic::new(Code::SourceUnavailable, format!("cannot archive {}: {error}", path.display()))
     };
     let root = path.canonicalize().map_err(|error| failed(path, error))?;
-    let (parent, mut pending) = (root.parent().unwrap_or(&root), vec![root.clone()]);
+    let parent = root.parent().unwrap_or(&root);
+    let mut pending = vec![root.clone()];
     let mut archive = tar::Builder::new(BufWriter::new(output));
     while let Some(next) = pending.pop() {
         let name = next.strip_prefix(parent).ok().filter(|name| !name.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -26,13 +27,15 @@ pub(super) fn write(path: &Path, output: impl Write) -> Result<()> {
 
 /// Returns the sorted entries of a folder.
 fn append(archive: &mut tar::Builder<impl Write>, path: &Path, name: &Path) -> io::Result<Vec<std::path::PathBuf>> {
-    let (kind, mut below) = (path.symlink_metadata()?.file_type(), Vec::new());
+    let kind = path.symlink_metadata()?.file_type();
+    let mut below = Vec::new();
     if kind.is_dir() {
         below = fs::read_dir(path)?.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<_>>()?;
         below.sort();
         archive.append_dir(name, path)?;
     } else if kind.is_file() {
-        let (file, mut header) = (File::open(path)?, tar::Header::new_gnu());
+        let file = File::open(path)?;
+        let mut header = tar::Header::new_gnu();
         let found = file.metadata()?;
         header.set_metadata(&found);
         // The job may be writing to the file.

@@ -61,7 +61,9 @@ impl Server {
     }
 
     pub fn of_host(host: &str, port: u16, name: &str, tls_directory: &Path) -> Self {
-        let (advertised, headers, tls_directory) = (Arc::default(), HeaderMap::new(), tls_directory.to_owned());
+        let advertised = Arc::default();
+        let headers = HeaderMap::new();
+        let tls_directory = tls_directory.to_owned();
         Self {
             label: host.to_owned(),
             host: Arc::new(host.to_owned().into()),
@@ -143,7 +145,8 @@ impl Client {
     /// Writes files of the route `root` to `folder`, without syncing them. `what` completes "waiting for".
     pub fn download(&mut self, root: &str, listing: &Listing, folder: &Path, what: &str, watcher: Watcher<'_>) -> Result<()> {
         let total = bytes(listing.values().fold(0, |sum, bytes| sum.saturating_add(*bytes)));
-        let (mut done_bytes, mut reported) = (0, Instant::now());
+        let mut done_bytes = 0;
+        let mut reported = Instant::now();
         let mut progress = |chunk_bytes: u64| {
             done_bytes += chunk_bytes;
             if reported.elapsed() >= PROGRESS_INTERVAL {

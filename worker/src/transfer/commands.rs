@@ -127,7 +127,8 @@ pub(crate) fn run(console: &Console, command: Command) -> Exit {
                 reply
             });
             // The operator learns the result only from this file.
-            let (path, text) = (&arguments.log.termination_log, serde_json::to_string(&reply).unwrap_or_default());
+            let path = &arguments.log.termination_log;
+            let text = serde_json::to_string(&reply).unwrap_or_default();
             let written = fs::write(path, text).map_err(|error| failed(path, &error));
             copied.and(written)
         }
@@ -162,11 +163,14 @@ fn copy(arguments: &CopyArgs, say: &(dyn Fn(&str) + Sync)) -> Result<SnapshotRep
         download(Client::new(Server::at(from, &tls.tls_directory)?)?, name, to, watcher, say)?;
     }
     let savepoint = Savepoint::open(to, say)?;
-    let (stored, mut reply) = (savepoint.checkpoint(), SnapshotReply::new(name, SnapshotState::Complete));
+    let stored = savepoint.checkpoint();
+    let mut reply = SnapshotReply::new(name, SnapshotState::Complete);
     // Reads the cores' own manifests, so it fails if a worker's part is missing.
     stored.files()?;
-    (reply.checkpoint, reply.time_ms) = (Some(stored.version()), Some(stored.time_us() / 1000));
-    (reply.workers, reply.max_parallelism) = (Some(stored.shape().workers as u32), Some(stored.shape().max_parallelism));
+    reply.checkpoint = Some(stored.version());
+    reply.time_ms = Some(stored.time_us() / 1000);
+    reply.workers = Some(stored.shape().workers as u32);
+    reply.max_parallelism = Some(stored.shape().max_parallelism);
     reply.bytes = Some(files::list_all(to)?.iter().filter(|(path, _)| *path != INDEX_FILE).map(|(_, bytes)| bytes).sum());
     say(&format!("saved checkpoint {} to {}", stored.version(), to.display()));
     Ok(reply)
@@ -178,7 +182,8 @@ fn download(mut client: Client, name: &str, to: &Path, watcher: Watcher<'_>, say
     let unfinished = parent.join(format!(".{}.unfinished", to.file_name().unwrap_or_default().display()));
     files::remove(&unfinished)?;
     create_directory(&unfinished).map_err(|error| failed(&unfinished, &error))?;
-    let (root, what) = (routes::snapshot(name), format!("snapshot '{name}'"));
+    let root = routes::snapshot(name);
+    let what = format!("snapshot '{name}'");
     let outline: Outline = watcher.retry(&what, || client.get(&format!("{root}/files")))?;
     client.download(&root, &outline.files, &unfinished, &what, watcher)?;
     // A restarted worker that had lost the pin has pinned another checkpoint under the name.

@@ -27,7 +27,9 @@ impl std::fmt::Debug for AdminPorts {
 
 impl Transport for AdminPorts {
     fn send(&self, worker: usize, message: Vec<u8>) -> Receiver<Result<Vec<u8>, String>> {
-        let (transfer, idle, (sender, receiver)) = (self.transfer.clone(), self.idle.clone(), channel());
+        let transfer = self.transfer.clone();
+        let idle = self.idle.clone();
+        let (sender, receiver) = channel();
         let answered = self.answered.clone();
         let post = move || {
             let reused = lock(&idle).extract_if(.., |(of, _)| *of == worker).next();
@@ -78,7 +80,9 @@ impl Transfer {
         let ports = AdminPorts { transfer: self.clone(), idle: Arc::default(), answered: Arc::default() };
         self.watched(|watcher| {
             work(&ports, &|| {
-                copies.waiting_for().iter().for_each(|what| (watcher.report)(what));
+                if let Some(what) = &copies.waiting_for() {
+                    (watcher.report)(what);
+                }
                 (watcher.is_cancelled)()
             })
         })

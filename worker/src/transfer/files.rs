@@ -38,7 +38,8 @@ pub(super) fn below(root: &Path, path: &str) -> Result<PathBuf> {
 
 /// The files below `root`, in the top-level folders that `enters` accepts. Links are skipped, and a missing `root` is empty.
 pub(super) fn list(root: &Path, enters: &dyn Fn(&str) -> bool) -> Result<Listing> {
-    let (mut files, mut folders) = (Listing::new(), vec![String::new()]);
+    let mut files = Listing::new();
+    let mut folders = vec![String::new()];
     while let Some(folder) = folders.pop() {
         let failed = |error: io::Error| failed(&root.join(&folder), &error);
         let Some(entries) = if_found(fs::read_dir(root.join(&folder))).map_err(failed)? else { continue };
@@ -64,7 +65,8 @@ pub(super) fn list_all(root: &Path) -> Result<Listing> {
 pub(super) fn read_chunk(root: &Path, path: &str, offset: u64) -> Result<Vec<u8>> {
     let path = below(root, path)?;
     let read = || {
-        let (mut file, mut chunk) = (File::open(&path)?, Vec::new());
+        let mut file = File::open(&path)?;
+        let mut chunk = Vec::new();
         file.seek(SeekFrom::Start(offset))?;
         file.take(CHUNK_BYTES_MAX).read_to_end(&mut chunk).map(|_| chunk)
     };

@@ -121,11 +121,14 @@ impl<'a> Lead<'a> {
         files::remove(&self.transfer.scratch.join(SAVEPOINT_FOLDER))?;
         let mut gathered = std::mem::take(&mut *lock(&self.gathered));
         let chosen = gathered.remove(if self.is_bucket { "" } else { folder });
-        gathered.values().try_for_each(|unused| files::remove(&unused.directory))?;
+        for unused in gathered.values() {
+            files::remove(&unused.directory)?;
+        }
         let Some(volumes) = chosen else { return Ok(Vec::new()) };
         let mut deliveries = vec![Delivery::default()];
         for (worker, (delivery, before)) in volumes.before.iter().enumerate().skip(1) {
-            let (volume, target) = (worker_volume(&volumes.directory, worker), target_of(worker));
+            let volume = worker_volume(&volumes.directory, worker);
+            let target = target_of(worker);
             for (path, _) in stamps(&volume)?.iter().filter(|(path, stamp)| before.get(*path) != Some(stamp)) {
                 let (from, to) = (volume.join(path), target.join(path));
                 let link_or_copy = |()| fs::hard_link(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop));
@@ -138,7 +141,9 @@ impl<'a> Lead<'a> {
         for worker in lock(&volumes.fetched).range(self.transfer.workers..) {
             let volume = worker_volume(&volumes.directory, *worker);
             let cores = files::names(&volume)?.into_iter().filter(|name| name.starts_with(CORE_PREFIX));
-            cores.map(|name| volume.join(name)).try_for_each(|core| files::remove(&core))?;
+            for core in cores.map(|name| volume.join(name)) {
+                files::remove(&core)?;
+            }
         }
         Ok(deliveries)
     }
@@ -164,7 +169,8 @@ impl order::Volumes for Lead<'_> {
             return Ok(Box::new(self.downloaded()?));
         }
         let transfer = self.transfer;
-        let (own, directory) = (files::below(self.base, folder)?, files::below(&transfer.scratch.join(GATHERED_FOLDER), folder)?);
+        let own = files::below(self.base, folder)?;
+        let directory = files::below(&transfer.scratch.join(GATHERED_FOLDER), folder)?;
         files::remove(&directory)?;
         let link = worker_volume(&directory, 0);
         let linked = create_directory(&own).and_then(|()| link.parent().map_or(Ok(()), fs::create_dir_all));
@@ -188,7 +194,8 @@ impl order::Volumes for Lead<'_> {
         }
         let mut before = Vec::new();
         for (worker, offered) in found.iter().enumerate() {
-            let (volume, is_stale) = (worker_volume(&directory, worker), offered.is_some() && worker >= wanted);
+            let volume = worker_volume(&directory, worker);
+            let is_stale = offered.is_some() && worker >= wanted;
             if is_stale {
                 files::remove(&volume)?;
             }
@@ -205,7 +212,8 @@ impl order::Volumes for Lead<'_> {
     }
 
     fn savepoint(&self, uri: &str) -> Result<PathBuf> {
-        let (transfer, folder) = (self.transfer, self.transfer.scratch.join(SAVEPOINT_FOLDER));
+        let transfer = self.transfer;
+        let folder = self.transfer.scratch.join(SAVEPOINT_FOLDER);
         files::remove(&folder)?;
         create_directory(&folder).map_err(|error| failed(&folder, &error))?;
         let source = transfer.find_savepoint(uri)?;
@@ -221,7 +229,8 @@ impl order::Volumes for Lead<'_> {
     }
 
     fn fetch_savepoint_tables(&self) -> Result<()> {
-        let (transfer, Some(source)) = (self.transfer, self.savepoint_source()) else { return Ok(()) };
+        let transfer = self.transfer;
+        let Some(source) = self.savepoint_source() else { return Ok(()) };
         let folder = transfer.scratch.join(SAVEPOINT_FOLDER);
         transfer.watched(|watcher| transfer.fetch_savepoint(&source, &folder, &is_of_tables, watcher)).map(drop)
     }
@@ -266,7 +275,8 @@ impl order::Gathered for Gathered<'_> {
             return Ok(true);
         }
         // The volumes of donors will be deleted, and the copy of an absent worker too. So this volume keeps their parts.
-        let (absent, end) = (transfer.absent(), if self.is_bucket { 1 } else { transfer.workers.min(stored.volumes().len()) });
+        let absent = transfer.absent();
+        let end = if self.is_bucket { 1 } else { transfer.workers.min(stored.volumes().len()) };
         let holders =
             Vec::from_iter((1..end).filter(|worker| !absent.contains_key(worker) && transfer.hosted_by != Some(*worker)));
         self.fetch_from(&stored, &|worker| !holders.contains(&worker), &Selection::Tables(stored.checkpoint().clone()))?;
@@ -298,7 +308,8 @@ impl Gathered<'_> {
         if self.is_bucket {
             return Ok(());
         }
-        let (transfer, volumes) = (self.transfer, &*self.volumes);
+        let transfer = self.transfer;
+        let volumes = &*self.volumes;
         let fetch = |worker: usize, watcher: Watcher<'_>| {
             if is_wanted(worker) && !lock(&volumes.fetched).contains(&worker) {
                 transfer.fetch(worker, &volumes.folder, selection, &stored.volumes()[worker], watcher)?;
@@ -323,7 +334,8 @@ impl Transfer {
         to: &Path,
         watcher: Watcher<'_>,
     ) -> Result<()> {
-        let (mut client, root) = (self.start_client(worker)?, routes::volume(folder));
+        let mut client = self.start_client(worker)?;
+        let root = routes::volume(folder);
         let listing: Listing = watcher.retry(&offer_of(worker), || client.post(&root, selection))?;
         if matches!(selection, Selection::Tables(_)) {
             tracing::info!(worker, bytes = listing.values().fold(0, |sum: u64, one| sum.saturating_add(*one)), "fetching state");
@@ -333,7 +345,8 @@ impl Transfer {
 
     /// The other side of [`Self::fetch`]. Worker 0 stands in for a donor, so it also gets the files of its sinks.
     pub(super) fn select(&self, folder: &str, selection: &Selection) -> Result<Listing, Fault> {
-        let (volume, is_donor) = (self.offered(folder)?, self.ordinal >= self.workers);
+        let volume = self.offered(folder)?;
+        let is_donor = self.ordinal >= self.workers;
         if let Selection::Rewritten(step, worker) = selection {
             return self.rewritten(&volume, *step, *worker);
         }
@@ -392,7 +405,9 @@ mod tests {
     #[test]
     fn an_old_volume_of_another_job_never_wins() {
         let of = |job: &str, run: u64, time_us: i64, workers: usize| {
-            let (job, definition, parts) = (job.to_owned(), String::new(), vec![Part::default(); workers]);
+            let job = job.to_owned();
+            let definition = String::new();
+            let parts = vec![Part::default(); workers];
             Some(Checkpoint { job, definition, run, version: 5, time_us, finished: false, owners: Vec::new(), parts })
         };
         let own = of("a", 2, 100, 1);

@@ -42,7 +42,8 @@ impl Transfer {
     }
 
     pub(super) fn take_back_pins_from(&self, host: usize, watcher: Watcher<'_>) -> Result<()> {
-        let (mut client, what) = (self.peers.client(host)?, part_of(host));
+        let mut client = self.peers.client(host)?;
+        let what = part_of(host);
         let mut list = || watcher.retry(&format!("worker {host} to list its pins"), || client.get::<Hosted>(routes::PINS));
         if list()?.is_empty() {
             return Ok(());
@@ -50,7 +51,8 @@ impl Transfer {
         // Another thread may be taking the same ones.
         let _taking = lock(&self.taking_pins);
         for (name, record) in list()? {
-            let (root, record) = (routes::pin(&name), PinRecord { is_hosted: false, ..record });
+            let root = routes::pin(&name);
+            let record = PinRecord { is_hosted: false, ..record };
             let listing: Listing = watcher.retry(&what, || client.get(&root))?;
             self.pins.receive(&name, &record, |folder| client.download(&root, &listing, folder, &what, watcher))?;
             watcher.retry(&what, || client.delete(&root))?;

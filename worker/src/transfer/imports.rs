@@ -21,8 +21,10 @@ impl Transfer {
         let missing = Import::missing(volume)?;
         let Some(last) = missing.iter().map(Import::worker).max() else { return Ok(()) };
         let fetch = |worker: usize, watcher: Watcher<'_>| {
-            let (what, route) = (format!("its vnodes from worker {worker}"), routes::vnodes(folder));
-            let (mut done_bytes, mut reported) = (0, Instant::now());
+            let what = format!("its vnodes from worker {worker}");
+            let route = routes::vnodes(folder);
+            let mut done_bytes = 0;
+            let mut reported = Instant::now();
             for import in missing.iter().filter(|import| import.worker() == worker) {
                 let mut client = (worker != self.ordinal).then(|| self.start_client(worker)).transpose()?;
                 import.fetch(&self.host.warm, &mut |request| {

@@ -158,7 +158,9 @@ impl Transfer {
     /// Lets the other workers read this one's `volume` in its download of a bucket.
     pub fn donate_download(&self, volume: &Path) {
         self.is_download.store(true, Ordering::Relaxed);
-        volume.parent().into_iter().for_each(|base| self.donate(base));
+        if let Some(base) = volume.parent() {
+            self.donate(base);
+        }
     }
 
     /// Follows workers that have moved; `hosts` is by ordinal.

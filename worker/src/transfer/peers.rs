@@ -59,7 +59,9 @@ impl Peers {
     }
 
     pub fn set_hosts(&self, hosts: &[String]) {
-        self.0.iter().flatten().zip(hosts).for_each(|(server, host)| lock(&server.host).clone_from(host));
+        for (server, host) in self.0.iter().flatten().zip(hosts) {
+            lock(&server.host).clone_from(host);
+        }
     }
 
     pub fn client(&self, worker: usize) -> Result<Client> {

@@ -156,24 +156,31 @@ impl Pins {
 
     /// Begins a pin with the state of `parts`, each under its path in a savepoint. Does nothing if that is done already.
     pub fn begin(&self, name: &str, checkpoint: &Checkpoint, parts: &[(PathBuf, VolumePart<'_>)]) -> Result<()> {
-        let (_changing, draft) = (lock(&self.changing), self.draft(name)?);
+        let _changing = lock(&self.changing);
+        let draft = self.draft(name)?;
         if files::read_json::<PinRecord>(&draft.join(RECORD_FILE))?.is_some_and(|record| record.is_of(checkpoint)) {
             return Ok(());
         }
         remove(&draft)?;
-        parts.iter().try_for_each(|(path, part)| part.keep_state_in(&draft.join(FILES_FOLDER).join(path)))?;
+        for (path, part) in parts {
+            part.keep_state_in(&draft.join(FILES_FOLDER).join(path))?;
+        }
         files::sync(&draft, &files::list_all(&draft)?)?;
         files::write_json(&draft, RECORD_FILE, &PinRecord::new(checkpoint, &[]))
     }
 
     /// Finishes what [`Self::begin`] has begun, and replaces a pin of that name. It is durable when this returns.
     pub fn finish(&self, name: &str, record: &PinRecord, parts: &[(PathBuf, VolumePart<'_>)], is_running: bool) -> Result<()> {
-        let (_changing, draft, folder) = (lock(&self.changing), self.draft(name)?, self.folder(name)?);
+        let _changing = lock(&self.changing);
+        let draft = self.draft(name)?;
+        let folder = self.folder(name)?;
         let begun = files::read_json::<PinRecord>(&draft.join(RECORD_FILE))?;
         if begun.is_none_or(|begun| (begun.run, begun.version) != (record.run, record.version)) {
             return Err(Diagnostic::new(Code::SavepointFailed, format!("pin '{name}' was released while it was being made")));
         }
-        parts.iter().try_for_each(|(path, part)| part.keep_connectors_in(&draft.join(FILES_FOLDER).join(path), is_running))?;
+        for (path, part) in parts {
+            part.keep_connectors_in(&draft.join(FILES_FOLDER).join(path), is_running)?;
+        }
         files::sync(&draft, &files::list_all(&draft)?)?;
         // The oldest pins are removed first, so a clock that is behind must not make this one old.
         let after_ms = self.records()?.first().map_or(i64::MIN, |(_, newest)| newest.created_ms.saturating_add(1));
@@ -184,7 +191,9 @@ impl Pins {
 
     /// Makes a pin of the files that `fetch` puts into a folder, and replaces one of that name.
     pub fn receive(&self, name: &str, record: &PinRecord, fetch: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
-        let (_changing, draft, folder) = (lock(&self.changing), self.draft(name)?, self.folder(name)?);
+        let _changing = lock(&self.changing);
+        let draft = self.draft(name)?;
+        let folder = self.folder(name)?;
         remove(&draft)?;
         fetch(&draft.join(FILES_FOLDER))?;
         files::sync(&draft, &files::list_all(&draft)?)?;
@@ -241,7 +250,8 @@ impl Transfer {
         (folder, holders): (&str, &[usize]),
         watcher: Watcher<'_>,
     ) -> Result<()> {
-        let (checkpoint, parts) = (stored.checkpoint(), local_parts(stored, holders));
+        let checkpoint = stored.checkpoint();
+        let parts = local_parts(stored, holders);
         let mut of_starts = 0;
         let is_kept = |(other, record): &(String, PinRecord)| {
             of_starts += usize::from(record.is_of_start);

@@ -101,7 +101,10 @@ impl Transfer {
     fn prefetch_for(&self, request: &PrefetchRequest) {
         let is_current = |(wanted, since): &(PrefetchRequest, Instant)| wanted == request && since.elapsed() < REQUEST_LIFETIME;
         let is_wanted = || !self.host.is_asked_to_stop() && lock(&self.prefetch.wanted).as_ref().is_some_and(is_current);
-        let (mut status, mut sources, mut passes, mut failures) = (PrefetchStatus::new(request.clone()), Vec::new(), 0, 0);
+        let mut status = PrefetchStatus::new(request.clone());
+        let mut sources = Vec::new();
+        let mut passes = 0;
+        let mut failures = 0;
         while is_wanted() {
             let began = Instant::now();
             match (failures < FAILURES_MAX).then(|| self.prefetch_pass(&mut sources, &mut status, &is_wanted)) {
@@ -130,7 +133,8 @@ impl Transfer {
 
     /// Brings each import up to the newest checkpoint of its source.
     fn prefetch_pass(&self, sources: &mut Vec<Source>, status: &mut PrefetchStatus, is_wanted: &dyn Fn() -> bool) -> Result<()> {
-        let (rescale, absent) = (status.request.clone(), hosts_of(&status.request.absent));
+        let rescale = status.request.clone();
+        let absent = hosts_of(&status.request.absent);
         // A job's only worker always loads its state from its files.
         let no_memory = JobOptions { memory_bytes: 0, ..JobOptions::default() };
         let options = self.prefetch.options.get().filter(|_| rescale.workers > 1).unwrap_or(&no_memory);
@@ -176,8 +180,10 @@ impl Transfer {
 
     pub(super) fn expected_imports(&self, absent: Option<usize>, question: &Question) -> Result<Vec<ExpectedImport>, Fault> {
         let (planner, sql) = self.prefetch.job.get().ok_or_else(|| self.is_starting())?;
-        let (volume, plan) = (self.running_volume(absent)?, planner.plan(sql).map_err(first_error)?);
-        let (workers, idle) = (question.rescale.workers as usize, Vec::from_iter(hosts_of(&question.rescale.absent).into_keys()));
+        let volume = self.running_volume(absent)?;
+        let plan = planner.plan(sql).map_err(first_error)?;
+        let workers = question.rescale.workers as usize;
+        let idle = Vec::from_iter(hosts_of(&question.rescale.absent).into_keys());
         Ok(ExpectedImport::all(&volume, &plan.graph, (absent.unwrap_or(self.ordinal), question.worker), workers, &idle)?)
     }
 

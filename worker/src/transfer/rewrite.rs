@@ -41,7 +41,8 @@ impl Transfer {
             return Ok(());
         };
         let planned = planner.plan_restore(sql, planner.plan(sql), Some(pending.stored()), &RestoreOptions::default());
-        let ((plan, migration), received) = (planned.map_err(first_error)?.into_parts(), self.scratch.join(RECEIVED_FOLDER));
+        let (plan, migration) = planned.map_err(first_error)?.into_parts();
+        let received = self.scratch.join(RECEIVED_FOLDER);
         tracing::info!(cores = pending.tables().len(), "rewriting this worker's share of the state");
         self.watched(|watcher| {
             match savepoint {
@@ -60,8 +61,9 @@ impl Transfer {
 
     /// Fetches what a worker has for this one in a step. With a bucket, one that restarts makes those files anew.
     fn receive(&self, (folder, step, worker): (&str, RewriteStep, usize), to: &Path, watcher: Watcher<'_>) -> Result<PathBuf> {
-        let (mut client, root, selection) =
-            (self.start_client(worker)?, routes::volume(folder), Selection::Rewritten(step, self.ordinal));
+        let mut client = self.start_client(worker)?;
+        let root = routes::volume(folder);
+        let selection = Selection::Rewritten(step, self.ordinal);
         let what = format!("the state from worker {worker}");
         let mut listing: Listing = watcher.retry(&what, || client.post(&root, &selection))?;
         for _ in 0..RECEIVE_ATTEMPTS_MAX {
@@ -78,7 +80,8 @@ impl Transfer {
 
     /// Links the stored tables that are on this volume, and fetches those of donors.
     fn add_tables(&self, pending: &PendingRewrite, (volume, folder): (&Path, &str), watcher: Watcher<'_>) -> Result<()> {
-        let (stored, mut donors) = (pending.stored(), BTreeSet::new());
+        let stored = pending.stored();
+        let mut donors = BTreeSet::new();
         for (worker, tables) in pending.tables() {
             let link = stored.directory().join(&tables);
             files::remove(&link)?;
@@ -108,8 +111,8 @@ impl Transfer {
         if !self.is_installed.load(Ordering::Acquire) || !step.output(volume, worker).exists() {
             return Err(Fault::Wait("it rewrites its state".to_owned()));
         }
-        let (relative, listing): (PathBuf, _) =
-            (step.output(Path::new(""), worker), files::list_all(&step.output(volume, worker))?);
+        let relative: PathBuf = step.output(Path::new(""), worker);
+        let listing = files::list_all(&step.output(volume, worker))?;
         Ok(listing.into_iter().map(|(path, bytes)| (format!("{}/{path}", relative.display()), bytes)).collect())
     }
 }

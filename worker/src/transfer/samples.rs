@@ -21,7 +21,9 @@ impl Transfer {
 
     pub(super) fn record_samples(&self, samples: Vec<Sample>) {
         if let Some(server) = self.host.server() {
-            samples.into_iter().for_each(|sample| server.record(sample));
+            for sample in samples {
+                server.record(sample);
+            }
         }
     }
 }

@@ -51,7 +51,8 @@ impl Transfer {
                 download_savepoint_part(Path::new(uri), folder, is_wanted, &say).map(|()| Listing::new())
             }
             SavepointSource::Server(uri) => {
-                let (what, mut client) = (format!("the savepoint {uri}"), Client::new(Server::at(uri, &self.tls_directory)?)?);
+                let what = format!("the savepoint {uri}");
+                let mut client = Client::new(Server::at(uri, &self.tls_directory)?)?;
                 (watcher.report)(&what);
                 let mut listing: Listing = watcher.retry(&what, || client.get(&format!("{}/files", routes::SAVEPOINT)))?;
                 listing.retain(|path, _| is_wanted(path));

@@ -94,9 +94,14 @@ impl Transfer {
             return Err(Fault::Wait(format!("{SNAPSHOTS_MAX} snapshots are being taken")));
         }
         let reply = SnapshotReply::new(&request.name, SnapshotState::Pending);
-        let (is_cancelled, pinned) = Default::default();
-        let snapshot = Arc::new(Snapshot { request, reply: Mutex::new(reply.clone()), is_cancelled, pinned });
-        let (this, own) = (self.clone(), snapshot.clone());
+        let snapshot = Arc::new(Snapshot {
+            request,
+            reply: Mutex::new(reply.clone()),
+            is_cancelled: AtomicBool::default(),
+            pinned: OnceLock::new(),
+        });
+        let this = self.clone();
+        let own = snapshot.clone();
         let spawned = self.host.threads.spawn(Builder::new().name("snapshot".to_owned()), move || this.take(&own));
         all.insert(reply.name.clone(), spawned.map(|()| snapshot).map_err(Diagnostic::internal)?);
         Ok(reply)
@@ -113,8 +118,11 @@ impl Transfer {
     /// Cancels a snapshot and releases its pin; or releases the pin of that name.
     pub(super) fn delete_snapshot(&self, name: &str) -> Result<(), Fault> {
         check_name(name)?;
-        let (known, began) = (self.known(name), Instant::now());
-        known.iter().for_each(|known| known.is_cancelled.store(true, Ordering::Relaxed));
+        let known = self.known(name);
+        let began = Instant::now();
+        if let Some(known) = &known {
+            known.is_cancelled.store(true, Ordering::Relaxed);
+        }
         // An upload that went on would leave objects behind after `snapshot-delete`.
         while known.as_ref().is_some_and(|known| known.is_pending()) {
             if began.elapsed() > CANCEL_TIME_MAX {
@@ -178,7 +186,8 @@ impl Transfer {
             // It has not failed: the operator asks for it again in the next deploy epoch.
             return;
         }
-        let (mut reply, name) = (lock(&snapshot.reply), snapshot.request.name.as_str());
+        let mut reply = lock(&snapshot.reply);
+        let name = snapshot.request.name.as_str();
         reply.message = None;
         match taken {
             Ok(()) => {
@@ -189,7 +198,8 @@ impl Transfer {
             Err(error) => {
                 let error = problem(&Diagnostic { message: self.host.redact(&error.message), ..error }, None);
                 tracing::warn!(snapshot = name, code = error.code, "cannot take a snapshot: {}", error.message);
-                (reply.state, reply.error) = (SnapshotState::Failed, Some(error));
+                reply.state = SnapshotState::Failed;
+                reply.error = Some(error);
             }
         }
     }
@@ -208,8 +218,10 @@ impl Transfer {
         outline.owner.clone_from(&snapshot.request.owner);
         {
             let mut reply = lock(&snapshot.reply);
-            (reply.checkpoint, reply.time_ms) = (Some(record.version), Some(record.time_us / 1000));
-            (reply.workers, reply.max_parallelism) = (Some(record.workers as u32), Some(record.max_parallelism));
+            reply.checkpoint = Some(record.version);
+            reply.time_ms = Some(record.time_us / 1000);
+            reply.workers = Some(record.workers as u32);
+            reply.max_parallelism = Some(record.max_parallelism);
             reply.bytes = Some(outline.bytes());
         }
         let (record, outline) = snapshot.pinned.get_or_init(|| (record, outline));
@@ -241,7 +253,8 @@ impl Transfer {
         if record.is_published {
             return Ok(record);
         }
-        let (has_ended, volume) = (self.host.has_ended(), self.volume()?);
+        let has_ended = self.host.has_ended();
+        let volume = self.volume()?;
         let newest = newest_on_volume(&volume).map_err(|error| Fault::Wait(error.message))?;
         self.pins.note_published(&volume).map_err(|error| Fault::Wait(error.message))?;
         match self.pins.record(name)?.filter(|record| record.is_published) {
@@ -287,7 +300,8 @@ impl Transfer {
 
     /// The first checkpoint that is cut from now on, or the job's last.
     fn next_checkpoint(&self, volume: &Path, watcher: Watcher<'_>) -> Result<Checkpoint> {
-        let (what, began_us) = ("the job's next checkpoint", (now_ms() + 1) * 1000);
+        let what = "the job's next checkpoint";
+        let began_us = (now_ms() + 1) * 1000;
         let seen = watcher.retry(what, || self.newest(volume))?;
         let (seen, seen_us) = seen.map_or((0, i64::MIN), |seen| (seen.version, seen.time_us));
         // The next checkpoint may have been cut already, the one after it not. Its time tells, unless the job's clock is ahead.
@@ -305,7 +319,8 @@ impl Transfer {
     }
 
     fn pin_on_volumes(&self, name: &str, volume: &Path, checkpoint: &Checkpoint, watcher: Watcher<'_>) -> Result<()> {
-        let (parts, workers) = (self.own_part(volume, checkpoint)?, checkpoint.parts.len());
+        let parts = self.own_part(volume, checkpoint)?;
+        let workers = checkpoint.parts.len();
         let request = PinRequest { checkpoint: checkpoint.clone(), folder: None };
         let pin = |worker: usize, watcher: Watcher<'_>| match worker {
             0 => self.pins.begin(name, checkpoint, &parts),

@@ -231,7 +231,9 @@ impl Transfer {
     fn publish(&self, agreement: Agreement, volume: PathBuf) {
         let before = newest_on_volume(&volume).ok().flatten().map(|newest| (newest.run, newest.version));
         *lock(&self.announcement) = Some(Announcement::Prepared(agreement, volume.clone(), before));
-        let (scratch, pins, host) = (self.scratch.clone(), self.pins.clone(), self.host.clone());
+        let scratch = self.scratch.clone();
+        let pins = self.pins.clone();
+        let host = self.host.clone();
         let spawned = self.host.threads.spawn(std::thread::Builder::new().name("tidy".to_owned()), move || {
             while volume.join(START_FOLDER).exists() {
                 if !host.threads.pause(TIDY_INTERVAL) && volume.join(START_FOLDER).exists() {
@@ -324,14 +326,16 @@ impl Transfer {
                 return Err(volume_lost(self.ordinal, "the checkpoint that this start was prepared from"));
             }
             let incoming = volume.join(INCOMING_FOLDER);
-            [volume.join(START_FILE), volume.join(START_FOLDER), incoming.clone()]
-                .iter()
-                .try_for_each(|old| files::remove(old))?;
+            for old in &[volume.join(START_FILE), volume.join(START_FOLDER), incoming.clone()] {
+                files::remove(old)?;
+            }
             create_directory(&volume).map_err(|error| failed(&volume, &error))?;
             client.download(&routes::deliveries(self.ordinal), &delivery.files, &incoming, "its state from worker 0", watcher)?;
             install(&incoming, &delivery.files, &volume)?;
         }
-        agreement.pins.iter().try_for_each(|pins| self.pins.keep_only(pins))?;
+        if let Some(pins) = &agreement.pins {
+            self.pins.keep_only(pins)?;
+        }
         if start_id.is_some() {
             files::write_json(&self.scratch, DECISION_FILE, &agreement)?;
         }
@@ -361,7 +365,9 @@ fn empty(volume: &Path) -> Result<()> {
         |name: &str| name.strip_prefix('v').and_then(|rest| rest.strip_suffix(".json")?.parse::<u64>().ok()).is_some();
     let mut names = files::names(volume)?;
     names.sort_by_key(|name| (name == JOB_FILE, is_manifest(name)));
-    names.iter().try_for_each(|name| files::remove(&volume.join(name)))?;
+    for name in &names {
+        files::remove(&volume.join(name))?;
+    }
     files::if_found(sync_directory(volume)).map(drop).map_err(|error| failed(volume, &error))
 }
 

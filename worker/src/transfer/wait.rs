@@ -45,7 +45,8 @@ pub(crate) struct Watcher<'a> {
 impl Watcher<'_> {
     /// Repeats `attempt` until it succeeds, fails for good, or is cancelled.
     pub fn retry<T>(&self, what: &str, mut attempt: impl FnMut() -> Result<T, Fault>) -> Result<T> {
-        let (mut waiting_for, mut pause) = (what.to_owned(), FIRST_RETRY_PAUSE);
+        let mut waiting_for = what.to_owned();
+        let mut pause = FIRST_RETRY_PAUSE;
         while !(self.is_cancelled)() {
             match attempt() {
                 Ok(done) => return Ok(done),

@@ -168,10 +168,13 @@ fn round(value: i128, step: i128, middle: i64) -> i128 {
 }
 
 fn map_texts(values: &ArrayRef, write: impl Fn(&str, &mut String)) -> Result<ArrayRef, ArrowError> {
-    let (mut texts, mut buffer) = (StringViewBuilder::with_capacity(values.len()), String::new());
+    let mut texts = StringViewBuilder::with_capacity(values.len());
+    let mut buffer = String::new();
     for text in cast(values, &DataType::Utf8View)?.as_string_view() {
         buffer.clear();
-        text.inspect(|text| write(text, &mut buffer));
+        if let Some(text) = text {
+            write(text, &mut buffer);
+        }
         texts.append_option(text.map(|_| &buffer));
     }
     Ok(Arc::new(texts.finish()))

@@ -33,7 +33,8 @@ pub(super) struct Side {
 impl Side {
     fn add(&mut self, row: u64, count: i64) {
         if count > 0 {
-            (self.row, self.sum) = (row, self.sum.wrapping_add(row.wrapping_mul(count as u64)));
+            self.row = row;
+            self.sum = self.sum.wrapping_add(row.wrapping_mul(count as u64));
         }
     }
 }
@@ -104,7 +105,8 @@ impl Group {
             Mark::Upsert { split, sequence, is_delete } => {
                 self.has_several_splits |= self.last_upsert.is_some_and(|last| last.0 != split);
                 if self.last_upsert.is_none_or(|last| last.1 < sequence) {
-                    (self.last_upsert, self.has_expected_row) = (Some((split, sequence, (!is_delete).then_some(row))), false);
+                    self.last_upsert = Some((split, sequence, (!is_delete).then_some(row)));
+                    self.has_expected_row = false;
                 }
             }
         }
@@ -124,7 +126,8 @@ impl Group {
         self.end_row();
         if let Some((.., Some(row))) = self.last_upsert {
             self.key.found.add(row, 1);
-            (self.key.copies, self.has_unequal_counts) = (1, true);
+            self.key.copies = 1;
+            self.has_unequal_counts = true;
         }
         // If the result has several rows with the key, the target keeps the newest, which may be any.
         let is_right = !self.has_unequal_counts || self.key.copies == 1 && self.has_expected_row;
@@ -167,7 +170,8 @@ pub(super) fn compare(
     mut earlier: Option<Records<'_, 8>>,
     mut each: impl FnMut() -> Result<()>,
 ) -> Result<(Suspects, Vec<Totals>)> {
-    let (mut suspects, mut totals) = (Suspects::default(), vec![Totals::default(); scopes.len()]);
+    let mut suspects = Suspects::default();
+    let mut totals = vec![Totals::default(); scopes.len()];
     let is_first = earlier.is_none();
     let mut read = || earlier.as_mut().map_or(Ok(None), Suspect::read);
     let mut next = read()?;

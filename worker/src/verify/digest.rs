@@ -112,7 +112,8 @@ impl Digester {
 
     fn add(&mut self, columns: Result<Vec<ArrayRef>, ArrowError>, mark: impl Fn(usize) -> Mark) -> Result<()> {
         let failed = |error: ArrowError| Diagnostic::internal(format!("cannot compare rows: {error}"));
-        let (collector, columns) = (&self.collector, columns.map_err(failed)?);
+        let collector = &self.collector;
+        let columns = columns.map_err(failed)?;
         let key = Vec::from_iter(collector.key.iter().map(|at| columns[*at].clone()));
         let new = |columns: &[ArrayRef]| RowDigests::new(columns.iter().map(Array::data_type)).map_err(failed);
         let (of_keys, of_rows) = match &mut self.digests {
@@ -120,7 +121,8 @@ impl Digester {
             none => none.insert((new(&key)?, new(&columns)?)),
         };
         let count = columns[0].len();
-        let (keys, rows) = (of_keys.of(&key, count).map_err(failed)?, of_rows.of(&columns, count).map_err(failed)?);
+        let keys = of_keys.of(&key, count).map_err(failed)?;
+        let rows = of_rows.of(&columns, count).map_err(failed)?;
         // Zero stands for no row.
         let hash = |row: usize| (rows[row][0] ^ rows[row][1]).max(1);
         let record = |row: usize| [collector.table as u64, keys[row][0] ^ keys[row][1], hash(row), mark(row).encode()];

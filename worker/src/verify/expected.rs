@@ -70,10 +70,13 @@ impl Operator for Tap {
 /// The job's graph with sources that end, and without any sink. Nodes keep their numbers, so those that no table needs become
 /// sources without rows.
 fn bounded_graph(planned: &Planned, tables: &[Wanted<'_>]) -> Result<Graph> {
-    let (sinks, mut graph, mut taps) = (sink_nodes(&planned.plan.graph), planned.plan.graph.clone(), Vec::new());
+    let sinks = sink_nodes(&planned.plan.graph);
+    let mut graph = planned.plan.graph.clone();
+    let mut taps = Vec::new();
     for (table, collector) in tables {
         for at in sinks.get(table.name.as_str()).ok_or_else(|| changed(table))? {
-            let (node, collector) = (&mut graph.nodes[*at], (*collector).clone());
+            let node = &mut graph.nodes[*at];
+            let collector = (*collector).clone();
             let inputs = planned.plan.result_nodes(*at).filter(|_| node.schema.fields().len() == table.written.fields().len());
             let inputs = inputs.ok_or_else(|| changed(table))?.into_iter();
             node.inputs = inputs.map(|from| Input { from, port: PORT_MAIN, route: Route::Local }).collect();
@@ -85,7 +88,8 @@ fn bounded_graph(planned: &Planned, tables: &[Wanted<'_>]) -> Result<Graph> {
     for (at, node) in graph.nodes.iter_mut().enumerate() {
         if !needed.contains(&at) {
             let source = ValuesSource::new(RecordBatch::new_empty(node.schema.clone()));
-            (node.role, node.inputs) = (Role::Source(SourceSpec { source, chain: None, watermark: None }), Vec::new());
+            node.role = Role::Source(SourceSpec { source, chain: None, watermark: None });
+            node.inputs = Vec::new();
         } else if let Role::Source(spec) = &mut node.role
             && let Some(table) = planned.source(&node.name, &spec.source)
         {
@@ -93,7 +97,9 @@ fn bounded_graph(planned: &Planned, tables: &[Wanted<'_>]) -> Result<Graph> {
                 spec.source = bounded.into_source()?;
             }
             // One table's snapshot must not wait for the event time of another.
-            spec.watermark.iter_mut().for_each(|watermark| watermark.max_drift = None);
+            if let Some(watermark) = &mut spec.watermark {
+                watermark.max_drift = None;
+            }
         }
     }
     // The tables of a database then share a connection and a moment. The warnings are about slots.
@@ -116,10 +122,14 @@ fn run(session: &Session<'_>, planned: &Planned, graph: Graph) -> Result<JobProg
             session.file.max_parallelism,
         )
     };
-    let (job, mut waits, mut stall) = (Job::start(graph, options), Waits::default(), Stall::new());
+    let job = Job::start(graph, options);
+    let mut waits = Waits::default();
+    let mut stall = Stall::new();
     while !job.is_finished() {
         std::thread::sleep(POLL_INTERVAL);
-        waits.changes(&job.connectors()).iter().for_each(|text| session.say(text));
+        for text in &waits.changes(&job.connectors()) {
+            session.say(text);
+        }
         let progress = job.progress();
         let read = || format!("read {} of the sources", counted(progress.sources().map(|node| node.rows_in).sum(), "row"));
         let moved = progress.nodes.iter().map(|node| node.rows_in).sum();
@@ -134,13 +144,15 @@ fn run(session: &Session<'_>, planned: &Planned, graph: Graph) -> Result<JobProg
 
 fn list(session: &Session<'_>, job: &VerifiedJob<'_>, tables: &[Wanted<'_>]) -> Result<(), Diagnostics> {
     let pinned = job.pin_checkpoint()?;
-    let (sinks, mut digesters) = (sink_nodes(&pinned.plan.graph), BTreeMap::new());
+    let sinks = sink_nodes(&pinned.plan.graph);
+    let mut digesters = BTreeMap::new();
     for (table, collector) in tables {
         let nodes = listed_nodes(&pinned.plan, sinks.get(table.name.as_str()), &table.written).map_err(|_| changed(table))?;
         digesters.extend(nodes.into_iter().map(|node| (node, Digester::new(collector))));
     }
     let scratch = Scratch::new(session.state_bytes(), Some(pinned.folder.path().join("state")));
-    let (nodes, mut rows) = (Vec::from_iter(digesters.keys().copied()), 0);
+    let nodes = Vec::from_iter(digesters.keys().copied());
+    let mut rows = 0;
     Ok(pinned.checkpoint.list_rows(&pinned.plan.graph, &scratch, &nodes, |node, batch| {
         rows += batch.num_rows() as u64;
         session.tick(|| format!("read {} of checkpoint {}", counted(rows, "row"), pinned.checkpoint.version()))?;

@@ -139,7 +139,8 @@ pub(super) struct VerifiedJob<'s> {
 
 impl<'s> VerifiedJob<'s> {
     pub fn open(session: &'s Session<'s>) -> Result<Self, Diagnostics> {
-        let (sql, arguments) = (&session.file.sql, session.arguments);
+        let sql = &session.file.sql;
+        let arguments = session.arguments;
         let mut planner = planning::planner(session.file, &session.given, session.cores);
         let fresh = planner.plan(sql).ok();
         let location = checkpoint_location(arguments.checkpoint_dir.as_deref(), fresh.as_ref(), &planner, sql);
@@ -196,7 +197,8 @@ impl<'s> VerifiedJob<'s> {
         let say = |text: &str| console.info(text);
         let missing = || Diagnostic::new(Code::FileUnreadable, "the job's checkpoints are gone").hint("verify it again");
         let location = self.checkpoints.as_deref().ok_or_else(missing)?;
-        let (source, folder) = (SavepointSource::open(location, &say)?, tempfile::tempdir().map_err(temporary_failed)?);
+        let source = SavepointSource::open(location, &say)?;
+        let folder = tempfile::tempdir().map_err(temporary_failed)?;
         let copy = folder.path().join("checkpoint");
         SavepointDestination::new(&copy, location, &say)?.write(&source.newest()?.ok_or_else(missing)?)?;
         let checkpoint = StoredCheckpoint::open(&copy)?.ok_or_else(missing)?;

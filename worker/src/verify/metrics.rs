@@ -64,7 +64,8 @@ impl Metrics {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Diagnostic::internal)?;
         let socket =
             runtime.block_on(listener::bind(address, port)).map_err(|error| error.hint("choose another --metrics-port"))?;
-        let (page, shutdown) = (metrics.page.clone(), metrics.serving.subscribe());
+        let page = metrics.page.clone();
+        let shutdown = metrics.serving.subscribe();
         let scrape = move || std::future::ready(([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], lock(&page).clone()));
         let router = Router::new().route("/metrics", get(scrape));
         let serve = move || runtime.block_on(listener::serve(socket, None, router, Limits::default(), shutdown));
@@ -80,7 +81,9 @@ impl Metrics {
         } else {
             self.last_success.set(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as f64);
             // Tables may have left the job.
-            [&self.differences, &self.changing, &self.rows].into_iter().for_each(GaugeVec::reset);
+            for gauges in [&self.differences, &self.changing, &self.rows] {
+                gauges.reset();
+            }
         }
         self.compared.reset();
         self.inconclusive.reset();

@@ -116,7 +116,9 @@ pub(crate) fn run(console: &Console, arguments: &VerifyArgs) -> Outcome {
         if let Some(signal) = session.signal() {
             return Exit::Interrupted(signal).into();
         }
-        metrics.iter().for_each(|metrics| metrics.record(reports.as_deref().ok(), began.elapsed()));
+        if let Some(metrics) = &metrics {
+            metrics.record(reports.as_deref().ok(), began.elapsed());
+        }
         let exit = match reports {
             Ok(reports) => exit_of(&reports),
             Err(errors) => {

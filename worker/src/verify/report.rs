@@ -27,9 +27,12 @@ pub(super) struct Difference {
 impl Difference {
     /// `None` if the collector has not kept its rows.
     pub fn describe(suspect: &Suspect, collector: &Collector) -> Option<Self> {
-        let (kept, kind) = (lock(&collector.kept), suspect.kind());
-        let (expected, found) = (kept.get(&suspect.expected.row), kept.get(&suspect.found.row));
-        let (row, name) = (expected.or(found)?, |at: usize| collector.columns[at].field.name().clone());
+        let kept = lock(&collector.kept);
+        let kind = suspect.kind();
+        let expected = kept.get(&suspect.expected.row);
+        let found = kept.get(&suspect.found.row);
+        let row = expected.or(found)?;
+        let name = |at: usize| collector.columns[at].field.name().clone();
         let mut columns = Vec::new();
         if kind == Kind::Differing {
             // The expected row is unknown if the source has changed it again.
@@ -129,7 +132,8 @@ impl TableReport {
     }
 
     fn text(&self) -> String {
-        let (rows, reason) = (counted(self.rows, "row"), self.failure.as_deref().unwrap_or_default());
+        let rows = counted(self.rows, "row");
+        let reason = self.failure.as_deref().unwrap_or_default();
         let counts = Kind::ALL.map(|kind| format!("{} {}", grouped(self.counts[kind as usize]), kind.name())).join(", ");
         let summary = match self.status() {
             Status::Equal => format!("no differences in {rows}"),

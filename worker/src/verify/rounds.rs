@@ -77,7 +77,8 @@ impl Patience {
 
 /// Returns a report for each of `chosen`, which are indexes of the job's tables.
 pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[usize]) -> Result<Vec<TableReport>, Diagnostics> {
-    let (mut reports, mut targets) = (Vec::new(), Vec::new());
+    let mut reports = Vec::new();
+    let mut targets = Vec::new();
     for table in chosen.iter().map(|at| &job.tables[*at]) {
         session.tick(|| format!("looked up the columns of {} of {}", reports.len(), counted(chosen.len() as u64, "target")))?;
         let mut report = TableReport::new(&table.name);
@@ -86,7 +87,8 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
         reports.push(report);
         targets.push(target);
     }
-    let (mut patience, mut suspects) = (Patience::default(), None::<Suspects>);
+    let mut patience = Patience::default();
+    let mut suspects = None::<Suspects>;
     let mut wanted: Vec<Vec<Suspect>> = vec![Vec::new(); chosen.len()];
     loop {
         let sorter = Arc::new(Mutex::new(Sorter::new(session.sorter_bytes())));
@@ -105,7 +107,8 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
             }
             session.check_signal()?;
         }
-        let (earlier, mut records) = (suspects.as_mut().map(Suspects::read_all).transpose()?, 0_u64);
+        let earlier = suspects.as_mut().map(Suspects::read_all).transpose()?;
+        let mut records = 0_u64;
         let (found, totals) = compare::compare(&mut lock(&sorter), &scopes, earlier, || {
             records += 1;
             if records.is_multiple_of(TICK_RECORDS) {
@@ -114,7 +117,8 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
                 Ok(())
             }
         })?;
-        let (found, mut next) = (suspects.insert(found), patience.after(&totals, &scopes));
+        let found = suspects.insert(found);
+        let mut next = patience.after(&totals, &scopes);
         for (_, Collector { table, .. }) in &open {
             reports[*table].rows = totals[*table].rows;
             reports[*table].unordered = totals[*table].unordered;
@@ -137,7 +141,9 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
             return Ok(reports);
         }
         drop(open);
-        targets.iter_mut().zip(&totals).filter(|(_, totals)| totals.suspects == 0).for_each(|(target, _)| *target = None);
+        for (target, _) in targets.iter_mut().zip(&totals).filter(|(_, totals)| totals.suspects == 0) {
+            *target = None;
+        }
         let count = if patience.may_end_next() { usize::from(session.arguments.keys) + SPARE_KEYS } else { 0 };
         wanted = most_stable(found, chosen.len(), count)?;
     }
@@ -146,7 +152,8 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
 /// Waits between two rounds, and then until the job has committed the output that it had before. Sinks hold it back during a
 /// snapshot or a large transaction, so their targets only seem to be at rest.
 fn await_commit(session: &Session<'_>, job: &VerifiedJob<'_>) -> Result<Next> {
-    let (began, mut held) = (Instant::now(), job.uncommitted());
+    let began = Instant::now();
+    let mut held = job.uncommitted();
     // An irregular wait keeps the rounds out of step with writers that have a period.
     session.sleep(job.wait.mul_f64(1.0 + f64::from(RandomState::new().hash_one(0) as u8) / 1024.0))?;
     while began.elapsed() < job.wait.saturating_mul(2).saturating_add(COMMIT_TIME_MAX) {
@@ -167,13 +174,15 @@ fn await_commit(session: &Session<'_>, job: &VerifiedJob<'_>) -> Result<Next> {
 fn collector(table: usize, target: &Target<'_>, sorter: &Arc<Mutex<Sorter>>, wanted: &[Suspect]) -> Collector {
     let mut rows = Vec::from_iter(wanted.iter().flat_map(|suspect| [suspect.expected.row, suspect.found.row]));
     rows.sort_unstable();
-    let (columns, key) = (target.columns.clone(), target.key.clone());
+    let columns = target.columns.clone();
+    let key = target.key.clone();
     Collector { table, columns, key, sorter: sorter.clone(), wanted: rows.into(), kept: Arc::default() }
 }
 
 /// For each table, the `count` suspects that are most likely to be reported.
 fn most_stable(suspects: &mut Suspects, tables: usize, count: usize) -> Result<Vec<Vec<Suspect>>> {
-    let (mut all, mut records) = (vec![Vec::new(); tables], suspects.read_all()?);
+    let mut all = vec![Vec::new(); tables];
+    let mut records = suspects.read_all()?;
     let shorten = |best: &mut Vec<Suspect>| {
         best.sort_by_key(|suspect| Reverse(suspect.stable_rounds));
         best.truncate(count);
@@ -187,7 +196,9 @@ fn most_stable(suspects: &mut Suspects, tables: usize, count: usize) -> Result<V
             shorten(best);
         }
     }
-    all.iter_mut().for_each(shorten);
+    for item in &mut all {
+        shorten(item);
+    }
     Ok(all)
 }
 
@@ -213,7 +224,9 @@ fn conclude(
             report.shown.extend(Difference::describe(&suspect, &open[at].1));
         }
     }
-    reports.iter_mut().for_each(|report| report.shown.sort());
+    for report in reports.iter_mut() {
+        report.shown.sort();
+    }
     Ok(())
 }
 

@@ -83,7 +83,9 @@ impl<'a> Session<'a> {
 
     /// Fails after a signal, so that temporary files are removed on the way out.
     pub fn check_signal(&self) -> Result<()> {
-        self.events.take().iter().for_each(|text| self.say(text));
+        for text in &self.events.take() {
+            self.say(text);
+        }
         self.signal().map_or(Ok(()), |_| Err(Diagnostic::internal("interrupted")))
     }
 
@@ -120,7 +122,8 @@ impl Stall {
     /// `count` grows while the read of `what` advances.
     pub fn check(&mut self, count: u64, what: &str) -> Result<()> {
         if count != self.count {
-            (self.count, self.since) = (count, Instant::now());
+            self.count = count;
+            self.since = Instant::now();
         } else if self.since.elapsed() >= STALL_TIME_MAX {
             let message = format!("no rows have come from {what} for {}", duration(STALL_TIME_MAX));
             return Err(Diagnostic::new(Code::SourceUnavailable, message).hint("check the server, and verify again"));

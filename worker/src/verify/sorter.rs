@@ -63,7 +63,8 @@ impl<const N: usize> Records<'_, N> {
             let count = (self.unread.end - self.unread.start).min(self.records_max);
             self.buffer.resize(count as usize * size, 0);
             file.read_exact_at(&mut self.buffer, self.unread.start * size as u64).map_err(temporary_failed)?;
-            (self.unread.start, self.at) = (self.unread.start + count, 0);
+            self.unread.start += count;
+            self.at = 0;
         }
         let (numbers, _) = self.buffer[self.at..self.at + size].as_chunks();
         self.at += size;
@@ -114,7 +115,8 @@ impl Sorter {
         }
         self.spill()?;
         self.records = Vec::new();
-        let (mut spool, runs) = (std::mem::take(&mut self.spool), std::mem::take(&mut self.runs));
+        let mut spool = std::mem::take(&mut self.spool);
+        let runs = std::mem::take(&mut self.runs);
         spool.flush()?;
         let buffer_bytes = (self.records_max * size_of::<Record>() / runs.len()).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         let mut runs = Vec::from_iter(runs.into_iter().map(|run| spool.read(run, buffer_bytes)));
@@ -148,7 +150,8 @@ mod tests {
     fn records_are_sorted_within_any_memory() {
         let mut records = Vec::from_iter((0..3000_u64).map(|n| [n % 3, n.wrapping_mul(0x9e37_79b9_7f4a_7c15) % 1000, n % 7, 1]));
         let sorted = [32, 1000, 20_000, 1 << 20].map(|memory_bytes| {
-            let (mut sorter, mut sorted) = (Sorter::new(memory_bytes), Vec::new());
+            let mut sorter = Sorter::new(memory_bytes);
+            let mut sorted = Vec::new();
             sorter.extend(records.iter().copied()).unwrap();
             assert!(sorter.records.capacity() * 32 <= memory_bytes);
             let keep = |record| {

@@ -37,7 +37,9 @@ fn is_one_of(options: &Options, key: &str, values: &[&str]) -> bool {
 
 /// How the current rows of `source` are read: by the source itself (`None`), or by another one. The error says why they can't be.
 pub(super) fn read_once(table: &Declaration, source: &SourceRef) -> Result<Option<Declaration>, String> {
-    let (name, options, is_bounded) = (&table.name, table.options.clone(), source.capabilities().is_bounded);
+    let name = &table.name;
+    let options = table.options.clone();
+    let is_bounded = source.capabilities().is_bounded;
     let skips_commits = || {
         LAKE_SKIPPING.iter().any(|key| !is_one_of(&options, key, &["false"]))
             || !is_one_of(&options, "starting-strategy", &["TABLE_SCAN_THEN_INCREMENTAL"])

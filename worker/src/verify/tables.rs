@@ -44,7 +44,8 @@ pub(super) fn sink_nodes(graph: &Graph) -> BTreeMap<&str, Vec<usize>> {
 
 /// `nodes`, and all that they read.
 pub(super) fn upstream(graph: &Graph, nodes: &[usize]) -> BTreeSet<usize> {
-    let (mut open, mut seen) = (nodes.to_vec(), BTreeSet::new());
+    let mut open = nodes.to_vec();
+    let mut seen = BTreeSet::new();
     while let Some(at) = open.pop() {
         if seen.insert(at) {
             open.extend(graph.nodes[at].inputs.iter().map(|input| input.from.0 as usize));
@@ -79,11 +80,15 @@ pub(super) fn choose(
     };
     let mut writers = BTreeMap::<_, Vec<&str>>::new();
     for (name, nodes) in &sinks {
-        place(name, nodes).into_iter().for_each(|place| writers.entry(place).or_default().push(name));
+        if let Some(place) = place(name, nodes) {
+            writers.entry(place).or_default().push(name);
+        }
     }
     let chosen = names.iter().map(|name| find(&sinks, name)).collect::<Result<BTreeSet<_>, _>>()?;
     let stored = stored.map(|plan| (plan, sink_nodes(&plan.graph)));
-    let (mut tables, mut skipped, mut errors) = (Vec::new(), Vec::new(), Vec::new());
+    let mut tables = Vec::new();
+    let mut skipped = Vec::new();
+    let mut errors = Vec::new();
     for (name, nodes) in sinks.iter().filter(|(name, _)| chosen.is_empty() || chosen.contains(*name)) {
         let other = place(name, nodes).and_then(|place| writers[&place].iter().find(|other| *other != name).copied());
         let found = match other {
@@ -130,7 +135,8 @@ fn table(
     nodes: &[usize],
     stored: Option<(&JobPlan, Option<&Vec<usize>>)>,
 ) -> Result<Table, String> {
-    let (plan, declaration) = (&planned.plan, planned.sink(name).ok_or("it is not declared")?);
+    let plan = &planned.plan;
+    let declaration = planned.sink(name).ok_or("it is not declared")?;
     let store = match declaration.connector_name() {
         "jdbc" if declaration.options.text("url").is_some_and(|url| url.trim().starts_with("jdbc:mysql:")) => Store::MySql,
         "jdbc" => Store::Postgres,

@@ -48,10 +48,12 @@ impl RunFlags for Ended {
 impl<'t> Target<'t> {
     /// Asks the target for the types of its columns.
     pub fn open(table: &'t Table) -> Result<Self> {
-        let (declared, stored) = (&table.declaration, stored_schema(&table.declaration)?);
+        let declared = &table.declaration;
+        let stored = stored_schema(&table.declaration)?;
         let is_metadata =
             |field: &Field| declared.metadata.iter().any(|(at, _)| declared.schema.field(*at).name() == field.name());
-        let (mut columns, mut left_out) = (Vec::new(), Vec::new());
+        let mut columns = Vec::new();
+        let mut left_out = Vec::new();
         for (at, field) in table.written.fields().iter().enumerate().filter(|(_, field)| !is_metadata(field)) {
             let exact = stored.iter().find_map(|stored| stored.field_with_name(field.name()).ok());
             let mut all = stored.iter().flat_map(|stored| stored.fields().iter().map(AsRef::as_ref));
@@ -99,7 +101,8 @@ impl<'t> Target<'t> {
                 declared.schema.fields().iter().enumerate().filter(|(at, _)| declared.metadata.iter().all(|(of, _)| of != at));
             physical = Arc::new(Schema::new(Vec::from_iter(stored.map(|(_, field)| field.as_ref().clone().with_nullable(true)))));
         }
-        let (name, primary_key) = (declared.name.clone(), self.key.clone());
+        let name = declared.name.clone();
+        let primary_key = self.key.clone();
         Declaration { name, options, schema, physical, metadata: Vec::new(), primary_key, partitioned_by: Vec::new() }
             .into_source()
     }
@@ -121,7 +124,10 @@ impl<'t> Target<'t> {
     fn read_from(&self, source: &SourceRef, session: &Session<'_>, collector: &Collector) -> Result<()> {
         let mut reader = source.planned().open(CoreInit { core: CoreId(0), cores: 1 })?;
         reader.ignore_event_time();
-        let (mut digester, mut events, mut rows, mut stall) = (Digester::new(collector), Vec::new(), 0, Stall::new());
+        let mut digester = Digester::new(collector);
+        let mut events = Vec::new();
+        let mut rows = 0;
+        let mut stall = Stall::new();
         let what = format!("`{}`", self.table.name);
         loop {
             let poll = reader.poll(POLL_ROWS, &mut events)?;

@@ -75,7 +75,9 @@ pub(crate) fn main() -> Exit {
         }
     };
     let ended = child.run();
-    child.server.get().into_iter().for_each(Server::close);
+    if let Some(server) = child.server.get() {
+        server.close();
+    }
     match ended {
         Ok(()) => Exit::Success,
         // Only a new process can go on; the parent starts one.
@@ -95,13 +97,19 @@ impl Child {
         let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         let mut reader = BufReader::new(socket.try_clone()?);
         let assignment = messages::receive(&mut reader)?;
-        let (stop, server) = (Arc::<StopSignal>::default(), Arc::<OnceLock<Server>>::default());
-        let (received, recipient) = (stop.clone(), server.clone());
+        let stop = Arc::<StopSignal>::default();
+        let server = Arc::<OnceLock<Server>>::default();
+        let received = stop.clone();
+        let recipient = server.clone();
         std::thread::Builder::new().name("orders".to_owned()).spawn(move || {
             while let Ok(order) = messages::receive(&mut reader) {
                 match (order, recipient.get()) {
                     (Order::Stop, _) => received.request(Stop::Order(STOP_ORDER.to_owned())),
-                    (Order::Samples(samples), Some(server)) => samples.into_iter().for_each(|sample| server.record(sample)),
+                    (Order::Samples(samples), Some(server)) => {
+                        for sample in samples {
+                            server.record(sample);
+                        }
+                    }
                     (Order::Samples(_), None) => {}
                 }
             }
@@ -111,7 +119,9 @@ impl Child {
         std::thread::Builder::new().name("terminate".to_owned()).spawn(move || {
             // It ends as a pod does: the others wait for its successor.
             let terminations = signals.into_iter().flatten().filter(|signal| i32::from(*signal) == Signal::TERM.as_raw());
-            terminations.for_each(|_| terminated.request(Stop::Drain));
+            for _ in terminations {
+                terminated.request(Stop::Drain);
+            }
         })?;
         Ok(Self { socket, assignment, stop, server, witness: OnceLock::new() })
     }
@@ -162,18 +172,24 @@ impl Child {
         let group = Arc::new(self.join(&own, found.flatten().map_or(0, |found| found.version))?);
         crate::job::machine::fit_pages_to(&plan.graph);
         let mut options = job_options(&plan, &job.name, job.cores, job.max_parallelism);
-        (options.memory_bytes, options.pin) = (job.memory_bytes, job.pin);
-        (options.state_directory, options.checkpoints) = (job.state_directory.clone(), Some(checkpoints));
-        let (plan_hash, expects_checkpoint) = (&plan_check::plan_hash(&plan, &file), job.expects_checkpoint);
+        options.memory_bytes = job.memory_bytes;
+        options.pin = job.pin;
+        options.state_directory = job.state_directory.clone();
+        options.checkpoints = Some(checkpoints);
+        let plan_hash = &plan_check::plan_hash(&plan, &file);
+        let expects_checkpoint = job.expects_checkpoint;
         let reporter_of = |ordinal, events| {
-            let (child, group, secrets) = (self.clone(), group.clone(), given.secrets.clone());
+            let child = self.clone();
+            let group = group.clone();
+            let secrets = given.secrets.clone();
             Reporter { child, ordinal, group, secrets, events, run: Reported::default() }
         };
         let events_of = &|ordinal| {
             self.report(&Report::Note(format!("worker {} takes over from worker {ordinal}", job.ordinal)));
             Box::new(reporter_of(ordinal, None)) as Box<dyn tiderace_runner::Events>
         };
-        let (work, output) = (own.path(), &OutputFolders::default());
+        let work = own.path();
+        let output = &OutputFolders::default();
         let failover = group.has_failover().then_some(Failover {
             mirror: None,
             work,
@@ -194,7 +210,8 @@ impl Child {
             (RunEnd::Stopped { .. } | RunEnd::Interrupted(_), _) => End::Idle,
         };
         if end >= End::Stopped || self.is_ordered_to_stop() {
-            let (mut notes, mut has_views) = (Vec::new(), false);
+            let mut notes = Vec::new();
+            let mut has_views = false;
             if let Some(run) = &run {
                 notes.extend(
                     self.is_ordered_to_stop().then(|| std::mem::take(&mut reporter.run.silences).at_end()).into_iter().flatten(),
@@ -208,7 +225,9 @@ impl Child {
             let served = run.filter(|_| end == End::Finished && job.listen.is_some());
             self.report(&Report::Ended { end, has_views, notes });
             while !self.must_exit() {
-                served.iter().for_each(|run| reporter.report_news(&run.job));
+                if let Some(run) = &served {
+                    reporter.report_news(&run.job);
+                }
                 std::thread::sleep(POLL_INTERVAL);
             }
         } else if !self.must_exit() {
@@ -244,11 +263,14 @@ impl Child {
         if job.copies == 1 {
             return Group::start(config, None);
         }
-        (config.link_timeout, config.failover_timeout) = (COPIES_LINK_TIMEOUT, Some(COPIES_FAILOVER_TIMEOUT));
+        config.link_timeout = COPIES_LINK_TIMEOUT;
+        config.failover_timeout = Some(COPIES_FAILOVER_TIMEOUT);
         config.fault_timeout = Some(FAILOVER_TIMEOUT);
         // A volume that can't be written fails the next step, with a better message.
         let witness = create_directory(own.path()).and_then(|()| File::create(own.path().join(WITNESS_FILE)));
-        witness.into_iter().for_each(|file| _ = self.witness.set(file));
+        if let Ok(file) = witness {
+            _ = self.witness.set(file);
+        }
         let settings = copies::settings(&job.directory, job.ordinal, (job.addresses.len(), job.copies), job.epoch.to_string());
         Group::start(config, Some(Copies::open(settings)?))
     }
@@ -307,7 +329,9 @@ impl Reporter {
             sample.warnings.extend(self.group.warnings(self.ordinal));
             self.report(Report::Sample(serving::redacted(sample, |text| self.secrets.redact(text))));
         }
-        self.events.iter().flat_map(Events::take).for_each(|note| self.child.report(&Report::Note(note)));
+        for note in self.events.iter().flat_map(Events::take) {
+            self.child.report(&Report::Note(note));
+        }
     }
 
     fn report_progress(&mut self, Run { job, plan, .. }: &Run) {
@@ -326,10 +350,14 @@ impl tiderace_runner::Events for Reporter {
     fn starting(&mut self, plan: &JobPlan) -> Result<Option<ViewFeed>> {
         let Child { assignment: job, server, .. } = &*self.child;
         self.run = Reported { at: Some(Instant::now()), ..Reported::default() };
-        plan.views.values().for_each(|view| view.set_keeps_final_rows(job.exports_views));
+        for view in plan.views.values() {
+            view.set_keeps_final_rows(job.exports_views);
+        }
         if !self.is_own() {
             let listen = job.listen.as_ref().filter(|_| self.ordinal == 0);
-            listen.iter().try_for_each(|listen| ingest::attach_without_port(plan, listen.resources.ingest_folder.as_deref()))?;
+            if let Some(listen) = &listen {
+                ingest::attach_without_port(plan, listen.resources.ingest_folder.as_deref())?;
+            }
             return Ok(None);
         }
         server
@@ -352,19 +380,21 @@ impl tiderace_runner::Events for Reporter {
         {
             notes.push(format!("waiting for {now}"));
         }
-        notes.into_iter().for_each(|note| self.child.report(&Report::Note(note)));
+        for note in notes {
+            self.child.report(&Report::Note(note));
+        }
 
         let server = self.child.server.get().filter(|_| self.is_own() && !self.child.stop.is_requested())?;
         server.restart_reason(&run.job).map(|reason| RunEnd::Interrupted(reason.to_owned()))
     }
 
     fn ended(&mut self, run: &Run, end: &mut RunEnd) {
-        self.child
-            .server
-            .get()
-            .filter(|_| self.is_own() && !matches!(end, RunEnd::Finished))
-            .into_iter()
-            .for_each(Server::end_run);
+        if let Some(server) = self.child.server.get()
+            && self.is_own()
+            && !matches!(end, RunEnd::Finished)
+        {
+            server.end_run();
+        }
         self.report_progress(run);
         if !self.is_own() {
             self.report_end_of_other(run);
@@ -372,7 +402,9 @@ impl tiderace_runner::Events for Reporter {
     }
 
     fn rejoining(&mut self, reason: &str, pause: Duration) {
-        self.child.server.get().into_iter().for_each(|server| server.record_interruption(self.secrets.redact(reason)));
+        if let Some(server) = self.child.server.get() {
+            server.record_interruption(self.secrets.redact(reason));
+        }
         self.report(Report::NextRun);
         if pause >= PAUSE_NOTICE {
             self.child.report(&Report::Note(format!("the job keeps restarting; last cause: {reason}")));

@@ -38,7 +38,8 @@ pub(super) fn bring_home(directory: &Path, record: &Record, is_optional: bool) -
         return Ok(());
     }
     // No start has this name, so every state is claimed.
-    let (start, workers) = (format!("after {} in {}", record.epoch, std::process::id()), record.shape.workers);
+    let start = format!("after {} in {}", record.epoch, std::process::id());
+    let workers = record.shape.workers;
     let volumes = (0..record.folders()).map(|ordinal| settings(directory, ordinal, (workers, workers), start.clone()));
     recover_all(volumes, if is_optional { 0..record.folders() } else { record.rescaled.clone() })
 }

@@ -232,7 +232,9 @@ impl Directory {
             rescaled: 0..0,
         });
         record.rescaled = stored_workers.min(shape.workers)..record.folders().max(stored_workers).max(shape.workers);
-        (record.shape, record.epoch, record.discards_copies) = (shape, record.epoch + 1, false);
+        record.shape = shape;
+        record.epoch += 1;
+        record.discards_copies = false;
         Ok(Self { path, record, _lock: lock })
     }
 

@@ -211,15 +211,21 @@ impl Counts {
     pub fn progress(&self, mut blank: JobProgress) -> JobProgress {
         for (node, counts) in blank.nodes.iter_mut().zip(self.nodes.iter().cloned()) {
             let example = |(code, message, origin, position)| LastRejected { code: code_of(code), message, origin, position };
-            (node.rows_in, node.rows_out, node.late_rows) = (counts.rows_in, counts.rows_out, counts.late_rows);
-            (node.bytes_read, node.state_bytes, node.queued_bytes) = (counts.bytes_read, counts.state_bytes, counts.queued_bytes);
+            node.rows_in = counts.rows_in;
+            node.rows_out = counts.rows_out;
+            node.late_rows = counts.late_rows;
+            node.bytes_read = counts.bytes_read;
+            node.state_bytes = counts.state_bytes;
+            node.queued_bytes = counts.queued_bytes;
             node.watermark = Watermark(counts.watermark_us);
             node.rejected = counts.rejected.into_iter().map(|(code, rows)| (code_of(code), rows)).collect();
             node.last_rejected = counts.last_rejected.into_iter().map(example).collect();
         }
         for (core, counts) in blank.cores.iter_mut().zip(&self.cores) {
-            (core.busy, core.idle) = (counts.busy, counts.idle);
-            (core.state_bytes, core.budget_bytes) = (counts.state_bytes, counts.budget_bytes);
+            core.busy = counts.busy;
+            core.idle = counts.idle;
+            core.state_bytes = counts.state_bytes;
+            core.budget_bytes = counts.budget_bytes;
         }
         blank
     }

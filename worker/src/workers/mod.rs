@@ -132,8 +132,11 @@ impl<'a> Launch<'a> {
         let copies = copies::wanted(file, arguments, workers, location)?;
         copies::recover(working.path(), arguments)?;
         let own = StoredCheckpoint::open(working.path())?;
-        if !is_remote(location) && arguments.restore.restore_from.is_none() {
-            own.iter().try_for_each(directory::check_volumes)?;
+        if !is_remote(location)
+            && arguments.restore.restore_from.is_none()
+            && let Some(path) = &own
+        {
+            directory::check_volumes(path)?;
         }
         // Since then the job may have run in one process.
         let before = Record::read(working.path())?.filter(|_| own.as_ref().is_none_or(|own| own.volumes() != [working.path()]));
@@ -187,7 +190,9 @@ impl<'a> Launch<'a> {
 
     fn run(&mut self, arguments: &RunArgs, restarts: &Restarts) -> Result<Exit, Diagnostics> {
         let console = self.console;
-        plan_check::notes(&self.plan.notes, self.file).iter().for_each(|note| console.info(note));
+        for note in &plan_check::notes(&self.plan.notes, self.file) {
+            console.info(note);
+        }
         let mut printed = self.plan.texts.iter().map(|text| console.rows(&format!("{}\n", printable(text.trim_end()))));
         if let Some(exit) = printed.find(|exit| *exit != Exit::Success) {
             return Ok(exit);
@@ -216,8 +221,11 @@ impl<'a> Launch<'a> {
         self.announce(&supervisor, &directory);
         let resumed = self.restore.stored().map_or(0, StoredCheckpoint::version);
         let mut outcome = self.watch(&mut supervisor, &mut directory, restarts, resumed);
-        if matches!(outcome, Outcome::Failed(_)) && !supervisor.is_stopping {
-            restarts.after_failure(&self.plan).iter().for_each(|why| console.info(why));
+        if matches!(outcome, Outcome::Failed(_))
+            && !supervisor.is_stopping
+            && let Some(why) = &restarts.after_failure(&self.plan)
+        {
+            console.info(why);
         }
         let progress = supervisor.progress();
         if let (Outcome::Ended(End::Finished), Some(signals)) = (&outcome, signals)
@@ -237,7 +245,9 @@ impl<'a> Launch<'a> {
         }
         // What is left was for a start that has failed; the next one would remove it, too.
         drop(restore::discard(&target));
-        supervisor.last_notes.iter().for_each(|note| console.info(note));
+        for note in &supervisor.last_notes {
+            console.info(note);
+        }
         if restarts.is_due() {
             return Ok(Exit::Success);
         }
@@ -306,12 +316,14 @@ impl<'a> Launch<'a> {
     }
 
     fn announce(&self, supervisor: &Supervisor, directory: &Directory) {
-        let (Shape { workers, cores, .. }, processes) = (self.shape, supervisor.process_ids());
+        let Shape { workers, cores, .. } = self.shape;
+        let processes = supervisor.process_ids();
         let path = location_of(&directory.path).display().to_string();
         let list = processes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         self.console.note(&match self.console.style.format {
             LogFormat::Text => {
-                let (workers, cores) = (counted(workers as u64, "worker"), counted(cores as u64, "core"));
+                let workers = counted(workers as u64, "worker");
+                let cores = counted(cores as u64, "core");
                 format!("{workers} with {cores} each (PID {list}), checkpoints in {path}\n")
             }
             LogFormat::Json => {
@@ -338,7 +350,11 @@ impl<'a> Launch<'a> {
         loop {
             let notes = workers.poll(POLL_INTERVAL);
             match notes.and_then(|notes| note_checkpoint(directory, workers.checkpoint, resumed).map(|()| notes)) {
-                Ok(notes) => notes.iter().for_each(|note| screen.say(console, note)),
+                Ok(notes) => {
+                    for note in &notes {
+                        screen.say(console, note);
+                    }
+                }
                 Err(error) => return Outcome::Failed(error),
             }
             if let Some((listen, is_running)) = workers.listening().filter(|_| !is_announced) {
@@ -349,7 +365,11 @@ impl<'a> Launch<'a> {
                 if socket.as_ref().is_some_and(Socket::is_asked_to_stop) {
                     restarts.withdraw();
                 }
-                socket.iter().filter(|_| end != End::Interrupted).for_each(Socket::confirm_stop);
+                if end != End::Interrupted
+                    && let Some(socket) = &socket
+                {
+                    socket.confirm_stop();
+                }
                 return Outcome::Ended(end);
             }
             match restarts.signals().and_then(|signals| signals.try_recv().ok()) {
@@ -393,7 +413,9 @@ impl<'a> Launch<'a> {
     fn linger(&self, workers: &mut Supervisor, signals: &Receiver<u8>) -> Result<(), Diagnostic> {
         self.console.info(FINISHED_NOTE);
         while signals.try_recv().is_err() {
-            workers.poll_finished(POLL_INTERVAL)?.iter().for_each(|note| self.console.info(note));
+            for note in &workers.poll_finished(POLL_INTERVAL)? {
+                self.console.info(note);
+            }
         }
         Ok(())
     }
@@ -448,7 +470,8 @@ impl<'a> Launch<'a> {
     }
 
     fn note_traffic(&self, supervisor: &Supervisor) {
-        let ((sent_rows, sent_bytes), restarts) = (supervisor.sent(), supervisor.restarts);
+        let (sent_rows, sent_bytes) = supervisor.sent();
+        let restarts = supervisor.restarts;
         self.console.note(&match self.console.style.format {
             LogFormat::Text if restarts > 0 => {
                 format!("{}: the counts include rows that were read again\n", counted(restarts.into(), "restart"))

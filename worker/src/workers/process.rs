@@ -38,7 +38,8 @@ impl Process {
         let ordinal = assignment.ordinal;
         let (socket, theirs) = UnixStream::pair()?;
         socket.set_write_timeout(Some(SEND_TIMEOUT))?;
-        let ((stdout, their_stdout), (stderr, their_stderr)) = (io::pipe()?, io::pipe()?);
+        let (stdout, their_stdout) = io::pipe()?;
+        let (stderr, their_stderr) = io::pipe()?;
         // This is the running program even if its file has been replaced.
         let child = Command::new("/proc/self/exe")
             .arg0("tiderace")
@@ -49,7 +50,8 @@ impl Process {
             .spawn()?;
         let mut process = Self { child, socket };
         let forwarders = [forwarder(stdout, io::stdout(), events.clone())?, forwarder(stderr, io::stderr(), events.clone())?];
-        let (mut reports, events) = (BufReader::new(process.socket.try_clone()?), events.clone());
+        let mut reports = BufReader::new(process.socket.try_clone()?);
+        let events = events.clone();
         std::thread::Builder::new().name(format!("worker-{ordinal}")).spawn(move || {
             while let Ok(report) = messages::receive(&mut reports) {
                 if events.send(Event::Report(ordinal, report)).is_err() {

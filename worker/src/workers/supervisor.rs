@@ -105,7 +105,9 @@ impl Supervisor {
             samples: BTreeMap::new(),
             is_listening: false,
         };
-        (0..this.workers.len()).try_for_each(|ordinal| this.spawn(ordinal))?;
+        for ordinal in 0..this.workers.len() {
+            this.spawn(ordinal)?;
+        }
         Ok(this)
     }
 
@@ -133,7 +135,9 @@ impl Supervisor {
         if self.is_restoring {
             return;
         }
-        self.workers.iter().filter_map(|worker| worker.process.as_ref()).for_each(|process| process.send(&Order::Stop));
+        for process in self.workers.iter().filter_map(|worker| worker.process.as_ref()) {
+            process.send(&Order::Stop);
+        }
     }
 
     /// Handles events for `time`, or until the job has ended. Returns notes for the user.
@@ -185,7 +189,8 @@ impl Supervisor {
         }
         for (ordinal, worker) in self.workers.iter_mut().enumerate().filter(|(_, worker)| worker.end.is_none()) {
             self.notes.push(format!("worker {ordinal} does not respond: killing it"));
-            (worker.end, worker.process) = (Some(end), None);
+            worker.end = Some(end);
+            worker.process = None;
         }
     }
 
@@ -193,7 +198,8 @@ impl Supervisor {
         match report {
             Report::Progress(counts) => {
                 if counts.checkpoint > self.checkpoint {
-                    (self.checkpoint, self.restarts_without_checkpoint) = (counts.checkpoint, 0);
+                    self.checkpoint = counts.checkpoint;
+                    self.restarts_without_checkpoint = 0;
                 }
                 if counts.is_open {
                     self.startup.get_or_insert(self.started.elapsed());
@@ -209,7 +215,9 @@ impl Supervisor {
             }
             Report::Listening(ports) => {
                 // Its successors open the same ones.
-                self.assignment.listen.iter_mut().for_each(|listen| listen.ports = ports);
+                if let Some(listen) = &mut self.assignment.listen {
+                    listen.ports = ports;
+                }
                 self.is_listening = true;
             }
             Report::Sample(sample) => {
@@ -306,7 +314,9 @@ impl Supervisor {
     /// The progress of all workers, over all runs.
     pub fn progress(&self) -> JobProgress {
         let merge = |mut all: JobProgress, one: JobProgress| {
-            all.nodes.iter_mut().zip(&one.nodes).for_each(|(all, one)| all.merge(one));
+            for (all, one) in all.nodes.iter_mut().zip(&one.nodes) {
+                all.merge(one);
+            }
             all.cores.extend(one.cores);
             all
         };
@@ -325,8 +335,11 @@ impl Supervisor {
 
     /// Asks all workers to exit, and kills those that haven't after `timeout`.
     pub fn dismiss(&mut self, timeout: Duration) -> Result<()> {
-        self.workers.iter().filter_map(|worker| worker.process.as_ref()).for_each(Process::dismiss);
-        let (deadline, mut result) = (Instant::now() + timeout, Ok(()));
+        for process in self.workers.iter().filter_map(|worker| worker.process.as_ref()) {
+            process.dismiss();
+        }
+        let deadline = Instant::now() + timeout;
+        let mut result = Ok(());
         while self.workers.iter().any(|worker| worker.process.is_some())
             && let Some(left) = deadline.checked_duration_since(Instant::now())
             && let Ok(event) = self.events.recv_timeout(left)
@@ -339,7 +352,9 @@ impl Supervisor {
                 Event::OutputFailed(error) => result = Err(output_failed(&error)),
             }
         }
-        self.workers.iter_mut().for_each(|worker| worker.process = None);
+        for worker in &mut self.workers {
+            worker.process = None;
+        }
         result
     }
 
@@ -374,6 +389,7 @@ fn blank(graph: &Graph, cores: usize) -> JobProgress {
         };
         NodeProgress::new(node.id, &node.name, kind)
     };
-    let (nodes, cores) = (graph.nodes.iter().map(node).collect(), vec![CoreProgress::default(); cores]);
+    let nodes = graph.nodes.iter().map(node).collect();
+    let cores = vec![CoreProgress::default(); cores];
     JobProgress { nodes, cores, epoch: Epoch(0), elapsed: Duration::ZERO, finished: false }
 }

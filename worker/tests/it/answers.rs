@@ -234,7 +234,8 @@ fn options_of_the_watermark_are_listed_and_taken() {
 #[test]
 fn damaged_files_lose_nothing_else_and_are_counted_by_name_and_line() {
     let dirty = |name: &str| std::fs::read(super::root().join("engine/tests/data/dirty").join(name)).unwrap();
-    let (cut_gz, cut_zst) = (dirty("truncated.json.gz"), dirty("truncated.json.zst"));
+    let cut_gz = dirty("truncated.json.gz");
+    let cut_zst = dirty("truncated.json.zst");
     let good: &[u8] = b"{\"id\": -7}\r\n{\"id\": -8}";
     let (_folder, with) = files(&[("a.json.gz", &cut_gz), ("b.json.zst", &cut_zst), ("good.json", good), ("empty.json", b"")]);
     let tables = |on_error: &str| {

@@ -58,7 +58,8 @@ enum Step {
 
 /// The files and commands of a page, in order.
 fn steps(page: &str) -> Vec<Step> {
-    let (mut steps, mut lines) = (Vec::new(), page.lines().enumerate());
+    let mut steps = Vec::new();
+    let mut lines = page.lines().enumerate();
     while let Some((_, line)) = lines.next() {
         let Some(language) = line.strip_prefix("```") else { continue };
         let block: Vec<_> = lines.by_ref().take_while(|(_, line)| !line.starts_with("```")).collect();
@@ -100,7 +101,8 @@ fn commands(block: &[(usize, &str)], steps: &mut Vec<Step>) {
 /// Whether `text` is what a page shows. `…` stands for any text, also over several lines.
 fn fits(shown: &str, text: &str) -> bool {
     let clean = |text: &str| text.trim_end().lines().map(str::trim_end).collect::<Vec<_>>().join("\n");
-    let (shown, text) = (clean(shown), clean(text));
+    let shown = clean(shown);
+    let text = clean(text);
     let pieces: Vec<&str> = shown.split('…').map(|piece| piece.trim_matches('\n')).collect();
     let mut rest = text.as_str();
     for (i, piece) in pieces.iter().enumerate() {
@@ -222,7 +224,8 @@ fn run(page: &Path) -> Vec<String> {
     for (i, step) in own.iter().enumerate() {
         let Step::Run { line, command, shown } = step else { continue };
         let read = |end: &str| std::fs::read_to_string(folder.join(format!(".shell/{i}.{end}"))).unwrap_or_default();
-        let (output, exit) = (read("out"), read("exit"));
+        let output = read("out");
+        let exit = read("exit");
         let expected = of_error.filter(|_| last == Some(i)).or_else(|| shown.contains("TR-").then_some("TR-"));
         let is_as_expected = match expected {
             Some(code) => exit.trim() != "0" && output.contains(code),
@@ -237,7 +240,8 @@ fn run(page: &Path) -> Vec<String> {
 
 /// Runs all pages of a folder.
 fn run_all(pages: impl IntoIterator<Item = PathBuf>) -> usize {
-    let (mut wrong, mut count) = (Vec::new(), 0);
+    let mut wrong = Vec::new();
+    let mut count = 0;
     for page in pages.into_iter().filter(|page| page.extension().is_some_and(|end| end == "md")) {
         wrong.extend(run(&page).into_iter().map(|problem| format!("{}, {problem}", page.display())));
         count += 1;

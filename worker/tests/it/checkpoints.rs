@@ -75,7 +75,8 @@ fn a_killed_job_goes_on_and_shows_each_row_once() {
 /// Returns false if the job read all of its input before the last kill.
 fn kill_and_resume(rows_per_second: u32) -> bool {
     let folder = tempfile::tempdir().unwrap();
-    let (folder, deadline) = (folder.path(), Instant::now() + PATIENCE);
+    let folder = folder.path();
+    let deadline = Instant::now() + PATIENCE;
     let sql = format!(
         "SET 'engine.tick' = '10 ms'; SET 'checkpoint.interval' = '50 ms';
          CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '{ROWS}', 'rows-per-second' = '{rows_per_second}',
@@ -136,7 +137,8 @@ fn kill_and_resume(rows_per_second: u32) -> bool {
 fn a_skipped_record_does_not_excuse_a_shortened_file() {
     const LINES: usize = 500_000;
     let folder = tempfile::tempdir().unwrap();
-    let (input, directory) = (folder.path().join("in.csv"), folder.path().join("checkpoints").display().to_string());
+    let input = folder.path().join("in.csv");
+    let directory = folder.path().join("checkpoints").display().to_string();
     // The cut is far behind the zero, so that no checkpoint covers it with the text that the reader has decoded.
     let rows = "1\n".repeat(LINES);
     let write = |last: &str| std::fs::write(&input, format!("bad\n{rows}0\n{rows}{last}")).unwrap();

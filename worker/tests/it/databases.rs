@@ -39,7 +39,8 @@ const ORDERS: &str = r#"CREATE TABLE pg.tiderace.orders (
 
 #[test]
 fn the_printed_tables_of_a_database_run() {
-    let (server, site) = (Server::start(), Site::new());
+    let server = Server::start();
+    let site = Site::new();
     server.run("sql", TABLES);
     fs::create_dir(site.path("secrets")).unwrap();
     fs::write(site.path("secrets/password"), "hid&den").unwrap();

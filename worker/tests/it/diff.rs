@@ -128,9 +128,11 @@ fn two_files_get_a_verdict_for_each_operator() {
 #[test]
 fn a_start_needs_the_flag_that_the_last_line_names() {
     let site = Site::new();
-    let (old, new) = (site.job("old.sql", TOTALS), site.job("new.sql", &TOTALS.replace(" FROM", ", max(id) AS last FROM")));
+    let old = site.job("old.sql", TOTALS);
+    let new = site.job("new.sql", &TOTALS.replace(" FROM", ", max(id) AS last FROM"));
     drop(site.run(&old));
-    let (checkpoints, before) = (site.path("checkpoints"), site.files());
+    let checkpoints = site.path("checkpoints");
+    let before = site.files();
 
     let moved = diff(&checkpoints, &old, &["--workers", "3", "--cores", "2"]);
     assert!(moved.exit == 0 && moved.rows.contains("from 1 core to 3 workers × 2 cores"), "{}{}", moved.rows, moved.notes);
@@ -161,7 +163,8 @@ fn an_edit_that_no_flag_allows_says_why() {
 #[test]
 fn errors_name_the_side_that_has_them() {
     let site = Site::new();
-    let (good, bad) = (site.job("good.sql", TOTALS), site.job("bad.sql", "SELECT nothing FROM orders"));
+    let good = site.job("good.sql", TOTALS);
+    let bad = site.job("bad.sql", "SELECT nothing FROM orders");
     for (old, new, flags, expected) in [
         (bad.as_str(), good.as_str(), &[][..], "bad.sql:4"),
         (&good, &bad, &[], "bad.sql:4"),

@@ -16,7 +16,8 @@ const FIXTURE: &str = "tests/fixtures/first-edition";
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {
-        let (path, name) = (entry.as_ref().unwrap().path(), entry.unwrap().file_name());
+        let path = entry.as_ref().unwrap().path();
+        let name = entry.unwrap().file_name();
         if path.is_dir() { copy(&path, &to.join(name)) } else { fs::copy(&path, to.join(name)).map(drop).unwrap() }
     }
 }
@@ -54,7 +55,8 @@ fn run(folder: &Path, checkpoints: &str) -> (Vec<String>, String) {
     let stopped = Command::new("kill").args(["-TERM", &job.id().to_string()]).status().unwrap();
     assert!(stopped.success());
     let output = job.wait_with_output().unwrap();
-    let (rows, notes) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8(output.stderr).unwrap());
+    let rows = String::from_utf8(output.stdout).unwrap();
+    let notes = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{notes}");
     let cells = rows.lines().skip(2).map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
     (cells, notes)

@@ -21,11 +21,13 @@ fn sizes_and_rows_are_shown_beside_a_running_job() {
     let pairs = "SELECT a.id, b.amount FROM orders a JOIN orders b ON a.region = b.region";
     let running = site.run(&site.job("job.sql", &format!("{TOTALS}; {pairs}")));
     let overview = parsed(&site.inspect(&["--json"]));
-    let (groups, join) = (operator(&overview, "GroupAggregate"), operator(&overview, "Join"));
+    let groups = operator(&overview, "GroupAggregate");
+    let join = operator(&overview, "Join");
     assert!(groups["records"] == 3 && groups["bytes"].as_u64() > Some(0), "{overview:#}");
     assert!(overview["sources"][0]["name"] == "orders" && overview["sources"][0]["position"][0].is_object(), "{overview:#}");
 
-    let (id, name) = (groups["id"].as_str().unwrap(), groups["name"].as_str().unwrap());
+    let id = groups["id"].as_str().unwrap();
+    let name = groups["name"].as_str().unwrap();
     let text = site.inspect(&[]).rows;
     assert!(text.lines().any(|line| line.starts_with(name) && line.contains(id)), "{text}");
     let rows = |operator: &str, flags: &[&str]| site.inspect(&[&["--operator", operator], flags].concat());
@@ -59,7 +61,8 @@ fn sizes_and_rows_are_shown_beside_a_running_job() {
 #[test]
 fn a_released_checkpoint_needs_its_job() {
     let folder = "worker/tests/fixtures/first-edition";
-    let (checkpoints, job) = (format!("{folder}/checkpoints"), format!("{folder}/job.sql"));
+    let checkpoints = format!("{folder}/checkpoints");
+    let job = format!("{folder}/job.sql");
     let alone = tiderace(&["inspect", "state", &checkpoints]);
     assert!(alone.exit == 1 && alone.notes.contains("--previous"), "{}", alone.notes);
     let overview = parsed(&tiderace(&["inspect", "state", &checkpoints, "--previous", &job, "--json"]));
@@ -72,6 +75,7 @@ fn a_released_checkpoint_needs_its_job() {
 #[test]
 fn a_folder_without_a_checkpoint_is_named() {
     let site = Site::new();
-    let (before, out) = (site.files(), site.inspect(&[]));
+    let before = site.files();
+    let out = site.inspect(&[]);
     assert!(out.exit == 1 && out.notes.contains("no checkpoint") && site.files() == before, "{}", out.notes);
 }

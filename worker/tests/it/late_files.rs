@@ -16,13 +16,17 @@ fn table(folder: &Path, name: &str, rows: i64, spacing: i64) -> (String, usize) 
     let mut times: Vec<i64> = (0..rows).map(|row| row * spacing + if row % 7 == 0 { 0 } else { 30_000 }).collect();
     // The row that decides the second watermark is one of the first, so a resumed job must remember it.
     times[STEP_ROWS + 1] = (2 * STEP_ROWS as i64 + 5000) * spacing + 30_000;
-    let (mut watermark, mut on_time, mut text) = (i64::MIN, 0, String::new());
+    let mut watermark = i64::MIN;
+    let mut on_time = 0;
+    let mut text = String::new();
     for step in times.chunks(STEP_ROWS) {
         on_time += step.iter().filter(|ms| (*ms / WINDOW_MS + 1) * WINDOW_MS > watermark).count();
         watermark = watermark.max(*step.iter().max().unwrap());
     }
     assert!(on_time < times.len());
-    times.iter().for_each(|ms| writeln!(text, "{ms}").unwrap());
+    for ms in &times {
+        writeln!(text, "{ms}").unwrap();
+    }
     let path = folder.join(format!("{name}.csv"));
     std::fs::write(&path, text).unwrap();
     let sql = format!(
@@ -35,7 +39,8 @@ fn table(folder: &Path, name: &str, rows: i64, spacing: i64) -> (String, usize) 
 
 /// A job over two files, and the count that it must give.
 fn job(folder: &Path) -> (String, String) {
-    let ((a, in_a), (b, in_b)) = (table(folder, "a", 230_000, 1), table(folder, "b", 210_000, 3));
+    let (a, in_a) = table(folder, "a", 230_000, 1);
+    let (b, in_b) = table(folder, "b", 210_000, 3);
     let sql = format!(
         "{a}{b} CREATE VIEW ab AS SELECT ts FROM a UNION ALL SELECT ts FROM b;
          CREATE MATERIALIZED VIEW v AS SELECT count(*) AS n FROM TUMBLE(ab, ts, INTERVAL '1' SECOND) GROUP BY window_start;"
@@ -61,7 +66,8 @@ fn neither_the_tick_nor_the_cores_decide_what_is_late() {
 fn neither_do_kills_and_stops() {
     let folder = tempfile::tempdir().unwrap();
     let (sql, expected) = job(folder.path());
-    let (path, checkpoints) = (folder.path().join("job.sql"), folder.path().join("checkpoints"));
+    let path = folder.path().join("job.sql");
+    let checkpoints = folder.path().join("checkpoints");
     std::fs::write(&path, format!("SET 'engine.tick' = '5 ms'; SET 'checkpoint.interval' = '10 ms'; {sql}")).unwrap();
     let run = || {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tiderace"));

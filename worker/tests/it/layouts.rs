@@ -27,7 +27,8 @@ fn copy(from: &Path, to: &Path) {
 /// The net rows of a table's files, projected onto `columns`. Each retraction must match an earlier row digit for digit.
 /// `None` if one doesn't, which a listing may also show while files are being published.
 fn net(folder: &Path, columns: &[&str]) -> Option<BTreeMap<String, i64>> {
-    let (mut rows, mut texts) = (BTreeMap::new(), BTreeMap::<String, i64>::new());
+    let mut rows = BTreeMap::new();
+    let mut texts = BTreeMap::<String, i64>::new();
     for file in std::fs::read_dir(folder).into_iter().flatten() {
         let file = file.unwrap().path();
         if file.file_name().unwrap().to_string_lossy().starts_with('.') {

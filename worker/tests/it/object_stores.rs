@@ -88,7 +88,9 @@ impl Service {
 
 impl Drop for Service {
     fn drop(&mut self) {
-        drop(self.guard.as_mut().map(Child::wait));
+        if let Some(guard) = &mut self.guard {
+            _ = guard.wait();
+        }
     }
 }
 
@@ -114,7 +116,8 @@ pub(crate) fn start_catalog(s3: &Service) -> (Service, String) {
 }
 
 fn site_with_s3() -> Option<(Service, Site)> {
-    let ((s3, environment), mut site) = (start_s3()?, Site::new());
+    let (s3, environment) = start_s3()?;
+    let mut site = Site::new();
     site.environment = environment;
     Some((s3, site))
 }
@@ -139,11 +142,14 @@ fn a_killed_job_resumes_on_an_empty_or_outdated_machine_in_any_shape() {
         std::thread::sleep(std::time::Duration::from_millis(round as u64 * 23));
     }
     let mut job = site.start(&format!("run {ON_S3}"));
-    (0..8).for_each(|_| site.advance(&mut job, "out"));
+    for _ in 0..8 {
+        site.advance(&mut job, "out");
+    }
     job.stop();
     site.assert_output("out", 0..21);
     // Three checkpoints of one core, and some files that are too long for a record.
-    let (data, log) = (files_in(&s3.objects("job/volume-0/data")), files_in(&s3.objects("job/volume-0/log")));
+    let data = files_in(&s3.objects("job/volume-0/data"));
+    let log = files_in(&s3.objects("job/volume-0/log"));
     let local = files_in(&site.path("machine"));
     assert!(data.len() < local.len() && log.len() < 12, "{data:#?} {log:#?} {local:#?}");
     assert!(files_in(&s3.objects("job/volume-1/data")).is_empty());
@@ -159,7 +165,9 @@ fn of_two_processes_on_one_prefix_only_one_publishes() {
     first.signal(Signal::STOP);
     let mut second = site.start_on("second", &format!("run {ON_S3}"));
     // Enough checkpoints to clean up the record that the first would write next.
-    (0..8).for_each(|_| site.advance(&mut second, "out"));
+    for _ in 0..8 {
+        site.advance(&mut second, "out");
+    }
     site.feed();
     first.signal(Signal::CONT);
     first.fails_with(&["TR-4004", "taken over"]);
@@ -262,7 +270,8 @@ fn the_outbox_of_a_database_sink_survives_its_machine() {
         ),
     );
     let has = |ids: u64| sql("SELECT count(*), count(DISTINCT id) FROM copies") == format!("{ids}|{ids}");
-    let (mut job, ids) = (site.start_on("a", &format!("run {ON_S3}")), site.feed());
+    let mut job = site.start_on("a", &format!("run {ON_S3}"));
+    let ids = site.feed();
     job.until("the first rows", || has(ids));
     // The next rows are committed in the bucket, but can't be published.
     let mut lock = database.shell(r#""$0" sql"#).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
@@ -280,7 +289,8 @@ fn the_outbox_of_a_database_sink_survives_its_machine() {
     job.until("the rows of the outbox", || has(ids));
     site.start_on("b", "savepoint job saved --stop").succeeds();
     job.succeeds();
-    let (mut job, ids) = (site.start("run job.sql --cores 1 --checkpoint-dir local --restore-from saved"), site.feed());
+    let mut job = site.start("run job.sql --cores 1 --checkpoint-dir local --restore-from saved");
+    let ids = site.feed();
     job.until("the rows after the savepoint", || has(ids));
 
     site.write_sql(

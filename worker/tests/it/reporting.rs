@@ -108,7 +108,8 @@ fn check_warns_of_a_manifest_that_the_operator_would_refuse() {
 #[test]
 fn a_trace_precedes_the_plan() {
     let sql = "CREATE TABLE t (a INT) WITH (connector = 'datagen'); SELECT a + 1 AS b FROM t WHERE a > 0;";
-    let (plain, traced) = (tiderace_with(&["explain", "-"], sql), tiderace_with(&["explain", "-", "--trace"], sql));
+    let plain = tiderace_with(&["explain", "-"], sql);
+    let traced = tiderace_with(&["explain", "-", "--trace"], sql);
     assert!(
         traced.exit == 0 && traced.rows.strip_suffix(&plain.rows).is_some_and(|trace| trace.contains("Filter")),
         "{}",

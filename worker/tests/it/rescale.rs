@@ -91,7 +91,8 @@ impl Job {
 
     /// Starts the job, and returns as soon as `holds`.
     fn run_until(&self, sums: &str, flags: &str, holds: impl Fn() -> bool) -> Running {
-        let (mut run, began) = (Running(self.command(sums, flags).spawn().unwrap()), Instant::now());
+        let mut run = Running(self.command(sums, flags).spawn().unwrap());
+        let began = Instant::now();
         while !holds() {
             assert!(run.0.try_wait().unwrap().is_none() && began.elapsed() < TIMEOUT, "{flags}: {}", self.log());
             std::thread::sleep(Duration::from_millis(10));
@@ -148,7 +149,9 @@ fn a_kill_while_a_former_workers_state_is_removed_leaves_a_job_that_resumes() {
     let volume = job.path("ck/worker-1/checkpoints");
     // These make the removal long enough for the kill to interrupt it.
     let fillers: Vec<PathBuf> = (0..20_000).map(|file| volume.join(format!(".filler-{file}"))).collect();
-    fillers.iter().for_each(|file| fs::write(file, "").unwrap());
+    for file in &fillers {
+        fs::write(file, "").unwrap();
+    }
     job.add_files(1);
     drop(job.run_until(SUMS, "--cores 1", || fillers.iter().step_by(200).any(|file| !file.exists())));
     assert!(!volume.exists(), "a volume is either whole or gone");
@@ -174,7 +177,8 @@ fn an_edit_keeps_the_state_or_changes_nothing() {
 
 #[test]
 fn a_refused_start_without_copies_keeps_those_that_the_job_has() {
-    let (mut job, flags) = (Job::new(), "--workers 3 --cores 1 --copies 2");
+    let mut job = Job::new();
+    let flags = "--workers 3 --cores 1 --copies 2";
     job.run_and_kill(SUMS, flags);
     for flags in ["--cores 1", "--workers 3 --cores 1"] {
         let refused = job.command("SELECT n % 5 AS k, sum(n) AS total FROM t GROUP BY n % 5", flags).status().unwrap();
@@ -186,7 +190,8 @@ fn a_refused_start_without_copies_keeps_those_that_the_job_has() {
 
 #[test]
 fn a_rescale_keeps_the_copies_until_it_has_a_checkpoint() {
-    let (mut job, flags) = (Job::new(), |workers| format!("--workers {workers} --cores 1 --copies 2"));
+    let mut job = Job::new();
+    let flags = |workers| format!("--workers {workers} --cores 1 --copies 2");
     job.run_and_kill(SUMS, &flags(3));
     for (workers, lost) in [(2, "ck/worker-2"), (3, "ck/worker-1")] {
         // No worker can open this sink, so the rescale has no checkpoint.
@@ -206,7 +211,8 @@ fn a_rescale_keeps_the_copies_until_it_has_a_checkpoint() {
 fn a_file_that_is_removed_under_a_running_job_is_replaced() {
     let mut job = Job::new();
     job.run_and_kill(SUMS, "--cores 1");
-    let (run, began) = (Running(job.command(SUMS, "--cores 1").spawn().unwrap()), Instant::now());
+    let run = Running(job.command(SUMS, "--cores 1").spawn().unwrap());
+    let began = Instant::now();
     let until = |holds: &dyn Fn() -> bool| {
         while !holds() {
             assert!(began.elapsed() < TIMEOUT, "{}", job.log());

@@ -43,7 +43,8 @@ impl Pod {
         for (name, value) in secrets {
             std::fs::write(pod.path("secrets").join(name), format!("{value}\n")).unwrap();
         }
-        let (ca_key, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
+        let ca_key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate().unwrap();
         let mut ca = CertificateParams::new(Vec::new()).unwrap();
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         std::fs::write(pod.path("tls/ca.crt"), ca.self_signed(&ca_key).unwrap().pem()).unwrap();
@@ -246,7 +247,8 @@ fn a_killed_pod_goes_on_from_its_checkpoint_and_so_does_a_job_that_is_changed_ba
     assert_eq!(pod.start(3, &[]).end().0, 3);
     let run = |epoch, insert: &str, rows_more: usize| {
         std::fs::write(pod.path("job/job.sql"), sql(insert)).unwrap();
-        let (before, deadline) = (rows(&pod.path("out")).len(), Instant::now() + PATIENCE);
+        let before = rows(&pod.path("out")).len();
+        let deadline = Instant::now() + PATIENCE;
         let mut process = pod.start(epoch, &[]);
         process.until("state", "Running");
         while rows(&pod.path("out")).len() < before + rows_more {
@@ -465,7 +467,8 @@ fn a_secret_reaches_its_option_and_no_message() {
         let out = Command::new(env!("CARGO_BIN_EXE_tiderace")).args(arguments).output().unwrap();
         format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr))
     };
-    let (job, secrets) = (pod.path("job").display().to_string(), pod.path("secrets").display().to_string());
+    let job = pod.path("job").display().to_string();
+    let secrets = pod.path("secrets").display().to_string();
     for arguments in [&["explain", &job, "--secrets", &secrets][..], &["run", &job, "--secrets", &secrets], &["check", &job]] {
         let text = run(arguments);
         assert!(!text.contains("s3cr3t") && !text.contains("TR-7010"), "{arguments:?}: {text}");

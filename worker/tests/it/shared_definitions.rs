@@ -79,7 +79,8 @@ fn errors_name_their_part_and_their_line() {
 #[test]
 fn a_worker_runs_the_text_that_the_operator_has_joined() {
     let folder = tempfile::tempdir().unwrap();
-    let (at, own) = (tiderace_crds::ConfigMapKey { name: "team".into(), key: "tables.sql".into() }, "SELECT n + 1 FROM v");
+    let at = tiderace_crds::ConfigMapKey { name: "team".into(), key: "tables.sql".into() };
+    let own = "SELECT n + 1 FROM v";
     fs::write(folder.path().join("job.yaml"), manifest(own)).unwrap();
     let with = |included: &str, arguments: &[&str]| {
         fs::write(folder.path().join("job.sql"), tiderace_crds::include::join([(&at, included.to_owned())], own)).unwrap();

@@ -103,7 +103,8 @@ fn parts_of_an_instant_are_those_of_the_sessions_clock() {
 #[test]
 fn the_hour_that_comes_twice_is_two_and_a_day_has_its_own_length() {
     let at = |text: &str| format!("CAST('{text}' AS TIMESTAMP_LTZ(0))");
-    let (first, second) = (at("2024-10-27 02:15:00+02:00"), at("2024-10-27 02:15:00+01:00"));
+    let first = at("2024-10-27 02:15:00+02:00");
+    let second = at("2024-10-27 02:15:00+01:00");
     let noon = at("2024-10-26 12:00:00+02:00");
     let seconds = |expr: String| format!("UNIX_TIMESTAMP({expr})");
     let checks = [
@@ -126,7 +127,8 @@ fn the_hour_that_comes_twice_is_two_and_a_day_has_its_own_length() {
 /// The expected values come from PostgreSQL.
 #[test]
 fn expressions_mean_what_they_mean_in_postgresql() {
-    let (a, b) = ("TIMESTAMP '2024-03-01 01:00:00'", "TIMESTAMP '2024-03-02 02:10:00'");
+    let a = "TIMESTAMP '2024-03-01 01:00:00'";
+    let b = "TIMESTAMP '2024-03-02 02:10:00'";
     let between = [
         (format!("{b} - {a} > INTERVAL '1' DAY"), "true"),
         (format!("{b} - {a} BETWEEN INTERVAL '1' DAY AND INTERVAL '2' DAY"), "true"),
@@ -218,7 +220,8 @@ fn windows_over_instants_begin_on_the_sessions_clock() {
 #[test]
 fn columns_take_as_many_digits_as_they_declare() {
     let folder = tempfile::tempdir().unwrap();
-    let (input, output) = (folder.path().join("in.jsonl"), folder.path().join("out"));
+    let input = folder.path().join("in.jsonl");
+    let output = folder.path().join("out");
     let line = r#"{"a": "2020-01-01 00:00:00.123456", "r": {"b": "2020-01-01 00:00:00.987654"}, "t": "10:11:12.345678"}"#;
     std::fs::write(&input, line).unwrap();
     let sql = format!(

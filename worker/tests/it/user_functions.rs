@@ -8,7 +8,8 @@ use crate::{root, tiderace, tiderace_with};
 /// The definitions, a statement for each case, and all rows as `case:value`.
 fn cases() -> (&'static str, String, Vec<String>) {
     let (definitions, cases) = include_str!("../data/user_functions.sql").split_once("\n\n").unwrap();
-    let (mut queries, mut rows) = (String::new(), Vec::new());
+    let mut queries = String::new();
+    let mut rows = Vec::new();
     for (case, (query, expected)) in cases.lines().map(|line| line.split_once(" -- ").unwrap()).enumerate() {
         queries += &format!("SELECT '{case}:' || coalesce(CAST(x AS STRING), 'NULL') AS x FROM ({query}) AS q (x);\n");
         rows.extend(expected.split(' ').map(|value| format!("{case}:{value}")));

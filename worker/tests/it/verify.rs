@@ -49,7 +49,8 @@ fn summary(lines: &[Value]) -> Vec<String> {
 
 #[test]
 fn damage_is_found_within_little_memory_and_repaired() {
-    let (server, site) = (Server::start(), Site::new());
+    let server = Server::start();
+    let site = Site::new();
     server.run(
         "sql",
         "CREATE TABLE orders (id int PRIMARY KEY, name text); ALTER TABLE orders REPLICA IDENTITY FULL;
@@ -82,7 +83,8 @@ fn damage_is_found_within_little_memory_and_repaired() {
 
 #[test]
 fn values_are_compared_as_the_target_stores_them() {
-    let (server, site) = (Server::start(), Site::new());
+    let server = Server::start();
+    let site = Site::new();
     server.run(
         "sql",
         r#"CREATE TABLE fine (id numeric(6, 2) PRIMARY KEY, at timestamp, x float8, y float8, c text, u text, j text, i text);
@@ -111,7 +113,8 @@ fn values_are_compared_as_the_target_stores_them() {
 #[cfg(feature = "full")]
 #[test]
 fn a_copied_database_is_compared_with_its_source() {
-    let (server, site) = (Server::start(), Site::new());
+    let server = Server::start();
+    let site = Site::new();
     server.run(
         "sql",
         "CREATE TABLE a (id int PRIMARY KEY, n numeric); INSERT INTO a VALUES (1, 1), (2, 2); CREATE TABLE b (LIKE a INCLUDING ALL);
@@ -153,7 +156,8 @@ fn a_copied_database_is_compared_with_its_source() {
 
 #[test]
 fn neither_rejected_rows_nor_a_stopped_job_pass() {
-    let (server, site) = (Server::start(), Site::new());
+    let server = Server::start();
+    let site = Site::new();
     server.run(
         "sql",
         "CREATE TABLE t (id int PRIMARY KEY, n bigint); ALTER TABLE t REPLICA IDENTITY FULL; CREATE TABLE enough ();
@@ -181,7 +185,8 @@ fn neither_rejected_rows_nor_a_stopped_job_pass() {
 
 #[test]
 fn output_that_is_not_committed_yet_is_waited_for() {
-    let (server, site) = (Server::start(), Site::new());
+    let server = Server::start();
+    let site = Site::new();
     server.run(
         "sql",
         "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1); CREATE TABLE copy (LIKE t INCLUDING ALL);
@@ -209,7 +214,8 @@ fn output_that_is_not_committed_yet_is_waited_for() {
 
 #[test]
 fn under_load_only_real_damage_is_reported() {
-    let (server, site) = (Server::start(), Site::new());
+    let server = Server::start();
+    let site = Site::new();
     server.run(
         "sql",
         "CREATE TABLE busy (id int PRIMARY KEY, n bigint); ALTER TABLE busy REPLICA IDENTITY FULL; CREATE TABLE enough ();
@@ -248,7 +254,8 @@ fn under_load_only_real_damage_is_reported() {
 
 #[test]
 fn a_result_that_cannot_be_recomputed_comes_from_the_checkpoint_and_has_metrics() {
-    let (server, mut site) = (Server::start(), Site::new());
+    let server = Server::start();
+    let mut site = Site::new();
     server.run("sql", "CREATE TABLE counts (k bigint PRIMARY KEY, n bigint); CREATE TABLE copies (LIKE counts INCLUDING ALL)");
     let tables = ["counts", "copies"].map(|name| target(&server, name, "k BIGINT, n BIGINT, PRIMARY KEY (k) NOT ENFORCED"));
     let inserts =
@@ -265,7 +272,8 @@ fn a_result_that_cannot_be_recomputed_comes_from_the_checkpoint_and_has_metrics(
     let flags = format!("--every 100ms --wait 10ms --listen-address 127.0.0.1 --metrics-port {port}");
     let mut schedule = site.start(&format!("verify job.sql --checkpoint-dir state {flags}"));
     let scrape = || {
-        let (mut socket, mut page) = (TcpStream::connect(("127.0.0.1", port))?, String::new());
+        let mut socket = TcpStream::connect(("127.0.0.1", port))?;
+        let mut page = String::new();
         socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
         socket.read_to_string(&mut page).map(|_| page)
     };

@@ -253,7 +253,8 @@ fn fields(text: &str) -> impl Iterator<Item = (String, String)> {
 
 /// Splits at commas outside parentheses and quotes.
 fn parts(text: &str) -> impl Iterator<Item = &str> {
-    let (mut depth, mut quoted) = (0usize, false);
+    let mut depth = 0usize;
+    let mut quoted = false;
     let cut = move |ch: char| {
         match ch {
             '"' => quoted = !quoted,
@@ -268,7 +269,8 @@ fn parts(text: &str) -> impl Iterator<Item = &str> {
 
 /// The offset of the parenthesis that closes one opened before `text`.
 pub fn closing(text: &str) -> Option<usize> {
-    let (mut depth, mut quote) = (0usize, None);
+    let mut depth = 0usize;
+    let mut quote = None;
     for (at, ch) in text.char_indices() {
         match (quote, ch) {
             (Some(open), _) if open == ch => quote = None,

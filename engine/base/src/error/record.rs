@@ -64,7 +64,8 @@ impl fmt::Debug for RefusedRecord {
 impl RefusedRecord {
     #[doc(hidden)]
     pub fn new(bad: Rejected) -> Self {
-        let (without_values, with_values) = (without_values(bad.code, &bad.message), with_values(&bad.message));
+        let without_values = without_values(bad.code, &bad.message);
+        let with_values = with_values(&bad.message);
         Self { without_values, with_values, text: bad.raw }
     }
 

@@ -102,7 +102,9 @@ fn strings(data_type: &DataType, turn: u8, rows: &mut [&[u8]]) -> Result<ArrayRe
         cut(rest, 1)?;
         let mut value = Cow::Borrowed(raw);
         if turn != 0 {
-            value.to_mut().iter_mut().for_each(|b| *b ^= turn);
+            for b in value.to_mut().iter_mut() {
+                *b ^= turn;
+            }
         }
         if memchr::memchr(ESCAPE, &value).is_some() {
             let mut plain = Vec::with_capacity(value.len());

@@ -150,7 +150,8 @@ fn prepare(data_type: &DataType, options: SortOptions, array: &ArrayRef) -> Resu
         DataType::Struct(_) => {
             let fields = array.as_struct();
             let kinds: Vec<_> = fields.columns().iter().map(|c| (c.data_type().clone(), ASCENDING)).collect();
-            let (mut bytes, mut offsets) = (Vec::new(), Vec::new());
+            let mut bytes = Vec::new();
+            let mut offsets = Vec::new();
             rows(&kinds, fields.columns(), array.len(), None, &mut bytes, &mut offsets)?;
             Part::Nested { bytes, offsets }
         }
@@ -179,7 +180,8 @@ fn prepare(data_type: &DataType, options: SortOptions, array: &ArrayRef) -> Resu
 }
 
 fn list_part(values: &ArrayRef, ends: impl Iterator<Item = usize>) -> Result<Part> {
-    let (mut items, mut item_offsets) = (Vec::new(), Vec::new());
+    let mut items = Vec::new();
+    let mut item_offsets = Vec::new();
     rows(
         &[(values.data_type().clone(), ASCENDING)],
         std::slice::from_ref(values),
@@ -188,7 +190,8 @@ fn list_part(values: &ArrayRef, ends: impl Iterator<Item = usize>) -> Result<Par
         &mut items,
         &mut item_offsets,
     )?;
-    let (mut bytes, mut offsets) = (Vec::with_capacity(items.len() * 2), vec![0_u32]);
+    let mut bytes = Vec::with_capacity(items.len() * 2);
+    let mut offsets = vec![0_u32];
     let mut start = None;
     for end in ends {
         if let Some(start) = start {
@@ -252,7 +255,9 @@ impl Column {
             }
             _ => {
                 let width = self.width().unwrap_or(0) as u64;
-                lengths.iter_mut().for_each(|l| *l += width);
+                for l in lengths.iter_mut() {
+                    *l += width;
+                }
             }
         }
         Ok(())
@@ -282,7 +287,11 @@ impl Column {
                     row[at + 1..at + 17].copy_from_slice(&(*value as u128 ^ sign).to_be_bytes());
                 }
             }
-            Part::Nothing => out.chunks_exact_mut(stride).for_each(|row| row[at] = null_mark(self.options)),
+            Part::Nothing => {
+                for row in out.chunks_exact_mut(stride) {
+                    row[at] = null_mark(self.options);
+                }
+            }
             Part::Strings { .. } | Part::Nested { .. } => {}
         }
         if let (Some(nulls), Some(width)) = (&self.nulls, self.width()) {
@@ -332,7 +341,9 @@ impl Column {
                     out[end] = END;
                     end += 1;
                     if turn != 0 {
-                        out[at + 1..end].iter_mut().for_each(|b| *b ^= turn);
+                        for b in &mut out[at + 1..end] {
+                            *b ^= turn;
+                        }
                     }
                     places[row] = end as u32;
                 })?;
@@ -350,7 +361,9 @@ impl Column {
                     let target = &mut out[at + 1..at + 1 + value.len()];
                     target.copy_from_slice(value);
                     if turn != 0 {
-                        target.iter_mut().for_each(|b| *b ^= turn);
+                        for b in target.iter_mut() {
+                            *b ^= turn;
+                        }
                     }
                     *place += 1 + value.len() as u32;
                 }
@@ -407,7 +420,9 @@ fn put_narrow(out: &mut [u8], value: i64, signed: bool, turn: u8) {
         out[0] ^= 0x80;
     }
     if turn != 0 {
-        out.iter_mut().for_each(|b| *b ^= turn);
+        for b in out.iter_mut() {
+            *b ^= turn;
+        }
     }
 }
 

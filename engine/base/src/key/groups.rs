@@ -53,7 +53,9 @@ impl KeyGroups {
         self.slots.resize(mask + 1, u32::MAX);
         self.places.resize(rows, 0);
         self.firsts.resize(rows, 0);
-        let (slots, places, firsts) = (&mut self.slots[..=mask], &mut self.places[..rows], &mut self.firsts[..rows]);
+        let slots = &mut self.slots[..=mask];
+        let places = &mut self.places[..rows];
+        let firsts = &mut self.firsts[..rows];
         let mut count = 0;
         // Avoids an unpredictable branch on whether the key is new: in an empty slot, a row finds itself.
         for (row, hash) in hashes.iter().enumerate() {
@@ -112,8 +114,11 @@ impl KeyGroups {
         self.ends.clear();
         self.ends.resize(self.firsts.len(), 0);
         self.sorted.resize(self.places.len(), 0);
-        let (ends, sorted) = (self.ends.as_mut_slice(), self.sorted.as_mut_slice());
-        self.places.iter().for_each(|group| ends[*group as usize] += 1);
+        let ends = self.ends.as_mut_slice();
+        let sorted = self.sorted.as_mut_slice();
+        for group in &self.places {
+            ends[*group as usize] += 1;
+        }
         // Convert counts to start offsets, which then advance to the end offsets.
         let mut start = 0;
         for count in &mut *ends {
@@ -141,7 +146,8 @@ mod tests {
 
     #[test]
     fn keys_with_one_hash_stay_apart() {
-        let (mut groups, mut keys) = (KeyGroups::default(), Keys::default());
+        let mut groups = KeyGroups::default();
+        let mut keys = Keys::default();
         for key in ["b", "a", "b", "", "a", "b"] {
             keys.push(key.as_bytes(), u64::MAX);
         }

@@ -282,7 +282,8 @@ fn one_key_for_rows_that_are_all_equal_is_the_key_of_each() {
             columns.iter().enumerate().map(|(i, c)| Field::new(i.to_string(), c.data_type().clone(), true)).collect();
         let batch = RecordBatch::try_new(Arc::new(Schema::new(fields)), columns.clone()).unwrap();
         let mut codec = KeyCodec::new(&batch.schema(), &(0..columns.len()).collect::<Vec<_>>()).unwrap();
-        let (mut all, mut once) = (Keys::default(), Keys::default());
+        let mut all = Keys::default();
+        let mut once = Keys::default();
         codec.encode(&batch, &mut all).unwrap();
         assert_eq!(codec.encode_once_if_equal(&batch, &mut once).unwrap(), equal, "{columns:?}");
         assert_eq!(once.hashes.len(), if equal { 1 } else { 3 });

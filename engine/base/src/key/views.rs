@@ -14,7 +14,8 @@ const NOT_ENCODED: [u128; INLINE_BYTES_MAX + 1] = masks_around(0, 2);
 
 /// For each length, ones except in `length + extra` bytes from byte `start`.
 const fn masks_around(start: usize, extra: usize) -> [u128; INLINE_BYTES_MAX + 1] {
-    let (mut masks, mut length) = ([0; INLINE_BYTES_MAX + 1], 0);
+    let mut masks = [0; INLINE_BYTES_MAX + 1];
+    let mut length = 0;
     while length <= INLINE_BYTES_MAX {
         masks[length] = !(((1 << (8 * (length + extra))) - 1) << (8 * start));
         length += 1;
@@ -42,7 +43,8 @@ pub(super) fn add_lengths(texts: &StringViewArray, lengths: &mut [u64]) {
 /// Writes each text at its row's position and advances that position.
 pub(super) fn write(texts: &StringViewArray, out: &mut [u8], places: &mut [u32]) {
     for (row, (place, view)) in places.iter_mut().zip(texts.views()).enumerate() {
-        let (at, length) = (*place as usize, *view as u32 as usize);
+        let at = *place as usize;
+        let length = *view as u32 as usize;
         *place += length as u32 + 2;
         match out[at..].first_chunk_mut::<16>() {
             // One store, with no branch on the length. It preserves the following bytes, which may belong to the next row.
@@ -71,8 +73,8 @@ mod tests {
     use crate::key::{Keys, RowCodec};
 
     fn encoded_twice(texts: ArrayRef) -> (Vec<u8>, Vec<u32>) {
-        let (codec, mut keys) =
-            (RowCodec::new(vec![(texts.data_type().clone(), ASCENDING); 2]).expect("texts can be keys"), Keys::default());
+        let codec = RowCodec::new(vec![(texts.data_type().clone(), ASCENDING); 2]).expect("texts can be keys");
+        let mut keys = Keys::default();
         codec.encode(&[texts.clone(), texts.clone()], texts.len(), None, &mut keys).expect("texts can be keys");
         (keys.bytes, keys.offsets)
     }

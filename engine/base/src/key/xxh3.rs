@@ -22,7 +22,8 @@ pub fn hash(bytes: &[u8]) -> u64 {
     let word = |at: usize| bytes[at..].first_chunk().map_or(0, |word| u64::from_le_bytes(*word));
     let sum = match len {
         9..=16 => {
-            let (low, high) = (word(0) ^ SECRET[3] ^ SECRET[4], word(len - 8) ^ SECRET[5] ^ SECRET[6]);
+            let low = word(0) ^ SECRET[3] ^ SECRET[4];
+            let high = word(len - 8) ^ SECRET[5] ^ SECRET[6];
             (len as u64).wrapping_add(low.swap_bytes()).wrapping_add(high).wrapping_add(folded_product(low, high))
         }
         17..=32 => (len as u64)

@@ -41,7 +41,9 @@ fn write(out: &mut String, months: i64, days: i64, time_us: i64) {
         ""
     };
     let time = time_us.unsigned_abs();
-    let (hour, minute, second) = (HOUR_US.unsigned_abs(), MINUTE_US.unsigned_abs(), SECOND_US.unsigned_abs());
+    let hour = HOUR_US.unsigned_abs();
+    let minute = MINUTE_US.unsigned_abs();
+    let second = SECOND_US.unsigned_abs();
     let _infallible = write!(out, "{between}{sign}{:02}:{:02}:{:02}", time / hour, time / minute % 60, time / second % 60);
     if !time.is_multiple_of(second) {
         let fraction = format!("{:06}", time % second);
@@ -51,7 +53,8 @@ fn write(out: &mut String, months: i64, days: i64, time_us: i64) {
 
 /// Converts interval and duration columns to readable text.
 pub fn with_interval_texts(rows: &RecordBatch) -> Result<RecordBatch> {
-    let (schema, mut columns) = (rows.schema(), rows.columns().to_vec());
+    let schema = rows.schema();
+    let mut columns = rows.columns().to_vec();
     let mut fields: Vec<FieldRef> = schema.fields().iter().cloned().collect();
     let mut is_changed = false;
     for (field, column) in fields.iter_mut().zip(&mut columns) {

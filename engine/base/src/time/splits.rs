@@ -127,7 +127,9 @@ impl SplitWatermarks {
     pub fn open(&mut self, split: SplitId) {
         self.occupied = true;
         self.heard_us = self.waited_us;
-        let (opened, unread, heard_us) = (&mut self.opened, &mut self.unread, self.heard_us);
+        let opened = &mut self.opened;
+        let unread = &mut self.unread;
+        let heard_us = self.heard_us;
         self.splits.entry(split).or_insert_with(|| {
             *opened += 1;
             *unread += 1;

@@ -33,7 +33,8 @@ impl fmt::Display for Zone {
         match self {
             Self::Named(zone) => f.write_str(zone.name()),
             Self::Fixed(seconds) => {
-                let (sign, away) = (if *seconds < 0 { '-' } else { '+' }, seconds.unsigned_abs());
+                let sign = if *seconds < 0 { '-' } else { '+' };
+                let away = seconds.unsigned_abs();
                 write!(f, "{sign}{:02}:{:02}", away / 3600, away / 60 % 60)?;
                 if away % 60 == 0 { Ok(()) } else { write!(f, ":{:02}", away % 60) }
             }
@@ -142,7 +143,8 @@ impl Zone {
 }
 
 fn clamped(us: i64) -> NaiveDateTime {
-    let (least, most) = (DateTime::<chrono::Utc>::MIN_UTC, DateTime::<chrono::Utc>::MAX_UTC);
+    let least = DateTime::<chrono::Utc>::MIN_UTC;
+    let most = DateTime::<chrono::Utc>::MAX_UTC;
     // Keep a day's margin, so that no offset leaves the range.
     let day_us = 86_400 * SECOND_US;
     let us = us.clamp(least.timestamp_micros() + day_us, most.timestamp_micros() - day_us);

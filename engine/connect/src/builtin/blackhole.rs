@@ -211,7 +211,8 @@ mod tests {
         assert_eq!((expected.changes, expected.rows), (4, 4));
         assert_ne!(expected.digest, 0);
 
-        let (insert, delete) = (RowKind::Insert, RowKind::Delete);
+        let insert = RowKind::Insert;
+        let delete = RowKind::Delete;
         let detour = sink("detour", "true");
         let kinds = Some(vec![insert, delete, RowKind::UpdateBefore, RowKind::UpdateAfter, insert]);
         write(&detour, &[inserted(&[5, 0, 7]), Changes { rows: rows(&[2, 5, 7, 2, 1]), kinds }]);

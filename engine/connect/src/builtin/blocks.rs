@@ -50,7 +50,8 @@ pub struct Blocks {
 impl Blocks {
     /// All rows of a core.
     pub fn new(block_rows: u64, init: CoreInit) -> Self {
-        let (next, gap) = (u64::from(init.core.0) * block_rows, (init.cores as u64 - 1) * block_rows);
+        let next = u64::from(init.core.0) * block_rows;
+        let gap = (init.cores as u64 - 1) * block_rows;
         let own = Stride { next, block_end: next + block_rows, gap, end: u64::MAX };
         Self { block_rows, own, inherited: Vec::new(), paced_from: 0 }
     }
@@ -86,7 +87,9 @@ impl Blocks {
 
     pub fn resume(&mut self, position: &Position) -> Result<()> {
         let stored = read(position, self.block_rows)?;
-        (self.own.next, self.own.block_end, self.inherited) = (stored.next, stored.block_end, stored.inherited);
+        self.own.next = stored.next;
+        self.own.block_end = stored.block_end;
+        self.inherited = stored.inherited;
         self.order_inherited();
         self.paced_from = stored.paced_from.unwrap_or(self.next());
         Ok(())
@@ -145,14 +148,18 @@ mod tests {
             runs in prop::collection::vec(prop::collection::vec(prop_oneof![Just(0u64), 0..40u64], 1..8), 1..6),
             last_cores in 1..8usize,
         ) {
-            let (mut positions, mut all) = (Vec::new(), Vec::new());
+            let mut positions = Vec::new();
+            let mut all = Vec::new();
             for counts in runs.into_iter().chain([vec![ROWS; last_cores]]) {
                 let cores = counts.len();
                 let resumed = (!positions.is_empty()).then(|| redistribute(&positions, BLOCK_ROWS, cores).unwrap());
                 positions.clear();
                 for (core, count) in counts.into_iter().enumerate() {
-                    let (mut blocks, mut rows) = (blocks(core, cores), Vec::new());
-                    resumed.iter().for_each(|resumed| blocks.resume(&resumed[core]).unwrap());
+                    let mut blocks = blocks(core, cores);
+                    let mut rows = Vec::new();
+                    if let Some(resumed) = &resumed {
+                        blocks.resume(&resumed[core]).unwrap();
+                    }
                     while (rows.len() as u64) < count && blocks.next() < ROWS {
                         rows.extend(blocks.take(3.min(count - rows.len() as u64), ROWS));
                     }

@@ -91,7 +91,8 @@ mod tests {
             let mut set = [0u32; 64];
             let mut equal = [0u32; 64];
             for i in 0..n {
-                let (word, next) = (random.word(i), random.word(i + 1));
+                let word = random.word(i);
+                let next = random.word(i + 1);
                 for bit in 0..64 {
                     set[bit] += (word >> bit & 1) as u32;
                     equal[bit] += ((word ^ next) >> bit & 1) as u32;

@@ -79,7 +79,11 @@ fn is_plain(kind: &DataType) -> bool {
 #[inline]
 fn fold_rows(lanes: &mut [[u64; 2]], column: &dyn Array, value: impl Fn(usize) -> u64) {
     match column.logical_nulls().filter(|nulls| nulls.null_count() > 0) {
-        None => lanes.iter_mut().enumerate().for_each(|(row, lanes)| fold_both(lanes, value(row))),
+        None => {
+            for (row, lanes) in lanes.iter_mut().enumerate() {
+                fold_both(lanes, value(row));
+            }
+        }
         Some(nulls) => {
             for (row, lanes) in lanes.iter_mut().enumerate() {
                 fold_both(lanes, if nulls.is_valid(row) { value(row) } else { NULL });

@@ -29,7 +29,8 @@ impl Nulls {
         if mask == 0 {
             return;
         }
-        let (word, bits) = (first / 64, u128::from(mask) << (first % 64));
+        let word = first / 64;
+        let bits = u128::from(mask) << (first % 64);
         if self.0.len() < word + 2 {
             self.0.resize(word + 2, 0);
         }
@@ -130,7 +131,8 @@ impl Texts {
     /// Sets a row to a part of `input`. That is faster if more bytes follow it.
     #[inline(always)]
     pub(super) fn set(&mut self, row: usize, input: &[u8], text: Range<usize>) {
-        let (rest, length) = (&input[text.start..], text.end - text.start);
+        let rest = &input[text.start..];
+        let length = text.end - text.start;
         if length <= INLINE_BYTES {
             self.views[row] = match rest.first_chunk() {
                 Some(bytes) => (u128::from_le_bytes(*bytes) & !(u128::MAX << (8 * length))) << 32 | length as u128,
@@ -186,7 +188,8 @@ impl Texts {
         }
         self.replace_block(0);
         let nulls = self.nulls.finish(self.views.len());
-        let (views, buffers) = (take_and_reserve(&mut self.views).into(), std::mem::take(&mut self.full));
+        let views = take_and_reserve(&mut self.views).into();
+        let buffers = std::mem::take(&mut self.full);
         // SAFETY: each view is zero, or was made above for a text in these buffers. That is a `str`, or comes from a `Stage`,
         // whose texts are checked.
         unsafe { StringViewArray::new_unchecked(views, buffers, nulls) }

@@ -94,7 +94,8 @@ impl Cells {
                 let DataType::Struct(pair) = entries.data_type() else {
                     return Err(Diagnostic::internal(format!("column '{}' is not a map", field.name())));
                 };
-                let (keys, values) = (Self::new(&pair[0], map.keys())?, Self::new(&pair[1], map.values())?);
+                let keys = Self::new(&pair[0], map.keys())?;
+                let values = Self::new(&pair[1], map.values())?;
                 CellsKind::Map(map.offsets().clone(), Box::new(keys), Box::new(values))
             }
             other => {

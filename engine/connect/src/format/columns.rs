@@ -229,7 +229,9 @@ impl Column {
             Kind::List { child, offsets, validity } => close_list(child.len(), offsets, validity, false),
             Kind::Map { keys, offsets, validity, .. } => close_list(keys.len(), offsets, validity, false),
             Kind::Struct { children, validity, .. } => {
-                children.iter_mut().for_each(Self::append_filler);
+                for child in children.iter_mut() {
+                    Self::append_filler(child);
+                }
                 validity.append_null();
             }
         }
@@ -262,7 +264,9 @@ impl Column {
             Kind::List { child, offsets, validity } => close_list(child.len(), offsets, validity, true),
             Kind::Map { keys, offsets, validity, .. } => close_list(keys.len(), offsets, validity, true),
             Kind::Struct { children, validity, .. } => {
-                children.iter_mut().for_each(Self::append_filler);
+                for child in children.iter_mut() {
+                    Self::append_filler(child);
+                }
                 validity.append_non_null();
             }
         }
@@ -281,7 +285,8 @@ impl Column {
     pub fn misfit<T>(&self, misfit: Misfit, text: &str) -> Decode<T> {
         let shown: String = text.chars().take(80).collect();
         let more = if shown.len() < text.len() { "…" } else { "" };
-        let (name, wanted) = (self.field.name(), sql_type(&self.field));
+        let name = self.field.name();
+        let wanted = sql_type(&self.field);
         let shown = value(format_args!("'{shown}{more}'"));
         let advice = advice(&self.field, misfit, text).map(|advice| format!(": {advice}")).unwrap_or_default();
         match misfit {

@@ -60,12 +60,16 @@ impl Charset {
 /// is valid.
 fn unmarked_utf16(head: &[u8]) -> Option<Charset> {
     memchr::memchr(0, head)?;
-    let (mut first, mut second, mut all) = (0usize, 0usize, 0usize);
+    let mut first = 0usize;
+    let mut second = 0usize;
+    let mut all = 0usize;
     for pair in head.chunks_exact(2) {
         if pair == [0, 0] {
             return None;
         }
-        (first, second, all) = (first + usize::from(pair[0] == 0), second + usize::from(pair[1] == 0), all + 1);
+        first += usize::from(pair[0] == 0);
+        second += usize::from(pair[1] == 0);
+        all += 1;
     }
     let is_often = |many: usize, few: usize| many > 8 * few && many * 8 >= all;
     let encoding = match (is_often(second, first), is_often(first, second)) {
@@ -204,7 +208,8 @@ pub(super) fn record_not_utf8(record: &[u8]) -> String {
 /// The same for a line of a file, with advice on its encoding.
 pub(super) fn not_utf8(record: &[u8]) -> String {
     let place = record_not_utf8(record);
-    let (mut sound, mut unsound) = (0, 0);
+    let mut sound = 0;
+    let mut unsound = 0;
     for chunk in record.utf8_chunks() {
         sound += chunk.valid().chars().filter(|c| !c.is_ascii()).count();
         unsound += usize::from(!chunk.invalid().is_empty());
@@ -243,7 +248,8 @@ pub fn text_of(bytes: Vec<u8>) -> Result<String, NoText> {
         bytes.drain(..mark);
         bytes
     } else {
-        let (mut text, mut piece) = (Vec::with_capacity(bytes.len()), vec![0; 4096]);
+        let mut text = Vec::with_capacity(bytes.len());
+        let mut piece = vec![0; 4096];
         Recoder::new(charset).recode(&bytes[mark..], true, &mut piece, |decoded| text.extend_from_slice(decoded));
         text
     };

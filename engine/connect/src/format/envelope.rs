@@ -122,7 +122,8 @@ impl<D: Enveloped> LineDecoder for WithMetadata<D> {
         // Each remaining row was appended by a record that succeeded, so an envelope precedes it.
         let of_rows: Vec<&Envelope> =
             indexes.iter().map(|row| &all[all.partition_point(|(first, _)| first <= row) - 1].1).collect();
-        let (mut fields, mut columns) = (rows.schema().fields().to_vec(), rows.columns().to_vec());
+        let mut fields = rows.schema().fields().to_vec();
+        let mut columns = rows.columns().to_vec();
         for (field, key) in &self.columns {
             fields.push(field.clone());
             columns.push(column(field, key, &of_rows).map_err(Diagnostic::internal)?);
@@ -132,7 +133,8 @@ impl<D: Enveloped> LineDecoder for WithMetadata<D> {
 }
 
 fn column(field: &FieldRef, key: &str, rows: &[&Envelope]) -> Result<ArrayRef, ArrowError> {
-    let (rows, kind) = (rows.iter(), field.data_type());
+    let rows = rows.iter();
+    let kind = field.data_type();
     match (key, kind) {
         ("ingestion-timestamp" | "source.timestamp" | "event-timestamp", DataType::Timestamp(TimeUnit::Microsecond, _)) => {
             let name = if key == "source.timestamp" { "ts_ms" } else { key };

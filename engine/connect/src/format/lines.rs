@@ -195,7 +195,8 @@ impl<D: LineDecoder> Decoder for LineFramer<D> {
         debug_assert!(self.carry.is_empty(), "the file before was ended");
         origin.clone_into(&mut self.origin);
         self.decoder.begin();
-        (self.line, self.first) = (1, 0);
+        self.line = 1;
+        self.first = 0;
     }
 
     fn set_filter(&mut self, filter: &RowFilter) {
@@ -246,7 +247,8 @@ impl<D: LineDecoder> Decoder for LineFramer<D> {
         let alive = fields.alive();
         let rows = fields.finish()?;
         let rows = self.decoder.append_columns(rows, alive.as_ref())?;
-        let (mut weights, mut lines) = (take_and_reserve(&mut self.weights), take_and_reserve(&mut self.lines));
+        let mut weights = take_and_reserve(&mut self.weights);
+        let mut lines = take_and_reserve(&mut self.lines);
         if let Some(alive) = alive {
             let mut keep = alive.values().iter();
             weights.retain(|_| keep.next().unwrap_or(false));

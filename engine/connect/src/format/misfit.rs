@@ -150,7 +150,10 @@ fn number_of_days(kind: &DataType, name: &str) -> String {
 fn spelled_pattern(text: &str) -> Option<String> {
     const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
     const DAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
-    let (mut pattern, mut rest, mut has_month, mut units) = (String::new(), text, false, ["HH", "mm", "ss"].iter());
+    let mut pattern = String::new();
+    let mut rest = text;
+    let mut has_month = false;
+    let mut units = ["HH", "mm", "ss"].iter();
     while let Some(first) = rest.chars().next() {
         let is_same = |ch: char| ch.is_ascii_digit() == first.is_ascii_digit() && ch.is_alphabetic() == first.is_alphabetic();
         let end = rest.find(|ch| !is_same(ch)).unwrap_or(rest.len());
@@ -243,7 +246,8 @@ fn not_a_number(field: &Field, name: &str, text: &str) -> Option<String> {
         number.retain(is_of_number);
         expression = format!("REGEXP_REPLACE({expression}, '[^0-9.,-]', '', 'g')");
     }
-    let (commas, points) = (number.matches(',').count(), number.matches('.').count());
+    let commas = number.matches(',').count();
+    let points = number.matches('.').count();
     let is_point_last = number.rfind('.') > number.rfind(',');
     // `1,234` may be either: nothing is guessed.
     if (commas, points) == (1, 0) && number.len() - number.find(',').unwrap_or(0) == 4 && is(&number.replace(',', "")) {

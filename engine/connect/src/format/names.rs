@@ -52,7 +52,8 @@ impl Lead {
         let Some(start) = json.first_chunk::<{ Self::BYTES_MAX }>() else {
             return json.first() == Some(&self.bytes[0]) && json.starts_with(&self.bytes[..self.len()]);
         };
-        let (found, expected) = (start.as_chunks().0, self.bytes.as_chunks().0);
+        let found = start.as_chunks().0;
+        let expected = self.bytes.as_chunks().0;
         u128::from_le_bytes(found[0]) & self.masks[0] == u128::from_le_bytes(expected[0])
             && (self.len <= 16 || u128::from_le_bytes(found[1]) & self.masks[1] == u128::from_le_bytes(expected[1]))
     }
@@ -111,7 +112,8 @@ impl NameTable {
     /// Remembers that `json` led from one place to the next.
     pub(crate) fn expect(&mut self, from: Place, to: Place, json: &str) {
         if to != Place::UNCACHED && json.len() <= Lead::BYTES_MAX {
-            let (len, target) = (json.len(), self.entries[to.0 as usize].target);
+            let len = json.len();
+            let target = self.entries[to.0 as usize].target;
             let mut lead = Lead { bytes: [0; Lead::BYTES_MAX], len: len as u32, place: to, target, ..Lead::NONE };
             lead.bytes[..len].copy_from_slice(json.as_bytes());
             lead.masks = [len.min(16), len.saturating_sub(16)].map(|bytes| u128::MAX.unbounded_shr(128 - 8 * bytes as u32));

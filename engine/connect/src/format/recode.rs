@@ -101,8 +101,10 @@ impl Recoded {
 
 impl Decoder for Recoded {
     fn begin(&mut self, origin: &str) {
-        (self.state, self.charset) = (State::Begun, Charset::UTF_8);
-        (self.has_returns, self.was_return) = (false, false);
+        self.state = State::Begun;
+        self.charset = Charset::UTF_8;
+        self.has_returns = false;
+        self.was_return = false;
         self.head.clear();
         self.inner.begin(origin);
     }
@@ -186,7 +188,9 @@ mod tests {
 
     fn read(decoder: &mut dyn Decoder, bytes: &[u8], block: usize) -> (Vec<String>, Decoded) {
         decoder.begin("t.txt");
-        bytes.chunks(block).for_each(|block| decoder.push(block));
+        for block in bytes.chunks(block) {
+            decoder.push(block);
+        }
         decoder.end();
         let decoded = decoder.finish().unwrap();
         (decoded.rows.column(0).as_string_view().iter().map(|text| text.unwrap().to_owned()).collect(), decoded)

@@ -29,7 +29,9 @@ impl Number {
             _ => (false, text),
         };
         let mut digits = smallvec::SmallVec::new();
-        let (mut exponent, mut any, mut behind_point) = (0i64, false, false);
+        let mut exponent = 0i64;
+        let mut any = false;
+        let mut behind_point = false;
         while let Some((&byte, tail)) = rest.split_first() {
             match byte {
                 b'0'..=b'9' => {
@@ -139,7 +141,9 @@ pub fn as_text(bytes: &[u8]) -> Option<&str> {
         |last| {
             let mut seen = *last;
             for block in bytes.as_chunks::<32>().0 {
-                seen.iter_mut().zip(block).for_each(|(seen, byte)| *seen |= byte);
+                for (seen, byte) in seen.iter_mut().zip(block) {
+                    *seen |= byte;
+                }
             }
             seen.iter().fold(0, |all, byte| all | byte) < 0x80
         },
@@ -178,7 +182,8 @@ fn civil_from_days(days: i64) -> (i64, i64, i64) {
     let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
     let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let shifted = (5 * day_of_year + 2) / 153;
-    let (day, month) = (day_of_year - (153 * shifted + 2) / 5 + 1, if shifted < 10 { shifted + 3 } else { shifted - 9 });
+    let day = day_of_year - (153 * shifted + 2) / 5 + 1;
+    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
     (year_of_era + era * 400 + i64::from(month <= 2), month, day)
 }
 
@@ -194,7 +199,9 @@ pub(super) fn days_of_date(text: &[u8]) -> Result<i32, Misfit> {
     const DAYS_BEFORE_1970: i32 = 719_528;
     let [y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2] = *text else { return Err(Misfit::Type) };
     let part = |a: u8, b: u8| two_digits(&[a, b]).map(|number| number as u32).ok_or(Misfit::Type);
-    let (year, month, day) = (part(y1, y2)? * 100 + part(y3, y4)?, part(m1, m2)? as usize, part(d1, d2)?);
+    let year = part(y1, y2)? * 100 + part(y3, y4)?;
+    let month = part(m1, m2)? as usize;
+    let day = part(d1, d2)?;
     if !(1..=12).contains(&month) {
         return Err(Misfit::Range);
     }
@@ -218,7 +225,9 @@ pub fn parse_time(text: &str) -> Result<i64, Misfit> {
         return if bytes.len() == 5 { parse_time(&format!("{text}:00")) } else { Err(Misfit::Type) };
     };
     let part = |a: &u8, b: &u8| two_digits(&[*a, *b]).ok_or(Misfit::Type);
-    let (hour, minute, second) = (part(h1, h2)?, part(m1, m2)?, part(s1, s2)?);
+    let hour = part(h1, h2)?;
+    let minute = part(m1, m2)?;
+    let second = part(s1, s2)?;
     let mut micros = 0i64;
     if let Some((point, digits)) = fraction.split_first() {
         if !matches!(point, b'.' | b',') || digits.is_empty() || digits.len() > 9 || !digits.iter().all(u8::is_ascii_digit) {
@@ -270,7 +279,8 @@ fn split_zone(text: &str) -> Option<(&str, i64)> {
         [sign, h1, h2] => (sign, h1, h2, b'0', b'0'),
         _ => return None,
     };
-    let (hours, minutes) = (two_digits(&[h1, h2])?, two_digits(&[m1, m2])?);
+    let hours = two_digits(&[h1, h2])?;
+    let minutes = two_digits(&[m1, m2])?;
     if hours > 18 || minutes > 59 {
         return None;
     }
@@ -289,7 +299,8 @@ pub fn write_date(days: i64, out: &mut String) {
 /// Appends a number as `{number:0width$}` does, several times as fast. `width` is at most 20.
 pub(super) fn write_integer(number: i64, width: usize, out: &mut String) {
     let mut digits = [b'0'; 20];
-    let (mut rest, mut start) = (number.unsigned_abs(), digits.len());
+    let mut rest = number.unsigned_abs();
+    let mut start = digits.len();
     while rest > 0 {
         start -= 1;
         digits[start] = b'0' + (rest % 10) as u8;
@@ -314,7 +325,8 @@ fn write_two_digits(before: char, number: i64, out: &mut String) {
 
 /// Appends `HH:mm:ss`, with a fraction as long as it needs to be.
 pub fn write_time(us: i64, out: &mut String) {
-    let (seconds, micros) = (us.div_euclid(1_000_000), us.rem_euclid(1_000_000));
+    let seconds = us.div_euclid(1_000_000);
+    let micros = us.rem_euclid(1_000_000);
     write_integer(seconds / 3600, 2, out);
     write_two_digits(':', seconds / 60 % 60, out);
     write_two_digits(':', seconds % 60, out);

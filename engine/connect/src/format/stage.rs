@@ -199,10 +199,16 @@ fn append_numbers(column: &mut Column, cells: &[i64], nulls: u64) {
         Kind::Decimal(to, ..) => to.append_all(values.map(i128::from), nulls),
         Kind::F32(to) => to.append_all(values.map(|bits| f64::from_bits(bits as u64) as f32), nulls),
         Kind::F64(to) => to.append_all(values.map(|bits| f64::from_bits(bits as u64)), nulls),
-        Kind::Bool(to) => cells.iter().for_each(|cell| to.append_option((*cell != NULL).then_some(*cell != 0))),
+        Kind::Bool(to) => {
+            for cell in cells {
+                to.append_option((*cell != NULL).then_some(*cell != 0));
+            }
+        }
         _ => {
             debug_assert_eq!(nulls.count_ones() as usize, cells.len(), "no other type fits a cell");
-            cells.iter().for_each(|_| column.append_null());
+            for _ in cells {
+                column.append_null();
+            }
         }
     }
 }

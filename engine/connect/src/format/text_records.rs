@@ -50,10 +50,13 @@ fn no_records() -> Diagnostic {
 
 fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
     let format = read(table.options)?;
-    let (kind, max) = (format.kind.clone(), format.record_bytes_max);
+    let kind = format.kind.clone();
+    let max = format.record_bytes_max;
     let reading = if matches!(kind, FormatKind::Csv(_)) { CsvReading::read(table.options)? } else { CsvReading::default() };
     let placeholder = super::text_options::placeholder(table.options, &kind)?;
-    let (schema, declared, wanted) = (table.schema.clone(), table.declared.clone(), table.metadata.clone());
+    let schema = table.schema.clone();
+    let declared = table.declared.clone();
+    let wanted = table.metadata.clone();
     let make = move || -> Result<Box<dyn RecordDecoder>> {
         if let Some(binlog) = &format.binlog {
             return Ok(Box::new(LineFramer::new(
@@ -82,7 +85,8 @@ fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
 }
 
 fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
-    let (format, schema) = (read(table.options)?, table.schema.clone());
+    let format = read(table.options)?;
+    let schema = table.schema.clone();
     format.check_sink(&schema, table.options)?;
     Ok(Arc::new(move || -> Result<Box<dyn RecordEncoder>> {
         let quote = match &format.kind {
@@ -109,7 +113,9 @@ impl RecordEncoder for Lines {
     fn encode(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>, out: &mut Records) -> Result<()> {
         self.text.clear();
         self.encoder.encode(rows, kinds, &mut self.text)?;
-        let (mut start, mut row, mut is_quoted) = (0, 0, false);
+        let mut start = 0;
+        let mut row = 0;
+        let mut is_quoted = false;
         for at in memchr::memchr2_iter(b'\n', self.quote.unwrap_or(b'\n'), &self.text) {
             if self.text[at] != b'\n' {
                 is_quoted = !is_quoted;
@@ -118,7 +124,8 @@ impl RecordEncoder for Lines {
                 row += usize::from(self.joins_updates && matches!(pair, Some([RowKind::UpdateBefore, RowKind::UpdateAfter])));
                 out.bytes.extend_from_slice(&self.text[start..at]);
                 out.end(row);
-                (start, row) = (at + 1, row + 1);
+                start = at + 1;
+                row += 1;
             }
         }
         if row != rows.num_rows() {

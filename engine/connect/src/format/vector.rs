@@ -54,7 +54,8 @@ mod x86 {
         pub fn differences(self, a: &[u8; LANES], b: &[u8; LANES]) -> u32 {
             // SAFETY: the CPU has AVX2, both have 32 bytes, and the loads need no alignment.
             unsafe {
-                let (a, b) = (_mm256_loadu_si256(a.as_ptr().cast()), _mm256_loadu_si256(b.as_ptr().cast()));
+                let a = _mm256_loadu_si256(a.as_ptr().cast());
+                let b = _mm256_loadu_si256(b.as_ptr().cast());
                 !(_mm256_movemask_epi8(_mm256_cmpeq_epi8(a, b)) as u32)
             }
         }

@@ -139,7 +139,11 @@ impl Column {
         self.wire = wire;
         match &mut self.kind {
             Kind::List { child, .. } => child.set_wire(wire),
-            Kind::Struct { children, .. } => children.iter_mut().for_each(|child| child.set_wire(wire)),
+            Kind::Struct { children, .. } => {
+                for child in children.iter_mut() {
+                    child.set_wire(wire);
+                }
+            }
             Kind::Map { values, .. } => values.set_wire(wire),
             _ => {}
         }

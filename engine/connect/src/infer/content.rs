@@ -118,7 +118,8 @@ pub fn open(file: &FileInfo, given: &Given) -> Result<Opened> {
 
 /// The likely code page of a text; `None` if it is UTF-8, apart from isolated bad bytes.
 fn code_page(raw: &[u8]) -> Option<Charset> {
-    let (mut sound, mut unsound) = (0usize, 0usize);
+    let mut sound = 0usize;
+    let mut unsound = 0usize;
     let mut around = Vec::new();
     for line in raw.split(|byte| *byte == b'\n') {
         if line.is_ascii() {

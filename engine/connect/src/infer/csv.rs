@@ -37,7 +37,9 @@ fn texts<'t>(text: &'t str, cells: &[Cell]) -> Vec<&'t str> {
 
 /// Up to `most` records from the start of `text`, without blank lines.
 fn records(marks: Marks, text: &str, from: usize, is_last: bool, most: usize) -> Vec<Record<'_>> {
-    let (mut at, mut cells, mut found) = (from, Vec::new(), Vec::new());
+    let mut at = from;
+    let mut cells = Vec::new();
+    let mut found = Vec::new();
     while at < text.len() && found.len() < most {
         let next = match marks.cut(text.as_bytes(), at, is_last, &mut cells) {
             Cut::Record { next } => next,
@@ -127,7 +129,8 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
         start.iter().take(candidate + 1).map(|record| record.cells.iter().map(|cell| (*cell).to_owned()).collect()).collect();
     let header = above.last().cloned().unwrap_or_default();
     let range = start.get(candidate).map_or(from..from, |record| record.range.clone());
-    let (below, line) = (range.end, text[..range.start].matches('\n').count() + 1);
+    let below = range.end;
+    let line = text[..range.start].matches('\n').count() + 1;
     let is_doubtful = skip.is_none() && has_rival(&start[candidate..]);
     let has_index = start.get(candidate + 1).is_some_and(|row| matches!(row.cells[0], "0" | "1"));
     let has_years = names_years(&start[candidate..]);
@@ -181,10 +184,14 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
             note("some lines have more cells than the first; a value that contains the delimiter must be quoted");
         }
         below.resize_with(below.len().max(overlong.len()), Texts::default);
-        below.iter_mut().zip(overlong).for_each(|(texts, more)| texts.merge(more));
+        for (texts, more) in below.iter_mut().zip(overlong) {
+            texts.merge(more);
+        }
         for record in &above {
             below.resize_with(below.len().max(record.len()), Texts::default);
-            record.iter().zip(&mut below).for_each(|(cell, texts)| texts.add(cell));
+            for (cell, texts) in record.iter().zip(&mut below) {
+                texts.add(cell);
+            }
         }
         names = Vec::new();
     }
@@ -219,7 +226,9 @@ fn is_one_number_column(text: &str) -> bool {
     let mut lines = text.lines().filter(|line| !line.trim().is_empty()).take(JUDGED_RECORDS_MAX);
     let has_name = lines.next().is_some_and(|name| !name.bytes().any(|byte| DELIMITERS.contains(&byte)) && !is_value(name));
     let mut numbers = Texts::default();
-    lines.for_each(|line| numbers.add(line));
+    for line in lines {
+        numbers.add(line);
+    }
     has_name && numbers.decimal_mark() == Some(',')
 }
 
@@ -257,7 +266,8 @@ struct Cells<'h> {
 impl Cells<'_> {
     /// Samples all complete records of `text`; returns where they end.
     fn read(&mut self, marks: Marks, text: &str, is_last: bool) -> usize {
-        let (mut at, mut cells) = (0, Vec::new());
+        let mut at = 0;
+        let mut cells = Vec::new();
         while at < text.len() {
             let next = match marks.cut(text.as_bytes(), at, is_last, &mut cells) {
                 Cut::Record { next } => next,

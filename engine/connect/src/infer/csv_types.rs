@@ -26,15 +26,18 @@ pub fn choose(table: &mut Inspection, path: &str, given: &Given) -> bool {
     }
     let delimiter = table.options.iter().find(|(key, _)| key == "csv.field-delimiter").map_or(",", |(_, value)| value.as_str());
     let uses = |mark: char| cells.iter().any(|texts| texts.decimal_mark() == Some(mark));
-    let (has_commas, has_points) = (uses(','), uses('.'));
-    let (mut notes, mut is_ambiguous) = (Vec::new(), false);
+    let has_commas = uses(',');
+    let has_points = uses('.');
+    let mut notes = Vec::new();
+    let mut is_ambiguous = false;
     for (Column { name, kind }, texts) in table.columns.iter_mut().zip(&cells) {
         if given.types.iter().any(|(other, _)| other == name) {
             continue;
         }
         *kind = texts.kind(nulls);
         let mut convert = |has_decimal_comma: bool, note: &str| {
-            (*kind, is_ambiguous) = (Kind::LocalNumber { has_decimal_comma }, true);
+            *kind = Kind::LocalNumber { has_decimal_comma };
+            is_ambiguous = true;
             Some(note.to_owned())
         };
         let note = match texts.ambiguous_mark(nulls) {

@@ -98,7 +98,9 @@ fn clock(text: &str) -> Option<usize> {
 
 /// Returns the rest of `text` after a valid match of `pattern`.
 fn strip<'t>(pattern: &str, mut text: &'t str) -> Option<&'t str> {
-    let (mut year, mut month, mut day) = (2000, 1, 1);
+    let mut year = 2000;
+    let mut month = 1;
+    let mut day = 1;
     for field in pattern.as_bytes().chunk_by(|a, b| a == b) {
         match field {
             b"yyyy" | b"yy" => year = number(&mut text, field.len(), field.len())?,

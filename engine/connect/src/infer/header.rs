@@ -38,7 +38,9 @@ pub fn table_start(records: &[Record<'_>]) -> usize {
 
 /// Whether the record `at` starts the table, rather than the earlier record `first`.
 fn starts_table(records: &[Record<'_>], first: usize, at: usize) -> bool {
-    let (title, record, below) = (&records[first], &records[at], &records[at + 1..]);
+    let title = &records[first];
+    let record = &records[at];
+    let below = &records[at + 1..];
     let mostly =
         |test: &dyn Fn(&Record<'_>) -> bool| !below.is_empty() && 2 * below.iter().filter(|row| test(row)).count() >= below.len();
     let is_above_values = |column: usize| mostly(&|row| row.cells.get(column).is_some_and(|cell| is_value(cell)));
@@ -88,7 +90,9 @@ fn starts_table(records: &[Record<'_>], first: usize, at: usize) -> bool {
 fn are_rows(above: &[Record<'_>], below: &[Record<'_>]) -> bool {
     let fits = |(column, cell): (usize, &&str)| {
         let mut values = Texts::default();
-        below.iter().filter_map(|row| row.cells.get(column)).filter(|cell| is_value(cell)).for_each(|cell| values.add(cell));
+        for cell in below.iter().filter_map(|row| row.cells.get(column)).filter(|cell| is_value(cell)) {
+            values.add(cell);
+        }
         (values.is_typed() && !cell.is_empty()).then(|| values.would_take(cell))
     };
     let is_row = |row: &&Record<'_>| row.cells.iter().enumerate().filter_map(fits).reduce(|a, b| a && b) == Some(true);

@@ -164,7 +164,9 @@ pub struct Found {
 /// Infers columns from the records of a file.
 pub fn inspect(sample: Sample<'_>, given: &Given) -> Result<Found> {
     let Sample { path, content, mut text, bytes } = sample;
-    let (mut record, mut scratch, mut longest) = (Shape::default(), String::new(), 0);
+    let mut record = Shape::default();
+    let mut scratch = String::new();
+    let mut longest = 0;
     while !content.is_at_end() && text.len() <= RECORD_BYTES_MAX && ends_in_first_record(&text) {
         content.read(path, text.len(), &mut text)?;
     }

@@ -90,7 +90,8 @@ impl Kind {
 /// The union of both field lists, in order of appearance. As in the decoders, `Order ID` matches `order_id` unless one list has both.
 pub fn joined(mut one: Vec<(String, Kind)>, two: Vec<(String, Kind)>) -> Vec<(String, Kind)> {
     let plain_names = |fields: &[(String, Kind)]| fields.iter().map(|(name, _)| plain(name)).collect::<Vec<_>>();
-    let (in_one, in_two) = (plain_names(&one), plain_names(&two));
+    let in_one = plain_names(&one);
+    let in_two = plain_names(&two);
     for ((name, kind), key) in two.into_iter().zip(&in_two) {
         let is_unique = |keys: &[String]| keys.iter().filter(|other| *other == key).count() == 1;
         let similar = || in_one.iter().position(|other| other == key).filter(|_| is_unique(&in_one) && is_unique(&in_two));

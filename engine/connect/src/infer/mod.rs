@@ -130,7 +130,8 @@ fn from_files(path: &str, pattern: &Pattern, given: &Given) -> Result<FoundTable
             }
             Some((mut first, at)) => {
                 if first.has_names != inspection.has_names && first.notes.len() < FILE_NOTES_MAX {
-                    let (at, other) = (at.display(), file.path.display());
+                    let at = at.display();
+                    let other = file.path.display();
                     first
                         .notes
                         .push(format!("only one of '{at}' and '{other}' seems to have a header; both are read like the first"));

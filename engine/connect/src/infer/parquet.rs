@@ -12,7 +12,8 @@ use crate::types;
 /// The columns of a file, and the names of unsupported ones.
 pub fn inspect(file: &FileInfo) -> Result<(Vec<Column>, Vec<String>)> {
     let schema = parquet::columns(file)?;
-    let (mut columns, mut unsupported) = (Vec::new(), Vec::new());
+    let mut columns = Vec::new();
+    let mut unsupported = Vec::new();
     for field in schema.fields() {
         match kind(field) {
             Some(kind) => columns.push(Column { name: field.name().clone(), kind }),

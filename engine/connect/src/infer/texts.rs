@@ -444,7 +444,9 @@ mod tests {
 
     fn kind(texts: &[&str]) -> Kind {
         let mut all = Texts::default();
-        texts.iter().for_each(|text| all.add(text));
+        for text in texts {
+            all.add(text);
+        }
         all.kind(NullWords::default())
     }
 
@@ -487,7 +489,9 @@ mod tests {
             [(["tbd", "1", "2"], Some("tbd")), (["1", "2", "NA"], Some("NA")), (["a", "b", "2"], None), (["01", "2", "3"], None)]
         {
             let mut texts = Texts::default();
-            cells.iter().for_each(|cell| texts.add(cell));
+            for cell in &cells {
+                texts.add(cell);
+            }
             assert_eq!(texts.odd_one(NullWords::default()), wanted);
         }
     }
@@ -495,7 +499,9 @@ mod tests {
     #[test]
     fn words_for_no_value_are_told_apart_from_texts() {
         let mut texts = Texts::default();
-        ["1", "NULL", "3", "NULL"].iter().for_each(|text| texts.add(text));
+        for text in &["1", "NULL", "3", "NULL"] {
+            texts.add(text);
+        }
         let words = texts.null_words();
         assert_eq!(
             (words.single(), texts.kind(words), texts.kind(NullWords::default())),

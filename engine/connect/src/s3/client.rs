@@ -77,7 +77,8 @@ impl Client {
         after: Option<&str>,
         visit: &mut dyn FnMut(Object) -> Result<()>,
     ) -> Result<(), Failure> {
-        let (action, mut page_token) = (format!("list '{}'", self.location), None);
+        let action = format!("list '{}'", self.location);
+        let mut page_token = None;
         loop {
             let page = self.send(&action, |store| {
                 let prefix = (!prefix.is_empty()).then(|| prefix.to_owned());
@@ -117,8 +118,8 @@ impl Client {
     /// An object or a part of it, if it exists, with one request.
     pub fn get(&self, key: &str, range: Option<Range<u64>>, bytes_max: u64) -> Result<Option<Bytes>, Failure> {
         if_exists(self.send(&format!("read '{}'", self.location.url_of(key)), |store| {
-            let (path, options) =
-                (Path::parse(key), GetOptions { range: range.clone().map(Into::into), ..GetOptions::default() });
+            let path = Path::parse(key);
+            let options = GetOptions { range: range.clone().map(Into::into), ..GetOptions::default() };
             async move {
                 let found = store.get_opts(&path?, options).await?;
                 let length = found.range.end - found.range.start;
@@ -134,7 +135,8 @@ impl Client {
     /// Creates an object. `false`: it exists or is being created, perhaps by an attempt whose answer was lost.
     pub fn put_if_absent(&self, key: &str, content: &Bytes) -> Result<bool, Failure> {
         self.write(|store| {
-            let (path, content) = (Path::parse(key), content.clone());
+            let path = Path::parse(key);
+            let content = content.clone();
             async move {
                 match store.put_opts(&path?, content.into(), PutMode::Create.into()).await {
                     Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => Ok(false),
@@ -165,7 +167,8 @@ impl Client {
     /// Creates or replaces an object with one request.
     pub fn put(&self, key: &str, content: &Bytes) -> Result<(), Failure> {
         self.write(|store| {
-            let (path, content) = (Path::parse(key), content.clone());
+            let path = Path::parse(key);
+            let content = content.clone();
             async move { store.put(&path?, content.into()).await.map(drop) }
         })
     }

@@ -9,7 +9,8 @@ pub fn in_parallel<T: Sync, R: Send + Sync, E: Send + Sync>(
     threads_max: usize,
     work: impl Fn(&T) -> Result<R, E> + Sync,
 ) -> Result<Vec<R>, E> {
-    let (next, results) = (AtomicUsize::new(0), Vec::from_iter(items.iter().map(|_| OnceLock::new())));
+    let next = AtomicUsize::new(0);
+    let results = Vec::from_iter(items.iter().map(|_| OnceLock::new()));
     let run = || {
         loop {
             let at = next.fetch_add(1, Ordering::Relaxed);

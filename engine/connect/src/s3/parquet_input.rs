@@ -44,7 +44,8 @@ impl ParquetInput {
     /// Announces the column chunks that will be read. Small neighbours share a request.
     pub fn select<'a>(&self, columns: impl Iterator<Item = &'a ColumnChunkMetaData>) {
         let Self::Object(ranges) = self else { return };
-        let (tail, mut merged) = (self.len().saturating_sub(TAIL_BYTES), Vec::<Range<u64>>::new());
+        let tail = self.len().saturating_sub(TAIL_BYTES);
+        let mut merged = Vec::<Range<u64>>::new();
         for column in columns {
             let start = column.dictionary_page_offset().unwrap_or(column.data_page_offset());
             let [start, end] = [start, start.saturating_add(column.compressed_size())].map(|at| tail.min(at.max(0) as u64));

@@ -80,7 +80,8 @@ impl RangeReader {
     }
 
     fn request(&self, start: u64) -> Result<Attempt<Bytes>> {
-        let (object, end) = (self.object.clone(), self.range.end.min(start + BLOCK_BYTES));
+        let object = self.object.clone();
+        let end = self.range.end.min(start + BLOCK_BYTES);
         self.object.client.start(|store| async move {
             let if_match = object.etag().map(|etag| format!("\"{etag}\""));
             let options = GetOptions { if_match, range: Some((start..end).into()), ..GetOptions::default() };

@@ -131,7 +131,8 @@ impl Retries {
     }
 
     fn retry<T>(&self, service: Service, action: &str, mut start: impl FnMut() -> Result<Attempt<T>>) -> Result<T, Failure> {
-        let (mut first_failure, mut pause) = (None, PAUSE);
+        let mut first_failure = None;
+        let mut pause = PAUSE;
         loop {
             let attempt = start().map_err(|error| {
                 let message = format!("cannot {action}: {}", error.message);

@@ -62,12 +62,16 @@ impl Upload {
         let parts = in_parallel(&Vec::from_iter(0..self.bytes.div_ceil(part_bytes)), REQUESTS_MAX, |&index| {
             let content = self.read(index * part_bytes, part_bytes)?;
             client.write(|store| {
-                let (path, id, content) = (Path::parse(&self.key), id.to_owned(), content.clone());
+                let path = Path::parse(&self.key);
+                let id = id.to_owned();
+                let content = content.clone();
                 async move { store.put_part(&path?, &id, index as usize, content.into()).await }
             })
         })?;
         client.write(|store| {
-            let (path, id, parts) = (Path::parse(&self.key), id.to_owned(), parts.clone());
+            let path = Path::parse(&self.key);
+            let id = id.to_owned();
+            let parts = parts.clone();
             async move { store.complete_multipart(&path?, &id, parts).await.map(drop) }
         })
     }

@@ -124,7 +124,9 @@ pub fn table_name<'a>(options: &'a Options, drivers: &'static [&'static str]) ->
 
 /// Lets a source's table have a sink's options.
 pub fn pass_over_sink_options(options: &Options) {
-    OPTIONS.iter().filter(|option| option.key.starts_with("sink.")).for_each(|option| options.pass_over(option.key));
+    for option in OPTIONS.iter().filter(|option| option.key.starts_with("sink.")) {
+        options.pass_over(option.key);
+    }
 }
 
 /// When and how a sink writes.

@@ -79,7 +79,8 @@ impl OptionSpec {
         while let [list, others @ ..] = lists {
             let (filled, rest) = free.split_at_mut(list.len());
             filled.copy_from_slice(list);
-            (lists, free) = (others, rest);
+            lists = others;
+            free = rest;
         }
         assert!(free.is_empty());
         all
@@ -371,7 +372,8 @@ impl Options {
     /// Returns an error for each unread key. Call when connector and format have read theirs. `known`: the options that the table
     /// may have; an unread one is reported as having no effect here.
     pub fn finish(&self, known: &[OptionSpec]) -> std::result::Result<(), Vec<Diagnostic>> {
-        let (read, passed) = (self.read.borrow(), self.passed.borrow());
+        let read = self.read.borrow();
+        let passed = self.passed.borrow();
         let unread = self.values.iter().filter(|(key, _)| !read.contains(*key) && !passed.contains(*key));
         let errors: Vec<_> = unread
             .map(|(key, value)| {

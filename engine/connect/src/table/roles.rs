@@ -81,7 +81,8 @@ mod tests {
 
     #[test]
     fn each_pattern_names_an_option() {
-        let (connectors, formats) = (Connectors::default(), crate::format::formats());
+        let connectors = Connectors::default();
+        let formats = crate::format::formats();
         let options: Vec<_> =
             connectors.specs().flat_map(|spec| formats.iter().flat_map(move |format| all_options(spec, Some(format)))).collect();
         let patterns = HASHED_OPTIONS.iter().map(|row| row.0).chain(SHARED.iter().copied());

@@ -75,7 +75,8 @@ impl WriteHistory {
     #[must_use]
     pub fn new(job: &str, (worker, workers): (usize, usize), checkpoint: Option<(i64, u64)>, logged: Vec<WriteStamp>) -> Self {
         let latest = Mutex::new(logged.iter().copied().filter(|stamp| stamp.worker == worker).max());
-        let (job, publishing_us) = (lineage(job).to_owned(), AtomicI64::new(checkpoint.map_or(0, |(time_us, _)| time_us)));
+        let job = lineage(job).to_owned();
+        let publishing_us = AtomicI64::new(checkpoint.map_or(0, |(time_us, _)| time_us));
         Self {
             job,
             others: Vec::new(),

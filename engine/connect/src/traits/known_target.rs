@@ -87,7 +87,8 @@ impl KnownTarget {
         has_rows: impl FnOnce() -> Result<bool, E>,
     ) -> Result<(), E> {
         let mut record = self.record();
-        let (name, known) = (&record.name, &record.identity);
+        let name = &record.name;
+        let known = &record.identity;
         let is_other_server = !found.server.is_empty() && found.server != known.server;
         if found.id == known.id || found.id.is_empty() {
             if found.storage != known.storage {
@@ -125,7 +126,8 @@ impl KnownTarget {
 
     /// Stores [`Self::contents`] if they have changed.
     pub fn note_contents(&self, contents: &impl Serialize) -> Result<()> {
-        let (mut record, new) = (self.record(), serde_json::to_value(contents).map_err(Diagnostic::internal)?);
+        let mut record = self.record();
+        let new = serde_json::to_value(contents).map_err(Diagnostic::internal)?;
         if std::mem::replace(&mut record.contents, new) == record.contents { Ok(()) } else { self.store(&record) }
     }
 

@@ -25,7 +25,8 @@ pub fn watermarks(exprs: &TimeExprs, rows: &RecordBatch) -> Result<TimestampMicr
 }
 
 fn evaluate(exprs: &TimeExprs, rows: &RecordBatch, is_watermark: bool) -> Result<TimestampMicrosecondArray> {
-    let (expr, count) = (if is_watermark { &exprs.watermark } else { &exprs.time }, rows.num_rows());
+    let expr = if is_watermark { &exprs.watermark } else { &exprs.time };
+    let count = rows.num_rows();
     match expr.evaluate(&project(rows, &exprs.inputs)?).and_then(|value| value.into_array(count)) {
         Ok(times) => times
             .as_primitive_opt()

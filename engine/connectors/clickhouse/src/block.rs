@@ -70,7 +70,8 @@ impl Block {
             return Err(Diagnostic::new(Code::DatabaseRefused, format!("{} was altered: {flaw}", settings.target()))
                 .hint("give the column its earlier type, and resume the job"));
         }
-        let (mut columns, has_deletes) = (self.columns(), self.deleted.count_set_bits() > 0);
+        let mut columns = self.columns();
+        let has_deletes = self.deleted.count_set_bits() > 0;
         if has_deletes {
             let sources: Vec<_> =
                 self.deleted.iter().enumerate().map(|(row, is_deleted)| if is_deleted { (1, 0) } else { (0, row) }).collect();
@@ -83,7 +84,9 @@ impl Block {
             Mode::Upsert { version, deleted } => {
                 columns.push((version, Arc::new(UInt64Array::from_iter_values((first_version..).take(self.rows.num_rows())))));
                 let mut flags = vec![0; self.deleted.len()];
-                self.deleted.set_indices().for_each(|row| flags[row] = 1);
+                for row in self.deleted.set_indices() {
+                    flags[row] = 1;
+                }
                 columns.push((deleted, Arc::new(UInt8Array::from(flags))));
             }
             Mode::Append(_) if has_deletes => return Err(edited()),
@@ -152,7 +155,8 @@ impl Joiner {
 
     pub(crate) fn take(&mut self) -> Result<Option<Block>> {
         let batches = std::mem::take(&mut self.batches);
-        (self.rows, self.bytes) = (0, 0);
+        self.rows = 0;
+        self.bytes = 0;
         let Some(first) = batches.first() else { return Ok(None) };
         let mut rows = concat_batches(first.schema_ref(), &batches).map_err(Diagnostic::internal)?;
         let deleted = rows.remove_column(rows.num_columns() - 1).as_boolean().values().clone();

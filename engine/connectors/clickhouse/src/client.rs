@@ -102,7 +102,8 @@ impl Client {
 
     /// Retries until the server has confirmed the work.
     pub(crate) fn persist<T>(&self, mut work: impl FnMut() -> Attempt<T>) -> Result<T> {
-        let (progress, mut retries) = (&self.settings.progress, 0);
+        let progress = &self.settings.progress;
+        let mut retries = 0;
         loop {
             let pause = match work() {
                 Ok(result) => {

@@ -97,6 +97,7 @@ pub(crate) fn stamps(client: &Client, lineage: &str) -> Attempt<Vec<WriteStamp>>
 }
 
 fn select(client: &Client, condition: &str) -> Attempt<Vec<Commit>> {
-    let (table, target) = (client.settings.qualified(TABLE), sql::text(&client.settings.table));
+    let table = client.settings.qualified(TABLE);
+    let target = sql::text(&client.settings.table);
     client.query(format!("SELECT * FROM {table} FINAL WHERE target = {target} AND {condition}"))
 }

@@ -63,7 +63,8 @@ impl Publisher {
             sent_blocks: Mutex::new(0),
         };
         commits::create(&this.client)?;
-        let (found, sent) = (Commit::read(&this.client, &this.job)?, this.outbox.as_ref().map_or(Ok(0), Outbox::sent)?);
+        let found = Commit::read(&this.client, &this.job)?;
+        let sent = this.outbox.as_ref().map_or(Ok(0), Outbox::sent)?;
         if let Some(commit) = found.as_ref().filter(|commit| commit.position.checkpoint() > this.first_checkpoint()) {
             return Err(this.overtaken(commit, this.first_checkpoint()).into());
         }
@@ -107,7 +108,8 @@ impl Publisher {
     }
 
     pub(crate) fn publish_checkpoint(&self, version: u64, pieces: &[String]) -> Result<()> {
-        let (Some(outbox), run) = (&self.outbox, &self.client.run) else { return Outbox::refuse_unsent(pieces) };
+        let Some(outbox) = &self.outbox else { return Outbox::refuse_unsent(pieces) };
+        let run = &self.client.run;
         let stamp = run.write_history().filter(|_| run.has_updates()).map(|history| history.published(version));
         self.publish(outbox, &self.job, [version, version.max(self.first_checkpoint())], pieces, stamp)
     }
@@ -117,12 +119,14 @@ impl Publisher {
         if Outbox::records_in(&earlier.folder, pieces) == 0 {
             return Ok(());
         }
-        let (Client { settings, run, .. }, outbox) = (&self.client, Outbox::open(&earlier.folder)?);
+        let Client { settings, run, .. } = &self.client;
+        let outbox = Outbox::open(&earlier.folder)?;
         let Some(commit) = self.client.persist(|| Commit::read(&self.client, &earlier.job))? else { return Ok(()) };
         if commit.position >= Position::after(earlier.version) {
             return outbox.note_sent(earlier.version, pieces);
         }
-        let (signature, mut is_ours) = (block::signature(settings), commit.position >= Position::after(outbox.sent()?));
+        let signature = block::signature(settings);
+        let mut is_ours = commit.position >= Position::after(outbox.sent()?);
         outbox.read(pieces, &mut |record| {
             is_ours &= record.starts_with(&signature);
             Ok(())
@@ -147,7 +151,8 @@ impl Publisher {
         let output =
             Output { job, checkpoint, id: XxHash3_64::oneshot(pieces.concat().as_bytes()), sent: outbox.sent()?, newest, stamp };
         if output.sent < checkpoint {
-            let (mut joiner, mut inserts) = (Joiner::new(&self.client.settings), 0);
+            let mut joiner = Joiner::new(&self.client.settings);
+            let mut inserts = 0;
             let mut send = |block: Option<Block>| {
                 let Some(block) = block else { return Ok(()) };
                 inserts += 1;
@@ -161,7 +166,8 @@ impl Publisher {
     }
 
     fn insert(&self, output: &Output<'_>, number: u64, block: &Block) -> Result<()> {
-        let (client, rows) = (&self.client, block.rows.num_rows() as u64);
+        let client = &self.client;
+        let rows = block.rows.num_rows() as u64;
         let position = Position::of_insert(output.checkpoint, number)
             .ok_or_else(|| Diagnostic::internal("a checkpoint has too many inserts"))?;
         client.persist(|| {
@@ -194,7 +200,8 @@ impl Publisher {
     fn complete(&self, output: &Output<'_>) -> Result<()> {
         self.client.persist(|| {
             let table = Table::describe(&self.client)?;
-            let (commit, position) = (self.own_commit(&table, output)?, Position::after(output.checkpoint));
+            let commit = self.own_commit(&table, output)?;
+            let position = Position::after(output.checkpoint);
             if commit.position >= position {
                 return Ok(());
             }
@@ -220,7 +227,8 @@ impl Publisher {
         };
         let Some(obstacle) = obstacle else { return Ok(true) };
         settings.resends_unknown.ok_or_else(|| {
-            let (checkpoint, target) = (commit.position.checkpoint(), settings.target());
+            let checkpoint = commit.position.checkpoint();
+            let target = settings.target();
             let message = format!("{rows} rows of checkpoint {checkpoint} may or may not be in {target}, {obstacle}");
             let hint = format!("look for them in the table, then start once with '{ON_UNKNOWN}' = 'was-sent' or 'send-again'");
             Diagnostic::new(Code::UnknownCommit, message).hint(hint).into()
@@ -282,7 +290,9 @@ impl Publisher {
         }
         let (lineage, stamp) =
             run.write_history().map(|history| (history.job().to_owned(), history.origin().to_string())).unwrap_or_default();
-        let (target, job, sink) = (settings.table.clone(), job.to_owned(), settings.name.clone());
+        let target = settings.table.clone();
+        let job = job.to_owned();
+        let sink = settings.name.clone();
         let commit = Commit { target, job, sink, position, next_version: highest + 1, lineage, stamp, ..Commit::default() };
         commit.write(&self.client).map(|()| commit)
     }

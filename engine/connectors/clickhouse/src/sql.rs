@@ -25,7 +25,9 @@ pub(crate) fn unquoted(text: &str) -> String {
 
 /// Splits at the separators outside quotes and parentheses.
 pub(crate) fn split(text: &str, separator: char) -> Vec<&str> {
-    let (mut depth, mut quote, mut is_escaped) = (0_i64, None, false);
+    let mut depth = 0_i64;
+    let mut quote = None;
+    let mut is_escaped = false;
     let parts = text.split(|c| {
         match (quote, c) {
             _ if is_escaped => is_escaped = false,

@@ -224,7 +224,9 @@ fn numbers<T: ArrowPrimitiveType<Native: Into<i128>>>(
     range: &RangeInclusive<i128>,
     step: i64,
 ) -> BooleanBuffer {
-    let (values, low, high) = (&array.values()[..], *range.start(), *range.end());
+    let values = &array.values()[..];
+    let low = *range.start();
+    let high = *range.end();
     let fits = |value: i128, step: i64| (low <= value) & (value <= high) & (value as i64 % step == 0);
     // A division by a constant is many times faster.
     let all_fit = match step {

@@ -85,7 +85,9 @@ pub(crate) struct Settings {
 
 impl Settings {
     pub fn read(options: &Options, access: Access) -> Result<Self> {
-        let (store, declared, mut sink) = (Store::new(options, access)?, read_properties(options)?, SinkOptions::read(options)?);
+        let store = Store::new(options, access)?;
+        let declared = read_properties(options)?;
+        let mut sink = SinkOptions::read(options)?;
         sink.has_retention = declared.contains_key(properties::FILE_RETENTION);
         let table: TableRef = if options.choice(unity::TYPE, &["unity"])?.is_some() {
             if options.contains(PATH) {

@@ -111,7 +111,8 @@ impl UnityTable {
         if response.status == 404 {
             return Ok(None);
         }
-        let (entry, mut resolved) = (response.json::<Entry>()?, lock(&self.resolved));
+        let entry = response.json::<Entry>()?;
+        let mut resolved = lock(&self.resolved);
         if resolved.as_ref().is_none_or(|known| known.entry != entry) {
             *resolved = Some(Resolved { table: Arc::new(self.open(&entry)?), entry, vended: None });
         }

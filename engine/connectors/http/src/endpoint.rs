@@ -79,7 +79,9 @@ impl Endpoint {
     /// `prefix` begins the options that lookups and the sink each have.
     pub(crate) fn read(table: &TableSpec<'_>, prefix: &str, method: &str, ignored: Ignored) -> Result<Arc<Self>> {
         let options = table.options;
-        let ((url, sample), headers, tokens) = (read_url(table)?, read_headers(table, prefix)?, Tokens::read(options)?);
+        let (url, sample) = read_url(table)?;
+        let headers = read_headers(table, prefix)?;
+        let tokens = Tokens::read(options)?;
         let logins = [tokens.is_some(), sample.authority().contains('@'), headers.iter().any(|(name, _)| name == AUTHORIZATION)];
         if logins.into_iter().filter(|is_given| *is_given).count() > 1 {
             let hint = format!("keep one of: a user in '{URL}', the header Authorization, and '{TOKEN_URL}'");
@@ -253,7 +255,8 @@ fn read_url(table: &TableSpec<'_>) -> Result<(Template, Url)> {
 fn read_headers(table: &TableSpec<'_>, prefix: &str) -> Result<Vec<(HeaderName, Template)>> {
     let options = table.options;
     let is_raw = options.bool(&format!("{prefix}use-raw-authorization-header"))?.unwrap_or(false);
-    let (prefix, mut headers) = (format!("{prefix}header."), Vec::new());
+    let prefix = format!("{prefix}header.");
+    let mut headers = Vec::new();
     for (key, text) in options.with_prefix(&prefix) {
         let name = HeaderName::try_from(&key[prefix.len()..]).map_err(|_| options.invalid(&key, "is not a valid header name"))?;
         let text = text.trim();

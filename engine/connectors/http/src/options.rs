@@ -142,7 +142,9 @@ pub(crate) const RUNTIME_OPTIONS: &[&str] = &[URL, LOOKUP_METHOD, INSERT_METHOD,
 
 /// Accepts the options of the other use of a table that is both looked up and written.
 pub(crate) fn pass_over(options: &Options, specs: &[OptionSpec]) {
-    options.iter().filter(|(key, _)| specs.iter().any(|spec| spec.covers(key))).for_each(|(key, _)| options.pass_over(key));
+    for (key, _) in options.iter().filter(|(key, _)| specs.iter().any(|spec| spec.covers(key))) {
+        options.pass_over(key);
+    }
 }
 
 pub(crate) fn count(options: &Options, key: &str, max: usize) -> Result<Option<usize>> {

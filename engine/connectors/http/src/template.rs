@@ -48,7 +48,8 @@ impl Template {
 
     /// `place_after` gets all the literal text before a placeholder.
     fn parse(mut text: &str, [open, close]: [&str; 2], place_after: impl Fn(&str) -> Place) -> Self {
-        let (mut template, mut literal) = (Self::default(), String::new());
+        let mut template = Self::default();
+        let mut literal = String::new();
         while let Some((before, (column, after))) = text.split_once(open).and_then(|(a, b)| Some((a, b.split_once(close)?))) {
             literal.push_str(before);
             template.push(before, column.trim(), place_after(&literal));

@@ -61,13 +61,15 @@ pub struct Backfill {
 impl Backfill {
     /// `stored`: the core's position in the history.
     pub fn open(run: &Arc<Run>, init: CoreInit, stored: Option<Position>) -> Result<Self> {
-        let (history, index) = (&run.table.history, &run.table.index);
+        let history = &run.table.history;
+        let index = &run.table.index;
         let mut reader = history.qualified(match &stored {
             Some(position) => history.source.planned().reopen(init, position),
             None => history.source.planned().open(init),
         })?;
         reader.ignore_event_time();
-        let (mut start, mut changed) = (stored.unwrap_or_default(), Vec::new());
+        let mut start = stored.unwrap_or_default();
+        let mut changed = Vec::new();
         reader.position(&mut changed);
         start.extend(changed.iter().cloned());
         start.retain(|_, entry| !entry.is_null());

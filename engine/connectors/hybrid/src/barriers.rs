@@ -69,7 +69,9 @@ impl Barriers {
 
     pub fn take_messages(&self) -> Vec<(usize, Vec<u8>)> {
         let unsent = lock(&self.skipped).take_unsent();
-        unsent.into_iter().for_each(|counts| self.send(&Report::Skipped(counts)));
+        for counts in unsent {
+            self.send(&Report::Skipped(counts));
+        }
         std::mem::take(&mut lock(&self.state).outbox)
     }
 

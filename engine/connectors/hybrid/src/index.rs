@@ -38,7 +38,8 @@ impl Index {
         // The job may reject a row from the future, which must then not have moved the watermark.
         let now_us = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as i64);
         let watermarks = watermarks.iter().zip(&times).map(|(us, time)| us.filter(|_| time.is_some_and(|time| time <= now_us)));
-        let (summary, mut unplaced) = (self.open.entry(batch.split).or_default(), Vec::new());
+        let summary = self.open.entry(batch.split).or_default();
+        let mut unplaced = Vec::new();
         match &switch.rule {
             Rule::Offsets(columns) => {
                 let offsets = Offsets::of(&batch.rows, columns)?;
@@ -48,7 +49,9 @@ impl Index {
                         None => unplaced.push(row),
                     }
                 }
-                unplaced.iter().filter_map(|row| offsets.partition(*row)).for_each(|partition| summary.assign(partition, 1));
+                for partition in unplaced.iter().filter_map(|row| offsets.partition(*row)) {
+                    summary.assign(partition, 1);
+                }
             }
             Rule::Time(switch_us) => {
                 summary.watermark_us = summary.watermark_us.max(watermarks.max().flatten());
@@ -74,7 +77,9 @@ impl Index {
     }
 
     pub fn take_summary(&mut self) -> Summary {
-        Vec::from_iter(self.open.keys().copied()).into_iter().for_each(|split| self.finish(split));
+        for split in Vec::from_iter(self.open.keys().copied()) {
+            self.finish(split);
+        }
         std::mem::take(&mut self.summary)
     }
 }

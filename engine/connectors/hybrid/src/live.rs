@@ -102,7 +102,8 @@ impl Live {
             has_changed |= self.skipped.rows.add(*switch_us, times.iter().flatten().filter(|us| *us >= coverage.earliest_us));
         }
         if has_changed {
-            (self.skipped.is_final, self.has_new_counts) = (is_final, true);
+            self.skipped.is_final = is_final;
+            self.has_new_counts = true;
             lock(&run.barriers.skipped).set_local(self.skipped.clone());
         }
         Ok(())

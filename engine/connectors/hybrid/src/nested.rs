@@ -88,7 +88,8 @@ impl NestedPlanner<'_> {
     }
 
     fn table_spec<'t>(&'t self, wanted: &[FieldRef], spec: &ConnectorSpec, options: &'t Options) -> Result<TableSpec<'t>> {
-        let (mut fields, mut metadata) = (Vec::new(), Vec::new());
+        let mut fields = Vec::new();
+        let mut metadata = Vec::new();
         for field in wanted {
             let column = self.declaration.columns.iter().find(|column| column.field.name() == field.name());
             match column.map_or(Origin::Missing, |column| self.origin(column, spec)) {
@@ -108,7 +109,8 @@ impl NestedPlanner<'_> {
         if !partitioned_by.is_empty() && !spec.takes_partitions {
             return Err(options.invalid("connector", format!("is '{}', which does not support PARTITIONED BY", spec.name)));
         }
-        let (schema, physical) = (Arc::new(Schema::new(fields)), Arc::new(physical));
+        let schema = Arc::new(Schema::new(fields));
+        let physical = Arc::new(physical);
         Ok(TableSpec { name: self.table.name, schema, physical, metadata, primary_key: Vec::new(), partitioned_by, options })
     }
 
@@ -142,7 +144,8 @@ fn connector(options: &Options) -> Result<&'static ConnectorSpec> {
     if let Some(key) = of_plan.into_iter().find(|key| options.secret_name(key).is_some()) {
         return Err(options.invalid(key, "cannot be a SECRET because it affects the plan"));
     }
-    let (name, all) = (options.required("connector")?, options.connectors());
+    let name = options.required("connector")?;
+    let all = options.connectors();
     let connector = all.require(name).map_err(|error| error.at(options.span("connector")))?;
     if connector.gives_upserts(options) || connector.composite_planner().is_some() {
         return Err(options.invalid("connector", format!("cannot be '{name}' in a hybrid table")));

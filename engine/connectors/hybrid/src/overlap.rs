@@ -27,7 +27,9 @@ impl RowCounts {
     }
 
     pub fn merge(&mut self, other: &Self) {
-        other.0.iter().for_each(|(interval, rows)| *self.0.entry(*interval).or_default() += rows);
+        for (interval, rows) in &other.0 {
+            *self.0.entry(*interval).or_default() += rows;
+        }
     }
 }
 

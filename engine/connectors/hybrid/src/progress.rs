@@ -59,7 +59,8 @@ impl Progress {
     pub fn note(&self, table: &str, activity: Activity) {
         let mut state = lock(&self.0);
         if activity > state.activity || state.logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL) {
-            (state.activity, state.logged) = (state.activity.max(activity), Some(Instant::now()));
+            state.activity = state.activity.max(activity);
+            state.logged = Some(Instant::now());
             let text = state.describe();
             drop(state);
             tracing::info!(table, "{text}");

@@ -51,7 +51,8 @@ impl Reader {
         let Input::History(history) = &self.input else { return Ok(()) };
         let Some(boundary) = history.finished() else { return Ok(()) };
         let mut live = Live::open(&self.run, self.init, boundary, None, None)?;
-        (live.polls_before, live.bytes_before) = (self.polls.current, history.bytes_read());
+        live.polls_before = self.polls.current;
+        live.bytes_before = history.bytes_read();
         self.input = Input::Live(live);
         if self.has_watermark {
             self.manage_idleness(self.idle_timeout);
@@ -96,7 +97,8 @@ impl SourceReader for Reader {
     }
 
     fn acknowledge(&mut self, polls: u64, epoch: u64) {
-        (self.polls.taken, self.polls.epoch) = (polls, epoch);
+        self.polls.taken = polls;
+        self.polls.epoch = epoch;
     }
 
     fn position(&mut self, changed: &mut Vec<(u64, Value)>) {

@@ -41,7 +41,9 @@ impl Skipped {
     pub fn take_total(&mut self) -> Option<RowCounts> {
         std::mem::take(&mut self.has_changed).then(|| {
             let mut total = RowCounts::default();
-            self.cores.values().for_each(|counts| total.merge(&counts.rows));
+            for counts in self.cores.values() {
+                total.merge(&counts.rows);
+            }
             total
         })
     }

@@ -87,14 +87,17 @@ impl PlannedSource for HybridSource {
             table.ask_live(|live| live.stand_by(&with_positions(run, positions), Some(&boundary.point)))?;
         } else {
             let run = with_positions(run, Vec::new());
-            [&table.history, &table.index].iter().try_for_each(|nested| nested.qualified(nested.source.planned().begin(&run)))?;
+            for nested in &[&table.history, &table.index] {
+                nested.qualified(nested.source.planned().begin(&run))?;
+            }
             table.ask_live(|live| live.stand_by(&run, None))?;
         }
         let barriers = Barriers::new(run);
         if let Phase::History(boundary) | Phase::Live(boundary) = &restored {
             barriers.report(Report::Restored { boundary: boundary.clone(), has_switched: restored.is_live() });
         }
-        let (skips_bad_records, progress) = (run.skips_bad_records(), Progress::default());
+        let skips_bad_records = run.skips_bad_records();
+        let progress = Progress::default();
         *lock(&self.run) = Some(Arc::new(Run { table, restored, skips_bad_records, barriers, progress }));
         Ok(())
     }
@@ -104,7 +107,9 @@ impl PlannedSource for HybridSource {
     }
 
     fn end(&self) {
-        self.table.nested().iter().for_each(|nested| nested.source.planned().end());
+        for nested in &self.table.nested() {
+            nested.source.planned().end();
+        }
     }
 
     fn status(&self) -> ConnectorStatus {
@@ -145,7 +150,9 @@ impl Resumable for HybridSource {
         let nested = self.nested_of(&phase);
         let source = nested.source.capabilities().require_resumable()?;
         let mut dealt = nested.qualified(source.redistribute(&positions, cores, workers))?;
-        dealt.iter_mut().for_each(|position| position.extend([phase.entry()]));
+        for position in &mut dealt {
+            position.extend([phase.entry()]);
+        }
         dealt[0].extend(skipped.map(|rows| (SKIPPED_KEY, serde_json::json!(rows))));
         Ok(dealt)
     }
@@ -173,7 +180,9 @@ impl PeerMessages for HybridSource {
         let of_nested = peers.map(|source| source.map_or_else(Vec::new, PeerMessages::take_peer_messages));
         let mut all = Vec::new();
         for (mut messages, tag) in of_nested.into_iter().chain([run.barriers.take_messages()]).zip(0..) {
-            messages.iter_mut().for_each(|(_, message)| message.push(tag));
+            for (_, message) in &mut messages {
+                message.push(tag);
+            }
             all.append(&mut messages);
         }
         all

@@ -70,13 +70,17 @@ impl Summary {
     }
 
     pub fn merge(&mut self, other: &Self) {
-        other.partitions.iter().for_each(|(partition, span)| self.add(*partition, span));
+        for (partition, span) in &other.partitions {
+            self.add(*partition, span);
+        }
         self.bad_records += other.bad_records;
         self.watermark_us = self.watermark_us.max(other.watermark_us);
         self.latest_us = self.latest_us.max(other.latest_us);
         self.earliest_us = self.earliest_us.into_iter().chain(other.earliest_us).min();
         self.rows.merge(&other.rows);
-        other.bad_by_partition.iter().for_each(|(partition, records)| self.assign(*partition, *records));
+        for (partition, records) in &other.bad_by_partition {
+            self.assign(*partition, *records);
+        }
     }
 
     /// Notes the partition of some bad records.
@@ -92,7 +96,9 @@ impl Summary {
         if let [(partition, _)] = holes[..] {
             self.assign(partition, unreadable);
         } else if holes.iter().map(|(_, offsets)| *offsets).fold(0, u64::saturating_add) <= unreadable {
-            holes.into_iter().for_each(|(partition, offsets)| self.assign(partition, offsets));
+            for (partition, offsets) in holes {
+                self.assign(partition, offsets);
+            }
         }
     }
 

@@ -112,7 +112,8 @@ impl Switch {
     pub fn reject(&self, row: &RecordBatch, origin: &str) -> Rejected {
         let (code, message) = match &self.rule {
             Rule::Offsets([partition, offset]) => {
-                let (partition, offset) = (partition.name(), offset.name());
+                let partition = partition.name();
+                let offset = offset.name();
                 (
                     Code::MissingField,
                     format!("`{partition}` or `{offset}` is NULL or negative, but '{OFFSET_COLUMNS}' needs both"),

@@ -92,7 +92,9 @@ mod tests {
         let least = |times: &[i64]| times.iter().copied().min().unwrap_or(i64::MAX);
         for (indexed, read) in [(1, 5000), (700, 999), (8192, 1000)] {
             let mut unread = UnreadTimes::default();
-            times.chunks(indexed).for_each(|batch| unread.add(SplitId(3), batch.len(), least(batch)));
+            for batch in times.chunks(indexed) {
+                unread.add(SplitId(3), batch.len(), least(batch));
+            }
             for done in (read..times.len()).step_by(read) {
                 unread.advance(SplitId(3), read);
                 let allowed = least(&times[done.saturating_sub(indexed + STEP_ROWS_MIN as usize)..])..=least(&times[done..]);

@@ -130,7 +130,8 @@ pub(crate) struct Settings {
 
 impl Settings {
     pub fn read(options: &Options, sql_name: &str, access: Access) -> Result<Self> {
-        let (store, writes) = (Store::new(options, access)?, matches!(access, Access::Write));
+        let store = Store::new(options, access)?;
+        let writes = matches!(access, Access::Write);
         let shared = Shared {
             catalog: catalog::open(options, sql_name, &store, access)?,
             store,

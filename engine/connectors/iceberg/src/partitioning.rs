@@ -22,7 +22,8 @@ pub(crate) fn parse(text: &str) -> Option<Vec<Field>> {
     let mut tokens = Tokenizer::new(&GenericDialect, text).tokenize().ok()?;
     tokens.retain(|token| !matches!(token, Whitespace(_)));
     tokens.push(Comma);
-    let (mut fields, mut unread) = (Vec::new(), &tokens[..]);
+    let mut fields = Vec::new();
+    let mut unread = &tokens[..];
     while !unread.is_empty() {
         let (name, column, number, rest) = match unread {
             [Word(column), Comma, rest @ ..] => ("identity", column, None, rest),

@@ -266,8 +266,10 @@ impl Client {
         let on_event = waker.clone();
         consumer.set_nonempty_callback(move || wake(&on_event));
         let consumer = share(consumer, login, |consumer| consumer.client())?;
-        let (has_stray, (closing, closed)) = (Arc::new(AtomicBool::new(false)), channel());
-        let (own, stray) = (consumer.clone(), has_stray.clone());
+        let has_stray = Arc::new(AtomicBool::new(false));
+        let (closing, closed) = channel();
+        let own = consumer.clone();
+        let stray = has_stray.clone();
         // Callbacks only run during a poll.
         let serve = move || {
             while Arc::strong_count(&own) > 1 {

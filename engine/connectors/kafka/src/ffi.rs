@@ -42,7 +42,9 @@ impl Queue {
     /// A queue that gets the records of these partitions, from these offsets on.
     pub fn reading<'a>(client: &Arc<Client>, starts: impl Iterator<Item = (&'a str, i32, i64)> + Clone) -> KafkaResult<Self> {
         let mut queue = Self::new(client);
-        starts.clone().try_for_each(|(topic, partition, _)| queue.attach(topic, partition))?;
+        for (topic, partition, _) in starts.clone() {
+            queue.attach(topic, partition)?;
+        }
         let starts = list(starts.map(|(topic, partition, offset)| (topic, partition, Offset::Offset(offset))))?;
         client.consumer.incremental_assign(&starts).map(|()| queue)
     }
@@ -117,7 +119,8 @@ impl Queue {
             let error = (message.err != c::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR).then(|| message.err.into());
             *step = Step::Message(message.offset, error);
         }
-        let (name, mut step) = (CString::new(topic)?, Step::Hidden);
+        let name = CString::new(topic)?;
+        let mut step = Step::Hidden;
         // SAFETY: the client is alive; the topic's handle is ours, and destroyed once; `note` runs before the call returns.
         let taken = unsafe {
             let topic = c::rd_kafka_topic_new(self.client.native(), name.as_ptr(), ptr::null_mut());
@@ -226,7 +229,11 @@ impl Message<'_> {
     /// Calls `each` with the name and value of each header.
     pub fn headers(&self, mut each: impl FnMut(&[u8], Option<&[u8]>)) -> Result<(), RDKafkaErrorCode> {
         use c::rd_kafka_resp_err_t::{RD_KAFKA_RESP_ERR__NOENT as NONE, RD_KAFKA_RESP_ERR_NO_ERROR as FINE};
-        let (mut headers, mut at, mut name, mut value, mut length) = (ptr::null_mut(), 0, ptr::null(), ptr::null(), 0);
+        let mut headers = ptr::null_mut();
+        let mut at = 0;
+        let mut name = ptr::null();
+        let mut value = ptr::null();
+        let mut length = 0;
         // SAFETY: the headers belong to the message, and are only read after librdkafka has reported that they exist. Each name
         // follows its `HeaderSizes` in one allocation.
         unsafe {
@@ -287,7 +294,8 @@ impl Response {
         timeout: Duration,
         send: impl FnOnce(*mut c::rd_kafka_AdminOptions_t, *mut c::rd_kafka_queue_t),
     ) -> Result<Self, RDKafkaErrorCode> {
-        let (answers, mut message) = (Queue::new(client), [0; 128]);
+        let answers = Queue::new(client);
+        let mut message = [0; 128];
         // SAFETY: client and queue are alive, and a request copies its options.
         unsafe {
             let options = c::rd_kafka_AdminOptions_new(client.native(), operation);
@@ -338,7 +346,8 @@ pub fn describe(client: &Arc<Client>, names: &[String], timeout: Duration) -> Ka
 unsafe fn described(event: *mut c::rd_kafka_event_t) -> Result<Vec<Topic>, RDKafkaErrorCode> {
     // SAFETY: all that is read belongs to the event; `rd_kafka_error_code` accepts null.
     unsafe {
-        let (mut count, mut topics) = (0, Vec::new());
+        let mut count = 0;
+        let mut topics = Vec::new();
         let all = c::rd_kafka_DescribeTopics_result_topics(c::rd_kafka_event_DescribeTopics_result(event), &mut count);
         for topic in (0..count).map(|at| *all.add(at)) {
             match RDKafkaErrorCode::from(c::rd_kafka_error_code(c::rd_kafka_TopicDescription_error(topic))) {
@@ -346,7 +355,8 @@ unsafe fn described(event: *mut c::rd_kafka_event_t) -> Result<Vec<Topic>, RDKaf
                 RDKafkaErrorCode::UnknownTopicOrPartition => continue,
                 error => return Err(error),
             }
-            let (id, mut partitions) = (c::rd_kafka_TopicDescription_topic_id(topic), 0);
+            let id = c::rd_kafka_TopicDescription_topic_id(topic);
+            let mut partitions = 0;
             let infos = c::rd_kafka_TopicDescription_partitions(topic, &mut partitions);
             let leaderless = (0..partitions)
                 .map(|at| *infos.add(at))
@@ -378,7 +388,8 @@ pub fn topic_settings(client: &Arc<Client>, topic: &str, timeout: Duration) -> K
                 c::rd_kafka_DescribeConfigs(client.native(), &mut resource, 1, options, queue);
             });
         c::rd_kafka_ConfigResource_destroy(resource);
-        let (mut settings, mut count) = (HashMap::new(), 0);
+        let mut settings = HashMap::new();
+        let mut count = 0;
         if let Ok(response) = &response {
             let result = c::rd_kafka_event_DescribeConfigs_result(response.event);
             let all = c::rd_kafka_DescribeConfigs_result_resources(result, &mut count);
@@ -410,7 +421,8 @@ pub fn groups(client: &Arc<Client>, timeout: Duration) -> KafkaResult<Vec<String
 unsafe fn listed(event: *mut c::rd_kafka_event_t) -> Result<Vec<String>, RDKafkaErrorCode> {
     // SAFETY: all that is read belongs to the event, and the arrays have `count` entries.
     unsafe {
-        let (result, mut count) = (c::rd_kafka_event_ListConsumerGroups_result(event), 0);
+        let result = c::rd_kafka_event_ListConsumerGroups_result(event);
+        let mut count = 0;
         let errors = c::rd_kafka_ListConsumerGroups_result_errors(result, &mut count);
         if count > 0 {
             return Err(c::rd_kafka_error_code(*errors).into());
@@ -516,9 +528,11 @@ pub fn set_token<C: ClientContext>(
         return Err("the token contains characters other than printable ASCII".to_owned());
     }
     let text = |text: &String| CString::new(text.as_str()).map_err(|_| "the token contains a NUL character".to_owned());
-    let (value, principal) = (text(&token.value)?, text(&token.principal)?);
+    let value = text(&token.value)?;
+    let principal = text(&token.principal)?;
     let extensions = extensions.iter().flat_map(|(name, value)| [name, value]).map(text).collect::<Result<Vec<_>, _>>()?;
-    let (mut pointers, mut message) = (Vec::from_iter(extensions.iter().map(|text| text.as_ptr())), [0; 256]);
+    let mut pointers = Vec::from_iter(extensions.iter().map(|text| text.as_ptr()));
+    let mut message = [0; 256];
     // SAFETY: the client is alive, the call copies all texts, and it leaves `message` NUL-terminated.
     unsafe {
         let error = c::rd_kafka_oauthbearer_set_token(
@@ -547,7 +561,8 @@ pub fn set_token_failure<C: ClientContext>(client: &rdkafka::client::Client<C>, 
 
 /// The partition that the Java client chooses for a key.
 pub fn partition_of_key(key: &[u8], partitions: i32) -> i32 {
-    let (none, partitions) = (ptr::null_mut(), partitions.max(1));
+    let none = ptr::null_mut();
+    let partitions = partitions.max(1);
     // SAFETY: this partitioner reads nothing but the key.
     unsafe { c::rd_kafka_msg_partitioner_murmur2(ptr::null(), key.as_ptr().cast(), key.len(), partitions, none, none) }
 }

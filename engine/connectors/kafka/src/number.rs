@@ -33,7 +33,8 @@ fn append_swapped(number: &[u8], out: &mut Vec<u8>) {
 }
 
 fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
-    let (schema, width) = (table.schema.clone(), width(table.declared.fields()));
+    let schema = table.schema.clone();
+    let width = width(table.declared.fields());
     Ok(Arc::new(move || {
         Ok(Box::new(Decoder { schema: schema.clone(), width, bytes: Vec::new(), lines: Vec::new(), rejected: Vec::new() }))
     }))
@@ -72,7 +73,8 @@ impl RecordDecoder for Decoder {
     }
 
     fn finish(&mut self) -> Result<Decoded> {
-        let (lines, values) = (std::mem::take(&mut self.lines), Buffer::from_slice_ref(self.bytes.as_slice()));
+        let lines = std::mem::take(&mut self.lines);
+        let values = Buffer::from_slice_ref(self.bytes.as_slice());
         self.bytes.clear();
         let column = |field: &FieldRef| {
             ArrayData::builder(field.data_type().clone()).len(lines.len()).add_buffer(values.clone()).build().map(make_array)
@@ -88,7 +90,8 @@ struct Encoder;
 
 impl RecordEncoder for Encoder {
     fn encode(&mut self, rows: &RecordBatch, _kinds: Option<&[RowKind]>, out: &mut Records) -> Result<()> {
-        let (column, width) = (rows.column(0).to_data(), width(rows.schema_ref().fields()));
+        let column = rows.column(0).to_data();
+        let width = width(rows.schema_ref().fields());
         let numbers = column.buffers()[0].as_slice().chunks_exact(width).skip(column.offset()).take(column.len());
         for (row, number) in numbers.enumerate() {
             if column.is_null(row) {

@@ -160,7 +160,9 @@ pub fn check(options: &Options, kind: Kind, other_side: &str) -> Result<()> {
         return Err(options.invalid(key, format!("is not supported: {because}")).hint("remove the option"));
     }
     let own = if kind == Kind::Upsert { UPSERT_KAFKA.options } else { KAFKA.options };
-    own.iter().filter(|option| option.key.starts_with(other_side)).for_each(|option| options.pass_over(option.key));
+    for option in own.iter().filter(|option| option.key.starts_with(other_side)) {
+        options.pass_over(option.key);
+    }
     Ok(())
 }
 

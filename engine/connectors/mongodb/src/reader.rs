@@ -56,7 +56,8 @@ impl Reader {
         if offset.progress == Progress::Complete && self.offset.progress != Progress::Complete {
             out.push(SourceEvent::SplitFinished(SNAPSHOT));
         }
-        (self.offset, self.is_offset_reported) = (offset, false);
+        self.offset = offset;
+        self.is_offset_reported = false;
         Ok(())
     }
 }

@@ -70,7 +70,8 @@ impl PlannedSource for MongoSource {
         if init.core.0 != 0 {
             return Ok(Box::new(NoRows));
         }
-        let (offset, mut run) = (Offset::read(position)?.unwrap_or_default(), self.run());
+        let offset = Offset::read(position)?.unwrap_or_default();
+        let mut run = self.run();
         run.monitor = Arc::default();
         Ok(Box::new(Reader::new(self.settings.clone(), offset, run.job.clone(), run.monitor.clone())))
     }

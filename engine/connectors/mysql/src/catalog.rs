@@ -187,7 +187,8 @@ impl Description {
         let all = Column::of_table(connection, &of_table)?;
         let find =
             |name: &String| all.get(&name.to_lowercase()).cloned().ok_or_else(|| missing(&format!("has no column '{name}'")));
-        let (mut columns, mut key) = (settings.columns.iter().map(find).collect::<Attempt<Vec<_>>>()?, Vec::new());
+        let mut columns = settings.columns.iter().map(find).collect::<Attempt<Vec<_>>>()?;
+        let mut key = Vec::new();
         if needs_key {
             let hint = "give it another primary key, or set 'scan.startup.mode' = 'latest-offset'";
             let parts = connection.rows::<3>(&format!(

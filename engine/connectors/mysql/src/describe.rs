@@ -120,7 +120,8 @@ fn description(columns: &[Row], defined: String, is_capture: bool) -> TableDescr
 
 /// The narrowest type that holds every value: `TINYINT(1)` may be 2, and a `TIME` negative or longer than a day.
 fn field([_, name, kind, full_type, precision, scale, charset, is_nullable, _]: &Row) -> Option<Field> {
-    let (precision, scale) = (precision.parse::<u8>().unwrap_or_default(), scale.parse::<u8>().unwrap_or_default());
+    let precision = precision.parse::<u8>().unwrap_or_default();
+    let scale = scale.parse::<u8>().unwrap_or_default();
     let data_type = match (kind.as_str(), full_type.contains("unsigned")) {
         ("tinyint", false) => DataType::Int8,
         ("tinyint" | "year", _) | ("smallint", false) => DataType::Int16,

@@ -93,7 +93,8 @@ impl GtidSet {
 
     /// As a request for the log has it. Servers before 8.3 know no tags.
     pub fn encode(&self) -> Vec<u8> {
-        let (has_tags, count) = (self.0.keys().any(|(_, tag)| !tag.is_empty()), self.0.len() as u64);
+        let has_tags = self.0.keys().any(|(_, tag)| !tag.is_empty());
+        let count = self.0.len() as u64;
         let mut bytes = (if has_tags { 1 << 56 | count << 8 | 1 } else { count }).to_le_bytes().to_vec();
         for ((uuid, tag), ranges) in &self.0 {
             bytes.extend(uuid.as_bytes());
@@ -126,7 +127,8 @@ mod tests {
     fn a_set_has_what_was_inserted_in_any_order() {
         for (step, tag) in [(1, ""), (7, "batch"), (37, "")] {
             let gtid = |number| Gtid { origin: (Uuid::from_u128(7), tag.to_owned()), number };
-            let (mut set, mut model) = (GtidSet::default(), Vec::new());
+            let mut set = GtidSet::default();
+            let mut model = Vec::new();
             for number in (0..100).map(|at| 1 + at * step % 100) {
                 let before = set.clone();
                 set.insert(&gtid(number));

@@ -13,15 +13,19 @@ use crate::offset::{LogOffset, Progress, TableOffset};
 use crate::statements::{Captured, Statement};
 
 pub fn read(options: &Options, tables: &[ReadTable<'_>]) -> Result<Vec<TableChange>> {
-    let (server, database) = (Server::read(options)?, options.required("database-name")?);
-    let (mut changes, mut begun, mut gtids) = (vec![TableChange::Unknown; tables.len()], Vec::new(), None);
+    let server = Server::read(options)?;
+    let database = options.required("database-name")?;
+    let mut changes = vec![TableChange::Unknown; tables.len()];
+    let mut begun = Vec::new();
+    let mut gtids = None;
     for (table, change) in tables.iter().zip(&mut changes) {
         // Until its snapshot begins, the log may be about an earlier table of its name.
         let offset = TableOffset::read(table.position)?.filter(|offset| offset.progress != Progress::NotStarted);
         if let Some((mut offset, log)) = offset.zip(LogOffset::read(table.position)?) {
             let columns = Vec::from_iter(table.columns.iter().map(|name| name.to_lowercase()));
             offset.types.retain(|name, _| columns.contains(name));
-            (*change, gtids) = (TableChange::Kept, Some(log.gtids));
+            *change = TableChange::Kept;
+            gtids = Some(log.gtids);
             begun.push((table.name, offset, change));
         }
     }

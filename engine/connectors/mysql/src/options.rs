@@ -141,13 +141,15 @@ impl Settings {
     pub fn read(table: &TableSpec<'_>) -> Result<Self> {
         let options = table.options;
         refuse_unsupported(options)?;
-        let (start, is_upsert) = (start(options)?, is_upsert(options));
+        let start = start(options)?;
+        let is_upsert = is_upsert(options);
         if is_upsert && options.choice(CHANGELOG, CHANGELOGS)? == Some("all") {
             let why = "requires a snapshot: otherwise it would retract rows that the job has never read";
             return Err(options.invalid(CHANGELOG, why).hint(format!("remove it, or set '{MODE}' = 'initial'")));
         }
         FieldSet::new(&table.schema)?;
-        let (mut origins, mut columns) = (Vec::new(), Vec::new());
+        let mut origins = Vec::new();
+        let mut columns = Vec::new();
         for (at, field) in table.schema.fields().iter().enumerate() {
             let key = table.metadata.iter().find(|(column, _)| *column == at).map(|(_, key)| key.as_str());
             origins.push(origin(field, key, columns.len(), is_upsert)?);

@@ -94,21 +94,21 @@ pub struct Batches {
 
 impl Batches {
     pub fn new(settings: &Arc<Settings>) -> Result<Self> {
-        let (weights, rejected, bytes, full) = Default::default();
         Ok(Self {
             fields: FieldSet::new(&settings.schema)?,
             settings: settings.clone(),
-            weights,
-            rejected,
-            bytes,
-            full,
+            weights: Vec::new(),
+            rejected: Vec::new(),
+            bytes: 0,
+            full: Vec::new(),
             has_server_charsets: true,
         })
     }
 
     /// Old and new rows are checked alike, so a row that was rejected is never retracted.
     pub fn push(&mut self, row: &Row, forms: &[Form], weight: i64, time_us: i64) -> Result<()> {
-        let (settings, count) = (&self.settings, self.fields.rows());
+        let settings = &self.settings;
+        let count = self.fields.rows();
         let form = |at: usize| if self.has_server_charsets { forms[at] } else { forms[at].as_on_the_web() };
         let appended = self.fields.columns.iter_mut().zip(&settings.origins).try_for_each(|(column, origin)| match *origin {
             Origin::Cell(at) => append(column, row.cell(at), form(at), settings.zone),
@@ -140,7 +140,8 @@ impl Batches {
 
     fn seal(&mut self) -> Result<()> {
         if std::mem::take(&mut self.bytes) > 0 {
-            let (weights, rejected) = (Weights::from_vec(std::mem::take(&mut self.weights)), std::mem::take(&mut self.rejected));
+            let weights = Weights::from_vec(std::mem::take(&mut self.weights));
+            let rejected = std::mem::take(&mut self.rejected);
             self.full.push(SourceBatch { split: ROWS, rows: self.fields.finish()?, weights, rejected });
         }
         Ok(())

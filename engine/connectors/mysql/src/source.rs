@@ -59,7 +59,8 @@ impl MysqlSource {
     }
 
     fn can_share(&self, other: &Self) -> bool {
-        let (own, other) = (&self.settings, &other.settings);
+        let own = &self.settings;
+        let other = &other.settings;
         own.server == other.server && own.start == other.start && !own.is_aligned && !other.is_aligned
     }
 }
@@ -99,17 +100,21 @@ impl PlannedSource for MysqlSource {
         if init.core.0 != 0 {
             return Ok(Box::new(NoRows));
         }
-        let ((group, place), (sender, deliveries)) = (self.member(), sync_channel(DELIVERIES_MAX));
-        let (offset, log) = (TableOffset::read(position)?.unwrap_or_default(), LogOffset::read(position)?);
-        let (mut run, entries, mut capture) = (lock(&group.run), vec![offset.entry()], None);
+        let (group, place) = self.member();
+        let (sender, deliveries) = sync_channel(DELIVERIES_MAX);
+        let offset = TableOffset::read(position)?.unwrap_or_default();
+        let log = LogOffset::read(position)?;
+        let mut run = lock(&group.run);
+        let entries = vec![offset.entry()];
+        let mut capture = None;
         if run.opened.is_empty() {
             run.session = Arc::default();
         }
         run.opened.push((*place, (Table::new(&self.settings, offset, sender)?, log)));
         if run.opened.len() == group.size {
             run.opened.sort_by_key(|(place, _)| *place);
-            let (tables, bytes_max) =
-                (run.opened.drain(..).map(|(_, table)| table).collect(), run.job.buffer_bytes / (DELIVERIES_MAX + 2));
+            let tables = run.opened.drain(..).map(|(_, table)| table).collect();
+            let bytes_max = run.job.buffer_bytes / (DELIVERIES_MAX + 2);
             capture = Some(Capture::new(tables, bytes_max, run.session.monitor.clone())?);
         }
 
@@ -146,11 +151,14 @@ impl LinkedSource for MysqlSource {
         let later = all[own + 1..].iter().map(|(_, source)| *source).filter(|other| self.can_share(other));
         let members = Vec::from_iter(std::iter::once(self).chain(later));
         let group = Arc::new(Group { size: members.len(), id: all[own].0, ..Group::default() });
-        members.iter().zip(0..).for_each(|(source, place)| _ = source.member.get_or_init(|| (group.clone(), place)));
+        for (source, place) in members.iter().zip(0..) {
+            source.member.get_or_init(|| (group.clone(), place));
+        }
         let apart =
             all[..own].iter().map(|(_, other)| &other.settings).find(|other| other.server.has_address_of(&self.settings.server));
         let warning = |other: &Arc<Settings>| {
-            let (first, second) = (&other.name, &self.settings.name);
+            let first = &other.name;
+            let second = &self.settings.name;
             let message =
                 format!("tables `{first}` and `{second}` are read independently, so results can show part of a transaction");
             Diagnostic::new(Code::CaptureNotSetUp, message)

@@ -128,7 +128,9 @@ impl Connection {
 
     /// Shows slow statements in this status.
     pub fn reporting_to(mut self, waiting: &Waiting) -> Self {
-        self.probe.iter_mut().for_each(|probe| probe.waiting = waiting.clone());
+        if let Some(probe) = &mut self.probe {
+            probe.waiting = waiting.clone();
+        }
         self
     }
 
@@ -159,7 +161,9 @@ impl Connection {
             probe: None,
             version: None,
         };
-        let (user, database, application) = (server.user.as_str(), server.database.as_str(), server.application.as_str());
+        let user = server.user.as_str();
+        let database = server.database.as_str();
+        let application = server.application.as_str();
         let parameters = [("user", user), ("database", database), ("client_encoding", "UTF8"), ("application_name", application)];
         frontend::startup_message(parameters.into_iter().chain(more), &mut this.output)?;
         loop {
@@ -212,7 +216,8 @@ impl Connection {
     }
 
     fn end_silence(&mut self) {
-        (self.silence, self.deadline) = (Duration::ZERO, self.silence_max);
+        self.silence = Duration::ZERO;
+        self.deadline = self.silence_max;
         if let Some(probe) = &mut self.probe
             && probe.asked.take().is_some()
         {
@@ -308,7 +313,8 @@ impl Connection {
 
     /// The cells of the last `DataRow`.
     pub fn cells(&self) -> PgResult<Row<'_>> {
-        let (mut body, mut cells) = (self.body(), Row::new());
+        let mut body = self.body();
+        let mut cells = Row::new();
         for _ in 0..body.u16()? {
             cells.push(body.cell()?);
         }

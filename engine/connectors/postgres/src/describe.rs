@@ -37,7 +37,8 @@ pub fn list_jdbc(options: &Options) -> Result<Vec<ListedTable>> {
 }
 
 pub fn list_captured(options: &Options) -> Result<Vec<ListedTable>> {
-    let (server, table) = (Server::of_capture(options)?, options.text("table-name"));
+    let server = Server::of_capture(options)?;
+    let table = options.text("table-name");
     let found = with_connection(&server, |connection| {
         let schemas = match options.text("schema-name") {
             Some(name) => crate::catalog::named(connection, "nspname", name, "pg_namespace WHERE true")?,
@@ -71,7 +72,9 @@ pub fn history(options: &Options, tables: &[ReadTable<'_>]) -> Result<Vec<TableC
             let Some(table) = Offset::read(read.position, 0)?.and_then(|mut offset| offset.tables.pop()) else {
                 return Ok(TableChange::Unknown);
             };
-            let (oid, schema, name) = (table.oid, literal(&table.schema), literal(&table.name));
+            let oid = table.oid;
+            let schema = literal(&table.schema);
+            let name = literal(&table.name);
             let found = connection.rows::<0>(&format!(
                 "SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace \
                  WHERE c.oid = {oid} AND nspname = {schema} AND relname = {name} AND NOT relispartition"
@@ -129,7 +132,9 @@ fn tables(connection: &mut Connection, condition: &str, is_capture: bool) -> PgR
 }
 
 fn table(columns: &[Row], is_capture: bool) -> PgResult<ListedTable> {
-    let (mut fields, mut key, mut generated) = (Vec::new(), Vec::new(), Vec::new());
+    let mut fields = Vec::new();
+    let mut key = Vec::new();
+    let mut generated = Vec::new();
     for [.., name, kind, modifier, dimensions, not_null, is_generated, place] in columns {
         key.extend(place.parse::<usize>().ok().map(|place| (place, name.clone())));
         generated.extend((!is_generated.is_empty()).then(|| name.clone()));

@@ -68,7 +68,8 @@ impl Fault {
             let found = body.split(|byte| *byte == 0).find_map(|field| field.strip_prefix(&[tag]));
             String::from_utf8_lossy(found.unwrap_or_default()).into_owned()
         };
-        let (state, mut message) = (field(b'C'), field(b'M'));
+        let state = field(b'C');
+        let mut message = field(b'M');
         if state.starts_with("22") {
             // A data exception quotes the value, and rows stay out of logs.
             let quotes = ['"', '«', '»'];

@@ -41,7 +41,8 @@ enum Progress {
 
 /// Runs `attempt`, and once more in another way if the server refuses it and the modes allow that.
 pub fn negotiate<T>(server: &Server, attempt: impl Fn(&mut Login<'_>) -> PgResult<T>) -> PgResult<T> {
-    let (mode, binding) = (server.tls.mode, server.tls.binding);
+    let mode = server.tls.mode;
+    let binding = server.tls.binding;
     let wants_tls = mode > Mode::Allow || mode == Mode::Allow && binding == Binding::Require;
     let mut first = Login::new(server, wants_tls, binding != Binding::Disable);
     let fault = match attempt(&mut first) {
@@ -82,7 +83,8 @@ impl<'a> Login<'a> {
 
     /// The stream's reads and writes time out after a [`TICK`].
     pub fn dial(&mut self, host: &str, port: u16) -> PgResult<Box<dyn Stream>> {
-        let (tls, timeout) = (&self.server.tls, self.server.connect_timeout);
+        let tls = &self.server.tls;
+        let timeout = self.server.connect_timeout;
         let mut socket = Err(io::Error::other("the host name has no address"));
         for address in (host, port).to_socket_addrs()? {
             socket = socket.or_else(|_| TcpStream::connect_timeout(&address, timeout));
@@ -104,7 +106,8 @@ impl<'a> Login<'a> {
                 self.progress = Progress::Handshake;
                 let stream = tls.connect(host, BatchingSocket::new(socket))?;
                 time_out(stream.get_ref().get_ref(), TICK)?;
-                (self.progress, self.end_point) = (Progress::Encrypted, tls::end_point(&stream));
+                self.progress = Progress::Encrypted;
+                self.end_point = tls::end_point(&stream);
                 Ok(Box::new(stream))
             }
             [b'N'] if tls.mode < Mode::Require => {
@@ -119,7 +122,8 @@ impl<'a> Login<'a> {
 
     /// Writes the answer to an authentication request; returns whether the login is complete.
     pub fn answer(&mut self, mut request: Body<'_>, out: &mut BytesMut) -> PgResult<bool> {
-        let (password, kind) = (self.server.password.as_bytes(), request.u32()?);
+        let password = self.server.password.as_bytes();
+        let kind = request.u32()?;
         let offers_binding = kind == 10 && request.0.split(|byte| *byte == 0).any(|name| name == SCRAM_SHA_256_PLUS.as_bytes());
         let end_point = self.end_point.take().filter(|_| offers_binding && self.wants_binding);
         if self.server.tls.binding == Binding::Require && end_point.is_none() && self.progress != Progress::Bound {

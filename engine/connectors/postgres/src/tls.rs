@@ -161,7 +161,8 @@ impl Tls {
         store.set_flags(X509VerifyFlags::PARTIAL_CHAIN).map_err(failed)?;
         self.identify(&mut context)?;
 
-        let (mut session, host) = (Ssl::new(&context.build()).map_err(failed)?, host.trim_end_matches('.'));
+        let mut session = Ssl::new(&context.build()).map_err(failed)?;
+        let host = host.trim_end_matches('.');
         if host.parse::<IpAddr>().is_err() {
             session.set_hostname(host).map_err(failed)?;
         }

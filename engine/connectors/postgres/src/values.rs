@@ -56,7 +56,8 @@ pub fn append(column: &mut Column, cell: Cell<'_>, form: TextForm) -> Decode<()>
         }
         return flaw(Code::MissingField, format!("column '{}' is declared NOT NULL, but the value is NULL", column.field.name()));
     };
-    let (text, rules) = (if form.is_padded { text.trim_end_matches(' ') } else { text }, TextRules::default());
+    let text = if form.is_padded { text.trim_end_matches(' ') } else { text };
+    let rules = TextRules::default();
     match &column.kind {
         // Infinity, or a year before 1 or after 9999. The error shows it as the server does.
         Kind::Timestamp(..) if text.as_bytes().get(4) != Some(&b'-') || text.ends_with(" BC") => column.append_text(text, rules),
@@ -160,7 +161,8 @@ impl Printer {
                 None => cells.write_text(row, TimestampStandard::Sql, out),
             },
             Self::Array(list, child, delimiter) => {
-                let (start, end) = (list.value_offsets()[row] as usize, list.value_offsets()[row + 1] as usize);
+                let start = list.value_offsets()[row] as usize;
+                let end = list.value_offsets()[row + 1] as usize;
                 out.push('{');
                 for at in start..end {
                     if at > start {

@@ -40,11 +40,15 @@ fn unsupported(message: impl Into<String>, hint: &str) -> Diagnostic {
 
 impl Layout {
     pub(crate) fn read(table: &TableSpec<'_>) -> Result<Self> {
-        let (options, schema, key) = (table.options, table.schema.clone(), table.primary_key.clone());
+        let options = table.options;
+        let schema = table.schema.clone();
+        let key = table.primary_key.clone();
         if key.is_empty() {
             return Err(unsupported("connector 'redis' requires a primary key", "add PRIMARY KEY (…) NOT ENFORCED"));
         }
-        key.iter().try_for_each(|at| check_key(schema.field(*at)))?;
+        for at in &key {
+            check_key(schema.field(*at))?;
+        }
         let prefix = options.parsed(KEY_PREFIX, "text", |_| options.text(KEY_PREFIX))?.unwrap_or_default().to_owned();
         if prefix.starts_with(RESERVED_PREFIX) {
             return Err(options.invalid(KEY_PREFIX, format!("cannot begin with '{RESERVED_PREFIX}', which is reserved")));
@@ -64,7 +68,8 @@ impl Layout {
 
     /// The value columns, as a format sees them.
     pub(crate) fn record_table<'a>(&self, options: &'a Options) -> RecordTable<'a> {
-        let (schema, declared) = (self.value_schema(), self.declared_values.clone());
+        let schema = self.value_schema();
+        let declared = self.declared_values.clone();
         RecordTable { schema, declared, metadata: Vec::new(), is_key: false, topic: None, options }
     }
 

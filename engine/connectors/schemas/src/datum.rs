@@ -79,7 +79,8 @@ impl<'a> Datum<'a> {
 
     /// Less common conversions go through text, using the rules of the text formats.
     fn convert(self, column: &mut Column) -> Decode<()> {
-        let (mut text, rules) = (String::new(), TextRules { timestamps: None, raw_bytes: true });
+        let mut text = String::new();
+        let rules = TextRules { timestamps: None, raw_bytes: true };
         match (self, &column.kind) {
             (Self::Null, _) => {
                 return flaw(
@@ -156,9 +157,13 @@ pub fn settle(column: &mut Column) {
             }
         }
         Kind::Struct { children, validity, .. } => {
-            children.iter_mut().for_each(settle);
+            for child in children.iter_mut() {
+                settle(child);
+            }
             if children.iter().any(|child| child.len() > validity.len()) {
-                children.iter_mut().filter(|child| child.len() == validity.len()).for_each(Column::append_filler);
+                for child in children.iter_mut().filter(|child| child.len() == validity.len()) {
+                    child.append_filler();
+                }
                 validity.append_non_null();
             }
         }

@@ -75,7 +75,9 @@ impl Tally {
     /// Ends a record.
     pub fn note(&mut self, fields: &mut FieldSet, ordinal: u64, record: &[u8], answer: Decode<()>) {
         if let Err(flaw) = answer {
-            fields.columns.iter_mut().for_each(settle);
+            for column in &mut fields.columns {
+                settle(column);
+            }
             fields.kill_from(self.rows);
             self.weights.truncate(self.ordinals.len());
             let raw = BASE64_STANDARD.encode(&record[..record.len().min(Rejected::RAW_BYTES_MAX / 4 * 3)]);
@@ -127,7 +129,8 @@ fn decoders(
     options: FormatOptions<'_>,
     readers: impl Fn() -> Result<Readers> + Send + Sync + 'static,
 ) -> Result<Decoders> {
-    let (schema, tally) = (table.schema.clone(), Tally::new(options)?);
+    let schema = table.schema.clone();
+    let tally = Tally::new(options)?;
     FieldSet::new(&schema)?;
     Ok(Arc::new(move || {
         Ok(Box::new(Decoder {
@@ -192,7 +195,8 @@ impl Decoder {
     fn read(&mut self, record: &[u8], is_upsert: bool) -> Decode<Option<Vec<usize>>> {
         self.tally.check_size(record)?;
         let (reader, rest) = self.readers.of(record, &mut self.framing)?;
-        let (fields, weights) = (&mut self.fields, &mut self.tally.weights);
+        let fields = &mut self.fields;
+        let weights = &mut self.tally.weights;
         if is_upsert { reader.read_upsert(rest, fields, weights) } else { reader.read(rest, fields, weights).map(|()| None) }
     }
 }

@@ -62,7 +62,8 @@ fn topic(client: &Client<'_>, name: &str, class: Option<&str>) -> Answer<Option<
         Default::default()
     });
     let mut description = TableDescription::new(Arc::new(Schema::new(columns)));
-    (description.unsupported, description.notes) = (walk.unsupported, walk.notes);
+    description.unsupported = walk.unsupported;
+    description.notes = walk.notes;
     if format == avro::DEBEZIUM.spec.name
         && let Some(Ok((_, key))) =
             latest(client, &format!("{name}-key"))?.map(|key| avro::columns_of(&key, &mut Walk::default()))

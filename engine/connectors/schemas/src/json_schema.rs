@@ -44,7 +44,9 @@ fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
     if options.text("url").is_some() {
         Registry::read(options)?;
     }
-    let (schema, declared, tally) = (table.schema.clone(), table.declared.clone(), Tally::new(options)?);
+    let schema = table.schema.clone();
+    let declared = table.declared.clone();
+    let tally = Tally::new(options)?;
     let reader = move || RecordReader::new(&schema, &declared, JsonOptions::default());
     reader()?;
     Ok(Arc::new(move || Ok(Box::new(Decoder { reader: reader()?, tally: tally.clone(), framing: Framing::default() }))))
@@ -115,7 +117,8 @@ fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
 
 impl RowWriter for RecordWriter {
     fn write(&self, frame: &[u8], rows: &RecordBatch, _kinds: Option<&[RowKind]>, out: &mut Records) -> Result<()> {
-        let (cells, mut text) = (self.cells(rows)?, String::new());
+        let cells = self.cells(rows)?;
+        let mut text = String::new();
         for row in 0..rows.num_rows() {
             text.clear();
             RecordWriter::write(self, &cells, row, &mut text);
@@ -210,7 +213,8 @@ impl Fit<'_> {
     fn check(&mut self, schema: &Value, column: &Field, depth: usize) -> Result<(), String> {
         let kind = json_type(column.data_type());
         let unfit = || format!("the schema does not allow '{}' to be of type {kind}", column.name());
-        let (root, alternatives) = (self.root, schema["oneOf"].as_array().or(schema["anyOf"].as_array()));
+        let root = self.root;
+        let alternatives = schema["oneOf"].as_array().or(schema["anyOf"].as_array());
         self.detours += alternatives.map_or(0, Vec::len);
         if depth > crate::input::DEPTH_MAX || self.detours > DETOURS_MAX {
             return Err("the schema is nested too deeply".into());

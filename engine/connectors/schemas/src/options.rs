@@ -83,7 +83,9 @@ impl<'a> FormatOptions<'a> {
 
     /// Skips options meant for the other side of a table that is both read and written.
     pub fn pass_over(self, names: &[&str]) {
-        names.iter().for_each(|name| self.all.pass_over(&self.key(name)));
+        for name in names {
+            self.all.pass_over(&self.key(name));
+        }
     }
 
     pub fn record_bytes_max(self) -> Result<usize> {

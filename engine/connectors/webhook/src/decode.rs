@@ -118,12 +118,15 @@ impl BodyFormat {
     fn one_row(&self, body: &[u8], mut decoded: Decoded) -> Result<Decoded> {
         let kind = self.decoded.field(0).data_type();
         if let Some(Err(error)) = kind.is_string().then(|| str::from_utf8(body)) {
-            let (message, origin) = (format!("the body is not text: {error}"), self.origin.clone());
+            let message = format!("the body is not text: {error}");
+            let origin = self.origin.clone();
             decoded.rejected.push(Rejected { code: Code::BadRecord, message, origin, position: Some(1), raw: String::new() });
         } else {
             let row = cast(&BinaryArray::from(vec![body]), kind)
                 .and_then(|column| RecordBatch::try_new(self.decoded.clone(), vec![column]));
-            (decoded.rows, decoded.weights, decoded.lines) = (row.map_err(Diagnostic::internal)?, Weights::Ones(1), vec![1]);
+            decoded.rows = row.map_err(Diagnostic::internal)?;
+            decoded.weights = Weights::Ones(1);
+            decoded.lines = vec![1];
         }
         Ok(decoded)
     }

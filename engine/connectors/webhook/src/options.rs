@@ -70,7 +70,9 @@ impl Settings {
     pub fn read(options: &Options) -> Result<Self> {
         let log = options.bool(LOG_ENABLED)?.unwrap_or(true).then(|| read_log(options)).transpose()?;
         let has_check = options.text(CHECK).is_some();
-        [SECRET, SIGNATURE_HEADER].into_iter().filter(|_| has_check).try_for_each(|key| options.required(key).map(drop))?;
+        for key in [SECRET, SIGNATURE_HEADER].into_iter().filter(|_| has_check) {
+            options.required(key)?;
+        }
         let signature = match options.text(SECRET) {
             Some(secret) => Some(Signature {
                 secret: secret.to_owned(),

@@ -157,7 +157,8 @@ impl Queue {
 
     /// Gives a request its sequence number and arrival time. It may be acknowledged after [`Self::durable`].
     pub fn submit(&self, mut request: Request) -> Result<Accepted, Refusal> {
-        let (memory_bytes, now_us) = (request.memory_bytes(), now_us());
+        let memory_bytes = request.memory_bytes();
+        let now_us = now_us();
         let mut state = lock(&self.state);
         if self.progress().phase != Phase::Open {
             return Err(Refusal::NotRunning);
@@ -170,7 +171,8 @@ impl Queue {
         // Arrival times never decrease, so they can be an event time without a delay.
         let receipt = Receipt { sequence: state.next, time_us: now_us.max(state.time_us), ..request.record.receipt };
         request.record.receipt = receipt;
-        (state.next, state.time_us) = (receipt.sequence + 1, receipt.time_us);
+        state.next = receipt.sequence + 1;
+        state.time_us = receipt.time_us;
         state.keys.insert(receipt);
         if self.limits.log.is_some() {
             state.log_bytes += request.record.charged_bytes() as u64;

@@ -66,7 +66,9 @@ impl SourceReader for Reader {
             out.push(SourceEvent::SplitOpened(REQUESTS));
             out.extend(self.replaying.is_some().then_some(SourceEvent::SplitOpened(REPLAY)));
         }
-        let (mut count, mut bytes, mut next) = (0, 0, None);
+        let mut count = 0;
+        let mut bytes = 0;
+        let mut next = None;
         while count < rows_max && bytes < POLL_BYTES {
             let Some(Request { record, decoded }) = self.next_request(out)? else { break };
             let Decoded { rows, weights, rejected, .. } = decoded;
@@ -148,7 +150,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_replay_keeps_the_order_of_all_logs_and_holds_the_watermark_until_its_end() {
-        let (folder, options) = (tempfile::tempdir().unwrap(), &Options::new([]).with("format", "raw"));
+        let folder = tempfile::tempdir().unwrap();
+        let options = &Options::new([]).with("format", "raw");
         let schema = Arc::new(Schema::new(vec![Field::new("v", DataType::Utf8View, true)]));
         let table = TableSpec {
             name: "t",
@@ -159,8 +162,10 @@ mod tests {
             partitioned_by: vec![],
             options,
         };
-        let (format, Settings { log, keys, .. }) = (BodyFormat::plan(&table).unwrap(), Settings::read(options).unwrap());
-        let (root, log) = (folder.path(), &log.unwrap());
+        let format = BodyFormat::plan(&table).unwrap();
+        let Settings { log, keys, .. } = Settings::read(options).unwrap();
+        let root = folder.path();
+        let log = &log.unwrap();
         let open = |cores| {
             Store::open(
                 &StoreOptions {
@@ -187,7 +192,8 @@ mod tests {
             }
         }
         let store = Arc::new(open(2));
-        let (mut reader, mut events) = (Reader::new(format, store.queue.clone(), Some(store), Deliveries::default()), Vec::new());
+        let mut reader = Reader::new(format, store.queue.clone(), Some(store), Deliveries::default());
+        let mut events = Vec::new();
         while reader.drain() {
             reader.poll(1, &mut events).unwrap();
         }

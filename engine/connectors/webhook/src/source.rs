@@ -175,7 +175,9 @@ impl PlannedSource for WebhookSource {
     }
 
     fn end(&self) {
-        self.queue().inspect(|queue| queue.close());
+        if let Some(queue) = self.queue() {
+            queue.close();
+        }
         *lock(&self.store) = None;
     }
 

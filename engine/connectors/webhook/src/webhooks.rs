@@ -54,7 +54,9 @@ impl Webhooks {
     /// earlier one. A response's token is `ORIGIN.NUMBER`. Call it between [`Self::attach`] and the run.
     pub fn report_epochs(&self, listener: impl Fn(u64, u64, u64) + Send + Sync + 'static) {
         let listener = Arc::new(listener);
-        lock(&self.tables).iter().flatten().for_each(|table| *lock(&table.listener) = Some(listener.clone()));
+        for table in lock(&self.tables).iter().flatten() {
+            *lock(&table.listener) = Some(listener.clone());
+        }
     }
 }
 

@@ -118,7 +118,8 @@ fn list_of<'a>(call: &Call<'_>, list: &'a ArrayRef) -> Result<&'a ListArray> {
 }
 
 fn array_has(call: &Call<'_>) -> Result<ArrayRef> {
-    let (list, wanted) = (call.column(0)?, call.column(1)?);
+    let list = call.column(0)?;
+    let wanted = call.column(1)?;
     let Some(list) = list.as_list_opt::<i32>() else { return Ok(new_null_array(&DataType::Boolean, call.rows)) };
     let is_equal = equal(list, &wanted, &rows_of(list))?;
     let has = |row: usize| {
@@ -129,7 +130,8 @@ fn array_has(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 fn array_position(call: &Call<'_>) -> Result<ArrayRef> {
-    let (list, wanted) = (call.column(0)?, call.column(1)?);
+    let list = call.column(0)?;
+    let wanted = call.column(1)?;
     let starts = if call.arity() > 2 { call.integer(2)? } else { Integer::Constant(Some(1)) };
     let Some(list) = list.as_list_opt::<i32>() else { return Ok(new_null_array(&DataType::UInt64, call.rows)) };
     let is_equal = equal(list, &wanted, &rows_of(list))?;
@@ -143,7 +145,8 @@ fn array_position(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 fn array_remove(call: &Call<'_>) -> Result<ArrayRef> {
-    let (list, wanted) = (call.column(0)?, call.column(1)?);
+    let list = call.column(0)?;
+    let wanted = call.column(1)?;
     if *call.return_type == DataType::Null {
         return Ok(list);
     }
@@ -166,7 +169,9 @@ fn array_remove(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 fn array_replace(call: &Call<'_>) -> Result<ArrayRef> {
-    let (list, from, to) = (call.column(0)?, call.column(1)?, call.column(2)?);
+    let list = call.column(0)?;
+    let from = call.column(1)?;
+    let to = call.column(2)?;
     if *call.return_type == DataType::Null {
         return Ok(list);
     }

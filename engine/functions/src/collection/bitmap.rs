@@ -193,7 +193,9 @@ fn to_array(call: &Call<'_>) -> Result<ArrayRef> {
         if let Some(row) = row {
             let bitmap = read(call, row.bytes(0))?;
             call.count_result(bitmap.len() as usize * ELEMENT_BYTES)?;
-            bitmap.iter().for_each(|value| out.values().append_value(value.cast_signed()));
+            for value in &bitmap {
+                out.values().append_value(value.cast_signed());
+            }
         }
         out.append(row.is_some());
         Ok(())

@@ -67,7 +67,8 @@ fn array_and_options(types: &[DataType], option: DataType) -> Option<(Vec<DataTy
 
 fn add(call: &Call<'_>, in_front: bool) -> Result<ArrayRef> {
     let arrays = call.column(0)?;
-    let (arrays, mut rows) = (arrays.as_list::<i32>(), Gathered::default());
+    let arrays = arrays.as_list::<i32>();
+    let mut rows = Gathered::default();
     for row in 0..call.rows {
         if arrays.is_valid(row) {
             rows.positions.extend(elements(arrays.offsets(), row).chain([arrays.values().len() + row]));
@@ -80,7 +81,8 @@ fn add(call: &Call<'_>, in_front: bool) -> Result<ArrayRef> {
 
 /// Arrays of the positions that `choose` pushes, given those of a row's elements.
 fn rearrange(call: &Call<'_>, arrays: &ArrayRef, choose: &dyn Fn(Row<'_>, Range<usize>, &mut Gathered)) -> Result<ArrayRef> {
-    let (arrays, mut rows) = (arrays.as_list::<i32>(), Gathered::default());
+    let arrays = arrays.as_list::<i32>();
+    let mut rows = Gathered::default();
     call.each_row(&mut |row| {
         if let Some(row) = row {
             choose(row, elements(arrays.offsets(), row.index), &mut rows);
@@ -97,7 +99,8 @@ fn slice(call: &Call<'_>) -> Result<ArrayRef> {
             0 => 1,
             at => at.max(0),
         };
-        let (first, last) = (position(row.integer(1)).max(1), position(row.integer_or(2, -1)));
+        let first = position(row.integer(1)).max(1);
+        let last = position(row.integer_or(2, -1));
         out.positions.extend(all.take(last as usize).skip(first as usize - 1));
     })
 }

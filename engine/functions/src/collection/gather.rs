@@ -30,7 +30,8 @@ impl Gathered {
     }
 
     pub(crate) fn end_row(&mut self, is_valid: bool) {
-        let (count, end) = (self.current().len(), self.positions.len());
+        let count = self.current().len();
+        let end = self.positions.len();
         self.rows.push((end - count..end, is_valid));
     }
 

@@ -62,7 +62,8 @@ fn alike_maps(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
 /// The call's result: maps of the given entries, whose positions ascend in each row. Of equal keys, the last one is kept.
 pub(crate) fn maps(call: &Call<'_>, all: &Gathered, keys: &dyn Array, values: &dyn Array) -> Result<ArrayRef> {
     let compare = make_comparator(keys, keys, SortOptions::default())?;
-    let (mut kept, mut sorted) = (Gathered::default(), Vec::new());
+    let mut kept = Gathered::default();
+    let mut sorted = Vec::new();
     for (positions, is_valid) in all.rows() {
         sorted.extend_from_slice(positions);
         sorted.sort_unstable_by(|a, b| compare(*a, *b).then(b.cmp(a)));
@@ -85,13 +86,17 @@ pub(crate) fn maps(call: &Call<'_>, all: &Gathered, keys: &dyn Array, values: &d
 }
 
 fn from_arrays(call: &Call<'_>) -> Result<ArrayRef> {
-    let (keys, values) = (call.column(0)?, call.column(1)?);
-    let (keys, values) = (keys.as_list::<i32>(), values.as_list::<i32>());
-    let (mut of_keys, mut of_values) = (Gathered::default(), Gathered::default());
+    let keys = call.column(0)?;
+    let values = call.column(1)?;
+    let keys = keys.as_list::<i32>();
+    let values = values.as_list::<i32>();
+    let mut of_keys = Gathered::default();
+    let mut of_values = Gathered::default();
     for row in 0..call.rows {
         let is_valid = keys.is_valid(row) && values.is_valid(row);
         if is_valid {
-            let (left, right) = (elements(keys.offsets(), row), elements(values.offsets(), row));
+            let left = elements(keys.offsets(), row);
+            let right = elements(values.offsets(), row);
             if left.len() != right.len() {
                 let message = format!("map_from_arrays: the arrays have different lengths, {} and {}", left.len(), right.len());
                 return Err(error(Code::RowExpression, message));
@@ -101,7 +106,8 @@ fn from_arrays(call: &Call<'_>) -> Result<ArrayRef> {
         }
         of_keys.end_row(is_valid);
     }
-    let (keys, values) = (of_keys.take(keys.values())?, of_values.take(values.values())?);
+    let keys = of_keys.take(keys.values())?;
+    let values = of_values.take(values.values())?;
     of_keys.positions = (0..keys.len()).collect();
     maps(call, &of_keys, &keys, &values)
 }
@@ -109,7 +115,8 @@ fn from_arrays(call: &Call<'_>) -> Result<ArrayRef> {
 fn union(call: &Call<'_>) -> Result<ArrayRef> {
     let columns = (0..call.arity()).map(|at| call.column(at)).collect::<Result<Vec<_>>>()?;
     let all = concat(&columns.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
-    let (all, mut rows) = (all.as_map(), Gathered::default());
+    let all = all.as_map();
+    let mut rows = Gathered::default();
     for row in 0..call.rows {
         let parts = (row..all.len()).step_by(call.rows);
         let is_valid = parts.clone().all(|part| all.is_valid(part));

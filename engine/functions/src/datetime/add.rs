@@ -64,7 +64,8 @@ fn types(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
 pub(crate) fn add_months(clock_us: i64, months: i64) -> Option<i64> {
     let (year, month, day) = civil(clock_us.div_euclid(DAY_US));
     let months = (year * 12 + month - 1).checked_add(months)?;
-    let (year, month) = (months.div_euclid(12), months.rem_euclid(12) + 1);
+    let year = months.div_euclid(12);
+    let month = months.rem_euclid(12) + 1;
     days_from_civil(year, month, day.min(month_length(year, month))).checked_mul(DAY_US)?.checked_add(clock_us.rem_euclid(DAY_US))
 }
 

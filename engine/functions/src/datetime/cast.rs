@@ -53,7 +53,8 @@ struct TimeText {
 
 /// Writes the decimal point and the fractional seconds.
 fn fraction(out: &mut String, micros: i64, digits: Option<u8>) {
-    let (mut value, mut width) = (micros, 6);
+    let mut value = micros;
+    let mut width = 6;
     match digits {
         Some(digits) => {
             while width > usize::from(digits) {

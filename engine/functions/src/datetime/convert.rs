@@ -459,8 +459,10 @@ fn to_timestamp(call: &Call<'_>, lenient: bool) -> Result<ArrayRef> {
 }
 
 fn flink_to_timestamp(call: &Call<'_>) -> Result<ArrayRef> {
-    let (texts, pattern_texts) = (call.text(0)?, call.text(1)?);
-    let (mut patterns, mut out) = (Patterns::new(Pattern::either), TimestampMicrosecondArray::builder(call.rows));
+    let texts = call.text(0)?;
+    let pattern_texts = call.text(1)?;
+    let mut patterns = Patterns::new(Pattern::either);
+    let mut out = TimestampMicrosecondArray::builder(call.rows);
     for row in 0..call.rows {
         let Some((text, pattern)) = texts.get(row).map(str::trim).zip(pattern_texts.get(row)) else {
             out.append_null();
@@ -492,7 +494,8 @@ fn to_timestamp_ltz(call: &Call<'_>) -> Result<ArrayRef> {
         (number, precision)
         && floats.is_none()
     {
-        let (unit_us, mut overflows) = (10_i64.pow(6 - digits as u32), false);
+        let unit_us = 10_i64.pow(6 - digits as u32);
+        let mut overflows = false;
         let micros = numbers.values().iter().map(|number| {
             let (micros, is_over) = number.overflowing_mul(unit_us);
             overflows |= is_over;
@@ -561,7 +564,8 @@ fn unix_timestamp(call: &Call<'_>, lenient: bool) -> Result<ArrayRef> {
 fn timestampdiff(call: &Call<'_>) -> Result<ArrayRef> {
     let unit = call.text(0)?;
     let (from, to) = (call.column(1)?, call.column(2)?);
-    let (from, to): (&TimestampMicrosecondArray, &TimestampMicrosecondArray) = (from.as_primitive(), to.as_primitive());
+    let from: &TimestampMicrosecondArray = from.as_primitive();
+    let to: &TimestampMicrosecondArray = to.as_primitive();
     let mut out = Int64Builder::with_capacity(call.rows);
     for row in 0..call.rows {
         let Some(unit) = unit.get(row).filter(|_| from.is_valid(row) && to.is_valid(row)) else {
@@ -609,7 +613,8 @@ fn months_between(from: i64, to: i64, is_flink: bool) -> i64 {
         let (year, month, day) = civil(days(time));
         (year * 12 + month, (day - 1) * DAY_US + time.rem_euclid(DAY_US))
     };
-    let ((from_month, from_rest), (to_month, to_rest)) = (place(from), place(to));
+    let (from_month, from_rest) = place(from);
+    let (to_month, to_rest) = place(to);
     let months = to_month - from_month;
     months - i64::from(if is_flink { add_months(from, months).is_none_or(|moved| to < moved) } else { to_rest < from_rest })
 }

@@ -38,7 +38,8 @@ fn full_name(zone: &str) -> &str {
 fn convert_tz(call: &Call<'_>) -> Result<ArrayRef> {
     let pattern = Pattern::java("yyyy-MM-dd HH:mm:ss")?;
     let names = [call.text(1)?, call.text(2)?];
-    let (mut sources, mut targets) = (Zones::default(), Zones::default());
+    let mut sources = Zones::default();
+    let mut targets = Zones::default();
     call.map_to_text(&mut |row, out| {
         let [from, to] = names.map(|name| full_name(name.get(row.index).unwrap_or_default()));
         let (from, to) = (sources.get(from)?, targets.get(to)?);

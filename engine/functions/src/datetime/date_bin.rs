@@ -154,7 +154,8 @@ fn date_bin(call: &Call<'_>) -> Result<ArrayRef> {
             out.append_null();
             continue;
         };
-        let (stride, time) = (Stride::read(strides.value(row))?, times.value(row));
+        let stride = Stride::read(strides.value(row))?;
+        let time = times.value(row);
         let start = match origins {
             Some(origins) if is_on_clock => stride.cut_on(time, origins.value(row), zones.get(name)?),
             Some(origins) => stride.cut_from(time, origins.value(row), zones.get(name)?),

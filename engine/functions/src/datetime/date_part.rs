@@ -123,7 +123,9 @@ fn of_timestamp(part: Part, time_us: i64) -> Option<Value> {
 }
 
 fn of_interval(part: Part, span: IntervalMonthDayNano) -> Option<Value> {
-    let (months, days, time_us) = (i64::from(span.months), i64::from(span.days), span.nanoseconds / 1000);
+    let months = i64::from(span.months);
+    let days = i64::from(span.days);
+    let time_us = span.nanoseconds / 1000;
     if let Some(value) = of_time(part, time_us) {
         return Some(value);
     }

@@ -134,9 +134,11 @@ fn justify(span: IntervalMonthDayNano) -> Option<IntervalMonthDayNano> {
     let mut days = i64::from(span.months) * 30 + i64::from(span.days) + span.nanoseconds / DAY_NS;
     let mut time = span.nanoseconds % DAY_NS;
     if days > 0 && time < 0 {
-        (days, time) = (days - 1, time + DAY_NS);
+        days -= 1;
+        time += DAY_NS;
     } else if days < 0 && time > 0 {
-        (days, time) = (days + 1, time - DAY_NS);
+        days += 1;
+        time -= DAY_NS;
     }
     Some(IntervalMonthDayNano::new(i32::try_from(days / 30).ok()?, (days % 30) as i32, time))
 }
@@ -165,12 +167,14 @@ fn scale(span: IntervalMonthDayNano, by: impl Fn(f64) -> f64) -> Option<Interval
     let days = by(f64::from(span.days));
     let rest_days = days.fract() + days_of_months.fract();
     let time_us = (by((span.nanoseconds / 1000) as f64) + rest_days * DAY_US as f64).round();
-    let (months, days) = (whole(months.trunc())?, whole(days.trunc() + days_of_months.trunc())?);
+    let months = whole(months.trunc())?;
+    let days = whole(days.trunc() + days_of_months.trunc())?;
     (time_us.abs() * 1000.0 < ROOM).then(|| IntervalMonthDayNano::new(months, days, time_us as i64 * 1000))
 }
 
 fn scaled(call: &Call<'_>, by: fn(f64, f64) -> f64) -> Result<ArrayRef> {
-    let (spans, numbers) = (call.column(0)?, call.column(1)?);
+    let spans = call.column(0)?;
+    let numbers = call.column(1)?;
     let numbers = numbers.as_primitive::<Float64Type>();
     let out_of_range = || error(Code::Overflow, "interval out of range");
     if let Some(durations) = spans.as_primitive_opt::<DurationMicrosecondType>() {

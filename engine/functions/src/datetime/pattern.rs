@@ -443,9 +443,15 @@ impl Pattern {
 
     /// As [`Self::read`]. A time with an offset is converted to UTC.
     pub(crate) fn read_with(&self, text: &str, leniency: Leniency) -> Option<i64> {
-        let (mut rest, mut offset_us) = (text, 0);
-        let (mut year, mut month, mut day) = (1970, 1, 1);
-        let (mut hour, mut minute, mut second, mut micros) = (0, 0, 0, 0);
+        let mut rest = text;
+        let mut offset_us = 0;
+        let mut year = 1970;
+        let mut month = 1;
+        let mut day = 1;
+        let mut hour = 0;
+        let mut minute = 0;
+        let mut second = 0;
+        let mut micros = 0;
         let mut is_afternoon = None;
         let mut ordinal = None;
         for (index, item) in self.items.iter().enumerate() {

@@ -218,7 +218,8 @@ fn round(call: &Call<'_>, function: &'static str, first_weekday: i64, up: bool) 
             out.append_null();
             continue;
         };
-        let (step, time) = (steps.get(unit)?, times.value(row));
+        let step = steps.get(unit)?;
+        let time = times.value(row);
         let rounded = if names.is_some() { step.round_instant(time, up, zones.get(zone)?) } else { step.round(time, up) };
         out.append_value(rounded.ok_or_else(out_of_range)?);
     }
@@ -270,12 +271,14 @@ mod tests {
             let time = seconds * SECOND_US + micros;
             for unit in ["SECOND", "HOUR", "DAY", "WEEK", "MONTH", "QUARTER", "YEAR", "DECADE", "CENTURY", "MILLENNIUM"] {
                 let parsed = Step::of(Unit::parse(unit).unwrap(), SUNDAY);
-                let (floor, ceil) = (parsed.round(time, false).unwrap(), parsed.round(time, true).unwrap());
+                let floor = parsed.round(time, false).unwrap();
+                let ceil = parsed.round(time, true).unwrap();
                 prop_assert!(floor <= time && time <= ceil, "{}", unit);
                 prop_assert_eq!(floor == ceil, floor == time, "{}", unit);
                 prop_assert_eq!(parsed.round(floor, false), Some(floor));
                 if unit == "MONTH" {
-                    let (date, start) = (DateTime::from_timestamp_micros(time).unwrap(), DateTime::from_timestamp_micros(floor).unwrap());
+                    let date = DateTime::from_timestamp_micros(time).unwrap();
+                    let start = DateTime::from_timestamp_micros(floor).unwrap();
                     prop_assert_eq!((date.year(), date.month(), 1), (start.year(), start.month(), start.day()));
                 }
             }

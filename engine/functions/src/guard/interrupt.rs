@@ -87,7 +87,8 @@ impl PatternSyntax {
             ColumnarValue::Array(array) => Ok(array.clone()),
             ColumnarValue::Scalar(constant) => constant.to_array(),
         };
-        let (texts, patterns) = (values(texts)?, arrow::compute::cast(&values(patterns)?, &DataType::Utf8View)?);
+        let texts = values(texts)?;
+        let patterns = arrow::compute::cast(&values(patterns)?, &DataType::Utf8View)?;
         let size = patterns.as_string_view().iter().flatten().map(|pattern| self.size(pattern)).max().unwrap_or(0);
         Ok(values_bytes(&texts, 0, texts.len()).saturating_mul(size))
     }

@@ -123,7 +123,8 @@ fn quick_bound(function: &str, args: &[ColumnarValue]) -> Result<Option<u64>> {
     let longest = |arg: &ColumnarValue| longest_value(arg);
     Ok(match (function, args) {
         ("replace", [text, _, to]) => {
-            let (text, to) = (longest(text)?, longest(to)?);
+            let text = longest(text)?;
+            let to = longest(to)?;
             Some(text.saturating_add((text + 1).saturating_mul(to)))
         }
         ("concat" | "overlay" | "translate" | "concat_ws", all) => {
@@ -143,7 +144,9 @@ fn lengths<'a>(function: &'a str, args: &'a [ColumnarValue]) -> Result<Length<'a
     let size = |index: usize| sizes(index).map(Option::unwrap_or_default);
     Ok(match function {
         "lpad" | "rpad" => {
-            let (text, count, fill) = (size(0)?, integers(&args[1])?, sizes(2)?);
+            let text = size(0)?;
+            let count = integers(&args[1])?;
+            let fill = sizes(2)?;
             let wide = args.get(2).is_some_and(|fill| !is_ascii(fill));
             Box::new(move |row| {
                 let (Some(text), Some(count)) = (text.get(row), count.get(row)) else { return Ok(None) };
@@ -153,21 +156,25 @@ fn lengths<'a>(function: &'a str, args: &'a [ColumnarValue]) -> Result<Length<'a
             })
         }
         "repeat" => {
-            let (text, count) = (size(0)?, integers(&args[1])?);
+            let text = size(0)?;
+            let count = integers(&args[1])?;
             Box::new(move |row| {
                 let (Some(text), Some(count)) = (text.get(row), count.get(row)) else { return Ok(None) };
                 Ok(Some(text.saturating_mul(u64::try_from(count).unwrap_or(0))))
             })
         }
         "array_repeat" => {
-            let (element, count) = (size(0)?, integers(&args[1])?);
+            let element = size(0)?;
+            let count = integers(&args[1])?;
             Box::new(move |row| {
                 let Some(count) = count.get(row) else { return Ok(None) };
                 Ok(Some(element_bytes(element.get(row)).saturating_mul(u64::try_from(count).unwrap_or(0))))
             })
         }
         "array_resize" => {
-            let (array, count, fill) = (size(0)?, integers(&args[1])?, size(2)?);
+            let array = size(0)?;
+            let count = integers(&args[1])?;
+            let fill = size(2)?;
             Box::new(move |row| {
                 let (Some(array), Some(count)) = (array.get(row), count.get(row)) else { return Ok(None) };
                 let Ok(count) = u64::try_from(count) else {
@@ -179,10 +186,13 @@ fn lengths<'a>(function: &'a str, args: &'a [ColumnarValue]) -> Result<Length<'a
         "range" | "generate_series" => series(args)?,
         "replace" => {
             let [text, from, to] = args else { return Ok(Box::new(|_| Ok(None))) };
-            let (text, from, to) = (Texts::of(text)?, Texts::of(from)?, Texts::of(to)?);
+            let text = Texts::of(text)?;
+            let from = Texts::of(from)?;
+            let to = Texts::of(to)?;
             Box::new(move |row| {
                 let (Some(text), Some(from), Some(to)) = (text.get(row), from.get(row), to.get(row)) else { return Ok(None) };
-                let (len, matches) = (text.len() as u64, (text.len() / from.len().max(1) + 1) as u64);
+                let len = text.len() as u64;
+                let matches = (text.len() / from.len().max(1) + 1) as u64;
                 let most = len.saturating_add(matches.saturating_mul(to.len() as u64));
                 if most <= VALUE_BYTES_MAX {
                     return Ok(Some(most));
@@ -194,7 +204,9 @@ fn lengths<'a>(function: &'a str, args: &'a [ColumnarValue]) -> Result<Length<'a
         }
         "regexp_replace" => regexp_replace(args)?,
         "array_to_string" => {
-            let (array, between, null) = (size(0)?, size(1)?, size(2)?);
+            let array = size(0)?;
+            let between = size(1)?;
+            let null = size(2)?;
             let elements = Sizes::elements(&args[0])?;
             Box::new(move |row| {
                 let (Some(array), Some(count)) = (array.get(row), elements.get(row)) else { return Ok(None) };
@@ -204,7 +216,9 @@ fn lengths<'a>(function: &'a str, args: &'a [ColumnarValue]) -> Result<Length<'a
             })
         }
         "array_replace" | "array_replace_n" => {
-            let (array, elements, to) = (size(0)?, Sizes::elements(&args[0])?, size(2)?);
+            let array = size(0)?;
+            let elements = Sizes::elements(&args[0])?;
+            let to = size(2)?;
             Box::new(move |row| {
                 let (Some(array), Some(count)) = (array.get(row), elements.get(row)) else { return Ok(None) };
                 Ok(Some(array.saturating_add(count.saturating_mul(to.get(row).unwrap_or(0)))))
@@ -253,7 +267,9 @@ fn element_bytes(size: Option<u64>) -> u64 {
 
 fn regexp_replace(args: &[ColumnarValue]) -> Result<Length<'_>> {
     let [text, pattern, to, flags @ ..] = args else { return Ok(Box::new(|_| Ok(None))) };
-    let (text, pattern, to) = (Texts::of(text)?, Texts::of(pattern)?, Texts::of(to)?);
+    let text = Texts::of(text)?;
+    let pattern = Texts::of(pattern)?;
+    let to = Texts::of(to)?;
     let flags = flags.first().map(Texts::of).transpose()?;
     Ok(Box::new(move |row| {
         let (Some(text), Some(pattern), Some(to)) = (text.get(row), pattern.get(row), to.get(row)) else { return Ok(None) };
@@ -310,7 +326,9 @@ fn series(args: &[ColumnarValue]) -> Result<Length<'_>> {
         };
         Ok(Column { array, ..column })
     };
-    let (start, stop, step) = (nanoseconds(start)?, nanoseconds(stop)?, Column::of(step)?);
+    let start = nanoseconds(start)?;
+    let stop = nanoseconds(stop)?;
+    let step = Column::of(step)?;
     let steps = cast(&step.array, &DataType::Interval(arrow::datatypes::IntervalUnit::MonthDayNano))?;
     let step = Column { array: steps, ..step };
     const DAY_NS: i128 = 86_400_000_000_000;

@@ -95,7 +95,8 @@ fn exists(call: &Call<'_>) -> Result<ArrayRef> {
 fn evaluate(call: &Call<'_>, wanted: &str, write: &dyn Fn(&Value<'_>, &mut String) -> bool) -> Result<ArrayRef> {
     let on_empty = (has(call, ERROR_ON_EMPTY), ERROR_ON_EMPTY, call.text(3)?);
     let on_error = (has(call, ERROR_ON_ERROR), ERROR_ON_ERROR, call.text(4)?);
-    let (mut out, mut buffer) = (StringViewBuilder::with_capacity(call.rows), String::new());
+    let mut out = StringViewBuilder::with_capacity(call.rows);
+    let mut buffer = String::new();
     follow(call, Numbers::AsWritten, &mut |row, found| {
         buffer.clear();
         match found {
@@ -104,7 +105,8 @@ fn evaluate(call: &Call<'_>, wanted: &str, write: &dyn Fn(&Value<'_>, &mut Strin
             Some((path, _)) => {
                 let (fails, clause, default) = if path.is_lax { on_empty } else { on_error };
                 if fails {
-                    let (function, path) = (call.name.trim_end_matches("_with"), call.text(1)?.get(row).unwrap_or_default());
+                    let function = call.name.trim_end_matches("_with");
+                    let path = call.text(1)?.get(row).unwrap_or_default();
                     let message = format!("{function}: the text is not JSON, or has no {wanted} at '{path:.80}'");
                     return Err(error_with_hint(Code::InvalidCast, message, &format!("remove {clause} to accept such rows")));
                 }

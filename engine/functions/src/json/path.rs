@@ -133,7 +133,9 @@ impl Step {
             Self::Children => out.extend(children(value)),
             Self::Descendants => {
                 out.push(value);
-                children(value).for_each(|child| self.all(child, out));
+                for child in children(value) {
+                    self.all(child, out);
+                }
             }
         }
     }

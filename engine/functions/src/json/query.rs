@@ -124,7 +124,8 @@ pub(super) fn follow(
     numbers: Numbers,
     each: &mut dyn FnMut(usize, Option<(&Path, Option<&Value<'_>>)>) -> Result<()>,
 ) -> Result<()> {
-    let (json, path_text) = (call.text(0)?, call.text(1)?);
+    let json = call.text(0)?;
+    let path_text = call.text(1)?;
     let mut current: Option<(&str, Path)> = None;
     for row in 0..call.rows {
         let (Some(json), Some(text)) = (json.get(row), path_text.get(row)) else {

@@ -76,7 +76,8 @@ pub(crate) const FUNCTIONS: &[Function] = &[
 
 /// The characters of valid JSON, each with whether it is part of a string.
 fn characters(json: &str) -> impl Iterator<Item = (char, bool)> {
-    let (mut is_in_string, mut is_escaped) = (false, false);
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     json.chars().map(move |ch| {
         is_in_string ^= ch == '"' && !is_escaped;
         is_escaped = ch == '\\' && !is_escaped;

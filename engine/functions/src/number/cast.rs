@@ -148,7 +148,8 @@ impl Values<'_> {
     }
 
     fn of_decimals(&mut self, column: &PrimitiveArray<Decimal128Type>) -> Result<ArrayRef> {
-        let (precision, scale) = (column.precision(), column.scale());
+        let precision = column.precision();
+        let scale = column.scale();
         let show = |value| Decimal128Type::format_decimal(value, precision, scale);
         // Literals with a negative scale have already been rescaled.
         let scale = u32::from(scale.unsigned_abs());
@@ -176,7 +177,8 @@ impl Values<'_> {
                 if decimal::fits(value, precision) { Ok(value) } else { Err(NoDecimal::TooLong) }
             }),
             DataType::Float32 => self.each::<_, _, Float32Type>(column, show, |value, _| {
-                let (value, narrow) = (wide(value), wide(value) as f32);
+                let value = wide(value);
+                let narrow = value as f32;
                 if narrow.is_infinite() && value.is_finite() { Err(NoDecimal::TooLong) } else { Ok(narrow) }
             }),
             _ => whole_numbers!(self, column, show, |value| decimal::whole(wide(value)).ok_or(NoDecimal::TooLong)),

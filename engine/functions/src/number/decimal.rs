@@ -48,7 +48,8 @@ pub fn fits(value: i128, precision: u8) -> bool {
 
 /// `dividend / divisor`, rounded half away from zero. The divisor is not 0.
 fn rounded(dividend: i128, divisor: i128) -> i128 {
-    let (whole, rest) = (dividend / divisor, (dividend % divisor).unsigned_abs());
+    let whole = dividend / divisor;
+    let rest = (dividend % divisor).unsigned_abs();
     if rest < divisor.unsigned_abs() - rest {
         return whole;
     }
@@ -214,7 +215,9 @@ pub fn from_text(text: &str, scale: u32) -> Result<i128, NoDecimal> {
     let number = Written::read(text).ok_or(NoDecimal::Unreadable)?;
     // The number of digits before the rounding position.
     let kept = number.before.len() as i64 + number.exponent + i64::from(scale);
-    let (mut value, mut taken, mut is_up) = (0i128, 0i64, false);
+    let mut value = 0i128;
+    let mut taken = 0i64;
+    let mut is_up = false;
     for digit in number.digits() {
         if taken >= kept {
             is_up = taken == kept && digit >= 5;
@@ -238,7 +241,8 @@ pub fn exact(text: &str) -> Option<(i128, u8, i8)> {
     // Trailing zeros may be dropped if they don't fit.
     let mut zeros = number.digits().collect::<Vec<_>>().iter().rev().take_while(|digit| **digit == 0).count() as i64;
     while scale > i64::from(DIGITS_MAX) && zeros > 0 {
-        (scale, zeros) = (scale - 1, zeros - 1);
+        scale -= 1;
+        zeros -= 1;
     }
     let scale = u32::try_from(scale).ok().filter(|scale| *scale <= u32::from(DIGITS_MAX))?;
     let value = from_text(text, scale).ok().filter(|value| fits(*value, DIGITS_MAX))?;

@@ -28,7 +28,8 @@ impl Digits {
 
     /// Appends the magnitude as `%s`, `%f`, `%e` or `%g` does. `None` for another conversion.
     pub(crate) fn write(&mut self, conversion: char, precision: usize, out: &mut String) -> Option<()> {
-        let (precision, count) = (precision as isize, self.digits.len() as isize);
+        let precision = precision as isize;
+        let count = self.digits.len() as isize;
         match conversion {
             's' | 'f' | 'e' | 'g' if self.text.ends_with(['N', 'f']) => {
                 out.push_str(if self.text == "NaN" { "NaN" } else { "Infinity" })

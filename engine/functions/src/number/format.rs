@@ -32,7 +32,8 @@ pub(crate) fn to_char(call: &Call<'_>) -> Result<Option<ArrayRef>> {
             Box::new(|row, digits| rescaled(i128::from(numbers.value(row)), 0, digits))
         }
         DataType::Decimal128(_, scale) => {
-            let (numbers, scale) = (numbers.as_primitive::<Decimal128Type>(), usize::try_from(*scale).unwrap_or(0));
+            let numbers = numbers.as_primitive::<Decimal128Type>();
+            let scale = usize::try_from(*scale).unwrap_or(0);
             Box::new(move |row, digits| rescaled(numbers.value(row), scale, digits))
         }
         DataType::Float64 => {
@@ -68,7 +69,8 @@ fn rescaled(unscaled: i128, from: usize, to: usize) -> i128 {
         return 10_i128.checked_pow((to - from) as u32).and_then(|by| unscaled.checked_mul(by)).unwrap_or(i128::MAX);
     }
     let by = 10_i128.pow((from - to) as u32);
-    let (whole, rest) = (unscaled / by, unscaled % by);
+    let whole = unscaled / by;
+    let rest = unscaled % by;
     if rest.abs() >= by - rest.abs() { whole + unscaled.signum() } else { whole }
 }
 
@@ -197,7 +199,9 @@ impl NumberPattern {
             (false, false) => out.push(' '),
             (false, true) => {}
         };
-        let (mut at_whole, mut at_fraction, mut behind_point) = (0, 0, false);
+        let mut at_whole = 0;
+        let mut at_fraction = 0;
+        let mut behind_point = false;
         for part in &self.parts {
             match part {
                 Part::Digit { .. } if behind_point => {

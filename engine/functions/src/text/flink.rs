@@ -84,7 +84,9 @@ pub(crate) const FUNCTIONS: &[Function] = &[
 
 fn substring(call: &Call<'_>) -> Result<ArrayRef> {
     call.map_to_text(&mut |row, out| {
-        let (text, start, length) = (row.text(0), row.integer(1), row.integer_or(2, i64::MAX));
+        let text = row.text(0);
+        let start = row.integer(1);
+        let length = row.integer_or(2, i64::MAX);
         let skipped = if start < 0 { text.chars().count() as i64 + start } else { start.max(1) - 1 };
         if skipped >= 0 {
             out.push_str(split_after(split_after(text, skipped).1, length).0);
@@ -95,7 +97,9 @@ fn substring(call: &Call<'_>) -> Result<ArrayRef> {
 
 fn overlay(call: &Call<'_>) -> Result<ArrayRef> {
     call.map_to_text(&mut |row, out| {
-        let (text, new, start) = (row.text(0), row.text(1), row.integer(2));
+        let text = row.text(0);
+        let new = row.text(1);
+        let start = row.integer(2);
         let length = row.integer_or(3, new.chars().count() as i64);
         let (before, rest) = split_after(text, start.saturating_sub(1));
         if start < 1 || rest.is_empty() {

@@ -46,7 +46,9 @@ pub fn padded_time(text: &str) -> Option<String> {
     let mut places = (0..end).filter(is_short).take(5).peekable();
     places.peek()?;
     let mut padded = text.to_owned();
-    places.enumerate().for_each(|(added, at)| padded.insert(at + added, '0'));
+    for (added, at) in places.enumerate() {
+        padded.insert(at + added, '0');
+    }
     Some(padded)
 }
 

@@ -108,7 +108,8 @@ fn java_regex(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 fn extract_all(call: &Call<'_>) -> Result<ArrayRef> {
-    let (mut current, is_constant) = (Current::default(), matches!(call.text(1)?, Text::Constant(_)));
+    let mut current = Current::default();
+    let is_constant = matches!(call.text(1)?, Text::Constant(_));
     call.map_to_texts(&mut |row, push| {
         let matcher = match current.get(row.text(1)) {
             Err(_) if !is_constant => return Ok(false),
@@ -117,7 +118,8 @@ fn extract_all(call: &Call<'_>) -> Result<ArrayRef> {
         let Some(group) = usize::try_from(row.integer_or(2, 1)).ok().filter(|group| *group < matcher.groups()) else {
             return Ok(false);
         };
-        let (text, mut from) = (row.text(0), 0);
+        let text = row.text(0);
+        let mut from = 0;
         while matcher.next(text, &mut from)?.is_some() {
             push(matcher.group(group).map(|range| &text[range]))?;
         }
@@ -134,13 +136,21 @@ fn separator(matcher: &mut Matcher, text: &str, from: &mut usize) -> Result<Opti
 }
 
 fn str_to_map(call: &Call<'_>) -> Result<ArrayRef> {
-    let (texts, mut between_entries, mut after_key) = (call.text(0)?, Current::default(), Current::default());
-    let (mut keys, mut values, mut rows) = (StringViewBuilder::new(), StringViewBuilder::new(), Gathered::default());
-    let (mut entries, mut count) = (Vec::new(), 0);
+    let texts = call.text(0)?;
+    let mut between_entries = Current::default();
+    let mut after_key = Current::default();
+    let mut keys = StringViewBuilder::new();
+    let mut values = StringViewBuilder::new();
+    let mut rows = Gathered::default();
+    let mut entries = Vec::new();
+    let mut count = 0;
     call.each_row(&mut |row| {
         if let Some(row) = row {
-            let (outer, inner) = (between_entries.get(row.text_or(1, ","))?, after_key.get(row.text_or(2, "="))?);
-            let (text, mut from, mut start) = (texts.get(row.index).unwrap_or_default(), 0, 0);
+            let outer = between_entries.get(row.text_or(1, ","))?;
+            let inner = after_key.get(row.text_or(2, "="))?;
+            let text = texts.get(row.index).unwrap_or_default();
+            let mut from = 0;
+            let mut start = 0;
             while let Some(found) = separator(outer, text, &mut from)? {
                 entries.push(&text[start..found.start]);
                 call.check_size(entries.len() * ELEMENT_BYTES)?;

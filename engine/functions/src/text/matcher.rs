@@ -132,7 +132,8 @@ fn compiled(text: &str) -> Result<Rc<Pattern>> {
             cache.swap(index, last);
             return Ok(cache[last].clone());
         }
-        let (general, size) = (engine(text)?, PatternSyntax::Regex.size(text));
+        let general = engine(text)?;
+        let size = PatternSyntax::Regex.size(text);
         let compiled = Rc::new(Pattern { general, size, direct: Direct::new(text), text: text.to_owned() });
         if cache.len() == CACHED_MAX {
             cache.remove(0);
@@ -307,8 +308,8 @@ mod tests {
         ] {
             let compiled = compiled(pattern).expect("a pattern");
             direct += usize::from(compiled.direct.is_some());
-            let (mut matcher, reference) =
-                (Matcher::new(pattern).expect("a pattern"), regex::Regex::new(pattern).expect("a pattern"));
+            let mut matcher = Matcher::new(pattern).expect("a pattern");
+            let reference = regex::Regex::new(pattern).expect("a pattern");
             for n in 0..4000 {
                 let mut word = random.word(n);
                 let mut text = String::new();

@@ -71,7 +71,9 @@ type Format<'f> = (Vec<(&'f str, Field<'f>)>, &'f str);
 
 fn parse(mut rest: &str) -> Option<Format<'_>> {
     let number = |text: &str| text.parse::<u32>().ok().map(|number| number as usize);
-    let (mut fields, mut next, mut previous) = (Vec::new(), 0.., None);
+    let mut fields = Vec::new();
+    let mut next = 0..;
+    let mut previous = None;
     while let Some((before, after)) = rest.split_once('%') {
         let (head, tail) = after.split_at(after.find(|ch: char| ch.is_ascii_alphabetic() || ch == '%')?);
         let (position, head) = head.split_once('$').map_or((None, head), |(position, head)| (Some(position), head));
@@ -106,8 +108,10 @@ fn format_string(call: &Call<'_>) -> Result<ArrayRef> {
         Ok(Column { values: cast(&call.column(at)?, &stored)?, kind })
     };
     let mut printer = Printer { columns: (1..call.arity()).map(column).collect::<Result<_>>()?, ..Printer::default() };
-    let (formats, mut current) = (call.text(0)?, (None, None));
-    let (mut out, mut line) = (StringViewBuilder::with_capacity(call.rows), String::new());
+    let formats = call.text(0)?;
+    let mut current = (None, None);
+    let mut out = StringViewBuilder::with_capacity(call.rows);
+    let mut line = String::new();
     for row in 0..call.rows {
         let text = formats.get(row);
         if current.0 != text {
@@ -207,7 +211,9 @@ fn pad(field: &Field<'_>, kind: &Body, body: &mut String, out: &mut String) {
         (Body::Text, Some(precision)) => body.truncate(split_after(body, precision as i64).0.len()),
         (Body::Number { .. }, _) if has(',') => {
             let whole = body.bytes().take_while(u8::is_ascii_digit).count();
-            (1..whole).rev().skip(2).step_by(3).for_each(|at| body.insert(at, ','));
+            for at in (1..whole).rev().skip(2).step_by(3) {
+                body.insert(at, ',');
+            }
         }
         _ => {}
     }

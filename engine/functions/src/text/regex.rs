@@ -104,7 +104,8 @@ enum Piece {
 
 /// Reads `a\1b`: a backslash and a digit is a group, `\&` the whole match, two backslashes are one.
 fn pieces(new: &str) -> Vec<Piece> {
-    let (mut out, mut text) = (Vec::new(), String::new());
+    let mut out = Vec::new();
+    let mut text = String::new();
     let mut chars = new.chars().peekable();
     while let Some(ch) = chars.next() {
         let group = match (ch, chars.peek()) {
@@ -134,7 +135,8 @@ fn pieces(new: &str) -> Vec<Piece> {
 
 /// Sets `inline` to the pattern with PostgreSQL's flags. Returns whether matching is global.
 fn with_flags(pattern: &str, flags: &str, inline: &mut String) -> Result<bool> {
-    let (mut all, mut dot_is_all) = (false, true);
+    let mut all = false;
+    let mut dot_is_all = true;
     inline.replace_range(.., "(?");
     for flag in flags.chars() {
         match flag {
@@ -162,7 +164,9 @@ fn with_flags(pattern: &str, flags: &str, inline: &mut String) -> Result<bool> {
 }
 
 fn regexp_replace(call: &Call<'_>) -> Result<ArrayRef> {
-    let (text, pattern, new) = (call.text(0)?, call.text(1)?, call.text(2)?);
+    let text = call.text(0)?;
+    let pattern = call.text(1)?;
+    let new = call.text(2)?;
     let flags = if call.arity() == 4 { call.text(3)? } else { Text::Constant(Some("")) };
     let mut out = Substrings::new(text, call.rows);
     // The previous row's pattern and replacement, cached for the next row.
@@ -180,7 +184,9 @@ fn regexp_replace(call: &Call<'_>) -> Result<ArrayRef> {
         }
         let Some((_, matcher, pieces, all)) = &mut current else { continue };
         buffer.clear();
-        let (mut copied, mut from, mut found) = (0, 0, false);
+        let mut copied = 0;
+        let mut from = 0;
+        let mut found = false;
         while let Some(matched) = matcher.next(text, &mut from)? {
             found = true;
             buffer.push_str(&text[copied..matched.start]);
@@ -244,7 +250,8 @@ fn similar_pattern(pattern: &str, escape: Option<char>) -> String {
 }
 
 fn similar_to(call: &Call<'_>) -> Result<ArrayRef> {
-    let (text, pattern) = (call.text(0)?, call.text(1)?);
+    let text = call.text(0)?;
+    let pattern = call.text(1)?;
     let escape = if call.arity() == 3 { call.text(2)? } else { Text::Constant(Some("\\")) };
     let mut out = BooleanBuilder::with_capacity(call.rows);
     let mut current: Option<([&str; 2], Matcher)> = None;
@@ -291,9 +298,12 @@ fn start_of(row: Row<'_>) -> Result<usize> {
 }
 
 fn count_matches(call: &Call<'_>) -> Result<ArrayRef> {
-    let (mut previous, mut pattern) = (None, String::new());
+    let mut previous = None;
+    let mut pattern = String::new();
     call.map_to_integer(&mut |row| {
-        let (matcher, mut from, mut count) = (Matcher::reuse(&mut previous, flagged(row, 3, &mut pattern))?, start_of(row)?, 0);
+        let matcher = Matcher::reuse(&mut previous, flagged(row, 3, &mut pattern))?;
+        let mut from = start_of(row)?;
+        let mut count = 0;
         while matcher.next(row.text(0), &mut from)?.is_some() {
             count += 1;
         }
@@ -302,10 +312,12 @@ fn count_matches(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 fn match_groups(call: &Call<'_>) -> Result<ArrayRef> {
-    let (mut previous, mut pattern) = (None, String::new());
+    let mut previous = None;
+    let mut pattern = String::new();
     call.map_to_texts(&mut |row, push| {
         with_flags(row.text(1), row.text_or(2, ""), &mut pattern)?;
-        let (text, matcher) = (row.text(0), Matcher::reuse(&mut previous, &pattern)?);
+        let text = row.text(0);
+        let matcher = Matcher::reuse(&mut previous, &pattern)?;
         if matcher.next(text, &mut 0)?.is_none() {
             return Ok(false);
         }
@@ -315,14 +327,17 @@ fn match_groups(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 fn match_position(call: &Call<'_>) -> Result<ArrayRef> {
-    let (mut previous, mut pattern) = (None, String::new());
+    let mut previous = None;
+    let mut pattern = String::new();
     call.map_to_integer(&mut |row| {
-        let (text, matcher) = (row.text(0), Matcher::reuse(&mut previous, flagged(row, 4, &mut pattern))?);
+        let text = row.text(0);
+        let matcher = Matcher::reuse(&mut previous, flagged(row, 4, &mut pattern))?;
         let position = |found: Option<Range<usize>>| found.map_or(0, |found| text[..found.start].chars().count() as i64 + 1);
         if call.arity() == 2 {
             return Ok(Some(position(matcher.find(text, 0)?)));
         }
-        let (mut from, group) = (start_of(row)?, counted(row, 5, "group", 0)?);
+        let mut from = start_of(row)?;
+        let group = counted(row, 5, "group", 0)?;
         for _ in 0..counted(row, 3, "occurrence", 1)? {
             if matcher.next(text, &mut from)?.is_none() {
                 return Ok(Some(0));
@@ -333,7 +348,8 @@ fn match_position(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 fn regexp_extract(call: &Call<'_>) -> Result<ArrayRef> {
-    let (text, pattern) = (call.text(0)?, call.text(1)?);
+    let text = call.text(0)?;
+    let pattern = call.text(1)?;
     let group = if call.arity() == 3 { call.integer(2)? } else { Integer::Constant(Some(0)) };
     let mut out = Substrings::new(text, call.rows);
     let mut current: Option<(&str, Matcher)> = None;

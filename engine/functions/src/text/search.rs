@@ -128,9 +128,12 @@ fn is_number(text: &str) -> bool {
 
 fn split(call: &Call<'_>) -> Result<ArrayRef> {
     call.map_to_texts(&mut |row, push| {
-        let (text, separator) = (row.text(0), row.text(1));
+        let text = row.text(0);
+        let separator = row.text(1);
         let keeps_empty = !text.is_empty() && !separator.is_empty();
-        text.split(separator).filter(|part| keeps_empty || !part.is_empty()).try_for_each(|part| push(Some(part)))?;
+        for part in text.split(separator).filter(|part| keeps_empty || !part.is_empty()) {
+            push(Some(part))?;
+        }
         Ok(true)
     })
 }
@@ -151,7 +154,8 @@ fn locate(part: &str, text: &str, start: i64) -> i64 {
 
 fn like_escape(call: &Call<'_>) -> Result<ArrayRef> {
     call.map_to_text(&mut |row, out| {
-        let (mut chars, escape) = (row.text(0).chars(), row.text(1).chars().next());
+        let mut chars = row.text(0).chars();
+        let escape = row.text(1).chars().next();
         while let Some(ch) = chars.next() {
             let is_escaped = Some(ch) == escape;
             let Some(ch) = (if is_escaped { chars.next() } else { Some(ch) }) else {
@@ -171,7 +175,8 @@ fn like_escape(call: &Call<'_>) -> Result<ArrayRef> {
 /// is none, and NULL if `nth` is below 1.
 fn instr(text: &str, part: &str, start: i64, nth: i64) -> Option<i64> {
     let skipped = usize::try_from(nth.checked_sub(1)?).ok()?;
-    let (length, is_here) = (text.chars().count() as i64, |((at, _), _): &((usize, char), i64)| text[*at..].starts_with(part));
+    let length = text.chars().count() as i64;
+    let is_here = |((at, _), _): &((usize, char), i64)| text[*at..].starts_with(part);
     let found = if start < 0 {
         let last = (length + 2 - part.chars().count() as i64).saturating_add(start);
         text.char_indices().rev().zip((1..=length).rev()).filter(|(_, place)| *place <= last).filter(is_here).nth(skipped)

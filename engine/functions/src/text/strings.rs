@@ -66,7 +66,8 @@ pub(crate) const FUNCTIONS: &[Function] = &[
 ];
 
 fn count_char(call: &Call<'_>) -> Result<ArrayRef> {
-    let (text, wanted) = (call.text(0)?, call.text(1)?);
+    let text = call.text(0)?;
+    let wanted = call.text(1)?;
     if let (Text::Column(column), Text::Constant(Some(wanted))) = (text, wanted)
         && let [byte] = wanted.as_bytes()
     {
@@ -109,7 +110,8 @@ fn part(text: &str, separator: &str, index: usize) -> Option<(usize, usize)> {
 }
 
 fn split_index(call: &Call<'_>) -> Result<ArrayRef> {
-    let (text, index) = (call.text(0)?, call.integer(2)?);
+    let text = call.text(0)?;
+    let index = call.integer(2)?;
     let code_point = call.text(1).is_err().then(|| call.integer(1)).transpose()?;
     let mut out = Substrings::new(text, call.rows);
     if let (Text::Column(column), None, Integer::Constant(Some(index))) = (text, code_point, index)
@@ -175,7 +177,8 @@ fn separators(block: &[u8; BLOCK_BYTES], spread: u64) -> u64 {
 fn part_between(text: &[u8], separator: u8, index: usize) -> Option<std::ops::Range<usize>> {
     let spread = u64::from(separator) * 0x0101_0101_0101_0101;
     // The number of separators to pass before the part begins.
-    let (mut missing, mut start) = (index, 0);
+    let mut missing = index;
+    let mut start = 0;
     for (number, block) in text.chunks(BLOCK_BYTES).enumerate() {
         let mut found = match block.first_chunk() {
             Some(whole) => separators(whole, spread),
@@ -190,7 +193,8 @@ fn part_between(text: &[u8], separator: u8, index: usize) -> Option<std::ops::Ra
             if missing == 0 {
                 return Some(start..at);
             }
-            (missing, start) = (missing - 1, at + 1);
+            missing -= 1;
+            start = at + 1;
             found &= found - 1;
         }
     }

@@ -112,7 +112,8 @@ impl<'a> Substrings<'a> {
         if !self.fresh.is_empty() {
             self.buffers.push(Buffer::from_vec(self.fresh));
         }
-        let (views, nulls) = (ScalarBuffer::from(self.views), self.nulls.finish());
+        let views = ScalarBuffer::from(self.views);
+        let nulls = self.nulls.finish();
         if cfg!(debug_assertions) {
             let checked = StringViewArray::try_new(views, self.buffers, nulls);
             return Arc::new(checked.expect("views lie inside their buffers and cut UTF-8 at its borders"));

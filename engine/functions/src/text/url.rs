@@ -54,7 +54,8 @@ fn part<'u>(url: &'u str, name: &str, key: Option<&str>) -> Option<Option<&'u st
 }
 
 fn parse_url(call: &Call<'_>) -> Result<ArrayRef> {
-    let (url, name) = (call.text(0)?, call.text(1)?);
+    let url = call.text(0)?;
+    let name = call.text(1)?;
     let key = if call.arity() == 3 { Some(call.text(2)?) } else { None };
     let mut out = Substrings::new(url, call.rows);
     for row in 0..call.rows {

@@ -213,7 +213,8 @@ impl Aggregates {
         let mut ids = HashSet::default();
         let width = self.record_width();
         for table in tables {
-            let (table, mut cursor) = (shard.point(table, width), Some(0));
+            let table = shard.point(table, width);
+            let mut cursor = Some(0);
             while let Some(at) = cursor {
                 self.groups.clear();
                 cursor = table.scan(at, SLICE_ROWS, &mut self.groups);
@@ -529,7 +530,8 @@ impl Aggregates {
         records: &[RecordRef],
     ) {
         let (StateKind::Best { order, last }, Locals::Row(rows)) = (&state.kind, &state.locals) else { return };
-        let (at, keys) = (state.at, &orders[*order].keys);
+        let at = state.at;
+        let keys = &orders[*order].keys;
         let mut handles: Vec<Handle> = Vec::with_capacity(records.len());
         let table = shard.point(groups, record_width);
         handles.extend(records.iter().map(|r| array::<HANDLE_BYTES>(table.value(*r), at)));
@@ -670,7 +672,8 @@ impl Aggregates {
                         let table = shard.point(groups, self.width + self.extra);
                         self.values.group_hash = Some(table.hash(*record));
                         let slot = table.value(*record);
-                        let (id, old) = (u64::from_le_bytes(array(slot, ID_AT)), array::<HANDLE_BYTES>(slot, at));
+                        let id = u64::from_le_bytes(array(slot, ID_AT));
+                        let old = array::<HANDLE_BYTES>(slot, at);
                         made.clear();
                         match part {
                             Part::First | Part::Last => self.multisets[set].end(shard, id, part == Part::Last, &mut made),
@@ -784,7 +787,8 @@ impl Aggregates {
             let slot = shard.point(groups, self.width + self.extra).value(*record);
             let has_id = !(self.distincts.is_empty() && self.multisets.is_empty() && self.sketches.is_empty());
             let id = if has_id { u64::from_le_bytes(array(slot, ID_AT)) } else { 0 };
-            let (mut handles, mut entries) = (Vec::new(), Vec::new());
+            let mut handles = Vec::new();
+            let mut entries = Vec::new();
             for state in &self.states {
                 handles.extend(state.handle(slot).map(|handle| array::<HANDLE_BYTES>(handle, 0)));
                 if let StateKind::Entries(set) = state.kind {

@@ -131,7 +131,8 @@ impl Aggregates {
                     Statistic::BitOr => |ones, _| ones != 0,
                     _ => |ones, _| ones % 2 != 0,
                 };
-                let (count, bits) = (self.state(StateKind::Count, present), 8 * result.primitive_width().unwrap_or(8));
+                let count = self.state(StateKind::Count, present);
+                let bits = 8 * result.primitive_width().unwrap_or(8);
                 Evaluation::Bits { ones: self.state(StateKind::Bits { column, bits }, present), count, bits, is_set }
             }
             Statistic::Pairs(function) => {

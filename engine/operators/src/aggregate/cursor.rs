@@ -59,7 +59,8 @@ impl Cursor {
 
     /// Moves to `rank` in group `id`, and replaces `value`. No weight may be negative.
     pub(super) fn seek_rank(&mut self, table: &OrderedTable, id: u64, rank: Rank, value: &mut Vec<u8>) {
-        let (first, end) = (id.to_be_bytes(), (id + 1).to_be_bytes());
+        let first = id.to_be_bytes();
+        let end = (id + 1).to_be_bytes();
         if value.is_empty() {
             *self = Self { weight: 0, total: table.prefix(&first).map(|(_, entry)| weight_of(entry)).sum() };
         }
@@ -75,7 +76,8 @@ impl Cursor {
         let mut start = value.as_slice();
         if self.weight > index {
             for (key, entry) in table.range(Included(&first[..]), Excluded(start)).rev() {
-                (start, self.weight) = (key, self.weight - weight_of(entry));
+                start = key;
+                self.weight -= weight_of(entry);
                 if self.weight <= index {
                     break;
                 }
@@ -124,8 +126,11 @@ impl Added<'_> {
         let states = self.groups.iter().map(|group| &table.value(*group)[at..]);
         let (mut handles, mut cursors): (Vec<Handle>, Vec<Cursor>) =
             states.map(|state| (array::<HANDLE_BYTES>(state, 0), Cursor::read(state))).unzip();
-        let (stored, mut known) = (shard.point(values.table, 0), Rows::default());
-        handles.iter().for_each(|handle| known.push(Values::bytes(stored, handle)));
+        let stored = shard.point(values.table, 0);
+        let mut known = Rows::default();
+        for handle in &handles {
+            known.push(Values::bytes(stored, handle));
+        }
         if known.byte_len() == 0 {
             return;
         }
@@ -154,15 +159,19 @@ impl Added<'_> {
 
     /// The mode of each group. It is empty if the known one has lost weight and no row of the batch has taken its place.
     fn modes<'m>(&'m self, table: &OrderedTable, known: &'m Rows, cursors: &mut [Cursor]) -> Vec<&'m [u8]> {
-        let (mut modes, mut is_outdated): (Vec<&[u8]>, _) = (known.iter().collect(), vec![false; known.len()]);
+        let mut modes: Vec<&[u8]> = known.iter().collect();
+        let mut is_outdated = vec![false; known.len()];
         each_row(self.group_indexes, self.weights, |row, group, weight| {
             if weight == 0 || modes[group].is_empty() {
                 return;
             }
             let key = self.set.keys.key(row);
-            let (value, weight) = (&key[ID_BYTES..], table.get(key).map_or(0, weight_of));
+            let value = &key[ID_BYTES..];
+            let weight = table.get(key).map_or(0, weight_of);
             if (weight, Reverse(value)) >= (cursors[group].weight, Reverse(modes[group])) {
-                (modes[group], cursors[group].weight, is_outdated[group]) = (value, weight, false);
+                modes[group] = value;
+                cursors[group].weight = weight;
+                is_outdated[group] = false;
             } else if value == modes[group] {
                 is_outdated[group] = true;
             }

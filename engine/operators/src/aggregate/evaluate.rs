@@ -235,8 +235,16 @@ impl Evaluation {
                 *a += by;
                 *b += if *b > 0 { by } else { 0 };
             }
-            Self::SumInterval { sums, count } => sums.iter_mut().chain([count]).filter(|at| **at > 0).for_each(|at| *at += by),
-            Self::Pairs { sums, .. } => sums.iter_mut().for_each(|at| *at += by),
+            Self::SumInterval { sums, count } => {
+                for at in sums.iter_mut().chain([count]).filter(|at| **at > 0) {
+                    *at += by;
+                }
+            }
+            Self::Pairs { sums, .. } => {
+                for at in sums.iter_mut() {
+                    *at += by;
+                }
+            }
             Self::Variance { moments: a, .. }
             | Self::Percentile { handle: a, .. }
             | Self::Row { handle: a, .. }
@@ -310,7 +318,8 @@ impl Evaluation {
             }
             Self::Boolean { count, truths, all } => {
                 let values = each().map(|s| {
-                    let (count, truths) = (long(s, *count), long(s, *truths));
+                    let count = long(s, *count);
+                    let truths = long(s, *truths);
                     (count != 0).then_some(if *all { truths == count } else { truths != 0 })
                 });
                 Arc::new(values.collect::<BooleanArray>())
@@ -353,7 +362,9 @@ impl Evaluation {
                 last_or_null(codec, each().map(|s| Values::bytes(values, &s[*handle..*handle + HANDLE_BYTES])), result)?
             }
             Self::List { handle, codec, item, once } => {
-                let (mut rows, mut lengths, mut valid) = (Vec::new(), Vec::new(), Vec::new());
+                let mut rows = Vec::new();
+                let mut lengths = Vec::new();
+                let mut valid = Vec::new();
                 for slot in each() {
                     let before = rows.len();
                     for (weight, row) in rows_of(Values::bytes(values, &slot[*handle..*handle + HANDLE_BYTES])) {

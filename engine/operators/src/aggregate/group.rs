@@ -243,7 +243,8 @@ impl GroupAggregate {
             }
         }
         let same = same_rows(&evaluated, count)?;
-        let (mut indices, mut weights) = (Vec::with_capacity(2 * count), Vec::with_capacity(2 * count));
+        let mut indices = Vec::with_capacity(2 * count);
+        let mut weights = Vec::with_capacity(2 * count);
         for i in 0..count {
             let is_total = !self.totals.hashes.is_empty() && self.is_total(table.key(records[i]), table.hash(records[i]));
             let (had_empty_row, has_empty_row) = match self.withholds_empty_totals {
@@ -372,7 +373,8 @@ impl Operator for GroupAggregate {
     fn open(&mut self, shard: &mut Shard) -> Result<()> {
         self.touched = Touched::none(shard);
         // A restored global group was emitted before, and a total that was emitted has a record.
-        let (groups, totals) = (shard.point(self.groups, self.aggregates.record_width()), &self.totals);
+        let groups = shard.point(self.groups, self.aggregates.record_width());
+        let totals = &self.totals;
         self.started = self.global && !groups.is_empty();
         self.are_totals_out &= totals.hashes.iter().enumerate().all(|(i, hash)| groups.get(*hash, totals.key(i)).is_some());
         Ok(())
@@ -431,7 +433,8 @@ impl Operator for GroupAggregate {
         if progress == Progress::Done {
             self.touched.clear();
             self.emitted = 0;
-            (self.started, self.are_totals_out) = (true, true);
+            self.started = true;
+            self.are_totals_out = true;
         }
         Ok(progress)
     }

@@ -84,7 +84,8 @@ impl Aggregates {
     }
 
     fn load_outside(&self, loader: &mut Loader<'_, '_>, groups: TableId, keys: &KeyBatch<'_>, access: Access<'_>) -> Result<()> {
-        let (table, mut found) = (loader.cx.shard.point(groups, self.record_width()), Vec::new());
+        let table = loader.cx.shard.point(groups, self.record_width());
+        let mut found = Vec::new();
         table.find(keys, &mut found);
         let mut slots = vec![0; keys.len() * self.width];
         for ((slot, record), hash) in slots.chunks_exact_mut(self.width).zip(found).zip(keys.hashes) {
@@ -117,7 +118,8 @@ impl Aggregates {
 
     /// Requests the entries that these rows change.
     fn load_entries(&self, loader: &mut Loader<'_, '_>, ids: &[u64], rows: &RecordBatch) -> Result<()> {
-        let (mut columns, mut keys) = (Columns::new(rows), Keys::default());
+        let mut columns = Columns::new(rows);
+        let mut keys = Keys::default();
         for set in &self.distincts {
             set.keys_of(&columns.array(set.column)?, ids, &mut keys)?;
             loader.records(set.table(), &keys);
@@ -127,7 +129,9 @@ impl Aggregates {
                 let arrays: Vec<ArrayRef> =
                     set.columns.iter().map(|(column, _)| columns.array(*column)).collect::<Result<_>>()?;
                 set.codec.encode_unhashed(&arrays, ids.len(), Some(ids), &mut keys)?;
-                (0..ids.len()).for_each(|row| loader.block(set.table, keys.key(row)));
+                for row in 0..ids.len() {
+                    loader.block(set.table, keys.key(row));
+                }
             }
         }
         Ok(())
@@ -143,7 +147,8 @@ impl Aggregates {
                 continue;
             }
             for (id, slot) in ids.iter().zip(slots.chunks_exact(self.width)) {
-                let (first, end) = (id.to_be_bytes(), (id + 1).to_be_bytes());
+                let first = id.to_be_bytes();
+                let end = (id + 1).to_be_bytes();
                 let value = Values::bytes(loader.cx.shard.point(self.values.table, 0), &slot[state.at..]);
                 if removes || part == Part::All || part.has_cursor() && value.is_empty() {
                     loader.range(table, &first, &end, usize::MAX);

@@ -44,7 +44,8 @@ impl RecentValues {
             if self.hits * 4 < self.rows {
                 self.off_for = BATCHES_OFF;
             }
-            (self.rows, self.hits) = (0, 0);
+            self.rows = 0;
+            self.hits = 0;
         }
         self.off_for == 0
     }
@@ -82,7 +83,8 @@ mod tests {
         for i in 0..200_000 {
             let word = random.word(i);
             // Far more pairs than slots, some of them common.
-            let (group, value) = (1 + word % 3, ((word >> 8) % if word & 0x40 == 0 { 100 } else { 1 << 20 }) as i64 - 50);
+            let group = 1 + word % 3;
+            let value = ((word >> 8) % if word & 0x40 == 0 { 100 } else { 1 << 20 }) as i64 - 50;
             let lanes = 1 << ((word >> 40) % 3) | 1;
             let before = counted.entry((group, value)).or_default();
             if recent.is_known(group, value, lanes) {

@@ -205,7 +205,8 @@ impl DistinctSet {
         }
         let mut zero = Vec::new();
         for (i, (entry, row)) in self.entries.iter().zip(&self.selected).enumerate() {
-            let (row, weight) = (*row as usize, weights.get(*row as usize));
+            let weight = weights.get(*row as usize);
+            let row = *row as usize;
             let value = table.value_mut(entry.record);
             for (lane, delta) in self.deltas.iter_mut().enumerate() {
                 if self.active[row] >> lane & 1 == 1 {
@@ -268,7 +269,9 @@ impl DistinctSet {
 /// The keys of the entries for `values` in the groups `ids`.
 fn entry_keys(codec: &RowCodec, values: &ArrayRef, ids: &[u64], keys: &mut Keys) -> Result<()> {
     codec.encode(std::slice::from_ref(values), values.len(), Some(ids), keys)?;
-    keys.hashes.iter_mut().zip(ids).for_each(|(hash, id)| *hash = in_vnode_of(*id, *hash));
+    for (hash, id) in keys.hashes.iter_mut().zip(ids) {
+        *hash = in_vnode_of(*id, *hash);
+    }
     Ok(())
 }
 

@@ -339,14 +339,16 @@ impl Locals {
                 }
             },
             (Self::Greatest64(best), StateKind::Extremum64 { least, .. }) => {
-                let (values, least) = (&integers()[..rows], *least);
+                let values = &integers()[..rows];
+                let least = *least;
                 each_row(groups, weights, |r, g, w| {
                     let rank = if w > 0 { rank64(values[r], least) } else { 0 };
                     best[g] = best[g].max(rank);
                 });
             }
             (Self::Greatest128(best), StateKind::Extremum128 { least, .. }) => {
-                let (values, least) = (&wide()[..rows], *least);
+                let values = &wide()[..rows];
+                let least = *least;
                 each_row(groups, weights, |r, g, w| {
                     let rank = if w > 0 { rank128(values[r], least) } else { 0 };
                     best[g] = best[g].max(rank);

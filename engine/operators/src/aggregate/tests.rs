@@ -120,7 +120,8 @@ fn decimal(value: Option<i128>, scale: i8) -> String {
 
 fn rounded(sum: i128, count: i128, digits: u32) -> i128 {
     let scaled = sum * 10_i128.pow(digits);
-    let (quotient, rest) = (scaled / count, scaled % count);
+    let quotient = scaled / count;
+    let rest = scaled % count;
     quotient + if rest.abs() * 2 >= count { scaled.signum() } else { 0 }
 }
 
@@ -804,7 +805,9 @@ fn removed_groups_leave_nothing_behind() {
     let mut rows: Vec<(Row, i64)> = (0..200).map(|_| (random.row(), 1)).collect();
     bench.delta(&mut operator, batch(&rows));
     bench.mark(&mut operator);
-    rows.iter_mut().for_each(|r| r.1 = -1);
+    for r in &mut rows {
+        r.1 = -1;
+    }
     bench.delta(&mut operator, batch(&rows));
     bench.mark(&mut operator);
     assert!(bench.result.is_empty());
@@ -855,10 +858,13 @@ fn the_sweep_keeps_pace_with_groups_of_many_values() {
     let values: Vec<_> = (0..VALUES as i64).collect();
     let batches: Vec<_> = values.chunks(4000).map(|values| batch(&sum_of(values))).collect();
     for window in 0..12_i64 {
-        let (mut keys, key, mut entries) = (crate::key::Keys::default(), window.to_be_bytes(), Vec::new());
+        let mut keys = crate::key::Keys::default();
+        let key = window.to_be_bytes();
+        let mut entries = Vec::new();
         keys.push(&key, crate::key::hash(&key));
         shard.point(groups, aggregates.record_width()).entries(&keys.as_batch(), &mut entries);
-        let (record, mut slots) = ([entries[0].record], Vec::new());
+        let record = [entries[0].record];
+        let mut slots = Vec::new();
         for rows in &batches {
             aggregates.update(&mut shard, groups, &vec![record[0]; rows.num_rows()], rows).unwrap();
         }
@@ -886,7 +892,9 @@ fn panes_merge_to_what_one_slot_would_hold() {
         assert!(aggregates.can_merge());
         let mut shard = Shard::new(ShardOptions { budget_bytes: 1 << 30 });
         let mut keys = crate::key::Keys::default();
-        (0..5_u8).for_each(|pane| keys.push(&[pane], crate::key::hash(&[pane])));
+        for pane in 0..5_u8 {
+            keys.push(&[pane], crate::key::hash(&[pane]));
+        }
         let mut entries = Vec::new();
         shard.point(groups, aggregates.record_width()).entries(&keys.as_batch(), &mut entries);
         let rows: Vec<(Row, i64)> = (0..random.below(40)).map(|_| (random.row(), 1)).collect();
@@ -919,12 +927,14 @@ fn many_groups_go_out_in_slices_and_all_come_back() {
     let rows = |weight: i64| -> Vec<(Row, i64)> { (0..20_000).map(|t| (Row { t, ..template.clone() }, weight)).collect() };
     bench.delta(&mut operator, batch(&rows(1)));
     let mark = EpochMark { epoch: Epoch(1), time_us: 0, watermark: Watermark::MIN, last: false };
-    let (mut calls, mut emitted) = (1, 0);
+    let mut calls = 1;
+    let mut emitted = 0;
     let mut out = Output::default();
     while operator.on_mark(&mark, &mut bench.cx(), &mut out).unwrap() == Progress::More {
         let now: usize = out.batches.drain(..).map(|b| b.1.num_rows()).sum();
         assert!(now <= crate::SLICE_ROWS);
-        (calls, emitted) = (calls + 1, emitted + now);
+        calls += 1;
+        emitted += now;
     }
     emitted += out.batches.iter().map(|b| b.1.num_rows()).sum::<usize>();
     assert!(calls > 4, "{calls}");

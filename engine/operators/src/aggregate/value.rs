@@ -51,7 +51,8 @@ impl Values {
 
     /// Continues a previous run's numbers.
     pub(crate) fn resume(&mut self, next: u64) {
-        (self.next, self.epoch_begin) = (next, next);
+        self.next = next;
+        self.epoch_begin = next;
     }
 
     pub(crate) fn bytes<'v>(table: &'v PointTable, handle: &'v [u8]) -> &'v [u8] {
@@ -132,13 +133,17 @@ impl Values {
             }
         }
         let table = cx.shard.point(self.table, 0);
-        self.retired.drain(kept..).for_each(|handle| Self::forget(table, &handle));
+        for handle in self.retired.drain(kept..) {
+            Self::forget(table, &handle);
+        }
         if kept == 0 { Progress::Done } else { Progress::More }
     }
 
     /// Frees retired values at the end of an epoch.
     pub(crate) fn release(&mut self, table: &mut PointTable) {
-        self.retired.drain(..).for_each(|handle| Self::forget(table, &handle));
+        for handle in self.retired.drain(..) {
+            Self::forget(table, &handle);
+        }
         self.epoch_begin = self.next;
     }
 }

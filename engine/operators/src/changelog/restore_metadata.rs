@@ -85,7 +85,8 @@ impl Operator for RestoreMetadata {
         self.format.encode(&batch.rows, &mut self.given)?;
         self.restored.clear();
         let table = cx.shard.ordered(self.inserted);
-        let (mut rows, mut weights) = (Vec::with_capacity(batch.num_rows()), Vec::with_capacity(batch.num_rows()));
+        let mut rows = Vec::with_capacity(batch.num_rows());
+        let mut weights = Vec::with_capacity(batch.num_rows());
         for (at, given) in self.given.iter().enumerate() {
             let mut emit = |metadata: &[u8], weight: i64| {
                 self.restored.push(metadata);
@@ -93,7 +94,8 @@ impl Operator for RestoreMetadata {
                 weights.push(weight);
             };
             ordered_key(&mut self.name, self.routes.hashes[at], self.keys.key(at));
-            let (prefix, mut weight) = (self.name.len(), batch.weights.get(at));
+            let prefix = self.name.len();
+            let mut weight = batch.weights.get(at);
             if weight > 0 {
                 self.inserts += 1;
                 self.name.extend_from_slice(&self.inserts.to_be_bytes());

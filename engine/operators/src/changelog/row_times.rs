@@ -74,12 +74,14 @@ impl RowTimes {
 
     /// Applies row `at` of the encoded batch, and calls `emit` with each time and weight that it gets.
     fn apply(&mut self, at: usize, mut weight: i64, cx: &mut OpCx<'_>, mut emit: impl FnMut(i64, i64)) {
-        let (table, row) = (cx.shard.ordered(self.times), self.rows.row(at));
+        let table = cx.shard.ordered(self.times);
+        let row = self.rows.row(at);
         ordered_key(&mut self.name, self.keys.hashes[at], row);
         let prefix = self.name.len();
         while weight < 0 {
             let Some((name, value)) = table.prefix(&self.name).next_back() else { break };
-            let (time_us, count) = (time_of(&name[prefix..]), split_number(value).0);
+            let time_us = time_of(&name[prefix..]);
+            let count = split_number(value).0;
             let removed = count.min(weight.unsigned_abs());
             emit(time_us, -(removed as i64));
             weight += removed as i64;
@@ -119,7 +121,9 @@ impl Operator for RowTimes {
     fn on_delta(&mut self, _port: Port, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         self.codec.encode(&batch.rows, &mut self.keys)?;
         self.format.encode(&batch.rows, &mut self.rows)?;
-        let (mut rows, mut times, mut weights) = (Vec::new(), Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut times = Vec::new();
+        let mut weights = Vec::new();
         for at in 0..batch.num_rows() {
             self.apply(at, batch.weights.get(at), cx, |time_us, weight| {
                 rows.push(at as u32);

@@ -42,7 +42,8 @@ impl Unchanged {
         let mut old = if self.bits.iter().flatten().any(is_marked) { old.map_err(lacks)? } else { format.null_row() };
         out.clear();
         for (at, bits) in self.bits.iter().enumerate() {
-            let (old, new) = (format.take_value(at, &mut old)?, format.take_value(at, &mut new)?);
+            let old = format.take_value(at, &mut old)?;
+            let new = format.take_value(at, &mut new)?;
             let marked = bits.iter().filter(|bit| is_marked(bit)).count();
             if marked > 0 && marked < bits.len() {
                 let name = format.schema().field(at).name();

@@ -137,7 +137,8 @@ impl UpsertMaterialize {
     /// Sets `out` to the key's row for each group; to nothing if it has no row.
     fn current(&mut self, shard: &mut Shard, key: Key<'_>, out: &mut Rows) {
         out.clear();
-        let (table, mut has_row) = (&*shard.ordered(self.rows), false);
+        let table = &*shard.ordered(self.rows);
+        let mut has_row = false;
         for group in &self.groups {
             let newest = group.inputs.iter().filter_map(|input| newest(table, key, *input, &mut self.name)).max();
             has_row |= newest.is_some();
@@ -182,7 +183,8 @@ impl UpsertMaterialize {
         if left < 0 {
             self.undecided.push(key, Some(input), row);
         }
-        let (table, mut before) = (cx.shard.ordered(self.rows), None);
+        let table = cx.shard.ordered(self.rows);
+        let mut before = None;
         if let Some(number) = stored {
             row_name(&mut self.name, key, input, number);
             before = table.get(&self.name).map(|value| split_number(value).0);
@@ -211,7 +213,9 @@ impl UpsertMaterialize {
         let mut columns = vec![None; self.format.schema().fields().len()];
         for (at, group) in self.groups.iter().enumerate() {
             let decoded = self.format.decode_columns(rows.iter().skip(at).step_by(self.groups.len()))?;
-            group.columns.iter().for_each(|column| columns[*column] = Some(decoded[*column].clone()));
+            for column in &group.columns {
+                columns[*column] = Some(decoded[*column].clone());
+            }
         }
         rows.clear();
         let rows = RecordBatch::try_new(self.format.schema().clone(), columns.into_iter().flatten().collect());
@@ -226,7 +230,8 @@ impl UpsertMaterialize {
         while all.decided < end && self.changes.rows.byte_len() < SLICE_BYTES {
             let at = all.decided;
             all.decided += 1;
-            let (key, row) = (Key::of(&all.keys, at), all.rows.row(at));
+            let key = Key::of(&all.keys, at);
+            let row = all.rows.row(at);
             if let Some(input) = all.inputs[at] {
                 let hash = self.count_name(key, input, row);
                 let table = shard.point(self.counts, COUNT_BYTES);
@@ -252,7 +257,8 @@ impl UpsertMaterialize {
     /// retracted. Returns whether more are left.
     fn reject_duplicates(&mut self, cx: &mut OpCx<'_>) -> Result<bool> {
         let from = std::mem::take(&mut self.checked);
-        let (mut previous, mut duplicates) = (None, Rows::default());
+        let mut previous = None;
+        let mut duplicates = Rows::default();
         for (at, (name, value)) in cx.shard.ordered(self.rows).range(Bound::Included(&from), Bound::Unbounded).enumerate() {
             let (epoch, row) = split_number(value);
             let arrival = Some((&name[..name.len() - NUMBER_BYTES], epoch & !IS_REPEATED));
@@ -268,7 +274,8 @@ impl UpsertMaterialize {
         }
         let rows = self.format.decode(duplicates.iter())?;
         for row in 0..rows.num_rows() {
-            let (message, origin) = ("two rows of the result have the same primary key".to_owned(), cx.rows.node.clone());
+            let message = "two rows of the result have the same primary key".to_owned();
+            let origin = cx.rows.node.clone();
             cx.rows.reject(Rejected {
                 code: Code::DuplicateKey,
                 message,
@@ -284,7 +291,9 @@ impl UpsertMaterialize {
 impl Changes {
     fn push<'r>(&mut self, rows: impl ExactSizeIterator<Item = &'r [u8]>, weight: i64) {
         if rows.len() > 0 {
-            rows.for_each(|row| self.rows.push(row));
+            for row in rows {
+                self.rows.push(row);
+            }
             self.weights.push(weight);
         }
     }
@@ -339,8 +348,10 @@ impl Operator for UpsertMaterialize {
     }
 
     fn on_delta(&mut self, port: Port, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
-        let (mut keys, mut rows) = (std::mem::take(&mut self.keys), std::mem::take(&mut self.encoded));
-        let (mut before, mut after) = (std::mem::take(&mut self.before), std::mem::take(&mut self.after));
+        let mut keys = std::mem::take(&mut self.keys);
+        let mut rows = std::mem::take(&mut self.encoded);
+        let mut before = std::mem::take(&mut self.before);
+        let mut after = std::mem::take(&mut self.after);
         self.codec.encode(&batch.rows, &mut keys)?;
         self.format.encode(&batch.rows, &mut rows)?;
         for (at, row) in rows.iter().enumerate() {
@@ -357,7 +368,10 @@ impl Operator for UpsertMaterialize {
                 self.changes.push(after.iter(), 1);
             }
         }
-        (self.keys, self.encoded, self.before, self.after) = (keys, rows, before, after);
+        self.keys = keys;
+        self.encoded = rows;
+        self.before = before;
+        self.after = after;
         self.emit(out)
     }
 
@@ -371,7 +385,8 @@ impl Operator for UpsertMaterialize {
 /// The target keeps the row of a forgotten key.
 impl Forget for UpsertMaterialize {
     fn forget(&mut self, keys: &Keys, cx: &mut OpCx<'_>, _out: &mut Output) -> Result<()> {
-        let (mut name, mut value) = (Vec::new(), Vec::new());
+        let mut name = Vec::new();
+        let mut value = Vec::new();
         for key in (0..keys.hashes.len()).map(|at| Key::of(keys, at)) {
             loop {
                 ordered_key(&mut self.name, key.hash, key.bytes);

@@ -269,8 +269,11 @@ mod tests {
 
     fn batch((key, partition, time_ms, kind, complete_s): Record) -> DeltaBatch {
         let mut stamp = RecordStamp::default();
-        (stamp.partition, stamp.time_ms, stamp.value_hash) = (partition, time_ms, partition as u32);
-        (stamp.read_s, stamp.complete_s) = (READ_S, complete_s);
+        stamp.partition = partition;
+        stamp.time_ms = time_ms;
+        stamp.value_hash = partition as u32;
+        stamp.read_s = READ_S;
+        stamp.complete_s = complete_s;
         let rows = RecordBatch::try_from_iter([
             ("key", Arc::new(Int64Array::from(vec![key])) as ArrayRef),
             ("stamp", Arc::new(BinaryViewArray::from_iter_values([stamp.encode()]))),
@@ -283,8 +286,10 @@ mod tests {
     fn run(records: &[Record]) -> Result<(bool, usize), Code> {
         let plan = UpsertOrderPlan::new("t".into(), batch(records[0]).rows.schema(), vec![0], 1, Consistency::Strict);
         let mut operator = UpsertOrder::new(&plan, NodeId(0)).unwrap();
-        let (shard, rows) = (&mut Shard::new(ShardOptions { budget_bytes: 8 << 20 }), &mut RowAccounts::default());
-        let (epoch, watermark) = (Epoch(1), Watermark::MIN);
+        let shard = &mut Shard::new(ShardOptions { budget_bytes: 8 << 20 });
+        let rows = &mut RowAccounts::default();
+        let epoch = Epoch(1);
+        let watermark = Watermark::MIN;
         let mut cx = OpCx { shard, core: CoreId(0), epoch, watermark, time_us: 0, may_wait: true, rows };
         let mut out = Output::default();
         for record in records {
@@ -317,7 +322,8 @@ mod tests {
 
     #[test]
     fn an_omitted_value_is_not_taken_from_an_outdated_row() {
-        let (first, late) = ((1, 0, 1, '+', 0), (1, 0, 5, '+', 0));
+        let first = (1, 0, 1, '+', 0);
+        let late = (1, 0, 5, '+', 0);
         assert_eq!(run(&[first, (1, 1, 8, '~', 0), (1, 1, 9, '~', 0), late]), Err(Code::RecordsGone));
         assert_eq!(run(&[first, (1, 1, 8, '+', 0), (1, 1, 9, '~', 0), late]), Ok((false, 1)));
     }

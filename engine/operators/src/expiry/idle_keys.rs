@@ -55,7 +55,8 @@ impl IdleKeys {
 
     pub(super) fn touch(&mut self, keys: &Keys, cx: &mut OpCx<'_>) {
         let now_us = cx.time_us.saturating_sub(self.skipped_us);
-        let (table, now) = (cx.shard.point(self.times, TIME_BYTES), now_us.to_le_bytes());
+        let table = cx.shard.point(self.times, TIME_BYTES);
+        let now = now_us.to_le_bytes();
         self.entries.clear();
         table.entries(&keys.as_batch(), &mut self.entries);
         for entry in self.entries.iter().filter(|entry| entry.is_new || self.renews) {
@@ -69,7 +70,8 @@ impl IdleKeys {
     /// Fills `expired` with some expired keys, possibly none. Returns `Done` if no timer was due.
     pub(super) fn take(&mut self, now_us: i64, cx: &mut OpCx<'_>, expired: &mut Keys) -> Result<Progress> {
         let now_us = now_us.saturating_sub(self.skipped_us);
-        let (through_us, most) = (now_us.saturating_sub(self.ttl_us), step_rows(cx).min(KEYS_MAX));
+        let through_us = now_us.saturating_sub(self.ttl_us);
+        let most = step_rows(cx).min(KEYS_MAX);
         expired.clear();
         if !self.is_loading {
             if !self.timers.load_due(cx, through_us, most) {
@@ -82,7 +84,8 @@ impl IdleKeys {
             return Ok(Progress::Waiting);
         }
         for (at, hash) in self.due.keys.hashes.iter().enumerate() {
-            let (table, key) = (cx.shard.point(self.times, TIME_BYTES), self.due.keys.key(at));
+            let table = cx.shard.point(self.times, TIME_BYTES);
+            let key = self.due.keys.key(at);
             let last_us = take_i64(&mut table.get(*hash, key).ok_or_else(damaged)?)?;
             if last_us == UNKNOWN_US {
                 table.put(*hash, key, &now_us.to_le_bytes());
@@ -100,7 +103,9 @@ impl IdleKeys {
     /// Starts the time to live of each key of `table` at the next mark.
     pub(super) fn adopt(&mut self, table: TableId, shard: &mut Shard) -> Result<()> {
         scan_point(shard, table, |shard, records| {
-            records.iter().for_each(|(hash, key, _)| self.insert(shard, hash, key, UNKNOWN_US));
+            for (hash, key, _) in records.iter() {
+                self.insert(shard, hash, key, UNKNOWN_US);
+            }
             Ok(())
         })
     }

@@ -35,7 +35,9 @@ impl KeptRows {
     /// Stores `batch`, whose keys are `keys`, and returns it without the deletes of missing rows.
     pub(super) fn admit(&mut self, batch: &DeltaBatch, keys: &Keys, shard: &mut Shard) -> Result<DeltaBatch> {
         self.format.encode(&batch.rows, &mut self.encoded)?;
-        let (table, mut passed, mut weights) = (shard.ordered(self.table), Vec::new(), Vec::new());
+        let table = shard.ordered(self.table);
+        let mut passed = Vec::new();
+        let mut weights = Vec::new();
         for (at, row) in self.encoded.iter().enumerate() {
             self.counted.seek_to(keys.hashes[at], keys.key(at));
             let before = self.counted.count(table, &[], row)?;
@@ -58,7 +60,8 @@ impl KeptRows {
     /// Removes about a slice of the rows of `keys[*next..]`, and returns their deletes. `next` advances past the keys that have
     /// none left.
     pub(super) fn take(&mut self, keys: &Keys, next: &mut usize, shard: &mut Shard) -> Result<Option<DeltaBatch>> {
-        let (table, mut weights) = (shard.ordered(self.table), Vec::new());
+        let table = shard.ordered(self.table);
+        let mut weights = Vec::new();
         self.encoded.clear();
         while *next < keys.hashes.len() && weights.len() < SLICE_ROWS && self.encoded.byte_len() < SLICE_BYTES {
             self.counted.seek_to(keys.hashes[*next], keys.key(*next));

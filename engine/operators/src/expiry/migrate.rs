@@ -72,7 +72,9 @@ fn convert_inner(
 impl Expiring {
     /// How the times and rows of the keys of `old` become its own.
     fn conversion(&self, old: &Self, edit: &InputEdit) -> Verdict<(Option<Recode>, Option<Reshape>, Fit)> {
-        let (map, before, now) = (edit.inputs.first().ok_or("its input is unknown")?, &old.plan, &self.plan);
+        let map = edit.inputs.first().ok_or("its input is unknown")?;
+        let before = &old.plan;
+        let now = &self.plan;
         require(before.keeps_rows == now.keeps_rows, "its input has changed between append-only and updating")?;
         // After a first phase, the input has the keys in the same columns as the rows before it.
         let rekey = Recode::of_keys(map, (&before.input, &before.keys), (&now.input, &now.keys))?;
@@ -130,8 +132,10 @@ impl StoredState for Expiring {
             stored.convert(&reshape, rekey.as_ref(), from.shard, to.shard, now.table)?;
         }
         let (saved, downtime_us) = DOWNTIME.split(from.saved);
-        let (mut before, mut now) = (saved.to_vec(), Vec::new());
-        let (from, part) = (StatePart::new(from.shard, &mut before), StatePart::new(to.shard, &mut now));
+        let mut before = saved.to_vec();
+        let mut now = Vec::new();
+        let from = StatePart::new(from.shard, &mut before);
+        let part = StatePart::new(to.shard, &mut now);
         convert_inner(self.operator.as_mut(), old.operator.as_mut(), edit, from, part)?;
         *to.saved = DOWNTIME.join(now, downtime_us);
         Ok(())

@@ -213,7 +213,8 @@ impl Operator for Expiring {
             if let Some(rows) = &mut self.rows {
                 rows.end_epoch(cx.rows)?;
             }
-            (self.stage, self.emptied) = (Stage::Searching, self.keys.hashes.len());
+            self.stage = Stage::Searching;
+            self.emptied = self.keys.hashes.len();
         }
         if self.plan.retracts { self.expire(mark, cx, out) } else { self.expire(mark, cx, &mut Output::default()) }
     }

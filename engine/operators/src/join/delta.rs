@@ -127,7 +127,8 @@ impl Delta {
         self.changes.clear();
         self.seen.clear();
         for at in 0..self.by_key.firsts.len() {
-            let (start, mut sum) = (self.changes.len(), 0);
+            let start = self.changes.len();
+            let mut sum = 0;
             self.changes.extend(self.by_key.rows(at).iter().map(|&row| {
                 let weight = weights.get(row as usize);
                 sum += weight;
@@ -150,7 +151,8 @@ impl Delta {
             let first = if self.changes.len() - start <= COMPARED_CHANGES_MAX {
                 (start as u32..at as u32).find(|first| is_same(*first))
             } else {
-                let (hash, group) = (key::hash(bytes) ^ self.row_keys.hashes[row].rotate_left(24), self.groups.len() as u32);
+                let hash = key::hash(bytes) ^ self.row_keys.hashes[row].rotate_left(24);
+                let group = self.groups.len() as u32;
                 let seen = self.seen.entry(hash, |(_, of, first)| *of == group && is_same(*first), |(hash, ..)| *hash);
                 Some(seen.or_insert((hash, group, at as u32)).get().2).filter(|first| *first != at as u32)
             };
@@ -159,6 +161,8 @@ impl Delta {
             }
         }
         self.changes.extract_if(start.., |change| change.weight == 0).for_each(drop);
-        self.changes[start..].iter_mut().for_each(|change| change.effect = change.weight);
+        for change in &mut self.changes[start..] {
+            change.effect = change.weight;
+        }
     }
 }

@@ -141,7 +141,9 @@ impl EquiJoin {
             return Ok(());
         }
         let (keys, values) = batch.rows.columns().split_at(self.plan.null_safe.len());
-        (self.delta.side, self.delta.key_columns, self.delta.value_columns) = (side, keys.to_vec(), values.to_vec());
+        self.delta.side = side;
+        self.delta.key_columns = keys.to_vec();
+        self.delta.value_columns = values.to_vec();
         self.sides[side].encode(&batch.rows, cx, &mut self.delta)?;
         if let Some(nulls) = nulls {
             self.delta.isolate_null_keys(&nulls);
@@ -154,7 +156,8 @@ impl EquiJoin {
     fn begin_deletes(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>) -> Result<()> {
         let most = step_rows(cx);
         for (origin, at) in [(Origin::EarlyDeletes, 0), (Origin::EarlyDeletes, 1), (Origin::Expiry, 0), (Origin::Expiry, 1)] {
-            let (side, delta) = (&mut self.sides[at], &mut self.delta);
+            let side = &mut self.sides[at];
+            let delta = &mut self.delta;
             delta.side = at;
             let weights = match origin {
                 Origin::Expiry => side.take_expired(cx.shard, self.heads, mark.time_us, most, delta),
@@ -180,7 +183,9 @@ impl EquiJoin {
     fn without_null_keys(&self, side: usize, batch: &DeltaBatch, nulls: &NullBuffer, out: &mut Output) -> Result<DeltaBatch> {
         let [keyed, others] = partition(batch, |row| nulls.is_valid(row))?;
         let mut unpaired = UnpairedRows::new(side, self.plan.sides[side].alone);
-        (0..others.num_rows()).for_each(|row| unpaired.push(row as u32, row as u32, others.weights.get(row), false));
+        for row in 0..others.num_rows() {
+            unpaired.push(row as u32, row as u32, others.weights.get(row), false);
+        }
         let (keys, values) = others.rows.columns().split_at(self.plan.null_safe.len());
         unpaired.emit(&self.plan, keys, values, out)?;
         Ok(keyed)
@@ -245,7 +250,8 @@ impl EquiJoin {
     /// Emits the delta's own rows that appear in the result without a partner.
     fn emit_unpaired(&self, out: &mut Output) -> Result<()> {
         let delta = &self.delta;
-        let (alone, counts_matches) = (self.plan.alone_at_once(delta.side), self.plan.counts_matches(delta.side));
+        let alone = self.plan.alone_at_once(delta.side);
+        let counts_matches = self.plan.counts_matches(delta.side);
         if alone == Alone::Never {
             return Ok(());
         }
@@ -261,7 +267,8 @@ impl EquiJoin {
 
     /// Emits the delta's changes to the result of a set operation.
     fn emit_keys(&self, out: &mut Output) -> Result<()> {
-        let (mut keys, mut weights) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut weights = Vec::new();
         for (at, group) in self.delta.groups.iter().enumerate() {
             let before = group.heads.map(|head| head.weight);
             let mut after = before;
@@ -360,7 +367,9 @@ impl Operator for EquiJoin {
     }
 
     fn on_part(&mut self, port: Port, rest: &mut DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
-        self.sides.iter_mut().for_each(|side| side.start_clock(cx.time_us));
+        for side in &mut self.sides {
+            side.start_clock(cx.time_us);
+        }
         if self.stage == Stage::Idle {
             let batch = rest.take_front(front_rows(rest, stored_rows_max(self.sides[port].appends(), cx)));
             self.begin(port, batch, cx, out)?;
@@ -372,7 +381,9 @@ impl Operator for EquiJoin {
     }
 
     fn on_mark(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
-        self.sides.iter_mut().for_each(|side| side.start_clock(cx.time_us));
+        for side in &mut self.sides {
+            side.start_clock(cx.time_us);
+        }
         if self.stage == Stage::Idle {
             self.begin_deletes(mark, cx)?;
         }
@@ -389,11 +400,15 @@ impl Operator for EquiJoin {
     }
 
     fn skip_downtime(&mut self, downtime_us: i64) {
-        self.sides.iter_mut().for_each(|side| side.skip_downtime(downtime_us));
+        for side in &mut self.sides {
+            side.skip_downtime(downtime_us);
+        }
     }
 
     fn start_after(&mut self, event_time_us: i64) {
-        self.windows.iter_mut().for_each(|windows| windows.start_after(event_time_us));
+        if let Some(windows) = &mut self.windows {
+            windows.start_after(event_time_us);
+        }
     }
 }
 

@@ -27,7 +27,10 @@ impl<'r> KeyRecord<'r> {
     pub(super) fn read(record: Option<&'r [u8]>) -> Self {
         let mut read = Self::default();
         if let Some(record) = record {
-            Self::for_each_side(record, |side, head, entries| (read.heads[side], read.inline[side]) = (head, entries));
+            Self::for_each_side(record, |side, head, entries| {
+                read.heads[side] = head;
+                read.inline[side] = entries;
+            });
         }
         read
     }
@@ -79,7 +82,8 @@ mod tests {
 
     #[test]
     fn a_packed_record_of_any_length_is_not_taken_for_a_fixed_one() {
-        let (entries, mut buffer) = ([7; INLINE_BYTES_MAX], Vec::new());
+        let entries = [7; INLINE_BYTES_MAX];
+        let mut buffer = Vec::new();
         for length in 0..=INLINE_BYTES_MAX {
             for other in [Head::default(), Head { weight: i64::MAX, chunks: u32::MAX, fill: 300 }] {
                 let record =

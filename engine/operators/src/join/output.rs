@@ -97,7 +97,8 @@ impl UnpairedRows {
         if self.weights.is_empty() {
             return Ok(());
         }
-        let (key_rows, value_rows) = (UInt32Array::from(self.key_rows), UInt32Array::from(self.value_rows));
+        let key_rows = UInt32Array::from(self.key_rows);
+        let value_rows = UInt32Array::from(self.value_rows);
         let mut parts = Parts { keys: (keys, &key_rows), values: [None; 2], marks: &self.marks };
         parts.values[self.side] = Some((values, &value_rows));
         parts.emit(plan, self.weights, out)

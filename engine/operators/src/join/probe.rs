@@ -132,15 +132,18 @@ impl Probe {
         let table = other.rows.open(cx.shard);
         self.records.clear();
         table.find(&self.names.as_batch(), &mut self.records);
-        let (layout, is_existence_only) = (other.rows.layout(), plan.is_existence_only(side));
-        let (mut rows, mut loaded_bytes) = (Vec::with_capacity(self.cursors.len()), 0);
+        let layout = other.rows.layout();
+        let is_existence_only = plan.is_existence_only(side);
+        let mut rows = Vec::with_capacity(self.cursors.len());
+        let mut loaded_bytes = 0;
         let mut records = (0..).zip(&self.records);
         for change_at in &self.cursors {
             if rows.len() >= SLICE_ROWS || loaded_bytes >= SLICE_BYTES {
                 next = *change_at;
                 break;
             }
-            let (group, key_bytes) = (&delta.groups[change_at.0], delta.keys.key(change_at.0).len());
+            let group = &delta.groups[change_at.0];
+            let key_bytes = delta.keys.key(change_at.0).len();
             let (chunk, entries) = if group.heads[side].chunks == 0 {
                 (INLINE, &delta.inline[group.inline(side)])
             } else if let Some((chunk, Some(record))) = records.next() {
@@ -168,13 +171,15 @@ impl Probe {
         if !rows.is_empty() {
             self.columns = other.texts.decode_columns(rows)?;
         }
-        (self.next, self.paired) = (next, (0, 0));
+        self.next = next;
+        self.paired = (0, 0);
         Ok(true)
     }
 
     fn next_pairs(&mut self, delta: &Delta) {
         self.pairs.clear();
-        let (mut visited, mut bytes) = (0, 0);
+        let mut visited = 0;
+        let mut bytes = 0;
         while let Some(partner) = self.partners.get(self.paired.0) {
             let changes = &delta.groups[partner.group as usize].changes;
             for at in changes.start + self.paired.1..changes.end {
@@ -229,10 +234,12 @@ impl Probe {
     }
 
     fn join_pairs(&mut self, plan: &JoinPlan, delta: &mut Delta, out: &mut Output) -> Result<()> {
-        let (counts_own, counts_partners) = (plan.counts_matches(delta.side), plan.counts_matches(1 - delta.side));
+        let counts_own = plan.counts_matches(delta.side);
+        let counts_partners = plan.counts_matches(1 - delta.side);
         let mut weights = Vec::with_capacity(self.pairs.len());
         for (partner, change) in &self.pairs {
-            let (partner, change) = (&mut self.partners[*partner as usize], &mut delta.changes[*change as usize]);
+            let partner = &mut self.partners[*partner as usize];
+            let change = &mut delta.changes[*change as usize];
             if counts_partners {
                 partner.gained += change.effect;
             }
@@ -256,7 +263,8 @@ impl Probe {
         cx: &mut OpCx<'_>,
         out: &mut Output,
     ) -> Result<()> {
-        let (side, layout) = (1 - delta.side, other.rows.layout());
+        let side = 1 - delta.side;
+        let layout = other.rows.layout();
         if plan.sides[side].alone == Alone::Never {
             return Ok(());
         }
@@ -283,7 +291,8 @@ impl Probe {
         }
         let mut unpaired = UnpairedRows::new(side, plan.alone_at_once(side));
         for (at, partner) in self.partners.iter().enumerate() {
-            let (before, after) = (partner.matches > 0, partner.matches + partner.gained > 0);
+            let before = partner.matches > 0;
+            let after = partner.matches + partner.gained > 0;
             if before != after {
                 let key_row = delta.groups[partner.group as usize].row;
                 unpaired.push(key_row, at as u32, -partner.weight, before);

@@ -48,7 +48,8 @@ pub(super) struct Side {
 
 impl Side {
     pub(super) fn new(plan: &JoinPlan, at: usize, tables: &mut Tables) -> Result<Self> {
-        let (side, name) = (&plan.sides[at], ["left", "right"][at]);
+        let side = &plan.sides[at];
+        let name = ["left", "right"][at];
         let columns: Vec<usize> = (0..plan.null_safe.len() + side.values).collect();
         let (keys, values) = columns.split_at(plan.null_safe.len());
         let format = RowFormat::of_columns(&side.input, values)?;
@@ -130,7 +131,8 @@ impl Side {
                         Origin::EarlyDeletes | Origin::Expiry => self.consistency.missing_row(cx.rows, missing as u64)?,
                     }
                 }
-                let (before, after) = (change.stored.weight, change.stored.weight + change.weight);
+                let before = change.stored.weight;
+                let after = change.stored.weight + change.weight;
                 change.effect = if self.is_existence_only { after.min(1) - before.min(1) } else { change.weight };
                 if change.weight != 0 {
                     delta.changes[end] = change;
@@ -244,7 +246,8 @@ impl Side {
         self.expiry.earliest(shard).filter(|earliest| *earliest <= through_us)?;
         delta.row_keys.clear();
         delta.rows.clear();
-        let (mut weights, mut more) = (Vec::new(), true);
+        let mut weights = Vec::new();
+        let mut more = true;
         while more && weights.len() < max && delta.rows.byte_len() + delta.row_keys.bytes.len() < SLICE_BYTES {
             more = self.expiry.take_due(shard, through_us, STEP, &mut self.due);
             for (at, time_us) in self.due.times.iter().enumerate() {
@@ -268,7 +271,9 @@ impl Side {
 
 fn concat<'b>(buffer: &'b mut Vec<u8>, parts: &[&[u8]]) -> &'b [u8] {
     buffer.clear();
-    parts.iter().for_each(|part| buffer.extend_from_slice(part));
+    for part in parts {
+        buffer.extend_from_slice(part);
+    }
     buffer
 }
 

@@ -53,12 +53,17 @@ impl Job {
 
     /// Gives both sides each of `keys` at `time_us` and ends the epoch; returns the net number of result rows.
     fn epoch(&mut self, time_us: i64, keys: &[i64]) -> i64 {
-        let (epoch, watermark, mut rows, mut out) = (Epoch(1), Watermark::MIN, RowAccounts::default(), Output::default());
+        let epoch = Epoch(1);
+        let watermark = Watermark::MIN;
+        let mut rows = RowAccounts::default();
+        let mut out = Output::default();
         let mut cx =
             OpCx { shard: &mut self.shard, core: CoreId(0), epoch, watermark, time_us, may_wait: false, rows: &mut rows };
         for key in keys {
             let batch = RecordBatch::try_new(schema(), vec![Arc::new(Int64Array::from(vec![*key]))]).unwrap();
-            (0..2).for_each(|side| self.join.on_delta(side, DeltaBatch::append(batch.clone()), &mut cx, &mut out).unwrap());
+            for side in 0..2 {
+                self.join.on_delta(side, DeltaBatch::append(batch.clone()), &mut cx, &mut out).unwrap();
+            }
         }
         let mark = EpochMark { epoch, time_us, watermark, last: false };
         while self.join.on_mark(&mark, &mut cx, &mut out).unwrap() != Progress::Done {}

@@ -36,8 +36,8 @@ pub(super) struct Windows {
 
 impl Windows {
     pub(super) fn new(window: JoinWindow, heads: TableId, tables: &mut Tables) -> Self {
-        let (ends, late_start) =
-            (tables.timers("window ends", LAYOUT_VERSION), LateStart { window_start: (window.end, 0), after_us: None });
+        let ends = tables.timers("window ends", LAYOUT_VERSION);
+        let late_start = LateStart { window_start: (window.end, 0), after_us: None };
         Self { window, heads, ends, late_start, closing: Due::default(), closed: 0, rest: None }
     }
 
@@ -91,15 +91,20 @@ impl Windows {
     fn load_chunks(&self, sides: &mut [Side; 2], cx: &mut OpCx<'_>) -> Option<usize> {
         let most = step_rows(cx);
         let Some(mut loader) = Loader::new(cx) else { return Some(usize::MAX) };
-        let (table, mut names) = (&*loader.cx.shard.point(self.heads, HEADS_BYTES), [Keys::default(), Keys::default()]);
+        let table = &*loader.cx.shard.point(self.heads, HEADS_BYTES);
+        let mut names = [Keys::default(), Keys::default()];
         let chunks = (self.closed..self.closing.len()).flat_map(|at| {
             let key = Key::of(&self.closing.keys, at);
             let heads =
                 self.rest.filter(|_| at == self.closed).unwrap_or_else(|| KeyRecord::read(table.get(key.hash, key.bytes)).heads);
             (0..2).flat_map(move |side| (0..heads[side].chunks).rev().map(move |chunk| (side, key, chunk)))
         });
-        chunks.take(most).for_each(|(side, key, chunk)| sides[side].rows.push_name(key, chunk, &mut names[side]));
-        sides.iter().zip(&names).for_each(|(side, names)| loader.records((side.rows.id(), 0), names));
+        for (side, key, chunk) in chunks.take(most) {
+            sides[side].rows.push_name(key, chunk, &mut names[side]);
+        }
+        for (side, names) in sides.iter().zip(&names) {
+            loader.records((side.rows.id(), 0), names);
+        }
         loader.is_ready().then_some(most)
     }
 
@@ -123,7 +128,8 @@ impl Windows {
         out: &mut Output,
     ) -> Result<Progress> {
         if self.closed == self.closing.len() {
-            let (now_us, most) = (self.now(mark.watermark, mark.time_us), step_rows(cx));
+            let now_us = self.now(mark.watermark, mark.time_us);
+            let most = step_rows(cx);
             if !self.ends.load_due(cx, now_us, most) {
                 return Ok(Progress::Waiting);
             }
@@ -138,7 +144,9 @@ impl Windows {
         }
         let Some(mut chunks_left) = self.load_chunks(sides, cx) else { return Ok(Progress::Waiting) };
         let mut waited = [0, 1].map(|side| (UnpairedRows::new(side, plan.sides[side].alone), Rows::default()));
-        let (first, mut visited, mut bytes) = (self.closed, 0, 0);
+        let first = self.closed;
+        let mut visited = 0;
+        let mut bytes = 0;
         let first_chunks: Vec<u64> = self.closing.keys.hashes[first..].iter().map(|hash| hash_of_part(*hash, 0)).collect();
         while self.closed < self.closing.len() && chunks_left > 0 && visited < SLICE_ROWS && bytes < SLICE_BYTES {
             let key = Key::of(&self.closing.keys, self.closed);
@@ -153,15 +161,20 @@ impl Windows {
                 heads
             });
             let Some(side) = heads.iter().position(|head| head.chunks > 0) else {
-                (self.closed, self.rest) = (self.closed + 1, None);
+                self.closed += 1;
+                self.rest = None;
                 continue;
             };
             heads[side].chunks -= 1;
             chunks_left -= 1;
-            let (stored, alone, (unpaired, rows)) = (&mut sides[side].rows, plan.sides[side].alone, &mut waited[side]);
-            let (table, layout) = (stored.open(cx.shard), stored.layout());
+            let stored = &mut sides[side].rows;
+            let alone = plan.sides[side].alone;
+            let (unpaired, rows) = &mut waited[side];
+            let table = stored.open(cx.shard);
+            let layout = stored.layout();
             let chunk = stored.read(table, key, heads[side].chunks);
-            (visited, bytes) = (visited + 1, bytes + chunk.len());
+            visited += 1;
+            bytes += chunk.len();
             if alone.is_provisional() {
                 for row in layout.rows(chunk) {
                     let matches = if layout.counts_matches { row.counts.matches } else { heads[1 - side].weight };
@@ -169,7 +182,8 @@ impl Windows {
                         unpaired.push((self.closed - first) as u32, rows.len() as u32, row.counts.weight, matches > 0);
                         rows.push(row.bytes);
                     }
-                    (visited, bytes) = (visited + 1, bytes + key.bytes.len());
+                    visited += 1;
+                    bytes += key.bytes.len();
                 }
             }
             stored.remove(table, key, heads[side].chunks);

@@ -28,7 +28,8 @@ impl Filter {
         let mut weights = Vec::new();
         self.passes.clear();
         let stays = results.as_boolean().iter().enumerate().map(|(row, result)| {
-            let (passes, weight) = (result == Some(true), batch.weights.get(row));
+            let passes = result == Some(true);
+            let weight = batch.weights.get(row);
             if passes || weight < 0 {
                 self.passes.push(passes);
                 weights.push(weight);
@@ -48,7 +49,8 @@ impl Filter {
         cx: &mut OpCx<'_>,
     ) -> Result<()> {
         for (row, change) in steps {
-            let (hash, key) = (keys.hashes[*row], keys.key(*row));
+            let hash = keys.hashes[*row];
+            let key = keys.key(*row);
             match change {
                 Some(change) => self.add(cx.shard, hash, key, *change),
                 None if cx.shard.point(self.keys, WEIGHT_BYTES).get(hash, key).is_some() => other_values(consistency, cx.rows)?,

@@ -40,7 +40,8 @@ impl KnownRows {
 
     fn scan(&self, shard: &mut Shard, mut visit: impl FnMut(Vec<ArrayRef>, Weights) -> Result<()>) -> Result<()> {
         scan_point(shard, self.rows, |_, records| {
-            let (mut keys, mut weights) = (Vec::new(), Vec::new());
+            let mut keys = Vec::new();
+            let mut weights = Vec::new();
             for (_, key, value) in records.iter() {
                 // A row behind the horizon has the weight 0 until it is forgotten.
                 if let weight @ 1.. = weight_of(value)? {
@@ -58,7 +59,9 @@ impl StoredState for KnownRows {
     fn redistribute(&mut self, from: StatePart<'_>, to: &mut Redistribution<'_>) -> Result<()> {
         to.merge_saved(from.saved, latest_time);
         deal_weights(self.rows, from.shard, to)?;
-        self.filter.iter().try_for_each(|filter| deal_weights(filter.keys, from.shard, to))?;
+        if let Some(filter) = &self.filter {
+            deal_weights(filter.keys, from.shard, to)?;
+        }
         self.horizon.as_ref().map_or(Ok(()), |horizon| to.deal_ordered(from.shard, horizon.timers.table(), Timers::hash_of))
     }
 

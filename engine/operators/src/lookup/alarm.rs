@@ -14,7 +14,9 @@ pub(super) struct Alarm {
 
 impl Alarm {
     pub(super) fn start(delay: Duration) -> Result<Self> {
-        let ((set, numbers), (ring, last_fired), core) = (channel(), channel(), std::thread::current());
+        let (set, numbers) = channel();
+        let (ring, last_fired) = channel();
+        let core = std::thread::current();
         let work = move || {
             let mut waiting = VecDeque::<(Instant, u64)>::new();
             loop {

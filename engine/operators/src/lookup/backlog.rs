@@ -40,7 +40,8 @@ pub(super) struct Backlog {
 
 impl Backlog {
     pub(super) fn new(input: &SchemaRef, tables: &mut Tables) -> Result<Self> {
-        let (table, format) = (tables.local("waiting rows", 1), RowFormat::new(input)?);
+        let table = tables.local("waiting rows", 1);
+        let format = RowFormat::new(input)?;
         Ok(Self { table, format, batches: BTreeMap::new(), rows: 0, next: 0, changed: BTreeSet::new() })
     }
 
@@ -59,7 +60,8 @@ impl Backlog {
     }
 
     pub(super) fn put(&mut self, number: u64, waiting: Waiting) {
-        (self.rows, self.next) = (self.rows + waiting.batch.num_rows(), self.next.max(number + 1));
+        self.rows += waiting.batch.num_rows();
+        self.next = self.next.max(number + 1);
         self.changed.insert(number);
         self.batches.insert(number, waiting);
     }
@@ -72,7 +74,9 @@ impl Backlog {
     }
 
     pub(super) fn store(&mut self, shard: &mut Shard) -> Result<()> {
-        let (table, mut rows, mut record) = (shard.ordered(self.table), Rows::default(), Vec::new());
+        let table = shard.ordered(self.table);
+        let mut rows = Rows::default();
+        let mut record = Vec::new();
         for number in std::mem::take(&mut self.changed) {
             let Some(Waiting { batch, watermark, attempts }) = self.batches.get(&number) else {
                 table.remove(&number.to_be_bytes());
@@ -94,8 +98,10 @@ impl Backlog {
 
     pub(super) fn load(&mut self, shard: &mut Shard) -> Result<()> {
         for (mut key, mut record) in shard.ordered(self.table).range(Bound::Unbounded, Bound::Unbounded) {
-            let (watermark, attempts) = (Watermark(take_i64(&mut record)?), take_count(&mut record)?);
-            let (mut rows, mut weights) = (Vec::new(), Vec::new());
+            let watermark = Watermark(take_i64(&mut record)?);
+            let attempts = take_count(&mut record)?;
+            let mut rows = Vec::new();
+            let mut weights = Vec::new();
             while !record.is_empty() {
                 weights.push(take_count(&mut record)? as i64);
                 let length = take_count(&mut record)? as usize;

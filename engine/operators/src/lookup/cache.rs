@@ -58,7 +58,8 @@ impl Cache {
         if is_over(answer.written, self.limits.after_write) || is_over(answer.used, self.limits.after_access) {
             return None;
         }
-        (answer.used, answer.is_spared) = (now, true);
+        answer.used = now;
+        answer.is_spared = true;
         Some(&answer.rows)
     }
 
@@ -74,7 +75,8 @@ impl Cache {
 
     fn insert(&mut self, key: &[u8], answer: Answer) {
         let (count, bytes) = size(key, &answer.rows);
-        (self.rows, self.bytes) = (self.rows + count, self.bytes + bytes);
+        self.rows += count;
+        self.bytes += bytes;
         let shared: Arc<[u8]> = key.into();
         match self.answers.insert(shared.clone(), answer) {
             Some(expired) => self.release(key, &expired),
@@ -89,7 +91,9 @@ impl Cache {
             if self.answers.get_mut(&oldest).is_some_and(|answer| std::mem::take(&mut answer.is_spared)) {
                 self.order.push_back(oldest);
             } else if let Some(answer) = self.answers.remove(&oldest) {
-                self.disk.iter_mut().for_each(|disk| disk.put(&oldest, &answer.rows, [answer.written, answer.used]));
+                if let Some(disk) = &mut self.disk {
+                    disk.put(&oldest, &answer.rows, [answer.written, answer.used]);
+                }
                 self.release(&oldest, &answer);
             }
         }
@@ -104,7 +108,8 @@ impl Cache {
 
     fn release(&mut self, key: &[u8], answer: &Answer) {
         let (count, bytes) = size(key, &answer.rows);
-        (self.rows, self.bytes) = (self.rows - count, self.bytes - bytes);
+        self.rows -= count;
+        self.bytes -= bytes;
     }
 }
 

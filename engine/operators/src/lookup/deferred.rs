@@ -102,7 +102,10 @@ pub struct DeferredLookup {
 impl DeferredLookup {
     /// Creates one core's instance. Call it on that core's thread.
     pub fn new(plan: &LookupPlan, deferral: Deferral, node: NodeId) -> Result<Self> {
-        let (mut tables, mut options, mut loader, mut connections) = (Tables::of(node), plan.options, None, Vec::new());
+        let mut tables = Tables::of(node);
+        let mut options = plan.options;
+        let mut loader = None;
+        let mut connections = Vec::new();
         if let Caching::Partial(limits) = &mut options.cache {
             limits.keeps_missing &= deferral.attempts_max == 1;
         }

@@ -70,7 +70,8 @@ impl DiskCache {
 
     pub fn take(&mut self, key: &[u8]) -> Option<(Rows, [Instant; 2])> {
         let place = self.places.remove(&hash(key))?;
-        let (mut record, mut rows) = (vec![0; place.length as usize], Rows::default());
+        let mut record = vec![0; place.length as usize];
+        let mut rows = Rows::default();
         self.file.read_exact_at(&mut record, place.start % self.size).ok()?;
         let mut rest = Some(&record[..]).filter(|record| hash(record) as u32 == place.checksum)?;
         let mut parts = std::iter::from_fn(|| {
@@ -78,7 +79,9 @@ impl DiskCache {
             rest.split_off(..length as usize)
         });
         parts.next().filter(|stored| *stored == key)?;
-        parts.for_each(|row| rows.push(row));
+        for row in parts {
+            rows.push(row);
+        }
         Some((rows, place.times))
     }
 }

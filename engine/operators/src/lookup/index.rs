@@ -33,8 +33,10 @@ impl Index {
     pub(super) fn new(rows: RecordBatch, input: &JoinInput) -> Result<Self> {
         let mut keys = Keys::default();
         KeyCodec::new(&input.schema, &input.keys)?.encode(&rows, &mut keys)?;
-        let (count, can_match) = (rows.num_rows(), input.can_match(&rows));
-        let (mut first, mut next) = (HashTable::with_capacity(count), vec![END; count]);
+        let count = rows.num_rows();
+        let can_match = input.can_match(&rows);
+        let mut first = HashTable::with_capacity(count);
+        let mut next = vec![END; count];
         for row in (0..count).rev().filter(|row| can_match.as_ref().is_none_or(|valid| valid.is_valid(*row))) {
             let is_same = |other: &u32| keys.key(*other as usize) == keys.key(row);
             match first.entry(keys.hashes[row], is_same, |other| keys.hashes[*other as usize]) {

@@ -89,7 +89,8 @@ pub struct LookupCounts {
 
 impl std::ops::AddAssign for LookupCounts {
     fn add_assign(&mut self, other: Self) {
-        (self.hits, self.misses) = (self.hits + other.hits, self.misses + other.misses);
+        self.hits += other.hits;
+        self.misses += other.misses;
     }
 }
 
@@ -236,7 +237,9 @@ impl LookupPlan {
     pub(super) fn reject(&self, rejected: Vec<Rejected>, cx: &mut OpCx<'_>) -> Result<()> {
         let own = cx.rows.policy;
         cx.rows.policy = self.policy.unwrap_or(own);
-        rejected.into_iter().try_for_each(|bad| cx.rows.reject(bad))?;
+        for bad in rejected {
+            cx.rows.reject(bad)?;
+        }
         cx.rows.policy = own;
         Ok(())
     }
@@ -254,7 +257,9 @@ impl Probe {
     pub(super) fn join_slice(&mut self, plan: &LookupPlan, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         let Self { batch, index, firsts, cursor } = self;
         let count = batch.num_rows();
-        let (first, mut lefts, mut rights) = (cursor.row, Vec::with_capacity(count), Vec::with_capacity(count));
+        let first = cursor.row;
+        let mut lefts = Vec::with_capacity(count);
+        let mut rights = Vec::with_capacity(count);
         while cursor.row < count && lefts.len() < SLICE_ROWS {
             if let Some(right) = cursor.candidate.or(firsts[cursor.row]) {
                 lefts.push(cursor.row as u32);
@@ -263,7 +268,8 @@ impl Probe {
             }
             cursor.row += usize::from(cursor.candidate.is_none());
         }
-        let (left, right) = (plan.left.own(&batch.rows), plan.right.input.own(&index.rows));
+        let left = plan.left.own(&batch.rows);
+        let right = plan.right.input.own(&index.rows);
         if let Some(condition) = &plan.condition {
             let pairs = [taken(left, &lefts.clone().into())?, taken(right, &rights.clone().into())?].concat();
             let passing = condition.passing(pairs, lefts.len(), cx)?;

@@ -111,8 +111,11 @@ struct Reader {
 impl Reader {
     fn post(&self, newest: Result<Loaded>, rejected: Vec<Rejected>) {
         let mut mailbox = self.mailbox.lock().unwrap_or_else(PoisonError::into_inner);
-        (mailbox.newest, mailbox.rejected) = (Some(newest), rejected);
-        mailbox.cores.iter().for_each(Thread::unpark);
+        mailbox.newest = Some(newest);
+        mailbox.rejected = rejected;
+        for thread in &mailbox.cores {
+            thread.unpark();
+        }
     }
 
     fn follow(&self, retry: &Retry) -> Result<()> {
@@ -158,8 +161,11 @@ impl Reader {
 
     fn read(&self, source: &SourceRef, retry: &Retry) -> Result<(Loaded, Vec<Rejected>)> {
         let mut reader = source.planned().open(CoreInit { core: CoreId(0), cores: 1 })?;
-        let (mut parts, mut rejected, mut events) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut bytes, mut polled) = (0, SourcePoll::More);
+        let mut parts = Vec::new();
+        let mut rejected = Vec::new();
+        let mut events = Vec::new();
+        let mut bytes = 0;
+        let mut polled = SourcePoll::More;
         while polled != SourcePoll::Finished {
             if polled == SourcePoll::Idle {
                 retry.pause(IDLE_PAUSE);
@@ -185,7 +191,8 @@ impl Reader {
         }
         let mut digest = 0u64;
         if self.table.is_fixed {
-            let (format, mut rows) = (RowFormat::new(&self.rows.input.schema)?, Rows::default());
+            let format = RowFormat::new(&self.rows.input.schema)?;
+            let mut rows = Rows::default();
             for part in &parts {
                 format.encode(part, &mut rows)?;
                 digest = rows.iter().map(key::hash).fold(digest, u64::wrapping_add);

@@ -61,7 +61,8 @@ impl LookupThread {
             rows: rows.clone(),
             cache: cache.clone(),
         };
-        let ((questions, asked), (answered, answers)) = (sync_channel(BATCHES_MAX), sync_channel(1));
+        let (questions, asked) = sync_channel(BATCHES_MAX);
+        let (answered, answers) = sync_channel(1);
         let core = std::thread::current();
         let owner = Retry::spawn(options.retries_max, move |retry| {
             while let Ok(first) = asked.recv() {
@@ -119,20 +120,30 @@ impl Client {
     }
 
     fn answer(&mut self, batches: &[Vec<ArrayRef>], retry: &Retry) -> Result<Answer> {
-        let (wanted, mut keys, now) = (self.keys(batches)?, Keys::default(), Instant::now());
+        let wanted = self.keys(batches)?;
+        let mut keys = Keys::default();
+        let now = Instant::now();
         self.codec.encode(&wanted, &mut keys)?;
-        let (mut all, mut missing, mut seen) = (Rows::default(), Vec::new(), hashbrown::HashSet::new());
+        let mut all = Rows::default();
+        let mut missing = Vec::new();
+        let mut seen = hashbrown::HashSet::new();
         let mut cache = self.cache.as_deref().map(SharedCache::lock);
         for row in 0..wanted.num_rows() {
             if wanted.columns().iter().all(|column| column.is_valid(row)) && seen.insert(keys.key(row)) {
                 match cache.as_mut().and_then(|cache| cache.get(keys.key(row), now)) {
-                    Some(rows) => rows.iter().for_each(|row| all.push(row)),
+                    Some(rows) => {
+                        for row in rows.iter() {
+                            all.push(row);
+                        }
+                    }
                     None => missing.push(row as u32),
                 }
             }
         }
         drop(cache);
-        let (cached_bytes, mut encoded, mut rejected) = (all.byte_len(), Rows::default(), Vec::new());
+        let cached_bytes = all.byte_len();
+        let mut encoded = Rows::default();
+        let mut rejected = Vec::new();
         for part in missing.chunks(self.table.keys_max()) {
             retry.check()?;
             let question = assemble(&self.key_schema, taken(wanted.columns(), &part.to_vec().into())?, part.len())?;
@@ -148,10 +159,14 @@ impl Client {
                 let of_key = || {
                     std::iter::successors(found.first(&keys, key), |row| found.next(*row)).map(|row| encoded.row(row as usize))
                 };
-                of_key().for_each(|row| all.push(row));
+                for row in of_key() {
+                    all.push(row);
+                }
                 if let Some(cache) = &mut cache {
                     let mut rows = Rows::default();
-                    of_key().for_each(|row| rows.push(row));
+                    for row in of_key() {
+                        rows.push(row);
+                    }
                     cache.put(keys.key(key), rows, now);
                 }
             }

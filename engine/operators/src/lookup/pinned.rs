@@ -35,7 +35,8 @@ pub(super) struct Answered {
 impl Pinned {
     /// `columns`: the left columns that a retraction repeats.
     pub(super) fn new(plan: &LookupPlan, columns: &[usize], consistency: Consistency, tables: &mut Tables) -> Result<Self> {
-        let (left, right) = (RowFormat::of_columns(&plan.left.schema, columns)?, RowFormat::new(&plan.right.input.schema)?);
+        let left = RowFormat::of_columns(&plan.left.schema, columns)?;
+        let right = RowFormat::new(&plan.right.input.schema)?;
         Ok(Self { table: tables.point("answers", 1, 0), left, right, consistency })
     }
 
@@ -48,23 +49,33 @@ impl Pinned {
         index: &Index,
         cx: &mut OpCx<'_>,
     ) -> Result<Option<Answered>> {
-        let (mut fresh, mut ends) = (Vec::new(), vec![0]);
+        let mut fresh = Vec::new();
+        let mut ends = vec![0];
         while ends.len() <= keys.hashes.len() && fresh.len() < SLICE_ROWS {
             fresh.extend(std::iter::successors(index.first(keys, ends.len() - 1), |row| index.next(*row)));
             ends.push(fresh.len());
         }
-        let (mut encoded, mut records) = (Rows::default(), Keys::default());
+        let mut encoded = Rows::default();
+        let mut records = Keys::default();
         self.left.encode(&rest.rows.slice(0, ends.len() - 1), &mut encoded)?;
-        encoded.iter().zip(&keys.hashes).for_each(|(row, hash)| records.push(row, hash_under(*hash, key::hash(row))));
+        for (row, hash) in encoded.iter().zip(&keys.hashes) {
+            records.push(row, hash_under(*hash, key::hash(row)));
+        }
         if !cx.fetch(self.table, 0, &records.as_batch()) {
             return Ok(None);
         }
         let count = fresh.len();
         self.right.encode(&assemble(&index.rows.schema(), taken(index.rows.columns(), &fresh.into())?, count)?, &mut encoded)?;
         let table = cx.shard.point(self.table, 0);
-        let (mut value, mut answers, mut kept, mut runs, mut done) = (Vec::new(), Rows::default(), Vec::new(), Vec::new(), 0);
+        let mut value = Vec::new();
+        let mut answers = Rows::default();
+        let mut kept = Vec::new();
+        let mut runs = Vec::new();
+        let mut done = 0;
         while done < records.hashes.len() && answers.byte_len() < SLICE_BYTES {
-            let (row, hash, record) = (done, records.hashes[done], records.key(done));
+            let row = done;
+            let hash = records.hashes[done];
+            let record = records.key(done);
             done += 1;
             value.clear();
             if let Some(known) = table.get(hash, record) {
@@ -86,7 +97,8 @@ impl Pinned {
                 0 => _ = table.remove(hash, record),
                 _ => _ = table.put(hash, record, &value),
             }
-            let (first, mut rights) = (answers.len() as u32, &value[8..]);
+            let first = answers.len() as u32;
+            let mut rights = &value[8..];
             while let Some(length) = take_varint(&mut rights) {
                 answers.push(rights.split_off(..length as usize).ok_or_else(damaged)?);
             }

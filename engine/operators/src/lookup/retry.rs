@@ -60,7 +60,8 @@ impl Retry {
 
     /// Retries `attempt` after transient errors. A panic of a connector becomes an error, or the cores would wait forever.
     pub(super) fn run<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-        let (mut retries, mut pause) = (0, PAUSE);
+        let mut retries = 0;
+        let mut pause = PAUSE;
         loop {
             let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(&mut attempt));
             let done = done.unwrap_or_else(|_| Err(Diagnostic::new(Code::Internal, "the connector panicked")));
@@ -70,7 +71,8 @@ impl Retry {
             if retried.is_none() || !self.pause(pause) {
                 return done;
             }
-            (retries, pause) = (retries + 1, PAUSE_MAX.min(pause * 2));
+            retries += 1;
+            pause = PAUSE_MAX.min(pause * 2);
         }
     }
 }

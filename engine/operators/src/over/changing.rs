@@ -136,7 +136,8 @@ impl ChangingOver {
     /// The operator of one core. `window`: a key that is a window's bound; a partition is then emitted once, when the window is
     /// complete, and dropped.
     pub fn new(plan: &OverPlan, window: Option<Clock>, consistency: Consistency, node: NodeId, core: CoreId) -> Result<Self> {
-        let (mut tables, output) = (Tables::of(node), plan.output_schema());
+        let mut tables = Tables::of(node);
+        let output = plan.output_schema();
         let results: Vec<usize> = (plan.by.input.fields().len()..output.fields().len()).collect();
         Ok(Self {
             plan: plan.clone(),
@@ -198,7 +199,8 @@ impl ChangingOver {
     /// Changes the rows of a partition, and records the stretches around the changes.
     fn change(&mut self, partition: usize, weights: &Weights, shard: &mut Shard) -> Result<()> {
         let Self { partitions, encoded, counted, changes, stretches, .. } = self;
-        let (table, (hash, key)) = (shard.ordered(self.rows), partitions.key(partition));
+        let table = shard.ordered(self.rows);
+        let (hash, key) = partitions.key(partition);
         let bytes = |row: u32| (partitions.order(row), encoded.row(row as usize));
         counted.seek_to(hash, key);
         let mut sorted = partitions.rows(partition).to_vec();
@@ -218,21 +220,23 @@ impl ChangingOver {
         while let Some(first) = left.first() {
             let (order, row) = bytes(first.row);
             let from = counted.key(order, row);
-            let (below, above) =
-                (table.range(Bound::Unbounded, Bound::Excluded(from)), table.range(Bound::Included(from), Bound::Unbounded));
+            let below = table.range(Bound::Unbounded, Bound::Excluded(from));
+            let above = table.range(Bound::Included(from), Bound::Unbounded);
             let is_own = |(key, _): &(&[u8], &[u8])| key.starts_with(counted.prefix());
             let start = below.rev().take_while(is_own).take(margin).last();
             let entries = start.map_or(above, |(key, _)| table.range(Bound::Included(key), Bound::Unbounded));
             let mut entries = entries.take_while(is_own).map(|entry| counted.read(entry));
             stretches.begin(hash);
             // A stretch ends one margin after a change, so no row sees changes of two stretches.
-            let (mut kept, mut room) = (entries.next().transpose()?, usize::MAX);
+            let mut kept = entries.next().transpose()?;
+            let mut room = usize::MAX;
             while room > 0 {
                 let change = left.first().filter(|change| kept.is_none_or(|kept| bytes(change.row) <= (kept.order, kept.row)));
                 if let Some(change) = change {
                     let (order, row) = bytes(change.row);
                     stretches.push(order, row, change.counts)?;
-                    (left, room) = (&left[1..], margin);
+                    left = &left[1..];
+                    room = margin;
                 } else {
                     let Some(kept) = kept else { break };
                     stretches.push_unchanged(kept)?;
@@ -256,7 +260,8 @@ impl ChangingOver {
         let Some((column, order)) = self.plan.by.order.first().filter(|_| has_range) else { return Ok(vec![0; rows.num_rows()]) };
         let column = rows.column(*column);
         let unit = if *column.data_type() == DataType::Date32 { DAY_US } else { 1 };
-        let (unit, null) = (if order.descending { -unit } else { unit }, if order.nulls_first { i128::MIN } else { i128::MAX });
+        let unit = if order.descending { -unit } else { unit };
+        let null = if order.nulls_first { i128::MIN } else { i128::MAX };
         if let Some(decimals) = column.as_primitive_opt::<Decimal128Type>() {
             return Ok(decimals.iter().map(|value| value.map_or(null, |value| value * unit)).collect());
         }
@@ -272,14 +277,17 @@ impl ChangingOver {
         }
         let rows = batch_of(&self.plan.by.input, self.format.decode_columns(rows.iter())?, rows.len())?;
         let values = self.range_values(&rows)?;
-        let (mut sequence, mut cursor, mut parts) = (Vec::<(u32, Position)>::new(), Cursor::default(), Keys::default());
+        let mut sequence = Vec::<(u32, Position)>::new();
+        let mut cursor = Cursor::default();
+        let mut parts = Keys::default();
         // Where the next old and the next new result are.
         let mut next = [0; 2];
         for (time, next) in next.iter_mut().enumerate() {
             *next = self.evaluator.pending_rows();
             for (hash, span) in &spans {
                 sequence.clear();
-                let (mut group, mut is_new_group) = (-1, true);
+                let mut group = -1;
+                let mut is_new_group = true;
                 for row in span.clone() {
                     is_new_group |= counts[row].1;
                     for _ in 0..counts[row].0[time] {
@@ -299,7 +307,8 @@ impl ChangingOver {
         let mut encoded = Rows::default();
         self.results_format.encode(&results.rows, &mut encoded)?;
         let outcome = |at: Option<usize>| at.map(|at| (encoded.row(at), results.failed[at]));
-        let (mut changed, mut weights) = (Vec::new(), Vec::new());
+        let mut changed = Vec::new();
+        let mut weights = Vec::new();
         for (counts, _) in counts {
             for copy in 0..counts[0].max(counts[1]) {
                 let [old, new] = [0, 1].map(|time| (copy < counts[time]).then_some(next[time] + copy as usize));
@@ -329,7 +338,9 @@ impl ChangingOver {
 
     /// Emits and drops the next partitions whose window is complete.
     fn close(&mut self, complete: i64, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
-        let (mut due, mut keys, mut more) = (Due::default(), Rows::default(), true);
+        let mut due = Due::default();
+        let mut keys = Rows::default();
+        let mut more = true;
         while more && !self.stretches.fill_a_slice() {
             more = self.closing.take_due(cx.shard, complete, 1, &mut due);
             let Some(hash) = due.keys.hashes.first() else { break };

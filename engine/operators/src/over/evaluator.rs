@@ -62,7 +62,9 @@ pub(super) struct Evaluator {
 
 impl Evaluator {
     pub(super) fn new(plan: &OverPlan, tables: &mut Tables, core: CoreId) -> Result<Self> {
-        let (mut frames, mut notes, mut aggregates) = (Vec::new(), Vec::new(), Vec::new());
+        let mut frames = Vec::new();
+        let mut notes = Vec::new();
+        let mut aggregates = Vec::new();
         for call in &plan.calls {
             let frame = frames.iter().position(|frame| *frame == call.frame).unwrap_or(frames.len());
             if frame == frames.len() {
@@ -88,7 +90,9 @@ impl Evaluator {
     /// The saved state of each frame's aggregates, prefixed with its length.
     pub(super) fn save(&self) -> Vec<u64> {
         let mut saved = Vec::new();
-        self.aggregates.iter().for_each(|(_, _, sliding)| push_saved(&mut saved, &sliding.slots.aggregates.save()));
+        for (_, _, sliding) in &self.aggregates {
+            push_saved(&mut saved, &sliding.slots.aggregates.save());
+        }
         saved
     }
 
@@ -97,7 +101,9 @@ impl Evaluator {
     }
 
     pub(super) fn open(&mut self, shard: &mut Shard) {
-        self.aggregates.iter_mut().for_each(|(_, _, sliding)| sliding.slots.open(shard));
+        for (_, _, sliding) in &mut self.aggregates {
+            sliding.slots.open(shard);
+        }
     }
 
     /// Puts a cursor before the first row.
@@ -136,7 +142,8 @@ impl Evaluator {
             let current = rows.index(ordinal)?;
             self.current.push(current);
             for (call, notes) in self.plan.calls.iter().zip(&mut self.notes) {
-                let (frame, count) = (&cursor.frames[notes.frame], rows.count());
+                let frame = &cursor.frames[notes.frame];
+                let count = rows.count();
                 match call.function {
                     OverFunction::Place => notes.numbers.push(frame.start + 1),
                     OverFunction::DenseRank => notes.numbers.push(rows.position(ordinal)?.group + 1),
@@ -169,7 +176,8 @@ impl Evaluator {
                 }
                 OverFunction::PercentRank | OverFunction::CumeDist => Some(Arc::new(Float64Array::from(shares))),
                 OverFunction::Value { column, default, .. } => {
-                    let (values, kind) = (rows.column(column), rows.column(column).data_type());
+                    let values = rows.column(column);
+                    let kind = rows.column(column).data_type();
                     let defaults =
                         default.map_or_else(|| Ok(new_null_array(kind, 1)), |default| cast(rows.column(default), kind));
                     Some(
@@ -201,7 +209,9 @@ impl Evaluator {
 
     /// Removes the slots of partitions, by the keys of their parts.
     pub(super) fn forget(&mut self, shard: &mut Shard, parts: &Keys) {
-        self.aggregates.iter_mut().for_each(|(_, _, sliding)| sliding.slots.remove(shard, parts));
+        for (_, _, sliding) in &mut self.aggregates {
+            sliding.slots.remove(shard, parts);
+        }
     }
 
     /// The first position that later rows may need, besides those of [`pinned`](Self::pinned).
@@ -240,6 +250,7 @@ fn take_saved<'s>(saved: &mut &'s [u64]) -> Result<&'s [u64]> {
 
 /// The bucket of a row, from 0. The first buckets have one row more than the others.
 fn bucket(ordinal: i64, count: i64, buckets: i64) -> i64 {
-    let (size, larger) = (count / buckets, count % buckets);
+    let size = count / buckets;
+    let larger = count % buckets;
     if ordinal < larger * (size + 1) { ordinal / (size + 1) } else { (ordinal - larger) / size }
 }

@@ -74,10 +74,13 @@ impl Head {
     fn load(&mut self, record: Option<&[u8]>, evaluator: &Evaluator) -> Result<()> {
         evaluator.rewind(&mut self.cursor);
         self.last_order.clear();
-        (self.count, self.last, self.timer_us) = (0, Position { group: -1, value: i64::MIN.into() }, None);
+        self.count = 0;
+        self.last = Position { group: -1, value: i64::MIN.into() };
+        self.timer_us = None;
         let Some(mut rest) = record else { return Ok(()) };
         let mut number = || take_i64(&mut rest);
-        (self.count, self.last) = (number()?, Position { group: number()?, value: number()?.into() });
+        self.count = number()?;
+        self.last = Position { group: number()?, value: number()?.into() };
         self.timer_us = (number()? != 0).then_some(number()?);
         self.cursor.next = number()?;
         for frame in &mut self.cursor.frames {
@@ -88,7 +91,8 @@ impl Head {
     }
 
     fn write(&self, record: &mut Vec<u8>) {
-        let (last, timer) = (self.last, self.timer_us);
+        let last = self.last;
+        let timer = self.timer_us;
         let numbers = [self.count, last.group, last.value as i64, timer.is_some().into(), timer.unwrap_or(0), self.cursor.next];
         record.clear();
         for number in numbers.into_iter().chain(self.cursor.frames.iter().flat_map(|frame| [frame.start, frame.end])) {
@@ -188,13 +192,15 @@ impl RunningOver {
 
     /// Records the rows of the loaded partition whose frames are complete, and stores what is still needed.
     fn advance(&mut self, hash: u64, key: &[u8], complete: i64, shard: &mut Shard) -> Result<()> {
-        let (head, evaluator) = (&mut self.head, &mut self.evaluator);
+        let head = &mut self.head;
+        let evaluator = &mut self.evaluator;
         let stored = head.count - self.work.arrived.len() as i64;
         // Rows that have waited are emitted in slices.
         let end_max =
             head.cursor.next + (self.work.arrived.len() + (2 * SLICE_ROWS).saturating_sub(evaluator.pending_rows())) as i64;
         let mut rows = Partition { hash, key, stored, table: shard.point(self.rows, 0), work: &mut self.work };
-        let (mut end, mut due_us) = (head.cursor.next, None);
+        let mut end = head.cursor.next;
+        let mut due_us = None;
         while end < head.count {
             let mut needs = i64::MIN;
             for frame in &evaluator.frames {
@@ -243,7 +249,8 @@ impl RunningOver {
     }
 
     fn emit(&mut self, arrived: Option<&RecordBatch>, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
-        let (ordinals, input) = (std::mem::take(&mut self.work.ordinals), &self.plan.by.input);
+        let ordinals = std::mem::take(&mut self.work.ordinals);
+        let input = &self.plan.by.input;
         if self.evaluator.pending_rows() > 0 {
             let read = batch_of(input, self.format.decode_columns(self.work.read.iter())?, self.work.read.len())?;
             self.work.read.clear();
@@ -322,7 +329,8 @@ impl Operator for RunningOver {
     }
 
     fn on_mark(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
-        let (complete, mut due) = (self.clock.complete_at(mark), Due::default());
+        let complete = self.clock.complete_at(mark);
+        let mut due = Due::default();
         self.timers.take_due(cx.shard, complete, SLICE_ROWS / 8, &mut due);
         for (at, hash) in due.keys.hashes.iter().enumerate() {
             self.head.load(cx.shard.point(self.heads, 0).get(*hash, due.keys.key(at)), &self.evaluator)?;

@@ -95,7 +95,9 @@ impl Sliding {
         let mut step_keys = Keys::default();
         for (steps, hash) in self.partitions.iter().zip(&keys.hashes) {
             // Negative numbers can't collide with the partitions' slots.
-            steps.clone().for_each(|step| push_part(&mut step_keys, *hash, &[], !(step as i64)));
+            for step in steps.clone() {
+                push_part(&mut step_keys, *hash, &[], !(step as i64));
+            }
         }
         let sums = self.slots.records(shard, &step_keys);
         let of_row: Vec<_> = self.steps.iter().zip(&sums).flat_map(|(step, sum)| std::iter::repeat_n(*sum, step.len())).collect();
@@ -127,10 +129,13 @@ impl Sliding {
 
     /// For slots with sets, which can't be merged: each round takes the next step of every partition.
     fn by_rounds(&mut self, shard: &mut Shard, records: &[RecordRef], rows: &RecordBatch) -> Result<Computed> {
-        let (mut parts, mut of_step) = (Vec::new(), vec![(0, 0); self.steps.len()]);
+        let mut parts = Vec::new();
+        let mut of_step = vec![(0, 0); self.steps.len()];
         let mut left: Vec<(Range<usize>, RecordRef)> = self.partitions.iter().cloned().zip(records.iter().copied()).collect();
         while !left.is_empty() {
-            let (mut moved, mut weights, mut of_row) = (Vec::new(), Vec::new(), Vec::new());
+            let mut moved = Vec::new();
+            let mut weights = Vec::new();
+            let mut of_row = Vec::new();
             for (at, (steps, record)) in left.iter_mut().enumerate() {
                 let step = &self.steps[steps.start];
                 moved.extend_from_slice(&self.moved[step.clone()]);

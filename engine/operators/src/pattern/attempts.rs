@@ -72,7 +72,8 @@ impl Attempts {
 
     /// Adds an attempt that starts at `first`.
     pub(super) fn open(&mut self, first: Point, positions: &[u32]) {
-        let (from, context) = (self.threads.len(), self.contexts.len() as u32);
+        let from = self.threads.len();
+        let context = self.contexts.len() as u32;
         self.contexts.push(&[]);
         self.threads.extend(positions.iter().map(|position| Thread { position: *position, context, segment: None }));
         self.runs.push_back(Run { first, last: first.row, end: None, threads: from..self.threads.len() });
@@ -86,7 +87,9 @@ impl Attempts {
         if found.is_none() && self.runs.len() >= UNHASHED_RUNS {
             let mut hasher = self.hasher.build_hasher();
             run.end.map(|end| end.row).hash(&mut hasher);
-            identities(&run).for_each(|identity| identity.hash(&mut hasher));
+            for identity in identities(&run) {
+                identity.hash(&mut hasher);
+            }
             let hash = hasher.finish();
             found = self.hashed.find(hash, |(_, at)| fits(&self.runs[*at])).map(|(_, at)| *at);
             if found.is_none() {
@@ -114,7 +117,9 @@ impl Attempts {
             let row = run.first.row + rows.get(run.first.row)?.header.gap + 1;
             run.first = Point { row, time_us: rows.get(row)?.header.time_us };
             let overtaking = self.runs.range(at + 1..).take_while(|other| other.first.row < row).count();
-            (at..at + overtaking).for_each(|at| self.runs.swap(at, at + 1));
+            for at in at..at + overtaking {
+                self.runs.swap(at, at + 1);
+            }
         }
         Ok(())
     }
@@ -154,8 +159,11 @@ impl Attempts {
         self.clear();
         while !record.is_empty() {
             let mut number = || take_count(&mut record);
-            let (first, last) = (Point { row: number()?, time_us: number()? as i64 }, number()?);
-            let (end_row, time_us, from) = (number()?.checked_sub(1), number()? as i64, self.threads.len());
+            let first = Point { row: number()?, time_us: number()? as i64 };
+            let last = number()?;
+            let end_row = number()?.checked_sub(1);
+            let time_us = number()? as i64;
+            let from = self.threads.len();
             for _ in 0..number()? {
                 let position = take_count(&mut record)? as u32;
                 self.threads.push(Thread { position, context: self.contexts.len() as u32, segment: None });

@@ -144,7 +144,8 @@ impl Automaton {
     /// Adds `body` before the targets that `after` makes of its own entry.
     fn add_loop(&mut self, body: &Pattern, after: &dyn Fn(&[u32]) -> Vec<u32>) -> Result<Vec<u32>> {
         self.loops += 1;
-        let (placeholder, first) = (ACCEPT - self.loops, self.positions.len());
+        let placeholder = ACCEPT - self.loops;
+        let first = self.positions.len();
         let entry = self.add(body, &[placeholder])?;
         let again = after(&entry);
         for position in first..self.positions.len() {

@@ -61,7 +61,8 @@ fn is_of_current_row(operand: &Operand, variable: usize) -> bool {
 
 impl Matcher {
     pub(super) fn new(plan: &PatternPlan) -> Result<Self> {
-        let (automaton, format) = (Automaton::new(&plan.pattern, plan.skip)?, RowFormat::new(&plan.by.input)?);
+        let automaton = Automaton::new(&plan.pattern, plan.skip)?;
+        let format = RowFormat::new(&plan.by.input)?;
         let accumulators = |all: &[Operand]| all.iter().map(|one| Accumulator::new(one, &format)).collect::<Result<Vec<_>>>();
         let tests = |Condition { operands: read, filter, .. }: &Condition| -> Result<Tests> {
             let operands = accumulators(&plan.operands)?.into_iter().enumerate();
@@ -114,7 +115,8 @@ impl Matcher {
     /// The context of a thread after it has taken `row`. With `is_tested`, also supplies the operands of the queued test,
     /// or returns `None` if the variable's predicate doesn't hold.
     pub(super) fn extend(&mut self, position: usize, mut context: &[u8], row: Row<'_>, is_tested: bool) -> Result<Option<&[u8]>> {
-        let (variable, live) = (self.automaton.positions[position].variable, self.live[position]);
+        let variable = self.automaton.positions[position].variable;
+        let live = self.live[position];
         let mut tests = self.tests[variable].as_mut().filter(|_| is_tested);
         let condition = self.plan.variables[variable].condition.as_ref().filter(|_| is_tested);
         self.context.clear();
@@ -144,7 +146,8 @@ impl Matcher {
         const BATCH_WORK: usize = 32;
         let numbers = |batch: &DeltaBatch, at: usize| batch.rows.column(at).as_primitive::<UInt32Type>().values().clone();
         for tests in self.tests.iter_mut().flatten().filter(|tests| !tests.are_repeats.is_empty()) {
-            let (count, is_new) = (tests.are_repeats.len(), |test: usize| !tests.are_repeats[test]);
+            let count = tests.are_repeats.len();
+            let is_new = |test: usize| !tests.are_repeats[test];
             let numbered: ArrayRef = Arc::new(UInt32Array::from_iter_values(0..count as u32));
             let rows = finish(tests.operands.iter_mut().flatten(), Some(numbered), &tests.schema, count, &is_new, cx.rows)?;
             let last = tests.schema.fields().len() - 1;
@@ -155,7 +158,9 @@ impl Matcher {
             tests.passed.clear();
             tests.passed.resize(count, false);
             for part in &passed {
-                numbers(part, 0).iter().for_each(|test| tests.passed[*test as usize] = true);
+                for test in &numbers(part, 0) {
+                    tests.passed[*test as usize] = true;
+                }
             }
             tests.are_repeats.clear();
             self.work += BATCH_WORK;
@@ -170,7 +175,8 @@ impl Matcher {
     /// Computes the measures of a match.
     pub(super) fn add_match(&mut self, spans: &[Span], rows: &mut PartitionRows<'_>) -> Result<()> {
         for measure in &mut self.measures {
-            let (variables, bytes_before) = (measure.operand.variables, measure.gathered_bytes());
+            let variables = measure.operand.variables;
+            let bytes_before = measure.gathered_bytes();
             let mut numbers = spans.iter().filter(|(variable, _)| has(variables, *variable)).flat_map(|(_, rows)| rows.clone());
             match measure.operand.function {
                 Function::First { offset, .. } => {
@@ -181,7 +187,9 @@ impl Matcher {
                 }
                 Function::Aggregate(_) | Function::Deferred { .. } => {
                     self.state.clear();
-                    numbers.try_for_each(|number| measure.update(&mut self.state, rows.get(number)?))?;
+                    for number in numbers {
+                        measure.update(&mut self.state, rows.get(number)?)?;
+                    }
                     measure.push(&self.state)?;
                 }
             }
@@ -210,7 +218,8 @@ fn finish<'a>(
     is_new: &dyn Fn(usize) -> bool,
     accounts: &mut RowAccounts,
 ) -> Result<RecordBatch> {
-    let (mut columns, mut failed) = (Vec::with_capacity(schema.fields().len()), std::collections::BTreeMap::new());
+    let mut columns = Vec::with_capacity(schema.fields().len());
+    let mut failed = std::collections::BTreeMap::new();
     for (at, accumulator) in accumulators.enumerate() {
         let (column, failures) = accumulator.finish(accounts)?;
         columns.push(column);

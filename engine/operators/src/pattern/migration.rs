@@ -20,7 +20,9 @@ use crate::state::{Fit, InputEdit, Redistribution, Rows, StatePart, StoredState,
 
 impl MatchRecognize {
     fn reshape(&self, old: &Self, edit: &InputEdit) -> Verdict<Reshape> {
-        let (map, before, now) = (edit.only_map()?, &old.matcher.plan, &self.matcher.plan);
+        let map = edit.only_map()?;
+        let before = &old.matcher.plan;
+        let now = &self.matcher.plan;
         require(now.clock.continues(&before.clock, map), "it is ordered by another time")?;
         now.by.require_same(&before.by, map)?;
         // Contexts have the values of these columns as bytes, as keys do.
@@ -52,7 +54,8 @@ impl StoredState for MatchRecognize {
         if self.matcher.plan.emits_event_time {
             copy_table(from.shard, old.holds.table(), to.shard, self.holds.table())?;
         }
-        let (mut encoded, mut record) = (Rows::default(), Vec::new());
+        let mut encoded = Rows::default();
+        let mut record = Vec::new();
         scan_point(from.shard, old.rows, |_, records| {
             let rows = records.values.iter().map(Row::read).collect::<Result<Vec<_>>>()?;
             reshape.rewrite(rows.iter().map(|row| row.values), &mut encoded)?;
@@ -65,7 +68,8 @@ impl StoredState for MatchRecognize {
     }
 
     fn stored_rows(&mut self, shard: &mut Shard, emit: &mut dyn FnMut(&str, RecordBatch) -> Result<()>) -> Result<bool> {
-        let (by, mut partition) = (&self.matcher.plan.by, Partition::default());
+        let by = &self.matcher.plan.by;
+        let mut partition = Partition::default();
         let names = by.keys.iter().map(|key| by.input.field(*key).name().as_str()).chain(["partial matches"]);
         scan_point(shard, self.heads, |_, heads| {
             let mut columns = self.partitions.key_codec.decode(heads.iter().map(|(_, key, _)| key))?;

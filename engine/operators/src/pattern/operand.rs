@@ -210,7 +210,9 @@ impl Accumulator {
             Method::Collect(_) => {
                 for _ in 0..count {
                     let row = state;
-                    (0..self.columns.len()).try_for_each(|at| self.arguments.take_value(at, &mut state).map(drop))?;
+                    for at in 0..self.columns.len() {
+                        self.arguments.take_value(at, &mut state)?;
+                    }
                     self.gathered.push(&row[..row.len() - state.len()]);
                     self.owners.push(self.results);
                 }
@@ -269,10 +271,13 @@ impl Accumulator {
             }
             _ => (rows.rows.schema(), vec![rows]),
         };
-        let (shard, tables) = (&mut Shard::new(ShardOptions { budget_bytes: usize::MAX }), &mut Tables::of(NodeId(0)));
+        let shard = &mut Shard::new(ShardOptions { budget_bytes: usize::MAX });
+        let tables = &mut Tables::of(NodeId(0));
         let mut slots = Slots::new(std::slice::from_ref(call), &schema, true, tables, "matches", CoreId(0))?;
         let mut keys = Keys::default();
-        (0..self.results as i64).for_each(|result| push_part(&mut keys, 0, &[], result));
+        for result in 0..self.results as i64 {
+            push_part(&mut keys, 0, &[], result);
+        }
         let records = slots.records(shard, &keys);
         for part in &parts {
             slots.add(shard, &Vec::from_iter(owners(part).into_iter().map(|owner| records[owner])), part)?;
@@ -298,9 +303,11 @@ fn method_of(call: &AggregateCall, arguments: &Schema) -> Method {
 
 fn collected(call: &AggregateCall) -> Method {
     use AggregateFunction as F;
-    let (mut call, mut width) = (call.clone(), 0);
+    let mut call = call.clone();
+    let mut width = 0;
     for column in call.args.iter_mut().chain(&mut call.filter).chain(call.order_by.iter_mut().map(|(at, _)| at)) {
-        (*column, width) = (width, width + 1);
+        *column = width;
+        width += 1;
     }
     let is_ordered = matches!(call.function, F::ArrayAgg | F::StringAgg | F::FirstValue | F::LastValue);
     if is_ordered && !call.distinct && call.statistic().is_none() {

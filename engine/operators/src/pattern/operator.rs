@@ -71,18 +71,23 @@ impl MatchRecognize {
     }
 
     fn begin_batch(&mut self, rows: &RecordBatch) -> Result<()> {
-        let (plan, headers) = (&self.matcher.plan, &mut self.batch.headers);
+        let plan = &self.matcher.plan;
+        let headers = &mut self.batch.headers;
         self.partitions.group(rows)?;
         self.matcher.format.encode(rows, &mut self.batch.values)?;
         headers.clear();
         headers.extend(plan.clock.times(rows)?.iter().map(|time_us| Header { gap: 0, time_us: *time_us, flags: 0 }));
         for (at, variable) in plan.variables.iter().enumerate() {
             let Some(column) = variable.flag else {
-                headers.iter_mut().for_each(|header| header.flags |= 1 << at);
+                for header in headers.iter_mut() {
+                    header.flags |= 1 << at;
+                }
                 continue;
             };
             let flags = rows.column(column).as_boolean_opt().ok_or_else(|| Diagnostic::internal("a condition is not boolean"))?;
-            headers.iter_mut().zip(flags).for_each(|(header, flag)| header.flags |= Variables::from(flag == Some(true)) << at);
+            for (header, flag) in headers.iter_mut().zip(flags) {
+                header.flags |= Variables::from(flag == Some(true)) << at;
+            }
         }
         Ok(())
     }
@@ -106,7 +111,8 @@ impl MatchRecognize {
                 && !self.matcher.has_used_slice()
                 && let Some(slot) = self.free.pop()
             {
-                let ((hash, key), partition) = (self.partitions.key(self.loaded), &mut self.pool[slot]);
+                let (hash, key) = self.partitions.key(self.loaded);
+                let partition = &mut self.pool[slot];
                 partition.read(cx.shard.point(self.heads, 0).get(hash, key))?;
                 partition.timer_us.take_if(|_| fired_us.is_some());
                 self.loaded += 1;
@@ -118,7 +124,8 @@ impl MatchRecognize {
     }
 
     fn advance(&mut self, at: usize, slot: usize, fired_us: Option<i64>, cx: &mut OpCx<'_>) -> Result<()> {
-        let ((hash, key), partition) = (self.partitions.key(at), &mut self.pool[slot]);
+        let (hash, key) = self.partitions.key(at);
+        let partition = &mut self.pool[slot];
         let mut rows = PartitionRows {
             hash,
             key,
@@ -137,7 +144,9 @@ impl MatchRecognize {
     }
 
     fn store(&mut self, at: usize, slot: usize, shard: &mut Shard) {
-        let ((hash, key), partition, plan) = (self.partitions.key(at), &mut self.pool[slot], &self.matcher.plan);
+        let (hash, key) = self.partitions.key(at);
+        let partition = &mut self.pool[slot];
+        let plan = &self.matcher.plan;
         let pending_us = partition.scan.pending_us();
         if plan.emits_event_time && pending_us != partition.held_us {
             if let Some(held_us) = partition.held_us {

@@ -94,14 +94,17 @@ pub(super) struct Partition {
 
 impl Partition {
     pub(super) fn read(&mut self, record: Option<&[u8]>) -> Result<()> {
-        (self.scanned, self.timer_us) = (0, None);
+        self.scanned = 0;
+        self.timer_us = None;
         let mut rest = record.unwrap_or_default();
         if record.is_some() {
             let mut number = || take_count(&mut rest);
-            (self.scanned, self.timer_us) = (number()?, (number()? != 0).then_some(number()? as i64));
+            self.scanned = number()?;
+            self.timer_us = (number()? != 0).then_some(number()? as i64);
         }
         self.scan.read(rest)?;
-        (self.stored, self.held_us) = (self.needed_from()..self.scanned, self.scan.pending_us());
+        self.stored = self.needed_from()..self.scanned;
+        self.held_us = self.scan.pending_us();
         Ok(())
     }
 
@@ -262,8 +265,10 @@ impl Partition {
         accounts: &mut RowAccounts,
     ) -> Result<()> {
         let is_replay = !self.replaying.is_empty();
-        let (attempts, next) = (if is_replay { &mut self.replay } else { &mut self.scan }, &mut self.next);
-        let (mut candidates, mut accepted) = (self.candidates.iter().peekable(), None);
+        let attempts = if is_replay { &mut self.replay } else { &mut self.scan };
+        let next = &mut self.next;
+        let mut candidates = self.candidates.iter().peekable();
+        let mut accepted = None;
         for (at, mut run) in attempts.runs.iter().cloned().enumerate() {
             let from = next.threads.len();
             self.seen.clear();
@@ -278,7 +283,10 @@ impl Partition {
                 }
                 for target in &position.targets {
                     match *target {
-                        ACCEPT => (run.end, accepted) = (Some(point), thread.segment),
+                        ACCEPT => {
+                            run.end = Some(point);
+                            accepted = thread.segment;
+                        }
                         position => add_thread(next, from, Thread { position, ..thread }, &mut self.seen, &self.hasher),
                     }
                 }
@@ -318,7 +326,8 @@ impl Partition {
         self.spans.clear();
         while let Some(&Segment { variable, first, before }) = segment.map(|at| &self.segments[at as usize]) {
             self.spans.push((variable, first..start));
-            (start, segment) = (first, before);
+            start = first;
+            segment = before;
         }
         self.spans.reverse();
         let rows_of = |variable| self.spans.iter().filter(move |(own, _)| *own == variable).flat_map(|(_, rows)| rows.clone());

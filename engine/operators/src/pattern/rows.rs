@@ -114,7 +114,8 @@ impl PartitionRows<'_> {
             self.table.remove(hash, &self.batch.key);
         }
         for number in first.max(self.stored.end)..self.end() {
-            let (hash, at) = (self.address(number), self.arrived[(number - self.stored.end) as usize] as usize);
+            let hash = self.address(number);
+            let at = self.arrived[(number - self.stored.end) as usize] as usize;
             Row { header: self.batch.headers[at], values: self.batch.values.row(at) }.write(&mut self.batch.record);
             self.table.put(hash, &self.batch.key, &self.batch.record);
         }

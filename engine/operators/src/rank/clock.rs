@@ -77,7 +77,8 @@ impl Clock {
     /// The rows that have a time which isn't complete; the others are rejected or late.
     pub(crate) fn in_time(&self, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<DeltaBatch> {
         let batch = self.with_time(batch, cx)?;
-        let (times, complete) = (self.times(&batch.rows)?, self.complete_before(cx));
+        let times = self.times(&batch.rows)?;
+        let complete = self.complete_before(cx);
         if times.iter().all(|time| *time > complete) {
             return Ok(batch);
         }

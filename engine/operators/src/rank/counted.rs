@@ -64,7 +64,8 @@ impl CountedRows {
 
     /// The row of an entry of the partition.
     pub(crate) fn read<'t>(&self, (key, mut value): (&'t [u8], &[u8])) -> Result<CountedRow<'t>> {
-        let (count, order_bytes) = (take_count(&mut value)?, take_count(&mut value)? as usize);
+        let count = take_count(&mut value)?;
+        let order_bytes = take_count(&mut value)? as usize;
         let (order, row) = key[self.prefix_bytes..].split_at_checked(order_bytes).ok_or_else(damaged)?;
         Ok(CountedRow { order, row, count })
     }

@@ -76,9 +76,11 @@ impl Operator for FinalSort {
             return Ok(Progress::Done);
         }
         let more = self.rows.take_due(cx.shard, 0, SLICE_ROWS, &mut self.due);
-        let (mut rows, mut weights) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut weights = Vec::new();
         for (at, mut value) in self.due.values.iter().enumerate() {
-            let (weight, order_bytes) = (take_i64(&mut value)?, take_i64(&mut value)?);
+            let weight = take_i64(&mut value)?;
+            let order_bytes = take_i64(&mut value)?;
             if weight < 0 {
                 self.consistency.missing_row(cx.rows, weight.unsigned_abs())?;
             } else {

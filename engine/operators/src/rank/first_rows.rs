@@ -66,7 +66,8 @@ impl Operator for FirstRows {
         let table = cx.shard.point(self.counts, COUNT_BYTES);
         self.entries.clear();
         table.entries(&self.partitions.row_keys.as_batch(), &mut self.entries);
-        let (mut passed, mut ranks) = (Vec::new(), Vec::new());
+        let mut passed = Vec::new();
+        let mut ranks = Vec::new();
         for (row, entry) in self.entries.iter().enumerate() {
             let rank = take_i64(&mut table.value(entry.record))? + 1;
             // A full partition isn't written, so a duplicate costs the next checkpoint nothing.

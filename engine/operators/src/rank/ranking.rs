@@ -204,7 +204,8 @@ impl Ranking {
     /// Ranks the entry that follows those counted; `false` if it is beyond the last rank.
     #[inline]
     pub(super) fn rank_next(&mut self, at: usize, counter: &mut Counter) -> bool {
-        let (entry, Ranks { function, from, to, are_shown }) = (&self.entries[at], self.ranks);
+        let entry = &self.entries[at];
+        let Ranks { function, from, to, are_shown } = self.ranks;
         if entry.count == 0 {
             return true;
         }
@@ -253,7 +254,9 @@ impl Ranking {
 #[inline]
 fn entry_at(record: &[u8], at: usize) -> Result<Entry> {
     let mut rest = &record[at..];
-    let (order, row, count) = (take_count(&mut rest)? as usize, take_count(&mut rest)? as usize, take_count(&mut rest)?);
+    let order = take_count(&mut rest)? as usize;
+    let row = take_count(&mut rest)? as usize;
+    let count = take_count(&mut rest)?;
     if order.saturating_add(row) > rest.len() {
         return Err(damaged());
     }

@@ -137,8 +137,9 @@ impl TopN {
     /// The operator of one core. Refuses keys and orders of types that can't be compared.
     pub fn new(plan: &TopNPlan, node: NodeId) -> Result<Self> {
         let mut tables = Tables::of(node);
-        let (best, reserve, closing) =
-            (tables.point("best rows", 1, 0), tables.ordered("reserve", 1), tables.timers("closing", 1));
+        let best = tables.point("best rows", 1, 0);
+        let reserve = tables.ordered("reserve", 1);
+        let closing = tables.timers("closing", 1);
         let mut texts = Dictionary::new(RowFormat::new(&plan.by.input)?);
         if plan.append_only && plan.window.is_none() {
             texts.declare(&mut tables, "texts");
@@ -246,7 +247,8 @@ impl TopN {
 
     /// Finds the candidates. Over append-only input most rows are eliminated by their sort key alone, and are never encoded.
     fn choose(&mut self, shard: &mut Shard) -> Result<()> {
-        let (table, partitions) = (shard.point(self.best, 0), &self.partitions);
+        let table = shard.point(self.best, 0);
+        let partitions = &self.partitions;
         self.found.clear();
         table.find(&partitions.keys.as_batch(), &mut self.found);
         self.candidates.clear();
@@ -318,7 +320,8 @@ impl TopN {
         let Self { ranking, stored, partitions, candidates, encoded, texts, .. } = self;
         let ties = self.plan.ties;
         let arrival = |at: u32| candidates[at as usize];
-        let (order_of, row_of) = (|at: u32| partitions.order(arrival(at)), |at: u32| encoded.row(at as usize));
+        let order_of = |at: u32| partitions.order(arrival(at));
+        let row_of = |at: u32| encoded.row(at as usize);
         let compare = |a: &u32, b: &u32| {
             key_order::compare(order_of(*a), order_of(*b)).then_with(|| match ties {
                 Ties::ByRow => texts.compare(row_of(*a), row_of(*b)),
@@ -331,7 +334,8 @@ impl TopN {
         ranking.entries.clear();
         let mut stored = stored.iter().copied().peekable();
         for same in self.sorted.chunk_by(|a, b| compare(a, b).is_eq()) {
-            let (order, row) = (order_of(same[0]), row_of(same[0]));
+            let order = order_of(same[0]);
+            let row = row_of(same[0]);
             let weight = same.iter().fold(0_i64, |sum, at| sum.saturating_add(weights.get(*at as usize)));
             if weight == 0 {
                 continue;
@@ -359,7 +363,8 @@ impl TopN {
     /// Moves the entries after the first `count` to the reserve, or fills free ranks from it. Returns the number of ranked
     /// entries.
     fn balance(&mut self, mut count: usize, counter: &mut Counter, shard: &mut Shard) -> Result<usize> {
-        let (table, ranking) = (shard.ordered(self.reserve), &mut self.ranking);
+        let table = shard.ordered(self.reserve);
+        let ranking = &mut self.ranking;
         if count < ranking.entries.len() {
             for entry in ranking.entries[count..].iter().filter(|entry| entry.count > 0) {
                 self.reserved.set(table, ranking.order(entry), ranking.row(entry), entry.count);
@@ -387,7 +392,8 @@ impl TopN {
     fn emit(&mut self, chosen: Option<&DeltaBatch>, out: &mut Output) -> Result<()> {
         let changes = &mut self.changes;
         for side in [1, 0] {
-            let (weights, ranks) = (std::mem::take(&mut changes.weights[side]), std::mem::take(&mut changes.ranks[side]));
+            let weights = std::mem::take(&mut changes.weights[side]);
+            let ranks = std::mem::take(&mut changes.ranks[side]);
             let mut columns = match chosen {
                 _ if weights.is_empty() => continue,
                 Some(chosen) if side == 0 => take_rows(&chosen.rows, &changes.arrived)?.columns().to_vec(),
@@ -414,7 +420,8 @@ impl TopN {
         if !self.due.is_empty() && !cx.fetch(self.best, 0, &self.due.keys.as_batch()) {
             return Ok(Progress::Waiting);
         }
-        let (table, due) = (cx.shard.point(self.best, 0), std::mem::take(&mut self.due));
+        let table = cx.shard.point(self.best, 0);
+        let due = std::mem::take(&mut self.due);
         for (at, hash) in due.keys.hashes.iter().enumerate() {
             self.ranking.load(table.get(*hash, due.keys.key(at)).unwrap_or_default())?;
             table.remove(*hash, due.keys.key(at));
@@ -479,7 +486,9 @@ impl Operator for TopN {
     }
 
     fn restore(&mut self, saved: &[u64]) -> Result<()> {
-        saved.iter().for_each(|after_us| self.start_after(after_us.cast_signed()));
+        for after_us in saved {
+            self.start_after(after_us.cast_signed());
+        }
         Ok(())
     }
 

@@ -107,9 +107,14 @@ impl SessionWindows {
     /// Reads a slice of the sessions' stored rows into their slots, or emits it; returns whether that was the last.
     fn read_rows(&mut self, cx: &mut OpCx<'_>, out: &mut Output) -> Result<bool> {
         let shard = &mut *cx.shard;
-        let (table, firing) = (shard.ordered(self.rows), &mut self.firing);
-        let (mut owners, mut weights, mut expired) = (Vec::new(), Vec::new(), Rows::default());
-        let (mut rows, mut bytes, mut first) = (0, 0, Vec::new());
+        let table = shard.ordered(self.rows);
+        let firing = &mut self.firing;
+        let mut owners = Vec::new();
+        let mut weights = Vec::new();
+        let mut expired = Rows::default();
+        let mut rows = 0;
+        let mut bytes = 0;
+        let mut first = Vec::new();
         self.encoded.clear();
         'sessions: while let Some(fired) = firing.sessions.get(firing.read) {
             self.counted.seek_to(firing.due.keys.hashes[fired.key], firing.due.keys.key(fired.key));
@@ -127,7 +132,8 @@ impl SessionWindows {
                     firing.resume = Some(entry.0.to_vec());
                     break 'sessions;
                 }
-                (rows, bytes) = (rows + 1, bytes + entry.0.len());
+                rows += 1;
+                bytes += entry.0.len();
                 if fired.is_incomplete {
                     cx.rows.late += if fired.expires { kept.count } else { 0 };
                 } else if !fired.session.is_emitted {
@@ -144,7 +150,8 @@ impl SessionWindows {
         for at in 0..expired.len() {
             table.remove(expired.row(at));
         }
-        let (mut columns, weights) = (self.read_format.decode_columns(self.encoded.iter())?, Weights::from_vec(weights));
+        let mut columns = self.read_format.decode_columns(self.encoded.iter())?;
+        let weights = Weights::from_vec(weights);
         if let Some(slots) = &mut self.slots {
             let records = slots.records(shard, &self.firing.slot_keys(&owners));
             slots.add(shard, &records, &DeltaBatch::new(batch_of(self.read_format.schema(), columns, owners.len())?, weights))?;
@@ -191,7 +198,8 @@ impl SessionWindows {
             }
         }
 
-        let (table, final_rows) = (cx.shard.point(self.emitted, 0), firing.slot_keys(&old));
+        let table = cx.shard.point(self.emitted, 0);
+        let final_rows = firing.slot_keys(&old);
         for (at, hash) in final_rows.hashes.iter().enumerate() {
             table.remove(*hash, final_rows.key(at));
         }

@@ -34,12 +34,16 @@ pub(super) struct SessionList {
 impl SessionList {
     pub(super) fn load(&mut self, record: Option<&[u8]>) -> Result<()> {
         self.sessions.clear();
-        (self.timer_us, self.next_number) = (None, 0);
+        self.timer_us = None;
+        self.next_number = 0;
         let Some(mut record) = record else { return Ok(()) };
         let rest = &mut record;
-        (self.timer_us, self.next_number) = (Some(take_i64(rest)?), take_i64(rest)?);
+        self.timer_us = Some(take_i64(rest)?);
+        self.next_number = take_i64(rest)?;
         while !rest.is_empty() {
-            let (start_us, end_us, number) = (take_i64(rest)?, take_i64(rest)?, take_i64(rest)?);
+            let start_us = take_i64(rest)?;
+            let end_us = take_i64(rest)?;
+            let number = take_i64(rest)?;
             self.sessions.push(Session { start_us, end_us, number, is_emitted: take_bytes::<1>(rest)? != [0] });
         }
         Ok(())
@@ -68,9 +72,11 @@ impl SessionList {
         if touching.is_empty() {
             self.next_number += 1;
         } else {
-            let (first, last) = (self.sessions[touching.start], self.sessions[touching.end - 1]);
-            (joined.start_us, joined.end_us, joined.number) =
-                (start_us.min(first.start_us), end_us.max(last.end_us), first.number);
+            let first = self.sessions[touching.start];
+            let last = self.sessions[touching.end - 1];
+            joined.start_us = start_us.min(first.start_us);
+            joined.end_us = end_us.max(last.end_us);
+            joined.number = first.number;
         }
         self.sessions.splice(touching, [joined]);
         joined.number

@@ -26,7 +26,8 @@ impl SessionWindows {
     pub(super) fn load_for_rows(&mut self, rows: &RecordBatch, cx: &mut OpCx<'_>) -> Result<bool> {
         let Some(mut loader) = Loader::new(cx) else { return Ok(true) };
         self.partitions.encode(rows)?;
-        let (keys, clock) = (&self.partitions.row_keys, self.plan.clock);
+        let keys = &self.partitions.row_keys;
+        let clock = self.plan.clock;
         loader.records((self.lists, 0), keys);
         if !loader.is_ready() {
             return Ok(false);
@@ -41,11 +42,13 @@ impl SessionWindows {
         let mut order = Vec::from_iter(0..keys.hashes.len());
         order.sort_unstable_by_key(|row| keys.hashes[*row]);
         for same in order.chunk_by(|a, b| keys.key(*a) == keys.key(*b)) {
-            let (hash, key) = (keys.hashes[same[0]], keys.key(same[0]));
+            let hash = keys.hashes[same[0]];
+            let key = keys.key(same[0]);
             self.list.load(loader.cx.shard.point(self.lists, 0).get(hash, key))?;
             self.counted.seek_to(hash, key);
             for &row in same {
-                let (start_us, end_us) = (times[row], lasts[row].saturating_add(self.plan.gap_us));
+                let start_us = times[row];
+                let end_us = lasts[row].saturating_add(self.plan.gap_us);
                 for session in &self.list.sessions[self.list.touching(start_us, end_us)] {
                     push_part(&mut sessions, hash, key, session.number);
                 }
@@ -72,7 +75,8 @@ impl SessionWindows {
         if !loader.is_ready() {
             return Ok(false);
         }
-        let (mut sessions, mut first) = (Keys::default(), Vec::new());
+        let mut sessions = Keys::default();
+        let mut first = Vec::new();
         for (at, hash) in keys.hashes.iter().copied().enumerate() {
             let key = keys.key(at);
             self.list.load(loader.cx.shard.point(self.lists, 0).get(hash, key))?;

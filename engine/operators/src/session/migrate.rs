@@ -39,7 +39,9 @@ impl SessionWindows {
     }
 
     pub(super) fn conversion(&self, old: &Self, edit: &InputEdit) -> Verdict<Conversion> {
-        let (map, before, now) = (edit.inputs.first().ok_or("its input is unknown")?, &old.plan, &self.plan);
+        let map = edit.inputs.first().ok_or("its input is unknown")?;
+        let before = &old.plan;
+        let now = &self.plan;
         let timing = |plan: &SessionPlan| (plan.gap_us, plan.clock.delay_us, plan.clock.is_processing, plan.calls.is_some());
         require(timing(before) == timing(now), "it has other sessions")?;
         require(
@@ -51,7 +53,8 @@ impl SessionWindows {
             "DISTINCT, lists and sketches need the rows of open sessions, which it has not kept",
         )?;
         map.require_key(&before.by.keys, &now.by.keys)?;
-        let (calls_before, calls) = (before.calls.as_deref().unwrap_or_default(), now.calls.as_deref().unwrap_or_default());
+        let calls_before = before.calls.as_deref().unwrap_or_default();
+        let calls = now.calls.as_deref().unwrap_or_default();
         let (contents, mut fit) = match old.slots.as_ref().zip(self.slots.as_ref()).filter(|_| !old.keeps_rows) {
             Some((old, new)) => {
                 let mapping = Mapping::new((&old.aggregates, calls_before), (&new.aggregates, calls), map, NewCalls::AreNull)?;
@@ -88,7 +91,9 @@ impl SessionWindows {
         old.stored().scan(from, |_, keys, rows| {
             let mut slot_keys = Keys::default();
             for (at, kept) in rows.iter().enumerate() {
-                let (hash, key, time_us) = (keys.hashes[at], keys.key(at), time_of(kept.order));
+                let hash = keys.hashes[at];
+                let key = keys.key(at);
+                let time_us = time_of(kept.order);
                 self.list.load(to.point(self.lists, 0).get(hash, key))?;
                 let session = self.list.sessions[self.list.touching(time_us, time_us)].first().ok_or_else(damaged)?;
                 push_part(&mut slot_keys, hash, key, session.number);
@@ -134,22 +139,28 @@ impl StoredState for SessionWindows {
             (slots, ..) => slots.iter().flat_map(|slots| slots.aggregates.save()).collect(),
         };
         *to.saved = STARTS_AFTER.join(saved, old.starts_after_us);
-        let (Some(reshape), mut rows) = (emitted, Rows::default()) else { return Ok(()) };
+        let Some(reshape) = emitted else { return Ok(()) };
+        let mut rows = Rows::default();
         scan_point(from.shard, old.emitted, |_, records| {
             reshape.rewrite(records.values.iter(), &mut rows)?;
             let table = to.shard.point(self.emitted, 0);
-            records.iter().zip(rows.iter()).for_each(|((hash, key, _), row)| _ = table.put(hash, key, row));
+            for ((hash, key, _), row) in records.iter().zip(rows.iter()) {
+                table.put(hash, key, row);
+            }
             make_room(to.shard)
         })
     }
 
     fn stored_rows(&mut self, shard: &mut Shard, emit: &mut dyn FnMut(&str, RecordBatch) -> Result<()>) -> Result<bool> {
-        let (input, output) = (self.plan.by.input.clone(), self.schema.clone());
+        let input = self.plan.by.input.clone();
+        let output = self.schema.clone();
         let bounds_at = if self.plan.calls.is_some() { self.plan.by.keys.len() } else { input.fields().len() };
         let fields = self.plan.by.keys.iter().map(|key| &input.fields()[*key]).chain(&output.fields()[bounds_at..]);
         let names: Vec<&str> = fields.map(|field| field.name().as_str()).collect();
         scan_point(shard, self.lists, |shard, lists| {
-            let (mut keys, mut slot_keys, mut sessions) = (Vec::new(), Keys::default(), Vec::new());
+            let mut keys = Vec::new();
+            let mut slot_keys = Keys::default();
+            let mut sessions = Vec::new();
             for (hash, key, list) in lists.iter() {
                 self.list.load(Some(list))?;
                 for session in &self.list.sessions {

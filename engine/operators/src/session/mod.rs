@@ -116,7 +116,8 @@ struct Joined {
 impl SessionWindows {
     /// The operator of one core. Refuses calls that can't be computed.
     pub fn new(plan: &SessionPlan, node: NodeId, core: CoreId) -> Result<Self> {
-        let (mut tables, schema) = (Tables::of(node), plan.output_schema());
+        let mut tables = Tables::of(node);
+        let schema = plan.output_schema();
         let slots = plan.calls.as_ref().map(|calls| Slots::new(calls, &plan.by.input, true, &mut tables, "sessions", core));
         let slots = slots.transpose()?;
         let read = plan.calls.as_ref().map_or(plan.by.input.fields().len(), |calls| {
@@ -173,7 +174,8 @@ impl SessionWindows {
     /// Merges the times of the grouped batch into the lists. A partial row reaches from its time to its time in `lasts`.
     fn join(&mut self, times: &[i64], lasts: &[i64], complete: i64, shard: &mut Shard) -> Result<Joined> {
         let mut joined = Joined { run_of_row: vec![None; times.len()], ..Joined::default() };
-        let (gap_us, keys) = (self.plan.gap_us, std::mem::take(&mut self.partitions.keys));
+        let gap_us = self.plan.gap_us;
+        let keys = std::mem::take(&mut self.partitions.keys);
         // Prefetch the lists.
         shard.point(self.lists, 0).find(&keys.as_batch(), &mut Vec::new());
         let mut sorted: Vec<(i64, u32)> = Vec::new();
@@ -185,9 +187,11 @@ impl SessionWindows {
             sorted.sort_unstable_by_key(|(time, _)| *time);
             let mut rest = sorted.as_slice();
             while let Some(&(start_us, _)) = rest.first() {
-                let (mut length, mut end_us) = (0, start_us);
+                let mut length = 0;
+                let mut end_us = start_us;
                 while let Some((_, row)) = rest.get(length).filter(|(time, _)| *time <= end_us) {
-                    (length, end_us) = (length + 1, end_us.max(lasts[*row as usize].saturating_add(gap_us)));
+                    length += 1;
+                    end_us = end_us.max(lasts[*row as usize].saturating_add(gap_us));
                 }
                 let run;
                 (run, rest) = rest.split_at(length);
@@ -237,7 +241,8 @@ impl SessionWindows {
         let clock = self.plan.clock;
         let mut batch = clock.with_time(batch, cx)?;
         self.partitions.group(&batch.rows)?;
-        let (times, is_partial) = (clock.times(&batch.rows)?, is_partial(&batch.rows));
+        let times = clock.times(&batch.rows)?;
+        let is_partial = is_partial(&batch.rows);
         let lasts = if is_partial { timestamps(&batch.rows, clock.column + 1)?.values() } else { times };
         let joined = self.join(times, lasts, clock.complete_before(cx), cx.shard)?;
         self.retract(&joined.outdated, cx.shard, out)?;
@@ -263,7 +268,8 @@ impl SessionWindows {
                 slots.merge(cx.shard, absorbed, runs[*run], &mut scratch);
             }
             for (at, run) in joined.absorbed_by.iter().enumerate() {
-                let (absorbed, runs) = (&joined.absorbed, &joined.runs);
+                let absorbed = &joined.absorbed;
+                let runs = &joined.runs;
                 slots.merge_gaps(cx.shard, (absorbed.hashes[at], absorbed.key(at)), (runs.hashes[*run], runs.key(*run)));
             }
             slots.remove(cx.shard, &joined.absorbed);
@@ -273,14 +279,16 @@ impl SessionWindows {
 
     fn keep_rows(&mut self, batch: &DeltaBatch, joined: &Joined, shard: &mut Shard) -> Result<()> {
         self.input_format.encode(&batch.rows, &mut self.encoded)?;
-        let (table, times) = (shard.ordered(self.rows), self.plan.clock.times(&batch.rows)?);
+        let table = shard.ordered(self.rows);
+        let times = self.plan.clock.times(&batch.rows)?;
         for partition in 0..self.partitions.count() {
             let (hash, key) = self.partitions.key(partition);
             self.counted.seek_to(hash, key);
             for at in
                 self.partitions.rows(partition).iter().map(|row| *row as usize).filter(|at| joined.run_of_row[*at].is_some())
             {
-                let (order, row) = (time_bytes(times[at]), self.encoded.row(at));
+                let order = time_bytes(times[at]);
+                let row = self.encoded.row(at);
                 let count = self.counted.count(table, &order, row)?.saturating_add_signed(batch.weights.get(at));
                 self.counted.set(table, &order, row, count);
             }
@@ -308,7 +316,9 @@ impl Operator for SessionWindows {
     }
 
     fn open(&mut self, shard: &mut Shard) -> Result<()> {
-        self.slots.iter_mut().for_each(|slots| slots.open(shard));
+        if let Some(slots) = &mut self.slots {
+            slots.open(shard);
+        }
         Ok(())
     }
 

@@ -19,7 +19,8 @@ impl LateStart {
     pub(crate) fn missed(&self, rows: &RecordBatch) -> Result<Option<Vec<bool>>> {
         let Some(after_us) = self.after_us else { return Ok(None) };
         let (column, offset_us) = self.window_start;
-        let (values, through) = (timestamps(rows, column)?.values(), after_us.saturating_add(offset_us));
+        let values = timestamps(rows, column)?.values();
+        let through = after_us.saturating_add(offset_us);
         Ok(values.iter().any(|value| *value <= through).then(|| values.iter().map(|value| *value <= through).collect()))
     }
 }

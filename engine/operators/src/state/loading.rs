@@ -52,9 +52,12 @@ pub(crate) fn scan_keys(
     if may_wait {
         return shard.scan_keys(table, cursor, max, |hash, key| keys.push(key, hash));
     }
-    let (table, mut records) = (shard.point(table, width), Vec::new());
+    let table = shard.point(table, width);
+    let mut records = Vec::new();
     let next = table.scan(cursor, max, &mut records);
-    records.into_iter().for_each(|record| keys.push(table.key(record), table.hash(record)));
+    for record in records {
+        keys.push(table.key(record), table.hash(record));
+    }
     next
 }
 

@@ -165,12 +165,16 @@ pub fn copy_table(from: &mut Shard, table: TableId, to: &mut Shard, to_table: Ta
     }
     scan_point(from, table, |from, records| {
         let copy = to.point(to_table, from.point(table, 0).value_width());
-        records.iter().for_each(|(hash, key, value)| _ = copy.put(hash, key, value));
+        for (hash, key, value) in records.iter() {
+            copy.put(hash, key, value);
+        }
         make_room(to)
     })?;
     scan_ordered(from, table, |_, records| {
         let copy = to.ordered(to_table);
-        records.iter().for_each(|(_, key, value)| copy.put(key, value));
+        for (_, key, value) in records.iter() {
+            copy.put(key, value);
+        }
         make_room(to)
     })
 }

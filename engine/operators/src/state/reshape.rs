@@ -85,7 +85,9 @@ impl ColumnMap {
     /// How rows of the old columns `old` become rows of the new columns `new`. Pass `allows_new_values` only if no retraction has
     /// to equal a stored row: it would have a value where the stored row has NULL, or a more precise one.
     pub(crate) fn reshape(&self, old: &[usize], new: &[usize], allows_new_values: bool) -> Verdict<Reshape> {
-        let (mut sources, mut fields, mut is_retyped) = (Vec::new(), Vec::new(), false);
+        let mut sources = Vec::new();
+        let mut fields = Vec::new();
+        let mut is_retyped = false;
         for column in new {
             let field = self.new.fields().get(*column).ok_or("its input has other columns")?;
             fields.push(Field::new(field.name(), field.data_type().clone(), true));
@@ -218,7 +220,9 @@ pub(crate) fn passing(filter: &FusedChain, rows: RecordBatch) -> Result<Vec<bool
     let numbered = DeltaBatch::new(rows, Weights::Signed((1..=passes.len() as i64).collect()));
     let accounts = &mut RowAccounts { node: "the new filter on stored rows".to_owned(), ..RowAccounts::default() };
     for part in filter.apply(numbered, &mut ChainCx { time_us: 0, watermark: Watermark::MIN, rows: accounts })? {
-        (0..part.num_rows()).for_each(|row| passes[part.weights.get(row) as usize - 1] = true);
+        for row in 0..part.num_rows() {
+            passes[part.weights.get(row) as usize - 1] = true;
+        }
     }
     Ok(passes)
 }

@@ -340,7 +340,8 @@ impl RowTable {
         self.layout.set(&mut self.chunk, head, row, counts);
         head.chunks = head.chunks.max(1);
         self.write(table, key, bucket_of(row_hash, head.chunks));
-        let (entries, buckets) = (u64::from(head.fill), u64::from(head.chunks));
+        let entries = u64::from(head.fill);
+        let buckets = u64::from(head.chunks);
         if entries == 0 {
             *head = Head::default();
         } else if entries > BUCKET_ROWS_MAX * buckets {
@@ -363,7 +364,8 @@ impl RowTable {
     }
 
     fn split(&mut self, table: &mut PointTable, key: Key<'_>, head: &mut Head) {
-        let (parent, new) = (parent_of(head.chunks), head.chunks);
+        let parent = parent_of(head.chunks);
+        let new = head.chunks;
         head.chunks += 1;
         let both = self.read(table, key, parent);
         for stored in self.layout.rows(both) {
@@ -377,7 +379,8 @@ impl RowTable {
 
     fn merge(&mut self, table: &mut PointTable, key: Key<'_>, head: &mut Head) {
         head.chunks -= 1;
-        let (parent, last) = (parent_of(head.chunks), head.chunks);
+        let parent = parent_of(head.chunks);
+        let last = head.chunks;
         for bucket in [parent, last] {
             let rows = self.read(table, key, bucket);
             self.chunk.extend_from_slice(rows);

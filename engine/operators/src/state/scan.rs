@@ -52,14 +52,17 @@ pub(crate) fn scan_point(
     table: TableId,
     mut visit: impl FnMut(&mut Shard, &Records) -> Result<()>,
 ) -> Result<()> {
-    let (mut found, mut records) = (Vec::new(), Records::default());
+    let mut found = Vec::new();
+    let mut records = Records::default();
     let mut cursor = has_table(shard, table).then_some(0);
     while let Some(at) = cursor {
         let stored = shard.point(table, 0);
         found.clear();
         records.clear();
         cursor = stored.scan(at, SLICE_RECORDS, &mut found);
-        found.iter().for_each(|record| records.push(stored.hash(*record), stored.key(*record), stored.value(*record)));
+        for record in &found {
+            records.push(stored.hash(*record), stored.key(*record), stored.value(*record));
+        }
         let visited = if found.is_empty() { Ok(()) } else { visit(shard, &records) };
         if let Err(error) = visited.and_then(|()| make_room(shard)) {
             if cursor.is_some() {

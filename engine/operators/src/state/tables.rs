@@ -102,7 +102,8 @@ impl Tables {
     fn declare(&mut self, role: &str, layout: u16, kind: TableKind, width: usize, count: u64) -> TableId {
         let first = self.next;
         self.next += count;
-        let (role, ids) = (role.to_owned(), first..self.next);
+        let role = role.to_owned();
+        let ids = first..self.next;
         self.specs.push(TableSpec { role, layout, kind, width, ids, is_optional: false, is_shared: false });
         TableId(first)
     }
@@ -190,7 +191,9 @@ impl Tables {
 
     /// Sets the width of a table that was declared before its width was known.
     pub(crate) fn set_width(&mut self, table: TableId, width: usize) {
-        self.specs.iter_mut().filter(|spec| spec.ids.start == table.0).for_each(|spec| spec.width = width);
+        for spec in self.specs.iter_mut().filter(|spec| spec.ids.start == table.0) {
+            spec.width = width;
+        }
     }
 
     /// The declared tables. Rejects duplicate roles, and more tables than a node may have.

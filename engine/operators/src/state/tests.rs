@@ -104,7 +104,8 @@ fn shard(input: Input) -> Shard {
     if input.rows < 1000 {
         return Shard::new(ShardOptions { budget_bytes: 1 << 30 });
     }
-    let (budget, device) = (ShardOptions { budget_bytes: 1 << 20 }, Box::new(SimDevice::new(1)));
+    let budget = ShardOptions { budget_bytes: 1 << 20 };
+    let device = Box::new(SimDevice::new(1));
     Shard::with_device(budget, TableLayout::for_device(), device, StoreOptions::default()).unwrap()
 }
 
@@ -123,12 +124,16 @@ impl Job {
         let count = self.cores.len();
         for epoch in epochs {
             let changes: Vec<_> = (0..self.input.ports).map(|port| self.input.changes(port, epoch, &self.columns)).collect();
-            let (time_us, last) = (epoch * 10, epoch == EPOCHS);
+            let time_us = epoch * 10;
+            let last = epoch == EPOCHS;
             let watermark = if last { Watermark::MAX } else { Watermark(time_us + 10) };
             let mark = EpochMark { epoch: Epoch(epoch as u64), time_us: time_us + 10, watermark, last };
             for (core, (operator, shard)) in self.cores.iter_mut().enumerate() {
-                let (rows, mut out, mut keys) = (&mut RowAccounts::default(), Output::default(), Keys::default());
-                let (epoch, watermark) = (mark.epoch, Watermark(time_us));
+                let rows = &mut RowAccounts::default();
+                let mut out = Output::default();
+                let mut keys = Keys::default();
+                let epoch = mark.epoch;
+                let watermark = Watermark(time_us);
                 let mut cx = OpCx { shard, core: CoreId(core as u16), epoch, watermark, time_us, may_wait: false, rows };
                 for (port, batch) in changes.iter().enumerate() {
                     KeyCodec::new(batch.rows.schema_ref(), &[KEY]).unwrap().encode(&batch.rows, &mut keys).unwrap();
@@ -142,10 +147,9 @@ impl Job {
                 while operator.on_mark(&mark, &mut cx, &mut out).unwrap() != Progress::Done {}
                 make_room(cx.shard).unwrap();
                 self.late += cx.rows.late;
-                out.batches
-                    .iter()
-                    .filter(|(port, _)| *port == PORT_MAIN)
-                    .for_each(|(_, batch)| add_batch(&mut self.result, batch));
+                for (_, batch) in out.batches.iter().filter(|(port, _)| *port == PORT_MAIN) {
+                    add_batch(&mut self.result, batch);
+                }
             }
         }
     }
@@ -163,11 +167,15 @@ impl Job {
 
     /// Continues with other columns on another number of cores, as a restore does.
     fn migrate(mut self, make: Make<'_>, columns: &[usize], cores: usize) -> Self {
-        let (edit, make) = (self.edit(columns), || make(&schema(columns), NodeId(2)));
+        let edit = self.edit(columns);
+        let make = || make(&schema(columns), NodeId(2));
         let mut new: Vec<_> = (0..cores).map(|_| (shard(self.input), Vec::new())).collect();
         for (core, (old, from)) in self.cores.iter_mut().enumerate() {
-            let (mut converted, mut saved, mut old_saved) = (shard(self.input), Vec::new(), old.save());
-            let (from, to) = (StatePart::new(from, &mut old_saved), StatePart::new(&mut converted, &mut saved));
+            let mut converted = shard(self.input);
+            let mut saved = Vec::new();
+            let mut old_saved = old.save();
+            let from = StatePart::new(from, &mut old_saved);
+            let to = StatePart::new(&mut converted, &mut saved);
             make().convert(old.as_mut(), &edit, from, to).unwrap();
             let owner = |hash| owner(hash, cores);
             let parts = new.iter_mut().map(|(shard, saved)| StatePart::new(shard, saved)).collect();
@@ -179,7 +187,8 @@ impl Job {
             operator.restore(&saved).and_then(|()| operator.open(&mut shard)).unwrap();
             (operator, shard)
         };
-        let (width, mut result) = (self.columns.len(), Bag::new());
+        let width = self.columns.len();
+        let mut result = Bag::new();
         for (row, weight) in self.result {
             let (sides, rest) = row.split_at(self.input.shown * width);
             let sides = sides.chunks(width).flat_map(|side| edit.inputs[0].sources.iter().map(|at| side[(*at)?]));
@@ -219,7 +228,8 @@ fn check(name: &str, make: Make<'_>, input: Input, columns: &[usize]) {
 }
 
 fn join_plan(input: &SchemaRef, kind: JoinKind, alone: [Alone; 2], append_only: bool) -> JoinPlan {
-    let (values, shown) = (input.fields().len() - 1, if kind == JoinKind::Pairs { 2 } else { 1 });
+    let values = input.fields().len() - 1;
+    let shown = if kind == JoinKind::Pairs { 2 } else { 1 };
     let of_side = |side| std::iter::once(JoinColumn::Key(side, 0)).chain((0..values).map(move |at| JoinColumn::Value(side, at)));
     let side = |at: usize| {
         // A subquery stores only what its condition reads.
@@ -306,7 +316,9 @@ fn a_join_gains_and_loses_its_time_to_live() {
         let make = |ttl_us: Option<i64>| {
             joining(move |input| {
                 let mut plan = join_plan(input, JoinKind::Pairs, [alone; 2], !retracts);
-                plan.sides.iter_mut().for_each(|side| side.ttl_us = ttl_us);
+                for side in &mut plan.sides {
+                    side.ttl_us = ttl_us;
+                }
                 plan
             })
         };
@@ -318,7 +330,9 @@ fn a_join_gains_and_loses_its_time_to_live() {
         // Stored rows count as arriving at 100, however old they are. Ten of the 25 don't count.
         job.input.rows = 0;
         job.run([10]);
-        job.cores.iter_mut().for_each(|(join, _)| join.skip_downtime(10));
+        for (join, _) in &mut job.cores {
+            join.skip_downtime(10);
+        }
         let mut job = job.migrate(&make(Some(25)), &ALL, 1);
         job.run([12]);
         assert_eq!(job.result, before);
@@ -342,7 +356,8 @@ fn a_top_n_drops_a_column_unless_that_reorders_ties() {
     for function in [RankFunction::RowNumber, RankFunction::Rank, RankFunction::DenseRank] {
         for retracts in [false, true] {
             let make: Make<'_> = &|input, node| Box::new(TopN::new(&top_n(input, function, !retracts), node).unwrap());
-            let (name, input) = (format!("{function:?}, {retracts}"), Input { keys: 8, ..Input::new(1, retracts, 1) });
+            let name = format!("{function:?}, {retracts}");
+            let input = Input { keys: 8, ..Input::new(1, retracts, 1) };
             check(&name, make, input, &ALL[..3]);
             if function != RankFunction::RowNumber {
                 check(&name, make, input, &[KEY, TIME, 3]);
@@ -358,13 +373,17 @@ fn a_window_operator_that_starts_late_drops_the_windows_that_had_begun() {
     let clock = Clock { column: TIME, delay_us: 0, is_processing: false, emits_late: false };
     let top: Make<'_> = &|input, node| {
         let mut plan = TopNPlan { window: Some(clock), ..top_n(input, RankFunction::Rank, true) };
-        (plan.by.keys, plan.ranks.from) = (vec![KEY, TIME], 1);
+        plan.by.keys = vec![KEY, TIME];
+        plan.ranks.from = 1;
         Box::new(TopN::new(&plan, node).unwrap().with_window_start(Some((TIME, 20))))
     };
     let join: Make<'_> = &|input, node| {
         let mut plan = join_plan(input, JoinKind::Pairs, [Alone::Never; 2], true);
-        (plan.null_safe, plan.window) = (vec![false; 2], Some(JoinWindow { end: TIME, is_processing: false, late: None }));
-        plan.sides.iter_mut().for_each(|side| side.values -= 1);
+        plan.null_safe = vec![false; 2];
+        plan.window = Some(JoinWindow { end: TIME, is_processing: false, late: None });
+        for side in &mut plan.sides {
+            side.values -= 1;
+        }
         plan.columns = vec![JoinColumn::Key(0, KEY), JoinColumn::Key(0, TIME), JoinColumn::Value(0, 0), JoinColumn::Value(1, 1)];
         plan.output = input.clone();
         Box::new(EquiJoin::new(&plan, node).unwrap().with_window_start(Some((TIME, 20))))
@@ -393,12 +412,14 @@ fn joins_by_time_drop_a_column() {
         };
         [side.clone(), side]
     };
-    let (clock, input) = (time_join::Clock::Event, Input::new(2, false, 2));
+    let clock = time_join::Clock::Event;
+    let input = Input::new(2, false, 2);
     for (kind, shown, keys) in
         [(JoinType::Inner, 2, 30), (JoinType::Full, 2, 30), (JoinType::LeftSemi, 1, 30), (JoinType::Left, 2, 2)]
     {
         let make: Make<'_> = &|input, node| {
-            let (inputs, output) = (inputs(input), Arc::new(Schema::new(side_by_side(input, shown))));
+            let inputs = inputs(input);
+            let output = Arc::new(Schema::new(side_by_side(input, shown)));
             let plan =
                 IntervalPlan { inputs, kind, distance_us: 22..=60, condition: None, clock, slack_us: 0, late: None, output };
             Box::new(IntervalJoin::new(&plan, node).unwrap())

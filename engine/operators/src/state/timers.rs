@@ -118,7 +118,8 @@ impl Timers {
     /// Loads what [`take_due`](Self::take_due) reads; returns `false` while it is on its way.
     pub(crate) fn load_due(&self, cx: &mut OpCx<'_>, through: i64, max: usize) -> bool {
         let Some(mut loader) = Loader::new(cx) else { return true };
-        let (end, last) = (time_bytes(through.saturating_add(1)), [u8::MAX; KEY_AT]);
+        let end = time_bytes(through.saturating_add(1));
+        let last = [u8::MAX; KEY_AT];
         // It looks at the first timer that isn't due.
         loader.range(self.table, &end, &last, 2 * BLOCK_BYTES);
         loader.range(self.table, &[], &end, 2 * BLOCK_BYTES + max * TIMER_BYTES);
@@ -142,7 +143,8 @@ impl Timers {
         due.keys.clear();
         due.values.clear();
         let table = shard.ordered(self.table);
-        let (mut last, mut more) = (None, false);
+        let mut last = None;
+        let mut more = false;
         for (record, value) in
             table.range(Bound::Unbounded, Bound::Unbounded).take_while(|(record, _)| time_of(record) <= through)
         {

@@ -17,7 +17,9 @@ use crate::state::{Fit, InputEdit, Redistribution, StatePart, StoredState, Timer
 
 impl TemporalFilter {
     pub(super) fn reshape(&self, old: &Self, edit: &InputEdit) -> Verdict<Reshape> {
-        let (new, old, map) = (&self.plan, &old.plan, edit.only_map()?);
+        let new = &self.plan;
+        let old = &old.plan;
+        let map = edit.only_map()?;
         let in_old_columns = TemporalFilterPlan { input: old.input.clone(), column: old.column, ..new.clone() };
         require(in_old_columns == *old, "it has another condition")?;
         map.require_key(&[old.column], &[new.column])?;

@@ -298,7 +298,8 @@ impl AsOfJoin {
             }
             DEADLINE => {
                 let row = Entry { time_us: time_of(value), ..entry };
-                let (parked, parked_key) = (shard.ordered(self.parked), row.parked(&mut self.bytes));
+                let parked = shard.ordered(self.parked);
+                let parked_key = row.parked(&mut self.bytes);
                 if let Some(left) = parked.get(parked_key) {
                     self.encoded.clear();
                     self.encoded.push(left);
@@ -361,7 +362,9 @@ impl AsOfJoin {
     fn replay_due(&mut self, due: &Due, cx: &mut OpCx<'_>, joined: &mut Joined) -> Result<Progress> {
         let entries = (self.played..due.len()).map(|at| Entry::of(due, at)).collect::<Result<Vec<_>>>()?;
         let mut keys = Keys::default();
-        entries.iter().for_each(|entry| keys.push(entry.key, entry.hash));
+        for entry in &entries {
+            keys.push(entry.key, entry.hash);
+        }
         if !cx.fetch(self.current, 0, &keys.as_batch()) {
             return Ok(Progress::Waiting);
         }
@@ -414,9 +417,10 @@ impl Operator for AsOfJoin {
             late::report(self.plan.late.as_ref(), side, rows, cx, out)?;
         }
         if let Some(rows) = arrival.unmatchable.as_ref().filter(|_| side == LEFT && self.plan.is_outer) {
-            let (left, count) = (&self.plan.inputs[LEFT], rows.num_rows());
-            let (columns, times) =
-                ([left.own(rows), &self.sides[RIGHT].nulls(count)].concat(), left.times(rows.columns(), count)?);
+            let left = &self.plan.inputs[LEFT];
+            let count = rows.num_rows();
+            let columns = [left.own(rows), &self.sides[RIGHT].nulls(count)].concat();
+            let times = left.times(rows.columns(), count)?;
             for offset_us in &self.plan.offsets_us {
                 let asked = times.iter().map(|time| time.saturating_add(*offset_us)).collect();
                 out.emit(PORT_MAIN, DeltaBatch::append(output_rows(&self.plan, columns.clone(), asked)?));
@@ -435,7 +439,8 @@ impl Operator for AsOfJoin {
             Clock::Event => mark.watermark.held_back(self.plan.lag_us().saturating_add(1)),
             Clock::Processing => Watermark::MAX,
         };
-        let (mut due, mut joined) = (std::mem::take(&mut self.due), Joined::default());
+        let mut due = std::mem::take(&mut self.due);
+        let mut joined = Joined::default();
         if self.played == due.len() {
             let max = step_rows(cx);
             self.queue.timers.take_due(cx.shard, through.0, max, &mut due);

@@ -124,7 +124,8 @@ fn numbered(out: &mut Vec<u8>, key: &[u8], hash: u64, number: u32) -> u64 {
 impl Buckets {
     /// The table may have been restored; the first sweep discovers its contents.
     pub(super) fn new(table: TableId, length_us: i64) -> Self {
-        let (oldest_us, newest_us) = (i64::MIN, i64::MAX);
+        let oldest_us = i64::MIN;
+        let newest_us = i64::MAX;
         Self {
             table,
             length_us,
@@ -157,7 +158,9 @@ impl Buckets {
     pub(super) fn to_fill(&self, arrival: &Arrival, rows: impl Iterator<Item = usize>) -> Visits {
         let mut visits = Visits::default();
         visits.records.bytes.reserve(arrival.keys.bytes.len() + arrival.times.len() * (size_of::<i64>() + NUMBER_BYTES));
-        rows.for_each(|row| visits.add(&arrival.keys, row, arrival.times[row].div_euclid(self.length_us)));
+        for row in rows {
+            visits.add(&arrival.keys, row, arrival.times[row].div_euclid(self.length_us));
+        }
         visits
     }
 
@@ -177,7 +180,10 @@ impl Buckets {
         let table = &*shard.point(self.table, 0);
         self.found.clear();
         table.find(&visits.remaining(), &mut self.found);
-        let (first, mut partners, mut key, mut bytes) = (visits.next, Partners::default(), Vec::new(), 0);
+        let first = visits.next;
+        let mut partners = Partners::default();
+        let mut key = Vec::new();
+        let mut bytes = 0;
         while !visits.are_done() && partners.of.len() < SLICE_ROWS && bytes < SLICE_BYTES {
             let at = visits.next;
             let chunk = match std::mem::take(&mut visits.chunk) {
@@ -188,7 +194,8 @@ impl Buckets {
                 }
             };
             if let Some(chunk) = chunk {
-                let (header, times) = (Header::of(chunk)?, wanted(visits.rows[at]));
+                let header = Header::of(chunk)?;
+                let times = wanted(visits.rows[at]);
                 let mut rest = &chunk[HEADER_BYTES..];
                 while let Some((time, mut row)) = rest.split_first_chunk() {
                     let id = RowId { time_us: i64::from_le_bytes(*time), location: header.location(chunk.len() - rest.len()) };
@@ -219,16 +226,20 @@ impl Buckets {
         times: &[i64],
         rows: &Rows,
     ) -> Result<Vec<(usize, RowId)>> {
-        let (table, records) = (shard.point(self.table, 0), &visits.records);
+        let table = shard.point(self.table, 0);
+        let records = &visits.records;
         // Group rows by bucket, so that a hot key's chunk is written once.
         let mut groups = std::mem::take(&mut self.groups);
         groups.find(&records.as_batch());
         groups.sort();
         let hashes: Vec<u64> = groups.firsts.iter().map(|first| records.hashes[*first as usize]).collect();
-        let (mut chunk, mut full_key, mut stored) = (Vec::new(), Vec::new(), Vec::with_capacity(visits.rows.len()));
+        let mut chunk = Vec::new();
+        let mut full_key = Vec::new();
+        let mut stored = Vec::with_capacity(visits.rows.len());
         for (group, first) in groups.firsts.iter().enumerate() {
             table.prefetch(&hashes[group..]);
-            let (key, hash) = (records.key(*first as usize), hashes[group]);
+            let key = records.key(*first as usize);
+            let hash = hashes[group];
             let mut header = Header { newest_us: i64::MIN, before: 0 };
             chunk.clear();
             match table.get(hash, key) {
@@ -240,7 +251,8 @@ impl Buckets {
             }
             for visit in groups.rows(group) {
                 let row = visits.rows[*visit as usize] as usize;
-                let (time_us, bytes) = (times[row], rows.row(row));
+                let time_us = times[row];
+                let bytes = rows.row(row);
                 if chunk.len() > HEADER_BYTES && chunk.len() + bytes.len() > CHUNK_BYTES {
                     header.write(&mut chunk);
                     header.before += 1;
@@ -263,7 +275,8 @@ impl Buckets {
     }
 
     fn cover(&mut self, time_us: i64) {
-        (self.oldest_us, self.newest_us) = (self.oldest_us.min(time_us), self.newest_us.max(time_us));
+        self.oldest_us = self.oldest_us.min(time_us);
+        self.newest_us = self.newest_us.max(time_us);
     }
 
     /// One slice of removing the chunks that have no row after `through_us`. Returns whether there is more to do.
@@ -280,9 +293,11 @@ impl Buckets {
             if self.newest_us <= through_us && table.len() > max {
                 table.clear();
             }
-            (self.oldest_us, self.newest_us) = (i64::MAX, i64::MIN);
+            self.oldest_us = i64::MAX;
+            self.newest_us = i64::MIN;
         }
-        let (mut records, mut expired) = (Vec::new(), Keys::default());
+        let mut records = Vec::new();
+        let mut expired = Keys::default();
         for _ in 0..max.div_ceil(SWEPT_CHUNKS) {
             self.cursor = table.scan(self.cursor.unwrap_or(0), max.min(SWEPT_CHUNKS), &mut records);
             expired.clear();
@@ -297,7 +312,8 @@ impl Buckets {
                 break;
             }
         }
-        (self.survivors, self.survivors_until_us) = (table.len(), self.newest_us);
+        self.survivors = table.len();
+        self.survivors_until_us = self.newest_us;
         Ok(self.cursor.is_some())
     }
 }

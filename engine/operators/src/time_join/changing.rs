@@ -83,7 +83,9 @@ impl ChangingAsOfJoin {
     }
 
     fn add_left(&mut self, batch: &DeltaBatch, shard: &mut Shard) -> Result<()> {
-        let (mut keys, mut rows, mut wholes) = (Keys::default(), Rows::default(), Rows::default());
+        let mut keys = Keys::default();
+        let mut rows = Rows::default();
+        let mut wholes = Rows::default();
         self.sides[LEFT].codec.encode(&batch.rows, &mut keys)?;
         self.identity.encode(&batch.rows, &mut rows)?;
         if self.stores_whole_rows() {
@@ -91,7 +93,8 @@ impl ChangingAsOfJoin {
         }
         let input = &self.plan.inputs[LEFT];
         for (at, time_us) in input.times(batch.rows.columns(), batch.num_rows())?.iter().enumerate() {
-            let (key, has_time) = (Key::of(&keys, at), input.time.is_none_or(|time| batch.rows.column(time).is_valid(at)));
+            let key = Key::of(&keys, at);
+            let has_time = input.time.is_none_or(|time| batch.rows.column(time).is_valid(at));
             let whole = if wholes.is_empty() { &[] } else { wholes.row(at) };
             for offset_us in &self.plan.offsets_us {
                 key.left_position(&mut self.name, has_time, offset_us.saturating_add(if has_time { *time_us } else { 0 }));
@@ -106,11 +109,14 @@ impl ChangingAsOfJoin {
     }
 
     fn add_right(&mut self, batch: DeltaBatch, cx: &mut OpCx<'_>) -> Result<()> {
-        let (arrival, mut rows) = (self.sides[RIGHT].admit(batch, i64::MIN)?, Rows::default());
+        let arrival = self.sides[RIGHT].admit(batch, i64::MIN)?;
+        let mut rows = Rows::default();
         self.sides[RIGHT].format.encode(&arrival.batch.rows, &mut rows)?;
         let filter = self.filter.map(|at| arrival.batch.rows.column(at).as_boolean());
         for (at, row) in rows.iter().enumerate() {
-            let (key, time_us, weight) = (Key::of(&arrival.keys, at), arrival.times[at], arrival.batch.weights.get(at));
+            let key = Key::of(&arrival.keys, at);
+            let time_us = arrival.times[at];
+            let weight = arrival.batch.weights.get(at);
             let row = filter.is_none_or(|filter| filter.is_valid(at) && filter.value(at)).then_some(row);
             match self.plan.versions {
                 Versions::Changes(_) => self.add_change(key, time_us, row, weight, cx)?,
@@ -142,7 +148,8 @@ impl ChangingAsOfJoin {
             }
         } else if head.rows == 0 {
             // The delete has no time of its own, so it spares the rows that were joined before it.
-            let (from, to) = (key.position(&mut self.name, head.newest_us), key.position(&mut self.value, i64::MAX));
+            let from = key.position(&mut self.name, head.newest_us);
+            let to = key.position(&mut self.value, i64::MAX);
             let last = cx.shard.ordered(self.left).range(Included(from), Included(to)).next_back();
             head.hidden_from_us = last.map_or(head.newest_us, |(name, _)| key.time_in(name) + 1);
         }
@@ -162,7 +169,8 @@ impl ChangingAsOfJoin {
     /// Applies entry `at` of the epoch's left changes.
     fn join_left(&mut self, due: &Due, at: usize, cx: &mut OpCx<'_>, joined: &mut Joined) -> Result<()> {
         let record = due.keys.key(at);
-        let (name, change) = (Name::parse(record)?, Emitted::parse(due.values.row(at))?);
+        let name = Name::parse(record)?;
+        let change = Emitted::parse(due.values.row(at))?;
         let key = Key { hash: due.keys.hashes[at], bytes: name.key };
         let before = match cx.shard.ordered(self.left).get(record) {
             Some(stored) => Emitted::parse(stored)?,
@@ -188,9 +196,11 @@ impl ChangingAsOfJoin {
 
     /// Corrects the left rows near entry `at` of the changed versions. If `visits` run out, the rest is queued again.
     fn correct_left(&mut self, due: &Due, at: usize, visits: &mut usize, shard: &mut Shard, joined: &mut Joined) -> Result<()> {
-        let (key, last) = (Key::of(&due.keys, at), due.values.row(at));
+        let key = Key::of(&due.keys, at);
+        let last = due.values.row(at);
         let times = self.history.reach(shard, key, due.times[at]);
-        let (mut end, mut stored) = (Vec::new(), Vec::new());
+        let mut end = Vec::new();
+        let mut stored = Vec::new();
         key.position(&mut end, times.end().saturating_add(1));
         match last {
             [] => _ = key.position(&mut self.name, *times.start()),
@@ -202,7 +212,8 @@ impl ChangingAsOfJoin {
             *visits -= 1;
             record.clone_into(&mut self.name);
             value.clone_into(&mut stored);
-            let (name, before) = (Name::parse(&self.name)?, Emitted::parse(&stored)?);
+            let name = Name::parse(&self.name)?;
+            let before = Emitted::parse(&stored)?;
             let after = Emitted { version: self.history.find(shard, key, name.time_us), ..before };
             if after.version != before.version {
                 before.push(&name, -before.count, joined);
@@ -238,16 +249,22 @@ impl Operator for ChangingAsOfJoin {
     }
 
     fn on_mark(&mut self, _mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
-        let (mut due, mut joined, mut visits) = (Due::default(), Joined::default(), step_rows(cx));
+        let mut due = Due::default();
+        let mut joined = Joined::default();
+        let mut visits = step_rows(cx);
         let mut progress = Progress::More;
         while progress == Progress::More && visits > 0 && !joined.is_full() {
             // Left changes come first, so that no deleted row is paired with a new version.
             if !self.left_changes.is_empty(cx.shard) {
                 self.left_changes.take_due(cx.shard, 0, CHANGES_PER_STEP, &mut due);
-                (0..due.len()).try_for_each(|at| self.join_left(&due, at, cx, &mut joined))?;
+                for at in 0..due.len() {
+                    self.join_left(&due, at, cx, &mut joined)?;
+                }
             } else if !self.version_changes.is_empty(cx.shard) {
                 self.version_changes.take_due(cx.shard, i64::MAX, CHANGES_PER_STEP, &mut due);
-                (0..due.len()).try_for_each(|at| self.correct_left(&due, at, &mut visits, cx.shard, &mut joined))?;
+                for at in 0..due.len() {
+                    self.correct_left(&due, at, &mut visits, cx.shard, &mut joined)?;
+                }
             } else {
                 progress = Progress::Done;
             }

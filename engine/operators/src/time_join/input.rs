@@ -95,10 +95,13 @@ impl Side {
     pub(super) fn admit(&mut self, mut batch: DeltaBatch, earliest_us: i64) -> Result<Arrival> {
         let mut times = self.input.times(batch.rows.columns(), batch.num_rows())?;
         let can_match = self.input.can_match(&batch.rows);
-        let (mut unmatchable, mut late) = (None, None);
+        let mut unmatchable = None;
+        let mut late = None;
         if can_match.is_some() || times.iter().any(|time| *time < earliest_us) {
             let has_time = |row| self.input.time.is_some_and(|at| batch.rows.column(at).is_valid(row));
-            let (mut good, mut with_null, mut too_old) = (Vec::new(), Vec::new(), Vec::new());
+            let mut good = Vec::new();
+            let mut with_null = Vec::new();
+            let mut too_old = Vec::new();
             for (row, time) in times.iter().enumerate() {
                 if *time < earliest_us && has_time(row) {
                     too_old.push(row as u32);
@@ -109,7 +112,8 @@ impl Side {
                 }
             }
             let part = |rows: Vec<u32>| (!rows.is_empty()).then(|| rows_at(&batch.rows, rows)).transpose();
-            (unmatchable, late) = (part(with_null)?, part(too_old)?);
+            unmatchable = part(with_null)?;
+            late = part(too_old)?;
             times = good.iter().map(|row| times[*row as usize]).collect();
             let weights = batch.weights.take(&good);
             batch = DeltaBatch::new(rows_at(&batch.rows, good)?, weights);
@@ -144,7 +148,9 @@ pub(crate) fn step_rows(cx: &OpCx<'_>) -> usize {
 /// Takes up to `max` rows of an append-only input from the front of `rest`; a row of weight n is counted and repeated n times.
 pub(super) fn take_single_rows(rest: &mut DeltaBatch, max: usize) -> Result<DeltaBatch> {
     let Weights::Signed(weights) = &rest.weights else { return Ok(rest.take_front(max.min(rest.num_rows()))) };
-    let (mut weights, mut rows, mut whole) = (weights.to_vec(), Vec::new(), 0);
+    let mut weights = weights.to_vec();
+    let mut rows = Vec::new();
+    let mut whole = 0;
     while whole < weights.len() && rows.len() < max {
         let weight = usize::try_from(weights[whole]).map_err(|_| Diagnostic::internal("an append-only input retracts a row"))?;
         let count = weight.min(max - rows.len());

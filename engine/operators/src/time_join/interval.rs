@@ -154,7 +154,8 @@ impl IntervalJoin {
 
     /// Finds and emits a slice of pairs.
     fn search(&mut self, side: usize, probe: &mut Probe, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
-        let (other, Arrival { batch, keys, times, .. }) = (1 - side, &probe.arrival);
+        let other = 1 - side;
+        let Arrival { batch, keys, times, .. } = &probe.arrival;
         let columns = self.plan.inputs[side].own(&batch.rows);
         let row_bytes = columns.iter().map(|column| values_bytes(column, 0, times.len())).sum::<usize>() / times.len();
         let wanted = |row: u32| self.plan.partner_times(side, times[row as usize]);
@@ -169,12 +170,16 @@ impl IntervalJoin {
             if passing.len() < of.len() {
                 (of, ids) = passing.iter().map(|at| (of[*at as usize], ids[*at as usize])).unzip();
                 let passing = UInt32Array::from(passing);
-                (own, partners) = (taken(&own, &passing)?, taken(&partners, &passing)?);
+                own = taken(&own, &passing)?;
+                partners = taken(&partners, &passing)?;
             }
         }
-        of.iter().for_each(|row| probe.has_partner[*row as usize] = true);
+        for row in &of {
+            probe.has_partner[*row as usize] = true;
+        }
         if self.plan.is_watched(other) {
-            let (mut key, mut first_matches) = (Vec::new(), Vec::new());
+            let mut key = Vec::new();
+            let mut first_matches = Vec::new();
             for (at, (row, id)) in of.iter().zip(ids).enumerate() {
                 let key = timer_key(&mut key, keys.key(*row as usize), id);
                 if self.unmatched[other].cancel(cx.shard, id.time_us, keys.hashes[*row as usize], key) {
@@ -201,7 +206,8 @@ impl IntervalJoin {
             }
         }
         let Probe { arrival, has_partner, .. } = &*probe;
-        let (is_watched, rows) = (self.plan.is_watched(side), 0..has_partner.len());
+        let is_watched = self.plan.is_watched(side);
+        let rows = 0..has_partner.len();
         // If no pairs are emitted, a row isn't needed after its first match.
         let keeps_all = self.plan.emits_pairs() || !is_watched;
         let visits = self.stored[side].to_fill(arrival, rows.clone().filter(|row| keeps_all || !has_partner[*row]));
@@ -213,7 +219,8 @@ impl IntervalJoin {
         if is_watched {
             stored.retain(|(row, _)| !has_partner[*row]);
             stored.sort_unstable_by_key(|(_, id)| id.time_us);
-            let (mut key, is_emitted) = (Vec::new(), self.plan.emits_alone(side, false));
+            let mut key = Vec::new();
+            let is_emitted = self.plan.emits_alone(side, false);
             for (row, id) in stored {
                 let key = timer_key(&mut key, arrival.keys.key(row), id);
                 let value = if is_emitted { self.encoded.row(row) } else { &[] };

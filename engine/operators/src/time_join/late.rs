@@ -33,7 +33,8 @@ impl LateRows {
                 let shared = (Self::OWN_COLUMNS..fields.len()).find(|at| is_same(*at) && !column_indexes.contains(at));
                 column_indexes.push(shared.unwrap_or(fields.len()));
                 if shared.is_none() {
-                    let (mut name, mut number) = (field.name().clone(), 0);
+                    let mut name = field.name().clone();
+                    let mut number = 0;
                     while fields.iter().any(|other| *other.name() == name) {
                         number += 1;
                         name = format!("{}_{number}", field.name());

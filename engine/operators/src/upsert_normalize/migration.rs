@@ -48,7 +48,9 @@ impl StoredState for UpsertNormalize {
             scan_point(from.shard, old_table, |_, records| {
                 reshape.rewrite(records.values.iter(), &mut self.rows)?;
                 let table = to.shard.point(new_table, 0);
-                records.iter().zip(self.rows.iter()).for_each(|((hash, key, _), row)| _ = table.put(hash, key, row));
+                for ((hash, key, _), row) in records.iter().zip(self.rows.iter()) {
+                    table.put(hash, key, row);
+                }
                 make_room(to.shard)
             })?;
         }

@@ -268,7 +268,8 @@ impl WindowAggregate {
                 routes.push(0..rows as u32);
             }
             WindowSource::Attached { window_start, window_end, .. } => {
-                let (starts, ends) = (timestamps(&batch.rows, window_start)?, timestamps(&batch.rows, window_end)?);
+                let starts = timestamps(&batch.rows, window_start)?;
+                let ends = timestamps(&batch.rows, window_end)?;
                 let mut last = None;
                 for row in 0..rows {
                     if starts.is_null(row) || ends.is_null(row) {
@@ -336,10 +337,13 @@ impl WindowAggregate {
             return Ok(Progress::Waiting);
         }
         let step_rows = step_rows_of(cx.shard, &batch.rows, self.aggregates.loaded_bytes());
-        let (first, end) = (*added, added.saturating_add(step_rows).min(batch.num_rows()));
+        let first = *added;
+        let end = added.saturating_add(step_rows).min(batch.num_rows());
         while *added < end {
             let at = ends.partition_point(|end| *end <= *added);
-            let (target, from, to) = (&targets[at], *added, ends[at].min(end));
+            let target = &targets[at];
+            let from = *added;
+            let to = ends[at].min(end);
             let keys = some(keys, if *has_one_key { 0..1 } else { from..to });
             let part = (to - from < batch.num_rows())
                 .then(|| DeltaBatch::new(batch.rows.slice(from, to - from), batch.weights.slice(from, to - from)));
@@ -404,7 +408,8 @@ impl Operator for WindowAggregate {
     fn restore(&mut self, saved: &[u64]) -> Result<()> {
         let (saved, starts_after_us) = STARTS_AFTER.split(saved);
         let (saved, whole_windows) = WHOLE_WINDOWS.split(saved);
-        (self.starts_after_us, self.keeps_whole_windows) = (starts_after_us, whole_windows.is_some());
+        self.starts_after_us = starts_after_us;
+        self.keeps_whole_windows = whole_windows.is_some();
         if self.keeps_whole_windows {
             self.layout = Layout::Windows;
         }
@@ -508,7 +513,8 @@ impl Routes {
     /// Sets the slice and windows of the following rows.
     fn seek_to(&mut self, slice: Window, windows: &[Window]) {
         self.current.clear();
-        let (now_us, lateness_us) = (self.now_us, self.lateness_us);
+        let now_us = self.now_us;
+        let lateness_us = self.lateness_us;
         let is_open = |w: &Window| w.end_us.saturating_add(lateness_us) > now_us && Some(w.start_us) > self.starts_after_us;
         let open: Vec<Window> = windows.iter().copied().filter(is_open).collect();
         self.is_late = open.len() < windows.len();

@@ -113,7 +113,8 @@ impl WindowCombiner {
     fn group(&mut self, rows: &RecordBatch) -> Result<bool> {
         let Some(time) = self.time else { return self.group_by_key(rows).map(|()| true) };
         let times = timestamps(rows, time)?;
-        let (mut cursor, values) = (WindowCursor::new(self.spec), times.values());
+        let mut cursor = WindowCursor::new(self.spec);
+        let values = times.values();
         if times.null_count() > 0 || cursor.seek(values[0]).is_err() {
             return Ok(false);
         }
@@ -133,9 +134,11 @@ impl WindowCombiner {
     /// The first and the last time of each group.
     fn bounds(&self, times: &TimestampMicrosecondArray) -> [ArrayRef; 2] {
         let count = self.groups.firsts.len();
-        let (mut firsts, mut lasts) = (vec![i64::MAX; count], vec![i64::MIN; count]);
+        let mut firsts = vec![i64::MAX; count];
+        let mut lasts = vec![i64::MIN; count];
         for (group, time) in self.groups.places.iter().map(|group| *group as usize).zip(times.values()) {
-            (firsts[group], lasts[group]) = (firsts[group].min(*time), lasts[group].max(*time));
+            firsts[group] = firsts[group].min(*time);
+            lasts[group] = lasts[group].max(*time);
         }
         [firsts, lasts]
             .map(|bound| Arc::new(TimestampMicrosecondArray::from(bound).with_data_type(times.data_type().clone())) as _)
@@ -173,7 +176,9 @@ impl Combiner for WindowCombiner {
         }
         columns.extend(self.aggregates.to_partial(count));
         let mut weights = vec![0; count];
-        self.groups.places.iter().for_each(|group| weights[*group as usize] += 1);
+        for group in &self.groups.places {
+            weights[*group as usize] += 1;
+        }
         let partial = RecordBatch::try_new(self.schema.clone(), columns).map_err(Diagnostic::internal)?;
         Ok(Some(DeltaBatch::new(partial, Weights::from_vec(weights))))
     }

@@ -209,7 +209,8 @@ impl WindowAggregate {
         for window in std::mem::take(&mut self.dirty) {
             let Some(pane) = self.panes.panes.get_mut(&(window.end_us, window.start_us)) else { continue };
             let touched = pane.touched.take();
-            let (table, is_last) = (pane.table, pane.keep_until_us <= now_us);
+            let table = pane.table;
+            let is_last = pane.keep_until_us <= now_us;
             self.firing.actions.push_back(Action::Changes { window, table, touched, at: 0, dead: Keys::default(), is_last });
         }
     }
@@ -413,7 +414,8 @@ impl WindowAggregate {
         if records.is_empty() {
             return next;
         }
-        let (mut parts, mut sums) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut sums = Vec::new();
         self.aggregates.gather(shard, from, records, &mut parts);
         let mut entries = Vec::with_capacity(records.len());
         shard.point(into, width).entries(&keys.as_batch(), &mut entries);
@@ -476,11 +478,13 @@ impl WindowAggregate {
             }
         }
         let has_rows = |i: usize| rows_of(&slots[i * width..]) > 0 && !failed[i];
-        let (mut indices, mut weights) = (Vec::with_capacity(new + count), Vec::new());
+        let mut indices = Vec::with_capacity(new + count);
+        let mut weights = Vec::new();
         if rows.are_changes {
             let same = same_rows(&evaluated, count)?;
             for i in 0..count {
-                let (had, has) = (has_rows(i), has_rows(count + i));
+                let had = has_rows(i);
+                let has = has_rows(count + i);
                 if had && has && same(i) {
                     continue;
                 }

@@ -103,7 +103,8 @@ fn first_instant(zone: Tz, clock_us: i64) -> Option<i64> {
                 }
             };
             // The change lies in (shown − before, clock − before]: the first instant with another offset.
-            let (mut low, mut high) = (shown.checked_sub(before)?, clock_us.checked_sub(before)?);
+            let mut low = shown.checked_sub(before)?;
+            let mut high = clock_us.checked_sub(before)?;
             while high - low > 1 {
                 let middle = low + (high - low) / 2;
                 if utc_offset_us(zone, middle)? == before { low = middle } else { high = middle }

@@ -57,7 +57,9 @@ impl WindowAggregate {
 
     /// How the windows of `old` become its own.
     pub(super) fn conversion(&self, old: &Self, edit: &InputEdit) -> Verdict<(Mapping, Option<Recode>, Fit)> {
-        let (map, before, now) = (edit.inputs.first().ok_or("its input is unknown")?, &old.plan, &self.plan);
+        let map = edit.inputs.first().ok_or("its input is unknown")?;
+        let before = &old.plan;
+        let now = &self.plan;
         let spec = |windows| if let WindowSource::Assign { spec, .. } = windows { Some(spec) } else { None };
         let has_same_time = old.is_processing_time() == self.is_processing_time() && old.window_type == self.window_type;
         require(has_same_time && spec(before.windows) == spec(now.windows), "it has other windows")?;
@@ -109,7 +111,8 @@ impl StoredState for WindowAggregate {
         let emitted = |panes: &Panes| {
             Vec::from_iter(panes.all().filter(|(.., pane)| shows_open || pane.fired).map(|(.., pane)| pane.table))
         };
-        let (before, now) = (emitted(&old.panes), emitted(&self.panes.read(to.shard).0));
+        let before = emitted(&old.panes);
+        let now = emitted(&self.panes.read(to.shard).0);
         let before = old.aggregates.overflowing(from.shard, &before, rekey.as_ref())?;
         require_same_overflows(before == self.aggregates.overflowing(to.shard, &now, None)?)
     }

@@ -125,7 +125,9 @@ impl Bench {
             let keys = self.plan.keys.len();
             for i in 0..b.num_rows() {
                 let key = if keys == 1 { known(&longs(0), i) } else { None };
-                let (start, end, time) = (times(keys).value(i), times(keys + 1).value(i), times(keys + 2).value(i));
+                let start = times(keys).value(i);
+                let end = times(keys + 1).value(i);
+                let time = times(keys + 2).value(i);
                 assert_eq!(time, end - 1000);
                 let least = if self.plan.append_only { known(&longs(keys + 5), i) } else { None };
                 let shown = (key, start, end, longs(keys + 3).value(i), longs(keys + 4).value(i), least);
@@ -136,12 +138,16 @@ impl Bench {
     }
 
     fn try_epoch(&mut self, batches: &[DeltaBatch], time_us: i64, watermark: i64, last: bool) -> Result<()> {
-        (self.net, self.late, self.calls) = (BTreeMap::new(), Vec::new(), 0);
-        let (before, mut accounts) = (self.mark, std::mem::take(&mut self.accounts));
+        self.net = BTreeMap::new();
+        self.late = Vec::new();
+        self.calls = 0;
+        let before = self.mark;
+        let mut accounts = std::mem::take(&mut self.accounts);
         let mut shard = std::mem::replace(&mut self.shard, Shard::new(ShardOptions { budget_bytes: 0 }));
         let epoch = before.epoch.next();
         let mark = EpochMark { epoch, time_us, watermark: Watermark(watermark), last };
-        let (watermark, time_us) = (before.watermark, before.time_us);
+        let watermark = before.watermark;
+        let time_us = before.time_us;
         let rows = &mut accounts;
         let mut cx = OpCx { shard: &mut shard, core: CoreId(0), epoch, watermark, time_us, may_wait: true, rows };
         let mut out = Output::default();
@@ -158,7 +164,9 @@ impl Bench {
                 break;
             }
         }
-        (self.mark, self.accounts, self.shard) = (mark, accounts, shard);
+        self.mark = mark;
+        self.accounts = accounts;
+        self.shard = shard;
         Ok(())
     }
 
@@ -341,8 +349,9 @@ fn a_row_within_the_lateness_corrects_its_window() {
     let mut bench = Bench::new(plan(by_column(spec), true, true, WindowEmission::OnClose, 5000));
     bench.epoch(&[batch(&[(Some(5000), Some(1), 7, 1)], None)], 10_000, false);
     bench.epoch(&[batch(&[(Some(5001), Some(1), 3, 1), (Some(5001), Some(2), 3, 1)], None)], 15_000, false);
-    let (old, new, other) =
-        ((Some(1), 0, 10_000, 1, 7, Some(7)), (Some(1), 0, 10_000, 2, 10, Some(3)), (Some(2), 0, 10_000, 1, 3, Some(3)));
+    let old = (Some(1), 0, 10_000, 1, 7, Some(7));
+    let new = (Some(1), 0, 10_000, 2, 10, Some(3));
+    let other = (Some(2), 0, 10_000, 1, 3, Some(3));
     assert_eq!(bench.net, BTreeMap::from([(old, -1), (new, 1), (other, 1)]));
     bench.epoch(&[batch(&[(Some(5002), Some(1), 1, 1)], None)], 15_000, true);
     assert!(bench.net.is_empty());

@@ -235,7 +235,8 @@ impl WindowSpec {
         {
             return refuse(format!("offset {offset} is too long"), "use an offset shorter than the window");
         }
-        let (slide, size) = (if matches!(kind, WindowKind::Cumulate { .. }) { 1 } else { fine / slice }, whole / slice);
+        let slide = if matches!(kind, WindowKind::Cumulate { .. }) { 1 } else { fine / slice };
+        let size = whole / slice;
         Ok(Self { kind, offset, zone, grid, slide, size })
     }
 
@@ -246,13 +247,15 @@ impl WindowSpec {
 
     /// A hopping window in microseconds without offset.
     pub fn hop_us(slide_us: i64, size_us: i64) -> Result<Self> {
-        let (slide, size) = (Interval::micros(slide_us), Interval::micros(size_us));
+        let slide = Interval::micros(slide_us);
+        let size = Interval::micros(size_us);
         Self::new(WindowKind::Hop { slide, size }, Interval::ZERO, Tz::UTC)
     }
 
     /// A cumulating window in microseconds without offset.
     pub fn cumulate_us(step_us: i64, size_us: i64) -> Result<Self> {
-        let (step, size) = (Interval::micros(step_us), Interval::micros(size_us));
+        let step = Interval::micros(step_us);
+        let size = Interval::micros(size_us);
         Self::new(WindowKind::Cumulate { step, size }, Interval::ZERO, Tz::UTC)
     }
 
@@ -375,18 +378,22 @@ impl WindowCursor {
     }
 
     fn step(&mut self, ts_us: i64) -> Option<()> {
-        (self.from_us, self.to_us) = (0, 0);
+        self.from_us = 0;
+        self.to_us = 0;
         self.windows.clear();
-        let (grid, windows) = (&self.spec.grid, &mut self.windows);
+        let grid = &self.spec.grid;
+        let windows = &mut self.windows;
         let slice = grid.index(ts_us)?;
-        let (from_us, to_us) = (grid.boundary(slice)?, grid.boundary(slice.checked_add(1)?)?);
+        let from_us = grid.boundary(slice)?;
+        let to_us = grid.boundary(slice.checked_add(1)?)?;
         let mut all = Some(());
         self.spec.windows_of_slice(slice, |first, end| match (grid.boundary(first), grid.boundary(end)) {
             (Some(start_us), Some(end_us)) => windows.push(Window { start_us, end_us }),
             _ => all = None,
         })?;
         all?;
-        (self.from_us, self.to_us) = (from_us, to_us);
+        self.from_us = from_us;
+        self.to_us = to_us;
         Some(())
     }
 }
@@ -457,8 +464,11 @@ mod tests {
 
     /// By the definition: window k of a grid of starts, over all k that could matter, in 128 bits.
     fn naive(kind: (char, i64, i64), offset: i64, ts: i64) -> Vec<(i128, i128)> {
-        let (shape, fine, size) = (kind.0, i128::from(kind.1), i128::from(kind.2));
-        let (ts, offset) = (i128::from(ts), i128::from(offset));
+        let shape = kind.0;
+        let fine = i128::from(kind.1);
+        let size = i128::from(kind.2);
+        let ts = i128::from(ts);
+        let offset = i128::from(offset);
         let mut found = Vec::new();
         let every = if shape == 'c' { size } else { fine };
         let mut k = (ts - offset - size).div_euclid(every) - 1;
@@ -481,7 +491,8 @@ mod tests {
     }
 
     fn spec(kind: (char, i64, i64), offset: i64) -> WindowSpec {
-        let (fine, size) = (Interval::micros(kind.1), Interval::micros(kind.2));
+        let fine = Interval::micros(kind.1);
+        let size = Interval::micros(kind.2);
         let kind = match kind.0 {
             't' => WindowKind::Tumble { size },
             'h' => WindowKind::Hop { slide: fine, size },
@@ -562,7 +573,8 @@ mod tests {
             "TUMBLE(size => INTERVAL '3' MONTH, offset => INTERVAL '1 month 2 days 6 hours', zone => Europe/Berlin)"
         );
         // a hop of 2 months by 1
-        let (slide, size) = (Interval::months(1), Interval::months(2));
+        let slide = Interval::months(1);
+        let size = Interval::months(2);
         let hop = WindowSpec::new(WindowKind::Hop { slide, size }, Interval::ZERO, Tz::UTC).unwrap();
         let starts: Vec<_> = hop.assign(at("2024-03-15T00:00:00Z")).unwrap().iter().map(|w| w.start_us).collect();
         assert_eq!(starts, [at("2024-02-01T00:00:00Z"), at("2024-03-01T00:00:00Z")]);

@@ -103,10 +103,20 @@ impl Moments {
         match self.of {
             // Normalize -0.0 to 0.0.
             Numeric::Float => {
-                values.as_primitive::<Float64Type>().iter().flatten().for_each(|v| self.add((v + 0.0).to_bits().into(), weight));
+                for v in values.as_primitive::<Float64Type>().iter().flatten() {
+                    self.add((v + 0.0).to_bits().into(), weight);
+                }
             }
-            Numeric::Whole => values.as_primitive::<Int64Type>().iter().flatten().for_each(|v| self.add(v.into(), weight)),
-            Numeric::Decimal(_) => values.as_primitive::<Decimal128Type>().iter().flatten().for_each(|v| self.add(v, weight)),
+            Numeric::Whole => {
+                for v in values.as_primitive::<Int64Type>().iter().flatten() {
+                    self.add(v.into(), weight);
+                }
+            }
+            Numeric::Decimal(_) => {
+                for v in values.as_primitive::<Decimal128Type>().iter().flatten() {
+                    self.add(v, weight);
+                }
+            }
         }
     }
 }
@@ -131,7 +141,9 @@ impl Accumulator for Moments {
         let mut bytes = Vec::new();
         match &self.distinct {
             Some(distinct) => {
-                distinct.iter().filter(|(_, times)| **times > 0).for_each(|(value, _)| bytes.extend(value.to_le_bytes()))
+                for (value, _) in distinct.iter().filter(|(_, times)| **times > 0) {
+                    bytes.extend(value.to_le_bytes());
+                }
             }
             None => self.sums.encode(&mut bytes),
         }
@@ -143,7 +155,9 @@ impl Accumulator for Moments {
         for state in states.iter().flatten() {
             if self.distinct.is_some() {
                 let (values, _) = state.as_chunks::<16>();
-                values.iter().for_each(|value| self.add(i128::from_le_bytes(*value), 1));
+                for value in values {
+                    self.add(i128::from_le_bytes(*value), 1);
+                }
             } else {
                 self.sums.merge(&Exact::decode(state));
             }
@@ -153,8 +167,8 @@ impl Accumulator for Moments {
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
         use AggregateFunction as F;
-        let (sample, root) =
-            (matches!(self.function, F::VarSamp | F::StddevSamp), matches!(self.function, F::StddevPop | F::StddevSamp));
+        let sample = matches!(self.function, F::VarSamp | F::StddevSamp);
+        let root = matches!(self.function, F::StddevPop | F::StddevSamp);
         Ok(ScalarValue::Float64(self.sums.variance(self.of, sample, root)))
     }
 

@@ -228,13 +228,17 @@ impl Total {
 impl Accumulator for Total {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         let values = self.values(&values[0])?;
-        values.as_primitive::<Decimal256Type>().iter().flatten().for_each(|value| self.add(value));
+        for value in values.as_primitive::<Decimal256Type>().iter().flatten() {
+            self.add(value);
+        }
         Ok(())
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         let values = self.values(&values[0])?;
-        values.as_primitive::<Decimal256Type>().iter().flatten().for_each(|value| self.retract(value));
+        for value in values.as_primitive::<Decimal256Type>().iter().flatten() {
+            self.retract(value);
+        }
         Ok(())
     }
 
@@ -260,7 +264,9 @@ impl Accumulator for Total {
         for (row, state) in states[0].as_list::<i32>().iter().enumerate() {
             let Some(state) = state else { continue };
             let before = self.count;
-            state.as_primitive::<Decimal256Type>().iter().flatten().for_each(|value| self.add(value));
+            for value in state.as_primitive::<Decimal256Type>().iter().flatten() {
+                self.add(value);
+            }
             if self.distinct.is_none() && !state.is_empty() {
                 self.count = before + counts.value(row).unsigned_abs();
             }

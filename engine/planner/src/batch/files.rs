@@ -163,7 +163,9 @@ impl BatchSession {
         let internal = |error| Diagnostic::new(Code::Internal, format!("cannot prepare the query: {error}"));
         let state = session_state(Some(self.environment.clone()), self.settings.zone, self.version).map_err(internal)?;
         let context = SessionContext::new_with_state(state);
-        self.functions.declared().for_each(|function| context.register_udf(function.as_ref().clone()));
+        for function in self.functions.declared() {
+            context.register_udf(function.as_ref().clone());
+        }
         for (name, table) in read.tables {
             context.register_table(datafusion::common::TableReference::bare(name), table).map_err(internal)?;
         }
@@ -321,7 +323,9 @@ impl Read<'_> {
         let def = self.session.catalog.tables().find(|table| table.name == name);
         let def = def.ok_or_else(|| Diagnostic::new(Code::UnknownTable, format!("cannot read `{name}`")))?;
         let hinted = hint.map(|hint| TableDef { options: def.options.clone().overridden_by(hint), ..def.clone() });
-        hinted.iter().try_for_each(check_options)?;
+        if let Some(table) = &hinted {
+            check_options(table)?;
+        }
         let def = hinted.as_ref().unwrap_or(def);
         let table = Table::new(def, &self.session.settings.on_error, self.session.options.cores, self.reading)?;
         let key = self.add(name, table);

@@ -79,7 +79,8 @@ impl ScalarUDFImpl for Function {
             Kind::Mode => pick(&values, None)?,
             Kind::Quantile => pick(&values, Some(parameter()?))?,
             Kind::Slice => {
-                let (first, last) = (call.args[1].to_array(call.number_rows)?, call.args[2].to_array(call.number_rows)?);
+                let first = call.args[1].to_array(call.number_rows)?;
+                let last = call.args[2].to_array(call.number_rows)?;
                 let rows =
                     values.as_string_view().iter().zip(first.as_primitive::<Int64Type>()).zip(last.as_primitive::<Int64Type>());
                 Arc::new(rows.map(|((text, first), last)| Some(characters(text?, first?, last?))).collect::<StringViewArray>())

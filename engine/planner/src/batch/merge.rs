@@ -70,12 +70,14 @@ impl OrderedRows {
             let reader = source.planned().open(CoreInit { core: CoreId(core as u16), cores: readers })?;
             let lane = Arc::new(Lane::default());
             lanes.push(lane.clone());
-            let (reading, ahead_bytes) = (reading.clone(), AHEAD_BYTES / readers);
+            let reading = reading.clone();
+            let ahead_bytes = AHEAD_BYTES / readers;
             let work = move || {
                 let end = catch_unwind(AssertUnwindSafe(|| read(reader, &lane, ahead_bytes, &reading)))
                     .unwrap_or_else(|panic: Box<dyn Any + Send>| Err(panicked(&*panic)));
                 let mut share = lane.lock();
-                (share.end, share.has_begun) = (Some(end), true);
+                share.end = Some(end);
+                share.has_begun = true;
                 lane.change.notify_all();
             };
             std::thread::Builder::new()
@@ -192,10 +194,12 @@ impl Drop for OrderedRows {
 }
 
 fn read(mut reader: Box<dyn SourceReader>, lane: &Lane, ahead_bytes: usize, reading: &Reading) -> Result<()> {
-    let (mut events, mut bytes_read) = (Vec::new(), 0);
+    let mut events = Vec::new();
+    let mut bytes_read = 0;
     loop {
         let poll = reader.poll(POLL_ROWS, &mut events)?;
-        let (mut rows, mut bytes) = (0, 0);
+        let mut rows = 0;
+        let mut bytes = 0;
         for event in &events {
             if let SourceEvent::Rows(batch) = event {
                 rows += batch.rows.num_rows() as u64;

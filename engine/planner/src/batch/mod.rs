@@ -278,7 +278,9 @@ impl BatchSession {
                 self.settings = Settings::from_config(&self.options.config).map_err(|mut errors| errors.remove(0))?;
                 self.s3_settings = s3::configured(&self.options.config);
                 self.version = version::configured(&self.options.config).unwrap_or(PlanVersion::NEWEST);
-                remaining.iter().try_for_each(|set| self.set(set))?;
+                for set in &remaining {
+                    self.set(set)?;
+                }
                 Reply::Done
             }
             StatementKind::Drop(drop) => {

@@ -63,7 +63,9 @@ impl Reading {
 
     pub(crate) fn leave_out(&self, rejected: &[Rejected]) {
         let mut left_out = self.left_out.lock().unwrap_or_else(PoisonError::into_inner);
-        rejected.iter().for_each(|bad| *left_out.entry(bad.code).or_default() += 1);
+        for bad in rejected {
+            *left_out.entry(bad.code).or_default() += 1;
+        }
     }
 
     pub(crate) fn suggest_full_scan(&self, item: &str) {

@@ -56,7 +56,8 @@ impl Scopes<'_> {
             return None;
         }
         let path: Vec<&Ident> = name.0.iter().filter_map(ObjectNamePart::as_ident).collect();
-        let (input, first) = (self.input(select)?, *path.first()?);
+        let input = self.input(select)?;
+        let first = *path.first()?;
         let table = input.iter().filter_map(|(table, _)| table).find(|table| names::matches(first, table.table()));
         let mut fields: Vec<_> = input.iter().filter(|(of, _)| table.is_none() || *of == table).map(|(_, field)| field).collect();
         let mut spelled: Vec<Ident> = table.iter().map(|table| Ident::with_quote('"', table.table())).collect();

@@ -245,7 +245,10 @@ impl PartitionStream for Scan {
             self.reading.expect(bytes);
         }
         let rows = OrderedRows::start(&self.source, self.readers, &self.reading);
-        let (schema, skips, found, reading) = (self.schema.clone(), self.skips, self.found.clone(), self.reading.clone());
+        let schema = self.schema.clone();
+        let skips = self.skips;
+        let found = self.found.clone();
+        let reading = self.reading.clone();
         let checked = move |batch: Result<crate::connect::SourceBatch>| -> Result<RecordBatch, DataFusionError> {
             let batch = batch.map_err(external)?;
             if let Some(bad) = batch.rejected.first().filter(|_| !skips) {

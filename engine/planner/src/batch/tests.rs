@@ -92,7 +92,9 @@ fn rows_stand_in_the_order_of_their_files() {
 fn a_type_that_changes_behind_the_start_is_found_by_a_second_look() {
     // More rows than schema inference samples.
     let mut text = String::from("id,x\n");
-    (0..300_000).for_each(|row| writeln!(text, "{row},1").unwrap());
+    for row in 0..300_000 {
+        writeln!(text, "{row},1").unwrap();
+    }
     assert!(text.len() > 2 << 20);
     text.push_str("a7,1\n");
     let dir = folder(&[("a.csv", &text)]);
@@ -292,7 +294,9 @@ fn a_sort_that_has_no_room_goes_on_on_disk_and_a_join_is_refused() {
     let options = BatchOptions { cores: 1, memory_bytes: 24 << 20, home: None, stdin: None, config: BTreeMap::new() };
     let mut session = BatchSession::new(options).unwrap();
     let mut text = String::from("id,text\n");
-    (0..400_000i64).for_each(|row| writeln!(text, "{},{}", (row * 7919) % 400_000, "x".repeat(60)).unwrap());
+    for row in 0..400_000i64 {
+        writeln!(text, "{},{}", (row * 7919) % 400_000, "x".repeat(60)).unwrap();
+    }
     let dir = folder(&[("a.csv", &text)]);
     let at = |sql: &str| sql.replace('@', dir.path().to_str().unwrap());
     let sorted = ask_in(&mut session, &at("SELECT id, text FROM '@/a.csv' ORDER BY text, id")).unwrap();

@@ -54,7 +54,9 @@ impl ViewQuery {
         rewrite_functions(&context, zone, &mut query.query)
             .and_then(|()| logical(&runtime, &context, zone, query.query.clone()))
             .map_err(|error| to_diagnostic(&error, sql))?;
-        query.views.values().for_each(|view| view.set_keeps_final_rows(true));
+        for view in query.views.values() {
+            view.set_keeps_final_rows(true);
+        }
         Ok(query)
     }
 

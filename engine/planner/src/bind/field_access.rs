@@ -52,7 +52,8 @@ impl ExprPlanner for FieldAccess {
         _qualifier: Option<&TableReference>,
         nested_names: &[String],
     ) -> Result<PlannerResult<Vec<Expr>>> {
-        let (mut of, mut kind) = (field.name(), field.data_type());
+        let mut of = field.name();
+        let mut kind = field.data_type();
         for name in nested_names {
             if let Some(wrong) = Wrong::find(of, kind, name) {
                 // An error here would be treated as "not handled", so defer it until the expression is typed.
@@ -60,7 +61,8 @@ impl ExprPlanner for FieldAccess {
             }
             let DataType::Struct(fields) = kind else { break };
             let Some(inner) = fields.iter().find(|field| field.name() == name) else { break };
-            (of, kind) = (inner.name(), inner.data_type());
+            of = inner.name();
+            kind = inner.data_type();
         }
         Ok(PlannerResult::Original(Vec::new()))
     }

@@ -143,7 +143,8 @@ fn as_unnest(factor: &TableFactor) -> Option<TableFactor> {
         TableFactor::TableFunction { expr, alias } => (expr.clone(), alias, false),
         TableFactor::Table { name, alias, args: Some(TableFunctionArgs { args, .. }), with_ordinality, .. }
         | TableFactor::Function { name, alias, args, with_ordinality, .. } => {
-            let (name, plain): (_, Vec<&Expr>) = (lower_case(name), plain_arguments(args).collect());
+            let name = lower_case(name);
+            let plain: Vec<&Expr> = plain_arguments(args).collect();
             let call = match (name.as_str(), &plain[..]) {
                 _ if plain.len() < args.len() => return None,
                 (SERIES, _) if !with_ordinality => return None,
@@ -162,7 +163,8 @@ fn as_unnest(factor: &TableFactor) -> Option<TableFactor> {
     if with_ordinality && alias.columns.len() == 1 {
         alias.columns.push(TableAliasColumnDef::from_name("ordinality"));
     }
-    let (alias, array_exprs) = (Some(alias), vec![call]);
+    let alias = Some(alias);
+    let array_exprs = vec![call];
     Some(TableFactor::UNNEST { alias, array_exprs, with_offset: false, with_offset_alias: None, with_ordinality })
 }
 

@@ -142,7 +142,9 @@ fn canonical(value: f64) -> f64 {
 
 impl Pairs {
     fn add(&mut self, columns: &[ArrayRef], weight: i64) {
-        pairs(columns).for_each(|(y, x)| self.sums.add(y, x, weight));
+        for (y, x) in pairs(columns) {
+            self.sums.add(y, x, weight);
+        }
     }
 }
 
@@ -166,7 +168,9 @@ impl Accumulator for Pairs {
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        (0..states[0].len()).for_each(|row| self.sums.merge([0, 1, 2].map(|at| states[at].as_binary::<i32>().value(row))));
+        for row in 0..states[0].len() {
+            self.sums.merge([0, 1, 2].map(|at| states[at].as_binary::<i32>().value(row)));
+        }
         Ok(())
     }
 
@@ -197,7 +201,9 @@ impl DistinctPairs {
 impl Accumulator for DistinctPairs {
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let mut sums = Comoments::default();
-        self.counts.keys().for_each(|[y, x]| sums.add(f64::from_le_bytes(*y), f64::from_le_bytes(*x), 1));
+        for [y, x] in self.counts.keys() {
+            sums.add(f64::from_le_bytes(*y), f64::from_le_bytes(*x), 1);
+        }
         Ok(ScalarValue::Float64(sums.evaluate(self.function)))
     }
 

@@ -226,7 +226,9 @@ struct Known {
 impl Known {
     fn of(fields: Vec<FieldRef>) -> Self {
         let mut known = Self { fields: Vec::with_capacity(fields.len()), places: HashMap::new() };
-        fields.into_iter().for_each(|field| known.add(field));
+        for field in fields {
+            known.add(field);
+        }
         known
     }
 

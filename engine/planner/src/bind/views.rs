@@ -52,7 +52,8 @@ impl View {
     /// A view of `plan`, which is `analyzed` for `zone`; `schema` has its columns.
     pub(crate) fn new(name: String, plan: LogicalPlan, analyzed: LogicalPlan, zone: Zone, schema: SchemaRef, span: Span) -> Self {
         let long_columns = long_numbers::of_view(&analyzed);
-        let (expanded, is_proven) = (Mutex::default(), AtomicBool::new(false));
+        let expanded = Mutex::default();
+        let is_proven = AtomicBool::new(false);
         Self { name, plan, analyzed, zone, schema, span, expanded, is_proven, long_columns }
     }
 

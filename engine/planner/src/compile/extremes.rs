@@ -150,7 +150,9 @@ fn no_function_panics_or_takes_all_memory_whatever_its_arguments() {
     let extremes = extremes();
     let mut seen = HashSet::new();
     let mut failures: Vec<String> = Vec::new();
-    let (mut calls, mut values, mut bad) = (0_usize, 0, 0);
+    let mut calls = 0_usize;
+    let mut values = 0;
+    let mut bad = 0;
     // These are replaced by epoch time when a plan is bound.
     let is_bound = |function: &Arc<ScalarUDF>| {
         matches!(function.name(), "current_date" | "current_time" | "current_watermark" | "localtimestamp" | "now" | "proctime")

@@ -68,7 +68,9 @@ impl ScaledColumn {
     }
 
     fn scaled<T: ArrowPrimitiveType<Native: Into<i128>>>(&self, column: &PrimitiveArray<T>) -> Option<Decimal128Array> {
-        let (factor, bound, mut fits) = (i128::from(self.factor), i128::from(self.bound), true);
+        let factor = i128::from(self.factor);
+        let bound = i128::from(self.bound);
+        let mut fits = true;
         let products = column.values().iter().map(|value| {
             let value: i128 = (*value).into();
             fits &= (-bound..=bound).contains(&value);

@@ -29,7 +29,8 @@ impl TrueIfError {
 
     /// Appends the values for a batch for which the condition fails.
     fn bisect(&self, batch: &RecordBatch, values: &mut BooleanBuilder) {
-        let (rows, half) = (batch.num_rows(), batch.num_rows() / 2);
+        let rows = batch.num_rows();
+        let half = batch.num_rows() / 2;
         if rows <= 1 {
             return values.append_n(rows, true);
         }

@@ -84,7 +84,8 @@ impl CopiedDatabase {
     /// `names` are the options that name a table.
     pub(super) fn placeholder(names: &[&str]) -> Self {
         const NAME: &str = "each_table";
-        let (columns, key) = (vec![("key".to_owned(), "BIGINT".to_owned())], vec!["key".to_owned()]);
+        let columns = vec![("key".to_owned(), "BIGINT".to_owned())];
+        let key = vec!["key".to_owned()];
         let options = names.iter().map(|key| ((*key).to_owned(), NAME.to_owned())).collect();
         let table = CopiedTable { columns, key, options, ..CopiedTable::default() };
         Self { tables: [(NAME.to_owned(), table)].into(), warnings: Vec::new() }
@@ -115,7 +116,9 @@ impl DatabaseCopy {
         out: &mut Consequences,
     ) -> Result<CopiedDatabase> {
         let old = |name: &str| before.and_then(|before| before.tables.get(name));
-        let (mut now, mut existing, mut refused) = (CopiedDatabase::default(), BTreeSet::new(), Vec::new());
+        let mut now = CopiedDatabase::default();
+        let mut existing = BTreeSet::new();
+        let mut refused = Vec::new();
         // A job's names are case-insensitive.
         let in_use = before.iter().flat_map(|before| &before.tables).filter(|(_, table)| table.stage != Stage::Gone);
         let mut spellings = BTreeMap::from_iter(in_use.map(|(name, _)| (name.to_lowercase(), name.clone())));
@@ -203,7 +206,8 @@ impl DatabaseCopy {
     }
 
     fn check(&self, now: &CopiedDatabase, refused: &[String]) -> Result<()> {
-        let (source, more) = (&self.source, refused.len().saturating_sub(NAMED_MAX));
+        let source = &self.source;
+        let more = refused.len().saturating_sub(NAMED_MAX);
         let (message, hint) = if !refused.is_empty() {
             let more = if more > 0 { format!("; and {more} more") } else { String::new() };
             let named = refused[..refused.len().min(NAMED_MAX)].join("; ");
@@ -222,7 +226,8 @@ impl DatabaseCopy {
     }
 
     pub(super) fn copied(&self, table: ListedTable) -> CopiedTable {
-        let (name, ListedTable { description, options, .. }) = (table.full_name(), table);
+        let name = table.full_name();
+        let ListedTable { description, options, .. } = table;
         let columns = description.schema.fields().iter().map(|field| {
             let digits = time_digits(field).map(|digits| format!("({digits})")).unwrap_or_default();
             (field.name().clone(), self.declared_type(&name, field.name(), data_type_name(field.data_type()) + &digits))
@@ -303,7 +308,8 @@ pub(super) fn name_in_target(table: &ListedTable) -> String {
 
 /// Why a table can't be copied.
 pub(super) fn obstacle(table: &ListedTable) -> Option<&str> {
-    let (description, columns) = (&table.description, table.description.schema.fields());
+    let description = &table.description;
+    let columns = table.description.schema.fields();
     if description.primary_key.is_empty() {
         Some("it has no primary key")
     } else if let Some(note) = description.notes.first() {

@@ -180,7 +180,8 @@ fn extent(expr: &Expr, text: &str) -> Option<Span> {
 
 /// How many parentheses of `text` are not closed in it.
 fn open_at_end(text: &str) -> usize {
-    let (mut open, mut quote) = (0usize, None);
+    let mut open = 0usize;
+    let mut quote = None;
     for ch in text.chars() {
         match (quote, ch) {
             (Some(begun), _) if begun == ch => quote = None,

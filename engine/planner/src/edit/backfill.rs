@@ -69,7 +69,8 @@ impl Comparison<'_> {
     /// Has the new sink node retract the current rows of an old one of its table. The error says why it can't.
     pub(super) fn retract(&mut self, sink: &Entry, old: &Entry) -> Result<(), String> {
         let paths = self.old_paths(old.node).ok_or("the old plan has no state that lists the rows that it has written")?;
-        let (before, after) = (&self.old.node(old.node).schema, &self.new.node(sink.node).schema);
+        let before = &self.old.node(old.node).schema;
+        let after = &self.new.node(sink.node).schema;
         let declared = self.new.job.tables.iter().find(|table| Some(&table.name) == sink.descriptor.table.as_ref());
         // A sink that takes its columns from its query gives their nullability to such a format.
         let options =
@@ -109,10 +110,12 @@ impl Comparison<'_> {
 
     /// Each way from a node with a snapshot to the old sink node `sink`, without the sink and the steps that change no row.
     fn old_paths(&self, sink: usize) -> Option<Vec<Vec<usize>>> {
-        let (mut paths, mut open) = (Vec::new(), vec![(&self.old.node(sink).inputs[0], Vec::new())]);
+        let mut paths = Vec::new();
+        let mut open = vec![(&self.old.node(sink).inputs[0], Vec::new())];
         for _ in 0..PATH_STEPS_MAX {
             let Some((edge, mut path)) = open.pop() else { return Some(paths) };
-            let (at, node) = (edge.from.0 as usize, self.old.node(edge.from.0 as usize));
+            let at = edge.from.0 as usize;
+            let node = self.old.node(edge.from.0 as usize);
             match &node.op {
                 _ if edge.port != PORT_MAIN => return None,
                 StreamOp::Chain { chain, .. } if is_repeatable(chain) => path.insert(0, at),
@@ -131,13 +134,15 @@ impl Comparison<'_> {
 
     /// How the rows of a new sink node are spread over the cores. A retraction must meet the row that replaces it.
     fn route(&self, sink: &Entry) -> Option<Route> {
-        let (route, input) = (&self.new.node(sink.node).inputs[0].route, &sink.descriptor.inputs[0]);
+        let route = &self.new.node(sink.node).inputs[0].route;
+        let input = &sink.descriptor.inputs[0];
         if *route != Route::Local {
             return Some(route.clone());
         }
         let of_origin = || {
             let origin = &self.new.entry(*input.origins.first().filter(|_| input.origins.len() == 1)?).descriptor;
-            let (key, rows) = (origin.keys.first()?, origin.inputs.first()?);
+            let key = origin.keys.first()?;
+            let rows = origin.inputs.first()?;
             let column = |at: &usize| {
                 let is_key =
                     |own: &Column| own.term == rows.columns[*at].term && own.data_type() == rows.columns[*at].data_type();

@@ -63,8 +63,10 @@ pub(super) fn of_operators(plan: &JobPlan, old: &Outline<'_>, shape: Inherited) 
         Partner::Ambiguous => None,
     };
 
-    let (planned, stored) = (split_distincts(&plan.stream), split_distincts(&old.job.stream));
-    let (nodes, old_nodes) = (groupings(&plan.stream), groupings(&old.job.stream));
+    let planned = split_distincts(&plan.stream);
+    let stored = split_distincts(&old.job.stream);
+    let nodes = groupings(&plan.stream);
+    let old_nodes = groupings(&old.job.stream);
     let stored_choice = |grouping: usize| {
         let from = partner(nodes[grouping])?;
         stored.get(&old_nodes.iter().position(|node| *node == from)?).copied()
@@ -73,7 +75,8 @@ pub(super) fn of_operators(plan: &JobPlan, old: &Outline<'_>, shape: Inherited) 
         planned.iter().map(|(at, splits)| (*at, stored_choice(*at).unwrap_or(*splits))).collect();
 
     let key_order = |(at, node): (usize, usize)| {
-        let (own, mut order) = (new.entry(node).descriptor.key_terms(), Vec::new());
+        let own = new.entry(node).descriptor.key_terms();
+        let mut order = Vec::new();
         for stored in old.entry(partner(node)?).descriptor.key_terms() {
             order.push((0..own.len()).find(|key| own[*key] == stored && !order.contains(key))?);
         }

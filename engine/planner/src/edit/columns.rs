@@ -55,7 +55,8 @@ pub(super) fn add_edited(map: &mut ColumnMap, was: (&Outline<'_>, &Entry), is: (
         }
         let candidates = (0..before.columns.len()).filter(|from| fits(&before.columns[*from], &after.columns[at]));
         if let [from] = candidates.filter(continues).collect::<Vec<_>>()[..] {
-            (map.sources[at], is_edited) = (Some(from), true);
+            map.sources[at] = Some(from);
+            is_edited = true;
         }
     }
     is_edited

@@ -221,7 +221,8 @@ impl Comparison<'_> {
         while let Some((new, old)) = open.pop() {
             for (after, before) in self.new.node(new).inputs.iter().zip(&self.old.node(old).inputs) {
                 let (new, old) = (after.from.0 as usize, before.from.0 as usize);
-                let (op, old_op) = (&self.new.node(new).op, &self.old.node(old).op);
+                let op = &self.new.node(new).op;
+                let old_op = &self.old.node(old).op;
                 let is_plain = matches!(
                     op,
                     StreamOp::Chain { .. }
@@ -253,7 +254,9 @@ impl Comparison<'_> {
         }
         for at in (0..plan.nodes.len()).rev().filter(|at| is_step(*at)) {
             if is_backfilled[at] {
-                inputs(at).for_each(|from| is_backfilled[from] = true);
+                for from in inputs(at) {
+                    is_backfilled[from] = true;
+                }
             }
         }
         let mut is_rebuilt = Vec::with_capacity(plan.nodes.len());
@@ -299,7 +302,8 @@ impl Comparison<'_> {
         let derivable = if left.is_empty() { BTreeSet::new() } else { self.derivable() };
         let is_replaced = |old: &Entry| self.new.entries().any(|new| self.decisions[&new.node].replays && new.shares_output(old));
         let is_ended = |old: &Entry| !old.outputs.is_empty() && old.outputs.iter().all(|table| self.stored.ended.contains(table));
-        let (mut verdicts, mut removes_sinks) = (Vec::new(), false);
+        let mut verdicts = Vec::new();
+        let mut removes_sinks = false;
         for old in left {
             let has_table =
                 |new: &Entry| new.descriptor.class == old.descriptor.class && new.descriptor.table == old.descriptor.table;
@@ -326,7 +330,9 @@ impl Comparison<'_> {
 
     fn finish(mut self, partners: &BTreeMap<usize, Partner>, may_have_skipped: bool, former_targets: Vec<String>) -> Outcome {
         let mut fresh = Ids::besides(self.old.entries().chain(self.new.entries()).map(|entry| &entry.id));
-        let (mut verdicts, mut ids, mut incomplete) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+        let mut verdicts = Vec::new();
+        let mut ids = BTreeMap::new();
+        let mut incomplete = BTreeMap::new();
         for entry in self.new.entries().filter(|entry| !entry.is_repeated) {
             let decision = &self.decisions[&entry.node];
             let is_copy = matches!(partners.get(&entry.node), Some(Partner::Shared(_)));

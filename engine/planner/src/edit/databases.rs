@@ -51,7 +51,8 @@ impl TableCheck {
             Ok(tables.iter().map(|(_, columns)| if columns.is_empty() { TableChange::Unknown } else { history }).collect())
         };
         for copy in &self.copies {
-            let (Some(before), mut found) = (self.databases.get(&copy.key()), Consequences::default()) else { continue };
+            let Some(before) = self.databases.get(&copy.key()) else { continue };
+            let mut found = Consequences::default();
             let change = match copy.follow(Some(before), list(copy, &self.secrets)?, &|_| false, &ask, &mut found) {
                 Ok(now) => found.changes.into_iter().chain(now.warnings).find(|text| !before.warnings.contains(text)),
                 Err(error) => Some(error.message),
@@ -75,7 +76,8 @@ impl JobPlan {
     /// [`Planner::plan_restore`], [`Planner::current_tables`] or a record.
     #[must_use]
     pub fn table_check(&self) -> Option<TableCheck> {
-        let (Planner { databases, secrets, .. }, copies) = (self.planner(), self.copies());
+        let Planner { databases, secrets, .. } = self.planner();
+        let copies = self.copies();
         (!copies.is_empty()).then(|| TableCheck { copies, databases: databases.clone(), secrets: secrets.clone() })
     }
 }
@@ -104,8 +106,10 @@ pub(super) fn follow_tables(
     options: &RestoreOptions,
 ) -> Result<(CopiedDatabases, Consequences)> {
     let record = checkpoint.and_then(StoredCheckpoint::record).map(JobRecord::decode).transpose()?;
-    let (record, secrets) = (record.as_ref(), &job.planner().secrets);
-    let (mut stored, mut found) = (record.map(|record| record.databases.clone()).unwrap_or_default(), Consequences::default());
+    let record = record.as_ref();
+    let secrets = &job.planner().secrets;
+    let mut stored = record.map(|record| record.databases.clone()).unwrap_or_default();
+    let mut found = Consequences::default();
     if !options.lists_tables {
         return Ok((stored, found));
     }
@@ -116,7 +120,9 @@ pub(super) fn follow_tables(
     let mut databases = CopiedDatabases::new();
     for copy in &job.copies() {
         let mut before = stored.remove(&copy.key());
-        before.iter_mut().for_each(|before| before.forget_dropped(copy, |sink| unpublished.contains(sink)));
+        if let Some(before) = &mut before {
+            before.forget_dropped(copy, |sink| unpublished.contains(sink));
+        }
         let ask = |tables: Vec<(&str, Vec<&str>)>| {
             history(copy, checkpoint, tables).map_err(|error| secrets.redact_diagnostic(error.at(copy.span)))
         };
@@ -143,7 +149,8 @@ fn history(
     let options = &copy.source_options;
     let connector = options.connectors().require(options.required("connector")?)?;
     let Some((history, checkpoint)) = connector.history().zip(checkpoint) else { return Ok(Vec::new()) };
-    let (positions, unread) = (checkpoint.first_positions()?, Position::new());
+    let positions = checkpoint.first_positions()?;
+    let unread = Position::new();
     let read = |(name, columns)| ReadTable { name, columns, position: positions.get(&copy.source.of(name)).unwrap_or(&unread) };
     history(options, &Vec::from_iter(tables.into_iter().map(read)))
 }

@@ -228,7 +228,8 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
             it.passes(Class::Buffer);
         }
         StreamOp::TemporalFilter(TemporalFilterPlan { input: _, column, present, expires, passes_equal }) => {
-            let (present, change) = (Scope::new(&clock_columns()).term(present), if *expires { "leaves" } else { "enters" });
+            let present = Scope::new(&clock_columns()).term(present);
+            let change = if *expires { "leaves" } else { "enters" };
             it.keys[0] = vec![*column];
             it.parameters.push(("condition", format!("{change} {} {present}", if *passes_equal { "at" } else { "after" })));
             it.passes(Class::Rows);
@@ -407,7 +408,8 @@ impl Descriptor {
 
     /// It emits the columns of its input.
     fn passes(&mut self, class: Class) {
-        (self.class, self.outputs) = (class, passed(&self.inputs[0].columns));
+        self.class = class;
+        self.outputs = passed(&self.inputs[0].columns);
     }
 
     fn add_output(&mut self, text: &str) {
@@ -458,11 +460,14 @@ impl Descriptor {
     fn values(&mut self, rows: &RecordBatch) {
         self.class = Class::Values;
         self.parameters.push(("rows", values_text(rows)));
-        (1..=rows.num_columns()).for_each(|number| self.add_output(&format!("column{number}")));
+        for number in 1..=rows.num_columns() {
+            self.add_output(&format!("column{number}"));
+        }
     }
 
     fn sink(&mut self, job: &JobPlan, at: usize, op: &SinkOp) {
-        let (node, SinkOp { connector, spec: SinkSpec { sink: _, mode, key } }) = (&job.stream.nodes[at], op);
+        let node = &job.stream.nodes[at];
+        let SinkOp { connector, spec: SinkSpec { sink: _, mode, key } } = op;
         let table = sink_table(node, at);
         self.class = Class::Sink;
         // Where the rows of a bare query go depends on the command.
@@ -486,17 +491,22 @@ impl Descriptor {
     fn grouping(&mut self, keys: &[usize], has_windows: bool, calls: &[AggregateCall]) {
         // The first phases of a grouping all read the same rows.
         self.inputs.truncate(1);
-        (self.class, self.keys) = (Class::Aggregate, vec![keys.to_vec()]);
+        self.class = Class::Aggregate;
+        self.keys = vec![keys.to_vec()];
         self.outputs = keys.iter().map(|at| (self.inputs[0].columns[*at].clone(), false)).collect();
         if has_windows {
             self.window_bounds();
         }
         let width = self.inputs[0].columns.len();
-        calls.iter().for_each(|call| self.add_call(aggregate_call(call, width)));
+        for call in calls {
+            self.add_call(aggregate_call(call, width));
+        }
     }
 
     fn window_bounds(&mut self) {
-        ["window_start", "window_end", "window_time"].into_iter().for_each(|bound| self.add_output(bound));
+        for bound in ["window_start", "window_end", "window_time"] {
+            self.add_output(bound);
+        }
         self.depends_on_time = true;
     }
 
@@ -595,7 +605,8 @@ impl Descriptor {
         self.outputs = columns.iter().map(|one| (column(one), true)).collect();
         // The order of FROM means nothing.
         inputs.sort_by(|a, b| a.base.cmp(&b.base));
-        (self.keys, self.inputs) = (vec![Vec::new(); inputs.len()], inputs);
+        self.keys = vec![Vec::new(); inputs.len()];
+        self.inputs = inputs;
     }
 
     fn join(&mut self, plan: &JoinPlan) {
@@ -643,7 +654,8 @@ impl Descriptor {
     /// Describes the inputs of a join by time, and returns the own columns of each.
     fn timed_sides(&mut self, inputs: &[JoinInput; 2], condition: Option<&Condition>) -> [Vec<Column>; 2] {
         let own = [0, 1].map(|side| {
-            let (JoinInput { schema: _, width, keys, nulls_match, time }, columns) = (&inputs[side], &self.inputs[side].columns);
+            let JoinInput { schema: _, width, keys, nulls_match, time } = &inputs[side];
+            let columns = &self.inputs[side].columns;
             let time = time.map_or("none", |at| &*columns[at].term);
             self.parameters.push((TIME, format!("{time}{}", flag(*nulls_match, ", null equals null"))));
             self.settings.push(("stored values", width.to_string()));
@@ -710,7 +722,8 @@ impl Descriptor {
     fn lookup_join(&mut self, job: &JobPlan, op: &LookupOp) -> Flow {
         let LookupOp { plan, deferral, table: table_op } = op;
         let LookupPlan { left, retractions, right, access: _, options: _, policy: _, condition, is_outer, output: _ } = plan;
-        let (TableRows { name: table, chains, input }, rows) = (right, self.inputs[0].clone());
+        let TableRows { name: table, chains, input } = right;
+        let rows = self.inputs[0].clone();
         let fields = table_op.source().map(|spec| spec.source.planned().schema().fields().clone()).unwrap_or_default();
         let table = if let StreamOp::Values(rows) = &**table_op { values_text(rows) } else { table.clone() };
         let found = chains.iter().fold(table_rows(job, &table, &fields), Flow::through);

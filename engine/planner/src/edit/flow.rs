@@ -126,7 +126,8 @@ impl Flow {
 
     pub(super) fn unnested(self, op: &UnnestOp, schema: &Schema) -> Self {
         let UnnestOp { input: _, lists, structs, options, names: _ } = op;
-        let (element, mut texts) = (self.next_expansion("element"), Vec::new());
+        let element = self.next_expansion("element");
+        let mut texts = Vec::new();
         for (at, column) in self.columns.iter().enumerate() {
             let depths = lists.iter().filter(|(list, _)| *list == at).map(|(_, depth)| depth);
             match column.data_type() {
@@ -153,7 +154,8 @@ impl Flow {
     }
 
     pub(super) fn with_windows(self, time: WindowTime, spec: WindowSpec, schema: &Schema) -> Self {
-        let (window, prefix) = (format!("{spec} by {}", self.time(time)), self.next_expansion("window"));
+        let window = format!("{spec} by {}", self.time(time));
+        let prefix = self.next_expansion("window");
         let bounds = ["start", "end", "time"].into_iter().zip(&schema.fields()[self.columns.len()..]);
         let bounds = bounds.map(|(bound, field)| Column::new(format!("{prefix}_{bound}({window})"), field, []));
         let columns = self.columns.iter().cloned().chain(bounds).collect();

@@ -13,7 +13,8 @@ pub(super) fn stored_joins(new: &[JoinOrder], old: &[JoinOrder]) -> (BTreeMap<us
         for (from, stored) in old.iter().enumerate() {
             let places = places(own, stored);
             let pairs = || places.iter().zip(&stored.inputs).filter_map(|(place, input)| Some((&own.inputs[(*place)?], input)));
-            let (count, unchanged) = (pairs().count(), pairs().filter(|(own, stored)| own.plan == stored.plan).count());
+            let count = pairs().count();
+            let unchanged = pairs().filter(|(own, stored)| own.plan == stored.plan).count();
             let is_same = count == own.inputs.len() && count == stored.inputs.len() && own.key_columns == stored.key_columns;
             if count > 1 {
                 candidates.push((Reverse((own.output == stored.output, is_same, unchanged, count)), at, from, places));
@@ -21,7 +22,9 @@ pub(super) fn stored_joins(new: &[JoinOrder], old: &[JoinOrder]) -> (BTreeMap<us
         }
     }
     candidates.sort();
-    let (mut found, mut strategies, mut claimed) = (BTreeMap::new(), Strategies::new(), BTreeSet::new());
+    let mut found = BTreeMap::new();
+    let mut strategies = Strategies::new();
+    let mut claimed = BTreeSet::new();
     // A region has one successor. Others that repeat it take its order too, so that they can share its state.
     for may_repeat in [false, true] {
         for (Reverse((_, is_same, ..)), at, from, places) in &candidates {

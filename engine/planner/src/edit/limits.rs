@@ -36,7 +36,9 @@ pub(super) fn skips_rows(job: &JobPlan) -> bool {
 
 /// The nodes of `new` that cannot keep their state, each with the reason.
 pub(super) fn conflicts(old: &JobPlan, new: &JobPlan, may_have_skipped: bool) -> BTreeMap<usize, String> {
-    let (before, after, mut found) = (calls(old), calls(new), BTreeMap::new());
+    let before = calls(old);
+    let after = calls(new);
+    let mut found = BTreeMap::new();
     for call in &after {
         let earlier = limits_of(&before, &call.identity);
         if earlier.is_empty() || earlier == limits_of(&after, &call.identity) {
@@ -76,7 +78,9 @@ fn calls(job: &JobPlan) -> Vec<Call> {
             && with_inputs.any(|node| node.changes == ChangeKind::Retract)
             && let Some(chain) = node.op.clone().chain_mut()
         {
-            expressions(chain).for_each(|expr| add_calls(expr, at, &mut calls));
+            for expr in expressions(chain) {
+                add_calls(expr, at, &mut calls);
+            }
         }
     }
     calls
@@ -96,5 +100,7 @@ fn add_calls(expr: &Physical, node: usize, calls: &mut Vec<Call>) {
             _ => {}
         }
     }
-    parts.into_iter().for_each(|part| add_calls(part, node, calls));
+    for part in parts {
+        add_calls(part, node, calls);
+    }
 }

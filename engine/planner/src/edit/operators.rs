@@ -96,7 +96,8 @@ impl Comparison<'_> {
         if new.class != Class::Aggregate && old.key_terms() != new.key_terms() {
             return Err("the columns of its key have another order".into());
         }
-        let (mut decision, mut maps) = (Decision::unchanged(before.node), Vec::new());
+        let mut decision = Decision::unchanged(before.node);
+        let mut maps = Vec::new();
         let is_narrowed = self.is_narrowed(entry);
         for (input, (was, is)) in old.inputs.iter().zip(&new.inputs).enumerate() {
             let mut map = by_lineage(old, new, input);
@@ -124,8 +125,12 @@ impl Comparison<'_> {
         let mut edit = InputEdit::new(maps);
         let mut fit = self.fit(entry, before, &edit);
         if matches!(fit, Fit::Incompatible(_)) && edit.inputs.iter().any(|map| map.filter.is_some()) {
-            old.inputs.iter().zip(&new.inputs).try_for_each(|(was, is)| self.check_rows(was, is, false))?;
-            edit.inputs.iter_mut().for_each(|map| map.filter = None);
+            for (was, is) in old.inputs.iter().zip(&new.inputs) {
+                self.check_rows(was, is, false)?;
+            }
+            for map in &mut edit.inputs {
+                map.filter = None;
+            }
             fit = self.fit(entry, before, &edit);
         }
         let parts = self.convert_parts(entry, before, &edit)?;
@@ -224,7 +229,8 @@ impl Comparison<'_> {
             && distinct_parts(self.old, before.node).len() == distinct_parts(self.new, entry.node).len();
         let fit = if has_same_layout { Fit::Same } else { self.ask(entry.node, before.node, edit) };
         // It has no key that would show where its rows belong.
-        let (was, is) = (self.old.node(before.node), self.new.node(entry.node));
+        let was = self.old.node(before.node);
+        let is = self.new.node(entry.node);
         if fit == Fit::Same && matches!(is.op, StreamOp::EmitAfterWatermark { .. }) && was.inputs[0].route != is.inputs[0].route {
             return Fit::Convert("its rows move to the cores that get their retractions".into());
         }
@@ -240,7 +246,8 @@ impl Comparison<'_> {
 
     /// The origins of the nodes that keep a grouping's DISTINCT values. That of a new column starts empty.
     fn convert_parts(&self, entry: &Entry, before: &Entry, edit: &InputEdit) -> Result<Vec<(usize, Origin)>, String> {
-        let (stored, mut origins) = (distinct_parts(self.old, before.node), Vec::new());
+        let stored = distinct_parts(self.old, before.node);
+        let mut origins = Vec::new();
         for (part, column) in distinct_parts(self.new, entry.node) {
             let Some((from, _)) = stored.iter().find(|(_, old)| Some(*old) == edit.inputs[0].sources[column]) else { continue };
             let is_same = before.descriptor.calls == entry.descriptor.calls && is_identity(&edit.inputs[0]);
@@ -278,7 +285,9 @@ impl Comparison<'_> {
                 ..decision
             };
         }
-        let (mut filled, mut copies, mut is_incomplete) = (Vec::new(), Vec::new(), false);
+        let mut filled = Vec::new();
+        let mut copies = Vec::new();
+        let mut is_incomplete = false;
         for (at, input) in descriptor.inputs.iter().enumerate() {
             let copy = self.copy_of_index(entry, at);
             match self.history(input) {
@@ -297,7 +306,9 @@ impl Comparison<'_> {
         }
         let replays = !filled.is_empty() || !copies.is_empty() || self.inputs_of(entry).any(|(_, input)| input.replays);
         self.backfills.extend(copies);
-        filled.into_iter().for_each(|input| self.insert(entry.node, input));
+        for input in filled {
+            self.insert(entry.node, input);
+        }
         // Rows that are sent again are late for it.
         let decision = if is_incomplete || replays && descriptor.depends_on_time && !is_buffer {
             Decision::empty(Verdict::Partial, format!("{why}; it starts empty, without the rows that were already read"))

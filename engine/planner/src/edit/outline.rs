@@ -34,7 +34,8 @@ pub(super) struct Entry {
 impl Entry {
     /// Whether the two have the same kind, origins, keys and parameters. Only then can state pass between them.
     pub(super) fn is_like(&self, other: &Self) -> bool {
-        let (own, theirs) = (&self.descriptor, &other.descriptor);
+        let own = &self.descriptor;
+        let theirs = &other.descriptor;
         own.kind == theirs.kind
             && self.upstream == other.upstream
             && own.parameters == theirs.parameters
@@ -91,11 +92,13 @@ impl<'j> Outline<'j> {
     /// descriptors of their readers need them.
     pub(super) fn new(job: &'j JobPlan, renamed: &BTreeMap<String, String>, assign: &mut dyn FnMut(&mut [Entry])) -> Self {
         let nodes = &job.stream.nodes;
-        let (mut outputs, mut flows) = (outputs(nodes, renamed), vec![Flow::default(); nodes.len()]);
+        let mut outputs = outputs(nodes, renamed);
+        let mut flows = vec![Flow::default(); nodes.len()];
         let mut outline = Self { job, entries: nodes.iter().map(|_| None).collect(), sinks: BTreeMap::new() };
         for level in levels(nodes) {
             let (described, steps): (Vec<usize>, Vec<usize>) = level.into_iter().partition(|at| has_descriptor(&nodes[*at].op));
-            let (mut tables, mut operators) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+            let mut tables = BTreeMap::<_, Vec<_>>::new();
+            let mut operators = Vec::new();
             for at in described {
                 let Described::Node(descriptor) = describe(job, at, &flows) else { continue };
                 let mut entry = outline.new_entry(at, *descriptor, std::mem::take(&mut outputs[at]));
@@ -198,7 +201,8 @@ fn name_table(entry: &mut Entry, earlier: &[Entry]) {
 
 /// The nodes by the number of stateful operators between them and the sources; sinks come last.
 fn levels(nodes: &[StreamNode]) -> impl Iterator<Item = Vec<usize>> + use<> {
-    let (mut depths, mut levels) = (Vec::<usize>::new(), BTreeMap::<usize, Vec<usize>>::new());
+    let mut depths = Vec::<usize>::new();
+    let mut levels = BTreeMap::<usize, Vec<usize>>::new();
     for (at, node) in nodes.iter().enumerate() {
         let deepest = node.inputs.iter().filter(|edge| edge.port == PORT_MAIN).map(|edge| depths[edge.from.0 as usize]).max();
         let depth = deepest.map_or(0, |depth| depth + usize::from(has_descriptor(&node.op)));

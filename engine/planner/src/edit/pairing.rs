@@ -85,7 +85,9 @@ impl<'o> Pairing<'o> {
     fn take_first(&mut self, entries: &[Entry], matches: impl Fn(&Entry, &Entry) -> bool) {
         for new in self.unpaired(entries) {
             let found = self.free(new).find(|old| matches(new, old)).map(|old| old.node);
-            found.into_iter().for_each(|old| self.claim(new.node, old));
+            if let Some(old) = found {
+                self.claim(new.node, old);
+            }
         }
     }
 

@@ -90,7 +90,8 @@ fn newer(what: String) -> Diagnostic {
 impl JobRecord {
     /// The record of a job that `planner` has planned from `sql`.
     pub(super) fn new(planner: &Planner, sql: &str, outline: &Outline<'_>) -> Self {
-        let (Redacted { sql, secrets, variables }, job) = (redact(sql, &planner.variables), outline.job);
+        let Redacted { sql, secrets, variables } = redact(sql, &planner.variables);
+        let job = outline.job;
         let is_stored = |(key, value): &(&String, &String)| !is_secret(key, value) && !key.to_lowercase().ends_with(".directory");
         let operators = outline.entries().filter(|entry| !entry.is_repeated).map(|entry| OperatorRecord {
             node: entry.node,
@@ -212,7 +213,8 @@ impl JobRecord {
             .edition(edition)
             .version(version);
         planner.inherited = self.inherited();
-        (planner.functions.modules, planner.databases) = (self.modules.clone(), self.databases.clone());
+        planner.functions.modules = self.modules.clone();
+        planner.databases = self.databases.clone();
         let mut job = planner.plan(&self.sql)?;
         job.incomplete = self.incomplete();
         if !self.describes(&job) {

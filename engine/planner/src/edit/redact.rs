@@ -46,7 +46,8 @@ fn without_secret_settings(sql: &str) -> String {
 impl Redacted {
     /// Adds SQL in which lists of options follow `keyword`.
     fn add_text(&mut self, text: &str, keyword: &str) {
-        let (mut option, mut is_after_keyword) = (None::<Vec<(Token, &str)>>, false);
+        let mut option = None::<Vec<(Token, &str)>>;
+        let mut is_after_keyword = false;
         for (token, span) in tokens(text) {
             if let Some(hint) = options_hint::text_of(&token).filter(|_| keyword != options_hint::NAME) {
                 self.sql += "/*+";

@@ -40,7 +40,8 @@ impl Planner {
             return self.plan_for_state(sql, Box::new(|| fresh), stored, options, BTreeSet::new());
         };
         let (databases, found) = follow_tables(copying, stored, &stored.map(unpublished).unwrap_or_default(), options)?;
-        let (mut planner, mut options) = (self.clone(), options.clone());
+        let mut planner = self.clone();
+        let mut options = options.clone();
         planner.databases = databases;
         let id = format!("tables at checkpoint {}", stored.map_or(0, StoredCheckpoint::version));
         options.resync.extend(found.resync.into_iter().map(|table| ResyncRequest::new(Some(&table), &id)));
@@ -135,8 +136,12 @@ impl Planner {
         let mut ids: Vec<Option<String>> =
             (0..job.stream.nodes.len()).map(|at| outline.get(at).map(|entry| entry.id.clone())).collect();
         for entry in outline.entries() {
-            distinct_parts(&outline, entry.node).into_iter().for_each(|(part, _)| ids[part] = Some(entry.id.clone()));
-            job.stream.indexes(entry.node).for_each(|(index, _)| ids[index] = Some(entry.id.clone()));
+            for (part, _) in distinct_parts(&outline, entry.node) {
+                ids[part] = Some(entry.id.clone());
+            }
+            for (index, _) in job.stream.indexes(entry.node) {
+                ids[index] = Some(entry.id.clone());
+            }
         }
         Ok((job, ids))
     }
@@ -237,10 +242,12 @@ impl Planner {
         plan.incomplete = outcome.incomplete;
         plan.allow_nulls(&outcome.padded);
         let mut record = JobRecord::new(self, sql, &Outline::with_ids(&plan, &outcome.ids));
-        (record.may_have_skipped, record.former_targets) = (outcome.may_have_skipped, outcome.former_targets);
+        record.may_have_skipped = outcome.may_have_skipped;
+        record.former_targets = outcome.former_targets;
         record.resynced = plan.resync_requests().iter().chain(requested).cloned().collect();
         let mut migration = Migration::new(record.encode()?, outcome.origins);
-        (migration.backfills, migration.replaced) = (outcome.backfills, outcome.replaced);
+        migration.backfills = outcome.backfills;
+        migration.replaced = outcome.replaced;
         migration.old = old.map(|old| old.graph);
         Ok(RestorePlan { plan, verdicts: outcome.verdicts, migration, removes_sinks: outcome.removes_sinks, changes: Vec::new() })
     }

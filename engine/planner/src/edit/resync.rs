@@ -66,7 +66,8 @@ impl Resync {
 
     /// Why a node that starts again would not have its whole result when the snapshots end.
     fn obstacle(&self, outline: &Outline<'_>, entry: &Entry) -> Option<String> {
-        let (name, table) = (&outline.node(entry.node).name, entry.descriptor.table.as_deref().unwrap_or_default());
+        let name = &outline.node(entry.node).name;
+        let table = entry.descriptor.table.as_deref().unwrap_or_default();
         let connector = outline.job.connector_of(table).unwrap_or_default();
         let waits = entry.descriptor.depends_on_time || matches!(outline.node(entry.node).op, StreamOp::EmitEvery { .. });
         match &outline.job.graph.nodes[entry.node].role {

@@ -53,22 +53,27 @@ impl Comparison<'_> {
         if predecessor != Some(table) || changed.iter().any(|key| edit_rules(new.job, table).is_location(key)) {
             let is_waiting = old.sinks_of(table).chain(left.iter().copied()).any(|before| self.is_unpublished(before));
             if is_waiting {
-                return sinks
-                    .into_iter()
-                    .for_each(|sink| self.decide(sink, unpublished("the table has another name or location")));
+                for sink in sinks {
+                    self.decide(sink, unpublished("the table has another name or location"));
+                }
+                return;
             }
         }
 
         if sinks.iter().any(|sink| self.resync.contains(sink.node)) {
-            return sinks.into_iter().for_each(|sink| {
+            for sink in sinks {
                 let decision = self.resynchronized(sink);
                 self.decide(sink, decision);
-            });
+            }
+            return;
         }
 
         if let Some(before) = left.first().filter(|_| self.stored.ended.contains(table)) {
             let decision = Decision::of(before.node, Verdict::Forward, "its source is gone, and it keeps its rows");
-            return sinks.into_iter().for_each(|sink| self.decide(sink, decision.clone()));
+            for sink in sinks {
+                self.decide(sink, decision.clone());
+            }
+            return;
         }
 
         let tests: [fn(&Entry, &Entry) -> bool; 4] = [
@@ -117,7 +122,9 @@ impl Comparison<'_> {
                 Some(Err(_)) | None => decision.add(Verdict::Partial, "the rows of a removed statement stay in the table"),
             }
         }
-        sinks.into_iter().zip(decisions).for_each(|(sink, decision)| self.decide(sink, decision));
+        for (sink, decision) in sinks.into_iter().zip(decisions) {
+            self.decide(sink, decision);
+        }
     }
 
     fn new_sink(&mut self, sink: &Entry, why: &str) -> Decision {
@@ -140,8 +147,10 @@ impl Comparison<'_> {
     }
 
     fn existing_sink(&mut self, sink: &Entry, before: &Entry) -> Decision {
-        let (was, is) = (&before.descriptor.inputs[0], &sink.descriptor.inputs[0]);
-        let (old_columns, new_columns) = (columns(self.old, before), columns(self.new, sink));
+        let was = &before.descriptor.inputs[0];
+        let is = &sink.descriptor.inputs[0];
+        let old_columns = columns(self.old, before);
+        let new_columns = columns(self.new, sink);
         let is_unchanged = |at: usize| {
             let (name, kind) = new_columns[at];
             let from = old_columns.iter().position(|(old, old_kind)| *old == name && widens(old_kind, kind));

@@ -61,7 +61,8 @@ impl Comparison<'_> {
         else {
             return Decision::empty(Verdict::New, "the table was not read before");
         };
-        let (old, jobs) = (&before.descriptor, [self.old.job, self.new.job]);
+        let old = &before.descriptor;
+        let jobs = [self.old.job, self.new.job];
         let [old_rules, rules] = jobs.map(|job| edit_rules(job, table));
         // A generated column that is added or removed brings its options along.
         let is_of_other_column = |key: &str| {

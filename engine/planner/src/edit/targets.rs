@@ -104,7 +104,8 @@ pub(super) struct Succession<'o> {
 
 /// Pairs the tables that two plans write. `former` is [`Succession::former`] of the old one.
 pub(super) fn succession<'o>(old: &'o Outline<'_>, new: &'o Outline<'_>, former: &[String]) -> Succession<'o> {
-    let (mut left, targets) = (targets(old), targets(new));
+    let mut left = targets(old);
+    let targets = targets(new);
     let mut writers = BTreeMap::new();
     for (table, target) in &targets {
         if left.get(table).is_some_and(|before| before.location == target.location) {

@@ -70,7 +70,8 @@ pub(super) struct Column {
 
 impl Column {
     pub(super) fn new<'c>(text: String, field: &FieldRef, from: impl IntoIterator<Item = &'c Self>) -> Self {
-        let (mut reads, mut results) = (BTreeSet::new(), BTreeSet::new());
+        let mut reads = BTreeSet::new();
+        let mut results = BTreeSet::new();
         for column in from {
             reads.extend(column.reads.iter().cloned());
             results.extend(column.results.iter().cloned());
@@ -229,7 +230,8 @@ impl<'c> Scope<'c> {
 
     /// The term with its type, where the term doesn't imply it.
     fn typed(&self, expr: &Physical) -> String {
-        let (text, field) = (self.term(expr), self.field(expr));
+        let text = self.term(expr);
+        let field = self.field(expr);
         let kind = field.data_type();
         if kind.is_numeric() || kind.is_nested() { format!("{text}::{}", type_text(kind)) } else { text.to_string() }
     }
@@ -300,7 +302,8 @@ impl<'c> Scope<'c> {
     fn binary(&self, binary: &BinaryExpr, whole: &Physical) -> Term {
         let op = *binary.op();
         if matches!(op, Operator::And | Operator::Or) {
-            let (mut open, mut parts) = (vec![whole], BTreeSet::new());
+            let mut open = vec![whole];
+            let mut parts = BTreeSet::new();
             while let Some(part) = open.pop() {
                 match part.downcast_ref::<BinaryExpr>().filter(|inner| *inner.op() == op) {
                     Some(inner) => open.extend([inner.left(), inner.right()]),
@@ -321,7 +324,8 @@ impl<'c> Scope<'c> {
     }
 
     fn call(&self, call: &ScalarFunctionExpr, result: &Field) -> Term {
-        let (function, args) = (call.fun(), call.args());
+        let function = call.fun();
+        let args = call.args();
         let as_columns =
             || args.iter().map(|arg| Column::new(self.term(arg).to_string(), &self.field(arg), [])).collect::<Vec<_>>();
         if let Some(body) = compiled_body(function) {

@@ -130,7 +130,8 @@ impl Explanation<'_> {
 
     /// The lines below a node's name.
     fn lines(self, id: NodeId) -> Vec<String> {
-        let (node, text) = (&self.plan[id], &self.plan[id].text);
+        let node = &self.plan[id];
+        let text = &self.plan[id].text;
         let keys = (!text.keys.is_empty()).then(|| format!("keys: {}", text.keys.join(", ")));
         let time = text.time.as_ref().map(|time| format!("time: {time}"));
         let state = text.state.as_ref().map(|state| format!("state: {state}; {}", bound_text(node)));
@@ -139,7 +140,8 @@ impl Explanation<'_> {
     }
 
     fn text(self) -> String {
-        let (mut out, mut seen) = (String::new(), vec![false; self.plan.nodes.len()]);
+        let mut out = String::new();
+        let mut seen = vec![false; self.plan.nodes.len()];
         for id in self.plan.outputs() {
             self.tree(id, 0, "", &mut seen, &mut out);
         }
@@ -150,7 +152,8 @@ impl Explanation<'_> {
     }
 
     fn tree(self, id: NodeId, depth: usize, arrived: &str, seen: &mut [bool], out: &mut String) {
-        let (node, pad) = (&self.plan[id], "  ".repeat(depth));
+        let node = &self.plan[id];
+        let pad = "  ".repeat(depth);
         if std::mem::replace(&mut seen[id.0 as usize], true) {
             let _ = writeln!(out, "{pad}{}{arrived}  (shown above)", node.name);
             return;

@@ -10,7 +10,9 @@ pub(crate) fn render(plan: &StreamPlan) -> String {
         let (key, time) = node.op.key_and_time(node.schema.fields().len());
         let inputs: Vec<u32> = node.inputs.iter().map(|input| input.from.0).collect();
         let time = time.map_or("none".to_owned(), |column| column.to_string());
-        let (kind, changes, bound) = (node.op.kind(), node.changes, node.bound);
+        let kind = node.op.kind();
+        let changes = node.changes;
+        let bound = node.bound;
         let _ = writeln!(out, "{id}: {kind} inputs={inputs:?} changes={changes:?} key={key:?} time={time} state={bound:?}");
     }
     out

@@ -31,7 +31,8 @@ fn digits(kind: &DataType) -> Option<Digits> {
 /// A DECIMAL with these integer and fractional digits. Integer digits are dropped to fit 38 in total.
 fn decimal(before: i16, behind: i16) -> DataType {
     let most = i16::from(DIGITS_MAX);
-    let (precision, scale) = ((before + behind).clamp(1, most), behind.clamp(0, most));
+    let precision = (before + behind).clamp(1, most);
+    let scale = behind.clamp(0, most);
     DataType::Decimal128(precision.max(scale) as u8, scale as i8)
 }
 
@@ -75,8 +76,10 @@ pub(crate) fn arithmetic(op: Operator, left: Side<'_>, right: Side<'_>) -> Optio
     if !matches!((left, right), (DataType::Decimal128(..), _) | (_, DataType::Decimal128(..))) {
         return None;
     }
-    let (one, other) = (digits(left)?, digits(right)?);
-    let (before, other_before) = (one.0 - one.1, other.0 - other.1);
+    let one = digits(left)?;
+    let other = digits(right)?;
+    let before = one.0 - one.1;
+    let other_before = other.0 - other.1;
     let behind = one.1.max(other.1);
     let (mut left, mut right) = (decimal_of(one), decimal_of(other));
     let (result, by) = match op {
@@ -86,7 +89,8 @@ pub(crate) fn arithmetic(op: Operator, left: Side<'_>, right: Side<'_>) -> Optio
         _ => {
             let before_sum = before.max(other_before) + 1;
             let behind = cut_to_room(before_sum, behind, SCALE_CUT_MIN);
-            (left, right) = (decimal(before, one.1.min(behind)), decimal(other_before, other.1.min(behind)));
+            left = decimal(before, one.1.min(behind));
+            right = decimal(other_before, other.1.min(behind));
             (decimal(before_sum, behind), By::Operator)
         }
     };
@@ -115,14 +119,16 @@ pub(crate) fn averaged(kind: &DataType) -> Option<DataType> {
 }
 
 fn product(one: Digits, other: Digits) -> (DataType, By) {
-    let (before, whole) = (one.0 - one.1 + other.0 - other.1 + 1, one.1 + other.1);
+    let before = one.0 - one.1 + other.0 - other.1 + 1;
+    let whole = one.1 + other.1;
     let behind = cut_to_room(before, whole, SCALE_CUT_MIN);
     (decimal(before, behind), if behind == whole { By::Operator } else { By::Product })
 }
 
 /// The common float type, if any of these types is a float: DOUBLE if present, otherwise REAL.
 pub(crate) fn float_of<'t>(kinds: impl IntoIterator<Item = &'t DataType>) -> Option<DataType> {
-    let (mut float, mut is_numeric) = (None, true);
+    let mut float = None;
+    let mut is_numeric = true;
     for kind in kinds {
         is_numeric &= kind.is_numeric() || kind.is_null();
         match kind {
@@ -149,13 +155,15 @@ pub(crate) fn compared(sides: &[Side<'_>]) -> Option<DataType> {
     if !sides.iter().any(|(kind, _)| matches!(kind, DataType::Decimal128(..))) {
         return None;
     }
-    let (mut before, mut behind) = (0, 0);
+    let mut before = 0;
+    let mut behind = 0;
     for (kind, constant) in sides {
         if kind.is_null() {
             continue;
         }
         let (precision, scale) = constant.and_then(written_digits).or_else(|| digits(kind))?;
-        (before, behind) = (before.max(precision - scale), behind.max(scale));
+        before = before.max(precision - scale);
+        behind = behind.max(scale);
     }
     Some(decimal(before, behind))
 }

@@ -63,7 +63,8 @@ impl ScalarUDFImpl for Function {
             }
             Operand::PairTerm(at) => {
                 let second = call.args[1].to_array(call.number_rows)?;
-                let (y, x) = (first.as_primitive::<Float64Type>(), second.as_primitive::<Float64Type>());
+                let y = first.as_primitive::<Float64Type>();
+                let x = second.as_primitive::<Float64Type>();
                 let values: Float64Array = binary(y, x, |y, x| terms(y, x)[at])?;
                 Arc::new(values)
             }

@@ -25,7 +25,8 @@ pub(crate) fn peel(mut plan: &LogicalPlan, with_filters: bool) -> (Vec<&LogicalP
 
 /// The output columns of `steps` that copy input column `at`, and whether any step uses it in a computation.
 pub(crate) fn follow(at: usize, steps: &[&LogicalPlan]) -> (Vec<usize>, bool) {
-    let (mut copies, mut is_used) = (vec![at], false);
+    let mut copies = vec![at];
+    let mut is_used = false;
     for step in steps {
         match step {
             LogicalPlan::Projection(projection) => {

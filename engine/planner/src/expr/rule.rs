@@ -25,7 +25,8 @@ pub(crate) fn wrap(
     rule: Rule,
     around: impl Fn(&Rule, LogicalPlan, &dyn OptimizerConfig) -> Rewritten + Send + Sync + 'static,
 ) -> Rule {
-    let (name, order) = (rule.name().to_owned(), rule.apply_order());
+    let name = rule.name().to_owned();
+    let order = rule.apply_order();
     from_fn(&name, order, move |plan, config| around(&rule, plan, config))
 }
 

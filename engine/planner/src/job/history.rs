@@ -83,7 +83,8 @@ impl JobPlan {
         // No release could copy a database, and its many tables are slow to plan.
         let latest = since.previous().filter(|_| self.copies().is_empty())?;
         let plan_in = |version: PlanVersion| {
-            let (rules, program) = (LogicalRules::for_comparison(version), program.or(planner.own_program()));
+            let rules = LogicalRules::for_comparison(version);
+            let program = program.or(planner.own_program());
             let plan = statements::plan_script(sql, planner, program, &Trace::default(), rules).ok()?.1.ok()?;
             let is_same = version == latest && plan.stream == self.stream;
             Some((Box::new(plan), is_same))

@@ -211,7 +211,8 @@ impl JobPlan {
     #[must_use]
     pub fn changed_meanings(&self) -> Vec<Diagnostic> {
         let note = |(rule, span): (&PlanRule, &Option<Span>)| {
-            let (meaning, earlier) = (rule.earlier_meaning()?, rule.first_version().previous()?);
+            let meaning = rule.earlier_meaning()?;
+            let earlier = rule.first_version().previous()?;
             let hint = format!(
                 "a job with checkpoints of that version keeps its meaning; a new one gets it with SET 'plan.version' = '{earlier}'"
             );

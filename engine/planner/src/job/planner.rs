@@ -221,7 +221,9 @@ impl Planner {
         let work = || {
             let trace = if is_traced { Trace::enabled() } else { Trace::default() };
             let mut plan = statements::plan(sql, self, program, &trace);
-            plan.iter_mut().for_each(|plan| plan.allow_nulls(&self.inherited.padded_columns));
+            if let Ok(plan) = &mut plan {
+                plan.allow_nulls(&self.inherited.padded_columns);
+            }
             (plan, trace.into_text())
         };
         let (result, trace) = on_deep_stack(work).unwrap_or_else(|error| (Err(error.into()), String::new()));

@@ -66,7 +66,8 @@ impl Planner {
     }
 
     fn text_of(&self, sql: &str, plan: &JobPlan) -> JobText<'_> {
-        let (lengths, unused_tables) = (plan.settings.lengths, plan.unused_tables.as_slice());
+        let lengths = plan.settings.lengths;
+        let unused_tables = plan.unused_tables.as_slice();
         let context = Context { connectors: &self.connectors, lengths, unused_tables, omits_version: true };
         JobText::new(&context, sql, &self.variables, &self.config_with(&plan.modules))
     }
@@ -95,7 +96,8 @@ fn resumable_rules(fresh: &JobPlan) -> Vec<Rules> {
 }
 
 fn find(text: &JobText<'_>, plan: &JobPlan, all_rules: &[Rules], stored: &StoredJobs) -> Option<(Rules, CheckpointLocation)> {
-    let (definition, identity) = (text.definition(), text.identity(&plan.hint_identity));
+    let definition = text.definition();
+    let identity = text.identity(&plan.hint_identity);
     let complete = |text: &str, (edition, version): Rules| format!("{text}{}", suffix(edition, version));
     // The newest of `jobs` that began with a definition, and its index.
     let by_definition = |jobs: &[StoredJob], definition: &str, rules: Rules| {
@@ -117,7 +119,8 @@ fn find(text: &JobText<'_>, plan: &JobPlan, all_rules: &[Rules], stored: &Stored
     }
     let known = all_rules.iter().flat_map(|rules| [by_identity(*rules), by_definition(stored.jobs(), &identity, *rules)]);
     let mut newest = known.flatten().chain(unchanged).min_by_key(|(at, ..)| *at);
-    let (mut earlier, mut bytes) = (None, 0);
+    let mut earlier = None;
+    let mut bytes = 0;
     while bytes < SEARCH_BYTES_MAX {
         let newer = &stored.jobs()[..newest.as_ref().map_or(stored.jobs().len(), |(at, ..)| *at)];
         if newer.iter().all(|job| job.identity().is_some()) {

@@ -54,7 +54,8 @@ impl JobPlan {
     /// Why the sink's current rows don't follow from a checkpoint.
     #[must_use]
     pub fn listing_obstacle(&self, sink: usize) -> Option<String> {
-        let (mut open, mut seen): (Vec<&Edge>, _) = (vec![&self.stream.nodes[sink].inputs[0]], HashSet::new());
+        let mut open: Vec<&Edge> = vec![&self.stream.nodes[sink].inputs[0]];
+        let mut seen = HashSet::new();
         while let Some(edge) = open.pop() {
             let node = &self.stream[edge.from];
             let has_snapshot = || match &self.graph.nodes[edge.from.0 as usize].role {

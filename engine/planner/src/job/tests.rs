@@ -319,7 +319,8 @@ fn a_subquery_reads_random_outer_rows_only_from_a_materialized_view() {
 #[test]
 fn corrections_apply_to_new_jobs_and_are_named_when_withheld() {
     let folder = tempfile::tempdir().unwrap();
-    let (tables, planner) = (correction_tables(folder.path()), Planner::new().collect_results(true));
+    let tables = correction_tables(folder.path());
+    let planner = Planner::new().collect_results(true);
     let mut failures = Vec::new();
     for (rule, query, expected) in CORRECTIONS {
         let sql = format!("{tables} {query}");

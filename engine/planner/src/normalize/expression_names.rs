@@ -50,7 +50,9 @@ impl VisitorMut for Used {
     type Break = ();
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
-        query.with.iter_mut().flat_map(|with| &mut with.cte_tables).for_each(|table| self.name(&mut table.query.body));
+        for table in query.with.iter_mut().flat_map(|with| &mut with.cte_tables) {
+            self.name(&mut table.query.body);
+        }
         ControlFlow::Continue(())
     }
 

@@ -70,7 +70,8 @@ pub(crate) fn uid(text: &str) -> Option<String> {
 
 /// The hint names in `A(…), B(…) C`.
 fn names(hint: &OptimizerHint) -> Vec<String> {
-    let (mut found, mut depth) = (Vec::new(), 0usize);
+    let mut found = Vec::new();
+    let mut depth = 0usize;
     let mut word = String::new();
     for ch in hint.text.chars().chain([' ']) {
         if depth == 0 && (ch.is_alphanumeric() || ch == '_') {

@@ -69,7 +69,8 @@ fn arguments(text: &str) -> Option<Vec<String>> {
     };
     tokens.retain(|token| !matches!(token, Token::Whitespace(_)));
     let is_name = |token: &Token| matches!(token, Token::Word(word) if word.value.eq_ignore_ascii_case(NAME));
-    let (mut tokens, mut found) = (tokens.into_iter(), Vec::<String>::new());
+    let mut tokens = tokens.into_iter();
+    let mut found = Vec::<String>::new();
     if !tokens.any(|token| is_name(&token)) {
         return Some(found);
     }

@@ -69,7 +69,9 @@ pub fn write_out_numbers(statement: &mut Statement) {
         StatementKind::CreateView(view) => write_out_numbers_of(&mut view.query.query),
         StatementKind::Insert(insert) => write_out_numbers_of(&mut insert.query.query),
         StatementKind::StatementSet(inserts) => {
-            inserts.iter_mut().for_each(|insert| write_out_numbers_of(&mut insert.query.query));
+            for insert in inserts.iter_mut() {
+                write_out_numbers_of(&mut insert.query.query);
+            }
         }
         StatementKind::Query(query) => write_out_numbers_of(&mut query.query),
         StatementKind::Explain(explain) => write_out_numbers(&mut explain.statement),

@@ -273,7 +273,8 @@ fn ordered(left: &[Expr], op: &BinaryOperator, right: &[Expr]) -> Expr {
     if let ([a], [b]) = (left, right) {
         return binary(a.clone(), op.clone(), b.clone());
     }
-    let ((a, a_rest), (b, b_rest)) = (left.split_at(left.len() / 2), right.split_at(left.len() / 2));
+    let (a, a_rest) = left.split_at(left.len() / 2);
+    let (b, b_rest) = right.split_at(left.len() / 2);
     let strict = if matches!(op, Lt | LtEq) { Lt } else { Gt };
     joined(vec![ordered(a, &strict, b), binary(equal(a, b), And, ordered(a_rest, op, b_rest))], &Or)
 }

@@ -73,7 +73,8 @@ impl Visitor for Steps<'_> {
     type Break = Diagnostic;
 
     fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<Diagnostic> {
-        let (mut bodies, mut total) = (vec![query.body.as_ref()], 0);
+        let mut bodies = vec![query.body.as_ref()];
+        let mut total = 0;
         while let Some(body) = bodies.pop() {
             if let SetExpr::SetOperation { left, right, .. } = body {
                 bodies.extend([left.as_ref(), right.as_ref()]);

@@ -55,7 +55,8 @@ fn rewrite_calls(plan: LogicalPlan, rewrite: impl Fn(Expr, &DFSchema) -> Result<
         if !matches!(node, LogicalPlan::Aggregate(_) | LogicalPlan::Window(_)) && PatternMatch::of(&node).is_none() {
             return Ok(Transformed::no(node));
         }
-        let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
+        let schema = merge_schema(&node.inputs());
+        let names = NamePreserver::new(&node);
         node.map_exprs(|expr| keep_names(&names, expr, &mut |expr| expr.transform_up(|part| rewrite(part, &schema))))
     })?;
     Ok(done.data)

@@ -79,7 +79,8 @@ pub(crate) fn guard_conditions(plan: LogicalPlan) -> Result<LogicalPlan> {
             scan.filters.retain(|filter| Mark::of(filter) != Some(Mark::TrueIfError));
             return Ok(Transformed::no(LogicalPlan::TableScan(scan)));
         }
-        let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
+        let schema = merge_schema(&node.inputs());
+        let names = NamePreserver::new(&node);
         let is_filter = matches!(node, LogicalPlan::Filter(_));
         let mut change = |expr: Expr| {
             let compiled = expr.transform_up(|part| match Mark::of(&part) {
@@ -190,7 +191,8 @@ impl CompiledExpression {
 
     /// Compiles only the last step of `expr`, as a function of its operands.
     fn instead_of_root(expr: Expr, schema: &DFSchema, budget: Option<&Arc<Budget>>) -> Result<Expr> {
-        let (mut fields, mut operands) = (Vec::new(), Vec::new());
+        let mut fields = Vec::new();
+        let mut operands = Vec::new();
         let root = expr.map_children(|operand| {
             if !operand.any_column_refs() && is_of_columns(&operand)? {
                 return Ok(Transformed::no(operand));

@@ -32,7 +32,8 @@ pub(crate) fn order_first_and_last(plan: LogicalPlan, rules: &LogicalRules) -> R
         let Some(input) = with_order(&aggregate.input)?.filter(|_| rules.uses(PlanRule::ValuesByEventTime)) else {
             return Ok(Transformed::no(node));
         };
-        let (names, keys) = (NamePreserver::new(&node), order_columns(&input));
+        let names = NamePreserver::new(&node);
+        let keys = order_columns(&input);
         let order = |mut part: Expr| {
             let is_changed = is_unordered(&part);
             if is_changed && let Expr::AggregateFunction(call) = &mut part {

@@ -41,7 +41,8 @@ enum Action {
 /// Wraps `PushDownFilter`.
 pub(crate) fn pin_partial_conditions(rule: &Rule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     use LogicalPlan as P;
-    let (mut predicates, mut step) = (Vec::new(), &plan);
+    let mut predicates = Vec::new();
+    let mut step = &plan;
     while let P::Filter(filter) = step {
         predicates.push(&filter.predicate);
         step = &filter.input;
@@ -86,7 +87,8 @@ fn actions(conditions: &[&Expr], schema: &DFSchema, decide: impl Fn(&Expr) -> Ac
 
 /// The conditions that may move, and those that stay.
 fn split(conditions: &[&Expr], actions: Vec<Action>) -> (Vec<Expr>, Vec<Expr>) {
-    let (mut moved, mut pinned) = (Vec::new(), Vec::new());
+    let mut moved = Vec::new();
+    let mut pinned = Vec::new();
     for (condition, action) in conditions.iter().copied().cloned().zip(actions) {
         match action {
             Action::Move => moved.push(condition),
@@ -253,7 +255,8 @@ fn with_join_conditions(plan: LogicalPlan, conditions: Vec<Expr>) -> LogicalPlan
 pub(crate) fn guard_join_keys(plan: LogicalPlan, rules: &LogicalRules) -> Result<LogicalPlan> {
     let done = plan.transform_up_nested(|node| {
         let LogicalPlan::Join(mut join) = node else { return Ok(Transformed::no(node)) };
-        let (mut is_changed, rejects_nulls) = (false, join.null_equality == NullEquality::NullEqualsNothing);
+        let mut is_changed = false;
+        let rejects_nulls = join.null_equality == NullEquality::NullEqualsNothing;
         for (key, side) in join.on.iter_mut().flat_map(|(left, right)| [(left, &join.left), (right, &join.right)]) {
             let is_guard = |part: &&Expr| reads_only(part, side) && !part.is_volatile() && !is_partial(part, side.schema());
             if rejects_nulls
@@ -261,7 +264,8 @@ pub(crate) fn guard_join_keys(plan: LogicalPlan, rules: &LogicalRules) -> Result
                 && let Some(guard) = conjunction(join.filter.iter().flat_map(split_conjunction).filter(is_guard).cloned())
                 && rules.uses(PlanRule::GuardedExpressions)
             {
-                (*key, is_changed) = (when(guard, key.clone()).end()?, true);
+                *key = when(guard, key.clone()).end()?;
+                is_changed = true;
             }
         }
         Ok(Transformed::new_transformed(LogicalPlan::Join(join), is_changed))
@@ -304,7 +308,8 @@ pub(crate) fn keep_partial_keys_in_place(rule: &Rule, plan: LogicalPlan, config:
                 // The rule doesn't look through a projection.
                 if is_join_with_condition(side) && keys.iter().any(|key| is_partial(key, side.schema())) && guards() {
                     let same = Projection::new_from_schema(side.clone(), side.schema().clone());
-                    (*side, is_changed) = (Arc::new(LogicalPlan::Projection(same)), true);
+                    *side = Arc::new(LogicalPlan::Projection(same));
+                    is_changed = true;
                 }
             }
             Ok(Transformed::new_transformed(LogicalPlan::Join(join), is_changed))

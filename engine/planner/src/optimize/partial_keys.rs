@@ -23,8 +23,10 @@ use crate::tree::{PlanWalk, Walk};
 pub(crate) fn filter_first(plan: LogicalPlan, rules: &LogicalRules) -> Result<LogicalPlan> {
     let done = plan.transform_up_nested(|node| {
         let LogicalPlan::Filter(filter) = &node else { return Ok(Transformed::no(node)) };
-        let (conditions, schema) = (split_conjunction(&filter.predicate), filter.input.schema());
-        let (mut input, mut rest) = (filter.input.as_ref().clone(), Vec::new());
+        let conditions = split_conjunction(&filter.predicate);
+        let schema = filter.input.schema();
+        let mut input = filter.input.as_ref().clone();
+        let mut rest = Vec::new();
         for condition in &conditions {
             let is_safe = is_in(condition) && !is_partial(condition, schema) && !has_partial_subquery(condition, schema);
             match if is_safe { below_key(&input, condition, &conditions)? } else { None } {

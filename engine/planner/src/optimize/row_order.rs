@@ -115,7 +115,9 @@ pub(crate) fn order_first_and_last(plan: LogicalPlan, rules: &LogicalRules) -> R
         {
             return Ok(Transformed::no(node));
         }
-        let (names, mut input, mut carrier) = (NamePreserver::new(&node), aggregate.input.as_ref().clone(), Carrier::default());
+        let names = NamePreserver::new(&node);
+        let mut input = aggregate.input.as_ref().clone();
+        let mut carrier = Carrier::default();
         let keys: Vec<Column> = aggregate.group_expr.iter().filter_map(plain_column).cloned().collect();
         let mut order = |mut part: Expr| -> Result<Transformed<Expr>> {
             let is_changed = is_unordered(&part);
@@ -167,7 +169,8 @@ impl Value {
     /// The same value over the input of a step whose column `at` is `source(at)`.
     fn through(&self, schema: &DFSchema, source: impl Fn(usize) -> Expr) -> Self {
         let sources = |of: &[Column]| of.iter().filter_map(|column| schema.maybe_index_of_column(column)).map(&source).collect();
-        let (read, keys): (Vec<Expr>, Vec<Expr>) = (sources(&self.read), sources(&self.keys));
+        let read: Vec<Expr> = sources(&self.read);
+        let keys: Vec<Expr> = sources(&self.keys);
         Self::of(&read, keys.iter().filter_map(plain_column).cloned().collect())
     }
 }
@@ -239,7 +242,8 @@ impl Carrier {
     }
 
     fn union(&mut self, union: &Union, value: &Value) -> Result<(LogicalPlan, Column)> {
-        let (width, name) = (union.schema.fields().len(), self.name());
+        let width = union.schema.fields().len();
+        let name = self.name();
         let mut carried = Vec::new();
         for input in &union.inputs {
             let value = Value { keys: Vec::new(), ..by_position(value, &union.schema, input) };

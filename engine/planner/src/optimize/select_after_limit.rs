@@ -36,7 +36,8 @@ fn postponed(limit: &Limit, rules: &LogicalRules) -> Result<Option<LogicalPlan>>
     // The steps above the sort drop the columns that only it reads.
     let (above, LogicalPlan::Sort(sort)) = peel(&limit.input, false) else { return Ok(None) };
     let LogicalPlan::Projection(select) = sort.input.as_ref() else { return Ok(None) };
-    let (input, sorted_by) = (select.input.schema(), references(sort.expr.iter().map(|by| &by.expr), &select.schema)?);
+    let input = select.input.schema();
+    let sorted_by = references(sort.expr.iter().map(|by| &by.expr), &select.schema)?;
     let waits = |(at, item): (usize, &Expr)| !sorted_by.contains(&at) && is_partial(item, input) && !item.is_volatile();
     let waits: Vec<bool> = select.expr.iter().enumerate().map(waits).collect();
     if !waits.contains(&true) || !rules.uses(PlanRule::GuardedExpressions) {
@@ -44,7 +45,9 @@ fn postponed(limit: &Limit, rules: &LogicalRules) -> Result<Option<LogicalPlan>>
     }
 
     let items = |wanted: bool| select.expr.iter().zip(&waits).filter(move |(_, waits)| **waits == wanted).map(|(item, _)| item);
-    let (mut first, mut read, mut carried) = (items(false).cloned().collect::<Vec<_>>(), Vec::new(), Vec::new());
+    let mut first = items(false).cloned().collect::<Vec<_>>();
+    let mut read = Vec::new();
+    let mut carried = Vec::new();
     for at in references(items(true), input)? {
         let name = free_name(&select.schema, &format!("__operand{at}"));
         first.push(column_at(input, at).alias(&name));

@@ -36,7 +36,8 @@ pub(crate) fn expand(plan: LogicalPlan) -> Result<LogicalPlan> {
             return Ok(Transformed::yes(LogicalPlan::Aggregate(grouped)));
         }
         let Some(session) = as_session(&node) else { return Ok(Transformed::no(node)) };
-        let (keys, width) = (session.keys.clone().ok_or_else(unsupported)?, session.input.schema().fields().len());
+        let keys = session.keys.clone().ok_or_else(unsupported)?;
+        let width = session.input.schema().fields().len();
         with_bounds(with_times(session)?, keys, &[0, 1, 2].map(|bound| vec![width + bound]), session).map(Transformed::yes)
     })?;
     Ok(done.data)
@@ -50,7 +51,8 @@ fn with_times(session: &SessionTvf) -> Result<LogicalPlan> {
 
 /// The input of `GROUP BY SESSION(…)`: the rows that pass `steps` form sessions by the other keys.
 fn by_group_keys(aggregate: &Aggregate, steps: &[&LogicalPlan], session: &SessionTvf) -> Result<LogicalPlan> {
-    let (schema, width) = (aggregate.input.schema(), session.input.schema().fields().len());
+    let schema = aggregate.input.schema();
+    let width = session.input.schema().fields().len();
     let followed = [0, 1, 2].map(|bound| follow(width + bound, steps));
     let is_computed_with = followed.iter().any(|(_, is_used)| *is_used);
     let places = followed.map(|(copies, _)| copies);
@@ -76,10 +78,13 @@ fn with_bounds(rows: LogicalPlan, keys: Vec<Expr>, places: &[Vec<usize>; 3], ses
         Expr::from(call).alias(free_name(&schema, &format!("__{}", WINDOW_COLUMNS[bound as usize])))
     };
     let rows = LogicalPlan::Window(Window::try_new(Bound::ALL.map(call).into(), Arc::new(rows))?);
-    let (mut exprs, width) = (columns(&schema), schema.fields().len());
+    let mut exprs = columns(&schema);
+    let width = schema.fields().len();
     for (bound, copies) in places.iter().enumerate() {
         let field = session.schema.field(session.input.schema().fields().len() + bound);
-        copies.iter().for_each(|at| exprs[*at] = as_field(column_at(rows.schema(), width + bound), field));
+        for at in copies {
+            exprs[*at] = as_field(column_at(rows.schema(), width + bound), field);
+        }
     }
     named_as(rows, exprs, schema.columns())
 }

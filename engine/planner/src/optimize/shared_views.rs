@@ -64,8 +64,11 @@ impl SharedViews {
                 *sum = sum.saturating_add(times);
             });
         }
-        let (mut reads, mut leaves) = (HashMap::new(), HashMap::new());
-        readers.for_each(|plan| count(&mut reads, plan, 1));
+        let mut reads = HashMap::new();
+        let mut leaves = HashMap::new();
+        for plan in readers {
+            count(&mut reads, plan, 1);
+        }
         for (number, view) in views.iter().enumerate().rev().filter(|(_, view)| view.zone == zone) {
             let mut times = reads.get(&Arc::as_ptr(view)).copied().unwrap_or(0);
             if times > 0 && is_shared(view, times) && stands_alone(view.analyzed()) {

@@ -124,7 +124,8 @@ impl UserDefinedLogicalNodeCore for TimeJoin {
     }
 
     fn necessary_children_exprs(&self, output_columns: &[usize]) -> Option<Vec<Vec<usize>>> {
-        let (width, right) = (self.left.schema().fields().len(), self.right.schema().fields());
+        let width = self.left.schema().fields().len();
+        let right = self.right.schema().fields();
         // Which column is the time of a version is only known when the right side is built.
         let may_be_time = |at: usize| self.kind == Kind::Temporal && matches!(right[at].data_type(), DataType::Timestamp(..));
         Some(vec![

@@ -104,7 +104,9 @@ impl ScalarUDFImpl for Bounds {
         let times = times.into_array(call.number_rows)?;
         let micros = times.as_primitive_opt::<TimestampMicrosecondType>();
         let micros = micros.ok_or_else(|| DataFusionError::Internal("the time of a window is not in microseconds".into()))?;
-        let (mut cursor, mut values, mut counts) = (WindowCursor::new(self.spec), Vec::new(), Vec::with_capacity(times.len()));
+        let mut cursor = WindowCursor::new(self.spec);
+        let mut values = Vec::new();
+        let mut counts = Vec::with_capacity(times.len());
         for time in micros {
             let windows = cursor.seek(time.ok_or_else(|| refused(Refusal::NullTime))?).map_err(refused)?;
             counts.push(windows.len());

@@ -37,7 +37,9 @@ impl LookupHint {
         {
             return Err(wrong(&format!("requires '{missing}' for retries")));
         }
-        let (mut deferral, mut shuffles, mut defers) = (Deferral::default(), false, false);
+        let mut deferral = Deferral::default();
+        let mut shuffles = false;
+        let mut defers = false;
         for (key, value) in &options {
             let invalid = |how: &str| wrong(&format!("does not support '{key}' = '{value}'{how}"));
             let duration = || {

@@ -77,7 +77,8 @@ fn table_name_start(tokens: &[TokenWithSpan]) -> Option<usize> {
     let all = tokens.iter().map(|token| &token.token).enumerate();
     let mut backwards = all.rev().filter(|(_, token)| !matches!(token, Token::Whitespace(_)));
     loop {
-        let ((start, name), (_, before)) = (backwards.next()?, backwards.next()?);
+        let (start, name) = backwards.next()?;
+        let (_, before) = backwards.next()?;
         if !matches!(name, Token::Word(word) if !word.value.starts_with(MARKER)) || is_word(name, "SELECT") {
             return None;
         }

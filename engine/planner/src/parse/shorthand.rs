@@ -75,7 +75,8 @@ fn operators(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     // The depth of each list after IN that has not ended yet.
     let mut lists = Vec::new();
     for (at, token) in tokens.iter().enumerate() {
-        let (previous, next) = (get(at.wrapping_sub(1)), get(at + 1));
+        let previous = get(at.wrapping_sub(1));
+        let next = get(at + 1);
         match (&token.token, out.last_mut()) {
             // `/` truncates integers already.
             (Token::Div, _) if *previous == Token::Div && *next != Token::Div => continue,
@@ -147,7 +148,9 @@ fn select_first(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
             (None, _) => {}
         }
     }
-    let (mut out, mut level, mut outer) = (Vec::<TokenWithSpan>::new(), Level::default(), Vec::new());
+    let mut out = Vec::<TokenWithSpan>::new();
+    let mut level = Level::default();
+    let mut outer = Vec::new();
     for token in tokens {
         let previous = out.last().map_or(&Token::EOF, |token| &token.token);
         match &token.token {
@@ -161,12 +164,16 @@ fn select_first(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
                 level = outer.pop().unwrap_or_default();
             }
             _ if *previous == Token::Period => {}
-            word if is_word(word, "SELECT") => (level.begun, level.select) = (true, Some(out.len())),
+            word if is_word(word, "SELECT") => {
+                level.begun = true;
+                level.select = Some(out.len());
+            }
             word if is_word(word, "FROM") && !level.begun => {
                 let is_first = matches!(previous, Token::EOF | Token::LParen) || is_any(previous, &["AS", "ALL"]);
                 let follows_with = outer.is_empty() && *previous == Token::RParen && is_word(&out[0].token, "WITH");
                 if is_first || follows_with || is_any(previous, SET_OPERATORS) {
-                    (level.begun, level.from) = (true, Some(out.len()));
+                    level.begun = true;
+                    level.from = Some(out.len());
                 }
             }
             word if is_any(word, CLAUSES_AFTER_FROM) => settle(&mut level, &mut out),

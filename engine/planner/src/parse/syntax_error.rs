@@ -106,7 +106,8 @@ pub(crate) fn diagnose(error: &ParserError, tokens: &[TokenWithSpan], span: Span
 /// Detects frame clauses of OVER that the parser doesn't know, at the start of `tokens`.
 fn unsupported_frame(tokens: &[TokenWithSpan]) -> Option<Diagnostic> {
     let mut code = tokens.iter().filter(|t| !is_space(t)).map(|t| &t.token);
-    let (first, second) = (code.next()?, code.next()?);
+    let first = code.next()?;
+    let second = code.next()?;
     let (what, hint) = if is_word(first, "EXCLUDE") && ["CURRENT", "GROUP", "TIES", "NO"].iter().any(|word| is_word(second, word))
     {
         ("EXCLUDE in a window frame is not supported", "to exclude the current row, write ROWS BETWEEN … AND 1 PRECEDING")

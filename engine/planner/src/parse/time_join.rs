@@ -65,7 +65,8 @@ pub(crate) fn adapt(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>
             return Err(Diagnostic::new(Code::QueryTooLarge, message).at(span_of(clause.first.span)).hint("split it into views"));
         }
         if is_asof { clause.as_of() } else { clause.probe() }?;
-        let (end, out) = (tokens.len() - clause.rest.len(), clause.out);
+        let end = tokens.len() - clause.rest.len();
+        let out = clause.out;
         tokens.splice(start..end, out);
     }
     Ok(tokens)
@@ -104,7 +105,8 @@ impl<'t> Clause<'t> {
 
     /// Consumes the tokens before the first of `ends` outside of parentheses, or before the end of the join.
     fn until(&mut self, ends: &[&str]) -> &'t [TokenWithSpan] {
-        let (mut depth, mut is_field) = (0usize, false);
+        let mut depth = 0usize;
+        let mut is_field = false;
         let end = self.rest.iter().position(|TokenWithSpan { token, .. }| {
             if depth == 0 && (*token == Token::RParen || (!is_field && ends.iter().chain(ENDS).any(|end| is(token, end)))) {
                 return true;
@@ -214,7 +216,9 @@ impl<'t> Clause<'t> {
         } else {
             self.expect("RANGE")?;
             let mut behind = |word| self.expect(word).and_then(|()| self.offset_ms());
-            let (from, to, step) = (behind("FROM")?, behind("TO")?, behind("STEP")?);
+            let from = behind("FROM")?;
+            let to = behind("TO")?;
+            let step = behind("STEP")?;
             if step <= 0 || to < from {
                 return Err(self.wrong("RANGE must be ascending, with a positive STEP"));
             }

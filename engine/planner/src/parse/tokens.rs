@@ -261,7 +261,9 @@ fn adapt(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
 
 /// The index of the THEN after a WHEN, if there is a top-level comma between them.
 fn when_list_end(code: &[usize], tokens: &[TokenWithSpan]) -> Option<usize> {
-    let (mut depth, mut is_list, mut previous) = (0usize, false, &Token::Comma);
+    let mut depth = 0usize;
+    let mut is_list = false;
+    let mut previous = &Token::Comma;
     for index in code.iter().copied() {
         let token = &tokens[index].token;
         match token {

@@ -72,7 +72,9 @@ impl Connections {
             // One connection serves both sources and sinks.
             let is_for_one_side =
                 |key: &&str| !own.contains(key) && ["scan.", "sink.", "lookup."].iter().any(|side| key.starts_with(side));
-            shared.iter().map(|(key, _)| key).filter(is_for_one_side).for_each(|key| all.pass_over(key));
+            for key in shared.iter().map(|(key, _)| key).filter(is_for_one_side) {
+                all.pass_over(key);
+            }
             *own = all;
         }
         Ok(())

@@ -13,7 +13,11 @@ pub(super) fn replace(kind: &mut StatementKind, database: &str) {
         StatementKind::CreateSink(create) => in_query(&mut create.query, database),
         StatementKind::CreateView(create) => in_query(&mut create.query, database),
         StatementKind::Insert(insert) => in_query(&mut insert.query, database),
-        StatementKind::StatementSet(inserts) => inserts.iter_mut().for_each(|insert| in_query(&mut insert.query, database)),
+        StatementKind::StatementSet(inserts) => {
+            for insert in inserts.iter_mut() {
+                in_query(&mut insert.query, database);
+            }
+        }
         StatementKind::Query(query) => in_query(query, database),
         StatementKind::Explain(explain) => replace(&mut explain.statement.kind, database),
         _ => {}

@@ -44,7 +44,8 @@ pub(crate) fn job(
     config: &BTreeMap<String, String>,
     databases: &CopiedDatabases,
 ) -> Result<Qualified> {
-    let (mut namespaces, mut statements) = (Namespaces::for_job(), Vec::new());
+    let mut namespaces = Namespaces::for_job();
+    let mut statements = Vec::new();
     for statement in script {
         let copies = namespaces.copies.len();
         statements.extend(namespaces.resolve(statement, connectors)?);
@@ -55,7 +56,9 @@ pub(crate) fn job(
     }
     let mut hint_identity = variants::apply_hints(&mut statements, connectors, config)?;
     hint_identity.extend(namespaces.copies.iter().map(DatabaseCopy::identity));
-    let (mut notes, mut unused, mut is_read) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
+    let mut notes = Vec::new();
+    let mut unused = BTreeSet::new();
+    let mut is_read = BTreeMap::new();
     for statement in &mut statements {
         references::visit(&mut statement.kind, Mode::Job, &mut |name, access| {
             *is_read.entry(names::last(name).to_lowercase()).or_insert(false) |= access == Access::Read;

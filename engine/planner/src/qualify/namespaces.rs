@@ -110,7 +110,8 @@ impl Namespaces {
 
     /// The full name of a table that its catalog stores as SQL, and the options that locate it.
     pub(crate) fn locate(&mut self, name: &ObjectName) -> Result<(String, Options)> {
-        let (database, table) = (self.database_of(name)?, names::last(name));
+        let database = self.database_of(name)?;
+        let table = names::last(name);
         let sql_name = self.sql_name(database, &table);
         match self.inherited_options(database, &table) {
             Some(options) => Ok((sql_name, options)),
@@ -151,7 +152,8 @@ impl Namespaces {
                     self.refer(&mut like.base, Access::Inspect)?;
                     self.declarations.expand(create, &like)?;
                 }
-                let (database, mut declared) = (self.database_of(&create.name)?, create.clone());
+                let database = self.database_of(&create.name)?;
+                let mut declared = create.clone();
                 self.flatten(database, &mut declared.name);
                 self.declarations.add(declared);
             }
@@ -196,7 +198,8 @@ impl Namespaces {
             let [catalog, name, _] = self.path(database, "").map(str::to_owned);
             (DatabaseName { catalog, database: name }, &self.catalogs[database.catalog].kind)
         });
-        let (options, kind) = (source.1.capture_options(&source.0, connectors)?, target.1.as_target(&target.0)?);
+        let options = source.1.capture_options(&source.0, connectors)?;
+        let kind = target.1.as_target(&target.0)?;
         let copy = DatabaseCopy::new((source.0, options), (target.0, kind), (clause, statement.options), span)?;
         copy.check_beside(&self.copies)?;
         self.copies.push(copy);
@@ -285,7 +288,8 @@ impl Namespaces {
         if is_unused && access != Access::Write || self.mode == Mode::Batch && is_path(name) {
             return Ok(());
         }
-        let (database, table) = (self.database_of(name)?, names::last(name));
+        let database = self.database_of(name)?;
+        let table = names::last(name);
         self.flatten(database, name);
         let similar = || names::last_ident(name).and_then(|flat| names::position(flat, self.declared.keys().map(String::as_str)));
         let is_stored = self.declared.get(&names::last(name)).or_else(|| self.declared.values().nth(similar()?)).copied();
@@ -318,9 +322,12 @@ impl Namespaces {
             _ => return Ok(()),
         };
         references::refuse_hint(name)?;
-        let (database, table) = (self.database_of(name)?, names::last(name));
+        let database = self.database_of(name)?;
+        let table = names::last(name);
         self.flatten(database, name);
-        options.iter_mut().for_each(|options| add_table_name(options, &table));
+        if let Some(options) = &mut options {
+            add_table_name(options, &table);
+        }
         let stored = options.filter(|options| !options.contains("connector")).zip(self.inherited_options(database, &table));
         if stored.is_some() && or_replace {
             return Err(cannot_remove("replace", &self.sql_name(database, &table)));

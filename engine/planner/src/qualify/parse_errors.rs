@@ -11,7 +11,8 @@ pub(super) fn translate(options: &mut Options, is_read: bool) -> Result<Option<D
     let get = |key: &str| options.iter().find(|(own, _)| *own == key).map(|(_, value)| value.to_lowercase());
     let keys = FORMAT_KEYS.iter().filter_map(|(format, prefix)| Some(format!("{prefix}{}.ignore-parse-errors", get(format)?)));
     let keys = Vec::from_iter(keys.filter(|key| get(key).as_deref() == Some("true")));
-    let (Some(key), policy) = (keys.first(), get(ON_ERROR)) else { return Ok(None) };
+    let Some(key) = keys.first() else { return Ok(None) };
+    let policy = get(ON_ERROR);
     if is_read && policy.as_deref() == Some("fail") {
         return Err(options.invalid(key, "contradicts 'on_error' = 'fail'").hint("remove one of them"));
     }

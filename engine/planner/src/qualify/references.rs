@@ -93,7 +93,8 @@ impl Reads<'_, '_> {
     }
 
     fn read(&mut self, name: &mut ObjectName) -> Result<()> {
-        let (short, span) = (names::last(name), names::span(name));
+        let short = names::last(name);
+        let span = names::span(name);
         if self.is_cte(name) {
             return options_hint::marker_of(name).map_or(Ok(()), |_| Err(options_hint::not_a_table(&short).at(span)));
         }
@@ -140,7 +141,8 @@ impl VisitorMut for Reads<'_, '_> {
 
     /// A CTE sees only the earlier ones: in `WITH t AS (SELECT * FROM t)` the second `t` is a table.
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Diagnostic> {
-        let (mut with, level) = (query.with.take(), self.scopes.len());
+        let mut with = query.with.take();
+        let level = self.scopes.len();
         let recursive = with.iter().filter(|with| with.recursive).flat_map(|with| &with.cte_tables);
         self.scopes.push(Scope { with: None, visible: recursive.map(|cte| cte.alias.name.value.clone()).collect() });
         for cte in with.iter_mut().flat_map(|with| &mut with.cte_tables) {

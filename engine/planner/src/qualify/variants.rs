@@ -43,12 +43,14 @@ pub(super) fn apply_hints(
     }
     let mut uses: BTreeMap<usize, Vec<Use>> = BTreeMap::new();
     visit_uses(statements, &mut |table, name, access| {
-        let (span, hint) = (names::span(name), options_hint::take(&mut name.clone())?);
+        let span = names::span(name);
+        let hint = options_hint::take(&mut name.clone())?;
         uses.entry(table).or_default().push(Use { access, hint, span });
         Ok(())
     })?;
     let dead_letters = dead_letter_tables(statements, uses.values().flatten(), config);
-    let (mut tables, mut identity) = (BTreeMap::new(), String::new());
+    let mut tables = BTreeMap::new();
+    let mut identity = String::new();
     for (at, uses) in &uses {
         let StatementKind::CreateTable(create) = &statements[*at].kind else { continue };
         let variants = Variants::of(create, uses, &dead_letters, connectors)?;
@@ -137,7 +139,8 @@ pub(super) fn dead_letter_tables<'u>(
 
 impl Variants {
     fn of(create: &CreateTable, uses: &[Use], dead_letters: &[String], connectors: &Connectors) -> Result<Self> {
-        let (table, mut declared) = (names::last(&create.name), create.options.clone());
+        let table = names::last(&create.name);
+        let mut declared = create.options.clone();
         declared.set_connectors(connectors);
         let gets_dead_letters =
             dead_letters.iter().any(|name| name.eq_ignore_ascii_case(&table) || super::is_short_for(name, &table));
@@ -145,7 +148,9 @@ impl Variants {
         // A sink keeps the table's name, or else the readers without a hint do.
         let mut ordered = Vec::from_iter(uses);
         ordered.sort_by_key(|one| (one.access, one.hint.is_some()));
-        ordered.into_iter().try_for_each(|one| variants.add(one).map_err(|error| error.at(one.span)))?;
+        for one in ordered {
+            variants.add(one).map_err(|error| error.at(one.span))?;
+        }
         Ok(variants)
     }
 

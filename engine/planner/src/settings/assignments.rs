@@ -37,7 +37,8 @@ impl Assignments {
 /// Whether `key` is any of the names of the statement's setting.
 fn assigns(set: &Set, key: &str) -> bool {
     let main_name = |key: &str| {
-        let (key, mut s3) = (flink::own_key(key).unwrap_or(key), BTreeMap::new());
+        let key = flink::own_key(key).unwrap_or(key);
+        let mut s3 = BTreeMap::new();
         let _reported = add_setting(&mut s3, key, &set.value);
         s3.into_keys().next().unwrap_or_else(|| key.to_ascii_lowercase())
     };

@@ -240,11 +240,13 @@ impl<'a> JobText<'a> {
         let values: Vec<(usize, String)> =
             all.flat_map(|at| self.clauses[at].role.common_values().into_iter().map(move |value| (at, value))).collect();
         let added = subsets(&removable);
-        let (sets, changes) = (added.len(), values.len());
+        let sets = added.len();
+        let changes = values.len();
         let unchanged = (1..sets).map(|set| (set, None));
         let changed = (0..sets).flat_map(move |set| (0..changes).map(move |change| (set, Some(change))));
         unchanged.chain(changed).filter_map(move |(set, change)| {
-            let (added, change) = (&added[set], change.map(|change: usize| &values[change]));
+            let added = &added[set];
+            let change = change.map(|change: usize| &values[change]);
             let edit = |at: usize| match change {
                 Some((changed, value)) if *changed == at => Edit::Value(value),
                 _ if added.contains(&at) => Edit::Remove,

@@ -19,7 +19,8 @@ pub(crate) fn configured(config: &BTreeMap<String, String>) -> BTreeMap<String, 
 /// The settings of all tables of a job, wherever its `SET` statements are. A change midway is refused: it is meant for some
 /// tables only, and the others would go to the wrong service.
 pub(crate) fn of_job(config: &BTreeMap<String, String>, statements: &[Statement]) -> Result<BTreeMap<String, String>> {
-    let (mut settings, mut assignments) = (BTreeMap::new(), Assignments::default());
+    let mut settings = BTreeMap::new();
+    let mut assignments = Assignments::default();
     for statement in statements {
         let before = settings.clone();
         match &statement.kind {

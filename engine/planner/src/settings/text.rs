@@ -12,7 +12,9 @@ use crate::parse::tokens::token_span;
 pub(crate) fn tokens(text: &str) -> Vec<(Token, Span)> {
     let mut found = Vec::new();
     let _ends_early = Tokenizer::new(&TideraceDialect, text).tokenize_with_location_into_buf(&mut found);
-    let (mut characters, mut place, mut end) = (text.chars(), (1, 1), 0);
+    let mut characters = text.chars();
+    let mut place = (1, 1);
+    let mut end = 0;
     let located = found.into_iter().map(|token| {
         let start = end;
         while place < (token.span.end.line, token.span.end.column)

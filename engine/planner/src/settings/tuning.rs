@@ -15,7 +15,9 @@ const SPIN_MAX: Duration = Duration::from_secs(10);
 /// The tuning that a manifest's `config` asks for. Its values have been checked.
 pub(crate) fn configured(config: &BTreeMap<String, String>) -> Tuning {
     let mut tuning = Tuning::default();
-    config.iter().for_each(|(key, value)| set(&mut tuning, key, value));
+    for (key, value) in config {
+        set(&mut tuning, key, value);
+    }
     tuning
 }
 

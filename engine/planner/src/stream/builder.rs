@@ -159,8 +159,8 @@ impl<'t> Builder<'t> {
         self.implied.add_node(id, &inputs);
         self.identities.add_node(id);
         let NodeInfo { changes, bound, text } = info;
-        let (name, text) =
-            (format!("{}#{id}", op.name_prefix()), NotCompared(Description { statement: Some(self.statement), ..text }));
+        let name = format!("{}#{id}", op.name_prefix());
+        let text = NotCompared(Description { statement: Some(self.statement), ..text });
         self.plan.nodes.push(StreamNode {
             name,
             op,
@@ -413,7 +413,9 @@ impl<'t> Builder<'t> {
         let removed = self.plan.nodes.pop().map(|_| self.plan.next_id());
         self.tables.built.retain(|_, stream| Some(stream.node) != removed);
         self.memo.retain(|_, stream| Some(stream.node) != removed);
-        removed.into_iter().for_each(|node| self.identities.remove_node(node));
+        if let Some(node) = removed {
+            self.identities.remove_node(node);
+        }
     }
 
     /// Adds nodes for a stream's window and steps; afterwards it has neither.

@@ -90,7 +90,8 @@ pub(crate) fn apply(builder: &mut Builder<'_>, keys: &[usize], kept: Kept) -> Re
         retracts: builder.joins.retracts_state && node.changes == ChangeKind::Retract,
         keeps_rows: kept == Kept::Changing,
     };
-    let (since, results) = (if plan.renews { "last" } else { "first" }, if plan.retracts { "are retracted" } else { "stay" });
+    let since = if plan.renews { "last" } else { "first" };
+    let results = if plan.retracts { "are retracted" } else { "stay" };
     let how = format!("a key is forgotten {} after its {since} row; its results {results}", interval::literal(0, 0, ttl_us));
     let retention = match kept {
         Kept::Seen | Kept::Fixed => Retention::watermark(how),

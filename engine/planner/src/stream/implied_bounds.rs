@@ -114,7 +114,8 @@ impl DerivedEnd {
         }
         (0..keys[0].len())
             .find_map(|at| {
-                let (left, right) = (Self::of(&sides[0], &keys[0][at])?, Self::of(&sides[1], &keys[1][at])?);
+                let left = Self::of(&sides[0], &keys[0][at])?;
+                let right = Self::of(&sides[1], &keys[1][at])?;
                 (left.id.length_us == right.id.length_us && left.id.is_processing == right.id.is_processing)
                     .then_some((at, [left, right]))
             })

@@ -38,7 +38,9 @@ impl LateSteps {
     /// Registers `plan` as a statement with the clause.
     pub(crate) fn want(&mut self, plan: &LogicalPlan) {
         if self.parts.insert(plan.clone()) {
-            plan.inputs().into_iter().for_each(|input| self.want(input));
+            for input in plan.inputs() {
+                self.want(input);
+            }
         }
     }
 
@@ -53,7 +55,8 @@ pub(crate) fn build_node(builder: &mut Builder<'_>, plan: &LogicalPlan, emission
     if emission.wants_late || !builder.late.parts.contains(plan) {
         return builder.build_node(plan, emission);
     }
-    let (was_below, before) = (std::mem::replace(&mut builder.late.is_below, true), builder.late_outputs.len());
+    let was_below = std::mem::replace(&mut builder.late.is_below, true);
+    let before = builder.late_outputs.len();
     let stream = builder.build_node(plan, &Emission { wants_late: true, ..emission.clone() });
     builder.late.is_below = was_below;
     builder.late.steps.extend(builder.late_outputs.drain(before..));
@@ -62,7 +65,8 @@ pub(crate) fn build_node(builder: &mut Builder<'_>, plan: &LogicalPlan, emission
 
 /// The steps with late rows that lead to `last`. A stream has its own clause.
 fn steps_before(builder: &Builder<'_>, last: NodeId) -> Vec<NodeId> {
-    let (mut open, mut seen) = (vec![last], BTreeSet::new());
+    let mut open = vec![last];
+    let mut seen = BTreeSet::new();
     while let Some(node) = open.pop() {
         if seen.insert(node) && builder.shared.values().all(|stream| stream.node != node) {
             open.extend(builder.plan[node].inputs.iter().map(|input| input.from));
@@ -113,7 +117,8 @@ pub(crate) fn plan(builder: &mut Builder<'_>, last: NodeId, target: &Target, spa
 /// Adds the late-row paths of the earlier steps, after all statements.
 pub(crate) fn finish(builder: &mut Builder<'_>, sinks: &HashMap<String, Target>) -> Result<()> {
     for (node, sink, span, zone) in std::mem::take(&mut builder.late.postponed) {
-        (builder.statement, builder.times) = (span, TimeRules { zone });
+        builder.statement = span;
+        builder.times = TimeRules { zone };
         connect(builder, node, &sinks[&sink], span)?;
     }
     Ok(())
@@ -123,7 +128,8 @@ const CLAUSE: &str = "LATE DATA TO";
 
 fn rows_of(builder: &Builder<'_>, node: NodeId) -> Result<Stream> {
     // After a join, two columns may share a name.
-    let (rows, mut names) = (&builder.late.steps[&node], HashSet::new());
+    let rows = &builder.late.steps[&node];
+    let mut names = HashSet::new();
     let fields = rows.fields().iter().enumerate().map(|(at, field)| match names.insert(field.name()) {
         true => field.as_ref().clone(),
         false => field.as_ref().clone().with_name(format!("__twin{at}")),

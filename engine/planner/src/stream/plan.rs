@@ -153,7 +153,8 @@ impl StreamPlan {
 
     /// The ids of [`Self::upstream`].
     pub(crate) fn upstream_ids(&self, node: NodeId, follows: impl Fn(&StreamNode) -> bool) -> HashSet<NodeId> {
-        let (mut open, mut seen) = (vec![node], HashSet::new());
+        let mut open = vec![node];
+        let mut seen = HashSet::new();
         while let Some(id) = open.pop() {
             if follows(&self[id]) && seen.insert(id) {
                 open.extend(self[id].inputs.iter().map(|input| input.from));
@@ -194,7 +195,8 @@ impl StreamNode {
     }
 
     pub(crate) fn set_retention(&mut self, retention: Retention) {
-        (self.bound, self.text.retention) = (retention.bound, retention.text);
+        self.bound = retention.bound;
+        self.text.retention = retention.text;
     }
 }
 
@@ -238,7 +240,9 @@ impl NodeInfo {
     }
 
     pub(crate) fn state(mut self, state: impl Into<Phrase>, retention: Retention) -> Self {
-        (self.text.state, self.bound, self.text.retention) = (Some(state.into()), retention.bound, retention.text);
+        self.text.state = Some(state.into());
+        self.bound = retention.bound;
+        self.text.retention = retention.text;
         self
     }
 

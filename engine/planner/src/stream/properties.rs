@@ -174,8 +174,11 @@ impl Stream {
         self.unique_keys = self.unique_keys.iter().filter_map(moved).collect();
         self.partitioned_at = self.partitioned_at.take().and_then(|(node, key)| Some((node, moved(&key)?)));
         self.roles = roles;
-        let (mut shown, mut items, mut computes) = (Vec::new(), Vec::new(), false);
-        let (qualified, mut printed) = (self.names().qualified(), Vec::new());
+        let mut shown = Vec::new();
+        let mut items = Vec::new();
+        let mut computes = false;
+        let qualified = self.names().qualified();
+        let mut printed = Vec::new();
         for (at, expr) in exprs.iter().enumerate() {
             let spelled = spell(expr, self.names());
             let name = schema.field(at).name();

@@ -86,7 +86,8 @@ fn of_node(builder: &Builder<'_>, id: NodeId) -> Option<Vec<usize>> {
         return Some(columns.clone());
     }
     let node = &builder.plan[id];
-    let (input, all) = (node.inputs.first()?.from, || Some((0..node.schema.fields().len()).collect()));
+    let input = node.inputs.first()?.from;
+    let all = || Some((0..node.schema.fields().len()).collect());
     match node.op {
         Op::GroupAggregate(_) | Op::Distinct(_) | Op::WindowAggregate { .. } | Op::SessionAggregate { .. } => all(),
         Op::Intersect(_) | Op::Except(_) => all(),
@@ -226,7 +227,8 @@ pub(crate) fn through_steps(
     let name = |columns: &[usize], at: usize| columns.iter().position(|column| *column == at).map(|part| shown[part].clone());
     let mut input = stream.base.clone();
     if let Some(window) = &mut stream.window {
-        let (width, output) = (window.input.fields().len(), window.output.clone());
+        let width = window.input.fields().len();
+        let output = window.output.clone();
         let wide = widen_steps(&mut window.before, input, &mut columns)?;
         if wide.fields().len() > width {
             let fields = output.iter().take(width).chain(wide.iter().skip(width)).chain(output.iter().skip(width));

@@ -113,16 +113,21 @@ pub(crate) fn drop_state(builder: &mut Builder<'_>, rows: &Stream, key: &[usize]
         StreamOp::Chain { chain: compile(&input, &[LogicalStep::Project(exprs, rows.base.clone())])?, is_behind_join: false };
     let NodeInfo { bound, text, .. } = NodeInfo::default().detail("adds the current time");
     let node = &mut builder.plan[rows.node];
-    (node.name, node.bound, node.inputs[0].route) = (format!("{}#{}", op.name_prefix(), rows.node), bound, Route::Local);
-    (node.text.details, node.text.keys, node.text.state, node.text.retention) =
-        (text.details, text.keys, text.state, text.retention);
+    node.name = format!("{}#{}", op.name_prefix(), rows.node);
+    node.bound = bound;
+    node.inputs[0].route = Route::Local;
+    node.text.details = text.details;
+    node.text.keys = text.keys;
+    node.text.state = text.state;
+    node.text.retention = text.retention;
     node.op = op;
     Ok(())
 }
 
 /// Whether neither a filter of `rows` nor their columns `key` depend on the last column of their node.
 fn is_only_value(rows: &Stream, key: &[usize]) -> PlanResult<bool> {
-    let (mut schema, mut timed) = (&rows.base, BTreeSet::from([rows.base.fields().len() - 1]));
+    let mut schema = &rows.base;
+    let mut timed = BTreeSet::from([rows.base.fields().len() - 1]);
     for step in &rows.steps {
         let is_timed = |expr: &Expr| references(std::iter::once(expr), schema).map(|read| !read.is_disjoint(&timed));
         match step {
@@ -131,7 +136,8 @@ fn is_only_value(rows: &Stream, key: &[usize]) -> PlanResult<bool> {
             LogicalStep::Rename(output) => schema = output,
             LogicalStep::Project(exprs, output) => {
                 let flags = exprs.iter().map(is_timed).collect::<PlanResult<Vec<bool>>>()?;
-                (schema, timed) = (output, (0..flags.len()).filter(|at| flags[*at]).collect());
+                schema = output;
+                timed = (0..flags.len()).filter(|at| flags[*at]).collect();
             }
         }
     }

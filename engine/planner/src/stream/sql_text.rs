@@ -50,7 +50,8 @@ impl Names<'_> {
 
 /// Whether `text` has an operator outside of parentheses and quotes.
 fn is_compound(text: &str) -> bool {
-    let (mut depth, mut quote) = (0usize, None);
+    let mut depth = 0usize;
+    let mut quote = None;
     for ch in text.chars() {
         match (quote, ch) {
             (Some(open), _) if ch == open => quote = None,

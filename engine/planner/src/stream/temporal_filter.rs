@@ -181,7 +181,8 @@ fn grows(expr: &Expr) -> bool {
 }
 
 fn compare(builder: &mut Builder<'_>, input: Stream, (value, op, present): Comparison) -> Result<Stream> {
-    let (schema, text) = (input.schema.clone(), spell(&binary_expr(value.clone(), op, present.clone()), input.names()));
+    let schema = input.schema.clone();
+    let text = spell(&binary_expr(value.clone(), op, present.clone()), input.names());
     let present = unqualified(&Schema::new(hidden_fields().to_vec()))
         .and_then(|times| physical(&bind_time(present.clone(), &times)?, &times))
         .map_err(|e| builder.refuse(&e))?;
@@ -189,7 +190,8 @@ fn compare(builder: &mut Builder<'_>, input: Stream, (value, op, present): Compa
     let mut rows = Partitioned::new(builder, input, std::slice::from_ref(&value), &[], &[])?;
     // A delete of a row that was never inserted would turn into an insert when it expires.
     rows.stream = known_rows::checked(builder, rows.stream)?;
-    let (expires, passes_equal) = (matches!(op, Operator::Gt | Operator::GtEq), matches!(op, Operator::Gt | Operator::LtEq));
+    let expires = matches!(op, Operator::Gt | Operator::GtEq);
+    let passes_equal = matches!(op, Operator::Gt | Operator::LtEq);
     let plan = TemporalFilterPlan { input: rows.by.input.clone(), column: rows.by.keys[0], present, expires, passes_equal };
     let (kind, kept) = if expires {
         (ChangeKind::Retract, reworded("rows that will expire", "rows that will leave"))
@@ -200,11 +202,9 @@ fn compare(builder: &mut Builder<'_>, input: Stream, (value, op, present): Compa
         .formerly("a row is forgotten when the present has passed it");
     let info = NodeInfo::default().changes(kind).detail(text).state(kept, bound);
     // Event time stays, as in a changelog: a change that comes after its window has closed is late.
-    rows.stream
-        .roles
-        .iter_mut()
-        .filter(|role| !matches!(role, TimeRole::Event | TimeRole::PaddedEvent))
-        .for_each(|role| *role = TimeRole::None);
+    for role in rows.stream.roles.iter_mut().filter(|role| !matches!(role, TimeRole::Event | TimeRole::PaddedEvent)) {
+        *role = TimeRole::None;
+    }
     let stream = rows.extend(builder, info, &rows.by.input, None, StreamOp::TemporalFilter(plan))?;
     narrowed(builder, stream, Vec::new(), &schema)
 }

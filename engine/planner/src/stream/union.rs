@@ -32,7 +32,8 @@ impl Builder<'_> {
         }
         // Branches share the further columns that have the same type.
         let width = schema.fields().len();
-        let (mut further, mut identity) = (Vec::<(DataType, String)>::new(), BTreeSet::new());
+        let mut further = Vec::<(DataType, String)>::new();
+        let mut identity = BTreeSet::new();
         let mut sources = vec![HashMap::new(); passed.len()];
         for ((input, columns), sources) in passed.iter().zip(&mut sources) {
             for at in columns.iter().flatten().copied() {

@@ -58,7 +58,8 @@ impl Builder<'_> {
     /// Like [`row_identity::pass`], with a copy of each identifying column that is unnested.
     fn with_identity_beside(&self, input: Stream, is_spread: impl Fn(usize) -> bool) -> Result<(Stream, Option<Vec<usize>>)> {
         let (input, mut identity) = row_identity::pass(self, input)?;
-        let (mut exprs, mut fields) = (columns(&input.schema), input.schema.fields().to_vec());
+        let mut exprs = columns(&input.schema);
+        let mut fields = input.schema.fields().to_vec();
         for at in identity.iter_mut().flatten().filter(|at| is_spread(**at)) {
             exprs.push(column_at(&input.schema, *at));
             fields.push(fields[*at].clone());

@@ -95,7 +95,8 @@ fn check_count(found: usize, expected: usize, what: &str) -> Result<(), String> 
 fn checked(values: &ArrayRef, declared: &DataType, rows: usize) -> Result<ArrayRef, String> {
     check_count(values.len(), rows, "values")?;
     if !values.data_type().equals_datatype(declared) {
-        let (found, declared) = (data_type_name(values.data_type()), data_type_name(declared));
+        let found = data_type_name(values.data_type());
+        let declared = data_type_name(declared);
         if found != declared {
             return Err(format!("it returned {found} instead of {declared}"));
         }

@@ -94,7 +94,8 @@ pub(super) fn with_normalized_operands(expr: Expr, schema: &DFSchema) -> Result<
 /// The same for an optimized batch query, and for its sort keys.
 pub(crate) fn normalized_plan(plan: LogicalPlan) -> Result<LogicalPlan> {
     let done = plan.transform_up_nested(|node| {
-        let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
+        let schema = merge_schema(&node.inputs());
+        let names = NamePreserver::new(&node);
         let is_sort = matches!(node, LogicalPlan::Sort(_));
         node.map_exprs(|expr| {
             let name = names.save(&expr);

@@ -38,7 +38,9 @@ fn hides(inner: &Expr, inputs: &[DFSchemaRef], error: &mut Option<DataFusionErro
         return false;
     }
     let mut all = DFSchema::empty();
-    inputs.iter().for_each(|input| all.merge(input));
+    for input in inputs {
+        all.merge(input);
+    }
     match inner.nullable(&all) {
         Ok(nullable) => !nullable,
         Err(e) => {

@@ -32,7 +32,8 @@ pub(crate) fn push_down_exactly(rule: &Rule, mut plan: LogicalPlan, config: &dyn
         filter.predicate = predicate;
     }
     // The rule merges adjacent filters, and pushes them in the same step.
-    let (mut predicates, mut below) = (Vec::new(), &plan);
+    let mut predicates = Vec::new();
+    let mut below = &plan;
     while let LogicalPlan::Filter(filter) = below {
         predicates.push(&filter.predicate);
         below = &filter.input;

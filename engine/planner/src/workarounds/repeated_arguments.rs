@@ -57,7 +57,9 @@ fn repeated(expr: &Expr) -> Option<&[Expr]> {
 
 /// How often the most repeated part of `expr` would be doubled.
 fn nesting(expr: &Expr) -> Result<usize> {
-    let (doubled, mut at, mut deepest) = (repeated(expr).map_or(0, <[Expr]>::len), 0, 0);
+    let doubled = repeated(expr).map_or(0, <[Expr]>::len);
+    let mut at = 0;
+    let mut deepest = 0;
     expr.apply_children(|child| {
         deepest = deepest.max(nesting(child)? + usize::from(at < doubled));
         at += 1;

@@ -15,7 +15,8 @@ use crate::settings::version::PlanRule;
 /// `value`, whose type is `from`, with the field names that match it to `to`; `None` if it has them already. `uses` says whether
 /// a rule applies.
 pub(crate) fn renamed(value: &Expr, from: &DataType, to: &DataType, uses: &mut dyn FnMut(PlanRule) -> bool) -> Option<Expr> {
-    let (by_position, by_name) = (with_names(from, to, false), with_names(from, to, true));
+    let by_position = with_names(from, to, false);
+    let by_name = with_names(from, to, true);
     let result = if by_name != by_position && uses(PlanRule::RowsByName) { by_name } else { by_position };
     let call = |result| ScalarUDF::from(RenameFields(result, Signature::any(1, Volatility::Immutable))).call(vec![value.clone()]);
     (result != *from && uses(PlanRule::RowsByPosition)).then(|| call(result))

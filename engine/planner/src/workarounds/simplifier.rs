@@ -47,7 +47,8 @@ pub(crate) fn simplify_exactly(rule: &Rule, plan: LogicalPlan, config: &dyn Opti
     if !may_differ {
         return rule.rewrite(plan, config);
     }
-    let (schema, names) = (merge_schema(&plan.inputs()), NamePreserver::new(&plan));
+    let schema = merge_schema(&plan.inputs());
+    let names = NamePreserver::new(&plan);
     let rules = LogicalRules::of(&config.options());
     let hidden = plan.clone().map_exprs(|expr| keep_names(&names, expr, &mut |expr| with_shields(expr, &schema, &rules)))?;
     let plain = rule.rewrite(plan, config);
@@ -139,7 +140,8 @@ fn shield_step(mut expr: Expr, schema: &DFSchema) -> Transformed<Expr> {
             let mut is_changed = false;
             for operand in [left, right] {
                 if operand.any_column_refs() && matches!(operand.get_type(schema), Ok(DataType::Decimal128(..))) {
-                    (**operand, is_changed) = (as_nullable(std::mem::take(operand.as_mut())), true);
+                    **operand = as_nullable(std::mem::take(operand.as_mut()));
+                    is_changed = true;
                 }
             }
             return Transformed::new_transformed(expr, is_changed);
@@ -243,7 +245,8 @@ fn count_lists<'e>(expr: &'e Expr, above: Option<Operator>, lists: &mut HashMap<
 }
 
 fn shield_lists(expr: Expr, above: Option<Operator>, repeated: &[Expr]) -> Result<Transformed<Expr>> {
-    let (is_list, op) = (list_operand(&expr, above).is_some_and(|operand| repeated.contains(operand)), connective(&expr));
+    let is_list = list_operand(&expr, above).is_some_and(|operand| repeated.contains(operand));
+    let op = connective(&expr);
     let done = expr.map_children(|child| shield_lists(child, op, repeated))?;
     Ok(if is_list { Transformed::yes(shield(done.data, Volatility::Immutable)) } else { done })
 }
@@ -255,7 +258,8 @@ fn without_shields(expr: Expr) -> Result<Transformed<Expr>> {
         while is_shield(&part)
             && let Expr::ScalarFunction(call) = &mut part
         {
-            (part, is_changed) = (call.args.remove(0), true);
+            part = call.args.remove(0);
+            is_changed = true;
         }
         if let Expr::Case(case) = &mut part {
             is_changed |= case.expr.take_if(|operand| is_shield(operand) && literal_true(operand)).is_some();

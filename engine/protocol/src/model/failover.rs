@@ -41,18 +41,21 @@ impl Failover {
 impl World {
     fn with_failover(seed: u64, is_unfenced: bool) -> Self {
         let workers = 3 + seed as usize % 3;
-        let (processes, counts) = (vec![Some(0); workers], Counts::default());
+        let processes = vec![Some(0); workers];
+        let counts = Counts::default();
         let failover = Failover { processes, count: 0, zombies: Vec::new(), is_unfenced, counts };
         Self { failover: Some(failover), ..Self::new(seed, workers, 1, None) }
     }
 
     /// Copies a seat's volume, unless the process has the newest record already.
     pub(super) fn download(&mut self, seat: usize) {
-        let (volume, process) = (&self.volumes[seat], &mut self.processes[seat]);
+        let volume = &self.volumes[seat];
+        let process = &mut self.processes[seat];
         if let Some(failover) = &mut self.failover
             && (process.session == 0 || volume.owner != process.session)
         {
-            (process.session, process.downloaded) = (failover.next(), volume.records);
+            process.session = failover.next();
+            process.downloaded = volume.records;
         }
     }
 
@@ -60,14 +63,18 @@ impl World {
     /// copy is current. A process that is refused leaves its run.
     pub(super) fn write_record(&mut self, seat: usize, is_start: bool) -> bool {
         let Some(failover) = &mut self.failover else { return true };
-        let (volume, process) = (&mut self.volumes[seat], &mut self.processes[seat]);
+        let volume = &mut self.volumes[seat];
+        let process = &mut self.processes[seat];
         let is_accepted = volume.owner == process.session || is_start && volume.records == process.downloaded;
         if is_accepted || failover.is_unfenced {
-            (volume.owner, volume.records) = (process.session, volume.records + 1);
+            volume.owner = process.session;
+            volume.records += 1;
             return true;
         }
         failover.counts.fenced_writes += 1;
-        (process.ticket, process.sending, process.waiting) = (None, None, None);
+        process.ticket = None;
+        process.sending = None;
+        process.waiting = None;
         false
     }
 
@@ -81,7 +88,8 @@ impl World {
             self.delayed.push(proposal.clone());
             self.apply(proposal);
         }
-        let (Some(failover), view) = (&mut self.failover, self.history.len() - 1) else { return };
+        let Some(failover) = &mut self.failover else { return };
+        let view = self.history.len() - 1;
         for (seat, (process, lease)) in self.processes.iter_mut().zip(&self.history[view].leases).enumerate() {
             if process.lease == *lease {
                 continue;
@@ -120,21 +128,22 @@ impl World {
 
     fn disturb(&mut self, worker: usize) {
         let Some(failover) = &mut self.failover else { return };
-        let (process, lost) = (failover.next(), failover.processes.iter().filter(|process| process.is_none()).count());
+        let process = failover.next();
+        let lost = failover.processes.iter().filter(|process| process.is_none()).count();
         match self.random.below(10) {
             0..=3 if lost < (self.volumes.len() - 1) / 2 => failover.processes[worker] = None,
             0..=5 => {
-                failover.processes.iter_mut().filter(|known| known.is_none()).take(1).for_each(|known| *known = Some(process))
+                for known in failover.processes.iter_mut().filter(|known| known.is_none()).take(1) {
+                    *known = Some(process);
+                }
             }
             6 => failover.processes[worker] = Some(process),
             7 => {
                 // A worker is back with an empty volume, so a new group forms: after a checkpoint also without those that are lost.
                 let is_committed = self.history[self.history.len() - 1].has_checkpointed;
-                failover
-                    .processes
-                    .iter_mut()
-                    .filter(|known| known.is_some() || !is_committed)
-                    .for_each(|known| *known = Some(process));
+                for known in failover.processes.iter_mut().filter(|known| known.is_some() || !is_committed) {
+                    *known = Some(process);
+                }
                 failover.zombies.clear();
                 self.new_epoch();
                 self.history[0].has_checkpointed = is_committed;
@@ -159,7 +168,8 @@ impl World {
             } else {
                 self.step(worker, step % 200 > 100)?;
             }
-            let (state, Some(failover)) = (&self.history[self.history.len() - 1], &mut self.failover) else { break };
+            let state = &self.history[self.history.len() - 1];
+            let Some(failover) = &mut self.failover else { break };
             if state.last_outcome == Some(Outcome::Finished) {
                 return super::require(self.output.iter().all(|end| *end == super::INPUT), "output is missing")
                     .map(|()| failover.counts);
@@ -170,7 +180,9 @@ impl World {
             // Otherwise the job must finish without the workers that are still lost.
             if step == super::FAULTY_STEPS * workers && !state.has_checkpointed {
                 let process = failover.next();
-                failover.processes.iter_mut().for_each(|known| *known = known.or(Some(process)));
+                for known in &mut failover.processes {
+                    *known = known.or(Some(process));
+                }
             }
         }
         Err("the job does not finish".to_owned())

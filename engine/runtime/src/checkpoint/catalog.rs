@@ -162,7 +162,9 @@ impl Catalog {
         }
         let kept: BTreeSet<u64> = moves.iter().map(|(from, _)| from.0).collect();
         let dropped: Vec<TableId> = shard.table_bytes().map(|(table, _)| table).filter(|id| !kept.contains(&id.0)).collect();
-        dropped.into_iter().for_each(|table| shard.drop_table(table));
+        for table in dropped {
+            shard.drop_table(table);
+        }
         renumber(shard, moves)
     }
 
@@ -208,7 +210,8 @@ impl Catalog {
     fn fit_side_outputs(&self, graph: &Graph, saved: &mut Vec<NodeState>) {
         let has_tables = |entry: &Option<CatalogEntry>| entry.as_ref().is_some_and(|entry| !entry.tables.is_empty());
         // The first node of the longest such tail: none of its nodes reads the main output of a node before it.
-        let (mut first, mut first_read) = (graph.nodes.len(), usize::MAX);
+        let mut first = graph.nodes.len();
+        let mut first_read = usize::MAX;
         for (at, node) in graph.nodes.iter().enumerate().rev() {
             if node.inputs.is_empty() || has_tables(&self.entries[at]) {
                 break;
@@ -306,7 +309,9 @@ fn mismatch(message: &str) -> Diagnostic {
 
 fn renumber(shard: &mut Shard, mut moves: Vec<(TableId, TableId)>) -> Result<()> {
     moves.retain(|(from, to)| from != to);
-    (SPARE_IDS..).zip(&moves).try_for_each(|(spare, (from, _))| move_table(shard, *from, TableId(spare)))?;
+    for (spare, (from, _)) in (SPARE_IDS..).zip(&moves) {
+        move_table(shard, *from, TableId(spare))?;
+    }
     (SPARE_IDS..).zip(&moves).try_for_each(|(spare, (_, to))| move_table(shard, TableId(spare), *to))
 }
 
@@ -314,7 +319,8 @@ fn renumber(shard: &mut Shard, mut moves: Vec<(TableId, TableId)>) -> Result<()>
 fn move_table(shard: &mut Shard, from: TableId, to: TableId) -> Result<()> {
     let mut cursor = Some(0);
     while let Some(at) = cursor {
-        let (table, mut records) = (shard.point(from, 0), Vec::new());
+        let table = shard.point(from, 0);
+        let mut records = Vec::new();
         cursor = table.scan(at, SLICE_ROWS, &mut records);
         let width = table.value_width();
         let copies: Vec<_> = records.iter().map(|r| (table.hash(*r), table.key(*r).to_vec(), table.value(*r).to_vec())).collect();

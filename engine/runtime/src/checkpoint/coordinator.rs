@@ -233,12 +233,15 @@ impl Coordinator {
 
     /// Publishes what earlier runs and revisions have committed but not published.
     pub(crate) fn publish_leftovers(&self) -> Result<()> {
-        let (tables, worker) = (&self.publisher.tables, self.directory.placement.worker);
+        let tables = &self.publisher.tables;
+        let worker = self.directory.placement.worker;
         if let Some(found) = self.directory.found.as_ref().filter(|_| !self.directory.is_published) {
             // A table that gets all its rows again needs no earlier ones, and its target may have refused them.
             let mut part = found.parts[worker].clone();
             let lists = part.sending.iter_mut().map(|sending| &mut sending.pieces).chain([&mut part.pieces]);
-            lists.for_each(|pieces| pieces.retain(|(node, _)| !self.begins_resync(node)));
+            for pieces in lists {
+                pieces.retain(|(node, _)| !self.begins_resync(node));
+            }
             if let Some(sending) = &part.sending {
                 tables.commit(&tables.batch(sending.version, found.time_us, &sending.pieces), |_| {})?;
                 self.on_mirror(|mirror| mirror.persist())?;
@@ -249,7 +252,9 @@ impl Coordinator {
             self.published(&batch, part == found.parts[worker])?;
         }
         let replaced = tables.0.iter().filter(|(name, _)| worker == 0 && self.begins_resync(name));
-        replaced.for_each(|(name, _)| self.publisher.replace_rows(name));
+        for (name, _) in replaced {
+            self.publisher.replace_rows(name);
+        }
         self.revisions().map_or(Ok(()), |revisions| revisions.commit_unpublished(&tables.0))
     }
 
@@ -347,7 +352,8 @@ impl Coordinator {
     pub(super) fn written(&self, core: CoreId, tables: CorePart, time_us: i64, ending: Option<Ending>) {
         self.deliver(|collected| {
             let reached = &mut collected.cores[self.directory.placement.index(core)];
-            (reached.tables, reached.ending) = (tables, ending);
+            reached.tables = tables;
+            reached.ending = ending;
             collected.time_us = collected.time_us.max(time_us);
         })
     }
@@ -385,7 +391,8 @@ impl Coordinator {
         };
         let pieces = std::mem::take(&mut collected.pieces).into_iter().map(named).filter(|(_, pieces)| !pieces.is_empty());
         let cores = collected.cores.iter().map(|core| core.tables).collect();
-        let (time_us, withheld) = (collected.time_us, collected.withheld.clone());
+        let time_us = collected.time_us;
+        let withheld = collected.withheld.clone();
         drop(collected);
         let mut part = Part { cores, pieces: pieces.collect(), sending: None, sinks: Some(self.sink_records()) };
         let new_pieces = part.pieces.clone();
@@ -498,11 +505,15 @@ impl Coordinator {
         self.next_cut.store(next_cut.0, Ordering::Release);
         self.complete.store(stored.version, Ordering::Release);
         tracing::debug!(version = stored.version, "a checkpoint is complete");
-        self.directory.placement.local_ids().for_each(|core| self.control.wake_core(core));
+        for core in self.directory.placement.local_ids() {
+            self.control.wake_core(core);
+        }
         let is_first = stored.version == self.directory.found.as_ref().map_or(0, |found| found.version) + 1;
         if is_first {
             self.undo.remove_earlier();
-            self.revisions().inspect(|revisions| revisions.remove_old(&self.sinks));
+            if let Some(revisions) = self.revisions() {
+                revisions.remove_old(&self.sinks);
+            }
         }
         self.on_mirror(|mirror| mirror.persist())
     }

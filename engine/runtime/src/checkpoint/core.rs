@@ -16,7 +16,7 @@ use tiderace_storage::{
 
 use super::directory::{damaged, unusable};
 use super::manifest::CoreNote;
-use super::warm::{LastTables, WarmCore};
+use super::warm::LastTables;
 use super::{Coordinator, KEPT, NodeState, Share, Start, StartNode, columns};
 use crate::cores::state::CoreState;
 use crate::error::{Code, Diagnostic, Result};
@@ -151,8 +151,10 @@ fn restore_kept(
     if tables.vnode_count() != vnodes {
         return Err(damaged(folder, "", &format!("its tables have {} vnodes instead of {vnodes}", tables.vnode_count())));
     }
-    let (has_vnode, mut has_record) = (|vnode| kept.has_vnode(vnode, vnodes), kept.filter(false));
-    let (is_warm, shard) = (restore_warm(folder, checkpoints, &tables, state), &mut state.shard);
+    let has_vnode = |vnode| kept.has_vnode(vnode, vnodes);
+    let mut has_record = kept.filter(false);
+    let is_warm = restore_warm(folder, checkpoints, &tables, state);
+    let shard = &mut state.shard;
     // A pass over ordered tables would hold all that leaves in memory.
     let reads_ordered = !is_warm || shard.has_device();
     if is_warm {
@@ -226,16 +228,21 @@ impl CoreFolder {
         let found = directory.note(core)?;
         let mut version = found.as_ref().map_or(0, |(version, _)| *version);
         let vnodes = coordinator.max_parallelism.min(VNODES_MAX);
-        let (mut is_base, mut dropped, mut restored) = (false, Vec::new(), None);
+        let mut is_base = false;
+        let mut dropped = Vec::new();
+        let mut restored = None;
         let kept = directory.moves().and_then(|moves| moves.cores.get(&core.0)?.kept.as_ref());
-        if found.is_none() || directory.staged().is_some() && kept.is_none() {
-            state.warm.iter_mut().for_each(WarmCore::clear);
+        if (found.is_none() || directory.staged().is_some() && kept.is_none())
+            && let Some(core) = &mut state.warm
+        {
+            core.clear();
         }
         if let Some((_, mut note)) = found {
             if directory.moves().is_some() {
                 if let Some(kept) = kept {
                     dropped = restore_kept(&folder, &mut checkpoints, (kept, vnodes), state)?;
-                    (version, is_base) = (kept.version, true);
+                    version = kept.version;
+                    is_base = true;
                 }
             } else if let Some(staged) = directory.staged() {
                 let folder = staged.join(format!("core-{core}"));
@@ -267,7 +274,8 @@ impl CoreFolder {
         let removed = checkpoints.remove_unfinished().and_then(|()| checkpoints.forget_newer(version));
         removed.map_err(|e| tables_failed(&coordinator.directory.folder(core), &e))?;
         let (to_writer, blocks) = sync_channel(BLOCKS_MAX);
-        let (is_damaged, taken) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let is_damaged = Arc::new(AtomicBool::new(false));
+        let taken = Arc::new(AtomicU64::new(0));
         let captured = Captured { blocks, taken: taken.clone(), core };
         let is_outgrown = Arc::new(AtomicBool::new(false));
         let writer = Writer {
@@ -323,7 +331,9 @@ impl CoreCheckpoints {
     /// the same epoch, which none has passed. `output_bytes` counts what sinks keep until a checkpoint. Returns whether it has moved.
     pub(crate) fn move_next_cut(&mut self, output_bytes: impl FnOnce() -> u64) -> bool {
         if self.can_fix_next_cut() {
-            (self.at, self.postponed, self.awaits_previous) = (self.at.max(self.coordinator.next_cut()), None, false);
+            self.at = self.at.max(self.coordinator.next_cut());
+            self.postponed = None;
+            self.awaits_previous = false;
             return true;
         }
         let postponement = &self.coordinator.postponement;
@@ -386,7 +396,8 @@ impl CoreCheckpoints {
         self.has_cut_last = ending.is_some();
         self.base = Some(self.version);
         self.version += 1;
-        (self.at, self.awaits_previous) = (Epoch(self.at.0 + self.coordinator.every), true);
+        self.at = Epoch(self.at.0 + self.coordinator.every);
+        self.awaits_previous = true;
         Ok(())
     }
 
@@ -524,7 +535,9 @@ impl Writer {
             control.checkpoints.add(0);
             let mut writer = self.checkpoints.begin(version, self.vnodes).map_err(failed)?;
             writer.begin_all(kind);
-            self.dropped.drain(..).for_each(|vnode| writer.begin_part(Part::Vnode(vnode), CaptureKind::Whole));
+            for vnode in self.dropped.drain(..) {
+                writer.begin_part(Part::Vnode(vnode), CaptureKind::Whole);
+            }
             let cut = loop {
                 match self.captured.next(control) {
                     Some(ToWriter::Block(block)) => writer.push(&block).map_err(failed)?,

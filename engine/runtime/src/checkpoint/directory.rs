@@ -223,8 +223,10 @@ impl Directory {
 
     /// Tells the other workers what the directory holds.
     pub(crate) fn describe(&self, join: &mut Join) -> Result<()> {
-        (join.job, join.definition) = (self.job.clone(), self.definition.clone());
-        (join.last_run, join.checkpoint) = (self.run, self.found.clone());
+        join.job = self.job.clone();
+        join.definition = self.definition.clone();
+        join.last_run = self.run;
+        join.checkpoint = self.found.clone();
         if let Some(revisions) = self.revisions.as_ref().filter(|_| self.placement.workers > 1) {
             join.revisions = revisions.checkpoints().map_err(|e| unusable(&self.path, &e))?;
         }
@@ -235,13 +237,17 @@ impl Directory {
     pub(super) fn resume_from(&mut self, state: &State) -> Result<()> {
         self.is_adopted = self.found.as_ref().map(key) != state.checkpoint.as_ref().map(key);
         self.is_published &= !self.is_adopted;
-        (self.job, self.run, self.found) = (state.job.clone(), state.run, state.checkpoint.clone());
+        self.job = state.job.clone();
+        self.run = state.run;
+        self.found = state.checkpoint.clone();
         // Another worker may have stored a checkpoint of the new plan already.
         if let Some(start) = self.start.as_mut().filter(|start| start.from != state.checkpoint.as_ref().map(key)) {
             *start = Start { superseded: std::mem::take(&mut start.superseded), ..Start::default() };
         }
         if self.is_adopted {
-            self.placement.local_ids().try_for_each(|core| self.note(core).map(drop))?;
+            for core in self.placement.local_ids() {
+                self.note(core)?;
+            }
         }
         Ok(())
     }
@@ -309,7 +315,8 @@ impl Directory {
         let part = found.parts[self.placement.worker].cores[self.placement.index(core)];
         let file = note_name(part.version, core);
         let lost = || {
-            let (worker, path) = (self.placement.worker, self.path.display());
+            let worker = self.placement.worker;
+            let path = self.path.display();
             state_lost(&format!("{path} is empty or outdated: it lacks worker {worker}'s part of checkpoint {}", found.version))
         };
         let staged = self.staged().map(|folder| DirectoryStore::open(&folder).map_err(|e| failed(&folder, &e))).transpose()?;
@@ -452,7 +459,8 @@ impl Manifest {
         if had == workers {
             return Ok(());
         }
-        let (path, plural) = (options.directory.display(), if had == 1 { "" } else { "s" });
+        let path = options.directory.display();
+        let plural = if had == 1 { "" } else { "s" };
         Err(Diagnostic::new(
             Code::CheckpointMismatch,
             format!("the checkpoint in {path} has {had} worker{plural}, not {workers}"),
@@ -537,7 +545,8 @@ pub(super) fn job_name(path: &Path, store: &DirectoryStore) -> Result<String> {
 /// The newest committed checkpoint. An unreadable one is an error: an older one would repeat output that sinks have published.
 pub(super) fn newest(path: &Path, store: &DirectoryStore) -> Result<Option<Manifest>> {
     let files = block_on(store.list("v")).map_err(|e| failed(path, &e))?;
-    let (mut manifest, mut shown) = (None, 0);
+    let mut manifest = None;
+    let mut shown = 0;
     for (file, _) in &files {
         match parse_name(file.as_str()) {
             Some((version, Kind::Manifest)) => manifest = manifest.max(Some((version, file))),

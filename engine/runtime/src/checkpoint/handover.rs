@@ -39,7 +39,9 @@ pub(crate) fn hand_over(
     let tables = Tables::of(&plan()?);
     check_keys_stay(from, to, &tables)?;
     // Without a record, a sink counts as new to its volume.
-    checkpoint.parts.iter_mut().for_each(|part| part.sinks = Some(Vec::new()));
+    for part in &mut checkpoint.parts {
+        part.sinks = Some(Vec::new());
+    }
     if to.new_job || from.directory() != to.directory {
         import(from, to, &tables)?;
     } else {
@@ -57,7 +59,8 @@ pub(crate) fn hand_over(
             copy_table_folders(&from.volumes()[worker], &to.volumes[worker])?;
             new.sinks.clone_from(&old.sinks);
             if !from.is_published(worker) {
-                (new.pieces, new.sending) = (old.pieces.clone(), old.sending.clone());
+                new.pieces = old.pieces.clone();
+                new.sending = old.sending.clone();
             }
         }
     }
@@ -69,13 +72,16 @@ pub(crate) fn hand_over(
         }
     }
     // All workers must get the same hash of the job's definition.
-    to.volumes[1..].iter().try_for_each(|volume| copy_files(&to.volumes[0], volume, &|file| file == RECORD_FILE))?;
+    for volume in &to.volumes[1..] {
+        copy_files(&to.volumes[0], volume, &|file| file == RECORD_FILE)?;
+    }
     Ok(checkpoint.parts.iter().all(|part| part.output(checkpoint.version).next().is_none()))
 }
 
 /// Refuses to move keys to other cores if a sink's readers would then see a key's changes out of order.
 fn check_keys_stay(from: &StoredCheckpoint, to: &Target, tables: &Tables) -> Result<()> {
-    let (old, records) = (from.shape(), from.checkpoint().parts[0].sinks.as_ref());
+    let old = from.shape();
+    let records = from.checkpoint().parts[0].sinks.as_ref();
     if old.cores == to.shape.cores && (old.cores == 1 || old.max_parallelism == to.shape.max_parallelism) {
         return Ok(());
     }
@@ -106,7 +112,8 @@ fn import(from: &StoredCheckpoint, to: &Target, tables: &Tables) -> Result<()> {
     // The first would be missing from the new run's output; the run would delete the second.
     for stored in [Some(from), own.as_ref()].into_iter().flatten() {
         if let Some((_, node, _)) = unpublished(stored).flat_map(|(_, part)| part.output(0)).next() {
-            let (path, table) = (stored.directory().display(), table_of(node));
+            let path = stored.directory().display();
+            let table = table_of(node);
             let message = format!("the checkpoint in {path} has unpublished output of sink `{table}`");
             return Err(Diagnostic::new(Code::CheckpointMismatch, message)
                 .hint("resume the job that wrote it, let it publish its output, and stop it; then try again"));
@@ -136,7 +143,8 @@ fn has_lost_volume(stored: &StoredCheckpoint) -> bool {
 /// Refuses to continue a job whose sink has published rows after the checkpoint.
 fn check_nothing_published(from: &StoredCheckpoint, name: &str, sink: &SinkRef) -> Result<()> {
     let Some(target) = sink.planned().target() else { return Ok(()) };
-    let (version, path) = (from.version(), from.directory().display());
+    let version = from.version();
+    let path = from.directory().display();
     let recovery = sink.capabilities().commit_recovery;
     let message = match recovery.map_or(Ok(None), |sink| sink.published_version(&old_run(from, 0, name)))? {
         Some(newest) if newest > version => {
@@ -201,13 +209,16 @@ fn retire(from: &StoredCheckpoint, worker: usize, graph: &Graph, run: u64) -> Re
         for_each(&|_, sink| sink.capabilities().two_phase_commit.map_or(Ok(()), TwoPhaseCommit::remove_uncommitted))
     };
     let published = publish();
-    tables.0.iter().for_each(|(_, sink)| sink.planned().end());
+    for (_, sink) in &tables.0 {
+        sink.planned().end();
+    }
     published
 }
 
 /// A run of the stored job, as a sink on one of its workers sees it.
 fn old_run(from: &StoredCheckpoint, worker: usize, name: &str) -> JobRun {
-    let (shape, folder) = (from.shape(), table_folder(&from.volumes()[worker], name));
+    let shape = from.shape();
+    let folder = table_folder(&from.volumes()[worker], name);
     let checkpoints = RunCheckpoints { job: from.job().to_owned(), version: from.version(), folder, positions: Vec::new() };
     let mut run = JobRun::default().on_worker(worker, shape.workers, from.time_us()).with_checkpoints(checkpoints);
     run.cores = shape.cores;

@@ -118,7 +118,8 @@ impl StoredJobs {
         };
         let mut jobs = Vec::new();
         for entry in entries.map_err(|error| unusable(directory, &error))? {
-            let (folder, key) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+            let folder = entry.path();
+            let key = entry.file_name().to_string_lossy().into_owned();
             if !is_revision(&key) || folder.is_symlink() || !folder.join(JOB_FILE).is_file() {
                 continue;
             }

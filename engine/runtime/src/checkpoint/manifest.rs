@@ -274,7 +274,9 @@ mod tests {
                 sending: Some(Batch { version: 3 + worker, pieces: pieces(format!("earlier-{worker}.json")) }),
                 sinks: Some(vec![SinkRecord { table: "out".to_owned(), target: None, is_transactional: true }]),
             };
-            let (job, definition, parts) = ("id".to_owned(), fingerprint("SELECT 1"), (0..workers).map(part).collect());
+            let job = "id".to_owned();
+            let definition = fingerprint("SELECT 1");
+            let parts = (0..workers).map(part).collect();
             let checkpoint = Checkpoint { job, definition, run: 2, version: 7, time_us: 5, finished: true, owners, parts };
             let manifest: Manifest = decode(&encode(&Manifest::new(&checkpoint), Form::Readable).unwrap()).unwrap();
             assert!(manifest.format == 4 && manifest.is_consistent());
@@ -285,7 +287,8 @@ mod tests {
     #[test]
     fn a_manifest_has_only_the_fields_that_released_versions_know() {
         let parts = vec![Part { cores: vec![CorePart { version: 1, checksum: Some(2) }], ..Part::default() }];
-        let (job, definition) = ("id".to_owned(), String::new());
+        let job = "id".to_owned();
+        let definition = String::new();
         let checkpoint = Checkpoint { job, definition, run: 1, version: 1, time_us: 0, finished: false, owners: vec![0], parts };
         let fields: std::collections::BTreeMap<String, serde_json::Value> =
             decode(&encode(&Manifest::new(&checkpoint), Form::Readable).unwrap()).unwrap();

@@ -107,14 +107,16 @@ impl Share {
     /// Whether any of its hashes is in a vnode of the stored core's checkpoints, which have `count`.
     pub(crate) fn has_vnode(&self, vnode: u32, count: u32) -> bool {
         self.prefixes.iter().any(|range| {
-            let (first, last) = (u64::from(*range.start()) << 48, u64::from(*range.end()) << 48 | u64::MAX >> 16);
+            let first = u64::from(*range.start()) << 48;
+            let last = u64::from(*range.end()) << 48 | u64::MAX >> 16;
             (vnode_of(first, count)..=vnode_of(last, count)).contains(&vnode)
         })
     }
 
     /// Tells whether it has a record, given its table, its hash unless that is ordered, and its key.
     pub(crate) fn filter(&self, has_opaque: bool) -> impl FnMut(TableId, Option<u64>, &[u8]) -> bool {
-        let (prefixes, mut last) = (PrefixSet::of([self]), None::<(TableId, bool, Option<Layout>)>);
+        let prefixes = PrefixSet::of([self]);
+        let mut last = None::<(TableId, bool, Option<Layout>)>;
         move |table, hash, key| {
             last.take_if(|(known, ..)| *known != table);
             let (_, has_node, layout) = *last.get_or_insert_with(|| {

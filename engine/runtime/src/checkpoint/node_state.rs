@@ -30,7 +30,8 @@ impl NodeState {
 
     pub(crate) fn note(&self, catalog: Option<CatalogEntry>) -> NodeNote {
         let watermark_us = self.watermark_us.unwrap_or(Watermark::MIN.0);
-        let (numbers, position) = (self.numbers.clone(), self.position.clone().into());
+        let numbers = self.numbers.clone();
+        let position = self.position.clone().into();
         NodeNote { name: self.name.clone(), watermark_us, numbers, position, catalog }
     }
 }

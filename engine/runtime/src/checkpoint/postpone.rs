@@ -67,9 +67,11 @@ impl Postponement {
 
     /// The body of the thread; returns after [`Self::close`]. A checkpoint is due `every` epochs of `tick_ms`.
     pub(crate) fn run(&self, seat: &Seat, control: &Control, every: u64, tick_ms: u64) {
-        let (is_closed, late) = (|| self.is_closed.load(Ordering::Acquire), || self.late.0.load(Ordering::Acquire));
+        let is_closed = || self.is_closed.load(Ordering::Acquire);
+        let late = || self.late.0.load(Ordering::Acquire);
         let epochs = |time: Duration| (time.as_millis() as u64).div_ceil(tick_ms);
-        let (lead, mut version) = (epochs(LEAD_MIN).max(every / 2), 0);
+        let lead = epochs(LEAD_MIN).max(every / 2);
+        let mut version = 0;
         self.wake.attach();
         while !is_closed() {
             if late() == version {
@@ -77,8 +79,10 @@ impl Postponement {
                 continue;
             }
             version = late();
-            let (planned, since) = (self.late.1.load(Ordering::Relaxed), Instant::now());
-            let (mut state, mut proposed) = (seat.wait(0, Duration::ZERO), 0);
+            let planned = self.late.1.load(Ordering::Relaxed);
+            let since = Instant::now();
+            let mut state = seat.wait(0, Duration::ZERO);
+            let mut proposed = 0;
             while state.complete + 1 == version && seat.is_in_run(&state) && !is_closed() {
                 if self.cuts[version as usize % 2].fetch_max(state.postponed_cut, Ordering::Relaxed) < state.postponed_cut {
                     control.wake_cores();

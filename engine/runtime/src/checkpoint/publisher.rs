@@ -208,7 +208,8 @@ impl Publisher {
             queue.sending.clone().zip(queue.waiting.clone())
         };
         let Some((sending, waiting)) = batches else { return Ok(()) };
-        let (mut bytes, mut count) = (0, 0);
+        let mut bytes = 0;
+        let mut count = 0;
         for (_, sink, pieces) in self.tables.pieces(&sending).chain(self.tables.pieces(&waiting)) {
             bytes += sink.capabilities().two_phase_commit.map_or(0, |sink| sink.piece_bytes(pieces));
             count += pieces.len();

@@ -40,7 +40,9 @@ pub(super) fn purge(parent: &Path) -> io::Result<()> {
 /// Completes the removals that a crash has interrupted in a job's directory and its workers' volumes.
 pub(crate) fn purge_job(directory: &Path) -> io::Result<()> {
     for volume in (0..WORKERS_MAX).map(|worker| worker_volume(directory, worker)) {
-        volume.ancestors().take(2).try_for_each(purge)?;
+        for folder in volume.ancestors().take(2) {
+            purge(folder)?;
+        }
     }
     purge(directory)
 }

@@ -306,11 +306,14 @@ mod tests {
     #[test]
     fn no_revision_that_may_have_written_is_overlooked_and_nothing_is_changed() {
         let parts = vec![Part { cores: vec![CorePart { version: 1, checksum: None }], ..Part::default() }];
-        let (job, definition) = ("id".to_owned(), String::new());
+        let job = "id".to_owned();
+        let definition = String::new();
         let checkpoint = Checkpoint { job, definition, run: 1, version: 1, time_us: 5, finished: false, owners: vec![0], parts };
         let id = encode(&checkpoint.job, Form::Readable).unwrap();
         let manifest = encode(&Manifest::new(&checkpoint), Form::Readable).unwrap();
-        let (id, manifest, damaged) = (Some(&id[..]), Some(&manifest[..]), Some(&b"damaged"[..]));
+        let id = Some(&id[..]);
+        let manifest = Some(&manifest[..]);
+        let damaged = Some(&b"damaged"[..]);
         for (job_file, manifest_file, time_us, is_unknown) in [
             (id, manifest, Some(Some(5)), false),
             (id, None, Some(None), false),
@@ -323,11 +326,14 @@ mod tests {
             (None, None, None, false),
         ] {
             let all = tempfile::tempdir().unwrap();
-            let (folder, leftover) = (all.path().join("0123456789abcdef"), all.path().join(format!("{REMOVED}old")));
+            let folder = all.path().join("0123456789abcdef");
+            let leftover = all.path().join(format!("{REMOVED}old"));
             fs::create_dir(&folder).unwrap();
             fs::create_dir(&leftover).unwrap();
             for (name, bytes) in [(JOB_FILE, job_file), (manifest_name(1).as_str(), manifest_file)] {
-                bytes.into_iter().for_each(|bytes| fs::write(folder.join(name), bytes).unwrap());
+                if let Some(bytes) = bytes {
+                    fs::write(folder.join(name), bytes).unwrap();
+                }
             }
             let revisions = Revisions { all: all.path().to_owned(), own: "f".repeat(16), worker: 0 };
             let known = time_us.map(|time_us| (checkpoint.job.clone(), time_us)).into_iter().collect();

@@ -36,7 +36,8 @@ pub(crate) fn write_core(
     let mut checkpoints = Checkpoints::open(device, KEPT).map_err(failed)?;
     let mut writer = checkpoints.begin(version, vnodes.min(VNODES_MAX)).map_err(failed)?;
     writer.begin_all(shard.begin_capture(version, None).map_err(failed)?);
-    let (mut blocks, mut more) = (Vec::new(), true);
+    let mut blocks = Vec::new();
+    let mut more = true;
     while more {
         more = shard.capture_slice(SLICE_BYTES, &mut blocks);
         if shard.is_capture_waiting() {
@@ -65,7 +66,8 @@ pub(crate) fn read_note(folder: &Path, core: CoreId, version: u64) -> Result<Cor
 
 /// Writes the manifest, and gives a new volume the job's ID.
 pub(crate) fn write_manifest(volume: &Path, checkpoint: &Checkpoint, is_published: bool) -> Result<()> {
-    let (folder, version) = (Start::folder(volume), checkpoint.version);
+    let folder = Start::folder(volume);
+    let version = checkpoint.version;
     create_directory(&folder).map_err(|error| unusable(&folder, &error))?;
     write(&folder, manifest_name(version).as_str(), encode(&Manifest::new(checkpoint), Form::Readable))?;
     if is_published {

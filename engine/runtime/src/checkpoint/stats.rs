@@ -101,7 +101,8 @@ impl CheckpointMeter {
     pub(super) fn set_state(&self, core: CoreId, bytes: u64, has_movable_vnodes: bool) {
         let Measured { stats, state_bytes, .. } = &mut *self.lock();
         state_bytes.insert(core, bytes);
-        (stats.state_bytes, stats.is_rewritten_by_rescale) = (state_bytes.values().sum(), !has_movable_vnodes);
+        stats.state_bytes = state_bytes.values().sum();
+        stats.is_rewritten_by_rescale = !has_movable_vnodes;
     }
 
     /// A core has spent this long on a cut or a slice of a capture.
@@ -115,11 +116,14 @@ impl CheckpointMeter {
         let Measured { stats, in_flight, write, history, .. } = &mut *self.lock();
         (stats.last_duration, stats.last_bytes) =
             in_flight.take().map_or((Duration::ZERO, 0), |(at, bytes)| (at.elapsed(), bytes));
-        (stats.completed, stats.last_version, stats.last_time_us) = (stats.completed + 1, version, Some(time_us));
+        stats.completed += 1;
+        stats.last_version = version;
+        stats.last_time_us = Some(time_us);
         if history.len() == HISTORY_MAX {
             history.pop_front();
         }
-        let (pause, write) = (Duration::from_micros(self.recent_pause_us.swap(0, Ordering::Relaxed)), std::mem::take(write));
+        let pause = Duration::from_micros(self.recent_pause_us.swap(0, Ordering::Relaxed));
+        let write = std::mem::take(write);
         let commit = stats.last_duration.saturating_sub(write);
         history.push_back(CompletedCheckpoint { version, time_us, bytes: stats.last_bytes, pause, write, commit });
     }

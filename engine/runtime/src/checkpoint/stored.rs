@@ -75,7 +75,8 @@ impl StoredCheckpoint {
         let published = volumes.iter().map(is_shown).collect::<Result<_>>()?;
         let record = JobRecord::read(path, checkpoint.run)?.filter(|record| record.definition == checkpoint.definition);
         let has_movable_vnodes = record.as_ref().is_some_and(|record| record.has_movable_vnodes);
-        let (directory, record) = (directory.to_owned(), record.map(|record| record.job.to_string()));
+        let directory = directory.to_owned();
+        let record = record.map(|record| record.job.to_string());
         Ok(Some(Self {
             directory,
             checkpoint,
@@ -182,9 +183,11 @@ impl StoredCheckpoint {
     /// Those of its [files](Self::files) that a start is planned from.
     pub(crate) fn files_without_tables(&self) -> Vec<PathBuf> {
         let note = |core| self.volume_of(core).join(note_name(self.part_of(core).version, CoreId(core as u16)).as_str());
-        let (mut files, mut manifests) = (Vec::from_iter((0..self.shape().cores).map(note)), Vec::new());
+        let mut files = Vec::from_iter((0..self.shape().cores).map(note));
+        let mut manifests = Vec::new();
         for volume in &self.volumes {
-            let (record, shown) = (JobRecord::file(self.checkpoint.run), shown_name(self.version()));
+            let record = JobRecord::file(self.checkpoint.run);
+            let shown = shown_name(self.version());
             let optional = [record.as_str(), RECORD_FILE, shown.as_str()].map(|name| volume.join(name));
             files.push(volume.join(JOB_FILE));
             files.extend(optional.into_iter().filter(|file| file.exists()));
@@ -215,7 +218,8 @@ impl StoredCheckpoint {
 
     /// A core's state outside its tables.
     pub(crate) fn note(&self, core: usize) -> Result<CoreNote> {
-        let (volume, part) = (self.volume_of(core), self.part_of(core));
+        let volume = self.volume_of(core);
+        let part = self.part_of(core);
         let file = note_name(part.version, CoreId(core as u16));
         let bytes = fs::read(volume.join(file.as_str())).map_err(|error| missing(volume, file.as_str(), &error))?;
         let note = decode(&bytes).map_err(|because| damaged(volume, file.as_str(), &because))?;

@@ -83,7 +83,8 @@ impl Target {
     /// A job in one process.
     #[must_use]
     pub fn of_process(directory: &Path, shape: Shape, definition: &str, scratch: Scratch) -> Self {
-        let (directory, definition) = (directory.to_owned(), definition.to_owned());
+        let directory = directory.to_owned();
+        let definition = definition.to_owned();
         Self {
             volumes: vec![directory.clone()],
             directory,

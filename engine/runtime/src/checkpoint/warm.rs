@@ -163,7 +163,9 @@ impl WarmState {
         let is_new = has_disk && loaded.is_none() && self.has_room(tables, options);
         let new = is_new.then(|| self.open_shard(options, core)).transpose()?;
         let mut loaded = loaded.filter(|_| has_disk).or(new.map(|(shard, folder)| Preloaded::new(empty(shard), folder)));
-        loaded.iter_mut().for_each(|loaded| loaded.borrow_memory(&self.lent_bytes, tables));
+        if let Some(loaded) = &mut loaded {
+            loaded.borrow_memory(&self.lent_bytes, tables);
+        }
         Ok(loaded)
     }
 
@@ -350,8 +352,11 @@ mod tests {
 
     /// With a checkpoint of core 1.
     fn volume() -> tempfile::TempDir {
-        let (volume, mut shard) = (tempfile::tempdir().unwrap(), Shard::new(ShardOptions { budget_bytes: usize::MAX }));
-        (0..1000_u64).for_each(|key| _ = shard.point(TableId(1), 8).put(key, &key.to_le_bytes(), &[0; 8]));
+        let volume = tempfile::tempdir().unwrap();
+        let mut shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
+        for key in 0..1000_u64 {
+            shard.point(TableId(1), 8).put(key, &key.to_le_bytes(), &[0; 8]);
+        }
         let (device, _) = open_device(&volume.path().join("core-1"), false).unwrap();
         Checkpoints::open(device, 2).unwrap().commit(1, &Image::of(&shard, 4), b"").unwrap();
         volume
@@ -365,7 +370,8 @@ mod tests {
     #[test]
     fn the_state_of_others_takes_only_memory_that_running_cores_leave() {
         let volume = volume();
-        let (warm, budget_bytes) = (Arc::<WarmState>::default(), 1_000_000);
+        let warm = Arc::<WarmState>::default();
+        let budget_bytes = 1_000_000;
         let load = |memory_bytes| load(&warm, volume.path(), &JobOptions { memory_bytes, ..JobOptions::default() });
         assert_eq!(load(30_000), 0);
         let own = warm.take(0, CoreId(0));
@@ -379,7 +385,9 @@ mod tests {
 
     #[test]
     fn a_core_with_a_state_directory_lends_memory_for_the_state_of_others() {
-        let (volume, warm, memory_bytes) = (volume(), Arc::<WarmState>::default(), 64 << 20);
+        let volume = volume();
+        let warm = Arc::<WarmState>::default();
+        let memory_bytes = 64 << 20;
         let directory = volume.path().join("state");
         let options = JobOptions { memory_bytes, cores: 1, state_directory: Some(directory.clone()), ..JobOptions::default() };
         for leftover in ["worker-0-core-5-9", "core-0"] {

@@ -40,7 +40,10 @@ impl Monitor {
     /// Returns whether the run has ended normally.
     fn watch(&self, control: &Control) -> bool {
         let tick = if self.peers.as_ref().is_some_and(|peers| peers.aligns_watermarks()) { ALIGNED_TICK } else { TICK };
-        let (mut applied, mut has_asked, mut gossip, mut requested) = (0, false, None, None);
+        let mut applied = 0;
+        let mut has_asked = false;
+        let mut gossip = None;
+        let mut requested = None;
         loop {
             let state = self.seat.wait(applied, tick);
             applied = state.applied;

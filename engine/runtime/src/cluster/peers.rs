@@ -120,8 +120,16 @@ impl Peers {
         });
         let arrivals = queues.into_iter().enumerate().map(|(index, queue)| Arrivals { inbound: inbound.clone(), index, queue });
         let arrivals = arrivals.collect();
-        let (sent_bytes, sent_rows) = Default::default();
-        (Arc::new(Self { inbound, network, links: OnceLock::new(), sent_bytes, sent_rows }), arrivals)
+        (
+            Arc::new(Self {
+                inbound,
+                network,
+                links: OnceLock::new(),
+                sent_bytes: AtomicU64::default(),
+                sent_rows: AtomicU64::default(),
+            }),
+            arrivals,
+        )
     }
 
     /// Starts to connect.
@@ -163,7 +171,9 @@ impl Peers {
     }
 
     pub fn broadcast(&self, frame: &[u8]) {
-        self.inbound.placement.peers().for_each(|peer| self.send(peer, frame.to_vec()));
+        for peer in self.inbound.placement.peers() {
+            self.send(peer, frame.to_vec());
+        }
     }
 
     /// Sends rows, in several frames if one would be too large. The receiver credits `charge`.
@@ -243,14 +253,17 @@ impl Peers {
 
 impl Inbound {
     fn accept(&self, worker: usize, frame: Vec<u8>) -> Result<(), String> {
-        let (local, remote) = (self.placement.local(), self.placement.cores_of(worker));
+        let local = self.placement.local();
+        let remote = self.placement.cores_of(worker);
         let is_exchange = |lane: &Lane| self.exchanges.get(lane.edge) == Some(&true);
         match wire::parse(frame)? {
             Message::Rows(lane, rows) if is_exchange(&lane) && remote.contains(&lane.from) && local.contains(&lane.to) => {
                 self.enqueue(lane, Arrival::Rows(rows));
             }
             Message::Mark(lane, mark) if is_exchange(&lane) && remote.contains(&lane.from) => {
-                local.for_each(|to| self.enqueue(Lane { to, ..lane }, Arrival::Mark(mark)));
+                for to in local {
+                    self.enqueue(Lane { to, ..lane }, Arrival::Mark(mark));
+                }
             }
             Message::Credit(lane, taken) if is_exchange(&lane) && local.contains(&lane.from) && remote.contains(&lane.to) => {
                 self.credits.at(lane.edge, lane.from, lane.to).store(taken, Ordering::Release);
@@ -371,13 +384,15 @@ mod tests {
     /// Two connected workers of one core, with an exchange as edge 0 and a local edge 1.
     fn pair() -> Vec<(Arc<Peers>, Arrivals)> {
         let inputs = [Route::Single, Route::Local].map(|route| Input { from: NodeId(0), port: PORT_MAIN, route }).to_vec();
-        let (name, schema) = ("union".to_owned(), Arc::new(Schema::empty()));
+        let name = "union".to_owned();
+        let schema = Arc::new(Schema::empty());
         let graph =
             Graph { nodes: vec![NodeSpec { id: NodeId(0), name, role: Role::Union, inputs, policy: RowPolicy::Fail, schema }] };
         let worker = |(worker, network)| {
             let placement = Placement { worker, workers: 2, cores_each: 1 };
             let control = Arc::new(Control::new("test", placement));
-            let (credits, alignment) = (Arc::new(Credits::new(&graph, 2)), Arc::new(Alignment::new(&graph, placement)));
+            let credits = Arc::new(Credits::new(&graph, 2));
+            let alignment = Arc::new(Alignment::new(&graph, placement));
             let (peers, mut arrivals) = Peers::new(&graph, placement, network, control, credits, alignment);
             peers.connect(1);
             (peers, arrivals.remove(0))
@@ -392,7 +407,8 @@ mod tests {
         let batch = DeltaBatch::append(RecordBatch::try_from_iter([("text", texts)]).unwrap());
         let lane = Lane { edge: 0, from: 0, to: 1 };
         workers[0].0.send_within(lane, &batch, 50_001, 8000, &wire::rows).unwrap();
-        let (mut parts, mut charged) = (Vec::new(), 0);
+        let mut parts = Vec::new();
+        let mut charged = 0;
         while let Some((0, 0, Frame::Delta(part, charge))) = workers[1].1.pop().unwrap() {
             parts.push(part.rows);
             charged += charge;
@@ -423,10 +439,13 @@ mod tests {
     #[test]
     fn fan_out_throttles_peers_until_it_ends() {
         let workers = pair();
-        let (mut last, counters) = ([None, None], [0, 1].map(|at| &workers[at].0.inbound.control.multiplying));
+        let mut last = [None, None];
+        let counters = [0, 1].map(|at| &workers[at].0.inbound.control.multiplying);
         for nodes in [2, 0] {
             counters[0].store(nodes, Ordering::Relaxed);
-            workers.iter().zip(&mut last).for_each(|((peers, _), last)| peers.gossip(last));
+            for ((peers, _), last) in workers.iter().zip(&mut last) {
+                peers.gossip(last);
+            }
             assert_eq!(counters.map(|counter| counter.load(Ordering::Relaxed)), [nodes, nodes.min(1)]);
         }
     }

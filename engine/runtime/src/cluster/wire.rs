@@ -167,7 +167,10 @@ pub(super) fn parse(frame: Vec<u8>) -> Result<Message, String> {
     };
     let field = |at: usize, bytes: usize| head[at..at + bytes].iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
     let lane = Lane { from: field(2, 2) as usize, to: field(4, 2) as usize, edge: field(8, 4) as usize };
-    let (kind, flags, count, value) = (head[0], head[1], field(12, 4) as usize, field(16, 8));
+    let kind = head[0];
+    let flags = head[1];
+    let count = field(12, 4) as usize;
+    let value = field(16, 8);
     match (kind, count) {
         // Far above any real batch, and low enough for sums of charges not to overflow.
         (ROWS, 0) if value >> 40 == 0 => {
@@ -183,7 +186,8 @@ pub(super) fn parse(frame: Vec<u8>) -> Result<Message, String> {
         _ if 8 * count != body.len() => Err(format!("a frame with a body of {} bytes claims {count} numbers", body.len())),
         (MARK, 2) => {
             let mut numbers = numbers(body);
-            let (time_us, watermark) = (numbers.next().unwrap_or(0), Watermark(numbers.next().unwrap_or(0)));
+            let time_us = numbers.next().unwrap_or(0);
+            let watermark = Watermark(numbers.next().unwrap_or(0));
             let mark = EpochMark { epoch: Epoch(value), time_us, watermark, last: flags & 1 != 0 };
             Ok(Message::Mark(lane, LaneMark { mark, idle: flags & 2 != 0 }))
         }
@@ -226,7 +230,9 @@ mod tests {
     fn batch(count: usize) -> DeltaBatch {
         let text = |row: usize| format!("{row:0200}");
         let mut lists = ListBuilder::new(StringViewBuilder::new());
-        (0..count).for_each(|row| lists.append_value([Some(text(row)), None]));
+        for row in 0..count {
+            lists.append_value([Some(text(row)), None]);
+        }
         let columns: [(&str, ArrayRef); 3] = [
             ("text", Arc::new(StringViewArray::from_iter_values((0..count).map(text)))),
             ("list", Arc::new(lists.finish())),
@@ -287,7 +293,9 @@ mod tests {
     #[test]
     fn damaged_frames_are_errors_or_valid_rows() {
         let packed = DeltaBatch::new(batch(32).rows.project(&[2]).unwrap(), batch(32).weights);
-        [batch(3), packed].iter().for_each(damage);
+        for rows in &[batch(3), packed] {
+            damage(rows);
+        }
     }
 
     fn damage(batch: &DeltaBatch) {
@@ -301,7 +309,11 @@ mod tests {
             let mut damaged = frame.clone();
             damaged[at] ^= 1 << (at % 8);
             match received(damaged) {
-                Ok(batch) => batch.rows.columns().iter().for_each(|column| column.to_data().validate_full().unwrap()),
+                Ok(batch) => {
+                    for column in batch.rows.columns() {
+                        column.to_data().validate_full().unwrap();
+                    }
+                }
                 Err(_) => refused += 1,
             }
         }

@@ -34,7 +34,8 @@ impl Worker {
     #[must_use]
     pub fn new(index: usize, workers: usize, incarnation: u64, log: Arc<dyn Log>, network: Arc<dyn Network>) -> Self {
         let process = RandomState::new().hash_one(std::process::id());
-        let (attempts, join) = (Arc::default(), Join::default());
+        let attempts = Arc::default();
+        let join = Join::default();
         Self {
             index,
             workers,
@@ -54,7 +55,8 @@ impl Worker {
     /// Names its build and plan. No run starts unless all workers have the same.
     #[must_use]
     pub fn with_plan(mut self, build: &str, plan_hash: &str) -> Self {
-        (self.join.build, self.join.plan) = (build.to_owned(), plan_hash.to_owned());
+        self.join.build = build.to_owned();
+        self.join.plan = plan_hash.to_owned();
         self
     }
 
@@ -115,7 +117,8 @@ impl Worker {
         let attempt = self.attempts.fetch_add(1, Ordering::Relaxed) + 1;
         let ticket = Ticket { incarnation: self.incarnation, process: self.process, attempt };
         let mut seat = Seat::new(self.log.clone(), self.index, ticket, self.join.clone());
-        (seat.job_uid, seat.standbys) = (self.job_uid.clone(), self.standbys.clone());
+        seat.job_uid = self.job_uid.clone();
+        seat.standbys = self.standbys.clone();
         seat
     }
 }

@@ -82,7 +82,8 @@ impl EarlyEpochs {
         let (last, _) = self.shared.last_early();
         let is_new = last > self.last;
         if is_new {
-            (self.last, self.count) = (last, self.count + 1);
+            self.last = last;
+            self.count += 1;
         }
         is_new
     }
@@ -122,7 +123,8 @@ impl EarlyEpochs {
             self.shared.completed[self.core].store(completed, SeqCst);
         }
         if self.has_input && now_us >= self.not_before_us {
-            (self.has_input, self.not_before_us) = (false, now_us.saturating_add(GAP_US_MIN));
+            self.has_input = false;
+            self.not_before_us = now_us.saturating_add(GAP_US_MIN);
             self.shared.is_wanted.store(true, SeqCst);
         }
         while let Some(decided) = self.shared.may_begin() {

@@ -27,7 +27,8 @@ pub(crate) struct FanOut {
 impl FanOut {
     /// Starts a batch. `emitted` is the node's total output so far, in rows.
     pub(crate) fn begin(&mut self, batch_rows: usize, emitted: u64, nodes: &AtomicUsize) {
-        (self.batch_rows, self.emitted_before) = (batch_rows as u64, emitted);
+        self.batch_rows = batch_rows as u64;
+        self.emitted_before = emitted;
         self.step(false, nodes);
     }
 

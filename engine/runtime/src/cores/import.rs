@@ -34,7 +34,8 @@ pub(super) fn merge(
     CoreState { shard, warm, .. }: &mut CoreState,
 ) -> Result<()> {
     let Some(own) = moves.cores.get(&core.0) else { return Ok(()) };
-    let (blocks_read, merged) = (plan.control.blocks_read(), Cell::new(0_u32));
+    let blocks_read = plan.control.blocks_read();
+    let merged = Cell::new(0_u32);
     for (index, share) in own.imports.iter().enumerate() {
         let folder = Moves::folder(volume, core, index);
         let notes = moves.sources.get(&share.core).ok_or_else(|| damaged(&folder, "", "its start doesn't describe it"))?;

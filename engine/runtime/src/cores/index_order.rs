@@ -16,7 +16,8 @@ pub(super) struct IndexOrder {
 pub(super) fn order_index_users(nodes: &mut [Node]) {
     for at in 0..nodes.len() {
         let Stage::Operator(operator) = &nodes[at].stage else { continue };
-        let (index, takes_rows) = (operator.looked_up_index(), operator.defers_changes());
+        let index = operator.looked_up_index();
+        let takes_rows = operator.defers_changes();
         nodes[at].order.takes_rows = takes_rows;
         if let Some((index, sees_epoch)) = index {
             nodes[at].order.awaited.push((index.0 as usize, sees_epoch));
@@ -28,7 +29,8 @@ pub(super) fn order_index_users(nodes: &mut [Node]) {
 impl Core {
     /// Whether a node can't go on, because another must use an index first.
     pub(super) fn waits_for_index(&self, at: usize) -> bool {
-        let (node, epoch) = (&self.nodes[at], self.inboxes[at].epoch().0);
+        let node = &self.nodes[at];
+        let epoch = self.inboxes[at].epoch().0;
         let is_behind = |&(other, is_first): &(usize, bool)| {
             !self.nodes[other].done && self.inboxes[other].epoch().0 < epoch + u64::from(is_first)
         };

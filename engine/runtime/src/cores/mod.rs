@@ -221,7 +221,8 @@ impl Core {
                 source.start(schedule);
             }
         }
-        (self.started_us, self.tick_us) = (self.env.now_us(), schedule.interval_us());
+        self.started_us = self.env.now_us();
+        self.tick_us = schedule.interval_us();
         self.published_us = self.started_us;
     }
 
@@ -279,7 +280,8 @@ impl Core {
     }
 
     fn publish(&mut self, now_us: i64) {
-        (self.published_us, self.marks_completed) = (now_us, false);
+        self.published_us = now_us;
+        self.marks_completed = false;
         self.control.clone().publish(self.id, |snapshot| self.fill(snapshot));
     }
 
@@ -488,7 +490,8 @@ impl Core {
         work: impl FnOnce(&mut Stage, &mut OpCx<'_>, &mut Output) -> Result<Progress>,
     ) -> Result<Progress> {
         self.current = at;
-        let (node, inbox) = (&mut self.nodes[at], &self.inboxes[at]);
+        let node = &mut self.nodes[at];
+        let inbox = &self.inboxes[at];
         let used = self.state.shard.used_bytes() + node.stage.netted_bytes();
         let wait_max_us = if self.state.shard.is_reading() { READ_WAIT_MAX_US } else { WAIT_MAX_US };
         let may_wait = node.waits_since_us.is_none_or(|since_us| self.env.now_us() - since_us < wait_max_us);
@@ -623,7 +626,9 @@ impl Core {
             if polled == Polled::Some {
                 node.times.busy += began.map_or(Duration::ZERO, |began| began.elapsed());
                 worked = true;
-                self.early.iter_mut().for_each(EarlyEpochs::note_input);
+                if let Some(early) = &mut self.early {
+                    early.note_input();
+                }
                 (node.rows_in, node.bytes_in) = source.read();
                 self.deliver(at)?;
             }
@@ -669,7 +674,9 @@ impl Core {
                 let mark = source.cut();
                 self.nodes[at].done = mark.mark.last;
                 self.exchange.mark(at, mark, &mut self.inboxes)?;
-                (self.marks_completed, worked, has_cut) = (true, true, true);
+                self.marks_completed = true;
+                worked = true;
+                has_cut = true;
             }
         }
         Ok(worked)

@@ -87,12 +87,15 @@ impl LoadedCore {
                 Some(origins) => this.catalog.restore_paired(&nodes, &origins, &mut this.state.shard).map(|()| nodes)?,
                 None => this.catalog.restore(&plan.graph, nodes, &mut this.state.shard)?,
             });
-            (this.owners, this.down_since_us) = (this.owners.by_prefix(routes_by_prefix), down_since_us);
+            this.owners = this.owners.by_prefix(routes_by_prefix);
+            this.down_since_us = down_since_us;
         }
         if let Some((moves, nodes)) = plan.checkpoints.as_deref().and_then(Coordinator::moves).zip(this.saved.as_mut()) {
             import::merge(plan, moves, (id, &this.catalog), (nodes, &mut this.operators), &mut this.state)?;
         }
-        this.state.warm.iter().for_each(|warm| warm.note_memory(&this.state.shard));
+        if let Some(warm) = &this.state.warm {
+            warm.note_memory(&this.state.shard);
+        }
         this.checkpoints = folder.map(|folder| folder.start(&plan.control)).transpose()?;
         Ok(this)
     }
@@ -102,7 +105,8 @@ impl Core {
     /// Opens this core's instance of every node.
     pub fn open(plan: &CorePlan, loaded: LoadedCore, links: Links) -> Result<Self> {
         let id = links.core();
-        let (graph, options) = (&plan.graph, &plan.options);
+        let graph = &plan.graph;
+        let options = &plan.options;
         let init = CoreInit { core: id, cores: plan.placement.cores() };
         let LoadedCore { mut state, checkpoints, mut operators, catalog, saved, owners, down_since_us } = loaded;
         let mut env = (plan.env)(id);
@@ -184,7 +188,9 @@ impl Core {
         for at in (0..nodes.len()).rev() {
             if matches!(&nodes[at].stage, Stage::Operator(operator) if operator.waits_for_time()) || nodes[at].waits_for_time {
                 nodes[at].waits_for_time = true;
-                graph.nodes[at].inputs.iter().for_each(|input| nodes[input.from.0 as usize].waits_for_time = true);
+                for input in &graph.nodes[at].inputs {
+                    nodes[input.from.0 as usize].waits_for_time = true;
+                }
             }
         }
         let routes_by_prefix = owners.is_by_prefix();
@@ -268,7 +274,8 @@ fn start_feed(plan: &CorePlan, core: CoreId, checkpoints: &CoreCheckpoints, stat
 
 /// A core's instance of each node that is an operator, and the catalog of their tables.
 pub(crate) fn make_operators(graph: &Graph, core: CoreId) -> Result<(Vec<Option<Box<dyn Operator>>>, Catalog)> {
-    let (mut operators, mut tables) = (Vec::new(), Vec::new());
+    let mut operators = Vec::new();
+    let mut tables = Vec::new();
     for node in &graph.nodes {
         let named = |failure| at_node(failure, "operator", &node.name);
         let operator = if let Role::Operator(factory) = &node.role { Some(factory(core).map_err(named)?) } else { None };

@@ -23,7 +23,8 @@ impl Core {
 
     pub(super) fn memory_exceeded(&mut self) -> Diagnostic {
         self.count_state();
-        let (used, budget) = (self.used_bytes(), self.state.shard.budget_bytes());
+        let used = self.used_bytes();
+        let budget = self.state.shard.budget_bytes();
         let most = self.nodes.iter().max_by_key(|node| node.state_bytes);
         let (name, bytes) = most.map_or(("?", 0), |node| (node.name.as_str(), node.state_bytes));
         Diagnostic::new(
@@ -44,7 +45,9 @@ impl Core {
         if self.state.shard.has_device() {
             let bytes = self.state.bytes_by_node(self.nodes.len());
             let operators = self.nodes.iter_mut().zip(bytes).filter(|(node, _)| !matches!(node.stage, Stage::Sink(_)));
-            operators.for_each(|(node, bytes)| node.state_bytes = bytes);
+            for (node, bytes) in operators {
+                node.state_bytes = bytes;
+            }
         }
     }
 
@@ -70,7 +73,9 @@ impl Core {
         }
         for (at, (node, to)) in self.nodes.iter().zip(&mut snapshot.nodes).enumerate() {
             let inbox = &self.inboxes[at];
-            (to.rows_in, to.rows_out, to.bytes_in) = (node.rows_in, node.rows_out, node.bytes_in);
+            to.rows_in = node.rows_in;
+            to.rows_out = node.rows_out;
+            to.bytes_in = node.bytes_in;
             to.late_rows = node.accounts.late;
             if to.rejected != node.accounts.rejected {
                 to.rejected.clone_from(&node.accounts.rejected);
@@ -83,11 +88,15 @@ impl Core {
                 Stage::Source(source) => {
                     (to.splits_opened, to.splits_finished) = source.split_counts();
                     to.bytes_read = source.bytes_read();
-                    (to.epoch, to.watermark, to.ended) = (Epoch(source.epoch().0 - 1), source.watermark(), source.is_closed());
+                    to.epoch = Epoch(source.epoch().0 - 1);
+                    to.watermark = source.watermark();
+                    to.ended = source.is_closed();
                     source.time_us()
                 }
                 Stage::Operator(_) | Stage::Union | Stage::Sink(_) => {
-                    (to.epoch, to.watermark, to.ended) = (Epoch(inbox.epoch().0 - 1), inbox.watermark(), node.done);
+                    to.epoch = Epoch(inbox.epoch().0 - 1);
+                    to.watermark = inbox.watermark();
+                    to.ended = node.done;
                     inbox.time_us()
                 }
             };
@@ -121,8 +130,12 @@ impl Core {
         activity.core.clone_from(&self.progress);
         activity.nodes.resize_with(nodes.len(), NodeActivity::default);
         for ((node, progress), to) in self.nodes.iter().zip(nodes).zip(&mut activity.nodes) {
-            (to.rows_in, to.rows_out, to.state_bytes) = (progress.rows_in, progress.rows_out, progress.state_bytes);
-            (to.busy, to.blocked, to.waiting) = (node.times.busy, node.times.full.elapsed(), node.times.waiting.elapsed());
+            to.rows_in = progress.rows_in;
+            to.rows_out = progress.rows_out;
+            to.state_bytes = progress.state_bytes;
+            to.busy = node.times.busy;
+            to.blocked = node.times.full.elapsed();
+            to.waiting = node.times.waiting.elapsed();
             to.watermark = Some(progress.watermark);
             match &node.stage {
                 Stage::Source(source) => fill_source(source, to),

@@ -289,13 +289,17 @@ impl IoWriter {
         share: Option<SinkShare>,
         undo_log: Option<UndoLog>,
     ) -> Result<Self> {
-        let (schema, mode, key) = (node.schema.clone(), spec.mode, spec.key.clone());
+        let schema = node.schema.clone();
+        let mode = spec.mode;
+        let key = spec.key.clone();
         // Only the thread can keep an undo log.
         let direct = writer.direct().filter(|_| undo_log.is_none());
         let (ring, mut commands) = RingBuffer::new(COMMANDS_MAX);
         let shared = Arc::new(IoShared::default());
-        let (io, core) = (shared.clone(), init.core);
-        let ((rejects, rejected), policy) = (channel(), node.policy);
+        let io = shared.clone();
+        let core = init.core;
+        let (rejects, rejected) = channel();
+        let policy = node.policy;
         control.clone().spawn_io(IoThread { node: node.name.clone(), kind: "sink", core }, move |control| {
             io.wake.attach();
             let mut corrector = undo_log.map(|log| Corrector::open(log, schema, mode, &key, &mut *writer)).transpose()?;

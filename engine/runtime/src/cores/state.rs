@@ -69,7 +69,9 @@ impl CoreState {
     /// Called once per turn: frees memory and writes pages. Returns whether more work is ready.
     pub(crate) fn turn(&mut self) -> Result<bool> {
         let more = self.shard.reclaim(RECLAIMED_PAGES);
-        self.warm.iter().for_each(|warm| warm.note_memory(&self.shard));
+        if let Some(warm) = &self.warm {
+            warm.note_memory(&self.shard);
+        }
         if let Some(folder) = &self.folder {
             self.shard.maintain().map_err(|error| folder.failed(&error))?;
         }
@@ -85,7 +87,8 @@ impl CoreState {
     /// do. Without a folder it only checks.
     pub(crate) fn settle(&mut self, others_bytes: usize) -> Result<bool> {
         if let Some(warm) = &self.warm {
-            let (memory_bytes, spills) = (self.memory_bytes, self.folder.is_some());
+            let memory_bytes = self.memory_bytes;
+            let spills = self.folder.is_some();
             self.shard
                 .keep_old_records(spills || self.shard.used_bytes() + others_bytes <= memory_bytes / 100 * ROLLBACK_PERCENT);
             if spills {
@@ -98,7 +101,8 @@ impl CoreState {
         if let Some(failure) = self.shard.failure() {
             return Err(folder.failed(&failure));
         }
-        let (mut fruitless, mut least) = (0, usize::MAX);
+        let mut fruitless = 0;
+        let mut least = usize::MAX;
         while self.shard.used_bytes() + others_bytes > self.shard.budget_bytes() {
             self.shard.maintain().map_err(|error| folder.failed(&error))?;
             self.shard.complete_pending(WAIT);

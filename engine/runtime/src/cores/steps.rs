@@ -64,7 +64,9 @@ impl Core {
         let watermarks =
             open_sources(&mut self.nodes).enumerate().filter_map(|(at, source)| Some((source.step_watermark()?, at)));
         let chosen = watermarks.min().map(|(_, at)| at);
-        open_sources(&mut self.nodes).enumerate().for_each(|(at, source)| source.set_chosen(chosen == Some(at)));
+        for (at, source) in open_sources(&mut self.nodes).enumerate() {
+            source.set_chosen(chosen == Some(at));
+        }
     }
 
     /// Ends the epoch of all sources early if one of them has a new watermark to announce or has ended.
@@ -74,11 +76,15 @@ impl Core {
         }
         // Rows that were read ahead would meet other watermarks than after a resume. They are in no position yet.
         if open_sources(&mut self.nodes).any(|source| source.step_watermark().is_some() && source.was_stopped()) {
-            open_sources(&mut self.nodes).filter(|source| source.step_watermark().is_some()).for_each(SourceStage::abandon);
+            for source in open_sources(&mut self.nodes).filter(|source| source.step_watermark().is_some()) {
+                source.abandon();
+            }
         }
         let goes_on = open_sources(&mut self.nodes).any(|source| !source.has_ended());
         if goes_on && open_sources(&mut self.nodes).any(|source| source.needs_mark()) {
-            open_sources(&mut self.nodes).for_each(SourceStage::end_epoch_early);
+            for source in open_sources(&mut self.nodes) {
+                source.end_epoch_early();
+            }
         }
     }
 }

@@ -13,7 +13,7 @@ use tiderace_protocol::{Command, Ending};
 use crate::checkpoint::WarmState;
 use crate::cluster::Seat;
 use crate::cores::affinity::{Cpu, prefer_node};
-use crate::cores::inline::InlineCore;
+
 use crate::cores::{Core, CorePlan, LoadedCore};
 use crate::error::{Code, Diagnostic, Result};
 use crate::exchange::Links;
@@ -57,12 +57,15 @@ pub(super) fn guarded<T>(core: &mut Core, work: impl FnOnce(&mut Core) -> Result
 
 impl CoreThread {
     pub fn spawn(self, job: &str, links: Links) -> Result<JoinHandle<()>> {
-        let (id, running) = (links.core(), self.running.clone());
+        let id = links.core();
+        let running = self.running.clone();
         running.fetch_add(1, Ordering::Relaxed);
         let thread = thread::Builder::new().name(format!("{job}-core{id}")).stack_size(STACK_BYTES).spawn(move || {
             self.control.wake(id).attach();
             self.run(links);
-            self.control.inline.iter().for_each(InlineCore::end);
+            if let Some(inline) = &self.control.inline {
+                inline.end();
+            }
             if self.running.fetch_sub(1, Ordering::Release) == 1 {
                 self.control.wake_at_end();
             }
@@ -74,12 +77,18 @@ impl CoreThread {
     }
 
     fn run(&self, links: Links) {
-        let (id, control, gate) = (links.core(), &self.control, &self.gate);
+        let id = links.core();
+        let control = &self.control;
+        let gate = &self.gate;
         // A page stays on the node where it was first touched, so this comes before loading. I/O threads inherit the node.
         if let Some(node) = self.cpu.and_then(|cpu| cpu.node) {
             prefer_node(node);
         }
-        let roll_back = || self.warm.iter().for_each(|(warm, volume)| warm.roll_back(self.seat.worker, id, volume));
+        let roll_back = || {
+            if let Some((warm, volume)) = &self.warm {
+                warm.roll_back(self.seat.worker, id, volume);
+            }
+        };
         if let Err(panic) = catch_unwind(AssertUnwindSafe(roll_back)) {
             return control.fail(panicked(&*panic));
         }
@@ -103,7 +112,9 @@ impl CoreThread {
 
     /// Loads the core's state and opens its nodes; `None` if the job is aborted meanwhile.
     fn open(&self, plan: &CorePlan, links: Links) -> Result<Option<Core>> {
-        let (id, control, gate) = (links.core(), &self.control, &self.gate);
+        let id = links.core();
+        let control = &self.control;
+        let gate = &self.gate;
         let loaded = LoadedCore::load(plan, id, self.warm.as_ref().map(|(warm, _)| warm.take(self.seat.worker, id)))?;
         gate.loaded.fetch_add(1, Ordering::AcqRel);
         control.wake_all();

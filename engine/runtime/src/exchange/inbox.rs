@@ -78,7 +78,8 @@ impl Inbox {
 
     /// Sets the time at which epoch 1 begins.
     pub fn start_at(&mut self, start_us: i64) {
-        (self.time_us, self.mark_time_us) = (start_us, start_us);
+        self.time_us = start_us;
+        self.mark_time_us = start_us;
     }
 
     /// Restores the watermark of a previous run's last mark.
@@ -135,7 +136,10 @@ impl Inbox {
         for lane in self.lanes.iter_mut().filter(|lane| !lane.marked) {
             let Some(Frame::Mark(LaneMark { mark, idle })) = lane.queue.front() else { continue };
             assert_eq!(mark.epoch, self.epoch, "marks come one an epoch on each lane");
-            (lane.marked, lane.ended, lane.idle, lane.watermark) = (true, mark.last, *idle, mark.watermark);
+            lane.marked = true;
+            lane.ended = mark.last;
+            lane.idle = *idle;
+            lane.watermark = mark.watermark;
             self.mark_time_us = self.mark_time_us.max(mark.time_us);
             lane.queue.pop_front();
             self.frames -= 1;
@@ -232,7 +236,8 @@ mod tests {
 
     /// Drains the inbox. Returns the rows by epoch, and the marks that were completed.
     fn drain(inbox: &mut Inbox) -> (Vec<(u64, usize)>, Vec<(u64, i64)>) {
-        let (mut rows, mut marks) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
+        let mut marks = Vec::new();
         loop {
             inbox.take_marks();
             if let Some(mark) = inbox.aligned() {

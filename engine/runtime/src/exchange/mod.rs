@@ -103,7 +103,8 @@ impl Links {
         control: &Arc<Control>,
         remote: Option<(Arc<Peers>, Vec<Arrivals>)>,
     ) -> Vec<Self> {
-        let (cores, local) = (placement.cores(), placement.local());
+        let cores = placement.cores();
+        let local = placement.local();
         let mut remote =
             remote.into_iter().flat_map(|(peers, all)| all.into_iter().map(move |arrivals| (peers.clone(), arrivals)));
         let mut links: Vec<Self> = local
@@ -379,7 +380,8 @@ impl Exchange {
         let spec = &mut self.edges[edge];
         let gathered = &mut spec.gathered[to];
         let Some(batch) = join(&mut gathered.pieces).map_err(|e| kernel_failed(&e))? else { return Ok(()) };
-        (gathered.rows, gathered.bytes) = (0, 0);
+        gathered.rows = 0;
+        gathered.bytes = 0;
         let bytes = batch.charged_bytes();
         if to == self.links.core {
             inboxes[spec.to].push(spec.lane + to, Frame::Delta(batch, bytes));

@@ -64,7 +64,8 @@ pub(super) fn unpack(rows: RecordBatch) -> Result<RecordBatch, ArrowError> {
         let mut field = field.clone();
         let Some(packing) = field.metadata_mut().remove(PACKED) else { return Ok(None) };
         let (base, original) = packing.split_once(' ').ok_or_else(invalid)?;
-        let (base, original) = (base.parse().map_err(|_| invalid())?, original.parse::<DataType>()?);
+        let base = base.parse().map_err(|_| invalid())?;
+        let original = original.parse::<DataType>()?;
         let column = match (&original, column.data_type()) {
             (DataType::Int64 | DataType::Timestamp(..), _) => widen::<i64>(column, base, &original)?,
             (DataType::Decimal128(..), _) => widen::<i128>(column, base, &original)?,
@@ -79,10 +80,12 @@ fn replace_columns(
     rows: &RecordBatch,
     replace: impl Fn(&Field, &ArrayRef) -> Result<Option<(Field, ArrayRef)>, ArrowError>,
 ) -> Result<RecordBatch, ArrowError> {
-    let (mut fields, mut columns) = (rows.schema_ref().fields().to_vec(), rows.columns().to_vec());
+    let mut fields = rows.schema_ref().fields().to_vec();
+    let mut columns = rows.columns().to_vec();
     for (field, column) in fields.iter_mut().zip(&mut columns) {
         if let Some(replaced) = replace(field, column)? {
-            (*field, *column) = (Arc::new(replaced.0), replaced.1);
+            *field = Arc::new(replaced.0);
+            *column = replaced.1;
         }
     }
     let schema = Schema::new_with_metadata(fields, rows.schema_ref().metadata().clone());
@@ -128,7 +131,8 @@ fn widen<W: Wide>(offsets: &ArrayRef, base: i128, original: &DataType) -> Result
 /// `None` if rows share their text, which only views can express.
 fn with_offsets(column: &ArrayRef) -> Result<Option<ArrayRef>, ArrowError> {
     let views = column.as_string_view();
-    let (held, used) = (views.data_buffers().iter().map(Buffer::len).sum::<usize>(), views.total_buffer_bytes_used());
+    let held = views.data_buffers().iter().map(Buffer::len).sum::<usize>();
+    let used = views.total_buffer_bytes_used();
     (held >= used && used + size_of::<u128>() * views.len() <= TEXT_BYTES_MAX).then(|| cast(column, &DataType::Utf8)).transpose()
 }
 

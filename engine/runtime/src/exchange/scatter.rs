@@ -114,7 +114,8 @@ impl Scatter {
     fn select_per_core(&mut self, cores: usize) -> Scattered {
         // Branch-free: every row is written, and overwritten unless it is selected. Hence one spare slot.
         let mut rows = self.take_rows(self.destinations.len() + 1);
-        let (mut starts, mut end) = (vec![0; cores + 1], 0);
+        let mut starts = vec![0; cores + 1];
+        let mut end = 0;
         for core in 0..cores {
             for (row, to) in self.destinations.iter().enumerate() {
                 rows[end] = row as u32;

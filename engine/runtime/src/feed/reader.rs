@@ -73,7 +73,9 @@ impl FeedReader {
 
     /// Tells all cores to stop sending a view. Events that are on their way still arrive.
     pub fn cancel(&self, view: usize) {
-        self.router.iter().for_each(|router| router.cancel(view));
+        if let Some(router) = &self.router {
+            router.cancel(view);
+        }
     }
 }
 
@@ -93,7 +95,9 @@ impl Iterator for FeedReader {
             Queued::Sent(view, core, payload) => (view, core, payload),
             Queued::Ended => return None,
         };
-        self.router.iter().for_each(|router| router.credit(core, payload.charge()));
+        if let Some(router) = &self.router {
+            router.credit(core, payload.charge());
+        }
         Some(match payload {
             Payload::Rows(epoch, batch) => Ok(FeedEvent::Rows(view, epoch, batch)),
             Payload::Encoded(epoch, rows) => rows
@@ -107,6 +111,8 @@ impl Iterator for FeedReader {
 
 impl Drop for FeedReader {
     fn drop(&mut self) {
-        (0..self.views).for_each(|view| self.cancel(view));
+        for view in 0..self.views {
+            self.cancel(view);
+        }
     }
 }

@@ -67,8 +67,13 @@ fn charge(batch: &DeltaBatch) -> usize {
 
 impl Router {
     pub fn new(placement: Placement) -> Self {
-        let (views, queue, peers) = Default::default();
-        Self { placement, views, queue, peers, senders: placement.local().map(|_| SendingCore::default()).collect() }
+        Self {
+            placement,
+            views: OnceLock::new(),
+            queue: OnceLock::new(),
+            peers: OnceLock::new(),
+            senders: placement.local().map(|_| SendingCore::default()).collect(),
+        }
     }
 
     /// Connects the reader, on worker 0.
@@ -178,7 +183,9 @@ impl Router {
         if worker == self.placement.worker {
             let sender = self.sender(core);
             sender.in_flight_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            sender.thread.get().into_iter().for_each(Thread::unpark);
+            if let Some(thread) = sender.thread.get() {
+                thread.unpark();
+            }
         } else if let Some(peers) = self.peers() {
             peers.send(worker, wire::view_credit(core.0.into(), bytes));
         }
@@ -188,7 +195,9 @@ impl Router {
         if !self.views().get(view).is_some_and(|(_, is_wanted)| is_wanted.swap(false, Ordering::Relaxed)) {
             return;
         }
-        self.senders.iter().filter_map(|core| core.thread.get()).for_each(Thread::unpark);
+        for thread in self.senders.iter().filter_map(|core| core.thread.get()) {
+            thread.unpark();
+        }
         if let Some(peers) = self.peers().filter(|_| self.placement.worker == 0) {
             peers.broadcast(&wire::cancel_view(view));
         }

@@ -164,7 +164,9 @@ impl Control {
     /// The last core has ended.
     pub fn wake_at_end(&self) {
         let wakers = std::mem::take(&mut *lock(&self.at_end));
-        wakers.into_iter().for_each(Waker::wake);
+        for waker in wakers {
+            waker.wake();
+        }
     }
 
     /// Wakes one core.
@@ -174,7 +176,9 @@ impl Control {
 
     /// Wakes all cores. Takes no lock.
     pub fn wake_cores(&self) {
-        self.wakes.iter().for_each(Wake::notify);
+        for wake in &self.wakes {
+            wake.notify();
+        }
     }
 
     /// Wakes all cores and I/O threads.

@@ -117,9 +117,13 @@ impl Driver {
         {
             control.fail(failure);
         }
-        self.coordinator.iter().for_each(|coordinator| coordinator.close());
+        if let Some(coordinator) = &self.coordinator {
+            coordinator.close();
+        }
         // Their panics are caught inside.
-        self.threads.into_iter().for_each(|thread| drop(thread.join()));
+        for thread in self.threads {
+            _ = thread.join();
+        }
     }
 
     /// The driver joins this thread, as the job may have begun to join its I/O threads before it exists.
@@ -140,7 +144,8 @@ impl Driver {
     }
 
     fn follow(&mut self) -> Result<()> {
-        let (seat, control) = (self.setup.seat.clone(), self.setup.control.clone());
+        let seat = self.setup.seat.clone();
+        let control = self.setup.control.clone();
         // Alone and without checkpoints, nothing is left to agree on once rows flow.
         let leaves_early = self.begun.is_some() && self.directory.is_none();
         seat.propose(Command::Join(Box::new(self.join()?)));
@@ -148,7 +153,8 @@ impl Driver {
             // The monitor may have left before this join, which would then start a run without this worker.
             seat.propose(Command::Leave);
         }
-        let (mut applied, mut reported) = (0, None);
+        let mut applied = 0;
+        let mut reported = None;
         while !control.is_aborted() {
             let state = seat.wait(applied, POLL_INTERVAL);
             applied = state.applied;
@@ -180,7 +186,9 @@ impl Driver {
                 }
                 seat.propose(report);
             }
-            pieces.into_iter().for_each(|pieces| seat.propose(Command::Pieces(Box::new(pieces))));
+            for pieces in pieces {
+                seat.propose(Command::Pieces(Box::new(pieces)));
+            }
         }
         Ok(())
     }
@@ -241,7 +249,9 @@ impl Driver {
             }
             return Ok(());
         }
-        let (other, own, seconds) = (state.latest_clock(), self.setup.seat.worker, ahead_us / 1_000_000);
+        let other = state.latest_clock();
+        let own = self.setup.seat.worker;
+        let seconds = ahead_us / 1_000_000;
         let message = format!("the clock of worker {other} is {seconds} s ahead of that of worker {own}");
         Err(Diagnostic::new(Code::PeerMismatch, message).hint("set the clocks of their machines right, and start both again"))
     }
@@ -309,8 +319,10 @@ impl Driver {
             return sinks.iter().try_for_each(|(name, sink)| sink.planned().begin(&run).map_err(|e| at_node(e, "sink", name)));
         };
         let coordinator = Arc::new(Coordinator::new(directory, state, graph, options, control.clone(), seat.standbys.clone())?);
-        let (publishing, postponing, seat, tick_ms) =
-            (coordinator.clone(), coordinator.clone(), seat.clone(), options.interval_ms);
+        let publishing = coordinator.clone();
+        let postponing = coordinator.clone();
+        let seat = seat.clone();
+        let tick_ms = options.interval_ms;
         self.coordinator = Some(coordinator.clone());
         self.spawn("publish", move |_| publishing.run_publisher())?;
         self.spawn("postpone", move |control| {

@@ -155,7 +155,9 @@ impl Job {
             self.graph.check_workers()?;
         }
         let directory = self.open_checkpoints(&options, placement)?;
-        let (graph, control, seat) = (self.graph.clone(), self.control.clone(), self.seat.clone());
+        let graph = self.graph.clone();
+        let control = self.control.clone();
+        let seat = self.seat.clone();
         let credits = Arc::new(Credits::new(&graph, placement.cores()));
         let alignment = Arc::new(Alignment::new(&graph, placement));
         let remote = peer.map(|worker| {
@@ -167,7 +169,10 @@ impl Job {
         let warm = peer.and_then(|worker| worker.warm.clone());
         let warm = warm.zip(directory.as_ref().map(|directory| directory.path().to_owned()));
         for links in Links::mesh(placement, &credits, &control, remote) {
-            let (control, gate, seat, running) = (control.clone(), gate.clone(), seat.clone(), self.running.clone());
+            let control = control.clone();
+            let gate = gate.clone();
+            let seat = seat.clone();
+            let running = self.running.clone();
             let thread =
                 CoreThread { control, gate, seat, running, cpu: cpus.next(), warm: warm.clone() }.spawn(&options.name, links)?;
             self.cores.get_mut().unwrap_or_else(PoisonError::into_inner).push(thread);
@@ -201,7 +206,7 @@ impl Job {
             driver.run();
             Ok(())
         })?;
-        has_begun.iter().for_each(drop);
+        while has_begun.recv().is_ok() {}
         Ok(())
     }
 
@@ -228,8 +233,12 @@ impl Job {
         self.control.join_io();
         if ended.is_none() {
             self.control.feed.end();
-            self.graph.sources().for_each(|(_, source)| source.planned().end());
-            self.graph.sinks().iter().for_each(|(_, sink)| sink.planned().end());
+            for (_, source) in self.graph.sources() {
+                source.planned().end();
+            }
+            for (_, sink) in &self.graph.sinks() {
+                sink.planned().end();
+            }
         }
         ended.get_or_insert_with(|| self.started.elapsed());
         drop(ended);
@@ -324,7 +333,9 @@ impl Job {
     /// The job's progress, as of each core's last mark.
     #[must_use]
     pub fn progress(&self) -> JobProgress {
-        self.control.inline.iter().for_each(InlineCore::publish);
+        if let Some(inline) = &self.control.inline {
+            inline.publish();
+        }
         let snapshots = without_idle(self.control.snapshots());
         let mut nodes = Vec::with_capacity(self.graph.nodes.len());
         for (at, node) in self.graph.nodes.iter().enumerate() {
@@ -336,7 +347,9 @@ impl Job {
             let unpublished = NodeProgress::new(node.id, &node.name, kind);
             let mut per_core = snapshots.iter().map(|snapshot| snapshot.nodes.get(at).unwrap_or(&unpublished));
             let mut sum = per_core.next().unwrap_or(&unpublished).clone();
-            per_core.for_each(|other| sum.merge(other));
+            for other in per_core {
+                sum.merge(other);
+            }
             nodes.push(sum);
         }
         let inputs = |at: usize| self.graph.nodes[at].inputs.iter().map(|input| input.from.0 as usize);

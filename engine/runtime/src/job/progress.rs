@@ -374,7 +374,8 @@ mod tests {
     fn nobody_falls_behind_a_source_that_has_nothing_to_read() {
         use NodeKind::{Operator, Sink, Source};
         let node = |kind, watermark, lag_us| {
-            let (watermark, lag_us) = (Watermark(watermark), Some(lag_us));
+            let watermark = Watermark(watermark);
+            let lag_us = Some(lag_us);
             NodeProgress { watermark, lag_us, ..NodeProgress::new(NodeId(0), "n", kind) }
         };
         // One source has been quiet since 30, the other is reading. The time is 100.

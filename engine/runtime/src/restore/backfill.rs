@@ -141,7 +141,8 @@ impl<'a> BackfillWriter<'a> {
         let Some(first) = backfill.stored_source() else { return Ok(()) };
         let (node, input) = backfill.target();
         let edge = &new.nodes[node].inputs[input];
-        let (schema, mut steps) = (&new.nodes[edge.from.0 as usize].schema, Vec::new());
+        let schema = &new.nodes[edge.from.0 as usize].schema;
+        let mut steps = Vec::new();
         match backfill {
             Backfill::Retract { path, columns, route, .. } => {
                 for at in &path[1..] {
@@ -188,7 +189,9 @@ impl<'a> BackfillWriter<'a> {
                 }
             }
             self.add_snapshot(core, graph, from, usize::from(core.id.0), &mut steps, (node, input))?;
-            steps.iter().try_for_each(Step::check_complete)?;
+            for step in &steps {
+                step.check_complete()?;
+            }
         }
         Ok(())
     }
@@ -304,7 +307,8 @@ fn run_epoch(
     emit: &mut dyn FnMut(DeltaBatch) -> Result<()>,
 ) -> Result<()> {
     let mut shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
-    let (epoch, watermark) = (Epoch(1), Watermark::MIN);
+    let epoch = Epoch(1);
+    let watermark = Watermark::MIN;
     let mut cx = OpCx { shard: &mut shard, core: CoreId(0), epoch, watermark, time_us: 0, may_wait: false, rows };
     let mark = EpochMark { epoch, time_us: 0, watermark, last: false };
     for is_mark in [false, true] {
@@ -317,7 +321,9 @@ fn run_epoch(
             };
             // These rows were rejected, and reported, when they first passed.
             cx.rows.dead_letters.clear();
-            out.batches.into_iter().filter(|(port, _)| *port == PORT_MAIN).try_for_each(|(_, batch)| emit(batch))?;
+            for (_, batch) in out.batches.into_iter().filter(|(port, _)| *port == PORT_MAIN) {
+                emit(batch)?;
+            }
         }
     }
     Ok(())
@@ -325,7 +331,8 @@ fn run_epoch(
 
 /// `rows` in the types of `schema`. `columns` is that of [`Backfill::Retract`].
 fn with_columns(rows: &RecordBatch, columns: &[Option<usize>], schema: &SchemaRef) -> Result<RecordBatch, ArrowError> {
-    let (mut fields, mut arrays) = (Vec::<Field>::new(), Vec::<ArrayRef>::new());
+    let mut fields = Vec::<Field>::new();
+    let mut arrays = Vec::<ArrayRef>::new();
     for (at, field) in schema.fields().iter().enumerate() {
         let array = match columns.get(at).copied().unwrap_or(Some(at)) {
             Some(old) => cast(rows.column(old), field.data_type())?,

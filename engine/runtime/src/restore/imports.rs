@@ -59,7 +59,9 @@ impl Import {
         let EarlyCopy { mut writer, loaded } = early.unwrap_or_else(|| EarlyCopy::new(folder));
         let bytes = follow(&mut writer, &self.share, folder, read)?;
         writer.commit().map_err(|error| tables_failed(folder, &error))?;
-        loaded.into_iter().for_each(|loaded| warm.prefetched.keep_loaded(folder, loaded));
+        if let Some(loaded) = loaded {
+            warm.prefetched.keep_loaded(folder, loaded);
+        }
         tracing::info!(worker = self.share.worker, core = self.share.core, bytes, "fetched vnodes");
         Ok(())
     }
@@ -101,7 +103,8 @@ impl ChunkRequest {
 
     /// Reads from a worker's checkpoint folder. It needs no plan, so any process that has the files can.
     pub fn answer(&self, volume: &Path) -> Result<Vec<u8>> {
-        let (share, folder) = (&self.share, volume.join(format!("core-{}", self.share.core)));
+        let share = &self.share;
+        let folder = volume.join(format!("core-{}", self.share.core));
         let answer = match &self.blocks {
             Some(blocks) => export_chunk(&folder, blocks, &mut share.filter(true)),
             None => export_manifest(&folder, Some(share.version).filter(|version| *version > 0)),
@@ -119,7 +122,8 @@ fn clear(folder: &Path) -> Result<()> {
 /// Adds the blocks of `share` that the copy in `folder` lacks, and returns their size.
 fn follow(writer: &mut ImportWriter, share: &Share, folder: &Path, read: Read<'_>) -> Result<usize> {
     let failed = |error| tables_failed(folder, &error);
-    let (mut request, mut bytes) = (ChunkRequest { share: share.clone(), blocks: None }, 0);
+    let mut request = ChunkRequest { share: share.clone(), blocks: None };
+    let mut bytes = 0;
     writer.follow(&read(&request)?, &|vnode, count| share.has_vnode(vnode, count)).map_err(failed)?;
     while let Some(blocks) = writer.request() {
         request.blocks = Some(blocks);

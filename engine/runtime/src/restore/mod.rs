@@ -134,7 +134,9 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
     }
     discard(target)?;
     // A rescale that was given up may have left imports on other volumes.
-    volumes.iter().try_for_each(|volume| Start::remove(&volume.path))?;
+    for volume in &volumes {
+        Start::remove(&volume.path)?;
+    }
     purge_job(&target.directory).map_err(|error| unusable(&target.directory, &error))?;
     let mut start = Start {
         from: stored.map(StoredCheckpoint::key),
@@ -149,7 +151,8 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
         replaced_job: own.as_ref().filter(|_| is_imported).map(|own| own.job().to_owned()),
         ..Start::default()
     };
-    let (mut prepared, mut work) = (Prepared::default(), Work::default());
+    let mut prepared = Prepared::default();
+    let mut work = Work::default();
     if let Some(stored) = stored {
         // A savepoint of a finished job must reach the directory, too, or the next start would run the job again.
         prepared.reopens_finished = is_imported || migration.has_new_work(graph);
@@ -169,13 +172,15 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
             (checkpoint, work) = stage(request, stored, target, owners, &volumes).inspect_err(|_| drop(discard(target)))?;
             // With other cores every record is put in its place.
             start.has_movable_vnodes |= stored.shape().cores != target.shape.cores;
-            (start.from, start.staged_job) = (Some((checkpoint.run, checkpoint.version)), Some(checkpoint.job));
+            start.from = Some((checkpoint.run, checkpoint.version));
+            start.staged_job = Some(checkpoint.job);
         }
     }
     let is_superseded =
         |volume: &&Volume| (volume.newest.is_some() || volume.last_run > 0) && !target.volumes.contains(&volume.path);
     let mut superseded: Vec<PathBuf> = volumes.iter().filter(is_superseded).map(|volume| volume.path.clone()).collect();
-    let (mut moves, mut rewrites) = (work.moves.into_iter(), work.rewrites.into_iter());
+    let mut moves = work.moves.into_iter();
+    let mut rewrites = work.rewrites.into_iter();
     for path in &target.volumes {
         let options = CheckpointOptions {
             directory: path.clone(),
@@ -185,7 +190,8 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
         };
         let replaces = volumes.iter().find(|volume| volume.path == *path).and_then(|volume| volume.newest);
         let superseded = std::mem::take(&mut superseded);
-        let (moves, rewrite) = (moves.next(), rewrites.next());
+        let moves = moves.next();
+        let rewrite = rewrites.next();
         Start { replaces, definition: definition_hash(&options), superseded, moves, rewrite, ..start.clone() }.write(path)?;
     }
     Ok(prepared)
@@ -323,7 +329,9 @@ fn stage(
         ..stored.checkpoint().clone()
     };
     let is_published = hand_over(stored, target, request.plan_again, &mut checkpoint)?;
-    target.volumes.iter().try_for_each(|volume| staged::write_manifest(volume, &checkpoint, is_published))?;
+    for volume in &target.volumes {
+        staged::write_manifest(volume, &checkpoint, is_published)?;
+    }
     Ok((checkpoint, work))
 }
 

@@ -38,17 +38,22 @@ fn rebalance(owners: &[u16], from: Shape, to: Shape, idle: &[usize]) -> Vec<u16>
     let (old_each, new_each) = (from.cores / from.workers, to.cores / to.workers);
     // A core survives with its worker and its index there, although its number in the job may change.
     let survivor = |core: usize| {
-        let (worker, index) = (core / old_each, core % old_each);
+        let worker = core / old_each;
+        let index = core % old_each;
         (worker < to.workers && index < new_each).then_some(worker * new_each + index)
     };
     let mut held = vec![0; to.cores];
-    owners.iter().filter_map(|core| survivor(usize::from(*core))).for_each(|core| held[core] += 1);
+    for core in owners.iter().filter_map(|core| survivor(usize::from(*core))) {
+        held[core] += 1;
+    }
     let mut room = shares(&held, owners.len(), |core| !idle.contains(&to.worker_of(core)));
     let mut chosen: Vec<Option<usize>> = vec![None; owners.len()];
     let mut assign = |candidates: &dyn Fn(usize) -> std::ops::Range<usize>| {
         for (slot, old) in chosen.iter_mut().zip(owners).filter(|(slot, _)| slot.is_none()) {
             *slot = candidates(usize::from(*old)).find(|core| room[*core] > 0);
-            slot.iter().for_each(|core| room[*core] -= 1);
+            if let Some(core) = &slot {
+                room[*core] -= 1;
+            }
         }
     };
     assign(&|old| survivor(old).map_or(0..0, |core| core..core + 1));
@@ -60,7 +65,8 @@ fn rebalance(owners: &[u16], from: Shape, to: Shape, idle: &[usize]) -> Vec<u16>
 /// How many vnodes of `stored` another worker owns in a run of `graph` in the shape `to`; `None` if their number changes.
 #[must_use]
 pub fn vnodes_changing_workers(stored: &StoredCheckpoint, graph: &Graph, to: Shape, idle: &[usize]) -> Option<usize> {
-    let (from, owners) = (stored.shape(), of_start(stored, graph, to, idle).unwrap_or_default());
+    let from = stored.shape();
+    let owners = of_start(stored, graph, to, idle).unwrap_or_default();
     let changes = |(old, new): &(&u16, u16)| from.worker_of(usize::from(**old)) != to.worker_of(usize::from(*new));
     (from.max_parallelism == to.max_parallelism).then(|| stored.checkpoint().owners.iter().zip(owners).filter(changes).count())
 }
@@ -87,7 +93,8 @@ mod tests {
     #[test]
     fn only_the_vnodes_of_new_or_removed_workers_move() {
         for vnodes in [7, 120, 256] {
-            let (mut owners, mut from) = (even_owners(vnodes, 1), 1);
+            let mut owners = even_owners(vnodes, 1);
+            let mut from = 1;
             for to in [3, 2, 4, 5, 7, 6, 2, 1] {
                 let next = rebalance(&owners, Shape::new(from, from, vnodes), Shape::new(to, to, vnodes), &[]);
                 let shares = counts(&next, to);
@@ -95,14 +102,16 @@ mod tests {
                 for (old, new) in owners.iter().zip(&next).filter(|(old, new)| old != new) {
                     assert!(usize::from(*old) >= to || usize::from(*new) >= from, "{from} to {to} workers: {old} to {new}");
                 }
-                (owners, from) = (next, to);
+                owners = next;
+                from = to;
             }
         }
     }
 
     #[test]
     fn the_others_share_the_vnodes_of_an_idle_worker_and_give_as_many_back() {
-        let (shape, owners) = (Shape::new(3, 6, 120), even_owners(120, 6));
+        let shape = Shape::new(3, 6, 120);
+        let owners = even_owners(120, 6);
         let shared = rebalance(&owners, shape, shape, &[1]);
         assert_eq!((counts(&shared, 6), idle_workers(&shared, shape)), (vec![30, 30, 0, 0, 30, 30], vec![1]));
         assert_eq!(rebalance(&shared, shape, shape, &[1]), shared);

@@ -99,7 +99,8 @@ impl Planning<'_> {
                 (Role::Source(_), _) => states = deal_source(self.stored, self.target, node, old)?,
                 (_, Some(mut operator)) => {
                     for (core, state) in states.iter_mut().enumerate().filter(|(core, _)| keeps(*core)) {
-                        (state.numbers, state.catalog) = (old[core].numbers.clone(), old[core].catalog.clone());
+                        state.numbers = old[core].numbers.clone();
+                        state.catalog = old[core].catalog.clone();
                     }
                     let merged = merge_numbers(&mut *operator, old, &mut states, &keeps);
                     merged.map_err(|failure| at_node(failure, "operator", &node.name))?;

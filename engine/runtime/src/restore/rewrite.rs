@@ -94,8 +94,8 @@ pub(super) fn rewrite(
         let nodes = deal_nodes(stored, (graph, migration), target, &states)?;
         return Ok((transfer.write_cores(nodes, (&folders, version), progress)?, Vec::new()));
     }
-    let (orders, cores) =
-        (orders(request, stored, target, (owners, version))?, vec![CorePart { version, checksum: None }; target.shape.cores]);
+    let orders = orders(request, stored, target, (owners, version))?;
+    let cores = vec![CorePart { version, checksum: None }; target.shape.cores];
     if request.exporters.is_none() {
         (request.fetch)()?;
         return rewrite_here(request, stored, target, &orders).map(|()| (cores, Vec::new()));
@@ -142,9 +142,11 @@ fn orders(
     target: &Target,
     (owners, version): (&[u16], u64),
 ) -> Result<Vec<RewriteOrder>> {
-    let (Request { graph, migration, exporters, .. }, from, to) = (request, stored.shape(), target.shape);
-    let (before, after) =
-        (VnodeMap::new(stored.checkpoint().owners.clone(), from.cores), VnodeMap::new(owners.to_vec(), to.cores));
+    let Request { graph, migration, exporters, .. } = request;
+    let from = stored.shape();
+    let to = target.shape;
+    let before = VnodeMap::new(stored.checkpoint().owners.clone(), from.cores);
+    let after = VnodeMap::new(owners.to_vec(), to.cores);
     let of_core = |core: usize| {
         let note = stored.note(core)?;
         let stays = after.routes_like(&before.clone().by_prefix(note.routes_by_prefix));
@@ -183,8 +185,12 @@ fn rewrite_here(request: Request<'_>, stored: &StoredCheckpoint, target: &Target
     let mut parts =
         places.iter().map(|place| Part::convert(place, stored, plans, request.progress)).collect::<Result<Vec<_>>>()?;
     let receive = |to: usize| move |step: RewriteStep, from: usize| Ok(step.output(&target.volumes[from], to));
-    parts.iter_mut().enumerate().try_for_each(|(worker, part)| part.merge(&receive(worker), request.progress))?;
-    parts.into_iter().enumerate().try_for_each(|(worker, part)| part.collect(&receive(worker)))?;
+    for (worker, part) in parts.iter_mut().enumerate() {
+        part.merge(&receive(worker), request.progress)?;
+    }
+    for (worker, part) in parts.into_iter().enumerate() {
+        part.collect(&receive(worker))?;
+    }
     target.volumes.iter().try_for_each(|volume| remove(&Start::folder(volume).join(OUTPUT_FOLDER)))
 }
 
@@ -229,7 +235,8 @@ impl PendingRewrite {
         let mut part = Part::convert(&place, &self.stored, plans, progress)?;
         part.merge(receive, progress)?;
         part.collect(receive)?;
-        let (folder, done) = (Start::folder(&self.volume), Start::folder(&self.volume).join(OUTPUT_FOLDER).join(DONE_FILE));
+        let folder = Start::folder(&self.volume);
+        let done = Start::folder(&self.volume).join(OUTPUT_FOLDER).join(DONE_FILE);
         let synced =
             sync(&folder).and_then(|()| fs::File::create(&done)).and_then(|_| sync_directory(&folder.join(OUTPUT_FOLDER)));
         synced.map_err(|error| unusable(&folder, &error))?;
@@ -269,7 +276,8 @@ impl<'a> Place<'a> {
 
     /// Gets the files of a step from a `worker`, which must have made them from the same checkpoint.
     fn receive(&self, receive: Receive<'_>, step: RewriteStep, worker: usize) -> Result<PathBuf> {
-        let (folder, label) = (receive(step, worker)?, format!("{:016x}-", self.order.migration));
+        let folder = receive(step, worker)?;
+        let label = format!("{:016x}-", self.order.migration);
         let mut entries = fs::read_dir(&folder).map_err(|error| unusable(&folder, &error))?.flatten();
         if entries.any(|entry| entry.file_name().to_string_lossy().starts_with(&label)) {
             return Ok(folder);
@@ -280,7 +288,8 @@ impl<'a> Place<'a> {
 
     /// Offers the files of a step. Those of an earlier attempt are as good, and another worker may be reading them.
     fn publish(&self, step: RewriteStep) -> Result<()> {
-        let (draft, folder) = (step.draft(&self.target.directory), step.folder(&self.target.directory, ""));
+        let draft = step.draft(&self.target.directory);
+        let folder = step.folder(&self.target.directory, "");
         if folder.exists() {
             return remove(&draft);
         }
@@ -309,16 +318,20 @@ impl<'a> Part<'a> {
         (graph, migration): (&'a Graph, &'a Migration),
         progress: &dyn Fn(&str),
     ) -> Result<Self> {
-        let (Place { order, target }, folders) = (place, place.begin(RewriteStep::Records)?);
+        let Place { order, target } = place;
+        let folders = place.begin(RewriteStep::Records)?;
         let own = order.worker * order.nodes.len()..(order.worker + 1) * order.nodes.len();
         // An earlier attempt may have written them. Its backfills are replaced.
-        own.clone().try_for_each(|core| remove(&folders[order.worker].join(format!("core-{core}"))))?;
+        for core in own.clone() {
+            remove(&folders[order.worker].join(format!("core-{core}")))?;
+        }
         let mut transfer =
             Transfer::new(stored, old_plan(stored, migration)?, graph, migration, target, (&order.owners, own.clone()))?;
         transfer.backfills.write_to(folders.clone());
         add_cores(&mut transfer, order.stored_cores.iter().copied(), stored, progress)?;
         for mut core in transfer.cores.extract_if(.., |core| !own.contains(&usize::from(core.id.0))) {
-            let (folder, note) = (&folders[target.shape.worker_of(usize::from(core.id.0))], core.note());
+            let folder = &folders[target.shape.worker_of(usize::from(core.id.0))];
+            let note = core.note();
             staged::write_core(folder, core.id, (order.version, target.shape.max_parallelism), &mut core.state.shard, &note)?;
         }
         transfer.backfills.flush()?;
@@ -330,7 +343,9 @@ impl<'a> Part<'a> {
         for worker in self.place.others() {
             let folder = self.place.receive(receive, RewriteStep::Records, worker)?;
             progress(&format!("merging the state from worker {worker}"));
-            (0..order.nodes.len()).try_for_each(|index| self.transfer.add_part(index, &folder, order.version))?;
+            for index in 0..order.nodes.len() {
+                self.transfer.add_part(index, &folder, order.version)?;
+            }
         }
         let folders = self.place.begin(RewriteStep::Rows)?;
         let nodes = order.nodes.iter().map(|core| core.iter().cloned().map(NodeState::from).collect()).collect();
@@ -343,7 +358,9 @@ impl<'a> Part<'a> {
         let cores = Vec::from_iter(self.transfer.cores.drain(..).map(|core| usize::from(core.id.0)));
         for worker in self.place.others().filter(|_| !self.migration.backfills.is_empty()) {
             let folder = self.place.receive(receive, RewriteStep::Rows, worker)?;
-            cores.iter().try_for_each(|core| self.transfer.backfills.append(&folder, *core, &self.migration.backfills))?;
+            for core in &cores {
+                self.transfer.backfills.append(&folder, *core, &self.migration.backfills)?;
+            }
         }
         self.transfer.backfills.flush()
     }

@@ -40,7 +40,8 @@ impl<'a> Shares<'a> {
         to: Shape,
         owners: &[u16],
     ) -> Self {
-        let (before, after) = (by_prefix(&stored.checkpoint().owners, stored.shape().cores), by_prefix(owners, to.cores));
+        let before = by_prefix(&stored.checkpoint().owners, stored.shape().cores);
+        let after = by_prefix(owners, to.cores);
         let is_kept = |at: &usize| origins[*at].is_some() && matches!(graph.nodes[*at].role, Role::Operator(_));
         let all = Vec::from_iter((0..origins.len()).filter(is_kept));
         let (single, keyed) = all.iter().partition(|at| runs_on_one_core(graph, **at));
@@ -97,7 +98,8 @@ impl ExpectedImport {
         let Some(owners) = owners::of_start(&stored, graph, shape, idle).filter(|_| stored.has_movable_vnodes()) else {
             return Ok(Vec::new());
         };
-        let ((_, catalog), origins) = (make_operators(graph, CoreId(0))?, Vec::from_iter((0..graph.nodes.len()).map(Some)));
+        let (_, catalog) = make_operators(graph, CoreId(0))?;
+        let origins = Vec::from_iter((0..graph.nodes.len()).map(Some));
         let shares = Shares::new(&stored, (graph, &catalog, &origins), shape, &owners);
         let mut cores = vec![CoreMoves::default(); shape.cores];
         for core in from * each..(from + 1) * each {
@@ -125,14 +127,18 @@ fn by_prefix(owners: &[u16], cores: usize) -> Vec<usize> {
 /// a view, which may be on any core: the core itself if it goes on with any vnode, otherwise the one that takes most.
 fn destinations(core: usize, before: &[usize], after: &[usize]) -> (usize, Vec<usize>) {
     let mut taken = BTreeMap::<usize, usize>::new();
-    before.iter().zip(after).filter(|(from, _)| **from == core).for_each(|(_, to)| *taken.entry(*to).or_default() += 1);
+    for (_, to) in before.iter().zip(after).filter(|(from, _)| **from == core) {
+        *taken.entry(*to).or_default() += 1;
+    }
     let heir = taken.into_iter().max_by_key(|(to, prefixes)| (*to == core, *prefixes)).map_or(0, |(to, _)| to);
     (heir, before.iter().zip(after).map(|(from, to)| if *from == core { *to } else { heir }).collect())
 }
 
 /// The prefixes that have each value, given the value of each in turn.
 fn ranges(values: impl Iterator<Item = Option<usize>>) -> BTreeMap<Option<usize>, Prefixes> {
-    let (values, mut ranges, mut first) = (Vec::from_iter(values), BTreeMap::<_, Prefixes>::new(), 0);
+    let values = Vec::from_iter(values);
+    let mut ranges = BTreeMap::<_, Prefixes>::new();
+    let mut first = 0;
     for run in values.chunk_by(PartialEq::eq) {
         ranges.entry(run[0]).or_default().push(first as u16..=(first + run.len() - 1) as u16);
         first += run.len();

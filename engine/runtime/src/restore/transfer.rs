@@ -56,7 +56,8 @@ impl<'a> Transfer<'a> {
             let id = CoreId(core as u16);
             let nodes = graph.nodes.iter().map(|node| NodeState { name: node.name.clone(), ..NodeState::default() }).collect();
             let shares = if own.contains(&core) { shares } else { shares * others };
-            let (state, (_, catalog)) = (open_state(&target.scratch, shares, id)?, make_operators(graph, id)?);
+            let state = open_state(&target.scratch, shares, id)?;
+            let (_, catalog) = make_operators(graph, id)?;
             Ok(CoreImage { id, state, nodes, catalog, owners: owners.clone() })
         };
         let cores = (0..target.shape.cores).map(empty).collect::<Result<_>>()?;
@@ -65,7 +66,8 @@ impl<'a> Transfer<'a> {
 
     /// Adds the tables and numbers of a stored core. Call it in ascending order.
     pub fn add_core(&mut self, core: usize) -> Result<StoredStates> {
-        let (graph, migration) = (self.graph, self.migration);
+        let graph = self.graph;
+        let migration = self.migration;
         let mut from = CoreImage::load(self.stored, core, self.old, &self.target.scratch, self.shares)?;
         // First, as a node's tables are dropped once they are moved.
         for source in migration.backfills.iter().filter_map(Backfill::stored_source) {
@@ -90,7 +92,8 @@ impl<'a> Transfer<'a> {
 
     /// Adds what another worker has made of its stored cores for the new core at `index`, and written to `folder` as `version`.
     pub fn add_part(&mut self, index: usize, folder: &Path, version: u64) -> Result<()> {
-        let (graph, core) = (self.graph, &mut self.cores[index]);
+        let graph = self.graph;
+        let core = &mut self.cores[index];
         let state = open_state(&self.target.scratch, self.shares, STORED_FOLDER)?;
         let image = (core.id, staged::read_note(folder, core.id, version)?, core.owners.clone());
         let mut part = CoreImage::load_from((folder.join(format!("core-{}", core.id)), version), image, graph, state)?;
@@ -123,7 +126,9 @@ impl<'a> Transfer<'a> {
                 let state = from.nodes[*old].with_entry(from.catalog.entry(*old));
                 let moves = self.cores[0].catalog.moves(&state, *old, at, &from.state.shard)?;
                 let to = if stays { &mut self.cores[usize::from(from.id.0)].state.shard } else { &mut transit.shard };
-                moves.into_iter().try_for_each(|(table, to_table)| copy_table(&mut from.state.shard, table, to, to_table))?;
+                for (table, to_table) in moves {
+                    copy_table(&mut from.state.shard, table, to, to_table)?;
+                }
                 if stays {
                     self.cores[usize::from(from.id.0)].nodes[at].numbers = state.numbers;
                     return Ok(());
@@ -138,7 +143,8 @@ impl<'a> Transfer<'a> {
                 operator = from.placed(self.graph, at)?.ok_or_else(not_operator)?;
             }
         }
-        let (owners, is_single) = (self.cores[0].owners.clone(), runs_on_one_core(self.graph, at));
+        let owners = self.cores[0].owners.clone();
+        let is_single = runs_on_one_core(self.graph, at);
         let owner = |hash: u64| if is_single { 0 } else { usize::from(owners.owner(hash).0) };
         let parts = self.cores.iter_mut().map(|new| StatePart::new(&mut new.state.shard, &mut new.nodes[at].numbers));
         let mut to = Redistribution::new(parts.collect(), from.id, &owner);
@@ -155,7 +161,8 @@ impl<'a> Transfer<'a> {
         (folders, version): (&[PathBuf], u64),
         progress: &dyn Fn(&str),
     ) -> Result<Vec<CorePart>> {
-        let (shape, mut parts) = (self.target.shape, Vec::new());
+        let shape = self.target.shape;
+        let mut parts = Vec::new();
         self.backfills.drop_gathered();
         for (core, nodes) in self.cores.iter_mut().zip(nodes) {
             progress(&format!("writing the state of core {} of {}", core.id.0 + 1, shape.cores));
@@ -163,13 +170,16 @@ impl<'a> Transfer<'a> {
                 let numbers = if matches!(node.role, Role::Source(_)) { state.numbers } else { std::mem::take(&mut own.numbers) };
                 *own = NodeState { numbers, ..state };
             }
-            let (folder, note) = (&folders[shape.worker_of(usize::from(core.id.0))], core.note());
+            let folder = &folders[shape.worker_of(usize::from(core.id.0))];
+            let note = core.note();
             parts.push(staged::write_core(folder, core.id, (version, shape.max_parallelism), &mut core.state.shard, &note)?);
         }
         // Last, as it opens their operators.
         let origins = &self.migration.nodes;
         for backfill in &self.migration.backfills {
-            self.cores.iter_mut().try_for_each(|core| self.backfills.add_insertions(backfill, core, self.graph, origins))?;
+            for core in &mut self.cores {
+                self.backfills.add_insertions(backfill, core, self.graph, origins)?;
+            }
         }
         self.backfills.flush().map(|()| parts)
     }
@@ -197,7 +207,9 @@ pub(super) fn deal_nodes(
         if matches!(node.role, Role::Source(_)) && !old.is_empty() {
             states = deal_source(stored, target, node, old.into_iter().map(|(state, _)| state).collect())?;
         }
-        cores.iter_mut().zip(states).for_each(|(core, state)| core.push(NodeState { name: node.name.clone(), ..state }));
+        for (core, state) in cores.iter_mut().zip(states) {
+            core.push(NodeState { name: node.name.clone(), ..state });
+        }
     }
     Ok(cores)
 }
@@ -239,6 +251,8 @@ pub(super) fn runs_on_one_core(graph: &Graph, at: usize) -> bool {
 fn drop_tables(shard: &mut Shard, node: usize) {
     let tables = shard.table_bytes().map(|(table, _)| table);
     let own: Vec<TableId> = tables.filter(|table| TableIds::node_of(*table) == NodeId(node as u32)).collect();
-    own.into_iter().for_each(|table| shard.drop_table(table));
+    for table in own {
+        shard.drop_table(table);
+    }
     while shard.reclaim(SLICE_ROWS) {}
 }

@@ -100,11 +100,15 @@ fn rows_enter_and_leave_the_filter_across_restarts() {
             format!("CREATE MATERIALIZED VIEW v{at} AS SELECT count(*) AS n, coalesce(sum(v), 0) AS s FROM t WHERE {filter};")
         };
         let sql = TABLE.to_owned() + &chosen.iter().enumerate().map(view).collect::<String>();
-        let (job, rng, mut model) = (EditedJob::new(&["t"]), &mut Rng::new(seed as u64), BTreeMap::<u64, Row>::new());
+        let job = EditedJob::new(&["t"]);
+        let rng = &mut Rng::new(seed as u64);
+        let mut model = BTreeMap::<u64, Row>::new();
         for cores in [1, 3, 2] {
-            let (run, mut changes) = (job.start(&sql, cores), Vec::new());
+            let run = job.start(&sql, cores);
+            let mut changes = Vec::new();
             for _ in 0..150 {
-                let (id, new) = (rng.below(20), ([Some("open"), Some("held"), None][rng.below(3) as usize], rng.between(0, 6)));
+                let id = rng.below(20);
+                let new = ([Some("open"), Some("held"), None][rng.below(3) as usize], rng.between(0, 6));
                 let change = |(state, v): Row, weight| (json!({ "id": id, "state": state, "v": v }), weight);
                 changes.extend(model.remove(&id).map(|old| change(old, -1)));
                 if rng.below(4) > 0 {

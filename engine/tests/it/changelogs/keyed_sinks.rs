@@ -80,7 +80,8 @@ proptest! {
         runs in vec(vec(vec((any::<bool>(), 0_i64..8, proptest::option::of(0_i64..6)), 1..12), 4), 3),
     ) {
         for (statements, row_of) in SHAPES {
-            let (folder, (target, declared)) = (tempfile::tempdir().unwrap(), Target::with(Rows::new(), false));
+            let folder = tempfile::tempdir().unwrap();
+            let (target, declared) = Target::with(Rows::new(), false);
             let mut tables = BTreeMap::new();
             for steps in &runs {
                 let job = job(&declared, statements).cores(cores).checkpoints(folder.path()).start().unwrap();
@@ -184,7 +185,8 @@ fn a_row_that_leaves_a_filter_is_deleted() {
 
 #[test]
 fn a_delete_whose_row_cannot_be_found_stops_the_job() {
-    let (sql, delete) = ("INSERT INTO t (id, a) SELECT v, id FROM latest", [("latest", -1, 1, 0)]);
+    let sql = "INSERT INTO t (id, a) SELECT v, id FROM latest";
+    let delete = [("latest", -1, 1, 0)];
     assert_eq!(after(rows(&[(7, 1)]), sql, &[&delete]), Err(Code::NegativeWeight));
     assert_eq!(after(rows(&[(7, 1)]), &format!("SET 'consistency' = 'lenient'; {sql}"), &[&delete]), Ok(rows(&[(7, 1)])));
 }

@@ -61,7 +61,8 @@ fn a_retraction_has_the_metadata_of_its_insert() {
 
 #[test]
 fn the_hint_for_a_random_value_over_a_changelog_can_be_followed() {
-    let (folder, changes) = (tempfile::tempdir().unwrap(), [(None, Some((1, 5))), (Some((1, 5)), Some((1, 6)))]);
+    let folder = tempfile::tempdir().unwrap();
+    let changes = [(None, Some((1, 5))), (Some((1, 5)), Some((1, 6)))];
     let refused = Planner::new().plan(&(table(&folder, KEY, &changes) + "SELECT id, uuid() FROM c")).unwrap_err();
     assert!(refused.0[0].hint.as_ref().unwrap().contains("`token AS uuid()`"), "{refused}");
     let columns = format!(", token AS uuid(), synced_at AS CURRENT_TIMESTAMP {KEY}");
@@ -97,7 +98,8 @@ fn a_window_notices_the_delete_of_an_unknown_row_with_bounded_state() {
 
 #[test]
 fn a_changelog_that_is_read_again_deletes_what_an_earlier_run_wrote() {
-    let (folder, (target, declared)) = (tempfile::tempdir().unwrap(), Target::with(Rows::from([(1, [Some(5), None])]), false));
+    let folder = tempfile::tempdir().unwrap();
+    let (target, declared) = Target::with(Rows::from([(1, [Some(5), None])]), false);
     let changes = [(None, Some((1, 5))), (None, Some((2, 5))), (Some((1, 5)), None), (Some((2, 5)), Some((2, 5)))];
     let sql = table(&folder, KEY, &changes) + &declared + "INSERT INTO t (id, a) SELECT * FROM c";
     Pipeline::builder(&sql).connectors(connectors()).cores(2).start().unwrap().wait().unwrap();

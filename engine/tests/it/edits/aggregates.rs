@@ -20,7 +20,8 @@ const PHASES: usize = 3;
 /// Four rows a second, in order.
 fn row(at: usize) -> Value {
     let mixed = (at + 1).wrapping_mul(0x9E37_79B9) >> 7;
-    let (f, s) = ([0.25, 1e30, -3.5, 1e-20][mixed / 5 % 4], format!("{}{}", mixed % 7, " is long".repeat(mixed % 3)));
+    let f = [0.25, 1e30, -3.5, 1e-20][mixed / 5 % 4];
+    let s = format!("{}{}", mixed % 7, " is long".repeat(mixed % 3));
     let ts = format!("2026-01-01 00:{:02}:{:02}.{:03}", at / 240, at / 4 % 60, at % 4 * 250);
     json!({"k": mixed % 23, "j": mixed / 23 % 3, "v": (!at.is_multiple_of(9)).then_some(mixed / 69 % 11), "f": f, "s": s, "ts": ts})
 }
@@ -34,7 +35,9 @@ fn feed(run: &Run, phase: usize) {
 }
 
 fn finish(run: Run, phases: Range<usize>) -> Run {
-    phases.for_each(|phase| feed(&run, phase));
+    for phase in phases {
+        feed(&run, phase);
+    }
     run.finish()
 }
 
@@ -42,7 +45,8 @@ fn finish(run: Run, phases: Range<usize>) -> Run {
 fn check_rescales(queries: &[&str], max_parallelism: u32, cores: [usize; PHASES], settings: &[(&str, &str)]) {
     let views = queries.iter().enumerate().map(|(at, query)| format!("CREATE MATERIALIZED VIEW v{at} AS {query};"));
     let sql = TABLES.to_owned() + &String::from_iter(views);
-    let (plain, mut job) = (EditedJob::new(&["c"]), EditedJob::new(&["c"]));
+    let plain = EditedJob::new(&["c"]);
+    let mut job = EditedJob::new(&["c"]);
     job.max_parallelism = max_parallelism;
     job.settings = settings.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
     for (phase, cores) in cores[..PHASES - 1].iter().enumerate() {
@@ -50,7 +54,8 @@ fn check_rescales(queries: &[&str], max_parallelism: u32, cores: [usize; PHASES]
         feed(&run, phase);
         run.stop();
     }
-    let (run, plain) = (finish(job.start(&sql, cores[PHASES - 1]), PHASES - 1..PHASES), finish(plain.start(&sql, 1), 0..PHASES));
+    let run = finish(job.start(&sql, cores[PHASES - 1]), PHASES - 1..PHASES);
+    let plain = finish(plain.start(&sql, 1), 0..PHASES);
     for (at, query) in queries.iter().enumerate() {
         let expected = plain.view(&format!("v{at}"));
         assert!(!expected.is_empty(), "{query}");
@@ -110,7 +115,8 @@ fn windows_sessions_and_over_go_on_with_other_cores() {
 #[test]
 fn groups_of_format_1_go_on_with_other_cores() {
     for (name, cores) in [("groups", 7), ("sets", 3)] {
-        let (job, scratch) = (format!("{}/../compat/1/stored/{name}", env!("CARGO_MANIFEST_DIR")), tempfile::tempdir().unwrap());
+        let job = format!("{}/../compat/1/stored/{name}", env!("CARGO_MANIFEST_DIR"));
+        let scratch = tempfile::tempdir().unwrap();
         let read = |file: &str| fs::read_to_string(format!("{job}/{file}")).unwrap();
         let answer = |cores: usize, folder: &str| {
             let folder = scratch.path().join(folder);
@@ -160,7 +166,8 @@ fn undisturbed(sql: &str, phases: Range<usize>) -> Net {
 /// After an edit, a view of the query must have the rows that it has without one. Each version is its tables and its query.
 fn check_converts(old: (&str, &str), new: (&str, &str)) {
     let [old, new] = [old, new].map(|(tables, query)| format!("{tables} CREATE MATERIALIZED VIEW m AS {query};"));
-    let (job, plain) = (EditedJob::new(&["c"]), EditedJob::new(&["c"]));
+    let job = EditedJob::new(&["c"]);
+    let plain = EditedJob::new(&["c"]);
     let run = job.start(&old, 2);
     feed(&run, 0);
     run.stop();
@@ -263,7 +270,8 @@ fn a_time_to_live_comes_and_goes_without_losing_groups() {
 fn a_new_window_leaves_out_the_windows_that_had_begun() {
     let view = "CREATE MATERIALIZED VIEW m AS SELECT k, count(*) n, max(ts) latest FROM t GROUP BY k;";
     let windows = "SELECT window_start w, count(*) n FROM HOP(t, ts, INTERVAL '10' SECOND, INTERVAL '20' SECOND) GROUP BY window_start, window_end";
-    let (old, new) = (format!("{TABLES}{view}"), sink(&format!("{TABLES}{view}"), windows));
+    let old = format!("{TABLES}{view}");
+    let new = sink(&format!("{TABLES}{view}"), windows);
     let mut expected = undisturbed(&new, 0..PHASES);
     expected
         .retain(|row, _| row.split_once("w=").is_some_and(|(_, start)| start.starts_with("2026") && start[11..] >= *"00:00:30"));
@@ -283,8 +291,10 @@ fn a_conversion_that_changes_which_results_overflow_is_refused() {
                 "CREATE TABLE b (k INT, v BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'memory');";
             format!("SET 'on_error' = 'skip'; {table} CREATE MATERIALIZED VIEW m AS {};", query.replace('#', calls))
         };
-        let (job, large) = (EditedJob::new(&[]), json!({"k": 1, "v": i64::MAX, "ts": "2026-01-01 00:00:00"}));
-        let (overflows, fits) = (sql("count(*) n, sum(v) s"), sql("count(*) n"));
+        let job = EditedJob::new(&[]);
+        let large = json!({"k": 1, "v": i64::MAX, "ts": "2026-01-01 00:00:00"});
+        let overflows = sql("count(*) n, sum(v) s");
+        let fits = sql("count(*) n");
         let run = job.start(&overflows, 1);
         run.insert("b", &[large.clone(), large]);
         assert!(run.view("m").is_empty());

@@ -117,7 +117,8 @@ type Change = (i64, Row, i64);
 /// The changes of each table in both runs. Times are odd, so that none is at a window's end.
 fn changes(rng: &mut Rng) -> [Vec<Change>; 3] {
     [0, 1, CHANGING].map(|table| {
-        let (mut all, mut current) = (Vec::new(), Vec::<Change>::new());
+        let mut all = Vec::new();
+        let mut current = Vec::<Change>::new();
         for id in 0..2 * CHANGES as i64 {
             let mut value = |most: i64| Some(rng.between(0, most)).filter(|_| rng.below(10) > 0);
             let row = [value(3), value(7), value(7), (table != CHANGING).then_some(2 * id + 1)];
@@ -144,12 +145,15 @@ struct Case {
 
 impl Case {
     fn new(rng: &mut Rng) -> Self {
-        let (mut old, depth) = (Query(Vec::new()), pick(rng, &[0, 1, 1, 1, 2, 2, 2, 3]));
+        let mut old = Query(Vec::new());
+        let depth = pick(rng, &[0, 1, 1, 1, 2, 2, 2, 3]);
         grow(rng, &mut old, depth);
-        let (mut new, mut step) = (old.clone(), 0);
+        let mut new = old.clone();
+        let mut step = 0;
         let is_respelled = rng.below(10) == 0;
         while !is_respelled && (new == old || !new.is_valid()) {
-            (new, step) = (old.clone(), rng.below(old.0.len() as u64) as usize);
+            new = old.clone();
+            step = rng.below(old.0.len() as u64) as usize;
             new.0[step] = edited(rng, &old, step);
         }
         Self { old, new, step, cores: [(); 2].map(|()| 1 + rng.below(CORES_MAX) as usize), changes: changes(rng) }
@@ -201,7 +205,8 @@ impl Case {
     /// column that the old job didn't read is NULL in earlier rows.
     /// The aggregates `in_open_windows`, by step and column, are NULL for the groups that were open.
     fn forwarded(&self, in_open_windows: &[(usize, usize)]) -> Rows {
-        let (needed, edit_time) = (self.old.needed(), self.input(1).watermark);
+        let needed = self.old.needed();
+        let edit_time = self.input(1).watermark;
         let as_stored = |mut input: Moment| {
             for (table, rows) in input.tables.iter_mut().enumerate().filter(|(table, _)| *table != CHANGING) {
                 let scans = self.old.0.iter().zip(&needed).filter(|(step, _)| **step == Step::Table(table));
@@ -303,7 +308,8 @@ fn feed(pipeline: &Pipeline, case: &Case, run: usize, sink: &mut Rows) -> Result
 
 /// Runs a case, and compares its rows with what `found` promises.
 fn check(case: &Case, queries: &[String; 2], found: &[Verdict]) -> Result<(), String> {
-    let (directory, mut sink) = (tempfile::tempdir().unwrap(), Rows::new());
+    let directory = tempfile::tempdir().unwrap();
+    let mut sink = Rows::new();
     let resume = |query: &str, allows_loss: bool| start(query, case.cores[1], directory.path(), allows_loss);
     feed(&start(&queries[0], case.cores[0], directory.path(), false).map_err(|errors| errors.to_string())?, case, 0, &mut sink)?;
 
@@ -358,20 +364,19 @@ fn a_condition_on_a_key_counts_where_it_is_written() {
 /// The verdicts `expected` must occur among [`EDITS`] cases.
 fn check_cases(generate: fn(&mut Rng) -> Case, count: u64, expected: &[&str]) {
     let variable = |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let (seed, count) = (variable("TIDERACE_SEED", 1), variable("TIDERACE_EDITS", count));
-    let (mut failures, mut seen) = (Vec::new(), BTreeMap::<String, u64>::new());
+    let seed = variable("TIDERACE_SEED", 1);
+    let count = variable("TIDERACE_EDITS", count);
+    let mut failures = Vec::new();
+    let mut seen = BTreeMap::<String, u64>::new();
     let only: Option<u64> = std::env::var("TIDERACE_CASE").ok().map(|text| text.parse().unwrap());
     for number in only.map_or(0..count, |number| number..number + 1) {
         let case = generate(&mut Rng::new(seed << 32 | number));
         let queries = [case.old.sql("step"), case.new.sql("part").replace("sum(", "SUM(")];
         let verdicts = verdicts(&queries, case.cores).unwrap_or_else(|error| panic!("{}\n{}\n{error}", queries[0], queries[1]));
         let found: Vec<Verdict> = verdicts.iter().map(|one| one.verdict).collect();
-        found
-            .iter()
-            .map(Verdict::to_string)
-            .collect::<BTreeSet<_>>()
-            .into_iter()
-            .for_each(|name| *seen.entry(name).or_default() += 1);
+        for name in found.iter().map(Verdict::to_string).collect::<BTreeSet<_>>() {
+            *seen.entry(name).or_default() += 1;
+        }
         let outcome = match case.old == case.new && found.iter().any(|verdict| *verdict != Verdict::Keep) {
             true => Err("only the spelling and the cores have changed".to_owned()),
             false => check(&case, &queries, &found),
@@ -379,7 +384,8 @@ fn check_cases(generate: fn(&mut Rng) -> Case, count: u64, expected: &[&str]) {
         if let Err(problem) = outcome {
             let reasons: Vec<String> =
                 verdicts.iter().map(|one| format!("{} {}: {}", one.verdict, one.name, one.reason)).collect();
-            let ([old, new], reasons) = (&queries, reasons.join("\n"));
+            let [old, new] = &queries;
+            let reasons = reasons.join("\n");
             failures
                 .push(format!("case {number}, step {}, cores {:?}: {problem}\n{old}\n{new}\n{reasons}", case.step, case.cores));
         }

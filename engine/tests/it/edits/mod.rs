@@ -44,7 +44,8 @@ pub struct Run(pub Pipeline);
 
 impl EditedJob {
     pub fn new(changelogs: &[&str]) -> Self {
-        let (folder, changelogs) = (tempfile::tempdir().unwrap(), changelogs.iter().map(ToString::to_string).collect());
+        let folder = tempfile::tempdir().unwrap();
+        let changelogs = changelogs.iter().map(ToString::to_string).collect();
         Self { folder, changelogs, max_parallelism: 256, allows_dropped_state: false, settings: Vec::new() }
     }
 

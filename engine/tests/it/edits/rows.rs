@@ -52,7 +52,9 @@ fn final_views(run: Run, count: usize) -> Vec<Vec<String>> {
 fn uninterrupted(queries: &[&str]) -> Vec<Vec<String>> {
     let job = job();
     let run = job.start(&views(queries), 1);
-    (0..PHASES).for_each(|phase| feed(&run, phase));
+    for phase in 0..PHASES {
+        feed(&run, phase);
+    }
     final_views(run, queries.len())
 }
 
@@ -96,7 +98,8 @@ const OPERATORS: &[&str] = &[
 
 #[test]
 fn each_operator_keeps_its_state_on_other_cores() {
-    let (sql, mut job) = (views(OPERATORS), job());
+    let sql = views(OPERATORS);
+    let mut job = job();
     // Not a power of two, so that a core's keys don't end where a prefix of their hashes does.
     job.max_parallelism = 120;
     for (phase, cores) in [(0, 1), (1, 7)] {
@@ -177,9 +180,12 @@ fn a_changelog_and_a_keyed_sink_keep_their_rows_on_other_cores_and_with_fewer_co
 fn assert_exact(verdict: Verdict, cases: &[(&str, &str, &str)]) {
     for (old, from, to) in cases {
         assert!(old.contains(from), "{old} lacks {from}");
-        let (job, new) = (job(), old.replace(from, to));
+        let job = job();
+        let new = old.replace(from, to);
         let run = job.start(&views(&[old]), 2);
-        (0..PHASES - 1).for_each(|phase| feed(&run, phase));
+        for phase in 0..PHASES - 1 {
+            feed(&run, phase);
+        }
         run.stop();
         let run = job.start(&views(&[&new]), 3);
         assert!(run.verdicts().contains(&verdict), "{:?}: {new}", run.0.verdicts());
@@ -221,8 +227,8 @@ fn ranks_and_buffers_convert_their_stored_columns() {
 #[test]
 fn a_stricter_filter_is_run_on_the_rows_of_an_inner_join() {
     assert_exact(Verdict::Convert, &[("SELECT t.v, d.s FROM t JOIN d ON t.k = d.k", "= d.k", "= d.k WHERE t.v > 50")]);
-    let (job, query) =
-        (job(), "SELECT t.v, u.id FROM t JOIN u ON t.k = u.k AND u.ts BETWEEN t.ts AND t.ts + INTERVAL '9' SECOND");
+    let job = job();
+    let query = "SELECT t.v, u.id FROM t JOIN u ON t.k = u.k AND u.ts BETWEEN t.ts AND t.ts + INTERVAL '9' SECOND";
     let run = job.start(&views(&[query]), 2);
     run.insert("t", &[1, 60, 2, 70].map(|v| json!({"k": 7, "v": v, "ms": 0})));
     run.stop();
@@ -244,7 +250,8 @@ fn a_new_reader_is_filled_from_the_state_before_it() {
 
 #[test]
 fn a_column_that_is_new_at_its_source_is_null_in_stored_rows() {
-    let (job, query) = (job(), "SELECT t.id, u.id AS other FROM t JOIN u ON t.k = u.k");
+    let job = job();
+    let query = "SELECT t.id, u.id AS other FROM t JOIN u ON t.k = u.k";
     let run = job.start(&views(&[query]).replacen("s STRING, ", "", 1), 2);
     run.insert("t", &[json!({"id": 1, "k": 7, "s": "old", "ms": 0})]);
     run.stop();
@@ -257,7 +264,8 @@ fn a_column_that_is_new_at_its_source_is_null_in_stored_rows() {
 
 #[test]
 fn a_join_of_changing_rows_cannot_store_one_more_column() {
-    let (mut job, query) = (job(), "SELECT c.id, d.v FROM c JOIN d ON c.k = d.k");
+    let mut job = job();
+    let query = "SELECT c.id, d.v FROM c JOIN d ON c.k = d.k";
     job.allows_dropped_state = true;
     let run = job.start(&views(&[query]), 1);
     feed(&run, 0);
@@ -292,15 +300,20 @@ fn a_new_window_operator_leaves_out_the_windows_that_began_without_it() {
         "SELECT window_end - INTERVAL '7' SECOND AS window_start, id FROM TUMBLE(t, ts, INTERVAL '7' SECOND)
            QUALIFY ROW_NUMBER() OVER (PARTITION BY window_end ORDER BY id) = 1",
     ];
-    let (mut job, new) = (job(), [old, added].concat());
+    let mut job = job();
+    let new = [old, added].concat();
     job.allows_dropped_state = true;
     let run = job.start(&views(&old), 1);
     feed(&run, 0);
     run.stop();
     let run = job.start(&views(&new), 2);
-    (1..PHASES).for_each(|phase| feed(&run, phase));
+    for phase in 1..PHASES {
+        feed(&run, phase);
+    }
     // The first phase ends at about 110 s, in the window that began at 105 s.
     let mut wanted = uninterrupted(&new);
-    wanted[2..].iter_mut().for_each(|rows| rows.retain(|row| row.as_str() >= "1970-01-01T00:01:52"));
+    for rows in &mut wanted[2..] {
+        rows.retain(|row| row.as_str() >= "1970-01-01T00:01:52");
+    }
     assert_same(&new, &final_views(run, new.len()), &wanted);
 }

@@ -37,7 +37,9 @@ fn a_job_runs_through_an_outage_and_a_stop_waits_for_its_output() {
         let mut job = copying_to_files(folder.path());
         let run = job.start(workers, 1);
         job.outage.from_version.store(1, SeqCst);
-        (0..3).for_each(|_| job.feed(&run));
+        for _ in 0..3 {
+            job.feed(&run);
+        }
         run.jobs[0].stop();
         crate::workers::until("the cores end", || run.jobs.iter().all(Job::is_finished));
         assert!(numbers(folder.path(), "b").is_empty() && !run.jobs.iter().any(Job::is_settled));

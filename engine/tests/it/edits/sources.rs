@@ -36,7 +36,8 @@ fn view(pipeline: &Pipeline) -> Vec<String> {
 
 /// Stops a bounded job as soon as it has read from `t` on 1, 7 and 2 cores, and lets it finish on 3. Its view must be that of one run.
 fn assert_same_as_one_run(sql: &str) {
-    let (whole, rescaled) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let whole = tempfile::tempdir().unwrap();
+    let rescaled = tempfile::tempdir().unwrap();
     let finished = |directory: &Path| {
         let pipeline = start(sql, directory, 3);
         pipeline.wait().unwrap();
@@ -98,21 +99,26 @@ fn bounded_files_give_the_same_windows() {
     // One file is read in steps; several cover the same times, so that any of them could be late.
     for count in [1, 5] {
         let folder = tempfile::tempdir().unwrap();
-        (0..count).for_each(|file| write(folder.path(), &format!("{file}.csv"), (0..150_000 / count).map(|n| n * count + file)));
+        for file in 0..count {
+            write(folder.path(), &format!("{file}.csv"), (0..150_000 / count).map(|n| n * count + file));
+        }
         assert_same_as_one_run(&(files(folder.path(), "") + &windows("sum(n) AS s")));
     }
 }
 
 #[test]
 fn a_watched_folder_and_constant_rows_are_read_once() {
-    let (folder, directory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let sql = files(folder.path(), ", 'source.monitor-interval' = '5 ms'")
         + "CREATE MATERIALIZED VIEW v AS SELECT count(*) AS c, sum(n) AS s
            FROM (SELECT n FROM t UNION ALL SELECT * FROM (VALUES (-1), (1)) c(n));";
     for (round, cores) in (1..).zip([1, 7, 2, 3]) {
         let pipeline = start(&sql, directory.path(), cores);
         let end = 100 * round;
-        (end - 100..end).step_by(10).for_each(|first| write(folder.path(), &format!("{first}.csv"), first..first + 10));
+        for first in (end - 100..end).step_by(10) {
+            write(folder.path(), &format!("{first}.csv"), first..first + 10);
+        }
         let expected = [format!("{} {}", end + 2, end * (end - 1) / 2)];
         until(|| view(&pipeline) == expected);
         pipeline.stop().unwrap();
@@ -122,7 +128,8 @@ fn a_watched_folder_and_constant_rows_are_read_once() {
 
 #[test]
 fn cores_that_get_no_file_of_a_watched_folder_hold_no_window_back() {
-    let (folder, directory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let sql = format!(
         "CREATE TABLE t (n BIGINT, ts AS TO_TIMESTAMP_LTZ(n, 0), WATERMARK FOR ts AS ts)
            WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv', 'source.monitor-interval' = '5 ms');

@@ -77,7 +77,8 @@ fn the_readers_of_a_changelog_outlive_the_one_that_needed_its_rows() {
 
 #[test]
 fn a_reader_of_a_view_is_not_affected_by_the_others() {
-    let (pairs, second) = ("SELECT id, other FROM j WHERE v > 1", "SELECT k, v FROM j");
+    let pairs = "SELECT id, other FROM j WHERE v > 1";
+    let second = "SELECT k, v FROM j";
     let filtered = "SELECT k, n FROM g WHERE k < 2";
     let with_join = format!("{filtered}; SELECT a.id FROM t a JOIN t b ON a.v = b.v");
     for (query, others) in [

@@ -97,7 +97,9 @@ impl Model {
 fn exercise(views: &str, mut check: impl FnMut(&Run, &Model)) -> (EditedJob, Model) {
     let seed = std::env::var("TIDERACE_SEED").map_or(1, |seed| seed.parse().unwrap());
     let read = Vec::from_iter(["orders", "rates"].into_iter().filter(|table| views.contains(table)));
-    let (job, mut model, mut rng) = (EditedJob::new(&read), Model::default(), Rng::new(seed));
+    let job = EditedJob::new(&read);
+    let mut model = Model::default();
+    let mut rng = Rng::new(seed);
     for round in 0..ROUNDS {
         let run = job.start(&format!("{TABLES}{views}"), 1 + ((seed + round as u64) % 3) as usize);
         for step in round * STEPS..(round + 1) * STEPS {
@@ -113,7 +115,9 @@ fn exercise(views: &str, mut check: impl FnMut(&Run, &Model)) -> (EditedJob, Mod
 /// `mode`, `percentile_disc(0.3)`, `median` and `bit_xor` of each key.
 fn statistics(model: &Model) -> Vec<String> {
     let mut groups = BTreeMap::<i64, Vec<i64>>::new();
-    model.orders.values().for_each(|(order, _)| groups.entry(order.k).or_default().push(order.v));
+    for (order, _) in model.orders.values() {
+        groups.entry(order.k).or_default().push(order.v);
+    }
     sorted(groups.into_iter().map(|(k, mut all)| {
         all.sort_unstable();
         let mode = all.chunk_by(PartialEq::eq).min_by_key(|run| Reverse(run.len())).unwrap()[0];
@@ -138,7 +142,9 @@ fn statistics_equal_plain_loops_and_batch_queries() {
     let as_batch = |run: &Run, query: &str| lines(&run.0.query(&query.replace('#', "copy").replace("any_value", "min")).unwrap());
     let (job, mut model) = exercise(&views, |run, model| {
         assert_eq!(run.view("plain"), statistics(model));
-        (0..2).for_each(|at| assert_eq!(run.view(&format!("v{at}")), as_batch(run, compared[at])));
+        for (at, query) in compared[..2].iter().enumerate() {
+            assert_eq!(run.view(&format!("v{at}")), as_batch(run, query));
+        }
     });
 
     // Another percentile follows from the stored values.
@@ -186,7 +192,8 @@ fn a_deleted_version_keeps_its_rows_and_a_late_one_corrects_many() {
     let job = EditedJob::new(&["orders", "rates"]);
     let view = "CREATE MATERIALIZED VIEW v AS SELECT r.v, count(DISTINCT o.id)
         FROM orders o JOIN rates FOR SYSTEM_TIME AS OF o.ts AS r ON o.k = r.k GROUP BY r.v";
-    let (run, row) = (job.start(&format!("{TABLES}{view}"), 2), |id, v, second| Row { id, k: 1, v, second: Some(second) }.json());
+    let run = job.start(&format!("{TABLES}{view}"), 2);
+    let row = |id, v, second| Row { id, k: 1, v, second: Some(second) }.json();
     run.insert("orders", &Vec::from_iter((0..10_000).map(|id| row(id, 0, 10))));
     run.insert("rates", &[row(0, 7, 5)]);
     run.change("rates", &[(row(0, 7, 5), -1)]);

@@ -228,7 +228,8 @@ fn a_uid_resolves_an_ambiguous_edit() {
              INSERT INTO sums SELECT {second} k, count(*) FROM t WHERE v > {high} GROUP BY k"
         )
     };
-    let (plain, named) = (["", ""], ["/*+ UID('low') */", "/*+ UID('high') */"]);
+    let plain = ["", ""];
+    let named = ["/*+ UID('low') */", "/*+ UID('high') */"];
     assert_eq!(words(&diff(&both(plain, [1, 5]), &both(plain, [2, 5]))), "keep forward forward keep keep");
     assert!(diff(&both(plain, [1, 5]), &both(plain, [2, 6])).verdicts[1].reason.contains("unclear"));
     assert!(diff(&both(plain, [1, 5]), &both(named, [1, 5])).is_unchanged());
@@ -268,7 +269,8 @@ pub(super) fn ends_like_the_last(queries: [&str; 3], cores: [usize; 3]) {
     let sql = |query: &str| {
         format!("{FED} {}", query.replace("o: ", "CREATE SINK o WITH (${o}) AS ").replace("p: ", "CREATE SINK p WITH (${p}) AS "))
     };
-    let (edited, whole) = (EditedJob::new(&[]), EditedJob::new(&[]));
+    let edited = EditedJob::new(&[]);
+    let whole = EditedJob::new(&[]);
     for (phase, (query, cores)) in (0..).zip(queries.into_iter().zip(cores)) {
         let run = edited.start(&sql(query), cores);
         run.insert("t", &rows(phase));
@@ -279,7 +281,8 @@ pub(super) fn ends_like_the_last(queries: [&str; 3], cores: [usize; 3]) {
     run.stop();
     for sink in ["o", "p"].into_iter().filter(|sink| queries[2].contains(&format!("{sink}: "))) {
         // A column that was removed stays in the rows that were written.
-        let (expected, mut actual) = (whole.output(sink), Net::new());
+        let expected = whole.output(sink);
+        let mut actual = Net::new();
         let columns: Vec<&str> = expected.keys().next().unwrap().split(' ').filter_map(|cell| cell.split('=').next()).collect();
         for (row, weight) in edited.output(sink) {
             let cells = row.split(' ').filter(|cell| cell.split('=').next().is_some_and(|name| columns.contains(&name)));
@@ -325,8 +328,8 @@ fn distinct_values_stay_where_the_first_run_put_them() {
     let fewer = query.replace("count(DISTINCT v) AS n, ", "");
     ends_like_the_last([query, query, query], [1, 3, 2]);
     ends_like_the_last([query, query, query], [3, 1, 2]);
-    let (job, sql) =
-        (EditedJob::new(&[]), |query: &str| format!("{FED} {}", query.replace("o: ", "CREATE MATERIALIZED VIEW o AS ")));
+    let job = EditedJob::new(&[]);
+    let sql = |query: &str| format!("{FED} {}", query.replace("o: ", "CREATE MATERIALIZED VIEW o AS "));
     let run = job.start(&sql(query), 2);
     run.insert("t", &rows(0));
     run.stop();
@@ -338,7 +341,8 @@ fn distinct_values_stay_where_the_first_run_put_them() {
 #[test]
 fn a_join_keeps_the_order_of_its_keys() {
     let join = |on: &str| format!("o: SELECT a.s, b.s AS other FROM t a JOIN t b ON {on}");
-    let (first, second) = (join("a.k = b.v AND a.v % 2 = b.k % 3"), join("b.k % 3 = a.v % 2 AND a.k = b.v"));
+    let first = join("a.k = b.v AND a.v % 2 = b.k % 3");
+    let second = join("b.k % 3 = a.v % 2 AND a.k = b.v");
     ends_like_the_last([&first, &second, &second], [2, 2, 1]);
 }
 
@@ -438,7 +442,8 @@ const OF_VERSIONS: &[(&str, &str)] = &[
 fn corpus() -> Vec<(String, String)> {
     let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap();
-    let (tables, queries) = (read("compat/2/operators/tables.sql"), read("compat/2/operators/queries"));
+    let tables = read("compat/2/operators/tables.sql");
+    let queries = read("compat/2/operators/queries");
     let mut jobs = Vec::new();
     for (head, text) in queries.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(": ")) {
         let (before, query) = text.rsplit_once(';').unwrap_or(("", text));

@@ -75,7 +75,9 @@ fn each_push_has_the_results_of_a_flushed_threaded_pipeline() {
         let builders = [inline(sql), threaded(sql).inline(), threaded(sql)];
         let mut all = builders.map(|builder| start(if retracts { builder.changelog("a") } else { builder }));
         let tables: Vec<_> = ["a", "b", "c"].into_iter().filter(|table| all[0].0.input(table).is_ok()).collect();
-        let (mut rng, mut live, mut results) = (Rng::new(seed as u64), Vec::new(), 0);
+        let mut rng = Rng::new(seed as u64);
+        let mut live = Vec::new();
+        let mut results = 0;
         for second in 0..40 {
             let table = tables[rng.below(tables.len() as u64) as usize];
             let mut changed = vec![[rng.between(0, 4), rng.between(0, 6), second]];
@@ -183,12 +185,18 @@ fn threads_push_and_read_views_side_by_side() {
     let pipeline = inline("CREATE MATERIALIZED VIEW n AS SELECT k, count(*) AS n FROM a GROUP BY k").start().unwrap();
     let feed = |k: i64| {
         for n in [100, 200, 300] {
-            (0..100).for_each(|_| push(&pipeline, "a", [k, 0, 0]));
+            for _ in 0..100 {
+                push(&pipeline, "a", [k, 0, 0]);
+            }
             let counts: Vec<serde_json::Value> = to_serde(&pipeline.rows("n").unwrap()).unwrap();
             assert!(counts.contains(&json!({"k": k, "n": n})), "{counts:?}");
         }
     };
-    thread::scope(|scope| (0..3).for_each(|k| drop(scope.spawn(move || feed(k)))));
+    thread::scope(|scope| {
+        for k in 0..3 {
+            scope.spawn(move || feed(k));
+        }
+    });
     assert_eq!(pipeline.query("SELECT k FROM n WHERE n = 300").unwrap().num_rows(), 3);
 }
 

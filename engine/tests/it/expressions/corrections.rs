@@ -41,7 +41,8 @@ impl Folder {
         let options = JobOptions { cores: 1, pin: false, ..JobOptions::default() };
         Job::start(job.graph, options).wait().map_err(|error| error.to_string())?;
         let Some(result) = job.results.first() else { return Ok(String::new()) };
-        let (rows, options) = (result.rows().unwrap().rows, FormatOptions::default().with_null("NULL"));
+        let rows = result.rows().unwrap().rows;
+        let options = FormatOptions::default().with_null("NULL");
         let cell = |column, row| ArrayFormatter::try_new(rows.column(column), &options).unwrap().value(row).to_string();
         let line = |row| Vec::from_iter((0..rows.num_columns()).map(|column| cell(column, row))).join("|");
         let mut lines = Vec::from_iter((0..rows.num_rows()).map(line));

@@ -34,7 +34,9 @@ impl Call {
 }
 
 fn calls() -> Vec<Call> {
-    let (mut function, mut query, mut calls) = ("", "", Vec::new());
+    let mut function = "";
+    let mut query = "";
+    let mut calls = Vec::new();
     for line in CALLS.lines() {
         function = line.strip_prefix("# ").unwrap_or(function);
         query = line.strip_prefix("query ").unwrap_or(query);
@@ -65,7 +67,8 @@ fn columns() -> Vec<(&'static str, &'static str, Vec<Value>)> {
 
 /// The folder with the rows, and the statement that declares them.
 fn table(name: &str) -> (TempDir, String) {
-    let (folder, columns) = (tempfile::tempdir().unwrap(), columns());
+    let folder = tempfile::tempdir().unwrap();
+    let columns = columns();
     let row = |at: usize| columns.iter().map(|(name, _, values)| ((*name).to_owned(), values[at].clone())).collect::<Map<_, _>>();
     let rows: Vec<String> = (0..columns[0].2.len()).map(|at| Value::Object(row(at)).to_string()).collect();
     std::fs::write(folder.path().join("rows.json"), rows.join("\n")).unwrap();
@@ -162,7 +165,9 @@ fn nearly_all_functions_give_the_answers_of_flink() {
     let (_folder, table) = table("t");
     check(&supported(), &|query| run(&format!("{AS_IN_FLINK} {table} {query}")));
     let count = |has: fn(&Call) -> bool| calls().into_iter().filter(has).map(|call| call.function).collect::<BTreeSet<_>>().len();
-    let (all, passed, needing) = (count(|_| true), count(|call| !call.is_refused()), count(|call| call.needs_setting));
+    let all = count(|_| true);
+    let passed = count(|call| !call.is_refused());
+    let needing = count(|call| call.needs_setting);
     assert!(passed * 100 >= all * 97, "{passed} of {all}");
     for figure in [format!("{passed} of the {all} "), format!("{needing} of them")] {
         assert!(GUIDE.contains(&figure), "the guide should say: {figure}");
@@ -178,7 +183,8 @@ fn constants_give_the_same_answers() {
             other => other.to_string(),
         }
     }
-    let ((_folder, table), columns) = (table("t"), columns());
+    let (_folder, table) = table("t");
+    let columns = columns();
     let mut constant = Vec::new();
     // The row with negative numbers and non-ASCII text, and the one with NULLs.
     for row in [1, 5] {
@@ -195,7 +201,8 @@ fn constants_give_the_same_answers() {
 
 #[test]
 fn most_calls_need_no_setting_in_jobs_or_queries() {
-    let ((_folder, table), mut calls) = (table("t"), supported());
+    let (_folder, table) = table("t");
+    let mut calls = supported();
     calls.retain(|call| !call.needs_setting);
     check(&calls, &|query| run(&format!("{table} {query}")));
 

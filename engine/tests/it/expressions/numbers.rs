@@ -93,7 +93,8 @@ fn types_and_values_are_those_of_the_guide() {
 fn the_sign_of_a_nan_or_a_zero_does_not_matter_in_comparisons() {
     for (name, column, kind) in [("double", "x", "DOUBLE"), ("real", "r", "REAL"), ("constant", "CAST(2 AS DOUBLE)", "DOUBLE")] {
         let nan = format!("({column} * CAST('NaN' AS {kind}))");
-        let (minus_nan, minus_zero) = (format!("(-{nan})"), format!("(-({column} - {column}))"));
+        let minus_nan = format!("(-{nan})");
+        let minus_zero = format!("(-({column} - {column}))");
         let holding = [
             format!("{minus_nan} > {column}"),
             format!("{minus_nan} = {nan}"),
@@ -272,7 +273,8 @@ fn random_arithmetic_is_that_of_doubles() {
         let parsed = |rows: &std::collections::BTreeMap<String, i64>| -> Vec<Vec<Option<f64>>> {
             rows.keys().map(|row| row.split('|').map(|cell| cell.parse().ok()).collect()).collect()
         };
-        let (mut got, mut expected) = (parsed(&got), parsed(&expected));
+        let mut got = parsed(&got);
+        let mut expected = parsed(&expected);
         let order = |a: &Vec<Option<f64>>, b: &Vec<Option<f64>>| a[0].partial_cmp(&b[0]).unwrap();
         got.sort_by(order);
         expected.sort_by(order);

@@ -56,7 +56,8 @@ fn expressions_have_the_values_of_postgresql() {
     let mut zones: BTreeMap<&str, Vec<(&str, Vec<&str>)>> = BTreeMap::new();
     for line in table.lines() {
         let mut parts = line.split('\t');
-        let (zone, expr) = (parts.next().unwrap(), parts.next().unwrap());
+        let zone = parts.next().unwrap();
+        let expr = parts.next().unwrap();
         zones.entry(zone).or_default().push((expr, parts.collect()));
     }
     let mut wrong = Vec::new();

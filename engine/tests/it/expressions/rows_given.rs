@@ -25,7 +25,8 @@ fn tables() -> (TempDir, String) {
             path.display()
         )
     };
-    let (numbers, step) = ("id INT, j INT, s STRING, k STRING", "id INT, state STRING, ts TIMESTAMP(3)");
+    let numbers = "id INT, j INT, s STRING, k STRING";
+    let step = "id INT, state STRING, ts TIMESTAMP(3)";
     let steps = [
         "1,packed,2026-03-02 09:00:00",
         "1,shipped,2026-03-02 09:20:00",
@@ -67,7 +68,8 @@ pub(super) fn in_job(sql: &str, cores: usize) -> Result<String, String> {
 
 pub(super) fn in_query(sql: &str) -> Result<String, String> {
     let options = BatchOptions { cores: 1, memory_bytes: 256 << 20, home: None, stdin: None, config: Default::default() };
-    let (mut session, mut rows) = (BatchSession::new(options).unwrap(), Vec::new());
+    let mut session = BatchSession::new(options).unwrap();
+    let mut rows = Vec::new();
     for statement in session.parse(sql).map_err(|error| error.to_string())? {
         if let Reply::Rows(mut answer) = session.execute(&statement, &Arc::default()).map_err(|error| error.to_string())? {
             while let Some(batch) = answer.next_batch().map_err(|error| error.to_string())? {

@@ -62,7 +62,8 @@ impl Revisions {
 
     /// Runs until `rows` rows are in `out` and a checkpoint has been taken, then stops.
     fn run(&self, sql: &str, cores: usize, rows: usize) -> Result<JobReport, Diagnostic> {
-        let (job, deadline) = (self.start(sql, cores), Instant::now() + PATIENCE);
+        let job = self.start(sql, cores);
+        let deadline = Instant::now() + PATIENCE;
         while !job.is_finished() && (self.rows().values().sum::<usize>() < rows || self.found(sql, cores).is_none()) {
             assert!(Instant::now() < deadline, "{:?} instead of {rows} rows", self.rows());
             std::thread::sleep(Duration::from_millis(1));
@@ -76,7 +77,9 @@ impl Revisions {
         let mut rows = BTreeMap::new();
         for file in names(&self.path("out")).into_iter().filter(|name| !name.starts_with('.')) {
             let text = fs::read_to_string(self.path("out").join(file)).unwrap();
-            text.lines().for_each(|line| *rows.entry(line.parse().unwrap()).or_default() += 1);
+            for line in text.lines() {
+                *rows.entry(line.parse().unwrap()).or_default() += 1;
+            }
         }
         rows
     }

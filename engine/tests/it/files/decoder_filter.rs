@@ -10,9 +10,12 @@ const TEXT_BYTES: u64 = 300;
 /// One record in fifty has a bad number at its end.
 fn write(folder: &Path) {
     let row = |n: u64| {
-        let (k, v) =
-            (if n.is_multiple_of(7) { "null".to_owned() } else { (n % 5).to_string() }, if n % 50 == 49 { "1.5" } else { "1" });
-        let (tag, day, flag, width) = (n % 3, 1 + n % 9, n.is_multiple_of(2), TEXT_BYTES as usize);
+        let k = if n.is_multiple_of(7) { "null".to_owned() } else { (n % 5).to_string() };
+        let v = if n % 50 == 49 { "1.5" } else { "1" };
+        let tag = n % 3;
+        let day = 1 + n % 9;
+        let flag = n.is_multiple_of(2);
+        let width = TEXT_BYTES as usize;
         format!(
             r#"{{"n":{n},"k":{k},"tag":"{tag}","d":"2024-01-0{day}","price":{day}.5,"flag":{flag},"s":"{n:0width$}","v":{v}}}"#
         )

@@ -10,7 +10,8 @@ use tiderace_engine::Pipeline;
 #[test]
 fn q10_writes_each_bid_once_into_its_minute() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let (events, folder) = (root.join("tests/data/golden/events.jsonl.gz"), tempfile::tempdir().unwrap());
+    let events = root.join("tests/data/golden/events.jsonl.gz");
+    let folder = tempfile::tempdir().unwrap();
     // The recorded twenty seconds, moved across a midnight.
     let later_ms = 6_390_000;
     let sql = format!(

@@ -36,8 +36,12 @@ fn change(job: &Revisions, round: u64) {
         File::options().append(true).open(&hidden).unwrap().set_modified(then).unwrap();
         fs::rename(hidden, job.path("in").join(format!("{round}-{name}"))).unwrap();
     };
-    ["a.csv", "b.csv", "c.csv"].iter().zip(0..).for_each(|(name, row)| write(name, row));
-    LAST.for_each(|row| write(&format!("z{row}.csv"), row));
+    for (name, row) in ["a.csv", "b.csv", "c.csv"].iter().zip(0..) {
+        write(name, row);
+    }
+    for row in LAST {
+        write(&format!("z{row}.csv"), row);
+    }
 }
 
 #[test]

@@ -76,7 +76,8 @@ fn intermediate_rows_are_not_stored() {
         run.insert("b", &rows(1, 0..400));
         run.0.stop().unwrap().progress.nodes.iter().map(|node| node.state_bytes).sum::<u64>()
     };
-    let (delta, pairwise) = (state_bytes(DELTA), state_bytes("SET 'join.strategy' = 'pairwise';"));
+    let delta = state_bytes(DELTA);
+    let pairwise = state_bytes("SET 'join.strategy' = 'pairwise';");
     assert!(delta * 5 < pairwise, "{delta} and {pairwise} bytes");
 }
 
@@ -185,7 +186,9 @@ fn column(rng: &mut Rng, inputs: usize) -> Column {
 impl Query {
     fn new(rng: &mut Rng) -> Self {
         let mut query = Self { tables: vec![rng.below(3) as usize], conditions: Vec::new(), shown: [(0, 0), (1, 1)] };
-        (0..=rng.below(2)).for_each(|_| query.add_table(rng));
+        for _ in 0..=rng.below(2) {
+            query.add_table(rng);
+        }
         query
     }
 
@@ -211,7 +214,8 @@ impl Query {
         let from = Vec::from_iter(self.tables.iter().enumerate().map(|(at, table)| format!("all_{} t{at}", NAMES[*table])));
         let test =
             |&(a, b, is_equal): &(Column, Column, bool)| format!("{} {} {}", name(a), if is_equal { "=" } else { "<=" }, name(b));
-        let ([x, y], conditions) = (self.shown.map(name), Vec::from_iter(self.conditions.iter().map(test)).join(" AND "));
+        let [x, y] = self.shown.map(name);
+        let conditions = Vec::from_iter(self.conditions.iter().map(test)).join(" AND ");
         format!("CREATE SINK {sink} WITH (${{{sink}}}) AS SELECT {x} AS x, {y} AS y FROM {} WHERE {conditions};", from.join(", "))
     }
 
@@ -240,7 +244,8 @@ impl Query {
 fn change(run: &Run, tables: &mut [BTreeMap<u64, Row>; 3], rng: &mut Rng) {
     let mut changes = Vec::new();
     for id in Vec::from_iter((0..20).map(|_| rng.below(24))) {
-        let (table, row) = (&mut tables[id as usize % 3], [0; 2].map(|_| (rng.below(8) > 0).then(|| rng.below(3))));
+        let table = &mut tables[id as usize % 3];
+        let row = [0; 2].map(|_| (rng.below(8) > 0).then(|| rng.below(3)));
         let json = |[k, v]: Row| json!({ "id": id, "k": k, "v": v });
         changes.extend(table.remove(&id).map(|old| (json(old), -1)));
         if rng.below(4) > 0 {
@@ -259,19 +264,26 @@ fn joins_that_share_indexes_are_right_through_edits_rescales_and_crashes() {
             "CREATE MATERIALIZED VIEW all_{name} AS SELECT id, max(k) AS k, max(v) AS v FROM a WHERE id % 3 = {at} GROUP BY id;"
         )
     });
-    let (start, mut with_rows) = (format!("{DELTA} {} {}", tables(), String::from_iter(stored)), 0);
+    let start = format!("{DELTA} {} {}", tables(), String::from_iter(stored));
+    let mut with_rows = 0;
     for seed in 0..rounds(2, 60) {
-        let (rng, mut job) = (&mut Rng::new(seed), EditedJob::new(&["a"]));
+        let rng = &mut Rng::new(seed);
+        let mut job = EditedJob::new(&["a"]);
         job.allows_dropped_state = true;
-        let (mut queries, mut tables, mut history) = ([Query::new(rng), Query::new(rng)], Default::default(), String::new());
+        let mut queries = [Query::new(rng), Query::new(rng)];
+        let mut tables = Default::default();
+        let mut history = String::new();
         for _ in 0..4 {
-            let (sql, cores) = (queries[0].sql("o") + &queries[1].sql("p"), 1 + rng.below(3) as usize);
+            let sql = queries[0].sql("o") + &queries[1].sql("p");
+            let cores = 1 + rng.below(3) as usize;
             history += &format!("\non {cores} cores: {sql}");
             if rng.below(4) == 0 {
                 change(&job.start(&format!("{start} {sql}"), 2), &mut Clone::clone(&tables), rng);
             }
             let run = job.start(&format!("{start} {sql}"), cores);
-            (0..2).for_each(|_| change(&run, &mut tables, rng));
+            for _ in 0..2 {
+                change(&run, &mut tables, rng);
+            }
             run.stop();
             for (query, sink) in queries.iter_mut().zip(["o", "p"]) {
                 assert_eq!(job.output(sink), query.answer(&tables), "seed {seed}, sink {sink}: {history}");

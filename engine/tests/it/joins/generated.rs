@@ -28,7 +28,8 @@ fn inputs(mut tables: Vec<Table>, sql: &str, rng: &mut Rng) -> (Vec<Table>, Vec<
 fn queries_end_with_the_rows_of_the_model() {
     let mut failures = Vec::new();
     for seed in seeds(rounds(130, 1500)) {
-        let (rng, tables) = (&mut Rng::new(seed * 7919), tables(seed, 18));
+        let rng = &mut Rng::new(seed * 7919);
+        let tables = tables(seed, 18);
         let query = query(rng, &tables, [1, 1, 2, 1, 1, 1, 1, 2, 1, 1, 1, 1, 3][seed as usize % 13]);
         let (tables, inputs) = inputs(tables, &query.sql, rng);
         let options = JobOptions { cores: 1 + rng.below(3) as usize, poll_rows: 4 << rng.below(4), ..JobOptions::default() };
@@ -50,11 +51,13 @@ fn queries_end_with_the_rows_of_the_model() {
 /// Runs a query, and kills it up to four times, each soon after a new checkpoint. Returns how many runs resumed in the middle of
 /// the input.
 fn killed(tables: Vec<Table>, sql: &str, expected: &std::collections::BTreeMap<String, i64>, seed: u64) -> usize {
-    let (rng, folder) = (&mut Rng::new(seed), tempfile::tempdir().unwrap());
+    let rng = &mut Rng::new(seed);
+    let folder = tempfile::tempdir().unwrap();
     let (tables, inputs) = inputs(tables, sql, rng);
     let directory = folder.path().join("checkpoints");
     let of = CheckpointOptions { directory, interval_ms: 10, definition: sql.to_owned(), reopens_finished: false };
-    let (cores, mut resumed) = (1 + rng.below(3) as usize, 0);
+    let cores = 1 + rng.below(3) as usize;
+    let mut resumed = 0;
     let options = JobOptions { cores, checkpoints: Some(of.clone()), poll_rows: 8, ..JobOptions::default() };
     let newest = || find_checkpoint(&of, cores, 256).ok().flatten();
     let ran = run_by(&tables, inputs, sql, seed, options, |start| {

@@ -35,7 +35,9 @@ fn a_key_with_one_row_on_each_side_takes_one_record() {
 #[test]
 fn keys_that_grow_and_shrink_keep_their_matches_through_edits_and_rescales() {
     for seed in 0..rounds(2, 30) {
-        let (rng, job, mut tables) = (&mut Rng::new(seed), EditedJob::new(&NAMES), [BTreeMap::new(), BTreeMap::new()]);
+        let rng = &mut Rng::new(seed);
+        let job = EditedJob::new(&NAMES);
+        let mut tables = [BTreeMap::new(), BTreeMap::new()];
         for (round, inserts_in_8) in [3, 7, 1, 4].into_iter().enumerate() {
             // The edit makes the join convert its rows, and emit its result again.
             let texts = if round < 2 { "a.s, b.s" } else { "a.s" };
@@ -47,7 +49,8 @@ fn keys_that_grow_and_shrink_keep_their_matches_through_edits_and_rescales() {
             for side in [0, 1, 0, 1] {
                 let mut changes = Vec::new();
                 for _ in 0..30 {
-                    let (id, key) = (rng.below(30), rng.below(3) + rng.below(4));
+                    let id = rng.below(30);
+                    let key = rng.below(3) + rng.below(4);
                     changes.extend(tables[side].remove(&id).map(|key| (row(id, key), -1)));
                     if rng.below(8) < inserts_in_8 {
                         tables[side].insert(id, key);

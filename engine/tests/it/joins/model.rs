@@ -159,7 +159,9 @@ pub fn query(rng: &mut Rng, tables: &[Table], depth: u64) -> Query {
     match rng.below(8) {
         0 => {
             let mut groups: BTreeMap<Value, Vec<Row>> = BTreeMap::new();
-            query.rows.iter().for_each(|row| groups.entry(row[0]).or_default().push(*row));
+            for row in &query.rows {
+                groups.entry(row[0]).or_default().push(*row);
+            }
             let sql = format!("SELECT k, max(v) AS v, count(*) AS w FROM ({}) g GROUP BY k", query.sql);
             Query { sql, rows: groups.iter().map(|(k, rows)| [*k, max(rows), Some(rows.len() as i64)]).collect() }
         }
@@ -179,7 +181,8 @@ pub fn query(rng: &mut Rng, tables: &[Table], depth: u64) -> Query {
 }
 
 fn join(rng: &mut Rng, [a, b]: [Query; 2]) -> Query {
-    let ((on, matches), kind) = (pick(rng, CONDITIONS), pick(rng, &["INNER", "LEFT", "RIGHT", "FULL"]));
+    let (on, matches) = pick(rng, CONDITIONS);
+    let kind = pick(rng, &["INNER", "LEFT", "RIGHT", "FULL"]);
     let mut pairs = Vec::new();
     for left in &a.rows {
         pairs.extend(b.rows.iter().filter(|right| matches(left, right)).map(|right| [*left, *right]));
@@ -197,10 +200,12 @@ fn join(rng: &mut Rng, [a, b]: [Query; 2]) -> Query {
 }
 
 fn subquery(rng: &mut Rng, [a, b]: [Query; 2]) -> Query {
-    let ((on, matches), (test, truth)) = (pick(rng, CONDITIONS), pick(rng, SUBQUERIES));
+    let (on, matches) = pick(rng, CONDITIONS);
+    let (test, truth) = pick(rng, SUBQUERIES);
     let test = test.replace('@', &format!("FROM ({}) b WHERE {on}", b.sql));
     let truth = |row: &Row| truth(row, &b.rows.iter().copied().filter(|inner| matches(row, inner)).collect::<Vec<_>>());
-    let (from, rows) = (format!("FROM ({}) a", a.sql), a.rows.into_iter());
+    let from = format!("FROM ({}) a", a.sql);
+    let rows = a.rows.into_iter();
     let (sql, rows) = match rng.below(6) {
         0 | 1 => (format!("SELECT * {from} WHERE {test}"), rows.filter(|row| truth(row) == Some(true)).collect()),
         2 => (format!("SELECT * {from} WHERE NOT ({test})"), rows.filter(|row| truth(row) == Some(false)).collect()),
@@ -225,7 +230,9 @@ fn set_operation(rng: &mut Rng, sides: [Query; 2]) -> Query {
     // Use only two columns, so that equal rows are common.
     let mut counts: BTreeMap<Row, [usize; 2]> = BTreeMap::new();
     for (side, query) in sides.iter().enumerate() {
-        query.rows.iter().for_each(|row| counts.entry([row[0], row[2], row[2]]).or_default()[side] += 1);
+        for row in &query.rows {
+            counts.entry([row[0], row[2], row[2]]).or_default()[side] += 1;
+        }
     }
     let [a, b] = sides.map(|side| side.sql);
     let sql = format!("SELECT k, w AS v, w FROM (SELECT k, w FROM ({a}) a {operation} SELECT k, w FROM ({b}) b) s");

@@ -107,7 +107,8 @@ fn joins_that_a_new_job_would_move_keep_their_rows_in_an_upgrade() {
     let of_key = "SELECT b.country AS id, x.seller + 5 AS n FROM x JOIN b ON x.buyer = b.id WHERE b.id IN (SELECT id - 1 FROM s)";
     for (query, first) in [NESTED, of_key].iter().flat_map(|query| ["", "SET 'plan.version' = '2';"].map(|first| (query, first)))
     {
-        let (job, sql) = (EditedJob::new(&[]), format!("{TABLES} CREATE MATERIALIZED VIEW v AS {query}"));
+        let job = EditedJob::new(&[]);
+        let sql = format!("{TABLES} CREATE MATERIALIZED VIEW v AS {query}");
         let run = job.start(&format!("{first} {sql}"), 2);
         run.insert("b", &[json!({ "id": 1, "country": 4 })]);
         run.insert("s", &[json!({ "id": 2, "country": 7 }), json!({ "id": 3, "country": 9 })]);
@@ -176,7 +177,9 @@ fn permutations(count: usize) -> Vec<Vec<usize>> {
 /// Inner joins of `count` inputs, and the pairs of them that have a key.
 fn generated(rng: &mut Rng, count: usize) -> (String, Vec<[usize; 2]>) {
     let column = |rng: &mut Rng, input: usize| format!("a{input}.{}", ["k", "k", "v", "w"][rng.below(4) as usize]);
-    let (mut from, mut conditions, mut links) = (Vec::new(), Vec::new(), Vec::new());
+    let mut from = Vec::new();
+    let mut conditions = Vec::new();
+    let mut links = Vec::new();
     for input in 0..count {
         let table = format!("t{}", rng.below(3));
         let grouped = format!("(SELECT k, max(v) AS v, min(w) AS w FROM {table} GROUP BY k)");
@@ -209,10 +212,12 @@ fn generated(rng: &mut Rng, count: usize) -> (String, Vec<[usize; 2]>) {
 #[test]
 fn generated_queries_give_the_same_rows_in_every_order_and_as_delta_joins() {
     let columns = ["k BIGINT 0..3 null=10", "v BIGINT 0..3 null=10", "w INT 0..2 null=10"].map(str::to_owned);
-    let (mut runs, mut with_rows) = (0, 0);
+    let mut runs = 0;
+    let mut with_rows = 0;
     for seed in 0..rounds(14, 150) {
         let table = |at: u64| Table::parse(&format!("t{at} rows=9 noise={} seed={}", at / 2 * 9, 3 * seed + at), &columns);
-        let (rng, count) = (&mut Rng::new(seed), 3 + usize::from(seed % 3 == 0));
+        let rng = &mut Rng::new(seed);
+        let count = 3 + usize::from(seed % 3 == 0);
         let (sql, links) = generated(rng, count);
         let tables = Vec::from_iter((0..3).map(table).filter(|table| sql.contains(&table.name)));
         // The reference tests all combinations of rows, without keys.
@@ -235,7 +240,8 @@ fn generated_queries_give_the_same_rows_in_every_order_and_as_delta_joins() {
                 Err(error) if error.contains("JOIN_ORDER") && order.is_some_and(|order| !has_keys(&order)) => {}
                 got => {
                     assert_eq!(got.map(|(rows, _)| rows).as_ref(), Ok(&expected), "seed {seed}: {sql}");
-                    (runs, with_rows) = (runs + 1, with_rows + usize::from(!expected.is_empty()));
+                    runs += 1;
+                    with_rows += usize::from(!expected.is_empty());
                 }
             }
         }
@@ -312,7 +318,8 @@ fn sized(folder: &Path, rows: [usize; 3]) -> String {
 #[test]
 fn sizes_count_at_the_first_start_and_all_workers_get_that_order() {
     let job = EditedJob::new(&[]);
-    let (planner, sql) = (Planner::new(), sized(job.folder(), [500, 10, 10]));
+    let planner = Planner::new();
+    let sql = sized(job.folder(), [500, 10, 10]);
     assert!(orders(&planner.plan(&sql).unwrap())[0].starts_with("((p, q), r), as written"));
     let (first, migration) =
         planner.plan_restore(&sql, planner.plan(&sql), None, &RestoreOptions::default()).unwrap().into_parts();

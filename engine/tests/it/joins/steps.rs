@@ -115,12 +115,16 @@ impl Steps {
     ) -> Result<()> {
         while let Some(operator) = &mut self.operators[at] {
             let EpochMark { epoch, watermark, time_us, .. } = self.last;
-            let (shard, rows, mut out) = (&mut self.shard, &mut self.accounts, Output::default());
+            let shard = &mut self.shard;
+            let rows = &mut self.accounts;
+            let mut out = Output::default();
             let mut cx = OpCx { shard, core: CoreId(0), epoch: epoch.next(), watermark, time_us, may_wait: false, rows };
             let progress = work(operator.as_mut(), &mut cx, &mut out)?;
             self.calls += 1;
             self.most_rows = self.most_rows.max(out.batches.iter().map(|(_, batch)| batch.num_rows()).sum());
-            out.batches.iter().try_for_each(|(port, batch)| self.send(at, *port, batch))?;
+            for (port, batch) in &out.batches {
+                self.send(at, *port, batch)?;
+            }
             if progress == Progress::Done {
                 break;
             }
@@ -140,7 +144,9 @@ impl Steps {
     }
 
     fn mark(&mut self, mark: EpochMark) -> Result<Vec<String>> {
-        (0..self.operators.len()).try_for_each(|at| self.call(at, &mut |operator, cx, out| operator.on_mark(&mark, cx, out)))?;
+        for at in 0..self.operators.len() {
+            self.call(at, &mut |operator, cx, out| operator.on_mark(&mark, cx, out))?;
+        }
         self.last = mark;
         let weights = |batch: &DeltaBatch| (0..batch.num_rows()).map(|row| batch.weights.get(row)).collect();
         let net = net_rows(self.written.drain(..).map(|batch| (batch.rows.clone(), Some(weights(&batch)))));
@@ -213,7 +219,8 @@ fn a_row_with_many_matches_comes_out_in_parts() {
 #[test]
 fn a_hot_key_is_not_read_for_each_of_its_changes() {
     for test in ["NOT EXISTS (SELECT 1 FROM d WHERE d.k = c.k)", "k NOT IN (SELECT k FROM d)"] {
-        let (mut job, rows) = (Steps::new(&format!("SELECT count(v) FROM c WHERE {test}")), hot_rows(20_000));
+        let mut job = Steps::new(&format!("SELECT count(v) FROM c WHERE {test}"));
+        let rows = hot_rows(20_000);
         assert_eq!(job.insert("c", &rows).insert("d", &["cold"]).tick(1), ["+1 20000"]);
         assert!(job.shard.records() > 1000, "a change rewrites one small bucket");
         let calls_for = |job: &mut Steps, row: &str| {

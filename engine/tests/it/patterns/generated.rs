@@ -21,7 +21,8 @@ fn pattern(rng: &mut Rng, size: u64) -> (Pattern, bool) {
         (Pattern::Variable(pick(rng, &['A', 'B', 'C', 'D'])), false)
     } else {
         let left = 1 + rng.below(size - 1);
-        let (first, second) = (pattern(rng, left), pattern(rng, size - left));
+        let first = pattern(rng, left);
+        let second = pattern(rng, size - left);
         match rng.below(5) {
             0 => (Pattern::Or(first.0.into(), second.0.into()), first.1 || second.1),
             _ => (Pattern::Then(first.0.into(), second.0.into()), first.1 && second.1),
@@ -57,7 +58,9 @@ fn value(rng: &mut Rng, names: &[char]) -> Value {
 }
 
 fn condition(rng: &mut Rng, name: char, names: &[char]) -> Condition {
-    let (own, other, low) = (Value(Function::Plain, Some(name)), value(rng, names), rng.between(-2, 2));
+    let own = Value(Function::Plain, Some(name));
+    let other = value(rng, names);
+    let low = rng.between(-2, 2);
     match rng.below(9) {
         0 => Condition::And(condition(rng, name, names).into(), condition(rng, name, names).into()),
         1 => Condition::Or(Condition::IsNull(other).into(), Condition::AtMost(other, own).into()),
@@ -71,7 +74,8 @@ fn clause(rng: &mut Rng) -> Clause {
     let size = 1 + rng.below(5);
     let (pattern, false) = pattern(rng, size) else { return clause(rng) };
     let names: Vec<char> = ('A'..='D').filter(|name| pattern.to_string().contains(*name)).collect();
-    let (undefined, target) = (usize::from(names.len() > 1 && rng.below(3) == 0), pick(rng, &names));
+    let undefined = usize::from(names.len() > 1 && rng.below(3) == 0);
+    let target = pick(rng, &names);
     Clause {
         pattern,
         conditions: names[undefined..].iter().map(|name| (*name, condition(rng, *name, &names))).collect(),
@@ -83,7 +87,8 @@ fn clause(rng: &mut Rng) -> Clause {
 
 /// A query and its rows; `None` if the model can't judge it. Ties are broken by arrival.
 fn case(rng: &mut Rng, arrived: &[Event], in_time: &[Event]) -> Option<(String, Vec<String>)> {
-    let (clause, is_keyed) = (clause(rng), rng.below(4) > 0);
+    let clause = clause(rng);
+    let is_keyed = rng.below(4) > 0;
     let order = pick(rng, &["ts", "ts, v DESC NULLS LAST", if clause.within_ms.is_none() { "pt" } else { "ts, id" }]);
     let mut rows = if order == "pt" { arrived } else { in_time }.to_vec();
     if order != "pt" {
@@ -152,7 +157,8 @@ fn check(seed: u64) -> usize {
         let rows = Vec::from_iter(batch.iter().map(|row| json!({"id": row.id, "k": row.k, "v": row.v, "ms": row.ms})));
         run.0.input("t")?.push_rows(&rows).and_then(|()| run.0.flush())
     };
-    let (stop, crash) = (rng.below(batches.len() as u64), rng.below(batches.len() as u64));
+    let stop = rng.below(batches.len() as u64);
+    let crash = rng.below(batches.len() as u64);
     let mut start = || job.start(&sql, 1 + rng.below(3) as usize);
     let mut finished = || {
         let mut run = start();

@@ -173,7 +173,8 @@ fn partial_matches_survive_an_edit_unless_it_changes_what_matches() {
         ("HOUR", "DAY", None),
         ("PATTERN", "AFTER MATCH SKIP TO NEXT ROW PATTERN", None),
     ] {
-        let (mut job, after) = (EditedJob::new(&[]), before.replace(from, to));
+        let mut job = EditedJob::new(&[]);
+        let after = before.replace(from, to);
         let run = job.start(&before, 2);
         run.insert("t", &[rows(1, 100, [3, 4]), rows(1, 200, [50])].concat());
         run.stop();

@@ -191,7 +191,8 @@ impl Search<'_> {
 impl Clause {
     /// The first and last id and the measures of each match, without those whose skip fails. `None` if it takes too long.
     pub fn matches(&self, rows: &[Event]) -> Option<Vec<String>> {
-        let (mut search, mut found) = (Search { clause: self, rows, start: 0, labels: Vec::new(), steps: 0 }, Vec::new());
+        let mut search = Search { clause: self, rows, start: 0, labels: Vec::new(), steps: 0 };
+        let mut found = Vec::new();
         while search.start < rows.len() {
             search.labels.clear();
             let is_match = search.matches(&self.pattern, 0, &|_| true);

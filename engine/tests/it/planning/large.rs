@@ -90,7 +90,8 @@ fn time(sql: &str) -> Duration {
 #[test]
 fn planning_takes_time_by_the_length_of_the_text() {
     for (name, length, text) in KINDS {
-        let (short, long) = (text(*length), text(4 * length));
+        let short = text(*length);
+        let long = text(4 * length);
         // Four times the text should take four times as long; a quadratic pass would take sixteen. Measure repeatedly, since the
         // machine may be busy at times.
         let ratios = (0..20).map(|_| time(&long).as_secs_f64() / time(&short).as_secs_f64());

@@ -53,7 +53,8 @@ fn top_n(rng: &mut Rng) -> Queries {
             3 => format!("n IN ({first}, {last})"),
             _ => format!("n <= {last}"),
         };
-        let (shown, by) = (pick(rng, &["k, s, v", "k, s, v, n", "n, v"]), partition(rng));
+        let shown = pick(rng, &["k, s, v", "k, s, v, n", "n, v"]);
+        let by = partition(rng);
         format!("SELECT {shown} FROM (SELECT *, {function}() OVER ({by} ORDER BY {order}{ties}) AS n FROM {from}) WHERE {bound}")
     };
     (sql.clone(), sql)
@@ -112,7 +113,8 @@ pub fn sessions(from: &str, key: &str, gap: &str) -> String {
 }
 
 fn session(rng: &mut Rng) -> Queries {
-    let (key, gap) = (pick(rng, &["k", "s", "k, s"]), format!("INTERVAL '{} milliseconds'", rng.between(1, 12)));
+    let key = pick(rng, &["k", "s", "k, s"]);
+    let gap = format!("INTERVAL '{} milliseconds'", rng.between(1, 12));
     let calls = pick(rng, &["count(*) AS a", "sum(v) AS a, max(s) AS b", "count(DISTINCT v) AS a, min(ts) AS b", "avg(v) AS a"]);
     let emit = pick(rng, &["", "", "EMIT CHANGES", "ALLOW LATENESS INTERVAL '20 milliseconds'"]);
     let grouped = |keys: &str, filter: &str| {
@@ -177,12 +179,15 @@ fn kill(
 
 fn check(queries: fn(&mut Rng) -> Queries, count: u64, may_change: bool, killed_every: u64) {
     let number = |name: &str| std::env::var(name).ok().and_then(|v| v.parse::<u64>().ok());
-    let (only, count) = (number("TIDERACE_SEED"), number("TIDERACE_QUERIES").unwrap_or(count));
-    let (mut failures, mut resumed) = (Vec::new(), 0);
+    let only = number("TIDERACE_SEED");
+    let count = number("TIDERACE_QUERIES").unwrap_or(count);
+    let mut failures = Vec::new();
+    let mut resumed = 0;
     for seed in only.map_or(1..=count, |seed| seed..=seed) {
         let mut rng = Rng::new(seed * 15_485_863);
         let tables = [table(seed, may_change && seed.is_multiple_of(3))];
-        let ((sql, batch), cores) = (queries(&mut rng), 1 + rng.below(3) as usize);
+        let (sql, batch) = queries(&mut rng);
+        let cores = 1 + rng.below(3) as usize;
         let input = vec![cut(&tables[0], &mut rng)];
         let got = if seed.is_multiple_of(killed_every) {
             let folder = tempfile::tempdir().unwrap();

@@ -93,7 +93,8 @@ fn rows_enter_and_leave_a_temporal_filter_as_time_passes() {
     batches.resize(400, &[-100]);
     let filtered =
         |condition: &str| run("temporal", &batches, &format!("INSERT INTO out SELECT ts, k FROM t WHERE {condition}")).0;
-    let (enters, leaves) = ((RowKind::Insert, "0s 1".to_owned()), (RowKind::Delete, "0s 1".to_owned()));
+    let enters = (RowKind::Insert, "0s 1".to_owned());
+    let leaves = (RowKind::Delete, "0s 1".to_owned());
     let recent = filtered("ts > now() - INTERVAL '0.2' SECOND");
     assert!(recent.len() == 3 && recent.contains(&enters) && recent[2] == leaves, "{recent:?}");
     for same in ["now() - ts < INTERVAL '0.2' SECOND", "ts - now() > INTERVAL '-0.2' SECOND OR k = 7"] {

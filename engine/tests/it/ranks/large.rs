@@ -34,7 +34,8 @@ fn over() {
 
 #[test]
 fn sessions_that_keep_their_rows() {
-    let (columns, gap) = ("SELECT right(s, 9), window_start, window_end FROM", "INTERVAL '20' SECOND");
+    let columns = "SELECT right(s, 9), window_start, window_end FROM";
+    let gap = "INTERVAL '20' SECOND";
     let sql = format!("CREATE VIEW w AS {WIDE}; {columns} SESSION(TABLE w PARTITION BY k, DESCRIPTOR(ts), {gap})");
     check(table(0), &sql, Some(&format!("{columns} {}", sessions(WIDE, "k", gap))), 1, 34);
 }

@@ -17,7 +17,8 @@ fn highest_bids_are_flinks() {
     let columns = |rows: &BTreeMap<String, i64>, which: &[usize]| -> BTreeSet<String> {
         rows.keys().map(|row| which.iter().filter_map(|at| row.split('\t').nth(*at)).collect::<Vec<_>>().join("\t")).collect()
     };
-    let (got, flinks) = (answered("q19", 2), expected("q19"));
+    let got = answered("q19", 2);
+    let flinks = expected("q19");
     assert_eq!(got.values().sum::<i64>(), flinks.values().sum::<i64>());
     for which in [&[0, 2, 7][..], &[0, 1, 2, 3, 4, 5, 6]] {
         assert_eq!(columns(&got, which).symmetric_difference(&columns(&flinks, which)).next(), None);
@@ -38,7 +39,9 @@ fn average_prices_of_sellers_are_those_computed_by_hand() {
     for [auction, _, time, price] in of_kind(2, ["auction", "bidder", "dateTime", "price"]) {
         bids.entry(auction).or_default().push((time, price));
     }
-    let (mut sellers, mut by_hand, mut forgotten) = (BTreeMap::<i64, VecDeque<i64>>::new(), BTreeMap::new(), 0);
+    let mut sellers = BTreeMap::<i64, VecDeque<i64>>::new();
+    let mut by_hand = BTreeMap::new();
+    let mut forgotten = 0;
     for [closes, id, seller, opens] in auctions {
         let valid = bids.get(&id).into_iter().flatten().filter(|(time, _)| (opens..=closes).contains(time));
         let Some(price) = valid.map(|(_, price)| *price).max() else { continue };

@@ -31,7 +31,8 @@ fn run(name: &str, setting: &str, may_pin: bool) -> (Option<usize>, (String, Opt
 
 #[test]
 fn a_core_is_pinned_among_more_cpus_and_bound_to_its_node_only_on_request() {
-    let (own, always) = (placement(Path::new("/proc/thread-self")), "SET 'engine.pin' = 'always';");
+    let own = placement(Path::new("/proc/thread-self"));
+    let always = "SET 'engine.pin' = 'always';";
     if own.0.contains([',', '-']) {
         assert_eq!(run("pin-auto", "", true), (None, own.clone()));
     }

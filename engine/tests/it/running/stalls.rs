@@ -122,7 +122,8 @@ fn probed(sql: &str, probe: &Arc<Probe>) -> (Graph, JobOptions) {
             spec.sink = sink.clone();
         }
     }
-    let (system, probe) = (SystemEnv::new(0), probe.clone());
+    let system = SystemEnv::new(0);
+    let probe = probe.clone();
     let env: EnvFactory = Arc::new(move |_: CoreId| Box::new(ProbedClock(system.clone(), probe.clone())));
     (graph, JobOptions { pin: false, interval_ms: 5, env: Some(env), ..JobOptions::default() })
 }
@@ -160,7 +161,8 @@ fn each_alignment_group_has_its_own_members() {
 #[test]
 fn a_slow_checkpoint_postpones_the_next_one() {
     // An interval is 2 epochs, and each commit takes 50.
-    let (probe, folder) = (Arc::new(Probe { commit_us: 250_000, ..Probe::default() }), tempfile::tempdir().unwrap());
+    let probe = Arc::new(Probe { commit_us: 250_000, ..Probe::default() });
+    let folder = tempfile::tempdir().unwrap();
     let (graph, options) = probed(&copy_ids(100), &probe);
     let job = Job::start(graph, JobOptions { checkpoints: Some(checkpoints(folder.path(), "")), ..options });
     until("checkpoints complete", || completed(&job) >= 6);
@@ -171,7 +173,8 @@ fn a_slow_checkpoint_postpones_the_next_one() {
 
 #[test]
 fn a_job_that_is_behind_the_clock_keeps_taking_checkpoints() {
-    let (probe, folder) = (Arc::new(Probe::default()), tempfile::tempdir().unwrap());
+    let probe = Arc::new(Probe::default());
+    let folder = tempfile::tempdir().unwrap();
     let (graph, options) = probed(&copy_ids(100), &probe);
     // A day is 17 million epochs.
     let start_us = Some(SystemEnv::new(0).now_us() - 86_400_000_000);
@@ -213,8 +216,8 @@ fn rows_of_the_present_are_accepted_after_a_pause() {
 
 #[test]
 fn a_core_behind_a_blocked_sink_sleeps() {
-    let (probe, folder) =
-        (Arc::new(Probe { is_blocked: AtomicBool::new(true), ..Probe::default() }), tempfile::tempdir().unwrap());
+    let probe = Arc::new(Probe { is_blocked: AtomicBool::new(true), ..Probe::default() });
+    let folder = tempfile::tempdir().unwrap();
     let (graph, options) = probed(&copy_ids(20), &probe);
     let job = Job::start(graph, JobOptions { checkpoints: Some(checkpoints(folder.path(), "")), ..options });
     let stands_at = |epochs: &mut Vec<Epoch>| {
@@ -250,7 +253,8 @@ fn a_refused_start_touches_neither_sinks_nor_checkpoints() {
         + "CREATE TABLE o (id BIGINT) WITH (connector = 'blackhole');
            INSERT INTO o SELECT HINT -g.id FROM g JOIN (VALUES (0), (1)) AS z(k) ON g.id % 2 = z.k;
            INSERT INTO o SELECT id FROM g;";
-    let (probe, folder) = (Arc::new(Probe::default()), tempfile::tempdir().unwrap());
+    let probe = Arc::new(Probe::default());
+    let folder = tempfile::tempdir().unwrap();
     let start = |hint| {
         let (graph, options) = probed(&sql.replace("HINT", hint), &probe);
         Job::start(graph, JobOptions { checkpoints: Some(checkpoints(folder.path(), "")), ..options })

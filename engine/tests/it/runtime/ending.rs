@@ -38,7 +38,8 @@ fn bounded_input_runs_to_its_end_on_any_ring() {
             assert_eq!(sink.finished(), cores);
             let progress = &report.progress;
             assert!(progress.finished && progress.sources().all(|source| source.ended));
-            let (source, sum) = (progress.node("in").unwrap(), progress.node("sum").unwrap());
+            let source = progress.node("in").unwrap();
+            let sum = progress.node("sum").unwrap();
             assert_eq!((source.rows_in, source.rows_out, sum.rows_in), (500, 500, 500));
             assert_eq!((source.splits_opened, source.splits_finished), (5, 5));
             assert_eq!(sum.watermark, Watermark::MAX);
@@ -106,7 +107,8 @@ fn a_bounded_source_that_is_stopped_early_keeps_its_watermark() {
 fn failing(case: &str, cores: usize) -> Diagnostic {
     let mut build = Build::default();
     let split = |act: Act| Script::acts(vec![vec![Act::Rows(pairs(&[((1, 1), 1)])), act]]);
-    let (io, source_fails) = (case.ends_with("io"), case.starts_with("source"));
+    let io = case.ends_with("io");
+    let source_fails = case.starts_with("source");
     let ring = if io { Ring::Io } else { Ring::Core };
     let endless = build.source("endless", Endless::new(Ring::Core), None);
     let script = if source_fails {

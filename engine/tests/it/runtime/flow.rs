@@ -22,7 +22,8 @@ use super::support::{
 
 /// Waits until `value` has been unchanged for 60 polls.
 fn settled(what: &str, value: impl Fn() -> u64) -> u64 {
-    let (mut last, mut still) = (value(), 0);
+    let mut last = value();
+    let mut still = 0;
     eventually(what, || {
         std::thread::park_timeout(Duration::from_millis(10));
         let now = value();
@@ -101,7 +102,8 @@ fn an_idle_job_uses_no_cpu_to_speak_of() {
     build.sink("out", union, &sink, ChangelogMode::Append, vec![]);
     let job = Job::start(build.graph, JobOptions { name: "idlejob".to_owned(), interval_ms: 100, ..options(2) });
     eventually("the rows are through", || sink.rows.load(Ordering::SeqCst) == 2);
-    let (before, began) = (cpu_ticks("idlejob"), Instant::now());
+    let before = cpu_ticks("idlejob");
+    let began = Instant::now();
     let epoch = job.progress().epoch.0;
     eventually("ten epochs pass", || job.progress().epoch.0 >= epoch + 10);
     let spent = Duration::from_millis(10 * cpu_ticks("idlejob").saturating_sub(before));
@@ -246,7 +248,8 @@ impl Source for WideRows {
 
 impl SourceReader for WideRows {
     fn poll(&mut self, rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
-        let (mut asked, split) = (self.1.lock().unwrap(), SplitId(0));
+        let mut asked = self.1.lock().unwrap();
+        let split = SplitId(0);
         asked.push(rows_max);
         out.extend((asked.len() == 1).then_some(SourceEvent::SplitOpened(split)));
         out.push(SourceEvent::Rows(SourceBatch { split, rows: Self::row(), weights: Weights::Ones(1), rejected: Vec::new() }));
@@ -258,7 +261,9 @@ impl SourceReader for WideRows {
 #[test]
 fn a_source_of_wide_rows_is_asked_for_fewer() {
     for ring in [Ring::Core, Ring::Io] {
-        let (mut build, source, mut sink) = (Build::default(), WideRows(ring, Arc::default()), Collect::new(Ring::Core));
+        let mut build = Build::default();
+        let source = WideRows(ring, Arc::default());
+        let mut sink = Collect::new(Ring::Core);
         sink.counts_only = true;
         let node = build.source("in", source.clone(), None);
         build.sink("out", node, &sink, ChangelogMode::Append, vec![]);

@@ -40,7 +40,9 @@ fn witness(build: &mut Build, inputs: Vec<NodeId>, is_hashed: bool) -> Arc<Mutex
 
 /// Marks ascend by one, carry the schedule's time and a watermark that never goes back, and judge the rows of the next epoch.
 fn check_order(seen: &[Seen], interval_us: i64) {
-    let (mut epoch, mut judged, mut ended) = (1, Watermark::MIN.0, false);
+    let mut epoch = 1;
+    let mut judged = Watermark::MIN.0;
+    let mut ended = false;
     for one in seen {
         assert!(!ended, "nothing follows the last mark");
         match one {
@@ -48,7 +50,9 @@ fn check_order(seen: &[Seen], interval_us: i64) {
             Seen::Mark { epoch: of, watermark, time_us, last } => {
                 assert_eq!((*of, *time_us), (epoch, epoch as i64 * interval_us));
                 assert!(*watermark >= judged);
-                (epoch, judged, ended) = (epoch + 1, *watermark, *last);
+                epoch += 1;
+                judged = *watermark;
+                ended = *last;
             }
         }
     }
@@ -80,7 +84,8 @@ fn rows_are_judged_by_the_mark_before_their_epoch() {
         // An oracle that knows only rows and epochs: the watermark of a mark is the least, over the sources that have not ended,
         // of what each had emitted before that mark.
         let mut shown = std::collections::BTreeMap::from([(0, i64::MIN), (1, i64::MIN), (9, i64::MIN)]);
-        let (mut in_force, mut late) = (i64::MIN, 0);
+        let mut in_force = i64::MIN;
+        let mut late = 0;
         for one in seen.iter() {
             match one {
                 Seen::Rows { rows, .. } => {
@@ -218,7 +223,8 @@ fn sources_of_a_drift_group_wait_for_each_other() {
         if cores > 1 {
             continue; // the order over cores can't be seen from one place; that it ends is the point
         }
-        let (mut at_fast, mut at_slow) = (0, 0);
+        let mut at_fast = 0;
+        let mut at_slow = 0;
         for one in seen.lock().unwrap().iter() {
             let Seen::Rows { rows, .. } = one else { continue };
             for (step, time) in rows {
@@ -243,7 +249,9 @@ fn a_split_that_runs_ahead_of_the_slowest_is_paused_and_the_others_go_on() {
             let source = build.source("both", splits, Some(spec));
             let seen = witness(&mut build, vec![source], false);
             ended(&Job::start(build.graph, options(1))).unwrap();
-            let (mut at_fast, mut at_slow, mut lead) = (0, 0, 0);
+            let mut at_fast = 0;
+            let mut at_slow = 0;
+            let mut lead = 0;
             for one in seen.lock().unwrap().iter() {
                 let Seen::Rows { rows, .. } = one else { continue };
                 for (step, time) in rows {

@@ -136,9 +136,11 @@ impl Operator for Drops {
 fn a_batch_in_many_parts_does_not_stop_the_core() {
     let mut build = Build::default();
     let source = build.source("in", Script { stays: true, ..Script::new(vec![vec![pairs(&[((1, 1), 1)])]]) }, None);
-    let (mut other_sink, met) = (Collect::new(Ring::Core), Arc::new(Mutex::new((0, 0))));
+    let mut other_sink = Collect::new(Ring::Core);
+    let met = Arc::new(Mutex::new((0, 0)));
     other_sink.counts_only = true;
-    let (others, writes) = (other_sink.rows.clone(), met.clone());
+    let others = other_sink.rows.clone();
+    let writes = met.clone();
     let drops =
         build.operator("drops", vec![local(source)], move |_| Drops { left: 1_000, others: others.clone(), met: writes.clone() });
     let sink = Collect::new(Ring::Core);

@@ -51,7 +51,9 @@ fn model(flow: &Flow) -> Vec<ZSet> {
     let mut nodes: Vec<ZSet> = Vec::new();
     for source in &flow.sources {
         let mut set = ZSet::new();
-        source.iter().flatten().flatten().for_each(|(pair, weight)| add(&mut set, *pair, *weight));
+        for (pair, weight) in source.iter().flatten().flatten() {
+            add(&mut set, *pair, *weight);
+        }
         nodes.push(set);
     }
     for (step, _) in &flow.steps {
@@ -71,11 +73,15 @@ fn model(flow: &Flow) -> Vec<ZSet> {
                     let group = groups.entry(*k).or_default();
                     *group = (group.0 + weight, group.1 + v * weight);
                 }
-                groups.iter().filter(|(_, (n, _))| *n != 0).for_each(|(k, (_, sum))| add(&mut set, (*k, *sum), 1));
+                for (k, (_, sum)) in groups.iter().filter(|(_, (n, _))| *n != 0) {
+                    add(&mut set, (*k, *sum), 1);
+                }
             }
             Step::Union(a, b) => {
                 for from in [a, b] {
-                    nodes[from % n].iter().for_each(|(pair, weight)| add(&mut set, *pair, *weight));
+                    for (pair, weight) in &nodes[from % n] {
+                        add(&mut set, *pair, *weight);
+                    }
                 }
             }
         }
@@ -99,7 +105,8 @@ fn run(flow: &Flow, cores: usize, seed: u64) -> Result<Vec<ZSet>, String> {
         let name = format!("step {i}");
         let id = match step {
             Step::Map(map, from) => {
-                let (map, is_cut) = (MAPS[map % MAPS.len()], way / 4 % 2 == 0);
+                let map = MAPS[map % MAPS.len()];
+                let is_cut = way / 4 % 2 == 0;
                 if is_cut {
                     build.operator(&name, vec![input(from, *way)], move |core| Parts::new(map, seed + u64::from(core.0)))
                 } else {

@@ -118,7 +118,8 @@ impl Source for Script {
         let mine = self.splits.iter().enumerate().filter(|(i, _)| i % init.cores == init.core.0 as usize);
         let splits: Vec<(SplitId, VecDeque<Act>)> =
             mine.map(|(i, acts)| (SplitId(i as u32), acts.iter().cloned().collect())).collect();
-        let (stays, taken) = (self.stays, self.taken.clone());
+        let stays = self.stays;
+        let taken = self.taken.clone();
         Ok(Box::new(ScriptReader { splits, opened: false, next: 0, stays, taken, held: Vec::new() }))
     }
 }
@@ -155,7 +156,10 @@ impl SourceReader for ScriptReader {
         let mut batch =
             SourceBatch { split, rows: RecordBatch::new_empty(pair_schema()), weights: Weights::Ones(0), rejected: Vec::new() };
         match acts.pop_front() {
-            Some(Act::Rows(rows)) => (batch.rows, batch.weights) = (rows.rows, rows.weights),
+            Some(Act::Rows(rows)) => {
+                batch.rows = rows.rows;
+                batch.weights = rows.weights;
+            }
             Some(Act::Reject(bad)) => batch.rejected.push(bad),
             Some(Act::Fail) => return Err(Diagnostic::new(Code::SourceUnavailable, "the reader failed")),
             Some(Act::Panic) => panic!("the reader panicked"),
@@ -473,7 +477,8 @@ impl Operator for Parts {
                 out.emit(PORT_MAIN, pairs(&rows));
                 return Ok(if rows.is_empty() && self.below(2) == 0 { Progress::Waiting } else { Progress::More });
             }
-            let (pair, weight) = (to_pairs(&rest.rows)[0], rest.weights.get(0));
+            let pair = to_pairs(&rest.rows)[0];
+            let weight = rest.weights.get(0);
             rows.extend((self.map)(pair).map(|pair| (pair, weight.signum())));
             self.given += 1;
             if self.given == weight.abs() {

@@ -60,7 +60,8 @@ fn a_core_that_only_has_its_last_checkpoint_to_take_is_woken_for_each_block() {
     let planned = Planner::new().plan(sql).unwrap_or_else(|e| panic!("{e}"));
     let folder = tempfile::tempdir().unwrap();
     let overslept: Arc<AtomicUsize> = Arc::default();
-    let (machine, counts) = (SystemEnv::new(0), overslept.clone());
+    let machine = SystemEnv::new(0);
+    let counts = overslept.clone();
     let env = move |_: CoreId| Box::new(Sleepy { machine: machine.clone(), overslept: counts.clone() }) as Box<dyn Env>;
     let options = JobOptions {
         pin: false,

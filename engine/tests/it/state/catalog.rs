@@ -46,7 +46,8 @@ fn state_follows_its_operator_to_another_place_in_the_plan() {
     for run in 1..=4_usize {
         let rows: String = (0..9).map(|k| format!("{k},1\n{k},{run}\n")).collect();
         std::fs::write(input.join(format!("{run}.csv")), rows).unwrap();
-        let (job, began) = (start(planned(&(table.clone() + &views.concat()), 2), folder.path()), Instant::now());
+        let job = start(planned(&(table.clone() + &views.concat()), 2), folder.path());
+        let began = Instant::now();
         while job.progress().sources().all(|source| source.rows_in < 18) && !job.is_finished() {
             assert!(began.elapsed() < PATIENCE);
             std::thread::sleep(Duration::from_millis(5));
@@ -160,7 +161,8 @@ fn all_of_a_group_lies_in_its_vnode() {
     let tables: Vec<_> = shard.table_bytes().map(|(table, _)| table).collect();
     assert_eq!(tables.len(), 5, "groups, long values, a set, a sketch, an order");
     for id in tables {
-        let (table, mut records) = (shard.point(id, 0), Vec::new());
+        let table = shard.point(id, 0);
+        let mut records = Vec::new();
         table.scan(0, 1000, &mut records);
         let mut vnodes: BTreeSet<u64> = records.iter().map(|record| table.hash(*record) >> 48).collect();
         let ordered = shard.ordered(id).range(Bound::Unbounded, Bound::Unbounded);

@@ -77,7 +77,9 @@ impl LookupTable for Database {
 impl LookupClient for Database {
     fn find(&mut self, keys: &RecordBatch) -> Result<RecordBatch> {
         let keys = keys.column(0).as_primitive::<Int64Type>().values();
-        keys.iter().for_each(|k| key(*k, |key| key.asked += 1));
+        for k in keys {
+            key(*k, |key| key.asked += 1);
+        }
         until(|| keys.iter().all(|k| key(*k, |key| !key.hangs)));
         Ok(pairs(keys.iter().filter(|k| key(**k, |key| key.asked > key.misses)).map(|k| (*k, -k))))
     }
@@ -161,10 +163,14 @@ fn no_row_is_lost_repeated_or_made_late_by_kills_and_rescales() {
         let keys = |run: i64| base + run * 200..base + (run + 1) * 200;
         for run in 0..4 {
             let job = start(run);
-            keys(run).step_by(7).for_each(|k| key(k, |key| key.misses = i64::MAX));
+            for k in keys(run).step_by(7) {
+                key(k, |key| key.misses = i64::MAX);
+            }
             push(&job, keys(run).map(|k| (k, run * 10)));
             job.checkpoint().unwrap();
-            keys(run).for_each(|k| key(k, |key| key.misses = key.asked + k % 5));
+            for k in keys(run) {
+                key(k, |key| key.misses = key.asked + k % 5);
+            }
             job.abort();
         }
         let job = start(4);

@@ -45,8 +45,12 @@ fn add(net: &mut BTreeMap<String, i64>, changes: impl IntoIterator<Item = String
 fn check(query: &str, table: &str, retracts: bool, random: &mut Rng) {
     let sql = query.replace("{t}", table);
     let settings = format!("SET 'table.exec.state.ttl' = '{TTL}000'; SET 'table.exec.state.ttl.retract' = '{retracts}';");
-    let (mut job, mut oracle) = (Steps::new(&(settings + &sql)), Steps::new(&sql));
-    let (mut got, mut of_lives, mut lives, mut dropped) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::<u64, Life>::new(), 0);
+    let mut job = Steps::new(&(settings + &sql));
+    let mut oracle = Steps::new(&sql);
+    let mut got = BTreeMap::new();
+    let mut of_lives = BTreeMap::new();
+    let mut lives = BTreeMap::<u64, Life>::new();
+    let mut dropped = 0;
     for now in 0..90 {
         let rows: Vec<_> = (0..if now < 80 { random.below(7) } else { 0 })
             .map(|_| {
@@ -74,8 +78,8 @@ fn check(query: &str, table: &str, retracts: bool, random: &mut Rng) {
         add(&mut of_lives, oracle.tick(now + 1));
         lives.retain(|_, life| life.renewed + TTL > now + 1);
         let is_alive = |row: &str| lives.iter().any(|(k, life)| row.starts_with(&format!("{}#{k}", life.began)));
-        let (shown, mut wanted) =
-            (of_lives.iter().filter(|(row, _)| !retracts || FINAL.contains(&query) || is_alive(row)), BTreeMap::new());
+        let shown = of_lives.iter().filter(|(row, _)| !retracts || FINAL.contains(&query) || is_alive(row));
+        let mut wanted = BTreeMap::new();
         add(&mut wanted, shown.map(|(row, weight)| format!("{weight} {}", row.split_once('#').unwrap().1)));
         assert_eq!(got, wanted, "{sql}, retracts: {retracts}, at {now}");
         if random.below(9) == 0 {
@@ -90,8 +94,12 @@ fn check(query: &str, table: &str, retracts: bool, random: &mut Rng) {
 fn an_idle_key_begins_anew_and_leaves_nothing() {
     let random = &mut Rng::new(17);
     for retracts in [false, true] {
-        FINAL.iter().chain(CHANGING).for_each(|query| check(query, "a", retracts, random));
-        CHANGING.iter().for_each(|query| check(query, "c", retracts, random));
+        for query in FINAL.iter().chain(CHANGING) {
+            check(query, "a", retracts, random);
+        }
+        for query in CHANGING {
+            check(query, "c", retracts, random);
+        }
     }
 }
 
@@ -124,7 +132,9 @@ fn the_delete_of_an_expired_row_spares_a_live_one_with_the_same_values() {
                 if reads_a {
                     job.insert("a", &["x,z"]);
                 }
-                (end - 8..=end).filter(|second| id == "1" || *second == end).for_each(|second| add(&mut net, job.tick(second)));
+                for second in (end - 8..=end).filter(|second| id == "1" || *second == end) {
+                    add(&mut net, job.tick(second));
+                }
             }
             assert_eq!(net, BTreeMap::from([((*row).to_owned(), 1)]), "{query}");
             job.delete("e", &["x,y,0,1"]);
@@ -187,7 +197,9 @@ fn with_changes(key: &str, query: &str) -> String {
 
 /// Runs the ticks at `seconds`, and adds their changes to `net`.
 fn advance(job: &mut Steps, net: &mut BTreeMap<String, i64>, seconds: std::ops::RangeInclusive<i64>) {
-    seconds.for_each(|second| add(net, job.tick(second)));
+    for second in seconds {
+        add(net, job.tick(second));
+    }
 }
 
 #[test]

@@ -82,10 +82,13 @@ proptest! {
         cores in 1_usize..4,
         runs in vec(vec(((0_i64..4, 0_i64..5), prop_oneof![-2_i64..0, 1_i64..3]), 1..40), 3),
     ) {
-        let (folder, mut model) = (tempfile::tempdir().unwrap(), BTreeMap::<(i64, i64), i64>::new());
+        let folder = tempfile::tempdir().unwrap();
+        let mut model = BTreeMap::<(i64, i64), i64>::new();
         for (run, changes) in runs.into_iter().enumerate() {
             let job = job(SQL, "lenient").cores(cores).checkpoints(folder.path()).start().unwrap();
-            changes.iter().for_each(|(row, weight)| *model.entry(*row).or_default() += weight);
+            for (row, weight) in &changes {
+                *model.entry(*row).or_default() += weight;
+            }
             let missing: i64 = model.values().map(|weight| (-weight).max(0)).sum();
             model.retain(|_, weight| *weight > 0);
             let (rows, weights): (Vec<_>, Vec<_>) = changes.into_iter().unzip();

@@ -50,7 +50,8 @@ fn check_with_tick(keys: i64, interval_ms: u64, query: &str) -> Vec<String> {
     let run = |options: JobOptions| {
         let batches = Vec::from_iter(0..3 * keys).chunks(250).map(batch).collect();
         let _name = MemoryInput::new(batch(&[]).rows.schema(), batches).unwrap().register(&name).unwrap();
-        let (plan, env): (_, EnvFactory) = (planned(&sql, 1), Arc::new(|_| Box::new(SlowClock(0)) as _));
+        let plan = planned(&sql, 1);
+        let env: EnvFactory = Arc::new(|_| Box::new(SlowClock(0)) as _);
         let options = JobOptions { start_us: Some(0), env: Some(env), interval_ms, ..options };
         let report = Job::start(plan.graph, options).wait().unwrap();
         (lines(&plan.results[0].rows().unwrap().rows), report.progress.cores[0].state_io)

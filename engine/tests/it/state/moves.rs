@@ -43,7 +43,9 @@ impl Checked {
                 changes.push((row(k, values.remove(0)), -1));
             }
         }
-        changes.chunks(1000).for_each(|changes| run.change("t", changes));
+        for changes in changes.chunks(1000) {
+            run.change("t", changes);
+        }
     }
 
     fn run(&mut self, cores: usize, keys: Range<i64>, v: i64) {

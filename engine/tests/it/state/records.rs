@@ -74,7 +74,9 @@ fn stored_bytes_stay_what_they_are() {
     assert_eq!(hash_of_part(0, 0), 0xA839_7B1D_CDAF);
     let numbers: Vec<u64> = (1..64).flat_map(|bits| [(1 << bits) - 2, (1 << bits) - 1, 1 << bits]).collect();
     let mut bytes = Vec::new();
-    numbers.iter().for_each(|number| push_varint(&mut bytes, *number));
+    for number in &numbers {
+        push_varint(&mut bytes, *number);
+    }
     let mut rest = bytes.as_slice();
     assert_eq!(std::iter::from_fn(|| take_varint(&mut rest)).collect::<Vec<_>>(), numbers);
 }
@@ -89,7 +91,8 @@ proptest! {
     ) {
         let rows = of_all_types(&seeds);
         let format = RowFormat::new(&rows.schema()).unwrap();
-        let (mut encoded, mut again) = (Rows::default(), Rows::default());
+        let mut encoded = Rows::default();
+        let mut again = Rows::default();
         format.encode(&rows, &mut encoded).unwrap();
         let decoded = format.decode(encoded.iter()).unwrap();
         for (got, wanted) in decoded.columns().iter().zip(rows.columns()) {
@@ -113,10 +116,14 @@ proptest! {
     #[test]
     fn timers_come_as_from_a_sorted_map(steps in vec((0..10, -50_i64..50, 0_u8..9), 0..2000)) {
         let shard = &mut Shard::new(ShardOptions { budget_bytes: 1 << 30 });
-        let (mut timers, mut model, mut due) = (Tables::of(NodeId(1)).timers("t", 1), BTreeMap::<(i64, u64, Vec<u8>), Vec<u8>>::new(), Due::default());
+        let mut timers = Tables::of(NodeId(1)).timers("t", 1);
+        let mut model = BTreeMap::<(i64, u64, Vec<u8>), Vec<u8>>::new();
+        let mut due = Due::default();
         for (step, time, n) in steps {
             // Keys that are prefixes of each other.
-            let (hash, key, value) = (u64::from(n % 3) << 62, vec![0; n as usize / 3], vec![step as u8; 40]);
+            let hash = u64::from(n % 3) << 62;
+            let key = vec![0; n as usize / 3];
+            let value = vec![step as u8; 40];
             match step {
                 0 => {
                     let more = timers.take_due(shard, time, n.into(), &mut due);

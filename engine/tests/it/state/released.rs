@@ -29,7 +29,8 @@ fn go_on(job: &Path, rescale: fn(usize) -> usize) -> anyhow::Result<()> {
     let (source, all) = if read("job.sql")?.contains("'nexmark'") { ("datagen", 2000) } else { ("events", 600) };
     let rows = report.progress.nodes.iter().find(|node| node.name == source).unwrap().rows_in;
     anyhow::ensure!((1..all).contains(&rows), "it read {rows} of {all} rows");
-    let (answer, wanted) = (super::lines(&pipeline.query(&read("question.sql")?)?).concat(), read("answer")?);
+    let answer = super::lines(&pipeline.query(&read("question.sql")?)?).concat();
+    let wanted = read("answer")?;
     // On several cores rows arrive in any order, so only their number is known.
     let is_by_arrival = cores > old_cores && read("job.sql")?.contains("ORDER BY PROCTIME()");
     let is_right = if is_by_arrival { answer.split(' ').next() == wanted.split(' ').next() } else { answer == wanted };
@@ -44,11 +45,14 @@ fn lies_in_own_vnodes(folder: &Path, core: usize, cores: usize, after: u64) -> a
     let mut stored = Checkpoints::open(open_device(&folder.join(format!("core-{core}")), false).unwrap().0, 9).unwrap();
     // A rescale moves as few vnodes as it can. Released checkpoints record no owners: they have even ranges.
     let owners = StoredCheckpoint::open(folder)?.map(|newest| newest.checkpoint().owners.clone()).unwrap_or_default();
-    let (versions, mut seen, mut complete) = (stored.versions().to_vec(), 0, 0);
+    let versions = stored.versions().to_vec();
+    let mut seen = 0;
+    let mut complete = 0;
     for version in versions.into_iter().filter(|version| *version > after) {
         let Ok(note) = fs::read_to_string(folder.join(format!("v{version:020}-core-{core}.json"))) else { continue };
         let note: Value = serde_json::from_str(note.split_once('\n').unwrap().1)?;
-        let (checkpoint, mut shard) = (stored.load(version).unwrap(), Shard::new(ShardOptions { budget_bytes: 1 << 30 }));
+        let checkpoint = stored.load(version).unwrap();
+        let mut shard = Shard::new(ShardOptions { budget_bytes: 1 << 30 });
         stored.restore(&checkpoint, &mut shard, 0..checkpoint.vnode_count(), |_, _| true).unwrap();
         seen += 1;
         if folder.join(format!("v{version:020}.json")).exists() {
@@ -63,11 +67,12 @@ fn lies_in_own_vnodes(folder: &Path, core: usize, cores: usize, after: u64) -> a
             if table["kind"] == "local" {
                 continue;
             }
-            let (point, mut records) = (shard.point(id, 0), Vec::new());
+            let point = shard.point(id, 0);
+            let mut records = Vec::new();
             point.scan(0, 100_000, &mut records);
             let mut vnodes: Vec<u64> = records.iter().map(|record| point.hash(*record) >> 48).collect();
-            let (at, ordered) =
-                (if table["kind"] == "timers" { 8 } else { 0 }, shard.ordered(id).range(Bound::Unbounded, Bound::Unbounded));
+            let at = if table["kind"] == "timers" { 8 } else { 0 };
+            let ordered = shard.ordered(id).range(Bound::Unbounded, Bound::Unbounded);
             vnodes.extend(ordered.map(|(key, _)| u64::from(u16::from_be_bytes([key[at], key[at + 1]]))));
             let even_owner = |prefix: u64| key::owner(key::vnode(prefix << 48, 256), 256, cores).0;
             let is_own =

@@ -20,7 +20,9 @@ fn text(id: i64) -> String {
 
 fn feed(run: &Run, ids: Range<i64>) {
     let rows = Vec::from_iter(ids.map(|id| json!({"s": text(id), "id": id, "k": id % KEYS})));
-    rows.chunks(2100).for_each(|rows| run.insert("t", rows));
+    for rows in rows.chunks(2100) {
+        run.insert("t", rows);
+    }
 }
 
 fn files(folder: &Path, suffix: &str) -> Vec<Vec<u8>> {
@@ -64,7 +66,8 @@ fn a_top_n_keeps_each_text_once_and_breaks_ties_by_it() {
              WHERE n = 1;"
         )
     };
-    let (job, mut start) = (EditedJob::new(&[]), 0);
+    let job = EditedJob::new(&[]);
+    let mut start = 0;
     for (end, cores, more) in [(10_000, 1, ", note"), (11_000, 1, ", note"), (11_500, 3, ", note"), (13_000, 2, "")] {
         let run = job.start(&top(more), cores);
         feed(&run, start..end);

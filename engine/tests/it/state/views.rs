@@ -55,7 +55,8 @@ fn a_join_of_two_views_never_shows_half_an_update() {
     );
     let job = Pipeline::builder(&sql).cores(3).start().unwrap();
     assert_eq!(nodes(&job, "GroupAggregate"), 2, "{}", job.explain());
-    let (input, changes) = (job.input("t").unwrap(), job.results().unwrap());
+    let input = job.input("t").unwrap();
+    let changes = job.results().unwrap();
     for round in 0..100 {
         input.push(pairs((0..20).map(|k| (k, 3)))).unwrap();
         if round % 5 == 0 {

@@ -35,7 +35,8 @@ fn joined(path: &Path, options: &str, more: &str) -> Result<(Net, JobReport)> {
 #[test]
 fn files_of_each_format_are_looked_up() {
     for format in ["csv", "json", "parquet"] {
-        let (folder, options) = (tempfile::tempdir().unwrap(), format!("'format' = '{format}'"));
+        let folder = tempfile::tempdir().unwrap();
+        let options = format!("'format' = '{format}'");
         assert_eq!(joined(folder.path(), &options, "").unwrap().0, counted(["1|NULL", "2|NULL", "3|NULL"]));
         start(&(names(folder.path(), &options) + "INSERT INTO d VALUES (1, 'one'), (3, 'three'), (3, 'drei')"), None)
             .0
@@ -95,7 +96,8 @@ fn files_are_read_again_when_they_change() {
 
 #[test]
 fn rows_that_are_retracted_need_the_same_broadcast_table_after_a_restart() {
-    let (folder, directory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let query = "SELECT /*+ BROADCAST(d) */ name, n FROM (SELECT k, count(*) AS n FROM ones GROUP BY k) g JOIN d ON g.k = d.k";
     let sql = format!("{ONES}{}{query}", names(folder.path(), "'format' = 'csv'"));
     let run = |text: &str| {

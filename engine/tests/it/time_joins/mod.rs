@@ -43,7 +43,9 @@ fn batch(rows: &[Row], width: usize) -> RecordBatch {
 
 fn counted(rows: impl IntoIterator<Item = impl Into<String>>) -> Net {
     let mut net = Net::new();
-    rows.into_iter().for_each(|row| *net.entry(row.into()).or_default() += 1);
+    for row in rows {
+        *net.entry(row.into()).or_default() += 1;
+    }
     net
 }
 

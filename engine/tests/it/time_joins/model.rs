@@ -85,7 +85,8 @@ impl Query {
             if self.has_residual { " AND (a.id + b.id) % 3 > 0" } else { "" }
         );
         let outer = if self.is_outer { "LEFT" } else { "" };
-        let (mut right, mut offset) = ("b.id + 0 * char_length(b.s)", "0");
+        let mut right = "b.id + 0 * char_length(b.s)";
+        let mut offset = "0";
         let from = match &self.shape {
             Shape::Interval(kind, least, most) => {
                 let near = match self.form {
@@ -169,7 +170,9 @@ impl Query {
         let id = |row: Option<&Row>| row.map_or("NULL".to_owned(), |row| row.id.to_string());
         let mut net = counted(out.into_iter().map(|(l, r, offset)| format!("{}|{}|{offset}", id(l), id(r))));
         if self.windowed.is_some() {
-            net.values_mut().for_each(|count| *count = 1);
+            for count in net.values_mut() {
+                *count = 1;
+            }
         }
         net
     }
@@ -189,20 +192,28 @@ fn assert_same(got: &Net, expected: &Net, case: &str) {
 /// Times around 1970 with ties, NULLs and late rows.
 #[test]
 fn generated_joins_end_with_the_rows_of_the_model() {
-    let (mut all_late, mut all_rows) = (0, 0);
+    let mut all_late = 0;
+    let mut all_rows = 0;
     for seed in seeds(rounds(50, 200)) {
         let rng = &mut Rng::new(seed * 7919);
         let query = Query::random(rng);
-        let (keys, width, cores) = (pick(rng, &[1, 3, 20]), pick(rng, &[0, 200, 1000]), pick(rng, &[1, 2, 3]));
+        let keys = pick(rng, &[1, 3, 20]);
+        let width = pick(rng, &[0, 200, 1000]);
+        let cores = pick(rng, &[1, 2, 3]);
         let mut timeline = Timeline::new(0);
-        let (mut in_time, mut clocks, mut newest, mut late, mut id) = ([Vec::new(), Vec::new()], [-100; 2], [None; 2], 0, 0);
+        let mut in_time = [Vec::new(), Vec::new()];
+        let mut clocks = [-100; 2];
+        let mut newest = [None; 2];
+        let mut late = 0;
+        let mut id = 0;
         for _ in 0..30 {
             let side = rng.below(2) as usize;
             let is_version = side == 1 && query.right_table() == "u";
             let watermark = newest[0].min(newest[1]).map_or(i64::MIN, |ms: i64| ms - DISORDER_MS);
             let mut rows = Vec::new();
             for _ in 0..=rng.below(10) {
-                (id, clocks[side]) = (id + 1, clocks[side] + rng.between(0, 6));
+                id += 1;
+                clocks[side] += rng.between(0, 6);
                 let ms = clocks[side] - rng.between(0, if is_version { DISORDER_MS } else { 3 * DISORDER_MS });
                 let k = (is_version || rng.below(15) > 0).then(|| rng.below(keys) as i64);
                 let row = Row { id, k, ms: (rng.below(30) > 0).then_some(ms) };
@@ -221,7 +232,8 @@ fn generated_joins_end_with_the_rows_of_the_model() {
         let (got, report) = played.unwrap_or_else(|e| panic!("{case}\n{e}"));
         assert_same(&got, &query.expected(&in_time[0], &in_time[1]), &case);
         assert_eq!(late_rows(&report), late, "{case}");
-        (all_late, all_rows) = (all_late + late, all_rows + got.len());
+        all_late += late;
+        all_rows += got.len();
     }
     assert!(all_late > 0 && all_rows > 0);
 }
@@ -245,7 +257,9 @@ fn generated_joins_go_on_from_checkpoints() {
             watermark: Some((2, DISORDER_MS * 1000)),
             noise: None,
         });
-        let (sql, cores, folder) = (query.sql(), pick(rng, &[1, 2, 3]), tempfile::tempdir().unwrap());
+        let sql = query.sql();
+        let cores = pick(rng, &[1, 2, 3]);
+        let folder = tempfile::tempdir().unwrap();
         let of = CheckpointOptions {
             directory: folder.path().join("c"),
             interval_ms: 10,

@@ -258,10 +258,13 @@ fn state_is_cleaned_and_may_be_larger_than_memory() {
                 steps.sort_unstable();
             }
             let mut timeline = Timeline::new(0);
-            steps.into_iter().for_each(|(table, step)| give_range(&mut timeline, table, step * 100..(step + 1) * 100, 200, 2000));
+            for (table, step) in steps {
+                give_range(&mut timeline, table, step * 100..(step + 1) * 100, 200, 2000);
+            }
             play(planned(&sql, 1), &timeline, JobOptions { memory_bytes: 8 << 20, state_directory, ..JobOptions::default() })
         };
-        let (expected, folder) = (counted(["10000|10000"]), tempfile::tempdir().unwrap());
+        let expected = counted(["10000|10000"]);
+        let folder = tempfile::tempdir().unwrap();
         assert_eq!(run(true, None).unwrap().0, expected, "{join}");
         assert_eq!(run(false, None).unwrap_err().code, Code::MemoryExceeded, "{join}");
         assert_eq!(run(false, Some(folder.path().to_owned())).unwrap().0, expected, "{join}");

@@ -101,7 +101,8 @@ fn generators_agree_on_now() {
 #[test]
 fn workers_that_list_different_files_read_none() {
     let folder = tempfile::tempdir().unwrap();
-    let (input, output) = (folder.path().join("in"), folder.path().join("out"));
+    let input = folder.path().join("in");
+    let output = folder.path().join("out");
     write_numbers(&input, 0..5);
     let sql = table("f (n BIGINT)", &input, "") + &table("o (n BIGINT)", &output, "") + "INSERT INTO o SELECT n FROM f;";
     let error =

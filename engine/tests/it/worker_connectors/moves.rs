@@ -129,7 +129,9 @@ pub struct MovingJob {
 impl MovingJob {
     pub fn new(folder: &Path, connectors: Connectors, sql: &str) -> Self {
         fs::create_dir_all(folder.join("in")).unwrap();
-        let (folder, directory, sql) = (folder.to_owned(), folder.join("checkpoints"), sql.to_owned());
+        let directory = folder.join("checkpoints");
+        let folder = folder.to_owned();
+        let sql = sql.to_owned();
         Self { folder, connectors, sql, directory, checkpoint_interval_ms: 50, outage: Arc::default(), count: 0 }
     }
 
@@ -164,7 +166,8 @@ impl MovingJob {
         let planned = planner.plan_restore(&sql, planner.plan(&sql), stored.as_ref(), &RestoreOptions::default());
         let (plan, migration) = planned.unwrap().into_parts();
         let graph = || Ok(self.with_gate(planner.plan(&sql).unwrap().graph));
-        let (shape, scratch) = (Shape::new(workers, workers * cores, 256), Scratch::new(1 << 30, None));
+        let shape = Shape::new(workers, workers * cores, 256);
+        let scratch = Scratch::new(1 << 30, None);
         let of_shape = if workers == 1 { Target::of_process } else { Target::of_workers };
         let mut target = of_shape(&self.directory, shape, plan.definition(), scratch);
         target.new_job = new_job;
@@ -264,7 +267,9 @@ impl MovingJob {
         run.stop();
         copy_to(&self.directory, &savepoint);
         // Later runs and checkpoints don't matter, as long as they have no output.
-        (0..2).for_each(|_| self.start(2, 1).stop());
+        for _ in 0..2 {
+            self.start(2, 1).stop();
+        }
         let saved = self.count;
         self.directory = self.folder.join("continued");
         let run = self.restore(&savepoint, false, (3, 1)).unwrap();
@@ -283,7 +288,8 @@ impl MovingJob {
     /// For a job that counts the numbers by their last digit in the keyed, at-least-once table `o`, whose options end in `/**/`.
     /// `total` adds up the target's counts.
     pub fn check_older_copies_are_refused(&mut self, total: impl Fn() -> i64) {
-        let (own, copy) = (self.directory.clone(), self.folder.join("copy"));
+        let own = self.directory.clone();
+        let copy = self.folder.join("copy");
         let run = self.start(1, 1);
         self.feed(&run);
         run.stop();
@@ -312,7 +318,8 @@ impl MovingJob {
         run.until(|| total() == self.count);
         run.stop();
 
-        let (fenced, advised) = (self.sql.clone(), "'sink.fencing' = 'false'");
+        let fenced = self.sql.clone();
+        let advised = "'sink.fencing' = 'false'";
         assert!(hint.contains(advised), "{hint}");
         self.directory = copy;
         for sql in [fenced.replace("/**/", &format!(", {advised}")), fenced] {
@@ -326,7 +333,8 @@ impl MovingJob {
 
     /// Like [`Self::check_older_copies_are_refused`], for an exactly-once table. It refuses an old copy with `old_copy`.
     pub fn check_going_back_is_refused(&mut self, total: impl Fn() -> i64, old_copy: Code) {
-        let (revisions, savepoint) = (self.folder.join("revisions"), self.folder.join("savepoint"));
+        let revisions = self.folder.join("revisions");
+        let savepoint = self.folder.join("savepoint");
         fs::create_dir(&revisions).unwrap();
         fs::write(revisions.join(".revisions"), "").unwrap();
         let [first, second] = ["a", "b"].map(|digit| revisions.join(digit.repeat(16)));
@@ -361,9 +369,11 @@ impl MovingJob {
 
         // A revision that starts empty is rolled back, before and after it has written rows.
         let sql = self.sql.clone();
-        (self.directory, self.sql) = (second, sql.replace("GROUP BY", "WHERE n < 0 GROUP BY"));
+        self.directory = second;
+        self.sql = sql.replace("GROUP BY", "WHERE n < 0 GROUP BY");
         self.start(1, 1).stop();
-        (self.directory, self.sql) = (first.clone(), sql.clone());
+        self.directory = first.clone();
+        self.sql = sql.clone();
         let run = self.start(1, 1);
         advance(self, run);
         self.directory = revisions.join("c".repeat(16));

@@ -39,16 +39,20 @@ impl Proxy {
     pub fn changing(server_port: u16, change: impl Fn(&mut [u8]) + Send + Sync + 'static) -> Self {
         let change = Arc::new(change);
         let listener = TcpListener::bind((HOST, 0)).unwrap();
-        let (port, state) = (listener.local_addr().unwrap().port(), Arc::<State>::default());
+        let port = listener.local_addr().unwrap().port();
+        let state = Arc::<State>::default();
         let shared = state.clone();
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let Ok(server) = TcpStream::connect((HOST, server_port)) else { continue };
-                let (from, to, is_held) =
-                    (client.try_clone().unwrap(), server.try_clone().unwrap(), Arc::<AtomicBool>::default());
-                let (state, held) = (shared.clone(), is_held.clone());
+                let from = client.try_clone().unwrap();
+                let to = server.try_clone().unwrap();
+                let is_held = Arc::<AtomicBool>::default();
+                let state = shared.clone();
+                let held = is_held.clone();
                 std::thread::spawn(move || requests(from, to, &state, &held));
-                let (state, change) = (shared.clone(), change.clone());
+                let state = shared.clone();
+                let change = change.clone();
                 std::thread::spawn(move || responses(server, client, [server_port, port], &state, &is_held, &*change));
             }
         });

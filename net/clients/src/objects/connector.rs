@@ -41,8 +41,8 @@ struct Shuffled;
 impl Resolve for Shuffled {
     fn resolve(&self, name: Name) -> Resolving {
         Box::pin(async move {
-            let (mut addresses, random) =
-                (Vec::from_iter(tokio::net::lookup_host((name.as_str(), 0)).await?), RandomState::new());
+            let mut addresses = Vec::from_iter(tokio::net::lookup_host((name.as_str(), 0)).await?);
+            let random = RandomState::new();
             addresses.sort_by_key(|address| random.hash_one(address));
             Ok(Box::new(addresses.into_iter()) as Addrs)
         })

@@ -23,7 +23,9 @@ pub(super) fn advise(policy: &Policy, load: &Load) -> Advice {
         why
     };
     let mut advice = Advice::default();
-    (advice.replicas, advice.reason, advice.message) = (policy.bound(replicas), why.name(), message);
+    advice.replicas = policy.bound(replicas);
+    advice.reason = why.name();
+    advice.message = message;
     advice
 }
 

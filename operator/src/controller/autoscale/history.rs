@@ -36,11 +36,14 @@ pub(crate) fn in_progress(status: &mut AutoscaleStatus) -> Option<&mut Rescale> 
 pub(crate) fn begin(status: &mut AutoscaleStatus, (from, to): (u32, u32), why: Why, message: String, now: Timestamp) -> Event {
     let text = format!("rescaling from {from} to {to} workers: {message}");
     let mut rescale = Rescale::new(Time(now), from, to);
-    (rescale.reason, rescale.message) = (why.name(), message);
+    rescale.reason = why.name();
+    rescale.message = message;
     status.history.push(rescale);
     status.history.drain(..status.history.len().saturating_sub(RESCALES_MAX));
-    (status.replicas, status.scale_down) = (to, None);
-    (status.reason, status.message) = (Why::Rescaling.name(), text.clone());
+    status.replicas = to;
+    status.scale_down = None;
+    status.reason = Why::Rescaling.name();
+    status.message = text.clone();
     Event { is_warning: false, reason: if to > from { "ScalingUp" } else { "ScalingDown" }, message: text }
 }
 
@@ -65,10 +68,12 @@ pub(crate) fn abandon(status: &mut AutoscaleStatus, setback: Setback, back: u32,
     };
     let rescale = in_progress(status)?;
     let message = format!("the rescale from {} to {} workers {verb}: {why}", rescale.from, rescale.to);
-    (rescale.result, rescale.result_message) = (result, Some(why));
+    rescale.result = result;
+    rescale.result_message = Some(why);
     rescale.retry_at = wait.map(|seconds| Time(after(now, seconds)));
     status.replicas = back;
-    (status.reason, status.message) = (Why::Waiting.name(), message.clone());
+    status.reason = Why::Waiting.name();
+    status.message = message.clone();
     Some(Event { is_warning: wait.is_some(), reason, message })
 }
 
@@ -83,7 +88,8 @@ pub(super) fn backoff_seconds(status: &AutoscaleStatus, result: RescaleResult, n
 /// Forgets what was learned about a job that has changed since.
 pub(crate) fn lift_limits(status: &mut AutoscaleStatus) {
     for rescale in &mut status.history {
-        (rescale.retry_at, rescale.capacity_rows_per_minute) = (None, None);
+        rescale.retry_at = None;
+        rescale.capacity_rows_per_minute = None;
     }
 }
 

@@ -44,7 +44,8 @@ pub(crate) struct Load {
 impl Load {
     /// Takes the readings of one run, oldest first. `None` if they show no time passing.
     pub(super) fn of(readings: &[(Timestamp, Reading)]) -> Option<Self> {
-        let ((began, first), (ended, last)) = (readings.first()?, readings.last()?);
+        let (began, first) = readings.first()?;
+        let (ended, last) = readings.last()?;
         let seconds = Some(ended.duration_since(*began).as_secs_f64()).filter(|seconds| *seconds > 0.0)?;
         let workers: Vec<WorkerLoad> =
             first.workers.iter().zip(&last.workers).map(|(first, last)| WorkerLoad::of(first, last)).collect::<Option<_>>()?;
@@ -57,7 +58,9 @@ impl Load {
             let history: Option<Vec<Source>> = readings.iter().map(|(_, reading)| reading.sources.get(name).copied()).collect();
             if let Some(own) = history.and_then(|history| backlogs_of(&history, seconds, trusts_lag)) {
                 backlogs.resize(own.len(), 0.0);
-                backlogs.iter_mut().zip(own).for_each(|(sum, own)| *sum += own);
+                for (sum, own) in backlogs.iter_mut().zip(own) {
+                    *sum += own;
+                }
             }
         }
         let read_rate = workers.iter().map(|worker| worker.rows).sum::<f64>() / seconds;
@@ -109,7 +112,8 @@ struct WorkerLoad {
 impl WorkerLoad {
     fn of(first: &Worker, last: &Worker) -> Option<Self> {
         let utilization = |(first, last): (&Core, &Core)| {
-            let (busy, idle) = ((last.busy_seconds - first.busy_seconds).max(0.0), last.idle_seconds - first.idle_seconds);
+            let busy = (last.busy_seconds - first.busy_seconds).max(0.0);
+            let idle = last.idle_seconds - first.idle_seconds;
             (busy + idle > 0.0).then(|| busy / (busy + idle))
         };
         let cores: Vec<f64> = first.cores.values().zip(last.cores.values()).map(utilization).collect::<Option<_>>()?;

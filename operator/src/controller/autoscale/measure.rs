@@ -72,7 +72,8 @@ impl Context {
 
     /// `None` if more than the figures would change.
     fn with_current_figures(&self, uid: &str, status: &AutoscaleStatus) -> Option<AutoscaleStatus> {
-        let (policy, now) = (self.monitor.policy(uid)?, self.now());
+        let policy = self.monitor.policy(uid)?;
+        let now = self.now();
         let (next, _) = step::decide(&policy, status, self.monitor.load(uid, now).as_ref(), now);
         step::differs_only_in_figures(status, &next).then_some(next)
     }

@@ -143,7 +143,8 @@ impl Reading {
     pub(crate) fn last_checkpoint(&self) -> Option<LastCheckpoint> {
         let mut last = LastCheckpoint::default();
         last.time = Some(Time(Timestamp::from_second(self.checkpoint_seconds.filter(|at| *at > 0.0)? as i64).ok()?));
-        (last.version, last.bytes) = (self.checkpoint_version.map(|n| n as u64), self.checkpoint_bytes.map(|n| n as u64));
+        last.version = self.checkpoint_version.map(|n| n as u64);
+        last.bytes = self.checkpoint_bytes.map(|n| n as u64);
         Some(last)
     }
 }

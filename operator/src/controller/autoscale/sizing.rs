@@ -129,7 +129,8 @@ impl Judged<'_> {
         let backlog = if load.backlogs.is_empty() {
             "no source reports a backlog".to_owned()
         } else if self.is_pressed() && self.capacity() > 0.0 {
-            let (rows, limit) = (load.backlog(), policy.lag_seconds_max);
+            let rows = load.backlog();
+            let limit = policy.lag_seconds_max;
             format!("the backlog is {rows:.0} rows, or {:.0} s (limit {limit} s)", rows / self.capacity())
         } else {
             format!("the backlog is {:.0} rows", load.backlog())

@@ -30,8 +30,8 @@ pub(crate) fn decide(
 ) -> (AutoscaleStatus, Vec<Event>) {
     let mut status = before.clone();
     let Some(load) = load.filter(|load| load.workers == before.replicas) else {
-        (status.reason, status.message) =
-            (Why::Measuring.name(), format!("measuring the load for {} s", policy.window.as_secs()));
+        status.reason = Why::Measuring.name();
+        status.message = format!("measuring the load for {} s", policy.window.as_secs());
         return (status, Vec::new());
     };
     let mut step = Step { policy, load, judged: Judged { policy, load }, now, status, events: Vec::new() };
@@ -74,21 +74,25 @@ impl Step<'_> {
         let gain_min = GAIN_MIN.max((f64::from(last.to) / f64::from(last.from) - 1.0) * EFFICIENCY_MIN);
         let measured = format!("{} workers can read {capacity:.0} rows/s, and {} could read {before:.0}", last.to, last.from);
         if !self.judged.is_pressed() {
-            (last.result, last.result_message) = (RescaleResult::Helped, Some("the load is within the target".to_owned()));
+            last.result = RescaleResult::Helped;
+            last.result_message = Some("the load is within the target".to_owned());
         } else if capacity > before * (1.0 + gain_min) {
-            (last.result, last.result_message) = (RescaleResult::Helped, Some(measured));
+            last.result = RescaleResult::Helped;
+            last.result_message = Some(measured);
         } else {
             let hint = if self.judged.is_skewed() { "a hot key or too few partitions" } else { "a slow sink, source or lookup" };
             let why = format!("{measured}: look for {hint}");
             self.events.push(Event { is_warning: true, reason: "RescaleIneffective", message: why.clone() });
-            (last.result, last.result_message) = (RescaleResult::NoGain, Some(why));
+            last.result = RescaleResult::NoGain;
+            last.result_message = Some(why);
             last.retry_at = Some(Time(after(self.now, wait_seconds)));
         }
     }
 
     fn choose(&mut self) {
         let sizing = self.judged.sizing(self.pause_seconds().into());
-        let (waiting, current) = (self.status.scale_down.take(), self.load.workers);
+        let waiting = self.status.scale_down.take();
+        let current = self.load.workers;
         if let Some(back) = self.size_before_useless_steps() {
             self.rescale(back, Why::NoGain, format!("the added workers did not help; {}", sizing.message));
         } else if sizing.replicas > current {
@@ -203,7 +207,8 @@ impl Step<'_> {
     }
 
     fn keep(&mut self, why: Why, message: String) {
-        (self.status.reason, self.status.message) = (why.name(), message);
+        self.status.reason = why.name();
+        self.status.message = message;
     }
 
     /// Keeps a size that does not suit the job, and says so once.

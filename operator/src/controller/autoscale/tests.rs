@@ -139,7 +139,9 @@ impl Simulation {
     }
 
     fn rescale(&mut self, rate: f64, now: Timestamp) {
-        let (from, to, pause) = (self.size(), self.status.replicas, self.model.pause_seconds);
+        let from = self.size();
+        let to = self.status.replicas;
+        let pause = self.model.pause_seconds;
         if to > self.model.room {
             let event = history::abandon(&mut self.status, Setback::Blocked("no room".to_owned()), from, now);
             return self.events.push(event.unwrap().reason);
@@ -150,14 +152,17 @@ impl Simulation {
         self.rescales.push((self.now, to));
         self.backlog += rate * pause as f64;
         self.now += pause;
-        (self.workers, self.started) = (vec![(0.0, 0.0); to as usize], self.now);
+        self.workers = vec![(0.0, 0.0); to as usize];
+        self.started = self.now;
         history::resume(&mut self.status, pause as u32).unwrap();
         history::in_progress(&mut self.status).unwrap().result = RescaleResult::Completed;
     }
 
     /// Lets a tick pass, and returns the metrics of each worker.
     fn work(&mut self, arrival: f64) -> Vec<String> {
-        let (model, size, seconds) = (self.model, self.size(), TICK as f64);
+        let model = self.model;
+        let size = self.size();
+        let seconds = TICK as f64;
         let spread = (1.0 - model.hot_share) / f64::from(size).powf(model.efficiency);
         let readers = size.min(model.partitions.max(1));
         let capacity = (SPEED / (model.hot_share + spread)).min(model.sink_rate).min(model.fetch_rate * f64::from(readers));
@@ -177,7 +182,8 @@ impl Simulation {
             *read += rows * share;
             // Rounded, so that the errors of these sums don't make the counter fall.
             let idle = (((self.now - self.started) as f64 - *busy) * 1000.0).round() / 1000.0;
-            let (state, partitions) = (model.state_bytes / f64::from(size), (model.partitions + size - 1 - ordinal) / size);
+            let state = model.state_bytes / f64::from(size);
+            let partitions = (model.partitions + size - 1 - ordinal) / size;
             let mut page = format!(
                 "tiderace_core_busy_seconds_total{{core=\"0\"}} {busy}\ntiderace_core_idle_seconds_total{{core=\"0\"}} {idle}\n\
                  tiderace_rows_in_total{{source=\"t\"}} {read}\ntiderace_source_partitions{{source=\"t\"}} {partitions}\n\
@@ -366,7 +372,8 @@ fn a_volume_needs_room_for_the_whole_state_only_if_it_passes_through_the_first_w
         [(false, false, 9000.0, false), (true, false, 9000.0, true), (false, true, 9000.0, false), (false, true, 100.0, true)]
     {
         let mut job = Simulation::of(Model { state_bytes: 2.2 * BUDGET_BYTES, is_rewritten, ..PLAIN }, 8);
-        (job.policy.volume_bytes, job.policy.has_bucket) = (2 << 30, has_bucket);
+        job.policy.volume_bytes = 2 << 30;
+        job.policy.has_bucket = has_bucket;
         job.run(2 * HOUR, |_| rate);
         assert_eq!((job.size() == 8, job.status.reason == "StateTooLarge"), (is_refused, is_refused), "{:?}", job.status);
     }

@@ -67,9 +67,11 @@ mod tests {
 
     #[test]
     fn a_job_is_idle_until_a_change_or_the_next_full_pass() {
-        let (clock, interval) = (Arc::new(AtomicU64::new(0)), Duration::from_secs(60));
+        let clock = Arc::new(AtomicU64::new(0));
+        let interval = Duration::from_secs(60);
         let cache = JobCache::new(&Monotonic::test(Arc::clone(&clock)));
-        let (workers, early_until) = (vec![Ipv4Addr::LOCALHOST.into()], jiff::Timestamp::MIN);
+        let workers = vec![Ipv4Addr::LOCALHOST.into()];
+        let early_until = jiff::Timestamp::MIN;
         let poll = HealthPoll { workers, notices_version: 0, early_until, statements: None, deadline: None };
         let changes = cache.begin_pass(&key(), "uid");
         cache.watches.mark_changed(key());

@@ -147,7 +147,11 @@ impl PassCache {
 
     /// Allows rejected requests to be retried at once, after a change to the manifest.
     pub fn try_again(&self, uid: &str) {
-        self.update(uid, |job| job.warnings.values_mut().for_each(|(_, at)| *at = None));
+        self.update(uid, |job| {
+            for (_, at) in job.warnings.values_mut() {
+                *at = None;
+            }
+        });
     }
 
     /// Records the outcome of a non-blocking request.

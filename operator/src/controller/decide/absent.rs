@@ -68,8 +68,8 @@ impl Pass<'_> {
                 .is_some_and(|at| is_old(at.0)),
         };
         let mut views = (0..self.count()).filter_map(|ordinal| self.reply_of_pod(ordinal)?.cluster.as_ref());
-        let (can_take_over, missing) =
-            (views.all(|view| view.takeover_obstacle.is_none()), Vec::from_iter(self.missing_workers()));
+        let can_take_over = views.all(|view| view.takeover_obstacle.is_none());
+        let missing = Vec::from_iter(self.missing_workers());
         let is_lost =
             |ordinal: &u32| self.is_stuck(*ordinal) && (missing.contains(ordinal) || (can_take_over && stays_away(*ordinal)));
         (0..self.count()).filter(is_lost).collect()
@@ -94,7 +94,8 @@ impl Pass<'_> {
 
     /// Chooses who does the work of each `lost` worker. `None` unless the others can run the job.
     fn with_hosts(&self, lost: &[u32]) -> Option<Vec<AbsentWorker>> {
-        let (count, voters) = (self.count(), self.count().min(VOTERS_MAX));
+        let count = self.count();
+        let voters = self.count().min(VOTERS_MAX);
         let will_keep_copies =
             self.job.spec.storage.as_ref().is_some_and(|storage| storage.copies.is_some_and(|copies| copies > 1));
         let has_failover = self.has_shared_checkpoints() || (self.keeps_copies() && will_keep_copies);
@@ -142,7 +143,9 @@ impl Pass<'_> {
             next.absent = absent;
             return false;
         }
-        self.status.state.order.iter_mut().for_each(|order| order.absent.clone_from(&absent));
+        if let Some(order) = &mut self.status.state.order {
+            order.absent.clone_from(&absent);
+        }
         let epoch = self.status.epoch;
         match &mut self.status.operation {
             Some(operation) => operation.from_epoch = epoch,
@@ -157,7 +160,8 @@ impl Pass<'_> {
     /// The workers that should own no vnodes, if they aren't those of the deployed order.
     fn unbalanced(&mut self) -> Option<Vec<AbsentWorker>> {
         let ordered = self.order_at(OrderStage::Done)?.absent.clone();
-        let (mut lost, mut due) = (Vec::new(), None::<Timestamp>);
+        let mut lost = Vec::new();
+        let mut due = None::<Timestamp>;
         for (ordinal, member) in (0..).zip(&self.status.workers.members) {
             let (since, delay) = match (is_among(&ordered, ordinal), self.hosts.contains_key(&ordinal)) {
                 (true, true) => {
@@ -229,20 +233,23 @@ impl Pass<'_> {
     fn order_again(&mut self, deployed: &Deployed, absent: Vec<AbsentWorker>, why: &str, verdict: &Verdict) {
         let in_place = self.can_follow(&absent);
         self.begin(OperationKind::Restart, Step::Draining, why);
-        self.status.operation.iter_mut().for_each(|operation| operation.in_place = in_place);
+        if let Some(operation) = &mut self.status.operation {
+            operation.in_place = in_place;
+        }
         self.target(&deployed.revision, &deployed.image, deployed.renderer_version, self.status.epoch + 1);
         self.attach_order(self.count(), StatePolicy::Keep, None, absent);
-        self.status
-            .operation
-            .iter_mut()
-            .filter_map(|operation| operation.order.as_mut())
-            .for_each(|order| order.is_rebalance = true);
+        if let Some(operation) = &mut self.status.operation
+            && let Some(order) = &mut operation.order
+        {
+            order.is_rebalance = true;
+        }
         self.advance(verdict);
     }
 
     /// Replaces the pod of an absent worker that is still of an earlier epoch, which it would never leave by itself.
     pub(super) fn replace_absent_pods(&mut self) {
-        let (observed, epoch) = (self.observed, self.status.epoch);
+        let observed = self.observed;
+        let epoch = self.status.epoch;
         let is_deployed = observed.set.as_ref().is_some_and(|set| set.epoch == epoch) && observed.foreign.is_none();
         for pod in observed.pods.iter().filter(|pod| is_deployed && pod.epoch != epoch && !pod.is_deleting && !pod.uid.is_empty())
         {

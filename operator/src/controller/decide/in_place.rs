@@ -128,7 +128,8 @@ impl Pass<'_> {
         if self.rescale_waits_for().is_none() {
             return false;
         }
-        let (replicas, epoch) = (self.job.spec.replicas.max(self.count()), self.status.epoch);
+        let replicas = self.job.spec.replicas.max(self.count());
+        let epoch = self.status.epoch;
         let set = self.observed.set.as_ref().filter(|set| set.epoch == epoch && !set.is_deleting && !set.is_changed);
         if let Some(set) = set.filter(|set| set.replicas != replicas && !self.awaits_change()) {
             self.state_actions.push(StateAction::ScaleSet { seen: set.resource_version.clone(), replicas });
@@ -167,7 +168,8 @@ impl Pass<'_> {
         let joining = (self.status.workers.members.len()..count).map(|ordinal| {
             let mut member = MemberStatus::default();
             if let Some(pod) = self.pod_of(ordinal as u32) {
-                (member.pod_uid, member.pod_restarts) = (Some(pod.uid.clone()), pod.restarts);
+                member.pod_uid = Some(pod.uid.clone());
+                member.pod_restarts = pod.restarts;
             }
             member
         });
@@ -175,16 +177,20 @@ impl Pass<'_> {
         let members = &mut self.status.workers.members;
         members.extend(joining);
         members.truncate(count);
-        members.iter_mut().for_each(|member| member.standbys.clear());
+        for member in members.iter_mut() {
+            member.standbys.clear();
+        }
         if let Some(only) = members.pop_if(|_| count == 1) {
             let restarts = self.status.restarts.get_or_insert_with(Restarts::default);
-            (restarts.pod_uid, restarts.pod_restarts) = (only.pod_uid, only.pod_restarts);
+            restarts.pod_uid = only.pod_uid;
+            restarts.pod_restarts = only.pod_restarts;
         }
     }
 
     /// Tells the pods that have not followed yet. The StatefulSet must have the new epoch first, for any pod that it replaces.
     pub(super) fn rescale_pods(&mut self, operation: &Operation) {
-        let (observed, is_late) = (self.observed, self.in_step_for(operation) > FOLLOW_TIMEOUT);
+        let observed = self.observed;
+        let is_late = self.in_step_for(operation) > FOLLOW_TIMEOUT;
         let mut pods = Vec::new();
         for pod in observed.pods.iter().filter(|pod| !pod.is_deleting && !pod.uid.is_empty()) {
             let ordinal = self.ordinal(pod);

@@ -555,7 +555,8 @@ impl Pass<'_> {
         let id = format!("{kind:?}-{epoch}-{}", self.now.as_millisecond()).to_lowercase();
         let mut operation = Operation::new(id, kind, step, Time(self.now));
         operation.target_generation = self.job.generation;
-        (operation.from_epoch, operation.to_epoch) = (epoch, epoch);
+        operation.from_epoch = epoch;
+        operation.to_epoch = epoch;
         operation.token = self.observed.token;
         operation.reason = Some(reason.to_owned());
         self.status.operation = Some(operation);

@@ -132,7 +132,8 @@ pub(crate) fn start_order(spec: &StreamingJobSpec, status: &StreamingJobStatus) 
     let order = status.state.order.as_ref()?;
     let mut start = StartOrder::new(&order.id, order.policy);
     start.has_volume = spec.storage.is_some();
-    (start.owner, start.applied_restores) = (order.owner.clone(), order.applied_restores.clone());
+    start.owner = order.owner.clone();
+    start.applied_restores = order.applied_restores.clone();
     if order.stage < OrderStage::Releasing {
         start.pin.clone_from(&order.snapshot);
         start.previous_workers = order.previous_workers;
@@ -234,7 +235,10 @@ impl Pass<'_> {
         // Volumes may outlive the job, and epochs begin again with the next job of its name.
         let hash = names::hash_text(&format!("{} {}", self.job.uid, operation.id));
         order.id = format!("{}-{}", operation.to_epoch, &hash[..8]);
-        (order.workers, order.policy, order.restore, order.absent) = (workers, policy, restore, absent);
+        order.workers = workers;
+        order.policy = policy;
+        order.restore = restore;
+        order.absent = absent;
         order.owner = Some(format!("{}/{}", self.job.namespace, self.job.name));
         order.take_over_from = take_over_from(&self.job.spec);
         let applied = requested_restore(self.job).filter(|restore| self.status.state.restored.contains(&restore.id));
@@ -269,7 +273,8 @@ impl Pass<'_> {
         let plan = self.status.plan.as_ref().filter(|plan| plan.revision == revision);
         let starts_empty =
             order.policy != StatePolicy::Keep && plan.is_some_and(|plan| plan.state == Some(StateOutcome::Refused));
-        let (state, obeys) = (&self.status.state, !self.ignores_orders(image));
+        let state = &self.status.state;
+        let obeys = !self.ignores_orders(image);
         let has_state = state.checkpoint_format.is_some();
         order.previous_revision.clone_from(&state.revision);
         // With a bucket, no pod is started only to hand over its state.
@@ -293,9 +298,13 @@ impl Pass<'_> {
             self.status.workers.checkpointed = None;
         }
         let mut entry = HistoryEntry::default();
-        (entry.revision, entry.image, entry.replicas) = (revision.to_owned(), image.to_owned(), order.workers);
-        (entry.at, entry.generation) = (Some(Time(self.now)), self.job.generation);
-        (entry.checkpoint_format, entry.autoscaled) = (self.format_read_by(image), is_autoscaled);
+        entry.revision = revision.to_owned();
+        entry.image = image.to_owned();
+        entry.replicas = order.workers;
+        entry.at = Some(Time(self.now));
+        entry.generation = self.job.generation;
+        entry.checkpoint_format = self.format_read_by(image);
+        entry.autoscaled = is_autoscaled;
         if is_autoscaled && self.status.deployed.as_ref().is_some_and(|old| allows_dropping(&self.job.spec, &old.revision)) {
             // The consent names the revision of the old size, and would no longer hide the condition.
             self.status.state.dropped = None;
@@ -324,13 +333,18 @@ impl Pass<'_> {
             self.status.workers.checkpointed.as_ref().is_some_and(|record| record.revision == deployed.revision);
         let state = &mut self.status.state;
         if self.job.spec.has_durable_storage() {
-            (state.revision, state.volumes) = (Some(deployed.revision.clone()), Some(count));
+            state.revision = Some(deployed.revision.clone());
+            state.volumes = Some(count);
             state.checkpoint_format = state.checkpoint_format.or(is_checkpointed.then_some(UNREPORTED_FORMAT));
         }
         let mut entry = HistoryEntry::default();
         entry.checkpoint_format = Some(state.checkpoint_format.unwrap_or(UNREPORTED_FORMAT));
-        (entry.revision, entry.image, entry.replicas) = (deployed.revision, deployed.image, count);
-        (entry.at, entry.generation, entry.was_ready) = (Some(deployed.started_at), deployed.generation, deployed.was_ready);
+        entry.revision = deployed.revision;
+        entry.image = deployed.image;
+        entry.replicas = count;
+        entry.at = Some(deployed.started_at);
+        entry.generation = deployed.generation;
+        entry.was_ready = deployed.was_ready;
         self.add_to_history(entry);
     }
 

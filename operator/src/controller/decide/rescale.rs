@@ -48,7 +48,8 @@ impl Pass<'_> {
             self.status.autoscale = None;
             return false;
         }
-        let (size, chosen) = (self.job.spec.replicas, chosen_size(&self.status));
+        let size = self.job.spec.replicas;
+        let chosen = chosen_size(&self.status);
         let mut autoscale = self.status.autoscale.take().unwrap_or_default();
         autoscale.replicas = chosen.unwrap_or(size);
         self.status.advice = None;
@@ -80,12 +81,14 @@ impl Pass<'_> {
         if autoscale.observed_generation != self.job.generation || !self.observed.autoscale.is_resize {
             history::lift_limits(autoscale);
         }
-        (autoscale.observed_generation, autoscale.observed_replicas) = (self.job.generation, replicas);
+        autoscale.observed_generation = self.job.generation;
+        autoscale.observed_replicas = replicas;
     }
 
     /// Records the rescale that changed bounds have caused.
     fn follow_bounds(&mut self, autoscale: &mut AutoscaleStatus) {
-        let (size, policy) = (self.job.spec.replicas, Policy::of(&self.job.spec));
+        let size = self.job.spec.replicas;
+        let policy = Policy::of(&self.job.spec);
         let unfinished = history::in_progress(autoscale).filter(|rescale| rescale.pause_seconds.is_none());
         let from = unfinished.map_or(self.count(), |rescale| rescale.from);
         self.events.extend(history::abandon(autoscale, Setback::Cancelled("the bounds changed".to_owned()), size, self.now));
@@ -184,7 +187,9 @@ impl Pass<'_> {
                 if why == Why::Unsupported && !why.is(&autoscale.reason) {
                     self.events.push(Event { is_warning: true, reason: "ScalingLimited", message: message.to_owned() });
                 }
-                (autoscale.reason, autoscale.message, autoscale.scale_down) = (why.name(), message.to_owned(), None);
+                autoscale.reason = why.name();
+                autoscale.message = message.to_owned();
+                autoscale.scale_down = None;
             } else {
                 let load = self.observed.autoscale.load.as_ref();
                 let mut policy = Policy::of(&self.job.spec);

@@ -89,8 +89,9 @@ impl Pass<'_> {
         }
         if let Some(ms) = reported.last_checkpoint_ms {
             let mut last = LastCheckpoint::default();
-            (last.version, last.time, last.bytes) =
-                (reported.last_checkpoint_version, time_of(ms), reported.last_checkpoint_bytes);
+            last.version = reported.last_checkpoint_version;
+            last.time = time_of(ms);
+            last.bytes = reported.last_checkpoint_bytes;
             state.last_checkpoint = Some(last);
         }
     }
@@ -109,8 +110,12 @@ impl Pass<'_> {
 
     fn note_start(&mut self, reported: &StatusReply, from: &StartedFrom) {
         let mut resumed = ResumedFrom::default();
-        (resumed.source, resumed.checkpoint, resumed.uri) = (from.source, from.checkpoint, from.uri.as_deref().map(shortened));
-        (resumed.message, resumed.epoch, resumed.at) = (shortened(&from.message), reported.epoch, time_of(reported.started_ms));
+        resumed.source = from.source;
+        resumed.checkpoint = from.checkpoint;
+        resumed.uri = from.uri.as_deref().map(shortened);
+        resumed.message = shortened(&from.message);
+        resumed.epoch = reported.epoch;
+        resumed.at = time_of(reported.started_ms);
         // Several workers start at different times, and any of them may be the one that answered.
         let is_known = self.status.state.resumed_from.as_ref().is_some_and(|known| {
             let is_same_process = known.at == resumed.at || self.has_several();
@@ -159,7 +164,9 @@ impl Pass<'_> {
         }
         self.events.push(Event { is_warning: true, reason: STATE_DROPPED, message: message.clone() });
         let mut dropped = DroppedState::default();
-        (dropped.order_id, dropped.message, dropped.pin) = (order.id.clone(), message, pin);
+        dropped.order_id = order.id.clone();
+        dropped.message = message;
+        dropped.pin = pin;
         self.status.state.dropped = Some(dropped);
     }
 
@@ -200,12 +207,18 @@ impl Pass<'_> {
         }
         let state = &mut self.status.state;
         if is_durable && (self.observed.checkpoints_completed.is_some() || reported.checkpoint_format.is_some()) {
-            (state.revision, state.volumes) = (Some(deployed.revision.clone()), Some(order.workers));
-            (state.plan_version, state.shared) = (reported.plan_version, reported.has_shared_checkpoints);
+            state.revision = Some(deployed.revision.clone());
+            state.volumes = Some(order.workers);
+            state.plan_version = reported.plan_version;
+            state.shared = reported.has_shared_checkpoints;
             state.checkpoint_format = reported.checkpoint_format.or(reported.started_from.is_none().then_some(UNREPORTED_FORMAT));
         } else if reported.state == WorkerState::Running {
-            (state.revision, state.volumes, state.plan_version, state.shared) = (None, None, None, false);
-            (state.checkpoint_format, state.last_checkpoint) = (None, None);
+            state.revision = None;
+            state.volumes = None;
+            state.plan_version = None;
+            state.shared = false;
+            state.checkpoint_format = None;
+            state.last_checkpoint = None;
         }
         state.dropped.take_if(|dropped| dropped.order_id != order.id);
         state.restored.extend(order.restore.as_ref().map(|restore| restore.id.clone()));
@@ -263,7 +276,8 @@ impl Pass<'_> {
     /// The stage Releasing: the donors' pods go, then their claims.
     fn release(&mut self) {
         let Some(deployed) = self.status.deployed.clone() else { return };
-        let (observed, count) = (self.observed, self.count());
+        let observed = self.observed;
+        let count = self.count();
         let wanted = start_order(&self.job.spec, &self.status);
         let is_outdated = observed.change.template_order.is_some() && observed.change.template_order != wanted;
         let is_up = self.status.outcome.is_none() && !deployed.suspended;

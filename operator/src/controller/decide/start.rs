@@ -34,9 +34,12 @@ impl Pass<'_> {
             return self.requeue(REQUEUE_MS);
         }
         self.note_replacement();
-        let (replaced, in_place) = (self.replaced_order(), self.keeps_pods(image));
+        let replaced = self.replaced_order();
+        let in_place = self.keeps_pods(image);
         self.begin(kind, if is_up { Step::Draining } else { Step::Stopping }, why);
-        self.status.operation.iter_mut().for_each(|operation| operation.in_place = in_place);
+        if let Some(operation) = &mut self.status.operation {
+            operation.in_place = in_place;
+        }
         // A resumed job keeps its template version; a changed one gets the newest.
         let version = match (&self.status.deployed, kind) {
             (Some(deployed), OperationKind::Resume) => deployed.renderer_version,

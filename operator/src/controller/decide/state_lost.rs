@@ -172,7 +172,8 @@ impl Pass<'_> {
         if lost.order.is_some() {
             self.attach_order(self.count(), StatePolicy::AllowDropped, None, Vec::new());
         }
-        (self.status.state.order, self.status.state.restored) = (lost.order, lost.restored);
+        self.status.state.order = lost.order;
+        self.status.state.restored = lost.restored;
         self.forget_failures();
         self.advance(verdict);
     }

@@ -71,7 +71,8 @@ impl Pass<'_> {
                 WorkerState::Stopped | WorkerState::Finished | WorkerState::Failed => return true,
                 WorkerState::Draining => {}
                 WorkerState::Starting | WorkerState::Running => {
-                    let (operation_id, mode) = (operation.id.clone(), self.stop_mode(operation));
+                    let operation_id = operation.id.clone();
+                    let mode = self.stop_mode(operation);
                     self.actions.push(Action::StopWorker { operation_id, epoch: operation.from_epoch, mode });
                 }
             },
@@ -85,7 +86,9 @@ impl Pass<'_> {
 
     /// The step Stopping: waits until no pod is left, but those of absent workers.
     pub(super) fn stop(&mut self, operation: &Operation, verdict: &Verdict) {
-        self.status.operation.iter_mut().for_each(|operation| operation.in_place = false);
+        if let Some(operation) = &mut self.status.operation {
+            operation.in_place = false;
+        }
         self.scale_down();
         let is_down = self.observed.set.as_ref().is_none_or(|set| set.replicas == 0);
         if !is_down || !self.observed.pods.iter().all(|pod| pod.is_deleting && self.is_absent(self.ordinal(pod))) {

@@ -44,7 +44,8 @@ fn a_job_is_checked_then_started() {
 fn a_steady_job_is_left_alone() {
     let mut world = running(json!({}));
     world.settings_current = true;
-    let (log, status) = (world.log.len(), world.status.clone());
+    let log = world.log.len();
+    let status = world.status.clone();
     world.settle_for(100);
     assert_eq!(world.log.len(), log, "{:?}", &world.log[log..]);
     assert_eq!(world.status, status);
@@ -611,7 +612,8 @@ fn a_job_is_stopped_at_its_deadline() {
 #[test]
 fn a_volume_grows_around_its_pod() {
     let mut world = running(json!({"storage": {"size": "1Gi"}}));
-    let (pod, set) = (world.pods[0].uid.clone(), world.set.clone().unwrap().uid);
+    let pod = world.pods[0].uid.clone();
+    let set = world.set.clone().unwrap().uid;
     world.change(json!({"storage": {"size": "2Gi"}}));
     world.settle();
     world.expect(Phase::Running, "True", "Running");
@@ -930,14 +932,17 @@ proptest! {
     #[test]
     fn no_history_starts_a_revision_that_drops_state(events in prop::collection::vec(event(), 0..80)) {
         let mut world = World::new(json!({"storage": {"size": "1Gi"}, "upgrade": {"mode": "LastState"}}));
-        (world.follows_orders, world.checkpoints) = (true, Some(1));
+        world.follows_orders = true;
+        world.checkpoints = Some(1);
         world.settle_for(20);
         for event in events.iter().filter(|event| !matches!(event, Event::Delete)) {
             happen(&mut world, event);
             let started = world.status.history.iter().find(|entry| entry.revision.ends_with(['1', '3']));
             prop_assert!(started.is_none(), "{started:?}\n{}", world.log.join("\n"));
         }
-        (world.node_is_lost, world.worker_answers, world.plan_is_good) = (false, true, true);
+        world.node_is_lost = false;
+        world.worker_answers = true;
+        world.plan_is_good = true;
         world.new_pods = PodFate::Run;
         world.change(json!({"state": "Running"}));
         world.revise("orders-z");

@@ -157,7 +157,8 @@ impl Pass<'_> {
     pub(super) fn set_conditions(&mut self, verdict: &Verdict) {
         let problem = self.stalled(verdict);
         let (waiting, stalled) = problem.into_iter().partition::<Vec<_>, _>(|problem| self.is_in_grace_period(problem));
-        let (waiting, stalled) = (waiting.into_iter().next(), stalled.into_iter().next());
+        let waiting = waiting.into_iter().next();
+        let stalled = stalled.into_iter().next();
         let is_pod_ready = self.status.deployed.is_some() && self.is_serving();
         let phase = self.phase(verdict, stalled.is_some(), is_pod_ready);
         let mut wanted = Vec::with_capacity(6);
@@ -363,7 +364,8 @@ impl Pass<'_> {
 
     /// Says so if the job's last failure cost its state.
     fn state_reset(&self) -> Option<String> {
-        let (deployed, reported) = (self.status.deployed.as_ref()?, self.reported?);
+        let deployed = self.status.deployed.as_ref()?;
+        let reported = self.reported?;
         let at = self.status.restarts.as_ref()?.last_time.as_ref().filter(|at| at.0 > deployed.started_at.0)?;
         if self.has_several() && has_checkpoint(&self.status) {
             // The workers that outlived the failure still report their first start.

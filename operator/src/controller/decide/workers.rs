@@ -97,7 +97,9 @@ impl Pass<'_> {
         self.status.workers.members.resize_with(count, MemberStatus::default);
         let last = self.status.restarts.as_ref().and_then(|restarts| restarts.last_time.as_ref());
         if is_true(&self.before.conditions, "Running") && last.is_none_or(|last| self.now.duration_since(last.0) > INCIDENT) {
-            self.status.workers.members.iter_mut().for_each(|member| member.recent_failures = 0);
+            for member in &mut self.status.workers.members {
+                member.recent_failures = 0;
+            }
         }
         let pods: Vec<PodFacts> = self.pods().filter(|pod| !pod.uid.is_empty()).cloned().collect();
         for pod in &pods {
@@ -109,7 +111,9 @@ impl Pass<'_> {
             }
             if member.pod_uid.as_ref() != Some(&pod.uid) {
                 let is_lost = member.pod_uid.is_some() && member.replace_at.is_none() && self.status.operation.is_none();
-                (member.pod_uid, member.pod_restarts, member.replace_at) = (Some(pod.uid.clone()), 0, None);
+                member.pod_uid = Some(pod.uid.clone());
+                member.pod_restarts = 0;
+                member.replace_at = None;
                 if is_lost && self.is_new_incident(at) {
                     self.record_replacement(format!("the pod {} was deleted and replaced", pod.name));
                 }
@@ -196,7 +200,8 @@ impl Pass<'_> {
 
     /// Whether all workers have stopped; orders them to if not.
     pub(super) fn have_all_drained(&mut self, operation: &Operation, waited: SignedDuration) -> bool {
-        let (mut is_over, mut needs_order) = (true, false);
+        let mut is_over = true;
+        let mut needs_order = false;
         let running = self.observed.pods.iter().filter(|p| p.epoch == operation.from_epoch && p.is_running && !p.is_deleting);
         for pod in running.filter(|pod| self.ordinal(pod) < self.count() && !self.is_absent(self.ordinal(pod))) {
             match self.observed.replies.get(&self.ordinal(pod)) {
@@ -205,14 +210,16 @@ impl Pass<'_> {
                     // It may be draining for a worker that got SIGTERM, and would then join again.
                     WorkerState::Draining if reply.operation_id.is_some() => is_over = false,
                     WorkerState::Starting | WorkerState::Running | WorkerState::Draining => {
-                        (is_over, needs_order) = (false, true)
+                        is_over = false;
+                        needs_order = true;
                     }
                 },
                 _ => is_over &= waited > SignedDuration::from_secs(UNREACHABLE_SECONDS),
             }
         }
         if needs_order {
-            let (operation_id, epoch) = (operation.id.clone(), operation.from_epoch);
+            let operation_id = operation.id.clone();
+            let epoch = operation.from_epoch;
             let mode = self.stop_mode(operation);
             self.actions.push(Action::StopWorker { operation_id, epoch, mode });
         }

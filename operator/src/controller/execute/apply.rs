@@ -134,7 +134,8 @@ impl Context {
     }
 
     async fn apply_certificates(&self, input: &TemplateInput<'_>, observation: &Observation) -> Result<(), ExecuteError> {
-        let (ca, worker) = (observation.secrets.0.as_ref(), observation.secrets.1.as_ref());
+        let ca = observation.secrets.0.as_ref();
+        let worker = observation.secrets.1.as_ref();
         let issued = self.issue_certificates((input.job, input.namespace, input.uid), ca, worker);
         let Some(issued) = issued.map_err(|error| ExecuteError::Refused(error.to_string()))? else { return Ok(()) };
         // The CA first: a worker's certificate must never exist without the key that renews it.
@@ -207,7 +208,8 @@ impl Context {
 
     /// Removes the checkpoint marker, with which workers would refuse the empty volumes that a restore is to fill.
     async fn remove_marker(&self, job: &Job) -> Result<(), ExecuteError> {
-        let (maps, name) = (self.api("v1", "ConfigMap", &job.namespace), names::checkpoint_marker(&job.name));
+        let maps = self.api("v1", "ConfigMap", &job.namespace);
+        let name = names::checkpoint_marker(&job.name);
         let what = format!("deleting the ConfigMap {name}");
         match maps.get_opt(&name).await.or_else(at(&what))?.filter(|map| foreign(map, &job.uid).is_none()) {
             Some(map) => gone(maps.delete(&name, &only(&uid_of(&map.metadata))).await.map(drop)).or_else(at(what)),
@@ -250,7 +252,8 @@ impl Context {
     /// Server-side apply of an object that the job owns; refused if it has another owner.
     pub(crate) async fn apply(&self, job: &Job, object: &Value) -> Result<(), ExecuteError> {
         let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
-        let (kind, name) = (text("/kind"), text("/metadata/name"));
+        let kind = text("/kind");
+        let name = text("/metadata/name");
         let api = self.api(text("/apiVersion"), kind, &job.namespace);
         let params = PatchParams::apply(FIELD_MANAGER).force();
         let written = api.patch(name, &params, &Patch::Apply(object)).await.or_else(at(format!("writing the {kind} {name}")))?;

@@ -78,7 +78,8 @@ impl Context {
     }
 
     pub(super) async fn delete_second_owner(&self, job: &Job, orphans: bool) -> Result<(), ExecuteError> {
-        let (name, maps) = (names::second_owner(&job.uid), self.api("v1", "ConfigMap", &job.namespace));
+        let name = names::second_owner(&job.uid);
+        let maps = self.api("v1", "ConfigMap", &job.namespace);
         let params = if orphans { DeleteParams::orphan() } else { DeleteParams::background() };
         gone(maps.delete(&name, &params).await.map(drop)).or_else(at(format!("deleting the ConfigMap {name}")))
     }

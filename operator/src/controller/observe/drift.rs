@@ -90,13 +90,16 @@ impl Context {
         let key = (job.namespace.clone(), job.name.clone());
         let mut hasher = DefaultHasher::new();
         (&job.uid, &revision, status.deployed.as_ref().map(|deployed| &deployed.revision)).hash(&mut hasher);
-        wanted.iter().for_each(|object| object.to_string().hash(&mut hasher));
+        for object in &wanted {
+            object.to_string().hash(&mut hasher);
+        }
         let fingerprint = hasher.finish();
         if self.cache.watches.are_settings_seen(&key, fingerprint) {
             return Ok((true, None));
         }
         let changes = self.cache.watches.setting_changes(&key);
-        let (mut conflict, mut is_complete) = (None, true);
+        let mut conflict = None;
+        let mut is_complete = true;
         let mut reads = Vec::new();
         for object in &wanted {
             let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();

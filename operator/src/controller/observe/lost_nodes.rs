@@ -21,9 +21,11 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 impl Context {
     /// Sets `lost_node` of pods and `stranded` of claims. A job whose workers all do their own work costs no call.
     pub(super) async fn find_lost_nodes(&self, job: &Job, status: &StreamingJobStatus, observed: &mut Observed) {
-        let (nodes, now) = (Api::<Node>::all(self.client.clone()), self.now());
+        let nodes = Api::<Node>::all(self.client.clone());
+        let now = self.now();
         for ordinal in hosts(&observed.replies).into_keys().filter(|_| keeps_copies(&status.workers)) {
-            let (pod, claim) = (names::pod(&job.name, ordinal), names::claim(&job.name, ordinal));
+            let pod = names::pod(&job.name, ordinal);
+            let claim = names::claim(&job.name, ordinal);
             let Some(pod) = observed.pods.iter_mut().find(|found| found.name == pod) else { continue };
             let answers = observed.replies.get(&ordinal).is_some_and(Result::is_ok);
             if let Some(name) = pod.node.as_ref().filter(|_| !answers) {
@@ -103,7 +105,8 @@ mod tests {
             node("broken", "c", "False", 400, "node.kubernetes.io/not-ready"),
             node("mistaken", "d", "True", 9000, OUT_OF_SERVICE),
         ];
-        let (host, zone) = ("kubernetes.io/hostname", "topology.kubernetes.io/zone");
+        let host = "kubernetes.io/hostname";
+        let zone = "topology.kubernetes.io/zone";
         for (key, value, missing_seconds, words) in [
             (host, "drained", 9000, None),
             (host, "rebooting", 9000, None),

@@ -117,7 +117,8 @@ impl Context {
             join(self.api("apps/v1", "StatefulSet", namespace).get_opt(&job.name), pods.list(&selector)),
         )
         .await;
-        let (set, pods) = (set?, pods?);
+        let set = set?;
+        let pods = pods?;
         let (statements, statements_version, mut target) = match statements? {
             Ok((text, version)) => {
                 let target = self.target(job, status, &text);
@@ -439,7 +440,8 @@ impl Context {
         let Some(pod) = Api::<Pod>::namespaced(self.client.clone(), &job.namespace).get_opt(&name).await? else {
             return Ok(None);
         };
-        let (labels, selector) = (pod.labels(), names::selector(&job.name));
+        let labels = pod.labels();
+        let selector = names::selector(&job.name);
         let facts = pod_facts::worker(&pod, now);
         if selector.iter().all(|(key, value)| labels.get(key) == Some(value)) {
             return Ok(Some(Ok(facts))); // created after the pods were listed
@@ -460,7 +462,9 @@ impl Context {
     /// The statements, inline or from the ConfigMaps that the manifest names, with the version of the last one.
     pub(crate) async fn statements(&self, job: &Job) -> Result<Result<(String, Option<StatementsVersion>), Reason>, kube::Error> {
         let maps = Api::<ConfigMap>::namespaced(self.client.clone(), &job.namespace);
-        let (mut found, mut texts, mut version) = (std::collections::BTreeMap::new(), Vec::new(), None);
+        let mut found = std::collections::BTreeMap::new();
+        let mut texts = Vec::new();
+        let mut version = None;
         for (index, at) in job.spec.sql_config_maps().enumerate() {
             let field = if index < job.spec.sql_include.len() { "spec.sql.include" } else { "spec.sql.configMapKeyRef" };
             // All keys of one ConfigMap must come from the same version of it.
@@ -613,14 +617,17 @@ impl Context {
         relabels: &mut Vec<Relabel>,
     ) -> Result<(Secrets, Option<Reason>, bool), kube::Error> {
         let api = Api::<Secret>::namespaced(self.client.clone(), &job.namespace);
-        let (ca, worker) = (names::ca_secret(&job.name), names::worker_secret(&job.name));
+        let ca = names::ca_secret(&job.name);
+        let worker = names::worker_secret(&job.name);
         let (ca, worker) = join(api.get_opt(&ca), api.get_opt(&worker)).await;
-        let (ca, worker) = (ca?, worker?);
+        let ca = ca?;
+        let worker = worker?;
         let of_others = |secret: &Option<Secret>| foreign_metadata(&secret.as_ref()?.metadata, "Secret", &job.uid);
         let problem = both(of_others(&ca), of_others(&worker));
         let has_orphans = [&ca, &worker].into_iter().flatten().any(|secret| is_orphan(&secret.metadata));
         let own = |secret: Option<Secret>| secret.filter(|s| foreign_metadata(&s.metadata, "Secret", &job.uid).is_none());
-        let (ca, worker) = (own(ca), own(worker));
+        let ca = own(ca);
+        let worker = own(worker);
         relabels.extend([&ca, &worker].into_iter().flatten().filter_map(|s| relabel("v1", "Secret", &s.metadata, labels)));
         Ok(((ca.map(contents), worker.map(contents)), problem, has_orphans))
     }

@@ -107,7 +107,8 @@ mod tests {
     /// Backups are copies, labels and all; and a volume of the user's own may have the job's label.
     #[test]
     fn volumes_of_others_are_not_the_jobs() {
-        let (labels, controller) = (names::labels("orders"), "kube-controller-manager");
+        let labels = names::labels("orders");
+        let controller = "kube-controller-manager";
         let is_made =
             |name, labels, manager| claim_facts("orders", 1, &claim(name, labels, manager)).map(|facts| facts.is_made_here);
         assert_eq!(is_made("work-orders-0", &labels, controller), Some(true));

@@ -43,7 +43,8 @@ pub(super) fn warnings(pod: &Pod, spec: &StreamingJobSpec, image: &str) -> Vec<R
         changes.extend(version(found).map(|_| format!("the image {found} instead of {image}")));
     }
     let changed = (!changes.is_empty()).then(|| {
-        let (name, changes) = (pod.name_any(), changes.join(" and "));
+        let name = pod.name_any();
+        let changes = changes.join(" and ");
         Reason::new("PodChanged", format!("pod {name} has {changes}: an admission policy or a person has changed it"))
     });
     changed.into_iter().chain(volatile_checkpoints(pod, container, spec)).collect()
@@ -53,7 +54,8 @@ fn changed_limits(container: &Container, spec: &StreamingJobSpec) -> Vec<String>
     let wanted = amounts_of(spec);
     let limits = container.resources.as_ref().and_then(|resources| resources.limits.as_ref());
     let lowered = |name: &str| {
-        let (found, wanted) = (&limits?.get(name)?.0, wanted[name].as_str()?);
+        let found = &limits?.get(name)?.0;
+        let wanted = wanted[name].as_str()?;
         let is_lower = quantity::thousandths(found)? < quantity::thousandths(wanted)?;
         is_lower.then(|| format!("a {name} limit of {found} instead of {wanted}"))
     };

@@ -163,7 +163,8 @@ fn scheduling_problem(pod: &Pod, now: Timestamp) -> Option<Reason> {
     if now < since + SignedDuration::from_secs(SCHEDULING_SECONDS) {
         return None;
     }
-    let (name, spec) = (pod.name_any(), pod.spec.as_ref()?);
+    let name = pod.name_any();
+    let spec = pod.spec.as_ref()?;
     let why = match condition(pod, "PodScheduled") {
         Some(scheduled) if scheduled.status == "False" => scheduled.message.clone().unwrap_or_default(),
         None if spec.node_name.is_none() => {

@@ -75,7 +75,8 @@ impl Context {
 
     /// How many of these pods the nodes can take once `running` are gone; `None` if that is unknown.
     async fn fitting(&self, input: &TemplateInput<'_>, new: &Pod, ordinals: &[u32], running: &[&Pod]) -> Option<usize> {
-        let (each, spec) = (amounts([new]), new.spec.as_ref()?);
+        let each = amounts([new]);
+        let spec = new.spec.as_ref()?;
         let grows = |old: &&Pod| {
             let old = amounts([*old]);
             NODE_RESOURCES.iter().any(|name| each.get(*name) > old.get(*name))
@@ -101,7 +102,8 @@ impl Context {
         }
         // Volumes are tied to a node, a zone or nothing, so placing the most restricted pods first wastes no room.
         choices.sort_by_key(Vec::len);
-        let (mut free, mut fitting) = (BTreeMap::<String, u64>::new(), 0);
+        let mut free = BTreeMap::<String, u64>::new();
+        let mut fitting = 0;
         for choice in choices {
             for node in choice {
                 let name = node.name_any();
@@ -140,7 +142,8 @@ fn exceeded(quota: &ResourceQuota, wanted: &Amounts, freed: &Amounts) -> Option<
         let more = wanted.get(name)?.checked_sub(freed.get(name).copied().unwrap_or_default()).filter(|more| *more > 0)?;
         let total = quantity::thousandths(&used.get(name)?.0)?.saturating_add(more);
         (total > quantity::thousandths(&limit.0)?).then(|| {
-            let (quota, total) = (quota.name_any(), amount_text(name, total));
+            let quota = quota.name_any();
+            let total = amount_text(name, total);
             format!("the change would raise {name} to {total}, and the quota {quota} allows {}", limit.0)
         })
     })

@@ -298,7 +298,9 @@ fn has_room(message: &str, freed: &Amounts) -> bool {
         };
         text.split(',').filter_map(pair).collect()
     };
-    let (requested, used, limited) = (part("requested: "), part("used: "), part("limited: "));
+    let requested = part("requested: ");
+    let used = part("used: ");
+    let limited = part("limited: ");
     requested.iter().all(|(name, more)| {
         let (Some(used), Some(limit)) = (used.get(name), limited.get(name)) else { return true };
         used.saturating_sub(freed.get(name).copied().unwrap_or_default()).saturating_add(*more) <= *limit

@@ -33,7 +33,8 @@ fn merge_to(base: Value, over: &Value, depth: usize) -> Value {
         (Value::Array(items), Value::Array(changes)) if is_named(&items) && (is_named(changes) || changes.is_empty()) => {
             let mut items = items;
             for (at, change) in changes.iter().enumerate() {
-                let (name, path) = (&change["name"], &change["mountPath"]);
+                let name = &change["name"];
+                let path = &change["mountPath"];
                 // A volume may be mounted several times. The first mount of a name may move the operator's.
                 let is_further = !path.is_null() && changes[..at].iter().any(|earlier| earlier["name"] == *name);
                 match items.iter_mut().find(|item| item["name"] == *name && (!is_further || item["mountPath"] == *path)) {

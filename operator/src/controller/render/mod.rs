@@ -168,7 +168,8 @@ impl TemplateInput<'_> {
     /// The marker has a key for the definition that has had a checkpoint. A pod mounts the key of its own definition as an
     /// optional file, which therefore appears without a restart; the revision's ConfigMap is immutable and cannot hold it.
     pub(crate) fn settings_with_marker(&self, wanted: &StreamingJobSpec, status: &StreamingJobStatus) -> Vec<Value> {
-        let (mut objects, workers) = (self.settings(wanted), &status.workers);
+        let mut objects = self.settings(wanted);
+        let workers = &status.workers;
         if let Some(unavailable) = exceptional_budget(status)
             && let Some(budget) = objects.iter_mut().find(|object| object["kind"] == "PodDisruptionBudget")
         {
@@ -506,7 +507,8 @@ mod tests {
     /// All that a full job owns, as it is applied. A change here restarts jobs or rewrites objects: see `RENDERER_VERSION`.
     #[test]
     fn rendered_objects_are_as_reviewed() {
-        let (full, labels) = (full(), BTreeMap::from([("team".to_owned(), "shop".to_owned())]));
+        let full = full();
+        let labels = BTreeMap::from([("team".to_owned(), "shop".to_owned())]);
         let plan = TemplateInput { labels: JobLabels::new(&labels, "tiderace:1"), ..plan(&full) };
         let mut all = plan.settings(&full);
         all.push(plan.config_map().unwrap());
@@ -568,7 +570,8 @@ mod tests {
         let start = Start { order: Some(&order), previous_revision: Some("orders-9876543210") };
         let set = plan(&full).stateful_set_for(scale(), start);
         let check = plan(&full).check_job_after(CheckSize::Small, start.previous_revision, Some(2));
-        let (worker, check) = (&set["spec"]["template"]["spec"], &check["spec"]["template"]["spec"]);
+        let worker = &set["spec"]["template"]["spec"];
+        let check = &check["spec"]["template"]["spec"];
         let text = named(&worker["containers"][0]["env"], "TIDERACE_START")["value"].as_str().unwrap();
         assert!(!text.contains('$'), "the kubelet would expand it");
         assert_eq!(order_of(&set["spec"]["template"]).as_ref(), Some(&order));
@@ -629,7 +632,8 @@ mod tests {
     fn a_peer_port_leaves_the_usual_ports_to_the_mesh() {
         let moved = spec(json!({"sql": {"inline": "SELECT 1"}, "replicas": 2, "storage": {"size": "1Gi"}, "peerPort": 17000}));
         let template = plan(&moved).stateful_set(Scale { replicas: 2, ..scale() })["spec"]["template"].clone();
-        let (worker, annotations) = (&template["spec"]["containers"][0], &template["metadata"]["annotations"]);
+        let worker = &template["spec"]["containers"][0];
+        let annotations = &template["metadata"]["annotations"];
         let arguments = ["orders-{ordinal}.orders-workers.shop.svc:17000", "--transfer-port=17001"];
         assert_eq!(worker["args"].as_array().unwrap()[4..], arguments);
         assert_eq!(worker["ports"][3], json!({"name": "transfer", "containerPort": 17001, "protocol": "TCP"}));
@@ -720,7 +724,8 @@ mod tests {
         let spec = spec(json!({"sql": {"inline": "SELECT 1"}, "resources": {"memory": "256Mi"}, "template": template}));
         let of = |size| plan(&spec).check_job_of(size)["spec"]["template"].clone();
         let check = of(CheckSize::Small);
-        let (metadata, pod) = (&check["metadata"], &check["spec"]);
+        let metadata = &check["metadata"];
+        let pod = &check["spec"];
         assert_eq!((&metadata["labels"]["team"], &metadata["annotations"]["a"]), (&json!("shop"), &json!("b")));
         assert!(metadata["labels"]["tiderace.dev/job"].is_null(), "people look for workers by it");
         assert_eq!(pod["securityContext"]["runAsUser"], 1_000_650_000);
@@ -801,13 +806,15 @@ mod tests {
     #[test]
     fn the_operators_settings_fill_in_what_a_manifest_leaves_out() {
         let plain = spec(json!({"sql": {"inline": "SELECT 1"}, "monitoring": {"podMonitor": true}}));
-        let (secrets, labels) = (["regcred".to_owned()], BTreeMap::from([("release".to_owned(), "prometheus".to_owned())]));
+        let secrets = ["regcred".to_owned()];
+        let labels = BTreeMap::from([("release".to_owned(), "prometheus".to_owned())]);
         let set = |spec: &StreamingJobSpec| TemplateInput { image_pull_secrets: &secrets, ..plan(spec) }.stateful_set(scale());
         let pulled_with = |set: Value| set["spec"]["template"]["spec"]["imagePullSecrets"].clone();
         assert_eq!(pulled_with(set(&plain)), json!([{"name": "regcred"}]));
         assert_eq!(pulled_with(set(&spec(json!({"sql": {}, "imagePullSecrets": [{"name": "own"}]})))), json!([{"name": "own"}]));
         let rendered = |labels| TemplateInput { pod_monitor_labels: labels, ..plan(&plain) }.settings(&plain).pop().unwrap();
-        let (with, without) = (rendered(&labels), rendered(&NO_LABELS));
+        let with = rendered(&labels);
+        let without = rendered(&NO_LABELS);
         assert_eq!((&with["kind"], &with["metadata"]["labels"]["release"]), (&json!("PodMonitor"), &json!("prometheus")));
         assert_ne!(with["metadata"]["annotations"], without["metadata"]["annotations"], "it is written anew");
     }

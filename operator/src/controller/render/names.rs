@@ -255,7 +255,9 @@ pub(crate) fn worker_spec(spec: &StreamingJobSpec) -> StreamingJobSpec {
 /// The spec with all of its statements inline, for a planner that reads no ConfigMaps.
 pub(crate) fn with_inline(spec: &StreamingJobSpec, statements: &str) -> StreamingJobSpec {
     let mut spec = spec.clone();
-    (spec.sql.inline, spec.sql.config_map_key_ref, spec.sql_include) = (Some(statements.to_owned()), None, Vec::new());
+    spec.sql.inline = Some(statements.to_owned());
+    spec.sql.config_map_key_ref = None;
+    spec.sql_include = Vec::new();
     spec
 }
 

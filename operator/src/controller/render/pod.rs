@@ -295,7 +295,8 @@ fn add_peers(template: &mut Value, plan: &TemplateInput<'_>, version: u32) {
         let port = peer_port.saturating_add(1);
         push(&mut container["args"], json!(format!("--transfer-port={port}")));
         push(&mut container["ports"], json!({"name": "transfer", "containerPort": port, "protocol": "TCP"}));
-        (inbound_ports, outbound_ports) = (format!("{inbound_ports},{port}"), format!("{peer_port},{port}"));
+        inbound_ports = format!("{inbound_ports},{port}");
+        outbound_ports = format!("{peer_port},{port}");
     }
     // Peers have their own mTLS, and a proxy would hide a broken connection.
     let annotations = &mut template["metadata"]["annotations"];

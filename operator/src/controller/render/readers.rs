@@ -14,9 +14,11 @@ const SHARED_FIELDS: [&str; 6] =
 impl TemplateInput<'_> {
     /// All objects that readers can have, each with whether the job wants it.
     pub(crate) fn reader_objects(&self, serving: &ServingSpec) -> Vec<(Value, bool)> {
-        let (name, labels, replicas) =
-            (names::readers(self.job), names::reader_selector(self.job), serving.replicas.unwrap_or(0));
-        let (selector, spec) = (json!({"matchLabels": labels}), self.spec);
+        let name = names::readers(self.job);
+        let labels = names::reader_selector(self.job);
+        let replicas = serving.replicas.unwrap_or(0);
+        let selector = json!({"matchLabels": labels});
+        let spec = self.spec;
         let object = |version: &str, kind: &str, spec: Value| {
             let mut object = self.object(version, kind, &name, json!({"spec": spec}));
             self.label_as_reader(&mut object);
@@ -57,9 +59,14 @@ impl TemplateInput<'_> {
 
     fn reader_template(&self, serving: &ServingSpec) -> Value {
         let worker = pod::template(self, 0, RENDERER_VERSION, Start::default());
-        let (size, mut amounts) = (serving.resources.clone().unwrap_or_default(), pod::amounts_of(self.spec));
-        size.cpu.iter().for_each(|cpu| amounts["cpu"] = json!(cpu.to_string()));
-        size.memory.iter().for_each(|memory| amounts["memory"] = json!(memory.to_string()));
+        let size = serving.resources.clone().unwrap_or_default();
+        let mut amounts = pod::amounts_of(self.spec);
+        if let Some(cpu) = &size.cpu {
+            amounts["cpu"] = json!(cpu.to_string());
+        }
+        if let Some(memory) = &size.memory {
+            amounts["memory"] = json!(memory.to_string());
+        }
         let probe = |path: &str, period: u32| json!({"httpGet": {"path": path, "port": "health"}, "periodSeconds": period, "timeoutSeconds": 3, "failureThreshold": 6});
         let mut container = json!({
             "name": "reader",
@@ -101,5 +108,7 @@ impl TemplateInput<'_> {
 }
 
 fn copy(fields: &[&str], from: &Value, to: &mut Value) {
-    fields.iter().filter(|field| !from[field].is_null()).for_each(|field| to[field] = from[field].clone());
+    for field in fields.iter().filter(|field| !from[field].is_null()) {
+        to[field] = from[field].clone();
+    }
 }

@@ -53,7 +53,8 @@ struct Login {
 pub(crate) async fn run(session: &Session, arguments: &ConsoleArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
     let (address, server) = start(session, arguments, out).await?;
     // Returning, unlike dying of the signal, also ends kubectl.
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     writeln!(out, "console of {}: {address}\npress Ctrl-C to stop", arguments.job)?;
     if !arguments.no_open && open_browser(&address).is_err() {
         writeln!(out, "cannot start a browser: open the address yourself")?;

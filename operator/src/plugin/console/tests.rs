@@ -27,7 +27,8 @@ async fn worker() -> (SocketAddr, String) {
 /// Runs the command against a cluster that publishes `certificate`, and returns the printed address.
 async fn open(worker: SocketAddr, certificate: &str, has_own_tls: bool, role: Option<&str>) -> anyhow::Result<String> {
     let spec = |name, monitor| json!({"name": name, "monitor": monitor, "passwordSecretRef": {"name": name, "key": "password"}});
-    let (mut job, certificate) = (mock::job(), certificate.to_owned());
+    let mut job = mock::job();
+    let certificate = certificate.to_owned();
     let tls = has_own_tls.then(|| json!({"secretName": "own-tls"}));
     job["spec"]["serving"] = json!({"roles": [spec("app", false), spec("ops", true), spec("unreadable", true)], "tls": tls});
     job["status"]["serving"] = json!({"host": HOST, "sqlPort": 5432, "httpsPort": 8445, "caConfigMap": "ca"});
@@ -59,7 +60,8 @@ async fn get(address: &str, path: &str, token: &str) -> String {
 
 #[tokio::test]
 async fn only_the_printed_token_logs_in_and_only_at_the_right_worker() {
-    let ((worker, certificate), (_, other_certificate)) = (worker().await, worker().await);
+    let (_, other_certificate) = worker().await;
+    let (worker, certificate) = worker().await;
     for has_own_tls in [false, true] {
         let address = open(worker, &certificate, has_own_tls, None).await.unwrap();
         let token = address.split_once("&password=").unwrap().1;

@@ -46,7 +46,9 @@ pub async fn serve(args: &RunArgs, context: Arc<Context>, stop: CancellationToke
         .layer(DefaultBodyLimit::disable()) // the listener has its own
         .with_state(Arc::clone(&context));
     let handle = Handle::new();
-    let (served, metrics, ended) = (config.clone(), context.metrics.clone(), handle.clone());
+    let served = config.clone();
+    let metrics = context.metrics.clone();
+    let ended = handle.clone();
     tokio::spawn(async move {
         let server = async {
             let listener = TcpListener::bind(address).await?;

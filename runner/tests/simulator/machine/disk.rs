@@ -60,7 +60,9 @@ pub(super) fn opened(file: c_int, path: String) -> c_int {
 }
 
 pub(super) fn unlock_files_of(process: ProcessId) {
-    FILES.lock().unwrap().iter().filter(|(_, (_, owner))| *owner == process).for_each(|(file, _)| libc_calls::unlock(*file));
+    for (file, _) in FILES.lock().unwrap().iter().filter(|(_, (_, owner))| *owner == process) {
+        libc_calls::unlock(*file);
+    }
 }
 
 /// Called before a change that needs no space.
@@ -89,7 +91,8 @@ pub(super) fn write(file: c_int, len: usize) -> Result<usize, c_int> {
 pub(super) fn sync(file: c_int) -> Result<(), c_int> {
     let path = path_of(file).unwrap_or_default();
     trace::effect(format_args!("sync {path}"));
-    let (snapshot, host) = (Snapshot::of(file), process::host());
+    let snapshot = Snapshot::of(file);
+    let host = process::host();
     let (most_us, stalled_until_us) = of_host(host, |disk| (disk.sync_us_max, disk.stalled_until_us));
     let done_us = scheduler::now_us() + scheduler::random(|random| random.within(most_us / 2..=most_us));
     scheduler::wait(None, done_us.max(stalled_until_us));

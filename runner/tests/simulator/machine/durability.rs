@@ -76,14 +76,18 @@ pub fn lose_power(volume: &Path) {
         for (path, content) in &survivors {
             content.as_ref().map_or_else(|| fs::create_dir(path), |content| fs::write(path, content)).unwrap();
         }
-        survivors.iter().map(|(path, _)| path.as_path()).chain([volume]).for_each(|path| keep(Snapshot::at(path)));
+        for path in survivors.iter().map(|(path, _)| path.as_path()).chain([volume]) {
+            keep(Snapshot::at(path));
+        }
     });
 }
 
 /// Adds a tree to `present`, and returns the number of its root.
 fn scan(path: &Path, present: &mut BTreeMap<u64, Snapshot>) -> u64 {
     let snapshot = Snapshot::at(path);
-    snapshot.entries.keys().for_each(|name| _ = scan(&path.join(name), present));
+    for name in snapshot.entries.keys() {
+        scan(&path.join(name), present);
+    }
     let number = snapshot.number;
     present.insert(number, snapshot);
     number
@@ -124,7 +128,8 @@ fn surviving_content(synced: Vec<u8>, now: &[u8]) -> Vec<u8> {
     if synced == now {
         return synced;
     }
-    let (mut device, file) = (SimDevice::new(0), FileName::new("file").unwrap());
+    let mut device = SimDevice::new(0);
+    let file = FileName::new("file").unwrap();
     let same = synced.iter().zip(now).take_while(|(synced, now)| synced == now).count();
     create(&mut device, &file, synced);
     device.execute(DeviceOp::SyncDir).unwrap();
@@ -139,7 +144,9 @@ fn surviving_entries(synced: &Entries, now: &Entries) -> Entries {
     let file = |name: &OsString| FileName::new(&names.iter().position(|other| *other == name).unwrap().to_string()).unwrap();
     let encode = |inode: &Inode| ((inode.number << 1) | u64::from(inode.is_folder)).to_le_bytes().to_vec();
     let mut device = SimDevice::new(0);
-    synced.iter().for_each(|(name, inode)| create(&mut device, &file(name), encode(inode)));
+    for (name, inode) in synced {
+        create(&mut device, &file(name), encode(inode));
+    }
     device.execute(DeviceOp::SyncDir).unwrap();
     let mut gone: Vec<&OsString> = synced.keys().filter(|name| !now.contains_key(*name)).collect();
     for (name, inode) in now.iter().filter(|(name, inode)| synced.get(*name) != Some(inode)) {
@@ -154,7 +161,9 @@ fn surviving_entries(synced: &Entries, now: &Entries) -> Entries {
         };
         device.execute(DeviceOp::Rename { from, to: file(name) }).unwrap();
     }
-    gone.into_iter().for_each(|name| _ = device.execute(DeviceOp::Remove { file: file(name) }).unwrap());
+    for name in gone {
+        device.execute(DeviceOp::Remove { file: file(name) }).unwrap();
+    }
     let device = crash(&device);
     let survivor = |name: &&OsString| {
         let code = u64::from_le_bytes(device.content(&file(name))?.try_into().unwrap());

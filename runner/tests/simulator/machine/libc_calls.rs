@@ -106,7 +106,11 @@ replace! {
     }
 
     fn getrandom(buffer: *mut c_void, len: size_t, flags: c_uint) -> ssize_t {
-        scheduler::random(|random| (0..len).for_each(|at| buffer.cast::<u8>().add(at).write(random.next() as u8)));
+        scheduler::random(|random| {
+            for at in 0..len {
+                buffer.cast::<u8>().add(at).write(random.next()as u8);
+            }
+        });
         len as ssize_t
     }
 
@@ -226,7 +230,9 @@ replace! {
     }
 
     fn bind(file: c_int, address: *const sockaddr_in, len: socklen_t) -> c_int {
-        object_of(file).into_iter().for_each(|socket| network().bind(socket, u16::from_be((*address).sin_port)));
+        if let Some(socket) = object_of(file) {
+            network().bind(socket, u16::from_be((*address).sin_port));
+        }
         0
     }
 
@@ -235,7 +241,9 @@ replace! {
     }
 
     fn connect(file: c_int, address: *const sockaddr_in, len: socklen_t) -> c_int {
-        object_of(file).into_iter().for_each(|socket| network().connect(socket, u16::from_be((*address).sin_port)));
+        if let Some(socket) = object_of(file) {
+            network().connect(socket, u16::from_be((*address).sin_port));
+        }
         failed(libc::EINPROGRESS)
     }
 
@@ -277,7 +285,9 @@ replace! {
     }
 
     fn shutdown(file: c_int, how: c_int) -> c_int {
-        object_of(file).into_iter().for_each(|socket| network().shut_down(socket));
+        if let Some(socket) = object_of(file) {
+            network().shut_down(socket);
+        }
         0
     }
 }
@@ -296,7 +306,8 @@ unsafe fn with_fixed_stack(requested: *const pthread_attr_t, thread: usize) -> p
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE | libc::MAP_STACK | libc::MAP_FIXED_NOREPLACE;
     // SAFETY: `std` always passes attributes, and the mapping replaces nothing.
     unsafe {
-        let (mut attributes, mut bytes) = (std::mem::zeroed(), 0);
+        let mut attributes = std::mem::zeroed();
+        let mut bytes = 0;
         libc::pthread_attr_getstacksize(requested, &raw mut bytes);
         let stack = libc::mmap(address, bytes, libc::PROT_READ | libc::PROT_WRITE, flags, -1, 0);
         assert_eq!(stack, address, "cannot map a stack");

@@ -81,14 +81,17 @@ pub(super) fn object_of(descriptor: c_int) -> Option<usize> {
 /// Waits for events, which are edge-triggered as `mio` asks for them.
 pub(super) fn poll(epoll: usize, events_max: usize, deadline_us: u64) -> Vec<epoll_event> {
     loop {
-        let (now_us, mut next_us, mut events) = (scheduler::now_us(), deadline_us, Vec::new());
+        let now_us = scheduler::now_us();
+        let mut next_us = deadline_us;
+        let mut events = Vec::new();
         for object in network().objects.values_mut() {
             let Some((.., token)) = object.watcher.filter(|(watcher, ..)| *watcher == epoll && events.len() < events_max) else {
                 continue;
             };
             let mut flags = 0;
             for segment in object.inbox.iter_mut().filter(|segment| !segment.is_reported) {
-                (next_us, segment.is_reported) = (next_us.min(segment.at_us), segment.at_us <= now_us);
+                next_us = next_us.min(segment.at_us);
+                segment.is_reported = segment.at_us <= now_us;
                 flags |= match segment.content {
                     _ if !segment.is_reported => 0,
                     Content::Connection(_) | Content::Data(_) => EPOLLIN,
@@ -112,7 +115,9 @@ impl Network {
         self.cuts.clear();
         let at_us = scheduler::now_us() + 2 * self.latency_us_max;
         for object in self.objects.values_mut() {
-            object.inbox.iter_mut().filter(|segment| segment.at_us == NEVER).for_each(|segment| segment.at_us = at_us);
+            for segment in object.inbox.iter_mut().filter(|segment| segment.at_us == NEVER) {
+                segment.at_us = at_us;
+            }
             object.wake(at_us);
         }
     }
@@ -249,7 +254,8 @@ impl Network {
     }
 
     pub(super) fn receive(&mut self, socket: usize, buffer: &mut [u8]) -> Result<usize, c_int> {
-        let (inbox, mut filled) = (&mut self.get(socket).inbox, 0);
+        let inbox = &mut self.get(socket).inbox;
+        let mut filled = 0;
         while let Some(segment) =
             inbox.front_mut().filter(|segment| segment.at_us <= scheduler::now_us() && filled < buffer.len())
         {
@@ -270,7 +276,9 @@ impl Network {
     pub(super) fn watch(&mut self, object: usize, watcher: (usize, c_int, u64)) {
         let object = self.get(object);
         object.watcher = Some(watcher);
-        object.inbox.iter_mut().for_each(|segment| segment.is_reported = false);
+        for segment in &mut object.inbox {
+            segment.is_reported = false;
+        }
         if object.peer.is_some() && object.inbox.front().is_none_or(|first| first.content != Content::Connected) {
             object.inbox.push_front(Segment { at_us: 0, content: Content::Connected, is_reported: false });
         }
@@ -285,6 +293,8 @@ impl Object {
     }
 
     fn wake(&self, at_us: u64) {
-        self.watcher.into_iter().for_each(|(epoll, ..)| scheduler::bring_forward(Event::Poll(epoll), at_us));
+        if let Some((epoll, ..)) = self.watcher {
+            scheduler::bring_forward(Event::Poll(epoll), at_us);
+        }
     }
 }

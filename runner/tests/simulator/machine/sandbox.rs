@@ -37,7 +37,9 @@ pub fn set_environment(variables: &[(&str, &str)]) {
     // SAFETY: no other thread reads it.
     unsafe {
         libc::clearenv();
-        variables.iter().for_each(|(name, value)| std::env::set_var(name, value));
+        for (name, value) in variables {
+            std::env::set_var(name, value);
+        }
     }
 }
 
@@ -56,7 +58,8 @@ pub fn run(main: impl FnOnce()) -> Result<Vec<u8>, ExitStatus> {
         std::process::abort();
     }
     drop(writer);
-    let (mut result, mut status) = (Vec::new(), 0);
+    let mut result = Vec::new();
+    let mut status = 0;
     reader.read_to_end(&mut result).unwrap();
     // SAFETY: `status` outlives the call.
     unsafe { libc::waitpid(child, &raw mut status, 0) };
@@ -74,7 +77,8 @@ pub fn exit(result: &[u8]) -> ! {
 fn confine() {
     // SAFETY: zero is valid for both structs, which outlive the calls. A call that fails costs only time or a limit.
     unsafe {
-        let (mut cpus, mut files) = (std::mem::zeroed(), std::mem::zeroed::<libc::rlimit>());
+        let mut cpus = std::mem::zeroed();
+        let mut files = std::mem::zeroed::<libc::rlimit>();
         libc::CPU_SET(libc::sched_getcpu().max(0) as usize, &mut cpus);
         libc::sched_setaffinity(0, size_of_val(&cpus), &raw const cpus);
         libc::alarm(SECONDS_MAX);

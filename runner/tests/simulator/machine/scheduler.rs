@@ -107,7 +107,9 @@ impl Baton {
 
 impl Scheduler {
     fn add(&mut self, process: ProcessId) -> (usize, Arc<Baton>) {
-        let (id, baton, due_us) = (self.started, Arc::<Baton>::default(), self.now_us + self.delay_us());
+        let id = self.started;
+        let baton = Arc::<Baton>::default();
+        let due_us = self.now_us + self.delay_us();
         self.started += 1;
         self.threads.push(Thread { id, process, due_us, waits_for: None, was_woken: false, baton: baton.clone() });
         (id, baton)
@@ -128,7 +130,8 @@ impl Scheduler {
             }
         }
         let thread = &mut self.threads[self.running];
-        (self.now_us, thread.waits_for) = (thread.due_us, None);
+        self.now_us = thread.due_us;
+        thread.waits_for = None;
         self.digest = Random::new(self.digest ^ ((thread.id as u64) << 40) ^ self.now_us).next();
         thread.baton.clone()
     }
@@ -142,7 +145,8 @@ fn scheduler() -> MutexGuard<'static, Scheduler> {
 /// Makes the calling thread the director. It must be the only thread.
 pub fn start(seed: u64, timing: Timing) {
     let mut scheduler = scheduler();
-    (scheduler.random, scheduler.timing) = (Random::new(seed), timing);
+    scheduler.random = Random::new(seed);
+    scheduler.timing = timing;
     scheduler.add(DIRECTOR);
     IS_SIMULATED.set(true);
 }
@@ -185,7 +189,9 @@ pub fn wait(event: Option<Event>, until_us: u64) -> bool {
     let (own, next) = {
         let scheduler = &mut *scheduler();
         let thread = &mut scheduler.threads[scheduler.running];
-        (thread.waits_for, thread.was_woken, thread.due_us) = (event, false, until_us.max(scheduler.now_us + 1));
+        thread.waits_for = event;
+        thread.was_woken = false;
+        thread.due_us = until_us.max(scheduler.now_us + 1);
         (thread.baton.clone(), scheduler.choose())
     };
     if !Arc::ptr_eq(&own, &next) {
@@ -217,13 +223,16 @@ pub(super) fn pause_now_and_then() {
 
 /// Wakes up to `count` threads that wait for `event`, and returns their number. The caller keeps running.
 pub fn wake(event: Event, count: usize) -> usize {
-    let (scheduler, mut woken) = (&mut *scheduler(), 0);
+    let scheduler = &mut *scheduler();
+    let mut woken = 0;
     for at in 0..scheduler.threads.len() {
         if woken < count && scheduler.threads[at].waits_for == Some(event) {
             // The director must come before the caller's next step, so that a fault hits the chosen moment.
             let due_us = scheduler.now_us + if event == Event::Director { 0 } else { scheduler.delay_us() };
             let thread = &mut scheduler.threads[at];
-            (thread.waits_for, thread.was_woken, thread.due_us) = (None, true, thread.due_us.min(due_us));
+            thread.waits_for = None;
+            thread.was_woken = true;
+            thread.due_us = thread.due_us.min(due_us);
             woken += 1;
         }
     }

@@ -89,7 +89,8 @@ fn response(status: u16, headers: &str, body: &[u8]) -> Vec<u8> {
 
 fn answer(head: &str, body: Vec<u8>) -> Vec<u8> {
     let mut words = head.split(' ');
-    let (method, url) = (words.next().unwrap(), Url::parse(&format!("{ENDPOINT}{}", words.next().unwrap())).unwrap());
+    let method = words.next().unwrap();
+    let url = Url::parse(&format!("{ENDPOINT}{}", words.next().unwrap())).unwrap();
     let key = url.path().splitn(3, '/').nth(2).unwrap_or_default();
     if method != "GET" {
         trace::effect(format_args!("{method} {key} in the bucket"));
@@ -117,7 +118,8 @@ fn answer(head: &str, body: Vec<u8>) -> Vec<u8> {
         ("GET", Some(content)) => {
             let range = header(head, "range").and_then(|range| range.strip_prefix("bytes=")?.split_once('-'));
             let Some((first, last)) = range else { return response(200, "", content) };
-            let (first, last) = (first.parse::<usize>().unwrap(), last.parse::<usize>().unwrap().min(content.len() - 1));
+            let first = first.parse::<usize>().unwrap();
+            let last = last.parse::<usize>().unwrap().min(content.len() - 1);
             response(206, &format!("content-range: bytes {first}-{last}/{}\r\n", content.len()), &content[first..=last])
         }
         _ => panic!("the request {method} {url} is not simulated"),

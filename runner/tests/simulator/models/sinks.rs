@@ -129,7 +129,8 @@ impl PlannedSink for ModelSink {
     }
 
     fn declare<'a>(&'a self, capabilities: &mut SinkCapabilities<'a>) {
-        (capabilities.supports_workers, capabilities.stores_by_key) = (true, !self.is_transactional);
+        capabilities.supports_workers = true;
+        capabilities.stores_by_key = !self.is_transactional;
         if self.is_transactional {
             capabilities.two_phase_commit = Some(self);
             capabilities.commit_recovery = Some(self);
@@ -159,7 +160,9 @@ impl TwoPhaseCommit for ModelSink {
                 let Some((_, rows)) = table.prepared.remove(*piece) else {
                     trace::fail(Promise::ExactRows, format!("piece {piece} of {} is committed after its removal", self.table));
                 };
-                rows.into_iter().for_each(|(row, weight)| add(&mut table.rows, row, weight));
+                for (row, weight) in rows {
+                    add(&mut table.rows, row, weight);
+                }
                 table.version = table.version.max(version);
             }
         })
@@ -195,7 +198,9 @@ impl SinkWriter for Writer {
             (columns.iter().map(|column| column[at]).collect::<Row>(), is_added)
         });
         if self.sink.is_transactional {
-            changes.for_each(|(row, is_added)| add(&mut self.unprepared, row, if is_added { 1 } else { -1 }));
+            for (row, is_added) in changes {
+                add(&mut self.unprepared, row, if is_added { 1 } else { -1 });
+            }
             return Ok(());
         }
         self.sink.request(&format!("write {} rows", rows.num_rows()), |table| {

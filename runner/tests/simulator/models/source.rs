@@ -146,7 +146,8 @@ impl PlannedSource for TopicSource {
     }
 
     fn declare<'a>(&'a self, capabilities: &mut SourceCapabilities<'a>) {
-        (capabilities.ring, capabilities.supports_workers) = (self.reading.ring, true);
+        capabilities.ring = self.reading.ring;
+        capabilities.supports_workers = true;
         capabilities.is_append_only = ![UPSERTS.name, CHANGES.name].contains(&self.table.as_str());
         capabilities.resumable = Some(self);
         if self.reading.follows_checkpoints {
@@ -195,7 +196,8 @@ impl SourceReader for Reader {
         if self.is_idle && self.source.reading.ring == Ring::Io {
             scheduler::sleep(FETCH_WAIT_US);
         }
-        let (TopicSource { table, schema, reading }, now_us) = (&self.source, scheduler::now_us());
+        let TopicSource { table, schema, reading } = &self.source;
+        let now_us = scheduler::now_us();
         let unfinished = self.unfinished.get_or_insert_with(|| {
             out.extend(self.next.keys().map(|partition| SourceEvent::SplitOpened(SplitId(*partition as u32))));
             self.next.keys().copied().collect()
@@ -218,8 +220,8 @@ impl SourceReader for Reader {
                 schema.clone(),
                 schema.fields().iter().map(|field| column(field, partition, &records)).collect(),
             );
-            let (split, weights) =
-                (SplitId(partition as u32), Weights::from_vec(records.iter().map(|record| record.weight(table)).collect()));
+            let split = SplitId(partition as u32);
+            let weights = Weights::from_vec(records.iter().map(|record| record.weight(table)).collect());
             out.push(SourceEvent::Rows(SourceBatch { split, rows: rows.unwrap(), weights, rejected: Vec::new() }));
         }
         let is_read = |partition: &mut usize| topic.ends_us <= now_us && self.next[partition] >= topic.records.len();
@@ -255,7 +257,8 @@ fn column(field: &FieldRef, partition: usize, records: &[Record]) -> ArrayRef {
         "item" => numbers(Record::item),
         "__stamp" => Arc::new(BinaryViewArray::from_iter_values(records.iter().map(|record| {
             let mut stamp = RecordStamp::default();
-            (stamp.partition, stamp.time_ms) = (partition as u64, record.id);
+            stamp.partition = partition as u64;
+            stamp.time_ms = record.id;
             stamp.encode()
         }))),
         _ => {

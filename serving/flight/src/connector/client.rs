@@ -38,7 +38,8 @@ pub(super) struct Delivery {
 }
 
 pub(super) async fn follow(table: Arc<Table>, mut position: Delivered, output: Sender<Result<Delivery>>) {
-    let (name, mut missing_since) = (format!("view `{}` at {}", table.view, table.url.authority()), None);
+    let name = format!("view `{}` at {}", table.view, table.url.authority());
+    let mut missing_since = None;
     loop {
         // A job that has finished may be edited, and go on.
         if let Err(error) = read(&table, &mut position, &output).await {
@@ -69,7 +70,8 @@ async fn connect(table: &Arc<Table>, delivered: Delivered) -> Result<Streaming<D
     let builder = http::builder_with(tiderace_tls::client(authorities.map_or(Trust::SYSTEM, Trust::Authorities)), Duration::MAX);
     let builder =
         builder.no_proxy().http2_prior_knowledge().http2_keep_alive_interval(PING_INTERVAL).connect_timeout(PING_INTERVAL);
-    let (client, shared) = (builder.build().map_err(Diagnostic::internal)?, table.clone());
+    let client = builder.build().map_err(Diagnostic::internal)?;
+    let shared = table.clone();
     let service = tower::service_fn(move |request: Request<tonic::body::Body>| {
         let (head, body) = request.into_parts();
         let request = client.post(shared.url.origin().ascii_serialization() + head.uri.path()).headers(head.headers);
@@ -97,11 +99,14 @@ async fn read(table: &Arc<Table>, position: &mut Delivered, output: &Sender<Resu
     if lock(&table.waits_for).take().is_some() {
         tracing::info!("view `{}` is available again", table.view);
     }
-    let (mut batches, mut bytes, mut reached) = (Vec::new(), 0, position.clone());
+    let mut batches = Vec::new();
+    let mut bytes = 0;
+    let mut reached = position.clone();
     while let Some(data) = messages.message().await.map_err(|status| diagnostic(&status))? {
         let token = String::from_utf8_lossy(&data.metadata).into_owned();
         if data.header.is_empty() {
-            (reached.after, reached.part) = (Some(token), None);
+            reached.after = Some(token);
+            reached.part = None;
         } else {
             let rows = ipc::read_batch(&data, &schema, 8 * MESSAGE_BYTES_MAX as i64)?;
             let weights =
@@ -112,7 +117,8 @@ async fn read(table: &Arc<Table>, position: &mut Delivered, output: &Sender<Resu
             bytes += data.body.len();
         }
         if reached.part.is_none() || bytes >= DELIVERY_BYTES_MAX {
-            (*position, bytes) = (reached.clone(), 0);
+            *position = reached.clone();
+            bytes = 0;
             let delivery = Delivery { batches: std::mem::take(&mut batches), position: reached.clone() };
             output.send(Ok(delivery)).await.map_err(Diagnostic::internal)?;
         }

@@ -65,7 +65,8 @@ struct Table {
 struct Source(Arc<Table>);
 
 fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
-    let (options, text) = (table.options, table.options.required("url")?);
+    let options = table.options;
+    let text = table.options.required("url")?;
     let schemes = [("grpc://", "http"), ("grpc+tcp://", "http"), ("grpc+tls://", "https")];
     let url = schemes.iter().find_map(|(prefix, scheme)| Url::parse(&format!("{scheme}://{}", text.strip_prefix(prefix)?)).ok());
     let url = url.filter(|url| url.as_str() == url.origin().ascii_serialization() + "/");

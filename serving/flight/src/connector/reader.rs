@@ -32,8 +32,8 @@ pub(super) struct Reader {
 
 impl Reader {
     pub fn start(table: Arc<Table>, position: Delivered) -> Result<Self> {
-        let (runtime, (sender, deliveries)) =
-            (Builder::new_current_thread().enable_all().build().map_err(Diagnostic::internal)?, channel(1));
+        let runtime = Builder::new_current_thread().enable_all().build().map_err(Diagnostic::internal)?;
+        let (sender, deliveries) = channel(1);
         runtime.spawn(client::follow(table, position.clone(), sender));
         Ok(Self { runtime: Some(runtime), deliveries, position, is_reported: false, has_opened: false, is_holding: false })
     }
@@ -43,10 +43,14 @@ impl SourceReader for Reader {
     fn poll(&mut self, _rows_max: usize, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
         out.extend((!std::mem::replace(&mut self.has_opened, true)).then_some(SourceEvent::SplitOpened(ROWS)));
         let next = async { tokio::time::timeout(POLL_WAIT, self.deliveries.recv()).await.ok() };
-        let (mut batches, mut answer) = (Vec::new(), SourcePoll::Idle);
+        let mut batches = Vec::new();
+        let mut answer = SourcePoll::Idle;
         if let Some(delivery) = self.runtime.as_ref().and_then(|runtime| runtime.block_on(next)) {
             let delivery = delivery.ok_or_else(|| Diagnostic::internal("the client of a view has ended"))??;
-            (batches, self.position, self.is_reported, answer) = (delivery.batches, delivery.position, false, SourcePoll::More);
+            batches = delivery.batches;
+            self.position = delivery.position;
+            self.is_reported = false;
+            answer = SourcePoll::More;
         }
         let was_holding = std::mem::replace(&mut self.is_holding, self.position.part.is_some());
         out.extend((self.is_holding && !was_holding).then_some(SourceEvent::SplitOpened(UNFINISHED)));
@@ -78,6 +82,8 @@ impl SourceReader for Reader {
 /// A lookup of a name cannot be canceled, and is not waited for.
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
     }
 }

@@ -46,8 +46,8 @@ pub(super) async fn call(mut client: Client, request: Request<Incoming>) -> Resu
         "GetSchema" => reply(Single { value: describe(&client, &first(body).await?).await? }),
         "GetFlightInfo" => {
             let descriptor: Descriptor = first(body).await?;
-            let (schema, endpoint) =
-                (describe(&client, &descriptor).await?, Some(wrap(&Single { value: descriptor.command.clone() })));
+            let schema = describe(&client, &descriptor).await?;
+            let endpoint = Some(wrap(&Single { value: descriptor.command.clone() }));
             reply(Info { schema, descriptor: Some(descriptor), endpoint, total_records: -1, total_bytes: -1 })
         }
         "DoGet" => respond(match command(&client, first::<Single>(body).await?.value)? {

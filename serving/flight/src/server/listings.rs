@@ -69,7 +69,8 @@ pub(super) fn list(client: &Client, command: &str, request: Bytes) -> Result<Rec
             let table = wanted.table.unwrap_or_default();
             let views = client.views().filter(|view| has_schema && view.name == table);
             let key = Vec::from_iter(views.flat_map(|view| view.key.iter().map(|at| view.schema.field(*at).name().as_str())));
-            let (rows, mut columns) = (key.len(), place(key.len(), true));
+            let rows = key.len();
+            let mut columns = place(key.len(), true);
             columns.extend([("table_name", texts(vec![&table; rows]), false), ("column_name", texts(key), false)]);
             columns.push(("key_name", texts(vec![&format!("{table}_pkey"); rows]), true));
             columns.push(("key_sequence", Arc::new(Int32Array::from_iter_values(1..=rows as i32)), false));

@@ -96,7 +96,9 @@ async fn answer(
     admitted.notify_one();
     let mut client = server.client(login)?;
     for (name, setting) in SETTINGS {
-        head.headers.get(name).iter().try_for_each(|value| client.set(setting, &String::from_utf8_lossy(value.as_bytes())))?;
+        if let Some(value) = &head.headers.get(name) {
+            client.set(setting, &String::from_utf8_lossy(value.as_bytes()))?;
+        }
     }
     let is_handshake = head.uri.path().ends_with("/Handshake");
     let late = |_| Diagnostic::new(Code::ClientLimit, format!("the request took longer than {} seconds", CALL_TIMEOUT.as_secs()));

@@ -36,7 +36,8 @@ impl Output {
     async fn send_rows(&self, rows: RecordBatch) -> Result<()> {
         let mut unsent = vec![rows];
         while let Some(rows) = unsent.pop() {
-            let (data, count) = (ipc::batch_data(&rows)?, rows.num_rows());
+            let data = ipc::batch_data(&rows)?;
+            let count = rows.num_rows();
             if data.body.len() <= MESSAGE_BYTES_MAX || count < 2 {
                 self.send(data).await?;
             } else {
@@ -70,7 +71,9 @@ fn spawn<F: Future<Output = Result<()>> + Send + 'static>(
 
 pub(super) fn rows(mut batches: Batches, client: Client) -> BoxStream<'static, Result<Data>> {
     spawn(client, |output| async move {
-        let (schema, mut unsent, mut bytes) = (ipc::portable(batches.schema.fields()), Vec::new(), 0);
+        let schema = ipc::portable(batches.schema.fields());
+        let mut unsent = Vec::new();
+        let mut bytes = 0;
         output.send(ipc::schema_data(&schema)).await?;
         loop {
             let next = batches.next().await?.map(|batch| ipc::conform(&schema, batch.columns(), batch.num_rows())).transpose()?;

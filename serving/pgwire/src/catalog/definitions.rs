@@ -30,7 +30,8 @@ pub(super) use cells;
 impl Definition {
     fn parse(line: &'static str) -> Option<Self> {
         let mut words = line.split(' ');
-        let ((schema, name), oid) = (words.next()?.split_once('.')?, words.next()?.parse().ok()?);
+        let (schema, name) = words.next()?.split_once('.')?;
+        let oid = words.next()?.parse().ok()?;
         let column = |word: &'static str| {
             let (name, written) = word.split_once(':')?;
             // PostgreSQL's internal types are text here.
@@ -55,7 +56,9 @@ impl Definition {
         }));
         for (names, value) in cells {
             let places = names.split(' ').filter_map(|name| self.columns.iter().position(|(column, ..)| *column == name));
-            places.for_each(|at| row[at] = value.clone());
+            for at in places {
+                row[at] = value.clone();
+            }
         }
         row.into()
     }

@@ -15,7 +15,8 @@ const TABLESPACE: i64 = 1663;
 const UTF8: i64 = 6;
 
 pub(super) fn rows(objects: &Objects, table: &str) -> Vec<Cells> {
-    let (catalog, role) = (&objects.catalog, objects.catalog.login.role());
+    let catalog = &objects.catalog;
+    let role = objects.catalog.login.role();
     match table {
         "pg_am" => vec![cells! {"oid": BTREE, "amname": "btree", "amtype": "i"}],
         "pg_attribute" => objects.relations.iter().flat_map(Relation::attributes).map(attribute).collect(),

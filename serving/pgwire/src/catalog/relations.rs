@@ -42,16 +42,20 @@ pub(super) struct Attribute<'a> {
 
 impl Relation {
     pub fn all(catalog: &Catalog) -> Vec<Self> {
-        let (mut all, statuses) = (Vec::new(), catalog.run.views.status());
+        let mut all = Vec::new();
+        let statuses = catalog.run.views.status();
         for view in catalog.run.views.list() {
             let status = statuses.iter().find(|status| status.name == view.name);
             let (rows, bytes) = status.map_or((0, 0), |status| (status.rows as i64, status.bytes as i64));
             let mut parts = vec![(view.name.clone(), Kind::View, (0..view.schema.fields().len()).collect())];
             parts.extend((!view.key.is_empty()).then(|| (format!("{}_pkey", view.name), Kind::Key, view.key.clone())));
             parts.extend(view.indexes.iter().map(|(name, columns)| (name.clone(), Kind::Index, columns.clone())));
-            let (view_oid, is_indexed) = (FIRST_OID + all.len() as i64, parts.len() > 1);
+            let view_oid = FIRST_OID + all.len() as i64;
+            let is_indexed = parts.len() > 1;
             for (oid, (name, kind, columns)) in (view_oid..).zip(parts) {
-                let (view, schema, has_index) = (view.name.clone(), view.schema.clone(), is_indexed && kind == Kind::View);
+                let schema = view.schema.clone();
+                let view = view.name.clone();
+                let has_index = is_indexed && kind == Kind::View;
                 all.push(Self { oid, name, kind, view_oid, view, columns, has_index, rows, bytes, schema });
             }
         }
@@ -75,7 +79,9 @@ impl Relation {
 
     pub fn index_definition(&self) -> String {
         let unique = if self.kind == Kind::Key { "UNIQUE " } else { "" };
-        let (name, view, columns) = (quote_name(&self.name), quote_name(&self.view), self.column_names().join(", "));
+        let name = quote_name(&self.name);
+        let view = quote_name(&self.view);
+        let columns = self.column_names().join(", ");
         format!("CREATE {unique}INDEX {name} ON public.{view} USING btree ({columns})")
     }
 }

@@ -45,11 +45,12 @@ impl QueryScope {
     }
 
     fn function(&self, name: &str) -> Option<Function> {
-        let ((pg_type, body), catalog) = (functions::find(name)?, self.catalog.clone());
+        let (pg_type, body) = functions::find(name)?;
+        let catalog = self.catalog.clone();
         self.was_used.store(true, Ordering::Relaxed);
         Some(Function::new(Field::new(name, planned(&pg_type), true), Volatility::Stable, move |input| {
-            let (objects, columns) =
-                (&Objects::new(&catalog), input.arrays.iter().map(Value::from_array).collect::<Result<Vec<_>, _>>()?);
+            let objects = &Objects::new(&catalog);
+            let columns = input.arrays.iter().map(Value::from_array).collect::<Result<Vec<_>, _>>()?;
             if columns.iter().flatten().any(|value| value.size_bytes() > ARGUMENT_BYTES_MAX) {
                 return Err(Error::limit(
                     format!("an argument is longer than {ARGUMENT_BYTES_MAX} bytes"),

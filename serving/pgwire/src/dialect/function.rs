@@ -72,7 +72,9 @@ impl Input {
 
     /// A text for each row; `write` returns `false` for NULL.
     pub fn build(&self, mut write: impl FnMut(usize, &mut String) -> Result<bool>) -> Result<ArrayRef> {
-        let (mut texts, mut text, mut bytes) = (StringViewBuilder::with_capacity(self.rows), String::new(), 0);
+        let mut texts = StringViewBuilder::with_capacity(self.rows);
+        let mut text = String::new();
+        let mut bytes = 0;
         for row in 0..self.rows {
             text.clear();
             let has_value = write(row, &mut text)?;

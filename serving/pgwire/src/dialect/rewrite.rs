@@ -74,7 +74,9 @@ impl VisitorMut for Rewriter<'_> {
     type Break = Error;
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Error> {
-        query.with.iter().flat_map(|with| &with.cte_tables).for_each(|named| self.names.define(named));
+        for named in query.with.iter().flat_map(|with| &with.cte_tables) {
+            self.names.define(named);
+        }
         ControlFlow::Continue(())
     }
 
@@ -114,7 +116,8 @@ impl VisitorMut for Rewriter<'_> {
             && let name = plain_name(name)
             && let Some(list) = self.list(&name, expressions(args))
         {
-            let (alias, with_ordinality) = (Some(complete(alias, &name, *with_ordinality).clone()), *with_ordinality);
+            let alias = Some(complete(alias, &name, *with_ordinality).clone());
+            let with_ordinality = *with_ordinality;
             *factor = TableFactor::UNNEST {
                 alias,
                 array_exprs: vec![list],
@@ -132,7 +135,9 @@ impl VisitorMut for Rewriter<'_> {
             _ => Ok(self.expression(expr)),
         };
         replaced.map_or_else(ControlFlow::Break, |replaced| {
-            replaced.into_iter().for_each(|replaced| *expr = replaced);
+            if let Some(replaced) = replaced {
+                *expr = replaced;
+            }
             ControlFlow::Continue(())
         })
     }
@@ -146,7 +151,9 @@ impl Rewriter<'_> {
             args: unnamed(arguments),
             clauses: Vec::new(),
         });
-        let (name, parameters, within_group) = (Ident::new(name).into(), FunctionArguments::None, Vec::new());
+        let name = Ident::new(name).into();
+        let parameters = FunctionArguments::None;
+        let within_group = Vec::new();
         Expr::Function(Function {
             name,
             uses_odbc_syntax: false,
@@ -170,7 +177,9 @@ impl Rewriter<'_> {
             Expr::TypedString(typed) => self.cast(&mut Expr::Value(typed.value.clone()), &mut typed.data_type),
             Expr::BinaryOp { left, op, right } => self.binary(left, op, right),
             Expr::Substring { substring_from, substring_for, shorthand, .. } if *shorthand || substring_for.is_some() => {
-                substring_from.iter_mut().chain(substring_for).for_each(|bound| declare(bound, "BIGINT"));
+                for bound in substring_from.iter_mut().chain(substring_for) {
+                    declare(bound, "BIGINT");
+                }
                 None
             }
             _ => None,
@@ -232,7 +241,9 @@ impl Rewriter<'_> {
                 return None;
             }
             "*" if is_interval(left) || is_interval(right) => {
-                [left, right].into_iter().for_each(|factor| declare(factor, "DOUBLE PRECISION"));
+                for factor in [left, right] {
+                    declare(factor, "DOUBLE PRECISION");
+                }
                 return None;
             }
             "?" => return Some(self.call("json_has_any", vec![take(left), take(right)])),
@@ -250,7 +261,8 @@ impl Rewriter<'_> {
     fn function(&mut self, call: &mut Function) -> Result<Option<Expr>> {
         let written = plain_name(&mut call.name);
         // A function of `jsonb` is that of `json`, with its argument or its result normalized.
-        let (name, is_jsonb) = (written.replace("jsonb", "json"), written.contains("jsonb"));
+        let name = written.replace("jsonb", "json");
+        let is_jsonb = written.contains("jsonb");
         self.calls.insert(name.clone());
         let FunctionArguments::List(FunctionArgumentList { args, duplicate_treatment, .. }) = &mut call.args else {
             return Ok(
@@ -266,7 +278,9 @@ impl Rewriter<'_> {
                 *argument = FunctionArg::Unnamed(FunctionArgExpr::Expr(exists));
             }
         } else if is_builder || name == "count" {
-            args.iter_mut().try_for_each(|argument| self.write_out_row(argument))?;
+            for argument in args.iter_mut() {
+                self.write_out_row(argument)?;
+            }
         }
         let mut arguments = expressions(args);
         if let ("json_agg", [_], Some(DuplicateTreatment::Distinct)) = (&*name, &arguments[..], duplicate_treatment) {
@@ -290,7 +304,8 @@ impl Rewriter<'_> {
                     if name == "json_agg" { "json_build_array" } else { "json_build_object" },
                     arguments.into_iter().map(take).collect(),
                 );
-                (*args, call.name) = (unnamed(vec![item]), Ident::new("array_agg").into());
+                *args = unnamed(vec![item]);
+                call.name = Ident::new("array_agg").into();
                 self.call("json_concatenate", vec![Expr::Function(call.clone())])
             }
             _ if !is_jsonb => return Ok(None),

@@ -56,7 +56,8 @@ pub(super) fn add_marker(select: &mut Select, position: usize, marker: &Ident) -
     if let TableFactor::Derived { lateral, .. } = &mut inner.from[0].relation {
         *lateral = false;
     }
-    let (own, alias) = (name.value.to_lowercase(), Some(TableAlias { explicit: true, name, columns: Vec::new(), at: None }));
+    let own = name.value.to_lowercase();
+    let alias = Some(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
     *factor = TableFactor::Derived { lateral, subquery, alias, sample: None };
     for item in &mut select.projection {
         let options = match item {
@@ -130,7 +131,8 @@ impl Names<'_> {
             }
             _ => return None,
         };
-        let (tables, mut all) = (self.tables(select), Vec::new());
+        let tables = self.tables(select);
+        let mut all = Vec::new();
         for item in &select.projection {
             match item {
                 SelectItem::ExprWithAlias { alias: name, .. } | SelectItem::UnnamedExpr(Expr::Identifier(name)) => {

@@ -42,13 +42,16 @@ fn format_rows(input: &Input, style: Style) -> Result<ArrayRef> {
 /// The first argument has `%[position$][-][width]` and `s`, `I` or `L` for the others.
 pub(crate) fn format(arguments: &[Option<&str>]) -> Result<Option<String>> {
     let invalid = |reason: &str| Error::new(Code::InvalidArgument, format!("format: {reason}")).hint("use %s, %I, %L and %%");
-    let (Some(mut rest), mut out, mut position) = (arguments[0], String::new(), 0) else { return Ok(None) };
+    let Some(mut rest) = arguments[0] else { return Ok(None) };
+    let mut out = String::new();
+    let mut position = 0;
     while let Some((before, after)) = rest.split_once('%') {
         let end = after
             .find(|c: char| !c.is_ascii_digit() && !"$-".contains(c))
             .filter(|end| after[*end..].starts_with(['s', 'I', 'L', '%']));
         let (options, kind) = after.split_at(end.ok_or_else(|| invalid("unknown specifier"))?);
-        (rest, out) = (&kind[1..], out + before);
+        rest = &kind[1..];
+        out += before;
         if kind.starts_with('%') {
             out.push('%');
             continue;
@@ -81,15 +84,16 @@ fn width_buckets(input: &Input, _: Style) -> Result<ArrayRef> {
     let columns = input.arrays.iter().map(|array| types::cast(array, &DataType::Float64)).collect::<Result<Vec<_>>>()?;
     let bucket = |row: usize| {
         let number = |at: usize| columns[at].as_primitive::<Float64Type>().value(row);
-        let ([value, low, high], count) =
-            ([0, 1, 2].map(|at| factor.map_or(number(at), |factor| (number(at) * factor).round())), number(3));
+        let [value, low, high] = [0, 1, 2].map(|at| factor.map_or(number(at), |factor| (number(at) * factor).round()));
+        let count = number(3);
         if value.is_nan() || !(high - low).is_normal() || !(1.0..f64::from(i32::MAX)).contains(&count) {
             return Err(Error::new(
                 Code::InvalidArgument,
                 "width_bucket needs a number, two different finite bounds and a positive count",
             ));
         }
-        let (offset, width) = (value - low, high - low);
+        let offset = value - low;
+        let width = high - low;
         let position = if (offset * count).is_finite() { offset * count / width } else { offset / width * count };
         Ok(position.floor().clamp(-1.0, count) as i32 + 1)
     };

@@ -35,20 +35,24 @@ pub(super) fn declare_arguments(bounds: [&mut Expr; 2], step: Option<&mut Expr>,
     };
     let is_time = |pg_type: &Type| [Type::TIMESTAMPTZ, Type::TIMESTAMP, Type::DATE].contains(pg_type);
     let time = bounds.iter().find_map(|bound| known(bound).filter(is_time));
-    let (mut has_interval, mut has_number) = (false, true);
+    let mut has_interval = false;
+    let mut has_number = true;
     if let Some(step) = step {
         if text(step).is_some_and(|text| text.trim().parse::<f64>().is_err()) {
             *step = cast(take(step), "INTERVAL");
         } else if time.is_some() || known(step) == Some(Type::INTERVAL) {
             declare(step, "INTERVAL");
         }
-        (has_interval, has_number) = (is_interval(step), matches!(step, Expr::Value(_) | Expr::UnaryOp { .. }));
+        has_interval = is_interval(step);
+        has_number = matches!(step, Expr::Value(_) | Expr::UnaryOp { .. });
         if known(step).is_none() {
             declare(step, "BIGINT");
         }
     }
     if let Some(pg_type) = if has_interval { time } else { has_number.then_some(Type::INT8) } {
-        bounds.into_iter().filter(|bound| known(bound).is_none()).for_each(|bound| declare(bound, pg_type.name()));
+        for bound in bounds.into_iter().filter(|bound| known(bound).is_none()) {
+            declare(bound, pg_type.name());
+        }
     }
     has_interval
 }
@@ -91,10 +95,12 @@ fn add(mut instant: i64, step: IntervalMonthDayNano, zone: Zone) -> Option<i64> 
 }
 
 fn series(input: &Input, zone: Zone) -> Result<ArrayRef> {
-    let (element, steps) = (element(&input.fields), types::cast(&input.arrays[2], &types::storage(&Type::INTERVAL))?);
+    let element = element(&input.fields);
+    let steps = types::cast(&input.arrays[2], &types::storage(&Type::INTERVAL))?;
     let zone = if element == timestamp_ltz() { zone } else { Zone::UTC };
     let bounds = instants(&input.arrays[0], zone)?.into_iter().zip(instants(&input.arrays[1], zone)?);
-    let (mut lists, mut bytes) = (ListBuilder::new(TimestampMicrosecondBuilder::new()), 0);
+    let mut lists = ListBuilder::new(TimestampMicrosecondBuilder::new());
+    let mut bytes = 0;
     for ((first, last), step) in bounds.zip(steps.as_primitive::<IntervalMonthDayNanoType>()) {
         if let (Some(first), Some(last), Some(step)) = (first, last, step) {
             let direction = add(first, step, zone).map(|second| second.cmp(&first)).filter(|direction| direction.is_ne());

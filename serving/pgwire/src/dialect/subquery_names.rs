@@ -26,7 +26,9 @@ impl VisitorMut for Subqueries {
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
         let tables = query.with.iter_mut().flat_map(|with| &mut with.cte_tables);
-        tables.filter(|table| table.alias.columns.is_empty()).for_each(|table| name_items(&mut table.query.body));
+        for table in tables.filter(|table| table.alias.columns.is_empty()) {
+            name_items(&mut table.query.body);
+        }
         ControlFlow::Continue(())
     }
 

@@ -54,10 +54,13 @@ impl Session<'_> {
     }
 
     pub(super) fn end_transaction(&mut self) {
-        (self.status, self.undo) = (TransactionStatus::Idle, None);
+        self.status = TransactionStatus::Idle;
+        self.undo = None;
         self.savepoints.clear();
         self.portals.retain(|_, portal| portal.lifetime != Lifetime::Transaction);
-        self.portals.values_mut().for_each(|portal| portal.lifetime = Lifetime::Session);
+        for portal in self.portals.values_mut() {
+            portal.lifetime = Lifetime::Session;
+        }
         self.reader.end_transaction();
     }
 

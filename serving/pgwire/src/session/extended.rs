@@ -34,7 +34,8 @@ pub(super) struct Prepared {
 
 impl Session<'_> {
     pub(super) async fn parse(&mut self, parse: Parse) -> Result<()> {
-        let (name, request) = (check_name(parse.name.unwrap_or_default())?, (parse.query, parse.type_oids));
+        let name = check_name(parse.name.unwrap_or_default())?;
+        let request = (parse.query, parse.type_oids);
         if !name.is_empty() && self.prepared.contains_key(&name) {
             return Err(Error::request("42P05", format!("prepared statement '{name}' already exists")));
         }
@@ -84,7 +85,8 @@ impl Session<'_> {
     }
 
     pub(super) async fn bind(&mut self, bind: Bind) -> Result<()> {
-        let (name, statement) = (check_name(bind.portal_name.unwrap_or_default())?, bind.statement_name.unwrap_or_default());
+        let name = check_name(bind.portal_name.unwrap_or_default())?;
+        let statement = bind.statement_name.unwrap_or_default();
         if let Some(prepared) = self.prepared.get_mut(&statement)
             && let Command::Read(source, _) = &*prepared.command
         {

@@ -43,7 +43,9 @@ pub(super) struct Sent {
 
 impl Transfer<'_> {
     pub async fn run(mut self, cursor: &mut Cursor) -> Result<Sent> {
-        let (mut rows, rows_max, is_subscription) = (0, self.rows_max.unwrap_or(usize::MAX), cursor.is_subscription());
+        let mut rows = 0;
+        let rows_max = self.rows_max.unwrap_or(usize::MAX);
+        let is_subscription = cursor.is_subscription();
         while rows < rows_max {
             let batch = tokio::select! {
                 biased;

@@ -133,7 +133,8 @@ impl<'a> Parser<'a> {
         self.take("to");
         let view = self.relation()?;
         let filter = self.take("where").then(|| self.filter(&view)).transpose()?;
-        let (mut snapshot, mut has_progress) = (None, false);
+        let mut snapshot = None;
+        let mut has_progress = false;
         if self.take("with (") {
             while !self.take(")") {
                 if self.take("snapshot") {
@@ -177,7 +178,9 @@ impl<'a> Parser<'a> {
             [open, inner @ .., close] if open.is("(") && close.is(")") => Parser(inner).whole(Parser::source)?,
             _ => Parser(subject).whole(Parser::relation).and_then(|_| select_all(subject))?,
         };
-        let (mut is_csv, mut has_header, mut is_binary) = (false, false, false);
+        let mut is_csv = false;
+        let mut has_header = false;
+        let mut is_binary = false;
         while !self.0.is_empty() {
             if self.take("csv|'csv'") {
                 is_csv = true;

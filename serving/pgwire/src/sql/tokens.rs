@@ -59,15 +59,21 @@ pub(crate) fn tokenize(sql: &str) -> Result<Vec<Token<'_>>> {
         return Err(Error::limit(message, "pass long values and lists as parameters"));
     }
     let lexemes = Tokenizer::new(&TideraceDialect, sql).tokenize_with_location();
-    let (mut tokens, mut characters) = (Vec::new(), sql.chars());
-    let (mut place, mut count, mut end, mut previous_end) = ((1, 1), 0, 0, 0);
+    let mut tokens = Vec::new();
+    let mut characters = sql.chars();
+    let mut place = (1, 1);
+    let mut count = 0;
+    let mut end = 0;
+    let mut previous_end = 0;
     for lexeme in lexemes.map_err(|error| Error::new(Code::Syntax, error.to_string()))? {
-        let (start, position) = (end, count);
+        let start = end;
+        let position = count;
         while place < (lexeme.span.end.line, lexeme.span.end.column)
             && let Some(character) = characters.next()
         {
             place = if character == '\n' { (place.0 + 1, 1) } else { (place.0, place.1 + 1) };
-            (end, count) = (end + character.len_utf8(), count + 1);
+            end += character.len_utf8();
+            count += 1;
         }
         if !matches!(lexeme.token, Lexeme::Whitespace(_)) {
             tokens.push(Token { space: &sql[previous_end..start], text: &sql[start..end], position });
@@ -118,7 +124,9 @@ fn longest_chain(mut tokens: &[Token<'_>], separators: &str, level: usize) -> Re
     if level > NESTING_MAX {
         return Err(too_complex(format!("the query is nested more than {NESTING_MAX} levels deep")));
     }
-    let (mut item, mut longest_item, mut longest_inner) = (0, 0, 0);
+    let mut item = 0;
+    let mut longest_item = 0;
+    let mut longest_inner = 0;
     while let Some(token) = tokens.split_off_first() {
         item = if token.is_any(separators) { 0 } else { item + 1 };
         longest_item = longest_item.max(item);

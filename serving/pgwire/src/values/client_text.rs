@@ -12,7 +12,8 @@ pub(crate) fn texts(values: &ArrayRef, style: Style) -> Result<StringViewArray> 
         return Ok(texts.clone());
     }
     let mut encoder = Encoder::new(values, &types::of_data_type(values.data_type()), false, style)?;
-    let (mut texts, mut text) = (StringViewBuilder::with_capacity(values.len()), Vec::new());
+    let mut texts = StringViewBuilder::with_capacity(values.len());
+    let mut text = Vec::new();
     for row in 0..values.len() {
         if encoder.is_null(row) {
             texts.append_null();

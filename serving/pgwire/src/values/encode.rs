@@ -162,7 +162,8 @@ fn texts(array: &ArrayRef) -> Writer {
 }
 
 fn documents(array: &ArrayRef) -> Writer {
-    let (values, mut text) = (array.as_string_view().clone(), String::new());
+    let values = array.as_string_view().clone();
+    let mut text = String::new();
     Box::new(move |row, out| {
         text.clear();
         cells::write_document(values.value(row), &mut text);
@@ -211,7 +212,8 @@ fn write_float<T: Copy + Into<f64> + Display + LowerExp>(value: T, plain: Range<
 fn json(array: &ArrayRef) -> Result<Writer> {
     let field = Field::new("result", array.data_type().clone(), true);
     cells::check_type(&field, true)?;
-    let (cells, mut text) = (Cells::new(&field, array)?, String::new());
+    let cells = Cells::new(&field, array)?;
+    let mut text = String::new();
     Ok(Box::new(move |row, out| {
         text.clear();
         cells.write_json(row, TimestampStandard::Sql, false, &mut text);
@@ -223,7 +225,8 @@ fn list(array: &ArrayRef, element: &Type, is_binary: bool, style: Style) -> Resu
     let array = types::cast(array, &DataType::new_list(types::storage(element), true))?;
     let offsets = array.as_list::<i32>().offsets().clone();
     let mut items = Encoder::new(array.as_list::<i32>().values(), element, is_binary, style)?;
-    let (oid, mut scratch) = (element.oid(), Vec::new());
+    let oid = element.oid();
+    let mut scratch = Vec::new();
     Ok(Box::new(move |row, out| {
         let range = offsets[row] as usize..offsets[row + 1] as usize;
         if is_binary { binary_list(&mut items, range, oid, out) } else { text_list(&mut items, range, &mut scratch, out) }
@@ -231,7 +234,8 @@ fn list(array: &ArrayRef, element: &Type, is_binary: bool, style: Style) -> Resu
 }
 
 fn binary_list(items: &mut Encoder, mut range: Range<usize>, oid: u32, out: &mut Vec<u8>) -> io::Result<()> {
-    let (dimensions, has_nulls) = (u32::from(!range.is_empty()), range.clone().any(|index| items.is_null(index)));
+    let dimensions = u32::from(!range.is_empty());
+    let has_nulls = range.clone().any(|index| items.is_null(index));
     out.extend([dimensions, has_nulls.into(), oid].map(u32::to_be_bytes).as_flattened());
     if dimensions == 1 {
         let first_index = 1;

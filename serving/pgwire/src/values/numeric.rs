@@ -19,13 +19,18 @@ pub(super) fn encode(text: &str, out: &mut Vec<u8>) {
     out.put_i16(if count == 0 { 0 } else { whole.len().div_ceil(4) as i16 - 1 - leading as i16 });
     out.put_u16(if text.starts_with('-') { NEGATIVE } else { 0 });
     out.put_u16(fraction.len() as u16);
-    groups.skip(leading).take(count).for_each(|group| out.put_u16(group));
+    for group in groups.skip(leading).take(count) {
+        out.put_u16(group);
+    }
 }
 
 /// `None` for malformed input, NaN and the infinities.
 pub(super) fn decode(bytes: &[u8]) -> Option<String> {
     let (mut head, body) = bytes.split_at_checked(8)?;
-    let (count, weight, sign, scale) = (head.get_u16(), head.get_i16(), head.get_u16(), head.get_i16());
+    let count = head.get_u16();
+    let weight = head.get_i16();
+    let sign = head.get_u16();
+    let scale = head.get_i16();
     let is_in_range = (-GROUPS_MAX..GROUPS_MAX).contains(&weight) && (0..4 * GROUPS_MAX).contains(&scale);
     if body.len() != 2 * usize::from(count) || sign & !NEGATIVE != 0 || !is_in_range {
         return None;

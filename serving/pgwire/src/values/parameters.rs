@@ -68,10 +68,12 @@ pub(crate) fn decode(bytes: &[u8], pg_type: &Type, is_binary: bool, zone: Zone) 
 /// Converts text to the narrowest DECIMAL that holds all of it exactly.
 fn decimals(texts: &ArrayRef) -> Option<ArrayRef> {
     let texts = texts.as_string_view();
-    let (mut whole, mut scale) = (0, 0);
+    let mut whole = 0;
+    let mut scale = 0;
     for text in texts.iter().flatten() {
         let digits = numeric::digits(text)?;
-        (whole, scale) = (whole.max(digits.0), scale.max(digits.1));
+        whole = whole.max(digits.0);
+        scale = scale.max(digits.1);
     }
     let precision = u8::try_from(whole + scale).ok().filter(|precision| *precision <= DECIMAL128_MAX_PRECISION)?.max(1);
     let values = texts.iter().map(|text| text.map(|text| parse_decimal(text, precision, scale as i8)).transpose().ok());
@@ -123,7 +125,9 @@ fn binary(mut bytes: &[u8], pg_type: &Type) -> Option<ScalarValue> {
         Type::TIME => ScalarValue::Time64Microsecond(Some(Some(bytes.get_i64()).filter(|us| (0..DAY_US).contains(us))?)),
         Type::TIMESTAMP | Type::TIMESTAMPTZ => timestamp(bytes.get_i64().checked_add(EPOCH_US)?, pg_type),
         Type::INTERVAL => {
-            let (us, days, months) = (bytes.get_i64(), bytes.get_i32(), bytes.get_i32());
+            let us = bytes.get_i64();
+            let days = bytes.get_i32();
+            let months = bytes.get_i32();
             ScalarValue::IntervalMonthDayNano(Some(IntervalMonthDayNano::new(months, days, us.checked_mul(1000)?)))
         }
         Type::UUID => string(uuid::Uuid::from_u128(bytes.get_u128())),
@@ -146,7 +150,9 @@ type Item = Option<Vec<u8>>;
 
 fn binary_items(bytes: &[u8], element: &Type) -> Option<Vec<Item>> {
     let (mut head, mut rest) = bytes.split_at_checked(12)?;
-    let (dimensions, _has_nulls, oid) = (head.get_u32(), head.get_u32(), head.get_u32());
+    let dimensions = head.get_u32();
+    let _has_nulls = head.get_u32();
+    let oid = head.get_u32();
     let count = match dimensions {
         0 => 0,
         1 if oid == element.oid() => rest.split_off(..8)?.get_u32(),

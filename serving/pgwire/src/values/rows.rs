@@ -134,10 +134,14 @@ fn write_copy_field(index: usize, value: Option<&[u8]>, is_csv: bool, out: &mut 
         (None, false) => out.extend(br"\N"),
         (Some(text), true) if needs_quotes(text) => write_quoted(text, b'"', out),
         (Some(text), true) => out.extend(text),
-        (Some(text), false) => text.iter().for_each(|byte| match byte {
-            b'\\' | b'\t' | b'\n' | b'\r' => out.extend(byte.escape_ascii()),
-            _ => out.push(*byte),
-        }),
+        (Some(text), false) => {
+            for byte in text {
+                match byte {
+                    b'\\' | b'\t' | b'\n' | b'\r' => out.extend(byte.escape_ascii()),
+                    _ => out.push(*byte),
+                }
+            }
+        }
     }
 }
 

@@ -114,7 +114,8 @@ pub(super) fn write_iso_interval(months: i32, days: i32, us: i64, out: &mut Vec<
     let parts = |all: &[(f64, char)]| {
         String::from_iter(all.iter().filter(|(count, _)| *count != 0.0).map(|(count, unit)| format!("{count}{unit}")))
     };
-    let (minutes, seconds) = (us / 60_000_000, (us % 60_000_000) as f64 / 1e6);
+    let minutes = us / 60_000_000;
+    let seconds = (us % 60_000_000) as f64 / 1e6;
     let date = parts(&[((months / 12).into(), 'Y'), ((months % 12).into(), 'M'), (days.into(), 'D')]);
     match parts(&[((minutes / 60) as f64, 'H'), ((minutes % 60) as f64, 'M'), (seconds, 'S')]) {
         time if !time.is_empty() => write!(out, "P{date}T{time}"),

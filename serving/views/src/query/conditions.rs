@@ -27,8 +27,11 @@ pub(super) struct Access {
 
 impl Access {
     pub fn new(order: &Order, schema: &Schema, filters: &[Expr]) -> Self {
-        let (mut prefixes, mut equal_columns, mut bounds) = (vec![Vec::new()], 0, with_prefix(&[]));
-        let (mut fixed_columns, mut fixed) = (0, Vec::new());
+        let mut prefixes = vec![Vec::new()];
+        let mut equal_columns = 0;
+        let mut bounds = with_prefix(&[]);
+        let mut fixed_columns = 0;
+        let mut fixed = Vec::new();
         for field in order.columns.iter().map(|column| schema.field(*column)) {
             let fewest = filters.iter().filter_map(|filter| allowed_values(filter, field)).min_by_key(BTreeSet::len);
             let Some(values) = fewest.filter(|values| values.len() * prefixes.len() <= RANGES_MAX) else {
@@ -39,7 +42,8 @@ impl Access {
             prefixes = prefixes.iter().flat_map(|prefix| values.iter().map(|value| joined(prefix, value))).collect();
             equal_columns += 1;
             if let [only] = &prefixes[..] {
-                (fixed_columns, fixed) = (equal_columns, only.clone());
+                fixed_columns = equal_columns;
+                fixed = only.clone();
             }
         }
         let ranges = prefixes.iter().map(|prefix| joined(prefix, &bounds.start)..joined(prefix, &bounds.end)).collect();
@@ -118,7 +122,8 @@ fn allowed_values(filter: &Expr, field: &Field) -> Option<BTreeSet<Vec<u8>>> {
 
 fn allowed_range(filter: &Expr, field: &Field) -> Option<KeyRange> {
     let (op, key) = comparison(filter, field)?;
-    let (all, equal) = (with_prefix(&[]), with_prefix(&key));
+    let all = with_prefix(&[]);
+    let equal = with_prefix(&key);
     match op {
         Operator::Lt => Some(all.start..equal.start),
         Operator::LtEq => Some(all.start..equal.end),

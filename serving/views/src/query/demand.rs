@@ -48,7 +48,8 @@ impl Demand {
         if operator.name().contains("Join") || operator.is::<ScalarSubqueryExec>() && input > 0 {
             return Ok(Self::Repeats { keeps_batches: input == 0 });
         }
-        let (mut columns, mut constant_bytes) = (Vec::new(), 0);
+        let mut columns = Vec::new();
+        let mut constant_bytes = 0;
         let mut visit = |part: &Arc<dyn PhysicalExpr>| {
             columns.extend(part.downcast_ref().map(Column::index));
             if let Some(constant) = part.downcast_ref::<Literal>() {
@@ -128,7 +129,8 @@ impl Window {
         let sliding = || call.as_any().downcast_ref().map(SlidingAggregateWindowExpr::get_aggregate_expr);
         let aggregate = call.as_any().downcast_ref().map(PlainAggregateWindowExpr::get_aggregate_expr).or_else(sliding);
         let collects = aggregate.is_some_and(|aggregate| {
-            let (field, name) = (aggregate.field(), aggregate.fun().name());
+            let field = aggregate.field();
+            let name = aggregate.fun().name();
             (field.data_type().is_nested() || field.data_type().is_string()) && !matches!(name, "min" | "max")
         });
         let values_max = if collects { frame_rows(call.get_window_frame()).unwrap_or(usize::MAX) } else { 1 };
@@ -150,10 +152,12 @@ impl Window {
         let mut added = 0;
         for (index, length) in lengths.into_iter().enumerate() {
             if index > 0 {
-                (self.partition_rows, self.partition_width) = (0, 0);
+                self.partition_rows = 0;
+                self.partition_width = 0;
             }
             let before = self.partition_bytes();
-            (self.partition_rows, self.partition_width) = (self.partition_rows + length, self.partition_width.max(width));
+            self.partition_rows += length;
+            self.partition_width = self.partition_width.max(width);
             added += self.partition_bytes() - before;
         }
         Ok(added)

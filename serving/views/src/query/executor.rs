@@ -86,7 +86,8 @@ impl Executor {
     /// Drives the rows of `start` on the query threads, one batch ahead of the reader.
     pub fn run(self: Arc<Self>, start: impl FnOnce(Arc<Budget>) -> Rows) -> Rows {
         let budget = Arc::new(Budget::new(&self.environment.memory_pool));
-        let (mut rows, budget) = (start(budget.clone()), CancelOnDrop(Some(budget)));
+        let mut rows = start(budget.clone());
+        let budget = CancelOnDrop(Some(budget));
         let (sender, mut receiver) = mpsc::channel(1);
         let _runtime = self.handle.enter();
         let task = SpawnedTask::spawn(async move {
@@ -114,7 +115,9 @@ impl Executor {
 /// The last handle may be dropped in an async task, where a runtime must not be waited for.
 impl Drop for Executor {
     fn drop(&mut self) {
-        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
     }
 }
 
@@ -123,7 +126,9 @@ struct CancelOnDrop(Option<Arc<Budget>>);
 
 impl Drop for CancelOnDrop {
     fn drop(&mut self) {
-        self.0.iter().for_each(|budget| budget.cancel());
+        if let Some(budget) = &self.0 {
+            budget.cancel();
+        }
     }
 }
 

@@ -78,7 +78,8 @@ impl Explanation {
 }
 
 fn describe_scan(path: &Path) -> String {
-    let (info, used) = (&path.store.infos[path.view], &path.columns()[..path.access.used_columns()]);
+    let info = &path.store.infos[path.view];
+    let used = &path.columns()[..path.access.used_columns()];
     let direction = if path.is_backward { " Backward" } else { "" };
     // Several indexes can share an order.
     let indexes = info.indexes.iter().filter(|(_, columns)| path.order > 0 && path.columns().starts_with(columns));

@@ -50,12 +50,14 @@ impl Filter {
     pub(super) fn check(plan: &LogicalPlan) -> Result<ViewTable> {
         let input = if let LogicalPlan::Projection(projection) = plan { &projection.input } else { plan };
         let LogicalPlan::Filter(filter) = input else { return Err(unsupported("other clauses")) };
-        let (mut terms, mut refused) = (0, None);
+        let mut terms = 0;
+        let mut refused = None;
         let visited = filter.predicate.apply(|term| {
             if is_constant(term)? {
                 return Ok(TreeNodeRecursion::Jump);
             }
-            (terms, refused) = (terms + 1, refusal(term));
+            terms += 1;
+            refused = refusal(term);
             Ok(if refused.is_some() || terms > TERMS_MAX { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         });
         visited.map_err(Diagnostic::internal)?;
@@ -71,7 +73,8 @@ impl Filter {
 
     /// `plan` is the optimized form of one that has passed [`Self::check`].
     pub(super) fn new(table: &ViewTable, plan: &LogicalPlan) -> Result<Self> {
-        let (schema, mut found) = (&table.store.infos[table.view].schema, Conditions::default());
+        let schema = &table.store.infos[table.view].schema;
+        let mut found = Conditions::default();
         found.add(plan).map_err(Diagnostic::internal)?;
         let condition = conjunction(found.exact).unwrap_or_else(|| lit(true));
         check_constants(&condition)?;
@@ -119,7 +122,8 @@ impl Filter {
 }
 
 fn check_constants(condition: &Expr) -> Result<()> {
-    let (mut bytes, weight) = (0, |value: &ScalarValue| if value.data_type().is_nested() { ARRAY_WEIGHT } else { 1 });
+    let mut bytes = 0;
+    let weight = |value: &ScalarValue| if value.data_type().is_nested() { ARRAY_WEIGHT } else { 1 };
     let is_too_large = condition.exists(|term| {
         bytes += term.as_literal().map_or(0, |value| value.size() * weight(value));
         Ok(bytes > CONSTANT_BYTES_MAX)

@@ -33,7 +33,8 @@ impl Lookup {
             LogicalPlan::Filter(filter) => (&filter.input, split_conjunction(&filter.predicate)),
             _ => (&projection.input, Vec::new()),
         };
-        let (table, schema) = (whole_view(input)?, input.schema());
+        let table = whole_view(input)?;
+        let schema = input.schema();
         let columns: Vec<usize> = projection.expr.iter().map(|expr| column_of(expr, schema)).collect::<Option<_>>()?;
         let equalities: Vec<_> = conditions.into_iter().map(|expr| equality(expr, schema)).collect::<Option<_>>()?;
         let (order, key) = table.orders().iter().enumerate().find_map(|(at, order)| {
@@ -51,7 +52,8 @@ impl Lookup {
 
     /// `None` if a value needs the planner's rules for NULLs or for other types.
     pub fn reader(&self, snapshot: &Snapshot, parameters: &[ScalarValue]) -> Option<Reader> {
-        let (schema, mut prefix) = (self.table.schema(), Vec::new());
+        let schema = self.table.schema();
+        let mut prefix = Vec::new();
         for (column, operand) in &self.key {
             let value = operand.as_literal().or_else(|| parameters.get(parameter_index(operand)?))?;
             prefix.extend(key_of(value, schema.field(*column))?);

@@ -62,7 +62,8 @@ impl Path {
     fn in_each_order(&self) -> Result<Vec<Self>> {
         let content = self.store.content(&self.snapshot, self.view)?;
         let in_order = |(at, order): (usize, &Order)| {
-            let (access, mut entries) = (Access::new(order, self.schema(), &self.filters), 0);
+            let access = Access::new(order, self.schema(), &self.filters);
+            let mut entries = 0;
             for run in &content.orders[at].runs {
                 for range in &access.ranges {
                     entries += run.rank(&range.end)?.saturating_sub(run.rank(&range.start)?);
@@ -114,7 +115,8 @@ impl Path {
         let fixed = self.access.fixed_columns;
         let keys = Vec::from_iter(keys.iter().filter(|(column, _)| !self.columns()[..fixed].contains(column)));
         let Some((first, options)) = keys.first() else { return Some((self, true)) };
-        (self.is_backward, self.has_nulls_first) = (options.descending, options.nulls_first != options.descending);
+        self.is_backward = options.descending;
+        self.has_nulls_first = options.nulls_first != options.descending;
         if self.has_nulls_first {
             self.access.put_nulls_first(self.store.infos[self.view].schema.field(*first))?;
         }

@@ -131,9 +131,11 @@ impl Statement {
 
     /// The view and the condition of `SELECT * FROM view WHERE condition`.
     pub(crate) async fn filter(&self, parameters: Vec<ScalarValue>) -> Result<(usize, Filter)> {
-        let (prepared, values) = (self.0.clone(), self.typed_values(parameters)?);
+        let prepared = self.0.clone();
+        let values = self.typed_values(parameters)?;
         let filter = move |budget| {
-            let (table, mut optimized) = (Filter::check(prepared.query.plan())?, LogicalPlan::default());
+            let table = Filter::check(prepared.query.plan())?;
+            let mut optimized = LogicalPlan::default();
             prepared
                 .planner
                 .executable(&prepared.query, &values, budget, &mut |plan| Ok(std::mem::replace(&mut optimized, plan)))?;
@@ -143,7 +145,9 @@ impl Statement {
     }
 
     async fn start(self, snapshot: Snapshot, values: Vec<ScalarValue>, budget: Arc<Budget>) -> Result<Rows> {
-        let (Self(prepared, explain), shared, began) = (self.clone(), budget.clone(), Instant::now());
+        let Self(prepared, explain) = self.clone();
+        let shared = budget.clone();
+        let began = Instant::now();
         let optimize = move || {
             let mut explanation = explain.map(|_| Explanation::default());
             let planned = prepared.planner.executable(&prepared.query, &values, shared.clone(), &mut |plan| {

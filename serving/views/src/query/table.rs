@@ -111,7 +111,8 @@ impl PartitionStream for Partition {
     }
 
     fn execute(&self, _context: Arc<TaskContext>) -> SendableRecordBatchStream {
-        let (rows, count) = (self.reader.clone().into_stream(self.first_rows), self.rows_read.clone());
+        let rows = self.reader.clone().into_stream(self.first_rows);
+        let count = self.rows_read.clone();
         let rows = rows.inspect_ok(move |batch| _ = count.fetch_add(batch.num_rows(), Ordering::Relaxed));
         Box::pin(RecordBatchStreamAdapter::new(self.schema().clone(), rows.map_err(external)))
     }

@@ -113,9 +113,9 @@ impl Follower {
                 report(Followed::UpToDate);
             }
             // Idle connections may still refer to them.
-            self.retired
-                .extract_if(.., |(since, _)| since.elapsed() > RETIREMENT)
-                .for_each(|(_, old)| old.publisher.store.clear());
+            for (_, old) in self.retired.extract_if(.., |(since, _)| since.elapsed() > RETIREMENT) {
+                old.publisher.store.clear();
+            }
         }
         Ok(())
     }
@@ -142,7 +142,8 @@ impl Follower {
 
 impl Replica {
     fn add_rows(&mut self, received: &mut Received, view: usize, block: &Block) -> Result<()> {
-        let (store, space) = (&self.views.store, &self.views.store.space);
+        let store = &self.views.store;
+        let space = &self.views.store.space;
         let orders = store.orders.get(view).ok_or_else(|| invalid("rows of an unknown view"))?;
         let (run, changes) =
             received.changes.entry(view).or_insert_with(|| (RunBuilder::new(space), Content::empty(orders.len())));
@@ -163,11 +164,14 @@ impl Replica {
     }
 
     fn apply(&mut self, received: &mut Received, note: &VersionNote) -> Result<()> {
-        let (store, space) = (&self.views.store, &self.views.store.space);
+        let store = &self.views.store;
+        let space = &self.views.store.space;
         if note.digests.len() != store.infos.len() {
             return Err(invalid("a version of other views"));
         }
-        let (mut contents, mut changed, mut is_continued) = (Vec::new(), Vec::new(), !note.is_committed);
+        let mut contents = Vec::new();
+        let mut changed = Vec::new();
+        let mut is_continued = !note.is_committed;
         for (view, digest) in note.digests.iter().enumerate() {
             let base = received.base.get(view).cloned().flatten();
             is_continued &= base.is_some() || digest.is_err();

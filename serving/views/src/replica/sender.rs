@@ -127,7 +127,8 @@ impl ReplicaStream {
                 if note.is_committed { last.clone() } else { std::mem::replace(last, after.clone().unwrap_or_default()) };
             self.parts.extend(after.map(|after| Part { number, before, after, scan: Scan::of_changes(vec![with_prefix(&[])]) }));
         }
-        (self.sent[read as usize], self.note) = (Some(note.clone()), Some(Note::Version(note)));
+        self.sent[read as usize] = Some(note.clone());
+        self.note = Some(Note::Version(note));
         true
     }
 }

@@ -23,7 +23,8 @@ impl Block {
     /// `None` if the bytes are no block.
     pub fn parse(bytes: Arc<[u8]>) -> Option<Self> {
         let [count, rows_start, ends @ ..] = bytes.as_chunks::<4>().0 else { return None };
-        let (count, rows_start) = (u32::from_le_bytes(*count), u32::from_le_bytes(*rows_start));
+        let count = u32::from_le_bytes(*count);
+        let rows_start = u32::from_le_bytes(*rows_start);
         let ends = ends.get(..count as usize)?.iter().map(|end| u32::from_le_bytes(*end) as usize);
         let is_valid = [4, 12].map(|width| HEADER_BYTES + width * count as usize).contains(&(rows_start as usize))
             && rows_start as usize + ends.clone().next_back()? == bytes.len()
@@ -117,7 +118,8 @@ impl Entries {
     /// Moves the rows into a block, if there are any.
     pub fn seal(&mut self) -> Option<Block> {
         let weights = if std::mem::take(&mut self.has_weights) { &self.weights[..] } else { &[] };
-        let (count, rows_start) = (self.len() as u32, (HEADER_BYTES + 4 * self.len() + 8 * weights.len()) as u32);
+        let count = self.len() as u32;
+        let rows_start = (HEADER_BYTES + 4 * self.len() + 8 * weights.len()) as u32;
         let mut bytes = Vec::with_capacity(rows_start as usize + self.rows.len());
         bytes.extend([count, rows_start].into_iter().chain(self.ends.drain(..)).flat_map(u32::to_le_bytes));
         bytes.extend(weights.iter().flat_map(|weight| weight.to_le_bytes()));

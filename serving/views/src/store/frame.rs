@@ -30,9 +30,11 @@ fn encode(view: u32, body: &[u8]) -> Vec<u8> {
 }
 
 pub(crate) fn read<T: DeserializeOwned>(input: &mut dyn Read) -> io::Result<Frame<T>> {
-    let (mut header, mut body) = ([[0; 4]; 3], Vec::new());
+    let mut header = [[0; 4]; 3];
+    let mut body = Vec::new();
     input.read_exact(header.as_flattened_mut())?;
-    let ([length, checksum, view], damaged) = (header.map(u32::from_le_bytes), || io::Error::other("a frame is damaged"));
+    let [length, checksum, view] = header.map(u32::from_le_bytes);
+    let damaged = || io::Error::other("a frame is damaged");
     if length > BYTES_MAX {
         return Err(damaged());
     }

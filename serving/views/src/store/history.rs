@@ -53,7 +53,8 @@ pub(crate) struct History {
 impl History {
     /// Forgets all steps.
     pub fn restart(&mut self, start: u64, start_digest: u64) {
-        let (subscribers, last_followed) = (std::mem::take(&mut self.subscribers), self.last_followed);
+        let subscribers = std::mem::take(&mut self.subscribers);
+        let last_followed = self.last_followed;
         *self = Self { start, start_digest, subscribers, last_followed, ..Self::default() };
     }
 
@@ -124,7 +125,8 @@ impl History {
         if let Some(step) = self.steps.pop_front() {
             self.memory_bytes -= STEP_BYTES + step.changes.memory_bytes();
             self.disk_bytes -= step.changes.disk_bytes();
-            (self.start, self.start_digest) = (step.time, step.digest);
+            self.start = step.time;
+            self.start_digest = step.digest;
         }
     }
 

@@ -27,7 +27,8 @@ impl Levels {
         if run.is_empty() {
             return Ok(());
         }
-        let (mut first, mut bytes) = (self.runs.len(), run.bytes());
+        let mut first = self.runs.len();
+        let mut bytes = run.bytes();
         while first > 0 && self.runs[first - 1].bytes() <= SIZE_RATIO * bytes {
             first -= 1;
             bytes += self.runs[first].bytes();

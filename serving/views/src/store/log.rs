@@ -77,7 +77,8 @@ impl Logs {
 
     /// What earlier runs have left of `views`, by their numbers. Removes all other logs, and those without recent subscribers.
     pub fn load(&mut self, views: &[ViewInfo], space: &Arc<Space>) -> io::Result<BTreeMap<usize, Past>> {
-        let (paths, mut found) = (Vec::from_iter(views.iter().map(|view| self.path(view.identity()))), BTreeMap::new());
+        let paths = Vec::from_iter(views.iter().map(|view| self.path(view.identity())));
+        let mut found = BTreeMap::new();
         if self.folder.exists() {
             self.lock()?;
             for entry in fs::read_dir(&self.folder)? {
@@ -119,16 +120,24 @@ impl Logs {
         if rows.sum().bytes() + history.memory_bytes() + history.disk_bytes() > available_bytes(&self.folder) / 3 {
             return Err(io::Error::other("it would take more than a third of the volume's free space").into());
         }
-        let (next, (time, digest), followed_at) = (self.folder.join("next"), history.start(), history.followed_at());
+        let next = self.folder.join("next");
+        let (time, digest) = history.start();
+        let followed_at = history.followed_at();
         let mut file = File::create(&next)?;
         file.write_all(&frame::note(&Note::Format(FORMAT)))?;
         file.write_all(&frame::note(&Note::Start { time, digest }))?;
-        history.steps().try_for_each(|step| write_step(&mut file, step, followed_at))?;
-        rows.runs.iter().try_for_each(|run| write_run(&mut file, run, &Note::Run))?;
+        for step in history.steps() {
+            write_step(&mut file, step, followed_at)?;
+        }
+        for run in &rows.runs {
+            write_run(&mut file, run, &Note::Run)?;
+        }
         file.write_all(&frame::note(&Note::EndOfRows { followed_at }))?;
         file.sync_data().map_err(Failure::Sync)?;
         fs::rename(next, self.path(view))?;
-        self.lock.iter().try_for_each(File::sync_all).map_err(Failure::Sync)?;
+        if let Some(lock) = &self.lock {
+            lock.sync_all().map_err(Failure::Sync)?;
+        }
         let bytes_max = 2 * file.stream_position()? + GROWTH_BYTES_MIN;
         self.files.insert(view, (file, bytes_max));
         Ok(())
@@ -151,9 +160,11 @@ fn read(path: &Path, space: &Arc<Space>) -> Option<Past> {
     let warn = |reason: &dyn std::fmt::Display| {
         tracing::warn!("cannot read all of {}, so some tokens won't resume: {reason}", path.display())
     };
-    let (mut input, mut run) =
-        (BufReader::new(File::open(path).inspect_err(|error| warn(error)).ok()?), RunBuilder::on_disk(space));
-    let (mut rows, mut history, mut has_rows) = (Levels::default(), History::default(), false);
+    let mut input = BufReader::new(File::open(path).inspect_err(|error| warn(error)).ok()?);
+    let mut run = RunBuilder::on_disk(space);
+    let mut rows = Levels::default();
+    let mut history = History::default();
+    let mut has_rows = false;
     let take = |run: &mut RunBuilder| std::mem::replace(run, RunBuilder::on_disk(space)).finish();
     loop {
         let frame = match frame::read(&mut input) {
@@ -165,10 +176,17 @@ fn read(path: &Path, space: &Arc<Space>) -> Option<Past> {
         match frame {
             Frame::Note(Note::Format(FORMAT)) => {}
             Frame::Note(Note::Format(other)) => break warn(&format!("it has format {other}, not {FORMAT}")),
-            Frame::Rows(_, block) => block.entries().for_each(|entry| run.push(entry)),
+            Frame::Rows(_, block) => {
+                for entry in block.entries() {
+                    run.push(entry);
+                }
+            }
             Frame::Note(Note::Start { time, digest }) => history.restart(time, digest),
             Frame::Note(Note::Run) => rows.runs.push(take(&mut run)),
-            Frame::Note(Note::EndOfRows { followed_at }) => (has_rows, history.last_followed) = (true, followed_at),
+            Frame::Note(Note::EndOfRows { followed_at }) => {
+                has_rows = true;
+                history.last_followed = followed_at;
+            }
             Frame::Note(Note::Step { time, digest, followed_at }) => {
                 let changes = take(&mut run);
                 if has_rows {

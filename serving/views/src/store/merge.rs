@@ -43,7 +43,8 @@ impl<'a> Sum<'a> {
             heads.extend(cursor.filter(|cursor| is_inside(cursor.row())));
         }
         heads.sort_unstable_by(order);
-        let (is_bounded, mut is_alone) = (range != ALL, false);
+        let is_bounded = range != ALL;
+        let mut is_alone = false;
         while let [first, others @ ..] = &mut heads[..] {
             // Rows that are before those of all other runs need no comparisons.
             if !first.pass_block(|last| is_inside(last) && others.first().is_none_or(|next| last < next.row()), &mut takes) {

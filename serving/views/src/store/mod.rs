@@ -119,7 +119,8 @@ fn timelines(views: usize) -> [Timeline; 2] {
 
 impl Store {
     pub fn new(infos: Vec<ViewInfo>, space: Arc<Space>) -> Result<Self> {
-        let (timelines, stopped) = (timelines(infos.len()), vec![None; infos.len()]);
+        let timelines = timelines(infos.len());
+        let stopped = vec![None; infos.len()];
         let lacks_log = vec![space.options.log_folder.is_some(); infos.len()];
         let orders: Vec<_> = infos.iter().map(orders).collect::<Result<_>>()?;
         let decoder = |order: &Order| order.decoder(&Vec::from_iter(0..order.columns.len()));
@@ -188,7 +189,9 @@ impl Store {
     /// Records the end of the feed. After a failure the copy would go stale, so nothing is served.
     pub fn end(&self, outcome: Result<()>) {
         if let Err(failure) = outcome {
-            self.copied().for_each(|view| self.stop(view, &failure.message, "restart the job"));
+            for view in self.copied() {
+                self.stop(view, &failure.message, "restart the job");
+            }
         }
         self.published.send_modify(|published| published.has_ended = true);
     }
@@ -207,7 +210,9 @@ impl Store {
         tracing::warn!(code = %error.code, "{}; {hint}", error.message);
         self.published.send_modify(|published| {
             published.stopped[view] = Some(error);
-            published.timelines.iter_mut().for_each(|timeline| timeline.histories[view].restart(u64::MAX, 0));
+            for timeline in &mut published.timelines {
+                timeline.histories[view].restart(u64::MAX, 0);
+            }
         });
     }
 

@@ -41,8 +41,8 @@ impl Publisher {
         let loaded = logs.as_mut().map(|logs| logs.load(&store.infos, &store.space)).transpose();
         let loaded =
             loaded.inspect_err(|error| tracing::warn!("cannot read the history of views, so older tokens won't resume: {error}"));
-        let (past, identities) =
-            (loaded.ok().flatten().unwrap_or_default(), store.infos.iter().map(crate::ViewInfo::identity).collect());
+        let past = loaded.ok().flatten().unwrap_or_default();
+        let identities = store.infos.iter().map(crate::ViewInfo::identity).collect();
         Self { store, past, is_replica: false, versions: Vec::new(), logs, identities, failed_logs: BTreeMap::new() }
     }
 
@@ -54,7 +54,8 @@ impl Publisher {
 
     /// Finds what has changed between the current head and `head` by comparing their rows.
     pub fn compare(&mut self, read: Read, head: &Snapshot) -> Result<Changed> {
-        let (previous, mut changed) = (self.store.head(read), Vec::new());
+        let previous = self.store.head(read);
+        let mut changed = Vec::new();
         for (view, after) in (0..self.store.infos.len()).filter_map(|view| Some((view, head.content(view)?))) {
             let mut before = previous.content(view).map(|content| content.orders[0].clone());
             if let Some(past) = (read == Read::Committed).then(|| self.past.remove(&view)).flatten() {
@@ -78,7 +79,8 @@ impl Publisher {
 
     /// `None` if the changes are too large to keep.
     fn collect(&self, changes: Sum<'_>, is_followed: bool) -> Result<Option<Arc<Run>>> {
-        let (space, options) = (&self.store.space, &self.store.space.options);
+        let space = &self.store.space;
+        let options = &self.store.space.options;
         let (mut run, memory_bytes_max, disk_bytes_max) = match is_followed {
             true => (RunBuilder::on_disk(space), options.rows_bytes(), space.history_disk_bytes),
             false => (RunBuilder::new(space), options.history_bytes(), options.history_bytes()),
@@ -115,7 +117,8 @@ impl Publisher {
     }
 
     fn log(&mut self, view: usize, head: &Snapshot, changes: Option<&Arc<Run>>) -> Result<()> {
-        let (identity, store) = (self.identities[view], &self.store);
+        let identity = self.identities[view];
+        let store = &self.store;
         let (Some(logs), Some(content)) = (&mut self.logs, head.content(view)) else { return Ok(()) };
         let followed_at =
             store.with_history(Read::Committed, view, |history| history.is_followed().then(|| history.followed_at()));
@@ -166,7 +169,9 @@ impl Publisher {
         match failure {
             Failure::Write(error) => {
                 tracing::warn!("cannot store the history of `{name}`, so its tokens won't resume after a restart: {error}");
-                self.logs.iter_mut().for_each(|logs| logs.remove(self.identities[view]));
+                if let Some(logs) = &mut self.logs {
+                    logs.remove(self.identities[view]);
+                }
                 self.failed_logs.insert(view, Instant::now());
                 Ok(())
             }
@@ -180,7 +185,8 @@ impl Publisher {
     /// Takes the oldest versions from their readers while memory is short.
     pub fn release_old_versions(&mut self, is_needed: impl Fn(&Arc<Version>) -> bool) {
         self.versions.retain(|version| version.strong_count() > 0);
-        let (heads, space) = ([Read::Latest, Read::Committed].map(|read| self.store.head(read).version), &self.store.space);
+        let heads = [Read::Latest, Read::Committed].map(|read| self.store.head(read).version);
+        let space = &self.store.space;
         for version in self.versions.iter().filter_map(Weak::upgrade) {
             if space.memory_bytes() <= space.options.store_bytes() || version.created.elapsed() < PIN_GRACE {
                 return;
@@ -193,6 +199,8 @@ impl Publisher {
 
     /// Frees a view in all versions.
     pub fn release_view(&self, view: usize) {
-        self.versions.iter().filter_map(Weak::upgrade).for_each(|version| version.views()[view] = None);
+        for version in self.versions.iter().filter_map(Weak::upgrade) {
+            version.views()[view] = None;
+        }
     }
 }

@@ -40,9 +40,12 @@ impl Run {
     /// Sorts `entries`, and adds up the weights of equal rows.
     pub fn from_unsorted(mut entries: Vec<Entry<'_>>, space: &Arc<Space>) -> Arc<Self> {
         entries.sort_unstable_by_key(|(row, _)| *row);
-        let (groups, mut run) = (entries.chunk_by(|a, b| a.0 == b.0), RunBuilder::new(space));
+        let groups = entries.chunk_by(|a, b| a.0 == b.0);
+        let mut run = RunBuilder::new(space);
         let netted = groups.map(|equal| (equal[0].0, equal.iter().map(|entry| entry.1).fold(0, i64::wrapping_add)));
-        netted.filter(|(_, weight)| *weight != 0).for_each(|entry| run.push(entry));
+        for entry in netted.filter(|(_, weight)| *weight != 0) {
+            run.push(entry);
+        }
         run.finish()
     }
 
@@ -113,8 +116,8 @@ pub(crate) struct RunBuilder {
 
 impl RunBuilder {
     pub fn new(space: &Arc<Space>) -> Self {
-        let (slots, separators, pages) = Default::default();
-        let run = Run { slots, separators, pages, count: 0, memory_bytes: 0, space: space.clone() };
+        let run =
+            Run { slots: Vec::new(), separators: Vec::new(), pages: Vec::new(), count: 0, memory_bytes: 0, space: space.clone() };
         Self { run, open: Entries::default(), previous: None, prefers_disk: false }
     }
 
@@ -144,8 +147,11 @@ impl RunBuilder {
     }
 
     fn seal(&mut self) {
-        let (Some(block), run) = (self.open.seal(), &mut self.run) else { return };
-        let (first, bytes, first_page) = (block.row(0), block.bytes(), run.pages.len() as u32);
+        let Some(block) = self.open.seal() else { return };
+        let run = &mut self.run;
+        let first = block.row(0);
+        let bytes = block.bytes();
+        let first_page = run.pages.len() as u32;
         let common = |before: &Block| before.row(before.len() - 1).iter().zip(first).take_while(|(a, b)| a == b).count();
         let length = self.previous.as_ref().map_or(0, |before| first.len().min(common(before) + 1));
         let is_tiny = run.slots.is_empty() && bytes.len() < PAGE_BYTES / 4;
@@ -158,7 +164,8 @@ impl RunBuilder {
         run.slots.push(Slot { separator: run.separators.len()..run.separators.len() + length, start: run.count, place });
         run.separators.extend_from_slice(&first[..length]);
         let added_bytes = size_of::<Slot>() + length + kept_bytes;
-        (run.count, run.memory_bytes) = (run.count + block.len(), run.memory_bytes + added_bytes);
+        run.count += block.len();
+        run.memory_bytes += added_bytes;
         run.space.memory_bytes.fetch_add(added_bytes, Ordering::Relaxed);
         self.previous = Some(block);
     }
@@ -188,7 +195,8 @@ impl Cursor<'_> {
     /// Once for each block whose last row `is_clear`: passes all but that row to `takes`, until it declines one.
     #[inline]
     pub fn pass_block(&mut self, is_clear: impl FnOnce(&[u8]) -> bool, mut takes: impl FnMut(Entry<'_>) -> bool) -> bool {
-        let (block, last) = (&*self.block, self.block.len() - 1);
+        let block = &*self.block;
+        let last = self.block.len() - 1;
         if std::mem::take(&mut self.is_new_block) && is_clear(block.row(last)) {
             let mut rest = block.entries_from(self.at).take(last - self.at);
             self.at = rest
@@ -209,7 +217,8 @@ impl Cursor<'_> {
             if self.number >= self.run.slots.len() {
                 return Ok(false);
             }
-            (self.block, self.is_new_block) = (self.run.block(self.number)?, !is_backward);
+            self.block = self.run.block(self.number)?;
+            self.is_new_block = !is_backward;
             self.at = if is_backward { self.block.len() - 1 } else { 0 };
         }
         Ok(true)

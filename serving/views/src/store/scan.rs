@@ -51,7 +51,8 @@ impl Scan {
 
     /// The next batch. `runs` must be the same in each call.
     pub fn read(&mut self, runs: Sum<'_>, rows_max: usize) -> Result<Entries> {
-        let (mut found, mut bytes) = (Entries::default(), 0);
+        let mut found = Entries::default();
+        let mut bytes = 0;
         let mut takes = |(row, weight): Entry<'_>| {
             let (copies, weight) = if self.repeats_rows && weight > 0 { (weight, 1) } else { (1, weight) };
             while self.repeated < copies {

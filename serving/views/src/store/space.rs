@@ -49,8 +49,15 @@ fn offset(page: u32) -> u64 {
 impl Space {
     pub fn new(options: Options) -> Arc<Self> {
         let history_disk_bytes = HISTORY_DISK_BYTES_MAX.min(options.spill_folder.as_deref().map_or(0, available_bytes) / 16);
-        let (memory_bytes, file, pages, has_warned) = Default::default();
-        Arc::new(Self { options, memory_bytes, history_disk_bytes, file, pages, has_warned, damage: OnceLock::new() })
+        Arc::new(Self {
+            options,
+            memory_bytes: AtomicUsize::default(),
+            history_disk_bytes,
+            file: OnceLock::new(),
+            pages: Mutex::default(),
+            has_warned: AtomicBool::default(),
+            damage: OnceLock::new(),
+        })
     }
 
     /// Records that a block cannot be read, and returns the error.
@@ -72,7 +79,8 @@ impl Space {
 
     /// Appends the pages that then hold `bytes`. Returns whether that worked.
     pub fn write(&self, bytes: &[u8], pages: &mut Vec<u32>) -> bool {
-        let (Some(folder), before) = (&self.options.spill_folder, pages.len()) else { return false };
+        let Some(folder) = &self.options.spill_folder else { return false };
+        let before = pages.len();
         let written = bytes.chunks(PAGE_BYTES).try_for_each(|part| {
             let (file, page) = self.allocate(folder)?;
             pages.push(page);

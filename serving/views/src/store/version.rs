@@ -95,7 +95,9 @@ impl Content {
             order.encode(rows, &mut keys)?;
             let entries: Vec<_> = (0..rows.num_rows()).map(|row| (keys.key(row), weight(row))).collect();
             if at == 0 {
-                entries.iter().for_each(|entry| self.count_entry(*entry));
+                for entry in &entries {
+                    self.count_entry(*entry);
+                }
             }
             self.orders[at].add(Run::from_unsorted(entries, space), space)?;
         }
@@ -104,7 +106,9 @@ impl Content {
 
     pub fn add(&mut self, changes: &Self, space: &Arc<Space>) -> Result<()> {
         for (levels, added) in self.orders.iter_mut().zip(&changes.orders) {
-            added.runs.iter().try_for_each(|run| levels.add(run.clone(), space))?;
+            for run in &added.runs {
+                levels.add(run.clone(), space)?;
+            }
         }
         self.count(changes.rows, changes.digest);
         Ok(())
@@ -112,7 +116,9 @@ impl Content {
 
     /// Like [`Self::add`], but it goes on sharing all of its runs.
     pub fn add_unmerged(&mut self, changes: &Self) {
-        self.orders.iter_mut().zip(&changes.orders).for_each(|(levels, added)| levels.runs.extend_from_slice(&added.runs));
+        for (levels, added) in self.orders.iter_mut().zip(&changes.orders) {
+            levels.runs.extend_from_slice(&added.runs);
+        }
         self.count(changes.rows, changes.digest);
     }
 
@@ -125,6 +131,7 @@ impl Content {
     }
 
     fn count(&mut self, rows: i64, digest: u64) {
-        (self.rows, self.digest) = (self.rows.wrapping_add(rows), self.digest.wrapping_add(digest));
+        self.rows = self.rows.wrapping_add(rows);
+        self.digest = self.digest.wrapping_add(digest);
     }
 }

@@ -56,7 +56,9 @@ impl ViewCopy {
 
     fn compact(&mut self, space: &Arc<Space>) -> Result<()> {
         Arc::make_mut(&mut self.content).compact(space)?;
-        self.pending.values_mut().try_for_each(|changes| changes.compact(space))?;
+        for changes in self.pending.values_mut() {
+            changes.compact(space)?;
+        }
         self.pending_bytes = self.pending.values().map(Content::memory_bytes).sum();
         Ok(())
     }
@@ -64,13 +66,12 @@ impl ViewCopy {
 
 impl Writer {
     pub fn new(store: Arc<Store>) -> Self {
-        let (views, epochs, uncommitted) = Default::default();
         Self {
             publisher: Publisher::new(store.clone()),
             store,
-            views,
-            epochs,
-            uncommitted,
+            views: Vec::new(),
+            epochs: BTreeMap::new(),
+            uncommitted: VecDeque::new(),
             complete: None,
             skipped: BTreeSet::new(),
         }
@@ -144,7 +145,8 @@ impl Writer {
     }
 
     fn apply_epoch(&mut self, epoch: u64, checkpoint: u64) -> Result<()> {
-        let (mut contents, mut changed) = (vec![None; self.store.infos.len()], Vec::new());
+        let mut contents = vec![None; self.store.infos.len()];
+        let mut changed = Vec::new();
         let is_first = self.store.head(Read::Latest).version.is_none();
         for copy in self.views.iter_mut().flatten() {
             let changes = copy.apply(epoch, &self.store.space)?;
@@ -180,7 +182,9 @@ impl Writer {
         if self.bytes() <= self.store.space.options.unmerged_bytes() {
             return Ok(None);
         }
-        self.views.iter_mut().flatten().try_for_each(|copy| copy.compact(&self.store.space))?;
+        for copy in self.views.iter_mut().flatten() {
+            copy.compact(&self.store.space)?;
+        }
         let limit = self.store.space.options.merged_bytes();
         let largest = (0..self.views.len()).max_by_key(|number| self.views[*number].as_ref().map(ViewCopy::bytes));
         let number = largest.filter(|_| self.bytes() > limit);

@@ -93,9 +93,13 @@ pub(crate) fn data(
     let Ok(body) = body(device, version)? else { return Ok(Vec::new()) };
     let mut problems = Vec::new();
     let mut parts: BTreeMap<Part, Vec<_>> = BTreeMap::new();
-    body.blocks.iter().for_each(|location| parts.entry(location.part).or_default().push(location));
+    for location in &body.blocks {
+        parts.entry(location.part).or_default().push(location);
+    }
     // The log of ordered tables comes after their base.
-    parts.values_mut().for_each(|locations| locations.sort_by_key(|location| location.is_log));
+    for locations in parts.values_mut() {
+        locations.sort_by_key(|location| location.is_log);
+    }
     let mut missing = BTreeSet::new();
     for locations in parts.values() {
         // Later blocks replace earlier ones.
@@ -130,7 +134,9 @@ pub(crate) fn data(
             }
         }
         for ((table, is_point), records) in held {
-            records.iter().for_each(|(key, value)| f(table, is_point, key, value));
+            for (key, value) in &records {
+                f(table, is_point, key, value);
+            }
         }
     }
     Ok(problems)

@@ -125,7 +125,8 @@ impl ImportWriter {
         source.blocks.retain(|block| !matches!(block.part, Part::Vnode(vnode) if !has_vnode(vnode, count)));
         let copies = HashMap::from_iter(source.blocks.iter().filter_map(|block| Some((*block, *self.copies.get(block)?))));
         self.missing = source.blocks.iter().filter(|block| !copies.contains_key(*block)).copied().collect();
-        (self.source, self.copies) = (source, copies);
+        self.source = source;
+        self.copies = copies;
         let mut device = FileDevice::open(&self.folder)?;
         let is_unused = |version: &u64, _: &mut _| self.source.files.iter().all(|file| file.version != *version);
         for (version, _) in Vec::from_iter(self.files.extract_if(.., is_unused)) {
@@ -137,7 +138,8 @@ impl ImportWriter {
     /// What to ask [`export_chunk`] for next; `None` if nothing is missing.
     #[must_use]
     pub fn request(&self) -> Option<Vec<u8>> {
-        let (blocks, files) = (chunk_of(&self.missing).to_vec(), self.source.files.clone());
+        let blocks = chunk_of(&self.missing).to_vec();
+        let files = self.source.files.clone();
         (!blocks.is_empty()).then(|| ManifestBody { blocks, files, note: Vec::new(), ..self.source }.encode())
     }
 
@@ -238,11 +240,14 @@ mod tests {
     /// Each round is a checkpoint, after which `written` is called. A change is a table, a key, and the length of its value: 0 removes
     /// it, 1 drops the table.
     fn write(folder: &Path, rounds: &[Vec<(u64, u16, usize)>], written: &mut dyn FnMut(u64)) -> Model {
-        let (mut checkpoints, mut shard) = (Checkpoints::open(FileDevice::open(folder).unwrap(), 2).unwrap(), shard());
+        let mut checkpoints = Checkpoints::open(FileDevice::open(folder).unwrap(), 2).unwrap();
+        let mut shard = shard();
         let mut model = Model::new();
         for (version, changes) in (1..).zip(rounds) {
             for (table, key, bytes) in changes {
-                let (table, name, value) = (TableId(*table), key.to_be_bytes(), vec![version as u8; *bytes]);
+                let table = TableId(*table);
+                let name = key.to_be_bytes();
+                let value = vec![version as u8; *bytes];
                 match (bytes, table == ORDERED) {
                     (0, true) => _ = shard.ordered(table).remove(&name),
                     (0, false) => _ = shard.point(table, 0).remove(hash(*key), &name),
@@ -256,11 +261,14 @@ mod tests {
                     _ => _ = model.insert((table, *key), value),
                 }
             }
-            let (base, mut blocks) = (checkpoints.base(VNODES), Vec::new());
+            let base = checkpoints.base(VNODES);
+            let mut blocks = Vec::new();
             let mut writer = checkpoints.begin(version, VNODES).unwrap();
             writer.begin_all(shard.begin_capture(version, base).unwrap());
             while shard.capture_slice(1 << 20, &mut blocks) {}
-            blocks.iter().for_each(|block| writer.push(block).unwrap());
+            for block in &blocks {
+                writer.push(block).unwrap();
+            }
             writer.commit(shard.records(), &[]).unwrap();
             written(version);
         }
@@ -299,7 +307,8 @@ mod tests {
         writer.commit().unwrap();
         assert!(ImportWriter::is_complete(&to));
 
-        let ((mut copies, copy), mut read) = (read_import(&to).unwrap(), shard());
+        let (mut copies, copy) = read_import(&to).unwrap();
+        let mut read = shard();
         copies.restore_some(&copy, &mut read, &|_| true, &mut |_, _| true).unwrap();
         let (loaded, _) = loaded.unwrap().update(&mut copies, &copy).unwrap();
         model.retain(|(table, key), _| is_wanted(*key) && (*table == ORDERED || has_vnode(vnode_of(hash(*key), VNODES))));

@@ -148,7 +148,8 @@ impl SectionWriter {
             // The usual case: one copy of a known length.
             let mut record = [0; 32];
             record[..8].copy_from_slice(&hash.to_le_bytes());
-            (record[8], record[12]) = (8, 8);
+            record[8] = 8;
+            record[12] = 8;
             record[16..24].copy_from_slice(&key);
             record[24..].copy_from_slice(&value);
             self.bytes.extend_from_slice(&record);
@@ -227,7 +228,8 @@ pub(super) fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
 /// Takes a record without its hash: key, value, and whether the key is removed.
 #[inline(always)]
 fn take_entry<'a>(bytes: &mut &'a [u8], kind: SectionKind) -> Option<(&'a [u8], &'a [u8], bool)> {
-    let (key, value) = (take_u32(bytes)?, take_u32(bytes)?);
+    let key = take_u32(bytes)?;
+    let value = take_u32(bytes)?;
     let key = take(bytes, key as usize)?;
     if kind == SectionKind::OrderedLog && value == REMOVED_LENGTH {
         return Some((key, &[], true));
@@ -279,9 +281,13 @@ pub(super) fn filter_payload(
 ) -> Option<()> {
     let bytes = &mut payload;
     while !bytes.is_empty() {
-        let (at, section) = (out.len(), *bytes);
-        let (table, _width) = (TableId(take_u64(bytes)?), take_u32(bytes)?);
-        let (kind, count, mut kept) = (SectionKind::of(take_u32(bytes)?)?, take_u32(bytes)?, 0_u32);
+        let at = out.len();
+        let section = *bytes;
+        let table = TableId(take_u64(bytes)?);
+        let _width = take_u32(bytes)?;
+        let kind = SectionKind::of(take_u32(bytes)?)?;
+        let count = take_u32(bytes)?;
+        let mut kept = 0_u32;
         out.extend_from_slice(&section[..SECTION_BYTES]);
         for _ in 0..count {
             let record = *bytes;
@@ -303,8 +309,11 @@ pub(super) fn filter_payload(
 pub(super) fn first_entry(mut payload: &[u8]) -> Option<(TableId, &[u8])> {
     let bytes = &mut payload;
     let table = TableId(take_u64(bytes)?);
-    let (_width, _kind, count) = (take_u32(bytes)?, take_u32(bytes)?, take_u32(bytes)?);
-    let (key, _value) = (take_u32(bytes)? as usize, take_u32(bytes)?);
+    let _width = take_u32(bytes)?;
+    let _kind = take_u32(bytes)?;
+    let count = take_u32(bytes)?;
+    let key = take_u32(bytes)? as usize;
+    let _value = take_u32(bytes)?;
     (count > 0).then(|| take(bytes, key)).flatten().map(|key| (table, key))
 }
 
@@ -353,7 +362,9 @@ pub(super) fn push_block(out: &mut Vec<u8>, base: u64, version: u64, part: Part,
 /// The payload of a block; `None` when it isn't the expected block.
 pub(super) fn open_block<'a>(bytes: &'a [u8], location: &BlockLocation) -> Option<&'a [u8]> {
     let mut rest = bytes;
-    let (length, crc, part) = (take_u32(&mut rest)?, take_u32(&mut rest)?, take_u32(&mut rest)?);
+    let length = take_u32(&mut rest)?;
+    let crc = take_u32(&mut rest)?;
+    let part = take_u32(&mut rest)?;
     let fits = length as usize == rest.len() && bytes.len() == location.bytes as usize;
     (fits
         && part == part_number(location.part, location.is_log)
@@ -428,7 +439,9 @@ impl ManifestBody {
 
     fn decode_body(format: u32, mut body: &[u8]) -> Option<Self> {
         let bytes = &mut body;
-        let (version, vnode_count, records) = (take_u64(bytes)?, take_u32(bytes)?, take_u64(bytes)?);
+        let version = take_u64(bytes)?;
+        let vnode_count = take_u32(bytes)?;
+        let records = take_u64(bytes)?;
         let data_bytes = if format == 1 { take_u64(bytes)? } else { 0 };
         let note = take_u32(bytes)? as usize;
         let note = take(bytes, note)?.to_vec();
@@ -451,7 +464,10 @@ impl ManifestBody {
         let mut blocks = Vec::with_capacity(count);
         for _ in 0..count {
             let file = if format == 1 { files[0] } else { *files.get(take_u32(bytes)? as usize)? };
-            let (offset, length, part, crc) = (take_u64(bytes)?, take_u32(bytes)?, take_u32(bytes)?, take_u32(bytes)?);
+            let offset = take_u64(bytes)?;
+            let length = take_u32(bytes)?;
+            let part = take_u32(bytes)?;
+            let crc = take_u32(bytes)?;
             let is_log = part == ORDERED_LOG && format >= 3;
             let part = if part == ORDERED || is_log { Part::Ordered } else { Part::Vnode(part) };
             let end = offset.checked_add(u64::from(length))?;

@@ -122,7 +122,8 @@ impl LoadedShard {
 
 /// The blocks of each part, in the order in which they are applied.
 fn by_part(checkpoint: &Checkpoint) -> BTreeMap<Part, Vec<BlockLocation>> {
-    let (mut parts, blocks) = (BTreeMap::<Part, Vec<BlockLocation>>::new(), &checkpoint.body.blocks);
+    let mut parts = BTreeMap::<Part, Vec<BlockLocation>>::new();
+    let blocks = &checkpoint.body.blocks;
     for block in blocks.iter().filter(|block| !block.is_log).chain(blocks.iter().filter(|block| block.is_log)) {
         parts.entry(block.part).or_default().push(*block);
     }
@@ -204,7 +205,8 @@ fn add_blocks<'a>(
     next: &Checkpoint,
     parts: impl Iterator<Item = &'a Difference>,
 ) -> Result<u64, CheckpointError> {
-    let (mut restore, mut bytes) = (Restore::new(next.vnode_count(), |_: TableId, _: &[u8]| true), 0);
+    let mut restore = Restore::new(next.vnode_count(), |_: TableId, _: &[u8]| true);
+    let mut bytes = 0;
     restore.overwrites = true;
     for blocks in parts.map(|of| &of.blocks[of.loaded..]) {
         checkpoints.restore_part(blocks, shard, &mut restore)?;

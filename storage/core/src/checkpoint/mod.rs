@@ -440,7 +440,8 @@ impl<D: Device> Checkpoints<D> {
     ) -> Result<(), CheckpointError> {
         let mut asked: HashMap<Token, usize> = HashMap::new();
         let mut arrived: BTreeMap<usize, Vec<u8>> = BTreeMap::new();
-        let (mut next_asked, mut next) = (0, 0);
+        let mut next_asked = 0;
+        let mut next = 0;
         let mut result = Ok(());
         while next < locations.len() || !asked.is_empty() {
             while result.is_ok() && next_asked < locations.len() && next_asked < next + READS_MAX {
@@ -497,7 +498,8 @@ impl<D: Device> Checkpoints<D> {
 
 /// What is read for a block: how many bytes before it, and how many in all. A large one is read in whole pages, as direct I/O needs.
 fn read_span(location: &BlockLocation) -> (usize, usize) {
-    let (before, bytes) = ((location.offset % SYSTEM_PAGE_BYTES as u64) as usize, location.bytes as usize);
+    let before = (location.offset % SYSTEM_PAGE_BYTES as u64) as usize;
+    let bytes = location.bytes as usize;
     if bytes < ALIGNED_READ_BYTES_MIN { (0, bytes) } else { (before, (before + bytes).next_multiple_of(SYSTEM_PAGE_BYTES)) }
 }
 

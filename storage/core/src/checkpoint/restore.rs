@@ -33,7 +33,8 @@ impl<D: Device> Checkpoints<D> {
         vnodes: Range<u32>,
         keep_ordered: impl FnMut(TableId, &[u8]) -> bool,
     ) -> Result<u64, CheckpointError> {
-        let (body, before) = (&checkpoint.body, shard.records());
+        let body = &checkpoint.body;
+        let before = shard.records();
         let mut restore = Restore::new(body.vnode_count, keep_ordered);
         self.restore_parts(checkpoint, shard, &|vnode| vnodes.contains(&vnode), &mut restore)?;
         let restored = shard.records().saturating_sub(before);
@@ -102,7 +103,8 @@ impl<D: Device> Checkpoints<D> {
         let (first, later) = locations.split_at(locations.iter().take_while(is_first).count());
         // A layer that clears a table invalidates its earlier records, so find the clears first.
         let mut payloads = Vec::with_capacity(later.len());
-        let (mut at, mut cleared) = (0_u64, HashMap::new());
+        let mut at = 0_u64;
+        let mut cleared = HashMap::new();
         self.read_blocks(later, |location, payload| {
             let read = read_payload(payload, |record| {
                 at += 1;
@@ -167,7 +169,8 @@ impl<F: FnMut(TableId, &[u8]) -> bool> Restore<F> {
         let invalid = || damaged(location, "has invalid records");
         let mut records = Vec::with_capacity(payload.len() / 32);
         read_payload(payload, |record| records.push(record)).ok_or_else(invalid)?;
-        let (mut number, mut kept) = (0, Vec::new());
+        let mut number = 0;
+        let mut kept = Vec::new();
         for mut run in runs(&records) {
             let BlockRecord { table, kind, value_width, .. } = run[0];
             let is_wanted = self.only.as_ref().is_none_or(|only| only.contains(&table));
@@ -221,7 +224,9 @@ fn put_all(shard: &mut Shard, mut run: &[BlockRecord<'_>]) -> Result<(), Checkpo
 
 /// Loads the evicted records that a run replaces, as each would otherwise read a whole page.
 fn fetch_records(shard: &mut Shard, run: &[BlockRecord<'_>]) -> Result<(), CheckpointError> {
-    let (mut bytes, mut offsets, hashes) = (Vec::new(), vec![0], Vec::from_iter(run.iter().map(|record| record.hash)));
+    let mut bytes = Vec::new();
+    let mut offsets = vec![0];
+    let hashes = Vec::from_iter(run.iter().map(|record| record.hash));
     for record in run {
         bytes.extend_from_slice(record.key);
         offsets.push(bytes.len() as u32);

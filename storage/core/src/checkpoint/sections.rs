@@ -69,7 +69,11 @@ impl OpenSections {
             }
         };
         match pieces {
-            CapturedPieces::Cleared => self.by_vnode.iter_mut().for_each(|w| w.mark(id, width, SectionKind::Cleared)),
+            CapturedPieces::Cleared => {
+                for w in &mut self.by_vnode {
+                    w.mark(id, width, SectionKind::Cleared);
+                }
+            }
             CapturedPieces::Removed(keys) => read_removals(keys, |hash, key| push(SectionKind::Removed, hash, key, &[])),
             CapturedPieces::Records(records) => {
                 let whole = read_page(records, |record| match record {

@@ -185,7 +185,9 @@ impl<D: Device> CheckpointWriter<'_, D> {
 
     /// The same for all parts of a shard's capture. Ordered tables record this in their blocks.
     pub fn begin_all(&mut self, kind: CaptureKind) {
-        (0..self.vnode_count).for_each(|vnode| self.begin_part(Part::Vnode(vnode), kind));
+        for vnode in 0..self.vnode_count {
+            self.begin_part(Part::Vnode(vnode), kind);
+        }
         self.begin_part(Part::Ordered, CaptureKind::Whole);
     }
 
@@ -202,7 +204,9 @@ impl<D: Device> CheckpointWriter<'_, D> {
             _ => {}
         }
         assert!(self.base.is_some() || !self.keeps_ordered(), "data that is carried over needs a base checkpoint");
-        let (out, device, kinds) = (&mut self.out, &mut self.of.device, &self.kinds);
+        let out = &mut self.out;
+        let device = &mut self.of.device;
+        let kinds = &self.kinds;
         let result = self.open.add(block, self.vnode_count, |part, payload| out.push(device, kinds, part, payload));
         self.poison(result)
     }
@@ -218,7 +222,8 @@ impl<D: Device> CheckpointWriter<'_, D> {
     #[must_use]
     pub fn is_dense(&self, state_bytes: usize) -> bool {
         let (base_bytes, base_blocks) = self.base.as_ref().map_or((0, 0), |base| (base.data_bytes(), base.blocks.len()));
-        let (bytes, blocks) = (base_bytes + self.out.written_bytes, (base_blocks + self.out.blocks.len()) as u64);
+        let bytes = base_bytes + self.out.written_bytes;
+        let blocks = (base_blocks + self.out.blocks.len()) as u64;
         bytes <= state_bytes as u64 / 4 * 5 && bytes >= blocks * DENSE_BLOCK_BYTES_MIN
     }
 
@@ -277,7 +282,9 @@ impl<D: Device> CheckpointWriter<'_, D> {
         let image = Image::of(&shard, self.vnode_count);
         drop(shard);
         self.kinds.insert(part, CaptureKind::Whole);
-        self.retained.iter_mut().for_each(|retained| retained.retain(|block| block.part != part));
+        if let Some(retained) = &mut self.retained {
+            retained.retain(|block| block.part != part);
+        }
         self.out.blocks.retain(|block| block.part != part);
         image.blocks.iter().try_for_each(|block| self.push_payload(block.part, &block.payload))
     }
@@ -291,7 +298,9 @@ impl<D: Device> CheckpointWriter<'_, D> {
             Ok(())
         })?;
         let first = self.out.blocks.len();
-        payloads.iter().try_for_each(|payload| self.push_payload(Part::Ordered, payload))?;
+        for payload in &payloads {
+            self.push_payload(Part::Ordered, payload)?;
+        }
         Ok(self.out.blocks.split_off(first))
     }
 
@@ -306,7 +315,9 @@ impl<D: Device> CheckpointWriter<'_, D> {
 
     /// Flushes buffered data after the last push, and finds the previous checkpoint's blocks that stay valid.
     fn finish_blocks(&mut self) -> Result<(), CheckpointError> {
-        let (out, device, kinds) = (&mut self.out, &mut self.of.device, &self.kinds);
+        let out = &mut self.out;
+        let device = &mut self.of.device;
+        let kinds = &self.kinds;
         let result = self.open.close(|part, payload| out.push(device, kinds, part, payload)).and_then(|()| out.flush(device));
         self.poison(result)?;
         self.await_writes()?;
@@ -339,7 +350,9 @@ impl<D: Device> CheckpointWriter<'_, D> {
 
     /// Ends a vnode, which frees its memory.
     pub fn end_vnode(&mut self, vnode: u32) -> Result<(), CheckpointError> {
-        let (out, device, kinds) = (&mut self.out, &mut self.of.device, &self.kinds);
+        let out = &mut self.out;
+        let device = &mut self.of.device;
+        let kinds = &self.kinds;
         let result = self.open.close_vnode(vnode, |part, payload| out.push(device, kinds, part, payload));
         self.poison(result)
     }
@@ -375,12 +388,15 @@ impl<D: Device> CheckpointWriter<'_, D> {
     }
 
     fn write_rest(&mut self, records: u64, note: &[u8]) -> Result<ManifestBody, DeviceError> {
-        let (out, device, version) = (&mut self.out, &mut self.of.device, self.version);
+        let out = &mut self.out;
+        let device = &mut self.of.device;
+        let version = self.version;
         if out.is_created && !bugs::is_on(Bug::ManifestFirst) {
             device.execute(DeviceOp::Sync { file: data_name(version) })?;
             device.execute(DeviceOp::SyncDir)?;
         }
-        let (mut blocks, mut files) = (self.retained.take().unwrap_or_default(), Vec::new());
+        let mut blocks = self.retained.take().unwrap_or_default();
+        let mut files = Vec::new();
         if let Some(base) = self.base.take() {
             files = base.files;
             let named: HashSet<u64> = blocks.iter().map(|b| b.file).collect();
@@ -401,7 +417,8 @@ impl<D: Device> CheckpointWriter<'_, D> {
 
 /// Commits a checkpoint whose data files are durable.
 pub(super) fn write_manifest(device: &mut impl Device, body: &ManifestBody) -> Result<(), DeviceError> {
-    let (manifest, temporary) = (manifest_name(body.version), temporary_name(body.version));
+    let manifest = manifest_name(body.version);
+    let temporary = temporary_name(body.version);
     device.execute(DeviceOp::Create { file: temporary.clone() })?;
     device.execute(DeviceOp::WriteSync { file: temporary.clone(), offset: 0, data: body.encode() })?;
     device.execute(DeviceOp::Rename { from: temporary, to: manifest })?;

@@ -158,7 +158,8 @@ impl ObjectCheckpointStore {
     /// Removes files, up to a thousand with one request. Missing ones are ignored.
     pub async fn remove_all(&self, files: &[FileName]) -> Result<(), CheckpointStoreError> {
         let paths: Vec<_> = files.iter().map(|file| self.path(file)).collect();
-        let (store, what) = (self.store.clone(), format!("remove files in '{}'", self.prefix));
+        let store = self.store.clone();
+        let what = format!("remove files in '{}'", self.prefix);
         let remove = async move {
             let request = || store.delete_stream(futures::stream::iter(paths.clone()).map(Ok).boxed()).collect::<Vec<_>>();
             let errors = answered(0, request).await.into_iter().filter_map(Result::err);
@@ -183,7 +184,9 @@ impl ObjectCheckpointStore {
     }
 
     async fn list_level(&self) -> Result<ListResult, CheckpointStoreError> {
-        let (store, prefix, what) = (self.store.clone(), self.prefix.clone(), format!("list '{}'", self.prefix));
+        let store = self.store.clone();
+        let prefix = self.prefix.clone();
+        let what = format!("list '{}'", self.prefix);
         let list =
             async move { answered(0, || store.list_with_delimiter(Some(&prefix).filter(|p| !p.as_ref().is_empty()))).await };
         match self.spawn(list).await? {
@@ -226,7 +229,8 @@ impl ObjectCheckpointStore {
     }
 
     async fn read_range(self, file: FileName, offset: u64, len: usize) -> Result<Bytes, CheckpointStoreError> {
-        let (path, failed) = (self.path(&file), |error| failure::of_file("read", &file, &error));
+        let path = self.path(&file);
+        let failed = |error| failure::of_file("read", &file, &error);
         if len == 0 {
             return self.store.head(&path).await.map(|_| Bytes::new()).map_err(failed);
         }

@@ -21,7 +21,8 @@ impl ObjectCheckpointStore {
     /// Stores the next `bytes` of `source`, and blocks until they are durable. Unlike [`CheckpointStore::create`] it replaces an
     /// existing file, so no other process may use the name.
     pub fn upload(&self, file: &FileName, bytes: u64, source: &mut dyn Read) -> Result<(), CheckpointStoreError> {
-        let (store, path) = (self.store.clone(), self.path(file));
+        let store = self.store.clone();
+        let path = self.path(file);
         let failed = |error| failure::of_file("upload", file, &error);
         if bytes <= PART_BYTES {
             let data = read_part(file, source, bytes)?;
@@ -58,7 +59,8 @@ fn send_parts(
     upload: &mut dyn MultipartUpload,
 ) -> Result<(), CheckpointStoreError> {
     let part_bytes = PART_BYTES.max(bytes.div_ceil(PARTS_MAX));
-    let (mut in_flight, mut left) = (VecDeque::new(), bytes);
+    let mut in_flight = VecDeque::new();
+    let mut left = bytes;
     loop {
         while left > 0 && in_flight.len() < PARTS_IN_FLIGHT_MAX {
             let length = left.min(part_bytes);

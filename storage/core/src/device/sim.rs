@@ -315,7 +315,8 @@ impl SimDevice {
                 if let Done::Data(data) = &mut result
                     && !data.is_empty()
                 {
-                    let (bit, len) = (self.random(), data.len() as u64);
+                    let bit = self.random();
+                    let len = data.len() as u64;
                     data[(bit / 8 % len) as usize] ^= 1 << (bit % 8);
                 }
                 return Ok(result);

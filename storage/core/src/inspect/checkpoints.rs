@@ -120,7 +120,9 @@ fn report(device: &mut (impl Device + ?Sized), version: u64, reads_data: bool) -
     };
     let Described { vnodes, records, data_bytes, note_bytes, blocks, .. } = &described;
     report.vnodes = *vnodes;
-    (report.records, report.data_bytes, report.note_bytes) = (*records, *data_bytes, *note_bytes);
+    report.records = *records;
+    report.data_bytes = *data_bytes;
+    report.note_bytes = *note_bytes;
     report.blocks = blocks.len() as u64;
     let mut by_vnode = BTreeMap::new();
     for block in blocks {

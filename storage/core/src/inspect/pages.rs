@@ -182,7 +182,8 @@ fn table_report(
     }
     // Maps each key to the page with its newest record, as recovery would.
     let mut live: HashMap<Vec<u8>, u64> = HashMap::new();
-    let (mut written, mut tombstones) = (0, 0);
+    let mut written = 0;
+    let mut tombstones = 0;
     for page in &table.pages {
         let file = segment_name(page.location.segment);
         let mut problem = |what: String| {
@@ -226,9 +227,11 @@ fn table_report(
         }
     }
     if !is_point {
-        (report.live_records, report.written_records) = (Some(written), Some(written));
+        report.live_records = Some(written);
+        report.written_records = Some(written);
     } else {
-        (report.live_records, report.written_records) = (Some(live.len() as u64), Some(written));
+        report.live_records = Some(live.len() as u64);
+        report.written_records = Some(written);
         report.tombstones = Some(tombstones);
     }
     Ok(report)

@@ -18,7 +18,8 @@ pub(crate) struct LogCore {
 impl LogCore {
     /// Recovers the log in the device's directory, or creates one.
     pub(crate) fn open(device: &mut (impl Device + ?Sized), options: LogOptions) -> Result<Self, LogError> {
-        let (mut state, mut unknown) = (None, None);
+        let mut state = None;
+        let mut unknown = None;
         let recovered = recovery::recover(device, SegmentKind::Log, &mut |lsn, entry| {
             if entry.is_control {
                 match LogState::decode(entry.payload) {

@@ -60,7 +60,9 @@ impl<D: Device> ReadOnlyLog<D> {
 
     /// Reads forward from the known end; returns whether it found the start position and iterators.
     fn follow(&mut self) -> Result<bool, LogError> {
-        let (mut position, mut found, mut pending) = (self.end, false, None);
+        let mut position = self.end;
+        let mut found = false;
+        let mut pending = None;
         while let Some(step) = self.reader.step(position)? {
             if step.is_control {
                 let (file, _) = self.reader.location(position);

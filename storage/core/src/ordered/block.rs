@@ -122,7 +122,8 @@ impl Block {
 
     /// Relaxed: there is one writer; loading goes through a shared reference.
     fn recharge(&self) {
-        let (before, now) = (self.charged.load(Atomic::Relaxed), self.allocated_bytes());
+        let before = self.charged.load(Atomic::Relaxed);
+        let now = self.allocated_bytes();
         if now != before {
             self.memory.recharge(before, now);
             self.charged.store(now, Atomic::Relaxed);
@@ -312,7 +313,8 @@ impl Block {
 
     /// The slot that splits the bytes roughly in half; never 0 with two entries or more.
     pub(super) fn middle(&self) -> usize {
-        let (body, mut bytes) = (self.body(), 0);
+        let body = self.body();
+        let mut bytes = 0;
         for slot in 0..body.len() {
             bytes += body.entry_len(slot);
             if bytes * 2 >= self.live_bytes {

@@ -48,7 +48,8 @@ impl Body {
             if previous.is_some_and(|previous| previous >= key) {
                 return None;
             }
-            (previous, rest) = (Some(key), behind);
+            previous = Some(key);
+            rest = behind;
         }
         slots.shrink_to_fit();
         (!slots.is_empty()).then_some(Self { entries: bytes, slots })
@@ -94,13 +95,15 @@ impl Body {
     #[inline(always)]
     pub(super) fn entry(&self, slot: usize) -> (&[u8], &[u8]) {
         let at = self.slots[slot] as usize;
-        let (key, value) = (self.length(at), self.length(at + 4));
+        let key = self.length(at);
+        let value = self.length(at + 4);
         self.entries[at + ENTRY_HEADER_BYTES..at + ENTRY_HEADER_BYTES + key + value].split_at(key)
     }
 
     pub(super) fn value_mut(&mut self, slot: usize) -> &mut [u8] {
         let at = self.slots[slot] as usize;
-        let (key, value) = (self.length(at), self.length(at + 4));
+        let key = self.length(at);
+        let value = self.length(at + 4);
         let start = at + ENTRY_HEADER_BYTES + key;
         &mut self.entries[start..start + value]
     }
@@ -193,7 +196,9 @@ mod tests {
             bytes in prop_oneof![prop::collection::vec(any::<u8>(), 0..200), nearly_entries()],
         ) {
             // The reference: consecutive entries with strictly ascending keys.
-            let (mut rest, mut keys, mut whole) = (bytes.as_slice(), Vec::new(), true);
+            let mut rest = bytes.as_slice();
+            let mut keys = Vec::new();
+            let mut whole = true;
             while whole && !rest.is_empty() {
                 let length = |at: usize| rest.get(at..at + 4).map(|b| u32::from_le_bytes(b.try_into().unwrap()) as u64);
                 match (length(0), length(4)) {

@@ -101,7 +101,9 @@ impl OrderedTable {
         let is_too_long = bytes >= changes.check_at_bytes && bytes > self.journal_limit_bytes();
         let is_listed = !is_too_long && before.clone().all(|block| block.is_resident());
         if let Some(mut changes) = self.changes.take().filter(|_| is_listed) {
-            OrderedRange::new(self, (0, 0, 0), end).for_each(|(key, _)| changes.push(key, None));
+            for (key, _) in OrderedRange::new(self, (0, 0, 0), end) {
+                changes.push(key, None);
+            }
             self.changes = Some(changes);
         }
     }
@@ -109,7 +111,9 @@ impl OrderedTable {
     /// Stops listing changes, as if the table had never been captured. Returns whether it is known to be as at the last cut.
     pub(crate) fn forget_captures(&mut self) -> bool {
         let changes = self.changes.take();
-        self.chunks.iter().for_each(|blocks| blocks.is_captured.store(false, Ordering::Relaxed));
+        for blocks in &self.chunks {
+            blocks.is_captured.store(false, Ordering::Relaxed);
+        }
         self.settle();
         changes.is_some_and(|changes| changes.journal.is_empty())
     }
@@ -278,8 +282,12 @@ impl OrderedCapture {
         } else if let Some(Source::Shared(block)) = blocks.front()
             && let Some(body) = block.resident_body()
         {
-            block.frame().into_iter().for_each(|frame| reads.forget(&frame.location));
-            (0..body.len()).map(|slot| body.entry(slot)).for_each(|(key, value)| f(key, value));
+            if let Some(frame) = block.frame() {
+                reads.forget(&frame.location);
+            }
+            for (key, value) in (0..body.len()).map(|slot| body.entry(slot)) {
+                f(key, value);
+            }
         }
         if let (Some(Source::Stored(frame)), Some(store)) = (blocks.pop_front(), &self.store) {
             store.lock().release(&frame.location);

@@ -67,25 +67,32 @@ impl OrderedTable {
     /// the newest durable batch. `ages`: whether to age the blocks that are skipped.
     pub(crate) fn evict(&mut self, wanted: usize, durable: u64, ages: bool) -> usize {
         let (mut chunk, mut at) = self.evict_hand;
-        let (mut freed, mut steps, mut begun) = (0, 0, 0);
+        let mut freed = 0;
+        let mut steps = 0;
+        let mut begun = 0;
         while freed < wanted && steps < STEPS && begun <= self.chunks.len() {
             if chunk >= self.chunks.len() {
-                (chunk, at) = (0, 0);
+                chunk = 0;
+                at = 0;
                 if self.chunks.is_empty() {
                     break;
                 }
             }
-            (begun, steps) = (begun + 1, steps + 1);
+            begun += 1;
+            steps += 1;
             // A checkpoint that is being written still needs this chunk.
             let Some(blocks) = Arc::get_mut(&mut self.chunks[chunk]).filter(|blocks| blocks.is_warm.load(super::Atomic::Relaxed))
             else {
-                (chunk, at) = (chunk + 1, 0);
+                chunk += 1;
+                at = 0;
                 continue;
             };
-            let (from_start, mut stays) = (at == 0, false);
+            let from_start = at == 0;
+            let mut stays = false;
             while freed < wanted && steps < STEPS && at < blocks.list.len() {
                 let block = &mut blocks.list[at];
-                (at, steps) = (at + 1, steps + 1);
+                at += 1;
+                steps += 1;
                 if !block.is_resident() {
                     continue;
                 }
@@ -104,7 +111,8 @@ impl OrderedTable {
                 if from_start {
                     *blocks.is_warm.get_mut() = stays;
                 }
-                (chunk, at) = (chunk + 1, 0);
+                chunk += 1;
+                at = 0;
             }
         }
         self.evict_hand = (chunk, at);
@@ -116,18 +124,22 @@ impl OrderedTable {
     pub(crate) fn write_unused(&mut self, next_number: &mut u64, mut fits: impl FnMut(usize) -> bool) {
         let Some((store, table)) = self.memory.store().cloned() else { return };
         let (mut chunk, mut at) = self.write_hand;
-        let (mut steps, mut begun) = (0, 0);
+        let mut steps = 0;
+        let mut begun = 0;
         while steps < STEPS && begun <= self.chunks.len() && self.memory.unwritten() > 0 {
             if chunk >= self.chunks.len() {
-                (chunk, at) = (0, 0);
+                chunk = 0;
+                at = 0;
                 if self.chunks.is_empty() {
                     break;
                 }
             }
-            (begun, steps) = (begun + 1, steps + 1);
+            begun += 1;
+            steps += 1;
             let blocks = &self.chunks[chunk];
             if !blocks.is_warm.load(super::Atomic::Relaxed) {
-                (chunk, at) = (chunk + 1, 0);
+                chunk += 1;
+                at = 0;
                 continue;
             }
             while steps < STEPS && at < blocks.list.len() {
@@ -145,10 +157,12 @@ impl OrderedTable {
                     let (location, batch) = store.lock().append(table, number, &body.encode());
                     block.written(StoredFrame { location, number, batch });
                 }
-                (at, steps) = (at + 1, steps + 1);
+                at += 1;
+                steps += 1;
             }
             if at >= blocks.list.len() {
-                (chunk, at) = (chunk + 1, 0);
+                chunk += 1;
+                at = 0;
             }
         }
         self.write_hand = (chunk, at);
@@ -171,7 +185,8 @@ impl OrderedTable {
             && let Some(blocks) = self.chunks.get(chunk)
         {
             let Some(block) = blocks.list.get(at) else {
-                (chunk, at) = (chunk + 1, 0);
+                chunk += 1;
+                at = 0;
                 continue;
             };
             let is_behind = match to {
@@ -238,7 +253,8 @@ impl OrderedTable {
         for _ in 0..max {
             let Some(blocks) = self.chunks.get_mut(chunk) else { return found };
             if at >= blocks.list.len() {
-                (chunk, at) = (chunk + 1, 0);
+                chunk += 1;
+                at = 0;
                 continue;
             }
             let block = &blocks.list[at];
@@ -294,7 +310,11 @@ impl OrderedTable {
     /// Calls `f` with all entries in order. Evicted blocks are read one at a time, and not kept.
     pub(crate) fn for_each(&self, mut f: impl FnMut(&[u8], &[u8])) {
         for block in self.chunks.iter().flat_map(|blocks| &blocks.list) {
-            let mut visit = |body: &Body| (0..body.len()).map(|slot| body.entry(slot)).for_each(|(key, value)| f(key, value));
+            let mut visit = |body: &Body| {
+                for (key, value) in (0..body.len()).map(|slot| body.entry(slot)) {
+                    f(key, value);
+                }
+            };
             match (block.resident_body(), block.frame()) {
                 (Some(body), _) => visit(body),
                 (None, Some(frame)) => {

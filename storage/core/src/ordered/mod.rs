@@ -139,7 +139,8 @@ impl OrderedTable {
         let prefix = key_prefix(key);
         let begins_at_or_below = |block: &Arc<Block>| block.first_cmp(key, prefix) != Ordering::Greater;
         let last = self.last_found.load(Atomic::Relaxed);
-        let (chunk, block) = ((last >> 32) as usize, last as u32 as usize);
+        let chunk = (last >> 32) as usize;
+        let block = last as u32 as usize;
         let at = |chunk: usize, block: usize| self.chunks.get(chunk)?.list.get(block);
         if at(chunk, block).is_some_and(begins_at_or_below)
             && !at(chunk, block + 1).or_else(|| at(chunk + 1, 0)).is_some_and(begins_at_or_below)
@@ -272,7 +273,8 @@ impl OrderedTable {
         let size = entry_bytes(key, value);
         let limit = self.block_bytes;
         let target = self.body(chunk, block);
-        let (len, filled) = (target.len(), target.filled_bytes());
+        let len = target.len();
+        let filled = target.filled_bytes();
         let live = self.block(chunk, block).live_bytes();
         if len == 0 || filled + size <= limit {
             self.block_mut(chunk, block).insert(slot, key, value);
@@ -326,7 +328,8 @@ impl OrderedTable {
     /// Drops, packs or merges a block that has lost entries.
     fn rebalance(&mut self, chunk: usize, block: usize) {
         let limit = self.block_bytes;
-        let (len, live) = (self.block(chunk, block).len(), self.block(chunk, block).live_bytes());
+        let len = self.block(chunk, block).len();
+        let live = self.block(chunk, block).live_bytes();
         if len == 0 {
             self.drop_block(chunk, block);
             return;
@@ -592,7 +595,8 @@ mod tests {
                         let expected: Vec<_> = model.iter().filter(|(k, _)| inside(k)).map(|(k, v)| (k.as_slice(), v.as_slice())).collect();
                         assert_eq!(table.range(borrowed(&from), borrowed(&to)).collect::<Vec<_>>(), expected);
                         // `picks` chooses which end to take from.
-                        let (mut ours, mut theirs) = (table.range(borrowed(&from), borrowed(&to)), expected.into_iter());
+                        let mut ours = table.range(borrowed(&from), borrowed(&to));
+                        let mut theirs = expected.into_iter();
                         for front in &picks {
                             let (a, b) = if *front { (ours.next(), theirs.next()) } else { (ours.next_back(), theirs.next_back()) };
                             assert_eq!(a, b);
@@ -644,10 +648,13 @@ mod tests {
                     header[4..].copy_from_slice(&value.to_le_bytes());
                 }
             }
-            let (mut model, mut rest, mut whole) = (BTreeMap::new(), bytes.as_slice(), true);
+            let mut model = BTreeMap::new();
+            let mut rest = bytes.as_slice();
+            let mut whole = true;
             while whole && !rest.is_empty() {
                 let length = |at: usize| rest.get(at..at + 4).map_or(u64::MAX / 4, |b| u64::from(u32::from_le_bytes(b.try_into().unwrap())));
-                let (key, value) = (length(0), length(4));
+                let key = length(0);
+                let value = length(4);
                 whole = 8 + key + value <= rest.len() as u64;
                 if whole {
                     model.insert(rest[8..][..key as usize].to_vec(), rest[8 + key as usize..][..value as usize].to_vec());

@@ -41,7 +41,8 @@ impl OrderedSnapshot {
             let Some(blocks) = self.chunks.get(self.chunk) else { return NextBlock::End };
             let Some(block) = blocks.list.get(self.block) else {
                 self.chunks[self.chunk] = Chunk::default();
-                (self.chunk, self.block) = (self.chunk + 1, 0);
+                self.chunk += 1;
+                self.block = 0;
                 continue;
             };
             match (block.frame(), block.resident_body()) {
@@ -78,7 +79,9 @@ impl Drop for OrderedSnapshot {
     fn drop(&mut self) {
         if let Some(store) = &self.store {
             let mut store = store.lock();
-            self.locations.iter().for_each(|(_, location)| store.release(location));
+            for (_, location) in &self.locations {
+                store.release(location);
+            }
         }
     }
 }

@@ -135,7 +135,8 @@ mod tests {
             prop_assert_eq!(bytes.len(), location.bytes());
             prop_assert!(bytes.len().is_multiple_of(SECTOR_BYTES));
             prop_assert_eq!(open_frame(bytes.clone(), &LABEL, &location), Ok(page));
-            let (other_page, other_sector) = (FrameLabel { page: 78, ..LABEL }, FrameLocation { sector: 41, ..location });
+            let other_page = FrameLabel { page: 78, ..LABEL };
+            let other_sector = FrameLocation { sector: 41, ..location };
             prop_assert!(open_frame(bytes.clone(), &other_page, &location).is_err());
             prop_assert!(open_frame(bytes.clone(), &LABEL, &other_sector).is_err());
             prop_assert!(open_frame(bytes[..cut.index(bytes.len())].to_vec(), &LABEL, &location).is_err());

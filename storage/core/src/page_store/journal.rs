@@ -64,7 +64,9 @@ impl Journal {
             let room = if self.full.is_empty() { (2 * needed).min(self.piece_bytes) } else { self.piece_bytes };
             self.open.reserve_exact(room.max(needed) - self.open.len());
         }
-        parts.iter().for_each(|part| self.open.extend_from_slice(part));
+        for part in parts {
+            self.open.extend_from_slice(part);
+        }
         self.pushed_bytes += bytes;
     }
 

@@ -454,7 +454,9 @@ impl PageStore {
         if self.writing.is_some() || self.gathered.is_empty() || !(all || self.gathered_bytes >= self.options.batch_bytes) {
             return;
         }
-        let (mut creates, mut writes, mut syncs) = (VecDeque::new(), VecDeque::new(), VecDeque::new());
+        let mut creates = VecDeque::new();
+        let mut writes = VecDeque::new();
+        let mut syncs = VecDeque::new();
         for (number, Gathered { is_new, mut pieces }) in std::mem::take(&mut self.gathered) {
             let file = segment_name(number);
             if is_new {
@@ -605,7 +607,9 @@ impl PageStore {
     pub(crate) fn wasteful_segments(&self) -> Vec<u32> {
         let of_use = self.segments.iter().filter(|(number, s)| s.live_sectors > 0 && self.tail != Some(**number));
         let slack = (4 * self.options.segment_bytes) / SECTOR_BYTES as u64;
-        let (mut all, mut live, mut wasteful) = (0, 0, Vec::new());
+        let mut all = 0;
+        let mut live = 0;
+        let mut wasteful = Vec::new();
         for (number, segment) in of_use {
             all += u64::from(segment.sectors);
             live += segment.live_sectors;
@@ -690,7 +694,9 @@ impl PageStore {
             }));
         }
         let tokens = self.device.submit_all(ops);
-        tokens.iter().zip(parts).for_each(|(token, part)| self.note_read(*token, Reading::Part(part)));
+        for (token, part) in tokens.iter().zip(parts) {
+            self.note_read(*token, Reading::Part(part));
+        }
         self.settle();
         tokens.into_iter().map(ReadTicket).collect()
     }

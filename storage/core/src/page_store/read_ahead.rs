@@ -85,7 +85,9 @@ impl ReadAhead {
 
     fn forget_all(&mut self) {
         if let Some(store) = &self.store {
-            self.reads.drain(..).for_each(|(_, ticket)| store.lock().forget_read(ticket));
+            for (_, ticket) in self.reads.drain(..) {
+                store.lock().forget_read(ticket);
+            }
         }
     }
 

@@ -280,12 +280,15 @@ impl Log {
             saved: Queue::default(),
             cleared: None,
         };
-        let (mut stale, mut earlier) = (Stale::default(), None);
+        let mut stale = Stale::default();
+        let mut earlier = None;
         if let Some(mut before) = before {
             stale = std::mem::take(&mut before.stale);
             if !capture.is_whole {
                 earlier = before.take_old_records().map(Undo::new);
-                (capture.changed, capture.removed, capture.is_cleared) = (before.changed, before.removed, before.is_cleared);
+                capture.changed = before.changed;
+                capture.removed = before.removed;
+                capture.is_cleared = before.is_cleared;
             } else if !before.is_overflowed {
                 stale = Stale { changed: before.changed, removed: before.removed };
             }
@@ -347,8 +350,10 @@ impl Log {
             return self.mark_changed(address);
         }
         let (slot, offset) = self.split(address);
-        let (touch, live_bytes) = (self.touch, self.live_bytes);
-        let (Some(track), page) = (self.track.as_deref_mut(), &mut self.pages[slot]) else { return };
+        let touch = self.touch;
+        let live_bytes = self.live_bytes;
+        let Some(track) = self.track.as_deref_mut() else { return };
+        let page = &mut self.pages[slot];
         let Some(buffer) = page.buffer.get_mut() else { unreachable!("pages of a table without a store are in memory") };
         let record = &mut buffer.bytes_mut()[offset..];
         track.keep_old_record(record, touch, live_bytes);
@@ -390,7 +395,8 @@ impl Log {
     pub(super) fn note_move(&mut self, from: u64) {
         let Some(mut track) = self.track.take() else { return };
         let location = self.split(from);
-        let (word, number) = (self.lengths(from).word(), self.pages[location.0].number);
+        let word = self.lengths(from).word();
+        let number = self.pages[location.0].number;
         if track.capture.as_ref().is_some_and(|c| c.wants(word, self.touch, location, number)) {
             self.save_if_needed(&mut track, from);
             // The walk may not have reached the new place yet.
@@ -411,11 +417,13 @@ impl Log {
     /// The table was cleared: `before` is its old log, this one is new.
     pub(super) fn note_clear(&mut self, mut before: Self) {
         let Some(mut track) = before.track.take() else { return };
-        (self.touch, self.next_number) = (before.touch, before.next_number);
+        self.touch = before.touch;
+        self.next_number = before.next_number;
         if !track.is_overflowed {
             track.forget_lists();
         }
-        (track.is_cleared, track.is_overflowed) = (true, false);
+        track.is_cleared = true;
+        track.is_overflowed = false;
         if let Some(capture) = &mut track.capture
             && capture.cleared.is_none()
         {
@@ -492,7 +500,8 @@ impl Log {
         let touch = self.touch;
         let (mut slot, mut offset) = capture.cursor;
         while let Some(page) = self.pages.get_mut(slot) {
-            let (used, of_cut) = (page.used, page.in_use && page.number < capture.below);
+            let used = page.used;
+            let of_cut = page.in_use && page.number < capture.below;
             if of_cut && let Some(buffer) = page.buffer.get_mut() {
                 let records = buffer.bytes_mut();
                 while offset + RECORD_BYTES_MIN <= used {
@@ -501,7 +510,8 @@ impl Log {
                         return true;
                     }
                     // A run of records that the capture needs; empty if it doesn't need the first.
-                    let (start, limit) = (offset, (*bytes).min(RUN_BYTES));
+                    let start = offset;
+                    let limit = (*bytes).min(RUN_BYTES);
                     while offset - start < limit && offset + RECORD_BYTES_MIN <= used {
                         let word = Self::word(records, offset);
                         if word & (LIVE | touch) != LIVE {
@@ -521,7 +531,8 @@ impl Log {
                     }
                 }
             }
-            (slot, offset) = (slot + 1, 0);
+            slot += 1;
+            offset = 0;
             capture.cursor = (slot, 0);
         }
         false

@@ -36,7 +36,8 @@ pub(super) struct Frame {
 /// The checksums for reading single records of a page.
 fn checksums_of(page: &[u8]) -> PageChecksums {
     PageChecksums::of(page, || {
-        let (mut longest, mut offset) = (0, 0);
+        let mut longest = 0;
+        let mut offset = 0;
         while let Some(lengths) = Lengths::at(page, offset) {
             if lengths.is(LIVE) {
                 longest = longest.max(lengths.size());
@@ -265,7 +266,8 @@ impl Log {
     /// Pages are numbered from `first_number` on, so that reads in flight aren't taken for those of an earlier table.
     pub(super) fn attach(&mut self, store: StoreHandle, table: TableId, keeps_tombstones: bool, first_number: u64) {
         debug_assert!(self.pages.is_empty());
-        (self.next_number, self.sealed_below) = (first_number, first_number);
+        self.next_number = first_number;
+        self.sealed_below = first_number;
         self.cold = Some(Box::new(Cold::new(store, table, keeps_tombstones)));
     }
 
@@ -302,7 +304,9 @@ impl Log {
         }
         self.unlist(slot);
         let page = &self.pages[slot];
-        let (memory, live, rest) = (page.memory(), page.live, page.rest as usize);
+        let memory = page.memory();
+        let live = page.live;
+        let rest = page.rest as usize;
         if live == 0 {
             self.drop_page(slot);
             self.sealed_below = number + 1;
@@ -353,7 +357,9 @@ impl Log {
             // This counts the unfilled rest of tail pages too; compaction looks at each page itself.
             cold.sealed_used += used;
             cold.sealed_live += live;
-            (cold.fresh, cold.fresh_used, cold.fresh_live) = (fresh, used, live);
+            cold.fresh = fresh;
+            cold.fresh_used = used;
+            cold.fresh_live = live;
             if cold.unwritten.is_empty() {
                 std::mem::swap(&mut cold.unwritten, &mut cold.order);
             } else {
@@ -365,14 +371,17 @@ impl Log {
     /// Like [`seal_all`](Self::seal_all), but keeps the counts exact, which takes a step for each mutable page.
     pub(super) fn seal_for_capture(&mut self) {
         let Some(cold) = &self.cold else { return };
-        let (mut unfilled, mut empty) = (0, Vec::new());
+        let mut unfilled = 0;
+        let mut empty = Vec::new();
         for (_, slot) in cold.order.iter().filter(|id| self.is_page(**id)) {
             match &self.pages[*slot] {
                 page if page.used == 0 => empty.push(*slot),
                 page => unfilled += page.memory() - page.used,
             }
         }
-        empty.into_iter().for_each(|slot| self.drop_page(slot));
+        for slot in empty {
+            self.drop_page(slot);
+        }
         self.seal_all();
         let Some(cold) = &mut self.cold else { return };
         cold.sealed_used -= unfilled;
@@ -558,7 +567,8 @@ impl Log {
     pub(super) fn copy_resident_to_tail(&mut self, from: u64, flags: u64) -> Option<(u64, usize)> {
         let (from_slot, from_offset) = self.split(from);
         let lengths = Lengths::at(self.pages[from_slot].buffer.get()?.bytes(), from_offset)?;
-        let (size, word) = (lengths.size(), self.word_of_copy(lengths.word(), self.pages[from_slot].number) | flags);
+        let size = lengths.size();
+        let word = self.word_of_copy(lengths.word(), self.pages[from_slot].number) | flags;
         let to = self.allocate(size);
         let (slot, offset) = self.split(to);
         let Ok([sealed, page]) = self.pages.get_disjoint_mut([from_slot, slot]) else {
@@ -683,7 +693,8 @@ impl Log {
     /// Finds a mostly dead sealed page, if the sealed pages overall are mostly dead; examines a few pages per call. Pages fully
     /// expired at `now_us` always qualify.
     pub(super) fn find_victim(&mut self, now_us: Option<i64>, memory: MemoryUse) -> Option<PageId> {
-        let (page_bytes, is_wasteful) = (self.target_page_bytes(), self.sealed_needs_compaction());
+        let page_bytes = self.target_page_bytes();
+        let is_wasteful = self.sealed_needs_compaction();
         let records = self.records_written;
         let is_scattered =
             self.is_scattered() && self.cold.as_mut().is_some_and(|cold| !cold.merging.backs_off(records, page_bytes, memory));
@@ -718,7 +729,8 @@ impl Log {
 
     /// Whether many pages were sealed mostly empty, by eviction or by a checkpoint: each costs memory for its directory entry.
     fn is_scattered(&self) -> bool {
-        let (page_bytes, pages) = (self.target_page_bytes(), self.page_count());
+        let page_bytes = self.target_page_bytes();
+        let pages = self.page_count();
         let used = self.cold.as_ref().map_or(0, |cold| cold.sealed_used) + self.page_bytes;
         pages > 16 && pages * (page_bytes / 4) > used + 8 * page_bytes
     }
@@ -895,7 +907,10 @@ impl Log {
     pub(super) fn adopt_page(&mut self, image: PageImage, bytes: &[u8], keep_in_memory: bool) -> usize {
         let slot = self.add_slot();
         let page = &mut self.pages[slot];
-        (page.number, page.used, page.in_use, page.buffer) = (image.number, bytes.len(), true, OnceCell::new());
+        page.number = image.number;
+        page.used = bytes.len();
+        page.in_use = true;
+        page.buffer = OnceCell::new();
         page.latest_stamp_us = latest_stamp(bytes);
         let mut memory = 0;
         if keep_in_memory {

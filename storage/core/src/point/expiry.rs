@@ -184,7 +184,8 @@ impl PointTable {
                 _ => {
                     slot = if slot + 1 < self.log.pages.len() { slot + 1 } else { 0 };
                     number = self.log.pages.get(slot).map_or(0, |p| p.number);
-                    (offset, pages_left) = (0, pages_left - 1);
+                    offset = 0;
+                    pages_left -= 1;
                 }
             }
         }
@@ -245,7 +246,8 @@ impl<'a> ExpiringTable<'a> {
         let width = self.table.value_width;
         for i in 0..keys.len() {
             self.prefetch_ahead(keys, i);
-            let (hash, key) = (keys.hashes[i], keys.key(i));
+            let hash = keys.hashes[i];
+            let key = keys.key(i);
             let found = self.table.locate(hash, key);
             let live = found.filter(|at| !self.table.has_expired(self.table.log.value(*at)));
             let entry = match live {
@@ -382,7 +384,8 @@ impl PointTable {
 
 /// The latest expiry time on a page.
 pub(super) fn latest_stamp(page: &[u8]) -> i64 {
-    let (mut latest, mut offset) = (i64::MIN, 0);
+    let mut latest = i64::MIN;
+    let mut offset = 0;
     while let Some(lengths) = Lengths::at(page, offset) {
         let Some(record) = offset.checked_add(lengths.size()).and_then(|end| page.get(offset..end)) else { break };
         if lengths.is(LIVE)
@@ -557,7 +560,8 @@ mod tests {
             let width = Shard::expiring_width(WIDTH);
             match op {
                 Op::Entries(keys, add) => {
-                    let (bytes, offsets): (Vec<u8>, Vec<u32>) = (keys.clone(), (0..=keys.len() as u32).collect());
+                    let bytes: Vec<u8> = keys.clone();
+                    let offsets: Vec<u32> = (0..=keys.len() as u32).collect();
                     let hashes: Vec<u64> = keys.iter().map(|k| hash(*k)).collect();
                     let batch = KeyBatch { bytes: &bytes, offsets: &offsets, hashes: &hashes };
                     let mut table = self.table();
@@ -588,7 +592,8 @@ mod tests {
                     self.model.set(key, value, self.rule);
                 }
                 Op::Find(keys) => {
-                    let (bytes, offsets): (Vec<u8>, Vec<u32>) = (keys.clone(), (0..=keys.len() as u32).collect());
+                    let bytes: Vec<u8> = keys.clone();
+                    let offsets: Vec<u32> = (0..=keys.len() as u32).collect();
                     let hashes: Vec<u64> = keys.iter().map(|k| hash(*k)).collect();
                     let mut found = Vec::new();
                     self.table().find(&KeyBatch { bytes: &bytes, offsets: &offsets, hashes: &hashes }, &mut found);
@@ -645,7 +650,8 @@ mod tests {
                     self.table().advance(now_us - 50);
                 }
                 Op::Scan => {
-                    let (mut cursor, mut seen) = (Some(0), BTreeMap::new());
+                    let mut cursor = Some(0);
+                    let mut seen = BTreeMap::new();
                     while let Some(at) = cursor {
                         let mut found = Vec::new();
                         let table = self.table();
@@ -699,7 +705,8 @@ mod tests {
             }
             fixture.apply(Op::Scan);
             // Once all records have expired, all are removed and counted.
-            let (gone, before) = (fixture.model.now_us + 1000, fixture.table().expired());
+            let gone = fixture.model.now_us + 1000;
+            let before = fixture.table().expired();
             let stored = fixture.table().stored_len() as u64;
             fixture.table().advance(gone);
             for _ in 0..3000 {

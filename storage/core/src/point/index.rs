@@ -288,7 +288,8 @@ impl Index {
 
     /// Called after `half` or `split` changes.
     fn sizes_changed(&mut self) {
-        (self.mask, self.count) = (2 * self.half - 1, self.half + self.split);
+        self.mask = 2 * self.half - 1;
+        self.count = self.half + self.split;
     }
 
     #[inline(always)]
@@ -434,13 +435,16 @@ impl Index {
             let freed = self.overflow.get_mut(next as usize - 1);
             let bucket = *freed;
             set_link(freed, std::mem::replace(&mut self.overflow_free, next));
-            words(&bucket).for_each(|word| self.put_word(target(word), word));
+            for word in words(&bucket) {
+                self.put_word(target(word), word);
+            }
             next = link(&bucket);
         }
     }
 
     fn split_one(&mut self, hash_of: &impl Fn(u64) -> u64) {
-        let (ids, bit) = ([self.split, self.buckets.push()], 1_u64 << self.level);
+        let ids = [self.split, self.buckets.push()];
+        let bit = 1_u64 << self.level;
         debug_assert_eq!(ids[1], ids[0] + (1 << self.level));
         let in_tag = self.level.checked_sub(TAG_SHIFT).filter(|b| self.tag_mask >> b & 1 == 1);
         let half_of = |word: u64| {
@@ -451,7 +455,8 @@ impl Index {
             usize::from(goes_up != bugs::is_on(Bug::SplitsWrong))
         };
         // Entries keep their slots, so that no branch depends on a hash.
-        let (bucket, mut halves) = (*self.buckets.get(ids[0]), [EMPTY; 2]);
+        let bucket = *self.buckets.get(ids[0]);
+        let mut halves = [EMPTY; 2];
         for slot in 0..SLOTS {
             let word = word(&bucket, slot);
             set_word(&mut halves[half_of(word)], slot, word);
@@ -477,9 +482,12 @@ impl Index {
         }
         self.split -= 1;
         self.sizes_changed();
-        let (into, bucket) = (self.split, *self.buckets.get(self.split + (1 << self.level)));
+        let into = self.split;
+        let bucket = *self.buckets.get(self.split + (1 << self.level));
         self.buckets.pop();
-        words(&bucket).for_each(|word| self.put_word(into, word));
+        for word in words(&bucket) {
+            self.put_word(into, word);
+        }
         self.move_overflow(link(&bucket), |_| into);
     }
 
@@ -488,7 +496,8 @@ impl Index {
         if self.buckets.len == 0 {
             return false;
         }
-        let (mut wanted, upper) = (self.tagged(hash) | address, self.upper(hash));
+        let mut wanted = self.tagged(hash) | address;
+        let upper = self.upper(hash);
         let mut bucket = self.buckets.get_mut(self.bucket_of(hash));
         loop {
             let mut maybe = Self::matches(bucket, upper);
@@ -574,7 +583,8 @@ impl Index {
 
     /// An empty index with the same layout.
     pub(super) fn emptied(&self) -> Self {
-        let (first_bits, segment_bits) = (self.first_bits, self.buckets.segment_bits);
+        let first_bits = self.first_bits;
+        let segment_bits = self.buckets.segment_bits;
         Self {
             buckets: Buckets::new(first_bits, segment_bits),
             overflow: Buckets::new(0, segment_bits),
@@ -660,13 +670,15 @@ mod tests {
     fn bucket_numbers_map_to_segments_without_gap_or_overlap() {
         for (first, segment) in [(0, 0), (0, 3), (1, 3), (2, 2), (2, 15)] {
             let mut buckets = Buckets::new(first, segment);
-            let (mut expected_segment, mut expected_at) = (0, 0);
+            let mut expected_segment = 0;
+            let mut expected_at = 0;
             for id in 0..300 {
                 assert_eq!(buckets.push(), id);
                 assert_eq!(buckets.location(id), (expected_segment, expected_at), "bucket {id} of {first}, {segment}");
                 expected_at += 1;
                 if expected_at == buckets.segment_len(expected_segment) {
-                    (expected_segment, expected_at) = (expected_segment + 1, 0);
+                    expected_segment += 1;
+                    expected_at = 0;
                 }
             }
             let full = buckets.allocated_bytes;

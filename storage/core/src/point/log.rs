@@ -55,7 +55,8 @@ const PREFETCHED_BYTES: usize = 1024;
 /// Prefetches the cache lines of `len` bytes, or of their beginning.
 #[inline(always)]
 fn prefetch_span(buffer: &Buffer, from: usize, len: usize) {
-    let (mut line, end) = (from & !(LINE_BYTES - 1), from + len.min(PREFETCHED_BYTES));
+    let mut line = from & !(LINE_BYTES - 1);
+    let end = from + len.min(PREFETCHED_BYTES);
     while line < end {
         buffer.prefetch(line);
         line += LINE_BYTES;
@@ -404,7 +405,8 @@ impl Log {
     #[inline(always)]
     pub(super) fn usual_value_in_place(&mut self, address: u64, key: u64, usual: &CommonLayout) -> Option<&mut [u8]> {
         let offset = self.offset(address) as usize;
-        let (touch, sealed_below) = (self.touch, self.sealed_below);
+        let touch = self.touch;
+        let sealed_below = self.sealed_below;
         let page = self.pages.get_mut((address >> self.unit_bits) as usize)?;
         if page.number < sealed_below {
             return None;
@@ -639,7 +641,8 @@ impl Log {
 
     /// Shrinks the page directory when many slots at its end are unused; slots in between are reused first.
     pub(super) fn shrink_directory(&mut self) {
-        let (slots, empty) = (self.pages.len(), self.empty_slots.len());
+        let slots = self.pages.len();
+        let empty = self.empty_slots.len();
         if empty < 64 || empty < slots / 2 || self.pages.last().is_some_and(|page| page.in_use) {
             return;
         }
@@ -760,7 +763,8 @@ impl Log {
     pub(super) fn start_page(&mut self, size: usize) {
         if let Some(tail) = self.tail.take() {
             let page = self.page_mut(tail);
-            let (offset, rest) = (page.used, page.memory() - page.used);
+            let offset = page.used;
+            let rest = page.memory() - page.used;
             if rest >= RECORD_BYTES_MIN {
                 page.used = page.memory();
                 page.rest = u32::try_from(rest).expect("a page that isn't one record's own is at most 16 MiB long");
@@ -864,7 +868,8 @@ impl Log {
                     offset += lengths.size();
                 }
             }
-            (page_no, offset) = (page_no + 1, 0);
+            page_no += 1;
+            offset = 0;
         }
         None
     }
@@ -881,7 +886,8 @@ impl Log {
                 continue;
             }
             let bytes = page.buffer.get().expect("a mutable page is in memory").bytes();
-            let (mut at, mut live) = (0, 0);
+            let mut at = 0;
+            let mut live = 0;
             while at + RECORD_BYTES_MIN <= page.used {
                 let lengths = Lengths(Self::word(bytes, at));
                 assert!(!(lengths.is(LIVE) && lengths.is(LINKED)));
@@ -900,13 +906,15 @@ impl Log {
         assert_eq!(live_total, self.live_bytes);
         let mut listed = 0;
         for (list, head) in self.lists.iter().flat_map(|l| l.iter().enumerate()) {
-            let (mut at, mut previous) = (*head, 0);
+            let mut at = *head;
+            let mut previous = 0;
             while at != 0 {
                 let lengths = self.lengths(at);
                 assert!(lengths.is(LINKED) && size_class(lengths.size()) == list);
                 let links = self.hash(at);
                 assert_eq!(links >> 32, previous);
-                (previous, at) = (at, links & LINK_LIMIT);
+                previous = at;
+                at = links & LINK_LIMIT;
                 listed += 1;
             }
         }

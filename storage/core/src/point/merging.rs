@@ -62,7 +62,9 @@ impl Merging {
                 page_bytes != before_page_bytes || memory.used_bytes + memory.budget_bytes / 16 <= before_used_bytes
             });
         if has_changed {
-            (self.others_records, self.credit, self.rest) = (others_records, CREDIT_MAX, None);
+            self.others_records = others_records;
+            self.credit = CREDIT_MAX;
+            self.rest = None;
         } else if self.credit <= 0 && self.rest.is_none() {
             self.rest = Some((page_bytes, memory.used_bytes));
         }
@@ -84,7 +86,10 @@ mod tests {
     /// Merges `pages` single-record pages, `fill_one` of which fill a page. Returns the pages left when merging pauses, and the
     /// pages visited.
     fn merge(mut pages: usize, fill_one: usize) -> (usize, usize, Merging, u64) {
-        let (mut merging, mut records, mut looked_at, mut filled) = (Merging::default(), pages as u64, 0, 0);
+        let mut merging = Merging::default();
+        let mut records = pages as u64;
+        let mut looked_at = 0;
+        let mut filled = 0;
         while pages > 1 && !merging.backs_off(records, 4096, MEMORY) {
             let begun = u64::from(filled == 0);
             filled = (filled + 1) % fill_one;

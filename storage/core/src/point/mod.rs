@@ -354,7 +354,8 @@ impl PointTable {
             // Nothing is freed or moved here, so prefetched addresses stay valid.
             let first_try = likely[i % PREFETCH_RING_LEN];
             self.prefetch_ahead(keys, i, &mut likely);
-            let (hash, key) = (keys.hashes[i], keys.key(i));
+            let hash = keys.hashes[i];
+            let key = keys.key(i);
             let entry = match self.locate_likely(first_try, hash, key) {
                 Some(at) => Entry { record: RecordRef(at), is_new: false },
                 None => Entry { record: RecordRef(self.add(hash, key, self.value_width, 0)), is_new: true },
@@ -542,7 +543,9 @@ impl PointTable {
 
     /// Removes keys whose records were just read. Only their buckets are prefetched.
     pub fn remove_all(&mut self, keys: &KeyBatch<'_>) {
-        keys.hashes.iter().take(BUCKETS_AHEAD).for_each(|hash| self.index.prefetch(*hash));
+        for hash in keys.hashes.iter().take(BUCKETS_AHEAD) {
+            self.index.prefetch(*hash);
+        }
         for (i, hash) in keys.hashes.iter().enumerate() {
             if let Some(ahead) = keys.hashes.get(i + BUCKETS_AHEAD) {
                 self.index.prefetch(*ahead);
@@ -795,7 +798,8 @@ mod tests {
                     table.change(hash_of(&key, hash_bits), &key, |value, is_new| {
                         assert_eq!((&*value, is_new), (expected.as_slice(), !is_known));
                         if let (Some(first), Some(wanted)) = (value.first_mut(), expected.first_mut()) {
-                            (*first, *wanted) = (byte, byte);
+                            *first = byte;
+                            *wanted = byte;
                         }
                     });
                     assert_eq!(table.get(hash_of(&key, hash_bits), &key), Some(expected.as_slice()));
@@ -814,7 +818,8 @@ mod tests {
                 }
                 Op::Scan(max) => {
                     // Removes every second record as it goes, as operators that close groups do.
-                    let (mut cursor, mut seen) = (Some(0), Vec::new());
+                    let mut cursor = Some(0);
+                    let mut seen = Vec::new();
                     let mut expected: Vec<_> = model.keys().cloned().collect();
                     while let Some(at) = cursor {
                         let mut out = Vec::new();

@@ -156,7 +156,8 @@ impl Log {
     /// Begins an interval and captures the previous one: the whole table, or its changes. Returns whether it is the whole table.
     pub(super) fn begin_capture_of_pages(&mut self, wants_whole: bool) -> bool {
         let changes = self.begin_interval().filter(|_| !wants_whole);
-        let (is_whole, below) = (changes.is_none(), self.next_number);
+        let is_whole = changes.is_none();
+        let below = self.next_number;
         let (from, removed, is_cleared, earlier) = match changes {
             Some(changes) => (changes.from, changes.removed, changes.is_cleared, changes.undo),
             None => (0, Journal::new(None, 0), false, None),
@@ -217,7 +218,9 @@ impl Log {
             }
             let slot = capture.slot;
             if slot >= self.pages.len() {
-                self.page_track_mut().into_iter().for_each(|track| track.capture = None);
+                if let Some(track) = self.page_track_mut() {
+                    track.capture = None;
+                }
                 return false;
             }
             let Some(cost) = self.capture_page(slot, index, reads, &mut f) else { return true };
@@ -234,14 +237,17 @@ impl Log {
 
     /// Captures the page in a slot, if it is needed. Returns the bytes examined; `None` while it is on its way from the device.
     fn capture_page(&self, slot: usize, index: &Index, reads: &mut ReadAhead, f: &mut impl FnMut(Captured<'_>)) -> Option<usize> {
-        let (table, capture) = (self.cold.as_ref()?.table, self.page_track()?.capture.as_ref()?);
+        let table = self.cold.as_ref()?.table;
+        let capture = self.page_track()?.capture.as_ref()?;
         let page = &self.pages[slot];
         if !capture.needs(slot, page) {
             return Some(0);
         }
         let frame = self.stored_frame(slot);
         if page.buffer.get().is_some() {
-            frame.iter().for_each(|frame| reads.forget(&frame.location));
+            if let Some(frame) = &frame {
+                reads.forget(&frame.location);
+            }
             self.capture_records(capture, slot, self.page_bytes_of(slot), index, f);
             return Some(page.used);
         }
@@ -258,7 +264,9 @@ impl Log {
     /// Passes the records of a page that the capture needs to `f`, in runs.
     fn capture_records(&self, capture: &PageCapture, slot: usize, page: &[u8], index: &Index, f: &mut impl FnMut(Captured<'_>)) {
         let wanted = if capture.is_whole { LIVE } else { LIVE | self.touch };
-        let (mut records, mut offset, mut sealed_bytes) = (Vec::new(), 0, 0);
+        let mut records = Vec::new();
+        let mut offset = 0;
+        let mut sealed_bytes = 0;
         while offset + RECORD_BYTES_MIN <= page.len() {
             let lengths = Lengths::of(Self::word(page, offset));
             if lengths.word() & wanted == wanted {

@@ -70,7 +70,8 @@ impl PointTable {
 
     /// The addresses and bytes of the records in `read` that may have this hash.
     pub(crate) fn candidates_in<'p>(&self, hash: u64, read: PageRead<'p>) -> SmallVec<[(u64, &'p [u8]); 2]> {
-        let (mut probe, mut found) = (self.index.probe(hash), SmallVec::new());
+        let mut probe = self.index.probe(hash);
+        let mut found = SmallVec::new();
         while let Some(at) = probe.next() {
             found.extend(self.log.record_in(at, read).map(|record| (at, record)));
         }
@@ -173,7 +174,9 @@ impl PointTable {
     fn take_read_record(&mut self, hash: u64, at: u64, read: Option<PageRead<'_>>) {
         self.index.remove(hash, at);
         let record = read.and_then(|r| self.log.record_in(at, r));
-        record.into_iter().for_each(|record| self.log.keep_old_record(at, Some(record)));
+        if let Some(record) = record {
+            self.log.keep_old_record(at, Some(record));
+        }
         self.log.free_sealed(at, record.map_or(0, <[u8]>::len));
     }
 
@@ -316,7 +319,9 @@ impl PointTable {
             // Records must not move while a scan is open.
             return Some(from);
         }
-        let (is_small, next_number, records) = (self.log.is_small(id), self.log.next_number, self.log.records_written);
+        let is_small = self.log.is_small(id);
+        let next_number = self.log.next_number;
+        let records = self.log.records_written;
         let next = self.copy_live(id, page, from, records_max, copied);
         let is_gone = self.log.address_in(id, 0).is_none_or(|_| self.log.pages[id.1].live == 0);
         if let Some(cold) = &mut self.log.cold {
@@ -459,7 +464,8 @@ impl PointTable {
             }
         };
         let slot = self.log.adopt_page(image, &page, keep_in_memory);
-        let (mut records, mut offset) = (Vec::with_capacity(page.len() / RECORD_BYTES_MIN / 2), 0);
+        let mut records = Vec::with_capacity(page.len() / RECORD_BYTES_MIN / 2);
+        let mut offset = 0;
         while offset + RECORD_BYTES_MIN <= page.len() {
             let record = Lengths::at(&page, offset).and_then(|l| Some((l, page.get(offset..offset.checked_add(l.size())?)?)));
             let Some((lengths, record)) = record else { break };

@@ -112,7 +112,9 @@ impl Queue {
     pub(super) fn push(&mut self, parts: &[&[u8]]) {
         let bytes = parts.iter().map(|part| part.len()).sum();
         let piece = self.piece_for(bytes);
-        parts.iter().for_each(|part| piece.extend_from_slice(part));
+        for part in parts {
+            piece.extend_from_slice(part);
+        }
     }
 
     /// Appends a byte string.
@@ -191,7 +193,9 @@ mod tests {
 
         #[test]
         fn a_stack_gives_back_what_was_pushed_last(steps in prop::collection::vec((0_usize..9000, 0_usize..9000), 1..6)) {
-            let (mut stack, mut model, mut next) = (Stack::default(), Vec::new(), 0_u64);
+            let mut stack = Stack::default();
+            let mut model = Vec::new();
+            let mut next = 0_u64;
             for (pushes, pops) in steps {
                 for _ in 0..pushes {
                     stack.push(next);
@@ -212,7 +216,9 @@ mod tests {
 
         #[test]
         fn a_queue_gives_back_what_was_pushed_first(steps in prop::collection::vec((0_usize..4000, 0_usize..4000), 1..6), long in 0_usize..100_000) {
-            let (mut queue, mut model, mut next) = (Queue::default(), VecDeque::new(), 0_usize);
+            let mut queue = Queue::default();
+            let mut model = VecDeque::new();
+            let mut next = 0_usize;
             queue.push(&[&long.to_le_bytes(), &[]]);
             // One that is longer than a piece.
             queue.push(&[&vec![7; long + 1]]);
@@ -222,7 +228,8 @@ mod tests {
             prop_assert!(queue.allocated_bytes() <= PIECE_BYTES, "one piece is kept");
             for (pushes, pops) in steps {
                 for _ in 0..pushes {
-                    let (len, bytes) = ((next % 40).to_le_bytes(), vec![next as u8; next % 40]);
+                    let len = (next % 40).to_le_bytes();
+                    let bytes = vec![next as u8; next % 40];
                     if next.is_multiple_of(2) {
                         queue.push(&[&len, &bytes]);
                     } else {

@@ -35,7 +35,9 @@ impl Undo {
 impl PointTable {
     /// Starts to keep what [`roll_back`](Self::roll_back) needs, which is only right at a cut, or gives it up.
     pub(crate) fn keep_old_records(&mut self, keeps: bool) {
-        self.log.track.iter_mut().for_each(|track| track.keep_old_records(keeps));
+        if let Some(track) = &mut self.log.track {
+            track.keep_old_records(keeps);
+        }
         self.log.keep_undo(keeps);
         self.settle();
     }
@@ -43,7 +45,9 @@ impl PointTable {
     /// Frees what undoes the changes before the last cut.
     pub(crate) fn confirm_cut(&mut self) {
         self.take_undo();
-        self.log.page_track_mut().into_iter().for_each(|track| track.earlier = None);
+        if let Some(track) = self.log.page_track_mut() {
+            track.earlier = None;
+        }
         self.settle();
     }
 
@@ -75,14 +79,17 @@ impl PointTable {
 
     /// Ends the scans, the expiry and the marking of changes that the table's last owner has begun.
     pub(super) fn forget_users(&mut self) {
-        (self.log.track, self.log.touch, self.expiry) = (None, 0, None);
+        self.log.track = None;
+        self.log.touch = 0;
+        self.expiry = None;
         self.open_scans.set(0);
         self.end_scan();
     }
 
     /// Goes on with a [scan](Self::scan), and removes the records whose hash `is_removed` accepts.
     pub(crate) fn remove_by_hash(&mut self, cursor: u64, is_removed: impl Fn(u64) -> bool) -> Option<u64> {
-        let (mut found, mut removed) = (Vec::with_capacity(SCAN_RECORDS), Removals::default());
+        let mut found = Vec::with_capacity(SCAN_RECORDS);
+        let mut removed = Removals::default();
         let next = self.scan(cursor, SCAN_RECORDS, &mut found);
         for record in found.into_iter().filter(|record| is_removed(self.hash(*record))) {
             self.prefetch_bucket(self.hash(record));

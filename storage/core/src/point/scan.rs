@@ -27,7 +27,8 @@ impl PointTable {
         pages_max: usize,
         mut visit: impl FnMut(u64, &[u8]),
     ) -> Option<u64> {
-        let (log, mut loaded) = (&self.log, 0);
+        let log = &self.log;
+        let mut loaded = 0;
         let load = |slot: usize| {
             let (Some(cold), Some(frame)) = (&log.cold, log.stored_frame(slot)) else { return true };
             let evicted = (slot..log.pages.len()).take(SLOTS_AHEAD).filter(|slot| log.pages[*slot].buffer.get().is_none());
@@ -46,7 +47,8 @@ impl PointTable {
 
     fn scan_with(&self, cursor: u64, max: usize, load: impl FnMut(usize) -> bool, found: impl FnMut(u64, u64)) -> Option<u64> {
         let stored = self.log.cold.is_some();
-        let (address, number) = (cursor & ((1 << ADDRESS_BITS) - 1), cursor >> ADDRESS_BITS);
+        let address = cursor & ((1 << ADDRESS_BITS) - 1);
+        let number = cursor >> ADDRESS_BITS;
         let end = match (stored, cursor) {
             (false, _) => u64::MAX,
             (true, 0) => self.log.next_number,

@@ -58,7 +58,8 @@ impl Default for PressureOptions {
 
 /// Linear, from 0 at `begin` to [`RELIEF_PERMILLE_MAX`] at `full`.
 fn between(at: u64, begin: u32, full: u32) -> u32 {
-    let (begin, full) = (u64::from(begin), u64::from(full.max(begin + 1)));
+    let full = u64::from(full.max(begin + 1));
+    let begin = u64::from(begin);
     let part = at.clamp(begin, full) - begin;
     (part * u64::from(RELIEF_PERMILLE_MAX) / (full - begin)) as u32
 }
@@ -230,13 +231,15 @@ impl PressureWorker {
     /// Starts the thread. If there is no cgroup or the thread can't be spawned, the relief stays 0 and the metrics report this.
     #[must_use]
     pub fn start(options: PressureOptions) -> Self {
-        let (gauge, stop) = (PressureGauge::default(), Arc::new((Mutex::new(false), Condvar::new())));
+        let gauge = PressureGauge::default();
+        let stop = Arc::new((Mutex::new(false), Condvar::new()));
         let Some(group) = Group::find(&options.cgroup_root, &options.membership) else {
             tracing::info!(root = %options.cgroup_root.display(), "no cgroup memory controller found; only the configured memory budget applies");
             return Self { gauge, stop, thread: None };
         };
         gauge.sample(&group, &options);
-        let (own, own_stop) = (gauge.clone(), Arc::clone(&stop));
+        let own = gauge.clone();
+        let own_stop = Arc::clone(&stop);
         let spawned = std::thread::Builder::new().name("storage-memory".to_owned()).spawn(move || {
             let (stopped, wake) = &*own_stop;
             let mut is_stopped = stopped.lock().unwrap_or_else(PoisonError::into_inner);
@@ -335,7 +338,8 @@ mod tests {
 
     fn fill(shard: &mut Shard, from: u64, count: u64) {
         for key in from..from + count {
-            let (hash, key) = (key.wrapping_mul(0x9E37_79B9_7F4A_7C15), key.to_be_bytes());
+            let hash = key.wrapping_mul(0x9E37_79B9_7F4A_7C15);
+            let key = key.to_be_bytes();
             let batch = KeyBatch { bytes: &key, offsets: &[0, 8], hashes: &[hash] };
             loop {
                 match shard.fetch(TABLE, 64, &batch) {

@@ -172,7 +172,8 @@ fn map(bytes: usize) -> Option<NonNull<u64>> {
     let start =
         unsafe { mmap_anonymous(std::ptr::null_mut(), whole, ProtFlags::READ | ProtFlags::WRITE, MapFlags::PRIVATE) }.ok()?;
     let lead = start.align_offset(HUGE_PAGE_BYTES).min(HUGE_PAGE_BYTES);
-    let (aligned, tail) = (start.wrapping_byte_add(lead), HUGE_PAGE_BYTES - lead);
+    let aligned = start.wrapping_byte_add(lead);
+    let tail = HUGE_PAGE_BYTES - lead;
     // SAFETY: both ranges are page-aligned parts of the fresh mapping outside of the aligned part that is kept; a failure leaks address space.
     unsafe {
         if lead > 0 {
@@ -203,7 +204,9 @@ mod tests {
     #[cfg(not(miri))]
     fn a_few_freed_huge_pages_are_reused() {
         let take = |new: fn(usize) -> Buffer| Vec::from_iter((0..SPARE_PAGES_MAX + 2).map(|_| new(HUGE_PAGE_BYTES)));
-        take(Buffer::zeroed).iter_mut().for_each(|page| page.bytes_mut()[99] = 1);
+        for page in &mut take(Buffer::zeroed) {
+            page.bytes_mut()[99] = 1;
+        }
         assert_eq!(take(Buffer::for_overwriting).iter().filter(|page| page.bytes()[99] == 1).count(), SPARE_PAGES_MAX);
         assert!(take(Buffer::zeroed).iter().all(|page| page.bytes()[99] == 0));
     }

@@ -350,7 +350,9 @@ impl Drop for Ring {
         while !self.in_flight.is_empty() {
             if self.ring.submit_and_wait(1).is_err_and(|e| e.kind() != io::ErrorKind::Interrupted) {
                 // The kernel may still write into the buffers, so they are leaked.
-                std::mem::take(&mut self.in_flight).into_values().for_each(std::mem::forget);
+                for value in std::mem::take(&mut self.in_flight).into_values() {
+                    std::mem::forget(value);
+                }
                 return;
             }
             self.reap(&mut ended);

@@ -117,7 +117,8 @@ impl SegmentHeader {
         if crc32c(&bytes[..60]) != u32_at(bytes, 60) {
             return damaged("header checksum mismatch");
         }
-        let (version, must_know) = (u32_at(bytes, 8), u32_at(bytes, 16));
+        let version = u32_at(bytes, 8);
+        let must_know = u32_at(bytes, 16);
         if version != VERSION || must_know != 0 {
             return Err(HeaderError::Unsupported { version, must_know });
         }
@@ -219,7 +220,8 @@ pub(crate) struct Record<'a> {
 /// The length of the record at `position` if its header is valid: payload bytes + 8.
 pub(crate) fn length_at(record: &[u8], salt: u64, position: u64) -> Option<usize> {
     let header = record.get(..RECORD_HEADER_BYTES)?;
-    let (length, flags) = (u32_at(header, 0) as usize, u32_at(header, 12));
+    let length = u32_at(header, 0) as usize;
+    let flags = u32_at(header, 12);
     let known = flags & FLAGS_MASK & !FLAGS_KNOWN == 0;
     (length >= 8 && known && header_check(position_crc(salt, position), header, flags & FLAGS_MASK) == flags & !FLAGS_MASK)
         .then_some(length)
@@ -232,7 +234,8 @@ pub(crate) fn record_at(record: &[u8], salt: u64, position: u64) -> Option<Recor
     if length > record.len() - 8 || !(fits(record) || bugs::is_on(Bug::TrustsRecords)) {
         return None;
     }
-    let (distance, flags) = (u64::from(u32_at(record, 8)), u32_at(record, 12));
+    let distance = u64::from(u32_at(record, 8));
+    let flags = u32_at(record, 12);
     let payload = &record[RECORD_HEADER_BYTES..8 + length];
     let is_filler = flags & FILLER != 0;
     let (bytes, batch_start) = match is_filler {
@@ -316,9 +319,12 @@ mod tests {
             prop_assert_eq!(SegmentHeader::decode(&header.encode(SegmentKind::Wal), SegmentKind::Wal), Ok(header));
             prop_assert_eq!(SegmentHeader::decode_copy(&header.encode(SegmentKind::Wal), SegmentKind::Wal), Ok(header));
             let mut records = Vec::new();
-            payloads.iter().for_each(|p| push_record(&mut records, p, LAST_OF_GROUP));
+            for p in &payloads {
+                push_record(&mut records, p, LAST_OF_GROUP);
+            }
             seal(&mut records, salt, header.base);
-            let (mut at, mut position) = (0, header.base);
+            let mut at = 0;
+            let mut position = header.base;
             for payload in &payloads {
                 let record = record_at(&records[at..], salt, position).unwrap();
                 prop_assert_eq!((record.payload, record.batch_start), (payload.as_slice(), header.base));

@@ -146,7 +146,8 @@ pub(crate) struct Walk {
 /// Walks over the records from offset `from` on, where a group begins, and replays complete groups.
 pub(crate) fn walk(bytes: &[u8], header: &SegmentHeader, from: usize, replay: &mut dyn FnMut(Lsn, Entry<'_>)) -> Walk {
     let position = |at: usize| header.base + (at - HEADER_BYTES) as u64;
-    let (mut at, mut kept) = (from, from);
+    let mut at = from;
+    let mut kept = from;
     let mut group: Vec<(usize, Entry<'_>)> = Vec::new();
     while let Some(record) = bytes.get(at..).and_then(|rest| record_at(rest, header.salt, position(at))) {
         // A group must begin with its first record; anything else is treated as the end.
@@ -156,7 +157,10 @@ pub(crate) fn walk(bytes: &[u8], header: &SegmentHeader, from: usize, replay: &m
         if record.is_filler {
             let end = position(at).saturating_add(record.bytes);
             match usize::try_from(record.bytes).ok().and_then(|n| at.checked_add(n)).filter(|next| *next < bytes.len()) {
-                Some(next) => (at, kept) = (next, next),
+                Some(next) => {
+                    at = next;
+                    kept = next;
+                }
                 // A filler that covers everything up to the beginning of another segment.
                 None => return Walk { kept: at + RECORD_HEADER_BYTES, end, broken_at: at, evidence: None },
             }

@@ -330,7 +330,9 @@ impl Writer {
         while self.out.is_none() && self.poisoned.is_none() {
             match self.steps.pop_front() {
                 Some(Step::Created { base }) => {
-                    self.segments.iter_mut().filter(|s| s.base == base).for_each(|s| s.created = true);
+                    for s in self.segments.iter_mut().filter(|s| s.base == base) {
+                        s.created = true;
+                    }
                 }
                 Some(Step::Prepare(op)) => {
                     self.out = Some(Out::Prepare);
@@ -385,7 +387,8 @@ impl Writer {
             true => Vec::with_capacity(chunk.bytes.len()),
             false => Vec::new(),
         };
-        let (start, data) = (chunk.start, std::mem::replace(&mut chunk.bytes, next));
+        let start = chunk.start;
+        let data = std::mem::replace(&mut chunk.bytes, next);
         chunk.start += data.len() as u64;
         let end = chunk.start;
         debug_assert_eq!(start, self.durable);

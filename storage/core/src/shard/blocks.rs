@@ -86,7 +86,8 @@ impl Shard {
             // Don't age blocks: those fetched earlier have yet to be used.
             self.evict_more(over);
         }
-        let (mut pending, mut bytes_needed) = (0, 0);
+        let mut pending = 0;
+        let mut bytes_needed = 0;
         for block in evicted {
             bytes_needed = bytes_needed.max(2 * block.location.bytes());
             // A device whose queue is full would block. The caller asks again.

@@ -296,14 +296,19 @@ impl Shard {
     /// a shard from [`open`](Self::open), nor after a capture.
     pub fn go_on_from(&mut self, version: u64) {
         assert!(self.durable.is_none() && !self.captures.tracks(), "a shard that was just restored from a capture");
-        self.point.values_mut().for_each(PointTable::track_changes);
+        for table in self.point.values_mut() {
+            table.track_changes();
+        }
         self.begin_interval(version);
     }
 
     fn begin_interval(&mut self, version: u64) {
-        (self.captures.version, self.captures.ordered_records) = (Some(version), self.ordered_records());
+        self.captures.ordered_records = self.ordered_records();
+        self.captures.version = Some(version);
         if self.captures.keeps_old_records {
-            self.point.values_mut().for_each(|table| table.keep_old_records(true));
+            for table in self.point.values_mut() {
+                table.keep_old_records(true);
+            }
         }
     }
 
@@ -387,7 +392,8 @@ impl Shard {
         }
         let writer = &mut running.open_ordered;
         while let Some(capture) = running.ordered.front_mut() {
-            let (table, before) = (capture.table(), writer.len());
+            let table = capture.table();
+            let before = writer.len();
             let step = capture.step(&mut running.reads, |key, value| writer.push(table, SectionKind::Ordered, 0, 0, key, value));
             let mut cost = writer.len() - before;
             let content = match step {
@@ -456,10 +462,13 @@ mod tests {
     /// Captures a shard into a checkpoint, compacting if needed, and returns the bytes captured.
     fn checkpoint(shard: &mut Shard, checkpoints: &mut Checkpoints<SimDevice>, version: u64) -> (CaptureKind, usize) {
         let kind = shard.begin_capture(version, version.checked_sub(1)).unwrap();
-        let (mut writer, mut blocks) = (checkpoints.begin(version, 16).unwrap(), Vec::new());
+        let mut writer = checkpoints.begin(version, 16).unwrap();
+        let mut blocks = Vec::new();
         writer.begin_all(kind);
         while shard.capture_slice(1 << 20, &mut blocks) {}
-        blocks.iter().try_for_each(|block| writer.push(block)).unwrap();
+        for block in &blocks {
+            writer.push(block).unwrap();
+        }
         writer.compact().unwrap();
         writer.commit(shard.records(), b"").unwrap();
         (kind, blocks.iter().map(CapturedBlock::bytes).sum())
@@ -469,7 +478,9 @@ mod tests {
     fn a_busy_table_makes_no_other_whole_and_files_stay_in_proportion() {
         let mut shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
         put(&mut shard, STILL, 0..200_000, 1);
-        (0..100_000_u64).for_each(|key| shard.ordered(SORTED).put(&key.to_be_bytes(), &[1; 16]));
+        for key in 0..100_000_u64 {
+            shard.ordered(SORTED).put(&key.to_be_bytes(), &[1; 16]);
+        }
         let mut checkpoints = Checkpoints::open(SimDevice::new(1), 2).unwrap();
         let (kind, whole_bytes) = checkpoint(&mut shard, &mut checkpoints, 1);
         assert_eq!(kind, CaptureKind::Whole);
@@ -497,15 +508,19 @@ mod tests {
     fn growing_state_is_written_once_and_changing_state_is_merged() {
         let directory = tempfile::tempdir().unwrap();
         let open = || Checkpoints::open(crate::open_checkpoint_device(directory.path(), true).unwrap(), 2).unwrap();
-        let (mut shard, mut checkpoints) = (Shard::new(ShardOptions { budget_bytes: usize::MAX }), open());
+        let mut shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
+        let mut checkpoints = open();
         let mut is_dense = |shard: &mut Shard, version: u64| {
             // Blocks of both sizes: read directly, and through the page cache.
             checkpoints.limit_buffers(if version.is_multiple_of(2) { 0 } else { usize::MAX });
             let kind = shard.begin_capture(version, version.checked_sub(1)).unwrap();
-            let (mut writer, mut blocks) = (checkpoints.begin(version, 16).unwrap(), Vec::new());
+            let mut writer = checkpoints.begin(version, 16).unwrap();
+            let mut blocks = Vec::new();
             writer.begin_all(kind);
             while shard.capture_slice(1 << 20, &mut blocks) {}
-            blocks.iter().try_for_each(|block| writer.push(block)).unwrap();
+            for block in &blocks {
+                writer.push(block).unwrap();
+            }
             let is_dense = writer.is_dense(shard.state_bytes());
             writer.commit(shard.records(), b"").unwrap();
             is_dense
@@ -523,7 +538,8 @@ mod tests {
         write(&mut shard, 0..60_000, 2);
         assert!(!is_dense(&mut shard, 5));
         drop(checkpoints);
-        let (mut restored, mut checkpoints) = (Shard::new(ShardOptions { budget_bytes: usize::MAX }), open());
+        let mut restored = Shard::new(ShardOptions { budget_bytes: usize::MAX });
+        let mut checkpoints = open();
         let newest = checkpoints.newest().unwrap().unwrap();
         assert_eq!(checkpoints.restore(&newest, &mut restored, 0..16, |_, _| true).unwrap(), 80_000);
         for key in 0..80_000_u64 {
@@ -550,7 +566,9 @@ mod tests {
             shard.point(TableId(1), 8).put(key.wrapping_mul(0x9E37_79B9_7F4A_7C15), &key.to_le_bytes(), &[1; 8]);
         }
         assert_eq!(shard.begin_capture(1, None).unwrap(), CaptureKind::Whole);
-        let (mut locations, mut blocks, mut out) = (HashSet::new(), 0, Vec::new());
+        let mut locations = HashSet::new();
+        let mut blocks = 0;
+        let mut out = Vec::new();
         let mut more = true;
         while more {
             more = shard.capture_slice(4096, &mut out);

@@ -127,7 +127,10 @@ impl Shard {
             OpenAt::Version(version) if found.contains(&version) => Some(version),
             OpenAt::Version(version) => return Err(CheckpointError::NoSuchVersion { version }),
         };
-        let (mut manifest, mut segments, mut versions, mut given_up) = (None, BTreeMap::new(), VecDeque::new(), Vec::new());
+        let mut manifest = None;
+        let mut segments = BTreeMap::new();
+        let mut versions = VecDeque::new();
+        let mut given_up = Vec::new();
         let mut all_known = true;
         for version in found {
             let read = load(&mut *device, version, store.shard);
@@ -244,7 +247,9 @@ impl Shard {
             return Err(CheckpointError::NoteTooLong { size_bytes: note.len(), limit_bytes: NOTE_BYTES_MAX });
         }
         if !bugs::is_on(Bug::CaptureIsLate) {
-            self.point.values_mut().for_each(PointTable::cut_pages);
+            for table in self.point.values_mut() {
+                table.cut_pages();
+            }
         }
         let mut point: Vec<_> = self.point.keys().copied().collect();
         point.sort_unstable();
@@ -327,7 +332,9 @@ impl Shard {
             Phase::Writing if has_given => Ok(Progress::Goes),
             Phase::Writing => {
                 if bugs::is_on(Bug::CaptureIsLate) {
-                    self.point.values_mut().for_each(PointTable::cut_pages);
+                    for table in self.point.values_mut() {
+                        table.cut_pages();
+                    }
                 }
                 if self.write_slice(store, capture) || bugs::is_on(Bug::ManifestFirst) {
                     let batch = store.lock().last_batch();
@@ -356,13 +363,13 @@ impl Shard {
                 if !bugs::is_on(Bug::RemovesPinnedSegments) {
                     store.lock().pin(&segments);
                 }
-                self.point
-                    .iter_mut()
-                    .filter(|(id, _)| capture.point.binary_search(id).is_ok())
-                    .for_each(|(_, table)| table.end_cut());
+                for (_, table) in self.point.iter_mut().filter(|(id, _)| capture.point.binary_search(id).is_ok()) {
+                    table.end_cut();
+                }
                 self.drop_kept();
                 let mut store = store.lock();
-                let (temporary, name) = (temporary_name(capture.version), manifest_name(capture.version));
+                let temporary = temporary_name(capture.version);
+                let name = manifest_name(capture.version);
                 store.begin_manifest_write(vec![
                     vec![DeviceOp::Create { file: temporary.clone() }],
                     vec![DeviceOp::WriteSync { file: temporary.clone(), offset: 0, data: draft.finish() }],
@@ -481,14 +488,16 @@ impl Shard {
         while let Some(id) = tables.get(*described) {
             if let Some(table) = self.point.get_mut(id) {
                 if !std::mem::replace(is_begun, true) {
-                    let (width, pages) = (table.value_width() as u32, table.captured_pages_max());
+                    let width = table.value_width() as u32;
+                    let pages = table.captured_pages_max();
                     draft.begin_table(*id, TableKind::Point, width, table.cut_number(), pages);
                 }
                 if table.list_captured(&mut steps, |page| draft.push(page)) {
                     return true;
                 }
             }
-            (*described, *is_begun) = (*described + 1, false);
+            *described += 1;
+            *is_begun = false;
         }
         false
     }
@@ -499,7 +508,9 @@ impl Shard {
         for (id, snapshot) in capture.ordered.drain(..) {
             let locations = snapshot.locations();
             draft.begin_table(id, TableKind::Ordered, 0, next_block, locations.len());
-            locations.iter().for_each(|(number, location)| draft.push(&PageImage { number: *number, location: *location }));
+            for (number, location) in locations {
+                draft.push(&PageImage { number: *number, location: *location });
+            }
             drop(snapshot);
         }
     }

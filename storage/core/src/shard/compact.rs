@@ -35,7 +35,11 @@ impl Shard {
                     store.lock().fail(error);
                     return;
                 }
-                Some(Ok(bytes)) => (compaction.ticket, compaction.bytes, compaction.was_away) = (None, bytes, true),
+                Some(Ok(bytes)) => {
+                    compaction.ticket = None;
+                    compaction.bytes = bytes;
+                    compaction.was_away = true;
+                }
             }
         }
         let room = self.point.get(&compaction.table).map_or(0, |t| t.memory_for_compaction(compaction.page, RECORDS_PER_TURN));
@@ -106,10 +110,14 @@ mod tests {
         shard.checkpoint_now(1, b"").unwrap();
         // Three of four records of each page are changed, so it is mostly dead.
         change(&mut shard, (0..KEYS).filter(|key| key % 4 > 0));
-        (0..2000).for_each(|_| shard.maintain().unwrap());
+        for _ in 0..2000 {
+            shard.maintain().unwrap();
+        }
         assert_eq!(shard.store_counts().records_compacted, 0);
         shard.checkpoint_now(2, b"").unwrap();
-        (0..2000).for_each(|_| shard.maintain().unwrap());
+        for _ in 0..2000 {
+            shard.maintain().unwrap();
+        }
         assert!(shard.store_counts().records_compacted > KEYS / 8, "{:?}", shard.store_counts());
         for key in 0..KEYS {
             let hash = key.wrapping_mul(0x9E37_79B9_7F4A_7C15);

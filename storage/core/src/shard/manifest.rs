@@ -91,7 +91,8 @@ impl PagesManifest {
 
     fn decode_body(mut body: &[u8]) -> Option<Self> {
         let bytes = &mut body;
-        let (version, shard) = (take_u64(bytes)?, take_u32(bytes)?);
+        let version = take_u64(bytes)?;
+        let shard = take_u32(bytes)?;
         let note = take_u32(bytes)? as usize;
         let note = take(bytes, note)?.to_vec();
         let mut tables = Vec::new();
@@ -102,11 +103,16 @@ impl PagesManifest {
                 1 => TableKind::Ordered,
                 _ => return None,
             };
-            let (value_width, next_number, count) = (take_u32(bytes)?, take_u64(bytes)?, take_u32(bytes)? as usize);
+            let value_width = take_u32(bytes)?;
+            let next_number = take_u64(bytes)?;
+            let count = take_u32(bytes)? as usize;
             let mut pages = Vec::with_capacity(count.min(bytes.len() / PAGE_BYTES));
             for _ in 0..count {
                 let number = take_u64(bytes)?;
-                let (segment, sector, sectors, crc) = (take_u32(bytes)?, take_u32(bytes)?, take_u32(bytes)?, take_u32(bytes)?);
+                let segment = take_u32(bytes)?;
+                let sector = take_u32(bytes)?;
+                let sectors = take_u32(bytes)?;
+                let crc = take_u32(bytes)?;
                 sector.checked_add(sectors)?;
                 if number >= next_number || sectors == 0 {
                     return None;
@@ -164,7 +170,8 @@ impl ManifestDraft {
         self.bytes.extend_from_slice(&u32::from(kind == TableKind::Ordered).to_le_bytes());
         self.bytes.extend_from_slice(&value_width.to_le_bytes());
         self.bytes.extend_from_slice(&next_number.to_le_bytes());
-        (self.pages_at, self.pages) = (self.bytes.len(), 0);
+        self.pages_at = self.bytes.len();
+        self.pages = 0;
         self.bytes.extend_from_slice(&[0; 4]);
         self.tables += 1;
     }
@@ -231,7 +238,9 @@ mod tests {
             let mut draft = ManifestDraft::new(manifest.version, manifest.shard, &manifest.note);
             for table in &manifest.tables {
                 draft.begin_table(table.id, table.kind, table.value_width, table.next_number, table.pages.len());
-                table.pages.iter().for_each(|page| draft.push(page));
+                for page in &table.pages {
+                    draft.push(page);
+                }
             }
             prop_assert_eq!(draft.segments(), manifest.segments().into_keys().collect::<Vec<_>>());
             let mut bytes = draft.finish();

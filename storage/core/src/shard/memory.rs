@@ -103,7 +103,9 @@ impl Shard {
     pub fn make_room(&mut self) -> Result<(), StoreError> {
         let Some(store) = self.store.clone() else { return Ok(()) };
         let budget_bytes = self.options.budget_bytes;
-        let (mut least_bytes, mut since, mut idle_turns) = (usize::MAX, Instant::now(), 0);
+        let mut least_bytes = usize::MAX;
+        let mut since = Instant::now();
+        let mut idle_turns = 0;
         loop {
             self.maintain()?;
             if !self.is_crowded && self.used_bytes() > self.admitted_bytes() {
@@ -117,7 +119,9 @@ impl Shard {
             }
             let used_bytes = self.used_bytes();
             if used_bytes < least_bytes {
-                (least_bytes, since, idle_turns) = (used_bytes, Instant::now(), 0);
+                least_bytes = used_bytes;
+                since = Instant::now();
+                idle_turns = 0;
             }
             if idle_turns > 0 && used_bytes > self.removal_limit_bytes() {
                 self.write_beyond_budget();
@@ -131,7 +135,8 @@ impl Shard {
             } else {
                 // Whatever is left can't be evicted.
                 let index_bytes = self.point.values().map(|table| table.fixed_bytes().0).sum();
-                let (admitted_bytes, places_bytes) = (limit_bytes, used_bytes.saturating_sub(index_bytes));
+                let admitted_bytes = limit_bytes;
+                let places_bytes = used_bytes.saturating_sub(index_bytes);
                 return Err(BudgetShortfall { budget_bytes, admitted_bytes, index_bytes, places_bytes, bytes_needed: 0 }.into());
             }
         }
@@ -376,7 +381,8 @@ mod tests {
         let checkpoint = checkpoints.commit(1, &Image::of(&source, 2), b"").unwrap();
         // Returns whether the state takes more than the users' share; `None` if it doesn't fit.
         let mut restore = |budget_bytes: usize| {
-            let (used_bytes, peak_bytes) = (Arc::new(std::sync::OnceLock::new()), Arc::new(AtomicUsize::new(0)));
+            let used_bytes = Arc::new(std::sync::OnceLock::new());
+            let peak_bytes = Arc::new(AtomicUsize::new(0));
             let device =
                 Box::new(Sampling { device: SimDevice::new(2), used_bytes: used_bytes.clone(), peak_bytes: peak_bytes.clone() });
             let options = ShardOptions { budget_bytes };

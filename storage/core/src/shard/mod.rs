@@ -176,7 +176,8 @@ impl Shard {
 
     /// An empty shard that will get a device, if the budget is large enough.
     fn within_budget(options: ShardOptions, layout: TableLayout) -> Result<Self, StoreError> {
-        let (budget_bytes, least_bytes) = (options.budget_bytes, Self::least_budget_bytes(&layout));
+        let budget_bytes = options.budget_bytes;
+        let least_bytes = Self::least_budget_bytes(&layout);
         if budget_bytes < least_bytes {
             return Err(StoreError::BudgetTooSmall { budget_bytes, least_bytes });
         }
@@ -199,7 +200,9 @@ impl Shard {
         if self.pages_limited_for != tables {
             self.pages_limited_for = tables;
             let limit = Self::page_limit_bytes(&self.options, &self.layout, tables);
-            self.point.values_mut().for_each(|table| table.limit_pages(limit));
+            for table in self.point.values_mut() {
+                table.limit_pages(limit);
+            }
         }
     }
 
@@ -243,7 +246,9 @@ impl Shard {
 
     /// Starts [`store_counts`](Self::store_counts) at zero.
     pub(crate) fn reset_store_counts(&mut self) {
-        self.store.iter().for_each(|store| *store.lock().counts_mut() = StoreCounts::default());
+        if let Some(store) = &self.store {
+            *store.lock().counts_mut() = StoreCounts::default();
+        }
     }
 
     /// The memory that all tables hold now, with their indexes. Cheap.
@@ -261,7 +266,9 @@ impl Shard {
 
     /// Sizes the indexes of point tables for `factor` times their keys.
     pub(crate) fn expect_growth(&mut self, factor: usize) {
-        self.point.values_mut().for_each(|table| table.expect_keys(table.len() * factor));
+        for table in self.point.values_mut() {
+            table.expect_keys(table.len() * factor);
+        }
     }
 
     /// The memory that each table holds now, with its index.
@@ -275,8 +282,11 @@ impl Shard {
     pub fn point(&mut self, id: TableId, value_width: usize) -> &mut PointTable {
         let tables = self.point.len() + 1;
         let page_limit = || Self::page_limit_bytes(&self.options, &self.layout, tables);
-        let (layout, used_bytes) = (&self.layout, &self.used_bytes);
-        let (store, keeps_tombstones, tracks) = (&self.store, self.keeps_tombstones, self.captures.tracks());
+        let layout = &self.layout;
+        let used_bytes = &self.used_bytes;
+        let store = &self.store;
+        let keeps_tombstones = self.keeps_tombstones;
+        let tracks = self.captures.tracks();
         self.point.entry(id).or_insert_with(|| {
             let mut table = PointTable::new(value_width, layout, Account::new(Arc::clone(used_bytes)));
             if let Some(store) = store {
@@ -309,7 +319,9 @@ impl Shard {
 
     /// The ordered table `id`, created on first use.
     pub fn ordered(&mut self, id: TableId) -> &mut OrderedTable {
-        let (layout, used_bytes, store) = (&self.layout, &self.used_bytes, &self.store);
+        let layout = &self.layout;
+        let used_bytes = &self.used_bytes;
+        let store = &self.store;
         self.ordered.entry(id).or_insert_with(|| {
             let account = Account::new(Arc::clone(used_bytes));
             OrderedTable::with_store(layout, account, store.as_ref().map(|store| (store.clone(), id)))
@@ -324,7 +336,8 @@ impl Shard {
         vnodes: std::ops::Range<u32>,
         has_ordered: impl Fn(TableId, &[u8]) -> bool,
     ) -> u64 {
-        let (before, is_removed) = (self.records(), |hash| vnodes.contains(&crate::checkpoint::vnode_of(hash, vnode_count)));
+        let before = self.records();
+        let is_removed = |hash| vnodes.contains(&crate::checkpoint::vnode_of(hash, vnode_count));
         for table in self.point.values_mut() {
             let mut cursor = Some(0);
             while let Some(at) = cursor {
@@ -360,7 +373,9 @@ impl Shard {
                     gone.push(key.to_vec());
                 }
             });
-            gone.iter().for_each(|key| _ = table.remove(key));
+            for key in &gone {
+                table.remove(key);
+            }
         }
     }
 

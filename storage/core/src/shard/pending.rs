@@ -338,7 +338,11 @@ impl Shard {
     pub(crate) fn discard_pending(&mut self) {
         let pending = Pending { next_ticket: self.pending.next_ticket, ..Pending::new(Account::new(self.used_bytes.clone())) };
         let reads = std::mem::replace(&mut self.pending, pending).reads;
-        self.store.iter().for_each(|store| reads.keys().for_each(|ticket| store.lock().forget_read(*ticket)));
+        if let Some(store) = &self.store {
+            for ticket in reads.keys() {
+                store.lock().forget_read(*ticket);
+            }
+        }
     }
 
     /// Loads the records of these keys, and blocks for that. Those that it leaves out are read by whole pages when they are used.
@@ -416,7 +420,9 @@ impl Shard {
     fn advance_stalled(&mut self) -> bool {
         // Memory that other operations are about to take doesn't count. An operation that needs more than was missing keeps
         // waiting.
-        let (mut progress, mut granted, mut missing) = (false, 0, usize::MAX);
+        let mut progress = false;
+        let mut granted = 0;
+        let mut missing = usize::MAX;
         for _ in 0..self.pending.stalled.len() {
             let Some(id) = self.pending.stalled.pop_front() else { break };
             let room = self.room_before_reading(id);
@@ -647,7 +653,8 @@ impl Shard {
         located: Located,
         read: Option<PageRead<'_>>,
     ) -> Room {
-        let (limit_bytes, removal_limit_bytes) = (self.admitted_bytes(), self.removal_limit_bytes());
+        let limit_bytes = self.admitted_bytes();
+        let removal_limit_bytes = self.removal_limit_bytes();
         let table = self.point(table, width);
         let value = match operation {
             Operation::Read => return Room::default(),

@@ -57,7 +57,8 @@ impl Shard {
         let free_bytes = budget_bytes.saturating_sub(self.used_bytes()) / 2;
         // Descending, as they are taken from the end.
         self.pending.wanted.sort_unstable_by_key(|wanted| std::cmp::Reverse((wanted.queue.0, wanted.page, wanted.address)));
-        let (mut planned, mut bytes) = (Vec::<Planned>::new(), 0);
+        let mut planned = Vec::<Planned>::new();
+        let mut bytes = 0;
         while let Some(next) = self.pending.wanted.last().copied() {
             let Some(range) = self.point.get(&next.queue.0).and_then(|table| table.part_of(next.address, next.page)) else {
                 // The page was loaded or dropped meanwhile, so the operation looks again.

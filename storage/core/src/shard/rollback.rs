@@ -35,7 +35,9 @@ impl Shard {
     #[inline]
     pub fn keep_old_records(&mut self, keeps: bool) {
         if std::mem::replace(&mut self.captures.keeps_old_records, keeps) && !keeps {
-            self.point.values_mut().for_each(|table| table.keep_old_records(false));
+            for table in self.point.values_mut() {
+                table.keep_old_records(false);
+            }
         }
     }
 
@@ -43,7 +45,9 @@ impl Shard {
     #[inline]
     pub fn confirm_cut(&mut self) {
         if self.captures.earlier.take().is_some() {
-            self.point.values_mut().for_each(PointTable::confirm_cut);
+            for table in self.point.values_mut() {
+                table.confirm_cut();
+            }
         }
     }
 
@@ -59,7 +63,8 @@ impl Shard {
     /// as the kernel cancels that thread's requests. After an error the shard must be dropped.
     pub fn finish_io(&mut self, timeout: Duration) -> Result<(), StoreError> {
         self.discard_pending();
-        let (Some(store), began) = (&self.store, Instant::now()) else { return Ok(()) };
+        let Some(store) = &self.store else { return Ok(()) };
+        let began = Instant::now();
         let mut store = store.lock();
         while store.step(true).is_ok() && store.is_busy() {
             if began.elapsed() > timeout {
@@ -81,7 +86,8 @@ impl Shard {
         self.retired.clear();
         self.scans.clear();
         let dropped = cut.and_then(|cut| {
-            let (mut point, mut undos) = (HashSet::from_iter(captures.gone.into_iter().chain(cut.gone)), Vec::new());
+            let mut point = HashSet::from_iter(captures.gone.into_iter().chain(cut.gone));
+            let mut undos = Vec::new();
             let has_device = self.has_device();
             self.drop_tables(|id, table| {
                 let is_kept = match has_device {
@@ -110,7 +116,8 @@ impl Shard {
 
     /// Blocks on the device, and stays within the budget.
     fn undo(&mut self, id: TableId, mut undo: PageUndo) -> Result<(), StoreError> {
-        let (mut reads, mut since) = (ReadAhead::new(self.store.clone(), self.options.budget_bytes), Instant::now());
+        let mut reads = ReadAhead::new(self.store.clone(), self.options.budget_bytes);
+        let mut since = Instant::now();
         while !undo.is_done()
             && let (Some(table), Some(store)) = (self.point.get_mut(&id), &self.store)
         {

@@ -40,7 +40,8 @@ impl<D: Device> Wal<D> {
     /// A torn end, which an interrupted write leaves, is cut off. Damage to durable records is [`WalError::Damaged`];
     /// see [`Wal::repair`].
     pub fn open(mut device: D, options: WalOptions, mut replay: impl FnMut(Lsn, WalEntry<'_>)) -> Result<Self, WalError> {
-        let (mut last_commit, mut undecodable) = (None, None);
+        let mut last_commit = None;
+        let mut undecodable = None;
         let recovered = recovery::recover(&mut device, SegmentKind::Wal, &mut |lsn, entry| {
             if !entry.is_control {
                 return replay(lsn, WalEntry::Record(entry.payload));

@@ -44,7 +44,9 @@ fn in_catalog(console: &Console, job: &JobArgs, name: &str) -> Result<Vec<(Strin
 fn print(console: &Console, tables: &[(String, FoundTable)]) -> Exit {
     let mut statements = Vec::new();
     for (name, table) in tables {
-        table.notes().iter().for_each(|note| console.info(note));
+        for note in &table.notes() {
+            console.info(note);
+        }
         match table.column_names().next() {
             Some(_) => statements.push(format!("{};\n", table.create_qualified(name))),
             None => console.info(&format!("skipped {name}, which has no column of a supported type")),
@@ -66,7 +68,9 @@ pub(super) fn of_path(console: &Console, arguments: &SchemaArgs) -> Exit {
     let given = Given::default().looking_at_all(arguments.all);
     match infer::find_with(&path, &given, &connectors::all()) {
         Ok(found) => {
-            found.notes().iter().for_each(|note| console.info(note));
+            for note in &found.notes() {
+                console.info(note);
+            }
             let name = || if input.path().is_some() { "input".to_owned() } else { found.name() };
             console.rows(&found.script(&arguments.name.clone().unwrap_or_else(name)))
         }

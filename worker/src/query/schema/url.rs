@@ -90,8 +90,12 @@ impl<'a> Url<'a> {
         set("connector", connector);
         if self.system == System::Registry {
             set("registry.url", format!("{}://{}/{}", self.scheme, self.hosts, self.path).trim_end_matches('/'));
-            self.login.into_iter().for_each(|login| set("registry.basic-auth.user-info", &decoded(login)));
-            table.into_iter().for_each(|topic| set("topic", topic));
+            if let Some(login) = self.login {
+                set("registry.basic-auth.user-info", &decoded(login));
+            }
+            if let Some(topic) = table {
+                set("topic", topic);
+            }
             return Ok(options);
         }
         if self.path.is_empty() {
@@ -122,7 +126,9 @@ impl<'a> Url<'a> {
                 }
             }
         }
-        table.into_iter().for_each(|table| set("table-name", table));
+        if let Some(table) = table {
+            set("table-name", table);
+        }
         if connector == "jdbc" {
             set("url", format!("jdbc:{}://{}/{}?{}", self.scheme, self.hosts, self.path, kept.join("&")).trim_end_matches('?'));
             return Ok(options);
@@ -132,7 +138,9 @@ impl<'a> Url<'a> {
         }
         let (host, port) = self.hosts.rsplit_once(':').filter(|_| !self.hosts.ends_with(']')).unzip();
         set("hostname", host.unwrap_or(self.hosts).trim_matches(['[', ']']));
-        port.into_iter().for_each(|port| set("port", port));
+        if let Some(port) = port {
+            set("port", port);
+        }
         let database = decoded(self.path);
         set("database-name", &database);
         if let Some(table) = table.filter(|_| self.system == System::Postgres) {

@@ -324,7 +324,9 @@ impl Host {
         let what = what.map(|what| self.redact(&format!("waiting for {what}")));
         let mut facts = lock(&self.facts);
         if facts.waiting.as_deref().map(gist) != what.as_deref().map(gist) {
-            what.iter().for_each(|what| tracing::info!(job = %self.job, "{what}"));
+            if let Some(what) = &what {
+                tracing::info!(job = %self.job, "{what}");
+            }
             facts.notices.version += u64::from(facts.waiting.is_some() != what.is_some());
             facts.waiting = what;
         }
@@ -442,7 +444,9 @@ impl Host {
             let mut facts = lock(&self.facts);
             facts.running_since_ms.get_or_insert_with(now_ms);
             facts.notices.outage = None;
-            facts.retry.iter_mut().for_each(|retry| retry.has_run = true);
+            if let Some(retry) = &mut facts.retry {
+                retry.has_run = true;
+            }
         }
         if self.state.send_if_modified(|state| from.contains(state) && std::mem::replace(state, to) != to) {
             tracing::info!(job = %self.job, epoch = self.epoch, state = ?to, "state");
@@ -535,7 +539,8 @@ impl Host {
     /// Sets the slots of a checkpointed job, and whether its checkpoints may outlive the working directory.
     pub fn set_slots(&self, slots: Slots, are_kept: bool) {
         let mut facts = lock(&self.facts);
-        (facts.slots, facts.keeps_slots) = (slots, are_kept);
+        facts.slots = slots;
+        facts.keeps_slots = are_kept;
     }
 
     /// Ends the job and drops its slots; blocks.
@@ -570,7 +575,9 @@ impl Host {
     }
 
     fn note_connectors(&self, job: &Job, rows_in: u64) {
-        let (connectors, silent, elapsed) = (job.connectors(), job.silent_sources(), self.began.elapsed());
+        let connectors = job.connectors();
+        let silent = job.silent_sources();
+        let elapsed = self.began.elapsed();
         let mut facts = lock(&self.facts);
         let slots = facts.slots.taken();
         facts.notices.checkpoint_wait = job.checkpoint_waits_for();
@@ -619,7 +626,9 @@ impl Host {
     }
 
     fn warn(&self, texts: &[String]) {
-        texts.iter().for_each(|text| tracing::warn!(job = %self.job, "{}", self.redact(text)));
+        for text in texts {
+            tracing::warn!(job = %self.job, "{}", self.redact(text));
+        }
     }
 
     fn note_opening(&self, steps: u64, waits_for_peers: bool) {

@@ -66,7 +66,8 @@ impl Notices {
     pub fn observe_tables(&mut self, change: String) {
         if self.changed_tables.is_none() {
             self.reported.push(Notice { condition: Notice::TABLES_CHANGED.to_owned(), message: change.clone() });
-            (self.changed_tables, self.version) = (Some(change), self.version + 1);
+            self.changed_tables = Some(change);
+            self.version += 1;
         }
     }
 
@@ -92,7 +93,8 @@ impl Notices {
             if gist(&wait.reason) == gist(what) {
                 wait.confirmed = now;
             } else if now >= wait.confirmed + REASON_TIMEOUT {
-                (wait.reason, wait.confirmed) = (what.clone(), now);
+                wait.reason = what.clone();
+                wait.confirmed = now;
             }
             self.waits.insert(who, wait);
         }
@@ -115,7 +117,8 @@ impl Notices {
             }
             self.spent = self.spent.max(now) + CHANGE_INTERVAL;
         }
-        (self.reported, self.version) = (notices, self.version + 1);
+        self.reported = notices;
+        self.version += 1;
     }
 }
 

@@ -55,7 +55,9 @@ impl Events for TakenOver {
     }
 
     fn started(&mut self, run: &Run) {
-        self.host.clients().into_iter().for_each(|clients| clients.watch(self.ordinal, &run.job));
+        if let Some(clients) = self.host.clients() {
+            clients.watch(self.ordinal, &run.job);
+        }
     }
 
     fn running(&mut self, run: &Run) -> Option<RunEnd> {
@@ -68,7 +70,9 @@ impl Events for TakenOver {
     fn ended(&mut self, run: &Run, end: &mut RunEnd) {
         self.host.wait_if_tables_changed(run, end);
         self.has_finished = matches!(end, RunEnd::Finished);
-        self.host.clients().into_iter().for_each(|clients| clients.end_run(&self.host, self.ordinal, &run.job, end));
+        if let Some(clients) = self.host.clients() {
+            clients.end_run(&self.host, self.ordinal, &run.job, end);
+        }
     }
 }
 
@@ -137,7 +141,8 @@ impl<'a> Reporter<'a> {
 
     /// Logs the end of a run, and closes its span.
     fn log_end(&mut self, job: &Job, end: &RunEnd) {
-        let (progress, reported) = (job.progress(), std::mem::take(&mut self.run));
+        let progress = job.progress();
+        let reported = std::mem::take(&mut self.run);
         let rows_in = progress.sources().map(|node| node.rows_in).sum::<u64>();
         let rows_out = progress.sinks().map(|node| node.rows_out).sum::<u64>();
         let (what, outcome) = match end {
@@ -172,9 +177,13 @@ impl Events for Reporter<'_> {
     }
 
     fn started(&mut self, run: &Run) {
-        let (host, job, epoch) = (self.host, &self.host.job, self.host.epoch);
+        let host = self.host;
+        let job = &self.host.job;
+        let epoch = self.host.epoch;
         lock(&host.runs).1 = Some(run.job.clone());
-        host.clients().into_iter().for_each(|clients| clients.watch(self.group.ordinal, &run.job));
+        if let Some(clients) = host.clients() {
+            clients.watch(self.group.ordinal, &run.job);
+        }
         lock(&host.facts).sources = run.plan.graph.sources().map(|(name, source)| (name.to_owned(), source.clone())).collect();
         host.note_draining();
         let span =
@@ -185,10 +194,14 @@ impl Events for Reporter<'_> {
     }
 
     fn running(&mut self, run: &Run) -> Option<RunEnd> {
-        let (host, job, connectors) = (self.host, &run.job, run.job.connectors());
+        let host = self.host;
+        let job = &run.job;
+        let connectors = run.job.connectors();
         host.note_missing_output(&run.plan.graph.sinks());
         host.warn(&self.run.waits.changes(&connectors));
-        self.run.tables.iter().filter_map(TableWatch::change).for_each(|change| host.note_tables(change));
+        if let Some(change) = self.run.tables.as_ref().and_then(TableWatch::change) {
+            host.note_tables(change);
+        }
         if host.state() == WorkerState::Starting {
             host.note_opening(job.opening_steps(), self.group.waits_for_peers());
             self.attend_to_peers();
@@ -214,14 +227,17 @@ impl Events for Reporter<'_> {
     }
 
     fn ended(&mut self, run: &Run, end: &mut RunEnd) {
-        let (host, job) = (self.host, &run.job);
+        let host = self.host;
+        let job = &run.job;
         host.wait_if_tables_changed(run, end);
         if let RunEnd::Failed(error) = end
             && !job.has_stuck_threads()
         {
             *end = host.fail_or_wait(error.clone());
         }
-        host.clients().into_iter().for_each(|clients| clients.end_run(host, self.group.ordinal, job, end));
+        if let Some(clients) = host.clients() {
+            clients.end_run(host, self.group.ordinal, job, end);
+        }
         host.note_missing_output(&run.plan.graph.sinks());
         host.observe(job, &mut self.run.refused);
         host.write_exceptions(true);
@@ -234,7 +250,8 @@ impl Events for Reporter<'_> {
         }
         {
             let mut facts = lock(&host.facts);
-            (facts.load, facts.sources) = Default::default();
+            facts.load = Default::default();
+            facts.sources = Default::default();
         }
         // Before the job's end is published, after which the process may exit.
         self.log_end(job, end);

@@ -53,7 +53,8 @@ impl Host {
         let facts = lock(&self.facts);
         if let Some(before) = &facts.before {
             let mut status = before.clone();
-            (status.operation_id, status.started_ms) = (facts.operation_id.clone(), self.started_ms);
+            status.operation_id = facts.operation_id.clone();
+            status.started_ms = self.started_ms;
             return status;
         }
         let progress = moment.tally.progress.as_ref();
@@ -71,7 +72,8 @@ impl Host {
         status.started_ms = self.started_ms;
         status.error = facts.error.clone();
         status.operation_id = facts.operation_id.clone();
-        let (started, last) = (facts.started.as_ref(), moment.tally.checkpoints.and_then(|checkpoints| checkpoints.last));
+        let started = facts.started.as_ref();
+        let last = moment.tally.checkpoints.and_then(|checkpoints| checkpoints.last);
         status.started_from = started.map(|started| started.from.clone());
         status.plan_version = started.map(|started| started.plan_version);
         status.has_shared_checkpoints = started.is_some_and(|started| started.is_shared);
@@ -87,9 +89,11 @@ impl Host {
         let silent = self.running().map(|job| job.silent_sources()).unwrap_or_default();
         let mut reply = self.status();
         reply.silent_sources = silent.iter().map(crate::output::progress::silent_reply).collect();
-        let (checkpoints, mut partitions) = (self.tally().checkpoints, self.partitions());
+        let checkpoints = self.tally().checkpoints;
+        let mut partitions = self.partitions();
         partitions.retain(|_, splits| !splits.is_empty());
-        (reply.standing_still, reply.can_rescale) = (self.standing_still(), self.follows_operator);
+        reply.standing_still = self.standing_still();
+        reply.can_rescale = self.follows_operator;
         reply.moving_vnodes = self.moving_vnodes();
         let facts = lock(&self.facts);
         let redacted = |notice: &Notice| Notice { condition: notice.condition.clone(), message: self.redact(&notice.message) };

@@ -66,8 +66,11 @@ impl Tally {
             total.completed += stats.completed;
             total.failed += stats.failed;
             if let Some(time_us) = stats.last_time_us.filter(|_| stats.completed > 0) {
-                let (version, duration, bytes) = (stats.last_version, stats.last_duration, stats.last_bytes);
-                let (state_bytes, is_rewritten_by_rescale) = (stats.state_bytes, stats.is_rewritten_by_rescale);
+                let version = stats.last_version;
+                let duration = stats.last_duration;
+                let bytes = stats.last_bytes;
+                let state_bytes = stats.state_bytes;
+                let is_rewritten_by_rescale = stats.is_rewritten_by_rescale;
                 total.last = Some(LastCheckpoint { version, time_us, duration, bytes, state_bytes, is_rewritten_by_rescale });
             }
         }
@@ -94,7 +97,8 @@ impl Load {
     /// From 0 to 1; `None` if the cores have reported nothing in that time.
     pub fn busy_share(&self) -> Option<f64> {
         let (first, last) = (self.0.front()?, self.0.back()?);
-        let (busy, idle) = (last.1.saturating_sub(first.1), last.2.saturating_sub(first.2));
+        let busy = last.1.saturating_sub(first.1);
+        let idle = last.2.saturating_sub(first.2);
         (!(busy + idle).is_zero()).then(|| busy.div_duration_f64(busy + idle))
     }
 }

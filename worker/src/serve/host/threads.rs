@@ -59,8 +59,10 @@ mod tests {
 
     #[test]
     fn the_end_wakes_paused_threads_and_names_one_that_goes_on() {
-        let (threads, hour) = (Arc::new(Threads::default()), Duration::from_secs(3600));
-        let ((release, released), shared) = (mpsc::channel::<()>(), threads.clone());
+        let threads = Arc::new(Threads::default());
+        let hour = Duration::from_secs(3600);
+        let (release, released) = mpsc::channel::<()>();
+        let shared = threads.clone();
         threads.spawn(Builder::new().name("stuck".to_owned()), move || _ = released.recv()).unwrap();
         threads.spawn(Builder::new(), move || while shared.pause(hour) {}).unwrap();
         assert_eq!(threads.end(Duration::ZERO).as_deref(), Some("stuck"));

@@ -143,7 +143,8 @@ async fn rescale(
     if !caller.is_some_and(|Extension(caller)| caller.is_operator) {
         return Err(Refusal::not_the_operator());
     }
-    let (request, host): (RescaleRequest, _) = (answer::order(query.as_deref(), body)?, host(&admin)?);
+    let request: RescaleRequest = answer::order(query.as_deref(), body)?;
+    let host = host(&admin)?;
     if let Some(why) = fault_of(&request) {
         return Err(Refusal::bad(format!("invalid rescale: {why}")));
     }

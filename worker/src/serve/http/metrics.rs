@@ -172,7 +172,8 @@ struct Page {
 
 impl Page {
     fn new() -> prometheus::Result<Self> {
-        let (registry, mut families) = (Registry::new(), BTreeMap::new());
+        let registry = Registry::new();
+        let mut families = BTreeMap::new();
         for spec in METRICS {
             let opts = Opts::new(spec.name, spec.help);
             let family = match spec.kind {
@@ -378,7 +379,8 @@ fn checkpoints(page: &Page, host: &Host, interval: Duration, tally: &Tally) -> p
 }
 
 fn raft(page: &Page, group: &Group, cores: usize) -> prometheus::Result<()> {
-    let (status, state) = (group.status(), group.state());
+    let status = group.status();
+    let state = group.state();
     page.set_all(&[
         (WORKERS, group.workers as u64),
         (WORKERS_MISSING, status.peers.iter().filter(|peer| !peer.reachable).count() as u64),
@@ -508,7 +510,8 @@ mod tests {
     #[test]
     fn connectors_tell_their_lag_their_waits_and_the_partition_that_holds_the_watermark() {
         use tiderace_engine::connect::ConnectorStatus;
-        let (core, time) = (tiderace_engine::ids::CoreId(0), std::time::Duration::from_secs(12));
+        let core = tiderace_engine::ids::CoreId(0);
+        let time = std::time::Duration::from_secs(12);
         let silent = SilentSource::new("t", Some("orders/7".to_owned()), core, time, tiderace_engine::operators::Watermark::MIN);
         let source = ConnectorStatus { behind: Some(41), waits_for: None, counts: Vec::new() };
         let sink = ConnectorStatus { waits_for: Some("a broker".to_owned()), ..ConnectorStatus::default() };

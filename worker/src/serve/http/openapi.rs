@@ -244,7 +244,8 @@ fn document() -> Value {
     let mut schemas = generator.take_definitions(true);
     // Generated clients have a type of this name.
     if let Some(mut former) = schemas.get("StatusReply").cloned() {
-        (former["description"], former["deprecated"]) = (json!("The former name of `StatusReply`."), json!(true));
+        former["description"] = json!("The former name of `StatusReply`.");
+        former["deprecated"] = json!(true);
         schemas.insert("FullStatusReply".to_owned(), former);
     }
     json!({
@@ -303,9 +304,15 @@ mod tests {
                     if let Some(target) = map.get("$ref").and_then(Value::as_str) {
                         assert!(root.pointer(target.trim_start_matches('#')).is_some(), "{target}");
                     }
-                    map.values().for_each(|inner| visit(inner, root));
+                    for inner in map.values() {
+                        visit(inner, root);
+                    }
                 }
-                Value::Array(items) => items.iter().for_each(|inner| visit(inner, root)),
+                Value::Array(items) => {
+                    for inner in items {
+                        visit(inner, root);
+                    }
+                }
                 _ => {}
             }
         }

@@ -121,7 +121,10 @@ impl Gossip {
     }
 
     fn run(&self) -> Result<()> {
-        let (own, mut clients, mut stored, mut sent) = (&self.own, BTreeMap::new(), Roster::default(), Instant::now());
+        let own = &self.own;
+        let mut clients = BTreeMap::new();
+        let mut stored = Roster::default();
+        let mut sent = Instant::now();
         // A new host learns first who has had its ordinal.
         let is_new = lock(&self.roster).members.is_empty();
         let mut seed_error = self.seed.as_ref().filter(|_| is_new).and_then(|seed| self.exchange(&mut clients, seed).err());

@@ -41,7 +41,8 @@ mod tests {
 
     #[test]
     fn only_an_unbroken_absence_or_return_counts() {
-        let (mut missed, began) = (Missed::new(Duration::from_secs(60), BTreeSet::new()), Instant::now());
+        let mut missed = Missed::new(Duration::from_secs(60), BTreeSet::new());
+        let began = Instant::now();
         for (second, is_working, is_missed) in [
             (0, None, false),
             (50, Some(false), false),

@@ -84,7 +84,8 @@ impl Machines {
         let this = Self { gossip, order, peer_port: arguments.peer_port.unwrap_or(PEER_PORT) };
         let RescaleRequest { epoch, workers, order, .. } = this.request(&agreement, &hosts);
         arguments.start_order = Some(serde_json::to_string(&order).map_err(Diagnostic::internal)?);
-        (arguments.workers, arguments.deploy_epoch) = (workers as u16, epoch);
+        arguments.workers = workers as u16;
+        arguments.deploy_epoch = epoch;
         arguments.peers = Some(addresses(&hosts, this.peer_port).join(","));
         Ok(Some(this))
     }
@@ -93,8 +94,9 @@ impl Machines {
     fn request(&self, agreement: &Agreement, hosts: &[String]) -> RescaleRequest {
         let Agreement { epoch, definition, workers, absent, ordered_in, is_rebalance } = agreement;
         let mut order = if *is_rebalance { StartOrder::new("", StatePolicy::Keep) } else { self.order.clone() };
-        (order.id, order.previous_workers, order.has_volume) =
-            (hash_of(&[definition, &ordered_in.to_string()]), hosts.len() as u32, true);
+        order.id = hash_of(&[definition, &ordered_in.to_string()]);
+        order.previous_workers = hosts.len() as u32;
+        order.has_volume = true;
         order.expects_state = lock(&self.gossip.roster).checkpointed.is_some() && order.state == StatePolicy::Keep;
         // The next worker is its usual standby.
         let with_host = |worker: &usize| {
@@ -131,7 +133,8 @@ impl Machines {
                     if status.last_checkpoint_version.is_some() && status.started_from.is_some_and(|from| from.is_committed) {
                         let has_failover = host.group().is_some_and(|group| group.has_failover());
                         let has_finished = status.state == WorkerState::Finished;
-                        let (has_changed_tables, mut roster) = (host.has_changed_tables(), lock(&self.gossip.roster));
+                        let has_changed_tables = host.has_changed_tables();
+                        let mut roster = lock(&self.gossip.roster);
                         roster.checkpointed =
                             Some(Checkpointed { epoch, workers, has_failover, has_finished }).max(roster.checkpointed);
                         if let Some(group) = host.group().filter(|_| has_changed_tables) {
@@ -139,7 +142,9 @@ impl Machines {
                         }
                     }
                     transfer.set_hosts(&hosts);
-                    host.group().into_iter().for_each(|group| group.set_addresses(&addresses(&hosts, self.peer_port)));
+                    if let Some(group) = host.group() {
+                        group.set_addresses(&addresses(&hosts, self.peer_port));
+                    }
                 }
                 View::Agreed(agreement, hosts) => return move_on(&host, self.request(&agreement, &hosts)).await,
                 View::Failed(error) => break error,
@@ -164,7 +169,9 @@ async fn move_on(host: &Host, next: RescaleRequest) {
     host.stop(Some(&format!("epoch-{}", next.epoch)), StopMode::Drain);
     // After the timeout, the checkpoint before counts.
     let _late = tokio::time::timeout(STOP_TIMEOUT, host.follow().wait_for(|state| has_ended(*state))).await.map(drop);
-    host.rescale.iter().for_each(|rescale| drop(rescale.send_replace(Some(next.clone()))));
+    if let Some(rescale) = &host.rescale {
+        rescale.send_replace(Some(next.clone()));
+    }
 }
 
 /// Returns the start and the hosts.

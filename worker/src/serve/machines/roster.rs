@@ -130,7 +130,8 @@ impl Roster {
             (None, Some(awaited)) => return Err(awaited),
             (None, None) => (epoch, false),
         };
-        let (definition, workers) = (own.definition.clone(), own.workers);
+        let definition = own.definition.clone();
+        let workers = own.workers;
         Ok(self.agreement.insert(Agreement { epoch, definition, workers, absent, ordered_in, is_rebalance }).clone())
     }
 
@@ -138,7 +139,9 @@ impl Roster {
     pub fn start_again(&mut self, epoch: u64, ordinal: usize) {
         let next = self.next_epoch(ordinal);
         if let Some(agreement) = self.agreement.as_mut().filter(|agreement| agreement.epoch == epoch) {
-            (agreement.epoch, agreement.ordered_in, agreement.is_rebalance) = (next, next, true);
+            agreement.epoch = next;
+            agreement.ordered_in = next;
+            agreement.is_rebalance = true;
         }
     }
 
@@ -193,7 +196,9 @@ mod tests {
     fn start(rosters: &mut [Roster], definitions: &[&str]) -> Vec<Result<u64, String>> {
         let (up, down): (Vec<_>, Vec<_>) = (0..definitions.len()).partition(|at| definitions[*at] != DOWN);
         let own = |at: usize| own(at, definitions.len(), definitions[at]);
-        up.iter().for_each(|at| rosters[*at].announce(&own(*at), down.iter().copied().collect()));
+        for at in &up {
+            rosters[*at].announce(&own(*at), down.iter().copied().collect());
+        }
         let mut results = Vec::new();
         for _ in 0..2 * up.len() {
             for pair in up.windows(2) {
@@ -276,7 +281,9 @@ mod tests {
         assert!(start(&mut rosters, &["b", "b", DOWN, "b"]).iter().all(Result::is_err));
 
         let mut roster = running(true).remove(1);
-        [0, 1].into_iter().for_each(|at| roster.announce(&own(at, 3, "b"), [2].into()));
+        for at in [0, 1] {
+            roster.announce(&own(at, 3, "b"), [2].into());
+        }
         assert!(roster.agree(&Own { restores: true, ..own(0, 3, "b") }, true).is_err());
         assert!(roster.agree(&own(0, 3, "b"), true).is_ok());
     }
@@ -291,7 +298,9 @@ mod tests {
     #[test]
     fn workers_that_ask_for_another_start_at_once_get_one() {
         let mut rosters = running(true);
-        [0, 2].into_iter().for_each(|at| rosters[at].start_again(100, at));
+        for at in [0, 2] {
+            rosters[at].start_again(100, at);
+        }
         assert_eq!(start(&mut rosters, &["a"; 3]), vec![Ok(202); 3]);
         rosters[1].start_again(100, 1);
         assert_eq!(order(&rosters[1]), (vec![], 202, true));
@@ -308,7 +317,9 @@ mod tests {
     #[test]
     fn a_former_worker_is_forgotten_when_another_takes_its_host() {
         let mut roster = Roster::default();
-        (0..3).for_each(|at| roster.announce(&own(at, 3, "a"), BTreeSet::new()));
+        for at in 0..3 {
+            roster.announce(&own(at, 3, "a"), BTreeSet::new());
+        }
         assert_eq!(roster.hosts(2), ["host-0", "host-1", "host-2"]);
         roster.announce(&Own { ordinal: 1, ..own(2, 2, "a") }, BTreeSet::new());
         assert_eq!(roster.hosts(2), ["host-0", "host-2"]);

@@ -138,7 +138,8 @@ async fn serve(arguments: &ReadArgs) -> Result<()> {
     let listeners = Listeners { sql: Some(sql), http, tls: credentials.as_ref().map(|credentials| credentials.tls.clone()) };
     let router = link.server.router().merge(link.upstream.router(access));
     let _ports = Ports::open(listeners, Some(link.server.clone()), router)?;
-    let (is_reload_failing, (_open, shutdown)) = (Arc::new(AtomicBool::new(false)), tokio::sync::watch::channel(false));
+    let is_reload_failing = Arc::new(AtomicBool::new(false));
+    let (_open, shutdown) = tokio::sync::watch::channel(false);
     tokio::spawn(listener::serve(
         health,
         None,
@@ -151,13 +152,16 @@ async fn serve(arguments: &ReadArgs) -> Result<()> {
         is_reload_failing.store(credentials.as_mut().is_some_and(|credentials| !credentials.reload()), Ordering::Relaxed);
         link.upstream.set(&arguments.job, credentials.as_ref().and_then(Credentials::certificate));
         let own = credentials.iter().flat_map(|credentials| &credentials.roles).filter(|role| role.name == link.role);
-        own.for_each(|role| lock(&link.password).clone_from(&role.password));
+        for role in own {
+            lock(&link.password).clone_from(&role.password);
+        }
     };
     reload();
     let by_default = || machine::memory_available_bytes().map_or(local::MEMORY_BYTES_DEFAULT, |bytes| bytes / 2);
     let options = Options::new(arguments.memory.as_ref().map_or_else(by_default, MemorySize::bytes) as usize)
         .spill_to(std::env::temp_dir());
-    let (builder, shared) = (std::thread::Builder::new().name("views".to_owned()), link.clone());
+    let builder = std::thread::Builder::new().name("views".to_owned());
+    let shared = link.clone();
     let thread = builder.spawn(move || shared.follow(Follower::new(options))).map_err(Diagnostic::internal)?;
     tracing::info!(job = arguments.job, "loading the views");
     while tokio::time::timeout(TICK, signals.next()).await.is_err() {

@@ -77,7 +77,8 @@ pub(super) fn start_with<T>(
     if let Some(cause) = others.iter().filter_map(|other| other.as_ref().err()).find(is_cause) {
         return Err(cause.clone());
     }
-    let (own, buckets) = (own?, others.into_iter().collect::<Result<Vec<_>, _>>()?);
+    let own = own?;
+    let buckets = others.into_iter().collect::<Result<Vec<_>, _>>()?;
     Ok((own, hosted.iter().zip(buckets).filter_map(|((worker, ..), bucket)| Some((*worker, bucket?))).collect()))
 }
 

@@ -29,7 +29,9 @@ pub(in crate::serve) fn open(
     has_ended: bool,
 ) -> Result<Arc<Copies>> {
     checkpoints::check_copies(file, directory)?;
-    let (work, ordinal, workers) = (&arguments.work_directory, membership.ordinal(), membership.workers());
+    let work = &arguments.work_directory;
+    let ordinal = membership.ordinal();
+    let workers = membership.workers();
     let is_in_bucket = directory.is_some_and(is_remote);
     let directory = directory.filter(|directory| !is_remote(directory) && checkpoints::is_private(directory));
     let start = Start::of(file, arguments);

@@ -24,7 +24,8 @@ const LINKS_MAX: usize = 64;
 
 /// Where a worker has its folders. Workers may share a directory outside of their working directory, so each has its own below it.
 pub(in crate::serve) fn base(work: &Path, directory: &Path, ordinal: usize, workers: usize) -> PathBuf {
-    let (shared, own) = (work.join(directory), work.join(directory).join(format!("worker-{ordinal}")));
+    let shared = work.join(directory);
+    let own = work.join(directory).join(format!("worker-{ordinal}"));
     if checkpoints::is_private(directory) {
         return shared;
     }
@@ -115,8 +116,10 @@ mod tests {
 
     #[test]
     fn links_are_bounded_and_displace_no_state() {
-        let (base, shape) = (tempfile::tempdir().unwrap(), Shape::new(1, 1, 128));
-        let (base, own) = (base.path(), hash_of(&["own"]));
+        let base = tempfile::tempdir().unwrap();
+        let shape = Shape::new(1, 1, 128);
+        let base = base.path();
+        let own = hash_of(&["own"]);
         let outdated = base.join(StoredJobs::in_revisions(base, 1, 128).unwrap().key("job 0"));
         for folder in [base.join(&own), outdated.clone()] {
             fs::create_dir(folder).unwrap();

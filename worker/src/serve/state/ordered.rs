@@ -60,7 +60,8 @@ pub(in crate::serve) fn locate(
     let Some(directory) = directory else { return without_checkpoints(job, order) };
     let ordered = &Ordered { order, transfer, first, directory, has_ended };
     let place = ordered.open(job)?;
-    let (own, mut hosted) = (ordered.own_checkpoint(job, &place)?, absent::hosted(job, ordered));
+    let own = ordered.own_checkpoint(job, &place)?;
+    let mut hosted = absent::hosted(job, ordered);
     if let Some(own) = &own {
         // From then on, absent workers are taken over like any that are lost.
         absent::announce((job, ordered), &std::mem::take(&mut hosted), (&own.as_outcome(order), &place.volume(&own.folder)))?;
@@ -73,7 +74,8 @@ pub(in crate::serve) fn locate(
         Place::Folders(_) => None,
         Place::Bucket { mirror, .. } => Some(mirror),
     };
-    let (from, plan_version) = (outcome.started, plan.version().number());
+    let from = outcome.started;
+    let plan_version = plan.version().number();
     job.host.set_started(Started { from, plan_version, format: outcome.format, is_shared: mirror.is_some() });
     let repeat = (mirror.is_some() && job.ordinal > 0 && !is_prepared_alone).then(|| transfer.clone());
     let absent = Absent::new(&outcome.idle_workers, buckets);
@@ -92,7 +94,9 @@ impl Place {
 impl Ordered<'_> {
     /// Offers the worker's checkpoints to the others.
     pub(super) fn open(&self, job: &Context<'_>) -> Result<Place, Problems> {
-        let (Self { order, transfer, directory, .. }, work, workers) = (self, &job.arguments.work_directory, job.shape.workers);
+        let Self { order, transfer, directory, .. } = self;
+        let work = &job.arguments.work_directory;
+        let workers = job.shape.workers;
         if is_remote(directory) {
             let say = |text: &str| job.host.set_waiting(Some(format!("its checkpoints: {text}")));
             let mirror = WorkingDirectory::of_worker(directory, work, workers, job.ordinal, &say).map_err(one)?;
@@ -258,10 +262,12 @@ fn agree(
     let agreed = match place {
         Place::Bucket { mirror, .. } => transfer.agree_in_bucket(mirror.path(), decide)?,
         Place::Folders(base) => {
-            let (start, shape) = (job.start, job.shape);
+            let start = job.start;
+            let shape = job.shape;
             let uid = start.uid.as_deref().unwrap_or_default();
             // Not the manifest's text: a pod that has followed a rescale has that of another size.
-            let (epoch, config) = (start.epoch.to_string(), format!("{:?}", job.file.config));
+            let epoch = start.epoch.to_string();
+            let config = format!("{:?}", job.file.config);
             let id = hash_of(&[uid, &epoch, &order.id, &job.file.sql, &config, &shape.to_string()]);
             transfer.agree(base, &id, decide)?
         }

@@ -26,7 +26,8 @@ pub(in crate::serve) fn locate(job: &Context<'_>, directory: Option<&Path>) -> R
     let mut given = job.given.clone();
     let mut plan = planning::plan_or_resume(file, &mut given, all_cores, stored, for_workers).map_err(errors)?;
     tiderace_runner::check_needs_no_restore(&plan).map_err(one)?;
-    let (mut planner, mut checkpoints) = (planning::planner(file, &given, all_cores), None);
+    let mut planner = planning::planner(file, &given, all_cores);
+    let mut checkpoints = None;
     if let Some(base) = base {
         let options = checkpoint_options(&plan, base.clone(), false);
         job.take_over_checkpoints(base).map_err(one)?;

@@ -64,7 +64,8 @@ pub(crate) fn find(folder: &Path, start: &Start) -> Option<StatusReply> {
 
 /// Durably records the job's final status.
 pub(crate) fn set(folder: &Path, start: &Start, status: &StatusReply) -> io::Result<()> {
-    let (job_uid, definition) = (start.uid.clone(), Some(start.definition.clone()));
+    let job_uid = start.uid.clone();
+    let definition = Some(start.definition.clone());
     let mark = EndMark { version: VERSION, status: status.clone(), job_uid, definition };
     replace_file(folder, FILE, &serde_json::to_vec(&mark).map_err(io::Error::other)?)
 }

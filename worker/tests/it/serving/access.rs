@@ -141,7 +141,8 @@ impl Deployed {
     fn deploy(&mut self, sql: &str, previous_workers: u32) {
         self.pods.epoch += 1;
         let mut order = StartOrder::new(format!("change-{}", self.pods.epoch), StatePolicy::Keep);
-        (order.has_volume, order.previous_workers) = (true, previous_workers);
+        order.has_volume = true;
+        order.previous_workers = previous_workers;
         failover::order(&mut self.pods, json!(order));
         self.pods.set_job(sql);
         self.pods.start_all();
@@ -218,7 +219,8 @@ fn a_pod_requires_tls_and_a_grant_and_reloads_both() {
     assert_eq!(job.https(WRITER, "/v1/views/totals/changes", "").0, 403);
     assert_eq!(job.https(WRITER, "/v1/status", "").0, 404, "the admin API is on another port");
     job.await_totals(READER, "ann|1|12.50");
-    let (mut reader, mut writer) = (job.connect(READER).unwrap(), job.connect(WRITER).unwrap());
+    let mut reader = job.connect(READER).unwrap();
+    let mut writer = job.connect(WRITER).unwrap();
     for sql in ["SELECT * FROM n", "SELECT (SELECT max(n) FROM n) FROM totals", "SUBSCRIBE n", "SHOW JOB"] {
         assert_refused(reader.query(sql), "42501");
     }
@@ -231,7 +233,8 @@ fn a_pod_requires_tls_and_a_grant_and_reloads_both() {
     // A broken certificate neither replaces the good one, nor holds up the roles.
     write(&job.pods, "tls.key", "broken");
     let mut changed = roles();
-    (changed[0]["select"], changed[1]["password"]) = (json!(["totals", "n"]), json!("hunter-2"));
+    changed[0]["select"] = json!(["totals", "n"]);
+    changed[1]["password"] = json!("hunter-2");
     write(&job.pods, "roles.json", &changed.to_string());
     until("the grant to reach the open connection", || reader.query("SELECT * FROM n"));
     until("the revoked connection to close", || writer.query("SELECT 1").err().ok_or(()));
@@ -314,7 +317,9 @@ fn only_the_worker_with_the_log_takes_over_from_others() {
 
     job.send_order();
     job.pods.kill(0);
-    [0, 2].into_iter().for_each(|worker| job.pods.start(worker));
+    for worker in [0, 2] {
+        job.pods.start(worker);
+    }
     job.await_totals(READER, "ann|3|37.50");
 }
 

@@ -99,7 +99,8 @@ fn psql_describes_the_job() {
 /// Reads a stream of events until it contains `wanted`.
 fn events(request: reqwest::RequestBuilder, wanted: &str) -> String {
     block_on(async {
-        let (mut response, mut text) = (request.send().await.unwrap(), String::new());
+        let mut response = request.send().await.unwrap();
+        let mut text = String::new();
         while !text.contains(wanted) {
             let chunk = response.chunk().await.unwrap().unwrap_or_else(|| panic!("no {wanted} in {text}"));
             text += &String::from_utf8_lossy(&chunk);
@@ -128,7 +129,8 @@ fn transactions_keep_a_version_and_subscriptions_resume() {
     assert_eq!(changes.iter().map(|row| row.split_once('|').unwrap().1).collect::<Vec<_>>(), ["-1|ann|5", "1|ann|7"]);
 
     let request = |query: &str| job.request("GET", &format!("/v1/views/totals/changes{query}"));
-    let (old, new) = (r#""diff":-1,"row":{"customer":"ann","total":5}}"#, r#""diff":1,"row":{"customer":"ann","total":7}}"#);
+    let old = r#""diff":-1,"row":{"customer":"ann","total":5}}"#;
+    let new = r#""diff":1,"row":{"customer":"ann","total":7}}"#;
     assert!(events(request("?read=committed"), "event: progress\nid: ").contains(new));
     assert!(events(request("").header("Last-Event-ID", token), new).contains(old));
     assert_eq!(["?after=0-0", "?snapshots=false"].map(|query| send(request(query)).unwrap().0), [410, 400]);

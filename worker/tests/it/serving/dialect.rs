@@ -30,7 +30,8 @@ fn first_column(job: &Served, sql: &str) -> (String, u32) {
 #[test]
 fn values_and_names_are_those_of_postgresql() {
     let folder = tempfile::tempdir().unwrap();
-    let (job, judge) = (start(&folder), crate::workers::postgres::Server::start());
+    let job = start(&folder);
+    let judge = crate::workers::postgres::Server::start();
     judge.run(
         "sql",
         r#"CREATE TABLE accounts AS SELECT 123456789.12 AS balance, '2026-06-01 10:00:00Z'::timestamptz AS seen,

@@ -26,7 +26,8 @@ fn start_reader(folder: &Path, job: &str) -> Served {
 }
 
 fn start_reader_on_disk(folder: &Path, job: &str, disk: &Path) -> Served {
-    let (log, mut command) = (folder.join("reader"), Command::new(env!("CARGO_BIN_EXE_tiderace")));
+    let log = folder.join("reader");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tiderace"));
     command.args(["read", job, "--memory=16Mi", "--log=json"]).env("TIDERACE_PASSWORD", PASSWORD).env("TMPDIR", disk);
     let child = command.stdin(Stdio::null()).stderr(File::create(&log).unwrap()).spawn().unwrap();
     let mut reader = Served { child, log, url: String::new(), sql_port: 0, http: String::new(), console: String::new() };
@@ -34,7 +35,8 @@ fn start_reader_on_disk(folder: &Path, job: &str, disk: &Path) -> Served {
         reader.log().lines().find(|line| line.contains("listening")).map(str::to_owned).ok_or_else(|| reader.log())
     });
     let address = |name| format!("http://{}", serde_json::from_str::<serde_json::Value>(&line).unwrap()[name].as_str().unwrap());
-    (reader.http, reader.console) = (address("http"), address("health"));
+    reader.http = address("http");
+    reader.console = address("health");
     reader.sql_port = reqwest::Url::parse(&address("sql")).unwrap().port().unwrap();
     reader
 }
@@ -66,9 +68,13 @@ fn a_read_waits_for_the_write_of_its_token() {
     let folder = tempfile::tempdir().unwrap();
     let job = Served::start(folder.path(), SHOP, &["--checkpoint-dir=c", "--cores=2"]);
     let mut client = job.connect().unwrap();
-    (1..=10).for_each(|nth| order(&job, &mut client, nth));
+    for nth in 1..=10 {
+        order(&job, &mut client, nth);
+    }
     client.query("SET tiderace.read = committed").unwrap();
-    (11..=13).for_each(|nth| order(&job, &mut client, nth));
+    for nth in 11..=13 {
+        order(&job, &mut client, nth);
+    }
     assert!(client.query("SET tiderace.after = 'soon'").unwrap_err().starts_with("22023"));
     assert!(
         client.query("SET statement_timeout = 100; SET tiderace.after = 'f.1'; TABLE totals").unwrap_err().starts_with("57014")
@@ -86,10 +92,12 @@ impl Drop for Stop<'_> {
 
 #[test]
 fn a_readers_clients_see_no_error_while_the_job_is_killed_rescaled_and_edited() {
-    let (folder, port) = (tempfile::tempdir().unwrap(), format!("--http-port={}", fixed_port(21_500)));
+    let folder = tempfile::tempdir().unwrap();
+    let port = format!("--http-port={}", fixed_port(21_500));
     let start = |sql: &str, shape| Served::start(folder.path(), sql, &[shape, &port, "--checkpoint-dir=c"]);
     let job = start(SHOP, "--cores=1");
-    let (reader, is_done) = (start_reader(folder.path(), &job.http), AtomicBool::new(false));
+    let reader = start_reader(folder.path(), &job.http);
+    let is_done = AtomicBool::new(false);
     let [mut busy, mut writer, mut subscriber] = [(); 3].map(|()| reader.connect().unwrap());
     writer.query("SET tiderace.read = committed").unwrap();
     order(&reader, &mut writer, 1);
@@ -240,7 +248,8 @@ fn committed_rows_stay_until_the_snapshot_of_a_resync_is_whole() {
 #[test]
 fn a_job_over_another_jobs_view_equals_the_batch_answer_after_both_were_killed() {
     const ROWS: u64 = 1500;
-    let ([first_folder, second_folder], port) = ([(); 2].map(|()| tempfile::tempdir().unwrap()), fixed_port(21_600));
+    let [first_folder, second_folder] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let port = fixed_port(21_600);
     let first_sql = format!(
         "SET 'checkpoint.interval' = '200ms';
         CREATE TABLE t (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '100', 'fields.id.kind' = 'sequence',
@@ -256,16 +265,19 @@ fn a_job_over_another_jobs_view_equals_the_batch_answer_after_both_were_killed()
     let start_first =
         |shape| Served::start(first_folder.path(), &first_sql, &[shape, &format!("--sql-port={port}"), "--checkpoint-dir=c"]);
     let start_second = |shape| Served::start(second_folder.path(), &second_sql, &[shape, "--checkpoint-dir=c"]);
-    let (all, mut seen) = (ROWS * (ROWS + 1) / 2, 0);
+    let all = ROWS * (ROWS + 1) / 2;
+    let mut seen = 0;
     for (first_shape, second_shape) in [("--cores=1", "--cores=2"), ("--cores=2", "--workers=2"), ("--workers=2", "--cores=1")] {
-        let (_first, second) = (start_first(first_shape), start_second(second_shape));
+        let _first = start_first(first_shape);
+        let second = start_second(second_shape);
         seen = until("a checkpoint with more rows", || {
             let sum: u64 =
                 second.query("SET tiderace.read = committed; SELECT coalesce(sum(total), 0) FROM halves")?[0].parse().unwrap();
             holds(sum > seen || sum == all, second.log()).map(|()| sum)
         });
     }
-    let (second, _first) = (start_second("--cores=1"), start_first("--cores=1"));
+    let second = start_second("--cores=1");
+    let _first = start_first("--cores=1");
     let expected = [0, 1].map(|half| format!("{half}|25|{}", (1..=ROWS).filter(|id| id % 2 == half).sum::<u64>()));
     second.await_rows("SELECT * FROM halves ORDER BY half", &[&expected[0], &expected[1]]);
 

@@ -73,7 +73,8 @@ impl Client {
     }
 
     fn results(&mut self) -> Result<Vec<String>, String> {
-        let (mut rows, mut error) = (Vec::new(), None);
+        let mut rows = Vec::new();
+        let mut error = None;
         loop {
             match self.receive() {
                 Ok((b'D', body)) => rows.push(row_text(body)),

@@ -154,14 +154,16 @@ fn a_committed_subscription_resumes_after_a_restart_on_other_cores() {
         let declare = format!("DECLARE changes CURSOR FOR SUBSCRIBE journal WITH (PROGRESS) {after}");
         client.query(&format!("SET tiderace.read = 'committed'; BEGIN; {declare}")).map(|_| client)
     };
-    let (job, mut ids) = (start(BANK, "--cores=1"), Vec::new());
+    let job = start(BANK, "--cores=1");
+    let mut ids = Vec::new();
     let token = follow(&mut until("a subscription", || subscribe(&job, "")), &mut ids, |_| true);
     drop(job);
     let job = start(BANK, "--cores=2");
     job.await_rows(&format!("SET tiderace.read = committed; SELECT count(*) > {} FROM journal", ids.len() + 200), &["t"]);
     drop(job);
 
-    let (job, before) = (start(BANK, "--workers=2"), ids.len() as u64);
+    let job = start(BANK, "--workers=2");
+    let before = ids.len() as u64;
     let mut client = until("the subscription to resume", || subscribe(&job, &format!("AFTER '{token}'")));
     follow(&mut client, &mut ids, |ids| (1..before + 50).all(|id| ids.contains(&id)));
     assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), ids.len());

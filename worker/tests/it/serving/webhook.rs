@@ -128,7 +128,8 @@ fn stored(job: &Served) -> Result<BTreeSet<u64>, String> {
 
 /// Kills a job under load, once with each checkpoint interval and size. Returns the batches that were lost.
 fn lost_by_kills(options: &str, runs: &[(&str, &str)]) -> Vec<u64> {
-    let (folder, clients) = (tempfile::tempdir().unwrap(), Clients::default());
+    let folder = tempfile::tempdir().unwrap();
+    let clients = Clients::default();
     let start =
         |(interval, size): (&str, &str)| Served::start(folder.path(), &batches_sql(interval, options), &[CHECKPOINTS, size]);
     for run in runs {
@@ -182,7 +183,9 @@ fn a_replay_after_the_loss_of_a_worker_closes_the_same_windows() {
         let rows = format!("{}\n{}\n{start}\n", start + 10, start + 9);
         let request = || to(&job, "t").header("Idempotency-Key", start).body(rows.clone());
         until("the rows to be accepted", || holds(matches!(send(request()), Ok((200, _))), job.log()));
-        victim.inspect(|worker| job.kill_worker(*worker));
+        if let Some(worker) = victim {
+            job.kill_worker(worker);
+        }
         expected.push(format!("{start}|{}", if start == 0 { 2 } else { 3 }));
         job.await_rows("SELECT * FROM closed ORDER BY s", &Vec::from_iter(expected.iter().map(String::as_str)));
     }
@@ -190,8 +193,10 @@ fn a_replay_after_the_loss_of_a_worker_closes_the_same_windows() {
 
 #[test]
 fn starts_that_would_lose_rows_are_refused() {
-    let (folder, clients) = (tempfile::tempdir().unwrap(), Clients::default());
-    let (folder, sql) = (folder.path(), batches_sql(NEVER, ""));
+    let folder = tempfile::tempdir().unwrap();
+    let clients = Clients::default();
+    let folder = folder.path();
+    let sql = batches_sql(NEVER, "");
     let refused = |sql: &str, flags: &[&str], code: &str, text: &str| {
         let error = failed_start(folder, sql, flags);
         assert!(error.contains(code) && error.contains(text), "{error}");
@@ -276,7 +281,8 @@ fn check_formats(job: &Served) {
 }
 
 fn check_refusals(job: &Served) {
-    let (good, huge) = (r#"{"v":"x"}"#, vec![b' '; (4 << 20) + 1]);
+    let good = r#"{"v":"x"}"#;
+    let huge = vec![b' '; (4 << 20) + 1];
     let encoded = |encoding: &str, body: Vec<u8>| to(job, "j").header("Content-Encoding", encoding).body(body);
     for (request, expected) in [
         (to(job, "j").body(format!("{good}\n{good}\n{{\"v\"")), "400 TR-3100 line 3"),
@@ -312,7 +318,8 @@ fn check_signatures(job: &Served) {
     let printed = job.event("listening").unwrap();
     assert!(printed["tables"].as_array().unwrap().contains(&json!(format!("{}/v1/tables/hook", job.http))), "{printed}");
     // Test case 2 of RFC 4231.
-    let (body, hex) = ("what do ya want for nothing?", "sha256=5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843");
+    let body = "what do ya want for nothing?";
+    let hex = "sha256=5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843";
     let signed = |request: RequestBuilder, id: u64, mac: &str| {
         request.header("X-Delivery", id).header("X-Hub-Signature-256", mac).body(body)
     };
@@ -402,7 +409,8 @@ fn following_the_hint_for_a_row_that_fails_a_query_loses_no_row() {
 
 #[test]
 fn idempotency_keys_outlast_the_truncation_of_the_log() {
-    let (folder, clients) = (tempfile::tempdir().unwrap(), Clients::default());
+    let folder = tempfile::tempdir().unwrap();
+    let clients = Clients::default();
     let sql = batches_sql(NEVER, ", 'on_error' = 'skip'");
     let mut job = Served::start(folder.path(), &sql, &[CHECKPOINTS]);
     assert!(!clients.deliver(&job, 2));

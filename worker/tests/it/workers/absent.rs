@@ -35,7 +35,9 @@ fn lose(pods: &mut Pods, job: &mut JoinJob, worker: usize) -> Value {
 
 /// Replaces all pods by those of an order for `sql`, and starts none of them.
 fn edit(pods: &mut Pods, sql: &str, absent: &Value) {
-    pods.all().for_each(|worker| pods.kill(worker));
+    for worker in pods.all() {
+        pods.kill(worker);
+    }
     pods.epoch += 1;
     order(pods, json!({"id": format!("edit-{}", pods.epoch), "hasVolume": true, "expectsState": true, "absent": absent}));
     pods.set_job(sql);
@@ -51,24 +53,33 @@ fn with_beats(job: &JoinJob, settings: &str) -> String {
 }
 
 fn edit_without_a_worker(mut pods: Pods, settings: &str, lost: usize) {
-    let (mut job, others) = (start(&mut pods, settings), [(lost + 1) % 3, (lost + 2) % 3]);
+    let mut job = start(&mut pods, settings);
+    let others = [(lost + 1) % 3, (lost + 2) % 3];
     let absent = lose(&mut pods, &mut job, lost);
     let host = absent[0]["hostedBy"].as_u64().unwrap() as usize;
 
     // A change that fails is taken back, also without it.
     edit(&mut pods, &format!("{settings} {}", job.sql().replace("= f.k", "= f.k + 1")), &absent);
-    others.into_iter().for_each(|worker| pods.start(worker));
+    for worker in others {
+        pods.start(worker);
+    }
     assert!(pods.exit(if lost == 0 { host } else { 0 }).1.contains("TR-4002"));
     edit(&mut pods, &with_beats(&job, settings), &absent);
-    others.into_iter().for_each(|worker| pods.start(worker));
+    for worker in others {
+        pods.start(worker);
+    }
     job.make_progress();
     let mut expected = [128; 3];
     expected[lost] = 0;
     assert_eq!(vnodes(&pods, host), expected);
 
     // The order outlasts its processes.
-    others.into_iter().for_each(|worker| pods.kill(worker));
-    others.into_iter().for_each(|worker| pods.start(worker));
+    for worker in others {
+        pods.kill(worker);
+    }
+    for worker in others {
+        pods.start(worker);
+    }
     job.make_progress();
     pods.start(lost);
     await_all_at_home(&pods);
@@ -104,10 +115,14 @@ fn pin_without_worker_0(mut pods: Pods, settings: &str) {
     );
     let request = json!({"operationId": "edit", "epoch": pods.epoch, "mode": "Drain"});
     pods.call(1, "POST", "/v1/stop", &request.to_string());
-    (1..3).for_each(|worker| drop(pods.await_status(worker, |status| status["state"] == "Stopped")));
+    for worker in 1..3 {
+        pods.await_status(worker, |status| status["state"] == "Stopped");
+    }
     edit(&mut pods, &other, &absent);
     order(&mut pods, json!({"id": "empty", "hasVolume": true, "state": "Stateless", "pin": "before", "absent": absent}));
-    (1..3).for_each(|worker| pods.start(worker));
+    for worker in 1..3 {
+        pods.start(worker);
+    }
     assert_eq!(pods.await_status(1, is_committed)["startedFrom"]["pin"], "before");
 
     pods.start(0);
@@ -161,7 +176,8 @@ fn survivors_share_the_vnodes_of_a_lost_worker_until_it_is_back() {
 
 #[test]
 fn vnodes_stay_where_they_are_if_a_sink_orders_updates_by_core() {
-    let (broker, mut pods) = (Broker::start(), pods_with_copies(3));
+    let broker = Broker::start();
+    let mut pods = pods_with_copies(3);
     broker.create_topics(["changes"]);
     let second = format!(
         "CREATE TABLE beats (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '5');
@@ -172,7 +188,8 @@ fn vnodes_stay_where_they_are_if_a_sink_orders_updates_by_core() {
     );
     let mut job = start(&mut pods, &second);
     await_copies(&pods, 0);
-    let (before, absent) = (vnodes(&pods, 0), lose(&mut pods, &mut job, 1));
+    let before = vnodes(&pods, 0);
+    let absent = lose(&mut pods, &mut job, 1);
     rescale_without(&mut pods, 3, &absent);
     job.make_progress();
     assert_eq!(vnodes(&pods, 0), before);
@@ -187,7 +204,9 @@ fn a_worker_that_is_ordered_to_be_absent_waits_for_the_first_checkpoint() {
     edit(&mut pods, &with_beats(&job, ""), &json!([{"ordinal": 2, "hostedBy": 1}]));
     pods.start(2);
     pods.await_status(2, |status| status["standingStill"].as_str().is_some_and(|why| why.contains("starts in its place")));
-    (0..2).for_each(|worker| pods.start(worker));
+    for worker in 0..2 {
+        pods.start(worker);
+    }
     job.make_progress();
     await_all_at_home(&pods);
     assert_eq!(vnodes(&pods, 2), [128, 128, 0]);

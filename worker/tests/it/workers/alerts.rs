@@ -107,7 +107,8 @@ fn add_file(input: &Path, number: i64) {
 #[test]
 fn unconfirmed_rows_arrive_once_when_the_publisher_is_lost_or_a_zombie() {
     let Some((_s3, mut pods)) = pods_with_s3(3) else { return };
-    let (targets, input) = (Targets::start(), pods.root().join("in"));
+    let targets = Targets::start();
+    let input = pods.root().join("in");
     pods.set_job(&format!("{ON_S3} {}", targets.copying_job(&input)));
     pods.start_all();
     await_all_at_home(&pods);
@@ -137,7 +138,8 @@ fn unconfirmed_rows_arrive_once_when_the_publisher_is_lost_or_a_zombie() {
 #[test]
 fn a_savepoint_repeats_no_rows_and_hides_no_updates() {
     let targets = Targets::start();
-    let (folder, input) = (targets.clickhouse.home.path(), targets.clickhouse.home.path().join("in"));
+    let folder = targets.clickhouse.home.path();
+    let input = targets.clickhouse.home.path().join("in");
     let sql = targets.copying_job(&input);
     std::fs::write(folder.join("job.sql"), &sql).unwrap();
     let copy = |file, flags: &str| {
@@ -185,7 +187,8 @@ fn score(card: usize, amount: f64) -> Option<f64> {
 
 #[test]
 fn the_fraud_example_gives_each_alert_one_key_and_one_row_under_kills() {
-    let (targets, mut broker) = (Targets::start(), Broker::start());
+    let targets = Targets::start();
+    let mut broker = Broker::start();
     let model = Server::start(|request| {
         let card: usize = request.json()["card"].as_str().unwrap()[1..].parse().unwrap();
         match score(card, request.json()["amount"].as_f64().unwrap()) {
@@ -194,8 +197,8 @@ fn the_fraud_example_gives_each_alert_one_key_and_one_row_under_kills() {
             None => reply(404, ""),
         }
     });
-    let (folder, sql) =
-        (targets.clickhouse.home.path(), std::fs::read_to_string(crate::root().join("examples/fraud-alerts.sql")).unwrap());
+    let folder = targets.clickhouse.home.path();
+    let sql = std::fs::read_to_string(crate::root().join("examples/fraud-alerts.sql")).unwrap();
     targets.clickhouse.sql(&sql[sql.find("CREATE TABLE").unwrap()..sql.find(';').unwrap()].replace("--", ""));
     std::fs::write(folder.join("job.sql"), sql).unwrap();
     broker.create_topics(["payments"]);
@@ -207,7 +210,9 @@ fn the_fraud_example_gives_each_alert_one_key_and_one_row_under_kills() {
     );
     let shapes =
         ["--cores=1", "--cores=1 --workers=2", "--cores=1 --workers=3", "--cores=2", "--cores=1 --workers=2", "--cores=2"];
-    let (mut run, mut expected, mut seed) = (Run::start(folder, &format!("{command} --cores=2")), Vec::new(), 1_u64);
+    let mut run = Run::start(folder, &format!("{command} --cores=2"));
+    let mut expected = Vec::new();
+    let mut seed = 1_u64;
     for (hour, shape) in shapes.iter().take(rounds(2, shapes.len())).enumerate() {
         let mut amount = |_| {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

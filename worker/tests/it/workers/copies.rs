@@ -28,8 +28,11 @@ pub(crate) fn await_copies(pods: &Pods, witness: usize) {
 /// Starts the next deploy epoch on `workers`, and removes the donors once it has a checkpoint.
 fn change(pods: &mut Pods, job: &mut JoinJob, workers: usize) {
     let previous = pods.all().end;
-    pods.all().for_each(|worker| pods.kill(worker));
-    (pods.epoch, pods.donors) = (pods.epoch + 1, previous.saturating_sub(workers));
+    for worker in pods.all() {
+        pods.kill(worker);
+    }
+    pods.epoch += 1;
+    pods.donors = previous.saturating_sub(workers);
     pods.resize(previous.max(workers));
     let id = format!("change-{}", pods.epoch);
     order(pods, json!({"id": id, "hasVolume": true, "previousWorkers": previous, "expectsState": true}));
@@ -39,7 +42,9 @@ fn change(pods: &mut Pods, job: &mut JoinJob, workers: usize) {
     pods.await_status(0, |status| {
         status["startedFrom"]["isCommitted"] == true && status["checkpointsCompleted"].as_u64() > Some(0)
     });
-    (workers..previous).for_each(|donor| pods.kill(donor));
+    for donor in workers..previous {
+        pods.kill(donor);
+    }
     pods.donors = 0;
     pods.shrink(workers);
 }
@@ -92,7 +97,9 @@ fn a_takeover_and_a_return_find_the_state_in_memory() {
     );
     let start_and_read = |pods: &mut Pods| {
         pods.start_all();
-        pods.all().for_each(|worker| drop(pods.await_status(worker, |status| status["rowsOut"].as_u64() > Some(500))));
+        for worker in pods.all() {
+            pods.await_status(worker, |status| status["rowsOut"].as_u64() > Some(500));
+        }
         await_copies(pods, 0);
     };
     // The only checkpoint with records is that of this stop.
@@ -156,7 +163,9 @@ fn a_job_that_has_lost_every_copy_of_a_state_does_not_start() {
     job.make_progress();
     await_copies(&pods, 0);
     pods.kill(2);
-    [0, 1].into_iter().for_each(|worker| lose_with_volume(&mut pods, worker));
+    for worker in [0, 1] {
+        lose_with_volume(&mut pods, worker);
+    }
     pods.start_all();
     let (code, message) = pods.exit(0);
     assert!(

@@ -97,7 +97,8 @@ impl Changes {
     }
 
     fn create(&mut self) -> String {
-        let (table, column) = (self.name("t"), self.name("c"));
+        let table = self.name("t");
+        let column = self.name("c");
         self.tables.insert(table.clone(), vec![column.clone()]);
         format!("CREATE TABLE {table} (id INT PRIMARY KEY, {column} INT); INSERT INTO {table} VALUES (1, 1), (2, 2), (3, 3);")
     }
@@ -105,7 +106,9 @@ impl Changes {
     fn of_rows(&mut self) -> String {
         let mut sql = String::new();
         for _ in 0..30 {
-            let ((table, columns), id, value) = (self.any_table(), self.below(12), self.below(100));
+            let (table, columns) = self.any_table();
+            let id = self.below(12);
+            let value = self.below(100);
             let column = &columns[self.below(columns.len())];
             let delete = format!("DELETE FROM {table} WHERE id = {id};");
             match self.below(3) {
@@ -119,7 +122,8 @@ impl Changes {
     }
 
     fn of_table(&mut self, server: &Server, kind: usize) -> String {
-        let ((table, mut columns), new) = (self.any_table(), self.name("c"));
+        let (table, mut columns) = self.any_table();
+        let new = self.name("c");
         let change = match kind % 6 {
             0 => return self.create(),
             1 if self.tables.len() > 2 => {
@@ -143,7 +147,8 @@ impl Changes {
 }
 
 fn targets_follow_random_changes(source: &Server, target: &Server, seed: u64) {
-    let (site, mut changes) = (Site::new(), Changes { seed, names: 0, tables: BTreeMap::new() });
+    let site = Site::new();
+    let mut changes = Changes { seed, names: 0, tables: BTreeMap::new() };
     source.sql(&String::from_iter((0..3).map(|_| changes.create())));
     let copies = [("a", "ice.copy"), ("b", "delta.copy WITH ('table-path' = 'delta')"), ("c", "db.copy")];
     let copies = copies.map(|(catalog, target)| source.copy(catalog, target, "ALL TABLES")).concat();
@@ -206,7 +211,8 @@ fn copies_of_postgres_follow_random_changes() {
 
 #[test]
 fn drops_are_forwarded_only_on_request_and_what_does_not_fit_loses_nothing() {
-    let (Some(source), site) = (Server::mysql(), Site::new()) else { return };
+    let Some(source) = Server::mysql() else { return };
+    let site = Site::new();
     let create =
         |name: &str| format!("CREATE TABLE {name} (id INT PRIMARY KEY, v INT); INSERT INTO {name} VALUES (1, 10), (2, 20);");
     source.sql(&(["a", "b", "skipped"].map(create).concat() + "CREATE TABLE keyless (v INT)"));
@@ -260,7 +266,8 @@ fn drops_are_forwarded_only_on_request_and_what_does_not_fit_loses_nothing() {
 
 #[test]
 fn postgres_tables_and_columns_are_known_by_identity() {
-    let (source, site) = (Server::postgres(), Site::new());
+    let source = Server::postgres();
+    let site = Site::new();
     source.sql("CREATE TABLE s_t (id int PRIMARY KEY, v int); INSERT INTO s_t VALUES (1, 10)");
     site.write_sql("job", &format!("{LAKES} {}", source.copy("x", "ice.copy", "ALL TABLES")));
     let mut job = site.start("run job.sql --checkpoint-dir state --cores 1");
@@ -280,13 +287,15 @@ fn postgres_tables_and_columns_are_known_by_identity() {
 
 #[test]
 fn the_log_tells_a_migrated_mysql_table_from_a_new_one() {
-    let (Some(source), site) = (Server::mysql(), Site::new()) else { return };
+    let Some(source) = Server::mysql() else { return };
+    let site = Site::new();
     // The catalog has the time of a table's definition in whole seconds.
     let at = |second: u32, sql: &str| source.sql(&format!("SET timestamp = {}; {sql}", 1_700_000_000 + second));
     at(0, "CREATE TABLE t (id INT PRIMARY KEY, v INT); INSERT INTO t VALUES (1, 10)");
     site.write_sql("job", &format!("{LAKES} {}", source.copy("x", "ice.copy", "TABLE 't'")));
     let start = || site.start("run job.sql --checkpoint-dir state --cores 1");
-    let (mut job, rows) = (start(), || in_lake(&site, "ice/copy/t", "id, v"));
+    let mut job = start();
+    let rows = || in_lake(&site, "ice/copy/t", "id, v");
     job.until("the copy", || rows() == ["1|10"]);
     at(1, "CREATE TABLE _t_gho LIKE t; INSERT INTO _t_gho VALUES (1, 11); RENAME TABLE t TO _t_del, _t_gho TO t");
     job.until("the swapped table", || rows() == ["1|11"]);
@@ -319,7 +328,8 @@ fn a_table_that_cannot_be_read_is_not_taken_for_dropped() {
         let copy = source.copy("x", "ice.copy WITH ('schema.change.behavior' = 'evolve')", "ALL TABLES");
         site.write_sql("job", &format!("{LAKES} {copy}"));
         let start = || site.start("run job.sql --checkpoint-dir state --cores 1");
-        let (mut job, rows) = (start(), || in_lake(&site, "ice/copy/b", "id"));
+        let mut job = start();
+        let rows = || in_lake(&site, "ice/copy/b", "id");
         job.until("the copy", || rows() == ["1"]);
         source.sql(revoke);
         job.fails_with(&["`x.shop.b` was not dropped", "grant SELECT"]);
@@ -334,7 +344,8 @@ fn a_table_that_cannot_be_read_is_not_taken_for_dropped() {
 
 #[test]
 fn inherited_tables_odd_names_and_infinite_values_are_copied() {
-    let (source, site) = (Server::postgres(), Site::new());
+    let source = Server::postgres();
+    let site = Site::new();
     source.sql(
         r#"CREATE TABLE parent (id int PRIMARY KEY, "valid to" date, a int, b int);
            CREATE TABLE "a.child" (PRIMARY KEY (id)) INHERITS (parent);
@@ -356,7 +367,8 @@ fn inherited_tables_odd_names_and_infinite_values_are_copied() {
 /// With more than eight sources, a delivery of the snapshot has several chunks, and the last one fewer.
 #[test]
 fn the_snapshots_of_many_tables_are_whole() {
-    let (source, site) = (Server::postgres(), Site::new());
+    let source = Server::postgres();
+    let site = Site::new();
     let sizes = Vec::from_iter((0..17).map(|at| if at == 5 { 9000 } else { at + 1 }));
     let create =
         |rows| format!("CREATE TABLE t{rows} (id int PRIMARY KEY); INSERT INTO t{rows} SELECT generate_series(1, {rows});");
@@ -399,7 +411,8 @@ fn mistakes_are_found_without_a_server() {
 
 #[test]
 fn a_damaged_copy_is_found_and_repaired_while_the_example_runs() {
-    let (Some(server), site) = (Mysql::start(), Site::new()) else { return };
+    let Some(server) = Mysql::start() else { return };
+    let site = Site::new();
     server.sql(
         "USE shop; CREATE TABLE a (id INT PRIMARY KEY, v INT); CREATE TABLE b LIKE a; INSERT INTO a VALUES (1, 10), (2, 20)",
     );
@@ -426,7 +439,8 @@ fn a_damaged_copy_is_found_and_repaired_while_the_example_runs() {
 
 #[test]
 fn a_copy_of_a_release_goes_on_from_its_position() {
-    let (Some(server), site) = (Mysql::empty(), Site::new()) else { return };
+    let Some(server) = Mysql::empty() else { return };
+    let site = Site::new();
     crate::released::unpack(4, "database", &site.path(""));
     server.sql(&std::fs::read_to_string(site.path("server.sql")).unwrap());
     // A new snapshot would show this change, which the log doesn't have.
@@ -441,7 +455,8 @@ fn a_copy_of_a_release_goes_on_from_its_position() {
 
 #[test]
 fn pods_ask_for_a_new_order_when_tables_change() {
-    let (Some(source), site) = (Server::mysql(), Site::new()) else { return };
+    let Some(source) = Server::mysql() else { return };
+    let site = Site::new();
     source.sql("CREATE TABLE a (id INT PRIMARY KEY, v INT); INSERT INTO a VALUES (1, 10), (2, 20)");
     let mut pods = Pods::new(3);
     order(&mut pods, json!({"id": "first", "hasVolume": true}));
@@ -456,7 +471,9 @@ fn pods_ask_for_a_new_order_when_tables_change() {
         ("ALTER TABLE a RENAME COLUMN v TO u; UPDATE a SET u = 11 WHERE id = 1", "a", "id, u", &["1|11", "2|20"]),
     ];
     for (round, (change, table, values, rows)) in changes.into_iter().enumerate() {
-        pods.all().for_each(|worker| drop(pods.await_status(worker, in_place::is_committed)));
+        for worker in pods.all() {
+            pods.await_status(worker, in_place::is_committed);
+        }
         source.sql(change);
         if round == 1 {
             pods.kill(0);

@@ -11,7 +11,8 @@ pub(crate) const ON_S3: &str = "SET 'checkpoint.directory' = 's3://tiderace/job'
 
 /// `None` on a machine that can't build the server.
 pub(crate) fn pods_with_s3(workers: usize) -> Option<(Service, Pods)> {
-    let ((s3, environment), mut pods) = (start_s3()?, Pods::new(workers));
+    let (s3, environment) = start_s3()?;
+    let mut pods = Pods::new(workers);
     let timeouts = [("TIDERACE_FAILOVER_TIMEOUT", "2 s".to_owned()), ("TIDERACE_LINK_TIMEOUT", "3 s".to_owned())];
     pods.environment = environment.into_iter().chain(timeouts).map(|(name, value)| (name.to_owned(), value)).collect();
     order(&mut pods, json!({"id": "first"}));
@@ -86,7 +87,9 @@ fn every_order_is_counted_once_when_workers_are_lost_or_come_back_as_zombies() {
     }
 
     orders.put_in_flight(&pods, 0);
-    pods.all().for_each(|worker| lose_with_volume(&mut pods, worker));
+    for worker in pods.all() {
+        lose_with_volume(&mut pods, worker);
+    }
     pods.start_all();
     orders.make_progress();
     orders.make_progress();
@@ -109,7 +112,9 @@ fn a_minority_waits_and_an_order_stops_hosted_seats_too() {
     lose_with_volume(&mut pods, host);
     let is_alone = |status: &Value| status["state"] == "Starting" && status["cluster"]["leader"].is_null();
     pods.await_status(3 - host, is_alone);
-    [0, host].into_iter().for_each(|worker| pods.start(worker));
+    for worker in [0, host] {
+        pods.start(worker);
+    }
     job.make_progress();
     await_all_at_home(&pods);
 
@@ -139,8 +144,12 @@ fn two_workers_of_three_go_on_after_both_have_lost_their_volumes() {
     pods.start_all();
     job.make_progress();
     await_all_at_home(&pods);
-    pods.all().for_each(|worker| lose_with_volume(&mut pods, worker));
-    [1, 2].into_iter().for_each(|worker| pods.start(worker));
+    for worker in pods.all() {
+        lose_with_volume(&mut pods, worker);
+    }
+    for worker in [1, 2] {
+        pods.start(worker);
+    }
     await_takeover(&pods, 0);
     job.make_progress();
     pods.start(0);
@@ -173,7 +182,9 @@ fn a_job_is_edited_and_rescaled_from_the_bucket_alone() {
         }
         job.await_all_rows();
         pods.terminate_all();
-        pods.all().for_each(|worker| lose_with_volume(&mut pods, worker));
+        for worker in pods.all() {
+            lose_with_volume(&mut pods, worker);
+        }
         pods.epoch += 1;
     }
     job.assert_output_of_one_process();

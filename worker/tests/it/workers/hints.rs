@@ -237,7 +237,8 @@ fn the_advice_for_a_file_of_another_kind_keeps_the_checkpoint() {
         ("remove its extension, or in a new job", record("2").into_bytes(), "2.gz", "2"),
     ] {
         let folder = tempfile::tempdir().unwrap();
-        let (folder, sql) = (folder.path(), job("", ""));
+        let folder = folder.path();
+        let sql = job("", "");
         feed(folder, record("40"));
         let run = Run::start(folder, &sql, &[]);
         run.await_total(40);
@@ -409,7 +410,8 @@ fn dead_letters_are_added_to_a_checkpoint_without_a_catalog() {
 #[test]
 fn a_dead_letter_table_in_postgresql_can_be_added() {
     let server = super::postgres::Server::start();
-    let (folder, port) = (server.home.path(), server.port);
+    let folder = server.home.path();
+    let port = server.port;
     server.run("sql", "CREATE TABLE bad (code text)");
     let table = format!(
         "CREATE TABLE bad (code STRING) WITH ('connector' = 'jdbc', 'url' = 'jdbc:postgresql://127.0.0.1:{port}/tiderace',

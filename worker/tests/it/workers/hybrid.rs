@@ -62,7 +62,9 @@ impl Events {
     }
 
     fn sql(&self) -> String {
-        let (root, live, pace) = (self.root.display(), self.topic("live.", "events"), self.topic("", "pace"));
+        let root = self.root.display();
+        let live = self.topic("live.", "events");
+        let pace = self.topic("", "pace");
         format!(
             "{FAST_CHECKPOINTS}
              CREATE TABLE events (n BIGINT, part INT, off BIGINT, slot BIGINT, {TIME}) PARTITIONED BY (slot) WITH (

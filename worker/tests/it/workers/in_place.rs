@@ -24,7 +24,9 @@ fn present(count: usize, absent: &Value) -> impl Iterator<Item = usize> {
 fn prefetch(pods: &Pods, workers: usize, absent: &Value) -> u64 {
     let epoch = &pods.await_status(present(workers, absent).next().unwrap(), is_committed)["epoch"];
     let request = json!({"epoch": epoch, "workers": workers, "absent": absent}).to_string();
-    present(workers, absent).for_each(|pod| drop(pods.call(pod, "POST", "/v1/prefetch", &request)));
+    for pod in present(workers, absent) {
+        pods.call(pod, "POST", "/v1/prefetch", &request);
+    }
     // A pod may still report on an earlier request.
     let is_done = |status: &Value| status["prefetch"]["request"]["workers"] == workers && status["prefetch"]["isDone"] == true;
     present(workers, absent).map(|pod| prefetched_bytes(&pods.await_status(pod, is_done))).sum()
@@ -55,9 +57,12 @@ pub(super) fn is_committed(status: &Value) -> bool {
 fn stop_and_annotate(pods: &mut Pods, workers: usize, absent: &Value) -> Value {
     let first = present(workers, absent).next().unwrap();
     let status = pods.await_status(first, |status| status["startedFrom"]["isCommitted"] == true);
-    let (epoch, before) = (status["epoch"].as_u64().unwrap(), status["cluster"]["workers"].as_array().unwrap().len());
+    let epoch = status["epoch"].as_u64().unwrap();
+    let before = status["cluster"]["workers"].as_array().unwrap().len();
     pods.call(first, "POST", "/v1/stop", &json!({"operationId": "rescale", "epoch": epoch, "mode": "Drain"}).to_string());
-    present(before, absent).for_each(|worker| drop(pods.await_status(worker, |status| status["state"] == "Stopped")));
+    for worker in present(before, absent) {
+        pods.await_status(worker, |status| status["state"] == "Stopped");
+    }
     let id = format!("after-{epoch}");
     let order = json!({"id": id, "hasVolume": true, "previousWorkers": before, "expectsState": true, "absent": absent});
     let request = json!({"epoch": epoch + 1, "workers": workers, "order": order});
@@ -68,7 +73,9 @@ fn stop_and_annotate(pods: &mut Pods, workers: usize, absent: &Value) -> Value {
 /// Sends the request to the first `told` pods, and waits for the first checkpoint of its epoch.
 fn follow(pods: &Pods, request: &Value, told: usize) {
     let absent = &request["order"]["absent"];
-    present(told, absent).for_each(|pod| drop(pods.call(pod, "POST", "/v1/rescale", &request.to_string())));
+    for pod in present(told, absent) {
+        pods.call(pod, "POST", "/v1/rescale", &request.to_string());
+    }
     for worker in present(request["workers"].as_u64().unwrap() as usize, absent) {
         pods.await_status(worker, |status| status["epoch"] == request["epoch"] && status["startedFrom"]["isCommitted"] == true);
     }
@@ -84,7 +91,9 @@ pub(crate) fn rescale(pods: &mut Pods, workers: usize) {
 pub(super) fn order_again(pods: &mut Pods) {
     // Between two runs, no worker passes the order on.
     let stop = json!({"operationId": "rescale", "epoch": pods.status(0)["epoch"], "mode": "Drain"}).to_string();
-    pods.all().rev().for_each(|pod| drop(pods.call(pod, "POST", "/v1/stop", &stop)));
+    for pod in pods.all().rev() {
+        pods.call(pod, "POST", "/v1/stop", &stop);
+    }
     let request = stop_and_annotate(pods, pods.all().end, &json!([]));
     follow(pods, &request, pods.all().end);
 }
@@ -219,7 +228,9 @@ fn moving_vnodes_are_reported_until_the_first_checkpoint() {
     pods.set_job_of(3, &job.sql().replace("t.id % 7", "t.id % 8"));
     pods.kill(3);
     pods.start(3);
-    (0..3).for_each(|pod| drop(pods.call(pod, "POST", "/v1/rescale", &request.to_string())));
+    for pod in 0..3 {
+        pods.call(pod, "POST", "/v1/rescale", &request.to_string());
+    }
     pods.await_status(1, |status| status["movingVnodes"] == 64);
     assert_eq!(pods.metric(1, "tiderace_moving_vnodes"), 64.0);
 }

@@ -56,7 +56,9 @@ impl Broker {
     pub fn create_topics<const N: usize>(&self, names: [&str; N]) {
         let creating =
             names.map(|name| shell(&self.home, self.port, &format!("\"$0\" topic {name} 6")).stdout(Stdio::null()).spawn());
-        creating.into_iter().for_each(|tool| assert!(tool.unwrap().wait().unwrap().success()));
+        for tool in creating {
+            assert!(tool.unwrap().wait().unwrap().success());
+        }
     }
 
     /// Starts a tool that runs until the broker is dropped.
@@ -80,7 +82,8 @@ impl Drop for Broker {
 
 /// Count and sum by key, from all committed records. A record that was written twice fails the test.
 fn totals(records: &Path) -> BTreeMap<u64, (u64, u64)> {
-    let (text, mut totals) = (std::fs::read_to_string(records).unwrap(), BTreeMap::new());
+    let text = std::fs::read_to_string(records).unwrap();
+    let mut totals = BTreeMap::new();
     let records = text.split_inclusive('\n').filter(|line| line.starts_with("Partition:") && line.ends_with('\n'));
     // After a restart of the broker, the consumer reads the same offsets again.
     let mut offsets = BTreeSet::new();
@@ -104,7 +107,8 @@ pub(super) struct Orders {
 
 impl Orders {
     pub fn new(folder: &Path) -> Self {
-        let (mut broker, records) = (Broker::start(), folder.join("records"));
+        let mut broker = Broker::start();
+        let records = folder.join("records");
         broker.create_topics(["orders", "totals"]);
         let consumer = "consumer.ConsoleConsumer --topic totals --from-beginning --isolation-level read_committed --timeout-ms 600000 \
              --formatter-property print.partition=true --formatter-property print.offset=true";
@@ -131,7 +135,8 @@ impl Orders {
             // Partitioned by ID, so that the rows of a key come from all workers.
             self.producer.write_all(format!("{id}\t{{\"id\": {id}, \"k\": {}}}\n", id % KEYS).as_bytes()).unwrap();
             let (count, sum) = self.expected.entry(id % KEYS).or_default();
-            (*count, *sum) = (*count + 1, *sum + id);
+            *count += 1;
+            *sum += id;
         }
     }
 

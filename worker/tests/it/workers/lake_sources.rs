@@ -71,7 +71,8 @@ fn every_row_of_a_followed_table_is_in_its_window_once_after_kills() {
 #[cfg(feature = "kafka")]
 #[test]
 fn a_snapshot_is_the_history_of_a_topic() {
-    let (mut pods, broker) = (Pods::new(3), super::kafka::Broker::start());
+    let mut pods = Pods::new(3);
+    let broker = super::kafka::Broker::start();
     broker.create_topics(["events"]);
     let topic = format!(
         "'live.connector' = 'kafka', 'live.topic' = 'events', 'live.format' = 'json',
@@ -82,7 +83,8 @@ fn a_snapshot_is_the_history_of_a_topic() {
         "'old.connector' = 'iceberg', 'old.catalog-type' = 'hadoop', 'old.warehouse' = '{}', 'old.catalog-table' = 'events'",
         pods.root().display()
     );
-    let (live, old) = (topic.replace("'live.", "'"), table.replace("'old.", "'"));
+    let live = topic.replace("'live.", "'");
+    let old = table.replace("'old.", "'");
     let send = |range| {
         let target = format!("CREATE TABLE t (n BIGINT) WITH ({live}, 'sink.partitioner' = 'round-robin');");
         run(&format!("{} {target} INSERT INTO t SELECT n FROM s;", numbers(range)));

@@ -257,7 +257,8 @@ fn a_job_from_stdin_has_its_variables_settings_secrets_and_views() {
 #[test]
 fn output_survives_killed_workers_a_stop_and_a_killed_parent() {
     let folder = tempfile::tempdir().unwrap();
-    let (folder, mut job) = (folder.path(), JoinJob::new(folder.path()));
+    let mut job = JoinJob::new(folder.path());
+    let folder = folder.path();
     let mut run = Run::start(folder, &job.sql(), &["--workers=3"]);
     for ordinal in 0..3 {
         job.make_progress();
@@ -274,7 +275,9 @@ fn output_survives_killed_workers_a_stop_and_a_killed_parent() {
 
     // A terminal sends Ctrl-C to all of them.
     let workers = [0, 1, 2].map(|ordinal| run.worker(ordinal));
-    workers.iter().chain([&run.child.id()]).for_each(|process| signal(*process, Signal::INT));
+    for process in workers.iter().chain([&run.child.id()]) {
+        signal(*process, Signal::INT);
+    }
     run.succeed();
     assert!(run.event("network")["restarts"] == 3 && run.event("stopped")["cores"] == 3 && !workers.into_iter().any(is_running));
 
@@ -348,7 +351,8 @@ fn with_copies_a_table_is_complete_after_a_folder_is_deleted_and_a_worker_stays_
         )
     };
     let expected = tiderace_with(&["run", "-", "--cores=1"], &sql(0)).rows;
-    let (kept, flags) = (folder.path().join("kept"), ["--workers=3", "--copies=2", "--checkpoint-dir=kept"]);
+    let kept = folder.path().join("kept");
+    let flags = ["--workers=3", "--copies=2", "--checkpoint-dir=kept"];
     let version = |worker: usize| {
         let stored = StoredCheckpoint::open(&kept.join(format!("worker-{worker}/checkpoints")));
         stored.ok().flatten().map_or(0, |stored| stored.version())
@@ -367,7 +371,9 @@ fn with_copies_a_table_is_complete_after_a_folder_is_deleted_and_a_worker_stays_
         });
         let home = version(0);
         until("a checkpoint at home", || holds(run.has_exited() || version(0) > home + 1, run.read("stderr")));
-        run.find_worker(2).into_iter().for_each(|process| signal(process, Signal::STOP));
+        if let Some(process) = run.find_worker(2) {
+            signal(process, Signal::STOP);
+        }
         assert_eq!(run.succeed(), expected, "{}", run.read("stderr"));
         run.read("stderr").contains("worker 0 takes over from worker 2")
     };

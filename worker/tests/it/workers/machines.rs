@@ -26,7 +26,8 @@ impl Machines {
             return None;
         }
         let hold = |_| Command::new("unshare").args(["--net", "cat"]).stdin(Stdio::piped()).spawn().unwrap();
-        let (namespaces, workers) = ((0..=hosts).map(hold).collect(), (0..hosts).map(|_| None).collect());
+        let namespaces = (0..=hosts).map(hold).collect();
+        let workers = (0..hosts).map(|_| None).collect();
         let machines = Self { folder: tempfile::tempdir().unwrap(), namespaces, workers, copies: 1 };
         let namespace_of = |process: u32| std::fs::read_link(format!("/proc/{process}/ns/net")).unwrap();
         until("namespaces", || {
@@ -99,7 +100,8 @@ impl Machines {
                 let output = self.on(*host, "curl").args(["-s", "--noproxy", "*", "http://127.0.0.1:8080/metrics"]).output();
                 let page = String::from_utf8(output.unwrap().stdout).unwrap();
                 let value = |name| page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u32>().ok()).unwrap_or(0);
-                let (found, checkpoints) = (value("tiderace_worker_vnodes"), value("tiderace_checkpoints_completed_total"));
+                let found = value("tiderace_worker_vnodes");
+                let checkpoints = value("tiderace_checkpoints_completed_total");
                 holds((*vnodes..=vnodes + 1).contains(&found) && checkpoints > 0, (host, found, checkpoints))
             });
         }
@@ -108,7 +110,9 @@ impl Machines {
     /// Returns its exit code.
     fn end(&mut self, host: usize, with: Option<Signal>) -> Option<i32> {
         let mut worker = self.workers[host].take()?;
-        with.into_iter().for_each(|which| signal(worker.id(), which));
+        if let Some(which) = with {
+            signal(worker.id(), which);
+        }
         worker.wait().unwrap().code()
     }
 }
@@ -121,7 +125,9 @@ impl Drop for Machines {
                 println!("log of host {host}:\n{}", self.log(host));
             }
         }
-        self.namespaces.iter_mut().for_each(|holder| drop(holder.wait()));
+        for holder in &mut self.namespaces {
+            _ = holder.wait();
+        }
     }
 }
 
@@ -174,7 +180,9 @@ fn a_majority_shares_the_vnodes_of_a_lost_host_and_is_edited_without_it() {
     let mut job = JoinJob::new(machines.folder.path());
     machines.copies = 2;
     machines.set_job(&job.sql(), 3);
-    ["a", "b", "c"].into_iter().enumerate().for_each(|(host, disk)| machines.start(host, host, disk, (host + 1) % 3));
+    for (host, disk) in ["a", "b", "c"].into_iter().enumerate() {
+        machines.start(host, host, disk, (host + 1) % 3);
+    }
     job.make_progress();
     machines.await_vnodes(&[(0, 85), (1, 85), (2, 85)]);
 

@@ -112,7 +112,9 @@ impl JoinJob {
     }
 
     fn sql_with(&self, output: &str, rate: u32, watch: &str) -> String {
-        let (folder, ids, keys) = (self.folder.display(), Self::IDS, Self::KEYS);
+        let folder = self.folder.display();
+        let ids = Self::IDS;
+        let keys = Self::KEYS;
         format!(
             "{FAST_CHECKPOINTS}
              CREATE TABLE t (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '{rate}',
@@ -156,7 +158,8 @@ impl JoinJob {
     fn assert_output_of_one_process(&self) {
         let alone = tiderace_with(&["run", "-", "--cores", "1"], &self.sql_with("expected", 0, ""));
         assert_eq!(alone.exit, 0, "{}", alone.notes);
-        let (found, expected) = (self.output(), lines(&self.folder.join("expected")));
+        let found = self.output();
+        let expected = lines(&self.folder.join("expected"));
         assert_eq!((found.len(), expected.len()), (self.files * Self::ROWS_PER_FILE, self.files * Self::ROWS_PER_FILE));
         assert_eq!(found.iter().zip(&expected).find(|(found, expected)| found != expected), None);
     }

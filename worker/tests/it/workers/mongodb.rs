@@ -32,7 +32,8 @@ fn net_rows(folder: &Path) -> BTreeMap<(i64, i64), i64> {
 #[test]
 fn copies_equal_the_collection_after_kills() {
     let Some(server) = Server::start() else { return };
-    let (items, mut pods) = (server.create("items", true), Pods::new(3));
+    let items = server.create("items", true);
+    let mut pods = Pods::new(3);
     items.insert_many((0..300_i64).map(|id| doc! { "_id": id, "n": 0_i64 })).run().unwrap();
     let folders = ["upserts", "images"].map(|name| pods.root().join(name));
     let copy = |at: usize| {

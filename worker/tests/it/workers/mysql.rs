@@ -22,8 +22,8 @@ fn transfers_stay_whole_and_count_once_after_kills() {
     );
     let mut pods = Pods::new(3);
     let [a, b] = ["a", "b"].map(|name| server.table(name, "id INT, n BIGINT", ", 'scan.incremental.snapshot.chunk.size' = '5'"));
-    let (out, select) =
-        (pods.root().join("out"), "SELECT sum(n), sum(abs(n)) FROM (SELECT n FROM a UNION ALL SELECT n FROM b) u");
+    let out = pods.root().join("out");
+    let select = "SELECT sum(n), sum(abs(n)) FROM (SELECT n FROM a UNION ALL SELECT n FROM b) u";
     pods.set_job(&format!(
         "{FAST_CHECKPOINTS} {a} {b}
          CREATE TABLE o (balance BIGINT, volume BIGINT) WITH (connector = 'filesystem', path = '{}', format = 'debezium-json');
@@ -75,7 +75,8 @@ fn sinks_equal_the_batch_answer_after_kills() {
         "USE shop; CREATE TABLE t (id INT PRIMARY KEY, k INT, v BIGINT); GRANT ALL ON shop.* TO reader;
          CREATE TABLE targets (target VARCHAR(20) COLLATE utf8mb4_0900_bin, id INT, v BIGINT, PRIMARY KEY (target, id))",
     );
-    let (mut job, mut answers) = (format!("{FAST_CHECKPOINTS} {}", server.table("t", "id INT, k INT, v BIGINT", "")), Vec::new());
+    let mut job = format!("{FAST_CHECKPOINTS} {}", server.table("t", "id INT, k INT, v BIGINT", ""));
+    let mut answers = Vec::new();
     for (sink, options) in [("once", ""), ("buffered", ", 'sink.buffer-flush.interval' = '50 ms'")] {
         for (at, query) in QUERIES.iter().enumerate() {
             let answer = format!("SELECT '{sink}{at}', id, v FROM ({query}) q");

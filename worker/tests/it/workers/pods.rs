@@ -45,7 +45,8 @@ pub struct Pods {
 impl Pods {
     pub fn new(workers: usize) -> Self {
         static JOBS: AtomicU32 = AtomicU32::new(1);
-        let (process, folder) = (std::process::id(), tempfile::tempdir().unwrap());
+        let process = std::process::id();
+        let folder = tempfile::tempdir().unwrap();
         let job = JOBS.fetch_add(1, Ordering::Relaxed);
         let host = format!("127.{}.{}.{}", 1 + (process / 256 + job / 24 * 50) % 250, process % 256, 1 + job % 24);
         std::fs::create_dir(folder.path().join("tls")).unwrap();
@@ -108,7 +109,9 @@ impl Pods {
     }
 
     pub fn set_job(&self, sql: &str) {
-        self.all().for_each(|worker| self.set_job_of(worker, sql));
+        for worker in self.all() {
+            self.set_job_of(worker, sql);
+        }
     }
 
     pub fn set_job_of(&self, worker: usize, sql: &str) {
@@ -151,7 +154,9 @@ impl Pods {
     }
 
     pub fn start_all(&mut self) {
-        self.all().for_each(|worker| self.start(worker));
+        for worker in self.all() {
+            self.start(worker);
+        }
     }
 
     pub fn signal(&self, worker: usize, which: Signal) {
@@ -179,8 +184,12 @@ impl Pods {
     #[track_caller]
     pub fn terminate_all(&mut self) {
         // A process that has just started has no signal handler yet; it listens only once it has.
-        self.all().for_each(|worker| drop(self.get(worker, "/livez")));
-        self.all().for_each(|worker| self.signal(worker, Signal::TERM));
+        for worker in self.all() {
+            self.get(worker, "/livez");
+        }
+        for worker in self.all() {
+            self.signal(worker, Signal::TERM);
+        }
         for worker in self.all() {
             assert_eq!(self.exit(worker), (0, String::new()));
         }
@@ -283,7 +292,8 @@ impl Drop for Pods {
 
 /// Writes a new CA and a worker's certificate to `folder`, and returns the operator's configuration.
 fn issue_certificates(folder: &Path, host: &str) -> Arc<ClientConfig> {
-    let (ca_key, mut ca) = (KeyPair::generate().unwrap(), CertificateParams::new(Vec::new()).unwrap());
+    let ca_key = KeyPair::generate().unwrap();
+    let mut ca = CertificateParams::new(Vec::new()).unwrap();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     ca.distinguished_name.push(DnType::CommonName, "test CA");
     let root = ca.self_signed(&ca_key).unwrap();
@@ -293,7 +303,8 @@ fn issue_certificates(folder: &Path, host: &str) -> Arc<ClientConfig> {
         let names: Vec<String> = (0..10).map(|worker| format!("{host}{worker}")).chain([name.to_owned()]).collect();
         (CertificateParams::new(names).unwrap().signed_by(&key, &issuer).unwrap(), key)
     };
-    let ((worker, worker_key), (operator, operator_key)) = (issue("tiderace-worker"), issue("tiderace-operator"));
+    let (worker, worker_key) = issue("tiderace-worker");
+    let (operator, operator_key) = issue("tiderace-operator");
     for (name, text) in [("ca.crt", root.pem()), ("tls.crt", worker.pem()), ("tls.key", worker_key.serialize_pem())] {
         std::fs::write(folder.join(name), text).unwrap();
     }

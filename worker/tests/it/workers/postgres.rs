@@ -71,7 +71,9 @@ impl Drop for Parent {
 #[test]
 fn transfers_stay_whole_when_the_reading_worker_is_killed() {
     let server = Server::start();
-    let (sql, folder, port) = (|sql: &str| server.run("sql", sql), server.home.path(), server.port);
+    let sql = |sql: &str| server.run("sql", sql);
+    let folder = server.home.path();
+    let port = server.port;
     sql("CREATE TABLE a (id int PRIMARY KEY, cents bigint); CREATE TABLE b (LIKE a INCLUDING ALL); CREATE TABLE total (LIKE a INCLUDING ALL);
          ALTER TABLE a REPLICA IDENTITY FULL; ALTER TABLE b REPLICA IDENTITY FULL; CREATE TABLE enough ();
          INSERT INTO a SELECT n, 5 FROM generate_series(0, 99) n; INSERT INTO b TABLE a");
@@ -127,8 +129,10 @@ fn transfers_stay_whole_when_the_reading_worker_is_killed() {
 
 #[test]
 fn a_paused_worker_neither_keeps_the_slot_nor_fails_when_it_wakes_up_fenced() {
-    let (server, mut pods) = (Server::start(), pods_with_copies(3));
-    let (sql, port) = (|sql: &str| server.run("sql", sql), server.port);
+    let server = Server::start();
+    let mut pods = pods_with_copies(3);
+    let sql = |sql: &str| server.run("sql", sql);
+    let port = server.port;
     sql(
         "CREATE TABLE a (id serial PRIMARY KEY); ALTER TABLE a REPLICA IDENTITY FULL; CREATE TABLE b (id int PRIMARY KEY, n bigint)",
     );

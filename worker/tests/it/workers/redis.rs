@@ -56,7 +56,9 @@ impl Drop for Redis {
 
 #[test]
 fn totals_of_lookups_are_right_after_each_worker_is_killed() {
-    let (redis, mut pods, mut expected) = (Redis::start(), Pods::new(3), BTreeMap::new());
+    let redis = Redis::start();
+    let mut pods = Pods::new(3);
+    let mut expected = BTreeMap::new();
     let input = pods.root().join("in");
     std::fs::create_dir(&input).unwrap();
     redis.call(&["MSET", "price:0", "-1", "price:1", "0", "price:2", "1"]);
@@ -76,8 +78,11 @@ fn totals_of_lookups_are_right_after_each_worker_is_killed() {
     ));
     pods.start_all();
     for round in 1..=4_i64 {
-        let (before, rows) = (redis.call(&["HGET", "total:0", "v"]), (0..3000).map(|k| (k, (k * round + 2) % 3)));
-        rows.clone().for_each(|(k, item)| *expected.entry(("total".to_owned(), k)).or_insert(0) += item - 1);
+        let before = redis.call(&["HGET", "total:0", "v"]);
+        let rows = (0..3000).map(|k| (k, (k * round + 2) % 3));
+        for (k, item) in rows.clone() {
+            *expected.entry(("total".to_owned(), k)).or_insert(0) += item - 1;
+        }
         std::fs::write(input.join(".next"), rows.map(|(k, item)| format!("{k},{item}\n")).collect::<String>()).unwrap();
         std::fs::rename(input.join(".next"), input.join(format!("{round}.csv"))).unwrap();
         until("a part of the file's rows", || {

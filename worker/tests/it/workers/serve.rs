@@ -34,7 +34,8 @@ fn output_survives_killed_paused_and_terminated_workers() {
     let (mut pods, mut job) = started(3);
     pods.await_state("Running");
     let leader = pods.leader();
-    let (witness, follower) = ((leader + 1) % 3, (leader + 2) % 3);
+    let witness = (leader + 1) % 3;
+    let follower = (leader + 2) % 3;
     let status = pods.await_status(witness, |status| status["cluster"]["busy"].is_f64() && has_checkpoint(status));
     let cluster = &status["cluster"];
     let vnodes: Vec<_> = pods.all().map(|worker| cluster["workers"][worker]["vnodes"].as_u64().unwrap()).collect();
@@ -83,7 +84,9 @@ fn output_survives_killed_paused_and_terminated_workers() {
     pods.start_all();
     job.make_progress();
 
-    pods.all().for_each(|worker| pods.kill(worker));
+    for worker in pods.all() {
+        pods.kill(worker);
+    }
     pods.start_all();
     job.await_all_rows();
     pods.terminate_all();
@@ -99,7 +102,9 @@ fn an_order_to_one_worker_stops_all_for_the_rest_of_the_epoch() {
     assert_eq!(pods.status(2)["operationId"], "stop-1");
 
     // Worker 2 is as if killed before it had seen the end. It learns of it from the others, which have restarted.
-    pods.all().for_each(|worker| pods.kill(worker));
+    for worker in pods.all() {
+        pods.kill(worker);
+    }
     std::fs::remove_file(pods.path(2, "work/ended.json")).unwrap();
     pods.start_all();
     pods.await_state("Stopped");
@@ -122,7 +127,9 @@ fn a_worker_that_has_missed_the_end_of_the_input_does_not_run_again() {
     pods.set_job(&job.sql_with("out", 0, ""));
     pods.start_all();
     pods.await_state("Finished");
-    pods.all().for_each(|worker| pods.kill(worker));
+    for worker in pods.all() {
+        pods.kill(worker);
+    }
     std::fs::remove_file(pods.path(1, "work/ended.json")).unwrap();
     pods.start_all();
     pods.await_state("Finished");
@@ -135,10 +142,13 @@ fn without_a_quorum_nothing_is_committed_and_orders_still_work() {
     pods.await_state("Running");
     let leader = pods.leader();
     let others = [(leader + 1) % 3, (leader + 2) % 3];
-    others.iter().for_each(|worker| pods.kill(*worker));
+    for worker in &others {
+        pods.kill(*worker);
+    }
     let is_alone = |status: &Value| others.iter().all(|worker| misses(status, *worker));
     let before = pods.await_status(leader, is_alone)["cluster"].clone();
-    let (published, index) = (job.output(), pods.metric(leader, "tiderace_raft_commit_index"));
+    let published = job.output();
+    let index = pods.metric(leader, "tiderace_raft_commit_index");
     job.feed();
     pods.await_metric(leader, "tiderace_raft_pending_proposals", |count| count > 0.0);
     pods.order_stop(leader);
@@ -216,7 +226,9 @@ fn an_empty_or_outdated_volume_is_refused() {
             copy(&old, &volume);
         }
         if is_new_epoch {
-            pods.all().for_each(|worker| pods.kill(worker));
+            for worker in pods.all() {
+                pods.kill(worker);
+            }
             pods.epoch += 1;
             pods.start_all();
         } else {
@@ -228,7 +240,9 @@ fn an_empty_or_outdated_volume_is_refused() {
     }
 
     // Nothing was lost by the attempts.
-    pods.all().for_each(|worker| pods.kill(worker));
+    for worker in pods.all() {
+        pods.kill(worker);
+    }
     std::fs::rename(&latest, &volume).unwrap();
     pods.epoch += 1;
     pods.start_all();
@@ -310,7 +324,8 @@ fn one_worker_leads_its_own_group_and_reports_its_checkpoints() {
 
 #[test]
 fn one_worker_resumes_the_checkpoint_of_a_release() {
-    let (mut pods, data) = (Pods::new(1), crate::root().join("worker/tests/data/first-layout"));
+    let mut pods = Pods::new(1);
+    let data = crate::root().join("worker/tests/data/first-layout");
     let sql = std::fs::read_to_string(data.join("job.sql")).unwrap();
     pods.set_job(&sql);
     let mut job: Value = serde_json::from_slice(&std::fs::read(pods.path(0, "job/job.yaml")).unwrap()).unwrap();
@@ -322,7 +337,9 @@ fn one_worker_resumes_the_checkpoint_of_a_release() {
     let options = CheckpointOptions { directory: pods.path(0, "work"), interval_ms: 0, definition, reopens_finished: false };
     std::fs::create_dir(&options.directory).unwrap();
     copy(&data.join("checkpoints"), &options.for_revision(1, 256).unwrap().directory);
-    ["in", "out"].into_iter().for_each(|name| copy(&data.join(name), &pods.path(0, name)));
+    for name in ["in", "out"] {
+        copy(&data.join(name), &pods.path(0, name));
+    }
     let reading = r#"{"before":null,"after":{"id":9,"station":"new","sensor":"a","temp":0.5,"us":1,"price":"8.00"},"op":"c"}"#;
     std::fs::write(pods.path(0, "in/2.json"), format!("{reading}\n")).unwrap();
     let before = lines(&pods.path(0, "out/sums"));
@@ -345,7 +362,8 @@ fn the_check_of_a_manifest_is_for_all_its_workers() {
         let path = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
         std::fs::write(&path, job.to_string()).unwrap();
         let run = |format| tiderace_with(&["check", path.path().to_str().unwrap(), "--format", format], "");
-        let (text, json) = (run("text"), run("json"));
+        let text = run("text");
+        let json = run("json");
         assert_eq!(text.exit, json.exit, "{}{}", text.notes, json.rows);
         json.rows
     };

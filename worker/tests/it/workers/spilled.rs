@@ -24,7 +24,8 @@ impl Counts {
         let mut pods = Pods::new(4);
         let root = pods.root().display().to_string();
         std::fs::create_dir(pods.root().join("in")).unwrap();
-        (pods.spec, pods.donors) = (json!({"storage": {"size": "1Gi", "copies": 2}}), 1);
+        pods.spec = json!({"storage": {"size": "1Gi", "copies": 2}});
+        pods.donors = 1;
         order(&mut pods, json!({"id": "first", "hasVolume": true}));
         annotate(&mut pods, "");
         pods.set_job(&format!(
@@ -42,7 +43,8 @@ impl Counts {
     }
 
     fn add_file(&mut self) {
-        let (root, text) = (self.pods.root(), String::from_iter((STEP..=KEYS).step_by(STEP).map(|id| format!("{id}\n"))));
+        let root = self.pods.root();
+        let text = String::from_iter((STEP..=KEYS).step_by(STEP).map(|id| format!("{id}\n")));
         std::fs::write(root.join("in/.next"), text).unwrap();
         std::fs::rename(root.join("in/.next"), root.join(format!("in/{}.csv", self.files))).unwrap();
         self.files += 1;

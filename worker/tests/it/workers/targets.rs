@@ -45,7 +45,8 @@ pub(super) struct Run(Child, PathBuf);
 
 impl Run {
     pub fn start(folder: &Path, arguments: &str) -> Self {
-        let (mut command, notes) = (Command::new(env!("CARGO_BIN_EXE_tiderace")), folder.join("stderr"));
+        let mut command = Command::new(env!("CARGO_BIN_EXE_tiderace"));
+        let notes = folder.join("stderr");
         command.args(arguments.split(' ')).current_dir(folder).stdin(Stdio::null()).stdout(Stdio::null());
         Self(command.stderr(File::create(&notes).unwrap()).spawn().unwrap(), notes)
     }
@@ -112,7 +113,10 @@ fn changes(seed: &mut u64) -> String {
         (*seed >> 33) % limit
     };
     let change = |_| {
-        let (id, other, k, v) = (below(16), below(16), below(8), below(2));
+        let id = below(16);
+        let other = below(16);
+        let k = below(8);
+        let v = below(2);
         match below(4) {
             0 | 1 => format!("INSERT INTO t VALUES ({id}, {k}, {v}) ON CONFLICT (id) DO UPDATE SET v = {v};"),
             2 => format!("DELETE FROM t WHERE id = {id} OR k = {k};"),
@@ -132,7 +136,8 @@ fn parsed(lines: &str) -> Rows {
 
 /// The topic as compaction would leave it.
 fn compacted(records: &Path) -> Rows {
-    let (text, mut rows) = (std::fs::read_to_string(records).unwrap(), Rows::new());
+    let text = std::fs::read_to_string(records).unwrap();
+    let mut rows = Rows::new();
     for line in text.split_inclusive('\n').filter(|line| line.starts_with('{') && line.ends_with('\n')) {
         let (key, value) = line.split_once('\t').unwrap();
         let [key, value] = [key, value].map(|text| serde_json::from_str::<Value>(text).unwrap());
@@ -158,9 +163,13 @@ fn received(receiver: &http::Server) -> Rows {
 
 #[test]
 fn every_target_equals_the_batch_answer_after_kills() {
-    let (server, mut broker, redis) = (Server::start(), Broker::start(), Redis::start());
-    let (folder, mut seed) = (server.home.path(), 1);
-    let (clickhouse, receiver) = (ClickHouse::start(), http::Server::start(|_| http::reply(200, "")));
+    let server = Server::start();
+    let mut broker = Broker::start();
+    let redis = Redis::start();
+    let folder = server.home.path();
+    let mut seed = 1;
+    let clickhouse = ClickHouse::start();
+    let receiver = http::Server::start(|_| http::reply(200, ""));
     clickhouse.sql(&format!("CREATE TABLE test.targets (target String, id Int32, v Int64, {UPSERTS} ORDER BY (target, id)"));
     broker.create_topics(["targets"]);
     let consumer = "consumer.ConsoleConsumer --topic targets --from-beginning --isolation-level read_committed \

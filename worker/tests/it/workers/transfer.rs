@@ -52,7 +52,9 @@ impl Deployment {
     }
 
     fn next_epoch(&mut self) {
-        self.pods.all().for_each(|pod| self.pods.kill(pod));
+        for pod in self.pods.all() {
+            self.pods.kill(pod);
+        }
         self.pods.epoch += 1;
     }
 
@@ -66,7 +68,9 @@ impl Deployment {
                 && status["checkpointsCompleted"].as_u64() > Some(0)
         };
         let started = self.pods.await_status(0, is_committed)["startedFrom"].clone();
-        (self.workers..self.pods.all().end).for_each(|donor| self.pods.kill(donor));
+        for donor in self.workers..self.pods.all().end {
+            self.pods.kill(donor);
+        }
         started
     }
 
@@ -80,7 +84,9 @@ impl Deployment {
     /// Ends the pods as the operator does before a change: all output is published.
     fn stop(&mut self) {
         self.pods.order_stop(0);
-        (0..self.workers).for_each(|worker| drop(self.pods.await_status(worker, |status| status["state"] == "Stopped")));
+        for worker in 0..self.workers {
+            self.pods.await_status(worker, |status| status["state"] == "Stopped");
+        }
     }
 
     fn remove_volume(&self, worker: usize) {
@@ -232,7 +238,9 @@ fn with_a_bucket_worker_0_downloads_no_state_of_workers_that_stay() {
     site.change(2, Value::Null);
     site.job.make_progress();
     site.next_epoch();
-    site.pods.all().for_each(|worker| site.remove_volume(worker));
+    for worker in site.pods.all() {
+        site.remove_volume(worker);
+    }
     site.change(3, Value::Null);
     assert_eq!(site.fetched_vnodes(2).0, [0, 1]);
     let of_worker_1 = site.pods.path(0, "work/.mirrors/worker-0.s3-mirror/worker-1/checkpoints");
@@ -309,7 +317,9 @@ fn a_rescale_survives_the_death_of_any_pod_at_any_step() {
     }
     // The donor is gone, and the order still names it.
     site.next_epoch();
-    (0..2).for_each(|worker| site.pods.start(worker));
+    for worker in 0..2 {
+        site.pods.start(worker);
+    }
     site.job.make_progress();
     site.assert_all_rows_once();
 }
@@ -327,7 +337,9 @@ fn a_manifest_that_has_reached_only_one_volume_counts() {
         manifests.retain(|path| path.file_name().unwrap().to_str().is_some_and(is_manifest));
         assert!(!manifests.is_empty());
         // The folder can also be reached through links.
-        manifests.iter().filter(|path| path.exists()).for_each(|path| fs::remove_file(path).unwrap());
+        for path in manifests.iter().filter(|path| path.exists()) {
+            fs::remove_file(path).unwrap();
+        }
         site.pods.start_all();
     }
     site.job.make_progress();
@@ -354,14 +366,17 @@ fn a_start_waits_for_a_missing_pod_and_refuses_an_emptied_volume() {
     site.change(3, Value::Null);
     site.job.make_progress();
     site.plan(2, Value::Null);
-    (0..2).for_each(|worker| site.pods.start(worker));
+    for worker in 0..2 {
+        site.pods.start(worker);
+    }
     for (worker, awaited) in [(0, "worker 2 to offer"), (1, "worker 0 to prepare")] {
         site.pods.await_status(worker, |status| status["standingStill"].as_str().is_some_and(|text| text.contains(awaited)));
         assert_eq!(["/livez", "/startupz"].map(|probe| site.pods.get(worker, probe).0), [200, 200]);
     }
     for lost in [2, 1, 0] {
         site.next_epoch();
-        let (volume, aside) = (site.pods.path(lost, "work"), site.pods.path(lost, "aside"));
+        let volume = site.pods.path(lost, "work");
+        let aside = site.pods.path(lost, "aside");
         fs::rename(&volume, &aside).unwrap();
         site.pods.start_all();
         let (exit, reason) = site.pods.exit(0);
@@ -416,7 +431,9 @@ fn a_snapshot_of_several_volumes_is_a_savepoint() {
     assert_eq!(site.snapshot(json!({"name": "last"}))["state"], "Pinned");
     site.copy("last");
     site.next_epoch();
-    site.pods.all().for_each(|worker| site.remove_volume(worker));
+    for worker in site.pods.all() {
+        site.remove_volume(worker);
+    }
     site.workers = 0;
     let (_server, uri) = site.serve("last");
     assert_eq!(site.change(2, restore(&uri, "Continue"))["source"], "Savepoint");
@@ -530,7 +547,9 @@ fn an_interrupted_upload_is_repeated_or_deleted() {
     let complete = site.snapshot(request("again"));
     assert_eq!((&complete["state"], objects("again")), (&json!("Complete"), objects("whole")), "{complete}");
     site.next_epoch();
-    site.pods.all().for_each(|worker| site.remove_volume(worker));
+    for worker in site.pods.all() {
+        site.remove_volume(worker);
+    }
     site.workers = 0;
     site.change(1, restore("s3://tiderace/again", "Continue"));
     site.job.make_progress();
@@ -577,14 +596,18 @@ fn a_snapshot_moves_a_job_from_volumes_to_s3_and_is_deleted_alone() {
     assert_eq!(site.snapshot(request), complete);
 
     site.next_epoch();
-    site.pods.all().for_each(|worker| site.remove_volume(worker));
+    for worker in site.pods.all() {
+        site.remove_volume(worker);
+    }
     site.sql = format!("SET 'checkpoint.directory' = 's3://tiderace/job'; {}", site.sql);
     site.workers = 0;
     site.change(3, restore("s3://tiderace/saved/moved", "Continue"));
     site.job.make_progress();
     // A bucket needs neither donors nor volumes.
     site.next_epoch();
-    site.pods.all().for_each(|worker| site.remove_volume(worker));
+    for worker in site.pods.all() {
+        site.remove_volume(worker);
+    }
     site.workers = 0;
     site.change(2, json!({"expectsState": true, "pin": "three"}));
     site.job.make_progress();

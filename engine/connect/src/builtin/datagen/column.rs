@@ -267,7 +267,11 @@ impl Column {
     pub fn set_start(&mut self, us: i64) {
         match &mut self.values {
             Values::Timestamp { start_us, .. } => *start_us = us,
-            Values::Row { columns, .. } => columns.iter_mut().for_each(|column| column.set_start(us)),
+            Values::Row { columns, .. } => {
+                for column in columns.iter_mut() {
+                    column.set_start(us);
+                }
+            }
             Values::Array { column, .. } => column.set_start(us),
             _ => {}
         }

@@ -92,7 +92,9 @@ fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
         })
     };
     // Validate the options of unused columns too.
-    table.physical.fields().iter().try_for_each(|field| column(field).map(drop))?;
+    for field in table.physical.fields() {
+        column(field)?;
+    }
     let columns = table.schema.fields().iter().map(column).collect::<Result<Vec<_>>>()?;
     Ok(Arc::new(DatagenSource {
         schema: table.schema.clone(),
@@ -135,7 +137,9 @@ impl PlannedSource for DatagenSource {
         if let Some(now_us) = run.agreed_now_us().filter(|_| self.starts_now) {
             let mut columns = self.columns.to_vec();
             // Whole milliseconds, like every other start time.
-            columns.iter_mut().for_each(|column| column.set_start(now_us / 1000 * 1000));
+            for column in &mut columns {
+                column.set_start(now_us / 1000 * 1000);
+            }
             self.agreed.get_or_init(|| columns.into());
         }
         Ok(())

@@ -116,7 +116,8 @@ fn without_values(path: &Path) -> PathBuf {
 impl PartFile {
     /// Creates the hidden file for `folder/name`; neither may exist. Creates the folder if it is missing.
     pub fn create(folder: &Path, name: &str, format: &TableFormat, schema: &SchemaRef, compression: Compression) -> Result<Self> {
-        let (hidden, name) = (hidden_name(folder, name), folder.join(name));
+        let hidden = hidden_name(folder, name);
+        let name = folder.join(name);
         let open = || -> io::Result<File> {
             if !folder.is_dir() {
                 create_directory(folder)?;
@@ -247,7 +248,8 @@ fn hidden_name(folder: &Path, name: &str) -> PathBuf {
 /// Durably renames [closed](PartFile::close) parts to their final names. `parts`: paths below `root`. Returns those that have
 /// neither name, without partition values: a reader has taken them after an earlier call, or they are on another disk.
 pub fn publish(parts: &[String], root: &Path) -> Result<Vec<PathBuf>> {
-    let (mut folders, mut missing) = (BTreeSet::new(), Vec::new());
+    let mut folders = BTreeSet::new();
+    let mut missing = Vec::new();
     for part in parts {
         let name = root.join(part);
         let (Some(folder), Some(file)) = (name.parent(), name.file_name().and_then(|f| f.to_str())) else {

@@ -113,7 +113,8 @@ fn read(source: &SourceRef, cores: usize) -> Result<Read> {
     let mut all = Read { rows: vec![], rejected: vec![], splits: HashSet::new(), bytes: 0 };
     for core in 0..cores {
         let mut reader = source.open(CoreInit { core: CoreId(core as u16), cores })?;
-        let (mut open, mut seen_rows) = (HashSet::new(), false);
+        let mut open = HashSet::new();
+        let mut seen_rows = false;
         loop {
             let mut events = Vec::new();
             let answer = reader.poll(100, &mut events)?;
@@ -338,17 +339,22 @@ fn a_value_that_stands_in_the_path_alone_is_not_taken_for_none() {
 fn a_watched_folder_gives_files_that_come_later_to_one_core_each() {
     let dir = tempfile::tempdir().unwrap();
     let write = |id: i32| fs::write(dir.path().join(format!("{id}.json")), format!("{{\"id\":{id}}}\n")).unwrap();
-    (0..5).for_each(write);
+    for n in 0..5 {
+        write(n);
+    }
     let path = dir.path().display().to_string();
     let table = Table::new(&table(), &[("path", &path), ("format", "json"), ("source.monitor-interval", "1 ms")]);
     let source = table.source().unwrap();
     assert!(!source.is_bounded());
     let mut readers: Vec<_> = (0..3).map(|core| source.open(CoreInit { core: CoreId(core), cores: 3 }).unwrap()).collect();
-    let (mut rows, mut splits) = (Vec::new(), HashSet::new());
+    let mut rows = Vec::new();
+    let mut splits = HashSet::new();
     for round in 0..3 {
         let wanted = 5 + round as usize * 10;
         if round > 0 {
-            (round * 10..round * 10 + 10).for_each(write);
+            for n in round * 10..round * 10 + 10 {
+                write(n);
+            }
             fs::write(dir.path().join(".hidden.json"), "no json").unwrap();
         }
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(120);
@@ -487,7 +493,9 @@ fn what_a_sink_writes_a_source_reads() {
                     writer.end_epoch(Epoch(epoch as u64 + 1)).unwrap();
                 }
             }
-            writers.iter_mut().for_each(|w| w.finish().unwrap());
+            for w in &mut writers {
+                w.finish().unwrap();
+            }
         }
         let files = visible(Path::new(&path));
         assert!(files.len() > 2, "{format_options:?} rolls by size: {files:?}");
@@ -609,7 +617,9 @@ fn partitions_are_folders_that_are_complete_when_the_watermark_says_so() {
     let both = mark(&mut cores, 1, "2024-01-01 10:01:30");
     assert_eq!(both.len(), 3, "{both:?}");
     assert_eq!(both[0], "dt=2024-01-01/hm=10%3A00/_SUCCESS");
-    cores.iter_mut().for_each(|w| w.finish().unwrap());
+    for w in &mut cores {
+        w.finish().unwrap();
+    }
     let all = visible(dir.path());
     assert_eq!(all.iter().filter(|f| f.ends_with("_SUCCESS")).count(), 3, "{all:?}");
     assert!(all.iter().any(|f| f.starts_with("dt=__DEFAULT_PARTITION__/hm=a%2Fb%3Dc/")), "{all:?}");

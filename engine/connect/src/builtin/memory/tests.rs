@@ -100,15 +100,22 @@ fn scattered_rows_are_the_same_rows_over_all_splits_and_cores() {
 fn half_read_splits_resume_on_other_cores() {
     let split = |first: i64| (first..first + 4).map(|id| DeltaBatch::append(rows(id..id + 1))).collect();
     let input = MemoryInput::with_splits(rows(0..0).schema(), (0..5).map(|at| split(4 * at)).collect()).unwrap();
-    let (source, mut positions, mut found) = (input.source("t", &rows(0..0).schema()).unwrap(), Vec::new(), Vec::new());
+    let source = input.source("t", &rows(0..0).schema()).unwrap();
+    let mut positions = Vec::new();
+    let mut found = Vec::new();
     for (cores, polls) in [(1, 3), (7, 1), (2, 2), (3, 100)] {
         let resumed = (!positions.is_empty()).then(|| source.redistribute(&positions, cores, 1).unwrap());
         positions.clear();
         for core in 0..cores {
-            let (mut reader, mut events, mut changed) =
-                (source.open(CoreInit { core: CoreId(core as u16), cores }).unwrap(), Vec::new(), Vec::new());
-            resumed.iter().for_each(|resumed| reader.resume(&resumed[core]).unwrap());
-            (0..polls).for_each(|_| assert_ne!(reader.poll(1, &mut events).unwrap(), SourcePoll::Idle));
+            let mut reader = source.open(CoreInit { core: CoreId(core as u16), cores }).unwrap();
+            let mut events = Vec::new();
+            let mut changed = Vec::new();
+            if let Some(resumed) = &resumed {
+                reader.resume(&resumed[core]).unwrap();
+            }
+            for _ in 0..polls {
+                assert_ne!(reader.poll(1, &mut events).unwrap(), SourcePoll::Idle);
+            }
             reader.position(&mut changed);
             positions.push(changed.into_iter().collect());
             for event in events {
@@ -131,7 +138,8 @@ fn a_bounded_shuffle_makes_no_row_late() {
             input.scattered(Scatter { seed, splits: 2, rows_max: 7, shuffle }).unwrap().source("t", &input.schema()).unwrap();
         let mut moved = 0;
         for split in read(&source, 1) {
-            let (mut newest, mut last) = (i64::MIN, i64::MIN);
+            let mut newest = i64::MIN;
+            let mut last = i64::MIN;
             for (rows, _) in split {
                 for time in rows.column(1).as_primitive::<TimestampMicrosecondType>().values() {
                     assert!(newest == i64::MIN || *time > newest - 50_000, "seed {seed}: {time} after {newest}");
@@ -262,7 +270,8 @@ fn an_output_shows_whole_epochs_and_their_net() {
     let options = named("out");
     let sink = plan_sink(&table("t", rows(0..1).schema(), &options)).unwrap();
     let open = |core| sink.open(CoreInit { core: CoreId(core), cores: 2 }, rows(0..1).schema(), ChangelogMode::Retract).unwrap();
-    let (mut first, mut second) = (open(0), open(1));
+    let mut first = open(0);
+    let mut second = open(1);
     first.write(Epoch(1), &change(&[1, 2, 3], &[Insert; 3])).unwrap();
     assert!(output.changes().is_empty(), "the epoch is not ended");
     first.end_epoch(Epoch(1)).unwrap();

@@ -78,7 +78,8 @@ impl Timeline {
     /// Whether the job has consumed all steps of an input that stays open.
     #[must_use]
     pub fn is_through(&self) -> bool {
-        let (readers, through) = (self.readers.0.load(Ordering::Acquire), self.readers.1.load(Ordering::Acquire));
+        let readers = self.readers.0.load(Ordering::Acquire);
+        let through = self.readers.1.load(Ordering::Acquire);
         readers > 0 && through == readers
     }
 

@@ -442,7 +442,8 @@ impl Prices {
 
     #[inline]
     fn price(&self, word: u64) -> i64 {
-        let (coarse, fine) = (high(word) as usize % Self::STEPS, low(word) as usize % Self::STEPS);
+        let coarse = high(word) as usize % Self::STEPS;
+        let fine = low(word) as usize % Self::STEPS;
         (self.coarse[coarse] * self.fine[fine] + 0.5) as i64
     }
 }

@@ -96,8 +96,11 @@ impl SourceReader for NexmarkReader {
             Kind::ALL.iter().filter(|k| self.source.kinds[**k as usize]).map(|k| timeline.proportions[*k as usize]).sum();
         let round_events = timeline.round_events();
         let rows_max = rows_max.clamp(1, BATCH_ROWS_MAX) as u64;
-        let (mut rows, mut events) = ([0usize; 3], 0);
-        self.runs.iter_mut().for_each(Vec::clear);
+        let mut rows = [0usize; 3];
+        let mut events = 0;
+        for run in &mut self.runs {
+            run.clear();
+        }
         loop {
             // Choose an event count that yields at most the missing rows: whole rounds, or else assume that every event yields a
             // row.
@@ -121,7 +124,8 @@ impl SourceReader for NexmarkReader {
         }
         self.left_out += events - rows.iter().sum::<usize>() as u64;
         for kind in Kind::ALL {
-            let (count, runs) = (rows[kind as usize], &self.runs[kind as usize]);
+            let count = rows[kind as usize];
+            let runs = &self.runs[kind as usize];
             if count > 0 {
                 out.push(SourceEvent::Rows(SourceBatch {
                     split: self.split,

@@ -70,7 +70,8 @@ fn source(pairs: &[(&str, &str)]) -> SourceRef {
 
 /// All batches of all cores, and the rows that were left out.
 fn read(source: &SourceRef, cores: usize, rows_max: usize) -> (Vec<RecordBatch>, u64) {
-    let (mut batches, mut left_out) = (Vec::new(), 0);
+    let mut batches = Vec::new();
+    let mut left_out = 0;
     for core in 0..cores {
         let mut reader = source.open(CoreInit { core: CoreId(core as u16), cores }).unwrap();
         let mut events = Vec::new();
@@ -181,7 +182,8 @@ fn ids_are_dense_and_refer_to_what_exists_or_soon_will() {
     }
     let bids = kind_rows(&batches, Kind::Bid);
     for (i, (auction, bidder)) in longs(&bids, "auction").into_iter().zip(longs(&bids, "bidder")).enumerate() {
-        let (round, newest_auction) = (i as i64 / 46, 1000 + i as i64 / 46 * 3 + 2);
+        let round = i as i64 / 46;
+        let newest_auction = 1000 + i as i64 / 46 * 3 + 2;
         assert!(auction >= (newest_auction - 102).max(1000) && auction <= newest_auction + 10, "bid {i}: auction {auction}");
         assert!(bidder >= (2000 + round - 999).max(2000) && bidder <= 2000 + round + 10, "bid {i}: bidder {bidder}");
     }

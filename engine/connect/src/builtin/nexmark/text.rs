@@ -128,7 +128,8 @@ fn extra_bytes(random: RandomStream) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(EXTRA_BYTES);
     for group in 0..(EXTRA_BYTES / EXTRA_GROUP) as u64 {
         let word = random.word(group);
-        let (negative, mut rest) = (word >> 63 == 1, (word & 0x7fff_ffff) as u32);
+        let negative = word >> 63 == 1;
+        let mut rest = (word & 0x7fff_ffff) as u32;
         for _ in 0..EXTRA_GROUP {
             let digit = (rest % 26) as u8;
             bytes.push(if negative { b'a' - digit } else { b'a' + digit });
@@ -181,7 +182,8 @@ mod tests {
     #[test]
     fn urls_have_three_folders_and_most_of_the_numbered_ones_a_channel_id() {
         let text = Text::new(7);
-        let (channels, urls) = (texts(&text.channels), texts(&text.urls));
+        let channels = texts(&text.channels);
+        let urls = texts(&text.urls);
         assert_eq!(channels[..6], ["Google", "Facebook", "Baidu", "Apple", "channel-0", "channel-1"]);
         assert_eq!((channels.len(), urls.len()), (10_004, 10_004));
         let form = regex::Regex::new(r"^https://www\.nexmark\.com/([a-z_]{3,4}/){3}item\.htm\?query=1(&channel_id=-?\d+)?$")

@@ -67,7 +67,8 @@ impl Timeline {
 
     /// Appends to `runs` the events of `kind` among `numbers`, in ascending order. Returns their count.
     pub fn runs(&self, kind: Kind, numbers: &Range<u64>, runs: &mut Vec<Run>) -> usize {
-        let (total, offsets) = (self.round_events(), self.offsets(kind));
+        let total = self.round_events();
+        let offsets = self.offsets(kind);
         let mut count = 0;
         let mut round = numbers.start / total;
         while round * total < numbers.end {
@@ -105,7 +106,8 @@ impl Timeline {
     /// Calls `each` with the time of every event of `runs`, in ms. One division per run, not per event.
     #[inline]
     pub fn for_each_time_ms(&self, runs: &[Run], mut each: impl FnMut(i64)) {
-        let (step, step_rest) = ((1000 / self.rate) as i64, 1000 % self.rate);
+        let step = (1000 / self.rate) as i64;
+        let step_rest = 1000 % self.rate;
         for run in runs {
             let scaled = run.events.start * 1000;
             let mut time = self.start_ms + (scaled / self.rate) as i64;

@@ -77,7 +77,9 @@ impl BinlogLines {
     fn set_wire(&mut self, wire: Wire) {
         if std::mem::replace(&mut self.wire, wire) != wire {
             let differs = |kind: &Kind| matches!(kind, Kind::Bool(_) | Kind::Date(_) | Kind::Timestamp(..) | Kind::Bytes(_));
-            self.reader.columns().iter_mut().filter(|column| differs(&column.kind)).for_each(|column| column.wire = wire);
+            for column in self.reader.columns().iter_mut().filter(|column| differs(&column.kind)) {
+                column.wire = wire;
+            }
         }
     }
 
@@ -106,7 +108,8 @@ impl BinlogLines {
 
     /// Refuses what the server logs with `binlog_row_image = MINIMAL`: deletes with only the key, and updates without it.
     fn check_image(&mut self, change: Change, row: &str, key: &str) -> Decode<()> {
-        let (key, mut names) = (elements(key, &mut self.scratch)?, Texts::new());
+        let key = elements(key, &mut self.scratch)?;
+        let mut names = Texts::new();
         each_member(row, &mut self.scratch, |name, _| names.push(name))?;
         let is_partial = match change {
             Change::Delete => !self.is_upsert && names.len() == key.len() && key.len() < self.declared_columns,
@@ -133,7 +136,8 @@ impl BinlogLines {
 
     /// Writes the row as it was before an update to `old_row`.
     fn compose_old_row(&mut self, new: &str, old: &str) -> Decode<()> {
-        let (row, mut changed) = (&mut self.old_row, Texts::new());
+        let row = &mut self.old_row;
+        let mut changed = Texts::new();
         row.clear();
         row.push('{');
         each_member(old, &mut self.scratch, |name, member| {
@@ -174,7 +178,8 @@ impl LineDecoder for BinlogLines {
         // Records without MySQL's types come from a sink such as Flink's or ours, which writes base64.
         let is_canal = self.format.producer == Producer::Canal;
         self.set_wire(Wire::MySql { is_utc: !is_canal, has_latin1_bytes: is_canal && types.is_some() });
-        let (rows, old) = (self.rows(data)?, self.rows(old.filter(|_| change == Change::Update))?);
+        let rows = self.rows(data)?;
+        let old = self.rows(old.filter(|_| change == Change::Update))?;
         if change == Change::Update && old.len() != rows.len() {
             return flaw(Code::PartialRow, format!("the update lacks the old values of a row in 'old': {FULL_IMAGE}"));
         }
@@ -183,7 +188,9 @@ impl LineDecoder for BinlogLines {
         }
         // Sinks write no time, and keep the NULLs of `old`.
         if self.format.requires_nulls && !self.is_upsert && time.is_some() {
-            rows.iter().try_for_each(|row| self.check_nulls(row))?;
+            for row in &rows {
+                self.check_nulls(row)?;
+            }
         }
         for (at, row) in rows.iter().enumerate() {
             if let Some(old) = old.get(at) {
@@ -260,7 +267,8 @@ fn unquoted(json: &str) -> Cow<'_, str> {
 }
 
 fn elements<'a>(array: &'a str, scratch: &mut String) -> Decode<Texts<'a>> {
-    let (mut scanner, mut all) = (Scanner::new(array), Texts::new());
+    let mut scanner = Scanner::new(array);
+    let mut all = Texts::new();
     if scanner.peek() != Some(b'[') {
         return flaw(Code::BadRecord, "'data', 'old' and 'pkNames' must be arrays");
     }

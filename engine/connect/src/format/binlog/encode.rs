@@ -28,11 +28,14 @@ impl Encoder for BinlogEncoder {
             Producer::Canal => ("[", "]", ["INSERT", "UPDATE", "DELETE"]),
             Producer::Maxwell => ("", "", ["insert", "update", "delete"]),
         };
-        let (cells, mut line) = (self.writer.cells(rows)?, String::new());
+        let cells = self.writer.cells(rows)?;
+        let mut line = String::new();
         for (before, after) in images(rows.num_rows(), kinds) {
             line.clear();
             line.extend(["{\"data\":", open]);
-            after.or(before).into_iter().for_each(|row| self.writer.write(&cells, row, &mut line));
+            if let Some(row) = after.or(before) {
+                self.writer.write(&cells, row, &mut line);
+            }
             let kind = match (before, after) {
                 (Some(before), Some(after)) => {
                     line.extend([close, ",\"old\":", open]);

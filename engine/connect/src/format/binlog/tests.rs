@@ -147,7 +147,8 @@ fn other_tables_are_skipped_before_their_rows_are_read() {
 
 #[test]
 fn each_row_has_the_metadata_of_its_record() {
-    let (ids, names) = (schema(&[("id", DataType::Int64)]), DataType::new_list(DataType::Utf8View, true));
+    let ids = schema(&[("id", DataType::Int64)]);
+    let names = DataType::new_list(DataType::Utf8View, true);
     let types = Field::new_map(
         "",
         "entries",
@@ -185,7 +186,8 @@ fn written_changes_are_read_back() {
     let changes = decode(&named(MAXWELL), &places(), &[], &lines);
     let (before, after) = (RowKind::UpdateBefore, RowKind::UpdateAfter);
     for name in [CANAL, MAXWELL] {
-        let (options, mut out) = (named(name).with(&format!("{name}.encode.ignore-null-fields"), "true"), Vec::new());
+        let options = named(name).with(&format!("{name}.encode.ignore-null-fields"), "true");
+        let mut out = Vec::new();
         let mut encoder = TableFormat::read(&options).unwrap().encoder(&places()).unwrap();
         encoder.encode(&changes.rows, Some(&[RowKind::Insert, before, after, before, after, RowKind::Delete]), &mut out).unwrap();
         let written = Vec::from_iter(std::str::from_utf8(&out).unwrap().lines());

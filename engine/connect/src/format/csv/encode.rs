@@ -33,7 +33,8 @@ impl CsvEncoder {
 }
 
 fn has_special(text: &[u8], options: &CsvOptions) -> bool {
-    let (delimiter, quote) = (options.delimiter, options.quote);
+    let delimiter = options.delimiter;
+    let quote = options.quote;
     let is_special = |b: &u8| (*b == delimiter) | (*b == quote) | (*b == b'\n') | (*b == b'\r');
     // Blocks without an early exit are vectorized.
     let in_block = |block: &[u8; 16]| block.iter().fold(false, |any, b| any | is_special(b));
@@ -71,7 +72,8 @@ impl Encoder for CsvEncoder {
         let columns = columns.map(|(field, array)| Cells::new(field, array)).collect::<Result<Vec<_>>>()?;
         let empty = [char::from(self.options.quote); 2].iter().collect::<String>();
         let null = self.options.null_literal.as_deref().unwrap_or("");
-        let (mut line, mut cell) = (String::new(), String::new());
+        let mut line = String::new();
+        let mut cell = String::new();
         for row in 0..rows.num_rows() {
             line.clear();
             for (i, column) in columns.iter().enumerate() {

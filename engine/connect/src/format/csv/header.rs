@@ -81,14 +81,17 @@ impl HeaderNames {
                 [] => {}
                 [column] => {
                     if let Some(other) = named_by[column].replace(cell) {
-                        let (one, two) = (short(&header[other]), short(name));
+                        let one = short(&header[other]);
+                        let two = short(name);
                         let column = &self.names[column];
                         return bad(format!("the file's header names column '{column}' twice: as '{one}' and as '{two}'"));
                     }
                     columns[cell] = Some(column);
                 }
                 [one, two, ..] => {
-                    let (name, one, two) = (short(name), &self.names[one], &self.names[two]);
+                    let name = short(name);
+                    let one = &self.names[one];
+                    let two = &self.names[two];
                     return bad(format!("'{name}' in the file's header matches both column '{one}' and '{two}'"));
                 }
             }
@@ -206,7 +209,8 @@ impl Candidate {
                 continue;
             }
             // As in schema inference, a name that another cell has gets a suffix.
-            let (mut name, mut suffix) = (unnamed_column(at), 0);
+            let mut name = unnamed_column(at);
+            let mut suffix = 0;
             while self.header.contains(&name) {
                 suffix += 1;
                 name = format!("{}_{suffix}", unnamed_column(at));
@@ -248,7 +252,8 @@ impl Search<'_> {
     /// a title (`Date,2024-05-01`). The outer `None`: more bytes are needed to decide.
     fn best(&self) -> Option<Option<Candidate>> {
         let buffer = self.buffer;
-        let (mut at, mut line) = (self.from, self.line);
+        let mut at = self.from;
+        let mut line = self.line;
         let mut cells: Vec<Cell> = Vec::new();
         let mut best: Option<Candidate> = None;
         let mut is_first = true;

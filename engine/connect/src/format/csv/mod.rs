@@ -97,7 +97,8 @@ impl CsvDecoder {
             cells::check_type(field, false)?;
         }
         let names = |s: &SchemaRef| s.fields().iter().map(|f| f.name().clone()).collect::<Vec<_>>();
-        let (built, all) = (names(schema), names(declared));
+        let built = names(schema);
+        let all = names(declared);
         Ok(Self {
             needed: all.iter().map(|name| built.iter().position(|b| b == name)).collect(),
             names: HeaderNames::new(all),
@@ -153,9 +154,13 @@ impl CsvDecoder {
         if buffer.len() < 16 && !is_last {
             return None;
         }
-        let (mut marks, mut at, mut line) = (Marks::of(&self.options), 0, self.line);
+        let mut marks = Marks::of(&self.options);
+        let mut at = 0;
+        let mut line = self.line;
         if let Some((delimiter, next)) = header::separator_line(buffer).filter(|(delimiter, _)| *delimiter != marks.quote) {
-            (marks.delimiter, at, line) = (delimiter, next, line + 1);
+            marks.delimiter = delimiter;
+            at = next;
+            line += 1;
         }
         let mut columns: Vec<Option<usize>> = (0..self.needed.len()).map(Some).collect();
         if self.options.header {
@@ -163,7 +168,10 @@ impl CsvDecoder {
             if !self.is_file {
                 start = start.strict(&self.names, buffer, (at, line), self.reading.allows_comments);
             }
-            (marks, at, line, self.is_spaced) = (start.marks, start.at, start.line, start.is_spaced);
+            marks = start.marks;
+            at = start.at;
+            line = start.line;
+            self.is_spaced = start.is_spaced;
             self.header_line = header::bare_line(&buffer[start.header_at..start.at]).to_vec();
             match start.columns {
                 Ok(named) if !self.is_file => columns = named,
@@ -181,7 +189,9 @@ impl CsvDecoder {
         let is_needed = self.targets.first().copied().flatten().is_some();
         self.probe =
             self.first.as_ref().filter(|field| !is_needed && !is_string(field)).and_then(|field| Column::new(field).ok());
-        (self.marks, self.line, self.has_begun) = (marks, line, true);
+        self.marks = marks;
+        self.line = line;
+        self.has_begun = true;
         self.skips_next = self.reading.ignores_first && !self.options.header;
         Some(at)
     }
@@ -288,7 +298,8 @@ impl CsvDecoder {
         }
         let mut rest = buffer;
         rest.drain(..at.min(rest.len()));
-        (self.buffer, self.indexer) = (rest, indexer);
+        self.buffer = rest;
+        self.indexer = indexer;
     }
 
     fn index<'a>(&self, indexer: &'a mut Option<Box<Indexer>>, buffer: &'a [u8]) -> Index<'a> {
@@ -330,7 +341,9 @@ impl CsvDecoder {
 
     /// Emits the buffered delimiter-only rows, since a record follows them.
     fn take_bare(&mut self) {
-        let (cells, skipped, line) = (std::mem::take(&mut self.cells), std::mem::take(&mut self.skipped), self.line);
+        let cells = std::mem::take(&mut self.cells);
+        let skipped = std::mem::take(&mut self.skipped);
+        let line = self.line;
         let record = vec![self.marks.delimiter; self.targets.len().saturating_sub(1)];
         for bare in std::mem::take(&mut self.bare) {
             self.line = bare;
@@ -338,7 +351,9 @@ impl CsvDecoder {
             self.cells.resize(record.len() + 1, Cell { start: 0, end: 0, is_quoted: false, has_doubled: false });
             self.record(&Index::unmarked(&record, self.marks), 0, &record, false);
         }
-        (self.cells, self.skipped, self.line) = (cells, skipped, line);
+        self.cells = cells;
+        self.skipped = skipped;
+        self.line = line;
     }
 
     /// Rejects the line from `at` to `end`; returns the start of the next line.
@@ -377,7 +392,8 @@ impl CsvDecoder {
             return true;
         }
         if let Some(Flaw { code, message }) = &self.bad_header {
-            let (code, message) = (*code, message.clone());
+            let code = *code;
+            let message = message.clone();
             self.reject(code, message, record);
             return true;
         }
@@ -462,7 +478,8 @@ impl CsvDecoder {
 
     /// `3 cells for 2 columns`
     fn counts(&self) -> String {
-        let (found, wanted) = (self.cells.len() + self.skipped, self.targets.len());
+        let found = self.cells.len() + self.skipped;
+        let wanted = self.targets.len();
         let plural = |n: usize| if n == 1 { "" } else { "s" };
         format!("the record has {found} cell{} for {wanted} column{}", plural(found), plural(wanted))
     }
@@ -493,7 +510,8 @@ impl CsvDecoder {
                 let marks = Marks { delimiter, ..self.marks };
                 let cut = marks.cut(record.as_bytes(), 0, true, &mut cells);
                 if matches!(cut, Cut::Record { .. }) && cells.len() == self.targets.len() {
-                    let (declared, found) = (shown(self.marks.delimiter), shown(delimiter));
+                    let declared = shown(self.marks.delimiter);
+                    let found = shown(delimiter);
                     let message = format!(
                         "{} when split at {declared}, but one per column when split at {found}: set 'csv.field-delimiter' = {found}",
                         self.counts()
@@ -528,7 +546,8 @@ impl CsvDecoder {
 
     /// Rejects a totals line (`Total,,18.5`), even if the query doesn't read the column that reveals it.
     fn check_total(&mut self, index: &Index<'_>, at: usize) -> Decode<()> {
-        let (Some(_), Some(&first), buffer) = (&self.probe, self.cells.first(), index.buffer) else { return Ok(()) };
+        let (Some(_), Some(&first)) = (&self.probe, self.cells.first()) else { return Ok(()) };
+        let buffer = index.buffer;
         let is_word =
             buffer[first.start..first.end].first().is_some_and(|byte| !matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b' '));
         let may_be_total = is_word && self.has_blank_cell(index, at);
@@ -596,7 +615,10 @@ impl Decoder for CsvDecoder {
     fn begin(&mut self, origin: &str) {
         debug_assert!(self.buffer.is_empty(), "the file before was ended");
         origin.clone_into(&mut self.origin);
-        (self.line, self.has_begun, self.bad_header, self.is_spaced) = (1, false, None, false);
+        self.line = 1;
+        self.has_begun = false;
+        self.bad_header = None;
+        self.is_spaced = false;
         self.has_old_boundaries = false;
         self.bare.clear();
     }

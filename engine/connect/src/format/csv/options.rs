@@ -91,13 +91,16 @@ impl CsvOptions {
                 },
             }
         };
-        let (delimiter, quote) = (character("csv.field-delimiter", b',')?, character("csv.quote-character", b'"')?);
+        let delimiter = character("csv.field-delimiter", b',')?;
+        let quote = character("csv.quote-character", b'"')?;
         if delimiter == quote {
             return Err(options.invalid("csv.field-delimiter", "must differ from 'csv.quote-character'"));
         }
         let header = options.bool("csv.header")?.unwrap_or(false);
         // If the table is also a source, the source reads these options.
-        OPTIONS[SOURCES_FROM..].iter().for_each(|spec| options.pass_over(spec.key));
+        for spec in &OPTIONS[SOURCES_FROM..] {
+            options.pass_over(spec.key);
+        }
         Ok(Self { delimiter, quote, header, null_literal: options.text("csv.null-literal").map(str::to_owned) })
     }
 }

@@ -32,7 +32,8 @@ fn decode(schema: &SchemaRef, options: CsvOptions, input: &[u8], cuts: &[usize])
 }
 
 fn rows(decoded: &Decoded) -> Vec<(Option<i32>, Option<String>)> {
-    let (i, s) = (decoded.rows.column(0).as_primitive::<Int32Type>(), decoded.rows.column(1).as_string_view());
+    let i = decoded.rows.column(0).as_primitive::<Int32Type>();
+    let s = decoded.rows.column(1).as_string_view();
     i.iter().zip(s.iter()).map(|(i, s)| (i, s.map(str::to_owned))).collect()
 }
 
@@ -374,10 +375,14 @@ proptest! {
             let mut decoder = CsvDecoder { indexer, ..CsvDecoder::new(&schema, &declared, options(), 200).unwrap().reading(reading) };
             if is_file {
                 decoder.begin("t.csv");
-                lines.concat().chunks(block_bytes).for_each(|block| decoder.push(block));
+                for block in lines.concat().chunks(block_bytes) {
+                    decoder.push(block);
+                }
                 decoder.end();
             } else {
-                (0..).zip(&lines).for_each(|(at, line)| crate::format::records::RecordDecoder::push(&mut decoder, at, line));
+                for (at, line) in (0..).zip(&lines) {
+                    crate::format::records::RecordDecoder::push(&mut decoder, at, line);
+                }
             }
             let decoded = decoder.finish().unwrap();
             (decoded.rows, decoded.lines, format!("{:?}", decoded.rejected))

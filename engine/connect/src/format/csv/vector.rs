@@ -40,7 +40,8 @@ impl Indexer {
         if matches!(quote, b' ' | b'\r' | b'\n') || matches!(delimiter, b'\r' | b'\n') || delimiter == quote {
             return Index::unmarked(buffer, marks);
         }
-        let (delimiters, stops) = (self.delimiters.mark(buffer, delimiter), self.stops.mark(buffer, [quote, b'\n']));
+        let delimiters = self.delimiters.mark(buffer, delimiter);
+        let stops = self.stops.mark(buffer, [quote, b'\n']);
         Index { buffer, marks, delimiters, stops }
     }
 }
@@ -54,8 +55,12 @@ impl<'a> Index<'a> {
     /// Like [`Marks::cut`], but keeps only the first `cells_max` cells. `None` leaves the record to that function.
     #[inline]
     pub fn cut(&self, at: usize, is_last: bool, cells_max: usize, cells: &mut Vec<Cell>) -> Option<Found> {
-        let (buffer, Marks { delimiter, quote }) = (self.buffer, self.marks);
-        let (mut start, mut from, mut skipped, mut newlines) = (at, at, 0, 0);
+        let buffer = self.buffer;
+        let Marks { delimiter, quote } = self.marks;
+        let mut start = at;
+        let mut from = at;
+        let mut skipped = 0;
+        let mut newlines = 0;
         cells.clear();
         loop {
             let stop = self.stops.find(from)?;
@@ -63,7 +68,8 @@ impl<'a> Index<'a> {
                 while word != 0 && cells.len() < cells_max {
                     let end = base + word.trailing_zeros() as usize;
                     cells.push(Cell { start, end, is_quoted: false, has_doubled: false });
-                    (start, word) = (end + 1, word & (word - 1));
+                    start = end + 1;
+                    word &= word - 1;
                 }
                 if word != 0 {
                     skipped += word.count_ones() as usize;
@@ -90,7 +96,10 @@ impl<'a> Index<'a> {
             }
             match buffer.get(after) {
                 Some(b'\n') => return Some(Found { next: after + 1, skipped, newlines }),
-                Some(byte) if *byte == delimiter => (start, from) = (after + 1, after + 1),
+                Some(byte) if *byte == delimiter => {
+                    start = after + 1;
+                    from = after + 1;
+                }
                 Some(_) => return None,
                 None => return is_last.then_some(Found { next: after, skipped, newlines }),
             }
@@ -100,14 +109,16 @@ impl<'a> Index<'a> {
     /// The cell whose quote opens at `open`, if it is closed. Adds its line feeds to `newlines`.
     #[inline]
     fn quoted(&self, open: usize, newlines: &mut u64) -> Option<Cell> {
-        let (mut from, mut has_doubled) = (open + 1, false);
+        let mut from = open + 1;
+        let mut has_doubled = false;
         loop {
             let stop = self.stops.find(from)?;
             if *self.buffer.get(stop)? == b'\n' {
                 *newlines += 1;
                 from = stop + 1;
             } else if self.buffer.get(stop + 1) == Some(&self.marks.quote) {
-                (from, has_doubled) = (stop + 2, true);
+                from = stop + 2;
+                has_doubled = true;
             } else {
                 return Some(Cell { start: open + 1, end: stop, is_quoted: true, has_doubled });
             }
@@ -150,8 +161,10 @@ mod tests {
             cells_max in prop_oneof![0..6usize, Just(usize::MAX)],
             is_last: bool,
         ) {
-            let (buffer, marks) = (pieces.concat().into_bytes(), Marks { delimiter, quote });
-            let (mut indexer, mut cells) = (Indexer::default(), Vec::new());
+            let buffer = pieces.concat().into_bytes();
+            let marks = Marks { delimiter, quote };
+            let mut indexer = Indexer::default();
+            let mut cells = Vec::new();
             let index = indexer.index(&buffer, marks);
             for at in 0..=buffer.len() {
                 if let Some(found) = index.cut(at, is_last, cells_max, &mut cells) {
@@ -168,8 +181,11 @@ mod tests {
             ),
         ) {
             let buffer = String::from_iter(records.iter().map(|(cells, end)| cells.join(",") + end)).into_bytes();
-            let (marks, mut indexer, mut cells) = (Marks { delimiter: b',', quote: b'"' }, Indexer::default(), Vec::new());
-            let (index, mut at) = (indexer.index(&buffer, marks), 0);
+            let marks = Marks { delimiter: b',', quote: b'"' };
+            let mut indexer = Indexer::default();
+            let mut cells = Vec::new();
+            let index = indexer.index(&buffer, marks);
+            let mut at = 0;
             while at < buffer.len() && marks::is_marked(buffer.len()) {
                 let found = index.cut(at, false, 3, &mut cells).expect("the record is standard");
                 prop_assert_eq!(Some((found, cells.clone())), expected(marks, &buffer, at, false, 3));

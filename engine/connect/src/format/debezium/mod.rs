@@ -168,7 +168,9 @@ impl DebeziumLines {
 
     fn forget_encodings(&mut self) {
         self.reader.shapes.clear();
-        self.reader.columns().iter_mut().for_each(|column| column.set_wire(Wire::Untold(Numbers::Unknown)));
+        for column in self.reader.columns().iter_mut() {
+            column.set_wire(Wire::Untold(Numbers::Unknown));
+        }
     }
 
     fn checks_old_rows(&self) -> bool {
@@ -177,8 +179,8 @@ impl DebeziumLines {
 
     /// Learns the shape of a change that has become rows of these weights.
     fn learn(&mut self, text: &str, envelope: &Envelope<'_>, weights: &[i64]) {
-        let (old_row, new_row) =
-            (envelope.before.filter(|_| weights.contains(&-1)), envelope.after.filter(|_| weights.contains(&1)));
+        let old_row = envelope.before.filter(|_| weights.contains(&-1));
+        let new_row = envelope.after.filter(|_| weights.contains(&1));
         if !(self.accepts_unchanged || old_row.is_some() && self.checks_old_rows()) {
             let deciding = &["before", "after", "op", "payload"];
             self.reader.learn(&Example { text, old_row, new_row, deciding, constant: Some("schema") });
@@ -272,7 +274,8 @@ impl DebeziumLines {
     /// Fills the new row's omitted, unchanged values from the old row; `None` if the old row has none of them.
     #[cold]
     fn completed(&self, after: &str, before: &str) -> Option<String> {
-        let (old, mut is_changed) = (old_rows::members(before)?, false);
+        let old = old_rows::members(before)?;
+        let mut is_changed = false;
         let members = old_rows::members(after)?.into_iter().map(|(name, value)| {
             let old = old.iter().find(|(n, value)| *n == name && *value != "null" && !self.placeholder.is(value));
             let value = match old {

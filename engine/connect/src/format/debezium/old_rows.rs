@@ -37,7 +37,8 @@ const SEARCHES_MAX: usize = 64;
 
 /// The names and texts of the members of an object.
 pub fn members(object: &str) -> Option<Vec<(String, &str)>> {
-    let (mut scanner, mut scratch) = (Scanner::new(object), String::new());
+    let mut scanner = Scanner::new(object);
+    let mut scratch = String::new();
     let mut members = Vec::new();
     (scanner.peek() == Some(b'{')).then_some(())?;
     let mut is_first = scanner.open(b'{', 0).ok()?;

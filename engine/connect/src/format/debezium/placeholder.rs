@@ -64,7 +64,8 @@ impl Placeholder {
     fn new(text: &str) -> Self {
         // Java's `UUID.nameUUIDFromBytes`: version 3, without a namespace.
         let mut id = Md5::digest(text.as_bytes()).to_vec();
-        (id[6], id[8]) = (id[6] & 0x0f | 0x30, id[8] & 0x3f | 0x80);
+        id[6] = id[6] & 0x0f | 0x30;
+        id[8] = id[8] & 0x3f | 0x80;
         let uuid = [0..4, 4..6, 6..8, 8..10, 10..16].map(|part| hex::encode(&id[part])).join("-");
         let numbers = text.bytes().map(|byte| byte.to_string()).collect::<Vec<_>>().join(",");
         let texts = [text.to_owned(), BASE64_STANDARD.encode(text), hex::encode(text), uuid, numbers];

@@ -135,7 +135,8 @@ fn an_old_row_is_compared_with_what_it_was_when_it_was_new() {
 #[test]
 fn records_are_found_however_they_were_saved() {
     let record = |id| format!(r#"{{"before":null,"after":{{"id":{id},"city":"Oslo"}},"op":"c"}}"#);
-    let (one, two) = (record(1), record(2));
+    let one = record(1);
+    let two = record(2);
     let spread = |text: &str| text.replace(',', ",\n  ");
     for file in [
         format!("[{one},\n{two}]"),

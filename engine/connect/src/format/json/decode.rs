@@ -171,7 +171,8 @@ impl ValueReader {
         place: &mut Place,
         depth: usize,
     ) -> Decode<Option<Target>> {
-        let (start, from) = (scanner.place(), *place);
+        let start = scanner.place();
+        let from = *place;
         let mut is_first = from == Place::default() && scanner.open(b'{', depth)?;
         if !scanner.next_item(b'}', &mut is_first)? {
             return Ok(None);
@@ -259,7 +260,9 @@ impl ValueReader {
                 let rows = validity.len();
                 let answer = self.members::<ENCODED>(scanner, children, names, rows, depth);
                 if answer.is_err() {
-                    children.iter_mut().filter(|c| c.len() == rows).for_each(Column::append_filler);
+                    for child in children.iter_mut().filter(|c| c.len() == rows) {
+                        child.append_filler();
+                    }
                 }
                 validity.append_non_null();
                 return answer;
@@ -473,7 +476,8 @@ impl crate::format::lines::LineDecoder for JsonLines {
     }
 
     fn begin(&mut self) {
-        (self.is_start, self.deferred) = (self.is_file, None);
+        self.is_start = self.is_file;
+        self.deferred = None;
         self.reader.shapes.clear();
     }
 
@@ -789,7 +793,8 @@ mod tests {
         let record = r#"{"i": -1234567890, "other": "a\n", "s": "text", "n": 0}"#;
         let mut reader = RecordReader::new(&table, &table, JsonOptions::default()).unwrap();
         reader.record(record).unwrap();
-        let (mut scanner, mut progress) = (Scanner::new(record), Progress::default());
+        let mut scanner = Scanner::new(record);
+        let mut progress = Progress::default();
         let pending = expected::members::<false>(&mut scanner, &mut reader.fields.columns, &reader.names, 1, &mut progress);
         assert_eq!((pending, progress.filled, scanner.place()), (None, 2, record.len() - 1));
     }

@@ -20,7 +20,9 @@ pub struct RecordWriter {
 impl RecordWriter {
     /// For rows of `schema`.
     pub fn new(schema: &SchemaRef, options: JsonOptions) -> Result<Self> {
-        schema.fields().iter().try_for_each(|field| cells::check_type(field, true))?;
+        for field in schema.fields() {
+            cells::check_type(field, true)?;
+        }
         Ok(Self {
             names: schema.fields().iter().map(|f| cells::json_name(f.name())).collect(),
             standard: options.timestamps.unwrap_or(TimestampStandard::Sql),

@@ -164,7 +164,8 @@ fn counted(scanner: &mut Scanner<'_>, column: &mut Column) -> Decode<()> {
         _ => Err(Misfit::Type),
     };
     answer.or_else(|_| {
-        let (name, text) = (column.field.name(), value(text));
+        let name = column.field.name();
+        let text = value(text);
         let why = "it is outside the years 1 to 9999, or its unit does not match the column's type";
         flaw(
             Code::FieldRange,
@@ -174,7 +175,8 @@ fn counted(scanner: &mut Scanner<'_>, column: &mut Column) -> Decode<()> {
 }
 
 fn unknown_unit(scanner: &mut Scanner<'_>, column: &Column) -> Decode<()> {
-    let (text, name) = (value(scanner.number()?), column.field.name());
+    let text = value(scanner.number()?);
+    let name = column.field.name();
     flaw(
         Code::UntoldEncoding,
         format!(
@@ -191,7 +193,8 @@ fn other_type(scanner: &mut Scanner<'_>, column: &Column) -> Decode<()> {
         Wire::TimeOfDay(_) => "TIME",
         _ => "TIMESTAMP(6)",
     };
-    let (name, ours) = (column.field.name(), super::super::columns::sql_type(&column.field));
+    let name = column.field.name();
+    let ours = super::super::columns::sql_type(&column.field);
     flaw(
         Code::FieldType,
         format!(

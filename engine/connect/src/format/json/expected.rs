@@ -32,10 +32,13 @@ pub fn members<const ENCODED: bool>(
 ) -> Option<Target> {
     // Copies, which stay in registers.
     let (text, marks, mut at) = scanner.parts();
-    let (bytes, mut place, mut filled) = (text.as_bytes(), progress.place, progress.filled);
+    let bytes = text.as_bytes();
+    let mut place = progress.place;
+    let mut filled = progress.filled;
     let pending = loop {
         let Some(lead) = names.expected(place, &bytes[at..]) else { break None };
-        (at, place) = (at + lead.len(), lead.place);
+        at += lead.len();
+        place = lead.place;
         let end = match lead.target {
             Target::Column(index) if !ENCODED || columns[index].wire == Wire::Plain => {
                 append(&mut columns[index].kind, rows, text, marks, at).inspect(|_| filled += 1)
@@ -100,7 +103,8 @@ fn integer(bytes: &[u8], at: usize) -> Option<(i64, usize)> {
     let (mut count, mut value) = leading_digits(first);
     if count == 8 {
         let (more, rest) = leading_digits(word(bytes, start + 8)?);
-        (count, value) = (8 + more, value * POWERS_OF_TEN.get(more)? + rest);
+        value = value * POWERS_OF_TEN.get(more)? + rest;
+        count = 8 + more;
     }
     let is_valid = count == 1 || count > 1 && first as u8 != b'0';
     (is_valid && matches!(bytes.get(start + count), Some(b',' | b'}')))

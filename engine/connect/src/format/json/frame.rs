@@ -140,7 +140,9 @@ fn form_of(head: &[u8]) -> Form {
         (b'{', _) => {}
         _ => return Form::Lines,
     }
-    let (mut depth, mut last, mut at) = (0usize, 0, start);
+    let mut depth = 0usize;
+    let mut last = 0;
+    let mut at = start;
     while let Some(&byte) = head.get(at) {
         at += 1;
         match byte {
@@ -221,7 +223,8 @@ impl Cutter {
 
     fn cut<D: LineDecoder>(&mut self, block: &[u8], records: &mut LineFramer<D>) {
         // Where the record's text begins in this block.
-        let (mut start, mut at) = (0, 0);
+        let mut start = 0;
+        let mut at = 0;
         while let Some(&byte) = block.get(at) {
             if self.is_in_text {
                 at = self.pass_text(block, at);
@@ -235,7 +238,8 @@ impl Cutter {
                 b'[' if is_outside && !self.is_in_array => self.is_in_array = true,
                 b']' if is_outside && self.is_in_array => self.is_in_array = false,
                 _ if is_outside => {
-                    (start, self.record_line) = (at, self.line);
+                    start = at;
+                    self.record_line = self.line;
                     self.open.push(if matches!(byte, b'{' | b'[') { byte } else { b'v' });
                     self.is_in_text = byte == b'"';
                 }
@@ -292,7 +296,10 @@ impl Cutter {
                 self.is_in_text = false;
                 return end;
             }
-            _ => (self.is_in_text, self.last) = (false, b'"'),
+            _ => {
+                self.is_in_text = false;
+                self.last = b'"';
+            }
         }
         end + 1
     }
@@ -350,7 +357,9 @@ mod tests {
         let schema = Arc::new(Schema::new(fields));
         let mut decoder = JsonDecoder::new(JsonLines::new(&schema, &schema, JsonOptions::default()).unwrap(), 200);
         decoder.begin("a.json");
-        input.chunks(block_bytes).for_each(|block| decoder.push(block));
+        for block in input.chunks(block_bytes) {
+            decoder.push(block);
+        }
         decoder.end();
         let decoded = decoder.finish().unwrap();
         let ids = decoded.rows.column(0).as_primitive::<Int64Type>().values().to_vec();

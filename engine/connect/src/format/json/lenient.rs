@@ -36,10 +36,12 @@ pub fn advice(text: &str, is_file: bool) -> Option<&'static str> {
 /// Whether `text` has exactly the fields `schema` and `payload`, and the table has neither.
 #[cold]
 pub fn is_connect_envelope(text: &str, names: &mut NameTable) -> bool {
-    let (mut scanner, mut scratch) = (Scanner::new(text), String::new());
+    let mut scanner = Scanner::new(text);
+    let mut scratch = String::new();
     let mut scan = || {
         scanner.peek().filter(|first| *first == b'{')?;
-        let (mut is_first, mut found) = (scanner.open(b'{', 0).ok()?, [false; 2]);
+        let mut is_first = scanner.open(b'{', 0).ok()?;
+        let mut found = [false; 2];
         while scanner.next_item(b'}', &mut is_first).ok()? {
             let name = scanner.name(&mut scratch).ok()?;
             let index = ["schema", "payload"].iter().position(|known| *known == name)?;
@@ -53,7 +55,9 @@ pub fn is_connect_envelope(text: &str, names: &mut NameTable) -> bool {
 
 /// The message for a file whose only record wraps the rows (`{"data": [{…}, …]}`) and names none of the table's columns.
 pub fn around_rows(text: &str, names: &mut NameTable) -> Option<String> {
-    let (mut scanner, mut scratch, mut inner) = (Scanner::new(text), String::new(), None);
+    let mut scanner = Scanner::new(text);
+    let mut scratch = String::new();
+    let mut inner = None;
     if scanner.peek() != Some(b'{') {
         return None;
     }
@@ -89,7 +93,8 @@ fn standard(text: &str) -> Option<String> {
     let bytes = rest.as_bytes();
     let mut out = String::with_capacity(text.len() + 16);
     let mut is_changed = rest.len() < text.len();
-    let (mut at, mut copied) = (0, 0);
+    let mut at = 0;
+    let mut copied = 0;
     while let Some(byte) = bytes.get(at) {
         match byte {
             b'"' => at = end_of_string(bytes, at),
@@ -134,7 +139,8 @@ fn end_of_string(bytes: &[u8], mut at: usize) -> usize {
 
 /// Removes fields that match a column only loosely when another field matches it exactly.
 fn without_rivals(text: &str, names: &mut NameTable) -> Option<String> {
-    let (mut scanner, mut scratch) = (Scanner::new(text), String::new());
+    let mut scanner = Scanner::new(text);
+    let mut scratch = String::new();
     let mut members: Vec<(Target, bool, &str)> = Vec::new();
     if scanner.peek() != Some(b'{') {
         return None;
@@ -144,7 +150,8 @@ fn without_rivals(text: &str, names: &mut NameTable) -> Option<String> {
         scanner.peek();
         let start = scanner.place();
         let name = scanner.name(&mut scratch).ok()?;
-        let (target, is_exact) = (names.find(&mut Place::default(), name), names.is_exact(name));
+        let target = names.find(&mut Place::default(), name);
+        let is_exact = names.is_exact(name);
         scanner.skip(1, &mut scratch).ok()?;
         members.push((target, is_exact, scanner.since(start)));
     }

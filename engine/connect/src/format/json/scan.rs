@@ -36,8 +36,10 @@ pub(super) fn leading_digits(word: u64) -> (usize, u64) {
 #[inline(always)]
 pub(super) fn unescaped(byte: u8) -> Option<u8> {
     const TABLE: [u8; 256] = {
-        let (escaped, plain) = (b"\"\\/bfnrt", b"\"\\/\x08\x0c\n\r\t");
-        let (mut table, mut at) = ([0; 256], 0);
+        let escaped = b"\"\\/bfnrt";
+        let plain = b"\"\\/\x08\x0c\n\r\t";
+        let mut table = [0; 256];
+        let mut at = 0;
         while at < escaped.len() {
             table[escaped[at] as usize] = plain[at];
             at += 1;
@@ -251,10 +253,12 @@ impl<'a> Scanner<'a> {
     pub fn short_integer(&mut self) -> Option<i64> {
         let negative = self.bytes.get(self.at) == Some(&b'-');
         let start = self.at + usize::from(negative);
-        let (mut at, mut value) = (start, 0i64);
+        let mut at = start;
+        let mut value = 0i64;
         if let Some(word) = self.bytes.get(start..).and_then(|rest| rest.first_chunk()) {
             let (count, digits) = leading_digits(u64::from_le_bytes(*word));
-            (at, value) = (start + count, digits as i64);
+            at = start + count;
+            value = digits as i64;
         }
         while let Some(digit @ b'0'..=b'9') = self.bytes.get(at) {
             if at - start == 18 {
@@ -393,8 +397,10 @@ mod tests {
     use super::*;
 
     fn is_json(text: &str) -> bool {
-        let (mut marker, scratch) = (Marker::default(), &mut String::new());
-        let (mut plain, mut marked) = (Scanner::new(text), Scanner::marked(text, &mut marker));
+        let mut marker = Marker::default();
+        let scratch = &mut String::new();
+        let mut plain = Scanner::new(text);
+        let mut marked = Scanner::marked(text, &mut marker);
         let outcome = plain.skip(0, scratch).and_then(|_| plain.end());
         assert_eq!(marked.skip(0, scratch).and_then(|_| marked.end()), outcome);
         outcome.is_ok()
@@ -418,7 +424,8 @@ mod tests {
 
         #[test]
         fn long_strings_are_what_serde_says_they_are(text in r#""([a-cé]{0,90}(\\["\\nu]|00e9|\x1f)?){0,4}"?"#) {
-            let (mut marker, mut scratch) = (Marker::default(), String::new());
+            let mut marker = Marker::default();
+            let mut scratch = String::new();
             let ours = Scanner::marked(&text, &mut marker).string(&mut scratch).ok().map(str::to_owned);
             prop_assert_eq!(is_json(&text), ours.is_some());
             prop_assert_eq!(ours, serde_json::from_str::<String>(&text).ok());

@@ -35,8 +35,9 @@ impl Piece {
     #[inline(always)]
     fn of(vector: Vector, bytes: &[u8; PIECE_BYTES]) -> Self {
         const ODD: u128 = u128::MAX / 3 * 2;
-        let (a, b, c) =
-            (vector.classes(chunk(bytes, 0)), vector.classes(chunk(bytes, LANES)), vector.classes(chunk(bytes, 2 * LANES)));
+        let a = vector.classes(chunk(bytes, 0));
+        let b = vector.classes(chunk(bytes, LANES));
+        let c = vector.classes(chunk(bytes, 2 * LANES));
         let join = |a: u32, b: u32, c: u32| u128::from(a) | u128::from(b) << LANES | u128::from(c) << (2 * LANES);
         let backslashes = join(a.backslashes, b.backslashes, c.backslashes);
         // Every other one of each run, as in simdjson: the borrow flips the runs that begin at an even index.
@@ -58,7 +59,8 @@ pub fn measure(vector: Vector, rest: &[u8]) -> Option<(usize, Escapes)> {
     if first.quotes.trailing_zeros() < (first.backslashes | first.unusual).trailing_zeros() {
         return Some((first.quotes.trailing_zeros() as usize, Escapes::None));
     }
-    let (mut at, mut has_escapes) = (0, false);
+    let mut at = 0;
+    let mut has_escapes = false;
     loop {
         let piece = Piece::of(vector, rest.get(at..)?.first_chunk()?);
         let escaped = piece.escapes << 1;
@@ -77,9 +79,11 @@ pub fn measure(vector: Vector, rest: &[u8]) -> Option<(usize, Escapes)> {
 
 #[inline(never)]
 fn measure_unusual(rest: &[u8]) -> Option<(usize, Escapes)> {
-    let (mut end, mut escapes) = (specials::find(Marks::default(), rest, 0), Escapes::None);
+    let mut end = specials::find(Marks::default(), rest, 0);
+    let mut escapes = Escapes::None;
     while *rest.get(end)? == b'\\' {
-        (end, escapes) = (specials::find(Marks::default(), rest, end + 2), Escapes::Any);
+        end = specials::find(Marks::default(), rest, end + 2);
+        escapes = Escapes::Any;
     }
     let text = std::str::from_utf8(&rest[..=end]).ok()?;
     (rest[end] == b'"' && (escapes == Escapes::None || Scanner::new(text).skip_rest_of_string().is_ok()))
@@ -93,13 +97,15 @@ pub fn unescape_simple(vector: Vector, input: &[u8], mut text: Range<usize>, out
         let window = chunk::<WINDOW_BYTES>(input, text.start);
         let piece = Piece::of(vector, chunk(window, 0));
         let length = piece.whole_bytes().min(text.end - text.start);
-        let (mut escapes, mut start) = (piece.escapes & !(u128::MAX << length), out.len());
+        let mut escapes = piece.escapes & !(u128::MAX << length);
+        let mut start = out.len();
         out.extend_from_slice(&window[..PIECE_BYTES]);
         while escapes != 0 {
             let at = (escapes.wrapping_sub(1) & !escapes).count_ones() as usize;
             out.truncate(start.wrapping_add(at));
             out.extend_from_slice(chunk::<PIECE_BYTES>(window, at + 1));
-            (escapes, start) = (escapes & (escapes - 1), start.wrapping_sub(1));
+            escapes &= escapes - 1;
+            start = start.wrapping_sub(1);
         }
         out.truncate(start.wrapping_add(length));
         text.start += length;

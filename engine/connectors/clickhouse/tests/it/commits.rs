@@ -14,7 +14,8 @@ fn appends(server: &ClickHouse, options: &str) -> String {
 
 /// Leaves the rows in the outbox, after two tries.
 fn crash_while_losing(server: &ClickHouse, sql: &str, (part, statement): (&str, &str), rows: &[(i32, i64)]) {
-    let (job, before) = (resume(sql, server.home.path()).unwrap(), server.losses());
+    let job = resume(sql, server.home.path()).unwrap();
+    let before = server.losses();
     job.checkpoint().unwrap();
     server.lose(part, statement);
     add(&job, rows.iter().copied());
@@ -28,7 +29,8 @@ fn crash_while_losing(server: &ClickHouse, sql: &str, (part, statement): (&str, 
 
 #[test]
 fn equal_rows_are_appended_once_whatever_is_lost() {
-    let (server, mut expected) = (ClickHouse::start(), 0);
+    let server = ClickHouse::start();
+    let mut expected = 0;
     server.sql(&format!("CREATE TABLE test.o (k Int32, v Int64) {APPENDS}"));
     std::fs::write(server.home.path().join("clickhouse/profile"), "deduplicate_insert=disable&insert_deduplicate=0").unwrap();
     for fault in [("request", RECORD), ("answer", RECORD), ("request", ROWS), ("answer", ROWS)] {

@@ -42,7 +42,10 @@ const TYPES: &[(&str, &str, &str, &str, &[&str])] = &[
 #[test]
 fn a_value_arrives_unchanged_or_is_rejected() {
     let server = ClickHouse::start();
-    let (mut ours, mut theirs, mut values, mut last) = (String::new(), String::new(), String::new(), 1);
+    let mut ours = String::new();
+    let mut theirs = String::new();
+    let mut values = String::new();
+    let mut last = 1;
     // Keys 0 and 1 fit. Each other key has one value that doesn't.
     for (at, (our_type, their_type, fit, _, unfit)) in TYPES.iter().enumerate() {
         ours += &format!(", `c {at}` {our_type}");

@@ -23,7 +23,8 @@ impl Log {
             serde_json::to_writer(&mut content, action).map_err(Diagnostic::internal)?;
             content.push(b'\n');
         }
-        let (location, content) = (self.commit_file(version), Bytes::from(content));
+        let location = self.commit_file(version);
+        let content = Bytes::from(content);
         // After a lost answer, the retry finds our own file; `txnId` makes its content unique.
         let is_ours = self.store.put_if_absent(&location, &content)? || self.store.get_if_exists(&location)? == Some(content);
         Ok(if is_ours { Outcome::Committed } else { Outcome::Unconfirmed })

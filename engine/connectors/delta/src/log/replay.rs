@@ -95,7 +95,9 @@ impl Log {
     pub fn visit_tombstones(&self, snapshot: &Snapshot, mut visit: impl FnMut(FileAction) -> Result<()>) -> Result<()> {
         for batch in self.checked(snapshot.log_segment().read_actions(self.engine(), LOG_REMOVE_SCHEMA.clone()))? {
             let lines = self.rows::<Line>(batch.map(|batch| FilteredEngineData::with_all_rows_selected(batch.actions)))?;
-            lines.into_iter().filter_map(|line| line.remove).try_for_each(&mut visit)?;
+            for line in lines.into_iter().filter_map(|line| line.remove) {
+                visit(line)?;
+            }
         }
         Ok(())
     }

@@ -53,7 +53,9 @@ impl Log {
     }
 
     fn write_vector_file(&self, vectors: &[&RoaringTreemap]) -> Result<Vec<Vector>> {
-        let (id, mut content, mut described) = (Uuid::new_v4(), Vec::new(), Vec::new());
+        let id = Uuid::new_v4();
+        let mut content = Vec::new();
+        let mut described = Vec::new();
         let mut writer = StreamingDeletionVectorWriter::new(&mut content);
         for rows in vectors {
             let written = writer.write_deletion_vector(Positions(rows)).map_err(Diagnostic::internal)?;
@@ -67,7 +69,9 @@ impl Log {
         }
         writer.finalize().map_err(Diagnostic::internal)?;
         self.store.put(&format!("{}/deletion_vector_{id}.bin", self.root), &content.into())?;
-        described.iter().zip(vectors).for_each(|(vector, rows)| self.written_deletes.put(vector.id(), rows));
+        for (vector, rows) in described.iter().zip(vectors) {
+            self.written_deletes.put(vector.id(), rows);
+        }
         Ok(described)
     }
 }

@@ -81,10 +81,12 @@ impl Partitioner for Partitioning {
     }
 
     fn partition(&self, values: &[ArrayRef], row: usize) -> Result<Partition> {
-        let (mut texts, mut folders) = (TextMap::new(), Vec::new());
+        let mut texts = TextMap::new();
+        let mut folders = Vec::new();
         for (column, value) in self.columns.iter().zip(values) {
             let field = self.schema.field(*column);
-            let (name, text) = (physical_name(field), self.lossless_text(field.name(), value, row)?);
+            let name = physical_name(field);
+            let text = self.lossless_text(field.name(), value, row)?;
             let bytes_max = NAME_BYTES_MAX.min(FOLDER_BYTES_MAX / values.len());
             folders.push(folder_name(name, text.as_deref().unwrap_or(NULL_FOLDER), bytes_max));
             texts.insert(name.to_owned(), text);

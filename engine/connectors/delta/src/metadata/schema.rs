@@ -16,7 +16,8 @@ pub(super) const SIZED_TYPE: &str = "__CHAR_VARCHAR_TYPE_STRING";
 
 /// The table's columns. One that cannot be read has the type `Null`.
 pub(super) fn to_arrow(config: &TableConfiguration) -> Schema {
-    let (schema, mode) = (config.logical_schema(), config.column_mapping_mode());
+    let schema = config.logical_schema();
+    let mode = config.column_mapping_mode();
     // If mapping by name was enabled later, older files may have field IDs that mean something else.
     let was_always_mapped = schema.fields().all(|field| field.physical_name(mode).starts_with("col-"));
     let mapping = Mapping { mode, has_ids: mode == ColumnMappingMode::Id || was_always_mapped };
@@ -126,7 +127,8 @@ pub(super) fn physical_name(field: &Field) -> &str {
 
 /// The types of all columns, and all types inside them.
 pub(super) fn all_types(schema: &StructType) -> Vec<&DeltaType> {
-    let (mut found, mut pending) = (Vec::new(), Vec::from_iter(schema.fields().map(StructField::data_type)));
+    let mut found = Vec::new();
+    let mut pending = Vec::from_iter(schema.fields().map(StructField::data_type));
     while let Some(data_type) = pending.pop() {
         found.push(data_type);
         match data_type {

@@ -36,7 +36,8 @@ struct Hint {
 
 /// Writes a checkpoint if one is due; with `expires`, it then also removes what is past its retention.
 pub(crate) fn maintain(state: &State, expires: bool) -> Result<()> {
-    let (log, last) = (&state.log, read_hint(&state.log)?);
+    let log = &state.log;
+    let last = read_hint(&state.log)?;
     let configured = state.metadata.properties().get(CHECKPOINT_INTERVAL).and_then(|commits| commits.parse().ok());
     let interval = configured.unwrap_or((last.size / ACTIONS_PER_COMMIT).clamp(INTERVAL_MIN, INTERVAL_MAX));
     if state.version.saturating_sub(last.version) < interval.max(1) {
@@ -81,7 +82,8 @@ fn encode(snapshot: &Snapshot, engine: &dyn Engine) -> KernelResult<(Bytes, u64)
 
 /// The same log with a configuration that the kernel understands. The checkpoint still gets the real one, from the log.
 fn for_checkpoint(snapshot: &Snapshot) -> KernelResult<Snapshot> {
-    let (config, mut set) = (snapshot.table_configuration(), snapshot.metadata_configuration().clone());
+    let config = snapshot.table_configuration();
+    let mut set = snapshot.metadata_configuration().clone();
     let retention = properties::format_interval(properties::retention_ms(&set, FILE_RETENTION));
     set.insert(FILE_RETENTION.to_owned(), retention);
     let metadata = definition::replace(config.metadata(), config.metadata().schema_string().clone(), set);

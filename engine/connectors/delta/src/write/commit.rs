@@ -21,7 +21,8 @@ struct Addition<'a> {
 }
 
 pub(crate) fn commit(state: &State, commit: &Commit) -> Result<Outcome> {
-    let (log, data_change) = (&state.log, commit.marker.is_some());
+    let log = &state.log;
+    let data_change = commit.marker.is_some();
     let is_append = commit.removed.is_empty() && commit.deleted.is_empty();
     check_features(log, &state.metadata, data_change && !is_append)?;
 
@@ -50,7 +51,9 @@ pub(crate) fn commit(state: &State, commit: &Commit) -> Result<Outcome> {
     // Only another writer's commit in this place proves that nothing refers to the vectors.
     if outcome == Outcome::Unconfirmed && !vectors.is_empty() && is_taken_by_another(state, &vectors)? {
         let files = vectors.iter().map(|vector| log.vector_location(vector)).collect::<Result<BTreeSet<_>>>()?;
-        files.iter().flatten().try_for_each(|file| log.store.delete(file))?;
+        for file in files.iter().flatten() {
+            log.store.delete(file)?;
+        }
     }
     Ok(outcome)
 }
@@ -90,7 +93,8 @@ fn attach_vectors(log: &Log, additions: &mut [Addition<'_>]) -> Result<Vec<Vecto
 
 impl<'a> Addition<'a> {
     fn of_new(state: &State, file: &NewFile, deleted: &'a RoaringTreemap) -> Result<Self> {
-        let (log, values) = (&state.log, partition::values_of(&file.partition)?);
+        let log = &state.log;
+        let values = partition::values_of(&file.partition)?;
         if !state.metadata.partitioning.fits(&values) {
             return Err(log.changed("was partitioned differently when the job wrote its files"));
         }

@@ -38,7 +38,9 @@ pub(crate) fn create(log: &Log, definition: &Definition, mut set: Properties) ->
 }
 
 pub(crate) fn alter(state: &State, changes: &[SchemaChange]) -> Result<Outcome> {
-    let (log, config, mut set) = (&state.log, &state.metadata.config, state.metadata.properties().clone());
+    let log = &state.log;
+    let config = &state.metadata.config;
+    let mut set = state.metadata.properties().clone();
     check_features(log, &state.metadata, false)?;
     let mut fields: Vec<_> = config.logical_schema().fields().cloned().collect();
     let old_count = fields.len();

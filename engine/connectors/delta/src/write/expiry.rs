@@ -17,7 +17,8 @@ const LOG_DELETES_MAX: usize = 1000;
 /// Deletes the files that only expired tombstones name. Files that the log doesn't know may belong to a pending commit.
 pub(super) fn remove_files(state: &State) -> Result<()> {
     let Some(cutoff_ms) = cutoff_ms(state, FILE_RETENTION) else { return Ok(()) };
-    let (log, mut has_expired) = (&state.log, HashMap::new());
+    let log = &state.log;
+    let mut has_expired = HashMap::new();
     log.visit_tombstones(state.kernel()?.as_ref(), |tombstone| {
         for location in files_of(log, &tombstone)? {
             *has_expired.entry(location).or_insert(true) &= tombstone.deletion_timestamp.is_some_and(|ms| ms <= cutoff_ms);
@@ -44,7 +45,9 @@ fn files_of(log: &Log, action: &FileAction) -> Result<impl Iterator<Item = Strin
 pub(super) fn clean_log(state: &State, previous_checkpoint: u64) -> Result<()> {
     let is_enabled = properties::is_true(state.metadata.properties(), LOG_CLEANUP);
     let Some(cutoff_ms) = cutoff_ms(state, LOG_RETENTION).filter(|_| is_enabled) else { return Ok(()) };
-    let (store, folder, mut expired) = (&state.log.store, state.log.file(""), Vec::new());
+    let store = &state.log.store;
+    let folder = state.log.file("");
+    let mut expired = Vec::new();
     store.list(&folder, &mut |Entry { location, modified_ms, .. }| {
         let version = location.strip_prefix(&folder).and_then(version_of);
         expired.extend(version.filter(|_| modified_ms <= cutoff_ms).map(|version| (version, location)));

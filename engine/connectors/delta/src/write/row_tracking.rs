@@ -29,7 +29,8 @@ pub(super) fn assign<'a>(state: &State, files: impl Iterator<Item = (&'a mut Fil
     {
         return Ok(None);
     }
-    let (stored, invalid) = (state.domain(DOMAIN)?, || state.log.corrupt("the highest row ID is invalid"));
+    let stored = state.domain(DOMAIN)?;
+    let invalid = || state.log.corrupt("the highest row ID is invalid");
     let before = if stored.is_null() { -1 } else { stored[HIGHEST_ID].as_i64().ok_or_else(invalid)? };
     let mut highest = before;
     for (action, rows) in files {

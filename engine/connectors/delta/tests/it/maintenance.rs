@@ -78,7 +78,9 @@ fn a_file_expires_by_its_newest_tombstone_and_only_inside_the_table() {
 fn a_commit_does_not_read_earlier_commits_again() {
     let table = Table::new(", 'auto-compaction' = 'false'");
     let writer = table.start_writer(KEYED);
-    (1..4).for_each(|version| table.commit(&writer, &pairs([(0, version), (version, version)])));
+    for version in 1..4 {
+        table.commit(&writer, &pairs([(0, version), (version, version)]));
+    }
     let content = fs::read(table.commit_file(1)).unwrap();
     fs::write(table.commit_file(1), "unreadable").unwrap();
     table.commit(&writer, &pairs([(1, 4)]));

@@ -54,7 +54,8 @@ fn invalid_declarations_create_no_table() {
 
 #[test]
 fn an_empty_partition_value_does_not_silently_become_null() {
-    let (table, columns) = (Table::new(""), format!("{PLAIN} PARTITIONED BY (v)"));
+    let table = Table::new("");
+    let columns = format!("{PLAIN} PARTITIONED BY (v)");
     assert_fails(table.insert(&columns, "(1, '')"), "TR-3300", "NULLIF");
     table.insert(&columns, "(1, NULLIF('', ''))").unwrap();
     assert_eq!(table.read(PLAIN, "").unwrap(), json!([{"k": 1}]));
@@ -85,7 +86,8 @@ fn options_must_agree_with_an_existing_table() {
 
 #[test]
 fn a_table_that_was_replaced_at_the_same_version_gets_no_commit() {
-    let (table, other) = (Table::new(""), Table::new(""));
+    let table = Table::new("");
+    let other = Table::new("");
     other.insert(PLAIN, "(7, 'other')").unwrap();
     let writer = table.start_writer(PLAIN);
     table.commit(&writer, &pairs([(1, "a")]));

@@ -33,7 +33,8 @@ fn upserts_alternate_with_a_foreign_writer() {
     assert!(BufReader::new(server.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap() == "ready"));
 
     let endpoint = format!("http://127.0.0.1:{port}");
-    let (table, columns) = (on_s3(&endpoint), format!("{KEYED} PARTITIONED BY (v)"));
+    let table = on_s3(&endpoint);
+    let columns = format!("{KEYED} PARTITIONED BY (v)");
     peer.call("use_s3", json!([endpoint]));
     table.insert(&columns, "(1, 'a/b %41+ü'), (2, 'a/b %41+ü')").unwrap();
     table.insert(&columns, "(1, 'c')").unwrap();
@@ -65,6 +66,10 @@ fn accept_everything(stream: &TcpStream) -> std::io::Result<()> {
 fn a_store_that_ignores_conditions_is_refused() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let table = on_s3(&format!("http://{}", listener.local_addr().unwrap()));
-    std::thread::spawn(move || listener.incoming().for_each(|stream| drop(accept_everything(&stream.unwrap()))));
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            _ = accept_everything(&stream.unwrap());
+        }
+    });
     assert_fails(table.insert(PLAIN, "(1, 'a')"), "TR-3300", "If-None-Match");
 }

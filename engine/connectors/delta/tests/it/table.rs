@@ -37,7 +37,9 @@ pub fn run(sql: &str) -> Result<Pipeline, Diagnostics> {
 /// The rows of the view `result` as objects without their NULLs, ordered by `k`.
 pub fn result(job: &Pipeline) -> Value {
     let mut rows: Vec<Value> = to_serde(&job.rows("result").unwrap()).unwrap();
-    rows.iter_mut().for_each(|row| row.as_object_mut().unwrap().retain(|_, value| !value.is_null()));
+    for row in &mut rows {
+        row.as_object_mut().unwrap().retain(|_, value| !value.is_null());
+    }
     rows.sort_by_key(|row| row["k"].as_i64());
     rows.into()
 }
@@ -160,7 +162,8 @@ impl Table {
         let schema = json!({"type": "struct", "fields": [
             {"name": "k", "type": "long", "nullable": true, "metadata": {}},
             {"name": "v", "type": "string", "nullable": true, "metadata": metadata_of_v}]});
-        let (table, writer) = (Self::new(""), [reader, writer].concat());
+        let table = Self::new("");
+        let writer = [reader, writer].concat();
         let protocol = json!({"minReaderVersion": 3, "minWriterVersion": 7, "readerFeatures": reader, "writerFeatures": writer});
         let metadata = json!({"id": "foreign", "format": {"provider": "parquet", "options": {}}, "partitionColumns": [],
             "schemaString": schema.to_string(), "configuration": properties});

@@ -23,12 +23,17 @@ impl Unity {
         let url = format!("http://{}", listener.local_addr().unwrap());
         let unity = Arc::new(Self { url, entry: Mutex::default(), requests: Mutex::default() });
         let server = unity.clone();
-        std::thread::spawn(move || listener.incoming().for_each(|stream| drop(server.answer(&stream.unwrap()))));
+        std::thread::spawn(move || {
+            for stream in listener.incoming() {
+                _ = server.answer(&stream.unwrap());
+            }
+        });
         unity
     }
 
     fn answer(&self, mut stream: &TcpStream) -> io::Result<()> {
-        let (mut reader, mut request) = (BufReader::new(stream), String::new());
+        let mut reader = BufReader::new(stream);
+        let mut request = String::new();
         while reader.read_line(&mut request)? > "\r\n".len() {}
         let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
         reader.take(length.unwrap_or(0)).read_to_string(&mut request)?;
@@ -67,7 +72,8 @@ impl Unity {
 
 #[test]
 fn only_external_tables_are_written_and_a_replaced_one_is_noticed() {
-    let (unity, [table, other]) = (Unity::start(), ["", ""].map(Table::new));
+    let unity = Unity::start();
+    let [table, other] = ["", ""].map(Table::new);
     table.insert(KEYED, "(1, 'old'), (2, 'old')").unwrap();
     other.insert(PLAIN, "(3, 'other')").unwrap();
     assert_fails(run(&unity.job("", INSERT)), "TR-3300", "creating a table in Unity Catalog");

@@ -53,12 +53,17 @@ impl Lookup {
         let compared = Arc::new(settings.schema.project(columns).map_err(Diagnostic::internal)?);
         let fields = settings.schema.fields().iter().enumerate().filter(|(at, _)| columns.contains(at));
         let names: Vec<_> = fields.map(|(_, field)| field.name().clone()).collect();
-        let (mut url, mut body) = (settings.url.clone(), settings.body.clone());
+        let mut url = settings.url.clone();
+        let mut body = settings.body.clone();
         if settings.endpoint.method != Method::GET {
             body.get_or_insert_with(|| Template::object(&names));
         } else if url.prefix().is_none() {
-            compared.fields().iter().try_for_each(|field| check_type(field, false))?;
-            names.iter().for_each(|name| url.add_parameter(name));
+            for field in compared.fields() {
+                check_type(field, false)?;
+            }
+            for name in &names {
+                url.add_parameter(name);
+            }
         }
         let position = |name: &str| {
             compared.index_of(name).map_err(|_| {
@@ -78,13 +83,16 @@ impl Lookup {
         let in_body = Columns::new(keys, self.body.iter().flat_map(Template::columns), *standard)?;
         let parts = (0..keys.num_rows()).map(|row| {
             let mut body = String::new();
-            self.body.iter().for_each(|template| template.write_json(&in_body, row, &mut body));
+            if let Some(template) = &self.body {
+                template.write_json(&in_body, row, &mut body);
+            }
             (row, in_head.values(row), body)
         });
         // Keys may differ only in a column that is not sent.
         let mut seen = HashSet::new();
         let parts: Vec<_> = parts.filter(|(_, values, body)| seen.insert((values.clone(), body.clone()))).collect();
-        let (mut calls, mut rejected) = (Vec::new(), Vec::new());
+        let mut calls = Vec::new();
+        let mut rejected = Vec::new();
         for group in parts.chunks(batch_keys.unwrap_or(1)) {
             let (first, values, _) = &group[0];
             match endpoint.request(&self.url, values, &Uuid::new_v4().to_string(), self.body.as_ref().map(|_| "application/json"))
@@ -111,7 +119,8 @@ impl LookupTable for Lookup {
     }
 
     fn connect(&self) -> Result<Box<dyn LookupClient>> {
-        let (http, decoder) = (self.settings.endpoint.connect()?, (self.settings.decoders)()?);
+        let http = self.settings.endpoint.connect()?;
+        let decoder = (self.settings.decoders)()?;
         Ok(Box::new(Client { lookup: self.clone(), http, decoder, rejected: Vec::new() }))
     }
 }
@@ -125,7 +134,8 @@ struct Client {
 
 impl LookupClient for Client {
     fn find(&mut self, keys: &RecordBatch) -> Result<RecordBatch> {
-        let (settings, keys) = (&self.lookup.settings, renamed(keys, &self.lookup.compared)?);
+        let settings = &self.lookup.settings;
+        let keys = renamed(keys, &self.lookup.compared)?;
         let interrupted = INTERRUPTED.take().filter(|(asked, fetch)| Arc::ptr_eq(&fetch.settings, settings) && *asked == keys);
         let fetch = interrupted.map_or_else(|| self.lookup.fetch(&keys), |(_, fetch)| Ok(fetch))?;
         let (fetch, outage) = fetch.run(&self.http)?;

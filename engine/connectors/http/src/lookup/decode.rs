@@ -81,15 +81,15 @@ fn objects<'a>(settings: &Settings, answer: &'a Answer) -> Result<Vec<(u32, &'a 
 /// Fills in the key columns that responses omit. A row with another key doesn't answer its request, and would repeat the answer
 /// of that key.
 fn with_keys(rows: &RecordBatch, sent: &RecordBatch, keys: &UInt32Array) -> Result<RecordBatch, ArrowError> {
-    let (mut columns, mut matches) = (rows.columns().to_vec(), vec![true; rows.num_rows()]);
+    let mut columns = rows.columns().to_vec();
+    let mut matches = vec![true; rows.num_rows()];
     for (field, column) in rows.schema_ref().fields().iter().zip(&mut columns) {
         let Some(asked) = sent.column_by_name(field.name()) else { continue };
         let returned = std::mem::replace(column, take(asked, keys, None)?);
         let compare = make_comparator(&returned, &*column, SortOptions::default())?;
-        matches
-            .iter_mut()
-            .enumerate()
-            .for_each(|(row, is_match)| *is_match &= returned.is_null(row) || compare(row, row).is_eq());
+        for (row, is_match) in matches.iter_mut().enumerate() {
+            *is_match &= returned.is_null(row) || compare(row, row).is_eq();
+        }
     }
     filter_record_batch(&RecordBatch::try_new(rows.schema(), columns)?, &matches.into())
 }

@@ -49,7 +49,8 @@ pub(super) struct Fetch {
 
 impl Fetch {
     pub(super) fn new(settings: &Arc<Settings>, calls: Vec<Call>, rejected: Vec<Rejected>) -> Self {
-        let (settings, pending) = (settings.clone(), calls.into());
+        let settings = settings.clone();
+        let pending = calls.into();
         Self {
             settings,
             answers: Vec::new(),
@@ -93,7 +94,10 @@ impl Fetch {
     async fn round(&mut self, client: &Client) -> Result<Option<String>> {
         let settings = self.settings.clone();
         let endpoint = &*settings.endpoint;
-        let (mut running, mut failed, mut failures_in_a_row, mut reason) = (FuturesUnordered::new(), Vec::new(), 0, None);
+        let mut running = FuturesUnordered::new();
+        let mut failed = Vec::new();
+        let mut failures_in_a_row = 0;
+        let mut reason = None;
         loop {
             while running.len() + failures_in_a_row < settings.concurrency
                 && endpoint.pause().is_none()
@@ -108,7 +112,8 @@ impl Fetch {
                 }
                 Some((Err(Fault::Unavailable(why, _)), call)) => {
                     failed.push(call);
-                    (failures_in_a_row, reason) = (failures_in_a_row + 1, Some(why));
+                    failures_in_a_row += 1;
+                    reason = Some(why);
                 }
                 Some((Err(Fault::Failed(error)), _)) => return Err(error),
                 None => break,

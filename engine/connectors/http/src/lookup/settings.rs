@@ -75,15 +75,20 @@ impl Settings {
         let endpoint = Endpoint::read(table, LOOKUP_PREFIX, method, ignored)?;
         let fields = |key| options.text(key).map(|text| text.split(';').map(|name| name.trim().to_owned()).collect::<Vec<_>>());
         let mut url = endpoint.url.clone();
-        fields(QUERY_FIELDS).iter().flatten().for_each(|column| url.add_parameter(column));
+        for column in fields(QUERY_FIELDS).iter().flatten() {
+            url.add_parameter(column);
+        }
         url.check(options, QUERY_FIELDS, &table.physical)?;
         if batch_keys.is_some() && url.columns().chain(endpoint.columns()).next().is_some() {
             return Err(options.invalid(LOOKUP_BATCH, "cannot be used with columns in the URL or in headers"));
         }
         let body = Template::read_body(options, &table.physical)?.or_else(|| Some(Template::object(&fields(BODY_FIELDS)?)));
-        body.iter().try_for_each(|body| body.check(options, BODY_FIELDS, &table.physical))?;
+        if let Some(body) = &body {
+            body.check(options, BODY_FIELDS, &table.physical)?;
+        }
         let format = options::format(options, &["json"])?;
-        let (schema, declared) = (nullable(&table.schema), nullable(&table.physical));
+        let schema = nullable(&table.schema);
+        let declared = nullable(&table.physical);
         let is_async = options.bool(IS_ASYNC)?.unwrap_or(true);
         Ok(Self {
             name: table.name.to_owned(),

@@ -110,7 +110,8 @@ impl CommitRecovery for HttpSink {
         if Outbox::records_in(&earlier.folder, pieces) == 0 {
             return Ok(());
         }
-        let (outbox, mut are_requests) = (Outbox::open(&earlier.folder)?, true);
+        let outbox = Outbox::open(&earlier.folder)?;
+        let mut are_requests = true;
         if outbox.sent()? < earlier.version {
             outbox.read(pieces, &mut |record| {
                 are_requests &= message::Message::decode(record).is_some();

@@ -68,7 +68,8 @@ impl Sender {
         let request = endpoint.request(&endpoint.url, &message.values, &message.idempotency_key, Some(&message.media_type));
         let mut request = request.map_err(|why| edited(&why))?;
         request.body = message.body;
-        let (_permit, mut retries) = (self.permits.acquire().await, 0);
+        let _permit = self.permits.acquire().await;
+        let mut retries = 0;
         let outcome = loop {
             while let Some(pause) = endpoint.pause() {
                 tokio::time::sleep(pause).await;
@@ -120,7 +121,8 @@ impl Queue {
         if self.messages.is_empty() {
             return Ok(());
         }
-        let (mut lanes, mut positions) = (Vec::<Vec<Message>>::new(), HashMap::new());
+        let mut lanes = Vec::<Vec<Message>>::new();
+        let mut positions = HashMap::new();
         for message in self.messages.drain(..) {
             let at = message.lane.map_or(lanes.len(), |lane| *positions.entry(lane).or_insert(lanes.len()));
             match lanes.get_mut(at) {
@@ -129,7 +131,8 @@ impl Queue {
             }
         }
         self.bytes = 0;
-        let (sender, settings) = (self.sender.clone(), &self.sender.settings);
+        let sender = self.sender.clone();
+        let settings = &self.sender.settings;
         let sends = stream::iter(lanes).map(move |lane| sender.clone().send_lane(lane));
         block_on(&self.sender.run, sends.buffer_unordered(settings.concurrency).try_collect::<()>())??;
         settings.progress.note_available();

@@ -53,12 +53,14 @@ pub(super) struct Batching {
 
 impl Settings {
     pub(super) fn read(table: &TableSpec<'_>) -> Result<Self> {
-        let (options, schema) = (table.options, table.schema.clone());
+        let options = table.options;
+        let schema = table.schema.clone();
         check_refused(options, &options::ALL)?;
         options::pass_over(options, options::LOOKUP);
         let method = options.choice(INSERT_METHOD, INSERT_METHODS)?.unwrap_or("POST");
         let endpoint = Endpoint::read(table, SINK_PREFIX, method, Ignored::Statuses(Codes::read(options, DROP_CODES, "")?))?;
-        let (format, body) = (options::format(options, FORMATS)?, Template::read_body(options, &schema)?);
+        let format = options::format(options, FORMATS)?;
+        let body = Template::read_body(options, &schema)?;
         if body.is_some() && format.spec.name != "json" {
             return Err(options.invalid(BODY_TEMPLATE, "requires 'format' = 'json'"));
         }
@@ -67,7 +69,8 @@ impl Settings {
             let message = "a batch of rows cannot have the format 'raw', or placeholders in its URL or headers";
             return Err(Diagnostic::new(Code::InvalidOption, message).hint(format!("set '{MODE}' = 'single'")));
         }
-        let (is_changelog, waits_for_checkpoint) = (!format.spec.is_append_only, options.bool(WAITS)?.unwrap_or(true));
+        let is_changelog = !format.spec.is_append_only;
+        let waits_for_checkpoint = options.bool(WAITS)?.unwrap_or(true);
         if is_changelog && !waits_for_checkpoint {
             return Err(options.invalid(WAITS, "must be true for a changelog: after a crash the job may compute other changes"));
         }

@@ -42,7 +42,8 @@ impl Writer {
     fn encode(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>) -> Result<Records> {
         let mut records = Records::default();
         let Some(body) = &self.settings.body else { return self.encoder.encode(rows, kinds, &mut records).map(|()| records) };
-        let (columns, mut text) = (Columns::new(rows, body.columns(), self.settings.standard)?, String::new());
+        let columns = Columns::new(rows, body.columns(), self.settings.standard)?;
+        let mut text = String::new();
         for row in 0..rows.num_rows() {
             text.clear();
             body.write_json(&columns, row, &mut text);
@@ -70,7 +71,8 @@ impl Writer {
             return Ok(());
         };
         self.batch.extend_from_slice(close.as_bytes());
-        let (rows, body) = (std::mem::take(&mut self.batch_rows), std::mem::take(&mut self.batch));
+        let rows = std::mem::take(&mut self.batch_rows);
+        let body = std::mem::take(&mut self.batch);
         self.emit(0, rows, Values::new(), body)
     }
 
@@ -94,7 +96,8 @@ impl Writer {
 impl SinkWriter for Writer {
     fn write(&mut self, _epoch: Epoch, changes: &Changes) -> Result<()> {
         let settings = self.settings.clone();
-        let (endpoint, rows) = (&settings.endpoint, renamed(&changes.rows, &settings.schema)?);
+        let endpoint = &settings.endpoint;
+        let rows = renamed(&changes.rows, &settings.schema)?;
         let in_head = Columns::new(&rows, endpoint.columns(), settings.standard)?;
         let in_key = Columns::new(&rows, settings.key.iter().flat_map(Template::columns), settings.standard)?;
         let mut key = String::new();
@@ -118,7 +121,9 @@ impl SinkWriter for Writer {
                 continue;
             }
             key.clear();
-            settings.key.iter().for_each(|template| template.write_json(&in_key, row, &mut key));
+            if let Some(template) = &settings.key {
+                template.write_json(&in_key, row, &mut key);
+            }
             self.emit(XxHash3_64::oneshot(key.as_bytes()), 1, values, record.to_vec())?;
         }
         Ok(())

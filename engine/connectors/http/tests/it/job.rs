@@ -59,10 +59,11 @@ pub fn crash(job: Pipeline) {
 
 /// Prepares a row with the column `k`, and has the next revision of the job commit it twice. Another connector's rows must stay.
 pub fn hand_over_a_row(connector: &str, options: &[(&str, &str)]) {
-    let (folder, connectors) = (tempfile::tempdir().unwrap(), crate::register(Connectors::default()));
+    let folder = tempfile::tempdir().unwrap();
+    let connectors = crate::register(Connectors::default());
     let rows = RecordBatch::try_from_iter([("k", Arc::new(Int32Array::from(vec![7])) as ArrayRef)]).unwrap();
-    let (schema, options) =
-        (rows.schema(), &Options::new(options.iter().map(|(key, value)| ((*key).into(), (*value).into(), None))));
+    let schema = rows.schema();
+    let options = &Options::new(options.iter().map(|(key, value)| ((*key).into(), (*value).into(), None)));
     let table = TableSpec {
         name: "o",
         physical: schema.clone(),
@@ -83,7 +84,8 @@ pub fn hand_over_a_row(connector: &str, options: &[(&str, &str)]) {
     writer.write(Epoch(1), &Changes { rows, kinds: None }).unwrap();
     let mut other = Outbox::open(&folder.path().join("old")).unwrap().writer();
     other.append(&[b"SET k 7\n"]).unwrap();
-    let (own, foreign) = (writer.prepare().unwrap(), other.prepare().unwrap());
+    let own = writer.prepare().unwrap();
+    let foreign = other.prepare().unwrap();
     for (version, pieces, left) in [(1, &own, 0), (1, &own, 0), (2, &foreign, 1)] {
         new.capabilities().commit_recovery.unwrap().commit_earlier(&revision("old", version), pieces).unwrap();
         assert_eq!(Outbox::records_in(&folder.path().join("old"), pieces), left);

@@ -69,7 +69,8 @@ fn a_boolean_constant_is_sent() {
 
 #[test]
 fn values_stay_text() {
-    let (server, tag) = (Server::start(|_| reply(200, json!({"v": "a"}))), r#"a/b?c&d="é"\{{id}}"#);
+    let server = Server::start(|_| reply(200, json!({"v": "a"})));
+    let tag = r#"a/b?c&d="é"\{{id}}"#;
     let escaped = "a%2Fb%3Fc%26d%3D%22%C3%A9%22%5C%7B%7Bid%7D%7D";
     let sent = |path: &str, options: &str| {
         assert_eq!(look_up(&format!("{}{path}", server.url), options, 1, "AND r.tag = s.tag").unwrap(), ["1=a"]);
@@ -103,7 +104,8 @@ fn a_failed_lookup_never_becomes_null() {
         (200, r#"{"id": "one"}"#, "TR-3105", "invalid response"),
         (200, &" ".repeat(17 << 20), "TR-2030", "exceed"),
     ] {
-        let (location, body) = (elsewhere.url.clone(), body.to_owned());
+        let location = elsewhere.url.clone();
+        let body = body.to_owned();
         let server = Server::start(move |_| ([("location", &location)], reply(status, &body)).into_response());
         let result = look_up(&format!("{}/hunter2", server.url), "'on_error' = 'skip', 'lookup.max-retries' = '2',", 1, "");
         assert!(!assert_fails(result, code, text).contains("hunter2"));

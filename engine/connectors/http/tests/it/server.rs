@@ -66,8 +66,8 @@ impl Server {
             let response: Option<Response> = record(format!("{method} {uri}"), headers, body);
             async move { if let Some(response) = response { response } else { std::future::pending().await } }
         };
-        let (listener, service) =
-            (TcpListener::bind("127.0.0.1:0").unwrap(), Router::new().fallback(handler).into_make_service());
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let service = Router::new().fallback(handler).into_make_service();
         let url = format!("http{}://{}", if tls.is_some() { "s" } else { "" }, listener.local_addr().unwrap());
         listener.set_nonblocking(true).unwrap();
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
@@ -86,7 +86,8 @@ impl Server {
 
     /// The first request with each idempotency key. Its repeats must be the same.
     pub fn distinct(&self) -> Vec<Request> {
-        let (requests, mut firsts) = (self.requests(), BTreeMap::new());
+        let requests = self.requests();
+        let mut firsts = BTreeMap::new();
         for request in &requests {
             let content = (&request.line, &request.body);
             assert_eq!(*firsts.entry(request.header("idempotency-key")).or_insert(content), content);

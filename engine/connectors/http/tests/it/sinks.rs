@@ -65,7 +65,8 @@ fn rows_that_would_change_a_request_follow_on_error() {
 
 #[test]
 fn a_request_keeps_its_key_and_body_through_a_crash_and_a_new_batch_size() {
-    let (folder, status) = (tempfile::tempdir().unwrap(), Arc::new(AtomicU16::new(503)));
+    let folder = tempfile::tempdir().unwrap();
+    let status = Arc::new(AtomicU16::new(503));
     let current = status.clone();
     let server = Server::start(move |_| reply(current.load(Ordering::SeqCst), ""));
     let job = resume(&copy(&server, "'http.sink.request.batch.size' = '3',"), folder.path()).unwrap();
@@ -105,7 +106,8 @@ fn the_sink_honours_retry_after() {
 
 #[test]
 fn alerts_that_skip_the_checkpoint_keep_a_key_that_is_made_of_columns() {
-    let (folder, server) = (tempfile::tempdir().unwrap(), Server::start(|_| reply(200, "")));
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(|_| reply(200, ""));
     let sql = copy(
         &server,
         &format!("{SINGLE} 'sink.wait-for-checkpoint' = 'false', 'http.sink.header.Idempotency-Key' = 'a-{{{{id}}}}',"),
@@ -123,8 +125,8 @@ fn alerts_that_skip_the_checkpoint_keep_a_key_that_is_made_of_columns() {
 fn a_retry_holds_back_the_later_changes_of_its_key() {
     let fails = |request: &Request| request.repeats == 0 && request.body.contains(r#""v":1"#);
     for options in [SINGLE, "'sink.batch.max-size' = '3',"] {
-        let (folder, server) =
-            (tempfile::tempdir().unwrap(), Server::start(move |request| reply(if fails(request) { 500 } else { 200 }, "")));
+        let folder = tempfile::tempdir().unwrap();
+        let server = Server::start(move |request| reply(if fails(request) { 500 } else { 200 }, ""));
         let sql = format!(
             "{INPUT} CREATE TABLE o (k INT PRIMARY KEY NOT ENFORCED, v BIGINT) WITH ({options} connector = 'http', format = 'debezium-json', url = '{}');
              INSERT INTO o SELECT k, sum(v) FROM t GROUP BY k;",

@@ -152,9 +152,11 @@ impl Catalog for Hadoop {
     fn commit(&self, base: &Arc<Metadata>, _: Vec<TableRequirement>, updates: Vec<TableUpdate>) -> Result<Outcome> {
         let mut known = lock(&self.known);
         let Some(old) = known.clone().filter(|old| Arc::ptr_eq(&old.metadata, base)) else { return Ok(Outcome::Unconfirmed) };
-        let (number, mut metadata) = (old.number + 1, base.updated(updates)?);
+        let number = old.number + 1;
+        let mut metadata = base.updated(updates)?;
         let obsolete = log_previous(&mut metadata, base, &old.file.location)?;
-        let (location, content) = (self.file(number), metadata.to_json()?.into());
+        let location = self.file(number);
+        let content = metadata.to_json()?.into();
         // After a long pause the name may be free again, because that version has been committed and deleted.
         if !(self.is_newest(&old)? && self.store.put_if_absent(&location, &content)? && self.still_exists(&old)?) {
             return Ok(Outcome::Unconfirmed);

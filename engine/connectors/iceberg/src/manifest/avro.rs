@@ -48,14 +48,17 @@ impl Encoder {
         if items.len() > 0 {
             self.long(items.len() as i64);
         }
-        items.for_each(|item| write(self, item));
+        for item in items {
+            write(self, item);
+        }
         self.long(0);
     }
 }
 
 /// The header, and the rest of the file from its sync marker on.
 pub(super) fn split_header(file: &[u8]) -> Option<(Header, &[u8])> {
-    let (mut header, mut rest) = (Header::new(), file.strip_prefix(MAGIC)?);
+    let mut header = Header::new();
+    let mut rest = file.strip_prefix(MAGIC)?;
     loop {
         let count = take_long(&mut rest)?;
         if count == 0 {

@@ -76,7 +76,8 @@ fn simplify(header: &mut Header, metadata: &Metadata) -> Result<Vec<Stored>> {
     let ids = metadata.table.schemas_iter().flat_map(|schema| schema.field_id_to_name_map().keys().copied());
     let ids: BTreeSet<_> = ids.chain([FILE_PATH_ID, POSITION_ID]).collect();
     let column = |id, kind: &str| json!({"id": id, "name": name_of(id), "required": false, "type": kind});
-    let (mut columns, mut spec) = (Vec::from_iter(ids.into_iter().map(|id| column(id, "binary"))), Vec::new());
+    let mut columns = Vec::from_iter(ids.into_iter().map(|id| column(id, "binary")));
+    let mut spec = Vec::new();
     for (id, field) in (STAND_IN_ID..).zip(&stored) {
         columns.push(column(id, &field.plain_type));
         spec.push(json!({"source-id": id, "field-id": id, "name": name_of(id), "transform": "identity"}));
@@ -91,7 +92,8 @@ fn simplify(header: &mut Header, metadata: &Metadata) -> Result<Vec<Stored>> {
 
 fn simplify_partition(entry: &mut Json) -> Option<Vec<Stored>> {
     let fields = field_type(field_type(entry, "data_file")?, "partition")?.get_mut("fields")?.as_array_mut()?;
-    let (mut stored, mut earlier) = (Vec::new(), Vec::<Json>::new());
+    let mut stored = Vec::new();
+    let mut earlier = Vec::<Json>::new();
     for (id, field) in (STAND_IN_ID..).zip(fields) {
         *field.get_mut("name")? = name_of(id).into();
         let field_id = field["field-id"].as_i64();

@@ -82,7 +82,8 @@ impl ManifestBuilder<'_> {
                 }
             }
         }
-        let (mut out, sync) = (Encoder::with_header(&self.header(types)), Uuid::new_v4().into_bytes());
+        let mut out = Encoder::with_header(&self.header(types));
+        let sync = Uuid::new_v4().into_bytes();
         out.0.extend(sync);
         out.long(files.len() as i64);
         out.bytes(block.0);
@@ -92,7 +93,8 @@ impl ManifestBuilder<'_> {
 
     fn header(&self, types: &[PrimitiveType]) -> Header {
         // Readers bind the spec to this schema, and the current one may have lost a column of an old spec.
-        let (table, fields) = (&self.metadata.table, self.spec.fields());
+        let table = &self.metadata.table;
+        let fields = self.spec.fields();
         let fitting = table.schemas_iter().filter(|schema| fields.iter().all(|it| schema.field_by_id(it.source_id).is_some()));
         let schema = fitting.max_by_key(|schema| (schema.schema_id() == table.current_schema_id(), schema.schema_id()));
         let schema = schema.unwrap_or(table.current_schema());
@@ -113,7 +115,8 @@ impl ManifestBuilder<'_> {
 pub(crate) fn encode_list(snapshot: &Snapshot, list: &List) -> Result<Bytes> {
     let in_memory = async {
         let file = FileIO::new_with_memory().new_output("memory:/list")?;
-        let (id, parent) = (snapshot.snapshot_id(), snapshot.parent_snapshot_id());
+        let id = snapshot.snapshot_id();
+        let parent = snapshot.parent_snapshot_id();
         let mut writer = match snapshot.first_row_id() {
             None => ManifestListWriter::v2(file.writer().await?, id, parent, snapshot.sequence_number()),
             first => ManifestListWriter::v3(file.writer().await?, id, parent, snapshot.sequence_number(), first),

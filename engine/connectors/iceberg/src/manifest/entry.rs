@@ -63,7 +63,8 @@ impl Entry {
         // Old writers let a NaN spoil both bounds.
         let [min, max] = if bounds.iter().flatten().any(value::is_nan) { [None, None] } else { bounds };
         let count = |counts: &HashMap<i32, u64>| counts.get(&column.id).copied();
-        let (nulls, nans) = (count(self.file.null_value_counts()), count(self.file.nan_value_counts()));
+        let nulls = count(self.file.null_value_counts());
+        let nans = count(self.file.nan_value_counts());
         let is_known = nulls.is_some() || min.is_some() || max.is_some();
         is_known.then(|| ColumnStats { field_id: Some(column.id), name: column.name.clone(), nulls, nans, min, max })
     }
@@ -83,7 +84,8 @@ pub(crate) struct Listed {
 
 impl Listed {
     pub fn new(entry: Entry, metadata: &Metadata) -> Result<Self> {
-        let (spec, entry) = (metadata.spec(entry.partition.spec)?, Arc::new(entry));
+        let spec = metadata.spec(entry.partition.spec)?;
+        let entry = Arc::new(entry);
         let columns = metadata.table.current_schema().as_struct().fields();
         let file = DataFile {
             location: location_of(entry.file.file_path())?,

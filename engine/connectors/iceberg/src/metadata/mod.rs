@@ -77,7 +77,8 @@ impl Metadata {
 
     /// What a catalog server would make of the updates.
     pub fn updated(&self, updates: Vec<TableUpdate>) -> Result<Self> {
-        let (mut table, mut history) = (self.table.clone().into_builder(None), self.history.clone());
+        let mut table = self.table.clone().into_builder(None);
+        let mut history = self.history.clone();
         for update in updates {
             match update {
                 TableUpdate::AddSnapshot { .. } => history.add(&update).map_err(Diagnostic::internal)?,
@@ -145,7 +146,8 @@ pub(crate) fn now_ms() -> i64 {
 }
 
 fn layout(table: &TableMetadata) -> Result<Layout> {
-    let (schema, root) = (table.current_schema(), location_of(table.location())?);
+    let schema = table.current_schema();
+    let root = location_of(table.location())?;
     let data_path = table.properties().get(properties::DATA_PATH);
     let is_key = |field: &NestedFieldRef| schema.identifier_field_ids().any(|id| id == field.id);
     Ok(Layout {

@@ -55,7 +55,8 @@ impl Partitioner for SpecPartitioner {
     }
 
     fn partition(&self, values: &[ArrayRef], row: usize) -> Result<Partition> {
-        let (mut tuple, mut folders) = (Tuple { spec: self.spec.spec_id(), values: Vec::new() }, Vec::new());
+        let mut tuple = Tuple { spec: self.spec.spec_id(), values: Vec::new() };
+        let mut folders = Vec::new();
         for (field, column) in self.spec.fields().iter().zip(values) {
             let value = value::from_array(&column.slice(row, 1)).map_err(Diagnostic::internal)?;
             let shown = match (field.transform, &value) {

@@ -23,7 +23,9 @@ struct Names(HashMap<i32, String>);
 impl Names {
     fn add(&mut self, field: &MappedField) {
         self.0.extend(field.field_id().map(|id| (id, json!(field.names()).to_string())));
-        field.fields().iter().for_each(|child| self.add(child));
+        for child in field.fields() {
+            self.add(child);
+        }
     }
 
     fn field(&self, field: &NestedField) -> Field {
@@ -41,7 +43,9 @@ impl Names {
 pub(super) fn to_arrow(table: &TableMetadata) -> Result<Schema> {
     let mut names = Names::default();
     if let Some(mapping) = table.properties().get(NAME_MAPPING) {
-        mapping.parse::<NameMapping>().map_err(corrupt)?.fields().iter().for_each(|field| names.add(field));
+        for field in mapping.parse::<NameMapping>().map_err(corrupt)?.fields() {
+            names.add(field);
+        }
     }
     Ok(Schema::new(table.current_schema().as_struct().fields().iter().map(|field| names.field(field)).collect::<Fields>()))
 }

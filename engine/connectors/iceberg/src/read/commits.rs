@@ -18,7 +18,8 @@ pub(crate) fn load(shared: &Arc<Shared>, at: At) -> Result<Option<State>> {
     let Some(metadata) = shared.catalog.load(if at == At::Latest { shared.snapshots } else { Snapshots::All })? else {
         return Ok(None);
     };
-    let (history, name) = (&metadata.history, &shared.reference);
+    let history = &metadata.history;
+    let name = &shared.reference;
     if name != MAIN_BRANCH && !history.refs.contains_key(name) {
         return Err(gone(format!("the branch or tag '{name}'")).hint("check its name"));
     }

@@ -80,7 +80,8 @@ fn decode_file(content: Bytes) -> Result<Positions, Box<dyn Error>> {
 
 fn add_rows(all: &mut Positions, rows: &RecordBatch) -> Option<()> {
     let column = |name| rows.column_by_name(name).filter(|column| column.null_count() == 0);
-    let (paths, positions) = (column("file_path")?, column("pos")?.as_primitive_opt::<Int64Type>()?.values());
+    let paths = column("file_path")?;
+    let positions = column("pos")?.as_primitive_opt::<Int64Type>()?.values();
     for run in partition(std::slice::from_ref(paths)).ok()?.ranges() {
         let path = paths.as_string_opt::<i32>()?.value(run.start);
         all.entry(path.to_owned()).or_default().extend(positions[run].iter().map(|position| *position as u64));

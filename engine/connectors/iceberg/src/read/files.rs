@@ -31,7 +31,8 @@ pub(super) fn with_deletes(metadata: &Metadata, all: &[&Listed]) -> Result<Vec<F
 
 pub(crate) fn constants(metadata: &Metadata, file: &DataFile) -> Result<Vec<(usize, ArrayRef)>> {
     let partition = Tuple::from_key(&file.partition)?;
-    let (spec, mut constants) = (metadata.spec(partition.spec)?, Vec::new());
+    let spec = metadata.spec(partition.spec)?;
+    let mut constants = Vec::new();
     for (at, column) in metadata.table.current_schema().as_struct().fields().iter().enumerate() {
         let default = || column.initial_default.as_ref()?.as_primitive_literal().map(value::from_literal);
         if let Some(constant) = partition.identity(spec, column.id).cloned().or_else(default) {
@@ -83,7 +84,8 @@ impl<'a> DeleteIndex<'a> {
     }
 
     fn attach(&self, data: &'a Listed) -> FileRef {
-        let (position_deletes, equality_deletes) = (self.position_deletes(data), self.equality_deletes(data));
+        let position_deletes = self.position_deletes(data);
+        let equality_deletes = self.equality_deletes(data);
         if position_deletes.is_empty() && equality_deletes.is_empty() {
             return data.file.clone();
         }

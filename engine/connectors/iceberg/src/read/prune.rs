@@ -32,8 +32,16 @@ pub(crate) fn files(state: &State, may_match: &dyn Fn(&DataFile) -> bool) -> Res
 
 /// A file of one row, of which only this is known.
 fn stand_in(stats: impl Iterator<Item = ColumnStats>) -> DataFile {
-    let (location, bytes, partition, deletes, equality_deletes) = Default::default();
-    DataFile { location, bytes, rows: Some(1), partition, stats: stats.collect(), deletes, equality_deletes, entry: Arc::new(()) }
+    DataFile {
+        location: Default::default(),
+        bytes: Default::default(),
+        rows: Some(1),
+        partition: Default::default(),
+        stats: stats.collect(),
+        deletes: Default::default(),
+        equality_deletes: Default::default(),
+        entry: Arc::new(()),
+    }
 }
 
 fn of_summary(metadata: &Metadata, field: &PartitionField, summary: &FieldSummary) -> Option<ColumnStats> {

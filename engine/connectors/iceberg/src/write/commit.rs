@@ -37,8 +37,10 @@ pub(crate) fn publish(base: &State, commit: &Commit) -> Result<Outcome> {
 }
 
 fn write_snapshot(draft: &Draft<'_>, commit: &Commit) -> Result<Snapshot> {
-    let (base, metadata) = (draft.base, &draft.base.metadata);
-    let (added, removed) = (added_files(draft, commit)?, removed_files(commit)?);
+    let base = draft.base;
+    let metadata = &draft.base.metadata;
+    let added = added_files(draft, commit)?;
+    let removed = removed_files(commit)?;
     let mut list = manifests::write(draft, &added, &removed)?;
     let location = format!("{}/snap-{}.avro", metadata.folder()?, draft.id);
     let snapshot = Snapshot::builder()
@@ -59,7 +61,8 @@ fn write_snapshot(draft: &Draft<'_>, commit: &Commit) -> Result<Snapshot> {
 }
 
 fn added_files(draft: &Draft<'_>, commit: &Commit) -> Result<Vec<Listed>> {
-    let (mut added, mut deletes) = (Vec::new(), Vec::new());
+    let mut added = Vec::new();
+    let mut deletes = Vec::new();
     for (file, positions) in &commit.added {
         let listed = files::data_file(draft, file)?;
         deletes.push((listed.entry.clone(), positions));

@@ -48,7 +48,8 @@ pub(crate) fn check_partitioning(shared: &Shared, table: &TableSpec<'_>) -> Resu
 
 pub(crate) fn alter(base: &State, changes: &[SchemaChange]) -> Result<Outcome> {
     let table = &base.metadata.table;
-    let (mut fields, mut last_id) = (table.current_schema().as_struct().fields().to_vec(), table.last_column_id());
+    let mut fields = table.current_schema().as_struct().fields().to_vec();
+    let mut last_id = table.last_column_id();
     for change in changes {
         match change {
             SchemaChange::Add(field) => {

@@ -43,13 +43,16 @@ fn age_ms(metadata: &Metadata) -> Result<i64> {
 
 /// The oldest snapshots that no branch or tag retains.
 fn select(metadata: &Metadata, now_ms: i64) -> Result<Vec<Arc<Record>>> {
-    let (history, age_ms, count) = (&metadata.history, age_ms(metadata)?, metadata.parsed(SNAPSHOTS_MIN)?.unwrap_or(1));
+    let history = &metadata.history;
+    let age_ms = age_ms(metadata)?;
+    let count = metadata.parsed(SNAPSHOTS_MIN)?.unwrap_or(1);
     let is_old = |record: &Record, age_ms: i64| record.timestamp_ms < now_ms.saturating_sub(age_ms);
     let mut retained = HashSet::new();
     for reference in history.refs.values() {
         retained.insert(reference.snapshot_id);
         let SnapshotRetention::Branch { min_snapshots_to_keep, max_snapshot_age_ms, .. } = reference.retention else { continue };
-        let (count, age_ms) = (min_snapshots_to_keep.unwrap_or(count), max_snapshot_age_ms.unwrap_or(age_ms));
+        let count = min_snapshots_to_keep.unwrap_or(count);
+        let age_ms = max_snapshot_age_ms.unwrap_or(age_ms);
         // A snapshot ages from the time it is replaced: until then, readers start on it.
         let ancestors = (1..).zip(history.ancestors(Some(reference.snapshot_id)));
         retained.extend(ancestors.take_while(|(nth, it)| *nth < count || !is_old(it, age_ms)).filter_map(|(_, it)| it.parent));

@@ -45,7 +45,8 @@ pub(super) fn data_file(draft: &Draft<'_>, new: &NewFile) -> Result<Listed> {
 }
 
 pub(super) fn delete_file(draft: &Draft<'_>, data: &Entry, positions: &RoaringTreemap) -> Result<Listed> {
-    let (metadata, target) = (&draft.base.metadata, data.file.file_path());
+    let metadata = &draft.base.metadata;
+    let target = data.file.file_path();
     let location = format!("{}/{}-deletes.parquet", metadata.layout.data_folder, Uuid::new_v4());
     let content = encode_positions(target, positions).map_err(Diagnostic::internal)?;
     // Older readers find the data file by these bounds.

@@ -42,7 +42,8 @@ fn size_class(manifest: &Manifest) -> Option<u32> {
 
 pub(super) fn write(draft: &Draft<'_>, added: &[Listed], removed: &[&Entry]) -> Result<List> {
     let metadata = &*draft.base.metadata;
-    let (mut list, mut unseen) = (Vec::new(), removed.iter().map(|entry| entry.name()).collect::<HashSet<_>>());
+    let mut list = Vec::new();
+    let mut unseen = removed.iter().map(|entry| entry.name()).collect::<HashSet<_>>();
     let removed: HashSet<_> = removed.iter().map(|entry| entry.key()).collect();
     let groups = groups(draft, added, &removed)?;
     let in_use = shared_files_in_use(draft, &removed)?;
@@ -111,7 +112,8 @@ fn groups(
     added: &[Listed],
     removed: &HashSet<(&str, i64)>,
 ) -> Result<HashMap<(ManifestContentType, i32), Group>> {
-    let (base, mut groups) = (draft.base, HashMap::<_, Group>::new());
+    let base = draft.base;
+    let mut groups = HashMap::<_, Group>::new();
     for listed in added {
         let content = if listed.entry.is_data() { ManifestContentType::Data } else { ManifestContentType::Deletes };
         groups.entry((content, listed.entry.partition.spec)).or_default().added.push(listed.clone());

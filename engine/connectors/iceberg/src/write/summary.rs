@@ -25,10 +25,15 @@ pub(super) fn summarize(base: &State, is_compaction: bool, added: &[Listed], rem
         _ => Operation::Overwrite,
     };
     // Without a spec, the collector leaves out its figures for each partition.
-    let (schema, spec) = (base.metadata.table.current_schema(), || PartitionSpec::unpartition_spec().into());
+    let schema = base.metadata.table.current_schema();
+    let spec = || PartitionSpec::unpartition_spec().into();
     let mut collector = SnapshotSummaryCollector::default();
-    added.iter().for_each(|listed| collector.add_file(&listed.entry.file, schema.clone(), spec()));
-    removed.iter().for_each(|entry| collector.remove_file(&entry.file, schema.clone(), spec()));
+    for listed in added {
+        collector.add_file(&listed.entry.file, schema.clone(), spec());
+    }
+    for entry in removed {
+        collector.remove_file(&entry.file, schema.clone(), spec());
+    }
     let mut figures = collector.build();
     figures.remove("changed-partition-count");
     count_vectors(&mut figures, "added", &Vec::from_iter(added.iter().map(|listed| &*listed.entry)));

@@ -27,7 +27,9 @@ pub(super) fn write(draft: &Draft<'_>, deletes: &[(Arc<Entry>, &RoaringTreemap)]
 }
 
 fn write_file(draft: &Draft<'_>, deletes: &[(Arc<Entry>, &RoaringTreemap)]) -> Result<Vec<Listed>> {
-    let (metadata, mut content, mut blobs) = (&draft.base.metadata, PUFFIN_MAGIC.to_vec(), Vec::new());
+    let metadata = &draft.base.metadata;
+    let mut content = PUFFIN_MAGIC.to_vec();
+    let mut blobs = Vec::new();
     for (data, positions) in deletes {
         let blob = encode(positions).map_err(Diagnostic::internal)?;
         blobs.push(json!({
@@ -37,7 +39,8 @@ fn write_file(draft: &Draft<'_>, deletes: &[(Arc<Entry>, &RoaringTreemap)]) -> R
         }));
         content.extend(blob);
     }
-    let (footer, flags) = (json!({"blobs": blobs}).to_string(), [0; 4]);
+    let footer = json!({"blobs": blobs}).to_string();
+    let flags = [0; 4];
     content.extend([PUFFIN_MAGIC, footer.as_bytes(), &(footer.len() as u32).to_le_bytes(), &flags, PUFFIN_MAGIC].concat());
 
     let location = format!("{}/{}-deletes.puffin", metadata.layout.data_folder, Uuid::new_v4());
@@ -58,7 +61,8 @@ fn write_file(draft: &Draft<'_>, deletes: &[(Arc<Entry>, &RoaringTreemap)]) -> R
 }
 
 fn encode(positions: &RoaringTreemap) -> io::Result<Vec<u8>> {
-    let (mut body, mut crc) = (VECTOR_MAGIC.to_vec(), flate2::Crc::new());
+    let mut body = VECTOR_MAGIC.to_vec();
+    let mut crc = flate2::Crc::new();
     positions.serialize_into(&mut body)?;
     crc.update(&body);
     Ok([&(body.len() as u32).to_be_bytes(), &body[..], &crc.sum().to_be_bytes()].concat())

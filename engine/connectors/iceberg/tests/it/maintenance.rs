@@ -14,7 +14,9 @@ fn manifests_are_merged_and_old_metadata_files_deleted() {
     skip_without_peer!();
     let table = Table::local().with("auto-compaction", false).with("write.metadata.previous-versions-max", 3);
     let job = table.writer(PLAIN);
-    (10..90).for_each(|k| commit(&job, k, "a"));
+    for k in 10..90 {
+        commit(&job, k, "a");
+    }
     job.finish().unwrap();
     let expected = Vec::from_iter((10..90).map(|k| format!("{k}|a")));
     assert_eq!(peer!(rows(table.name) -> Vec<String>), expected);
@@ -36,7 +38,9 @@ fn expiry_deletes_exactly_the_files_that_no_tag_or_branch_needs() {
     // The second run needs the marker, whose snapshot has expired by then.
     for values in [["a", "b", "c"], ["d", "e", "f"]] {
         let job = table.with(AGE, 1).writer(KEYED);
-        values.iter().for_each(|v| commit(&job, 1, v));
+        for v in &values {
+            commit(&job, 1, v);
+        }
         job.stop().unwrap();
         table.insert(KEYED, "(3, 'other')").unwrap();
     }
@@ -81,7 +85,9 @@ fn compressed_metadata_is_found_without_a_hint() {
     table.insert(PLAIN, "(1, 'a')").unwrap();
     let file = fs::File::create(table.metadata_file().replace(".metadata.json", ".gz.metadata.json")).unwrap();
     write!(flate2::write::GzEncoder::new(file, flate2::Compression::fast()), "{}", table.metadata()).unwrap();
-    [table.metadata_file(), table.hint()].iter().try_for_each(fs::remove_file).unwrap();
+    for file in &[table.metadata_file(), table.hint()] {
+        fs::remove_file(file).unwrap();
+    }
     assert_eq!(table.read(PLAIN).unwrap(), ["1|a"]);
 }
 
@@ -104,7 +110,9 @@ fn a_sink_does_not_read_its_own_deletes_back() {
     table.insert(KEYED, "(1, 'a'), (2, 'a'), (3, 'a'), (4, 'a'), (5, 'a'), (6, 'a')").unwrap();
     let job = table.writer(KEYED);
     for k in 1..=6 {
-        table.files("data", "-deletes.parquet").iter().try_for_each(fs::remove_file).unwrap();
+        for file in &table.files("data", "-deletes.parquet") {
+            fs::remove_file(file).unwrap();
+        }
         commit(&job, k, "b");
     }
     job.finish().unwrap();

@@ -58,7 +58,8 @@ fn like_copies_transforms_as_partitions() {
 fn a_query_needs_only_the_manifests_of_its_period() {
     let times = ["1967-12-31 23:59:59.999999", "2024-01-01 00:00:00", "2024-12-31 23:59:59.999999", "2025-01-01 00:00:00"];
     for field in ["hour(ts)", "day(ts)", "month(ts)", "year(ts)", "month(d)", "d"] {
-        let (table, column) = (Table::local(), if field.contains("ts") { "ts" } else { "d" });
+        let table = Table::local();
+        let column = if field.contains("ts") { "ts" } else { "d" };
         let literals = times.map(|time| [format!("TIMESTAMP '{time}'"), format!("DATE '{}'", &time[..10])]);
         let mut earlier = Vec::new();
         for (k, values) in literals.iter().map(|both| both.join(", ")).chain(["NULL, NULL".to_owned()]).enumerate() {
@@ -70,8 +71,12 @@ fn a_query_needs_only_the_manifests_of_its_period() {
                 .map(|job| String::from_iter(rows(&job).iter().map(|row| &row[..1])))
         };
         let literal = |k: usize| &literals[k][usize::from(column == "d")];
-        (0..3).for_each(|k| assert_eq!(keys(&format!("= {}", literal(k))).unwrap(), k.to_string(), "{field}"));
-        earlier[2].iter().try_for_each(fs::remove_file).unwrap();
+        for k in 0..3 {
+            assert_eq!(keys(&format!("= {}", literal(k))).unwrap(), k.to_string(), "{field}");
+        }
+        for file in &earlier[2] {
+            fs::remove_file(file).unwrap();
+        }
         assert_eq!(keys(&format!(">= {} OR {column} IS NULL", literal(3))).unwrap(), "34", "{field}");
         assert_fails(keys(&format!(">= {}", literal(2))), "TR-", "m0.avro");
     }

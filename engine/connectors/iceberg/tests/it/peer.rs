@@ -34,7 +34,8 @@ pub fn is_available() -> bool {
 /// Calls a function of `peer.py`.
 #[track_caller]
 pub fn call<T: DeserializeOwned>(function: &str, arguments: &Value) -> T {
-    let (mut peer, mut line) = (PEER.as_ref().unwrap().lock().unwrap(), String::new());
+    let mut peer = PEER.as_ref().unwrap().lock().unwrap();
+    let mut line = String::new();
     writeln!(peer.stdin.as_mut().unwrap(), "{}", json!([function, arguments])).unwrap();
     BufReader::new(peer.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
     drop(peer);

@@ -57,7 +57,8 @@ fn truncated_metadata_is_an_error_and_not_an_empty_table() {
 
 #[test]
 fn options_that_would_have_no_effect_are_refused() {
-    let (local, rest) = (Table::local(), Table::new("").with("catalog-type", "rest"));
+    let local = Table::local();
+    let rest = Table::new("").with("catalog-type", "rest");
     let cases = [
         (Table::new(""), "catalog-type"),
         (Table::new("").with("catalog-type", "hive"), "hadoop"),

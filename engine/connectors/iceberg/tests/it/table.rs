@@ -162,7 +162,8 @@ pub fn commit(job: &Pipeline, k: usize, v: &str) {
 
 /// The sorted rows of the view `v`.
 pub fn rows(job: &Pipeline) -> Vec<String> {
-    let (batch, options) = (job.rows("v").unwrap(), FormatOptions::new().with_null("None"));
+    let batch = job.rows("v").unwrap();
+    let options = FormatOptions::new().with_null("None");
     let cell = |column, row| ArrayFormatter::try_new(batch.column(column), &options).unwrap().value(row).to_string();
     let line = |row| Vec::from_iter((0..batch.num_columns()).map(|column| cell(column, row))).join("|");
     let mut lines = Vec::from_iter((0..batch.num_rows()).map(line));

@@ -25,7 +25,10 @@ fn untouched_rows_keep_their_lineage_through_upserts_and_compactions() {
         upgraded.insert(KEYED, &values(keys, "old")).unwrap();
     }
     assert_fails(upgraded.with("format-version", 3).insert(KEYED, "(1, 'a')"), "TR-3305", "the table has 2");
-    upgraded.edit(|metadata| (metadata["format-version"], metadata["next-row-id"]) = (json!(3), json!(0)));
+    upgraded.edit(|metadata| {
+        metadata["format-version"] = json!(3);
+        metadata["next-row-id"] = json!(0);
+    });
     let new = Table::rest("db.lineage").with("format-version", 3);
     new.insert(KEYED, &values(0..40, "old")).unwrap();
     for table in [upgraded, new] {
@@ -34,7 +37,9 @@ fn untouched_rows_keep_their_lineage_through_upserts_and_compactions() {
         // Each round deletes enough of the old files for a compaction.
         for keys in [6..20, 20..30] {
             let job = table.writer(KEYED);
-            keys.for_each(|k| commit(&job, k, "new"));
+            for k in keys {
+                commit(&job, k, "new");
+            }
             job.stop().unwrap();
             table.insert(KEYED, "(0, 'new')").unwrap();
             assert_eq!(lineage(&table).split_off(&30), before);
@@ -46,8 +51,8 @@ fn untouched_rows_keep_their_lineage_through_upserts_and_compactions() {
 
 #[test]
 fn vectors_share_a_file_and_are_replaced_one_by_one() {
-    let (table, columns) =
-        (Table::local().with("format-version", 3).with("auto-compaction", false), format!("{KEYED} PARTITIONED BY (v)"));
+    let table = Table::local().with("format-version", 3).with("auto-compaction", false);
+    let columns = format!("{KEYED} PARTITIONED BY (v)");
     for rows in [values(0..10, "a"), values(10..20, "b"), values([0, 10], "c")] {
         table.insert(&columns, &rows).unwrap();
     }

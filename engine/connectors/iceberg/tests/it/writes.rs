@@ -45,7 +45,8 @@ fn a_manifest_without_counts_is_rewritten() {
 fn upserts_leave_one_delete_file_for_each_data_file() {
     skip_without_peer!();
     for table in [Table::local(), Table::new("").in_warehouse("s3://tiderace/hadoop").with_s3(), Table::rest("db.upserts")] {
-        let (table, columns) = (table.with("flink-maintenance.rewrite.enabled", false), format!("{KEYED} PARTITIONED BY (v)"));
+        let table = table.with("flink-maintenance.rewrite.enabled", false);
+        let columns = format!("{KEYED} PARTITIONED BY (v)");
         table.insert(&columns, "(1, 'a'), (2, 'a'), (3, 'a'), (4, 'a'), (5, 'a'), (6, 'a')").unwrap();
         let job = table.writer(&columns);
         for (k, v) in [(1, "b"), (2, "b"), (3, "c"), (1, "a")] {
@@ -75,7 +76,8 @@ fn schema_changes_keep_old_files_and_partitions_readable() {
 #[test]
 fn the_example_copies_postgres_across_a_crash() {
     skip_without_peer!();
-    let (table, port) = (Table::rest("shop.orders"), peer!(servers.postgres() -> String));
+    let table = Table::rest("shop.orders");
+    let port = peer!(servers.postgres() -> String);
     let sql = include_str!("../../../../../examples/postgres-to-iceberg.sql");
     let sql = sql.replace("'checkpoints'", &format!("'{}'", table.home.path().display()));
     let changes = [

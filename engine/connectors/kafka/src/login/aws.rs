@@ -37,7 +37,8 @@ impl Signer {
         let region = region.ok_or("the AWS region is unknown: set 'properties.aws.region'")?;
         let credential = self.credentials.get(now, &region, environment)?;
         let AwsCredential { key_id: id, secret_key: secret, token: session } = &*credential;
-        let (host, time) = (format!("kafka.{region}.amazonaws.com"), now.format("%Y%m%dT%H%M%SZ"));
+        let host = format!("kafka.{region}.amazonaws.com");
+        let time = now.format("%Y%m%dT%H%M%SZ");
         let scope = format!("{}/{region}/{SERVICE}/aws4_request", now.format("%Y%m%d"));
         // Sorted by name, as signing requires.
         let query = format!(

@@ -195,7 +195,8 @@ impl Role {
         );
         let url = sts_url(region, environment);
         let mut request = request_to(&url)?;
-        (*request.method_mut(), *request.body_mut()) = (reqwest::Method::POST, body.clone().into());
+        *request.method_mut() = reqwest::Method::POST;
+        *request.body_mut() = body.clone().into();
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
         AwsAuthorizer::new(own, "sts", region).authorize(&mut request, None);
         let answer = send(|client| client.post(&url).headers(request.headers().clone()).body(body))?;

@@ -100,7 +100,9 @@ impl Properties {
 
     pub fn login(&self) -> Result<Arc<Login>> {
         let login = Login::translate(&lock(&self.0), true)?;
-        login.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        for warning in &login.warnings {
+            tracing::warn!("{warning}");
+        }
         Ok(Arc::new(login))
     }
 }
@@ -204,7 +206,8 @@ impl Login {
 
     fn translate(options: &Options, knows_secrets: bool) -> Result<Self> {
         let rest = options.iter().filter_map(|(key, _)| Some((key.strip_prefix(PREFIX)?, options.text(key)?))).collect();
-        let (mut given, mut login) = (RawProperties { options, rest, knows_secrets }, Self::default());
+        let mut given = RawProperties { options, rest, knows_secrets };
+        let mut login = Self::default();
         let protocol = options
             .choice("properties.security.protocol", &["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"])?
             .unwrap_or("PLAINTEXT");

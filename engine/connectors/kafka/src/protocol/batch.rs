@@ -121,7 +121,8 @@ impl Header {
         prefetch_walk(rest);
         let record = &mut sized(rest)??;
         let _attributes = record.split_off_first()?;
-        let (time_delta, offset_delta) = (varint(record)?, varint(record)?);
+        let time_delta = varint(record)?;
+        let offset_delta = varint(record)?;
         Some(RawRecord {
             offset: self.base_offset.checked_add(offset_delta).filter(|offset| *offset <= self.last_offset)?,
             time_ms: if self.has_append_time() { self.max_time_ms } else { self.base_time_ms.wrapping_add(time_delta) },

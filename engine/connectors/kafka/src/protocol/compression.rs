@@ -43,7 +43,8 @@ fn read_all(decoder: impl Read, out: &mut Vec<u8>) -> Result<(), Unreadable> {
 }
 
 fn snappy(block: &[u8], out: &mut Vec<u8>) -> Result<(), Unreadable> {
-    let (start, length) = (out.len(), snap::raw::decompress_len(block).map_err(|_| Unreadable::Compression)?);
+    let start = out.len();
+    let length = snap::raw::decompress_len(block).map_err(|_| Unreadable::Compression)?;
     if start + length > BYTES_MAX {
         return Err(too_large());
     }
@@ -74,7 +75,8 @@ mod tests {
             let block = snap::raw::Encoder::new().compress_vec(text.as_bytes()).expect("it is short");
             [XERIAL_MAGIC, &[0, 0, 0, 1, 0, 0, 0, 1], &(block.len() as u32).to_be_bytes(), &block].concat()
         };
-        let (input, mut out) = ([stream("one, "), stream("two")].concat(), Vec::new());
+        let input = [stream("one, "), stream("two")].concat();
+        let mut out = Vec::new();
         assert!(Decompressor::default().decompress(2, &input, &mut out).is_ok());
         assert_eq!(out, b"one, two");
         let cut_header = &input[..stream("one, ").len() + XERIAL_HEADER_BYTES - 1];

@@ -98,7 +98,8 @@ impl Connection {
     #[allow(unsafe_code, reason = "neither socket2 nor rustix has this option")]
     fn set_low_watermark(&self, bytes: usize) {
         if self.low_watermark.replace(bytes) != bytes {
-            let (socket, value) = (self.stream.socket().as_raw_fd(), bytes as libc::c_int);
+            let socket = self.stream.socket().as_raw_fd();
+            let value = bytes as libc::c_int;
             let size = size_of_val(&value) as libc::socklen_t;
             // SAFETY: the socket is open, and the value has this size. A failure only costs speed.
             unsafe { libc::setsockopt(socket, libc::SOL_SOCKET, libc::SO_RCVLOWAT, (&raw const value).cast(), size) };
@@ -134,7 +135,8 @@ impl Connection {
         encoded.map_err(|error| Failure::Unsupported(format!("cannot encode a request: {error}")))?;
         let length = (message.len() - LENGTH_BYTES) as u32;
         message[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
-        (self.unsent, self.active_at) = (message.into(), Instant::now());
+        self.unsent = message.into();
+        self.active_at = Instant::now();
         self.set_low_watermark(if self.last_response_bytes < LARGE_BYTES { 1 } else { 2 * self.last_response_bytes });
         Ok(self.flush()?)
     }
@@ -161,7 +163,8 @@ impl Connection {
             }
             return Ok(None);
         }
-        (self.active_at, self.last_response_bytes) = (Instant::now(), self.received.len());
+        self.active_at = Instant::now();
+        self.last_response_bytes = self.received.len();
         let mut message = Bytes::from(std::mem::take(&mut self.received)).slice(LENGTH_BYTES..);
         let unreadable = |error| Failure::Unsupported(format!("cannot decode a response: {error}"));
         let header = ResponseHeader::decode(&mut message, R::Response::header_version(version)).map_err(unreadable)?;

@@ -61,7 +61,9 @@ impl BatchScan {
         mut take: impl FnMut(&Header, &RawRecord<'_>, &Bytes) -> Result<bool, Unreadable>,
     ) -> Result<bool, Unreadable> {
         loop {
-            let (mut count, mut rest, mut has_room) = (self.unread.0, self.records(), true);
+            let mut count = self.unread.0;
+            let mut rest = self.records();
+            let mut has_room = true;
             let buffer = self.buffer();
             while count > 0 && has_room {
                 let record = self.batch.record(&mut rest).ok_or(Unreadable::Corrupt)?;
@@ -93,7 +95,10 @@ impl BatchScan {
         }
         let Some(batch) = Header::parse(&self.bytes[self.next..])? else { return Ok(false) };
         let (start, end) = (self.next, self.next + batch.bytes);
-        (self.batch, self.offset, self.next, self.unread) = (batch, batch.base_offset, end, (0, 0..0));
+        self.batch = batch;
+        self.offset = batch.base_offset;
+        self.next = end;
+        self.unread = (0, 0..0);
         if self.checks_crcs && !batch.is_intact(&self.bytes[start..end]) {
             return Err(Unreadable::Corrupt);
         }
@@ -149,7 +154,9 @@ mod tests {
 
     /// Producer 0 uses no transactions.
     fn log(steps: Vec<(i64, Step)>) -> Log {
-        let (mut log, mut open, mut offset) = (Log::default(), [const { Vec::new() }; 3], 0);
+        let mut log = Log::default();
+        let mut open = [const { Vec::new() }; 3];
+        let mut offset = 0;
         for (producer, step) in steps.into_iter().chain([1, 2].map(|producer| (producer, Step::End { commits: true }))) {
             let mut record = |control, key: Option<Vec<u8>>, value: Option<Vec<u8>>| {
                 // Gaps, as compaction leaves them.

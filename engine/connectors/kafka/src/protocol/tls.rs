@@ -47,7 +47,8 @@ fn connector(config: &ClientConfig) -> Setup<SslConnector> {
 
 /// The user's authorities replace the system's.
 fn trust(builder: &mut SslConnectorBuilder, config: &ClientConfig) -> Setup<()> {
-    let (path, text) = (config.get("ssl.ca.location").map(Path::new), config.get("ssl.ca.pem"));
+    let path = config.get("ssl.ca.location").map(Path::new);
+    let text = config.get("ssl.ca.pem");
     if path.is_none() && text.is_none() {
         return Ok(());
     }
@@ -84,6 +85,8 @@ fn identify(builder: &mut SslConnectorBuilder, config: &ClientConfig) -> Setup<(
     };
     let mut chain = chain.into_iter();
     chain.next().map_or(Ok(()), |own| builder.set_certificate(&own))?;
-    chain.try_for_each(|issuer| builder.add_extra_chain_cert(issuer))?;
+    for issuer in chain {
+        builder.add_extra_chain_cert(issuer)?;
+    }
     Ok(key.map_or(Ok(()), |key| builder.set_private_key(&key))?)
 }

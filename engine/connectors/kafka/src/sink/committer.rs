@@ -288,8 +288,11 @@ impl Committer {
         if let Some(resync) = self.resync.as_mut().filter(|_| load.beginning.is_none() && !load.files.is_empty()) {
             resync.wait_for_tombstones()?;
         }
-        let (start, half) = (self.start(found, load)?, transaction_timeout(&self.session.login) / 2);
-        let (mut open, mut skipped, mut bytes) = (self.begin(&sender, found, start)?, 0..start.records, 0);
+        let start = self.start(found, load)?;
+        let half = transaction_timeout(&self.session.login) / 2;
+        let mut open = self.begin(&sender, found, start)?;
+        let mut skipped = 0..start.records;
+        let mut bytes = 0;
         self.outbox.clone().read(load.files, &mut |output_record| {
             if skipped.next().is_some() {
                 return Ok(());
@@ -315,7 +318,8 @@ impl Committer {
             }
             self.resync.as_ref().map_or(Ok(()), |resync| resync.report(&sender, load.version))?;
         }
-        (self.connected, self.marked) = (Some((sender, marker)), Some(Instant::now()));
+        self.connected = Some((sender, marker));
+        self.marked = Some(Instant::now());
         Ok(())
     }
 
@@ -325,13 +329,15 @@ impl Committer {
         if !resync.wait_for_shares(beginning)? {
             return Ok(());
         }
-        let (since, ends) = (Instant::now(), self.witness.ends(Isolation::Uncommitted, self.witness.partitions()?.into_iter())?);
+        let since = Instant::now();
+        let ends = self.witness.ends(Isolation::Uncommitted, self.witness.partitions()?.into_iter())?;
         while let Some(open) = Some(self.witness.open_below(&ends)?).filter(|open| !open.is_empty()) {
             self.wait_for(&open, since)?;
         }
         let mut stale = resync.stale_keys(beginning, &ends, sender.partitions, &self.folder)?;
         step(&self.address.id, "listed")?;
-        let (mut open, mut count) = (self.begin(sender, Some(marker), marker)?, 0);
+        let mut open = self.begin(sender, Some(marker), marker)?;
+        let mut count = 0;
         stale.read(|key, at, _| {
             let tombstone = OutputRecord { slot: None, time_ms: None, key: Some(key), value: None, headers: &[] };
             sender.send_to(Some(at), tombstone, &open.receipts)?;
@@ -349,7 +355,9 @@ impl Committer {
 
     /// The marker before the first record that is to be sent, given the broker's.
     fn start(&self, found: Option<Marker>, load: &Load<'_>) -> Result<Marker> {
-        let (owner, Address { topic, id }, &Load { sent, files, fresh, .. }) = (self.owner, &self.address, load);
+        let owner = self.owner;
+        let Address { topic, id } = &self.address;
+        let &Load { sent, files, fresh, .. } = load;
         let fenced = |what: String| {
             Err(Diagnostic::new(Code::SinkFenced, what)
                 .hint("run only one instance of the job, from the directory with its latest checkpoint"))
@@ -394,7 +402,9 @@ impl Committer {
     }
 
     fn unknown(&self, load: &Load<'_>, because: &str) -> Diagnostic {
-        let (rows, version, topic) = (Outbox::records(load.files), load.fresh.version, &self.address.topic);
+        let rows = Outbox::records(load.files);
+        let version = load.fresh.version;
+        let topic = &self.address.topic;
         let message = format!("{rows} rows of checkpoint {version} may or may not be in topic '{topic}': {because}");
         Diagnostic::new(Code::UnknownCommit, message)
             .hint("check the end of the topic; 'sink.on-unknown-commit' = 'send-again' loses no rows, but may duplicate these")
@@ -448,14 +458,16 @@ impl Committer {
         let since = Instant::now();
         loop {
             self.sweep(&open)?;
-            let (swept, pause) = (Instant::now(), since.elapsed());
+            let swept = Instant::now();
+            let pause = since.elapsed();
             while !open.is_empty() && swept.elapsed() < pause {
                 self.wait_for(&open, since)?;
                 open = self.witness.open_below(&ends)?;
             }
             if open.is_empty() {
                 step(&self.address.id, "swept")?;
-                let (sender, found) = (connect()?, self.witness.marker(Isolation::Committed)?);
+                let sender = connect()?;
+                let found = self.witness.marker(Isolation::Committed)?;
                 self.check_run(found)?;
                 return Ok((sender, found));
             }
@@ -486,7 +498,8 @@ impl Committer {
 
     /// Aborts a transaction without records on these partitions and the marker's, and with it whatever earlier producers have open there.
     fn sweep(&self, partitions: &Ends) -> Result<()> {
-        let (sender, receipts) = (self.connect(Purpose::Sweep(&self.address.id))?, Arc::default());
+        let sender = self.connect(Purpose::Sweep(&self.address.id))?;
+        let receipts = Arc::default();
         sender.call(Producer::begin_transaction)?;
         // The client adds a partition to the transaction when it gets a record for it; the abort drops the record unsent.
         for at in partitions.keys() {
@@ -540,7 +553,8 @@ impl Committer {
             }
         }
         let mut open = self.begin(sender, found, Marker { records: torn.first, ..load.fresh })?;
-        (open.is_repair, open.intent.partitions) = (true, torn.partitions);
+        open.is_repair = true;
+        open.intent.partitions = torn.partitions;
         let mut skipped = 0..torn.first;
         self.outbox.read(load.files, &mut |output_record| {
             if skipped.next().is_some() || open.intent.after.records == torn.after.records {
@@ -553,17 +567,24 @@ impl Committer {
 
     fn begin(&self, sender: &Sender, before: Option<Marker>, start: Marker) -> Result<Transaction> {
         let receipts = sender.begin()?;
-        let (spans, doubted) = Default::default();
         // Workers that follow a single process may count their runs from a lower number.
         let run = self.run.map(|run| if self.has_peers() { run } else { 0 });
         let after = Marker { run: run.or(before.map(|before| before.run)).unwrap_or(0), ..start };
-        let intent = Intent { before, after, first: start.records, partitions: sender.partitions, spans, doubted };
+        let intent = Intent {
+            before,
+            after,
+            first: start.records,
+            partitions: sender.partitions,
+            spans: Default::default(),
+            doubted: Default::default(),
+        };
         Ok(Transaction { intent, receipts, begun: Instant::now(), is_repair: false, too_large: 0, invalid_timestamps: 0 })
     }
 
     /// Sends the next record of the outbox, if its partition is wanted. It gets the same partition each time.
     fn send(&self, sender: &Sender, open: &mut Transaction, bytes: &[u8], is_wanted: impl Fn(i32) -> bool) -> Result<()> {
-        let (output_record, Intent { after, partitions, .. }) = (OutputRecord::read(bytes)?, &mut open.intent);
+        let output_record = OutputRecord::read(bytes)?;
+        let Intent { after, partitions, .. } = &mut open.intent;
         let at = match (output_record.slot, output_record.key) {
             (Some(slot), _) => slot % *partitions,
             (None, Some(key)) => crate::ffi::partition_of_key(key, *partitions),
@@ -621,7 +642,8 @@ impl Committer {
 
     /// Waits until readers can read past these records. Only another producer's transaction is a reason to wait long.
     fn confirm(&self, spans: &Spans) -> Result<()> {
-        let (since, mut ends) = (Instant::now(), Ends::from_iter(spans.iter().map(|(at, (_, last))| (*at, last + 1))));
+        let since = Instant::now();
+        let mut ends = Ends::from_iter(spans.iter().map(|(at, (_, last))| (*at, last + 1)));
         loop {
             let open = self.witness.open_below(&ends)?;
             ends.retain(|at, _| open.contains_key(at));

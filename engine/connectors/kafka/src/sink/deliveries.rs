@@ -56,7 +56,8 @@ mod tests {
 
     #[test]
     fn the_last_record_of_a_partition_before_each_pause_is_kept() {
-        let (deliveries, start) = (Deliveries::default(), Instant::now());
+        let deliveries = Deliveries::default();
+        let start = Instant::now();
         for (partition, time_ms, offset) in [(0, 0, 1), (0, 200, 2), (0, 400, 3), (1, 600, 9), (0, 800, 4), (0, 801, 5)] {
             deliveries.add(partition, start + Duration::from_millis(time_ms), Delivered::new(offset, None, None));
         }

@@ -88,7 +88,8 @@ impl Fence {
 
     /// Fences earlier runs at a start. The inner error says that the brokers don't allow it.
     pub fn begin(&mut self) -> Result<Result<Sender, Diagnostic>> {
-        let (run, since) = (self.session.run.clone(), Instant::now());
+        let run = self.session.run.clone();
+        let since = Instant::now();
         let folder = run.checkpoints.as_ref().map(|checkpoints| &checkpoints.folder);
         let stored = folder.map_or(Ok(None), |folder| table_files::read(folder, FILE))?;
         let was_granted = stored.is_some();
@@ -135,14 +136,16 @@ impl Fence {
     /// Fences the ids that earlier runs had under other prefixes, for a job whose volume may not have recorded them. Their claims
     /// are found by the job's UID in the names of groups.
     pub fn fence_other_prefixes(&self, job: &str) -> Result<()> {
-        let (address, since) = (self.address(), Instant::now());
+        let address = self.address();
+        let since = Instant::now();
         let witness = Witness::new(&self.session, &address);
         let groups = at_start(&self.session.run, || match witness.groups() {
             Err(error) if error.code == Code::SinkUnavailable && since.elapsed() < FIRST_TIMEOUT => Err(error),
             listed => Ok(listed),
         })?;
         let groups = groups.inspect_err(|error| self.warn(error)).unwrap_or_default();
-        let (middle, end) = (format!("-{job}-{}", self.topic), format!("-{}-{}", self.rank, self.worker));
+        let middle = format!("-{job}-{}", self.topic);
+        let end = format!("-{}-{}", self.rank, self.worker);
         let id_prefixes = groups.iter().filter_map(|group| group.strip_suffix(&end));
         let mut others = id_prefixes.filter(|id_prefix| id_prefix.ends_with(&middle) && *id_prefix != self.id_prefix);
         others.try_for_each(|id_prefix| self.retire(id_prefix, self.rank).map(drop))
@@ -177,7 +180,8 @@ impl Fence {
 
     /// A new producer, which has fenced all others with this id. Fails with TR-3203 if a later run has claimed the id.
     pub fn connect(&mut self) -> Result<Sender> {
-        let (address, limits) = (self.address(), self.session.limits);
+        let address = self.address();
+        let limits = self.session.limits;
         let mut sender = Sender::connect(&self.session, &self.topic, limits, Purpose::Fenced(&address.id))?;
         let witness = Witness::new(&self.session, &address);
         let read = |isolation| witness.group_offset(isolation).map(|(_, metadata)| Claim::parse(&metadata));

@@ -21,7 +21,8 @@ pub struct KeySchema {
 
 impl KeySchema {
     pub fn load(run: &JobRun, topic: &str) -> Result<Self> {
-        let (folder, mut files) = (run.checkpoints.as_ref().map(|checkpoints| checkpoints.folder.clone()), Vec::new());
+        let folder = run.checkpoints.as_ref().map(|checkpoints| checkpoints.folder.clone());
+        let mut files = Vec::new();
         if let Some(folder) = &folder {
             files.extend(table_files::read(folder, FILE)?);
             files.extend(table_files::read_in_revisions(folder, FILE)?);

@@ -30,12 +30,14 @@ pub struct KnownTopic {
 impl KnownTopic {
     /// Checks the topic at the start of a run. `None` unless the job has checkpoints and updates rows.
     pub fn open(session: &Arc<Session>, address: Address, accepted: Option<&str>) -> Result<Option<Arc<Self>>> {
-        let (run, topic) = (&session.run, address.topic.clone());
+        let run = &session.run;
+        let topic = address.topic.clone();
         if !run.has_updates() {
             return Ok(None);
         }
         let client = Client::without_group(&session.login, run)?;
-        let (name, mut found) = (format!("topic '{topic}'"), at_start(run, || identify(&client, session, &topic))?);
+        let name = format!("topic '{topic}'");
+        let mut found = at_start(run, || identify(&client, session, &topic))?;
         // A resynchronization forgets the topic's losses, but its keys must stay in their partitions.
         if run.is_resync()
             && let Some(earlier) = KnownTarget::load(&run.clone().with_resync(false), &name, &found, None)?
@@ -89,7 +91,9 @@ impl KnownTopic {
     }
 
     fn add_deliveries(&self, logs: &mut Logs) {
-        self.session.deliveries.take().for_each(|(at, _, record)| logs.entry(at).or_default().add(record));
+        for (at, _, record) in self.session.deliveries.take() {
+            logs.entry(at).or_default().add(record);
+        }
     }
 
     fn compare_logs(&self, logs: &mut Logs) -> Result<()> {
@@ -97,7 +101,8 @@ impl KnownTopic {
         let topic = &self.address.topic;
         let failed = |error| self.client.context().explain(&error, &format!("topic '{topic}'"), Code::SinkUnavailable);
         let ends = ffi::log_ends(&self.client, topic, self.record.partitions()).map_err(failed)?;
-        let (mut loss, mut elected) = (None, Vec::new());
+        let mut loss = None;
+        let mut elected = Vec::new();
         for (at, &(end, epoch)) in (0..).zip(&ends) {
             let Some(log) = logs.get(&at) else { continue };
             if end < log.reached() {
@@ -120,7 +125,8 @@ impl KnownTopic {
             let log = logs.entry(at).or_default();
             let checked = log.records.iter().filter(|record| record.offset < end).map(|record| record.offset).max();
             log.records.retain(|record| Some(record.offset) >= checked);
-            (log.end, log.epoch) = (end, epoch);
+            log.end = end;
+            log.epoch = epoch;
         }
         Ok(())
     }
@@ -131,7 +137,8 @@ impl KnownTopic {
         if written.is_empty() {
             return Ok(None);
         }
-        let (witness, isolation) = (Witness::new(&self.session, &self.address), Isolation::Uncommitted);
+        let witness = Witness::new(&self.session, &self.address);
+        let isolation = Isolation::Uncommitted;
         let lows = witness.starts(isolation, written.iter().map(|(at, _)| **at))?;
         let search = |(at, log): (&i32, _)| (*at, Search::new(log, lows.get(at).copied().unwrap_or(0)));
         let mut searches = BTreeMap::from_iter(written.into_iter().map(search));

@@ -29,7 +29,9 @@ impl Latest {
 
     /// Empty unless some of the files were held back.
     pub fn read(outbox: &Outbox, folder: &Path, files: &[String]) -> Result<Self> {
-        let (mut last, mut number, mut bytes) = (HashMap::<Box<[u8]>, u64>::new(), 0, 0);
+        let mut last = HashMap::<Box<[u8]>, u64>::new();
+        let mut number = 0;
+        let mut bytes = 0;
         if table_files::read(folder, FILE)?.is_some_and(|held| files.contains(&held)) {
             outbox.read(files, &mut |record| {
                 let key = OutputRecord::read(record)?.key.unwrap_or_default();

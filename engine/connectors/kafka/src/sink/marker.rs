@@ -30,7 +30,9 @@ impl Marker {
     pub fn parse(offset: Offset, metadata: &str) -> Option<Self> {
         let Offset::Offset(version) = offset else { return None };
         let mut numbers = metadata.strip_prefix(LAYOUT)?.strip_prefix(' ')?.split(' ').map(|number| number.parse().ok());
-        let (owner, pieces, records) = (numbers.next()??, numbers.next()??, numbers.next()??);
+        let owner = numbers.next()??;
+        let pieces = numbers.next()??;
+        let records = numbers.next()??;
         Some(Self { version: version as u64, owner, pieces, records, run: numbers.next().unwrap_or(Some(0))? })
     }
 

@@ -67,7 +67,8 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SinkRef> {
             .invalid("topic", "must be a single name for a sink")
             .hint("create a table and an INSERT for each topic"));
     };
-    let (properties, layout) = (Properties::read(options)?, Layout::read(table, kind)?);
+    let properties = Properties::read(options)?;
+    let layout = Layout::read(table, kind)?;
     let has_old_name = kind == Kind::Plain && options.text("sink.delivery-guarantee").is_none();
     let guarantee = options.choice(if has_old_name { "sink.semantic" } else { "sink.delivery-guarantee" }, GUARANTEES)?;
     let is_exactly_once = guarantee == Some("exactly-once");
@@ -406,14 +407,16 @@ impl PlannedSink for KafkaSink {
         }
         let delivery = match committed {
             Some(checkpoints) => {
-                let (address, limits) = (self.address(&checkpoints.job, run.worker()), session.limits);
+                let address = self.address(&checkpoints.job, run.worker());
+                let limits = session.limits;
                 let outbox = Outbox::open(&checkpoints.folder)?;
                 if run.is_new_target() && outbox.sent()? > checkpoints.version {
                     let message = format!("the outbox in {} belongs to a later checkpoint", checkpoints.folder.display());
                     return Err(Diagnostic::new(Code::SinkFenced, message).hint("restore into an empty checkpoint directory"));
                 }
                 let mut committer = Committer::new(&session, address.clone(), &checkpoints.folder, limits, self.on_unknown)?;
-                (committer.stamps, committer.known) = (stamps, known.clone());
+                committer.stamps = stamps;
+                committer.known = known.clone();
                 let first_id = self.address(&checkpoints.job, 0).id;
                 committer.resync = run.is_resync().then(|| Resync::new(&session, address.clone(), first_id));
                 Delivery::ExactlyOnce { outbox, address, committer: Arc::new(Mutex::new(committer)) }
@@ -515,7 +518,8 @@ impl CommitRecovery for KafkaSink {
         // An at-least-once sink has markers if it was resynchronized.
         let has_markers = self.is_exactly_once || self.replaces_rows;
         let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| has_markers) else { return Ok(None) };
-        let (session, mut newest) = (self.connect(run)?, 0);
+        let session = self.connect(run)?;
+        let mut newest = 0;
         // Every worker writes a marker at its start, so the first one without is beyond the most that the job has had.
         for worker in 0..fence::WORKERS_MAX as usize {
             let witness = Witness::new(&session, &self.address(&checkpoints.job, worker));

@@ -29,7 +29,8 @@ impl FromClientConfigAndContext<Context> for PolledProducer {
     fn from_config_and_context(config: &ClientConfig, context: Context) -> KafkaResult<Self> {
         let producer = Arc::new(BaseProducer::from_config_and_context(config, context)?);
         let is_closed = Arc::new(AtomicBool::new(false));
-        let (own, stops) = (producer.clone(), is_closed.clone());
+        let own = producer.clone();
+        let stops = is_closed.clone();
         let serve = move || {
             let _alarm = EventAlarm::for_this_thread(own.client());
             while !stops.load(Ordering::Acquire) {

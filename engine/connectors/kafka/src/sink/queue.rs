@@ -106,13 +106,15 @@ impl Queue {
     /// The chunks of the next transaction, about `bytes_max` at most. Waits up to `timeout` for one to arrive and `linger`, but
     /// returns early when a writer begins to wait. `None`: the queue is closed.
     pub fn take(&self, bytes_max: usize, linger: Duration, timeout: Duration) -> Option<Vec<Chunk>> {
-        let (mut state, since) = (lock(&self.state), Instant::now());
+        let mut state = lock(&self.state);
+        let since = Instant::now();
         let was_pressed = self.presses(&state);
         loop {
             if state.is_closed {
                 return None;
             }
-            let (is_pressed, left) = (self.presses(&state), timeout.saturating_sub(since.elapsed()));
+            let is_pressed = self.presses(&state);
+            let left = timeout.saturating_sub(since.elapsed());
             let lingers = state.waiting.front().map(|(_, arrived)| linger.saturating_sub(arrived.elapsed()));
             if lingers.is_some_and(|lingers| lingers.is_zero() || is_pressed) {
                 break;
@@ -122,7 +124,8 @@ impl Queue {
             }
             state = self.wait(state, lingers.map_or(left, |lingers| lingers.min(left)));
         }
-        let (mut chunks, mut bytes) = (Vec::new(), 0);
+        let mut chunks = Vec::new();
+        let mut bytes = 0;
         while bytes < bytes_max
             && let Some((chunk, _)) = state.waiting.pop_front()
         {
@@ -143,8 +146,11 @@ impl Queue {
 
     /// Puts chunks back that must be sent again.
     pub fn give_back(&self, chunks: Vec<Chunk>) {
-        let (mut state, now) = (lock(&self.state), Instant::now());
-        chunks.into_iter().rev().for_each(|chunk| state.waiting.push_front((chunk, now)));
+        let mut state = lock(&self.state);
+        let now = Instant::now();
+        for chunk in chunks.into_iter().rev() {
+            state.waiting.push_front((chunk, now));
+        }
     }
 
     /// Frees the oldest chunks.

@@ -81,7 +81,8 @@ impl Resync {
         if self.is_done {
             return Ok(());
         }
-        let (run, witness) = (&self.session.run, Witness::new(&self.session, &self.address));
+        let run = &self.session.run;
+        let witness = Witness::new(&self.session, &self.address);
         let ends = witness.ends(Isolation::Uncommitted, witness.partitions()?.into_iter())?;
         let beginning = Beginning { version, workers: run.workers(), topic_id: self.topic_id()?, ends };
         if run.worker() == 0 {
@@ -133,7 +134,8 @@ impl Resync {
 
     /// For worker 0. Returns false if it has written the tombstones before, so that the others may be sending again.
     pub fn wait_for_shares(&self, beginning: &Beginning) -> Result<bool> {
-        let (workers, is_sent) = (self.session.run.workers(), |version| version >= Some(beginning.version));
+        let workers = self.session.run.workers();
+        let is_sent = |version| version >= Some(beginning.version);
         if workers > 1 && is_sent(reported(&self.group(0))?) {
             return Ok(false);
         }
@@ -143,7 +145,8 @@ impl Resync {
     /// Reads the partitions up to `ends`, below which no transaction is open, and returns the keys that need tombstones.
     /// The sink spreads its keys over `partitions`.
     pub fn stale_keys(&self, beginning: &Beginning, ends: &Ends, partitions: i32, folder: &Path) -> Result<Entries> {
-        let (topic, witness) = (&self.address.topic, Witness::new(&self.session, &self.address));
+        let topic = &self.address.topic;
+        let witness = Witness::new(&self.session, &self.address);
         if self.topic_id()? != beginning.topic_id {
             let message = format!("topic '{topic}' was deleted and created again during its resynchronization");
             return Err(Diagnostic::new(Code::CommitMismatch, message).hint("ask again with `tiderace resync`"));
@@ -151,7 +154,9 @@ impl Resync {
         let mut starts = witness.starts(Isolation::Committed, ends.keys().copied())?;
         starts.retain(|at, start| ends.get(at).is_some_and(|end| *start < *end));
         let is_old = |at: i32, offset: i64| beginning.ends.get(&at).is_some_and(|end| offset < *end);
-        let (mut entries, mut written, mut unread) = (Entries::new(folder)?, Ok(()), starts.len());
+        let mut entries = Entries::new(folder)?;
+        let mut written = Ok(());
+        let mut unread = starts.len();
         if !starts.iter().any(|(at, start)| is_old(*at, *start)) {
             return Ok(entries);
         }

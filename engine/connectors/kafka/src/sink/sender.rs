@@ -109,7 +109,8 @@ pub struct Sender {
 impl Sender {
     pub fn connect(session: &Arc<Session>, topic: &str, limits: Limits, purpose: Purpose<'_>) -> Result<Self> {
         let share = if matches!(purpose, Purpose::Fenced(_)) { queue_bytes(session) / 2 } else { queue_bytes(session) };
-        let (request_bytes, half) = (limits.request_bytes, share / 2);
+        let request_bytes = limits.request_bytes;
+        let half = share / 2;
         let mut config = session.login.producer(&[
             ("enable.idempotence", "true"),
             ("partitioner", "murmur2_random"),
@@ -176,7 +177,9 @@ impl Sender {
     pub fn commit(&self, receipts: &Receipts) -> Result<()> {
         self.call(|producer| producer.commit_transaction(REQUEST))?;
         let deliveries = receipts.deliveries.iter().flat_map(|deliveries| deliveries.take());
-        deliveries.for_each(|(partition, time, record)| self.session.deliveries.add(partition, time, record));
+        for (partition, time, record) in deliveries {
+            self.session.deliveries.add(partition, time, record);
+        }
         Ok(())
     }
 
@@ -255,8 +258,10 @@ impl Sender {
     /// Calls the transactional API, retrying on retriable errors. Uses a separate thread, as `send_offsets_to_transaction`
     /// ignores its timeout while the broker is down; an abandoned call is fenced by the next producer.
     pub fn call(&self, call: impl Fn(&BaseProducer<Context>) -> KafkaResult<()> + Send + 'static) -> Result<()> {
-        let (since, producer, run, (answer, answers)) =
-            (Instant::now(), self.producer.clone(), self.session.run.clone(), channel());
+        let since = Instant::now();
+        let producer = self.producer.clone();
+        let run = self.session.run.clone();
+        let (answer, answers) = channel();
         let timeout = self.call_timeout;
         let calls = move || loop {
             match call(&producer) {
@@ -284,7 +289,8 @@ impl Sender {
     }
 
     fn until(&self, receipts: &Receipts, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
-        let (mut since, mut is_reported) = (None, false);
+        let mut since = None;
+        let mut is_reported = false;
         while !is_done()? {
             self.check(receipts)?;
             self.session.check_abort()?;

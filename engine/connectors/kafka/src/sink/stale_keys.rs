@@ -49,7 +49,9 @@ impl Entries {
     pub fn read(&mut self, mut goes_on: impl FnMut(&[u8], i32, State) -> Result<bool>) -> Result<bool> {
         let failed = |error| failed(&self.folder, &error);
         self.file.rewind().map_err(failed)?;
-        let (mut file, mut head, mut key) = (BufReader::new(self.file.get_ref()), [[0; 4]; 3], Vec::new());
+        let mut file = BufReader::new(self.file.get_ref());
+        let mut head = [[0; 4]; 3];
+        let mut key = Vec::new();
         for _ in 0..self.count {
             file.read_exact(head.as_flattened_mut()).map_err(failed)?;
             let [length, partition, state] = head.map(i32::from_le_bytes);
@@ -87,7 +89,8 @@ impl Entries {
 
     /// Calls `each` once for each key, with its last state in each partition.
     fn reduce(&mut self, bytes_max: usize, each: &mut dyn FnMut(&[u8], &[(i32, State)]) -> Result<()>) -> Result<()> {
-        let (mut keys, mut bytes) = (HashMap::<Box<[u8]>, Vec<(i32, State)>>::new(), 0);
+        let mut keys = HashMap::<Box<[u8]>, Vec<(i32, State)>>::new();
+        let mut bytes = 0;
         let fits = self.read(|key, partition, state| {
             if let Some(states) = keys.get_mut(key) {
                 states.retain(|(at, _)| *at != partition);
@@ -102,7 +105,8 @@ impl Entries {
             return keys.iter().try_for_each(|(key, states)| each(key, states));
         }
         drop(keys);
-        let (mut parts, hasher) = ((0..PARTS).map(|_| Self::new(&self.folder)).collect::<Result<Vec<_>>>()?, RandomState::new());
+        let mut parts = (0..PARTS).map(|_| Self::new(&self.folder)).collect::<Result<Vec<_>>>()?;
+        let hasher = RandomState::new();
         self.read(|key, at, state| parts[(hasher.hash_one(key) % PARTS) as usize].push(key, at, state).map(|()| true))?;
         parts.into_iter().try_for_each(|mut part| part.reduce(bytes_max, each))
     }
@@ -119,9 +123,14 @@ mod tests {
 
     #[test]
     fn keys_that_exceed_the_memory_keep_their_last_states() -> Result<()> {
-        let (mut entries, mut found) = (Entries::new(&std::env::temp_dir())?, Vec::new());
-        (0..=255).try_for_each(|key| entries.push(&[key], 0, State::Stale))?;
-        (100..=255).try_for_each(|key| entries.push(&[key], 0, State::Live))?;
+        let mut entries = Entries::new(&std::env::temp_dir())?;
+        let mut found = Vec::new();
+        for key in 0..=255 {
+            entries.push(&[key], 0, State::Stale)?;
+        }
+        for key in 100..=255 {
+            entries.push(&[key], 0, State::Live)?;
+        }
         entries.reduce(4 * KEY_OVERHEAD_BYTES, &mut |key, states| {
             found.push((key[0], states == [(0, State::Live)]));
             Ok(())

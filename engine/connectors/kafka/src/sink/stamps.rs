@@ -53,7 +53,8 @@ impl Stamps {
         let run = &self.session.run;
         let Some(history) = run.write_history() else { return Ok(()) };
         let surplus = if run.worker() == 0 { run.workers()..WORKERS_MAX as usize } else { 0..0 };
-        let (name, mut is_stamped) = (format!("topic '{}'", self.topic), false);
+        let name = format!("topic '{}'", self.topic);
+        let mut is_stamped = false;
         // Also a first start reads its group, to find out whether it may.
         for job in history.jobs() {
             for worker in [run.worker()].into_iter().chain(surplus.clone()) {

@@ -40,7 +40,8 @@ pub struct Transactions {
 
 impl Transactions {
     pub fn spawn(session: &Arc<Session>, fence: Fence, stamps: Option<Stamps>, sender: Sender) -> Result<Self> {
-        let (queue, (ending, ended)) = (Arc::new(Queue::new(session, queue_bytes(session) / 2)), channel());
+        let queue = Arc::new(Queue::new(session, queue_bytes(session) / 2));
+        let (ending, ended) = channel();
         let mut thread = Thread {
             session: session.clone(),
             queue: queue.clone(),
@@ -118,7 +119,8 @@ impl Thread {
                 done => return done,
             }
             self.queue.give_back(self.unconfirmed.drain(..).flat_map(|transaction| transaction.chunks).collect());
-            (self.bytes_max, self.blocked) = ((self.bytes_max / 2).max(1), None);
+            self.bytes_max = (self.bytes_max / 2).max(1);
+            self.blocked = None;
             std::thread::sleep(RETRY);
             self.session.check_abort()?;
             if self.queue.is_closed() {
@@ -131,7 +133,8 @@ impl Thread {
     fn send_all(&mut self, sender: &Sender) -> Result<()> {
         let linger_ms = self.session.login.of_producers("linger.ms").unwrap_or(self.session.default_linger_ms());
         let linger = Duration::from_millis(linger_ms);
-        let (mut claimed, mut checked) = (Instant::now(), Instant::now());
+        let mut claimed = Instant::now();
+        let mut checked = Instant::now();
         self.renew_stamp(sender)?;
         loop {
             let timeout = match self.unconfirmed.front() {
@@ -170,7 +173,9 @@ impl Thread {
 
     fn commit(&mut self, sender: &Sender, chunks: &[Chunk]) -> Result<Spans> {
         let receipts = sender.begin()?;
-        chunks.iter().flat_map(Chunk::iter).try_for_each(|record| sender.send(OutputRecord::read(record)?, &receipts))?;
+        for record in chunks.iter().flat_map(Chunk::iter) {
+            sender.send(OutputRecord::read(record)?, &receipts)?;
+        }
         sender.flush(&receipts)?;
         // The commit polls for 100 ms if a delivery report is still being handled.
         ffi::flush(sender.producer.client(), RETRY);

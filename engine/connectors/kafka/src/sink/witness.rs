@@ -59,7 +59,9 @@ pub struct Witness {
 
 impl Drop for Witness {
     fn drop(&mut self) {
-        self.clients.iter_mut().filter_map(OnceCell::take).for_each(|client| self.session.closing.add(client));
+        for client in self.clients.iter_mut().filter_map(OnceCell::take) {
+            self.session.closing.add(client);
+        }
     }
 }
 
@@ -97,7 +99,8 @@ impl Witness {
 
     /// The offset that the sink's group has for partition 0, and its metadata.
     pub fn group_offset(&self, isolation: Isolation) -> Result<(Offset, String)> {
-        let (client, Address { topic, id }) = (self.client(isolation)?, &self.address);
+        let client = self.client(isolation)?;
+        let Address { topic, id } = &self.address;
         let failed = |error| client.context().explain(&error, &format!("group '{id}'"), Code::SinkUnavailable);
         let found = list([(topic.as_str(), 0, Offset::Invalid)])
             .and_then(|asked| client.consumer.committed_offsets(asked, client.lookup_timeout()))
@@ -128,7 +131,8 @@ impl Witness {
 
     /// Whether any partition has offsets.
     pub fn has_records(&self) -> Result<bool> {
-        let (all, isolation) = (self.partitions()?, Isolation::Uncommitted);
+        let all = self.partitions()?;
+        let isolation = Isolation::Uncommitted;
         Ok(self.starts(isolation, all.iter().copied())? != self.ends(isolation, all.into_iter())?)
     }
 
@@ -155,7 +159,8 @@ impl Witness {
     }
 
     fn offsets(&self, isolation: Isolation, which: Offset, partitions: impl Iterator<Item = i32>) -> Result<Ends> {
-        let (client, topic) = (self.client(isolation)?, &self.address.topic);
+        let client = self.client(isolation)?;
+        let topic = &self.address.topic;
         let asked: Vec<_> = partitions.map(|partition| (topic.clone(), partition)).collect();
         let ends = client.offsets(&asked, which).or_else(|_| {
             // The client may not know of a new partition or leader yet.
@@ -218,8 +223,10 @@ impl Witness {
         mut is_done: impl FnMut(i32, Option<&Message<'_>>) -> bool,
     ) -> Result<()> {
         use RDKafkaErrorCode as E;
-        let (client, topic) = (self.connect(isolation)?, self.address.topic.as_str());
-        let (mut queue, mut left) = (Queue::new(&client), starts.clone());
+        let client = self.connect(isolation)?;
+        let topic = self.address.topic.as_str();
+        let mut queue = Queue::new(&client);
+        let mut left = starts.clone();
         starts.keys().try_for_each(|at| queue.attach(topic, *at)).map_err(internal)?;
         let assigned = list(starts.iter().map(|(at, offset)| (topic, *at, Offset::Offset(*offset))));
         assigned.and_then(|all| client.consumer.incremental_assign(&all)).map_err(internal)?;

@@ -63,7 +63,8 @@ pub struct WritePlan {
 
 impl WritePlan {
     pub fn new(table: &TableSpec<'_>, layout: &Layout, kind: Kind, topic: &str) -> Result<Self> {
-        let (mut time, mut headers) = (None, None);
+        let mut time = None;
+        let mut headers = None;
         for (at, key) in &table.metadata {
             let field = &table.schema.fields()[*at];
             match (key.as_str(), field.data_type()) {
@@ -81,7 +82,8 @@ impl WritePlan {
         let part = |part: &Part, is_key| {
             let schema = part.schema(&part.columns);
             let encoders = table.options.below(part.options_prefix, |options| {
-                let (schema, declared) = (schema.clone(), schema.clone());
+                let declared = schema.clone();
+                let schema = schema.clone();
                 (part.format.encoders)(&RecordTable {
                     schema,
                     declared,
@@ -96,7 +98,8 @@ impl WritePlan {
         };
         let key = layout.key.as_ref().map(|key| part(key, true)).transpose()?;
         let key_decoders = layout.key.as_ref().filter(|_| kind == Kind::Upsert).and_then(|key| {
-            let (schema, declared) = (key.schema(&key.columns), key.schema(&key.columns));
+            let schema = key.schema(&key.columns);
+            let declared = key.schema(&key.columns);
             // A copy, so that options which only readers take don't count as used.
             let decoders = table.options.clone().below(key.options_prefix, |options| {
                 (key.format.decoders)(&RecordTable {
@@ -197,8 +200,8 @@ impl PartWriter {
             .iter()
             .zip(&columns)
             .map(|(field, column)| field.as_ref().clone().with_data_type(column.data_type().clone()));
-        let (schema, options) =
-            (Schema::new(fields.collect::<Vec<_>>()), RecordBatchOptions::new().with_row_count(Some(rows.num_rows())));
+        let schema = Schema::new(fields.collect::<Vec<_>>());
+        let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
         let own = RecordBatch::try_new_with_options(Arc::new(schema), columns, &options).map_err(internal)?;
         self.records.clear();
         self.encoder.encode(&own, kinds, &mut self.records)
@@ -220,7 +223,9 @@ impl KeySpeller {
     pub fn new(session: &Session) -> Result<Option<Self>> {
         let Some((key, decoders)) = session.plan.key.as_ref().zip(session.plan.key_decoders.as_ref()) else { return Ok(None) };
         let mut keys = PartWriter::new(&PartPlan { columns: (0..key.columns.len()).collect(), ..key.clone() })?;
-        session.key_schema.earlier.into_iter().for_each(|id| keys.encoder.prefer_schema(id));
+        if let Some(id) = session.key_schema.earlier {
+            keys.encoder.prefer_schema(id);
+        }
         Ok(Some(Self(decoders()?, keys)))
     }
 
@@ -243,7 +248,8 @@ fn encode_headers(column: &ArrayRef, omitted: &[&str], out: &mut Records) -> Res
         None => (column.as_list::<i32>().value_offsets(), column.as_list::<i32>().values().as_struct()),
     };
     let bytes = |at| cast(entries.column(at), &DataType::Binary).map(|all| all.as_binary::<i32>().clone()).map_err(internal);
-    let (names, values) = (bytes(0)?, bytes(1)?);
+    let names = bytes(0)?;
+    let values = bytes(1)?;
     out.clear();
     for (row, ends) in offsets.windows(2).enumerate() {
         for at in (ends[0] as usize..ends[1] as usize).filter(|at| column.is_valid(row) && entries.is_valid(*at)) {
@@ -343,11 +349,11 @@ impl Writer {
         known: Option<Arc<KnownTopic>>,
         core: u16,
     ) -> Result<Self> {
-        let (mut keys, values) = (plan.key.as_ref().map(PartWriter::new).transpose()?, PartWriter::new(&plan.value)?);
+        let mut keys = plan.key.as_ref().map(PartWriter::new).transpose()?;
+        let values = PartWriter::new(&plan.value)?;
         if let Some((keys, id)) = keys.as_mut().zip(session.key_schema.earlier) {
             keys.encoder.prefer_schema(id);
         }
-        let (headers, buffer, output_record, rejected) = Default::default();
         Ok(Self {
             plan: plan.clone(),
             session,
@@ -357,11 +363,11 @@ impl Writer {
             keys,
             partition_keys: plan.partition_key.as_ref().map(PartWriter::new).transpose()?,
             values,
-            headers,
-            buffer,
+            headers: Records::default(),
+            buffer: Buffer::default(),
             slot: core.into(),
-            output_record,
-            rejected,
+            output_record: Vec::new(),
+            rejected: Vec::new(),
         })
     }
 
@@ -383,7 +389,8 @@ impl Writer {
             Err(error) => return Err(error),
         };
         // Formats don't report which row failed, so bisect the batch. The two rows of an update stay together.
-        let (count, half) = (rows.num_rows(), rows.num_rows().div_ceil(2));
+        let count = rows.num_rows();
+        let half = rows.num_rows().div_ceil(2);
         let may_cut = |at: &usize| (1..count).contains(at) && kinds.is_none_or(|kinds| kinds[at - 1] != RowKind::UpdateBefore);
         let Some(cut) = [half, half - 1].into_iter().find(may_cut) else {
             self.rejected.extend((0..count).map(|row| rejected(&self.plan, rows, row, error.code, error.message.clone())));
@@ -404,7 +411,8 @@ impl Writer {
             encode_headers(rows.column(at), &omitted, &mut self.headers)?;
         }
         let times = self.plan.time.map(|at| rows.column(at).as_primitive::<TimestampMicrosecondType>());
-        let (is_upsert, mut dropped) = (self.plan.kind == Kind::Upsert, 0);
+        let is_upsert = self.plan.kind == Kind::Upsert;
+        let mut dropped = 0;
         let count = if is_upsert { rows.num_rows() } else { self.values.records.iter().count() };
         self.session.unsent.fetch_add(count as u64, Relaxed);
         let mut values = self.values.records.iter();

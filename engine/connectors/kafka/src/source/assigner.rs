@@ -177,7 +177,8 @@ impl Assigner {
 
     fn refresh(&mut self, refresh: Refresh) -> Result<()> {
         // Read before the listing, which must be no older than the history.
-        let (stage, point) = (self.shared.stage(), self.switch_point());
+        let stage = self.shared.stage();
+        let point = self.switch_point();
         let assigns_new = match refresh {
             _ if stage != Stage::Reading => stage == Stage::Switching,
             Refresh::FirstStart => true,
@@ -206,12 +207,15 @@ impl Assigner {
         if refresh == Refresh::Restore {
             self.follow_copies(&listing)?;
         }
-        let (before, mut has_jumped) = (self.splits.len(), false);
+        let before = self.splits.len();
+        let mut has_jumped = false;
         for at in 0..before {
             has_jumped |= self.check(at, &listing, refresh)?;
         }
         if refresh == Refresh::Restore {
-            self.excused.iter().for_each(|at| self.splits[*at].is_excused.store(true, Relaxed));
+            for at in &self.excused {
+                self.splits[*at].is_excused.store(true, Relaxed);
+            }
         }
         if has_jumped {
             // The old client has stopped fetching those partitions, or has fetched from the wrong topic.
@@ -247,7 +251,11 @@ impl Assigner {
         if has_all_topics && !has_changed && lock(&self.shared.outage).is_none() {
             self.shared.frontier.set_listed(listed_ms);
         }
-        self.shared.standby.iter().filter(|_| stage == Stage::Switching).for_each(Standby::mark_assigned);
+        if stage == Stage::Switching
+            && let Some(standby) = &self.shared.standby
+        {
+            standby.mark_assigned();
+        }
         Ok(())
     }
 
@@ -274,7 +282,9 @@ impl Assigner {
             has_unlisted |= extent.is_unlisted(point);
             extent.check(&self.scan, point, stage)?;
         }
-        self.shared.standby.iter().for_each(|standby| standby.mark_checked(has_unlisted));
+        if let Some(standby) = &self.shared.standby {
+            standby.mark_checked(has_unlisted);
+        }
         Ok(())
     }
 
@@ -293,7 +303,8 @@ impl Assigner {
         if topics.iter().map(|topic| topic.partitions as usize).sum::<usize>() > PARTITIONS_MAX {
             return Err(Diagnostic::new(Code::InvalidOption, format!("the topics have more than {PARTITIONS_MAX} partitions")));
         }
-        let (mut partitions, mut leaderless) = (Vec::new(), BTreeSet::new());
+        let mut partitions = Vec::new();
+        let mut leaderless = BTreeSet::new();
         for topic in &topics {
             for at in (0..topic.partitions).filter(|at| is_local(&self.run, offset::number(&topic.name, *at))) {
                 if topic.leaderless.contains(&at) {
@@ -358,7 +369,8 @@ impl Assigner {
 
     /// The position that [`RESUME_OFFSETS`] gives in the topic that has replaced that of `old`.
     fn given_offset(&self, old: PartitionOffset, listing: &Listing) -> Result<PartitionOffset> {
-        let (topic_id, name) = (listing.topics[&old.topic].id.clone(), old.name());
+        let topic_id = listing.topics[&old.topic].id.clone();
+        let name = old.name();
         let invalid = |what: &str| Diagnostic::new(Code::InvalidOption, format!("'{RESUME_OFFSETS}' {what}"));
         let given = self.scan.resume_offsets.get(&(topic_id.clone(), old.partition));
         let offset = *given.ok_or_else(|| invalid(&format!("has no offset for partition {name}")))?;
@@ -430,7 +442,8 @@ impl Assigner {
             return Ok(false);
         }
         let is_out_of_range = split.is_out_of_range.load(std::sync::atomic::Ordering::Acquire);
-        let (position, key) = (split.position(), split.start.key());
+        let position = split.position();
+        let key = split.start.key();
         if listing.leaderless.contains(&key) {
             self.unlisted.remove(&at);
             if refresh == Refresh::Restore {
@@ -446,7 +459,8 @@ impl Assigner {
         };
         self.unlisted.remove(&at);
         let is_first_look = self.seen.insert(at) || refresh == Refresh::Restore;
-        let (is_back, position) = (position.is_missing, PartitionOffset { is_missing: false, ..position });
+        let is_back = position.is_missing;
+        let position = PartitionOffset { is_missing: false, ..position };
         let is_recreated = position.topic_id == DELETED || has_other_id(&position, topic);
         let is_excused_at_start = self.excused.contains(&at) && is_first_look;
         // While the job runs, records below the first offset may have been fetched in time.
@@ -511,9 +525,12 @@ impl Assigner {
         let ends = self.scan.end.as_ref().map(|end| self.offsets(end, listing)).transpose()?;
         let group = &self.shared.group;
         let published = if refresh == Refresh::FirstStart { group.published_earlier()? } else { BTreeMap::new() };
-        let (mut splits, mut without_offset) = (Vec::new(), 0);
+        let mut splits = Vec::new();
+        let mut without_offset = 0;
         for key in listing.partitions.iter().filter(|key| !known.contains(*key)) {
-            let ((topic, partition), low, high) = (key.clone(), listing.lows[key], listing.highs[key]);
+            let (topic, partition) = key.clone();
+            let low = listing.lows[key];
+            let high = listing.highs[key];
             let no_offset = |bound: &str, detail: &str| {
                 let message = format!(
                     "consumer group '{}' has no offset at which to {bound} partition {topic}/{partition}{detail}",
@@ -587,7 +604,9 @@ impl Assigner {
 
     /// Says where a job without a checkpoint begins, when that depends on the group.
     fn log_start(&self, without_offset: usize, partitions: usize, has_foreign: bool) {
-        let (table, group, reset) = (&self.scan.table, &self.shared.group.name, self.scan.reset.unwrap_or("earliest"));
+        let table = &self.scan.table;
+        let group = &self.shared.group.name;
+        let reset = self.scan.reset.unwrap_or("earliest");
         let fallback = format!("reading {without_offset} of {partitions} partitions from the {reset} offset");
         if has_foreign {
             let fallback = if without_offset > 0 { &fallback } else { "starting where this job's previous revision stopped" };
@@ -607,7 +626,8 @@ impl Assigner {
     /// Resolves a start or end bound to current offsets.
     fn offsets(&self, bound: &Bound, listing: &Listing) -> Result<Resolved> {
         let ask = |which, what: &str| self.client.offsets(&listing.partitions, which).map_err(|error| self.failed(&error, what));
-        let (group, mut foreign) = (&self.shared.group, BTreeSet::new());
+        let group = &self.shared.group;
+        let mut foreign = BTreeSet::new();
         let mut of_group = || -> Result<Offsets> {
             let committed = group.committed(&self.client, &listing.partitions);
             let committed = committed.map_err(|error| self.failed(&error, &format!("group '{}'", group.name)))?;

@@ -123,7 +123,9 @@ impl Tombstones {
     /// The table continues after a loss, and counts from `now_ms` anew.
     pub fn accept_loss(&self, now_ms: i64) {
         let state = &mut *lock(&self.0);
-        state.caught_up.iter_mut().for_each(|caught_up| caught_up.time_ms = now_ms);
+        if let Some(caught_up) = &mut state.caught_up {
+            caught_up.time_ms = now_ms;
+        }
         state.reported_ms = Some(now_ms);
     }
 }
@@ -201,9 +203,9 @@ mod tests {
         // A record is written each hour.
         for (lag_hours, is_overdue) in [(0, false), (20, false), (26, true)] {
             let tombstones = Tombstones::new(None);
-            (0..=100).for_each(|hour| {
-                tombstones.observe(of_upserts(24 * HOUR_MS), (hour - lag_hours).max(0), Some(hour), hour * HOUR_MS)
-            });
+            for hour in 0..=100 {
+                tombstones.observe(of_upserts(24 * HOUR_MS), (hour - lag_hours).max(0), Some(hour), hour * HOUR_MS);
+            }
             assert_eq!(tombstones.overdue(100 * HOUR_MS, true).is_some(), is_overdue, "{lag_hours}");
             tombstones.accept_loss(100 * HOUR_MS);
             assert_eq!(tombstones.overdue(100 * HOUR_MS, true), None);

@@ -124,7 +124,8 @@ impl Fetched {
             if let Home::Shared(buffer) = entry.home {
                 let start = self.copied.len();
                 self.copied.extend_from_slice(&self.shared[buffer as usize][value.clone()]);
-                (entry.home, *value) = (Home::Copied, start..self.copied.len());
+                entry.home = Home::Copied;
+                *value = start..self.copied.len();
             }
         }
         self.shared.clear();
@@ -209,8 +210,8 @@ mod tests {
     #[test]
     fn a_buffer_is_reused_unless_it_is_huge() {
         for (capacity, reused) in [(POLL_BYTES, POLL_BYTES), (Spares::BYTES_MAX + 1, 0)] {
-            let (mut spares, mut records) =
-                (Spares::default(), Fetched { copied: Vec::with_capacity(capacity), ..Fetched::default() });
+            let mut spares = Spares::default();
+            let mut records = Fetched { copied: Vec::with_capacity(capacity), ..Fetched::default() };
             spares.reclaim(&mut records);
             spares.lend(&mut records);
             assert_eq!(records.capacity(), reused);
@@ -222,7 +223,8 @@ mod tests {
         #[test]
         fn values_stay_in_their_buffers_until_they_must_wait(steps in prop::collection::vec((0..8usize, 0..6usize, 0..4usize), 0..40)) {
             let buffers = [0..9, 9..18, 18..27].map(Bytes::from_iter);
-            let (mut records, mut expected) = (Fetched::default(), Vec::new());
+            let mut records = Fetched::default();
+            let mut expected = Vec::new();
             for (offset, (action, number, length)) in (0..).zip(steps) {
                 if action >= 6 {
                     let count = if action == 6 { 0 } else { number.min(expected.len()) };
@@ -230,9 +232,12 @@ mod tests {
                     records.detach();
                     prop_assert!(buffers.iter().all(Bytes::is_unique));
                 } else {
-                    let (buffer, is_shared) = (&buffers[action % 3], action < 4);
-                    let (key, value) = (b"k".get(length..), (number > 0).then(|| &buffer[number..number + length]));
-                    let (head, headers) = (&Head { offset, time_ms: 0, is_append_time: false, leader_epoch: 0 }, &b"h"[number % 2..]);
+                    let buffer = &buffers[action % 3];
+                    let is_shared = action < 4;
+                    let key = b"k".get(length..);
+                    let value = (number > 0).then(|| &buffer[number..number + length]);
+                    let head = &Head { offset, time_ms: 0, is_append_time: false, leader_epoch: 0 };
+                    let headers = &b"h"[number % 2..];
                     records.push(&Record { head, key, value, headers }, is_shared.then_some(buffer));
                     prop_assert!(!is_shared || records.get(expected.len()).value.map(<[u8]>::as_ptr) == value.map(<[u8]>::as_ptr));
                     expected.push((offset, (key, value, headers)));

@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn it_waits_for_the_reader_its_core_and_the_other_cores() {
-        let (frontier, mut goal) = (Frontier::new(2), Goal::default());
+        let frontier = Frontier::new(2);
+        let mut goal = Goal::default();
         frontier.set(1, Reached { time_s: 5, epoch: 0 });
         // Each poll has an epoch and a second of its own, and the partition grows by ten records in it.
         let mut poll = |number: u64, offset: i64, taken_polls: u64| {

@@ -118,10 +118,9 @@ impl Handover {
         self.request(&survey.ends);
         if let Some(unconfirmed) = &mut self.unconfirmed {
             // Nobody will promise records that were deleted meanwhile.
-            unconfirmed
-                .missing
-                .iter_mut()
-                .for_each(|(number, end)| *end = survey.ends.get(number).map_or(0, |now| *now.min(end)));
+            for (number, end) in &mut unconfirmed.missing {
+                *end = survey.ends.get(number).map_or(0, |now| *now.min(end));
+            }
         }
         self.latest = Arc::new(survey);
         self.confirm();
@@ -166,7 +165,8 @@ impl Handover {
 
     /// The messages for other workers, each with its receiver.
     pub fn take_messages(&mut self) -> Vec<(usize, PeerMessage)> {
-        let (promises, cores_each) = (std::mem::take(&mut self.unsent), self.local_cores.len().max(1));
+        let promises = std::mem::take(&mut self.unsent);
+        let cores_each = self.local_cores.len().max(1);
         let own = self.local_cores.start / cores_each;
         let peers = self.requests.chunks_mut(cores_each).enumerate().filter(|(worker, _)| *worker != own);
         let message = |(worker, requests): (usize, &mut [Ends])| {
@@ -204,12 +204,15 @@ mod tests {
     }
 
     fn carry(from: &mut Handover, to: &mut Handover) {
-        from.take_messages().iter().for_each(|(_, message)| to.receive(message));
+        for (_, message) in &from.take_messages() {
+            to.receive(message);
+        }
     }
 
     #[test]
     fn a_survey_is_confirmed_only_by_the_reader_on_the_other_worker() {
-        let (mut here, mut there) = (Handover::new(2, 0..1), Handover::new(2, 1..2));
+        let mut here = Handover::new(2, 0..1);
+        let mut there = Handover::new(2, 1..2);
         here.promise(&promises(0, ALWAYS_HOLDS, 1));
         here.add_survey(survey(1, &[(0, 50), (1, 10), (3, 0)]));
         carry(&mut here, &mut there);
@@ -224,7 +227,9 @@ mod tests {
     #[test]
     fn promises_that_trail_the_surveys_still_confirm_them() {
         let mut handover = Handover::new(1, 0..1);
-        (1..=3).for_each(|sequence| handover.add_survey(survey(sequence, &[(0, 10 * sequence as i64)])));
+        for sequence in 1..=3 {
+            handover.add_survey(survey(sequence, &[(0, 10 * sequence as i64)]));
+        }
         let confirmed = [10, 20, 30].map(|offset| {
             handover.promise(&promises(0, offset, 0));
             handover.confirmed

@@ -52,7 +52,8 @@ impl Intake<'_> {
         }
         self.doubted.extend((!partition.gaps.is_empty()).then_some(number));
         if partition.records.bytes() > buffered_bytes {
-            (partition.watermarking.is_idle, partition.watermarking.active_at) = (false, self.waited);
+            partition.watermarking.is_idle = false;
+            partition.watermarking.active_at = self.waited;
             partition.split.needs_probe.store(false, Relaxed);
         }
         partition.last_received = Some(Instant::now());

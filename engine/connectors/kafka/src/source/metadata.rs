@@ -83,7 +83,10 @@ fn headers<'a>(kind: &DataType, entry: &FieldRef, rows: impl Iterator<Item = &'a
     let DataType::Struct(fields) = entry.data_type() else {
         return Err(ArrowError::CastError(format!("cannot store headers as {kind}")));
     };
-    let (mut names, mut values, mut offsets, mut own) = (StringBuilder::new(), BinaryBuilder::new(), vec![0], Vec::new());
+    let mut names = StringBuilder::new();
+    let mut values = BinaryBuilder::new();
+    let mut offsets = vec![0];
+    let mut own = Vec::new();
     for row in rows {
         own.extend(frame::headers(row));
         if matches!(kind, DataType::Map(..)) {
@@ -101,7 +104,8 @@ fn headers<'a>(kind: &DataType, entry: &FieldRef, rows: impl Iterator<Item = &'a
     // Cast through Utf8, which turns invalid UTF-8 into NULL.
     let values = cast(&values.finish(), if fields[1].data_type().is_string() { &DataType::Utf8 } else { &DataType::Binary })?;
     let columns = vec![cast(&names.finish(), fields[0].data_type())?, cast(&values, fields[1].data_type())?];
-    let (entries, offsets) = (StructArray::try_new(fields.clone(), columns, None)?, OffsetBuffer::new(offsets.into()));
+    let entries = StructArray::try_new(fields.clone(), columns, None)?;
+    let offsets = OffsetBuffer::new(offsets.into());
     Ok(match kind {
         DataType::Map(_, is_sorted) => Arc::new(MapArray::try_new(entry.clone(), offsets, entries, None, *is_sorted)?),
         _ => Arc::new(ListArray::try_new(entry.clone(), offsets, Arc::new(entries), None)?),

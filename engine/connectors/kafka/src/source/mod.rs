@@ -65,7 +65,9 @@ enum Message {
 
 pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SourceRef> {
     options::check(table.options, kind, "sink.")?;
-    let (mut scan, properties, layout) = (Scan::read(table, kind)?, Properties::read(table.options)?, Layout::read(table, kind)?);
+    let mut scan = Scan::read(table, kind)?;
+    let properties = Properties::read(table.options)?;
+    let layout = Layout::read(table, kind)?;
     scan.has_deletes |= !layout.value.format.spec.is_append_only;
     Ok(Arc::new(KafkaSource {
         rows: Arc::new(RowPlan::new(table, &layout, kind, scan.topics.only())?),

@@ -87,7 +87,8 @@ impl OrderCheck<'_> {
         }
         let stored: HashMap<_, _> = stored.iter().map(|position| (position.key(), position)).collect();
         let offsets = |which| client.offsets(&keys, which).map_err(|error| failed(&client, &error));
-        let (lows, highs) = (offsets(Offset::Beginning)?, offsets(Offset::End)?);
+        let lows = offsets(Offset::Beginning)?;
+        let highs = offsets(Offset::End)?;
         let span = |key: &(String, i32), offsets: Range<i64>| {
             let offsets = offsets.start.max(*lows.get(key)?)..offsets.end.min(*highs.get(key)?);
             let partition = PartitionOffset { topic: key.0.clone(), partition: key.1, ..PartitionOffset::default() };
@@ -101,9 +102,11 @@ impl OrderCheck<'_> {
         if doubted.is_empty() {
             return Ok(());
         }
-        let (folder, no_file) = (self.context.scratch, |error| self.no_file(&error));
+        let folder = self.context.scratch;
+        let no_file = |error| self.no_file(&error);
         std::fs::create_dir_all(folder).map_err(no_file)?;
-        let (mut unread, mut read) = (StampFile::new(folder).map_err(no_file)?, StampFile::new(folder).map_err(no_file)?);
+        let mut unread = StampFile::new(folder).map_err(no_file)?;
+        let mut read = StampFile::new(folder).map_err(no_file)?;
         let mut oldest_ms = None::<i64>;
         self.fetch_keys(login, &doubted, "unread", |key, stamp, _| {
             oldest_ms = Some(oldest_ms.map_or(stamp.time_ms, |oldest_ms| oldest_ms.min(stamp.time_ms)));
@@ -111,7 +114,8 @@ impl OrderCheck<'_> {
         })?;
         let Some(oldest_ms) = oldest_ms else { return Ok(()) };
         let firsts = offsets(Offset::Offset(oldest_ms.max(0)))?;
-        let (mut unstamped, mut stamped) = (Vec::new(), Vec::new());
+        let mut unstamped = Vec::new();
+        let mut stamped = Vec::new();
         for (key, first, position) in firsts.iter().filter_map(|(key, first)| Some((key, *first, stored.get(key)?))) {
             let from = position.stamped_from.unwrap_or(i64::MAX).min(position.offset);
             unstamped.extend(span(key, first..from));
@@ -124,8 +128,9 @@ impl OrderCheck<'_> {
         }
         let Some((outdated, newer)) = find_outdated(unread, read, folder).map_err(no_file)? else { return Ok(()) };
         let span = doubted.iter().find(|span| span.partition.number() == outdated.partition);
-        let (name, unread_ms, read_ms) =
-            (span.map(|span| span.partition.name()).unwrap_or_default(), outdated.time_ms, newer.time_ms);
+        let name = span.map(|span| span.partition.name()).unwrap_or_default();
+        let unread_ms = outdated.time_ms;
+        let read_ms = newer.time_ms;
         let effect = if newer.value_hash == NO_VALUE {
             "bring back a key that the job has deleted"
         } else {
@@ -137,7 +142,8 @@ impl OrderCheck<'_> {
 
     /// The table's partitions. The check runs only once, so it waits for those that are missing.
     fn partitions(&self, client: &Arc<Client>, login: &Login, stored: &[PartitionOffset]) -> Result<Vec<(String, i32)>> {
-        let (failed, since) = (|error| failed(client, &error), Instant::now());
+        let failed = |error| failed(client, &error);
+        let since = Instant::now();
         let mut has_reported = false;
         loop {
             self.check_wanted()?;
@@ -197,10 +203,12 @@ impl OrderCheck<'_> {
         }
         let count: i64 = spans.iter().map(|span| span.offsets.end - span.offsets.start).sum();
         self.report(&format!("reading the keys of {count} {kind} records"));
-        let (mut maker, mut keys) = (RowMaker::new(self.rows)?, Keys::default());
+        let mut maker = RowMaker::new(self.rows)?;
+        let mut keys = Keys::default();
         let mut codec = KeyCodec::new(&self.rows.schema, &self.rows.key)?;
         self.fetch(login, spans, |position, records| {
-            let (mut events, since) = (Vec::new(), Instant::now());
+            let mut events = Vec::new();
+            let since = Instant::now();
             loop {
                 let made = maker.make(&[Run { split: SplitId(0), position, records: &*records, end: i64::MAX }], &mut events)?;
                 records.skip(made.taken[0]);
@@ -232,7 +240,8 @@ impl OrderCheck<'_> {
         spans: &[Span],
         mut each: impl FnMut(&PartitionOffset, &mut Fetched) -> Result<()>,
     ) -> Result<()> {
-        let (run, wanted) = (JobRun::default(), RowMaker::new(self.rows)?.wanted());
+        let run = JobRun::default();
+        let wanted = RowMaker::new(self.rows)?.wanted();
         let client = Client::new(login, &run, feed::config(login, &run), &Group::new(self.scan, &run).name)?;
         let failed = |error| failed(&client, &error);
         let not_read = |code| failed(KafkaError::MessageConsumption(code));
@@ -240,13 +249,17 @@ impl OrderCheck<'_> {
             spans.iter().map(|Span { partition, offsets }| (partition.topic.as_str(), partition.partition, offsets.start));
         let queue = Queue::reading(&client, starts).map_err(failed)?;
         let mut open: HashMap<u64, &Span> = spans.iter().map(|span| (span.partition.number(), span)).collect();
-        let (mut headers, mut progressed, mut in_transaction) = (Vec::new(), Instant::now(), BTreeSet::new());
+        let mut headers = Vec::new();
+        let mut progressed = Instant::now();
+        let mut in_transaction = BTreeSet::new();
         while !open.is_empty() {
             self.check_wanted()?;
             for run in queue.take(BATCH, WAIT).chunk_by(Message::is_of_same_partition) {
-                let (topic, partition) = (run[0].topic(), run[0].partition());
+                let topic = run[0].topic();
+                let partition = run[0].partition();
                 let Some(span) = open.get(&number(topic, partition)).copied() else { continue };
-                let (mut records, mut is_over) = (Fetched::default(), false);
+                let mut records = Fetched::default();
+                let mut is_over = false;
                 for message in run {
                     match message.error() {
                         None if message.offset() < span.offsets.end => {

@@ -220,7 +220,9 @@ impl Partition {
                 }
                 self.note_read(offset, needs);
                 self.records.push(record, buffer);
-                (self.fetched, self.is_at_end, self.history) = (offset + 1, false, History::HasRecords);
+                self.fetched = offset + 1;
+                self.is_at_end = false;
+                self.history = History::HasRecords;
             }
         }
     }

@@ -30,7 +30,9 @@ impl Probe {
     /// `client` must not be the readers'.
     pub fn start(client: &Arc<Client>, splits: Vec<Arc<Split>>) -> KafkaResult<Self> {
         let mut queue = Queue::new(client);
-        splits.iter().try_for_each(|split| queue.attach(&split.start.topic, split.start.partition))?;
+        for split in &splits {
+            queue.attach(&split.start.topic, split.start.partition)?;
+        }
         let beginnings = splits.iter().map(|split| (split.start.topic.as_str(), split.start.partition, Offset::Beginning));
         client.consumer.incremental_assign(&list(beginnings)?)?;
         Ok(Self { queue, undecided: splits.into_iter().map(|split| (split.start.number(), split)).collect() })

@@ -190,7 +190,8 @@ impl Reader {
         let Some((feed, client)) = &mut self.feed else { return Ok(()) };
         *feed = feed::fall_back(&self.shared, client, &self.wakeup, self.wanted, reason)?;
         for (number, partition) in &mut self.partitions {
-            (partition.is_assigned, partition.is_paused) = (!partition.is_over(), false);
+            partition.is_assigned = !partition.is_over();
+            partition.is_paused = false;
             self.touched.insert(*number);
         }
         let assigned = self.partitions.values().filter(|one| one.is_assigned);
@@ -531,7 +532,8 @@ impl SourceReader for Reader {
     }
 
     fn acknowledge(&mut self, polls: u64, epoch: u64) {
-        (self.taken_polls, self.epoch) = (polls, epoch);
+        self.taken_polls = polls;
+        self.epoch = epoch;
     }
 
     fn position(&mut self, changed: &mut Vec<(u64, Value)>) {

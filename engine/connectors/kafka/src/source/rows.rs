@@ -65,8 +65,11 @@ pub struct RowPlan {
 
 impl RowPlan {
     pub fn new(table: &TableSpec<'_>, layout: &Layout, kind: Kind, topic: Option<&str>) -> Result<Self> {
-        let (mut of_key, mut of_value, mut of_format) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut columns, mut wanted) = (Vec::new(), Wanted::default());
+        let mut of_key = Vec::new();
+        let mut of_value = Vec::new();
+        let mut of_format = Vec::new();
+        let mut columns = Vec::new();
+        let mut wanted = Wanted::default();
         for (at, field) in table.schema.fields().iter().enumerate() {
             let metadata = table.metadata.iter().find(|(column, _)| *column == at).map(|(_, key)| key.as_str());
             // For a column in both key and value, Flink reads the value; but a delete has only the key.
@@ -94,7 +97,8 @@ impl RowPlan {
             });
         }
         let decoders = |part: &Part, built: &[FieldRef], metadata, is_key| {
-            let (schema, declared) = (part.schema(built), part.schema(&part.columns));
+            let schema = part.schema(built);
+            let declared = part.schema(&part.columns);
             table.options.below(part.options_prefix, |options| {
                 (part.format.decoders)(&RecordTable { schema, declared, metadata, is_key, topic, options })
             })
@@ -118,7 +122,8 @@ impl RowPlan {
     /// The same plan, whose values are decoded with `filter`; `None` if their format ignores it.
     pub fn with_filter(&self, filter: &RowFilter) -> Option<Self> {
         (self.values)().ok()?.set_filter(filter).then_some(())?;
-        let (make, filter) = (self.values.clone(), filter.clone());
+        let make = self.values.clone();
+        let filter = filter.clone();
         let values = move || {
             let mut decoder = make()?;
             decoder.set_filter(&filter);
@@ -203,7 +208,8 @@ pub struct RowMaker {
 
 impl RowMaker {
     pub fn new(plan: &Arc<RowPlan>) -> Result<Self> {
-        let (keys, values) = (plan.keys.as_ref().map(|make| make()).transpose()?, (plan.values)()?);
+        let keys = plan.keys.as_ref().map(|make| make()).transpose()?;
+        let values = (plan.values)()?;
         let reads_schema_headers = keys.iter().chain([&values]).any(|decoder| decoder.reads_schema_header());
         Ok(Self { stamp: RecordStamp::default(), keys, values, reads_schema_headers, updates: Vec::new(), plan: plan.clone() })
     }
@@ -220,7 +226,8 @@ impl RowMaker {
 
     /// Appends a batch for each run. All are slices of one, so that many small partitions cost no more than a large one.
     pub fn make(&mut self, runs: &[Run<'_>], out: &mut Vec<SourceEvent>) -> Result<Progress> {
-        let (mut progress, mut records) = (Progress::default(), Consumed { runs, ends: Vec::new() });
+        let mut progress = Progress::default();
+        let mut records = Consumed { runs, ends: Vec::new() };
         for run in runs {
             let taken = self.push_all(run, records.count(), &mut progress)?;
             progress.taken.push(taken);
@@ -230,7 +237,8 @@ impl RowMaker {
             return Ok(progress);
         }
         let Decoded { rows, weights, lines, rejected } = self.finish(&records)?;
-        let (mut rejected, mut first) = (rejected.into_iter().peekable(), 0);
+        let mut rejected = rejected.into_iter().peekable();
+        let mut first = 0;
         for (run, end) in runs.iter().zip(records.ends.iter().copied()) {
             let count = lines.partition_point(|record| *record < end as i64) - first;
             let located = |bad: Rejected| Rejected {
@@ -256,9 +264,12 @@ impl RowMaker {
 
     /// Gives the formats a run's records, with ordinals from `first` on, until one waits. Returns how many they took.
     fn push_all(&mut self, run: &Run<'_>, first: usize, progress: &mut Progress) -> Result<usize> {
-        let (count, mut at) = (run.records.count_below(run.end), 0);
+        let count = run.records.count_below(run.end);
+        let mut at = 0;
         // The values from `at` on that are in one buffer, and the end of the records that may be decoded there.
-        let (mut input, mut values, mut plain_end) = (&[][..], &[][..], 0);
+        let mut input = &[][..];
+        let mut values = &[][..];
+        let mut plain_end = 0;
         while at < count {
             if values.is_empty() {
                 (input, values) = run.records.adjacent_values(at..count);
@@ -269,9 +280,12 @@ impl RowMaker {
             let decoded = self.values.push_run((first + at) as u64, input, &values[..plain_end - at]);
             if let Some(keys) = &mut self.keys {
                 let present = (at..at + decoded).filter_map(|at| Some((first + at, run.records.get(at).key?)));
-                present.for_each(|(ordinal, key)| keys.push(ordinal as u64, key));
+                for (ordinal, key) in present {
+                    keys.push(ordinal as u64, key);
+                }
             }
-            (at, values) = (at + decoded, values.get(decoded + 1..).unwrap_or_default());
+            at += decoded;
+            values = values.get(decoded + 1..).unwrap_or_default();
             if at == count {
                 break;
             }
@@ -336,13 +350,15 @@ impl RowMaker {
     /// The rows of all records, in the table's schema.
     fn finish(&mut self, records: &Consumed<'_>) -> Result<Decoded> {
         let mut all = self.values.finish()?;
-        let (mut of_key, mut of_value) = (Vec::new(), all.rows.columns().to_vec());
+        let mut of_key = Vec::new();
+        let mut of_value = all.rows.columns().to_vec();
         if let Some(keys) = &mut self.keys {
             let keys = keys.finish()?;
             let joined = join(records, &keys, &mut all, &self.plan);
             of_key = picked(&keys.rows, joined.keys).map_err(internal)?;
             of_value = picked(&all.rows, joined.values).map_err(internal)?;
-            (all.lines, all.weights) = (joined.records, Weights::from_vec(joined.weights));
+            all.lines = joined.records;
+            all.weights = Weights::from_vec(joined.weights);
         }
         let updates = std::mem::take(&mut self.updates);
         let lacking = || all.lines.iter().map(|line| Some(&updates[updates.binary_search_by_key(line, |(of, _)| *of).ok()?].1));
@@ -364,8 +380,8 @@ impl RowMaker {
             Column::OfFormat(at) => Ok(of_value[self.plan.value_columns + at].clone()),
             Column::Metadata(metadata) => metadata.column(field, all.lines.iter().map(|record| records.get(*record as usize))),
         });
-        let (columns, options) =
-            (columns.collect::<Result<Vec<_>, _>>(), RecordBatchOptions::new().with_row_count(Some(all.lines.len())));
+        let columns = columns.collect::<Result<Vec<_>, _>>();
+        let options = RecordBatchOptions::new().with_row_count(Some(all.lines.len()));
         all.rows = columns
             .and_then(|columns| RecordBatch::try_new_with_options(self.plan.schema.clone(), columns, &options))
             .map_err(internal)?;
@@ -429,7 +445,9 @@ pub fn is_update_before(record: &Record<'_>) -> bool {
 fn join(records: &Consumed<'_>, keys: &Decoded, values: &mut Decoded, plan: &RowPlan) -> Joined {
     let mut rejected: BTreeMap<_, _> = values.rejected.drain(..).map(|bad| (bad.position, bad)).collect();
     let mut bad_keys = keys.rejected.iter().peekable();
-    let (mut joined, mut key, mut value) = (Joined::default(), 0..0, 0..0);
+    let mut joined = Joined::default();
+    let mut key = 0..0;
+    let mut value = 0..0;
     for ordinal in 0..records.count() {
         let (_, record) = &records.get(ordinal);
         if plan.ignores(record) {
@@ -437,7 +455,8 @@ fn join(records: &Consumed<'_>, keys: &Decoded, values: &mut Decoded, plan: &Row
         }
         let next =
             |lines: &[i64], from: usize| from..from + lines[from..].iter().take_while(|line| **line == ordinal as i64).count();
-        (key, value) = (next(&keys.lines, key.end), next(&values.lines, value.end));
+        key = next(&keys.lines, key.end);
+        value = next(&values.lines, value.end);
         let position = Some(ordinal as u64);
         let rejection = match (bad_keys.next_if(|bad| bad.position == position), key.len()) {
             (Some(bad), _) => Some((bad.code, format!("invalid key: {}", bad.message))),

@@ -35,7 +35,8 @@ impl StampFile {
 
     pub fn push(&mut self, entry: &Entry) -> io::Result<()> {
         self.count += 1;
-        let (key, stamp) = (entry.key.to_le_bytes(), entry.stamp.encode());
+        let key = entry.key.to_le_bytes();
+        let stamp = entry.stamp.encode();
         [&key[..], &stamp, &[u8::from(entry.is_remembered)]].iter().try_for_each(|bytes| self.file.write_all(bytes))
     }
 
@@ -43,8 +44,12 @@ impl StampFile {
         self.file.rewind()?;
         let mut file = BufReader::new(self.file.get_ref());
         Ok((0..self.count).map(move |_| {
-            let (mut key, mut stamp, mut flag) = ([0; 8], [0; RecordStamp::BYTES], [0]);
-            [&mut key[..], &mut stamp, &mut flag].into_iter().try_for_each(|bytes| file.read_exact(bytes))?;
+            let mut key = [0; 8];
+            let mut stamp = [0; RecordStamp::BYTES];
+            let mut flag = [0];
+            for bytes in [&mut key[..], &mut stamp, &mut flag] {
+                file.read_exact(bytes)?;
+            }
             let stamp = RecordStamp::decode(&stamp).ok_or(io::ErrorKind::InvalidData)?;
             Ok(Entry { key: u64::from_le_bytes(key), stamp, is_remembered: flag == [1] })
         }))
@@ -105,7 +110,9 @@ mod tests {
         let mut file = StampFile::new(&std::env::temp_dir()).unwrap();
         for (key, partition, time_ms, is_remembered) in records {
             let mut stamp = RecordStamp::default();
-            (stamp.partition, stamp.time_ms, stamp.value_hash) = (partition, time_ms, time_ms as u32);
+            stamp.partition = partition;
+            stamp.time_ms = time_ms;
+            stamp.value_hash = time_ms as u32;
             file.push(&Entry { key, stamp, is_remembered }).unwrap();
         }
         file

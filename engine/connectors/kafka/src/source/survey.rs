@@ -55,7 +55,9 @@ impl Surveys {
         state.changes += 1;
         self.changed.notify_all();
         let asked = state.readers.iter().filter(|(core, _)| state.handover.has_requests(*core));
-        asked.filter_map(|(_, wakeup)| wakeup.upgrade()).for_each(|wakeup| wakeup.wake());
+        for wakeup in asked.filter_map(|(_, wakeup)| wakeup.upgrade()) {
+            wakeup.wake();
+        }
     }
 
     /// Wakes a core's reader from now on whenever it is asked for a promise, as other cores' records wait for that.
@@ -154,8 +156,11 @@ mod tests {
 
     #[test]
     fn a_survey_ends_the_wait_of_the_readers_that_must_promise() {
-        let (surveys, wakeups) = (Surveys::new(2, 0..2), [(); 2].map(|()| Arc::new(Wakeup::new().unwrap())));
-        wakeups.iter().enumerate().for_each(|(core, wakeup)| surveys.add_reader(core, wakeup));
+        let surveys = Surveys::new(2, 0..2);
+        let wakeups = [(); 2].map(|()| Arc::new(Wakeup::new().unwrap()));
+        for (core, wakeup) in wakeups.iter().enumerate() {
+            surveys.add_reader(core, wakeup);
+        }
         let are_woken = || wakeups.each_ref().map(|one| connection::wait([], Some(one.as_fd()), Duration::ZERO) && one.take());
         surveys.finish(Ok(Survey { sequence: 1, ends: Ends::from([(0, 0), (1, 5)]), topics: Vec::new() }));
         assert_eq!(are_woken(), [false, true]);

@@ -43,7 +43,8 @@ impl Surveyor {
     pub fn serve(mut self) {
         let pause_min = if self.run.prefers_latency { SHORT_PAUSE } else { PAUSE.0 };
         while let Some(sequence) = self.shared.surveys.begin() {
-            let (began, was_connected) = (Instant::now(), self.client.is_some());
+            let began = Instant::now();
+            let was_connected = self.client.is_some();
             let survey = self.survey(sequence);
             let least = if survey.is_ok() { pause_min } else { PAUSE.0 };
             self.shared.surveys.finish(survey);

@@ -209,14 +209,17 @@ impl Broker {
             config.set("group.id", "reader").set("enable.auto.commit", "false").set("enable.partition.eof", "true");
             config.set("fetch.wait.max.ms", "10").set("isolation.level", level).create().unwrap()
         };
-        let (all, committed) = (consumer("read_uncommitted"), consumer(isolation));
+        let all = consumer("read_uncommitted");
+        let committed = consumer(isolation);
         until(|| {
             (0..partitions).all(|at| {
                 all.fetch_watermarks(topic, at, ASK).is_ok_and(|ends| committed.fetch_watermarks(topic, at, ASK) == Ok(ends))
             })
         });
         committed.assign(&list((0..partitions).map(|at| (topic, at, Offset::Beginning))).unwrap()).unwrap();
-        let (mut records, mut open, since) = (Vec::new(), Vec::from_iter(0..partitions), Instant::now());
+        let mut records = Vec::new();
+        let mut open = Vec::from_iter(0..partitions);
+        let since = Instant::now();
         while !open.is_empty() {
             match committed.poll(ASK) {
                 Some(Ok(record)) => records.push(record.detach()),

@@ -37,7 +37,9 @@ fn an_unchanged_long_value_comes_from_state_unless_a_change_was_skipped() {
 #[test]
 fn an_update_of_an_unread_row_stops_a_job_whose_sink_has_another_key() {
     let broker = &*SHARED;
-    ["midstream", "midstream-out"].iter().for_each(|topic| broker.topic(topic, 1));
+    for topic in &["midstream", "midstream-out"] {
+        broker.topic(topic, 1);
+    }
     let start = "'scan.startup.mode' = 'specific-offsets', 'scan.startup.specific-offsets' = 'partition:0,offset:1'";
     let sql = AS_UPSERTS.to_owned()
         + &broker.table(POSTS, "midstream", &[DEBEZIUM, BOUNDED, start])
@@ -87,7 +89,8 @@ fn posts(set: &str, topic: &str, options: &[&str]) -> String {
 
 #[test]
 fn transaction_markers_and_aborted_records_are_not_taken_for_compaction() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
     // Its only segment is never compacted.
     broker.topic_with("marked", 1, &COMPACTED[..1]);
     let producer: BaseProducer = broker.config().set("transactional.id", "marked").create().unwrap();
@@ -145,7 +148,8 @@ fn a_custom_placeholder_stands_for_an_unchanged_value() {
 
 #[test]
 fn a_new_job_stops_only_if_a_row_of_its_backlog_is_deleted_unseen() {
-    let (broker, topic) = (&*SHARED, "slow-backlog");
+    let broker = &*SHARED;
+    let topic = "slow-backlog";
     broker.topic_with(topic, 1, &[&COMPACTED[..], &[("delete.retention.ms", "1")]].concat());
     let key = |k: i32| format!(r#"{{"k":{k}}}"#);
     // More than the client fetches ahead. The tombstone is in the active segment, which is never compacted.
@@ -154,7 +158,8 @@ fn a_new_job_stops_only_if_a_row_of_its_backlog_is_deleted_unseen() {
     broker.send(topic, [(0, key(0), "NULL")]);
     let table = |options: &[&str]| broker.table("t (k INT, PRIMARY KEY (k) NOT ENFORCED)", topic, options);
     let plan = Planner::new().connectors(connectors()).plan(&(table(&[]) + "SELECT * FROM t;")).unwrap();
-    let (source, mut run) = (plan.graph.sources().next().unwrap().1.clone(), JobRun::default());
+    let source = plan.graph.sources().next().unwrap().1.clone();
+    let mut run = JobRun::default();
     run.cores = 1;
     source.begin(&run).unwrap();
     let mut reader = source.open(CoreInit { core: CoreId(0), cores: 1 }).unwrap();
@@ -181,7 +186,9 @@ fn a_new_job_stops_only_if_a_row_of_its_backlog_is_deleted_unseen() {
 #[test]
 fn repeated_changes_of_canal_count_once_and_are_written_as_maxwell_does() {
     let broker = &*SHARED;
-    ["canal", "maxwell"].iter().for_each(|topic| broker.topic(topic, 1));
+    for topic in &["canal", "maxwell"] {
+        broker.topic(topic, 1);
+    }
     let insert = r#"{"table":"t","data":[{"id":"1","n":"5"},{"id":"2","n":"6"}],"type":"INSERT"}"#;
     let update = r#"{"table":"t","data":[{"id":"1","n":"7"}],"old":[{"n":"5"}],"type":"UPDATE"}"#;
     broker.send("canal", [insert, insert, update, update].map(|value| (0, "t", value)));

@@ -35,13 +35,16 @@ pub fn catch_up(sql: &str, directory: &Path, cores: usize) {
 }
 
 fn killed_again_and_again(cores: usize) {
-    let (broker, name, directory) = (&*SHARED, format!("killed{cores}"), tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let name = format!("killed{cores}");
+    let directory = tempfile::tempdir().unwrap();
     let sums = format!("{name}-sums");
     broker.topic(&sums, 2);
     let sql = copying(broker, &name, &[ONCE])
         + &broker.table("s (k BIGINT, total BIGINT, PRIMARY KEY (k) NOT ENFORCED)", &sums, &[ONCE])
         + "INSERT INTO s SELECT n % 10, sum(n) FROM t GROUP BY n % 10;";
-    let (producer, mut count) = (broker.producer(), 0);
+    let producer = broker.producer();
+    let mut count = 0;
     for round in 0..std::env::var("TIDERACE_KILL_ROUNDS").map_or(rounds(8, 60), |text| text.parse().unwrap()) {
         // Some rounds wait for a checkpoint, so that a slow machine doesn't kill every process before its first.
         let mut process = Process::at(if round % 3 == 0 { "shown" } else { "started" }, &sql, directory.path(), cores);
@@ -79,7 +82,9 @@ fn every_row_is_there_once_after_kills_at_1_2_and_7_cores() {
 
 #[test]
 fn a_crash_at_each_step_of_a_commit_repeats_and_loses_nothing() {
-    let (broker, directory, mut count) = (&*SHARED, tempfile::tempdir().unwrap(), 0);
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
+    let mut count = 0;
     let sql = copying(broker, "steps", &[ONCE]);
     for step in ["prepared", "manifest", "part", "sent", "asked", "committed", "noted", "shown"] {
         broker.send_numbers("steps", 5, count..count + 50);
@@ -96,7 +101,8 @@ fn a_crash_at_each_step_of_a_commit_repeats_and_loses_nothing() {
 
 #[test]
 fn of_two_processes_one_is_fenced_and_an_old_copy_is_refused() {
-    let (broker, folder) = (&*SHARED, tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let folder = tempfile::tempdir().unwrap();
     let [first, second] = ["first", "second"].map(|name| folder.path().join(name));
     let sql = copying(broker, "fenced", &[ONCE]);
     broker.send_numbers("fenced", 5, 0..10);
@@ -121,7 +127,8 @@ fn of_two_processes_one_is_fenced_and_an_old_copy_is_refused() {
 
 #[test]
 fn a_changed_job_sends_the_outbox_of_the_old_one_first() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
     let old = copying(broker, "changed", &[ONCE]);
     broker.topic("changed-new", 1);
     broker.send_numbers("changed", 1, 0..1);
@@ -152,7 +159,8 @@ fn a_commit_that_the_broker_has_forgotten_is_left_to_the_user() {
 
 #[test]
 fn a_broker_that_is_away_longer_than_transactions_and_requests_last_costs_no_row() {
-    let (broker, folder) = (Broker::with_coordinators(), tempfile::tempdir().unwrap());
+    let broker = Broker::with_coordinators();
+    let folder = tempfile::tempdir().unwrap();
     let short = "'properties.transaction.timeout.ms' = '4000', 'properties.request.timeout.ms' = '3000'";
     let counter =
         "CREATE TABLE g (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '100', 'fields.n.kind' = 'sequence',
@@ -164,7 +172,9 @@ fn a_broker_that_is_away_longer_than_transactions_and_requests_last_costs_no_row
         let sql = format!("{counter} {} INSERT INTO o SELECT n FROM g;", broker.table("o (n BIGINT)", topic, options));
         kept(&sql, &folder.path().join(topic)).start().unwrap()
     };
-    let (once, plain, aborted) = (start("away", &[ONCE, short]), start("plain", &[]), start("aborted", &[ONCE]));
+    let once = start("away", &[ONCE, short]);
+    let plain = start("plain", &[]);
+    let aborted = start("aborted", &[ONCE]);
     let copier = kept(&copy, &folder.path().join("copy")).start().unwrap();
     until(|| [&once, &plain, &aborted, &copier].iter().all(|pipeline| pipeline.job().is_open()));
     until(|| copier.progress().node("t").unwrap().rows_in > 0);
@@ -197,7 +207,8 @@ fn a_broker_that_is_away_longer_than_transactions_and_requests_last_costs_no_row
 
 #[test]
 fn another_producers_transaction_is_waited_for_and_left_alone() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
     let sql = copying(broker, "shared", &[ONCE, "'sink.partitioner' = 'fixed'"]);
     let other: BaseProducer =
         broker.config().set("transactional.id", "other").set("transaction.timeout.ms", "600000").create().unwrap();
@@ -223,8 +234,11 @@ fn another_producers_transaction_is_waited_for_and_left_alone() {
 
 #[test]
 fn a_record_in_the_outbox_that_has_become_too_large_waits_for_the_user() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
-    ["large", "large-out"].iter().for_each(|topic| broker.topic(topic, 1));
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
+    for topic in &["large", "large-out"] {
+        broker.topic(topic, 1);
+    }
     broker.send("large", ["x".repeat(5000), "small".to_owned()].map(|value| (0, "NULL", value)));
     let sql = |more: &[&str]| {
         broker.table("t (s STRING)", "large", &[EARLIEST, "'format' = 'raw'"])
@@ -246,7 +260,9 @@ fn no_damage_of_an_outbox_passes() {
     let outbox = Outbox::open(folder.path()).unwrap();
     let written = |records: &[String]| {
         let mut writer = outbox.writer();
-        records.iter().for_each(|record| writer.append(&[record.as_bytes()]).unwrap());
+        for record in records {
+            writer.append(&[record.as_bytes()]).unwrap();
+        }
         writer.prepare().unwrap()
     };
     let read = |pieces: &[String]| {

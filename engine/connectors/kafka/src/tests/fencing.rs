@@ -72,8 +72,12 @@ fn a_request_of_an_aborted_run_that_arrives_late_replaces_nothing() {
     let broker = &*SHARED;
     await_coordinators(broker);
     for (name, options, total) in [("late", [].as_slice(), 111), ("late-unfenced", &["'sink.fencing' = 'false'"], 11)] {
-        let (output, directory, proxy) = (format!("{name}-out"), tempfile::tempdir().unwrap(), Proxy::start(broker.port));
-        [name, &output].iter().for_each(|topic| broker.topic(topic, 1));
+        let output = format!("{name}-out");
+        let directory = tempfile::tempdir().unwrap();
+        let proxy = Proxy::start(broker.port);
+        for topic in &[name, &output] {
+            broker.topic(topic, 1);
+        }
         let start = |port: u16| {
             let sink = broker.table(HEAD, &output, options).replace(&format!(":{}'", broker.port), &format!(":{port}'"));
             let sql =
@@ -108,7 +112,9 @@ fn a_paused_run_never_fences_its_successor_back() {
         let topic = format!("paused-{at}");
         SHARED.topic(&topic, 1);
         let start = |run| begun(&SHARED, &topic, &[], run);
-        peers.iter().for_each(|peer| drop(start(peer).unwrap()));
+        for peer in peers {
+            start(peer).unwrap();
+        }
         let zombie = start(old).unwrap();
         write(&zombie, &[(0, Some(1))]).unwrap();
         let successor = start(new).unwrap();
@@ -156,9 +162,13 @@ fn renamed_and_removed_tables_are_fenced_without_checkpoints() {
     };
     await_coordinators(&SHARED);
     let zombies = ["a", "b"].map(|name| start(&["a", "b"], name));
-    zombies.iter().for_each(|zombie| drop(write(zombie, &[(0, Some(1))]).unwrap()));
+    for zombie in &zombies {
+        write(zombie, &[(0, Some(1))]).unwrap();
+    }
     write(&start(&["c"], "c"), &[(0, Some(3))]).unwrap();
-    zombies.iter().for_each(|zombie| assert_eq!(write(zombie, &[(0, Some(2))]).unwrap_err().code, Code::SinkFenced));
+    for zombie in &zombies {
+        assert_eq!(write(zombie, &[(0, Some(2))]).unwrap_err().code, Code::SinkFenced);
+    }
     assert_eq!(last("unkept"), [row(0, 3), row(0, 3)]);
 }
 
@@ -169,7 +179,8 @@ fn another_prefix_is_fenced_without_checkpoints() {
         let option = format!("'sink.transactional-id-prefix' = '{prefix}'");
         begun(&SHARED, "reprefixed", &[&option], &JobRun::default().with_generation(Some(uid), None, 1)).unwrap()
     };
-    let (zombie, unrelated) = (start("old", "own"), start("old", "other"));
+    let zombie = start("old", "own");
+    let unrelated = start("old", "other");
     write(&zombie, &[(0, Some(1))]).unwrap();
     let successor = start("new", "own");
     write(&unrelated, &[(1, Some(1))]).unwrap();
@@ -218,7 +229,9 @@ fn send_one(producer: &BaseProducer) -> KafkaResult<()> {
 fn brokers_that_refuse_transactions_still_get_the_records() {
     SHARED.topic("refused", 1);
     let sink = begun(&SHARED, "refused", &["'properties.transaction.timeout.ms' = '3600000'"], &run_of(0, 1, "a", 1)).unwrap();
-    (1..3).for_each(|v| drop(write(&sink, &[(0, Some(v))]).unwrap()));
+    for v in 1..3 {
+        write(&sink, &[(0, Some(v))]).unwrap();
+    }
     let offsets = Vec::from_iter(SHARED.read("refused", 1).iter().map(Message::offset));
     assert_eq!(offsets, [0, 1], "no transaction has left a marker");
 }
@@ -226,7 +239,8 @@ fn brokers_that_refuse_transactions_still_get_the_records() {
 #[test]
 fn several_workers_start_only_with_a_fence_or_with_consent() {
     SHARED.topic("unfenced-workers", 1);
-    let (refused, consent) = ("'properties.transaction.timeout.ms' = '3600000'", "'sink.fencing' = 'false'");
+    let refused = "'properties.transaction.timeout.ms' = '3600000'";
+    let consent = "'sink.fencing' = 'false'";
     let start = |options: &[&str]| begun(&SHARED, "unfenced-workers", options, &run_of(0, 2, "a", 1));
     let refusal = start(&[refused]).unwrap_err();
     assert!(refusal.code == Code::SinkNotFenced && refusal.hint.as_ref().unwrap().contains(consent), "{refusal}");
@@ -236,7 +250,8 @@ fn several_workers_start_only_with_a_fence_or_with_consent() {
 
 #[test]
 fn an_older_copy_is_refused_after_the_stamps_have_expired() {
-    let (topic, volume) = ("expired-stamps", tempfile::tempdir().unwrap());
+    let topic = "expired-stamps";
+    let volume = tempfile::tempdir().unwrap();
     SHARED.topic(topic, 1);
     let now_ms = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
     let run = |table: &str, checkpoint_ms: i64| -> Result<()> {
@@ -249,9 +264,12 @@ fn an_older_copy_is_refused_after_the_stamps_have_expired() {
         Ok(())
     };
     // The newest state resumes, however long the job was stopped.
-    (0..2).for_each(|_| run("own", now_ms()).unwrap());
+    for _ in 0..2 {
+        run("own", now_ms()).unwrap();
+    }
 
-    let (producer, later_ms) = (SHARED.producer(), now_ms() + 50 * 60 * 1000);
+    let producer = SHARED.producer();
+    let later_ms = now_ms() + 50 * 60 * 1000;
     producer.send(BaseRecord::to(topic).key("k").payload("v").timestamp(later_ms)).unwrap();
     producer.flush(TEST_TIMEOUT).unwrap();
     let refusal = run("own", now_ms()).unwrap_err();

@@ -42,7 +42,8 @@ const CASES: &[Case] = &[
 #[test]
 fn the_advice_for_records_that_a_topic_rejects_keeps_the_checkpoint() {
     for (at, case) in CASES.iter().enumerate() {
-        let ([input, output], directory) = (["in", "out"].map(|end| format!("hint-{at}-{end}")), tempfile::tempdir().unwrap());
+        let [input, output] = ["in", "out"].map(|end| format!("hint-{at}-{end}"));
+        let directory = tempfile::tempdir().unwrap();
         SHARED.topic(&input, 1);
         SHARED.topic_with(&output, 1, case.topic);
         let start = |options: &[&str]| {
@@ -75,7 +76,9 @@ fn the_advice_for_records_that_a_topic_rejects_keeps_the_checkpoint() {
 #[test]
 fn the_advice_for_a_topic_that_has_become_compacted_can_be_followed() {
     let [input, output, keyed] = ["hint-keys-in", "hint-keys-out", "hint-keys-new"];
-    [input, output].iter().for_each(|topic| SHARED.topic(topic, 1));
+    for topic in &[input, output] {
+        SHARED.topic(topic, 1);
+    }
     SHARED.topic_with(keyed, 1, &[("cleanup.policy", "compact")]);
     let sql = |topic: &str, options: &[&str]| {
         SHARED.table("t (n BIGINT)", input, &[EARLIEST])

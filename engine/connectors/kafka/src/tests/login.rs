@@ -20,7 +20,8 @@ use crate::protocol::dialer::{Address, Dialer};
 
 /// An HTTP server's address, and its requests.
 fn mock(answer: fn(&str) -> String) -> (String, Receiver<String>) {
-    let (listener, (tell, requests)) = (TcpListener::bind("127.0.0.1:0").unwrap(), channel());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (tell, requests) = channel();
     let url = format!("http://{}/", listener.local_addr().unwrap());
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten().map(BufReader::new) {
@@ -54,7 +55,9 @@ fn passwords_and_certificates_let_in_and_a_wrong_one_does_not() {
         let sql = table("login", 1, &[&sasl(mechanism)]) + "INSERT INTO t VALUES (1);";
         run(job(&sql).secret("jaas", format!("some.LoginModule required username=\"tiderace\"\n password='{password}';")))
     };
-    ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"].into_iter().for_each(|mechanism| insert(mechanism, "tiderace-secret").unwrap());
+    for mechanism in ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"] {
+        insert(mechanism, "tiderace-secret").unwrap();
+    }
     let error = insert("PLAIN", "mistyped").unwrap_err();
     assert!(error.code == Code::BrokerRefuses && !error.to_string().contains("mistyped"), "{error}");
     let tls = format!(
@@ -116,11 +119,14 @@ fn sources_and_sinks_send_their_sasl_extensions() {
     );
     for statement in ["INSERT INTO t VALUES (1);", "CREATE MATERIALIZED VIEW v AS SELECT n FROM t;"] {
         // A relay in front of the broker records what clients send on their first connection.
-        let (relay, (tell, sent)) = (TcpListener::bind("127.0.0.1:0").unwrap(), channel());
-        let (port, broker_port) = (relay.local_addr().unwrap().port(), SHARED.port + 1);
+        let relay = TcpListener::bind("127.0.0.1:0").unwrap();
+        let (tell, sent) = channel();
+        let port = relay.local_addr().unwrap().port();
+        let broker_port = SHARED.port + 1;
         std::thread::spawn(move || {
             for mut client in relay.incoming().flatten() {
-                let (mut broker, tell) = (TcpStream::connect(("127.0.0.1", broker_port)).unwrap(), tell.clone());
+                let mut broker = TcpStream::connect(("127.0.0.1", broker_port)).unwrap();
+                let tell = tell.clone();
                 let mut back = (broker.try_clone().unwrap(), client.try_clone().unwrap());
                 std::thread::spawn(move || std::io::copy(&mut back.0, &mut back.1));
                 std::thread::spawn(move || {
@@ -198,11 +204,13 @@ const KEYS: &[(&str, &str)] =
 
 #[test]
 fn msk_tokens_are_signed_as_botocore_signs_them_with_credentials_from_any_source() {
-    let ((url, requests), file) = (mock(aws), tempfile::NamedTempFile::new().unwrap());
+    let (url, requests) = mock(aws);
+    let file = tempfile::NamedTempFile::new().unwrap();
     let of_keys = msk(&url, &[], KEYS)("00:00").unwrap();
     assert!(of_keys.contains("X-Amz-Signature=663e27cf7877280dad0f247268192130290bef8b99a9bed0674258fadfdd54c8&"), "{of_keys}");
     std::fs::write(&file, "identity").unwrap();
-    let (path, agent) = (file.path().to_str().unwrap(), format!("{url}pod"));
+    let path = file.path().to_str().unwrap();
+    let agent = format!("{url}pod");
     let of_pod = [("AWS_CONTAINER_CREDENTIALS_FULL_URI", agent.as_str()), ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", path)];
     for (signer, request) in [
         (

@@ -67,7 +67,8 @@ fn until(mut is_so: impl FnMut() -> bool) {
 
 /// The rows of the view `v`, sorted, with blanks between their values.
 fn view(pipeline: &Pipeline) -> Vec<String> {
-    let (rows, options) = (pipeline.rows("v").unwrap(), FormatOptions::new().with_null("NULL"));
+    let rows = pipeline.rows("v").unwrap();
+    let options = FormatOptions::new().with_null("NULL");
     let columns: Vec<_> = rows.columns().iter().map(|column| ArrayFormatter::try_new(column, &options).unwrap()).collect();
     sorted(
         (0..rows.num_rows()).map(|row| columns.iter().map(|column| column.value(row).to_string()).collect::<Vec<_>>().join(" ")),

@@ -24,7 +24,8 @@ type Upsert = (i32, i64, u64, Option<i64>);
 fn write(topic: &str, upserts: &[Upsert]) {
     let producer = SHARED.producer();
     for (partition, time_ms, k, n) in upserts {
-        let (key, value) = (format!("{{\"k\":{k}}}"), n.map(|n| format!("{{\"k\":{k},\"n\":{n}}}")));
+        let key = format!("{{\"k\":{k}}}");
+        let value = n.map(|n| format!("{{\"k\":{k},\"n\":{n}}}"));
         let record = BaseRecord::to(topic).partition(*partition).timestamp(*time_ms).key(key.as_str());
         producer.send(BaseRecord { payload: value.as_deref(), ..record }).unwrap();
     }
@@ -58,7 +59,8 @@ fn copy(topic: &str, options: &[&str]) -> String {
 
 #[test]
 fn the_newest_record_counts_through_crashes_rescales_and_edits() {
-    let (directory, sql) = (tempfile::tempdir().unwrap(), copy("moved-crashes", &[]));
+    let directory = tempfile::tempdir().unwrap();
+    let sql = copy("moved-crashes", &[]);
     for (partition, cores, more) in [(0, 2, ""), (1, 3, ""), (2, 1, TOTALS)] {
         write("moved-crashes", &Vec::from_iter(history().into_iter().filter(|upsert| upsert.0 == partition)));
         let start = || kept(&(sql.clone() + more), directory.path()).cores(cores).start().unwrap();
@@ -84,7 +86,8 @@ fn the_newest_record_counts_on_several_workers() {
 
 #[test]
 fn a_job_of_plan_version_2_keeps_its_rows_and_gains_the_order() {
-    let (directory, topic) = (tempfile::tempdir().unwrap(), "moved-upgrade");
+    let directory = tempfile::tempdir().unwrap();
+    let topic = "moved-upgrade";
     SHARED.topic(topic, 2);
     let job = || kept(&(table("t", topic, &[]) + TOTALS), directory.path()).cores(2);
     let rounds: [(_, &[Upsert], _); 3] = [
@@ -114,7 +117,8 @@ fn assert_refused(job: PipelineBuilder, cause: &str, consent: u64) {
 
 #[test]
 fn an_upgrade_is_refused_if_an_unread_record_is_outdated() {
-    let (directory, topic) = (tempfile::tempdir().unwrap(), "moved-behind");
+    let directory = tempfile::tempdir().unwrap();
+    let topic = "moved-behind";
     SHARED.topic(topic, 2);
     let job = |options| kept(&(table("t", topic, options) + TOTALS), directory.path()).cores(2);
     write(topic, &[(1, 5, 1, Some(5))]);
@@ -129,7 +133,9 @@ fn an_upgrade_is_refused_if_an_unread_record_is_outdated() {
 fn an_added_topic_is_compared_with_what_was_read_before_an_upgrade() {
     let directory = tempfile::tempdir().unwrap();
     let job = |topics| kept(&(table("t", topics, &[]) + TOTALS), directory.path());
-    ["unstamped", "unstamped-fine", "unstamped-old"].iter().for_each(|topic| SHARED.topic(topic, 1));
+    for topic in &["unstamped", "unstamped-fine", "unstamped-old"] {
+        SHARED.topic(topic, 1);
+    }
     write("unstamped", &[(0, 10, 1, Some(1)), (0, 10, 2, Some(2))]);
     run_until(job("unstamped").setting("plan.version", "2"), "2 3");
     write("unstamped", &[(0, 20, 2, Some(20))]);
@@ -147,7 +153,9 @@ fn an_added_topic_is_refused_only_if_it_would_bring_back_a_deleted_key() {
         let topics = Vec::from_iter(topics.iter().map(|topic| format!("added-{topic}"))).join(";");
         kept(&(table("t", &topics, options) + TOTALS), directory.path()).cores(2)
     };
-    ["main", "fine", "first", "last"].iter().for_each(|topic| SHARED.topic(&format!("added-{topic}"), 2));
+    for topic in &["main", "fine", "first", "last"] {
+        SHARED.topic(&format!("added-{topic}"), 2);
+    }
     // More deletes than are compared at a time. Key 1 comes back.
     let deletes = (2..250).map(|k| (0, 10, k, None));
     write("added-main", &Vec::from_iter([(0, 9, 1, None), (0, 20, 1, Some(1))].into_iter().chain(deletes)));
@@ -174,7 +182,8 @@ fn edit_after_a_delete(directory: &std::path::Path, topic: &str, options: &[&str
 
 #[test]
 fn an_added_topic_is_compared_once_its_open_transaction_has_ended() {
-    let (directory, added) = (tempfile::tempdir().unwrap(), "behind-transaction-added");
+    let directory = tempfile::tempdir().unwrap();
+    let added = "behind-transaction-added";
     let job = edit_after_a_delete(directory.path(), "behind-transaction", &[]);
     SHARED.topic(added, 1);
     let producer = SHARED.begin_transaction(added, 0, [0]);
@@ -218,7 +227,8 @@ fn an_edit_is_refused_if_the_topic_with_the_deletes_is_missing() {
 
 #[test]
 fn different_values_with_the_same_timestamp_stop_the_job() {
-    let (topic, tables) = ("moved-ties", table("t", "moved-ties", &[BOUNDED]));
+    let topic = "moved-ties";
+    let tables = table("t", "moved-ties", &[BOUNDED]);
     SHARED.topic(topic, 2);
     write(topic, &[(0, 5, 1, Some(1)), (1, 5, 1, Some(1))]);
     assert_eq!(select(&tables, "SELECT n FROM t", 1), ["1"]);
@@ -273,7 +283,9 @@ fn a_table_counts_as_read_only_up_to_its_last_search_for_topics() {
         readings[..2].iter().all(|(.., times)| times.len() > 1)
     });
     assert_eq!(readings[2].2, BTreeSet::new());
-    readings.iter().for_each(|(_, source, _)| source.end());
+    for (_, source, _) in &readings {
+        source.end();
+    }
 }
 
 #[test]

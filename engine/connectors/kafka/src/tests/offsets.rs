@@ -23,8 +23,15 @@ pub fn source(topic: &str, format: &str) -> SourceRef {
     let options = [("topic", topic), ("format", format), ("properties.bootstrap.servers", &servers)];
     let options = &Options::new(options.map(|(key, value)| (key.to_owned(), value.to_owned(), None)));
     let schema = Arc::new(Schema::new(vec![Field::new("n", DataType::Int64, true)]));
-    let (metadata, primary_key, partitioned_by) = Default::default();
-    let table = TableSpec { name: "t", physical: schema.clone(), schema, metadata, primary_key, partitioned_by, options };
+    let table = TableSpec {
+        name: "t",
+        physical: schema.clone(),
+        schema,
+        metadata: Default::default(),
+        primary_key: Default::default(),
+        partitioned_by: Default::default(),
+        options,
+    };
     crate::source::plan(&table, crate::options::Kind::Plain).unwrap()
 }
 
@@ -40,14 +47,16 @@ impl Reading {
     }
 
     pub fn with_format(topic: &str, format: &str, position: Option<Position>) -> Self {
-        let (source, mut run) = (source(topic, format), JobRun::default());
+        let source = source(topic, format);
+        let mut run = JobRun::default();
         run.checkpoints = position.map(|one| RunCheckpoints { version: 1, positions: vec![one], ..RunCheckpoints::default() });
         source.begin(&run).unwrap();
         Self { reader: source.open(CoreInit { core: CoreId(0), cores: 1 }).unwrap(), source }
     }
 
     pub fn until_rows(&mut self, count: usize) -> Result<Vec<SourceEvent>> {
-        let (mut events, mut polled) = (Vec::new(), Ok(()));
+        let mut events = Vec::new();
+        let mut polled = Ok(());
         let rows = |event: &SourceEvent| if let SourceEvent::Rows(batch) = event { batch.rows.num_rows() } else { 0 };
         until(|| {
             polled = self.reader.poll(3, &mut events).map(drop);
@@ -74,7 +83,8 @@ fn a_log_that_was_rewritten_while_the_job_was_stopped_is_noticed_without_topic_i
     let broker = &*SHARED;
     broker.topic("rewritten", 1);
     broker.send_numbers("rewritten", 1, 0..3);
-    let (mut reading, mut changed) = (Reading::start("rewritten", None), Vec::new());
+    let mut reading = Reading::start("rewritten", None);
+    let mut changed = Vec::new();
     reading.until_rows(3).unwrap();
     reading.reader.position(&mut changed);
     drop(reading);
@@ -94,7 +104,8 @@ fn a_log_that_was_rewritten_while_the_job_was_stopped_is_noticed_without_topic_i
 
 #[test]
 fn only_the_same_job_continues_from_its_default_group() {
-    let (broker, folder) = (&*SHARED, tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let folder = tempfile::tempdir().unwrap();
     broker.topic("namesakes", 1);
     let sql = broker.table("t (n BIGINT)", "namesakes", &[]) + TOTALS;
     for (directory, end, expected) in [("first", 5, "5 10"), ("second", 6, "6 15"), ("second", 7, "1 6")] {
@@ -111,8 +122,11 @@ fn only_the_same_job_continues_from_its_default_group() {
 
 #[test]
 fn a_job_with_a_new_directory_continues_only_for_the_same_target() {
-    let (broker, folder) = (&*SHARED, tempfile::tempdir().unwrap());
-    ["moved", "moved-a", "moved-b"].iter().for_each(|topic| broker.topic(topic, 1));
+    let broker = &*SHARED;
+    let folder = tempfile::tempdir().unwrap();
+    for topic in &["moved", "moved-a", "moved-b"] {
+        broker.topic(topic, 1);
+    }
     for (end, target, rows) in [(1, "moved-a", 1), (2, "moved-a", 2), (3, "moved-b", 3)] {
         broker.send_numbers("moved", 1, end - 1..end);
         let sql = broker.table("t (n BIGINT)", "moved", &[])
@@ -127,8 +141,11 @@ fn a_job_with_a_new_directory_continues_only_for_the_same_target() {
 
 #[test]
 fn a_changed_job_whose_offsets_have_expired_does_not_repeat_its_output_unasked() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
-    ["expired", "expired-out"].iter().for_each(|topic| broker.topic(topic, 1));
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
+    for topic in &["expired", "expired-out"] {
+        broker.topic(topic, 1);
+    }
     let sql = |plus: i64, more: &[&str]| {
         broker.table("t (n BIGINT)", "expired", &[&["'properties.group.id' = 'expired'"], more].concat())
             + &broker.table("o (n BIGINT)", "expired-out", &[])
@@ -140,7 +157,8 @@ fn a_changed_job_whose_offsets_have_expired_does_not_repeat_its_output_unasked()
     first.stop().unwrap();
     drop(first);
     // A last commit may still be on its way, and would bring the group back.
-    let (mut error, mut plus) = (None, 100);
+    let mut error = None;
+    let mut plus = 100;
     until(|| {
         done(broker.admin.delete_groups(&["expired"], &AdminOptions::new())).unwrap();
         plus += 1;
@@ -158,7 +176,9 @@ fn a_changed_job_whose_offsets_have_expired_does_not_repeat_its_output_unasked()
 
 #[test]
 fn a_changed_job_continues_where_it_stopped_although_a_namesake_has_taken_its_group() {
-    let (broker, ours, theirs) = (&*SHARED, tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let ours = tempfile::tempdir().unwrap();
+    let theirs = tempfile::tempdir().unwrap();
     broker.topic("taken", 1);
     for (directory, plus, sent, expected) in [(&ours, 0, 0..3, 3), (&theirs, 0, 3..5, 5), (&ours, 1, 5..6, 3)] {
         broker.send_numbers("taken", 1, sent.clone());
@@ -172,7 +192,8 @@ fn a_changed_job_continues_where_it_stopped_although_a_namesake_has_taken_its_gr
 
 #[test]
 fn a_tombstone_that_may_be_gone_stops_the_job_until_that_is_accepted() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
     let settings =
         [("cleanup.policy", "compact"), ("segment.ms", "1"), ("min.cleanable.dirty.ratio", "0"), ("delete.retention.ms", "1")];
     broker.topic_with("tombstones", 1, &settings);

@@ -35,7 +35,8 @@ fn read_both(broker: &Broker, topic: &str, options: &[&str]) -> Vec<String> {
 /// Records of many sizes for three partitions, with and without keys and headers.
 fn send(producer: &BaseProducer, topic: &str, numbers: std::ops::Range<i64>) {
     for n in numbers {
-        let (key, value) = (format!("k{}", n % 50), format!("{n}{}", "é".repeat((n * n % 300) as usize)));
+        let key = format!("k{}", n % 50);
+        let value = format!("{n}{}", "é".repeat((n * n % 300) as usize));
         let headers = [Some("x"), None].into_iter().take((n % 3) as usize);
         let headers = headers.fold(OwnedHeaders::new(), |all, value| all.insert(Header { key: "same\0name", value }));
         let record = BaseRecord::to(topic).partition((n % 3) as i32).timestamp(1_700_000_000_000 - n * 7919 % 100_000);
@@ -66,12 +67,18 @@ fn interleaved_transactions_are_read_alike_with_any_fetch_size_start_and_isolati
         let mut config = SHARED.config();
         config.set("transactional.id", format!("{topic}-{name}")).set("batch.num.messages", "4").create().unwrap()
     });
-    producers.iter().for_each(|producer| producer.init_transactions(TEST_TIMEOUT).unwrap());
+    for producer in &producers {
+        producer.init_transactions(TEST_TIMEOUT).unwrap();
+    }
     let mut committed = 0;
     // Each combination of commit and abort follows another.
     for round in 0..8 {
-        producers.iter().for_each(|producer| producer.begin_transaction().unwrap());
-        (0..4).for_each(|turn| send(&producers[turn as usize % 2], topic, round * 80 + turn * 20..round * 80 + turn * 20 + 20));
+        for producer in &producers {
+            producer.begin_transaction().unwrap();
+        }
+        for turn in 0..4 {
+            send(&producers[turn as usize % 2], topic, round * 80 + turn * 20..round * 80 + turn * 20 + 20);
+        }
         for (at, producer) in producers.iter().enumerate() {
             if (round >> at) & 1 == 1 {
                 producer.commit_transaction(TEST_TIMEOUT).unwrap();
@@ -106,12 +113,15 @@ fn a_compacted_topic_is_read_alike() {
 
 #[test]
 fn librdkafka_takes_over_unless_the_table_asks_for_the_native_reader() {
-    let (broker, sum) = (&*SHARED, "SELECT count(*) AS c, sum(n) AS s FROM t");
+    let broker = &*SHARED;
+    let sum = "SELECT count(*) AS c, sum(n) AS s FROM t";
     broker.topic("takeover", 1);
     let rack = "'properties.client.rack' = 'a'";
     let table = |options: &[&str]| broker.table("t (n BIGINT)", "takeover", &[options, &[BOUNDED]].concat());
     let refusal = |options: &[&str]| run(job(&(table(options) + reading::TOTALS))).unwrap_err();
-    [0..10, 10..29, 29..30].into_iter().for_each(|numbers| broker.send_numbers("takeover", 1, numbers));
+    for numbers in [0..10, 10..29, 29..30] {
+        broker.send_numbers("takeover", 1, numbers);
+    }
     assert_eq!(select(&table(&[rack]), sum, 1), ["30 435"]);
     let error = refusal(&[rack, NATIVE]);
     assert!(error.code == Code::InvalidOption && error.message.contains("client.rack"), "{error}");
@@ -143,7 +153,8 @@ fn offering(fetch: u8, metadata: u8) -> Proxy {
         // Where the list of requests begins, and the size of an entry, in versions 0 and 3 of ApiVersions.
         for (first, size) in [(14, 6), (11, 7)] {
             if (0..4).all(|key| response.get(first + key * size..first + key * size + 2) == Some(&[0, key as u8])) {
-                (response[first + size + 5], response[first + 3 * size + 5]) = (fetch, metadata);
+                response[first + size + 5] = fetch;
+                response[first + 3 * size + 5] = metadata;
             }
         }
     })
@@ -157,7 +168,8 @@ fn older_versions_of_requests_give_the_same_rows() {
     SHARED.begin_transaction(topic, 1, 0..5).abort_transaction(TEST_TIMEOUT).unwrap();
     send(&SHARED.producer(), topic, 300..600);
     let small = "'properties.fetch.max.bytes' = '1500', 'properties.max.partition.fetch.bytes' = '1000'";
-    let (table, expected) = (SHARED.table(TABLE, topic, &[RAW, BOUNDED, NATIVE, small]), read_both(&SHARED, topic, &[]));
+    let table = SHARED.table(TABLE, topic, &[RAW, BOUNDED, NATIVE, small]);
+    let expected = read_both(&SHARED, topic, &[]);
     assert_eq!(expected.len(), 600);
     // The oldest, those of Event Hubs, the first with sessions, Kafka 2.3, names with ids, and the reverse.
     for (fetch, metadata) in [(4, 4), (6, 5), (7, 7), (11, 8), (12, 11), (13, 9)] {
@@ -232,13 +244,15 @@ fn no_record_of_a_recreated_topic_is_delivered_at_the_old_offsets() {
     let table = |reader| SHARED.table("t (n BIGINT)", topic, &[reader, "'scan.on-data-loss' = 'continue'"]);
     let tables = [table(NATIVE), table(LIBRDKAFKA), through(&offering(11, 12), &table(NATIVE))];
     let pipelines = tables.map(|table| job(&(table + reading::TOTALS)).start().unwrap());
-    let (mut count, mut sum) = (10, 45);
+    let mut count = 10;
+    let mut sum = 45;
     for length in [20, 30, 40] {
         until(|| pipelines.iter().all(|pipeline| view(pipeline) == [format!("{count} {sum}")]));
         done(SHARED.admin.delete_topics(&[topic], &AdminOptions::new())).unwrap();
         SHARED.topic(topic, 1);
         SHARED.send_numbers(topic, 1, 0..length);
-        (count, sum) = (count + length, sum + length * (length - 1) / 2);
+        count += length;
+        sum += length * (length - 1) / 2;
     }
     until(|| pipelines.iter().all(|pipeline| view(pipeline) == [format!("{count} {sum}")]));
 }
@@ -252,7 +266,8 @@ fn a_reader_waits_for_the_next_record_itself() {
         SHARED.send_numbers("prompt", 1, n..n + 1);
         reading.until_rows(1).unwrap();
         until(|| {
-            let (began, mut events) = (Instant::now(), Vec::new());
+            let began = Instant::now();
+            let mut events = Vec::new();
             let is_idle = reading.reader.poll(3, &mut events).unwrap() == SourcePoll::Idle && events.is_empty();
             assert!(!is_idle || began.elapsed() >= Duration::from_millis(1));
             is_idle

@@ -19,7 +19,8 @@ pub const WINDOWS: &str = "CREATE MATERIALIZED VIEW v AS SELECT count(*) AS c FR
 
 #[test]
 fn starts_and_ends_are_as_said() {
-    let (broker, producer) = (&*SHARED, SHARED.producer());
+    let broker = &*SHARED;
+    let producer = SHARED.producer();
     broker.topic("modes", 3);
     for n in 0..10 {
         producer
@@ -50,7 +51,8 @@ fn starts_and_ends_are_as_said() {
 
 #[test]
 fn aborted_records_are_not_read_and_the_group_is_told_the_true_end() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
     broker.topic("tails", 1);
     let producer: BaseProducer = broker.config().set("transactional.id", "tails").create().unwrap();
     producer.init_transactions(TEST_TIMEOUT).unwrap();
@@ -78,7 +80,8 @@ fn aborted_records_are_not_read_and_the_group_is_told_the_true_end() {
 
 #[test]
 fn latest_is_looked_up_once_and_new_partitions_and_topics_are_read_from_their_start() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
     broker.topic("grows-a", 2);
     broker.send_numbers("grows-a", 1, 1000..1001);
     let options = ["'scan.startup.mode' = 'latest-offset'", "'scan.topic-partition-discovery.interval' = '200 ms'"];
@@ -101,10 +104,13 @@ fn records_that_are_gone_stop_the_job_or_are_counted() {
 }
 
 fn lose_records(topic: &str, reader: &str) {
-    let (broker, directory, options) = (&*SHARED, tempfile::tempdir().unwrap(), AdminOptions::new());
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
+    let options = AdminOptions::new();
     broker.topic(topic, 1);
     let table = |more: &[&str]| broker.table("t (n BIGINT)", topic, &[more, &[reader]].concat()) + TOTALS;
-    let (strict, lenient) = (table(&[]), table(&["'scan.on-data-loss' = 'continue'"]));
+    let strict = table(&[]);
+    let lenient = table(&["'scan.on-data-loss' = 'continue'"]);
     let fails =
         |error: Diagnostic, with: &str| assert!(error.code == Code::RecordsGone && error.message.contains(with), "{error}");
     let beyond = table(&["'scan.startup.mode' = 'specific-offsets', 'scan.startup.specific-offsets' = 'partition:0,offset:99'"]);
@@ -167,7 +173,9 @@ fn debezium_is_read_with_schemas_tombstones_and_metadata() {
             r#"{{"schema":{{"type":"struct","fields":[]}},"payload":{{"before":{before},"after":{after},"op":"{op}","source":{{"table":"people","lsn":7}}}}}}"#
         )
     };
-    let (a, b, c) = (r#"{"id":1,"s":"a"}"#, r#"{"id":2,"s":"b"}"#, r#"{"id":1,"s":"c"}"#);
+    let a = r#"{"id":1,"s":"a"}"#;
+    let b = r#"{"id":2,"s":"b"}"#;
+    let c = r#"{"id":1,"s":"c"}"#;
     let values = [change("r", "null", a), change("c", "null", b), change("d", b, "null"), "NULL".to_owned(), change("u", a, c)];
     broker.send("debezium", values.map(|value| (0, "key", value)));
     let head = "t (id INT, s STRING, tab STRING METADATA FROM 'value.source.table', p MAP<STRING, STRING> METADATA FROM 'value.source.properties')";
@@ -181,7 +189,9 @@ fn debezium_is_read_with_schemas_tombstones_and_metadata() {
 
 #[test]
 fn upserts_of_a_compacted_topic_give_the_last_row_of_each_key() {
-    let (broker, directory, cores) = (&*SHARED, tempfile::tempdir().unwrap(), 3);
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
+    let cores = 3;
     let mut drawn = 0_u64;
     let mut below = |bound: u64| {
         drawn += 1;
@@ -190,7 +200,8 @@ fn upserts_of_a_compacted_topic_give_the_last_row_of_each_key() {
     broker.topic_with("upserts", 3, &[("cleanup.policy", "compact"), ("segment.ms", "1"), ("min.cleanable.dirty.ratio", "0")]);
     let table =
         |more: &[&str]| broker.table("t (n BIGINT NOT NULL, k INT, m AS n + 1, PRIMARY KEY (k) NOT ENFORCED)", "upserts", more);
-    let (query, mut last) = ("SELECT m FROM t WHERE n % 4 <> 0", BTreeMap::new());
+    let query = "SELECT m FROM t WHERE n % 4 <> 0";
+    let mut last = BTreeMap::new();
     let expected =
         |last: &BTreeMap<u64, Option<u64>>| sorted(last.values().flatten().filter(|n| **n % 4 != 0).map(|n| (n + 1).to_string()));
     for round in 0..3 {
@@ -258,7 +269,8 @@ fn advice_on_a_bad_record_is_about_topics() {
     let error = run(job(&(broker.table("t (n BIGINT)", "framed", &[BOUNDED]) + TOTALS))).unwrap_err();
     assert!(error.message.contains("schema registry") && !error.message.contains("file"), "{error}");
     for (at, value) in [&b"Z\xFCrich,1"[..], b"a title", b"Total,"].into_iter().enumerate() {
-        let (topic, producer) = (format!("advice{at}"), broker.producer());
+        let topic = format!("advice{at}");
+        let producer = broker.producer();
         broker.topic(&topic, 1);
         producer.send(BaseRecord::<(), _>::to(&topic).payload(value)).unwrap();
         producer.flush(TEST_TIMEOUT).unwrap();

@@ -13,7 +13,8 @@ use crate::error::Code;
 
 #[test]
 fn each_record_counts_once_on_any_number_of_cores() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
     broker.topic("rescaled", 5);
     let sql = broker.table("t (n BIGINT)", "rescaled", &[]) + TOTALS;
     for (round, cores) in (1..).zip([1, 7, 2, 3]) {
@@ -31,7 +32,8 @@ fn each_record_counts_once_on_any_number_of_cores() {
 
 #[test]
 fn a_quiet_partition_that_was_ahead_holds_nothing_back_after_a_restart() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
     broker.topic("quiet-ahead", 2);
     broker.send("quiet-ahead", [(1, "NULL", r#"{"n":1000}"#)]);
     let sql = broker.table(TIMED, "quiet-ahead", &[]) + WINDOWS;
@@ -45,7 +47,8 @@ fn a_quiet_partition_that_was_ahead_holds_nothing_back_after_a_restart() {
 
 #[test]
 fn a_table_that_an_edit_adds_starts_as_its_options_say() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
     broker.topic("edit-adds", 1);
     broker.send_numbers("edit-adds", 1, 0..10);
     let first = broker.table("u (n BIGINT)", "edit-adds", &[]) + "CREATE MATERIALIZED VIEW w AS SELECT n FROM u;";
@@ -64,7 +67,8 @@ fn a_savepoint_whose_records_have_expired_is_refused() {
     let broker = &*SHARED;
     broker.topic("old-savepoint", 1);
     broker.send_numbers("old-savepoint", 1, 0..3);
-    let (mut reading, mut changed) = (Reading::start("old-savepoint", None), Vec::new());
+    let mut reading = Reading::start("old-savepoint", None);
+    let mut changed = Vec::new();
     reading.until_rows(3).unwrap();
     reading.reader.position(&mut changed);
     let positions = [Position::from_iter(changed)];
@@ -78,8 +82,11 @@ fn a_savepoint_whose_records_have_expired_is_refused() {
 
 #[test]
 fn an_edited_job_is_converted_although_its_stored_sql_lacks_the_secrets() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
-    ["converted", "converted-out"].iter().for_each(|topic| broker.topic(topic, 2));
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
+    for topic in &["converted", "converted-out"] {
+        broker.topic(topic, 2);
+    }
     let rounds = [
         ("c BIGINT, s BIGINT", "count(n), sum(n)", r#"{"k":0,"c":10,"s":45}"#),
         ("s BIGINT, a DOUBLE", "sum(n), avg(n)", r#"{"k":0,"s":190,"a":9.5}"#),

@@ -112,7 +112,8 @@ fn keys_keep_their_partitions_and_one_that_is_in_two_is_refused() {
 
 #[test]
 fn another_spelling_of_a_key_gets_a_tombstone_only_if_the_key_is_gone() {
-    let (job, spaced) = (Counting::new("spelled", 1, &[]), |k| key(k).replace(':', ": "));
+    let job = Counting::new("spelled", 1, &[]);
+    let spaced = |k| key(k).replace(':', ": ");
     SHARED.send(job.name, [(0, spaced(9), row(9, 0)), (0, "no JSON".to_owned(), row(8, 0))]);
     job.count(job.job(1), 1, 2);
     SHARED.send(job.name, [(0, spaced(2), row(2, 0))]);
@@ -143,7 +144,8 @@ fn replacing(pieces: Vec<String>) -> Vec<String> {
 
 #[test]
 fn a_snapshot_is_held_back_across_a_restart() {
-    let (topic, folder) = ("resync-held", tempfile::tempdir().unwrap());
+    let topic = "resync-held";
+    let folder = tempfile::tempdir().unwrap();
     SHARED.topic(topic, 1);
     SHARED.send(topic, (0..3).map(|k| (0, key(k), row(k, 0))));
     let sink = start(topic, folder.path(), (0, 1), 0);
@@ -160,11 +162,14 @@ fn a_snapshot_is_held_back_across_a_restart() {
 
 #[test]
 fn workers_wait_for_each_other() {
-    let (topic, folder) = ("resync-workers", tempfile::tempdir().unwrap());
+    let topic = "resync-workers";
+    let folder = tempfile::tempdir().unwrap();
     SHARED.topic(topic, 1);
     SHARED.send(topic, (0..4).map(|k| (0, key(k), row(k, 0))));
     let sinks = [0, 1, 2].map(|worker| start(topic, folder.path(), (worker, 3), 0));
-    sinks.iter().for_each(|sink| sink.remove_uncommitted().unwrap());
+    for sink in &sinks {
+        sink.remove_uncommitted().unwrap();
+    }
     let waits_for = |worker: usize, other| until(|| sinks[worker].status().waits_for.is_some_and(|what| what.contains(other)));
     std::thread::scope(|scope| {
         scope.spawn(|| sinks[0].commit_version(1, &replacing(write(&sinks[0], &[(0, Some(1))]).unwrap())).unwrap());

@@ -20,8 +20,11 @@ pub fn delete(broker: &Broker, topic: &str) {
 
 #[test]
 fn topics_keep_their_offsets_when_others_are_added_and_when_they_come_back() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
-    ["list-east", "list-west"].iter().for_each(|topic| broker.topic(topic, 2));
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
+    for topic in &["list-east", "list-west"] {
+        broker.topic(topic, 2);
+    }
     let table = |topics: &str| broker.table("t (n BIGINT)", topics, &[]) + TOTALS;
     let pattern = table("list-.*").replace("'topic' =", "'topic-pattern' =");
     // Each round writes 0 and 1 to the one, and 100 and 101 to the other.
@@ -42,7 +45,9 @@ fn topics_keep_their_offsets_when_others_are_added_and_when_they_come_back() {
 
 #[test]
 fn a_job_resumes_on_a_copy_of_its_topic_and_on_no_other() {
-    let (broker, directory, topic) = (&*SHARED, tempfile::tempdir().unwrap(), "mirrored");
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
+    let topic = "mirrored";
     // The second partition stays empty.
     let create = |count: i64, time_ms: i64| {
         broker.topic(topic, 2);
@@ -96,7 +101,9 @@ fn consent(error: &Diagnostic) -> String {
 
 #[test]
 fn consent_to_one_loss_does_not_cover_the_next() {
-    let (broker, directory, topic) = (&*SHARED, tempfile::tempdir().unwrap(), "lost-twice");
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
+    let topic = "lost-twice";
     let job = |options: &[&str]| kept(&(broker.table("t (n BIGINT)", topic, options) + TOTALS), directory.path());
     let mut options = vec![EARLIEST.to_owned()];
     for expected in ["4 6", "8 12", "12 18"] {
@@ -115,7 +122,8 @@ fn consent_to_one_loss_does_not_cover_the_next() {
 
 #[test]
 fn a_log_that_was_truncated_and_has_grown_is_read_from_where_it_differs() {
-    let (broker, topic) = (Broker::start(), "diverged");
+    let broker = Broker::start();
+    let topic = "diverged";
     broker.topic(topic, 1);
     broker.send_numbers(topic, 1, 0..5);
     let segment = broker.first_segment(topic);
@@ -143,8 +151,11 @@ fn a_log_that_was_truncated_and_has_grown_is_read_from_where_it_differs() {
 
 #[test]
 fn a_topic_of_a_pattern_may_be_deleted_after_it_was_read() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
-    ["daily-1", "daily-2"].iter().for_each(|topic| broker.topic(topic, 1));
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
+    for topic in &["daily-1", "daily-2"] {
+        broker.topic(topic, 1);
+    }
     broker.send_numbers("daily-1", 1, 0..5);
     let options = ["'scan.missing-topic-timeout' = '0'", "'scan.topic-partition-discovery.interval' = '200 ms'"];
     let table = broker.table("t (n BIGINT)", "daily-.", &options);
@@ -166,7 +177,9 @@ fn a_topic_of_a_pattern_may_be_deleted_after_it_was_read() {
 #[test]
 fn a_topic_that_is_unknown_for_a_while_is_resumed_at_its_offsets() {
     // Another cluster at the job's address stands for a broker that doesn't know its topics yet.
-    let (broker, other, topic) = (&*SHARED, Broker::start(), "forgotten");
+    let broker = &*SHARED;
+    let other = Broker::start();
+    let topic = "forgotten";
     broker.topic(topic, 1);
     broker.send_numbers(topic, 1, 0..5);
     let table = |broker: &Broker, options: &[&str]| broker.table("t (n BIGINT)", topic, options) + TOTALS;
@@ -208,7 +221,8 @@ fn keys_stay_in_their_partitions_when_a_topic_gains_more() {
     let broker = &*SHARED;
     await_coordinators(broker);
     for (name, option) in DELIVERIES {
-        let (output, directory) = (format!("gains-{name}"), tempfile::tempdir().unwrap());
+        let output = format!("gains-{name}");
+        let directory = tempfile::tempdir().unwrap();
         broker.topic(&format!("{output}-in"), 1);
         broker.topic(&output, 2);
         for (count, partitions) in [(1, 3), (2, 5)] {
@@ -226,7 +240,8 @@ fn a_topic_of_updates_that_is_created_again_stops_the_job_until_that_loss_is_acc
     let broker = &*SHARED;
     await_coordinators(broker);
     for (name, option) in DELIVERIES {
-        let (output, directory) = (format!("again-{name}"), tempfile::tempdir().unwrap());
+        let output = format!("again-{name}");
+        let directory = tempfile::tempdir().unwrap();
         let job = |options: &[&str]| kept(&counting(broker, &output, options), directory.path());
         let write = |options: &[&str], k: i64| {
             let pipeline = job(options).start().unwrap();
@@ -256,8 +271,11 @@ fn a_topic_of_updates_that_was_truncated_and_written_over_stops_the_job_and_a_ne
     let broker = &Broker::with_coordinators();
     let cases = Vec::from_iter(DELIVERIES.into_iter().flat_map(|delivery| [(delivery, false), (delivery, true)]));
     let jobs = Vec::from_iter(cases.into_iter().map(|((name, option), is_lost)| {
-        let (output, directory) = (format!("over-{name}-{is_lost}"), tempfile::tempdir().unwrap());
-        [&format!("{output}-in"), &output].into_iter().for_each(|topic| broker.topic(topic, 1));
+        let output = format!("over-{name}-{is_lost}");
+        let directory = tempfile::tempdir().unwrap();
+        for topic in [&format!("{output}-in"), &output] {
+            broker.topic(topic, 1);
+        }
         // At least once, the topic is then not checked between the write and the truncation.
         let interval = if name == "once" { Duration::from_millis(100) } else { TEST_TIMEOUT };
         let pipeline =
@@ -265,9 +283,13 @@ fn a_topic_of_updates_that_was_truncated_and_written_over_stops_the_job_and_a_ne
         broker.send_numbers(&format!("{output}-in"), 1, 0..3);
         (output, directory, option, is_lost, pipeline)
     }));
-    jobs.iter().for_each(|(output, ..)| until(|| broker.latest(output, 1).len() == 3));
+    for (output, ..) in &jobs {
+        until(|| broker.latest(output, 1).len() == 3);
+    }
     broker.script("kill");
-    jobs.iter().filter(|job| job.3).for_each(|(output, ..)| std::fs::write(broker.first_segment(output), "").unwrap());
+    for (output, ..) in jobs.iter().filter(|job| job.3) {
+        std::fs::write(broker.first_segment(output), "").unwrap();
+    }
     broker.script("start");
     await_coordinators(broker);
     for (output, directory, option, is_lost, pipeline) in jobs {
@@ -301,8 +323,11 @@ struct World<'b> {
 
 impl<'b> World<'b> {
     fn new(broker: &'b Broker, name: &str, option: &'static str) -> Self {
-        let (topics, to_hide) = ([format!("world-{name}-in"), format!("world-{name}")], Arc::<[AtomicUsize; 2]>::default());
-        topics.iter().for_each(|topic| broker.topic(topic, 1));
+        let topics = [format!("world-{name}-in"), format!("world-{name}")];
+        let to_hide = Arc::<[AtomicUsize; 2]>::default();
+        for topic in &topics {
+            broker.topic(topic, 1);
+        }
         // In metadata, an error code precedes a topic's name.
         let known = topics.clone().map(|topic| [&[0, 0, topic.len() as u8 + 1], topic.as_bytes()].concat());
         let counts = to_hide.clone();
@@ -315,7 +340,8 @@ impl<'b> World<'b> {
                 }
             }
         });
-        let (sink, directory) = ("o".to_owned(), tempfile::tempdir().unwrap());
+        let sink = "o".to_owned();
+        let directory = tempfile::tempdir().unwrap();
         Self { broker, option, topics, partitions: [1, 1], sink, directory, proxy, to_hide }
     }
 
@@ -329,7 +355,9 @@ impl<'b> World<'b> {
     /// One run, after which the output has `count` for each key. The events are more partitions of either topic, a crash, a new
     /// name for the sink, and some answers in which the broker doesn't know the topics.
     fn round(&mut self, count: i64, event: usize, cores: usize) {
-        self.to_hide.iter().for_each(|count| count.store(if event == 4 { 3 } else { 0 }, Relaxed));
+        for count in self.to_hide.iter() {
+            count.store(if event == 4 { 3 } else { 0 }, Relaxed);
+        }
         let pipeline = self.job(&[]).cores(cores).start().unwrap();
         if let Some(partitions) = self.partitions.get_mut(event) {
             *partitions += 1;
@@ -358,7 +386,8 @@ const UNKNOWN_TOPIC: u8 = 3;
 #[test]
 fn random_events_around_topics_give_the_right_rows_or_an_error() {
     let broker = &Broker::with_coordinators();
-    let (mut seed, mut worlds) = (1_u64, Vec::new());
+    let mut seed = 1_u64;
+    let mut worlds = Vec::new();
     let mut below = |limit: u64| {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         ((seed >> 33) % limit) as usize
@@ -368,7 +397,9 @@ fn random_events_around_topics_give_the_right_rows_or_an_error() {
         for (lost, has_gone_back) in losses.map(|loss| (loss % 2, loss == 1 || loss == 2)) {
             let mut world = World::new(broker, &format!("{name}-{lost}-{has_gone_back}"), option);
             let last = tiderace_testing::rounds(3, 8);
-            (1..last).for_each(|count| world.round(count, below(5), 1 + below(2)));
+            for count in 1..last {
+                world.round(count, below(5), 1 + below(2));
+            }
             world.round(last, 3 + lost, 1);
             worlds.push((world, lost, has_gone_back));
         }

@@ -37,7 +37,8 @@ fn paused_workers(broker: &Broker, folder: &Path) -> [(Pause, std::thread::JoinH
     let table = broker.table("o (n BIGINT)", "workers", &options);
     [(0, 0..10), (1, 10..20)].map(|(worker, numbers)| {
         let sink = begun(&table, &folder.join(worker.to_string()), worker, 1).unwrap();
-        let (pieces, pause) = (prepare(&sink, numbers), Pause::new("workers", worker));
+        let pieces = prepare(&sink, numbers);
+        let pause = Pause::new("workers", worker);
         let thread = std::thread::spawn(move || sink.commit_version(1, &pieces).unwrap());
         pause.wait_until_reached();
         (pause, thread)
@@ -49,7 +50,8 @@ fn paused_upserts(broker: &Broker) -> (Pause, std::thread::JoinHandle<()>) {
     broker.topic_on("upserts-o", &[&[1], &[2]]);
     let options = ["'sink.transactional-id-prefix' = 'upserts'", "'properties.transaction.timeout.ms' = '600000'"];
     let sink = fencing::begun(broker, "upserts-o", &options, &fencing::run_of(1, 2, "job", 1)).unwrap();
-    let (rows, pause) = (Vec::from_iter((0..10).map(|k| (k, Some(k)))), Pause::new("upserts", 1));
+    let rows = Vec::from_iter((0..10).map(|k| (k, Some(k))));
+    let pause = Pause::new("upserts", 1);
     let thread = std::thread::spawn(move || drop(fencing::write(&sink, &rows).unwrap()));
     pause.wait_until_reached();
     (pause, thread)
@@ -67,7 +69,8 @@ struct Case {
 
 impl Case {
     fn new(broker: &Broker, end: End, marker_node: u32) -> Self {
-        let (topic, directory) = (format!("{end:?}{marker_node}"), tempfile::tempdir().unwrap());
+        let topic = format!("{end:?}{marker_node}");
+        let directory = tempfile::tempdir().unwrap();
         broker.topic_on(&topic, &[&[1], &[2]]);
         broker.topic_on(&format!("{topic}-in"), &[&[1]]);
         let options =
@@ -107,7 +110,9 @@ impl Case {
 
     fn recover(self, broker: &Broker) {
         if self.end == End::CommitAndCrashes {
-            ["swept", "sent", "asked"].iter().for_each(|step| drop(Process::at(step, &self.sql, self.directory.path(), 1)));
+            for step in &["swept", "sent", "asked"] {
+                Process::at(step, &self.sql, self.directory.path(), 1);
+            }
         }
         self.send(broker, 20..40);
         match self.process {
@@ -122,12 +127,15 @@ impl Case {
 
 #[test]
 fn a_lost_leader_and_transactions_that_end_on_only_some_partitions_cost_no_row() {
-    let (first, directory) = (&Broker::start(), tempfile::tempdir().unwrap());
+    let first = &Broker::start();
+    let directory = tempfile::tempdir().unwrap();
     let second = first.second();
     first.topic_on("__transaction_state", &[&[1], &[1], &[1], &[1]]);
     first.topic_on("__consumer_offsets", &[&[1], &[2], &[1], &[2]]);
     fencing::await_coordinators(first);
-    ["led", "led-once", "led-plain"].iter().for_each(|topic| first.topic_on(topic, &[&[2, 1], &[1, 2]]));
+    for topic in &["led", "led-once", "led-plain"] {
+        first.topic_on(topic, &[&[2, 1], &[1, 2]]);
+    }
     let copy = |topic: &str, guarantee, reader| {
         let sink = first.table("o (n BIGINT)", topic, &[guarantee, "'sink.partitioner' = 'round-robin'"]);
         let sql = first.table("t (n BIGINT)", "led", &[EARLIEST, reader]) + &sink + "INSERT INTO o SELECT n FROM t;";
@@ -152,9 +160,15 @@ fn a_lost_leader_and_transactions_that_end_on_only_some_partitions_cost_no_row()
     second.script("kill");
     let nodes = || Some(first.admin.inner().fetch_metadata(Some("led"), ASK).ok()?.brokers().len());
     until(|| nodes() == Some(1));
-    workers.iter().chain([&upserts]).for_each(|(pause, _)| pause.release());
-    ["workers-job-o", "workers-job-o-1", "upserts-job-upserts-o-0-1"].iter().for_each(|id| until_torn(first, id));
-    cases.iter_mut().for_each(|case| case.end_transaction(first));
+    for (pause, _) in workers.iter().chain([&upserts]) {
+        pause.release();
+    }
+    for id in &["workers-job-o", "workers-job-o-1", "upserts-job-upserts-o-0-1"] {
+        until_torn(first, id);
+    }
+    for case in &mut cases {
+        case.end_transaction(first);
+    }
     first.send_numbers("led", 2, 100..200);
     until(|| first.values("led-plain", 2).len() >= 200);
     let started = job(&(first.table("t (n BIGINT)", "leaderless", &[EARLIEST]) + super::reading::TOTALS)).start().unwrap();
@@ -167,7 +181,9 @@ fn a_lost_leader_and_transactions_that_end_on_only_some_partitions_cost_no_row()
             scope.spawn(move || case.recover(first));
         }
     });
-    workers.into_iter().for_each(|(_, thread)| thread.join().unwrap());
+    for (_, thread) in workers {
+        thread.join().unwrap();
+    }
     assert_eq!(first.values("workers", 2), numbers(0..20));
     upserts.1.join().unwrap();
     assert_eq!(first.latest("upserts-o", 2), Vec::from_iter((0..10).map(|k| fencing::row(k, k))));

@@ -20,7 +20,8 @@ fn until_read(pipeline: &Pipeline, rows: u64) {
 #[test]
 fn records_that_wait_at_the_broker_are_not_late() {
     for cores in [1, 2] {
-        let (broker, topic) = (&*SHARED, format!("waiting{cores}"));
+        let broker = &*SHARED;
+        let topic = format!("waiting{cores}");
         broker.topic(&topic, 2);
         let pipeline = job(&(broker.table(TIMED, &topic, &[]) + WINDOWS)).cores(cores).start().unwrap();
         let transaction = broker.begin_transaction(&topic, 1, (0..10).chain([35]));
@@ -49,7 +50,8 @@ fn records_of_a_partition_that_was_just_added_are_not_late() {
 
 #[test]
 fn a_partition_with_only_aborted_records_holds_nothing_even_after_a_restart() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
     broker.topic("only-aborted", 2);
     broker.begin_transaction("only-aborted", 1, 0..3).abort_transaction(TEST_TIMEOUT).unwrap();
     let sql = broker.table(TIMED, "only-aborted", &[]) + WINDOWS;
@@ -85,7 +87,8 @@ fn a_partition_that_may_be_idle_is_woken_before_later_records_of_others() {
 fn records_wait_until_the_other_core_counts_its_partition_and_for_that_epoch() {
     let broker = &*SHARED;
     broker.topic("handover", 2);
-    let (source, mut run) = (source("handover", "json"), JobRun::default());
+    let source = source("handover", "json");
+    let mut run = JobRun::default();
     run.cores = 2;
     source.begin(&run).unwrap();
     let mut readers = [0, 1].map(|core| source.open(CoreInit { core: CoreId(core), cores: 2 }).unwrap());
@@ -115,7 +118,8 @@ fn records_wait_until_the_other_core_counts_its_partition_and_for_that_epoch() {
 fn an_idle_partition_holds_the_watermark_for_as_long_as_its_records_wait() {
     let broker = &*SHARED;
     let case = |workers, cores| {
-        let (topic, output) = (format!("asleep-{workers}-{cores}"), format!("asleep-{workers}-{cores}-out"));
+        let topic = format!("asleep-{workers}-{cores}");
+        let output = format!("asleep-{workers}-{cores}-out");
         broker.topic(&topic, 2);
         broker.topic(&output, 1);
         broker.send_numbers(&topic, 2, 0..2);
@@ -163,7 +167,9 @@ fn records_of_a_topic_that_newly_matches_are_not_late() {
 #[test]
 fn records_that_wait_in_an_empty_table_are_not_late_for_another_tables() {
     let broker = &*SHARED;
-    ["united-t", "united-u"].iter().for_each(|topic| broker.topic(topic, 1));
+    for topic in &["united-t", "united-u"] {
+        broker.topic(topic, 1);
+    }
     let sql = broker.table(TIMED, "united-t", &[])
         // Another spelling of the same cluster.
         + &broker.table(&TIMED.replacen('t', "u", 1), "united-u", &[]).replace("127.0.0.1:", "PLAINTEXT://127.0.0.1:")

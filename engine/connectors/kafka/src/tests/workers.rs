@@ -36,7 +36,9 @@ fn until_caught_up(run: &Run) {
 
 #[test]
 fn a_crash_of_one_worker_at_each_step_repeats_and_loses_nothing() {
-    let (broker, directory, mut count) = (&*SHARED, tempfile::tempdir().unwrap(), 0);
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
+    let mut count = 0;
     // One worker has no partition to read.
     broker.topic("crashes", 2);
     broker.topic("crashes-sums", 2);
@@ -123,7 +125,8 @@ fn unpublished_rows_are_not_dropped_by_a_change_of_the_guarantee_or_the_id() {
 
 #[test]
 fn each_partition_has_one_reader_which_reports_its_lag_and_offset() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
     broker.topic("owners", 3);
     broker.send_numbers("owners", 3, 0..30);
     let options = [EARLIEST, "'properties.group.id' = 'owners'", "'scan.topic-partition-discovery.interval' = '100 ms'"];
@@ -150,7 +153,8 @@ fn each_partition_has_one_reader_which_reports_its_lag_and_offset() {
 
 #[test]
 fn a_worker_without_partitions_holds_no_window_back() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
     broker.topic("idle", 1);
     broker.send_numbers("idle", 1, 0..25);
     let sql = broker.table("t (n BIGINT, ts AS TO_TIMESTAMP_LTZ(n, 0), WATERMARK FOR ts AS ts)", "idle", &[EARLIEST])
@@ -163,7 +167,8 @@ fn a_worker_without_partitions_holds_no_window_back() {
 
 #[test]
 fn starts_and_ends_are_those_of_one_worker() {
-    let (broker, producer) = (&*SHARED, SHARED.producer());
+    let broker = &*SHARED;
+    let producer = SHARED.producer();
     broker.topic("bounds", 2);
     for n in 0..10 {
         let record = BaseRecord::<(), _>::to("bounds").partition(n % 2).timestamp(1000 + i64::from(n));
@@ -188,7 +193,9 @@ fn starts_and_ends_are_those_of_one_worker() {
 #[test]
 fn latest_offset_is_resolved_once_despite_an_early_crash() {
     for workers in [1, 2] {
-        let (broker, directory, name) = (&*SHARED, tempfile::tempdir().unwrap(), format!("early{workers}"));
+        let broker = &*SHARED;
+        let directory = tempfile::tempdir().unwrap();
+        let name = format!("early{workers}");
         broker.topic(&name, 2);
         broker.send_numbers(&name, 2, 0..4);
         let sql = broker.table("t (n BIGINT)", &name, &["'scan.startup.mode' = 'latest-offset'"])
@@ -235,8 +242,10 @@ pub struct Pause {
 
 impl Pause {
     pub fn new(name: &str, worker: usize) -> Self {
-        let (is_reached, is_released) = <(Arc<AtomicBool>, Arc<AtomicBool>)>::default();
-        let (reached, released) = (is_reached.clone(), is_released.clone());
+        let is_reached: Arc<AtomicBool> = Arc::default();
+        let is_released: Arc<AtomicBool> = Arc::default();
+        let reached = is_reached.clone();
+        let released = is_released.clone();
         let _hook = Hook::new(name, worker, "sent", move || {
             reached.store(true, SeqCst);
             until(|| released.load(SeqCst));
@@ -265,11 +274,13 @@ impl Pause {
 
 #[test]
 fn a_lower_run_gives_up_without_aborting_its_successor() {
-    let (table, folder) = (sink("zombie", 1), tempfile::tempdir().unwrap());
+    let table = sink("zombie", 1);
+    let folder = tempfile::tempdir().unwrap();
     let [old, new] = ["old", "new"].map(|name| folder.path().join(name));
     let zombie = begun(&table, &old, 1, 1).unwrap();
     let successor = begun(&table, &new, 1, 2).unwrap();
-    let (pieces, pause) = (prepare(&successor, 0..5), Pause::new("zombie", 1));
+    let pieces = prepare(&successor, 0..5);
+    let pause = Pause::new("zombie", 1);
     std::thread::scope(|scope| {
         scope.spawn(|| successor.commit_version(1, &pieces).unwrap());
         pause.wait_until_reached();
@@ -284,10 +295,14 @@ fn a_lower_run_gives_up_without_aborting_its_successor() {
 
 #[test]
 fn recovery_waits_for_an_older_transaction_of_another_worker() {
-    let (table, folder) = (sink("sibling", 1), tempfile::tempdir().unwrap());
+    let table = sink("sibling", 1);
+    let folder = tempfile::tempdir().unwrap();
     let start = |worker: usize, run| begun(&table, &folder.path().join(worker.to_string()), worker, run).unwrap();
-    let (first, second, pause) = (start(0, 1), start(1, 1), Pause::new("sibling", 1));
-    let (of_first, of_second) = (prepare(&first, 0..5), prepare(&second, 5..10));
+    let first = start(0, 1);
+    let second = start(1, 1);
+    let pause = Pause::new("sibling", 1);
+    let of_first = prepare(&first, 0..5);
+    let of_second = prepare(&second, 5..10);
     std::thread::scope(|scope| {
         scope.spawn(|| second.commit_version(1, &of_second).unwrap());
         pause.wait_until_reached();
@@ -302,10 +317,15 @@ fn recovery_waits_for_an_older_transaction_of_another_worker() {
 
 #[test]
 fn a_commit_waits_for_a_newer_transaction_of_another_worker() {
-    let (table, folder) = (sink("newer", 1), tempfile::tempdir().unwrap());
+    let table = sink("newer", 1);
+    let folder = tempfile::tempdir().unwrap();
     let [first, second] = [0, 1].map(|worker| begun(&table, &folder.path().join(worker.to_string()), worker, 1).unwrap());
-    let (of_first, of_second, pause) = (prepare(&first, 0..2), prepare(&second, 2..4), Pause::new("newer", 1));
-    let (records, other, is_reached) = (AtomicU32::new(0), Arc::new(Mutex::new(None)), pause.is_reached.clone());
+    let of_first = prepare(&first, 0..2);
+    let of_second = prepare(&second, 2..4);
+    let pause = Pause::new("newer", 1);
+    let records = AtomicU32::new(0);
+    let other = Arc::new(Mutex::new(None));
+    let is_reached = pause.is_reached.clone();
     let thread = other.clone();
     // The second worker's transaction begins between the two records of the first.
     let between = Hook::new("newer", 0, "manifest", move || {
@@ -313,7 +333,8 @@ fn a_commit_waits_for_a_newer_transaction_of_another_worker() {
         if record == 1 {
             let reader: BaseConsumer = SHARED.config().set("isolation.level", "read_uncommitted").create().unwrap();
             until(|| reader.fetch_watermarks("newer-out", 0, ASK) == Ok((0, 1)));
-            let (second, pieces) = (second.clone(), of_second.clone());
+            let second = second.clone();
+            let pieces = of_second.clone();
             *lock(&thread) = Some(std::thread::spawn(move || second.commit_version(1, &pieces)));
             until(|| is_reached.load(SeqCst));
         }

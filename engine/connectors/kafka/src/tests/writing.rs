@@ -46,7 +46,8 @@ fn keys_go_where_java_puts_them_and_other_records_in_turn() {
     assert_eq!(places.len(), 12);
     places.dedup();
     assert_eq!(places.len(), 6);
-    let (once, directory) = (keyed.replace("WITH (", &format!("WITH ({ONCE}, ")), tempfile::tempdir().unwrap());
+    let once = keyed.replace("WITH (", &format!("WITH ({ONCE}, "));
+    let directory = tempfile::tempdir().unwrap();
     run(kept(&format!("{once} INSERT INTO k {rows}"), directory.path())).unwrap();
     let is_known = |record: &&OwnedMessage| places.contains(&format!("{} {}", text(record.key()), record.partition()));
     assert_eq!(broker.read("keyed", 7).iter().filter(is_known).count(), 18);
@@ -57,7 +58,9 @@ fn keys_go_where_java_puts_them_and_other_records_in_turn() {
 #[test]
 fn changes_are_written_as_upserts_and_as_debezium_does() {
     let broker = &*SHARED;
-    ["counted", "counted-upserts", "counted-buffered", "counted-changes"].iter().for_each(|topic| broker.topic(topic, 1));
+    for topic in &["counted", "counted-upserts", "counted-buffered", "counted-changes"] {
+        broker.topic(topic, 1);
+    }
     let buffer = "'sink.buffer-flush.max-rows' = '100', 'sink.buffer-flush.interval' = '1 h'";
     let changes = broker.table(
         "c (n BIGINT, c BIGINT)",
@@ -86,7 +89,8 @@ fn changes_are_written_as_upserts_and_as_debezium_does() {
 
 #[test]
 fn rows_that_the_topic_does_not_take_go_by_on_error() {
-    let (broker, folder) = (&*SHARED, tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let folder = tempfile::tempdir().unwrap();
     let rows = "CREATE TABLE g (n BIGINT) WITH ('connector' = 'datagen', 'fields.n.kind' = 'sequence', 'fields.n.start' = '0', 'fields.n.end' = '299');
         INSERT INTO o SELECT repeat('x', CASE WHEN n % 100 = 99 THEN 20000 ELSE 100 END), n FROM g;";
     broker.topic("narrow-bad", 1);
@@ -129,8 +133,11 @@ fn a_changelog_goes_to_a_compacted_topic_only_by_its_primary_key() {
 
 #[test]
 fn a_checkpoint_of_a_plan_without_the_dead_letters_of_sinks_opens() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
-    ["older", "older-out", "older-bad"].iter().for_each(|topic| broker.topic(topic, 1));
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
+    for topic in &["older", "older-out", "older-bad"] {
+        broker.topic(topic, 1);
+    }
     let sql = "SET 'on_error' = 'dead_letter(bad)';".to_owned()
         + &broker.table("t (n BIGINT)", "older", &[EARLIEST])
         + &broker.table("o (n BIGINT)", "older-out", &[])
@@ -150,7 +157,8 @@ fn a_checkpoint_of_a_plan_without_the_dead_letters_of_sinks_opens() {
 
 #[test]
 fn a_value_that_its_schema_does_not_have_costs_only_its_row() {
-    let (broker, folder) = (&*SHARED, tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let folder = tempfile::tempdir().unwrap();
     broker.topic("colours", 1);
     let file = folder.path().join("m.proto");
     std::fs::write(&file, r#"syntax = "proto3"; enum C { NONE = 0; RED = 1; } message M { int64 n = 1; C c = 2; }"#).unwrap();
@@ -179,7 +187,9 @@ fn raw_numbers_are_big_endian() {
 #[test]
 fn behind_a_sink_that_stands_still_no_more_is_read_than_the_queues_hold() {
     let broker = &*SHARED;
-    ["wide", "wide-out"].iter().for_each(|topic| broker.topic(topic, 4));
+    for topic in &["wide", "wide-out"] {
+        broker.topic(topic, 4);
+    }
     broker.send("wide", (0..1000).map(|n| (n % 4, "NULL", "x".repeat(100_000))));
     let mute = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let format = format!("'format' = 'avro-confluent', 'avro-confluent.url' = 'http://{}'", mute.local_addr().unwrap());
@@ -215,15 +225,20 @@ fn settings_that_javas_client_accepts_work_and_a_flush_does_not_linger() {
     ];
     let settings = settings.map(|(name, value)| format!("'properties.{name}' = '{value}'")).join(", ");
     let table = |own| broker.table("t (n BIGINT)", "settings", &[&settings, BOUNDED, own]);
-    let (lingering, unbatched) = (table("'properties.linger.ms' = '900000'"), table("'properties.batch.size' = '0'"));
-    [&lingering, &unbatched].iter().for_each(|table| run(job(&format!("{table} INSERT INTO t VALUES (1);"))).unwrap());
+    let lingering = table("'properties.linger.ms' = '900000'");
+    let unbatched = table("'properties.batch.size' = '0'");
+    for table in &[&lingering, &unbatched] {
+        run(job(&format!("{table} INSERT INTO t VALUES (1);"))).unwrap();
+    }
     assert_eq!(select(&lingering, "SELECT n FROM t", 1), ["1", "1"]);
 }
 
 #[test]
 fn changes_of_a_primary_key_stay_in_the_partition_of_that_key() {
     let broker = &*SHARED;
-    ["by-primary-key", "by-key-fields"].iter().for_each(|topic| broker.topic(topic, 8));
+    for topic in &["by-primary-key", "by-key-fields"] {
+        broker.topic(topic, 8);
+    }
     let partitions = |topic: &str, options: &[&str]| {
         let table = broker.table(
             "o (id INT, primary key (id) NOT ENFORCED)",
@@ -244,7 +259,8 @@ fn changes_of_a_primary_key_stay_in_the_partition_of_that_key() {
 
 #[test]
 fn timestamps_outside_the_topics_limits_never_block_the_outbox() {
-    let (broker, directory) = (&*SHARED, tempfile::tempdir().unwrap());
+    let broker = &*SHARED;
+    let directory = tempfile::tempdir().unwrap();
     let after = "message.timestamp.after.max.ms";
     broker.topic("clocks", 1);
     broker.topic_with("clocks-out", 1, &[(after, "864000000")]);

@@ -86,7 +86,8 @@ impl Auth {
             Self::Token(token) => finish(request.bearer_auth(token)),
             Self::OAuth(oauth) => finish(request.bearer_auth(oauth.token(http)?)),
             Self::SigV4 { service, region } => {
-                let (credential, mut request) = (http.store.aws_credential()?, finish(request)?);
+                let credential = http.store.aws_credential()?;
+                let mut request = finish(request)?;
                 let mut signed = HttpRequest::new(request.body().and_then(Body::as_bytes).unwrap_or_default().to_vec().into());
                 *signed.method_mut() = request.method().clone();
                 *signed.uri_mut() = request.url().as_str().parse().map_err(Diagnostic::internal)?;

@@ -94,7 +94,8 @@ impl Fetched {
     /// The copies share a temporary file, as there may be more of them than a process can open.
     pub fn all(target: &Target, locations: &[String]) -> Result<Vec<Self>> {
         let copy = Arc::new(tempfile::tempfile_in(&target.write.scratch).map_err(disk_failed)?);
-        let (mut places, mut end) = (Vec::new(), 0);
+        let mut places = Vec::new();
+        let mut end = 0;
         for (location, bytes) in locations.iter().zip(target.sizes_of_prepared(locations)?) {
             places.push((location, end..end + bytes));
             end += bytes;

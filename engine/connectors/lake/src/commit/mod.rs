@@ -80,7 +80,11 @@ impl Committer {
         let result = self.publish(marker, descriptors, replaces).and_then(|()| self.maintain());
         drop(turn);
         self.report(None);
-        result.map(|()| self.compactor.iter().for_each(Compactor::wake))
+        result.map(|()| {
+            if let Some(compactor) = &self.compactor {
+                compactor.wake();
+            }
+        })
     }
 
     /// What a slow commit is doing. Never blocks.
@@ -92,13 +96,16 @@ impl Committer {
     /// The last call. Waits for the compaction that is due, or cancels it if the job was stopped.
     pub fn finish(&self) {
         self.report(Some("waiting for a compaction"));
-        self.compactor.iter().for_each(Compactor::finish);
+        if let Some(compactor) = &self.compactor {
+            compactor.finish();
+        }
         self.report(None);
     }
 
     fn publish(&self, marker: &Marker, descriptors: &[(u64, String)], replaces: bool) -> Result<()> {
         self.target.check_no_fatal_error()?;
-        let (mut pending, mut reached) = (None, None);
+        let mut pending = None;
+        let mut reached = None;
         for attempt in 0..ATTEMPTS_MAX {
             self.report(Some(if attempt == 0 {
                 "finding replaced rows and committing"

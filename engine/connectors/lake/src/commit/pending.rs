@@ -35,9 +35,18 @@ pub(super) struct Pending<'a> {
 impl<'a> Pending<'a> {
     pub fn fetch(target: &'a Target, index_folder: &'a Path, locations: &[String]) -> Result<Self> {
         let descriptors = Fetched::all(target, locations)?;
-        descriptors.iter().try_for_each(|descriptor| target.check_id(&descriptor.header.table_id))?;
-        let (replaced, rewrites, written) = Default::default();
-        let pending = Self { target, index_folder, descriptors, live: None, replaced, rewrites, written };
+        for descriptor in &descriptors {
+            target.check_id(&descriptor.header.table_id)?;
+        }
+        let pending = Self {
+            target,
+            index_folder,
+            descriptors,
+            live: None,
+            replaced: HashMap::default(),
+            rewrites: HashMap::default(),
+            written: Vec::new(),
+        };
         target.sizes_of_prepared(&Vec::from_iter(pending.prepared().map(|file| file.location.clone())))?;
         Ok(pending)
     }
@@ -46,7 +55,8 @@ impl<'a> Pending<'a> {
     pub fn plan(&mut self, snapshot: &dyn Snapshot, replaces: bool) -> Result<Commit> {
         let key = self.check_columns(snapshot)?;
         snapshot.check_writable(replaces || !key.is_empty())?;
-        let (mut commit, mut to_rewrite) = (Commit::default(), Vec::new());
+        let mut commit = Commit::default();
+        let mut to_rewrite = Vec::new();
         if replaces {
             commit.removed.extend(snapshot.files()?.iter().cloned());
         }
@@ -73,7 +83,8 @@ impl<'a> Pending<'a> {
 
     /// Returns the key's columns in the snapshot.
     fn check_columns(&self, snapshot: &dyn Snapshot) -> Result<Vec<usize>> {
-        let (now, mut keys) = (Column::all(snapshot.layout()), Vec::new());
+        let now = Column::all(snapshot.layout());
+        let mut keys = Vec::new();
         let locate = |column: &Column| {
             let at = column.position_in(&now).filter(|at| column.has_keys_like(&now[*at]));
             at.ok_or_else(|| self.target.changed(format!("the key column `{}` was dropped or has another type", column.name)))
@@ -98,9 +109,12 @@ impl<'a> Pending<'a> {
             return Ok(());
         }
         index.retain(files)?;
-        let (mut merge, mut live) = (Merge::default(), Vec::new());
+        let mut merge = Merge::default();
+        let mut live = Vec::new();
         for (source, descriptor) in self.descriptors.iter().enumerate() {
-            descriptor.runs.iter().try_for_each(|run| merge.add(source, &descriptor.keys, run))?;
+            for run in &descriptor.runs {
+                merge.add(source, &descriptor.keys, run)?;
+            }
             live.push(vec![RoaringTreemap::new(); descriptor.header.files.len()]);
         }
         let mut keep = |source: usize, value| {
@@ -143,7 +157,8 @@ impl<'a> Pending<'a> {
 
     /// Returns the files that must be rewritten instead.
     fn add_prepared(&self, snapshot: &dyn Snapshot, commit: &mut Commit) -> Vec<Input> {
-        let (mut live, mut to_rewrite) = (self.live.iter().flatten().flatten(), Vec::new());
+        let mut live = self.live.iter().flatten().flatten();
+        let mut to_rewrite = Vec::new();
         for file in self.prepared() {
             let mut deleted = RoaringTreemap::new();
             if let Some(live) = live.next() {
@@ -167,7 +182,8 @@ impl<'a> Pending<'a> {
             let earlier = self.rewrites.get(&input.file.location).map(|rewrite| &rewrite.inputs[0]);
             earlier.is_some_and(|earlier| earlier.deleted == input.deleted && earlier.has_equality_deletes_of(&input.file))
         };
-        let (due, target) = (Vec::from_iter(inputs.iter().filter(|input| !is_done(input))), self.target);
+        let due = Vec::from_iter(inputs.iter().filter(|input| !is_done(input)));
+        let target = self.target;
         let rewrites = in_parallel(&due, target.readers(), |input| {
             let input = Input::new(input.file.clone(), input.deleted.clone());
             Rewrite::run(target, snapshot, vec![input], target.write.buffer_bytes / target.readers())
@@ -182,6 +198,7 @@ impl<'a> Pending<'a> {
 
 fn uncommitted(file: &NewFile) -> FileRef {
     let NewFile { location, bytes, rows, partition, stats } = file.clone();
-    let (rows, entry) = (Some(rows), Arc::new(()));
+    let rows = Some(rows);
+    let entry = Arc::new(());
     Arc::new(DataFile { location, bytes, rows, partition, stats, deletes: None, equality_deletes: Vec::new(), entry })
 }

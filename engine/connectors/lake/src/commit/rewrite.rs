@@ -34,9 +34,11 @@ struct Move {
 impl Rewrite {
     pub fn run(target: &Target, snapshot: &dyn Snapshot, mut inputs: Vec<Input>, buffer_bytes: usize) -> Result<Self> {
         check_possible(target, snapshot)?;
-        let (layout, equality_deletes) = (lineage::layout_of_copies(snapshot), EqualityCache::default());
+        let layout = lineage::layout_of_copies(snapshot);
+        let equality_deletes = EqualityCache::default();
         let columns: Vec<_> = (0..layout.schema.fields().len()).collect();
-        let (options, name) = (WriteOptions { buffer_bytes, ..target.write.clone() }, format!("rewritten-{}", Uuid::new_v4()));
+        let options = WriteOptions { buffer_bytes, ..target.write.clone() };
+        let name = format!("rewritten-{}", Uuid::new_v4());
         let mut writer = DataWriter::new(target.store().clone(), layout.clone(), options, name)?;
         for input in &mut inputs {
             let reader =

@@ -117,7 +117,8 @@ impl Target {
         if missing.is_empty() {
             return Ok(found.into_iter().flatten().map(|entry| entry.bytes).collect());
         }
-        let (table, shown) = (self.table.name(), missing[..missing.len().min(NAMES_SHOWN_MAX)].join("', '"));
+        let table = self.table.name();
+        let shown = missing[..missing.len().min(NAMES_SHOWN_MAX)].join("', '");
         let message = format!("cannot commit to {table}: prepared files are missing ({} in all): '{shown}'", missing.len());
         Err(Diagnostic::new(Code::PreparedFilesGone, message)
             .hint("restore the files and restart the job; let programs that remove orphan files keep them for longer"))

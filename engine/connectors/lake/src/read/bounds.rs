@@ -36,7 +36,8 @@ impl Bounds {
                 .map(|(_, value)| Self::of_constant(value));
         }
         let field = layout.schema.field(column);
-        let (id, name) = (field_id(field), physical_name(field));
+        let id = field_id(field);
+        let name = physical_name(field);
         let stats =
             file.stats.iter().find(|stats| if stats.field_id.is_some() { stats.field_id == id } else { stats.name == name })?;
         let [min, max] = [&stats.min, &stats.max].map(|value| as_array(value.as_ref()?, field.data_type()));

@@ -81,7 +81,8 @@ pub struct EqualityFilter(BTreeMap<Vec<usize>, Vec<Arc<Keys>>>);
 impl EqualityFilter {
     /// Appends the columns that it needs to `read`, which has indexes in `schema`.
     pub fn load(store: &Store, schema: &Schema, file: &DataFile, read: &mut Vec<usize>, cache: &EqualityCache) -> Result<Self> {
-        let (mut filter, mut bytes) = (Self::default(), 0);
+        let mut filter = Self::default();
+        let mut bytes = 0;
         for deletes in &file.equality_deletes {
             let column = |id: &i32| schema.fields().iter().position(|field| field_id(field) == Some(*id));
             let Some(columns) = deletes.field_ids.iter().map(column).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty())
@@ -157,19 +158,29 @@ mod tests {
     fn deletes_match_nulls_and_a_renamed_and_widened_column_that_is_not_selected() {
         let field =
             |name: &str, kind, id: i32| Field::new(name, kind, true).with_metadata([(FIELD_ID.into(), id.to_string())].into());
-        let (stored, former) =
-            (tempfile::NamedTempFile::new().unwrap(), Arc::new(Schema::new(vec![field("v", DataType::Int32, 1)])));
+        let stored = tempfile::NamedTempFile::new().unwrap();
+        let former = Arc::new(Schema::new(vec![field("v", DataType::Int32, 1)]));
         let mut writer = ArrowWriter::try_new(stored.as_file(), former.clone(), None).unwrap();
         writer.write(&RecordBatch::try_new(former, vec![Arc::new(Int32Array::from(vec![Some(2), None]))]).unwrap()).unwrap();
         writer.close().unwrap();
-        let (location, bytes) = (stored.path().display().to_string(), stored.as_file().metadata().unwrap().len());
+        let location = stored.path().display().to_string();
+        let bytes = stored.as_file().metadata().unwrap().len();
         let schema = Schema::new(vec![field("k", DataType::Int64, 1), field("v", DataType::Int64, 2)]);
-        let (store, cache, mut read) = (Store::new(&Options::new([]), Access::Read).unwrap(), EqualityCache::default(), vec![1]);
+        let store = Store::new(&Options::new([]), Access::Read).unwrap();
+        let cache = EqualityCache::default();
+        let mut read = vec![1];
         let mut load = |id| {
             let equality_deletes = vec![Arc::new(EqualityDeletes { location: location.clone(), bytes, field_ids: vec![id] })];
-            let (location, partition, stats) = Default::default();
-            let file =
-                DataFile { location, bytes, rows: None, partition, stats, deletes: None, equality_deletes, entry: Arc::new(()) };
+            let file = DataFile {
+                location: Default::default(),
+                bytes,
+                rows: None,
+                partition: Default::default(),
+                stats: Default::default(),
+                deletes: None,
+                equality_deletes,
+                entry: Arc::new(()),
+            };
             EqualityFilter::load(&store, &schema, &file, &mut read, &cache)
         };
         let columns = [vec![Some(2); 4], vec![Some(1), Some(2), None, Some(0)]]

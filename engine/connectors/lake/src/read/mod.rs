@@ -51,7 +51,8 @@ impl FileReader {
     }
 
     fn open_in(store: &Store, snapshot: &dyn Snapshot, schema: &Schema, file: &DataFile, columns: &[usize]) -> Result<Self> {
-        let (layout, constants) = (snapshot.layout(), snapshot.constants(file)?);
+        let layout = snapshot.layout();
+        let constants = snapshot.constants(file)?;
         let wanted = columns.iter().map(|column| Wanted {
             is_stored: !layout.unstored_columns.contains(column),
             default: constants.iter().find(|(at, _)| at == column).map(|(_, value)| value.clone()),

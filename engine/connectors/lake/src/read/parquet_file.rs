@@ -77,7 +77,8 @@ impl ParquetFile {
         let input = store.parquet(location, bytes)?;
         let options = ArrowReaderOptions::new().with_skip_arrow_metadata(true);
         let metadata = load_metadata(&input, options).map_err(|error| undecodable(location, &input, &error))?;
-        let (mut columns, mut roots) = (Vec::new(), Vec::new());
+        let mut columns = Vec::new();
+        let mut roots = Vec::new();
         for (field, Wanted { is_stored, default }) in schema.fields().iter().zip(wanted) {
             let root = find(metadata.schema().fields(), field).filter(|_| is_stored);
             let constant = || Column::Constant(default.unwrap_or_else(|| new_null_array(field.data_type(), 1)));
@@ -104,10 +105,13 @@ impl ParquetFile {
     }
 
     pub fn groups(&self) -> impl Iterator<Item = RowGroup> {
-        let (mut row, mut byte) = (0u64, 0u64);
+        let mut row = 0u64;
+        let mut byte = 0u64;
         self.metadata.metadata().row_groups().iter().enumerate().map(move |(index, group)| {
-            let (start, bytes) = (row, group.compressed_size().max(0) as u64);
-            (row, byte) = (row.saturating_add(group.num_rows().max(0) as u64), byte.saturating_add(bytes));
+            let start = row;
+            let bytes = group.compressed_size().max(0) as u64;
+            row = row.saturating_add(group.num_rows().max(0) as u64);
+            byte = byte.saturating_add(bytes);
             RowGroup { index, rows: start..row, middle_byte: (byte - bytes / 2).min(self.bytes.saturating_sub(1)) }
         })
     }

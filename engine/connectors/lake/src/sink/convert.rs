@@ -24,7 +24,9 @@ pub(super) fn find(fields: &Fields, name: &str) -> Option<usize> {
 pub(super) fn origins(from: &Fields, to: &Fields) -> Vec<Option<usize>> {
     let mut origins = vec![None; to.len()];
     for (at, field) in from.iter().enumerate() {
-        find(to, field.name()).into_iter().for_each(|target| origins[target] = Some(at));
+        if let Some(target) = find(to, field.name()) {
+            origins[target] = Some(at);
+        }
     }
     origins
 }

@@ -116,10 +116,13 @@ impl Declared {
     }
 
     fn column_differences(&self, snapshot: &dyn Snapshot) -> Vec<Difference> {
-        let (declared, layout) = (self.definition.schema.fields(), snapshot.layout());
-        let (origins, mut differences) = (origins(declared, layout.schema.fields()), Vec::new());
+        let declared = self.definition.schema.fields();
+        let layout = snapshot.layout();
+        let origins = origins(declared, layout.schema.fields());
+        let mut differences = Vec::new();
         for (at, (stored, origin)) in layout.schema.fields().iter().zip(&origins).enumerate() {
-            let (name, own) = (stored.name(), origin.map(|origin| &declared[origin]));
+            let name = stored.name();
+            let own = origin.map(|origin| &declared[origin]);
             if !stored.is_nullable() && own.is_none_or(|own| own.is_nullable()) {
                 let text =
                     format!("`{name}` is NOT NULL, but {}", if own.is_some() { "declared nullable" } else { "not declared" });

@@ -111,7 +111,9 @@ impl PlannedSink for LakeSink {
 
     fn end(&self) {
         let Ok(session) = self.session() else { return };
-        session.publisher.iter().for_each(|publisher| publisher.committer.finish());
+        if let Some(publisher) = &session.publisher {
+            publisher.committer.finish();
+        }
         *self.slot() = None;
     }
 
@@ -147,7 +149,11 @@ impl TwoPhaseCommit for LakeSink {
     fn remove_uncommitted(&self) -> Result<()> {
         let session = self.session()?;
         let run = session.run.load(Ordering::Relaxed);
-        session.publisher.iter().filter(|_| run > 1).for_each(|publisher| publisher.remove_abandoned(run));
+        if run > 1
+            && let Some(publisher) = &session.publisher
+        {
+            publisher.remove_abandoned(run);
+        }
         Ok(())
     }
 }

@@ -76,7 +76,8 @@ impl Publisher {
 
     /// Commits under the other revision's marker, so that a rollback to it doesn't repeat the rows.
     pub fn commit_earlier(&self, earlier: &RunCheckpoints, pieces: &[String]) -> Result<()> {
-        let (snapshot, sink) = (self.declared.load()?, &self.declared.name);
+        let snapshot = self.declared.load()?;
+        let sink = &self.declared.name;
         let marker = Marker { key: marker_key(&earlier.job, sink), version: earlier.version };
         // A revision that has handed its state on has handed its pieces on, too.
         if marker.key == self.marker_key {
@@ -120,7 +121,8 @@ impl Publisher {
 
     fn abandoned(&self, run: u64) -> Result<Vec<String>> {
         let snapshot = self.declared.load()?;
-        let (owner, committed) = (Owner::new(&self.marker_key, &*snapshot), snapshot.marker(&self.marker_key)?);
+        let owner = Owner::new(&self.marker_key, &*snapshot);
+        let committed = snapshot.marker(&self.marker_key)?;
         let is_abandoned = |origin: Origin| origin.run < run && origin.version > self.resumed.max(committed.unwrap_or(0));
         let mut found = BTreeSet::new();
         let mut search = |folder: &str, is_unused: &dyn Fn(Origin) -> bool| {

@@ -46,14 +46,17 @@ impl TableRecord {
 
     /// The record that the sink had under an earlier name.
     pub fn before_rename(declared: &Declared, checkpoints: &RunCheckpoints) -> Result<Option<Self>> {
-        let (others, location) = (table_files::read_in_other_tables(&checkpoints.folder, FILE)?, location(checkpoints)?);
+        let others = table_files::read_in_other_tables(&checkpoints.folder, FILE)?;
+        let location = location(checkpoints)?;
         let mut records = others.iter().filter_map(|text| serde_json::from_str::<Self>(text).ok());
         let record = records.find(|record| record.job == checkpoints.job && record.target == declared.table.name());
         Ok(record.map(|record| Self { location, ..record }))
     }
 
     pub fn create(declared: &Declared, checkpoints: &RunCheckpoints, snapshot: &dyn Snapshot) -> Result<Self> {
-        let (job, target, table_id) = (checkpoints.job.clone(), declared.table.name(), snapshot.table_id().to_owned());
+        let job = checkpoints.job.clone();
+        let target = declared.table.name();
+        let table_id = snapshot.table_id().to_owned();
         let sink = Some(declared.name.clone());
         let record = Self { job, target, table_id, sink, confirmed: AtomicU64::new(0), location: location(checkpoints)? };
         record.confirm(declared, 0).map(|()| record)
@@ -68,7 +71,8 @@ impl TableRecord {
 
     /// Refuses a table that has lost commits, as when another writer has replaced one, or its metadata was restored.
     pub fn check(&self, declared: &Declared, snapshot: &dyn Snapshot, marker: Option<u64>) -> Result<()> {
-        let (confirmed, found) = (self.confirmed.load(Ordering::Relaxed), marker.unwrap_or(0));
+        let confirmed = self.confirmed.load(Ordering::Relaxed);
+        let found = marker.unwrap_or(0);
         if found >= confirmed || marker.is_none() && snapshot.property(MARKER_RETENTION).is_some() {
             return Ok(());
         }

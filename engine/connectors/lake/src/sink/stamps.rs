@@ -52,12 +52,14 @@ impl Stamps {
         if !self.has_updates || !self.is_fenced {
             return Ok(());
         }
-        let (stamp, own) = (self.history.left_by(job, &self.table.name())?, self.history.job());
+        let stamp = self.history.left_by(job, &self.table.name())?;
+        let own = self.history.job();
         if self.read(snapshot, own)? < Some(stamp) { self.write(snapshot, own, stamp) } else { Ok(()) }
     }
 
     fn check(&self, snapshot: &dyn Snapshot) -> Result<()> {
-        let (target, mut is_stamped) = (self.table.name(), false);
+        let target = self.table.name();
+        let mut is_stamped = false;
         for job in self.history.jobs() {
             if let Some(stamp) = self.read(snapshot, job)? {
                 self.history.check(job, stamp, &target)?;

@@ -62,7 +62,8 @@ impl SinkWriter for Writer {
         if refused.is_empty() {
             return piece.write(changes);
         }
-        let (Changes { rows, kinds }, mut is_kept) = (changes, vec![true; changes.rows.num_rows()]);
+        let Changes { rows, kinds } = changes;
+        let mut is_kept = vec![true; changes.rows.num_rows()];
         for (row, error) in refused {
             is_kept[row] = false;
             let raw =
@@ -100,9 +101,12 @@ impl SinkWriter for Writer {
 
 impl Piece {
     fn new(session: &Session, input: &Schema, version: u64) -> Result<Self> {
-        let (snapshot, mut options) = (session.snapshot()?, session.write_options());
-        let (layout, name) = (snapshot.layout().clone(), session.new_piece(&*snapshot, version));
-        let (key, mut changed) = (session.declared.key_in(&layout), None);
+        let snapshot = session.snapshot()?;
+        let mut options = session.write_options();
+        let layout = snapshot.layout().clone();
+        let name = session.new_piece(&*snapshot, version);
+        let key = session.declared.key_in(&layout);
+        let mut changed = None;
         if !key.is_empty() {
             options.buffer_bytes /= 2;
             changed = Some(ChangedKeys::new(&layout, &key, options.buffer_bytes, &options.scratch)?);
@@ -114,7 +118,8 @@ impl Piece {
 
     /// The rows whose partition cannot be named, as it is an empty string in a format that takes that for NULL.
     fn without_partition(&self, Changes { rows, kinds }: &Changes) -> Result<BTreeMap<usize, Diagnostic>> {
-        let (layout, mut refused) = (self.snapshot.layout(), BTreeMap::new());
+        let layout = self.snapshot.layout();
+        let mut refused = BTreeMap::new();
         for column in layout.unstored_columns.iter().filter(|at| layout.schema.field(**at).data_type().is_string()) {
             let Some(texts) = self.converter.origin(rows, *column).and_then(|values| values.as_string_view_opt()) else {
                 continue;

@@ -53,7 +53,8 @@ impl Match<'_> {
     }
 
     fn check(&self, scan: &Scan, first: &Identities) -> Result<()> {
-        let (table, path) = (scan.table.name(), &self.path);
+        let table = scan.table.name();
+        let path = &self.path;
         if let Some(change) = first.get(path).and_then(|first| self.change_since(first)) {
             return Err(scan.changed(&format!("has changed: column `{path}` {change}")));
         }
@@ -63,7 +64,8 @@ impl Match<'_> {
                 (Code::TableUnsupported, format!("column `{path}` of {table} has an unsupported type"))
             }
             Some(stored) if !fits(stored.data_type(), self.declared) => {
-                let (stored, declared) = (sql_type(stored), sql_type(self.declared));
+                let stored = sql_type(stored);
+                let declared = sql_type(self.declared);
                 (Code::TableMismatch, format!("column `{path}` of {table} is {stored}, but is declared as {declared}"))
             }
             Some(_) => return Ok(()),
@@ -83,7 +85,9 @@ pub fn identities(declared: &Schema, stored: &Schema) -> Identities {
 
 /// The index in `stored` of each column that the scan delivers.
 pub fn bind(scan: &Scan, stored: &Schema, first: &Identities) -> Result<Vec<usize>> {
-    match_names("", scan.schema.fields(), stored.fields()).iter().try_for_each(|found| found.check(scan, first))?;
+    for found in &match_names("", scan.schema.fields(), stored.fields()) {
+        found.check(scan, first)?;
+    }
     Ok(scan.schema.fields().iter().filter_map(|field| find_field(stored.fields(), field.name())).collect())
 }
 

@@ -35,7 +35,8 @@ use crate::table::{At, Table, TableRef};
 /// Plans a source. Does no I/O.
 pub fn plan(spec: &TableSpec<'_>, table: TableRef, options: SourceOptions) -> Result<SourceRef> {
     options.check(spec.options)?;
-    let (schema, declared) = (spec.schema.clone(), spec.physical.clone());
+    let schema = spec.schema.clone();
+    let declared = spec.physical.clone();
     Ok(LakeSource::shared(Scan { table, options, schema, declared, hints: ScanHints::default(), skipped: Default::default() }))
 }
 

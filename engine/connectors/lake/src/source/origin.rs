@@ -24,7 +24,8 @@ pub struct Origin {
 
 impl Origin {
     pub fn pin(scan: &Scan) -> Result<Self> {
-        let (table, options) = (&*scan.table, &scan.options);
+        let table = &*scan.table;
+        let options = &scan.options;
         let (base, snapshot) = match options.start {
             Start::Snapshot(at) => load(table, at).map(|snapshot| (snapshot.version(), Some(snapshot)))?,
             Start::From(at) => (load(table, at)?.parent(), None),

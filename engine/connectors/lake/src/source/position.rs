@@ -122,7 +122,8 @@ impl Lanes {
     /// Records that a split is read up to `position`; `None`: completely.
     pub fn advance(&mut self, step: &Step, split: &Split, position: Option<u64>, watermark_us: Option<i64>) {
         let Some(lane) = self.lanes.get_mut(&split.lane) else { return };
-        (lane.reading, lane.reading_digest) = (step.version, step.digest);
+        lane.reading = step.version;
+        lane.reading_digest = step.digest;
         lane.current_us = lane.current_us.max(watermark_us);
         if let Some(position) = position {
             lane.partial.insert(split.number, position);

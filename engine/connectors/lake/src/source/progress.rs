@@ -42,8 +42,12 @@ impl Progress {
     }
 
     pub fn merge(&mut self, other: &Self) {
-        other.steps.iter().enumerate().for_each(|(core, step)| self.arrive(core, *step, other.epoch));
-        other.pending_us.iter().for_each(|(step, us)| self.observe(*step, *us));
+        for (core, step) in other.steps.iter().enumerate() {
+            self.arrive(core, *step, other.epoch);
+        }
+        for (step, us) in &other.pending_us {
+            self.observe(*step, *us);
+        }
         self.settled_us = self.settled_us.max(other.settled_us);
     }
 
@@ -66,8 +70,11 @@ mod tests {
 
     #[test]
     fn the_watermark_never_comes_from_a_commit_that_a_core_has_yet_to_finish() {
-        let (mut fast, mut slow) = (Progress::new(2), Progress::new(2));
-        (1..1000).for_each(|step| fast.observe(step, step as i64));
+        let mut fast = Progress::new(2);
+        let mut slow = Progress::new(2);
+        for step in 1..1000 {
+            fast.observe(step, step as i64);
+        }
         fast.arrive(0, 1000, 7);
         for step in 1..=1000 {
             slow.merge(&fast);

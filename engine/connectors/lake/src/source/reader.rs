@@ -44,7 +44,9 @@ impl Reader {
         };
         if let Some(lanes) = &lanes {
             session.adopt(&lanes.origin);
-            lanes.watermarks().for_each(|(step, us)| lock(&session.progress).observe(step, us));
+            for (step, us) in lanes.watermarks() {
+                lock(&session.progress).observe(step, us);
+            }
         }
         let floor = (session.run.is_some() && session.scan.hints.has_watermark).then(Floor::default);
         Ok(Self { session, init, lanes, share: None, next_split_id: 0, floor, polls: 0, has_moved: true, bytes_read: 0 })
@@ -93,7 +95,8 @@ impl Reader {
             }
         }
         lanes.finish_step(share.cursor, &share.step);
-        (self.share, self.has_moved) = (None, true);
+        self.share = None;
+        self.has_moved = true;
         Ok(())
     }
 
@@ -113,7 +116,9 @@ impl SourceReader for Reader {
         // A job has not started until every reader has answered once.
         if self.polls == 1 && self.session.run.is_some() {
             self.session.scan.table.store().wait_out_outages();
-            self.floor.iter_mut().for_each(|floor| floor.open(out));
+            if let Some(floor) = &mut self.floor {
+                floor.open(out);
+            }
             return Ok(SourcePoll::More);
         }
         match self.advance(out) {
@@ -127,8 +132,11 @@ impl SourceReader for Reader {
 
     fn read_in_order(&mut self, rank: &dyn Fn(SplitId) -> i64) {
         // An error comes again in a poll.
-        if self.share.is_none() && self.load_share().is_ok() {
-            self.share.iter_mut().for_each(|share| share.sort(rank));
+        if self.share.is_none()
+            && self.load_share().is_ok()
+            && let Some(share) = &mut self.share
+        {
+            share.sort(rank);
         }
     }
 
@@ -139,7 +147,9 @@ impl SourceReader for Reader {
     }
 
     fn position(&mut self, changed: &mut Vec<(u64, Value)>) {
-        self.lanes.iter_mut().for_each(|lanes| lanes.take_changes(changed));
+        if let Some(lanes) = &mut self.lanes {
+            lanes.take_changes(changed);
+        }
     }
 
     fn event_time(&mut self, progress: &mut Vec<(SplitId, EventTime)>) {

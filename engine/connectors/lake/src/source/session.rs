@@ -74,7 +74,8 @@ impl Session {
     }
 
     pub fn status(&self) -> ConnectorStatus {
-        let (table, behind) = (&self.scan.table, Some(self.unread_rows.load(Ordering::Relaxed)));
+        let table = &self.scan.table;
+        let behind = Some(self.unread_rows.load(Ordering::Relaxed));
         let mut status = ConnectorStatus { behind, ..table.store().status(&table.name()) };
         status.counts.extend(Some(("skipped_commit", self.scan.skipped.count())).filter(|(_, count)| *count > 0));
         if self.origin.get().is_none() && !self.is_first_worker() {

@@ -113,7 +113,8 @@ impl Step {
 
     /// Opens a split at a position in its file.
     pub fn open(&self, scan: &Scan, split: &Split, position: u64, cache: &EqualityCache) -> Result<FileReader> {
-        let (snapshot, Change { file, other, .. }) = (&*self.view.snapshot, &split.change);
+        let snapshot = &*self.view.snapshot;
+        let Change { file, other, .. } = &split.change;
         let deleted =
             |file: &DataFile| file.deletes.as_ref().map_or_else(|| Ok(Default::default()), |_| snapshot.deleted_rows(file));
         let filter = scan.filter(self.is_commit);
@@ -141,6 +142,7 @@ fn changes(files: &[FileRef], others: &[FileRef], is_removal: bool) -> Vec<Chang
 }
 
 fn byte_ranges(bytes: u64) -> impl Iterator<Item = Range<u64>> {
-    let (bytes, each) = (bytes.max(1), SPLIT_BYTES.max(bytes.div_ceil(FILE_SPLITS_MAX)));
+    let each = SPLIT_BYTES.max(bytes.div_ceil(FILE_SPLITS_MAX));
+    let bytes = bytes.max(1);
     (0..bytes).step_by(each as usize).map(move |start| start..bytes.min(start.saturating_add(each)))
 }

@@ -49,7 +49,8 @@ impl Floor {
         if self.is_reported && watermark_us <= self.watermark_us {
             return None;
         }
-        (self.watermark_us, self.is_reported) = (self.watermark_us.max(watermark_us), true);
+        self.watermark_us = self.watermark_us.max(watermark_us);
+        self.is_reported = true;
         self.watermark_us.map(|us| (FLOOR, EventTime::Reached(us)))
     }
 }
@@ -58,6 +59,7 @@ impl Floor {
 pub fn greatest_us(hints: &ScanHints, rows: &RecordBatch) -> Result<Option<i64>> {
     let Some(exprs) = &hints.time else { return Ok(None) };
     let limit_us = hints.max_future_us.map_or(i64::MAX, |us| Utc::now().timestamp_micros().saturating_add(us));
-    let (times, watermarks) = (event_times(exprs, rows)?, watermarks(exprs, rows)?);
+    let times = event_times(exprs, rows)?;
+    let watermarks = watermarks(exprs, rows)?;
     Ok(watermarks.iter().zip(&times).filter(|(_, time)| time.is_some_and(|us| us <= limit_us)).filter_map(|(us, _)| us).max())
 }

@@ -85,7 +85,8 @@ impl ObjectStore for ReadOnly {
     }
 
     fn list_with_offset(&self, folder: Option<&Path>, offset: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (folder, offset) = (folder.cloned().unwrap_or_default(), offset.clone());
+        let folder = folder.cloned().unwrap_or_default();
+        let offset = offset.clone();
         stream::once(self.clone().blocking(move |view| view.listing(&folder, &offset).map(stream::iter))).try_flatten().boxed()
     }
 

@@ -60,7 +60,8 @@ impl File for LocalFile<'_> {
     }
 
     fn list(&self, after: &str, visit: &mut dyn FnMut(Entry) -> Result<()>) -> Result<()> {
-        let (after, mut folders) = (self.path.join(after), vec![self.path.to_owned()]);
+        let after = self.path.join(after);
+        let mut folders = vec![self.path.to_owned()];
         while let Some(folder) = folders.pop() {
             for item in self.found("list", fs::read_dir(folder))?.into_iter().flatten() {
                 let Some(item) = self.found("list", item)? else { continue };

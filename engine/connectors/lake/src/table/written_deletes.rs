@@ -31,7 +31,8 @@ impl WrittenDeletes {
 
     /// Call it once they are stored.
     pub fn put(&self, name: String, positions: &RoaringTreemap) {
-        let (mut entries, bytes) = (lock(&self.0), ENTRY_BYTES + positions.serialized_size());
+        let mut entries = lock(&self.0);
+        let bytes = ENTRY_BYTES + positions.serialized_size();
         entries.by_name.insert(name.clone(), positions.clone());
         entries.queue.push_back((name, bytes));
         entries.bytes += bytes;

@@ -56,7 +56,8 @@ impl Backlog {
         if slot >= self.queues.len() {
             self.queues.resize_with(slot + 1, Queue::default);
         }
-        let (batch, queued) = (self.batches.len() - 1, &mut self.queues[slot].rows);
+        let batch = self.batches.len() - 1;
+        let queued = &mut self.queues[slot].rows;
         let capacity = queued.capacity();
         queued.extend(rows.iter().map(|row| (batch, *row as usize)));
         self.bytes += (queued.capacity() - capacity) * size_of::<(usize, usize)>();
@@ -91,7 +92,8 @@ impl Backlog {
             })?;
         }
         self.batches.clear();
-        (self.spill, self.bytes) = (Some(file), 0);
+        self.spill = Some(file);
+        self.bytes = 0;
         Ok(())
     }
 
@@ -101,8 +103,10 @@ impl Backlog {
         if let Some(mut file) = self.spill.as_ref() {
             for offset in queue.spilled {
                 file.seek(SeekFrom::Start(offset)).map_err(failed)?;
-                let mut stream = StreamReader::try_new(BufReader::new(file), None).map_err(failed)?;
-                stream.try_for_each(|rows| write(&rows.map_err(failed)?))?;
+                let stream = StreamReader::try_new(BufReader::new(file), None).map_err(failed)?;
+                for rows in stream {
+                    write(&rows.map_err(failed)?)?;
+                }
             }
         }
         gather(&self.batches, &queue.rows, write)

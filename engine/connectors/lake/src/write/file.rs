@@ -58,7 +58,8 @@ impl Encoder {
     /// Completes the local file, which is not durable yet.
     pub fn finish(mut self) -> Result<(TempPath, NewFile)> {
         let footer = self.writer.finish().map_err(failed)?;
-        let (bytes, rows) = (self.writer.bytes_written() as u64, footer.file_metadata().num_rows() as u64);
+        let bytes = self.writer.bytes_written() as u64;
+        let rows = footer.file_metadata().num_rows() as u64;
         let stats = self.stats.finish(&footer);
         Ok((self.local, NewFile { location: self.location, bytes, rows, partition: self.partition, stats }))
     }

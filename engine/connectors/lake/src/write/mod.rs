@@ -230,7 +230,8 @@ impl DataWriter {
         } else {
             encoder.write(&take_record_batch(rows, &UInt32Array::from(selected)).map_err(failed)?)?;
         }
-        (self.slots[slot].bytes, self.slots[slot].encoder) = (encoder.bytes(), Some(encoder));
+        self.slots[slot].bytes = encoder.bytes();
+        self.slots[slot].encoder = Some(encoder);
         Ok(())
     }
 
@@ -255,8 +256,10 @@ impl DataWriter {
             return self.close_all();
         }
         let bytes_max = self.row_group_bytes();
-        let mut encoders = self.slots.iter_mut().take(self.encoders).filter_map(|slot| slot.encoder.as_mut());
-        encoders.try_for_each(|encoder| encoder.limit_row_group(bytes_max))?;
+        let encoders = self.slots.iter_mut().take(self.encoders).filter_map(|slot| slot.encoder.as_mut());
+        for encoder in encoders {
+            encoder.limit_row_group(bytes_max)?;
+        }
         self.backlog.limit_memory()
     }
 
@@ -272,7 +275,9 @@ impl DataWriter {
     }
 
     fn close_all(&mut self) -> Result<()> {
-        (0..self.slots.len()).try_for_each(|slot| self.close(slot))?;
+        for slot in 0..self.slots.len() {
+            self.close(slot)?;
+        }
         self.slots.clear();
         self.by_values.clear();
         self.backlog.clear();

@@ -19,7 +19,9 @@ impl StatsCollector {
     }
 
     pub fn add(&mut self, rows: &RecordBatch) {
-        self.nans.iter_mut().zip(rows.columns()).for_each(|(nans, column)| *nans += count_nans(column) as u64);
+        for (nans, column) in self.nans.iter_mut().zip(rows.columns()) {
+            *nans += count_nans(column) as u64;
+        }
     }
 
     pub fn finish(&self, footer: &ParquetMetaData) -> Vec<ColumnStats> {

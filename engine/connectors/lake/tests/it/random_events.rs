@@ -29,7 +29,8 @@ impl Site {
             true => ("PRIMARY KEY NOT ENFORCED", "SELECT n % 2, max(n) FROM t GROUP BY n % 2"),
             false => ("", "SELECT n % 2, n FROM t"),
         };
-        let (sink, options) = (&self.sink, self.lake.options());
+        let sink = &self.sink;
+        let options = self.lake.options();
         let sql = format!(
             "CREATE TABLE t (n BIGINT) WITH ('connector' = 'memory');
              CREATE TABLE {sink} (k BIGINT {key}, n BIGINT) WITH ({options}); INSERT INTO {sink} {query}"
@@ -71,7 +72,9 @@ fn random_events_around_a_table_give_the_right_rows_or_an_error() {
             (seed >> 33) as usize % limit
         };
         let mut site = Site { lake: Lake::new(format), is_keyed, sink: "o".to_owned(), sent: 0 };
-        let (root, aside, copy) = (site.lake.root(), site.lake.path("aside"), site.lake.path("copy"));
+        let root = site.lake.root();
+        let aside = site.lake.path("aside");
+        let copy = site.lake.path("copy");
         site.step(1);
         assert!(Command::new("cp").arg("-a").args([&root, &copy]).status().unwrap().success());
         for _ in 0..rounds(3, 8) {

@@ -40,7 +40,8 @@ impl<'a> Event<'a> {
     }
 
     pub fn apply(&self, settings: &Settings, rows: &mut Rows<'_>) -> Attempt<()> {
-        let (namespace, has_images) = (&settings.namespace, settings.layout.has_images);
+        let namespace = &settings.namespace;
+        let has_images = settings.layout.has_images;
         let time_ms = self.fields.get_datetime("wallTime").map_or(i64::from(self.time.time) * 1000, DateTime::timestamp_millis);
         let image = |name: &str| {
             self.fields.get_document(name).map_err(|_| {

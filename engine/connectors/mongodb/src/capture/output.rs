@@ -70,7 +70,8 @@ impl<'a> Output<'a> {
         let is_due = self.delivered_at.elapsed() >= heartbeat || !self.delivered.is_consistent();
         if !rows.is_empty() || is_due && self.offset != self.delivered {
             self.sender.send(Ok(Delivery { rows, offset: self.offset.clone() })).map_err(|_| Fault::Cancelled)?;
-            (self.delivered, self.delivered_at) = (self.offset.clone(), Instant::now());
+            self.delivered = self.offset.clone();
+            self.delivered_at = Instant::now();
         }
         Ok(())
     }

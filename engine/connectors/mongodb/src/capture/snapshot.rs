@@ -58,7 +58,9 @@ fn advance(collection: &Collection<'_>, output: &mut Output<'_>, time: Timestamp
             stream::follow(collection, output, Some(time))?;
         }
     }
-    (output.offset.time, output.offset.token, output.offset.is_in_transaction) = (time, None, false);
+    output.offset.time = time;
+    output.offset.token = None;
+    output.offset.is_in_transaction = false;
     Ok(())
 }
 

@@ -15,7 +15,8 @@ use crate::options::Settings;
 /// Reads the changes of the documents that the snapshot has passed: up to and including the time `until`, or forever.
 pub fn follow(collection: &Collection<'_>, output: &mut Output<'_>, until: Option<Timestamp>) -> Attempt<()> {
     let settings = collection.settings;
-    let (mut cursor, mut fragments) = (open(collection, &output.offset, until)?, Fragments::default());
+    let mut cursor = open(collection, &output.offset, until)?;
+    let mut fragments = Fragments::default();
     loop {
         let batch = collection.connection.next_batch(&mut cursor, settings.poll_wait)?;
         let events = batch.doc_slices()?;
@@ -32,7 +33,8 @@ pub fn follow(collection: &Collection<'_>, output: &mut Output<'_>, until: Optio
                 output.deliver()?;
             }
             event.apply(settings, &mut output.rows)?;
-            (output.offset.time, output.offset.is_in_transaction) = (event.time, event.is_in_transaction);
+            output.offset.time = event.time;
+            output.offset.is_in_transaction = event.is_in_transaction;
             output.offset.last_change = Some(event.time);
             set_token(&mut output.offset, event.token)?;
         }

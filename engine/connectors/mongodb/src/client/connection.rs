@@ -62,7 +62,8 @@ struct Executor {
 impl Executor {
     /// `expected`: how long the server was asked to wait.
     fn wait<T>(&self, expected: Duration, request: impl IntoFuture<Output = mongodb::error::Result<T>>) -> Attempt<T> {
-        let (since, mut is_reported) = (Instant::now(), false);
+        let since = Instant::now();
+        let mut is_reported = false;
         let result = self.runtime.block_on(async {
             let mut request = pin!(request.into_future());
             while since.elapsed() < expected + self.timeout {

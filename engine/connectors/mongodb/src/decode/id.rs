@@ -64,7 +64,8 @@ const SHAPES: usize = 10;
 
 /// Groups texts by the type that they look like. Checkpoints depend on these numbers.
 fn shape(text: &str) -> usize {
-    let (bytes, is_hex) = (text.as_bytes(), text.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    let bytes = text.as_bytes();
+    let is_hex = text.bytes().all(|byte| byte.is_ascii_hexdigit());
     match text.len() {
         24 if is_hex => 0,
         _ if text.ends_with(|last: char| last.is_ascii_digit()) && text.parse::<f64>().is_ok() => 1,

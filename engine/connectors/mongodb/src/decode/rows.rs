@@ -43,7 +43,9 @@ pub struct Rows<'a> {
 impl<'a> Rows<'a> {
     pub fn new(layout: &'a Layout, namespace: &'a Namespace, id_types: IdTypes) -> Result<Self> {
         let mut fields = FieldSet::new(&layout.schema)?;
-        fields.columns.iter_mut().for_each(mark_json);
+        for column in &mut fields.columns {
+            mark_json(column);
+        }
         Ok(Self {
             id_types,
             layout,
@@ -120,7 +122,8 @@ impl<'a> Rows<'a> {
     }
 
     fn append_values(&mut self, document: &RawDocument, change: Change, time_ms: i64) -> Decode<()> {
-        let (row, columns) = (self.fields.rows(), &mut self.fields.columns);
+        let row = self.fields.rows();
+        let columns = &mut self.fields.columns;
         for (at, metadata) in &self.layout.metadata {
             let value = match (metadata, change) {
                 (Metadata::Database, _) => self.namespace.db.as_str().into(),

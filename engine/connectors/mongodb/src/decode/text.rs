@@ -79,7 +79,8 @@ struct Json<'a> {
 
 impl Json<'_> {
     fn value(&mut self, value: RawBsonRef<'_>) -> Decode<()> {
-        let (out, is_canonical) = (&mut *self.out, self.numbers == Numbers::Canonical);
+        let out = &mut *self.out;
+        let is_canonical = self.numbers == Numbers::Canonical;
         match value {
             RawBsonRef::Document(document) => self.members(document.iter_elements(), true)?,
             RawBsonRef::Array(array) => self.members(array.iter_elements(), false)?,

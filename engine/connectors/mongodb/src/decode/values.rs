@@ -15,7 +15,11 @@ pub fn mark_json(column: &mut Column) {
             column.kind = Kind::Json(std::mem::take(out));
         }
         Kind::List { child, .. } | Kind::Map { values: child, .. } => mark_json(child),
-        Kind::Struct { children, .. } => children.iter_mut().for_each(mark_json),
+        Kind::Struct { children, .. } => {
+            for child in children.iter_mut() {
+                mark_json(child);
+            }
+        }
         _ => {}
     }
 }
@@ -28,7 +32,11 @@ pub fn append(column: &mut Column, value: RawBsonRef<'_>, scratch: &mut String) 
 
 /// Adds the slot number `slot` to each column that lacks it, even on failure.
 pub fn append_fields(columns: &mut [Column], slot: usize, document: &RawDocument, scratch: &mut String) -> Decode<()> {
-    try_append_fields(columns, slot, document, scratch).inspect_err(|_| columns.iter_mut().for_each(|column| fill(column, slot)))
+    try_append_fields(columns, slot, document, scratch).inspect_err(|_| {
+        for column in columns.iter_mut() {
+            fill(column, slot);
+        }
+    })
 }
 
 fn fill(column: &mut Column, slot: usize) {
@@ -126,7 +134,9 @@ fn append_instant(column: &mut Column, value: RawBsonRef<'_>, scratch: &mut Stri
 }
 
 pub fn mismatch(column: &Column, value: RawBsonRef<'_>) -> Decode<()> {
-    let (name, found, expected) = (column.field.name(), value.element_type(), sql_type(&column.field));
+    let name = column.field.name();
+    let found = value.element_type();
+    let expected = sql_type(&column.field);
     flaw(Code::FieldType, format!("field '{name}': cannot read the BSON type {found:?} as {expected}"))
 }
 

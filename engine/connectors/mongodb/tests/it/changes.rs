@@ -27,7 +27,8 @@ fn mixed_id(k: i32) -> Bson {
 
 fn write(server: &Server, orders: &Collection<Document>, step: i32) {
     let k = step * 37 % (DOCUMENTS + 43);
-    let (key, add) = (doc! { "_id": mixed_id(k) }, doc! { "$inc": { "v": 1 } });
+    let key = doc! { "_id": mixed_id(k) };
+    let add = doc! { "$inc": { "v": 1 } };
     match step % 5 {
         0 => drop(orders.delete_one(key).run().unwrap()),
         1 => drop(orders.update_one(key, add).run().unwrap()),
@@ -47,16 +48,18 @@ fn crash_under_writes(has_images: bool, collation: &Document) {
         "shop",
         doc! { "create": "orders", "collation": collation, "changeStreamPreAndPostImages": { "enabled": has_images } },
     );
-    let (server, orders) = (&server, &server.collection("orders"));
+    let orders = &server.collection("orders");
+    let server = &server;
     orders.insert_many((0..DOCUMENTS).map(|k| doc! { "_id": mixed_id(k), "k": k, "v": 0 })).run().unwrap();
     let options = server.options("orders", has_images) + ", 'batch.size' = '13', 'poll.max.batch.size' = '9'";
     let on_cores = |cores| totals(&options, &server.home.path().join("state")).cores(cores);
     let job = std::thread::scope(|scope| {
         let (_writing, ended) = channel::<()>();
         scope.spawn(move || {
-            (0..1000)
-                .take_while(|_| ended.recv_timeout(Duration::from_millis(10)) == Err(RecvTimeoutError::Timeout))
-                .for_each(|step| write(server, orders, step));
+            for step in (0..1000).take_while(|_| ended.recv_timeout(Duration::from_millis(10)) == Err(RecvTimeoutError::Timeout))
+            {
+                write(server, orders, step);
+            }
         });
         // The crashes hit the snapshot, or the changes that it catches up with. One loses its progress.
         for (round, commands) in ["find", "find", "find getMore", "find", "find", "find getMore", "find"].into_iter().enumerate()

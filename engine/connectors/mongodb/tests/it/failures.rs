@@ -47,7 +47,8 @@ fn the_oplog_outruns_a_stopped_job_but_not_an_idle_one() {
         until(polls, |polls| *polls >= before + 2);
         reply.get_timestamp("operationTime").unwrap()
     };
-    let (first, oplog) = (fill(), server.client.database("local").collection::<Document>("oplog.rs"));
+    let first = fill();
+    let oplog = server.client.database("local").collection::<Document>("oplog.rs");
     let oldest = || oplog.find_one(doc! {}).run().unwrap().unwrap().get_timestamp("ts").unwrap();
     until(|| (fill(), oldest()), |(_, oldest)| *oldest > first);
     idle.checkpoint().unwrap();
@@ -97,7 +98,8 @@ fn what_cannot_be_followed_stops_the_job() {
     let Some(server) = Server::start() else { return };
     let job = |name: &str| totals(&server.options(name, true), &server.home.path().join(name));
     let follow = |name: &str| {
-        let (collection, running) = (server.create(name, true), job(name).start().unwrap());
+        let collection = server.create(name, true);
+        let running = job(name).start().unwrap();
         await_totals(&running, &collection);
         await_totals(&running, &collection);
         running.checkpoint().unwrap();
@@ -134,7 +136,8 @@ fn a_collection_that_was_created_again_is_read_again_on_request() {
     let Some(server) = Server::start() else { return };
     for (name, has_images) in [("full", true), ("upserts", false)] {
         let job = || totals(&server.options(name, has_images), &server.home.path().join(name));
-        let (old, running) = (server.create(name, has_images), job().start().unwrap());
+        let old = server.create(name, has_images);
+        let running = job().start().unwrap();
         old.insert_one(doc! { "k": 1, "v": 1 }).run().unwrap();
         await_totals(&running, &old);
         running.checkpoint().unwrap();

@@ -15,7 +15,8 @@ pub fn for_tests(builder: PipelineBuilder) -> PipelineBuilder {
 }
 
 pub fn rows(job: &Pipeline, view: &str) -> Vec<String> {
-    let (rows, options) = (job.rows(view).unwrap(), FormatOptions::new().with_null("NULL"));
+    let rows = job.rows(view).unwrap();
+    let options = FormatOptions::new().with_null("NULL");
     let columns: Vec<_> = rows.columns().iter().map(|column| ArrayFormatter::try_new(column, &options).unwrap()).collect();
     let cells = |row| columns.iter().map(|column| column.value(row).to_string()).collect::<Vec<_>>();
     let mut lines: Vec<_> = (0..rows.num_rows()).map(|row| cells(row).join("|")).collect();
@@ -25,7 +26,8 @@ pub fn rows(job: &Pipeline, view: &str) -> Vec<String> {
 
 #[track_caller]
 pub fn until<T: Debug>(mut look: impl FnMut() -> T, holds: impl Fn(&T) -> bool) {
-    let (since, mut seen) = (Instant::now(), look());
+    let since = Instant::now();
+    let mut seen = look();
     while !holds(&seen) {
         assert!(since.elapsed() < TIMEOUT, "timeout; last seen: {seen:?}");
         std::thread::sleep(Duration::from_millis(20));

@@ -16,7 +16,8 @@ fn decimal(text: &str) -> Bson {
 #[test]
 fn types_are_the_same_in_the_snapshot_and_the_stream() {
     let Some(server) = Server::start() else { return };
-    let (date, oid) = (DateTime::from_millis(1_700_000_000_123), ObjectId::parse_str(OID).unwrap());
+    let date = DateTime::from_millis(1_700_000_000_123);
+    let oid = ObjectId::parse_str(OID).unwrap();
     let cases: &[(&str, Bson, &str)] = &[
         ("BOOLEAN", true.into(), "true"),
         ("TINYINT", 7_i64.into(), "7"),
@@ -73,12 +74,15 @@ fn a_bad_document_has_no_row_until_it_is_repaired() {
         doc! { "v": 1, "tags": { "a": DateTime::MAX } },
     ];
     for (name, has_images) in [("upserts", false), ("images", true)] {
-        let (orders, options) = (server.create(name, has_images), server.options(name, has_images));
+        let orders = server.create(name, has_images);
+        let options = server.options(name, has_images);
         let put =
             |id: i32, document: &Document| drop(orders.replace_one(doc! { "_id": id }, document).upsert(true).run().unwrap());
         let good = |v: i32| doc! { "v": v, "items": [{ "b": v }] };
         let row = |id: i32, v: i32| format!("{id}|{v}|[{{a: NULL, b: {v}}}]|NULL");
-        (0..).zip(&bad).for_each(|(id, document)| put(id, document));
+        for (id, document) in (0..).zip(&bad) {
+            put(id, document);
+        }
         orders.insert_one(doc! { "_id": "text", "v": 1 }).run().unwrap();
         put(100, &good(0));
         assert_fails(query(columns, &options, "SELECT * FROM t"), "TR-31", "'v'");
@@ -98,7 +102,8 @@ fn a_bad_document_has_no_row_until_it_is_repaired() {
 #[test]
 fn ids_are_equal_in_sql_only_if_they_are_in_the_collection() {
     let Some(server) = Server::start() else { return };
-    let (orders, options) = (server.create("orders", false), server.options("orders", false));
+    let orders = server.create("orders", false);
+    let options = server.options("orders", false);
     let as_text = || totals(&options, &server.home.path().join("state")).start().unwrap();
     orders.insert_one(doc! { "_id": 1, "k": 1, "v": 0 }).run().unwrap();
     let job = as_text();

@@ -49,13 +49,17 @@ pub fn end_of_log<'a>(connection: &mut Connection, tables: impl Iterator<Item = 
 /// Asks for all transactions but `gtids`.
 pub fn request(connection: &mut Connection, server: &Server, own_id: Option<u32>, gtids: &GtidSet) -> Attempt<()> {
     // With a UUID of its own, no connection ends another that has the same id.
-    let (uuid, period) = (Uuid::new_v4(), server.heartbeat.as_nanos());
+    let uuid = Uuid::new_v4();
+    let period = server.heartbeat.as_nanos();
     connection.execute(&format!(
         "SET @master_binlog_checksum = 'NONE', @master_heartbeat_period = {period}, @slave_uuid = '{uuid}', \
          @source_binlog_checksum = 'NONE', @source_heartbeat_period = {period}, @replica_uuid = '{uuid}'"
     ))?;
-    let (id, gtids) = (own_id.unwrap_or(uuid.as_fields().0 | 1 << 31), gtids.encode());
-    let (flags, no_file, start) = (BY_GTIDS.to_le_bytes(), [0; 4], 4_u64.to_le_bytes());
+    let id = own_id.unwrap_or(uuid.as_fields().0 | 1 << 31);
+    let gtids = gtids.encode();
+    let flags = BY_GTIDS.to_le_bytes();
+    let no_file = [0; 4];
+    let start = 4_u64.to_le_bytes();
     let length = (gtids.len() as u32).to_le_bytes();
     connection.command(DUMP_COMMAND, &[&flags[..], &id.to_le_bytes(), &no_file, &start, &length, &gtids].concat())
 }
@@ -140,24 +144,31 @@ impl Events {
 
 fn parse(event: &[u8]) -> Option<Event<'_>> {
     let mut body = Cursor(event);
-    let (seconds, kind, _) = (body.little(4)?, body.byte()?, body.take(HEADER_BYTES - 5)?);
+    let seconds = body.little(4)?;
+    let kind = body.byte()?;
+    body.take(HEADER_BYTES - 5)?;
     Some(match kind {
         // A statement, or one that loads a file.
         2 | 18 => {
-            let (_, database_bytes, _, status_bytes) = (body.take(8)?, body.byte()?, body.take(2)?, body.little(2)?);
+            let _thread_and_duration = body.take(8)?;
+            let database_bytes = body.byte()?;
+            let _error_code = body.take(2)?;
+            let status_bytes = body.little(2)?;
             body.take(if kind == 2 { 0 } else { 13 })?;
             let mode = match body.take(status_bytes as usize)? {
                 [0, _, _, _, _, 1, mode @ ..] | [1, mode @ ..] => Cursor(mode).little(8)?,
                 _ => 0,
             };
-            let (database, _) = (body.take(database_bytes.into())?, body.byte()?);
+            let database = body.take(database_bytes.into())?;
+            let _terminator = body.byte()?;
             Event::Query { database, sql: body.0, is_strict: mode & STRICT_MODES != 0 }
         }
         16 => Event::Commit,
         19 => Event::TableMap(body.little(6)?, body.0.get(2..)?),
         // Inserts, updates and deletes in their first and second versions, and partial updates.
         23..=25 | 30..=32 | 39 => {
-            let (table_id, _flags) = (body.little(6)?, body.take(2)?);
+            let table_id = body.little(6)?;
+            let _flags = body.take(2)?;
             if kind >= 30 {
                 let extra_bytes = body.little(2)?.checked_sub(2)?;
                 body.take(extra_bytes as usize)?;
@@ -167,7 +178,8 @@ fn parse(event: &[u8]) -> Option<Event<'_>> {
                 25 | 32 => &[-1],
                 _ => &[-1, 1],
             };
-            let (columns, mut is_full) = (body.packed()?, kind != 39);
+            let columns = body.packed()?;
+            let mut is_full = kind != 39;
             for _ in weights {
                 let present = body.take(columns.div_ceil(8))?;
                 is_full &= (0..columns).all(|at| present[at / 8] >> (at % 8) & 1 == 1);
@@ -176,7 +188,8 @@ fn parse(event: &[u8]) -> Option<Event<'_>> {
         }
         26 => Event::Incident,
         33 => {
-            let (_flags, uuid) = (body.byte()?, Uuid::from_slice(body.take(16)?).ok()?);
+            let _flags = body.byte()?;
+            let uuid = Uuid::from_slice(body.take(16)?).ok()?;
             let gtid = Gtid { origin: (uuid, String::new()), number: body.little(8)? };
             Event::Gtid(gtid, parse_commit_time(body).unwrap_or(0))
         }
@@ -202,9 +215,14 @@ fn parse_tagged(mut body: Cursor<'_>) -> Option<Event<'static>> {
         more => Some(body.little(more + 1)? >> (more + 1)),
     };
     // The version, the size, the last required field; the flags; the number of the UUID's field.
-    (0..6).try_for_each(|_| number(&mut body).map(drop))?;
+    for _ in 0..6 {
+        number(&mut body)?;
+    }
     let uuid = (0..16).try_fold(0, |uuid: u128, _| Some(uuid << 8 | u128::from(number(&mut body)?)))?;
-    let (_, signed, _, tag_bytes) = (number(&mut body)?, number(&mut body)?, number(&mut body)?, number(&mut body)?);
+    let _field = number(&mut body)?;
+    let signed = number(&mut body)?;
+    let _field = number(&mut body)?;
+    let tag_bytes = number(&mut body)?;
     let tag = String::from_utf8(body.take(tag_bytes as usize)?.to_vec()).ok()?;
 
     let mut committed_us = 0;
@@ -224,7 +242,8 @@ pub fn unpack(payload: &[u8], each: &mut dyn FnMut(Event<'_>) -> Attempt<()>) ->
     while payload.packed().ok_or_else(malformed)? != 0 {
         payload.counted().ok_or_else(malformed)?;
     }
-    let (mut plain, mut event) = (zstd::Decoder::with_buffer(payload.0).map_err(|_| malformed())?, Vec::new());
+    let mut plain = zstd::Decoder::with_buffer(payload.0).map_err(|_| malformed())?;
+    let mut event = Vec::new();
     loop {
         event.clear();
         if plain.by_ref().take(HEADER_BYTES as u64).read_to_end(&mut event).map_err(|_| malformed())? == 0 {
@@ -252,12 +271,14 @@ mod tests {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             (seed >> 33) as u8
         };
-        let (charsets, mut rows) = (HashMap::from([(8, "latin1".to_owned())]), 0);
+        let charsets = HashMap::from([(8, "latin1".to_owned())]);
+        let mut rows = 0;
         for _ in 0..50_000 {
             let length = next() % 64;
             let mut bytes = Vec::from_iter((0..length).map(|_| [next(), next() % 16, 0, 0xFF][usize::from(next() % 4)]));
             json::write(&bytes, &mut Vec::new());
-            let (kind, meta) = ([next() % 20, 242 + next() % 14][usize::from(next() % 2)], [next(), next() % 8, 247, 254]);
+            let kind = [next() % 20, 242 + next() % 14][usize::from(next() % 2)];
+            let meta = [next(), next() % 8, 247, 254];
             let meta = [meta[usize::from(next() % 4)], meta[usize::from(next() % 2)]];
             let map = [1, b'd', 0, 1, b't', 0, 1, kind, 2, meta[0], meta[1], 1, 1, 1, 0, 2, 1, 8, 4, 2, 1, b'c'];
             if let Ok(layout) = Layout::new(&TableMap::parse(&map).expect("a whole map"), &["c"], &charsets) {

@@ -49,17 +49,20 @@ impl Writer<'_> {
     /// A count, a size, the keys' entries, and the values' entries. `width` is that of counts and offsets.
     fn container(&mut self, is_object: bool, width: usize, whole: &[u8], depth: usize) -> Option<()> {
         let mut entries = Cursor(whole);
-        let (count, _size) = (entries.little(width)? as usize, entries.take(width)?);
+        let count = entries.little(width)? as usize;
+        let _size = entries.take(width)?;
         let mut keys = Cursor(entries.take(if is_object { count * (width + 2) } else { 0 })?);
         self.out.push(if is_object { b'{' } else { b'[' });
         for at in 0..count {
             self.out.extend(if at > 0 { &b", "[..] } else { b"" });
             if is_object {
-                let (offset, length) = (keys.little(width)? as usize, keys.little(2)? as usize);
+                let offset = keys.little(width)? as usize;
+                let length = keys.little(2)? as usize;
                 string(whole.get(offset..offset + length)?, self.out);
                 self.out.extend(b": ");
             }
-            let (kind, field) = (entries.byte()?, entries.take(width)?);
+            let kind = entries.byte()?;
+            let field = entries.take(width)?;
             let is_inline = matches!(kind, 4..=6) || matches!(kind, 7 | 8) && width == 4;
             let value = if is_inline { field } else { whole.get(Cursor(field).little(width)? as usize..)? };
             self.value(kind, Cursor(value), depth + 1)?;
@@ -98,13 +101,15 @@ fn string(text: &[u8], out: &mut Vec<u8>) {
 /// A value of an SQL type.
 fn opaque(kind: u8, mut value: Cursor<'_>, out: &mut Vec<u8>) -> Option<()> {
     if kind == 246 {
-        let (precision, scale) = (value.byte()?, value.byte()?);
+        let precision = value.byte()?;
+        let scale = value.byte()?;
         return text::decimal(value.0, precision, scale, out);
     }
     out.push(b'"');
     if matches!(kind, 7 | 10..=12) {
         let time = value.signed(8)?;
-        let (packed, micros) = (time.unsigned_abs() >> 24, time.unsigned_abs() % (1 << 24));
+        let packed = time.unsigned_abs() >> 24;
+        let micros = time.unsigned_abs() % (1 << 24);
         out.extend((time < 0).then_some(b'-'));
         match kind {
             10 => text::date(text::unpack_date(packed), out),

@@ -27,8 +27,12 @@ pub struct TableMap<'a> {
 impl<'a> TableMap<'a> {
     pub fn parse(body: &'a [u8]) -> Option<Self> {
         let mut body = Cursor(body);
-        let (database, _, table, _) = (body.prefixed(1)?, body.byte()?, body.prefixed(1)?, body.byte()?);
-        let (types, parameters) = (body.counted()?, body.counted()?);
+        let database = body.prefixed(1)?;
+        let _terminator = body.byte()?;
+        let table = body.prefixed(1)?;
+        let _terminator = body.byte()?;
+        let types = body.counted()?;
+        let parameters = body.counted()?;
         body.take(types.len().div_ceil(8))?;
         Some(Self { database, table, types, parameters, optional: body })
     }
@@ -108,7 +112,8 @@ impl Layout {
         let nulls = input.take(self.columns.len().div_ceil(8)).filter(|nulls| !nulls.is_empty())?;
         for (at, (stored, cell)) in self.columns.iter().enumerate() {
             if nulls[at / 8] >> (at % 8) & 1 == 0 {
-                let (value, start) = (stored.take(input)?, row.bytes.len());
+                let value = stored.take(input)?;
+                let start = row.bytes.len();
                 if let Some(cell) = cell {
                     stored.write(Cursor(value), &mut row.bytes)?;
                     row.cells[*cell] = Some(start..row.bytes.len());
@@ -124,7 +129,10 @@ fn describe(map: &TableMap<'_>, charsets: &HashMap<usize, String>) -> Option<Vec
     let mut parameters = Cursor(map.parameters);
     let mut signs =
         map.field(SIGNS).into_iter().flat_map(|bits| bits.0).flat_map(|byte| (0..8).rev().map(move |at| byte >> at & 1 == 1));
-    let (mut texts, mut labelled, mut enums, mut sets) = (0.., 0.., map.field(ENUM_LABELS), map.field(SET_LABELS));
+    let mut texts = 0..;
+    let mut labelled = 0..;
+    let mut enums = map.field(ENUM_LABELS);
+    let mut sets = map.field(SET_LABELS);
     let form = |collation: usize| Form::of_charset(charsets.get(&collation)?);
     let column = |kind: &u8| {
         let mut parameter = |most: u8| parameters.byte().filter(|value| *value <= most).map(usize::from);
@@ -142,7 +150,9 @@ fn describe(map: &TableMap<'_>, charsets: &HashMap<usize, String>) -> Option<Vec
             4 | 5 => signs.next().and(parameter(8)).map(|length| (Stored::Float(length), Form::Number))?,
             13 => signs.next().map(|_| (Stored::Year, Form::Number))?,
             246 => {
-                let (_, precision, scale) = (signs.next()?, parameter(65)?, parameter(30)?);
+                let _is_unsigned = signs.next()?;
+                let precision = parameter(65)?;
+                let scale = parameter(30)?;
                 (scale <= precision).then_some((Stored::Decimal(precision as u8, scale as u8), Form::Number))?
             }
             10 => (Stored::Date, Form::Local),
@@ -216,7 +226,8 @@ impl Stored {
             }
             Self::Json(_) => json::write(value.0, out)?,
             Self::Labels { length, ref labels, is_set: true } => {
-                let (bits, start) = (value.little(length)?, out.len());
+                let bits = value.little(length)?;
+                let start = out.len();
                 for (label, _) in labels.iter().zip(0..64).filter(|(_, at)| bits >> at & 1 == 1) {
                     out.extend((out.len() > start).then_some(b','));
                     out.extend_from_slice(label);

@@ -34,7 +34,8 @@ pub fn double(number: f64, out: &mut Vec<u8>) {
     let start = out.len();
     let _infallible = write!(out, "{number:e}");
     let (mantissa, exponent) = std::str::from_utf8(&out[start..]).ok().and_then(|text| text.split_once('e')).unwrap_or_default();
-    let (count, point) = (mantissa.bytes().filter(u8::is_ascii_digit).count() as i32, exponent.parse().unwrap_or(0) + 1);
+    let count = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
+    let point = exponent.parse().unwrap_or(0) + 1;
     if point > -PLAIN_DIGITS_MAX && (point <= PLAIN_DIGITS_MAX || count > point) {
         out.truncate(start);
         let _infallible = write!(out, "{number}");
@@ -48,8 +49,11 @@ pub fn decimal_bytes(precision: u8, scale: u8) -> usize {
 
 /// The first bit is set for a positive number, and a negative one has all its bits inverted.
 pub fn decimal(stored: &[u8], precision: u8, scale: u8, out: &mut Vec<u8>) -> Option<()> {
-    let (whole, scale) = (usize::from(precision.checked_sub(scale)?), usize::from(scale));
-    let (is_negative, mut input, mut is_first) = (stored.first()? & 0x80 == 0, Cursor(stored), true);
+    let whole = usize::from(precision.checked_sub(scale)?);
+    let scale = usize::from(scale);
+    let is_negative = stored.first()? & 0x80 == 0;
+    let mut input = Cursor(stored);
+    let mut is_first = true;
     let mut group = |count: usize| {
         let bits = 8 * GROUP_BYTES[count];
         let sign = if std::mem::take(&mut is_first) { 1 << (bits - 1) } else { 0 };

@@ -87,10 +87,22 @@ pub fn follow(
     let charsets = charsets(&mut connection)?;
     let gtids = capture.log.as_ref().map(|log| log.gtids.clone()).unwrap_or_default();
     request(&mut connection, &capture.settings.server, capture.settings.server_id, &gtids)?;
-    let (end, counts) = (catch_up.as_ref().map(|catch_up| catch_up.end), vec![0; capture.tables.len()]);
-    let (mut events, (maps, transaction, touched, row)) = (Events::default(), Default::default());
+    let end = catch_up.as_ref().map(|catch_up| catch_up.end);
+    let counts = vec![0; capture.tables.len()];
+    let mut events = Events::default();
     let has_partial = capture.tables.iter().any(|table| !table.offset.partial.is_empty());
-    let mut log = Log { capture, variables, catch_up, charsets, maps, transaction, counts, touched, has_partial, row };
+    let mut log = Log {
+        capture,
+        variables,
+        catch_up,
+        charsets,
+        maps: HashMap::default(),
+        transaction: None,
+        counts,
+        touched: Vec::new(),
+        has_partial,
+        row: Row::default(),
+    };
     while let Some(packet) = connection.next_row()? {
         log.apply(events.parse(packet)?)?;
         if log.transaction.is_some() {
@@ -121,7 +133,9 @@ impl Log<'_, '_> {
                 if let Some(log) = &mut self.capture.log {
                     log.last = Some(Commit { gtid: gtid.clone(), committed_us });
                 }
-                self.catch_up.iter_mut().for_each(|catch_up| catch_up.is_recent |= !catch_up.visible.contains(&gtid));
+                if let Some(catch_up) = &mut self.catch_up {
+                    catch_up.is_recent |= !catch_up.visible.contains(&gtid);
+                }
                 self.transaction = Some(Transaction { gtid, has_begun: false, xid: String::new(), has_skipped_rows: false });
             }
             Event::Query { database, sql, is_strict } => self.apply_query(database, &String::from_utf8_lossy(sql), is_strict)?,
@@ -132,7 +146,9 @@ impl Log<'_, '_> {
                 self.refuse_touched("was changed by an XA transaction, whose rows are logged even if it is rolled back")?;
                 // No snapshot sees prepared rows, so the commit of skipped ones must fail.
                 let xid = Some(self.transaction()?).filter(|own| !own.has_skipped_rows).map(|own| own.xid.clone());
-                self.capture.log.iter_mut().for_each(|log| log.prepared.extend(xid.clone()));
+                if let Some(log) = &mut self.capture.log {
+                    log.prepared.extend(xid.clone());
+                }
                 self.commit()?;
             }
             Event::Compressed(payload) => unpack(payload, &mut |event| self.apply(event))?,
@@ -164,7 +180,8 @@ impl Log<'_, '_> {
         let transaction = self.transaction()?;
         let xid = sql.strip_prefix("XA START ");
         if sql == "BEGIN" || xid.is_some() || !transaction.has_begun && sql.ends_with(" START TRANSACTION") {
-            (transaction.has_begun, transaction.xid) = (true, xid.unwrap_or_default().to_owned());
+            transaction.has_begun = true;
+            transaction.xid = xid.unwrap_or_default().to_owned();
             return Ok(());
         }
         let is_last = !transaction.has_begun || sql == "COMMIT" || sql == "ROLLBACK";
@@ -220,11 +237,14 @@ impl Log<'_, '_> {
     }
 
     fn read_rows(&mut self, at: usize, layout: &Layout, event: &RowsEvent<'_>) -> Attempt<()> {
-        let (table, count, row) = (&mut self.capture.tables[at], &mut self.counts[at], &mut self.row);
+        let table = &mut self.capture.tables[at];
+        let count = &mut self.counts[at];
+        let row = &mut self.row;
         let partial = Some(&table.offset.partial).filter(|partial| !partial.is_empty()).zip(self.transaction.as_ref());
         let skipped = partial.and_then(|(partial, transaction)| partial.get(&transaction.gtid.to_string()).copied()).unwrap_or(0);
         self.touched.extend((*count == 0).then_some(at));
-        let (mut input, mut weights) = (event.rows, event.weights.iter().copied().cycle());
+        let mut input = event.rows;
+        let mut weights = event.weights.iter().copied().cycle();
         while let Some(weight) = weights.next().filter(|_| !input.0.is_empty()) {
             layout.read(&mut input, row).ok_or(Fault::Malformed("row"))?;
             *count += 1;
@@ -237,7 +257,8 @@ impl Log<'_, '_> {
                 Some(catch_up) => {
                     catch_up.recent_bytes += if catch_up.is_recent { row.size() } else { 0 };
                     let is_recent = catch_up.is_recent && catch_up.recent_bytes <= self.capture.bytes_max;
-                    let (key, forms) = (table.description.key_of(row), layout.forms.clone());
+                    let key = table.description.key_of(row);
+                    let forms = layout.forms.clone();
                     table.undecided.push(Change { key, row: row.clone(), forms, weight, time_us: event.time_us, is_recent });
                 }
             }
@@ -247,7 +268,9 @@ impl Log<'_, '_> {
 
     fn commit(&mut self) -> Attempt<()> {
         let gtid = self.transaction()?.gtid.clone();
-        self.touched.drain(..).for_each(|at| self.counts[at] = 0);
+        for at in self.touched.drain(..) {
+            self.counts[at] = 0;
+        }
         if std::mem::take(&mut self.has_partial) {
             for table in self.capture.tables.iter_mut().filter(|table| !table.offset.partial.is_empty()) {
                 table.offset_mut().partial.remove(&gtid.to_string());
@@ -256,7 +279,9 @@ impl Log<'_, '_> {
                 self.capture.bytes += 1;
             }
         }
-        self.capture.log.iter_mut().for_each(|log| log.gtids.insert(&gtid));
+        if let Some(log) = &mut self.capture.log {
+            log.gtids.insert(&gtid);
+        }
         if self.maps.len() > TABLE_IDS_MAX {
             self.maps.clear();
         }
@@ -273,7 +298,9 @@ impl Log<'_, '_> {
             }
         }
         if let Some(catch_up) = &mut self.catch_up {
-            self.capture.tables.iter_mut().try_for_each(|table| table.decide(catch_up.connection))?;
+            for table in &mut self.capture.tables {
+                table.decide(catch_up.connection)?;
+            }
         }
         self.capture.deliver()
     }

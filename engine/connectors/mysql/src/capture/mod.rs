@@ -48,7 +48,8 @@ pub struct Capture {
 impl Capture {
     /// Takes at least one table, each with its stored offset in the log.
     pub fn new(mut tables: Vec<(Table, Option<LogOffset>)>, bytes_max: usize, monitor: Arc<Monitor>) -> Result<Self> {
-        let (settings, mut log) = (tables[0].0.settings.clone(), tables.iter().find_map(|(_, log)| log.clone()));
+        let settings = tables[0].0.settings.clone();
+        let mut log = tables.iter().find_map(|(_, log)| log.clone());
         if let Some((table, _)) = tables.iter().find(|(_, own)| own.is_some() && *own != log) {
             let message = format!("table `{}` was read apart from the others of {}", table.settings.name, settings.server);
             let hint = "give it the connection options that it had before, which differed from theirs";
@@ -82,7 +83,8 @@ impl Capture {
             // The readers wait for their position, and need not wait for the server.
             self.deliver()?;
         }
-        let (mut refusals, mut refused_at) = (0, None);
+        let mut refusals = 0;
+        let mut refused_at = None;
         loop {
             let began = Instant::now();
             let outcome = self.read();
@@ -107,7 +109,9 @@ impl Capture {
     fn retry(&mut self, why: &str) -> Attempt<()> {
         self.monitor.set_waiting(Some(format!("{}, which is unavailable: {why}", self.settings.server)));
         self.monitor.pause((BACKOFF_MIN * (1 << self.failures.min(8))).min(BACKOFF_MAX))?;
-        (self.log, self.bytes, self.failures) = (self.delivered.clone(), 0, self.failures.saturating_add(1));
+        self.log = self.delivered.clone();
+        self.bytes = 0;
+        self.failures = self.failures.saturating_add(1);
         self.tables.iter_mut().try_for_each(Table::roll_back)
     }
 
@@ -153,7 +157,8 @@ impl Capture {
 
     /// Waits until every new snapshot sees all that the job has read, and returns what such a snapshot sees at least.
     fn await_position(&mut self, connection: &mut Connection, variables: &Variables) -> Attempt<GtidSet> {
-        let (server, since) = (&self.settings.server, Instant::now());
+        let server = &self.settings.server;
+        let since = Instant::now();
         loop {
             let (executed, purged) = executed_and_purged(connection)?;
             let first = || match &self.settings.start {
@@ -194,8 +199,12 @@ impl Capture {
     /// Hands every reader its rows and position. Blocks under back-pressure.
     fn deliver(&mut self) -> Attempt<()> {
         let entry = self.log.as_ref().map(LogOffset::entry);
-        self.tables.iter_mut().try_for_each(|table| table.deliver(entry.clone()))?;
-        (self.delivered, self.delivered_at, self.bytes) = (self.log.clone(), Instant::now(), 0);
+        for table in &mut self.tables {
+            table.deliver(entry.clone())?;
+        }
+        self.delivered = self.log.clone();
+        self.delivered_at = Instant::now();
+        self.bytes = 0;
         self.note_progress();
         Ok(())
     }

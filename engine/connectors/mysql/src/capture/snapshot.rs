@@ -25,13 +25,16 @@ pub fn read(capture: &mut Capture, connection: &mut Connection, variables: &Vari
     let is_bounded = capture.settings.start == Start::Snapshot;
     while capture.tables.iter().any(|table| !table.offset.is_complete()) {
         if open_view(capture, connection, variables)? {
-            let (since, bytes_max, mut chunks) = (Instant::now(), capture.bytes_max.min(CHUNK_BYTES_MAX), 0);
+            let since = Instant::now();
+            let bytes_max = capture.bytes_max.min(CHUNK_BYTES_MAX);
+            let mut chunks = 0;
             for at in 0..capture.tables.len() {
                 let mut rows = FIRST_CHUNK_ROWS;
                 while !capture.tables[at].offset.is_complete() && (is_bounded || since.elapsed() < VIEW_AGE_MAX) {
                     let bytes;
                     (rows, bytes) = read_chunk(&mut capture.tables[at], connection, rows, bytes_max)?;
-                    (capture.bytes, chunks) = (capture.bytes + bytes, chunks + 1);
+                    capture.bytes += bytes;
+                    chunks += 1;
                     if chunks * READERS_PER_CHUNK >= capture.tables.len() || capture.bytes >= bytes_max / 2 {
                         capture.deliver()?;
                         chunks = 0;
@@ -72,7 +75,10 @@ fn read_chunk(table: &mut Table, connection: &mut Connection, rows_max: usize, b
     let rows_max = rows_max.min(table.settings.chunk_rows);
     let last = if let Progress::Through(key) = &table.offset.progress { Some(key) } else { None };
     connection.begin_query(&table.description.select(&table.settings, last, rows_max))?;
-    let (mut row, mut rows, mut bytes, forms) = (Row::default(), 0, 0, table.description.forms.clone());
+    let mut row = Row::default();
+    let mut rows = 0;
+    let mut bytes = 0;
+    let forms = table.description.forms.clone();
     while let Some(mut cells) = connection.next_row()? {
         if bytes >= bytes_max {
             continue;
@@ -84,7 +90,8 @@ fn read_chunk(table: &mut Table, connection: &mut Connection, rows_max: usize, b
                 row.bytes.extend_from_slice(cell);
             }
         }
-        (rows, bytes) = (rows + 1, bytes + row.size());
+        rows += 1;
+        bytes += row.size();
         if table.recent.is_empty() || !table.recent.contains_key(&table.description.key_of(&row)) {
             table.batches.push(&row, &forms, 1, 0)?;
         }

@@ -51,9 +51,19 @@ pub struct Table {
 
 impl Table {
     pub fn new(settings: &Arc<Settings>, offset: TableOffset, reader: SyncSender<Delivery>) -> Result<Self> {
-        let (offset, (description, undecided, recent)) = (Arc::new(offset), Default::default());
-        let (settings, batches) = (settings.clone(), Batches::new(settings)?);
-        Ok(Self { settings, delivered: offset.clone(), offset, description, batches, undecided, recent, reader })
+        let offset = Arc::new(offset);
+        let batches = Batches::new(settings)?;
+        let settings = settings.clone();
+        Ok(Self {
+            settings,
+            delivered: offset.clone(),
+            offset,
+            description: Description::default(),
+            batches,
+            undecided: Vec::new(),
+            recent: HashMap::default(),
+            reader,
+        })
     }
 
     pub(super) fn offset_mut(&mut self) -> &mut TableOffset {
@@ -66,7 +76,8 @@ impl Table {
 
     pub(super) fn complete(&mut self) {
         let offset = self.offset_mut();
-        (offset.progress, offset.order) = (Progress::Complete, Vec::new());
+        offset.progress = Progress::Complete;
+        offset.order = Vec::new();
     }
 
     pub(super) fn captured(&self, variables: &Variables) -> Captured<'_> {
@@ -84,19 +95,23 @@ impl Table {
     pub(super) fn describe(&mut self, connection: &mut Connection, variables: &Variables) -> Attempt<()> {
         let has_rows = self.delivered.progress != Progress::NotStarted;
         self.description = Description::read(connection, &self.settings, variables, has_rows, !self.offset.is_complete())?;
-        let (mut types, order) = (self.description.types(&self.settings), self.description.order());
+        let mut types = self.description.types(&self.settings);
+        let order = self.description.order();
         if matches!(self.offset.progress, Progress::Through(_)) && self.offset.order != order {
             return Err(self.changed("has got another primary key or collation during its snapshot"));
         }
         // The log has yet to show how the types have changed since the job's position.
         for (name, kind) in types.iter_mut().filter(|_| has_rows) {
-            self.offset.types.get(name).into_iter().for_each(|known| kind.clone_from(known));
+            if let Some(known) = self.offset.types.get(name) {
+                kind.clone_from(known);
+            }
         }
         if !has_rows || self.offset.lists.is_empty() {
             self.offset_mut().lists = std::mem::take(&mut self.description.lists);
         }
         let offset = self.offset_mut();
-        (offset.types, offset.order) = (types, order);
+        offset.types = types;
+        offset.order = order;
         offset.has_server_charsets |= !has_rows;
 
         self.batches.has_server_charsets = self.offset.has_server_charsets;
@@ -137,7 +152,8 @@ impl Table {
     /// Only the server knows its collations.
     fn are_passed(&self, connection: &mut Connection, keys: &[&Key]) -> Attempt<Vec<bool>> {
         let Progress::Through(last) = &self.offset.progress else { return Ok(vec![self.offset.is_complete(); keys.len()]) };
-        let (last, mut answers) = (last.join(", "), Vec::new());
+        let last = last.join(", ");
+        let mut answers = Vec::new();
         for keys in keys.chunks(COMPARED_KEYS_MAX) {
             let comparisons = Vec::from_iter(keys.iter().map(|key| format!("({}) <= ({last})", key.join(", "))));
             let [digits] = connection.row(&format!("SELECT concat({})", comparisons.join(", ")))?;
@@ -148,7 +164,8 @@ impl Table {
 
     pub(super) fn deliver(&mut self, log: Option<(u64, Value)>) -> Attempt<()> {
         let own = self.has_moved().then(|| self.offset.entry());
-        let (rows, entries) = (self.batches.take()?, log.into_iter().chain(own).collect());
+        let rows = self.batches.take()?;
+        let entries = log.into_iter().chain(own).collect();
         let delivery = Delivery { rows, entries, is_snapshot_complete: self.offset.is_complete() };
         self.delivered = self.offset.clone();
         self.reader.send(delivery).map_err(|_| Fault::Cancelled)

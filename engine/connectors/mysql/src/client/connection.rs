@@ -83,7 +83,8 @@ impl Connection {
         loop {
             let mut header = [0; 4];
             self.stream.read_exact(&mut header)?;
-            let (start, length) = (self.packet.len(), u32::from_le_bytes(header) as usize & PART_BYTES);
+            let start = self.packet.len();
+            let length = u32::from_le_bytes(header) as usize & PART_BYTES;
             if start + length > PACKET_BYTES_MAX {
                 let message = format!("MySQL has sent a row or an event of more than {} MiB", PACKET_BYTES_MAX >> 20);
                 return Err(Diagnostic::new(Code::RecordTooLong, message).into());

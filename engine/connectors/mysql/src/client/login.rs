@@ -26,7 +26,10 @@ struct Greeting {
 fn parse_greeting(mut packet: Cursor<'_>) -> Option<Greeting> {
     packet.byte().filter(|protocol| *protocol == 10)?;
     let version = String::from_utf8_lossy(packet.until_nul()?).into_owned();
-    let (_id, first, _filler, capabilities) = (packet.take(4)?, packet.take(8)?, packet.byte()?, packet.little(2)?);
+    let _id = packet.take(4)?;
+    let first = packet.take(8)?;
+    let _filler = packet.byte()?;
+    let capabilities = packet.little(2)?;
     packet.take(16)?;
     let nonce = [first, packet.take(NONCE_BYTES - first.len())?].concat();
     Some(Greeting { version, offers_tls: capabilities as u32 & TLS != 0, nonce })

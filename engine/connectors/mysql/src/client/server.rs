@@ -124,12 +124,16 @@ impl Server {
                     None => tiderace_tls::system_roots().iter().filter_map(|root| X509::from_der(root).ok()).collect(),
                 };
                 let mut store = X509StoreBuilder::new()?;
-                roots.into_iter().try_for_each(|root| store.add_cert(root))?;
+                for root in roots {
+                    store.add_cert(root)?;
+                }
                 builder.set_cert_store(store.build());
             }
             if let Some((chain, key)) = &identity {
                 builder.set_certificate(X509::from_pem(chain)?.as_ref())?;
-                X509::stack_from_pem(chain)?.into_iter().skip(1).try_for_each(|issuer| builder.add_extra_chain_cert(issuer))?;
+                for issuer in X509::stack_from_pem(chain)?.into_iter().skip(1) {
+                    builder.add_extra_chain_cert(issuer)?;
+                }
                 builder.set_private_key(PKey::private_key_from_pem_passphrase(key, b"")?.as_ref())?;
             }
             builder.build().configure()?.verify_hostname(self.tls == TlsMode::VerifyIdentity).into_ssl(&self.host)

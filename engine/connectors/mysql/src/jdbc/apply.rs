@@ -110,7 +110,9 @@ impl Table {
         let before = self.waiting.len();
         let mut changes = Vec::from_iter(self.waiting.extract_if(.., |change| change.is_delete == is_delete));
         changes.reverse();
-        changes.chunks(DELETES_MAX).try_for_each(|part| self.send(connection, part))?;
+        for part in changes.chunks(DELETES_MAX) {
+            self.send(connection, part)?;
+        }
         Ok(self.waiting.len() < before)
     }
 
@@ -120,13 +122,15 @@ impl Table {
         if !self.can_replace() {
             return Ok(false);
         }
-        let (before, refused) = (self.waiting.clone(), self.refused);
+        let before = self.waiting.clone();
+        let refused = self.refused;
         connection.execute("SAVEPOINT replacing")?;
         self.remove_blocked(connection)?;
         self.retry(connection, false)?;
         let is_done = self.refused == refused && self.waiting.iter().all(|change| change.is_delete);
         if !is_done {
-            (self.waiting, self.refused) = (before, refused);
+            self.waiting = before;
+            self.refused = refused;
             connection.execute("ROLLBACK TO replacing")?;
         }
         Ok(is_done)
@@ -219,7 +223,8 @@ impl<'a> Changes<'a> {
     pub fn add(&mut self, sink: usize, skips_rows: bool, layout: &Layout, batch: &Batch) -> Attempt<()> {
         let at = self.tables.iter().position(|table| table.sink == sink && table.layout == *layout).unwrap_or(self.tables.len());
         if at == self.tables.len() {
-            let (layout, statement_bytes_max) = (layout.clone(), self.statement_bytes_max);
+            let layout = layout.clone();
+            let statement_bytes_max = self.statement_bytes_max;
             self.tables.push(Table {
                 sink,
                 layout,
@@ -242,10 +247,12 @@ impl<'a> Changes<'a> {
 
     /// Deletes the rows whose keys the pieces leave no row for. Call it before they are added.
     pub fn delete_others(&mut self, sink: usize, target: &Target, outbox: &Outbox, pieces: &[String]) -> Attempt<()> {
-        let (table, mut keys) = (&target.name, target.key_layout());
+        let table = &target.name;
+        let mut keys = target.key_layout();
         keys.table = TableName { database: table.database.clone(), table: format!("tiderace_keys_{sink}") }.to_string();
-        let (name, columns, is_referenced) =
-            (keys.table.clone(), keys.columns.join(", "), std::mem::take(&mut keys.is_referenced));
+        let name = keys.table.clone();
+        let columns = keys.columns.join(", ");
+        let is_referenced = std::mem::take(&mut keys.is_referenced);
         // Unlike other DDL, this commits nothing.
         let create = format!(
             "CREATE TEMPORARY TABLE {name} (PRIMARY KEY ({columns})) ENGINE = InnoDB SELECT {columns} FROM {table} WHERE FALSE"
@@ -282,7 +289,9 @@ impl<'a> Changes<'a> {
 
     /// With a layout of `keys`, only they are written, to its table.
     fn read(&mut self, sink: usize, skips_rows: bool, outbox: &Outbox, pieces: &[String], keys: Option<&Layout>) -> Attempt<()> {
-        let (mut layout, mut batch, mut fault) = (None, Batch::default(), None);
+        let mut layout = None;
+        let mut batch = Batch::default();
+        let mut fault = None;
         let mut flush = |layout: Option<&Layout>, batch: &mut Batch| match batch.rows() {
             0 => Ok(()),
             _ => self.add(sink, skips_rows, keys.or(layout).ok_or_else(unknown_format)?, batch).map(|()| batch.clear()),
@@ -331,7 +340,9 @@ impl<'a> Changes<'a> {
             }
         }
         // What is left fails again, with the server's reason.
-        std::mem::take(&mut self.sweeps).iter().try_for_each(|sweep| run_sweep(self.connection, sweep))?;
+        for sweep in &std::mem::take(&mut self.sweeps) {
+            run_sweep(self.connection, sweep)?;
+        }
         for table in self.tables.iter_mut().filter(|table| !table.waiting.is_empty()) {
             if let Some(fault) = table.obstacle.take().filter(|_| !table.skips_rows) {
                 return Err(table.refusal(fault));

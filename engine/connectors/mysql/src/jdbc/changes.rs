@@ -93,7 +93,8 @@ impl<'a> Change<'a> {
     pub fn load(record: &'a [u8]) -> Option<(Option<Layout>, Self)> {
         let mut record = Cursor(record);
         let layout = Some(record.prefixed(4)?).filter(|json| !json.is_empty()).map(serde_json::from_slice).transpose().ok()?;
-        let (is_delete, key_bytes) = (record.byte()? == 1, record.little(4)? as usize);
+        let is_delete = record.byte()? == 1;
+        let key_bytes = record.little(4)? as usize;
         let values = std::str::from_utf8(record.0).ok().filter(|values| values.is_char_boundary(key_bytes))?;
         Some((layout, Self { is_delete, key_bytes, values: values.into() }))
     }

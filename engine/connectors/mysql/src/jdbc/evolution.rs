@@ -94,7 +94,9 @@ fn changes<'a>(settings: &'a Settings, run: &JobRun, stored: &'a HashMap<String,
     let mismatch = |message: String, hint: &str| Err(Diagnostic::new(Code::TableMismatch, message).hint(hint.to_owned()));
     let mut changes = Vec::new();
     for (at, field) in schema.fields().iter().enumerate() {
-        let (name, declared, is_key) = (field.name(), Type::of(field), key.contains(&at));
+        let name = field.name();
+        let declared = Type::of(field);
+        let is_key = key.contains(&at);
         let Some(column) = stored.get(&name.to_lowercase()) else {
             if is_key {
                 return mismatch(
@@ -107,7 +109,8 @@ fn changes<'a>(settings: &'a Settings, run: &JobRun, stored: &'a HashMap<String,
         };
         let kind = Type::stored(column);
         let message = || {
-            let (stored, declared) = (&column.full_type, sql_type(field));
+            let stored = &column.full_type;
+            let declared = sql_type(field);
             format!("column '{name}' of table {table} has type {stored}, which can't be widened to {declared}")
         };
         match kind.widened(declared) {

@@ -57,7 +57,8 @@ impl Published {
     }
 
     fn new(settings: &Settings, checkpoints: &RunCheckpoints) -> Result<Self> {
-        let (outbox, record) = (Outbox::open(&checkpoints.folder)?, Self::record(settings, &checkpoints.job));
+        let outbox = Outbox::open(&checkpoints.folder)?;
+        let record = Self::record(settings, &checkpoints.job);
         Ok(Self { outbox, record, resumed: checkpoints.version })
     }
 
@@ -82,7 +83,8 @@ impl Published {
     }
 
     fn check(&self, found: Option<[u64; 2]>, version: u64) -> Attempt<[u64; 2]> {
-        let (record, sent) = (&self.record, self.outbox.sent()?);
+        let record = &self.record;
+        let sent = self.outbox.sent()?;
         let message = match found {
             Some([checkpoint, _]) if checkpoint > version => {
                 return Err(mismatch(format!(
@@ -139,7 +141,8 @@ impl Commits {
 
     /// Counts the transaction, and returns the count and whether its rows are still to be written.
     fn advance(&self, connection: &mut Connection, settings: &Settings) -> Attempt<(u64, bool)> {
-        let ([found], confirmed) = (self.record.lock(connection)?.unwrap_or([0]), self.confirmed.load(Ordering::Relaxed));
+        let [found] = self.record.lock(connection)?.unwrap_or([0]);
+        let confirmed = self.confirmed.load(Ordering::Relaxed);
         if found < confirmed {
             let hint = "restart the job, which writes the rows since its last checkpoint again";
             return Err(Self::loss(settings, confirmed - found).hint(hint).into());
@@ -187,7 +190,8 @@ impl Ledger {
         let published = settings.checkpoints(run).map(|checkpoints| Published::new(settings, checkpoints)).transpose()?;
         let generation = run.generation().filter(|_| published.is_some() || delivery.keeps_records);
         let history = run.write_history().filter(|_| generation.is_some() && !key.is_empty());
-        let (name, label) = (table.to_string(), format!("table {table}"));
+        let name = table.to_string();
+        let label = format!("table {table}");
         let owner = generation.map(|generation| Record::new(commit_table, &generation.job, &name, "owner"));
         if settings.evolves_schema && session.persist(0, |connection| evolution::prepare(connection, settings, run))? {
             // Ends the transaction of an earlier run, which would block the statement.
@@ -240,8 +244,8 @@ impl Ledger {
     }
 
     fn take_over(&self, connection: &mut Connection, run: &JobRun) -> Attempt<()> {
-        let (token, is_resumed) =
-            (self.session.token, run.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.version > 0));
+        let token = self.session.token;
+        let is_resumed = run.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.version > 0);
         check_order(self.owner.as_ref(), run, connection, Record::lock)?;
         if let Some((record, generation)) = self.owner.as_ref().zip(run.generation()) {
             record.store(connection, &format!("{} {} {token}", generation.series, generation.run))?;
@@ -279,7 +283,8 @@ impl Ledger {
         let Settings { table, commit_table, key, delivery, .. } = &*self.settings;
         let is_checked = self.owner.is_some() && delivery.keeps_records && !key.is_empty();
         let Some(history) = run.write_history().filter(|_| is_checked) else { return Ok(()) };
-        let (label, mut is_stamped) = (format!("table {table}"), false);
+        let label = format!("table {table}");
+        let mut is_stamped = false;
         for job in history.jobs() {
             if let Some(stamp) = read_stamp(connection, &Record::new(commit_table, job, &table.to_string(), "stamp"))? {
                 history.check(job, stamp, &label)?;
@@ -338,7 +343,8 @@ impl Ledger {
             record.store(connection, &stamp.to_string())?;
         }
         let Some((record, _)) = &self.rows else { return Ok(()) };
-        let (hash, [now]) = (self.target.last_key(connection)?, connection.row("SELECT floor(unix_timestamp(now(3)) * 1000)")?);
+        let hash = self.target.last_key(connection)?;
+        let [now] = connection.row("SELECT floor(unix_timestamp(now(3)) * 1000)")?;
         record.store(connection, &format!("{created} {} {now}", hash.as_deref().unwrap_or(NO_ROWS)))
     }
 
@@ -351,7 +357,8 @@ impl Ledger {
             if !is_new {
                 return Ok((count, 0));
             }
-            let (created, mut changes) = (self.before_write(connection)?, Changes::new(connection)?);
+            let created = self.before_write(connection)?;
+            let mut changes = Changes::new(connection)?;
             changes.add(0, self.settings.skips_rows, layout, batch)?;
             let applied = &changes.finish(1)?[0];
             self.after_write(connection, &created, self.stamps.as_ref().and_then(|(_, history)| history.latest()), applied)?;
@@ -360,7 +367,9 @@ impl Ledger {
         let refused = self.session.persist(self.settings.delivery.retries_max, |connection| {
             let (count, refused) =
                 self.session.transact(connection, |connection| self.check_owner(connection, Record::peek), work)?;
-            self.commits.iter().for_each(|commits| commits.confirmed.store(count, Ordering::Relaxed));
+            if let Some(commits) = &self.commits {
+                commits.confirmed.store(count, Ordering::Relaxed);
+            }
             Ok(refused)
         })?;
         self.settings.note_sent(batch.rows(), refused);
@@ -390,7 +399,8 @@ impl Ledger {
         if !lock(&self.session.members).iter().rev().filter_map(Weak::upgrade).all(is_ready) {
             return Ok(());
         }
-        let (mut rest, mut sorted) = (self.members(), Vec::new());
+        let mut rest = self.members();
+        let mut sorted = Vec::new();
         while !rest.is_empty() {
             // In a cycle any table may come first.
             let is_left = |parent: &TableName| rest.iter().any(|other| other.target.name == *parent);

@@ -68,7 +68,8 @@ impl Record {
     }
 
     pub fn store(&self, connection: &mut Connection, value: &str) -> Attempt<()> {
-        let (Self { table, id }, value) = (self, literal(value));
+        let Self { table, id } = self;
+        let value = literal(value);
         connection.execute(&format!(
             "INSERT INTO {table} (job, name, kind, value) VALUES ({id}, {value}) ON DUPLICATE KEY UPDATE value = {value}"
         ))

@@ -50,7 +50,8 @@ impl Session {
             let rank = sessions.iter().filter_map(Weak::upgrade).filter(|other| other.token == token).count();
             let hash = openssl::sha::sha256(format!("{job} {rank}").as_bytes());
             let lock_name = format!("'tiderace {:x}'", hash[..16].iter().fold(0, |number, byte| number << 8 | u128::from(*byte)));
-            let (server, monitor) = (server.clone(), Arc::new(Monitor::of(run)));
+            let server = server.clone();
+            let monitor = Arc::new(Monitor::of(run));
             let session =
                 Arc::new(Self { server, token, lock_name, monitor, connection: Mutex::default(), members: Mutex::default() });
             sessions.push(Arc::downgrade(&session));
@@ -60,7 +61,9 @@ impl Session {
 
     /// Repeats `work` on a new connection while the server is unavailable, which includes deadlocks. Other sinks wait meanwhile.
     pub fn persist<T>(&self, retries_max: u64, mut work: impl FnMut(&mut Connection) -> Attempt<T>) -> Result<T> {
-        let (mut kept, mut failures, mut pause) = (lock(&self.connection), 0, PAUSE_MIN);
+        let mut kept = lock(&self.connection);
+        let mut failures = 0;
+        let mut pause = PAUSE_MIN;
         loop {
             // The server closes idle connections, which is no failure.
             let is_new = kept.is_none();
@@ -78,7 +81,8 @@ impl Session {
                 Err(fault) => Err(fault),
             };
             paused.map_err(|fault| fault.diagnose_sink(&self.server))?;
-            (failures, pause) = (failures + u64::from(is_new), PAUSE_MAX.min(pause * 2));
+            failures += u64::from(is_new);
+            pause = PAUSE_MAX.min(pause * 2);
         }
     }
 

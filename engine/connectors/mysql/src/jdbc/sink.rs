@@ -63,7 +63,8 @@ impl Settings {
 }
 
 pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
-    let ((address, table), options) = (super::locate(spec)?, spec.options);
+    let (address, table) = super::locate(spec)?;
+    let options = spec.options;
     if options.contains(DEAD_LETTER_TABLE) {
         let error = options.invalid(DEAD_LETTER_TABLE, "is not supported for MySQL");
         return Err(error.hint(format!("remove it; '{ON_ERROR}' = 'skip' drops and counts the rows that the server refuses")));
@@ -290,7 +291,8 @@ impl Writer {
 
 impl SinkWriter for Writer {
     fn write(&mut self, _epoch: Epoch, Changes { rows, kinds }: &Changes) -> Result<()> {
-        let (key_count, zone) = (self.layout.key.len(), self.settings.address.zone);
+        let key_count = self.layout.key.len();
+        let zone = self.settings.address.zone;
         let printers =
             self.columns.iter().enumerate().map(|(place, (at, column))| Printer::of(rows, *at, column, zone, place < key_count));
         let printers = printers.collect::<Result<Vec<_>>>()?;
@@ -299,7 +301,8 @@ impl SinkWriter for Writer {
         for row in 0..rows.num_rows() {
             self.values.clear();
             print_row(key, row, &mut self.values)?;
-            let (is_delete, key_bytes) = (kinds.as_ref().is_some_and(|kinds| kinds[row] == RowKind::Delete), self.values.len());
+            let is_delete = kinds.as_ref().is_some_and(|kinds| kinds[row] == RowKind::Delete);
+            let key_bytes = self.values.len();
             if !is_delete && !others.is_empty() {
                 self.values.extend((key_count > 0).then_some(','));
                 print_row(others, row, &mut self.values)?;

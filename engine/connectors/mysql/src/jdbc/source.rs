@@ -101,7 +101,8 @@ impl Query {
     /// Adds the next row and returns its size; `None` at the end.
     fn read_row(&mut self) -> Attempt<Option<usize>> {
         let Some(row) = self.connection.next_row()? else { return Ok(None) };
-        let (mut cells, zone) = (row, self.table.address.zone);
+        let mut cells = row;
+        let zone = self.table.address.zone;
         let mut columns = self.fields.columns.iter_mut().zip(&self.forms);
         match columns.try_for_each(|(column, form)| append(column, cells.cell().flatten(), *form, zone)) {
             Ok(()) => self.fields.end_row(),
@@ -140,7 +141,8 @@ impl Scan {
             }
         }
         if bytes > 0 {
-            let (rows, rejected) = (query.fields.finish()?, std::mem::take(&mut query.rejected));
+            let rows = query.fields.finish()?;
+            let rejected = std::mem::take(&mut query.rejected);
             out.push(SourceEvent::Rows(SourceBatch { split: ROWS, weights: Weights::Ones(rows.num_rows()), rows, rejected }));
         }
         if self.is_finished {
@@ -219,7 +221,9 @@ impl LookupClient for Client {
         let printer = |(index, at): (usize, &usize)| Printer::of(keys, index, &columns[*at], table.address.zone, false);
         let printers = self.key.iter().enumerate().map(printer).collect::<Result<Vec<_>>>()?;
         let mut printed = vec![String::new(); keys.num_rows()];
-        printed.iter_mut().enumerate().try_for_each(|(row, key)| print_row(&printers, row, key))?;
+        for (row, key) in printed.iter_mut().enumerate() {
+            print_row(&printers, row, key)?;
+        }
         self.fetch(&printed, &mut 0).map_err(|fault| self.query.table.diagnose(fault))?;
         self.query.fields.finish()
     }

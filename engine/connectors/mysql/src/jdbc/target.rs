@@ -73,7 +73,8 @@ impl Target {
     pub fn read(connection: &mut Connection, name: &TableName, schema: &Schema, key: &[usize]) -> Attempt<Self> {
         let (found, stored_count) = declared_columns(connection, name, schema)?;
         if let Some(at) = key.iter().copied().find(|at| !keeps_keys(schema.field(*at), &found[*at])) {
-            let (field, column) = (schema.field(at), &found[at]);
+            let field = schema.field(at);
+            let column = &found[at];
             let why = format!(
                 "can't tell keys of type {} apart in its column '{}' of type {}",
                 sql_type(field),
@@ -87,7 +88,8 @@ impl Target {
             ));
         }
         let order = key.iter().copied().chain((0..found.len()).filter(|at| !key.contains(at)));
-        let (database, table) = (literal(&name.database), literal(&name.table));
+        let database = literal(&name.database);
+        let table = literal(&name.table);
         let constraints = "FROM information_schema.referential_constraints WHERE";
         let parents = connection.rows(&format!(
             "SELECT unique_constraint_schema, referenced_table_name {constraints} constraint_schema = {database} AND table_name = {table}"
@@ -142,7 +144,8 @@ impl Target {
     /// Keeps the table's definition from changing until the transaction ends, and checks it and the user's privileges. Returns when
     /// the table was created or rebuilt.
     pub fn open(&self, connection: &mut Connection) -> Attempt<String> {
-        let (name, first) = (&self.name, self.columns.first().map(|(_, column)| identifier(&column.name)).unwrap_or_default());
+        let name = &self.name;
+        let first = self.columns.first().map(|(_, column)| identifier(&column.name)).unwrap_or_default();
         let update = if self.key_count > 0 { format!("ON DUPLICATE KEY UPDATE {first} = {first}") } else { String::new() };
         let columns = Vec::from_iter(self.columns.iter().map(|(_, column)| identifier(&column.name))).join(", ");
         let nulls = vec!["NULL"; self.columns.len()].join(", ");

@@ -50,13 +50,18 @@ impl TableName {
 
     /// Parses the option `key`, as written in SQL: `orders`, or with a database and backticks.
     pub fn read(options: &Options, key: &str, database: &str) -> Result<Self> {
-        let (mut parts, mut is_quoted) = (vec![String::new()], false);
+        let mut parts = vec![String::new()];
+        let mut is_quoted = false;
         let mut chars = options.required(key)?.trim().chars().peekable();
         while let Some(c) = chars.next() {
             match c {
                 '`' if !is_quoted || chars.next_if_eq(&'`').is_none() => is_quoted = !is_quoted,
                 '.' if !is_quoted => parts.push(String::new()),
-                _ => parts.last_mut().into_iter().for_each(|part| part.push(c)),
+                _ => {
+                    if let Some(part) = parts.last_mut() {
+                        part.push(c);
+                    }
+                }
             }
         }
         let (database, table) = match &parts[..] {
@@ -86,7 +91,8 @@ impl Address {
             identity: None,
             has_url: true,
         };
-        let (url, is_secret) = (options.required("url")?, options.secret_name("url").is_some());
+        let url = options.required("url")?;
+        let is_secret = options.secret_name("url").is_some();
         let mut this = Self { server, database: Secrets::UNKNOWN.to_owned(), zone: None };
         if is_secret && url == Secrets::UNKNOWN {
             return Ok(this);
@@ -106,7 +112,8 @@ impl Address {
     }
 
     fn parse(&mut self, url: &str, is_secret: bool) -> Result<(), String> {
-        let (server, rest) = (&mut self.server, url.strip_prefix(MYSQL).ok_or(FORM)?);
+        let server = &mut self.server;
+        let rest = url.strip_prefix(MYSQL).ok_or(FORM)?;
         let (rest, parameters) = rest.split_once('?').unwrap_or((rest, ""));
         let (address, database) = rest.split_once('/').unwrap_or((rest, ""));
         let (host, port) = match address.rsplit_once(':').filter(|_| !address.ends_with(']')) {
@@ -116,9 +123,13 @@ impl Address {
         if host.is_empty() || host.contains(['@', ',', '(']) {
             return Err(FORM.to_owned());
         }
-        (server.host, server.port) = (host.trim_matches(['[', ']']).to_owned(), port);
+        server.host = host.trim_matches(['[', ']']).to_owned();
+        server.port = port;
         self.database = decoded(database).ok_or(FORM)?;
-        let (mut mode, mut legacy_mode, mut certificate, mut key) = (None, None, None, None);
+        let mut mode = None;
+        let mut legacy_mode = None;
+        let mut certificate = None;
+        let mut key = None;
         for parameter in parameters.split('&').filter(|parameter| !parameter.is_empty()) {
             let (name, value) = parameter.split_once('=').unwrap_or((parameter, "true"));
             let wrong = || format!("has an invalid value for '{name}'");

@@ -42,7 +42,8 @@ pub struct Printer<'a> {
 
 impl<'a> Printer<'a> {
     pub fn of(rows: &RecordBatch, at: usize, column: &'a Column, zone: Option<Tz>, is_key: bool) -> Result<Self> {
-        let (field, array) = (rows.schema_ref().field(at), rows.column(at));
+        let field = rows.schema_ref().field(at);
+        let array = rows.column(at);
         let to = |array: &ArrayRef, kind| cast(array, &kind).map_err(Diagnostic::internal);
         let micros = |kind| Ok::<Int64Array, Diagnostic>(to(&to(array, kind)?, DataType::Int64)?.as_primitive().clone());
         let size = column.size(0);

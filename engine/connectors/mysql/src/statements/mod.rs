@@ -44,7 +44,8 @@ fn tokens(mut rest: &str) -> Vec<Token> {
             tokens.push(Word(word.to_owned()));
             after
         } else if matches!(first, '`' | '"' | '\'') {
-            let (mut letters, mut text) = (rest[1..].chars(), String::new());
+            let mut letters = rest[1..].chars();
+            let mut text = String::new();
             while let Some(letter) = letters.next() {
                 match letter {
                     '\\' if first != '`' => text.extend(letters.next()),
@@ -369,7 +370,9 @@ mod tests {
             ("ALTER TABLE t ADD FOREIGN KEY (n) REFERENCES u (id) ON DELETE SET NULL", "foreign key"),
         ] {
             assert!(check(sql).is_err_and(|(_, found)| found.contains(why)), "{sql}: {:?}", check(sql));
-            sql.char_indices().for_each(|(end, _)| drop(check(&sql[..end])));
+            for (end, _) in sql.char_indices() {
+                _ = check(&sql[..end]);
+            }
         }
     }
 }

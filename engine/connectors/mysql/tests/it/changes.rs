@@ -37,10 +37,12 @@ fn totals_are_right_after_crashes_during_the_snapshot_under_writes() {
     fill(&server, 1500);
     // Transactions are then in the log for a while before a snapshot sees them.
     server.sql("SET GLOBAL binlog_group_commit_sync_delay = 20000");
-    let (folder, is_done) = (tempfile::tempdir().unwrap(), AtomicBool::new(false));
+    let folder = tempfile::tempdir().unwrap();
+    let is_done = AtomicBool::new(false);
     let start = |cores| totals(&server, ", 'scan.incremental.snapshot.chunk.size' = '5'").checkpoints(folder.path()).cores(cores);
     let transaction = |at: usize| {
-        let (id, name) = (at * 611 % 1500, ["A", "b", "E", "z"][at % 4]);
+        let id = at * 611 % 1500;
+        let name = ["A", "b", "E", "z"][at % 4];
         format!(
             "BEGIN; UPDATE a SET v = v + 1 WHERE id % 50 = {id} % 50; UPDATE IGNORE a SET id = (id + 700) % 1600 WHERE id = {id};
              UPDATE b SET name = '{name}', v = v - 1 WHERE id % 50 = {id} % 50; DELETE FROM b WHERE id = {id};

@@ -151,7 +151,8 @@ fn logins_and_certificates_are_checked() {
     let Some(server) = Server::start() else { return };
     server.sql(TABLE);
     let file = |name: &str| server.home.path().join("mysql/data").join(name).display().to_string();
-    let (plain, mode) = (", 'jdbc.properties.useSSL' = 'false'", ", 'debezium.database.ssl.mode' = 'verify_ca'");
+    let plain = ", 'jdbc.properties.useSSL' = 'false'";
+    let mode = ", 'debezium.database.ssl.mode' = 'verify_ca'";
     let works = |options: &str| await_rows(&copy(&server, options).start().unwrap(), &["1|1"]);
     assert_fails(copy(&server, plain), "TR-3270", "TLS is off");
     works(&format!("{plain}, 'jdbc.properties.allowPublicKeyRetrieval' = 'true'"));

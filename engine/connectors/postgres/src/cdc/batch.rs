@@ -57,7 +57,8 @@ impl Batch {
         weight: i64,
         committed_us: i64,
     ) -> Result<()> {
-        let (settings, rows) = (&self.settings, self.fields.rows());
+        let settings = &self.settings;
+        let rows = self.fields.rows();
         let unchanged = update.unwrap_or_default();
         self.unchanged.clear();
         if !unchanged.is_empty() {
@@ -101,7 +102,8 @@ impl Batch {
 
     fn seal(&mut self) -> Result<()> {
         if self.fields.rows() > 0 {
-            let (weights, rejected) = (Weights::from_vec(std::mem::take(&mut self.weights)), std::mem::take(&mut self.rejected));
+            let weights = Weights::from_vec(std::mem::take(&mut self.weights));
+            let rejected = std::mem::take(&mut self.rejected);
             self.full.push(SourceBatch { split: ROWS, rows: self.fields.finish()?, weights, rejected });
             self.bytes = 0;
         }

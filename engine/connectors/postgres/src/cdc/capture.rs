@@ -78,12 +78,15 @@ pub struct Update<'a> {
 impl Capture {
     pub fn new(group: Arc<Group>, session: Arc<Session>, readers: Vec<Readers>) -> Self {
         let lanes = group.feeds.iter().zip(readers).map(|(feed, (offset, outs))| {
-            let (run, settings) = (feed.run(), feed.settings());
+            let run = feed.run();
+            let settings = feed.settings();
             let is_temporary = run.checkpoints.is_none() && matches!(settings.start, Start::Initial | Start::Latest);
-            let (slot, has_overflowed) = (settings.slot.clone(), Arc::default());
+            let slot = settings.slot.clone();
+            let has_overflowed = Arc::default();
             Lane { feed: feed.clone(), run, slot, is_temporary, has_claimed: false, has_overflowed, offset, outs }
         });
-        let (lanes, watched): (Vec<Lane>, _) = (lanes.collect(), session.clone());
+        let lanes: Vec<Lane> = lanes.collect();
+        let watched = session.clone();
         let share = lanes[0].run.buffer_bytes / DELIVERIES_IN_FLIGHT;
         Self {
             delivery_bytes_max: share.saturating_mul(group.sources()).max(BATCH_BYTES_MAX),
@@ -103,13 +106,16 @@ impl Capture {
 
     /// The body of the thread that measures the slots.
     pub fn watcher(&self) -> impl FnOnce() + Send + use<> {
-        let (group, stop) = (self.group.clone(), self.stop.clone());
+        let group = self.group.clone();
+        let stop = self.stop.clone();
         move || slot::watch(&group.feeds, &stop)
     }
 
     pub fn run(mut self) {
         self.session.thread.get_or_init(std::thread::current);
-        self.lanes.iter().for_each(Lane::warn_of_padding);
+        for lane in &self.lanes {
+            lane.warn_of_padding();
+        }
         let outcome = self.persist();
         if !matches!(outcome, Err(Fault::Stopped)) {
             let outcome = outcome.map_err(|fault| fault.diagnose(&self.lane().feed.settings().server, Code::SourceUnavailable));
@@ -122,7 +128,8 @@ impl Capture {
         loop {
             let answer = self.session();
             let since = in_use_since.take().filter(|_| self.failures > 0).unwrap_or_else(Instant::now);
-            let (lane, waiting) = (self.lane(), &self.group.waiting);
+            let lane = self.lane();
+            let waiting = &self.group.waiting;
             match answer {
                 // A server that never answered is more likely a wrong address than an outage.
                 Err(Fault::Unavailable(why)) if self.has_connected && !lane.is_temporary => {
@@ -172,7 +179,9 @@ impl Capture {
                 // No transaction may fall between the starts of two slots.
                 let latest = opened.iter().map(|opened| opened.offset.log.lsn).max().unwrap_or(0);
                 let new = opened.iter_mut().zip(&self.lanes).filter(|(_, lane)| lane.offset.is_none());
-                new.for_each(|(opened, _)| opened.offset.log.lsn = latest);
+                for (opened, _) in new {
+                    opened.offset.log.lsn = latest;
+                }
             }
             let updates =
                 opened.iter().map(|opened| Some(Update { rows: Vec::new(), offset: &opened.offset, has_new_tables: true }));
@@ -194,7 +203,8 @@ impl Capture {
 
     /// Hands a delivery to every reader; `updates` is by lane. While a queue is full, `merge` is kept alive.
     pub fn deliver(&mut self, updates: Vec<Option<Update<'_>>>, mut merge: Option<&mut Merge>) -> PgResult<()> {
-        let (mut updates, mut failure) = (updates.into_iter(), Ok(()));
+        let mut updates = updates.into_iter();
+        let mut failure = Ok(());
         for lane in &mut self.lanes {
             for (member, mut delivery) in lane.advance(updates.next().flatten()).into_iter().enumerate() {
                 loop {
@@ -249,7 +259,8 @@ impl Lane {
             let phase = self.offset.as_ref().map_or(Phase::Snapshot, |offset| offset.log.phase);
             return members.map(|_| Delivery { rows: Vec::new(), entries: Vec::new(), phase }).collect();
         };
-        let (phase, mut rows) = (offset.log.phase, rows.into_iter());
+        let phase = offset.log.phase;
+        let mut rows = rows.into_iter();
         // Only the sources whose tables differ store them, as a snapshot changes one of perhaps hundreds.
         let mut with_tables = vec![false; members.len()];
         match &mut self.offset {
@@ -258,7 +269,8 @@ impl Lane {
                 for (last, table) in last.tables.iter_mut().zip(&offset.tables) {
                     last.checksum = table.checksum;
                     if has_new_tables && last != table {
-                        (*last, with_tables[table.member]) = (table.clone(), true);
+                        *last = table.clone();
+                        with_tables[table.member] = true;
                     }
                 }
             }
@@ -287,7 +299,8 @@ impl Lane {
         })?;
         stream.execute(&format!("SET wal_sender_timeout = {}", SENDER_TIMEOUT.as_millis()))?;
         let [system, timeline, _lsn, _database] = stream.rows("IDENTIFY_SYSTEM")?.pop().ok_or_else(Fault::protocol)?;
-        let (system, timeline) = (parsed(&system)?, parsed(&timeline)?);
+        let system = parsed(&system)?;
+        let timeline = parsed(&timeline)?;
         let mut offset = match self.offset.clone() {
             Some(offset) => offset,
             None => self.begin(&mut sql, &mut stream, LogOffset { system, timeline, ..LogOffset::default() }, group, stop)?,
@@ -342,7 +355,8 @@ impl Lane {
         stop: &Stop,
     ) -> PgResult<Offset> {
         let feed = self.feed.clone();
-        let (settings, mut offset) = (feed.settings(), Offset { log, tables: Vec::new() });
+        let settings = feed.settings();
+        let mut offset = Offset { log, tables: Vec::new() };
         self.find_tables(sql, &mut offset.tables)?;
         let comment = self.comment(group);
         if !self.is_temporary {
@@ -374,7 +388,8 @@ impl Lane {
 
     /// Fails if a first start would discard changes that another consumer hasn't read.
     fn claim_slot(&mut self, sql: &mut Connection, comment: &str) -> PgResult<()> {
-        let (settings, slot) = (self.feed.settings(), &self.slot);
+        let settings = self.feed.settings();
+        let slot = &self.slot;
         let existing = setup::slot(sql, slot)?;
         if settings.start == Start::Committed {
             return existing.map(drop).ok_or_else(|| setup::no_slot(slot));

@@ -156,7 +156,8 @@ fn compare(connection: &mut Connection, feed: &Feed, tables: &mut [Table], runni
             }
             continue;
         };
-        let (before, now) = (old.publication, new.publication);
+        let before = old.publication;
+        let now = new.publication;
         if before.oid != now.oid {
             return Err(changed(table, "may have unpublished changes: its publication was recreated"));
         }
@@ -182,7 +183,8 @@ fn compare(connection: &mut Connection, feed: &Feed, tables: &mut [Table], runni
     for (table, new) in tables.iter_mut().zip(found) {
         let settings = &feed.members[table.member];
         if settings.ignores_unlogged && table.is_partitioned || accepted.contains(&table.oid) {
-            (table.checksum, table.used_partitions) = (None, None);
+            table.checksum = None;
+            table.used_partitions = None;
         }
         if let Some(old) = &table.definition
             && let Some(rewrite) = rewrite::find(connection, settings, table, (old, &new), running_xid)?
@@ -297,8 +299,10 @@ fn trees(connection: &mut Connection, tables: &[Table]) -> PgResult<Vec<BTreeMap
         oids(tables)
     );
     let relative = |[_, oid, name, is_partition, is_logged, xid, command, file, columns]: [String; 9]| {
-        let (attached, file) = ((parsed(&xid)?, parsed(&command)?), parsed(&file)?);
-        let (is_partition, is_logged) = (is_partition == "t", is_logged == "t");
+        let attached = (parsed(&xid)?, parsed(&command)?);
+        let file = parsed(&file)?;
+        let is_partition = is_partition == "t";
+        let is_logged = is_logged == "t";
         let columns = serde_json::from_str(&columns).unwrap_or_default();
         Ok((parsed(&oid)?, Relative { name, is_partition, is_logged, attached, file, columns }))
     };

@@ -23,8 +23,7 @@ pub struct Feed {
 
 impl Feed {
     pub fn new(members: Vec<Arc<Settings>>) -> Arc<Self> {
-        let (checkpointed, retained, run) = Default::default();
-        Arc::new(Self { members, checkpointed, retained, run })
+        Arc::new(Self { members, checkpointed: AtomicU64::default(), retained: Retained::default(), run: Mutex::default() })
     }
 
     pub fn settings(&self) -> &Settings {

@@ -21,7 +21,8 @@ const SLOT_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Reads until something fails. `opened` is by lane.
 pub fn follow(capture: &mut Capture, opened: Vec<Opened>) -> PgResult<()> {
     let order = Order::new(&opened.iter().map(|opened| opened.offset.log).collect::<Vec<_>>());
-    let (mut merge, mut logs) = (Merge { order, streams: Vec::new() }, Vec::new());
+    let mut merge = Merge { order, streams: Vec::new() };
+    let mut logs = Vec::new();
     for (at, Opened { mut sql, stream, mut offset }) in opened.into_iter().enumerate() {
         capture.current = at;
         let lane = &capture.lanes[at];
@@ -39,7 +40,8 @@ pub fn follow(capture: &mut Capture, opened: Vec<Opened>) -> PgResult<()> {
         logs.push(log);
     }
     let [mut delivered, mut checked, mut slots_checked] = [Instant::now(); 3];
-    let (mut messages, mut bytes) = (0, 0);
+    let mut messages = 0;
+    let mut bytes = 0;
     loop {
         let scanning = logs.iter_mut().find(|log| log.is_scanning());
         // A scan holds a lock. A check that queued for it behind somebody's ALTER TABLE would wait forever.
@@ -49,7 +51,8 @@ pub fn follow(capture: &mut Capture, opened: Vec<Opened>) -> PgResult<()> {
             None => merge.poll(|at, message| logs[at].take(message).map(|()| logs[at].offset.log.lsn))?,
         };
         if let Some(size) = read {
-            (messages, bytes) = (messages + 1, bytes + size);
+            messages += 1;
+            bytes += size;
         }
         let now = Instant::now();
         let is_due = messages >= BATCH_ROWS || bytes >= BATCH_BYTES_MAX || messages > 0 && now - delivered >= LINGER;
@@ -69,12 +72,16 @@ pub fn follow(capture: &mut Capture, opened: Vec<Opened>) -> PgResult<()> {
                 let is_torn = !merge.order.is_aligned() || logs.iter().any(Log::is_in_doubt);
                 let updates = logs.iter_mut().map(|log| log.update(is_torn).map(Some));
                 capture.deliver(updates.collect::<PgResult<Vec<Option<Update<'_>>>>>()?, Some(&mut merge))?;
-                (messages, bytes, delivered) = (0, 0, Instant::now());
+                messages = 0;
+                bytes = 0;
+                delivered = Instant::now();
             }
         }
         merge.report(now)?;
         if may_check && now - checked >= CHECK_INTERVAL {
-            logs.iter_mut().try_for_each(Log::check_catalog)?;
+            for log in &mut logs {
+                log.check_catalog()?;
+            }
             checked = Instant::now();
         }
         if now - slots_checked >= SLOT_CHECK_INTERVAL {

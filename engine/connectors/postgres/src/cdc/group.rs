@@ -75,8 +75,12 @@ impl Group {
         }
         let mut sinks: Vec<String> = sinks.iter().map(|name| (*name).to_owned()).collect();
         sinks.sort_unstable();
-        let (waiting, opening) = Default::default();
-        let group = Arc::new(Self { feeds: feeds.into_iter().map(Feed::new).collect(), sinks, waiting, opening });
+        let group = Arc::new(Self {
+            feeds: feeds.into_iter().map(Feed::new).collect(),
+            sinks,
+            waiting: Waiting::default(),
+            opening: Mutex::default(),
+        });
         indexes.into_iter().map(|(feed, member)| Seat { group: group.clone(), feed, member }).collect()
     }
 

@@ -209,7 +209,9 @@ impl Log {
             for column in table.columns.iter_mut().chain(&mut table.key) {
                 column.kind = columns.iter().find(|(name, _)| *name == column.name).map_or(column.kind, |(_, kind)| *kind);
             }
-            (self.has_new_layouts, self.has_new_tables, self.described) = (true, true, table.is_partitioned.then_some(oid));
+            self.has_new_layouts = true;
+            self.has_new_tables = true;
+            self.described = table.is_partitioned.then_some(oid);
         }
         if !layouts.is_empty() {
             self.layouts.insert(oid, layouts);
@@ -222,7 +224,8 @@ impl Log {
         let Some(readers) = self.layouts.get(&change.table).map(Vec::len) else { return Ok(()) };
         let (transaction, count) = self.open.as_mut().ok_or_else(Fault::protocol)?;
         *count += 1;
-        let (reached, transaction) = (Some((transaction.commit_lsn, *count)), *transaction);
+        let reached = Some((transaction.commit_lsn, *count));
+        let transaction = *transaction;
         if self.replay.repeats(&transaction)? || reached <= self.offset.log.begun {
             return Ok(());
         }
@@ -233,7 +236,8 @@ impl Log {
     /// Adds a change to the batch of one of the sources that read its table.
     fn emit<'a>(&mut self, change: &Change<'a>, reader: usize, transaction: Transaction) -> PgResult<()> {
         let (index, indexes) = &self.layouts[&change.table][reader];
-        let (index, table) = (*index, &self.offset.tables[*index]);
+        let table = &self.offset.tables[*index];
+        let index = *index;
         if table.has_seen(transaction.xid) == Some(true) {
             return Ok(());
         }
@@ -264,8 +268,11 @@ impl Log {
             }
             Ok(unknown)
         };
-        let (mut old, mut new, key) = (Row::new(), Row::new(), settings.read.len());
-        let (unknown, mut unchanged) = (select(&change.old, &mut old)?, select(&change.new, &mut new)?);
+        let mut old = Row::new();
+        let mut new = Row::new();
+        let key = settings.read.len();
+        let unknown = select(&change.old, &mut old)?;
+        let mut unchanged = select(&change.new, &mut new)?;
         let retracts = change.old.is_some() && !(is_upsert && change.new.is_some() && old[key..] == new[key..]);
         let is_insert = change.old.is_none() && !change.lacks_old;
         let replaces = !is_insert && !retracts;
@@ -305,7 +312,9 @@ impl Log {
         if let Some(checksum) = table.checksum.filter(|_| !head.replaces) {
             let change = audit::hash(&self.feed.members[table.member], table, cells).wrapping_mul(head.weight.cast_unsigned());
             table.checksum = Some(checksum.wrapping_add(change));
-            self.audit.iter_mut().for_each(|audit| audit.follow(head.table, head.transaction.xid, change));
+            if let Some(audit) = &mut self.audit {
+                audit.follow(head.table, head.transaction.xid, change);
+            }
         }
         let update = head.replaces.then_some(&head.unchanged[..]);
         Ok(self.batches[table.member].push(table, cells, update, head.weight, head.transaction.committed_us)?)
@@ -314,7 +323,8 @@ impl Log {
     /// Moves the held rows that the snapshot doesn't have into the batch, and ends the hand-over when it is complete.
     pub fn hand_over(&mut self) -> PgResult<()> {
         let Phase::HandOver(end) = self.offset.log.phase else { return Ok(()) };
-        let (held, tables) = (std::mem::take(&mut self.held), &self.offset.tables);
+        let held = std::mem::take(&mut self.held);
+        let tables = &self.offset.tables;
         let mut seen: Vec<_> = held.iter().map(|row| tables[row.head.table].has_seen(row.head.transaction.xid)).collect();
         let mut doubtful: Vec<usize> = (0..held.len()).filter(|at| seen[*at].is_none()).collect();
         let table_of = |at: &usize| held[*at].head.table;
@@ -336,7 +346,9 @@ impl Log {
         }
         if self.offset.log.lsn >= end {
             self.offset.log.phase = Phase::Log;
-            self.offset.tables.iter_mut().for_each(|table| table.ranges.clear());
+            for table in &mut self.offset.tables {
+                table.ranges.clear();
+            }
         }
         Ok(())
     }
@@ -410,7 +422,8 @@ impl Log {
     /// Begins or concludes an audit, if the log has come far enough.
     pub fn advance_audit(&mut self, waiting: &Waiting) -> PgResult<()> {
         let Some(next) = self.rewritten.filter(|_| self.is_in_doubt() && self.open.is_none()) else { return Ok(()) };
-        let (index, lsn) = (self.audit.as_ref().map_or(next, |audit| audit.subject.0), self.offset.log.lsn);
+        let index = self.audit.as_ref().map_or(next, |audit| audit.subject.0);
+        let lsn = self.offset.log.lsn;
         let table = &mut self.offset.tables[index];
         let Some(rewrite) = &table.rewrite else { return Ok(()) };
         let settings = &self.feed.members[table.member];
@@ -433,7 +446,8 @@ impl Log {
             }
             _ => return Ok(()),
         }
-        (table.rewrite, self.has_new_tables) = (None, true);
+        table.rewrite = None;
+        self.has_new_tables = true;
         self.find_rewritten();
         Ok(())
     }

@@ -46,7 +46,9 @@ impl Stream {
             identifier(&lane.feed.settings().publication).replace('\'', "''"),
         ))?;
         connection.until(b'W')?;
-        let (feed, is_temporary, has_overflowed) = (lane.feed.clone(), lane.is_temporary, lane.has_overflowed.clone());
+        let feed = lane.feed.clone();
+        let is_temporary = lane.is_temporary;
+        let has_overflowed = lane.has_overflowed.clone();
         let reported = (0, Instant::now());
         Ok(Self { connection, feed, is_temporary, spool, has_overflowed, is_spooled: false, received: lsn, reported })
     }
@@ -144,7 +146,10 @@ impl Order {
                 return None;
             }
             Message::KeepAlive { lsn, .. } => head.0 = head.0.max(lsn),
-            Message::Commit { end_lsn } => (head.0, self.open) = (head.0.max(end_lsn), None),
+            Message::Commit { end_lsn } => {
+                head.0 = head.0.max(end_lsn);
+                self.open = None;
+            }
             _ => {}
         }
         Some(message)
@@ -153,7 +158,8 @@ impl Order {
     /// The waiting transaction of the slot whose turn it is.
     fn begin(&mut self, slot: usize) -> Option<Transaction> {
         let transaction = self.heads[slot].1.take()?;
-        (self.open, self.begun) = (Some(slot), self.begun.max(transaction.commit_lsn.saturating_add(1)));
+        self.open = Some(slot);
+        self.begun = self.begun.max(transaction.commit_lsn.saturating_add(1));
         Some(transaction)
     }
 
@@ -195,7 +201,8 @@ impl Merge {
             }
         }
         let body = stream.message();
-        let (bytes, message) = (body.0.len(), Message::read(body)?);
+        let bytes = body.0.len();
+        let message = Message::read(body)?;
         let is_asked = matches!(message, Message::KeepAlive { wants_answer: true, .. });
         let received = self.order.note(slot, message).map(|message| take(slot, message)).transpose()?;
         stream.received = received.unwrap_or(stream.received);

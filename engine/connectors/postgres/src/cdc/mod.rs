@@ -53,8 +53,12 @@ pub const SPEC: ConnectorSpec = ConnectorSpec {
     takes_format: false,
     takes_partitions: false,
     source: Some(|table| {
-        let (seat, lockstep_group, conflict) = Default::default();
-        Ok(Arc::new(CdcSource { settings: Arc::new(Settings::read(table)?), seat, lockstep_group, conflict }))
+        Ok(Arc::new(CdcSource {
+            settings: Arc::new(Settings::read(table)?),
+            seat: OnceLock::new(),
+            lockstep_group: OnceLock::new(),
+            conflict: OnceLock::new(),
+        }))
     }),
     sink: None,
     metadata: options::METADATA,
@@ -118,8 +122,12 @@ impl PlannedSource for CdcSource {
         if let Some(conflict) = self.conflict.get().filter(|_| run.checkpoints.is_some()) {
             return Err(conflict.clone());
         }
-        self.own_group().inspect(|group| group.begin());
-        self.own_feed().inspect(|feed| feed.begin(run));
+        if let Some(group) = self.own_group() {
+            group.begin();
+        }
+        if let Some(feed) = self.own_feed() {
+            feed.begin(run);
+        }
         Ok(())
     }
 

@@ -187,8 +187,11 @@ impl Offset {
 
     /// The entries of each source's position.
     pub fn entries(&self, with_tables: &[bool]) -> impl Iterator<Item = Vec<(u64, Value)>> {
-        let (log, mut members) = (json!(self.log), vec![Vec::new(); with_tables.len()]);
-        self.tables.iter().for_each(|table| members[table.member].push(table));
+        let log = json!(self.log);
+        let mut members = vec![Vec::new(); with_tables.len()];
+        for table in &self.tables {
+            members[table.member].push(table);
+        }
         members.into_iter().zip(with_tables).map(move |(tables, with_tables)| {
             let mut log = log.clone();
             log[CHECKSUMS] = tables.iter().map(|table| table.checksum).collect();

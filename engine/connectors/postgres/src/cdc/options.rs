@@ -204,7 +204,8 @@ impl Settings {
         })?;
         let declared: Vec<String> = table.physical.fields().iter().map(|field| field.name().clone()).collect();
         let physical = |at: usize| declared.iter().position(|name| name == table.schema.field(at).name());
-        let (mut read, mut origins) = (Vec::new(), Vec::new());
+        let mut read = Vec::new();
+        let mut origins = Vec::new();
         for (at, field) in table.schema.fields().iter().enumerate() {
             let invalid = |why: &str| Diagnostic::new(Code::UnsupportedSchema, format!("column '{}' {why}", field.name()));
             origins.push(match table.metadata.iter().find(|(of, _)| *of == at).map(|(_, key)| key.as_str()) {

@@ -52,7 +52,9 @@ pub enum Message<'a> {
 impl<'a> Message<'a> {
     /// Parses a `CopyData` message.
     pub fn read(mut body: Body<'a>) -> PgResult<Self> {
-        let (tag, lsn, _) = (body.u8()?, body.u64()?, body.u64()?);
+        let tag = body.u8()?;
+        let lsn = body.u64()?;
+        let _end_or_time = body.u64()?;
         if tag == b'k' {
             return Ok(Self::KeepAlive { lsn, wants_answer: body.u8()? != 0 });
         }
@@ -64,14 +66,19 @@ impl<'a> Message<'a> {
                 xid: body.u32()?,
             }),
             b'C' => {
-                let (_flags, _commit_lsn) = (body.u8()?, body.u64()?);
+                let _flags = body.u8()?;
+                let _commit_lsn = body.u64()?;
                 Self::Commit { end_lsn: body.u64()? }
             }
             b'R' => {
-                let (table, _schema, _name, identity) = (body.u32()?, body.name()?, body.name()?, body.u8()?);
+                let table = body.u32()?;
+                let _schema = body.name()?;
+                let _name = body.name()?;
+                let identity = body.u8()?;
                 let mut keys = Vec::new();
                 let columns = (0..body.u16()?).map(|_| {
-                    let (flags, name) = (body.u8()?, body.name()?);
+                    let flags = body.u8()?;
+                    let name = body.name()?;
                     keys.extend((flags & 1 != 0).then_some(name));
                     Ok((name, (body.u32()?, body.u32()? as i32)))
                 });
@@ -94,7 +101,8 @@ impl<'a> Message<'a> {
                 Self::Change(change)
             }
             b'T' => {
-                let (count, _flags) = (body.u32()?, body.u8()?);
+                let count = body.u32()?;
+                let _flags = body.u8()?;
                 Self::Truncate((0..count).map(|_| body.u32()).collect::<PgResult<_>>()?)
             }
             b'O' | b'Y' => Self::Other,

@@ -46,7 +46,8 @@ pub struct Reader {
 impl Reader {
     pub fn open(seat: &Seat, offset: Option<Offset>) -> Result<Self> {
         let feed = seat.feed();
-        let ((out, deliveries), run) = (sync_channel(DELIVERIES_MAX), feed.run());
+        let (out, deliveries) = sync_channel(DELIVERIES_MAX);
+        let run = feed.run();
         let awaits_start = feed.settings().start == Start::Latest && offset.is_none() && run.checkpoints.is_some();
         let entries = Vec::from_iter((offset.is_none() && feed.settings().start.has_snapshot()).then(awaits_snapshot));
         let (session, readers) = seat.join(offset, out)?;
@@ -95,7 +96,9 @@ impl SourceReader for Reader {
         }
         match received {
             Ok(Delivery { rows, entries, phase }) => {
-                self.session.thread.get().inspect(|thread| thread.unpark());
+                if let Some(thread) = self.session.thread.get() {
+                    thread.unpark();
+                }
                 self.open_splits(out);
                 let answer = if rows.is_empty() && !self.is_in_lockstep { SourcePoll::Idle } else { SourcePoll::More };
                 out.extend(rows.into_iter().map(SourceEvent::Rows));
@@ -135,6 +138,8 @@ impl SourceReader for Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         self.session.is_closed.store(true, Ordering::Relaxed);
-        self.watcher.iter().for_each(Thread::unpark);
+        if let Some(thread) = &self.watcher {
+            thread.unpark();
+        }
     }
 }

@@ -22,7 +22,8 @@ pub fn fit_tables(sql: &mut Connection, feed: &Feed, tables: &mut [Table]) -> Pg
 fn fit_table(sql: &mut Connection, settings: &Settings, table: &mut Table) -> PgResult<()> {
     let is_as_declared = table.columns.iter().map(|column| &column.name).eq(&settings.declared);
     if !is_as_declared {
-        let (all, mut has_new) = (attributes(sql, table.oid)?, false);
+        let all = attributes(sql, table.oid)?;
+        let mut has_new = false;
         let column = |declared: &String| {
             let now = find(&all, declared, &table.name);
             // The stored one says how its values have been read so far. It may also have been dropped since.
@@ -61,7 +62,8 @@ pub fn bind(offset: &mut Offset, settings: &Settings) -> PgResult<()> {
         // The last commit with changes may be another one for these tables.
         offset.log.last_commit = None;
     }
-    (offset.log.slot, offset.log.counted) = (Some(slot_hash(settings)), Some(counted));
+    offset.log.slot = Some(slot_hash(settings));
+    offset.log.counted = Some(counted);
     Ok(())
 }
 
@@ -71,8 +73,10 @@ fn slot_hash(settings: &Settings) -> u64 {
 
 /// Fails unless the slot has all changes after a savepoint's offset, and a new job may use it.
 pub fn check_savepoint(feed: &Feed, log: &LogOffset, is_new_job: bool) -> PgResult<()> {
-    let (settings, never): (_, Stop) = (feed.settings(), Arc::new(|| false));
-    let (slot, mut sql) = (&settings.slot, Connection::open(&settings.server, &never)?);
+    let settings = feed.settings();
+    let never: Stop = Arc::new(|| false);
+    let slot = &settings.slot;
+    let mut sql = Connection::open(&settings.server, &never)?;
     let is_same_slot = log.slot.is_none_or(|stored| stored == slot_hash(settings));
     let copy = |from: &str, to: &str| {
         format!(

@@ -55,7 +55,8 @@ impl Rewrite {
 
     /// Fails, unless the user has accepted this change. `verb` says how certain it is that the rows differ.
     pub fn accept(&self, settings: &Settings, table: &Table, verb: &str, obstacle: Option<&str>) -> PgResult<()> {
-        let (name, obstacle) = (table.full_name(), obstacle.map_or_else(String::new, |obstacle| format!("; {obstacle}")));
+        let name = table.full_name();
+        let obstacle = obstacle.map_or_else(String::new, |obstacle| format!("; {obstacle}"));
         accept(
             settings,
             &self.id,
@@ -224,7 +225,8 @@ pub fn triage(settings: &Settings, table: &mut Table) -> PgResult<()> {
     let Some(rewrite) = &table.rewrite else { return Ok(()) };
     if if rewrite.is_of_column { settings.ignores_rewritten } else { settings.ignores_unlogged } {
         tracing::warn!("ignoring a change of table {}: {}", table.full_name(), rewrite.cause);
-        (table.rewrite, table.checksum) = (None, None);
+        table.rewrite = None;
+        table.checksum = None;
         return Ok(());
     }
     let is_upsert = settings.upsert_key.is_some();
@@ -241,7 +243,8 @@ pub fn triage(settings: &Settings, table: &mut Table) -> PgResult<()> {
         return Ok(());
     };
     rewrite.accept(settings, table, "may differ", Some(obstacle))?;
-    (table.rewrite, table.checksum) = (None, None);
+    table.rewrite = None;
+    table.checksum = None;
     Ok(())
 }
 
@@ -252,7 +255,8 @@ mod tests {
     #[test]
     fn only_changes_of_type_that_lose_no_digit_keep_values() {
         let numeric = |precision: i32, scale: i32| (1700, (precision << 16 | scale & 0x7ff) + 4);
-        let (decimal, text) = (Some(&DataType::Decimal128(12, 4)), Some(&DataType::Utf8View));
+        let decimal = Some(&DataType::Decimal128(12, 4));
+        let text = Some(&DataType::Utf8View);
         assert!(keeps_values(numeric(8, 2), numeric(12, 4), decimal) && !keeps_values(numeric(8, 2), numeric(12, 4), text));
         assert!(keeps_values(numeric(8, -1), numeric(8, 0), decimal) && !keeps_values(numeric(12, 4), numeric(12, 3), decimal));
         assert!(keeps_values(numeric(8, 2), (1700, -1), text) && !keeps_values((1700, -1), numeric(30, 10), decimal));

@@ -140,7 +140,9 @@ pub fn full_identity_hint(name: &str, version: u32) -> String {
 }
 
 pub fn check_logging(connection: &mut Connection, settings: &Settings, table: &Table) -> PgResult<()> {
-    let (name, version, is_upsert) = (table.full_name(), connection.version()?, settings.upsert_key.is_some());
+    let name = table.full_name();
+    let version = connection.version()?;
+    let is_upsert = settings.upsert_key.is_some();
     if let Some(column) = table.columns.iter().chain(&table.key).find(|attribute| attribute.is_generated) {
         let message = format!("cannot capture generated column '{}' of {name}", column.name);
         return Err(not_set_up(message, "declare it as a computed column: name AS expression"));
@@ -197,7 +199,8 @@ pub fn check_logging(connection: &mut Connection, settings: &Settings, table: &T
 
 /// Waits until all transactions that have written so far are seen as finished by all sessions.
 pub fn await_writers(connection: &mut Connection, waiting: &Waiting, stop: &Stop) -> PgResult<()> {
-    let (newest, began) = (connection.value::<u64>("SELECT txid_current()")?, Instant::now());
+    let newest = connection.value::<u64>("SELECT txid_current()")?;
+    let began = Instant::now();
     for round in 0.. {
         let oldest: u64 = connection.value("SELECT txid_snapshot_xmin(txid_current_snapshot())")?;
         if oldest > newest {

@@ -47,7 +47,8 @@ impl Retained {
 /// Measures the slots until `stop`. It needs a thread of its own: WAL piles up just when the capture is held up by a sink.
 pub fn watch(feeds: &[Arc<Feed>], stop: &Stop) {
     let tend = |feed: &Feed| {
-        let (settings, mut sql) = (feed.settings(), Connection::open(&feed.settings().server, stop)?);
+        let settings = feed.settings();
+        let mut sql = Connection::open(&feed.settings().server, stop)?;
         feed.retained.measure(&mut sql, settings)?;
         // Nobody reads the slot during a snapshot. Any use restarts the timeout, which came with version 18.
         sql.execute(&format!(

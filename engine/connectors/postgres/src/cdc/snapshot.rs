@@ -32,7 +32,8 @@ impl Undelivered {
     fn add(&mut self, member: usize, batches: Vec<SourceBatch>, bytes: usize) {
         self.rows.resize_with(self.rows.len().max(member + 1), Vec::new);
         self.rows[member].extend(batches);
-        (self.batches, self.bytes) = (self.batches + 1, self.bytes + bytes);
+        self.batches += 1;
+        self.bytes += bytes;
     }
 
     fn deliver(&mut self, capture: &mut Capture, offset: &Offset) -> PgResult<()> {
@@ -49,7 +50,9 @@ pub fn read(capture: &mut Capture, connection: &mut Connection, offset: &mut Off
         let unread: Vec<usize> = (0..offset.tables.len()).filter(|at| is_unread(&offset.tables[*at])).collect();
         if !unread.is_empty() {
             let seen = connection.value(&begin_statement(unread.iter().map(|at| &offset.tables[*at]), true))?;
-            unread.into_iter().try_for_each(|at| read_range(capture, connection, offset, at, &seen, &mut undelivered))?;
+            for at in unread {
+                read_range(capture, connection, offset, at, &seen, &mut undelivered)?;
+            }
             connection.execute("COMMIT")?;
         }
         offset.log.phase = Phase::Log;
@@ -93,7 +96,8 @@ fn read_range(
 ) -> PgResult<()> {
     let table = offset.tables[at].clone();
     let settings = capture.lane().feed.members[table.member].clone();
-    let (mut columns, key) = (Vec::from_iter(settings.cells(&table).map(column)), list(table.key.iter().map(column)));
+    let mut columns = Vec::from_iter(settings.cells(&table).map(column));
+    let key = list(table.key.iter().map(column));
     // The server needn't print the key twice.
     let (read, of_key) = columns.split_at(settings.read.len());
     let repeated: Option<Vec<usize>> = of_key.iter().map(|part| read.iter().position(|column| column == part)).collect();
@@ -120,9 +124,12 @@ fn read_range(
             table.alone(),
             settings.chunk_rows
         ))?;
-        let (mut rows, mut bytes) = (0_u64, 0);
+        let mut rows = 0_u64;
+        let mut bytes = 0;
         while let Some(mut cells) = connection.row()? {
-            repeated.iter().for_each(|at| cells.push(cells.get(*at).copied().flatten()));
+            for at in &repeated {
+                cells.push(cells.get(*at).copied().flatten());
+            }
             batch.push(&table, &cells, None, 1, 0)?;
             checksum = checksum.map(|sum| sum.wrapping_add(audit::hash(&settings, &table, &cells)));
             rows += 1;

@@ -72,8 +72,12 @@ impl Spool {
             (tag, Some(xid)) => self.store(xid, body.u32()?, [header, &[tag], body.0]),
             (b'A', None) => self.abort(body.u32()?, body.u32()?),
             (b'c', None) => {
-                let (xid, commit) = (body.u32()?, body.0);
-                let (_flags, lsn, _end_lsn, time) = (body.u8()?, body.array::<8>()?, body.u64()?, body.array::<8>()?);
+                let xid = body.u32()?;
+                let commit = body.0;
+                let _flags = body.u8()?;
+                let lsn = body.array::<8>()?;
+                let _end_lsn = body.u64()?;
+                let time = body.array::<8>()?;
                 let transaction = self.open.remove(&xid).ok_or_else(Fault::protocol)?;
                 self.message = [header, b"B", &lsn, &time, &xid.to_be_bytes()].concat();
                 return Ok(match transaction.read_back() {

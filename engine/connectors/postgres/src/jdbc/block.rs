@@ -100,7 +100,8 @@ impl Block {
     pub fn take(&mut self) -> Vec<u8> {
         let bytes = format!("{}\n{}", serde_json::json!(self.head), self.lines).into_bytes();
         self.lines.clear();
-        (self.rows, self.head.has_deletions) = (0, false);
+        self.rows = 0;
+        self.head.has_deletions = false;
         bytes
     }
 }
@@ -127,7 +128,9 @@ fn accepts_copy(connection: &mut Connection, table: &str) -> PgResult<bool> {
 
 /// Applies lines of a block, inside a transaction: deletes, then upserts. See [`super::ordered`] for tables where order matters.
 pub fn apply(connection: &mut Connection, Head { target, has_deletions, .. }: &Head, lines: &[u8]) -> PgResult<()> {
-    let (table, columns, key) = (&target.table, target.columns.join(", "), target.key.join(", "));
+    let table = &target.table;
+    let columns = target.columns.join(", ");
+    let key = target.key.join(", ");
     if key.is_empty() && accepts_copy(connection, table)? {
         return connection.copy(&format!("COPY {table} ({columns}) FROM STDIN"), lines);
     }

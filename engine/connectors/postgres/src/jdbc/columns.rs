@@ -95,7 +95,8 @@ impl Columns {
 
     /// The target of a statement that writes the columns of `schema`, and how each is printed.
     pub fn select(&self, schema: &Schema) -> Result<(Target, Vec<Conversion>)> {
-        let (mut columns, mut conversions) = (Vec::new(), Vec::new());
+        let mut columns = Vec::new();
+        let mut conversions = Vec::new();
         for field in schema.fields() {
             let column = self.all.iter().find(|column| column.declared == *field.name());
             let column =

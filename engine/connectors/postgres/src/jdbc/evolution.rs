@@ -76,7 +76,8 @@ pub fn changes(connection: &mut Connection, Settings { schema, key, .. }: &Setti
     ))?;
     let mut clauses = Vec::new();
     for (at, field) in schema.fields().iter().enumerate() {
-        let (wanted, declared) = (field.name(), Type::of(field));
+        let wanted = field.name();
+        let declared = Type::of(field);
         // As in `catalog::find`, unless another declared column has that very name.
         let mut like = stored.iter().filter(|[name, ..]| name.eq_ignore_ascii_case(wanted));
         let only = like.next().filter(|[name, ..]| like.next().is_none() && schema.index_of(name).is_err());

@@ -83,7 +83,9 @@ impl Fence {
 
     fn store(&self, connection: &mut Connection, table: &str, generation: &Generation) -> PgResult<()> {
         create_once(connection, table, COLUMNS)?;
-        let (Self { id, token, .. }, series, run) = (self, generation.series as i64, generation.run as i64);
+        let Self { id, token, .. } = self;
+        let series = generation.series as i64;
+        let run = generation.run as i64;
         connection.execute(BEGIN)?;
         let stored = connection.rows::<1>(&format!(
             "INSERT INTO {table} AS old VALUES ({id}, {series}, {run}, {token}) ON CONFLICT (job, target) \
@@ -95,7 +97,9 @@ impl Fence {
 
     /// Waits for the transactions of earlier runs, and ends those of a process that is paused or cut off.
     fn evict(&self, connection: &mut Connection, target: &str, stop: &Stop) -> PgResult<()> {
-        let (lock, since, mut attempts) = (&self.lock, Instant::now(), 0);
+        let lock = &self.lock;
+        let since = Instant::now();
+        let mut attempts = 0;
         while !connection.value::<bool>(&format!("SELECT pg_try_advisory_xact_lock({LOCK_CLASS}, {lock})::text"))? {
             if since.elapsed() >= EVICT_TIMEOUT {
                 return Err(Fault::Unavailable(format!("a transaction of an earlier run is still writing to {target}")));

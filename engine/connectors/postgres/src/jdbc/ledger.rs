@@ -91,7 +91,10 @@ pub fn evict(
     checkpoints: &RunCheckpoints,
     run: Option<u64>,
 ) -> PgResult<()> {
-    let (job, sink, resumed, began) = (literal(&checkpoints.job), literal(sink), checkpoints.version, Instant::now());
+    let job = literal(&checkpoints.job);
+    let sink = literal(sink);
+    let resumed = checkpoints.version;
+    let began = Instant::now();
     let is_not_later = run.map_or_else(|| "true".to_owned(), |run| format!("owner >> {RUN_SHIFT} <= {run}"));
     // A row's `xmax` names the transaction that has locked it.
     let terminate = format!(
@@ -113,7 +116,9 @@ pub fn evict(
 
 /// Lets a sink that is about to replace its rows go on in a database that has lost its commits.
 pub fn forgive_losses(connection: &mut Connection, table: &str, sink: &str, checkpoints: &RunCheckpoints) -> PgResult<()> {
-    let (job, sink, sent) = (literal(&checkpoints.job), literal(sink), Outbox::open(&checkpoints.folder)?.sent()?);
+    let job = literal(&checkpoints.job);
+    let sink = literal(sink);
+    let sent = Outbox::open(&checkpoints.folder)?.sent()?;
     // Reads first, so as not to wait for the lock of a run that has yet to be evicted.
     connection.execute(&format!(
         "INSERT INTO {table} AS ledger SELECT {job}, {sink}, {sent}, 0 \
@@ -140,7 +145,8 @@ impl Ledger {
         is_new: bool,
     ) -> PgResult<Self> {
         let id = format!("{}, {}", literal(&checkpoints.job), literal(sink));
-        let (outbox, resumed) = (Outbox::open(&checkpoints.folder)?, checkpoints.version);
+        let outbox = Outbox::open(&checkpoints.folder)?;
+        let resumed = checkpoints.version;
         let sent = outbox.sent()?.min(resumed);
         let mut this = Self { outbox, table: table.to_owned(), id: id.clone(), owner: 0, resumed };
         evict(connection, table, sink, checkpoints, run.filter(|_| !is_new))?;
@@ -166,7 +172,8 @@ impl Ledger {
         let [checkpoint, owner] = found.ok_or_else(|| {
             mismatch(format!("{table} has no row for ({id}): the row was deleted, or this is a different database"))
         })?;
-        let (checkpoint, sent) = (parsed::<u64>(&checkpoint)?, self.outbox.sent()?);
+        let checkpoint = parsed::<u64>(&checkpoint)?;
+        let sent = self.outbox.sent()?;
         let has = format!("{table} has checkpoint {checkpoint} for ({id})");
         if checkpoint > version {
             return Err(mismatch(format!(
@@ -222,7 +229,8 @@ pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -
         let mut stages = Stages::default();
         let is_ordered = *is_ordered || loads.iter().any(|load| SinkCapabilities::is_replacement(load.pieces));
         for Load { ledger, target, refusals, pieces, stamp } in loads {
-            let (Ledger { table, id, .. }, at) = (ledger, refused.len());
+            let Ledger { table, id, .. } = ledger;
+            let at = refused.len();
             refused.push(0);
             // A start repeats the last two commits, so the database may have the one after this.
             let (checkpoint, owner) = ledger.lock(connection, version.max(ledger.resumed))?;
@@ -243,9 +251,13 @@ pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -
             let checkpoint = checkpoint.max(version);
             connection.execute(&format!("UPDATE {table} SET checkpoint = {checkpoint} WHERE (job, sink) = ({id})"))?;
         }
-        stages.apply(connection)?.into_iter().for_each(|(at, rows)| refused[at] += rows);
+        for (at, rows) in stages.apply(connection)? {
+            refused[at] += rows;
+        }
     }
     connection.execute("COMMIT")?;
-    sets.iter().flat_map(|set| &set.loads).try_for_each(|load| load.ledger.outbox.note_sent(version, load.pieces))?;
+    for load in sets.iter().flat_map(|set| &set.loads) {
+        load.ledger.outbox.note_sent(version, load.pieces)?;
+    }
     Ok(refused)
 }

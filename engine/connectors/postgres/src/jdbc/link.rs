@@ -34,7 +34,8 @@ impl Link {
     /// Shares the connection with the run's other sinks that have the same address and login.
     pub fn shared(mut self, run: &JobRun) -> Self {
         let Some(generation) = run.generation() else { return self };
-        let (owner, mut shared) = ((generation.clone(), run.worker(), self.settings.server.clone()), lock(&SHARED));
+        let owner = (generation.clone(), run.worker(), self.settings.server.clone());
+        let mut shared = lock(&SHARED);
         shared.retain(|(_, kept)| kept.strong_count() > 0);
         match shared.iter().find(|(other, _)| *other == owner).and_then(|(_, kept)| kept.upgrade()) {
             Some(kept) => self.kept = kept,

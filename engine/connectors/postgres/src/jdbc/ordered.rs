@@ -21,7 +21,8 @@ const BLOCKED_STATES: [&str; 4] = ["23001", "23503", "23505", "23P01"];
 
 /// Whether the order of changes to this table alone can matter.
 pub fn is_needed(connection: &mut Connection, target: &Target) -> PgResult<bool> {
-    let (table, has_key) = (format!("{}::regclass", literal(&target.table)), !target.key.is_empty());
+    let table = format!("{}::regclass", literal(&target.table));
+    let has_key = !target.key.is_empty();
     let answer: String = connection.value(&format!(
         "SELECT EXISTS (SELECT FROM pg_constraint WHERE contype = 'f' AND conrelid = {table} AND confrelid = conrelid) \
            OR {has_key} AND (SELECT count(*) > 1 FROM pg_index WHERE indrelid = {table} AND (indisunique OR indisexclusion))"
@@ -113,7 +114,9 @@ impl<'a> Stages<'a> {
             self.stages.push(Stage::create(connection, self.stages.len(), sink, refusals, target)?);
         }
         let own = Vec::from_iter(self.stages.iter().filter(|stage| stage.sink == sink));
-        let (table, key, mut is_stale) = (&target.table, target.key.join(", "), "true".to_owned());
+        let table = &target.table;
+        let key = target.key.join(", ");
+        let mut is_stale = "true".to_owned();
         let of = |alias: &str, columns: &[String]| list(columns.iter().map(|name| format!("{alias}.{name}")));
         let has_same_key = format!("({}) = ({})", of("s", &target.key), of("t", &target.key));
         for stage in &own {
@@ -240,7 +243,8 @@ impl<'a> Stages<'a> {
             }
             let Target { table, columns, key, .. } = &stage.target;
             let stored = attributes(connection, stage.oid)?.into_iter().filter(|attribute| !attribute.is_generated);
-            let (all, key) = (stored.map(|attribute| identifier(&attribute.name)).collect::<Vec<_>>(), key.join(", "));
+            let all = stored.map(|attribute| identifier(&attribute.name)).collect::<Vec<_>>();
+            let key = key.join(", ");
             let values =
                 list(all.iter().map(|name| format!("{}.{name}", if columns.contains(name) { "staged" } else { "gone" })));
             // The count makes the server finish deleting before it inserts.
@@ -267,8 +271,9 @@ impl<'a> Stage<'a> {
         refusals: &'a Refusals,
         target: &Target,
     ) -> PgResult<Self> {
-        let (name, table, columns) =
-            (format!("pg_temp.tiderace_stage_{sink}_{number}"), &target.table, target.columns.join(", "));
+        let name = format!("pg_temp.tiderace_stage_{sink}_{number}");
+        let table = &target.table;
+        let columns = target.columns.join(", ");
         refusals.check_at_once(connection)?;
         connection.execute(&format!(
             "CREATE TEMPORARY TABLE {name} ON COMMIT DROP AS \
@@ -284,14 +289,27 @@ impl<'a> Stage<'a> {
             literal(table)
         ));
         let [oid, cascades, may_replace] = facts?.pop().ok_or_else(Fault::protocol)?;
-        let (end, refused, is_indexed) = Default::default();
-        let (oid, cascades, may_replace) = (parsed(&oid)?, cascades == "t", may_replace == "t");
-        Ok(Self { sink, name, target: target.clone(), refusals, end, refused, is_indexed, cascades, may_replace, oid })
+        let oid = parsed(&oid)?;
+        let cascades = cascades == "t";
+        let may_replace = may_replace == "t";
+        Ok(Self {
+            sink,
+            name,
+            target: target.clone(),
+            refusals,
+            end: Cell::default(),
+            refused: Cell::default(),
+            is_indexed: Cell::default(),
+            cascades,
+            may_replace,
+            oid,
+        })
     }
 
     /// Removes all but the last change of each key.
     fn keep_last(&self, connection: &mut Connection) -> PgResult<()> {
-        let (name, key) = (&self.name, self.target.key.join(", "));
+        let name = &self.name;
+        let key = self.target.key.join(", ");
         if key.is_empty() {
             return Ok(());
         }
@@ -313,14 +331,20 @@ impl<'a> Stage<'a> {
 
     /// The staged upserts of rows that exist, as what follows `FROM`; `None` without a key.
     fn updates(&self) -> Option<String> {
-        let (name, table, key) = (&self.name, &self.target.table, self.target.key.join(", "));
+        let name = &self.name;
+        let table = &self.target.table;
+        let key = self.target.key.join(", ");
         (!key.is_empty()).then(|| format!("{name} WHERE NOT tiderace_deletes AND ({key}) IN (SELECT {key} FROM {table})"))
     }
 
     /// Moves these changes from the stage to the table.
     fn statement(&self, kind: Kind, Range { start, end }: &Range<u64>) -> String {
-        let (target, name, filter) = (&self.target, &self.name, kind.filter());
-        let (table, columns, key) = (&target.table, target.columns.join(", "), target.exact_key());
+        let target = &self.target;
+        let name = &self.name;
+        let filter = kind.filter();
+        let table = &target.table;
+        let columns = target.columns.join(", ");
+        let key = target.exact_key();
         let staged = format!(
             "WITH staged AS (DELETE FROM {name} WHERE {filter} AND tiderace_number >= {start} AND tiderace_number < {end} RETURNING *)"
         );

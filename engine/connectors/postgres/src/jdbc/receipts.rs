@@ -50,7 +50,8 @@ impl Receipts {
     pub fn open(connection: &mut Connection, target: &str, run: &JobRun, accepted: Option<&str>) -> PgResult<Option<Self>> {
         let Some((checkpoints, history)) = run.checkpoints.as_ref().zip(run.write_history()) else { return Ok(None) };
         let id = format!("{}, {}", literal(&format!("{} commits", history.job())), literal(target));
-        let (table, mut is_new) = (table_beside(connection, target, TABLE)?, false);
+        let table = table_beside(connection, target, TABLE)?;
+        let mut is_new = false;
         // A database without this row has never seen the worker: the target was moved there alone.
         let enrol = format!(
             "{BEGIN}; INSERT INTO {table} AS old VALUES ({id}, {}, '{{0}}') \
@@ -98,7 +99,8 @@ impl Receipts {
     }
 
     fn loss(&self, connection: &mut Connection) -> PgResult<Option<Diagnostic>> {
-        let (Self { table, id, target, .. }, confirmed) = (self, lock(&self.confirmed).clone());
+        let Self { table, id, target, .. } = self;
+        let confirmed = lock(&self.confirmed).clone();
         let rows = connection.rows::<2>(&format!("SELECT worker, stamp[1] FROM {table} WHERE (job, target) = ({id})"))?;
         let found = rows.iter().map(|[core, count]| Ok((parsed(core)?, parsed(count)?))).collect::<PgResult<Counts>>()?;
         let lost: u64 = confirmed.iter().map(|(core, count)| count.saturating_sub(*found.get(core).unwrap_or(&0))).sum();

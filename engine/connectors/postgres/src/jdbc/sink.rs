@@ -95,7 +95,8 @@ impl Settings {
 }
 
 pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
-    let ((mut server, table), options) = (super::address(spec)?, spec.options);
+    let (mut server, table) = super::address(spec)?;
+    let options = spec.options;
     if !server.fallbacks.is_empty() {
         server.preference = Preference::Require(false);
     }
@@ -186,7 +187,8 @@ impl JdbcSink {
             ledger::forgive_losses(&mut connection, &table, &self.settings.name, checkpoints)?;
         }
         let ledger = self.claim(&mut connection, &run.target, checkpoints, number, run.is_new_target)?;
-        let (refusals, guards) = (run.refusals.clone(), (run.stamps.clone(), run.known.clone()));
+        let refusals = run.refusals.clone();
+        let guards = (run.stamps.clone(), run.known.clone());
         let member = Member::join(&mut connection, &self.settings, &run.target, checkpoints, ledger, refusals, guards)?;
         *self.member.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&member);
         run.role = Role::Publisher(member);
@@ -216,9 +218,11 @@ impl JdbcSink {
     }
 
     fn start(&self, run: &JobRun) -> PgResult<Run> {
-        let (settings, job) = (&self.settings, run.without_sinks());
+        let settings = &self.settings;
+        let job = run.without_sinks();
         let stop: Stop = Arc::new(move || job.is_aborted());
-        let (checkpoints, link) = (settings.checkpoints(run), Link::new(settings, stop.clone()));
+        let checkpoints = settings.checkpoints(run);
+        let link = Link::new(settings, stop.clone());
         let link = if checkpoints.is_some() { link.shared(run) } else { link };
         let is_writing = checkpoints.is_none() || run.worker() == 0;
         if settings.evolves_schema && !is_writing {
@@ -354,8 +358,10 @@ impl PlannedSink for JdbcSink {
                 Role::Publisher(member) => Outlet::Outbox(member.ledger.outbox.writer()),
                 Role::AtLeastOnce(fence, receipts) => {
                     let link = Link::new(&self.settings, run.link.stop.clone());
-                    let (fence, receipts, stamps, known) =
-                        (fence.clone(), receipts.clone(), run.stamps.clone(), run.known.clone());
+                    let fence = fence.clone();
+                    let receipts = receipts.clone();
+                    let stamps = run.stamps.clone();
+                    let known = run.known.clone();
                     Outlet::Server(link, Box::new(Guards { core: init.core.0.into(), fence, receipts, stamps, known }))
                 }
                 Role::Unclaimed(_) | Role::Idle => Outlet::None,
@@ -365,7 +371,9 @@ impl PlannedSink for JdbcSink {
                 _ => run.columns.select(&schema)?,
             };
             if init.core.0 == 0 {
-                conversions.iter().for_each(Conversion::warn_of_summer_time);
+                for conversion in &conversions {
+                    conversion.warn_of_summer_time();
+                }
             }
             Ok(Writer {
                 settings: self.settings.clone(),
@@ -535,7 +543,8 @@ impl Writer {
         if self.block.rows == 0 {
             return Ok(());
         }
-        let (rows, bytes) = (self.block.rows, self.block.take());
+        let rows = self.block.rows;
+        let bytes = self.block.take();
         self.flushed = Instant::now();
         match &mut self.outlet {
             // An empty record for each further row: the outbox's record count is reported as the number of unsent rows.

@@ -110,7 +110,9 @@ impl Scan {
             out.extend([ROWS, REST].map(SourceEvent::SplitOpened));
             return self.connection.insert(connection).send_query(&select);
         };
-        let (mut fields, mut rejected, mut bytes) = (FieldSet::new(&self.source.schema)?, Vec::new(), 0);
+        let mut fields = FieldSet::new(&self.source.schema)?;
+        let mut rejected = Vec::new();
+        let mut bytes = 0;
         while fields.rows() < rows_max && bytes < BATCH_BYTES_MAX && !self.is_finished {
             match connection.poll()? {
                 Some(b'D') => rejected.extend(self.source.push(&mut fields, &self.attributes, &connection.cells()?)),

@@ -25,8 +25,10 @@ pub struct Stamps {
 impl Stamps {
     /// Fails with TR-3203 if `target` has rows that the volume doesn't account for.
     pub fn check(connection: &mut Connection, target: &str, history: &WriteHistory, has_updates: bool) -> PgResult<()> {
-        let (table, name) = (table_beside(connection, target, TABLE)?, format!("table {target}"));
-        let (is_readable, mut is_stamped) = (may_read(connection, &table)?, false);
+        let table = table_beside(connection, target, TABLE)?;
+        let name = format!("table {target}");
+        let is_readable = may_read(connection, &table)?;
+        let mut is_stamped = false;
         for job in history.jobs().filter(|_| is_readable) {
             let id = format!("{}, {}", literal(job), literal(target));
             let stamps = format!("SELECT array_to_string(stamp || worker, ' ') FROM {table} WHERE (job, target) = ({id})");
@@ -82,7 +84,9 @@ impl Stamps {
     }
 
     fn upsert(&self, WriteStamp { time_us, version, sequence, worker, .. }: WriteStamp) -> String {
-        let (table, job, target) = (&self.table, literal(self.history.job()), literal(&self.target));
+        let table = &self.table;
+        let job = literal(self.history.job());
+        let target = literal(&self.target);
         format!(
             "INSERT INTO {table} AS old VALUES ({job}, {target}, {worker}, '{{{time_us},{version},{sequence}}}') \
              ON CONFLICT (job, target, worker) DO UPDATE SET stamp = excluded.stamp WHERE old.stamp < excluded.stamp"

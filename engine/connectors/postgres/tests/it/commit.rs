@@ -21,7 +21,9 @@ fn prepare(sink: &SinkRef, n: i32) -> Vec<String> {
 
 #[test]
 fn a_later_run_ends_the_commit_of_a_paused_one() {
-    [false, true].into_iter().for_each(end_the_commit_of_a_paused_run);
+    for flag in [false, true] {
+        end_the_commit_of_a_paused_run(flag);
+    }
 }
 
 /// A commit of updates also locks the table's stamp.
@@ -120,7 +122,9 @@ fn of_several_workers_only_the_first_publishes_and_a_lower_run_gives_up() {
         sink.begin(&JobRun::default().on_worker(worker, 2, 0).with_checkpoints(checkpoints))?;
         sink.begin_checkpoints("j", run).map(|_| sink)
     };
-    let (old, new, other) = (start(0, 1).unwrap(), start(0, 2).unwrap(), start(1, 2).unwrap());
+    let old = start(0, 1).unwrap();
+    let new = start(0, 2).unwrap();
+    let other = start(1, 2).unwrap();
     assert_eq!(old.commit_version(1, &prepare(&old, 1)).unwrap_err().code, Code::CommitMismatch);
     assert!(start(0, 1).unwrap_err().message.contains("run 2 has taken over"));
     other.commit_version(1, &[]).unwrap();

@@ -75,7 +75,8 @@ fn a_delayed_commit_brings_no_deleted_row_back_even_without_the_table() {
         "CREATE TABLE t (id int PRIMARY KEY, v int); REVOKE CREATE ON SCHEMA public FROM public;
          CREATE ROLE writer LOGIN PASSWORD 'writer'; GRANT ALL ON t TO writer",
     );
-    let (writer, unfenced) = ("'username' = 'writer', 'password' = 'writer'", format!("{OWNER}, 'sink.fencing' = 'false'"));
+    let writer = "'username' = 'writer', 'password' = 'writer'";
+    let unfenced = format!("{OWNER}, 'sink.fencing' = 'false'");
     // The role may not create the table; then it may not use the one that the owner has created.
     for (round, (options, rows)) in (0..).zip([(writer, "0"), (OWNER, "0"), (writer, "0"), (unfenced.as_str(), "1")]) {
         let proxy = Proxy::start(server.port as u16);
@@ -100,12 +101,13 @@ fn several_workers_start_only_with_a_fence_or_with_consent() {
         "CREATE TABLE t (id int PRIMARY KEY, v int); REVOKE CREATE ON SCHEMA public FROM public;
          CREATE ROLE writer LOGIN PASSWORD 'writer'; GRANT ALL ON t TO writer",
     );
-    let (port, writer) = (server.port as u16, "'username' = 'writer', 'password' = 'writer'");
+    let port = server.port as u16;
+    let writer = "'username' = 'writer', 'password' = 'writer'";
     let refusal = begun(port, writer, 0, 1).unwrap_err();
     assert_eq!(refusal.code, Code::SinkNotFenced);
     let hint = refusal.hint.unwrap();
-    let (create, consent) =
-        (hint.strip_prefix("run ").unwrap().split_once(", and grant").unwrap().0, hint.rsplit_once("with ").unwrap().1);
+    let create = hint.strip_prefix("run ").unwrap().split_once(", and grant").unwrap().0;
+    let consent = hint.rsplit_once("with ").unwrap().1;
     write(&begun(port, &format!("{writer}, {consent}"), 0, 1).unwrap(), RowKind::Insert, 1).unwrap();
     server.sql(&format!("{create}; GRANT SELECT, INSERT, UPDATE ON tiderace_fences TO writer"));
     write(&begun(port, writer, 0, 2).unwrap(), RowKind::UpdateAfter, 2).unwrap();

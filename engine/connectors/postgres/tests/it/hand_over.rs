@@ -23,7 +23,9 @@ impl Replica {
     /// Opens a reader at the position, and drops it after its first rows.
     fn step(&mut self) {
         let mut reader = self.source.reopen(CoreInit { core: CoreId(0), cores: 1 }, &self.position).unwrap();
-        let (mut events, mut changed, began) = (Vec::new(), Vec::new(), Instant::now());
+        let mut events = Vec::new();
+        let mut changed = Vec::new();
+        let began = Instant::now();
         while !events.iter().any(|event| matches!(event, SourceEvent::Rows(_))) {
             assert!(began.elapsed().as_secs() < 120, "no rows at {:?}", self.position);
             reader.poll(100, &mut events).unwrap();
@@ -114,11 +116,9 @@ fn each_change_counts_once() {
     let table = &mut replica.position.get_mut(&2).unwrap()[0];
     keep(table, "oid schema name is_partitioned columns key ranges");
     for list in ["columns", "key"] {
-        table[list]
-            .as_array_mut()
-            .unwrap()
-            .iter_mut()
-            .for_each(|column| keep(column, "name kind cast is_generated key_place number"));
+        for column in table[list].as_array_mut().unwrap().iter_mut() {
+            keep(column, "name kind cast is_generated key_place number");
+        }
     }
     assert_eq!(table["key"][1]["key_place"], 2);
     replica.position.remove(&3);

@@ -113,8 +113,10 @@ fn run(name: &str) {
         ("PORT".to_owned(), server.port.to_string()),
         ("HOME".to_owned(), server.home.path().display().to_string()),
     ]);
-    let (mut job, mut background) = (Job::default(), Vec::new());
-    let (mut held, version) = (VecDeque::new(), server.sql("SHOW server_version_num").parse::<u32>().unwrap() / 10_000);
+    let mut job = Job::default();
+    let mut background = Vec::new();
+    let mut held = VecDeque::new();
+    let version = server.sql("SHOW server_version_num").parse::<u32>().unwrap() / 10_000;
     for (at, line) in script.lines().enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
         let since = line.split_once("+ ").and_then(|(since, rest)| Some((since.parse::<u32>().ok()?, rest)));
         let (since, line) = since.unwrap_or((0, line));
@@ -130,10 +132,11 @@ fn run(name: &str) {
             "let" => drop(names.insert(word.to_owned(), rest.to_owned())),
             "postgres" => println!("{}", server.sql(&text)),
             "meanwhile" => background.push(server.spawn("sql", &format!("{text};\n"))),
-            "join" => background
-                .drain(..)
-                .map(|child| child.wait_with_output().unwrap())
-                .for_each(|ended| assert!(ended.status.success(), "{ended:?}")),
+            "join" => {
+                for ended in background.drain(..).map(|child| child.wait_with_output().unwrap()) {
+                    assert!(ended.status.success(), "{ended:?}");
+                }
+            }
             "hold" => {
                 let mut session = server.spawn("sql", &format!("BEGIN; {text}; SELECT 'held';\n"));
                 assert!(BufReader::new(session.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap() == "held"));
@@ -166,7 +169,8 @@ fn run(name: &str) {
             "job" | "plain" => {
                 job.kill();
                 let checkpoints = (step == "job").then(|| server.home.path().join(format!("job-{at}")));
-                let (cores, interval_ms) = (names["CORES"].parse().unwrap(), names["INTERVAL"].parse().unwrap());
+                let cores = names["CORES"].parse().unwrap();
+                let interval_ms = names["INTERVAL"].parse().unwrap();
                 job = Job { sql: text, cores, interval_ms, checkpoints, ..Job::default() };
                 job.start();
             }

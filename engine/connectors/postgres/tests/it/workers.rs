@@ -10,7 +10,8 @@ use crate::server::{Server, connectors};
 const LOGIN: &str = "'username' = 'tiderace', 'password' = 'tiderace'";
 
 fn jdbc(server: &Server, head: &str, more: &str) -> String {
-    let (name, port) = (head.split(' ').next().unwrap(), server.port);
+    let name = head.split(' ').next().unwrap();
+    let port = server.port;
     format!(
         "CREATE TABLE {head} WITH ('connector' = 'jdbc', 'url' = 'jdbc:postgresql://127.0.0.1:{port}/tiderace', {LOGIN},
            'table-name' = '{name}'{more});"
@@ -50,7 +51,9 @@ fn checkpoints_continue_while_the_database_is_down() {
     let mut job = copying(&server);
     let run = job.start(1, 2);
     server.run("stop", "");
-    (0..3).for_each(|_| job.feed(&run));
+    for _ in 0..3 {
+        job.feed(&run);
+    }
     run.until(|| run.jobs[0].connectors().iter().any(|(_, name, status)| name == "a" && status.waits_for.is_some()));
     server.run("start", "");
     run.stop();
@@ -75,7 +78,9 @@ fn keys_that_a_killed_run_has_written_are_reset_after_a_rescale() {
         let added = job.add_files();
         run.until(|| numbers(&server, "o").len() == 24);
         run.abort(0);
-        added.for_each(|n| std::fs::remove_file(job.file(n)).unwrap());
+        for n in added {
+            std::fs::remove_file(job.file(n)).unwrap();
+        }
     }
     job.sql = sql.replace("c BIGINT,", "c BIGINT, d INT,").replace("count(*)", "count(*), 1");
     let refused = job.refusal(1, 2);
@@ -99,7 +104,8 @@ fn captured_transactions_are_committed_once_and_whole_across_aborts() {
          INSERT INTO accounts SELECT n, 0 FROM generate_series(0, 99) n",
     );
     let cdc = |head: &str| {
-        let (name, port) = (head.split(' ').next().unwrap(), server.port);
+        let name = head.split(' ').next().unwrap();
+        let port = server.port;
         format!(
             "CREATE TABLE {head} WITH ('connector' = 'postgres-cdc', 'hostname' = '127.0.0.1', 'port' = '{port}', {LOGIN},
                'database-name' = 'tiderace', 'schema-name' = 'public', 'table-name' = '{name}', 'slot.name' = '{name}');"
@@ -159,7 +165,8 @@ fn a_reader_never_sees_half_of_a_transfer_between_tables_of_one_slot() {
     let sql = [cdc("a"), cdc("b"), jdbc(&server, "total (id INT, cents BIGINT, PRIMARY KEY (id) NOT ENFORCED)", "")].concat()
         + "INSERT INTO total SELECT a.id % 10, sum(a.cents + b.cents) FROM a JOIN b ON a.id = b.id GROUP BY a.id % 10;";
     let mut group = Group::new(2, connectors(), Some(&server.home.path().join("state")));
-    (group.cores, group.checkpoint_interval_ms) = (2, 25);
+    group.cores = 2;
+    group.checkpoint_interval_ms = 25;
     for worker in [1, 0] {
         let run = group.start(&sql);
         for _ in 0..8 {
@@ -170,7 +177,9 @@ fn a_reader_never_sees_half_of_a_transfer_between_tables_of_one_slot() {
     }
     let run = group.start(&sql);
     server.sql("INSERT INTO enough DEFAULT VALUES");
-    sessions.into_iter().for_each(|session| assert!(session.wait_with_output().unwrap().status.success()));
+    for session in sessions {
+        assert!(session.wait_with_output().unwrap().status.success());
+    }
     run.until(|| is_same(&server, "TABLE total", "SELECT id % 10, sum(a.cents + b.cents) FROM a JOIN b USING (id) GROUP BY 1"));
     run.stop();
     assert_eq!(server.sql("SELECT cents FROM seen WHERE cents <> 1000"), "");
@@ -182,7 +191,8 @@ fn one_worker_publishes_a_changelog_of_captured_transactions() {
     server.sql(
         "CREATE TABLE a (id int PRIMARY KEY); ALTER TABLE a REPLICA IDENTITY FULL; INSERT INTO a SELECT generate_series(0, 99)",
     );
-    let (port, home) = (server.port, server.home.path());
+    let port = server.port;
+    let home = server.home.path();
     let sql = format!(
         "CREATE TABLE a (id INT) WITH ('connector' = 'postgres-cdc', 'hostname' = '127.0.0.1', 'port' = '{port}', {LOGIN},
            'database-name' = 'tiderace', 'schema-name' = 'public', 'table-name' = 'a', 'slot.name' = 'a');
@@ -266,13 +276,16 @@ fn a_savepoint_after_a_crash_waits_for_the_corrections() {
     let run = job.start(1, 1);
     job.feed(&run);
     run.stop();
-    let (saved, interval_ms) = (job.count, std::mem::replace(&mut job.checkpoint_interval_ms, 3_600_000));
+    let saved = job.count;
+    let interval_ms = std::mem::replace(&mut job.checkpoint_interval_ms, 3_600_000);
     let run = job.start(1, 1);
     let lost = job.add_files();
     run.until(|| total(&server) == job.count);
     run.abort(0);
     // The replay writes none of their keys again.
-    lost.for_each(|n| std::fs::remove_file(job.file(n)).unwrap());
+    for n in lost {
+        std::fs::remove_file(job.file(n)).unwrap();
+    }
     job.checkpoint_interval_ms = interval_ms;
     let run = job.start(1, 1);
     SavepointSource::open(&job.directory, &|_| {}).unwrap().pin(&|_| {}).unwrap();

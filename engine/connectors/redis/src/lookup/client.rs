@@ -57,7 +57,8 @@ struct Client {
 impl Client {
     /// The distinct Redis keys, each with a row that asks for it.
     fn redis_keys(&self, asked: &RecordBatch) -> Result<(Vec<u32>, Vec<Vec<u8>>)> {
-        let (mut keys, mut seen) = (Keys::new(&self.table.layout.prefix, asked, &self.key)?, HashSet::new());
+        let mut keys = Keys::new(&self.table.layout.prefix, asked, &self.key)?;
+        let mut seen = HashSet::new();
         // Rows may differ only in a column outside the primary key.
         let may_repeat = asked.num_columns() > self.key.len();
         let all = (0..asked.num_rows()).filter_map(|row| Some((row as u32, keys.get(row)?.to_vec())));
@@ -78,7 +79,8 @@ impl LookupClient for Client {
     fn find(&mut self, asked: &RecordBatch) -> Result<RecordBatch> {
         let (rows, keys) = self.redis_keys(asked)?;
         let stored = self.fetch(&keys).map_err(|fault| self.table.diagnose(fault))?;
-        let (table, layout) = (&self.table, &self.table.layout);
+        let table = &self.table;
+        let layout = &self.table.layout;
         table.waiter.waiting.set(None);
         let values = match &mut self.decoder {
             Some(decoder) => decode::records(decoder.as_mut(), &stored)?,

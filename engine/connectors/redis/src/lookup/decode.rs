@@ -25,7 +25,9 @@ fn present(stored: &[Stored]) -> impl Iterator<Item = (usize, &Vec<Option<Vec<u8
 
 /// Each cell is the text of one column.
 pub(super) fn cells(schema: &SchemaRef, stored: &[Stored]) -> Result<Values> {
-    let (mut fields, mut keys, mut flaws) = (FieldSet::new(schema)?, Vec::new(), BTreeMap::new());
+    let mut fields = FieldSet::new(schema)?;
+    let mut keys = Vec::new();
+    let mut flaws = BTreeMap::new();
     for (at, cells) in present(stored) {
         match fields.columns.iter_mut().zip(cells).try_for_each(|(column, cell)| append(column, cell.as_deref())) {
             Ok(()) => {
@@ -57,11 +59,15 @@ fn append(column: &mut Column, cell: Option<&[u8]>) -> Decode<()> {
 /// The only cell is a record of all columns.
 pub(super) fn records(decoder: &mut dyn RecordDecoder, stored: &[Stored]) -> Result<Values> {
     for (at, cells) in present(stored) {
-        cells.iter().flatten().for_each(|record| decoder.push(at as u64, record));
+        for record in cells.iter().flatten() {
+            decoder.push(at as u64, record);
+        }
     }
     let decoded = decoder.finish()?;
     let mut counts = vec![0; stored.len()];
-    decoded.lines.iter().for_each(|at| counts[*at as usize] += 1);
+    for at in &decoded.lines {
+        counts[*at as usize] += 1;
+    }
     let mut flaws = BTreeMap::new();
     for bad in decoded.rejected {
         let at = bad.position.ok_or_else(|| Diagnostic::internal("a rejected value has no position"))? as usize;

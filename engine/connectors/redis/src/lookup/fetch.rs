@@ -27,7 +27,9 @@ fn cell(reply: Value) -> Attempt<Option<Vec<u8>>> {
 /// Uses GET, because MGET reports a key of another type as missing.
 pub(super) fn strings(connection: &mut Connection, keys: &[Vec<u8>]) -> Attempt<Vec<Stored>> {
     let mut commands = Commands::default();
-    keys.iter().for_each(|key| commands.push::<&[u8]>(&[b"GET", key]));
+    for key in keys {
+        commands.push::<&[u8]>(&[b"GET", key]);
+    }
     let stored = |reply: Value| {
         if is_wrong_type(&reply) {
             return Ok(Stored::WrongType);
@@ -47,7 +49,8 @@ pub(super) fn hashes(connection: &mut Connection, keys: &[Vec<u8>], fields: &[&s
         commands.push::<&[u8]>(&[b"EXISTS", key]);
     }
     let mut replies = connection.pipeline(&commands)?.into_iter();
-    let (mut found, mut unclear) = (Vec::with_capacity(keys.len()), Vec::new());
+    let mut found = Vec::with_capacity(keys.len());
+    let mut unclear = Vec::new();
     while let Some((reply, exists)) = replies.next().zip(replies.next()) {
         let stored = of_fields(reply, fields.len())?;
         if checked(exists)? != Value::Int(0) && matches!(stored, Stored::Nothing) {
@@ -57,7 +60,9 @@ pub(super) fn hashes(connection: &mut Connection, keys: &[Vec<u8>], fields: &[&s
     }
     // These may have been created between the two commands, so one command decides. MULTI would fail while memory is full.
     commands.clear();
-    unclear.iter().for_each(|at| commands.push::<&[u8]>(&[b"HGETALL", &keys[*at]]));
+    for at in &unclear {
+        commands.push::<&[u8]>(&[b"HGETALL", &keys[*at]]);
+    }
     for (at, reply) in unclear.into_iter().zip(connection.pipeline(&commands)?) {
         found[at] = of_whole_hash(reply, fields)?;
     }

@@ -23,11 +23,12 @@ pub(crate) fn plan(spec: &TableSpec<'_>) -> Result<SourceRef> {
     if spec.primary_key.is_empty() {
         return Err(needs_key());
     }
-    let (options, server, layout) = (spec.options, Server::read(spec.options)?, Layout::read(spec)?);
-    OPTIONS
-        .iter()
-        .filter(|option| option.key == TTL || option.key.starts_with("sink."))
-        .for_each(|option| options.pass_over(option.key));
+    let options = spec.options;
+    let server = Server::read(spec.options)?;
+    let layout = Layout::read(spec)?;
+    for option in OPTIONS.iter().filter(|option| option.key == TTL || option.key.starts_with("sink.")) {
+        options.pass_over(option.key);
+    }
     let decoders = match layout.encoding {
         Encoding::Record(format) => Some((format.decoders)(&layout.record_table(options))?),
         Encoding::Hash | Encoding::Raw => None,

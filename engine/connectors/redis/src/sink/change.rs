@@ -59,7 +59,9 @@ pub(super) fn encode(
         }
         (None, _) => Values::Raw(Printer::new(rows, layout.values[0])?),
     };
-    let (mut keys, mut commands, mut rejected) = (Keys::new(&layout.prefix, rows, &layout.key)?, Commands::default(), Vec::new());
+    let mut keys = Keys::new(&layout.prefix, rows, &layout.key)?;
+    let mut commands = Commands::default();
+    let mut rejected = Vec::new();
     for row in 0..rows.num_rows() {
         let (code, message) = match keys.get(row) {
             None => (Code::MissingField, "a column of the primary key is NULL".to_owned()),

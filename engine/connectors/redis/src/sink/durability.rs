@@ -30,7 +30,8 @@ pub(super) fn check_eviction(connection: &mut Connection, settings: &Settings) -
 
 /// Waits until enough replicas have this connection's writes.
 pub(super) fn await_replicas(connection: &mut Connection, settings: &Settings) -> Attempt<()> {
-    let (required, timeout) = (settings.replicas_min, REPLICA_WAIT_MAX.min(settings.server.timeout / 2));
+    let required = settings.replicas_min;
+    let timeout = REPLICA_WAIT_MAX.min(settings.server.timeout / 2);
     if required == 0 {
         return Ok(());
     }

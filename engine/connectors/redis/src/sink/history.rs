@@ -14,7 +14,8 @@ const SCAN_COUNT: &str = "2000";
 
 pub(super) fn check(connection: &mut Connection, settings: &Settings, run: &JobRun) -> Attempt<()> {
     let Some(history) = run.write_history().filter(|_| settings.is_fenced) else { return Ok(()) };
-    let (target, mut is_stamped) = (settings.layout.target(), false);
+    let target = settings.layout.target();
+    let mut is_stamped = false;
     for job in history.jobs() {
         if let Some(stamp) = read_stamp(connection, &settings.stamp_key(job))? {
             history.check(job, stamp, &target)?;

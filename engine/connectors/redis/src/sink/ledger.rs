@@ -65,8 +65,9 @@ impl Ledger {
     /// The same run's ledger for the output that another revision has left; `commit` is that revision's record.
     pub(super) fn of_revision(&self, job: &str, commit: Commit) -> Self {
         let mut ledger = self.clone();
-        (ledger.keys.commit, ledger.replaced.commit, ledger.confirmed) =
-            (self.settings.commit_key(job), Some(commit), commit.complete);
+        ledger.keys.commit = self.settings.commit_key(job);
+        ledger.replaced.commit = Some(commit);
+        ledger.confirmed = commit.complete;
         ledger
     }
 
@@ -131,8 +132,9 @@ impl Ledger {
             return self.write(connection, found, Commands::default(), start, None);
         }
         let applied_rows = if start.begun == batch.number { start.applied_rows } else { 0 };
-        let (mut commit, mut rows, mut commands) =
-            (Commit { begun: batch.number, applied_rows, ..start }, 0, Commands::default());
+        let mut commit = Commit { begun: batch.number, applied_rows, ..start };
+        let mut rows = 0;
+        let mut commands = Commands::default();
         let mut add = |record: &[u8]| -> Attempt<()> {
             if rows >= commit.applied_rows + TRANSACTION_ROWS_MAX as u64 || commands.bytes.len() >= TRANSACTION_BYTES_MAX {
                 commit.applied_rows = rows;
@@ -189,7 +191,8 @@ impl Ledger {
         stamp: Option<WriteStamp>,
     ) -> Attempt<()> {
         // Tables with one prefix share the fence and the stamp, so needless writes would interrupt each other's transactions.
-        let (fence, stamp) = (self.fence.filter(|_| self.fence != found.fence), stamp.filter(|_| stamp > found.stamp));
+        let fence = self.fence.filter(|_| self.fence != found.fence);
+        let stamp = stamp.filter(|_| stamp > found.stamp);
         let markers = Markers { commit: Some(commit), fence, stamp };
         if self.keys.write(connection, commands, markers)? { Ok(()) } else { self.watch(connection).and(Err(interrupted())) }
     }

@@ -95,9 +95,15 @@ impl MarkerKeys {
     pub(super) fn write(&self, connection: &mut Connection, mut commands: Commands, markers: Markers) -> Attempt<bool> {
         // Not pipelined: after a rejected MULTI the commands would run unfenced.
         connection.call(&["MULTI"])?;
-        markers.commit.iter().for_each(|commit| commands.push(&["SET", &self.commit, &commit.to_string()]));
-        markers.fence.iter().for_each(|fence| commands.push(&["SET", &self.fence, &fence.to_string()]));
-        markers.stamp.iter().for_each(|stamp| commands.push(&["SET", &self.stamp, &stamp.to_string()]));
+        if let Some(commit) = &markers.commit {
+            commands.push(&["SET", &self.commit, &commit.to_string()]);
+        }
+        if let Some(fence) = &markers.fence {
+            commands.push(&["SET", &self.fence, &fence.to_string()]);
+        }
+        if let Some(stamp) = &markers.stamp {
+            commands.push(&["SET", &self.stamp, &stamp.to_string()]);
+        }
         commands.push(&["EXEC"]);
         match connection.execute(&commands)?.pop().unwrap_or_default() {
             Value::Nil => Ok(false),

@@ -22,11 +22,13 @@ pub(super) struct Publisher {
 
 impl Publisher {
     pub(super) fn start(settings: &Arc<Settings>, run: &JobRun) -> Result<Self> {
-        let (mut outbox, mut sent) = (None, 0);
+        let mut outbox = None;
+        let mut sent = 0;
         if let Some(checkpoints) = &run.checkpoints {
             sent = outbox.insert(Outbox::open(&checkpoints.folder)?).sent()?.min(checkpoints.version);
         }
-        let (mut link, mut ledger) = (Link::new(settings, run), Ledger::new(settings, run, sent));
+        let mut link = Link::new(settings, run);
+        let mut ledger = Ledger::new(settings, run, sent);
         link.once(|connection| {
             if !check_eviction(connection, settings)? {
                 tracing::warn!(sink = settings.name, "cannot tell whether {} evicts keys; allow the user INFO", settings.server);
@@ -76,8 +78,10 @@ impl Publisher {
         if Outbox::records_in(&earlier.folder, pieces) == 0 {
             return Ok(());
         }
-        let (outbox, key) = (Outbox::open(&earlier.folder)?, self.settings.commit_key(&earlier.job));
-        let (sent, commit) = (outbox.sent()?, self.link.persist(|connection| read_commit(connection, &key))?);
+        let outbox = Outbox::open(&earlier.folder)?;
+        let key = self.settings.commit_key(&earlier.job);
+        let sent = outbox.sent()?;
+        let commit = self.link.persist(|connection| read_commit(connection, &key))?;
         // Otherwise the rows are for another target, or follow rows that were lost. They stay, and the runtime reports them.
         let Some(commit) = commit.filter(|commit| commit.complete >= sent) else { return Ok(()) };
         let is_stamped = self.run.has_updates() && self.settings.is_fenced && commit.complete < earlier.version;

@@ -34,7 +34,9 @@ pub(super) struct Settings {
 
 impl Settings {
     pub(super) fn read(spec: &TableSpec<'_>) -> Result<Self> {
-        let (options, server, layout) = (spec.options, Server::read(spec.options)?, Layout::read(spec)?);
+        let options = spec.options;
+        let server = Server::read(spec.options)?;
+        let layout = Layout::read(spec)?;
         let ttl = options.duration(TTL)?;
         if ttl.is_some_and(|ttl| ttl.as_millis() == 0 || ttl > TTL_MAX) {
             return Err(options

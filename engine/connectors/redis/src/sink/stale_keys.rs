@@ -43,7 +43,9 @@ pub(super) fn delete(
     rows: u64,
     mut apply: impl FnMut(&mut Connection, Commands) -> Attempt<()>,
 ) -> Attempt<()> {
-    let (hasher, passes, pattern) = (RandomState::new(), rows.div_ceil(PASS_ROWS_MAX).max(1), pattern(prefix));
+    let hasher = RandomState::new();
+    let passes = rows.div_ceil(PASS_ROWS_MAX).max(1);
+    let pattern = pattern(prefix);
     for pass in 0..passes {
         let hash = |key: &[u8]| Some(hasher.hash_one(key)).filter(|hash| hash % passes == pass);
         let mut written = Vec::new();

@@ -52,7 +52,8 @@ impl Buffer {
         let send =
             |publisher: &mut Publisher| if records.is_empty() { publisher.verify() } else { publisher.publish_records(&records) };
         self.publisher.with(send).unwrap_or_else(|| Err(Diagnostic::internal("the sink's run has ended")))?;
-        (self.bytes, self.verified) = (0, Instant::now());
+        self.bytes = 0;
+        self.verified = Instant::now();
         Ok(())
     }
 }

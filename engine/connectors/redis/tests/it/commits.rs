@@ -22,7 +22,8 @@ fn rows(keys: Range<i32>, value: &str) -> RecordBatch {
 }
 
 fn start(port: u16, run: &JobRun, options: &[(&str, &str)]) -> Result<SinkRef> {
-    let (url, schema) = (format!("redis://127.0.0.1:{port}"), rows(0..0, "").schema());
+    let url = format!("redis://127.0.0.1:{port}");
+    let schema = rows(0..0, "").schema();
     let usual = [("url", url.as_str()), ("format", "raw"), ("connection.timeout", "10 min")];
     let options = &Options::new(usual.iter().chain(options).map(|(key, value)| ((*key).into(), (*value).into(), None)));
     let table = TableSpec {
@@ -101,7 +102,8 @@ fn a_delayed_transaction_of_a_deposed_run_is_rejected() {
             let run = run_at(&server, job, version).with_generation(Some("uid"), Some(job), version);
             start(port, &run, &[("sink.fencing", fencing)]).unwrap()
         };
-        let (proxy, mut delayed) = (Proxy::start(server.port), None);
+        let proxy = Proxy::start(server.port);
+        let mut delayed = None;
         let old = begin(proxy.port, old_job, 0);
         proxy.hold("late", || delayed = Some(std::thread::spawn(move || old.commit_version(1, &prepare(&old, 0..1, "late")))));
         let new = begin(server.port, new_job, 1);
@@ -129,7 +131,8 @@ fn of_several_workers_only_the_first_publishes_and_a_lower_run_gives_up() {
     let begin = |worker, run| {
         start(server.port, &run_at(&server, "job", 0).on_worker(worker, 3, 0).with_generation(None, Some("job"), run), &[])
     };
-    let (first, other) = (begin(0, 2).unwrap(), begin(1, 2).unwrap());
+    let first = begin(0, 2).unwrap();
+    let other = begin(1, 2).unwrap();
     assert_fails(begin(0, 1), "TR-3203", "taken over");
     other.commit_version(1, &[]).unwrap();
     first.commit_version(1, &prepare(&first, 0..1, "a")).unwrap();
@@ -183,8 +186,8 @@ fn a_row_that_is_too_large_is_rejected() {
 #[test]
 fn a_resync_that_is_cut_off_among_its_deletes_is_completed() {
     let server = Server::start();
-    let (sink, proxy) =
-        (start(server.port, &run_at(&server, "job", 0), &[("key-prefix", "t:")]).unwrap(), Proxy::start(server.port));
+    let sink = start(server.port, &run_at(&server, "job", 0), &[("key-prefix", "t:")]).unwrap();
+    let proxy = Proxy::start(server.port);
     sink.commit_version(1, &prepare(&sink, 0..3000, "old")).unwrap();
     let resync = |port, version| {
         start(port, &run_at(&server, "job", version).with_resync(true), &[("key-prefix", "t:"), ("sink.max-retries", "0")])

@@ -69,7 +69,8 @@ fn plans_and_checkpoints_hold_no_password() {
 
 #[test]
 fn tls_checks_the_server_and_presents_a_client_certificate() {
-    let (server, port) = (Server::start(), free_port());
+    let server = Server::start();
+    let port = free_port();
     let [own, client] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap());
     let home = server.home.path().display();
     for (name, pem) in
@@ -80,7 +81,8 @@ fn tls_checks_the_server_and_presents_a_client_certificate() {
     server.script(&format!(
         "restart --tls-port {port} --tls-cert-file {home}/own.crt --tls-key-file {home}/own.key --tls-ca-cert-file {home}/client.crt"
     ));
-    let (url, ca) = (format!("rediss://127.0.0.1:{port}"), format!(", 'ssl.ca' = '{home}/own.crt'"));
+    let url = format!("rediss://127.0.0.1:{port}");
+    let ca = format!(", 'ssl.ca' = '{home}/own.crt'");
     let key = client.signing_key.serialize_pem();
     assert_works(&table(&url, &format!("{ca}, 'ssl.certificate' = '{home}/client.crt', 'ssl.private-key' = '{key}'")));
     assert!(write(&table(&url, &ca)).is_err());
@@ -95,7 +97,8 @@ fn tls_checks_the_server_and_presents_a_client_certificate() {
 #[test]
 fn a_cluster_is_refused_by_name() {
     let server = Server::with(&format!("--cluster-enabled yes --cluster-port {}", free_port()));
-    let (one, several) = (table(&server.url(), ""), table(&format!("{},127.0.0.1:{}", server.url(), server.port), ""));
+    let one = table(&server.url(), "");
+    let several = table(&format!("{},127.0.0.1:{}", server.url(), server.port), "");
     assert_fails(write(&one), "TR-3270", "Redis Cluster is not supported");
     assert_fails(look_up(&one, 1, "v", "r.id = s.id"), "TR-3270", "Redis Cluster is not supported");
     assert_fails(write(&several), "TR-3003", "Redis Cluster is not supported");
@@ -107,7 +110,8 @@ fn a_failover_is_followed_and_unreplicated_rows_are_sent_again() {
     let [old, new] = [(); 2].map(|()| Server::with("--repl-diskless-sync-delay 0 --appendonly no"));
     let [gone, sentinel] = [(); 2].map(|()| Server::with("--sentinel"));
     gone.script("kill");
-    let (url, master) = (format!("{},127.0.0.1:{}", gone.url(), sentinel.port), ", 'sentinel.master' = 'main'");
+    let url = format!("{},127.0.0.1:{}", gone.url(), sentinel.port);
+    let master = ", 'sentinel.master' = 'main'";
     assert_fails(write(&table(&sentinel.url(), "")), "TR-3270", "it is a Sentinel");
     assert_fails(write(&table(&sentinel.url(), master)), "TR-3007", "does not monitor");
     sentinel.run(&format!("SENTINEL MONITOR main 127.0.0.1 {} 2", old.port));

@@ -30,7 +30,8 @@ pub fn run(sql: &str) -> Result<Pipeline, Diagnostics> {
 
 /// The sorted rows of the view `joined`.
 pub fn rows(job: &Pipeline) -> Vec<String> {
-    let (rows, options) = (job.rows("joined").unwrap(), FormatOptions::new().with_null("NULL"));
+    let rows = job.rows("joined").unwrap();
+    let options = FormatOptions::new().with_null("NULL");
     let columns: Vec<_> = rows.columns().iter().map(|column| ArrayFormatter::try_new(column, &options).unwrap()).collect();
     let line = |row| columns.iter().map(|column| column.value(row).to_string()).collect::<Vec<_>>().join("|");
     let mut lines: Vec<_> = (0..rows.num_rows()).map(line).collect();

@@ -24,7 +24,8 @@ fn a_hash_may_lack_fields_or_have_more_and_its_key_fills_the_key_column() {
 #[test]
 fn a_wrong_type_or_value_is_a_bad_row_and_not_a_miss() {
     let server = Server::start();
-    let (hash, json) = ((HASH, "HSET p:2 age 5"), ("format = 'json'", r#"SET p:2 {"age":5}"#));
+    let hash = (HASH, "HSET p:2 age 5");
+    let json = ("format = 'json'", r#"SET p:2 {"age":5}"#);
     for ((options, good), bad, code) in [
         (hash, "SET p:1 private", "TR-3100"),
         (hash, "HSET p:1 name a age private", "TR-3105"),
@@ -55,7 +56,9 @@ fn the_key_of_a_bad_value_reaches_the_dead_letters_of_the_job() {
         server.options()
     );
     let job = builder(&sql).start().unwrap();
-    (1..=4).for_each(|k| add(&job, k, 0));
+    for k in 1..=4 {
+        add(&job, k, 0);
+    }
     job.finish().unwrap();
     assert_eq!(rows(&job), ["1|NULL", "2|5", "3|NULL", "4|NULL"]);
     assert_eq!(server.keys("bad:*"), ["bad:p:1", "bad:p:3"]);
@@ -89,7 +92,9 @@ fn lookups_survive_a_restart_and_full_memory_and_only_a_cache_keeps_old_values()
     server.run("HSET p:1 age 7");
     server.script("stop");
     for job in &jobs {
-        (1..=3).for_each(|k| add(job, k, 2));
+        for k in 1..=3 {
+            add(job, k, 2);
+        }
         await_status(job, "of 100 of a lookup");
     }
     server.script("start --maxmemory 1");
@@ -104,6 +109,8 @@ fn lookups_survive_a_restart_and_full_memory_and_only_a_cache_keeps_old_values()
 #[test]
 fn the_replies_to_a_batch_are_limited() {
     let server = Server::with("--maxmemory 0 --appendonly no");
-    (1..=65).for_each(|id| server.run(&format!("SETRANGE p:{id} {} x", 4 << 20)));
+    for id in 1..=65 {
+        server.run(&format!("SETRANGE p:{id} {} x", 4 << 20));
+    }
     assert_fails(look_up(&people(&server, "format = 'csv'"), 65, "age", BY_ID), "LookupTooLarge", "more than 256 MiB");
 }

@@ -5,7 +5,8 @@ use crate::server::{Server, until};
 
 #[test]
 fn the_sink_reports_each_outage_and_then_catches_up() {
-    let (server, gone) = (Server::start(), Server::start());
+    let server = Server::start();
+    let gone = Server::start();
     gone.script("kill");
     let job = with_checkpoints(&totals(&server.options()), server.home.path()).start().unwrap();
     let mut total = 0;

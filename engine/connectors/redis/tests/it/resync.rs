@@ -8,7 +8,9 @@ fn damaged_and_lost_keys_are_repaired_and_other_prefixes_stay() {
     let server = Server::start();
     let job = || with_checkpoints(&totals(&server.options()), server.home.path());
     let running = job().start().unwrap();
-    (1..=3).for_each(|k| add(&running, k, 10));
+    for k in 1..=3 {
+        add(&running, k, 10);
+    }
     running.stop().unwrap();
     drop(running);
     let values = || Vec::from_iter(server.keys("t:*").iter().map(|key| format!("{key}={}", server.get(key))));

@@ -86,13 +86,16 @@ fn rows_that_cannot_be_stored_follow_on_error() {
 #[test]
 fn crashes_and_rescales_leave_the_batch_answer() {
     let server = Server::start();
-    let (input, mut sums) = (server.home.path().join("in"), BTreeMap::<String, i64>::new());
+    let input = server.home.path().join("in");
+    let mut sums = BTreeMap::<String, i64>::new();
     std::fs::create_dir(&input).unwrap();
     let files = format!("'filesystem', path = '{}', format = 'csv', 'source.monitor-interval' = '20 ms'", input.display());
     let sql = totals(&server.options()).replace("'memory'", &files);
     for (round, cores) in (1..).zip([2, 2, 3, 1, 2]) {
         let changes = (0..3000).map(|k| (k, (k * round + round) % 3 - 1)).chain([(-round, 1)]);
-        changes.clone().for_each(|(k, v)| *sums.entry(format!("t:{k}")).or_default() += v);
+        for (k, v) in changes.clone() {
+            *sums.entry(format!("t:{k}")).or_default() += v;
+        }
         std::fs::write(input.join(format!("{round}.csv")), changes.map(|(k, v)| format!("{k},{v}\n")).collect::<String>())
             .unwrap();
         let job = with_checkpoints(&sql, server.home.path()).cores(cores).start().unwrap();
@@ -115,7 +118,9 @@ fn the_example_counts_orders_by_country() {
     let server = Server::start();
     let example = include_str!("../../../../../examples/orders-with-redis.sql");
     let commands = example.lines().filter_map(|line| line.strip_prefix("--   redis-cli "));
-    commands.for_each(|command| server.run(command));
+    for command in commands {
+        server.run(command);
+    }
     builder(example).variable("redis", server.url()).start().unwrap().wait().unwrap();
     let totals: Vec<_> = server.keys("country:*").iter().map(|key| server.hash(key)).collect();
     assert_eq!(totals, ["country=NO orders=250", "country=PT orders=250", "country=unknown orders=500"]);

@@ -142,7 +142,8 @@ impl ChangeReader {
     /// Whether a deletion shows that old rows are complete. PostgreSQL logs only the key by default, and Debezium fills the rest
     /// with null, 0 and the empty string.
     fn check_deleted(&self, before: RawField<'_>, source: Option<RawField<'_>>) -> Decode<bool> {
-        let (types, Columns { built, declared }) = (&self.types, &self.columns);
+        let types = &self.types;
+        let Columns { built, declared } = &self.columns;
         let source = source.map(|(field, bytes)| split_fields(types, field.kind, bytes)).transpose()?.unwrap_or_default();
         if !matches!(named(&source, "connector").and_then(|name| datum(types, name)), Some(Datum::Text("postgresql"))) {
             return Ok(true);
@@ -183,8 +184,8 @@ impl ChangeReader {
         }
         let old = before.map(|before| split_fields(&self.types, before.0.kind, before.1)).transpose()?.unwrap_or_default();
         let new = split_fields(&self.types, row.0.kind, row.1)?;
-        let (mut whole, mut lacking) =
-            (row.1[..row.1.len() - new.iter().map(|raw| raw.1.len()).sum::<usize>()].to_vec(), Vec::new());
+        let mut whole = row.1[..row.1.len() - new.iter().map(|raw| raw.1.len()).sum::<usize>()].to_vec();
+        let mut lacking = Vec::new();
         for (field, mut bytes) in new {
             let column = self.columns.built.iter().position(|column| column.name().eq_ignore_ascii_case(&field.name));
             if let Some(column) = column.filter(|_| self.unsent.is_in(bytes)) {

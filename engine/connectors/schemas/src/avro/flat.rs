@@ -70,7 +70,8 @@ impl Flat {
                 Value::SkippedFixed(length) => rest.split_off(..*length).map(|_| 0)?,
                 Value::Number { factor, range } => long(rest)?.checked_mul(*factor).filter(|number| range.contains(number))?,
                 Value::Text => {
-                    let (length, end) = (bytes(rest)?.len(), input.len() - rest.len());
+                    let length = bytes(rest)?.len();
+                    let end = input.len() - rest.len();
                     stage.set_text((*column)?, end - length..end)?;
                     continue;
                 }

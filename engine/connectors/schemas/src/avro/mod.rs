@@ -49,7 +49,8 @@ pub static BARE: RecordFormat = RecordFormat {
     of_running: &[],
     metadata: &[],
     decoders: |table| {
-        let (schema, columns) = (bare_schema(table)?, columns(table));
+        let schema = bare_schema(table)?;
+        let columns = columns(table);
         decoder::bare(table, options(table, &BARE), move || reader(&schema, None, &columns, &Shape::Bare).map_err(unfit))
     },
     encoders: |table| {
@@ -88,7 +89,8 @@ pub static DEBEZIUM: RecordFormat = RecordFormat {
     of_running: of_running!("debezium-avro-confluent", "debezium-avro-confluent.whole-old-rows"),
     metadata: &[],
     decoders: |table| {
-        let (options, placeholder) = (options(table, &DEBEZIUM), Placeholder::read(table.options, PLACEHOLDER)?);
+        let options = options(table, &DEBEZIUM);
+        let placeholder = Placeholder::read(table.options, PLACEHOLDER)?;
         framed_decoders(
             table,
             options,
@@ -138,7 +140,8 @@ fn bare_schema(table: &RecordTable<'_>) -> Result<Registered> {
 
 fn reader(written: &Registered, wanted: Option<&Registered>, columns: &Columns, shape: &Shape) -> Compiled {
     let mut types = Types::default();
-    let (writer, reader) = (types.add(written)?, wanted.map(|wanted| types.add(wanted)).transpose()?);
+    let writer = types.add(written)?;
+    let reader = wanted.map(|wanted| types.add(wanted)).transpose()?;
     Ok(match shape {
         Shape::Rows if types.is_bytes(writer) => {
             Box::new(read::RawBytes { rows: Rows::new(types, writer, reader, columns)?, buffer: Vec::new() })
@@ -162,7 +165,8 @@ fn writer(schema: &Registered, columns: &Fields, shape: &Shape) -> Fitted {
 }
 
 fn framed_decoders(table: &RecordTable<'_>, options: FormatOptions<'_>, shape: Shape) -> Result<Decoders> {
-    let (wanted, columns) = (given(options)?, columns(table));
+    let wanted = given(options)?;
+    let columns = columns(table);
     decoder::framed(table, options, AVRO, move |written| reader(written, wanted.as_ref(), &columns, &shape))
 }
 
@@ -181,6 +185,7 @@ fn framed_encoders(table: &RecordTable<'_>, options: FormatOptions<'_>, has_chan
             .hint("rename the column: use only letters, digits and '_', and don't start with a digit"));
     }
     let proposal = Proposal { language: AVRO, record, schema: Ok(own.text), is_given };
-    let (registry, subject) = (Registry::read(options)?, Subject::read(table, options)?);
+    let registry = Registry::read(options)?;
+    let subject = Subject::read(table, options)?;
     Ok(encoder::framed(registry, subject, move || Ok(proposal.clone()), move |schema| writer(schema, &columns, &shape)))
 }

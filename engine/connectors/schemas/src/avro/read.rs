@@ -240,7 +240,8 @@ pub fn plain<'a: 'd, 'd>(kind: &'d Plain, input: &mut Input<'a>) -> Decode<Datum
         Plain::Uuid => Datum::Bytes(input.take(UUID_BYTES)?),
         Plain::BigDecimal => {
             let mut inner = Input::new(bytes(input)?);
-            let (digits, scale) = (bytes(&mut inner)?, inner.long()?);
+            let digits = bytes(&mut inner)?;
+            let scale = inner.long()?;
             inner.end()?;
             Datum::decimal(digits, scale)?
         }

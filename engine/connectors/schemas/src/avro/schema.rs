@@ -110,7 +110,8 @@ fn meaning(json: &Value) -> Meaning {
 impl Types {
     /// Adds a schema; returns its outermost type.
     pub fn add(&mut self, schema: &Registered) -> Result<TypeId, String> {
-        let (mut names, mut root) = (HashMap::new(), 0);
+        let mut names = HashMap::new();
+        let mut root = 0;
         for text in schema.references.iter().map(|(_, text)| text).chain([&schema.text]) {
             // serde_json bounds the depth, and so that of `parse`.
             root = self.parse(&serde_json::from_str(text).map_err(|e| format!("invalid JSON: {e}"))?, "", &mut names)?;
@@ -135,7 +136,8 @@ impl Types {
                 inner => return self.parse(inner, space, names),
             },
         };
-        let (id, mut name) = (self.0.len(), String::new());
+        let id = self.0.len();
+        let mut name = String::new();
         self.0.push(Type::Null);
         // A bare word is a reference, even if a type is named `record`.
         let is_complex = json.is_object();

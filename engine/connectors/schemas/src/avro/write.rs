@@ -109,7 +109,8 @@ impl Step {
             }
             Self::Plain(kind) => plain(kind, view.get(row), out)?,
             Self::Array(step) | Self::Map(step) => {
-                let (items, has_keys) = (view.items(row), matches!(self, Self::Map(_)));
+                let items = view.items(row);
+                let has_keys = matches!(self, Self::Map(_));
                 if !items.is_empty() {
                     write_long(items.len() as i64, out);
                 }
@@ -266,7 +267,8 @@ struct DefaultValue<'a> {
 
 impl DefaultValue<'_> {
     fn write(&mut self, id: TypeId, json: &Value, depth: usize) -> Option<()> {
-        let (types, start) = (self.types, self.out.len());
+        let types = self.types;
+        let start = self.out.len();
         self.steps += 1;
         match (&types[id], json) {
             _ if depth > DEPTH_MAX || self.steps > STEPS_MAX => None,

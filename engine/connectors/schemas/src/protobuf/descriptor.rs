@@ -101,7 +101,8 @@ fn remove_options(file: &mut FileDescriptorProto, is_removed: impl Fn(&Uninterpr
     strip!(&mut file.extension);
     strip!(&mut file.service);
     strip!(file.service.iter_mut().flat_map(|service| &mut service.method));
-    let (mut messages, mut enums) = (Vec::from_iter(&mut file.message_type), Vec::from_iter(&mut file.enum_type));
+    let mut messages = Vec::from_iter(&mut file.message_type);
+    let mut enums = Vec::from_iter(&mut file.enum_type);
     while let Some(message) = messages.pop() {
         strip!([&mut *message]);
         strip!(message.field.iter_mut().chain(&mut message.extension));
@@ -144,7 +145,8 @@ pub fn compile(schema: &Registered, folder: Option<&Path>) -> Result<FileDescrip
 /// Finds a message by its Protobuf name or generated Java class name; without a name, the file's first.
 pub fn message(file: &FileDescriptor, class: Option<&str>) -> Result<MessageDescriptor, String> {
     let Some(class) = class else { return file.messages().next().ok_or_else(|| "the schema defines no message".to_owned()) };
-    let (pool, dotted) = (file.parent_pool(), format!(".{}", class.replace('$', ".")));
+    let pool = file.parent_pool();
+    let dotted = format!(".{}", class.replace('$', "."));
     if let Some(exact) = pool.get_message_by_name(&dotted[1..]) {
         return Ok(exact);
     }

@@ -79,7 +79,8 @@ fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
     options.pass_over(&["write-null-string-literal"]);
     let Settings { given, class, has_registry } = Settings::read(options)?;
     let rules = Rules { reads_defaults: options.bool("read-default-values")?.unwrap_or(false), is_strict: !has_registry };
-    let (columns, declared) = (table.schema.fields().clone(), table.declared.fields().clone());
+    let columns = table.schema.fields().clone();
+    let declared = table.declared.fields().clone();
     let Some(given) = given.filter(|_| !has_registry) else {
         return decoder::framed(table, options, PROTOBUF, move |schema| {
             let file = compile(schema, None)?;
@@ -108,8 +109,8 @@ fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
     let options = FormatOptions { all: table.options, format: "protobuf" };
     options.pass_over(&["read-default-values"]);
     let Settings { given, class, has_registry } = Settings::read(options)?;
-    let (columns, null_text) =
-        (table.schema.fields().clone(), options.text("write-null-string-literal").unwrap_or_default().to_owned());
+    let columns = table.schema.fields().clone();
+    let null_text = options.text("write-null-string-literal").unwrap_or_default().to_owned();
     let writer =
         move |message: &MessageDescriptor| -> Fitted { Ok(Arc::new(write::Writer::new(message, &columns, &null_text)?)) };
     if let Some(given @ DescriptorSource::Text(_)) = &given {

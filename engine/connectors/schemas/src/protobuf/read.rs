@@ -100,15 +100,20 @@ impl Message {
 
     /// Several parts are merged, as Protobuf demands.
     fn scan(&mut self, record: &[u8], parts: &[Found]) -> Decode<()> {
-        self.slots.iter_mut().for_each(|slot| slot.found.clear());
+        for slot in &mut self.slots {
+            slot.found.clear();
+        }
         for part in parts {
             let mut input = Input::new(part.raw(record, SIZED)?.bytes);
             while !input.rest.is_empty() {
                 let (number, wire) = tag(&mut input)?;
                 let value = raw(wire, &mut input, 0)?;
                 let Ok(at) = self.routes.binary_search_by_key(&number, |route| route.number) else { continue };
-                let (route, end) = (&self.routes[at], part.bytes.end - input.rest.len());
-                route.displaces.iter().for_each(|other| self.slots[*other].found.clear());
+                let route = &self.routes[at];
+                let end = part.bytes.end - input.rest.len();
+                for other in &route.displaces {
+                    self.slots[*other].found.clear();
+                }
                 if let Some(slot) = route.slot {
                     self.slots[slot].found.push(Found { wire, number: value.number, bytes: end - value.bytes.len()..end });
                 }

@@ -86,7 +86,8 @@ pub enum Scalar {
 
 /// Fields 1 to 4 of a message.
 fn members(bytes: &[u8]) -> Decode<[Raw<'_>; 4]> {
-    let (mut input, mut members) = (Input::new(bytes), [Raw::default(); 4]);
+    let mut input = Input::new(bytes);
+    let mut members = [Raw::default(); 4];
     while !input.rest.is_empty() {
         let (number, wire) = tag(&mut input)?;
         let value = raw(wire, &mut input, 0)?;

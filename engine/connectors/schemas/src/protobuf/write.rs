@@ -119,7 +119,9 @@ impl Writer {
             indexes.clear();
         }
         let mut path = Vec::new();
-        [indexes.len() as i64].into_iter().chain(indexes).for_each(|number| write_long(number, &mut path));
+        for number in [indexes.len() as i64].into_iter().chain(indexes) {
+            write_long(number, &mut path);
+        }
         Ok(Self { path, parts: parts(message, columns)?, null_text: null_text.to_owned() })
     }
 

@@ -56,7 +56,8 @@ impl fmt::Display for Registry {
 impl Registry {
     pub fn read(options: FormatOptions<'_>) -> Result<Arc<Self>> {
         let key = options.key("url");
-        let (given, is_secret) = (options.all.required(&key)?, options.all.secret_name(&key).is_some());
+        let given = options.all.required(&key)?;
+        let is_secret = options.all.secret_name(&key).is_some();
         let urls = given.split(',').filter(|url| !is_secret || *url != Secrets::UNKNOWN);
         let urls = urls.map(|url| Url::parse(url.trim()).ok().filter(|url| matches!(url.scheme(), "http" | "https")));
         let urls = urls.collect::<Option<_>>().ok_or_else(|| options.invalid("url", "must begin with http:// or https://"))?;
@@ -151,7 +152,8 @@ impl<'a> Client<'a> {
 
     /// The schema with this id. `subject` tells the registry in which context to look.
     pub fn schema(&self, id: SchemaId, subject: Option<&str>) -> Answer<Option<Registered>> {
-        let (name, is_number) = (id.to_string(), matches!(id, SchemaId::Number(_)));
+        let name = id.to_string();
+        let is_number = matches!(id, SchemaId::Number(_));
         let path = ["schemas", if is_number { "ids" } else { "guids" }, &name];
         if let Some(subject) = subject.filter(|_| is_number) {
             match self.call(&path, &[("subject", subject)], None) {
@@ -194,7 +196,8 @@ impl<'a> Client<'a> {
             response = self.send(url, body).await?;
         }
         let too_large = || self.refusal(format!("returned more than {} MiB for /{path}", RESPONSE_BYTES_MAX >> 20));
-        let (status, json) = (response.status(), read_json(response).await?.ok_or_else(too_large)?);
+        let status = response.status();
+        let json = read_json(response).await?.ok_or_else(too_large)?;
         match status.as_u16() {
             200 if json.is_object() || path == "subjects" && json.is_array() => Ok(Some(json)),
             // Any other 404 means a wrong URL, which must not cause records to be rejected.

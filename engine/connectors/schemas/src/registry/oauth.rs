@@ -74,7 +74,8 @@ impl OAuth {
         form.extend(self.scope.as_deref().map(|scope| ("scope", scope)));
         let http = builder_with(tiderace_tls::client(Trust::SystemAnd(roots.to_vec())), CALL_TIMEOUT).build()?;
         let response = http.post(&self.url).basic_auth(&self.id, Some(&self.secret)).form(&form).send().await?;
-        let (status, json) = (response.status(), read_json(response).await?.unwrap_or(Value::Null));
+        let status = response.status();
+        let json = read_json(response).await?.unwrap_or(Value::Null);
         match (status.as_u16(), json["access_token"].as_str()) {
             (200, Some(token)) => Ok((token.to_owned(), json["expires_in"].as_u64().unwrap_or(LIFETIME_S.0))),
             (408 | 429 | 500.., _) => Err(Failure::Transient(format!("HTTP status {status}"))),

@@ -68,7 +68,8 @@ impl<T: Clone + Send + 'static> Request<T> {
     }
 
     fn start(&mut self) {
-        let (registry, work) = (self.registry.clone(), self.work.clone());
+        let registry = self.registry.clone();
+        let work = self.work.clone();
         registry.running.fetch_add(1, Ordering::Relaxed);
         let thread = std::thread::Builder::new().name("schema-registry".into()).spawn(move || {
             let answer = Client::new(&registry).and_then(|client| work(&client));
@@ -111,7 +112,9 @@ impl SchemaCache {
             }
         }
         let request = requests.entry(id).or_insert_with(|| {
-            let (subject, misses, was_missing) = (self.subject.clone(), self.misses.clone(), AtomicBool::new(false));
+            let subject = self.subject.clone();
+            let misses = self.misses.clone();
+            let was_missing = AtomicBool::new(false);
             Request::new(self.registry.clone(), move |client| {
                 let since = Instant::now();
                 loop {

@@ -68,7 +68,9 @@ impl Subject {
         };
         let latest = client.call(&["subjects", &name, "versions", "latest"], &[], None)?;
         // A new version inherits the rules of the latest one.
-        latest.iter().try_for_each(|answer| check_rules(client, &name, answer))?;
+        if let Some(answer) = &latest {
+            check_rules(client, &name, answer)?;
+        }
         let fit_registered = |schema: &Registered| schema.must_be(own.language).and_then(|()| fit(schema));
         if let Some(id) = earlier.filter(|_| !own.is_given)
             && let Some(Ok(writer)) = client.schema(SchemaId::Number(id), Some(&name))?.as_ref().map(fit_registered)

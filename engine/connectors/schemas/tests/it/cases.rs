@@ -29,8 +29,15 @@ impl Case {
     /// A table without records or schemas.
     pub fn new(format: &str, columns: &str, options: &[(&str, &str)]) -> Self {
         let options = options.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        let (name, schemas, records) = Default::default();
-        Self { name, format: format.to_owned(), columns: columns.to_owned(), options, schemas, records, writes: false }
+        Self {
+            name: String::new(),
+            format: format.to_owned(),
+            columns: columns.to_owned(),
+            options,
+            schemas: Vec::new(),
+            records: Vec::new(),
+            writes: false,
+        }
     }
 
     pub fn options(&self, url: &str) -> Vec<(String, String)> {

@@ -18,8 +18,10 @@ use crate::cases::{Case, cases, connectors, json, until};
 /// Serves a case's schemas to `user:hidden`, with their numbers as ids and subjects. Fails with the status, unless that is 200.
 pub fn registry(case: &Case) -> (String, Arc<AtomicU16>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (url, status) = (format!("http://user:hidden@{}", listener.local_addr().unwrap()), Arc::new(AtomicU16::new(200)));
-    let (schemas, told) = (case.schemas.clone(), status.clone());
+    let url = format!("http://user:hidden@{}", listener.local_addr().unwrap());
+    let status = Arc::new(AtomicU16::new(200));
+    let schemas = case.schemas.clone();
+    let told = status.clone();
     std::thread::spawn(move || {
         for mut stream in listener.incoming().map(Result::unwrap) {
             let head: Vec<String> =
@@ -56,7 +58,8 @@ pub fn decode(decoder: &mut dyn RecordDecoder, records: &[Vec<u8>]) -> (Decoded,
         until(|| decoder.waits_for(record).unwrap().is_none());
         decoder.push(ordinal, record);
     }
-    let (decoded, mut outcomes) = (decoder.finish().unwrap(), vec![json!([]); records.len()]);
+    let decoded = decoder.finish().unwrap();
+    let mut outcomes = vec![json!([]); records.len()];
     for bad in &decoded.rejected {
         outcomes[bad.position.unwrap() as usize] = bad.code.to_string().into();
     }
@@ -69,7 +72,8 @@ pub fn decode(decoder: &mut dyn RecordDecoder, records: &[Vec<u8>]) -> (Decoded,
 #[test]
 fn records_of_other_libraries_are_read_and_written() {
     for case in cases() {
-        let (url, records) = (registry(&case).0, case.records(|at| at as u32));
+        let url = registry(&case).0;
+        let records = case.records(|at| at as u32);
         let (decoded, outcomes) = decode(&mut *decoder(&case, &url), &records);
         assert_eq!(outcomes, case.expected(), "{}: {:?}", case.name, decoded.rejected);
         if case.writes {
@@ -98,7 +102,8 @@ fn a_damaged_record_costs_only_itself() {
         good.retain(|(record, expected)| expected.is_array() && record.len() > frame);
         let mut records = Vec::new();
         for (record, _) in good.iter().cycle().take(600) {
-            let (mut damaged, at) = (record.clone(), frame + below(record.len() - frame));
+            let mut damaged = record.clone();
+            let at = frame + below(record.len() - frame);
             match below(3) {
                 0 => damaged.truncate(at),
                 1 => damaged[at] = below(256) as u8,
@@ -117,7 +122,8 @@ fn a_damaged_record_costs_only_itself() {
 #[test]
 fn no_record_is_given_up_for_a_fault_of_the_registry() {
     let case = cases().into_iter().find(|case| case.name == "evolution").unwrap();
-    let ((url, status), records) = (registry(&case), case.records(|at| at as u32));
+    let (url, status) = registry(&case);
+    let records = case.records(|at| at as u32);
     let mut decoder = decoder(&case, &url);
     decode(&mut *decoder, &records[..1]);
     for refusal in [401, 404] {
@@ -139,7 +145,8 @@ fn no_record_is_given_up_for_a_fault_of_the_registry() {
 #[test]
 fn https_with_a_certificate_and_a_token() {
     let [ours, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap());
-    let (provider, mut roots) = (Arc::new(rustls::crypto::ring::default_provider()), rustls::RootCertStore::empty());
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut roots = rustls::RootCertStore::empty();
     roots.add(other.cert.der().clone()).unwrap();
     let clients = rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build().unwrap();
     let config = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
@@ -147,8 +154,10 @@ fn https_with_a_certificate_and_a_token() {
     let config =
         Arc::new(config.with_client_cert_verifier(clients).with_single_cert(vec![ours.cert.der().clone()], key).unwrap());
     let mut case = cases().into_iter().find(|case| case.name == "primitive").unwrap();
-    let (listener, body) = (TcpListener::bind("127.0.0.1:0").unwrap(), case.schemas[0].to_string());
-    let (url, records) = (format!("https://{}", listener.local_addr().unwrap()), case.records(|_| 1));
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let body = case.schemas[0].to_string();
+    let url = format!("https://{}", listener.local_addr().unwrap());
+    let records = case.records(|_| 1);
     std::thread::spawn(move || {
         for socket in listener.incoming().map(Result::unwrap) {
             let mut stream = rustls::StreamOwned::new(rustls::ServerConnection::new(config.clone()).unwrap(), socket);
@@ -297,7 +306,8 @@ fn avro_records_are_read_in_place_as_one_by_one() {
     });
     let schema = json!({ "type": "record", "name": "r", "fields": Vec::from_iter(fields) });
     for seed in 0..6 {
-        let (random, mut indexes) = (RandomStream::new(seed, 0), 0..);
+        let random = RandomStream::new(seed, 0);
+        let mut indexes = 0..;
         let mut below = |bound| below_wide(random.word(indexes.next().unwrap()), bound);
         let columns = (0..).zip(FLAT_FIELDS).filter(|(at, _)| at % 4 != seed).map(|(at, (sql, ..))| format!("c{at} {sql}, "));
         let mut case = Case::new("avro-confluent", &(String::from_iter(columns) + "absent ARRAY<INT>"), &[]);
@@ -306,15 +316,21 @@ fn avro_records_are_read_in_place_as_one_by_one() {
         let mut decoder = decoder(&case, &registry(&case).0);
         let (expected, _) = decode(&mut *decoder, &records);
 
-        let (input, mut end, mut at, mut in_place) = (records.concat(), 0, 0, 0);
+        let input = records.concat();
+        let mut end = 0;
+        let mut at = 0;
+        let mut in_place = 0;
         let spans = Vec::from_iter(records.iter().map(|record| {
             end += record.len();
             end - record.len()..end
         }));
         while at < records.len() {
             let count = decoder.push_run(at as u64, &input, &spans[at..]);
-            records.get(at + count).inspect(|record| decoder.push((at + count) as u64, record));
-            (at, in_place) = (at + count + 1, in_place + count);
+            if let Some(record) = records.get(at + count) {
+                decoder.push((at + count) as u64, record);
+            }
+            at = at + count + 1;
+            in_place += count;
         }
         let actual = decoder.finish().unwrap();
         assert!(in_place > 500 && in_place + 30 > actual.lines.len() && actual.rejected.len() > 50, "seed {seed}: {in_place}");

@@ -48,7 +48,8 @@ fn rows(case: &Case, record: Vec<u8>) -> RecordBatch {
 
 fn write(case: &Case, rows: &RecordBatch) -> Result<Vec<u8>, Diagnostic> {
     let mut encoder = planned(case, "", |format, table| (format.encoders)(table))?()?;
-    let (mut out, mut waits) = (Records::default(), Ok(None));
+    let mut out = Records::default();
+    let mut waits = Ok(None);
     until(|| {
         waits = encoder.waits_for();
         !matches!(waits, Ok(Some(_)))

@@ -86,7 +86,9 @@ impl Servers {
         let topics: Vec<_> = names.iter().map(|name| NewTopic::new(name, 1, TopicReplication::Fixed(1))).collect();
         let options = AdminOptions::new().operation_timeout(Some(TIMEOUT));
         assert!(futures::executor::block_on(admin.create_topics(&topics, &options)).unwrap().iter().all(Result::is_ok));
-        names.iter().for_each(|name| until(|| admin.inner().fetch_watermarks(name, 0, Duration::from_secs(5)).is_ok()));
+        for name in names {
+            until(|| admin.inner().fetch_watermarks(name, 0, Duration::from_secs(5)).is_ok());
+        }
     }
 
     fn job(&self, sql: &str) -> PipelineBuilder {
@@ -119,7 +121,9 @@ impl Servers {
         };
         let ids: Vec<u32> = case.schemas.iter().cloned().enumerate().map(register).collect();
         let records = case.records(|at| ids[at]);
-        records.iter().for_each(|record| producer.send(BaseRecord::<(), _>::to(name).payload(record)).unwrap());
+        for record in &records {
+            producer.send(BaseRecord::<(), _>::to(name).payload(record)).unwrap();
+        }
         producer.flush(TIMEOUT).unwrap();
         let options: Vec<_> = case.options(&self.url()).iter().map(|(key, value)| format!(", '{key}' = '{value}'")).collect();
         let table = format!("({columns}) WITH ('format' = '{format}'{}, ${{topic}}", options.concat());
@@ -190,7 +194,8 @@ impl Servers {
         );
         let producer: BaseProducer = self.config().set("enable.idempotence", "true").create().unwrap();
         let ids = [("first", "b"), ("second", "b"), ("third", "renamed")].map(|(doc, sink)| {
-            let (id, sql) = (register(doc), sql.replace(" b ", &format!(" {sink} ")));
+            let id = register(doc);
+            let sql = sql.replace(" b ", &format!(" {sink} "));
             producer.send(BaseRecord::<(), _>::to("scores").payload(doc)).unwrap();
             producer.flush(TIMEOUT).unwrap();
             let job = self.job(&sql).checkpoints(self.home.path().join("board")).start().unwrap();
@@ -227,13 +232,17 @@ impl Servers {
 
 impl Drop for Servers {
     fn drop(&mut self) {
-        drop(SERVERS.map(|server| self.script(server, "kill")));
+        for server in SERVERS {
+            _ = self.script(server, "kill");
+        }
     }
 }
 
 #[test]
 fn formats_by_sql() {
-    let (servers, cases, jobs) = (Servers::start(), cases(), std::fs::read_to_string("tests/data/jobs.sql").unwrap());
+    let servers = Servers::start();
+    let cases = cases();
+    let jobs = std::fs::read_to_string("tests/data/jobs.sql").unwrap();
     let named = jobs
         .split("${topic}'")
         .skip(1)
@@ -243,14 +252,17 @@ fn formats_by_sql() {
     servers
         .create_topics(&cases.iter().flat_map(|case| [case.name.clone(), format!("{}-copy", case.name)]).chain(named).collect());
     let producer: BaseProducer = servers.config().set("enable.idempotence", "true").create().unwrap();
-    cases.iter().for_each(|case| servers.check(case, &producer));
+    for case in &cases {
+        servers.check(case, &producer);
+    }
     servers.call("PUT", "/config", &json!({ "compatibility": "BACKWARD" }));
     for job in jobs.split("\n\n").skip(1) {
         let (sql, expected) = job.trim().split_once("--> ").unwrap_or((job, "[]"));
         match (servers.run(sql), serde_json::from_str::<Vec<Value>>(expected)) {
             (rows, Ok(expected)) => assert_eq!(rows.unwrap(), net(expected.into_iter().map(|row| (1, row)))),
             (error, Err(_)) => {
-                let (told, (code, text)) = (error.unwrap_err().to_string(), expected.split_once(' ').unwrap());
+                let told = error.unwrap_err().to_string();
+                let (code, text) = expected.split_once(' ').unwrap();
                 assert!(told.starts_with(code) && told.contains(text), "{told}");
             }
         }

@@ -67,7 +67,8 @@ pub(super) async fn receive(body: &mut Body, budget: &BodyBudget) -> Result<(Vec
         budget.shortage.notified().await;
     };
     let collect = async {
-        let (mut bytes, mut reserved) = (Vec::new(), budget.reserve(0).await?);
+        let mut bytes = Vec::new();
+        let mut reserved = budget.reserve(0).await?;
         loop {
             // Only an upload that waits for its client gives way, not one that waits for memory.
             let frame = tokio::select! {

@@ -68,7 +68,8 @@ impl Endpoint {
         let decoder = run.decoders.clone().acquire_owned().await.map_err(Diagnostic::internal)?;
         // The role may have been revoked while the body arrived.
         login.as_ref().map_or(Ok(()), |login| login.require_insert(name))?;
-        let (queue, origin) = (run.queue.clone(), run.origin);
+        let queue = run.queue.clone();
+        let origin = run.origin;
         let submit = move || {
             // They are held here, because this goes on if the client disconnects.
             let _permits = (reserved, decoder);

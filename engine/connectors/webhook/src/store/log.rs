@@ -56,7 +56,8 @@ impl Log {
         }
         let failure = device.failure.clone();
         let options = WalOptions { segment_bytes, ..WalOptions::new(RandomState::new().hash_one(&folder)) };
-        let (mut entries, mut has_unknown) = (VecDeque::new(), false);
+        let mut entries = VecDeque::new();
+        let mut has_unknown = false;
         let wal = Wal::open(device, options, |lsn, entry| {
             if let WalEntry::Record(bytes) = entry
                 && let Some(record) = Record::decode(&Bytes::copy_from_slice(bytes))

@@ -69,9 +69,13 @@ impl Store {
         let mut logs = open_logs(&folder, &manifest, writers, options.mirror.as_ref(), &mut found)?;
         let start = begin_run(&mut manifest, &logs, options, cursor)?;
         manifest.write(&folder)?;
-        options.mirror.iter().try_for_each(|mirror| mirror.persist())?;
+        if let Some(mirror) = &options.mirror {
+            mirror.persist()?;
+        }
 
-        manifest.lost.iter().for_each(|lost| recovered.keys.forget(lost));
+        for lost in &manifest.lost {
+            recovered.keys.forget(lost);
+        }
         recovered.next = logs.iter().map(Log::end).fold(start.next, u64::max);
         for log in &mut logs {
             log.release_before(manifest.checkpointed)?;
@@ -95,7 +99,9 @@ impl Store {
             key_log: Mutex::new(key_log),
             writers: Vec::new(),
         };
-        (0..writers).try_for_each(|index| store.spawn_writer(index))?;
+        for index in 0..writers {
+            store.spawn_writer(index)?;
+        }
         cursor.map_or(Ok(()), |cursor| store.checkpointed(cursor))?;
         Ok(store)
     }
@@ -137,7 +143,8 @@ impl Store {
     }
 
     fn spawn_writer(&mut self, index: usize) -> Result<()> {
-        let (queue, log) = (self.queue.clone(), self.logs[index].clone());
+        let queue = self.queue.clone();
+        let log = self.logs[index].clone();
         let writer = thread::Builder::new().name(format!("webhook-log-{index}")).spawn(move || {
             while let Some(group) = queue.take_group() {
                 if let Err(failure) = lock(&log).write(&group) {
@@ -209,7 +216,8 @@ fn begin_run(manifest: &mut Manifest, logs: &[Log], options: &StoreOptions<'_>, 
     if !start.lost.is_empty() && !manifest.lost.contains(&start.lost) {
         manifest.lost.push(start.lost);
     }
-    (manifest.logs, manifest.layout) = (logs.len(), options.layout.clone());
+    manifest.logs = logs.len();
+    manifest.layout = options.layout.clone();
     Ok(Cursor { log: manifest.id.clone(), next: start.next, is_drained: false })
 }
 

@@ -43,7 +43,9 @@ fn magnitude(digits: &mut [i128], exponent: i32) -> Option<(bool, Magnitude)> {
     carry(digits, true);
     let is_negative = digits.iter().rfind(|d| **d != 0).is_some_and(|d| *d < 0);
     if is_negative {
-        digits.iter_mut().for_each(|d| *d = -*d);
+        for d in digits.iter_mut() {
+            *d = -*d;
+        }
     }
     carry(digits, false);
     let top = digits.iter().rposition(|d| *d != 0)?;
@@ -62,7 +64,8 @@ impl Digits {
         }
         self.is_empty = false;
         let position = (exponent + POINT as i32 * DIGIT_BITS) as usize;
-        let (at, shift) = (position / DIGIT_BITS as usize, position % DIGIT_BITS as usize);
+        let at = position / DIGIT_BITS as usize;
+        let shift = position % DIGIT_BITS as usize;
         let sign = if is_negative { -1 } else { 1 };
         self.digits[at] += sign * i64::from((magnitude as u32) << shift);
         let mut rest = magnitude >> (DIGIT_BITS as usize - shift);
@@ -96,7 +99,9 @@ impl Digits {
             return;
         }
         self.is_empty = false;
-        self.digits.iter_mut().zip(&other.digits).for_each(|(digit, more)| *digit += more);
+        for (digit, more) in self.digits.iter_mut().zip(&other.digits) {
+            *digit += more;
+        }
         self.carry();
     }
 
@@ -111,7 +116,9 @@ impl Digits {
     pub(in crate::aggregate) fn scale_to_integer(&mut self, power: u32) {
         self.carry();
         for _ in 0..power {
-            self.digits.iter_mut().for_each(|digit| *digit *= 10);
+            for digit in &mut self.digits {
+                *digit *= 10;
+            }
             self.carry();
         }
         self.digits[POINT - 1] += 1 << 31;
@@ -195,7 +202,9 @@ impl Digits {
         let first = digits.digits.iter().position(|d| *d != 0).unwrap_or(0);
         let end = digits.digits.iter().rposition(|d| *d != 0).map_or(0, |last| last + 1);
         out.extend_from_slice(&[first as u8, (end - first.min(end)) as u8]);
-        digits.digits[first.min(end)..end].iter().for_each(|digit| out.extend_from_slice(&(*digit as i32).to_le_bytes()));
+        for digit in &digits.digits[first.min(end)..end] {
+            out.extend_from_slice(&(*digit as i32).to_le_bytes());
+        }
     }
 
     /// Reads the output of [`write`](Self::write); also returns the remaining bytes.
@@ -213,6 +222,7 @@ impl Digits {
 
 /// Splits the magnitude of a finite double into a 53-bit mantissa and a binary exponent.
 pub(in crate::aggregate) fn parts(value: f64) -> (u64, i32) {
-    let (fraction, exponent) = (value.to_bits() & ((1 << 52) - 1), (value.to_bits() >> 52) as i32 & 0x7ff);
+    let fraction = value.to_bits() & ((1 << 52) - 1);
+    let exponent = (value.to_bits() >> 52) as i32 & 0x7ff;
     if exponent == 0 { (fraction, -1074) } else { (fraction | 1 << 52, exponent - 1075) }
 }

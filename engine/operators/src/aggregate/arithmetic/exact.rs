@@ -113,7 +113,8 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         let Some(sum) = self.sum.checked_add(if is_negative == (weight > 0) { -term } else { term }) else { return false };
         if SQUARES {
             let square = u128::from(digits) * u128::from(digits);
-            let (low, high) = (square << (2 * shift), (square >> 1 >> (127 - 2 * shift)) as i64);
+            let low = square << (2 * shift);
+            let high = (square >> 1 >> (127 - 2 * shift)) as i64;
             // Both are below 2⁶² before, so nothing wraps.
             let (low, high) = if weight > 0 {
                 let (low, over) = self.squares_low.overflowing_add(low);
@@ -125,7 +126,8 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             if high.unsigned_abs() >= I192::ROOM {
                 return false;
             }
-            (self.squares_low, self.squares_high) = (low, high);
+            self.squares_low = low;
+            self.squares_high = high;
         }
         self.sum = sum;
         self.count = self.count.wrapping_add(weight);
@@ -184,7 +186,8 @@ impl<const SQUARES: bool> Exact<SQUARES> {
     }
 
     fn set_squares(&mut self, squares: I192) {
-        (self.squares_low, self.squares_high) = (squares.low, squares.high);
+        self.squares_low = squares.low;
+        self.squares_high = squares.high;
     }
 
     /// Whether the window holds nothing but a count.
@@ -277,11 +280,14 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         far.sum.add(self.sum.unsigned_abs(), self.exponent, self.sum < 0);
         if SQUARES {
             let squares = I192 { low: self.squares_low, high: self.squares_high };
-            let (is_negative, size) = (squares.high < 0, if squares.high < 0 { squares.negated() } else { squares });
+            let is_negative = squares.high < 0;
+            let size = if squares.high < 0 { squares.negated() } else { squares };
             far.squares.add(size.low, 2 * self.exponent, is_negative);
             far.squares.add(size.high as u128, 2 * self.exponent + 128, is_negative);
         }
-        (self.sum, self.squares_low, self.squares_high) = (0, 0, 0);
+        self.sum = 0;
+        self.squares_low = 0;
+        self.squares_high = 0;
     }
 
     pub fn merge(&mut self, other: &Self) {
@@ -318,7 +324,8 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         let Some(sum) = (I192 { low: sum, high: sum_high }).to_i128() else { return };
         let most = sum_exponent.min(if exponent == i32::MAX { exponent } else { exponent.div_euclid(2) });
         if most == i32::MAX {
-            (self.exponent, self.far) = (0, None);
+            self.exponent = 0;
+            self.far = None;
             return;
         }
         let sums = Self { sum, exponent: sum_exponent, ..Self::default() };
@@ -329,7 +336,9 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             let squares =
                 if low == 0 && high == 0 { Some(squares) } else { squares.shifted_left((exponent - 2 * exponent_now) as u32) };
             if let (Some(sum), Some(squares)) = (sum, squares) {
-                (self.sum, self.exponent, self.far) = (sum, exponent_now, None);
+                self.sum = sum;
+                self.exponent = exponent_now;
+                self.far = None;
                 self.set_squares(squares);
                 return;
             }
@@ -479,8 +488,12 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         let is_known = from.sum.0.is_finite() && from.squares.0.is_finite();
         let mut form = if is_known { ROUNDED } else { LOST };
         if is_known {
-            [from.sum.0, from.sum.1].iter().for_each(|part| far.sum.add_double(*part));
-            [from.squares.0, from.squares.1].iter().for_each(|part| far.squares.add_double(*part));
+            for part in &[from.sum.0, from.sum.1] {
+                far.sum.add_double(*part);
+            }
+            for part in &[from.squares.0, from.squares.1] {
+                far.squares.add_double(*part);
+            }
             if let Numeric::Whole | Numeric::Decimal(_) = of {
                 let scale = of.scale();
                 far.sum.scale_to_integer(scale);
@@ -582,7 +595,8 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         };
         // A negative value is rounding noise.
         let Some((false, spread)) = spread else { return Some(0.0) };
-        let (count, divisor) = (count.unsigned_abs(), divisor.unsigned_abs());
+        let count = count.unsigned_abs();
+        let divisor = divisor.unsigned_abs();
         if self.form & ROUNDED != 0
             && let Some(squares) = squares
             && spread.over([count]).to_double() <= squares.to_double() * 1e-28

@@ -13,7 +13,8 @@ use crate::ids::CoreId;
 const UNIT: u32 = 1074;
 
 fn units(value: f64) -> BigInt {
-    let (fraction, exponent) = (value.to_bits() & ((1 << 52) - 1), value.to_bits() >> 52 & 0x7ff);
+    let fraction = value.to_bits() & ((1 << 52) - 1);
+    let exponent = value.to_bits() >> 52 & 0x7ff;
     let units = if exponent == 0 { BigInt::from(fraction) } else { BigInt::from(fraction | 1 << 52) << (exponent - 1) };
     if value < 0.0 { -units } else { units }
 }

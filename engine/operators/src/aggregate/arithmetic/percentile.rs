@@ -40,7 +40,8 @@ pub(in crate::aggregate) fn between(lower: &ArrayRef, upper: &ArrayRef, parts: &
         return Ok(Arc::new(middles.collect::<Decimal128Array>().with_data_type(lower.data_type().clone())));
     }
     let doubles = |column| cast(column, &DataType::Float64).map_err(Diagnostic::internal);
-    let (lows, highs) = (doubles(lower)?, doubles(upper)?);
+    let lows = doubles(lower)?;
+    let highs = doubles(upper)?;
     let rows = lows.as_primitive::<Float64Type>().iter().zip(highs.as_primitive::<Float64Type>()).zip(parts);
     let values = rows.map(|((low, high), part)| {
         Some(if is_median && *part != 0.0 { low?.midpoint(high?) } else { interpolate(low?, high?, *part) })

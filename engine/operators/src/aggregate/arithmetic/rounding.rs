@@ -28,7 +28,8 @@ impl Magnitude {
 
     /// Divides by positive integers. All bits of the quotient are exact, or only 63 if the last divisor exceeds 1.
     pub(in crate::aggregate) fn over(self, divisors: impl IntoIterator<Item = u64>) -> Self {
-        let (mut quotient, mut last) = (self, 1_u64);
+        let mut quotient = self;
+        let mut last = 1_u64;
         for divisor in divisors {
             // One division by a product is quicker than two, and rounds once.
             last = last.checked_mul(divisor).unwrap_or_else(|| {
@@ -42,21 +43,23 @@ impl Magnitude {
     /// The quotient at full precision.
     fn divided(self, divisor: u64) -> Self {
         let divisor = u128::from(divisor);
-        let (quotient, remainder) = (self.digits / divisor, self.digits % divisor);
+        let quotient = self.digits / divisor;
+        let remainder = self.digits % divisor;
         // At most 64, and the remainder has 64 bits: nothing is lost.
         let zeros = quotient.leading_zeros();
         let rest = remainder << zeros;
         Self {
             digits: (quotient << zeros) | (rest / divisor),
             exponent: self.exponent - zeros as i32,
-            more: self.more || rest % divisor != 0,
+            more: self.more || !rest.is_multiple_of(divisor),
         }
     }
 
     /// The quotient with 63 bits: a quotient of 64 bits costs one machine instruction.
     fn divided_at_last(self, divisor: u64) -> Self {
         let up = divisor.leading_zeros();
-        let (half, divisor) = (self.digits >> 1, u128::from(divisor << up));
+        let half = self.digits >> 1;
+        let divisor = u128::from(divisor << up);
         let quotient = half / divisor;
         let more = self.more || self.digits & 1 == 1 || half - quotient * divisor != 0;
         let zeros = quotient.leading_zeros();

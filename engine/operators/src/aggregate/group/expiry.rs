@@ -23,11 +23,14 @@ impl Forget for GroupAggregate {
     }
 
     fn forget(&mut self, keys: &Keys, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
-        let (table, mut found) = (cx.shard.point(self.groups, self.aggregates.record_width()), Vec::new());
+        let table = cx.shard.point(self.groups, self.aggregates.record_width());
+        let mut found = Vec::new();
         table.find(&keys.as_batch(), &mut found);
         let is_mortal = |record: &_| !self.is_total(table.key(*record), table.hash(*record));
         let records: Vec<_> = found.into_iter().flatten().filter(is_mortal).collect();
-        records.iter().for_each(|record| self.dead.push(table.key(*record), table.hash(*record)));
+        for record in &records {
+            self.dead.push(table.key(*record), table.hash(*record));
+        }
         // The rows of SELECT DISTINCT are final.
         if self.aggregates.calls() > 0 && !records.is_empty() {
             let mut columns = self.codec.decode(records.iter().map(|record| table.key(*record)))?;

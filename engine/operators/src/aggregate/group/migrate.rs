@@ -35,7 +35,9 @@ impl GroupAggregate {
                 .iter()
                 .map(|(hash, key, slot)| i64::from_le_bytes(array(slot, 0)) > 0 || has_empty_row(hash, key))
                 .collect();
-            results.failures.iter().for_each(|failure| has_row[failure.row] = false);
+            for failure in &results.failures {
+                has_row[failure.row] = false;
+            }
             let mut columns = self.codec.decode(groups.iter().map(|(_, key, _)| key))?;
             columns.extend(results.columns);
             visit(columns, groups.len(), (0..groups.len() as u32).filter(|row| has_row[*row as usize]).collect())

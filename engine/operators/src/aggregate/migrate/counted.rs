@@ -28,11 +28,14 @@ impl CountedTable<'_> {
         mut visit: impl FnMut(&mut Shard, &Keys, &[CountedRow<'_>]) -> Result<()>,
     ) -> Result<()> {
         let codec = codec(self.input, &ascending(self.keys))?;
-        let (mut keys, mut counted) = (Keys::default(), CountedRows::default());
+        let mut keys = Keys::default();
+        let mut counted = CountedRows::default();
         scan_ordered(shard, self.table, |shard, records| {
             keys.clear();
             if self.keys.is_empty() {
-                (0..records.len()).for_each(|_| keys.push(&[], 0));
+                for _ in 0..records.len() {
+                    keys.push(&[], 0);
+                }
             } else {
                 // Only decoding a key finds its end.
                 let columns = codec.decode(records.iter().map(|(_, key, _)| key.get(VNODE_BYTES..).unwrap_or_default()))?;
@@ -69,9 +72,12 @@ impl CountedTable<'_> {
         to: &mut Shard,
         table: TableId,
     ) -> Result<()> {
-        let (mut buffer, mut encoded, mut counted) = (Keys::default(), Rows::default(), CountedRows::default());
+        let mut buffer = Keys::default();
+        let mut encoded = Rows::default();
+        let mut counted = CountedRows::default();
         self.scan(from, |_, keys, rows| {
-            let (keys, table) = (Recode::keys(rekey, keys, &mut buffer)?, to.ordered(table));
+            let keys = Recode::keys(rekey, keys, &mut buffer)?;
+            let table = to.ordered(table);
             reshape.rewrite(rows.iter().map(|kept| kept.row), &mut encoded)?;
             for (at, (kept, row)) in rows.iter().zip(encoded.iter()).enumerate() {
                 counted.seek_to(keys.hashes[at], keys.key(at));

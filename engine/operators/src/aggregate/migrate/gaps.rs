@@ -42,7 +42,8 @@ impl Gaps {
 
     /// The slots as one call must see them.
     pub(in crate::aggregate) fn apply<'s>(&self, evaluation: &Evaluation, slots: &'s [u8], width: usize) -> Cow<'s, [u8]> {
-        let (mut slots, (value, count)) = (Cow::Borrowed(slots), evaluation.states());
+        let mut slots = Cow::Borrowed(slots);
+        let (value, count) = evaluation.states();
         for (row, _, missed) in self.0.iter().filter(|(_, at, _)| *at == value && evaluation.can_be_null()) {
             let slot = &mut slots.to_mut()[row * width..][..width];
             match count {

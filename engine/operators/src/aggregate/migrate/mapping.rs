@@ -91,7 +91,8 @@ pub(crate) struct Mapping {
 /// For each new call, the old call that computes the same.
 pub(crate) fn old_calls(old: &[AggregateCall], new: &[AggregateCall], map: &ColumnMap) -> Vec<Option<usize>> {
     let find = |call: &AggregateCall| {
-        let (filter, order_by) = (optional(map, call.filter)?, order(map, &call.order_by)?);
+        let filter = optional(map, call.filter)?;
+        let order_by = order(map, &call.order_by)?;
         let args = call.args.iter().map(|column| map.source(*column)).collect::<Option<_>>()?;
         let mapped = AggregateCall { args, filter, order_by, ..call.clone() };
         old.iter().position(|old| AggregateCall { output: call.output.clone(), ..old.clone() } == mapped)
@@ -136,7 +137,8 @@ impl Mapping {
         map: &ColumnMap,
         new_calls: NewCalls,
     ) -> Verdict<Self> {
-        let ((old, calls_before), (new, calls)) = (old, new);
+        let (old, calls_before) = old;
+        let (new, calls) = new;
         require(old.append_only == new.append_only, "its input has changed between append-only and updating")?;
         let known = old_calls(calls_before, calls, map);
         let map = &carried(map, &old.input, &new.input, new.append_only)?;
@@ -218,7 +220,8 @@ impl Mapping {
                 scale(own, K::Extremum128 { column, least }, K::Extremum64 { column, least })
             }
             K::Best { order: own, last } => {
-                let (own, columns) = (&new.orders[own].columns, order(map, &new.orders[own].columns)?);
+                let columns = order(map, &new.orders[own].columns)?;
+                let own = &new.orders[own].columns;
                 let at = find(K::Best { order: old.orders.iter().position(|order| order.columns == columns)?, last })?;
                 Some(Recode::of_rows(map, &columns, own).ok()?.map_or(Origin::Copied(at), |recode| Origin::Recoded(at, recode)))
             }
@@ -244,7 +247,8 @@ impl Mapping {
     ) -> Verdict<Fit> {
         let mut fit = Fit::Same;
         for ((call, (evaluation, _)), known) in calls.iter().zip(&new.evaluations).zip(known) {
-            let (name, (value, count)) = (call.output.name(), evaluation.states());
+            let name = call.output.name();
+            let (value, count) = evaluation.states();
             let mut parts = new.states.iter().zip(&self.states).filter(|(state, _)| state.at == value || Some(state.at) == count);
             let Some((missing, _)) = parts.find(|(_, origin)| origin.old().is_none()) else {
                 fit = fit.and(match known {

@@ -44,7 +44,9 @@ pub(crate) fn saved_of(to: &Redistribution<'_>) -> Vec<Vec<u64>> {
 
 /// Replaces the saved numbers of each part.
 pub(crate) fn set_saved(to: &mut Redistribution<'_>, saved: Vec<Vec<u64>>) {
-    to.parts.iter_mut().zip(saved).for_each(|(part, saved)| *part.saved = saved);
+    for (part, saved) in to.parts.iter_mut().zip(saved) {
+        *part.saved = saved;
+    }
 }
 
 /// Refuses a conversion after which other results overflow than before. Such a result has no row, so a reader would lack one that is
@@ -63,7 +65,9 @@ pub(crate) fn require_same_overflows(are_same: bool) -> Result<()> {
 impl Aggregates {
     /// The sorted hashes of the settled groups in `tables` that have a result that overflows.
     pub(crate) fn overflowing(&mut self, shard: &mut Shard, tables: &[TableId], rekey: Option<&Recode>) -> Result<Vec<u64>> {
-        let (mut hashes, mut found, mut buffer) = (Vec::new(), Vec::new(), Keys::default());
+        let mut hashes = Vec::new();
+        let mut found = Vec::new();
+        let mut buffer = Keys::default();
         for table in tables {
             scan_point(shard, *table, |shard, groups| {
                 found.clear();
@@ -145,7 +149,8 @@ impl Aggregates {
 
     /// The results of settled groups.
     pub(crate) fn results(&mut self, shard: &mut Shard, table: TableId, records: &[RecordRef]) -> Result<Evaluated> {
-        let (mut slots, mut gaps) = (Vec::with_capacity(records.len() * self.slot_width()), Gaps::default());
+        let mut slots = Vec::with_capacity(records.len() * self.slot_width());
+        let mut gaps = Gaps::default();
         self.gather(shard, table, records, &mut slots);
         self.gather_gaps(shard, table, records, 0, &mut gaps);
         self.evaluate_with(shard, &slots, &gaps)

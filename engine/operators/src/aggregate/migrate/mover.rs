@@ -139,7 +139,8 @@ impl<'m> GroupMover<'m> {
                 }
                 push_gap(record, state.at, missed);
             }
-            let (stored, place) = (&slot[before.at..][..before.kind.width()], &mut record[state.at..][..state.kind.width()]);
+            let stored = &slot[before.at..][..before.kind.width()];
+            let place = &mut record[state.at..][..state.kind.width()];
             let has_rows = missed != Some(UNKNOWN) && rows > missed.unwrap_or(0);
             match origin {
                 Origin::Copied(_) | Origin::Recoded(..) => place.copy_from_slice(stored),
@@ -204,7 +205,8 @@ impl<'m> GroupMover<'m> {
         to: &mut Redistribution<'_>,
         mut put: impl FnMut(&mut Shard, u64, &[u8], &[u8]),
     ) -> Result<()> {
-        let (mut rows, mut live) = (Keys::default(), Vec::new());
+        let mut rows = Keys::default();
+        let mut live = Vec::new();
         for (_, key, value) in entries.iter() {
             let (id, row) = key.split_first_chunk().ok_or_else(|| damaged("a key is too short"))?;
             if let Some(number) = self.numbers.get(&u64::from_be_bytes(*id)) {
@@ -212,7 +214,8 @@ impl<'m> GroupMover<'m> {
                 live.push((*number, value));
             }
         }
-        let (mut buffer, mut key) = (Keys::default(), Vec::new());
+        let mut buffer = Keys::default();
+        let mut key = Vec::new();
         let rows = Recode::keys(recode, &rows, &mut buffer)?;
         for (at, (number, value)) in live.into_iter().enumerate() {
             key.clear();

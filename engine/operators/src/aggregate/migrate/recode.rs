@@ -62,7 +62,8 @@ impl Recode {
     pub(crate) fn of_keys(map: &ColumnMap, old: (&SchemaRef, &[usize]), new: (&SchemaRef, &[usize])) -> Verdict<Option<Self>> {
         const OTHER_COLUMNS: &str = "its key has other columns";
         require(old.1.len() == new.1.len(), OTHER_COLUMNS)?;
-        let (mut picks, mut sources) = (Vec::new(), vec![None; new.0.fields().len()]);
+        let mut picks = Vec::new();
+        let mut sources = vec![None; new.0.fields().len()];
         for column in new.1 {
             let is_source = |at: &usize| map.source(*column) == Some(old.1[*at]) && !picks.contains(at);
             let pick = (0..old.1.len()).find(is_source).ok_or(OTHER_COLUMNS)?;
@@ -99,7 +100,8 @@ impl Recode {
 
     /// Rewrites rows, with their hashes; `out` is emptied first.
     pub(crate) fn apply<'r>(&self, rows: impl ExactSizeIterator<Item = &'r [u8]>, out: &mut Keys) -> Result<()> {
-        let (count, old) = (rows.len(), self.old.decode(rows)?);
+        let count = rows.len();
+        let old = self.old.decode(rows)?;
         let options = CastOptions { safe: false, ..CastOptions::default() };
         let columns = self.picks.iter().map(|(at, kind)| cast_with_options(&old[*at], kind, &options));
         self.new.encode(&columns.collect::<Result<Vec<_>, _>>().map_err(Diagnostic::internal)?, count, None, out)

@@ -44,7 +44,9 @@ impl Tag {
             part.saved.truncate(count);
         }
         redistribute(StatePart::new(from.shard, &mut others.to_vec()), to)?;
-        to.parts.iter_mut().for_each(|part| *part.saved = self.join(std::mem::take(part.saved), greatest));
+        for part in &mut to.parts {
+            *part.saved = self.join(std::mem::take(part.saved), greatest);
+        }
         Ok(())
     }
 }

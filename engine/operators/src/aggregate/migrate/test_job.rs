@@ -58,12 +58,14 @@ pub(super) fn columns(names: &str) -> SchemaRef {
 
 /// Ten seconds of rows for each epoch, some of them out of order.
 pub(super) fn script(rows: usize, retracts: bool) -> Vec<Changes> {
-    let (random, mut live, mut next) = (RandomStream::new(7, 0), Changes::new(), 0);
+    let random = RandomStream::new(7, 0);
+    let mut live = Changes::new();
+    let mut next = 0;
     let mut epoch = |epoch: i64| -> Changes {
         let mut change = || {
             next += 1;
             let seed = random.word(next);
-            if retracts && seed % 3 == 0 && !live.is_empty() {
+            if retracts && seed.is_multiple_of(3) && !live.is_empty() {
                 let (seed, time_us, _) = live.swap_remove((seed >> 8) as usize % live.len());
                 return (seed, time_us, -1);
             }
@@ -137,7 +139,8 @@ pub(super) struct Job {
 
 impl Job {
     pub(super) fn new(query: &Query, cores: usize, has_device: bool) -> Self {
-        let (query, accounts) = (query.clone(), RowAccounts::default());
+        let query = query.clone();
+        let accounts = RowAccounts::default();
         let mut job =
             Self { query, node: NodeId(1), has_device, cores: Vec::new(), accounts, result: Table::new(), time_us: 0, epoch: 0 };
         job.open((0..cores).map(|_| (job.shard(), Vec::new())).collect(), |_| {});
@@ -179,10 +182,11 @@ impl Job {
     }
 
     fn deal(&mut self, old: Vec<(Shard, Vec<u64>)>, cores: usize) {
-        let (mut new, owner): (Vec<_>, _) = ((0..cores).map(|_| (self.shard(), Vec::new())).collect(), owner(&self.query, cores));
+        let mut new: Vec<_> = (0..cores).map(|_| (self.shard(), Vec::new())).collect();
+        let owner = owner(&self.query, cores);
         for (core, (mut shard, mut saved)) in old.into_iter().enumerate() {
-            let (core, parts) =
-                (CoreId(core as u16), new.iter_mut().map(|(shard, saved)| StatePart::new(shard, saved)).collect());
+            let core = CoreId(core as u16);
+            let parts = new.iter_mut().map(|(shard, saved)| StatePart::new(shard, saved)).collect();
             let to = &mut Redistribution::new(parts, core, &owner);
             (self.query.make)(self.node, core).redistribute(StatePart::new(&mut shard, &mut saved), to).unwrap();
         }
@@ -191,7 +195,8 @@ impl Job {
 
     /// Goes on with another query, as the verdict says. State that is the same keeps its tables.
     pub(super) fn edit(&mut self, query: &Query, cores: usize) -> Result<()> {
-        let (edit, is_same) = (input_edit(&self.query, query), fit(&self.query, query) == Fit::Same);
+        let edit = input_edit(&self.query, query);
+        let is_same = fit(&self.query, query) == Fit::Same;
         self.query = query.clone();
         if is_same {
             self.rescale(cores);
@@ -200,8 +205,11 @@ impl Job {
         self.node.0 += 1;
         let mut converted = Vec::new();
         for (core, (mut old, mut from)) in std::mem::take(&mut self.cores).into_iter().enumerate() {
-            let (mut before, mut shard, mut saved) = (old.save(), self.shard(), Vec::new());
-            let (from, to) = (StatePart::new(&mut from, &mut before), StatePart::new(&mut shard, &mut saved));
+            let mut before = old.save();
+            let mut shard = self.shard();
+            let mut saved = Vec::new();
+            let from = StatePart::new(&mut from, &mut before);
+            let to = StatePart::new(&mut shard, &mut saved);
             (query.make)(self.node, CoreId(core as u16)).convert(old.as_mut(), &edit, from, to)?;
             converted.push((shard, saved));
         }
@@ -216,15 +224,19 @@ impl Job {
     /// Runs an epoch for each list of changes. The last of the script ends the input.
     pub(super) fn run(&mut self, epochs: &[Changes]) {
         for changes in epochs {
-            let (batch, mut keys) = (batch(&self.query.input, changes), Keys::default());
+            let batch = batch(&self.query.input, changes);
+            let mut keys = Keys::default();
             KeyCodec::new(&self.query.input, &self.query.route).unwrap().encode(&batch.rows, &mut keys).unwrap();
-            let (owner, epoch, last) =
-                (owner(&self.query, self.cores.len()), Epoch(self.epoch as u64), self.epoch + 1 == EPOCHS as i64);
+            let owner = owner(&self.query, self.cores.len());
+            let epoch = Epoch(self.epoch as u64);
+            let last = self.epoch + 1 == EPOCHS as i64;
             let watermark = if last { Watermark::MAX } else { Self::watermark(self.epoch + 1) };
             let mark = EpochMark { epoch, time_us: self.time_us + 10 * SECOND, watermark, last };
             for (core, (operator, shard)) in self.cores.iter_mut().enumerate() {
                 let own: Vec<u32> = (0..changes.len() as u32).filter(|row| owner(keys.hashes[*row as usize]) == core).collect();
-                let (watermark, rows, mut out) = (Self::watermark(self.epoch), &mut self.accounts, Output::default());
+                let watermark = Self::watermark(self.epoch);
+                let rows = &mut self.accounts;
+                let mut out = Output::default();
                 let cx = &mut OpCx {
                     shard,
                     core: CoreId(core as u16),
@@ -238,9 +250,12 @@ impl Job {
                 while !own.is_empty() && operator.on_part(0, &mut rest, cx, &mut out).unwrap() != Progress::Done {}
                 while operator.on_mark(&mark, cx, &mut out).unwrap() != Progress::Done {}
                 make_room(shard).unwrap();
-                out.batches.iter().filter(|(port, _)| *port == PORT_MAIN).for_each(|(_, batch)| add(&mut self.result, batch));
+                for (_, batch) in out.batches.iter().filter(|(port, _)| *port == PORT_MAIN) {
+                    add(&mut self.result, batch);
+                }
             }
-            (self.epoch, self.time_us) = (self.epoch + 1, mark.time_us);
+            self.epoch += 1;
+            self.time_us = mark.time_us;
         }
     }
 

@@ -30,7 +30,8 @@ fn calls(input: &SchemaRef, text: &str) -> Vec<AggregateCall> {
     let call = |text: &str| {
         let (name, inside) = text.trim_end_matches(')').split_once('(').unwrap();
         let (args, filter) = inside.trim_start_matches('!').split_once('?').unwrap_or((inside.trim_start_matches('!'), ""));
-        let (function, args) = (AggregateFunction::from_name(name).unwrap(), indexes(input, args));
+        let function = AggregateFunction::from_name(name).unwrap();
+        let args = indexes(input, args);
         let kind = function.return_type(&Vec::from_iter(args.iter().map(|at| input.field(*at).data_type().clone()))).unwrap();
         let call = AggregateCall::new(function, args, Arc::new(Field::new(text, kind, function != AggregateFunction::Count)));
         AggregateCall { distinct: inside.starts_with('!'), filter: indexes(input, filter).pop(), ..call }
@@ -45,13 +46,15 @@ fn group_plan(input: &str, keys: &str, text: &str, append_only: bool) -> GroupPl
 
 fn groups(input: &str, keys: &str, text: &str, append_only: bool) -> Query {
     let plan = group_plan(input, keys, text, append_only);
-    let (input, route) = (plan.input.clone(), plan.keys.clone());
+    let input = plan.input.clone();
+    let route = plan.keys.clone();
     Query { input, route, make: Rc::new(move |node, core| Box::new(GroupAggregate::new(&plan, node, core).unwrap())) }
 }
 
 fn distinct_values(input: &str, text: &str, append_only: bool) -> Query {
     let plan = group_plan(input, "k", text, append_only);
-    let (input, route) = (plan.input.clone(), indexes(&plan.input, "k v"));
+    let input = plan.input.clone();
+    let route = indexes(&plan.input, "k v");
     Query { input, route, make: Rc::new(move |node, core| Box::new(DistinctCount::new(&plan, 0, node, core).unwrap())) }
 }
 
@@ -123,13 +126,17 @@ fn over(is_running: bool, input: &str, keys: &str, unbounded: &str, sliding: &st
 }
 
 fn with_ttl(query: Query, seconds: i64, keeps_rows: bool) -> Query {
-    let (input, keys, inner) = (query.input.clone(), query.route.clone(), query.make.clone());
+    let input = query.input.clone();
+    let keys = query.route.clone();
+    let inner = query.make.clone();
     let plan = ExpiryPlan { input, keys, ttl_us: seconds * SECOND, renews: true, retracts: true, keeps_rows };
     Query { make: Rc::new(move |node, core| Box::new(Expiring::new(inner(node, core), &plan, node).unwrap())), ..query }
 }
 
 fn check_rescales(query: &Query, retracts: bool, rows: usize, has_device: bool) {
-    let (script, mut plain, mut job) = (script(rows, retracts), Job::new(query, 1, false), Job::new(query, 3, has_device));
+    let script = script(rows, retracts);
+    let mut plain = Job::new(query, 1, false);
+    let mut job = Job::new(query, 3, has_device);
     for (epochs, cores) in script.chunks(2).zip([1, 7, 2, 5, 1]) {
         plain.run(epochs);
         job.run(epochs);
@@ -156,7 +163,9 @@ fn groups_survive_rescales() {
 #[test]
 fn groups_on_a_device_survive_rescales() {
     let query = groups("key v s", "key", "count(!v) max(s) array_agg(s) approx_distinct(v)", true);
-    let (script, mut plain, mut job) = (script(500, false), Job::new(&query, 1, false), Job::new(&query, 2, true));
+    let script = script(500, false);
+    let mut plain = Job::new(&query, 1, false);
+    let mut job = Job::new(&query, 2, true);
     for (epochs, cores) in script.chunks(3).zip([1, 3, 1]) {
         plain.run(epochs);
         job.run(epochs);
@@ -192,7 +201,8 @@ fn sessions_over_and_expiry_survive_rescales() {
 #[test]
 fn a_total_is_emitted_once_wherever_it_goes() {
     let plan = group_plan("k j", "k j", "count()", true);
-    let (input, route) = (plan.input.clone(), plan.keys.clone());
+    let input = plan.input.clone();
+    let route = plan.keys.clone();
     let total = move |node, core| GroupAggregate::new(&plan, node, core).unwrap().with_totals(&[7]).unwrap();
     let totals = Query { input, route, make: Rc::new(move |node, core| Box::new(total(node, core))) };
     for query in [totals, groups("k", "", "count()", true)] {
@@ -212,7 +222,9 @@ fn a_total_is_emitted_once_wherever_it_goes() {
 fn check_exact(old: &Query, new: &Query, retracts: bool) -> Fit {
     let verdict = fit(old, new);
     assert!(matches!(verdict, Fit::Same | Fit::Convert(_)), "{verdict:?}");
-    let (script, mut plain, mut job) = (script(60, retracts), Job::new(new, 1, false), Job::new(old, 2, false));
+    let script = script(60, retracts);
+    let mut plain = Job::new(new, 1, false);
+    let mut job = Job::new(old, 2, false);
     let (before, after) = script.split_at(4);
     plain.run(before);
     job.run(before);
@@ -243,7 +255,8 @@ fn groups_convert_exactly() {
     ];
     for append_only in [true, false] {
         for (input, keys, calls, new_input, new_keys, new_calls) in edits {
-            let (old, new) = (groups(input, keys, calls, append_only), groups(new_input, new_keys, new_calls, append_only));
+            let old = groups(input, keys, calls, append_only);
+            let new = groups(new_input, new_keys, new_calls, append_only);
             assert_ne!(check_exact(&old, &new, !append_only), Fit::Same, "{new_calls}");
         }
         let moved = groups("t b s f v k", "k", WITH_SETS, append_only);
@@ -258,12 +271,12 @@ fn groups_convert_exactly() {
 #[test]
 fn first_phases_keep_their_distinct_values() {
     for append_only in [true, false] {
-        let (old, new) = (
-            distinct_values(ALL, "count(!v) count(!v?b)", append_only),
-            distinct_values("b k:bigint v:bigint", "count(!v?b)", append_only),
-        );
+        let old = distinct_values(ALL, "count(!v) count(!v?b)", append_only);
+        let new = distinct_values("b k:bigint v:bigint", "count(!v?b)", append_only);
         assert!(matches!(fit(&old, &new), Fit::Convert(_)));
-        let (script, mut plain, mut job) = (script(200, !append_only), Job::new(&new, 1, false), Job::new(&old, 2, false));
+        let script = script(200, !append_only);
+        let mut plain = Job::new(&new, 1, false);
+        let mut job = Job::new(&old, 2, false);
         plain.run(&script[..4]);
         job.run(&script[..4]);
         job.edit(&new, 1).unwrap();
@@ -278,7 +291,8 @@ fn first_phases_keep_their_distinct_values() {
 
 #[test]
 fn windows_sessions_and_over_convert_exactly() {
-    let (wider, fewer) = ("t k v:bigint s f", "avg(v) arg_max(s,v) sum(f)");
+    let wider = "t k v:bigint s f";
+    let fewer = "avg(v) arg_max(s,v) sum(f)";
     for kind in [Windows::Tumble, Windows::Hop, Windows::Cumulate, Windows::Late, Windows::Changing] {
         check_exact(&windows(kind, ALL, "k", MERGING), &windows(kind, "t k:bigint v:bigint s f", "k", fewer), false);
         check_exact(&windows(kind, ALL, "k", WITH_SETS), &windows(kind, wider, "k", "avg(!v) array_agg(s)"), false);
@@ -304,7 +318,9 @@ fn overlapping_windows_stay_whole_when_their_sets_are_dropped() {
     for kind in [Windows::Hop, Windows::Cumulate] {
         let [first, second, third] =
             ["count(!v) max(s) sum(v)", "max(s) sum(v)", "avg(v)"].map(|calls| windows(kind, ALL, "k", calls));
-        let (script, mut plain, mut job) = (script(60, false), Job::new(&third, 1, false), Job::new(&first, 2, false));
+        let script = script(60, false);
+        let mut plain = Job::new(&third, 1, false);
+        let mut job = Job::new(&first, 2, false);
         for (epochs, query) in script[..4].chunks(2).zip([&second, &third]) {
             plain.run(epochs);
             job.run(epochs);
@@ -323,11 +339,13 @@ fn overlapping_windows_stay_whole_when_their_sets_are_dropped() {
 fn a_new_aggregate_counts_from_the_edit_on() {
     let added = "max(v) avg(v) min(n) avg(n) sum(f) bool_and(b) max(s) count(!s) array_agg(v)";
     let input = "k v n f s b";
-    let (old, new) =
-        (groups(input, "k", "count(v) count(f) count(b)", true), groups(input, "k", &format!("count(v) {added}"), true));
+    let old = groups(input, "k", "count(v) count(f) count(b)", true);
+    let new = groups(input, "k", &format!("count(v) {added}"), true);
     assert!(matches!(fit(&old, &new), Fit::Partial(_)));
     let script = script(25, false);
-    let (mut job, mut plain, mut late) = (Job::new(&old, 2, true), Job::new(&new, 1, false), Job::new(&new, 1, false));
+    let mut job = Job::new(&old, 2, true);
+    let mut plain = Job::new(&new, 1, false);
+    let mut late = Job::new(&new, 1, false);
     job.run(&script[..6]);
     job.edit(&new, 3).unwrap();
     job.result = job.snapshot().unwrap();
@@ -356,7 +374,9 @@ fn a_new_aggregate_is_null_in_open_windows() {
         .map(|kind| [before, after].map(|calls| windows(kind, ALL, "k", calls)));
     for [old, new] in kinds.into_iter().chain([[before, after].map(|calls| sessions(ALL, Some(calls), false))]) {
         assert!(matches!(fit(&old, &new), Fit::Forward(_)));
-        let (script, mut plain, mut job) = (script(100, false), Job::new(&new, 1, false), Job::new(&old, 2, false));
+        let script = script(100, false);
+        let mut plain = Job::new(&new, 1, false);
+        let mut job = Job::new(&old, 2, false);
         plain.run(&script[..4]);
         job.run(&script[..4]);
         job.edit(&new, 3).unwrap();
@@ -455,7 +475,8 @@ fn an_added_operator_drops_windows_that_began_before_it() {
     let sessions = [("count()", false), ("count()", true), ("count() count(!v)", false)]
         .map(|(calls, open)| sessions(ALL, Some(calls), open));
     for (at, query) in kinds.into_iter().chain(sessions).enumerate() {
-        let (mut plain, mut job) = (Job::new(&query, 1, false), Job::new(&query, 2, false));
+        let mut plain = Job::new(&query, 1, false);
+        let mut job = Job::new(&query, 2, false);
         plain.run(&script);
         job.run(&[Vec::new(), Vec::new(), Vec::new()]);
         job.restart(|operator| operator.start_after(after_us));

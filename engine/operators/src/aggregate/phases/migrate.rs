@@ -52,7 +52,8 @@ impl StoredState for DistinctCount {
         let old = downcast_mut::<Self>(old)?;
         let (origin, rekey, _) = accepted(self.conversion(old, edit))?;
         let (table, width) = self.aggregates.table_of_values(self.set);
-        let (mut buffer, mut lanes) = (Keys::default(), Vec::new());
+        let mut buffer = Keys::default();
+        let mut lanes = Vec::new();
         *to.saved = self.aggregates.save();
         scan_point(from.shard, old.aggregates.table_of_values(old.set).0, |_, entries| {
             let keys = Recode::keys(rekey.as_ref(), &entries.keys, &mut buffer)?;

@@ -24,7 +24,8 @@ struct Stored<'r> {
 
 fn parse(records: &Records) -> Result<Vec<Stored<'_>>> {
     let stored = records.iter().map(|(_, name, value)| {
-        let ((prefix, number), (weight, metadata)) = (name.split_last_chunk()?, value.split_first_chunk()?);
+        let (prefix, number) = name.split_last_chunk()?;
+        let (weight, metadata) = value.split_first_chunk()?;
         (prefix.len() >= VNODE_BYTES).then(|| Stored { prefix, number: u64::from_be_bytes(*number), weight, metadata })
     });
     stored.collect::<Option<_>>().ok_or_else(|| damaged("a row's metadata is too short"))
@@ -82,7 +83,8 @@ impl StoredState for RestoreMetadata {
         let old = downcast_mut::<Self>(old)?;
         let [identity, metadata] = accepted(self.reshapes(old, edit))?;
         scan_ordered(from.shard, old.inserted, |_, records| {
-            let (stored, count) = (parse(records)?, records.len());
+            let stored = parse(records)?;
+            let count = records.len();
             let compared = identity.apply(&old.identity.decode(stored.iter().map(|row| &row.prefix[VNODE_BYTES..]))?, count)?;
             let columns = self.schema.fields().iter().enumerate().map(|(at, field)| {
                 let position = self.compared.iter().position(|column| *column == at);

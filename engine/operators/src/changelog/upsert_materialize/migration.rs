@@ -32,8 +32,8 @@ impl<'r> Stored<'r> {
     fn of(name: &'r [u8], value: &'r [u8]) -> Option<Self> {
         let (rest, number) = name.split_last_chunk::<NUMBER_BYTES>()?;
         let (rest, input) = rest.split_last_chunk::<INPUT_BYTES>()?;
-        let (key, (epoch, row)) =
-            (Key { bytes: rest.get(VNODE_BYTES..)?, hash: hash_of_prefix(rest)? }, value.split_first_chunk()?);
+        let key = Key { bytes: rest.get(VNODE_BYTES..)?, hash: hash_of_prefix(rest)? };
+        let (epoch, row) = value.split_first_chunk()?;
         Some(Self { name, key, input: u32::from_be_bytes(*input) as usize, number: !u64::from_be_bytes(*number), epoch, row })
     }
 }
@@ -83,7 +83,8 @@ impl StoredState for UpsertMaterialize {
 
     fn convert(&mut self, old: &mut dyn Operator, edit: &InputEdit, from: StatePart<'_>, to: StatePart<'_>) -> Result<()> {
         let old = downcast_mut::<Self>(old)?;
-        let (reshape, mut rows) = (accepted(self.reshape(old, edit))?, Rows::default());
+        let reshape = accepted(self.reshape(old, edit))?;
+        let mut rows = Rows::default();
         to.saved.clone_from(from.saved);
         scan_ordered(from.shard, old.rows, |from, records| {
             let stored = old.parse(records)?;
@@ -117,7 +118,9 @@ impl StoredState for UpsertMaterialize {
     }
 
     fn snapshot(&mut self, shard: &mut Shard, emit: &mut dyn FnMut(DeltaBatch) -> Result<()>) -> Result<()> {
-        let (mut last_key, mut current, mut out) = (None::<Vec<u8>>, Rows::default(), Output::default());
+        let mut last_key = None::<Vec<u8>>;
+        let mut current = Rows::default();
+        let mut out = Output::default();
         scan_ordered(shard, self.rows, |shard, records| {
             for stored in self.parse(records)? {
                 if last_key.as_deref() != Some(stored.key.bytes) {

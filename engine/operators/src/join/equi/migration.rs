@@ -35,8 +35,12 @@ impl StoredState for EquiJoin {
         let times = if self.windows.is_some() { from.saved.len() } else { self.saved_sides().min(from.saved.len()) };
         to.merge_saved(&from.saved[..times], latest_time);
         Withheld::redistribute(from.saved, times, to);
-        to.parts.iter_mut().for_each(|part| self.mark_packed(part.shard));
-        self.sides.iter_mut().try_for_each(|side| side.deal(from.shard, to))?;
+        for part in &mut to.parts {
+            self.mark_packed(part.shard);
+        }
+        for side in &mut self.sides {
+            side.deal(from.shard, to)?;
+        }
         to.deal_others(from.shard, &self.tables, &self.sides.each_ref().map(|side| side.rows.id()))
     }
 
@@ -55,14 +59,17 @@ impl StoredState for EquiJoin {
     fn convert(&mut self, old: &mut dyn Operator, edit: &InputEdit, from: StatePart<'_>, to: StatePart<'_>) -> Result<()> {
         let old = downcast_mut::<Self>(old)?;
         for (at, (map, reshape)) in accepted(self.reshapes(old, edit))?.iter().enumerate() {
-            let (side, were_stamped) = (&mut self.sides[at], old.sides[at].stamps_rows());
+            let side = &mut self.sides[at];
+            let were_stamped = old.sides[at].stamps_rows();
             // A side whose rows only have to exist counts as one match, however many copies it has.
             let counts_once = !old.plan.counts_matches(at) && self.plan.is_existence_only(1 - at);
             side.texts.open(to.shard)?;
             side.take_over_clock(&old.sides[at]);
             old.sides[at].scan(at, old.heads, from.shard, |_, mut rows| {
                 if counts_once {
-                    rows.counts.iter_mut().for_each(|counts| counts.matches = counts.matches.min(1));
+                    for counts in &mut rows.counts {
+                        counts.matches = counts.matches.min(1);
+                    }
                 }
                 side.put_converted((at, self.heads, self.packed.is_some()), (map, reshape), &rows, were_stamped, to.shard)
             })?;
@@ -91,7 +98,9 @@ impl StoredState for EquiJoin {
 }
 
 fn reshape(old: &JoinPlan, new: &JoinPlan, at: usize, map: &ColumnMap) -> Verdict<Reshape> {
-    let (before, after, keys) = (&old.sides[at], &new.sides[at], new.null_safe.len());
+    let before = &old.sides[at];
+    let after = &new.sides[at];
+    let keys = new.null_safe.len();
     require(before.append_only == after.append_only, "one of its inputs has started or stopped retracting rows")?;
     let first = |count: usize| Vec::from_iter(0..count);
     map.require_key(&first(keys), &first(keys))?;

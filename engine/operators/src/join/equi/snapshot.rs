@@ -40,7 +40,8 @@ impl EquiJoin {
         let plan = &self.plan;
         for (at, side) in self.sides.iter_mut().enumerate().filter(|(at, _)| plan.sides[*at].alone != Alone::Never) {
             side.scan(at, self.heads, shard, |_, stored| {
-                let (mut unpaired, mut out) = (UnpairedRows::new(at, plan.sides[at].alone), Output::default());
+                let mut unpaired = UnpairedRows::new(at, plan.sides[at].alone);
+                let mut out = Output::default();
                 for (row, counts) in (0..).zip(&stored.counts) {
                     unpaired.push(row, row, counts.weight, counts.matches > 0);
                 }
@@ -52,19 +53,28 @@ impl EquiJoin {
     }
 
     fn emit_pairs(&mut self, shard: &mut Shard, emit: &mut Emit<'_>) -> Result<()> {
-        let ([left, right], plan) = (&mut self.sides, &self.plan);
+        let [left, right] = &mut self.sides;
+        let plan = &self.plan;
         right.texts.open(shard)?;
         left.scan(0, self.heads, shard, |shard, stored| {
-            let (weights, mut delta) = (stored.weights(), Delta::default());
-            (delta.row_keys, delta.rows) = (stored.keys, stored.rows);
-            (delta.key_columns, delta.value_columns) = (stored.key_columns, stored.value_columns);
+            let weights = stored.weights();
+            let mut delta = Delta::default();
+            delta.row_keys = stored.keys;
+            delta.rows = stored.rows;
+            delta.key_columns = stored.key_columns;
+            delta.value_columns = stored.value_columns;
             delta.group(&weights, false);
-            delta.groups.iter_mut().for_each(|group| group.read(Some(stored.records.row(group.row as usize)), &mut delta.inline));
+            for group in &mut delta.groups {
+                group.read(Some(stored.records.row(group.row as usize)), &mut delta.inline);
+            }
             // A pair for which the condition fails was accounted for when it arose, and is no match.
             let rows = &mut RowAccounts { policy: RowPolicy::Skip, ..RowAccounts::default() };
-            let (core, epoch, watermark) = (CoreId(0), Epoch(0), Watermark::MIN);
+            let core = CoreId(0);
+            let epoch = Epoch(0);
+            let watermark = Watermark::MIN;
             let mut cx = OpCx { shard, core, epoch, watermark, time_us: 0, may_wait: false, rows };
-            let (mut probe, mut out) = (Probe::read_only(), Output::default());
+            let mut probe = Probe::read_only();
+            let mut out = Output::default();
             loop {
                 let progress = probe.run(plan, &mut delta, right, &mut cx, &mut out)?;
                 make_room(cx.shard)?;
@@ -82,7 +92,8 @@ impl EquiJoin {
             let counted = records.iter().map(|(_, key, heads)| (key, copies(heads)));
             let (keys, weights): (Vec<&[u8]>, Vec<i64>) = counted.filter(|(_, copies)| *copies > 0).unzip();
             let columns = self.sides[0].codec.decode(keys.into_iter())?;
-            let (rows, mut out) = (UInt32Array::from_iter_values(0..weights.len() as u32), Output::default());
+            let rows = UInt32Array::from_iter_values(0..weights.len() as u32);
+            let mut out = Output::default();
             Parts { keys: (&columns, &rows), values: [Some((&[], &rows)), None], marks: &[] }
                 .emit(&self.plan, weights, &mut out)?;
             out.drain_into(emit)

@@ -63,7 +63,9 @@ impl Index {
             self.encoded = Some(changes);
         }
         let Some(changes) = self.encoded.take_if(|_| self.table.fetch(&self.delta, cx)) else { return Ok(Progress::Waiting) };
-        (0..self.delta.groups.len()).for_each(|group| self.table.apply(cx.shard, &mut self.delta, group));
+        for group in 0..self.delta.groups.len() {
+            self.table.apply(cx.shard, &mut self.delta, group);
+        }
 
         let missing: i64 = self.delta.changes.iter().map(|change| change.effect - change.weight).sum();
         if is_retry {
@@ -88,7 +90,8 @@ impl Index {
     }
 
     fn reshape(&self, old: &Self, edit: &InputEdit) -> Verdict<Reshape> {
-        let ([map], append_only) = (edit.maps(true)?, self.table.layout.append_only);
+        let [map] = edit.maps(true)?;
+        let append_only = self.table.layout.append_only;
         require(old.table.layout.append_only == append_only, "its input has started or stopped retracting rows")?;
         map.reshape_all(append_only)
     }

@@ -87,11 +87,14 @@ impl IndexLookup {
 
     /// Loads the next partners, from the keys' own records and then from chunks; `false` while the device reads them.
     fn load(&mut self, cx: &mut OpCx<'_>) -> Result<bool> {
-        let (reads_keys, most) = (self.next_group < self.groups.firsts.len(), step_rows(cx).min(LOADED_RECORDS_MAX));
+        let reads_keys = self.next_group < self.groups.firsts.len();
+        let most = step_rows(cx).min(LOADED_RECORDS_MAX);
         let key = |group: usize| Key::of(&self.keys, self.groups.firsts[group] as usize);
         self.names.clear();
         if reads_keys {
-            (self.next_group..self.groups.firsts.len()).take(most).map(key).for_each(|key| self.names.push(key.bytes, key.hash));
+            for key in (self.next_group..self.groups.firsts.len()).take(most).map(key) {
+                self.names.push(key.bytes, key.hash);
+            }
         } else {
             let chunks = self.chunked.iter().rev().flat_map(|(group, count)| (0..*count).rev().map(move |chunk| (*group, chunk)));
             // A chunk has several rows.
@@ -108,7 +111,8 @@ impl IndexLookup {
         let table = cx.shard.point(id, 0);
         self.records.clear();
         table.find(&self.names.as_batch(), &mut self.records);
-        let (mut rows, mut bytes) = (Vec::with_capacity(self.records.len()), 0);
+        let mut rows = Vec::with_capacity(self.records.len());
+        let mut bytes = 0;
         for record in self.records.iter().map(|record| record.map(|record| table.value(record))) {
             if rows.len() >= SLICE_ROWS || bytes >= SLICE_BYTES {
                 break;
@@ -144,7 +148,10 @@ impl IndexLookup {
             !column.data_type().is_primitive() && values_bytes(*column, 0, column.len()) >= MEASURED_BYTES_MIN
         };
         let long = Vec::from_iter(columns.iter().filter(is_long));
-        let (mut own, mut others, mut weights, mut bytes) = (Vec::new(), Vec::new(), Vec::new(), 0);
+        let mut own = Vec::new();
+        let mut others = Vec::new();
+        let mut weights = Vec::new();
+        let mut bytes = 0;
         'slice: while let Some(partner) = self.partners.get(self.paired.0) {
             for row in &self.groups.rows(partner.group as usize)[self.paired.1..] {
                 if own.len() == SLICE_ROWS || bytes >= SLICE_BYTES {
@@ -159,13 +166,16 @@ impl IndexLookup {
             }
             self.paired = (self.paired.0 + 1, 0);
         }
-        let (own, others) = (UInt32Array::from(own), UInt32Array::from(others));
+        let own = UInt32Array::from(own);
+        let others = UInt32Array::from(others);
         let keys = Vec::from_iter(self.plan.key.iter().map(|at| columns[*at].clone()));
         let parts = Parts { keys: (&keys, &own), values: [Some((columns, &own)), Some((&self.values, &others))], marks: &[] };
         let pairs = batch(&self.plan.pairs, parts.columns(&self.plan.columns, &self.plan.pairs)?, Weights::from_vec(weights))?;
         if let Some(filter) = &self.plan.filter {
             let mut cx = ChainCx { time_us: cx.time_us, watermark: cx.watermark, rows: cx.rows };
-            filter.apply(pairs, &mut cx)?.into_iter().for_each(|part| out.emit(PORT_MAIN, part));
+            for part in filter.apply(pairs, &mut cx)? {
+                out.emit(PORT_MAIN, part);
+            }
         } else {
             out.emit(PORT_MAIN, pairs);
         }

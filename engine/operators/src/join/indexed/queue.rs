@@ -32,7 +32,8 @@ pub(super) struct ChangeQueue {
 
 impl ChangeQueue {
     pub(super) fn new(tables: &mut Tables, role: &str, schema: &SchemaRef) -> Result<Self> {
-        let (table, format) = (tables.local(role, 1), RowFormat::new(schema)?);
+        let table = tables.local(role, 1);
+        let format = RowFormat::new(schema)?;
         Ok(Self { table, format, blocks: 0..0, rows: Rows::default(), block: Vec::new(), names: Keys::default() })
     }
 
@@ -66,7 +67,8 @@ impl ChangeQueue {
         if !cx.fetch(self.table, 0, &self.names.as_batch()) {
             return Ok(None);
         }
-        let (table, mut weights) = (cx.shard.point(self.table, 0), Vec::new());
+        let table = cx.shard.point(self.table, 0);
+        let mut weights = Vec::new();
         self.rows.clear();
         for (at, hash) in self.names.hashes.iter().enumerate() {
             let mut rest = table.get(*hash, self.names.key(at)).unwrap_or_default();

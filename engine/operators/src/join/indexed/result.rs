@@ -70,7 +70,10 @@ impl StoredState for DeltaJoin {
     fn snapshot(&mut self, shard: &mut Shard, emit: &mut dyn FnMut(DeltaBatch) -> Result<()>) -> Result<()> {
         let mut path = self.path.iter().map(IndexLookup::new).collect::<Result<Vec<_>>>()?;
         IndexTable::new(&self.start)?.0.scan(shard, &mut |shard, stored| {
-            let (core, epoch, watermark, rows) = (CoreId(0), Epoch(0), Watermark::MIN, &mut RowAccounts::default());
+            let core = CoreId(0);
+            let epoch = Epoch(0);
+            let watermark = Watermark::MIN;
+            let rows = &mut RowAccounts::default();
             follow(&mut path, stored, &mut OpCx { shard, core, epoch, watermark, time_us: 0, may_wait: false, rows }, emit)
         })
     }
@@ -87,7 +90,8 @@ fn follow(
     emit: &mut dyn FnMut(DeltaBatch) -> Result<()>,
 ) -> Result<()> {
     let Some((lookup, rest)) = path.split_first_mut() else { return emit(rows) };
-    let (mut progress, mut out) = (Progress::More, Output::default());
+    let mut progress = Progress::More;
+    let mut out = Output::default();
     while progress != Progress::Done {
         progress = lookup.on_part(PORT_MAIN, &mut rows, cx, &mut out)?;
         make_room(cx.shard)?;

@@ -112,7 +112,8 @@ impl IndexTable {
 
     /// Applies the changes of one group. A delete's `effect` becomes the part of its weight for which there were rows.
     pub(super) fn apply(&mut self, shard: &mut Shard, delta: &mut Delta, group: usize) {
-        let (key, rows) = (Key::of(&delta.keys, group), &delta.rows);
+        let key = Key::of(&delta.keys, group);
+        let rows = &delta.rows;
         let changes = &mut delta.changes[delta.groups[group].changes.clone()];
         if changes.is_empty() {
             return;
@@ -137,8 +138,10 @@ impl IndexTable {
     /// Returns `false` if the record has no room for a new row.
     #[inline]
     fn change_inline(&mut self, rows: &Rows, change: &mut Change) -> bool {
-        let (layout, row) = (self.chunks.layout(), rows.row(change.row as usize));
-        let (mut entry, mut before) = (1..1, 0);
+        let layout = self.chunks.layout();
+        let row = rows.row(change.row as usize);
+        let mut entry = 1..1;
+        let mut before = 0;
         for stored in layout.rows(&self.record[1..]) {
             entry = entry.end..stored.end + 1;
             if is_same_row(stored.bytes, row) {
@@ -169,7 +172,9 @@ impl IndexTable {
             let added = changes.iter().map(|change| (rows.row(change.row as usize), copies(change.weight)));
             self.chunks.append(table, key, &mut head, moved.chain(added));
         } else {
-            moved.for_each(|(row, counts)| self.chunks.set(table, key, &mut head, row, counts));
+            for (row, counts) in moved {
+                self.chunks.set(table, key, &mut head, row, counts);
+            }
             for change in changes {
                 let row = rows.row(change.row as usize);
                 let before = self.chunks.get(table, key, head, row).weight;
@@ -186,10 +191,12 @@ impl IndexTable {
 
     /// Calls `visit` with all rows, a slice at a time. For use outside a running job.
     pub(super) fn scan(&mut self, shard: &mut Shard, visit: &mut dyn FnMut(&mut Shard, DeltaBatch) -> Result<()>) -> Result<()> {
-        let (layout, mut slice) = (self.chunks.layout(), Slice::default());
+        let layout = self.chunks.layout();
+        let mut slice = Slice::default();
         scan_point(shard, self.keys, |shard, records| {
             for (hash, bytes, record) in records.iter() {
-                let (key, stored) = (Key { bytes, hash }, Stored::read(Some(record)));
+                let key = Key { bytes, hash };
+                let stored = Stored::read(Some(record));
                 for chunk in 0..if let Stored::Chunked(head) = stored { head.chunks } else { 1 } {
                     let table = self.chunks.open(shard);
                     let entries =
@@ -211,7 +218,8 @@ impl IndexTable {
     }
 
     fn decode(&self, slice: Slice) -> Result<DeltaBatch> {
-        let (keys, values) = (self.codec.decode(slice.keys.iter())?, self.format.decode_columns(slice.values.iter())?);
+        let keys = self.codec.decode(slice.keys.iter())?;
+        let values = self.format.decode_columns(slice.values.iter())?;
         let columns = (0..keys.len() + values.len()).filter_map(|column| match self.layout.column(column) {
             JoinColumn::Key(_, at) => Some(keys[at].clone()),
             JoinColumn::Value(_, at) => Some(values[at].clone()),

@@ -67,11 +67,14 @@ impl Side {
             slice.value_columns = texts.decode_columns(slice.rows.iter())?;
             visit(shard, slice)
         };
-        let (layout, mut slice) = (rows.layout(), StoredRows::default());
+        let layout = rows.layout();
+        let mut slice = StoredRows::default();
         scan_point(shard, heads, |shard, records| {
             for (hash, bytes, value) in records.iter() {
-                let (key, KeyRecord { heads, inline }) = (Key { bytes, hash }, KeyRecord::read(Some(value)));
-                let (own, matches) = (heads[at], heads[1 - at].weight);
+                let key = Key { bytes, hash };
+                let KeyRecord { heads, inline } = KeyRecord::read(Some(value));
+                let own = heads[at];
+                let matches = heads[1 - at].weight;
                 if layout.placement == Placement::Counted && own.weight > 0 {
                     slice.push(key, value, &[], Counts { weight: own.weight, matches, expiry_us: 0 });
                 }
@@ -119,7 +122,8 @@ impl Side {
         self.texts.encode(&batch, shard, &mut self.unstamped)?;
         let passes = map.filter.as_ref().map(|filter| passing(filter, batch)).transpose()?;
         let kept: Vec<usize> = (0..count).filter(|row| passes.as_ref().is_none_or(|passes| passes[*row])).collect();
-        let (mut rows, mut copy) = (Rows::default(), Vec::new());
+        let mut rows = Rows::default();
+        let mut copy = Vec::new();
         for same in kept.chunk_by(|a, b| stored.keys.key(*a) == stored.keys.key(*b)) {
             rows.clear();
             for row in same {
@@ -137,11 +141,14 @@ impl Side {
                 let table = self.rows.open(shard);
                 self.rows.append(table, key, &mut head, counted);
             } else {
-                counted.for_each(|(row, counts)| self.merge(shard, key, &mut head, row, counts));
+                for (row, counts) in counted {
+                    self.merge(shard, key, &mut head, row, counts);
+                }
             }
             let table = shard.point(heads, HEADS_BYTES);
             if packs {
-                (record.heads[at], record.inline[at]) = (head, self.inline.as_slice());
+                record.heads[at] = head;
+                record.inline[at] = self.inline.as_slice();
                 table.put(key.hash, key.bytes, record.pack(&mut self.name));
             } else {
                 table.change(key.hash, key.bytes, |value, _| head.write(&mut value[at * Head::BYTES..]));

@@ -35,7 +35,9 @@ impl Backlog {
         for Waiting { batch, watermark, attempts } in self.clear() {
             key.encode(&batch.rows, &mut keys)?;
             let mut shares = vec![Vec::new(); to.parts.len()];
-            (0..).zip(&keys.hashes).for_each(|(row, hash)| shares[to.owner(*hash)].push(row));
+            for (row, hash) in (0..).zip(&keys.hashes) {
+                shares[to.owner(*hash)].push(row);
+            }
             for (part, rows) in to.parts.iter_mut().zip(shares).filter(|(_, rows)| !rows.is_empty()) {
                 let last = part.shard.ordered(self.table).range(Bound::Unbounded, Bound::Unbounded).next_back();
                 let number =
@@ -55,7 +57,8 @@ impl Backlog {
     }
 
     fn clear(&mut self) -> Vec<Waiting> {
-        (self.rows, self.next) = (0, 0);
+        self.rows = 0;
+        self.next = 0;
         std::mem::take(&mut self.batches).into_values().collect()
     }
 }

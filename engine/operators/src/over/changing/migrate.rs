@@ -44,7 +44,9 @@ impl ChangingOver {
     }
 
     pub(super) fn conversion(&self, old: &Self, edit: &InputEdit) -> Verdict<(Reshape, Fit)> {
-        let (map, before, now) = (edit.inputs.first().ok_or("its input is unknown")?, &old.plan, &self.plan);
+        let map = edit.inputs.first().ok_or("its input is unknown")?;
+        let before = &old.plan;
+        let now = &self.plan;
         let timing = |of: &Self| of.window.map(|window| (window.delay_us, window.is_processing));
         require(timing(old) == timing(self), "it has another window")?;
         now.require_partitions(before, map)?;
@@ -90,13 +92,15 @@ impl StoredState for ChangingOver {
     fn snapshot(&mut self, shard: &mut Shard, emit: &mut dyn FnMut(DeltaBatch) -> Result<()>) -> Result<()> {
         let mut flush = |this: &mut Self, shard: &mut Shard| {
             // Rows that overflow were never emitted.
-            let (rows, mut out) = (&mut RowAccounts { policy: RowPolicy::Skip, ..RowAccounts::default() }, Output::default());
+            let rows = &mut RowAccounts { policy: RowPolicy::Skip, ..RowAccounts::default() };
+            let mut out = Output::default();
             let mut cx =
                 OpCx { shard, core: CoreId(0), epoch: Epoch(0), watermark: Watermark::MIN, time_us: 0, may_wait: false, rows };
             this.emit(&mut cx, &mut out)?;
             out.batches.into_iter().try_for_each(|(_, batch)| emit(batch))
         };
-        let (by, mut partition) = (self.plan.by.clone(), None::<Vec<u8>>);
+        let by = self.plan.by.clone();
+        let mut partition = None::<Vec<u8>>;
         CountedTable { table: self.rows, input: &by.input, keys: &by.keys }.scan(shard, |shard, keys, rows| {
             for (at, kept) in rows.iter().enumerate() {
                 if partition.as_deref() != Some(keys.key(at)) {

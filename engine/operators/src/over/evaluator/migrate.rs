@@ -20,13 +20,17 @@ impl Evaluator {
         deal_all_but_slots(tables, self.aggregates.iter().map(|(_, _, sliding)| &sliding.slots), from, to)?;
         let before = saved_of(to);
         let mut rests: Vec<&[u64]> = before.iter().map(Vec::as_slice).collect();
-        to.parts.iter_mut().for_each(|part| part.saved.clear());
+        for part in &mut to.parts {
+            part.saved.clear();
+        }
         for (_, _, sliding) in &self.aggregates {
             let own = rests
                 .iter_mut()
                 .map(|rest| if rest.is_empty() { Ok(Vec::new()) } else { super::take_saved(rest).map(<[u64]>::to_vec) });
             let saved = sliding.slots.redistribute(from, to, &own.collect::<Result<Vec<_>>>()?)?;
-            to.parts.iter_mut().zip(saved).for_each(|(part, saved)| super::push_saved(part.saved, &saved));
+            for (part, saved) in to.parts.iter_mut().zip(saved) {
+                super::push_saved(part.saved, &saved);
+            }
         }
         Ok(())
     }
@@ -48,7 +52,8 @@ impl Evaluator {
         let mapping = |(frame, calls, sliding): &(usize, Vec<usize>, super::Sliding)| {
             let at = old.aggregates.iter().position(|(of, ..)| old.frames[*of] == self.frames[*frame]).ok_or(NEW)?;
             let (_, calls_before, before) = &old.aggregates[at];
-            let (calls_before, calls) = (old.calls_of(calls_before), self.calls_of(calls));
+            let calls_before = old.calls_of(calls_before);
+            let calls = self.calls_of(calls);
             let mapping = Mapping::new(
                 (&before.slots.aggregates, &calls_before),
                 (&sliding.slots.aggregates, &calls),

@@ -11,7 +11,8 @@ impl Forget for RunningOver {
     fn forget(&mut self, keys: &Keys, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         let mut row = Keys::default();
         for (at, hash) in keys.hashes.iter().enumerate() {
-            let (heads, key) = (cx.shard.point(self.heads, 0), keys.key(at));
+            let heads = cx.shard.point(self.heads, 0);
+            let key = keys.key(at);
             self.head.load(heads.get(*hash, key), &self.evaluator)?;
             heads.remove(*hash, key);
             if let Some(timer_us) = self.head.timer_us {

@@ -41,7 +41,9 @@ fn kept_row(call: &OverCall) -> Option<(Frame, Option<i64>)> {
 
 impl RunningOver {
     pub(super) fn conversion(&self, old: &Self, edit: &InputEdit) -> Verdict<Conversion> {
-        let (map, before, now) = (edit.inputs.first().ok_or("its input is unknown")?, &old.plan, &self.plan);
+        let map = edit.inputs.first().ok_or("its input is unknown")?;
+        let before = &old.plan;
+        let now = &self.plan;
         require(
             (old.is_by_arrival, old.clock.is_processing) == (self.is_by_arrival, self.clock.is_processing),
             "it has another order",

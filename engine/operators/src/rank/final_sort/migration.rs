@@ -52,7 +52,8 @@ impl StoredState for FinalSort {
 }
 
 fn rows_of(records: &Records) -> Result<(Vec<&[u8]>, Weights)> {
-    let (mut rows, mut weights) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut weights = Vec::new();
     for (_, record, mut value) in records.iter() {
         weights.push(take_i64(&mut value)?);
         rows.push(Timers::parse(record)?.2.get(take_i64(&mut value)? as usize..).ok_or_else(damaged)?);

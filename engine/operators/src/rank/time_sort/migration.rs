@@ -33,7 +33,8 @@ impl StoredState for TimeSort {
 
     fn fit(&self, old: &dyn Operator, edit: &InputEdit) -> Fit {
         Fit::of(old, |old: &Self| {
-            let (fit, has_same_ties) = (self.reshape(old, edit)?.fit(), edit.only_map()?.pairs(&old.ties, &self.ties));
+            let fit = self.reshape(old, edit)?.fit();
+            let has_same_ties = edit.only_map()?.pairs(&old.ties, &self.ties);
             Ok(if has_same_ties { fit } else { fit.and(Fit::Convert("it orders rows of the same time differently".into())) })
         })
     }

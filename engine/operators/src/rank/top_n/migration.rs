@@ -19,7 +19,9 @@ use crate::{Operator, Output};
 
 impl TopN {
     fn reshape(&self, old: &Self, edit: &InputEdit) -> Verdict<Reshape> {
-        let (new, old, map) = (&self.plan, &old.plan, edit.only_map()?);
+        let new = &self.plan;
+        let old = &old.plan;
+        let map = edit.only_map()?;
         require(new.append_only == old.append_only, "its input has started or stopped retracting rows")?;
         require(Ranks { are_shown: old.ranks.are_shown, ..new.ranks } == old.ranks, "it keeps other ranks")?;
         require(new.ties == old.ties, "it breaks ties in another way")?;
@@ -58,7 +60,8 @@ impl TopN {
             self.partitions.encode(&reshape.rewrite(stored.iter().map(|stored| stored.row), &mut self.encoded)?)?;
             let table = to.ordered(self.reserve);
             for (at, stored) in stored.iter().enumerate() {
-                let (order, row) = (self.partitions.orders.key(at), self.encoded.row(at));
+                let order = self.partitions.orders.key(at);
+                let row = self.encoded.row(at);
                 // All copies of a row are in one place.
                 let is_worst = self.ranking.entries.last().is_some_and(|worst| self.ranking.row(worst) == row);
                 if let Some(worst) = self.ranking.entries.last_mut().filter(|_| is_worst) {
@@ -93,7 +96,8 @@ impl StoredState for TopN {
         self.texts.open(to.shard)?;
         scan_point(from.shard, old.best, |from, records| {
             // All rows of the slice are rewritten together, and then dealt back to their partitions.
-            let (mut rows, mut counts) = (Rows::default(), Vec::new());
+            let mut rows = Rows::default();
+            let mut counts = Vec::new();
             let mut ends = Vec::with_capacity(records.len());
             for (_, _, record) in records.iter() {
                 old.ranking.load(record)?;
@@ -106,7 +110,8 @@ impl StoredState for TopN {
             let batch = reshape.rewrite(rows.iter(), &mut self.encoded)?;
             self.partitions.encode(&batch)?;
             self.texts.encode(&batch, to.shard, &mut self.encoded)?;
-            let (orders, rows) = (std::mem::take(&mut self.partitions.orders), std::mem::take(&mut self.encoded));
+            let orders = std::mem::take(&mut self.partitions.orders);
+            let rows = std::mem::take(&mut self.encoded);
             let mut start = 0;
             for ((hash, key, _), (end, has_reserve)) in records.iter().zip(ends) {
                 let ranked = (start..end).map(|at| CountedRow { order: orders.key(at), row: rows.row(at), count: counts[at] });
@@ -162,9 +167,11 @@ impl StoredState for TopN {
             let batch = DeltaBatch::new(batch_of(&self.plan.by.input, columns, rows.len())?, weights);
             emit(part, shown(&batch, &self.plan.by.keys)?)
         };
-        let (mut ranking, mut reserved) = (Ranking::new(self.plan.ranks), CountedRows::default());
+        let mut ranking = Ranking::new(self.plan.ranks);
+        let mut reserved = CountedRows::default();
         scan_point(shard, self.best, |shard, records| {
-            let (mut rows, mut counts) = (Rows::default(), Vec::new());
+            let mut rows = Rows::default();
+            let mut counts = Vec::new();
             for (hash, key, record) in records.iter() {
                 ranking.load(record)?;
                 for entry in &ranking.entries {

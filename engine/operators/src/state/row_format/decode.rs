@@ -181,7 +181,8 @@ pub(super) fn skip(data_type: &DataType, bytes: &mut &[u8]) -> Option<()> {
 fn lists(data_type: &DataType, item: &FieldRef, rows: &mut [&[u8]], nulls: &mut Nulls, texts: &Rows) -> Result<ArrayRef> {
     // A NULL fixed-size list still has its elements.
     let of_null = vec![varint::NULL; if let DataType::FixedSizeList(_, size) = data_type { *size as usize } else { 0 }];
-    let (mut elements, mut lengths) = (Vec::new(), Vec::with_capacity(rows.len()));
+    let mut elements = Vec::new();
+    let mut lengths = Vec::with_capacity(rows.len());
     for mut body in bodies(rows, nulls, &of_null, texts)? {
         let before = elements.len();
         while !body.is_empty() {
@@ -191,7 +192,9 @@ fn lists(data_type: &DataType, item: &FieldRef, rows: &mut [&[u8]], nulls: &mut 
         lengths.push(elements.len() - before);
     }
     let values = column(item.data_type(), &mut elements, texts)?;
-    let (item, lengths, nulls) = (item.clone(), lengths.iter().copied(), nulls.finish());
+    let item = item.clone();
+    let lengths = lengths.iter().copied();
+    let nulls = nulls.finish();
     let array = match data_type {
         DataType::FixedSizeList(_, size) => {
             FixedSizeListArray::try_new_with_length(item, *size, values, nulls, rows.len()).map(ArrayData::from)

@@ -116,7 +116,8 @@ impl Dictionary {
     /// Like [`RowFormat::encode`]. Texts that it adds are stored in `shard`.
     pub(crate) fn encode(&mut self, batch: &RecordBatch, shard: &mut Shard, out: &mut Rows) -> Result<()> {
         let mut columns = self.format.columns.iter().map(|at| Column::new(batch.column(*at))).collect::<Result<Vec<_>>>()?;
-        let (count, mut trials) = (batch.num_rows(), std::mem::take(&mut self.trials));
+        let count = batch.num_rows();
+        let mut trials = std::mem::take(&mut self.trials);
         for trial in &mut trials {
             if trial.resting_rows > 0 {
                 trial.resting_rows = trial.resting_rows.saturating_sub(count);
@@ -132,24 +133,28 @@ impl Dictionary {
     /// The reference for each row of a column, or 0.
     fn references(&mut self, column: &Column, count: usize, trial: &mut Trial, shard: &mut Shard) -> Vec<u64> {
         trial.seen.resize(SEEN_TEXTS, 0);
-        let (mut references, mut hashes) = (vec![0; count], [0; HASHED_ROWS]);
+        let mut references = vec![0; count];
+        let mut hashes = [0; HASHED_ROWS];
         for (row, reference) in references.iter_mut().enumerate() {
             if row % HASHED_ROWS == 0 {
                 self.prepare(column, row..count, &mut hashes);
             }
-            let (text, hash) = (column.text(row), hashes[row % HASHED_ROWS]);
+            let text = column.text(row);
+            let hash = hashes[row % HASHED_ROWS];
             if TEXT_BYTES.contains(&text.len()) {
                 let tag = (hash >> 48) as u16 | 1;
                 let was_seen = || std::mem::replace(&mut trial.seen[hash as usize % SEEN_TEXTS], tag) == tag;
                 *reference = self.reference(hash, text, was_seen, shard).unwrap_or(0);
             }
-            (trial.rows, trial.repeats) = (trial.rows + 1, trial.repeats + usize::from(*reference != 0));
+            trial.rows += 1;
+            trial.repeats += usize::from(*reference != 0);
             if trial.rows == TRIAL_ROWS {
                 if trial.repeats < TRIAL_ROWS / REPEATS_PART {
                     *trial = Trial { column: trial.column, resting_rows: RESTING_ROWS, ..Trial::default() };
                     break;
                 }
-                (trial.rows, trial.repeats) = (0, 0);
+                trial.rows = 0;
+                trial.repeats = 0;
             }
         }
         references
@@ -176,7 +181,8 @@ impl Dictionary {
         if self.texts.byte_len() >= BYTES_MAX.min(shard.budget_bytes() / BUDGET_PART) || !repeats() {
             return None;
         }
-        let (number, mut value) = (self.texts.len() as u32, Vec::new());
+        let number = self.texts.len() as u32;
+        let mut value = Vec::new();
         push_varint(&mut value, text.len() as u64);
         value.extend_from_slice(text);
         shard.ordered(self.table?).put(&number.to_be_bytes(), &value);
@@ -235,12 +241,15 @@ impl Dictionary {
             return to.deal_point(from, table);
         }
         let mut targets = vec![Self { table: self.table, ..Self::new(self.format.clone()) }; to.parts.len()];
-        targets.iter_mut().zip(&mut to.parts).try_for_each(|(target, part)| target.open(part.shard))?;
+        for (target, part) in targets.iter_mut().zip(&mut to.parts) {
+            target.open(part.shard)?;
+        }
         let mut rewritten = Vec::new();
         scan_point(from, table, |_, records| {
             for (hash, key, record) in records.iter() {
                 let core = to.owner(hash);
-                let (target, shard) = (&mut targets[core], &mut *to.parts[core].shard);
+                let target = &mut targets[core];
+                let shard = &mut *to.parts[core].shard;
                 rewritten.clear();
                 rewrite(record, &mut |row, out| self.translate(row, target, shard, out), &mut rewritten)?;
                 shard.point(table, 0).put(hash, key, &rewritten);

@@ -44,7 +44,8 @@ pub(super) fn write_rows(columns: &[Column], count: usize, out: &mut Rows) {
     out.ends.resize(count, 0);
     let room = columns.iter().map(|column| column.bytes_max(count)).sum::<usize>() + SPARE_BYTES;
     out.bytes.resize(room.max(out.bytes.len()), 0);
-    let (bytes, mut at) = (out.bytes.as_mut_slice(), 0);
+    let bytes = out.bytes.as_mut_slice();
+    let mut at = 0;
     for (row, end) in out.ends.iter_mut().enumerate() {
         for column in columns {
             column.write(row, bytes, &mut at);
@@ -162,7 +163,8 @@ impl Column {
 /// The bytes of a non-inline view. A view is four 32-bit numbers: length, prefix, buffer, offset.
 #[inline(always)]
 fn long_text(views: &BinaryViewArray, view: u128) -> &[u8] {
-    let (buffer, from) = (views.data_buffers().get((view >> 64) as u32 as usize), (view >> 96) as usize);
+    let buffer = views.data_buffers().get((view >> 64) as u32 as usize);
+    let from = (view >> 96) as usize;
     // Only the view of a NULL may point nowhere.
     buffer.and_then(|buffer| buffer.as_slice().get(from..from + view as u32 as usize)).unwrap_or_default()
 }
@@ -177,7 +179,8 @@ fn elements<O: ArrowNativeType>(elements: &ArrayRef, offsets: &[O]) -> Result<Va
 
 /// Value `i` is made of the rows `offsets[i]..offsets[i + 1]` of `inner`.
 fn nested(inner: &[ArrayRef], mut offsets: Vec<usize>) -> Result<Values> {
-    let (first, count) = (offsets[0], offsets[offsets.len() - 1] - offsets[0]);
+    let first = offsets[0];
+    let count = offsets[offsets.len() - 1] - offsets[0];
     let mut encoded = Rows::default();
     rows(&inner.iter().map(|array| array.slice(first, count)).collect::<Vec<_>>(), count, &mut encoded)?;
     for at in &mut offsets {

@@ -82,7 +82,8 @@ impl Joined {
 
 /// The output for the columns of both sides; `times` are the left rows' lookup times.
 pub(super) fn output_rows(plan: &AsOfPlan, mut columns: Vec<ArrayRef>, times: Vec<i64>) -> Result<RecordBatch> {
-    let (count, left) = (times.len(), &plan.inputs[LEFT]);
+    let count = times.len();
+    let left = &plan.inputs[LEFT];
     if let Some(at) = left.time.filter(|_| plan.shows_offsets) {
         let own = left.times(&columns, count)?;
         let offsets_ms = Int64Array::from_iter_values(times.iter().zip(&own).map(|(asked, own)| asked.wrapping_sub(*own) / 1000));

@@ -37,11 +37,13 @@ fn rows_of(records: &Records, side_of: SideOf, side: usize) -> Result<Vec<&[u8]>
 
 /// The values of these records, with their rows rewritten.
 fn rewritten(records: &Records, side_of: SideOf, reshapes: &[Reshape; 2]) -> Result<Rows> {
-    let (mut rows, mut next) = ([Rows::default(), Rows::default()], [0; 2]);
+    let mut rows = [Rows::default(), Rows::default()];
+    let mut next = [0; 2];
     for side in [LEFT, RIGHT] {
         reshapes[side].rewrite(rows_of(records, side_of, side)?, &mut rows[side])?;
     }
-    let (mut values, mut new) = (Rows::default(), Vec::new());
+    let mut values = Rows::default();
+    let mut new = Vec::new();
     for (_, key, value) in records.iter() {
         let Some(side) = side_of(key, value) else {
             values.push(value);
@@ -96,14 +98,20 @@ impl StoredState for AsOfJoin {
         let queues = (old.queue.timers.table(), self.queue.timers.table());
         for ((old_table, table), side_of) in [(queues, in_queue as SideOf), ((old.parked, self.parked), |_, _| Some(LEFT))] {
             scan_ordered(from.shard, old_table, |_, records| {
-                let (values, table) = (rewritten(records, side_of, &reshapes)?, to.shard.ordered(table));
-                records.iter().zip(values.iter()).for_each(|((_, key, _), value)| table.put(key, value));
+                let values = rewritten(records, side_of, &reshapes)?;
+                let table = to.shard.ordered(table);
+                for ((_, key, _), value) in records.iter().zip(values.iter()) {
+                    table.put(key, value);
+                }
                 make_room(to.shard)
             })?;
         }
         scan_point(from.shard, old.current, |_, records| {
-            let (values, table) = (rewritten(records, |_, _| Some(RIGHT), &reshapes)?, to.shard.point(self.current, 0));
-            records.iter().zip(values.iter()).for_each(|((hash, key, _), value)| _ = table.put(hash, key, value));
+            let values = rewritten(records, |_, _| Some(RIGHT), &reshapes)?;
+            let table = to.shard.point(self.current, 0);
+            for ((hash, key, _), value) in records.iter().zip(values.iter()) {
+                table.put(hash, key, value);
+            }
             make_room(to.shard)
         })?;
         copy_table(from.shard, old.arrived, to.shard, self.arrived)

@@ -18,7 +18,8 @@ struct StoredRow<'r> {
 fn rows_of(records: &Records) -> Result<Vec<StoredRow<'_>>> {
     let mut rows = Vec::new();
     for (record, chunk) in records.values.iter().enumerate() {
-        let (header, mut rest) = (Header::of(chunk)?, &chunk[HEADER_BYTES.min(chunk.len())..]);
+        let header = Header::of(chunk)?;
+        let mut rest = &chunk[HEADER_BYTES.min(chunk.len())..];
         while let Some((time, mut bytes)) = rest.split_first_chunk() {
             let id = RowId { time_us: i64::from_le_bytes(*time), location: header.location(chunk.len() - rest.len()) };
             let length = take_varint(&mut bytes).ok_or_else(damaged)?;
@@ -53,7 +54,8 @@ impl Buckets {
         mut rewrite: impl FnMut(Vec<&[u8]>, &mut Rows) -> Result<Option<Vec<bool>>>,
         mut moved: impl FnMut(&mut Shard, &mut Shard, Moved<'_>),
     ) -> Result<()> {
-        let (mut rows, mut chunk) = (Rows::default(), Vec::new());
+        let mut rows = Rows::default();
+        let mut chunk = Vec::new();
         scan_point(from, old.table, |from, records| {
             let stored = rows_of(records)?;
             let stays = rewrite(stored.iter().map(|row| row.bytes).collect(), &mut rows)?;
@@ -66,7 +68,8 @@ impl Buckets {
                 chunk.clear();
                 chunk.extend_from_slice(&old_chunk[..HEADER_BYTES]);
                 while let Some((at, stored)) = staying.next_if(|(_, stored)| stored.record == record) {
-                    let (row, id) = (rows.row(at), RowId { location: header.location(chunk.len()), ..stored.id });
+                    let row = rows.row(at);
+                    let id = RowId { location: header.location(chunk.len()), ..stored.id };
                     chunk.extend_from_slice(&id.time_us.to_le_bytes());
                     push_varint(&mut chunk, row.len() as u64);
                     chunk.extend_from_slice(row);

@@ -32,7 +32,8 @@ pub(super) struct History {
 
 impl History {
     pub(super) fn new(tables: &mut Tables, direction: Direction) -> Self {
-        let (versions, heads) = (tables.ordered("versions", 1), tables.point("changelog heads", 1, HEAD_BYTES));
+        let versions = tables.ordered("versions", 1);
+        let heads = tables.point("changelog heads", 1, HEAD_BYTES);
         Self { versions, heads, direction, bounds: Default::default() }
     }
 
@@ -70,7 +71,8 @@ impl History {
         if time_us >= self.head(shard, key).hidden_from_us {
             return &[];
         }
-        let (table, [from, to]) = (&*shard.ordered(self.versions), &mut self.bounds);
+        let table = &*shard.ordered(self.versions);
+        let [from, to] = &mut self.bounds;
         let mut range = |first, last| table.range(Included(key.position(from, first)), Included(key.position(to, last)));
         let before = if self.direction == Direction::Forward { None } else { range(i64::MIN, time_us).next_back() };
         let after = if self.direction == Direction::Backward { None } else { range(time_us, i64::MAX).next() };
@@ -80,7 +82,8 @@ impl History {
 
     /// The times of the left rows that a change of the version at `time_us` may affect.
     pub(super) fn reach(&mut self, shard: &mut Shard, key: Key<'_>, time_us: i64) -> RangeInclusive<i64> {
-        let (table, [own, end]) = (&*shard.ordered(self.versions), &mut self.bounds);
+        let table = &*shard.ordered(self.versions);
+        let [own, end] = &mut self.bounds;
         let own = Excluded(key.position(own, time_us));
         let (mut first, mut last) = (time_us, time_us);
         if self.direction != Direction::Backward {

@@ -54,9 +54,11 @@ impl StoredState for ChangingAsOfJoin {
     fn convert(&mut self, old: &mut dyn Operator, edit: &InputEdit, from: StatePart<'_>, to: StatePart<'_>) -> Result<()> {
         let old = downcast_mut::<Self>(old)?;
         let [identity, whole, right] = accepted(self.reshapes(old, edit))?;
-        let (mut rows, mut wholes) = (Rows::default(), Rows::default());
+        let mut rows = Rows::default();
+        let mut wholes = Rows::default();
         scan_ordered(from.shard, old.left, |_, records| {
-            let (stored, table) = (left_rows(records)?, to.shard.ordered(self.left));
+            let stored = left_rows(records)?;
+            let table = to.shard.ordered(self.left);
             identity.rewrite(stored.iter().map(|(name, _)| name.row), &mut rows)?;
             whole.rewrite(stored.iter().map(|(name, emitted)| emitted.row(name)), &mut wholes)?;
             let versions = rewritten(stored.iter().map(|(_, emitted)| emitted.version), &right)?;
@@ -70,8 +72,11 @@ impl StoredState for ChangingAsOfJoin {
             make_room(to.shard)
         })?;
         scan_ordered(from.shard, old.history.versions, |_, records| {
-            let (versions, table) = (rewritten(records.values.iter(), &right)?, to.shard.ordered(self.history.versions));
-            records.iter().zip(&versions).for_each(|((_, name, _), version)| table.put(name, version));
+            let versions = rewritten(records.values.iter(), &right)?;
+            let table = to.shard.ordered(self.history.versions);
+            for ((_, name, _), version) in records.iter().zip(&versions) {
+                table.put(name, version);
+            }
             make_room(to.shard)
         })?;
         copy_table(from.shard, old.history.heads, to.shard, self.history.heads)
@@ -83,8 +88,11 @@ impl StoredState for ChangingAsOfJoin {
 
     fn snapshot(&mut self, shard: &mut Shard, emit: &mut dyn FnMut(DeltaBatch) -> Result<()>) -> Result<()> {
         scan_ordered(shard, self.left, |shard, records| {
-            let (mut joined, mut out) = (Joined::default(), Output::default());
-            left_rows(records)?.iter().for_each(|(name, emitted)| emitted.push(name, emitted.count, &mut joined));
+            let mut joined = Joined::default();
+            let mut out = Output::default();
+            for (name, emitted) in &left_rows(records)? {
+                emitted.push(name, emitted.count, &mut joined);
+            }
             // A pair whose condition fails was reported when it was joined.
             let rows = &mut RowAccounts { policy: RowPolicy::Skip, ..RowAccounts::default() };
             let mut cx =

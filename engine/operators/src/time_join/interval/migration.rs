@@ -45,7 +45,8 @@ impl StoredState for IntervalJoin {
         let old = downcast_mut::<Self>(old)?;
         let mut name = Vec::new();
         for (side, reshape) in accepted(self.reshapes(old, edit))?.iter().enumerate() {
-            let (is_watched, is_emitted) = (self.plan.is_watched(side), self.plan.emits_alone(side, false));
+            let is_watched = self.plan.is_watched(side);
+            let is_emitted = self.plan.emits_alone(side, false);
             self.stored[side].take_over(
                 &old.stored[side],
                 (&mut *from.shard, &mut *to.shard),
@@ -55,7 +56,8 @@ impl StoredState for IntervalJoin {
                 },
                 // A timer names its row by its place in the chunk.
                 |from, to, moved| {
-                    let (hash, time_us) = (key::hash(moved.key), moved.to.time_us);
+                    let hash = key::hash(moved.key);
+                    let time_us = moved.to.time_us;
                     if is_watched
                         && old.unmatched[side].get(from, time_us, hash, timer_key(&mut name, moved.key, moved.from)).is_some()
                     {

@@ -36,7 +36,8 @@ fn as_list(search: &Expr, schema: &DFSchema, room: &mut usize) -> Option<Expr> {
     let Expr::ScalarFunction(call) = search else { return None };
     let ("array_has", [array, column @ Expr::Column(_)]) = (call.name(), &call.args[..]) else { return None };
     let ScalarValue::List(array) = constant(array).filter(|array| !array.is_null())? else { return None };
-    let (elements, kind) = (array.value(0), column.get_type(schema).ok()?);
+    let elements = array.value(0);
+    let kind = column.get_type(schema).ok()?;
     let of_elements = elements.data_type();
     let is_alike = kind.is_integer() && of_elements.is_integer() || kind.is_string() && of_elements.is_string();
     if !is_alike && (kind != *of_elements || !kind.is_primitive()) {

@@ -30,8 +30,12 @@ pub(super) fn of(query: &Query, width: usize) -> Vec<Option<String>> {
     let mut names = vec![None; width];
     // A star stands for an unknown number of columns.
     if items.len() == width || !items.iter().all(|item| is_one(&item)) {
-        names.iter_mut().zip(items.iter().take_while(is_one)).for_each(|(name, item)| *name = of_item(item));
-        names.iter_mut().rev().zip(items.iter().rev().take_while(is_one)).for_each(|(name, item)| *name = of_item(item));
+        for (name, item) in names.iter_mut().zip(items.iter().take_while(is_one)) {
+            *name = of_item(item);
+        }
+        for (name, item) in names.iter_mut().rev().zip(items.iter().rev().take_while(is_one)) {
+            *name = of_item(item);
+        }
     }
     // The planner tells apart columns that are selected twice.
     let column = |item: &SelectItem| match item {

@@ -100,7 +100,8 @@ pub(super) fn correct_values(query: &mut Query) -> crate::error::Result<()> {
 /// Writes times, intervals, arrays and floats with `client_text` where they are cast to text, and instants beside `||`.
 pub(super) fn with_client_text(plan: LogicalPlan, client_text: &Arc<ScalarUDF>) -> Result<LogicalPlan> {
     let done = plan.transform_up_nested(|node| {
-        let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
+        let schema = merge_schema(&node.inputs());
+        let names = NamePreserver::new(&node);
         let write = |value: &mut Expr, differs: fn(&Type) -> bool| {
             let is_written = value.get_type(&schema).is_ok_and(|kind| differs(&kind));
             if is_written {

@@ -127,7 +127,9 @@ impl QueryPlanner {
         if let Some(operators) = client_dialect.clone() {
             context.register_expr_planner(operators).map_err(Diagnostic::internal)?;
         }
-        functions.iter().for_each(|function| context.register_udf(ScalarUDF::clone(function)));
+        for function in &functions {
+            context.register_udf(ScalarUDF::clone(function));
+        }
         register_tables(&mut query, &context, resolve)?;
         numbers::write_out_numbers_of(&mut query);
         name_expressions(&mut query);

@@ -24,7 +24,8 @@ pub(super) fn template(kind: &CastKind, to: &ast::DataType) -> Option<String> {
         ast::DataType::Timestamp(Some(digits @ 0..6), zone) => (digits, ast::DataType::Timestamp(Some(6), zone), false),
         _ => return None,
     };
-    let (round, cast) = (if can_fail { ROUND_TIME } else { TRY_ROUND_TIME }, if is_try { "TRY_CAST" } else { "CAST" });
+    let round = if can_fail { ROUND_TIME } else { TRY_ROUND_TIME };
+    let cast = if is_try { "TRY_CAST" } else { "CAST" };
     Some(format!("CAST({round}({cast}($1 AS {exact}), {}) AS {to})", 10_u64.pow(6 - digits as u32)))
 }
 

@@ -78,9 +78,13 @@ fn with_ordered_calls(aggregate: Aggregate) -> Result<Aggregate> {
 fn with_ordered_rows(window: Window) -> Result<LogicalPlan> {
     let Some((input, order)) = with_sort_keys(&window.input)? else { return Ok(LogicalPlan::Window(window)) };
     let names = NamePreserver::new_for_projection();
-    let (mut others, mut ordered, mut has_own_order) = (Vec::new(), Vec::new(), false);
+    let mut others = Vec::new();
+    let mut ordered = Vec::new();
+    let mut has_own_order = false;
     for written in window.window_expr {
-        let (name, mut call, mut group) = (names.save(&written), written.unalias(), &mut others);
+        let name = names.save(&written);
+        let mut call = written.unalias();
+        let mut group = &mut others;
         if let Expr::WindowFunction(call) = &mut call {
             let WindowFunction { fun, params } = call.as_mut();
             // DataFusion gives a RANGE frame a constant key.

@@ -164,7 +164,8 @@ fn type_literals(values: Vec<&mut Expr>, schema: &DFSchema) -> bool {
 
 /// `None` if no column of the union mixes string literals with other types.
 fn with_typed_literals(union: &Union) -> Result<Option<Union>> {
-    let (mut inputs, mut is_changed) = (union.inputs.clone(), false);
+    let mut inputs = union.inputs.clone();
+    let mut is_changed = false;
     for column in 0..union.schema.fields().len() {
         let written = inputs.iter().map(|input| literal_or_null(input, column)).collect::<Result<Vec<_>>>()?;
         let mut typed = written.clone();

@@ -52,7 +52,9 @@ impl Visitor for ArrayUses {
 
     fn pre_visit_table_factor(&mut self, factor: &TableFactor) -> ControlFlow<()> {
         if let TableFactor::UNNEST { array_exprs, .. } = factor {
-            array_exprs.iter().for_each(|array| self.add_name(array));
+            for array in array_exprs {
+                self.add_name(array);
+            }
         }
         ControlFlow::Continue(())
     }

@@ -135,7 +135,8 @@ fn is_of_row(expr: &Expr) -> bool {
 
 /// The distinct columns that `expr` reads, in order of appearance.
 pub(crate) fn columns_of(expr: &Expr) -> Vec<Column> {
-    let (mut columns, mut seen) = (Vec::new(), HashSet::new());
+    let mut columns = Vec::new();
+    let mut seen = HashSet::new();
     let _always_walks = expr.apply(|part| {
         if let Expr::Column(column) = part
             && seen.insert(column)

@@ -160,7 +160,8 @@ impl Cutter<'_> {
             let terms = terms.into_iter().cloned().collect();
             return self.concatenation(terms);
         }
-        let (mut depth, mut is_plain) = (0, is_plain(&expr));
+        let mut depth = 0;
+        let mut is_plain = is_plain(&expr);
         let done = expr.map_children(|child| {
             let child = self.cut(child)?;
             depth = depth.max(child.depth);

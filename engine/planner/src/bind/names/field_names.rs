@@ -17,7 +17,11 @@ pub(crate) fn name_fields(query: &mut Query) {
 pub(crate) fn name_expressions(query: &mut Query) {
     fn in_body(body: &mut SetExpr) {
         match body {
-            SetExpr::Select(select) => select.projection.iter_mut().for_each(name_expression),
+            SetExpr::Select(select) => {
+                for item in &mut select.projection {
+                    name_expression(item);
+                }
+            }
             SetExpr::SetOperation { left, right, .. } => {
                 in_body(left);
                 in_body(right);

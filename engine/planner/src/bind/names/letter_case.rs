@@ -44,7 +44,9 @@ pub(crate) fn resolve_expr(expr: &mut Expr, columns: &Schema) {
 }
 
 fn respell(node: &mut (impl Visit + VisitMut), mut definitions: Definitions<'_>, rules: &LogicalRules) {
-    GENERATED.iter().chain(&WINDOW_COLUMNS).for_each(|name| definitions.spellings.add(name));
+    for name in GENERATED.iter().chain(&WINDOW_COLUMNS) {
+        definitions.spellings.add(name);
+    }
     let _: ControlFlow<()> = walk::tree(node, &mut definitions);
     let _: ControlFlow<()> =
         walk::tree_mut(node, &mut Respeller { spellings: &definitions.spellings, rules, in_window: Vec::new() });
@@ -60,12 +62,16 @@ impl Spellings {
     }
 
     fn add_words(&mut self, sql: &impl ToString) {
-        sql.to_string().split(|ch: char| !ch.is_alphanumeric() && ch != '_').for_each(|word| self.add(word));
+        for word in sql.to_string().split(|ch: char| !ch.is_alphanumeric() && ch != '_') {
+            self.add(word);
+        }
     }
 
     fn add_alias(&mut self, alias: &TableAlias) {
         self.add(&alias.name.value);
-        alias.columns.iter().for_each(|column| self.add(&column.name.value));
+        for column in &alias.columns {
+            self.add(&column.name.value);
+        }
     }
 
     fn add_columns(&mut self, columns: &Schema) {
@@ -102,10 +108,14 @@ impl Spellings {
         };
         let mut each: Vec<Vec<String>> = parts.iter().map(|part| self.of(part)).collect();
         if parts.len() > UNRESOLVED_PARTS_MAX {
-            each[..2].iter_mut().for_each(|spellings| spellings.truncate(1));
+            for spellings in &mut each[..2] {
+                spellings.truncate(1);
+            }
         }
         if each.iter().all(|spellings| spellings.len() == 1) {
-            parts.iter_mut().zip(each.into_iter().flatten()).for_each(|(part, spelling)| part.value = spelling);
+            for (part, spelling) in parts.iter_mut().zip(each.into_iter().flatten()) {
+                part.value = spelling;
+            }
             return;
         }
         let mut all: Vec<Vec<&String>> = vec![Vec::new()];
@@ -140,12 +150,16 @@ impl Visitor for Definitions<'_> {
     type Break = ();
 
     fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
-        query.with.iter().flat_map(|with| &with.cte_tables).for_each(|cte| self.spellings.add_alias(&cte.alias));
+        for cte in query.with.iter().flat_map(|with| &with.cte_tables) {
+            self.spellings.add_alias(&cte.alias);
+        }
         ControlFlow::Continue(())
     }
 
     fn pre_visit_select(&mut self, select: &Select) -> ControlFlow<()> {
-        aliases(select).for_each(|alias| self.spellings.add(alias));
+        for alias in aliases(select) {
+            self.spellings.add(alias);
+        }
         ControlFlow::Continue(())
     }
 
@@ -161,7 +175,9 @@ impl Visitor for Definitions<'_> {
         }
         let call = window::as_window_call(factor).and_then(Result::ok);
         if let TableFactor::Table { name, .. } = call.as_ref().map_or(factor, |call| &call.input) {
-            name.0.iter().filter_map(|part| part.as_ident()).for_each(|part| self.spellings.add(&part.value));
+            for part in name.0.iter().filter_map(|part| part.as_ident()) {
+                self.spellings.add(&part.value);
+            }
             let table = names::last(name);
             if self.tables.insert(table.clone())
                 && let Some(columns) = (self.schema_of)(&table)
@@ -178,10 +194,16 @@ impl Visitor for Definitions<'_> {
             Expr::Cast { data_type, .. } => self.spellings.add_words(data_type),
             Expr::Lambda(lambda) => self.spellings.add_words(&lambda.params),
             Expr::Named { name, .. } => self.spellings.add(&name.value),
-            Expr::Dictionary(fields) => fields.iter().for_each(|field| self.spellings.add(&field.key.value)),
+            Expr::Dictionary(fields) => {
+                for field in fields {
+                    self.spellings.add(&field.key.value);
+                }
+            }
             _ => {
                 let call = plain_call(expr).filter(|(name, _)| name.value.eq_ignore_ascii_case("named_struct"));
-                call.iter().flat_map(|(_, args)| args.iter().step_by(2)).for_each(|name| self.spellings.add_words(name));
+                for name in call.iter().flat_map(|(_, args)| args.iter().step_by(2)) {
+                    self.spellings.add_words(name);
+                }
             }
         }
         ControlFlow::Continue(())
@@ -319,7 +341,8 @@ pub(crate) fn as_written(error: Diagnostic, text: &str) -> Diagnostic {
 /// Adds a span to an error about an unresolved name.
 pub(crate) fn located<A: Visit>(ast: &A, error: DataFusionError) -> DataFusionError {
     let Some(found @ SchemaError::FieldNotFound { field, .. }) = schema_error(&error) else { return error };
-    let (mut place, mut may_be_string) = (None, false);
+    let mut place = None;
+    let mut may_be_string = false;
     let is_quoted =
         |expr: &Expr| matches!(expr, Expr::Identifier(name) if name.quote_style == Some('"') && name.value == field.name);
     let _: ControlFlow<()> = walk::expressions(ast, |expr: &Expr| {

@@ -126,7 +126,8 @@ impl Names<'_> {
                 }
                 let mut found = Vec::new();
                 for relation in &scope.relations {
-                    let (name, Some(columns)) = (relation.name.as_deref().unwrap_or_default(), &relation.columns) else { return };
+                    let name = relation.name.as_deref().unwrap_or_default();
+                    let Some(columns) = &relation.columns else { return };
                     if length == 1 || matches(&parts[0], name) {
                         found.extend(
                             columns.iter().filter(|own| matches(&parts[length - 1], own)).map(|own| [name, own.as_str()]),

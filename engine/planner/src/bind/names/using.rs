@@ -76,9 +76,11 @@ pub(crate) type Table<'a> = (Option<&'a String>, Option<&'a Vec<String>>);
 /// Where USING stays, the planner would take a common column from either side, even from one that an outer join pads with NULL.
 /// Returns the columns of FROM, if it can tell the common ones.
 pub(crate) fn choose_sides(select: &mut Select, tables: &[Table<'_>]) -> Result<Vec<Column>> {
-    let (mut listed, mut outer_joins) = (Vec::new(), Vec::new());
+    let mut listed = Vec::new();
+    let mut outer_joins = Vec::new();
     let is_complete = tables.iter().all(|(name, columns)| name.is_some() && columns.is_some());
-    let (mut is_plain, mut has_natural) = (true, false);
+    let mut is_plain = true;
+    let mut has_natural = false;
     for join in joins(&mut select.from) {
         match constraint(join.operator) {
             None => is_plain = false,
@@ -146,7 +148,8 @@ fn joins(from: &mut [TableWithJoins]) -> Vec<Join<'_>> {
         }
         end
     }
-    let (mut all, mut start) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut start = 0;
     for item in from {
         start = add(item, start, &mut all);
     }
@@ -231,9 +234,11 @@ fn joined(mut left: Vec<Column>, mut right: Vec<Column>, on: &mut JoinConstraint
         JoinConstraint::None => return Some([left, right].concat()),
     };
     let binary = |left, op, right| Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) };
-    let (mut columns, mut equalities) = (Vec::new(), Vec::new());
+    let mut columns = Vec::new();
+    let mut equalities = Vec::new();
     for name in &names {
-        let (a, b) = (left.remove(position(name, &left)?), right.remove(position(name, &right)?));
+        let a = left.remove(position(name, &left)?);
+        let b = right.remove(position(name, &right)?);
         equalities.push(binary(a.value.clone(), BinaryOperator::Eq, b.value.clone()));
         let value = match outer {
             [_, false] => a.value,

@@ -87,7 +87,9 @@ impl UserDefinedLogicalNodeCore for PatternMatch {
         let mut new = Self { input, ..self.clone() };
         let order = new.order.iter_mut().map(|key| &mut key.expr);
         let own = new.keys.iter_mut().chain(order).chain(&mut new.conditions).chain(&mut new.values);
-        own.zip(exprs).for_each(|(own, expr)| *own = expr.unalias_nested().data);
+        for (own, expr) in own.zip(exprs) {
+            *own = expr.unalias_nested().data;
+        }
         new.with_schema()
     }
 
@@ -108,16 +110,21 @@ impl RelationPlanner for PatternPlanner {
             return Ok(RelationPlanning::Original(Box::new(relation)));
         };
         let shape = Shape::new(&pattern, after_match_skip.as_ref(), &symbols).map_err(external)?;
-        let (input, all) = (context.plan(*table)?, all_variables(&shape));
+        let input = context.plan(*table)?;
+        let all = all_variables(&shape);
         let mut plan = |expr| context.sql_to_expr(expr, input.schema()).map(|expr| expr.unalias_nested().data);
-        let (mut keys, mut order, mut values, mut results) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut order = Vec::new();
+        let mut values = Vec::new();
+        let mut results = Vec::new();
         for key in partition_by {
             let Expr::Column(column) = plan(key)? else { return Err(external(not_a_column())) };
             results.push(ident(column_name(keys.len())).alias(&column.name));
             keys.push(Expr::Column(column));
         }
         for key in order_by {
-            let (expr, is_ascending) = (plan(key.expr)?, key.options.asc.unwrap_or(true));
+            let expr = plan(key.expr)?;
+            let is_ascending = key.options.asc.unwrap_or(true);
             if !matches!(expr, Expr::Column(_))
                 && crate::expr::field_access(&expr).is_none()
                 && !crate::expr::clock::is_proctime(&expr)

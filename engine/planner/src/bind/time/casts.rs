@@ -38,7 +38,8 @@ impl TimeRules {
         };
         let inner = whole.map_or(inner, |text| Expr::Literal(ScalarValue::Utf8View(Some(text)), None));
         let from = inner.to_field(schema)?.1;
-        let (source, target) = (from.data_type(), field.data_type());
+        let source = from.data_type();
+        let target = field.data_type();
         let cast = |inner: Expr, field: FieldRef| match is_try {
             true => Expr::TryCast(TryCast { expr: Box::new(inner), field }),
             false => Expr::Cast(Cast { expr: Box::new(inner), field }),
@@ -106,7 +107,8 @@ impl TimeRules {
             },
             text => written_time(text.clone(), keeps_zone),
         };
-        let (text, field) = (Box::new(text), field.clone());
+        let text = Box::new(text);
+        let field = field.clone();
         Ok(match expr {
             Expr::Cast(_) => Expr::Cast(Cast { expr: text, field }),
             _ => Expr::TryCast(TryCast { expr: text, field }),

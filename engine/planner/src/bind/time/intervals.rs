@@ -55,6 +55,7 @@ pub(crate) fn compared_by_length(binary: BinaryExpr, schema: &DFSchema) -> Resul
     if !is_interval(&binary.right.get_type(schema)?) {
         return Ok(Transformed::no(Expr::BinaryExpr(binary)));
     }
-    let (left, right) = (Box::new(length(*binary.left, schema)?), Box::new(length(*binary.right, schema)?));
+    let left = Box::new(length(*binary.left, schema)?);
+    let right = Box::new(length(*binary.right, schema)?);
     Ok(Transformed::yes(Expr::BinaryExpr(BinaryExpr { left, op: binary.op, right })))
 }

@@ -83,7 +83,9 @@ impl TimeRules {
             Expr::BinaryExpr(binary) if COMPARE.contains(&binary.op) => compared_by_length(binary, schema),
             Expr::Between(between) if is_interval(&between.expr.get_type(schema)?) => {
                 let side = |side: Box<Expr>| length(*side, schema).map(Box::new);
-                let (expr, low, high) = (side(between.expr)?, side(between.low)?, side(between.high)?);
+                let expr = side(between.expr)?;
+                let low = side(between.low)?;
+                let high = side(between.high)?;
                 Ok(Transformed::yes(Expr::Between(Between { expr, negated: between.negated, low, high })))
             }
             Expr::InList(list) if is_interval(&list.expr.get_type(schema)?) => {

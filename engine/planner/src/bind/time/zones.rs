@@ -107,7 +107,8 @@ impl TimeRules {
             Some(time) => zone_of(&time.get_type(schema)?).is_some(),
             None => false,
         };
-        let (is_bin, count) = (call.func.name() == "date_bin", call.args.len());
+        let is_bin = call.func.name() == "date_bin";
+        let count = call.args.len();
         if !is_instant || count > if is_bin { 3 } else { 2 } {
             return Ok(Transformed::no(Expr::ScalarFunction(call)));
         }
@@ -130,7 +131,8 @@ impl TimeRules {
         if let (DataType::Timestamp(..), DataType::Timestamp(..)) = &kinds
             && zone_of(&kinds.0).is_some() != zone_of(&kinds.1).is_some()
         {
-            let (left, right) = (self.instant(*binary.left, &kinds.0)?, self.instant(*binary.right, &kinds.1)?);
+            let left = self.instant(*binary.left, &kinds.0)?;
+            let right = self.instant(*binary.right, &kinds.1)?;
             return Ok(Transformed::yes(Expr::BinaryExpr(BinaryExpr {
                 left: Box::new(left),
                 op: binary.op,

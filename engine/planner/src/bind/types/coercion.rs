@@ -140,7 +140,8 @@ fn cast(expr: Expr, from: &DataType, field: &arrow::datatypes::FieldRef, is_try:
     if casts_numbers(from, to) {
         return number_cast(expr, to, is_try);
     }
-    let (expr, field) = (Box::new(expr), field.clone());
+    let expr = Box::new(expr);
+    let field = field.clone();
     if is_try { Expr::TryCast(TryCast { expr, field }) } else { Expr::Cast(Cast { expr, field }) }
 }
 
@@ -262,7 +263,8 @@ impl Types<'_> {
 
     /// Coerces a possibly long left-deep chain `a op b op c …`, from the innermost operator outwards.
     fn chain(&self, expr: Expr) -> Result<(Expr, DataType)> {
-        let (mut first, mut above) = (expr, Vec::new());
+        let mut first = expr;
+        let mut above = Vec::new();
         while let Expr::BinaryExpr(BinaryExpr { left, op, right }) = first {
             above.push((op, *right));
             first = *left;
@@ -289,7 +291,9 @@ impl Types<'_> {
                 | Operator::IsNotDistinctFrom
         );
         let (left, right) = if is_comparison { exact_texts(left, right) } else { (left, right) };
-        let (mut operands, from, right_from) = ([left.0, right.0], left.1, right.1);
+        let mut operands = [left.0, right.0];
+        let from = left.1;
+        let right_from = right.1;
         let joins_bytes = op == Operator::StringConcat && (from.is_binary() || right_from.is_binary());
         let is_changed =
             (is_comparison || joins_bytes) && text_literals::adapt(&mut operands, &[&from, &right_from], self.rules)?;
@@ -346,7 +350,9 @@ impl Types<'_> {
             Expr::Between(mut between) => {
                 let parts = self.comparable(vec![*between.expr, *between.low, *between.high])?;
                 if let Ok([expr, low, high]) = <[Expr; 3]>::try_from(parts) {
-                    (between.expr, between.low, between.high) = (Box::new(expr), Box::new(low), Box::new(high));
+                    between.expr = Box::new(expr);
+                    between.low = Box::new(low);
+                    between.high = Box::new(high);
                     Expr::Between(between)
                 } else {
                     return datafusion::common::internal_err!("BETWEEN lost a part");
@@ -385,7 +391,8 @@ impl Types<'_> {
                 Expr::WindowFunction(call)
             }
             Expr::InSubquery(mut within) => {
-                let (kind, other) = (within.expr.get_type(self.schema)?, within.subquery.subquery.schema().field(0).data_type());
+                let kind = within.expr.get_type(self.schema)?;
+                let other = within.subquery.subquery.schema().field(0).data_type();
                 if let Some(both) = float_of([&kind, other]) {
                     let other = other.clone();
                     within.expr = Box::new(converted(*within.expr, &kind, &both));
@@ -610,7 +617,8 @@ fn union(union: Union) -> Result<Union> {
             .iter()
             .enumerate()
             .map(|(at, float)| {
-                let (column, field) = (column_at(schema, at), schema.field(at));
+                let column = column_at(schema, at);
+                let field = schema.field(at);
                 match float {
                     Some(float) => {
                         converted(column, field.data_type(), &with_float(field.data_type(), float)).alias(field.name())

@@ -87,7 +87,8 @@ fn element(written: Element, to: &FieldRef, is_try: bool) -> Option<Expr> {
 }
 
 fn cast(value: Expr, to: &FieldRef, is_try: bool) -> Expr {
-    let (expr, field) = (Box::new(value), to.clone());
+    let expr = Box::new(value);
+    let field = to.clone();
     if is_try { Expr::TryCast(TryCast { expr, field }) } else { Expr::Cast(Cast { expr, field }) }
 }
 

@@ -36,7 +36,8 @@ impl ScalarUDFImpl for Elements {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let (texts, mut out) = (args.args[0].to_array(args.number_rows)?, ListBuilder::new(StringViewBuilder::new()));
+        let texts = args.args[0].to_array(args.number_rows)?;
+        let mut out = ListBuilder::new(StringViewBuilder::new());
         for text in texts.as_string_view() {
             match text
                 .map(|text| if text.trim_start().starts_with('{') { array_values(text) } else { Ok(vec![Some(text.to_owned())]) })

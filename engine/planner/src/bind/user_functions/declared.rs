@@ -53,7 +53,8 @@ impl Declared {
     }
 
     fn check_arguments(&self, args: &ReturnFieldArgs<'_>) -> Result<(), Diagnostic> {
-        let (name, parameters) = (&self.header.name, self.header.parameters.fields());
+        let name = &self.header.name;
+        let parameters = self.header.parameters.fields();
         if args.arg_fields.len() != parameters.len() {
             let declared: Vec<_> = parameters.iter().map(|field| format!("{} {}", field.name(), sql_name(field))).collect();
             let message =
@@ -65,7 +66,8 @@ impl Declared {
             let is_literal = given.data_type().is_string() && args.scalar_arguments.get(at).is_some_and(Option::is_some);
             let is_parsed = is_literal && !parameter.data_type().is_nested();
             if !is_parsed && !is_assignable(given.data_type(), parameter.data_type()) {
-                let (wanted, given) = (sql_name(parameter), sql_name(given));
+                let wanted = sql_name(parameter);
+                let given = sql_name(given);
                 let message = format!("argument `{}` of `{name}` must be {wanted}, not {given}", parameter.name());
                 return Err(Diagnostic::new(Code::TypeMismatch, message).hint(format!("write CAST(… AS {wanted})")));
             }

@@ -56,7 +56,8 @@ fn invalid(message: impl Into<String>) -> Diagnostic {
 }
 
 fn declare(session: &mut Session, definition: &Definition<'_>, provided: &Provided) -> Result<Declared> {
-    let (header, options) = (header(definition)?, definition.options);
+    let header = header(definition)?;
+    let options = definition.options;
     if is_built_in(session, &header) && !REPLACEABLE.iter().any(|name| name.eq_ignore_ascii_case(&header.name)) {
         let error = Diagnostic::new(Code::DuplicateName, "a built-in function has this name");
         return Err(error.at(span_of(definition.name.span)).hint("choose another name"));
@@ -99,7 +100,8 @@ fn declare(session: &mut Session, definition: &Definition<'_>, provided: &Provid
 }
 
 fn header(definition: &Definition<'_>) -> Result<Header> {
-    let (name, columns) = (definition.name.value.to_ascii_lowercase(), fields(&definition.columns)?);
+    let name = definition.name.value.to_ascii_lowercase();
+    let columns = fields(&definition.columns)?;
     let result = match &definition.result {
         Some(result) => field(result)?,
         None => Field::new(&name, DataType::List(table_row(&columns)), true),
@@ -144,7 +146,8 @@ fn sql_body(session: &Session, header: &Header, written: &ast::Expr, span: Span)
     check_syntax(&header.name, written)?;
     table_check::without_subqueries(written, "a function").map_err(located)?;
     scalar_calls::check(written, |name| session.get_function_meta(name).is_some()).map_err(located)?;
-    let (mut syntax, schema) = (written.clone(), unqualified(&header.parameters).map_err(located)?);
+    let mut syntax = written.clone();
+    let schema = unqualified(&header.parameters).map_err(located)?;
     session.apply_semantics(&mut syntax).map_err(located)?;
     synonyms::write_out_in_job(&mut syntax, &|name| session.has_function(name))?;
     letter_case::resolve_expr(&mut syntax, &header.parameters);
@@ -158,7 +161,8 @@ fn sql_body(session: &Session, header: &Header, written: &ast::Expr, span: Span)
     let found =
         table::plan_expr(session, written, &schema, "a function").and_then(|typed| typed.get_type(&schema)).map_err(located)?;
     if !is_assignable(&found, header.result.data_type()) {
-        let (found, declared) = (types::data_type_name(&found), types::sql_name(&header.result));
+        let found = types::data_type_name(&found);
+        let declared = types::sql_name(&header.result);
         let error = Diagnostic::new(Code::TypeMismatch, format!("it is declared to return {declared}, but returns {found}"));
         return Err(error.at(span).hint(format!("write RETURN CAST(… AS {declared})")));
     }
@@ -182,7 +186,8 @@ fn check_syntax(name: &str, body: &ast::Expr) -> Result<()> {
 }
 
 fn size(expr: &Expr) -> Size {
-    let (own, mut below) = (Declared::called_by(expr).map(|function| function.size).unwrap_or_default(), Size::default());
+    let own = Declared::called_by(expr).map(|function| function.size).unwrap_or_default();
+    let mut below = Size::default();
     // `coalesce` and BETWEEN are rewritten to expressions that have their leading operands twice.
     let mut repeated = match expr {
         Expr::ScalarFunction(call) if call.func.short_circuits() => 1..call.args.len(),
@@ -190,7 +195,8 @@ fn size(expr: &Expr) -> Size {
         _ => 0..0,
     };
     let _always_walks = expr.apply_children(|child| {
-        let (child, copies) = (size(child), repeated.next().map_or(1, |_| 2));
+        let child = size(child);
+        let copies = repeated.next().map_or(1, |_| 2);
         below = Size { nodes: below.nodes + copies * child.nodes.min(SIZE_MAX.nodes), depth: below.depth.max(child.depth) };
         Ok(TreeNodeRecursion::Continue)
     });

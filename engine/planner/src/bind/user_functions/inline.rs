@@ -32,7 +32,8 @@ pub(crate) fn replace_calls(plan: LogicalPlan, analyze: Analyze<'_>) -> Result<L
         if !any_expression(&node, has_call) {
             return Ok(Transformed::no(node));
         }
-        let (schema, names) = (merge_schema(&node.inputs()), NamePreserver::new(&node));
+        let schema = merge_schema(&node.inputs());
+        let names = NamePreserver::new(&node);
         node.map_exprs(|expr| keep_names(&names, expr, &mut |expr| replace_in(expr, &schema, analyze)))
     });
     done.data()
@@ -112,9 +113,11 @@ fn compiled(function: &Declared, mut args: Vec<Expr>, analyze: Analyze<'_>) -> R
         args.push(part);
         Ok(Transformed::yes(ident(name)))
     });
-    let (body, schema) = (body?.data, unqualified(&Schema::new(fields))?);
+    let body = body?.data;
+    let schema = unqualified(&Schema::new(fields))?;
 
-    let (is_volatile, is_partial) = (body.is_volatile(), is_partial(&body, &schema));
+    let is_volatile = body.is_volatile();
+    let is_partial = is_partial(&body, &schema);
     let code = Implementation::Sql { body: physical(&short_circuited(body, &schema, false)?.data, &schema)?, is_partial };
     Ok(ScalarUDF::from(UserCall::new(&header.name, schema.inner().clone(), header.result.clone(), is_volatile, code)).call(args))
 }

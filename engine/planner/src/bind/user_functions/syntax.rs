@@ -108,7 +108,8 @@ impl<'f> TableCall<'f> {
     }
 
     fn as_unnest(&self, function: &Declared) -> Result<TableFactor> {
-        let (name, columns) = (&function.header.name, &function.header.columns);
+        let name = &function.header.name;
+        let columns = &function.header.columns;
         if columns.is_empty() {
             let error = Diagnostic::new(Code::InvalidArgument, format!("`{name}` is not a table function"));
             return Err(error.hint("call it in the select list, or in UNNEST(…) if it returns an ARRAY"));
@@ -130,7 +131,8 @@ impl<'f> TableCall<'f> {
             return Err(Diagnostic::new(Code::ColumnCount, message).hint("remove the extra names"));
         };
         alias.columns.extend(unnamed.iter().map(|column| TableAliasColumnDef::from_name(column.name())));
-        let (alias, array_exprs) = (Some(alias), vec![group_window::call(&function.call_name, self.name.span, args)]);
+        let alias = Some(alias);
+        let array_exprs = vec![group_window::call(&function.call_name, self.name.span, args)];
         Ok(TableFactor::UNNEST { alias, array_exprs, with_offset: false, with_offset_alias: None, with_ordinality: false })
     }
 }

@@ -191,7 +191,8 @@ fn time_column(input: &LogicalPlan, call: &WindowCall) -> crate::error::Result<C
             .hint("name it: TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' MINUTE)")),
         };
     };
-    let (wanted, exact) = (ident.value.as_str(), ident.quote_style.is_some());
+    let wanted = ident.value.as_str();
+    let exact = ident.quote_style.is_some();
     let matches = |same: &dyn Fn(&str) -> bool| -> Vec<Column> {
         schema.columns().into_iter().filter(|column| same(&column.name) || same(&column.flat_name())).collect()
     };

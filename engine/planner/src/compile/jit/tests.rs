@@ -122,7 +122,8 @@ impl Random {
 
     /// A slice of a longer batch.
     fn batch(&mut self, schema: &Schema, rows: usize, extreme_every: usize) -> RecordBatch {
-        let (offset, has_nulls) = (self.below(70), self.below(2) == 0);
+        let offset = self.below(70);
+        let has_nulls = self.below(2) == 0;
         let columns = schema.fields().iter().map(|field| {
             let has_nulls = has_nulls && self.below(4) > 0;
             self.column(field.data_type(), offset + rows + 3, extreme_every, has_nulls)
@@ -143,7 +144,8 @@ impl Chains {
         let plan = Planner::new().setting(SETTING, "never").plan(&format!("{TABLE} {query}")).ok()?;
         plan.stream.nodes.iter().find_map(|node| {
             let StreamOp::Chain { chain, .. } = &node.op else { return None };
-            let (input, mut compiled) = (plan.stream[node.inputs[0].from].schema.clone(), chain.clone());
+            let input = plan.stream[node.inputs[0].from].schema.clone();
+            let mut compiled = chain.clone();
             super::enable(&mut compiled, Compilation::Always);
             (!input.fields().is_empty()).then(|| Self { input, interpreted: chain.clone(), compiled })
         })
@@ -151,7 +153,8 @@ impl Chains {
 
     /// Asserts that both chains agree on a batch. Returns whether compiled code computed it, and the number of failed rows.
     fn compare(&self, rows: &RecordBatch, context: &str) -> (bool, usize) {
-        let (before, expected) = (self.compiled.compiled_rows(), outcome(&self.interpreted, rows));
+        let before = self.compiled.compiled_rows();
+        let expected = outcome(&self.interpreted, rows);
         // Arrays compare floats by their bits.
         assert_eq!(outcome(&self.compiled, rows), expected, "{context}\n{rows:?}");
         (self.compiled.compiled_rows() > before, expected.1.len())
@@ -172,7 +175,10 @@ fn generated_expressions_give_the_values_and_errors_of_the_kernels() {
     let number = |name: &str| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
     let only = number("TIDERACE_SEED");
     let seeds = only.map_or(0..number("TIDERACE_QUERIES").unwrap_or(40), |seed| seed..seed + 1);
-    let (mut compiled_queries, mut batches, mut compiled_batches, mut failed_rows) = (0, 0, 0, 0);
+    let mut compiled_queries = 0;
+    let mut batches = 0;
+    let mut compiled_batches = 0;
+    let mut failed_rows = 0;
     for seed in seeds.clone() {
         let mut random = Random(seed);
         let query = random.query();
@@ -182,7 +188,8 @@ fn generated_expressions_give_the_values_and_errors_of_the_kernels() {
         for (rows, extreme_every) in large.into_iter().chain([(1, 2), (2, 4), (3, 8)].repeat(16)) {
             let batch = random.batch(&chains.input, rows, extreme_every);
             let (is_compiled, failed) = chains.compare(&batch, &format!("TIDERACE_SEED={seed} {query}"));
-            (batches, compiled_batches) = (batches + 1, compiled_batches + usize::from(is_compiled));
+            batches += 1;
+            compiled_batches += usize::from(is_compiled);
             failed_rows += failed;
         }
         compiled_queries += usize::from(chains.compiled.compiled_rows() > 0);

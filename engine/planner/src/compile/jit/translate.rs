@@ -167,7 +167,8 @@ impl<'s> Translator<'s> {
             let own = self.type_of(expr).filter(|own| matches!(own, DataType::Decimal128(..)))?;
             Some((self.operand(expr, is_guarded)?, scale(&own)?))
         };
-        let ((left, left_scale), (right, right_scale)) = (side(sides[0])?, side(sides[1])?);
+        let (left, left_scale) = side(sides[0])?;
+        let (right, right_scale) = side(sides[1])?;
         match op {
             Binary::Multiply if left_scale + right_scale == result_scale => Some(left.binary(op, right)),
             Binary::Add | Binary::Subtract | Binary::Remainder => {

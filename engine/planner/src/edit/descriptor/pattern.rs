@@ -16,7 +16,8 @@ impl Descriptor {
         let terms: Vec<String> = operands.iter().map(|operand| call(operand).text(input)).collect();
         for (at, Variable { flag, condition }) in variables.iter().enumerate() {
             let rest = condition.as_ref().map(|Condition { operands: read, filter, predicate: _ }| {
-                let (schema, terms) = (Condition::schema(operands, read), read.iter().map(|at| terms[*at].clone()));
+                let schema = Condition::schema(operands, read);
+                let terms = read.iter().map(|at| terms[*at].clone());
                 let columns = terms.chain(["test".to_owned()]).zip(schema.fields());
                 conditions(filter, columns.map(|(term, field)| Column::new(term, field, [])).collect())
             });
@@ -26,7 +27,9 @@ impl Descriptor {
         self.parameters.push(("operands", terms.join(", ")));
         self.settings.extend(emits_event_time.then(|| ("event time", "of the last row".to_owned())));
         self.outputs.clear();
-        measures.iter().for_each(|measure| self.add_call(call(measure)));
+        for measure in measures {
+            self.add_call(call(measure));
+        }
     }
 }
 

@@ -112,7 +112,8 @@ impl ScriptPlanner<'_> {
             SharedViews::choose(&self.views, outputs.iter().filter(|o| shares(o)).map(|o| &o.analyzed), zone, is_shared)?;
         let mut all = Vec::new();
         for output in outputs {
-            let (mut output, mut first) = (output.clone(), Vec::new());
+            let mut output = output.clone();
+            let mut first = Vec::new();
             if shares(&output) {
                 output.analyzed = views.cut_out(output.analyzed.clone(), &mut first).ok()?;
                 (output.plan, output.moved) =
@@ -172,7 +173,8 @@ impl ScriptPlanner<'_> {
         }
         let delta_joins = orderer.delta_joins();
         let Orderer { chosen, reasons, .. } = orderer;
-        (builder.order_reasons, builder.delta_joins.chosen) = (reasons, delta_joins);
+        builder.order_reasons = reasons;
+        builder.delta_joins.chosen = delta_joins;
         Ok((outputs, chosen))
     }
 
@@ -214,7 +216,9 @@ impl ScriptPlanner<'_> {
         builder.lengths = self.settings.lengths;
         let (outputs, join_orders) = self.with_ordered_joins(&mut builder, outputs)?;
         let outputs = outputs.as_slice();
-        outputs.iter().filter(|output| output.emit.late_data_to.is_some()).for_each(|output| builder.late.want(&output.plan));
+        for output in outputs.iter().filter(|output| output.emit.late_data_to.is_some()) {
+            builder.late.want(&output.plan);
+        }
         self.survey(&mut builder, outputs);
         let mut done = Assembled { join_orders, unpruned, ..Assembled::default() };
         let mut errors = Vec::new();
@@ -265,7 +269,9 @@ impl ScriptPlanner<'_> {
             jit::enable(chain, self.compilation);
         }
         done.graph = crate::lower::lower(&builder.plan).map_err(|error| vec![error])?;
-        done.join_orders.iter_mut().for_each(|order| order.paths = builder.delta_joins.paths(&order.last));
+        for order in &mut done.join_orders {
+            order.paths = builder.delta_joins.paths(&order.last);
+        }
         done.has_untimed_windows = !builder.untimed_windows.is_empty();
         done.plan = builder.plan;
         done.prefilters = builder.changelogs.prefilters.chosen;
@@ -313,7 +319,8 @@ impl ScriptPlanner<'_> {
 
 /// `statements`, and those of the streams and shared views that they read, directly or not.
 fn with_inputs(outputs: &[Output], statements: &HashSet<Span>) -> datafusion::common::Result<HashSet<Span>> {
-    let (mut all, mut read) = (HashSet::new(), HashSet::<String>::new());
+    let mut all = HashSet::new();
+    let mut read = HashSet::<String>::new();
     for output in outputs.iter().rev() {
         let is_read = matches!(&output.destination, Destination::Shared { name, .. } if read.contains(name));
         if is_read || statements.contains(&output.span) {

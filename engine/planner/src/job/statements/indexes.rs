@@ -41,7 +41,8 @@ fn find_view<'v>(index: &CreateIndex, views: &'v BTreeMap<String, ViewHandle>) -
 }
 
 fn find_columns(index: &CreateIndex, view: &ViewHandle) -> Result<Vec<usize>> {
-    let (fields, mut columns) = (view.schema().fields(), Vec::new());
+    let fields = view.schema().fields();
+    let mut columns = Vec::new();
     for column in &index.columns {
         let error = |code, reason: &str| {
             let message = format!("cannot index column `{}` of `{}`: {reason}", column.value, view.name());

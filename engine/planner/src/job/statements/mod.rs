@@ -169,7 +169,8 @@ pub(super) fn plan_script(
     trace: &Trace,
     rules: LogicalRules,
 ) -> Result<(Option<PlanVersion>, Result<JobPlan, Diagnostics>), Diagnostics> {
-    let (edition, connectors) = (options.edition, &options.connectors);
+    let edition = options.edition;
+    let connectors = &options.connectors;
     let mut parsed = normalize::parse_nested(text, &options.variables);
     if !parsed.is_whole {
         return Err(Diagnostics(parsed.errors));
@@ -197,7 +198,9 @@ pub(super) fn plan_script(
         return Err(Diagnostics(parsed.errors));
     }
     if edition != Edition::First {
-        statements.iter_mut().for_each(numbers::write_out_numbers);
+        for statement in &mut statements {
+            numbers::write_out_numbers(statement);
+        }
     }
     let settings = Settings::from_config(&options.config).map_err(Diagnostics)?;
     let whole = Span { start: 0, end: text.len() };
@@ -205,7 +208,9 @@ pub(super) fn plan_script(
     session.set_zone(settings.zone);
     session.semantics = Semantics::configured(&options.config);
     let mut array_uses = ArrayUses::default();
-    statements.iter().flat_map(queries_of).for_each(|query| array_uses.add(&query.query));
+    for query in statements.iter().flat_map(queries_of) {
+        array_uses.add(&query.query);
+    }
     let mut planner = ScriptPlanner {
         text,
         options,
@@ -470,7 +475,9 @@ impl ScriptPlanner<'_> {
 
     fn finish(mut self, whole: Span) -> Result<JobPlan, Diagnostics> {
         let changes_repeat = self.is_set(|key| key.eq_ignore_ascii_case(CHANGES_REPEAT)).then_some(self.settings.changes_repeat);
-        self.tables.values_mut().for_each(|table| table.changes_repeat = changes_repeat);
+        for table in self.tables.values_mut() {
+            table.changes_repeat = changes_repeat;
+        }
         let is_interval_set = self.is_set(is_checkpoint_interval);
         for alignment in self.tables.values_mut().map(|table| &mut table.alignment) {
             alignment.idle_timeout_us = alignment.idle_timeout_us.or(self.settings.idle_timeout_us);
@@ -494,13 +501,18 @@ impl ScriptPlanner<'_> {
             all.extend(outputs);
             match self.assemble_versioned(&all, whole) {
                 Ok(Versioned { done: Assembled { graph, plan, .. }, withheld, .. }) if runs => {
-                    let (duration, secrets) = (self.settings.explain_duration, self.options.secrets.clone());
+                    let duration = self.settings.explain_duration;
+                    let secrets = self.options.secrets.clone();
                     analyses.push(Analysis { graph, plan, withheld, format, duration, secrets });
                 }
                 Ok(Versioned { done, withheld, .. }) => {
                     self.texts.push(Explanation { plan: &done.plan, withheld: &withheld, measured: &[] }.render(format))
                 }
-                Err(errors) => errors.into_iter().for_each(|error| self.reject(error)),
+                Err(errors) => {
+                    for error in errors {
+                        self.reject(error);
+                    }
+                }
             }
         }
         let unused_tables = self.unused_tables();
@@ -519,7 +531,9 @@ impl ScriptPlanner<'_> {
         let done = match self.assemble_versioned(&outputs, whole) {
             Ok(done) => Some(done),
             Err(errors) => {
-                errors.into_iter().for_each(|error| self.reject(error));
+                for error in errors {
+                    self.reject(error);
+                }
                 None
             }
         };
@@ -627,7 +641,8 @@ fn ordered_tables(tables: HashMap<String, PlannedTable>) -> Vec<JobTable> {
 
 /// Whether `name` occurs in `sql` as a whole word, in any letter case.
 fn mentions(sql: &str, name: &str) -> bool {
-    let (sql, name) = (sql.to_lowercase(), name.to_lowercase());
+    let sql = sql.to_lowercase();
+    let name = name.to_lowercase();
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
     sql.match_indices(&name).any(|(at, _)| !sql[..at].ends_with(is_word) && !sql[at + name.len()..].starts_with(is_word))
 }

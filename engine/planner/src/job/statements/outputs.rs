@@ -88,7 +88,9 @@ impl ScriptPlanner<'_> {
         };
         done.moved_conditions.push(moved_conditions(builder, output, stream.node));
         let untimed = untimed_windows::behind(builder, &stream).filter(|_| stream.kind == ChangeKind::Retract);
-        untimed.iter().try_for_each(|note| untimed_windows::check_emission(note, &emission))?;
+        if let Some(note) = &untimed {
+            untimed_windows::check_emission(note, &emission)?;
+        }
         let explain = |error| untimed_windows::explain(error, untimed.as_ref());
         expiry::check_hints(builder, &output.plan)?;
         expiry::check_subqueries(builder, &output.plan)?;
@@ -129,7 +131,8 @@ impl ScriptPlanner<'_> {
                     .map_err(explain)?;
             }
             Destination::OwnColumns { name } => {
-                let (declared, shown) = (&self.sinks_of_own_columns[name], display_schema(builder, &stream));
+                let declared = &self.sinks_of_own_columns[name];
+                let shown = display_schema(builder, &stream);
                 let stored = |field: &FieldRef| {
                     let marked = json_columns::for_table(field, &declared.options);
                     marked.filter(|_| builder.uses(PlanRule::JsonValues)).unwrap_or_else(|| field.clone())
@@ -149,7 +152,9 @@ impl ScriptPlanner<'_> {
                 } else if self.options.collect_results {
                     let memory = MemoryOutput::default();
                     let order = ResultOrder::of(&output.plan, stream.kind);
-                    let (schema, output, zone) = (schema.clone(), memory.clone(), output.zone);
+                    let schema = schema.clone();
+                    let zone = output.zone;
+                    let output = memory.clone();
                     done.results.push(QueryResult { schema, output, upsert_key: None, zone, order });
                     (memory.sink(), "result")
                 } else {
@@ -343,7 +348,9 @@ fn has_window(plan: &LogicalPlan) -> bool {
 }
 
 fn own_columns(name: &str, declared: &QuerySink, schema: SchemaRef, program: Option<&dyn Program>) -> Result<Target> {
-    let (options, key, span) = (&declared.options, declared.key.as_slice(), declared.span);
+    let options = &declared.options;
+    let key = declared.key.as_slice();
+    let span = declared.span;
     let connector_name = options.required("connector").map_err(|e| table::in_table(e, name, span))?;
     let spec = options.connectors().require(connector_name).map_err(|error| error.at(options.span("connector")))?.spec();
     let make = spec.sink.ok_or_else(|| {

@@ -76,7 +76,9 @@ impl ScriptPlanner<'_> {
         views::read_by(&analyzed, |view| read.extend(self.views.iter().find(|one| std::ptr::eq(one.as_ref(), view)).cloned()));
         match self.run_optimizer(analyzed, label, keeps_columns, self.session.zone(), trace) {
             Ok(optimized) => {
-                read.iter().for_each(|view| view.prove());
+                for view in &read {
+                    view.prove();
+                }
                 Ok(optimized)
             }
             // An error in a view is reported at its definition.
@@ -129,7 +131,8 @@ impl ScriptPlanner<'_> {
             })
         };
         let bind = |ast: &Query, trace: &Trace| -> Result<PlannedQuery, DataFusionError> {
-            let (mut ast, passes) = (ast.clone(), self.passes(false, trace));
+            let mut ast = ast.clone();
+            let passes = self.passes(false, trace);
             passes.rewrite(Phase::Names, &mut ast)?;
             let located = |error| letter_case::located(&ast, error);
             let plan = deep_syntax::plan(&ast, written).map_err(located)?;

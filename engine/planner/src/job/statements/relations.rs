@@ -55,7 +55,8 @@ impl ScriptPlanner<'_> {
         name_expressions(&mut query);
         let planned = self.plan_query(&query, create.query.span)?;
         let renamed = |plan| rename(plan, create).map_err(|e| diagnose(&e, span));
-        let (plan, analyzed) = (renamed(planned.plan)?, renamed(planned.analyzed)?);
+        let plan = renamed(planned.plan)?;
+        let analyzed = renamed(planned.analyzed)?;
         // Analysis determines time precisions, which are shown in the column types.
         let schema: SchemaRef = Arc::new(Schema::new(analyzed.schema().fields().iter().cloned().collect::<Vec<_>>()));
         let Some(name) = self.catalog.create_view(create, schema.clone())? else { return Ok(()) };

@@ -119,7 +119,8 @@ pub(super) fn plan_versioned(
     trace: &Trace,
     plan: impl Fn(LogicalRules, &Trace) -> Result<(Option<PlanVersion>, Result<JobPlan, Diagnostics>), Diagnostics>,
 ) -> Result<JobPlan, Diagnostics> {
-    let (start, untraced) = (trace.position(), Trace::default());
+    let start = trace.position();
+    let untraced = Trace::default();
     let attempted = |rules: LogicalRules, result: Result<JobPlan, Diagnostics>| Attempt {
         version: rules.version,
         result: result.map_err(|errors| errors.0),

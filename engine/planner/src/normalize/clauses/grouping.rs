@@ -92,7 +92,9 @@ fn in_select(select: &mut Select) {
     // `()` has no effect next to other keys. Alone it forms one group, even for empty input.
     if exprs.iter().all(is_total) {
         exprs.truncate(1);
-        exprs.iter_mut().for_each(|expr| *expr = Expr::GroupingSets(vec![Vec::new()]));
+        for expr in exprs.iter_mut() {
+            *expr = Expr::GroupingSets(vec![Vec::new()]);
+        }
     } else {
         exprs.retain(|expr| !is_total(expr));
     }

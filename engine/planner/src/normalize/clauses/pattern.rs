@@ -212,7 +212,8 @@ pub(crate) fn rewrite(factor: &mut TableFactor, is_batch: bool) -> Result<()> {
         **table = TableFactor::Derived { lateral: false, subquery: query.clone(), alias: alias.clone(), sample: None };
     }
     let projection = columns(partition_by, measures.iter().map(|measure| &measure.alias))?;
-    let (alias, mut subquery) = (alias.take(), select_all(ObjectName::from(vec![Ident::new(INPUT)])).query);
+    let alias = alias.take();
+    let mut subquery = select_all(ObjectName::from(vec![Ident::new(INPUT)])).query;
     if let SetExpr::Select(select) = subquery.body.as_mut() {
         select.projection = projection;
         std::mem::swap(&mut select.from[0].relation, factor);
@@ -246,7 +247,8 @@ pub(crate) fn not_a_column() -> Diagnostic {
 
 fn columns<'c>(keys: &'c [Expr], measures: impl Iterator<Item = &'c Ident>) -> Result<Vec<SelectItem>> {
     let named = keys.iter().map(|key| column_name(key).ok_or_else(|| not_a_column().at(span_of(key.span()))));
-    let (mut items, mut seen) = (Vec::new(), std::collections::HashSet::new());
+    let mut items = Vec::new();
+    let mut seen = std::collections::HashSet::new();
     for name in named.chain(measures.map(Ok)) {
         let name = name?;
         if !seen.insert(&name.value) {

@@ -89,7 +89,8 @@ fn lookups(select: &mut Select) -> Result<()> {
             if let TableFactor::Table { version, .. } = &mut join.relation
                 && let Some(TableVersion::ForSystemTimeAsOf(time)) = version.clone()
             {
-                (*version, is_found) = (None, true);
+                *version = None;
+                is_found = true;
                 mark(join, &format!("{LOOKUP}{text}"), Some(time))?;
             }
         }

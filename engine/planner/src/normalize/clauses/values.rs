@@ -10,7 +10,9 @@ pub(crate) fn unify_precisions(set: &mut SetExpr) {
     match set {
         SetExpr::Values(values) => {
             let width = values.rows.iter().map(|row| row.content.len()).min().unwrap_or(0);
-            (0..width).for_each(|column| unify(values, column));
+            for column in 0..width {
+                unify(values, column);
+            }
         }
         SetExpr::SetOperation { left, right, .. } => {
             unify_precisions(left);

@@ -93,7 +93,8 @@ pub(super) fn overlaps(function: &str, left: &Expr, right: &Expr, whole: &Expr) 
     if let (Expr::Tuple(left), Expr::Tuple(right)) = (left, right)
         && let ([a, b], [c, d]) = (left.as_slice(), right.as_slice())
     {
-        let (b, d) = (ByType::PeriodEnd.with(b, a), ByType::PeriodEnd.with(d, c));
+        let b = ByType::PeriodEnd.with(b, a);
+        let d = ByType::PeriodEnd.with(d, c);
         return filled(&format!("{function}($1, $2, $3, $4)"), &[a, &b, c, &d], whole);
     }
     Err(Diagnostic::new(Code::InvalidArgument, "OVERLAPS compares two periods")

@@ -118,10 +118,16 @@ fn change_operands(expr: &mut Expr) {
                     list.clauses.iter().any(|clause| matches!(clause, FunctionArgumentClause::IgnoreOrRespectNulls(_)));
                 *null_treatment = null_treatment.or((!is_given).then_some(NullTreatment::IgnoreNulls));
             }
-            "json_array" | "json_array_null" | "json_arrayagg" | "json_arrayagg_null" => list.args.iter_mut().for_each(serialize),
+            "json_array" | "json_array_null" | "json_arrayagg" | "json_arrayagg_null" => {
+                for arg in &mut list.args {
+                    serialize(arg);
+                }
+            }
             "json_object" | "json_object_absent" | "json_objectagg" | "json_objectagg_absent" => {
                 let members = list.args.as_chunks_mut::<2>().0;
-                members.iter_mut().for_each(|[_, value]| serialize(value));
+                for [_, value] in members.iter_mut() {
+                    serialize(value);
+                }
                 members.sort_by_key(
                     |[key, _]| if let FunctionArg::Unnamed(FunctionArgExpr::Expr(key)) = key { text_of(key) } else { None },
                 );

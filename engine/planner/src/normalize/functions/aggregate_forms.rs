@@ -87,7 +87,8 @@ fn json(name: &str, expr: &Expr) -> Result<Option<Expr>> {
     let mut members = filled(&format!("array_agg({member} {order})"), &arguments, expr)?;
     if let Expr::Function(Function { args: FunctionArguments::List(own), filter, over, null_treatment, .. }) = &mut members {
         own.clauses.extend(list.clauses.iter().cloned());
-        (own.duplicate_treatment, *null_treatment) = (list.duplicate_treatment, call.null_treatment);
+        own.duplicate_treatment = list.duplicate_treatment;
+        *null_treatment = call.null_treatment;
         filter.clone_from(&call.filter);
         over.clone_from(&call.over);
     }

@@ -84,7 +84,8 @@ fn add_flag(pattern: &mut Expr, flags: Option<Expr>, applies: &dyn Fn() -> bool)
     {
         literal.value = Value::SingleQuotedString(text.replace("[[:<:]]", r"\b{start}").replace("[[:>:]]", r"\b{end}"));
     }
-    let (text, known_flags) = (text_of(pattern), flags.as_ref().map_or(Some(String::new()), text_of));
+    let text = text_of(pattern);
+    let known_flags = flags.as_ref().map_or(Some(String::new()), text_of);
     let is_by_line = known_flags.as_ref().is_some_and(|flags| flags.contains(['m', 'n']));
     if is_by_line || text.as_deref().is_some_and(|text| !has_dot(text)) || !applies() {
         return Ok(());

@@ -25,7 +25,8 @@ pub(crate) fn rewrite(pattern: &Expr, day: &Expr, span: Span) -> Result<Expr> {
 }
 
 fn java_pattern(text: &str) -> Option<String> {
-    let (mut out, mut chars) = (String::new(), text.chars().peekable());
+    let mut out = String::new();
+    let mut chars = text.chars().peekable();
     while let Some(next) = chars.next() {
         match next {
             '%' if chars.next_if_eq(&'%').is_none() => {

@@ -66,13 +66,14 @@ fn take_clauses(function: &mut Function) -> Result<Option<DataType>> {
         return Ok(None);
     };
     let lower = name.value.to_ascii_lowercase();
-    let (is_array, is_object) =
-        (matches!(&*lower, "json_array" | "json_arrayagg"), matches!(&*lower, "json_object" | "json_objectagg"));
+    let is_array = matches!(&*lower, "json_array" | "json_arrayagg");
+    let is_object = matches!(&*lower, "json_object" | "json_objectagg");
     let is_other = matches!(&*lower, "json_value" | "json_value_with" | "json_query_with" | "json_string");
     if name.quote_style.is_some() || !(is_array || is_object || is_other) {
         return Ok(None);
     }
-    let (mut suffix, mut returning) = ("", None);
+    let mut suffix = "";
+    let mut returning = None;
     for clause in std::mem::take(&mut list.clauses) {
         match clause {
             FunctionArgumentClause::JsonNullClause(JsonNullClause::AbsentOnNull) if is_object => suffix = "_absent",
@@ -123,7 +124,8 @@ fn returning(text: &Expr, data_type: &DataType) -> Result<Expr> {
     } else if is_null(on_error) {
         cast(CastKind::TryCast, text)
     } else {
-        let (value, default) = (cast(CastKind::TryCast, text)?, cast(CastKind::Cast, on_error)?);
+        let value = cast(CastKind::TryCast, text)?;
+        let default = cast(CastKind::Cast, on_error)?;
         filled("CASE WHEN $1 IS NOT NULL THEN coalesce($2, $3) END", &[text, &value, &default], text)
     }
 }

@@ -12,7 +12,9 @@ pub(crate) fn template(format: &str, values: usize) -> Result<String> {
     if values > VALUES_MAX {
         return Err(wrong(format!("more than {VALUES_MAX} values")));
     }
-    let (mut parts, mut text, mut rest) = (Vec::new(), String::new(), format);
+    let mut parts = Vec::new();
+    let mut text = String::new();
+    let mut rest = format;
     while let Some((before, after)) = rest.split_once('%') {
         text += before;
         if let Some(after) = after.strip_prefix('%') {

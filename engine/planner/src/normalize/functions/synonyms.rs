@@ -147,7 +147,8 @@ fn normalize(expr: &mut Expr) {
         Expr::Function(Function { name, args: FunctionArguments::List(list), within_group, over, .. }) => {
             match (names::last(name).to_ascii_lowercase().as_str(), list.args.as_mut_slice(), within_group.as_slice()) {
                 ("sum" | "avg", [FunctionArg::Unnamed(FunctionArgExpr::Expr(value))], []) => {
-                    let (op, right) = (BinaryOperator::Custom(AS_NUMBER.to_owned()), Box::new(number("0")));
+                    let op = BinaryOperator::Custom(AS_NUMBER.to_owned());
+                    let right = Box::new(number("0"));
                     *value = Expr::BinaryOp { left: Box::new(value.clone()), op, right };
                 }
                 ("listagg", [FunctionArg::Unnamed(FunctionArgExpr::Expr(value)), _], []) if over.is_none() => {
@@ -259,7 +260,8 @@ pub(in crate::normalize) fn text_of(expr: &Expr) -> Option<String> {
 
 /// A format of C's `strftime` as a pattern of `date_format`, in quotes.
 fn pattern(format: &str) -> Result<String> {
-    let (mut pattern, mut rest) = (String::new(), format);
+    let mut pattern = String::new();
+    let mut rest = format;
     while !rest.is_empty() {
         let (text, after) = rest.split_at(rest.find('%').unwrap_or(rest.len()));
         let quoted = |part: &str| if part.chars().all(|ch| " -/:.,".contains(ch)) { part.to_owned() } else { literal(part) };

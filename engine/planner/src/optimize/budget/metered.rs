@@ -131,8 +131,9 @@ impl Meter {
         self.budget.results.shrink(std::mem::take(&mut *result_bytes));
         let constants = arguments.iter().filter(|argument| matches!(argument, ColumnarValue::Scalar(_)));
         let constant_bytes: usize = constants.map(|constant| bytes(constant, 1)).sum();
-        let (mut parts, mut start, mut count) =
-            (Vec::new(), 0, (SLICE_BYTES_MAX / constant_bytes.max(1)).clamp(1, self.rows_max));
+        let mut parts = Vec::new();
+        let mut start = 0;
+        let mut count = (SLICE_BYTES_MAX / constant_bytes.max(1)).clamp(1, self.rows_max);
         while start < rows || parts.is_empty() {
             self.budget.check()?;
             count = count.min(rows - start);
@@ -197,7 +198,8 @@ impl Metered {
     /// Evaluates `LIKE` or `~`, unless that may take too long.
     fn search(&self, syntax: PatternSyntax, batch: &RecordBatch) -> Result<ColumnarValue> {
         let [texts, patterns] = take_function_args("search", self.step.children())?;
-        let (values, mut columns) = ([texts.evaluate(batch)?, patterns.evaluate(batch)?], Vec::new());
+        let values = [texts.evaluate(batch)?, patterns.evaluate(batch)?];
+        let mut columns = Vec::new();
         syntax.check_search(&values[0], &values[1])?;
         let operands = values.map(|value| match value {
             ColumnarValue::Scalar(constant) => physical::lit(constant),
@@ -231,7 +233,8 @@ impl PhysicalExpr for Metered {
         if let Some(syntax) = self.search {
             return self.search(syntax, batch);
         }
-        let (value, Meter { budget, intermediate, .. }) = (self.value(batch)?, &*self.meter);
+        let value = self.value(batch)?;
+        let Meter { budget, intermediate, .. } = &*self.meter;
         budget.check()?;
         let added = bytes(&value, batch.num_rows());
         if batch.num_rows() > 1 && intermediate.size() + added > SLICE_BYTES_MAX {

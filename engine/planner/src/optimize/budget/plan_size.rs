@@ -39,7 +39,9 @@ impl Terms {
     }
 
     fn add_node(&mut self, node: &LogicalPlan) -> Result<TreeNodeRecursion> {
-        node.schema().fields().iter().try_for_each(|field| self.add_type(field.data_type()))?;
+        for field in node.schema().fields() {
+            self.add_type(field.data_type())?;
+        }
         node.apply_exprs(|expr| {
             expr.apply(|part| {
                 check_centroids(part)?;

@@ -65,7 +65,8 @@ fn with_distinct_flags(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         LogicalPlan::Join(join) if matches!(join.join_type, JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark) => join,
         other => return Ok(Transformed::no(other)),
     };
-    let (conditions, schema) = (conditions_of(&join), join.right.schema());
+    let conditions = conditions_of(&join);
+    let schema = join.right.schema();
     let read: BTreeSet<_> = conditions.iter().flat_map(Expr::column_refs).filter(|column| schema.has_column(column)).collect();
     if !read.iter().all(|column| matches!(schema.data_type(column), Ok(DataType::Boolean))) {
         return Ok(Transformed::no(LogicalPlan::Join(join)));

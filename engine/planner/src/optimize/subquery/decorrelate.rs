@@ -64,7 +64,8 @@ impl Fresh {
 
     /// `input` with one more column.
     pub(crate) fn extend(&self, input: LogicalPlan, expr: Expr) -> Result<(LogicalPlan, Expr)> {
-        let (name, mut columns) = (self.name(), columns_of(input.schema()));
+        let name = self.name();
+        let mut columns = columns_of(input.schema());
         columns.push(expr.alias(&name));
         Ok((project(input, columns)?, Expr::Column(Column::new_unqualified(name))))
     }
@@ -75,7 +76,8 @@ impl Fresh {
 
     /// An aggregation and its columns: the keys, then the calls.
     pub(crate) fn aggregate(&self, input: LogicalPlan, keys: Vec<Expr>, calls: Vec<Expr>) -> Result<(LogicalPlan, Vec<Expr>)> {
-        let (mut input, mut columns) = (input, Vec::new());
+        let mut input = input;
+        let mut columns = Vec::new();
         for key in keys {
             let (extended, column) = self.extend(input, key)?;
             input = extended;
@@ -146,7 +148,8 @@ impl<'f> Outer<'f> {
                 self.aggregate(flat.columns.clone(), Vec::new(), flat)
             }
             LogicalPlan::Aggregate(aggregate) if !matches!(aggregate.group_expr[..], [Expr::GroupingSet(_)]) => {
-                let (input, schema) = (&aggregate.input, aggregate.input.schema());
+                let input = &aggregate.input;
+                let schema = aggregate.input.schema();
                 let flat =
                     if correlation(input, &self.plan)?.is_empty() { self.independent(input)? } else { self.flatten(input)? };
                 self.aggregate(
@@ -156,13 +159,14 @@ impl<'f> Outer<'f> {
                 )
             }
             LogicalPlan::Join(inner) if inner.join_type == JoinType::Inner => {
-                let (left, right) = (self.flatten_input(&inner.left)?, self.flatten_input(&inner.right)?);
+                let left = self.flatten_input(&inner.left)?;
+                let right = self.flatten_input(&inner.right)?;
                 let rows = match (left.rows, right.rows) {
                     (Some(left), Some(right)) => Some(join(left, right, JoinType::Inner, Vec::new())?),
                     (left, right) => left.or(right),
                 };
-                let (conditions, columns) =
-                    ([left.conditions, right.conditions].concat(), [left.columns, right.columns].concat());
+                let conditions = [left.conditions, right.conditions].concat();
+                let columns = [left.columns, right.columns].concat();
                 let on = conditions_of(inner);
                 self.filter(Flat { rows, conditions, columns }, &on, &inner.schema)
             }
@@ -259,7 +263,8 @@ impl<'f> Outer<'f> {
     /// A correlated `OVER` gets additional `PARTITION BY` keys.
     fn window(&mut self, window: &Window) -> Result<Flat> {
         let flat = self.flatten(&window.input)?;
-        let (calls, mut columns) = (self.bind(&window.window_expr, window.input.schema(), &flat)?, flat.columns.clone());
+        let calls = self.bind(&window.window_expr, window.input.schema(), &flat)?;
+        let mut columns = flat.columns.clone();
         let (rows, links, mut calls) = self.linked(flat, calls)?;
         for call in &mut calls {
             if let Expr::WindowFunction(call) = call {
@@ -299,7 +304,8 @@ impl<'f> Outer<'f> {
         call.params.order_by = sort.iter().zip(order).map(|(by, expr)| by.with_expr(expr)).collect();
         let name = self.fresh.name();
         let ranked = LogicalPlan::Window(Window::try_new(vec![Expr::from(call).alias(&name)], Arc::new(rows))?);
-        let (rank, skip) = (Expr::Column(Column::new_unqualified(name)), skip as i64);
+        let rank = Expr::Column(Column::new_unqualified(name));
+        let skip = skip as i64;
         let within = rank.clone().lt_eq(lit(fetch.map_or(i64::MAX, |fetch| skip.saturating_add(fetch as i64))));
         let within = if skip > 0 { within.and(rank.gt(lit(skip))) } else { within };
         Ok(Flat {
@@ -392,7 +398,9 @@ pub(crate) fn replaced(exprs: Vec<Expr>, old: &[Expr], new: &[Expr]) -> Result<V
 }
 
 pub(crate) fn join(left: LogicalPlan, right: LogicalPlan, kind: JoinType, conditions: Vec<Expr>) -> Result<LogicalPlan> {
-    let (left, right, filter) = (Arc::new(left), Arc::new(right), conjunction(conditions));
+    let left = Arc::new(left);
+    let right = Arc::new(right);
+    let filter = conjunction(conditions);
     Join::try_new(left, right, Vec::new(), filter, kind, JoinConstraint::On, NullEquality::NullEqualsNothing, false)
         .map(LogicalPlan::Join)
 }

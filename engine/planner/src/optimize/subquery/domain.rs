@@ -90,10 +90,12 @@ impl Domain<'_> {
     }
 
     fn union(&self, inputs: impl Iterator<Item = Result<Keyed>>) -> Result<Keyed> {
-        let (mut names, mut branches) = (None::<Vec<Column>>, Vec::new());
+        let mut names = None::<Vec<Column>>;
+        let mut branches = Vec::new();
         for input in inputs {
             let rows = input?.rows;
-            let (columns, names) = (columns_of(rows.schema()), names.get_or_insert_with(|| rows.schema().columns()));
+            let columns = columns_of(rows.schema());
+            let names = names.get_or_insert_with(|| rows.schema().columns());
             branches.push(Arc::new(named_as(rows, columns, names.clone())?));
         }
         let rows = match branches.as_slice() {
@@ -112,7 +114,8 @@ impl Domain<'_> {
             true => self.input(plan),
             false => self.keyed(plan.clone(), Vec::new(), columns_of(plan.schema())),
         };
-        let (left, right) = (side(&step.left, !leads_right)?, side(&step.right, leads_right)?);
+        let left = side(&step.left, !leads_right)?;
+        let right = side(&step.right, leads_right)?;
         let mut keys = if leads_right { right.keys.clone() } else { left.keys.clone() };
         let pair = Flat { rows: None, conditions: Vec::new(), columns: [&left.columns[..], &right.columns].concat() };
         let on = self.0.bind(&conditions_of(step), &step.left.schema().join(step.right.schema())?, &pair)?;

@@ -86,7 +86,8 @@ fn filter(mut outer: Outer<'_>, condition: Expr) -> Result<LogicalPlan> {
     // Conditions on an outer query stay on top, where they become keys. But if a subquery reads that query, too, its join is
     // computed for each outer value, and the conditions limit its input.
     // So they do for a correlated subquery that can fail.
-    let (schema, fresh) = (outer.plan.schema().clone(), outer.fresh);
+    let schema = outer.plan.schema().clone();
+    let fresh = outer.fresh;
     let needs_guard = |part: &Expr| has_partial_subquery(part, &schema) && fresh.guards();
     let reads_further_out = condition.exists(|part| {
         let read = subquery_of(part).map(outer_columns).transpose()?.unwrap_or_default();
@@ -232,7 +233,9 @@ impl Outer<'_> {
             value = when(guard, value).end()?;
         }
         let mut found = self.subquery(as_set(&subquery.subquery, false))?;
-        let (mut member, mut unknown, mut nulls) = (only_column(&found)?, found.clone(), Vec::new());
+        let mut member = only_column(&found)?;
+        let mut unknown = found.clone();
+        let mut nulls = Vec::new();
         if let Some(rows) = &found.rows
             && let Some(guarded) = self.guarded(&member, rows, &found.conditions)?
         {

@@ -19,7 +19,8 @@ pub(in crate::parse) fn call_with_clauses(parser: &mut Parser<'_>) -> Option<Res
 }
 
 fn has_clauses(parser: &Parser<'_>, name: &str) -> bool {
-    let (mut depth, mut previous) = (0, &Token::EOF);
+    let mut depth = 0;
+    let mut previous = &Token::EOF;
     for token in (parser.index()..).map(|index| &parser.token_at(index).token) {
         let is_any = |token, words: &[&str]| words.iter().any(|word| is_word(token, word));
         match token {
@@ -41,7 +42,9 @@ fn has_clauses(parser: &Parser<'_>, name: &str) -> bool {
 pub(in crate::parse) fn accept(parser: &mut Parser<'_>, words: &str) -> bool {
     let is_next = words.split(' ').enumerate().all(|(at, word)| is_word(&parser.peek_nth_token_ref(at).token, word));
     if is_next {
-        words.split(' ').for_each(|_| parser.advance_token());
+        for _ in words.split(' ') {
+            parser.advance_token();
+        }
     }
     is_next
 }

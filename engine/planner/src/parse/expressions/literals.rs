@@ -66,7 +66,8 @@ fn elements(rest: &mut &str, dimension: usize) -> Option<Vec<Element>> {
 }
 
 fn quoted(rest: &mut &str) -> Option<Element> {
-    let (mut characters, mut value) = (rest[1..].chars(), String::new());
+    let mut characters = rest[1..].chars();
+    let mut value = String::new();
     loop {
         match characters.next()? {
             '"' => break,
@@ -79,7 +80,9 @@ fn quoted(rest: &mut &str) -> Option<Element> {
 }
 
 fn unquoted(rest: &mut &str) -> Option<Element> {
-    let (mut characters, mut value, mut escaped_end) = (rest.chars(), String::new(), 0);
+    let mut characters = rest.chars();
+    let mut value = String::new();
+    let mut escaped_end = 0;
     while !characters.as_str().starts_with([',', '{', '}', '"']) {
         match characters.next()? {
             '\\' => {

@@ -33,7 +33,9 @@ pub(in crate::parse) fn after(parser: &mut Parser<'_>, left: &Expr) -> Option<Re
     if !is_word(between, "BETWEEN") || is_column || !(is_symmetric || is_word(kind, "ASYMMETRIC")) {
         return None;
     }
-    (0..2 + usize::from(is_negated)).for_each(|_| parser.advance_token());
+    for _ in 0..2 + usize::from(is_negated) {
+        parser.advance_token();
+    }
     Some(parser.parse_between(left.clone(), is_negated).map(|parsed| match parsed {
         Expr::Between { expr, low, high, .. } if is_symmetric => {
             negate_if(is_negated, call(BETWEEN_SYMMETRIC, span, vec![*expr, *low, *high]))

@@ -42,7 +42,8 @@ pub(crate) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
     let mut comment = None;
     let mut partitioning = Partitioning::default();
     let mut with: Option<Options> = None;
-    let (mut from, mut connection) = (None, None);
+    let mut from = None;
+    let mut connection = None;
     loop {
         let start = next_span(parser);
         if take_word(parser, "COMMENT") {
@@ -254,7 +255,8 @@ fn column(parser: &mut Parser<'_>, body: &mut Body, table: &ObjectName) -> Parse
                 enforcement(parser)?;
                 set_key(body, vec![name.clone()], table, span_since(parser, at))?;
             } else if take_word(parser, "LATENESS") {
-                let (left, right) = (Box::new(Expr::Identifier(name.clone())), Box::new(parser.parse_prefix()?));
+                let left = Box::new(Expr::Identifier(name.clone()));
+                let right = Box::new(parser.parse_prefix()?);
                 let expr = Expr::BinaryOp { left, op: BinaryOperator::Minus, right };
                 let span = span_since(parser, at).unwrap_or(Span { start: 0, end: 0 });
                 set_watermark(body, Watermark { column: name.clone(), expr, span }, table)?;

@@ -37,11 +37,15 @@ pub(crate) fn aggregate(
     schema: &DFSchemaRef,
     emission: &Emission,
 ) -> Result<Stream> {
-    untimed_windows::behind(builder, &input).iter().try_for_each(|note| untimed_windows::check_emission(note, emission))?;
+    if let Some(note) = &untimed_windows::behind(builder, &input) {
+        untimed_windows::check_emission(note, emission)?;
+    }
     check(builder, emission)?;
-    let (kind, has_watermark) = (input.kind, input.has_watermark);
+    let kind = input.kind;
+    let has_watermark = input.has_watermark;
     let mut exprs: Vec<Expr> = keys.iter().chain(&calls.exprs).cloned().collect();
-    let (descriptions, totals) = (calls.shown.clone(), calls.totals.clone());
+    let descriptions = calls.shown.clone();
+    let totals = calls.totals.clone();
     let key_names: Vec<String> = keys.iter().map(|key| spell(key, input.names())).collect();
     let is_of_fixed_size = calls.are_of_fixed_size(kind == ChangeKind::Append);
     // No TTL for a grand total over changing input: deletes would empty it, while its row remains.
@@ -159,8 +163,10 @@ fn two_phases(
             let info = NodeInfo::default()
                 .detail(reworded("removes duplicates on each core", "passes values on that are new to this core"))
                 .shown(&placed.shown);
-            let (op, schema) = (StreamOp::LocalDistinct { plan: plan.clone(), set }, Arc::new(placed.base.as_arrow().clone()));
-            (from.from, from.port) = (builder.add(op, vec![input(Route::Local)], schema, info), PORT_MAIN);
+            let op = StreamOp::LocalDistinct { plan: plan.clone(), set };
+            let schema = Arc::new(placed.base.as_arrow().clone());
+            from.from = builder.add(op, vec![input(Route::Local)], schema, info);
+            from.port = PORT_MAIN;
         }
         let info = first_phase().state(
             reworded("the distinct values of each group", "the different values of each group"),

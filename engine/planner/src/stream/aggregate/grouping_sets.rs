@@ -57,7 +57,8 @@ impl Builder<'_> {
             ));
         }
         let ids = set_ids(&all, &lists);
-        let (id_type, mask) = (aggregate.schema.field(width).data_type().clone(), (1_u64 << width) - 1);
+        let id_type = aggregate.schema.field(width).data_type().clone();
+        let mask = (1_u64 << width) - 1;
         // DataFusion's type is too narrow for sets that name the same keys in another order.
         let fits = id_type.primitive_width().is_some_and(|bytes| ids.iter().all(|id| bytes == 8 || id >> (8 * bytes) == 0));
         let kept_type = if fits { id_type.clone() } else { DataType::UInt64 };

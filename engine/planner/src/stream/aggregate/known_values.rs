@@ -37,7 +37,9 @@ pub(super) fn through_chain(chain: &FusedChain, input: &Schema, mut row: Row) ->
                 if values.iter().any(|value| matches!(value, Ok(Some(value)) if *value != TRUE)) {
                     return Ok(None);
                 }
-                values.into_iter().try_for_each(|value| value.map(drop))?;
+                for value in values {
+                    value?;
+                }
                 (keep.iter().map(|at| row[*at].clone()).collect(), schema.clone())
             }
             Step::Project { exprs, schema } => {
@@ -61,7 +63,8 @@ impl Known {
             Some(value) => value.to_array().ok(),
             None => Some(new_null_array(field.data_type(), 1)),
         });
-        let (columns, options) = (columns.collect::<Option<_>>()?, RecordBatchOptions::new().with_row_count(Some(1)));
+        let columns = columns.collect::<Option<_>>()?;
+        let options = RecordBatchOptions::new().with_row_count(Some(1));
         let batch = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options).ok()?;
         Some(Self { batch, is_known: row.iter().map(Option::is_some).collect() })
     }

@@ -59,7 +59,8 @@ fn may_fail_behind_outer_join(builder: &Builder<'_>, stream: &Stream) -> bool {
 
 /// A condition over the stream's input, never NULL, for the rows that fail and have a NULL that makes a step fail.
 fn waiting_rows(stream: &Stream) -> datafusion::common::Result<Option<Expr>> {
-    let (chain, input) = (compile(&stream.base, &stream.steps)?, stream.base.as_arrow());
+    let chain = compile(&stream.base, &stream.steps)?;
+    let input = stream.base.as_arrow();
     let is_fatal = |at: &usize| {
         let row = [vec![None; *at], vec![ScalarValue::try_from(input.field(*at).data_type()).ok()]].concat();
         input.field(*at).is_nullable() && through_chain(&chain, input, row).is_err()

@@ -29,7 +29,8 @@ pub(crate) fn plan(builder: &mut Builder<'_>, node: &RowOrder, emission: &Emissi
     let indexes = |exprs: &[Expr]| -> Vec<usize> {
         exprs.iter().filter_map(|expr| input.schema.maybe_index_of_column(plain_column(expr)?)).collect()
     };
-    let (times, keys) = (indexes(&node.times), indexes(&node.keys));
+    let times = indexes(&node.times);
+    let keys = indexes(&node.keys);
     let is_window = |role| matches!(role, TimeRole::WindowEnd(_) | TimeRole::WindowTime(_) | TimeRole::WindowStart(_));
     let time = times.iter().find(|at| input.roles[**at] == TimeRole::Event);
     let time = time.or_else(|| times.iter().find(|at| is_window(input.roles[**at]))).copied();
@@ -108,11 +109,13 @@ impl ScalarUDFImpl for Position {
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> DfResult<ColumnarValue> {
         let rows = args.number_rows;
         let micros = |value: &ColumnarValue| -> DfResult<ArrayRef> { Ok(cast(&value.to_array(rows)?, &DataType::Int64)?) };
-        let (mut first, mut step) = (0, 0);
+        let mut first = 0;
+        let mut step = 0;
         if let Some(now) = args.args.get(1) {
             let now_us = micros(now)?.as_primitive::<Int64Type>().values().first().copied().unwrap_or(0);
             self.next.fetch_max(now_us.saturating_mul(1000), Ordering::Relaxed);
-            (first, step) = (i128::from(self.next.fetch_add(rows as i64, Ordering::Relaxed)), 1);
+            first = i128::from(self.next.fetch_add(rows as i64, Ordering::Relaxed));
+            step = 1;
         }
         let times = micros(&args.args[0])?;
         let times = times.as_primitive::<Int64Type>();

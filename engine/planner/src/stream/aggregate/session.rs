@@ -76,7 +76,8 @@ fn input(builder: &mut Builder<'_>, node: &SessionTvf, mut session: Session) -> 
 pub(crate) fn aggregate_input(builder: &mut Builder<'_>, aggregate: &Aggregate, emission: &Emission) -> Result<Stream> {
     let (steps, below) = peel(&aggregate.input, true);
     let Some(node) = as_session(below) else { return builder.build(&aggregate.input, &Emission::default()) };
-    let (schema, width) = (aggregate.input.schema(), node.input.schema().fields().len());
+    let schema = aggregate.input.schema();
+    let width = node.input.schema().fields().len();
     let is_among = |key: &Expr, copies: &[usize]| plain_column(key).is_some() && reads(key, schema, copies);
     let (bounds, are_used): (Vec<Vec<usize>>, Vec<bool>) = (width..width + 3).map(|at| follow(at, &steps)).unzip();
     let bounds = bounds.concat();
@@ -103,7 +104,9 @@ pub(crate) fn aggregate_input(builder: &mut Builder<'_>, aggregate: &Aggregate, 
         // A temporal filter is in between.
         return Err(changing(builder));
     }
-    bounds.iter().for_each(|at| stream.shown[*at].clone_from(&time));
+    for at in &bounds {
+        stream.shown[*at].clone_from(&time);
+    }
     Ok(stream)
 }
 
@@ -162,7 +165,9 @@ pub(crate) fn aggregate(
         late_columns(&input, &mut exprs, &mut names);
     }
     let placed = builder.columns(input, exprs, &names)?;
-    let (count, has_watermark, placed_columns) = (plain.len(), placed.has_watermark, columns(&placed.schema));
+    let count = plain.len();
+    let has_watermark = placed.has_watermark;
+    let placed_columns = columns(&placed.schema);
     let rows = Partitioned::new(builder, placed, &placed_columns[..count], &[], &[])?;
     let own = Clock { column: count, delay_us: 1, is_processing: window.id.is_processing, emits_late };
     let clock = rows.clock(count).filter(|_| gap_us.is_none()).unwrap_or(own);

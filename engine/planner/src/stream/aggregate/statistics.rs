@@ -23,7 +23,8 @@ pub(super) struct StatisticCall {
 impl StatisticCall {
     /// `None` if `call` is of another function.
     pub(super) fn of(call: &AggregateFunction, schema: &DFSchema) -> Result<Option<Self>> {
-        let (name, args) = (call.func.name(), &call.params.args);
+        let name = call.func.name();
+        let args = &call.params.args;
         let is_interval = |arg: &Expr| matches!(arg.get_type(schema), Ok(DataType::Interval(IntervalUnit::MonthDayNano)));
         let sum = (name == "sum" && args.iter().all(is_interval)).then_some(Statistic::IntervalSum);
         let Some(statistic) = sum.or(Statistic::from_name(name)) else { return Ok(None) };

@@ -137,7 +137,8 @@ pub(crate) fn aggregate(
     schema: &DFSchemaRef,
     emission: &Emission,
 ) -> Result<Stream> {
-    let (kind, has_watermark) = (input.kind, input.has_watermark);
+    let kind = input.kind;
+    let has_watermark = input.has_watermark;
     // KnownRows identifies rows by all their columns, and its checkpoints include late-row columns only at a statement's last
     // step.
     let is_checked = kind == ChangeKind::Retract && builder.consistency == crate::state::Consistency::Lenient;

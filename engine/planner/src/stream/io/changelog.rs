@@ -129,7 +129,8 @@ pub(crate) struct Checks {
 impl Checks {
     /// Adds to `usage` the columns that identify a row. `is_fed`: a program supplies the table's changes.
     pub(crate) fn of(builder: &Builder<'_>, name: &str, table: &PlannedTable, is_fed: bool, usage: &mut TableUsage) -> Self {
-        let (def, scans) = (&table.def, builder.changelogs.readers.of(name));
+        let def = &table.def;
+        let scans = builder.changelogs.readers.of(name);
         let stored = builder.changelogs.stored_checks.get(name).cloned().unwrap_or_default();
         for (column, read) in stored.columns {
             if let Ok(at) = table.schema.index_of(&column) {
@@ -167,7 +168,9 @@ impl Checks {
         } else if finds_unknown && builder.uses(PlanRule::UnknownDeletes) {
             identity.clone_from(&def.primary_key);
         }
-        identity.into_iter().for_each(|column| usage.add_column(column, ColumnUsage::Whole));
+        for column in identity {
+            usage.add_column(column, ColumnUsage::Whole);
+        }
 
         // Without a primary key, all columns are the key of the state.
         let is_essential =

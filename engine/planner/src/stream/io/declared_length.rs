@@ -128,7 +128,8 @@ impl ScalarUDFImpl for Fit {
         let fitted: ArrayRef = if self.length.is_bytes {
             let values = cast(&array, &DataType::Binary)?;
             let values = values.as_binary::<i32>();
-            let (mut out, mut filled) = (BinaryBuilder::with_capacity(rows, values.value_data().len()), Vec::new());
+            let mut out = BinaryBuilder::with_capacity(rows, values.value_data().len());
+            let mut filled = Vec::new();
             for value in values {
                 match value {
                     Some(value) => out.append_value(self.bytes(value, &mut filled)?),

@@ -56,11 +56,16 @@ fn filter_of(plan: &StreamPlan, source: NodeId, spec: &SourceSpec) -> Option<Row
         Columns { origins: schema.fields().iter().map(Some).collect(), examined: HashSet::new(), parts_left: PARTS_MAX };
     for step in spec.chain.iter().flat_map(FusedChain::steps) {
         let Step::Project { exprs, .. } = step else { return None };
-        exprs.iter().filter(|expr| expr.downcast_ref::<Column>().is_none()).for_each(|expr| columns.examine(expr));
+        for expr in exprs.iter().filter(|expr| expr.downcast_ref::<Column>().is_none()) {
+            columns.examine(expr);
+        }
         columns.origins = exprs.iter().map(|expr| columns.origin(expr)).collect();
     }
-    spec.watermark.iter().for_each(|watermark| columns.examine(&watermark.expr));
-    let (delivered, mut readers) = (columns.origins.clone(), Vec::new());
+    if let Some(watermark) = &spec.watermark {
+        columns.examine(&watermark.expr);
+    }
+    let delivered = columns.origins.clone();
+    let mut readers = Vec::new();
     for node in plan.nodes.iter().filter(|node| node.inputs.iter().any(|input| input.from == source)) {
         let StreamOp::Chain { chain, .. } = &node.op else { return None };
         columns.origins.clone_from(&delivered);
@@ -143,7 +148,8 @@ impl<'a> Columns<'a> {
             _ => return None,
         };
         let within = |range| Condition::Within(field.name().clone(), range);
-        let (below, above) = (i64::MIN..=value.checked_sub(1)?, value.checked_add(1)?..=i64::MAX);
+        let below = i64::MIN..=value.checked_sub(1)?;
+        let above = value.checked_add(1)?..=i64::MAX;
         Some(match op {
             Operator::Eq => within(value..=value),
             Operator::NotEq => Condition::Any(vec![within(below), within(above)]),

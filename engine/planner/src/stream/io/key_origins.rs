@@ -74,7 +74,8 @@ pub(crate) fn key_origins(builder: &Builder<'_>, plan: &LogicalPlan) -> Vec<KeyO
             let columns = scan.projected_schema.fields().iter().zip(parts).map(|(field, exact)| {
                 exact.map(|_| KeyColumn { expr: Expr::Column(Column::new_unqualified(field.name())), exact })
             });
-            let (table, columns) = (table.to_owned(), columns.collect());
+            let table = table.to_owned();
+            let columns = columns.collect();
             vec![KeyOrigin { table, columns, filters: Vec::new(), is_filtered: false, is_united: false }]
         }
         LogicalPlan::Projection(projection) => {
@@ -93,7 +94,9 @@ pub(crate) fn key_origins(builder: &Builder<'_>, plan: &LogicalPlan) -> Vec<KeyO
         LogicalPlan::Aggregate(groups) if !groups.group_expr.iter().any(|key| matches!(key, Expr::GroupingSet(_))) => {
             changed(&groups.input, &|origin| {
                 let mut origin = origin.projected(&groups.group_expr, groups.input.schema());
-                origin.columns.iter_mut().for_each(|column| drop(column.take_if(|column| column.exact.is_none())));
+                for column in &mut origin.columns {
+                    column.take_if(|column| column.exact.is_none());
+                }
                 origin
             })
         }

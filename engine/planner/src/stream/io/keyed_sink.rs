@@ -85,7 +85,10 @@ pub(crate) fn insert(
         None => builder.materialize(rows.stream)?,
     };
 
-    let (table, listed, query, emission) = (table.clone(), listed.to_vec(), query.clone(), emission.clone());
+    let table = table.clone();
+    let listed = listed.to_vec();
+    let query = query.clone();
+    let emission = emission.clone();
     let mut insert = Insert { table, written, listed, query, rows, steps, emission, times: builder.times, span, sink: None };
     if !has_key || insert.rows.stream.kind == ChangeKind::Append {
         let node = sink::write(builder, insert.rows.stream.clone(), &target, &insert.emission, span)?;
@@ -113,10 +116,16 @@ pub(crate) fn merge_inserts(builder: &mut Builder<'_>) -> Result<()> {
             let Some(id) = insert.sink else { continue };
             let schema = builder.plan[insert.rows.stream.node].schema.clone();
             let node = &mut builder.plan[id];
-            (node.op, node.name, node.schema) = (StreamOp::Union, format!("{}#{id}", StreamOp::Union.name_prefix()), schema);
-            node.inputs.iter_mut().for_each(|edge| edge.route = Route::Local);
-            (node.text.details, node.text.keys) = (Vec::new(), Vec::new());
-            (insert.rows.stream.node, insert.rows.stream.port) = (id, PORT_MAIN);
+            node.op = StreamOp::Union;
+            node.name = format!("{}#{id}", StreamOp::Union.name_prefix());
+            node.schema = schema;
+            for edge in &mut node.inputs {
+                edge.route = Route::Local;
+            }
+            node.text.details = Vec::new();
+            node.text.keys = Vec::new();
+            insert.rows.stream.node = id;
+            insert.rows.stream.port = PORT_MAIN;
         }
         builder.statement = inserts[retracting.unwrap_or(0)].span;
         match retracting {
@@ -133,7 +142,9 @@ fn write_united(builder: &mut Builder<'_>, inserts: &[Insert]) -> Result<()> {
     let schema = unqualified(&table.schema).map_err(|e| builder.refuse(&e))?;
     let rows = builder.union(inserts.iter().map(|insert| insert.rows.stream.clone()).collect(), &schema)?;
     let node = sink::write(builder, rows, table, emission, *span)?;
-    inserts.iter().for_each(|insert| insert.mark_times(builder, node));
+    for insert in inserts {
+        insert.mark_times(builder, node);
+    }
     Ok(())
 }
 
@@ -225,7 +236,9 @@ fn write_keyed(builder: &mut Builder<'_>, inserts: &[Insert], first: usize) -> R
         }
     }
     let node = sink::write_with_deletes(builder, stream, &by_key, &target, emission, *span)?;
-    inserts.iter().for_each(|insert| insert.mark_times(builder, node));
+    for insert in inserts {
+        insert.mark_times(builder, node);
+    }
     Ok(())
 }
 
@@ -347,7 +360,8 @@ fn materialize(
     key: &[usize],
 ) -> Result<Stream> {
     let names: Vec<String> = schema.fields().iter().map(|field| field.name().clone()).collect();
-    let (mut edges, mut inputs) = (Vec::new(), Vec::new());
+    let mut edges = Vec::new();
+    let mut inputs = Vec::new();
     for insert in inserts {
         let mut rows = insert.rows.stream.clone();
         let own = |at: usize| insert.written.binary_search(&written[at]).ok();

@@ -94,7 +94,9 @@ impl Prefilters {
             return self.walk(&join.right, None, false);
         }
         let projection = if let LogicalPlan::Projection(projection) = plan { Some(projection) } else { None };
-        plan.inputs().into_iter().for_each(|input| self.walk(input, projection, may_filter));
+        for input in plan.inputs() {
+            self.walk(input, projection, may_filter);
+        }
     }
 }
 
@@ -214,8 +216,10 @@ pub(crate) fn narrow(
     source: &Stream,
     restores_metadata: bool,
 ) -> Result<Option<Narrowed>> {
-    let (name, prefilters) = (&table.def.name, &builder.changelogs.prefilters);
-    let (demands, stored) = (prefilters.demands.get(name).map_or(&[][..], Vec::as_slice), prefilters.stored.get(name));
+    let name = &table.def.name;
+    let prefilters = &builder.changelogs.prefilters;
+    let demands = prefilters.demands.get(name).map_or(&[][..], Vec::as_slice);
+    let stored = prefilters.stored.get(name);
     let (all, readers) = conditions_of(demands, table, source, stored);
     let is_filtered = (1..=CONDITIONS_MAX).contains(&readers.len()) && readers.iter().all(|own| !own.is_empty());
     let key = &table.def.primary_key;
@@ -315,7 +319,8 @@ pub(crate) fn filtered_scan(builder: &mut Builder<'_>, filter: &Filter) -> Resul
 
 /// `stream` with the columns of `schema`, so that later steps find theirs in the same places.
 fn padded(stream: Stream, schema: &DFSchema) -> PlanResult<Stream> {
-    let (mut exprs, mut fields) = (Vec::new(), Vec::new());
+    let mut exprs = Vec::new();
+    let mut fields = Vec::new();
     for (table, field) in schema.iter() {
         let is_kept = stream.schema.has_column_with_unqualified_name(field.name());
         exprs.push(if is_kept { named(field.name()) } else { lit(ScalarValue::try_from(field.data_type())?) });

@@ -81,7 +81,9 @@ impl Readers {
         {
             self.keep_behind_window(&query);
         }
-        plan.inputs().into_iter().for_each(|input| self.keep_behind_window(input));
+        for input in plan.inputs() {
+            self.keep_behind_window(input);
+        }
     }
 
     /// Adds a query. If it defines a stream or a materialized view, later queries read it as `name`.
@@ -161,7 +163,9 @@ impl Readers {
             _ if session_call::as_session(plan).is_some() => Reader::Window(None),
             _ => Reader::Rows,
         };
-        plan.inputs().into_iter().for_each(|input| self.walk(input, reader, is_probe));
+        for input in plan.inputs() {
+            self.walk(input, reader, is_probe);
+        }
     }
 }
 

@@ -114,7 +114,8 @@ fn of_join(
     left: &LogicalPlan,
     right: &LogicalPlan,
 ) -> Vec<Vec<usize>> {
-    let (of_left, of_right) = (unique_keys(builder, left), unique_keys(builder, right));
+    let of_left = unique_keys(builder, left);
+    let of_right = unique_keys(builder, right);
     let (keeps_left, keeps_right) = match kind {
         JoinType::LeftSemi | JoinType::LeftAnti | JoinType::LeftMark => return of_left,
         JoinType::RightSemi | JoinType::RightAnti | JoinType::RightMark => return of_right,

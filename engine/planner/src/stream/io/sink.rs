@@ -201,7 +201,8 @@ pub(crate) fn fit(builder: &mut Builder<'_>, stream: Stream, target: &Target, co
         .at(span)
         .hint("select these columns in this order, or list the target columns: INSERT INTO t (a, b)"));
     }
-    let (mut exprs, mut exact) = (Vec::new(), vec![None; target.schema.fields().len()]);
+    let mut exprs = Vec::new();
+    let mut exact = vec![None; target.schema.fields().len()];
     let mut is_identity = true;
     for (at, field) in target.schema.fields().iter().enumerate() {
         let Some(from) = columns.iter().position(|c| *c == at) else {

@@ -61,7 +61,9 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
     let mut usage = builder.tables.usages.get(name).cloned().unwrap_or_default();
     let upsert_key = upserts::key_of_planned(builder, name, planned)?;
     let checks = upsert_key.is_none().then(|| Checks::of(builder, name, planned, is_fed, &mut usage));
-    upsert_key.into_iter().flatten().for_each(|column| usage.add_column(*column, ColumnUsage::Whole));
+    for column in upsert_key.into_iter().flatten() {
+        usage.add_column(*column, ColumnUsage::Whole);
+    }
     // The columns that the source node emits: those read, and the time column.
     let mut wanted: Vec<usize> = usage.columns.keys().copied().collect();
     if let Some((time, expr)) = &planned.watermark {
@@ -195,7 +197,9 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         unread.retain(|at| usage.columns.get(at) != Some(&ColumnUsage::Whole));
         if !unread.is_empty() && builder.uses(PlanRule::ExpiringRowIdentity) {
             let usage = builder.tables.usages.entry(name.to_owned()).or_default();
-            unread.into_iter().for_each(|at| usage.add_column(at, ColumnUsage::Whole));
+            for at in unread {
+                usage.add_column(at, ColumnUsage::Whole);
+            }
             return build_as(builder, name, is_fed);
         }
     }
@@ -337,7 +341,8 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
 
 /// Tells a source that has statistics which rows the job needs, and how it computes event times.
 fn with_hints(builder: &Builder<'_>, table: &PlannedTable, usage: &TableUsage, source: SourceRef) -> Result<SourceRef> {
-    let (mut hints, schema) = (ScanHints::default(), source.planned().schema());
+    let mut hints = ScanHints::default();
+    let schema = source.planned().schema();
     let Some(pushdown) = source.capabilities().pushdown else { return Ok(source) };
     if pushdown.with_hints(&hints)?.is_none() {
         return Ok(source);

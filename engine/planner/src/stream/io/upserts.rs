@@ -130,7 +130,8 @@ pub(crate) fn needs_order(builder: &Builder<'_>, def: &TableDef) -> bool {
 
 /// Drops the outdated upserts of `source`, and its column `stamps`.
 pub(crate) fn order(builder: &mut Builder<'_>, mut source: Stream, key: &[usize], stamps: usize) -> Result<Stream> {
-    let (table, input) = (builder.plan[source.node].name.clone(), builder.plan[source.node].schema.clone());
+    let table = builder.plan[source.node].name.clone();
+    let input = builder.plan[source.node].schema.clone();
     let mut fields = input.fields().to_vec();
     fields.remove(stamps);
     source.roles.remove(stamps);
@@ -149,7 +150,8 @@ pub(crate) fn order(builder: &mut Builder<'_>, mut source: Stream, key: &[usize]
 /// The upserts of `node` with the outdated ones, for a reader that sorts them by time.
 pub(crate) fn unordered(builder: &mut Builder<'_>, node: NodeId) -> Result<NodeId> {
     let StreamOp::UpsertOrder(plan) = &builder.plan[node].op else { return Ok(node) };
-    let (base, width) = (unqualified(&plan.input).map_err(|e| builder.refuse(&e))?, plan.input.fields().len());
+    let base = unqualified(&plan.input).map_err(|e| builder.refuse(&e))?;
+    let width = plan.input.fields().len();
     let kept = (0..width).filter(|at| *at != plan.stamps);
     let (exprs, names): (Vec<_>, Vec<_>) = kept.map(|at| (column_at(&base, at), base.field(at).name().clone())).unzip();
     let source = Stream::behind(builder.plan[node].inputs[0].from, base, vec![TimeRole::None; width], ChangeKind::Retract, true);

@@ -78,8 +78,8 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     let node = planner.add_nodes(builder, kind, &reason)?;
 
     let base = with_types(&join.schema, &builder.plan[node].schema).map_err(|e| builder.refuse(&e))?;
-    let (shown, has_watermark) =
-        (builder.plan[node].text.shown.clone(), planner.inputs.iter().all(|it| it.changes.has_watermark));
+    let shown = builder.plan[node].text.shown.clone();
+    let has_watermark = planner.inputs.iter().all(|it| it.changes.has_watermark);
     let behind = Stream::behind(node, base, vec![TimeRole::None; shown.len()], kind, has_watermark);
     let mut stream = Stream { shown, unique_keys: planner.unique_keys(), ..behind };
     if kind == ChangeKind::Retract && builder.joins.nets_changes {
@@ -144,7 +144,8 @@ struct JoinPlanner<'r> {
 impl JoinPlanner<'_> {
     /// Adds the paths, and the node in which they meet.
     fn add_nodes(&self, builder: &mut Builder<'_>, kind: ChangeKind, reason: &str) -> Result<NodeId> {
-        let (region, schema) = (self.region, self.schema(&self.result));
+        let region = self.region;
+        let schema = self.schema(&self.result);
         let mut paths = Vec::from_iter(&region.paths);
         paths.sort_by_key(|path| self.inputs[path.start].first.node);
         for later in &paths[1..] {
@@ -159,7 +160,9 @@ impl JoinPlanner<'_> {
             ChangeKind::Retract if hashed.is_empty() => Route::Single,
             ChangeKind::Retract => Route::Hash(hashed),
         };
-        let (first_lookup, mut lookups, mut edges) = (builder.plan.next_id(), Vec::new(), Vec::new());
+        let first_lookup = builder.plan.next_id();
+        let mut lookups = Vec::new();
+        let mut edges = Vec::new();
         for path in &paths {
             let (from, plans) = self.add_path(builder, path)?;
             edges.push(Edge { from, port: PORT_MAIN, route: route.clone() });
@@ -206,9 +209,11 @@ impl JoinPlanner<'_> {
         let start = &self.inputs[path.start];
         let mut columns = Vec::from_iter((0..start.first.schema.fields().len()).map(|at| (path.start, at)));
         let mut routed_by = Vec::from_iter(start.first.key.iter().map(|at| (path.start, *at)));
-        let (mut node, mut plans) = (start.first.node, Vec::new());
+        let mut node = start.first.node;
+        let mut plans = Vec::new();
         for (step, lookup) in path.lookups.iter().enumerate() {
-            let (other, later) = (&self.inputs[lookup.input], &path.lookups[step + 1..]);
+            let other = &self.inputs[lookup.input];
+            let later = &path.lookups[step + 1..];
             let mut pairs = self.result.clone();
             add_new(&mut pairs, later.iter().flat_map(|later| self.tested(later).chain(later.values.iter().copied())));
             pairs.retain(|(input, _)| later.iter().all(|later| later.input != *input));
@@ -224,16 +229,19 @@ impl JoinPlanner<'_> {
             let mut plan = IndexLookupPlan::new(self.schema(&columns), key, index, sources, self.schema(&pairs));
             let filter = self.filter(&lookup.conditions, &lookup.equalities, &pairs, kept.len());
             let (filter, text) = filter.map_err(|e| builder.refuse(&e))?.unzip();
-            (plan.filter, plan.sees_epoch) = (filter, other.first.node < start.first.node);
+            plan.filter = filter;
+            plan.sees_epoch = other.first.node < start.first.node;
 
-            let (name, values) = (&self.region.inputs[lookup.input].name, self.qualified(&lookup.values).join(", "));
+            let name = &self.region.inputs[lookup.input].name;
+            let values = self.qualified(&lookup.values).join(", ");
             let what = format!("finds {name} by {values} in {}", builder.plan[plan.index.node].name);
             let mut info = NodeInfo::default().changes(start.changes.kind).shown(&self.qualified(&kept)).detail(what);
             info.text.details.extend(text.map(|text| format!("pairs match if {text}").into()));
             let edge = Edge { from: node, port: PORT_MAIN, route };
             node = builder.add(StreamOp::IndexLookup(plan.clone()), vec![edge], self.schema(&kept), info);
             plans.push(plan);
-            (columns, routed_by) = (kept, lookup.values.clone());
+            columns = kept;
+            routed_by = lookup.values.clone();
         }
         Ok((node, plans))
     }
@@ -296,7 +304,8 @@ impl JoinPlanner<'_> {
 
     /// The unique keys of the result: those of some inputs together, from which unique keys lead to all others.
     fn unique_keys(&self) -> Vec<Vec<usize>> {
-        let (inputs, keys_of) = (0..self.inputs.len(), |input: usize| self.inputs[input].changes.unique_keys.iter());
+        let inputs = 0..self.inputs.len();
+        let keys_of = |input: usize| self.inputs[input].changes.unique_keys.iter();
         let follows = |input: usize, known: &[usize]| {
             let classes = || self.region.classes.iter().filter(|class| class.iter().any(|(of, _)| known.contains(of)));
             keys_of(input).any(|key| key.iter().all(|at| classes().any(|class| class.contains(&(input, *at)))))
@@ -305,7 +314,8 @@ impl JoinPlanner<'_> {
             keys_of(input).find_map(|key| key.iter().map(|at| self.result.iter().position(|it| *it == (input, *at))).collect())
         };
         let from = |start: usize| {
-            let (mut known, mut key) = (vec![start], own_key(start)?);
+            let mut known = vec![start];
+            let mut key = own_key(start)?;
             while known.len() < inputs.len() {
                 let open = || inputs.clone().filter(|input| !known.contains(input));
                 let implied = open().find(|input| follows(*input, &known)).map(|input| (input, Vec::new()));

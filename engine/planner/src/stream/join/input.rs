@@ -46,10 +46,13 @@ impl JoinInput {
         wants_late: bool,
         ttl_us: Option<i64>,
     ) -> Result<Self> {
-        let (schema, keys) = (&logical.schema, &condition.keys[side]);
+        let schema = &logical.schema;
+        let keys = &condition.keys[side];
         let plain: Vec<Option<usize>> = keys.iter().map(|key| schema.maybe_index_of_column(plain_column(key)?)).collect();
         let read = read_by(condition.residual.as_ref(), schema);
-        let (mut places, mut values, mut unread) = (vec![0; schema.fields().len()], Vec::new(), Vec::new());
+        let mut places = vec![0; schema.fields().len()];
+        let mut values = Vec::new();
+        let mut unread = Vec::new();
         for (at, field) in schema.fields().iter().enumerate() {
             // −0.0 and 0.0 are one key, and each row must keep its own value in the output.
             let may_differ = field.data_type().is_floating() || field.data_type().is_nested();

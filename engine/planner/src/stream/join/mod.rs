@@ -42,7 +42,8 @@ use crate::stream::plan::StreamNode;
 
 /// Plans both inputs of a join.
 pub(crate) fn plan_inputs(builder: &mut Builder<'_>, join: &Join) -> Result<[Stream; 2]> {
-    let (reader_ttl_us, is_shown) = (builder.identities.reader_ttl_us, shown_sides(join.join_type));
+    let reader_ttl_us = builder.identities.reader_ttl_us;
+    let is_shown = shown_sides(join.join_type);
     let mut input = |plan: &LogicalPlan, is_shown: bool| {
         builder.identities.reader_ttl_us = builder.joins.ttl_us_of(plan);
         builder.identities.add_reader(reader_ttl_us.filter(|_| is_shown));
@@ -80,7 +81,9 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     let derived = DerivedEnd::of_join(builder, &streams, &condition.keys, ttl::is_hinted(join));
     if let Some((key, ends)) = &derived {
         condition.null_safe.push(condition.null_safe[*key]);
-        condition.keys.iter_mut().zip(ends).for_each(|(keys, end)| keys.push(end.expr.clone()));
+        for (keys, end) in condition.keys.iter_mut().zip(ends) {
+            keys.push(end.expr.clone());
+        }
     }
     let has_window = |(stream, keys): (&Stream, &Vec<Expr>)| {
         let mut columns = keys.iter().filter_map(|key| stream.schema.maybe_index_of_column(plain_column(key)?));
@@ -107,7 +110,10 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
         None => [&join.left, &join.right].map(|side| builder.joins.ttl_us_of(side)),
     };
 
-    let (mut columns, mut fields, mut roles, mut shown) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut columns = Vec::new();
+    let mut fields = Vec::new();
+    let mut roles = Vec::new();
+    let mut shown = Vec::new();
     for (side, input) in inputs.iter().enumerate().filter(|(side, _)| is_shown[*side]) {
         let is_padded = alone[1 - side] != Alone::Never;
         for (at, role) in input.logical.roles.iter().enumerate() {
@@ -229,7 +235,8 @@ fn is_of_window(role: TimeRole, end: TimeRole) -> bool {
 
 /// Columns of both sides with the same name and type are one column.
 fn late_rows(inputs: &[JoinInput; 2], end: usize) -> LateRows {
-    let (mut columns, mut fields) = (Vec::<[Option<usize>; 2]>::new(), Vec::<Field>::new());
+    let mut columns = Vec::<[Option<usize>; 2]>::new();
+    let mut fields = Vec::<Field>::new();
     for (side, input) in inputs.iter().enumerate() {
         for (at, place) in input.places.iter().enumerate() {
             let mut field = input.column(at).1.with_nullable(true);
@@ -252,7 +259,9 @@ fn late_rows(inputs: &[JoinInput; 2], end: usize) -> LateRows {
 
 /// The compiled condition, and its text.
 fn residual(condition: &Expr, inputs: &[JoinInput; 2]) -> datafusion::common::Result<(Residual, String)> {
-    let (mut columns, mut fields, mut shown) = (Vec::new(), Vec::new(), Vec::new());
+    let mut columns = Vec::new();
+    let mut fields = Vec::new();
+    let mut shown = Vec::new();
     for input in inputs {
         for at in input::read_by(Some(condition), &input.logical.schema) {
             let (column, field) = input.column(at);
@@ -348,7 +357,8 @@ fn add(
     let kind = if plan.emits_append_only() { ChangeKind::Append } else { ChangeKind::Retract };
     let route = if plan.null_safe.is_empty() { Route::Single } else { Route::Hash((0..plan.null_safe.len()).collect()) };
     let edges = inputs.iter().map(|input| Edge { from: input.placed.node, port: input.placed.port, route: route.clone() });
-    let (output, shown) = (plan.output.clone(), info.text.shown.clone());
+    let output = plan.output.clone();
+    let shown = info.text.shown.clone();
     let base = with_types(schema, &output).map_err(|e| builder.refuse(&e))?;
 
     let start = plan.window.as_ref().and_then(|_| window_assign::start_of(&inputs[0].placed.roles, 0..inputs[0].key_count));

@@ -48,11 +48,14 @@ impl<'p> BoundedRank<'p> {
         };
         let (copies, is_used) = follow(window.input.schema().fields().len(), &between);
         let reads_rank = |expr: &Expr| reads(expr, filter.input.schema(), &copies);
-        let (mut from, mut to, mut rest) = (1, i64::MAX, Vec::new());
+        let mut from = 1;
+        let mut to = i64::MAX;
+        let mut rest = Vec::new();
         for condition in split_conjunction(&filter.predicate) {
             let span = span(condition, &|expr| matches!(expr, Expr::Column(_)) && reads_rank(expr));
             if let Some((first, last, _)) = span {
-                (from, to) = (from.max(first), to.min(last));
+                from = from.max(first);
+                to = to.min(last);
             }
             if span.is_none_or(|(_, _, is_exact)| !is_exact) {
                 rest.push(condition.clone());

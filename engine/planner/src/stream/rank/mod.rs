@@ -217,7 +217,8 @@ impl Partitioned {
         stream.roles.resize(output.fields().len(), TimeRole::None);
         stream.base = widened(builder, &stream.base, output)?;
         stream.schema = stream.base.clone();
-        (stream.node, stream.port) = (self.node(builder, info.shown(&stream.shown), output, late, op), PORT_MAIN);
+        stream.node = self.node(builder, info.shown(&stream.shown), output, late, op);
+        stream.port = PORT_MAIN;
         stream.partitioned_at = Some((stream.node, self.by.keys.clone()));
         Ok(stream)
     }
@@ -265,7 +266,8 @@ pub(crate) fn narrowed(builder: &Builder<'_>, stream: Stream, last: Vec<Expr>, s
     let mut exprs = columns(&stream.schema);
     exprs.truncate(schema.fields().len() - last.len());
     exprs.extend(last);
-    let (notes, shown) = (stream.notes.clone(), exprs.iter().map(|expr| spell(expr, stream.names())).collect());
+    let notes = stream.notes.clone();
+    let shown = exprs.iter().map(|expr| spell(expr, stream.names())).collect();
     Ok(Stream { notes, shown, ..stream.project(&exprs, schema).map_err(|e| builder.refuse(&e))? })
 }
 

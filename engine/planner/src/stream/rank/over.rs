@@ -88,7 +88,9 @@ fn stage(
         let columns: Vec<usize> = columns.by_ref().take(call.exprs.len()).collect();
         plan.calls.push(call.compile(builder, &plan, &columns)?);
     }
-    let (output, window, clock) = (plan.output_schema(), rows.window(emission), rows.time_order());
+    let output = plan.output_schema();
+    let window = rows.window(emission);
+    let clock = rows.time_order();
     // Without an order all rows are peers, including future rows.
     let counts_rows = plan.calls.iter().all(|call| call.frame.units == FrameUnits::Rows);
     let is_by_arrival = rows.is_by_arrival() && (counts_rows || !rows.by.order.is_empty());
@@ -113,11 +115,11 @@ fn stage(
     match clock {
         Some(clock) => rows.sort_by_time(builder, clock)?,
         // Arrival order has no ties.
-        None => plan
-            .calls
-            .iter_mut()
-            .filter(|call| call.frame.units == FrameUnits::Groups)
-            .for_each(|call| call.frame.units = FrameUnits::Rows),
+        None => {
+            for call in plan.calls.iter_mut().filter(|call| call.frame.units == FrameUnits::Groups) {
+                call.frame.units = FrameUnits::Rows;
+            }
+        }
     }
     let looks_ahead = plan.calls.iter().any(|call| call.frame.end > Some(0));
     // Rows that wait for their successors would be lost.
@@ -141,9 +143,11 @@ fn stage(
 
 impl<'c> Written<'c> {
     fn new(builder: &Builder<'_>, input: &Stream, call: &'c WindowFunction) -> Result<Self> {
-        let (name, params) = (call.fun.name(), &call.params);
+        let name = call.fun.name();
+        let params = &call.params;
         if let WindowFunctionDefinition::AggregateUDF(function) = &call.fun {
-            let (args, filter) = (params.args.clone(), params.filter.clone());
+            let args = params.args.clone();
+            let filter = params.filter.clone();
             let plain =
                 AggregateExpr::new_udf(function.clone(), args, params.distinct, filter, Vec::new(), params.null_treatment);
             let calls = Calls::collect(builder, input, &[Expr::AggregateFunction(plain)])?;
@@ -173,7 +177,9 @@ impl<'c> Written<'c> {
 
     /// The call over `columns`, one for each of its expressions.
     fn compile(self, builder: &Builder<'_>, plan: &OverPlan, columns: &[usize]) -> Result<OverCall> {
-        let (name, params, input) = (self.call.fun.name(), &self.call.params, &plan.by.input);
+        let name = self.call.fun.name();
+        let params = &self.call.params;
+        let input = &plan.by.input;
         let frame = frame(builder, &params.window_frame)?;
         if frame.units == FrameUnits::Range && plan.by.order.is_empty() {
             return Err(builder.unsupported(
@@ -184,7 +190,9 @@ impl<'c> Written<'c> {
         }
         let aggregate = |mut call: AggregateCall, frame: Frame| {
             use AggregateFunction::{ArrayAgg, Count, FirstValue, LastValue, StringAgg};
-            call.args.iter_mut().chain(&mut call.filter).for_each(|at| *at = columns[*at]);
+            for at in call.args.iter_mut().chain(&mut call.filter) {
+                *at = columns[*at];
+            }
             if matches!(call.function, ArrayAgg | StringAgg | FirstValue | LastValue)
                 && !call.distinct
                 && call.statistic().is_none()

@@ -69,7 +69,8 @@ impl Partitioned {
     pub(crate) fn sort_in_the_end(&mut self, builder: &mut Builder<'_>) -> Result<()> {
         let bound = Retention::keys("every current row of its input".into());
         let info = NodeInfo::default().detail("emits when the input has ended").state("the rows in their order", bound);
-        let (by, consistency) = (self.by.clone(), builder.consistency);
+        let by = self.by.clone();
+        let consistency = builder.consistency;
         self.hold(None);
         self.stream = self.extend(builder, info, &self.by.input, None, StreamOp::FinalSort { by, consistency })?;
         self.by.order.clear();

@@ -123,7 +123,8 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
     if ranks.from > ranks.to {
         return Ok(rows.stream.filter(&lit(false)));
     }
-    let (append_only, window) = (rows.stream.kind == ChangeKind::Append, rows.window(emission));
+    let append_only = rows.stream.kind == ChangeKind::Append;
+    let window = rows.window(emission);
     let is_numbered = ranks.function == RankFunction::RowNumber;
     let deduplicates = ranks == FIRST && !rows.by.keys.is_empty();
     let time = match rows.by.order[..] {
@@ -149,8 +150,8 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
         if let Some(clock) = sorted_by {
             rows.sort_by_time(builder, clock)?;
         }
-        let (by, info) =
-            (rows.by.clone(), info(ranks).state(reworded("a row count", "how many rows have come"), rows.bound("one number")));
+        let by = rows.by.clone();
+        let info = info(ranks).state(reworded("a row count", "how many rows have come"), rows.bound("one number"));
 
         rows.extend(builder, info, &output, None, StreamOp::FirstRows { by, ranks })?
     } else {

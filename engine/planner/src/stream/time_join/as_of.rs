@@ -63,7 +63,8 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission: &Emissi
         |time: &Expr| is_proctime(time) || position(time, &left.schema).is_some_and(|at| left.roles[at] == TimeRole::Processing);
     let is_processing = join.kind == Kind::Temporal && join.times.iter().all(is_now);
     let nodes_before = builder.plan.nodes.len();
-    let (mut join, mut versions) = (join.clone(), None);
+    let mut join = join.clone();
+    let mut versions = None;
     if join.kind == Kind::Temporal && !is_processing {
         if let Some(right) = versioned::inline_streams(builder, &join.right).map_err(|e| builder.refuse(&e))? {
             join.right = Arc::new(right);
@@ -133,7 +134,8 @@ fn event(join: &TimeJoin, sides: &mut Sides) -> Result<Pick> {
             .or(named(1, 0))
             .map(|times| pick(StreamOp::AsOfJoin, times, Direction::Nearest, vec![0], "the nearest right row".into())),
         (Kind::Probe(offsets_us), []) => named(0, 1).map(|times| {
-            let (first, last) = (length(offsets_us[0]), length(offsets_us[offsets_us.len() - 1]));
+            let first = length(offsets_us[0]);
+            let last = length(offsets_us[offsets_us.len() - 1]);
             let description = format!("the last right row at {} offsets from {first} to {last}", offsets_us.len());
             pick(StreamOp::TemporalProbe, times, Direction::Backward, offsets_us.clone(), description)
         }),
@@ -267,7 +269,8 @@ fn no_time(subject: &str) -> Diagnostic {
 fn slack_us(builder: &Builder<'_>, sides: &Sides, times: [usize; 2]) -> Result<i64> {
     // Changing left rows don't wait for a watermark, so any timestamp will do.
     let is_enough = |side: usize| {
-        let (stream, time) = (&sides.streams[side], times[side]);
+        let stream = &sides.streams[side];
+        let time = times[side];
         let is_timestamp = matches!(stream.schema.field(time).data_type(), DataType::Timestamp(TimeUnit::Microsecond, _));
         sides.streams[0].kind == ChangeKind::Retract && is_timestamp && stream.roles[time] != TimeRole::Processing
     };
@@ -318,9 +321,11 @@ fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, em
             .detail(reworded("its watermark is ignored", "nobody waits for its watermark"));
 
         let edge = Edge { route: Route::Local, ..right_edge };
-        (right_edge.from, right_edge.port) = (builder.add(StreamOp::Untimed, vec![edge], right.schema.clone(), info), PORT_MAIN);
+        right_edge.from = builder.add(StreamOp::Untimed, vec![edge], right.schema.clone(), info);
+        right_edge.port = PORT_MAIN;
     }
-    let (node, kind) = (builder.plan.next_id(), join.join_type());
+    let node = builder.plan.next_id();
+    let kind = join.join_type();
     let schema = output(builder, &sides.planned(builder, join)?, [&left, &right], kind)?;
     let plan = AsOfPlan {
         direction,

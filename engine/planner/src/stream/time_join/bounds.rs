@@ -87,7 +87,8 @@ impl Bounds {
 
     /// Intersects with other bounds on the same columns.
     pub(crate) fn and(self, other: Self) -> Self {
-        let (least_us, most_us) = (self.least_us.max(other.least_us), self.most_us.into_iter().chain(other.most_us).min());
+        let least_us = self.least_us.max(other.least_us);
+        let most_us = self.most_us.into_iter().chain(other.most_us).min();
         Self { times: self.times, least_us, most_us, are_exact: self.are_exact && other.are_exact }
     }
 }
@@ -107,7 +108,9 @@ impl Sum {
 
     fn plus(&self, other: &Self) -> Self {
         let mut columns = self.columns.clone();
-        other.columns.iter().for_each(|(at, factor)| *columns.entry(*at).or_default() += factor);
+        for (at, factor) in &other.columns {
+            *columns.entry(*at).or_default() += factor;
+        }
         Self { columns, least_us: self.least_us + other.least_us, most_us: self.most_us + other.most_us }
     }
 

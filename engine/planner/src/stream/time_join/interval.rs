@@ -28,7 +28,8 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     if is_window_join(&sides) {
         return Ok(None);
     }
-    let (explicit, implied) = (narrowest(&sides, false), narrowest(&sides, true));
+    let explicit = narrowest(&sides, false);
+    let implied = narrowest(&sides, true);
     let is_implied =
         implied != explicit && builder.uses_implied_bound(explicit.is_none() && !crate::stream::join::ttl::is_hinted(join));
     let Some(Interval { times, least_us, most_us, clock, slack_us }) = (if is_implied { implied } else { explicit }) else {
@@ -38,9 +39,10 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     sides
         .residual
         .retain(|part| !Bounds::of(part, &sides.pairs, width).is_some_and(|bounds| bounds.are_exact && bounds.times == times));
-    let ((left, left_edge), (right, right_edge)) =
-        (sides.place(builder, 0, Some(times[0]))?, sides.place(builder, 1, Some(times[1]))?);
-    let (node, kind) = (builder.plan.next_id(), join.join_type);
+    let (left, left_edge) = sides.place(builder, 0, Some(times[0]))?;
+    let (right, right_edge) = sides.place(builder, 1, Some(times[1]))?;
+    let node = builder.plan.next_id();
+    let kind = join.join_type;
     let schema = output(builder, &join.schema, [&left, &right], kind)?;
     let plan = IntervalPlan {
         kind,
@@ -95,7 +97,8 @@ struct Interval {
 /// Of the pairs of time columns that are bounded in both directions, the one that needs the least state.
 fn narrowest(sides: &Sides, with_implied: bool) -> Option<Interval> {
     let bounds_of = |part: &Expr| {
-        let (pairs, width) = (&sides.pairs, sides.width(0));
+        let pairs = &sides.pairs;
+        let width = sides.width(0);
         Bounds::of(part, pairs, width).or_else(|| Bounds::of_seconds(part, pairs, width).filter(|_| with_implied))
     };
     let clock_of = |role: TimeRole| match role {
@@ -108,7 +111,8 @@ fn narrowest(sides: &Sides, with_implied: bool) -> Option<Interval> {
     let all: Vec<Bounds> = sides.residual.iter().chain(&equalities).filter_map(bounds_of).collect();
     let intervals = all.iter().filter_map(|&Bounds { times, .. }| {
         let both = all.iter().copied().filter(|bounds| bounds.times == times).reduce(Bounds::and)?;
-        let (left, right) = (clock_of(sides.streams[0].roles[times[0]])?, clock_of(sides.streams[1].roles[times[1]])?);
+        let left = clock_of(sides.streams[0].roles[times[0]])?;
+        let right = clock_of(sides.streams[1].roles[times[1]])?;
         let interval =
             Interval { times, least_us: both.least_us?, most_us: both.most_us?, clock: left.0, slack_us: left.1.max(right.1) };
         (left.0 == right.0).then_some(interval)

@@ -38,7 +38,8 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     let node = &builder.plan[stream.node];
     let table_op = Box::new(node.op.clone());
     let (Some(spec), None) = (node.op.source(), &stream.window) else { return Ok(None) };
-    let (name, is_broadcast) = (node.name.clone(), join.kind == Kind::Broadcast);
+    let name = node.name.clone();
+    let is_broadcast = join.kind == Kind::Broadcast;
     let (asked, columns) = asked_keys(join, sides, &spec.source);
     let capabilities = spec.source.capabilities();
     let lookups = capabilities.lookups.filter(|_| !columns.is_empty() && !is_broadcast);
@@ -140,7 +141,8 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
         }
         info = deferred(info, deferral);
     }
-    let (node, output) = (builder.plan.next_id(), schema.inner().clone());
+    let node = builder.plan.next_id();
+    let output = schema.inner().clone();
     let plan = LookupPlan { left, retractions, right, access, options, policy, condition, is_outer: join.is_outer, output };
 
     builder.add(
@@ -187,7 +189,8 @@ fn single_column_lookups(source: &SourceRef) -> impl Iterator<Item = LookupRef> 
 /// Describes the LOOKUP hint for EXPLAIN.
 fn deferred(mut info: NodeInfo, deferral: Deferral) -> NodeInfo {
     if deferral.attempts_max > 1 {
-        let (attempts, delay) = (deferral.attempts_max, deferral.delay);
+        let attempts = deferral.attempts_max;
+        let delay = deferral.delay;
         info = info.detail(reworded(
             format!("looks up a missing key up to {attempts} times, {delay:?} apart"),
             format!("asks {attempts} times for a key without rows, {delay:?} apart"),
@@ -231,7 +234,8 @@ fn read_options(
     };
     // VALUES has no options.
     let Some(table) = builder.tables.planned.get(name) else { return Ok((read(&Options::default())?, None)) };
-    let (options, policy) = (&table.def.options, table.read_policy(builder.policy));
+    let options = &table.def.options;
+    let policy = table.read_policy(builder.policy);
     let checked = read(options).and_then(|read| {
         if policy == Some(RowPolicy::DeadLetter) {
             let error = options.invalid(table_options::ON_ERROR, "must be fail or skip for a lookup table");

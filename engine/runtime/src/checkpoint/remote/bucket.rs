@@ -134,7 +134,8 @@ impl<'a> Bucket<'a> {
     }
 
     fn exactly(&self, prefix: &str) -> Option<Self> {
-        let (store, bucket) = (self.store.with_exact_prefix(prefix)?, self.url.split('/').nth(2)?);
+        let store = self.store.with_exact_prefix(prefix)?;
+        let bucket = self.url.split('/').nth(2)?;
         Some(Self {
             url: format!("{}{bucket}/{}", service_of(&self.url).prefix(), store.prefix()),
             store,
@@ -185,7 +186,9 @@ impl<'a> Bucket<'a> {
 
     /// Returns false if the object exists with other content.
     pub(crate) fn create(&self, name: &str, content: Vec<u8>) -> Result<bool> {
-        let (name, size_bytes, content) = (file_name(name)?, content.len() as u64, Bytes::from(content));
+        let name = file_name(name)?;
+        let size_bytes = content.len() as u64;
+        let content = Bytes::from(content);
         if size_bytes > READ_BYTES_MAX {
             return Err(self.failed(&CheckpointStoreError::TooLarge { file: name, size_bytes, limit_bytes: READ_BYTES_MAX }));
         }
@@ -246,7 +249,8 @@ impl<'a> Bucket<'a> {
         time_max: Duration,
         mut request: impl FnMut() -> Result<T, CheckpointStoreError>,
     ) -> Result<T, CheckpointStoreError> {
-        let (mut failing_since, mut reported) = (None::<Instant>, None::<Instant>);
+        let mut failing_since = None::<Instant>;
+        let mut reported = None::<Instant>;
         loop {
             let error = match request() {
                 Err(error @ CheckpointStoreError::Failed { is_transient: true, .. }) => error,
@@ -273,7 +277,8 @@ impl<'a> Bucket<'a> {
 
     fn failed(&self, error: &CheckpointStoreError) -> Diagnostic {
         let service = service_of(&self.url);
-        let (endpoint, region) = (service.endpoint_names().1, if service == Service::S3 { ", AWS_REGION" } else { "" });
+        let endpoint = service.endpoint_names().1;
+        let region = if service == Service::S3 { ", AWS_REGION" } else { "" };
         if self.code == Code::CheckpointFailed && matches!(error, CheckpointStoreError::Failed { is_transient: true, .. }) {
             return Diagnostic::new(Code::CheckpointStoreUnavailable, format!("{}: {error}", self.url))
                 .hint(format!("start the job again when the service is back; if it has never answered, check {endpoint}"));
@@ -317,7 +322,8 @@ mod tests {
     fn an_outage_has_its_own_code_and_is_not_waited_out_after_an_abort() {
         let outage = Outage::default();
         let bucket = Bucket::of_store("s3://bucket", ObjectCheckpointStore::in_memory(), Code::CheckpointFailed, &|_| {});
-        let (bucket, mut attempts) = (bucket.reporting_to(outage.clone()), 0);
+        let bucket = bucket.reporting_to(outage.clone());
+        let mut attempts = 0;
         let failure = |is_transient| CheckpointStoreError::Failed { what: "list".into(), because: "no".into(), is_transient };
         let error = bucket.retry::<()>(|| {
             attempts += 1;

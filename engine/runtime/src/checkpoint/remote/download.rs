@@ -38,7 +38,8 @@ pub(super) enum Purpose {
 pub(super) fn download(bucket: &Bucket<'_>, folder: &Path, purpose: Purpose) -> Result<Sequences> {
     let mut volumes = newest_records(bucket, purpose)?;
     for attempt in 1..=ATTEMPTS_MAX {
-        let (downloaded, missing) = (sequences(&volumes), fetch(bucket, &volumes, folder, purpose)?);
+        let downloaded = sequences(&volumes);
+        let missing = fetch(bucket, &volumes, folder, purpose)?;
         let is_usable = match purpose {
             Purpose::Resume | Purpose::Prepare { .. } | Purpose::ResumeWorker(_) => missing.is_none(),
             Purpose::Read => has_newest_checkpoint(folder),
@@ -123,7 +124,8 @@ fn keep_matching(root: &Path, folder: &str, wanted: &mut BTreeMap<&str, (&Log<'_
     let mut has_kept = false;
     for found in fs::read_dir(root.join(folder))? {
         let found = found?;
-        let (path, kind) = (format!("{folder}{}", found.file_name().to_string_lossy()), found.file_type()?);
+        let path = format!("{folder}{}", found.file_name().to_string_lossy());
+        let kind = found.file_type()?;
         let matches = |(_, entry): &(&Log<'_>, &Entry)| {
             File::open(found.path()).and_then(|file| digest(&file, &Progress::silent())).is_ok_and(|own| own == entry.digest())
         };

@@ -137,7 +137,8 @@ pub(crate) fn is_plain(path: &str) -> bool {
 
 /// Calls `work` for all items, or until it fails. The results are in no particular order.
 pub(crate) fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> Result<R> + Sync) -> Result<Vec<R>> {
-    let (next, has_failed) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let next = AtomicUsize::new(0);
+    let has_failed = AtomicBool::new(false);
     let take = || items.get(next.fetch_add(1, Ordering::Relaxed)).filter(|_| !has_failed.load(Ordering::Relaxed));
     let run = || -> Result<Vec<R>> {
         std::iter::from_fn(take).map(|item| work(item).inspect_err(|_| has_failed.store(true, Ordering::Relaxed))).collect()

@@ -130,7 +130,8 @@ impl WorkingDirectory {
     /// Whether another process has written to this worker's volume since the download. A run on the directory would be refused.
     pub fn is_behind(&self, say: Say<'_>) -> Result<bool> {
         let Some(Origin { url, worker, .. }) = &self.origin else { return Ok(false) };
-        let (bucket, session) = (Bucket::open(url, Code::CheckpointFailed, say)?, Session::read(&self.path)?);
+        let bucket = Bucket::open(url, Code::CheckpointFailed, say)?;
+        let session = Session::read(&self.path)?;
         let (newest, record) = Log::of(&bucket, *worker).newest()?;
         Ok(record.owner != session.id && newest != session.downloaded.get(worker).copied().unwrap_or(0))
     }
@@ -181,7 +182,8 @@ pub fn location_of(directory: &Path) -> PathBuf {
 
 /// Refuses a prefix that holds something else.
 fn check_dedicated(bucket: &Bucket<'_>, location: &Path) -> Result<()> {
-    let (files, folders) = (bucket.connect()?, bucket.folders()?);
+    let files = bucket.connect()?;
+    let folders = bucket.folders()?;
     if files.iter().any(|file| file == INDEX_FILE) {
         return Err(is_read_only(location));
     }
@@ -208,7 +210,8 @@ impl LocalCopy {
             check_local(location)?;
             return Ok(Self { path: location.to_owned(), _download: None });
         }
-        let (bucket, folder) = (Bucket::open(location, Code::CheckpointFailed, say)?.or_unencoded()?, Temporary::create()?);
+        let bucket = Bucket::open(location, Code::CheckpointFailed, say)?.or_unencoded()?;
+        let folder = Temporary::create()?;
         if bucket.connect()?.iter().any(|file| file == INDEX_FILE) {
             Index::download(&bucket, folder.path(), &|_| true)?;
         } else {

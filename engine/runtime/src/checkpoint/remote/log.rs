@@ -179,7 +179,8 @@ mod tests {
     #[test]
     fn a_paused_writer_cannot_commit_a_record_that_was_cleaned_up() {
         let bucket = Bucket::of_store("s3://bucket", ObjectCheckpointStore::in_memory(), Code::CheckpointFailed, &|_| {});
-        let (log, record) = (Log::of(&bucket, 0), |owner| Record::new(owner, 1, BTreeMap::new()));
+        let log = Log::of(&bucket, 0);
+        let record = |owner| Record::new(owner, 1, BTreeMap::new());
         assert!(log.append(1, &record("paused")).unwrap());
         assert!(log.append(2, &record("successor")).unwrap());
         assert!(!log.append(2, &record("paused")).unwrap());

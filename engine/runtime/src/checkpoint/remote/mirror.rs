@@ -73,8 +73,14 @@ fn is_data(path: &str) -> bool {
 
 impl Mirror {
     pub(super) fn new(root: &Path, worker: usize, log: Log<'static>) -> Self {
-        let (claim, uploads, state) = Default::default();
-        Self { root: root.to_owned(), worker, log, claim, uploads, state }
+        Self {
+            root: root.to_owned(),
+            worker,
+            log,
+            claim: AtomicU64::default(),
+            uploads: AtomicU64::default(),
+            state: Mutex::default(),
+        }
     }
 
     /// Takes the log over. The working directory must not be behind it: the newest record is the one that was `downloaded`, or
@@ -85,7 +91,8 @@ impl Mirror {
             if newest != downloaded && found.owner != session {
                 break;
             }
-            let (sequence, recorded) = (newest + 1, Record::new(session, run, found.files));
+            let sequence = newest + 1;
+            let recorded = Record::new(session, run, found.files);
             if self.log.append(sequence, &recorded)? {
                 self.claim.store(sequence, Ordering::Relaxed);
                 let is_earlier =
@@ -101,7 +108,8 @@ impl Mirror {
 
     /// Uploads new data, without keeping others from writing records.
     pub(super) fn upload_data(&self) -> Result<()> {
-        let (paths, known) = (self.scan(true)?, self.state().files.clone());
+        let paths = self.scan(true)?;
+        let known = self.state().files.clone();
         let changed = in_parallel(&paths, |path| self.entry(path, &known))?;
         self.state().insert(changed.into_iter().flatten().collect());
         Ok(())
@@ -126,7 +134,8 @@ impl Mirror {
             if !self.log.append(state.sequence + 1, &record)? {
                 return Err(self.log.superseded());
             }
-            (state.sequence, state.recorded) = (state.sequence + 1, record);
+            state.sequence += 1;
+            state.recorded = record;
         }
         state.files.retain(|path, _| !gone.contains(path));
         Ok(())
@@ -144,7 +153,9 @@ impl Mirror {
         match self.log.data.remove(&unused) {
             Ok(()) => {
                 let mut state = self.state();
-                unused.iter().for_each(|name| _ = state.objects.remove(name));
+                for name in &unused {
+                    state.objects.remove(name);
+                }
             }
             Err(error) => tracing::warn!("cannot remove files of old checkpoints: {}", error.message),
         }
@@ -180,7 +191,8 @@ impl Mirror {
             file => file.map_err(failed)?,
         };
         let found = file.metadata().map_err(failed)?;
-        let (bytes, stamp) = (found.len(), Some((found.ino(), found.len(), found.mtime(), found.mtime_nsec())));
+        let bytes = found.len();
+        let stamp = Some((found.ino(), found.len(), found.mtime(), found.mtime_nsec()));
         let done = |entry| Ok(Some((path.to_owned(), (entry, stamp))));
         if bytes <= TEXT_BYTES_MAX && !is_data(path) {
             let mut content = Vec::new();
@@ -202,7 +214,8 @@ impl Mirror {
 
     /// The paths of the volume's data files, or of the others.
     fn scan(&self, wants_data: bool) -> Result<Vec<String>> {
-        let (mut files, mut folders) = (Vec::new(), vec![format!("{}/", volume(self.worker))]);
+        let mut files = Vec::new();
+        let mut folders = vec![format!("{}/", volume(self.worker))];
         folders.extend((self.worker == 0).then(String::new));
         while let Some(folder) = folders.pop() {
             let failed = |error: io::Error| unusable(&self.root.join(&folder), &error);

@@ -87,7 +87,8 @@ impl Remote {
         let mirror = |worker| Mirror::new(root, worker, Log::of(&bucket, worker));
         let departed = session.downloaded.keys().filter(|other| worker == 0 && **other >= session.workers.max(1));
         let departed = departed.map(|other| (*other, mirror(*other))).collect();
-        let (own, has_committed) = (mirror(worker), AtomicBool::new(false));
+        let own = mirror(worker);
+        let has_committed = AtomicBool::new(false);
         Ok(Some(Self { root: root.to_owned(), volume, worker, session, own, departed, has_committed }))
     }
 

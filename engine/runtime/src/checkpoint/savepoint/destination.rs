@@ -71,7 +71,8 @@ impl<'a> SavepointDestination<'a> {
     }
 
     fn fill_folder(&self, pinned: &PinnedCheckpoint, parent: &Path) -> Result<()> {
-        let (outline, progress) = (pinned.outline(), Progress::new("saved", pinned.bytes(), self.say));
+        let outline = pinned.outline();
+        let progress = Progress::new("saved", pinned.bytes(), self.say);
         let index = outline.index(|path, _| {
             let target = self.location.join(path);
             link_or_copy(pinned.checkpoint.directory(), pinned.file(path)?, &target, &progress)

@@ -77,7 +77,8 @@ impl Outline {
     pub(super) fn index(&self, store: impl Fn(&str, u64) -> Result<Digest> + Sync) -> Result<Vec<u8>> {
         let files: Vec<_> = self.files.iter().collect();
         let files = in_parallel(&files, |(path, bytes)| Ok(((*path).clone(), store(path, **bytes)?)))?.into_iter().collect();
-        let (job, owner) = (self.job.clone(), self.owner.clone());
+        let job = self.job.clone();
+        let owner = self.owner.clone();
         let index = Index { format: FORMAT, job, version: self.version, time_us: self.time_us, owner, files };
         encode(&index, Form::Readable).map_err(Diagnostic::internal)
     }
@@ -85,7 +86,9 @@ impl Outline {
     /// Finishes a folder whose files are synced.
     pub(super) fn write_index(&self, folder: &Path, index: &[u8]) -> io::Result<()> {
         let folders: BTreeSet<&Path> = self.files.keys().flat_map(|path| Path::new(path).ancestors().skip(1)).collect();
-        folders.iter().try_for_each(|below| sync_directory(&folder.join(below)))?;
+        for below in &folders {
+            sync_directory(&folder.join(below))?;
+        }
         let temporary = folder.join(format!(".{INDEX_FILE}"));
         let mut file = create(&temporary)?;
         file.write_all(index)?;

@@ -47,7 +47,9 @@ pub fn list_savepoints(location: &Path, say: Say<'_>) -> Result<Vec<ListedSavepo
         let uri = folder.url().to_owned();
         Ok(Some(match Index::decode(Path::new(&uri), &bytes) {
             Ok(index) => {
-                let (bytes, checkpoint, time_us) = (index.bytes(), index.version, index.time_us);
+                let bytes = index.bytes();
+                let checkpoint = index.version;
+                let time_us = index.time_us;
                 ListedSavepoint { uri, owner: index.owner, checkpoint, time_us, bytes, error: None }
             }
             Err(error) => ListedSavepoint { uri, error: Some(error.message), ..ListedSavepoint::default() },

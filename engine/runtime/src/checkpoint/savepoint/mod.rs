@@ -58,7 +58,8 @@ impl Savepoint {
     /// Like [`Self::open`], with only the files that `is_wanted` accepts. It may leave out [tables](is_of_tables).
     pub fn open_part(location: &Path, is_wanted: Wanted<'_>, say: Say<'_>) -> Result<Self> {
         let (index, download) = if is_remote(location) {
-            let (bucket, folder) = (Bucket::open(location, Code::SavepointFailed, say)?, Temporary::create()?);
+            let bucket = Bucket::open(location, Code::SavepointFailed, say)?;
+            let folder = Temporary::create()?;
             bucket.connect()?;
             (Index::download(&bucket.or_unencoded()?, folder.path(), is_wanted)?, Some(folder))
         } else {
@@ -87,8 +88,11 @@ impl Savepoint {
     /// Decides whether it may be restored into a checkpoint directory whose newest checkpoint is `target`. An empty directory
     /// can't tell what was published since; exactly-once sinks then check their targets when they begin.
     pub fn check_restore(&self, target: Option<&StoredCheckpoint>, mode: RestoreMode) -> Result<()> {
-        let (Some(target), saved, location) = (target, &self.checkpoint, self.location.display()) else { return Ok(()) };
-        let (newest, version) = (target.version(), saved.version());
+        let Some(target) = target else { return Ok(()) };
+        let saved = &self.checkpoint;
+        let location = self.location.display();
+        let newest = target.version();
+        let version = saved.version();
         match mode {
             RestoreMode::Rewind => Ok(()),
             RestoreMode::Fork => Err(Diagnostic::new(

@@ -105,7 +105,8 @@ pub fn download_savepoint_part(location: &Path, folder: &Path, is_wanted: Wanted
 /// Removes the savepoint at `s3://bucket/prefix`, finished or not, and no other object. Returns whether there was one.
 pub fn delete_savepoint(location: &Path, say: Say<'_>) -> Result<bool> {
     let bucket = connect(location, say)?.or_unencoded()?;
-    let (reservation, index) = (Reservation::read(&bucket)?, read_index(&bucket)?);
+    let reservation = Reservation::read(&bucket)?;
+    let index = read_index(&bucket)?;
     if let Some(reservation) = &reservation {
         remove(&bucket, &reservation.files, UNFINISHED_FILE)?;
     }
@@ -122,6 +123,8 @@ fn remove<'a>(bucket: &Bucket<'_>, files: impl IntoIterator<Item = &'a String>, 
         let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
         folders.entry(folder).or_default().push(name.to_owned());
     }
-    folders.iter().try_for_each(|(folder, names)| bucket.below(folder).remove(names))?;
+    for (folder, names) in &folders {
+        bucket.below(folder).remove(names)?;
+    }
     bucket.remove(&[list.to_owned()])
 }

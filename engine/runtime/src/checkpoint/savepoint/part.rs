@@ -110,7 +110,8 @@ impl<'a> VolumePart<'a> {
         if !(VolumePart { volume: folder, ..*self }).is_present()? {
             return Err(damaged(self.volume, "", "a core's note belongs to another run than the manifest"));
         }
-        let (record, manifest) = (JobRecord::file(self.checkpoint.run), manifest_name(self.checkpoint.version));
+        let record = JobRecord::file(self.checkpoint.run);
+        let manifest = manifest_name(self.checkpoint.version);
         self.keep_existing([record.as_str(), RECORD_FILE, manifest.as_str()].map(PathBuf::from), folder)?;
         if !folder.join(manifest.as_str()).exists() {
             write(&folder.join(manifest.as_str()), &Manifest::new(self.checkpoint))?;
@@ -142,7 +143,8 @@ impl<'a> VolumePart<'a> {
     }
 
     fn keep(&self, file: &Path, folder: &Path) -> io::Result<()> {
-        let (source, target) = (self.volume.join(file), folder.join(file));
+        let source = self.volume.join(file);
+        let target = folder.join(file);
         target.parent().map_or(Ok(()), fs::create_dir_all)?;
         // Only data files never change. A link fails on another file system.
         if file.extension().is_some_and(|extension| extension == "data") && fs::hard_link(&source, &target).is_ok() {

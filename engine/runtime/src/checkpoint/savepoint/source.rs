@@ -81,12 +81,13 @@ impl PinnedCheckpoint {
 
     /// Adds what publishing has left on the volumes.
     fn with_files_of_sinks(mut self, is_running: bool) -> Result<Self> {
-        let (directory, version) = (self.checkpoint.directory(), self.checkpoint.version());
+        let directory = self.checkpoint.directory();
+        let version = self.checkpoint.version();
         let manifest = encode(&Manifest::new(self.checkpoint.checkpoint()), Form::Readable).map_err(Diagnostic::internal)?;
         let marker = encode(&version, Form::Readable).map_err(Diagnostic::internal)?;
         for volume in self.checkpoint.volumes() {
-            let (relative, failed) =
-                (volume.strip_prefix(directory).unwrap_or(volume), |error: io::Error| unusable(volume, &error));
+            let relative = volume.strip_prefix(directory).unwrap_or(volume);
+            let failed = |error: io::Error| unusable(volume, &error);
             for path in files_of_sinks(volume, version, is_running).map_err(failed)? {
                 // A marker vanishes when a later one is written.
                 self.files.extend(PinnedFile::open(directory, &relative.join(path))?);
@@ -212,7 +213,8 @@ impl SavepointSource {
 
     /// Returns false if the job ends first. A slow sink may publish the output together with that of a later checkpoint.
     fn wait_until_published(&self, stored: &StoredCheckpoint, say: Say<'_>) -> bool {
-        let (volumes, version) = (stored.volumes(), stored.version());
+        let volumes = stored.volumes();
+        let version = stored.version();
         let is_published = || volumes.iter().all(|volume| has_published(volume, version));
         let is_corrected = || !volumes.iter().any(|volume| is_correcting(volume));
         self.wait_until(&is_published, &format!("the sinks to publish checkpoint {version}"), say)
@@ -258,7 +260,8 @@ impl SavepointSource {
         if is_published(&stored) {
             return Ok(stored);
         }
-        let (version, location) = (stored.version(), self.location.display());
+        let version = stored.version();
+        let location = self.location.display();
         Err(Diagnostic::new(
             Code::SavepointFailed,
             format!("the output of checkpoint {version} in {location} is not published yet"),
@@ -294,7 +297,8 @@ fn in_memory(bytes: &[u8]) -> io::Result<File> {
 
 /// What connectors need to continue from a published checkpoint: their small files and, after a crash, the undo logs.
 pub(super) fn files_of_sinks(volume: &Path, version: u64, is_running: bool) -> io::Result<Vec<PathBuf>> {
-    let (mut files, markers) = (Vec::new(), correcting_markers(&volume.join(UNDO_FOLDER)));
+    let mut files = Vec::new();
+    let markers = correcting_markers(&volume.join(UNDO_FOLDER));
     for folder in fs::read_dir(volume)? {
         let folder = folder?;
         let name = folder.file_name().to_string_lossy().into_owned();

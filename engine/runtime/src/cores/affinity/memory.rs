@@ -46,7 +46,8 @@ mod linux {
     }
 
     fn mode() -> io::Result<c_int> {
-        let (mut mode, none) = (0, ptr::null_mut::<c_ulong>());
+        let mut mode = 0;
+        let none = ptr::null_mut::<c_ulong>();
         // SAFETY: without a node mask, the call writes only the mode, which is a local variable.
         check(unsafe { syscall(GET_MEMPOLICY, &raw mut mode, none, 0usize, none, 0usize) }).map(|()| mode)
     }

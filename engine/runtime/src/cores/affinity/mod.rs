@@ -48,7 +48,8 @@ fn take(free: &mut Vec<Cpu>, count: usize) -> Vec<Cpu> {
         for cpu in free.iter().filter(|cpu| Some(cpu.sibling_rank) == rank) {
             by_node.entry(cpu.node).or_default().push(*cpu);
         }
-        let (missing, used) = (count - taken.len(), BTreeSet::from_iter(taken.iter().map(|cpu| cpu.node)));
+        let missing = count - taken.len();
+        let used = BTreeSet::from_iter(taken.iter().map(|cpu| cpu.node));
         let best = by_node.into_iter().min_by_key(|(node, cpus)| (!used.contains(node), Reverse(cpus.len().min(missing))));
         let Some((_, cpus)) = best else { break };
         taken.extend(cpus.into_iter().take(missing));

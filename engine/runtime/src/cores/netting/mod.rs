@@ -165,8 +165,10 @@ impl Netting {
         }
         for row in 0..batch.num_rows() {
             // The top bits of the hashes on one core are alike, and the table takes its tags from there.
-            let (hash, key) = (self.keys.hashes[row].rotate_left(24), self.keys.key(row));
-            let (slots, key_bytes) = (&mut self.slots, &mut self.key_bytes);
+            let hash = self.keys.hashes[row].rotate_left(24);
+            let key = self.keys.key(row);
+            let slots = &mut self.slots;
+            let key_bytes = &mut self.key_bytes;
             let same = |slot: &u32| {
                 let slot = &slots[*slot as usize];
                 slot.hash == hash && key_order::equal(&key_bytes[slot.key.clone()], key)
@@ -254,7 +256,8 @@ impl Netting {
 
     /// Takes the slots of the next slice.
     fn next_slots(&mut self) -> Option<Range<usize>> {
-        let (from, mut changes) = (self.drained, 0);
+        let from = self.drained;
+        let mut changes = 0;
         while self.drained < self.slots.len() && changes < SLICE_ROWS {
             changes += self.slots[self.drained].changes as usize;
             self.drained += 1;
@@ -326,13 +329,15 @@ impl Netting {
 
     /// Each of the slots that were just resolved, with its changes.
     fn net_changes(&self, slots: Range<usize>) -> impl Iterator<Item = (&Slot, &[Change])> {
-        let (mut group, mut start) = (0, 0);
+        let mut group = 0;
+        let mut start = 0;
         self.slots[slots].iter().map(move |slot| {
             if slot.changes == 1 {
                 return (slot, std::slice::from_ref(&self.changes[slot.head as usize]));
             }
             let resolved = start..self.resolved_ends[group];
-            (group, start) = (group + 1, resolved.end);
+            group += 1;
+            start = resolved.end;
             (slot, &self.resolved[resolved])
         })
     }
@@ -406,7 +411,9 @@ impl Netting {
             // A key has had several rows if an edit has only now made it unique.
             let again = old.map(|old| (old, old.weight + 1));
             for (extra, times) in again.into_iter().chain(gone.map(|change| (change, change.weight))) {
-                (0..multiplicity(times)?).for_each(|_| picked.push(*extra, RowKind::Delete));
+                for _ in 0..multiplicity(times)? {
+                    picked.push(*extra, RowKind::Delete);
+                }
             }
         }
         match (old, new) {
@@ -419,7 +426,11 @@ impl Netting {
             (None, Some(new)) => picked.push(*new, RowKind::Insert),
             (Some(old), None) => picked.push(*old, RowKind::Delete),
             // Only a delete by key is left.
-            (None, None) => group.iter().for_each(|key| picked.push(*key, RowKind::Delete)),
+            (None, None) => {
+                for key in group {
+                    picked.push(*key, RowKind::Delete);
+                }
+            }
         }
         let twice = new.filter(|new| new.weight > 1).into_iter().map(|new| (new, new.weight - 1));
         for (extra, times) in twice.chain(came.map(|change| (change, change.weight))) {
@@ -469,7 +480,8 @@ fn interleave_rows(batches: &[&RecordBatch], at: &[(usize, usize)]) -> Result<Re
     let Some(first) = batches.first().filter(|first| batches.iter().any(|other| other.schema_ref() != first.schema_ref())) else {
         return interleave_record_batch(batches, at);
     };
-    let (mut fields, mut columns) = (Vec::new(), Vec::new());
+    let mut fields = Vec::new();
+    let mut columns = Vec::new();
     for (index, field) in first.schema_ref().fields().iter().enumerate() {
         let values = interleave(&Vec::from_iter(batches.iter().map(|batch| batch.column(index).as_ref())), at)?;
         fields.push(field.as_ref().clone().with_nullable(field.is_nullable() || values.null_count() > 0));
@@ -512,8 +524,8 @@ mod tests {
     fn drain(net: &mut Netting, rows: &mut RowAccounts) -> Result<Vec<(RowKind, Row)>> {
         let mut all = Vec::new();
         while let Some(changes) = net.drain(rows)? {
-            let (keys, values) =
-                (changes.rows.column(0).as_primitive::<Int64Type>(), changes.rows.column(2).as_primitive::<Int64Type>());
+            let keys = changes.rows.column(0).as_primitive::<Int64Type>();
+            let values = changes.rows.column(2).as_primitive::<Int64Type>();
             for row in 0..changes.rows.num_rows() {
                 let k = keys.iter().nth(row).flatten().unwrap_or(0);
                 let v = values.value(row);
@@ -561,7 +573,8 @@ mod tests {
         let by_key = [1, 2, 3, 4].map(|key| ((key, 0), DELETE_BY_KEY));
         net.add(batch(&[((2, 0), 1), ((3, 30), 1), ((4, 40), -1)])).expect("added");
         net.add(batch(&[&by_key[..], &by_key, &[((2, 0), -1)]].concat())).expect("added");
-        let (i, d) = (RowKind::Insert, RowKind::Delete);
+        let i = RowKind::Insert;
+        let d = RowKind::Delete;
         assert_eq!(drain(&mut net, &mut RowAccounts::default()), Ok(vec![(d, (2, 0)), (i, (3, 30)), (d, (4, 40)), (d, (1, 0))]));
     }
 
@@ -570,7 +583,8 @@ mod tests {
         let mut net = Netting::new(&schema(), ChangelogMode::Retract, &[]).expect("keys");
         net.add(batch(&[((1, 1), 2), ((2, 2), -3), ((0, 0), 1)])).expect("added");
         net.add(batch(&[((2, 2), 1), ((0, 0), -1)])).expect("added");
-        let (i, d) = (RowKind::Insert, RowKind::Delete);
+        let i = RowKind::Insert;
+        let d = RowKind::Delete;
         let expected = vec![(i, (1, 1)), (i, (1, 1)), (d, (2, 2)), (d, (2, 2))];
         assert_eq!(drain(&mut net, &mut RowAccounts::default()), Ok(expected));
         assert_eq!(drain(&mut net, &mut RowAccounts::default()), Ok(vec![]));
@@ -639,7 +653,9 @@ mod tests {
                     let rest = drain(&mut net, &mut RowAccounts::default()).expect("drained");
                     assert_eq!(first + rest.len(), if epoch.len() == 7 { 7 } else { 8002 });
                 }
-                input.chunks(50).for_each(|rows| net.add(batch(rows)).expect("added"));
+                for rows in input.chunks(50) {
+                    net.add(batch(rows)).expect("added");
+                }
                 let mut changes = drain(&mut net, &mut RowAccounts::default()).expect("drained");
                 changes.sort_by_key(|(_, row)| *row);
                 results.push(changes);

@@ -270,7 +270,8 @@ impl SourceStage {
 
     /// Begins epoch 1.
     pub fn start(&mut self, schedule: TickSchedule) {
-        (self.time_us, self.schedule) = (schedule.time_us(Epoch(0)), schedule);
+        self.time_us = schedule.time_us(Epoch(0));
+        self.schedule = schedule;
     }
 
     /// The reader's position after the last rows that were taken.
@@ -486,7 +487,9 @@ impl SourceStage {
             self.take(event, env, rows, out)?;
         }
         self.events = events;
-        self.reports.keys.drain(..).for_each(|(split, key)| self.splits.identify(split, key));
+        for (split, key) in self.reports.keys.drain(..) {
+            self.splits.identify(split, key);
+        }
         if has_events {
             // A reader's first events announce all its splits.
             self.splits.forget_unopened();
@@ -552,7 +555,11 @@ impl SourceStage {
                     // Only other sources of the group have rows.
                     self.starved |= self.step.is_some() && events.is_empty();
                 }
-                IoTaken::Step => self.steps.iter_mut().for_each(Steps::end),
+                IoTaken::Step => {
+                    if let Some(steps) = &mut self.steps {
+                        steps.end();
+                    }
+                }
                 IoTaken::Nothing => {
                     self.starved |= io.shared.idle.load(Ordering::Relaxed);
                     return Ok(Polled::Nothing);

@@ -55,7 +55,9 @@ impl SourceStage {
     /// Sets whether it is the one of the sources with steps that may read.
     pub fn set_chosen(&mut self, is_chosen: bool) {
         // A resumed source that had finished only has to say so again.
-        self.steps.iter_mut().for_each(|steps| steps.is_chosen = is_chosen || steps.watermark == Watermark::MAX);
+        if let Some(steps) = &mut self.steps {
+            steps.is_chosen = is_chosen || steps.watermark == Watermark::MAX;
+        }
     }
 
     /// Whether it must not read now: it is another source's turn, or the last step has not been announced.

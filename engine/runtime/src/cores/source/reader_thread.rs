@@ -163,8 +163,11 @@ impl IoReader {
             Some(Step::Wait) => return IoTaken::Nothing,
             Some(Step::Take) | None => {}
         }
-        let (mut rows, mut bytes, mut any) = (0, 0, false);
-        let (mut ending, mut ended_step) = (None, false);
+        let mut rows = 0;
+        let mut bytes = 0;
+        let mut any = false;
+        let mut ending = None;
+        let mut ended_step = false;
         // The reader may refill the ring as fast as it is emptied, and alignment is checked only between calls.
         let mut polls_left = self.ring.buffer().capacity();
         while polls_left > 0 && rows < rows_max && ending.is_none() && !ended_step && !(any && step.is_some()) {
@@ -191,7 +194,8 @@ impl IoReader {
                         position.move_on(handed.changed.into_iter());
                     }
                     self.shared.taken_polls.store(handed.number, Ordering::Release);
-                    (any, ended_step) = (true, handed.ended_step);
+                    any = true;
+                    ended_step = handed.ended_step;
                 }
                 Ok(IoMessage::End(why)) => ending = Some(why),
                 Err(_) => break,
@@ -247,8 +251,11 @@ fn read_on(
     control: &Control,
 ) -> Result<()> {
     let core = polls.core;
-    let (mut changed, mut is_first, mut last_rows) = (Vec::new(), true, Instant::now());
-    let (mut number, mut rows_max) = (0, polls.rows);
+    let mut changed = Vec::new();
+    let mut is_first = true;
+    let mut last_rows = Instant::now();
+    let mut number = 0;
+    let mut rows_max = polls.rows;
     io.wake.attach();
     let is_over = || control.is_aborted() || io.closed.load(Ordering::Acquire);
     loop {
@@ -272,7 +279,8 @@ fn read_on(
             reader.acknowledge(taken_polls, io.epoch.load(Ordering::Acquire).max(1));
             number += 1;
             let asked = Instant::now();
-            let (mut events, mut reports) = (Vec::new(), Reports::default());
+            let mut events = Vec::new();
+            let mut reports = Reports::default();
             let answer = reader.poll(rows_max, &mut events)?;
             reports.collect(&mut *reader, &events, polls.keeps_watermarks);
             let was_first = std::mem::take(&mut is_first);
@@ -307,7 +315,8 @@ fn read_on(
                 }
                 // A change of position without events goes with the next ones, as nothing was delivered in between.
                 let changed = std::mem::take(&mut changed);
-                let (read_before, ended_step) = (io.bytes_read.load(Ordering::Relaxed), reader.ended_step());
+                let read_before = io.bytes_read.load(Ordering::Relaxed);
+                let ended_step = reader.ended_step();
                 hand_over(
                     &mut ring,
                     IoMessage::Events(Polls { number, read_before, events, reports, rows, bytes, changed, ended_step }),

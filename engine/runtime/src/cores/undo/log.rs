@@ -84,7 +84,9 @@ impl UndoLog {
             let temporary = self.folder.join(format!("{}.tmp", self.writer));
             let replace = || {
                 let mut file = File::create(&temporary)?;
-                pending.iter().try_for_each(|rows| write(&mut file, rows))?;
+                for rows in pending {
+                    write(&mut file, rows)?;
+                }
                 file.sync_data()?;
                 fs::rename(&temporary, self.path(self.run, self.version))?;
                 sync_directory(&self.folder).map(|()| file)
@@ -116,7 +118,8 @@ impl UndoLog {
 
     /// Checkpoint `version` was cut, so the one before it is complete.
     pub(super) fn begin(&mut self, version: u64) -> Result<()> {
-        (self.version, self.file) = (version, None);
+        self.version = version;
+        self.file = None;
         self.remove(|_, old| old + 1 < version)
     }
 
@@ -217,12 +220,14 @@ fn write(file: &mut File, rows: &RecordBatch) -> io::Result<()> {
 /// Lists a file's records. The last may be torn; its rows were never written, as they wait for it to be durable.
 fn scan(path: &Path, records: &mut Vec<Record>) -> io::Result<()> {
     let file = File::open(path)?;
-    let (mut offset, length) = (HEADER_BYTES, file.metadata()?.len());
+    let mut offset = HEADER_BYTES;
+    let length = file.metadata()?.len();
     while offset <= length {
         let mut header = [[0; 4]; 2];
         file.read_exact_at(header.as_flattened_mut(), offset - HEADER_BYTES)?;
         let [bytes, checksum] = header.map(u32::from_le_bytes);
-        let (record, end) = (Record { path: path.to_owned(), offset, bytes, checksum }, offset + u64::from(bytes));
+        let record = Record { path: path.to_owned(), offset, bytes, checksum };
+        let end = offset + u64::from(bytes);
         if bytes == 0 || end > length || end == length && record.payload()?.is_none() {
             break;
         }

@@ -106,17 +106,29 @@ impl Corrector {
     }
 
     fn read(log: UndoLog, schema: SchemaRef, mode: ChangelogMode, key: &[usize], writer: &mut dyn SinkWriter) -> Result<Self> {
-        let (codec, now) = (KeyCodec::new(&schema, key)?, Instant::now());
+        let codec = KeyCodec::new(&schema, key)?;
+        let now = Instant::now();
         let rewrite = if mode == ChangelogMode::Upsert { RowKind::UpdateAfter } else { RowKind::Insert };
-        let (keys, pending, batches) = Default::default();
-        let mut this =
-            Self { log, schema, rewrite, codec, keys, pending, batches, is_marked: false, started: now, last_write: now };
-        let (mut bytes, mut has_written) = (0, false);
+        let mut this = Self {
+            log,
+            schema,
+            rewrite,
+            codec,
+            keys: Keys::default(),
+            pending: HashMap::default(),
+            batches: Vec::new(),
+            is_marked: false,
+            started: now,
+            last_write: now,
+        };
+        let mut bytes = 0;
+        let mut has_written = false;
         // Newest first, so that the oldest row of each key wins.
         for record in this.log.records()?.iter().rev() {
             if bytes > PENDING_BYTES_MAX {
                 this.correct(Epoch(0), writer)?;
-                (bytes, has_written) = (0, true);
+                bytes = 0;
+                has_written = true;
             }
             let rows = this.log.read(record, &this.schema)?;
             this.codec.encode(&rows, &mut this.keys)?;
@@ -137,7 +149,9 @@ impl Corrector {
         self.log.append(undo)?;
         if !self.pending.is_empty() {
             self.codec.encode(undo, &mut self.keys)?;
-            (0..undo.num_rows()).for_each(|row| _ = self.pending.remove(self.keys.key(row)));
+            for row in 0..undo.num_rows() {
+                self.pending.remove(self.keys.key(row));
+            }
         }
         Ok(())
     }
@@ -181,7 +195,8 @@ impl Corrector {
             // The target has rejected these rows before, and they were counted then.
             writer.take_rejected();
         }
-        (self.pending, self.batches) = Default::default();
+        self.pending = Default::default();
+        self.batches = Default::default();
         Ok(())
     }
 }

@@ -80,7 +80,9 @@ impl Stamps {
         };
         let stored = file.take().map_or_else(|| self.create(stamp.worker), Ok).and_then(store);
         *file = Some(stored.map_err(|error| unusable(&self.folder, &error))?);
-        self.mirror.iter().try_for_each(|mirror| mirror.persist_write(&self.path(stamp.worker), 0..FILE_BYTES as u64))?;
+        if let Some(mirror) = &self.mirror {
+            mirror.persist_write(&self.path(stamp.worker), 0..FILE_BYTES as u64)?;
+        }
         self.history.record(stamp);
         Ok(())
     }

@@ -69,10 +69,12 @@ fn the_target_equals_the_job_after_any_crashes() {
         ((state >> 33) % limit) as i64
     };
     let folder = tempfile::tempdir().unwrap();
-    let (mut target, mut complete) = (Target::default(), (0, Table::new()));
+    let mut target = Target::default();
+    let mut complete = (0, Table::new());
     for run in 1..=60 {
         let mut corrector = open(folder.path(), run, complete.0, &mut target).unwrap();
-        let (mut job, mut in_flight) = (complete.1.clone(), None);
+        let mut job = complete.1.clone();
+        let mut in_flight = None;
         for _ in 0..below(12) {
             match below(8) {
                 0 | 1 => {
@@ -95,7 +97,8 @@ fn the_target_equals_the_job_after_any_crashes() {
 
 #[test]
 fn a_key_that_the_replay_writes_is_left_alone() {
-    let (folder, mut target) = (tempfile::tempdir().unwrap(), Target::default());
+    let folder = tempfile::tempdir().unwrap();
+    let mut target = Target::default();
     for run in [1, 2] {
         let mut corrector = open(folder.path(), run, 0, &mut target).unwrap();
         change(&mut corrector, &mut Table::new(), &mut target, 1, Some(5));
@@ -106,7 +109,8 @@ fn a_key_that_the_replay_writes_is_left_alone() {
 
 #[test]
 fn a_writer_is_marked_until_a_checkpoint_follows_its_corrections() {
-    let (folder, mut target) = (tempfile::tempdir().unwrap(), Target::default());
+    let folder = tempfile::tempdir().unwrap();
+    let mut target = Target::default();
     let is_marked = || !correcting_markers(&folder.path().join("undo")).is_empty();
     let mut crashed = open(folder.path(), 1, 0, &mut target).unwrap();
     change(&mut crashed, &mut Table::new(), &mut target, 1, Some(5));
@@ -121,9 +125,12 @@ fn a_writer_is_marked_until_a_checkpoint_follows_its_corrections() {
 
 #[test]
 fn a_torn_record_is_ignored_and_a_damaged_one_refused() {
-    let (folder, mut target) = (tempfile::tempdir().unwrap(), Target::default());
+    let folder = tempfile::tempdir().unwrap();
+    let mut target = Target::default();
     let mut corrector = open(folder.path(), 1, 0, &mut target).unwrap();
-    [1, 2].into_iter().for_each(|key| change(&mut corrector, &mut Table::new(), &mut target, key, Some(5)));
+    for key in [1, 2] {
+        change(&mut corrector, &mut Table::new(), &mut target, key, Some(5));
+    }
     let whole = fs::read(folder.path().join("undo/w-1-0")).unwrap();
     let pending = |bytes: &[u8]| {
         let folder = tempfile::tempdir().unwrap();

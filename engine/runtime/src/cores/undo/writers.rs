@@ -148,7 +148,8 @@ impl UndoLogs {
     pub(crate) fn apply(&self, mut inherited: Vec<Inherited>) -> Result<()> {
         // A foreign key may block one table until another is reset.
         loop {
-            let (before, mut failure) = (inherited.len(), None);
+            let before = inherited.len();
+            let mut failure = None;
             inherited.retain(|log| self.apply_one(log).map_err(|error| failure = Some(error)).is_err());
             match failure {
                 None => return Ok(()),

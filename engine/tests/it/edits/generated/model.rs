@@ -277,7 +277,9 @@ impl Query {
 /// Adds up the weights of equal rows.
 pub fn net(changes: impl IntoIterator<Item = (Row, i64)>) -> Rows {
     let mut rows = Rows::new();
-    changes.into_iter().for_each(|(row, weight)| *rows.entry(row).or_default() += weight);
+    for (row, weight) in changes {
+        *rows.entry(row).or_default() += weight;
+    }
     rows.retain(|_, weight| *weight != 0);
     rows
 }

@@ -145,7 +145,8 @@ impl World {
             let mut from = StartedFrom::new(&order.id, StartSource::Checkpoint, "resumed");
             from.is_committed = self.checkpoints > Some(0);
             reply.checkpoint_format = from.is_committed.then_some(CHECKPOINT_FORMAT);
-            (reply.started_from, reply.checkpoints_completed) = (Some(from), self.checkpoints);
+            reply.started_from = Some(from);
+            reply.checkpoints_completed = self.checkpoints;
         }
         reply
     }
@@ -295,7 +296,8 @@ impl World {
                 }]
             };
             let mut reply = PlanCheckReply::new(self.plan_is_good, "0.1.0");
-            (reply.plan_hash, reply.errors) = (self.plan_is_good.then(|| "sha256:1".into()), errors);
+            reply.plan_hash = self.plan_is_good.then(|| "sha256:1".into());
+            reply.errors = errors;
             if self.follows_orders {
                 let outcome = if self.revision.ends_with(['1', '3']) { StateOutcome::Dropped } else { StateOutcome::Kept };
                 reply.checkpoint_format = Some(CHECKPOINT_FORMAT);

@@ -94,7 +94,9 @@ pub(super) fn unsupported(what: impl std::fmt::Display) -> Error {
 }
 
 pub(super) fn enter(state: &mut State, frame: &Frame) {
-    frame.iter().for_each(|(slot, row)| state.slots[*slot] = row.clone());
+    for (slot, row) in frame {
+        state.slots[*slot] = row.clone();
+    }
 }
 
 pub(super) fn values(state: &mut State, all: &[Scalar]) -> Result<Vec<Value>> {
@@ -132,8 +134,15 @@ impl Scalar {
 
 impl Binder {
     pub fn new(parameters: Vec<Option<Type>>) -> Self {
-        let (scope, outer_scopes, named, used) = Default::default();
-        Self { parameters, slots: 0, scope, outer_scopes, named, used, columns: 0 }
+        Self {
+            parameters,
+            slots: 0,
+            scope: Scope::default(),
+            outer_scopes: Vec::new(),
+            named: Vec::new(),
+            used: Vec::new(),
+            columns: 0,
+        }
     }
 
     pub fn new_slot(&mut self) -> Result<usize> {
@@ -154,7 +163,9 @@ impl Binder {
 
     /// Its rows are computed once if they depend on no outer row.
     pub fn relation(&mut self, bind: impl FnOnce(&mut Self) -> Result<(Columns, Compute<Vec<Row>>)>) -> Result<Relation> {
-        let (first_slot, first_use, cache) = (self.slots, self.used.len(), OnceCell::<Rc<[Row]>>::new());
+        let first_slot = self.slots;
+        let first_use = self.used.len();
+        let cache = OnceCell::<Rc<[Row]>>::new();
         let (columns, compute) = bind(self)?;
         let outer = Vec::from_iter((0..first_slot).filter(|slot| self.used[first_use..].contains(slot)));
         let is_constant = outer.is_empty();

@@ -58,11 +58,15 @@ impl Binder {
             [FunctionArgumentClause::OrderBy(order)] => order,
             _ => return Err(unsupported(call)),
         };
-        let (keys, sorting, slot) = (self.all(order.iter().map(|key| &key.expr))?, Sorting::new(order), self.new_slot()?);
+        let keys = self.all(order.iter().map(|key| &key.expr))?;
+        let sorting = Sorting::new(order);
+        let slot = self.new_slot()?;
         let filter = call.filter.as_ref().map(|filter| self.typed(filter, &Type::BOOL)).transpose()?;
-        let (is_distinct, keeps_nulls) = (list.duplicate_treatment == Some(DuplicateTreatment::Distinct), name == "array_agg");
+        let is_distinct = list.duplicate_treatment == Some(DuplicateTreatment::Distinct);
+        let keeps_nulls = name == "array_agg";
         let compute = move |state: &mut State, frames: &[Frame]| {
-            let (mut rows, mut seen) = (Vec::new(), BTreeSet::new());
+            let mut rows = Vec::new();
+            let mut seen = BTreeSet::new();
             for frame in frames {
                 enter(state, frame);
                 if filter.as_ref().map_or(Ok(true), |filter| filter.holds(state))? {
@@ -80,17 +84,22 @@ impl Binder {
     }
 
     fn row_number(&mut self, window: &WindowSpec) -> Result<Scalar> {
-        let (partition, keys) = (self.all(&window.partition_by)?, self.all(window.order_by.iter().map(|key| &key.expr))?);
-        let (sorting, slot) = (Sorting::new(&window.order_by), self.new_slot()?);
+        let partition = self.all(&window.partition_by)?;
+        let keys = self.all(window.order_by.iter().map(|key| &key.expr))?;
+        let sorting = Sorting::new(&window.order_by);
+        let slot = self.new_slot()?;
         let compute = move |state: &mut State, frames: &[Frame]| {
-            let (mut partitions, mut numbers) = (BTreeMap::<_, Vec<_>>::new(), vec![Value::Null; frames.len()]);
+            let mut partitions = BTreeMap::<_, Vec<_>>::new();
+            let mut numbers = vec![Value::Null; frames.len()];
             for (at, frame) in frames.iter().enumerate() {
                 enter(state, frame);
                 partitions.entry(row(state, &partition)?).or_default().push((row(state, &keys)?, at));
             }
             for mut rows in partitions.into_values() {
                 rows.sort_by(|a, b| sorting.compare(&a.0, &b.0));
-                (1..).zip(rows).for_each(|(number, (_, at))| numbers[at] = Value::Number(number));
+                for (number, (_, at)) in (1..).zip(rows) {
+                    numbers[at] = Value::Number(number);
+                }
             }
             Ok(numbers)
         };
@@ -135,7 +144,8 @@ pub(super) fn row(state: &mut State, all: &[Scalar]) -> Result<Row> {
 
 /// It stops beyond the limit on a value, which is then refused.
 fn series(all: &[Value]) -> Option<Value> {
-    let (last, step) = (all[1].number()?, all.get(2).map_or(Some(1), Value::number)?);
+    let last = all[1].number()?;
+    let step = all.get(2).map_or(Some(1), Value::number)?;
     let numbers = std::iter::successors(all[0].number(), |number| number.checked_add(step));
     Some(Value::list(
         numbers.take_while(|number| if step < 0 { *number >= last } else { *number <= last }).take(VALUE_BYTES_MAX / 8),

@@ -86,8 +86,11 @@ impl Binder {
                 (self.binary(expr, "~~*", pattern)?, *negated)
             }
             Expr::Between { expr, negated, low, high } => {
-                let (value, low, high) = (self.scalar(expr)?, self.scalar(low)?, self.scalar(high)?);
-                let (above, below) = (self.operator(value.clone(), ">=", low)?, self.operator(value, "<=", high)?);
+                let value = self.scalar(expr)?;
+                let low = self.scalar(low)?;
+                let high = self.scalar(high)?;
+                let above = self.operator(value.clone(), ">=", low)?;
+                let below = self.operator(value, "<=", high)?;
                 (self.operator(above, "AND", below)?, *negated)
             }
             Expr::InList { expr, list, negated } => {
@@ -184,7 +187,8 @@ impl Binder {
     }
 
     fn case(&mut self, operand: Option<&Expr>, branches: &[CaseWhen], otherwise: Option<&Expr>) -> Result<Scalar> {
-        let (operand, mut conditions) = (self.all(operand)?.pop(), Vec::new());
+        let operand = self.all(operand)?.pop();
+        let mut conditions = Vec::new();
         for condition in self.all(branches.iter().map(|branch| &branch.condition))? {
             conditions.push(match &operand {
                 Some(operand) => self.operator(operand.clone(), "=", condition)?,

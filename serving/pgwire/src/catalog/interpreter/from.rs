@@ -53,7 +53,9 @@ pub(super) fn run(joins: &[Join], state: &mut State, emit: &mut Emit<'_>) -> Res
         if is_match { pass(state) } else { Ok(()) }
     })?;
     if join.is_outer && !has_match {
-        join.slots.iter().for_each(|slot| state.slots[*slot] = Row::default());
+        for slot in &join.slots {
+            state.slots[*slot] = Row::default();
+        }
         pass(state)?;
     }
     Ok(())
@@ -194,7 +196,8 @@ impl Binder {
             ),
             other => return Err(unsupported(other)),
         };
-        let (name, slot) = (alias.as_ref().map_or(name, |alias| rename(&mut relation, alias)), self.new_slot()?);
+        let name = alias.as_ref().map_or(name, |alias| rename(&mut relation, alias));
+        let slot = self.new_slot()?;
         self.count_columns(relation.columns.len())?;
         self.scope.tables.push(Table { name, slot, columns: relation.columns.clone(), hidden: Vec::new() });
         Ok(Join::new(Input::Table(relation, OnceCell::new()), vec![slot]))
@@ -226,7 +229,9 @@ impl Binder {
         arguments: &dyn Fn(&mut Self) -> Result<Vec<Scalar>>,
     ) -> Result<Relation> {
         self.relation(|binder| {
-            let (arguments, mut columns, mut lists) = (arguments(binder)?, Vec::new(), Vec::new());
+            let arguments = arguments(binder)?;
+            let mut columns = Vec::new();
+            let mut lists = Vec::new();
             let calls = match (name, fixed_table(name)) {
                 (_, Some((names, rows))) => {
                     return Ok((
@@ -282,6 +287,8 @@ pub(super) fn side_by_side(lists: &[Value]) -> impl Iterator<Item = Vec<Value>> 
 
 /// Returns the table's new name.
 pub(super) fn rename(relation: &mut Relation, alias: &TableAlias) -> String {
-    relation.columns.iter_mut().zip(&alias.columns).for_each(|((name, _), given)| *name = folded(&given.name));
+    for ((name, _), given) in relation.columns.iter_mut().zip(&alias.columns) {
+        *name = folded(&given.name);
+    }
     folded(&alias.name)
 }

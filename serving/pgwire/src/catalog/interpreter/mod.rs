@@ -75,7 +75,9 @@ impl Interpreted {
         for value in parameters {
             state.parameters.extend(Value::from_array(&value.to_array().map_err(Error::protocol)?)?);
         }
-        let (rows, schema, mut columns) = ((self.relation.rows)(&mut state)?, self.schema(), Vec::new());
+        let rows = (self.relation.rows)(&mut state)?;
+        let schema = self.schema();
+        let mut columns = Vec::new();
         for (at, (_, pg_type)) in self.relation.columns.iter().enumerate() {
             let values = rows.iter().map(|row| casts::cast(&state.objects, &row[at], pg_type, &sent(pg_type)));
             columns.push(Value::to_array(&Vec::from_iter(&values.collect::<Result<Vec<_>>>()?), schema.field(at).data_type())?);

@@ -53,7 +53,8 @@ impl Binder {
             ">" => Ordering::is_gt,
             ">=" => Ordering::is_ge,
             "AND" | "OR" => {
-                let (both, is_or) = ([self.coerce(left, &Type::BOOL)?, self.coerce(right, &Type::BOOL)?], symbol == "OR");
+                let both = [self.coerce(left, &Type::BOOL)?, self.coerce(right, &Type::BOOL)?];
+                let is_or = symbol == "OR";
                 return Ok(Scalar::new(Type::BOOL, move |state| combine(is_or, both.iter().map(|one| (one.value)(state)))));
             }
             "!~" | "!~*" | "!~~" | "!~~*" => return self.operator(left, &symbol[1..], right).map(negate),
@@ -98,7 +99,8 @@ impl Binder {
     }
 
     fn search(&mut self, text: Scalar, symbol: &str, pattern: Scalar) -> Result<Scalar> {
-        let (is_like, flags) = (symbol.starts_with("~~"), if symbol.ends_with('*') { "(?i)" } else { "" });
+        let is_like = symbol.starts_with("~~");
+        let flags = if symbol.ends_with('*') { "(?i)" } else { "" };
         Ok(Scalar::call(
             Type::BOOL,
             vec![self.coerce(text, &Type::TEXT)?, self.coerce(pattern, &Type::TEXT)?],

@@ -32,15 +32,17 @@ impl Binder {
         };
         self.relation(|binder| {
             let outer_names = binder.named.len();
-            query
-                .with
-                .iter()
-                .try_for_each(|with| with.cte_tables.iter().try_for_each(|named| binder.define(named, with.recursive)))?;
+            if let Some(with) = &query.with {
+                for named in &with.cte_tables {
+                    binder.define(named, with.recursive)?;
+                }
+            }
             let (columns, rows) = binder.ordered(&query.body, order)?;
             let [offset, limit] = bounds.map(|bound| {
                 bound.map_or(Ok(Scalar::constant(Type::INT8, Value::Null)), |bound| binder.typed(bound, &Type::INT8))
             });
-            let (offset, limit) = (offset?.value, limit?.value);
+            let offset = offset?.value;
+            let limit = limit?.value;
             binder.named.truncate(outer_names);
             let limited = move |state: &mut State| {
                 let [offset, limit] =
@@ -64,7 +66,9 @@ impl Binder {
 
     /// A slot holds the rows of the previous round, each as a list.
     fn recursive(&mut self, named: &Cte, [first, next]: [&SetExpr; 2], keeps_copies: bool) -> Result<Bound> {
-        let (first, slot, first_use) = (self.ordered(first, &[])?, self.new_slot()?, self.used.len());
+        let first = self.ordered(first, &[])?;
+        let slot = self.new_slot()?;
+        let first_use = self.used.len();
         let rows =
             Rc::new(move |state: &mut State| Ok(state.slots[slot].iter().filter_map(Value::items).map(Row::from).collect()));
         let mut previous = Relation { columns: first.0.clone(), rows, outer: vec![slot] };
@@ -75,7 +79,8 @@ impl Binder {
             return Err(unsupported(named));
         }
         let rows = move |state: &mut State| {
-            let (mut all, mut seen) = (Vec::new(), BTreeSet::new());
+            let mut all = Vec::new();
+            let mut seen = BTreeSet::new();
             loop {
                 let mut added = parts[all.len().min(1)](state)?;
                 added.retain(|row| keeps_copies || seen.insert(row.clone()));
@@ -90,7 +95,8 @@ impl Binder {
     }
 
     fn ordered(&mut self, body: &SetExpr, order: &[OrderByExpr]) -> Result<Bound> {
-        let (mut parts, mut operation) = (Vec::<Bound>::new(), None);
+        let mut parts = Vec::<Bound>::new();
+        let mut operation = None;
         match body {
             SetExpr::Select(select) => return self.select(select, order),
             SetExpr::Query(query) => {
@@ -116,7 +122,8 @@ impl Binder {
             }
             other => return Err(unsupported(other)),
         }
-        let ((columns, parts), sorting) = (aligned(parts)?, Sorting::new(order));
+        let (columns, parts) = aligned(parts)?;
+        let sorting = Sorting::new(order);
         let keys = order
             .iter()
             .map(|key| output_column(&key.expr, &columns).ok_or_else(|| unsupported(key)))
@@ -145,7 +152,9 @@ fn aligned(parts: Vec<Bound>) -> Result<(Columns, Vec<Compute<Vec<Row>>>)> {
         if own.len() != columns.len() {
             return Err(unsupported("rows of different lengths"));
         }
-        columns.iter_mut().zip(own).try_for_each(|((_, so_far), (_, own))| common(so_far, own).map(|wider| *so_far = wider))?;
+        for ((_, so_far), (_, own)) in columns.iter_mut().zip(own) {
+            common(so_far, own).map(|wider| *so_far = wider)?;
+        }
     }
     let converted = Vec::from_iter(parts.into_iter().map(|(own, rows)| {
         let casts = Vec::from_iter(own.into_iter().zip(&columns).map(|((_, from), (_, to))| (from, to.clone())));

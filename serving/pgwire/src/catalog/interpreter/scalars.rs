@@ -113,7 +113,8 @@ fn of_text(name: &str, count: usize) -> Option<(Vec<Type>, Type, Body)> {
         ("concat", 1..) => (Type::TEXT, |call| some(joined(call.arguments.iter().filter_map(Value::text), ""))),
         ("array_to_string", 2) => (Type::TEXT, |call| some(joined(items(call)?.iter().filter_map(Value::text), call.text(1)?))),
         ("substring" | "substr", 2 | 3) => (Type::TEXT, |call| {
-            let (start, length): (i64, _) = (call.number(1)?, call.get(2).map_or(Some(i64::MAX), Value::number)?);
+            let start: i64 = call.number(1)?;
+            let length = call.get(2).map_or(Some(i64::MAX), Value::number)?;
             some(String::from_iter(
                 (1..)
                     .zip(call.text(0)?.chars())
@@ -165,8 +166,9 @@ fn first_match(state: &mut State, both: &[Value]) -> Result<Value> {
 }
 
 fn set_config(state: &mut State, all: &[Value]) -> Result<Value> {
-    let (name, value, is_local) =
-        (all[0].text().unwrap_or_default(), all[1].text().unwrap_or_default(), all[2].flag() == Some(true));
+    let name = all[0].text().unwrap_or_default();
+    let value = all[1].text().unwrap_or_default();
+    let is_local = all[2].flag() == Some(true);
     state.objects.catalog.settings.set(name, value, is_local)?;
     state.assignments.retain(|earlier| !earlier.0.eq_ignore_ascii_case(name) || earlier.2 != is_local);
     state.assignments.push((name.to_owned(), value.to_owned(), is_local));

@@ -116,7 +116,8 @@ impl Binder {
 
 impl Select {
     fn run(&self, state: &mut State) -> Result<Vec<Row>> {
-        let (Scope { tables, aggregates, windows, sets }, mut frames) = (&self.scope, Vec::<Frame>::new());
+        let Scope { tables, aggregates, windows, sets } = &self.scope;
+        let mut frames = Vec::<Frame>::new();
         from::run(&self.joins, state, &mut |state| {
             frames.push(tables.iter().map(|table| (table.slot, state.slots[table.slot].clone())).collect());
             state.charge(size_of::<Frame>() * (2 + tables.len() + 3 * (aggregates.len() + windows.len())))
@@ -125,14 +126,19 @@ impl Select {
             frames = self.group(state, frames)?;
         }
         for (slot, window) in windows {
-            window(state, &frames)?.into_iter().zip(&mut frames).for_each(|(value, frame)| frame.push((*slot, [value].into())));
+            for (value, frame) in window(state, &frames)?.into_iter().zip(&mut frames) {
+                frame.push((*slot, [value].into()));
+            }
         }
-        let (mut rows, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut rows = Vec::new();
+        let mut seen = BTreeSet::new();
         for frame in &frames {
             enter(state, frame);
             let lists = sets.iter().map(|(_, list)| (list.value)(state)).collect::<Result<Vec<_>>>()?;
             for items in side_by_side(&lists).chain(sets.is_empty().then(Vec::new)) {
-                sets.iter().zip(items).for_each(|((slot, _), item)| state.slots[*slot] = [item].into());
+                for ((slot, _), item) in sets.iter().zip(items) {
+                    state.slots[*slot] = [item].into();
+                }
                 rows.push([row(state, &self.keys)?, row(state, &self.distinct)?, row(state, &self.outputs)?]);
             }
         }
@@ -145,8 +151,8 @@ impl Select {
 
     /// A group's other columns are those of its first row, as they mostly depend on its OID.
     fn group(&self, state: &mut State, frames: Vec<Frame>) -> Result<Vec<Frame>> {
-        let (mut groups, mut passed) =
-            (BTreeMap::<Row, Vec<Frame>>::from_iter(self.groups.is_empty().then(Default::default)), Vec::new());
+        let mut groups = BTreeMap::<Row, Vec<Frame>>::from_iter(self.groups.is_empty().then(Default::default));
+        let mut passed = Vec::new();
         for frame in frames {
             enter(state, &frame);
             groups.entry(row(state, &self.groups)?).or_default().push(frame);

@@ -40,9 +40,17 @@ pub(super) fn too_large() -> Error {
 
 impl State {
     pub fn new(catalog: &Catalog, slots: usize) -> Self {
-        let (parameters, assignments, patterns) = Default::default();
-        let (objects, deadline) = (Objects::new(catalog), Instant::now() + TIME_MAX.min(catalog.settings.statement_timeout()));
-        Self { objects, parameters, slots: vec![Row::default(); slots], assignments, patterns, bytes: 0, deadline }
+        let objects = Objects::new(catalog);
+        let deadline = Instant::now() + TIME_MAX.min(catalog.settings.statement_timeout());
+        Self {
+            objects,
+            parameters: Vec::new(),
+            slots: vec![Row::default(); slots],
+            assignments: Vec::new(),
+            patterns: BTreeMap::new(),
+            bytes: 0,
+            deadline,
+        }
     }
 
     pub fn charge(&mut self, bytes: usize) -> Result<()> {

@@ -15,7 +15,8 @@ type Writer = Box<dyn Fn(usize, &mut String) -> Result<()>>;
 
 /// With `has_documents`, the texts of the argument are JSON already.
 pub(super) fn to_json(input: &Input, at: usize, has_documents: bool, style: Style) -> Result<ArrayRef> {
-    let (write, nulls) = (writer(&input.arrays[at], has_documents, style)?, input.arrays[at].logical_nulls());
+    let write = writer(&input.arrays[at], has_documents, style)?;
+    let nulls = input.arrays[at].logical_nulls();
     input.build(|row, out| write(row, out).map(|()| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(row))))
 }
 
@@ -30,7 +31,8 @@ fn writer(array: &ArrayRef, has_documents: bool, style: Style) -> Result<Writer>
     let range = |offsets: &[i32], row: usize| offsets[row] as usize..offsets[row + 1] as usize;
     let write: Writer = match array.data_type() {
         DataType::List(item) => {
-            let (offsets, item) = (array.as_list::<i32>().offsets().clone(), inner(item, array.as_list::<i32>().values())?);
+            let offsets = array.as_list::<i32>().offsets().clone();
+            let item = inner(item, array.as_list::<i32>().values())?;
             Box::new(move |row, out| sequence(['[', ']'], range(&offsets, row), out, &item))
         }
         DataType::Struct(fields) => {
@@ -43,7 +45,8 @@ fn writer(array: &ArrayRef, has_documents: bool, style: Style) -> Result<Writer>
         }
         DataType::Map(..) => {
             let map = array.as_map();
-            let (offsets, keys) = (map.offsets().clone(), client_text::texts(map.keys(), style)?);
+            let offsets = map.offsets().clone();
+            let keys = client_text::texts(map.keys(), style)?;
             let value = inner(map.entries_fields().1, map.values())?;
             Box::new(move |row, out| {
                 sequence(['{', '}'], range(&offsets, row), out, &|at, out| member(keys.value(at), &value, at, out))
@@ -51,7 +54,8 @@ fn writer(array: &ArrayRef, has_documents: bool, style: Style) -> Result<Writer>
         }
         other if other.is_nested() => return Err(Error::unsupported("this type in a JSON function").hint("cast it to text")),
         other => {
-            let (texts, write) = (client_text::texts(array, style)?, if has_documents { write_document } else { scalar(other) });
+            let texts = client_text::texts(array, style)?;
+            let write = if has_documents { write_document } else { scalar(other) };
             Box::new(move |row, out| {
                 write(texts.value(row), out);
                 Ok(())

@@ -190,7 +190,9 @@ pub(super) fn sort_key(text: &str, depth: usize, out: &mut String) -> Result<()>
         Json::Bool(value) => out.push(if value { '7' } else { '6' }),
         Json::Array(items) => {
             let _infallible = write!(out, "8{:08x}", items.len());
-            items.iter().try_for_each(|item| sort_key(item, deeper(depth)?, out))?;
+            for item in &items {
+                sort_key(item, deeper(depth)?, out)?;
+            }
         }
         Json::Object(members) => {
             let _infallible = write!(out, "9{:08x}", members.len());
@@ -222,7 +224,8 @@ impl Number {
             exponent.parse::<i32>().ok().map(i64::from).filter(|exponent| exponent.abs() + text.len() as i64 <= DIGITS_MAX);
         let exponent =
             exponent.ok_or_else(|| Error::new(Code::Overflow, format!("the JSON number {text:.40} is out of range")))?;
-        let (all, scale) = ([whole, fraction].concat(), fraction.len() as i64 - exponent);
+        let all = [whole, fraction].concat();
+        let scale = fraction.len() as i64 - exponent;
         let digits = all.trim_matches('0').to_owned();
         let point = if digits.is_empty() { 0 } else { all.trim_start_matches('0').len() as i64 - scale };
         Ok(Self { is_negative: text.starts_with('-') && !digits.is_empty(), digits, point, scale })

@@ -86,7 +86,8 @@ struct Keys(ListArray);
 
 impl Keys {
     fn get(&self, row: usize) -> Option<Vec<Option<&str>>> {
-        let (texts, offsets) = (self.0.values().as_string_view(), self.0.offsets());
+        let texts = self.0.values().as_string_view();
+        let offsets = self.0.offsets();
         self.0.is_valid(row).then(|| (offsets[row]..offsets[row + 1]).map(|at| cell(texts, at as usize)).collect())
     }
 }
@@ -137,7 +138,8 @@ impl Call<'_> {
         self.input.build(|row, out| {
             out.push_str(open);
             for (at, texts) in columns.iter().enumerate() {
-                let (text, is_key) = (cell(texts, row).unwrap_or("null"), open == "{" && at.is_multiple_of(2));
+                let text = cell(texts, row).unwrap_or("null");
+                let is_key = open == "{" && at.is_multiple_of(2);
                 out.extend((at > 0).then_some(if at.is_multiple_of(2) { separator } else { link }));
                 if is_key && (text.starts_with(['n', '[', '{']) || at + 1 == columns.len()) {
                     return Err(Error::new(
@@ -166,12 +168,17 @@ fn rows(call: &Call<'_>) -> Result<ArrayRef> {
 
 /// `array_remove` by value. Takes an array, the sort keys of its elements, and the key to remove.
 fn without_element(call: &Call<'_>) -> Result<ArrayRef> {
-    let (Keys(lists), keys, unwanted) = (call.keys(0)?, call.keys(1)?, call.input.texts(2)?);
+    let Keys(lists) = call.keys(0)?;
+    let keys = call.keys(1)?;
+    let unwanted = call.input.texts(2)?;
     let (item, offsets, texts, nulls) = lists.into_parts();
-    let (mut is_kept, mut lengths) = (vec![false; texts.len()], Vec::new());
+    let mut is_kept = vec![false; texts.len()];
+    let mut lengths = Vec::new();
     for row in 0..call.input.rows {
         let own = &mut is_kept[offsets[row] as usize..offsets[row + 1] as usize];
-        own.iter_mut().zip(keys.get(row).into_iter().flatten()).for_each(|(kept, key)| *kept = key != cell(&unwanted, row));
+        for (kept, key) in own.iter_mut().zip(keys.get(row).into_iter().flatten()) {
+            *kept = key != cell(&unwanted, row);
+        }
         lengths.push(own.iter().filter(|kept| **kept).count());
     }
     Ok(Arc::new(ListArray::try_new(item, OffsetBuffer::from_lengths(lengths), filter(&texts, &is_kept.into())?, nulls)?))
@@ -199,7 +206,8 @@ fn lengths(call: &Call<'_>) -> Result<ArrayRef> {
 
 /// `->`: a number is an index, and a text is a key.
 fn member(call: &Call<'_>) -> Result<ArrayRef> {
-    let (keys, start) = (call.input.texts(1)?, if call.input.arrays[1].data_type().is_integer() { '[' } else { '{' });
+    let keys = call.input.texts(1)?;
+    let start = if call.input.arrays[1].data_type().is_integer() { '[' } else { '{' };
     call.part(|row, text| {
         let key = cell(&keys, row).filter(|_| text.trim_start().starts_with(start));
         Ok(key.and_then(|key| Some(Json::read(text).find(key)?.1)))
@@ -216,7 +224,10 @@ fn extract(call: &Call<'_>) -> Result<ArrayRef> {
 
 /// Lists the elements of arrays, or the keys and values of objects.
 fn parts(call: &Call<'_>, has_keys: bool) -> Result<ArrayRef> {
-    let (mut keys, mut values, mut lengths, mut bytes) = (StringViewBuilder::new(), StringViewBuilder::new(), Vec::new(), 0);
+    let mut keys = StringViewBuilder::new();
+    let mut values = StringViewBuilder::new();
+    let mut lengths = Vec::new();
+    let mut bytes = 0;
     for text in &call.documents(0)? {
         // An element of two bytes takes 16.
         bytes += 8 * text.map_or(0, str::len);
@@ -224,7 +235,9 @@ fn parts(call: &Call<'_>, has_keys: bool) -> Result<ArrayRef> {
         let parts = match text.map(Json::read) {
             Some(Json::Array(items)) if !has_keys => items,
             Some(Json::Object(members)) if has_keys => {
-                members.iter().for_each(|(key, _)| keys.append_value(key));
+                for (key, _) in &members {
+                    keys.append_value(key);
+                }
                 members.into_iter().map(|(_, value)| value).collect()
             }
             Some(other) => return Err(other.unexpected(if has_keys { "object" } else { "array" })),
@@ -242,13 +255,17 @@ fn parts(call: &Call<'_>, has_keys: bool) -> Result<ArrayRef> {
 }
 
 fn includes(call: &Call<'_>) -> Result<ArrayRef> {
-    let (wholes, parts, mut total) = (call.documents(0)?, call.documents(1)?, 0);
+    let wholes = call.documents(0)?;
+    let parts = call.documents(1)?;
+    let mut total = 0;
     let mut test = |(whole, part)| operations::includes(whole, validate(part)?, 0, &mut total);
     Ok(Arc::new(wholes.iter().zip(&parts).map(|(a, b)| a.zip(b).map(&mut test).transpose()).collect::<Result<BooleanArray>>()?))
 }
 
 fn has_keys(call: &Call<'_>, needs_all: bool) -> Result<ArrayRef> {
-    let (texts, keys, mut total) = (call.documents(0)?, call.keys(1)?, 0);
+    let texts = call.documents(0)?;
+    let keys = call.keys(1)?;
+    let mut total = 0;
     let test = |row| {
         let Some((text, keys)) = cell(&texts, row).zip(keys.get(row)) else { return Ok(None) };
         operations::charge(&mut total, text.len() * keys.len())?;
@@ -265,7 +282,8 @@ fn merge(call: &Call<'_>) -> Result<ArrayRef> {
 }
 
 fn delete(call: &Call<'_>) -> Result<ArrayRef> {
-    let (keys, is_index) = (call.keys(1)?, call.input.arrays[1].data_type().is_integer());
+    let keys = call.keys(1)?;
+    let is_index = call.input.arrays[1].data_type().is_integer();
     call.normalized(|row, text| match keys.get(row) {
         Some(_) if is_index && !text.trim_start().starts_with('[') => Err(Json::read(text).unexpected("array")),
         Some(index) if is_index => operations::replace(text, &index, None, false, 0).map(Some),
@@ -275,7 +293,8 @@ fn delete(call: &Call<'_>) -> Result<ArrayRef> {
 
 /// `jsonb_set`, or `#-` without a new value.
 fn replace(call: &Call<'_>) -> Result<ArrayRef> {
-    let (paths, rest) = (call.keys(1)?, (2..call.input.arrays.len()).map(|at| call.documents(at)).collect::<Result<Vec<_>>>()?);
+    let paths = call.keys(1)?;
+    let rest = (2..call.input.arrays.len()).map(|at| call.documents(at)).collect::<Result<Vec<_>>>()?;
     call.normalized(|row, text| {
         let rest: Option<Vec<_>> = rest.iter().map(|texts| cell(texts, row)).collect();
         let Some((path, rest)) = paths.get(row).zip(rest) else { return Ok(None) };

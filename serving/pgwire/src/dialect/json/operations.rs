@@ -83,7 +83,8 @@ pub(super) fn merge(left: &str, right: &str) -> Result<String> {
 
 /// `-` with keys.
 pub(super) fn without_keys(document: &str, keys: &[Option<&str>]) -> Result<String> {
-    let (mut value, keys) = (Json::read(document), std::collections::BTreeSet::from_iter(keys.iter().copied()));
+    let mut value = Json::read(document);
+    let keys = std::collections::BTreeSet::from_iter(keys.iter().copied());
     match &mut value {
         Json::Object(members) => members.retain(|(key, _)| !keys.contains(&Some(key.as_str()))),
         Json::Array(items) => items.retain(|item| !item.starts_with('"') || !keys.contains(&shown(item, true).as_deref())),

@@ -158,7 +158,8 @@ impl Typing<'_> {
     }
 
     fn function(&self, mut call: ScalarFunction, kinds: &[Kind]) -> Result<(Expr, Kind)> {
-        let (first, has_json) = (kinds.first().copied().unwrap_or(Kind::Other), kinds.iter().any(|kind| kind.is_json()));
+        let first = kinds.first().copied().unwrap_or(Kind::Other);
+        let has_json = kinds.iter().any(|kind| kind.is_json());
         let kind = match (call.func.name(), &mut call.args[..]) {
             ("pg_typeof", [value]) if let Some(data_type) = self.type_of(value) => {
                 return Ok((lit(ScalarValue::Utf8View(Some(types::sql_name(&first.pg_type(&data_type), -1)))), Kind::Other));
@@ -239,7 +240,9 @@ impl Typing<'_> {
     /// Gives the operands their common kind.
     fn unify<'e>(&self, operands: impl IntoIterator<Item = &'e mut Expr>, kinds: &[Kind]) -> Kind {
         let common = Kind::common(kinds.iter().copied());
-        operands.into_iter().zip(kinds).for_each(|(operand, kind)| *operand = self.convert(take(operand), *kind, common));
+        for (operand, kind) in operands.into_iter().zip(kinds) {
+            *operand = self.convert(take(operand), *kind, common);
+        }
         common
     }
 

@@ -87,7 +87,8 @@ impl Typing<'_> {
 
     /// Also returns the kinds of the columns.
     fn plan(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Vec<Kind>)> {
-        let (depth, mut inputs) = (self.scopes.len(), Vec::new());
+        let depth = self.scopes.len();
+        let mut inputs = Vec::new();
         let mut name = if let LogicalPlan::RecursiveQuery(query) = &plan { Some(query.name.clone()) } else { None };
         let plan = plan.map_children(|input| {
             let (input, kinds) = self.plan(input)?;
@@ -102,10 +103,12 @@ impl Typing<'_> {
     }
 
     fn node(&mut self, plan: LogicalPlan, mut inputs: Vec<Vec<Kind>>) -> Result<(LogicalPlan, Vec<Kind>)> {
-        let (dialect, width) = (self.dialect, plan.schema().fields().len());
+        let dialect = self.dialect;
+        let width = plan.schema().fields().len();
         let kinds = match plan {
             LogicalPlan::Distinct(Distinct::All(input)) => {
-                let (kinds, fields) = (inputs.remove(0), input.schema().fields().clone());
+                let kinds = inputs.remove(0);
+                let fields = input.schema().fields().clone();
                 Kind::check_by_value(&kinds)?;
                 let input = change_columns(Arc::unwrap_or_clone(input), |at, column| {
                     let function = if fields[at].data_type().is_string() { "json_unique" } else { "_json_unique" };
@@ -139,7 +142,8 @@ impl Typing<'_> {
     }
 
     fn with_expressions(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Vec<Kind>)> {
-        let (names, schema) = (NamePreserver::new(&plan), plan.schema().clone());
+        let names = NamePreserver::new(&plan);
+        let schema = plan.schema().clone();
         // The positions of the expressions that are compared among rows.
         let (function, compared) = match &plan {
             LogicalPlan::Aggregate(aggregate) => ("json_unique", [0..aggregate.group_expr.len(), 0..0]),
@@ -154,8 +158,10 @@ impl Typing<'_> {
             plan,
             LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) | LogicalPlan::Distinct(_)
         );
-        let (is_values, mut kinds, mut named, mut count) =
-            (matches!(plan, LogicalPlan::Values(_)), Vec::new(), HashMap::new(), 0);
+        let is_values = matches!(plan, LogicalPlan::Values(_));
+        let mut kinds = Vec::new();
+        let mut named = HashMap::new();
+        let mut count = 0;
         let plan = plan.map_expressions(|expr| {
             let is_compared = compared.iter().any(|range| range.contains(&count));
             count += 1;

@@ -67,13 +67,15 @@ struct Restriction {
 
 impl Restriction {
     fn pays(&self) -> bool {
-        let (count, path) = (self.keys.count(), lock(&self.scan.path));
+        let count = self.keys.count();
+        let path = lock(&self.scan.path);
         count <= RANGES_MAX && count * LOOKUP_ROWS < path.rows() && path.could_use(self.column)
     }
 }
 
 pub(super) fn narrow(plan: &LogicalPlan, budget: &Budget) -> Result<()> {
-    let (mut open, mut room_bytes) = (restrictions(plan)?, KEYS_BYTES_MAX);
+    let mut open = restrictions(plan)?;
+    let mut room_bytes = KEYS_BYTES_MAX;
     // A scan that was narrowed may be the small side of the next join, or have a use for the next column of its order.
     while let Some(at) = open.iter().position(|one| budget.check().is_ok() && one.pays()) {
         let Restriction { scan, column, keys } = open.remove(at);
@@ -113,7 +115,8 @@ fn restrictions(plan: &LogicalPlan) -> Result<Vec<Restriction>> {
 /// Looks through a cast that keeps values.
 fn key_origin<'a>(key: &Expr, side: &'a LogicalPlan) -> Option<Origin<'a>> {
     let Expr::Cast(cast) = key else { return Origin::of(key, side) };
-    let (from, to) = (cast.expr.get_type(side.schema()).ok()?, cast.field.data_type());
+    let from = cast.expr.get_type(side.schema()).ok()?;
+    let to = cast.field.data_type();
     Origin::of(&cast.expr, side).filter(|_| from.is_integer() && to.is_integer() || from.is_string() && to.is_string())
 }
 

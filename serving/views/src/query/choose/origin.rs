@@ -16,10 +16,12 @@ pub(super) struct Origin<'a> {
 impl<'a> Origin<'a> {
     /// `None` unless `expr` is a column of `node`.
     pub fn of(expr: &Expr, mut node: &'a LogicalPlan) -> Option<Self> {
-        let (mut column, mut steps) = (column_of(expr, node)?, Vec::new());
+        let mut column = column_of(expr, node)?;
+        let mut steps = Vec::new();
         while let Some((input, below)) = in_input(node, column) {
             steps.push((node, input));
-            (node, column) = (node.inputs()[input], below);
+            node = node.inputs()[input];
+            column = below;
         }
         Some(Self { steps, node, column })
     }

@@ -82,7 +82,9 @@ fn mark(view: usize, core: usize, epoch: u64, checkpoint: u64, is_last: bool) ->
 async fn collect(statement: &Statement, snapshot: &Snapshot, parameters: Vec<ScalarValue>) -> Result<Model> {
     let batches: Vec<_> = statement.execute(snapshot, parameters).try_collect().await?;
     let mut model = Model::new();
-    batches.iter().flat_map(rows).for_each(|row| add(&mut model, row, 1));
+    for row in batches.iter().flat_map(rows) {
+        add(&mut model, row, 1);
+    }
     Ok(model)
 }
 
@@ -99,7 +101,8 @@ impl Fixture {
     }
 
     fn with(cores: usize, options: Options) -> Self {
-        let (schema, indexes) = (batch(&[]).rows.schema(), vec![("by_name".to_owned(), vec![1, 2])]);
+        let schema = batch(&[]).rows.schema();
+        let indexes = vec![("by_name".to_owned(), vec![1, 2])];
         let info = |name: &str| ViewInfo { name: name.into(), schema: schema.clone(), key: Vec::new(), indexes: indexes.clone() };
         let options = options.only(["v", "w"].map(String::from));
         let views = Views::new(["hidden", "v", "w"].map(info).into(), Zone::UTC, Space::new(options)).unwrap();

@@ -15,7 +15,8 @@ impl Fixture {
 
 #[tokio::test]
 async fn the_first_rows_are_those_of_a_sort() {
-    let ((job, _), mut random) = (queries::filled(), Random(3));
+    let (job, _) = queries::filled();
+    let mut random = Random(3);
     let filters = [
         "true",
         "k = 3",
@@ -28,12 +29,16 @@ async fn the_first_rows_are_those_of_a_sort() {
     ];
     for _ in 0..100 {
         let columns = [&["k", "name", "n"][..], &["name", "n", "k"], &["n", "k"], &["k", "n"]][random.below(4)];
-        let (columns, usual) = (&columns[..=random.below(columns.len())], random.below(2));
+        let columns = &columns[..=random.below(columns.len())];
+        let usual = random.below(2);
         let ways = ["ASC", "DESC", "ASC NULLS FIRST", "DESC NULLS LAST"];
         let keys =
             Vec::from_iter(columns.iter().map(|name| format!("{name} {}", ways.get(random.below(8)).unwrap_or(&ways[usual]))));
-        let (filter, rows, skipped) = (filters[random.below(filters.len())], [1, 7, 90, 5000][random.below(4)], random.below(3));
-        let (columns, keys) = (columns.join(", "), keys.join(", "));
+        let filter = filters[random.below(filters.len())];
+        let rows = [1, 7, 90, 5000][random.below(4)];
+        let skipped = random.below(3);
+        let columns = columns.join(", ");
+        let keys = keys.join(", ");
         job.check(&format!("SELECT {columns} FROM $v v WHERE {filter} ORDER BY {keys} LIMIT {rows} OFFSET {skipped}")).await;
     }
     for filter in filters {
@@ -102,7 +107,8 @@ async fn an_array_parameter_is_looked_up() {
         ("k = ANY('{3,9}'::BIGINT[]) AND cardinality($1) = 0", &[], 2, 2),
         ("NOT k = ANY($1)", &some, 0, 100),
     ] {
-        let (sql, before) = (format!("SELECT * FROM v WHERE {filter}"), job.views.status()[1].rows_read);
+        let sql = format!("SELECT * FROM v WHERE {filter}");
+        let before = job.views.status()[1].rows_read;
         let statement = job.views.prepare(&sql, &[Some(array(&[]).data_type())], Arc::new(|_: &str| true)).await.unwrap();
         assert_eq!(collect(&statement, &job.latest().await, vec![array(values)]).await.unwrap().len(), found, "{filter}");
         assert!(job.views.status()[1].rows_read - before <= read, "{filter}");

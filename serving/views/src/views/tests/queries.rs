@@ -7,7 +7,9 @@ use super::*;
 
 /// `v` in several runs, with NULLs, duplicates and deletions.
 pub(super) fn filled() -> (Fixture, Model) {
-    let (mut job, mut model, mut random) = (Fixture::new(1, 1 << 30), Model::new(), Random(0));
+    let mut job = Fixture::new(1, 1 << 30);
+    let mut model = Model::new();
+    let mut random = Random(0);
     for count in [900, 100, 25, 5] {
         job.epoch(&random.changes(&mut model, count), &[]);
     }
@@ -61,7 +63,8 @@ async fn prepared_lookups_match_the_model() {
     let by_index = job.prepare("SELECT * FROM v x WHERE $2 = n AND x.name = $1 LIMIT 5000").await.unwrap();
     assert!(by_key.is_lookup() && by_index.is_lookup());
     assert_eq!(by_index.parameters(), [DataType::Utf8View, DataType::Int64]);
-    let (snapshot, mut random) = (job.latest().await, Random(7));
+    let snapshot = job.latest().await;
+    let mut random = Random(7);
     for (k, name, n) in (0..60).map(|_| random.row()) {
         let found = collect(&by_key, &snapshot, vec![k.into()]).await.unwrap();
         assert_eq!(found, filtered(&model, |own, _, _| own == k && k.is_some()));

@@ -52,7 +52,9 @@ async fn resume(views: &Views, (delivered, copy): &mut (Delivered, Model), mut c
 async fn a_view_on_disk_is_read_in_both_orders_and_directions_and_shrinks_again() {
     let folder = tempfile::tempdir().unwrap();
     let mut job = Fixture::with(1, options(folder.path()));
-    (0..8).for_each(|n| job.epoch(&numbered(n * 1000..n * 1000 + 1000, n.into(), 1), &[]));
+    for n in 0..8 {
+        job.epoch(&numbered(n * 1000..n * 1000 + 1000, n.into(), 1), &[]);
+    }
     assert!(job.views.status()[1].disk_bytes > 200_000, "{:?}", job.views.status());
     for (sql, expected) in [
         ("SELECT count(*), sum(k) FROM v", "8000|31996000"),
@@ -62,16 +64,21 @@ async fn a_view_on_disk_is_read_in_both_orders_and_directions_and_shrinks_again(
     ] {
         assert_eq!(job.text(sql, &[]).await.unwrap(), expected, "{sql}");
     }
-    (0..8).for_each(|n| job.epoch(&numbered(n * 1000..n * 1000 + 999, n.into(), -1), &[]));
+    for n in 0..8 {
+        job.epoch(&numbered(n * 1000..n * 1000 + 999, n.into(), -1), &[]);
+    }
     assert_eq!(job.text("SELECT count(*) FROM v", &[]).await.unwrap(), "8");
 }
 
 #[tokio::test]
 async fn a_subscriber_resumes_at_any_row_after_restarts_that_lose_the_last_checkpoints_step() {
     for seed in 0..8 {
-        let (folder, mut random) = (tempfile::tempdir().unwrap(), Random(seed << 32));
+        let folder = tempfile::tempdir().unwrap();
+        let mut random = Random(seed << 32);
         let options = options(folder.path()).keep_history_in(Some(folder.path().join("history")));
-        let (mut model, mut subscriber, mut checkpoint) = (Model::new(), Default::default(), 1);
+        let mut model = Model::new();
+        let mut subscriber = Default::default();
+        let mut checkpoint = 1;
         for _ in 0..5 {
             random.changes(&mut model, 80);
             let mut job = restore(options.clone(), &model, checkpoint);
@@ -103,11 +110,16 @@ fn ready_bytes(stream: &mut ReplicaStream) -> Vec<u8> {
 
 #[tokio::test]
 async fn a_reader_keeps_its_last_version_through_cut_streams_and_new_runs() {
-    let (folder, mut random) = (tempfile::tempdir().unwrap(), Random(7));
-    let (mut follower, mut all_views) = (Follower::new(options(folder.path())), Vec::new());
-    let (mut model, mut subscriber, mut checkpoint) = (Model::new(), Default::default(), 1);
+    let folder = tempfile::tempdir().unwrap();
+    let mut random = Random(7);
+    let mut follower = Follower::new(options(folder.path()));
+    let mut all_views = Vec::new();
+    let mut model = Model::new();
+    let mut subscriber = Default::default();
+    let mut checkpoint = 1;
     for run in 0..6 {
-        let (before, mut committed) = (model.clone(), Model::new());
+        let before = model.clone();
+        let mut committed = Model::new();
         random.changes(&mut model, 100);
         let mut job = restore(Options::new(1 << 20), &model, checkpoint);
         // The later runs have another catalog.
@@ -205,8 +217,11 @@ async fn nothing_is_read_while_another_process_may_serve_the_job() {
 
 #[test]
 fn any_block_that_parses_can_be_read() {
-    let (mut random, mut entries) = (Random(1), crate::store::block::Entries::default());
-    [(&b"a"[..], 1), (b"bc", -2), (b"def", 1)].into_iter().for_each(|entry| entries.push(entry));
+    let mut random = Random(1);
+    let mut entries = crate::store::block::Entries::default();
+    for entry in [(&b"a"[..], 1), (b"bc", -2), (b"def", 1)] {
+        entries.push(entry);
+    }
     let valid = entries.seal().unwrap().bytes().to_vec();
     for _ in 0..2000 {
         let mut bytes = valid[..valid.len() - random.below(2)].to_vec();

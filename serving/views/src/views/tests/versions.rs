@@ -17,7 +17,8 @@ fn script(random: &mut Random, cores: usize) -> (Vec<VecDeque<FeedEvent>>, Vec<[
     let ends: Vec<u64> =
         (0..2 * cores).map(|lane| if lane == 0 { EPOCHS } else { EPOCHS.min(5 + random.below(40) as u64) }).collect();
     let mut lanes: Vec<_> = ends.iter().map(|_| VecDeque::new()).collect();
-    let (mut models, mut states) = (<[Model; 2]>::default(), Vec::new());
+    let mut models = <[Model; 2]>::default();
+    let mut states = Vec::new();
     for epoch in 0..=EPOCHS {
         for (lane, events) in lanes.iter_mut().enumerate().filter(|(lane, _)| epoch <= ends[*lane]) {
             let view = lane % 2;
@@ -34,14 +35,17 @@ fn script(random: &mut Random, cores: usize) -> (Vec<VecDeque<FeedEvent>>, Vec<[
 
 /// Applies all changes to `model`. Returns it at each progress, with time and token.
 async fn follow(mut subscription: Subscription, mut model: Model) -> Vec<(u64, Option<String>, Model)> {
-    let (mut seen, mut has_inserted) = (Vec::new(), false);
+    let mut seen = Vec::new();
+    let mut has_inserted = false;
     while let Some(change) = subscription.next().await.unwrap() {
         match change {
-            Change::Rows { rows: batch, diffs, .. } => rows(&batch).zip(diffs).for_each(|(row, diff)| {
-                assert!(diff > 0 || diff < 0 && !has_inserted, "deletions come first");
-                has_inserted = diff > 0;
-                add(&mut model, row, diff);
-            }),
+            Change::Rows { rows: batch, diffs, .. } => {
+                for (row, diff) in rows(&batch).zip(diffs) {
+                    assert!(diff > 0 || diff < 0 && !has_inserted, "deletions come first");
+                    has_inserted = diff > 0;
+                    add(&mut model, row, diff);
+                }
+            }
             Change::Progress { time, token } => {
                 seen.push((time, token, model.clone()));
                 has_inserted = false;
@@ -62,7 +66,9 @@ async fn check_run(mut random: Random, cores: usize) {
     let (mut lanes, states) = script(&mut random, cores);
     let epoch_of = |read, time: u64| if read == Read::Latest { time } else { time * EPOCHS_PER_CHECKPOINT } as usize;
     let mut job = Fixture::new(cores, 1 << 30);
-    let (mut pinned, mut followers, mut complete) = (BTreeMap::new(), Vec::new(), 0);
+    let mut pinned = BTreeMap::new();
+    let mut followers = Vec::new();
+    let mut complete = 0;
     while !lanes.is_empty() {
         let lane = random.below(lanes.len());
         job.apply(lanes[lane].pop_front().unwrap());
@@ -105,7 +111,8 @@ async fn check_run(mut random: Random, cores: usize) {
 #[tokio::test]
 async fn a_token_resumes_only_the_same_rows_of_the_same_view() {
     let run = |n| {
-        let (mut job, rows) = (Fixture::new(1, 1 << 30), numbered(0..3, n, 1));
+        let mut job = Fixture::new(1, 1 << 30);
+        let rows = numbered(0..3, n, 1);
         job.epoch(&rows, &rows);
         job.epoch(&[], &[]);
         job.views
@@ -145,8 +152,11 @@ async fn a_filtered_subscription_follows_the_rows_that_pass() {
         ("k = NULL", |_| false),
         ("k > 5 AND k < 2", |_| false),
     ];
-    let (mut job, mut random, mut model) = (Fixture::new(1, 1 << 30), Random(7), Model::new());
-    let (mut states, mut subscriptions) = (vec![Model::new()], Vec::new());
+    let mut job = Fixture::new(1, 1 << 30);
+    let mut random = Random(7);
+    let mut model = Model::new();
+    let mut states = vec![Model::new()];
+    let mut subscriptions = Vec::new();
     for epoch in 1..=12 {
         job.epoch(&random.changes(&mut model, 150), &[]);
         states.push(model.clone());
@@ -182,9 +192,14 @@ async fn a_filtered_subscription_follows_the_rows_that_pass() {
 #[tokio::test]
 async fn an_epoch_that_exceeds_the_history_reaches_those_who_wait_for_it() {
     for read in [Read::Latest, Read::Committed] {
-        let (mut job, mut burst) = (Fixture::new(1, 1 << 20), numbered(0..100, 0, 1));
-        burst.iter_mut().for_each(|(row, _)| row.1 = Some("x".repeat(1200)));
-        (0..2).for_each(|_| job.epoch(&[], &[]));
+        let mut job = Fixture::new(1, 1 << 20);
+        let mut burst = numbered(0..100, 0, 1);
+        for (row, _) in &mut burst {
+            row.1 = Some("x".repeat(1200));
+        }
+        for _ in 0..2 {
+            job.epoch(&[], &[]);
+        }
         let subscription = job.views.subscribe("v", read, Start::Now).await.unwrap();
         job.epoch(&burst, &[]);
         job.epoch(&[], &numbered(0..1, 0, 1));

@@ -56,7 +56,8 @@ fn hash(key: u64) -> u64 {
 }
 
 fn content(shard: &Shard) -> Content {
-    let (mut all, number) = (Content::new(), |key: &[u8]| u64::from_be_bytes(key.try_into().unwrap()));
+    let mut all = Content::new();
+    let number = |key: &[u8]| u64::from_be_bytes(key.try_into().unwrap());
     for (id, table) in shard.point_tables() {
         let mut found = Vec::new();
         assert_eq!(table.scan(0, table.len() + 1, &mut found), None);
@@ -85,7 +86,9 @@ impl Owner {
         let checkpoints = Checkpoints::open(SimDevice::new(1), 2).unwrap();
         let mut this = Self { shard, model: Content::new(), checkpoints, written: Vec::new(), changes: 0 };
         this.shard.keep_old_records(true);
-        (0..=FIRST_ORDERED).for_each(|table| this.change(&Change::Put(table, keys.clone().collect(), 8)));
+        for table in 0..=FIRST_ORDERED {
+            this.change(&Change::Put(table, keys.clone().collect(), 8));
+        }
         this.checkpoint(&[]);
         this
     }
@@ -131,7 +134,8 @@ impl Owner {
 
     fn cut(&mut self, meanwhile: &[Change]) -> (u64, CaptureKind, Vec<CapturedBlock>) {
         let base = self.written.last().map(|(last, _)| last.version());
-        let (version, mut blocks) = (base.unwrap_or(0) + 1, Vec::new());
+        let version = base.unwrap_or(0) + 1;
+        let mut blocks = Vec::new();
         let kind = self.shard.begin_capture(version, base).unwrap();
         for change in meanwhile {
             self.shard.capture_slice(200, &mut blocks);
@@ -141,13 +145,16 @@ impl Owner {
     }
 
     fn checkpoint(&mut self, meanwhile: &[Change]) {
-        let (model, (version, kind, mut blocks)) = (self.model.clone(), self.cut(meanwhile));
+        let model = self.model.clone();
+        let (version, kind, mut blocks) = self.cut(meanwhile);
         while self.shard.capture_slice(1 << 20, &mut blocks) {
             self.shard.make_room().unwrap();
         }
         let mut writer = self.checkpoints.begin(version, VNODES).unwrap();
         writer.begin_all(kind);
-        blocks.iter().try_for_each(|block| writer.push(block)).unwrap();
+        for block in &blocks {
+            writer.push(block).unwrap();
+        }
         writer.compact().unwrap();
         self.written.drain(..self.written.len().saturating_sub(1));
         self.written.push((writer.commit(model.len() as u64, b"").unwrap(), model));
@@ -167,8 +174,10 @@ impl Owner {
         let shard = std::mem::replace(&mut self.shard, Shard::new(OPTIONS));
         self.written.truncate(if drops_last { 1 } else { 2 });
         let loaded = LoadedShard::rolled_back(shard, self.written.last().unwrap().0.clone());
-        let ((loaded, bytes), (last, model)) = (self.update(loaded), self.written.last().unwrap());
-        (self.shard, self.model) = (loaded.into_shard(), model.clone());
+        let (loaded, bytes) = self.update(loaded);
+        let (last, model) = self.written.last().unwrap();
+        self.shard = loaded.into_shard();
+        self.model = model.clone();
         self.shard.keep_old_records(true);
         self.shard.go_on_from(last.version());
         self.checkpoints.forget_newer(last.version()).unwrap();
@@ -177,10 +186,11 @@ impl Owner {
 }
 
 fn any_change() -> impl Strategy<Value = Change> {
-    let (tables, keys) = (0..FIRST_ORDERED + 2, || {
+    let tables = 0..FIRST_ORDERED + 2;
+    let keys = || {
         let range = (900_u64..1300, 0_u64..200).prop_map(|(from, count)| Vec::from_iter(from..from + count));
         prop_oneof![range, prop::collection::vec(900_u64..1400, 0..12)]
-    });
+    };
     prop_oneof![
         10 => (tables.clone(), keys(), prop_oneof![Just(8), 0_usize..40]).prop_map(|(table, keys, bytes)| Change::Put(table, keys, bytes)),
         6 => (tables.clone(), keys()).prop_map(|(table, keys)| Change::Remove(table, keys)),
@@ -209,7 +219,8 @@ proptest! {
         budget_kib in prop::option::of(96_usize..160),
     ) {
         let shard = || budget_kib.map_or_else(|| in_memory(TINY), |kib| with_device(TINY, kib << 10));
-        let (mut owner, mut follower) = (Owner::new(shard(), 980..1300), LoadedShard::new(shard()));
+        let mut owner = Owner::new(shard(), 980..1300);
+        let mut follower = LoadedShard::new(shard());
         for step in steps {
             match step {
                 Step::Change(change) => owner.change(&change),
@@ -234,13 +245,19 @@ fn only_changes_are_read_unless_most_of_a_table_has_changed() {
     let mut owner = Owner::new(Shard::new(OPTIONS), 1000..21_000);
     let (follower, whole_bytes) = owner.update(LoadedShard::new(Shard::new(OPTIONS)));
     let few = [Change::Put(0, (20_900..21_100).collect(), 8), Change::Remove(1, (2000..2100).collect())];
-    few.iter().for_each(|change| owner.change(change));
+    for change in &few {
+        owner.change(change);
+    }
     owner.change(&Change::Put(FIRST_ORDERED, vec![5000], 8));
     owner.checkpoint(&[]);
     assert!(owner.update(follower).1 < whole_bytes / 100);
-    few.iter().for_each(|change| owner.change(change));
+    for change in &few {
+        owner.change(change);
+    }
     assert_eq!(owner.roll_back(false), 0);
-    few.iter().for_each(|change| owner.change(change));
+    for change in &few {
+        owner.change(change);
+    }
     owner.checkpoint(&few);
     assert!(owner.roll_back(true) < whole_bytes / 4, "only the ordered table is read");
 
@@ -259,7 +276,9 @@ fn a_merged_vnode_is_overwritten_until_one_has_lost_keys() {
         let before = first_block(&owner);
         owner.change(&Change::Remove(0, removed));
         for _ in 0..4 {
-            (1..FIRST_ORDERED).for_each(|table| owner.change(&Change::Put(table, (0..1000).collect(), 8)));
+            for table in 1..FIRST_ORDERED {
+                owner.change(&Change::Put(table, (0..1000).collect(), 8));
+            }
             owner.checkpoint(&[]);
         }
         assert!(first_block(&owner) != before, "the vnode was merged");
@@ -278,13 +297,19 @@ fn state_beyond_the_memory_is_rolled_back_and_followed_by_its_changes() {
     assert!(whole_bytes > 8 << 20);
     let scattered = |first: u64| Vec::from_iter((first..45_000).step_by(40));
     let changes = [Change::Put(0, scattered(1000), 200), Change::Remove(0, scattered(1001)), Change::Fetch(0, scattered(1002))];
-    changes.iter().for_each(|change| owner.change(change));
+    for change in &changes {
+        owner.change(change);
+    }
     assert_eq!(owner.roll_back(false), 0);
-    changes.iter().for_each(|change| owner.change(change));
+    for change in &changes {
+        owner.change(change);
+    }
     owner.checkpoint(&changes);
     assert_eq!(owner.roll_back(true), 0);
 
-    changes.iter().for_each(|change| owner.change(change));
+    for change in &changes {
+        owner.change(change);
+    }
     owner.checkpoint(&[]);
     let mut follower = follower;
     follower.shard.make_room().unwrap();

@@ -73,7 +73,8 @@ impl Log {
         let lengths = Lengths(Self::word(bytes, 0));
         debug_assert!(lengths.is(LINKED) && !lengths.is(LIVE));
         let links = Self::word(bytes, 8);
-        let (next, previous) = (links & LINK_LIMIT, links >> 32);
+        let next = links & LINK_LIMIT;
+        let previous = links >> 32;
         Self::set_word(bytes, 0, lengths.0 & !LINKED);
         if next != 0 {
             self.set_link(next, PREVIOUS_OFFSET, previous);

@@ -66,7 +66,9 @@ impl Outside {
 
     fn append_foreign_rows(&mut self) {
         self.foreign_rows += 1;
-        TABLES.iter().for_each(|(table, _)| drop(self.ask(&format!("append {table} -{}", self.foreign_rows))));
+        for (table, _) in &TABLES {
+            self.ask(&format!("append {table} -{}", self.foreign_rows));
+        }
     }
 
     /// The foreign rows, and the batch answer.
@@ -117,11 +119,12 @@ fn job(outside: &Outside, endpoint: &str, uri: &str) -> String {
 
 /// Loses the answer to every third commit, and refuses all commits while the flag is set.
 fn unreliable(endpoint: &str, is_commit: fn(&str) -> bool) -> (Proxy, Arc<AtomicBool>) {
-    let (is_down, commits) = (Arc::new(AtomicBool::new(false)), AtomicUsize::new(0));
+    let is_down = Arc::new(AtomicBool::new(false));
+    let commits = AtomicUsize::new(0);
     let flag = is_down.clone();
     let proxy = Proxy::start(endpoint, move |request| match is_commit(request) {
         true if flag.load(SeqCst) => Some(Fault::Throttle),
-        true => (commits.fetch_add(1, SeqCst) % 3 == 0).then_some(Fault::Cut),
+        true => commits.fetch_add(1, SeqCst).is_multiple_of(3).then_some(Fault::Cut),
         false => None,
     });
     (proxy, is_down)
@@ -133,7 +136,8 @@ fn foreign_readers_get_the_batch_answer_after_kills_lost_answers_a_failover_and_
         return;
     }
     let Some((s3, mut pods)) = pods_with_s3(3) else { return };
-    let (endpoint, (_catalog, uri)) = (pods.environment[0].1.clone(), start_catalog(&s3));
+    let endpoint = pods.environment[0].1.clone();
+    let (_catalog, uri) = start_catalog(&s3);
     let delta = unreliable(&endpoint, |request| request.starts_with("PUT") && request.contains("_delta_log/0"));
     let iceberg = unreliable(&uri, |request| request.starts_with("POST") && request.contains("/tables/"));
     let mut outside = Outside::start(pods.root().join("in"), &endpoint, &uri);
@@ -172,7 +176,9 @@ fn foreign_readers_get_the_batch_answer_after_kills_lost_answers_a_failover_and_
 
     block(&iceberg, &mut outside, &pods);
     outside.append_foreign_rows();
-    pods.all().for_each(|worker| lose_with_volume(&mut pods, worker));
+    for worker in pods.all() {
+        lose_with_volume(&mut pods, worker);
+    }
     iceberg.1.store(false, SeqCst);
     pods.resize(2);
     pods.set_job(&sql);

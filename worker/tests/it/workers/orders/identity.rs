@@ -44,7 +44,8 @@ fn a_restore_is_not_applied_again_after_other_changes_and_a_deletion() {
 #[test]
 fn a_bucket_is_taken_over_only_on_request_and_from_a_job_that_has_stopped() {
     let Some((_s3, environment)) = start_s3() else { return };
-    let (mut job, mut copy) = (Deployment::on_s3(&environment), Deployment::on_s3(&environment));
+    let mut job = Deployment::on_s3(&environment);
+    let mut copy = Deployment::on_s3(&environment);
     let mut numbers = Numbers::new(&job);
     let on_s3 = |sql: String| format!("SET 'checkpoint.directory' = 's3://tiderace/job'; {sql}");
     let sql = on_s3(numbers.sql());
@@ -87,7 +88,8 @@ fn a_lost_job_is_recovered_from_its_newest_snapshot() {
     use super::{KEYS, ROWS_PER_FILE};
 
     let Some((_s3, environment)) = start_s3() else { return };
-    let (database, mut job) = (Server::start(), Deployment::on_s3(&environment));
+    let database = Server::start();
+    let mut job = Deployment::on_s3(&environment);
     database.run("sql", "CREATE TABLE totals (k bigint PRIMARY KEY, total bigint)");
     let mut numbers = Numbers::new(&job);
     let sql = format!(

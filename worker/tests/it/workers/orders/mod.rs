@@ -38,7 +38,9 @@ impl Deployment {
     }
 
     fn kill(&mut self) {
-        self.pods.all().for_each(|pod| self.pods.kill(pod));
+        for pod in self.pods.all() {
+            self.pods.kill(pod);
+        }
     }
 
     /// Kills what still runs, and starts a change on `workers` × `cores`. `order` has the fields that differ from the usual.
@@ -54,9 +56,11 @@ impl Deployment {
             fs::write(self.pods.root().join("previous/job.yaml"), job).unwrap();
         }
         self.pods.resize(workers.max(before));
-        (self.pods.donors, self.pods.cores) = (before.saturating_sub(workers), cores);
+        self.pods.donors = before.saturating_sub(workers);
+        self.pods.cores = cores;
         self.pods.set_job(sql);
-        (self.changes, self.pods.epoch) = (self.changes + 1, self.pods.epoch + 1);
+        self.changes += 1;
+        self.pods.epoch += 1;
         let usual = json!({"id": format!("change-{}", self.changes), "previousWorkers": before, "expectsState": before > 0, "hasVolume": true});
         for (key, value) in usual.as_object().unwrap() {
             order.as_object_mut().unwrap().entry(key).or_insert_with(|| value.clone());
@@ -68,7 +72,8 @@ impl Deployment {
     /// Deletes the job and creates it again. Its volumes stay.
     fn recreate(&mut self, uid: &'static str) {
         self.kill();
-        (self.pods.uid, self.committed) = (uid, None);
+        self.pods.uid = uid;
+        self.committed = None;
         fs::remove_dir_all(self.pods.root().join("previous")).unwrap();
         fs::create_dir(self.pods.root().join("previous")).unwrap();
     }
@@ -123,8 +128,12 @@ impl Deployment {
     #[track_caller]
     fn drain(&mut self) {
         let workers = self.pods.all().len() - self.pods.donors;
-        (0..workers).for_each(|worker| self.pods.order_stop(worker));
-        (0..workers).for_each(|worker| drop(self.await_status(worker, |status| status["state"] == "Stopped")));
+        for worker in 0..workers {
+            self.pods.order_stop(worker);
+        }
+        for worker in 0..workers {
+            self.await_status(worker, |status| status["state"] == "Stopped");
+        }
     }
 
     /// The termination log of a start that fails.
@@ -157,7 +166,8 @@ impl Numbers {
     }
 
     fn sql(&self) -> String {
-        let (root, totals) = (self.root.display(), Self::TOTALS);
+        let root = self.root.display();
+        let totals = Self::TOTALS;
         format!(
             "{FAST_CHECKPOINTS}
              CREATE TABLE t (id BIGINT) WITH (connector = 'filesystem', path = '{root}/in', format = 'csv', 'source.monitor-interval' = '50 ms');
@@ -281,7 +291,8 @@ fn workers_are_added_and_removed_with_their_state() {
 fn state_is_dropped_only_with_consent_and_can_be_restored_from_its_pin() {
     let mut job = Deployment::new();
     let mut numbers = Numbers::new(&job);
-    let (sql, without_totals) = (numbers.sql(), numbers.sql().replace(&format!("INSERT INTO totals {};", Numbers::TOTALS), ""));
+    let sql = numbers.sql();
+    let without_totals = numbers.sql().replace(&format!("INSERT INTO totals {};", Numbers::TOTALS), "");
     job.change(&sql, (1, 1), "Keep");
     numbers.make_progress();
     job.drain();
@@ -402,7 +413,8 @@ fn a_pin_continues_a_job_that_has_written_nothing_since_and_starts_a_fork() {
 
     // A fork has the totals, and writes only what comes after the pin.
     pin_last(&mut job, "second");
-    let (files, root) = (numbers.files, numbers.root.clone());
+    let files = numbers.files;
+    let root = numbers.root.clone();
     let forked = sql.replace("/copied'", "/forked'");
     job.launch(&forked, (2, 1), restore("second", "Fork"));
     assert!(job.pods.exit(0).1.contains("a fork needs an empty checkpoint directory"));
@@ -469,7 +481,9 @@ fn files_that_a_moved_pod_has_left_behind_are_reported() {
     let left = names().max().unwrap();
     fs::remove_dir_all(&copied).unwrap();
     let files = fs::read_dir(&job.folders()[0]).unwrap().map(|entry| entry.unwrap().path());
-    files.filter(|path| path.to_str().unwrap().ends_with("-shown.json")).for_each(|path| fs::remove_file(path).unwrap());
+    for path in files.filter(|path| path.to_str().unwrap().ends_with("-shown.json")) {
+        fs::remove_file(path).unwrap();
+    }
     job.pods.epoch += 1;
     job.pods.start(0);
     let is_reported =
@@ -565,7 +579,8 @@ fn the_newest_of_the_revision_folders_is_taken_over() {
         let sql = format!("SET 'checkpoint.directory' = 'checkpoints'; {}", numbers.sql());
         for (round, (workers, cores)) in [(1, 1), (workers, 2 / workers)].into_iter().enumerate() {
             job.pods.resize(workers);
-            (job.pods.cores, job.pods.epoch) = (cores, job.pods.epoch + 1);
+            job.pods.cores = cores;
+            job.pods.epoch += 1;
             job.pods.set_job(&sql);
             job.pods.start_all();
             numbers.await_copies(|file| round + 1 - file as usize);
@@ -585,7 +600,8 @@ fn the_newest_of_the_revision_folders_is_taken_over() {
 
 #[test]
 fn a_released_volume_is_edited_and_rescaled() {
-    let (mut job, data) = (Deployment::new(), crate::root().join("worker/tests/data/released-volumes"));
+    let mut job = Deployment::new();
+    let data = crate::root().join("worker/tests/data/released-volumes");
     let sql = fs::read_to_string(data.join("job.sql")).unwrap();
     job.pods.set_job(&sql);
     job.committed = Some((fs::read(job.pods.path(0, "job/job.yaml")).unwrap(), 1));

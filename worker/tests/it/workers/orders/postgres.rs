@@ -22,7 +22,8 @@ impl Database {
     }
 
     fn job(&self, query: &str) -> String {
-        let (port, login) = (self.0.port, "'username' = 'tiderace', 'password' = 'tiderace'");
+        let port = self.0.port;
+        let login = "'username' = 'tiderace', 'password' = 'tiderace'";
         format!(
             "{FAST_CHECKPOINTS}
              CREATE TABLE t (id INT, k INT, v BIGINT) WITH ('connector' = 'postgres-cdc', 'hostname' = '127.0.0.1', 'port' = '{port}',
@@ -54,8 +55,10 @@ impl Database {
 
 #[test]
 fn a_capture_is_edited_and_rolled_back() {
-    let (database, mut job) = (Database::start(), Deployment::new());
-    let (first, filtered) = (database.job(QUERY), database.job("SELECT k, sum(v) FROM t WHERE k >= 0 GROUP BY k"));
+    let database = Database::start();
+    let mut job = Deployment::new();
+    let first = database.job(QUERY);
+    let filtered = database.job("SELECT k, sum(v) FROM t WHERE k >= 0 GROUP BY k");
     database.write();
     job.change(&first, (1, 1), "KeepOrEmpty");
     let having = database.job(&format!("{QUERY} HAVING sum(v) > 0"));
@@ -95,7 +98,8 @@ fn a_capture_is_edited_and_rolled_back() {
 
 #[test]
 fn a_job_that_has_run_waits_for_its_server_and_a_change_does_not() {
-    let (database, mut job) = (Database::start(), Deployment::new());
+    let database = Database::start();
+    let mut job = Deployment::new();
     job.change(&database.job(QUERY), (1, 1), "Keep");
     database.make_progress();
     job.kill();

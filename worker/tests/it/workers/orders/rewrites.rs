@@ -12,7 +12,8 @@ const GROUPS: u64 = 101;
 
 /// Revision `n` of a job. Each changes the rows of its sink, and the third also the type of the key, and so its hashes.
 fn revision(numbers: &Numbers, settings: &str, n: u64) -> String {
-    let (root, key) = (numbers.root.display(), if n < 2 { "INT" } else { "BIGINT" });
+    let root = numbers.root.display();
+    let key = if n < 2 { "INT" } else { "BIGINT" };
     format!(
         "{FAST_CHECKPOINTS} {settings}
          CREATE TABLE t (id {key}) WITH (connector = 'filesystem', path = '{root}/in', format = 'csv', 'source.monitor-interval' = '50 ms');
@@ -23,7 +24,9 @@ fn revision(numbers: &Numbers, settings: &str, n: u64) -> String {
 
 #[track_caller]
 fn make_progress(numbers: &mut Numbers, n: u64) {
-    (0..3).for_each(|_| numbers.feed());
+    for _ in 0..3 {
+        numbers.feed();
+    }
     let total = |key: u64| (0..numbers.files * ROWS_PER_FILE).filter(|id| id % GROUPS == key).sum::<u64>();
     await_rows(&numbers.root.join("totals"), (0..GROUPS).map(|key| (json!({"k": key, "total": total(key) + n}), 1)));
 }
@@ -38,7 +41,8 @@ fn edit_and_kill(mut job: Deployment, settings: &str, shapes: &[(usize, usize)])
     make_progress(&mut numbers, 0);
     for (n, shape) in (1..).zip(shapes) {
         job.drain();
-        let (victim, before) = (n as usize % shape.0, Vec::from_iter((0..shape.0).map(|worker| rewrites(&job, worker))));
+        let victim = n as usize % shape.0;
+        let before = Vec::from_iter((0..shape.0).map(|worker| rewrites(&job, worker)));
         job.launch(&revision(&numbers, settings, n), *shape, json!({"state": "Keep"}));
         until("the rewrite", || holds(rewrites(&job, victim) > before[victim], job.pods.log(0)));
         std::thread::sleep(Duration::from_millis(n * 40));

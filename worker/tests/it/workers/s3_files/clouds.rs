@@ -15,7 +15,8 @@ const AZURE: &str = "abfss://tiderace@tide.dfs.core.windows.net";
 
 /// Loses the first answer to each conditional write, and to the completion of each upload in parts.
 fn start(root: &str) -> Option<(Bucket, Proxy)> {
-    let (server, mut site) = (Service::if_available(if root == GCS { "gcs" } else { "azurite" })?, Site::new());
+    let server = Service::if_available(if root == GCS { "gcs" } else { "azurite" })?;
+    let mut site = Site::new();
     let seen = Mutex::new(HashSet::new());
     let proxy = Proxy::start(&server.url(), move |request| {
         let is_decisive =

@@ -33,7 +33,8 @@ struct Bucket {
 
 impl Bucket {
     fn start() -> Option<Self> {
-        let ((server, environment), mut site) = (start_s3()?, Site::new());
+        let (server, environment) = start_s3()?;
+        let mut site = Site::new();
         site.environment = environment;
         Some(Self { server, endpoint: site.environment[0].1.clone(), site })
     }

@@ -11,7 +11,8 @@ use crate::savepoints::files_in;
 fn mistakes_are_named_and_keys_are_neither_shown_nor_stored() {
     let Some(mut bucket) = Bucket::start() else { return };
     bucket.put("in/1.csv", csv(0..5));
-    let (job, wrong) = (copy_job("csv", WATCHED), "SET 's3.access-key' = 'tiderace'; SET 's3.secret-key' = 'hunter2';");
+    let job = copy_job("csv", WATCHED);
+    let wrong = "SET 's3.access-key' = 'tiderace'; SET 's3.secret-key' = 'hunter2';";
     let notes = bucket.run(&format!("{wrong} {job}"), "--cores 1").fails_with(&["TR-3007", "SignatureDoesNotMatch"]);
     assert!(!notes.contains("hunter2"), "{notes}");
     bucket.start_query(&format!("{wrong} SELECT * FROM 's3://tiderace/in'")).fails_with(&["TR-3006", "SignatureDoesNotMatch"]);

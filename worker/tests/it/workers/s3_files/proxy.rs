@@ -23,7 +23,8 @@ impl Proxy {
     /// `fault` gets each request's line and headers.
     pub fn start(endpoint: &str, fault: impl Fn(&str) -> Option<Fault> + Send + Sync + 'static) -> Self {
         let server: SocketAddr = endpoint.trim_start_matches("http://").parse().unwrap();
-        let (listener, faults) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::<AtomicUsize>::default());
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let faults = Arc::<AtomicUsize>::default();
         let proxy = Self { address: listener.local_addr().unwrap(), faults: faults.clone() };
         let counted = Arc::new(move |head: &str| fault(head).inspect(|_| _ = faults.fetch_add(1, SeqCst)));
         std::thread::spawn(move || {
@@ -46,7 +47,8 @@ impl Proxy {
 
 /// Handles one request.
 fn forward(mut client: &TcpStream, server: SocketAddr, fault: &dyn Fn(&str) -> Option<Fault>) -> io::Result<()> {
-    let (mut request, mut head) = (BufReader::new(client), String::new());
+    let mut request = BufReader::new(client);
+    let mut head = String::new();
     while request.read_line(&mut head)? > "\r\n".len() {}
     let mut body = vec![0; head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok()).unwrap_or(0)];
     request.read_exact(&mut body)?;
@@ -54,7 +56,8 @@ fn forward(mut client: &TcpStream, server: SocketAddr, fault: &dyn Fn(&str) -> O
     if fault == Some(Fault::Throttle) {
         return client.write_all(b"HTTP/1.1 503 Slow Down\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
     }
-    let (mut server, mut response) = (TcpStream::connect(server)?, Vec::new());
+    let mut server = TcpStream::connect(server)?;
+    let mut response = Vec::new();
     server.write_all(&[head.trim_end().as_bytes(), b"\r\nconnection: close\r\n\r\n", &body].concat())?;
     server.read_to_end(&mut response)?;
     client.write_all(&response[..response.len() / if fault.is_some() { 2 } else { 1 }])

@@ -14,7 +14,9 @@ fn reads_third_block(request: &str) -> bool {
 #[test]
 fn listings_cope_with_odd_keys_folder_markers_and_several_pages() {
     let Some(bucket) = Bucket::start() else { return };
-    ["odd/", "odd/sub/", "odd/empty/", "odd/sub_%24folder%24"].iter().for_each(|marker| bucket.put(marker, ""));
+    for marker in &["odd/", "odd/sub/", "odd/empty/", "odd/sub_%24folder%24"] {
+        bucket.put(marker, "");
+    }
     for key in ["/a%20b%2Bc", "/%2541%23%3F", "/%C3%A9%26%3C", "/sub/%5B1%5D", "/_temporary/x", "/.hidden", "-sibling/x"] {
         bucket.put(&format!("odd{key}"), parquet(0..1));
     }
@@ -39,7 +41,8 @@ fn a_replaced_object_is_never_skipped_as_a_bad_record() {
     let text: fn(Range<i64>) -> Vec<u8> = |ids| gzip(&csv(ids));
     for (key, format, encode) in [("a.csv.gz", "csv", text), ("a.parquet", "parquet", parquet)] {
         bucket.put(key, encode(10_000..45_000));
-        let (endpoint, once) = (bucket.endpoint.clone(), std::sync::Once::new());
+        let endpoint = bucket.endpoint.clone();
+        let once = std::sync::Once::new();
         let _proxy = bucket.disturb(move |request| {
             if reads_third_block(request) {
                 once.call_once(|| put(&endpoint, key, &encode(50_000..85_000)));

@@ -13,7 +13,8 @@ use crate::workers::{FAST_CHECKPOINTS, holds, until};
 #[test]
 fn the_target_equals_the_batch_answer_after_kills_a_failover_and_a_rescale_beside_another_writer() {
     let Some((server, mut pods)) = pods_with_s3(3) else { return };
-    let (endpoint, is_down) = (pods.environment[0].1.clone(), Arc::new(AtomicBool::new(false)));
+    let endpoint = pods.environment[0].1.clone();
+    let is_down = Arc::new(AtomicBool::new(false));
     let flag = is_down.clone();
     // Only one partition is refused, so commits stop halfway, while checkpoints go on.
     let proxy = Proxy::start(&endpoint, move |request| {
@@ -71,7 +72,9 @@ fn the_target_equals_the_batch_answer_after_kills_a_failover_and_a_rescale_besid
     await_all_at_home(&pods);
 
     block_commit(&pods, 2);
-    pods.all().for_each(|worker| lose_with_volume(&mut pods, worker));
+    for worker in pods.all() {
+        lose_with_volume(&mut pods, worker);
+    }
     is_down.store(false, SeqCst);
     pods.resize(2);
     pods.set_job(&sql);

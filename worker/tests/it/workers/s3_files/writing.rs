@@ -35,7 +35,8 @@ fn a_large_file_is_copied_in_parts_although_responses_get_lost() {
     let Some(mut bucket) = Bucket::start() else { return };
     let content: String = (0..1800).map(|line| format!("{line:010000}\n")).collect();
     bucket.put("in/a.gz", gzip(content.as_bytes()));
-    let (requests, completions) = (AtomicUsize::new(0), Arc::new(AtomicUsize::new(0)));
+    let requests = AtomicUsize::new(0);
+    let completions = Arc::new(AtomicUsize::new(0));
     let counted = completions.clone();
     let _proxy = bucket.disturb(move |request| match requests.fetch_add(1, SeqCst) % 6 {
         _ if request.starts_with("POST") && request.contains("uploadId") => {
@@ -56,7 +57,8 @@ fn a_sink_outlasts_an_outage_and_refuses_damaged_files_and_old_savepoints() {
     let Some(mut bucket) = Bucket::start() else { return };
     bucket.site.write_sql("job", &(table("o (id BIGINT)", "out", "csv", "") + "INSERT INTO o SELECT * FROM ids"));
     let run = format!("run job.sql {RESUMABLE}");
-    let (mut job, mut count) = (bucket.site.start(&run), bucket.site.feed());
+    let mut job = bucket.site.start(&run);
+    let mut count = bucket.site.feed();
     job.until("the first rows", || bucket.output().len() as u64 >= count);
     bucket.site.start("savepoint job saved").succeeds();
     let checkpoints = bucket.site.path("checkpoints");
@@ -90,7 +92,9 @@ fn a_sink_outlasts_an_outage_and_refuses_damaged_files_and_old_savepoints() {
 
     // A reader takes the files, which leaves the newest marker.
     let files = files_in(&bucket.server.objects("out"));
-    files.iter().filter(|file| file.extension().is_some()).for_each(|file| fs::remove_file(file).unwrap());
+    for file in files.iter().filter(|file| file.extension().is_some()) {
+        fs::remove_file(file).unwrap();
+    }
     assert_eq!(files_in(&bucket.server.objects("out")).len(), 1);
     bucket.site.start("run job.sql --cores 1 --checkpoint-dir new --restore-from saved").fails_with(&["would repeat them"]);
 }

@@ -298,7 +298,8 @@ fn matches_name(part: &Regex, name: &str, is_folder: impl Fn() -> bool) -> bool 
 
 /// The folder before the first wildcard, and the patterns after it.
 fn parse_glob(plain: &str) -> std::result::Result<(PathBuf, Vec<Option<Regex>>), String> {
-    let (mut base, mut parts) = (PathBuf::new(), Vec::new());
+    let mut base = PathBuf::new();
+    let mut parts = Vec::new();
     if plain.starts_with('/') {
         base.push("/");
     }

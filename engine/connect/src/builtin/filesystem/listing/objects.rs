@@ -79,7 +79,8 @@ impl Pattern {
 
     fn add_object(&self, object: Object, found: &mut Found<'_>) -> Result<()> {
         self.add(PathBuf::from(object.url()), found, |path| {
-            let (size, modified_us) = (object.size(), object.modified_us());
+            let size = object.size();
+            let modified_us = object.modified_us();
             // With the key, as objects of equal content have one ETag and would look like a renamed file.
             let version = format!("{}\n{}", object.key(), object.etag().map_or_else(|| modified_us.to_string(), str::to_owned));
             let identity = Some(XxHash3_64::oneshot_with_seed(size, version.as_bytes()));

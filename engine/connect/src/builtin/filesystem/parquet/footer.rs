@@ -8,7 +8,8 @@ use crate::s3::ParquetInput;
 /// The file's metadata. Its row count is that of the row groups: the reader takes a total of 0 for an empty file.
 pub fn read(file: &ParquetInput) -> Result<ParquetMetaData> {
     let found = ParquetMetaDataReader::new().parse_and_finish(file)?;
-    let (head, groups) = (found.file_metadata(), found.row_groups());
+    let head = found.file_metadata();
+    let groups = found.row_groups();
     let rows = groups.iter().fold(0i64, |rows, group| rows.saturating_add(group.num_rows().max(0)));
     if rows == head.num_rows() && !groups.iter().flat_map(RowGroupMetaData::columns).any(has_false_dictionary) {
         return Ok(found);

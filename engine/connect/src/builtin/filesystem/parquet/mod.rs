@@ -142,7 +142,8 @@ impl GroupReader {
             return Err(corrupt(&"it has fewer row groups than when it was listed"));
         }
         let first_row = |group: usize| groups[..group].iter().map(|g| g.num_rows().max(0) as u64).fold(1, u64::saturating_add);
-        let (row, end) = (first_row(range.start), first_row(range.end));
+        let row = first_row(range.start);
+        let end = first_row(range.end);
         if groups[range.clone()].iter().flat_map(RowGroupMetaData::columns).any(|column| column.compression() == Compression::LZO)
         {
             let message = "LZO compression is not supported: rewrite the file with zstd, snappy, gzip, lz4 or Brotli".to_owned();
@@ -192,7 +193,9 @@ impl GroupReader {
 
 /// The error for a column type mismatch.
 fn type_mismatch(origin: &str, found: &Field, field: &Field) -> Diagnostic {
-    let (wanted, given, name) = (sql_type(field), sql_type(found), field.name());
+    let wanted = sql_type(field);
+    let given = sql_type(found);
+    let name = field.name();
     let message = format!("file '{origin}': column '{name}' is {given}, but the table declares {wanted}");
     use DataType::{Duration, Interval, RunEndEncoded, Union};
     let can_be_declared = !matches!(found.data_type(), Duration(_) | Interval(_) | RunEndEncoded(..) | Union(..));

@@ -30,7 +30,8 @@ fn write(path: &Path, columns: Vec<(&str, ArrayRef)>) {
 
 /// Encodes the Julian day number and the nanoseconds of that day.
 fn int96(us: i64) -> Int96 {
-    let (day, nanos) = (us.div_euclid(86_400_000_000) + 2_440_588, us.rem_euclid(86_400_000_000) * 1000);
+    let day = us.div_euclid(86_400_000_000) + 2_440_588;
+    let nanos = us.rem_euclid(86_400_000_000) * 1000;
     Int96::from(vec![nanos as u32, (nanos >> 32) as u32, day as u32])
 }
 

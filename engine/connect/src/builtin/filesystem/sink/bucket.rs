@@ -88,7 +88,8 @@ impl Bucket {
 
     /// The newest marked checkpoint of a job, and the keys of its markers.
     fn read_markers(&self, job: &str) -> Result<(u64, Vec<String>)> {
-        let (mut newest, mut keys) = (0, Vec::new());
+        let mut newest = 0;
+        let mut keys = Vec::new();
         self.client.list(&self.markers_of(job), &mut |marker| {
             newest = newest.max(version_of(marker.key()).unwrap_or(0));
             keys.extend((keys.len() < OLD_MARKERS_MAX).then(|| marker.key().to_owned()));
@@ -106,7 +107,8 @@ impl Bucket {
 
     /// Uploads pieces from an outbox and removes them there. `is_repeated`: an earlier run may have begun to.
     fn send(&self, folder: &Path, pieces: &[String], version: u64, is_repeated: bool) -> Result<()> {
-        let (outbox, mut uploads) = (Outbox::open(folder)?, Vec::new());
+        let outbox = Outbox::open(folder)?;
+        let mut uploads = Vec::new();
         let is_sent = outbox.sent()? >= version;
         for piece in pieces {
             let piece = Piece::parse(piece).ok_or_else(|| damaged(folder, "the checkpoint names an invalid piece"))?;
@@ -121,7 +123,9 @@ impl Bucket {
             }
         }
         let at_once = if self.is_ordered { 1 } else { usize::MAX };
-        uploads.chunks(at_once).try_for_each(|uploads| s3::upload_all(&self.client, uploads))?;
+        for uploads in uploads.chunks(at_once) {
+            s3::upload_all(&self.client, uploads)?;
+        }
         outbox.note_sent(version, pieces)
     }
 
@@ -190,7 +194,8 @@ impl Destination for Bucket {
     }
 
     fn prepare(&self, part: PartFile, path: &Path) -> Result<String> {
-        let (file, rows) = (part.path().to_owned(), part.rows());
+        let file = part.path().to_owned();
+        let rows = part.rows();
         part.finish(&self.staging()?)?;
         let (bytes, checksum) = measure(&file).map_err(|error| poisoned(&file, &error))?;
         Ok(format!("{}:{rows}:{bytes}:{checksum}:{}", file.file_name().unwrap_or_default().display(), path.display()))

@@ -34,7 +34,8 @@ impl Folder {
 
     /// The newest checkpoint of a job that has a visible file; 0 if none has.
     fn visible_version(&self, job: &str) -> Result<u64> {
-        let (prefix, mut newest) = (parts_of(job), 0);
+        let prefix = parts_of(job);
+        let mut newest = 0;
         part::visit_files(&self.root, self.levels, &mut |name, _| {
             let published = name.strip_prefix(&prefix).and_then(version_of);
             newest = newest.max(published.unwrap_or(0));

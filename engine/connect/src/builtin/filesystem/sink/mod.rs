@@ -84,7 +84,8 @@ impl FileSink {
         let options = spec.options;
         // A table may be both read and written, so source options are accepted but unused.
         super::pass_over(options, &["source."]);
-        let (mut path, client) = (options.required("path")?, super::s3_client(options, Access::Write)?);
+        let mut path = options.required("path")?;
+        let client = super::s3_client(options, Access::Write)?;
         if client.is_none() {
             path = strip_scheme(path).map_err(|reason| options.invalid("path", reason))?;
         }
@@ -124,7 +125,8 @@ impl FileSink {
             Some(Duration::ZERO) => Err(options.invalid(key, "must be greater than 0")),
             value => Ok(value.unwrap_or(default)),
         };
-        let (rollover, check) = ("sink.rolling-policy.rollover-interval", "sink.rolling-policy.check-interval");
+        let rollover = "sink.rolling-policy.rollover-interval";
+        let check = "sink.rolling-policy.check-interval";
         let partitions_open_max = options.integer("sink.open-partitions-max")?.unwrap_or(64);
         if !(1..=4096).contains(&partitions_open_max) {
             return Err(options.invalid("sink.open-partitions-max", "must be between 1 and 4096"));
@@ -358,7 +360,8 @@ impl Writer {
             };
             // Counted over all writers of the table: several statements may write it on one core.
             let number = shared.files.fetch_add(1, Ordering::Relaxed);
-            let (core, extension) = (self.core, shared.extension());
+            let core = self.core;
+            let extension = shared.extension();
             let name = match shared.checkpoints.get() {
                 Some(checkpoints) => format!("part-{}-{core}-{number}-v{}{extension}", checkpoints.name, self.version),
                 None => format!("part-{}-{core}-{number}{extension}", shared.run),

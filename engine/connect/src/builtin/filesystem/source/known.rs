@@ -204,9 +204,9 @@ impl KnownFiles {
         };
         let newest_us = names().map(|(us, _)| us).max().unwrap_or(i64::MIN);
         let mut missing: HashSet<u64> = names().map(|(_, name)| name).filter(|name| !present.contains(name)).collect();
-        names()
-            .filter(|(us, _)| *us >= newest_us.saturating_sub(REMOVED_KEPT_US))
-            .for_each(|(_, name)| _ = missing.remove(&name));
+        for (_, name) in names().filter(|(us, _)| *us >= newest_us.saturating_sub(REMOVED_KEPT_US)) {
+            missing.remove(&name);
+        }
         let (before_us, mut removed) = std::mem::replace(&mut self.swept, (newest_us, missing));
         removed.retain(|name| newest_us > before_us && self.swept.1.contains(name));
         self.forget(&removed);
@@ -260,7 +260,8 @@ impl KnownFiles {
         known.rename_pieces.resume(position).ok_or_else(invalid_position)?;
         known.names = known.name_pieces.items().map(|[name]| *name).collect();
         known.renames = known.rename_pieces.items().map(|[identity, name]| (*identity, *name)).collect();
-        (known.horizon_us, known.next_horizon_us) = (rest.horizon_us, rest.horizon_us);
+        known.horizon_us = rest.horizon_us;
+        known.next_horizon_us = rest.horizon_us;
         known.earlier_horizons_us.clone_from(&rest.earlier_horizons_us);
         let next_id = rest.next_id;
         known.reported = Some(rest);
@@ -270,7 +271,9 @@ impl KnownFiles {
     /// What each of `cores` cores knows, from the positions of all cores of a previous run. `files`: the folder as it is now.
     pub fn redistribute(positions: &[Position], files: &[FileInfo], cores: usize, is_ordered: bool) -> Result<Vec<Self>> {
         let init = |core: usize, cores: usize| CoreInit { core: CoreId(core as u16), cores };
-        let (mut names, mut renames, mut horizons_us) = (Vec::new(), Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut renames = Vec::new();
+        let mut horizons_us = Vec::new();
         let mut earlier_horizons_us = Vec::new();
         for (core, position) in positions.iter().enumerate() {
             let (mut old, _) = Self::resume(position, init(core, positions.len()))?;
@@ -284,7 +287,11 @@ impl KnownFiles {
             earlier_horizons_us = old.earlier_horizons_us;
         }
         match earlier_horizons_us.iter_mut().find(|each| each.len() == horizons_us.len()) {
-            Some(each) => each.iter_mut().zip(horizons_us).for_each(|(us, later)| *us = later.max(*us)),
+            Some(each) => {
+                for (us, later) in each.iter_mut().zip(horizons_us) {
+                    *us = later.max(*us);
+                }
+            }
             None if horizons_us.iter().all(is_never) => {}
             None => earlier_horizons_us.push(horizons_us),
         }
@@ -473,7 +480,8 @@ mod tests {
 
     #[test]
     fn a_new_file_changes_the_newest_pieces_alone_and_all_come_back() {
-        let (mut known, mut position) = (KnownFiles::new(ALONE), Position::new());
+        let mut known = KnownFiles::new(ALONE);
+        let mut position = Position::new();
         for number in 0..600 {
             assert!(known.see(&file(&format!("/in/{number}"), number, number as i64), false));
             assert!(keep(&mut known, &mut position) <= 3);
@@ -488,11 +496,16 @@ mod tests {
 
     #[test]
     fn removed_files_leave_the_position_after_a_week_of_newer_ones() {
-        let (mut known, mut position) = (KnownFiles::new(ALONE), Position::new());
+        let mut known = KnownFiles::new(ALONE);
+        let mut position = Position::new();
         let of = |number: u64| file(&format!("/in/{number}"), number, number as i64 * REMOVED_KEPT_US / 1000);
         let present = HashSet::from([name_of(&of(300).path)]);
-        (0..4000).for_each(|number| assert!(known.see(&of(number), false)));
-        [(); 2].iter().for_each(|()| known.sweep(&present));
+        for number in 0..4000 {
+            assert!(known.see(&of(number), false));
+        }
+        for () in &[(); 2] {
+            known.sweep(&present);
+        }
         assert!(known.has(&of(0).path), "no file has come between the sweeps");
         known.see(&of(4000), false);
         known.sweep(&present);
@@ -504,7 +517,8 @@ mod tests {
 
     #[test]
     fn beyond_the_limit_the_oldest_are_known_by_the_time_of_their_last_change() {
-        let (mut known, mut position) = (KnownFiles::new(ALONE), Position::new());
+        let mut known = KnownFiles::new(ALONE);
+        let mut position = Position::new();
         known.name_pieces.items_max = 2 * PIECE_ITEMS;
         let of = |number: u64| file(&format!("/in/{number}"), number, number as i64 * 10);
         for number in 0..3000 {
@@ -545,7 +559,8 @@ mod tests {
     fn rescaled(known: Vec<KnownFiles>, files: &[FileInfo], cores: usize) -> Vec<KnownFiles> {
         let store = |mut known: KnownFiles| {
             let mut position = Position::new();
-            (known.reported, known.name_pieces.changed) = (None, (0..100).collect());
+            known.reported = None;
+            known.name_pieces.changed = (0..100).collect();
             known.rename_pieces.changed = (0..100).collect();
             keep(&mut known, &mut position);
             position

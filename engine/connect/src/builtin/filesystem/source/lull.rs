@@ -91,11 +91,13 @@ impl Follower {
             _ => {}
         }
         if has_files {
-            (self.noted, self.due_us) = (None, None);
+            self.noted = None;
+            self.due_us = None;
             return;
         }
         if let Some((watermark_us, _)) = self.noted.take_if(|(_, at)| *at + self.grace <= began) {
-            (self.reported_us, self.due_us) = (watermark_us, Some(watermark_us));
+            self.reported_us = watermark_us;
+            self.due_us = Some(watermark_us);
         }
         if self.noted.is_none() {
             self.noted = self.lull.watermark_us().filter(|us| *us > self.reported_us).map(|us| (us, Instant::now()));

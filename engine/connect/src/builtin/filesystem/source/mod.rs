@@ -120,7 +120,8 @@ impl FileSource {
         }
         let partitions: Vec<&str> = spec.partitioned_by.iter().map(|i| spec.physical.field(*i).name().as_str()).collect();
         let mut origins = Vec::with_capacity(spec.schema.fields().len());
-        let (mut data, mut envelope) = (Vec::new(), Vec::new());
+        let mut data = Vec::new();
+        let mut envelope = Vec::new();
         for (index, field) in spec.schema.fields().iter().enumerate() {
             let metadata = spec.metadata.iter().find(|(i, _)| *i == index).map(|(_, key)| key.as_str());
             origins.push(match metadata {
@@ -295,7 +296,9 @@ impl Shared {
 
     fn decoder(&self) -> Result<Box<dyn Decoder>> {
         let mut decoder = self.format.decoder(&self.text, &self.data, &self.declared, &self.envelope)?;
-        self.filter.iter().for_each(|filter| decoder.set_filter(filter));
+        if let Some(filter) = &self.filter {
+            decoder.set_filter(filter);
+        }
         Ok(decoder)
     }
 

@@ -158,7 +158,8 @@ impl Skip {
     /// How many of these rows and bad records were delivered. After a change of options such as `max-record-size`, a bad record may
     /// have become a row or the reverse, so one that precedes all others counts even if its own count is used up.
     fn pass_since(&mut self, decoded: &Decoded) -> (usize, usize) {
-        let (mut rows, mut rejected) = (0, 0);
+        let mut rows = 0;
+        let mut rejected = 0;
         let is_retraction = |row: usize| matches!(&decoded.weights, Weights::Signed(weights) if weights[row] < 0);
         while self.since != Delivered::default() {
             let is_row = match (rows < decoded.rows.num_rows(), decoded.rejected.get(rejected)) {
@@ -185,7 +186,8 @@ impl Skip {
     /// How many of these rows and bad records 0.1 delivered. Both are in line order.
     fn pass_old(&mut self, decoded: &Decoded) -> (usize, usize) {
         let mut left = self.old.rows + self.old.rejected;
-        let (mut rows, mut rejected) = (0, 0);
+        let mut rows = 0;
+        let mut rejected = 0;
         while left > 0 {
             let row = decoded.lines.get(rows).copied();
             let bad = decoded.rejected.get(rejected).map(|bad| bad.position.map_or(i64::MAX, |line| line as i64));
@@ -391,15 +393,20 @@ impl Positions {
     /// Creates positions for unread splits.
     pub(super) fn new(queue: &VecDeque<(SplitId, Split)>, traits: Traits) -> Self {
         let mut positions = Self { traits, ..Self::default() };
-        queue.iter().for_each(|(id, split)| positions.found(*id, split));
+        for (id, split) in queue {
+            positions.found(*id, split);
+        }
         positions
     }
 
     /// Adds a newly discovered split.
     pub(super) fn found(&mut self, id: SplitId, split: &Split) {
         let path = StoredPath::of(&split.file.path);
-        let (group, size, identity) = (split.group, split.file.size, split.file.identity);
-        let (old, since) = (Delivered::default(), Delivered::default());
+        let group = split.group;
+        let size = split.file.size;
+        let identity = split.file.identity;
+        let old = Delivered::default();
+        let since = Delivered::default();
         self.of.insert(id, SplitPosition { path, group, size, identity, old, since, head: None, decoded: None, last_line: None });
         self.changed.insert(id);
     }

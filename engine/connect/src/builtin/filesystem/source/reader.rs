@@ -128,7 +128,9 @@ impl SourceReader for Reader {
         if answer.as_ref().is_err_and(|error| error.code == Code::SourceUnavailable)
             && self.shared.pattern.client().is_some_and(|client| client.retries.is_stopped())
         {
-            (self.is_interrupted, self.ended_step, self.watch) = (true, false, None);
+            self.is_interrupted = true;
+            self.ended_step = false;
+            self.watch = None;
             self.positions = Positions::default();
             return Ok(SourcePoll::More);
         }
@@ -236,7 +238,9 @@ impl Reader {
 
     fn try_poll(&mut self, rows_max: usize, out: &mut Ready) -> Result<SourcePoll> {
         let started = Instant::now();
-        self.announce.drain(..).for_each(|id| out.push(SourceEvent::SplitOpened(id)));
+        for id in self.announce.drain(..) {
+            out.push(SourceEvent::SplitOpened(id));
+        }
         if let Some(watch) = &mut self.watch {
             watch.verify_sharing()?;
         }
@@ -369,7 +373,8 @@ impl Reader {
             None => self.shared.decoder()?,
         };
         decoder.begin(&path.display().to_string());
-        let (skip, decoded) = (std::mem::take(self.positions.skip(id)), Box::default());
+        let skip = std::mem::take(self.positions.skip(id));
+        let decoded = Box::default();
         if skip.has_old_counts() {
             decoder.keep_old_record_boundaries();
         }
@@ -426,7 +431,9 @@ impl Reader {
             return Ok(());
         }
         if file.compression == Compression::None && file.content_bytes < file.file.size {
-            let (path, read, size) = (file.file.path.display(), file.content_bytes, file.file.size);
+            let path = file.file.path.display();
+            let read = file.content_bytes;
+            let size = file.file.size;
             let message = format!("file '{path}' was truncated while it was read: expected {size} bytes, got {read}");
             return Err(Diagnostic::new(Code::CorruptFile, message)
                 .hint("restore the file and resume; write files under another name, and rename them when they are complete"));

@@ -32,7 +32,8 @@ impl Rows {
             weights: weights.slice(at, count),
             rejected: rejected.split_off(before),
         };
-        (*rows, *weights) = (rows.slice(0, at), weights.slice(0, at));
+        *rows = rows.slice(0, at);
+        *weights = weights.slice(0, at);
         Self { batch: rest, lines }
     }
 }

@@ -283,7 +283,8 @@ impl Verifier {
     }
 
     fn not_shared(&self, path: &Path, answer: Answer) -> Diagnostic {
-        let (worker, owner) = (self.mailbox.worker, self.mailbox.worker_of(name_of(path)));
+        let worker = self.mailbox.worker;
+        let owner = self.mailbox.worker_of(name_of(path));
         let cause = if answer == Answer::Missing { "does not see it" } else { "has a different file of that name" };
         let message = format!(
             "watched folder '{}' is not shared by all workers: worker {worker} has file '{}', but worker {owner}, which must \
@@ -369,7 +370,9 @@ mod tests {
 
         /// Runs until all questions are settled.
         fn settle(mut self) -> Result<()> {
-            (0..20).try_for_each(|step| self.step(step % 2))?;
+            for step in 0..20 {
+                self.step(step % 2)?;
+            }
             assert!(self.workers[0].0.asked.is_empty() && self.workers[0].0.backlog.is_empty());
             Ok(())
         }
@@ -390,7 +393,9 @@ mod tests {
     #[test]
     fn a_slow_owner_and_a_file_that_appears_late_are_no_error() {
         let mut pair = Pair::new();
-        (0..100).for_each(|_| pair.step(0).unwrap());
+        for _ in 0..100 {
+            pair.step(0).unwrap();
+        }
         pair.step(1).unwrap();
         fs::write(&pair.paths[1], "1\n").unwrap();
         pair.settle().unwrap();
@@ -400,7 +405,9 @@ mod tests {
     fn a_file_that_grows_or_is_removed_meanwhile_is_no_error() {
         let mut pair = Pair::new();
         pair.step(0).unwrap();
-        pair.paths.iter().for_each(|path| fs::write(path, "1\n2\n").unwrap());
+        for path in &pair.paths {
+            fs::write(path, "1\n2\n").unwrap();
+        }
         pair.settle().unwrap();
 
         let mut pair = Pair::new();

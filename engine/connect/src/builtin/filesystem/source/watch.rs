@@ -118,15 +118,19 @@ impl Watch {
             return Ok(Vec::new());
         }
         let began = Instant::now();
-        (self.listed_at, self.is_outdated) = (Some(began), false);
+        self.listed_at = Some(began);
+        self.is_outdated = false;
         let mut present = (self.swept_at.elapsed() >= SWEEP_INTERVAL).then(HashSet::new);
         let mut files = shared.pattern.list_unless(&mut |path| {
-            present.iter_mut().for_each(|present| _ = present.insert(name_of(path)));
+            if let Some(present) = &mut present {
+                present.insert(name_of(path));
+            }
             self.known.has(path)
         })?;
         shared.sort(&mut files);
         let earlier = paths_of(shared, &files.iter().filter_map(|file| self.known.name_before(file)).collect())?;
-        let (mut own, mut freed) = (Vec::new(), HashSet::new());
+        let mut own = Vec::new();
+        let mut freed = HashSet::new();
         for file in files {
             let mut old_name = self.known.name_before(&file);
             // If it still has its old name too, this is a hard link, which counts as another file.

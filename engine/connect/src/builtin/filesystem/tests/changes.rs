@@ -14,7 +14,8 @@ fn no_poll_ends_inside_an_update() {
     let path = dir.path().display().to_string();
     let mut reader =
         Table::new(&table(), &[("path", &path), ("format", "changelog-json")]).source().unwrap().open(ONE_CORE).unwrap();
-    let (mut weights, mut events) = (Vec::new(), Vec::new());
+    let mut weights = Vec::new();
+    let mut events = Vec::new();
     while weights.len() < 601 {
         assert_eq!(weights.iter().sum::<i64>(), 0, "after {} rows", weights.len());
         assert_ne!(reader.poll(1, &mut events).unwrap(), SourcePoll::Finished);
@@ -52,7 +53,8 @@ fn debezium_files_offer_the_time_of_each_change() {
 
 /// The ids that a reader has now, in order, and its position.
 fn available(reader: &mut Box<dyn SourceReader>) -> (Vec<i32>, crate::connect::Position) {
-    let (mut events, mut changed) = (Vec::new(), Vec::new());
+    let mut events = Vec::new();
+    let mut changed = Vec::new();
     while reader.poll(1, &mut events).unwrap() == SourcePoll::More {}
     reader.position(&mut changed);
     let ids = events.iter().flat_map(|event| match event {
@@ -63,7 +65,9 @@ fn available(reader: &mut Box<dyn SourceReader>) -> (Vec<i32>, crate::connect::P
 }
 
 fn write_changes(folder: &Path, ids: std::ops::Range<i32>) {
-    ids.for_each(|id| fs::write(folder.join(format!("{id}.json")), format!(r#"{{"data":{{"id":{id}}},"op":"+I"}}"#)).unwrap());
+    for id in ids {
+        fs::write(folder.join(format!("{id}.json")), format!(r#"{{"data":{{"id":{id}}},"op":"+I"}}"#)).unwrap();
+    }
 }
 
 fn watched(folder: &Path, format: &str) -> SourceRef {
@@ -87,7 +91,8 @@ fn the_first_core_reads_all_files_of_a_changelog_in_order() {
 #[test]
 fn a_watched_changelog_stays_on_the_first_core_and_the_others_are_idle() {
     for core in [0, 1] {
-        let (dir, init) = (tempfile::tempdir().unwrap(), CoreInit { core: CoreId(core), cores: 2 });
+        let dir = tempfile::tempdir().unwrap();
+        let init = CoreInit { core: CoreId(core), cores: 2 };
         write_changes(dir.path(), 0..5);
         let (mut ids, position) = available(&mut watched(dir.path(), "changelog-json").open(init).unwrap());
         write_changes(dir.path(), 5..25);

@@ -53,7 +53,8 @@ impl Job {
     fn run(&mut self) -> Result<(), String> {
         let mut reader = self.source().reopen(ONE_CORE, &self.checkpoint).map_err(|error| error.to_string())?;
         loop {
-            let (mut events, mut ids) = (Vec::new(), Vec::<i32>::new());
+            let mut events = Vec::new();
+            let mut ids = Vec::<i32>::new();
             let answer = reader.poll(1, &mut events).map_err(|error| error.to_string())?;
             for event in events {
                 let SourceEvent::Rows(batch) = event else { continue };
@@ -201,7 +202,9 @@ fn a_sound_file_that_has_lost_unread_rows_is_refused_until_that_is_allowed() {
         for mut job in Job::both(JSON, "a", json(0..5).as_bytes()) {
             job.write("a", json(0..left));
             // A restart is no consent.
-            (0..2).for_each(|_| job.fails_with("set 'source.allow-shorter-files' = 'true'"));
+            for _ in 0..2 {
+                job.fails_with("set 'source.allow-shorter-files' = 'true'");
+            }
             job.options.push(("source.allow-shorter-files", "true"));
             job.ends_with(0..left);
         }
@@ -260,7 +263,8 @@ fn a_position_of_0_1_counts_the_lines_of_a_short_record_as_that_release_did() {
     for mut job in Job::both(CSV, "a.csv", b"0,a,1\n7,\"b\nc\"\n1,d,1\n2,e,1\n") {
         // It had read one row, and rejected both lines of the next record.
         let split = job.checkpoint.values_mut().find(|entry| entry.get("rows").is_some()).unwrap();
-        (split["rows"], split["rejected"]) = (1.into(), 2.into());
+        split["rows"] = 1.into();
+        split["rejected"] = 2.into();
         job.ends_with(1..3);
     }
 }

@@ -14,15 +14,19 @@ fn begun(folder: &Path, options: &[(&str, &str)], version: u64) -> SinkRef {
 
 #[test]
 fn held_parts_survive_a_restart_and_later_ones_do_not() {
-    let (dir, changelog) = (tempfile::tempdir().unwrap(), [("format", "debezium-json")]);
+    let dir = tempfile::tempdir().unwrap();
+    let changelog = [("format", "debezium-json")];
     let mut writer = writer(&begun(dir.path(), &changelog, 0), 0, 1, ChangelogMode::Retract, &table());
     let [held, uncommitted] = [0, 1].map(|id| {
         writer.write(Epoch(1), &Changes { rows: batch(id..id + 1), kinds: None }).unwrap();
         writer.prepare().unwrap()
     });
-    let (sink, neighbour) = (begun(dir.path(), &changelog, 1), begun(dir.path(), &[("format", "json")], 1));
+    let sink = begun(dir.path(), &changelog, 1);
+    let neighbour = begun(dir.path(), &[("format", "json")], 1);
     assert!(sink.holds_back(&held).unwrap() && !neighbour.holds_back(&[]).unwrap());
-    [&sink, &neighbour].iter().for_each(|sink| sink.remove_uncommitted().unwrap());
+    for sink in &[&sink, &neighbour] {
+        sink.remove_uncommitted().unwrap();
+    }
     assert!(visible(dir.path()).is_empty());
     sink.commit(&[held.clone(), uncommitted].concat()).unwrap();
     assert_eq!(visible(dir.path()), held);

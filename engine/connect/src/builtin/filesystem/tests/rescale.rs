@@ -45,14 +45,17 @@ impl Runs {
             self.source().redistribute(&self.positions, cores, workers).unwrap()
         };
         let open = |core: usize| {
-            let (source, mut run) = (self.source(), JobRun::default().on_worker(core / (cores / workers), workers, 0));
+            let source = self.source();
+            let mut run = JobRun::default().on_worker(core / (cores / workers), workers, 0);
             run.cores = cores;
             source.begin(&run).unwrap();
             let init = CoreInit { core: CoreId(core as u16), cores };
             if is_first { source.open(init) } else { source.reopen(init, &self.positions[core]) }.unwrap()
         };
         let mut readers: Vec<_> = (0..cores).map(open).collect();
-        readers.iter_mut().enumerate().for_each(|(core, reader)| self.keep(core, &mut **reader));
+        for (core, reader) in readers.iter_mut().enumerate() {
+            self.keep(core, &mut **reader);
+        }
         readers
     }
 
@@ -87,7 +90,8 @@ impl Runs {
 
     /// Reads until there are this many rows and no core has more.
     fn finish(&mut self, cores: usize, rows: usize) {
-        let (mut readers, began) = (self.open(cores, 1), Instant::now());
+        let mut readers = self.open(cores, 1);
+        let began = Instant::now();
         loop {
             let answers = Vec::from_iter(readers.iter_mut().enumerate().map(|(core, reader)| self.poll(core, &mut **reader)));
             if self.ids.len() >= rows && !answers.contains(&SourcePoll::More) {
@@ -110,7 +114,8 @@ const SHAPES: [(usize, usize); 5] = [(1, 1), (7, 1), (2, 1), (6, 3), (6, 2)];
 #[test]
 fn half_read_files_and_new_ones_are_read_once_on_any_cores_and_workers() {
     for is_watched in [false, true] {
-        let (mut runs, mut files) = (Runs::new("json", is_watched), 0);
+        let mut runs = Runs::new("json", is_watched);
+        let mut files = 0;
         for (round, (cores, workers)) in SHAPES.into_iter().enumerate() {
             for _ in 0..if is_watched { 2 } else { 10 * usize::from(round == 0) } {
                 write(runs.dir.path(), &format!("{files}.json"), files * 600..files * 600 + 600);
@@ -141,7 +146,8 @@ fn a_single_file_moves_to_the_core_on_which_the_runtime_expects_it() {
     write(runs.dir.path(), "only.json", 0..1000);
     runs.run(1, 1);
     for (cores, workers) in SHAPES {
-        let (source, mut run) = (runs.source(), JobRun::default().on_worker(0, workers, 0));
+        let source = runs.source();
+        let mut run = JobRun::default().on_worker(0, workers, 0);
         run.cores = cores;
         runs.positions = source.redistribute(&runs.positions, cores, workers).unwrap();
         source.begin(&run).unwrap();
@@ -158,7 +164,9 @@ fn the_files_of_a_changelog_keep_their_order() {
             let lines = (file * 300..file * 300 + 300).map(|id| padded(&format!(r#"{{"data":{{"id":{id}}},"op":"+I"}}"#)));
             fs::write(runs.dir.path().join(format!("{file}.json")), lines.collect::<String>()).unwrap();
         }
-        SHAPES.into_iter().for_each(|(cores, workers)| runs.run(cores, workers));
+        for (cores, workers) in SHAPES {
+            runs.run(cores, workers);
+        }
         runs.finish(3, 3300);
         assert_eq!(runs.ids, Vec::from_iter(0..3300));
     }

@@ -44,7 +44,8 @@ impl Runs {
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(120);
         while self.ids.len() < rows {
             assert!(std::time::Instant::now() < deadline, "{} of {rows} rows", self.ids.len());
-            let (mut events, mut changed) = (Vec::new(), Vec::new());
+            let mut events = Vec::new();
+            let mut changed = Vec::new();
             reader.poll(1, &mut events).unwrap();
             for event in events {
                 if let SourceEvent::Rows(batch) = event {

@@ -7,7 +7,9 @@ const ONE_CORE: CoreInit = CoreInit { core: CoreId(0), cores: 1 };
 
 /// Polls to the end. Returns the rows and bad records up to the end of each step, and the position at the first.
 fn steps(mut reader: Box<dyn SourceReader>, rows_max: usize) -> (Vec<(usize, usize)>, Position) {
-    let (mut ends, mut counts, mut changed) = (Vec::new(), (0, 0), Vec::new());
+    let mut ends = Vec::new();
+    let mut counts = (0, 0);
+    let mut changed = Vec::new();
     loop {
         let mut events = Vec::new();
         let answer = reader.poll(rows_max, &mut events).unwrap();
@@ -36,7 +38,8 @@ fn source(path: &Path, format: &str) -> SourceRef {
 #[test]
 fn steps_end_at_the_same_rows_whatever_the_size_of_polls_and_after_a_resume() {
     let dir = tempfile::tempdir().unwrap();
-    let (plain, packed) = (dir.path().join("a.csv"), dir.path().join("a.csv.zst"));
+    let plain = dir.path().join("a.csv");
+    let packed = dir.path().join("a.csv.zst");
     let text = format!("x\n{}x\n{}", "1\n".repeat(100_001), "1\n".repeat(100_002));
     fs::write(&plain, &text).unwrap();
     fs::write(&packed, zstd::encode_all(text.as_bytes(), 1).unwrap()).unwrap();

@@ -42,12 +42,16 @@ fn row_groups_of_one_file_are_spread_over_workers() {
 
 #[test]
 fn files_that_arrive_while_workers_start_are_read_once() {
-    let (dir, mut readers) = (tempfile::tempdir().unwrap(), Vec::new());
+    let dir = tempfile::tempdir().unwrap();
+    let mut readers = Vec::new();
     for worker in 0..WORKERS {
-        (0..5).for_each(|file| write_parquet(dir.path(), worker as i32 * 5 + file));
+        for file in 0..5 {
+            write_parquet(dir.path(), worker as i32 * 5 + file);
+        }
         readers.push(open(dir.path(), &[("source.monitor-interval", "1 h")], worker));
     }
-    let (mut rows, mut expected) = (Vec::from_iter(readers.iter_mut().flat_map(available_rows)), rows_of(&batch(0..90)));
+    let mut rows = Vec::from_iter(readers.iter_mut().flat_map(available_rows));
+    let mut expected = rows_of(&batch(0..90));
     rows.sort();
     expected.sort();
     assert_eq!(rows, expected);
@@ -76,7 +80,8 @@ fn a_late_worker_removes_only_parts_of_earlier_runs() {
 #[test]
 fn parts_left_on_another_disk_are_reported_and_those_that_a_reader_took_are_not() {
     for workers in [1, WORKERS] {
-        let (old_disk, new_disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let old_disk = tempfile::tempdir().unwrap();
+        let new_disk = tempfile::tempdir().unwrap();
         let begun = |folder: &Path| {
             let path = folder.display().to_string();
             let table = Table::new(&table(), &[("path", &path), ("format", "json")]);
@@ -96,13 +101,16 @@ fn parts_left_on_another_disk_are_reported_and_those_that_a_reader_took_are_not(
             warning
         };
         let warning = commit(new_disk.path()).unwrap();
-        let (code, message) = (warning.code, &warning.message);
+        let code = warning.code;
+        let message = &warning.message;
         let first = format!("=…/{}", parts[0].split_once('/').unwrap().1);
         assert!(code == Code::OutputNotKept && message.contains(&first) && message.ends_with("and 2 more"), "{message}");
 
         assert_eq!([commit(old_disk.path()), commit(old_disk.path())], [None, None]);
         assert_eq!(visible(old_disk.path()).len(), 7);
-        parts.iter().for_each(|part| fs::remove_file(old_disk.path().join(part)).unwrap());
+        for part in &parts {
+            fs::remove_file(old_disk.path().join(part)).unwrap();
+        }
         // Not every file system has extended attributes.
         let is_noted = super::super::part::noted_version(old_disk.path(), "job") > 0;
         assert_eq!(commit(old_disk.path()).is_none(), is_noted && workers == 1);

@@ -39,7 +39,8 @@ impl Shapes {
         standard: Option<TimestampStandard>,
     ) {
         self.check_wires(fields);
-        let (scanner, columns) = (Scanner::new(example.text), &fields.columns[..]);
+        let scanner = Scanner::new(example.text);
+        let columns = &fields.columns[..];
         let learner = Learner {
             example,
             scanner,
@@ -55,11 +56,13 @@ impl Shapes {
         if self.steps.len() + steps.len() > STEPS_MAX {
             self.clear();
         }
-        let (mut at, mut new) = (0, &steps[..]);
+        let mut at = 0;
+        let mut new = &steps[..];
         while let (Some(known), Some((step, was_null))) = (self.steps.get(at), new.first()) {
             let is_same_value = known.cell == step.cell && (known.value == step.value || *was_null);
             if is_same_value && (known.text, known.length) == (step.text, step.length) {
-                (at, new) = (at + 1, &new[1..]);
+                at += 1;
+                new = &new[1..];
             } else if known.other == Step::NO_OTHER {
                 self.steps[at].other = self.steps.len() as u16;
                 break;
@@ -88,7 +91,8 @@ struct Learner<'a> {
 
 impl Learner<'_> {
     fn record(mut self) -> Option<Vec<(Step, bool)>> {
-        let (has_old_row, has_new_row) = (self.example.old_row.is_some(), self.example.new_row.is_some());
+        let has_old_row = self.example.old_row.is_some();
+        let has_new_row = self.example.new_row.is_some();
         self.value(0, true)?;
         self.scanner.end().ok()?;
         self.step(Value::End { has_old_row, has_new_row })?;
@@ -102,9 +106,11 @@ impl Learner<'_> {
         let mut rest = self.scanner.since(self.covered).as_bytes();
         self.covered = self.scanner.place();
         while self.steps.len() < STEPS_MAX {
-            let (length, mut text) = (rest.len().min(LANES - 1), [0; LANES]);
+            let length = rest.len().min(LANES - 1);
+            let mut text = [0; LANES];
             text[..length].copy_from_slice(rest.split_off(..length)?);
-            let (value, mask) = (if rest.is_empty() { value } else { Value::Nothing }, !(u32::MAX << length));
+            let value = if rest.is_empty() { value } else { Value::Nothing };
+            let mask = !(u32::MAX << length);
             let step =
                 Step { text, length: length as u8, mask, value, is_nullable: false, cell: u32::MAX, other: Step::NO_OTHER };
             self.steps.push((step, false));
@@ -126,7 +132,8 @@ impl Learner<'_> {
     fn value(&mut self, depth: usize, is_envelope: bool) -> Option<()> {
         let first = self.scanner.peek()?;
         let here = Some(self.example.text[self.scanner.place()..].as_ptr());
-        let (old_row, new_row) = (self.example.old_row.map(str::as_ptr), self.example.new_row.map(str::as_ptr));
+        let old_row = self.example.old_row.map(str::as_ptr);
+        let new_row = self.example.new_row.map(str::as_ptr);
         match first {
             b'{' if here == old_row || here == new_row && depth == 0 => self.row(0, depth)?,
             b'{' if here == new_row => {
@@ -162,21 +169,24 @@ impl Learner<'_> {
 
     /// The object of the record's first or second row.
     fn row(&mut self, row: usize, depth: usize) -> Option<()> {
-        let (mut is_first, mut place) = (self.scanner.open(b'{', depth).ok()?, Place::default());
+        let mut is_first = self.scanner.open(b'{', depth).ok()?;
+        let mut place = Place::default();
         while self.scanner.next_item(b'}', &mut is_first).ok()? {
             let Target::Column(index) = self.names.find(&mut place, self.scanner.name(&mut self.scratch).ok()?) else {
                 self.value(depth + 1, false)?;
                 continue;
             };
-            let (column, first) = (&self.columns[index], self.scanner.peek()?);
+            let column = &self.columns[index];
+            let first = self.scanner.peek()?;
             let value = match first {
                 b'{' | b'[' => return None,
                 b'n' => self.reading(column, false).or_else(|| self.reading(column, true)).unwrap_or(Value::Null),
                 _ => self.reading(column, first == b'"')?,
             };
             let (step, was_null) = self.step(value)?;
-            (step.cell, step.is_nullable, *was_null) =
-                ((index * ROWS_MAX + row) as u32, column.field.is_nullable(), first == b'n');
+            step.cell = (index * ROWS_MAX + row) as u32;
+            step.is_nullable = column.field.is_nullable();
+            *was_null = first == b'n';
             self.pass()?;
         }
         self.rows += 1;

@@ -120,7 +120,8 @@ impl Shapes {
             self.has_missed = run.is_followed_by(WINDOW_BYTES);
             self.debt = self.debt.saturating_sub(matches) + if self.has_missed { MISS_COST } else { 0 };
             if self.debt > CREDIT_MAX {
-                (self.debt, self.paused_records) = (0, PAUSE_RECORDS);
+                self.debt = 0;
+                self.paused_records = PAUSE_RECORDS;
             }
         }
     }
@@ -158,7 +159,9 @@ fn decode(
     vector.enable(
         #[inline(always)]
         move || {
-            let (input, mut matches, mut new_row) = (run.input, 0, 0..0);
+            let input = run.input;
+            let mut matches = 0;
+            let mut new_row = 0..0;
             while let Some(start) = run.start() {
                 let cells = stage.cells();
                 let Some(found) = read(vector, steps, input, start, cells, observer.as_deref(), &mut new_row) else { break };
@@ -192,7 +195,8 @@ fn read(
     observer: Option<&dyn Observer>,
     new_row: &mut std::ops::Range<usize>,
 ) -> Option<Match> {
-    let (mut next, mut unread) = (steps.iter(), input.get(start..)?);
+    let mut next = steps.iter();
+    let mut unread = input.get(start..)?;
     loop {
         let step = next.next()?;
         if unread.len() < WINDOW_BYTES {

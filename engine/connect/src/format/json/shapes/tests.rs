@@ -59,7 +59,8 @@ impl Generator {
 
     fn text(&mut self) -> String {
         let parts = ["a", "b", "}", r"\\", r"\\", r#"\""#, "é", r"\n", r"\ud83d\ude00"];
-        let (kinds, length_max) = (self.pick(&[3, 4, 6, 7, 9]), self.pick(&[3, 16, 40, 200]));
+        let kinds = self.pick(&[3, 4, 6, 7, 9]);
+        let length_max = self.pick(&[3, 16, 40, 200]);
         format!("\"{}\"", String::from_iter((0..self.below(length_max)).map(|_| self.pick(&parts[..kinds]))))
     }
 
@@ -119,7 +120,8 @@ impl Generator {
 
 fn fields() -> Vec<Field> {
     use DataType::*;
-    let (instant, time) = (Timestamp(TimeUnit::Microsecond, None), Time64(TimeUnit::Microsecond));
+    let instant = Timestamp(TimeUnit::Microsecond, None);
+    let time = Time64(TimeUnit::Microsecond);
     let types =
         [Int64, Int8, Boolean, Utf8View, Utf8View, Float64, Float32, Decimal128(5, 2), Decimal128(38, 3), Date32, instant, time];
     NAMES.into_iter().zip(types).map(|(name, data_type)| Field::new(name, data_type, name != "k")).collect()
@@ -156,10 +158,14 @@ impl<D: LineDecoder> LineDecoder for Counted<'_, D> {
 fn decode(decoder: impl LineDecoder, records: &[Vec<u8>], is_file: bool) -> Decoded {
     let mut framer = LineFramer::new(decoder, RECORD_BYTES_MAX);
     if is_file {
-        records.join(&b'\n').chunks(30_000).for_each(|block| Decoder::push(&mut framer, block));
+        for block in records.join(&b'\n').chunks(30_000) {
+            Decoder::push(&mut framer, block);
+        }
         framer.end();
     } else {
-        let (input, mut end, mut at) = (records.concat(), 0, 0);
+        let input = records.concat();
+        let mut end = 0;
+        let mut at = 0;
         let spans = Vec::from_iter(records.iter().map(|record| {
             end += record.len();
             end - record.len()..end
@@ -171,7 +177,9 @@ fn decode(decoder: impl LineDecoder, records: &[Vec<u8>], is_file: bool) -> Deco
         }
     }
     let decoded = Decoder::finish(&mut framer).unwrap();
-    decoded.rows.columns().iter().for_each(|column| column.to_data().validate_full().unwrap());
+    for column in decoded.rows.columns() {
+        column.to_data().validate_full().unwrap();
+    }
     decoded
 }
 
@@ -222,7 +230,8 @@ fn json_is_read_as_by_the_general_path() {
 #[test]
 fn debezium_json_is_read_as_by_the_general_path() {
     let by_shape = (0..SEEDS as u64).map(|seed| {
-        let (mut generator, mut fields) = (Generator::new(seed), fields());
+        let mut generator = Generator::new(seed);
+        let mut fields = fields();
         fields[0].metadata_mut().extend((seed % 3 == 0).then(|| (UPSERT_KEY.to_owned(), String::new())));
         let records = Vec::from_iter((0..RECORDS).map(|_| {
             let change = generator.change();
@@ -235,7 +244,8 @@ fn debezium_json_is_read_as_by_the_general_path() {
 
 #[test]
 fn each_odd_value_is_read_as_by_the_general_path_in_each_column() {
-    let (mut generator, table) = (Generator::new(0), schema(fields()));
+    let mut generator = Generator::new(0);
+    let table = schema(fields());
     for name in NAMES {
         let values = ODD_VALUES.split_whitespace().flat_map(|odd| [generator.value(name), odd.to_owned()]);
         let rows =

@@ -14,7 +14,8 @@ use crate::format::wire::{self, Numbers, Unit, Wire};
 const DIGITS_MAX: usize = 18;
 
 const POWERS_OF_TEN: [i64; DIGITS_MAX + 1] = {
-    let (mut powers, mut at) = ([1; DIGITS_MAX + 1], 1);
+    let mut powers = [1; DIGITS_MAX + 1];
+    let mut at = 1;
     while at <= DIGITS_MAX {
         powers[at] = powers[at - 1] * 10;
         at += 1;
@@ -131,7 +132,8 @@ pub fn integer(vector: Vector, rest: &[u8]) -> Read {
     let (mut count, mut value) = vector.digits(chunk(rest, sign));
     if count == 16 {
         let (more, low) = vector.digits(chunk(rest, sign + 16));
-        (count, value) = (16 + more, value.checked_mul(POWERS_OF_TEN[more])?.checked_add(low)?);
+        value = value.checked_mul(POWERS_OF_TEN[more])?.checked_add(low)?;
+        count = 16 + more;
     }
     (count > 0 && rest[sign] != b'0' && value != NULL).then_some((if sign == 1 { -value } else { value }, sign + count))
 }
@@ -139,15 +141,18 @@ pub fn integer(vector: Vector, rest: &[u8]) -> Read {
 /// A decimal without an exponent that needs no rounding.
 #[inline(always)]
 fn decimal(vector: Vector, rest: &[u8], precision: u8, scale: i8) -> Read {
-    let (sign, scale) = (usize::from(rest[0] == b'-'), usize::try_from(scale).ok()?);
+    let sign = usize::from(rest[0] == b'-');
+    let scale = usize::try_from(scale).ok()?;
     let (whole, digits) = short_natural(vector, chunk(rest, sign))?;
     if digits + scale > DIGITS_MAX {
         return None;
     }
-    let (mut value, mut length) = (whole * POWERS_OF_TEN[scale], sign + digits);
+    let mut value = whole * POWERS_OF_TEN[scale];
+    let mut length = sign + digits;
     if rest[length] == b'.' {
         let (count @ 1..16, fraction) = vector.digits(chunk(rest, length + 1)) else { return None };
-        (value, length) = (value + fraction * POWERS_OF_TEN[scale.checked_sub(count)?], length + 1 + count);
+        value += fraction * POWERS_OF_TEN[scale.checked_sub(count)?];
+        length = length + 1 + count;
     }
     let fits = value < POWERS_OF_TEN[usize::from(precision).min(DIGITS_MAX)] && !matches!(rest[length], b'e' | b'E');
     fits.then_some((if sign == 1 { -value } else { value }, length))
@@ -159,7 +164,8 @@ pub fn skip_unquoted(vector: Vector, rest: &[u8]) -> Option<usize> {
     // One comparison finds the ends of the whole part and of the fraction.
     let sign = usize::from(rest[0] == b'-');
     let others = vector.non_digits(chunk(rest, 0)) & !(sign as u32);
-    let (point, end) = (others.trailing_zeros() as usize, (others & others.wrapping_sub(1)).trailing_zeros() as usize);
+    let point = others.trailing_zeros() as usize;
+    let end = (others & others.wrapping_sub(1)).trailing_zeros() as usize;
     if (point == sign + 1) | ((point > sign) & (rest[sign] != b'0')) {
         match rest[point] {
             b',' | b'}' => return Some(point),

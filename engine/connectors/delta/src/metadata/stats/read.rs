@@ -17,7 +17,8 @@ const WHOLE_MINUTE_ZONES_SINCE_US: i64 = 94_694_400_000_000;
 /// The number of rows, and what is known about the columns. Statistics are optional, so invalid ones are ignored.
 pub(crate) fn read(action: &FileAction, schema: &Schema) -> (Option<u64>, Vec<ColumnStats>) {
     let stats: Json = action.stats.as_ref().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-    let (rows, has_deletes) = (stats["numRecords"].as_u64(), action.deletion_vector.is_some());
+    let rows = stats["numRecords"].as_u64();
+    let has_deletes = action.deletion_vector.is_some();
     // Tight bounds leave out the deleted rows, which a changelog has to read.
     if has_deletes && stats["tightBounds"] != false {
         return (rows, Vec::new());

@@ -14,7 +14,9 @@ enum Side {
 }
 
 pub(crate) fn write(file: &NewFile, schema: &Schema) -> String {
-    let (mut mins, mut maxes, mut nulls) = (Vec::new(), Vec::new(), Vec::new());
+    let mut mins = Vec::new();
+    let mut maxes = Vec::new();
+    let mut nulls = Vec::new();
     for column in &file.stats {
         let Some(field) = schema.fields().iter().find(|field| physical_name(field) == column.name) else { continue };
         let name = json!(column.name);

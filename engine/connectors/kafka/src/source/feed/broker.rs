@@ -94,7 +94,8 @@ impl Broker {
             State::Closed | State::Ready(_) | State::Fetching(_) | State::Confirming(..) => {
                 self.session.restart();
                 if self.backoff.attempt() {
-                    let (dialer, address) = (dialer.clone(), self.address.clone());
+                    let dialer = dialer.clone();
+                    let address = self.address.clone();
                     self.state = State::Connecting(Task::start(wakeup, move || dialer.connect(&address)));
                 }
                 return Ok(());
@@ -113,7 +114,8 @@ impl Broker {
                 let Some(response) = connection.receive::<FetchRequest>(self.session.version())? else {
                     return self.wait_in(State::Fetching(connection), timeout);
                 };
-                let (fetched, version) = (self.session.answer(response), connection.versions.metadata);
+                let fetched = self.session.answer(response);
+                let version = connection.versions.metadata;
                 if let Some(request) = self.session.confirmation(&fetched).filter(|_| version >= METADATA_WITH_IDS) {
                     connection.send(&request, version)?;
                     return self.wait_in(State::Confirming(connection, fetched), timeout);
@@ -129,7 +131,8 @@ impl Broker {
             }
             other => return self.wait_in(other, timeout),
         };
-        (self.state, self.failure) = (State::Ready(connection), None);
+        self.state = State::Ready(connection);
+        self.failure = None;
         Ok(Some(fetched))
     }
 

@@ -39,7 +39,8 @@ impl Chunk {
                     headers.clear();
                     record.frame_headers(headers).ok_or(Unreadable::Corrupt)?;
                 }
-                let (is_append_time, leader_epoch) = (batch.has_append_time(), batch.leader_epoch);
+                let is_append_time = batch.has_append_time();
+                let leader_epoch = batch.leader_epoch;
                 let head = &Head { offset: record.offset, time_ms: record.time_ms, is_append_time, leader_epoch };
                 Ok(inlet.record(&Record { head, key: record.key, value: record.value, headers }, Some(buffer)))
             });
@@ -51,7 +52,9 @@ impl Chunk {
                 Err(Unreadable::Compression) => inlet.error(RDKafkaErrorCode::BadCompression, batches.offset())?,
             }
         }
-        self.end.into_iter().for_each(|offset| inlet.end(offset));
+        if let Some(offset) = self.end {
+            inlet.end(offset);
+        }
         self.error.map_or(Ok(()), |(error, offset)| inlet.error(error, offset))?;
         Ok(Read::Drained)
     }

@@ -84,14 +84,16 @@ impl Cursor {
     /// Ignores what a broker with stale metadata says.
     pub fn set_leader(&mut self, leader: Option<i32>, epoch: i32) {
         if epoch >= self.leader_epoch || epoch < 0 {
-            (self.leader, self.leader_epoch) = (leader, epoch);
+            self.leader = leader;
+            self.leader_epoch = epoch;
             self.failure = leader.is_none().then_some(ResponseError::LeaderNotAvailable);
         }
     }
 
     /// Forgets the leader, so that the next fetch waits for a lookup.
     pub fn fail(&mut self, error: ResponseError) {
-        (self.leader, self.failure) = (None, Some(error));
+        self.leader = None;
+        self.failure = Some(error);
     }
 
     /// Moves past the response to a fetch from [`Self::offset`].
@@ -118,7 +120,8 @@ impl Cursor {
     }
 
     fn accept_records(&mut self, data: PartitionData, rules: Rules) -> Chunk {
-        let (bytes, from) = (data.records.unwrap_or_default(), self.next);
+        let bytes = data.records.unwrap_or_default();
+        let from = self.next;
         let first = Header::parse(&bytes);
         if let (Ok(Some(first)), Some(epoch)) = (&first, self.batch_epoch) {
             match self.check {
@@ -136,7 +139,8 @@ impl Cursor {
         // An unreadable batch ends this loop, and is reported when the scan reaches it.
         let mut rest = &bytes[..];
         while let Ok(Some(batch)) = Header::parse(rest) {
-            (self.next, self.batch_epoch) = (self.next.max(batch.last_offset + 1), Some(batch.leader_epoch));
+            self.next = self.next.max(batch.last_offset + 1);
+            self.batch_epoch = Some(batch.leader_epoch);
             rest = &rest[batch.bytes..];
         }
         let readable = if rules.reads_committed { data.last_stable_offset } else { data.high_watermark };
@@ -163,7 +167,9 @@ mod tests {
     fn response(offsets: Range<i64>, epoch: i32) -> PartitionData {
         let mut batch = vec![0; HEADER_BYTES];
         batch[..8].copy_from_slice(&offsets.start.to_be_bytes());
-        (batch[11], batch[15], batch[16]) = (HEADER_BYTES as u8 - 12, epoch as u8, 2);
+        batch[11] = HEADER_BYTES as u8 - 12;
+        batch[15] = epoch as u8;
+        batch[16] = 2;
         batch[26] = (offsets.end - offsets.start - 1) as u8;
         PartitionData::default().with_records(Some(batch.into())).with_high_watermark(100).with_last_stable_offset(100)
     }

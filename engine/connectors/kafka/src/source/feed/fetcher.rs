@@ -171,7 +171,8 @@ impl Fetcher {
         self.lookup_failure = None;
         let mut old = std::mem::take(&mut self.brokers);
         for listed in response.brokers {
-            let (id, address) = (listed.node_id.0, Address { host: listed.host.to_string(), port: listed.port as u16 });
+            let id = listed.node_id.0;
+            let address = Address { host: listed.host.to_string(), port: listed.port as u16 };
             let same = old.remove(&id).filter(|broker| broker.address == address);
             self.brokers
                 .insert(id, same.unwrap_or_else(|| Broker::new(address, self.settings.backoff.clone(), self.settings.idle_max)));
@@ -180,7 +181,9 @@ impl Fetcher {
             let name = topic.name.as_ref().map_or("", |name| name.as_str());
             // The assigner decides about a topic that was deleted or recreated.
             if let Some(error) = ResponseError::try_from_code(topic.error_code) {
-                self.cursors.values_mut().filter(|cursor| cursor.topic == name).for_each(|cursor| cursor.fail(error));
+                for cursor in self.cursors.values_mut().filter(|cursor| cursor.topic == name) {
+                    cursor.fail(error);
+                }
                 continue;
             }
             for partition in topic.partitions {
@@ -220,11 +223,14 @@ impl Fetcher {
     }
 
     fn accept(&mut self, broker: i32, fetched: Fetched) {
-        (self.last_broker, self.failures_left) = (broker, None);
+        self.last_broker = broker;
+        self.failures_left = None;
         self.responses += 1;
         self.brokers.entry(broker).and_modify(|broker| broker.throttle(fetched.throttle_ms));
         if let Some(error) = fetched.error {
-            self.cursors.values_mut().filter(|cursor| cursor.leader() == Some(broker)).for_each(|cursor| cursor.fail(error));
+            for cursor in self.cursors.values_mut().filter(|cursor| cursor.leader() == Some(broker)) {
+                cursor.fail(error);
+            }
         }
         for Answer { number, offset, data } in fetched.answers {
             let is_current = |cursor: &&mut Cursor| cursor.leader() == Some(broker) && cursor.offset() == offset;
@@ -292,7 +298,8 @@ impl Feed for Fetcher {
     }
 
     fn read(&mut self, intake: &mut Intake<'_>, wait: Duration) -> Result<Read> {
-        let (mut deadline, earlier_responses) = (Instant::now() + wait, self.responses);
+        let mut deadline = Instant::now() + wait;
+        let earlier_responses = self.responses;
         while intake.taken.has_room() {
             if let Some((number, chunk)) = self.chunks.front_mut() {
                 let read = intake.partition(*number, |inlet| chunk.deliver(inlet, self.wants_headers, &mut self.scratch));

@@ -65,16 +65,20 @@ impl Lookup {
         let address = addresses.get(self.turn % addresses.len().max(1)).cloned();
         self.started_at = Instant::now();
         if self.connection.is_none() {
-            (self.turn, self.connected_at) = (self.turn + 1, self.started_at);
+            self.turn += 1;
+            self.connected_at = self.started_at;
         }
-        let (dialer, connection) = (self.dialer.clone(), self.connection.take());
+        let dialer = self.dialer.clone();
+        let connection = self.connection.take();
         self.task = Some(Task::start(&self.wakeup, move || {
             let address = address.ok_or_else(|| Failure::Unsupported("there is no bootstrap server".to_owned()))?;
             let mut connection = connection.map_or_else(|| dialer.connect(&address), Ok)?;
             let version = connection.versions.metadata;
             let mut response = connection.call(&request, version, dialer.lookup_timeout())?;
             if version < METADATA_WITH_EPOCHS {
-                response.topics.iter_mut().flat_map(|topic| &mut topic.partitions).for_each(|one| one.leader_epoch = -1);
+                for one in response.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+                    one.leader_epoch = -1;
+                }
             }
             Ok((connection, response))
         }));

@@ -51,7 +51,8 @@ impl QueueFeed {
     /// Takes the messages for the next check.
     fn fill(&mut self, mut wait: Duration) {
         let mut bytes = 0;
-        (self.is_confirmed, self.was_drained) = (false, false);
+        self.is_confirmed = false;
+        self.was_drained = false;
         while bytes < self.held_bytes_max && !self.was_drained {
             // Use smaller batches for large records, based on the sizes so far. The first has one, so that a wait ends with it.
             let fitting = (self.held_bytes_max - bytes) * self.queue.held().len() / bytes.max(1);

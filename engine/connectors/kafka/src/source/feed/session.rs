@@ -86,7 +86,8 @@ impl Session {
             unwanted.clear();
         }
         for (number, cursor) in cursors {
-            let (offset, leader_epoch) = (cursor.offset(), cursor.leader_epoch);
+            let offset = cursor.offset();
+            let leader_epoch = cursor.leader_epoch;
             let known = unwanted.remove(number);
             let is_listed = known.as_ref().is_none_or(|known| (known.offset, known.leader_epoch) != (offset, leader_epoch));
             let (topic, ends) =
@@ -106,7 +107,8 @@ impl Session {
 
     /// Takes the response to the last request.
     pub fn answer(&mut self, response: FetchResponse) -> Fetched {
-        let (was_full, error) = (self.epoch == 0, ResponseError::try_from_code(response.error_code));
+        let was_full = self.epoch == 0;
+        let error = ResponseError::try_from_code(response.error_code);
         // Before that version, the broker has already held the response back.
         let throttle_ms = if self.version < FETCH_THROTTLED_BY_CLIENT { 0 } else { response.throttle_time_ms };
         if let Some(error) = error {

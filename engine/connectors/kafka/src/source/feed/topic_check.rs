@@ -34,7 +34,8 @@ impl TopicCheck {
     /// A changed id is never confirmed: the assigner then stops the job, or replaces the feed.
     pub fn confirms(&mut self, expected: &TopicIds, wait: Duration) -> bool {
         if expected.is_empty() {
-            (self.lookup, self.failure) = (None, None);
+            self.lookup = None;
+            self.failure = None;
             return true;
         }
         if self.failure.as_ref().is_some_and(|(_, retry_at)| Instant::now() < *retry_at) {
@@ -42,7 +43,8 @@ impl TopicCheck {
             return false;
         }
         let lookup = self.lookup.get_or_insert_with(|| {
-            let (client, names) = (self.client.clone(), Vec::from_iter(expected.keys().cloned()));
+            let client = self.client.clone();
+            let names = Vec::from_iter(expected.keys().cloned());
             Task::start(&self.wakeup, move || {
                 let failed = |error| Failure::Network(format!("{}: cannot look up topics: {error}", client.context().brokers()));
                 ffi::describe(&client, &names, client.lookup_timeout()).map_err(failed)
@@ -50,7 +52,8 @@ impl TopicCheck {
         });
         let Some(result) = lookup.wait(wait) else { return false };
         let reason = result.map_or_else(|failure| Some(failure.to_string()), |found| mismatch(expected, &found));
-        (self.lookup, self.failure) = (None, reason.map(|reason| (reason, Instant::now() + RETRY)));
+        self.lookup = None;
+        self.failure = reason.map(|reason| (reason, Instant::now() + RETRY));
         self.failure.is_none()
     }
 

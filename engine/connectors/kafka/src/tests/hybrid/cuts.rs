@@ -16,7 +16,8 @@ fn source(sql: &str) -> SourceRef {
 
 fn begin(sql: &str, positions: &[Position], worker: usize, workers: usize) -> SourceRef {
     let mut run = JobRun::default().on_worker(worker, workers, 0);
-    (run.cores, run.buffer_bytes) = (positions.len(), 64 << 20);
+    run.cores = positions.len();
+    run.buffer_bytes = 64 << 20;
     let version = u64::from(!positions[0].is_empty());
     let local = |core| if run.local_cores().contains(&core) { positions[core].clone() } else { Position::new() };
     let checkpoints = RunCheckpoints { version, positions: (0..run.cores).map(local).collect(), ..RunCheckpoints::default() };
@@ -27,16 +28,20 @@ fn begin(sql: &str, positions: &[Position], worker: usize, workers: usize) -> So
 
 /// Returns the numbers that are read until the first core stores `phase`, or all have finished.
 fn read_until(phase: &str, sql: &str, positions: &mut [Position], workers: usize) -> Vec<i64> {
-    let (cores, mut numbers, mut polls) = (positions.len(), Vec::new(), 0);
+    let cores = positions.len();
+    let mut numbers = Vec::new();
+    let mut polls = 0;
     let sources = Vec::from_iter((0..workers).map(|worker| begin(sql, positions, worker, workers)));
     let mut readers = Vec::from_iter(positions.iter().enumerate().map(|(core, position)| {
-        let (source, init) = (&sources[core * workers / cores], CoreInit { core: CoreId(core as u16), cores });
+        let source = &sources[core * workers / cores];
+        let init = CoreInit { core: CoreId(core as u16), cores };
         Some(if position.is_empty() { source.open(init) } else { source.reopen(init, position) }.unwrap())
     }));
     until(|| {
         for (slot, position) in readers.iter_mut().zip(&mut *positions) {
             let Some(reader) = slot else { continue };
-            let (mut events, mut changed) = (Vec::new(), Vec::new());
+            let mut events = Vec::new();
+            let mut changed = Vec::new();
             reader.acknowledge(polls, polls + 1);
             let answer = reader.poll(1000, &mut events).unwrap();
             reader.position(&mut changed);
@@ -53,14 +58,15 @@ fn read_until(phase: &str, sql: &str, positions: &mut [Position], workers: usize
         }
         polls += 1;
         for (from, source) in sources.iter().enumerate() {
-            source
-                .take_peer_messages()
-                .iter()
-                .for_each(|(to, message)| sources[*to].receive_peer_message(from, message).unwrap());
+            for (to, message) in &source.take_peer_messages() {
+                sources[*to].receive_peer_message(from, message).unwrap();
+            }
         }
         readers.iter().all(Option::is_none)
     });
-    sources.iter().for_each(|source| source.end());
+    for source in &sources {
+        source.end();
+    }
     numbers
 }
 
@@ -70,7 +76,8 @@ fn cores_that_were_in_different_phases_resume_together() {
         let archive = Archive::new(&format!("cuts-{workers}-{rescales}"), 200);
         archive.store(0..100);
         let sql = archive.table(&[BY_OFFSETS, TO_END]) + WINDOWS;
-        let (mut positions, mut numbers) = (vec![Position::new(); 3], Vec::new());
+        let mut positions = vec![Position::new(); 3];
+        let mut numbers = Vec::new();
         for (phase, added, cores) in [("history", 100..120, 6), ("live", 120..140, 3)] {
             numbers.extend(read_until(phase, &sql, &mut positions, workers));
             assert_eq!(positions.iter().filter(|position| position[&u64::MAX].get(phase).is_some()).count(), 1);

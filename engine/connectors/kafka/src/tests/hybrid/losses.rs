@@ -48,7 +48,8 @@ fn records_that_expire_during_the_history_stop_the_job_until_the_loss_is_accepte
 
 #[test]
 fn an_incomplete_history_or_that_of_another_topic_is_refused() {
-    let (archive, ignore) = (Archive::new("gaps", 90), "'switch.on-gap' = 'ignore'");
+    let archive = Archive::new("gaps", 90);
+    let ignore = "'switch.on-gap' = 'ignore'";
     archive.store((0..60).filter(|n| ![31, 34].contains(n)));
     assert_fails(count(&archive, &[BY_OFFSETS]), "lacks 2 offsets of partition 1 between 0 and 19");
     assert_eq!(count(&archive, &[BY_OFFSETS, ignore]).unwrap(), ["88"]);

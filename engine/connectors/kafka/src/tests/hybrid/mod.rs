@@ -100,7 +100,8 @@ impl Archive {
         for numbers in Vec::from_iter(numbers).chunks(17) {
             let column = |of: fn(&i64) -> i64| Arc::new(Int64Array::from_iter_values(numbers.iter().rev().map(of))) as ArrayRef;
             let columns = [("n", column(|n| *n)), ("part", column(|n| n % PARTITIONS)), ("off", column(|n| n / PARTITIONS))];
-            let (rows, hidden) = (RecordBatch::try_from_iter(columns).unwrap(), self.root.path().join("next"));
+            let rows = RecordBatch::try_from_iter(columns).unwrap();
+            let hidden = self.root.path().join("next");
             let mut writer = ArrowWriter::try_new(File::create(&hidden).unwrap(), rows.schema(), None).unwrap();
             writer.write(&rows).and_then(|()| writer.close()).unwrap();
             std::fs::rename(hidden, self.folder().join(format!("{}.parquet", random(u64::MAX)))).unwrap();

@@ -44,7 +44,8 @@ impl Compactor {
         let mut schedule = lock(&self.schedule);
         schedule.is_due = true;
         let Some(rounds) = schedule.rounds.take() else { return };
-        let (target, shared) = (self.target.clone(), self.schedule.clone());
+        let target = self.target.clone();
+        let shared = self.schedule.clone();
         let thread = std::thread::Builder::new().name("lake-compaction".to_owned());
         if let Err(error) = thread.spawn(move || serve(&target, &shared, rounds)) {
             schedule.rounds = Some(Rounds::default());

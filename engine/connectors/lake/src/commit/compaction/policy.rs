@@ -39,13 +39,16 @@ pub(super) fn choose(files: &[FileRef], target_bytes: u64, unmergeable: &HashSet
 
 /// Only the first group is cut, as the rest of a class might be too few files to be chosen again.
 fn limit(mut groups: Vec<Vec<FileRef>>, bytes_max: u64) -> Vec<Vec<FileRef>> {
-    let (mut count, mut bytes) = (0, 0_u64);
+    let mut count = 0;
+    let mut bytes = 0_u64;
     groups.retain_mut(|group| {
-        let (is_first, whole) = (count == 0, group.len());
+        let is_first = count == 0;
+        let whole = group.len();
         group.sort_by(|a, b| (a.bytes, &a.location).cmp(&(b.bytes, &b.location)));
         group.retain(|file| {
             let fits = count < ROUND_FILES_MAX && bytes < bytes_max;
-            (count, bytes) = (count + 1, bytes.saturating_add(file.bytes));
+            count += 1;
+            bytes = bytes.saturating_add(file.bytes);
             fits
         });
         !group.is_empty() && (is_first || group.len() == whole)
@@ -71,15 +74,24 @@ mod tests {
     use super::*;
 
     fn file(location: String, bytes: u64) -> FileRef {
-        let (rows, partition, stats, deletes, equality_deletes) = Default::default();
-        Arc::new(DataFile { location, bytes, rows, partition, stats, deletes, equality_deletes, entry: Arc::new(()) })
+        Arc::new(DataFile {
+            location,
+            bytes,
+            rows: Default::default(),
+            partition: Default::default(),
+            stats: Default::default(),
+            deletes: Default::default(),
+            equality_deletes: Default::default(),
+            entry: Arc::new(()),
+        })
     }
 
     #[test]
     fn a_thousand_commits_leave_few_files_and_rewrite_each_byte_a_few_times() {
         const TARGET: u64 = 128 << 20;
         for bytes in [10 << 10, 1 << 20, 60 << 20] {
-            let (mut files, mut rewritten) = (Vec::new(), 0);
+            let mut files = Vec::new();
+            let mut rewritten = 0;
             for commit in 0..1000 {
                 files.push(file(commit.to_string(), bytes));
                 while let Some(group) = choose(&files, TARGET, &HashSet::new()).pop() {

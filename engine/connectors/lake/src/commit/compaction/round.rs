@@ -58,7 +58,9 @@ fn is_futile(Rewrite { inputs, outputs }: &Rewrite) -> bool {
 /// Returns the number of files that it has replaced.
 fn commit(target: &Target, base: &dyn Snapshot, rewrites: &[Rewrite]) -> Result<usize> {
     // A file that was in any attempt may be in the table's history.
-    let (mut offered, mut replaced, mut is_committed) = (HashSet::new(), 0, false);
+    let mut offered = HashSet::new();
+    let mut replaced = 0;
+    let mut is_committed = false;
     for attempt in 0..ATTEMPTS_MAX {
         let snapshot = target.load()?;
         let files = snapshot.files()?;
@@ -70,8 +72,11 @@ fn commit(target: &Target, base: &dyn Snapshot, rewrites: &[Rewrite]) -> Result<
             break;
         }
         snapshot.check_writable(false)?;
-        let (files, mut commit) = (files.iter().map(|file| (file.location.as_str(), file)).collect(), Commit::default());
-        rewrites.iter().try_for_each(|rewrite| replace_inputs(rewrite, &*snapshot, &files, &mut commit))?;
+        let files = files.iter().map(|file| (file.location.as_str(), file)).collect();
+        let mut commit = Commit::default();
+        for rewrite in rewrites {
+            replace_inputs(rewrite, &*snapshot, &files, &mut commit)?;
+        }
         replaced = commit.removed.len();
         if replaced == 0 {
             break;
@@ -95,7 +100,8 @@ fn replace_inputs(
     files: &HashMap<&str, &FileRef>,
     commit: &mut Commit,
 ) -> Result<()> {
-    let (mut deleted, mut removed) = (vec![RoaringTreemap::new(); rewrite.outputs.len()], Vec::new());
+    let mut deleted = vec![RoaringTreemap::new(); rewrite.outputs.len()];
+    let mut removed = Vec::new();
     for input in &rewrite.inputs {
         if let Some(&file) = files.get(input.file.location.as_str())
             && let Some(newer) = newer_deletes(input, snapshot, file)?

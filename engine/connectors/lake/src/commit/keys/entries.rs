@@ -57,7 +57,8 @@ impl Entries {
     /// The indexes in key order. Equal keys stay in the order of their arrival.
     pub fn sorted(&self) -> impl Iterator<Item = usize> {
         let prefix = |key: &[u8]| {
-            let (mut bytes, length) = ([0; 16], key.len().min(16));
+            let mut bytes = [0; 16];
+            let length = key.len().min(16);
             bytes[..length].copy_from_slice(&key[..length]);
             let number = u128::from_be_bytes(bytes);
             ((number >> 64) as u64, number as u64)
@@ -89,8 +90,12 @@ impl Entries {
     pub fn encode(&self) -> Vec<u8> {
         let mut stored = Vec::with_capacity(size_of::<u32>() + self.stored_bytes());
         stored.extend((self.len() as u32).to_le_bytes());
-        self.ends.iter().for_each(|end| stored.extend_from_slice(&end.to_le_bytes()));
-        self.values.iter().for_each(|value| stored.extend_from_slice(&value.to_le_bytes()));
+        for end in &self.ends {
+            stored.extend_from_slice(&end.to_le_bytes());
+        }
+        for value in &self.values {
+            stored.extend_from_slice(&value.to_le_bytes());
+        }
         stored.extend_from_slice(&self.bytes);
         stored
     }

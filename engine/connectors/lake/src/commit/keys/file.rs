@@ -78,7 +78,8 @@ impl KeyFileWriter {
 
     pub fn finish(mut self, header: impl Serialize) -> Result<TempPath> {
         self.write_run()?;
-        let (footer, offset) = (Footer { header, runs: std::mem::take(&mut self.runs) }, self.offset);
+        let footer = Footer { header, runs: std::mem::take(&mut self.runs) };
+        let offset = self.offset;
         self.write_frame(&serde_json::to_vec(&footer).map_err(Diagnostic::internal)?)?;
         self.write(&[&offset.to_le_bytes(), &MAGIC, &VERSION.to_le_bytes()])?;
         Ok(self.output.into_inner().map_err(disk_failed)?.into_temp_path())
@@ -89,7 +90,9 @@ impl KeyFileWriter {
         if entries.is_empty() {
             return Ok(());
         }
-        let (mut block, mut directory, mut last) = (Entries::default(), Entries::default(), &[][..]);
+        let mut block = Entries::default();
+        let mut directory = Entries::default();
+        let mut last = &[][..];
         let mut order = entries.sorted().peekable();
         while let Some(at) = order.next() {
             last = entries.key(at);
@@ -123,8 +126,11 @@ impl KeyFileWriter {
 }
 
 fn filter_of(entries: &Entries) -> Result<Vec<u8>> {
-    let (mut filter, mut stored) = (Sbbf::new_with_num_of_bytes(entries.len() * FILTER_BITS_PER_KEY / 8), Vec::new());
-    (0..entries.len()).for_each(|at| filter.insert(entries.key(at)));
+    let mut filter = Sbbf::new_with_num_of_bytes(entries.len() * FILTER_BITS_PER_KEY / 8);
+    let mut stored = Vec::new();
+    for at in 0..entries.len() {
+        filter.insert(entries.key(at));
+    }
     filter.write_bitset(&mut stored).map_err(Diagnostic::internal)?;
     Ok(stored)
 }

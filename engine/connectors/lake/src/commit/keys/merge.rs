@@ -64,7 +64,8 @@ impl Cursor<'_> {
         } else if self.unread.is_empty() {
             return Ok(false);
         } else {
-            (self.block, self.at) = (self.file.entries(&mut self.unread.start)?, 0);
+            self.block = self.file.entries(&mut self.unread.start)?;
+            self.at = 0;
         }
         Ok(true)
     }

@@ -35,14 +35,16 @@ impl<'a> Probe<'a> {
     }
 
     fn find_in_run(&self, file: &KeyFile, run: &Run) -> Result<Vec<u64>> {
-        let ((directory, filter), mut values) = (file.directory(run)?, Vec::new());
+        let (directory, filter) = file.directory(run)?;
+        let mut values = Vec::new();
         for number in 0..directory.len() {
             // Duplicates of the next block's first key may end this block.
             let last = if number + 1 < directory.len() { directory.key(number + 1) } else { &run.last };
             let in_range = self.keys.between(directory.key(number), last);
             let read = || file.entries(&mut directory.value(number));
             if in_range.len() > SEARCHES_PER_BLOCK_MAX {
-                let (block, set) = (read()?, self.set.get_or_init(|| (0..self.keys.len()).map(|at| self.keys.key(at)).collect()));
+                let block = read()?;
+                let set = self.set.get_or_init(|| (0..self.keys.len()).map(|at| self.keys.key(at)).collect());
                 values.extend((0..block.len()).filter(|at| set.contains(block.key(*at))).map(|at| block.value(at)));
                 continue;
             }

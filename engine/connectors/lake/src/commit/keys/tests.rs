@@ -21,13 +21,18 @@ fn sample(count: u64) -> Vec<(Vec<u8>, u64)> {
 
 fn write(entries: &[(Vec<u8>, u64)], purpose: Purpose) -> TempPath {
     let mut writer = KeyFileWriter::create(&std::env::temp_dir(), purpose, 0).unwrap();
-    entries.iter().for_each(|(key, value)| writer.push(key, *value).unwrap());
+    for (key, value) in entries {
+        writer.push(key, *value).unwrap();
+    }
     writer.finish(()).unwrap()
 }
 
 fn merged(path: &Path) -> Result<Vec<Entries>> {
-    let (file, mut merge) = (KeyFile::open(path)?, Merge::default());
-    file.footer::<()>()?.1.iter().try_for_each(|run| merge.add(0, &file, run))?;
+    let file = KeyFile::open(path)?;
+    let mut merge = Merge::default();
+    for run in &file.footer::<()>()?.1 {
+        merge.add(0, &file, run)?;
+    }
     std::iter::from_fn(|| merge.next(0, |_, _| Ok(())).transpose()).collect()
 }
 
@@ -47,8 +52,11 @@ fn sparse_and_dense_probes_find_all_duplicates() {
     let ((), runs) = file.footer().unwrap();
     assert!(runs.len() > 1);
     for count in [1, 30, 3_000, 70_000] {
-        let (wanted, mut keys) = (BTreeSet::from_iter(sample(count).into_iter().map(|(key, _)| key)), Entries::default());
-        wanted.iter().for_each(|key| keys.push(key, 0));
+        let wanted = BTreeSet::from_iter(sample(count).into_iter().map(|(key, _)| key));
+        let mut keys = Entries::default();
+        for key in &wanted {
+            keys.push(key, 0);
+        }
         let expected = entries.iter().filter(|(key, _)| wanted.contains(key)).map(|(_, value)| *value);
         assert!(Probe::new(&keys).find(&file, &runs).unwrap().iter().eq(expected), "{count} keys");
     }

@@ -26,7 +26,8 @@ fn every_type_is_read_back() {
     let columns = list(&|at, kind, _| format!("c{at} {kind}"));
     let selected = list(&|at, kind, value| format!("CASE WHEN n > 1 THEN CAST({value} AS {kind}) END AS c{at}"));
     // Enough partitions for some rows to wait in the backlog.
-    let (source, query) = (super::numbers(12), format!("SELECT n, {selected} FROM g"));
+    let source = super::numbers(12);
+    let query = format!("SELECT n, {selected} FROM g");
     for lake in FORMATS.map(Lake::new) {
         let table = format!("CREATE TABLE t (n BIGINT, {columns}) PARTITIONED BY (n) WITH ({});", lake.options());
         let job = run(&format!("{source} {table} INSERT INTO t {query}; CREATE MATERIALIZED VIEW v AS {query}")).unwrap();

@@ -37,7 +37,8 @@ fn all_workers_and_statements_share_one_commit() {
             let lake = Lake::new(format);
             let inserts = "INSERT INTO t SELECT n FROM g WHERE n % 2 = 0; INSERT INTO t SELECT n FROM g WHERE n % 2 = 1;";
             let mut group = Group::new(workers, connectors(), has_checkpoints.then_some(&*lake.path("checkpoints")));
-            (group.cores, group.checkpoint_interval_ms) = (1, 3_600_000);
+            group.cores = 1;
+            group.checkpoint_interval_ms = 3_600_000;
             group.start(&format!("{} CREATE TABLE t (n BIGINT) WITH ({}); {inserts}", numbers(13_000), lake.options())).finish();
             assert_eq!(read_numbers(&lake), Vec::from_iter(0..13_000));
             assert_eq!(commits_with_rows(&lake), 1);

@@ -60,7 +60,8 @@ fn a_keyed_sink_goes_back_only_to_a_state_with_all_its_updates() {
 #[test]
 fn a_new_revision_publishes_what_the_old_one_has_left_and_a_rollback_does_not_repeat_it() {
     let lakes = FORMATS.map(Lake::new);
-    let ((mut job, read), revisions) = (copying(&lakes), lakes[0].path("revisions"));
+    let (mut job, read) = copying(&lakes);
+    let revisions = lakes[0].path("revisions");
     fs::create_dir(&revisions).unwrap();
     fs::write(revisions.join(".revisions"), "").unwrap();
     let old = (revisions.join("a".repeat(16)), job.sql.clone());
@@ -71,17 +72,21 @@ fn a_new_revision_publishes_what_the_old_one_has_left_and_a_rollback_does_not_re
     for revision in [(revisions.join("b".repeat(16)), job.sql.replace("FROM t", "FROM t WHERE n < 0")), old] {
         (job.directory, job.sql) = revision;
         job.start(1, 2).stop();
-        ["a", "b"].iter().for_each(|table| assert_eq!(read(table), Vec::from_iter(0..job.count)));
+        for table in &["a", "b"] {
+            assert_eq!(read(table), Vec::from_iter(0..job.count));
+        }
     }
 }
 
 #[test]
 fn missing_files_and_a_replaced_table_stop_the_job_until_they_are_back() {
     for lakes in &both_orders() {
-        let ((mut job, read), lake) = (copying(lakes), &lakes[1]);
+        let (mut job, read) = copying(lakes);
+        let lake = &lakes[1];
         let run = job.start(1, 1);
         job.kill_during_an_outage(run);
-        let (file, aside) = (files_below(&lake.root(), ".parquet").remove(0), lake.path("aside"));
+        let file = files_below(&lake.root(), ".parquet").remove(0);
+        let aside = lake.path("aside");
         fs::rename(&file, &aside).unwrap();
         assert_fails(Err::<(), _>(job.refusal(1, 1)), "TR-3306", file.file_name().unwrap().to_str().unwrap());
         fs::rename(&aside, &file).unwrap();
@@ -157,10 +162,13 @@ fn prepare<const N: usize>(sink: &SinkRef, numbers: [i64; N]) -> [String; N] {
 #[test]
 fn only_files_that_no_checkpoint_can_name_are_removed() {
     for lake in FORMATS.map(Lake::new) {
-        let (first, neighbour) = (begin(&lake, "job", 1, 0), begin(&lake, "other", 1, 0));
-        let ([committed, held, abandoned], foreign) = (prepare(&first, [1, 2, -3]), prepare(&neighbour, [10, 11, 12]));
+        let first = begin(&lake, "job", 1, 0);
+        let neighbour = begin(&lake, "other", 1, 0);
+        let [committed, held, abandoned] = prepare(&first, [1, 2, -3]);
+        let foreign = prepare(&neighbour, [10, 11, 12]);
         first.commit_version(1, &[committed]).unwrap();
-        let (replaced, current) = (begin(&lake, "job", 2, 2), begin(&lake, "job", 3, 2));
+        let replaced = begin(&lake, "job", 2, 2);
+        let current = begin(&lake, "job", 3, 2);
         assert!(current.holds_back(std::slice::from_ref(&held)).unwrap());
         let [new] = prepare(&current, [3]);
         assert_eq!(files_below(&lake.root(), &abandoned).len(), 2);

@@ -158,7 +158,9 @@ fn a_table_that_was_restored_from_a_copy_and_has_grown_again_stops_the_job() {
         let restore = back_up(&lake);
         let source = read_and_stop(&lake);
         restore();
-        [20..30, 30..40].into_iter().for_each(|rows| _ = append(&lake, rows));
+        for rows in [20..30, 30..40] {
+            append(&lake, rows);
+        }
         assert_cannot_resume(&source, "TR-330", "");
     }
 }
@@ -168,9 +170,13 @@ fn commits_that_expire_unread_stop_the_job() {
     let lake = Lake::new(Format::Delta);
     create(&lake.with("delta.checkpointInterval", 4), fields());
     let source = read_and_stop(&lake);
-    (10..13).for_each(|n| _ = append(&lake, n..n + 1));
+    for n in 10..13 {
+        append(&lake, n..n + 1);
+    }
     lake.snapshot().maintain(false).unwrap();
-    (0..3).for_each(|version| std::fs::remove_file(lake.root().join(format!("_delta_log/{version:020}.json"))).unwrap());
+    for version in 0..3 {
+        std::fs::remove_file(lake.root().join(format!("_delta_log/{version:020}.json"))).unwrap();
+    }
     assert_eq!(lake.read("n BIGINT"), lines(0..13));
     assert_cannot_resume(&source, "TR-3302", "");
 }
@@ -181,7 +187,9 @@ fn a_widened_column_stops_the_job_unless_it_was_declared_so() {
     lake.insert("(n INT)", "VALUES (1)").unwrap();
     let [narrow, wide] = ["n INT", "n BIGINT"]
         .map(|column| builder(&sql(&followed(&lake).with("on_error", "skip"), column, ALL)).start().unwrap());
-    [&narrow, &wide].into_iter().for_each(|job| await_rows(job, [1]));
+    for job in [&narrow, &wide] {
+        await_rows(job, [1]);
+    }
     lake.with("sink.schema-evolution", true).insert("(n BIGINT)", "VALUES (5000000000)").unwrap();
     assert_fails(narrow.wait(), "TR-3301", "column `n` is now BIGINT");
     await_rows(&wide, [1, 5_000_000_000i64]);

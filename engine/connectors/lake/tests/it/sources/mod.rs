@@ -28,7 +28,8 @@ const SECOND_US: i64 = 1_000_000;
 
 fn create(lake: &Lake, fields: Vec<Field>) {
     let vectors = (lake.format == Format::Delta).then(|| ("delta.enableDeletionVectors".to_owned(), "true".to_owned()));
-    let (schema, properties) = (Arc::new(Schema::new(fields)), vectors.into_iter().collect());
+    let schema = Arc::new(Schema::new(fields));
+    let properties = vectors.into_iter().collect();
     lake.table().create(&Definition { schema, key: Vec::new(), partition_columns: Vec::new(), properties }).unwrap();
 }
 
@@ -49,7 +50,8 @@ fn new_file(lake: &Lake, name: &str, rows: usize, write: impl FnOnce(File)) -> N
     let location = format!("{}/{}-{name}.parquet", layout.data_folder, uuid::Uuid::new_v4());
     std::fs::create_dir_all(&layout.data_folder).unwrap();
     write(File::create(&location).unwrap());
-    let (bytes, partition) = (std::fs::metadata(&location).unwrap().len(), layout.partitioner.partition(&[], 0).unwrap().key);
+    let bytes = std::fs::metadata(&location).unwrap().len();
+    let partition = layout.partitioner.partition(&[], 0).unwrap().key;
     NewFile { location, bytes, rows: rows as u64, partition, stats: Vec::new() }
 }
 

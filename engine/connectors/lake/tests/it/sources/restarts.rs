@@ -42,7 +42,8 @@ impl Cluster {
             run.cores = cores;
             source.begin(&run).unwrap();
             for core in run.local_cores() {
-                let (mut position, mut changed) = (positions[core].clone(), Vec::new());
+                let mut position = positions[core].clone();
+                let mut changed = Vec::new();
                 let mut reader = source.reopen(CoreInit { core: CoreId(core as u16), cores }, &position).unwrap();
                 reader.position(&mut changed);
                 position.extend(changed);
@@ -54,7 +55,9 @@ impl Cluster {
 
     fn poll(&mut self, core: usize) -> SourcePoll {
         let Core { reader, position, polls, watermark_us } = &mut self.cores[core];
-        let (mut events, mut times, mut changed) = (Vec::new(), Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut times = Vec::new();
+        let mut changed = Vec::new();
         reader.acknowledge(*polls, 1);
         *polls += 1;
         let answer = reader.poll(1000, &mut events).unwrap();
@@ -72,17 +75,18 @@ impl Cluster {
             *watermark_us = us.max(*watermark_us);
         }
         for (from, source) in self.workers.iter().enumerate() {
-            source
-                .take_peer_messages()
-                .iter()
-                .for_each(|(to, message)| self.workers[*to].receive_peer_message(from, message).unwrap());
+            for (to, message) in &source.take_peer_messages() {
+                self.workers[*to].receive_peer_message(from, message).unwrap();
+            }
         }
         answer
     }
 
     #[track_caller]
     fn assert_reads_to(&mut self, end: i64) {
-        (0..self.cores.len()).for_each(|core| while self.poll(core) == SourcePoll::More {});
+        for core in 0..self.cores.len() {
+            while self.poll(core) == SourcePoll::More {}
+        }
         self.numbers.sort_unstable();
         assert!(self.numbers.iter().copied().eq(0..end), "{} rows instead of {end}", self.numbers.len());
     }
@@ -94,7 +98,9 @@ fn all_workers_read_the_snapshot_of_the_first_while_others_commit() {
         append(&lake, 0..300);
         let mut cluster = Cluster::new(&lake);
         // In the checkpoint between the two, only the first worker knows the snapshot.
-        (0..2).for_each(|_| cluster.restart(3, 3, || _ = append(&lake, 1000..1150)));
+        for _ in 0..2 {
+            cluster.restart(3, 3, || _ = append(&lake, 1000..1150));
+        }
         cluster.assert_reads_to(300);
     }
 }
@@ -103,20 +109,26 @@ fn all_workers_read_the_snapshot_of_the_first_while_others_commit() {
 fn cores_at_different_commits_can_be_rescaled_again_and_again() {
     for lake in empty_tables() {
         append(&lake, 0..500);
-        let (mut cluster, mut end) = (Cluster::new(&followed(&lake)), 500);
+        let mut cluster = Cluster::new(&followed(&lake));
+        let mut end = 500;
         for (round, (workers, cores)) in [(2, 4), (1, 7), (1, 1), (3, 3), (3, 3), (2, 2), (1, 5), (3, 6)].into_iter().enumerate()
         {
             append(&lake, end..end + 130);
             end += 130;
             cluster.restart(workers, cores, || ());
             for core in 0..cores {
-                (0..[4, 29, 1, 12][(core + round) % 4]).for_each(|_| _ = cluster.poll(core));
+                let polls = [4, 29, 1, 12][(core + round) % 4];
+                for _ in 0..polls {
+                    cluster.poll(core);
+                }
             }
             assert!(cluster.numbers.len() < end as usize);
         }
         cluster.assert_reads_to(end);
         cluster.restart(2, 2, || ());
-        (0..3).for_each(|_| cluster.assert_reads_to(end));
+        for _ in 0..3 {
+            cluster.assert_reads_to(end);
+        }
         assert!(cluster.cores.iter().all(|core| core.watermark_us == (end - 1) * SECOND_US));
     }
 }
@@ -126,12 +138,15 @@ fn a_restored_table_is_noticed_after_any_poll_of_any_core() {
     for polls in [1, 3, 100] {
         let lake = Lake::new(Format::Delta);
         create(&lake, fields());
-        let (mut cluster, restore) = (Cluster::new(&followed(&lake)), back_up(&lake));
+        let mut cluster = Cluster::new(&followed(&lake));
+        let restore = back_up(&lake);
         cluster.restart(1, 2, || ());
         append(&lake, 0..1000);
         cluster.restart(1, 2, || ());
         assert!((0..100).any(|_| cluster.poll(1) == SourcePoll::More && !cluster.numbers.is_empty()));
-        (1..polls).for_each(|_| _ = cluster.poll(1));
+        for _ in 1..polls {
+            cluster.poll(1);
+        }
         restore();
         append(&lake, 1000..2000);
         cluster.restart(1, 2, || ());
@@ -166,7 +181,9 @@ fn cores_share_a_large_file_and_resume_inside_its_row_groups() {
     for core in [0, 1, 0, 1] {
         let before = cluster.numbers.len();
         cluster.restart(1, 2, || ());
-        (0..4).for_each(|_| _ = cluster.poll(core));
+        for _ in 0..4 {
+            cluster.poll(core);
+        }
         assert!(cluster.numbers.len() > before);
     }
     cluster.assert_reads_to(ROWS - 10_000);

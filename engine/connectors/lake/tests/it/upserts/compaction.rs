@@ -10,7 +10,8 @@ use crate::support::{FORMATS, Format, Lake, assert_fails, files_below};
 
 /// Commits eight files of ten keys each. The first loses key 1 to the last.
 fn fill(lake: &Lake, options: &str) -> BTreeMap<i32, i64> {
-    let (job, mut expected) = (copy(lake, KEYED, options).start().unwrap(), BTreeMap::new());
+    let job = copy(lake, KEYED, options).start().unwrap();
+    let mut expected = BTreeMap::new();
     for file in 0..8 {
         let rows = Vec::from_iter((file * 10..file * 10 + 10).map(|k| (k, 0)).chain((file == 7).then_some((1, 1))));
         commit(&job, &rows);

@@ -61,7 +61,9 @@ fn several_checkpoints_commit_in_order_after_a_rescale() {
         let (release, released) = channel();
         let table = Interceptor::once(&lake, move |_, _, _| released.recv_timeout(TIMEOUT).map(|()| crash()).unwrap());
         let job = copy(&lake, KEYED, &table.options()).cores(3).start().unwrap();
-        (0..4).for_each(|v| prepare(&job, v, &Vec::from_iter((v as i32 * 5..25).map(|k| (k, v)))));
+        for v in 0..4 {
+            prepare(&job, v, &Vec::from_iter((v as i32 * 5..25).map(|k| (k, v))));
+        }
         release.send(()).unwrap();
         assert_fails(job.wait(), "TR-3009", "simulated crash");
         drop(job);
@@ -73,7 +75,8 @@ fn several_checkpoints_commit_in_order_after_a_rescale() {
 #[test]
 fn deposed_leader_commits_the_first_of_two_checkpoints() {
     let lake = Lake::new(Format::Iceberg);
-    let ((release, released), (split, was_split)) = (channel::<()>(), channel());
+    let (release, released) = channel::<()>();
+    let (split, was_split) = channel();
     let table = Interceptor::new(&lake, move |snapshot, commit| {
         released.recv_timeout(TIMEOUT).unwrap_err();
         if let [first, _, ..] = &commit.added[..] {
@@ -84,7 +87,9 @@ fn deposed_leader_commits_the_first_of_two_checkpoints() {
         snapshot.commit(commit)
     });
     let job = copy(&lake, UNKEYED, &table.options()).start().unwrap();
-    (0..5).for_each(|v| prepare(&job, v, &[(0, v)]));
+    for v in 0..5 {
+        prepare(&job, v, &[(0, v)]);
+    }
     drop(release);
     job.finish().unwrap();
     assert_eq!(was_split.try_recv(), Ok(Outcome::Committed));

@@ -72,7 +72,9 @@ fn index_outlasts_a_restart_and_is_rebuilt_when_damaged() {
     fs::write(index, content).unwrap();
     update(2);
     fs::remove_dir_all(index.parent().unwrap()).unwrap();
-    (3..5).for_each(update);
+    for n in 3..5 {
+        update(n);
+    }
     assert_eq!(lake.read(COLUMNS), lines((0..5).map(|k| (k, 1))));
     assert!(!index.exists(), "its data file has left the table");
 }

@@ -97,16 +97,23 @@ fn table_equals_the_sums_after_crashes_beside_a_second_writer() {
     let mut results = Vec::new();
     for lake in lakes() {
         println!("seed {}", random.0);
-        let (own, others) = (random.steps(STEPS, 0), random.steps(STEPS / 3, KEYS as i32));
+        let own = random.steps(STEPS, 0);
+        let others = random.steps(STEPS / 3, KEYS as i32);
         let other =
             with_checkpoints(&format!("{} {}", super::INPUT, sums(&lake.options())), &lake.path("other")).start().unwrap();
         std::thread::scope(|scope| {
-            scope.spawn(|| others.iter().for_each(|step| commit(&other, step)));
+            scope.spawn(|| {
+                for step in &others {
+                    commit(&other, step);
+                }
+            });
             write_with_crashes(&lake, &own, Random(random.0));
         });
         other.finish().unwrap();
         let mut expected = BTreeMap::new();
-        own.iter().chain(&others).flatten().for_each(|(k, v)| *expected.entry(*k).or_insert(0) += v);
+        for (k, v) in own.iter().chain(&others).flatten() {
+            *expected.entry(*k).or_insert(0) += v;
+        }
         expected.retain(|_, sum| *sum != 0);
         assert_eq!(lake.read(COLUMNS), lines(expected.clone()));
         results.push((lake, lines(expected).join(" ") + "\n"));

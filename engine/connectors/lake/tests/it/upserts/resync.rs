@@ -22,7 +22,9 @@ fn check_repair(lake: &Lake, crashes: Option<bool>, damage: impl FnOnce()) {
     drop(first);
     damage();
 
-    let (read, (seen, snapshots), mut crashes_next) = (lake.clone(), channel(), crashes);
+    let read = lake.clone();
+    let (seen, snapshots) = channel();
+    let mut crashes_next = crashes;
     let watched = Interceptor::new(lake, move |snapshot, commit| {
         let arrives = crashes_next.take();
         if arrives != Some(false) {
@@ -51,13 +53,17 @@ fn check_repair(lake: &Lake, crashes: Option<bool>, damage: impl FnOnce()) {
 #[test]
 fn damaged_table_is_repaired_despite_a_crash() {
     for crashes in [None, Some(false), Some(true)] {
-        lakes().for_each(|lake| check_repair(&lake, crashes, || write(&lake, KEYED, [(2, 0), (9, 9)])));
+        for lake in lakes() {
+            check_repair(&lake, crashes, || write(&lake, KEYED, [(2, 0), (9, 9)]));
+        }
     }
 }
 
 #[test]
 fn deleted_table_is_filled_again_despite_a_crash() {
     for crashes in [None, Some(false), Some(true)] {
-        lakes().for_each(|lake| check_repair(&lake, crashes, || fs::remove_dir_all(lake.root()).unwrap()));
+        for lake in lakes() {
+            check_repair(&lake, crashes, || fs::remove_dir_all(lake.root()).unwrap());
+        }
     }
 }

@@ -52,7 +52,9 @@ impl Sink {
         };
         let sink = tiderace_mysql::register(Connectors::default()).connector("jdbc").unwrap().spec().sink.unwrap()(&table)?;
         let mut run = run.clone();
-        run.checkpoints.iter_mut().for_each(|checkpoints| checkpoints.folder.push(table.name));
+        if let Some(checkpoints) = &mut run.checkpoints {
+            checkpoints.folder.push(table.name);
+        }
         sink.planned().begin(&run).map(|()| Self(sink))
     }
 
@@ -100,10 +102,13 @@ fn a_crash_at_each_step_leaves_each_row_once() {
     shop(&server, "CREATE TABLE t (k TEXT, v TEXT)");
     let begin = |port, version| Sink::begin(port, &run(&server, "job", version), "key=none");
     let first = begin(server.port, 0).unwrap();
-    let (pieces, _uncommitted) = (first.prepare("a=1").unwrap(), first.prepare("lost=1").unwrap());
+    let pieces = first.prepare("a=1").unwrap();
+    let _uncommitted = first.prepare("lost=1").unwrap();
     let second = begin(server.port, 1).unwrap();
     assert_error(first.publish(1, &pieces), Code::SinkFenced, "a later run has taken over");
-    (0..2).for_each(|_| second.publish(1, &pieces).unwrap());
+    for _ in 0..2 {
+        second.publish(1, &pieces).unwrap();
+    }
     // A process is paused before its commit, with all its locks.
     let proxy = Proxy::start(server.port);
     let paused = begin(proxy.port, 1).unwrap();
@@ -177,7 +182,8 @@ fn a_target_that_has_lost_rows_stops_the_job_until_that_is_accepted() {
 
     // A backup of the volume doesn't know the write after its checkpoint.
     let running = run(&server, "job", 2);
-    let (sink, history) = (Sink::begin(server.port, &running, BUFFERED).unwrap(), running.write_history().unwrap());
+    let sink = Sink::begin(server.port, &running, BUFFERED).unwrap();
+    let history = running.write_history().unwrap();
     history.record(history.next(9, 2));
     sink.commit(3, "a=3").unwrap();
     assert_error(begin(2, ""), Code::SinkFenced, "wrote after the checkpoint");
@@ -319,7 +325,8 @@ fn long_batches_deadlocks_and_a_read_only_server_are_outlasted() {
         "CREATE TABLE t (k VARCHAR(9) PRIMARY KEY, v TEXT); CREATE TABLE u LIKE t; SET GLOBAL max_allowed_packet = 16384",
     );
     let begin = |version| Sink::begin(server.port, &run(&server, "job", version), "").unwrap();
-    let (sink, all) = (begin(0), |value| Vec::from_iter((0..5000).map(|key| format!("{key}={value}"))).join(" "));
+    let sink = begin(0);
+    let all = |value| Vec::from_iter((0..5000).map(|key| format!("{key}={value}"))).join(" ");
     sink.commit(1, &all("v")).unwrap();
     assert_eq!(shop(&server, "SELECT count(*) FROM t"), ["5000"]);
     sink.commit(2, &format!("{} a=1 b=1", all(""))).unwrap();

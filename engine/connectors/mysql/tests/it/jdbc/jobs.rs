@@ -152,7 +152,8 @@ fn targets_equal_the_batch_answer_after_crashes_of_the_job_and_the_server() {
          CREATE TABLE totals (k INT PRIMARY KEY, v BIGINT, note TEXT DEFAULT ('kept')); CREATE TABLE buffered LIKE totals;
          INSERT INTO a WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 300) SELECT i, i % 40, i FROM s",
     );
-    let (totals, select) = ("k INT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED", "SELECT k, sum(v) FROM a GROUP BY k");
+    let totals = "k INT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED";
+    let select = "SELECT k, sum(v) FROM a GROUP BY k";
     let sql = [
         server.table("a", "id INT, k INT, v INT", ""),
         table(&server, "copy", "id INT, k INT, v INT, PRIMARY KEY (id) NOT ENFORCED", ""),
@@ -207,7 +208,8 @@ fn unsuitable_tables_and_options_are_refused_at_the_start() {
             table(&server, "t", &format!("k {columns}, PRIMARY KEY (k) NOT ENFORCED"), options)
         )
     };
-    let (sql, folder) = (sink("DECIMAL(9, 1)", ""), tempfile::tempdir().unwrap());
+    let sql = sink("DECIMAL(9, 1)", "");
+    let folder = tempfile::tempdir().unwrap();
     for (change, why) in [
         ("DO 0", "does not exist"),
         ("CREATE TABLE t (other INT) ENGINE = MyISAM", "has no column 'k'"),
@@ -244,7 +246,8 @@ fn unsuitable_tables_and_options_are_refused_at_the_start() {
 #[ignore = "needs TIDERACE_MYSQL_VERSION=mariadb"]
 fn mariadb_is_refused_by_name() {
     let Some(server) = Server::empty() else { return };
-    let (jdbc, view) = (table(&server, "t", "n INT", ""), "CREATE MATERIALIZED VIEW answer AS SELECT * FROM t");
+    let jdbc = table(&server, "t", "n INT", "");
+    let view = "CREATE MATERIALIZED VIEW answer AS SELECT * FROM t";
     assert_fails(job(&format!("{jdbc} INSERT INTO t VALUES (1)")), "TR-3270", "MariaDB");
     assert_fails(job(&format!("{jdbc} {view}")), "TR-3270", "MariaDB");
     assert_fails(job(&format!("{} {view}", server.table("t", "n INT", ""))), "TR-3271", "MariaDB");
@@ -287,7 +290,8 @@ fn columns_are_added_and_widened_and_a_dropped_table_is_noticed() {
     let folder = tempfile::tempdir().unwrap();
     let copy = |settings: &str, v: &str| {
         let columns = format!("ID INT, n DECIMAL(9, 1), j STRING, fresh DATE, v {v}, PRIMARY KEY (ID) NOT ENFORCED");
-        let (a, b) = (server.table("a", "id INT", ""), table(&server, "b", &columns, EVOLVES));
+        let a = server.table("a", "id INT", "");
+        let b = table(&server, "b", &columns, EVOLVES);
         job(&format!("{settings} {a} {b} INSERT INTO b (ID, n) SELECT id, 12345678.9 FROM a")).checkpoints(folder.path())
     };
     let definition = || {

@@ -78,9 +78,12 @@ fn generated_batch_queries_have_the_rows_of_postgresql() {
 }
 
 fn compare(check: fn(&str, &[Case], usize) -> Result<(), Failure>) {
-    let (count, seed) = (variable("TIDERACE_QUERIES", rounds(200, 1000)), variable("TIDERACE_SEED", 1));
+    let count = variable("TIDERACE_QUERIES", rounds(200, 1000));
+    let seed = variable("TIDERACE_SEED", 1);
     let server = start();
-    let (mut failures, mut judged, mut covered) = (Vec::new(), 0, [0; FEATURES.len()]);
+    let mut failures = Vec::new();
+    let mut judged = 0;
+    let mut covered = [0; FEATURES.len()];
     for first in (0..count).step_by(QUERIES_PER_ROUND as usize) {
         let mut round = Round::new(&server, seed << 32 | first, QUERIES_PER_ROUND.min(count - first));
         judged += round.cases.len() as u64;
@@ -128,7 +131,8 @@ fn generated_joins_have_the_rows_of_postgresql_in_every_order_and_strategy() {
         for (strategy, hint) in ["auto", "delta", "pairwise"].map(|strategy| (strategy, String::new())).into_iter().chain(orders)
         {
             let hinted = cases.iter().map(|(query, rows)| (query.replace("SELECT", &format!("SELECT {hint}")), rows.clone()));
-            let (tables, cores) = (format!("SET 'join.strategy' = '{strategy}';\n{tables}"), 1 + generator.below(CORES_MAX));
+            let tables = format!("SET 'join.strategy' = '{strategy}';\n{tables}");
+            let cores = 1 + generator.below(CORES_MAX);
             assert_eq!(check_job(&tables, &Vec::from_iter(hinted), cores), Ok(()), "seed {seed}, {strategy}, {cores} cores");
         }
     }
@@ -169,7 +173,8 @@ struct Round {
 
 impl Round {
     fn new(server: &Server, seed: u64, count: u64) -> Self {
-        let (mut generator, files) = (Generator::new(seed), tempfile::tempdir().unwrap());
+        let mut generator = Generator::new(seed);
+        let files = tempfile::tempdir().unwrap();
         let tables = load(server, &mut generator, files.path());
         let cases = with_answers(server, (0..count).map(|_| generator.query()).collect());
         Self { generator, tables, cases, _files: files }
@@ -178,7 +183,8 @@ impl Round {
 
 /// Fills the tables in the database and in files, and returns the statements that declare the files.
 fn load(server: &Server, generator: &mut Generator, folder: &Path) -> String {
-    let (mut inserts, mut declarations) = (String::new(), String::new());
+    let mut inserts = String::new();
+    let mut declarations = String::new();
     for table in TABLES {
         let rows = generator.rows();
         // Two files, so that two cores read.

@@ -51,7 +51,8 @@ pub(super) struct Tables<'a> {
 
 impl Tables<'_> {
     pub(super) fn facts(&self, plan: &LogicalPlan) -> Facts {
-        let (mut tables, mut has_time) = (BTreeSet::new(), false);
+        let mut tables = BTreeSet::new();
+        let mut has_time = false;
         let _always_walks = plan.apply(|node| {
             if let LogicalPlan::TableScan(scan) = node {
                 let facts = self.of_scan(scan);
@@ -121,7 +122,9 @@ fn filtered(mut facts: Facts, filter: &Filter) -> Facts {
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq, right }) => {
                 // The rest of a key is unique among the rows that have one value here.
                 let fixed = literal(right).and_then(|_| exact_column(left, filter.input.schema()));
-                facts.keys.iter_mut().for_each(|key| key.retain(|column| Some(*column) != fixed));
+                for key in &mut facts.keys {
+                    key.retain(|column| Some(*column) != fixed);
+                }
                 EQUAL_SHARE
             }
             Expr::BinaryExpr(BinaryExpr { op: Operator::NotEq, .. }) | Expr::IsNotNull(_) | Expr::Not(_) => UNEQUAL_SHARE,

@@ -118,11 +118,13 @@ impl<'a, 't> Orderer<'a, 't> {
 
     /// `query` with its joins in order. It writes `output`, which later queries may read if it `is_shared`.
     pub(crate) fn query(&mut self, query: &LogicalPlan, output: &str, is_shared: bool) -> Result<LogicalPlan> {
-        (self.output, self.hinted) = (output.to_owned(), 0);
+        self.output = output.to_owned();
+        self.hinted = 0;
         if is_shared {
             self.tables.shared.insert(output.to_owned(), self.tables.facts(query));
         }
-        let (mut has_joins, mut hints) = (false, 0);
+        let mut has_joins = false;
+        let mut hints = 0;
         let _always_walks = query.apply(|node| {
             has_joins |= matches!(node, LogicalPlan::Join(_));
             hints += usize::from(
@@ -203,7 +205,8 @@ impl<'a, 't> Orderer<'a, 't> {
         let ordered = best.as_ref().map(|steps| region.rebuild(steps, needed.clone())).transpose();
         let ordered = ordered.map_err(|e| self.builder.refuse(&e))?;
 
-        let (steps, has_rule) = (best.unwrap_or(as_written), self.builder.version.has(PlanRule::JoinOrder));
+        let steps = best.unwrap_or(as_written);
+        let has_rule = self.builder.version.has(PlanRule::JoinOrder);
         let why = match &ordered {
             _ if !hinted.is_empty() => Some("by the hint JOIN_ORDER".to_owned()),
             _ if !has_rule || steps.len() == 1 => None,
@@ -296,7 +299,8 @@ impl<'a, 't> Orderer<'a, 't> {
             return Err(not_movable());
         }
         self.hinted += hints.len();
-        let (mut joined, mut steps) = (0, Vec::new());
+        let mut joined = 0;
+        let mut steps = Vec::new();
         for input in hints.into_values() {
             if joined != 0 {
                 if !search.has_key([joined, 1 << input]) {

@@ -87,9 +87,11 @@ impl DeltaRegion {
             return Err("a key is not a plain equality between two inputs".to_owned());
         }
         let mut columns: Vec<Vec<Expr>> = region.inputs.iter().map(|input| expr::columns(input.schema())).collect();
-        let (of_operands, mut classes) = (region.classes(), vec![Vec::new(); region.operands.len()]);
+        let of_operands = region.classes();
+        let mut classes = vec![Vec::new(); region.operands.len()];
         for (at, operand) in region.operands.iter().enumerate() {
-            let (schema, own) = (region.inputs[operand.input].schema(), &mut columns[operand.input]);
+            let schema = region.inputs[operand.input].schema();
+            let own = &mut columns[operand.input];
             if !operand.expr.get_type(schema).is_ok_and(|kind| !kind.is_floating() && !kind.is_nested()) {
                 return Err("a key has a floating-point or nested type".to_owned());
             }
@@ -132,9 +134,12 @@ impl DeltaRegion {
     }
 
     fn path(&self, order: &[usize]) -> Option<Path> {
-        let (mut compared, mut waiting, mut lookups) = (BTreeSet::new(), self.conditions.clone(), Vec::new());
+        let mut compared = BTreeSet::new();
+        let mut waiting = self.conditions.clone();
+        let mut lookups = Vec::new();
         for (step, &input) in order.iter().enumerate().skip(1) {
-            let (mut key, mut equalities) = (Vec::new(), Vec::new());
+            let mut key = Vec::new();
+            let mut equalities = Vec::new();
             for class in &self.classes {
                 let own = class.iter().copied().find(|column| column.0 == input);
                 let known = order[..step].iter().find_map(|earlier| class.iter().copied().find(|column| column.0 == *earlier));

@@ -87,8 +87,11 @@ impl Classes {
 
     /// Returns whether they were in different sets.
     fn unite(&mut self, [a, b]: [usize; 2]) -> bool {
-        let (kept, dropped) = (self.0[a], self.0[b]);
-        self.0.iter_mut().filter(|class| **class == dropped).for_each(|class| *class = kept);
+        let kept = self.0[a];
+        let dropped = self.0[b];
+        for class in self.0.iter_mut().filter(|class| **class == dropped) {
+            *class = kept;
+        }
         kept != dropped
     }
 }
@@ -117,7 +120,8 @@ impl<'p> Region<'p> {
     pub(super) fn with_avoidable_cross_joins(plan: &'p LogicalPlan, tables: &Tables<'_>) -> Option<(Self, Vec<Step>)> {
         let region = Self::of_joins(plan, &|join| is_movable(join, tables)).filter(|region| !region.joins().all(has_key))?;
         let is_keyed = |step: &Step| region.written.iter().flat_map(|written| &written.keys).any(|key| crosses(*key, *step));
-        let (mut joined, mut steps) = (1, Vec::new());
+        let mut joined = 1;
+        let mut steps = Vec::new();
         while steps.len() < region.written.len() {
             let step = (0..region.inputs.len()).map(|input| [joined, 1 << input & !joined]).find(is_keyed)?;
             joined |= step[1];
@@ -197,21 +201,27 @@ impl<'p> Region<'p> {
     /// The operands that are equal in each row of the result.
     pub(super) fn classes(&self) -> Classes {
         let mut classes = Classes::new(self.operands.len());
-        self.written.iter().flat_map(|written| &written.equalities).for_each(|pair| _ = classes.unite(*pair));
+        for pair in self.written.iter().flat_map(|written| &written.equalities) {
+            classes.unite(*pair);
+        }
         classes
     }
 
     /// The conditions of each step. Each condition goes to the first join that has its inputs.
     fn conditions(&self, steps: &[Step]) -> Vec<Conditions> {
-        let (classes, mut equal) = (self.classes(), Classes::new(self.operands.len()));
+        let classes = self.classes();
+        let mut equal = Classes::new(self.operands.len());
         // The parts that are joined as written keep their conditions, and so their state in an edit.
-        let (mut as_written, mut placed) = (HashSet::new(), HashSet::new());
+        let mut as_written = HashSet::new();
+        let mut placed = HashSet::new();
         let of_step = |&[left, right]: &Step| {
             let is_unchanged = [left, right].iter().all(|side| side.is_power_of_two() || as_written.contains(side));
             if let Some(at) = self.written.iter().position(|written| is_unchanged && written.step == [left, right]) {
                 let written = &self.written[at];
                 as_written.insert(left | right);
-                written.equalities.iter().for_each(|pair| _ = equal.unite(*pair));
+                for pair in &written.equalities {
+                    equal.unite(*pair);
+                }
                 placed.extend((0..written.others.len()).map(|other| (at, other)));
                 return (written.join.on.clone(), written.join.filter.clone());
             }
@@ -258,7 +268,8 @@ impl<'p> Region<'p> {
                 }
                 Ok(Arc::new(LogicalPlan::Projection(Projection::try_new(columns.into_iter().map(Expr::Column).collect(), plan)?)))
             };
-            let (kind, nulls) = (JoinType::Inner, NullEquality::NullEqualsNothing);
+            let kind = JoinType::Inner;
+            let nulls = NullEquality::NullEqualsNothing;
             let join = Join::try_new(side(left)?, side(right)?, keys, rest, kind, JoinConstraint::On, nulls, false)?;
             parts.insert(left | right, Arc::new(LogicalPlan::Join(join)));
         }

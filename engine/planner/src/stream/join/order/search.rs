@@ -54,7 +54,8 @@ pub(super) struct Search<'a> {
 
 impl<'a> Search<'a> {
     pub(super) fn new(region: &'a Region<'a>, facts: &'a [Facts]) -> Self {
-        let (of_operands, mut classes) = (region.classes(), BTreeMap::<usize, Inputs>::new());
+        let of_operands = region.classes();
+        let mut classes = BTreeMap::<usize, Inputs>::new();
         for (at, operand) in region.operands.iter().enumerate() {
             *classes.entry(of_operands.of(at)).or_default() |= 1 << operand.input;
         }
@@ -132,7 +133,9 @@ impl<'a> Search<'a> {
     }
 
     fn estimate(&self, parts: &Parts, step @ [left, right]: Step) -> Part {
-        let (a, b, written) = (parts[&left], parts[&right], &self.region.written);
+        let a = parts[&left];
+        let b = parts[&right];
+        let written = &self.region.written;
         let (of_left, of_right) = (a.rows * b.share, b.rows * a.share);
         let multiplied =
             |factor: f64| (self.rows.iter().copied().fold(0.0, f64::max) * a.share * b.share).max(of_left).max(of_right) * factor;
@@ -169,7 +172,8 @@ impl<'a> Search<'a> {
 
     /// Those of `steps` that still join two parts by a key.
     pub(super) fn possible(&self, steps: &[Step]) -> Vec<Step> {
-        let (mut parts, mut steps) = (self.inputs(), steps.to_vec());
+        let mut parts = self.inputs();
+        let mut steps = steps.to_vec();
         steps.retain(|step| {
             let is_possible = step[0] != step[1] && step.iter().all(|side| parts.contains_key(side)) && self.has_key(*step);
             if is_possible {
@@ -182,8 +186,12 @@ impl<'a> Search<'a> {
 
     /// An order that begins with `fixed`; `None` if it would need a join without a key, or one that it doesn't `allow`.
     pub(super) fn complete(&self, fixed: &[Step], allow: &dyn Fn(Inputs) -> bool) -> Option<Vec<Step>> {
-        let (mut parts, mut steps, written) = (self.inputs(), fixed.to_vec(), self.region.steps());
-        fixed.iter().for_each(|step| _ = self.join(&mut parts, *step));
+        let mut parts = self.inputs();
+        let mut steps = fixed.to_vec();
+        let written = self.region.steps();
+        for step in fixed {
+            self.join(&mut parts, *step);
+        }
         while parts.len() > 1 {
             let pairs = parts.keys().flat_map(|left| parts.keys().map(|right| [*left, *right]));
             // The side that comes first in the text is the left one.
@@ -209,7 +217,8 @@ impl<'a> Search<'a> {
 
     /// The rows that `steps` store for each of their sides, and whether each has a key of its own.
     pub(super) fn stored_rows(&self, steps: &[Step]) -> BTreeMap<Inputs, (f64, bool)> {
-        let (mut parts, mut stored) = (self.inputs(), BTreeMap::new());
+        let mut parts = self.inputs();
+        let mut stored = BTreeMap::new();
         for &[left, right] in steps {
             stored.extend(
                 [(left, right), (right, left)].map(|(own, other)| (own, (parts[&own].cost(), self.finds_one(other, own)))),
@@ -221,10 +230,13 @@ impl<'a> Search<'a> {
 
     /// The paths of a delta join. Each takes the lookup with the fewest results next.
     pub(super) fn paths(&self) -> Paths {
-        let (inputs, mut starts) = (self.inputs(), Vec::from_iter(0..self.facts.len()));
+        let inputs = self.inputs();
+        let mut starts = Vec::from_iter(0..self.facts.len());
         starts.sort_by(|a, b| inputs[&(1 << b)].rows.total_cmp(&inputs[&(1 << a)].rows));
         let path = |start: usize| {
-            let (mut parts, mut joined, mut path): (Parts, Inputs, _) = (inputs.clone(), 1 << start, vec![start]);
+            let mut parts: Parts = inputs.clone();
+            let mut joined: Inputs = 1 << start;
+            let mut path = vec![start];
             loop {
                 let reached = parts.keys().copied().filter(|next| *next != joined && self.has_key([joined, *next]));
                 let rated = reached.map(|next| (self.estimate(&parts, [joined, next]).cost(), next));

@@ -79,7 +79,9 @@ pub(super) fn choose(
     candidates.retain(|candidate| seen.insert(candidate.joins[0].clone()));
     loop {
         let mut readers = HashMap::<_, f64>::new();
-        candidates.iter().flat_map(Candidate::indexes).for_each(|(index, _)| *readers.entry(index).or_default() += 1.0);
+        for (index, _) in candidates.iter().flat_map(Candidate::indexes) {
+            *readers.entry(index).or_default() += 1.0;
+        }
         let reason = |it: &Candidate| {
             let share = it.indexes().map(|(index, bytes)| bytes / readers[&index]).sum::<f64>() / it.pairwise_bytes;
             let estimate = || format!("estimated to store {:.0} % of what pairwise joins would", (share * 100.0).ceil());

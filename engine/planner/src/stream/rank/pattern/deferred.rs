@@ -20,7 +20,8 @@ use crate::stream::sql_text::{Names, spell};
 pub(super) fn deferred(mut call: AggregateCall, exprs: &[Expr], input: &DFSchema, name: &str) -> Result<(Function, Vec<Expr>)> {
     let types = call.args.iter().map(|at| exprs[*at].get_type(input)).collect::<Result<Vec<_>>>()?;
     call.output = Arc::new(Field::new(name, call.return_type(&types).map_err(external)?, true));
-    let (mut read, mut arguments) = (Vec::new(), Vec::new());
+    let mut read = Vec::new();
+    let mut arguments = Vec::new();
     for at in Function::Aggregate(call.clone()).columns() {
         arguments.push(replace(&exprs[at], &mut |part| {
             Ok(matches!(part, Expr::Column(_)).then(|| ident(operand_name(index_in(&mut read, part)))))
@@ -32,7 +33,8 @@ pub(super) fn deferred(mut call: AggregateCall, exprs: &[Expr], input: &DFSchema
         unqualified(&Schema::new(fields.collect::<Result<Vec<_>>>()?))
     };
     let schema = with_position(&read, input)?;
-    let (output, shown) = (with_position(&arguments, &schema)?, Vec::from_iter((0..=read.len()).map(operand_name)));
+    let output = with_position(&arguments, &schema)?;
+    let shown = Vec::from_iter((0..=read.len()).map(operand_name));
     let text = Vec::from_iter(arguments.iter().map(|expr| spell(expr, Names { schema: &schema, shown: &shown }))).join(", ");
     arguments.push(ident(operand_name(read.len())));
     let arguments = Box::new(compile(&schema, &[LogicalStep::Project(arguments, output)])?);

@@ -54,7 +54,8 @@ pub(crate) fn plan(builder: &mut Builder<'_>, node: &PatternMatch, emission: &Em
     }
 
     let operands = Operands::new(builder, &mut rows, &node.shape, conditions, values)?;
-    let (Shape { pattern, skip, within_us, .. }, emits_event_time) = (node.shape.clone(), roles.contains(&TimeRole::Event));
+    let Shape { pattern, skip, within_us, .. } = node.shape.clone();
+    let emits_event_time = roles.contains(&TimeRole::Event);
     let Operands { variables, read: operands, measures, definitions } = operands;
     let plan =
         PatternPlan { by: rows.by.clone(), clock, pattern, variables, operands, measures, skip, within_us, emits_event_time };
@@ -147,7 +148,8 @@ fn add_processing_time(builder: &mut Builder<'_>, rows: &mut Partitioned) -> Res
 /// Returns the column of each expression.
 fn add_columns(builder: &mut Builder<'_>, rows: &mut Partitioned, exprs: &[Expr]) -> Result<Vec<usize>> {
     let Partitioned { stream, by, more, .. } = Partitioned::new(builder, rows.stream.clone(), &[], &[], exprs)?;
-    (rows.stream, rows.by.input) = (stream, by.input);
+    rows.stream = stream;
+    rows.by.input = by.input;
     Ok(more)
 }
 
@@ -167,9 +169,11 @@ fn add_previous_values(builder: &mut Builder<'_>, rows: &mut Partitioned, exprs:
     }
     let (values, offsets): (Vec<Expr>, Vec<u64>) =
         found.iter().filter_map(parts).map(|(_, value, [offset, _])| (value.clone(), offset)).unzip();
-    let (mut calls, mut shown) = (Vec::new(), Vec::new());
+    let mut calls = Vec::new();
+    let mut shown = Vec::new();
     for (column, offset) in add_columns(builder, rows, &values)?.into_iter().zip(offsets) {
-        let (name, at) = (format!("PREV({}, {offset})", rows.stream.shown[column]), Some(-i128::from(offset)));
+        let name = format!("PREV({}, {offset})", rows.stream.shown[column]);
+        let at = Some(-i128::from(offset));
         let kind = rows.by.input.field(column).data_type().clone();
         calls.push(OverCall {
             function: OverFunction::Value { column, nth: Some(0), default: None },
@@ -178,7 +182,8 @@ fn add_previous_values(builder: &mut Builder<'_>, rows: &mut Partitioned, exprs:
         });
         shown.push(name);
     }
-    let (plan, width) = (OverPlan { by: rows.by.clone(), calls }, rows.by.input.fields().len());
+    let plan = OverPlan { by: rows.by.clone(), calls };
+    let width = rows.by.input.fields().len();
     let info = NodeInfo::default().notes(&shown).shown(&shown).state("the rows that PREV reads", rows.bound("the last rows"));
     rows.stream = rows.extend(builder, info, &plan.output_schema(), None, StreamOp::RunningOver { plan, clock: None })?;
     rows.is_routed = true;

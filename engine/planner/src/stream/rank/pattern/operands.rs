@@ -48,7 +48,8 @@ impl Operands {
         conditions: &[Expr],
         values: &[Expr],
     ) -> Result<Self> {
-        let (mut read, input) = (Vec::new(), rows.stream.clone());
+        let mut read = Vec::new();
+        let input = rows.stream.clone();
         let split = conditions.iter().enumerate().map(|(at, it)| Definition::new(it, at, shape, &input.schema, &mut read));
         let split = split.collect::<DfResult<Vec<_>>>().map_err(|e| builder.refuse(&e))?;
         if read.len() > OPERANDS_MAX {
@@ -66,7 +67,8 @@ impl Operands {
             output: Arc::new(rows.by.input.field(*key).clone().with_name(&input.shown[*key])),
         });
         let measures = keys.chain(operands.split_off(read.len())).collect();
-        let (mut variables, mut definitions) = (Vec::new(), Vec::new());
+        let mut variables = Vec::new();
+        let mut definitions = Vec::new();
         for (name, definition) in shape.variables.iter().zip(split) {
             let (condition, text) = definition.compile(&operands).map_err(|e| builder.refuse(&e))?.unzip();
             let texts = definition.flag.iter().map(|flag| spell(flag, input.names())).chain(text);
@@ -89,13 +91,16 @@ struct Definition {
 impl Definition {
     /// Adds the operands that it needs to `read`.
     fn new(condition: &Expr, variable: usize, shape: &Shape, schema: &DFSchema, read: &mut Vec<Expr>) -> DfResult<Self> {
-        let (kind, name) = (condition.get_type(schema)?, &shape.variables[variable]);
+        let kind = condition.get_type(schema)?;
+        let name = &shape.variables[variable];
         if kind != DataType::Boolean {
             let what = format!("the definition of `{name}` must be BOOLEAN, not {}", data_type_name(&kind).to_uppercase());
             return Err(external(Diagnostic::new(Code::TypeMismatch, what).hint("compare it with a value")));
         }
         let has_marker = |expr: &Expr| expr.exists(|part| Ok(parts(part).is_some()));
-        let (mut flags, mut rest, mut operands) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut flags = Vec::new();
+        let mut rest = Vec::new();
+        let mut operands = BTreeSet::new();
         for term in split_conjunction(condition).into_iter().filter(|term| **term != lit(true)) {
             let of_row = replace(term, &mut |part| match parts(part) {
                 Some((Navigation::Last, value, [0, variables])) if variables >> variable & 1 == 1 => Ok(Some(value.clone())),
@@ -124,10 +129,12 @@ impl Definition {
     /// The condition, and its text.
     fn compile(&self, all: &[Operand]) -> DfResult<Option<(Condition, String)>> {
         let Some(rest) = &self.rest else { return Ok(None) };
-        let (named, last) = (Condition::schema(all, &self.operands), self.operands.len());
+        let named = Condition::schema(all, &self.operands);
+        let last = self.operands.len();
         let fields = named.fields().iter().zip(self.operands.iter().copied().chain([all.len()]));
         let schema = Schema::new(Vec::from_iter(fields.map(|(field, at)| field.as_ref().clone().with_name(operand_name(at)))));
-        let (number, schema) = (unqualified(&schema.project(&[last])?)?, unqualified(&schema)?);
+        let number = unqualified(&schema.project(&[last])?)?;
+        let schema = unqualified(&schema)?;
         let steps = [LogicalStep::Filter(rest.clone()), LogicalStep::Project(vec![column_at(&schema, last)], number)];
         let shown: Vec<String> = named.fields().iter().map(|field| field.name().clone()).collect();
         let text = spell(rest, Names { schema: &schema, shown: &shown });
@@ -196,7 +203,9 @@ impl Written {
             }
             Function::Aggregate(call) => {
                 let order = call.order_by.iter_mut().map(|(at, _)| at);
-                call.args.iter_mut().chain(&mut call.filter).chain(order).for_each(|at| *at = columns[*at]);
+                for at in call.args.iter_mut().chain(&mut call.filter).chain(order) {
+                    *at = columns[*at];
+                }
                 call.output =
                     Arc::new(Field::new(self.text, call.return_type(&Vec::from_iter(call.args.iter().map(kind)))?, true));
                 call.output.clone()

@@ -32,7 +32,8 @@ pub(super) fn predicate(condition: &Expr, operands: &[Operand]) -> Option<Predic
         Operator::GtEq => &[Greater, Equal],
         _ => return None,
     };
-    let ((left, left_type), (right, right_type)) = (term(left, operands)?, term(right, operands)?);
+    let (left, left_type) = term(left, operands)?;
+    let (right, right_type) = term(right, operands)?;
     (left_type == right_type).then_some(Predicate::Compare { left, right, accepted })
 }
 
