@@ -137,23 +137,7 @@ fn shard_part(keys: u64, seconds: f64, every: f64, slice_bytes: usize) {
     let (to_writer, blocks) = mpsc::sync_channel::<Message>(1024);
     let (committed, commits) = mpsc::channel::<u64>();
     let path = directory.path().to_owned();
-    let writer = std::thread::spawn(move || {
-        let mut checkpoints = Checkpoints::open(FileDevice::open(&path).unwrap(), 2).unwrap();
-        let begin = cpu_ns();
-        while let Ok(Message::Begin(version, kind)) = blocks.recv() {
-            let mut writer = checkpoints.begin(version, VNODES).unwrap();
-            writer.begin_all(kind);
-            loop {
-                match blocks.recv().unwrap() {
-                    Message::Block(block) => writer.push(&block).unwrap(),
-                    Message::End(records) => break drop(writer.commit(records, b"").unwrap()),
-                    Message::Begin(..) => unreachable!("one at a time"),
-                }
-            }
-            committed.send(version).unwrap();
-        }
-        cpu_ns() - begin
-    });
+    let writer = std::thread::spawn(move || write_checkpoints(&path, &blocks, &committed));
     let mut cuts = Times::new();
     let mut slices = Times::new();
     let mut version = 0_u64;
@@ -233,6 +217,25 @@ fn shard_part(keys: u64, seconds: f64, every: f64, slice_bytes: usize) {
     );
     cuts.print("begin_capture (the cut)");
     slices.print(&format!("capture_slice of {} KiB", slice_bytes >> 10));
+}
+
+/// Returns the CPU time that it took, in ns.
+fn write_checkpoints(path: &std::path::Path, blocks: &mpsc::Receiver<Message>, committed: &mpsc::Sender<u64>) -> u64 {
+    let mut checkpoints = Checkpoints::open(FileDevice::open(path).unwrap(), 2).unwrap();
+    let begin = cpu_ns();
+    while let Ok(Message::Begin(version, kind)) = blocks.recv() {
+        let mut writer = checkpoints.begin(version, VNODES).unwrap();
+        writer.begin_all(kind);
+        loop {
+            match blocks.recv().unwrap() {
+                Message::Block(block) => writer.push(&block).unwrap(),
+                Message::End(records) => break drop(writer.commit(records, b"").unwrap()),
+                Message::Begin(..) => unreachable!("one at a time"),
+            }
+        }
+        committed.send(version).unwrap();
+    }
+    cpu_ns() - begin
 }
 
 enum Message {

@@ -167,6 +167,26 @@ fn point(count: usize) {
             value.copy_from_slice(&new.to_le_bytes());
         }
     });
+    single_get_latency(table, &trace, ops);
+    report("churn: remove + entries of new", ops / 2, |from, len| {
+        for i in from..from + len {
+            let hash = trace.hashes[i];
+            let key = &trace.bytes[i * 8..i * 8 + 8];
+            table.remove(hash, key);
+            entries.clear();
+            table.entries(&trace.batch(ops - 1 - i, 1), &mut entries);
+        }
+    });
+    let start = Instant::now();
+    shard.drop_table(TableId(0));
+    println!("drop of the table: {:?}", start.elapsed());
+    assert_eq!(shard.used_bytes(), 0);
+
+    black_box(sum);
+    hashbrown_baseline(&load, &trace);
+}
+
+fn single_get_latency(table: &tiderace_storage::PointTable, trace: &Trace, ops: usize) {
     let mut histogram = Histogram::<u64>::new(3).unwrap();
     let mut clock = Histogram::<u64>::new(3).unwrap();
     for i in 0..1_000_000.min(ops) {
@@ -185,20 +205,12 @@ fn point(count: usize) {
         clock.value_at_quantile(0.5),
         clock.value_at_quantile(0.99)
     );
-    report("churn: remove + entries of new", ops / 2, |from, len| {
-        for i in from..from + len {
-            let hash = trace.hashes[i];
-            let key = &trace.bytes[i * 8..i * 8 + 8];
-            table.remove(hash, key);
-            entries.clear();
-            table.entries(&trace.batch(ops - 1 - i, 1), &mut entries);
-        }
-    });
-    let start = Instant::now();
-    shard.drop_table(TableId(0));
-    println!("drop of the table: {:?}", start.elapsed());
-    assert_eq!(shard.used_bytes(), 0);
+}
 
+fn hashbrown_baseline(load: &Trace, trace: &Trace) {
+    let count = load.keys.len();
+    let ops = trace.keys.len();
+    let mut sum = 0_u64;
     let mut map: HashMap<u64, u64, BuildHasherDefault<Given>> = HashMap::default();
     report("hashbrown: load", count, |from, len| {
         for key in &load.keys[from..from + len] {

@@ -205,7 +205,7 @@ fn kv_part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f64) {
     let directory = tempfile::tempdir().unwrap();
     let kv =
         ShardedKv::open(FileDevice::open(directory.path()).unwrap(), KvOptions { value_bytes, ..KvOptions::new(most) }).unwrap();
-    let name = |what: &str, how: &str| format!("{what:<4} {keys:>9} keys {value_bytes:>4} B {how}");
+    let name = |what: &str, how: &str| line_name(keys, value_bytes, what, how);
     // Load: in batches, by one thread.
     let mut session = kv.start_session().unwrap();
     let mut batch = KvKeys::default();
@@ -296,7 +296,17 @@ fn kv_part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f64) {
         }
     }
     drop(kv);
-    // The baseline: a single-threaded map, without locks, versions, sessions or checkpoints.
+    hashbrown_baseline(keys, value_bytes, seconds);
+}
+
+fn line_name(keys: u64, value_bytes: usize, what: &str, how: &str) -> String {
+    format!("{what:<4} {keys:>9} keys {value_bytes:>4} B {how}")
+}
+
+/// A single-threaded map, without locks, versions, sessions or checkpoints.
+fn hashbrown_baseline(keys: u64, value_bytes: usize, seconds: f64) {
+    let name = |what: &str, how: &str| line_name(keys, value_bytes, what, how);
+    let value = vec![7_u8; value_bytes];
     let mut map: HashMap<[u8; 8], Box<[u8]>, foldhash::fast::FixedState> = HashMap::default();
     for k in 0..keys {
         map.insert(mix(k).to_le_bytes(), value.clone().into_boxed_slice());

@@ -20,7 +20,7 @@ use tracing::field::Empty;
 use crate::controller::autoscale::{self, Reading};
 use crate::controller::cache::{HealthPoll, JobKey, StoredStatus};
 use crate::controller::context::Context;
-use crate::controller::decide::{Action, EARLY, Event, Job, POLL_EARLY_MS, Target, Worker, after, decide, is_true};
+use crate::controller::decide::{Action, Decision, EARLY, Event, Job, POLL_EARLY_MS, Target, Worker, after, decide, is_true};
 use crate::controller::execute::ExecuteError;
 use crate::controller::job_status::{apply_status, read_status, unknown_part, write_conditions};
 use crate::controller::render::names;
@@ -357,14 +357,7 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
             tracing::debug!(%error, "write conflict; retrying");
             return Ok(Some(Duration::from_millis(100)));
         }
-        Err(error) => {
-            if error.is_namespace_terminating() {
-                context.cache.passes.set_terminating(&uid);
-            }
-            if let Some(problem) = error.rejection() {
-                context.cache.passes.set_failure(&uid, Some(problem));
-            }
-        }
+        Err(error) => note_failure(context, &uid, error),
     }
     result?;
     let deployed = decision.status.deployed.as_ref();
@@ -383,27 +376,46 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
         let poll = HealthPoll { workers, notices_version: reported.notices_version, early_until, statements, deadline };
         context.cache.watches.set_idle(&key, changes, poll, context.options.whole_pass_interval);
         let version = object.resource_version().filter(|_| !is_written);
-        context
-            .cache
-            .watches
-            .set_stored_status(&key, Some(StoredStatus { uid: uid.clone(), version, status: decision.status.clone() }));
+        let stored = StoredStatus { uid: uid.clone(), version, status: decision.status.clone() };
+        context.cache.watches.set_stored_status(&key, Some(stored));
     }
     if is_resolved || decision.actions.contains(&Action::StartCheck) && context.cache.passes.has_check(&uid) {
         // Requeue at once: the status still shows a resolved failure, or a plan check finished synchronously. No watch reports
         // either.
         return Ok(Some(Duration::from_millis(50)));
     }
+    Ok(Some(next_wait(context, &key, &job, &decision, &observation.observed.target, deadline)))
+}
+
+fn note_failure(context: &Context, uid: &str, error: &ExecuteError) {
+    if error.is_namespace_terminating() {
+        context.cache.passes.set_terminating(uid);
+    }
+    if let Some(problem) = error.rejection() {
+        context.cache.passes.set_failure(uid, Some(problem));
+    }
+}
+
+/// How long to wait for the next pass, unless a watch reports a change first.
+fn next_wait(
+    context: &Context,
+    key: &JobKey,
+    job: &Job,
+    decision: &Decision,
+    target: &Target,
+    deadline: Option<Timestamp>,
+) -> Duration {
     let mut wait = Duration::from_millis(decision.requeue_ms.max(50));
-    let waits_for_others = decision.only_polls || matches!(observation.observed.target, Target::Missing(_));
+    let waits_for_others = decision.only_polls || matches!(target, Target::Missing(_));
     if waits_for_others && decision.status.operation.is_none() {
         // Back off while nothing happens: a thousand jobs on lost nodes must not poll every second.
-        wait = wait.max((context.cache.watches.inactive_for(&key) / 2).min(REQUEUE_MAX));
+        wait = wait.max((context.cache.watches.inactive_for(key) / 2).min(REQUEUE_MAX));
         wait = deadline.map_or(wait, |deadline| wait.min(until(deadline, context.now()).max(Duration::from_millis(50))));
     }
     if job.spec.autoscale.is_some() && is_true(&decision.status.conditions, "Running") {
-        wait = wait.min(context.reading_interval(&uid));
+        wait = wait.min(context.reading_interval(&job.uid));
     }
-    Ok(Some(wait))
+    wait
 }
 
 /// Records in the pass's span the operation that it begins, continues or ends.

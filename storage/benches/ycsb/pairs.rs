@@ -86,6 +86,19 @@ impl Rounds {
     }
 }
 
+/// What is measured, in the order of the lines.
+const NAMES: [&str; 9] = [
+    "memory: loads that wait for each other",
+    "memory: loads that don't",
+    "hashbrown, reads",
+    "table, reads, one by one",
+    "table, reads, in batches",
+    "hashbrown, changes",
+    "table, changes, one by one",
+    "table, changes, in batches",
+    "table, puts, one by one",
+];
+
 /// One line of the table that is printed.
 struct Line {
     what: &'static str,
@@ -112,19 +125,8 @@ pub(super) fn part(keys: u64, value_bytes: usize, rounds: usize) {
     let mut batch = Keys::default();
     let mut found: Vec<Option<RecordRef>> = Vec::new();
     let mut entries: Vec<Entry> = Vec::new();
-    let names = [
-        "memory: loads that wait for each other",
-        "memory: loads that don't",
-        "hashbrown, reads",
-        "table, reads, one by one",
-        "table, reads, in batches",
-        "hashbrown, changes",
-        "table, changes, one by one",
-        "table, changes, in batches",
-        "table, puts, one by one",
-    ];
     let value = vec![3; value_bytes];
-    let mut lines = names.map(|what| Line { what, ns: Vec::new() });
+    let mut lines = NAMES.map(|what| Line { what, ns: Vec::new() });
     for _ in 0..rounds {
         for (which, line) in lines.iter_mut().enumerate() {
             let range = reads.next(operations);
@@ -204,6 +206,10 @@ pub(super) fn part(keys: u64, value_bytes: usize, rounds: usize) {
     println!(
         "{keys} keys of 8 B, values of {value_bytes} B (hashbrown's of 8), uniform, 1 thread, {rounds} rounds of {operations} operations, CPU time"
     );
+    print_lines(&lines);
+}
+
+fn print_lines(lines: &[Line]) {
     let ratio = |a: &Line, b: &Line| median(a.ns.iter().zip(&b.ns).map(|(a, b)| a / b).collect());
     for (i, line) in lines.iter().enumerate() {
         let least = line.ns.iter().copied().fold(f64::INFINITY, f64::min);

@@ -99,38 +99,15 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
         Ok(serving) => serving,
         Err(error) => return console.refuse_alone(error),
     };
-    // Planning a query turns this on again for the views that it reads.
-    for view in plan.views.values() {
-        view.set_keeps_final_rows(false);
-    }
-    let queries: Result<Vec<_>, _> =
-        arguments.query.iter().map(|sql| ViewQuery::plan(&plan.views, plan.settings.zone, sql)).collect();
-    let queries = match queries {
+    let queries = match plan_queries(&plan, &arguments.query) {
         Ok(queries) => queries,
         Err(error) => return console.refuse_alone(Diagnostic { span: None, ..error }),
     };
     machine::fit_pages_to(&plan.graph);
     let options = job_options(file, arguments, &plan, 1, demand.cores);
-    for text in &plan.texts {
-        let exit = console.rows(&format!("{}\n", printable(text.trim_end())));
-        if exit != Exit::Success {
-            return exit;
-        }
-    }
-    for analysis in &plan.analyses {
-        let exit = match analysis.run(options.clone()) {
-            Ok(text) => console.rows(&format!("{}\n", printable(text.trim_end()))),
-            Err(error) => {
-                console.refuse_alone(error);
-                Exit::Failed
-            }
-        };
-        if exit != Exit::Success {
-            return exit;
-        }
-    }
-    if plan.graph.nodes.is_empty() {
-        return Exit::Success;
+    let exit = show_explanations(console, &plan, &options);
+    if exit != Exit::Success || plan.graph.nodes.is_empty() {
+        return exit;
     }
     let (mut listening, feed) = match serving.map(|how| Listening::open(how, &file.name, &plan, &given.secrets)).transpose() {
         Ok(opened) => opened.unzip(),
@@ -212,6 +189,37 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
     }
     show_summary(console, &summary, left_out);
     exit
+}
+
+fn plan_queries(plan: &JobPlan, queries: &[String]) -> Result<Vec<ViewQuery>, Diagnostic> {
+    // Planning a query turns this on again for the views that it reads.
+    for view in plan.views.values() {
+        view.set_keeps_final_rows(false);
+    }
+    queries.iter().map(|sql| ViewQuery::plan(&plan.views, plan.settings.zone, sql)).collect()
+}
+
+/// Prints what the job's EXPLAIN and other informational statements return.
+fn show_explanations(console: &Console, plan: &JobPlan, options: &JobOptions) -> Exit {
+    for text in &plan.texts {
+        let exit = console.rows(&format!("{}\n", printable(text.trim_end())));
+        if exit != Exit::Success {
+            return exit;
+        }
+    }
+    for analysis in &plan.analyses {
+        let exit = match analysis.run(options.clone()) {
+            Ok(text) => console.rows(&format!("{}\n", printable(text.trim_end()))),
+            Err(error) => {
+                console.refuse_alone(error);
+                Exit::Failed
+            }
+        };
+        if exit != Exit::Success {
+            return exit;
+        }
+    }
+    Exit::Success
 }
 
 /// Plans the job, for its checkpoint if it keeps any.

@@ -129,35 +129,7 @@ fn run(page: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(page).unwrap();
     let of_error = page.file_stem().and_then(|name| name.to_str()).filter(|name| name.starts_with("TR-"));
     let mut wrong = Vec::new();
-    let mut own: Vec<Step> = Vec::new();
-    for step in steps(&text) {
-        let Step::Run { line, command, shown } = &step else {
-            own.push(step);
-            continue;
-        };
-        let Some((_, file, part)) = ELSEWHERE.iter().find(|(begin, ..)| command.starts_with(begin)) else {
-            let program = command.split_whitespace().next().unwrap_or_default();
-            let is_far = match program {
-                "curl" => !command.contains(" http://127.0.0.1:"),
-                "psql" => !command.contains("@127.0.0.1:5433/"),
-                _ => false,
-            };
-            if PROGRAMS.contains(&program) && !is_far {
-                own.push(step);
-            } else {
-                wrong.push(format!("line {line}: `{command}` isn't run here: name the test that does in ELSEWHERE"));
-            }
-            continue;
-        };
-        let test = std::fs::read_to_string(root().join(file)).unwrap_or_default();
-        if !test.contains(part) {
-            wrong.push(format!("line {line}: no test of `{command}`: {file} lacks {part}"));
-        }
-        let snapshot = test.splitn(3, "---\n").nth(2).filter(|_| file.ends_with(".snap"));
-        if snapshot.is_some_and(|snapshot| !fits(shown, snapshot)) {
-            wrong.push(format!("line {line}: the output isn't that of {file}"));
-        }
-    }
+    let own = own_steps(&text, &mut wrong);
     if !own.iter().any(|step| matches!(step, Step::Run { .. })) {
         return wrong;
     }
@@ -236,6 +208,40 @@ fn run(page: &Path) -> Vec<String> {
         }
     }
     wrong
+}
+
+/// The steps of a page that are run here. For each of the others, checks that the test which is said to run it does.
+fn own_steps(text: &str, wrong: &mut Vec<String>) -> Vec<Step> {
+    let mut own = Vec::new();
+    for step in steps(text) {
+        let Step::Run { line, command, shown } = &step else {
+            own.push(step);
+            continue;
+        };
+        let Some((_, file, part)) = ELSEWHERE.iter().find(|(begin, ..)| command.starts_with(begin)) else {
+            let program = command.split_whitespace().next().unwrap_or_default();
+            let is_far = match program {
+                "curl" => !command.contains(" http://127.0.0.1:"),
+                "psql" => !command.contains("@127.0.0.1:5433/"),
+                _ => false,
+            };
+            if PROGRAMS.contains(&program) && !is_far {
+                own.push(step);
+            } else {
+                wrong.push(format!("line {line}: `{command}` isn't run here: name the test that does in ELSEWHERE"));
+            }
+            continue;
+        };
+        let test = std::fs::read_to_string(root().join(file)).unwrap_or_default();
+        if !test.contains(part) {
+            wrong.push(format!("line {line}: no test of `{command}`: {file} lacks {part}"));
+        }
+        let snapshot = test.splitn(3, "---\n").nth(2).filter(|_| file.ends_with(".snap"));
+        if snapshot.is_some_and(|snapshot| !fits(shown, snapshot)) {
+            wrong.push(format!("line {line}: the output isn't that of {file}"));
+        }
+    }
+    own
 }
 
 /// Runs all pages of a folder.

@@ -72,14 +72,8 @@ fn evenness(records: &[Record<'_>]) -> (usize, usize, usize) {
 
 /// Inspects a file. `None` if its lines don't have several cells and nothing else indicates CSV.
 pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<Option<Found>> {
-    let Sample { path, content, mut text, bytes } = sample;
     let skip = given.get(SKIP_LINES).and_then(|lines| lines.parse::<usize>().ok());
-    let mut to_skip = skip.unwrap_or(0);
-    while to_skip > 0 && !text.is_empty() {
-        let length: usize = text.split_inclusive('\n').take(to_skip).map(str::len).sum();
-        to_skip -= text.drain(..length).filter(|c| *c == '\n').count();
-        content.read(path, length, &mut text)?;
-    }
+    let Sample { path, content, mut text, bytes } = skip_lines(sample, skip.unwrap_or(0))?;
     let mut notes = Vec::new();
     let mut note = |note: &str| notes.push(format!("'{}': {note}", path.display()));
     let character =
@@ -88,34 +82,16 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
     let separator = separator_line(text.as_bytes()).filter(|(delimiter, _)| *delimiter != quote);
     let from = separator.map_or(0, |(_, next)| next);
     let is_last = content.is_at_end();
-    let judged = |delimiter: u8| {
-        let records = records(Marks { delimiter, quote }, &text, from, is_last, JUDGED_RECORDS_MAX);
-        let (most, all, width) = evenness(&records);
-        // The commas of a title lose a tie.
-        let splits_title = matches!(&records[..], [first, second, ..] if first.is_prose && second.cells.len() == 1);
-        (most, (width, !splits_title), all)
-    };
     let delimiter = match character("csv.field-delimiter").or(separator.map(|(delimiter, _)| delimiter)) {
         Some(delimiter) => delimiter,
         None if is_one_number_column(&text) => {
             note("read as one column with decimal commas, since the header has one name");
             b';'
         }
-        None => {
-            let best = DELIMITERS
-                .iter()
-                .rev()
-                .map(|delimiter| (judged(*delimiter), *delimiter))
-                .max_by_key(|((most, rank, _), _)| (*most, *rank));
-            let ((most, _, all), delimiter) = best.unwrap_or(((0, (1, true), 0), b','));
-            let is_even = if is_named_csv { 2 * most >= all } else { all > 1 && 10 * most >= 9 * all };
-            match is_even && most > 0 {
-                true => delimiter,
-                // A single column of numbers is CSV, whatever the file is called.
-                false if is_named_csv || most == 0 => b',',
-                false => return Ok(None),
-            }
-        }
+        None => match detect_delimiter(&text, from, is_last, quote, is_named_csv) {
+            Some(delimiter) => delimiter,
+            None => return Ok(None),
+        },
     };
     let marks = Marks { delimiter, quote };
     let mut options = Vec::new();
@@ -155,17 +131,7 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
     }
     let is_header = match given.get("csv.header") {
         Some(word) => word.eq_ignore_ascii_case("true"),
-        None if columns.are_below_a_header(has_index, may_be_concatenated) => true,
-        None if has_years => {
-            note("the line of years is read as the header; if it is a row: read_csv(…, header = false)");
-            true
-        }
-        None => {
-            if header.iter().any(|cell| Texts::one(cell).is_word()) {
-                note("no header was found; if the first line is one: read_csv(…, header = true)");
-            }
-            false
-        }
+        None => columns.are_below_a_header(has_index, may_be_concatenated) || is_doubtful_header(&header, has_years, &mut note),
     };
     let Cells { texts: mut below, overlong, repeats_line, .. } = columns;
     let mut names = header;
@@ -183,16 +149,7 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
         if !overlong.is_empty() {
             note("some lines have more cells than the first; a value that contains the delimiter must be quoted");
         }
-        below.resize_with(below.len().max(overlong.len()), Texts::default);
-        for (texts, more) in below.iter_mut().zip(overlong) {
-            texts.merge(more);
-        }
-        for record in &above {
-            below.resize_with(below.len().max(record.len()), Texts::default);
-            for (cell, texts) in record.iter().zip(&mut below) {
-                texts.add(cell);
-            }
-        }
+        add_as_rows(&mut below, overlong, &above);
         names = Vec::new();
     }
     // Trailing empty cells are not columns.
@@ -219,6 +176,66 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
     let columns =
         unique(names).into_iter().zip(below).map(|(name, texts)| Column { name, kind: Kind::Cells(Box::new(texts)) }).collect();
     Ok(Some(Found { columns, options, has_names, notes }))
+}
+
+fn skip_lines(mut sample: Sample<'_>, mut lines: usize) -> Result<Sample<'_>> {
+    let Sample { path, content, text, bytes: _ } = &mut sample;
+    while lines > 0 && !text.is_empty() {
+        let length: usize = text.split_inclusive('\n').take(lines).map(str::len).sum();
+        lines -= text.drain(..length).filter(|c| *c == '\n').count();
+        content.read(path, length, text)?;
+    }
+    Ok(sample)
+}
+
+/// The delimiter that splits the records after `from` most evenly; `None` if the text is not CSV.
+fn detect_delimiter(text: &str, from: usize, is_last: bool, quote: u8, is_named_csv: bool) -> Option<u8> {
+    let judged = |delimiter: u8| {
+        let records = records(Marks { delimiter, quote }, text, from, is_last, JUDGED_RECORDS_MAX);
+        let (most, all, width) = evenness(&records);
+        // The commas of a title lose a tie.
+        let splits_title = matches!(&records[..], [first, second, ..] if first.is_prose && second.cells.len() == 1);
+        (most, (width, !splits_title), all)
+    };
+    let best = DELIMITERS
+        .iter()
+        .rev()
+        .map(|delimiter| (judged(*delimiter), *delimiter))
+        .max_by_key(|((most, rank, _), _)| (*most, *rank));
+    let ((most, _, all), delimiter) = best.unwrap_or(((0, (1, true), 0), b','));
+
+    let is_even = if is_named_csv { 2 * most >= all } else { all > 1 && 10 * most >= 9 * all };
+    match is_even && most > 0 {
+        true => Some(delimiter),
+        // A single column of numbers is CSV, whatever the file is called.
+        false if is_named_csv || most == 0 => Some(b','),
+        false => None,
+    }
+}
+
+/// Whether a first line that looks like the rows below it is a header all the same. Notes how to override the guess.
+fn is_doubtful_header(header: &[String], has_years: bool, note: &mut impl FnMut(&str)) -> bool {
+    if has_years {
+        note("the line of years is read as the header; if it is a row: read_csv(…, header = false)");
+    } else if header.iter().any(|cell| Texts::one(cell).is_word()) {
+        note("no header was found; if the first line is one: read_csv(…, header = true)");
+    }
+    has_years
+}
+
+/// Adds the cells that only a file without a header has in its columns.
+fn add_as_rows(below: &mut Vec<Texts>, overlong: Vec<Texts>, above: &[Vec<String>]) {
+    below.resize_with(below.len().max(overlong.len()), Texts::default);
+    for (texts, more) in below.iter_mut().zip(overlong) {
+        texts.merge(more);
+    }
+
+    for record in above {
+        below.resize_with(below.len().max(record.len()), Texts::default);
+        for (cell, texts) in record.iter().zip(&mut *below) {
+            texts.add(cell);
+        }
+    }
 }
 
 /// Whether a file is one named column of numbers with commas, which would otherwise be split in two.

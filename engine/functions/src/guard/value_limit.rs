@@ -184,24 +184,7 @@ fn lengths<'a>(function: &'a str, args: &'a [ColumnarValue]) -> Result<Length<'a
             })
         }
         "range" | "generate_series" => series(args)?,
-        "replace" => {
-            let [text, from, to] = args else { return Ok(Box::new(|_| Ok(None))) };
-            let text = Texts::of(text)?;
-            let from = Texts::of(from)?;
-            let to = Texts::of(to)?;
-            Box::new(move |row| {
-                let (Some(text), Some(from), Some(to)) = (text.get(row), from.get(row), to.get(row)) else { return Ok(None) };
-                let len = text.len() as u64;
-                let matches = (text.len() / from.len().max(1) + 1) as u64;
-                let most = len.saturating_add(matches.saturating_mul(to.len() as u64));
-                if most <= VALUE_BYTES_MAX {
-                    return Ok(Some(most));
-                }
-                let found = text.matches(from).count() as u64;
-                let kept = len - found * from.len() as u64;
-                Ok(Some(kept.saturating_add(found.saturating_mul(to.len() as u64))))
-            })
-        }
+        "replace" => replace(args)?,
         "regexp_replace" => regexp_replace(args)?,
         "array_to_string" => {
             let array = size(0)?;
@@ -224,22 +207,7 @@ fn lengths<'a>(function: &'a str, args: &'a [ColumnarValue]) -> Result<Length<'a
                 Ok(Some(array.saturating_add(count.saturating_mul(to.get(row).unwrap_or(0)))))
             })
         }
-        "levenshtein" => {
-            let (a, b) = (size(0)?, size(1)?);
-            Box::new(move |row| {
-                let (Some(a), Some(b)) = (a.get(row), b.get(row)) else { return Ok(None) };
-                if a.saturating_mul(b) > COMPARED_PAIRS_MAX {
-                    return Err(error(
-                        Code::RowExpression,
-                        format!(
-                            "levenshtein: strings of {a} and {b} bytes are too long to compare; the product of their \
-                                 lengths must not exceed {COMPARED_PAIRS_MAX}"
-                        ),
-                    ));
-                }
-                Ok(None)
-            })
-        }
+        "levenshtein" => levenshtein(args)?,
         "concat_ws" => {
             let all = args.iter().map(Sizes::of).collect::<Result<Vec<_>>>()?;
             Box::new(move |row| {
@@ -258,6 +226,46 @@ fn lengths<'a>(function: &'a str, args: &'a [ColumnarValue]) -> Result<Length<'a
             })
         }
     })
+}
+
+fn replace(args: &[ColumnarValue]) -> Result<Length<'_>> {
+    let [text, from, to] = args else { return Ok(Box::new(|_| Ok(None))) };
+    let text = Texts::of(text)?;
+    let from = Texts::of(from)?;
+    let to = Texts::of(to)?;
+
+    Ok(Box::new(move |row| {
+        let (Some(text), Some(from), Some(to)) = (text.get(row), from.get(row), to.get(row)) else { return Ok(None) };
+        let len = text.len() as u64;
+        let matches = (text.len() / from.len().max(1) + 1) as u64;
+        let most = len.saturating_add(matches.saturating_mul(to.len() as u64));
+        if most <= VALUE_BYTES_MAX {
+            return Ok(Some(most));
+        }
+        let found = text.matches(from).count() as u64;
+        let kept = len - found * from.len() as u64;
+        Ok(Some(kept.saturating_add(found.saturating_mul(to.len() as u64))))
+    }))
+}
+
+/// Its result is a number, but its time grows with the product of the lengths.
+fn levenshtein(args: &[ColumnarValue]) -> Result<Length<'_>> {
+    let size = |index: usize| args.get(index).map(Sizes::of).transpose().map(Option::unwrap_or_default);
+    let (a, b) = (size(0)?, size(1)?);
+
+    Ok(Box::new(move |row| {
+        let (Some(a), Some(b)) = (a.get(row), b.get(row)) else { return Ok(None) };
+        if a.saturating_mul(b) > COMPARED_PAIRS_MAX {
+            return Err(error(
+                Code::RowExpression,
+                format!(
+                    "levenshtein: strings of {a} and {b} bytes are too long to compare; the product of their \
+                                 lengths must not exceed {COMPARED_PAIRS_MAX}"
+                ),
+            ));
+        }
+        Ok(None)
+    }))
 }
 
 /// The size of an array element.

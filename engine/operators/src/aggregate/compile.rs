@@ -152,35 +152,8 @@ impl Aggregates {
 
     pub(super) fn compile(&mut self, call: &AggregateCall, tables: &mut TableIds) -> Result<Evaluation> {
         use AggregateFunction as F;
-        let columns = self.input.fields().len();
-        let used = call.args.iter().chain(&call.filter).chain(call.order_by.iter().map(|(c, _)| c));
-        if let Some(column) = used.copied().find(|c| *c >= columns) {
-            return Err(Diagnostic::new(
-                Code::Internal,
-                format!("aggregate column {column} is out of range: the input has {columns} columns"),
-            ));
-        }
-        if let Some(filter) = call.filter.filter(|f| *self.input.field(*f).data_type() != DataType::Boolean) {
-            let what =
-                format!("the FILTER of `{}` must be BOOLEAN, not {}", call.function.name(), self.input.field(filter).data_type());
-            return Err(Diagnostic::new(Code::TypeMismatch, what));
-        }
-        let name = call.function.name();
-        let types: Vec<DataType> = call.args.iter().map(|c| plain(self.input.field(*c).data_type()).clone()).collect();
-        let result = call.return_type(&types)?;
-        let declared = plain(call.output.data_type());
-        let fits = match (declared, &result) {
-            (DataType::List(have), DataType::List(want)) if call.function == F::ArrayAgg => have.data_type() == want.data_type(),
-            _ => *declared == result,
-        };
-        if !fits {
-            return Err(Diagnostic::new(Code::Internal, format!("`{name}` returns {result}, not {declared}")));
-        }
-        if !self.append_only && !call.function.retracts() {
-            let what = format!("`{name}` does not support input with updates or deletes");
-            return Err(Diagnostic::new(Code::NoRetraction, what)
-                .hint("use an exact function such as count(DISTINCT …), or an append-only input"));
-        }
+        let (types, result) = self.checked_types(call)?;
+
         let rows = Source { filter: call.filter, ..Source::default() };
         let Some(column) = call.args.first().copied() else {
             if call.distinct {
@@ -201,31 +174,7 @@ impl Aggregates {
         }
         Ok(match call.function {
             F::Count => Evaluation::Count { count: self.state(StateKind::Count, present) },
-            F::Sum | F::Avg if matches!(first, DataType::Decimal128(..) | DataType::UInt64) => {
-                let count = self.state(StateKind::Count, present);
-                let sum = self.state(StateKind::SumDecimal(column), present);
-                if call.function == F::Sum {
-                    Evaluation::SumDecimal { sum, count, result }
-                } else {
-                    Evaluation::AverageDecimal { sum, count, digits: digits_to_add(&first, &result), result }
-                }
-            }
-            F::Sum | F::Avg if first.is_integer() || matches!(first, DataType::Duration(_)) => {
-                let count = self.state(StateKind::Count, present);
-                let sum = self.state(StateKind::SumInteger(column), present);
-                if call.function == F::Sum {
-                    Evaluation::SumInteger { sum, count }
-                } else if matches!(first, DataType::Duration(_)) {
-                    Evaluation::AverageDuration { sum, count }
-                } else {
-                    Evaluation::AverageInteger { sum, count, digits: digits_to_add(&first, &result), result }
-                }
-            }
-            F::Sum | F::Avg => {
-                let count = self.state(StateKind::Count, present);
-                let sum = self.state(StateKind::SumFloat(column), present);
-                Evaluation::SumFloat { sum, count, average: call.function == F::Avg }
-            }
+            F::Sum | F::Avg => self.sum(call.function, column, &first, present, result),
             F::VarPop | F::VarSamp | F::StddevPop | F::StddevSamp => {
                 let of = match first {
                     DataType::Decimal128(_, scale) => Numeric::Decimal(scale.max(0) as u32),
@@ -273,23 +222,8 @@ impl Aggregates {
                 self.end_row(order, source, call.function == F::ArgMax, result, tables)?
             }
             F::ArrayAgg | F::StringAgg => {
-                if call.distinct && call.order_by.iter().any(|(c, _)| *c != column) {
-                    let what = format!("`{name}(DISTINCT …)` can only be ordered by its own argument");
-                    return Err(Diagnostic::new(Code::InvalidArgument, what));
-                }
-                let order: Vec<_> = call.order_by.iter().copied().chain([(column, ASCENDING)]).collect();
-                let codec = self.codec(&order)?;
                 let source = if call.ignore_nulls || call.function == F::StringAgg { present } else { rows };
-                let set = self.multiset(order, source, tables)?;
-                let handle = self.state(StateKind::SetValue { set, part: Part::All }, Source::default());
-                let once = call.distinct;
-                match (call.function, call.output.data_type()) {
-                    (F::ArrayAgg, DataType::List(item)) => Evaluation::List { handle, codec, item: item.clone(), once },
-                    (F::ArrayAgg, other) => {
-                        return Err(Diagnostic::new(Code::Internal, format!("`{name}` returns an array, not {other}")));
-                    }
-                    _ => Evaluation::Joined { handle, codec, separator: separator(call)?, result, once },
-                }
+                self.collection(call, column, source, result, tables)?
             }
             F::ApproxDistinct => {
                 let codec = self.codec(&[(column, ASCENDING)])?;
@@ -298,6 +232,104 @@ impl Aggregates {
                 let set = self.sketches.len() - 1;
                 Evaluation::Count { count: self.state(StateKind::Estimate(set), Source::default()) }
             }
+        })
+    }
+
+    /// The types of a valid call's arguments, and that of its result.
+    fn checked_types(&self, call: &AggregateCall) -> Result<(Vec<DataType>, DataType)> {
+        use AggregateFunction as F;
+        let columns = self.input.fields().len();
+        let used = call.args.iter().chain(&call.filter).chain(call.order_by.iter().map(|(c, _)| c));
+        if let Some(column) = used.copied().find(|c| *c >= columns) {
+            return Err(Diagnostic::new(
+                Code::Internal,
+                format!("aggregate column {column} is out of range: the input has {columns} columns"),
+            ));
+        }
+        if let Some(filter) = call.filter.filter(|f| *self.input.field(*f).data_type() != DataType::Boolean) {
+            let what =
+                format!("the FILTER of `{}` must be BOOLEAN, not {}", call.function.name(), self.input.field(filter).data_type());
+            return Err(Diagnostic::new(Code::TypeMismatch, what));
+        }
+        let name = call.function.name();
+        let types: Vec<DataType> = call.args.iter().map(|c| plain(self.input.field(*c).data_type()).clone()).collect();
+        let result = call.return_type(&types)?;
+        let declared = plain(call.output.data_type());
+        let fits = match (declared, &result) {
+            (DataType::List(have), DataType::List(want)) if call.function == F::ArrayAgg => have.data_type() == want.data_type(),
+            _ => *declared == result,
+        };
+        if !fits {
+            return Err(Diagnostic::new(Code::Internal, format!("`{name}` returns {result}, not {declared}")));
+        }
+        if !self.append_only && !call.function.retracts() {
+            let what = format!("`{name}` does not support input with updates or deletes");
+            return Err(Diagnostic::new(Code::NoRetraction, what)
+                .hint("use an exact function such as count(DISTINCT …), or an append-only input"));
+        }
+        Ok((types, result))
+    }
+
+    /// `sum` or `avg` of a column of type `input`.
+    fn sum(
+        &mut self,
+        function: AggregateFunction,
+        column: usize,
+        input: &DataType,
+        present: Source,
+        result: DataType,
+    ) -> Evaluation {
+        let is_sum = function == AggregateFunction::Sum;
+        let count = self.state(StateKind::Count, present);
+
+        if matches!(input, DataType::Decimal128(..) | DataType::UInt64) {
+            let sum = self.state(StateKind::SumDecimal(column), present);
+            if is_sum {
+                Evaluation::SumDecimal { sum, count, result }
+            } else {
+                Evaluation::AverageDecimal { sum, count, digits: digits_to_add(input, &result), result }
+            }
+        } else if input.is_integer() || matches!(input, DataType::Duration(_)) {
+            let sum = self.state(StateKind::SumInteger(column), present);
+            if is_sum {
+                Evaluation::SumInteger { sum, count }
+            } else if matches!(input, DataType::Duration(_)) {
+                Evaluation::AverageDuration { sum, count }
+            } else {
+                Evaluation::AverageInteger { sum, count, digits: digits_to_add(input, &result), result }
+            }
+        } else {
+            let sum = self.state(StateKind::SumFloat(column), present);
+            Evaluation::SumFloat { sum, count, average: !is_sum }
+        }
+    }
+
+    /// `array_agg` or `string_agg`.
+    fn collection(
+        &mut self,
+        call: &AggregateCall,
+        column: usize,
+        source: Source,
+        result: DataType,
+        tables: &mut TableIds,
+    ) -> Result<Evaluation> {
+        use AggregateFunction as F;
+        let name = call.function.name();
+        if call.distinct && call.order_by.iter().any(|(c, _)| *c != column) {
+            let what = format!("`{name}(DISTINCT …)` can only be ordered by its own argument");
+            return Err(Diagnostic::new(Code::InvalidArgument, what));
+        }
+        let order: Vec<_> = call.order_by.iter().copied().chain([(column, ASCENDING)]).collect();
+        let codec = self.codec(&order)?;
+        let set = self.multiset(order, source, tables)?;
+        let handle = self.state(StateKind::SetValue { set, part: Part::All }, Source::default());
+        let once = call.distinct;
+        Ok(match (call.function, call.output.data_type()) {
+            (F::ArrayAgg, DataType::List(item)) => Evaluation::List { handle, codec, item: item.clone(), once },
+            (F::ArrayAgg, other) => {
+                return Err(Diagnostic::new(Code::Internal, format!("`{name}` returns an array, not {other}")));
+            }
+            _ => Evaluation::Joined { handle, codec, separator: separator(call)?, result, once },
         })
     }
 }

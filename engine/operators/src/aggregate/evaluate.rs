@@ -159,6 +159,61 @@ fn rows_of(mut bytes: &[u8]) -> impl Iterator<Item = (i64, &[u8])> {
     })
 }
 
+fn decimals(values: Vec<Option<i128>>, result: &DataType) -> ArrayRef {
+    Arc::new(Decimal128Array::from_iter(values).with_data_type(result.clone()))
+}
+
+fn longs(values: Vec<Option<i128>>) -> ArrayRef {
+    Arc::new(values.into_iter().map(|v| v.map(|v| v as i64)).collect::<Int64Array>())
+}
+
+/// An array for each set of rows. With `once`, equal rows count as one.
+fn lists<'s>(sets: impl Iterator<Item = &'s [u8]>, codec: &RowCodec, item: &FieldRef, once: bool) -> Result<ArrayRef> {
+    let mut rows = Vec::new();
+    let mut lengths = Vec::new();
+    let mut valid = Vec::new();
+    for set in sets {
+        let before = rows.len();
+        for (weight, row) in rows_of(set) {
+            rows.extend(std::iter::repeat_n(row, if once { 1 } else { weight.max(0) as usize }));
+        }
+        lengths.push(rows.len() - before);
+        valid.push(rows.len() > before);
+    }
+    let items = last_column(codec, &rows)?;
+    let offsets = OffsetBuffer::from_lengths(lengths);
+    let lists = ListArray::try_new(item.clone(), offsets, items, Some(NullBuffer::from(valid))).map_err(Diagnostic::internal)?;
+    Ok(Arc::new(lists))
+}
+
+/// The joined strings of each set of rows. With `once`, equal rows count as one.
+fn joined<'s>(
+    sets: impl Iterator<Item = &'s [u8]>,
+    codec: &RowCodec,
+    separator: &str,
+    result: &DataType,
+    once: bool,
+) -> Result<ArrayRef> {
+    let mut joined: Vec<Option<String>> = Vec::new();
+    for set in sets {
+        let (weights, rows): (Vec<i64>, Vec<&[u8]>) = rows_of(set).unzip();
+        let strings = cast(&last_column(codec, &rows)?, &DataType::Utf8).map_err(Diagnostic::internal)?;
+        let mut text: Option<String> = None;
+        for (string, weight) in strings.as_string::<i32>().iter().zip(weights) {
+            for _ in 0..if once { 1 } else { weight } {
+                match &mut text {
+                    Some(text) => text.push_str(separator),
+                    None => text = Some(String::new()),
+                }
+                if let (Some(text), Some(string)) = (&mut text, string) {
+                    text.push_str(string);
+                }
+            }
+        }
+        joined.push(text);
+    }
+    cast(&StringArray::from(joined), result).map_err(Diagnostic::internal)
+}
 /// The last column of canonical rows.
 fn last_column(codec: &RowCodec, rows: &[&[u8]]) -> Result<ArrayRef> {
     let mut columns = codec.decode(rows.iter().copied())?;
@@ -262,6 +317,7 @@ impl Evaluation {
         failures: &mut Vec<Failure>,
     ) -> Result<ArrayRef> {
         let each = || slots.chunks_exact(width);
+        let sets = |handle: usize| each().map(move |slot| Values::bytes(values, &slot[handle..handle + HANDLE_BYTES]));
         let nulls = |count: usize| {
             let valid: NullBuffer = each().map(|s| long(s, count) != 0).collect();
             Some(valid).filter(|n| n.null_count() > 0)
@@ -278,12 +334,6 @@ impl Evaluation {
                 out.push(value);
             }
             out
-        };
-        let decimals = |values: Vec<Option<i128>>, result: &DataType| -> ArrayRef {
-            Arc::new(Decimal128Array::from_iter(values).with_data_type(result.clone()))
-        };
-        let longs = |values: Vec<Option<i128>>| -> ArrayRef {
-            Arc::new(values.into_iter().map(|v| v.map(|v| v as i64)).collect::<Int64Array>())
         };
         let fits_long = |v: &i128| i64::try_from(*v).is_ok();
         Ok(match self {
@@ -361,47 +411,8 @@ impl Evaluation {
             Self::Row { handle, codec, result } => {
                 last_or_null(codec, each().map(|s| Values::bytes(values, &s[*handle..*handle + HANDLE_BYTES])), result)?
             }
-            Self::List { handle, codec, item, once } => {
-                let mut rows = Vec::new();
-                let mut lengths = Vec::new();
-                let mut valid = Vec::new();
-                for slot in each() {
-                    let before = rows.len();
-                    for (weight, row) in rows_of(Values::bytes(values, &slot[*handle..*handle + HANDLE_BYTES])) {
-                        rows.extend(std::iter::repeat_n(row, if *once { 1 } else { weight.max(0) as usize }));
-                    }
-                    lengths.push(rows.len() - before);
-                    valid.push(rows.len() > before);
-                }
-                let items = last_column(codec, &rows)?;
-                let offsets = OffsetBuffer::from_lengths(lengths);
-                Arc::new(
-                    ListArray::try_new(item.clone(), offsets, items, Some(NullBuffer::from(valid)))
-                        .map_err(Diagnostic::internal)?,
-                )
-            }
-            Self::Joined { handle, codec, separator, result, once } => {
-                let mut joined: Vec<Option<String>> = Vec::new();
-                for slot in each() {
-                    let bytes = Values::bytes(values, &slot[*handle..*handle + HANDLE_BYTES]);
-                    let (weights, rows): (Vec<i64>, Vec<&[u8]>) = rows_of(bytes).unzip();
-                    let strings = cast(&last_column(codec, &rows)?, &DataType::Utf8).map_err(Diagnostic::internal)?;
-                    let mut text: Option<String> = None;
-                    for (string, weight) in strings.as_string::<i32>().iter().zip(weights) {
-                        for _ in 0..if *once { 1 } else { weight } {
-                            match &mut text {
-                                Some(text) => text.push_str(separator),
-                                None => text = Some(String::new()),
-                            }
-                            if let (Some(text), Some(string)) = (&mut text, string) {
-                                text.push_str(string);
-                            }
-                        }
-                    }
-                    joined.push(text);
-                }
-                cast(&StringArray::from(joined), result).map_err(Diagnostic::internal)?
-            }
+            Self::List { handle, codec, item, once } => lists(sets(*handle), codec, item, *once)?,
+            Self::Joined { handle, codec, separator, result, once } => joined(sets(*handle), codec, separator, result, *once)?,
         })
     }
 }

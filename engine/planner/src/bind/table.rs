@@ -89,6 +89,36 @@ impl Alignment {
     }
 }
 
+/// The time column, and the watermark over all columns.
+fn bind_watermark(session: &Session, def: &TableDef, schema: &SchemaRef) -> Result<Option<(usize, Expr)>> {
+    let Some(mark) = &def.watermark else { return Ok(None) };
+    let all = unqualified(schema).map_err(|e| diagnose(&e, def.span))?;
+    let expr = plan_expr(session, &mark.expr, &all, "the watermark").map_err(|e| diagnose(&e, mark.span))?;
+    let time = schema.field(mark.column);
+    if !matches!(time.data_type(), DataType::Timestamp(TimeUnit::Microsecond, _)) {
+        let message = format!("watermark column `{}` must be a TIMESTAMP, not {}", time.name(), data_type_name(time.data_type()));
+        return Err(Diagnostic::new(Code::TypeMismatch, message)
+            .at(mark.span)
+            .hint("add a computed TIMESTAMP column: ts AS TO_TIMESTAMP_LTZ(millis, 3)"));
+    }
+    if let Some(reason) = not_of_the_row(&expr) {
+        let message = format!("the watermark of `{}` must be computed from the row's time, not from {reason}", time.name());
+        return Err(Diagnostic::new(Code::InvalidArgument, message).at(mark.span).hint(format!(
+            "write WATERMARK FOR {0} AS {0} - INTERVAL '5' SECOND; for processing time, use a column AS PROCTIME()",
+            time.name()
+        )));
+    }
+    let kind = expr.get_type(all.as_ref()).map_err(|e| diagnose(&e, mark.span))?;
+    if !matches!(kind, DataType::Timestamp(_, _)) {
+        let message = format!("a watermark must be a TIMESTAMP, not {}", data_type_name(&kind));
+        return Err(Diagnostic::new(Code::TypeMismatch, message).at(mark.span));
+    }
+    let same = Arc::new(Field::new("", time.data_type().clone(), true));
+    let rules = TimeRules { zone: session.zone() };
+    let expr = rules.convert(expr, &same, all.as_ref()).map_err(|e| diagnose(&e, mark.span))?;
+    Ok(Some((mark.column, expr)))
+}
+
 impl PlannedTable {
     /// The policy for reading it, if that isn't the job's.
     pub(crate) fn read_policy(&self, of_job: RowPolicy) -> Option<RowPolicy> {
@@ -153,41 +183,7 @@ impl PlannedTable {
             }
         }
         let schema: SchemaRef = Arc::new(Schema::new(fields));
-        let watermark = match &def.watermark {
-            None => None,
-            Some(mark) => {
-                let all = unqualified(&schema).map_err(|e| diagnose(&e, span))?;
-                let expr = plan_expr(session, &mark.expr, &all, "the watermark").map_err(|e| diagnose(&e, mark.span))?;
-                let time = schema.field(mark.column);
-                if !matches!(time.data_type(), DataType::Timestamp(TimeUnit::Microsecond, _)) {
-                    let message = format!(
-                        "watermark column `{}` must be a TIMESTAMP, not {}",
-                        time.name(),
-                        data_type_name(time.data_type())
-                    );
-                    return Err(Diagnostic::new(Code::TypeMismatch, message)
-                        .at(mark.span)
-                        .hint("add a computed TIMESTAMP column: ts AS TO_TIMESTAMP_LTZ(millis, 3)"));
-                }
-                if let Some(reason) = not_of_the_row(&expr) {
-                    let message =
-                        format!("the watermark of `{}` must be computed from the row's time, not from {reason}", time.name());
-                    return Err(Diagnostic::new(Code::InvalidArgument, message).at(mark.span).hint(format!(
-                        "write WATERMARK FOR {0} AS {0} - INTERVAL '5' SECOND; for processing time, use a column AS PROCTIME()",
-                        time.name()
-                    )));
-                }
-                let kind = expr.get_type(all.as_ref()).map_err(|e| diagnose(&e, mark.span))?;
-                if !matches!(kind, DataType::Timestamp(_, _)) {
-                    let message = format!("a watermark must be a TIMESTAMP, not {}", data_type_name(&kind));
-                    return Err(Diagnostic::new(Code::TypeMismatch, message).at(mark.span));
-                }
-                let same = Arc::new(Field::new("", time.data_type().clone(), true));
-                let rules = TimeRules { zone: session.zone() };
-                let expr = rules.convert(expr, &same, all.as_ref()).map_err(|e| diagnose(&e, mark.span))?;
-                Some((mark.column, expr))
-            }
-        };
+        let watermark = bind_watermark(session, &def, &schema)?;
         let own = OnError::of_table(&def.options).map_err(|e| e.at(span))?;
         let skips_unreadable = matches!(own, Some((_, true)));
         let on_error = own.filter(|_| !skips_unreadable).map(|(policy, _)| policy);

@@ -99,40 +99,13 @@ pub(crate) fn compile(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Fuse
     let shared = share(input, steps)?;
     let steps = shared.as_deref().unwrap_or(steps);
     let input_arrow: SchemaRef = Arc::new(input.as_arrow().clone());
-    let uses_time = steps.iter().any(|step| match step {
-        LogicalStep::Filter(expr) => needs_time(expr),
-        LogicalStep::Project(exprs, _) => exprs.iter().any(needs_time),
-        LogicalStep::Rename(_) => false,
-    });
+    let uses_time = steps.iter().any(step_needs_time);
     let mut schema: DFSchema = input.as_ref().clone();
     if uses_time {
         schema = with_hidden(&schema)?;
     }
-    // Backwards: which columns of each step's output do later steps need?
-    let mut needed: Vec<Option<BTreeSet<usize>>> = vec![None; steps.len()]; // None: all
-    for i in (0..steps.len()).rev() {
-        let Some(next) = steps.get(i + 1) else { continue };
-        let out_schema = logical_output(input, &steps[..=i]);
-        needed[i] = match next {
-            LogicalStep::Project(exprs, _) => Some(references(exprs.iter(), &out_schema)?),
-            LogicalStep::Filter(expr) => match &needed[i + 1] {
-                Some(later) => {
-                    let mut all = references(std::iter::once(expr), &out_schema)?;
-                    all.extend(later.iter().copied());
-                    Some(all)
-                }
-                None => None,
-            },
-            LogicalStep::Rename(_) => needed[i + 1].clone(),
-        };
-    }
-    let time_later = |i: usize| {
-        steps[i + 1..].iter().any(|step| match step {
-            LogicalStep::Filter(expr) => needs_time(expr),
-            LogicalStep::Project(exprs, _) => exprs.iter().any(needs_time),
-            LogicalStep::Rename(_) => false,
-        })
-    };
+    let needed = needed_columns(input, steps)?;
+    let time_later = |i: usize| steps[i + 1..].iter().any(step_needs_time);
     let mut done = Vec::with_capacity(steps.len());
     // `kept[k]` is the logical column index of the k-th physical column of `schema`; hidden columns are not in it.
     let mut kept: Vec<usize> = (0..input.fields().len()).collect();
@@ -200,6 +173,36 @@ pub(crate) fn compile(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Fuse
         done.push(Step::Project { exprs, schema: Arc::new(shown.as_arrow().clone()) });
     }
     Ok(FusedChain::new(&input_arrow, done, uses_time))
+}
+
+fn step_needs_time(step: &LogicalStep) -> bool {
+    match step {
+        LogicalStep::Filter(expr) => needs_time(expr),
+        LogicalStep::Project(exprs, _) => exprs.iter().any(needs_time),
+        LogicalStep::Rename(_) => false,
+    }
+}
+
+/// For each step, the columns of its output that later steps need; `None` for all.
+fn needed_columns(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Vec<Option<BTreeSet<usize>>>> {
+    let mut needed: Vec<Option<BTreeSet<usize>>> = vec![None; steps.len()];
+    for i in (0..steps.len()).rev() {
+        let Some(next) = steps.get(i + 1) else { continue };
+        let out_schema = logical_output(input, &steps[..=i]);
+        needed[i] = match next {
+            LogicalStep::Project(exprs, _) => Some(references(exprs.iter(), &out_schema)?),
+            LogicalStep::Filter(expr) => match &needed[i + 1] {
+                Some(later) => {
+                    let mut all = references(std::iter::once(expr), &out_schema)?;
+                    all.extend(later.iter().copied());
+                    Some(all)
+                }
+                None => None,
+            },
+            LogicalStep::Rename(_) => needed[i + 1].clone(),
+        };
+    }
+    Ok(needed)
 }
 
 /// Borrows the result of `unalias_nested`, whichever DataFusion type wraps it.

@@ -229,6 +229,11 @@ fn operator(line: &str) -> Option<Diagnostic> {
                 .hint("write ESCAPE '\\'"),
         );
     }
+    by_keyword(line)
+}
+
+/// Type errors that are recognized by a few words, wherever they stand.
+fn by_keyword(line: &str) -> Option<Diagnostic> {
     let lower = line.to_lowercase();
     if lower.contains("unnest() can only be applied") || lower.contains("unnest on non-list") {
         return Some(

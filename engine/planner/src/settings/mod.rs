@@ -304,36 +304,13 @@ impl Settings {
                     _ => return Err(wrong("strict or lenient")),
                 }
             }
-            "engine.mode" => {
-                self.tick = match value.to_ascii_lowercase().as_str() {
-                    "throughput" => Duration::from_millis(100),
-                    "latency" => Duration::from_millis(5),
-                    _ => return Err(wrong("throughput or latency")),
-                }
+            "engine.aggregate-phases" | "engine.memory" | "engine.mode" | "engine.share-views" | "engine.tick" => {
+                self.set_engine(spec.key, value).map_err(wrong)?;
             }
             tuning::PIN if ["auto", "always"].contains(&value.to_ascii_lowercase().as_str()) => {}
             tuning::PIN => return Err(wrong("auto or always")),
             tuning::SPIN => _ = tuning::parse_spin(value).ok_or_else(|| wrong("a duration from 0 to 10 s, such as '50 us'"))?,
             tuning::RESET_TIME => _ = value.trim().parse::<i64>().map_err(|_| wrong("the number that TR-4015 gives"))?,
-            "engine.tick" => {
-                let tick = parse_duration(value).ok_or_else(|| wrong("a duration such as '100 ms'"))?;
-                if tick < Duration::from_millis(1) || tick > Duration::from_secs(10) {
-                    return Err(wrong("from 1 ms to 10 s"));
-                }
-                self.tick = tick;
-            }
-            "engine.memory" => {
-                let bytes = parse_bytes(value).filter(|b| *b >= 1 << 20).ok_or_else(|| wrong("a size of at least 1 MiB"))?;
-                self.memory_bytes = Some(bytes as usize);
-            }
-            "engine.share-views" => {
-                self.view_sharing = match value.to_ascii_lowercase().as_str() {
-                    "auto" => ViewSharing::Auto,
-                    "always" => ViewSharing::Always,
-                    "never" => ViewSharing::Never,
-                    _ => return Err(wrong("auto, always or never")),
-                }
-            }
             // Only checked here: the planner of a job reads the value itself.
             version::SETTING => {
                 PlanVersion::parse(value).ok_or_else(|| wrong(&format!("a number from 1 to {}", PlanVersion::NEWEST)))?;
@@ -352,14 +329,6 @@ impl Settings {
             | "state.ttl.skip-downtime"
             | "table.exec.state.ttl"
             | "table.exec.state.ttl.retract" => self.joins.set(spec.key, value).map_err(wrong)?,
-            "engine.aggregate-phases" => {
-                self.phases = match value.to_ascii_lowercase().as_str() {
-                    "auto" => AggregatePhases::Auto,
-                    "one" => AggregatePhases::One,
-                    "two" => AggregatePhases::Two,
-                    _ => return Err(wrong("auto, one or two")),
-                }
-            }
             "table.exec.source.cdc-events-duplicate" => {
                 self.changes_repeat = value.to_ascii_lowercase().parse().map_err(|_| wrong("true or false"))?;
             }
@@ -380,19 +349,7 @@ impl Settings {
             "table.local-time-zone" => {
                 self.zone = Zone::parse(value).ok_or_else(|| wrong("a time zone such as 'Europe/Berlin' or '+02:00'"))?;
             }
-            "state.directory" | "checkpoint.directory" => {
-                if spec.key == "state.directory" && is_url(value) {
-                    return Err(wrong("the path of a local directory"));
-                }
-                if is_url(value) && crate::connect::s3::Service::of_canonical_url(value).is_none() {
-                    return Err(wrong("the path of a local directory, or an s3://, gs:// or abfss:// URL"));
-                }
-                let is_path = !value.trim().is_empty() && !value.contains('\0');
-                let path = is_path.then(|| PathBuf::from(value)).ok_or_else(|| wrong("the path of a directory"))?;
-                let directory =
-                    if spec.key == "state.directory" { &mut self.state_directory } else { &mut self.checkpoint_directory };
-                *directory = Some(path);
-            }
+            "state.directory" | "checkpoint.directory" => self.set_directory(spec.key, value).map_err(wrong)?,
             "checkpoint.interval" => {
                 let interval = parse_duration(value).ok_or_else(|| wrong("a duration such as '10 s'"))?;
                 if interval < Duration::from_millis(10) || interval > Duration::from_secs(86_400) {
@@ -417,6 +374,65 @@ impl Settings {
                 self.max_future_us = Some(i64::try_from(ahead.as_micros()).map_err(|_| wrong("a shorter duration"))?);
             }
         }
+        Ok(())
+    }
+
+    /// The error says what the value must be.
+    fn set_engine(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+        match key {
+            "engine.mode" => {
+                self.tick = match value.to_ascii_lowercase().as_str() {
+                    "throughput" => Duration::from_millis(100),
+                    "latency" => Duration::from_millis(5),
+                    _ => return Err("throughput or latency"),
+                }
+            }
+            "engine.tick" => {
+                let tick = parse_duration(value).ok_or("a duration such as '100 ms'")?;
+                if tick < Duration::from_millis(1) || tick > Duration::from_secs(10) {
+                    return Err("from 1 ms to 10 s");
+                }
+                self.tick = tick;
+            }
+            "engine.memory" => {
+                let bytes = parse_bytes(value).filter(|b| *b >= 1 << 20).ok_or("a size of at least 1 MiB")?;
+                self.memory_bytes = Some(bytes as usize);
+            }
+            "engine.share-views" => {
+                self.view_sharing = match value.to_ascii_lowercase().as_str() {
+                    "auto" => ViewSharing::Auto,
+                    "always" => ViewSharing::Always,
+                    "never" => ViewSharing::Never,
+                    _ => return Err("auto, always or never"),
+                }
+            }
+            _ => {
+                self.phases = match value.to_ascii_lowercase().as_str() {
+                    "auto" => AggregatePhases::Auto,
+                    "one" => AggregatePhases::One,
+                    "two" => AggregatePhases::Two,
+                    _ => return Err("auto, one or two"),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The error says what the value must be.
+    fn set_directory(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+        let is_state = key == "state.directory";
+        if is_state && is_url(value) {
+            return Err("the path of a local directory");
+        }
+        if is_url(value) && crate::connect::s3::Service::of_canonical_url(value).is_none() {
+            return Err("the path of a local directory, or an s3://, gs:// or abfss:// URL");
+        }
+        if value.trim().is_empty() || value.contains('\0') {
+            return Err("the path of a directory");
+        }
+
+        let directory = if is_state { &mut self.state_directory } else { &mut self.checkpoint_directory };
+        *directory = Some(PathBuf::from(value));
         Ok(())
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::common::{Column, DFSchema, DFSchemaRef, DataFusionError};
-use datafusion::logical_expr::{Expr, ExprSchemable, Join, LogicalPlan};
+use datafusion::logical_expr::{Expr, ExprSchemable, Join, LogicalPlan, TableScan};
 
 use super::emission::Emission;
 use super::io::changelog::Changelogs;
@@ -270,29 +270,7 @@ impl<'t> Builder<'t> {
             return super::aggregate::session::assign(self, session, emission);
         }
         match plan {
-            LogicalPlan::TableScan(scan) => {
-                let leaf = scan
-                    .source
-                    .downcast_ref::<Leaf>()
-                    .ok_or_else(|| Diagnostic::new(Code::Internal, format!("`{}` is not a table of this job", scan.table_name)))?
-                    .clone();
-                let stream = match leaf.kind {
-                    LeafKind::Table => self.source(&leaf.name)?,
-                    LeafKind::Shared => self
-                        .shared
-                        .get(&leaf.name)
-                        .cloned()
-                        .ok_or_else(|| Diagnostic::new(Code::Internal, format!("`{}` is not planned", leaf.name)))?,
-                };
-                let exprs: Vec<Expr> = scan
-                    .projected_schema
-                    .fields()
-                    .iter()
-                    .map(|field| Expr::Column(Column::new_unqualified(field.name())))
-                    .collect();
-                let unqualified = expr::unqualified(stream.schema.as_arrow()).map_err(|e| self.refuse(&e))?;
-                stream.rename(&unqualified).project(&exprs, &scan.projected_schema).map_err(|e| self.refuse(&e))
-            }
+            LogicalPlan::TableScan(scan) => self.scan(scan),
             LogicalPlan::Projection(projection) => {
                 if projection.expr.iter().any(|e| e.exists(|x| Ok(matches!(x, Expr::WindowFunction(_)))).unwrap_or(false)) {
                     return Err(self.over());
@@ -347,6 +325,26 @@ impl<'t> Builder<'t> {
                 "see docs/guide/sql.md for the supported SQL",
             )),
         }
+    }
+
+    fn scan(&mut self, scan: &TableScan) -> Result<Stream> {
+        let leaf = scan
+            .source
+            .downcast_ref::<Leaf>()
+            .ok_or_else(|| Diagnostic::new(Code::Internal, format!("`{}` is not a table of this job", scan.table_name)))?
+            .clone();
+        let stream = match leaf.kind {
+            LeafKind::Table => self.source(&leaf.name)?,
+            LeafKind::Shared => self
+                .shared
+                .get(&leaf.name)
+                .cloned()
+                .ok_or_else(|| Diagnostic::new(Code::Internal, format!("`{}` is not planned", leaf.name)))?,
+        };
+        let exprs: Vec<Expr> =
+            scan.projected_schema.fields().iter().map(|field| Expr::Column(Column::new_unqualified(field.name()))).collect();
+        let unqualified = expr::unqualified(stream.schema.as_arrow()).map_err(|e| self.refuse(&e))?;
+        stream.rename(&unqualified).project(&exprs, &scan.projected_schema).map_err(|e| self.refuse(&e))
     }
 
     pub(crate) fn over(&self) -> Diagnostic {

@@ -23,7 +23,7 @@ use crate::error::Result;
 use crate::exchange::scatter::VnodeMap;
 use crate::exchange::{Exchange, Links};
 use crate::feed::Lane;
-use crate::graph::{Graph, Role};
+use crate::graph::{Graph, NodeSpec, Role};
 use crate::ids::CoreId;
 use crate::job::control::{Control, at_node};
 use crate::job::options::JobOptions;
@@ -121,26 +121,14 @@ impl Core {
             let opened = match &node.role {
                 Role::Source(spec) => {
                     let drift = plan.alignment.slot(node, id);
-                    let resume = match (&checkpoints, saved.filter(|saved| !saved.is_added)) {
-                        (None, _) => Resume::Never,
-                        (Some(_), None) => Resume::Start,
-                        (Some(_), Some(saved)) => Resume::From(saved),
-                    };
+                    let resume = resume_from(checkpoints.is_some(), saved);
                     let tick = Duration::from_millis(options.interval_ms);
                     let reading = Reading { poll_rows: options.poll_rows, tick, resume, pace: paces[at] };
                     SourceStage::open(node, spec, init, drift, &plan.control, reading).map(Stage::Source)
                 }
                 Role::Operator(factory) => operators[at].take().map_or_else(|| factory(id), Ok).and_then(|mut operator| {
                     operator.place(&|hash| owners.owner(hash) == id);
-                    if let Some(saved) = saved.filter(|saved| !saved.numbers.is_empty()) {
-                        operator.restore(&saved.numbers)?;
-                    }
-                    if let Some(downtime_us) = downtime_us {
-                        operator.skip_downtime(downtime_us);
-                    }
-                    if let Some(event_time_us) = saved.and_then(|saved| saved.added_after_us) {
-                        operator.start_after(event_time_us);
-                    }
+                    restore_operator(&mut *operator, saved, downtime_us)?;
                     if let Some(view) = operator.as_view() {
                         view.feed_to(|name| Box::new(Lane::open(plan.control.feed.clone(), name, id, restored)));
                     }
@@ -154,45 +142,12 @@ impl Core {
                 }
             };
             let stage = opened.map_err(|failure| at_node(failure, role_name(&node.role), &node.name))?;
-            nodes.push(Node {
-                name: node.name.clone(),
-                stage,
-                accounts: RowAccounts { policy: node.policy, node: node.name.clone(), ..RowAccounts::default() },
-                firing: None,
-                sliced: 0,
-                held: None,
-                backfill: BackfillReader::open(saved.map_or(&[], |saved| &saved.backfills))?,
-                waits_since_us: None,
-                pause: Pause::default(),
-                order: IndexOrder::default(),
-                done: false,
-                waits_for_time: false,
-                fan_out: FanOut::default(),
-                times: NodeTimes::default(),
-                rows_in: 0,
-                rows_out: 0,
-                bytes_in: 0,
-                state_bytes: state.shard.used_bytes() as i64 - used as i64,
-            });
+            let backfill = BackfillReader::open(saved.map_or(&[], |saved| &saved.backfills))?;
+            nodes.push(Node::new(node, stage, backfill, state.shard.used_bytes() as i64 - used as i64));
         }
         order_index_users(&mut nodes);
-        if let Some((folder, bytes_max)) = state.epoch_buffer_limit() {
-            let sinks =
-                nodes.iter_mut().filter_map(|node| if let Stage::Sink(sink) = &mut node.stage { sink.netting() } else { None });
-            let nettings: Vec<_> = sinks.collect();
-            let each_max = bytes_max / nettings.len().max(1);
-            for (index, netting) in nettings.into_iter().enumerate() {
-                netting.spill_to(folder.join(format!("changes-{index}")), each_max);
-            }
-        }
-        for at in (0..nodes.len()).rev() {
-            if matches!(&nodes[at].stage, Stage::Operator(operator) if operator.waits_for_time()) || nodes[at].waits_for_time {
-                nodes[at].waits_for_time = true;
-                for input in &graph.nodes[at].inputs {
-                    nodes[input.from.0 as usize].waits_for_time = true;
-                }
-            }
-        }
+        share_epoch_buffer(&mut nodes, &state);
+        mark_waiting_for_time(&mut nodes, graph);
         let routes_by_prefix = owners.is_by_prefix();
         let (mut exchange, mut inboxes) = Exchange::new(graph, links, owners, options.exchange_rows)?;
         // A profile counts the rows and keys of the query itself.
@@ -259,6 +214,75 @@ impl Core {
             }
         }
         Ok(Poll::Ready(digests))
+    }
+}
+
+impl Node {
+    fn new(node: &NodeSpec, stage: Stage, backfill: BackfillReader, state_bytes: i64) -> Self {
+        Self {
+            name: node.name.clone(),
+            stage,
+            accounts: RowAccounts { policy: node.policy, node: node.name.clone(), ..RowAccounts::default() },
+            firing: None,
+            sliced: 0,
+            held: None,
+            backfill,
+            waits_since_us: None,
+            pause: Pause::default(),
+            order: IndexOrder::default(),
+            done: false,
+            waits_for_time: false,
+            fan_out: FanOut::default(),
+            times: NodeTimes::default(),
+            rows_in: 0,
+            rows_out: 0,
+            bytes_in: 0,
+            state_bytes,
+        }
+    }
+}
+
+fn resume_from(has_checkpoints: bool, saved: Option<&NodeState>) -> Resume<'_> {
+    match saved.filter(|saved| !saved.is_added) {
+        _ if !has_checkpoints => Resume::Never,
+        None => Resume::Start,
+        Some(saved) => Resume::From(saved),
+    }
+}
+
+fn restore_operator(operator: &mut dyn Operator, saved: Option<&NodeState>, downtime_us: Option<i64>) -> Result<()> {
+    if let Some(saved) = saved.filter(|saved| !saved.numbers.is_empty()) {
+        operator.restore(&saved.numbers)?;
+    }
+    if let Some(downtime_us) = downtime_us {
+        operator.skip_downtime(downtime_us);
+    }
+    if let Some(event_time_us) = saved.and_then(|saved| saved.added_after_us) {
+        operator.start_after(event_time_us);
+    }
+    Ok(())
+}
+
+/// Divides the memory for an epoch's changes among the sinks that consolidate them.
+fn share_epoch_buffer(nodes: &mut [Node], state: &CoreState) {
+    let Some((folder, bytes_max)) = state.epoch_buffer_limit() else { return };
+    let sinks = nodes.iter_mut().filter_map(|node| if let Stage::Sink(sink) = &mut node.stage { sink.netting() } else { None });
+    let nettings: Vec<_> = sinks.collect();
+    let each_max = bytes_max / nettings.len().max(1);
+    for (index, netting) in nettings.into_iter().enumerate() {
+        netting.spill_to(folder.join(format!("changes-{index}")), each_max);
+    }
+}
+
+/// Marks the operators that wait for event time, and all nodes before them.
+fn mark_waiting_for_time(nodes: &mut [Node], graph: &Graph) {
+    for at in (0..nodes.len()).rev() {
+        if matches!(&nodes[at].stage, Stage::Operator(operator) if operator.waits_for_time()) || nodes[at].waits_for_time {
+            nodes[at].waits_for_time = true;
+            for input in &graph.nodes[at].inputs {
+                nodes[input.from.0 as usize].waits_for_time = true;
+            }
+        }
     }
 }
 

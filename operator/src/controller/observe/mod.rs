@@ -16,9 +16,10 @@ use k8s_openapi::api::core::v1::{ConfigMap, Event, PersistentVolumeClaim, Pod, S
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::ResourceExt;
-use kube::api::{Api, DynamicObject, ListParams};
+use kube::api::{Api, DynamicObject, ListParams, ObjectList};
 use serde_json::Value;
 use tiderace_crds::admin::WORKERS_MAX;
+use tiderace_crds::admin::v1::StartOrder;
 use tiderace_crds::v1alpha1::{DesiredState, OutcomeKind, StreamingJobSpec, StreamingJobStatus};
 
 use crate::cluster::ownership::{foreign, foreign_metadata, is_orphan};
@@ -26,13 +27,14 @@ use crate::controller::autoscale;
 use crate::controller::cache::StatementsVersion;
 use crate::controller::context::Context;
 use crate::controller::decide::{
-    ChangeFacts, Check, ClaimFacts, Job, Observed, PodFacts, Reason, SetFacts, Target, away, combine, keeps_copies, pod_count,
-    wants_restore, worker_count,
+    ChangeFacts, Check, ClaimFacts, Job, Observed, PodFacts, Reason, Replies, SetFacts, Target, away, combine, keeps_copies,
+    pod_count, wants_restore, worker_count,
 };
 use crate::controller::execute::ExecuteError;
 use crate::controller::execute::apply::label_of;
 use crate::controller::observe::drift::{Relabel, relabel, relabel_set};
 use crate::controller::observe::object_facts::{claim_facts, epoch_of, set_facts};
+use crate::controller::observe::workers::Queried;
 use crate::controller::plan_check::needs_check;
 use crate::controller::render::job_labels::JobLabels;
 use crate::controller::render::names;
@@ -96,6 +98,78 @@ fn image_of_rescale<'a>(job: &Job, status: &'a StreamingJobStatus, statements: O
     (workers != job.spec.replicas && is_at_size(job, statements?, &deployed.revision, workers)).then_some(&deployed.image)
 }
 
+/// What each step of an observation starts from.
+#[derive(Clone, Copy)]
+struct Subject<'a> {
+    job: &'a Job,
+    status: &'a StreamingJobStatus,
+    statements: Option<&'a str>,
+    /// The job's worker pods.
+    own: &'a [&'a Pod],
+    labels: JobLabels<'a>,
+    now: Timestamp,
+}
+
+impl Subject<'_> {
+    fn is_wanted(self) -> bool {
+        self.job.spec.state == DesiredState::Running && self.job.deleted_at.is_none()
+    }
+
+    fn is_restart_wanted(self) -> bool {
+        self.job.restart_nonce.is_some() && self.job.restart_nonce != self.status.restart_nonce
+    }
+
+    fn is_deployed(self, revision: &str) -> bool {
+        self.status.deployed.as_ref().is_some_and(|deployed| deployed.revision == revision)
+    }
+
+    /// Whether `count` workers run the target, and nothing is to change.
+    fn is_steady(self, target: &Target, pods: &[PodFacts], count: u32) -> bool {
+        self.status.operation.is_none()
+            && !wants_restore(self.job, self.status)
+            && pods.iter().filter(|pod| pod.is_ready).count() >= count as usize
+            && matches!(target, Target::Revision(revision) if self.is_deployed(revision))
+    }
+}
+
+/// What the steps of an observation add to.
+#[derive(Default)]
+struct Findings {
+    relabels: Vec<Relabel>,
+    /// Objects that have the job's names, but another owner.
+    foreign: Option<Reason>,
+    warnings: Vec<Reason>,
+}
+
+impl Findings {
+    fn add_foreign(&mut self, problem: Option<Reason>) {
+        self.foreign = both(self.foreign.take(), problem);
+    }
+
+    fn add_serving(&mut self, workers: &[&Pod], serving: &mut ServingChanges) {
+        self.warnings.append(&mut serving.warnings);
+        let servers = workers.iter().copied().chain(&serving.readers);
+        self.relabels.extend(servers.filter_map(|pod| references::refresh_roles(pod, serving.digest.as_ref()?)));
+        self.add_foreign(serving.foreign.take());
+    }
+}
+
+/// What the job's StatefulSet tells.
+struct ObservedSet {
+    facts: Option<SetFacts>,
+    is_orphaned: bool,
+    fields: Vec<ManagedFieldsEntry>,
+    claim_labels: Option<Value>,
+    template_workers: Option<u32>,
+    template_order: Option<StartOrder>,
+    /// Whether its pods have more rights than the restricted profile allows.
+    runs_with_more: bool,
+    /// The number of workers.
+    count: u32,
+    /// With the pods that only hand over their state.
+    all: u32,
+}
+
 impl Context {
     /// Reads the job's state from the cluster.
     pub(crate) async fn observe_job(
@@ -105,18 +179,8 @@ impl Context {
         fresh_start_nonce: Option<String>,
     ) -> Result<Observation, kube::Error> {
         let now = self.now();
-        let namespace = job.namespace.as_str();
-        // Register the Secrets before reading them, so that no later change is missed.
-        let followed = references::followed_secrets(&job.spec).into_iter().map(|(name, _)| name.to_owned());
-        let followed = followed.chain(job.spec.serving.iter().flat_map(serving::secret_names)).collect();
-        self.cache.watches.follow_secrets(&(job.namespace.clone(), job.name.clone()), followed);
-        let pods = Api::<Pod>::namespaced(self.client.clone(), namespace);
-        let selector = ListParams::default().labels(&names::selector_text(&job.name));
-        let (statements, (set, pods)) = join(
-            self.statements(job),
-            join(self.api("apps/v1", "StatefulSet", namespace).get_opt(&job.name), pods.list(&selector)),
-        )
-        .await;
+        self.follow_secrets(job);
+        let (statements, (set, pods)) = join(self.statements(job), self.set_and_pods(job)).await;
         let set = set?;
         let pods = pods?;
         let (statements, statements_version, mut target) = match statements? {
@@ -126,165 +190,53 @@ impl Context {
             }
             Err(problem) => (None, None, Target::Missing(problem)),
         };
-        let mut foreign = set.as_ref().and_then(|set| foreign(set, &job.uid));
-        // A StatefulSet with another owner is never touched, not even when the job is deleted.
-        let set = set.filter(|_| foreign.is_none());
-        let is_orphaned = set.as_ref().is_some_and(|set| is_orphan(&set.metadata)) || self.has_orphaned_marker(job).await?;
-        let set_fields = set.as_ref().and_then(|set| set.metadata.managed_fields.clone()).unwrap_or_default();
-        let template = set.as_ref().map(|set| &set.data["spec"]["template"]);
-        // The status may have been lost, or pruned by an outdated definition.
-        let template_workers = template.and_then(workers_of);
-        let template_order = template.and_then(order_of);
-        let mut workers = status.workers.clone();
-        workers.count = workers.count.or(template_workers);
-        let count = worker_count(&workers);
-        // With the pods that only hand over their state.
-        let all = count.max(pod_count(status));
-        let runs_with_more = template.is_some_and(|template| beyond_restricted(template).is_some());
-        let labels = JobLabels::new(&job.labels, self.current_image(job, status));
-        // A StatefulSet that is about to be rewritten gets the labels from that write.
-        let is_replaced = |set: &DynamicObject| status.operation.as_ref().is_some_and(|o| o.to_epoch != epoch_of(&set.metadata));
-        let mut relabels: Vec<Relabel> =
-            set.iter().filter(|set| !is_replaced(set)).filter_map(|set| relabel_set(set, labels)).collect();
-        let claim_labels = set.as_ref().and_then(|set| set.data.pointer("/spec/volumeClaimTemplates/0/metadata/labels").cloned());
-        let is_changed = set.as_ref().is_some_and(|set| self.is_set_changed(job, status, statements.as_deref(), &set.metadata));
-        let set = set.as_ref().map(set_facts).map(|facts| SetFacts { is_changed, ..facts });
+
         // Other pods may carry the labels: copies for debugging, pods of another job whose labels somebody changed.
         let own: Vec<&Pod> = pods.items.iter().filter(|pod| names::is_worker_pod(&job.name, &pod.name_any())).collect();
-        let staying = own.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
-        relabels.extend(staying.filter_map(|pod| relabel("v1", "Pod", &pod.metadata, labels)));
-        let mut facts: Vec<PodFacts> = own.iter().map(|pod| pod_facts::worker(pod, now)).collect();
-        if let Target::Revision(revision) = &target {
-            self.compare_pods(job, status, revision, own.iter().copied().zip(&mut facts).collect(), &mut relabels).await?;
-        }
-        for ordinal in absent(job, all, &facts).into_iter().filter(|_| set.is_some()) {
-            match self.unlabelled_pod(job, ordinal, now).await? {
-                Some(Ok(stray)) => facts.push(stray),
-                Some(Err(problem)) => foreign = both(foreign, Some(problem)),
-                None => {}
-            }
-        }
-        let is_restore_wanted = wants_restore(job, status);
-        let is_steady = status.operation.is_none()
-            && !is_restore_wanted
-            && facts.iter().filter(|p| p.is_ready).count() >= count as usize
-            && matches!((&target, &status.deployed), (Target::Revision(r), Some(d)) if *r == d.revision);
-        let is_wanted = job.spec.state == DesiredState::Running && job.deleted_at.is_none();
-        let is_restart_wanted = job.restart_nonce.is_some() && job.restart_nonce != status.restart_nonce;
-        if is_wanted
-            && !is_steady
-            && matches!(target, Target::Revision(_))
-            && let Some(problem) = self.missing(job).await?
-        {
+        let labels = JobLabels::new(&job.labels, self.current_image(job, status));
+        let subject = Subject { job, status, statements: statements.as_deref(), own: &own, labels, now };
+        let mut found = Findings::default();
+        let set = self.observe_set(subject, set, &mut found).await?;
+        let mut facts = self.observe_pods(subject, &target, &set, &mut found).await?;
+
+        let is_steady = subject.is_steady(&target, &facts, set.count);
+        let is_changing = subject.is_wanted() && !is_steady && matches!(target, Target::Revision(_));
+        if is_changing && let Some(problem) = self.missing(job).await? {
             target = Target::Missing(problem);
         }
         let kept_image = image_of_rescale(job, status, statements.as_deref());
         let image = job.spec.image.as_ref().or(kept_image).unwrap_or(&self.options.default_image).clone();
-        let mut warnings = self.cache.passes.warnings(&job.uid);
-        if let (Target::Revision(revision), Some(text)) = (&target, &statements) {
-            let input = self.render_input(job, &job.spec, text, revision, &image);
-            let is_deployed = status.deployed.as_ref().is_some_and(|deployed| deployed.revision == *revision);
-            if let Some(field) = beyond_restricted(&input.pod()).filter(|_| is_wanted && !self.options.allow_privileged_pods) {
-                if is_deployed || runs_with_more {
-                    warnings.push(Reason::new(
-                        "PodNotRestricted",
-                        not_restricted(&field, "the job keeps running because it was already deployed"),
-                    ));
-                } else {
-                    let text = not_restricted(&field, "remove it, or run the operator with --allow-privileged-pods");
-                    target = Target::Refused(Reason::new("ForbiddenTemplate", text));
-                }
-            }
-        }
-        if let Some(running) = self.spec_behind_refused_change(job, status, &target).await?
-            && let Some(digest) = self.secrets_digest(job, &running).await?
-        {
-            for (pod, facts) in own.iter().zip(&mut facts).filter(|(_, facts)| !facts.is_deleting) {
-                facts.has_stale_secrets = references::has_stale_secrets(pod, &digest, &mut relabels);
-            }
-        }
-        self.read_events(job, all, set.as_ref(), status, &mut facts, now).await?;
-        let (mut secrets, foreign_secret, has_orphans) = self.secrets(job, labels, &mut relabels).await?;
-        if all.max(job.spec.replicas) > 1 {
-            secrets.1 = secrets.1.filter(certificates::is_valid_for_peers);
-        }
-        let has_orphans = has_orphans || is_orphaned;
+        found.warnings = self.cache.passes.warnings(&job.uid);
+        self.check_privileges(subject, &image, set.runs_with_more, &mut target, &mut found);
+
+        self.find_stale_secrets(subject, &target, &mut facts, &mut found).await?;
+        self.read_events(job, set.all, set.facts.as_ref(), status, &mut facts, now).await?;
+        let (secrets, has_orphans) = self.observe_secrets(subject, &set, &mut found).await?;
         let mut serving = self.observe_serving(job, status, secrets.0.as_ref()).await?;
-        warnings.append(&mut serving.warnings);
-        let servers = own.iter().copied().chain(&serving.readers);
-        relabels.extend(servers.filter_map(|pod| references::refresh_roles(pod, serving.digest.as_ref()?)));
-        foreign = both(both(foreign, foreign_secret), serving.foreign.take());
-        let is_in_place = status.operation.as_ref().is_some_and(|operation| operation.in_place);
-        // Spare pods tell how far they are with their vnodes.
-        let asked = if is_in_place { all } else { count.max(job.spec.replicas.min(WORKERS_MAX)) };
-        let mut queried = self.query_workers(job, status, &facts, asked, secrets.0.as_ref()).await;
-        let other_pods = queried.replies.split_off(&count);
-        queried.targets.retain(|ordinal, _| *ordinal < count);
-        for (pod, facts) in own.iter().zip(&mut facts).filter(|(pod, _)| pod_facts::is_only_worker_ready(pod)) {
-            // The loss of its node changes nothing in the status of a pod that isn't ready anyway.
-            let ordinal = names::ordinal(&job.name, &pod.name_any()).unwrap_or_default();
-            facts.is_ready &= ordinal >= count || queried.replies.get(&ordinal).is_some_and(Result::is_ok);
-        }
-        let reported = combine(&queried.replies, count);
+        found.add_serving(&own, &mut serving);
+
+        let (queried, other_pods) = self.ask_workers(subject, &set, secrets.0.as_ref(), &mut facts).await;
+        let reported = combine(&queried.replies, set.count);
         let unsent_rows = self.unsent_rows(job, &facts, reported.as_ref()).await;
-        let check = match &target {
-            Target::Revision(revision) if is_wanted && needs_check(job, status, revision, &image) => {
-                self.check(job, status, revision, &image, now).await?
-            }
-            _ => Check::None,
-        };
-        let revisions = if is_steady && !is_restart_wanted { None } else { Some(self.stored_revisions(job).await?) };
-        let claims = if job.spec.storage.is_some() { self.claims(job, all).await? } else { Vec::new() };
+        let check = self.check_target(subject, &target, &image).await?;
+        let revisions = if is_steady && !subject.is_restart_wanted() { None } else { Some(self.stored_revisions(job).await?) };
+        let claims = if job.spec.storage.is_some() { self.claims(job, set.all).await? } else { Vec::new() };
         let is_same_computation =
-            !is_restore_wanted && self.is_same_computation(job, status, &target, statements.as_deref()).await?;
-        if let (Target::Revision(revision), Some(text)) = (&target, &statements)
-            && is_wanted
-            && status.operation.is_none()
-            && facts.iter().any(|pod| pod.is_running && !pod.is_deleting)
-        {
-            let is_deployed = status.deployed.as_ref().is_some_and(|deployed| deployed.revision == *revision);
-            let is_due = if (is_deployed && !is_restore_wanted) || is_same_computation {
-                is_restart_wanted || facts.iter().any(|pod| pod.has_stale_secrets)
-            } else {
-                matches!(&check, Check::Done(reply) if reply.valid) || !needs_check(job, status, revision, &image)
-            };
-            let input = self.render_input(job, &job.spec, text, revision, &image);
-            // With checkpoints in an object store, a lost volume costs nothing.
-            let is_shared = reported.as_ref().is_some_and(|reported| reported.has_shared_checkpoints);
-            let claims = if is_shared { &[] } else { claims.as_slice() };
-            let absent = if job.spec.replicas == count { away(status, &queried.replies) } else { Vec::new() };
-            if is_due && let Some(problem) = self.obstacle(job, status, &input, &own, &absent, claims).await? {
-                // Don't stop the running worker for one that can't start.
-                target = Target::Missing(problem);
-            }
-        }
-        let certificates_current = !certificates::is_due(secrets.0.as_ref(), secrets.1.as_ref(), now);
-        if status.observed_generation != Some(job.generation) {
-            self.cache.passes.try_again(&job.uid);
-        }
-        let is_labelled =
-            |claim: &ClaimFacts| claim.has_instance_label && !self.cache.passes.is_refused(&job.uid, &label_of(&claim.name));
-        let settings_current = match &statements {
-            Some(text) if job.deleted_at.is_none() => {
-                let current = self.settings_are_current(job, status, text, &mut relabels).await?;
-                foreign = both(foreign, current.1);
-                relabels.retain(|relabel| !self.cache.passes.is_refused(&job.uid, &relabel.about()));
-                current.0 && certificates_current && !has_orphans && relabels.is_empty() && !claims.iter().any(is_labelled)
-            }
-            _ => true,
-        };
+            !wants_restore(job, status) && self.is_same_computation(job, status, &target, subject.statements).await?;
+
+        let settings_current = self.is_up_to_date(subject, &secrets, has_orphans, &claims, &mut found).await?;
         let revision = statements.as_deref().map(|statements| revision(job, status, statements));
         let definitions = self.definitions(job, status, revision.as_deref().zip(statements.as_deref())).await?;
         let mut observed = Observed {
             target,
             image,
-            set,
+            set: set.facts,
             pods: facts,
             check,
             worker: queried.summary(reported.as_ref()),
             replies: queried.replies,
             unsent_rows,
-            template_workers,
+            template_workers: set.template_workers,
             definitions,
             is_same_computation,
             fresh_start_nonce,
@@ -292,20 +244,24 @@ impl Context {
             claims,
             revisions,
             settings_current,
-            foreign,
-            is_orphaned,
+            foreign: found.foreign,
+            is_orphaned: set.is_orphaned,
             failure: self.cache.passes.failure(&job.uid),
-            warnings,
+            warnings: found.warnings,
             namespace_is_terminating: self.cache.passes.namespace_is_terminating(&job.uid),
             change: ChangeFacts::default(),
             autoscale: autoscale::Facts::default(),
             serving: serving.status.take(),
             token: self.leadership.token(),
         };
+
+        let is_shared = reported.as_ref().is_some_and(|reported| reported.has_shared_checkpoints);
+        self.hold_back_restart(subject, set.count, is_shared, &mut observed).await?;
         self.find_lost_nodes(job, status, &mut observed).await;
-        let change = self.observe_change(job, status, &observed, template_order).await?;
+        let change = self.observe_change(job, status, &observed, set.template_order).await?;
         let changed_include = self.changed_include(job, status, revision.as_deref().zip(statements.as_deref())).await?;
         observed.change = ChangeFacts { is_rescale: kept_image.is_some(), changed_include, other_pods, ..change };
+
         Ok(Observation {
             observed,
             has_orphans,
@@ -314,13 +270,241 @@ impl Context {
             statements_version,
             worker: queried.targets.get(&0).cloned(),
             secrets,
-            set_fields,
-            claim_labels,
-            relabels,
+            set_fields: set.fields,
+            claim_labels: set.claim_labels,
+            relabels: found.relabels,
             targets: queried.targets.into_values().collect(),
             serving,
             mounted: own.iter().flat_map(|pod| pod_facts::mounted_config_maps(pod)).collect(),
         })
+    }
+
+    /// Registers the job's Secrets. Call it before reading them, so that no later change is missed.
+    fn follow_secrets(&self, job: &Job) {
+        let followed = references::followed_secrets(&job.spec).into_iter().map(|(name, _)| name.to_owned());
+        let followed = followed.chain(job.spec.serving.iter().flat_map(serving::secret_names)).collect();
+        self.cache.watches.follow_secrets(&(job.namespace.clone(), job.name.clone()), followed);
+    }
+
+    async fn set_and_pods(&self, job: &Job) -> (kube::Result<Option<DynamicObject>>, kube::Result<ObjectList<Pod>>) {
+        let namespace = job.namespace.as_str();
+        let pods = Api::<Pod>::namespaced(self.client.clone(), namespace);
+        let selector = ListParams::default().labels(&names::selector_text(&job.name));
+        join(self.api("apps/v1", "StatefulSet", namespace).get_opt(&job.name), pods.list(&selector)).await
+    }
+
+    async fn observe_set(
+        &self,
+        subject: Subject<'_>,
+        set: Option<DynamicObject>,
+        found: &mut Findings,
+    ) -> Result<ObservedSet, kube::Error> {
+        let Subject { job, status, statements, labels, .. } = subject;
+        found.foreign = set.as_ref().and_then(|set| foreign(set, &job.uid));
+        // A StatefulSet with another owner is never touched, not even when the job is deleted.
+        let set = set.filter(|_| found.foreign.is_none());
+        let is_orphaned = set.as_ref().is_some_and(|set| is_orphan(&set.metadata)) || self.has_orphaned_marker(job).await?;
+
+        // The status may have been lost, or pruned by an outdated definition.
+        let template = set.as_ref().map(|set| &set.data["spec"]["template"]);
+        let template_workers = template.and_then(workers_of);
+        let mut workers = status.workers.clone();
+        workers.count = workers.count.or(template_workers);
+        let count = worker_count(&workers);
+
+        // A StatefulSet that is about to be rewritten gets the labels from that write.
+        let is_replaced = |set: &DynamicObject| status.operation.as_ref().is_some_and(|o| o.to_epoch != epoch_of(&set.metadata));
+        found.relabels.extend(set.iter().filter(|set| !is_replaced(set)).filter_map(|set| relabel_set(set, labels)));
+
+        let is_changed = set.as_ref().is_some_and(|set| self.is_set_changed(job, status, statements, &set.metadata));
+        Ok(ObservedSet {
+            facts: set.as_ref().map(set_facts).map(|facts| SetFacts { is_changed, ..facts }),
+            is_orphaned,
+            fields: set.as_ref().and_then(|set| set.metadata.managed_fields.clone()).unwrap_or_default(),
+            claim_labels: set.as_ref().and_then(|set| set.data.pointer("/spec/volumeClaimTemplates/0/metadata/labels").cloned()),
+            template_workers,
+            template_order: template.and_then(order_of),
+            runs_with_more: template.is_some_and(|template| beyond_restricted(template).is_some()),
+            count,
+            all: count.max(pod_count(status)),
+        })
+    }
+
+    async fn observe_pods(
+        &self,
+        subject: Subject<'_>,
+        target: &Target,
+        set: &ObservedSet,
+        found: &mut Findings,
+    ) -> Result<Vec<PodFacts>, kube::Error> {
+        let Subject { job, status, own, labels, now, .. } = subject;
+        let staying = own.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
+        found.relabels.extend(staying.filter_map(|pod| relabel("v1", "Pod", &pod.metadata, labels)));
+        let mut facts: Vec<PodFacts> = own.iter().map(|pod| pod_facts::worker(pod, now)).collect();
+        if let Target::Revision(revision) = target {
+            self.compare_pods(job, status, revision, own.iter().copied().zip(&mut facts).collect(), &mut found.relabels).await?;
+        }
+        for ordinal in absent(job, set.all, &facts).into_iter().filter(|_| set.facts.is_some()) {
+            match self.unlabelled_pod(job, ordinal, now).await? {
+                Some(Ok(stray)) => facts.push(stray),
+                Some(Err(problem)) => found.add_foreign(Some(problem)),
+                None => {}
+            }
+        }
+        Ok(facts)
+    }
+
+    /// Refuses a target whose pods need more than the restricted profile, or warns if the job runs so already.
+    fn check_privileges(
+        &self,
+        subject: Subject<'_>,
+        image: &str,
+        runs_with_more: bool,
+        target: &mut Target,
+        found: &mut Findings,
+    ) {
+        let (Target::Revision(revision), Some(text)) = (&*target, subject.statements) else { return };
+        if !subject.is_wanted() || self.options.allow_privileged_pods {
+            return;
+        }
+        let input = self.render_input(subject.job, &subject.job.spec, text, revision, image);
+        let Some(field) = beyond_restricted(&input.pod()) else { return };
+
+        if subject.is_deployed(revision) || runs_with_more {
+            let text = not_restricted(&field, "the job keeps running because it was already deployed");
+            found.warnings.push(Reason::new("PodNotRestricted", text));
+        } else {
+            let text = not_restricted(&field, "remove it, or run the operator with --allow-privileged-pods");
+            *target = Target::Refused(Reason::new("ForbiddenTemplate", text));
+        }
+    }
+
+    /// While a change is refused, compares the pods' Secrets with those of the spec that runs.
+    async fn find_stale_secrets(
+        &self,
+        subject: Subject<'_>,
+        target: &Target,
+        facts: &mut [PodFacts],
+        found: &mut Findings,
+    ) -> Result<(), kube::Error> {
+        let Subject { job, status, own, .. } = subject;
+        if let Some(running) = self.spec_behind_refused_change(job, status, target).await?
+            && let Some(digest) = self.secrets_digest(job, &running).await?
+        {
+            for (pod, facts) in own.iter().zip(facts).filter(|(_, facts)| !facts.is_deleting) {
+                facts.has_stale_secrets = references::has_stale_secrets(pod, &digest, &mut found.relabels);
+            }
+        }
+        Ok(())
+    }
+
+    /// The job's certificates, and whether any of its objects is an orphan.
+    async fn observe_secrets(
+        &self,
+        subject: Subject<'_>,
+        set: &ObservedSet,
+        found: &mut Findings,
+    ) -> Result<(Secrets, bool), kube::Error> {
+        let (mut secrets, foreign, has_orphans) = self.secrets(subject.job, subject.labels, &mut found.relabels).await?;
+        found.add_foreign(foreign);
+        if set.all.max(subject.job.spec.replicas) > 1 {
+            secrets.1 = secrets.1.filter(certificates::is_valid_for_peers);
+        }
+        Ok((secrets, has_orphans || set.is_orphaned))
+    }
+
+    /// Returns the replies of the workers, and separately those of the other pods.
+    async fn ask_workers(
+        &self,
+        subject: Subject<'_>,
+        set: &ObservedSet,
+        ca: Option<&Contents>,
+        facts: &mut [PodFacts],
+    ) -> (Queried, Replies) {
+        let Subject { job, status, own, .. } = subject;
+        let ObservedSet { count, all, .. } = *set;
+        let is_in_place = status.operation.as_ref().is_some_and(|operation| operation.in_place);
+        // Spare pods tell how far they are with their vnodes.
+        let asked = if is_in_place { all } else { count.max(job.spec.replicas.min(WORKERS_MAX)) };
+        let mut queried = self.query_workers(job, status, facts, asked, ca).await;
+        let other_pods = queried.replies.split_off(&count);
+        queried.targets.retain(|ordinal, _| *ordinal < count);
+        for (pod, facts) in own.iter().zip(facts).filter(|(pod, _)| pod_facts::is_only_worker_ready(pod)) {
+            // The loss of its node changes nothing in the status of a pod that isn't ready anyway.
+            let ordinal = names::ordinal(&job.name, &pod.name_any()).unwrap_or_default();
+            facts.is_ready &= ordinal >= count || queried.replies.get(&ordinal).is_some_and(Result::is_ok);
+        }
+        (queried, other_pods)
+    }
+
+    async fn check_target(&self, subject: Subject<'_>, target: &Target, image: &str) -> Result<Check, kube::Error> {
+        let Subject { job, status, now, .. } = subject;
+        match target {
+            Target::Revision(revision) if subject.is_wanted() && needs_check(job, status, revision, image) => {
+                self.check(job, status, revision, image, now).await
+            }
+            _ => Ok(Check::None),
+        }
+    }
+
+    /// Whether the job's other objects, and the labels of all, are as the operator would write them.
+    async fn is_up_to_date(
+        &self,
+        subject: Subject<'_>,
+        secrets: &Secrets,
+        has_orphans: bool,
+        claims: &[ClaimFacts],
+        found: &mut Findings,
+    ) -> Result<bool, kube::Error> {
+        let Subject { job, status, statements, now, .. } = subject;
+        if status.observed_generation != Some(job.generation) {
+            self.cache.passes.try_again(&job.uid);
+        }
+        let Some(text) = statements.filter(|_| job.deleted_at.is_none()) else { return Ok(true) };
+
+        let (settings_current, foreign) = self.settings_are_current(job, status, text, &mut found.relabels).await?;
+        found.add_foreign(foreign);
+        found.relabels.retain(|relabel| !self.cache.passes.is_refused(&job.uid, &relabel.about()));
+
+        let certificates_current = !certificates::is_due(secrets.0.as_ref(), secrets.1.as_ref(), now);
+        let is_labelled =
+            |claim: &ClaimFacts| claim.has_instance_label && !self.cache.passes.is_refused(&job.uid, &label_of(&claim.name));
+        Ok(settings_current
+            && certificates_current
+            && !has_orphans
+            && found.relabels.is_empty()
+            && !claims.iter().any(is_labelled))
+    }
+
+    /// Keeps running workers from being stopped for new ones that can't start. `is_shared`: checkpoints are in an object store.
+    async fn hold_back_restart(
+        &self,
+        subject: Subject<'_>,
+        count: u32,
+        is_shared: bool,
+        observed: &mut Observed,
+    ) -> Result<(), kube::Error> {
+        let Subject { job, status, statements, own, .. } = subject;
+        let (Target::Revision(revision), Some(text)) = (&observed.target, statements) else { return Ok(()) };
+        let is_running = observed.pods.iter().any(|pod| pod.is_running && !pod.is_deleting);
+        if !subject.is_wanted() || status.operation.is_some() || !is_running {
+            return Ok(());
+        }
+
+        let is_due = if (subject.is_deployed(revision) && !wants_restore(job, status)) || observed.is_same_computation {
+            subject.is_restart_wanted() || observed.pods.iter().any(|pod| pod.has_stale_secrets)
+        } else {
+            matches!(&observed.check, Check::Done(reply) if reply.valid) || !needs_check(job, status, revision, &observed.image)
+        };
+
+        let input = self.render_input(job, &job.spec, text, revision, &observed.image);
+        // With checkpoints in an object store, a lost volume costs nothing.
+        let claims = if is_shared { &[] } else { observed.claims.as_slice() };
+        let absent = if job.spec.replicas == count { away(status, &observed.replies) } else { Vec::new() };
+        if is_due && let Some(problem) = self.obstacle(job, status, &input, own, &absent, claims).await? {
+            observed.target = Target::Missing(problem);
+        }
+        Ok(())
     }
 
     /// Adds how the pods of the manifest's revision differ from it. Of other revisions the spec is not at hand.

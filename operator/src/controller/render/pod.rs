@@ -49,7 +49,6 @@ pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32, start
     let is_first = version == 1;
     let drain_seconds =
         if is_first { DRAIN_SECONDS } else { spec.deletion.clone().unwrap_or_default().timeout_seconds.max(DRAIN_SECONDS) };
-    let amounts = amounts_of(spec);
 
     let mut labels = json!(names::labels(plan.job));
     labels[EPOCH_LABEL] = json!(epoch.to_string());
@@ -71,52 +70,7 @@ pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32, start
     if spec.storage.is_none() {
         volumes.push(json!({"name": WORK_VOLUME, "emptyDir": {}}));
     }
-    let probe = |path: &str, period: u32, failures: u32| {
-        json!({
-            "httpGet": {"path": path, "port": "health", "scheme": "HTTP"},
-            "periodSeconds": period, "timeoutSeconds": 3, "successThreshold": 1, "failureThreshold": failures,
-        })
-    };
-    let mut container = json!({
-        "name": WORKER_CONTAINER,
-        "image": plan.image,
-        "args": ["serve"],
-        "env": [
-            {"name": EPOCH_VARIABLE, "value": epoch.to_string()},
-            {"name": "TIDERACE_DRAIN_SECONDS", "value": drain_seconds.to_string()},
-        ],
-        "ports": [
-            {"name": "admin", "containerPort": ADMIN_PORT, "protocol": "TCP"},
-            {"name": "health", "containerPort": HEALTH_PORT, "protocol": "TCP"},
-        ],
-        "resources": {"requests": amounts, "limits": amounts},
-        "volumeMounts": mounts,
-        "startupProbe": probe("/startupz", 1, START_SECONDS[usize::from(!is_first)]),
-        "livenessProbe": probe("/livez", 10, 6),
-        "readinessProbe": probe("/readyz", 1, 3),
-        "terminationMessagePath": "/dev/termination-log",
-        "terminationMessagePolicy": "FallbackToLogsOnError",
-        "securityContext": container_security(),
-    });
-    if let Some(policy) = plan.image_pull_policy {
-        container["imagePullPolicy"] = json!(policy);
-    }
-    if let (false, Some(environment)) = (is_first, container["env"].as_array_mut()) {
-        environment.push(json!({"name": JOB_UID_VARIABLE, "value": plan.uid}));
-    }
-    if let (3.., Some(environment)) = (version, container["env"].as_array_mut()) {
-        // Tells jobs of one name apart in Kafka's consumer groups.
-        environment.push(json!({"name": "POD_NAMESPACE", "value": plan.namespace}));
-    }
-    if version >= START_ORDER_VERSION {
-        // Files of an object store are cached here; the root file system is read-only.
-        push(&mut container["env"], json!({"name": "XDG_CACHE_HOME", "value": format!("{WORK_DIRECTORY}/.cache")}));
-    }
-    if let (Some(endpoint), Some(environment)) = (plan.otlp_endpoint, container["env"].as_array_mut()) {
-        environment.push(json!({"name": OTLP_VARIABLE, "value": endpoint}));
-        let attributes = format!("k8s.namespace.name={},tiderace.deploy_epoch={epoch}", plan.namespace);
-        environment.push(json!({"name": OTLP_ATTRIBUTES_VARIABLE, "value": attributes}));
-    }
+    let container = worker_container(plan, epoch, version, drain_seconds, &mounts);
     let mut pod = json!({
         "automountServiceAccountToken": false,
         "serviceAccountName": plan.job,
@@ -181,6 +135,58 @@ pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32, start
     }
     plan.labels.put(&mut template["metadata"], true);
     template
+}
+
+fn worker_container(plan: &TemplateInput<'_>, epoch: u64, version: u32, drain_seconds: u32, mounts: &[Value]) -> Value {
+    let is_first = version == 1;
+    let amounts = amounts_of(plan.spec);
+    let probe = |path: &str, period: u32, failures: u32| {
+        json!({
+            "httpGet": {"path": path, "port": "health", "scheme": "HTTP"},
+            "periodSeconds": period, "timeoutSeconds": 3, "successThreshold": 1, "failureThreshold": failures,
+        })
+    };
+    let mut container = json!({
+        "name": WORKER_CONTAINER,
+        "image": plan.image,
+        "args": ["serve"],
+        "env": [
+            {"name": EPOCH_VARIABLE, "value": epoch.to_string()},
+            {"name": "TIDERACE_DRAIN_SECONDS", "value": drain_seconds.to_string()},
+        ],
+        "ports": [
+            {"name": "admin", "containerPort": ADMIN_PORT, "protocol": "TCP"},
+            {"name": "health", "containerPort": HEALTH_PORT, "protocol": "TCP"},
+        ],
+        "resources": {"requests": amounts, "limits": amounts},
+        "volumeMounts": mounts,
+        "startupProbe": probe("/startupz", 1, START_SECONDS[usize::from(!is_first)]),
+        "livenessProbe": probe("/livez", 10, 6),
+        "readinessProbe": probe("/readyz", 1, 3),
+        "terminationMessagePath": "/dev/termination-log",
+        "terminationMessagePolicy": "FallbackToLogsOnError",
+        "securityContext": container_security(),
+    });
+    if let Some(policy) = plan.image_pull_policy {
+        container["imagePullPolicy"] = json!(policy);
+    }
+    if let (false, Some(environment)) = (is_first, container["env"].as_array_mut()) {
+        environment.push(json!({"name": JOB_UID_VARIABLE, "value": plan.uid}));
+    }
+    if let (3.., Some(environment)) = (version, container["env"].as_array_mut()) {
+        // Tells jobs of one name apart in Kafka's consumer groups.
+        environment.push(json!({"name": "POD_NAMESPACE", "value": plan.namespace}));
+    }
+    if version >= START_ORDER_VERSION {
+        // Files of an object store are cached here; the root file system is read-only.
+        push(&mut container["env"], json!({"name": "XDG_CACHE_HOME", "value": format!("{WORK_DIRECTORY}/.cache")}));
+    }
+    if let (Some(endpoint), Some(environment)) = (plan.otlp_endpoint, container["env"].as_array_mut()) {
+        environment.push(json!({"name": OTLP_VARIABLE, "value": endpoint}));
+        let attributes = format!("k8s.namespace.name={},tiderace.deploy_epoch={epoch}", plan.namespace);
+        environment.push(json!({"name": OTLP_ATTRIBUTES_VARIABLE, "value": attributes}));
+    }
+    container
 }
 
 /// The requests and limits of the worker's container.

@@ -557,35 +557,8 @@ mod tests {
         }
 
         fn apply(&mut self, op: Op) {
-            let width = Shard::expiring_width(WIDTH);
             match op {
-                Op::Entries(keys, add) => {
-                    let bytes: Vec<u8> = keys.clone();
-                    let offsets: Vec<u32> = (0..=keys.len() as u32).collect();
-                    let hashes: Vec<u64> = keys.iter().map(|k| hash(*k)).collect();
-                    let batch = KeyBatch { bytes: &bytes, offsets: &offsets, hashes: &hashes };
-                    let mut table = self.table();
-                    let mut entries = Vec::new();
-                    table.entries(&batch, &mut entries);
-                    for (key, entry) in keys.iter().zip(entries) {
-                        let before = self.model.get(*key).cloned();
-                        assert_eq!(entry.is_new, before.is_none(), "key {key}");
-                        let mut expected = before.unwrap_or_else(|| vec![0; WIDTH]);
-                        let mut table = self.shard.expiring(TABLE, WIDTH, self.rule);
-                        assert_eq!(
-                            (table.key(entry.record), table.value(entry.record)),
-                            ([*key].as_slice(), expected.as_slice())
-                        );
-                        let value = table.value_mut(entry.record);
-                        if let (Some(first), Some(wanted)) = (value.first_mut(), expected.first_mut()) {
-                            *first = first.wrapping_add(add);
-                            *wanted = wanted.wrapping_add(add);
-                        }
-                        self.model.set(*key, expected, self.rule);
-                        let until = self.model.records[key].1;
-                        assert_eq!(self.table().expires_at_us(entry.record), until);
-                    }
-                }
+                Op::Entries(keys, add) => self.add_to_entries(&keys, add),
                 Op::Put(key, byte, len) => {
                     let value = vec![byte; len.into()];
                     self.table().put(hash(key), &[key], &value);
@@ -609,39 +582,7 @@ mod tests {
                     assert_eq!(self.table().remove(hash(key), &[key]), expected);
                     self.model.records.remove(&key);
                 }
-                Op::Submit(key, what, byte) => {
-                    self.table();
-                    let before = self.model.get(key).cloned();
-                    let made = move |old: Option<&[u8]>| {
-                        old.map_or_else(|| vec![byte], |v| [v, &[byte]].concat()[..(v.len() + 1).min(30)].to_vec())
-                    };
-                    let expected = match what {
-                        0 => Answer::Value(before),
-                        1 | 2 => {
-                            let value = if what == 1 { vec![byte; 12] } else { made(before.as_deref()) };
-                            self.model.set(key, value, self.rule);
-                            Answer::Done { existed: before.is_some() }
-                        }
-                        _ => {
-                            self.model.records.remove(&key);
-                            Answer::Done { existed: before.is_some() }
-                        }
-                    };
-                    let submitted = self.retrying(|shard| {
-                        let operation = match what {
-                            0 => Operation::Read,
-                            1 => Operation::Upsert(vec![byte; 12]),
-                            #[expect(clippy::redundant_closure, reason = "without it the box would borrow")]
-                            2 => Operation::Rmw(Box::new(move |old| made(old))),
-                            _ => Operation::Delete,
-                        };
-                        shard.submit(TABLE, width, hash(key), &[key], operation)
-                    });
-                    match submitted {
-                        Submitted::Done(answer) => assert_eq!(answer, expected, "key {key}"),
-                        Submitted::Pending(ticket) => assert_eq!(self.drain(), [(ticket, expected)], "key {key}"),
-                    }
-                }
+                Op::Submit(key, what, byte) => self.submit(key, what, byte),
                 Op::Advance(us) => {
                     self.model.now_us += i64::from(us);
                     let now_us = self.model.now_us;
@@ -685,6 +626,66 @@ mod tests {
                     self.table().advance(now_us);
                 }
                 Op::Checkpoint | Op::Recover => {}
+            }
+        }
+
+        fn add_to_entries(&mut self, keys: &[u8], add: u8) {
+            let bytes: Vec<u8> = keys.to_vec();
+            let offsets: Vec<u32> = (0..=keys.len() as u32).collect();
+            let hashes: Vec<u64> = keys.iter().map(|k| hash(*k)).collect();
+            let batch = KeyBatch { bytes: &bytes, offsets: &offsets, hashes: &hashes };
+            let mut table = self.table();
+            let mut entries = Vec::new();
+            table.entries(&batch, &mut entries);
+            for (key, entry) in keys.iter().zip(entries) {
+                let before = self.model.get(*key).cloned();
+                assert_eq!(entry.is_new, before.is_none(), "key {key}");
+                let mut expected = before.unwrap_or_else(|| vec![0; WIDTH]);
+                let mut table = self.shard.expiring(TABLE, WIDTH, self.rule);
+                assert_eq!((table.key(entry.record), table.value(entry.record)), ([*key].as_slice(), expected.as_slice()));
+                let value = table.value_mut(entry.record);
+                if let (Some(first), Some(wanted)) = (value.first_mut(), expected.first_mut()) {
+                    *first = first.wrapping_add(add);
+                    *wanted = wanted.wrapping_add(add);
+                }
+                self.model.set(*key, expected, self.rule);
+                let until = self.model.records[key].1;
+                assert_eq!(self.table().expires_at_us(entry.record), until);
+            }
+        }
+
+        fn submit(&mut self, key: u8, what: u8, byte: u8) {
+            let width = Shard::expiring_width(WIDTH);
+            self.table();
+            let before = self.model.get(key).cloned();
+            let made = move |old: Option<&[u8]>| {
+                old.map_or_else(|| vec![byte], |v| [v, &[byte]].concat()[..(v.len() + 1).min(30)].to_vec())
+            };
+            let expected = match what {
+                0 => Answer::Value(before),
+                1 | 2 => {
+                    let value = if what == 1 { vec![byte; 12] } else { made(before.as_deref()) };
+                    self.model.set(key, value, self.rule);
+                    Answer::Done { existed: before.is_some() }
+                }
+                _ => {
+                    self.model.records.remove(&key);
+                    Answer::Done { existed: before.is_some() }
+                }
+            };
+            let submitted = self.retrying(|shard| {
+                let operation = match what {
+                    0 => Operation::Read,
+                    1 => Operation::Upsert(vec![byte; 12]),
+                    #[expect(clippy::redundant_closure, reason = "without it the box would borrow")]
+                    2 => Operation::Rmw(Box::new(move |old| made(old))),
+                    _ => Operation::Delete,
+                };
+                shard.submit(TABLE, width, hash(key), &[key], operation)
+            });
+            match submitted {
+                Submitted::Done(answer) => assert_eq!(answer, expected, "key {key}"),
+                Submitted::Pending(ticket) => assert_eq!(self.drain(), [(ticket, expected)], "key {key}"),
             }
         }
     }

@@ -116,6 +116,38 @@ fn sequence(options: &Options, path: &str) -> Result<(i64, i64)> {
     Ok((start, end))
 }
 
+/// The first number of a sequence, if all its numbers are values of `data_type`.
+fn sequence_start(options: &Options, path: &str, data_type: &DataType) -> Result<i64> {
+    let key = |suffix: &str| format!("fields.{path}.{suffix}");
+    let (start, end) = sequence(options, path)?;
+
+    let (min, max) = match integer_range(data_type) {
+        Some(range) => range,
+        None if is_text(data_type) || data_type.is_floating() || matches!(data_type, DataType::Decimal128(..)) => {
+            (i64::MIN, i64::MAX)
+        }
+        None => {
+            return Err(Diagnostic::new(
+                Code::UnsupportedSchema,
+                format!("column `{path}` of type {} cannot be a sequence", data_type_name(data_type)),
+            ));
+        }
+    };
+    if start < min || end > max {
+        return Err(options.invalid(&key("end"), format!("and 'start' must be between {min} and {max}")));
+    }
+
+    if let DataType::Decimal128(precision, scale) = *data_type {
+        for number in [start, end] {
+            decimal(&number.to_string(), precision, scale).ok_or_else(|| {
+                options.invalid(&key("end"), format!("and 'start' must fit into {}", data_type_name(data_type)))
+            })?;
+        }
+    }
+
+    Ok(start)
+}
+
 /// A column, an element of an array or a field of a row.
 #[derive(Clone, Debug)]
 pub struct Column {
@@ -157,29 +189,7 @@ impl Column {
             nulls: stream("null"),
         };
         if kind(options, path)? {
-            let (start, end) = sequence(options, path)?;
-            let (min, max) = match integer_range(&data_type) {
-                Some(range) => range,
-                None if is_text(&data_type) || data_type.is_floating() || matches!(data_type, DataType::Decimal128(..)) => {
-                    (i64::MIN, i64::MAX)
-                }
-                None => {
-                    return Err(Diagnostic::new(
-                        Code::UnsupportedSchema,
-                        format!("column `{path}` of type {} cannot be a sequence", data_type_name(&data_type)),
-                    ));
-                }
-            };
-            if start < min || end > max {
-                return Err(options.invalid(&key("end"), format!("and 'start' must be between {min} and {max}")));
-            }
-            if let DataType::Decimal128(precision, scale) = data_type {
-                for number in [start, end] {
-                    decimal(&number.to_string(), precision, scale).ok_or_else(|| {
-                        options.invalid(&key("end"), format!("and 'start' must fit into {}", data_type_name(&data_type)))
-                    })?;
-                }
-            }
+            let start = sequence_start(options, path, &data_type)?;
             return Ok(column(Values::Sequence { start }, 0));
         }
         let rate = options.number(&key("null-rate"))?.unwrap_or(0.0);

@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use tiderace_engine::Pipeline;
@@ -137,16 +137,8 @@ fn run(name: &str) {
                     assert!(ended.status.success(), "{ended:?}");
                 }
             }
-            "hold" => {
-                let mut session = server.spawn("sql", &format!("BEGIN; {text}; SELECT 'held';\n"));
-                assert!(BufReader::new(session.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap() == "held"));
-                held.push_back(session);
-            }
-            "release" => {
-                let mut session = held.pop_front().unwrap();
-                session.stdin.as_mut().unwrap().write_all(b"COMMIT;").unwrap();
-                assert!(session.wait_with_output().unwrap().status.success());
-            }
+            "hold" => held.push_back(hold_transaction(&server, &text)),
+            "release" => commit_transaction(held.pop_front().unwrap()),
             "shell" => {
                 let status = Command::new("sh").args(["-c", &text]).current_dir(server.home.path().join("postgres")).status();
                 assert!(status.unwrap().success());
@@ -180,9 +172,7 @@ fn run(name: &str) {
             "again" => job.start(),
             "cores" => job.cores = word.parse().unwrap(),
             "restore" => {
-                let lsn: u64 = server.sql("SELECT lsn - '0/0' FROM saved").parse().unwrap();
-                let position = [(1, serde_json::json!({ "system": 0, "lsn": lsn, "begun": null, "phase": "Log" }))].into();
-                let answer = format!("{:?}", job.sources[0].check_positions(&[position], word == "fork"));
+                let answer = check_saved_position(&server, &job, word == "fork");
                 assert!(answer.contains(rest), "{answer}");
             }
             "changed" => {
@@ -194,13 +184,7 @@ fn run(name: &str) {
                 let answer = job.sources[0].drop_slot().map_or_else(|error| error.to_string(), Option::unwrap);
                 assert!(answer.contains(&text), "{answer}");
             }
-            "kills" => {
-                job.kill();
-                for round in 1..=word.parse::<u64>().unwrap() {
-                    job.crash(round % 4, Duration::from_millis(round * 37 % 60));
-                }
-                job.start();
-            }
+            "kills" => kill_repeatedly(&mut job, word.parse().unwrap()),
             "ends" => job.end().unwrap(),
             "fails" => {
                 let errors = job.end().unwrap_err();
@@ -214,6 +198,33 @@ fn run(name: &str) {
         }
     }
     job.kill();
+}
+
+/// Returns a session that has run `statements` in a transaction, which is still open.
+fn hold_transaction(server: &Server, statements: &str) -> Child {
+    let mut session = server.spawn("sql", &format!("BEGIN; {statements}; SELECT 'held';\n"));
+    assert!(BufReader::new(session.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap() == "held"));
+    session
+}
+
+fn commit_transaction(mut session: Child) {
+    session.stdin.as_mut().unwrap().write_all(b"COMMIT;").unwrap();
+    assert!(session.wait_with_output().unwrap().status.success());
+}
+
+/// What the source says about a restore from the position in the table `saved`.
+fn check_saved_position(server: &Server, job: &Job, is_fork: bool) -> String {
+    let lsn: u64 = server.sql("SELECT lsn - '0/0' FROM saved").parse().unwrap();
+    let position = [(1, serde_json::json!({ "system": 0, "lsn": lsn, "begun": null, "phase": "Log" }))].into();
+    format!("{:?}", job.sources[0].check_positions(&[position], is_fork))
+}
+
+fn kill_repeatedly(job: &mut Job, rounds: u64) {
+    job.kill();
+    for round in 1..=rounds {
+        job.crash(round % 4, Duration::from_millis(round * 37 % 60));
+    }
+    job.start();
 }
 
 #[test]

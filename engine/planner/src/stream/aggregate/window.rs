@@ -144,97 +144,22 @@ pub(crate) fn aggregate(
     let is_checked = kind == ChangeKind::Retract && builder.consistency == crate::state::Consistency::Lenient;
     let emission = &if is_checked { builder.late.written(emission) } else { emission.clone() };
     let plain: Vec<&Expr> = keys.iter().zip(&window.bounds).filter(|(_, b)| b.is_none()).map(|(k, _)| k).collect();
-    let mut exprs: Vec<Expr> = plain.iter().map(|k| (*k).clone()).chain(calls.exprs.iter().cloned()).collect();
+    let exprs: Vec<Expr> = plain.iter().map(|k| (*k).clone()).chain(calls.exprs.iter().cloned()).collect();
     let key_count = plain.len();
-    let mut names: Vec<String> =
+    let names: Vec<String> =
         (0..key_count).map(|i| format!("__key{i}")).chain((0..calls.exprs.len()).map(|i| format!("__arg{i}"))).collect();
-    let arg_count = calls.exprs.len();
     let described = calls.shown.clone();
     let key_names: Vec<String> = plain.iter().map(|key| spell(key, input.names())).collect();
     let arg_names: Vec<String> = calls.exprs.iter().map(|arg| spell(arg, input.names())).collect();
 
-    let fused = match &input.window {
-        Some(pending) if pending.id == window.id => {
-            let uses_bounds = references(exprs.iter(), &input.schema).map_err(|e| builder.refuse(&e))?.iter().any(|at| {
-                matches!(input.roles[*at], TimeRole::WindowStart(_) | TimeRole::WindowEnd(_) | TimeRole::WindowTime(_))
-            });
-            if uses_bounds {
-                None
-            } else {
-                without_window(pending, &input.steps).map_err(|e| builder.refuse(&e))?.map(|s| (pending.clone(), s))
-            }
-        }
-        _ => None,
-    };
-    let (placed, source, label, zone) = match fused {
+    let columns = InputColumns { exprs, names, wants_late: emission.wants_late };
+    let Windowed { placed, source, label, time_name } = match fusible_window(builder, &input, window, &columns.exprs)? {
         Some((pending, steps)) => {
-            names.push(TIME_SOURCE.into());
-            exprs.push(Expr::Column(datafusion::common::Column::new_unqualified(TIME_SOURCE)));
-            if emission.wants_late {
-                late_columns(&input, &mut exprs, &mut names);
-            }
-            let all: Vec<LogicalStep> = pending.before.iter().cloned().chain(steps).collect();
-            let last = compile::logical_output(&input.base, &all);
-            let exprs: Vec<Expr> = exprs.into_iter().zip(&names).map(|(e, n)| e.unalias_nested().data.alias(n)).collect();
-            let fields = exprs
-                .iter()
-                .map(|e| e.to_field(last.as_ref()).map(|(_, f)| (None, f)))
-                .collect::<Result<Vec<_>, _>>()
-                .map_err(|e| builder.refuse(&e))?;
-            let named = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new()).map_err(|e| builder.refuse(&e))?);
-            let mut steps = all;
-            steps.push(LogicalStep::Project(exprs, named.clone()));
-            let mut chain = compile(&input.base, &steps).map_err(|e| builder.refuse(&e))?;
-            if !pending.id.is_processing {
-                chain = chain.with_event_time(key_count + arg_count);
-            }
-            let out = chain.output().clone();
-
-            let edge = Edge { from: input.node, port: input.port, route: Route::Local };
             let computed = exprs_computed(&key_names, &arg_names, &plain, &calls.exprs);
-            let mut notes: Vec<_> = pending.notes.iter().chain(&input.notes).cloned().collect();
-            notes.extend((!computed.is_empty()).then(|| format!("project {}", computed.join(", ")).into()));
-            let shown: Vec<String> =
-                key_names.iter().chain(&arg_names).cloned().chain([pending.shown[pending.time].clone()]).collect();
-            let info = NodeInfo::default().notes(&notes).shown(&shown).changes(kind);
-            let node = builder.add(StreamOp::Chain { chain, is_behind_join: false }, vec![edge], out.clone(), info);
-            let time = key_count + arg_count;
-            let source_time = if pending.id.is_processing { WindowTime::Processing } else { WindowTime::Column(time) };
-            let time_name = pending.shown[pending.time].clone();
-            let base = with_types(&named, &out).map_err(|e| builder.refuse(&e))?;
-            let roles = vec![TimeRole::None; names.len()];
-            (
-                Stream::behind(node, base, roles, kind, has_watermark),
-                WindowSource::Assign { time: source_time, spec: pending.spec },
-                pending.spec.to_string(),
-                time_name,
-            )
+            let shown = key_names.iter().chain(&arg_names).cloned().collect();
+            assigning_windows(builder, &input, &pending, steps, columns, shown, &computed)?
         }
-        None => {
-            let Some(bounds) = attached_bounds(&input, window.id) else {
-                return Err(Diagnostic::new(Code::InvalidWindow, "cannot derive the end of this window from window_start")
-                    .at(builder.statement)
-                    .hint("windows measured in days vary in length; add window_end to GROUP BY"));
-            };
-            exprs.extend(bounds);
-            let bounds_at = names.len();
-            names.push("__window_start".into());
-            names.push("__window_end".into());
-            if emission.wants_late {
-                late_columns(&input, &mut exprs, &mut names);
-            }
-            let placed = builder.columns(input, exprs, &names)?;
-            (
-                placed,
-                WindowSource::Attached {
-                    window_start: bounds_at,
-                    window_end: bounds_at + 1,
-                    processing: window.id.is_processing,
-                },
-                "the window of its input".to_owned(),
-                "window_end".to_owned(),
-            )
-        }
+        None => attached_windows(builder, input, window, columns)?,
     };
 
     let placed = known_rows::checked(builder, placed)?;
@@ -277,7 +202,7 @@ pub(crate) fn aggregate(
         .detail(format!("emits {mode}"))
         .shown(&shown)
         .keys(key_names)
-        .time(format!("{zone}{}", if window.id.is_processing { " (processing time)" } else { "" }))
+        .time(format!("{time_name}{}", if window.id.is_processing { " (processing time)" } else { "" }))
         .state("a group's accumulators for each open window", Retention::watermark(kept));
     let edge = Edge { from: placed.node, port: placed.port, route };
     let node = builder.add(op, vec![edge], output.clone(), info);
@@ -298,6 +223,134 @@ pub(crate) fn aggregate(
     // The windows of CUMULATE share their start.
     let by_end = window.id.is_cumulative && builder.uses(PlanRule::CumulativeKeys);
     stream.unique_keys = vec![(0..key_count).chain([key_count + usize::from(by_end)]).collect()];
+    if key_count > 0 && !by_end && !window.bounds.contains(&Some(Bound::Start)) {
+        // The end identifies the window as well as the start does.
+        stream.unique_keys.push((0..key_count).chain([key_count + 1]).collect());
+    }
+    stream.project(&output_order(window, &base, key_count), schema).map_err(|e| builder.refuse(&e))
+}
+
+/// The keys and arguments that a window aggregate reads.
+struct InputColumns {
+    exprs: Vec<Expr>,
+    names: Vec<String>,
+    /// Whether the columns of late rows follow them.
+    wants_late: bool,
+}
+
+/// The input of a window aggregate.
+struct Windowed {
+    placed: Stream,
+    source: WindowSource,
+    /// The windows and their time column, for EXPLAIN.
+    label: String,
+    time_name: String,
+}
+
+/// The input's window and the steps after it, if the aggregate can assign the windows itself: nothing reads their bounds.
+fn fusible_window(
+    builder: &Builder<'_>,
+    input: &Stream,
+    window: &GroupWindow,
+    exprs: &[Expr],
+) -> Result<Option<(PendingWindow, Vec<LogicalStep>)>> {
+    let Some(pending) = input.window.as_ref().filter(|pending| pending.id == window.id) else { return Ok(None) };
+    let uses_bounds = references(exprs.iter(), &input.schema)
+        .map_err(|e| builder.refuse(&e))?
+        .iter()
+        .any(|at| matches!(input.roles[*at], TimeRole::WindowStart(_) | TimeRole::WindowEnd(_) | TimeRole::WindowTime(_)));
+    if uses_bounds {
+        return Ok(None);
+    }
+
+    let steps = without_window(pending, &input.steps).map_err(|e| builder.refuse(&e))?;
+    Ok(steps.map(|steps| (pending.clone(), steps)))
+}
+
+/// Computes `columns` and the time from which the aggregate assigns windows. `shown` and `computed` are for EXPLAIN.
+fn assigning_windows(
+    builder: &mut Builder<'_>,
+    input: &Stream,
+    pending: &PendingWindow,
+    steps: Vec<LogicalStep>,
+    columns: InputColumns,
+    mut shown: Vec<String>,
+    computed: &[String],
+) -> Result<Windowed> {
+    let InputColumns { mut exprs, mut names, wants_late } = columns;
+    let time = exprs.len();
+    names.push(TIME_SOURCE.into());
+    exprs.push(Expr::Column(datafusion::common::Column::new_unqualified(TIME_SOURCE)));
+    if wants_late {
+        late_columns(input, &mut exprs, &mut names);
+    }
+
+    let all: Vec<LogicalStep> = pending.before.iter().cloned().chain(steps).collect();
+    let last = compile::logical_output(&input.base, &all);
+    let exprs: Vec<Expr> = exprs.into_iter().zip(&names).map(|(e, n)| e.unalias_nested().data.alias(n)).collect();
+    let fields = exprs
+        .iter()
+        .map(|e| e.to_field(last.as_ref()).map(|(_, f)| (None, f)))
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|e| builder.refuse(&e))?;
+    let named = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new()).map_err(|e| builder.refuse(&e))?);
+
+    let mut steps = all;
+    steps.push(LogicalStep::Project(exprs, named.clone()));
+    let mut chain = compile(&input.base, &steps).map_err(|e| builder.refuse(&e))?;
+    if !pending.id.is_processing {
+        chain = chain.with_event_time(time);
+    }
+    let out = chain.output().clone();
+
+    let edge = Edge { from: input.node, port: input.port, route: Route::Local };
+    let mut notes: Vec<_> = pending.notes.iter().chain(&input.notes).cloned().collect();
+    notes.extend((!computed.is_empty()).then(|| format!("project {}", computed.join(", ")).into()));
+    let time_name = pending.shown[pending.time].clone();
+    shown.push(time_name.clone());
+    let info = NodeInfo::default().notes(&notes).shown(&shown).changes(input.kind);
+    let node = builder.add(StreamOp::Chain { chain, is_behind_join: false }, vec![edge], out.clone(), info);
+
+    let source_time = if pending.id.is_processing { WindowTime::Processing } else { WindowTime::Column(time) };
+    let base = with_types(&named, &out).map_err(|e| builder.refuse(&e))?;
+    let roles = vec![TimeRole::None; names.len()];
+    Ok(Windowed {
+        placed: Stream::behind(node, base, roles, input.kind, input.has_watermark),
+        source: WindowSource::Assign { time: source_time, spec: pending.spec },
+        label: pending.spec.to_string(),
+        time_name,
+    })
+}
+
+/// Computes `columns` and the bounds of the window that each row has already.
+fn attached_windows(builder: &mut Builder<'_>, input: Stream, window: &GroupWindow, columns: InputColumns) -> Result<Windowed> {
+    let InputColumns { mut exprs, mut names, wants_late } = columns;
+    let Some(bounds) = attached_bounds(&input, window.id) else {
+        return Err(Diagnostic::new(Code::InvalidWindow, "cannot derive the end of this window from window_start")
+            .at(builder.statement)
+            .hint("windows measured in days vary in length; add window_end to GROUP BY"));
+    };
+    exprs.extend(bounds);
+    let bounds_at = names.len();
+    names.push("__window_start".into());
+    names.push("__window_end".into());
+    if wants_late {
+        late_columns(&input, &mut exprs, &mut names);
+    }
+    Ok(Windowed {
+        placed: builder.columns(input, exprs, &names)?,
+        source: WindowSource::Attached {
+            window_start: bounds_at,
+            window_end: bounds_at + 1,
+            processing: window.id.is_processing,
+        },
+        label: "the window of its input".to_owned(),
+        time_name: "window_end".to_owned(),
+    })
+}
+
+/// The operator's columns in the order of the GROUP BY, followed by the results.
+fn output_order(window: &GroupWindow, base: &DFSchemaRef, key_count: usize) -> Vec<Expr> {
     let mut next_key = 0;
     let mut order: Vec<Expr> = window
         .bounds
@@ -312,15 +365,11 @@ pub(crate) fn aggregate(
                 Some(Bound::End) => key_count + 1,
                 Some(Bound::Time) => key_count + 2,
             };
-            column_at(&base, at)
+            column_at(base, at)
         })
         .collect();
-    order.extend((key_count + 3..base.fields().len()).map(|at| column_at(&base, at)));
-    if key_count > 0 && !by_end && !window.bounds.contains(&Some(Bound::Start)) {
-        // The end identifies the window as well as the start does.
-        stream.unique_keys.push((0..key_count).chain([key_count + 1]).collect());
-    }
-    stream.project(&order, schema).map_err(|e| builder.refuse(&e))
+    order.extend((key_count + 3..base.fields().len()).map(|at| column_at(base, at)));
+    order
 }
 
 /// The start and end of each row's window. A bound missing from `input` is derived from the others.

@@ -110,57 +110,10 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
         None => [&join.left, &join.right].map(|side| builder.joins.ttl_us_of(side)),
     };
 
-    let mut columns = Vec::new();
-    let mut fields = Vec::new();
-    let mut roles = Vec::new();
-    let mut shown = Vec::new();
-    for (side, input) in inputs.iter().enumerate().filter(|(side, _)| is_shown[*side]) {
-        let is_padded = alone[1 - side] != Alone::Never;
-        for (at, role) in input.logical.roles.iter().enumerate() {
-            let (column, field) = input.column(at);
-            columns.push(column);
-            fields.push(field.clone().with_nullable(is_padded || field.is_nullable()));
-            // A row may find its partner long after the watermark has passed its time, but not after its window has closed.
-            let stays = !is_padded && window.as_ref().is_some_and(|window| is_of_window(*role, input.placed.roles[window.end]));
-            roles.push(if stays { *role } else { TimeRole::None });
-        }
-        shown.extend_from_slice(&input.logical.shown);
-    }
-    if alone.contains(&Alone::Marked) {
-        columns.push(JoinColumn::Mark);
-        fields.push(Field::new("has_match", DataType::Boolean, false));
-        roles.push(TimeRole::None);
-        shown.push("has_match".to_owned());
-    }
-    // The result has further columns if a reader with a time to live may need them to tell its rows apart.
-    let mut identity = Some(Vec::new());
-    for (side, input) in inputs.iter().enumerate().filter(|(side, _)| is_shown[*side]) {
-        let loses_partners = inputs[1 - side].placed.kind == ChangeKind::Retract
-            || ttls_us[1 - side].is_some() && builder.joins.retracts_expired();
-        let is_retracted_alone =
-            alone[side] != Alone::Never && (loses_partners || window.is_none() && alone[side] != Alone::Matched);
-        let places = match builder.identities.reader_ttl_us {
-            _ if input.placed.kind == ChangeKind::Retract => input.identity.as_deref(),
-            _ if !is_retracted_alone => Some([].as_slice()),
-            // The join forgets the row before its reader does.
-            Some(reader_us) if ttls_us[side].is_some_and(|us| us <= reader_us) => Some([].as_slice()),
-            // Rows that have the same partners are retracted together.
-            Some(_) => Some(input.compared.as_slice()),
-            None => None,
-        };
-        identity = identity.filter(|_| places.is_some());
-        for place in places.into_iter().flatten() {
-            let (column, field) = input.placed_column(*place);
-            let at = columns.iter().position(|known| *known == column).unwrap_or(columns.len());
-            if at == columns.len() && builder.uses(PlanRule::ExpiringRowIdentity) {
-                columns.push(column);
-                fields.push(field.with_name(format!("__row{at}")).with_nullable(true));
-                roles.push(TimeRole::None);
-                shown.push(input.placed.shown[*place].clone());
-            }
-            identity = identity.filter(|_| at < columns.len()).map(|known| [known, vec![at]].concat());
-        }
-    }
+    let mut outputs = Outputs::of(&inputs, is_shown, alone, window.as_ref());
+    let identity = outputs.add_identity(builder, &inputs, is_shown, alone, ttls_us, window.is_some());
+    let Outputs { columns, fields, roles, shown } = outputs;
+
     let residual = condition.residual.as_ref().map(|rest| residual(rest, &inputs)).transpose().map_err(|e| builder.refuse(&e))?;
     let (residual, rest): (Option<Residual>, Option<String>) = residual.unzip();
     let plan = JoinPlan {
@@ -187,6 +140,84 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     let stream = Stream { roles, unique_keys, ..stream };
     row_identity::note(builder, &stream, identity);
     if has_more { rank::narrowed(builder, stream, Vec::new(), &join.schema) } else { Ok(stream) }
+}
+
+/// The columns of a join's result.
+struct Outputs {
+    columns: Vec<JoinColumn>,
+    fields: Vec<Field>,
+    roles: Vec<TimeRole>,
+    shown: Vec<String>,
+}
+
+impl Outputs {
+    fn of(inputs: &[JoinInput; 2], is_shown: [bool; 2], alone: [Alone; 2], window: Option<&JoinWindow>) -> Self {
+        let mut columns = Vec::new();
+        let mut fields = Vec::new();
+        let mut roles = Vec::new();
+        let mut shown = Vec::new();
+        for (side, input) in inputs.iter().enumerate().filter(|(side, _)| is_shown[*side]) {
+            let is_padded = alone[1 - side] != Alone::Never;
+            for (at, role) in input.logical.roles.iter().enumerate() {
+                let (column, field) = input.column(at);
+                columns.push(column);
+                fields.push(field.clone().with_nullable(is_padded || field.is_nullable()));
+                // A row may find its partner long after the watermark has passed its time, but not after its window has closed.
+                let stays = !is_padded && window.is_some_and(|window| is_of_window(*role, input.placed.roles[window.end]));
+                roles.push(if stays { *role } else { TimeRole::None });
+            }
+            shown.extend_from_slice(&input.logical.shown);
+        }
+        if alone.contains(&Alone::Marked) {
+            columns.push(JoinColumn::Mark);
+            fields.push(Field::new("has_match", DataType::Boolean, false));
+            roles.push(TimeRole::None);
+            shown.push("has_match".to_owned());
+        }
+        Self { columns, fields, roles, shown }
+    }
+
+    /// Returns the columns that tell rows apart, and adds those that a reader with a time to live may need for that.
+    fn add_identity(
+        &mut self,
+        builder: &Builder<'_>,
+        inputs: &[JoinInput; 2],
+        is_shown: [bool; 2],
+        alone: [Alone; 2],
+        ttls_us: [Option<i64>; 2],
+        has_window: bool,
+    ) -> Option<Vec<usize>> {
+        let Self { columns, fields, roles, shown } = self;
+        let mut identity = Some(Vec::new());
+        for (side, input) in inputs.iter().enumerate().filter(|(side, _)| is_shown[*side]) {
+            let loses_partners = inputs[1 - side].placed.kind == ChangeKind::Retract
+                || ttls_us[1 - side].is_some() && builder.joins.retracts_expired();
+            let is_retracted_alone =
+                alone[side] != Alone::Never && (loses_partners || !has_window && alone[side] != Alone::Matched);
+            let places = match builder.identities.reader_ttl_us {
+                _ if input.placed.kind == ChangeKind::Retract => input.identity.as_deref(),
+                _ if !is_retracted_alone => Some([].as_slice()),
+                // The join forgets the row before its reader does.
+                Some(reader_us) if ttls_us[side].is_some_and(|us| us <= reader_us) => Some([].as_slice()),
+                // Rows that have the same partners are retracted together.
+                Some(_) => Some(input.compared.as_slice()),
+                None => None,
+            };
+            identity = identity.filter(|_| places.is_some());
+            for place in places.into_iter().flatten() {
+                let (column, field) = input.placed_column(*place);
+                let at = columns.iter().position(|known| *known == column).unwrap_or(columns.len());
+                if at == columns.len() && builder.uses(PlanRule::ExpiringRowIdentity) {
+                    columns.push(column);
+                    fields.push(field.with_name(format!("__row{at}")).with_nullable(true));
+                    roles.push(TimeRole::None);
+                    shown.push(input.placed.shown[*place].clone());
+                }
+                identity = identity.filter(|_| at < columns.len()).map(|known| [known, vec![at]].concat());
+            }
+        }
+        identity
+    }
 }
 
 /// Moves some conjuncts of an inner join into a filter after it: those that aren't deterministic, and those that may fail for a

@@ -63,9 +63,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     if by_key.is_none() && !is_broadcast && is_uncached_database(builder, &name, &spec.source) {
         options.cache = Caching::Full(Some(DEFAULT_RELOAD_INTERVAL));
     }
-    let chain = compile(&stream.base, &stream.steps).map_err(|e| builder.refuse(&e))?;
-    let input = JoinInput { schema: chain.output().clone(), width: sides.width(1), keys, nulls_match: false, time: None };
-    let right = TableRows { name: name.clone(), chains: spec.chain.into_iter().chain([chain]).collect(), input };
+    let right = table_rows(builder, sides, &name, &stream, spec.chain, keys)?;
     let retracts = sides.streams[0].kind != ChangeKind::Append;
     if right.chains.iter().any(FusedChain::uses_time) || (retracts && Expr::is_volatile(&join.condition)) {
         let what = format!("the rows of `{name}` that this join reads depend on the current time or a random value");
@@ -88,14 +86,11 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
             let info = info.detail(reworded(format!("looks up {name} by {names}"), format!("asks {name} by {names}")));
             options.bytes_max /= builder.cores;
             let access = Access::ByKey { table, found, asked: asked.iter().map(|key| left.keys[*key]).collect() };
-            (
-                access,
-                if matches!(options.cache, Caching::None) {
-                    info
-                } else {
-                    info.state(reworded("cached lookup results", "recent answers"), size)
-                },
-            )
+            if matches!(options.cache, Caching::None) {
+                (access, info)
+            } else {
+                (access, info.state(reworded("cached lookup results", "recent answers"), size))
+            }
         }
         _ if can_be_held => {
             let mut info = info
@@ -111,17 +106,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     let schema = output(builder, &sides.planned(builder, join)?, [&left, &right.input], join.join_type())?;
     let condition = sides.condition(builder, [&left, &right.input])?;
     let retractions = if retracts && !is_broadcast {
-        if left.keys.is_empty() {
-            return Err(invalid(
-                "a lookup join on changing input requires an equality in ON",
-                "use a regular JOIN with the BROADCAST hint",
-            ));
-        }
-        let cache = info.text.state.take().map(|cache| cache.then(", and ")).unwrap_or_default();
-        info = info.state(
-            cache.then(reworded("the matches of each left row", "what each left row got")),
-            Retention::keys("until that row is retracted".into()),
-        );
+        info = with_pinned_matches(info, &left)?;
         Retractions::Pinned(sides.repeated_columns(), builder.consistency)
     } else {
         if left.keys.is_empty() || !join.hint.as_ref().is_some_and(|hint| hint.shuffles) {
@@ -131,15 +116,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     };
     let deferral = join.hint.as_ref().and_then(|hint| hint.deferral);
     if let Some(deferral) = deferral {
-        if retracts {
-            let what = "this LOOKUP hint delays rows, which requires an append-only left side";
-            return Err(builder.unsupported(
-                Code::Unsupported,
-                what,
-                "look up before the step that retracts rows, or remove the hint to look up keys in ordered batches",
-            ));
-        }
-        info = deferred(info, deferral);
+        info = checked_deferral(builder, info, deferral, retracts)?;
     }
     let node = builder.plan.next_id();
     let output = schema.inner().clone();
@@ -156,6 +133,47 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     builder.plan[node].policy = builder.policy;
     let joined = behind(builder, node, schema, sides.streams[0].roles.clone(), sides.shown(join.join_type()));
     sides.without_identity(builder, join, joined).map(Some)
+}
+
+/// The steps from the rows of table `name` to the join's right side.
+fn table_rows(
+    builder: &Builder<'_>,
+    sides: &Sides,
+    name: &str,
+    stream: &Stream,
+    first: Option<FusedChain>,
+    keys: Vec<usize>,
+) -> Result<TableRows> {
+    let chain = compile(&stream.base, &stream.steps).map_err(|e| builder.refuse(&e))?;
+    let input = JoinInput { schema: chain.output().clone(), width: sides.width(1), keys, nulls_match: false, time: None };
+    Ok(TableRows { name: name.to_owned(), chains: first.into_iter().chain([chain]).collect(), input })
+}
+
+/// Describes the state of a join that keeps what each left row has matched, in order to retract it.
+fn with_pinned_matches(mut info: NodeInfo, left: &JoinInput) -> Result<NodeInfo> {
+    if left.keys.is_empty() {
+        return Err(invalid(
+            "a lookup join on changing input requires an equality in ON",
+            "use a regular JOIN with the BROADCAST hint",
+        ));
+    }
+    let cache = info.text.state.take().map(|cache| cache.then(", and ")).unwrap_or_default();
+    Ok(info.state(
+        cache.then(reworded("the matches of each left row", "what each left row got")),
+        Retention::keys("until that row is retracted".into()),
+    ))
+}
+
+fn checked_deferral(builder: &Builder<'_>, info: NodeInfo, deferral: Deferral, retracts: bool) -> Result<NodeInfo> {
+    if retracts {
+        let what = "this LOOKUP hint delays rows, which requires an append-only left side";
+        return Err(builder.unsupported(
+            Code::Unsupported,
+            what,
+            "look up before the step that retracts rows, or remove the hint to look up keys in ordered batches",
+        ));
+    }
+    Ok(deferred(info, deferral))
 }
 
 /// The optimizer has turned `flag = TRUE` into `flag`. Undoes that for a table whose requests must have all compared columns.

@@ -158,16 +158,8 @@ impl SourceStage {
         control: &Arc<Control>,
         Reading { poll_rows, tick, resume, pace }: Reading<'_>,
     ) -> Result<Self> {
-        if let Some(watermark) = &spec.watermark {
-            let column = node.schema.fields().get(watermark.column).map(|field| field.data_type());
-            if !matches!(column, Some(DataType::Timestamp(TimeUnit::Microsecond, _))) {
-                let found = column.map_or_else(|| "no column".to_owned(), ToString::to_string);
-                return Err(Diagnostic::new(
-                    Code::Internal,
-                    format!("expected a time column of TIMESTAMP in microseconds, found {found}"),
-                ));
-            }
-        }
+        check_time_column(node, spec)?;
+
         let drift = drift.filter(|_| pace != Pace::Steps);
         let capabilities = spec.source.capabilities();
         let mut reader = match resume {
@@ -180,17 +172,7 @@ impl SourceStage {
         let idle_timeout_us = spec.watermark.as_ref().and_then(|watermark| watermark.idle_timeout_us);
         let idle_timeout = idle_timeout_us.map(|us| Duration::from_micros(us.max(0).unsigned_abs()));
         let manages_idleness = spec.watermark.is_some() && reader.manage_idleness(idle_timeout);
-        let mut position = None;
-        if resume != Resume::Never {
-            let mut start = match resume {
-                Resume::From(from) => SharedPosition::from(from.position.clone()),
-                Resume::Never | Resume::Start => SharedPosition::default(),
-            };
-            let mut changed = Vec::new();
-            reader.position(&mut changed);
-            start.move_on(changed.into_iter());
-            position = Some(start);
-        }
+        let position = start_position(&mut *reader, resume);
         let keeps_watermarks = position.is_some() && spec.watermark.is_some();
         let keeps_time = capabilities.ring == Ring::Core && reader.epoch_end_us().is_some();
         let waker = if capabilities.ring == Ring::Core { CoreWaker::offer(&mut *reader, control, init.core) } else { None };
@@ -738,6 +720,33 @@ fn refuse_future(
     let rows = filter_record_batch(&batch.rows, &BooleanArray::from(fits))
         .map_err(|e| Diagnostic::new(Code::Internal, e.to_string()))?;
     Ok(DeltaBatch::new(rows, weights))
+}
+
+fn check_time_column(node: &NodeSpec, spec: &SourceSpec) -> Result<()> {
+    let Some(watermark) = &spec.watermark else { return Ok(()) };
+    let column = node.schema.fields().get(watermark.column).map(|field| field.data_type());
+    if !matches!(column, Some(DataType::Timestamp(TimeUnit::Microsecond, _))) {
+        let found = column.map_or_else(|| "no column".to_owned(), ToString::to_string);
+        return Err(Diagnostic::new(
+            Code::Internal,
+            format!("expected a time column of TIMESTAMP in microseconds, found {found}"),
+        ));
+    }
+    Ok(())
+}
+
+/// Where a reader that was just opened stands; `None` in a job without checkpoints.
+fn start_position(reader: &mut dyn SourceReader, resume: Resume<'_>) -> Option<SharedPosition> {
+    let mut start = match resume {
+        Resume::Never => return None,
+        Resume::Start => SharedPosition::default(),
+        Resume::From(from) => SharedPosition::from(from.position.clone()),
+    };
+
+    let mut changed = Vec::new();
+    reader.position(&mut changed);
+    start.move_on(changed.into_iter());
+    Some(start)
 }
 
 /// How a source is read.
