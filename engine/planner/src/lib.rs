@@ -30,7 +30,7 @@
 //! | `job` | takes a script through the stages |
 //! | `edit` | descriptors of state, and what an edit does to it |
 //! | `batch` | `tiderace query`, and queries over materialized views |
-//! | `legacy` | deprecated entry points |
+//! | `legacy` | released types and entry points, converted to those of today |
 //! | `plan` | public paths |
 //! | `sql` | public paths of the parser |
 //!

@@ -11,7 +11,7 @@ pub use crate::job::planner::Planner;
 pub use crate::job::results::QueryResult;
 pub use crate::job::{JobPlan, JobTable};
 #[allow(deprecated, reason = "released paths")]
-pub use crate::legacy::{PlanOptions, definition, definition_in, definition_with, plan, plan_for, plan_in, plan_with};
+pub use crate::legacy::plan::{PlanOptions, definition, definition_in, definition_with, plan, plan_for, plan_in, plan_with};
 pub use crate::settings::edition::Edition;
 pub use crate::settings::resync::ResyncRequest;
 pub use crate::settings::version::{PlanRule, PlanVersion};
@@ -36,5 +36,5 @@ pub mod served {
 pub mod batch {
     pub use crate::batch::answer::Answer;
     pub use crate::batch::reading::Reading;
-    pub use crate::batch::{BatchOptions, BatchSession, Reply};
+    pub use crate::batch::{BatchOptions, BatchSession, BatchStatement, Reply};
 }

@@ -13,7 +13,7 @@ use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Span};
 use tiderace_engine::functions::with_interval_texts;
 use tiderace_engine::plan::{JobPlan, JobTable};
 use tiderace_engine::runtime::graph::{NodeSpec, Role};
-use tiderace_engine::sql::{self, StatementKind};
+use tiderace_engine::sql;
 
 use super::stand_in::StandIn;
 use crate::job::job_file::JobFile;
@@ -156,10 +156,9 @@ impl Unneeded {
         let unbound: Vec<_> = sql::parse_partial(text, variables).errors.iter().filter_map(unbound).collect();
         let mut all = variables.clone();
         all.extend(unbound.iter().map(|(name, _)| (name.clone(), UNNEEDED.to_owned())));
-        let script = sql::parse_partial(text, &all).script;
+        let of_statements = sql::statement_options(text, &all);
         let hints = sql::options_hints(text);
-        let options: Vec<&Options> =
-            script.statements.iter().filter_map(|statement| options_of(&statement.kind)).chain(&hints).collect();
+        let options: Vec<&Options> = of_statements.iter().chain(&hints).collect();
         let spans: Vec<Span> =
             options.iter().flat_map(|options| options.iter().filter_map(move |(key, _)| options.span(key))).collect();
         let is_in_option = |span: &Span| spans.iter().any(|option| option.start <= span.start && span.end <= option.end);
@@ -185,14 +184,5 @@ impl Unneeded {
             }
             _ => error,
         }
-    }
-}
-
-fn options_of(kind: &StatementKind) -> Option<&Options> {
-    match kind {
-        StatementKind::CreateTable(create) => Some(&create.options),
-        StatementKind::CreateSink(create) => Some(&create.options),
-        StatementKind::Explain(explain) => options_of(&explain.statement.kind),
-        _ => None,
     }
 }

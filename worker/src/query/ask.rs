@@ -82,7 +82,7 @@ impl<'c> Asker<'c> {
     /// Runs the statements of `source`, writes their results and reports errors.
     pub fn ask(&mut self, source: &SourceText, target: &mut Target) -> Asked {
         let refused = |errors: &Diagnostics| Asked::Refused(self.console.refuse(&Located::in_file(errors, source), errors));
-        let statements = match self.session.parse_nested(&source.text) {
+        let statements = match self.session.statements(&source.text) {
             Ok(statements) => statements,
             Err(errors) => return refused(&errors),
         };
@@ -92,11 +92,11 @@ impl<'c> Asker<'c> {
             self.interrupt.watch(Some(&reading));
             let waiting = Waiting::start(self.console, &reading);
             let started = self.tells_time.then(Instant::now);
-            let outcome = self.session.execute(statement, &reading).and_then(|reply| {
+            let outcome = self.session.run(statement, &reading).and_then(|reply| {
                 answers += usize::from(!matches!(reply, Reply::Done));
                 if answers > 1 && self.format != AnswerFormat::Table {
                     let error = Diagnostic::new(Code::InvalidArgument, "only the table format can print more than one result");
-                    return Err(error.at(statement.span).hint("run one query at a time, or combine them with UNION ALL"));
+                    return Err(error.at(statement.span()).hint("run one query at a time, or combine them with UNION ALL"));
                 }
                 Output { format: self.format, is_tsv: self.is_tsv, screen: self.screen, waiting, started }.write(
                     self.console,

@@ -45,11 +45,11 @@ use self::reading::Reading;
 use crate::bind::user_functions::registry::UserFunctions;
 use crate::catalog::Catalog;
 use crate::connect::Connectors;
-use crate::error::{Code, Diagnostic, Diagnostics, Result};
+use crate::error::{Code, Diagnostic, Diagnostics, Result, Span};
 use crate::normalize;
 use crate::normalize::functions::synonyms;
 use crate::parse::ast::{DropKind, Emit, Set, Show, Statement, StatementKind, ViewKind};
-use crate::parse::{script, shorthand};
+use crate::parse::script;
 use crate::qualify::namespaces::Namespaces;
 use crate::settings::assignments::Assignments;
 use crate::settings::functions::Semantics;
@@ -92,6 +92,19 @@ pub struct BatchSession {
     /// Files whose schema is inferred from a full scan, because the initial sample was not enough.
     whole_files: BTreeSet<String>,
     environment: Arc<RuntimeEnv>,
+}
+
+/// A parsed statement of a session.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct BatchStatement(pub(crate) Statement);
+
+impl BatchStatement {
+    /// From its first to its last word.
+    #[must_use]
+    pub fn span(&self) -> Span {
+        self.0.span
+    }
 }
 
 /// The result of a statement.
@@ -137,18 +150,15 @@ impl BatchSession {
         Self { connectors, ..self }
     }
 
-    /// Parses `text` into statements.
-    pub fn parse(&self, text: &str) -> Result<Vec<Statement>, Diagnostics> {
-        normalize::parse_batch(text, script::SHALLOW_MAX).map(|script| script.statements)
-    }
-
-    /// The stack size that [`parse_nested`](Self::parse_nested) needs. Only the used part takes memory.
+    /// The stack size that deeply nested statements need. Only the used part takes memory.
     pub const STACK_BYTES: usize = 512 << 20;
 
-    /// Like [`parse`](Self::parse), but expressions may be nested as deeply as in a job. The statements must be parsed, executed and
-    /// dropped on a thread with [`STACK_BYTES`](Self::STACK_BYTES).
-    pub fn parse_nested(&self, text: &str) -> Result<Vec<Statement>, Diagnostics> {
-        normalize::parse_batch(text, script::NESTING_MAX).map(|script| script.statements)
+    /// Parses `text` into statements, whose expressions may be nested as deeply as in a job. They must be parsed, run and dropped on
+    /// a thread with [`STACK_BYTES`](Self::STACK_BYTES).
+    #[doc(hidden)]
+    pub fn statements(&self, text: &str) -> Result<Vec<BatchStatement>, Diagnostics> {
+        let script = normalize::parse_batch(text, script::NESTING_MAX)?;
+        Ok(script.statements.into_iter().map(BatchStatement).collect())
     }
 
     /// Tables and views, by name.
@@ -180,12 +190,16 @@ impl BatchSession {
     }
 
     /// Executes a statement. `reading` reports progress and allows cancellation.
-    pub fn execute(&mut self, statement: &Statement, reading: &Arc<Reading>) -> Result<Reply> {
+    #[doc(hidden)]
+    pub fn run(&mut self, statement: &BatchStatement, reading: &Arc<Reading>) -> Result<Reply> {
         let declarations = self.namespaces.declarations.clone();
-        let Some(mut statement) = self.namespaces.resolve(statement.clone(), &self.connectors)? else { return Ok(Reply::Done) };
-        if let StatementKind::CreateTable(create) = &mut statement.kind {
-            create.options.set_connectors(&self.connectors);
+        let Some(mut statement) = self.namespaces.resolve(statement.0.clone(), &self.connectors)? else { return Ok(Reply::Done) };
+        match &mut statement.kind {
+            StatementKind::CreateTable(create) => create.options.set_connectors(&self.connectors),
+            StatementKind::DefineFunction(_) => normalize::numbers::write_out_numbers(&mut statement),
+            _ => {}
         }
+
         let answer = self.statement(&statement, reading);
         answer.map_err(|error| {
             self.namespaces.declarations = declarations;
@@ -205,9 +219,6 @@ impl BatchSession {
     }
 
     fn statement(&mut self, statement: &Statement, reading: &Arc<Reading>) -> Result<Reply> {
-        if let Some(reply) = self.function_statement(statement)? {
-            return Ok(reply);
-        }
         let job = |what: &str| {
             Diagnostic::new(Code::Unsupported, format!("{what} is only supported in jobs"))
                 .hint("save it to a file and run: tiderace run job.sql")
@@ -229,7 +240,7 @@ impl BatchSession {
                 }
                 Reply::Done
             }
-            StatementKind::CreateView(create) if create.comment.as_deref() == Some(shorthand::STORED) => {
+            StatementKind::CreateTableAs(create) => {
                 self.store(create, reading)?;
                 Reply::Done
             }
@@ -268,6 +279,10 @@ impl BatchSession {
                 );
             }
             StatementKind::CreateFunction(_) => return Err(job("CREATE FUNCTION … AS 'class'")),
+            StatementKind::DefineFunction(function) => {
+                self.define(function)?;
+                Reply::Done
+            }
             StatementKind::Set(set) => {
                 self.set(set)?;
                 self.assignments.add(set);
@@ -281,6 +296,10 @@ impl BatchSession {
                 for set in &remaining {
                     self.set(set)?;
                 }
+                Reply::Done
+            }
+            StatementKind::Drop(drop) if drop.kind == DropKind::Function => {
+                self.functions.remove(drop)?;
                 Reply::Done
             }
             StatementKind::Drop(drop) => {
@@ -298,6 +317,11 @@ impl BatchSession {
             StatementKind::Show(Show::Tables) => Reply::Text(self.names().collect::<Vec<_>>().join("\n"), &[]),
             StatementKind::Show(Show::Views) => {
                 Reply::Text(self.views.keys().map(String::as_str).collect::<Vec<_>>().join("\n"), &[])
+            }
+            StatementKind::Show(Show::Functions) => Reply::Text(self.functions.show_all(), &[]),
+            StatementKind::ShowUserFunctions => Reply::Text(self.functions.show_own(), &[]),
+            StatementKind::CreateTableLike(..) | StatementKind::CreateIndex(_) | StatementKind::Catalog(_) => {
+                return Err(Diagnostic::internal("a statement has not been qualified"));
             }
             StatementKind::Show(show) => Reply::Text(self.catalog.show(show)?, &[]),
             StatementKind::Describe(name) => {

@@ -91,7 +91,7 @@ impl DatabaseCopy {
     pub(crate) fn new(
         (source, of_catalog): (DatabaseName, Options),
         (target, kind): (DatabaseName, TargetKind),
-        (clause, options): (&CopyClause<'_>, &Options),
+        (clause, options): (&CopyClause, &Options),
         span: Span,
     ) -> Result<Self> {
         let hint = clause.hint()?;
@@ -114,8 +114,8 @@ impl DatabaseCopy {
                 .with(SCHEMA_EVOLUTION, "true")
                 .overridden_by(options)
                 .without(&[BEHAVIOR, TEXT_COLUMNS]),
-            included: clause.included.map(pattern).transpose()?,
-            excluded: clause.excluded.map(pattern).transpose()?,
+            included: clause.included.as_ref().map(pattern).transpose()?,
+            excluded: clause.excluded.as_ref().map(pattern).transpose()?,
             text_columns: options.parsed(TEXT_COLUMNS, "a regular expression for table.column", |text| whole(text).ok())?,
             source,
             target,

@@ -8,9 +8,10 @@ use crate::connect::{ListedTable, Options};
 use crate::error::{Code, Diagnostic, Diagnostics, Result};
 use crate::infer::{self, FoundTable};
 use crate::normalize;
+use crate::parse::ast::StatementKind;
 use crate::parse::dialect::TideraceDialect;
 use crate::parse::script::expect_end;
-use crate::parse::statement::catalog::{CatalogStatement, ICEBERG};
+use crate::parse::statement::catalog::ICEBERG;
 use crate::qualify::namespaces::Namespaces;
 use crate::settings::s3;
 
@@ -23,8 +24,9 @@ impl Planner {
         let statements = normalize::parse(sql, &self.variables)?.statements;
         let settings = s3::of_job(&self.config, &statements)?;
         let mut namespaces = Namespaces::for_job();
-        for statement in
-            statements.into_iter().filter(|statement| CatalogStatement::of(&statement.kind).is_some_and(|own| own.copy.is_none()))
+        for statement in statements
+            .into_iter()
+            .filter(|statement| matches!(&statement.kind, StatementKind::Catalog(own) if own.copy.is_none()))
         {
             namespaces.resolve(statement, &self.connectors)?;
         }

@@ -35,7 +35,7 @@ use crate::parse::script::{self, Partial};
 use crate::parse::variables::Substituted;
 
 /// Like [`parse`], but also returns the valid statements, so that the caller can check them for further errors.
-pub fn parse_partial(text: &str, variables: &BTreeMap<String, String>) -> Partial {
+pub(crate) fn parse_partial(text: &str, variables: &BTreeMap<String, String>) -> Partial {
     script::parse_up_to(text, variables, script::SHALLOW_MAX, false, rewrite::statement)
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn parse_nested(text: &str, variables: &BTreeMap<String, String>) -> 
 /// Parses all statements of a job. `${name}` is replaced by `variables[name]` first.
 ///
 /// Returns either all statements or all errors found. After an invalid statement, parsing resumes at the next `;`.
-pub fn parse(text: &str, variables: &BTreeMap<String, String>) -> Result<Script, Diagnostics> {
+pub(crate) fn parse(text: &str, variables: &BTreeMap<String, String>) -> Result<Script, Diagnostics> {
     parse_partial(text, variables).into_result()
 }
 

@@ -53,9 +53,9 @@ fn double(text: String, value: &ValueWithSpan) -> Expr {
 
 /// Expands exponents in a statement's literals: 1.5e3 becomes 1500 with a decimal point. Otherwise the planner would give it an
 /// unusable DECIMAL type. Literals of more than 38 digits become DOUBLE.
-pub fn write_out_numbers(statement: &mut Statement) {
+pub(crate) fn write_out_numbers(statement: &mut Statement) {
     match &mut statement.kind {
-        StatementKind::CreateTable(table) => {
+        StatementKind::CreateTable(table) | StatementKind::CreateTableLike(table, _) => {
             for column in &mut table.columns {
                 if let ColumnKind::Computed(expr) = &mut column.kind {
                     let _all = walk::expressions_mut(expr, written_out);
@@ -66,7 +66,12 @@ pub fn write_out_numbers(statement: &mut Statement) {
             }
         }
         StatementKind::CreateSink(sink) => write_out_numbers_of(&mut sink.query.query),
-        StatementKind::CreateView(view) => write_out_numbers_of(&mut view.query.query),
+        StatementKind::DefineFunction(function) => {
+            if let Some(body) = &mut function.body {
+                let _all = walk::expressions_mut(&mut body.value, written_out);
+            }
+        }
+        StatementKind::CreateView(view) | StatementKind::CreateTableAs(view) => write_out_numbers_of(&mut view.query.query),
         StatementKind::Insert(insert) => write_out_numbers_of(&mut insert.query.query),
         StatementKind::StatementSet(inserts) => {
             for insert in inserts.iter_mut() {

@@ -22,7 +22,7 @@ use crate::parse::{interval, walk};
 pub(crate) fn statement(statement: &mut Statement, is_batch: bool) -> Vec<Diagnostic> {
     let mut errors = Vec::new();
     match &mut statement.kind {
-        StatementKind::CreateTable(table) => {
+        StatementKind::CreateTable(table) | StatementKind::CreateTableLike(table, _) => {
             for column in &mut table.columns {
                 if let ColumnKind::Computed(expr) = &mut column.kind {
                     node(expr, is_batch, &mut errors);
@@ -33,7 +33,14 @@ pub(crate) fn statement(statement: &mut Statement, is_batch: bool) -> Vec<Diagno
             }
         }
         StatementKind::CreateSink(sink) => node(&mut sink.query.query, is_batch, &mut errors),
-        StatementKind::CreateView(view) => node(&mut view.query.query, is_batch, &mut errors),
+        StatementKind::DefineFunction(function) => {
+            if let Some(body) = &mut function.body {
+                node(&mut body.value, is_batch, &mut errors);
+            }
+        }
+        StatementKind::CreateView(view) | StatementKind::CreateTableAs(view) => {
+            node(&mut view.query.query, is_batch, &mut errors)
+        }
         StatementKind::Insert(insert) => node(&mut insert.query.query, is_batch, &mut errors),
         StatementKind::StatementSet(inserts) => {
             for insert in inserts {
@@ -47,6 +54,9 @@ pub(crate) fn statement(statement: &mut Statement, is_batch: bool) -> Vec<Diagno
         | StatementKind::Reset(_)
         | StatementKind::Drop(_)
         | StatementKind::Show(_)
+        | StatementKind::ShowUserFunctions
+        | StatementKind::CreateIndex(_)
+        | StatementKind::Catalog(_)
         | StatementKind::Describe(_) => {}
     }
     // Some nodes of the tree have no span.

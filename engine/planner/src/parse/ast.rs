@@ -1,23 +1,29 @@
 //! The syntax tree of a job's statements. Queries and expressions are sqlparser's; everything around them is ours.
+//!
+//! The public types here are released, and cannot gain a field or a variant. [`StatementKind`] can.
 
 use std::fmt;
 
 use sqlparser::ast::{DataType, Expr, Ident, ObjectName, Query};
 
 use super::interval::Interval;
+use super::statement::catalog::CatalogStatement;
+use super::statement::function::FunctionDefinition;
+use super::statement::index::CreateIndex;
+use super::statement::like::Like;
 use crate::connect::Options;
 use crate::error::Span;
 
 /// A whole job.
 #[derive(Clone, Debug)]
-pub struct Script {
+pub(crate) struct Script {
     /// Its statements, in order.
     pub statements: Vec<Statement>,
 }
 
 /// One statement.
 #[derive(Clone, Debug)]
-pub struct Statement {
+pub(crate) struct Statement {
     /// The statement's kind and contents.
     pub kind: StatementKind,
     /// From its first to its last word, without the `;`.
@@ -26,15 +32,25 @@ pub struct Statement {
 
 /// The kinds of statement.
 #[derive(Clone, Debug)]
-pub enum StatementKind {
+pub(crate) enum StatementKind {
     /// `CREATE TABLE`, `CREATE SOURCE`, or `CREATE SINK` with columns.
     CreateTable(CreateTable),
+    /// The same with `LIKE`, until `qualify` has expanded that.
+    CreateTableLike(CreateTable, Like),
+    /// `CREATE TABLE … AS` in a batch session, which stores the rows of a view.
+    CreateTableAs(CreateView),
     /// `CREATE SINK … AS SELECT` or `… FROM name`.
     CreateSink(CreateSink),
     /// `CREATE VIEW`, `CREATE STREAM`, `CREATE MATERIALIZED VIEW`.
     CreateView(CreateView),
     /// `CREATE FUNCTION … AS 'class'`: another name for a built-in function.
     CreateFunction(CreateFunction),
+    /// `CREATE FUNCTION name (parameters) RETURNS …`.
+    DefineFunction(Box<FunctionDefinition>),
+    /// `CREATE INDEX`, until `qualify` has recorded it.
+    CreateIndex(CreateIndex),
+    /// `CREATE CATALOG`, `CREATE CONNECTION`, `CREATE DATABASE` or `USE`, until `qualify` has executed it.
+    Catalog(CatalogStatement),
     /// `INSERT INTO`.
     Insert(Insert),
     /// `EXECUTE STATEMENT SET BEGIN … END`: several `INSERT`s that are one job. (So are all `INSERT`s of a script.)
@@ -49,10 +65,26 @@ pub enum StatementKind {
     Drop(DropObject),
     /// `SHOW`.
     Show(Show),
+    /// `SHOW USER FUNCTIONS`.
+    ShowUserFunctions,
     /// `DESCRIBE name`.
     Describe(ObjectName),
     /// `EXPLAIN`.
     Explain(Explain),
+}
+
+impl StatementKind {
+    /// The statement's `WITH (…)`.
+    pub(crate) fn options_mut(&mut self) -> Option<&mut Options> {
+        match self {
+            Self::CreateTable(create) | Self::CreateTableLike(create, _) => Some(&mut create.options),
+            Self::CreateSink(create) => Some(&mut create.options),
+            Self::DefineFunction(function) => Some(&mut function.options),
+            Self::Catalog(statement) => Some(&mut statement.options),
+            Self::Explain(explain) => explain.statement.kind.options_mut(),
+            _ => None,
+        }
+    }
 }
 
 /// The keyword that created a table, which determines how it may be used.
@@ -353,7 +385,7 @@ pub enum ExplainFormat {
 
 /// `EXPLAIN [ANALYZE] [CHANGELOG] [STATE] [JSON | DOT] [PLAN FOR] statement`; also `EXPLAIN (FORMAT JSON, STATE) …`.
 #[derive(Clone, Debug)]
-pub struct Explain {
+pub(crate) struct Explain {
     /// The output format.
     pub format: ExplainFormat,
     /// Show the kinds of change (they are always part of the JSON form).

@@ -7,7 +7,7 @@
 //! the tree encodes an offset in the user's text, which [`tokens::span_of`] decodes, so errors point at the right character even
 //! after a `${…}` substitution.
 
-pub mod ast;
+pub(crate) mod ast;
 pub(crate) mod dialect;
 pub(crate) mod expressions;
 pub mod interval;

@@ -47,7 +47,7 @@ pub(crate) const SHALLOW_MAX: usize = 50;
 
 /// The valid statements of a script, and the errors in the others.
 #[derive(Debug)]
-pub struct Partial {
+pub(crate) struct Partial {
     /// The valid statements.
     pub script: Script,
     /// The errors, ordered by position.
@@ -218,7 +218,12 @@ impl Loop {
             return Ok(None);
         }
         let start = span_of(parser.peek_token_ref().span).map_or(span.start, |s| s.start);
-        let kind = statement::parse(parser, Span { start, end: span.end })?;
+        let own_span = Span { start, end: span.end };
+        let kind = if self.is_batch && statement::is_table_as(parser) {
+            statement::table_as(parser, own_span)?
+        } else {
+            statement::parse(parser, own_span)?
+        };
         expect_end(parser)?;
         Ok(Some(Statement { kind, span: Span { start, end: span.end } }))
     }

@@ -10,8 +10,6 @@ pub(crate) const DESCRIBE: &str = "describe_query";
 pub(crate) const SUMMARIZE: &str = "summarize_query";
 /// `x IN list` becomes `x IN (elements(list))`.
 pub(crate) const ELEMENTS: &str = "elements";
-/// `CREATE TABLE … AS` becomes a view with this comment.
-pub(crate) const STORED: &str = "\0stored";
 
 const SET_OPERATORS: &[&str] = &["UNION", "INTERSECT", "EXCEPT"];
 const CLAUSES_AFTER_FROM: &[&str] = &["WHERE", "GROUP", "HAVING", "WINDOW", "QUALIFY", "ORDER", "LIMIT", "OFFSET", "FETCH"];
@@ -20,7 +18,7 @@ const CLAUSES_AFTER_FROM: &[&str] = &["WHERE", "GROUP", "HAVING", "WINDOW", "QUA
 pub(crate) fn write_out(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     // Hints are comments, and have to stay.
     tokens.retain(|token| !matches!(&token.token, Token::Whitespace(space) if !space.to_string().starts_with("/*+")));
-    select_first(missing_words(operators(table_as(about_query(tokens)))))
+    select_first(missing_words(operators(about_query(tokens))))
 }
 
 fn is_any(token: &Token, words: &[&str]) -> bool {
@@ -49,21 +47,6 @@ fn about_query(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     call.extend_from_slice(&tokens[1..]);
     call.extend(added([Token::RParen, Token::RParen], rest.last().unwrap_or(second)));
     call
-}
-
-/// `CREATE TABLE name AS query`.
-fn table_as(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
-    let skip =
-        |from: usize, words: &[&str]| from + tokens.iter().skip(from).take_while(|token| is_any(&token.token, words)).count();
-    let is = |at: usize, word| tokens.get(at).is_some_and(|token| is_word(&token.token, word));
-    let kind = skip(1, &["OR", "REPLACE", "TEMP", "TEMPORARY"]);
-    let end = skip(kind + 1, &["IF", "NOT", "EXISTS"]) + 1;
-    if is(0, "CREATE") && is(kind, "TABLE") && is(end, "AS") {
-        tokens[kind].token = Token::make_keyword("VIEW");
-        let comment = added([Token::make_keyword("COMMENT"), Token::SingleQuotedString(STORED.to_owned())], &tokens[end]);
-        tokens.splice(end..end, comment);
-    }
-    tokens
 }
 
 /// `a // b`, `a ** b` and `x IN list`.

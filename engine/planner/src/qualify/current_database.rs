@@ -11,7 +11,7 @@ use crate::parse::{names, walk};
 pub(super) fn replace(kind: &mut StatementKind, database: &str) {
     match kind {
         StatementKind::CreateSink(create) => in_query(&mut create.query, database),
-        StatementKind::CreateView(create) => in_query(&mut create.query, database),
+        StatementKind::CreateView(create) | StatementKind::CreateTableAs(create) => in_query(&mut create.query, database),
         StatementKind::Insert(insert) => in_query(&mut insert.query, database),
         StatementKind::StatementSet(inserts) => {
             for insert in inserts.iter_mut() {

@@ -4,10 +4,10 @@ use sqlparser::ast::ObjectName;
 
 use crate::error::{Code, Diagnostic, Result};
 use crate::parse::ast::{ColumnDef, ColumnKind, CreateSink, CreateTable, CreateView, StatementKind};
+use crate::parse::names;
 use crate::parse::statement::like::{Like, Strategy};
 use crate::parse::statement::partitioning;
 use crate::parse::statement::table::COLUMNS_MAX;
-use crate::parse::{names, shorthand};
 
 /// The tables declared so far, without the options of their catalogs.
 #[derive(Clone, Debug, Default)]
@@ -28,8 +28,8 @@ impl Declarations {
 
     pub(super) fn add_query(&mut self, statement: &StatementKind) {
         let (name, what) = match statement {
-            StatementKind::CreateView(view) if view.comment.as_deref() != Some(shorthand::STORED) => (&view.name, "a view"),
-            StatementKind::CreateView(CreateView { name, .. }) | StatementKind::CreateSink(CreateSink { name, .. }) => {
+            StatementKind::CreateView(view) => (&view.name, "a view"),
+            StatementKind::CreateTableAs(CreateView { name, .. }) | StatementKind::CreateSink(CreateSink { name, .. }) => {
                 (name, "defined by a query")
             }
             _ => return,

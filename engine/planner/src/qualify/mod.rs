@@ -80,7 +80,6 @@ pub(crate) fn job(
 /// The name and the options of the table or sink that a statement creates.
 fn created_table(kind: &mut StatementKind) -> Option<(String, &mut Options)> {
     match kind {
-        _ if crate::parse::statement::function::is_carried(kind) => None,
         StatementKind::CreateTable(create) => Some((names::last(&create.name), &mut create.options)),
         StatementKind::CreateSink(create) => Some((names::last(&create.name), &mut create.options)),
         StatementKind::Explain(explain) => created_table(&mut explain.statement.kind),

@@ -13,9 +13,8 @@ use crate::connect::{Connectors, Options};
 use crate::databases::statement::{DatabaseCopy, DatabaseName, POSTGRES_CDC};
 use crate::error::{Code, Diagnostic, Result, Span};
 use crate::infer::quoted;
-use crate::parse::ast::{DropKind, Statement, StatementKind};
+use crate::parse::ast::{CreateTable, DropKind, Statement, StatementKind};
 use crate::parse::statement::catalog::{Action, CatalogStatement, CopyClause, ICEBERG};
-use crate::parse::statement::function;
 use crate::parse::statement::index::CreateIndex;
 use crate::parse::statement::like::Like;
 use crate::parse::tokens::{span_of, token_span};
@@ -78,19 +77,22 @@ impl Namespaces {
         let span = statement.span;
         let located = |error: Diagnostic| Diagnostic { span: error.span.or(Some(span)), ..error };
         super::current_database::replace(&mut statement.kind, &self.catalogs[self.current.catalog].databases[self.current.index]);
-        if function::is_carried(&statement.kind) {
-            return Ok(Some(statement));
-        }
-        if let Some(own) = CatalogStatement::of(&statement.kind) {
-            let done = match &own.copy {
-                Some(clause) => self.add_copy(&own, clause, connectors, span),
-                None => self.execute(&own, connectors),
-            };
-            return done.map(|()| None).map_err(located);
-        }
-        if let Some(index) = CreateIndex::of(&statement.kind) {
-            return self.add_index(index).map(|()| None).map_err(located);
-        }
+        statement.kind = match statement.kind {
+            StatementKind::Catalog(own) => {
+                let done = match &own.copy {
+                    Some(clause) => self.add_copy(&own, clause, connectors, span),
+                    None => self.execute(&own, connectors),
+                };
+                return done.map(|()| None).map_err(located);
+            }
+            StatementKind::CreateIndex(index) => return self.add_index(index).map(|()| None).map_err(located),
+            StatementKind::CreateTableLike(mut create, like) => {
+                self.expand_like(&mut create, like).map_err(located)?;
+                StatementKind::CreateTable(create)
+            }
+            other => other,
+        };
+
         references::visit(&mut statement.kind, self.mode, &mut |name, access| self.refer(name, access)).map_err(located)?;
         self.track_tables(&mut statement.kind).map_err(located)?;
         self.connections.apply(&mut statement.kind, connectors).map_err(located)?;
@@ -143,17 +145,17 @@ impl Namespaces {
         Ok(())
     }
 
-    /// Expands `LIKE`, and keeps the tables that a later one may name.
+    fn expand_like(&mut self, create: &mut CreateTable, mut like: Like) -> Result<()> {
+        references::refuse_hint(&like.base)?;
+        self.refer(&mut like.base, Access::Inspect)?;
+        self.declarations.expand(create, &like)
+    }
+
+    /// Keeps the tables that a later `LIKE` may name.
     fn track_tables(&mut self, kind: &mut StatementKind) -> Result<()> {
         match kind {
             StatementKind::CreateTable(create) => {
-                if let Some(mut like) = Like::take(create) {
-                    references::refuse_hint(&like.base)?;
-                    self.refer(&mut like.base, Access::Inspect)?;
-                    self.declarations.expand(create, &like)?;
-                }
-                let database = self.database_of(&create.name)?;
-                let mut declared = create.clone();
+                let (database, mut declared) = (self.database_of(&create.name)?, create.clone());
                 self.flatten(database, &mut declared.name);
                 self.declarations.add(declared);
             }
@@ -163,15 +165,15 @@ impl Namespaces {
         Ok(())
     }
 
-    fn execute(&mut self, statement: &CatalogStatement<'_>, connectors: &Connectors) -> Result<()> {
+    fn execute(&mut self, statement: &CatalogStatement, connectors: &Connectors) -> Result<()> {
         match (statement.action, statement.name.as_slice()) {
             (Action::CreateCatalog, [name]) => self.create_catalog(name, statement, connectors)?,
             (Action::CreateDatabase, [name]) => self.create_database(self.current.catalog, name, statement)?,
             (Action::CreateDatabase, [catalog, name]) => self.create_database(self.catalog(catalog)?, name, statement)?,
             (Action::UseCatalog, [name]) => self.current = Database { catalog: self.catalog(name)?, index: 0 },
-            (Action::UseDatabase, path) => self.current = self.database(path)?,
+            (Action::UseDatabase, path) => self.current = self.database(&Vec::from_iter(path))?,
             (Action::CreateConnection, [name]) => {
-                self.connections.create(name, statement.options, statement.if_not_exists, connectors)?
+                self.connections.create(name, &statement.options, statement.if_not_exists, connectors)?
             }
             (Action::CreateConnection, _) => return Err(too_many_parts().hint("a connection belongs to no catalog or database")),
             (Action::CreateCatalog | Action::CreateDatabase | Action::UseCatalog, _) => return Err(too_many_parts()),
@@ -179,46 +181,40 @@ impl Namespaces {
         Ok(())
     }
 
-    fn add_copy(
-        &mut self,
-        statement: &CatalogStatement<'_>,
-        clause: &CopyClause<'_>,
-        connectors: &Connectors,
-        span: Span,
-    ) -> Result<()> {
+    fn add_copy(&mut self, statement: &CatalogStatement, clause: &CopyClause, connectors: &Connectors, span: Span) -> Result<()> {
         if self.mode == Mode::Batch {
             return Err(Diagnostic::new(Code::Unsupported, "CREATE DATABASE … AS DATABASE is only supported in jobs"));
         }
         // A Delta catalog has only the databases that the job creates.
-        if let [.., name] = statement.name[..] {
-            let catalog = if let [catalog, _] = statement.name[..] { self.catalog(catalog)? } else { self.current.catalog };
+        if let [.., name] = &statement.name[..] {
+            let catalog = if let [catalog, _] = &statement.name[..] { self.catalog(catalog)? } else { self.current.catalog };
             self.catalogs[catalog].find(name)?.map_or_else(|| self.catalogs[catalog].add(name), Ok)?;
         }
-        let [target, source] = [self.database(&statement.name)?, self.database(&clause.source)?].map(|database| {
-            let [catalog, name, _] = self.path(database, "").map(str::to_owned);
-            (DatabaseName { catalog, database: name }, &self.catalogs[database.catalog].kind)
-        });
-        let options = source.1.capture_options(&source.0, connectors)?;
-        let kind = target.1.as_target(&target.0)?;
-        let copy = DatabaseCopy::new((source.0, options), (target.0, kind), (clause, statement.options), span)?;
+        let [target, source] =
+            [self.database(&Vec::from_iter(&statement.name))?, self.database(&Vec::from_iter(&clause.source))?].map(|database| {
+                let [catalog, name, _] = self.path(database, "").map(str::to_owned);
+                (DatabaseName { catalog, database: name }, &self.catalogs[database.catalog].kind)
+            });
+        let (options, kind) = (source.1.capture_options(&source.0, connectors)?, target.1.as_target(&target.0)?);
+        let copy = DatabaseCopy::new((source.0, options), (target.0, kind), (clause, &statement.options), span)?;
         copy.check_beside(&self.copies)?;
         self.copies.push(copy);
         Ok(())
     }
 
-    fn create_catalog(&mut self, name: &Ident, statement: &CatalogStatement<'_>, connectors: &Connectors) -> Result<()> {
-        let kind = CatalogType::read(&self.connections.for_catalog(statement.options)?, connectors)?;
+    fn create_catalog(&mut self, name: &Ident, statement: &CatalogStatement, connectors: &Connectors) -> Result<()> {
+        let kind = CatalogType::read(&self.connections.for_catalog(&statement.options)?, connectors)?;
         if self.catalog(name).is_ok() {
             return if statement.if_not_exists { Ok(()) } else { Err(duplicate("catalog", name)) };
         }
         check_count(self.catalogs.len(), "catalogs")?;
-        let databases = vec![default_database(statement.options)?];
+        let databases = vec![default_database(&statement.options)?];
         self.catalogs.push(NamedCatalog { name: name.value.clone(), kind, databases });
         Ok(())
     }
 
-    fn create_database(&mut self, catalog: usize, name: &Ident, statement: &CatalogStatement<'_>) -> Result<()> {
-        refuse_options(statement.options, "a database")?;
+    fn create_database(&mut self, catalog: usize, name: &Ident, statement: &CatalogStatement) -> Result<()> {
+        refuse_options(&statement.options, "a database")?;
         let catalog = &mut self.catalogs[catalog];
         match catalog.find(name)? {
             None => catalog.add(name).map(drop),
@@ -317,7 +313,9 @@ impl Namespaces {
         let (name, mut options, or_replace) = match kind {
             StatementKind::CreateTable(create) => (&mut create.name, Some(&mut create.options), create.or_replace),
             StatementKind::CreateSink(create) => (&mut create.name, Some(&mut create.options), create.or_replace),
-            StatementKind::CreateView(create) => (&mut create.name, None, create.or_replace),
+            StatementKind::CreateView(create) | StatementKind::CreateTableAs(create) => {
+                (&mut create.name, None, create.or_replace)
+            }
             StatementKind::Explain(explain) => return self.define(&mut explain.statement.kind),
             _ => return Ok(()),
         };

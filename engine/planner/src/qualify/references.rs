@@ -31,7 +31,7 @@ type Rename<'r> = dyn FnMut(&mut ObjectName, Access) -> Result<()> + 'r;
 pub(super) fn visit(kind: &mut StatementKind, mode: Mode, rename: &mut Rename<'_>) -> Result<()> {
     match kind {
         StatementKind::CreateSink(create) => in_query(&mut create.query, mode, rename),
-        StatementKind::CreateView(create) => in_query(&mut create.query, mode, rename),
+        StatementKind::CreateView(create) | StatementKind::CreateTableAs(create) => in_query(&mut create.query, mode, rename),
         StatementKind::Insert(insert) => in_insert(insert, mode, rename),
         StatementKind::StatementSet(inserts) => inserts.iter_mut().try_for_each(|insert| in_insert(insert, mode, rename)),
         StatementKind::Query(query) => in_query(query, mode, rename),
@@ -45,7 +45,12 @@ pub(super) fn visit(kind: &mut StatementKind, mode: Mode, rename: &mut Rename<'_
             rename(name, Access::Inspect)
         }
         StatementKind::CreateTable(_)
+        | StatementKind::CreateTableLike(..)
         | StatementKind::CreateFunction(_)
+        | StatementKind::DefineFunction(_)
+        | StatementKind::CreateIndex(_)
+        | StatementKind::Catalog(_)
+        | StatementKind::ShowUserFunctions
         | StatementKind::Drop(_)
         | StatementKind::Show(_)
         | StatementKind::Set(_)

@@ -23,7 +23,7 @@ use crate::expr::unqualified;
 use crate::functions;
 use crate::normalize;
 use crate::normalize::functions::synonyms;
-use crate::parse::statement::function::{self, Definition, IMMUTABLE, LANGUAGE, STRICT, Typed};
+use crate::parse::statement::function::{ClauseKind, FunctionDefinition, Typed};
 use crate::parse::tokens::{span_of, span_of_node};
 use crate::parse::{names, types, walk};
 use crate::tree::Walk;
@@ -40,13 +40,13 @@ const BUILT_IN_TABLES: &str = "cumulate generate_series hop json_object_keys par
 /// Built-in functions that jobs of earlier releases may have declared themselves. The planner generates no calls of them.
 const REPLACEABLE: [&str; 2] = ["constant_time_eq", "hmac"];
 
-pub(crate) fn define(session: &mut Session, definition: &Definition<'_>, provided: &Provided) -> Result<()> {
-    if session.functions.admits(definition.name, definition.if_not_exists, definition.or_replace)? {
+pub(crate) fn define(session: &mut Session, definition: &FunctionDefinition, provided: &Provided) -> Result<()> {
+    if session.functions.admits(&definition.name, definition.if_not_exists, definition.or_replace)? {
         let declared = declare(session, definition, provided).map_err(|error| Diagnostic {
             message: format!("function `{}`: {}", definition.name.value, error.message),
             ..error
         })?;
-        session.functions.insert(definition.name, Entry::Declared(Arc::new(ScalarUDF::from(declared))));
+        session.functions.insert(&definition.name, Entry::Declared(Arc::new(ScalarUDF::from(declared))));
     }
     Ok(())
 }
@@ -55,53 +55,68 @@ fn invalid(message: impl Into<String>) -> Diagnostic {
     Diagnostic::new(Code::InvalidFunction, message)
 }
 
-fn declare(session: &mut Session, definition: &Definition<'_>, provided: &Provided) -> Result<Declared> {
+fn declare(session: &mut Session, definition: &FunctionDefinition, provided: &Provided) -> Result<Declared> {
     let header = header(definition)?;
-    let options = definition.options;
     if is_built_in(session, &header) && !REPLACEABLE.iter().any(|name| name.eq_ignore_ascii_case(&header.name)) {
         let error = Diagnostic::new(Code::DuplicateName, "a built-in function has this name");
         return Err(error.at(span_of(definition.name.span)).hint("choose another name"));
     }
-    let language = options.text(LANGUAGE).unwrap_or("sql");
-    let mut body = match (language, definition.body) {
+
+    let language = definition.text(ClauseKind::Language).unwrap_or("sql");
+    let mut body = match (language, &definition.body) {
         ("sql", _) if definition.result.is_none() => {
             let error = Diagnostic::new(Code::Unsupported, "table functions cannot be written in SQL");
             return Err(error.hint("return an ARRAY, and read it with CROSS JOIN UNNEST"));
         }
-        ("sql", Some((body, span))) => sql_body(session, &header, body, span)?,
+        ("sql", Some(body)) => sql_body(session, &header, &body.value, body.span)?,
         ("sql", None) => return Err(invalid("RETURN is missing").hint("end the statement with RETURN and an expression")),
-        ("wasm", None) => external::wasm(&header, options, &mut session.functions.modules, &provided.modules)?,
-        ("rust", None) => external::rust(&header, options, provided)?,
-        ("wasm" | "rust", Some((_, span))) => return Err(invalid("only LANGUAGE sql has RETURN").at(span).hint("remove it")),
+        ("wasm", None) => external::wasm(&header, definition, &mut session.functions.modules, &provided.modules)?,
+        ("rust", None) => external::rust(&header, definition, provided)?,
+        ("wasm" | "rust", Some(body)) => return Err(invalid("only LANGUAGE sql has RETURN").at(body.span).hint("remove it")),
         _ => {
             let error = Diagnostic::new(Code::Unsupported, format!("LANGUAGE {language} is not supported"));
-            return Err(error.at(options.span(LANGUAGE)).hint("the languages are sql, wasm and rust"));
+            let span = definition.clause(ClauseKind::Language).and_then(|clause| clause.span);
+            return Err(error.at(span).hint("the languages are sql, wasm and rust"));
         }
     };
-    if options.text(IMMUTABLE).is_some() && body.is_volatile() {
+    if let Some(immutable) = definition.clause(ClauseKind::Immutable).filter(|_| body.is_volatile()) {
         let error = invalid("it is declared IMMUTABLE, but its result can vary between calls");
-        return Err(error.at(options.span(IMMUTABLE)).hint("remove IMMUTABLE"));
+        return Err(error.at(immutable.span).hint("remove IMMUTABLE"));
     }
     let not_null = header.parameters.fields().iter().map(|field| ident(field.name()).is_not_null());
-    if let Some(condition) = options.text(STRICT).and_then(|_| conjunction(not_null)) {
+    if let Some(condition) = definition.clause(ClauseKind::Strict).and_then(|_| conjunction(not_null)) {
         body = Expr::Case(Case::new(None, vec![(Box::new(condition), Box::new(body))], None));
     }
-    let read = options.keys_read();
-    if let Some((key, _)) = options.iter().find(|(key, _)| !read.contains(*key)) {
-        let error = invalid(format!("LANGUAGE {language} does not take {}", function::clause_name(key)));
-        return Err(error.at(options.span(key)).hint(if language == "wasm" {
-            "its options are 'fuel' and 'memory'"
-        } else {
-            "remove it"
-        }));
-    }
+    refuse_unused(definition, language)?;
+
     let call_name = [if header.columns.is_empty() { "" } else { TABLE_PREFIX }, &header.name].concat();
     Ok(Declared { call_name, size: size(&body), signature: any_arguments(body.is_volatile()), header, body })
 }
 
-fn header(definition: &Definition<'_>) -> Result<Header> {
-    let name = definition.name.value.to_ascii_lowercase();
-    let columns = fields(&definition.columns)?;
+/// Call it after the body has read its options.
+fn refuse_unused(definition: &FunctionDefinition, language: &str) -> Result<()> {
+    let is_used = |kind: ClauseKind| match kind {
+        ClauseKind::Language | ClauseKind::Immutable | ClauseKind::Strict => true,
+        ClauseKind::Symbol | ClauseKind::Volatile => language != "sql",
+        ClauseKind::File => language == "wasm",
+    };
+    let refuse = |what: &str, span: Option<Span>| {
+        let hint = if language == "wasm" { "its options are 'fuel' and 'memory'" } else { "remove it" };
+        Err(invalid(format!("LANGUAGE {language} does not take {what}")).at(span).hint(hint))
+    };
+
+    if let Some(clause) = definition.clauses.iter().find(|clause| !is_used(clause.kind)) {
+        return refuse(clause.kind.keywords(), clause.span);
+    }
+    let read = definition.options.keys_read();
+    match definition.options.iter().find(|(key, _)| !read.contains(*key)) {
+        Some((key, _)) => refuse(&format!("option '{key}'"), definition.options.span(key)),
+        None => Ok(()),
+    }
+}
+
+fn header(definition: &FunctionDefinition) -> Result<Header> {
+    let (name, columns) = (definition.name.value.to_ascii_lowercase(), fields(&definition.columns)?);
     let result = match &definition.result {
         Some(result) => field(result)?,
         None => Field::new(&name, DataType::List(table_row(&columns)), true),
@@ -109,21 +124,21 @@ fn header(definition: &Definition<'_>) -> Result<Header> {
     Ok(Header { name, parameters: Arc::new(Schema::new(fields(&definition.parameters)?)), result: Arc::new(result), columns })
 }
 
-fn fields(list: &[Typed<'_>]) -> Result<Fields> {
+fn fields(list: &[Typed]) -> Result<Fields> {
     for (at, one) in list.iter().enumerate() {
-        if list[..at].iter().any(|other| other.name.eq_ignore_ascii_case(one.name)) {
-            let error = Diagnostic::new(Code::DuplicateName, format!("`{}` is declared twice", one.name));
+        if list[..at].iter().any(|other| other.name.value.eq_ignore_ascii_case(&one.name.value)) {
+            let error = Diagnostic::new(Code::DuplicateName, format!("`{}` is declared twice", one.name.value));
             return Err(error.at(one.span).hint("rename one of them"));
         }
     }
     list.iter().map(field).collect()
 }
 
-fn field(typed: &Typed<'_>) -> Result<Field> {
-    if types::declared_length(typed.data_type).is_some() || types::has_length_inside(typed.data_type) {
+fn field(typed: &Typed) -> Result<Field> {
+    if types::declared_length(&typed.data_type).is_some() || types::has_length_inside(&typed.data_type) {
         return Err(invalid("its types cannot have a length limit").at(typed.span).hint("write STRING or BYTES"));
     }
-    types::field(typed.name, typed.data_type, false).map_err(|error| error.at(typed.span))
+    types::field(&typed.name.value, &typed.data_type, false).map_err(|error| error.at(typed.span))
 }
 
 /// Such a name cannot be taken over, because the planner generates calls of built-in functions by their names.

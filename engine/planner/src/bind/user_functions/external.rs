@@ -7,7 +7,7 @@ use super::declared::Header;
 use crate::connect::Options;
 use crate::error::{Code, Diagnostic, Result};
 use crate::functions::{cuts_times, time_cut};
-use crate::parse::statement::function::{FILE, IMMUTABLE, SYMBOL, VOLATILE};
+use crate::parse::statement::function::{ClauseKind, FunctionDefinition};
 use crate::parse::types::sql_name;
 use crate::user_functions::call::{External, Implementation, UserCall};
 use crate::user_functions::modules::{self, Modules};
@@ -18,25 +18,26 @@ const FUEL_MAX: u64 = 1_000_000_000;
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
 
 /// Adds the function's module to `modules`.
-pub(super) fn wasm(header: &Header, options: &Options, modules: &mut Modules, stored: &Modules) -> Result<Expr> {
+pub(super) fn wasm(header: &Header, definition: &FunctionDefinition, modules: &mut Modules, stored: &Modules) -> Result<Expr> {
     let mut fields = header.parameters.fields().iter().chain(&header.columns).chain([&header.result]);
     if let Some(field) = fields.find(|field| !is_supported(field)) {
         let error = Diagnostic::new(Code::InvalidFunction, format!("a module cannot take or return {}", sql_name(field)));
         return Err(error.hint("pass JSON as a STRING, a MAP as two ARRAYs, and an INTERVAL as a number"));
     }
-    let path = options.text(FILE).ok_or_else(|| {
+    let file = definition.clause(ClauseKind::File).ok_or_else(|| {
         Diagnostic::new(Code::InvalidFunction, "its module is missing")
             .hint("add USING FILE and the path of a .wasm or .wat file")
     })?;
-    let module = modules.load(path, stored).map_err(|error| error.at(options.span(FILE)))?;
-    let export = options.text(SYMBOL).unwrap_or(&header.name);
+    let path = &file.text;
+    let module = modules.load(path, stored).map_err(|error| error.at(file.span))?;
+    let export = definition.text(ClauseKind::Symbol).unwrap_or(&header.name);
     let returns = match header.columns.len() {
         0 | 1 => Returns::Value(header.result.data_type().clone()),
         _ => Returns::Rows(table_row(&header.columns)),
     };
-    let function = Function::new(&module, export, returns, limits(options)?)
-        .map_err(|error| modules::unusable(path, &error).at(options.span(FILE)))?;
-    Ok(call(header, options, External::Wasm(function), format!("wasm:{}:{export}", modules::digest(&module))))
+    let function = Function::new(&module, export, returns, limits(&definition.options)?)
+        .map_err(|error| modules::unusable(path, &error).at(file.span))?;
+    Ok(call(header, definition, External::Wasm(function), format!("wasm:{}:{export}", modules::digest(&module))))
 }
 
 fn limits(options: &Options) -> Result<Limits> {
@@ -54,20 +55,19 @@ fn limits(options: &Options) -> Result<Limits> {
     Ok(limits)
 }
 
-pub(super) fn rust(header: &Header, options: &Options, provided: &Provided) -> Result<Expr> {
-    let name = options.text(SYMBOL).unwrap_or(&header.name);
-    let is_table = !header.columns.is_empty();
+pub(super) fn rust(header: &Header, definition: &FunctionDefinition, provided: &Provided) -> Result<Expr> {
+    let (name, is_table) = (definition.text(ClauseKind::Symbol).unwrap_or(&header.name), !header.columns.is_empty());
     let Some(function) = provided.rust.get(name).filter(|function| function.is_table() == is_table) else {
         let kind = if is_table { "table" } else { "scalar" };
         let error = Diagnostic::new(Code::InvalidFunction, format!("the program has registered no {kind} function '{name}'"));
         return Err(error.hint("register it with PipelineBuilder::function; outside of a program of your own, use LANGUAGE wasm"));
     };
-    Ok(call(header, options, External::Rust(function.clone(), header.columns.clone()), format!("rust:{name}")))
+    Ok(call(header, definition, External::Rust(function.clone(), header.columns.clone()), format!("rust:{name}")))
 }
 
-fn call(header: &Header, options: &Options, code: External, identity: String) -> Expr {
+fn call(header: &Header, definition: &FunctionDefinition, code: External, identity: String) -> Expr {
     let Header { name, parameters, result, .. } = header;
-    let is_volatile = options.text(VOLATILE).is_some() || options.text(IMMUTABLE).is_none();
+    let is_volatile = definition.clause(ClauseKind::Volatile).is_some() || definition.clause(ClauseKind::Immutable).is_none();
     let function =
         UserCall::new(name, parameters.clone(), result.clone(), is_volatile, Implementation::External { code, identity });
     let call = ScalarUDF::from(function).call(parameters.fields().iter().map(|field| ident(field.name())).collect());

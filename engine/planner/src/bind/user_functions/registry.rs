@@ -9,9 +9,8 @@ use sqlparser::ast::Ident;
 use super::declared::TABLE_PREFIX;
 use crate::error::{Code, Diagnostic, Result};
 use crate::functions;
-use crate::parse::ast::{DropObject, Show};
+use crate::parse::ast::DropObject;
 use crate::parse::names;
-use crate::parse::statement::function::is_show_user_functions;
 use crate::parse::tokens::span_of;
 use crate::user_functions::modules::Modules;
 
@@ -78,15 +77,16 @@ impl UserFunctions {
         })
     }
 
-    /// The output of `SHOW [USER] FUNCTIONS`; `None` for any other SHOW.
-    pub(crate) fn show(&self, show: &Show) -> Option<String> {
-        let mut all: Vec<String> = match show {
-            Show::Functions => functions::list().into_iter().map(|function| function.name).collect(),
-            _ if is_show_user_functions(show) => Vec::new(),
-            _ => return None,
-        };
+    /// The output of `SHOW FUNCTIONS`.
+    pub(crate) fn show_all(&self) -> String {
+        let mut all: Vec<String> = functions::list().into_iter().map(|function| function.name).collect();
         all.retain(|name| !self.entries.contains_key(name));
         all.extend(self.entries.keys().cloned());
-        Some(all.join("\n"))
+        all.join("\n")
+    }
+
+    /// The output of `SHOW USER FUNCTIONS`.
+    pub(crate) fn show_own(&self) -> String {
+        Vec::from_iter(self.entries.keys().cloned()).join("\n")
     }
 }

@@ -37,7 +37,6 @@ use crate::normalize::{self, numbers};
 use crate::optimize::moved_conditions::Conditions;
 use crate::parse::ast::{self, DropKind, Emit, Explain, Statement, StatementKind};
 use crate::parse::names;
-use crate::parse::statement::function::Definition;
 use crate::qualify::namespaces::Namespaces;
 use crate::qualify::{self, Qualified};
 use crate::runtime::Tuning;
@@ -261,12 +260,7 @@ fn resolve(
     connectors: &Connectors,
     settings: &BTreeMap<String, String>,
 ) -> Vec<Diagnostic> {
-    let options = match &mut statement.kind {
-        StatementKind::CreateTable(create) => &mut create.options,
-        StatementKind::CreateSink(create) => &mut create.options,
-        StatementKind::Explain(explain) => return resolve(&mut explain.statement, secrets, connectors, settings),
-        _ => return Vec::new(),
-    };
+    let Some(options) = statement.kind.options_mut() else { return Vec::new() };
     options.set_connectors(connectors);
     options.set_settings(settings);
     options.resolve(secrets)
@@ -286,14 +280,12 @@ fn queries_of(statement: &Statement) -> Vec<&ast::StreamQuery> {
 
 /// The name that a statement would define.
 fn defined_name(kind: &StatementKind) -> Option<String> {
-    if let Some(function) = Definition::of(kind) {
-        return Some(function.name.value.clone());
-    }
     let name = match kind {
         StatementKind::CreateTable(create) => &create.name,
         StatementKind::CreateView(create) => &create.name,
         StatementKind::CreateSink(create) => &create.name,
         StatementKind::CreateFunction(create) => &create.name,
+        StatementKind::DefineFunction(function) => return Some(function.name.value.clone()),
         _ => return None,
     };
     Some(names::last(name))
@@ -317,9 +309,6 @@ impl ScriptPlanner<'_> {
     }
 
     fn statement(&mut self, statement: &Statement) -> Result<()> {
-        if let Some(function) = Definition::of(&statement.kind) {
-            return define(&mut self.session, &function, &self.options.functions);
-        }
         match &statement.kind {
             StatementKind::CreateTable(create) => {
                 self.prepare_replace(&create.name, create.or_replace)?;
@@ -365,6 +354,7 @@ impl ScriptPlanner<'_> {
                 }
                 Ok(())
             }
+            StatementKind::DefineFunction(function) => define(&mut self.session, function, &self.options.functions),
             StatementKind::Insert(insert) => {
                 let output = self.insert(insert)?;
                 self.outputs.push(output);
@@ -411,9 +401,16 @@ impl ScriptPlanner<'_> {
                 }
                 Ok(())
             }
+            StatementKind::Show(ast::Show::Functions) => {
+                self.texts.push(self.session.functions.show_all());
+                Ok(())
+            }
+            StatementKind::ShowUserFunctions => {
+                self.texts.push(self.session.functions.show_own());
+                Ok(())
+            }
             StatementKind::Show(show) => {
-                let text = self.session.functions.show(show).map_or_else(|| self.catalog.show(show), Ok)?;
-                self.texts.push(text);
+                self.texts.push(self.catalog.show(show)?);
                 Ok(())
             }
             StatementKind::Describe(name) => {
@@ -422,6 +419,10 @@ impl ScriptPlanner<'_> {
                 Ok(())
             }
             StatementKind::Explain(explain) => self.explain(explain),
+            StatementKind::CreateTableLike(..)
+            | StatementKind::CreateTableAs(_)
+            | StatementKind::CreateIndex(_)
+            | StatementKind::Catalog(_) => Err(Diagnostic::internal("a statement has not been qualified")),
         }
     }
 

@@ -15,9 +15,10 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::{IsOptional, Parser};
 use sqlparser::tokenizer::Token;
 
+use self::function::FunctionDefinition;
 use super::ast::{
-    CreateFunction, CreateTable, CreateView, DropKind, DropObject, Explain, ExplainFormat, Insert, Set, Show, Statement,
-    StatementKind, TableRole, ViewKind,
+    CreateFunction, CreateView, DropKind, DropObject, Explain, ExplainFormat, Insert, Set, Show, Statement, StatementKind,
+    TableRole, ViewKind,
 };
 use super::dialect::is_end;
 use super::keyword::{closest, is_word};
@@ -51,11 +52,11 @@ pub(crate) fn parse(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind
     if query::begins(parser) {
         return Ok(StatementKind::Query(query::parse(parser)?));
     }
-    if let Some(statement) = catalog::parse(parser, span)? {
-        return Ok(statement);
+    if let Some(statement) = catalog::parse(parser)? {
+        return Ok(StatementKind::Catalog(statement));
     }
     if take_words(parser, &["CREATE", "INDEX"]) {
-        return index::parse(parser, span);
+        return index::parse(parser, span).map(StatementKind::CreateIndex);
     }
     if take_word(parser, "CREATE") {
         return create(parser, span);
@@ -255,7 +256,7 @@ fn create(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind> {
         None
     };
     if let Some(kind) = kind {
-        return view(parser, kind, or_replace, span);
+        return view(parser, kind, or_replace, span).map(StatementKind::CreateView);
     }
     if take_word(parser, "FUNCTION") {
         return function(parser, or_replace, span);
@@ -294,7 +295,26 @@ fn create(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind> {
     .into())
 }
 
-fn view(parser: &mut Parser<'_>, kind: ViewKind, or_replace: bool, span: Span) -> Parsed<StatementKind> {
+/// Whether the statement is `CREATE TABLE name AS`, with a name of one word.
+pub(crate) fn is_table_as(parser: &Parser<'_>) -> bool {
+    let is_any = |at: usize, words: &[&str]| words.iter().any(|word| is_word(&parser.peek_nth_token_ref(at).token, word));
+    let skip = |from: usize, words: &[&str]| from + (from..from + words.len()).take_while(|at| is_any(*at, words)).count();
+
+    let kind = skip(1, &["OR", "REPLACE", "TEMP", "TEMPORARY"]);
+    let name = skip(kind + 1, &["IF", "NOT", "EXISTS"]);
+    is_any(0, &["CREATE"]) && is_any(kind, &["TABLE"]) && is_any(name + 1, &["AS"])
+}
+
+/// Parses such a statement of a batch session.
+pub(crate) fn table_as(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind> {
+    expect_word(parser, "CREATE")?;
+    let or_replace = parser.parse_keywords(&[Keyword::OR, Keyword::REPLACE]);
+    let _temporary = take_word(parser, "TEMPORARY") || take_word(parser, "TEMP");
+    expect_word(parser, "TABLE")?;
+    view(parser, ViewKind::View, or_replace, span).map(StatementKind::CreateTableAs)
+}
+
+fn view(parser: &mut Parser<'_>, kind: ViewKind, or_replace: bool, span: Span) -> Parsed<CreateView> {
     let if_not_exists = parser.parse_keywords(&[Keyword::IF, Keyword::NOT, Keyword::EXISTS]);
     let name = parser.parse_object_name(false)?;
     let columns: Vec<Ident> = parser.parse_parenthesized_column_list(IsOptional::Optional, false)?;
@@ -310,7 +330,7 @@ fn view(parser: &mut Parser<'_>, kind: ViewKind, or_replace: bool, span: Span) -
         ViewKind::View => query::parse_without_emit(parser, "a view")?,
         ViewKind::Stream | ViewKind::Materialized => query::parse(parser)?,
     };
-    Ok(StatementKind::CreateView(CreateView { name, kind, if_not_exists, or_replace, columns, comment, query, span }))
+    Ok(CreateView { name, kind, if_not_exists, or_replace, columns, comment, query, span })
 }
 
 fn function(parser: &mut Parser<'_>, or_replace: bool, span: Span) -> Parsed<StatementKind> {
@@ -318,7 +338,8 @@ fn function(parser: &mut Parser<'_>, or_replace: bool, span: Span) -> Parsed<Sta
     let name = parser.parse_object_name(false)?;
     let start = next_span(parser);
     if parser.peek_token_ref().token == Token::LParen {
-        return function::parse(parser, CreateTable { if_not_exists, or_replace, ..table::empty(name, span) });
+        let definition = FunctionDefinition { if_not_exists, or_replace, ..function::parse(parser, &name, span)? };
+        return Ok(StatementKind::DefineFunction(Box::new(definition)));
     }
     if !take_word(parser, "AS") {
         if !take_word(parser, "LANGUAGE") {
@@ -456,7 +477,7 @@ fn show(parser: &mut Parser<'_>) -> Parsed<StatementKind> {
     } else if take_word(parser, "FUNCTIONS") {
         Show::Functions
     } else if take_words(parser, &["USER", "FUNCTIONS"]) {
-        function::show_user_functions()
+        return Ok(StatementKind::ShowUserFunctions);
     } else if take_word(parser, "CREATE") {
         if !take_words(parser, &["MATERIALIZED", "VIEW"])
             && !["TABLE", "SOURCE", "SINK", "VIEW", "STREAM"].iter().any(|word| take_word(parser, word))

@@ -42,8 +42,8 @@ pub(crate) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
     let mut comment = None;
     let mut partitioning = Partitioning::default();
     let mut with: Option<Options> = None;
-    let mut from = None;
-    let mut connection = None;
+    let mut like = None;
+    let (mut from, mut connection) = (None, None);
     loop {
         let start = next_span(parser);
         if take_word(parser, "COMMENT") {
@@ -66,7 +66,7 @@ pub(crate) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
             from = Some(query::parse(parser)?);
             break;
         } else if from.is_none() && take_word(parser, "LIKE") {
-            body.columns.push(like::parse(parser, head.span)?);
+            like = Some(like::parse(parser)?);
             break;
         } else if take_word(parser, "DISTRIBUTED") {
             return Err(Diagnostic::new(Code::Unsupported, "DISTRIBUTED BY is not supported").at(start).into());
@@ -98,14 +98,15 @@ pub(crate) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
             span,
         }));
     }
-    if body.columns.is_empty() {
+    if body.columns.is_empty() && like.is_none() {
         let hint = match head.role {
             TableRole::Sink => "add a column list, FROM name, or AS SELECT …",
             _ => "list its columns in parentheses: (name type, …)",
         };
         return Err(Diagnostic::new(Code::Syntax, format!("{name} has no columns")).at(next_span(parser)).hint(hint).into());
     }
-    Ok(StatementKind::CreateTable(CreateTable {
+
+    let create = CreateTable {
         name,
         role: head.role,
         if_not_exists,
@@ -117,24 +118,11 @@ pub(crate) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
         comment,
         options,
         span,
-    }))
-}
-
-/// A table without columns, which carries a statement that [`StatementKind`] has no variant for.
-pub(in crate::parse) fn empty(name: ObjectName, span: Span) -> CreateTable {
-    CreateTable {
-        name,
-        role: TableRole::Table,
-        if_not_exists: false,
-        or_replace: false,
-        columns: Vec::new(),
-        primary_key: Vec::new(),
-        watermark: None,
-        partitioned_by: Vec::new(),
-        comment: None,
-        options: Options::default(),
-        span,
-    }
+    };
+    Ok(match like {
+        Some(like) => StatementKind::CreateTableLike(create, like),
+        None => StatementKind::CreateTable(create),
+    })
 }
 
 /// Everything up to the closing parenthesis.
