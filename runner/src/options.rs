@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use tiderace_planner::plan::{JobPlan, PlanVersion, Planner};
-use tiderace_runtime::runtime::{CheckpointOptions, JobOptions};
+use tiderace_runtime::runtime::{CheckpointOptions, RunOptions};
 
 /// The options of a job without checkpoints. `cores` are those of one process.
-pub fn job_options(plan: &JobPlan, name: &str, cores: usize, max_parallelism: u32) -> JobOptions {
+pub fn job_options(plan: &JobPlan, name: &str, cores: usize, max_parallelism: u32) -> RunOptions {
     let settings = &plan.settings;
-    let defaults = JobOptions::default();
-    JobOptions {
+    let defaults = RunOptions::default();
+    RunOptions {
         name: name.to_owned(),
         cores,
         max_parallelism,

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use tiderace_base::error::{Code, Diagnostic, Diagnostics, Result};
 use tiderace_planner::plan::{JobPlan, OperatorVerdict, Planner, PreviousJob, RestoreOptions, ResyncRequest};
-use tiderace_runtime::runtime::JobOptions;
+use tiderace_runtime::runtime::RunOptions;
 use tiderace_runtime::runtime::remote::WorkingDirectory;
 use tiderace_runtime::runtime::restore::{self, Migration, Prepared, Request, Scratch, Shape, StoredCheckpoint, Target};
 use tiderace_runtime::runtime::savepoint::{RestoreMode, Savepoint};
@@ -86,7 +86,7 @@ impl Restore {
     }
 
     /// Where the job runs with `options`: in this process, or in each of `workers` processes.
-    pub fn target(&self, plan: &JobPlan, options: &JobOptions, workers: Option<usize>) -> Result<Target> {
+    pub fn target(&self, plan: &JobPlan, options: &RunOptions, workers: Option<usize>) -> Result<Target> {
         options.check()?;
         let count = workers.unwrap_or(1);
         let shape = Shape::new(count, count * options.cores, options.max_parallelism);

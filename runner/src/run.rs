@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tiderace_base::error::Diagnostic;
 use tiderace_planner::plan::JobPlan;
-use tiderace_runtime::runtime::{Job, JobOptions, ViewFeed, Worker};
+use tiderace_runtime::runtime::{Job, RunOptions, ViewFeed, Worker};
 use tiderace_storage::{PressureOptions, PressureWorker};
 
 /// A started job. Dropping it aborts what still runs.
@@ -35,13 +35,14 @@ pub enum RunEnd {
 impl Run {
     /// Starts the job's threads. A host that must not block calls this instead of [`Runner`](crate::Runner): without a `worker`
     /// there is never a second run.
-    pub fn start(plan: Arc<JobPlan>, mut options: JobOptions, worker: Option<&Worker>, feed: Option<ViewFeed>) -> Self {
+    pub fn start(plan: Arc<JobPlan>, mut options: RunOptions, worker: Option<&Worker>, feed: Option<ViewFeed>) -> Self {
         // Only state with a directory can give memory back.
         let pressure = options.state_directory.is_some().then(|| PressureWorker::start(PressureOptions::default()));
         if let Some(pressure) = &pressure {
             options.pressure = pressure.gauge();
         }
-        let job = Arc::new(Job::start_serving(worker, plan.graph.clone(), options, plan.tuning, feed));
+        options.tuning = plan.tuning;
+        let job = Arc::new(Job::launch(worker, plan.graph.clone(), options, feed));
         Self { job, plan, opened: None, _pressure: pressure }
     }
 

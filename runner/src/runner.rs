@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tiderace_base::error::Result;
 use tiderace_planner::plan::JobPlan;
-use tiderace_runtime::runtime::{Job, JobOptions, Worker};
+use tiderace_runtime::runtime::{Job, RunOptions, Worker};
 
 use crate::{Events, Run, RunEnd, Stop, StopSignal};
 
@@ -20,7 +20,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 /// Runs a job whose state is prepared. Its methods block, and return how the job has ended, with its last run if it ended in one.
 pub struct Runner<'a> {
-    pub(crate) options: JobOptions,
+    pub(crate) options: RunOptions,
     pub(crate) stop: &'a StopSignal,
 }
 
@@ -59,12 +59,12 @@ impl Membership for Alone {
     }
 }
 
-pub(crate) fn start(plan: Arc<JobPlan>, options: JobOptions, worker: Option<&Worker>, events: &mut dyn Events) -> Result<Run> {
+pub(crate) fn start(plan: Arc<JobPlan>, options: RunOptions, worker: Option<&Worker>, events: &mut dyn Events) -> Result<Run> {
     events.starting(&plan).map(|feed| Run::start(plan, options, worker, feed))
 }
 
 impl<'a> Runner<'a> {
-    pub fn new(options: JobOptions, stop: &'a StopSignal) -> Self {
+    pub fn new(options: RunOptions, stop: &'a StopSignal) -> Self {
         Self { options, stop }
     }
 

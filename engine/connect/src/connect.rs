@@ -17,7 +17,6 @@ pub use crate::builtin::random;
 pub use crate::builtin::{blackhole, datagen, filesystem, memory, nexmark, print, values};
 #[doc(hidden)]
 pub use crate::held::{HeldPieces, PARTIAL_COMMITS};
-pub use crate::legacy::{Sink, Source};
 #[doc(inline)]
 pub use crate::outbox;
 #[doc(hidden)]
@@ -33,6 +32,8 @@ pub use crate::table::secrets::Secrets;
 pub use crate::table::table_options;
 #[doc(hidden)]
 pub use crate::table::{connectors::matches_pattern, jdbc, roles::Role as OptionRole};
+pub use crate::traits::any_sink::Sink;
+pub use crate::traits::any_source::Source;
 #[doc(hidden)]
 pub use crate::traits::composite;
 #[doc(hidden)]

@@ -1,6 +1,12 @@
 //! Sources, sinks and formats: their traits, and the built-in ones.
 //!
-//! Use this crate through `tiderace-engine`.
+//! Use this crate through `tiderace-engine`. A module imports only from those above it or beside it in this table.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `connect`, `traits`, `table`, `format`, `builtin`, `held`, `outbox`, `s3`, `socket`, `table_files` | the traits, a table's options, and the formats and connectors that its registry has |
+//! | `infer` | reads files and tables to find their columns |
+//! | `legacy` | adapts connectors that were written for earlier releases |
 
 mod builtin;
 pub mod connect;

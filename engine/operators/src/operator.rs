@@ -223,6 +223,12 @@ pub trait Operator: Send {
         self.state_mut().ok_or_else(not_convertible)?.convert(old, edit, from, to)
     }
 
+    /// Whether it only adds up the changes of each epoch, so that a snapshot's rows can bypass it.
+    #[doc(hidden)]
+    fn only_consolidates(&self) -> bool {
+        false
+    }
+
     /// Whether its current result follows from its state, so that [`snapshot`](Self::snapshot) works.
     fn has_snapshot(&self) -> bool {
         self.state().is_some_and(StoredState::has_snapshot)

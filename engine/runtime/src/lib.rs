@@ -8,21 +8,28 @@
 //!  └─ Driver: starts the run and completes checkpoints, as agreed with the other workers
 //! ```
 //!
-//! | folder | what it does |
+//! A module imports only from those above it or beside it in this table.
+//!
+//! | module | what it does |
 //! |---|---|
-//! | `job` | starts, watches and ends a job |
-//! | `cores` | the loop of one core, with its sources and sinks |
-//! | `exchange` | moves rows and marks between nodes, cores and workers |
+//! | `defects`, `graph`, `placement`, `wake` | what a job consists of, and which cores a worker has |
+//! | `progress` | counters, checkpoint statistics and profiles |
+//! | `options` | how a job runs |
+//! | `spill` | state that exceeds memory |
+//! | `control`, `exchange`, `cluster`, `feed` | between threads and workers: stops and failures, rows and marks, the log, the changes of served views |
 //! | `checkpoint` | persistent state |
+//! | `cores` | the loop of one core, with its sources and sinks |
 //! | `restore` | brings stored state into the plan and shape of the next run |
-//! | `cluster` | several workers |
-//! | `feed` | carries the changes of served views to worker 0 |
+//! | `job` | starts, watches and ends a job |
+//! | `legacy` | released types and entry points, converted to those of today |
+//! | `runtime` | public paths |
 //!
 //! Lanes, marks and epochs are counted by edge and sending core of the whole job, so that the exchange alone knows which cores
 //! are in this process. Programs use this crate through `tiderace-engine`.
 
 mod checkpoint;
 mod cluster;
+mod control;
 mod cores;
 #[doc(hidden)]
 pub mod defects;
@@ -32,6 +39,9 @@ mod feed;
 pub mod graph;
 mod job;
 mod legacy;
+mod options;
+mod placement;
+mod progress;
 #[doc(hidden)]
 pub mod restore;
 pub mod runtime;

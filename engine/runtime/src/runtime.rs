@@ -4,11 +4,14 @@ pub use tiderace_protocol as protocol;
 pub use tiderace_protocol::{Outcome, StopReason};
 
 pub use crate::checkpoint::{CheckpointLocation, StoredJob, StoredJobs};
-pub use crate::checkpoint::{CheckpointOptions, CheckpointStats, Found, REVISIONS_KEPT, find_checkpoint, remove_finished};
+pub use crate::checkpoint::{CheckpointOptions, Found, REVISIONS_KEPT, find_checkpoint, remove_finished};
 #[doc(hidden)]
-pub use crate::checkpoint::{CompletedCheckpoint, CopyScope, Standbys, WarmState, intact_bytes, positions};
-pub use crate::cluster::{NetworkStats, Worker};
-pub use crate::cores::env;
+pub use crate::checkpoint::{WarmState, intact_bytes, positions};
+pub use crate::cluster::NetworkStats;
+#[doc(hidden)]
+pub use crate::cluster::standbys::{CopyScope, Standbys};
+#[doc(hidden)]
+pub use crate::control::panicked;
 #[doc(hidden)]
 pub use crate::cores::inline::InlineStep;
 #[doc(hidden)]
@@ -20,19 +23,22 @@ pub use crate::feed::{FeedEvent, FeedMark, FeedReader, ViewFeed};
 pub use crate::graph;
 pub use crate::job::Job;
 #[doc(hidden)]
-pub use crate::job::control::panicked;
-pub use crate::job::options::JobOptions;
-pub use crate::job::profile::{HotKey, NodeProfile, Profile};
-#[doc(hidden)]
-pub use crate::job::progress::{CoreActivity, NodeActivity};
-pub use crate::job::progress::{
-    CoreProgress, IoBackend, JobProgress, JobReport, NodeKind, NodeProgress, QueueUse, SilentSource, StateIo,
-};
-#[doc(hidden)]
 pub use crate::job::pulse::Pulse;
-pub use crate::job::tuning::{ClockUse, Tuning};
+pub use crate::job::worker::Worker;
 #[allow(deprecated, reason = "released names")]
 pub use crate::legacy::*;
+pub use crate::options::RunOptions;
+pub use crate::options::env;
+pub use crate::options::tuning::{ClockUse, Tuning};
+pub use crate::progress::checkpoints::CheckpointStats;
+#[doc(hidden)]
+pub use crate::progress::checkpoints::CompletedCheckpoint;
+pub use crate::progress::profile::{HotKey, NodeProfile, Profile};
+#[doc(hidden)]
+pub use crate::progress::{CoreActivity, NodeActivity};
+pub use crate::progress::{
+    CoreProgress, IoBackend, JobProgress, JobReport, NodeKind, NodeProgress, QueueUse, SilentSource, StateIo,
+};
 #[doc(inline)]
 pub use crate::restore;
 

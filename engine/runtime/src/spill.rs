@@ -9,8 +9,8 @@ use tiderace_storage::{
 
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::CoreId;
-use crate::job::options::JobOptions;
-use crate::job::progress::{IoBackend, StateIo};
+use crate::options::RunOptions;
+use crate::progress::{IoBackend, StateIo};
 
 /// The minimum memory of a shard with a folder; less would be filled by page directories.
 pub(crate) const BUDGET_BYTES_MIN: usize = 4 << 20;
@@ -34,7 +34,7 @@ impl Drop for SpillFolder {
 }
 
 /// An empty shard with the memory of one core. If there is a state directory, it spills to the folder `name` there.
-pub(crate) fn open_shard(options: &JobOptions, core: CoreId, name: &str) -> Result<(Shard, Option<SpillFolder>)> {
+pub(crate) fn open_shard(options: &RunOptions, core: CoreId, name: &str) -> Result<(Shard, Option<SpillFolder>)> {
     let budget = ShardOptions { budget_bytes: options.memory_bytes / options.cores };
     let Some(directory) = &options.state_directory else { return Ok((Shard::new(budget), None)) };
     let path = directory.join(name);
@@ -53,7 +53,7 @@ pub(crate) fn open_shard(options: &JobOptions, core: CoreId, name: &str) -> Resu
 }
 
 /// Removes the folders whose names `is_leftover` accepts, unless a process uses them or they aren't ours.
-pub(crate) fn remove_leftovers(options: &JobOptions, is_leftover: impl Fn(&str) -> bool) {
+pub(crate) fn remove_leftovers(options: &RunOptions, is_leftover: impl Fn(&str) -> bool) {
     let entries = options.state_directory.iter().flat_map(fs::read_dir).flatten().flatten();
     for name in entries.filter_map(|entry| entry.file_name().into_string().ok()).filter(|name| is_leftover(name)) {
         drop(open_shard(options, CoreId(0), &name));

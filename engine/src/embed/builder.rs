@@ -20,7 +20,7 @@ use super::tables::Tables;
 use crate::connect::{Connectors, Secrets};
 use crate::error::{Code, Diagnostic, Diagnostics, Result, Span};
 use crate::plan::{JobPlan, OperatorVerdict, Planner, PreviousJob, RustFunction};
-use crate::runtime::JobOptions;
+use crate::runtime::RunOptions;
 use crate::runtime::graph::Role;
 use crate::runtime::remote::WorkingDirectory;
 use crate::runtime::restore::StoredCheckpoint;
@@ -82,7 +82,7 @@ impl PipelineBuilder {
             memory_bytes: None,
             checkpoint_directory: None,
             checkpoint_interval: None,
-            max_parallelism: JobOptions::default().max_parallelism,
+            max_parallelism: RunOptions::default().max_parallelism,
             allows_dropped_state: false,
             previous_sql: None,
             input_bytes: Self::INPUT_BYTES,
@@ -101,7 +101,7 @@ impl PipelineBuilder {
         self
     }
 
-    /// The number of compute threads, each with its part of the keys; 1 by default, at most [`JobOptions::CORES_MAX`].
+    /// The number of compute threads, each with its part of the keys; 1 by default, at most [`RunOptions::CORES_MAX`].
     pub fn cores(mut self, cores: usize) -> Self {
         self.cores = cores;
         self
@@ -303,13 +303,13 @@ impl PipelineBuilder {
         Ok((plan, Some(Restored { working: restore.working, verdicts: restore.verdicts })))
     }
 
-    fn job_options(&self, plan: &JobPlan, restored: Option<&Restored>) -> JobOptions {
+    fn job_options(&self, plan: &JobPlan, restored: Option<&Restored>) -> RunOptions {
         let mut checkpoints = restored.map(|restored| checkpoint_options(plan, restored.working.path().to_owned(), true));
         if let Some((checkpoints, interval)) = checkpoints.as_mut().zip(self.checkpoint_interval) {
             checkpoints.interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX).max(1);
         }
         let options = job_options(plan, &self.name, self.cores, self.max_parallelism);
-        JobOptions {
+        RunOptions {
             memory_bytes: self.memory_bytes.unwrap_or(options.memory_bytes),
             checkpoints,
             pin: self.is_pinned,

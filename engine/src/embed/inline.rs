@@ -11,7 +11,7 @@ use super::outlet::Outlet;
 use super::tables::Tables;
 use crate::error::{Code, Diagnostic, Result};
 use crate::plan::JobPlan;
-use crate::runtime::{InlineStep, JobOptions};
+use crate::runtime::{InlineStep, RunOptions};
 
 /// How often a caller tries again while the job waits for another thread: a lookup, a sink or a checkpoint.
 const RETRY_INTERVAL: Duration = Duration::from_micros(100);
@@ -27,7 +27,7 @@ pub(super) struct Inline {
 }
 
 /// Refuses a job that a single caller can't run.
-pub(super) fn check(plan: &JobPlan, options: &JobOptions, tables: &Tables) -> Result<()> {
+pub(super) fn check(plan: &JobPlan, options: &RunOptions, tables: &Tables) -> Result<()> {
     let (what, hint) = if options.cores != 1 {
         (format!("have {} cores", options.cores), "remove cores(…), or start a pipeline for each thread")
     } else if options.pin {

@@ -21,7 +21,7 @@ use crate::connect::Position;
 use crate::error::{Code, Diagnostic, Diagnostics, RefusedRecord, Result};
 use crate::ids::Epoch;
 use crate::plan::{ExplainFormat, JobPlan, OperatorVerdict, ViewQuery};
-use crate::runtime::{CheckpointOptions, Job, JobOptions, JobProgress, JobReport, panicked, positions};
+use crate::runtime::{CheckpointOptions, Job, JobOptions, JobProgress, JobReport, RunOptions, panicked, positions};
 
 /// How often blocking calls poll the job.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -64,13 +64,13 @@ impl Pipeline {
     #[must_use]
     pub fn run(plan: impl Into<Arc<JobPlan>>, options: JobOptions) -> Self {
         let tables = Tables::new(Arc::default(), Vec::new(), PipelineBuilder::INPUT_BYTES, PipelineBuilder::OUTPUT_BYTES);
-        Self::launch(plan.into(), options, Arc::new(tables), PipelineBuilder::PATIENCE, None)
+        Self::launch(plan.into(), options.into(), Arc::new(tables), PipelineBuilder::PATIENCE, None)
     }
 
     /// Starts the threads of a job.
     pub(super) fn launch(
         plan: Arc<JobPlan>,
-        options: JobOptions,
+        options: RunOptions,
         tables: Arc<Tables>,
         patience: Duration,
         restored: Option<Restored>,

@@ -12,7 +12,7 @@ use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_base::sync::lock;
 use tiderace_planner::plan::JobPlan;
 use tiderace_runtime::runtime::remote::{StorageProbe, WorkingDirectory};
-use tiderace_runtime::runtime::{Job, JobOptions, Worker};
+use tiderace_runtime::runtime::{Job, RunOptions, Worker};
 
 use super::leases::Leases;
 use super::{Group, OutputFolders, WORKERS_MIN, build, maintenance, preload, self_check, standby};
@@ -57,7 +57,7 @@ pub struct Failover<'a> {
 
 impl Member<'_> {
     /// The memory for all state in this process while it holds `leases`.
-    pub(super) fn state_bytes(&self, options: &JobOptions, leases: &Leases) -> usize {
+    pub(super) fn state_bytes(&self, options: &RunOptions, leases: &Leases) -> usize {
         let serving = self.failover.as_ref().filter(|_| self.group.ordinal != 0 && leases.of(0).is_some());
         options.memory_bytes.saturating_sub(serving.map_or(0, |failover| failover.serving_bytes))
     }

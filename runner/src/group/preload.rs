@@ -4,7 +4,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use tiderace_base::sync::lock;
-use tiderace_runtime::runtime::JobOptions;
+use tiderace_runtime::runtime::RunOptions;
 
 use super::{Group, Member};
 
@@ -23,7 +23,7 @@ struct Rest {
 }
 
 /// Returns when the sender of `end` is dropped.
-pub(super) fn run(member: &Member<'_>, options: &JobOptions, end: &Receiver<()>) {
+pub(super) fn run(member: &Member<'_>, options: &RunOptions, end: &Receiver<()>) {
     let group = member.group;
     let mut loaded = (0, 0, Vec::new());
     let mut has_run = false;
@@ -60,10 +60,10 @@ fn idle_time(group: &Group) -> Duration {
 }
 
 /// Loads the newest checkpoint in this volume's copy of a worker's state, as far as the memory allows.
-pub(super) fn load(member: &Member<'_>, options: &JobOptions, worker: usize) {
+pub(super) fn load(member: &Member<'_>, options: &RunOptions, worker: usize) {
     let group = member.group;
     let (Some(copies), Some(checkpoints)) = (group.copies(), &options.checkpoints) else { return };
-    let options = JobOptions { memory_bytes: member.state_bytes(options, &group.leases()), ..options.clone() };
+    let options = RunOptions { memory_bytes: member.state_bytes(options, &group.leases()), ..options.clone() };
     // Its holder may remove files meanwhile, and damage is for the scrub to find.
     if let Err(error) = group.warm.follow(worker, &copies.path_of(worker, &checkpoints.directory), &options, &group.ends_preloads)
     {

@@ -9,7 +9,7 @@ use tiderace_base::error::{Diagnostic, Result};
 use tiderace_base::sync::lock;
 use tiderace_runtime::runtime::remote::{WorkingDirectory, location_of};
 use tiderace_runtime::runtime::restore::worker_volume;
-use tiderace_runtime::runtime::{JobOptions, Worker};
+use tiderace_runtime::runtime::{RunOptions, Worker};
 
 use super::leases::Leases;
 use super::member::LeaseHolder;
@@ -38,7 +38,7 @@ pub(super) fn prepare(group: &Group, failover: &Failover<'_>) {
 /// Runs worker `ordinal` whenever this process holds its lease, until [`Group::stop_takeovers`].
 pub(super) fn spawn<'s>(
     scope: &'s Scope<'s, '_>,
-    options: &'s JobOptions,
+    options: &'s RunOptions,
     member: &'s Member<'s>,
     failover: &'s Failover<'s>,
     ordinal: usize,
@@ -67,7 +67,7 @@ pub(super) fn spawn<'s>(
 
 /// Runs a worker until its lease moves on. `identity` outlasts a failed attempt, as the lease may.
 fn take_over(
-    mut options: JobOptions,
+    mut options: RunOptions,
     member: &Member<'_>,
     failover: &Failover<'_>,
     ordinal: usize,

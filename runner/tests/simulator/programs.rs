@@ -18,7 +18,7 @@ use tiderace_runner::{
 use tiderace_runtime::runtime::remote::{WorkingDirectory, is_remote};
 use tiderace_runtime::runtime::restore::{self, StoredCheckpoint, Target, worker_volume};
 use tiderace_runtime::runtime::savepoint::{RestoreMode, Savepoint, SavepointDestination, SavepointSource};
-use tiderace_runtime::runtime::{JobOptions, find_checkpoint};
+use tiderace_runtime::runtime::{RunOptions, find_checkpoint};
 
 use crate::machine::scheduler::{self, Event};
 use crate::models::{sinks, source};
@@ -207,11 +207,11 @@ impl Deployment {
         Ok(Launch { deployment: self, planner: restore.planner, reopens_finished: prepared.reopens_finished, state })
     }
 
-    fn options(&self, plan: &JobPlan, worker: usize) -> JobOptions {
+    fn options(&self, plan: &JobPlan, worker: usize) -> RunOptions {
         let Layout { cores_each, max_parallelism, .. } = self.layout;
         let Tuning { poll_rows, edge_bytes_max, spills, .. } = self.tuning;
         let mut options =
-            JobOptions { poll_rows, edge_bytes_max, pin: false, ..job_options(plan, JOB, cores_each, max_parallelism) };
+            RunOptions { poll_rows, edge_bytes_max, pin: false, ..job_options(plan, JOB, cores_each, max_parallelism) };
         if spills {
             // A standby shares its memory.
             options.memory_bytes = SPILLING_CORE_BYTES * cores_each * if self.has_failover() { 2 } else { 1 };
@@ -243,7 +243,7 @@ impl Launch {
             }
         }
         let runner =
-            Runner::new(JobOptions { checkpoints: Some(checkpoints.clone()), ..deployment.options(&plan, worker) }, &stop);
+            Runner::new(RunOptions { checkpoints: Some(checkpoints.clone()), ..deployment.options(&plan, worker) }, &stop);
         let mut observer = Observer { worker, counted: 0, must_stop, stop: stop.clone(), copies: None };
         let (end, _) = match (deployment.layout.workers, &self.state) {
             (None, State::Shared { target, .. }) => {

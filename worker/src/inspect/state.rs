@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tiderace_crds::MemorySize;
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Result};
 use tiderace_engine::plan::{ExplainFormat, JobPlan};
-use tiderace_engine::runtime::JobOptions;
+use tiderace_engine::runtime::RunOptions;
 use tiderace_engine::runtime::graph::Role;
 use tiderace_engine::runtime::restore::{Scratch, StoredCheckpoint, StoredNode};
 
@@ -195,7 +195,7 @@ impl<'p> Survey<'p> {
 
     fn read(&mut self, stored: &StoredCheckpoint, memory: Option<&MemorySize>) -> Result<()> {
         let memory_bytes = memory.map(MemorySize::bytes).or_else(|| machine::memory_available_bytes().map(|bytes| bytes / 2));
-        let memory_bytes = memory_bytes.unwrap_or(JobOptions::default().memory_bytes as u64);
+        let memory_bytes = memory_bytes.unwrap_or(RunOptions::default().memory_bytes as u64);
         let size = |file: &PathBuf| std::fs::metadata(stored.directory().join(file)).map_or(0, |found| found.len());
         // Tables take more room in memory than in files, and one core may have most of the state.
         let spills = stored.files()?.iter().map(size).sum::<u64>().saturating_mul(4) > memory_bytes;

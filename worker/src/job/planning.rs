@@ -6,7 +6,7 @@ use tiderace_engine::connect::{Secrets, SourceRef};
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
 use tiderace_engine::plan::{JobPlan, PlanVersion, Planner};
 use tiderace_engine::runtime::graph::{Graph, Role};
-use tiderace_engine::runtime::{JobOptions, StoredJobs};
+use tiderace_engine::runtime::{RunOptions, StoredJobs};
 use tiderace_protocol::WORKERS_MAX;
 pub(crate) use tiderace_runner::first_error;
 
@@ -26,7 +26,7 @@ pub(crate) struct Demand {
 impl Demand {
     /// `--cores` must be met; the manifest's number is meant for a cluster, and a laptop may have less.
     pub fn decide(file: &JobFile, asked: Option<u16>, available: usize) -> Result<Self, Diagnostic> {
-        let most = available.min(JobOptions::CORES_MAX).min(file.max_parallelism as usize).max(1);
+        let most = available.min(RunOptions::CORES_MAX).min(file.max_parallelism as usize).max(1);
         if let Some(asked) = asked.map(usize::from) {
             if asked > most {
                 let message = format!("cannot use --cores {asked}: the maximum here is {most}");
@@ -132,8 +132,8 @@ pub(crate) fn check_size(file: &JobFile, workers: usize, cores: usize) -> Result
     let all = workers.saturating_mul(cores);
     let problem = if workers > WORKERS_MAX {
         format!("a job can have at most {WORKERS_MAX} workers")
-    } else if all > JobOptions::CORES_MAX {
-        format!("a job can have at most {} cores", JobOptions::CORES_MAX)
+    } else if all > RunOptions::CORES_MAX {
+        format!("a job can have at most {} cores", RunOptions::CORES_MAX)
     } else if all > file.max_parallelism as usize {
         format!("each core needs a partition of the state, and maxParallelism is {}", file.max_parallelism)
     } else {

@@ -3,7 +3,7 @@
 use tiderace_crds::MemorySize;
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::plan::JobPlan;
-use tiderace_engine::runtime::{CoreProgress, JobOptions};
+use tiderace_engine::runtime::{CoreProgress, RunOptions};
 
 use crate::job::job_file::JobFile;
 use crate::output::progress::bytes;
@@ -17,7 +17,7 @@ const SERVING_BYTES_MIN: u64 = 1 << 20;
 /// The state's budget; by default a fraction of the container's memory.
 pub(crate) fn budget_bytes(plan: &JobPlan, file: &JobFile, available: Option<u64>) -> usize {
     let least = file.memory.as_ref().map(MemorySize::bytes).into_iter().chain(available).min();
-    let least = least.unwrap_or(JobOptions::default().memory_bytes as u64);
+    let least = least.unwrap_or(RunOptions::default().memory_bytes as u64);
     plan.settings.memory_bytes.unwrap_or(usize::try_from(least / 100 * STATE_MEMORY_PERCENT).unwrap_or(usize::MAX))
 }
 

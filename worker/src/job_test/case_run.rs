@@ -8,7 +8,7 @@ use tiderace_engine::connect::memory::{MemoryOutput, Timeline};
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::graph::Role;
-use tiderace_engine::runtime::{Job, JobOptions};
+use tiderace_engine::runtime::{Job, RunOptions};
 
 use super::job::{TestedJob, sink_name};
 use super::one_core_source::OneCoreSource;
@@ -65,7 +65,7 @@ pub(super) fn run(job: &TestedJob, mut plan: JobPlan, timeline: &Timeline, cores
             Role::Operator(_) | Role::Union => {}
         }
     }
-    let options = JobOptions {
+    let options = RunOptions {
         name: "test".to_owned(),
         cores,
         memory_bytes: STATE_BYTES,
@@ -73,13 +73,13 @@ pub(super) fn run(job: &TestedJob, mut plan: JobPlan, timeline: &Timeline, cores
         pin: false,
         max_parallelism: job.file.max_parallelism,
         start_us: Some(timeline.start_us()),
-        ..JobOptions::default()
+        ..RunOptions::default()
     };
     for view in plan.views.values() {
         view.start(cores);
     }
     let started = Instant::now();
-    let running = Job::start(plan.graph, options);
+    let running = Job::launch(None, plan.graph, options, None);
     let mut pause = Duration::from_micros(50);
     loop {
         // The clock is read last, so a case that took too long has timed out even if it ended between two polls.

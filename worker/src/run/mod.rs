@@ -16,7 +16,7 @@ use tiderace_engine::plan::{JobPlan, ViewQuery};
 use tiderace_engine::runtime::graph::{Graph, Role};
 use tiderace_engine::runtime::remote::{WorkingDirectory, location_of};
 use tiderace_engine::runtime::restore::{Prepared, StoredCheckpoint, discard};
-use tiderace_engine::runtime::{CheckpointStats, JobOptions, JobProgress, NodeKind};
+use tiderace_engine::runtime::{CheckpointStats, JobProgress, NodeKind, RunOptions};
 use tiderace_runner::{Restore, RunEnd, Runner, StopSignal, checkpoint_location, checkpoint_options};
 
 use self::listening::Listening;
@@ -133,7 +133,7 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
     let stop = StopSignal::default();
     let terminal = Terminal { console, name: &file.name, totals, events, signals, restarts, stop: &stop };
     let mut watch = Watch::new(terminal, restore.as_ref(), listening.as_mut(), feed);
-    let (end, run) = match Runner::new(JobOptions { checkpoints, ..options }, &stop).run_alone(plan.clone(), &mut watch) {
+    let (end, run) = match Runner::new(RunOptions { checkpoints, ..options }, &stop).run_alone(plan.clone(), &mut watch) {
         Ok((end, Some(run))) => (end, run),
         Ok((_, None)) => return Exit::Success,
         Err(error) => return console.refuse_alone(error),
@@ -200,7 +200,7 @@ fn plan_queries(plan: &JobPlan, queries: &[String]) -> Result<Vec<ViewQuery>, Di
 }
 
 /// Prints what the job's EXPLAIN and other informational statements return.
-fn show_explanations(console: &Console, plan: &JobPlan, options: &JobOptions) -> Exit {
+fn show_explanations(console: &Console, plan: &JobPlan, options: &RunOptions) -> Exit {
     for text in &plan.texts {
         let exit = console.rows(&format!("{}\n", printable(text.trim_end())));
         if exit != Exit::Success {
@@ -208,7 +208,7 @@ fn show_explanations(console: &Console, plan: &JobPlan, options: &JobOptions) ->
         }
     }
     for analysis in &plan.analyses {
-        let exit = match analysis.run(options.clone()) {
+        let exit = match analysis.measure(options.clone()) {
             Ok(text) => console.rows(&format!("{}\n", printable(text.trim_end()))),
             Err(error) => {
                 console.refuse_alone(error);
@@ -300,7 +300,7 @@ pub(crate) fn show_results(console: &Console, plan: &JobPlan, queries: &[ViewQue
 }
 
 /// The options of each of the job's `processes`, without checkpoints.
-pub(crate) fn job_options(file: &JobFile, arguments: &RunArgs, plan: &JobPlan, processes: usize, cores: usize) -> JobOptions {
+pub(crate) fn job_options(file: &JobFile, arguments: &RunArgs, plan: &JobPlan, processes: usize, cores: usize) -> RunOptions {
     let mut options = tiderace_runner::job_options(plan, &file.name, cores, file.max_parallelism);
     options.memory_bytes = memory_bytes(arguments, plan, file, processes);
     options.pin = !arguments.pinning.no_pin;
@@ -330,7 +330,7 @@ fn memory_bytes(arguments: &RunArgs, plan: &JobPlan, file: &JobFile, processes: 
         .or(plan.settings.memory_bytes)
         .or_else(|| file.memory.as_ref().map(|m| to_usize(m.bytes())))
         .or_else(|| machine::memory_available_bytes().map(|bytes| to_usize(bytes / 2) / processes))
-        .unwrap_or(JobOptions::default().memory_bytes)
+        .unwrap_or(RunOptions::default().memory_bytes)
 }
 
 /// How much each source has to read, if it knows.

@@ -11,7 +11,7 @@ use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
 use tiderace_engine::plan::{JobPlan, Planner};
 use tiderace_engine::runtime::remote::{WorkingDirectory, is_remote};
 use tiderace_engine::runtime::restore::{Shape, worker_volume};
-use tiderace_engine::runtime::{CheckpointOptions, JobOptions, ViewFeed, find_checkpoint, remove_finished};
+use tiderace_engine::runtime::{CheckpointOptions, RunOptions, ViewFeed, find_checkpoint, remove_finished};
 use tiderace_runner::copies::Copies;
 use tiderace_runner::group::Absent;
 use tiderace_runner::job_options;
@@ -138,7 +138,7 @@ pub(super) struct Setup<'a> {
     has_order: bool,
     repeat: Option<Arc<Transfer>>,
     pub plan_hash: String,
-    pub options: JobOptions,
+    pub options: RunOptions,
     /// Whether the checkpoints may outlive the working directory; `None` without checkpoints.
     keeps_slots: Option<bool>,
     /// Whether a run must not begin without a checkpoint.
@@ -239,7 +239,7 @@ impl<'a> Setup<'a> {
             membership.join(host, start, &arguments.work_directory, stored, copies, absent).map_err(one)?;
         }
 
-        let options = JobOptions { checkpoints, pin: membership.pin, ..pod_options(&plan, file, arguments, cores, budget_bytes) };
+        let options = RunOptions { checkpoints, pin: membership.pin, ..pod_options(&plan, file, arguments, cores, budget_bytes) };
         orders.transfer.set_prefetch_options(options.clone());
         let may_outlive_job =
             |directory: PathBuf| is_remote(&directory) || file.folders.as_ref().is_none_or(|all| all.may_outlive_job(&directory));
@@ -337,11 +337,11 @@ pub(super) fn be_spare(host: &Host, file: &JobFile, arguments: &ServeArgs, order
 }
 
 /// The options of a job without checkpoints.
-fn pod_options(plan: &JobPlan, file: &JobFile, arguments: &ServeArgs, cores: usize, memory_bytes: usize) -> JobOptions {
+fn pod_options(plan: &JobPlan, file: &JobFile, arguments: &ServeArgs, cores: usize, memory_bytes: usize) -> RunOptions {
     crate::job::machine::fit_pages_to(&plan.graph);
     let options = job_options(plan, &file.name, cores, file.max_parallelism);
     let state_directory = options.state_directory.as_ref().map(|directory| arguments.work_directory.join(directory));
-    JobOptions { memory_bytes, state_directory, ..options }
+    RunOptions { memory_bytes, state_directory, ..options }
 }
 
 /// Keeps a pod that is not a worker ready, until the process is asked to stop.

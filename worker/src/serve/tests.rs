@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tiderace_crds::admin::v1::StatusReply;
 use tiderace_crds::admin::{EPOCH_HEADER, JOB_UID_HEADER, REQUEST_BYTES_MAX, StopMode, TOKEN_HEADER, WorkerState};
 use tiderace_engine::plan::JobPlan;
-use tiderace_engine::runtime::JobOptions;
+use tiderace_engine::runtime::RunOptions;
 use tiderace_runner::group::{self, Group, Member};
 use tiderace_runner::{RunEnd, Runner};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -191,7 +191,7 @@ impl Worker {
         host.set_planned(planned);
         host.set_group(group.clone());
         std::thread::spawn(move || {
-            let options = JobOptions { memory_bytes: 1 << 24, pin: false, interval_ms: 20, ..JobOptions::default() };
+            let options = RunOptions { memory_bytes: 1 << 24, pin: false, interval_ms: 20, ..RunOptions::default() };
             let starting = |_: &JobPlan| {
                 on_start(&host);
                 Ok(None)

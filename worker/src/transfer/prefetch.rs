@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tiderace_crds::admin::v1::{PrefetchRequest, PrefetchStatus};
 use tiderace_engine::error::{Diagnostic, Result};
 use tiderace_engine::plan::Planner;
-use tiderace_engine::runtime::JobOptions;
+use tiderace_engine::runtime::RunOptions;
 use tiderace_engine::runtime::restore::{ChunkRequest, ExpectedImport};
 
 use super::imports::CHUNK_BYTES_MAX;
@@ -35,7 +35,7 @@ pub(super) struct Prefetch {
     /// The request, and when it was last made. It is set while the thread runs.
     wanted: Mutex<Option<(PrefetchRequest, Instant)>>,
     /// The memory and the state directory for loaded state. Without them, the vnodes are only written to the volume.
-    options: OnceLock<JobOptions>,
+    options: OnceLock<RunOptions>,
     /// The running job's planner and statements.
     job: OnceLock<(Planner, String)>,
 }
@@ -57,7 +57,7 @@ struct Source {
 
 impl Transfer {
     /// Lets this pod load prefetched vnodes.
-    pub fn set_prefetch_options(&self, options: JobOptions) {
+    pub fn set_prefetch_options(&self, options: RunOptions) {
         self.host.warm.set_ordinal(self.ordinal);
         self.prefetch.options.get_or_init(|| options);
     }
@@ -136,7 +136,7 @@ impl Transfer {
         let rescale = status.request.clone();
         let absent = hosts_of(&status.request.absent);
         // A job's only worker always loads its state from its files.
-        let no_memory = JobOptions { memory_bytes: 0, ..JobOptions::default() };
+        let no_memory = RunOptions { memory_bytes: 0, ..RunOptions::default() };
         let options = self.prefetch.options.get().filter(|_| rescale.workers > 1).unwrap_or(&no_memory);
         for worker in sources.len()..self.workers {
             sources.push(Source { worker, client: self.peers.client_among(worker, &absent)?, imports: None });

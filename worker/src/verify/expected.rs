@@ -11,7 +11,7 @@ use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Result};
 use tiderace_engine::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Port, Progress};
 use tiderace_engine::runtime::graph::{Graph, Input, Role, Route, SourceSpec};
 use tiderace_engine::runtime::restore::Scratch;
-use tiderace_engine::runtime::{Job, JobOptions, JobProgress};
+use tiderace_engine::runtime::{Job, JobProgress, RunOptions};
 
 use super::digest::{Collector, Digester};
 use super::job::{Planned, VerifiedJob};
@@ -110,11 +110,11 @@ fn bounded_graph(planned: &Planned, tables: &[Wanted<'_>]) -> Result<Graph> {
 fn run(session: &Session<'_>, planned: &Planned, graph: Graph) -> Result<JobProgress> {
     // The job's own state directory is in use.
     let folder = tempfile::tempdir().map_err(temporary_failed)?;
-    let options = JobOptions {
+    let options = RunOptions {
         memory_bytes: session.state_bytes(),
         state_directory: Some(folder.path().to_owned()),
         pin: false,
-        interval_ms: JobOptions::default().interval_ms,
+        interval_ms: RunOptions::default().interval_ms,
         ..tiderace_runner::job_options(
             &planned.plan,
             &format!("{}-verify", session.file.name),
@@ -122,7 +122,7 @@ fn run(session: &Session<'_>, planned: &Planned, graph: Graph) -> Result<JobProg
             session.file.max_parallelism,
         )
     };
-    let job = Job::start(graph, options);
+    let job = Job::launch(None, graph, options, None);
     let mut waits = Waits::default();
     let mut stall = Stall::new();
     while !job.is_finished() {

@@ -24,7 +24,7 @@ use serde_json::json;
 use tempfile::TempDir;
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
 use tiderace_engine::plan::{Edition, JobPlan, PlanVersion, ViewQuery};
-use tiderace_engine::runtime::JobOptions;
+use tiderace_engine::runtime::RunOptions;
 use tiderace_engine::runtime::remote::{WorkingDirectory, is_remote, location_of};
 use tiderace_engine::runtime::restore::{self, Prepared, StoredCheckpoint};
 use tiderace_runner::group::Pem;
@@ -145,7 +145,7 @@ impl<'a> Launch<'a> {
             Some(record) if arguments.job.cores.is_none() && record.shape.workers == workers => record.shape.cores,
             _ if arguments.job.cores.is_some() => Demand::decide(file, arguments.job.cores, available)?.cores,
             _ => {
-                let most = JobOptions::CORES_MAX.min(file.max_parallelism as usize);
+                let most = RunOptions::CORES_MAX.min(file.max_parallelism as usize);
                 let share = available.min(most) / workers;
                 file.cores.map_or(share, |cores| cores.count().min(share)).max(1)
             }
@@ -269,7 +269,7 @@ impl<'a> Launch<'a> {
     fn assignment(
         &self,
         arguments: &RunArgs,
-        options: JobOptions,
+        options: RunOptions,
         directory: &Directory,
         prepared: &Prepared,
     ) -> Result<Assignment, Diagnostic> {

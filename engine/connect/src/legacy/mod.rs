@@ -1,13 +1,6 @@
-//! What connectors that were written for earlier releases rely on.
+//! Adapts connectors that were written for earlier releases. Nothing else in this crate uses it.
 
-mod edits;
-mod roles;
 mod sink;
 mod source;
 #[cfg(test)]
 mod tests;
-
-pub(crate) use edits::undeclared_rules;
-pub(crate) use roles::HASHED_OPTIONS;
-pub use sink::Sink;
-pub use source::Source;

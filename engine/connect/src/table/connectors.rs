@@ -5,6 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use arrow::datatypes::SchemaRef;
 
+use super::undeclared_rules::undeclared_rules;
 use crate::connect::composite::PlanComposite;
 use crate::connect::{
     ConnectorSpec, Describe, EditRules, History, List, Options, connectors, datagen, filesystem, memory, nexmark,
@@ -12,7 +13,6 @@ use crate::connect::{
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::records::RecordFormat;
 use crate::format::text_records::TEXT_FORMATS;
-use crate::legacy::undeclared_rules;
 
 /// The key of a hidden metadata column of a source of upserts: for an update that keeps its key a bitmap, else NULL. Bit i (in
 /// byte i / 8, from the lowest) says that the update didn't change column i of the source, which is NULL here. See

@@ -3,9 +3,11 @@
 pub mod connectors;
 pub mod description;
 pub mod edits;
+mod hashed_options;
 pub mod jdbc;
 pub mod options;
 pub mod registry;
 pub mod roles;
 pub mod secrets;
 pub mod table_options;
+mod undeclared_rules;

@@ -3,11 +3,11 @@
 //! That must hold for every option that an error or a warning advises, unless the advice says that the job starts again.
 
 use super::connectors::{is_among, matches_pattern};
+use super::hashed_options::HASHED_OPTIONS;
 use crate::connect::OptionType::{self, Bool, Bytes, Choice, Duration, Integer, Text};
 use crate::connect::composite::nested_option;
 use crate::connect::table_options::CHANGELOG_FILTER;
 use crate::connect::{Connectors, PARTIAL_COMMITS};
-use crate::legacy::HASHED_OPTIONS;
 
 use Role::{Adjustable, AdjustableValue, Runtime, State};
 

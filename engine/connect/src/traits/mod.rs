@@ -1,5 +1,7 @@
 //! The traits that connectors implement, and the context in which they run.
 
+pub mod any_sink;
+pub mod any_source;
 pub mod composite;
 pub mod hints;
 pub mod history;

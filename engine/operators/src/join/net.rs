@@ -37,6 +37,10 @@ impl NetChanges {
 }
 
 impl Operator for NetChanges {
+    fn only_consolidates(&self) -> bool {
+        true
+    }
+
     stateful!();
 
     fn on_delta(&mut self, _port: Port, batch: DeltaBatch, cx: &mut OpCx<'_>, _out: &mut Output) -> Result<()> {

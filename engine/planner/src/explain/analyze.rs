@@ -1,5 +1,6 @@
 //! `EXPLAIN ANALYZE`: a statement that is run for a while, without its sinks, to show what each node did.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use arrow::array::ArrayRef;
@@ -10,7 +11,7 @@ use super::{ExplainFormat, Explanation};
 use crate::connect::{Options, Secrets, TableSpec, blackhole};
 use crate::error::{Code, Diagnostic, Result};
 use crate::runtime::graph::{Graph, Role};
-use crate::runtime::{HotKey, Job, JobOptions, NodeProfile, NodeProgress};
+use crate::runtime::{HotKey, Job, NodeProfile, NodeProgress, Profile, RunOptions};
 use crate::settings::version::PlanRule;
 use crate::stream::plan::StreamPlan;
 
@@ -31,11 +32,14 @@ pub struct Analysis {
 impl Analysis {
     /// Runs the statement until its input ends, or for `explain.duration`; returns its plan with what was measured. It begins without
     /// state, and neither writes to a sink nor touches the checkpoints of `options`.
-    pub fn run(&self, options: JobOptions) -> Result<String> {
+    #[doc(hidden)]
+    pub fn measure(&self, options: RunOptions) -> Result<String> {
         let mut measured = Vec::new();
         if !self.plan.nodes.is_empty() {
             let compiled_before = self.compiled_rows();
-            let (job, profile) = Job::start_profiled(self.without_sinks()?, JobOptions { checkpoints: None, ..options });
+            let profile = Arc::<Profile>::default();
+            let options = RunOptions { checkpoints: None, profile: Some(profile.clone()), ..options };
+            let job = Job::launch(None, self.without_sinks()?, options, None);
             let began = Instant::now();
             while !job.is_finished() && began.elapsed() < self.duration {
                 std::thread::sleep(POLL_INTERVAL);

@@ -48,7 +48,7 @@ pub struct JobPlan {
     pub graph: Graph,
     /// Its settings.
     pub settings: Settings,
-    /// The settings for [`Job::start_tuned`](crate::runtime::Job::start_tuned).
+    /// What its settings ask of the runtime.
     pub tuning: Tuning,
     /// Its materialized views, by name.
     pub views: BTreeMap<String, ViewHandle>,

@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 
 use crate::connect::{Connectors, Secrets};
-use crate::error::Diagnostics;
+use crate::error::{Diagnostic, Diagnostics};
+use crate::explain::analyze::Analysis;
 use crate::job::JobPlan;
 use crate::job::planner::Planner;
+use crate::runtime::JobOptions;
 use crate::settings::edition::Edition;
 use crate::settings::version::PlanVersion;
 use crate::stream::program::Program;
@@ -95,4 +97,11 @@ pub fn definition_with(
     config: &BTreeMap<String, String>,
 ) -> String {
     crate::settings::definition::definition(connectors, edition, None, sql, variables, config)
+}
+
+impl Analysis {
+    /// Runs the statement until its input ends, or for `explain.duration`; returns its plan with what was measured.
+    pub fn run(&self, options: JobOptions) -> Result<String, Diagnostic> {
+        self.measure(options.into())
+    }
 }

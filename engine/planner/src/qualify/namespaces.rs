@@ -155,7 +155,8 @@ impl Namespaces {
     fn track_tables(&mut self, kind: &mut StatementKind) -> Result<()> {
         match kind {
             StatementKind::CreateTable(create) => {
-                let (database, mut declared) = (self.database_of(&create.name)?, create.clone());
+                let database = self.database_of(&create.name)?;
+                let mut declared = create.clone();
                 self.flatten(database, &mut declared.name);
                 self.declarations.add(declared);
             }
@@ -195,7 +196,8 @@ impl Namespaces {
                 let [catalog, name, _] = self.path(database, "").map(str::to_owned);
                 (DatabaseName { catalog, database: name }, &self.catalogs[database.catalog].kind)
             });
-        let (options, kind) = (source.1.capture_options(&source.0, connectors)?, target.1.as_target(&target.0)?);
+        let options = source.1.capture_options(&source.0, connectors)?;
+        let kind = target.1.as_target(&target.0)?;
         let copy = DatabaseCopy::new((source.0, options), (target.0, kind), (clause, &statement.options), span)?;
         copy.check_beside(&self.copies)?;
         self.copies.push(copy);

@@ -13,21 +13,22 @@ use tiderace_protocol::{Checkpoint, Command, CorePart, Ending, Part, SinkRecord,
 use super::Directory;
 use super::directory::{UNDO_FOLDER, table_folder};
 use super::manifest::CoreNote;
-use super::mirror::{Mirror, Replication, Standbys};
+use super::mirror::{Mirror, Replication};
 use super::moves::Moves;
 use super::postpone::Postponement;
 use super::publisher::{Batch, Publisher, Tables, aborted, free_bytes};
 use super::remote::Remote;
 use super::revisions::{Revisions, table_of};
+use crate::checkpoint::undo::{Inherited, Stamps, UndoLog, UndoLogs, Writers, has_updates};
+use crate::cluster::standbys::Standbys;
 use crate::connect::outbox::Outbox;
 use crate::connect::{FileMirror, JobRun, Position, RunCheckpoints, SinkCapabilities, SinkRef, SourceRef};
-use crate::cores::undo::{Inherited, Stamps, UndoLog, UndoLogs, Writers, has_updates};
+use crate::control::{Control, at_node};
 use crate::defects::Defect;
 use crate::error::Result;
 use crate::graph::{Graph, Role};
 use crate::ids::{CoreId, Epoch};
-use crate::job::control::{Control, at_node};
-use crate::job::options::JobOptions;
+use crate::options::RunOptions;
 use crate::wake::{IDLE_TIMEOUT, Wake};
 
 /// Collects this worker's part of each checkpoint, and stores and publishes it.
@@ -134,7 +135,7 @@ impl Coordinator {
         mut directory: Directory,
         state: &State,
         graph: &Graph,
-        options: &JobOptions,
+        options: &RunOptions,
         control: Arc<Control>,
         standbys: Option<Arc<dyn Standbys>>,
     ) -> Result<Self> {
@@ -552,7 +553,7 @@ fn is_new_target(directory: &Directory, name: &str, sink: &SinkRef) -> bool {
 fn undo_logs(
     directory: &Directory,
     graph: &Graph,
-    options: &JobOptions,
+    options: &RunOptions,
     version: u64,
     mirror: Option<Arc<dyn FileMirror>>,
 ) -> Result<UndoLogs> {

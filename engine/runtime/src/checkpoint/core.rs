@@ -18,10 +18,10 @@ use super::directory::{damaged, unusable};
 use super::manifest::CoreNote;
 use super::warm::LastTables;
 use super::{Coordinator, KEPT, NodeState, Share, Start, StartNode, columns};
-use crate::cores::state::CoreState;
+use crate::checkpoint::core_state::CoreState;
+use crate::control::{Control, IoThread};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, Epoch};
-use crate::job::control::{Control, IoThread};
 use crate::spill::store_failed;
 
 /// Bytes captured at a time, which takes a few microseconds.

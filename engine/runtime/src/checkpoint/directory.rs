@@ -21,10 +21,11 @@ use super::revisions::{Revisions, hint_of_newest};
 use super::start::{CheckpointKey, Start};
 use super::unlocked::read_unlocked;
 use super::{CheckpointOptions, KEPT};
-use crate::cluster::{Placement, state_lost};
+use crate::cluster::state_lost;
 use crate::connect::Position;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::CoreId;
+use crate::placement::Placement;
 
 /// Maximum size of a manifest or note, written or read: enough for a million unread files with long paths.
 const FILE_BYTES_MAX: u64 = 1 << 30;

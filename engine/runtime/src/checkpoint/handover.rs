@@ -22,11 +22,11 @@ use super::publisher::Tables;
 use super::revisions::table_of;
 use super::savepoint::VolumePart;
 use super::{StoredCheckpoint, Target};
+use crate::checkpoint::undo::has_updates;
 use crate::connect::{JobRun, RunCheckpoints, SinkRef, TwoPhaseCommit, WriteHistory};
-use crate::cores::undo::has_updates;
+use crate::control::at_node;
 use crate::error::{Code, Diagnostic, Result};
 use crate::graph::Graph;
-use crate::job::control::at_node;
 
 /// Completes the staged `checkpoint` with what `from` has not published. `plan` returns a newly planned graph of the new SQL.
 /// Returns whether all output of `checkpoint` is published. A refusal changes nothing.

@@ -6,7 +6,7 @@ use tiderace_storage::inspect::intact_segment_bytes;
 
 use super::directory::{JOB_FILE, UNDO_FOLDER};
 use super::manifest::{checked_json, has_checksum};
-use crate::cores::undo;
+use crate::checkpoint::undo;
 
 /// How much of a log or a small file is intact; `None` if it is damaged. The rest may be a write that a crash has interrupted. A file
 /// without checksums counts as whole, unless it should have one.

@@ -1,6 +1,5 @@
 //! Keeps what a worker writes to its volume somewhere else too, so that another process can take over from it.
 
-use std::fmt;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,11 +9,12 @@ use tiderace_storage::read_checkpoint;
 
 use super::core::tables_failed;
 use super::directory::{JOB_FILE, damaged, manifest_name, note_name, table_folder};
+use crate::cluster::standbys::{CopyScope, Standbys};
 use crate::connect::FileMirror;
 use crate::connect::outbox::Outbox;
+use crate::control::Control;
 use crate::error::Result;
 use crate::ids::CoreId;
-use crate::job::control::Control;
 
 /// A bucket, or the volumes of other workers, as one run uses them. After an error the run must end.
 pub(super) trait Mirror: FileMirror {
@@ -26,32 +26,6 @@ pub(super) trait Mirror: FileMirror {
 
     /// Stores the manifest that was just written, and drops the files that are gone.
     fn commit(&self, checkpoint: &Checkpoint) -> Result<()>;
-}
-
-/// What [`Standbys::copy`] is called for.
-#[doc(hidden)]
-#[derive(Clone, Copy)]
-pub enum CopyScope<'a> {
-    /// A run has loaded its state: all files, whatever the standbys are believed to have. The function tells whether the volume
-    /// is still whole, so that files which are gone may be removed there too.
-    Start(&'a dyn Fn() -> bool),
-    /// New files, among them tables and outbox pieces.
-    Data,
-    /// New files other than data, and removals as at a start.
-    Commit(&'a dyn Fn() -> bool),
-    /// New files other than data.
-    Metadata,
-}
-
-/// The workers that keep copies of one worker's volume. A call returns when each has the change on its disk, or no longer counts as
-/// a standby.
-#[doc(hidden)]
-pub trait Standbys: fmt::Debug + Send + Sync {
-    /// Copies what has changed on the volume.
-    fn copy(&self, scope: CopyScope<'_>, is_cancelled: &dyn Fn() -> bool) -> Result<()>;
-
-    /// See [`FileMirror::persist_write`].
-    fn copy_write(&self, file: &Path, range: Range<u64>, is_cancelled: &dyn Fn() -> bool) -> Result<()>;
 }
 
 /// One run's use of [`Standbys`].

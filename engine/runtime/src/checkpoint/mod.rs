@@ -36,6 +36,7 @@ mod catalog;
 mod columns;
 mod coordinator;
 mod core;
+pub(crate) mod core_state;
 mod directory;
 mod handover;
 mod identity;
@@ -56,14 +57,13 @@ pub(crate) mod savepoint;
 mod shared_position;
 pub(crate) mod staged;
 mod start;
-mod stats;
 mod stored;
 mod target;
+pub(crate) mod undo;
 mod unlocked;
 mod warm;
 
 use std::io;
-use std::path::PathBuf;
 
 pub(crate) use self::core::{CoreCheckpoints, CoreFolder, Restored, VNODES_MAX, restore_tables, tables_failed};
 pub(crate) use catalog::Catalog;
@@ -77,7 +77,6 @@ pub use identity::{CheckpointLocation, StoredJob, StoredJobs};
 pub use integrity::intact_bytes;
 pub use manifest::Found;
 pub(crate) use manifest::{CoreNote, NodeNote};
-pub use mirror::{CopyScope, Standbys};
 pub(crate) use moves::{CoreMoves, Layout, Moves, PREFIXES, PrefixSet, Share};
 pub(crate) use node_state::NodeState;
 pub(crate) use prefetched::EarlyCopy;
@@ -86,13 +85,14 @@ pub(crate) use removal::purge_job;
 pub use revisions::remove_finished;
 pub(crate) use shared_position::SharedPosition;
 pub(crate) use start::{RewriteOrder, Start, StartNode};
-pub(crate) use stats::CheckpointMeter;
-pub use stats::{CheckpointStats, CompletedCheckpoint};
 pub use stored::StoredCheckpoint;
 pub(crate) use stored::Volume;
 pub use target::{Scratch, Shape, Target, worker_volume};
 pub(crate) use warm::WarmCore;
 pub use warm::WarmState;
+
+use crate::error::{Code, Diagnostic};
+pub use crate::options::CheckpointOptions;
 
 /// Checkpoints retained per core: the newest committed one, one that is being written, and the previous one.
 pub(crate) const KEPT: usize = 3;
@@ -100,19 +100,6 @@ pub(crate) const KEPT: usize = 3;
 /// How many earlier revisions of a job keep their checkpoints ([`CheckpointOptions::for_revision`]): enough for a change and a failed
 /// attempt to correct it.
 pub const REVISIONS_KEPT: usize = 2;
-
-/// Where a job keeps its checkpoints, and how often it takes one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckpointOptions {
-    /// A directory dedicated to the job, on a device that survives the crashes that matter.
-    pub directory: PathBuf,
-    /// The time between checkpoints, ms; rounded up to whole epochs. One begins only when the previous one is complete.
-    pub interval_ms: u64,
-    /// The job's definition: its statements with their variables filled in. State is only used by a job with the same definition.
-    pub definition: String,
-    /// Opens a job even if it had read all its input, so that its views can be queried. Otherwise such a job ends at once.
-    pub reopens_finished: bool,
-}
 
 impl CheckpointOptions {
     /// Returns the options for one revision of a job, in a folder of its own below [`directory`](Self::directory). A changed job
@@ -138,4 +125,9 @@ impl CheckpointOptions {
     pub fn is_of_definition(&self) -> bool {
         directory::definition(&self.directory).is_some_and(|found| found == identity::definition_hash(self))
     }
+}
+
+pub(crate) fn not_resumable(source: &str) -> Diagnostic {
+    let message = format!("source `{source}` cannot resume from a stored position, so the job cannot have checkpoints");
+    Diagnostic::new(Code::CheckpointUnsupported, message)
 }

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use tiderace_protocol::{Command, Phase};
 
 use crate::cluster::Seat;
+use crate::control::Control;
 use crate::ids::Epoch;
-use crate::job::control::Control;
 use crate::wake::{IDLE_TIMEOUT, Wake};
 
 /// How long the job waits at its cut first. A checkpoint that is only a little late doesn't delay the next.

@@ -16,9 +16,9 @@ use tiderace_protocol::Part;
 
 use super::revisions::table_of;
 use crate::connect::{PARTIAL_COMMITS, SinkCapabilities, SinkRef, WriteHistory};
+use crate::control::{Control, at_node};
 use crate::error::{Code, Diagnostic, Result};
 use crate::graph::Graph;
-use crate::job::control::{Control, at_node};
 use crate::wake::IDLE_TIMEOUT;
 
 /// A worker's unpublished output, beyond which the job waits. It also waits once that exceeds the volume's free space.

@@ -22,11 +22,11 @@ use super::identity::recorded_revision;
 use super::manifest::{Form, Manifest, decode, encode, fingerprint};
 use super::removal::{purge, retire};
 use super::{CheckpointOptions, REVISIONS_KEPT};
-use crate::cluster::Placement;
 use crate::connect::outbox::Outbox;
 use crate::connect::{RunCheckpoints, SinkCapabilities, SinkRef};
+use crate::control::at_node;
 use crate::error::Result;
-use crate::job::control::at_node;
+use crate::placement::Placement;
 
 /// Marks a directory in which every folder with a [revision's name](is_revision) is one, whichever job it now holds.
 pub(super) const MARKER_FILE: &str = ".revisions";

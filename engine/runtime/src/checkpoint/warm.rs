@@ -17,7 +17,7 @@ use super::savepoint::newest_on_volume;
 use super::tables_failed;
 use crate::error::Result;
 use crate::ids::CoreId;
-use crate::job::options::JobOptions;
+use crate::options::RunOptions;
 use crate::spill::{SpillFolder, open_shard, remove_leftovers};
 
 /// A standby loads a core if all state then takes at most this percentage of the budget, and drops it above the second.
@@ -143,7 +143,7 @@ impl WarmState {
     }
 
     /// An empty shard that may outlast a run.
-    fn open_shard(&self, options: &JobOptions, core: CoreId) -> Result<(Shard, Option<SpillFolder>)> {
+    fn open_shard(&self, options: &RunOptions, core: CoreId) -> Result<(Shard, Option<SpillFolder>)> {
         let prefix = format!("worker-{}-", self.ordinal.load(Ordering::Relaxed));
         if options.state_directory.is_some() {
             self.removed_leftovers.get_or_init(|| remove_leftovers(options, |name| name.starts_with(&prefix)));
@@ -156,7 +156,7 @@ impl WarmState {
         &self,
         loaded: Option<Preloaded>,
         (core, tables): (CoreId, &Checkpoint),
-        options: &JobOptions,
+        options: &RunOptions,
         empty: fn(Shard) -> LoadedShard,
     ) -> Result<Option<Preloaded>> {
         let has_disk = options.state_directory.iter().all(|directory| has_disk_for(directory, tables, loaded.is_some()));
@@ -170,7 +170,7 @@ impl WarmState {
     }
 
     /// Whether `tables` may be loaded though no core needs them yet.
-    pub(crate) fn has_room(&self, tables: &Checkpoint, options: &JobOptions) -> bool {
+    pub(crate) fn has_room(&self, tables: &Checkpoint, options: &RunOptions) -> bool {
         let used_bytes = self.used_bytes(|_| true) + self.prefetched.used_bytes();
         used_bytes + needed_bytes(tables, options.state_directory.is_some()) < options.memory_bytes / 100 * LOADING_PERCENT
     }
@@ -186,7 +186,7 @@ impl WarmState {
 
     /// Loads the newest checkpoint in a copy of a worker's volume, for as many cores as the process's memory in `options` has room.
     /// Fails soon after `is_cancelled` is set.
-    pub fn follow(&self, worker: usize, volume: &Path, options: &JobOptions, is_cancelled: &Arc<AtomicBool>) -> Result<()> {
+    pub fn follow(&self, worker: usize, volume: &Path, options: &RunOptions, is_cancelled: &Arc<AtomicBool>) -> Result<()> {
         newest_tables(worker, volume)?.into_iter().try_for_each(|(core, version)| {
             let prepare = |loaded, tables: &Checkpoint| self.preload(loaded, (core, tables), options, LoadedShard::new);
             self.slot(worker, core).update(volume, (core, version), is_cancelled.clone(), prepare).map(drop)
@@ -250,7 +250,7 @@ fn newest_tables(worker: usize, volume: &Path) -> Result<Vec<(CoreId, u64)>> {
 
 impl WarmCore {
     /// The empty shard that the core starts with.
-    pub(crate) fn open_shard(&self, options: &JobOptions) -> Result<(Shard, Option<SpillFolder>)> {
+    pub(crate) fn open_shard(&self, options: &RunOptions) -> Result<(Shard, Option<SpillFolder>)> {
         // The name of this core's folder in 0.2, and in a job of one process.
         remove_leftovers(options, |name| name == format!("core-{}", self.core));
         self.process.open_shard(options, self.core)
@@ -348,7 +348,7 @@ mod tests {
     use tiderace_storage::{Image, ShardOptions, TableId, open_device};
 
     use super::*;
-    use crate::cores::state::CoreState;
+    use crate::checkpoint::core_state::CoreState;
 
     /// With a checkpoint of core 1.
     fn volume() -> tempfile::TempDir {
@@ -362,7 +362,7 @@ mod tests {
         volume
     }
 
-    fn load(warm: &WarmState, volume: &Path, options: &JobOptions) -> u64 {
+    fn load(warm: &WarmState, volume: &Path, options: &RunOptions) -> u64 {
         let prepare = |loaded, tables: &Checkpoint| warm.preload(loaded, (CoreId(1), tables), options, LoadedShard::new);
         warm.slot(1, CoreId(1)).update(volume, (CoreId(1), 1), Arc::default(), prepare).unwrap()
     }
@@ -372,7 +372,7 @@ mod tests {
         let volume = volume();
         let warm = Arc::<WarmState>::default();
         let budget_bytes = 1_000_000;
-        let load = |memory_bytes| load(&warm, volume.path(), &JobOptions { memory_bytes, ..JobOptions::default() });
+        let load = |memory_bytes| load(&warm, volume.path(), &RunOptions { memory_bytes, ..RunOptions::default() });
         assert_eq!(load(30_000), 0);
         let own = warm.take(0, CoreId(0));
         for (own_bytes, followed, is_kept) in [(500_000, &[1][..], true), (860_000, &[1], false), (0, &[], false)] {
@@ -389,7 +389,7 @@ mod tests {
         let warm = Arc::<WarmState>::default();
         let memory_bytes = 64 << 20;
         let directory = volume.path().join("state");
-        let options = JobOptions { memory_bytes, cores: 1, state_directory: Some(directory.clone()), ..JobOptions::default() };
+        let options = RunOptions { memory_bytes, cores: 1, state_directory: Some(directory.clone()), ..RunOptions::default() };
         for leftover in ["worker-0-core-5-9", "core-0"] {
             std::fs::create_dir_all(directory.join(leftover)).unwrap();
         }

@@ -10,14 +10,14 @@ type Ends = Vec<Option<(u64, Arc<dyn Receiver>)>>;
 
 /// One worker's network, and its links in one run.
 #[derive(Clone)]
-pub(super) struct Loopback {
+pub(crate) struct Loopback {
     ends: Arc<Mutex<Ends>>,
     worker: usize,
     run: u64,
 }
 
 impl Loopback {
-    pub(super) fn mesh(workers: usize) -> Vec<Arc<dyn Network>> {
+    pub(crate) fn mesh(workers: usize) -> Vec<Arc<dyn Network>> {
         let ends = Arc::new(Mutex::new(vec![None; workers]));
         (0..workers).map(|worker| Arc::new(Self { ends: ends.clone(), worker, run: 0 }) as _).collect()
     }

@@ -6,17 +6,15 @@
 //! ```
 //! A job in one process is the same with a [`tiderace_protocol::LocalLog`], and without monitor and links.
 
-mod loopback;
+pub(crate) mod alignment;
+pub(crate) mod loopback;
 mod monitor;
 mod peers;
-mod placement;
 mod seat;
+pub(crate) mod standbys;
 pub(crate) mod wire;
-mod worker;
 
 pub(crate) use monitor::Monitor;
 pub use peers::NetworkStats;
 pub(crate) use peers::{Arrivals, Peers};
-pub(crate) use placement::Placement;
 pub(crate) use seat::{Seat, state_lost};
-pub use worker::Worker;

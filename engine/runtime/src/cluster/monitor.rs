@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tiderace_protocol::{Cause, Command, Phase};
 
 use super::{Peers, Seat};
-use crate::job::control::Control;
+use crate::control::Control;
 
 /// How often local requests and fan-out are checked.
 const TICK: Duration = Duration::from_millis(50);

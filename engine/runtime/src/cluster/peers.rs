@@ -10,19 +10,19 @@ use std::sync::{Arc, OnceLock};
 use arrow::error::ArrowError;
 use tiderace_protocol::{FRAME_BYTES_MAX, LinkError, Links, Network, Receiver};
 
-use super::Placement;
 use super::seat::interrupted;
 use super::wire::{self, EncodedRows, FeedMessage, Gossip, Lane, Message};
 use crate::batch::DeltaBatch;
+use crate::cluster::alignment::Alignment;
 use crate::connect::{PeerMessages, SourceRef};
-use crate::cores::alignment::Alignment;
+use crate::control::Control;
 use crate::error::{Code, Diagnostic, Result};
 use crate::exchange::Credits;
 use crate::exchange::inbox::{Frame, LaneMark};
 use crate::exchange::scatter::gather;
 use crate::graph::{Graph, Route};
 use crate::ids::{CoreId, Epoch};
-use crate::job::control::Control;
+use crate::placement::Placement;
 
 /// Encodes rows with their charge as a frame.
 type Encode<'a> = &'a dyn Fn(Lane, &DeltaBatch, usize) -> Result<Vec<u8>, ArrowError>;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tiderace_operators::in_final_result;
 use tiderace_protocol::{Command, Join, LocalLog, Log, Outcome, Phase, Proposal, State, Step, StopReason, Ticket};
 
-use crate::checkpoint::Standbys;
+use super::standbys::Standbys;
 use crate::error::record::ended_by;
 use crate::error::{Code, Diagnostic, Result};
 
@@ -29,7 +29,7 @@ pub(crate) struct Seat {
 }
 
 impl Seat {
-    pub(super) fn new(log: Arc<dyn Log>, worker: usize, ticket: Ticket, join: Join) -> Self {
+    pub(crate) fn new(log: Arc<dyn Log>, worker: usize, ticket: Ticket, join: Join) -> Self {
         Self { log, worker, ticket, join, job_uid: None, standbys: None, stop_request: OnceLock::new(), outcome: OnceLock::new() }
     }
 
@@ -110,7 +110,7 @@ impl Seat {
 }
 
 /// The error of a run that ended for a cause outside this worker.
-pub(super) fn interrupted(cause: &str) -> Diagnostic {
+pub(crate) fn interrupted(cause: &str) -> Diagnostic {
     Diagnostic::new(Code::RunInterrupted, format!("the run was interrupted: {cause}"))
         .hint("the job resumes from its last checkpoint when all workers have joined again")
 }

@@ -3,8 +3,8 @@
 use tiderace_protocol::{Ending, WithheldRows};
 
 use crate::checkpoint::{CoreCheckpoints, CoreNote, NodeNote, SharedPosition};
+use crate::control::at_node;
 use crate::error::Result;
-use crate::job::control::at_node;
 
 use super::{Core, Node, Stage};
 

@@ -181,7 +181,7 @@ impl Core {
     /// In inline mode, makes a source's last epoch an early one: a caller would otherwise wait for the tick at which the other
     /// sources end it. Returns whether the source may end its epoch now.
     pub(super) fn end_with_source(&mut self, at: usize) -> bool {
-        let (Stage::Source(source), Some(early), Some(_)) = (&self.nodes[at].stage, &self.early, &self.control.inline) else {
+        let (Stage::Source(source), Some(early), true) = (&self.nodes[at].stage, &self.early, self.control.is_inline) else {
             return true;
         };
         !source.has_ended() || early.shared.decided.load(SeqCst) >> 1 >= source.epoch().0 || self.end_epoch_now().is_some()

@@ -7,14 +7,14 @@ use std::sync::atomic::Ordering;
 use tiderace_storage::read_import;
 
 use super::CorePlan;
-use super::state::CoreState;
+use crate::checkpoint::core_state::CoreState;
 use crate::checkpoint::{Catalog, Moves, NodeState, PrefixSet, Preloaded, damaged, expected_bytes, tables_failed};
+use crate::control::at_node;
 use crate::error::Result;
 use crate::graph::Role;
 use crate::ids::CoreId;
-use crate::job::control::at_node;
-use crate::job::options::JobOptions;
 use crate::operators::Operator;
+use crate::options::RunOptions;
 use crate::spill::BUDGET_BYTES_MIN;
 use crate::state::{Redistribution, StatePart, TableIds};
 
@@ -84,7 +84,7 @@ fn load(plan: &CorePlan, folder: &Path, loaded: Option<Preloaded>, core: CoreId,
         let state_directory = (expected_bytes(&tables) > budget_bytes).then(|| directory.to_owned());
         // Numbered from the top, so that the spill folders are apart from those of the job's cores.
         let id = CoreId(u16::MAX - 2 * core.0 - index);
-        CoreState::open(&JobOptions { memory_bytes, cores: 1, state_directory, ..plan.options.clone() }, id)
+        CoreState::open(&RunOptions { memory_bytes, cores: 1, state_directory, ..plan.options.clone() }, id)
     };
     let others = open((budget_bytes / OTHERS_BUDGET_PART).max(BUDGET_BYTES_MIN), 1)?;
     let import = match loaded {

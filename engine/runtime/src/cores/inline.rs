@@ -12,9 +12,9 @@ use tiderace_base::sync::lock;
 
 use super::thread::guarded;
 use super::{Core, PUBLISH_US_MAX, Stage, micros};
+use crate::control::Control;
 use crate::error::Result;
 use crate::ids::Epoch;
-use crate::job::control::Control;
 use crate::time::TickSchedule;
 
 /// How long the core's thread leaves a due tick to callers, so that the core stays in their CPU's cache.

@@ -8,12 +8,11 @@
 //! in between.
 
 pub(crate) mod affinity;
-pub(crate) mod alignment;
 pub(crate) mod backfill;
 mod cut;
 pub(crate) mod early_epochs;
-pub mod env;
 pub(crate) mod fan_out;
+pub(crate) mod gate;
 mod import;
 mod index_order;
 pub(crate) mod inline;
@@ -23,11 +22,9 @@ mod pause;
 mod report;
 pub(crate) mod sink;
 pub(crate) mod source;
-pub(crate) mod state;
 pub(crate) mod steps;
 pub(crate) mod thread;
 mod timing;
-pub(crate) mod undo;
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -38,26 +35,26 @@ use arrow::array::{Int64Array, RecordBatch, StringArray};
 
 use self::backfill::BackfillReader;
 use self::early_epochs::EarlyEpochs;
-use self::env::Env;
 use self::fan_out::FanOut;
 use self::index_order::IndexOrder;
 pub(crate) use self::open::{CorePlan, LoadedCore, make_operators};
 use self::pause::Pause;
 use self::sink::SinkStage;
 use self::source::{Polled, SourceStage, Step};
-use self::state::CoreState;
 use self::timing::NodeTimes;
 use crate::batch::DeltaBatch;
+use crate::checkpoint::core_state::CoreState;
 use crate::checkpoint::{Catalog, CoreCheckpoints};
 use crate::connect::Rejected;
+use crate::control::{Control, at_node};
 use crate::error::{Code, Diagnostic, Result};
 use crate::exchange::inbox::{Inbox, LaneMark};
 use crate::exchange::{Exchange, lane_bytes_max};
 use crate::ids::{CoreId, Epoch};
-use crate::job::control::{Control, at_node};
-use crate::job::profile::Profiler;
-use crate::job::progress::{CoreProgress, NodeKind};
 use crate::operators::{OpCx, Operator, Output, PORT_MAIN, PORT_REJECTED, Port, Progress, RowAccounts, rejected_schema};
+use crate::options::env::Env;
+use crate::progress::profile::Profiler;
+use crate::progress::{CoreProgress, NodeKind};
 use crate::time::TickSchedule;
 
 /// Maximum batches and slices per turn, before rings, sources and the clock are checked again.

@@ -4,33 +4,32 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use super::alignment::Alignment;
 use super::backfill::BackfillReader;
 use super::early_epochs::{EarlyEpochs, EpochAgreement};
-use super::env::EnvFactory;
 use super::fan_out::FanOut;
 use super::index_order::{IndexOrder, order_index_users};
 use super::pause::Pause;
 use super::sink::SinkStage;
 use super::source::{Pace, Reading, Resume, SourceStage};
-use super::state::CoreState;
 use super::steps::paces;
 use super::timing::NodeTimes;
+use crate::checkpoint::core_state::CoreState;
 use crate::checkpoint::{Catalog, Coordinator, CoreCheckpoints, CoreFolder, NodeState, Restored, WarmCore};
-use crate::cluster::Placement;
+use crate::cluster::alignment::Alignment;
 use crate::connect::CoreInit;
+use crate::control::{Control, at_node};
 use crate::error::Result;
 use crate::exchange::scatter::VnodeMap;
 use crate::exchange::{Exchange, Links};
 use crate::feed::Lane;
 use crate::graph::{Graph, NodeSpec, Role};
 use crate::ids::CoreId;
-use crate::job::control::{Control, at_node};
-use crate::job::options::JobOptions;
-use crate::job::profile::{Profile, Profiler};
-use crate::job::progress::CoreProgress;
-use crate::job::tuning::Tuning;
 use crate::operators::{Operator, Output, RowAccounts, Watermark};
+use crate::options::RunOptions;
+use crate::options::env::EnvFactory;
+use crate::placement::Placement;
+use crate::progress::CoreProgress;
+use crate::progress::profile::Profiler;
 use crate::state::Tables;
 
 use super::{Core, Node, Stage, import};
@@ -40,8 +39,7 @@ pub(crate) struct CorePlan {
     /// The dataflow.
     pub graph: Arc<Graph>,
     /// How the job runs.
-    pub options: JobOptions,
-    pub tuning: Tuning,
+    pub options: RunOptions,
     /// Which epochs end early.
     pub early_epochs: Arc<EpochAgreement>,
     /// Which cores are in this process.
@@ -56,8 +54,6 @@ pub(crate) struct CorePlan {
     pub control: Arc<Control>,
     /// The job's checkpoints.
     pub checkpoints: Option<Arc<Coordinator>>,
-    /// Collects measurements if profiling is enabled.
-    pub profile: Option<Arc<Profile>>,
 }
 
 /// A core's state, loaded and checked against the plan. Nothing is open yet.
@@ -151,7 +147,7 @@ impl Core {
         let routes_by_prefix = owners.is_by_prefix();
         let (mut exchange, mut inboxes) = Exchange::new(graph, links, owners, options.exchange_rows)?;
         // A profile counts the rows and keys of the query itself.
-        for (at, node) in nodes.iter().enumerate().filter(|_| init.cores > 1 && plan.profile.is_none()) {
+        for (at, node) in nodes.iter().enumerate().filter(|_| init.cores > 1 && plan.options.profile.is_none()) {
             if let Stage::Operator(operator) = &node.stage {
                 exchange.combine_for(at, || operator.combiner())?;
             }
@@ -167,8 +163,9 @@ impl Core {
         // Workers would need a round trip to agree on an epoch. Files and job tests end epochs by their own rules.
         let follows_clock = paces.iter().all(|pace| *pace == Pace::Clock)
             && !nodes.iter().any(|node| matches!(&node.stage, Stage::Source(source) if source.keeps_time()));
-        let has_early_epochs =
-            (plan.tuning.prefers_latency || plan.tuning.is_inline) && plan.placement.workers == 1 && follows_clock;
+        let has_early_epochs = (plan.options.tuning.prefers_latency || plan.options.tuning.is_inline)
+            && plan.placement.workers == 1
+            && follows_clock;
         Ok(Self {
             id,
             control: plan.control.clone(),
@@ -177,14 +174,14 @@ impl Core {
             lockstep_groups: graph.lockstep_groups(),
             has_steps: paces.contains(&Pace::Steps),
             early: has_early_epochs.then(|| EarlyEpochs::new(plan.early_epochs.clone(), plan.placement.index(id))),
-            gathers_while_busy: init.cores > 1 && !plan.tuning.prefers_latency,
+            gathers_while_busy: init.cores > 1 && !plan.options.tuning.prefers_latency,
             released_us: 0,
             inboxes,
             exchange,
             state,
             catalog,
             routes_by_prefix,
-            profiler: plan.profile.clone().map(|shared| Profiler::new(graph.clone(), shared)),
+            profiler: plan.options.profile.clone().map(|shared| Profiler::new(graph.clone(), shared)),
             checkpoints,
             out: Output::default(),
             current: 0,
@@ -198,7 +195,7 @@ impl Core {
             idle_us: 0,
             started_us: 0,
             published_us: 0,
-            times_nodes: !plan.tuning.is_inline,
+            times_nodes: !plan.options.tuning.is_inline,
             marks_completed: false,
         })
     }

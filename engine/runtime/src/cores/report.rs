@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::error::{Code, Diagnostic, RefusedRecord};
 use crate::ids::{Epoch, NodeId};
-use crate::job::progress::{CoreSnapshot, NodeActivity, NodeProgress, SilentSource};
 use crate::operators::RowPolicy;
+use crate::progress::{CoreSnapshot, NodeActivity, NodeProgress, SilentSource};
 
 use super::source::SourceStage;
 use super::{Core, Stage, micros};

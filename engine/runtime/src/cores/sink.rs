@@ -12,15 +12,15 @@ use rtrb::{Consumer, Producer, RingBuffer};
 
 use crate::batch::{DeltaBatch, Weights, rows_bytes};
 use crate::checkpoint::SinkShare;
+use crate::checkpoint::undo::{Corrector, UndoLog, UndoRows, needs_undo_log};
 use crate::connect::{ChangelogMode, Changes, CoreInit, DirectWriter, Rejected, Ring, SinkWriter};
+use crate::control::{Control, IoThread};
 use crate::cores::netting::Netting;
-use crate::cores::undo::{Corrector, UndoLog, UndoRows, needs_undo_log};
 use crate::error::record::ended_by;
 use crate::error::{Code, Diagnostic, Result};
 use crate::exchange::compact;
 use crate::graph::{NodeSpec, SinkSpec};
 use crate::ids::Epoch;
-use crate::job::control::{Control, IoThread};
 use crate::operators::{EpochMark, Progress, RowAccounts, RowPolicy};
 use crate::wake::{IDLE_TIMEOUT, Wake};
 

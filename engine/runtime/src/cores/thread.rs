@@ -12,14 +12,14 @@ use tiderace_protocol::{Command, Ending};
 
 use crate::checkpoint::WarmState;
 use crate::cluster::Seat;
+use crate::control::{Control, at_node, panicked, panicked_over_rows};
 use crate::cores::affinity::{Cpu, prefer_node};
-
+use crate::cores::gate::Gate;
+use crate::cores::inline::InlineCore;
 use crate::cores::{Core, CorePlan, LoadedCore};
 use crate::error::{Code, Diagnostic, Result};
 use crate::exchange::Links;
 use crate::ids::CoreId;
-use crate::job::control::{Control, at_node, panicked, panicked_over_rows};
-use crate::job::gate::Gate;
 
 /// Stack size of a core's thread; large because expression trees are evaluated recursively. Only touched pages take memory.
 const STACK_BYTES: usize = 64 << 20;
@@ -33,6 +33,8 @@ pub(crate) struct CoreThread {
     pub seat: Arc<Seat>,
     /// The number of core threads that haven't ended.
     pub running: Arc<AtomicUsize>,
+    /// Set if callers run the core.
+    pub inline: Option<Arc<InlineCore>>,
     /// The CPU to pin it to.
     pub cpu: Option<Cpu>,
     /// Where its state stays between runs, and the volume with its checkpoints.
@@ -63,7 +65,7 @@ impl CoreThread {
         let thread = thread::Builder::new().name(format!("{job}-core{id}")).stack_size(STACK_BYTES).spawn(move || {
             self.control.wake(id).attach();
             self.run(links);
-            if let Some(inline) = &self.control.inline {
+            if let Some(inline) = &self.inline {
                 inline.end();
             }
             if self.running.fetch_sub(1, Ordering::Release) == 1 {
@@ -101,7 +103,7 @@ impl CoreThread {
         };
         // No row flows before every node is open on every core of every worker.
         let Some(schedule) = self.wait(id, || gate.schedule.get()) else { return };
-        let ended = match &control.inline {
+        let ended = match &self.inline {
             Some(inline) => inline.host(core, *schedule).and_then(|mut core| guarded(&mut core, Core::finish)),
             None => guarded(&mut core, |core| core.run(*schedule)),
         };

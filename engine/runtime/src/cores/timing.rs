@@ -1,10 +1,10 @@
 //! Where a node's time goes. The clock is read per call and when a wait begins or ends, never per row.
 //!
-//! These times are only reported, so they don't use the core's [`Env`](super::env::Env), whose simulated clock moves when read.
+//! These times are only reported, so they don't use the core's [`Env`](crate::options::env::Env), whose simulated clock moves when read.
 
 use std::time::{Duration, Instant};
 
-/// See [`NodeActivity`](crate::job::progress::NodeActivity).
+/// See [`NodeActivity`](crate::progress::NodeActivity).
 #[derive(Debug, Default)]
 pub(super) struct NodeTimes {
     pub busy: Duration,

@@ -31,13 +31,14 @@ use rtrb::{Consumer, Producer, RingBuffer};
 use self::inbox::{Frame, Inbox, LaneMark};
 use self::scatter::{Scatter, Scattered, VnodeMap, gather};
 use crate::batch::{DeltaBatch, Weights};
-use crate::cluster::{Arrivals, Peers, Placement};
+use crate::cluster::{Arrivals, Peers};
+use crate::control::Control;
 use crate::error::{Code, Diagnostic, Result};
 use crate::graph::{Graph, Role, Route};
 use crate::ids::CoreId;
-use crate::job::control::Control;
 use crate::key::{KeyCodec, Keys};
 use crate::operators::{Combiner, PORT_MAIN, Port};
+use crate::placement::Placement;
 
 /// Capacity of a ring between two cores, in frames. Further frames queue at the sender, within their lanes' limits.
 const RING_FRAMES: usize = 1024;

@@ -8,7 +8,7 @@ use crate::batch::DeltaBatch;
 use crate::error::{Code, Diagnostic, Result};
 use crate::ids::{CoreId, Epoch};
 
-/// Asks one run of a job for the changes of its views. Pass it to [`Job::start_serving`](crate::runtime::Job::start_serving).
+/// Asks one run of a job for the changes of its views. Pass it to [`Job::launch`](crate::runtime::Job::launch).
 #[derive(Debug)]
 pub struct ViewFeed {
     pub(super) views: Vec<String>,

@@ -7,10 +7,11 @@ use std::thread::{self, Thread};
 
 use super::{FeedMark, ViewFeed};
 use crate::batch::DeltaBatch;
+use crate::cluster::Peers;
 use crate::cluster::wire::{self, EncodedRows, FeedMessage};
-use crate::cluster::{Peers, Placement};
 use crate::error::Result;
 use crate::ids::{CoreId, Epoch};
+use crate::placement::Placement;
 
 /// Charged for each message besides its rows, which bounds their number.
 const MESSAGE_BYTES: usize = 1024;

@@ -19,23 +19,23 @@ use std::time::{Duration, Instant};
 use tiderace_protocol::{Command, Join, Phase, Pieces, State, Step};
 
 use crate::checkpoint::{Coordinator, Directory};
-use crate::cluster::{Peers, Placement, Seat};
+use crate::cluster::alignment::Alignment;
+use crate::cluster::{Peers, Seat};
 use crate::connect::JobRun;
+use crate::control::{Control, at_node, panicked_over_rows};
 use crate::cores::CorePlan;
-use crate::cores::alignment::Alignment;
 use crate::cores::early_epochs::EpochAgreement;
-use crate::cores::env::{Env, EnvFactory, OffsetClock, SystemEnv};
+use crate::cores::gate::Gate;
 use crate::defects::Defect;
 use crate::error::{Code, Diagnostic, Result};
 use crate::exchange::scatter::VnodeMap;
 use crate::graph::{Graph, NodeSpec, Role};
 use crate::ids::{CoreId, Epoch};
-use crate::job::control::{Control, at_node, panicked_over_rows};
-use crate::job::gate::Gate;
-use crate::job::options::JobOptions;
-use crate::job::profile::Profile;
-use crate::job::tuning::{ClockUse, Tuning};
 use crate::operators::RowPolicy;
+use crate::options::RunOptions;
+use crate::options::env::{Env, EnvFactory, OffsetClock, SystemEnv};
+use crate::options::tuning::{ClockUse, Tuning};
+use crate::placement::Placement;
 use crate::time::TickSchedule;
 
 /// How often a waiting driver checks for an abort.
@@ -56,15 +56,13 @@ const JOINED_PART_BYTES_MAX: usize = 16 << 10;
 /// What a driver works with.
 pub(crate) struct Setup {
     pub graph: Arc<Graph>,
-    pub options: JobOptions,
-    pub tuning: Tuning,
+    pub options: RunOptions,
     pub placement: Placement,
     pub control: Arc<Control>,
     pub seat: Arc<Seat>,
     pub gate: Arc<Gate>,
     pub peers: Option<Arc<Peers>>,
     pub alignment: Arc<Alignment>,
-    pub profile: Option<Arc<Profile>>,
 }
 
 /// The driver of one run.
@@ -309,7 +307,7 @@ impl Driver {
             .shared_by(graph.io_tables())
             .on_worker(placement.worker, placement.workers, state.joined_us)
             .with_generation(seat.job_uid.as_deref(), self.directory.is_some().then_some(state.job.as_str()), state.run);
-        run.prefers_latency = self.setup.tuning.prefers_latency;
+        run.prefers_latency = self.setup.options.tuning.prefers_latency;
         run.has_other_revisions = !state.revisions.is_empty();
         let sinks = graph.sinks();
         run.sink_tables = sinks.iter().map(|(name, _)| name.split('#').next().unwrap_or(name).to_owned()).collect();
@@ -348,7 +346,7 @@ impl Driver {
     fn set_clock(&mut self, found_us: i64) -> Result<()> {
         let options = &self.setup.options;
         let now_us = self.clock.now_us();
-        check_found_time(found_us, options.start_us.unwrap_or(now_us), self.setup.tuning.clock_use)?;
+        check_found_time(found_us, options.start_us.unwrap_or(now_us), self.setup.options.tuning.clock_use)?;
         let ahead_us = options.start_us.unwrap_or(now_us).max(found_us).saturating_sub(now_us);
         if found_us.saturating_sub(now_us) >= CLOCK_DIFFERENCE_US {
             let seconds = ahead_us / 1_000_000;
@@ -365,18 +363,17 @@ impl Driver {
     /// The time of the last checkpoint, a lower bound for the job's clock unless the user has reset it. Later checkpoints keep
     /// that time either way, as targets have stored it.
     fn found_time_us(&self, state: &State) -> i64 {
-        let Tuning { clock_use, reset_time_s, .. } = self.setup.tuning;
+        let Tuning { clock_use, reset_time_s, .. } = self.setup.options.tuning;
         let is_reset = |us: &i64| clock_use != ClockUse::State && reset_time_s == Some(us / 1_000_000);
         state.checkpoint.as_ref().map(|checkpoint| checkpoint.time_us).filter(|us| !is_reset(us)).unwrap_or(i64::MIN)
     }
 
     /// Has the cores load their state.
     fn load(&self, state: &State) -> Result<()> {
-        let Setup { graph, options, placement, control, gate, alignment, profile, .. } = &self.setup;
+        let Setup { graph, options, placement, control, gate, alignment, .. } = &self.setup;
         let plan = CorePlan {
             graph: graph.clone(),
             options: options.clone(),
-            tuning: self.setup.tuning,
             early_epochs: Arc::new(EpochAgreement::new(placement.cores_each)),
             placement: *placement,
             owners: VnodeMap::new(state.owners.clone(), placement.cores()),
@@ -384,7 +381,6 @@ impl Driver {
             alignment: alignment.clone(),
             control: control.clone(),
             checkpoints: self.coordinator.clone(),
-            profile: profile.clone(),
         };
         self.open_gate(|gate| _ = gate.plan.set(Some(plan)));
         self.wait_until(|| gate.loaded.load(Ordering::Acquire) == placement.cores_each)

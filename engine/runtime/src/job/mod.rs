@@ -1,13 +1,8 @@
 //! A running job: its threads, and how to wait for it, stop it and inspect it.
 
-pub(crate) mod control;
 pub(crate) mod driver;
-pub(crate) mod gate;
-pub(crate) mod options;
-pub(crate) mod profile;
-pub(crate) mod progress;
 pub(crate) mod pulse;
-pub(crate) mod tuning;
+pub(crate) mod worker;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
@@ -17,21 +12,16 @@ use std::time::{Duration, Instant};
 
 use tiderace_protocol::{Outcome, StopReason, WORKERS_MAX};
 
-use self::control::{Control, IoThread};
 use self::driver::{Driver, Setup};
-use self::gate::Gate;
-use self::options::JobOptions;
-use self::profile::Profile;
-use self::progress::{
-    JobProgress, JobReport, NodeKind, NodeProgress, QueueUse, SilentSource, measure_from_sources, silent_sources, without_idle,
-};
 use self::pulse::Pulse;
-use self::tuning::Tuning;
-use crate::checkpoint::{CheckpointStats, Directory};
-use crate::cluster::{Monitor, NetworkStats, Peers, Placement, Seat, Worker};
+use self::worker::Worker;
+use crate::checkpoint::{Directory, not_resumable};
+use crate::cluster::alignment::Alignment;
+use crate::cluster::{Monitor, NetworkStats, Peers, Seat};
 use crate::connect::ConnectorStatus;
+use crate::control::{Control, IoThread};
 use crate::cores::affinity::cpus_for;
-use crate::cores::alignment::Alignment;
+use crate::cores::gate::Gate;
 use crate::cores::inline::InlineCore;
 use crate::cores::thread::CoreThread;
 use crate::error::{Code, Diagnostic, RefusedRecord, Result};
@@ -39,6 +29,12 @@ use crate::exchange::{Credits, Links};
 use crate::feed::ViewFeed;
 use crate::graph::{Graph, Role};
 use crate::ids::{CoreId, Epoch};
+use crate::options::RunOptions;
+use crate::placement::Placement;
+use crate::progress::checkpoints::CheckpointStats;
+use crate::progress::{
+    JobProgress, JobReport, NodeKind, NodeProgress, QueueUse, SilentSource, measure_from_sources, silent_sources, without_idle,
+};
 use crate::spill::BUDGET_BYTES_MIN;
 
 /// A running job, or one worker's share of one run of it. All methods may be called from any thread. Dropping it aborts what
@@ -48,9 +44,11 @@ pub struct Job {
     control: Arc<Control>,
     graph: Arc<Graph>,
     seat: Arc<Seat>,
-    /// Whether it was started by [`Self::start_as`], so that stops go through the log.
+    /// Whether it was started with a worker, so that stops go through the log.
     is_member: bool,
     peers: Option<Arc<Peers>>,
+    /// Set if callers run the core.
+    inline: Option<Arc<InlineCore>>,
     cores: Mutex<Vec<JoinHandle<()>>>,
     running: Arc<AtomicUsize>,
     started: Instant,
@@ -62,64 +60,25 @@ pub struct Job {
 }
 
 impl Job {
-    /// Starts the threads of a job, and returns when its state is loaded and its sources have begun. Errors, even immediate
-    /// ones, are returned by [`Self::wait`].
-    #[must_use]
-    pub fn start(graph: Graph, options: JobOptions) -> Self {
-        Self::start_tuned(None, graph, options, Tuning::default())
-    }
-
-    /// [`Self::start`], or with a worker [`Self::start_as`], for a job whose settings have a [`Tuning`].
-    #[must_use]
-    pub fn start_tuned(worker: Option<&Worker>, graph: Graph, options: JobOptions, tuning: Tuning) -> Self {
-        Self::start_serving(worker, graph, options, tuning, None)
-    }
-
-    /// Like [`Self::start_tuned`]. If worker 0 passes a feed, all workers send it the changes of its views.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn start_serving(
-        worker: Option<&Worker>,
-        graph: Graph,
-        options: JobOptions,
-        tuning: Tuning,
-        feed: Option<ViewFeed>,
-    ) -> Self {
-        Self::launch(worker, graph, tuning.apply(options), tuning, None, feed)
-    }
-
-    /// Like [`Self::start`], for a job that times its nodes and counts their keys, which makes it slower.
-    #[must_use]
-    pub fn start_profiled(graph: Graph, options: JobOptions) -> (Self, Arc<Profile>) {
-        let profile = Arc::<Profile>::default();
-        (Self::launch(None, graph, options, Tuning::default(), Some(profile.clone()), None), profile)
-    }
-
-    /// Joins the next run of a job as one of its workers, and returns at once. `graph` must be newly planned, for the cores of all
-    /// workers; `options` has this worker's cores, memory and directories.
+    /// Starts the threads of a job. Errors, even immediate ones, are returned by [`Self::wait`].
     ///
-    /// [`Self::wait`] fails with [`Code::RunInterrupted`] if another worker has ended the run. Join again then.
+    /// Without a `worker`, it returns when the state is loaded and the sources have begun. With one, it joins the next run and
+    /// returns at once: `graph` must be newly planned, for the cores of all workers, and `options` has this worker's cores, memory
+    /// and directories. [`Self::wait`] then fails with [`Code::RunInterrupted`] if another worker has ended the run.
+    ///
+    /// If worker 0 passes a `feed`, all workers send it the changes of its views.
     #[must_use]
-    pub fn start_as(worker: &Worker, graph: Graph, options: JobOptions) -> Self {
-        Self::start_tuned(Some(worker), graph, options, Tuning::default())
-    }
-
-    fn launch(
-        worker: Option<&Worker>,
-        mut graph: Graph,
-        options: JobOptions,
-        tuning: Tuning,
-        profile: Option<Arc<Profile>>,
-        feed: Option<ViewFeed>,
-    ) -> Self {
-        let alone = Placement::alone(options.cores.clamp(1, JobOptions::CORES_MAX));
+    pub fn launch(worker: Option<&Worker>, mut graph: Graph, options: RunOptions, feed: Option<ViewFeed>) -> Self {
+        let options = options.tuned();
+        let alone = Placement::alone(options.cores.clamp(1, RunOptions::CORES_MAX));
         let placement = worker.map_or(alone, |worker| Placement { worker: worker.index, workers: worker.workers, ..alone });
         if placement.workers > 1 {
             graph.route_for_workers(options.checkpoints.is_some());
         }
         let mut control = Control::new(&options.name, placement);
-        control.inline = (tuning.is_inline && placement.cores() == 1).then(InlineCore::default);
+        control.is_inline = options.tuning.is_inline && placement.cores() == 1;
         let mut job = Self {
+            inline: control.is_inline.then(Arc::default),
             control: Arc::new(control),
             seat: Arc::new(worker.map_or_else(Seat::alone, Worker::next_seat)),
             is_member: worker.is_some(),
@@ -135,20 +94,13 @@ impl Job {
         if let Some(feed) = feed.filter(|_| placement.worker == 0) {
             job.control.feed.serve(feed, job.keeps_checkpoints);
         }
-        if let Err(failure) = job.spawn(worker, placement, options, tuning, profile) {
+        if let Err(failure) = job.spawn(worker, placement, options) {
             job.control.fail(failure);
         }
         job
     }
 
-    fn spawn(
-        &mut self,
-        worker: Option<&Worker>,
-        placement: Placement,
-        options: JobOptions,
-        tuning: Tuning,
-        profile: Option<Arc<Profile>>,
-    ) -> Result<()> {
+    fn spawn(&mut self, worker: Option<&Worker>, placement: Placement, options: RunOptions) -> Result<()> {
         check(&options, placement)?;
         let peer = worker.filter(|worker| worker.workers > 1);
         if peer.is_some_and(|worker| !worker.shares_process) {
@@ -165,7 +117,7 @@ impl Job {
         });
         self.peers = remote.as_ref().map(|(peers, _)| peers.clone());
         let gate = Arc::<Gate>::default();
-        let mut cpus = cpus_for(&options, tuning, placement.worker).into_iter();
+        let mut cpus = cpus_for(&options, placement.worker).into_iter();
         let warm = peer.and_then(|worker| worker.warm.clone());
         let warm = warm.zip(directory.as_ref().map(|directory| directory.path().to_owned()));
         for links in Links::mesh(placement, &credits, &control, remote) {
@@ -174,7 +126,8 @@ impl Job {
             let seat = seat.clone();
             let running = self.running.clone();
             let thread =
-                CoreThread { control, gate, seat, running, cpu: cpus.next(), warm: warm.clone() }.spawn(&options.name, links)?;
+                CoreThread { control, gate, seat, running, inline: self.inline.clone(), cpu: cpus.next(), warm: warm.clone() }
+                    .spawn(&options.name, links)?;
             self.cores.get_mut().unwrap_or_else(PoisonError::into_inner).push(thread);
         }
         let io_thread =
@@ -189,18 +142,8 @@ impl Job {
         // With nobody to wait for, sources and sinks have begun when this returns.
         let (begun, has_begun) = channel();
         let begun = (!self.is_member).then_some(begun);
-        let setup = Setup {
-            graph,
-            options,
-            tuning,
-            placement,
-            control: control.clone(),
-            seat,
-            gate,
-            peers: self.peers.clone(),
-            alignment,
-            profile,
-        };
+        let setup =
+            Setup { graph, options, placement, control: control.clone(), seat, gate, peers: self.peers.clone(), alignment };
         let driver = Driver::new(setup, directory, begun);
         control.spawn_io(io_thread("driver"), move |_| {
             driver.run();
@@ -211,7 +154,7 @@ impl Job {
     }
 
     /// The directory of the job's checkpoints, if it keeps any.
-    fn open_checkpoints(&self, options: &JobOptions, placement: Placement) -> Result<Option<Directory>> {
+    fn open_checkpoints(&self, options: &RunOptions, placement: Placement) -> Result<Option<Directory>> {
         let Some(checkpoints) = &options.checkpoints else { return self.graph.check_without_checkpoints().map(|()| None) };
         if let Some((name, _)) = self.graph.sources().find(|(_, source)| source.capabilities().resumable.is_none()) {
             return Err(not_resumable(name));
@@ -333,7 +276,7 @@ impl Job {
     /// The job's progress, as of each core's last mark.
     #[must_use]
     pub fn progress(&self) -> JobProgress {
-        if let Some(inline) = &self.control.inline {
+        if let Some(inline) = &self.inline {
             inline.publish();
         }
         let snapshots = without_idle(self.control.snapshots());
@@ -406,7 +349,7 @@ impl Job {
     /// A status handle that doesn't keep the job alive.
     #[doc(hidden)]
     pub fn pulse(&self) -> Pulse {
-        Pulse { control: self.control.clone(), running: self.running.clone() }
+        Pulse { control: self.control.clone(), inline: self.inline.clone(), running: self.running.clone() }
     }
 
     /// How many rows a source has ingested, and the epoch at whose end all of them have been processed.
@@ -452,7 +395,7 @@ impl Job {
 
     /// What each node has done on each of this worker's cores.
     #[doc(hidden)]
-    pub fn activity(&self) -> Vec<progress::CoreActivity> {
+    pub fn activity(&self) -> Vec<crate::progress::CoreActivity> {
         self.control.snapshots().into_iter().map(|snapshot| snapshot.activity).collect()
     }
 
@@ -465,7 +408,7 @@ impl Job {
 
     /// The last checkpoints of this run, oldest first.
     #[doc(hidden)]
-    pub fn checkpoint_history(&self) -> Vec<crate::checkpoint::CompletedCheckpoint> {
+    pub fn checkpoint_history(&self) -> Vec<crate::progress::checkpoints::CompletedCheckpoint> {
         self.control.checkpoints.history()
     }
 
@@ -485,22 +428,17 @@ impl Drop for Job {
     }
 }
 
-impl JobOptions {
+impl RunOptions {
     /// Refuses values that are out of range, as a job in one process does at its start.
     pub fn check(&self) -> Result<()> {
         check(self, Placement::alone(self.cores.clamp(1, Self::CORES_MAX)))
     }
 }
 
-pub(crate) fn not_resumable(source: &str) -> Diagnostic {
-    let message = format!("source `{source}` cannot resume from a stored position, so the job cannot have checkpoints");
-    Diagnostic::new(Code::CheckpointUnsupported, message)
-}
-
-fn check(options: &JobOptions, placement: Placement) -> Result<()> {
+fn check(options: &RunOptions, placement: Placement) -> Result<()> {
     let limits = [
         ("workers", placement.workers as u64, placement.worker as u64 + 1, WORKERS_MAX as u64),
-        ("cores", options.cores as u64, 1, (JobOptions::CORES_MAX / placement.workers.max(1)) as u64),
+        ("cores", options.cores as u64, 1, (RunOptions::CORES_MAX / placement.workers.max(1)) as u64),
         ("max_parallelism", u64::from(options.max_parallelism), 1, 1 << 16),
         ("interval_ms", options.interval_ms, 1, 3_600_000),
         ("poll_rows", options.poll_rows as u64, 1, 1 << 24),

@@ -4,21 +4,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Waker;
 
-use crate::cores::inline::InlineStep;
+use crate::control::Control;
+use crate::cores::inline::{InlineCore, InlineStep};
 use crate::error::Diagnostic;
-use crate::job::control::Control;
 
 /// A status handle that doesn't keep the job alive.
 #[derive(Clone, Debug)]
 pub struct Pulse {
     pub(crate) control: Arc<Control>,
+    pub(crate) inline: Option<Arc<InlineCore>>,
     pub(crate) running: Arc<AtomicUsize>,
 }
 
 impl Pulse {
     /// Runs an inline job on this thread, from `step` on and as far as it gets without waiting.
     pub fn run_inline(&self, step: InlineStep) -> InlineStep {
-        self.control.inline.as_ref().map_or(InlineStep::Ended, |inline| inline.run(&self.control, step))
+        self.inline.as_ref().map_or(InlineStep::Ended, |inline| inline.run(&self.control, step))
     }
 
     /// Whether all threads of the job must exit immediately.

@@ -15,15 +15,15 @@ use tiderace_storage::{Shard, ShardOptions, TableId};
 use super::load::{CoreImage, open_state};
 use super::{Backfill, Migration, Origin, Scratch, StoredCheckpoint, Target};
 use crate::batch::DeltaBatch;
+use crate::checkpoint::core_state::CoreState;
 use crate::checkpoint::{Start, unusable};
+use crate::control::at_node;
 use crate::cores::backfill::encode_frame;
 use crate::cores::make_operators;
-use crate::cores::state::CoreState;
 use crate::error::{Diagnostic, Result};
 use crate::exchange::scatter::{Scatter, Scattered, VnodeMap, gather};
 use crate::graph::{Graph, Role, Route};
 use crate::ids::{CoreId, Epoch};
-use crate::job::control::at_node;
 use crate::key::{KeyCodec, Keys};
 use crate::operators::{EpochMark, OpCx, Operator, Output, PORT_MAIN, Progress, RowAccounts, Watermark};
 use crate::state::{TableIds, copy_table};
@@ -167,7 +167,7 @@ impl<'a> BackfillWriter<'a> {
             let (reader, edge) = path[path.len() - 1];
             let from = graph.nodes[reader].inputs[edge].from.0 as usize;
             let is_stateless = match core.placed(graph, from)? {
-                Some(operator) => is_netting(graph, from) || !operator.has_snapshot() && operator.tables().is_none(),
+                Some(operator) => operator.only_consolidates() || !operator.has_snapshot() && operator.tables().is_none(),
                 None => matches!(graph.nodes[from].role, Role::Union),
             };
             if is_stateless {
@@ -184,7 +184,7 @@ impl<'a> BackfillWriter<'a> {
             }
             for (reader, edge) in path.into_iter().rev() {
                 steps.push(Step::Route(&graph.nodes[reader].inputs[edge].route));
-                if reader != node && !is_netting(graph, reader) {
+                if reader != node && !core.placed(graph, reader)?.is_some_and(|operator| operator.only_consolidates()) {
                     steps.extend(operator_step(graph, reader, core)?);
                 }
             }
@@ -285,11 +285,6 @@ pub(super) fn may_read_all_cores(migration: &Migration, graph: &Graph) -> Result
         }
     }
     Ok(false)
-}
-
-/// Whether a node only nets the changes of each epoch, which a snapshot doesn't need.
-fn is_netting(graph: &Graph, at: usize) -> bool {
-    graph.nodes[at].name.starts_with("NetChanges#")
 }
 
 /// The step of a stateless node; a union has none.

@@ -8,7 +8,7 @@ use tiderace_storage::{ImportWriter, LoadedShard, create_directory, export_chunk
 use crate::checkpoint::{EarlyCopy, Moves, Share, Start, WarmState, tables_failed, unusable};
 use crate::error::Result;
 use crate::ids::CoreId;
-use crate::job::options::JobOptions;
+use crate::options::RunOptions;
 
 /// Records that a core needs from a stored core.
 #[derive(Clone, Debug)]
@@ -70,7 +70,7 @@ impl Import {
 impl ExpectedImport {
     /// Brings the copy in `folder` up to the newest checkpoint, and loads it if all state in `warm` then fits into the memory of `options`.
     /// After an error, the next call goes on with the blocks that have arrived.
-    pub fn prefetch(&self, warm: &WarmState, folder: &Path, options: &JobOptions, read: Read<'_>) -> Result<()> {
+    pub fn prefetch(&self, warm: &WarmState, folder: &Path, options: &RunOptions, read: Read<'_>) -> Result<()> {
         let failed = |error| tables_failed(folder, &error);
         let mut copy = warm.prefetched.take(&self.0).map_or_else(|| clear(folder).map(|()| EarlyCopy::new(folder)), Ok)?;
         let followed = follow(&mut copy.writer, &self.0, folder, read);

@@ -6,17 +6,17 @@ use std::path::PathBuf;
 use tiderace_storage::{Shard, read_checkpoint};
 
 use super::{Scratch, StoredCheckpoint};
+use crate::checkpoint::core_state::CoreState;
 use crate::checkpoint::{Catalog, CoreNote, NodeState, restore_tables, tables_failed};
 use crate::connect::Position;
+use crate::control::at_node;
 use crate::cores::make_operators;
-use crate::cores::state::CoreState;
 use crate::error::Result;
 use crate::exchange::scatter::VnodeMap;
 use crate::graph::{Graph, Role};
 use crate::ids::{CoreId, NodeId};
-use crate::job::control::at_node;
-use crate::job::options::JobOptions;
 use crate::operators::Operator;
+use crate::options::RunOptions;
 use crate::spill::BUDGET_BYTES_MIN;
 use crate::state::TableIds;
 
@@ -143,7 +143,7 @@ impl StoredCheckpoint {
 /// An empty shard with one of `shares` parts of the memory.
 pub(super) fn open_state(scratch: &Scratch, shares: usize, folder: CoreId) -> Result<CoreState> {
     let memory_bytes = (scratch.memory_bytes / shares).max(BUDGET_BYTES_MIN);
-    CoreState::open(&JobOptions { memory_bytes, state_directory: scratch.directory.clone(), ..JobOptions::default() }, folder)
+    CoreState::open(&RunOptions { memory_bytes, state_directory: scratch.directory.clone(), ..RunOptions::default() }, folder)
 }
 
 pub(super) fn states(note: CoreNote) -> Vec<NodeState> {

@@ -35,11 +35,11 @@ use crate::checkpoint::{
 };
 pub use crate::checkpoint::{Scratch, Shape, StoredCheckpoint, Target, worker_volume};
 use crate::connect::{EditContext, WriteHistory};
+use crate::control::at_node;
 use crate::cores::source::greatest_event_time;
 use crate::error::{Code, Diagnostic, Result};
 use crate::graph::{Graph, Role};
 use crate::ids::CoreId;
-use crate::job::control::at_node;
 
 /// How the job will start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -114,7 +114,7 @@ impl<'a> Request<'a> {
 pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
     let Request { stored, graph, migration, .. } = request;
     if let Some((name, _)) = graph.sources().find(|(_, source)| source.capabilities().resumable.is_none()) {
-        return Err(crate::job::not_resumable(name));
+        return Err(crate::checkpoint::not_resumable(name));
     }
     let is_one_process = target.volumes == [target.directory.clone()];
     let own = StoredCheckpoint::open(&target.directory)?;

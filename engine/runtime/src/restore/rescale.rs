@@ -7,11 +7,11 @@ use super::shares::Shares;
 use super::transfer::deal_source;
 use super::{Migration, Origin, StoredCheckpoint, Target};
 use crate::checkpoint::{CoreMoves, CoreNote, Moves, NodeState};
+use crate::control::at_node;
 use crate::cores::make_operators;
 use crate::error::Result;
 use crate::graph::{Graph, Role};
 use crate::ids::CoreId;
-use crate::job::control::at_node;
 use crate::operators::Operator;
 use crate::state::{Redistribution, StatePart};
 

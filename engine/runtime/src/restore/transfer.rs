@@ -9,14 +9,14 @@ use tiderace_storage::{Shard, TableId};
 use super::backfill::BackfillWriter;
 use super::load::{CoreImage, STORED_FOLDER, open_state};
 use super::{Backfill, Migration, Origin, StoredCheckpoint, Target};
+use crate::checkpoint::core_state::CoreState;
 use crate::checkpoint::{NodeState, staged};
-use crate::cores::state::CoreState;
+use crate::control::at_node;
 use crate::cores::{make_operators, source};
 use crate::error::{Diagnostic, Result};
 use crate::exchange::scatter::VnodeMap;
 use crate::graph::{Graph, NodeSpec, Role, Route};
 use crate::ids::{CoreId, NodeId};
-use crate::job::control::at_node;
 use crate::operators::SLICE_ROWS;
 use crate::state::{Redistribution, StatePart, TableIds, copy_table};
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::runtime::restore::StoredCheckpoint;
-use tiderace_engine::runtime::{CheckpointOptions, JobOptions, find_checkpoint};
+use tiderace_engine::runtime::{CheckpointOptions, RunOptions, find_checkpoint};
 
 use crate::output::progress::counted;
 
@@ -53,7 +53,7 @@ impl JobSize {
             let revision = options(directory).for_revision(*all_cores, self.max_parallelism);
             revision.is_ok_and(|revision| Self { all_cores: *all_cores, ..self }.has_checkpoint(&revision))
         };
-        let origin = match (1..=JobOptions::CORES_MAX).find(was_run_on) {
+        let origin = match (1..=RunOptions::CORES_MAX).find(was_run_on) {
             Some(cores) => format!("was taken on {} in total", counted(cores as u64, "core")),
             None => "belongs to another revision of the job".to_owned(),
         };

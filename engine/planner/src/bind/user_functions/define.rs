@@ -116,7 +116,8 @@ fn refuse_unused(definition: &FunctionDefinition, language: &str) -> Result<()> 
 }
 
 fn header(definition: &FunctionDefinition) -> Result<Header> {
-    let (name, columns) = (definition.name.value.to_ascii_lowercase(), fields(&definition.columns)?);
+    let name = definition.name.value.to_ascii_lowercase();
+    let columns = fields(&definition.columns)?;
     let result = match &definition.result {
         Some(result) => field(result)?,
         None => Field::new(&name, DataType::List(table_row(&columns)), true),

@@ -56,7 +56,8 @@ fn limits(options: &Options) -> Result<Limits> {
 }
 
 pub(super) fn rust(header: &Header, definition: &FunctionDefinition, provided: &Provided) -> Result<Expr> {
-    let (name, is_table) = (definition.text(ClauseKind::Symbol).unwrap_or(&header.name), !header.columns.is_empty());
+    let name = definition.text(ClauseKind::Symbol).unwrap_or(&header.name);
+    let is_table = !header.columns.is_empty();
     let Some(function) = provided.rust.get(name).filter(|function| function.is_table() == is_table) else {
         let kind = if is_table { "table" } else { "scalar" };
         let error = Diagnostic::new(Code::InvalidFunction, format!("the program has registered no {kind} function '{name}'"));

@@ -43,7 +43,8 @@ pub(crate) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
     let mut partitioning = Partitioning::default();
     let mut with: Option<Options> = None;
     let mut like = None;
-    let (mut from, mut connection) = (None, None);
+    let mut from = None;
+    let mut connection = None;
     loop {
         let start = next_span(parser);
         if take_word(parser, "COMMENT") {

@@ -4,8 +4,7 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, Seek as _};
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -15,6 +14,7 @@ use tiderace_storage::{CheckpointStore as _, CheckpointStoreError, FileName, Obj
 
 use super::files::{Digest, Digesting, Progress, Say, create};
 use crate::error::{Code, Diagnostic, Result};
+use crate::progress::checkpoints::Outage;
 
 /// How long the first request is retried. A service that has never answered is usually misconfigured.
 const FIRST_CONTACT_TIME_MAX: Duration = Duration::from_secs(10);
@@ -46,25 +46,6 @@ pub(crate) fn check_local(location: &Path) -> Result<()> {
                 .hint("use a folder, or an s3://, gs:// or abfss:// URL; AWS_ENDPOINT_URL selects another S3-compatible service"))
         }
         _ => Ok(()),
-    }
-}
-
-/// Why requests to a bucket are being retried, and whether anybody still waits for them.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Outage(Arc<Mutex<Option<String>>>, Arc<AtomicBool>);
-
-impl Outage {
-    /// Ends the retries, as the run is over.
-    pub(crate) fn give_up(&self) {
-        self.1.store(true, Ordering::Relaxed);
-    }
-
-    pub(crate) fn get(&self) -> Option<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    fn set(&self, reason: Option<String>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = reason;
     }
 }
 
@@ -263,7 +244,7 @@ impl<'a> Bucket<'a> {
             };
             self.outage.set(Some(format!("{}: cannot {error}", self.url)));
             let waited = failing_since.get_or_insert_with(Instant::now).elapsed();
-            if waited >= time_max || self.outage.1.load(Ordering::Relaxed) {
+            if waited >= time_max || self.outage.is_given_up.load(Ordering::Relaxed) {
                 return Err(error);
             }
             if reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {

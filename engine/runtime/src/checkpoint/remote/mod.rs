@@ -23,11 +23,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tiderace_protocol::{Checkpoint, CorePart, WORKERS_MAX};
 use tiderace_storage::DirectoryStore;
 
-pub(crate) use self::bucket::Outage;
 pub use self::bucket::is_remote;
 pub use self::files::Say;
 pub use self::location::{LocalCopy, WorkingDirectory, location_of};
 pub use self::probe::StorageProbe;
+use crate::progress::checkpoints::Outage;
 
 use self::bucket::Bucket;
 use self::location::{Session, lost};
@@ -35,8 +35,8 @@ use self::log::Log;
 use self::mirror::{Mirror, is_piece, volume};
 use super::directory::{JOB_FILE, TABLE_PREFIX, failed, manifest_name, newest};
 use super::mirror::files_of_part;
+use crate::checkpoint::undo::needs_undo_log;
 use crate::connect::FileMirror;
-use crate::cores::undo::needs_undo_log;
 use crate::error::{Code, Diagnostic, Result};
 use crate::graph::{Graph, NodeSpec, Role, SinkSpec};
 

@@ -16,8 +16,8 @@ use crate::checkpoint::remote::mirror::is_piece;
 use crate::checkpoint::remote::{LocalCopy, Say, cache, is_remote};
 use crate::checkpoint::revisions::hint_of_newest;
 use crate::checkpoint::stored::StoredCheckpoint;
+use crate::checkpoint::undo::correcting_markers;
 use crate::checkpoint::{damaged, unusable};
-use crate::cores::undo::correcting_markers;
 use crate::error::{Code, Diagnostic, Result};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

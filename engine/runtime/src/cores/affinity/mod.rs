@@ -6,8 +6,7 @@ mod topology;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::job::options::JobOptions;
-use crate::job::tuning::Tuning;
+use crate::options::RunOptions;
 
 pub(crate) use memory::prefer_node;
 pub(crate) use topology::Cpu;
@@ -15,11 +14,11 @@ pub(crate) use topology::Cpu;
 /// A CPU for each core of this worker, or none if they aren't pinned.
 ///
 /// By default they are pinned only if the process has exactly that many. With more, other processes would pick the same ones.
-pub(crate) fn cpus_for(options: &JobOptions, tuning: Tuning, worker: usize) -> Vec<Cpu> {
-    let is_pinned = |allowed: usize| allowed == options.cores || tuning.always_pins && allowed > options.cores;
+pub(crate) fn cpus_for(options: &RunOptions, worker: usize) -> Vec<Cpu> {
+    let is_pinned = |allowed: usize| allowed == options.cores || options.tuning.always_pins && allowed > options.cores;
     let allowed = options.pin.then(core_affinity::get_core_ids).flatten().filter(|allowed| is_pinned(allowed.len()));
     let Some(allowed) = allowed else {
-        if tuning.always_pins {
+        if options.tuning.always_pins {
             tracing::warn!("'engine.pin' has no effect: pinning is off for this process, or it has fewer CPUs than cores");
         }
         return Vec::new();

@@ -18,8 +18,8 @@ use tiderace_storage::key_order;
 
 use self::spill::{PARTITIONS, Spill};
 use crate::batch::{DeltaBatch, Weights};
+use crate::checkpoint::undo::UndoRows;
 use crate::connect::{ChangelogMode, Changes, Rejected, RowKind};
-use crate::cores::undo::UndoRows;
 use crate::error::{Code, Diagnostic, Result};
 use crate::key::{KeyCodec, Keys};
 use crate::operators::chain::render_row;

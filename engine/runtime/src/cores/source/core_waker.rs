@@ -6,8 +6,8 @@ use std::task::{Wake, Waker};
 
 use super::SourceStage;
 use crate::connect::SourceReader;
+use crate::control::Control;
 use crate::ids::CoreId;
-use crate::job::control::Control;
 
 struct Signal {
     is_set: AtomicBool,
@@ -23,7 +23,7 @@ impl Wake for Signal {
     fn wake_by_ref(self: &Arc<Self>) {
         self.is_set.store(true, Ordering::Release);
         // Whoever feeds an inline core runs it next.
-        if self.control.inline.is_none() {
+        if !self.control.is_inline {
             self.control.wake_core(self.core);
         }
     }

@@ -27,14 +27,14 @@ use crate::checkpoint::{NodeState, SharedPosition};
 use crate::connect::{
     CoreInit, EventTime, FUTURE_SPLITS, LinkedSource, Ring, SourceBatch, SourceEvent, SourcePoll, SourceReader, SourceRef,
 };
-use crate::cores::env::Env;
+use crate::control::Control;
 use crate::error::{Code, Diagnostic, Result};
 use crate::exchange::inbox::LaneMark;
 use crate::graph::{NodeSpec, SourceSpec};
 use crate::ids::{Epoch, SplitId};
-use crate::job::control::Control;
 use crate::operators::chain::{ChainCx, FusedChain, classify_without_values, refused};
 use crate::operators::{EpochMark, Output, PORT_MAIN, RowAccounts, Watermark};
+use crate::options::env::Env;
 use crate::time::{DriftSlot, SplitWatermarks, TickSchedule, WatermarkSpec};
 
 /// Events of this many polls may wait between a reader's thread and its core.

@@ -10,10 +10,10 @@ use serde_json::Value;
 use crate::batch::rows_bytes;
 use crate::checkpoint::SharedPosition;
 use crate::connect::{EventTime, Rejected, SourceEvent, SourcePoll, SourceReader};
+use crate::control::{Control, IoThread};
 use crate::error::Result;
 use crate::graph::NodeSpec;
 use crate::ids::{CoreId, SplitId};
-use crate::job::control::{Control, IoThread};
 use crate::wake::Wake;
 
 use super::poll_size::rows_to_ask;

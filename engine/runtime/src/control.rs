@@ -10,14 +10,13 @@ use std::time::{Duration, Instant};
 
 use tiderace_base::sync::lock;
 
-use crate::checkpoint::CheckpointMeter;
-use crate::cluster::Placement;
 use crate::connect::RunFlags;
-use crate::cores::inline::InlineCore;
 use crate::error::{Code, Diagnostic, RefusedRecord, Result};
 use crate::feed::Router;
 use crate::ids::CoreId;
-use crate::job::progress::CoreSnapshot;
+use crate::placement::Placement;
+use crate::progress::CoreSnapshot;
+use crate::progress::checkpoints::CheckpointMeter;
 use crate::wake::Wake;
 
 /// How long an aborted job waits for I/O threads in a blocking call before it abandons them.
@@ -60,8 +59,8 @@ pub struct Control {
     blocks_read: Arc<AtomicU64>,
     pub(crate) checkpoints: CheckpointMeter,
     pub(crate) feed: Arc<Router>,
-    /// Set if callers run the core.
-    pub(crate) inline: Option<InlineCore>,
+    /// Whether callers run the core.
+    pub(crate) is_inline: bool,
     /// Called when the last core ends.
     at_end: Mutex<Vec<Waker>>,
 }
@@ -87,7 +86,7 @@ impl Control {
             blocks_read: Arc::default(),
             checkpoints: CheckpointMeter::default(),
             feed: Arc::new(Router::new(placement)),
-            inline: None,
+            is_inline: false,
             at_end: Mutex::default(),
         }
     }

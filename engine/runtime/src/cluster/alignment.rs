@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::Placement;
 use crate::graph::{Graph, NodeSpec, Role};
 use crate::ids::CoreId;
 use crate::operators::Watermark;
+use crate::placement::Placement;
 use crate::time::{DriftGroups, DriftSlot};
 
 /// The alignment groups of a job. A group has a slot for each of its sources on each local core, then one for each other worker.

@@ -1,8 +1,6 @@
-//! What a job's SQL asks of the runtime, besides its [`JobOptions`].
+//! What a job's SQL asks of the runtime.
 
 use std::time::Duration;
-
-use super::options::JobOptions;
 
 /// How far a job depends on its clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,7 +23,7 @@ pub struct Tuning {
     pub prefers_latency: bool,
     /// How long a core without work polls before it sleeps; `None`: the default of the mode.
     pub spin: Option<Duration>,
-    /// Whether [`JobOptions::pin`] also applies when the process may use more CPUs than it has cores.
+    /// Whether the option `pin` also applies when the process may use more CPUs than it has cores.
     pub always_pins: bool,
     /// Decides what happens if the last checkpoint is far ahead of the machine's clock.
     pub clock_use: ClockUse,
@@ -34,20 +32,4 @@ pub struct Tuning {
     /// Whether the threads that feed the job run its only core.
     #[doc(hidden)]
     pub is_inline: bool,
-}
-
-impl Tuning {
-    /// `options` with the batch sizes and the spin time that this asks for.
-    pub(crate) fn apply(&self, mut options: JobOptions) -> JobOptions {
-        if self.prefers_latency {
-            let preset = JobOptions::latency();
-            options.poll_rows = options.poll_rows.min(preset.poll_rows);
-            options.exchange_rows = options.exchange_rows.min(preset.exchange_rows);
-            options.spin_us = options.spin_us.max(preset.spin_us);
-        }
-        if let Some(spin) = self.spin {
-            options.spin_us = u64::try_from(spin.as_micros()).unwrap_or(u64::MAX);
-        }
-        options
-    }
 }

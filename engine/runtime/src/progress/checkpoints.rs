@@ -1,11 +1,10 @@
 //! Counts, sizes and durations of a run's checkpoints.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::remote::Outage;
 use crate::connect::ConnectorStatus;
 use crate::ids::CoreId;
 
@@ -13,6 +12,28 @@ use crate::ids::CoreId;
 const SLOW_AFTER: Duration = Duration::from_secs(30);
 /// How many completed checkpoints are remembered.
 const HISTORY_MAX: usize = 100;
+
+/// Why requests to a bucket are being retried, and whether anybody still waits for them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Outage {
+    reason: Arc<Mutex<Option<String>>>,
+    pub is_given_up: Arc<AtomicBool>,
+}
+
+impl Outage {
+    /// Ends the retries, as the run is over.
+    pub(crate) fn give_up(&self) {
+        self.is_given_up.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn get(&self) -> Option<String> {
+        self.reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set(&self, reason: Option<String>) {
+        *self.reason.lock().unwrap_or_else(PoisonError::into_inner) = reason;
+    }
+}
 
 /// The checkpoints of one run, as one worker sees them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -90,7 +111,7 @@ impl CheckpointMeter {
     }
 
     /// A core has begun its part (0 bytes), or has written it.
-    pub(super) fn add(&self, bytes: u64) {
+    pub(crate) fn add(&self, bytes: u64) {
         let Measured { in_flight, write, .. } = &mut *self.lock();
         let (began, total) = in_flight.get_or_insert_with(|| (Instant::now(), 0));
         *total += bytes;
@@ -98,7 +119,7 @@ impl CheckpointMeter {
     }
 
     /// A core's part has this size, with what it keeps of earlier ones.
-    pub(super) fn set_state(&self, core: CoreId, bytes: u64, has_movable_vnodes: bool) {
+    pub(crate) fn set_state(&self, core: CoreId, bytes: u64, has_movable_vnodes: bool) {
         let Measured { stats, state_bytes, .. } = &mut *self.lock();
         state_bytes.insert(core, bytes);
         stats.state_bytes = state_bytes.values().sum();
@@ -112,7 +133,7 @@ impl CheckpointMeter {
         }
     }
 
-    pub(super) fn completed(&self, version: u64, time_us: i64) {
+    pub(crate) fn completed(&self, version: u64, time_us: i64) {
         let Measured { stats, in_flight, write, history, .. } = &mut *self.lock();
         (stats.last_duration, stats.last_bytes) =
             in_flight.take().map_or((Duration::ZERO, 0), |(at, bytes)| (at.elapsed(), bytes));
@@ -132,11 +153,11 @@ impl CheckpointMeter {
         self.lock().history.iter().copied().collect()
     }
 
-    pub(super) fn published(&self, version: u64) {
+    pub(crate) fn published(&self, version: u64) {
         self.lock().stats.published_version = version;
     }
 
-    pub(super) fn set_full_queue(&self, full_queue: Option<(String, String)>) {
+    pub(crate) fn set_full_queue(&self, full_queue: Option<(String, String)>) {
         self.lock().full_queue = full_queue;
     }
 

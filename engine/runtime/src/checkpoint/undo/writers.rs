@@ -14,10 +14,10 @@ use super::log::{UndoLog, correcting_markers, log_files};
 use super::{Corrector, Stamps};
 use crate::checkpoint::unusable;
 use crate::connect::{ChangelogMode, CoreInit, FileMirror, Ring, SinkRef};
+use crate::control::at_node;
 use crate::error::{Code, Diagnostic, Result};
 use crate::graph::{Graph, NodeSpec, Role, SinkSpec};
 use crate::ids::CoreId;
-use crate::job::control::at_node;
 
 /// The writers of one sink node. Their logs are named `<target>.<table>.<columns>.<layout>.<core>`, by hashes.
 #[derive(Debug)]

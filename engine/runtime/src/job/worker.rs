@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tiderace_protocol::{Join, LocalLog, Log, Network, State, Ticket};
 
-use super::Seat;
-use super::loopback::Loopback;
-use crate::checkpoint::{Standbys, WarmState};
+use crate::checkpoint::WarmState;
+use crate::cluster::Seat;
+use crate::cluster::loopback::Loopback;
+use crate::cluster::standbys::Standbys;
 
 /// One of the processes that run a job together. It outlives the runs that it takes part in.
 #[derive(Clone, Debug)]

@@ -1,5 +1,8 @@
-//! Names that earlier releases exported.
+//! What earlier releases offered, converted to today's types. Nothing else in this crate uses it.
 
+mod start;
+
+pub use self::start::JobOptions;
 use crate::checkpoint::{CheckpointOptions, Found, find_checkpoint};
 use crate::error::Result;
 

@@ -1,5 +1,8 @@
 //! Job progress: counters that each core keeps locally and publishes at marks.
 
+pub(crate) mod checkpoints;
+pub(crate) mod profile;
+
 use std::time::Duration;
 
 use crate::error::Code;

@@ -1,6 +1,8 @@
 //! Checks of the build itself.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+mod imports;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;

@@ -8,9 +8,9 @@ use tiderace_storage::{Shard, ShardOptions};
 use crate::checkpoint::WarmCore;
 use crate::error::Result;
 use crate::ids::CoreId;
-use crate::job::options::JobOptions;
-use crate::job::progress::StateIo;
 use crate::operators::aggregate::TableIds;
+use crate::options::RunOptions;
+use crate::progress::StateIo;
 use crate::spill::{BUDGET_BYTES_MIN, SpillFolder, open_shard};
 
 /// Pages of dropped tables freed per turn: a few hundred microseconds without huge pages.
@@ -45,12 +45,12 @@ impl Drop for CoreState {
 
 impl CoreState {
     /// The empty state of one core.
-    pub(crate) fn open(options: &JobOptions, core: CoreId) -> Result<Self> {
+    pub(crate) fn open(options: &RunOptions, core: CoreId) -> Result<Self> {
         open_shard(options, core, &format!("core-{core}")).map(Self::of)
     }
 
     /// Like [`open`](Self::open), for state that outlasts its run.
-    pub(crate) fn open_warm(options: &JobOptions, warm: WarmCore) -> Result<Self> {
+    pub(crate) fn open_warm(options: &RunOptions, warm: WarmCore) -> Result<Self> {
         let mut this = Self::of(warm.open_shard(options)?);
         this.warm = Some(warm);
         Ok(this)

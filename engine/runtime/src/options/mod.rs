@@ -1,16 +1,21 @@
 //! How a job runs.
 
+pub mod env;
+pub(crate) mod tuning;
+
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use tiderace_storage::PressureGauge;
 
-use crate::checkpoint::CheckpointOptions;
-use crate::cores::env::EnvFactory;
+use self::env::EnvFactory;
+use self::tuning::Tuning;
+use crate::progress::profile::Profile;
 
 /// How a job runs; [`Default`] is throughput mode on one core.
 #[derive(Clone)]
-pub struct JobOptions {
+pub struct RunOptions {
     /// The job's name, in thread names and messages.
     pub name: String,
     /// Ring 0 threads in this process; 1 to 256 over all workers.
@@ -47,9 +52,13 @@ pub struct JobOptions {
     pub start_us: Option<i64>,
     /// The environment of each core; `None`: the machine's clock.
     pub env: Option<EnvFactory>,
+    /// What the job's SQL asks for.
+    pub tuning: Tuning,
+    /// Gets the time of each node and its most frequent keys, which makes the job slower.
+    pub profile: Option<Arc<Profile>>,
 }
 
-impl JobOptions {
+impl RunOptions {
     /// The maximum number of cores.
     pub const CORES_MAX: usize = 256;
 
@@ -58,9 +67,23 @@ impl JobOptions {
     pub fn latency() -> Self {
         Self { interval_ms: 5, poll_rows: 1024, exchange_rows: 512, spin_us: 50, ..Self::default() }
     }
+
+    /// The options with the batch sizes and the spin time that their `tuning` asks for.
+    pub(crate) fn tuned(mut self) -> Self {
+        if self.tuning.prefers_latency {
+            let preset = Self::latency();
+            self.poll_rows = self.poll_rows.min(preset.poll_rows);
+            self.exchange_rows = self.exchange_rows.min(preset.exchange_rows);
+            self.spin_us = self.spin_us.max(preset.spin_us);
+        }
+        if let Some(spin) = self.tuning.spin {
+            self.spin_us = u64::try_from(spin.as_micros()).unwrap_or(u64::MAX);
+        }
+        self
+    }
 }
 
-impl Default for JobOptions {
+impl Default for RunOptions {
     fn default() -> Self {
         Self {
             name: "job".to_owned(),
@@ -79,13 +102,15 @@ impl Default for JobOptions {
             spin_us: 0,
             start_us: None,
             env: None,
+            tuning: Tuning::default(),
+            profile: None,
         }
     }
 }
 
-impl fmt::Debug for JobOptions {
+impl fmt::Debug for RunOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JobOptions")
+        f.debug_struct("RunOptions")
             .field("name", &self.name)
             .field("cores", &self.cores)
             .field("memory_bytes", &self.memory_bytes)
@@ -100,6 +125,20 @@ impl fmt::Debug for JobOptions {
             .field("exchange_rows", &self.exchange_rows)
             .field("spin_us", &self.spin_us)
             .field("start_us", &self.start_us)
+            .field("tuning", &self.tuning)
             .finish_non_exhaustive()
     }
+}
+
+/// Where a job keeps its checkpoints, and how often it takes one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckpointOptions {
+    /// A directory dedicated to the job, on a device that survives the crashes that matter.
+    pub directory: PathBuf,
+    /// The time between checkpoints, ms; rounded up to whole epochs. One begins only when the previous one is complete.
+    pub interval_ms: u64,
+    /// The job's definition: its statements with their variables filled in. State is only used by a job with the same definition.
+    pub definition: String,
+    /// Opens a job even if it had read all its input, so that its views can be queried. Otherwise such a job ends at once.
+    pub reopens_finished: bool,
 }
