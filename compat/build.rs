@@ -20,18 +20,22 @@ fn main() {
     println!("cargo::rerun-if-changed=1/programs.tar.gz");
     println!("cargo::rerun-if-changed=1/corrected");
     println!("cargo::rerun-if-changed=build.rs");
+
     let out = PathBuf::from(std::env::var_os("OUT_DIR").expect("cargo sets it"));
     let folder = out.join("programs");
     let _ = fs::remove_dir_all(&folder); // there need be none
     fs::create_dir_all(&folder).unwrap();
+
     let unpacked = Command::new("tar").arg("-xzf").arg("1/programs.tar.gz").arg("-C").arg(&folder).status();
     assert!(unpacked.is_ok_and(|status| status.success()), "tar can't unpack 1/programs.tar.gz");
+
     let corrected = fs::read_to_string("1/corrected").unwrap();
     let mut skipped = Vec::new();
     adapt(&folder, &corrected, &mut skipped);
     for (test, _) in skipped_tests(&corrected) {
         assert!(skipped.contains(&test), "1/corrected skips the test {test}, which the release doesn't have");
     }
+
     for (name, from, modules) in PROGRAMS {
         let mut text = String::new();
         for module in *modules {
@@ -58,12 +62,14 @@ fn adapt<'a>(folder: &Path, corrected: &'a str, skipped: &mut Vec<&'a str>) {
             let mut text = fs::read_to_string(&path).unwrap();
             let package = path.ancestors().find(|above| above.join("tests").is_dir()).unwrap();
             text = text.replace("env!(\"CARGO_MANIFEST_DIR\")", &format!("{package:?}"));
+
             for (test, reason) in skipped_tests(corrected) {
                 if text.contains(&format!("\nfn {test}(")) {
                     skipped.push(test);
                 }
                 text = text.replace(&format!("\nfn {test}("), &format!("\n#[ignore = {reason:?}]\nfn {test}("));
             }
+
             for (old, new) in corrected.lines().filter_map(|line| line.strip_prefix("line ")?.split_once(" => ")) {
                 text = text.replace(old, new);
             }

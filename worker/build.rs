@@ -33,6 +33,7 @@ fn links_and_runs(flag: &str) -> bool {
 fn write_error_pages() {
     let folder = Path::new(&variable("CARGO_MANIFEST_DIR")).join("../docs/errors");
     println!("cargo::rerun-if-changed={}", folder.display());
+
     let mut pages: Vec<(u16, String)> = fs::read_dir(&folder)
         .expect("docs/errors is part of the checkout")
         .filter_map(|entry| {
@@ -43,6 +44,7 @@ fn write_error_pages() {
         })
         .collect();
     pages.sort();
+
     let rows: String = pages.iter().map(|(number, text)| format!("    ({number}, {text:?}),\n")).collect();
     let table = format!("/// Number of the code and text of the page, ascending.\nconst PAGES: &[(u16, &str)] = &[\n{rows}];\n");
     let out = Path::new(&variable("OUT_DIR")).join("error_pages.rs");

@@ -101,6 +101,7 @@ impl Client {
     pub async fn post(&self, path: &'static str, body: Bytes) -> Result<Bytes, RequestError> {
         let mut slot = self.connection.clone().lock_owned().await;
         let Self { context, target, timeout: time_max, reply_bytes_max, .. } = self.clone();
+
         // openraft cancels a slow request. It goes on in a task of its own, as cancelling it would close the connection.
         let task = tokio::spawn(async move {
             let mut processes = context.peers[target].process.subscribe();
@@ -115,6 +116,7 @@ impl Client {
                     }
                 }
             };
+
             let result = timeout(time_max + transfer_time(body.len()), attempts).await;
             result.unwrap_or_else(|_| Err(RequestError::Other(format!("no answer within {time_max:?}"))))
         });
@@ -139,6 +141,7 @@ async fn exchange(
             Connection { sender, process, _task: task }
         }
     };
+
     let (status, reply) = send(&mut connection.sender, request(context, target, path), body, reply_bytes_max).await?;
     // After a refusal the name is resolved again: the address may belong to another pod by now.
     *slot = (status != StatusCode::FORBIDDEN).then_some(connection);
@@ -173,9 +176,11 @@ pub(crate) async fn connect(context: &Context, target: usize) -> Result<(Sender,
     let failed = |error: std::io::Error| RequestError::from_error(&error);
     let socket = dial(&context.peers[target]).await.map_err(RequestError::Other)?;
     socket.set_nodelay(true).map_err(failed)?;
+
     let stream = TlsConnector::from(tls.current().client).connect(worker_name(), socket).await.map_err(failed)?;
     let (sender, connection) =
         http1::handshake(TokioIo::new(Stream::from(stream))).await.map_err(|error| RequestError::from_error(&error))?;
+
     // Errors reach the sender.
     let mut task = JoinSet::new();
     task.spawn(async move { drop(connection.with_upgrades().await) });
@@ -191,6 +196,7 @@ async fn dial(peer: &Peer) -> Result<TcpStream, String> {
     {
         return Ok(socket);
     }
+
     let mut last_error = format!("cannot resolve {name}");
     for address in resolve(peer, &name).await? {
         match dial_address(address).await {
@@ -198,6 +204,7 @@ async fn dial(peer: &Peer) -> Result<TcpStream, String> {
             Err(error) => last_error = error,
         }
     }
+
     Err(last_error)
 }
 
@@ -212,6 +219,7 @@ async fn resolve(peer: &Peer, name: &str) -> Result<Vec<SocketAddr>, String> {
     if let Ok(address) = name.parse() {
         return Ok(vec![address]);
     }
+
     let permit = peer.lookup.clone().acquire_owned().await;
     let owned = name.to_owned();
     let lookup = tokio::task::spawn_blocking(move || {

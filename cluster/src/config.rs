@@ -80,9 +80,11 @@ impl Config {
             let tls = peers.tls.clone();
             peers.listener.try_clone().map(|listener| Peers { addresses, listener, tls, ..*peers })
         });
+
         let job_uid = self.job_uid.clone();
         let build = self.build.clone();
         let directory = self.directory.clone();
+
         Ok(Self {
             job_uid,
             build,

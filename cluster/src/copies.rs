@@ -45,5 +45,6 @@ pub(crate) fn send(
         }
         let _caller_is_gone = sender.send(answer.map(Vec::from).map_err(|error| error.to_string()));
     });
+
     receiver
 }

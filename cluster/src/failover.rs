@@ -61,10 +61,12 @@ pub(crate) async fn assign_seats<F: Future>(
             awake_since = polled;
             judge = None;
         }
+
         if lock(&context.status).role != Role::Leader {
             judge = None;
             continue;
         }
+
         let see = |peer: &Peer| {
             let (ready, report) = if peer.ordinal == own {
                 let readiness = *lock(&context.readiness);
@@ -74,26 +76,31 @@ pub(crate) async fn assign_seats<F: Future>(
                     |Greeting { readiness, process, report, .. }: &Greeting| (readiness.presence(process.nonce), report.clone());
                 peer.state().answer.as_ref().map(|answer| said(&answer.greeting)).unwrap_or_default()
             };
+
             let is_absent = context.was_absent(peer.ordinal);
             let is_leaving =
                 if peer.ordinal == own { context.is_leaving.load(Ordering::Relaxed) } else { peer.state().is_leaving };
             let is_lost = is_absent || is_leaving || peer.state().last_ready.max(awake_since).elapsed() >= failover_timeout;
             (ready.unwrap_or(if is_lost { Presence::Lost } else { Presence::Away }), report)
         };
+
         let (mut workers, reports): (Vec<_>, Vec<_>) = context.peers.iter().map(see).unzip();
         let mut state = context.log.state();
         let before = lock(&context.status).excluded.clone();
         if !state.has_checkpointed && context.is_start_committed() {
             Arc::make_mut(&mut state).has_checkpointed = true;
         }
+
         let judge = judge.get_or_insert_with(|| Judge::new(own, workers.len(), context.fault_timeout(), &before, polled));
         let excluded = judge.judge(polled, &state, &reports, &mut workers);
         for (worker, fault) in excluded.iter().filter(|(worker, _)| before.iter().all(|(known, _)| known != worker)) {
             tracing::warn!("worker {worker} {fault}: the other workers do its work if they can");
         }
+
         let is_cut_off = excluded.iter().any(|(worker, fault)| *worker == own && matches!(fault, Fault::Link(_)))
             && reports.iter().any(|report| report.unreachable.contains(&own));
         lock(&context.status).excluded = excluded;
+
         let has_copy = |seat, worker| context.copies.as_ref().is_some_and(|copies| copies.has_copy(seat, worker));
         let next = state.next_assignment_by(&workers, &has_copy).or_else(|| of_absent(&state, &context.absent, &workers));
         if let Some(proposal) = next {
@@ -112,14 +119,17 @@ fn of_absent(state: &State, absent: &BTreeMap<usize, usize>, workers: &[Presence
     if state.has_checkpointed || absent.is_empty() {
         return None;
     }
+
     let mut state = state.clone();
     let mut workers = workers.to_vec();
     state.has_checkpointed = true;
+
     for (worker, presence) in workers.iter_mut().enumerate() {
         if *presence == Presence::Lost && !absent.contains_key(&worker) {
             *presence = Presence::Away;
         }
     }
+
     let has_files = |seat: usize, worker: usize| absent.get(&seat) == Some(&worker);
     let next = state.next_assignment_by(&workers, &has_files);
     next.filter(|next| matches!(next.command, Command::Assign(lease) if has_files(next.worker.into(), lease.worker.into())))

@@ -35,6 +35,7 @@ pub(crate) async fn run(context: &Arc<Context>, volume: Arc<Mutex<Volume>>) -> R
             Ok(context.store.get_or_init(|| store).clone())
         }
     });
+
     let store = opened.await.map_err(|error| Error::RaftFailed(format!("cannot open the Raft log: {error}")))??;
     confirm_volume(context, &store).await?;
     tokio::select! {
@@ -64,6 +65,7 @@ async fn find_group(context: &Context) -> Result<Group, Error> {
         if let Some(group) = groups().find(|group| group.volumes[identity.ordinal] == volume) {
             return Ok(group.clone());
         }
+
         let is_formed = groups().next().is_some();
         if is_formed && context.failover_timeout.is_none() {
             return Err(lost(
@@ -71,6 +73,7 @@ async fn find_group(context: &Context) -> Result<Group, Error> {
                 "was emptied or replaced: the other workers formed their Raft group when this worker had a different volume",
             ));
         }
+
         if !is_formed && is_complete(context, |peer| answers.iter().any(|(ordinal, _)| *ordinal == peer.ordinal)) {
             let mut volumes = vec![Group::ABSENT; identity.workers];
             volumes[identity.ordinal] = volume;
@@ -79,6 +82,7 @@ async fn find_group(context: &Context) -> Result<Group, Error> {
             }
             return Ok(Group::new(identity, volumes));
         }
+
         context.greeted.notified().await;
     }
 }
@@ -101,6 +105,7 @@ async fn confirm_volume(context: &Context, store: &Store) -> Result<(), Error> {
         if context.others().filter(|peer| peer.state().is_in_other_group).count() > context.identity.workers / 2 {
             return Err(lost(context, "belongs to a different Raft group than the volumes of most workers"));
         }
+
         check_outsiders(context)?;
         // Without failover a checkpoint needs every worker, so none can have completed while this one was away.
         let is_missed = |answer: &Answer| context.failover_timeout.is_none() && answer.complete > context.checkpoint;
@@ -113,6 +118,7 @@ async fn confirm_volume(context: &Context, store: &Store) -> Result<(), Error> {
                 &format!("is outdated: worker {peer} reports that checkpoint {complete} is complete, but {has}"),
             ));
         }
+
         check_log(context, store)?;
         if context.is_quorum_with(answers(context).into_iter().map(|(ordinal, _)| ordinal)) {
             let since = *quorum_since.get_or_insert_with(Instant::now);
@@ -120,6 +126,7 @@ async fn confirm_volume(context: &Context, store: &Store) -> Result<(), Error> {
                 return Ok(());
             }
         }
+
         let _ = timeout(OBJECTION_TIMEOUT / 4, context.greeted.notified()).await;
     }
 }
@@ -138,6 +145,7 @@ async fn keep_checking(context: &Context, store: &Store) -> Result<Infallible, E
 fn check_outsiders(context: &Context) -> Result<(), Error> {
     let is_present = |peer: &Peer| peer.is_reachable() || peer.state().is_outsider;
     let has_quorum = || context.is_quorum_with(answers(context).into_iter().map(|(ordinal, _)| ordinal));
+
     // One that is still in another group leaves it when it reaches the others, and would keep a new one from forming until then.
     let is_free = |peer: &Peer| is_present(peer) && !peer.state().is_in_other_group;
     let is_better = || if has_quorum() { context.others().all(is_free) } else { is_complete(context, is_present) };
@@ -153,6 +161,7 @@ fn check_log(context: &Context, store: &Store) -> Result<(), Error> {
     let answers = answers_of_members(context);
     let own = store.progress();
     let Some((peer, answer)) = answers.iter().find(|(_, answer)| own.is_behind(answer.your_progress)) else { return Ok(()) };
+
     let seen = answer.your_progress;
     let reason = format!(
         "is outdated: its Raft log has {} entries and term {}, but worker {peer} has seen it with {} entries and term {}",

@@ -95,6 +95,7 @@ impl Identity {
                 ("worker count", identity.workers.to_string()),
             ]
         };
+
         match traits(peer).into_iter().zip(traits(self)).find(|(theirs, ours)| theirs != ours) {
             Some(((name, theirs), (_, ours))) => Err(Error::PeerMismatch(format!(
                 "worker {} has {name} {:.100}, but worker {} has {ours}",
@@ -135,10 +136,12 @@ pub(crate) fn decode<T: DeserializeOwned>(identity: &Identity, bytes: &[u8]) -> 
         |error: serde_json::Error| Error::BadFrame(format!("cannot parse a peer's greeting: {:.200}", error.to_string()));
     let envelope: Envelope<serde_json::Value> = serde_json::from_slice(bytes).map_err(malformed)?;
     identity.check(&envelope.identity)?;
+
     let ordinal = envelope.identity.ordinal;
     if ordinal == identity.ordinal || ordinal >= identity.workers {
         return Err(Error::PeerMismatch(format!("an unexpected peer claims to be worker {ordinal}")));
     }
+
     Ok((ordinal, serde_json::from_value(envelope.body.unwrap_or_default()).map_err(malformed)?))
 }
 
@@ -150,6 +153,7 @@ fn check_member(context: &Context, ordinal: usize, greeting: &Greeting) -> Resul
             None => format!("the volume of worker {ordinal} is empty or outdated"),
         }));
     }
+
     let Some(group) = context.group.get() else { return Ok(()) };
     if greeting.group.as_ref().is_some_and(|id| *id != group.id) {
         return Err(Error::PeerMismatch(format!("worker {ordinal} belongs to another Raft group")));
@@ -160,6 +164,7 @@ fn check_member(context: &Context, ordinal: usize, greeting: &Greeting) -> Resul
     if group.volumes[ordinal] != greeting.process.volume {
         return Err(Error::StateLost(format!("the volume of worker {ordinal} was emptied or replaced")));
     }
+
     Ok(())
 }
 
@@ -170,6 +175,7 @@ fn record(context: &Context, peer: &Peer, greeting: &Greeting) {
         status.excluded.clone_from(&greeting.excluded);
     }
     drop(status);
+
     let mut state = peer.state();
     state.advertised = greeting.address;
     state.runs_raft = greeting.runs_raft;
@@ -187,6 +193,7 @@ pub(crate) fn answer(context: &Context, request: &[u8]) -> Bytes {
             return encode::<Answer>(context, None);
         }
     };
+
     let peer = &context.peers[ordinal];
     let known = *peer.process.borrow();
     let is_superseded =
@@ -206,12 +213,14 @@ pub(crate) fn answer(context: &Context, request: &[u8]) -> Bytes {
             if state.silent_since.is_some() {
                 peer.greet.notify_one();
             }
+
             // A member gives up the group for what it has heard of the others.
             if theirs.has_lost_state && state.answer.is_some() {
                 for other in context.others() {
                     other.greet.notify_one();
                 }
             }
+
             if state.answer.is_none() || known == Some(theirs.process) {
                 state.answer = None;
                 state.refusal = Some(error.clone());
@@ -220,6 +229,7 @@ pub(crate) fn answer(context: &Context, request: &[u8]) -> Bytes {
             context.reject(error);
         }
     }
+
     let state = context.log.state();
     let answer = Answer {
         greeting: greeting(context),
@@ -235,6 +245,7 @@ pub(crate) fn answer(context: &Context, request: &[u8]) -> Bytes {
 pub(crate) async fn keep_greeting(context: Arc<Context>, ordinal: usize) -> Infallible {
     let client = Client::control(context.clone(), ordinal);
     let peer = client.peer();
+
     let mut retry = RETRY_INTERVAL;
     loop {
         let asked = Instant::now();
@@ -247,6 +258,7 @@ pub(crate) async fn keep_greeting(context: Arc<Context>, ordinal: usize) -> Infa
             retry = INTERVAL.min(retry * 2);
             retry
         };
+
         context.greeted.notify_one();
         // Two workers that wake each other must not spin.
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -260,6 +272,7 @@ fn take_reply(context: &Context, peer: &Peer, asked: Instant, reply: Result<Byte
     let address = peer.state().address.clone();
     let mut is_in_other_group = false;
     let mut is_outsider = false;
+
     let result = match reply {
         Ok(bytes) => decode::<Answer>(&context.identity, &bytes).and_then(|(from, answer)| {
             if from != ordinal {
@@ -284,15 +297,18 @@ fn take_reply(context: &Context, peer: &Peer, asked: Instant, reply: Result<Byte
             return false;
         }
     };
+
     if let Ok(answer) = &result {
         record(context, peer, &answer.greeting);
         peer.set_process(answer.greeting.process);
     }
+
     let mut state = peer.state();
     state.was_greeted = true;
     state.is_in_other_group = is_in_other_group;
     state.is_outsider = is_outsider;
     state.silent_since = None;
+
     match result {
         Ok(answer) => {
             if answer.greeting.readiness != Readiness::Starting {
@@ -303,6 +319,7 @@ fn take_reply(context: &Context, peer: &Peer, asked: Instant, reply: Result<Byte
             if state.answer.as_ref().is_none_or(|before| before.greeting.readiness != answer.greeting.readiness) {
                 context.seats_may_move.notify_one();
             }
+
             if state.answer.replace(answer).is_none() {
                 tracing::info!("worker {ordinal} is reachable");
             }

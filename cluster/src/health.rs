@@ -111,6 +111,7 @@ impl Judge {
             *self = Self::new(self.leader, self.workers.len(), self.timeout, &[], now);
             return Vec::new();
         }
+
         let all = 0..presences.len();
         let is_ready = |worker: usize| matches!(presences[worker], Presence::Ready { .. });
         let is_moved = |worker: usize| state.leases[worker].is_some_and(|lease| usize::from(lease.worker) != worker);
@@ -118,6 +119,7 @@ impl Judge {
         let is_fit = |worker: &usize| is_ready(*worker) && faults[*worker].is_none();
         let fit = Vec::from_iter(all.clone().filter(|worker| is_fit(worker) && self.workers[*worker].exclusion.is_none()));
         let has_quorum = is_quorum(all.len(), fit.iter().copied());
+
         // Behind an exchange, a stuck core keeps all workers from their barrier.
         let is_stuck = all.clone().any(|worker| faults[worker] == Some(Fault::StuckCore) && !is_moved(worker));
         let is_waiting =
@@ -126,6 +128,7 @@ impl Judge {
             let record = &mut self.workers[worker];
             let is_suspect = faults[worker].is_some() && has_quorum && is_waiting;
             record.suspected = is_suspect.then(|| record.suspected.unwrap_or(now));
+
             match (&mut record.exclusion, faults[worker]) {
                 (None, Some(fault)) if record.suspected.is_some_and(|since| now - since >= self.timeout) => {
                     self.exclude(worker, fault, now);
@@ -146,8 +149,10 @@ impl Judge {
                 }
             }
         }
+
         let is_needed = |worker: usize| !is_quorum(all.len(), fit.iter().copied().filter(|other| *other != worker));
         let is_due = self.is_past_deadline(now, state, reports);
+
         // A seat that is late on a second worker is slow by itself.
         if let Some(worker) = state.awaited().find(|seat| is_due && fit.contains(seat) && !is_moved(*seat) && !is_needed(*seat)) {
             self.exclude(worker, Fault::Late, now);
@@ -168,6 +173,7 @@ impl Judge {
                 presences[*worker] = if has_heir { Presence::Lost } else { Presence::Ready { process, takes_guests: false } };
             }
         }
+
         excluded
     }
 
@@ -183,6 +189,7 @@ impl Judge {
         let is_explained = reports.iter().any(|report| report.health.fault.is_some())
             || state.awaited().any(|seat| reports[seat].health.waits_for_connector);
         let is_awaited = state.started_us.is_some() && state.phase != Phase::Publish && state.waiting_count() * 2 > reports.len();
+
         let barrier = (state.run, state.version(), state.phase);
         if let Some(((run, ..), since)) = self.barrier.take_if(|(known, _)| *known != barrier)
             && run == state.run
@@ -191,6 +198,7 @@ impl Judge {
             // It was passed after all, so the job's checkpoints may take this long.
             self.deadline = self.deadline.max(WAIT_MAX.min((now - since) * 4));
         }
+
         self.barrier = (is_awaited && !is_explained).then(|| self.barrier.unwrap_or((barrier, now)));
         self.barrier.is_some_and(|(_, since)| now - since >= self.deadline)
     }

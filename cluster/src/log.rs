@@ -71,15 +71,18 @@ impl Log for ReplicatedLog {
             let message = format!("a Raft log entry has {} bytes, the limit is {ENTRY_BYTES_MAX}", encoded.len());
             return self.failure.set(Error::RaftFailed(message));
         }
+
         let queue = &mut *lock(&self.queue);
         if matches!(proposal.command, Command::Join(_)) && queue.pending.len() >= PENDING_BEFORE_JOIN_MAX {
             queue.pending.clear();
         }
+
         if queue.pending.len() >= PENDING_MAX {
             return self
                 .failure
                 .set(Error::RaftFailed(format!("more than {PENDING_MAX} proposals are waiting for a Raft quorum")));
         }
+
         // Whatever follows a dropped proposal must be dropped too.
         if self.failure.get().is_none() {
             queue.count += 1;

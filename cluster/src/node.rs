@@ -54,6 +54,7 @@ impl Node {
         let stop = CancellationToken::new();
         let (started, start) = mpsc::channel();
         let (running, ended) = mpsc::channel();
+
         // Runtimes are made and dropped on the new thread, as dropping one inside the caller's would panic.
         let thread = std::thread::Builder::new().name("raft".to_owned()).spawn({
             let context = context.clone();
@@ -70,6 +71,7 @@ impl Node {
             }
         });
         thread.map_err(cannot_start)?;
+
         let network = start.recv().map_err(cannot_start)?.map_err(cannot_start)?;
         Ok(Self { context, network, settings, stop, ended: Mutex::new(Some(ended)) })
     }
@@ -216,15 +218,18 @@ impl Node {
         let counters = &self.network.counters;
         let mut status = lock(&context.status).clone();
         status.peers = context.others().map(Peer::status).collect();
+
         // Raft remembers a leader until there is a new one, and without a quorum there never is.
         let present = || status.peers.iter().filter(|peer| peer.last_error.is_none()).map(|peer| peer.ordinal);
         let is_present = |leader: &usize| *leader == context.identity.ordinal || present().any(|ordinal| ordinal == *leader);
         status.leader = status.leader.filter(|leader| is_present(leader) && context.is_quorum_with(present()));
+
         if context.failure.get().is_some() || self.stop.is_cancelled() {
             status.in_group = false;
             status.leader = None;
             status.role = Role::Stopped;
         }
+
         status.pending_proposals = context.log.pending();
         status.sent_bytes = counters.sent_bytes.load(Ordering::Relaxed);
         status.sent_frames = counters.sent_frames.load(Ordering::Relaxed);
@@ -273,6 +278,7 @@ fn check(config: &Config) -> Result<(), Error> {
         return invalid("the link timeout must be greater than zero".to_owned());
     }
     let Some(peers) = &config.peers else { return Ok(()) };
+
     let ordinal = peers.ordinal;
     let workers = peers.addresses.len();
     if workers > WORKERS_MAX {
@@ -281,6 +287,7 @@ fn check(config: &Config) -> Result<(), Error> {
     if ordinal >= workers {
         return invalid(format!("the ordinal {ordinal} must be less than the number of workers, {workers}"));
     }
+
     let is_valid =
         |address: &str| address.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
     match peers.addresses.iter().find(|address| !is_valid(address)) {
@@ -296,6 +303,7 @@ fn new_context(config: Config, volume: &Volume) -> Result<(Arc<Context>, Option<
     let port = peers.as_ref().map(|peers| peers.listener.local_addr()).transpose().map_err(cannot_start)?.map(|own| own.port());
     let addresses = peers.iter().flat_map(|peers| &peers.addresses);
     let failure = Failure::default();
+
     let context = Context {
         process: Process { volume: volume.id(), incarnation: volume.incarnation(), nonce: random()? },
         directory: config.directory,
@@ -324,10 +332,12 @@ fn new_context(config: Config, volume: &Volume) -> Result<(Arc<Context>, Option<
         status: Mutex::default(),
         identity,
     };
+
     if let Some(own) = context.peers.get(ordinal) {
         // Two seats in this process are linked through its own port.
         own.state().advertised = context.advertise;
     }
+
     Ok((Arc::new(context), peers.map(|peers| peers.listener)))
 }
 
@@ -359,6 +369,7 @@ impl Threads {
                 raft.spawn(keep_greeting(context.clone(), peer.ordinal));
             }
         }
+
         Ok(Self { context, network, volume: Arc::new(Mutex::new(volume)), raft, links })
     }
 
@@ -366,11 +377,13 @@ impl Threads {
         if catch_unwind(AssertUnwindSafe(|| self.raft.block_on(self.serve(stop)))).is_err() {
             self.context.failure.set(Error::RaftFailed("the Raft thread has panicked".to_owned()));
         }
+
         // A DNS lookup cannot be cancelled, and isn't worth waiting for.
         self.raft.shutdown_background();
         if let Some(links) = self.links {
             links.shutdown_timeout(DRAIN_TIMEOUT);
         }
+
         // Waits for a log that is being opened.
         let _volume = lock(&self.volume);
         if let Some(store) = self.context.store.get() {
@@ -389,9 +402,11 @@ impl Threads {
             () = context.failure.wait() => {}
             () = drained => return,
         }
+
         if let Some(raft) = context.raft.get() {
             let _ = timeout(DRAIN_TIMEOUT, raft.shutdown()).await;
         }
+
         // Greetings go on, so that the peers can report a lost volume too.
         for peer in context.others() {
             peer.greet.notify_one();

@@ -78,6 +78,7 @@ impl Peer {
             acknowledged: None,
             known_commit: 0,
         };
+
         let process = watch::Sender::new(None);
         let lookup = Arc::new(Semaphore::new(1));
         Self {

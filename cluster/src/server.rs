@@ -78,10 +78,12 @@ impl Server {
                 tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
                 continue;
             };
+
             let Ok(permit) = handshakes.clone().try_acquire_owned() else {
                 self.refuse(address, &format!("more than {HANDSHAKES_MAX} TLS handshakes are in progress"));
                 continue;
             };
+
             let server = self.clone();
             tokio::spawn(async move {
                 let stream = server.handshake(socket, address).await;
@@ -110,10 +112,12 @@ impl Server {
                 return None;
             }
         };
+
         if !stream.get_ref().1.peer_certificates().and_then(<[_]>::first).is_some_and(is_worker) {
             self.refuse(address, &format!("its certificate does not have the DNS name {WORKER_NAME}"));
             return None;
         }
+
         Some(stream.into())
     }
 
@@ -121,11 +125,13 @@ impl Server {
         let Ok(_permit) = self.connections.try_acquire() else {
             return self.refuse(address, &format!("more than {CONNECTIONS_MAX} connections are open"));
         };
+
         let service = service_fn(|request| async move {
             Ok::<_, Infallible>(self.handle(request, address).await.unwrap_or_else(|status| reply(status, Bytes::new())))
         });
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).auto_date_header(false);
+
         // The client reports and retries what has failed.
         let _ = builder.serve_connection(TokioIo::new(stream), service).with_upgrades().await;
     }
@@ -134,6 +140,7 @@ impl Server {
         if request.method() != Method::POST {
             return Err(StatusCode::METHOD_NOT_ALLOWED);
         }
+
         match request.uri().path() {
             GREETING_PATH => {
                 let body = self.read_body(request.into_body(), SMALL_BODY_BYTES_MAX, address).await?;
@@ -165,6 +172,7 @@ impl Server {
                 else {
                     return Err(self.bad_request(address, "its request lacks the worker or run number"));
                 };
+
                 let slot = self.network.claim(run, source, target).await.ok_or(StatusCode::CONFLICT)?;
                 slot.send(hyper::upgrade::on(request)).map_err(|_| StatusCode::CONFLICT)?;
                 let mut reply = reply(StatusCode::SWITCHING_PROTOCOLS, Bytes::new());

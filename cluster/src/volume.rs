@@ -66,11 +66,13 @@ impl Volume {
     pub fn open(directory: &Path) -> Result<Self, Error> {
         let failed = |error| cannot_use(directory, &error);
         create_directory(directory).map_err(failed)?;
+
         let lock = File::create(directory.join("lock")).map_err(failed)?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => cannot_use(directory, &"another worker is using it"),
             TryLockError::Error(error) => failed(error),
         })?;
+
         let mut record = match File::open(directory.join(RECORD_FILE)) {
             Ok(file) => serde_json::from_reader(io::BufReader::new(file.take(RECORD_BYTES_MAX)))
                 .map_err(|error| cannot_use(directory, &format!("cannot parse {RECORD_FILE}: {error}")))?,
@@ -78,6 +80,7 @@ impl Volume {
             Err(error) => return Err(failed(error)),
         };
         record.incarnation = record.incarnation.saturating_add(1);
+
         let volume = Self { directory: directory.to_owned(), record, _lock: lock };
         volume.save().map_err(failed)?;
         Ok(volume)
@@ -118,6 +121,7 @@ impl Volume {
         let name = log_name(group);
         let failed = |error| cannot_use(&directory, &error);
         self.remove_logs(|other| other == name).map_err(failed)?;
+
         // The log comes first, so a recorded group without one proves a loss.
         let store = self.open_log(group, true)?;
         if self.record.group.as_ref() != Some(group) {

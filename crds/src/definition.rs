@@ -37,6 +37,7 @@ fn with_known_formats(definition: CustomResourceDefinition) -> CustomResourceDef
             _ => {}
         }
     }
+
     let Ok(mut value) = serde_json::to_value(&definition) else { return definition };
     visit(&mut value);
     serde_json::from_value(value).unwrap_or(definition)
@@ -59,20 +60,24 @@ pub fn missing_fields(installed: &CustomResourceDefinition) -> Vec<String> {
                 None => missing.push(path),
             }
         }
+
         for inner in ["items", "additionalProperties"] {
             if let Some(own) = own.get(inner).filter(|own| own.is_object()) {
                 visit(path, own, &installed[inner], missing);
             }
         }
     }
+
     let schema = |definition: &CustomResourceDefinition| {
         let version = definition.spec.versions.first()?;
         serde_json::to_value(version.schema.as_ref()?.open_api_v3_schema.as_ref()?).ok()
     };
+
     let mut missing = Vec::new();
     if let Some(own) = definitions().iter().find(|own| own.metadata.name == installed.metadata.name) {
         visit("", &schema(own).unwrap_or_default(), &schema(installed).unwrap_or_default(), &mut missing);
     }
+
     missing
 }
 
@@ -144,6 +149,7 @@ mod tests {
         ] {
             assert!(text.contains(rule), "{rule}");
         }
+
         assert_eq!(text.matches("\"rule\":").count(), 25, "a rule without a line here");
     }
 
@@ -154,8 +160,10 @@ mod tests {
         let fields = installed.pointer_mut(spec).unwrap().as_object_mut().unwrap();
         fields.remove("serviceAccount");
         fields["sql"]["properties"]["secrets"]["items"]["properties"].as_object_mut().unwrap().remove("key");
+
         let installed = serde_json::from_value(installed).unwrap();
         assert_eq!(missing_fields(&installed), ["spec.serviceAccount", "spec.sql.secrets.key"]);
+
         for own in definitions() {
             assert_eq!(missing_fields(&own), Vec::<String>::new());
         }
@@ -186,6 +194,7 @@ mod tests {
             if free_text || schema["x-kubernetes-int-or-string"] == true {
                 bounded("maxLength");
             }
+
             match schema["type"].as_str() {
                 Some("array") => bounded("maxItems"),
                 Some("object") if schema.get("additionalProperties").is_some() => bounded("maxProperties"),
@@ -195,15 +204,18 @@ mod tests {
                 }
                 _ => {}
             }
+
             for (name, property) in schema["properties"].as_object().into_iter().flatten() {
                 visit(&format!("{path}.{name}"), property);
             }
+
             for inner in ["items", "additionalProperties"] {
                 if let Some(inner) = schema.get(inner).filter(|s| s.is_object()) {
                     visit(&format!("{path}[]"), inner);
                 }
             }
         }
+
         for definition in definitions() {
             let definition = serde_json::to_value(definition).unwrap();
             visit("spec", &definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]);

@@ -34,6 +34,7 @@ pub fn split(joined: &str) -> (Vec<(&str, Range<usize>)>, usize) {
         parts.push((name, start..start + length));
         at = start + length + END.len();
     }
+
     (parts, at)
 }
 

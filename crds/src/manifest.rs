@@ -51,6 +51,7 @@ impl Manifest {
             let message = format!("the manifest has {} bytes, but the limit is {MANIFEST_BYTES_MAX}", yaml.len());
             return Err(Problem { message, hint: None, place: None }.into());
         }
+
         let documents = Node::parse_all(yaml).map_err(|error| {
             let place = problems.position(error.span.start);
             Problem { message: error.message, hint: invalid_whitespace(yaml, place.line), place: Some(place) }
@@ -58,6 +59,7 @@ impl Manifest {
         let node = only_job(&documents, &problems)?;
         check_version(node, &mut problems);
         check_metadata(node, &mut problems);
+
         let definition = definition_schema()?;
         schema::check("", node, definition, &mut problems);
         check_type::<Cores>(node, "spec.resources.cpu", &mut problems);
@@ -67,6 +69,7 @@ impl Manifest {
         if !problems.found.is_empty() {
             return Err(with_whitespace_hints(yaml, problems.found));
         }
+
         let json = node.to_json();
         // Validate the document rather than the parsed job: a rule may compare two forms that are parsed into one.
         if let Err(errors) = Validator::new().validate(definition, &without_nulls(json.clone()), None) {
@@ -77,17 +80,20 @@ impl Manifest {
             }
             return Err(ManifestError { problems: problems.found });
         }
+
         let job: StreamingJob = serde_json::from_value(json).map_err(|error| Problem {
             message: error.to_string(),
             hint: None,
             place: Some(problems.position(node.span.start)),
         })?;
+
         let sql_node = nearest(node, "spec.sql");
         let sql = sql_node.entry("inline").and_then(|inline| {
             let text = inline.value.string()?.to_owned();
             let line_offsets = line_offsets(yaml, inline, &text);
             Some(SqlText { text, line_offsets })
         });
+
         let included = Vec::from_iter(job.spec.sql_include.iter().map(|at| {
             documents.iter().flat_map(items).find_map(|object| {
                 let is_it = object.get("kind")?.text()? == "ConfigMap" && object.get("metadata")?.get("name")?.text()? == at.name;
@@ -112,6 +118,7 @@ fn only_job<'a>(documents: &'a [Node], problems: &Problems<'_>) -> Result<&'a No
             } else {
                 format!("expected a {KIND}, found {}", kinds.join(", "))
             };
+
             Err(Problem {
                 message,
                 hint: Some(format!("a job begins with\napiVersion: {API_VERSION}\nkind: {KIND}")),
@@ -136,6 +143,7 @@ fn with_whitespace_hints(yaml: &str, mut problems: Vec<Problem>) -> ManifestErro
             problem.hint = problem.place.and_then(|place| invalid_whitespace(yaml, place.line)).or(problem.hint.take());
         }
     }
+
     ManifestError { problems }
 }
 
@@ -211,17 +219,21 @@ fn check_metadata(node: &Node, problems: &mut Problems<'_>) {
         "managedFields",
         "selfLink",
     ];
+
     let Some(metadata) = node.get("metadata") else { return problems.add_missing(node.span.start, "metadata") };
     let at = metadata.span.start;
     let Some(entries) = metadata.entries() else { return problems.add(at, "metadata must be a map".to_owned(), None) };
+
     for entry in entries.iter().filter(|entry| !FIELDS.contains(&entry.key.as_str())) {
         problems.add(entry.key_span.start, format!("unknown field metadata.{}", entry.key), None);
     }
+
     match metadata.get("name") {
         Some(name) if name.string().is_none() => problems.add(name.span.start, "metadata.name must be a string".to_owned(), None),
         Some(_) => {}
         None => problems.add_missing(at, "metadata.name"),
     }
+
     let reported = problems.found.len();
     for map in ["labels", "annotations"] {
         let entries = metadata.get(map).and_then(Node::entries).unwrap_or_default();
@@ -229,6 +241,7 @@ fn check_metadata(node: &Node, problems: &mut Problems<'_>) {
             problems.add(entry.key_span.start, format!("metadata.{map}.{} must be a string", entry.key), None);
         }
     }
+
     if problems.found.len() == reported
         && let Err(error) = serde_json::from_value::<ObjectMeta>(metadata.to_json())
     {
@@ -279,6 +292,7 @@ fn line_offsets(yaml: &str, entry: &Entry, text: &str) -> Option<Vec<usize>> {
     if is_literal {
         return literal_line_offsets(yaml, key + key_line.len(), text);
     }
+
     // A plain or quoted scalar on one line, without escapes, appears verbatim.
     let start = entry.value.span.start;
     let body = start + usize::from(yaml[start..].starts_with(['"', '\'']));
@@ -290,6 +304,7 @@ fn line_offsets(yaml: &str, entry: &Entry, text: &str) -> Option<Vec<usize>> {
 fn literal_line_offsets(yaml: &str, header_end: usize, text: &str) -> Option<Vec<usize>> {
     let mut at = header_end + yaml[header_end..].find('\n')? + 1;
     let first = text.split('\n').find(|line| !line.trim().is_empty())?;
+
     let mut indent = None;
     let mut offsets = Vec::new();
     for line in text.split('\n') {
@@ -298,13 +313,16 @@ fn literal_line_offsets(yaml: &str, header_end: usize, text: &str) -> Option<Vec
         if !line.is_empty() && indent.is_none() && line == first {
             indent = Some(raw.len().checked_sub(line.len())?);
         }
+
         let skip = indent.unwrap_or(0).min(raw.len());
         if !line.is_empty() && raw.get(skip..) != Some(line) {
             return None;
         }
+
         offsets.push(at + skip);
         at = (end + 1).min(yaml.len());
     }
+
     Some(offsets)
 }
 
@@ -343,8 +361,10 @@ spec:
         assert_eq!(manifest.job.metadata.name.as_deref(), Some("orders"));
         assert_eq!(manifest.job.spec.config["engine.tick"], "50ms");
         assert_eq!(manifest.job.spec.resources.as_ref().unwrap().cpu.unwrap().count(), 2);
+
         let sql = manifest.sql.unwrap();
         assert_eq!(sql.text, "CREATE TABLE t (a INT);\n\n  SELECT 'ä' FROM t;\n");
+
         let offsets = sql.line_offsets.unwrap();
         assert!(GOOD[offsets[0]..].starts_with("CREATE TABLE"));
         assert!(GOOD[offsets[2]..].starts_with("  SELECT"));
@@ -429,9 +449,11 @@ spec:
             assert_eq!(job.job.metadata.name.as_deref(), Some("orders"));
             assert!(list[job.sql.unwrap().line_offsets.unwrap()[0]..].starts_with("CREATE TABLE"));
         }
+
         for yaml in [format!("---\n{GOOD}---\n"), format!("{GOOD}...\n"), format!("# one\n---\n---\n{GOOD}---\n---\n")] {
             assert!(Manifest::parse(&yaml).is_ok(), "{yaml}");
         }
+
         let windows = GOOD.replace('\n', "\r\n");
         let sql = Manifest::parse(&windows).unwrap().sql.unwrap();
         assert_eq!(sql.text, Manifest::parse(GOOD).unwrap().sql.unwrap().text);
@@ -495,6 +517,7 @@ spec:
             let start = GOOD.find("      CREATE").unwrap();
             let end = GOOD.find("  resources").unwrap();
             let yaml = format!("{}{block}{}", &GOOD[..start], &GOOD[end..]);
+
             let found = Manifest::parse(&yaml).unwrap().sql.unwrap();
             let offsets = found.line_offsets.unwrap();
             for (line, offset) in found.text.lines().zip(offsets) {

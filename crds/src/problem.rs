@@ -30,6 +30,7 @@ impl Place {
             }
             start += line.len();
         }
+
         text.len()
     }
 }
@@ -63,6 +64,7 @@ impl fmt::Display for ManifestError {
             }
             f.write_str(&problem.message)?;
         }
+
         Ok(())
     }
 }

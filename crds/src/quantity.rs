@@ -38,6 +38,7 @@ pub(crate) fn fraction(text: &str) -> Option<(u128, u128)> {
     if whole.len() + fraction.len() > 24 || (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
         return None;
     }
+
     let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
     let (factor, tens): (u128, i32) = match suffix {
         "Ki" => (1 << 10, 0),
@@ -58,6 +59,7 @@ pub(crate) fn fraction(text: &str) -> Option<(u128, u128)> {
         "E" => (1, 18),
         _ => (1, suffix.strip_prefix(['e', 'E'])?.parse::<i32>().ok().filter(|tens| tens.abs() <= 30)?),
     };
+
     let tens = tens - i32::try_from(fraction.len()).ok()?;
     let power = 10_u128.checked_pow(tens.unsigned_abs())?;
     let whole = digits.checked_mul(factor)?;
@@ -89,9 +91,11 @@ mod tests {
         ] {
             assert_eq!(bytes(text), Some(expected), "{text}");
         }
+
         for text in ["", "Gi", "-1", "1.2.3", "1gi", "1e", "1e99", "99999999999999999999E", "one", "1 Gi"] {
             assert_eq!(bytes(text), None, "{text}");
         }
+
         assert_eq!(texts(1536 << 20)[2..4], ["1536Mi", "1.5Gi"]);
         assert!(texts(123).contains(&"0.123k".to_owned()) && !texts(1 << 30).contains(&"1G".to_owned()));
         assert_eq!((thousandths("250m"), thousandths("1.5"), thousandths("2Ki")), (Some(250), Some(1500), Some(2_048_000)));

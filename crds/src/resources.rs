@@ -48,6 +48,7 @@ impl MemorySize {
         if !is_suffix || !(1..=15).contains(&whole.len()) || !(1..=3).contains(&behind.len()) {
             return None;
         }
+
         let (amount, parts) = quantity::fraction(text)?;
         let bytes = u64::try_from(amount / parts).ok()?;
         (1..=1 << 63).contains(&bytes).then(|| Self { text: text.to_owned(), bytes })

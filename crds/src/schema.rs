@@ -22,9 +22,11 @@ fn check_list(path: &str, node: &Node, items: &[Node], schema: &Json, problems: 
     if let Some(limit) = schema["maxItems"].as_u64().filter(|limit| items.len() as u64 > *limit) {
         problems.add(node.span.start, format!("{path} has {} items, but the limit is {limit}", items.len()), None);
     }
+
     for (i, item) in items.iter().enumerate() {
         check(&format!("{path}[{i}]"), item, &schema["items"], problems);
     }
+
     if let Some(key) = schema["x-kubernetes-list-map-keys"][0].as_str() {
         let mut seen = std::collections::HashSet::new();
         for item in items {
@@ -78,6 +80,7 @@ fn check_scalar(value: &Json, schema: &Json) -> Result<(), (String, Option<Strin
                 Some("boolean") => "true or false",
                 _ => "of another type",
             };
+
             let found = match value {
                 Json::Null => "null",
                 Json::Bool(_) => "a boolean",
@@ -86,6 +89,7 @@ fn check_scalar(value: &Json, schema: &Json) -> Result<(), (String, Option<Strin
                 Json::Array(_) => "a list",
                 Json::Object(_) => "a map",
             };
+
             let needs_quotes = (value.is_number() || value.is_boolean()) && kind == Some("string");
             Err((format!("must be {expected}, not {found}"), needs_quotes.then(|| format!("write it in quotes: \"{value}\""))))
         }
@@ -97,14 +101,17 @@ fn check_map(path: &str, node: &Node, entries: &[Entry], schema: &Json, problems
     let no_properties = serde_json::Map::new();
     let properties = schema["properties"].as_object().unwrap_or(&no_properties);
     let rest = schema.get("additionalProperties").filter(|s| s.is_object());
+
     if let Some(limit) = schema["maxProperties"].as_u64().filter(|limit| entries.len() as u64 > *limit) {
         problems.add(node.span.start, format!("{path} has {} keys, but the limit is {limit}", entries.len()), None);
     }
+
     for entry in entries {
         // A CRD's schema omits the fields that every object has.
         if path.is_empty() && matches!(entry.key.as_str(), "apiVersion" | "kind" | "metadata") {
             continue;
         }
+
         match properties.get(&entry.key).or(rest) {
             Some(inner) => check(&join(&entry.key), &entry.value, inner, problems),
             None if schema["x-kubernetes-preserve-unknown-fields"] == true => {}
@@ -114,6 +121,7 @@ fn check_map(path: &str, node: &Node, entries: &[Entry], schema: &Json, problems
             }
         }
     }
+
     for key in schema["required"].as_array().into_iter().flatten().filter_map(Json::as_str) {
         if node.get(key).is_none() {
             problems.add_missing(node.span.start, &join(key));

@@ -142,6 +142,7 @@ mod tests {
             "secrets": [{"name": "b", "secret": "t", "key": "l"}],
         }))
         .unwrap();
+
         let written =
             json!({"inline": "SELECT 1", "secretRefs": {"a": {"name": "s", "key": "k"}, "b": {"name": "t", "key": "l"}}});
         assert_eq!(to_value(&read).unwrap(), written);

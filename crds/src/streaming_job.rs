@@ -331,12 +331,14 @@ impl StreamingJobSpec {
         let Some(name) = self.service_account.as_ref().and_then(|account| account.name.as_ref()) else {
             return self.template.clone();
         };
+
         let mut template = self.template.clone().unwrap_or_else(|| json!({}));
         // A template whose parts are not maps stays as it is, and is rejected later.
         if let Some(pod) = template.as_object_mut().and_then(|map| map.entry("spec").or_insert_with(|| json!({})).as_object_mut())
         {
             pod.insert("serviceAccountName".to_owned(), json!(name));
         }
+
         Some(template)
     }
 }

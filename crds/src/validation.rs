@@ -44,12 +44,14 @@ fn invalid_serving(spec: &StreamingJobSpec) -> Option<String> {
             "spec.serving.allowFrom has no effect while spec.networkPolicy.mode is Disabled: remove one of them".to_owned(),
         );
     }
+
     // Parsing drops a misspelled field, and a selector without fields would match every pod.
     let is_peer = |peer: &Value| {
         let parsed = serde_json::from_value::<NetworkPolicyPeer>(peer.clone());
         parsed.is_ok_and(|parsed| parsed != NetworkPolicyPeer::default() && json!(parsed) == *peer)
     };
     let at = peers.iter().position(|peer| !is_peer(peer))?;
+
     Some(format!(
         "spec.serving.allowFrom[{at}] must be a NetworkPolicy peer, such as {{podSelector: {{matchLabels: {{app: grafana}}}}}}"
     ))
@@ -63,11 +65,13 @@ fn invalid_state(spec: &StreamingJobSpec) -> Option<String> {
     if let Some(field) = needs_state.as_ref().filter(|_| !spec.allows_checkpoints()) {
         return Some(format!("{field} needs checkpoints: remove it, or remove spec.storage.checkpoints"));
     }
+
     if let Some(field) = needs_state.filter(|_| !spec.has_durable_storage()) {
         return Some(format!(
             "{field} needs checkpoints that outlive a pod: set spec.storage, or checkpoint.directory to a bucket's URI"
         ));
     }
+
     let is_in_bucket = |uri: &str| crate::bucket_of(uri).is_some_and(|bucket| !bucket.is_empty());
     if let Some(from) = &spec.restore_from {
         let is_name = |name: &str| {
@@ -92,6 +96,7 @@ fn invalid_state(spec: &StreamingJobSpec) -> Option<String> {
             return Some("spec.restoreFrom.namespace applies only to a snapshot: remove it".to_owned());
         }
     }
+
     let snapshots = spec.snapshots.as_ref()?;
     match &snapshots.uri {
         Some(uri) if !is_in_bucket(uri) => Some("spec.snapshots.uri must be s3://BUCKET/PATH, gs://… or abfss://…".to_owned()),
@@ -144,15 +149,18 @@ mod tests {
             spec.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
             invalid(&serde_json::from_value(spec).unwrap())
         };
+
         assert_eq!(error(json!({})), None);
         assert_eq!(error(json!({"resources": {"memory": "128Mi"}})), None);
         assert_eq!(error(json!({"replicas": 32, "storage": {"size": "1Gi"}, "resources": {"cpu": 8}})), None);
         assert_eq!(error(json!({"replicas": 2, "autoscale": {"maxReplicas": 1}})), None);
+
         for uri in ["s3://a/b", "gs://a/b", "abfss://c@a.dfs.core.windows.net/b"] {
             let config = json!({"checkpoint.directory": uri});
             assert_eq!(error(json!({"upgrade": {"mode": "LastState"}, "config": config})), None);
             assert_eq!(error(json!({"config": config, "restoreFrom": {"uri": uri}, "snapshots": {"uri": uri}})), None);
         }
+
         for (more, field) in [
             (json!({"replicas": 2}), "spec.replicas is 2: several workers need spec.storage"),
             (json!({"replicas": 33, "storage": {"size": "1Gi"}}), "at most 32 workers"),

@@ -193,6 +193,7 @@ impl<'t> Reader<'t> {
                 event => documents.push(self.node(event, source)?),
             }
         }
+
         Ok(documents)
     }
 
@@ -224,17 +225,20 @@ impl<'t> Reader<'t> {
         if self.nodes > NODES_MAX {
             return Err(invalid(format!("the file has more than {NODES_MAX} values"), &start));
         }
+
         let tag = event.tag().and_then(|tag| tag.suffix_in_namespace("tag:yaml.org,2002:")).map(String::from);
         let is_text = tag.as_deref() == Some("str");
         if event.tag().is_some() && !is_text && !self.accepts_tags {
             return Err(invalid("YAML tags other than !!str are not supported", &start));
         }
+
         let anchor = event.anchor_id().filter(|id| *id > 0);
         let is_in_flow = self.flow_depth > 0;
         let has_brackets =
             matches!(event, Event::SequenceStart(StructureStyle::Flow, ..) | Event::MappingStart(StructureStyle::Flow, ..));
         self.flow_depth += usize::from(has_brackets);
         self.depth += 1;
+
         let node = match event {
             Event::Scalar(text, style, ..) => {
                 let resolved = tag.filter(|_| !is_text).and_then(|tag| resolve_tag(&tag, &text));
@@ -272,6 +276,7 @@ impl<'t> Reader<'t> {
                     if event == Event::MappingEnd {
                         break source;
                     }
+
                     let key = self.node(event, source)?;
                     let Value::Scalar { text, .. } = key.value else {
                         return Err(invalid("a key must be a string", &key.span));
@@ -279,20 +284,24 @@ impl<'t> Reader<'t> {
                     if !keys.insert(text.clone()) {
                         return Err(invalid(format!("duplicate key `{text}`"), &key.span));
                     }
+
                     let (event, source) = self.next_inside(&start)?;
                     entries.push(Entry { key: text, key_span: key.span, value: self.node(event, source)? });
                 };
+
                 let last = entries.last().map(|entry| entry.value.span.end.max(entry.key_span.end));
                 let span = self.around(start, last, &end, style == StructureStyle::Flow);
                 Node { value: Value::Map(merged(entries)?), span, is_in_flow }
             }
             other => return Err(invalid(format!("unsupported YAML: {other:?}"), &start)),
         };
+
         self.flow_depth -= usize::from(has_brackets);
         self.depth -= 1;
         if let Some(id) = anchor {
             self.anchors.insert(id, node.clone());
         }
+
         Ok(node)
     }
 
@@ -347,6 +356,7 @@ fn merged(entries: Vec<Entry>) -> Result<Vec<Entry>, Error> {
             }
         }
     }
+
     Ok(own)
 }
 
@@ -364,11 +374,13 @@ mod tests {
         let text = "# ä\nrows:\n  - {a: 1.10, b: 'x y'}  # one\n  - a: 007\n    b: |\n      two\n      lines\n\nlast: [~, 2026-01-01 12:00:05]\n";
         let root = Node::parse(text).unwrap();
         let [rows, last] = root.entries().unwrap() else { panic!("{root:?}") };
+
         let items = rows.value.items().unwrap();
         assert_eq!(slice(text, &items[0]), "{a: 1.10, b: 'x y'}");
         assert_eq!(items[0].entries().unwrap()[0].value.text(), Some("1.10"));
         assert_eq!(slice(text, &items[1]), "a: 007\n    b: |\n      two\n      lines");
         assert_eq!(&text[last.key_span.clone()], "last");
+
         let times = last.value.items().unwrap();
         assert!(times[0].is_null() && times[1].text() == Some("2026-01-01 12:00:05"));
         assert_eq!(slice(text, &last.value), "[~, 2026-01-01 12:00:05]");
@@ -427,6 +439,7 @@ mod tests {
             "!!binary aGk=",
             "[1, {<<: {a: 2}, b: c}]",
         ];
+
         for value in values {
             let text = format!("\u{feff}key: {value}\n");
             let expected: Json = serde_saphyr::from_str(&text).unwrap();

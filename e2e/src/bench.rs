@@ -101,6 +101,7 @@ pub async fn run(jobs: usize) -> Result<Measurements> {
     let cluster = Cluster::up(0).await?;
     let measurements = measure(&cluster, jobs).await;
     Cluster::down()?;
+
     let measurements = measurements?;
     println!("{} jobs, one operator ({})", measurements.jobs, if cfg!(debug_assertions) { "not optimized" } else { "release" });
     println!("  all ready after         {:8.1} s", measurements.all_ready_s);
@@ -121,6 +122,7 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Measurements> {
         cluster.kubectl(&["get", "streamingjobs", "-n", NAMESPACE]).await.map(drop)
     })
     .await?;
+
     // With no nodes, the scheduler would keep marking the simulated pods unschedulable.
     cluster.on_node("control", &["pkill", "-STOP", "-f", "^[^ ]*kube-scheduler"]).await.context("stopping the scheduler")?;
     let workers = Workers::default();
@@ -131,6 +133,7 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Measurements> {
         tokio::task::spawn_local(log_end("workers", simulate_workers(certificates, workers))),
         tokio::task::spawn_local(log_end("probes", simulate_probes())),
     ];
+
     let outcome = async {
         let operator = start_operator(cluster).await?;
         let start = Instant::now();
@@ -150,10 +153,12 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Measurements> {
             Ok(())
         })
         .await?;
+
         let writes_then = writes().await?;
         let (cpu_then, _) = operator.usage()?;
         let then = Instant::now();
         tokio::time::sleep(STEADY).await;
+
         let (cpu_now, memory) = operator.usage()?;
         let passed = then.elapsed().as_secs_f64();
         let steady_cpu_percent = (cpu_now - cpu_then) / passed * 100.0;
@@ -166,12 +171,14 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Measurements> {
         drop(operator);
         let operator = start_operator(cluster).await?;
         let start = Instant::now();
+
         until("the new operator has reconciled every job", secs(180), async || {
             let passes = metric_sum("tiderace_operator_reconcile_total", "StreamingJob").await?;
             ensure!(passes >= jobs as f64, "{passes} passes");
             Ok(())
         })
         .await?;
+
         let resync_s = start.elapsed().as_secs_f64();
         let resync_writes = writes().await?;
         anyhow::Ok(Measurements {
@@ -187,9 +194,11 @@ async fn measure(cluster: &Cluster, jobs: usize) -> Result<Measurements> {
         })
     }
     .await;
+
     for helper in helpers {
         helper.abort();
     }
+
     outcome
 }
 
@@ -212,6 +221,7 @@ async fn start_operator(cluster: &Cluster) -> Result<Process> {
         .stderr(log)
         .spawn()
         .context("cannot start the operator")?;
+
     let operator = Process(operator);
     until("the operator leads", secs(60), async || {
         let text = http_get("127.0.0.1", HEALTH_PORT, "/metrics").await?;
@@ -219,6 +229,7 @@ async fn start_operator(cluster: &Cluster) -> Result<Process> {
         Ok(())
     })
     .await?;
+
     Ok(operator)
 }
 
@@ -295,6 +306,7 @@ async fn reactions(cluster: &Cluster, jobs: usize) -> Result<(u128, u128)> {
                 &Patch::Merge(&json!({"spec": {"sql": {"inline": endless(100 + round as u64)}}})),
             )
             .await?;
+
         let generation = changed.metadata.generation;
         loop {
             let job = serde_json::to_value(api.get(&name).await?)?;
@@ -304,8 +316,10 @@ async fn reactions(cluster: &Cluster, jobs: usize) -> Result<(u128, u128)> {
             ensure!(start.elapsed() < secs(60), "{name} was not reconciled");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+
         times.push(start.elapsed().as_millis());
     }
+
     times.sort_unstable();
     Ok((times[times.len() / 2], times[times.len() - 1]))
 }
@@ -314,6 +328,7 @@ async fn reactions(cluster: &Cluster, jobs: usize) -> Result<(u128, u128)> {
 async fn simulate_kubelet(client: Client, workers: Workers) -> Result<()> {
     let pods: Api<Pod> = Api::namespaced(client, NAMESPACE);
     let stream = watcher(pods.clone(), watcher::Config::default()).default_backoff().applied_objects();
+
     // Uids of the pods that have an address; a watch event may predate the assignment.
     let seen = RefCell::new(HashSet::new());
     stream
@@ -329,6 +344,7 @@ async fn simulate_kubelet(client: Client, workers: Workers) -> Result<()> {
             }
         })
         .await;
+
     Ok(())
 }
 
@@ -343,9 +359,11 @@ async fn update_pod(pods: &Api<Pod>, workers: &Workers, seen: &RefCell<HashSet<S
         }
         return;
     }
+
     if !seen.borrow_mut().insert(pod.uid().unwrap_or_default()) {
         return;
     }
+
     let [_, b, c, d] = (seen.borrow().len() as u32 + 256).to_be_bytes();
     let address = Ipv4Addr::new(127, b, c, d);
     let is_check = pod.owner_references().iter().any(|o| o.kind == "Job");
@@ -354,6 +372,7 @@ async fn update_pod(pods: &Api<Pod>, workers: &Workers, seen: &RefCell<HashSet<S
         let job = pod.labels().get("tiderace.dev/job").cloned().unwrap_or_default();
         workers.lock().unwrap_or_else(PoisonError::into_inner).insert(address, (job, epoch));
     }
+
     let patch = Patch::Merge(json!({"status": pod_status(pod, address, is_check)}));
     for _ in 0..5 {
         match pods.patch_status(&name, &PatchParams::default(), &patch).await {
@@ -376,6 +395,7 @@ fn pod_status(pod: &Pod, address: Ipv4Addr, is_check: bool) -> Value {
     } else {
         ("Running", json!({"running": {"startedAt": now}}), "True")
     };
+
     json!({
         "phase": phase, "podIP": address.to_string(), "podIPs": [{"ip": address.to_string()}], "startTime": now,
         "conditions": [condition("PodScheduled", "True"), condition("Initialized", "True"), condition("ContainersReady", ready), condition("Ready", ready)],
@@ -391,6 +411,7 @@ async fn follow_certificates(client: Client, certificates: Arc<Certificates>) ->
     let provider = rustls::crypto::ring::default_provider();
     let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
     let config = watcher::Config::default().labels("tiderace.dev/job");
+
     let mut stream = Box::pin(watcher(secrets, config).default_backoff().applied_objects());
     while let Some(secret) = stream.next().await {
         let Ok(secret) = secret else { continue };
@@ -404,6 +425,7 @@ async fn follow_certificates(client: Client, certificates: Arc<Certificates>) ->
         let mut all = certificates.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.insert(format!("{job}-api.{NAMESPACE}.svc"), Arc::new(key));
     }
+
     Ok(())
 }
 
@@ -411,6 +433,7 @@ async fn follow_certificates(client: Client, certificates: Arc<Certificates>) ->
 async fn simulate_workers(certificates: Arc<Certificates>, workers: Workers) -> Result<()> {
     let mut config = rustls::ServerConfig::builder().with_no_client_auth().with_cert_resolver(certificates);
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
+
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
     let listener = tokio::net::TcpListener::bind((Ipv4Addr::UNSPECIFIED, ADMIN_PORT)).await?;
     loop {
@@ -418,10 +441,12 @@ async fn simulate_workers(certificates: Arc<Certificates>, workers: Workers) -> 
         let acceptor = acceptor.clone();
         let workers = workers.clone();
         let std::net::IpAddr::V4(address) = stream.local_addr()?.ip() else { continue };
+
         tokio::spawn(async move {
             let Ok(mut stream) = acceptor.accept(stream).await else { return };
             let mut request = vec![0; 8192];
             let Ok(length) = stream.read(&mut request).await else { return };
+
             let request = String::from_utf8_lossy(&request[..length]);
             let worker = workers.lock().unwrap_or_else(PoisonError::into_inner).get(&address).cloned();
             let (code, body) = match worker {
@@ -429,11 +454,13 @@ async fn simulate_workers(certificates: Arc<Certificates>, workers: Workers) -> 
                 Some(_) if request.starts_with("POST /v1/stop") => ("202 Accepted", json!({})),
                 _ => ("404 Not Found", json!({})),
             };
+
             let body = body.to_string();
             let answer = format!(
                 "HTTP/1.1 {code}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
                 body.len()
             );
+
             // A client that has gone away needs no answer.
             let _ = stream.write_all(answer.as_bytes()).await;
             let _ = stream.shutdown().await;
@@ -460,6 +487,7 @@ async fn simulate_probes() -> Result<()> {
                 }
                 _ => "Running\n".to_owned(),
             };
+
             let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len());
             // A client that has gone away needs no answer.
             let _ = stream.write_all(answer.as_bytes()).await;

@@ -71,6 +71,7 @@ pub async fn run(cluster: &Cluster, minutes: u64, seed: u64) -> Result<()> {
     let monitor = Rc::new(Monitor::default());
     let monitoring = tokio::task::spawn_local(Rc::clone(&monitor).scan_forever());
     let outcome = chaos.inject_faults(secs(minutes * 60), &monitor).await;
+
     let back = chaos.bring_node_back().await;
     let converge = match (outcome, back) {
         (Ok(()), Ok(())) => chaos.converge().await,
@@ -85,6 +86,7 @@ pub async fn run(cluster: &Cluster, minutes: u64, seed: u64) -> Result<()> {
         }
         return Err(error.context(format!("chaos with --seed {seed}")));
     }
+
     println!("chaos: no job had two workers in {} process scans; all jobs are in their desired state", monitor.scans.get());
     ns.delete().await
 }
@@ -113,6 +115,7 @@ impl Monitor {
                 }
                 Err(error) => self.violations.borrow_mut().push(format!("cannot scan the processes: {error:#}")),
             }
+
             tokio::time::sleep(SCAN_INTERVAL).await;
         }
     }
@@ -125,6 +128,7 @@ impl Monitor {
             violations.len(),
             violations.iter().take(5).collect::<Vec<_>>()
         );
+
         ensure!(self.scans.get() > 0, "the processes were never scanned");
         Ok(())
     }
@@ -136,17 +140,20 @@ fn workers() -> Result<BTreeMap<String, Vec<u32>>> {
     for entry in std::fs::read_dir("/proc")? {
         let folder = entry?.path();
         let Some(pid) = folder.file_name().and_then(|n| n.to_str()).and_then(|n| n.parse().ok()) else { continue };
+
         // Processes may exit during the scan; skip unreadable ones.
         let read = |file: &str| std::fs::read(folder.join(file)).unwrap_or_default();
         if read("comm") != b"tiderace\n" || !read("cmdline").split(|b| *b == 0).any(|word| word == b"serve") {
             continue;
         }
+
         let environment = read("environ");
         let name = environment.split(|b| *b == 0).find_map(|line| line.strip_prefix(b"HOSTNAME="));
         if let Some(name) = name.map(|n| String::from_utf8_lossy(n).into_owned()).filter(|name| name.starts_with("chaos-")) {
             found.entry(name).or_default().push(pid);
         }
     }
+
     Ok(found)
 }
 
@@ -167,10 +174,12 @@ impl Chaos {
         for at in 0..JOBS {
             self.make(at).await?;
         }
+
         while self.start.elapsed() < time {
             if self.away.as_ref().is_some_and(|(_, since, _)| since.elapsed() > NODE_AWAY) {
                 self.bring_node_back().await?;
             }
+
             let at = self.rng.below(JOBS);
             match self.rng.below(20) {
                 0..=4 => self.change(at).await?,
@@ -184,10 +193,12 @@ impl Chaos {
                 17 => self.kill_containerd().await?,
                 _ => self.delete_owned(at).await,
             }
+
             monitor.verdict()?;
             let pause = Duration::from_millis(500 + self.rng.next() % 5000);
             tokio::time::sleep(pause).await;
         }
+
         Ok(())
     }
 
@@ -200,10 +211,12 @@ impl Chaos {
         let first = self.next_first;
         self.next_first += 1_000_000;
         self.log(&format!("{} is created, counting from {first}", Self::name(at)));
+
         let mut manifest = manifest(&Self::name(at), &endless(first));
         if at % 2 == 1 {
             manifest = with(manifest, "/deletion", json!({"timeoutSeconds": 10}));
         }
+
         self.user("a job is applied", async || self.ns.apply(&manifest).await.map(drop)).await?;
         self.wanted[at] = Wanted::Running(first);
         Ok(())
@@ -217,9 +230,11 @@ impl Chaos {
                 Ok(Some(_)) | Err(_) => Ok(()),
             };
         }
+
         let first = self.next_first;
         self.next_first += 1_000_000;
         self.log(&format!("{} counts from {first} on", Self::name(at)));
+
         let job = self.job(at);
         self.user("a job is changed", async || job.patch(json!({"sql": {"inline": endless(first)}})).await.map(drop)).await?;
         self.wanted[at] = match self.wanted[at] {
@@ -236,6 +251,7 @@ impl Chaos {
             Wanted::Gone => return Ok(()),
         };
         self.log(&format!("{} is to be {state}", Self::name(at)));
+
         let job = self.job(at);
         self.user("a job's state is changed", async || job.patch(json!({"state": state})).await.map(drop)).await?;
         self.wanted[at] = wanted;
@@ -246,6 +262,7 @@ impl Chaos {
         if self.wanted[at] == Wanted::Gone {
             return Ok(());
         }
+
         self.log(&format!("{} is deleted", Self::name(at)));
         let api = self.ns.api(API_VERSION, "StreamingJob");
         self.user("a job is deleted", async || match api.delete(&Self::name(at), &DeleteParams::default()).await {
@@ -254,6 +271,7 @@ impl Chaos {
             Err(error) => Err(error.into()),
         })
         .await?;
+
         self.wanted[at] = Wanted::Gone;
         Ok(())
     }
@@ -302,12 +320,14 @@ impl Chaos {
         if self.away.is_some() {
             return self.bring_node_back().await;
         }
+
         let nodes: Vec<String> =
             match Api::<k8s_openapi::api::core::v1::Node>::all(self.ns.client()).list(&Default::default()).await {
                 Ok(nodes) => nodes.items.iter().map(ResourceExt::name_any).collect(),
                 Err(_) => return Ok(()),
             };
         ensure!(!nodes.is_empty(), "there are no nodes");
+
         let node = nodes[self.rng.below(nodes.len())].clone();
         let (verb, back) = if self.rng.below(2) == 0 { ("kill", "start") } else { ("partition", "heal") };
         self.log(&format!("node {verb} {node}"));
@@ -344,6 +364,7 @@ impl Chaos {
             ("apps/v1", "StatefulSet", name.clone()),
             ("v1", "ServiceAccount", name.clone()),
         ];
+
         let (api_version, kind, object) = &kinds[self.rng.below(kinds.len())];
         let outcome = self.ns.delete_object(api_version, kind, object).await;
         self.tried(&format!("the {kind} {object} is deleted"), outcome);
@@ -359,6 +380,7 @@ impl Chaos {
             install::leader(&cluster).await.map(drop)
         })
         .await?;
+
         for at in 0..JOBS {
             let job = self.job(at);
             let wanted = self.wanted[at];
@@ -381,8 +403,10 @@ impl Chaos {
                 }
                 Wanted::Gone => job.gone(CONVERGE_MAX).await?,
             }
+
             self.log(&format!("{} is {wanted:?}, as expected", Self::name(at)));
         }
+
         Ok(())
     }
 }

@@ -23,9 +23,11 @@ pub fn rendered(root: &Path) -> Result<String> {
         command.args(["-n", OPERATOR_NAMESPACE, "--skip-tests"]).args(values);
         output(&mut command)
     };
+
     let mut text = format!(
         "{HEAD}apiVersion: v1\nkind: Namespace\nmetadata:\n  name: {OPERATOR_NAMESPACE}\n  labels:\n    pod-security.kubernetes.io/enforce: restricted\n"
     );
+
     // Helm's ownership labels would make it reject, or adopt, objects that it didn't create.
     let body = template("tiderace-crds", &["--set", "keep=false"])? + &template("tiderace", &[])?;
     for line in body.lines() {
@@ -38,6 +40,7 @@ pub fn rendered(root: &Path) -> Result<String> {
             text.push('\n');
         }
     }
+
     text.truncate(text.trim_end().len() + 1);
     Ok(text)
 }
@@ -72,6 +75,7 @@ mod tests {
             names.sort();
             names
         };
+
         if std::env::var_os("UPDATE").is_some() {
             for name in names(&to) {
                 std::fs::remove_file(to.join(name)).unwrap();
@@ -80,6 +84,7 @@ mod tests {
                 std::fs::copy(from.join(&name), to.join(&name)).unwrap();
             }
         }
+
         assert_eq!(names(&from), names(&to));
         for name in names(&from) {
             let same = std::fs::read(from.join(&name)).unwrap() == std::fs::read(to.join(&name)).unwrap();
@@ -137,21 +142,26 @@ mod tests {
     fn rendered_file_has_the_definitions() {
         let text = std::fs::read_to_string(checkout().join(RENDERED)).unwrap();
         assert!(text.contains(concat!("/tiderace-operator:", env!("CARGO_PKG_VERSION"), "\n")), "another version: make update");
+
         let objects: Vec<Value> = text
             .split("\n---\n")
             .filter(|d| d.lines().any(|l| l.starts_with("kind:")))
             .map(|d| serde_saphyr::from_str(d).unwrap())
             .collect();
+
         let mut keys: Vec<_> = objects.iter().map(|o| format!("{} {}", o["kind"], o["metadata"]["name"])).collect();
         keys.sort();
+
         let count = keys.len();
         keys.dedup();
         assert!(count >= 8 && keys.len() == count, "{keys:?}");
+
         for entry in std::fs::read_dir(checkout().join("crds/yaml")).unwrap() {
             let definition: Value = serde_saphyr::from_str(&std::fs::read_to_string(entry.unwrap().path()).unwrap()).unwrap();
             let found = objects
                 .iter()
                 .find(|o| o["kind"] == "CustomResourceDefinition" && o["metadata"]["name"] == definition["metadata"]["name"]);
+
             // YAML writes 1.0 and Helm 1.
             let plain = |v: &Value| v.to_string().replace(".0,", ",").replace(".0}", "}");
             assert_eq!(

@@ -38,18 +38,22 @@ pub fn output(command: &mut Command) -> Result<String> {
 /// Runs a program to completion with the given text on stdin.
 pub fn output_with_input(command: &mut Command, input: &str) -> Result<String> {
     use std::io::Write as _;
+
     let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .with_context(|| format!("cannot start {command:?}"))?;
+
     let mut stdin = child.stdin.take().context("no stdin")?;
     let text = input.to_owned();
+
     // Write from a separate thread: a program that prints before reading all its input would deadlock with us.
     let writer = std::thread::spawn(move || stdin.write_all(text.as_bytes()));
     let done = child.wait_with_output()?;
     let _ = writer.join(); // a program that doesn't read its input to the end reports that itself if it matters
+
     ensure!(
         done.status.success(),
         "{command:?} ended with {}: {}{}",
@@ -57,6 +61,7 @@ pub fn output_with_input(command: &mut Command, input: &str) -> Result<String> {
         String::from_utf8_lossy(&done.stderr),
         String::from_utf8_lossy(&done.stdout)
     );
+
     Ok(String::from_utf8_lossy(&done.stdout).into_owned())
 }
 
@@ -69,6 +74,7 @@ pub fn obstacle() -> Option<String> {
             .map(|path| std::env::split_paths(&path).chain(administrators).any(|folder| folder.join(program).exists()))
             .unwrap_or_default()
     };
+
     // A process of root can read what only root may.
     let root = std::fs::metadata("/proc/self").map(|m| std::os::unix::fs::MetadataExt::uid(&m) == 0).unwrap_or_default();
     if !root {
@@ -77,6 +83,7 @@ pub fn obstacle() -> Option<String> {
     if !in_path("go") {
         return Some("Go 1.26 is missing: https://go.dev/dl".into());
     }
+
     let missing: Vec<_> = [
         ("containerd", "containerd"),
         ("runc", "runc"),
@@ -88,6 +95,7 @@ pub fn obstacle() -> Option<String> {
     .filter(|(program, _)| if program.starts_with('/') { !Path::new(program).exists() } else { !in_path(program) })
     .map(|(_, package)| package)
     .collect();
+
     (!missing.is_empty())
         .then(|| format!("packages are missing: apt-get install -y --no-install-recommends {}", missing.join(" ")))
 }
@@ -189,6 +197,7 @@ pub fn pod_processes(pod_uid: &str, name: &str) -> Result<Vec<u32>> {
     if pod_uid.len() < 32 {
         bail!("{pod_uid:?} is no uid of a pod");
     }
+
     let mut found = Vec::new();
     for entry in std::fs::read_dir("/proc")? {
         let folder = entry?.path();
@@ -199,5 +208,6 @@ pub fn pod_processes(pod_uid: &str, name: &str) -> Result<Vec<u32>> {
             found.push(pid);
         }
     }
+
     Ok(found)
 }

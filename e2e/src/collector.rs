@@ -97,6 +97,7 @@ impl Collector {
         let received = self.received.borrow();
         ensure!(received.wrong.is_empty(), "requests that aren't OTLP: {:?}", received.wrong);
         ensure!(received.spans.len() < SPANS_MAX, "{SPANS_MAX} spans came: too many");
+
         received.spans.iter().find(|span| span.is(service, name, attributes)).cloned().with_context(|| {
             let of_service = received.spans.iter().filter(|s| s.resource.get("service.name").is_some_and(|of| of == service));
             let seen: std::collections::BTreeSet<_> = of_service.map(|s| format!("{} {:?}", s.name, s.attributes)).collect();
@@ -131,6 +132,7 @@ async fn serve(mut stream: TcpStream, to: Rc<RefCell<Received>>) {
         Ok(Err(error)) => Err(error),
         Err(_) => return, // a pod that was killed in the middle
     };
+
     let status = {
         let mut received = to.borrow_mut();
         match answer {
@@ -145,8 +147,10 @@ async fn serve(mut stream: TcpStream, to: Rc<RefCell<Received>>) {
             }
         }
     };
+
     let head =
         format!("HTTP/1.1 {status}\r\nContent-Type: application/json\r\nContent-Length: 2\r\nConnection: close\r\n\r\n{{}}");
+
     // The client may have disconnected.
     let _ = stream.write_all(head.as_bytes()).await;
     let _ = stream.shutdown().await;
@@ -164,21 +168,26 @@ async fn request(stream: &mut TcpStream) -> Result<Vec<u8>> {
             bail!("the request ends in its head");
         }
     };
+
     let head = String::from_utf8(bytes[..end].to_vec())?;
     let mut lines = head.split("\r\n");
     let first = lines.next().unwrap_or_default();
     ensure!(first.starts_with("POST /v1/traces HTTP/1."), "it begins with {first:?}");
+
     let headers: BTreeMap<String, &str> =
         lines.filter_map(|line| line.split_once(':')).map(|(name, value)| (name.to_ascii_lowercase(), value.trim())).collect();
     ensure!(headers.get("content-type") == Some(&"application/json"), "its headers are {headers:?}");
+
     let length: usize = headers.get("content-length").context("no Content-Length")?.parse()?;
     ensure!(length <= BODY_BYTES_MAX, "{length} bytes");
+
     let mut body = bytes.split_off(end + 4);
     while body.len() < length {
         if stream.read_buf(&mut body).await? == 0 {
             bail!("the body has {} of {length} bytes", body.len());
         }
     }
+
     Ok(body)
 }
 
@@ -198,6 +207,7 @@ fn spans(body: &[u8]) -> Result<Vec<Span>> {
             }
         }
     }
+
     Ok(found)
 }
 
@@ -209,9 +219,11 @@ fn one(span: &Value, resource: &BTreeMap<String, String>) -> Result<Span> {
         ensure!(is_hexadecimal, "{key} is {text:?}");
         Ok(text.to_owned())
     };
+
     let time =
         |key: &str| -> Result<u64> { Ok(span[key].as_str().with_context(|| format!("no {key} as text in {span}"))?.parse()?) };
     ensure!(time("startTimeUnixNano")? <= time("endTimeUnixNano")?, "it ends before it begins: {span}");
+
     Ok(Span {
         resource: resource.clone(),
         name: span["name"].as_str().context("no name")?.to_owned(),
@@ -260,6 +272,7 @@ mod tests {
     fn spans_are_read_and_what_is_not_otlp_is_refused() {
         let found = spans(&body(span())).unwrap().pop().unwrap();
         assert!(found.is("a", "pass", &[("n", "3")]) && !found.is("a", "pass", &[("n", "4")]) && !found.is("b", "pass", &[]));
+
         for (key, wrong) in [
             ("traceId", json!("123")),
             ("spanId", json!("0000000000000000")),
@@ -291,6 +304,7 @@ mod tests {
                     stream.read_to_string(&mut answer).await.unwrap();
                     answer
                 };
+
                 assert!(send("/v1/traces").await.starts_with("HTTP/1.1 200"));
                 assert_eq!(collector.find("a", "pass", &[]).unwrap().attributes["n"], "3");
                 assert!(collector.find("a", "other", &[]).is_err());

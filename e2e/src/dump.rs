@@ -22,6 +22,7 @@ pub async fn write(ns: &Namespace) -> Result<PathBuf> {
         std::fs::remove_dir_all(&folder)?;
     }
     std::fs::create_dir_all(&folder)?;
+
     for kinds in [
         "streamingjobs.tiderace.dev",
         "streamingsnapshots.tiderace.dev",
@@ -33,15 +34,18 @@ pub async fn write(ns: &Namespace) -> Result<PathBuf> {
             text_of(ns.cluster().kubectl(&["-n", ns.name(), "get", kinds, "-o", "yaml", "--show-managed-fields=false"]).await);
         std::fs::write(folder.join(format!("{name}.yaml")), text)?;
     }
+
     let events = text_of(ns.cluster().kubectl(&["-n", ns.name(), "events"]).await);
     std::fs::write(folder.join("events.txt"), events)?;
     let nodes = text_of(ns.cluster().kubectl(&["get", "nodes,pv", "-o", "wide"]).await);
     std::fs::write(folder.join("nodes.txt"), nodes)?;
+
     for namespace in [ns.name(), OPERATOR_NAMESPACE] {
         for (name, log) in logs(ns.cluster(), namespace).await {
             std::fs::write(folder.join(format!("{namespace}.{name}.log")), log)?;
         }
     }
+
     Ok(folder)
 }
 
@@ -55,6 +59,7 @@ pub async fn summary(ns: &Namespace) -> String {
             let _ = writeln!(text, "    {line}"); // writing to a String cannot fail
         }
     }
+
     text
 }
 
@@ -62,6 +67,7 @@ pub async fn summary(ns: &Namespace) -> String {
 async fn logs(cluster: &Cluster, namespace: &str) -> Vec<(String, String)> {
     let api = Api::<Pod>::namespaced(cluster.client(), namespace);
     let Ok(pods) = api.list(&ListParams::default()).await else { return Vec::new() };
+
     let mut found = Vec::new();
     for pod in &pods {
         for previous in [false, true] {
@@ -71,6 +77,7 @@ async fn logs(cluster: &Cluster, namespace: &str) -> Vec<(String, String)> {
             }
         }
     }
+
     found
 }
 

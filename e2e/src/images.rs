@@ -67,9 +67,11 @@ mod tests {
                             _ => {}
                         }
                     }
+
                     for word in words.iter().filter(|word| word.starts_with("images/")) {
                         assert!(root.join(word).is_file(), "{rest}: {word} is not in the checkout");
                     }
+
                     if rest.contains("apt-get install") {
                         assert!(rest.contains("--no-install-recommends") && rest.contains("rm -rf /var/lib/apt/lists"), "{rest}");
                     }
@@ -77,6 +79,7 @@ mod tests {
                 _ => {}
             }
         }
+
         assert_eq!(programs, ["tiderace", "tiderace-operator"]);
         let files = [read("worker/Cargo.toml"), read("operator/Cargo.toml")].concat();
         for program in &programs {
@@ -88,11 +91,13 @@ mod tests {
                 "{program} isn't started"
             );
         }
+
         let version = cargo.lines().find_map(|line| line.strip_prefix("rust-version = \"")?.split('"').next()).unwrap();
         assert!(
             all.iter().any(|(word, rest)| word == "FROM" && rest.starts_with(&format!("rust:{version}"))),
             "built by Rust {version}"
         );
+
         let user = read("images/build").lines().find_map(|line| line.strip_prefix("USER = ").map(str::to_owned)).unwrap();
         let users: Vec<_> = all.iter().filter(|(word, _)| word == "USER").map(|(_, user)| user.as_str()).collect();
         assert_eq!(users, [format!("{user}:{user}"), format!("{user}:{user}")], "never root");
@@ -110,17 +115,20 @@ mod tests {
             eprintln!("SKIPPED: images/build needs python3, which is not installed");
             return;
         }
+
         let folder = std::env::temp_dir().join(format!("tiderace-images-{}", std::process::id()));
         let programs = folder.join("programs");
         let one = folder.join("one");
         let two = folder.join("two");
         std::fs::create_dir_all(&programs).unwrap();
+
         // Any file will do: it is packed, not run.
         std::fs::copy("/proc/self/exe", programs.join("tiderace-operator")).unwrap();
         let first = build(&programs, &one);
         let second = build(&programs, &two);
         let digest = |line: &str| line.split("sha256:").nth(1).unwrap().trim().to_owned();
         assert_eq!(digest(&first), digest(&second));
+
         let archive = |folder: &Path| std::fs::read(folder.join("tiderace-operator.tar")).unwrap();
         assert!(archive(&one) == archive(&two), "the archives differ");
 
@@ -128,9 +136,11 @@ mod tests {
         for file in ["oci-layout", "index.json", "manifest.json"] {
             assert!(listing.lines().any(|line| line == file), "{listing}");
         }
+
         let text = std::fs::read_to_string(one.join("tiderace-operator.spdx.json")).unwrap();
         let sbom: Value = serde_json::from_str(&text).unwrap();
         assert_eq!(sbom["spdxVersion"], "SPDX-2.3");
+
         let names: Vec<_> = sbom["packages"].as_array().unwrap().iter().map(|p| p["name"].as_str().unwrap()).collect();
         for wanted in ["tiderace-operator", "kube-client", "rustls", "serde_json"] {
             assert!(names.contains(&wanted), "{wanted} is not in the bill of materials");

@@ -44,9 +44,11 @@ fn build_images(programs: &Path) -> Result<Vec<PathBuf>> {
         let binary = programs.join(program);
         let found = std::fs::metadata(&binary)
             .with_context(|| format!("{} is missing: cargo build --workspace --bins", binary.display()))?;
+
         // All build directories share the cache.
         let made_of = format!("{} {} {:?}", binary.display(), found.len(), found.modified()?);
         let folder = cache()?.join("images");
+
         let archive = folder.join(format!("{program}.tar"));
         let note = folder.join(format!("{program}.made-of"));
         if !archive.is_file() || std::fs::read_to_string(&note).unwrap_or_default() != made_of {
@@ -55,8 +57,10 @@ fn build_images(programs: &Path) -> Result<Vec<PathBuf>> {
             output(build.args(["--tag", &format!("localhost/{program}:{TAG}")]))?;
             std::fs::write(&note, made_of)?;
         }
+
         archives.push(archive);
     }
+
     Ok(archives)
 }
 
@@ -70,6 +74,7 @@ pub async fn tag_next_images(cluster: &Cluster) -> Result<()> {
             cluster.on_node(&node.name_any(), &["ctr", "-n", "k8s.io", "images", "tag", "--force", &now, &next]).await?;
         }
     }
+
     Ok(())
 }
 
@@ -95,6 +100,7 @@ pub async fn crds(cluster: &Cluster) -> Result<()> {
             "--timeout=60s",
         ])
         .await?;
+
     Ok(())
 }
 
@@ -107,6 +113,7 @@ pub async fn operator(cluster: &Cluster, tag: &str, values: &[&str]) -> Result<(
         "workerImage.repository=localhost/tiderace".to_owned(),
         format!("workerImage.tag={tag}"),
     ];
+
     let mut arguments =
         vec!["upgrade", "--install", RELEASE, &chart, "-n", OPERATOR_NAMESPACE, "--create-namespace", "--wait", "--timeout=180s"];
     for value in images.iter().map(String::as_str).chain(values.iter().copied()) {
@@ -149,6 +156,7 @@ pub async fn scale_operator(cluster: &Cluster, replicas: i32) -> Result<()> {
     let api = Api::<Deployment>::namespaced(cluster.client(), OPERATOR_NAMESPACE);
     let patch = serde_json::json!({"spec": {"replicas": replicas}});
     api.patch(OPERATOR, &kube::api::PatchParams::default(), &kube::api::Patch::Merge(&patch)).await?;
+
     until(format!("{replicas} operators are ready"), secs(90), async || {
         let status = api.get(OPERATOR).await?.status.unwrap_or_default();
         let pods = Api::<Pod>::namespaced(cluster.client(), OPERATOR_NAMESPACE);

@@ -125,6 +125,7 @@ impl Job {
             Ok(())
         })
         .await?;
+
         until(format!("what the job {} owned is gone", self.name), secs(60), async || {
             for (api_version, kind) in [
                 ("v1", "Pod"),
@@ -137,6 +138,7 @@ impl Job {
                 let left = self.ns.list(api_version, kind, &self.label()).await?;
                 ensure!(left.is_empty(), "{} {kind} left", left.len());
             }
+
             Ok(())
         })
         .await
@@ -314,18 +316,21 @@ pub fn settled(job: &Value, kind: &str) -> Result<Condition> {
     let generation = job.pointer("/metadata/generation").and_then(Value::as_i64).context("no generation")?;
     let observed = job.pointer("/status/observedGeneration").and_then(Value::as_i64);
     ensure!(observed == Some(generation), "generation {generation} is not observed yet, but {observed:?}");
+
     let condition = condition(job, kind).with_context(|| format!("no condition {kind}"))?;
     ensure!(
         condition.observed_generation == generation,
         "the condition {kind} is of generation {}, not {generation}",
         condition.observed_generation
     );
+
     Ok(condition)
 }
 
 /// A plain HTTP/1.1 `GET` without keep-alive.
 pub async fn http_get(address: &str, port: u16, path: &str) -> Result<String> {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
     let exchange = async {
         let mut stream = tokio::net::TcpStream::connect((address, port)).await?;
         stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n").as_bytes()).await?;
@@ -333,11 +338,13 @@ pub async fn http_get(address: &str, port: u16, path: &str) -> Result<String> {
         stream.read_to_string(&mut answer).await?;
         anyhow::Ok(answer)
     };
+
     let answer = tokio::time::timeout(secs(10), exchange).await.context("no answer within 10 s")??;
     let (head, body) = answer.split_once("\r\n\r\n").context("no HTTP answer")?;
     if head.split_whitespace().nth(1).is_none_or(|code| code != "200") {
         bail!("{path} answered {}: {body}", head.lines().next().unwrap_or_default());
     }
+
     Ok(body.to_owned())
 }
 
@@ -360,6 +367,7 @@ mod tests {
                 "status": {"observedGeneration": observed, "conditions": [{"type": "Ready", "status": "True", "reason": "Running", "observedGeneration": of}]},
             })
         };
+
         assert_eq!(settled(&job(2, 2), "Ready").unwrap().reason, "Running");
         assert!(settled(&job(1, 1), "Ready").is_err());
         assert!(settled(&job(2, 1), "Ready").is_err());

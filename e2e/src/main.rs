@@ -72,6 +72,7 @@ enum Command {
 async fn main() -> ExitCode {
     // Fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
+
     // Scenarios mostly wait, so they all run on this thread.
     match tokio::task::LocalSet::new().run_until(run(Arguments::parse().command)).await {
         Ok(code) => code,
@@ -119,6 +120,7 @@ async fn run(command: Command) -> Result<ExitCode> {
             if let Some(code) = skipped() {
                 return Ok(code);
             }
+
             charts::check_rendered(&cluster::checkout(), false)?;
             let selected: Vec<_> = scenarios::ALL.iter().copied().filter(|s| !core || runner::CORE.contains(&s.name)).collect();
             let outcome = async {
@@ -126,12 +128,14 @@ async fn run(command: Command) -> Result<ExitCode> {
                 runner::run(&cluster, &selected, &runner::Plan { filters, parallel, keep }).await
             }
             .await;
+
             if !keep {
                 Cluster::down()?;
             }
             outcome?;
         }
     }
+
     Ok(ExitCode::SUCCESS)
 }
 
@@ -144,6 +148,7 @@ async fn up(nodes: usize) -> Result<Cluster> {
         eprintln!("{}", warnings.unwrap_or_default());
         return Err(error);
     }
+
     Ok(cluster)
 }
 

@@ -27,12 +27,14 @@ impl Namespace {
         if namespaces.get_opt(&name).await?.is_some() {
             delete_namespace(cluster, &name).await?;
         }
+
         let namespace = json!({
             "apiVersion": "v1", "kind": "Namespace",
             "metadata": {"name": name, "labels": {"pod-security.kubernetes.io/enforce": "restricted", "tiderace.dev/e2e": "true"}},
         });
         namespaces.patch(&name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(&namespace)).await?;
         let ns = Self { cluster: cluster.clone(), name };
+
         // Pods are refused until the namespace has its ServiceAccount.
         until("the namespace's default ServiceAccount", secs(30), async || ns.get("v1", "ServiceAccount", "default").await)
             .await?;

@@ -95,18 +95,22 @@ pub async fn run(cluster: &Cluster, scenarios: &[Scenario], plan: &Plan) -> Resu
         emptied = outcomes.len();
         outcomes.push(run_one(cluster, scenario, plan.keep).await);
     }
+
     // A namespace takes several seconds to go even when it is empty, so that is awaited only once.
     for outcome in &mut outcomes {
         outcome.wait(async |ns| ns.delete().await).await;
     }
+
     let failed: Vec<_> = outcomes.iter().filter(|o| o.error.is_some()).collect();
     println!("\ne2e: {} passed, {} failed, {} s", outcomes.len() - failed.len(), failed.len(), start.elapsed().as_secs());
     for outcome in &failed {
         println!("  FAILED {}: {}", outcome.name, first_line(outcome.error.as_deref().unwrap_or_default()));
     }
+
     if outcomes.is_empty() {
         return Err(anyhow!("no scenario matches the filters"));
     }
+
     if failed.is_empty() { Ok(()) } else { Err(anyhow!("{} scenarios failed", failed.len())) }
 }
 
@@ -125,6 +129,7 @@ async fn run_one(cluster: &Cluster, scenario: Scenario, keep: bool) -> Outcome {
         None => println!("ok      {:<40} {:5.1} s", scenario.name, took.as_secs_f64()),
         Some(error) => println!("FAILED  {:<40} {:5.1} s\n    {error}", scenario.name, took.as_secs_f64()),
     }
+
     Outcome { name: scenario.name, error, terminating: result.ok() }
 }
 
@@ -141,6 +146,7 @@ async fn attempt(cluster: &Cluster, scenario: Scenario, keep: bool) -> Result<Na
             Err(anyhow!("it took longer than {:?}", scenario.limit))
         }
     };
+
     match outcome {
         Ok(()) => ns.begin_delete().await.map(|()| ns),
         Err(error) => {

@@ -20,6 +20,7 @@ fn batch() -> DeltaBatch {
         Field::new("price", DataType::Int64, false),
         Field::new("channel", DataType::Utf8, false),
     ]));
+
     let columns: Vec<ArrayRef> = vec![
         Arc::new((0..ROWS as i64).map(|i| i * 7919 % 1000).collect::<Int64Array>()),
         Arc::new((0..ROWS as i64).collect::<Int64Array>()),
@@ -57,6 +58,7 @@ fn kernels(c: &mut Criterion) {
 /// Sends batches between two threads: a single round trip, and many in a row.
 fn ring(c: &mut Criterion) {
     const MANY: u64 = 10_000;
+
     let mut group = c.benchmark_group("ring");
     let (mut there, mut arrive) = rtrb::RingBuffer::<Option<DeltaBatch>>::new(1024);
     let (mut answer, mut back) = rtrb::RingBuffer::<()>::new(1024);
@@ -74,6 +76,7 @@ fn ring(c: &mut Criterion) {
             }
         }
     });
+
     let batch = batch();
     group.throughput(Throughput::Elements(1));
     group.bench_function("round trip", |b| {
@@ -88,6 +91,7 @@ fn ring(c: &mut Criterion) {
             BatchSize::SmallInput,
         );
     });
+
     group.throughput(Throughput::Elements(MANY));
     group.bench_function("stream", |b| {
         b.iter_custom(|iterations| {
@@ -104,14 +108,17 @@ fn ring(c: &mut Criterion) {
                         }
                     }
                 }
+
                 while answers < MANY {
                     answers += u64::from(back.pop().is_ok());
                 }
                 spent += began.elapsed();
             }
+
             spent
         });
     });
+
     group.finish();
     assert!(there.push(None).is_ok(), "the ring is empty");
     echo.join().expect("the echo ends");

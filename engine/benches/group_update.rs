@@ -35,6 +35,7 @@ fn batches(groups: u64) -> Vec<DeltaBatch> {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (state >> 33) % n
     };
+
     (0..BATCHES)
         .map(|_| {
             let auctions: Vec<i64> = (0..ROWS).map(|_| 1000 + next(groups) as i64).collect();
@@ -119,22 +120,27 @@ impl Run {
 
 fn group_update(c: &mut Criterion) {
     use AggregateFunction as A;
+
     let q17: Vec<AggregateCall> = [None, Some(5), Some(6), Some(7)]
         .iter()
         .map(|f| call(A::Count, &[], *f, false))
         .chain([A::Min, A::Max, A::Avg, A::Sum].map(|f| call(f, &[2], None, false)))
         .collect();
+
     let cases = [
         ("q17, 100k groups", vec![0, 3], q17.clone(), 100_000),
         ("q17, 1k groups", vec![0, 3], q17, 1_000),
         ("q15, one group", vec![3], counts(&[1, 0]), 100_000),
         ("q16, 10k groups", vec![4, 3], counts(&[1, 0]), 100_000),
     ];
+
     let mut group = c.benchmark_group("group_update");
     group.sample_size(10).throughput(Throughput::Elements((ROWS * BATCHES) as u64));
+
     for (name, keys, calls, groups) in cases {
         let plan = GroupPlan { keys, calls, input: schema(), append_only: true };
         let batches = batches(groups);
+
         // The groups already exist, which is the common case.
         let warm = || {
             let mut run = Run::new(&plan);
@@ -142,6 +148,7 @@ fn group_update(c: &mut Criterion) {
             run.mark();
             run
         };
+
         let mut run = warm();
         let rows = (ROWS * BATCHES) as f64;
         println!(
@@ -150,11 +157,13 @@ fn group_update(c: &mut Criterion) {
             rows,
             run.shard.used_bytes() as f64 / rows
         );
+
         let emitted = {
             run.update(&batches);
             run.mark()
         };
         println!("{name}: {emitted} rows a mark");
+
         group.bench_function(format!("{name}, update"), |b| {
             b.iter_custom(|iterations| {
                 let mut spent = std::time::Duration::ZERO;
@@ -167,6 +176,7 @@ fn group_update(c: &mut Criterion) {
                 spent
             });
         });
+
         group.bench_function(format!("{name}, update and mark"), |b| {
             b.iter(|| {
                 run.update(&batches);
@@ -174,6 +184,7 @@ fn group_update(c: &mut Criterion) {
             });
         });
     }
+
     group.finish();
 }
 

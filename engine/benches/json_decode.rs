@@ -25,6 +25,7 @@ fn bids(count: u64) -> String {
         )
         .unwrap();
     }
+
     out
 }
 
@@ -39,9 +40,11 @@ fn json_decode(criterion: &mut Criterion) {
         Field::new("dateTime", DataType::Int64, true),
         Field::new("extra", DataType::Utf8View, true),
     ]));
+
     let format = Format::read(&Options::new([("format".to_owned(), "json".to_owned(), None)])).unwrap();
     let mut group = criterion.benchmark_group("json_decode");
     group.throughput(Throughput::Bytes(input.len() as u64));
+
     for (name, needed) in
         [("bids, all columns", Arc::clone(&table)), ("bids, auction and price", Arc::new(table.project(&[0, 2]).unwrap()))]
     {
@@ -56,12 +59,14 @@ fn json_decode(criterion: &mut Criterion) {
                         rows += decoder.finish().unwrap().rows.num_rows();
                     }
                 }
+
                 decoder.end();
                 rows += decoder.finish().unwrap().rows.num_rows();
                 assert_eq!(rows, 20_000);
             });
         });
     }
+
     group.bench_function("bids, all columns, by arrow-json", |bencher| {
         bencher.iter(|| {
             let reader =
@@ -70,6 +75,7 @@ fn json_decode(criterion: &mut Criterion) {
             assert_eq!(rows, 20_000);
         });
     });
+
     group.finish();
 }
 

@@ -67,12 +67,14 @@ fn main() {
     println!(
         "| query | mode | events/s | p50 µs | p99 | p99.9 | maximum | p99 from the push |\n|---|---|---|---|---|---|---|---|"
     );
+
     let rates = number("--rate").map_or(RATES.to_vec(), |rate| vec![rate]);
     let seconds = number("--seconds").unwrap_or(5);
     for &rate in &rates {
         print("no job", "spinning", rate, (in_thread(|| measure_machine(rate, seconds)), Vec::new()));
         print("empty call", "inline", rate, in_thread(|| measure_empty_call(rate, seconds)));
     }
+
     for (query, sql, answers) in QUERIES.into_iter().filter(|(name, ..)| takes_all || is_named(name)) {
         for (mode, settings) in MODES.into_iter().filter(|(name, _)| value("--mode").is_none_or(|mode| mode == name)) {
             for &rate in &rates {
@@ -119,6 +121,7 @@ fn measure_machine(rate: i64, seconds: i64) -> Vec<i64> {
     let end = rate * seconds;
     let sent = AtomicI64::new(0);
     let returned = AtomicI64::new(0);
+
     thread::scope(|scope| {
         scope.spawn(|| {
             pin(0);
@@ -126,9 +129,11 @@ fn measure_machine(rate: i64, seconds: i64) -> Vec<i64> {
                 returned.fetch_max(sent.load(Ordering::Relaxed), Ordering::Relaxed);
             }
         });
+
         pin(1);
         let mut latencies = vec![1; end as usize];
         thread::sleep(WARM_UP);
+
         let mut answered = 0;
         let start = Instant::now();
         while answered < end {
@@ -138,6 +143,7 @@ fn measure_machine(rate: i64, seconds: i64) -> Vec<i64> {
                 answered += 1;
             }
         }
+
         latencies
     })
 }
@@ -157,6 +163,7 @@ fn measure_empty_call(rate: i64, seconds: i64) -> Latencies {
         latencies.push(returned_ns - due_ns);
         calls.push(returned_ns - called_ns);
     }
+
     (latencies, calls)
 }
 
@@ -166,14 +173,17 @@ fn measure(sql: &str, is_inline: bool, answers: Answers, rate: i64, seconds: i64
     let pipeline = builder.start().unwrap_or_else(|errors| panic!("{errors}"));
     pin(1);
     let mut results = pipeline.results().expect("a bare query");
+
     if let Ok(prices) = pipeline.input("prices") {
         let keys: ArrayRef = Arc::new(Int64Array::from_iter_values(0..KEYS));
         prices.push(RecordBatch::try_new(prices.schema().clone(), vec![keys.clone(), keys]).expect("two columns")).expect("room");
         pipeline.flush().expect("a running job");
     }
+
     let events = pipeline.input("events").expect("the table");
     let first = rate * WARM_UP.as_secs() as i64;
     let mut log = Log::new(answers, 1_000_000_000 / rate, first..first + rate * seconds);
+
     // Events keep coming until the last counted one has its result, even with the longest tick.
     let end = log.counted.end + rate / 4;
     let mut calls = touched(rate * seconds);
@@ -193,10 +203,12 @@ fn measure(sql: &str, is_inline: bool, answers: Answers, rate: i64, seconds: i64
             next += 1;
             batch = event(&events, next, next * log.period_ns / 1000);
         }
+
         while let Some(changes) = results.try_next() {
             log.add(now_ns(), &changes.expect("a running job"));
         }
     }
+
     (log.latencies, calls)
 }
 
@@ -236,6 +248,7 @@ impl Log {
                     (latest + 1, latest + 1)
                 }
             };
+
             let answered = (first..=last).step_by(KEYS as usize).filter(|number| self.counted.contains(number));
             self.latencies.extend(answered.map(|number| now_ns - number * self.period_ns));
         }

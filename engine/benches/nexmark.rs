@@ -52,10 +52,12 @@ fn main() {
         run_one(&args[at + 1..]);
         return;
     }
+
     let value = |name: &str| args.iter().position(|a| a == name).and_then(|at| args.get(at + 1)).cloned();
     let events: Option<u64> = value("--events").and_then(|v| v.parse().ok());
     let cores: Vec<usize> = value("--cores").map_or(vec![1, 2], |v| v.split(',').filter_map(|c| c.parse().ok()).collect());
     let rounds: usize = value("--rounds").and_then(|v| v.parse().ok()).unwrap_or(3);
+
     println!(
         "{:<5} {:<9} {:>5} {:>11} {:>12} {:>12} {:>9} {:>8} {:>9} {:>10} {:>11}  digest",
         "query",
@@ -70,6 +72,7 @@ fn main() {
         "state B/ev",
         "result rows"
     );
+
     let mut wrong = false;
     'queries: for query in measure::queries(&args) {
         let query = query.as_str();
@@ -79,6 +82,7 @@ fn main() {
             "q6" | "q10" => 2_000_000,
             _ => 10_000_000,
         });
+
         let mut best: BTreeMap<(usize, bool), Vec<Figures>> = BTreeMap::new();
         for _ in 0..rounds {
             for cores in &cores {
@@ -98,12 +102,14 @@ fn main() {
                 }
             }
         }
+
         let mut digests: Vec<&str> = best.values().flatten().map(|f| f.digest.as_str()).collect();
         digests.dedup();
         if digests.len() > 1 && !UNDETERMINED.contains(&query) {
             eprintln!("{query}: not the same rows at all core counts and in both modes: {digests:?}");
             wrong = true;
         }
+
         for ((cores, full), all) in &best {
             let rate = |f: &Figures| events as f64 / f.seconds / *cores as f64 / 1e6;
             let most = all.iter().map(rate).fold(f64::MIN, f64::max);
@@ -117,6 +123,7 @@ fn main() {
                 false if UNDETERMINED.contains(&query) => "(by the clock or by ties: other rows each time)".into(),
                 false => "DIFFERS BETWEEN RUNS".into(),
             };
+
             println!(
                 "{query:<5} {:<9} {cores:>5} {events:>11} {most:>12.2} {least:>12.2} {cpu:>9.1} {:>8} {peak:>9} {state:>10.1} {:>11}  {digest}",
                 if *full { "full" } else { "projected" },
@@ -125,6 +132,7 @@ fn main() {
             );
         }
     }
+
     if wrong {
         std::process::exit(1);
     }
@@ -135,6 +143,7 @@ fn run_one(args: &[String]) {
     let [query, events, cores, rows] = args else { panic!("--one QUERY EVENTS CORES full|projected") };
     let cores: usize = cores.parse().expect("a number of cores");
     let sql = script(query);
+
     let folder = measure::folder();
     let mut options = Planner::new().cores(cores);
     for (name, value) in [
@@ -150,6 +159,7 @@ fn run_one(args: &[String]) {
     ] {
         options = options.variable(name, value);
     }
+
     if rows == "full" {
         options = options.setting("source.project", "false");
     }
@@ -165,6 +175,7 @@ fn script(query: &str) -> String {
         text.push_str(&read(part));
         text.push('\n');
     }
+
     text.push_str(
         &read(&format!("{query}.sql")).replace("'connector' = 'blackhole'", "'connector' = 'blackhole', 'digest' = 'true'"),
     );

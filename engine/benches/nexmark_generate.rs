@@ -29,9 +29,11 @@ fn row(name: &str, fields: &[&str]) -> Field {
 fn source(columns: Vec<Field>) -> SourceRef {
     let mut all = vec![Field::new("event_type", DataType::Int32, true)];
     all.extend(columns);
+
     let options = Options::new([("events.num".to_owned(), EVENTS.to_string(), None)]);
     let plan = connector("nexmark").and_then(|spec| spec.source).expect("nexmark is a source");
     let schema: arrow::datatypes::SchemaRef = Arc::new(Schema::new(all));
+
     plan(&TableSpec {
         name: "events",
         physical: schema.clone(),
@@ -73,6 +75,7 @@ fn generate(criterion: &mut Criterion) {
     let bids = |columns| source(columns).restrict(0, &[ScalarValue::Int32(Some(2))]).expect("event_type is the first column");
     let mut group = criterion.benchmark_group("nexmark_generate");
     group.throughput(Throughput::Elements(EVENTS)).sample_size(20);
+
     for (name, source) in [
         ("full_rows", full),
         ("bids_all_fields", bids(vec![bid])),
@@ -82,6 +85,7 @@ fn generate(criterion: &mut Criterion) {
         assert_eq!(read(&source), EVENTS);
         group.bench_function(name, |bencher| bencher.iter(|| read(&source)));
     }
+
     group.finish();
 }
 

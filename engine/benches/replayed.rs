@@ -52,6 +52,7 @@ fn main() {
         run_one(&args[at + 1..]);
         return;
     }
+
     let value = |name: &str| args.iter().position(|a| a == name).and_then(|at| args.get(at + 1)).cloned();
     let loops: Option<usize> = value("--loops").and_then(|v| v.parse().ok());
     let cores: Vec<usize> = value("--cores").map_or(vec![1, 2], |v| v.split(',').filter_map(|c| c.parse().ok()).collect());
@@ -67,10 +68,12 @@ fn main() {
         }
         return;
     }
+
     let sinks: &[&str] = if args.iter().any(|a| a == "--plain") { &["plain"] } else { &["plain", "digest"] };
     println!(
         "query sink    cores      events  M ev/s/core   (least) M ev/CPU s    peer  ratio  peak MiB state B/ev  result rows  digest"
     );
+
     let mut has_failed = false;
     'queries: for query in measure::queries(&args) {
         let peer = value("--peer").and_then(|program| peer_rate(&program, &query));
@@ -83,9 +86,11 @@ fn main() {
                         continue 'queries;
                     }
                 };
+
                 let rate = |run: &Figures| events as f64 / run.seconds / *cores as f64 / 1e6;
                 let usual = median(runs.iter().map(rate));
                 let least = runs.iter().map(rate).fold(f64::MAX, f64::min);
+
                 // CPU time comes in steps of 10 ms.
                 let by_cpu = median(runs.iter().map(|run| events as f64 / run.cpu_seconds.max(0.01) / 1e6));
                 let beside = match peer.filter(|_| *cores == 1 && *sink == "plain") {
@@ -95,12 +100,14 @@ fn main() {
                 let peak = runs.iter().map(|run| run.peak_bytes.saturating_sub(run.start_bytes)).max().unwrap_or(0) >> 20;
                 let state = runs.iter().map(|run| run.state_bytes).max().unwrap_or(0) as f64 / events as f64;
                 let Some(Figures { rows, digest, .. }) = runs.first() else { continue };
+
                 println!(
                     "{query:<5} {sink:<7} {cores:>5} {events:>11} {usual:>12.2} {least:>9.2} {by_cpu:>10.2} {beside} {peak:>9} {state:>10.1} {rows:>12}  {digest}"
                 );
             }
         }
     }
+
     if has_failed {
         std::process::exit(1);
     }
@@ -142,6 +149,7 @@ fn print_scaling(query: &str, seconds: f64, cores: usize, rounds: usize) -> Resu
     let run = |cores: usize| measure::child(&[query, &loops.to_string(), &cores.to_string(), "looping"]);
     let rate = |run: &Figures| (loops * LOOP_EVENTS) as f64 / run.seconds / 1e6;
     let mut pairs = Vec::new();
+
     // The runs alternate, so that a change in the machine's speed affects both.
     for _ in 0..rounds.max(1) {
         let independent: f64 = thread::scope(|scope| {
@@ -151,6 +159,7 @@ fn print_scaling(query: &str, seconds: f64, cores: usize, rounds: usize) -> Resu
         let joint = run(cores)?;
         pairs.push((rate(&joint) * cores as f64 / independent, independent, joint));
     }
+
     pairs.sort_by(|a, b| a.0.total_cmp(&b.0));
     let (share, independent, joint) = &pairs[(pairs.len() - 1) / 2];
     let busy: Vec<String> = joint.idle_ms.iter().map(|ms| format!("{:.0}", 100.0 - *ms as f64 / 10.0 / joint.seconds)).collect();
@@ -162,6 +171,7 @@ fn print_scaling(query: &str, seconds: f64, cores: usize, rounds: usize) -> Resu
         busy.join(" "),
         rows.join(" ")
     );
+
     Ok(())
 }
 
@@ -183,15 +193,18 @@ fn run_one(args: &[String]) {
     let cores: usize = cores.parse().expect("a number of cores");
     let (head, sql) = section(query);
     let [_, tables, moving] = head[..] else { panic!("--- QUERY TABLES COLUMNS") };
+
     let tables = section(tables).1;
     let recorded = recorded(tables);
     let moving: Vec<String> = moving.split(',').map(str::to_owned).collect();
+
     let is_looping = sink == "looping";
     let mut splits = vec![Vec::new(); cores];
     for round in 0..if is_looping { cores as i64 } else { loops } {
         let by = if is_looping { 0 } else { round * LOOP_STEP };
         splits[round as usize % cores].extend(recorded.iter().map(|batch| DeltaBatch::append(moved(batch, &moving, by))));
     }
+
     let input = MemoryInput::with_splits(recorded[0].schema(), splits).expect("batches of one schema");
     let _registration = input.register("events").expect("a free name");
     let folder = measure::folder();
@@ -200,6 +213,7 @@ fn run_one(args: &[String]) {
         ("sink".to_owned(), format!("'connector' = 'blackhole', 'digest' = '{}'", sink == "digest")),
         ("folder".to_owned(), folder.path().display().to_string()),
     ];
+
     let options = Planner::new().cores(cores).variables(variables.into());
     let settings = std::env::var("SETTINGS").unwrap_or_default();
     let mut plan = options.plan(&format!("{settings}\n{tables}\n{sql}"));
@@ -210,6 +224,7 @@ fn run_one(args: &[String]) {
             spec.source = Arc::new(Looping { source: spec.source.clone(), loops, moving: moving.clone(), step: LOOP_STEP });
         }
     }
+
     measure::run(plan, cores, "sink");
 }
 
@@ -235,8 +250,10 @@ fn recorded(tables: &str) -> Vec<RecordBatch> {
         ))
         .unwrap_or_else(|errors| panic!("{errors}"));
     Job::start(job.graph, JobOptions { cores: 1, pin: false, ..JobOptions::default() }).wait().expect("the recorded events");
+
     let batches: Vec<RecordBatch> = output.take().into_iter().map(|part| part.changes.rows).collect();
     let all = concat_batches(&batches[0].schema(), &batches).expect("batches of one schema");
     assert_eq!(all.num_rows(), LOOP_EVENTS);
+
     (0..all.num_rows()).step_by(BATCH_ROWS).map(|from| all.slice(from, BATCH_ROWS.min(all.num_rows() - from))).collect()
 }

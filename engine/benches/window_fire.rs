@@ -63,6 +63,7 @@ impl Core {
             lateness_us: 0,
             late_rows: false,
         };
+
         let operator = WindowAggregate::new(&plan, NodeId(1), CoreId(0)).unwrap();
         Self { operator, shard: Shard::new(ShardOptions { budget_bytes: usize::MAX }), accounts: RowAccounts::default() }
     }
@@ -111,6 +112,7 @@ fn window_fire(c: &mut Criterion) {
     let mut group = c.benchmark_group("window_fire");
     group.sample_size(10);
     group.throughput(Throughput::Elements(keys as u64));
+
     for (name, spec) in [("tumble", tumble), ("hop_5_slices", hop)] {
         group.bench_function(format!("{name}/take_in"), |b| {
             b.iter_batched_ref(
@@ -123,10 +125,12 @@ fn window_fire(c: &mut Criterion) {
                 BatchSize::PerIteration,
             );
         });
+
         group.bench_function(format!("{name}/fire"), |b| {
             b.iter_batched_ref(|| Core::filled(spec, &rows), |core| assert!(core.fire().0 >= keys), BatchSize::PerIteration);
         });
     }
+
     group.throughput(Throughput::Elements(BATCH_ROWS as u64));
     let times = rows[0].rows.column(0).as_any().downcast_ref::<TimestampMicrosecondArray>().unwrap().clone();
     group.bench_function("assign/hop", |b| {

@@ -23,6 +23,7 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
          SELECT customer, count(*) AS orders, sum(amount) AS total FROM orders GROUP BY customer;",
     )?;
     let orders = pipeline.input("orders")?;
+
     let mut changes = pipeline.results()?;
     let mut total = 0;
     for day in [
@@ -32,6 +33,7 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
         orders.push_rows(&day)?;
         // After the flush, all resulting changes are in the subscription.
         pipeline.flush()?;
+
         while let Some(batch) = changes.try_next() {
             let batch = batch?;
             println!("{batch}");
@@ -39,8 +41,10 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
                 total += batch.weight(at) * customer.total;
             }
         }
+
         println!("--- the day is over, and all customers together have {total}");
     }
+
     pipeline.finish()?;
     assert_eq!(total, 15);
     Ok(())

@@ -30,6 +30,7 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     )
     .cores(2)
     .start()?;
+
     let input = pipeline.input("measurements")?;
     thread::scope(|scope| {
         for site in 0..4 {
@@ -42,6 +43,7 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
             });
         }
     });
+
     // The result reflects everything pushed so far.
     let rows = pipeline.query("SELECT * FROM sensors ORDER BY highest DESC, sensor LIMIT 3")?;
     let warmest: Vec<Warmest> = to_serde(&rows)?;
@@ -49,5 +51,6 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!("{sensor}: up to {highest} °C in {measurements} measurements");
     }
     assert_eq!(warmest[0], Warmest { sensor: "3-0".to_owned(), highest: 36.0, measurements: 100 });
+
     Ok(())
 }

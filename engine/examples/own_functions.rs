@@ -35,6 +35,7 @@ fn hops(arguments: &RecordBatch) -> Result<TableRows, FunctionError> {
             *count += 1;
         }
     }
+
     Ok(TableRows::new(counts, vec![Arc::new(addresses.finish())]))
 }
 
@@ -52,10 +53,13 @@ pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     .function("is_private", RustFunction::scalar(is_private))
     .function("hops", RustFunction::table(hops))
     .start()?;
+
     let requests = ["203.0.113.7, 10.0.0.1", "", "unknown, 203.0.113.7"].map(|forwarded_for| Request { forwarded_for });
     pipeline.input("requests")?.push_rows(&requests)?;
+
     let visitors: Vec<Visitor> = to_serde(&pipeline.rows("visitors")?)?;
     println!("{visitors:?}");
     assert_eq!(visitors, [Visitor { address: "203.0.113.7".to_owned(), requests: 2 }]);
+
     Ok(())
 }

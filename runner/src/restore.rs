@@ -51,6 +51,7 @@ impl Restore {
         if let Some((savepoint, mode)) = &savepoint {
             savepoint.check_restore(own.as_ref(), *mode)?;
         }
+
         let stored = savepoint.as_ref().map(|(savepoint, _)| savepoint.checkpoint()).or(own.as_ref());
         let mut options = RestoreOptions::default();
         options.previous = previous.zip(stored).map_or(Ok(None), |(previous, stored)| previous(stored))?;
@@ -58,12 +59,15 @@ impl Restore {
         options.is_savepoint = savepoint.is_some();
         options.resync = crate::resync::read(working.path())?;
         options.lists_tables = true;
+
         let mut planned = planner.plan_restore(sql, fresh, stored, &options)?;
         planned.check(&options)?;
+
         let verdicts = planned.verdicts.clone();
         let changes = std::mem::take(&mut planned.changes);
         let (plan, migration) = planned.into_parts();
         let planner = planner.clone().edition(plan.edition()).version(plan.version()).inherit(&migration.record);
+
         Ok((
             Self { planner, migration, verdicts, changes, working, resync: options.resync, sql: sql.to_owned(), own, savepoint },
             plan,

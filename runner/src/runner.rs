@@ -80,17 +80,20 @@ impl<'a> Runner<'a> {
             self.stop.attach(&run.job);
             let mut end = self.watch(&mut run, membership, events);
             events.ended(&run, &mut end);
+
             let RunEnd::Interrupted(reason) = end else { return Ok((end, Some(run))) };
             let pause = backoff.after(run.open_for().unwrap_or_default());
             let began = Instant::now();
             drop(run);
             events.rejoining(&reason, pause);
             events.idle();
+
             while began.elapsed() < pause && !self.stop.is_requested() {
                 std::thread::sleep(IDLE_POLL_INTERVAL);
                 events.idle();
             }
         }
+
         Ok((RunEnd::Stopped { interruption: None }, None))
     }
 
@@ -103,6 +106,7 @@ impl<'a> Runner<'a> {
             if is_aborted {
                 run.job.abort();
             }
+
             events.wait(&|time| membership.pause(time, &|| run.job.is_settled() || !is_aborted && membership.must_abort()));
             if self.stop.requested() == Some(Stop::Abandon) {
                 let began = Instant::now();
@@ -113,6 +117,7 @@ impl<'a> Runner<'a> {
                 return RunEnd::Stopped { interruption: Some("the job was aborted".to_owned()) };
             }
         }
+
         events.settled(run);
         match (membership.end_of(&run.job, self.stop), chosen) {
             (RunEnd::Interrupted(_), Some(end)) | (end, _) => end,

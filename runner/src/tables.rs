@@ -26,6 +26,7 @@ impl TableWatch {
         let change = Arc::new(OnceLock::new());
         let (alive, dropped) = channel();
         let this = Self { change: Arc::clone(&change), _alive: alive };
+
         let watch = move || {
             let mut pause = CHECK_INTERVAL;
             let mut has_warned = false;
@@ -41,6 +42,7 @@ impl TableWatch {
                     Err(error) if error.code == Code::SourceUnavailable || std::mem::replace(&mut has_warned, true) => {}
                     Err(error) => tracing::warn!(code = %error.code, "cannot look for new and altered tables: {}", error.message),
                 }
+
                 pause = (began.elapsed() * PAUSE_FACTOR).clamp(CHECK_INTERVAL, CHECK_INTERVAL_MAX);
             }
         };

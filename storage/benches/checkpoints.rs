@@ -90,9 +90,11 @@ impl Rows {
             self.hashes[i] = mix(key);
         }
         self.entries.clear();
+
         let batch = KeyBatch { bytes: &self.bytes, offsets: &self.offsets, hashes: &self.hashes };
         let table = shard.point(TABLE, 8);
         table.entries(&batch, &mut self.entries);
+
         for entry in &self.entries {
             let value = table.value_mut(entry.record);
             let sum = u64::from_le_bytes(value[..8].try_into().unwrap()) + 1;
@@ -118,6 +120,7 @@ fn work(shard: &mut Shard, rows: &mut Rows, keys: u64, seconds: f64, mut between
         at += BATCH as u64;
         between(shard);
     }
+
     at as f64 / ((cpu_ns() - cpu) as f64 / 1e9)
 }
 
@@ -134,6 +137,7 @@ fn shard_part(keys: u64, seconds: f64, every: f64, slice_bytes: usize) {
     let mut rows = Rows::new();
     fill(&mut plain, &mut rows, keys);
     fill(&mut shard, &mut rows, keys);
+
     let (to_writer, blocks) = mpsc::sync_channel::<Message>(1024);
     let (committed, commits) = mpsc::channel::<u64>();
     let path = directory.path().to_owned();
@@ -141,21 +145,25 @@ fn shard_part(keys: u64, seconds: f64, every: f64, slice_bytes: usize) {
     let mut cuts = Times::new();
     let mut slices = Times::new();
     let mut version = 0_u64;
+
     let mut base = None;
     let mut last = 0.0;
     let mut out = Vec::new();
     let mut changes = 0;
     let mut running = false;
     let mut records = 0;
+
     let mut at = 0;
     let mut without = 0_u64;
     let mut with = 0_u64;
     let mut clock = 0.0;
+
     while clock < seconds.max(every * 3.5) {
         let begin = cpu_ns();
         for from in (at..at + TURN).step_by(BATCH) {
             rows.update(&mut plain, (0..BATCH as u64).map(|i| mix(from + i) % keys));
         }
+
         let middle = cpu_ns();
         for from in (at..at + TURN).step_by(BATCH) {
             rows.update(&mut shard, (0..BATCH as u64).map(|i| mix(from + i) % keys));
@@ -163,6 +171,7 @@ fn shard_part(keys: u64, seconds: f64, every: f64, slice_bytes: usize) {
                 base = Some(version);
                 running = false;
             }
+
             if !running && clock - last >= every {
                 last = clock;
                 version += 1;
@@ -172,6 +181,7 @@ fn shard_part(keys: u64, seconds: f64, every: f64, slice_bytes: usize) {
                 to_writer.send(Message::Begin(version, kind)).unwrap();
                 running = true;
             }
+
             if shard.is_capturing() {
                 let more = slices.measure(|| shard.capture_slice(slice_bytes, &mut out));
                 for block in out.drain(..) {
@@ -182,11 +192,13 @@ fn shard_part(keys: u64, seconds: f64, every: f64, slice_bytes: usize) {
                 }
             }
         }
+
         without += middle - begin;
         with += cpu_ns() - middle;
         clock = with as f64 / 1e9;
         at += TURN;
     }
+
     while shard.is_capturing() {
         shard.capture_slice(1 << 20, &mut out);
         for block in out.drain(..) {
@@ -196,11 +208,13 @@ fn shard_part(keys: u64, seconds: f64, every: f64, slice_bytes: usize) {
             to_writer.send(Message::End(records)).unwrap();
         }
     }
+
     drop(to_writer);
     let writer = writer.join().unwrap();
     println!(
         "shards in memory, {keys} keys of 8 B with values of 8 B, updates in batches of {BATCH}, a capture each {every} s of one"
     );
+
     let rate = |ns: u64| at as f64 * 1e3 / ns as f64;
     println!(
         "  updates: {:.2} M/s of CPU without, {:.2} M/s with captures ({:+.1} %), {:.1} a key and capture",
@@ -209,12 +223,14 @@ fn shard_part(keys: u64, seconds: f64, every: f64, slice_bytes: usize) {
         (without as f64 / with as f64 - 1.0) * 100.0,
         at as f64 / keys as f64 / version as f64
     );
+
     let per_record = |ns: f64| ns / (version * keys) as f64;
     println!(
         "  captures: {version}, of changes {changes}; a record costs the shard {:.0} ns in all, the thread that writes {:.0} ns",
         per_record(with as f64 - without as f64),
         per_record(writer as f64)
     );
+
     cuts.print("begin_capture (the cut)");
     slices.print(&format!("capture_slice of {} KiB", slice_bytes >> 10));
 }
@@ -223,6 +239,7 @@ fn shard_part(keys: u64, seconds: f64, every: f64, slice_bytes: usize) {
 fn write_checkpoints(path: &std::path::Path, blocks: &mpsc::Receiver<Message>, committed: &mpsc::Sender<u64>) -> u64 {
     let mut checkpoints = Checkpoints::open(FileDevice::open(path).unwrap(), 2).unwrap();
     let begin = cpu_ns();
+
     while let Ok(Message::Begin(version, kind)) = blocks.recv() {
         let mut writer = checkpoints.begin(version, VNODES).unwrap();
         writer.begin_all(kind);
@@ -235,6 +252,7 @@ fn write_checkpoints(path: &std::path::Path, blocks: &mpsc::Receiver<Message>, c
         }
         committed.send(version).unwrap();
     }
+
     cpu_ns() - begin
 }
 
@@ -261,6 +279,7 @@ fn pages_part(device: &str, keys: u64, seconds: f64, every: f64) {
     let mut shard = open_pages(opened.device);
     let mut rows = Rows::new();
     fill(&mut shard, &mut rows, keys);
+
     let without = work(&mut shard, &mut rows, keys, seconds, |s| s.maintain().unwrap());
     let mut cuts = Times::new();
     let mut slices = Times::new();
@@ -277,15 +296,18 @@ fn pages_part(device: &str, keys: u64, seconds: f64, every: f64) {
             slices.measure(|| shard.advance_checkpoint()).unwrap();
         }
     });
+
     println!(
         "shard with pages, {keys} keys of 8 B with values of 8 B, updates in batches of {BATCH}, a fold-over each {every} s, {backend:?}, {direct_io:?}"
     );
+
     println!(
         "  updates: {:.2} M/s of CPU without, {:.2} M/s with ({:+.1} %)",
         without / 1e6,
         with / 1e6,
         (with / without - 1.0) * 100.0
     );
+
     cuts.print("cut");
     slices.print("advance_checkpoint (64 KiB)");
 }
@@ -303,10 +325,12 @@ fn kv_part(keys: u64, threads: usize, seconds: f64, every: f64) {
         }
         session.upsert_batch(&batch, |_| &[1; 8]).unwrap();
     }
+
     println!(
         "concurrent store, {keys} keys of 8 B with values of 8 B, {} shards, {threads} threads, rmw in batches of {BATCH}, uniform",
         kv.shards()
     );
+
     let mut rates = Vec::new();
     for checkpoints in [false, true] {
         let stop = AtomicBool::new(false);
@@ -316,6 +340,7 @@ fn kv_part(keys: u64, threads: usize, seconds: f64, every: f64) {
         let mut taken = 0;
         let mut longest = Duration::ZERO;
         let mut elapsed = 0.0;
+
         std::thread::scope(|scope| {
             for thread in 0..threads as u64 {
                 let kv = &kv;
@@ -329,12 +354,14 @@ fn kv_part(keys: u64, threads: usize, seconds: f64, every: f64) {
                     let mut own = Histogram::<u64>::new(3).unwrap();
                     let mut at = thread << 40;
                     barrier.wait();
+
                     while !stop.load(Ordering::Relaxed) {
                         batch.clear();
                         for i in at..at + BATCH as u64 {
                             assert!(batch.push(&mix(mix(i) % keys).to_le_bytes()));
                         }
                         at += BATCH as u64;
+
                         let begin = Instant::now();
                         session
                             .rmw_batch(&batch, |_, slot| {
@@ -342,12 +369,15 @@ fn kv_part(keys: u64, threads: usize, seconds: f64, every: f64) {
                                 value[0] = value[0].wrapping_add(1);
                             })
                             .unwrap();
+
                         own.record(begin.elapsed().as_nanos() as u64).unwrap();
                     }
+
                     done.fetch_add(at - (thread << 40), Ordering::Relaxed);
                     latencies.lock().unwrap().add(own).unwrap();
                 });
             }
+
             barrier.wait();
             let start = Instant::now();
             let mut next = Duration::from_secs_f64(every / 2.0);
@@ -362,11 +392,14 @@ fn kv_part(keys: u64, threads: usize, seconds: f64, every: f64) {
                 }
                 std::thread::sleep(Duration::from_millis(5));
             }
+
             elapsed = start.elapsed().as_secs_f64();
             stop.store(true, Ordering::Relaxed);
         });
+
         let rate = done.into_inner() as f64 / elapsed;
         rates.push(rate);
+
         let h = latencies.into_inner().unwrap();
         let at = |q: f64| h.value_at_quantile(q) as f64 / 1e3;
         println!(
@@ -380,6 +413,7 @@ fn kv_part(keys: u64, threads: usize, seconds: f64, every: f64) {
             longest.as_millis()
         );
     }
+
     println!("  with checkpoints {:+.1} %", (rates[1] / rates[0] - 1.0) * 100.0);
 }
 
@@ -398,32 +432,38 @@ fn recovery_part(keys: u64) {
         assert_eq!(records, keys);
     };
     println!("recovery, {keys} keys of 8 B with values of 8 B, files in the page cache");
+
     let directory = tempfile::tempdir().unwrap();
     {
         let mut shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
         let mut rows = Rows::new();
         fill(&mut shard, &mut rows, keys);
+
         let mut checkpoints = Checkpoints::open(FileDevice::open(directory.path()).unwrap(), 2).unwrap();
         for version in 1..3 {
             let kind = shard.begin_capture(version, (version > 1).then_some(1)).unwrap();
             let mut writer = checkpoints.begin(version, VNODES).unwrap();
             let mut out = Vec::new();
             writer.begin_all(kind);
+
             while shard.capture_slice(1 << 20, &mut out) {
                 for block in out.drain(..) {
                     writer.push(&block).unwrap();
                 }
             }
+
             for block in out.drain(..) {
                 writer.push(&block).unwrap();
             }
             writer.commit(shard.point(TABLE, 8).len() as u64, b"").unwrap();
+
             // A tenth of the keys changes before the second checkpoint, which is therefore incremental.
             for from in (0..keys / 10).step_by(BATCH) {
                 rows.update(&mut shard, (from..from + BATCH as u64).map(|i| i * 10 % keys));
             }
         }
     }
+
     for version in [1, 2] {
         timed(&format!("blocks by vnode, {version} layer(s)"), &mut || {
             let mut checkpoints = Checkpoints::open(FileDevice::open(directory.path()).unwrap(), 2).unwrap();
@@ -433,6 +473,7 @@ fn recovery_part(keys: u64) {
             shard.point(TABLE, 8).len() as u64
         });
     }
+
     let directory = tempfile::tempdir().unwrap();
     let open = || open_pages(Box::new(FileDevice::open(directory.path()).unwrap()));
     let mut shard = open();
@@ -440,6 +481,7 @@ fn recovery_part(keys: u64) {
     shard.checkpoint_now(1, b"").unwrap();
     drop(shard);
     timed("pages of a shard (fold-over)", &mut || open().point(TABLE, 8).len() as u64);
+
     let directory = tempfile::tempdir().unwrap();
     let open = || ShardedKv::open(FileDevice::open(directory.path()).unwrap(), KvOptions::new(2)).unwrap();
     {
@@ -453,8 +495,10 @@ fn recovery_part(keys: u64) {
             }
             session.upsert_batch(&batch, |_| &[1; 8]).unwrap();
         }
+
         kv.checkpoint(Duration::from_secs(60)).unwrap();
     }
+
     timed("concurrent store", &mut || open().len().unwrap() as u64);
 }
 
@@ -467,6 +511,7 @@ fn main() {
     let arguments: Vec<String> = std::env::args().collect();
     let seconds = numbers(&arguments, "--seconds", vec![10.0])[0];
     let every = numbers(&arguments, "--every", vec![10.0])[0];
+
     // The slice captured between two batches; takes well below 50 µs.
     let slice_kib = numbers(&arguments, "--slice-kib", vec![16])[0];
     let devices = numbers(&arguments, "--devices", ["io_uring", "io_uring+direct", "threads"].map(str::to_owned).to_vec());

@@ -69,6 +69,7 @@ fn report(name: &str, total: usize, mut group: impl FnMut(usize, usize)) {
     let mut histogram = Histogram::<u64>::new(3).unwrap();
     let begin = Instant::now();
     let begin_cpu = cpu_ns();
+
     let mut from = 0;
     while from < total {
         let len = GROUP.min(total - from);
@@ -77,6 +78,7 @@ fn report(name: &str, total: usize, mut group: impl FnMut(usize, usize)) {
         histogram.record(start.elapsed().as_nanos() as u64).unwrap();
         from += len;
     }
+
     let ns = begin.elapsed().as_nanos() as f64 / total as f64;
     let cpu = (cpu_ns() - begin_cpu) / total as f64;
     let of = |q: f64| histogram.value_at_quantile(q) as f64 / GROUP as f64;
@@ -96,6 +98,7 @@ fn point(count: usize) {
         seed = seed.wrapping_add(0x9E37_79B9_7F4A_7C15);
         mix(seed)
     };
+
     let ops = count.clamp(2_000_000, 10_000_000);
     let load = Trace::new((0..count as u64).collect());
     let trace = Trace::new((0..ops).map(|_| random() % count as u64).collect());
@@ -110,10 +113,12 @@ fn point(count: usize) {
             table.value_mut(entry.record).copy_from_slice(&load.keys[from + i].to_le_bytes());
         }
     });
+
     assert_eq!(table.len(), count);
     println!("{:<34} {:>8.1} B/key", "memory", table.used_bytes() as f64 / count as f64);
     let mut found = Vec::with_capacity(GROUP);
     let mut sum = 0_u64;
+
     for _ in 0..2 {
         report("find + read, batched", ops, |from, len| {
             found.clear();
@@ -124,6 +129,7 @@ fn point(count: usize) {
             }
         });
     }
+
     report("find + read, batches of 16", ops, |from, len| {
         for from in (from..from + len).step_by(16) {
             found.clear();
@@ -133,12 +139,14 @@ fn point(count: usize) {
             }
         }
     });
+
     report("get, one by one, independent", ops, |from, len| {
         for i in from..from + len {
             let value = table.get(trace.hashes[i], &trace.bytes[i * 8..i * 8 + 8]).unwrap();
             sum += u64::from(value[0]);
         }
     });
+
     report("get, one by one, dependent", ops / 4, |from, len| {
         let mut last = 0_u64;
         for i in from..from + len {
@@ -148,6 +156,7 @@ fn point(count: usize) {
         }
         sum += last;
     });
+
     report("rmw (+1), batched entries", ops, |from, len| {
         entries.clear();
         table.entries(&trace.batch(from, len), &mut entries);
@@ -158,6 +167,7 @@ fn point(count: usize) {
             value.copy_from_slice(&new.to_le_bytes());
         }
     });
+
     report("rmw (+1), one by one", ops, |from, len| {
         for i in from..from + len {
             entries.clear();
@@ -167,6 +177,7 @@ fn point(count: usize) {
             value.copy_from_slice(&new.to_le_bytes());
         }
     });
+
     single_get_latency(table, &trace, ops);
     report("churn: remove + entries of new", ops / 2, |from, len| {
         for i in from..from + len {
@@ -177,6 +188,7 @@ fn point(count: usize) {
             table.entries(&trace.batch(ops - 1 - i, 1), &mut entries);
         }
     });
+
     let start = Instant::now();
     shard.drop_table(TableId(0));
     println!("drop of the table: {:?}", start.elapsed());
@@ -196,6 +208,7 @@ fn single_get_latency(table: &tiderace_storage::PointTable, trace: &Trace, ops: 
         black_box(table.get(trace.hashes[i], &trace.bytes[i * 8..i * 8 + 8]));
         histogram.record(start.elapsed().as_nanos() as u64).unwrap();
     }
+
     println!(
         "single get, with the clock: p50 {} p99 {} p99.9 {} max {} ns; the clock alone: p50 {} p99 {} ns",
         histogram.value_at_quantile(0.5),
@@ -217,16 +230,19 @@ fn hashbrown_baseline(load: &Trace, trace: &Trace) {
             map.insert(*key, *key);
         }
     });
+
     report("hashbrown: get, independent", ops, |from, len| {
         for key in &trace.keys[from..from + len] {
             sum += map[key];
         }
     });
+
     report("hashbrown: rmw (+1)", ops, |from, len| {
         for key in &trace.keys[from..from + len] {
             *map.entry(*key).or_insert(0) += 1;
         }
     });
+
     println!("hashbrown: memory {:.1} B/key", map.allocation_size() as f64 / count as f64);
     black_box(sum);
 }
@@ -241,31 +257,38 @@ fn ordered(count: usize) {
             key
         })
         .collect();
+
     let mut shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
     let table = shard.ordered(TableId(0));
     let mut sum = 0;
+
     report("put, random", count, |from, len| {
         for k in &keys[from..from + len] {
             table.put(k, &k[..8]);
         }
     });
+
     println!("{:<34} {:>8.1} B/key", "memory", table.used_bytes() as f64 / count as f64);
     report("get, random", count, |from, len| {
         for k in &keys[from..from + len] {
             sum += table.get(k).unwrap().len();
         }
     });
+
     report("range of ~10, random", count / 10, |from, len| {
         for key in &keys[from..from + len] {
             sum += table.range(Bound::Included(key), Bound::Unbounded).take(10).map(|(_, v)| v.len()).sum::<usize>();
         }
     });
+
     let start = Instant::now();
     sum += table.range(Bound::Unbounded, Bound::Unbounded).map(|(k, v)| k.len() + v.len()).sum::<usize>();
     println!("scan of all: {:.1} ns/entry", start.elapsed().as_nanos() as f64 / count as f64);
+
     let start = Instant::now();
     let gone = table.remove_below(&(count as u64 / 2).to_be_bytes());
     println!("remove_below half: {gone} in {:?}", start.elapsed());
+
     let rest: Vec<_> = keys.iter().filter(|k| table.get(*k).is_some()).collect();
     report("remove, random", rest.len(), |from, len| {
         for k in &rest[from..from + len] {
@@ -279,11 +302,13 @@ fn ordered(count: usize) {
             map.insert(key.to_vec(), key[..8].to_vec());
         }
     });
+
     report("BTreeMap: get, random", count, |from, len| {
         for k in &keys[from..from + len] {
             sum += map[k.as_slice()].len();
         }
     });
+
     let start = Instant::now();
     sum += map.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>();
     println!("BTreeMap: scan of all: {:.1} ns/entry", start.elapsed().as_nanos() as f64 / count as f64);
@@ -295,9 +320,11 @@ fn main() {
     if counts.is_empty() {
         counts = vec![250_000, 10_000_000];
     }
+
     for count in &counts {
         point(*count);
     }
+
     for count in &counts {
         ordered((*count).min(1_000_000));
     }

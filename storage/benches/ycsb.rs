@@ -104,11 +104,13 @@ impl Plan {
         let mut random = Random(seed);
         // With over a million keys, use a longer sequence, or it would still be in the CPU cache when it repeats.
         let count = (keys.next_power_of_two() as usize).clamp(1 << 20, 1 << 23);
+
         let percent = match workload {
             Workload::A | Workload::F => 50,
             Workload::B => 95,
             Workload::C => 100,
         };
+
         Self {
             keys: (0..count).map(|_| choice.key(&mut random, keys)).collect(),
             reads: (0..count).map(|_| random.next() % 100 < percent).collect(),
@@ -144,6 +146,7 @@ fn measure<W: FnMut(usize, &mut Histogram<u64>) -> u64>(
     let barrier = Barrier::new(threads + 1);
     let mut elapsed = 0.0;
     let mut cpu = 0.0;
+
     std::thread::scope(|scope| {
         for thread in 0..threads {
             let make = &make;
@@ -157,6 +160,7 @@ fn measure<W: FnMut(usize, &mut Histogram<u64>) -> u64>(
                 let mut done = 0;
                 let mut at = 0;
                 barrier.wait();
+
                 while !stop.load(Ordering::Relaxed) {
                     done += work(at, &mut own);
                     at += 1;
@@ -167,17 +171,20 @@ fn measure<W: FnMut(usize, &mut Histogram<u64>) -> u64>(
                 barrier.wait();
             });
         }
+
         barrier.wait();
         let start = Instant::now();
         let cpu_start = cpu_seconds();
         std::thread::sleep(Duration::from_secs_f64(seconds));
         stop.store(true, Ordering::Relaxed);
+
         // A second barrier keeps all threads alive until their CPU time has been read.
         barrier.wait();
         elapsed = start.elapsed().as_secs_f64();
         cpu = cpu_seconds() - cpu_start;
         barrier.wait();
     });
+
     Outcome {
         operations: operations.into_inner(),
         seconds: elapsed,
@@ -206,12 +213,14 @@ fn kv_part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f64) {
     let kv =
         ShardedKv::open(FileDevice::open(directory.path()).unwrap(), KvOptions { value_bytes, ..KvOptions::new(most) }).unwrap();
     let name = |what: &str, how: &str| line_name(keys, value_bytes, what, how);
+
     // Load: in batches, by one thread.
     let mut session = kv.start_session().unwrap();
     let mut batch = KvKeys::default();
     let value = vec![7_u8; value_bytes];
     let start = Instant::now();
     let cpu = cpu_seconds();
+
     let mut histogram = Histogram::new(3).unwrap();
     for from in (0..keys).step_by(BATCH) {
         let begin = Instant::now();
@@ -222,6 +231,7 @@ fn kv_part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f64) {
         session.upsert_batch(&batch, |_| &value).unwrap();
         histogram.record(begin.elapsed().as_nanos() as u64 / batch.len() as u64).unwrap();
     }
+
     let outcome = Outcome {
         operations: keys,
         seconds: start.elapsed().as_secs_f64(),
@@ -230,6 +240,7 @@ fn kv_part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f64) {
     };
     print(&name("load", "1 thread, batched"), &outcome);
     assert_eq!(kv.len().unwrap() as u64, keys);
+
     drop(session);
     for (spread, choice) in [("uniform", Choice::Uniform), ("zipfian", Choice::zipfian(keys))] {
         for (letter, workload) in [("A", Workload::A), ("B", Workload::B), ("C", Workload::C), ("F", Workload::F)] {
@@ -244,6 +255,7 @@ fn kv_part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f64) {
                             let i = (at * 64 + i) % plan.keys.len();
                             let key = mix(plan.keys[i]).to_le_bytes();
                             let timed = i.is_multiple_of(64).then(Instant::now);
+
                             if plan.reads[i] {
                                 session.read_with(&key, |v| std::hint::black_box(v.map(|v| v[0]))).unwrap();
                             } else if workload == Workload::F {
@@ -253,14 +265,17 @@ fn kv_part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f64) {
                             } else {
                                 session.upsert(&key, &value).unwrap();
                             }
+
                             if let Some(timed) = timed {
                                 histogram.record(timed.elapsed().as_nanos() as u64).unwrap();
                             }
                         }
+
                         64
                     }
                 });
                 print(&name(letter, &format!("{spread}, {count} threads, alone")), &alone);
+
                 let batched = measure(*count, seconds, |thread| {
                     let plan = Plan::new(workload, choice, keys, thread as u64);
                     let mut session = kv.start_session().unwrap();
@@ -272,12 +287,14 @@ fn kv_part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f64) {
                         let begin = Instant::now();
                         reads.clear();
                         writes.clear();
+
                         for i in 0..BATCH {
                             let i = (at * BATCH + i) % plan.keys.len();
                             let into = if plan.reads[i] { &mut reads } else { &mut writes };
                             into.push(&mix(plan.keys[i]).to_le_bytes());
                         }
                         session.read_batch(&reads, |_, v| sum += u64::from(v.map_or(0, |v| v[0]))).unwrap();
+
                         if workload == Workload::F {
                             session.rmw_batch(&writes, |_, slot| add_one(slot)).unwrap();
                         } else if !writes.is_empty() {
@@ -291,10 +308,12 @@ fn kv_part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f64) {
                 print(&name(letter, &format!("{spread}, {count} threads, batches of {BATCH}")), &batched);
             }
         }
+
         if spread == "uniform" {
             checkpoints(&kv, keys, value_bytes, seconds);
         }
     }
+
     drop(kv);
     hashbrown_baseline(keys, value_bytes, seconds);
 }
@@ -311,11 +330,13 @@ fn hashbrown_baseline(keys: u64, value_bytes: usize, seconds: f64) {
     for k in 0..keys {
         map.insert(mix(k).to_le_bytes(), value.clone().into_boxed_slice());
     }
+
     let mut inline: HashMap<[u8; 8], [u8; 8], foldhash::fast::FixedState> = HashMap::default();
     if value_bytes == 8 {
         drop(std::mem::take(&mut map));
         inline.extend((0..keys).map(|k| (mix(k).to_le_bytes(), [7; 8])));
     }
+
     let map = Mutex::new(map);
     let inline = Mutex::new(inline);
     for (spread, choice) in [("uniform", Choice::Uniform), ("zipfian", Choice::zipfian(keys))] {
@@ -338,10 +359,12 @@ fn hashbrown_baseline(keys: u64, value_bytes: usize, seconds: f64) {
                         } else {
                             add_one(KvSlot::InPlace(value));
                         }
+
                         if let Some(timed) = timed {
                             histogram.record(timed.elapsed().as_nanos() as u64).unwrap();
                         }
                     }
+
                     64
                 }
             });
@@ -361,6 +384,7 @@ fn checkpoints(kv: &ShardedKv<FileDevice>, keys: u64, value_bytes: usize, second
     let stop = AtomicBool::new(false);
     let longest = AtomicU64::new(0);
     let mut outcome = None;
+
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !stop.load(Ordering::Relaxed) {
@@ -370,6 +394,7 @@ fn checkpoints(kv: &ShardedKv<FileDevice>, keys: u64, value_bytes: usize, second
                 taken.fetch_add(1, Ordering::Relaxed);
             }
         });
+
         outcome = Some(measure(1, seconds * 2.0, |_| {
             let plan = Plan::new(Workload::F, Choice::Uniform, keys, 0);
             let mut session = kv.start_session().unwrap();
@@ -385,8 +410,10 @@ fn checkpoints(kv: &ShardedKv<FileDevice>, keys: u64, value_bytes: usize, second
                 BATCH as u64
             }
         }));
+
         stop.store(true, Ordering::Relaxed);
     });
+
     let what = format!("rmw  {keys:>9} keys {value_bytes:>4} B 1 thread, checkpoint after checkpoint");
     print(&what, &outcome.unwrap());
     println!(
@@ -409,6 +436,7 @@ fn log_part(threads: &[usize], seconds: f64) {
                 let reading = Box::new(|| Ok(Box::new(SimDevice::new(0)) as Box<dyn tiderace_storage::Device + Send>));
                 Log::open(Nowhere, reading, options).unwrap()
             };
+
             let outcome = measure(*count, seconds, |_| {
                 let log = &log;
                 move |_, histogram| {
@@ -422,9 +450,11 @@ fn log_part(threads: &[usize], seconds: f64) {
                     64
                 }
             });
+
             let end = Instant::now();
             let until = log.commit().unwrap();
             log.wait_for_commit(until, Duration::from_secs(60)).unwrap();
+
             let place = if on_disk { "written and synced" } else { "device that forgets" };
             print(&format!("log: append of 100 B, {count} threads, {place}"), &outcome);
             println!("     the rest was durable {} ms later", end.elapsed().as_millis());
@@ -433,6 +463,7 @@ fn log_part(threads: &[usize], seconds: f64) {
             }
         }
     }
+
     let directory = tempfile::tempdir().unwrap();
     let log = Log::open(
         FileDevice::open(directory.path()).unwrap(),
@@ -440,6 +471,7 @@ fn log_part(threads: &[usize], seconds: f64) {
         LogOptions::new(1),
     )
     .unwrap();
+
     let outcome = measure(1, seconds, |_| {
         let log = &log;
         move |_, histogram| {
@@ -483,6 +515,7 @@ fn main() {
     let arguments: Vec<String> = std::env::args().collect();
     let seconds = numbers(&arguments, "--seconds", vec![2.0])[0];
     let threads = numbers(&arguments, "--threads", vec![1, 2]);
+
     let parts = numbers(&arguments, "--part", ["pairs", "owner", "kv", "disk", "log"].map(str::to_owned).to_vec());
     if parts.iter().any(|p| p == "pairs") {
         let rounds = numbers(&arguments, "--rounds", vec![9])[0];
@@ -492,6 +525,7 @@ fn main() {
             }
         }
     }
+
     if parts.iter().any(|p| p == "owner") {
         for keys in numbers(&arguments, "--keys", vec![250_000, 10_000_000]) {
             for value_bytes in numbers(&arguments, "--values", vec![8, 100]) {
@@ -499,6 +533,7 @@ fn main() {
             }
         }
     }
+
     if parts.iter().any(|p| p == "kv") {
         for keys in numbers(&arguments, "--keys", vec![250_000, 10_000_000]) {
             for value_bytes in numbers(&arguments, "--values", vec![8, 100]) {
@@ -506,6 +541,7 @@ fn main() {
             }
         }
     }
+
     if parts.iter().any(|p| p == "disk") {
         let devices = numbers(&arguments, "--devices", vec!["io_uring+direct".to_owned(), "threads".to_owned()]);
         let mib = numbers(&arguments, "--disk-mib", vec![256_u64])[0];
@@ -515,6 +551,7 @@ fn main() {
             }
         }
     }
+
     if parts.iter().any(|p| p == "log") {
         log_part(&threads, seconds);
     }

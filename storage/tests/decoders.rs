@@ -105,6 +105,7 @@ fn change() -> impl Strategy<Value = (Index, Change)> {
         any::<u32>(),
         (0_u32..64).prop_map(|n| n * 8),
     ];
+
     let change = prop_oneof![
         4 => (at(), 0_u8..8).prop_map(|(at, bit)| Change::Flip { at, bit }),
         6 => (at(), number).prop_map(|(at, number)| Change::Number { at, number }),
@@ -126,6 +127,7 @@ fn apply(files: &mut Files, changes: &[(Index, Change)]) {
     for (file, change) in changes {
         let count = files.len();
         let Some(data) = files.values_mut().nth(file.index(count)).filter(|data| !data.is_empty()) else { continue };
+
         let len = data.len();
         match change {
             Change::Flip { at, bit } => {
@@ -178,6 +180,7 @@ fn reseal_segment(data: &mut [u8]) -> Option<()> {
     set(data, 60, crc);
     let salt = data.get(24..32)?.to_vec();
     let base = u64_at(data, 32)?;
+
     let mut at = 4096;
     loop {
         let length = u32_at(data, at)? as usize;
@@ -185,11 +188,13 @@ fn reseal_segment(data: &mut [u8]) -> Option<()> {
         if length < 8 {
             return None;
         }
+
         let position = base.wrapping_add(at as u64 - 4096);
         let placed = crc32c_append(crc32c(&salt), &position.to_le_bytes());
         let check = crc32c_append(crc32c_append(placed, &data[at..at + 4]), data.get(at + 8..at + 12)?);
         let check = crc32c_append(check, &flags.to_le_bytes()) & !0xFF;
         set(data, at + 12, check | flags);
+
         let end = at.checked_add(8 + length)?;
         let crc = crc32c_append(crc32c_append(placed, &data[at..at + 4]), data.get(at + 8..end)?);
         set(data, at + 4, crc);
@@ -211,6 +216,7 @@ fn reseal_blocks(manifest: &mut [u8], files: &mut Files) -> Option<()> {
     let list = 44_usize.checked_add(note)?;
     let count = u32_at(manifest, list)? as usize;
     let versions: Vec<u64> = (0..count.min(64)).map_while(|i| u64_at(manifest, list + 4 + 16 * i)).collect();
+
     let blocks = list.checked_add(4 + 16 * count)?;
     for i in 0..(u32_at(manifest, blocks)? as usize).min(4096) {
         let entry = blocks + 4 + 24 * i;
@@ -220,9 +226,11 @@ fn reseal_blocks(manifest: &mut [u8], files: &mut Files) -> Option<()> {
         let part = u32_at(manifest, entry + 16)?;
         let Some(version) = versions.get(file) else { continue };
         let Some(data) = files.get_mut(&format!("shard-{version:020}.data")) else { continue };
+
         let start = usize::try_from(offset).ok()?;
         let Some(block) = start.checked_add(bytes).and_then(|end| data.get_mut(start..end)) else { continue };
         let Some(payload) = block.get(12..) else { continue };
+
         let length = payload.len() as u32;
         let crc = crc32c_append(crc32c(&version.to_le_bytes()), &offset.to_le_bytes());
         let crc = crc32c_append(crc32c_append(crc, &part.to_le_bytes()), payload);
@@ -231,6 +239,7 @@ fn reseal_blocks(manifest: &mut [u8], files: &mut Files) -> Option<()> {
         set(block, 8, part);
         set(manifest, entry + 20, crc);
     }
+
     Some(())
 }
 
@@ -239,9 +248,11 @@ fn reseal_pages(manifest: &mut [u8], files: &mut Files) -> Option<()> {
     let mut at = 36_usize.checked_add(u32_at(manifest, 32)? as usize)?;
     let tables = u32_at(manifest, at)?;
     at += 4;
+
     for _ in 0..tables.min(64) {
         let pages = u32_at(manifest, at + 24)? as usize;
         at += 28;
+
         for _ in 0..pages.min(4096) {
             let segment = u32_at(manifest, at + 8)?;
             let sector = u32_at(manifest, at + 12)? as usize;
@@ -254,9 +265,11 @@ fn reseal_pages(manifest: &mut [u8], files: &mut Files) -> Option<()> {
                 set(frame, end, crc);
                 set(manifest, at + 20, crc);
             }
+
             at += 24;
         }
     }
+
     Some(())
 }
 
@@ -274,6 +287,7 @@ fn reseal(files: &mut Files) {
         } else {
             None
         };
+
         files.insert(name.clone(), data);
     }
 }
@@ -296,12 +310,14 @@ fn read_wal(files: &Files) -> Read {
         WalEntry::Commit(commit) => records.push(format!("{commit:?}").into_bytes()),
     })
     .map_err(|e| e.to_string())?;
+
     Ok(records)
 }
 
 fn read_log(files: &Files) -> Read {
     let _ = inspect_log(&mut device(files), 5);
     let owned = OwnedLog::open(device(files), log_options()).map_err(|e| e.to_string());
+
     // The read-only reader has its own code path.
     let mut records = Vec::new();
     let read = ReadOnlyLog::open(device(files)).and_then(|mut log| {
@@ -311,9 +327,11 @@ fn read_log(files: &Files) -> Read {
         }
         Ok(())
     });
+
     let log = owned?;
     read.map_err(|e| e.to_string())?;
     records.insert(0, format!("{:?} {:?}", log.begin(), log.iterator("audit")).into_bytes());
+
     let _ = log.tail() > Lsn(0);
     Ok(records)
 }
@@ -327,10 +345,12 @@ fn held(shard: &mut Shard) -> Vec<Vec<u8>> {
         assert_eq!(points.scan(0, usize::MAX, &mut records), None);
         content.extend(records.iter().map(|r| [&[table as u8], points.key(*r), b"=", points.value(*r)].concat()));
     }
+
     content.sort();
     let all = shard.ordered(TableId(9)).range(Bound::Unbounded, Bound::Unbounded);
     content.extend(all.map(|(k, v)| [k, b"=", v].concat()));
     assert!(shard.used_bytes() < MEMORY_MAX as usize, "{} B for a few records", shard.used_bytes());
+
     content
 }
 
@@ -360,10 +380,12 @@ fn read_pages(files: &Files) -> Read {
     let options = || ShardOptions { budget_bytes: 1 << 20 };
     let mut moved = Shard::new(options());
     let _ = moved.restore_tables(&mut device(files), 6, 5, |_| true);
+
     let opened = Shard::open(options(), layout, Box::new(device(files)), store, 2, OpenAt::Newest);
     let (mut shard, recovered) = opened.map_err(|e| e.to_string())?;
     recovered.ok_or("there is no checkpoint")?;
     let content = held(&mut shard);
+
     // Pages are read on demand.
     shard.failure().map_or(Ok(content), |e| Err(e.to_string()))
 }
@@ -390,8 +412,10 @@ fn check(name: &str, read: fn(&Files) -> Read, loses_end: bool, changes: &[(Inde
     let whole = fixture(name);
     let expected = open(&whole, read).unwrap();
     assert!(expected.len() > 10, "{name} holds something");
+
     let mut changed = whole.clone();
     apply(&mut changed, changes);
+
     match open(&changed, read) {
         Err(error) => assert!(!error.is_empty()),
         Ok(found) if loses_end => {
@@ -402,6 +426,7 @@ fn check(name: &str, read: fn(&Files) -> Read, loses_end: bool, changes: &[(Inde
         }
         Ok(found) => assert!(found == expected, "{} of {} things", found.len(), expected.len()),
     }
+
     reseal(&mut changed);
     let _ = open(&changed, read);
 }
@@ -443,6 +468,7 @@ fn resealing_what_was_not_changed_changes_nothing() {
         let mut resealed = whole.clone();
         reseal(&mut resealed);
         assert!(resealed == whole, "{name}");
+
         // Recomputing erased checksums yields the original ones.
         let mut bare = whole.clone();
         for (file, data) in &mut bare {
@@ -452,6 +478,7 @@ fn resealing_what_was_not_changed_changes_nothing() {
                 data[4100..4104].fill(0);
             }
         }
+
         assert!(bare != whole || name == "pages-v1", "{name}");
         reseal(&mut bare);
         assert!(bare == whole, "{name}");

@@ -70,6 +70,7 @@ fn child_log() {
     let log = Log::open_directory(&directory(), options(salt()), true).unwrap();
     let mut next = run_of(&log_numbers(&log)).map_or(0, |(_, last)| last + 1);
     say("open");
+
     loop {
         let records: Vec<_> = (next..next + 1 + next % 4).map(record).collect();
         let views: Vec<_> = records.iter().map(Vec::as_slice).collect();
@@ -78,6 +79,7 @@ fn child_log() {
             say(&format!("error {}", result.unwrap_err()));
             return;
         };
+
         next += records.len() as u64;
         if next.is_multiple_of(5) {
             let result = log.commit().and_then(|until| log.wait_for_commit(until, SOON));
@@ -87,6 +89,7 @@ fn child_log() {
             }
             say(&format!("acknowledged {}", next - 1));
         }
+
         if next % 400 < 4 && std::env::var("TIDERACE_CHILD_KEEPS_ALL").is_err() {
             let begin = log.begin().unwrap();
             let middle = begin.0 + (log.durable().unwrap().0 - begin.0) / 2;
@@ -107,8 +110,10 @@ fn child_wal() {
         WalEntry::Commit(_) => {}
     })
     .unwrap();
+
     let mut next = run_of(&numbers).map_or(0, |(_, last)| last + 1);
     say("open");
+
     let mut marks = std::collections::VecDeque::new();
     loop {
         let Ok(lsn) = wal.append(&record(next)) else {
@@ -116,6 +121,7 @@ fn child_wal() {
             wal.wait_durable(until, SOON).unwrap();
             continue;
         };
+
         marks.push_back(lsn);
         next += 1;
         if next.is_multiple_of(7) {
@@ -124,6 +130,7 @@ fn child_wal() {
             wal.wait_durable(until, SOON).unwrap();
             say(&format!("acknowledged {}", next - 1));
         }
+
         if marks.len() > 500 {
             wal.truncate_before(marks.drain(..250).next_back().unwrap()).unwrap();
         }
@@ -155,6 +162,7 @@ fn child_kv() {
         sessions.push(kv.start_session().unwrap());
     }
     say("open");
+
     std::thread::scope(|scope| {
         for mut session in sessions {
             scope.spawn(move || {
@@ -165,6 +173,7 @@ fn child_kv() {
                 }
             });
         }
+
         loop {
             let checkpoint = kv.checkpoint(SOON).unwrap();
             let serials: Vec<_> = checkpoint.serials.iter().map(|(id, s)| format!("{id}={s}")).collect();
@@ -194,6 +203,7 @@ fn apply(shard: &mut Shard, round: u64) {
         shard.point(TableId(0), 8).put(key.wrapping_mul(0x9E37_79B9_7F4A_7C15), &key.to_le_bytes(), value);
         shard.ordered(TableId(1)).put(&key.to_be_bytes(), value);
     }
+
     for key in removed {
         shard.point(TableId(0), 8).remove(key.wrapping_mul(0x9E37_79B9_7F4A_7C15), &key.to_le_bytes());
         shard.ordered(TableId(1)).remove(&key.to_be_bytes());
@@ -207,11 +217,13 @@ fn child_pages() {
     let (mut shard, mut version) = pages(&directory(), true);
     say("open");
     apply(&mut shard, version + 1);
+
     loop {
         version += 1;
         shard.cut(version, b"").unwrap();
         // The shard continues with the next round while the checkpoint is written.
         apply(&mut shard, version + 1);
+
         while shard.is_checkpointing() {
             if let Some(version) = shard.advance_checkpoint().unwrap() {
                 say(&format!("acknowledged {version}"));
@@ -248,6 +260,7 @@ fn lines_until_killed(mut child: Child, after: Option<Duration>) -> Vec<String> 
             }
         }
     });
+
     let deadline = Instant::now() + Duration::from_secs(120);
     loop {
         let until: Instant = kill_at.unwrap_or(deadline);
@@ -266,11 +279,13 @@ fn lines_until_killed(mut child: Child, after: Option<Duration>) -> Vec<String> 
             Err(std::sync::mpsc::RecvTimeoutError::Disconnected) => break,
         }
     }
+
     child.wait().unwrap();
     // Output from before the kill that we haven't read yet.
     lines.extend(receive.iter());
     reader.join().unwrap();
     assert!(lines.first().is_some_and(|l| l == "open"), "the child could not open its directory: {lines:?}");
+
     lines
 }
 
@@ -304,6 +319,7 @@ fn a_log_keeps_what_it_acknowledged_however_often_its_process_is_killed() {
         let run = run_of(&log_numbers(&log));
         assert!(run.map(|(_, end)| end) >= last, "round {round}: {run:?}, acknowledged {last:?}");
     }
+
     assert!(last.is_some_and(|n| n > 50), "{last:?}");
 }
 
@@ -315,6 +331,7 @@ fn a_write_ahead_log_keeps_what_it_acknowledged_however_often_its_process_is_kil
         if round >= rounds() && last > Some(50) {
             break;
         }
+
         let lines = lines_until_killed(start("child_wal", directory.path()), Some(lifetime(round, round * 41 % 150)));
         last = acknowledged(&lines).max(last);
         let mut numbers = Vec::new();
@@ -325,11 +342,13 @@ fn a_write_ahead_log_keeps_what_it_acknowledged_however_often_its_process_is_kil
             WalEntry::Commit(commit) => epochs.push(commit.epoch),
         })
         .unwrap();
+
         let run = run_of(&numbers);
         assert!(run.map(|(_, end)| end) >= last, "round {round}: {run:?}, acknowledged {last:?}");
         assert!(wal.last_commit().map(|c| c.epoch) >= last.map(|n| n + 1));
         assert!(epochs.windows(2).all(|w| w[1] == w[0] + 7));
     }
+
     assert!(last.is_some_and(|n| n > 50), "{last:?}");
 }
 
@@ -341,6 +360,7 @@ fn a_store_keeps_each_acknowledged_checkpoint_however_often_its_process_is_kille
         if round >= rounds() && last.0 > 3 {
             break;
         }
+
         let lines = lines_until_killed(start("child_kv", directory.path()), Some(lifetime(round, 20 + round * 43 % 200)));
         for line in lines.iter().filter_map(|l| l.strip_prefix("checkpoint ")) {
             let mut words = line.split(' ');
@@ -348,6 +368,7 @@ fn a_store_keeps_each_acknowledged_checkpoint_however_often_its_process_is_kille
             let pair = |w: &str| w.split_once('=').map(|(id, s)| (id.parse().unwrap(), s.parse().unwrap()));
             last = (version, words.filter_map(pair).collect());
         }
+
         let kv = kv(directory.path()).unwrap();
         let serials = kv.sessions();
         for (id, serial) in &last.1 {
@@ -356,16 +377,19 @@ fn a_store_keeps_each_acknowledged_checkpoint_however_often_its_process_is_kille
                 "round {round}: session {id} of {last:?} is at {serials:?}"
             );
         }
+
         let mut expected = std::collections::BTreeMap::new();
         for (id, last) in &serials {
             for serial in 1..=*last {
                 *expected.entry(key(*id, serial).to_vec()).or_insert(0_u64) += 1;
             }
         }
+
         let mut found = std::collections::BTreeMap::new();
         kv.for_each(|k, v| assert!(found.insert(k.to_vec(), u64::from_le_bytes(v.try_into().unwrap())).is_none())).unwrap();
         assert!(found == expected, "round {round}: the store is not what its serials tell");
     }
+
     assert!(last.0 > 3, "{last:?}");
 }
 
@@ -377,10 +401,12 @@ fn a_shard_keeps_each_acknowledged_checkpoint_of_its_pages_however_often_its_pro
         if round >= rounds() && last > 10 {
             break;
         }
+
         let lines = lines_until_killed(start("child_pages", directory.path()), Some(lifetime(round, round * 29 % 120)));
         last = acknowledged(&lines).unwrap_or(0).max(last);
         let (mut shard, version) = pages(directory.path(), round % 2 == 0);
         assert!(version >= last, "round {round}: {version} is the newest, {last} was acknowledged");
+
         let mut expected = BTreeMap::new();
         for (set, removed) in (1..=version).map(changes_of) {
             expected.extend(set);
@@ -388,17 +414,21 @@ fn a_shard_keeps_each_acknowledged_checkpoint_of_its_pages_however_often_its_pro
                 expected.remove(key);
             }
         }
+
         let mut records = Vec::new();
         let table = shard.point(TableId(0), 8);
         assert_eq!(table.scan(0, usize::MAX, &mut records), None);
+
         let key = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().unwrap());
         let found: BTreeMap<_, _> = records.iter().map(|r| (key(table.key(*r)), table.value(*r).to_vec())).collect();
         assert!(found == expected, "round {round}: version {version} holds something else than was cut");
+
         let all = shard.ordered(TableId(1)).range(Bound::Unbounded, Bound::Unbounded);
         let sorted: Vec<_> = all.map(|(k, v)| (u64::from_be_bytes(k.try_into().unwrap()), v.to_vec())).collect();
         assert!(sorted.into_iter().eq(expected), "round {round}: version {version} holds other entries than were cut");
         assert_eq!(shard.failure(), None);
     }
+
     assert!(last > 10, "{last}");
 }
 
@@ -449,6 +479,7 @@ fn a_full_disk_ends_a_log_with_an_error_and_loses_nothing_that_was_acknowledged(
     let mounted = Mounted::new("1m");
     let plain = tempfile::tempdir().unwrap();
     let directory = mounted.as_ref().map_or(plain.path(), |m| m.0.path()).join("log");
+
     let mut command = Command::new("bash");
     if mounted.is_none() {
         println!("no file system can be mounted here: a limit to the length of files stands for a full disk");
@@ -459,6 +490,7 @@ fn a_full_disk_ends_a_log_with_an_error_and_loses_nothing_that_was_acknowledged(
     } else {
         command.args(["-c", "exec \"$0\" child_log --exact --ignored --nocapture"]);
     }
+
     let child = command
         .arg(std::env::current_exe().unwrap())
         .env("TIDERACE_CHILD_DIRECTORY", &directory)
@@ -466,10 +498,12 @@ fn a_full_disk_ends_a_log_with_an_error_and_loses_nothing_that_was_acknowledged(
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
+
     let lines = lines_until_killed(child, None);
     let error = lines.last().unwrap();
     let expected = if mounted.is_some() { "no space left" } else { "File too large" };
     assert!(error.starts_with("error ") && error.contains(expected), "{error}");
+
     let last = acknowledged(&lines).unwrap();
     let mut beside = ReadOnlyLog::open(ReadOnlyDevice::open(&directory).unwrap()).unwrap();
     let mut cursor = beside.begin();
@@ -478,14 +512,17 @@ fn a_full_disk_ends_a_log_with_an_error_and_loses_nothing_that_was_acknowledged(
         numbers.push(number(record.payload));
     }
     assert!(run_of(&numbers).is_some_and(|(first, end)| first == 0 && end >= last));
+
     // The space that truncation frees is enough to continue once the log is reopened.
     let log = Log::open_directory(&directory, options(salt()), true).unwrap();
     assert!(run_of(&log_numbers(&log)).is_some_and(|(_, end)| end >= last));
+
     let until = log.truncate_before(log.durable().unwrap()).unwrap();
     log.wait_for_commit(until, SOON).unwrap();
     if let Some(mounted) = &mounted {
         mounted.await_free_bytes(512 << 10);
     }
+
     for i in 0..200 {
         log.append_or_wait(&[&record(i)], SOON).unwrap();
     }
@@ -498,18 +535,22 @@ fn a_read_only_directory_is_refused_for_writing_and_can_be_read() {
         println!("not run: no file system can be mounted here, and permissions don't bind every user");
         return;
     };
+
     let directory = mounted.0.path().join("log");
     let log = Log::open_directory(&directory, options(1), true).unwrap();
     log.append_and_wait(&record(0), SOON).unwrap();
     log.close().unwrap();
     mounted.remount("ro");
+
     let refused = Log::open_directory(&directory, options(2), true).map(drop);
     let message = refused.as_ref().unwrap_err().to_string();
     assert!(matches!(refused, Err(LogError::Device(DeviceError::Io { .. }))), "{refused:?}");
     assert!(message.contains(directory.to_str().unwrap()) && message.contains("Read-only"), "{message}");
+
     let mut beside = ReadOnlyLog::open(ReadOnlyDevice::open(&directory).unwrap()).unwrap();
     let mut cursor = Lsn(0);
     assert_eq!(beside.next(&mut cursor).unwrap().unwrap().payload, record(0));
+
     mounted.remount("rw");
     Log::open_directory(&directory, options(2), true).unwrap().append_and_wait(&record(1), SOON).unwrap();
 }
@@ -524,10 +565,12 @@ fn a_second_process_is_refused_and_welcome_when_the_first_is_gone() {
         line.clear();
         assert!(out.read_line(&mut line).unwrap() > 0, "the child ended");
     }
+
     for uring in [true, false] {
         let refused = open_device(directory.path(), uring).map(drop);
         assert!(matches!(refused, Err(DeviceError::Locked { .. })), "{refused:?}");
     }
+
     child.kill().unwrap();
     child.wait().unwrap();
     open_device(directory.path(), true).unwrap();

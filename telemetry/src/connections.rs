@@ -55,6 +55,7 @@ impl Connections {
             let (at, _) = idle.rev().max_by_key(|(_, one)| of_peer(one.peer))?;
             all.remove(at).closed.notify_one();
         }
+
         let own = Arc::new(Connection { peer, is_busy: AtomicBool::new(false), closed: Notify::new() });
         all.push(own.clone());
         drop(all);
@@ -120,13 +121,16 @@ mod tests {
         let take_in = |last: u8| all.take_in(IpAddr::from([10, 0, 0, last]));
         let crowd: Vec<_> = (0..3).map(|_| take_in(1).unwrap()).collect();
         crowd[0].set_busy(true);
+
         let other = take_in(2).unwrap();
         let kubelet = take_in(3).unwrap();
         assert_eq!(peers(&all), [1, 1, 2, 3]);
+
         let more = [take_in(1).unwrap(), take_in(1).unwrap()];
         assert_eq!(peers(&all), [1, 2, 3, 1], "the one that is being answered stays");
         let fourth = take_in(4).unwrap();
         assert_eq!(peers(&all), [1, 2, 3, 4]);
+
         let fifth = take_in(5).unwrap();
         assert_eq!(peers(&all), [1, 3, 4, 5], "of equals the oldest idle one");
         drop((crowd, kubelet, more, fourth, fifth, other));
@@ -142,6 +146,7 @@ mod tests {
             place.set_busy(true);
         }
         assert!(all.take_in(peer).is_none());
+
         both[1].set_busy(false);
         assert!(all.take_in(peer).is_some());
     }

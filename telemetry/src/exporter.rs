@@ -58,6 +58,7 @@ impl FromStr for Endpoint {
         if authority.host().is_empty() || authority.as_str().contains('@') {
             return Err(bad());
         }
+
         let address = format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(4318));
         let path = uri.path().trim_end_matches('/');
         let path = if path.ends_with(PATH) { path.to_owned() } else { format!("{path}{PATH}") };
@@ -112,14 +113,17 @@ impl Exporter {
                     () = &mut stop => { is_over = true; break }
                 }
             }
+
             self.send(&mut batch).await;
         }
+
         while let Ok(span) = self.receiver.try_recv() {
             batch.push(span);
             if batch.len() == BATCH_SPANS_MAX {
                 self.send(&mut batch).await;
             }
         }
+
         self.send(&mut batch).await;
     }
 
@@ -127,12 +131,14 @@ impl Exporter {
         if batch.is_empty() {
             return;
         }
+
         let body = otlp::body(&self.source, batch, self.redact.as_ref());
         let failure = match tokio::time::timeout(REQUEST_TIME_MAX, post(&self.endpoint, body)).await {
             Ok(Ok(())) => None,
             Ok(Err(why)) => Some(why),
             Err(_) => Some(format!("no response within {} s", REQUEST_TIME_MAX.as_secs())),
         };
+
         if failure.is_some() {
             self.failed += batch.len() as u64;
         }
@@ -148,6 +154,7 @@ impl Exporter {
         if self.logged.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
             return;
         }
+
         self.logged = Some(Instant::now());
         let failed = std::mem::take(&mut self.failed);
         let overflowed = self.overflowed.swap(0, Ordering::Relaxed);
@@ -166,8 +173,10 @@ async fn post(endpoint: &Endpoint, body: Vec<u8>) -> Result<(), String> {
         .header("connection", "close")
         .body(Body::from(body))
         .map_err(|error| error.to_string())?;
+
     let call = sender.send_request(request);
     tokio::pin!(call);
+
     let mut connection = std::pin::pin!(connection);
     let response = tokio::select! {
         done = &mut call => done,
@@ -176,6 +185,7 @@ async fn post(endpoint: &Endpoint, body: Vec<u8>) -> Result<(), String> {
             Err(error) => Err(error),
         },
     };
+
     match response.map_err(|error| error.to_string())?.status() {
         StatusCode::OK | StatusCode::ACCEPTED | StatusCode::NO_CONTENT => Ok(()),
         other => Err(format!("the collector responded with {other}")),
@@ -207,6 +217,7 @@ mod tests {
             received.lock().unwrap().push((kind, serde_json::from_str(&body).unwrap()));
             status
         };
+
         let router = Router::new().route("/v1/traces", on_post(take)).with_state(Arc::clone(&received));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
@@ -248,17 +259,21 @@ mod tests {
 
         let (kind, body) = received.lock().unwrap()[0].clone();
         assert_eq!(kind, "application/json");
+
         let resource = &body["resourceSpans"][0]["resource"];
         assert_eq!(value(resource, "service.name")["stringValue"], "tiderace-operator");
         assert_eq!(value(resource, "service.instance.id")["stringValue"], "pod-1");
+
         let spans = spans(&received);
         assert_eq!(spans.iter().map(|s| s["name"].as_str().unwrap()).collect::<Vec<_>>(), ["observe", "reconcile"]);
+
         let inner = &spans[0];
         let outer = &spans[1];
         assert_eq!(inner["traceId"], outer["traceId"]);
         assert_eq!(inner["parentSpanId"], outer["spanId"]);
         assert!(outer.get("parentSpanId").is_none());
         assert_eq!((outer["traceId"].as_str().unwrap().len(), outer["spanId"].as_str().unwrap().len()), (32, 16));
+
         let ns = |span: &Value, key: &str| span[key].as_str().unwrap().parse::<u64>().unwrap();
         assert!(ns(outer, "startTimeUnixNano") <= ns(inner, "startTimeUnixNano"));
         assert!(ns(inner, "endTimeUnixNano") <= ns(outer, "endTimeUnixNano"));
@@ -266,6 +281,7 @@ mod tests {
         assert_eq!(value(outer, "attempt")["intValue"], "3");
         assert_eq!(value(outer, "result")["stringValue"], "done");
         assert_eq!(value(inner, "ratio")["doubleValue"], 0.5);
+
         assert_eq!(value(inner, "is_quiet")["boolValue"], true);
         assert_eq!(inner["events"][0]["name"], "looked; the password is ***");
         assert_eq!(value(&inner["events"][0], "rows")["intValue"], "7");
@@ -277,6 +293,7 @@ mod tests {
     async fn a_quiet_log_takes_no_spans_away_and_other_peoples_spans_stay_out() {
         use tracing_subscriber::Layer as _;
         use tracing_subscriber::filter::LevelFilter;
+
         let (endpoint, received) = collector(StatusCode::OK).await;
         let (layer, exporter) = export(endpoint, source(), None);
         let lines = tracing_subscriber::fmt::layer().with_writer(std::io::sink).with_filter(LevelFilter::ERROR);
@@ -287,6 +304,7 @@ mod tests {
             let _fine = tracing::debug_span!("row").entered();
             let _inner = tracing::info_span!("act").entered();
         });
+
         exporter.run(std::future::ready(())).await;
         let spans = spans(&received);
         assert_eq!(spans.iter().map(|s| s["name"].as_str().unwrap()).collect::<Vec<_>>(), ["act", "pass"]);
@@ -311,8 +329,10 @@ mod tests {
                 tracing::info_span!("short").in_scope(|| {});
             }
         });
+
         assert_eq!(dropped.load(Ordering::Relaxed), 10);
         exporter.run(std::future::ready(())).await;
+
         let spans = spans(&received);
         assert_eq!(spans.len(), QUEUE_SPANS_MAX);
         assert_eq!(
@@ -320,6 +340,7 @@ mod tests {
             (EVENTS_MAX, &Value::from(5))
         );
         assert!(received.lock().unwrap().len() >= QUEUE_SPANS_MAX / BATCH_SPANS_MAX, "in batches");
+
         let ids: std::collections::BTreeSet<_> = spans.iter().map(|s| s["spanId"].as_str().unwrap().to_owned()).collect();
         assert_eq!(ids.len(), spans.len(), "every span has an id of its own");
     }
@@ -330,6 +351,7 @@ mod tests {
         // A port that is bound but not listening refuses connections, and nobody else can take it.
         let closed = tokio::net::TcpSocket::new_v4().unwrap();
         closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+
         let nobody = format!("http://{}", closed.local_addr().unwrap()).parse().unwrap();
         for endpoint in [refusing, nobody] {
             let (layer, exporter) = export(endpoint, source(), None);
@@ -348,6 +370,7 @@ mod tests {
         assert_eq!(path("http://c:1/otlp").unwrap(), "http://c:1/otlp/v1/traces");
         assert_eq!(path("http://c:1/v1/traces").unwrap(), "http://c:1/v1/traces");
         assert_eq!(path("http://[::1]:4318").unwrap(), "http://[::1]:4318/v1/traces");
+
         for bad in ["https://c:4318", "c:4318", "", "http://user:pw@c"] {
             assert!(path(bad).unwrap_err().to_string().contains("http://HOST:PORT"), "{bad}");
         }

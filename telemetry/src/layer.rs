@@ -142,11 +142,13 @@ where
         let Some(span) = context.span(id) else { return };
         let mut fields = Fields::default();
         attributes.record(&mut fields);
+
         let parent = span.parent().and_then(|parent| parent.extensions().get::<Span>().map(|p| (p.trace, p.id)));
         let (trace, parent) = match parent {
             Some((trace, parent)) => (trace, Some(parent)),
             None => ((u128::from(self.id()) << 64) | u128::from(self.id()), None),
         };
+
         let start_ns = now_ns();
         span.extensions_mut().insert(Span {
             trace,
@@ -166,8 +168,10 @@ where
         let Some(span) = context.span(id) else { return };
         let mut fields = Fields::default();
         values.record(&mut fields);
+
         let mut extensions = span.extensions_mut();
         let Some(data) = extensions.get_mut::<Span>() else { return };
+
         for (name, value) in fields.attributes {
             match data.attributes.iter().position(|(known, _)| *known == name) {
                 Some(at) => data.attributes[at].1 = value,
@@ -183,10 +187,12 @@ where
         let Some(data) = extensions.get_mut::<Span>() else { return };
         let mut fields = Fields::default();
         event.record(&mut fields);
+
         let message = fields.message.unwrap_or_else(|| event.metadata().name().to_owned());
         if *event.metadata().level() == Level::ERROR {
             data.error = Some(message.clone());
         }
+
         if data.lines.len() < EVENTS_MAX {
             data.lines.push(Line { at_ns: now_ns(), message, attributes: fields.attributes });
         } else {

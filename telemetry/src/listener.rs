@@ -89,6 +89,7 @@ pub async fn serve(
     let acceptor = PlainAcceptor { stall: limits.stall, observer };
     let mut server = Server::from_listener(listener).handle(handle);
     server.http_builder().http1().timer(TokioTimer::new()).header_read_timeout(limits.head).max_buf_size(HEAD_BYTES_MAX);
+
     // With HTTP/1, a connection has one request in flight at a time, and no untimed wait for the protocol's first bytes.
     // `acceptor` resets that choice, so it comes after.
     match tls {
@@ -153,10 +154,12 @@ impl Service<Request<Incoming>> for Session {
         if let Some(certificate) = &self.certificate {
             request.extensions_mut().insert(certificate.clone());
         }
+
         let busy = Arc::new(OnceLock::new());
         let request = request.map(|body| Upload { body, place: self.permit.clone(), busy: busy.clone() }.begin());
         let response = self.router.call(request);
         let is_expired = self.opened.elapsed() >= self.age_max;
+
         Box::pin(async move {
             let mut response = response.await?;
             drop(busy);

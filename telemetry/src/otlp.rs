@@ -18,6 +18,7 @@ pub(crate) fn body(source: &Source, spans: &[Span], redact: Option<&Redact>) -> 
         attribute("service.version", json!({"stringValue": source.version})),
     ];
     resource.extend(source.attributes.iter().map(|(key, value)| attribute(key, json!({"stringValue": value}))));
+
     let spans: Vec<Json> = spans.iter().map(|span| span_json(span, &clean)).collect();
     let request = json!({"resourceSpans": [{
         "resource": {"attributes": resource},
@@ -37,15 +38,19 @@ fn span_json(span: &Span, clean: &impl Fn(&str) -> String) -> Json {
         "attributes": attributes(&span.attributes, clean),
         "events": span.lines.iter().map(|line| line_json(line, clean)).collect::<Vec<_>>(),
     });
+
     if let Some(parent) = span.parent {
         out["parentSpanId"] = json!(format!("{parent:016x}"));
     }
+
     if span.lines_dropped > 0 {
         out["droppedEventsCount"] = json!(span.lines_dropped);
     }
+
     if let Some(error) = &span.error {
         out["status"] = json!({"code": STATUS_ERROR, "message": clean(error)});
     }
+
     out
 }
 

@@ -153,6 +153,7 @@ impl Comparison {
             let reason = self.given.secrets.redact(&operator.reason);
             table.row([operator.name.clone(), operator.id.clone(), line, operator.verdict.to_string(), reason]);
         }
+
         let cores = match self.stored {
             None => format!("Both jobs were planned for {}.", self.shape),
             Some((version, old)) if old == self.shape => format!("Checkpoint {version} stays on {old}."),
@@ -164,16 +165,19 @@ impl Comparison {
                 old.max_parallelism, self.shape, self.shape.max_parallelism
             ),
         };
+
         let written = console.rows(&format!("{}\n{cores}\n", table.plain()));
         if written != Exit::Success {
             return written;
         }
+
         let flag = self.flag();
         // If only the flag is missing, the last line says all.
         if let Some(error) = self.refusal.as_ref().filter(|_| flag.is_none() || has_consent) {
             let errors = Diagnostics::from(error.clone());
             console.refuse(&Located::in_sql(&errors, &self.file), &errors);
         }
+
         let last = match (&self.refusal, flag) {
             (None, None) => "The job would start.".to_owned(),
             (None, Some(_)) => "The job would start, and lose the state that --allow-dropped-state permits.".to_owned(),
@@ -194,6 +198,7 @@ impl Comparison {
                 "inherited": operator.is_inherited,
             })
         };
+
         json!({
             "operators": self.verdicts.iter().map(operator).collect::<Vec<_>>(),
             "checkpoint": self.stored.map(|(version, _)| version),
@@ -229,6 +234,7 @@ fn old_job(console: &Console, arguments: &DiffArgs, cores: usize) -> Result<Prev
         let message = format!("--previous applies only to checkpoints, but {} is a job's file", arguments.old.display());
         return Err(console.refuse_alone(Diagnostic::new(Code::InvalidConfig, message).hint("remove --previous")));
     }
+
     let old = JobArgs { job: arguments.old.clone(), ..arguments.new.clone() };
     let file = console.read(&old)?;
     let given = Given::to_plan(&old, &file).map_err(|error| console.refuse_alone(error))?;

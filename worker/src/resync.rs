@@ -65,11 +65,13 @@ pub(crate) fn request(console: &Console, checkpoints: &Path, tables: &[String]) 
     all.retain(|old| new.iter().all(|new| new.table != old.table));
     all.extend(new);
     tiderace_runner::resync::write(checkpoints, &all)?;
+
     console.info(if is_running {
         "requested; the job begins with it now"
     } else {
         "requested; the job begins with it at its next start"
     });
+
     Ok(())
 }
 
@@ -81,15 +83,18 @@ fn check(console: &Console, checkpoints: &Path, tables: &[String]) -> Result<(Ve
     if is_remote(checkpoints) {
         return Err(refuse(format!("cannot leave a request in {}, which is not a local folder", checkpoints.display())));
     }
+
     let source = SavepointSource::open(checkpoints, &|text| console.info(text))?;
     let pinned = source.newest()?.ok_or_else(|| refuse(format!("{} has no checkpoint yet", checkpoints.display())))?;
     let id = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_micros().to_string();
     let names = tables.iter().map(|table| Some(table.as_str())).chain(tables.is_empty().then_some(None));
     let requests = Vec::from_iter(names.map(|table| ResyncRequest::new(table, &id)));
     let planner = Planner::new().connectors(connectors::all());
+
     let [sources, sinks] = planner.plan_resync(pinned.checkpoint(), &requests).map_err(first_error)?;
     for (what, tables) in [("sources to read again", sources), ("targets to reconcile", sinks)] {
         console.info(&format!("{what}: {}", if tables.is_empty() { "none".to_owned() } else { tables.join(", ") }));
     }
+
     Ok((requests, source.is_running()))
 }

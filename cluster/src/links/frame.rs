@@ -34,10 +34,12 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin), silence: Duratio
         while filled < HEADER_BYTES {
             filled += some_bytes(stream.read(&mut header[filled..]), silence).await?;
         }
+
         let length = u32::from_le_bytes(header);
         if length == PING {
             continue;
         }
+
         check_length(length as usize)?;
         let mut payload = Vec::with_capacity(length as usize);
         let mut rest = (&mut *stream).take(length.into());

@@ -52,6 +52,7 @@ impl Link {
             let Some(upgraded) = self.closed.run_until_cancelled(self.establish(incoming)).await else { return Ok(()) };
             self.transfer(upgraded?, queue).await
         };
+
         if let Err(error) = result.await
             && !self.closed.is_cancelled()
         {
@@ -67,6 +68,7 @@ impl Link {
                 .await
                 .map_err(closed);
         }
+
         let mut pause = DIAL_RETRY_INTERVAL;
         loop {
             // Greetings report why a peer cannot be reached.
@@ -86,11 +88,13 @@ impl Link {
             .header(RUN_HEADER, self.run)
             .header(header::CONNECTION, "upgrade")
             .header(header::UPGRADE, LINK_PROTOCOL);
+
         let (mut sender, _task) = client::connect(&self.context, self.host).await.ok()?;
         let response = sender.send_request(request.body(Full::default()).ok()?).await.ok()?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return None;
         }
+
         hyper::upgrade::on(response).await.ok()
     }
 
@@ -98,8 +102,10 @@ impl Link {
         let parts = upgraded.downcast::<TokioIo<Stream>>().map_err(|_| closed("unexpected type of connection"))?;
         let mut stream = parts.io.into_inner();
         move_to_this_runtime(stream.get_mut().0).map_err(closed)?;
+
         let (reader, writer) = tokio::io::split(stream);
         self.receiver.connected(self.peer);
+
         let write = async {
             match self.write(BufWriter::with_capacity(BUFFER_BYTES, writer), queue).await {
                 Err(error @ LinkError::BadFrame(_)) => Err(error),
@@ -108,10 +114,12 @@ impl Link {
                 _ => std::future::pending().await,
             }
         };
+
         let deadline = async {
             self.closed.cancelled().await;
             sleep(self.context.timeout).await;
         };
+
         tokio::select! {
             // TLS already buffers what it has decrypted.
             error = self.read(Cursor::new(parts.read_buf).chain(reader)) => Err(error),
@@ -146,6 +154,7 @@ impl Link {
                     (None, false)
                 }
             };
+
             while let Some(frame) = next {
                 writer.write_all(&frame::header(&frame)?).await.map_err(closed)?;
                 writer.write_all(&frame).await.map_err(closed)?;
@@ -153,6 +162,7 @@ impl Link {
                 self.counters.sent_bytes.fetch_add((HEADER_BYTES + frame.len()) as u64, Ordering::Relaxed);
                 next = queue.try_next();
             }
+
             writer.flush().await.map_err(closed)?;
             if is_last {
                 return writer.shutdown().await.map_err(closed);

@@ -66,12 +66,14 @@ impl LinkNetwork {
         let mut seats = self.expected.subscribe();
         let is_in_run = |seats: &BTreeMap<usize, Expected>| seats.get(&target).is_some_and(|expected| expected.run == run);
         tokio::time::timeout(CLAIM_TIMEOUT, async { seats.wait_for(is_in_run).await.is_ok() }).await.ok()?;
+
         let mut slot = None;
         self.expected.send_if_modified(|seats| {
             slot =
                 seats.get_mut(&target).filter(|expected| expected.run == run).and_then(|expected| expected.slots.remove(&source));
             false
         });
+
         slot
     }
 
@@ -94,11 +96,13 @@ impl Network for SeatNetwork {
         let network = &self.network;
         let own = self.seat;
         let closed = network.closed.child_token();
+
         let mut queues: Vec<_> = network.context.peers.iter().map(|_| None).collect();
         if let Some(runtime) = &network.runtime {
             let _entered = runtime.enter();
             // A new lease ends the run, so these are the run's unless it is over.
             let state = network.context.log.state();
+
             let mut slots = BTreeMap::new();
             for peer in (0..network.context.peers.len()).filter(|peer| *peer != own) {
                 let incoming = (peer < own).then(|| {
@@ -106,6 +110,7 @@ impl Network for SeatNetwork {
                     slots.insert(peer, slot);
                     incoming
                 });
+
                 let queue = queue::new().map(|(sender, receiver)| {
                     queues[peer] = Some(sender);
                     receiver
@@ -120,8 +125,10 @@ impl Network for SeatNetwork {
                     drop(task);
                 });
             }
+
             network.expected.send_modify(|seats| drop(seats.insert(own, Expected { run, slots })));
         }
+
         Arc::new(RunLinks { queues, is_closed: AtomicBool::new(false), closed })
     }
 }

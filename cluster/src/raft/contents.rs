@@ -78,6 +78,7 @@ impl Contents {
             Record::Snapshot(snapshot) => self.snapshot = Some(snapshot),
             Record::Base(contents) => *self = contents,
         }
+
         let last = [self.last_id(), self.snapshot_id()].into_iter().flatten().map(|id| id.index.saturating_add(1)).max();
         self.progress.raise(Progress { term: self.vote.map_or(0, |vote| vote.leader_id.term), entries: last.unwrap_or(0) });
     }
@@ -122,6 +123,7 @@ impl Record {
                 progress: Progress { term: 0, entries: longest },
             }),
         };
+
         reader.finish()?;
         Ok(record)
     }

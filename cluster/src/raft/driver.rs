@@ -43,12 +43,14 @@ pub(crate) async fn run(context: &Arc<Context>, store: Store) -> Result<Infallib
         backoff: "100ms".to_owned(),
         ..openraft::Config::default()
     };
+
     let config = Arc::new(config.validate().map_err(|error| failed(context, error))?);
     let machine = Machine::new(store.clone(), context.log.clone()).map_err(|error| failed(context, error))?;
     let raft = Raft::new(context.identity.ordinal as u64, config, Connector(context.clone()), store.clone(), machine).await;
     let raft = raft.map_err(|error| failed(context, error))?;
     let raft = context.raft.get_or_init(|| raft);
     let (leader, leaders) = watch::channel(None);
+
     // Not forwarded: only what the leader sees of the workers counts.
     let commit = |proposal| rpc::answer(raft, Request::Propose(codec::encode(&proposal)));
     tokio::select! {
@@ -90,6 +92,7 @@ async fn elect_first_leader(context: &Context, raft: &Raft) -> Infallible {
     for peer in context.others() {
         peer.greet.notify_one();
     }
+
     let is_first = (0..context.identity.ordinal).all(|worker| context.was_absent(worker));
     while is_first && raft.metrics().borrow_watched().current_term == 0 {
         let running = context.others().filter(|peer| peer.state().runs_raft).map(|peer| peer.ordinal);
@@ -100,6 +103,7 @@ async fn elect_first_leader(context: &Context, raft: &Raft) -> Infallible {
         }
         sleep(POLL_INTERVAL).await;
     }
+
     std::future::pending().await
 }
 
@@ -113,10 +117,12 @@ async fn follow(context: &Context, raft: &Raft, store: &Store, leader: &watch::S
         if let Err(fatal) = &metrics.running_state {
             return failed(context, fatal);
         }
+
         let current = metrics.current_leader.map(|id| (metrics.current_term, id as usize));
         leader.send_if_modified(|known| std::mem::replace(known, current) != current);
         let is_new = current.is_some() && current != last_leader;
         update_status(context, &metrics, is_new && last_leader.is_some());
+
         if let (true, Some((term, worker))) = (is_new, current) {
             last_leader = current;
             context.seats_may_move.notify_one();
@@ -124,6 +130,7 @@ async fn follow(context: &Context, raft: &Raft, store: &Store, leader: &watch::S
                 tracing::info!(term, "worker {worker} is the Raft leader");
             }
         }
+
         let positions = Some((metrics.last_applied, metrics.snapshot));
         if std::mem::replace(&mut last_positions, positions) != positions && store.entry_bytes() > LOG_BYTES_MAX {
             if let Some(snapshot) = metrics.snapshot.filter(|_| metrics.snapshot > metrics.purged) {
@@ -133,6 +140,7 @@ async fn follow(context: &Context, raft: &Raft, store: &Store, leader: &watch::S
                 let _ = raft.trigger().snapshot().await;
             }
         }
+
         if receiver.changed().await.is_err() {
             let fatal = raft.is_initialized().await.err();
             return failed(context, fatal.map_or_else(|| "its task has ended".to_owned(), |fatal| fatal.to_string()));
@@ -147,6 +155,7 @@ fn update_status(context: &Context, metrics: &RaftMetrics<Types>, leader_changed
     status.term = metrics.current_term;
     status.commit_index = metrics.local_committed.index().unwrap_or(0);
     status.leader_changes += u64::from(leader_changed);
+
     status.role = match metrics.state {
         ServerState::Learner => Role::Learner,
         ServerState::Follower => Role::Follower,
@@ -173,11 +182,13 @@ async fn propose(context: &Arc<Context>, raft: &Raft, mut leaders: watch::Receiv
                     rpc::call(connection, &request).await.ok()
                 }
             };
+
             match reply {
                 Some(Reply::Propose(true)) => context.log.committed(number),
                 _ => sleep(RETRY_INTERVAL).await,
             }
         };
+
         // A paused or isolated leader never answers.
         tokio::select! {
             biased;

@@ -32,14 +32,17 @@ impl<D: Device> Journal<D> {
         let mut has_base = false;
         let mut malformed = None;
         let options = WalOptions { segment_bytes: SEGMENT_BYTES, ..WalOptions::new(salt) };
+
         let wal = Wal::open(device, options, |_, entry| {
             let WalEntry::Record([flags, chunk @ ..]) = entry else { return };
             if flags & FIRST != 0 {
                 partial = Some(Vec::new());
             }
+
             // The oldest segment may begin in the middle of an obsolete record.
             let Some(bytes) = &mut partial else { return };
             bytes.extend_from_slice(chunk);
+
             if let Some(bytes) = partial.take_if(|_| flags & LAST != 0) {
                 match Record::decode(bytes.into()) {
                     Ok(record) => {
@@ -51,12 +54,14 @@ impl<D: Device> Journal<D> {
             }
         })
         .map_err(io::Error::other)?;
+
         if let Some(error) = malformed {
             return Err(io::Error::other(format!("cannot decode a record: {error}")));
         }
         if (wal.begin().0 > 0 && !has_base) || !contents.is_contiguous() {
             return Err(io::Error::other("records are missing"));
         }
+
         Ok((Self { wal }, contents))
     }
 
@@ -72,6 +77,7 @@ impl<D: Device> Journal<D> {
                 self.sync()?;
             }
         }
+
         if matches!(record, Record::Base(_)) {
             self.sync()?;
             self.wal.truncate_before(start)?;
@@ -80,6 +86,7 @@ impl<D: Device> Journal<D> {
                 self.wal.poll(0)?;
             }
         }
+
         Ok(())
     }
 

@@ -61,11 +61,13 @@ impl RaftStateMachine<Types> for Machine {
                     self.meta.last_membership = StoredMembership::new(Some(entry.log_id), members)
                 }
             }
+
             self.meta.last_log_id = Some(entry.log_id);
             if let Some(responder) = responder {
                 responder.send(());
             }
         }
+
         self.log.publish(self.state.clone());
         Ok(())
     }

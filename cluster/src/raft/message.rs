@@ -71,6 +71,7 @@ impl Request {
                 if !entries.iter().zip(first..).all(|(entry, index)| u128::from(entry.log_id.index) == index) {
                     return Err(Malformed("its entries are not consecutive"));
                 }
+
                 Self::Append(AppendEntriesRequest {
                     vote: vote.into(),
                     prev_log_id,
@@ -91,6 +92,7 @@ impl Request {
                 Self::Propose(proposal)
             }
         };
+
         reader.finish()?;
         Ok(request)
     }

@@ -46,6 +46,7 @@ async fn append(client: Client, request: AppendEntriesRequest<Types>) -> Appende
     let end = start + request.entries.len() as u64;
     let acknowledged = peer.acknowledged(vote);
     let Reply::Append(response) = call(&client, &Request::Append(request)).await? else { return Err(unexpected()) };
+
     match response {
         AppendEntriesResponse::Success => peer.acknowledge(vote, end, commit.min(end)),
         // openraft asserts that this never happens. The peer stops once a greeting tells it what it has lost.
@@ -54,6 +55,7 @@ async fn append(client: Client, request: AppendEntriesRequest<Types>) -> Appende
         }
         _ => {}
     }
+
     Ok(response)
 }
 
@@ -129,9 +131,11 @@ impl RaftNetworkV2<Types> for Connection {
             closed = cancel => return Err(closed.into()),
         };
         let Reply::Snapshot(theirs) = reply else { return Err(unexpected().into()) };
+
         if theirs == vote {
             self.client.peer().acknowledge(vote, end, end);
         }
+
         Ok(SnapshotResponse::new(theirs))
     }
 }

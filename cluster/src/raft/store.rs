@@ -51,6 +51,7 @@ impl Store {
         if contents.progress.entries == 0 {
             contents.apply(Record::Entries(first.into_iter().collect()));
         }
+
         // What a killed process wrote may not have been synced, but Raft will take it as durable.
         journal.append(&Record::Base(contents.clone())).map_err(io::Error::other)?;
         let durable = Arc::new(Mutex::new(contents.progress));
@@ -150,6 +151,7 @@ impl RaftLogReader<Types> for Store {
         let inner = lock(&self.inner);
         let mut entries = Vec::new();
         let mut bytes = 0;
+
         // If `start` was purged meanwhile, this returns nothing, which openraft tolerates, rather than a batch with a gap.
         for entry in (start..end).map_while(|index| inner.contents.entries.get(&index)) {
             bytes += payload_bytes(entry);
@@ -158,6 +160,7 @@ impl RaftLogReader<Types> for Store {
             }
             entries.push(entry.clone());
         }
+
         Ok(entries)
     }
 }

@@ -62,6 +62,7 @@ fn requests() {
         Request::Snapshot(vote, snapshot(id(1, 4))),
     ];
     requests.extend(proposals().iter().map(|proposal| Request::Propose(codec::encode(proposal))));
+
     for request in requests {
         let valid = request.encode();
         assert_eq!(format!("{:?}", Request::decode(valid.clone()).unwrap()), format!("{request:?}"));
@@ -69,6 +70,7 @@ fn requests() {
             _ = Request::decode(bytes);
         }
     }
+
     assert!(Request::decode(append(vec![entry(2, 6, 0)]).encode()).is_err());
     assert!(Request::decode(Request::Propose(Bytes::from_static(b"no proposal")).encode()).is_err());
 }
@@ -94,6 +96,7 @@ fn greetings() {
         "report":{"health":{"fault":null,"waits_for_connector":false},"unreachable":[]}},
         "group":{"id":"ab","volumes":[4,1]},"complete":3,"your_progress":{"term":1,"entries":2}}}"#;
     assert_eq!(greeting::decode::<Answer>(&identity, valid).unwrap().1.complete, 3);
+
     for bytes in mutations(valid) {
         assert!(greeting::decode::<Answer>(&identity, &bytes).map_or(true, |(ordinal, _)| ordinal == 1));
     }

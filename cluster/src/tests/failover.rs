@@ -60,6 +60,7 @@ fn a_new_group_takes_over_before_its_first_checkpoint_whoever_leads_it() {
     job.start(0);
     assert!(!job.await_holders(&[0, 1, 2]).has_checkpointed);
     assert!((0..3).all(|worker| job.node(worker).context.is_start_committed()));
+
     job.stop(2);
     job.await_holders(&[0, 1, 1]);
 }

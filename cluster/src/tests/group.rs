@@ -15,6 +15,7 @@ fn three_workers_agree_on_checkpoints() {
     let state = job.run(3);
     assert_eq!(state.checkpoint.as_ref().unwrap().parts.len(), 3);
     job.leader();
+
     for worker in 0..3 {
         wait_until("the commit index", || job.node(worker).status().commit_index > state.applied);
         wait_until("all peers", || job.node(worker).status().peers.iter().all(|peer| peer.reachable));
@@ -57,11 +58,14 @@ fn proposals_wait_until_every_worker_has_started() {
     let mut job = Job::new(3);
     job.start(0);
     job.start(1);
+
     let ticket = job.join(1);
     wait_until("the first greeting", || job.node(1).status().peers[0].reachable);
+
     let status = job.node(1).status();
     assert_eq!((status.in_group, status.role, status.pending_proposals), (false, Role::Joining, 1));
     assert!(status.peers[1].missing_since.is_some());
+
     job.start(2);
     job.agree(|state| state.members[1].ticket == Some(ticket));
 }
@@ -72,11 +76,13 @@ fn proposals_continue_when_the_leader_goes() {
     job.commit(0);
     let leader = job.leader();
     let follower = (leader + 1) % 3;
+
     // Requests to it hang, so the proposal must be sent again.
     job.vanish(leader);
     let state = job.commit(follower);
     assert_ne!(job.leader(), leader);
     assert!(job.node(follower).status().leader_changes > 0);
+
     job.start(leader);
     job.agree(|caught_up| caught_up.applied >= state.applied);
     assert_eq!((job.healthy().len(), job.node(leader).incarnation()), (3, 2));
@@ -87,11 +93,13 @@ fn a_restarted_group_replays_its_snapshot_and_log() {
     let mut job = Job::new(3);
     job.snapshot_entries = 16;
     job.start_all();
+
     let before = job.run(3);
     job.stop_all();
     for worker in 0..3 {
         job.start_with(worker, |config| config.checkpoint = 3);
     }
+
     let after = job.agree(|state| state.applied >= before.applied);
     assert_eq!((&after.checkpoint, after.phase, job.healthy().len()), (&before.checkpoint, Phase::Run, 3));
 }
@@ -101,8 +109,10 @@ fn a_worker_that_missed_purged_entries_gets_a_snapshot() {
     let mut job = Job::new(3);
     job.snapshot_entries = 8;
     job.start_all();
+
     let missed_from = job.commit(2).applied;
     job.stop(2);
+
     let purged = |job: &Job, worker: usize| {
         let mut store = job.node(worker).context.store.get().unwrap().clone();
         block_on(openraft::storage::RaftLogStorage::get_log_state(&mut store))
@@ -110,6 +120,7 @@ fn a_worker_that_missed_purged_entries_gets_a_snapshot() {
             .last_purged_log_id
             .map_or(0, |id| id.index)
     };
+
     let last = job.node(job.leader()).status().commit_index.max(missed_from);
     wait_until("a purge", || {
         job.commit(0);
@@ -117,6 +128,7 @@ fn a_worker_that_missed_purged_entries_gets_a_snapshot() {
     });
     job.start(2);
     job.commit(2);
+
     // The snapshot is durable: it is there before any peer has sent something.
     job.stop(2);
     job.start(2);
@@ -133,11 +145,14 @@ fn nothing_is_committed_without_a_quorum() {
     for worker in others {
         job.stop(worker);
     }
+
     let ticket = job.join(leader);
     wait_until("missing peers", || job.node(leader).status().peers.iter().all(|peer| peer.missing_since.is_some()));
+
     let state = job.node(leader).log().wait(u64::MAX, Duration::from_millis(500));
     assert_eq!((&state.members, job.node(leader).status().pending_proposals), (&before.members, 1));
     assert_eq!(job.node(leader).status().leader, None);
+
     job.start(others[0]);
     job.agree(|state| state.members[leader].ticket == Some(ticket));
 }
@@ -149,10 +164,12 @@ fn workers_after_the_fifth_are_learners() {
     for worker in 0..7 {
         assert_eq!(job.node(worker).status().role == Role::Learner, worker >= 5);
     }
+
     // Three of seven are a quorum of the voters.
     for worker in [0, 1, 5, 6] {
         job.stop(worker);
     }
+
     job.commit(4);
     job.start_with(6, |config| config.checkpoint = 1);
     job.commit(6);
@@ -180,6 +197,7 @@ fn host_names_are_resolved() {
             }
         });
     }
+
     job.commit(1);
 }
 
@@ -191,6 +209,7 @@ fn the_largest_entry_replicates_and_a_larger_one_fails_the_node() {
         job.start_with(worker, |config| config.election_ms = (20_000, 30_000));
     }
     job.commit(0);
+
     let follower = 1 - job.leader();
     let ticket = job.join_with_plan(follower, "p".repeat(ENTRY_BYTES_MAX - 1024));
     wait_until("the entry", || (0..2).all(|at| job.node(at).log().state().members[follower].ticket == Some(ticket)));
@@ -217,6 +236,7 @@ fn followers_that_answer_after_the_heartbeat_interval_still_commit() {
         job.start_with(worker, |config| config.peers.as_mut().unwrap().addresses = proxies.iter().map(Proxy::address).collect());
     }
     job.commit(0);
+
     // Outlasts the lease that the replies to those entries gave the leader.
     std::thread::sleep(Duration::from_millis(1500));
     job.commit(1);
@@ -227,12 +247,14 @@ fn followers_that_answer_after_the_heartbeat_interval_still_commit() {
 fn the_queue_of_proposals_is_bounded() {
     let mut job = Job::new(2);
     job.start(0);
+
     for _ in 0..2 * PENDING_MAX {
         let ticket = job.join(0);
         job.propose(0, ticket, Command::Leave);
     }
     assert!(job.node(0).status().pending_proposals <= 20);
     assert_eq!(job.node(0).failure(), None);
+
     for _ in 0..PENDING_MAX {
         job.propose(0, Ticket::default(), Command::Leave);
     }
@@ -252,6 +274,7 @@ fn invalid_settings_are_refused() {
             addresses.resize(33, addresses[0].clone());
         },
     ];
+
     for change in changes {
         let mut config = job.config(0);
         change(&mut config);
@@ -265,6 +288,7 @@ fn no_proposal_is_lost_while_workers_restart() {
     job.snapshot_entries = 8;
     job.start_all();
     job.commit(0);
+
     for (restarted, proposer) in [(0, 1), (1, 2), (2, 1), (0, 2)] {
         // An `Abort` counts only after its `Join`.
         let ticket = job.join(proposer);
@@ -273,5 +297,6 @@ fn no_proposal_is_lost_while_workers_restart() {
         job.start(restarted);
         job.agree(|state| state.members[proposer].ticket == Some(ticket) && state.members[proposer].outcome.is_some());
     }
+
     assert_eq!(job.healthy().len(), 3);
 }

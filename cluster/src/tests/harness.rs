@@ -84,6 +84,7 @@ impl Acceptor {
     fn new(listener: TcpListener, handle: impl Fn(TcpStream) + Send + 'static) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         listener.set_nonblocking(true).unwrap();
+
         let stopped = stop.clone();
         let thread = std::thread::spawn(move || {
             while !stopped.load(Ordering::Relaxed) {
@@ -120,6 +121,7 @@ impl Proxy {
             }
             let _ = to.shutdown(Shutdown::Both);
         };
+
         let listener = listen();
         let address = listener.local_addr().unwrap();
         let acceptor = Acceptor::new(listener, move |client| {
@@ -327,6 +329,7 @@ impl Job {
                 self.propose(worker, *ticket, command.clone());
             }
         }
+
         self.agree(|state| state.phase == Phase::Run && state.complete == checkpoints)
     }
 }
@@ -337,11 +340,13 @@ pub fn steps(checkpoints: u64) -> Vec<(Phase, Command)> {
         |version| [(Phase::Store, Command::Stored { version }), (Phase::Publish, Command::Published { version, next_cut: 0 })];
     let mut steps = Vec::from(publish(0));
     steps.push((Phase::Restore, Command::Restored { now_us: 1, digests: Vec::new() }));
+
     for version in 1..=checkpoints {
         let part = Part { cores: vec![CorePart { version, checksum: Some(7) }], ..Part::default() };
         steps.push((Phase::Run, Command::Prepared { version, part, time_us: 1, ending: None, withheld: Vec::new() }));
         steps.extend(publish(version));
     }
+
     steps
 }
 

@@ -25,6 +25,7 @@ impl World {
         let mut state = State::new(workers);
         let now = Instant::now();
         state.has_checkpointed = true;
+
         let judge = Judge::new(0, workers, Duration::from_secs(TIMEOUT_SECONDS), &[], now);
         let reports = vec![Report::default(); workers];
         let presences = vec![Presence::Ready { process: 1, takes_guests: true }; workers];
@@ -42,15 +43,18 @@ impl World {
             state.phase = Phase::Run;
             state.started_us = Some(0);
             state.complete += u64::from(self.stuck.is_empty());
+
             for (seat, member) in state.members.iter_mut().enumerate() {
                 member.has_reported = !self.stuck.is_empty() && !self.stuck.contains(&seat);
             }
             self.excluded = self.judge.judge(self.now, state, &self.reports, &mut presences);
+
             while let Some(proposal) = state.next_assignment(&presences) {
                 self.stuck.retain(|seat| *seat != usize::from(proposal.worker));
                 state.apply(proposal);
             }
         }
+
         self.state.leases.iter().flatten().map(|lease| lease.worker).collect()
     }
 }
@@ -75,15 +79,18 @@ fn nobody_is_replaced_if_most_have_the_same_trouble_or_the_job_does_not_mind() {
     let mut world = World::new(3);
     world.reports[2].unreachable = vec![1];
     assert_eq!(world.after(1000), [0, 1, 2]);
+
     world.reports = vec![Report::default(); 3];
     for worker in 1..3 {
         world.reports[worker].health.fault = Some(Fault::Bucket);
     }
     world.stuck = vec![2];
     assert_eq!(world.after(1000), [0, 1, 2]);
+
     world.reports = vec![Report::default(); 3];
     world.stuck = vec![1, 2];
     assert_eq!(world.after(1000), [0, 1, 2]);
+
     world.reports[2].health.waits_for_connector = true;
     world.stuck = vec![2];
     assert_eq!(world.after(1000), [0, 1, 2]);
@@ -98,6 +105,7 @@ fn the_fewest_workers_are_left_out_for_broken_links() {
         (&[(1, 0), (2, 0)], &[0]),
         (&[(1, 2), (3, 4)], &[2, 4]),
     ];
+
     for (links, expected) in cases {
         let mut world = World::new(5);
         for (from, to) in links {
@@ -115,10 +123,12 @@ fn a_late_worker_is_replaced_once_and_the_deadline_grows() {
     world.stuck = vec![1];
     assert_eq!(world.after(60), [0, 1, 2]);
     assert_eq!((world.after(1), &world.excluded), (vec![0, 2, 2], &vec![(1, Fault::Late)]));
+
     world.stuck = vec![1];
     assert_eq!(world.after(100), [0, 2, 2], "it returns only after a checkpoint");
     world.stuck.clear();
     assert_eq!(world.after(2), [0, 1, 2]);
+
     world.stuck = vec![1];
     assert_eq!(world.after(120), [0, 1, 2]);
 }

@@ -64,6 +64,7 @@ fn links_follow_the_seats() {
     job.run(1);
     job.stop(1);
     job.await_holders(&[0, 2, 2]);
+
     let ends = [(0, 0), (2, 1), (2, 2)].map(|(worker, seat)| {
         let (sender, events) = mpsc::channel();
         End { links: job.node(worker).network_of(seat).connect(2, Arc::new(Recorder(sender))), events }
@@ -95,9 +96,11 @@ fn raw_pair(job: &Job, run: u64) -> (RawStream, End) {
 #[test]
 fn frames_arrive_in_order_between_all_workers() {
     const FRAMES: usize = 300;
+
     let payload =
         |from: usize, to: usize, number: usize| vec![(from + 3 * to + number) as u8; [0, 1, 700, 70_000][number % 4] + number];
     let job = Job::started(3);
+
     // The links are opened before the group has formed.
     std::thread::scope(|scope| {
         for worker in [1, 0, 2] {
@@ -111,6 +114,7 @@ fn frames_arrive_in_order_between_all_workers() {
                     }
                 }
             });
+
             scope.spawn(move || {
                 let mut counts = [None; 3];
                 while counts.iter().flatten().sum::<usize>() < 2 * FRAMES {
@@ -127,6 +131,7 @@ fn frames_arrive_in_order_between_all_workers() {
             });
         }
     });
+
     let statuses = || (0..3).map(|worker| job.node(worker).status());
     wait_until("the counters", || {
         statuses().all(|status| [status.sent_frames, status.received_frames] == [2 * FRAMES as u64; 2])
@@ -140,6 +145,7 @@ fn frames_arrive_in_order_between_all_workers() {
 fn a_sleeping_link_wakes_for_every_frame() {
     let job = Job::started(2);
     let (first, second) = pair(&job, 1);
+
     // If each frame waited for the next ping, this would exceed the test's patience.
     let start = Instant::now();
     for round in 0..200_u8 {
@@ -192,11 +198,13 @@ fn a_link_of_another_run_is_refused() {
 fn oversized_frames_end_the_link() {
     let mut job = Job::started(2);
     job.commit(0);
+
     let intact = [&frame::header(b"rows").unwrap()[..], b"rows"].concat();
     let (mut stream, end) = raw_pair(&job, 1);
     stream.write_all(&[&intact[..], &(FRAME_BYTES_MAX as u32 + 1).to_le_bytes()].concat()).unwrap();
     assert_eq!(end.next(), Event::Frame(0, b"rows".into()));
     assert!(matches!(end.next(), Event::Lost(0, LinkError::BadFrame(text)) if text.contains("the limit is")));
+
     let (first, _second) = pair(&job, 9);
     first.links.send(1, vec![0; FRAME_BYTES_MAX + 1]);
     assert!(matches!(first.next(), Event::Lost(1, LinkError::BadFrame(_))));
@@ -208,6 +216,7 @@ fn a_silent_peer_gets_pings_and_is_lost() {
     job.link_timeout = Duration::from_secs(8);
     job.start_all();
     job.commit(0);
+
     let (mut stream, end) = raw_pair(&job, 1);
     let mut header = [0; frame::HEADER_BYTES];
     stream.read_exact(&mut header).unwrap();

@@ -19,13 +19,16 @@ pub type RawStream = StreamOwned<ClientConnection, TcpStream>;
 pub fn send(job: &Job, worker: usize, tls: Arc<ClientConfig>, request: &str) -> (Option<u16>, RawStream) {
     let socket = TcpStream::connect(job.listeners[worker].local_addr().unwrap()).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
+
     let mut stream = StreamOwned::new(ClientConnection::new(tls, worker_name()).unwrap(), socket);
     let mut head = String::new();
     let mut byte = [0];
     let _ = stream.write_all(request.as_bytes());
+
     while !head.ends_with("\r\n\r\n") && stream.read_exact(&mut byte).is_ok() {
         head.push(byte[0].into());
     }
+
     (head.split(' ').nth(1).map(|status| status.parse().unwrap()), stream)
 }
 
@@ -37,11 +40,13 @@ pub fn group_id(job: &Job, worker: usize) -> String {
 fn a_worker_of_another_job_epoch_or_build_is_refused() {
     let mut job = Job::started(3);
     job.commit(0);
+
     let changes: [(&str, fn(&mut Config)); 3] = [
         ("worker 2 has job payments, but worker 0 has orders", |config| config.job_uid = "payments".to_owned()),
         ("worker 2 has deploy epoch 2, but worker 0 has 1", |config| config.epoch = 2),
         ("worker 2 has build 1.1, but worker 0 has 1.0", |config| config.build = "1.1".to_owned()),
     ];
+
     for (text, change) in changes {
         job.stop(2);
         job.start_with(2, change);
@@ -52,6 +57,7 @@ fn a_worker_of_another_job_epoch_or_build_is_refused() {
         wait_until("a commit", || job.node(1).log().state().members[0].ticket == Some(ticket));
         assert_eq!((job.healthy().len(), job.node(2).status().in_group), (3, false));
     }
+
     // It has kept its log.
     job.stop(2);
     job.start(2);
@@ -76,6 +82,7 @@ fn a_certificate_of_another_authority_is_refused_until_it_is_replaced() {
     let (certificate, key) = Authority::new().issue(WORKER_NAME);
     let foreign = TlsConfigs::from_pem(job.authority.pem().as_bytes(), certificate.as_bytes(), key.as_bytes()).unwrap();
     let tls = Arc::new(Reloadable(Mutex::new(foreign)));
+
     job.start(0);
     job.start_with(1, |config| config.peers.as_mut().unwrap().tls = tls.clone());
     wait_until(
@@ -84,6 +91,7 @@ fn a_certificate_of_another_authority_is_refused_until_it_is_replaced() {
     );
     wait_until("a rejection", || job.node(0).status().rejected_connections > 0);
     assert!((0..2).all(|worker| !job.node(worker).status().peers[0].reachable));
+
     *tls.0.lock().unwrap() = job.authority.worker();
     job.commit(1);
 }
@@ -114,6 +122,7 @@ fn a_client_needs_the_certificate_of_a_worker() {
 fn invalid_requests_are_refused() {
     let mut job = Job::started(2);
     job.commit(0);
+
     let group = group_id(&job, 0);
     let cases = [
         ("/raft", "other", 0, "content-length: 0\r\n\r\n", 403, "another Raft group"),
@@ -125,6 +134,7 @@ fn invalid_requests_are_refused() {
         ("/link", &group, 0, "tiderace-from: 7\r\ntiderace-run: 1\r\n\r\n", 400, "lacks the worker or run number"),
         ("/greeting", &group, 0, "content-length: 100000\r\n\r\n", 400, "the limit is 65536"),
     ];
+
     for (path, group, target, rest, status, reason) in cases {
         let request = format!("POST {path} HTTP/1.1\r\ntiderace-group: {group}\r\ntiderace-to: {target}\r\n{rest}");
         assert_eq!(send(&job, 0, job.authority.worker().client, &request).0, Some(status), "{request}");
@@ -132,6 +142,7 @@ fn invalid_requests_are_refused() {
         assert!(rejection.to_string().contains(reason), "{request}: {rejection}");
         assert_eq!(matches!(rejection, Error::BadFrame(_)), status == 400);
     }
+
     job.commit(1);
     assert_eq!(job.healthy().len(), 2);
 }

@@ -57,6 +57,7 @@ pub fn history(bytes: usize) -> Vec<Record> {
         Record::Entries(vec![entry(2, 3, bytes)]),
         Record::Snapshot(snapshot(id(1, 2))),
     ];
+
     let mut base = after(&records);
     base.entries = base.entries.split_off(&3);
     base.purged = Some(id(1, 2));
@@ -116,6 +117,7 @@ fn purged_entries_leave_the_disk() {
             assert!(files.iter().map(|(_, bytes)| bytes).sum::<u64>() <= 2 << 20, "{files:?}");
         }
     }
+
     assert_eq!(Journal::open(journal.device().crash(1), 2).unwrap().1.last_id(), Some(id(1, 99)));
 }
 

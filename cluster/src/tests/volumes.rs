@@ -11,8 +11,10 @@ fn assert_state_lost(job: &mut Job, worker: usize, reason: &str) {
     let failure = job.failure(worker);
     assert!(matches!(&failure, Error::StateLost(text) if text.contains(reason)), "{failure:?}");
     assert!(!job.node(worker).status().in_group);
+
     let healthy = job.healthy();
     assert_eq!(healthy.len(), 2);
+
     for peer in healthy {
         assert!(matches!(wait_for("a refusal", || job.refusal(peer, worker)), Error::StateLost(_)));
         job.commit(peer);
@@ -44,10 +46,12 @@ fn with_older_copy() -> Job {
     let mut job = Job::started(3);
     job.commit(0);
     job.stop(2);
+
     let copy = tempfile::tempdir().unwrap();
     copy_directory(&job.directory(2), copy.path());
     job.start(2);
     job.commit(2);
+
     let progress = job.node(2).context.store.get().unwrap().progress();
     wait_until("the peers to know", || (0..2).all(|peer| !job.node(peer).context.peers[2].state().progress.is_behind(progress)));
     job.stop(2);
@@ -69,14 +73,17 @@ fn the_leader_survives_an_outdated_follower_that_was_not_noticed() {
     let mut job = with_older_copy();
     // A late answer of the stopped worker would tell its progress again.
     wait_until("the peers to miss it", || (0..2).all(|peer| !job.node(peer).context.peers[2].is_reachable()));
+
     let known = |job: &Job, peer: usize| std::mem::take(&mut job.node(peer).context.peers[2].state().progress);
     let progress = [known(&job, 0), known(&job, 1)];
     job.start(2);
     wait_until("its Raft", || job.node(2).status().leader.is_some());
+
     // It has answered a request of the leader with a conflict.
     let ticket = job.join(0);
     wait_until("a commit", || (0..2).all(|peer| job.node(peer).log().state().members[0].ticket == Some(ticket)));
     assert_eq!(job.healthy(), [0, 1, 2]);
+
     for (peer, mut progress) in progress.into_iter().enumerate() {
         // A new leader may have filled its log meanwhile.
         progress.entries += 1000;
@@ -112,6 +119,7 @@ fn a_volume_of_another_group_stays_out() {
     let mut other = Job::started(3);
     other.commit(0);
     other.stop_all();
+
     let mut job = Job::started(3);
     job.commit(0);
     job.stop(2);
@@ -119,6 +127,7 @@ fn a_volume_of_another_group_stays_out() {
     copy_directory(&other.directory(2), &job.directory(2));
     job.start(2);
     assert!(matches!(job.failure(2), Error::StateLost(text) if text.contains("a different Raft group")));
+
     wait_for("a refusal", || job.refusal(0, 2));
     job.commit(0);
 }

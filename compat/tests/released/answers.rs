@@ -23,11 +23,13 @@ fn expressions_give_the_values_of_a_release() {
             let sql = query.replace('?', &list.join(", "));
             let output = tiderace(&release).args(["query", "--format=json", &sql]).output().unwrap();
             assert!(output.status.success(), "{query}: {}", String::from_utf8_lossy(&output.stderr));
+
             // Split by hand, as a JSON parser would round decimals.
             let row = String::from_utf8(output.stdout).unwrap();
             assert!(serde_json::from_str::<Value>(&row).is_ok(), "{query} gives no single row: {row}");
             let mut rest = row.trim_end().strip_suffix('}').unwrap().strip_prefix("{\"c0\":").unwrap();
             today += &format!("\n{query}\n");
+
             for (at, (expression, then)) in cases.iter().enumerate() {
                 let value;
                 (value, rest) = rest.split_once(&format!(",\"c{}\":", at + 1)).unwrap_or((rest, ""));
@@ -38,6 +40,7 @@ fn expressions_give_the_values_of_a_release() {
                 today += &format!("{line}\n");
             }
         }
+
         if is_recording() {
             fs::write(&file, today.trim_start()).unwrap();
         } else {

@@ -25,15 +25,18 @@ fn jobs_of_a_release_give_the_same_rows() {
             let name = job.file_name().unwrap().to_str().unwrap().to_owned();
             let scratch = tempfile::tempdir().unwrap();
             copy(&job, scratch.path());
+
             let read = |file: &str| fs::read_to_string(job.join(file)).unwrap_or_default();
             let text = if job.join("job.yaml").exists() { "job.yaml" } else { "job.sql" };
             let mut rows = run(scratch.path(), "run", text, &read("arguments"));
             if job.join("then.sql").exists() {
                 rows += &run(scratch.path(), "run", "then.sql", "");
             }
+
             if job.join("check.sql").exists() {
                 run(scratch.path(), "check", "check.sql", "");
             }
+
             let rows = sorted(&rows);
             if is_recording() {
                 fs::write(job.join("rows"), rows).unwrap();
@@ -53,6 +56,7 @@ fn every_option_and_setting_of_a_release_stands_in_a_job() {
                 text += &fs::read_to_string(entry.unwrap().path()).unwrap_or_default(); // folders have no text
             }
         }
+
         let offered = fs::read_to_string(release.join("offered")).unwrap();
         let missing: Vec<&str> = offered
             .lines()

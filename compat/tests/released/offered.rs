@@ -25,6 +25,7 @@ fn tables(page: &str) -> Vec<(String, Vec<String>)> {
             rows.push((heading.clone(), cells.split(" | ").map(|cell| cell.replace('`', "")).collect()));
         }
     }
+
     assert!(!rows.is_empty(), "{page} has no tables");
     rows
 }
@@ -46,12 +47,15 @@ fn fields(lines: &mut BTreeSet<String>, path: &str, schema: &Value) {
     if let Some(kind) = schema["type"].as_str() {
         lines.insert(format!("{path} {kind}"));
     }
+
     for choice in schema["enum"].as_array().into_iter().flatten().filter_map(Value::as_str) {
         lines.insert(format!("{path} = {choice}"));
     }
+
     for (name, schema) in schema["properties"].as_object().into_iter().flatten() {
         fields(lines, &format!("{path}.{name}"), schema);
     }
+
     if schema["items"].is_object() {
         fields(lines, &format!("{path}[]"), &schema["items"]);
     }
@@ -65,6 +69,7 @@ fn arguments(lines: &mut BTreeSet<String>, path: &str, command: &clap::Command) 
         lines.extend(argument.get_env().map(|name| format!("variable {path} {}", name.display())));
         lines.extend(argument.get_possible_values().iter().map(|value| format!("flag {path} {name} = {}", value.get_name())));
     }
+
     for command in command.get_subcommands() {
         arguments(lines, &format!("{path} {}", command.get_name()), command);
     }
@@ -95,6 +100,7 @@ fn operator_metrics(lines: &mut BTreeSet<String>) {
     metrics.count_verdict("allowed");
     metrics.connections("health").set(1);
     metrics.count_dropped_connection("health");
+
     let job = Job {
         name: "orders".into(),
         namespace: "shop".into(),
@@ -107,6 +113,7 @@ fn operator_metrics(lines: &mut BTreeSet<String>) {
         restart_nonce: None,
         spec: serde_json::from_value(json!({"sql": {"inline": "SELECT 1"}})).unwrap(),
     };
+
     // A step's duration is recorded when the next one begins.
     for step in ["Stopping", "Starting"] {
         let time = "2026-01-01T00:00:00Z";
@@ -117,6 +124,7 @@ fn operator_metrics(lines: &mut BTreeSet<String>) {
         let status = json!({"phase": "Running", "lag": {"seconds": 1}, "operation": operation});
         metrics.show(&job, &serde_json::from_value(status).unwrap());
     }
+
     for line in metrics.text().unwrap().lines() {
         if let Some(name_and_type) = line.strip_prefix("# TYPE ") {
             lines.insert(format!("metric {name_and_type}"));
@@ -136,30 +144,38 @@ fn offered() -> BTreeSet<String> {
             typed(&mut lines, &format!("option {} {}", of.to_lowercase().replace(' ', "-"), row[0]), &row[1]);
         }
     }
+
     for (_, row) in tables("settings.md") {
         typed(&mut lines, &format!("setting {}", row[0]), &row[1]);
     }
+
     for (_, row) in tables("functions.md") {
         let names = row[0].split('(').take(1).chain(row[1].split(", ").filter(|name| !name.is_empty()));
         lines.extend(names.map(|name| format!("function {name}")));
     }
+
     for (_, row) in tables("metrics.md") {
         lines.extend(row[2].split(", ").map(|label| format!("metric {} {} {label}", row[0], row[1])));
     }
+
     for (_, row) in tables("errors.md") {
         lines.insert(format!("error {}", row[0].split(']').next().unwrap()));
     }
+
     arguments(&mut lines, "tiderace", &tiderace_worker::command::Cli::command());
     arguments(&mut lines, "tiderace-operator", &tiderace_operator::command::Cli::command());
     arguments(&mut lines, "kubectl-tiderace", &tiderace_operator::plugin::Cli::command());
     operator_metrics(&mut lines);
+
     let api: Value = serde_json::from_str(&fs::read_to_string(root().join("docs/reference/admin-api.json")).unwrap()).unwrap();
     for (path, methods) in api["paths"].as_object().unwrap() {
         lines.extend(methods.as_object().unwrap().keys().map(|method| format!("route {method} {path}")));
     }
+
     for (name, schema) in api["components"]["schemas"].as_object().unwrap() {
         fields(&mut lines, &format!("answer {name}"), schema);
     }
+
     for entry in fs::read_dir(root().join("crds/yaml")).unwrap() {
         let path = entry.unwrap().path();
         let definition = yaml(path.strip_prefix(root()).unwrap().to_str().unwrap());
@@ -169,11 +185,13 @@ fn offered() -> BTreeSet<String> {
             fields(&mut lines, &path, &version["schema"]["openAPIV3Schema"]);
         }
     }
+
     for chart in ["tiderace", "tiderace-crds"] {
         if root().join("charts").join(chart).join("values.yaml").exists() {
             values(&mut lines, &format!("value {chart}"), &yaml(&format!("charts/{chart}/values.yaml")));
         }
     }
+
     lines
 }
 

@@ -14,5 +14,6 @@ fn changed_queries_give_their_recorded_answers() {
             checked += 1;
         }
     }
+
     assert!(checked > 0 || crate::is_recording());
 }

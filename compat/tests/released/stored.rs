@@ -44,12 +44,14 @@ fn finish(job: &Path, scratch: &Path) -> (String, String) {
     let output = tiderace(scratch).args(arguments(job)).output().unwrap();
     let notes = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{}: {notes}", job.display());
+
     let mut rows = String::from_utf8(output.stdout).unwrap();
     if job.join("then.sql").exists() {
         let output = tiderace(scratch).args(["run", "then.sql"]).output().unwrap();
         assert!(output.status.success(), "{}: {}", job.display(), String::from_utf8_lossy(&output.stderr));
         rows = String::from_utf8(output.stdout).unwrap();
     }
+
     (sorted(&rows), notes)
 }
 
@@ -65,10 +67,12 @@ fn record(job: &Path) {
     let whole = tempfile::tempdir().unwrap();
     prepare(job, whole.path());
     fs::write(job.join("rows"), finish(job, whole.path()).0).unwrap();
+
     let scratch = tempfile::tempdir().unwrap();
     prepare(job, scratch.path());
     let mut child = tiderace(scratch.path()).args(arguments(job)).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     let start = Instant::now();
+
     let enough = if job.ends_with("files") { 15 } else { 2 };
     while manifests(scratch.path()) < enough {
         assert!(start.elapsed() < PATIENCE && child.try_wait().unwrap().is_none(), "{} ended by itself", job.display());
@@ -76,11 +80,13 @@ fn record(job: &Path) {
     }
     child.kill().unwrap();
     child.wait().unwrap();
+
     let names: Vec<_> = fs::read_dir(scratch.path())
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .filter(|name| name != "in" && !job.join(name).exists())
         .collect();
+
     let packed = std::process::Command::new("tar")
         .args(["--sort=name", "--owner=0", "--group=0", "-czf"])
         .arg(job.join("killed.tar.gz"))
@@ -99,6 +105,7 @@ fn jobs_killed_under_a_release_go_on() {
             if is_recording() {
                 record(&job);
             }
+
             let scratch = tempfile::tempdir().unwrap();
             prepare(&job, scratch.path());
             let unpacked = std::process::Command::new("tar")
@@ -108,13 +115,16 @@ fn jobs_killed_under_a_release_go_on() {
                 .arg(scratch.path())
                 .status();
             assert!(unpacked.unwrap().success());
+
             let (rows, notes) = finish(&job, scratch.path());
             assert!(notes.contains("resuming from checkpoint"), "{}: {notes}", job.display());
+
             let mut expected = fs::read_to_string(job.join("rows")).unwrap();
             for (change, _) in &known {
                 let (then, now) = change.split_once(" => ").unwrap();
                 expected = expected.replace(then, now);
             }
+
             let rows: Vec<&str> = rows.lines().collect();
             let expected: Vec<&str> = expected.lines().collect();
             let missing: Vec<_> = expected.iter().filter(|line| !rows.contains(line)).take(5).collect();

@@ -296,9 +296,11 @@ mod tests {
             },
             "status": {"phase": "Upgrading", "replicas": 1, "readyReplicas": 0, "epoch": 2, "operation": operation},
         });
+
         let mut newer = released.clone();
         newer["spec"]["serviceAccount"] = json!({"name": "reader"});
         newer["status"]["workers"] = json!({"count": 1});
+
         let job: StreamingJob = from_value(newer).unwrap();
         assert_eq!(to_value(&job).unwrap(), released);
         assert!(job.validate_cel().is_err(), "its name has a capital letter");
@@ -325,6 +327,7 @@ mod tests {
         let mut full = short.clone();
         full["noticesVersion"] = json!(8);
         full["checkpointsCompleted"] = json!(9);
+
         let reply: admin::FullStatusReply = from_value(full.clone()).unwrap();
         assert_eq!((to_value(&reply).unwrap(), to_value(&reply.status).unwrap()), (full, short));
     }

@@ -70,9 +70,11 @@ fn autoscale_needs_checkpoints_and_bounds_that_the_job_can_have() {
         job["spec"].as_object_mut().unwrap().extend(change.as_object().unwrap().clone());
         verdict(&from_value(job).unwrap())
     };
+
     for good in [json!({}), json!({"resources": {"cpu": 8}}), json!({"resources": null, "maxParallelism": 32})] {
         assert_eq!(messages(good), Vec::<String>::new());
     }
+
     for (change, message) in [
         (json!({"autoscale": {"minReplicas": 3, "maxReplicas": 2}}), "minReplicas may not be more than maxReplicas"),
         (json!({"storage": null}), "needs storage with checkpoints"),
@@ -105,6 +107,7 @@ fn storage_stays_where_it_is() {
     ] {
         assert!(storage(good.clone()).validate_cel_update(&old).is_ok(), "{good}");
     }
+
     for (new, message) in [
         (storage(json!({"size": "2Gi", "storageClassName": "slow"})), "don't move between classes"),
         (storage(json!({"size": "2Gi"})), "don't move between classes"),
@@ -113,6 +116,7 @@ fn storage_stays_where_it_is() {
         let errors = new.validate_cel_update(&old).unwrap_err().into_vec();
         assert!(errors.len() == 1 && errors[0].message.contains(message), "{message}: {errors:?}");
     }
+
     let errors = old.validate_cel_update(&with("/spec/replicas", json!(1))).unwrap_err().into_vec();
     assert!(errors.len() == 1 && errors[0].message.contains("can't be added or removed"), "{errors:?}");
 }

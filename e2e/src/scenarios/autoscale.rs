@@ -57,12 +57,14 @@ pub(super) async fn grow(job: &Job, load: &Load, workers: usize) -> Result<()> {
             .context("not yet")
     })
     .await?;
+
     let began = Instant::now();
     job.until("is to grow", RECOVERY * 2, |job| {
         load.set_rate(RATES.1 << (began.elapsed().as_secs() / DOUBLING.as_secs()));
         job["status"]["autoscale"]["history"].is_array().then_some(()).context("not yet")
     })
     .await?;
+
     rescaled(job, 0, workers).await
 }
 
@@ -78,6 +80,7 @@ pub(super) async fn rescaled(job: &Job, index: usize, workers: usize) -> Result<
     println!("        to {workers}, with a pause of {} s: {}", rescale["pauseSeconds"], rescale["message"]);
     settled(job, "Checkpoint").await?;
     ensure!(job.pods().await?.len() == workers, "the job does not have {workers} pods");
+
     Ok(())
 }
 
@@ -99,10 +102,12 @@ pub async fn job_grows_and_shrinks_with_its_load(ns: Namespace) -> Result<()> {
     rescaled(&job, 1, 1).await?;
     let last = job.get().await?;
     ensure!(last["metadata"]["generation"] == first["metadata"]["generation"], "the spec has changed: {}", last["spec"]);
+
     ns.event("totals", &["ScalingUp"], "from 1 to 2 workers: the busiest core").await?;
     ns.event("totals", &["ScalingDown"], "from 2 to 1 workers").await?;
     let status = printed(&ns, &["status", "totals"], None, 0).await?;
     has(&status, &["Autoscale  1 worker(s) of 1 to 2", "1 to 2, ", "2 to 1, ", "paused for"])?;
+
     until("the operator has the autoscaler's metrics", RECOVERY, async || {
         let leader = install::leader(ns.cluster()).await?;
         for name in OF_AUTOSCALED_JOBS {
@@ -111,6 +116,7 @@ pub async fn job_grows_and_shrinks_with_its_load(ns: Namespace) -> Result<()> {
         Ok(())
     })
     .await?;
+
     println!("        {} orders", load.check(&servers).await?);
     delete(&job).await
 }

@@ -57,6 +57,7 @@ async fn counted(ns: &Namespace, (before, since): (u64, Timestamp)) -> Result<(u
     })
     .await?;
     ensure!(first > before, "the job had counted {before} rows, and began again at {first}");
+
     Ok((last, Timestamp::now()))
 }
 
@@ -65,6 +66,7 @@ async fn rescale(ns: &Namespace, job: &Job, workers: usize) -> Result<()> {
     ns.apply(&autoscaler(workers)).await?;
     job.until("is scaled", RECOVERY, |job| (job["spec"]["replicas"] == workers).then_some(()).context("not yet")).await?;
     settled(job, "Checkpoint").await?;
+
     until(format!("the scale has {workers} workers"), RECOVERY, async || {
         let status = &scale(ns).await?["status"];
         let pods = ns.list("v1", "Pod", status["selector"].as_str().context("no selector")?).await?;
@@ -92,6 +94,7 @@ pub async fn autoscaler_rescales_with_state(ns: Namespace) -> Result<()> {
     let manifest = stateful(NAME, SQL);
     let job = Job::apply(&ns, &manifest).await?;
     settled(&job, "Empty").await?;
+
     let selector = scale(&ns).await?["status"]["selector"].as_str().context("the scale has no selector")?.to_owned();
     let steps = async {
         let count = counted(&ns, (0, Timestamp::UNIX_EPOCH)).await?;
@@ -116,6 +119,7 @@ pub async fn autoscaler_rescales_with_state(ns: Namespace) -> Result<()> {
         rescale(&ns, &job, 1).await?;
         counted(&ns, count).await.map(drop)
     };
+
     tokio::select! {
         outcome = steps => outcome,
         outcome = watch_selected(&ns, &selector) => outcome,

@@ -52,6 +52,7 @@ pub(super) async fn operators_off(cluster: &Cluster, node: &str) -> Result<()> {
                 .await?;
         }
     }
+
     let outcome = until("the operators are elsewhere", secs(90), async || {
         let pods = install::operator_pods(cluster).await?;
         for pod in &pods {
@@ -62,11 +63,13 @@ pub(super) async fn operators_off(cluster: &Cluster, node: &str) -> Result<()> {
                 .is_some_and(|c| c.iter().any(|c| c.type_ == "Ready" && c.status == "True"));
             ensure!(ready && node_of(pod)? != node, "{} isn't", pod.name_any());
         }
+
         let leader = node_of(&install::leader(cluster).await?)?;
         ensure!(leader != node, "the leader isn't");
         Ok(())
     })
     .await;
+
     cluster.kubectl(&["uncordon", node]).await?;
     outcome
 }
@@ -77,6 +80,7 @@ pub async fn operator_killed(ns: Namespace) -> Result<()> {
     let job = Job::apply(&ns, &manifest("steady", &endless(1))).await?;
     job.ready("Running").await?;
     job.row(2).await?;
+
     let before = job.incarnation().await?;
     let kill = async || {
         let leader = until("an operator leads", secs(60), async || install::leader(&cluster).await).await?;
@@ -85,6 +89,7 @@ pub async fn operator_killed(ns: Namespace) -> Result<()> {
     kill().await?;
     job.keeps_writing().await?;
     ensure!(job.incarnation().await? == before, "the pod was restarted with the operator");
+
     // Kill it slightly later in the change each time.
     for round in 1..=3_u64 {
         let first = round * 100_000;
@@ -96,12 +101,14 @@ pub async fn operator_killed(ns: Namespace) -> Result<()> {
             Ok(())
         })
         .await?;
+
         kill().await?;
         job.ready("Running").await?;
         let numbers = job.row(first).await?;
         ensure!(numbers.iter().all(|n| *n >= first), "old rows in a new pod");
         ensure!(job.pods().await?.len() == 1, "{} pods", job.pods().await?.len());
     }
+
     Ok(())
 }
 
@@ -111,10 +118,12 @@ pub async fn api_server_killed(ns: Namespace) -> Result<()> {
     let job = Job::apply(&ns, &manifest("steady", &endless(1))).await?;
     job.ready("Running").await?;
     job.row(2).await?;
+
     let before = job.incarnation().await?;
     cluster.on_node("control", &["pkill", "-KILL", "-x", "kube-apiserver"]).await?;
     let after = until("the API server answers again", secs(90), async || job.incarnation().await).await?;
     ensure!(after == before, "the pod is {after:?}, was {before:?}");
+
     job.keeps_writing().await?;
     until("the change is taken", secs(60), async || job.patch(json!({"sql": {"inline": endless(1000)}})).await).await?;
     cluster.on_node("control", &["pkill", "-KILL", "-x", "kube-apiserver"]).await?;
@@ -128,11 +137,13 @@ pub async fn paused_operator_comes_back(ns: Namespace) -> Result<()> {
     let cluster = ns.cluster().clone();
     let job = Job::apply(&ns, &manifest("steady", &endless(1))).await?;
     job.ready("Running").await?;
+
     let old = install::leader(&cluster).await?;
     let old_uid = old.uid().context("no uid")?;
     let old_restarts = restarts(&old);
     let old_token = token(&cluster).await?;
     cluster.signal_in_pod(&old_uid, "tiderace-operat", "-STOP")?;
+
     let outcome = async {
         let new = until("another operator leads", secs(60), async || {
             let leader = install::leader(&cluster).await?;
@@ -145,10 +156,12 @@ pub async fn paused_operator_comes_back(ns: Namespace) -> Result<()> {
         anyhow::Ok(new)
     }
     .await;
+
     // A pod that the kubelet restarted meanwhile has no such process any more.
     let went_on = cluster.signal_in_pod(&old_uid, "tiderace-operat", "-CONT");
     let new = outcome?;
     let epoch = job.get().await?.pointer("/status/deployed/epoch").cloned();
+
     if went_on.is_ok() {
         until("the old leader ended itself", secs(60), async || {
             let pods = install::operator_pods(&cluster).await?;
@@ -158,12 +171,15 @@ pub async fn paused_operator_comes_back(ns: Namespace) -> Result<()> {
         })
         .await?;
     }
+
     job.patch(json!({"sql": {"inline": endless(5000)}})).await?;
     job.ready("Running").await?;
     job.row(5000).await?;
+
     let epochs =
         (epoch.and_then(|e| e.as_u64()), job.get().await?.pointer("/status/deployed/epoch").and_then(serde_json::Value::as_u64));
     ensure!(epochs.1 == epochs.0.map(|e| e + 1), "one change, but the epoch went from {:?} to {:?}", epochs.0, epochs.1);
+
     let leader = install::leader(&cluster).await?;
     ensure!(leader.uid() == new.uid(), "the Lease changed hands again");
 
@@ -171,9 +187,11 @@ pub async fn paused_operator_comes_back(ns: Namespace) -> Result<()> {
     let epoch = epochs.1.context("no epoch")?;
     let refused = stop_order(&ns, &job, old_token, epoch).await.err().context("an order of the old leader was accepted")?;
     ensure!(refused.contains("409") && refused.contains("TR-7016"), "the order was refused, but: {refused}");
+
     job.keeps_writing().await?;
     let token = token(&cluster).await?;
     ensure!(token > old_token, "the token went from {old_token} to {token}");
+
     stop_order(&ns, &job, token, epoch).await.map_err(anyhow::Error::msg).context("the leader's own order")?;
     Ok(())
 }
@@ -188,6 +206,7 @@ async fn token(cluster: &Cluster) -> Result<u64> {
 /// Sends a stop command with the given token, over mTLS with the operator's certificate for the job.
 async fn stop_order(ns: &Namespace, job: &Job, token: u64, epoch: u64) -> Result<(), String> {
     use tiderace_operator::worker_client::{Network, Target, WorkerApi as _};
+
     let prepared = async {
         let secrets = Api::<k8s_openapi::api::core::v1::Secret>::namespaced(ns.client(), ns.name());
         let data = secrets.get(&format!("{}-ca", job.name())).await?.data.unwrap_or_default();
@@ -197,6 +216,7 @@ async fn stop_order(ns: &Namespace, job: &Job, token: u64, epoch: u64) -> Result
         let server_name = tiderace_operator::names::server_name(job.name(), ns.name());
         anyhow::Ok(Target { address, server_name, identity: std::sync::Arc::new(identity), token })
     };
+
     let target = prepared.await.map_err(|error| format!("{error:#}"))?;
     let order = tiderace_crds::admin::v1::StopRequest::new(format!("e2e-{token}"), epoch, tiderace_crds::admin::StopMode::Drain);
     Network.stop(&target, &order).await.map_err(|error| error.to_string())
@@ -216,6 +236,7 @@ pub async fn deleted_while_the_operator_is_down(ns: Namespace) -> Result<()> {
     let job = Job::apply(&ns, &manifest("orphan", &endless(1))).await?;
     job.ready("Running").await?;
     install::scale_operator(&cluster, 0).await?;
+
     let outcome = async {
         job.delete().await?;
         let before = job.incarnation().await?;
@@ -225,6 +246,7 @@ pub async fn deleted_while_the_operator_is_down(ns: Namespace) -> Result<()> {
         anyhow::Ok(())
     }
     .await;
+
     install::scale_operator(&cluster, 2).await?;
     outcome?;
     job.gone(secs(120)).await
@@ -238,6 +260,7 @@ pub async fn namespace_deleted(ns: Namespace) -> Result<()> {
     running.ready("Running").await?;
     frozen.ready("Running").await?;
     refused.stalled(&["PlanInvalid"], "TR-").await?;
+
     let uid = frozen.worker().await?.uid().context("no uid")?;
     ns.cluster().signal_in_pod(&uid, "tiderace", "-STOP")?;
     ns.delete().await
@@ -248,6 +271,7 @@ pub async fn node_drained(ns: Namespace) -> Result<()> {
     let cluster = ns.cluster().clone();
     let job = Job::apply(&ns, &manifest("moves", &endless(1))).await?;
     job.ready("Running").await?;
+
     let node = node_of(&job.worker().await?)?;
     let drained = cluster.kubectl(&["drain", &node, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=120s"]).await;
     let outcome = async {
@@ -258,6 +282,7 @@ pub async fn node_drained(ns: Namespace) -> Result<()> {
         anyhow::Ok(())
     }
     .await;
+
     cluster.kubectl(&["uncordon", &node]).await?;
     outcome
 }
@@ -268,10 +293,12 @@ pub async fn node_killed(ns: Namespace) -> Result<()> {
     let cluster = ns.cluster().clone();
     let job = Job::apply(&ns, &manifest("unlucky", &endless(1))).await?;
     job.ready("Running").await?;
+
     let pod = job.worker().await?;
     let node = node_of(&pod)?;
     operators_off(&cluster, &node).await?;
     cluster.run(&["node", "kill", &node]).await?;
+
     let outcome = async {
         until_node(&cluster, &node, false).await?;
         job.until("says that its worker is lost", secs(120), |job| {
@@ -284,6 +311,7 @@ pub async fn node_killed(ns: Namespace) -> Result<()> {
         anyhow::Ok(())
     }
     .await;
+
     cluster.run(&["node", "start", &node]).await?;
     until_schedulable(&cluster, &node).await?;
     outcome?;
@@ -304,11 +332,13 @@ pub async fn node_partitioned(ns: Namespace) -> Result<()> {
     let cluster = ns.cluster().clone();
     let job = Job::apply(&ns, &manifest("islander", &endless(1))).await?;
     job.ready("Running").await?;
+
     let pod = job.worker().await?;
     let uid = pod.uid().context("no uid")?;
     let node = node_of(&pod)?;
     operators_off(&cluster, &node).await?;
     cluster.run(&["node", "partition", &node]).await?;
+
     let outcome = async {
         until_node(&cluster, &node, false).await?;
         job.until("says that its worker is out of reach", secs(120), |job| {
@@ -317,10 +347,12 @@ pub async fn node_partitioned(ns: Namespace) -> Result<()> {
             Ok(())
         })
         .await?;
+
         // The old process still runs on the isolated node, so there must be no other.
         let islander = crate::cluster::pod_processes(&uid, "tiderace")?.len();
         let others = other_workers(&ns, &job, &uid).await?;
         ensure!(islander == 0 || others == 0, "{islander} workers on the island and {others} elsewhere");
+
         // A change during the partition must not start one either.
         job.patch(json!({"sql": {"inline": endless(7000)}})).await?;
         job.until("has seen the change", secs(90), |job| {
@@ -328,12 +360,14 @@ pub async fn node_partitioned(ns: Namespace) -> Result<()> {
             Ok(())
         })
         .await?;
+
         let islander = crate::cluster::pod_processes(&uid, "tiderace")?.len();
         let others = other_workers(&ns, &job, &uid).await?;
         ensure!(islander == 0 || others == 0, "after a change {islander} workers on the island and {others} elsewhere");
         anyhow::Ok(())
     }
     .await;
+
     cluster.run(&["node", "heal", &node]).await?;
     until_schedulable(&cluster, &node).await?;
     outcome?;
@@ -351,6 +385,7 @@ async fn other_workers(ns: &Namespace, job: &Job, uid: &str) -> Result<usize> {
             count += crate::cluster::pod_processes(&other, "tiderace")?.len();
         }
     }
+
     ensure!(live_pods(ns, job).await? <= 1, "two pods of one ordinal");
     Ok(count)
 }

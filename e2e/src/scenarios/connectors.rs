@@ -18,6 +18,7 @@ fn copy(added: u32) -> Value {
          CREATE TABLE copies (n INT) WITH ('connector' = 'kafka', {KAFKA_BROKERS}, 'topic' = 'copies', 'format' = 'debezium-json', 'sink.delivery-guarantee' = 'exactly-once');
          INSERT INTO copies SELECT n + {added} FROM t;"
     );
+
     let job = with(manifest("copy", &sql), "/storage", json!({"size": "1Gi", "retention": "Delete"}));
     with(job, "/deletion/timeoutSeconds", json!(5))
 }
@@ -44,6 +45,7 @@ pub async fn topics_outboxes_and_slots(ns: Namespace) -> Result<()> {
     let servers = Servers::start(&ns).await?;
     let orders = [("ann", 5), ("bob", 3), ("ann", 7)].map(|(who, amount)| json!({"customer": who, "amount": amount}).to_string());
     servers.run("write orders", &orders.join("\n")).await?;
+
     let sql = format!(
         "CREATE TABLE input (amount BIGINT, ts TIMESTAMP(3) METADATA FROM 'timestamp', WATERMARK FOR ts AS ts)
            WITH ('connector' = 'kafka', {KAFKA_BROKERS}, 'topic' = 'orders', 'format' = 'json', 'scan.startup.mode' = 'earliest-offset');
@@ -51,12 +53,14 @@ pub async fn topics_outboxes_and_slots(ns: Namespace) -> Result<()> {
          INSERT INTO out SELECT sum(amount) FROM TABLE(TUMBLE(TABLE input, DESCRIPTOR(ts), INTERVAL '1' MINUTE))
            GROUP BY window_start, window_end;"
     );
+
     let windows = Job::apply(&ns, &manifest("windows", &sql)).await?;
     example_sums_orders(&ns, &servers).await?;
 
     servers.run("kafka topic copies", "").await?;
     servers.run("postgres start", "").await?;
     servers.run("postgres sql", "CREATE TABLE t (n int PRIMARY KEY); ALTER TABLE t REPLICA IDENTITY FULL").await?;
+
     let job = Job::apply(&ns, &copy(10)).await?;
     job.ready("Running").await?;
     has_condition(&job, "ReplicationSlot", "slot 'copy'").await?;
@@ -77,6 +81,7 @@ async fn example_sums_orders(ns: &Namespace, servers: &Servers) -> Result<()> {
     ns.cluster().kubectl(&["-n", ns.name(), "apply", "-f", &path]).await?;
     let job = Job::named(ns, "orders-from-kafka");
     job.ready("Running").await?;
+
     let is_whole = |totals: &str| totals.contains(r#""ann","total":12"#) && totals.contains(r#""bob","total":3"#);
     let mut totals = servers.run("read totals 2", "").await?;
     if !is_whole(&totals) {
@@ -84,23 +89,27 @@ async fn example_sums_orders(ns: &Namespace, servers: &Servers) -> Result<()> {
         totals = servers.run("read totals 3", "").await?;
     }
     ensure!(is_whole(&totals), "the totals are {totals}");
+
     job.delete().await
 }
 
 async fn change_sends_the_old_outbox_first(ns: &Namespace, servers: &Servers, job: &Job) -> Result<()> {
     servers.run("pause", "").await?;
     servers.run("postgres sql", "INSERT INTO t VALUES (1), (2), (3)").await?;
+
     let pod = job.worker().await?;
     let node = pod.spec.and_then(|spec| spec.node_name).context("the pod has no node")?;
     let grep = ["grep", "-rqF", "--include=v*.json", ".out:3:", "/var/lib/volumes"];
     until("a checkpoint names a piece of three rows", secs(60), async || ns.cluster().on_node(&node, &grep).await).await?;
     Job::apply(ns, &copy(20)).await?;
     has_condition(job, "Reconciling", "the worker is draining").await?;
+
     // Avoids waiting a minute for a drain that can't succeed.
     ns.cluster().kubectl(&["-n", ns.name(), "delete", "pod", "copy-0", "--grace-period=1", "--wait=false"]).await?;
     has_condition(job, "Reconciling", "a worker is being started").await?;
     servers.run("resume", "").await?;
     job.ready("Running").await?;
+
     let records = servers.run("read copies 6", "").await?;
     let number = |line: &str| serde_json::from_str::<Value>(line).ok()?["after"]["n"].as_u64();
     let mut numbers: Vec<u64> = records.lines().filter_map(number).collect();
@@ -108,6 +117,7 @@ async fn change_sends_the_old_outbox_first(ns: &Namespace, servers: &Servers, jo
         chunk.sort_unstable();
     }
     ensure!(numbers == [11, 12, 13, 21, 22, 23], "the topic has {records}");
+
     has_unsent(job, 0).await
 }
 
@@ -115,13 +125,16 @@ async fn deletion_reports_unsent_rows(ns: &Namespace, servers: &Servers, job: &J
     servers.run("pause", "").await?;
     servers.run("postgres sql", "INSERT INTO t VALUES (4), (5)").await?;
     has_unsent(job, 2).await?;
+
     let began = std::time::Instant::now();
     job.delete().await?;
     ns.event("copy", &["RowsNotSent"], "2 rows of sink `copies`").await?;
+
     // Status timestamps have one-second resolution.
     ensure!(began.elapsed() >= secs(4), "it waited only {:?}", began.elapsed());
     ns.event("copy", &["SlotDropped"], "slot 'copy'").await?;
     job.gone(secs(60)).await?;
+
     let left = servers.run("postgres sql", "TABLE pg_replication_slots; TABLE pg_publication").await?;
     ensure!(left.trim().is_empty(), "the database still has {left}");
     Ok(())

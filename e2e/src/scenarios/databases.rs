@@ -32,11 +32,14 @@ pub async fn copy_follows_tables_and_is_repaired(ns: Namespace) -> Result<()> {
     let servers = Servers;
     servers.run("down", "").await?;
     servers.run("postgres start", "").await?;
+
     let table = "CREATE TABLE a (id int PRIMARY KEY, v int); INSERT INTO a SELECT n, n FROM generate_series(1, 20) n";
     servers.run("postgres sql", &format!("CREATE DATABASE mirror; {table}")).await?;
+
     let job = with(manifest("mirror", SQL), "/storage", json!({"size": "1Gi", "retention": "Delete"}));
     let job = Job::apply(&ns, &with(job, "/replicas", json!(2))).await?;
     until_same(&servers, "TABLE a ORDER BY id").await?;
+
     for (change, query) in [
         ("CREATE TABLE b (id int PRIMARY KEY); INSERT INTO b VALUES (1)", "TABLE b"),
         ("ALTER TABLE a RENAME v TO w; UPDATE a SET w = 0 WHERE id < 5", "SELECT id, w FROM a ORDER BY id"),
@@ -44,12 +47,14 @@ pub async fn copy_follows_tables_and_is_repaired(ns: Namespace) -> Result<()> {
         servers.run("postgres sql", change).await?;
         until_same(&servers, query).await?;
     }
+
     job.ready("Running").await?;
     in_target(&servers, "UPDATE b SET id = 2").await?;
     printed(&ns, &["resync", "mirror", "b"], None, 0).await?;
     until_same(&servers, "TABLE b").await?;
     job.delete().await?;
     job.gone(secs(90)).await?;
+
     let left = servers.run("postgres sql", "TABLE pg_replication_slots").await?;
     ensure!(left.trim().is_empty(), "the database still has {left}");
     Ok(())

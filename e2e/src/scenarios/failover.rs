@@ -50,6 +50,7 @@ async fn taken_over(job: &Job, lost: &str) -> Result<()> {
         bail!("none does")
     })
     .await?;
+
     // Its metrics cover only its own part, which may have no sink.
     advances(job, &host, "tiderace_rows_in_total").await?;
     println!("        rows flow again, with two more checkpoints: {:.1} s", began.elapsed().as_secs_f64());
@@ -105,6 +106,7 @@ pub async fn rescales_keep_the_pods(ns: Namespace) -> Result<()> {
         let restarts = |pod: &Pod| Some(pod.status.as_ref()?.container_statuses.as_ref()?.first()?.restart_count);
         anyhow::Ok(Vec::from_iter(pods.iter().take(count).map(|pod| (pod.uid(), restarts(pod)))))
     };
+
     for (workers, staying) in [(3, 1), (4, 3), (2, 2)] {
         let before = processes(staying).await?;
         cluster.kubectl(&["-n", ns.name(), "scale", "sj", "totals", &format!("--replicas={workers}")]).await?;
@@ -113,14 +115,17 @@ pub async fn rescales_keep_the_pods(ns: Namespace) -> Result<()> {
         let after = processes(staying).await?;
         ensure!(after == before && status["workers"]["count"] == workers, "pods were {before:?} and are {after:?}: {status}");
     }
+
     let second = pod(&job, "totals-1").await?;
     let epoch = job.get().await?["status"]["epoch"].clone();
     cluster.kill_in_pod(&second.uid().context("no uid")?, "tiderace")?;
+
     until("the container has restarted", RECOVERY, async || {
         ensure!(processes(2).await?.last() == Some(&(second.uid(), Some(1))), "not yet");
         Ok(())
     })
     .await?;
+
     flows(&job, "totals-1").await?;
     ensure!(job.ready_within("Running", RECOVERY).await?["status"]["epoch"] == epoch, "the job was restarted");
     check(load, &servers).await?;
@@ -144,15 +149,18 @@ async fn until_vnodes(job: &Job, expected: [f64; 3]) -> Result<()> {
 /// drained: the others share its vnodes, and take an edit without it. In the end the job shrinks.
 pub async fn copies_outlive_a_lost_and_a_drained_node(ns: Namespace) -> Result<()> {
     const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
+
     let cluster = ns.cluster();
     let servers = prepare(&ns).await?;
     let load = light_load()?;
     let job = autoscaled(with(apart(totals(COSTLY, None)), "/storage/copies", json!(2)), 2);
+
     // It keeps its third worker until the faults are over.
     let job = start_with(&ns, with(job, "/autoscale/scaleDownDelaySeconds", json!(3600)), 2).await?;
     grow(&job, &load, 3).await?;
     lighten(&load);
     until_copied(&job, "totals-1").await?;
+
     let get_volume = ["-n", ns.name(), "get", "pvc", "work-totals-0", "-o", "jsonpath={.spec.volumeName}"];
     let node = node_of(&pod(&job, "totals-0").await?)?;
     let volume = cluster.kubectl(&get_volume).await?.trim().to_owned();
@@ -161,6 +169,7 @@ pub async fn copies_outlive_a_lost_and_a_drained_node(ns: Namespace) -> Result<(
     let outcome = async {
         taken_over(&job, "totals-0").await?;
         until_copied(&job, "totals-1").await?;
+
         // Otherwise the operator would wait five minutes for the node.
         cluster.kubectl(&["taint", "node", &node, &format!("{OUT_OF_SERVICE}:NoExecute")]).await?;
         until("the operator has deleted the volume", RECOVERY, async || {
@@ -169,10 +178,12 @@ pub async fn copies_outlive_a_lost_and_a_drained_node(ns: Namespace) -> Result<(
             Ok(())
         })
         .await?;
+
         ns.event("totals", &["WorkerReplaced"], "work-totals-0").await
     }
     .await;
     cluster.run(&["node", "start", &node]).await?;
+
     // This fails if the taint was never set, and `outcome` then says why.
     let untainted = cluster.kubectl(&["taint", "node", &node, &format!("{OUT_OF_SERVICE}-")]).await;
     until_schedulable(cluster, &node).await?;
@@ -189,18 +200,22 @@ pub async fn copies_outlive_a_lost_and_a_drained_node(ns: Namespace) -> Result<(
         until_copied(&job, "totals-1").await?;
         until_vnodes(&job, [0.0, 128.0, 128.0]).await?;
         flows(&job, "totals-1").await?;
+
         let before = pod(&job, "totals-1").await?.uid();
         job.patch(json!({"resources": {"memory": "600Mi"}})).await?;
         settled(&job, "Checkpoint").await?;
         ensure!(pod(&job, "totals-1").await?.uid() != before, "the change was not applied");
+
         flows(&job, "totals-1").await?;
         Ok(())
     }
     .await;
+
     cluster.kubectl(&["uncordon", &node]).await?;
     outcome?;
     until_vnodes(&job, [85.0, 85.0, 85.0]).await?;
     until_copied(&job, "totals-0").await?;
+
     until("the state from before the change is a snapshot", RECOVERY, async || {
         let phases =
             cluster.kubectl(&["-n", ns.name(), "get", "streamingsnapshots", "-o", "jsonpath={.items[*].status.phase}"]).await?;
@@ -208,6 +223,7 @@ pub async fn copies_outlive_a_lost_and_a_drained_node(ns: Namespace) -> Result<(
         Ok(())
     })
     .await?;
+
     job.patch(json!({"autoscale": {"scaleDownDelaySeconds": 20}})).await?;
     rescaled(&job, 1, 2).await?;
     check(load, &servers).await?;
@@ -224,6 +240,7 @@ fn to_postgres() -> Value {
          INSERT INTO sums SELECT customer, count(*), sum(id) FROM orders GROUP BY customer;",
         tables()
     );
+
     let job = apart(under_load(&sql, Some("isolated")));
     // Kubernetes would otherwise evict the pod, and end its process as soon as the node is back.
     let stays = json!([{"key": "node.kubernetes.io/unreachable", "operator": "Exists"}]);
@@ -239,6 +256,7 @@ async fn until_written(servers: &Servers, expected: &Totals) -> Result<()> {
         Ok(())
     })
     .await?;
+
     let setbacks = servers.run("postgres sql", "TABLE setbacks").await?;
     ensure!(setbacks.is_empty(), "totals went back:\n{setbacks}");
     Ok(())
@@ -254,6 +272,7 @@ pub(super) async fn handed_back(job: &Job) -> Result<()> {
         Ok(())
     })
     .await?;
+
     job.ready_within("Running", RECOVERY).await.map(drop)
 }
 
@@ -264,6 +283,7 @@ pub async fn isolated_worker_fails_over(ns: Namespace) -> Result<()> {
     let servers = prepare(&ns).await?;
     servers.run("postgres start", "").await?;
     servers.run("postgres sql", SCHEMA).await?;
+
     let load = Load::start()?;
     let job = start(&ns, to_postgres()).await?;
     let node = node_of(&pod(&job, "totals-0").await?)?;
@@ -280,18 +300,22 @@ pub async fn isolated_worker_fails_over(ns: Namespace) -> Result<()> {
         anyhow::Ok(written)
     }
     .await;
+
     cluster.run(&["node", "heal", &node]).await?;
     until_schedulable(cluster, &node).await?;
+
     let written = outcome?;
     handed_back(&job).await?;
     until_written(&servers, &written).await?;
 
     let load = Load::resume(written)?;
     flows(&job, "totals-0").await?;
+
     let written = load.finish().await?;
     until_written(&servers, &written).await?;
     println!("        {} orders, each counted once", orders(&written));
     ns.event("totals", &["HostedBySurvivor"], "totals-0").await?;
+
     let reset = ns.events().await?.into_iter().find(|event| event.reason.as_deref() == Some("StateReset"));
     ensure!(reset.is_none(), "the job claims to have lost its state: {reset:?}");
     delete(&job).await

@@ -14,17 +14,21 @@ pub async fn killed_worker_comes_back(ns: Namespace) -> Result<()> {
     let job = Job::apply(&ns, &manifest("killed", &endless(1))).await?;
     job.ready("Running").await?;
     job.row(2).await?;
+
     let before = job.restarts().await?;
     let uid = job.worker().await?.uid().context("no uid")?;
     ns.cluster().kill_in_pod(&uid, "tiderace")?;
+
     until("the container has restarted", secs(60), async || {
         let now = job.restarts().await?;
         ensure!(now > before, "{now} restarts");
         Ok(())
     })
     .await?;
+
     job.ready("Running").await?;
     job.row(2).await?;
+
     let restarts = job.get().await?.pointer("/status/restarts").cloned();
     if let Some(restarts) = restarts {
         ensure!(restarts.as_object().is_some() || restarts.as_u64() > Some(0), "restarts in the status: {restarts}");
@@ -41,13 +45,16 @@ pub async fn state_fills_a_small_pod(ns: Namespace) -> Result<()> {
         INSERT INTO o SELECT n, max(s) FROM d GROUP BY n;";
     let job = Job::apply(&ns, &manifest("grows", sql)).await?;
     job.ready("Running").await?;
+
     let uid = job.worker().await?.uid().context("no uid")?;
     let process = pod_processes(&uid, "tiderace")?.pop().context("no process")?;
     let environment = std::fs::read_to_string(format!("/proc/{process}/environ"))?;
     ensure!(environment.contains("MIMALLOC_ALLOW_THP=0"), "the allocator keeps its usual reserves");
+
     let cause =
         job.until("has failed", secs(180), |job| job.pointer("/status/restarts/lastReason").cloned().context("not yet")).await?;
     ensure!(cause.as_str().is_some_and(|cause| cause.contains("TR-2009") && cause.contains("holds")), "the cause is {cause}");
+
     Ok(())
 }
 
@@ -57,6 +64,7 @@ pub async fn exceptions_outlive_the_process(ns: Namespace) -> Result<()> {
     let sql = format!("SET 'on_error' = 'skip';\n{}", endless(1).replace("SELECT n", "SELECT n + 10 / (3 - n)"));
     let job = Job::apply(&ns, &manifest("skips", &sql)).await?;
     job.ready("Running").await?;
+
     for processes in 1..=2_usize {
         job.row(14).await?;
         let exception = until(format!("{processes} occurrences are reported"), secs(60), async || {
@@ -68,6 +76,7 @@ pub async fn exceptions_outlive_the_process(ns: Namespace) -> Result<()> {
             Ok(one)
         })
         .await?;
+
         let time = |pointer: &str| {
             exception.pointer(pointer).and_then(Value::as_i64).with_context(|| format!("no {pointer} in {exception}"))
         };
@@ -79,12 +88,14 @@ pub async fn exceptions_outlive_the_process(ns: Namespace) -> Result<()> {
             time("/firstMs")? == time("/occurrences/0/firstMs")? && time("/firstMs")? <= time("/atMs")?,
             "times of {exception}"
         );
+
         if processes == 2 {
             ensure!(time("/firstMs")? < time("/atMs")?, "both at the same time: {exception}");
             let page = job.exec(&["inspect", "exceptions", tiderace_crds::admin::WORK_DIRECTORY]).await?;
             ensure!(page.contains("TR-") && page.contains("count"), "it shows {page}");
             return Ok(());
         }
+
         let before = job.restarts().await?;
         let uid = job.worker().await?.uid().context("no uid")?;
         ns.cluster().kill_in_pod(&uid, "tiderace")?;
@@ -94,8 +105,10 @@ pub async fn exceptions_outlive_the_process(ns: Namespace) -> Result<()> {
             Ok(())
         })
         .await?;
+
         job.ready("Running").await?;
     }
+
     Ok(())
 }
 
@@ -103,6 +116,7 @@ pub async fn exceptions_outlive_the_process(ns: Namespace) -> Result<()> {
 pub async fn deleted_pod_comes_back(ns: Namespace) -> Result<()> {
     let job = Job::apply(&ns, &manifest("deleted", &endless(1))).await?;
     job.ready("Running").await?;
+
     let old = job.delete_pod().await?.uid().context("no uid")?;
     until("another pod", secs(60), async || {
         let (new, ..) = job.incarnation().await?;
@@ -110,6 +124,7 @@ pub async fn deleted_pod_comes_back(ns: Namespace) -> Result<()> {
         Ok(())
     })
     .await?;
+
     job.ready("Running").await?;
     job.row(2).await?;
     Ok(())
@@ -148,6 +163,7 @@ pub async fn failing_job_uses_up_its_restarts(ns: Namespace) -> Result<()> {
     let stalled = job.stalled(&["RestartsExhausted"], "TR-2002").await?;
     ensure!(condition(&stalled, "Ready").is_some_and(|c| c.status == "False"), "a failed job is Ready");
     ensure!(job.kstatus().await? == "Failed", "kstatus says {}", job.kstatus().await?);
+
     ns.event("fails", &["RestartsExhausted"], "TR-2002").await?;
     job.patch(json!({"sql": {"inline": endless(1)}})).await?;
     job.ready("Running").await?;
@@ -159,6 +175,7 @@ pub async fn failing_job_uses_up_its_restarts(ns: Namespace) -> Result<()> {
 pub async fn unschedulable_pod(ns: Namespace) -> Result<()> {
     let patient = with(manifest("large", &endless(1)), "/upgrade", json!({"progressDeadlineSeconds": 10}));
     let job = Job::apply(&ns, &with(patient, "/resources/cpu", json!("100"))).await?;
+
     // A node may still be added, so tools should keep waiting.
     job.until("says what it waits for", secs(60), |job| {
         let ready = condition(job, "Ready").context("no condition Ready")?;
@@ -166,6 +183,7 @@ pub async fn unschedulable_pod(ns: Namespace) -> Result<()> {
         Ok(())
     })
     .await?;
+
     job.stalled(&["PodUnschedulable"], "cpu").await?;
     ns.event("large", &["PodUnschedulable"], "cpu").await?;
     job.patch(json!({"resources": {"cpu": "1"}})).await?;
@@ -188,6 +206,7 @@ pub async fn missing_secret(ns: Namespace) -> Result<()> {
         Ok(())
     })
     .await?;
+
     until("an Event names the secret", secs(60), async || {
         let events = ns.events().await?;
         ensure!(
@@ -199,6 +218,7 @@ pub async fn missing_secret(ns: Namespace) -> Result<()> {
         Ok(())
     })
     .await?;
+
     let secret = |data: serde_json::Value| json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "credentials"}, "stringData": data});
     ns.apply(&secret(json!({"pass": "x"}))).await?;
     job.until("says which key is missing", secs(90), |job| {
@@ -206,6 +226,7 @@ pub async fn missing_secret(ns: Namespace) -> Result<()> {
         Ok(())
     })
     .await?;
+
     ns.apply(&secret(json!({"password": "x"}))).await?;
     job.ready("Running").await?;
     job.row(2).await?;
@@ -219,6 +240,7 @@ pub async fn missing_storage_class(ns: Namespace) -> Result<()> {
     if classes.get_opt(class).await?.is_some() {
         classes.delete(class, &kube::api::DeleteParams::default()).await?;
     }
+
     let storage = json!({"size": "1Gi", "storageClassName": class});
     let job = Job::apply(&ns, &with(manifest("unstored", &endless(1)), "/storage", storage)).await?;
     job.until("says which storage class is missing", secs(120), |job| {
@@ -227,6 +249,7 @@ pub async fn missing_storage_class(ns: Namespace) -> Result<()> {
         Ok(())
     })
     .await?;
+
     until("an Event names the storage class", secs(60), async || {
         let events = ns.events().await?;
         ensure!(
@@ -237,11 +260,13 @@ pub async fn missing_storage_class(ns: Namespace) -> Result<()> {
         Ok(())
     })
     .await?;
+
     let late: k8s_openapi::api::storage::v1::StorageClass = serde_json::from_value(json!({
         "metadata": {"name": class}, "provisioner": "tidecluster/local",
         "volumeBindingMode": "WaitForFirstConsumer", "reclaimPolicy": "Delete", "allowVolumeExpansion": true,
     }))?;
     classes.create(&kube::api::PostParams::default(), &late).await?;
+
     let outcome = job.ready("Running").await;
     classes.delete(class, &kube::api::DeleteParams::default()).await?;
     outcome.map(drop)
@@ -251,14 +276,17 @@ pub async fn missing_storage_class(ns: Namespace) -> Result<()> {
 pub async fn template_that_breaks_the_security_standard(ns: Namespace) -> Result<()> {
     let job = Job::apply(&ns, &manifest("safe", &endless(1))).await?;
     job.ready("Running").await?;
+
     let before = job.incarnation().await?;
     job.patch(json!({"template": {"spec": {"hostNetwork": true}}})).await?;
     job.stalled(&["ForbiddenTemplate"], "hostNetwork").await?;
     ns.event("safe", &["ForbiddenTemplate"], "").await?;
     ensure!(job.incarnation().await? == before, "the pod was touched");
+
     job.keeps_writing().await?;
     job.patch(json!({"template": null})).await?;
     job.ready("Running").await?;
     ensure!(job.incarnation().await? == before, "going back restarted the pod");
+
     Ok(())
 }

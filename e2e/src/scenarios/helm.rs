@@ -15,9 +15,11 @@ pub async fn upgrade_restarts_no_worker(ns: Namespace) -> Result<()> {
     let stored = Job::apply(&ns, &crate::job::with(manifest("stored", &endless(1)), "/storage", json!({"size": "1Gi"}))).await?;
     plain.ready("Running").await?;
     stored.ready("Running").await?;
+
     let before = (plain.incarnation().await?, stored.incarnation().await?);
     install::tag_next_images(&cluster).await?;
     install::charts(&cluster, install::NEXT_TAG, &install::usual_values()).await?;
+
     let outcome = async {
         // A change that needs no restart proves that the new operator has reconciled both jobs.
         for job in [&plain, &stored] {
@@ -25,21 +27,26 @@ pub async fn upgrade_restarts_no_worker(ns: Namespace) -> Result<()> {
             job.ready("Running").await?;
             job.keeps_writing().await?;
         }
+
         let after = (plain.incarnation().await?, stored.incarnation().await?);
         ensure!(after == before, "workers were restarted: {after:?}, were {before:?}");
+
         cluster
             .helm(&["test", install::RELEASE, "-n", install::OPERATOR_NAMESPACE, "--timeout=120s"])
             .await
             .context("helm test")?;
+
         // Changing the job picks up the new image.
         plain.patch(json!({"sql": {"inline": endless(1000)}})).await?;
         plain.ready("Running").await?;
+
         let image =
             plain.worker().await?.spec.and_then(|s| s.containers.into_iter().next()).and_then(|c| c.image).unwrap_or_default();
         ensure!(image.ends_with(install::NEXT_TAG), "a changed job runs {image}");
         anyhow::Ok(())
     }
     .await;
+
     install::charts(&cluster, install::TAG, &install::usual_values()).await?;
     outcome
 }
@@ -50,20 +57,25 @@ pub async fn uninstalled_operator_leaves_jobs_running(ns: Namespace) -> Result<(
     let cluster = ns.cluster().clone();
     let job = Job::apply(&ns, &manifest("alone", &endless(1))).await?;
     job.ready("Running").await?;
+
     let before = job.incarnation().await?;
     cluster.helm(&["uninstall", install::RELEASE, "-n", install::OPERATOR_NAMESPACE, "--wait", "--timeout=60s"]).await?;
     cluster.helm(&["uninstall", "tiderace-crds", "-n", install::OPERATOR_NAMESPACE, "--wait", "--timeout=60s"]).await?;
+
     let outcome = async {
         ensure!(job.get().await.is_ok(), "the job went with the chart of the definitions");
         job.keeps_writing().await?;
         let watched = format!("watchNamespaces={{{}}}", ns.name());
         install::charts(&cluster, install::TAG, &[&watched, "logLevel=info\\,tiderace_operator=debug"]).await?;
+
         let roles = cluster
             .kubectl(&["get", "clusterroles,clusterrolebindings", "-l", "app.kubernetes.io/name=tiderace", "-o", "name"])
             .await?;
         ensure!(roles.trim().is_empty(), "there are cluster-wide roles: {roles}");
+
         job.ready("Running").await?;
         ensure!(job.incarnation().await? == before, "the worker was restarted");
+
         job.patch(json!({"sql": {"inline": endless(1000)}})).await?;
         job.ready("Running").await?;
         job.row(1000).await?;
@@ -71,11 +83,13 @@ pub async fn uninstalled_operator_leaves_jobs_running(ns: Namespace) -> Result<(
             .helm(&["test", install::RELEASE, "-n", install::OPERATOR_NAMESPACE, "--timeout=120s"])
             .await
             .context("helm test")?;
+
         // The operator ignores other namespaces.
         let other = Namespace::create(&cluster, "unwatched").await?;
         let ignored = Job::apply(&other, &manifest("ignored", &endless(1))).await?;
         job.patch(json!({"state": "Suspended"})).await?;
         job.ready("Suspended").await?;
+
         let untouched = ignored.get().await?;
         let status = &untouched["status"];
         ensure!(status["observedGeneration"] == -1 && status["conditions"].is_null(), "it has written a status: {status}");
@@ -83,6 +97,7 @@ pub async fn uninstalled_operator_leaves_jobs_running(ns: Namespace) -> Result<(
         other.delete().await
     }
     .await;
+
     cluster.helm(&["uninstall", install::RELEASE, "-n", install::OPERATOR_NAMESPACE, "--wait", "--timeout=60s"]).await?;
     install::charts(&cluster, install::TAG, &install::usual_values()).await?;
     until("an operator leads again", secs(60), async || install::leader(&cluster).await).await?;
@@ -119,6 +134,7 @@ pub async fn odd_values_are_refused(ns: Namespace) -> Result<()> {
         ("monitoring.podMonitor.interval=often", "interval"),
         ("jobs.imagePullSecrets={regcred}", "imagePullSecrets"),
     ];
+
     const TAKEN: [&str; 9] = [
         "replicas=0",
         "replicas=1,podDisruptionBudget.enabled=false",
@@ -130,22 +146,26 @@ pub async fn odd_values_are_refused(ns: Namespace) -> Result<()> {
         "jobs.allowPrivilegedPods=true,jobs.podMonitorLabels.release=prometheus,jobs.imagePullSecrets[0].name=regcred",
         "tracing.endpoint=http://[fd00::1]:4318/otlp,tracing.workers=false,priorityClassName=system-cluster-critical",
     ];
+
     let cluster = ns.cluster();
     let chart = cluster.root().join("charts/tiderace").display().to_string();
     let render = async |values: &str| {
         cluster.helm(&["template", "odd", &chart, "-n", install::OPERATOR_NAMESPACE, "--skip-tests", "--set", values]).await
     };
+
     // Two installations must not manage the same jobs.
     for (namespace, values) in [(ns.name(), "replicas=1"), (install::OPERATOR_NAMESPACE, "watchNamespaces={shop}")] {
         let second = cluster.helm(&["install", "second", &chart, "-n", namespace, "--dry-run=server", "--set", values]).await;
         let Err(error) = second else { bail!("a second operator was accepted with {values}") };
         ensure!(format!("{error:#}").contains("already watches all namespaces"), "{values} was refused, but for {error:#}");
     }
+
     for (values, word) in REFUSED {
         let Err(error) = render(values).await else { bail!("{values} was accepted") };
         let text = format!("{error:#}");
         ensure!(text.contains(word) && !text.contains("nil pointer"), "{values} was refused, but for {text}");
     }
+
     for values in TAKEN {
         let objects = render(values).await.with_context(|| format!("{values} was refused"))?;
         cluster
@@ -153,5 +173,6 @@ pub async fn odd_values_are_refused(ns: Namespace) -> Result<()> {
             .await
             .with_context(|| format!("the API server rejects the objects rendered with {values}"))?;
     }
+
     Ok(())
 }

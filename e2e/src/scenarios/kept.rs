@@ -17,19 +17,24 @@ pub async fn reapplied_job_runs(ns: Namespace) -> Result<()> {
     endless_job.ready("Running").await?;
     endless_job.row(3).await?;
     report.ready("Finished").await?;
+
     for job in [&endless_job, &report] {
         job.delete().await?;
     }
+
     for job in [&endless_job, &report] {
         job.gone(secs(60)).await?;
     }
+
     Job::apply(&ns, &stored("again", &endless(1000))).await?;
     Job::apply(&ns, &stored("report", &bounded(7))).await?;
     endless_job.ready("Running").await?;
     endless_job.row(1003).await?;
+
     let finished = report.ready("Finished").await?;
     ensure!(finished.pointer("/status/rows/written") == Some(&json!(7)), "its row counts are {}", finished["status"]["rows"]);
     ensure!(report.numbers().await?.len() == 7, "it wrote {:?}", report.numbers().await?);
+
     Ok(())
 }
 
@@ -48,10 +53,12 @@ pub async fn foreign_labelled_objects_are_kept(ns: Namespace) -> Result<()> {
             ]}}},
         }),
     ];
+
     let mut uids = Vec::new();
     for object in &theirs {
         uids.push(ns.apply(object).await?["metadata"]["uid"].clone());
     }
+
     let storage = json!({"size": "1Gi", "retention": "Delete"});
     let job = Job::apply(&ns, &with(manifest("orders", &endless(1)), "/storage", storage)).await?;
     job.ready("Running").await?;
@@ -59,12 +66,14 @@ pub async fn foreign_labelled_objects_are_kept(ns: Namespace) -> Result<()> {
     job.ready("Running").await?;
     job.delete().await?;
     job.gone(secs(90)).await?;
+
     until("the job's own claim is gone", secs(30), async || {
         let left = ns.list("v1", "PersistentVolumeClaim", "tiderace.dev/job=orders").await?;
         ensure!(left.len() == 1, "{} claims", left.len());
         Ok(())
     })
     .await?;
+
     for (object, uid) in theirs.iter().zip(&uids) {
         let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default();
         let kind = text("/kind");
@@ -74,6 +83,7 @@ pub async fn foreign_labelled_objects_are_kept(ns: Namespace) -> Result<()> {
         let asked = now.pointer("/spec/resources/requests/storage");
         ensure!(asked.is_none_or(|size| *size == json!("1Gi")), "the {kind} {name} was grown to {asked:?}");
     }
+
     Ok(())
 }
 
@@ -91,6 +101,7 @@ pub async fn reverted_change_resumes(ns: Namespace) -> Result<()> {
     running.ready("Running").await?;
     running.row(40).await?;
     Job::apply(&ns, &bad).await?;
+
     running
         .until("has tried the changed statements", secs(90), |job| {
             let failures = job.pointer("/status/restarts/count").and_then(Value::as_u64).unwrap_or_default();
@@ -99,9 +110,11 @@ pub async fn reverted_change_resumes(ns: Namespace) -> Result<()> {
             Ok(())
         })
         .await?;
+
     Job::apply(&ns, &good).await?;
     running.ready("Running").await?;
     running.row(41).await?;
+
     let first = running.numbers().await?.first().copied();
     ensure!(first > Some(10), "it began at row {first:?} again");
     Ok(())
@@ -115,12 +128,15 @@ pub async fn checkpoints_off_and_on(ns: Namespace) -> Result<()> {
     job.row(40).await?;
     job.patch(json!({"storage": {"checkpoints": false}})).await?;
     job.ready("Running").await?;
+
     let first = job.row(1).await?.first().copied();
     ensure!(first == Some(1), "without checkpoints it began at row {first:?}");
+
     job.until("reports the dropped state", secs(60), |job| condition(job, "StateDropped").map(drop).context("no condition"))
         .await?;
     job.patch(json!({"storage": {"checkpoints": true}})).await?;
     job.ready("Running").await?;
+
     let first = job.row(1).await?.first().copied();
     ensure!(first > Some(10), "with its checkpoints it began at row {first:?}");
     Ok(())
@@ -134,12 +150,14 @@ pub async fn two_changes_within_a_second(ns: Namespace) -> Result<()> {
     job.patch(json!({"sql": {"inline": endless(1000)}})).await?;
     job.patch(json!({"sql": {"inline": "SELEC 1;"}})).await?;
     job.stalled(&["PlanInvalid"], "TR-1000").await?;
+
     job.until("runs one of the good ones", secs(60), |job| {
         let running = condition(job, "Running").context("no condition Running")?;
         ensure!(running.status == "True", "Running is {running:?}");
         Ok(())
     })
     .await?;
+
     job.keeps_writing().await
 }
 
@@ -149,19 +167,23 @@ pub async fn output_of_a_finished_job_stays(ns: Namespace) -> Result<()> {
     let brief = Job::apply(&ns, &with(manifest("brief", &bounded(5)), "/podTtlSecondsAfterFinished", json!(0))).await?;
     job.ready("Finished").await?;
     brief.ready("Finished").await?;
+
     until("the pod with a TTL of zero is gone", secs(30), async || {
         ensure!(brief.pods().await?.is_empty(), "it is there");
         Ok(())
     })
     .await?;
+
     ensure!(job.numbers().await? == [1, 2, 3, 4, 5], "its log has {:?}", job.numbers().await?);
     // The next change replaces it.
     job.patch(json!({"sql": {"inline": bounded(6)}})).await?;
+
     until("the changed job has written all", secs(60), async || {
         ensure!(job.numbers().await?.len() == 6, "its log has {:?}", job.numbers().await?);
         Ok(())
     })
     .await?;
+
     job.ready("Finished").await.map(drop)
 }
 
@@ -170,17 +192,21 @@ pub async fn orphaned_job_is_adopted(ns: Namespace) -> Result<()> {
     let wanted = manifest("orphan", &endless(1));
     let job = Job::apply(&ns, &wanted).await?;
     job.ready("Running").await?;
+
     let params = DeleteParams { propagation_policy: Some(PropagationPolicy::Orphan), ..DeleteParams::default() };
     let api = ns.api(API_VERSION, "StreamingJob");
     let old = api.get("orphan").await?.uid();
     api.delete("orphan", &params).await?;
+
     until("the old job is gone", secs(150), async || {
         ensure!(api.get_opt("orphan").await?.and_then(|job| job.uid()) != old, "it is there");
         Ok(())
     })
     .await?;
+
     Job::apply(&ns, &wanted).await?;
     job.ready("Running").await?;
     ensure!(job.pods().await?.len() == 1, "{} workers", job.pods().await?.len());
+
     job.keeps_writing().await
 }

@@ -15,10 +15,12 @@ pub async fn example_writes_rows(ns: Namespace) -> Result<()> {
     ns.cluster()
         .kubectl(&["-n", ns.name(), "wait", "--for=condition=Ready", "streamingjob/bids-by-channel", "--timeout=90s"])
         .await?;
+
     let job = Job::named(&ns, "bids-by-channel");
     let status = job.ready("Running").await?;
     ensure!(status.pointer("/status/phase") == Some(&json!("Running")), "the phase is {}", status["status"]["phase"]);
     ensure!(job.kstatus().await? == "Current", "kstatus says {}", job.kstatus().await?);
+
     // Five channels, windows of five seconds.
     until("two windows of five channels", secs(60), async || {
         let log = job.log().await?;
@@ -27,9 +29,11 @@ pub async fn example_writes_rows(ns: Namespace) -> Result<()> {
         Ok(())
     })
     .await?;
+
     let metrics = job.http("/metrics").await?;
     ensure!(metrics.lines().any(|l| l.starts_with("tiderace_")), "no worker metrics in {metrics}");
     ns.event("bids-by-channel", &["Running"], "").await?;
+
     let columns = ns.cluster().kubectl(&["-n", ns.name(), "get", "sj"]).await?;
     ensure!(columns.contains("Running") && columns.contains("True"), "kubectl get shows {columns}");
     Ok(())
@@ -58,18 +62,22 @@ pub async fn ready_and_suspended_in_time(ns: Namespace) -> Result<()> {
         let ready = ready_since(&job.ready("Running").await?)? - asked;
         let asked = now();
         job.patch(json!({"state": "Suspended"})).await?;
+
         let suspended = ready_since(&job.ready("Suspended").await?)? - asked;
         let asked = now();
         job.patch(json!({"state": "Running"})).await?;
+
         let resumed = ready_since(&job.ready("Running").await?)? - asked;
         worst = (worst.0.max(ready), worst.1.max(suspended), worst.2.max(resumed));
         job.delete().await?;
         job.gone(secs(90)).await?;
     }
+
     println!("        ready after {:.1} s, suspended after {:.1} s, resumed after {:.1} s, at worst", worst.0, worst.1, worst.2);
     ensure!(worst.0 <= READY_MAX_S, "a job was ready after {:.1} s", worst.0);
     ensure!(worst.1 <= SUSPENDED_MAX_S, "a job was suspended after {:.1} s", worst.1);
     ensure!(worst.2 <= READY_MAX_S, "a resumed job was ready after {:.1} s", worst.2);
+
     Ok(())
 }
 
@@ -102,6 +110,7 @@ pub async fn bounded_job_finishes(ns: Namespace) -> Result<()> {
     let finished = job.ready("Finished").await?;
     ensure!(finished.pointer("/status/phase") == Some(&json!("Finished")), "the phase is {}", finished["status"]["phase"]);
     ensure!(job.kstatus().await? == "Current", "kstatus of a finished job is {}", job.kstatus().await?);
+
     if !job.pods().await?.is_empty() {
         // The container runtime may still be writing the log.
         let mut numbers = job.row(1000).await?;
@@ -114,10 +123,12 @@ pub async fn bounded_job_finishes(ns: Namespace) -> Result<()> {
         );
         ensure!(job.restarts().await? == 0, "its container was restarted");
     }
+
     // A change that has nothing to do with the run doesn't start it again.
     ns.merge(crate::job::API_VERSION, "StreamingJob", "ends", &json!({"metadata": {"labels": {"team": "a"}}})).await?;
     let epoch = |job: &Value| job.pointer("/status/deployed/epoch").cloned();
     job.patch(json!({"ttlSecondsAfterFinished": 86400})).await?;
+
     let again = job.ready("Finished").await?;
     ensure!(epoch(&again) == epoch(&finished), "a finished job was redeployed: {} after {}", again["status"], finished["status"]);
     Ok(())
@@ -136,6 +147,7 @@ pub async fn deadline_ends_a_job(ns: Namespace) -> Result<()> {
     let ready = condition(&failed, "Ready").context("no condition Ready")?;
     ensure!(ready.status == "False", "a job that was stopped at its deadline is {ready:?}");
     ensure!(job.kstatus().await? == "Failed", "kstatus says {}", job.kstatus().await?);
+
     until("its pod is gone", secs(60), async || {
         let pods = job.pods().await?;
         ensure!(pods.is_empty(), "{} pods", pods.len());
@@ -153,17 +165,21 @@ pub async fn deleted_in_each_state(ns: Namespace) -> Result<()> {
     running.ready("Running").await?;
     suspended.ready("Suspended").await?;
     refused.stalled(&["PlanInvalid"], "TR-").await?;
+
     // Deletion takes bounded time even with an unresponsive worker.
     let pod = running.worker().await?;
     let uid = kube::ResourceExt::uid(&pod).context("no uid")?;
     ns.cluster().signal_in_pod(&uid, "tiderace", "-STOP")?;
+
     for job in [&running, &suspended, &pulling, &refused] {
         job.delete().await?;
     }
+
     let fresh = Job::apply(&ns, &manifest("fresh", &endless(1))).await?;
     fresh.delete().await?;
     for job in [&suspended, &pulling, &refused, &fresh] {
         job.gone(secs(60)).await?;
     }
+
     running.gone(secs(150)).await
 }

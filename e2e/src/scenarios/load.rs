@@ -52,6 +52,7 @@ impl Load {
         let burst = Arc::new(AtomicU64::new(BURST.0));
         let seen = Arc::clone(&is_over);
         let size = Arc::clone(&burst);
+
         let task = tokio::task::spawn_blocking(move || {
             let mut input = producer.stdin.take().context("no stdin")?;
             for id in (orders(&totals) + 1..).take_while(|_| !seen.load(Ordering::Relaxed)) {
@@ -64,6 +65,7 @@ impl Load {
                     std::thread::sleep(BURST.1);
                 }
             }
+
             drop(input);
             ensure!(producer.wait()?.success(), "the producer failed");
             Ok(totals)
@@ -95,6 +97,7 @@ impl Load {
         })
         .await??;
         ensure!(found == expected, "the totals are {found:?}, expected {expected:?}");
+
         Ok(orders(&expected))
     }
 }
@@ -121,6 +124,7 @@ fn totals_of(records: &str) -> Result<Totals> {
             ensure!(before.0 < total.0, "{record} follows {before:?}");
         }
     }
+
     Ok(totals)
 }
 

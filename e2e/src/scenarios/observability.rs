@@ -59,6 +59,7 @@ impl Prometheus {
             std::fs::remove_dir_all(folder)?;
         }
         std::fs::create_dir_all(folder)?;
+
         let mut config = format!(
             "global:\n  scrape_interval: 1s\n  evaluation_interval: 1s\nrule_files:\n  - {}\nscrape_configs:\n  - job_name: pods\n    static_configs:\n",
             rules.display()
@@ -70,9 +71,11 @@ impl Prometheus {
                 target.address, target.namespace, target.pod
             )?;
         }
+
         let file = folder.join("prometheus.yml");
         std::fs::write(&file, config)?;
         output(Command::new("promtool").args(["check", "config"]).arg(&file)).context("promtool refuses the configuration")?;
+
         let log = std::fs::File::create(folder.join("log"))?;
         let server = Command::new("prometheus")
             .arg(format!("--config.file={}", file.display()))
@@ -120,6 +123,7 @@ fn dashboard_expressions(dashboard: &Value) -> Vec<(String, String)> {
             }
         }
     }
+
     found
 }
 
@@ -150,16 +154,19 @@ pub async fn dashboards_and_alerts_match_the_metrics(ns: Namespace) -> Result<()
 
     let checkpoints = json!({"checkpoint.directory": "checkpoints", "checkpoint.interval": "1 s"});
     let job = Job::apply(&ns, &with(manifest("watched", &endless(1)), "/config", checkpoints)).await?;
+
     // This one has a sink, a window and late rows' counters as well.
     let example = ns.cluster().root().join("examples/kubernetes/bids-by-channel.yaml").display().to_string();
     ns.cluster().kubectl(&["-n", ns.name(), "apply", "-f", &example]).await?;
     let bids = Job::named(&ns, "bids-by-channel");
+
     // Rows that fail are kept aside by one job and dropped by the other.
     let aside = Job::apply(&ns, &manifest("aside", &failing_rows("dead_letter(bad)"))).await?;
     let skips = Job::apply(&ns, &manifest("skips", &failing_rows("skip"))).await?;
     let broken = Job::apply(&ns, &manifest("broken", "SELECT nope;")).await?;
     job.ready("Running").await?;
     bids.ready("Running").await?;
+
     for job in [&aside, &skips] {
         job.ready("Running").await?;
         job.row(0).await?;
@@ -171,6 +178,7 @@ pub async fn dashboards_and_alerts_match_the_metrics(ns: Namespace) -> Result<()
     for job in [&job, &bids, &aside, &skips] {
         pods.push(job.worker().await?);
     }
+
     for pod in pods {
         let ip = pod.status.as_ref().and_then(|s| s.pod_ip.clone()).context("a pod has no address")?;
         targets.push(Target {
@@ -179,6 +187,7 @@ pub async fn dashboards_and_alerts_match_the_metrics(ns: Namespace) -> Result<()
             pod: pod.name_any(),
         });
     }
+
     let _server = Prometheus::start(&cache()?.join("prometheus"), &targets, &rules)?;
     until("Prometheus has scraped every pod", secs(60), async || {
         let up = ask(&format!("/api/v1/query?query={}", encoded("count(up == 1)"))).await?;
@@ -196,10 +205,12 @@ pub async fn dashboards_and_alerts_match_the_metrics(ns: Namespace) -> Result<()
         ensure!(found.len() >= 10, "{file} has only {} expressions", found.len());
         expressions.extend(found);
     }
+
     let alerts: Value = serde_saphyr::from_str(&std::fs::read_to_string(&rules)?)?;
     for rule in alerts["groups"].as_array().into_iter().flatten().flat_map(|g| g["rules"].as_array().into_iter().flatten()) {
         expressions.push((rule["alert"].to_string(), rule["expr"].as_str().unwrap_or_default().to_owned()));
     }
+
     let reference = std::fs::read_to_string(root.join("docs/reference/metrics.md"))?;
     let mut missing = Vec::new();
     for (what, expression) in &expressions {
@@ -212,6 +223,7 @@ pub async fn dashboards_and_alerts_match_the_metrics(ns: Namespace) -> Result<()
             }
         }
     }
+
     ensure!(missing.is_empty(), "nobody exports {missing:?}");
 
     // A pending alert is enough: `promtool test rules` covers how long it takes to fire.

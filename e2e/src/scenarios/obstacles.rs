@@ -19,11 +19,13 @@ pub async fn missing_kind_stops_nothing(ns: Namespace) -> Result<()> {
     old.patch(json!({"monitoring": {"podMonitor": true}})).await?;
     old.patch(json!({"sql": {"inline": endless(1000)}})).await?;
     old.row(1000).await?;
+
     for job in [&fresh, &old] {
         let ready = job.ready("Running").await?;
         let warning = condition(&ready, "Warning").context("no warning about the PodMonitor")?;
         ensure!(warning.message.contains("PodMonitor"), "Warning is {warning:?}");
     }
+
     Ok(())
 }
 
@@ -35,12 +37,14 @@ pub async fn volume_that_cannot_grow(ns: Namespace) -> Result<()> {
         "provisioner": "tidecluster/local", "volumeBindingMode": "WaitForFirstConsumer",
     });
     classes.patch(ns.name(), &PatchParams::apply(MANAGER).force(), &Patch::Apply(&class)).await?;
+
     let outcome = async {
         let storage = |size: &str| json!({"storage": {"size": size, "storageClassName": ns.name()}});
         let wanted = with(manifest("fixed", &endless(1)), "/storage", storage("1Gi")["storage"].clone());
         let job = Job::apply(&ns, &wanted).await?;
         job.ready("Running").await?;
         job.patch(storage("2Gi")).await?;
+
         job.until("says that its volume doesn't grow", secs(60), |job| {
             let told =
                 ["Warning", "Stalled"].iter().filter_map(|kind| condition(job, kind)).any(|c| c.message.contains("resize"));
@@ -48,6 +52,7 @@ pub async fn volume_that_cannot_grow(ns: Namespace) -> Result<()> {
             Ok(())
         })
         .await?;
+
         let before = job.incarnation().await?;
         ns.delete_object("apps/v1", "StatefulSet", "fixed").await?;
         until("another worker", secs(60), async || {
@@ -55,6 +60,7 @@ pub async fn volume_that_cannot_grow(ns: Namespace) -> Result<()> {
             Ok(())
         })
         .await?;
+
         job.row(2).await?;
         job.patch(storage("1Gi")).await.context("the size can't be taken back")?;
         let ready = job.ready("Running").await?;
@@ -62,6 +68,7 @@ pub async fn volume_that_cannot_grow(ns: Namespace) -> Result<()> {
         Ok(())
     }
     .await;
+
     classes.delete(ns.name(), &DeleteParams::default()).await?;
     outcome
 }
@@ -86,10 +93,12 @@ pub async fn accounts_of_jobs(ns: Namespace) -> Result<()> {
     let own = Job::apply(&ns, &account("own", json!({"name": "reader"}))).await?;
     annotated.ready("Running").await?;
     own.ready("Running").await?;
+
     let made = ns.get("v1", "ServiceAccount", "annotated").await?;
     ensure!(made["metadata"]["annotations"]["cloud.example/role"] == "reader", "the account is {made}");
     let runs_as = own.worker().await?.spec.and_then(|spec| spec.service_account_name);
     ensure!(runs_as.as_deref() == Some("reader"), "it runs as {runs_as:?}");
+
     own.delete().await?;
     own.gone(secs(60)).await?;
     ns.get("v1", "ServiceAccount", "reader").await.context("the user's account went with the job").map(drop)
@@ -101,6 +110,7 @@ pub async fn metrics_of_a_deleted_job_are_removed(ns: Namespace) -> Result<()> {
     job.ready("Running").await?;
     job.delete().await?;
     job.gone(secs(60)).await?;
+
     let namespace = format!("job_namespace=\"{}\"", ns.name());
     until("no metric mentions the job", secs(30), async || {
         for pod in install::operator_pods(ns.cluster()).await? {

@@ -27,8 +27,10 @@ pub async fn deleted_objects_come_back(ns: Namespace) -> Result<()> {
     let job = Job::apply(&ns, &manifest("owner", &endless(1))).await?;
     let ready = job.ready("Running").await?;
     job.row(2).await?;
+
     let revision = ready.pointer("/status/deployed/revision").and_then(|r| r.as_str()).context("no revision")?.to_owned();
     let before = job.incarnation().await?;
+
     for (api_version, kind, name) in OWNED {
         let name = if name.is_empty() { revision.as_str() } else { name };
         let api = ns.api(api_version, kind);
@@ -41,6 +43,7 @@ pub async fn deleted_objects_come_back(ns: Namespace) -> Result<()> {
         })
         .await?;
     }
+
     job.ready("Running").await?;
     ensure!(job.incarnation().await? == before, "the worker was restarted");
     job.keeps_writing().await?;
@@ -48,6 +51,7 @@ pub async fn deleted_objects_come_back(ns: Namespace) -> Result<()> {
     // Modified rather than deleted: a policy that allows all ingress.
     let wanted = ns.get("networking.k8s.io/v1", "NetworkPolicy", "owner").await?["spec"].clone();
     ns.merge("networking.k8s.io/v1", "NetworkPolicy", "owner", &json!({"spec": {"ingress": [{}]}})).await?;
+
     until("the NetworkPolicy is as it was", READY, async || {
         let policy = ns.get("networking.k8s.io/v1", "NetworkPolicy", "owner").await?;
         ensure!(policy["spec"] == wanted, "it has {}", policy["spec"]);
@@ -58,21 +62,25 @@ pub async fn deleted_objects_come_back(ns: Namespace) -> Result<()> {
     // Delete the StatefulSet, first with its pods and then orphaning them.
     let sets = Api::<k8s_openapi::api::apps::v1::StatefulSet>::namespaced(ns.client(), ns.name());
     sets.delete("owner", &DeleteParams::default()).await?;
+
     until("another worker", secs(90), async || {
         ensure!(job.incarnation().await?.0 != before.0, "it is the old one");
         Ok(())
     })
     .await?;
+
     job.ready("Running").await?;
     job.row(2).await?;
     let around = job.incarnation().await?;
     let old_set = sets.get("owner").await?.uid();
+
     sets.delete(
         "owner",
         &DeleteParams { propagation_policy: Some(kube::api::PropagationPolicy::Orphan), ..DeleteParams::default() },
     )
     .await?;
     until("the StatefulSet is there again", READY, async || sets.get("owner").await.map(drop).map_err(Into::into)).await?;
+
     // The pod belongs to the old StatefulSet, is orphaned, and is then adopted by the new one.
     until("the same worker belongs to the new StatefulSet", secs(60), async || {
         let set = sets.get("owner").await?.uid();
@@ -83,6 +91,7 @@ pub async fn deleted_objects_come_back(ns: Namespace) -> Result<()> {
         Ok(())
     })
     .await?;
+
     job.ready("Running").await?;
     ensure!(job.pods().await?.len() == 1, "{} workers", job.pods().await?.len());
     Ok(())
@@ -94,13 +103,16 @@ pub async fn changed_secret_and_statements(ns: Namespace) -> Result<()> {
     let statements = |first: u64| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "statements"}, "data": {"job.sql": endless(first)}});
     ns.apply(&secret("one")).await?;
     ns.apply(&statements(1)).await?;
+
     let mut manifest = manifest("reads", "");
     manifest["spec"]["sql"] = json!({
         "configMapKeyRef": {"name": "statements", "key": "job.sql"}, "secretRefs": {"pw": {"name": "cred", "key": "password"}},
     });
+
     let job = Job::apply(&ns, &manifest).await?;
     job.ready("Running").await?;
     job.row(2).await?;
+
     let before = job.incarnation().await?;
     ns.apply(&secret("two")).await?;
     job.keeps_writing().await?;
@@ -113,6 +125,7 @@ pub async fn changed_secret_and_statements(ns: Namespace) -> Result<()> {
         Ok(())
     })
     .await?;
+
     job.ready("Running").await?;
     job.row(50_000).await?;
 
@@ -129,6 +142,7 @@ pub async fn changed_secret_and_statements(ns: Namespace) -> Result<()> {
     for (command, code) in [("check", 0), ("diff", 3)] {
         has(&printed(&ns, &[command, "-f", "-"], Some(manifest.to_string()), code).await?, &["reads: valid"])?;
     }
+
     has(
         &printed(&ns, &["rollback", "reads", "--allow-dropped-state"], None, 0).await?,
         &["the old SQL goes into spec.sql.inline"],
@@ -148,12 +162,14 @@ pub async fn objects_of_others_outlive_the_job(ns: Namespace) -> Result<()> {
     ns.apply(&set).await?;
     ns.apply(&json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "kafka-ca"}, "stringData": {"ca.crt": "mine"}}))
         .await?;
+
     // Every namespace has the ServiceAccount `default`.
     let theirs = [
         ("web", "apps/v1", "StatefulSet", "web"),
         ("kafka", "v1", "Secret", "kafka-ca"),
         ("default", "v1", "ServiceAccount", "default"),
     ];
+
     for (job, api_version, kind, name) in theirs {
         let before = ns.get(api_version, kind, name).await?;
         let job = Job::apply(&ns, &manifest(job, &endless(1))).await?;
@@ -166,6 +182,7 @@ pub async fn objects_of_others_outlive_the_job(ns: Namespace) -> Result<()> {
         }
         ensure!(after["metadata"]["uid"] == before["metadata"]["uid"], "the {kind} {name} is another");
     }
+
     Ok(())
 }
 
@@ -176,6 +193,7 @@ pub async fn template_of_the_stateful_set(ns: Namespace) -> Result<()> {
     let variable = json!({"spec": {"nodeSelector": {"kubernetes.io/os": "linux"}, "containers": [{"name": "worker", "env": [{"name": "FOO", "value": "bar"}]}]}});
     let job = Job::apply(&ns, &crate::job::with(plain.clone(), "/template", variable)).await?;
     job.ready("Running").await?;
+
     let template = async || -> Result<serde_json::Value> {
         Ok(ns.get("apps/v1", "StatefulSet", "templated").await?["spec"]["template"]["spec"].clone())
     };
@@ -188,18 +206,21 @@ pub async fn template_of_the_stateful_set(ns: Namespace) -> Result<()> {
         Ok(())
     })
     .await?;
+
     job.ready("Running").await?;
     job.row(2).await?;
 
     let before = job.incarnation().await?;
     let bent = json!({"spec": {"template": {"spec": {"automountServiceAccountToken": true, "schedulerName": "theirs"}}}});
     ns.merge("apps/v1", "StatefulSet", "templated", &bent).await?;
+
     until("what was changed is put back", secs(30), async || {
         let now = template().await?;
         ensure!(now["automountServiceAccountToken"] == false && now["schedulerName"] == "theirs", "it is {now}");
         Ok(())
     })
     .await?;
+
     job.ready("Running").await?;
     ensure!(job.incarnation().await? == before, "the worker was restarted");
     Ok(())

@@ -24,8 +24,10 @@ pub(super) async fn command(ns: &Namespace, arguments: &[&str]) -> Result<Comman
 /// Runs the plugin and returns the outcome, successful or not.
 async fn plugin(ns: &Namespace, arguments: &[&str], input: Option<String>) -> Result<Output> {
     use std::io::Write as _;
+
     let mut command = command(ns, arguments).await?;
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+
     tokio::task::spawn_blocking(move || {
         let mut child = command.spawn().context("cannot start kubectl-tiderace")?;
         let mut stdin = child.stdin.take().context("no stdin")?;
@@ -59,8 +61,10 @@ pub async fn plugin_commands(ns: Namespace) -> Result<()> {
         "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "cred"}, "stringData": {"password": "hunter2-that-nobody-sees"},
     });
     ns.apply(&secret).await?;
+
     let mut steady = manifest("steady", &endless(1));
     steady["spec"]["sql"]["secretRefs"] = json!({"pw": {"name": "cred", "key": "password"}});
+
     let job = Job::apply(&ns, &steady).await?;
     let refused = Job::apply(&ns, &manifest("refused", "SELECT no_such_function(1);")).await?;
     job.ready("Running").await?;
@@ -78,6 +82,7 @@ pub async fn plugin_commands(ns: Namespace) -> Result<()> {
     has(&printed(&ns, &["check", "-f", "-"], Some(good), 0).await?, &["new"])?;
     let bad = manifest("new", "CREATE TABLE t (n BIGINT) WITH (connector = 'datagen');\nSELECT m FROM t;").to_string();
     has(&printed(&ns, &["check", "-f", "-"], Some(bad), 1).await?, &["TR-", "line 2"])?;
+
     until("the planning pods of the plugin and the operator are gone", secs(90), async || {
         let left = ns.list("v1", "Pod", "app.kubernetes.io/name in (streamingjob-plan,streamingjob-check)").await?;
         ensure!(left.is_empty(), "{} are left", left.len());
@@ -89,6 +94,7 @@ pub async fn plugin_commands(ns: Namespace) -> Result<()> {
     job.ready("Suspended").await?;
     printed(&ns, &["resume", "steady"], None, 0).await?;
     job.ready("Running").await?;
+
     let before = job.incarnation().await?;
     printed(&ns, &["restart", "steady"], None, 0).await?;
     until("the restart has another pod", secs(90), async || {
@@ -96,6 +102,7 @@ pub async fn plugin_commands(ns: Namespace) -> Result<()> {
         Ok(())
     })
     .await?;
+
     job.ready("Running").await?;
     job.row(1).await?;
 
@@ -103,9 +110,11 @@ pub async fn plugin_commands(ns: Namespace) -> Result<()> {
     std::fs::create_dir_all(&folder)?;
     let archive = folder.join("steady.tar.gz");
     printed(&ns, &["report", "steady", "-o", &archive.display().to_string()], None, 0).await?;
+
     let extract = crate::cluster::output(std::process::Command::new("tar").args(["-xzOf"]).arg(&archive))?;
     has(&extract, &["steady", "StreamingJob", "row> +I["])?;
     ensure!(!extract.contains("hunter2-that-nobody-sees"), "the report has a secret's value");
     ensure!(!extract.contains("PRIVATE KEY"), "the report has a private key");
+
     Ok(())
 }

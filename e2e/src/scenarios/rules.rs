@@ -11,6 +11,7 @@ fn refused() -> Vec<(&'static str, Value, &'static str)> {
     let good = manifest("rule", &endless(1));
     let stored = with(good.clone(), "/storage", json!({"size": "1Gi"}));
     let named = |name: &str| manifest(name, &endless(1));
+
     vec![
         ("long name", named(&"a".repeat(46)), "at most 45"),
         ("name that begins with a digit", named("1st"), "begin with a letter"),
@@ -55,9 +56,11 @@ pub async fn api_server_refuses_what_the_rules_refuse(ns: Namespace) -> Result<(
         let text = format!("{error:#}");
         ensure!(text.contains(word), "{what}: the refusal lacks {word:?}: {text}");
     }
+
     let job = with(manifest("fixed", &endless(1)), "/state", json!("Suspended"));
     let job = with(with(job, "/maxParallelism", json!(128)), "/storage", json!({"size": "2Gi", "storageClassName": "standard"}));
     ns.apply(&job).await?;
+
     for (what, pointer, value) in [
         ("another number of partitions", "/maxParallelism", json!(256)),
         ("another storage class", "/storage/storageClassName", json!("standard-retain")),
@@ -65,8 +68,10 @@ pub async fn api_server_refuses_what_the_rules_refuse(ns: Namespace) -> Result<(
         let result = ns.apply(&with(job.clone(), pointer, value)).await;
         ensure!(result.is_err(), "{what} was accepted");
     }
+
     for size in ["3Gi", "1Gi"] {
         ns.apply(&with(job.clone(), "/storage/size", json!(size))).await.with_context(|| format!("a volume of {size}"))?;
     }
+
     Ok(())
 }

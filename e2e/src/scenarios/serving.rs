@@ -83,6 +83,7 @@ async fn console_status(ns: &Namespace) -> Result<String> {
         output(Command::new("curl").args(["-sS", "--max-time", "30", "--noproxy", "*", &url]))
     })
     .await;
+
     // Unlike SIGKILL, this lets it end its port-forward.
     output(Command::new("kill").arg(plugin.id().to_string()))?;
     tokio::task::spawn_blocking(move || plugin.wait()).await??;
@@ -100,6 +101,7 @@ async fn start(ns: &Namespace) -> Result<(Job, Client<'_>)> {
     set_password(ns, "first").await?;
     let path = checkout().join("examples/kubernetes/shop.yaml").display().to_string();
     ns.cluster().kubectl(&["-n", ns.name(), "apply", "-f", &path]).await?;
+
     let job = Job::named(ns, "shop");
     let status = job.ready("Running").await?["status"]["serving"].take();
     let text = |value: &Value| value.as_str().map(str::to_owned).with_context(|| format!("status.serving is {status}"));
@@ -117,8 +119,10 @@ pub async fn clients_follow_a_failover(ns: Namespace) -> Result<()> {
     job.ready_within("Running", secs(180)).await?;
     until_copied(&job, "shop-1").await?;
     client.order(2).await?;
+
     let node = node_of(&pod(&job, "shop-0").await?)?;
     cluster.kubectl(&["cordon", &node]).await?;
+
     let outcome = async {
         cluster.kubectl(&["-n", ns.name(), "delete", "pod", "shop-0"]).await?;
         client.order(3).await?;
@@ -127,6 +131,7 @@ pub async fn clients_follow_a_failover(ns: Namespace) -> Result<()> {
         Ok(())
     }
     .await;
+
     cluster.kubectl(&["uncordon", &node]).await?;
     outcome?;
     handed_back(&job).await?;
@@ -140,12 +145,14 @@ pub async fn serving(ns: Namespace) -> Result<()> {
     let (job, mut client) = start(&ns).await?;
     let worker = job.incarnation().await?;
     set_password(&ns, "second").await?;
+
     until("the old password is refused", secs(120), async || {
         let answer = client.psql("SELECT 1").await.unwrap_or_else(|error| format!("{error:#}"));
         ensure!(answer.contains("TR-6000"), "psql prints {answer}");
         Ok(())
     })
     .await?;
+
     client.password = "second";
     client.order(2).await?;
     ensure!(job.incarnation().await? == worker, "the new password has restarted the worker");
@@ -155,12 +162,14 @@ pub async fn serving(ns: Namespace) -> Result<()> {
     job.patch(json!({"replicas": 2})).await?;
     job.ready_within("Running", secs(180)).await?;
     client.order(4).await?;
+
     until("the console shows both workers", secs(60), async || {
         let status: Value = serde_json::from_str(&console_status(&ns).await?)?;
         ensure!((0..2).all(|worker| status["job"]["workers"][worker]["raft"].is_object()), "it shows {status}");
         Ok(())
     })
     .await?;
+
     job.delete().await?;
     job.gone(secs(90)).await
 }

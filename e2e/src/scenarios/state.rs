@@ -53,6 +53,7 @@ async fn counts(job: &Job) -> Result<(u64, u64)> {
     })
     .await?;
     ensure!(rows.iter().all(|(count, maximum)| count == maximum), "rows were lost or repeated: {rows:?}");
+
     Ok((rows[0].0, rows[rows.len() - 1].0))
 }
 
@@ -66,6 +67,7 @@ pub(super) async fn settled(job: &Job, source: &str) -> Result<Value> {
             Ok(job.clone())
         })
         .await?;
+
     let state = &job["status"]["state"];
     ensure!(state["resumedFrom"]["source"] == source && state["dropped"].is_null(), "expected a start from {source}: {state}");
     Ok(job)
@@ -83,6 +85,7 @@ async fn snapshots(ns: &Namespace, trigger: &str) -> Result<Vec<Value>> {
 pub async fn foreground_deletion_takes_a_snapshot(ns: Namespace) -> Result<()> {
     let job = Job::apply(&ns, &with(counter("counter", ""), "/snapshots", json!({"onDeletion": true}))).await?;
     settled(&job, "Empty").await?;
+
     // The operator writes the StatefulSet again after the first checkpoint.
     until("the StatefulSet is settled", RECOVERY, async || {
         let get = ["-n", ns.name(), "get", "statefulset", "counter", "-o", "jsonpath={.metadata.generation}"];
@@ -90,6 +93,7 @@ pub async fn foreground_deletion_takes_a_snapshot(ns: Namespace) -> Result<()> {
         Ok(())
     })
     .await?;
+
     let delete = ["-n", ns.name(), "delete", "streamingjob", "counter", "--cascade=foreground", "--timeout=180s"];
     ns.cluster().kubectl(&delete).await?;
     snapshots(&ns, "Deletion").await.map(drop)
@@ -104,6 +108,7 @@ pub async fn edit_snapshot_and_restore(ns: Namespace) -> Result<()> {
     Job::apply(&ns, &counter("counter", "WHERE n > 0")).await?;
     settled(&job, "Checkpoint").await?;
     ensure!(counts(&job).await?.0 > before, "the edited job began to count again");
+
     let snapshot = until("the snapshot is complete", RECOVERY, async || snapshots(&ns, "Upgrade").await).await?.remove(0);
     ensure!(snapshot["status"]["source"]["revision"] == first, "the snapshot is of another revision: {snapshot}");
 
@@ -117,6 +122,7 @@ pub async fn edit_snapshot_and_restore(ns: Namespace) -> Result<()> {
         ensure!(job.incarnation().await? == pod, "the worker was replaced");
         Ok(())
     };
+
     let restores = async {
         let from = json!({"snapshot": snapshot["metadata"]["name"], "mode": "Fork"});
         let copy = Job::apply(&ns, &with(counter("copy", ""), "/restoreFrom", from)).await?;
@@ -132,14 +138,17 @@ pub async fn edit_snapshot_and_restore(ns: Namespace) -> Result<()> {
     }
     printed(&ns, &["cp", "counter:/etc/tiderace/previous", &folder.display().to_string()], None, 0).await?;
     ensure!(folder.is_dir(), "cp created nothing");
+
     has(&printed(&ns, &["snapshot", "list"], None, 0).await?, &["Upgrade", "Complete"])
 }
 
 /// Checkpoints and a snapshot go to Azure. The snapshot is restored, and its files are deleted with it.
 pub async fn snapshots_on_azure(ns: Namespace) -> Result<()> {
     const CONTAINER: &str = "abfss://tiderace@tide.dfs.core.windows.net";
+
     let servers = Servers;
     start_store(&ns, &servers, "azurite").await?;
+
     let on_azure = |name: &str, clauses: &str| {
         let mut job = with(counter(name, clauses), "/snapshots", json!({"uri": format!("{CONTAINER}/snapshots")}));
         job["spec"]["config"]["checkpoint.directory"] = json!(format!("{CONTAINER}/{name}"));
@@ -147,11 +156,14 @@ pub async fn snapshots_on_azure(ns: Namespace) -> Result<()> {
             json!([{"name": "worker", "envFrom": [{"secretRef": {"name": "azurite"}}]}]);
         job
     };
+
     let job = Job::apply(&ns, &on_azure("counter", "")).await?;
     settled(&job, "Empty").await?;
+
     let (_, before) = counts(&job).await?;
     Job::apply(&ns, &on_azure("counter", "WHERE n > 0")).await?;
     settled(&job, "Checkpoint").await?;
+
     let snapshot = until("the snapshot is complete", RECOVERY, async || snapshots(&ns, "Upgrade").await).await?.remove(0);
     let name = snapshot["metadata"]["name"].as_str().context("the snapshot has no name")?;
 
@@ -163,10 +175,12 @@ pub async fn snapshots_on_azure(ns: Namespace) -> Result<()> {
     ns.cluster().kubectl(&["-n", ns.name(), "delete", "streamingsnapshot", name, "--timeout=180s"]).await?;
     let left = servers.run("azurite list", "").await?;
     ensure!(!left.contains("<Name>snapshots/"), "files of the snapshot are left: {left}");
+
     for job in [job, copy] {
         job.delete().await?;
         job.gone(RECOVERY).await?;
     }
+
     Ok(())
 }
 
@@ -191,11 +205,13 @@ pub(super) fn under_load(sql: &str, in_s3: Option<&str>) -> Value {
     spec["snapshots"] = json!({"onDeletion": true, "keep": 2});
     spec["template"]["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"] =
         nodes;
+
     if let Some(folder) = in_s3 {
         spec["config"]["checkpoint.directory"] = json!(format!("s3://tiderace/{folder}"));
         spec["snapshots"]["uri"] = json!("s3://tiderace/snapshots");
         spec["template"]["spec"]["containers"] = json!([{"name": "worker", "envFrom": [{"secretRef": {"name": "s3"}}]}]);
     }
+
     job
 }
 
@@ -242,6 +258,7 @@ pub(super) async fn advances(job: &Job, pod: &str, rows: &str) -> Result<()> {
         anyhow::Ok((metric(&pod, rows).await?, metric(&pod, "tiderace_checkpoint_version").await?))
     };
     let before = until(format!("{pod} has metrics"), RECOVERY, &read).await?;
+
     until(format!("rows flow through {pod}"), RECOVERY, async || {
         let now = read().await?;
         ensure!(now.0 != before.0 && now.1 > before.1 + 1.0, "rows and checkpoint were {before:?} and are {now:?}");
@@ -265,6 +282,7 @@ async fn step<T>(ns: &Namespace, job: &Job, what: &str, workers: usize, change: 
         })
         .await
     };
+
     done.await.with_context(|| format!("in the step '{what}'"))?;
     println!("        {what}: {:.1} s", began.elapsed().as_secs_f64());
     Ok(())
@@ -286,6 +304,7 @@ pub(super) async fn lose_node(ns: &Namespace, job: &Job, pod: &str, meanwhile: i
     let claim = format!("work-{pod}");
     let node = node_of(job.pods().await?.iter().find(|found| found.name_any() == pod).context("the pod is missing")?)?;
     cluster.run(&["node", "kill", &node]).await?;
+
     let outcome = async {
         meanwhile.await?;
         cluster.kubectl(&["cordon", &node]).await?;
@@ -294,6 +313,7 @@ pub(super) async fn lose_node(ns: &Namespace, job: &Job, pod: &str, meanwhile: i
         flows(job, pod).await
     }
     .await;
+
     cluster.run(&["node", "start", &node]).await?;
     cluster.kubectl(&["uncordon", &node]).await?;
     until_schedulable(cluster, &node).await?;
@@ -311,12 +331,14 @@ pub(super) async fn check(load: Load, servers: &Servers) -> Result<()> {
     })
     .await?;
     ids.sort_unstable();
+
     let wrong = ids.iter().zip(1..).find(|(id, expected)| **id != *expected);
     ensure!(
         wrong.is_none() && ids.len() as u64 == orders,
         "{} copies of {orders} orders; found and expected: {wrong:?}",
         ids.len()
     );
+
     println!("        {orders} orders, each counted and copied once");
     Ok(())
 }
@@ -325,6 +347,7 @@ async fn every_change(ns: &Namespace, is_in_s3: bool) -> Result<()> {
     let cluster = ns.cluster();
     let servers = prepare(ns).await?;
     load_bad_image(cluster).await?;
+
     let load = Load::start()?;
     let job = Job::apply(ns, &totals("", is_in_s3.then_some("first"))).await?;
     settled(&job, "Empty").await?;
@@ -333,12 +356,14 @@ async fn every_change(ns: &Namespace, is_in_s3: bool) -> Result<()> {
     let edited = totals("WHERE id > 0", is_in_s3.then_some("first"));
     has(&printed(ns, &["diff", "-f", "-"], Some(edited.to_string()), 0).await?, &["keeps all state"])?;
     step(ns, &job, "edit the SQL", 1, Job::apply(ns, &edited)).await?;
+
     for workers in [3, 2] {
         let count = workers.to_string();
         let scale = ["-n", ns.name(), "scale", "sj", "totals", "--replicas", &count];
         step(ns, &job, &format!("scale to {workers}"), workers, cluster.kubectl(&scale)).await?;
     }
     step(ns, &job, "change cpu", 2, job.patch(json!({"resources": {"cpu": "2"}}))).await?;
+
     let roll_back = async {
         job.patch(json!({"image": BAD_IMAGE})).await?;
         job.until("fails with the bad image", RECOVERY, |job| {
@@ -351,12 +376,14 @@ async fn every_change(ns: &Namespace, is_in_s3: bool) -> Result<()> {
         printed(ns, &["rollback", "totals"], None, 0).await
     };
     step(ns, &job, "a bad image and a rollback", 2, roll_back).await?;
+
     if is_in_s3 {
         // One of two workers is no majority, so the job waits for the replacement.
         let waits = job.until("says that it waits", RECOVERY, |job| condition(job, "WorkerMissing").map(drop).context("not yet"));
         step(ns, &job, "lose a node with its volume", 2, lose_node(ns, &job, "totals-1", waits)).await?;
     }
     printed(ns, &["snapshot", "create", "totals", "--name", "by-hand"], None, 0).await?;
+
     until("retention has left two snapshots of upgrades", RECOVERY, async || {
         let count = snapshots(ns, "Upgrade").await?.len();
         ensure!(count == 2, "there are {count}");
@@ -378,6 +405,7 @@ async fn every_change(ns: &Namespace, is_in_s3: bool) -> Result<()> {
     cluster.kubectl(&["-n", ns.name(), "delete", "streamingsnapshots", "--all", "--timeout=120s"]).await?;
     let kept: Vec<_> = ns.events().await?.into_iter().filter(|event| event.reason.as_deref() == Some("DataKept")).collect();
     ensure!(kept.is_empty(), "data was kept: {:?}", kept.iter().map(|event| &event.message).collect::<Vec<_>>());
+
     until("no claim is left", secs(60), async || {
         let claims = ns.list("v1", "PersistentVolumeClaim", "").await?;
         ensure!(claims.is_empty(), "there are {}", claims.len());

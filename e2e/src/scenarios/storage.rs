@@ -17,6 +17,7 @@ pub async fn volume_grows(ns: Namespace) -> Result<()> {
     job.ready("Running").await?;
     let before = job.incarnation().await?;
     job.patch(json!({"storage": {"size": "2Gi"}})).await?;
+
     until("the claim has grown", secs(90), async || {
         let claims = claims(&ns, "grows").await?;
         ensure!(claims.len() == 1, "{} claims", claims.len());
@@ -25,16 +26,19 @@ pub async fn volume_grows(ns: Namespace) -> Result<()> {
         Ok(())
     })
     .await?;
+
     job.ready("Running").await?;
     let sets = ns.list("apps/v1", "StatefulSet", "tiderace.dev/job=grows").await?;
     let wanted = sets.first().and_then(|s| s.pointer("/spec/volumeClaimTemplates/0/spec/resources/requests/storage")).cloned();
     ensure!(wanted == Some(json!("2Gi")), "the StatefulSet's template asks for {wanted:?}");
     ensure!(job.incarnation().await? == before, "the pod was restarted for its volume");
     job.keeps_writing().await?;
+
     // Volumes don't shrink: the job keeps running at the current size.
     job.patch(json!({"storage": {"size": "1Gi"}})).await?;
     job.ready("Running").await?;
     ensure!(job.incarnation().await? == before, "the pod was restarted for a smaller volume");
+
     let capacity = claims(&ns, "grows").await?[0].pointer("/status/capacity/storage").cloned();
     ensure!(capacity == Some(json!("2Gi")), "its capacity is {capacity:?}");
     Ok(())
@@ -47,6 +51,7 @@ pub async fn volume_outlives_the_job(ns: Namespace) -> Result<()> {
         let job = Job::apply(&ns, &with(manifest(name, &endless(1)), "/storage", storage)).await?;
         job.ready("Running").await?;
         ensure!(claims(&ns, name).await?.len() == 1, "no claim while it runs");
+
         job.delete().await?;
         job.gone(secs(90)).await?;
         until(format!("{left} claims are left of {name}"), secs(60), async || {
@@ -56,5 +61,6 @@ pub async fn volume_outlives_the_job(ns: Namespace) -> Result<()> {
         })
         .await?;
     }
+
     Ok(())
 }

@@ -24,6 +24,7 @@ pub async fn spans_reach_a_collector(ns: Namespace) -> Result<()> {
     let mut values = install::usual_values();
     values.extend([endpoint.as_str(), "logLevel=warn"]);
     install::operator(&cluster, install::TAG, &values).await?;
+
     let outcome = watch(&ns, collector).await;
     install::operator(&cluster, install::TAG, &install::usual_values()).await?;
     outcome
@@ -48,17 +49,21 @@ async fn watch(ns: &Namespace, collector: Collector) -> Result<()> {
     let starting = [of_job.as_slice(), &[("operation", "Deploy"), ("step", "Starting"), ("generation", "1")]].concat();
     let pass = span(&collector, OPERATOR, "reconcile", &starting).await?;
     ensure!(pass.parent.is_none(), "a pass is inside of another span: {pass:?}");
+
     let pods: Vec<_> = install::operator_pods(ns.cluster()).await?.iter().map(ResourceExt::name_any).collect();
     let instance = pass.resource.get("service.instance.id").context("no service.instance.id")?;
     ensure!(pods.iter().any(|pod| instance.starts_with(pod.as_str())), "{instance} is none of the operators {pods:?}");
+
     ensure!(
         pass.resource.get("k8s.namespace.name").map(String::as_str) == Some(install::OPERATOR_NAMESPACE),
         "the operator's resource is {:?}",
         pass.resource
     );
+
     let set = span(&collector, OPERATOR, "act", &[("action", "ApplySet")]).await?;
     let execute = around(&collector, &set).await?;
     ensure!(execute.name == "execute", "an action is inside of {execute:?}");
+
     let pass = around(&collector, &execute).await?;
     ensure!(pass.is(OPERATOR, "reconcile", &of_job), "the actions are inside of {pass:?}");
     let ready = [of_job.as_slice(), &[("phase", "Running")]].concat();
@@ -74,12 +79,14 @@ async fn watch(ns: &Namespace, collector: Collector) -> Result<()> {
     // The end: the same operation in the operator's pass and in the worker's stage.
     job.patch(json!({"state": "Suspended"})).await?;
     job.ready("Suspended").await?;
+
     let suspend = [of_job.as_slice(), &[("operation", "Suspend")]].concat();
     let pass = span(&collector, OPERATOR, "reconcile", &suspend).await?;
     let id = pass.attributes.get("operation_id").context("no operation_id")?;
     let ran = span(&collector, WORKER, "run", &[("job", "traced"), ("outcome", "Stopped"), ("operation_id", id)]).await?;
     let rows: u64 = ran.attributes.get("rows_out").context("no rows_out")?.parse()?;
     ensure!(rows > 0, "it wrote no row: {ran:?}");
+
     span(&collector, WORKER, "drain", &[("job", "traced"), ("outcome", "drained")]).await?;
     span(&collector, WORKER, "request", &[("method", "POST"), ("path", "/v1/stop"), ("status", "202")]).await?;
     println!("    {} spans came", collector.count());
@@ -88,11 +95,13 @@ async fn watch(ns: &Namespace, collector: Collector) -> Result<()> {
     job.patch(json!({"state": "Running"})).await?;
     job.ready("Running").await?;
     job.keeps_writing().await?;
+
     let variables =
         job.worker().await?.spec.and_then(|s| s.containers.into_iter().next()).and_then(|c| c.env).unwrap_or_default();
     ensure!(
         variables.iter().any(|v| serde_json::to_value(v).is_ok_and(|v| v["name"] == "TIDERACE_OTLP_ENDPOINT")),
         "the worker has no TIDERACE_OTLP_ENDPOINT"
     );
+
     Ok(())
 }

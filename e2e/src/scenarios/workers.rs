@@ -73,12 +73,14 @@ async fn works_after(job: &Job, run: f64) -> Result<f64> {
         Ok((metric(&pods[0], "tiderace_run").await?, metric(&pods[0], "tiderace_checkpoint_version").await?))
     })
     .await?;
+
     until("two more checkpoints are complete", RECOVERY, async || {
         let now = metric(job.pods().await?.first().context("no pod")?, "tiderace_checkpoint_version").await?;
         ensure!(now >= version + 2.0, "the last is {now}");
         Ok(())
     })
     .await?;
+
     job.ready_within("Running", RECOVERY).await?;
     Ok(run)
 }
@@ -101,6 +103,7 @@ pub async fn three_workers(ns: Namespace) -> Result<()> {
     let job = start_totals(&ns, 3).await?;
     let run = works_after(&job, 0.0).await?;
     let pods = pod_uids(&job).await?;
+
     // A busy machine may cause an election, or time out a scrape.
     until("kubectl shows the workers and their roles", RECOVERY, async || {
         has(&cluster.kubectl(&["-n", ns.name(), "get", "sj"]).await?, &["WORKERS", "3/3"])?;
@@ -110,6 +113,7 @@ pub async fn three_workers(ns: Namespace) -> Result<()> {
 
     let (first, term) = leader(&job, "").await?;
     cluster.kill_in_pod(&first.uid().context("no uid")?, "tiderace")?;
+
     let run = works_after(&job, run).await?;
     let (second, later_term) = leader(&job, "").await?;
     ensure!(later_term > term, "there was no election: the term is {later_term}");
@@ -128,15 +132,18 @@ pub async fn five_workers(ns: Namespace) -> Result<()> {
     let cluster = ns.cluster();
     let servers = Servers::start(&ns).await?;
     let load = Load::start()?;
+
     // Each worker requests one core, the minimum, which every node of the test cluster has free.
     let job = start_totals(&ns, 5).await?;
     let run = works_after(&job, 0.0).await?;
     let (first, _) = leader(&job, "").await?;
     let second = job.pods().await?.into_iter().rfind(|pod| pod.uid() != first.uid()).context("no other worker")?;
+
     let killed = [first.uid().context("no uid")?, second.uid().context("no uid")?];
     for uid in &killed {
         cluster.kill_in_pod(uid, "tiderace")?;
     }
+
     works_after(&job, run).await?;
     load.check(&servers).await?;
     delete(&job).await
@@ -151,11 +158,13 @@ pub async fn worker_cut_off(ns: Namespace) -> Result<()> {
     let run = works_after(&job, 0.0).await?;
     let nodes: BTreeSet<String> = job.pods().await?.iter().map(node_of).collect::<Result<_>>()?;
     ensure!(nodes.len() == 3, "the workers are on {nodes:?}");
+
     let (pod, _) = leader(&job, "").await?;
     let name = pod.name_any();
     let node = node_of(&pod)?;
     operators_off(cluster, &node).await?;
     cluster.run(&["node", "partition", &node]).await?;
+
     let outcome = async {
         job.until("names the missing worker", RECOVERY, |job| {
             let missing = condition(job, "WorkerMissing").context("no condition WorkerMissing")?;
@@ -164,6 +173,7 @@ pub async fn worker_cut_off(ns: Namespace) -> Result<()> {
             Ok(())
         })
         .await?;
+
         let (other, _) = leader(&job, &name).await?;
         until("the run has ended", RECOVERY, async || {
             ensure!(metric(&other, "tiderace_runs_interrupted_total").await? > 0.0, "it goes on");
@@ -172,6 +182,7 @@ pub async fn worker_cut_off(ns: Namespace) -> Result<()> {
         .await
     }
     .await;
+
     cluster.run(&["node", "heal", &node]).await?;
     until_schedulable(cluster, &node).await?;
     outcome?;
@@ -203,6 +214,7 @@ async fn loses_state(ns: &Namespace, name: &str, replicas: u32) -> Result<()> {
     let job = Job::apply(ns, &job_of(name, replicas, &endless(1))).await?;
     let pod = format!("{name}-{}", replicas - 1);
     let claim = format!("work-{pod}");
+
     until_checkpointed(&job).await?;
     ns.delete_object("v1", "PersistentVolumeClaim", &claim).await?;
     ns.delete_object("v1", "Pod", &pod).await?;
@@ -214,10 +226,12 @@ async fn loses_state(ns: &Namespace, name: &str, replicas: u32) -> Result<()> {
     let node = node_of(job.pods().await?.last().context("no pod")?)?;
     job.patch(json!({"state": "Suspended"})).await?;
     job.ready_within("Suspended", RECOVERY).await?;
+
     let found = ns.get("v1", "PersistentVolumeClaim", &claim).await?;
     let volume = found["spec"]["volumeName"].as_str().context("the claim is not bound")?;
     let folder = cluster.kubectl(&["get", "pv", volume, "-o", "jsonpath={.spec.local.path}"]).await?;
     ensure!(folder.starts_with("/var/lib/volumes/") && folder.contains(volume), "the volume is at {folder:?}");
+
     let aside = format!("{folder}-aside");
     cluster.on_node(&node, &["cp", "-a", &folder, &aside]).await?;
     cluster.on_node(&node, &["find", &folder, "-mindepth", "1", "-delete"]).await?;

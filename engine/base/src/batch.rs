@@ -181,12 +181,15 @@ fn viewed_bytes(data: &ArrayData) -> usize {
 fn sampled_bytes(views: &[u128], buffers: &[Buffer]) -> usize {
     const SAMPLE: usize = 32;
     const INLINE_BYTES: usize = 12;
+
     if buffers.is_empty() {
         return 0;
     }
+
     let lengths = views.iter().step_by((views.len() / SAMPLE) | 1).map(|view| *view as u32 as usize);
     let sampled = lengths.len().max(1);
     let bytes = lengths.filter(|length| *length > INLINE_BYTES).sum::<usize>() * views.len() / sampled;
+
     // Many views may point to one text.
     bytes.min(buffers.iter().map(Buffer::len).sum())
 }
@@ -263,9 +266,11 @@ mod tests {
         assert_eq!(values_bytes(&texts, 1, 2), 8 + 3);
         assert_eq!(values_bytes(&texts.slice(2, 2), 0, 2), 8 + 6, "also of a slice");
         assert_eq!(values_bytes(&StringViewArray::from(vec!["a", "a text of more than twelve bytes"]), 1, 1), 16 + 32);
+
         let lists = ListArray::from_iter_primitive::<Int64Type, _, _>([Some(vec![Some(1); 3]), None, Some(vec![Some(2); 100])]);
         assert_eq!((values_bytes(&lists, 0, 2), values_bytes(&lists, 2, 1)), (8 + 24, 4 + 800));
         assert_eq!(values_bytes(&lists.slice(2, 1), 0, 1), 4 + 800);
+
         let numbers: ArrayRef = Arc::new(Int64Array::from(vec![1, 2, 3]));
         let both = StructArray::try_from(vec![("n", numbers), ("l", Arc::new(lists) as ArrayRef)]).unwrap();
         assert_eq!(values_bytes(&both, 2, 1), 8 + 4 + 800);

@@ -6,6 +6,7 @@ pub fn closest<'c>(word: &str, choices: impl IntoIterator<Item = &'c str>) -> Op
     let word = word.to_lowercase();
     let length = word.chars().take(64).count();
     let edits_max = if length <= 4 { 1 } else { 2 };
+
     choices
         .into_iter()
         .filter(|choice| choice.chars().take(64).count().abs_diff(length) <= edits_max)
@@ -24,9 +25,11 @@ fn edits(a: &str, b: &str) -> usize {
     for (i, row) in rows.iter_mut().enumerate() {
         row[0] = i;
     }
+
     for (j, first) in rows[0].iter_mut().enumerate() {
         *first = j;
     }
+
     for i in 1..=a.len() {
         for j in 1..=b.len() {
             let substituted = rows[i - 1][j - 1] + usize::from(a[i - 1] != b[j - 1]);
@@ -37,6 +40,7 @@ fn edits(a: &str, b: &str) -> usize {
             rows[i][j] = least;
         }
     }
+
     rows[a.len()][b.len()]
 }
 

@@ -63,6 +63,7 @@ fn nested_field(name: &str, sql_type: &SqlType, not_null: bool, depth: usize) ->
     if depth > DEPTH_MAX {
         return Err(Diagnostic::new(Code::UnknownType, format!("type is nested more than {DEPTH_MAX} levels deep")));
     }
+
     let data_type = match sql_type {
         SqlType::Array(
             ArrayElemTypeDef::AngleBracket(inner)
@@ -82,15 +83,18 @@ fn nested_field(name: &str, sql_type: &SqlType, not_null: bool, depth: usize) ->
                     Diagnostic::new(Code::UnknownType, "a ROW type must have at least one field").hint("write ROW<name type, …>")
                 );
             }
+
             for (index, field) in fields.iter().enumerate() {
                 if fields[..index].iter().any(|other| other.name() == field.name()) {
                     return Err(Diagnostic::new(Code::DuplicateName, format!("duplicate field {} in ROW type", field.name())));
                 }
             }
+
             DataType::Struct(fields.into())
         }
         other => simple(other)?,
     };
+
     let field = Field::new(name, data_type, !not_null);
     Ok(match sql_type {
         SqlType::JSON | SqlType::JSONB => field.with_metadata([(TYPE_METADATA.to_owned(), JSON.to_owned())].into()),
@@ -207,6 +211,7 @@ fn decimal(info: ExactNumberInfo) -> Result<DataType> {
         ExactNumberInfo::Precision(precision) => (precision, 0),
         ExactNumberInfo::PrecisionAndScale(precision, scale) => (precision, scale),
     };
+
     match (u8::try_from(precision), i8::try_from(scale)) {
         (Ok(p @ 1..=38), Ok(s @ 0..)) if s.unsigned_abs() <= p => Ok(DataType::Decimal128(p, s)),
         _ => Err(Diagnostic::new(Code::UnknownType, format!("invalid type DECIMAL({precision}, {scale})"))
@@ -251,6 +256,7 @@ pub fn declared_length(sql_type: &SqlType) -> Option<DeclaredLength> {
         SqlType::Binary(Some(length)) => (*length, true, true),
         _ => return None,
     };
+
     let max = u32::try_from(length).ok().filter(|max| *max < i32::MAX as u32)?;
     Some(DeclaredLength { max, is_fixed, is_bytes })
 }
@@ -330,6 +336,7 @@ pub fn sql_name(field: &Field) -> String {
     if field.metadata().get(TYPE_METADATA).is_some_and(|name| name == JSON) {
         return "JSON".to_owned();
     }
+
     let name = data_type_name(field.data_type());
     match (time_digits(field), field.data_type()) {
         // The default precision is omitted.

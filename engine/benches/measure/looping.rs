@@ -53,9 +53,11 @@ impl SourceReader for Reader {
                 true
             }
         });
+
         if polled != SourcePoll::Finished || is_last {
             return Ok(polled);
         }
+
         self.reader = self.looping.source.planned().open(self.init)?;
         self.done += 1;
         Ok(SourcePoll::More)

@@ -90,6 +90,7 @@ fn measured(plan: JobPlan, cores: usize, sink: &str) -> Result<Figures, Missing>
     if plan.settings.checkpoint_directory.is_some() {
         return Err(Missing::Failed("this benchmark takes no checkpoints; use make bench-state".to_owned()));
     }
+
     let options = JobOptions {
         cores,
         interval_ms,
@@ -98,9 +99,11 @@ fn measured(plan: JobPlan, cores: usize, sink: &str) -> Result<Figures, Missing>
         io_uring: plan.settings.io_uring,
         ..JobOptions::default()
     };
+
     let pipeline = Pipeline::run(plan, options);
     let job = pipeline.job();
     let mut state_bytes = 0;
+
     let mut look = || state_bytes = job.progress().cores.iter().map(|core| core.state_bytes).sum::<u64>().max(state_bytes);
     let mut looked = start;
     while !job.is_finished() {
@@ -110,9 +113,11 @@ fn measured(plan: JobPlan, cores: usize, sink: &str) -> Result<Figures, Missing>
         }
         std::thread::sleep(LOOK.max(start.elapsed() / 500));
     }
+
     let report = job.wait().map_err(|error| Missing::Failed(error.to_string()))?;
     let seconds = start.elapsed().as_secs_f64();
     look();
+
     let (rows, digest) = match blackhole::total(sink) {
         Some(total) => (total.rows, format!("{:032x}", total.digest)),
         None => (report.progress.sinks().map(|sink| sink.rows_out as i64).sum(), "(files)".to_owned()),

@@ -21,9 +21,11 @@ impl HeldPieces {
             let hint = format!("set '{PARTIAL_COMMITS}' = 'true' to write them now; the job keeps its checkpoint");
             return Err(Diagnostic::new(Code::CheckpointFailed, message).hint(hint));
         }
+
         if std::mem::replace(&mut *self.lock(), pieces.to_vec()).is_empty() && !pieces.is_empty() {
             tracing::info!(sink, "holding rows back until the source's snapshot or transaction is complete");
         }
+
         Ok(())
     }
 

@@ -132,16 +132,19 @@ impl Outbox {
             io::ErrorKind::UnexpectedEof => damaged("the file is truncated"),
             _ => self.failed(&error),
         };
+
         let mut file = File::open(self.folder.join(piece.file)).map_err(failed)?;
         let mut magic = [0; MAGIC.len()];
         file.read_exact(&mut magic).map_err(failed)?;
         if magic != MAGIC {
             return Err(damaged("unsupported outbox format"));
         }
+
         let mut at = MAGIC.len() as u64;
         let mut records = 0;
         let mut stored = Vec::new();
         let mut plain = Vec::new();
+
         while at < piece.bytes {
             let mut head = [[0; 4]; 3];
             file.read_exact(head.as_flattened_mut()).map_err(failed)?;
@@ -150,6 +153,7 @@ impl Outbox {
             if at > piece.bytes || plain_bytes as usize > PLAIN_BYTES_MAX || stored_bytes as usize > 2 * PLAIN_BYTES_MAX {
                 return Err(damaged("a block exceeds the maximum size"));
             }
+
             stored.resize(stored_bytes as usize, 0);
             plain.resize(plain_bytes as usize, 0);
             file.read_exact(&mut stored).map_err(failed)?;
@@ -158,6 +162,7 @@ impl Outbox {
             {
                 return Err(damaged("block checksum mismatch"));
             }
+
             let mut rest = plain.as_slice();
             while let Some((length, behind)) = rest.split_first_chunk() {
                 let parts = behind.split_at_checked(u32::from_le_bytes(*length) as usize);
@@ -167,6 +172,7 @@ impl Outbox {
                 records += 1;
             }
         }
+
         if records == piece.records { Ok(()) } else { Err(damaged("records are missing")) }
     }
 
@@ -247,6 +253,7 @@ impl OutboxWriter {
             let message = format!("a record of {length} bytes exceeds the outbox limit of {RECORD_BYTES_MAX} bytes");
             return Err(Diagnostic::new(Code::RecordTooLong, message));
         }
+
         self.block.extend_from_slice(&(length as u32).to_le_bytes());
         for part in parts {
             self.block.extend_from_slice(part);
@@ -280,6 +287,7 @@ impl OutboxWriter {
         if self.block.is_empty() {
             return Ok(());
         }
+
         let (name, mut file) = match self.file.take() {
             Some(open) => open,
             None => {
@@ -291,6 +299,7 @@ impl OutboxWriter {
                 (name, file)
             }
         };
+
         let stored = lz4_flex::block::compress(&self.block);
         let head = [stored.len() as u32, self.block.len() as u32, crc32c::crc32c(&stored)].map(u32::to_le_bytes);
         file.write_all(head.as_flattened())?;

@@ -41,6 +41,7 @@ impl<S: Read> Read for BatchingSocket<S> {
             self.is_ahead = self.socket.fill_buf()?.len() < SHORT_READ_BYTES;
             self.reads_since_write = self.reads_since_write.saturating_add(1);
         }
+
         let count = self.socket.buffer().read(out)?;
         self.socket.consume(count);
         Ok(count)

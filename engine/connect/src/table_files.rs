@@ -43,6 +43,7 @@ pub fn read_in_revisions(folder: &Path, name: &str) -> Result<Vec<String>> {
             found.extend(read(&folder, name)?.map(|text| (written, text)));
         }
     }
+
     found.sort();
     Ok(found.into_iter().rev().map(|(_, text)| text).collect())
 }
@@ -58,16 +59,19 @@ pub fn read_in_all_tables(folder: &Path, name: &str) -> Result<Vec<(PathBuf, Str
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(Vec::new()),
         Err(error) => Err(failed("list", parent, &error)),
     };
+
     let volumes: Vec<PathBuf> = match revisions(folder) {
         Some(all) => folders_in(all, is_revision)?,
         None => folder.parent().map(Path::to_owned).into_iter().collect(),
     };
+
     let mut found = Vec::new();
     for volume in volumes {
         for folder in folders_in(&volume, |name| name.as_encoded_bytes().starts_with(b"table-"))? {
             found.extend(read(&folder, name)?.map(|text| (folder, text)));
         }
     }
+
     Ok(found)
 }
 

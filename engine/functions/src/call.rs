@@ -270,8 +270,10 @@ impl ScalarUDFImpl for Builtin {
             rows,
             return_type: args.return_type(),
         };
+
         let values = (self.function.eval)(&call)?;
         debug_assert_eq!(values.len(), rows, "{} returned the wrong number of rows", self.function.name);
+
         if is_constant {
             Ok(ColumnarValue::Scalar(ScalarValue::try_from_array(&values, 0)?))
         } else {

@@ -356,6 +356,7 @@ mod tests {
             .iter()
             .map(|one| format!("| `{}` | {} | {} | `{}` |\n", cell(one.call), cell(one.here), cell(one.flink), cell(one.instead)))
             .collect();
+
         let (before, rest) = page.split_once("|---|---|---|---|\n").unwrap();
         let after = rest.find("\n\n").map_or("\n", |end| &rest[end + 1..]);
         let wanted = format!("{before}|---|---|---|---|\n{rows}{after}");

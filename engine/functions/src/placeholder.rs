@@ -64,6 +64,7 @@ pub fn fails_only_on_constants(function: &str) -> bool {
         "split_part",
         "substr",
     ];
+
     NAMES.contains(&function)
 }
 
@@ -73,6 +74,7 @@ pub fn placeholder(function: &str, position: usize, kind: &DataType) -> Option<S
     if RESTRICTED.iter().any(|(name, positions)| *name == function && positions.contains(&position)) {
         return None;
     }
+
     // Only the empty string is valid in every encoding.
     let text = if (function, position) == ("decode", 0) { "" } else { "a" };
     Some(match kind {

@@ -69,6 +69,7 @@ fn own() -> impl Iterator<Item = &'static Function> {
 pub fn properties_of(name: &str) -> Properties {
     static OWN: LazyLock<BTreeMap<&str, Properties>> =
         LazyLock::new(|| own().map(|function| (function.name, function.properties)).collect());
+
     OWN.get(name).copied().unwrap_or_else(|| match name {
         // Ours that have no table entry.
         number::cast::NUMBER_CAST | "read_instant" => Properties::PARTIAL,
@@ -154,10 +155,12 @@ pub fn register(registry: &mut dyn FunctionRegistry) -> Result<()> {
             None => registry.register_udf(function)?,
         };
     }
+
     datafusion_functions_json::register_all(registry)?;
     for name in REPLACED {
         registry.deregister_udf(name)?;
     }
+
     for function in own() {
         registry.register_udf(Arc::new(ScalarUDF::new_from_impl(Builtin::new(function))))?;
     }
@@ -197,6 +200,7 @@ pub fn list() -> Vec<FunctionDoc> {
         if REPLACED.contains(&function.name()) {
             continue;
         }
+
         let doc = function.documentation();
         let mut aliases = function.aliases().to_vec();
         aliases.extend(
@@ -205,6 +209,7 @@ pub fn list() -> Vec<FunctionDoc> {
                 .filter(|(name, _)| *name == function.name())
                 .flat_map(|(_, more)| more.iter().map(|alias| (*alias).to_owned())),
         );
+
         let family = doc.map_or("other", |doc| doc.doc_section.label).trim_end_matches(" Functions").to_ascii_lowercase();
         let first = |text: &str| text.split("\n\n").next().unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ");
         found.insert(
@@ -218,18 +223,22 @@ pub fn list() -> Vec<FunctionDoc> {
             },
         );
     }
+
     for (name, signature, doc) in json::query::FOREIGN {
         found.insert((*name).to_owned(), entry(name, &[], "json", signature, doc));
     }
+
     for (name, signature, doc) in REWRITTEN {
         found.insert((*name).to_owned(), entry(name, &[], "other", signature, doc));
     }
+
     for function in own().filter(|function| function.family != call::INTERNAL) {
         found.insert(
             function.name.to_owned(),
             entry(function.name, function.aliases, function.family, function.signature, function.doc),
         );
     }
+
     found.insert(
         datetime::date_part::NAME.to_owned(),
         entry(datetime::date_part::NAME, &["datepart"], "time", datetime::date_part::SIGNATURE, datetime::date_part::DOC),

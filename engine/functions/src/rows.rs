@@ -128,6 +128,7 @@ impl Call<'_> {
                 _ => Argument::Other(self.column(at)?),
             });
         }
+
         let is_valid = |index| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(index));
         (0..self.rows).try_for_each(|index| each(is_valid(index).then_some(Row { args: &args, index })))
     }
@@ -143,6 +144,7 @@ impl Call<'_> {
             out.append_option(is_valid.then_some(buffer.as_str()));
             Ok(())
         })?;
+
         Ok(Arc::new(out.finish()))
     }
 
@@ -157,6 +159,7 @@ impl Call<'_> {
             out.append_option(is_valid.then_some(&buffer));
             Ok(())
         })?;
+
         Ok(Arc::new(out.finish()))
     }
 
@@ -174,6 +177,7 @@ impl Call<'_> {
             out.append(is_valid);
             self.count_result(bytes)
         })?;
+
         Ok(Arc::new(out.finish()))
     }
 

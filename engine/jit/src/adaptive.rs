@@ -118,6 +118,7 @@ impl<C: Computation> Adaptive<C> {
         let began = (self.clock)();
         let result = self.compute(None, rows);
         let spent_ns = (self.clock)().saturating_sub(began).as_nanos() as u64;
+
         let total = Duration::from_nanos(self.interpreted_ns.fetch_add(spent_ns, Relaxed) + spent_ns);
         if total >= HOT_AFTER && !self.is_submitted.swap(true, Relaxed) {
             // A job that has ended meanwhile needs no code.
@@ -130,6 +131,7 @@ impl<C: Computation> Adaptive<C> {
             });
             self.is_submitted.store(is_queued, Relaxed);
         }
+
         result
     }
 
@@ -139,6 +141,7 @@ impl<C: Computation> Adaptive<C> {
         let Some(sample) = turn.sample else { return self.compute(compiled, rows) };
         let began = (self.clock)();
         let result = self.compute(compiled, rows);
+
         // An error comes quickly, but the search for its row is slow.
         let time = if result.is_ok() { (self.clock)().saturating_sub(began) } else { Duration::MAX };
         self.trial.record(sample, time, rows.num_rows());
@@ -218,6 +221,7 @@ mod tests {
         for _ in 0..batches {
             adaptive.evaluate(&batch).unwrap();
         }
+
         let (done, is_done) = channel();
         assert!(Compiler::get().unwrap().submit(move || done.send(()).unwrap()));
         is_done.recv().unwrap();
@@ -242,15 +246,18 @@ mod tests {
     fn compiled_code_runs_only_while_it_is_faster() {
         let adaptive = adaptive(|| Some(()));
         feed(&adaptive, hot_batches(), 100);
+
         let in_trial = TRIAL_BATCHES / 2;
         let when_faster = PERIOD_BATCHES - TRIAL_BATCHES / 2;
         for (time, expected) in [(KERNEL_TIME / 2, when_faster), (KERNEL_TIME, in_trial), (KERNEL_TIME / 2, when_faster)] {
             COMPILED.set((time, true));
             assert_eq!(feed(&adaptive, PERIOD_BATCHES, 100), expected);
         }
+
         // Code that declines loses too, however quickly it does so.
         COMPILED.set((KERNEL_TIME / 10, false));
         feed(&adaptive, TRIAL_BATCHES, 100);
+
         let began = NOW.get();
         feed(&adaptive, 10, 100);
         assert_eq!(NOW.get() - began, KERNEL_TIME * 10);

@@ -17,6 +17,7 @@ impl Compiler {
     /// Starts the thread unless it is running; `None` if it cannot start. It inherits the caller's CPU affinity.
     pub(crate) fn get() -> Option<Arc<Self>> {
         static RUNNING: Mutex<Weak<Compiler>> = Mutex::new(Weak::new());
+
         let mut running = RUNNING.lock().unwrap_or_else(PoisonError::into_inner);
         running.upgrade().or_else(|| {
             let (sender, tasks) = sync_channel::<Task>(QUEUED_MAX);
@@ -28,6 +29,7 @@ impl Compiler {
                     }
                 })
                 .ok()?;
+
             let compiler = Arc::new(Self(sender));
             *running = Arc::downgrade(&compiler);
             Some(compiler)

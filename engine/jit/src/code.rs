@@ -31,6 +31,7 @@ impl Code {
         if !IS_SUPPORTED {
             return Err(CompileError::Unavailable);
         }
+
         let unavailable = |_: ModuleError| CompileError::Unavailable;
         let builder = JITBuilder::with_flags(&FLAGS, default_libcall_names()).map_err(unavailable)?;
         let mut memory = Memory(Mutex::new(None));
@@ -38,9 +39,11 @@ impl Code {
         let mut context = module.make_context();
         let writes_validity = function::build(&mut context.func, module.target_config(), definition)?;
         debug_assert_eq!(cranelift_codegen::verify_function(&context.func, module.isa()), Ok(()));
+
         let id = module.declare_anonymous_function(&context.func.signature).map_err(unavailable)?;
         module.define_function(id, &mut context).map_err(unavailable)?;
         module.finalize_definitions().map_err(unavailable)?;
+
         // SAFETY: `function::build` gave the function the signature of `Entry`, and `make_context` the host's C calling convention.
         let entry = unsafe { std::mem::transmute::<*const u8, Entry>(module.get_finalized_function(id)) };
         Ok(Self { entry, writes_validity, _memory: memory })

@@ -71,15 +71,18 @@ impl InputBuffer {
         if layout == Layout::Bitmap {
             return Self::bitmap(array.as_boolean().values());
         }
+
         let data = array.to_data();
         let width = layout.value_bytes();
         let full = data.buffers()[0].slice_with_length(data.offset() * width, data.len() * width);
+
         let rest = &full[data.len() / BLOCK_ROWS * layout.block_bytes()..];
         let mut last = Vec::new();
         if let Some(value) = rest.rchunks(width).next() {
             last = value.repeat(BLOCK_ROWS);
             last[..rest.len()].copy_from_slice(rest);
         }
+
         Self { last: Buffer::from_vec(last), full }
     }
 

@@ -128,6 +128,7 @@ impl Emitter<'_, '_> {
         let undecided = self.except(needed, left_decides);
         let right = self.condition(right, undecided)?;
         let right_decides = self.is(right, decisive);
+
         let b = &mut *self.builder;
         let decided = b.ins().bor(left_decides, right_decides);
         let valid = b.both(left.valid, right.valid).map(|valid| b.ins().bor(valid, decided));
@@ -144,6 +145,7 @@ impl Emitter<'_, '_> {
             values.push((holds, self.emit(then, taken)?));
             remaining = self.except(remaining, holds);
         }
+
         let mut result = self.emit(otherwise, remaining)?;
         let b = &mut *self.builder;
         for (holds, then) in values.into_iter().rev() {
@@ -158,6 +160,7 @@ impl Emitter<'_, '_> {
             }
             result.bounds = (result.bounds.0.min(then.bounds.0), result.bounds.1.max(then.bounds.1));
         }
+
         Ok(result)
     }
 
@@ -165,6 +168,7 @@ impl Emitter<'_, '_> {
         let Operand { kind, vector, valid, bounds: (min, max) } = operand;
         let b = &mut *self.builder;
         let checked = b.both(needed, valid);
+
         Ok(match (op, kind) {
             (Unary::Not, Kind::Boolean) => Operand::new(kind, b.ins().bnot(vector), valid),
             (Unary::IsNull, _) => {
@@ -192,6 +196,7 @@ impl Emitter<'_, '_> {
                         self.decline(is_beyond, checked);
                     }
                 }
+
                 let limited = |bound: i128| bound.max(least.into()).min(most.into());
                 Operand::integer(vector, valid, (limited(min), limited(max)))
             }
@@ -241,10 +246,12 @@ impl Emitter<'_, '_> {
         if left.kind != right.kind {
             return Err(CompileError::Invalid);
         }
+
         let b = &mut *self.builder;
         let x = left.vector;
         let y = right.vector;
         let valid = b.both(left.valid, right.valid);
+
         Ok(match (op, left.kind) {
             (Binary::Add, Kind::Float) => Operand::new(Kind::Float, b.ins().fadd(x, y), valid),
             (Binary::Subtract, Kind::Float) => Operand::new(Kind::Float, b.ins().fsub(x, y), valid),
@@ -275,6 +282,7 @@ impl Emitter<'_, '_> {
             Comparison::Greater => (IntCC::SignedGreaterThan, FloatCC::GreaterThan),
             Comparison::GreaterOrEqual => (IntCC::SignedGreaterThanOrEqual, FloatCC::GreaterThanOrEqual),
         };
+
         let b = &mut *self.builder;
         let x = left.vector;
         let y = right.vector;
@@ -282,6 +290,7 @@ impl Emitter<'_, '_> {
         if left.kind == Kind::Integer {
             return Operand::new(Kind::Boolean, b.ins().icmp(of_integers, x, y), valid);
         }
+
         let holds = b.ins().fcmp(of_floats, x, y);
         let has_nan = b.ins().fcmp(FloatCC::Unordered, x, y);
         let checked = b.both(needed, valid);
@@ -296,6 +305,7 @@ impl Emitter<'_, '_> {
         let valid = b.both(left.valid, right.valid);
         let result = if subtracts { b.ins().isub(x, y) } else { b.ins().iadd(x, y) };
         let added = if subtracts { (-right.bounds.1, -right.bounds.0) } else { right.bounds };
+
         let bounds = (left.bounds.0 + added.0, left.bounds.1 + added.1);
         if may_overflow(bounds) {
             // A sum overflows if its sign differs from that of both terms. In a difference, `x` is the sum.
@@ -306,6 +316,7 @@ impl Emitter<'_, '_> {
             let checked = b.both(needed, valid);
             self.decline(overflows, checked);
         }
+
         Operand::integer(result, valid, bounds)
     }
 
@@ -316,6 +327,7 @@ impl Emitter<'_, '_> {
         let (y_min, y_max) = right.bounds;
         let mut corners = [x_min * y_min, x_min * y_max, x_max * y_min, x_max * y_max];
         corners.sort_unstable();
+
         let bounds = (corners[0], corners[3]);
         if [x_min, x_max, y_min, y_max].into_iter().all(|bound| i32::try_from(bound).is_ok()) {
             return Operand::integer(b.multiply_low_halves(left.vector, right.vector), valid, bounds);
@@ -323,6 +335,7 @@ impl Emitter<'_, '_> {
         if !may_overflow(bounds) {
             return Operand::integer(b.ins().imul(left.vector, right.vector), valid, bounds);
         }
+
         // No vector instruction detects the overflow. A factor of zero keeps other rows from having one.
         let x = b.both(needed, valid).map_or(left.vector, |checked| b.ins().band(left.vector, checked));
         let (x, y) = (b.split(x), b.split(right.vector));
@@ -352,6 +365,7 @@ impl Emitter<'_, '_> {
                 self.builder.split(divisors)
             }
         };
+
         let b = &mut *self.builder;
         let x = b.split(left.vector);
         let results =

@@ -44,6 +44,7 @@ pub(crate) fn build(
 ) -> Result<Vec<bool>, CompileError> {
     function.signature.params.extend([AbiParam::new(I64); 2]);
     function.signature.returns.push(AbiParam::new(I8).uext());
+
     let mut context = FunctionBuilderContext::new();
     let mut b = FunctionBuilder::new(function, &mut context);
     let [entry, block_start, exit] = [(); 3].map(|()| b.create_block());
@@ -52,6 +53,7 @@ pub(crate) fn build(
     b.switch_to_block(entry);
     let table = b.block_params(entry)[0];
     let blocks = b.block_params(entry)[1];
+
     let columns: Vec<Column> = (0..definition.inputs.len() + definition.outputs.len())
         .map(|at| {
             let [values, validity] =
@@ -59,6 +61,7 @@ pub(crate) fn build(
             Column { values, validity }
         })
         .collect();
+
     let first_row = b.ins().iconst(I64, 0);
     let no_lanes = b.integers(0);
     let no_flag = b.ins().iconst(I8, 0);
@@ -75,6 +78,7 @@ pub(crate) fn build(
     b.switch_to_block(exit);
     let lanes = b.use_var(declined);
     let flag = b.use_var(declined_flag);
+
     let signs = b.is_negative(lanes);
     let any = b.ins().vany_true(signs);
     let result = b.ins().bor(any, flag);
@@ -97,16 +101,19 @@ fn block(
     let first_row = b.use_var(row);
     let word_offset = b.ins().ushr_imm_u(first_row, 3);
     let end_row = b.ins().iadd_imm_s(first_row, BLOCK_ROWS as i64);
+
     let mut word = |bitmap: Value| {
         let address = b.ins().iadd(bitmap, word_offset);
         let word = b.ins().load(I64, MemFlagsData::trusted(), address, 0);
         b.ins().splat(I64X2, word)
     };
+
     let words: Vec<[Option<Value>; 2]> = (inputs.iter().zip(definition.inputs))
         .map(|(column, layout)| {
             [(*layout == Layout::Bitmap).then(|| word(column.values)), definition.reads_validity.then(|| word(column.validity))]
         })
         .collect();
+
     // Each lane has the bit of its row in the words of this block.
     let first_bits = b.constant([1, 2]);
     let no_bits = b.integers(0);
@@ -117,6 +124,7 @@ fn block(
     b.switch_to_block(vector_start);
     let at = b.use_var(row);
     let bits = b.use_var(row_bits);
+
     let mut emitter =
         Emitter { declined: b.use_var(declined), declined_flag: b.use_var(declined_flag), inputs: Vec::new(), builder: b };
     for ((column, layout), words) in inputs.iter().zip(definition.inputs).zip(words) {
@@ -129,6 +137,7 @@ fn block(
             }
             vector
         });
+
         let mut input = Operand::new(layout.kind(), vector, valid);
         if let Layout::Integer(bytes @ ..8) = layout {
             let end = 1 << (8 * bytes - 1);
@@ -136,9 +145,11 @@ fn block(
         }
         emitter.inputs.push(input);
     }
+
     for input in definition.small_inputs {
         emitter.expect_small(*input);
     }
+
     let mut bitmaps: Vec<(Value, Variable)> = Vec::new();
     let mut writes_validity = Vec::with_capacity(outputs.len());
     for (((expr, layout), column), [values, validity]) in definition.outputs.iter().zip(outputs).zip(collected) {
@@ -146,6 +157,7 @@ fn block(
         if result.kind != layout.kind() {
             return Err(CompileError::Invalid);
         }
+
         let b = &mut *emitter.builder;
         if *layout == Layout::Bitmap {
             collect(b, values, result.vector, bits);
@@ -154,12 +166,14 @@ fn block(
             let address = address(b, *column, *layout, at);
             b.store_lanes(*layout, address, result.vector);
         }
+
         if let Some(valid) = result.valid {
             collect(b, validity, valid, bits);
             bitmaps.push((column.validity, validity));
         }
         writes_validity.push(result.valid.is_some());
     }
+
     let lanes = emitter.declined;
     let flag = emitter.declined_flag;
     let next = b.ins().iadd_imm_s(at, LANES as i64);
@@ -167,6 +181,7 @@ fn block(
     for (variable, value) in [(declined, lanes), (declined_flag, flag), (row, next), (row_bits, next_bits)] {
         b.def_var(variable, value);
     }
+
     let has_more = b.ins().icmp(IntCC::UnsignedLessThan, next, end_row);
     b.ins().brif(has_more, vector_start, &[], block_end, &[]);
 
@@ -178,6 +193,7 @@ fn block(
         let address = b.ins().iadd(bitmap, word_offset);
         b.ins().store(MemFlagsData::trusted(), word, address, 0);
     }
+
     Ok(writes_validity)
 }
 

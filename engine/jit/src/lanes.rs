@@ -113,6 +113,7 @@ impl Lanes for FunctionBuilder<'_> {
             let vector = self.ins().scalar_to_vector(carrier, pair);
             self.reinterpret(lanes, vector)
         };
+
         let mut vector = match layout {
             Layout::Integer(1) => low_part(I16, I16X8, I8X16),
             Layout::Integer(2) => low_part(I32, I32X4, I16X8),
@@ -131,9 +132,11 @@ impl Lanes for FunctionBuilder<'_> {
             Layout::Float64 => self.ins().load(F64X2, UNALIGNED, address, 0),
             Layout::Bitmap => unreachable!("bitmaps are loaded by block"),
         };
+
         while self.func.dfg.value_type(vector).lane_bits() < 64 {
             vector = self.ins().swiden_low(vector);
         }
+
         (vector, None)
     }
 
@@ -158,6 +161,7 @@ impl Lanes for FunctionBuilder<'_> {
             }
             Layout::Bitmap => unreachable!("bitmaps are stored by block"),
         };
+
         let packed = self.reinterpret(carrier, packed);
         let pair = self.ins().extractlane(packed, 0);
         self.ins().store(UNALIGNED, pair, address, 0);

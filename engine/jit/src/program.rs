@@ -53,6 +53,7 @@ impl Program {
             |at: &usize| matches!(read[*at], Layout::Integer(8..)) && outputs.iter().any(|(expr, _)| expr.multiplies(*at));
         let factors = Vec::from_iter((0..read.len()).filter(is_factor));
         let mut loops = Vec::new();
+
         // Checking a product for overflow takes it out of its vector, so there are loops for small factors too.
         for small_inputs in (!factors.is_empty()).then_some(&factors[..]).into_iter().chain([&[][..]]) {
             for reads_validity in [false, true] {
@@ -60,6 +61,7 @@ impl Program {
                 loops.push(Loop { code, reads_validity, batches_to_skip: AtomicU32::new(0) });
             }
         }
+
         let inputs_of = |expr: &Expr| Vec::from_iter((0..read.len()).filter(|at| expr.reads(*at)));
         let strict_inputs = outputs.iter().map(|(expr, _)| expr.is_strict().then(|| inputs_of(expr))).collect();
         Ok(Self {
@@ -78,10 +80,12 @@ impl Program {
         if inputs.len() != self.inputs.len() || !inputs.iter().zip(&self.inputs).all(is_expected) {
             return None;
         }
+
         let has_nulls = inputs.iter().any(|array| array.null_count() > 0);
         let applies = |one: &&Loop| one.reads_validity == has_nulls || (has_nulls && self.strict_inputs.is_some());
         let mut loops = self.loops.iter().filter(applies);
         let general = loops.next_back()?;
+
         for faster in loops {
             if faster.batches_to_skip.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_err() {
                 match self.run_loop(faster, inputs, rows) {
@@ -90,6 +94,7 @@ impl Program {
                 }
             }
         }
+
         self.run_loop(general, inputs, rows)
     }
 
@@ -102,6 +107,7 @@ impl Program {
         for (array, (_, layout)) in inputs.iter().zip(&self.inputs) {
             read.extend([Some(InputBuffer::values(array, *layout)), reads_validity.then(|| InputBuffer::validity(array))]);
         }
+
         let mut written: Vec<Option<(MutableBuffer, Layout)>> = Vec::with_capacity(2 * self.outputs.len());
         for ((_, layout), has_validity) in self.outputs.iter().zip(&code.writes_validity) {
             let buffer = |layout: Layout| (MutableBuffer::with_capacity(blocks * layout.block_bytes()), layout);
@@ -130,6 +136,7 @@ impl Program {
             unsafe { buffer.set_len(blocks * layout.block_bytes()) };
             Some(buffer)
         });
+
         let of_inputs = |output: usize| columns::any_null(self.strict_inputs.as_ref()?[output].iter().map(|at| &inputs[*at]));
         let arrays = self.outputs.iter().enumerate().map(|(at, (data_type, _))| {
             let values = filled.next()??;
@@ -236,6 +243,7 @@ mod tests {
     #[cfg(target_os = "linux")]
     fn dropped_programs_leave_no_executable_memory() {
         const PROGRAMS: u64 = 16;
+
         let executable_pages = || -> u64 {
             let maps = std::fs::read_to_string("/proc/self/maps").unwrap();
             let anonymous = maps.lines().filter(|line| line.contains(" r-xp ") && line.split_whitespace().count() == 5);
@@ -243,9 +251,11 @@ mod tests {
             let ranges = anonymous.map(|line| line.split_once(' ').unwrap().0.split_once('-').unwrap());
             ranges.map(|(start, end)| (address(end) - address(start)) / 4096).sum()
         };
+
         let programs: Vec<Program> = (0..PROGRAMS).map(|_| compile(Expr::Input(0)).unwrap()).collect();
         let before = executable_pages();
         drop(programs);
+
         // Each has two pages. The other tests of this process map a few meanwhile.
         assert!(executable_pages() + PROGRAMS <= before);
     }

@@ -91,6 +91,7 @@ pub fn evaluate_all(exprs: &[Arc<dyn PhysicalExpr>], rows: &RecordBatch) -> Resu
             None => expr.evaluate(rows)?.into_array(rows.num_rows())?,
         });
     }
+
     Ok(columns)
 }
 
@@ -212,6 +213,7 @@ impl FusedChain {
             Ok(_) => no_event_time(),
             Err(error) => error,
         };
+
         let mut parts = Vec::new();
         self.bisect(&batch, &error, cx, failed, &mut parts)?;
         self.joined(parts)
@@ -250,6 +252,7 @@ impl FusedChain {
                         }
                         columns => columns?,
                     };
+
                     let mask = columns
                         .first()
                         .and_then(AsArray::as_boolean_opt)
@@ -260,10 +263,12 @@ impl FusedChain {
                 }
                 Step::Project { schema, .. } => rows = Cow::Owned(assemble(schema, columns?, rows.num_rows())?),
             }
+
             if rows.num_rows() == 0 {
                 return Ok(DeltaBatch::append(RecordBatch::new_empty(self.output.clone())));
             }
         }
+
         Ok(DeltaBatch::new(rows.into_owned(), weights))
     }
 
@@ -280,6 +285,7 @@ impl FusedChain {
             let bad = rejection(error, &batch.rows, &cx.rows.node);
             return if batch.num_rows() == 0 { cx.rows.reject(bad) } else { failed(batch, bad, cx.rows) };
         }
+
         let half = batch.num_rows() / 2;
         for (offset, len) in [(0, half), (half, batch.num_rows() - half)] {
             let part = DeltaBatch::new(batch.rows.slice(offset, len), batch.weights.slice(offset, len));
@@ -289,6 +295,7 @@ impl FusedChain {
                 Err(error) => self.bisect(&part, &error, cx, failed, parts)?,
             }
         }
+
         Ok(())
     }
 
@@ -303,6 +310,7 @@ impl FusedChain {
                 arrow::compute::concat_batches(&self.output, parts.iter().map(|h| &h.rows)).map_err(Diagnostic::internal)?;
             Ok(DeltaBatch::new(rows, weights))
         };
+
         let mut joined = Vec::new();
         let mut start = 0;
         let mut bytes = 0usize;
@@ -315,6 +323,7 @@ impl FusedChain {
             }
             bytes += more;
         }
+
         joined.push(join(&parts[start..])?);
         Ok(joined)
     }
@@ -347,18 +356,22 @@ fn filter(
     } else {
         mask
     };
+
     let count = mask.true_count();
     if count == rows.num_rows() {
         let columns = keep.iter().map(|c| rows.column(*c).clone()).collect();
         return Ok((assemble(schema, columns, count)?, weights.clone()));
     }
+
     if count == 0 {
         return Ok((RecordBatch::new_empty(schema.clone()), Weights::Ones(0)));
     }
+
     let mut builder = FilterBuilder::new(mask);
     if keep.len() > 1 {
         builder = builder.optimize();
     }
+
     let predicate = builder.build();
     let columns = keep.iter().map(|c| predicate.filter(rows.column(*c))).collect::<Result<Vec<_>, _>>()?;
     let weights = match weights {
@@ -381,10 +394,12 @@ fn append_time(batch: DeltaBatch, cx: &ChainCx<'_>) -> Result<DeltaBatch> {
     } else {
         Arc::new(TimestampMicrosecondArray::from_value(cx.watermark.0, n).with_timezone("UTC"))
     };
+
     let mut fields = batch.rows.schema().fields().to_vec();
     fields.extend(time_fields().map(Arc::new));
     let mut columns = batch.rows.columns().to_vec();
     columns.extend([time, watermark]);
+
     let rows = assemble(&Arc::new(Schema::new(fields)), columns, n).map_err(Diagnostic::internal)?;
     Ok(DeltaBatch::new(rows, batch.weights))
 }
@@ -454,9 +469,11 @@ fn classify_for_row(error: &DataFusionError) -> (Code, String) {
         },
         other => other.strip_backtrace(),
     };
+
     if let Some(known) = about_a_value_of_a_row(&text) {
         return known;
     }
+
     let line = in_sql_types(without_layers(&text).lines().next().unwrap_or_default());
     let lower = line.to_ascii_lowercase();
     let arrow = match root {
@@ -544,6 +561,7 @@ impl Operator for ChainOperator {
         for part in parts.map_err(|error| self.explained(error))? {
             out.emit(PORT_MAIN, part);
         }
+
         Ok(())
     }
 
@@ -592,6 +610,7 @@ mod tests {
         let schema = rows.schema();
         let quotient = binary(col("a", &schema).unwrap(), Op::Divide, col("b", &schema).unwrap(), &schema).unwrap();
         let big = binary(col("a", &schema).unwrap(), Op::Gt, lit(10i64), &schema).unwrap();
+
         let out = Arc::new(Schema::new(vec![Field::new("q", DataType::Int64, true)]));
         let steps = vec![
             Step::Filter { predicate: big, keep: vec![0, 1], schema: schema.clone() },
@@ -631,11 +650,13 @@ mod tests {
             (PLACE_COLUMNS[1], Arc::new(Int64Array::from(vec![11, 12, 13, 14]))),
             (PLACE_COLUMNS[2], Arc::new(StringViewArray::from(vec![None, None, None, Some("{the line}")]))),
         ];
+
         let rows = RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(n, c)| (n, c, true))).unwrap();
         let schema = rows.schema();
         let out = Arc::new(schema.project(&[0]).unwrap());
         let project = Step::Project { exprs: vec![col("at", &schema).unwrap()], schema: out };
         let large = binary(col("amount", &schema).unwrap(), Op::Gt, lit(4i64), &schema).unwrap();
+
         let filter = Step::Filter { predicate: large, keep: (0..5).collect(), schema: schema.clone() };
         for (steps, kept) in [(vec![project.clone()], 2), (vec![filter, project], 1)] {
             let chain = FusedChain::new(&schema, steps, false).with_event_time(0);

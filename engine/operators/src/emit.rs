@@ -82,12 +82,14 @@ impl Operator for EmitEvery {
                 0
             }
         };
+
         let (batch, next) = self.held.scan(cx.shard, cursor, SLICE_ROWS)?;
         out.emit(PORT_MAIN, batch);
         self.releasing = next;
         if next.is_some() {
             return Ok(Progress::More);
         }
+
         self.held.clear(cx.shard);
         Ok(Progress::Done)
     }
@@ -129,6 +131,7 @@ impl EmitAfterWatermark {
         let now = &held[..held.len().min(SLICE_ROWS)];
         let rows = self.codec.decode(now.iter().map(|(key, _)| &key[TIME_BYTES..]))?;
         let weights = now.iter().map(|(_, value)| weight(value)).collect();
+
         let next = held.get(SLICE_ROWS).map(|(key, _)| key.to_vec());
         match (&next, below) {
             (Some(next), _) => table.remove_below(next),
@@ -138,6 +141,7 @@ impl EmitAfterWatermark {
                 0
             }
         };
+
         Ok((DeltaBatch::new(rows, Weights::from_vec(weights)), next.is_some()))
     }
 
@@ -145,11 +149,13 @@ impl EmitAfterWatermark {
     fn hold(&mut self, batch: &DeltaBatch, shard: &mut Shard) -> Result<()> {
         let column = super::window::timestamps(&batch.rows, self.time_column)?;
         self.codec.encode(&batch.rows, &mut self.keys)?;
+
         let table = shard.ordered(self.state);
         for (i, time_us) in column.values().iter().enumerate() {
             self.record.clear();
             self.record.extend_from_slice(&Self::time_bytes(*time_us));
             self.record.extend_from_slice(self.keys.as_batch().key(i));
+
             let before = table.get(&self.record).map_or(0, weight);
             let sum = before
                 .checked_add(batch.weights.get(i))
@@ -160,6 +166,7 @@ impl EmitAfterWatermark {
                 table.put(&self.record, &sum.to_le_bytes());
             }
         }
+
         Ok(())
     }
 }
@@ -183,6 +190,7 @@ impl Operator for EmitAfterWatermark {
             let rest = DeltaBatch::new(rows, batch.weights.take(&indices));
             return if rest.num_rows() == 0 { Ok(()) } else { self.on_delta(0, rest, cx, _out) };
         }
+
         self.hold(&batch, cx.shard)
     }
 
@@ -257,11 +265,13 @@ mod tests {
                 may_wait: true,
                 rows: rows_account,
             };
+
             self.mark = EpochMark { epoch: before.epoch.next(), time_us, watermark: Watermark(watermark), last };
             let mut out = Output::default();
             if !rows.is_empty() {
                 self.operator.on_delta(0, batch(rows), &mut cx, &mut out).unwrap();
             }
+
             loop {
                 let progress = self.operator.on_mark(&self.mark, &mut cx, &mut out).unwrap();
                 self.slice_rows = self.slice_rows.max(out.batches.iter().map(|(_, b)| b.num_rows()).sum());
@@ -273,6 +283,7 @@ mod tests {
                         *net.entry((Some(ts.value(i)), k.value(i))).or_default() += b.weights.get(i);
                     }
                 }
+
                 if progress == Progress::Done {
                     return net;
                 }
@@ -297,6 +308,7 @@ mod tests {
         for (has_interval, start_us, goes) in [(true, 1200, true), (true, 500, false), (false, 1200, true)] {
             let mut bench = Bench::new(EmitEvery::new(&schema(), 1000, TableId(1)).unwrap());
             assert!(bench.epoch(&[(Some(1), 1, 1)], 400, 0, false).is_empty());
+
             let saved = bench.operator.save();
             bench.operator = EmitEvery::new(&schema(), 1000, TableId(1)).unwrap();
             if has_interval {
@@ -304,6 +316,7 @@ mod tests {
             }
             bench.operator.open(&mut bench.shard).unwrap();
             bench.mark.time_us = start_us;
+
             let out = bench.epoch(&[(Some(1), 2, 1)], start_us + 100, 0, false);
             assert_eq!(out.len(), if goes { 2 } else { 0 }, "{has_interval} {start_us}");
             assert_eq!(bench.epoch(&[], 2000, 0, false).len(), if goes { 0 } else { 2 });
@@ -355,22 +368,26 @@ mod tests {
             let mut held_after = ZSet::new();
             let mut watermark = -20;
             let mut time_us = 0;
+
             for (i, (rows, step, time_step)) in epochs.iter().enumerate() {
                 let last = i + 1 == epochs.len();
                 let old_time_us = time_us;
                 time_us += time_step;
                 watermark = if last { i64::MAX } else { watermark + step };
+
                 let rows: Vec<_> = rows.iter().map(|(ts, k, w)| (Some(*ts), *k, *w)).collect();
                 for (ts, k, w) in &rows {
                     *held_every.entry((*ts, *k)).or_default() += w;
                     *held_after.entry((*ts, *k)).or_default() += w;
                 }
+
                 let mut expected = ZSet::new();
                 if last || time_us / 1000 > old_time_us / 1000 {
                     expected = std::mem::take(&mut held_every);
                 }
                 expected.retain(|_, w| *w != 0);
                 prop_assert_eq!(every.epoch(&rows, time_us, watermark, last), expected);
+
                 let mut expected = held_after.clone();
                 expected.retain(|(ts, _), w| ts.unwrap() < watermark && *w != 0);
                 held_after.retain(|(ts, _), _| ts.unwrap() >= watermark);

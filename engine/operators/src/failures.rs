@@ -50,6 +50,7 @@ impl Withheld {
             self.examples.remove(&row);
             return;
         }
+
         self.code = Some(bad.code);
         if self.examples.len() < EXAMPLES_MAX {
             self.examples.insert(row, bad.clone());
@@ -62,6 +63,7 @@ impl Withheld {
             // A row may be retracted that was skipped under an earlier policy.
             self.count = self.count.max(0);
         }
+
         let Some((_, code)) = self.rows().filter(|(count, _)| is_last && *count > 0) else { return Ok(()) };
         match self.examples.pop_first() {
             Some((_, bad)) => accounts.reject(bad),
@@ -113,6 +115,7 @@ impl Failures {
         let mut encoded = Rows::default();
         RowFormat::new(row.schema_ref())?.encode(row, &mut encoded)?;
         let Some(key) = encoded.iter().next() else { return accounts.reject(bad) };
+
         let size = |bad: &Rejected| key.len() + size_of::<Rejected>() + bad.message.len() + bad.origin.len() + bad.raw.len();
         let before = self.held.remove(key).map_or(0, |(before, held)| {
             self.bytes -= size(&held);
@@ -122,11 +125,13 @@ impl Failures {
         if weight == 0 {
             return Ok(());
         }
+
         if before == 0 && self.bytes + size(&bad) > HELD_BYTES_MAX {
             let Some(withheld) = self.withholding(accounts) else { return accounts.reject(bad) };
             withheld.add(key.to_vec(), weight, bad, accounts);
             return Ok(());
         }
+
         self.bytes += size(&bad);
         self.held.insert(key.to_vec(), (weight, bad));
         Ok(())
@@ -145,10 +150,12 @@ impl Failures {
             }
             return withheld.end_epoch(mark.last && mark.watermark == Watermark::MAX, accounts).map(|()| Progress::Done);
         }
+
         // The policy has changed, and retractions are no longer counted.
         if let Some(withheld) = &mut self.withheld {
             *withheld = Withheld::default();
         }
+
         for _ in 0..SLICE_ROWS {
             let Some(mut first) = self.held.first_entry() else {
                 self.bytes = 0;
@@ -161,6 +168,7 @@ impl Failures {
                 first.remove();
             }
         }
+
         Ok(Progress::More)
     }
 }

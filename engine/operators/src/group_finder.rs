@@ -33,11 +33,13 @@ impl GroupFinder {
         } else {
             self.groups.find(keys);
         }
+
         self.groups.keys(keys, &mut self.keys);
         table.entries(&self.keys.as_batch(), &mut self.entries);
         self.records.clear();
         self.records.extend(self.entries.iter().map(|entry| entry.record));
         aggregates.index_grouped(table, &self.records, &mut self.groups.places);
+
         // A small batch is too small a sample.
         if 2 * self.entries.len() > keys.len().max(256) {
             self.off_for = BATCHES_OFF;

@@ -80,6 +80,7 @@ impl KnownRows {
         let codec = KeyCodec::new(schema, identity)?;
         let routed_by = route.to_vec();
         let route = if route == identity { None } else { Some((KeyCodec::new(schema, route)?, Keys::default())) };
+
         Ok(Self {
             schema: schema.clone(),
             identity: identity.to_vec(),
@@ -121,6 +122,7 @@ impl KnownRows {
         let Some(horizon) = self.horizon.as_mut().filter(|_| !mark.last) else { return false };
         horizon.passed_us = horizon.passed_us.max(mark.watermark.held_back(horizon.length_us).0);
         let has_more = horizon.timers.take_due(cx.shard, horizon.passed_us, SLICE_ROWS, &mut horizon.due);
+
         let Due { keys: rows, values, .. } = &horizon.due;
         for (at, value) in values.iter().enumerate() {
             let hash = rows.hashes[at];
@@ -131,6 +133,7 @@ impl KnownRows {
             }
             cx.shard.point(self.rows, WEIGHT_BYTES).remove(hash, row);
         }
+
         has_more
     }
 
@@ -175,9 +178,11 @@ impl Operator for KnownRows {
             batch = filter.apply(&batch)?;
         }
         self.encode(&batch.rows)?;
+
         // Without a route, the key is the whole row.
         let keyed = self.filter.as_ref().zip(self.route.as_ref().map(|(_, keys)| keys));
         let mut steps = Vec::new();
+
         let mut recent = None;
         if let Some(horizon) = &mut self.horizon {
             let times = batch.rows.column(horizon.column).as_primitive::<TimestampMicrosecondType>().values();
@@ -187,25 +192,30 @@ impl Operator for KnownRows {
             }
             recent = Some((times, horizon.passed_us));
         }
+
         let table = cx.shard.point(self.rows, WEIGHT_BYTES);
         self.entries.clear();
         table.entries(&self.keys.as_batch(), &mut self.entries);
+
         let mut passed = Vec::with_capacity(batch.num_rows());
         let mut weights = Vec::with_capacity(batch.num_rows());
         for (row, entry) in self.entries.iter().enumerate() {
             let value = table.value_mut(entry.record);
             let before = weight(value);
+
             // A row that fails the filter may still be stored, for a reader that an edit has removed.
             if before <= 0 && self.filter.as_ref().is_some_and(|filter| !filter.passes[row]) {
                 self.emptied.push(self.keys.key(row), self.keys.hashes[row]);
                 steps.push((row, None));
                 continue;
             }
+
             if recent.is_some_and(|(times, passed_us)| times[row] <= passed_us) {
                 passed.push(row as u32);
                 weights.push(batch.weights.get(row));
                 continue;
             }
+
             let after = before
                 .checked_add(batch.weights.get(row))
                 .ok_or_else(|| Diagnostic::new(Code::Overflow, "the number of copies of a row is out of range for BIGINT"))?;
@@ -213,15 +223,18 @@ impl Operator for KnownRows {
             if after <= 0 && before >= 0 {
                 self.emptied.push(self.keys.key(row), self.keys.hashes[row]);
             }
+
             if after.max(0) != before.max(0) {
                 passed.push(row as u32);
                 weights.push(after.max(0) - before.max(0));
                 steps.extend(keyed.map(|_| (row, weights.last().copied())));
             }
         }
+
         if let Some((filter, keys)) = keyed {
             filter.check(keys, &steps, self.consistency, cx)?;
         }
+
         let mut rows = batch.rows;
         if passed.len() < rows.num_rows() {
             let options = RecordBatchOptions::new().with_row_count(Some(passed.len()));
@@ -229,6 +242,7 @@ impl Operator for KnownRows {
                 .and_then(|columns| RecordBatch::try_new_with_options(rows.schema(), columns, &options))
                 .map_err(|e| Diagnostic::new(Code::Internal, format!("cannot select rows: {e}")))?;
         }
+
         out.emit(PORT_MAIN, DeltaBatch::new(rows, Weights::from_vec(weights)));
         Ok(())
     }
@@ -243,10 +257,12 @@ impl Operator for KnownRows {
                 }
             }
         }
+
         self.settled += SLICE_ROWS;
         if self.settled < self.emptied.hashes.len() {
             return Ok(Progress::More);
         }
+
         self.emptied = Keys::default();
         self.settled = 0;
         Ok(if self.forget(mark, cx) { Progress::More } else { Progress::Done })
@@ -277,6 +293,7 @@ mod tests {
         let new = || KnownRows::by(&rows(&[]).schema(), &[0], &[0], Consistency::Strict, NodeId(0)).unwrap().within(0, 10);
         let mut shard = Shard::new(ShardOptions { budget_bytes: 1 << 20 });
         let mut saved = Vec::new();
+
         // Returns the number of rows that pass, and that are kept.
         let mut epoch = |times: &[i64], weight: i64, watermark_us: i64| {
             let mut known = new();
@@ -286,12 +303,14 @@ mod tests {
             let epoch = Epoch(1);
             let watermark = Watermark(watermark_us);
             let mut cx = OpCx { shard: &mut shard, core, epoch, watermark, time_us: 0, may_wait: true, rows: accounts };
+
             known.restore(&saved)?;
             known.on_delta(0, DeltaBatch::new(rows(times), Weights::from_vec(vec![weight; times.len()])), &mut cx, &mut out)?;
             known.on_mark(&EpochMark { epoch, time_us: 0, watermark, last: false }, &mut cx, &mut out)?;
             saved = known.save();
             Ok::<_, Diagnostic>((out.batches[0].1.num_rows(), shard.point(known.rows, WEIGHT_BYTES).len()))
         };
+
         assert_eq!(epoch(&[5, 6, 7], 1, 15), Ok((3, 2)));
         assert_eq!(epoch(&[4, 5, 6], -1, 0), Ok((3, 1)));
         assert_eq!(epoch(&[6], -1, 15).unwrap_err().code, Code::NegativeWeight);

@@ -33,6 +33,7 @@ impl GroupPlan {
     pub fn first_phases(&self) -> Result<Vec<FirstPhase>> {
         let plan = self.clone();
         let local: PhaseFactory = Arc::new(move |node, core| Ok(Box::new(LocalAggregate::new(&plan, node, core)?)));
+
         let mut phases = vec![FirstPhase { kind: "LocalAggregate", route: Route::Local, factory: local, before: None }];
         for (set, column) in self.distinct_columns()?.into_iter().enumerate() {
             let plan = self.clone();
@@ -45,6 +46,7 @@ impl GroupPlan {
             });
             phases.push(FirstPhase { kind: "DistinctCount", route, factory, before });
         }
+
         Ok(phases)
     }
 }

@@ -166,10 +166,12 @@ impl ViewHandle {
             if let Some((epoch, parts)) = self.ended() {
                 return Ok((epoch, self.merge_parts(parts)?));
             }
+
             if self.parts().values().any(|part| part.is_discarded) {
                 let message = format!("the job has ended, and materialized view `{}` was not kept", self.name());
                 return Err(Diagnostic::new(Code::SourceUnavailable, message).hint("read the view while the job runs"));
             }
+
             match self.request_rows(epoch, deadline)? {
                 ReadOutcome::Answered(parts) => return Ok((epoch, self.merge_parts(parts)?)),
                 ReadOutcome::Missed(latest) => {
@@ -178,6 +180,7 @@ impl ViewHandle {
                 }
                 ReadOutcome::Waiting => std::thread::sleep(POLL_INTERVAL.min(deadline.saturating_duration_since(Instant::now()))),
             }
+
             if Instant::now() >= deadline {
                 let message = format!("materialized view `{}` did not respond within {} ms", self.name(), timeout.as_millis());
                 return Err(Diagnostic::new(Code::SourceUnavailable, message)
@@ -223,6 +226,7 @@ impl ViewHandle {
         if self.shared.cores.get() != Some(&parts.len()) {
             return None;
         }
+
         let mut all = Vec::new();
         let mut last = Epoch(0);
         for part in parts.values() {
@@ -230,6 +234,7 @@ impl ViewHandle {
             last = last.max(*epoch);
             all.extend_from_slice(batches);
         }
+
         Some((last, all))
     }
 
@@ -245,6 +250,7 @@ impl ViewHandle {
                 shown.push(rows);
                 continue;
             };
+
             let mut indices: Vec<u32> = Vec::with_capacity(weights.len());
             for (row, weight) in weights.iter().enumerate() {
                 let Ok(times) = usize::try_from(*weight) else {
@@ -253,16 +259,20 @@ impl ViewHandle {
                         Diagnostic::new(Code::NegativeWeight, message).hint("the input retracted a row that was never inserted")
                     );
                 };
+
                 rows_all = rows_all.saturating_add(times);
                 if rows_all > SNAPSHOT_ROWS_MAX {
                     let message = format!("materialized view `{}` has more than {SNAPSHOT_ROWS_MAX} rows", self.name());
                     return Err(Diagnostic::new(Code::MemoryExceeded, message)
                         .hint("aggregate or filter the view; the changed job may lose its state"));
                 }
+
                 indices.resize(indices.len() + times, row as u32);
             }
+
             shown.push(take_record_batch(&rows, &UInt32Array::from(indices)).map_err(Diagnostic::internal)?);
         }
+
         Ok(shown)
     }
 
@@ -278,6 +288,7 @@ impl ViewHandle {
                 *weight = weight.saturating_add(part.weights.get(row));
             }
         }
+
         net.retain(|_, weight| *weight != 0);
         let rows: Vec<(&[u8], i64)> = net.iter().map(|(row, weight)| (row.as_slice(), *weight)).collect();
         let batch = codec.decode(rows.iter().map(|(row, _)| *row))?;
@@ -287,11 +298,13 @@ impl ViewHandle {
     fn request_rows(&self, epoch: Epoch, deadline: Instant) -> Result<ReadOutcome> {
         let count_ended = || self.parts().values().filter(|part| part.ended.is_some()).count();
         let ended_before = count_ended();
+
         let (cores, answers) = {
             let parts = self.parts();
             if self.shared.cores.get() != Some(&parts.len()) {
                 return Ok(ReadOutcome::Waiting);
             }
+
             // One slot per core, so sending never blocks.
             let (answer, answers) = sync_channel(parts.len());
             for part in parts.values() {
@@ -300,6 +313,7 @@ impl ViewHandle {
                     let _has_room = answer.send(if *last > epoch { Answer::Missed(*last) } else { Answer::Rows(rows.clone()) });
                     continue;
                 }
+
                 match part.requests.try_send(Request { epoch, answer: answer.clone() }) {
                     Ok(()) => {}
                     Err(TrySendError::Full(_)) => {
@@ -310,8 +324,10 @@ impl ViewHandle {
                     Err(TrySendError::Disconnected(_)) => return Ok(ReadOutcome::Waiting),
                 }
             }
+
             (parts.len(), answers)
         };
+
         let mut batches = Vec::new();
         let mut missed = None;
         for _ in 0..cores {
@@ -330,6 +346,7 @@ impl ViewHandle {
                 }
             }
         }
+
         Ok(missed.map_or(ReadOutcome::Answered(batches), ReadOutcome::Missed))
     }
 }
@@ -407,6 +424,7 @@ impl Materialize {
         handle
             .parts()
             .insert(core, Part { requests: sender, ended: None, is_discarded: false, unstarted: Arc::clone(&unstarted) });
+
         let mut tables = Tables::starting_at(state);
         let state = tables.local("rows", 1);
         let keyed = if key.is_empty() {
@@ -417,6 +435,7 @@ impl Materialize {
             let table = tables.point("rows by key", 1, 0);
             Some(Keyed { table, key: KeyCodec::new(schema, key)?, row: RowCodec::new(schema)?, keys, images })
         };
+
         Ok(Self {
             handle: handle.clone(),
             core,
@@ -475,6 +494,7 @@ impl Materialize {
             }
             request.epoch > mark.epoch
         });
+
         if mark.last {
             self.waiting.clear();
             if let Some(part) = self.handle.parts().get_mut(&self.core) {
@@ -526,6 +546,7 @@ impl Operator for Materialize {
                 return Ok(progress);
             }
         }
+
         match self.phase {
             Phase::Idle => {
                 self.unstarted = None;
@@ -539,6 +560,7 @@ impl Operator for Materialize {
                 if let Some(keyed) = &mut self.keyed {
                     keyed.apply(cx.shard, &changes, deletes, cx.rows)?;
                 }
+
                 self.phase = match next {
                     Some(next) if deletes => Phase::Deletes(next),
                     Some(next) => Phase::Inserts(next),
@@ -548,6 +570,7 @@ impl Operator for Materialize {
                         Phase::Copy(0)
                     }
                 };
+
                 return Ok(Progress::More);
             }
             Phase::Copy(cursor) => {
@@ -562,10 +585,12 @@ impl Operator for Materialize {
                 return Ok(Progress::Done);
             }
         }
+
         if self.phase == Phase::Copy(0) && !mark.last && !self.needs_copy(mark) {
             self.phase = Phase::Idle;
             return Ok(Progress::Done);
         }
+
         Ok(Progress::More)
     }
 }
@@ -574,12 +599,14 @@ impl Keyed {
     fn apply(&mut self, shard: &mut Shard, changes: &DeltaBatch, deletes: bool, accounts: &mut RowAccounts) -> Result<()> {
         self.key.encode(&changes.rows, &mut self.keys)?;
         self.row.encode(&changes.rows, &mut self.images)?;
+
         let table = shard.point(self.table, 0);
         for i in 0..changes.num_rows() {
             let weight = changes.weights.get(i);
             if (weight < 0) != deletes {
                 continue;
             }
+
             let hash = self.keys.hashes[i];
             let key = self.keys.as_batch().key(i);
             let row = self.images.as_batch().key(i);
@@ -597,9 +624,11 @@ impl Keyed {
                 }
                 (Code::DuplicateKey, "the view already has a row with this primary key")
             };
+
             let raw = render_row(&changes.rows, i);
             accounts.reject(Rejected { code, message: message.into(), origin: accounts.node.clone(), position: None, raw })?;
         }
+
         Ok(())
     }
 
@@ -676,11 +705,13 @@ mod tests {
                 may_wait: true,
                 rows: rows_account,
             };
+
             let mut out = Output::default();
             if !rows.is_empty() {
                 self.operator.on_delta(0, batch(rows), &mut cx, &mut out).unwrap();
                 assert_eq!(out.batches.len(), 1, "rows go on");
             }
+
             while self.operator.on_mark(&mark, &mut cx, &mut out).unwrap() == Progress::More {
                 self.slice_rows = self.slice_rows.max(self.operator.collected.last().map_or(0, DeltaBatch::num_rows));
             }
@@ -693,6 +724,7 @@ mod tests {
         let handle = ViewHandle::new("v", schema());
         handle.start(2);
         let stop = Arc::new(std::sync::atomic::AtomicBool::new(false));
+
         // As the exchange does: no core is more than a few epochs ahead of another.
         let ended = Arc::new([AtomicU64::new(0), AtomicU64::new(0)]);
         let cores: Vec<_> = (0..2_u16)
@@ -717,12 +749,14 @@ mod tests {
                 })
             })
             .collect();
+
         for _ in 0..20 {
             let (epoch, batches) = handle.snapshot(TIMEOUT).unwrap();
             let expected: Vec<_> = (1..=epoch.0 as i64).flat_map(|e| [(e, 0), (e, 1)]).collect();
             assert_eq!(content(&batches), expected, "epoch {epoch}");
         }
         stop.store(true, std::sync::atomic::Ordering::SeqCst);
+
         let ends: Vec<i64> = cores.into_iter().map(|core| core.join().unwrap()).collect();
         let (_, batches) = handle.snapshot(TIMEOUT).unwrap();
         assert_eq!(content(&batches).len() as i64, ends[0] + ends[1], "readable after the end");
@@ -762,10 +796,12 @@ mod tests {
         handle.start(1);
         let mut core = Core::new(&handle, 0, &[0]);
         core.epoch(&[(1, 10, 1), (2, 20, 1)], false);
+
         // the new image comes before the old one is retracted
         core.epoch(&[(1, 11, 1), (1, 10, -1), (2, 20, -1)], false);
         core.epoch(&[(1, 12, 1), (9, 90, -1)], true);
         assert_eq!(content(&handle.snapshot(TIMEOUT).unwrap().1), [(1, 11)]);
+
         let mut rejected = core.accounts.rejected.clone();
         rejected.sort_unstable();
         assert_eq!(rejected, [(Code::NegativeWeight, 1), (Code::DuplicateKey, 1)]);
@@ -775,6 +811,7 @@ mod tests {
     fn a_large_view_is_copied_in_slices() {
         let handle = ViewHandle::new("v", schema());
         handle.start(1);
+
         let rows: Vec<_> = (0..SLICE_ROWS as i64 * 4).map(|k| (k, k, 1)).collect();
         for key in [&[][..], &[0]] {
             let mut core = Core::new(&handle, 0, key);

@@ -353,6 +353,7 @@ impl LastRejected {
             text.truncate(text.floor_char_boundary(Self::MESSAGE_BYTES_MAX));
             text
         };
+
         Self {
             code: bad.code,
             message: short(without_values(bad.code, &bad.message)),
@@ -377,6 +378,7 @@ impl RowAccounts {
                 self.dead_letters.push(Rejected { message: with_values(&bad.message), ..bad.clone() });
             }
         }
+
         self.count(bad);
         Ok(())
     }
@@ -440,6 +442,7 @@ mod tests {
     #[test]
     fn a_range_is_brought_from_the_device_while_others_go_on() {
         const TABLE: TableId = TableId(1);
+
         let budget = ShardOptions { budget_bytes: 1 << 20 };
         let device = Box::new(SimDevice::new(1));
         let mut shard = Shard::with_device(budget, TableLayout::for_device(), device, StoreOptions::default()).unwrap();
@@ -450,10 +453,12 @@ mod tests {
                 shard.complete_pending(Duration::ZERO);
             }
         }
+
         let watermark = Watermark::MIN;
         let rows = &mut RowAccounts::default();
         let mut cx = OpCx { shard: &mut shard, core: CoreId(0), epoch: Epoch(1), watermark, time_us: 0, may_wait: true, rows };
         let (from, to) = (10_u32.to_be_bytes(), 110_u32.to_be_bytes());
+
         let range = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
         let mut waits = 0;
         while !cx.fetch_range(TABLE, range.0, range.1) {
@@ -462,9 +467,11 @@ mod tests {
             assert!(waits < 10_000, "it never comes");
         }
         assert!(waits > 0, "it was on the device");
+
         let waited_for = cx.shard.store_counts().pages_waited_for;
         assert_eq!(cx.shard.ordered(TABLE).range(range.0, range.1).count(), 100);
         assert_eq!(cx.shard.store_counts().pages_waited_for, waited_for, "nobody stood at the device");
+
         cx.may_wait = false;
         assert!(cx.fetch_range(TABLE, Bound::Unbounded, Bound::Unbounded), "who has waited long goes on without");
     }

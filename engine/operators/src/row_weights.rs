@@ -68,6 +68,7 @@ impl RowWeights {
         let table = shard.point(self.table, WEIGHT_BYTES);
         self.entries.clear();
         table.entries(&self.keys.as_batch(), &mut self.entries);
+
         let mut cancelled = Vec::new();
         for (i, entry) in self.entries.iter().enumerate() {
             let value = table.value_mut(entry.record);
@@ -79,6 +80,7 @@ impl RowWeights {
                 cancelled.push(i);
             }
         }
+
         // A row with weight 0 may reappear later in the batch.
         for i in cancelled {
             let key = self.keys.as_batch().key(i);
@@ -86,6 +88,7 @@ impl RowWeights {
                 table.remove(self.keys.hashes[i], key);
             }
         }
+
         Ok(())
     }
 

@@ -88,6 +88,7 @@ impl TemporalFilter {
             )
             .hint("check what the condition adds to now()")
         })?;
+
         let passed = numbers(&value)?.value(0).saturating_sub(i64::from(!self.plan.passes_equal));
         Ok(*self.passed.insert(passed.max(self.passed.unwrap_or(i64::MIN))))
     }
@@ -97,6 +98,7 @@ impl TemporalFilter {
         let values = numbers(kept.rows.column(self.plan.column))?;
         self.codec.encode(&kept.rows, &mut self.keys)?;
         self.format.encode(&kept.rows, &mut self.encoded)?;
+
         for (at, row) in self.encoded.iter().enumerate() {
             let value = values.value(at);
             let hash = self.keys.hashes[at];
@@ -106,6 +108,7 @@ impl TemporalFilter {
                 weight => self.waiting.set(shard, value, hash, row, &weight.to_le_bytes()),
             }
         }
+
         Ok(())
     }
 }
@@ -131,6 +134,7 @@ impl Operator for TemporalFilter {
             Some(passed) => passed,
             None => self.advance_to(cx.time_us, &cx.rows.node)?,
         };
+
         let values = numbers(batch.rows.column(self.plan.column))?;
         let known = (0..values.len() as u32).filter(|row| values.is_valid(*row as usize));
         let (behind, ahead): (Vec<u32>, Vec<u32>) = known.partition(|row| values.value(*row as usize) <= passed);
@@ -143,6 +147,7 @@ impl Operator for TemporalFilter {
     fn on_mark(&mut self, mark: &EpochMark, cx: &mut OpCx<'_>, out: &mut Output) -> Result<Progress> {
         let passed = self.advance_to(mark.time_us, &cx.rows.node)?;
         let more = self.waiting.take_due(cx.shard, passed, SLICE_ROWS, &mut self.due);
+
         if !self.due.is_empty() {
             let columns = self.format.decode_columns((0..self.due.len()).map(|at| self.due.keys.key(at)))?;
             let sign = if self.plan.expires { -1 } else { 1 };
@@ -152,6 +157,7 @@ impl Operator for TemporalFilter {
                 DeltaBatch::new(batch_of(&self.plan.input, columns, self.due.len())?, Weights::from_vec(weights)),
             );
         }
+
         Ok(if more { Progress::More } else { Progress::Done })
     }
 }

@@ -63,6 +63,7 @@ impl Touched {
                 keys.hashes.shrink_to(1 << 16);
             }
         }
+
         self.before.clear();
         self.before.shrink_to(1 << 22);
     }
@@ -105,6 +106,7 @@ impl Touched {
                     keys.push(key, table.hash(*record));
                 }
             }
+
             let slot = table.value_mut(*record);
             slot[OPERATOR_SCRATCH_AT..OPERATOR_SCRATCH_AT + 4].copy_from_slice(&(next as u32).to_le_bytes());
             self.before.extend_from_slice(&slot[..slot_width]);
@@ -147,6 +149,7 @@ impl Touched {
                 }
             }
         }
+
         Ok(())
     }
 }
@@ -211,6 +214,7 @@ mod tests {
             turn(&mut shard);
         }
         assert_eq!(touched.take().len(), 60_000);
+
         // In the next epoch all slots hold stale scratch, which must be ignored.
         for begin in 0..200_u64 {
             touch(&mut shard, &mut touched, begin * 50..begin * 50 + 100);
@@ -218,6 +222,7 @@ mod tests {
             turn(&mut shard);
         }
         assert_eq!(touched.len(), 10_050 + 10);
+
         let mut records = Vec::new();
         let table = shard.point(TABLE, WIDTH);
         touched.records(10_000..10_060, table, &mut records).unwrap();

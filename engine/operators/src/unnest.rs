@@ -92,6 +92,7 @@ impl Unnest {
             } else if depths.is_empty() {
                 fields.push(field.as_ref().clone());
             }
+
             for depth in depths {
                 let mut element = field.data_type();
                 for _ in 0..depth {
@@ -100,15 +101,18 @@ impl Unnest {
                 fields.push(Field::new(field.name(), element.clone(), true));
             }
         }
+
         if fields.len() != names.len() {
             let message = format!("UNNEST produces {} columns, but {} names were given", fields.len(), names.len());
             return Err(Diagnostic::new(Code::Internal, message));
         }
+
         let named = fields.into_iter().zip(names).map(|(field, name)| field.with_name(name)).collect::<Vec<_>>();
         let schema = Arc::new(Schema::new(named));
         let deepest = lists.iter().map(|(_, depth)| *depth).max().unwrap_or(0);
         let lists = lists.to_vec();
         let structs = structs.to_vec();
+
         let null_handling = options.null_handling;
         let rows_max = SLICE_ROWS;
         let bytes_max = SLICE_BYTES;
@@ -127,6 +131,7 @@ impl Unnest {
         let of = |i: usize| rows.elements[i].as_ref().or(rows.columns[self.lists[i].0].as_ref());
         let lists = open.iter().map(|i| Spans::of(of(*i).ok_or_else(|| Diagnostic::internal("a list was already unnested"))?));
         let lists = lists.collect::<Result<Vec<_>>>()?;
+
         // A column whose lists are all unnested isn't repeated: the output would be quadratic in its size.
         let is_kept = |column: usize| {
             let mut depths = self.lists.iter().filter(|(c, _)| *c == column).map(|(_, depth)| *depth).peekable();
@@ -134,15 +139,18 @@ impl Unnest {
         };
         let kept = |(column, values): (usize, &Option<ArrayRef>)| values.clone().filter(|_| is_kept(column));
         let columns: Vec<Option<ArrayRef>> = rows.columns.iter().enumerate().map(kept).collect();
+
         let cut = self.cut(&columns, &lists, rows.weights.len(), at);
         let mut repeat: Vec<u32> = Vec::with_capacity(cut.lengths.iter().sum());
         for (row, length) in cut.lengths.iter().enumerate() {
             repeat.resize(repeat.len() + length, (at.row + row) as u32);
         }
+
         let mut elements = vec![None; self.lists.len()];
         for (i, list) in open.iter().zip(&lists) {
             elements[*i] = Some(list.elements(at, &cut.lengths)?);
         }
+
         let weights = rows.weights.take(&repeat);
         let indices = UInt32Array::from(repeat);
         let repeated = |column: Option<ArrayRef>| {
@@ -159,6 +167,7 @@ impl Unnest {
             |row: usize, count: usize| -> usize { kept.iter().flatten().map(|column| values_bytes(column, row, count)).sum() };
         let element_bytes = |row: usize, count: usize| -> usize { lists.iter().map(|list| list.bytes(row, count)).sum() };
         let first = wanted(at.row).saturating_sub(at.element);
+
         let mut lengths = vec![first];
         let mut sum = first;
         let mut longest = first;
@@ -171,6 +180,7 @@ impl Unnest {
             sum += length;
             longest = longest.max(length);
         }
+
         // Usually the lists are short enough to skip per-row checks.
         let count = lengths.len();
         let at_most = repeated_bytes(at.row, count).saturating_mul(longest).saturating_add(element_bytes(at.row, count));
@@ -183,15 +193,18 @@ impl Unnest {
             let fitting = fitting.count().max(1);
             lengths.truncate(fitting);
         }
+
         let most = if lengths.len() == 1 && at_most > self.bytes_max {
             let width = repeated_bytes(at.row, 1) + element_bytes(at.row, 1) / wanted(at.row).max(1);
             (self.bytes_max / width.max(1)).clamp(1, self.rows_max)
         } else {
             self.rows_max
         };
+
         if lengths.len() == 1 && first > most {
             return Cut { lengths: vec![most], next: Cursor { row: at.row, element: at.element + most } };
         }
+
         let next = Cursor { row: at.row + lengths.len(), element: 0 };
         Cut { lengths, next }
     }
@@ -207,17 +220,20 @@ impl Unnest {
                 }
                 continue;
             }
+
             let before = output.len();
             output.extend(self.lists.iter().zip(&rows.elements).filter(|((c, _), _)| *c == index).filter_map(|(_, e)| e.clone()));
             if output.len() == before {
                 output.extend(column.clone());
             }
         }
+
         for (column, field) in output.iter_mut().zip(self.schema.fields()) {
             if column.data_type() != field.data_type() {
                 *column = cast(column, field.data_type()).map_err(Diagnostic::internal)?;
             }
         }
+
         let options = RecordBatchOptions::new().with_row_count(Some(rows.weights.len()));
         let batch = RecordBatch::try_new_with_options(self.schema.clone(), output, &options).map_err(Diagnostic::internal)?;
         Ok(DeltaBatch::new(batch, rows.weights))
@@ -252,6 +268,7 @@ impl Operator for Unnest {
             out.emit(PORT_MAIN, self.finish(Rows::of(&rest.take(), 0))?);
             return Ok(Progress::Done);
         }
+
         let mut emitted = false;
         while !emitted {
             let (rows, depth) = match self.open.pop() {
@@ -276,6 +293,7 @@ impl Operator for Unnest {
             if rows.weights.is_empty() {
                 continue;
             }
+
             if depth > 1 {
                 self.open.push(Level { depth: depth - 1, rows, at: Cursor { row: 0, element: 0 } });
             } else {
@@ -283,6 +301,7 @@ impl Operator for Unnest {
                 emitted = true;
             }
         }
+
         Ok(if self.open.is_empty() && rest.num_rows() == 0 { Progress::Done } else { Progress::More })
     }
 
@@ -347,6 +366,7 @@ impl<'a> Spans<'a> {
         if self.nulls.is_some_and(|nulls| nulls.is_null(row)) {
             return None;
         }
+
         // Offsets of a valid array are never negative.
         Some(match self.offsets {
             Offsets::Small(offsets) => (offsets[row] as usize, (offsets[row + 1] - offsets[row]) as usize),
@@ -372,6 +392,7 @@ impl<'a> Spans<'a> {
             let (start, count) = self.span(at.row + row).unwrap_or((0, 0));
             (start + skipped, count.saturating_sub(skipped).min(*length), *length)
         });
+
         // Usually the elements are already laid out this way.
         let mut whole: Option<(usize, usize)> = None;
         let is_whole = ranges.clone().filter(|(_, _, length)| *length > 0).all(|(start, count, length)| {
@@ -379,13 +400,16 @@ impl<'a> Spans<'a> {
             whole = Some((first, sum + length));
             count == length && first + sum == start
         });
+
         if let Some((first, sum)) = whole.filter(|_| is_whole) {
             return Ok(self.values.slice(first, sum));
         }
+
         let mut indices: Vec<Option<u64>> = Vec::with_capacity(lengths.iter().sum());
         for (start, count, length) in ranges {
             indices.extend((0..length).map(|i| (i < count).then_some((start + i) as u64)));
         }
+
         take(&self.values, &UInt64Array::from(indices), None).map_err(Diagnostic::internal)
     }
 }
@@ -433,6 +457,7 @@ mod tests {
         let mut accounts = RowAccounts::default();
         let watermark = Watermark::MIN;
         let rows = &mut accounts;
+
         let mut cx = OpCx { shard: &mut shard, core: CoreId(0), epoch: Epoch(1), watermark, time_us: 0, may_wait: true, rows };
         let mut given = Vec::new();
         loop {
@@ -467,6 +492,7 @@ mod tests {
     ) -> (Unnest, BTreeMap<String, i64>) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let context = SessionContext::new();
+
         let mut counts = BTreeMap::new();
         let mut operator = None;
         for (row, weight) in weights.iter().enumerate() {
@@ -476,10 +502,12 @@ mod tests {
                 .unwrap()
                 .build()
                 .unwrap();
+
             let LogicalPlan::Unnest(node) = &plan else { panic!("{plan}") };
             let lists: Vec<_> = node.list_type_columns.iter().map(|(i, list)| (*i, list.depth)).collect();
             let names: Vec<_> = node.schema.fields().iter().map(|f| f.name().clone()).collect();
             operator = Some(Unnest::new(&rows.schema(), &lists, &node.struct_type_columns, &node.options, &names).unwrap());
+
             let frame = datafusion::dataframe::DataFrame::new(context.state(), plan);
             for batch in runtime.block_on(frame.collect()).unwrap() {
                 for (row, w) in counted([(&batch, Weights::Ones(batch.num_rows()))]) {
@@ -487,6 +515,7 @@ mod tests {
                 }
             }
         }
+
         counts.retain(|_, w| *w != 0);
         (operator.unwrap(), counts)
     }
@@ -563,6 +592,7 @@ mod tests {
         let columns: Vec<ArrayRef> = vec![Arc::new(Int64Array::from(vec![1, 2])), Arc::new(StringArray::from(vec!["p", "q"]))];
         let structs = StructArray::new(fields.into(), columns, Some(vec![true, false].into()));
         let batch = batch_of(vec![("s", Arc::new(structs)), ("a", lists(&[Some(vec![Some(1), Some(2)]), Some(vec![Some(3)])]))]);
+
         let names: Vec<String> = ["x", "y", "a"].map(String::from).to_vec();
         let mut operator = Unnest::new(&batch.schema(), &[(1, 1)], &[0], &UnnestOptions::new(), &names).unwrap();
         let out = run(&mut operator, DeltaBatch::append(batch));
@@ -578,6 +608,7 @@ mod tests {
             builder.values().append_value(value);
         }
         builder.append(true).unwrap();
+
         let batch = batch_of(vec![("m", Arc::new(builder.finish()))]);
         let mut operator = Unnest::new(&batch.schema(), &[(0, 1)], &[], &UnnestOptions::new(), &["m".to_owned()]).unwrap();
         let out = run(&mut operator, DeltaBatch::append(batch));
@@ -600,10 +631,12 @@ mod tests {
             batch_of(vec![("a", lists(&[short(), Some((0..100_000).map(Some).collect()), short()])), ("t", Arc::new(texts))]);
         let names = ["a".to_owned(), "t".to_owned()];
         let mut operator = Unnest::new(&batch.schema(), &[(0, 1)], &[], &UnnestOptions::new(), &names).unwrap();
+
         let mut shard = Shard::new(ShardOptions { budget_bytes: 1 << 20 });
         let mut accounts = RowAccounts::default();
         let watermark = Watermark::MIN;
         let rows = &mut accounts;
+
         let mut cx = OpCx { shard: &mut shard, core: CoreId(0), epoch: Epoch(1), watermark, time_us: 0, may_wait: true, rows };
         let mut rest = DeltaBatch::append(batch);
         let mut seen = 0;
@@ -618,6 +651,7 @@ mod tests {
                 assert_eq!(last, if seen == 3 { 7 } else { seen as i64 - 4 }, "in their order");
             }
         }
+
         assert!(seen > 50 * 15, "{seen} rows in 50 slices");
     }
 

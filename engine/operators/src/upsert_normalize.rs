@@ -98,10 +98,12 @@ impl Operator for UpsertNormalize {
     fn on_delta(&mut self, _port: Port, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         self.codec.encode(&batch.rows, &mut self.keys)?;
         self.format.encode(&batch.rows, &mut self.rows)?;
+
         // Prefetch the records in one batch. A key may occur twice, so each is looked up again when processed.
         self.found.clear();
         cx.shard.point(self.last_rows, 0).find(&self.keys.as_batch(), &mut self.found);
         self.changes.clear();
+
         let marks = self.unchanged.as_ref().map(|unchanged| (unchanged, batch.rows.column(unchanged.column).as_binary_view()));
         let mut weights = Vec::with_capacity(2 * batch.num_rows());
         let mut may_have_displaced = self.has_displaced_rows(cx.shard);
@@ -128,6 +130,7 @@ impl Operator for UpsertNormalize {
             if old.is_none() && batch.weights.get(at) == REFRESH_WEIGHT {
                 continue;
             }
+
             let is_own = new.is_some() && displacement != Some(Displacement::IsUndone);
             let update = marks.filter(|(_, bitmaps)| is_own && bitmaps.is_valid(at));
             if let (None, Some(consistency)) = (old, self.unknown_deletes)
@@ -135,18 +138,22 @@ impl Operator for UpsertNormalize {
             {
                 consistency.missing_row(cx.rows, 1).map_err(unknown_key)?;
             }
+
             if let Some((unchanged, bitmaps)) = update {
                 let known = old.ok_or("the job has not read that row before");
                 unchanged.fill(&self.format, bitmaps.value(at), known, row, &mut self.filled)?;
                 new = Some(&self.filled);
             }
+
             if old == new {
                 continue;
             }
+
             if let Some(old) = old {
                 self.changes.push(old);
                 weights.push(-1);
             }
+
             if let Some(new) = new {
                 self.changes.push(new);
                 weights.push(1);
@@ -155,6 +162,7 @@ impl Operator for UpsertNormalize {
                 table.remove(hash, key);
             }
         }
+
         out.emit(PORT_MAIN, DeltaBatch::new(self.format.decode(self.changes.iter())?, Weights::from_vec(weights)));
         Ok(())
     }
@@ -184,6 +192,7 @@ mod tests {
     fn batch(rows: &[Upsert]) -> RecordBatch {
         let text =
             |part: fn(&Upsert) -> Option<&'static str>| Arc::new(StringViewArray::from_iter(rows.iter().map(part))) as ArrayRef;
+
         RecordBatch::try_from_iter_with_nullable([
             ("id", Arc::new(Int64Array::from_iter_values(rows.iter().map(|row| row.0))) as ArrayRef, false),
             ("body", text(|row| row.1), true),

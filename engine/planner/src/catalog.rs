@@ -146,9 +146,11 @@ impl Catalog {
         if !self.make_room(&create.name, create.if_not_exists, create.or_replace)? {
             return Ok(None);
         }
+
         let def = table_def(create)?;
         let name = def.name.clone();
         self.relations.insert(name.clone(), Relation::Table(def));
+
         Ok(match self.relations.get(&name) {
             Some(Relation::Table(def)) => Some(def),
             _ => None,
@@ -161,6 +163,7 @@ impl Catalog {
         if !self.make_room(&create.name, create.if_not_exists, create.or_replace)? {
             return Ok(None);
         }
+
         for (index, field) in schema.fields().iter().enumerate() {
             if schema.fields()[..index].iter().any(|other| other.name() == field.name()) {
                 return Err(Diagnostic::new(
@@ -171,6 +174,7 @@ impl Catalog {
                 .hint("rename one of them with AS"));
             }
         }
+
         let name = names::last(&create.name);
         let def = ViewDef {
             name: name.clone(),
@@ -261,9 +265,11 @@ impl Catalog {
             DropKind::View(ViewKind::Stream) => "stream",
             DropKind::View(ViewKind::Materialized) => "materialized view",
         };
+
         let Some(name) = self.key(&drop.name)? else {
             return if drop.if_exists { Ok(None) } else { Err(self.unknown(&drop.name)) };
         };
+
         let what = self.relations.get(&name).map_or("", Relation::what);
         // Sources and sinks are tables, too.
         let fits = what == right
@@ -274,6 +280,7 @@ impl Catalog {
                 .at(names::span(&drop.name))
                 .hint(format!("write DROP {} {name}", what.to_ascii_uppercase())));
         }
+
         self.relations.remove(&name);
         Ok(Some(name))
     }
@@ -285,6 +292,7 @@ impl Catalog {
                 self.relations.iter().filter(|(_, relation)| wanted(relation)).map(|(name, _)| name.as_str()).collect();
             names.join("\n")
         };
+
         Ok(match show {
             Show::Tables => list(&|r| matches!(r, Relation::Table(_) | Relation::Sink(_))),
             Show::Sources => list(&|r| r.what() == "source"),
@@ -335,9 +343,11 @@ impl Catalog {
                     if table.primary_key.contains(&index) {
                         notes.push("PRIMARY KEY".to_owned());
                     }
+
                     if !column.field.is_nullable() && !matches!(column.source, ColumnSource::Computed(_)) {
                         notes.push("NOT NULL".to_owned());
                     }
+
                     match &column.source {
                         ColumnSource::Physical => {}
                         ColumnSource::Computed(expr) => notes.push(format!("AS {expr}")),
@@ -345,9 +355,11 @@ impl Catalog {
                             notes.push(format!("METADATA FROM '{key}'{}", if *is_virtual { " VIRTUAL" } else { "" }));
                         }
                     }
+
                     if let Some(mark) = table.watermark.as_ref().filter(|mark| mark.column == index) {
                         notes.push(format!("WATERMARK AS {}", mark.expr));
                     }
+
                     let shown = match column.source {
                         ColumnSource::Computed(_) if *column.field.data_type() == DataType::Null => String::new(),
                         _ => type_name(column),
@@ -368,6 +380,7 @@ impl Catalog {
                 .at(names::span(name)));
             }
         }
+
         out.truncate(out.trim_end_matches('\n').len());
         Ok(out)
     }
@@ -382,13 +395,16 @@ impl Catalog {
             .at(names::span(name))
             .hint(format!("write {}", names::last(name))));
         };
+
         let Some(ident) = one.as_ident() else {
             return Err(Diagnostic::new(Code::Syntax, format!("`{name}` is not a valid name")));
         };
+
         if self.relations.len() >= RELATIONS_MAX {
             return Err(Diagnostic::new(Code::InvalidArgument, format!("the job defines more than {RELATIONS_MAX} relations"))
                 .at(names::span(name)));
         }
+
         // Unquoted `T` is the same name as `t`, so one would shadow the other. A quoted name is always reachable.
         let lower = ident.value.to_lowercase();
         let is_same =
@@ -398,14 +414,17 @@ impl Catalog {
             .iter()
             .find(|(other, _)| ident.value == **other || (ident.quote_style.is_none() && is_same(other)))
             .map(|(name, relation)| (name.clone(), relation.what(), relation.span()));
+
         let Some((taken, what, _)) = taken else { return Ok(true) };
         if if_not_exists {
             return Ok(false);
         }
+
         if or_replace {
             self.relations.remove(&taken);
             return Ok(true);
         }
+
         Err(Diagnostic::new(Code::DuplicateName, format!("{what} `{taken}` already exists"))
             .at(names::span(name))
             .hint("choose another name, or write CREATE OR REPLACE"))
@@ -420,6 +439,7 @@ impl Catalog {
         if self.relations.contains_key(&ident.value) {
             return Ok(Some(ident.value.clone()));
         }
+
         Ok(names::resolve(ident, self.relations.keys().map(String::as_str))?
             .and_then(|index| self.relations.keys().nth(index).cloned()))
     }
@@ -458,6 +478,7 @@ fn table_def(create: &CreateTable) -> Result<TableDef> {
             return Err(Diagnostic::new(Code::DuplicateName, format!("table `{}` has two columns named `{name}`", create.name))
                 .at(span_of(column.name.span)));
         }
+
         let (field, source) = match &column.kind {
             ColumnKind::Physical { data_type, not_null } => (types::field(name, data_type, *not_null), ColumnSource::Physical),
             ColumnKind::Metadata { data_type, not_null, key, is_virtual } => {
@@ -465,15 +486,18 @@ fn table_def(create: &CreateTable) -> Result<TableDef> {
             }
             ColumnKind::Computed(expr) => (Ok(Field::new(name, DataType::Null, true)), ColumnSource::Computed(expr.clone())),
         };
+
         let field = field.map_err(|error| {
             Diagnostic { message: format!("column `{name}` of `{}`: {}", create.name, error.message), ..error }.at(column.span)
         })?;
+
         let (length, has_length_inside) = match &column.kind {
             ColumnKind::Physical { data_type, .. } | ColumnKind::Metadata { data_type, .. } => {
                 (types::declared_length(data_type), types::has_length_inside(data_type))
             }
             ColumnKind::Computed(_) => (None, false),
         };
+
         columns.push(TableColumn {
             field: Arc::new(field),
             source,
@@ -483,6 +507,7 @@ fn table_def(create: &CreateTable) -> Result<TableDef> {
             span: column.span,
         });
     }
+
     let place = |ident: &Ident, what: &str| {
         names::resolve(ident, columns.iter().map(|column| column.field.name().as_str()))?.ok_or_else(|| {
             let error = Diagnostic::new(
@@ -496,6 +521,7 @@ fn table_def(create: &CreateTable) -> Result<TableDef> {
             }
         })
     };
+
     let primary_key = create.primary_key.iter().map(|ident| place(ident, "PRIMARY KEY")).collect::<Result<Vec<_>>>()?;
     let partitioned_by = create.partitioned_by.iter().map(|ident| place(ident, "PARTITIONED BY")).collect::<Result<Vec<_>>>()?;
     for (list, idents, what) in
@@ -511,6 +537,7 @@ fn table_def(create: &CreateTable) -> Result<TableDef> {
             }
         }
     }
+
     let watermark = match &create.watermark {
         None => None,
         Some(mark) if create.role == TableRole::Sink => {
@@ -518,6 +545,7 @@ fn table_def(create: &CreateTable) -> Result<TableDef> {
         }
         Some(mark) => Some(WatermarkDef { column: place(&mark.column, "WATERMARK")?, expr: mark.expr.clone(), span: mark.span }),
     };
+
     for index in &primary_key {
         if matches!(columns[*index].source, ColumnSource::Computed(_)) {
             return Err(Diagnostic::new(
@@ -527,10 +555,12 @@ fn table_def(create: &CreateTable) -> Result<TableDef> {
             .at(columns[*index].span)
             .hint("a key cannot contain computed columns"));
         }
+
         // Key columns are implicitly NOT NULL.
         let field = columns[*index].field.as_ref().clone().with_nullable(false);
         columns[*index].field = Arc::new(field);
     }
+
     Ok(TableDef {
         name: names::last(&create.name),
         role: create.role,
@@ -579,22 +609,27 @@ fn show_create(table: &TableDef) -> String {
             }
         });
     }
+
     let list =
         |indexes: &[usize]| indexes.iter().map(|index| quoted(table.columns[*index].field.name())).collect::<Vec<_>>().join(", ");
     if let Some(mark) = &table.watermark {
         parts.push(format!("WATERMARK FOR {} AS {}", list(&[mark.column]), mark.expr));
     }
+
     if !table.primary_key.is_empty() {
         parts.push(format!("PRIMARY KEY ({}) NOT ENFORCED", list(&table.primary_key)));
     }
+
     let word = Relation::Table(table.clone()).what().to_ascii_uppercase();
     let mut out = format!("CREATE {word} {} (\n  {}\n)", quoted(&table.name), parts.join(",\n  "));
     if let Some(comment) = &table.comment {
         out.push_str(&format!(" COMMENT {}", text(comment)));
     }
+
     if !table.partitioned_by.is_empty() {
         out.push_str(&format!(" PARTITIONED BY ({})", list(&table.partitioned_by)));
     }
+
     let options: Vec<String> = table
         .options
         .iter()
@@ -607,9 +642,11 @@ fn show_create(table: &TableDef) -> String {
             format!("{} = {shown}", text(key))
         })
         .collect();
+
     if !options.is_empty() {
         out.push_str(&format!(" WITH (\n  {}\n)", options.join(",\n  ")));
     }
+
     out
 }
 
@@ -640,6 +677,7 @@ mod tests {
                 other => panic!("{other:?}"),
             }
         }
+
         Ok(out)
     }
 
@@ -655,6 +693,7 @@ mod tests {
              p INT METADATA FROM 'partition' VIRTUAL,\n  WATERMARK FOR when AS `when` - INTERVAL '5 seconds',\n  PRIMARY KEY (id) NOT ENFORCED\n) \
              PARTITIONED BY (price) WITH (\n  'connector' = 'x',\n  'db.password' = '******'\n)"
         );
+
         let again = run(&format!("{shown}; SHOW CREATE TABLE ORDERS")).unwrap().remove(0);
         assert_eq!(again, shown);
     }
@@ -678,6 +717,7 @@ mod tests {
         assert_eq!(code("CREATE TABLE `orders` (a INT); DESCRIBE oRDERS"), Code::AmbiguousName);
         assert_eq!(code("DROP VIEW orders"), Code::InvalidArgument);
         assert_eq!(code("DROP TABLE orders; DESCRIBE orders"), Code::UnknownTable);
+
         assert_eq!(code("CREATE TABLE b (a INT, a INT)"), Code::DuplicateName);
         assert_eq!(code("CREATE TABLE b (a INT, WATERMARK FOR x AS a)"), Code::UnknownColumn);
         assert_eq!(code("CREATE TABLE b (a INT, PRIMARY KEY (a, A) NOT ENFORCED)"), Code::DuplicateName);
@@ -685,6 +725,7 @@ mod tests {
         assert_eq!(code("CREATE SOURCE b (a INT); INSERT INTO b SELECT 1"), Code::InvalidArgument);
         assert_eq!(code("CREATE TABLE a.b (a INT)"), Code::Unsupported);
         assert!(run(&format!("{ORDERS} CREATE TABLE IF NOT EXISTS orders (a INT); DROP TABLE IF EXISTS nothing; CREATE OR REPLACE TABLE orders (b INT)")).is_ok());
+
         let error = run(&format!("{ORDERS} DESCRIBE ordres")).unwrap_err();
         assert_eq!(error.hint.as_deref(), Some("did you mean `Orders`?"));
     }

@@ -48,6 +48,7 @@ pub(crate) fn withholds_failures(plan: &StreamPlan, node: &StreamNode) -> bool {
     let changes = |node: &StreamNode| node.changes != ChangeKind::Append;
     let passes_rows = |node: &StreamNode| {
         use StreamOp as O;
+
         let is_plain = matches!(node.op, O::Source(_) | O::Chain { .. } | O::Union | O::Unnest(_) | O::Untimed | O::NetChanges);
         is_plain
             || matches!(
@@ -59,6 +60,7 @@ pub(crate) fn withholds_failures(plan: &StreamPlan, node: &StreamNode) -> bool {
                     | O::RowTimes { .. }
             )
     };
+
     matches!(node.op, StreamOp::Chain { .. } | StreamOp::Join(_) | StreamOp::CrossJoin(_))
         && node.inputs.iter().any(|input| !plan.upstream(input.from, changes).all(passes_rows))
 }

@@ -93,6 +93,7 @@ impl Part {
                 }
             }
         }
+
         parts
     }
 

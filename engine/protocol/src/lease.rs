@@ -48,6 +48,7 @@ impl State {
         if self.stop.is_some() {
             return None;
         }
+
         let seats = || (0..).zip(workers.iter().zip(&self.leases));
         let returned = seats().find_map(|(seat, (presence, lease))| match *presence {
             Presence::Ready { process, .. } if lease.is_none_or(|lease| (lease.worker, lease.process) != (seat, process)) => {
@@ -55,6 +56,7 @@ impl State {
             }
             _ => None,
         });
+
         let taken_over = || {
             let is_orphan = |presence: &Presence, lease: &Option<Lease>| {
                 *presence == Presence::Lost && !lease.is_some_and(|lease| can_stay(&lease, workers))
@@ -63,6 +65,7 @@ impl State {
             self.best_heir(workers, |worker| has_copy(seat.into(), worker.into()))
                 .map(|(worker, process)| (seat, worker, process))
         };
+
         let (seat, worker, process) = returned.or_else(taken_over)?;
         let lease = Lease { number: self.lease_number(usize::from(seat)) + 1, worker, process };
         Some(Proposal { worker: seat, ticket: Ticket::default(), command: Command::Assign(lease) })
@@ -123,13 +126,16 @@ mod tests {
         assert_eq!(settle(&mut state, &[READY; 5]), [0, 1, 2, 3, 4]);
         let two_lost = [Lost, Lost, READY, READY, READY];
         assert_eq!(settle(&mut state, &two_lost), [0, 1, 2, 3, 4], "the group has no checkpoint yet");
+
         state.has_checkpointed = true;
         assert_eq!(settle(&mut state, &[Away, READY, READY, READY, READY]), [0, 1, 2, 3, 4]);
         assert_eq!(settle(&mut state, &two_lost), [4, 3, 2, 3, 4]);
         assert_eq!(settle(&mut state, &[Lost, Lost, READY, READY, Away]), [4, 3, 2, 3, 4]);
+
         let declining = Presence::Ready { process: 1, takes_guests: false };
         assert_eq!(settle(&mut state, &[Lost, Lost, READY, READY, declining]), [2, 3, 2, 3, 4]);
         assert_eq!(settle(&mut state, &[Lost, READY, READY, READY, READY]), [2, 1, 2, 3, 4]);
+
         state.last_outcome = Some(Outcome::Finished);
         assert_eq!(settle(&mut state, &[READY, Lost, READY, READY, READY]), [0, 1, 2, 3, 4], "nothing is left to take over");
     }
@@ -140,6 +146,7 @@ mod tests {
         let assign = |number| Command::Assign(Lease { number, worker: 0, process: number });
         let ticket = |incarnation, attempt| Ticket { incarnation, process: 0, attempt };
         let join = || Command::Join(Box::default());
+
         for (ticket, command) in [
             (ticket(0, 0), assign(1)),
             (ticket(1, 1), join()),
@@ -149,6 +156,7 @@ mod tests {
         ] {
             state.apply(Proposal { worker: 0, ticket, command });
         }
+
         assert_eq!((state.lease_number(0), state.members[0].ticket), (2, None));
         assert_eq!([1, 2].map(|lease| state.step(0, &ticket(lease, 2))), [Step::Superseded, Step::Wait]);
     }

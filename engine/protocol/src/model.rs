@@ -134,6 +134,7 @@ impl World {
             resumed: BTreeMap::new(),
             failover: None,
         };
+
         world.new_epoch();
         world
     }
@@ -198,6 +199,7 @@ impl World {
             let is_noted = self.random.below(2) == 0;
             self.send(worker, is_noted)?;
         }
+
         let process = &mut self.processes[worker];
         if self.random.below(2) == 0 {
             if let Some(proposal) = process.pending.pop_front() {
@@ -206,16 +208,20 @@ impl World {
             }
             return Ok(());
         }
+
         if process.end.is_some() {
             return Ok(());
         }
+
         let Some(ticket) = process.ticket else {
             self.join(worker);
             return Ok(());
         };
+
         if !process.is_cut_off {
             process.view = (process.view + self.random.below(self.history.len())).min(self.history.len() - 1);
         }
+
         let state = self.history[process.view].clone();
         if process.run == Some(state.run) && state.started_us.is_some() && state.complete == state.version() {
             if !self.write_record(worker, false) {
@@ -223,6 +229,7 @@ impl World {
             }
             self.confirm(worker);
         }
+
         let process = &mut self.processes[worker];
         match state.step(worker, &ticket) {
             Step::Wait => {}
@@ -236,6 +243,7 @@ impl World {
             }
             Step::Work(_) => {}
         }
+
         Ok(())
     }
 
@@ -244,12 +252,14 @@ impl World {
         let volume = &self.volumes[worker];
         let process = &mut self.processes[worker];
         process.attempts += 1;
+
         let incarnation = process.lease.map_or(volume.incarnation, |lease| lease.number);
         process.ticket = Some(Ticket { incarnation, process: 0, attempt: process.attempts });
         process.reported = None;
         process.run = None;
         process.sending = None;
         process.waiting = None;
+
         let join = Join {
             cores: self.cores,
             vnodes: 256,
@@ -266,6 +276,7 @@ impl World {
         if !self.write_record(worker, self.processes[worker].run.is_none()) {
             return Ok(());
         }
+
         let report = match phase {
             Phase::Join => return Err("no work is due between runs".to_owned()),
             Phase::Store => {
@@ -315,6 +326,7 @@ impl World {
                 prepared
             }
         };
+
         self.propose(worker, report);
         Ok(())
     }
@@ -334,6 +346,7 @@ impl World {
                 None => return Ok(false),
             },
         };
+
         if is_start {
             require(state.run > volume.last_run, "a run number is used again")?;
             require(process.position >= self.confirmed, "input is gone that the run needs")?;
@@ -344,6 +357,7 @@ impl World {
             let owners: BTreeSet<_> = state.owners.iter().map(|owner| usize::from(*owner)).collect();
             require(state.owners.len() == 256 && owners.into_iter().eq(0..cores), "a vnode or a core is unassigned")?;
         }
+
         let key = |checkpoint: &Option<Checkpoint>| checkpoint.as_ref().map(|checkpoint| (checkpoint.run, checkpoint.version));
         volume.is_published &= key(&volume.manifest) == key(&checkpoint);
         volume.last_run = state.run;
@@ -373,6 +387,7 @@ impl World {
             volume.is_published |= volume.manifest.as_ref().is_some_and(|manifest| manifest.version == batch.version);
             process.sending = process.waiting.take();
         }
+
         self.commit(worker, batch)
     }
 
@@ -380,6 +395,7 @@ impl World {
         if let Some(known) = self.markers[worker].as_ref().filter(|known| known.version >= batch.version) {
             return require(known.version > batch.version || *known == batch, "a version is published with other pieces");
         }
+
         for piece in batch.pieces.iter().flat_map(|(_, pieces)| pieces) {
             let rows = self.hidden.remove(piece).ok_or("a piece that a checkpoint names was deleted or published")?;
             require(std::mem::replace(&mut self.output[worker], rows.end) == rows.start, "output is repeated or lost")?;
@@ -406,6 +422,7 @@ impl World {
         let cores = vec![CorePart { version, checksum: Some(run) }; self.cores.into()];
         let part = Part { cores, pieces: vec![("out".to_owned(), vec![piece.clone()])], ..Part::default() };
         let ending = if end == INPUT { Some(Ending::Finished) } else { state.stop.as_ref().map(|_| Ending::Stopped) };
+
         // A stop reaches all cores at the same cut.
         let ending = ending.filter(|ending| *ending == Ending::Finished || self.stops_at(state));
         (Command::Prepared { version, part, time_us: 0, ending, withheld: Vec::new() }, piece, start..end)
@@ -425,10 +442,12 @@ impl World {
             part.pieces.splice(..0, merged.flat_map(|batch| batch.pieces));
             part.sending.clone_from(&process.sending);
         }
+
         let part = (state.run, rows.end);
         if self.volumes[worker].parts.insert(state.version() + 1, part) != Some(part) {
             self.hidden.insert(piece, rows);
         }
+
         report
     }
 
@@ -442,6 +461,7 @@ impl World {
             } else {
                 self.act(worker)?;
             }
+
             if self.processes.iter().all(|process| process.end == Some(End::Finished)) {
                 return require(self.output.iter().all(|end| *end == INPUT), "output is missing").map(|()| End::Finished);
             }
@@ -449,6 +469,7 @@ impl World {
                 return Ok(End::StateLost);
             }
         }
+
         Err("the job does not finish".to_owned())
     }
 }
@@ -514,6 +535,7 @@ fn workers_that_do_not_belong_together_start_no_run() {
     };
     assert_eq!(refusal(holding("a"), join()), None);
     assert_eq!(refusal(join(), Join { expects_checkpoint: true, ..join() }), Some(Outcome::StateLost));
+
     for (first, second, expected) in [
         (join(), Join { build: "other".to_owned(), ..join() }, "worker 1 has build other"),
         (join(), Join { plan: "other".to_owned(), ..join() }, "worker 1 has plan other"),

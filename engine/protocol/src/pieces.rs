@@ -45,6 +45,7 @@ impl Part {
         if self.lists().map(|list| list.iter().map(size).sum::<usize>()).sum::<usize>() <= bytes_max {
             return Vec::new();
         }
+
         // Only the sender computes it, so it needn't be stable.
         let mut hasher = DefaultHasher::new();
         let mut entries = Vec::<Vec<_>>::new();
@@ -62,6 +63,7 @@ impl Part {
                 }
             }
         }
+
         let hash = hasher.finish();
         let count = entries.len() as u32;
         self.pieces.push(Awaited { hash, sender, entries: count }.entry());
@@ -80,6 +82,7 @@ impl Part {
         let is_next = |awaited: &Awaited| awaited.hash == entry.hash && awaited.entries.checked_sub(1) == Some(entry.left);
         let Some(awaited) = self.awaited().filter(is_next) else { return };
         self.pieces.pop();
+
         let mut lists: Vec<_> = self.lists().collect();
         for (at, piece) in &entry.pieces {
             if let Some(list) = lists.get_mut(*at as usize) {
@@ -123,10 +126,12 @@ mod tests {
         let whole = Checkpoint { job, definition, run: 1, version: 2, time_us: 0, finished: false, owners: vec![0, 1], parts };
         let mut named = whole.clone();
         let entries: Vec<Pieces> = named.parts.iter_mut().flat_map(|part| part.reduce(1, 1000)).collect();
+
         for (worker, checkpoint) in [(0, None), (1, Some(named))] {
             apply(&mut state, worker, Command::Join(Box::new(Join { cores: 1, vnodes: 2, checkpoint, ..Join::default() })));
         }
         assert_eq!([0, 1].map(|worker| state.awaited_parts(worker).count()), [0, 2]);
+
         for entry in entries {
             assert_eq!(state.step(0, &Ticket::default()), Step::Wait);
             apply(&mut state, 1, Command::Pieces(Box::new(entry)));
@@ -139,6 +144,7 @@ mod tests {
                 apply(&mut state, worker, command.clone());
             }
         }
+
         for worker in [0, 1] {
             let mut part = large("z");
             let entries = part.reduce(worker, 1000);
@@ -147,6 +153,7 @@ mod tests {
                 apply(&mut state, worker, Command::Pieces(Box::new(entry)));
             }
         }
+
         assert_eq!(state.checkpoint.unwrap().parts, [large("z"), large("z")]);
     }
 }

@@ -246,6 +246,7 @@ impl State {
         if let Command::Assign(lease) = command {
             return self.assign(worker, lease);
         }
+
         if let Command::Join(join) = command {
             let is_holder = self.leases[at].is_none_or(|lease| lease.number == ticket.incarnation);
             if is_holder && member.ticket.is_none_or(|known| ticket.follows(&known)) {
@@ -253,13 +254,16 @@ impl State {
             }
             return;
         }
+
         if member.ticket != Some(ticket) {
             return;
         }
+
         if member.outcome.is_some() {
             member.has_left |= command == Command::Leave;
             return;
         }
+
         match (phase, command) {
             (Phase::Store, Command::Stored { version: stored }) if stored == version => {}
             (Phase::Publish, Command::Published { version: published, next_cut }) if published == version => {
@@ -303,6 +307,7 @@ impl State {
             }
             _ => return,
         }
+
         self.members[at].has_reported = self.members[at].part.awaited().is_none();
         if self.awaited().next().is_none() {
             self.advance();
@@ -314,6 +319,7 @@ impl State {
         if lease.number != self.lease_number(at) + 1 {
             return;
         }
+
         if self.phase != Phase::Join {
             let has_moved = self.leases[at].is_some_and(|before| before.worker != lease.worker);
             self.end(Outcome::Aborted { worker, cause: if has_moved { Cause::Moved(lease.worker) } else { Cause::Restarted } });
@@ -326,13 +332,16 @@ impl State {
         if self.phase != Phase::Join {
             self.end(Outcome::Aborted { worker, cause: Cause::Restarted });
         }
+
         let member = &mut self.members[usize::from(worker)];
         *member = Member { ticket: Some(ticket), ..Member::default() };
+
         // The other workers of a finished job don't join again.
         if self.last_outcome == Some(Outcome::Finished) {
             member.outcome = Some(Outcome::Finished);
             return;
         }
+
         member.join = Some(join);
         member.has_reported = true;
         if self.awaited().next().is_none() {
@@ -355,6 +364,7 @@ impl State {
         for member in &mut self.members {
             *member = Member { ticket: member.ticket, outcome: Some(outcome.clone()), ..Member::default() };
         }
+
         // What was not yet complete comes again with the next joins.
         let is_whole = |checkpoint: &Checkpoint| checkpoint.parts.iter().all(|part| part.awaited().is_none());
         self.checkpoint.take_if(|checkpoint| !is_whole(checkpoint));
@@ -374,6 +384,7 @@ impl State {
             Phase::Restore => self.start_rows(),
             Phase::Run => self.commit(),
         };
+
         match next {
             Ok(phase) => {
                 self.phase = phase;
@@ -389,6 +400,7 @@ impl State {
         let joins: Vec<Join> = self.members.iter_mut().filter_map(|member| member.join.take()).map(|join| *join).collect();
         let first = &joins[0];
         check_alike(&joins)?;
+
         let checkpoints = || joins.iter().filter_map(|join| join.checkpoint.as_ref()).chain(&self.checkpoint);
         let newest = checkpoints().max_by_key(|checkpoint| (checkpoint.run, checkpoint.version)).cloned();
         let cores = joins.len() * usize::from(first.cores);
@@ -397,6 +409,7 @@ impl State {
                 if checkpoints().any(|checkpoint| checkpoint.job != newest.job) {
                     return Err(Outcome::Mismatch("the workers' volumes hold checkpoints of different jobs".to_owned()));
                 }
+
                 let fits = newest.parts.len() == joins.len()
                     && newest.parts.iter().all(|part| part.cores.len() == usize::from(first.cores))
                     && newest.owners.len() == first.vnodes as usize
@@ -406,6 +419,7 @@ impl State {
                         "the checkpoint has a different number of workers, cores or vnodes".to_owned(),
                     ));
                 }
+
                 self.owners.clone_from(&newest.owners);
                 self.job.clone_from(&newest.job);
             }
@@ -417,11 +431,13 @@ impl State {
                 self.job.clone_from(&first.job);
             }
         }
+
         let runs = joins.iter().map(|join| join.last_run).chain(newest.iter().map(|checkpoint| checkpoint.run));
         self.run = runs.fold(self.run, u64::max) + 1;
         self.checkpoint = newest;
         self.revisions = newest_by_revision(&joins);
         self.definition.clone_from(&first.definition);
+
         self.joined_us = first.now_us;
         self.reopens_finished = first.reopens_finished;
         self.next_cut = 0;
@@ -443,6 +459,7 @@ impl State {
         if !self.reopens_finished && self.checkpoint.as_ref().is_some_and(|checkpoint| checkpoint.finished) {
             return Err(Outcome::Finished);
         }
+
         let expected = &self.members[0].digests;
         for (worker, member) in (0..).zip(&self.members) {
             let mut all = expected.iter().chain(&member.digests);
@@ -450,6 +467,7 @@ impl State {
                 return Err(Outcome::InputDiffers { node: node.clone(), worker });
             }
         }
+
         self.started_us = self.members.iter().map(|member| member.time_us).max();
         Ok(Phase::Run)
     }
@@ -460,11 +478,13 @@ impl State {
             // A job without checkpoints has drained.
             return ended.map_or(Ok(Phase::Run), Err);
         }
+
         if ended == Some(Outcome::Finished)
             && let Some(rows) = self.withheld()
         {
             return Err(Outcome::RowsFailed(rows));
         }
+
         let times = self.members.iter().map(|member| member.time_us);
         let time_us = times.chain(self.checkpoint.iter().map(|checkpoint| checkpoint.time_us)).max().unwrap_or(i64::MIN);
         self.checkpoint = Some(Checkpoint {
@@ -477,6 +497,7 @@ impl State {
             owners: self.owners.clone(),
             parts: Part::gather(self.members.iter_mut().map(|member| std::mem::take(&mut member.part)).collect()),
         });
+
         Ok(Phase::Store)
     }
 
@@ -512,6 +533,7 @@ fn check_alike(joins: &[Join]) -> Result<(), Outcome> {
             ("plan", join.plan.clone()),
         ]
     };
+
     let expected = traits(&joins[0]);
     for (worker, join) in joins.iter().enumerate() {
         if let Some(((name, found), (_, expected))) =
@@ -520,6 +542,7 @@ fn check_alike(joins: &[Join]) -> Result<(), Outcome> {
             return Err(Outcome::Mismatch(format!("worker {worker} has {name} {found}, but worker 0 has {expected}")));
         }
     }
+
     Ok(())
 }
 
@@ -552,6 +575,7 @@ mod tests {
         report(&mut state, |_| Command::Stored { version: 0 });
         report(&mut state, |_| Command::Published { version: 0, next_cut: 0 });
         report(&mut state, |_| Command::Restored { now_us: 0, digests: Vec::new() });
+
         report(&mut state, |at| Command::Prepared {
             version: 1,
             part: Part { cores: vec![CorePart { version: 1, checksum: None }], ..Part::default() },
@@ -559,6 +583,7 @@ mod tests {
             ending,
             withheld: vec![WithheldRows { node: "ratio".to_owned(), count: counts[at], code: 2002 }],
         });
+
         state
     }
 

@@ -272,6 +272,7 @@ impl Control {
                 }
                 thread::park_timeout(Duration::from_millis(2));
             }
+
             if thread.is_finished() {
                 // The body's panics are caught inside.
                 drop(thread.join());

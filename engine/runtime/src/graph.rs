@@ -41,6 +41,7 @@ impl Graph {
                 sinks.push((&node.name, &spec.sink));
             }
         }
+
         sinks
     }
 
@@ -63,6 +64,7 @@ impl Graph {
                 groups.entry(group).or_default().push(at);
             }
         }
+
         groups.into_values().collect()
     }
 

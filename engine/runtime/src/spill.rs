@@ -39,6 +39,7 @@ pub(crate) fn open_shard(options: &RunOptions, core: CoreId, name: &str) -> Resu
     let Some(directory) = &options.state_directory else { return Ok((Shard::new(budget), None)) };
     let path = directory.join(name);
     refuse_foreign(&path)?;
+
     let failed = |error| store_failed(path.display(), &error);
     let device = DeviceOptions { io_uring: options.io_uring, ..DeviceOptions::default() };
     let opened = open_device_with(&path, &device).map_err(|error| failed(StoreError::Device(error)))?;
@@ -46,6 +47,7 @@ pub(crate) fn open_shard(options: &RunOptions, core: CoreId, name: &str) -> Resu
         Backend::IoUring { .. } => IoBackend::IoUring,
         Backend::Threads { .. } => IoBackend::Threads,
     };
+
     let store = StoreOptions { shard: u32::from(core.0), ..StoreOptions::default() };
     let mut shard = Shard::with_device(budget, TableLayout::for_device(), opened.device, store).map_err(failed)?;
     shard.set_pressure_gauge(options.pressure.clone());
@@ -86,6 +88,7 @@ fn refuse_foreign(path: &Path) -> Result<()> {
     if !fs::read_dir(path).into_iter().flatten().flatten().any(is_foreign) || path.join(LOCK_FILE).exists() {
         return Ok(());
     }
+
     let message = format!("{} contains unrelated files", path.display());
     Err(Diagnostic::new(Code::StateUnavailable, message)
         .hint("use a new or empty directory: the job deletes the contents of its state directory"))

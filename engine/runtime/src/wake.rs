@@ -77,6 +77,7 @@ mod tests {
                 }
             })
         };
+
         while !sleeper.is_finished() {
             work.fetch_add(1, Ordering::Relaxed);
             wake.notify();

@@ -248,28 +248,34 @@ impl PipelineBuilder {
             .cores(self.cores)
             .connectors(self.connectors.clone())
             .program(tables.clone());
+
         let planner = self.functions.iter().fold(planner, |planner, (name, function)| planner.function(name, function.clone()));
         let planned = on_own_thread(|| Ok(self.plan(&planner, &tables, &made, &sql)))?;
         let (mut plan, restored) = planned.map_err(|e| shift_to_user_sql(e, made.len()))?;
         plan.tuning.is_inline = self.is_inline;
         let options = self.job_options(&plan, restored.as_ref());
+
         for node in &plan.graph.nodes {
             if let (Role::Source(spec), Ok(feed)) = (&node.role, tables.feed(&node.name)) {
                 feed.has_watermark.store(spec.watermark.is_some(), Ordering::Relaxed);
                 feed.is_read_on_core.store(plan.tuning.prefers_latency || self.is_inline, Ordering::Relaxed);
             }
         }
+
         tables.keep_read(|name| plan.graph.nodes.iter().any(|node| node.name == name && matches!(node.role, Role::Source(_))));
         let sinks = plan.graph.sinks();
         tables.keep_written(|name| sinks.iter().any(|(node, _)| node.strip_prefix(name).is_some_and(is_node_number)));
+
         let patience = self.patience;
         let pipeline = on_own_thread(move || Ok(Pipeline::launch(Arc::new(plan), options, tables, patience, restored)))?;
         pipeline.wait_until_open(RECHECK_INTERVAL)?;
+
         for (name, _, batches) in self.tables {
             if let Some(batches) = batches {
                 pipeline.preload(&name, &batches)?;
             }
         }
+
         Ok(pipeline)
     }
 
@@ -291,12 +297,14 @@ impl PipelineBuilder {
             check(&plan)?;
             return Ok((plan, None));
         };
+
         let previous = |_: &StoredCheckpoint| {
             Ok(self.previous_sql.as_ref().map(|old| PreviousJob::new(planner.clone(), format!("{made}{old}"))))
         };
         let mut policy = StatePolicy::default();
         policy.previous = Some(&previous);
         policy.allow_dropped_state = self.allows_dropped_state.then(Vec::new);
+
         let (restore, plan) = Restore::plan((planner, sql), fresh, WorkingDirectory::open(&location, 1, &|_| {})?, policy)?;
         check(&plan)?;
         restore.prepare(&plan, &restore.target(&plan, &self.job_options(&plan, None), None)?, &|_| {})?;
@@ -308,6 +316,7 @@ impl PipelineBuilder {
         if let Some((checkpoints, interval)) = checkpoints.as_mut().zip(self.checkpoint_interval) {
             checkpoints.interval_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX).max(1);
         }
+
         let options = job_options(plan, &self.name, self.cores, self.max_parallelism);
         RunOptions {
             memory_bytes: self.memory_bytes.unwrap_or(options.memory_bytes),

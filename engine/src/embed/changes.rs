@@ -62,6 +62,7 @@ impl fmt::Display for ChangeBatch {
             let end = if row + 1 < rows.num_rows() { "\n" } else { "" };
             write!(f, "{}[{line}]{end}", self.kind(row).short())?;
         }
+
         Ok(())
     }
 }

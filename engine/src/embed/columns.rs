@@ -22,6 +22,7 @@ pub(super) fn fit(table: &str, columns: &SchemaRef, rows: &RecordBatch) -> Resul
             return refuse(format!("table `{table}`: the rows have no column `{}`", column.name()))
                 .map_err(|e| e.hint(format!("the table has columns {}; the rows have {}", names(columns), names(given))));
         };
+
         if !may_be(found.data_type(), column.data_type()) {
             return refuse(format!(
                 "table `{table}`: column `{}` is {}, but the rows have {} ({})",
@@ -31,6 +32,7 @@ pub(super) fn fit(table: &str, columns: &SchemaRef, rows: &RecordBatch) -> Resul
                 found.data_type(),
             ));
         }
+
         if !column.is_nullable()
             && let Some(nulls) = rows.column_by_name(column.name()).and_then(arrow::array::Array::logical_nulls)
             && let Some(row) = (0..nulls.len()).find(|row| nulls.is_null(*row))
@@ -38,10 +40,12 @@ pub(super) fn fit(table: &str, columns: &SchemaRef, rows: &RecordBatch) -> Resul
             return refuse(format!("table `{table}`: column `{}` is NOT NULL, but row {row} has no value", column.name()));
         }
     }
+
     if let Some(extra) = given.fields().iter().find(|field| columns.fields().find(field.name()).is_none()) {
         return refuse(format!("table `{table}`: the rows have a column `{}` that the table lacks", extra.name()))
             .map_err(|e| e.hint(format!("the table has columns {}", names(columns))));
     }
+
     project(rows, columns)
 }
 
@@ -60,6 +64,7 @@ pub(super) fn from_serde<T: Serialize>(table: &str, columns: &SchemaRef, rows: &
     if rows.is_empty() {
         return Ok(RecordBatch::new_empty(columns.clone()));
     }
+
     let refused = |e: arrow::error::ArrowError| {
         let text = e.to_string();
         let why = text.strip_prefix("Json error: ").unwrap_or(&text);
@@ -68,6 +73,7 @@ pub(super) fn from_serde<T: Serialize>(table: &str, columns: &SchemaRef, rows: &
         Diagnostic::new(Code::UnsupportedSchema, format!("table `{table}`: cannot convert the values: {why}"))
             .hint(format!("the table has {}", columns.join(", ")))
     };
+
     let mut decoder = ReaderBuilder::new(columns.clone()).with_strict_mode(true).build_decoder().map_err(refused)?;
     decoder.serialize(rows).map_err(refused)?;
     let batch = decoder.flush().map_err(refused)?;
@@ -91,6 +97,7 @@ pub fn to_serde<T: DeserializeOwned>(rows: &RecordBatch) -> Result<Vec<T>> {
     if rows.num_rows() == 0 {
         return Ok(Vec::new());
     }
+
     let refused =
         |why: String| Diagnostic::new(Code::UnsupportedSchema, format!("cannot convert the rows to the requested type: {why}"));
     let mut writer =

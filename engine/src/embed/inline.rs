@@ -73,11 +73,13 @@ impl Inline {
                 InlineStep::Done | InlineStep::Ended => return Ok(()),
                 InlineStep::Reading | InlineStep::Processing(_) => {}
             }
+
             if since.get_or_insert_with(Instant::now).elapsed() >= timeout {
                 let message = format!("the pipeline didn't process its input within {} ms", timeout.as_millis());
                 return Err(Diagnostic::new(Code::SourceUnavailable, message)
                     .hint("it is waiting for a lookup, a sink or a checkpoint, and has kept the rows: call flush() instead of pushing them again"));
             }
+
             thread::sleep(RETRY_INTERVAL);
         }
     }

@@ -212,9 +212,11 @@ impl Input {
                 OfferOutcome::Taken => return Ok(()),
                 OfferOutcome::Full(back) => fed = back,
             }
+
             if let Some(inline) = self.feed.inline.get() {
                 inline.wait_for_reader(*since.get_or_insert_with(Instant::now))?;
             }
+
             let waiting = self.feed.queue.look();
             if !waiting.has_capacity(self.feed.bytes_max) && !waiting.is_over() {
                 drop(self.feed.queue.wait(waiting, RECHECK_INTERVAL));
@@ -242,6 +244,7 @@ impl Input {
     pub async fn push_async(&self, batch: impl Into<InputBatch>) -> Result<()> {
         let (fed, bytes) = self.feed.prepare(batch.into())?;
         let mut fed = Some(fed);
+
         poll_fn(|cx| {
             let Some(next) = fed.take() else { return Poll::Ready(Ok(())) };
             // Register the waker first, so that space freed right after the offer wakes this task.
@@ -249,6 +252,7 @@ impl Input {
             if let Some(inline) = self.feed.inline.get() {
                 inline.remember(cx);
             }
+
             match self.feed.offer(next, bytes, self.feed.bytes_max) {
                 Ok(OfferOutcome::Taken) => Poll::Ready(Ok(())),
                 Ok(OfferOutcome::Full(back)) => {
@@ -344,6 +348,7 @@ pub(super) fn read_position<P: DeserializeOwned>(table: &str, start: Start) -> R
         Start { rows: 0, at: None } => return Ok(None),
         Start { rows, at: None } => Value::from(rows),
     };
+
     let text = value.to_string();
     serde_json::from_value(value).map(Some).map_err(|e| {
         let message = format!("table `{table}`: cannot convert the stored position {text} to the requested type: {e}");
@@ -362,6 +367,7 @@ impl Feed {
             let message = format!("table `{}`: cannot store the position: {why}", self.table);
             Err(Diagnostic::new(Code::InvalidArgument, message))
         };
+
         let at = match batch.at {
             Some(Ok(at)) => {
                 let bytes = at.to_string().len();
@@ -376,6 +382,7 @@ impl Feed {
             Some(Err(why)) => return refuse(why),
             None => None,
         };
+
         let bytes = held_bytes(&rows);
         Ok((FeedItem::Rows(DeltaBatch::new(rows, weights), at), bytes))
     }
@@ -389,11 +396,13 @@ impl Feed {
         if let Some(row) = weights.iter().position(|weight| *weight == 0) {
             return refuse(format!("row {row} has weight 0; omit it"));
         }
+
         if !self.is_changelog && weights.iter().any(|weight| *weight < 0) {
             return refuse("cannot retract rows, because the table is append-only".to_owned()).map_err(|e| {
                 e.hint(format!("declare it as a changelog when you build the pipeline: .changelog(\"{}\")", self.table))
             });
         }
+
         Ok(Weights::from_vec(weights))
     }
 
@@ -406,13 +415,16 @@ impl Feed {
             drop(waiting);
             return Err(self.over());
         }
+
         if awaits_reader || !waiting.has_capacity(bytes_max) {
             return Ok(OfferOutcome::Full(fed));
         }
+
         match &fed {
             FeedItem::Rows(rows, _) => self.pushed.fetch_add(rows.num_rows() as u64, Ordering::Relaxed),
             FeedItem::Time(_) => self.time_reports.fetch_add(1, Ordering::Relaxed),
         };
+
         waiting.put(fed, bytes);
         self.tell_reader(waiting);
         inline.map_or(Ok(()), |inline| inline.run()).map(|()| OfferOutcome::Taken)

@@ -129,6 +129,7 @@ impl Outlet {
             }
             waiting = self.queue.wait(waiting, RECHECK_INTERVAL);
         }
+
         Ok(waiting)
     }
 

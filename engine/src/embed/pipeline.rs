@@ -79,12 +79,14 @@ impl Pipeline {
         let run = Run::start(plan, options, None, None);
         tables.life.begin(run.job.pulse());
         run.job.pulse().call_at_end(Waker::from(tables.clone()));
+
         let inline = tables.life.is_inline.then(|| Arc::new(Inline::new(&tables, patience)));
         if let Some(inline) = &inline {
             for feed in &tables.feeds() {
                 _ = feed.inline.set(inline.clone());
             }
         }
+
         Self { run, tables, checkpoints, patience, restored, inline }
     }
 
@@ -102,6 +104,7 @@ impl Pipeline {
                 waiting = feed.queue.wait(waiting, look_again);
             }
         }
+
         // The first push shouldn't wait for the start, nor process a backfill.
         self.inline.as_ref().map_or(Ok(()), |inline| inline.run_within(Duration::MAX))?;
         if self.run.job.is_finished() { self.wait().map(drop) } else { Ok(()) }
@@ -115,6 +118,7 @@ impl Pipeline {
         if feed.queue.look().is_closed {
             return Ok(());
         }
+
         for batch in batches {
             let rows = batch.num_rows() as u64;
             let passed = held.min(rows);
@@ -124,6 +128,7 @@ impl Pipeline {
                 feed.preload(&batch.slice(passed as usize, (rows - passed) as usize))?;
             }
         }
+
         feed.close();
         Ok(())
     }
@@ -178,6 +183,7 @@ impl Pipeline {
                 },
             ));
         };
+
         let (_, batches) = self.read_views(|| found.snapshot(self.patience))?;
         concat_batches(found.schema(), &batches).map_err(|e| Diagnostic::new(Code::Internal, e.to_string()))
     }
@@ -210,11 +216,13 @@ impl Pipeline {
             let _admitted = inline.admit();
             return inline.run();
         }
+
         // Each core that doesn't read a table reports once that it is idle.
         let other_cores = self.run.job.progress().cores.len() as u64 - 1;
         let counts = |feed: &Feed| (feed.pushed.load(Ordering::Relaxed), feed.time_reports.load(Ordering::Relaxed) + other_cores);
         let pushed: Vec<_> = self.tables.feeds().into_iter().map(|feed| (counts(&feed), feed)).collect();
         let deadline = Instant::now() + self.patience;
+
         let mut epoch = Epoch(0);
         for ((rows, time_reports), feed) in pushed {
             self.wait_for(deadline, "read the pushed rows", || {
@@ -225,6 +233,7 @@ impl Pipeline {
                 has_times && taken >= rows
             })?;
         }
+
         let outlets = self.tables.outlets();
         self.wait_for(deadline, "process the pushed rows", || {
             self.run.job.has_come_to(epoch) && outlets.iter().all(|outlet| outlet.has_reached(epoch))
@@ -246,6 +255,7 @@ impl Pipeline {
             outlet.acknowledge_delivered();
             outlet.queue.tell(waiting);
         }
+
         let rows_at_start = |start: &Start| start.rows;
         let wanted: Vec<(String, u64)> = self
             .tables
@@ -254,16 +264,19 @@ impl Pipeline {
             .map(|feed| (feed.table.clone(), feed.start.get().map_or(0, rows_at_start) + feed.pushed.load(Ordering::Relaxed)))
             .collect();
         let completed = || self.run.job.completed_checkpoints().map_or(0, |(count, _)| count);
+
         // A checkpoint in flight may have been cut before this call, so wait for the one after it.
         let first = completed();
         let mut seen = None;
         let mut failure = None;
         let deadline = Instant::now() + self.patience;
+
         self.wait_for(deadline, "complete a checkpoint", || {
             let count = completed();
             if seen.replace(count) == Some(count) {
                 return false;
             }
+
             match on_own_thread(|| positions(&checkpoints.directory)) {
                 Ok(held) => {
                     let holds = |(table, rows): &(String, u64)| *rows == 0 || start_of(held.get(table)).rows >= *rows;
@@ -276,6 +289,7 @@ impl Pipeline {
             }
         })?;
         failure.map_or(Ok(()), Err)?;
+
         // Sinks publish a checkpoint's output after it is complete.
         let stats = || self.run.job.checkpoint_stats().unwrap_or_default();
         let version = stats().last_version;
@@ -318,12 +332,14 @@ impl Pipeline {
             feed.stop();
         }
         self.drain();
+
         for feed in feeds {
             let mut waiting = feed.queue.look();
             while !waiting.is_empty() && !self.run.job.is_finished() {
                 waiting = feed.queue.wait(waiting, POLL_INTERVAL);
             }
         }
+
         self.run.job.stop();
         self.wait()
     }
@@ -400,6 +416,7 @@ impl Pipeline {
             if is_so() {
                 return Ok(());
             }
+
             if self.run.job.is_finished() {
                 // Writer threads may end later than the cores.
                 self.wait()?;
@@ -408,6 +425,7 @@ impl Pipeline {
                 }
                 return Err(Diagnostic::new(Code::SourceUnavailable, format!("the pipeline ended before it could {what}")));
             }
+
             if Instant::now() >= deadline {
                 let full = self.tables.outlets().into_iter().find(|outlet| outlet.is_full());
                 let message = format!("the pipeline didn't {what} within {} ms", self.patience.as_millis());
@@ -419,6 +437,7 @@ impl Pipeline {
                     None => error.hint("it may be behind: try again, or give it more cores"),
                 });
             }
+
             thread::sleep(POLL_INTERVAL);
         }
     }

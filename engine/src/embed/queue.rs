@@ -80,6 +80,7 @@ impl<T> Queue<T> {
         if has_sleepers {
             self.news.notify_all();
         }
+
         for waker in wakers {
             waker.wake();
         }

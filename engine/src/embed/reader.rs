@@ -48,6 +48,7 @@ impl FeedSource {
         if self.reading_core(init.cores) != usize::from(init.core.0) {
             return Box::new(Elsewhere { feed: self.feed.clone(), is_announced: false, is_on_core: false });
         }
+
         let entry = position.and_then(|position| position.get(&ENTRY));
         let field = |name: &str| entry.and_then(|entry| entry.get(name));
         let start = Start { rows: field("rows").and_then(Value::as_u64).unwrap_or(0), at: field("at").cloned() };
@@ -55,6 +56,7 @@ impl FeedSource {
         waiting.is_closed |= field("closed").is_some();
         self.feed.start.get_or_init(|| start.clone());
         self.feed.queue.tell(waiting);
+
         Box::new(FeedReader {
             feed: self.feed.clone(),
             schema: self.schema.clone(),
@@ -116,10 +118,12 @@ impl SourceReader for Elsewhere {
             out.push(SourceEvent::SplitOpened(SPLIT));
             return Ok(SourcePoll::More);
         }
+
         let has_ended = if self.is_on_core { self.feed.end.has_come() } else { self.feed.end.wait(RECHECK_INTERVAL) };
         if !has_ended {
             return Ok(SourcePoll::Idle);
         }
+
         out.push(SourceEvent::SplitFinished(SPLIT));
         Ok(SourcePoll::Finished)
     }
@@ -155,11 +159,13 @@ fn lock_queue(feed: &Feed) -> Option<MutexGuard<'_, Waiting<FeedItem>>> {
     if feed.reader.get().is_some() {
         return feed.queue.try_look();
     }
+
     let mut waiting = feed.queue.look();
     let until = Instant::now() + RECHECK_INTERVAL;
     while waiting.is_empty() && !waiting.is_closed && Instant::now() < until {
         waiting = feed.queue.wait(waiting, until.saturating_duration_since(Instant::now()));
     }
+
     Some(waiting)
 }
 
@@ -174,9 +180,11 @@ impl SourceReader for FeedReader {
         if self.is_finished {
             return Ok(SourcePoll::Finished);
         }
+
         if !std::mem::replace(&mut self.is_announced, true) {
             out.push(SourceEvent::SplitOpened(SPLIT));
         }
+
         let Some(mut waiting) = lock_queue(&self.feed) else { return Ok(SourcePoll::More) };
         let mut rows = 0;
         let mut bytes = 0;
@@ -200,10 +208,12 @@ impl SourceReader for FeedReader {
                 }
             }
         }
+
         let is_over = waiting.is_closed && waiting.is_empty();
         // An inline core needs no second poll to learn that it has everything.
         let is_idle = if self.feed.life.is_inline { waiting.is_empty() } else { self.taken.is_empty() && self.told.is_empty() };
         self.feed.queue.tell(waiting);
+
         let mut taken = self.taken.drain(..).filter(|batch| batch.num_rows() > 0).peekable();
         while let Some(mut batch) = taken.next() {
             let more: Vec<_> = iter::from_fn(|| taken.next_if(|next| is_small(&batch) && is_small(next))).collect();
@@ -215,6 +225,7 @@ impl SourceReader for FeedReader {
             let rows = if *rows.schema_ref() == self.schema { rows } else { project(&rows, &self.schema)? };
             out.push(SourceEvent::Rows(SourceBatch { split: SPLIT, rows, weights, rejected: Vec::new() }));
         }
+
         if is_over {
             self.is_finished = true;
             self.has_moved = true;
@@ -222,6 +233,7 @@ impl SourceReader for FeedReader {
             out.push(SourceEvent::SplitFinished(SPLIT));
             return Ok(SourcePoll::Finished);
         }
+
         Ok(if is_idle { SourcePoll::Idle } else { SourcePoll::More })
     }
 
@@ -237,10 +249,12 @@ impl SourceReader for FeedReader {
         if !std::mem::take(&mut self.has_moved) {
             return;
         }
+
         let mut entry = json!({ "rows": self.at.rows });
         if let Some(at) = &self.at.at {
             entry["at"] = at.clone();
         }
+
         if self.is_finished {
             entry["closed"] = Value::Bool(true);
         }

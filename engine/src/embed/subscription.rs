@@ -70,11 +70,13 @@ impl Subscription {
         if self.is_over {
             return Poll::Ready(None);
         }
+
         // Check this before the queue, so that everything sent before the end is already queued.
         let is_ended = self.outlet.is_ended();
         if !is_ended && cx.is_none() && self.outlet.is_settled() {
             return Poll::Pending;
         }
+
         let mut waiting = self.outlet.queue.look();
         let is_done_with_more = self.outlet.acknowledge_delivered();
         let batch = self.outlet.take(&mut waiting);
@@ -83,6 +85,7 @@ impl Subscription {
         } else {
             drop(waiting);
         }
+
         if let (None, false, Some(cx)) = (&batch, is_ended, cx) {
             let mut waiting = self.outlet.queue.look();
             waiting.remember(cx);
@@ -93,6 +96,7 @@ impl Subscription {
                 cx.waker().wake_by_ref();
             }
         }
+
         match batch {
             Some(batch) => Poll::Ready(Some(Ok(batch))),
             None if is_ended => {

@@ -134,6 +134,7 @@ impl Program for Tables {
         if !is_own(table) {
             return Ok(None);
         }
+
         let new = || {
             Arc::new(Feed {
                 table: table.name.to_owned(),
@@ -152,6 +153,7 @@ impl Program for Tables {
                 life: self.life.clone(),
             })
         };
+
         let feed = lock(&self.feeds).entry(table.name.to_owned()).or_insert_with(new).clone();
         Ok(Some(Arc::new(FeedSource { feed, schema: table.schema.clone() })))
     }

@@ -19,6 +19,7 @@ fn run(folder: &Path, query: &str, setting: &str, ahead: Duration) -> Result<(),
          INSERT INTO o {query};",
         folder.display()
     );
+
     let plan = Planner::new().plan(&format!("{setting} {sql}")).unwrap();
     let start_us = (!ahead.is_zero()).then(|| (UNIX_EPOCH.elapsed().unwrap() + ahead).as_micros() as i64);
     let options = JobOptions {
@@ -28,6 +29,7 @@ fn run(folder: &Path, query: &str, setting: &str, ahead: Duration) -> Result<(),
         start_us,
         ..JobOptions::default()
     };
+
     let job = Job::start_tuned(None, plan.graph, options, plan.tuning);
     let since = Instant::now();
     while !job.is_settled() && job.completed_checkpoints().is_none_or(|(count, _)| count < 4) {
@@ -45,9 +47,11 @@ fn a_time_from_a_wrong_clock_is_refused_until_it_is_reset() {
     let query = format!("SELECT CAST(round((extract(epoch FROM p) - {now_s}) / {}) AS BIGINT) FROM t", YEAR.as_secs());
     let count = |years: i64| lines(&folder.path().join("o")).iter().filter(|row| row["years"] == years).count();
     run(folder.path(), &query, "", YEAR).unwrap();
+
     let wrong = count(1);
     let error = run(folder.path(), &query, "", Duration::ZERO).unwrap_err();
     assert_eq!(error.code, Code::CheckpointInFuture, "{error}");
+
     let setting = format!("SET {};", error.hint.unwrap().split_once(", set ").unwrap().1);
     for _ in 0..2 {
         let before = count(0);

@@ -75,6 +75,7 @@ impl Table {
         let noise: usize = options.get("noise").map_or(0, |r| r.parse().unwrap());
         let seed: u64 = options.get("seed").map_or(7, |r| r.parse().unwrap());
         let mut rng = Rng::new(seed);
+
         let mut columns: Vec<(String, String, Vec<String>)> = Vec::new();
         let mut mark = None;
         for line in lines {
@@ -87,6 +88,7 @@ impl Table {
             let kind = words.next().unwrap().to_owned();
             columns.push((first, kind, words.map(str::to_owned).collect()));
         }
+
         let fields: Vec<Field> = columns.iter().map(|(name, kind, _)| Field::new(name, arrow_type(kind), true)).collect();
         let schema = Arc::new(Schema::new(fields));
         let mut make = |n: usize| {
@@ -137,6 +139,7 @@ fn column(kind: &str, words: &[String], n: usize, rng: &mut Rng) -> ArrayRef {
         .map_or((0, 100), |(a, b)| (a.parse::<i64>().unwrap(), b.parse::<i64>().unwrap()));
     let words_count: u64 = option("words=").map_or(20, |w| w.parse().unwrap());
     let step = option("step=").map_or(Duration::from_millis(500), |s| parse_duration(s).unwrap()).as_micros() as i64;
+
     let mut numbers: Vec<Option<i64>> = Vec::with_capacity(n);
     let mut time = 1_700_000_000_000_000i64 - 1_700_000_000_000_000 % 60_000_000;
     for _ in 0..n {
@@ -150,6 +153,7 @@ fn column(kind: &str, words: &[String], n: usize, rng: &mut Rng) -> ArrayRef {
         };
         numbers.push((rng.below(100) >= nulls).then_some(value));
     }
+
     match kind {
         "INT" => Arc::new(Int32Array::from_iter(numbers.into_iter().map(|v| v.map(|v| v as i32)))),
         "BIGINT" => Arc::new(Int64Array::from_iter(numbers)),
@@ -175,6 +179,7 @@ pub type Input = Vec<(RecordBatch, Vec<i64>)>;
 pub fn cut(table: &Table, rng: &mut Rng) -> Input {
     let n = table.rows.num_rows();
     let bound = table.watermark.map_or(0, |(_, b)| b);
+
     let times: Vec<i64> = match table.watermark {
         Some((at, _)) => {
             let column = table.rows.column(at).as_any().downcast_ref::<TimestampMicrosecondArray>().unwrap();
@@ -190,6 +195,7 @@ pub fn cut(table: &Table, rng: &mut Rng) -> Input {
         None => (0..n as i64).collect(),
     };
     let disorder = if table.watermark.is_some() { bound } else { n as i64 };
+
     // (arrival, row, weight); rows of `noise` are numbered from n.
     let mut arrivals: Vec<(i64, usize, i64)> = (0..n).map(|i| (times[i] + rng.between(0, disorder.max(0)), i, 1)).collect();
     let mut all = vec![table.rows.clone()];
@@ -206,6 +212,7 @@ pub fn cut(table: &Table, rng: &mut Rng) -> Input {
             arrivals.push((go.max(come + 1), n + i, -1));
         }
     }
+
     arrivals.sort_by_key(|(at, row, weight)| (*at, *row, -*weight));
     let all = concat_batches(&table.rows.schema(), &all).unwrap();
     let mut input = Vec::new();
@@ -217,6 +224,7 @@ pub fn cut(table: &Table, rng: &mut Rng) -> Input {
         input.push((take_record_batch(&all, &indices).unwrap(), part.iter().map(|(_, _, w)| *w).collect()));
         at += len;
     }
+
     input
 }
 
@@ -240,10 +248,12 @@ pub fn net_rows(batches: impl Iterator<Item = (RecordBatch, Option<Vec<i64>>)>) 
                     text.push_str(&number);
                 }
             }
+
             let count = net.entry(text).or_insert(0);
             *count += weights.as_ref().map_or(1, |w| w[row]);
         }
     }
+
     net.retain(|_, n| *n != 0);
     net
 }
@@ -341,6 +351,7 @@ fn run_graph(
 ) -> Result<(BTreeMap<String, i64>, JobReport), String> {
     let cores = options.cores;
     let job_options = options;
+
     let mut text = String::new();
     let mut names = Vec::new();
     for (table, input) in tables.iter().zip(inputs) {
@@ -348,6 +359,7 @@ fn run_graph(
         let unique = format!("{}-{seed}-{:?}", table.name, std::thread::current().id());
         let batches =
             input.into_iter().map(|(rows, weights)| DeltaBatch::new(rows, Weights::from_vec(weights))).collect::<Vec<_>>();
+
         // Several splits: each keeps its order, so that the least of their watermarks is right.
         let splits = 1 + (seed % 3) as usize;
         let mut dealt: Vec<Vec<DeltaBatch>> = vec![Vec::new(); splits];
@@ -356,23 +368,29 @@ fn run_graph(
             // A row and its deletion stay in one split, as in a changelog's partition.
             dealt[if retracts { 0 } else { at % splits }].push(batch);
         }
+
         let memory = MemoryInput::with_splits(table.rows.schema(), dealt).map_err(|e| e.to_string())?;
         names.push(memory.register(&unique).map_err(|e| e.to_string())?);
         text.push_str(&table.ddl().replace(&format!("'name' = '{}'", table.name), &format!("'name' = '{unique}'")));
         text.push('\n');
     }
+
     text.push_str(sql);
     let mut options = Planner::new().cores(cores).collect_results(true);
+
     // Cover both aggregation strategies, whatever the planner would choose.
     let phases = if seed.is_multiple_of(2) { "two" } else { "auto" };
     options = options.setting("engine.aggregate-phases", phases);
+
     let job = options.plan(&text).map_err(|e| e.to_string())?;
     let [result] = job.results.as_slice() else { return Err(format!("{} results", job.results.len())) };
+
     let result = result.clone();
     let env: EnvFactory = Arc::new(move |core: CoreId| Box::new(VirtualEnv::new(0, 120_000, seed, core)) as _);
     let options = JobOptions { pin: false, start_us: Some(0), env: Some(env), ..job_options };
     let report = drive(job.graph, options)?;
     drop(names);
+
     let net = result.rows().map_err(|e| e.to_string())?;
     let weights = (0..net.num_rows()).map(|i| net.weights.get(i)).collect();
     let rows = net_rows(std::iter::once((net.rows, Some(weights))));

@@ -47,6 +47,7 @@ fn canonical(text: &str) -> String {
         let text = text.trim_end_matches('Z').replace(' ', "T");
         return if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.').to_owned() } else { text };
     }
+
     let digits = text.strip_prefix('-').unwrap_or(text);
     let is_decimal = digits
         .split_once('.')
@@ -70,22 +71,26 @@ pub fn answered(query: &str, cores: usize) -> BTreeMap<String, i64> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/nexmark").join(format!("{query}.sql"));
     let sql = std::fs::read_to_string(script).unwrap();
     assert!(sql.contains("'connector' = 'blackhole'"), "{query}");
+
     let sql = sql.replace("'connector' = 'blackhole'", &format!("'connector' = 'memory', 'name' = '{name}'"));
     let side = tempfile::tempdir().unwrap();
     if query == "q13" {
         let rows: String = (0..10_000).map(|key| format!("{key},value-{key}\n")).collect();
         std::fs::write(side.path().join("side_input.txt"), rows).unwrap();
     }
+
     let text = tables() + &sql.replace("${NEXMARK_DIR}", side.path().to_str().unwrap());
     let job = Planner::new().cores(cores).plan(&text).unwrap_or_else(|e| panic!("{query}: {e}"));
     Job::start(job.graph, JobOptions { cores, pin: false, interval_ms: 5, ..JobOptions::default() })
         .wait()
         .unwrap_or_else(|e| panic!("{query}: {e}"));
     drop(registration);
+
     let net = output.net().unwrap();
     let options = FormatOptions::default().with_null("null").with_timestamp_format(Some("%Y-%m-%dT%H:%M:%S%.f"));
     let formats: Vec<ArrayFormatter<'_>> =
         net.rows.columns().iter().map(|c| ArrayFormatter::try_new(c, &options).unwrap()).collect();
+
     (0..net.num_rows())
         .map(|row| {
             let text: Vec<String> = formats.iter().map(|f| canonical(&f.value(row).to_string())).collect();
@@ -117,11 +122,13 @@ fn generated(query: &str, cores: usize, project: bool) -> Total {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/nexmark");
     let parts = ["ddl_gen.sql".to_owned(), "ddl_views.sql".to_owned(), format!("{query}.sql")];
     let text: String = parts.iter().map(|part| std::fs::read_to_string(folder.join(part)).unwrap() + "\n").collect();
+
     // Totals are kept by table name, and tests run in parallel.
     let table = format!("nexmark_{query}_{cores}_{project}");
     let text = text
         .replace(&format!("nexmark_{query}"), &table)
         .replace("'connector' = 'blackhole'", "'connector' = 'blackhole', 'digest' = 'true'");
+
     let mut options = Planner::new().cores(cores);
     for (name, value) in [
         ("TPS", "100000"),
@@ -133,6 +140,7 @@ fn generated(query: &str, cores: usize, project: bool) -> Total {
     ] {
         options = options.variable(name, value);
     }
+
     options = options.setting("source.project", project.to_string());
     let job = options.plan(&text).unwrap_or_else(|e| panic!("{query}: {e}"));
     Job::start(job.graph.clone(), JobOptions { cores, pin: false, interval_ms: 5, ..JobOptions::default() })

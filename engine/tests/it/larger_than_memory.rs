@@ -55,10 +55,12 @@ pub fn check(table: Table, sql: &str, batch: Option<&str>, cores: usize, seed: u
     let input = vec![cut(&tables[0], &mut Rng::new(seed))];
     let (rows, report) = run_with(&tables, input, sql, seed, options(cores, Some(directory.path()))).unwrap();
     assert_eq!(rows.len(), expected.len(), "{sql}");
+
     let wrong: Vec<_> = expected.iter().filter(|(row, n)| rows.get(*row) != Some(n)).take(5).collect();
     assert!(wrong.is_empty(), "{sql}: expected, and not there: {wrong:?}");
     let (written, read) = pages(&report);
     assert!(written > 50 && read > 0, "{sql}: {written} pages were written, {read} read");
+
     let left: Vec<_> = std::fs::read_dir(directory.path()).unwrap().collect();
     assert!(left.is_empty(), "{sql}: {left:?} is left");
 }
@@ -117,6 +119,7 @@ fn an_aggregate_pauses_its_input_when_it_has_changed_too_many_groups() {
         CREATE TABLE o (k BIGINT, n BIGINT) WITH ('connector' = 'blackhole');
         INSERT INTO o SELECT k, count(*) FROM t GROUP BY k;";
     let directory = tempfile::tempdir().unwrap();
+
     // Without a pause the core never sleeps, and all rows are in one epoch.
     let env: EnvFactory = Arc::new(|_| Box::new(SleepClock(0)) as _);
     let options = JobOptions { pin: false, start_us: Some(0), env: Some(env), ..options(1, Some(directory.path())) };
@@ -172,6 +175,7 @@ fn check_with_aborts(table: Table, sql: &str, seed: u64) {
     let directory = folder.path().join("checkpoints");
     let checkpoints = CheckpointOptions { directory, interval_ms: 10_000, definition: sql.to_owned(), reopens_finished: true };
     let options = JobOptions { checkpoints: Some(checkpoints), ..options(1, Some(&folder.path().join("state"))) };
+
     let (rows, report) = run_by(&tables, input(), sql, seed, options, |start| {
         for _ in 0..3 {
             let job = start();
@@ -180,6 +184,7 @@ fn check_with_aborts(table: Table, sql: &str, seed: u64) {
                     std::thread::sleep(Duration::from_millis(1));
                 }
             };
+
             let completed = || job.completed_checkpoints().map_or(0, |(count, _)| count);
             wait_until(&|| job.progress().sources().any(|source| source.rows_out > tables[0].rows.num_rows() as u64 / 5));
             let before = completed();
@@ -187,12 +192,14 @@ fn check_with_aborts(table: Table, sql: &str, seed: u64) {
             job.abort();
             job.wait().map_err(|e| e.to_string())?;
         }
+
         start().wait().map_err(|e| e.to_string())?;
         // However early the others have ended, this run restores the whole state.
         start().wait().map_err(|e| e.to_string())
     })
     .unwrap();
     assert!(rows == expected, "{sql}: {} rows, expected {}", rows.len(), expected.len());
+
     let written = report.progress.cores[0].state_io.unwrap().bytes_written;
     assert!(written > 2 * BUDGET_BYTES as u64, "{sql}: the restore spilled only {written} B");
 }
@@ -235,16 +242,20 @@ fn a_directory_that_is_in_use_or_somebody_elses_is_refused() {
     let folder = directory.path().join("core-0");
     std::fs::create_dir(&folder).unwrap();
     std::fs::write(folder.join("thesis.txt"), "years of work").unwrap();
+
     let run = || run_with(&tables, vec![cut(&tables[0], &mut Rng::new(20))], sql, 20, options(1, Some(directory.path())));
     let error = run().unwrap_err();
     assert!(error.contains("TR-4001") && error.contains("unrelated files"), "{error}");
     assert!(folder.join("thesis.txt").exists());
+
     std::fs::remove_dir_all(&folder).unwrap();
     let device = tiderace_storage::FileDevice::open(&folder).unwrap();
     let error = run().unwrap_err();
     assert!(error.contains("TR-4001") && error.contains("core-0"), "{error}");
+
     drop(device);
     run().unwrap();
+
     // A crash while the folder is removed may leave pages without the lock file.
     std::fs::create_dir_all(&folder).unwrap();
     std::fs::write(folder.join("pages-0.seg"), "left over").unwrap();

@@ -31,6 +31,7 @@ pub fn run(test: &str, batches: &[&[i64]], insert: &str) -> (Vec<(RowKind, Strin
         out.register(&format!("{test}-out")).unwrap(),
         late.register(&format!("{test}-late")).unwrap(),
     ];
+
     let sql = format!(
         "CREATE TABLE t (k BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts - INTERVAL '2' SECOND)
            WITH ('connector' = 'memory', 'name' = '{test}-in');
@@ -38,6 +39,7 @@ pub fn run(test: &str, batches: &[&[i64]], insert: &str) -> (Vec<(RowKind, Strin
          CREATE TABLE late (k BIGINT, ts TIMESTAMP(3), watermark TIMESTAMP(3)) WITH ('connector' = 'memory', 'name' = '{test}-late');
          {insert}"
     );
+
     let job = Planner::new().plan(&sql).unwrap_or_else(|e| panic!("{e}"));
     let env: EnvFactory = Arc::new(|core: CoreId| Box::new(VirtualEnv::new(0, 2 * SECOND, 5, core)) as _);
     let report = Job::start(
@@ -46,6 +48,7 @@ pub fn run(test: &str, batches: &[&[i64]], insert: &str) -> (Vec<(RowKind, Strin
     )
     .wait()
     .unwrap();
+
     drop(names);
     let text = |batch: &RecordBatch, row: usize| {
         batch
@@ -61,6 +64,7 @@ pub fn run(test: &str, batches: &[&[i64]], insert: &str) -> (Vec<(RowKind, Strin
             .collect::<Vec<_>>()
             .join(" ")
     };
+
     let mut changes = Vec::new();
     for part in out.changes() {
         for row in 0..part.changes.rows.num_rows() {
@@ -68,12 +72,14 @@ pub fn run(test: &str, batches: &[&[i64]], insert: &str) -> (Vec<(RowKind, Strin
             changes.push((kind, text(&part.changes.rows, row)));
         }
     }
+
     let mut late_rows = Vec::new();
     for part in late.changes() {
         for row in 0..part.changes.rows.num_rows() {
             late_rows.push(text(&part.changes.rows, row));
         }
     }
+
     (changes, late_rows, report)
 }
 
@@ -114,6 +120,7 @@ fn allowed_lateness_mends_the_result_that_was_out() {
             (RowKind::UpdateAfter, "0s 3".to_owned())
         ]
     );
+
     assert!(late.is_empty());
     assert_eq!(late_total(&report), 0);
 }
@@ -154,12 +161,14 @@ fn every_interval_says_less_often_than_each_update() {
 fn early_firing_shows_open_windows_once_per_delay() {
     const ON: &str = "SET 'table.exec.emit.early-fire.enabled' = 'true';";
     const OFF: &str = "SET 'table.exec.emit.early-fire.enabled' = 'false';";
+
     let updates = |delay: &str, sql: String| {
         let (changes, ..) =
             run("early-fire", &[&[1][..]; 400], &format!("SET 'table.exec.emit.early-fire.delay' = '{delay}'; {sql}"));
         assert_eq!(changes.last().unwrap().1, "0s 400");
         changes.iter().filter(|(kind, _)| *kind == RowKind::UpdateAfter).count()
     };
+
     let spaced = updates("100ms", format!("{ON} {QUERY}; {OFF}"));
     assert!(spaced > 0 && spaced * 5 < updates("0", format!("{ON} {QUERY}")), "{spaced}");
     assert_eq!(updates("0", format!("{ON} {OFF} {QUERY}")), 0);

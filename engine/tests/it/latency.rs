@@ -52,6 +52,7 @@ fn an_aggregate_changes_as_soon_as_the_input_is_idle() {
         let pipeline = builder("10 s", sql).cores(cores).setting("engine.spin", spin).start().unwrap();
         let mut results = pipeline.results().unwrap();
         let deadline = Instant::now() + TIMEOUT;
+
         let mut totals = [0; 7];
         for v in 1..50 {
             let k = v % 7;
@@ -59,6 +60,7 @@ fn an_aggregate_changes_as_soon_as_the_input_is_idle() {
             pipeline.input(if v % 3 == 0 { "u" } else { "t" }).unwrap().push_rows(&[Row { k, v, ts: 0 }]).unwrap();
             assert_eq!(next(&mut results, deadline), Total { k, total: totals[k as usize] });
         }
+
         // The other table goes on alone.
         pipeline.input("u").unwrap().close();
         for n in 1..50 {
@@ -67,6 +69,7 @@ fn an_aggregate_changes_as_soon_as_the_input_is_idle() {
         }
         pipeline.finish().unwrap();
     };
+
     // Side by side, as each finishes with a tick.
     std::thread::scope(|scope| {
         for (cores, spin) in [(1, "0"), (3, "0"), (2, "1 ms")] {
@@ -102,6 +105,7 @@ fn early_epochs_neither_move_the_clock_nor_bring_checkpoints_forward() {
     let mut results = pipeline.results().unwrap();
     let t = pipeline.input("t").unwrap();
     let deadline = Instant::now() + TIMEOUT;
+
     let mut times = Vec::new();
     for count in 1..200 {
         t.push_rows(&[Row { k: 0, v: 0, ts: 0 }]).unwrap();
@@ -125,6 +129,7 @@ fn killed_jobs_count_each_row_once() {
         for row in tables.iter().flat_map(|(_, rows)| rows) {
             *expected.entry(row.k).or_insert(0) += row.v;
         }
+
         let folder = tempfile::tempdir().unwrap();
         for run in 0..6 {
             let builder = builder("2 ms", sql).cores(1 + random.below(4) as usize).patience(TIMEOUT);
@@ -132,6 +137,7 @@ fn killed_jobs_count_each_row_once() {
             let inputs = tables.each_ref().map(|(name, _)| pipeline.input(name).unwrap());
             let mut pushed = inputs.each_ref().map(|input| input.resumed_from::<usize>().unwrap().unwrap_or(0));
             assert!(run == 0 || pushed != [0, 0], "it resumes");
+
             let end = (run + 1) * 250;
             let mut has_checkpoint = false;
             while pushed != [end, end] {
@@ -145,6 +151,7 @@ fn killed_jobs_count_each_row_once() {
                     pipeline.checkpoint().unwrap();
                 }
             }
+
             if end == 1500 {
                 let totals = to_serde::<Total>(&pipeline.rows("totals").unwrap()).unwrap();
                 assert_eq!(totals.iter().map(|row| (row.k, row.total)).collect::<BTreeMap<_, _>>(), expected, "seed {seed}");
@@ -164,6 +171,7 @@ fn rows_keep_their_order_while_the_subscriber_falls_behind_and_catches_up() {
                 t.push_rows(&[Row { k, v: 0, ts: 0 }]).unwrap();
             }
         });
+
         let rows = results.flat_map(|batch| batch.unwrap().to_serde::<Total>().unwrap());
         for (k, (_, row)) in (0..3000).zip(rows) {
             assert_eq!(row.k, k);
@@ -186,6 +194,7 @@ fn sleeps(name: &str) -> Option<u64> {
 #[test]
 fn rows_pass_a_spinning_core_without_waking_a_thread() {
     const ROWS: u64 = 200;
+
     let job = builder("10 s", "SELECT k, v AS total FROM t").name("spinning").cores(1).setting("engine.spin", "10 s");
     let pipeline = job.start().unwrap();
     let mut results = pipeline.results().unwrap();
@@ -198,11 +207,13 @@ fn rows_pass_a_spinning_core_without_waking_a_thread() {
     };
     send(0);
     assert_eq!(sleeps("spinning-so0"), None, "the source has a thread");
+
     let count = || ["spinning-core0", "spinning-si0"].map(|name| sleeps(name).unwrap_or(0));
     let before = count();
     for n in 0..ROWS as i64 {
         send(n);
     }
+
     let after = count();
     assert!(sleeps("spinning-core0").is_some() && sleeps("spinning-si0").is_some());
     assert!(after[0] - before[0] < ROWS / 2 && after[1] - before[1] < ROWS / 2, "from {before:?} to {after:?}");

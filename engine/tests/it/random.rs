@@ -31,6 +31,7 @@ fn number(rng: &mut Rng, depth: u64) -> String {
     if depth == 0 || rng.below(3) == 0 {
         return pick(rng, &["k", "v", "v", "7", "-3"]).to_owned();
     }
+
     match rng.below(4) {
         0 => format!("({} + {})", number(rng, depth - 1), number(rng, depth - 1)),
         1 => format!("({} - {})", number(rng, depth - 1), number(rng, depth - 1)),
@@ -99,6 +100,7 @@ fn random_queries_end_with_the_rows_of_the_batch() {
     let number = |name: &str| std::env::var(name).ok().and_then(|v| v.parse::<u64>().ok());
     let only = number("TIDERACE_SEED");
     let count = number("TIDERACE_QUERIES").unwrap_or(rounds(20, 60));
+
     let seeds = only.map_or(1..count + 1, |seed| seed..seed + 1);
     let mut compared = 0;
     for seed in seeds {
@@ -106,6 +108,7 @@ fn random_queries_end_with_the_rows_of_the_batch() {
         let table = table(seed, seed.is_multiple_of(3));
         let sql = query(&mut rng);
         let tables = [table];
+
         // Skip queries that the oracle itself rejects.
         let Ok(expected) = batch_rows(&tables, &sql) else { continue };
         let cores = 1 + rng.below(4) as usize;
@@ -115,5 +118,6 @@ fn random_queries_end_with_the_rows_of_the_batch() {
         assert_eq!(got, expected, "TIDERACE_SEED={seed} at {cores} cores: {sql}");
         compared += 1;
     }
+
     assert!(only.is_some() || compared * 10 > count * 8, "only {compared} of {count} queries could be compared");
 }

@@ -123,6 +123,7 @@ pub fn check(rows: &[Row], folder: &Path) {
     let seen = |table: &str, columns: &[&str]| count(lines(&folder.join(table)).iter().map(|row| (text(row, columns), 1)));
     let copied = rows.iter().filter(|row| row.v % 3 == 0 || row.v % 3 == 1).map(|row| (format!("{}|{}|", row.id, row.v), 1));
     assert_eq!(seen("copied", &["id", "v"]), count(copied), "each row once");
+
     let bad = rows.iter().filter(|row| row.id % 1000 == 7).map(|_| ("this is no row|".to_owned(), 1));
     assert_eq!(seen("bad", &["raw"]), count(bad), "each bad line once");
 
@@ -132,18 +133,21 @@ pub fn check(rows: &[Row], folder: &Path) {
         keys.entry(&row.k).or_default().push(row);
         windows.entry((row.second / 10, &row.k)).or_default().push(row);
     }
+
     let distinct = |rows: &[&Row]| rows.iter().map(|row| row.v).collect::<BTreeSet<_>>().len();
     let expected = keys.iter().map(|(k, rows)| {
         let sum = rows.iter().map(|row| row.v).sum::<i64>();
         let longest = rows.iter().map(|row| &row.name).max().unwrap();
         (format!("{k}|{}|{sum}|{}|{longest}|", rows.len(), distinct(rows)), 1)
     });
+
     let changes = lines(&folder.join("per_key"));
     let net = changes.iter().map(|line| {
         let weight = if line["op"] == "+I" || line["op"] == "+U" { 1 } else { -1 };
         (text(&line["data"], &["k", "n", "s", "d", "longest"]), weight)
     });
     assert_eq!(count(net), count(expected), "groups");
+
     let expected =
         windows.iter().map(|((window, k), rows)| (format!("{}|{k}|{}|{}|", time(window * 10), rows.len(), distinct(rows)), 1));
     assert_eq!(seen("per_window", &["ws", "k", "n", "d"]), count(expected), "windows");
@@ -160,18 +164,22 @@ fn run_to_the_end(sql: &str, folder: &Path, cores: usize, random: &mut Rng) -> (
         let found = find_checkpoint(&options, cores, 256).unwrap();
         resumed += usize::from(found.is_some());
         let job = start(sql, cores, Some(options.clone()));
+
         // Later kills leave more time, so that the job eventually finishes.
         let until = Instant::now() + Duration::from_millis(100 + random.below(500 + kills as u64 * 100));
         while Instant::now() < until && !job.is_finished() {
             std::thread::sleep(Duration::from_millis(1));
         }
+
         if job.is_finished() {
             job.wait().unwrap_or_else(|e| panic!("{e}"));
             return (kills, resumed);
         }
+
         job.abort();
         let ended = job.wait();
         assert!(ended.is_ok(), "{ended:?}");
+
         kills += 1;
         if random.below(2) == 0 {
             hide_again(folder, &options.directory);
@@ -184,9 +192,11 @@ fn hide_again(folder: &Path, checkpoints: &Path) {
     let Ok(entries) = fs::read_dir(checkpoints) else { return };
     let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
     names.retain(|name| name.starts_with('v') && !name.contains('-'));
+
     let Some(newest) = names.iter().max() else { return };
     let text = fs::read_to_string(checkpoints.join(newest)).unwrap();
     let manifest: Value = serde_json::from_str(text.split_once('\n').unwrap().1).unwrap();
+
     let named = serde_json::from_value::<Vec<(String, Vec<String>)>>(manifest["pieces"].clone()).unwrap();
     for (_, pieces) in named.into_iter().filter(|(name, _)| !name.is_empty()) {
         for (table, piece) in ["copied", "bad", "per_key", "per_window"].iter().flat_map(|t| pieces.iter().map(move |p| (t, p))) {
@@ -196,6 +206,7 @@ fn hide_again(folder: &Path, checkpoints: &Path) {
             }
         }
     }
+
     let shown = checkpoints.join(newest.replace(".json", "-shown.json"));
     assert!(!shown.exists() || fs::remove_file(shown).is_ok());
 }
@@ -205,6 +216,7 @@ fn killed_again_and_again(cores: usize, count: u64, seed: u64) {
     let folder = tempfile::tempdir().unwrap();
     let rows = rows(count, seed);
     write(&rows, &folder.path().join("in"));
+
     let sql = sql(folder.path());
     let mut random = Rng::new(seed);
     let (kills, resumed) = run_to_the_end(&sql, folder.path(), cores, &mut random);
@@ -214,9 +226,11 @@ fn killed_again_and_again(cores: usize, count: u64, seed: u64) {
         assert!(count < 500_000, "it was too fast to be killed");
         return killed_again_and_again(cores, 2 * count, seed);
     }
+
     // The job has finished, so a restart does nothing.
     let found = find_checkpoint(&checkpoints(folder.path(), &sql), cores, 256).unwrap().unwrap();
     assert!(found.finished, "{found:?}");
+
     start(&sql, cores, Some(checkpoints(folder.path(), &sql))).wait().unwrap();
     check(&rows, folder.path());
 }
@@ -240,14 +254,17 @@ fn random_queries_that_are_killed_end_with_the_rows_of_the_batch() {
     let mut compared = 0;
     let mut kills = 0;
     let mut resumed = 0;
+
     for seed in only.map_or(1..count + 1, |seed| seed..seed + 1) {
         let mut rng = Rng::new(seed * 104_729);
         let tables = [table(seed, seed.is_multiple_of(3))];
         let sql = query(&mut rng);
         let Ok(expected) = batch_rows(&tables, &sql) else { continue };
+
         let cores = 1 + rng.below(3) as usize;
         let folder = tempfile::tempdir().unwrap();
         let of = checkpoints(folder.path(), &sql);
+
         // Each epoch ends with a checkpoint.
         let options = JobOptions { cores, checkpoints: Some(of.clone()), ..JobOptions::default() };
         let input = cut(&tables[0], &mut rng);
@@ -259,19 +276,24 @@ fn random_queries_that_are_killed_end_with_the_rows_of_the_batch() {
                 while Instant::now() < until && !job.is_finished() {
                     std::thread::yield_now();
                 }
+
                 if job.is_finished() {
                     return job.wait().map_err(|e| e.to_string());
                 }
+
                 job.abort();
                 job.wait().map_err(|e| e.to_string())?;
                 kills += 1;
             }
+
             unreachable!("the loop has no end but by a return")
         });
+
         let (got, _) = run.unwrap_or_else(|e| panic!("TIDERACE_SEED={seed} {sql}\n{e}"));
         assert_eq!(got, expected, "TIDERACE_SEED={seed} at {cores} cores: {sql}");
         compared += 1;
     }
+
     println!("{compared} queries, {kills} kills, {resumed} runs went on from a checkpoint");
     assert!(only.is_some() || compared * 10 > count * 8 && resumed as u64 > compared, "{compared}, {resumed}");
 }
@@ -285,9 +307,11 @@ fn refused(sql: &str, cores: usize, options: CheckpointOptions) -> (Code, String
 fn a_checkpoint_is_only_taken_up_by_the_job_that_made_it() {
     let folder = tempfile::tempdir().unwrap();
     write(&rows(3_000, 5), &folder.path().join("in"));
+
     let sql = sql(folder.path());
     let of = checkpoints(folder.path(), &sql);
     start(&sql, 1, Some(of.clone())).wait().unwrap();
+
     // The directory of a job that is running.
     let endless = "CREATE TABLE g (n BIGINT) WITH ('connector' = 'datagen', 'rows-per-second' = '10');
         CREATE TABLE o (n BIGINT) WITH ('connector' = 'blackhole');
@@ -296,12 +320,15 @@ fn a_checkpoint_is_only_taken_up_by_the_job_that_made_it() {
     let running = start(endless, 1, Some(busy.clone()));
     let (code, message) = refused(&sql, 1, busy);
     assert!(code == Code::CheckpointFailed && message.contains("in use"), "{message}");
+
     drop(running);
     let other = CheckpointOptions { definition: "SELECT 1".to_owned(), ..of.clone() };
     let (code, message) = refused(&sql, 1, other);
     assert!(code == Code::CheckpointMismatch && message.contains("statements"), "{message}");
+
     let (code, message) = refused(&sql, 2, of.clone());
     assert!(code == Code::CheckpointMismatch && message.contains("1 core, not 2"), "{message}");
+
     // A folder that is not the job's.
     let foreign = CheckpointOptions { directory: folder.path().join("in"), ..of };
     let (code, message) = refused(&sql, 1, foreign);
@@ -312,6 +339,7 @@ fn a_checkpoint_is_only_taken_up_by_the_job_that_made_it() {
 fn a_damaged_checkpoint_is_refused_and_nothing_is_changed() {
     let folder = tempfile::tempdir().unwrap();
     write(&rows(20_000, 6), &folder.path().join("in"));
+
     let sql = sql(folder.path());
     let of = checkpoints(folder.path(), &sql);
     let job = start(&sql, 1, Some(of.clone()));
@@ -320,19 +348,23 @@ fn a_damaged_checkpoint_is_refused_and_nothing_is_changed() {
         assert!(Instant::now() < deadline, "no checkpoint");
         std::thread::yield_now();
     }
+
     job.abort();
     job.wait().unwrap();
     let found = find_checkpoint(&of, 1, 256).unwrap().unwrap();
+
     // The job may have finished before the abort, and then loads its state only if it is reopened.
     let of = CheckpointOptions { reopens_finished: found.finished, ..of };
     let names = fs::read_dir(&of.directory).unwrap().map(|entry| entry.unwrap().path());
     let newest = format!("v{:020}", found.version);
     let mut files: Vec<_> = names.filter(|path| path.file_name().unwrap().to_str().unwrap().starts_with(&newest)).collect();
     let data = fs::read_dir(of.directory.join("core-0")).unwrap().map(|entry| entry.unwrap().path());
+
     // Only the existence of that file matters.
     files.retain(|path| !path.to_str().unwrap().ends_with("-shown.json"));
     files.extend(data.filter(|path| path.file_name().unwrap().to_str().unwrap().contains(&format!("{:020}", found.version))));
     assert!(files.len() >= 3, "{files:?}");
+
     for file in files {
         let whole = fs::read(&file).unwrap();
         let mut damaged = whole.clone();
@@ -343,6 +375,7 @@ fn a_damaged_checkpoint_is_refused_and_nothing_is_changed() {
         assert!(code == Code::CheckpointDamaged, "{}: {code:?} {message}", file.display());
         fs::write(&file, &whole).unwrap();
     }
+
     start(&sql, 1, Some(of)).wait().unwrap();
     check(&rows(20_000, 6), folder.path());
 }
@@ -352,12 +385,14 @@ fn stopped_again_and_again(count: u64) -> u64 {
     let folder = tempfile::tempdir().unwrap();
     let rows = rows(count, 7);
     write(&rows, &folder.path().join("in"));
+
     let sql = sql(folder.path());
     let of = checkpoints(folder.path(), &sql);
     let mut stops = 0;
     let mut read = 0;
     let taken = folder.path().join("taken");
     fs::create_dir_all(&taken).unwrap();
+
     while find_checkpoint(&of, 2, 256).unwrap().is_none_or(|found| !found.finished) {
         let job = start(&sql, 2, Some(of.clone()));
         let until = Instant::now() + Duration::from_millis(60 + stops * 20);
@@ -368,15 +403,18 @@ fn stopped_again_and_again(count: u64) -> u64 {
         stops += 1;
         let report = job.wait().unwrap();
         read += report.progress.sources().map(|source| source.rows_in).sum::<u64>();
+
         // A consumer removes the files it has read.
         for entry in fs::read_dir(folder.path().join("copied")).unwrap().map(|entry| entry.unwrap()) {
             fs::rename(entry.path(), taken.join(entry.file_name())).unwrap();
         }
     }
+
     for entry in fs::read_dir(&taken).unwrap().map(|entry| entry.unwrap()) {
         assert!(!entry.file_name().to_str().unwrap().starts_with('.'), "a stopped job leaves nothing unfinished");
         fs::rename(entry.path(), folder.path().join("copied").join(entry.file_name())).unwrap();
     }
+
     // A stopped job has published everything it read, so nothing is read twice.
     assert_eq!(read, count + count / 1000);
     check(&rows, folder.path());
@@ -399,6 +437,7 @@ fn what_cannot_go_on_is_refused() {
          INSERT INTO out SELECT 1, 'x'",
         folder.path().display()
     );
+
     let (code, message) = refused(&partitioned, 1, checkpoints(folder.path(), &partitioned));
     assert!(code == Code::CheckpointUnsupported, "{message}");
 }

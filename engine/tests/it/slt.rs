@@ -53,6 +53,7 @@ fn parse(path: &Path) -> File {
         if line.trim().is_empty() || line.starts_with('#') {
             continue;
         }
+
         let mut block = Vec::new();
         while let Some((_, next)) = lines.peek() {
             if next.trim().is_empty() {
@@ -63,6 +64,7 @@ fn parse(path: &Path) -> File {
             }
             lines.next();
         }
+
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         match word {
             "table" => file.tables.push(Table::parse(rest, &block)),
@@ -83,12 +85,14 @@ fn parse(path: &Path) -> File {
                         into.push('\n');
                     }
                 }
+
                 file.cases.push(Case::Query { name: rest.to_owned(), sql, batch, rows, line: number + 1 });
             }
             "error" => file.cases.push(Case::Error { code: rest.to_owned(), sql: block.join("\n"), line: number + 1 }),
             other => panic!("{}:{}: unknown block '{other}'", path.display(), number + 1),
         }
     }
+
     file
 }
 
@@ -103,6 +107,7 @@ pub fn batch_rows(tables: &[Table], sql: &str) -> Result<BTreeMap<String, i64>, 
             SessionContext::new_with_config(config)
         };
     }
+
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
         let context = CONTEXT.with(SessionContext::clone);
@@ -134,6 +139,7 @@ fn check_query(
         }
         None => batch_rows(&file.tables, batch.unwrap_or(sql)).map_err(|e| format!("{}.slt:{line} '{name}': {e}", file.name))?,
     };
+
     let base_seed: u64 = std::env::var("TIDERACE_SEED").ok().and_then(|s| s.parse().ok()).unwrap_or(1);
     for (workers, cores) in [(1, 1usize), (1, 2), (1, 7), (2, 4)] {
         let seed = base_seed * 1000 + line as u64 * 10 + cores as u64;
@@ -144,6 +150,7 @@ fn check_query(
             _ => run_on_workers(&file.tables, inputs, sql, (workers, cores / workers), seed),
         }
         .map_err(|e| format!("{}.slt:{line} '{name}' at {cores} cores, TIDERACE_SEED={base_seed}: {e}", file.name))?;
+
         if got != expected {
             let missing: Vec<_> = expected.iter().filter(|(r, n)| got.get(*r) != Some(n)).take(5).collect();
             let extra: Vec<_> = got.iter().filter(|(r, n)| expected.get(*r) != Some(n)).take(5).collect();
@@ -155,6 +162,7 @@ fn check_query(
             ));
         }
     }
+
     Ok(())
 }
 
@@ -170,6 +178,7 @@ fn check_refusal(file: &File, code: &str, sql: &str, line: usize) -> Result<(), 
     if errors.0.iter().any(|e| e.span.is_none() && e.code != Code::NothingToRun) {
         return Err(format!("{}.slt:{line}: an error has no place: {errors}", file.name));
     }
+
     Ok(())
 }
 

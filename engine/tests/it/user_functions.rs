@@ -59,6 +59,7 @@ fn wrong_definitions_and_calls_are_refused() {
         ));
         assert!(error.code.to_string() == code && error.message.contains(words), "{line}: {error}");
     }
+
     for body in ["previous(b) = previous(b)", "coalesce(previous(b), true)"] {
         let body = |i| if i == 0 { "b".to_owned() } else { body.replace("previous", &format!("f{}", i - 1)) };
         let sql: String =
@@ -133,6 +134,7 @@ fn a_rust_table_function_has_several_columns() {
         let column = |factor: i64| numbers(counts.iter().flat_map(|n| (1..=*n).map(move |i| i * factor))).column(0).clone();
         Ok(TableRows::new(counts.iter().map(|n| *n as usize).collect(), vec![column(10), column(100)]))
     });
+
     let sql = "CREATE FUNCTION f(n BIGINT) RETURNS TABLE (a BIGINT, b BIGINT) LANGUAGE rust AS 'repeated';
         CREATE MATERIALIZED VIEW v AS SELECT n + coalesce(b - a, -1) FROM t LEFT JOIN LATERAL TABLE(f(n)) ON TRUE";
     let job = builder(sql).function("repeated", repeated).start().unwrap();
@@ -147,12 +149,15 @@ fn whether_a_row_fails_does_not_depend_on_its_batch() {
          CREATE FUNCTION slowly(n BIGINT) RETURNS BIGINT IMMUTABLE {WASM} WITH ('fuel' = '2000');
          CREATE MATERIALIZED VIEW v AS SELECT slowly(n) FROM t"
     ));
+
     let job = job.changelog("t").start().unwrap();
     let input = job.input("t").unwrap();
+
     // Together the rows need far more fuel than a call has, and far less than a call for each would have.
     input.push(numbers((0..60).chain([2001]))).unwrap();
     let doubled = |end| (1..end).filter(|n| *n != 13).map(|n| 2 * n).collect::<Vec<i64>>();
     assert_eq!(values(&job), doubled(60));
+
     input.push(InputBatch::new(numbers([2001, 59])).weights(vec![-1, -1])).unwrap();
     assert_eq!(values(&job), doubled(59));
 }
@@ -162,11 +167,13 @@ fn a_restore_sees_a_changed_module_and_retracts_with_the_old_one() {
     let folder = tempfile::tempdir().unwrap();
     let module = folder.path().join("module.wat");
     let source = fs::read_to_string(MODULE).unwrap();
+
     let sql = format!(
         "CREATE FUNCTION slowly(n BIGINT) RETURNS BIGINT IMMUTABLE STRICT {WASM};
          CREATE MATERIALIZED VIEW v AS SELECT slowly(sum(n)) AS x FROM t;
          SELECT slowly(sum(n)) AS x FROM t"
     );
+
     let mut written = 0;
     let mut identities = Vec::new();
     let tripling = source.replace("(i64.const 2)", "(i64.const 3)");
@@ -177,6 +184,7 @@ fn a_restore_sees_a_changed_module_and_retracts_with_the_old_one() {
         let changes = job.results().unwrap();
         job.input("t").unwrap().push(numbers([5])).unwrap();
         assert_eq!(values(&job), [expected], "{:?}", job.verdicts());
+
         job.stop().unwrap();
         for batch in changes.map(Result::unwrap) {
             let column = batch.rows.column(0).as_primitive::<Int64Type>();
@@ -185,6 +193,7 @@ fn a_restore_sees_a_changed_module_and_retracts_with_the_old_one() {
         assert_eq!(written, expected);
         identities.push((job.plan().identity().to_owned(), job.plan().fingerprint()));
     }
+
     assert!(identities[0] == identities[1] && identities[1].0 != identities[2].0 && identities[1].1 != identities[2].1);
 }
 
@@ -223,6 +232,7 @@ fn limits_change_only_if_rows_and_their_retractions_keep_the_same_outcome() {
         let job = if is_changelog { job.changelog("t") } else { job };
         job.checkpoints(folder.path()).start().map_err(|errors| errors.to_string())
     };
+
     for (is_changelog, policies, limit, refusal) in [
         (true, &["skip"][..], "fuel = '900000'", Some("`slowly` has a higher limit")),
         (true, &["skip", "fail", "fail"], "fuel = '900000'", Some("`slowly` has a higher limit")),
@@ -237,6 +247,7 @@ fn limits_change_only_if_rows_and_their_retractions_keep_the_same_outcome() {
             assert_eq!(values(&job), [4]);
             job.stop().unwrap();
         }
+
         let resumed = start(&folder, is_changelog, "skip", limit);
         if let Some(reason) = refusal {
             let error = resumed.map(drop).expect_err(reason);

@@ -46,8 +46,10 @@ fn finish(query: &str, cores: &[usize], left: usize) -> Result<(), Code> {
         job.input("sales").unwrap().push_rows(&rows).unwrap();
         job.flush().unwrap();
     };
+
     let mut job = start(folder.path(), query, cores[0]).unwrap();
     push(&job, 0, 0);
+
     for cores in &cores[1..] {
         job.stop().unwrap();
         drop(job);
@@ -75,8 +77,10 @@ fn an_edit_that_needs_a_withheld_row_is_refused_unless_it_guards_the_expression(
     sell(&job, -5, 0);
     job.stop().unwrap();
     drop(job);
+
     let refusal = start(folder.path(), &QUERIES[0].replace("100", "200"), 1).unwrap_err().to_string();
     assert!(refusal.contains("division by zero in a stored row"), "{refusal}");
+
     let job = start(folder.path(), &QUERIES[0].replace("/ price", "/ nullif(price, 0)"), 1).unwrap();
     assert_eq!(sell(&job, 0, 0), [json!({"n": null})]);
     job.finish().unwrap();
@@ -94,6 +98,7 @@ fn a_withheld_row_is_counted_once_after_an_edit_that_converts_state() {
             QUERIES[0].to_owned(),
         ),
     ];
+
     for ((before, tables, after), is_left) in edits.iter().flat_map(|edit| [(edit, false), (edit, true)]) {
         let folder = tempfile::tempdir().unwrap();
         let job = start(folder.path(), before, 1).unwrap();
@@ -116,6 +121,7 @@ fn a_withheld_row_that_is_retracted_when_it_expires_does_not_end_the_job() {
         let rows = [("north", 0), ("south", 100)].map(|(shop, price)| json!({"shop": shop, "profit": 30, "price": price}));
         job.input("sales").unwrap().push_rows(&rows).unwrap();
         let deadline = Instant::now() + Duration::from_secs(60);
+
         // Both groups expire at once.
         while job.query("SELECT n FROM margins").unwrap().num_rows() > 0 {
             assert!(Instant::now() < deadline, "the groups did not expire: {query}");
@@ -135,6 +141,7 @@ fn a_withheld_row_that_a_rebuilt_input_no_longer_has_does_not_end_the_job() {
     sell(&job, -5, 0);
     job.stop().unwrap();
     drop(job);
+
     let job = start(folder.path(), &query(0), 1).unwrap();
     job.finish().unwrap();
 }

@@ -129,9 +129,11 @@ fn aborted_again_and_again(workers: usize, cores: usize, seed: u64) {
     let mut random = Rng::new(seed);
     let mut cluster = Cluster::new(workers, cores, sql);
     write(&rows, &cluster.folder.path().join("in"));
+
     // The owners of the first run must last, although later groups would assign vnodes evenly.
     let owners = (0..256).map(|_| random.below((workers * cores) as u64) as u16).collect();
     cluster.workers = Worker::in_process_with_owners(workers, owners);
+
     let mut aborts = 0;
     let mut sent_rows = 0;
     loop {
@@ -142,10 +144,12 @@ fn aborted_again_and_again(workers: usize, cores: usize, seed: u64) {
         std::thread::park_timeout(Duration::from_micros(random.below(30_000)));
         jobs[victim].abort();
         until("the victim ends", || jobs[victim].is_settled());
+
         // Workers that were still waiting for it wait on.
         for job in &jobs {
             job.abort();
         }
+
         for end in ends(&jobs) {
             assert!(end.as_ref().err().is_none_or(|error| error.code == Code::RunInterrupted), "{end:?}");
         }
@@ -153,16 +157,20 @@ fn aborted_again_and_again(workers: usize, cores: usize, seed: u64) {
         if jobs.iter().any(|job| job.outcome() == Some(Outcome::Finished)) {
             break;
         }
+
         aborts += 1;
         if aborts > 1 && random.below(2) == 0 {
             cluster.new_epoch();
         }
     }
+
     check(&rows, cluster.folder.path());
     assert!(aborts >= 1 && sent_rows > 1000, "{aborts} aborts, {sent_rows} rows sent");
+
     // A finished job does nothing more, in a new group or for a latecomer.
     cluster.new_epoch();
     assert_eq!(codes(&cluster.start()), vec![None; workers]);
+
     let late = [cluster.join(0)];
     assert_eq!((codes(&late), late[0].outcome()), (vec![None], Some(Outcome::Finished)));
     check(&rows, cluster.folder.path());
@@ -182,9 +190,11 @@ fn rows_groups_and_windows_are_exactly_once_on_two_workers_of_two_cores() {
 fn rows_go_to_the_owners_in_the_log() {
     let mut cluster = Cluster::new(2, 1, endless);
     cluster.workers = Worker::in_process_with_owners(2, vec![1; 256]);
+
     let jobs = cluster.start();
     until("rows are written", || jobs[1].progress().sinks().any(|sink| sink.rows_in > 200));
     jobs[0].stop();
+
     let written: Vec<u64> =
         ends(&jobs).into_iter().map(|end| end.unwrap().progress.sinks().map(|sink| sink.rows_in).sum()).collect();
     assert_eq!(written, [0, cluster.ids().len() as u64]);
@@ -202,6 +212,7 @@ fn one_worker_stops_all_at_a_checkpoint() {
             StopReason::Shutdown => jobs[2].stop(),
             StopReason::Order(id) => jobs[1].stop_by_order(id),
         }
+
         for (end, job) in ends(&jobs).into_iter().zip(&jobs) {
             read += end.unwrap().progress.sources().map(|source| source.rows_in).sum::<u64>();
             assert_eq!(job.outcome(), Some(Outcome::Stopped(reason.clone())));
@@ -234,6 +245,7 @@ fn an_empty_or_outdated_volume_is_refused_and_changes_nothing() {
     cluster.run_a_while();
     let outdated = contents(&cluster.volume(1));
     cluster.run_a_while();
+
     let current = contents(&cluster.volume(1));
     let output = cluster.ids();
     for files in [&outdated[..], &outdated[..0]] {
@@ -242,11 +254,14 @@ fn an_empty_or_outdated_volume_is_refused_and_changes_nothing() {
         assert_eq!(codes(&cluster.start()), [Some(Code::RunInterrupted), Some(Code::StateLost)]);
         assert_eq!(cluster.ids(), output);
     }
+
     // Following the hint loses nothing.
     replace(&cluster.volume(1), &current);
     cluster.run_a_while();
+
     let ids = cluster.ids();
     assert!(ids.len() >= output.len() && ids.windows(2).all(|pair| pair[0] < pair[1]));
+
     // With all volumes gone, only the operator knows that there was a checkpoint.
     for worker in 0..2 {
         replace(&cluster.volume(worker), &[]);
@@ -259,6 +274,7 @@ fn an_empty_or_outdated_volume_is_refused_and_changes_nothing() {
 fn a_manifest_on_one_volume_is_completed_by_all() {
     let mut cluster = Cluster::new(2, 1, endless);
     cluster.run_a_while();
+
     let manifests = |worker| {
         let is_manifest = |path: &PathBuf| path.file_name().unwrap().len() == "v00000000000000000001.json".len();
         contents(&cluster.volume(worker))
@@ -267,6 +283,7 @@ fn a_manifest_on_one_volume_is_completed_by_all() {
             .filter(is_manifest)
             .filter(|path| path.extension() == Some("json".as_ref()))
     };
+
     let newest = manifests(0).next_back().unwrap();
     fs::remove_file(&newest).unwrap();
     fs::remove_file(newest.to_str().unwrap().replace(".json", "-shown.json")).unwrap();
@@ -279,10 +296,12 @@ fn a_manifest_on_one_volume_is_completed_by_all() {
 fn a_clock_that_is_far_ahead_is_named_and_does_not_become_the_jobs() {
     let cluster = Cluster::new(2, 1, endless);
     cluster.run_a_while();
+
     let tomorrow = std::time::UNIX_EPOCH.elapsed().unwrap() + Duration::from_secs(86_400);
     let jobs = [cluster.join(0), cluster.join_at(1, Some(tomorrow.as_micros() as i64))];
     let refused = ends(&jobs).remove(0).unwrap_err();
     assert!(refused.code == Code::PeerMismatch && refused.message.starts_with("the clock of worker 1 is 86"), "{refused}");
+
     drop(jobs);
     cluster.run_a_while();
     assert!(cluster.ids().windows(2).all(|pair| pair[0] < pair[1]), "no row is repeated");
@@ -293,10 +312,12 @@ fn another_plan_or_number_of_workers_is_refused() {
     let mut cluster = Cluster::new(2, 1, endless);
     cluster.workers[1] = cluster.workers[1].clone().with_plan("", "another");
     assert_eq!(codes(&cluster.start()), [Some(Code::PeerMismatch); 2]);
+
     cluster.new_epoch();
     cluster.run_a_while();
     cluster.workers = Worker::in_process(1);
     cluster.cores = 2;
+
     let refused = ends(&cluster.start()).remove(0).unwrap_err();
     assert!(refused.code == Code::CheckpointMismatch && refused.message.contains("2 workers, not 1"), "{refused}");
 }
@@ -314,6 +335,7 @@ fn a_broadcast_table_must_be_the_same_on_all_workers() {
         )
     });
     fs::write(cluster.folder.path().join("z-0.csv"), "10\n").unwrap();
+
     for (rows, expected) in [("11\n", Some(Code::InputDiffers)), ("10\n", None)] {
         fs::write(cluster.folder.path().join("z-1.csv"), rows).unwrap();
         // The worker that learns of it first closes its link, which may interrupt the other.
@@ -339,10 +361,12 @@ fn a_source_waits_for_a_slower_one_on_another_worker() {
             folder.display()
         )
     });
+
     let jobs = cluster.start();
     let read = |job: &Job| job.progress().sources().find(|source| source.name == "fast").unwrap().rows_in;
     until("some checkpoints have passed", || completed(&jobs[0]) >= 10 && jobs.iter().all(|job| read(job) > 0));
     assert!(jobs.iter().all(|job| read(job) <= 1024), "{} and {} rows", read(&jobs[0]), read(&jobs[1]));
+
     // Enough files for each worker to own one.
     for file in 0..32 {
         let path = cluster.folder.path().join(format!("later-{file}.csv"));
@@ -367,11 +391,13 @@ fn pre_aggregated(query: &str) -> [Vec<i64>; 2] {
                 folder.display()
             )
         });
+
         let jobs = cluster.start();
         assert_eq!(codes(&jobs), [None, None]);
         (cluster.ids(), jobs.iter().map(|job| job.network_stats().sent_rows).sum::<u64>())
     });
     assert!(sent_plain > 10_000 && sent_combined < 1500, "{sent_plain} and {sent_combined} rows were sent");
+
     [plain, combined]
 }
 
@@ -399,6 +425,7 @@ fn sessions_are_aggregated_before_rows_cross_workers() {
            - date_part('epoch', SESSION_START(ts, INTERVAL '0.5' SECOND)))) AS BIGINT)
          FROM g WHERE id % 2000 < 1400 GROUP BY id % 5, SESSION(ts, INTERVAL '0.5' SECOND)",
     );
+
     let session = |start: i64, key| (start..start + 1400).filter(|id| id % 5 == key).sum::<i64>() * 10_000 + 1395 + 500;
     let mut expected: Vec<i64> = (0..20).flat_map(|n| (0..5).map(move |key| session(n * 2000, key))).collect();
     expected.sort_unstable();

@@ -56,6 +56,7 @@ impl Arguments {
         if let Some(nulls) = column.nulls().filter(|nulls| nulls.null_count() > 0) {
             self.buffer(at + VALIDITY).extend_from_slice(&nulls.inner().sliced()[..column.len().div_ceil(8)]);
         }
+
         match (column.data_type(), column.data_type().primitive_width()) {
             (_, Some(width)) => self.add_fixed(at, column, width),
             (DataType::Boolean, _) => {
@@ -83,6 +84,7 @@ impl Arguments {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -91,6 +93,7 @@ impl Arguments {
         let buffer = self.buffer(at + VALUES);
         let start = buffer.len();
         buffer.extend_from_slice(&data.buffers()[0][data.offset() * width..][..data.len() * width]);
+
         // Arrow leaves the value of a NULL undefined, but equal rows must give equal results.
         if let Some(nulls) = column.nulls() {
             for row in (!nulls.inner()).set_indices() {

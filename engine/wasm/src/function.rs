@@ -71,6 +71,7 @@ impl Function {
             }
             parts.push(part);
         }
+
         Ok(concat(&parts.iter().map(AsRef::as_ref).collect::<Vec<&dyn Array>>())?)
     }
 

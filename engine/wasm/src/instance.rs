@@ -61,15 +61,18 @@ impl Instance {
         if pages.is_some_and(|pages| pages * PAGE_BYTES > limits.memory_bytes as u64) {
             return Err(Error::Memory(limits.memory_bytes));
         }
+
         let sizes =
             StoreLimitsBuilder::new().memory_size(limits.memory_bytes).tables(TABLES_MAX).table_elements(TABLE_ELEMENTS_MAX);
         let mut store = Store::new(module.engine(), sizes.trap_on_grow_failure(true).build());
         store.limiter(|sizes| sizes);
         store.set_fuel(limits.fuel).map_err(explain)?;
+
         let instance = wasmi::Instance::new(&mut store, module, &[]).map_err(explain)?;
         if let Ok(initialize) = instance.get_typed_func::<(), ()>(&store, INITIALIZE) {
             initialize.call(&mut store, ()).map_err(explain)?;
         }
+
         let missing = |name: &str, kind: &str| Error::Module(format!("it must export `{name}` as a {kind}"));
         Ok(Self {
             memory: instance.get_memory(&store, MEMORY).ok_or_else(|| missing(MEMORY, "memory"))?,
@@ -88,11 +91,13 @@ impl Instance {
         if arguments.size_bytes() > limits.memory_bytes {
             return Err(Error::Memory(limits.memory_bytes));
         }
+
         self.store.set_fuel(limits.fuel).map_err(explain)?;
         let address = self.input.call(&mut self.store, arguments.size_bytes() as u32).map_err(explain)?;
         if address == 0 && arguments.size_bytes() > 0 {
             return Err(Error::Result("no room for its arguments"));
         }
+
         arguments.copy_to(self.memory.data_mut(&mut self.store), address as usize).ok_or(results::OUT_OF_BOUNDS)?;
         let result = self.function.call(&mut self.store, (batch.num_rows() as u32, address)).map_err(explain)?;
         results::read(self.memory.data(&self.store), result as usize, returns, batch.num_rows())

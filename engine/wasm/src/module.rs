@@ -22,15 +22,18 @@ impl Module {
     pub fn new(source: &[u8]) -> Result<Self> {
         let binary = wat::parse_bytes(source).map_err(|error| Error::Module(syntax_error(&error)))?;
         let mut config = Config::default();
+
         // Lazy translation would charge its fuel to whichever row comes first.
         config.consume_fuel(true).compilation_mode(CompilationMode::Eager);
         config.set_max_recursion_depth(CALL_DEPTH_MAX).wasm_multi_memory(false).ignore_custom_sections(true);
+
         let translated = wasmi::Module::new(&Engine::new(&config), &binary).map_err(|error| Error::Module(error.to_string()))?;
         if let Some(import) = translated.imports().next() {
             let module = import.module();
             let name = import.name();
             return Err(Error::Module(format!("it imports `{module}.{name}`, but a module can have no imports")));
         }
+
         Ok(Self { translated, binary: binary.into() })
     }
 

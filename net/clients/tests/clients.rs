@@ -74,14 +74,17 @@ fn s3_uses_our_connector_unless_it_would_ignore_a_setting() {
 #[test]
 fn s3_over_https_trusts_the_named_cas_also_after_a_byte_order_mark() {
     const ENDPOINT: &str = "TEST_ENDPOINT";
+
     if let Ok(endpoint) = std::env::var(ENDPOINT) {
         println!("{:?}", list(s3(&endpoint).with(ALLOW_HTTP, "false")));
         return;
     }
+
     let [own, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap());
     let config = tiderace_tls::https_server(None, own.cert.pem().as_bytes(), own.signing_key.serialize_pem().as_bytes()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("https://localhost:{}", listener.local_addr().unwrap().port());
+
     std::thread::spawn(move || {
         for socket in listener.incoming() {
             let mut tls = rustls::StreamOwned::new(rustls::ServerConnection::new(config.clone()).unwrap(), socket.unwrap());
@@ -90,6 +93,7 @@ fn s3_over_https_trusts_the_named_cas_also_after_a_byte_order_mark() {
             }
         }
     });
+
     for (ca, expected) in [(format!("\u{feff}{}", own.cert.pem()), "status: Some(403)"), (other.cert.pem(), "certificate")] {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, ca).unwrap();

@@ -28,6 +28,7 @@ impl Mock {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let (sender, requests) = channel();
         let url = format!("http://{}", listener.local_addr().unwrap());
+
         std::thread::spawn(move || {
             for (status, body) in answers {
                 let mut socket = BufReader::new(listener.accept().unwrap().0);
@@ -41,6 +42,7 @@ impl Mock {
                 socket.get_mut().write_all(response.as_bytes()).unwrap();
             }
         });
+
         Self { url, requests }
     }
 
@@ -78,6 +80,7 @@ async fn gke_tokens_are_cached_and_renewed_and_a_refusal_is_no_missing_object() 
     mock.assert_requests(&store, &[&login, &["DELETE /box/a%20b", "Bearer first"]]).await;
     mock.assert_requests(&store, &[&login, &["Bearer second"]]).await;
     mock.assert_requests(&store, &[&["Bearer second"]]).await;
+
     for kind in [Kind::Denied, Kind::Transient] {
         assert_eq!(failure(&connect()).await.kind, kind);
     }
@@ -90,6 +93,7 @@ async fn a_service_account_key_signs_its_own_token() {
     let mock = Mock::answering(&[DELETED, DELETED]);
     let mut file = tempfile::NamedTempFile::new().unwrap();
     write!(file, "{key}").unwrap();
+
     let mut inline = mock.setup(&[]);
     inline.options.insert(gcs::CREDENTIALS, key.to_string());
     for setup in [inline, mock.setup(&[("GOOGLE_APPLICATION_CREDENTIALS", file.path().to_str().unwrap())])] {
@@ -100,6 +104,7 @@ async fn a_service_account_key_signs_its_own_token() {
 #[tokio::test]
 async fn aks_exchanges_the_pods_current_token() {
     const REFUSED: (u16, &str) = (400, r#"{"error_description":"AADSTS700213: no identity for pod-2"}"#);
+
     let mock = Mock::answering(&[EXPIRED, DELETED, LASTING, DELETED, REFUSED]);
     let file = tempfile::NamedTempFile::new().unwrap();
     let token_file = ("AZURE_FEDERATED_TOKEN_FILE", file.path().to_str().unwrap());
@@ -110,6 +115,7 @@ async fn aks_exchanges_the_pods_current_token() {
         let login = ["POST /tenant/oauth2/v2.0/token", "client_id=app", assertion];
         mock.assert_requests(&store, &[&login, &["DELETE /box/a%20b", bearer]]).await;
     }
+
     let refused = failure(&azure::connect(CONTAINER, &setup).unwrap()).await;
     assert_eq!((refused.kind, refused.code.as_deref(), &*refused.cause), (Kind::Denied, Some("AADSTS700213"), ""));
 }

@@ -68,6 +68,7 @@ fn secret_server(versions: Versions<'_>, ca: Option<&[u8]>, certificate: &[u8], 
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), default_provider().into());
         clients = verifier.build().map_err(|error| format!("ca.crt: {error}"))?;
     }
+
     let Identity { chain, key } = Identity::new(certificates("tls.crt", certificate)?, "tls.key", key)?;
     ServerConfig::builder_with_provider(default_provider().into())
         .with_protocol_versions(versions)

@@ -76,6 +76,7 @@ impl ServerCertVerifier for Verifier {
             Trust::Pinned(pinned) if presented == pinned => return Ok(ServerCertVerified::assertion()),
             Trust::Pinned(_) => return Err(CertificateError::UnknownIssuer.into()),
         };
+
         let parsed = ParsedCertificate::try_from(presented)?;
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)?;
         verify_server_name(&parsed, name).map(|()| ServerCertVerified::assertion())

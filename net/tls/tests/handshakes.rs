@@ -26,6 +26,7 @@ fn connects(client: ClientConfig, name: &'static str, server: &Arc<ServerConfig>
         }
         std::mem::swap(&mut sender, &mut receiver);
     }
+
     !sender.is_handshaking() && !receiver.is_handshaking()
 }
 
@@ -48,6 +49,7 @@ fn a_client_checks_the_issuer_the_name_and_the_expiry_unless_the_certificate_is_
             let case = format!("{name} until {last_year}, {trust:?}");
             assert_eq!(connects(client(trust), name, &server), expected, "{case}");
         }
+
         assert!(has_name(&parse(&own)[0], "db") && !has_name(&parse(&own)[0], "other"));
     }
 }

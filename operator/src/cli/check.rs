@@ -44,6 +44,7 @@ async fn definitions(client: &Client, namespaces: &[String]) -> Vec<String> {
             problems.push(outdated);
         }
     }
+
     problems
 }
 
@@ -53,6 +54,7 @@ pub(crate) async fn outdated_crd(client: &Client, plural: &str) -> Option<String
     let name = format!("{plural}.tiderace.dev");
     let installed = Api::<CustomResourceDefinition>::all(client.clone()).get_opt(&name).await.ok()??;
     let missing = tiderace_crds::missing_fields(&installed);
+
     (!missing.is_empty()).then(|| {
         format!(
             "CRD {name} is older than this operator and lacks the fields {}: upgrade the tiderace-crds chart",
@@ -89,6 +91,7 @@ async fn rights(client: &Client, args: &CheckArgs) -> Result<Vec<String>> {
                 namespace: scope.clone(),
                 ..ResourceAttributes::default()
             };
+
             let review = SelfSubjectAccessReview {
                 spec: SelfSubjectAccessReviewSpec {
                     resource_attributes: Some(attributes),
@@ -96,6 +99,7 @@ async fn rights(client: &Client, args: &CheckArgs) -> Result<Vec<String>> {
                 },
                 ..SelfSubjectAccessReview::default()
             };
+
             let answer = reviews.create(&PostParams::default(), &review).await.context("cannot check permissions")?;
             if !answer.status.is_some_and(|status| status.allowed) {
                 let scope =
@@ -104,6 +108,7 @@ async fn rights(client: &Client, args: &CheckArgs) -> Result<Vec<String>> {
             }
         }
     }
+
     Ok(problems)
 }
 
@@ -113,11 +118,13 @@ async fn lease(client: &Client, args: &CheckArgs) -> Result<Option<String>> {
     let Some(lease) = leases.get_opt(&args.lease_name).await.with_context(|| format!("cannot read Lease {name}"))? else {
         return Ok(Some(format!("Lease {name} not found: no operator has been elected yet")));
     };
+
     let spec = lease.spec.unwrap_or_default();
     let holder = spec.holder_identity.unwrap_or_default();
     if holder.is_empty() {
         return Ok(Some(format!("Lease {name} has no holder: there is no leader")));
     }
+
     let age = spec.renew_time.map_or(i64::MAX, |at| Timestamp::now().as_second().saturating_sub(at.0.as_second()));
     Ok((age > LEASE_SECONDS_MAX).then(|| format!("{holder} has not renewed Lease {name} for {age} s: there is no leader")))
 }

@@ -274,6 +274,7 @@ mod tests {
             "--pod-monitor-label=release=prometheus",
         ])
         .unwrap();
+
         let Command::Run(run) = cli.command else { panic!("{:?}", cli.command) };
         assert_eq!(run.watch_namespaces, ["x", "y"]);
         assert!(run.allow_privileged_pods);

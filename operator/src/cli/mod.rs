@@ -41,6 +41,7 @@ pub fn main_with_arguments() -> ExitCode {
         Command::Rbac => print_yaml([&rbac::all()]).map(|()| true),
         Command::Crds => print_yaml(tiderace_crds::definitions().iter()).map(|()| true),
     };
+
     match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
@@ -67,14 +68,17 @@ fn render(args: &RenderArgs) -> Result<()> {
     } else {
         text = std::fs::read_to_string(&args.job).with_context(|| args.job.display().to_string())?;
     }
+
     let mut manifest = Manifest::parse(&text)?;
     manifest.job.spec.replicas = crate::controller::autoscale::size(&manifest.job.spec, &Default::default());
+
     let spec = &manifest.job.spec;
     let statements = match (&spec.sql.inline, &args.sql) {
         (Some(inline), _) => inline.clone(),
         (None, Some(path)) => std::fs::read_to_string(path).with_context(|| path.display().to_string())?,
         (None, None) => bail!("the job reads its statements from a ConfigMap: pass them with --sql FILE"),
     };
+
     let included: Option<Vec<_>> = manifest.included.iter().cloned().collect();
     let included =
         included.context("the job has spec.sql.include: add those ConfigMaps to the file, as further YAML documents")?;
@@ -83,6 +87,7 @@ fn render(args: &RenderArgs) -> Result<()> {
     let namespace = manifest.job.metadata.namespace.clone().unwrap_or_else(|| "default".to_owned());
     let revision = names::revision(&job, spec, &statements);
     let image = spec.image.clone().unwrap_or_else(|| args.default_image.clone());
+
     let labels = manifest.job.metadata.labels.clone().unwrap_or_default();
     let input = TemplateInput {
         job: &job,
@@ -100,14 +105,17 @@ fn render(args: &RenderArgs) -> Result<()> {
         pod_monitor_labels: &std::collections::BTreeMap::new(),
         architecture: None,
     };
+
     let mut all = input.settings(spec);
     all.push(input.config_map()?);
     all.push(input.check_job());
+
     all.push(input.stateful_set(Scale {
         epoch: 1,
         replicas: input.spec.replicas,
         claim_size: None,
         renderer_version: RENDERER_VERSION,
     }));
+
     print_yaml(&all)
 }

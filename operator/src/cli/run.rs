@@ -53,10 +53,12 @@ pub(crate) async fn run_with(args: RunArgs, defaults: JobDefaults) -> Result<boo
     let spans = start_log(&args)?.map(|exporter| tokio::spawn(exporter.run(ended.clone().cancelled_owned())));
     let result = serve(args, defaults).await;
     ended.cancel();
+
     if let Some(spans) = spans {
         // Flush the remaining spans; an unreachable collector must not block shutdown.
         let _sent = tokio::time::timeout(SPANS_TIMEOUT, spans).await;
     }
+
     result
 }
 
@@ -72,6 +74,7 @@ async fn serve(args: RunArgs, defaults: JobDefaults) -> Result<bool> {
         .await
         .with_context(|| format!("cannot listen on port {}", args.health_port))?;
     tracing::info!(address = %listener.local_addr()?, version = env!("CARGO_PKG_VERSION"), "serving health and metrics");
+
     let router = health.clone().router();
     let counters = metrics.clone();
     tokio::spawn(async move {
@@ -92,6 +95,7 @@ async fn serve(args: RunArgs, defaults: JobDefaults) -> Result<bool> {
         leaf_seconds: u64::from(args.certificate_days) * 86_400,
         authority_seconds: u64::from(args.certificate_days) * 4 * 86_400 + 86_400,
     };
+
     let options = Options {
         default_image: args.default_image.clone(),
         image_pull_policy: args.image_pull_policy.clone(),
@@ -104,6 +108,7 @@ async fn serve(args: RunArgs, defaults: JobDefaults) -> Result<bool> {
         worker_otlp_endpoint: args.worker_otlp_endpoint.as_ref().map(ToString::to_string),
         lifetimes,
     };
+
     let context = Context::with_api(client.clone(), options, Arc::new(Network), metrics.clone(), leadership.clone(), &identity)
         .with_clock(Clock::Server(time))
         .with_default_upgrade_mode(defaults.default_upgrade_mode)
@@ -115,6 +120,7 @@ async fn serve(args: RunArgs, defaults: JobDefaults) -> Result<bool> {
     if !wait_for_definitions(&client, &args.watch_namespaces, &metrics, &stop).await {
         return Ok(true);
     }
+
     health.set_ready(true);
     if args.webhook {
         // Followers serve the webhook too: the API server may call any of them.
@@ -127,11 +133,13 @@ async fn serve(args: RunArgs, defaults: JobDefaults) -> Result<bool> {
     if !candidate.wait(&stop).await {
         return Ok(true);
     }
+
     tracing::info!(token = leadership.token(), "became the leader");
     metrics.set_leader(true);
 
     let controllers = CancellationToken::new();
     let mut running = JoinSet::new();
+
     // A controller for each namespace: watches of several can't share one store.
     let all =
         if args.watch_namespaces.is_empty() { vec![None] } else { args.watch_namespaces.iter().cloned().map(Some).collect() };
@@ -139,11 +147,13 @@ async fn serve(args: RunArgs, defaults: JobDefaults) -> Result<bool> {
         running.spawn(jobs(client.clone(), namespace.clone(), Arc::clone(&context), controllers.clone()));
         running.spawn(crate::snapshots::run(client.clone(), namespace, Arc::clone(&context), controllers.clone()));
     }
+
     let is_asked = lead(&mut candidate, running, &controllers, &stop, SHUTDOWN_TIMEOUT).await;
     metrics.set_leader(false);
     if !is_asked {
         tracing::error!("lost leadership, or the API server is unreachable; exiting");
     }
+
     Ok(is_asked)
 }
 
@@ -164,6 +174,7 @@ pub async fn lead(
         () = stop.cancelled() => (true, false),
         _ = running.join_next() => { tracing::error!("a controller stopped unexpectedly"); (false, false) }
     };
+
     controllers.cancel();
     let all = async { while running.join_next().await.is_some() {} };
     if is_lost {
@@ -171,6 +182,7 @@ pub async fn lead(
         let _ended = tokio::time::timeout(LOST_LEASE_TIMEOUT, all).await;
         return false;
     }
+
     let have_ended = tokio::select! {
         ended = tokio::time::timeout(time_limit, all) => ended.is_ok(),
         () = &mut keeping => false,
@@ -181,6 +193,7 @@ pub async fn lead(
     } else {
         tracing::warn!("reconciliations are still running; letting the lease expire instead of releasing it");
     }
+
     is_asked
 }
 
@@ -189,6 +202,7 @@ fn start_log(args: &RunArgs) -> Result<Option<tiderace_telemetry::Exporter>> {
     use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
     use tracing_subscriber::util::SubscriberInitExt as _;
     use tracing_subscriber::{EnvFilter, fmt, registry};
+
     let given = std::env::var(EnvFilter::DEFAULT_ENV).ok().filter(|filter| !filter.trim().is_empty());
     let filter = given.as_deref().unwrap_or("info,kube=warn,kube_client=error");
     let filter =
@@ -197,6 +211,7 @@ fn start_log(args: &RunArgs) -> Result<Option<tiderace_telemetry::Exporter>> {
         LogFormat::Text => fmt::layer().with_writer(std::io::stderr).boxed(),
         LogFormat::Json => fmt::layer().json().with_writer(std::io::stderr).boxed(),
     };
+
     let source = tiderace_telemetry::Source {
         service: "tiderace-operator".to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -206,6 +221,7 @@ fn start_log(args: &RunArgs) -> Result<Option<tiderace_telemetry::Exporter>> {
         ],
     };
     let (spans, exporter) = args.otlp_endpoint.clone().map(|endpoint| tiderace_telemetry::export(endpoint, source, None)).unzip();
+
     // A second subscriber in one process is refused; the first stays.
     let spans = spans.map(|spans| spans.with_filter(tiderace_telemetry::own_spans()));
     let _already = registry().with(lines.with_filter(filter)).with(spans).try_init();
@@ -214,10 +230,12 @@ fn start_log(args: &RunArgs) -> Result<Option<tiderace_telemetry::Exporter>> {
 
 async fn stop_on_signal(stop: CancellationToken) {
     use tokio::signal::unix::{SignalKind, signal};
+
     let (Ok(mut terminate), Ok(mut interrupt)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt())) else {
         tracing::error!("cannot install signal handlers: SIGTERM will end the process immediately");
         return;
     };
+
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
@@ -242,12 +260,14 @@ async fn wait_for_definitions(client: &Client, namespaces: &[String], metrics: &
                 Some(namespace) => Api::namespaced_with(client.clone(), namespace, &resource),
                 None => Api::all_with(client.clone(), &resource),
             };
+
             let found = api.list_metadata(&kube::api::ListParams::default().limit(1)).await;
             if let Err(error) = &found
                 && !has_warned
             {
                 tracing::warn!(%error, kind, "waiting for the CRD: install the tiderace-crds chart, or run `tiderace-operator crds | kubectl apply --server-side -f -`");
             }
+
             if found.is_ok()
                 && let Some(outdated) = outdated_crd(client, &resource.plural).await
             {
@@ -256,9 +276,11 @@ async fn wait_for_definitions(client: &Client, namespaces: &[String], metrics: &
             metrics.set_crd_missing(&format!("{}.tiderace.dev", resource.plural), found.is_err());
             missing |= found.is_err();
         }
+
         if !missing {
             return true;
         }
+
         has_warned = true;
         tokio::select! {
             () = stop.cancelled() => return false,

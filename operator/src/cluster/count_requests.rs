@@ -64,6 +64,7 @@ where
         let asked = asked(request.method(), request.uri().path(), request.uri().query().unwrap_or_default());
         let metrics = self.metrics.clone();
         let answer = self.inner.call(request);
+
         Box::pin(async move {
             let answer = answer.await;
             if let Some(asked) = asked {
@@ -94,14 +95,17 @@ pub fn asked(method: &Method, path: &str, query: &str) -> Option<Asked> {
         "apis" => parts.next()?.to_owned(),
         _ => return None,
     };
+
     parts.next()?; // version
     let mut rest: Vec<&str> = parts.collect();
     if rest.first() == Some(&"namespaces") && rest.len() > 2 {
         rest.drain(..2);
     }
+
     let plural = rest.first()?;
     let name = rest.get(1);
     let sub = rest.get(2);
+
     let verb = match (method.as_str(), name) {
         ("GET", None) if query.contains("watch=true") => "watch",
         ("GET", None) => "list",
@@ -113,6 +117,7 @@ pub fn asked(method: &Method, path: &str, query: &str) -> Option<Asked> {
         ("DELETE", Some(_)) => "delete",
         _ => return None,
     };
+
     let resource = sub.map_or_else(|| (*plural).to_owned(), |sub| format!("{plural}/{sub}"));
     Some(Asked { group, resource, verb })
 }
@@ -142,6 +147,7 @@ mod tests {
             let found = asked(&method, path, query).unwrap();
             assert_eq!((found.group.as_str(), found.resource.as_str(), found.verb), (group, resource, verb), "{path}");
         }
+
         assert_eq!(asked(&Method::GET, "/version", ""), None);
     }
 }

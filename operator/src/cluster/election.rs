@@ -149,10 +149,12 @@ impl Candidate {
             };
             return self.written(asked, self.leases.create(&PostParams::default(), &lease).await);
         };
+
         let version = lease.metadata.resource_version.clone().unwrap_or_default();
         if self.seen.as_ref().is_none_or(|(seen, _)| *seen != version) {
             self.seen = Some((version, asked));
         }
+
         let spec = lease.spec.clone().unwrap_or_default();
         let holder = spec.holder_identity.clone().unwrap_or_default();
         let unchanged_for = self.seen.as_ref().map_or(Duration::ZERO, |(_, at)| asked.saturating_sub(*at));
@@ -163,6 +165,7 @@ impl Candidate {
             self.leadership.lose();
             return Ok(false);
         }
+
         // Write with the version that was read, so that a second candidate is refused.
         let lease = Lease { metadata: lease.metadata, spec: Some(self.claim(Some(&spec))) };
         self.written(asked, self.leases.replace(&self.name, &PostParams::default(), &lease).await)
@@ -174,6 +177,7 @@ impl Candidate {
         let first = i32::try_from(Timestamp::now().as_second() - names::COUNTED_SINCE).unwrap_or(i32::MAX / 2).max(1);
         let transitions = old.and_then(|s| s.lease_transitions);
         let own = i32::try_from(self.leadership.token()).unwrap_or(i32::MAX / 2);
+
         LeaseSpec {
             holder_identity: Some(self.identity.clone()),
             lease_duration_seconds: i32::try_from(LEASE_DURATION.as_secs()).ok(),
@@ -231,12 +235,14 @@ impl Candidate {
                 }
                 () = tokio::time::sleep(RETRY) => {}
             }
+
             match tokio::time::timeout(RENEW_DEADLINE, self.attempt()).await {
                 Ok(Ok(true)) => {}
                 Ok(Ok(false)) => return,
                 Ok(Err(error)) => tracing::warn!(%error, lease = %self.name, "cannot renew the lease"),
                 Err(_) => tracing::warn!(lease = %self.name, "the API server did not respond"),
             }
+
             if !self.leadership.is_held() {
                 return;
             }
@@ -254,6 +260,7 @@ impl Candidate {
         let Some(spec) = lease.spec.as_mut().filter(|s| s.holder_identity.as_deref() == Some(self.identity.as_str())) else {
             return;
         };
+
         spec.holder_identity = Some(String::new());
         if let Err(error) = self.leases.replace(&self.name, &PostParams::default(), &lease).await {
             tracing::info!(%error, lease = %self.name, "cannot release the lease; it will expire");

@@ -52,6 +52,7 @@ impl EventRecorder {
         let Some(recorder) = self.recorder(&job.uid, event) else { return };
         let mut note = event.message.clone();
         note.truncate(note.floor_char_boundary(NOTE_BYTES_MAX));
+
         let published = Published {
             type_: if event.is_warning { EventType::Warning } else { EventType::Normal },
             reason: event.reason.to_owned(),
@@ -59,6 +60,7 @@ impl EventRecorder {
             action: event.reason.to_owned(),
             secondary: None,
         };
+
         let job_reference = ObjectReference {
             api_version: Some(API_VERSION.to_owned()),
             kind: Some("StreamingJob".to_owned()),
@@ -67,6 +69,7 @@ impl EventRecorder {
             uid: Some(job.uid.clone()),
             ..ObjectReference::default()
         };
+
         if let Err(error) = recorder.publish(&published, &job_reference).await {
             tracing::debug!(%error, job = %job.name, namespace = %job.namespace, "cannot write an event");
         }
@@ -84,13 +87,16 @@ impl EventRecorder {
         if buckets.len() >= JOBS_MAX && !buckets.contains_key(uid) {
             buckets.retain(|_, bucket| bucket.at.elapsed() < Duration::from_secs(600));
         }
+
         let bucket = buckets.entry(uid.to_owned()).or_insert_with(|| Bucket { tokens: BURST, at: now, last: HashMap::new() });
         bucket.tokens = (bucket.tokens + now.duration_since(bucket.at).as_secs_f64() * RATE).min(BURST);
         bucket.at = now;
+
         let same = bucket.last.get(event.reason).filter(|(text, ..)| *text == event.message);
         if same.is_some_and(|(_, at, _)| at.elapsed() < DUPLICATE_WINDOW) || bucket.tokens < 1.0 {
             return None;
         }
+
         let recorder =
             same.map_or_else(|| Recorder::new(self.client.clone(), self.reporter.clone()), |(.., recorder)| recorder.clone());
         bucket.tokens -= 1.0;

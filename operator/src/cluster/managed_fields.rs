@@ -76,6 +76,7 @@ pub fn as_applied(entries: &[ManagedFieldsEntry]) -> Option<Vec<ManagedFieldsEnt
     for entry in &ours {
         unite(&mut fields, entry.fields_v1.as_ref().map_or(&Value::Null, |fields| &fields.0));
     }
+
     one.operation = Some("Apply".to_owned());
     one.fields_v1 = Some(FieldsV1(fields));
     all.push(one);
@@ -130,6 +131,7 @@ mod tests {
         assert!(!is_taken_by(container(json!({"f:workingDir": {}}))), "it was added");
         assert!(!is_taken_by(json!({"f:spec": {"f:containers": {"k:{\"name\":\"side\"}": {".": {}, "f:image": {}}}}})));
         assert!(!is_taken_by(json!({"f:metadata": {"f:labels": {".": {}, "f:team": {}}}})));
+
         let status =
             json!([own, {"manager": "m", "operation": "Update", "subresource": "status", "fieldsV1": {"f:spec": {"f:set": {}}}}]);
         assert!(!is_taken(&metadata(status), &rendered()));

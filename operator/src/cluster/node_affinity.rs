@@ -15,6 +15,7 @@ pub fn admits(node: &Node, pod: &PodSpec) -> bool {
     let required = affinity.and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_ref());
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_ref());
     let tolerates = |taint: &Taint| pod.tolerations.iter().flatten().any(|toleration| is_tolerated(taint, toleration));
+
     has_labels
         && required.is_none_or(|selector| is_selected(node, selector))
         && taints.into_iter().flatten().all(|taint| taint.effect == "PreferNoSchedule" || tolerates(taint))
@@ -40,6 +41,7 @@ fn both(one: &NodeSelector, other: &NodeSelector) -> NodeSelector {
         let all: Vec<T> = one.into_iter().chain(other).flatten().cloned().collect();
         (!all.is_empty()).then_some(all)
     }
+
     let join = |one: &NodeSelectorTerm, other: &NodeSelectorTerm| NodeSelectorTerm {
         match_expressions: join(one.match_expressions.as_ref(), other.match_expressions.as_ref()),
         match_fields: join(one.match_fields.as_ref(), other.match_fields.as_ref()),
@@ -55,6 +57,7 @@ fn is_met(node: &Node, term: &NodeSelectorTerm) -> bool {
     let fields = term.match_fields.as_deref();
     let labels = labels.unwrap_or_default();
     let fields = fields.unwrap_or_default();
+
     // An empty term selects nothing.
     !(labels.is_empty() && fields.is_empty())
         && labels.iter().all(|wanted| holds(wanted, label(&wanted.key)))
@@ -114,6 +117,7 @@ mod tests {
         assert!(!is_admitted(json!({"tolerations": [tolerated], "nodeSelector": {"zone": "b"}})));
         assert!(!is_admitted(json!({})), "the taint");
         assert!(!is_admitted(json!({"tolerations": [{"key": "dedicated", "value": "other"}]})));
+
         for (operator, key, values, expected) in [
             ("In", "zone", json!(["a", "b"]), true),
             ("In", "zone", json!(["b"]), false),
@@ -127,6 +131,7 @@ mod tests {
             let expression = json!({"operator": operator, "key": key, "values": values});
             assert_eq!(is_admitted(requires(json!([expression]))), expected, "{expression}");
         }
+
         assert!(!is_admitted(requires(json!([]))), "an empty term selects nothing");
     }
 
@@ -140,6 +145,7 @@ mod tests {
         let mut free = json!({"tolerations": [{"operator": "Exists"}]});
         restrict(&mut free, &volume);
         assert!(is_admitted(free));
+
         let mut elsewhere = requires(json!([zones(json!(["b"]))]));
         restrict(&mut elsewhere, &volume);
         assert_eq!(elsewhere["affinity"]["nodeAffinity"][REQUIRED]["nodeSelectorTerms"].as_array().unwrap().len(), 2);

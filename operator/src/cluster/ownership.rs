@@ -17,6 +17,7 @@ pub(crate) fn foreign_metadata(metadata: &ObjectMeta, kind: &str, uid: &str) -> 
     if is_owned_by(metadata, uid) || is_orphan(metadata) {
         return None;
     }
+
     let name = metadata.name.as_deref().unwrap_or_default();
     let text = match owners.iter().find(|o| o.controller == Some(true)) {
         Some(owner) if owner.kind == "StreamingJob" => {

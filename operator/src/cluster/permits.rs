@@ -99,6 +99,7 @@ mod tests {
     async fn a_waiting_pass_blocks_no_other() {
         let permits = Permits::new(2);
         permits.set(1);
+
         let (done, quick_is_done) = oneshot::channel();
         let slow = permits.work(false, async {
             Permits::leave(quick_is_done).await.unwrap();
@@ -125,6 +126,7 @@ mod tests {
             };
             tokio::spawn(async move { permits.work(false, work).await })
         };
+
         let most = futures::future::try_join_all((0..1000).map(pass)).await.unwrap().into_iter().max().unwrap();
         assert!(most < 20, "{most} passes were in memory at once");
     }

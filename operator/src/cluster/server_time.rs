@@ -29,6 +29,7 @@ impl ServerTime {
     pub fn update(&self, headers: &HeaderMap, now: Timestamp) {
         let date = headers.get(DATE).and_then(|date| date.to_str().ok()).and_then(|date| jiff::fmt::rfc2822::parse(date).ok());
         let Some(date) = date else { return };
+
         // Assume the middle of the header's second.
         let ahead = date.timestamp().as_millisecond() + 500 - now.as_millisecond();
         let before = self.0.load(Ordering::Relaxed);
@@ -54,11 +55,13 @@ mod tests {
             time.update(&HeaderMap::from_iter([(DATE, date.parse().unwrap())]), now);
             time.0.load(Ordering::Relaxed) / 1000
         };
+
         assert_eq!(update(1), 0, "one second is ignored");
         assert!((178..=181).contains(&update(180)));
         assert!((178..=181).contains(&update(181)), "small differences are ignored");
         assert!((-181..=-178).contains(&update(-180)));
         assert_eq!(update(0), 0);
+
         time.update(&HeaderMap::from_iter([(DATE, "yesterday".parse().unwrap())]), now);
         assert_eq!(time.0.load(Ordering::Relaxed), 0);
         update(180);

@@ -98,6 +98,7 @@ mod tests {
             let endless = futures::stream::iter([Ok::<_, std::io::Error>(Bytes::from("{"))]).chain(futures::stream::pending());
             Ok::<_, std::io::Error>(Response::new(Body::from_stream(endless)))
         });
+
         let request = Request::get(format!("/api/v1/pods?{query}")).body(Body::empty()).unwrap();
         let limit = TimeLimit { limit: Duration::from_millis(100), ..TimeLimit::default() };
         limit.layer(inner).call(request).await.is_ok()

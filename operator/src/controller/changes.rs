@@ -36,6 +36,7 @@ impl Context {
                 .filter(|order| order.stage < OrderStage::Releasing)
                 .and_then(|order| order.snapshot.clone())
         };
+
         let is_pin = job.spec.restore_from.as_ref().is_some_and(|from| from.pin().is_some());
         let is_changed =
             matches!(&observed.target, Target::Revision(revision) if accepted_image(job, status, revision).is_none());
@@ -47,6 +48,7 @@ impl Context {
             copies: !is_deleted && is_changed && status.operation.is_none() && status.state.checkpoint_format.is_some(),
             final_snapshot: awaited.as_deref(),
         };
+
         let snapshots = snapshots::facts(self, job, status, wanted).await?;
         let may_hold_output = self.may_hold_output(job, status, observed).await?;
         Ok(ChangeFacts {
@@ -90,6 +92,7 @@ impl Context {
         if observed.claims.len() <= order.workers as usize {
             return Ok(false);
         }
+
         let larger: Vec<_> = status.history.iter().filter(|entry| entry.replicas > order.workers).collect();
         for entry in &larger {
             match self.read_revision(job, &entry.revision).await {
@@ -98,6 +101,7 @@ impl Context {
                 Ok(_) | Err(_) => return Ok(true),
             }
         }
+
         // Then an earlier job of this name left them, and nothing is known about it; unless they were made for spare pods since.
         let is_surplus = |claim: &&ClaimFacts| names::ordinal_of_claim(&job.name, &claim.name) >= Some(order.workers);
         let is_new = |claim: &ClaimFacts| status.deployed.as_ref().is_some_and(|deployed| claim.created_at > Some(deployed.at.0));

@@ -43,12 +43,14 @@ impl Context {
         if !self.leadership.is_held() {
             return Err(ExecuteError::NotLeading);
         }
+
         // Send the version that was read: any later write wins, since this pass then decided on stale data.
         let patch = json!({
             "apiVersion": names::API_VERSION, "kind": "StreamingJob",
             "metadata": {"name": job.name, "namespace": job.namespace, "uid": job.uid, "resourceVersion": object.metadata.resource_version},
             "status": status,
         });
+
         let params = PatchParams::apply(STATUS_MANAGER).force();
         let api = self.api(names::API_VERSION, "StreamingJob", &job.namespace);
         let what = "writing the status";
@@ -63,6 +65,7 @@ impl Context {
             Err(kube::Error::Api(refused)) if refused.code == 422 => object.metadata.resource_version.clone(),
             Err(error) => return at(what)(error),
         };
+
         // A manual edit owns parts of the status that an apply can't remove, so replace the whole status.
         tracing::warn!(job = %job.name, namespace = %job.namespace, "replacing a status that another client edited");
         let path = format!("{}/{}/status", api.resource_url(), job.name);
@@ -82,6 +85,7 @@ impl Context {
         } else {
             None
         };
+
         let warning = what.map(|what| {
             Reason::new(
                 "DefinitionOutdated",
@@ -137,12 +141,14 @@ fn is_stored(object: &DynamicObject, status: &StreamingJobStatus) -> bool {
         "/operation/order/appliedRestores",
         "/operation/order/restore/portableId",
     ];
+
     // Compare as JSON: the value sent may be more precise than the one that the API server returns.
     let stored = json!(read_status(object));
     let mut sent = json!(status);
     for (parent, field) in LATER.iter().filter(|path| stored.pointer(path).is_none()).filter_map(|path| path.rsplit_once('/')) {
         sent.pointer_mut(parent).and_then(Value::as_object_mut).map(|fields| fields.remove(field));
     }
+
     stored == sent
 }
 
@@ -152,9 +158,11 @@ pub(crate) fn unknown_part(object: &DynamicObject) -> Option<String> {
     fn is_known<T: DeserializeOwned>(value: &Value) -> bool {
         T::deserialize(value).is_ok()
     }
+
     fn is_rendered(value: &Value) -> bool {
         value.as_u64().is_none_or(|version| version <= u64::from(RENDERER_VERSION))
     }
+
     let parts: [(&str, fn(&Value) -> bool); 7] = [
         ("/status/state/order/stage", is_known::<OrderStage>),
         ("/status/phase", is_known::<Phase>),
@@ -164,6 +172,7 @@ pub(crate) fn unknown_part(object: &DynamicObject) -> Option<String> {
         ("/status/deployed/rendererVersion", is_rendered),
         ("/status/operation/rendererVersion", is_rendered),
     ];
+
     parts.into_iter().find_map(|(path, is_understood)| {
         let value = object.data.pointer(path).filter(|value| !value.is_null() && !is_understood(value))?;
         Some(format!("{} is {value}", path[1..].replace('/', ".")))
@@ -187,11 +196,13 @@ pub(crate) async fn apply_status(
             _ => return Ok(None),
         },
     };
+
     let patch = json!({
         "apiVersion": names::API_VERSION, "kind": "StreamingJob",
         "metadata": {"name": key.1, "namespace": key.0, "uid": stored.uid, "resourceVersion": version},
         "status": status,
     });
+
     match api.patch_status(&key.1, &PatchParams::apply(STATUS_MANAGER).force(), &Patch::Apply(&patch)).await {
         Ok(written) => Ok(written.resource_version()),
         Err(kube::Error::Api(refused)) if refused.code == 409 => Ok(None),
@@ -221,20 +232,24 @@ pub(crate) async fn write_conditions(
                    "observedGeneration": generation, "lastTransitionTime": since})
         })
         .collect();
+
     // Reconciling and Stalled are never present together.
     let is_kept = |kind: &str| {
         CONDITIONS.contains(&kind) && kind != "Reconciling" && !conditions.iter().any(|(replaced, _)| *replaced == kind)
     };
     all.extend(old.into_iter().filter(|c| c["type"].as_str().is_some_and(is_kept)));
+
     let mut status = object.data["status"].clone();
     if !status.is_object() {
         status = json!({});
     }
+
     status["observedGeneration"] = json!(generation);
     status["conditions"] = json!(all);
     if status == object.data["status"] {
         return Ok(object.clone());
     }
+
     let api = context.api(names::API_VERSION, "StreamingJob", &namespace);
     let patch = json!({
         "apiVersion": names::API_VERSION, "kind": "StreamingJob",

@@ -54,10 +54,12 @@ impl Context {
         if found.metadata.deletion_timestamp.is_some() || foreign(&found, &job.uid).is_some() {
             return Ok(Check::Running(None));
         }
+
         let pods = Api::<Pod>::namespaced(self.client.clone(), &job.namespace);
         let mut pods = pods.list(&ListParams::default().labels(&format!("batch.kubernetes.io/job-name={key}"))).await?;
         // On a lost node, the pod of an earlier attempt outlives its Job.
         pods.items.retain(|pod| is_owned_by(&pod.metadata, &uid_of(&found.metadata)));
+
         let has_ended = found
             .data
             .pointer("/status/conditions")
@@ -65,6 +67,7 @@ impl Context {
             .into_iter()
             .flatten()
             .any(|c| matches!(c["type"].as_str(), Some("Complete" | "Failed")) && c["status"] == "True");
+
         let end = pods.items.iter().find_map(|pod| pod_facts::end_of(pod, "check"));
         let check = match end {
             Some((code @ (0 | 1), message)) => match serde_json::from_str::<PlanCheckReply>(message.trim()) {
@@ -94,6 +97,7 @@ impl Context {
                 problem => return Ok(Check::Running(problem)),
             },
         };
+
         self.cache.passes.set_check(&job.uid, &key, check.clone());
         Ok(check)
     }
@@ -108,11 +112,13 @@ impl Context {
         if let Some(problem) = pods.iter().find_map(|pod| pod_facts::problem(pod, now)) {
             return Ok(Some(problem));
         }
+
         let age = check.metadata.creation_timestamp.as_ref().map(|at| now.duration_since(at.0)).unwrap_or_default();
         let is_running = pods.iter().any(|p| p.status.as_ref().is_some_and(|s| s.phase.as_deref() == Some("Running")));
         if age < SignedDuration::from_secs(EVENTS_AFTER_SECONDS) || is_running {
             return Ok(None);
         }
+
         let of = pods.first().and_then(ResourceExt::uid).or_else(|| check.uid()).unwrap_or_default();
         let events = Api::<Event>::namespaced(self.client.clone(), &job.namespace);
         let events = events.list(&ListParams::default().fields(&format!("involvedObject.uid={of}")).limit(50)).await?;
@@ -133,23 +139,29 @@ impl Context {
         if !self.cache.passes.may_check_again(&job.uid) {
             return Ok(());
         }
+
         let settings = input.settings(&job.spec);
         if let Some(account) = settings.iter().find(|object| object["kind"] == "ServiceAccount") {
             self.apply(job, account).await?;
         }
+
         if let Some(problem) = self.refusal(&input, None).await? {
             self.cache.passes.set_check(&job.uid, &key, Check::Forbidden(problem.message));
             return Ok(());
         }
+
         let is_up = observation.observed.pods.iter().any(|pod| pod.is_running);
         let is_same_image = status.deployed.as_ref().is_some_and(|deployed| deployed.image == image);
+
         // The node of a worker that doesn't answer may be lost.
         let answering = observation.observed.replies.iter().find_map(|(ordinal, reply)| reply.is_ok().then_some(*ordinal));
         let room = if is_up { self.room(&input, answering.unwrap_or_default()).await? } else { Room::InPlace };
         let has_room = matches!(room, Room::InPlace);
         let request = self.request_with_previous(job, status, statements).await?;
+
         // Neither the planner nor the running worker has the new revision's modules.
         let needs_modules = !module_mounts(&input).is_empty();
+
         // Only a pod can show whether the image can be pulled in the namespace and whether another node can fit a larger worker.
         // The running worker isn't stopped until then.
         if (!is_up || (is_same_image && has_room))
@@ -159,12 +171,14 @@ impl Context {
             self.cache.passes.set_check(&job.uid, &key, Check::Done(reply));
             return Ok(());
         }
+
         let jobs = self.api("batch/v1", "Job", &job.namespace);
         if matches!(observation.observed.check, Check::Broken(_)) {
             self.cache.passes.clear_check(&job.uid);
             gone(jobs.delete(&key, &DeleteParams::background()).await.map(drop))
                 .or_else(at(format!("deleting the Job {key}")))?;
         }
+
         let mut size = None;
         let sizes = if has_room { &CHECK_SIZES[..] } else { &[CheckSize::Worker] };
         for &one in sizes {
@@ -173,6 +187,7 @@ impl Context {
                 break;
             }
         }
+
         let Some(size) = size else {
             let no_node = if has_room { None } else { self.no_node_for(&input).await };
             let check = match no_node {
@@ -183,9 +198,11 @@ impl Context {
             self.cache.passes.set_check(&job.uid, &key, check);
             return Ok(());
         };
+
         self.store_revision(job, &input).await?;
         let mut object = input.check_job_after(size, state_owner(&job.spec, status), status.state.plan_version);
         object["metadata"]["name"] = json!(key);
+
         if has_room && matches!(&observation.observed.check, Check::Broken(why) if why.starts_with(NO_ROOM)) {
             let mut pod = input.check_pod(size);
             request_nothing(&mut pod);
@@ -193,9 +210,11 @@ impl Context {
                 request_nothing(&mut object["spec"]["template"]);
             }
         }
+
         if let Room::Elsewhere(Some(nodes)) = &room {
             node_affinity::restrict(&mut object["spec"]["template"]["spec"], nodes);
         }
+
         let object: DynamicObject = serde_json::from_value(object).map_err(|error| ExecuteError::Refused(error.to_string()))?;
         match jobs.create(&PostParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PostParams::default() }, &object).await {
             Ok(_) => Ok(()),
@@ -213,6 +232,7 @@ impl Context {
     ) -> Result<PlanCheckRequest, ExecuteError> {
         let mut request = plan_request(job, statements);
         let Some(owner) = state_owner(&job.spec, status) else { return Ok(request) };
+
         match self.read_revision(job, owner).await {
             Ok((spec, text)) => {
                 request.previous = Some(previous_job(&job.name, &job.namespace, &spec, &text, status.state.plan_version))
@@ -221,6 +241,7 @@ impl Context {
             Err(ExecuteError::Refused(_)) => {}
             Err(error) => return Err(error),
         }
+
         Ok(request)
     }
 
@@ -242,6 +263,7 @@ impl Context {
         let Some(worker) = &observation.worker else {
             return Check::Done(PlanCheckReply::new(true, ""));
         };
+
         match self.worker_api().check_plan(worker, request).await {
             Ok(mut reply) => {
                 if !is_same_image {
@@ -268,6 +290,7 @@ impl Context {
                 DeleteParams { propagation_policy: Some(PropagationPolicy::Background), ..only(&uid_of(&check.metadata)) };
             gone(jobs.delete(&name, &params).await.map(drop)).or_else(at(format!("deleting the Job {name}")))?;
         }
+
         Ok(())
     }
 }

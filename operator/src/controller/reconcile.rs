@@ -105,6 +105,7 @@ pub(crate) fn job_of(object: &DynamicObject) -> Result<(Job, StreamingJobStatus)
     let mut spec = StreamingJobSpec::from_json(&object.data["spec"]).map_err(|error| error.to_string())?;
     let status = read_status(object);
     spec.replicas = autoscale::size(&spec, &status);
+
     let job = Job {
         name: object.name_any(),
         namespace: object.namespace().unwrap_or_default(),
@@ -130,6 +131,7 @@ pub async fn look_after(trigger: &DynamicObject, context: &Context) -> Result<Op
     let key = (trigger.namespace().unwrap_or_default(), trigger.name_any());
     let start = Instant::now();
     context.metrics.begin();
+
     let result = match poll_health(&key, &trigger.uid().unwrap_or_default(), context).await {
         // Health polls are too frequent to be worth tracing.
         Some(wait) => Ok(Some(wait)),
@@ -145,6 +147,7 @@ pub async fn look_after(trigger: &DynamicObject, context: &Context) -> Result<Op
                 step = Empty,
                 error = Empty,
             );
+
             // Allocate the future only once a permit is held, since thousands may be waiting.
             let pass = async { Box::pin(guarded_pass(trigger, context)).await };
             let result = context.permits.work(context.cache.watches.is_urgent(&key), pass).instrument(span.clone()).await;
@@ -154,6 +157,7 @@ pub async fn look_after(trigger: &DynamicObject, context: &Context) -> Result<Op
             result
         }
     };
+
     context.metrics.end("StreamingJob", start.elapsed().as_secs_f64(), result.as_ref().err().map(ReconcileError::label));
     result
 }
@@ -165,6 +169,7 @@ async fn guarded_pass(trigger: &DynamicObject, context: &Context) -> Result<Opti
         Ok(Err(cause)) => Err(ReconcileError::Panicked(panic_text(cause.as_ref()))),
         Err(_) => Err(ReconcileError::TooLong),
     };
+
     let failures = context.cache.passes.errors(&trigger.uid().unwrap_or_default()) + 1;
     if let Err(error) = &result
         && let Some((reason, message)) = error.unreported(failures)
@@ -172,6 +177,7 @@ async fn guarded_pass(trigger: &DynamicObject, context: &Context) -> Result<Opti
     {
         tracing::warn!(error = %write_error, job = %trigger.name_any(), "cannot report the failure in the job's conditions");
     }
+
     result
 }
 
@@ -187,6 +193,7 @@ async fn poll_health(key: &JobKey, uid: &str, context: &Context) -> Option<Durat
     if !context.leadership.is_held() {
         return None;
     }
+
     let poll = context.cache.watches.idle(key)?;
     let calls: Vec<_> = poll.workers.iter().map(|at| context.worker_api().notices_version(*at)).collect();
     let version =
@@ -194,15 +201,18 @@ async fn poll_health(key: &JobKey, uid: &str, context: &Context) -> Option<Durat
     if version != poll.notices_version || poll.deadline.is_some_and(|deadline| context.now() >= deadline) {
         return None;
     }
+
     let autoscale = context.cache.watches.autoscale_status(key);
     if let Some(autoscale) = &autoscale
         && context.poll_autoscale(uid, autoscale, &poll.workers).await
     {
         return None;
     }
+
     if let Some(stored) = context.cache.watches.due_progress(key) {
         write_progress(key, context, &poll, stored).await;
     }
+
     let wait = until_next_poll(&poll, context.now());
     Some(if autoscale.is_some() { wait.min(context.reading_interval(uid)) } else { wait })
 }
@@ -240,16 +250,20 @@ async fn write_progress(key: &JobKey, context: &Context, poll: &HealthPoll, stor
     let rows = Rows { read: sum(|rows| rows.read), written: sum(|rows| rows.written), dropped: sum(|rows| rows.dropped) };
     let lag = progress.iter().filter_map(|one| one.lag).max_by_key(|lag| lag.seconds);
     context.metrics.set_lag([&key.0, &key.1], lag);
+
     let mut status = stored.status.clone();
     status.rows = Some(rows);
     status.lag = lag;
+
     if let Some(reading) = reading {
         status.state.last_checkpoint = reading.last_checkpoint().or(status.state.last_checkpoint);
         context.update_sizing(&stored.uid, reading, &mut status);
     }
+
     if status == stored.status || !context.leadership.is_held() {
         return;
     }
+
     match apply_status(key, context, &stored, &status).await {
         Ok(Some(version)) => {
             context.cache.watches.set_stored_status(key, Some(StoredStatus { version: Some(version), status, ..stored }))
@@ -287,15 +301,18 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
         // The Lease wasn't renewed in time: either the next renewal succeeds or the process exits. This is not a job failure.
         return Ok(Some(NOT_LEADING_WAIT));
     }
+
     let key = (trigger.namespace().unwrap_or_default(), trigger.name_any());
     let known = trigger.uid().unwrap_or_default();
     let changes = context.cache.begin_pass(&key, &known);
+
     // The trigger comes from a cache that may be behind our own last write.
     let api = context.api(names::API_VERSION, "StreamingJob", &key.0);
     let Some(object) = api.get_opt(&key.1).await.map_err(Box::new)? else {
         context.forget_job(&key, &known);
         return Ok(None);
     };
+
     let uid = object.uid().unwrap_or_default();
     if uid != known {
         // The job was recreated under the same name.
@@ -303,10 +320,12 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
         context.monitor.forget(&known);
         context.metrics.forget(&known);
     }
+
     // A deletion goes ahead regardless: the finalizer would otherwise hold the job forever.
     if let Some(part) = unknown_part(&object).filter(|_| object.metadata.deletion_timestamp.is_none()) {
         return Ok(Some(report_too_new(context, &object, &part).await));
     }
+
     let (job, before) = match job_of(&object) {
         Ok(read) => read,
         Err(error) => return report_unreadable(context, &object, &error).await,
@@ -315,6 +334,7 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
         context.forget_job(&key, &uid);
         return Ok(None);
     }
+
     // Register the ConfigMaps before reading them, so that no later change is missed.
     context.cache.watches.follow_config_maps(&key, job.spec.sql_config_maps().map(|at| at.name.as_str()));
     let fresh_start = object.annotations().get(FRESH_START_ANNOTATION).cloned();
@@ -322,20 +342,25 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
     let mut observation = observing.instrument(tracing::info_span!("observe")).await.map_err(Box::new)?;
     let replicas = object.data["spec"]["replicas"].as_u64().and_then(|replicas| replicas.try_into().ok()).unwrap_or(1);
     observation.observed.autoscale = context.observe_autoscale(&job, &before, &observation, replicas).await;
+
     let mut decision = decide(&job, &before, &observation.observed, context.now());
     context.metrics.update_job(&job, &decision.status);
     context.metrics.set_last_snapshot([&job.namespace, &job.name], observation.observed.change.snapshots.health.last_complete);
     record_span(&job, &before, &decision.status);
+
     if differs_only_in_progress(&before, &decision.status) && !context.cache.watches.may_write_progress(&key) {
         keep_progress(&before, &mut decision.status);
     }
+
     let is_written = decision.status != before;
     if is_written {
         context.cache.watches.mark_progress_written(&key);
     }
+
     if is_written || !decision.actions.is_empty() {
         context.cache.watches.mark_active(&key);
     }
+
     let span = tracing::info_span!("execute", actions = decision.actions.len());
     let result = context.execute_decision(&job, &object, &before, &observation, &decision).instrument(span).await;
     let mut is_resolved = false;
@@ -359,6 +384,7 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
         }
         Err(error) => note_failure(context, &uid, error),
     }
+
     result?;
     let deployed = decision.status.deployed.as_ref();
     let deadline = job.spec.active_deadline_seconds.and_then(|limit| Some(after(deployed?.started_at.0, i64::from(limit))));
@@ -379,11 +405,13 @@ async fn pass(trigger: &DynamicObject, context: &Context) -> Result<Option<Durat
         let stored = StoredStatus { uid: uid.clone(), version, status: decision.status.clone() };
         context.cache.watches.set_stored_status(&key, Some(stored));
     }
+
     if is_resolved || decision.actions.contains(&Action::StartCheck) && context.cache.passes.has_check(&uid) {
         // Requeue at once: the status still shows a resolved failure, or a plan check finished synchronously. No watch reports
         // either.
         return Ok(Some(Duration::from_millis(50)));
     }
+
     Ok(Some(next_wait(context, &key, &job, &decision, &observation.observed.target, deadline)))
 }
 
@@ -412,9 +440,11 @@ fn next_wait(
         wait = wait.max((context.cache.watches.inactive_for(key) / 2).min(REQUEUE_MAX));
         wait = deadline.map_or(wait, |deadline| wait.min(until(deadline, context.now()).max(Duration::from_millis(50))));
     }
+
     if job.spec.autoscale.is_some() && is_true(&decision.status.conditions, "Running") {
         wait = wait.min(context.reading_interval(&job.uid));
     }
+
     wait
 }
 
@@ -425,6 +455,7 @@ fn record_span(job: &Job, before: &StreamingJobStatus, now: &StreamingJobStatus)
     if let Some(phase) = now.phase {
         span.record("phase", tracing::field::debug(phase));
     }
+
     if let Some(operation) = now.operation.as_ref().or(before.operation.as_ref()) {
         span.record("operation", tracing::field::debug(operation.kind));
         span.record("operation_id", &operation.id);
@@ -457,6 +488,7 @@ async fn report_unreadable(context: &Context, object: &DynamicObject, error: &st
         api.patch_metadata(&name, &PatchParams::default(), &Patch::Merge(&patch)).await.map_err(Box::new)?;
         return Ok(None);
     }
+
     let message = format!("this version of the operator cannot parse the spec: {error}");
     let conditions = [("Ready", "False"), ("Stalled", "True"), ("PlanValid", "False")];
     write_conditions(context, object, &conditions, "InvalidSpec", &message).await.map_err(Box::new)?;
@@ -468,15 +500,18 @@ async fn report_failure(trigger: &DynamicObject, context: &Context, reason: &str
     if !context.leadership.is_held() {
         return Ok(());
     }
+
     let api = context.api(names::API_VERSION, "StreamingJob", &trigger.namespace().unwrap_or_default());
     let Some(object) = api.get_opt(&trigger.name_any()).await? else { return Ok(()) };
     if object.metadata.deletion_timestamp.is_some() && !object.finalizers().iter().any(|f| f == FINALIZER) {
         return Ok(());
     }
+
     let written = write_conditions(context, &object, &[("Ready", "Unknown"), ("Stalled", "True")], reason, message).await?;
     if let Ok((job, status)) = job_of(&written) {
         context.metrics.update_job(&job, &status);
     }
+
     Ok(())
 }
 

@@ -39,11 +39,13 @@ impl Context {
         let maps = Api::<ConfigMap>::namespaced(self.client.clone(), &job.namespace);
         let map = maps.get_opt(revision).await.or_else(at(format!("reading the ConfigMap {revision}")))?;
         let data = map.and_then(|map| map.data).unwrap_or_default();
+
         let lost = |why: String| {
             ExecuteError::Refused(format!(
                 "ConfigMap {revision}, from which the job was started, {why}: change or restart the job"
             ))
         };
+
         let text = data.get("job.yaml").ok_or_else(|| lost("no longer exists".to_owned()))?;
         let manifest = Manifest::parse(text).map_err(|error| lost(format!("is invalid ({error})")))?;
         let statements = data.get("job.sql").cloned().or_else(|| manifest.job.spec.sql.inline.clone()).unwrap_or_default();
@@ -51,6 +53,7 @@ impl Context {
         if let (Some(stored), Some(wanted)) = (&mut spec.storage, &job.spec.storage) {
             stored.size = wanted.size.clone();
         }
+
         Ok((spec, statements))
     }
 
@@ -65,6 +68,7 @@ impl Context {
                 None => Ok(()),
             };
         }
+
         let object = input.config_map().map_err(|error| ExecuteError::Refused(error.to_string()))?;
         self.apply(job, &object).await
     }
@@ -81,6 +85,7 @@ impl Context {
             .list_metadata(&ListParams::default().labels(&format!("{JOB_LABEL}={}", job.name)))
             .await
             .or_else(at("listing revisions"))?;
+
         let in_use: Vec<&str> = [
             status.deployed.as_ref().map(|d| d.revision.as_str()),
             status.stable_revision.as_deref(),
@@ -93,6 +98,7 @@ impl Context {
         .chain(status.history.iter().map(|entry| entry.revision.as_str()))
         .chain(mounted.iter().map(String::as_str))
         .collect();
+
         let mut unused: Vec<_> = found
             .items
             .into_iter()
@@ -101,6 +107,7 @@ impl Context {
             .filter(|map| !in_use.contains(&map.metadata.name.as_deref().unwrap_or_default()))
             .collect();
         unused.sort_by_key(|map| map.metadata.creation_timestamp.as_ref().map(|t| t.0));
+
         let excess = unused.len().saturating_sub(REVISIONS_KEPT);
         try_join_all(unused.iter().take(excess).map(|map| {
             let name = map.metadata.name.clone().unwrap_or_default();
@@ -138,10 +145,12 @@ pub(crate) fn revision(job: &Job, status: &StreamingJobStatus, statements: &str)
         status.plan.as_ref().map(|plan| &plan.revision),
         status.state.revision.as_ref(),
     ];
+
     let mut known = known.into_iter().flatten().peekable();
     if known.peek().is_none() || known.clone().any(|known| *known == revision) {
         return revision;
     }
+
     let equal = names::equal_revisions(&job.name, &job.spec, statements);
     known.find(|known| equal.contains(known)).cloned().unwrap_or(revision)
 }

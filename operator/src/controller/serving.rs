@@ -54,6 +54,7 @@ impl ServingChanges {
                 self.foreign = both(self.foreign.take(), Some(problem));
                 return;
             }
+
             let mut entries = wanted.get("stringData").unwrap_or(&wanted["data"]).as_object().into_iter().flatten();
             if entries.all(|(key, value)| data.get(key).map(String::as_str) == value.as_str())
                 && is_owned_by(&metadata, &job.uid)
@@ -62,6 +63,7 @@ impl ServingChanges {
                 return;
             }
         }
+
         self.writes.push(wanted);
     }
 
@@ -84,6 +86,7 @@ impl ServingChanges {
             Some(_) => format!("needs a key {key} with 1 to {PASSWORD_BYTES_MAX} bytes of text"),
             None => "not found".to_owned(),
         };
+
         let message = format!("role {} cannot log in: Secret {name} (spec.serving.roles) {problem}", role.name);
         self.warnings.push(Reason::new("SecretMissing", message));
         None
@@ -123,6 +126,7 @@ impl Context {
             None => changes.remove(job, "v1", "ConfigMap", map.map(|(metadata, _)| metadata)),
         }
         self.observe_object(job, input.ingest_service(), job.spec.serving.is_some(), &mut changes).await?;
+
         let ready_readers = self.observe_readers(job, &input, &mut changes).await?;
         if job.spec.serving.is_some() {
             let status = changes.status.insert(ServingStatus::default());
@@ -137,6 +141,7 @@ impl Context {
             changes.remove(job, "v1", "Service", service.map(|service| service.metadata));
             changes.status.take_if(|_| changes.writes.is_empty() && changes.deletions.is_empty());
         }
+
         Ok(changes)
     }
 
@@ -157,6 +162,7 @@ impl Context {
             changes.warnings.extend(is_wanted.then_some(problem));
             return Ok(None);
         }
+
         if !is_wanted {
             changes.remove(job, version, kind, metadata);
         } else if kind != "PodMonitor" || existing(api.get(&job.name).await)?.is_some() {
@@ -164,6 +170,7 @@ impl Context {
             let is_scaled = stored.as_ref().is_some_and(|stored| stored["spec"]["replicas"] != object["spec"]["replicas"]);
             changes.compare(job, object, metadata.filter(|_| !is_scaled).map(|metadata| (metadata, Contents::new())));
         }
+
         Ok(stored)
     }
 
@@ -176,14 +183,17 @@ impl Context {
     ) -> Result<Option<u32>, kube::Error> {
         let serving = job.spec.serving.clone().unwrap_or_default();
         let mut ready = (serving.replicas > Some(0)).then_some(0);
+
         // The status says so first, so that no object is forgotten.
         if changes.status.as_ref().is_none_or(|status| status.reader_host.is_none()) {
             return Ok(ready);
         }
+
         for (object, is_wanted) in input.reader_objects(&serving) {
             let stored = self.observe_object(job, object, is_wanted, changes).await?;
             ready = ready.max(stored.map(|stored| stored["status"]["readyReplicas"].as_u64().unwrap_or(0) as u32));
         }
+
         let selector =
             Vec::from_iter(names::reader_selector(&job.name).iter().map(|(key, value)| format!("{key}={value}"))).join(",");
         changes.readers =
@@ -206,15 +216,19 @@ impl Context {
         for name in secret_names(&serving) {
             secrets.extend(api.get_opt(&name).await?.map(|secret| (name, contents(secret))));
         }
+
         let found = api.get_opt(&name).await?.map(|secret| (secret.metadata.clone(), contents(secret)));
         changes.digest = found.as_ref().and_then(|(metadata, _)| digest(metadata));
+
         let stored = found.as_ref().map(|(_, data)| data);
         let own = serving.tls.and_then(|tls| changes.own_certificate(&tls.secret_name, secrets.get(&tls.secret_name), stored));
         let issue = || certificates::for_clients(&job.name, &job.namespace, ca, stored, self.options.lifetimes, self.now());
+
         // A broken CA is repaired by this pass, which causes another.
         let Some((certificate, key)) = own.or_else(issue) else { return Ok(()) };
         let mut roles: Vec<RoleEntry> = serving.roles.iter().filter_map(|role| changes.entry(role, &secrets)).collect();
         roles.extend((serving.replicas > Some(0)).then(|| reader_role(stored, ca)));
+
         let data = BTreeMap::from([(ROLES_FILE, json!(roles).to_string()), (CERTIFICATE, certificate), (KEY, key)]);
         changes.compare(job, input.secret(&name, "Opaque", &data), found);
         Ok(())
@@ -224,14 +238,17 @@ impl Context {
         if !self.leadership.is_held() {
             return Ok(());
         }
+
         for object in &changes.writes {
             self.apply(job, object).await?;
         }
+
         for (version, kind, metadata) in &changes.deletions {
             let name = metadata.name.as_deref().unwrap_or_default();
             let deleted = self.api(version, kind, &job.namespace).delete(name, &only(&uid_of(metadata))).await;
             gone(deleted.map(drop)).or_else(at(format!("deleting the {kind} {name}")))?;
         }
+
         Ok(())
     }
 }

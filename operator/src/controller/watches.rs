@@ -80,6 +80,7 @@ pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Contex
     let api = dynamic_api(&client, namespace.as_deref(), &resource);
     let writer = Writer::new(resource.clone());
     let reader = writer.as_reader();
+
     // A pass fetches the job itself, so the cache keeps only its name and the fields that reveal a change.
     let slim = |job: &mut DynamicObject| {
         job.managed_fields_mut().clear();
@@ -88,12 +89,14 @@ pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Contex
         job.labels_mut().retain(|key, _| is_inherited(key));
         job.data = serde_json::Value::Null;
     };
+
     let is_listed = Arc::new(AtomicBool::new(false));
     let watched = watcher(api, paged()).backoff(watch_backoff()).modify(slim).inspect_ok(forget_deleted(
         Arc::clone(&context),
         namespace.clone(),
         Arc::clone(&is_listed),
     ));
+
     let changed =
         predicates::generation.combine(predicates::finalizers).combine(predicates::annotations).combine(predicates::labels);
     let marking = Arc::clone(&context);
@@ -106,6 +109,7 @@ pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Contex
                 marking.cache.watches.mark_changed(key)
             }
         });
+
     let mut controller = Controller::for_stream_with(roots, reader, resource.clone())
         .with_config(Config::default().debounce(DEBOUNCE).concurrency(PASSES_MAX))
         .graceful_shutdown_on(stop.cancelled_owned());
@@ -117,18 +121,21 @@ pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Contex
         controller.watches_stream(changes::<Job>(&client, namespace.as_deref()), job_of(&resource, &context, Part::Workload));
     controller =
         controller.watches_stream(changes::<Service>(&client, namespace.as_deref()), job_of(&resource, &context, Part::Setting));
+
     controller = controller.watches_stream(
         without_errors(watch_all::<ConfigMap>(&client, namespace.as_deref(), paged())),
         jobs_of_input(&resource, &context, |context, namespace, name, version| {
             context.cache.watches.mark_config_map_changed(namespace, name, version)
         }),
     );
+
     controller = controller.watches_stream(
         changes::<PersistentVolumeClaim>(&client, namespace.as_deref()),
         job_of(&resource, &context, Part::Workload),
     );
     controller = controller
         .watches_stream(changes::<StreamingSnapshot>(&client, namespace.as_deref()), job_of(&resource, &context, Part::Workload));
+
     // Watch the job's otherwise static objects, so that an external deletion is repaired at once.
     controller = controller.watches_stream(
         without_errors(watch_all::<Secret>(&client, namespace.as_deref(), paged())),
@@ -136,6 +143,7 @@ pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Contex
             context.cache.watches.mark_secret_changed(namespace, name)
         }),
     );
+
     controller = controller
         .watches_stream(changes::<ServiceAccount>(&client, namespace.as_deref()), job_of(&resource, &context, Part::Setting));
     controller = controller
@@ -144,11 +152,13 @@ pub async fn jobs(client: Client, namespace: Option<String>, context: Arc<Contex
         changes::<PodDisruptionBudget>(&client, namespace.as_deref()),
         job_of(&resource, &context, Part::Setting),
     );
+
     controller = controller.watches_stream_with(
         pod_monitors(client.clone(), namespace.clone()),
         job_of_object(resource.clone(), Arc::clone(&context)),
         pod_monitor(),
     );
+
     // Failed passes are logged and tried again by `after_error`.
     controller.run(|job, context| own_task(reconcile_job(job, context)), after_error, context).for_each(async |_| {}).await;
 }
@@ -261,6 +271,7 @@ fn pod_monitors(
             tracing::debug!(%error, "cannot watch PodMonitors");
             tokio::time::sleep(MISSING_KIND_RETRY).await;
         }
+
         let api: Api<PartialObjectMeta<DynamicObject>> = match namespace.as_deref() {
             Some(namespace) => Api::namespaced_with(client, namespace, &kind),
             None => Api::all_with(client, &kind),
@@ -342,5 +353,6 @@ fn owner(metadata: &ObjectMeta, resource: &ApiResource, context: &Context, part:
         Part::Workload => context.cache.watches.mark_changed(key),
         Part::Setting => context.cache.watches.mark_setting_changed(key),
     }
+
     Some(ObjectRef::new_with(&name, resource.clone()).within(namespace))
 }

@@ -189,10 +189,12 @@ impl Context {
             status.advice = stored.advice.clone();
             status.autoscale.clone_from(&stored.autoscale);
         }
+
         if before.deployed.as_ref().map(|d| &d.revision) != decision.status.deployed.as_ref().map(|d| &d.revision) {
             // The released decision has no order, and that of the previous revision does not apply.
             decision.status.state.order = None;
         }
+
         self.execute_decision(&job.clone().into(), object, &before, &scene.into(), &decision).await
     }
 

@@ -172,6 +172,7 @@ pub fn decide(job: &Job, status: &StreamingJobStatus, observed: &Observed, now: 
     {
         reply.notices.push(Notice { condition: slot.type_.clone(), message: slot.message.clone() });
     }
+
     let new::Decision { status, actions, events, requeue_ms, only_polls, .. } =
         new::decide(&job.clone().into(), &status.clone().into(), &observed, now);
     let actions = actions.into_iter().map(Into::into).collect();

@@ -29,6 +29,7 @@ impl Archive {
                 format!("file name is longer than {NAME_BYTES_MAX} bytes: {name}"),
             ));
         }
+
         let mut header = [0u8; BLOCK];
         let mut put = |at: usize, bytes: &[u8]| header[at..at + bytes.len()].copy_from_slice(bytes);
         put(0, name.as_bytes());
@@ -40,10 +41,12 @@ impl Archive {
         put(148, b"        ");
         put(156, b"0");
         put(257, b"ustar\x0000");
+
         let sum: u32 = header.iter().map(|byte| u32::from(*byte)).sum();
         header[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
         self.out.write_all(&header)?;
         self.out.write_all(content)?;
+
         let padding = (BLOCK - content.len() % BLOCK) % BLOCK;
         self.out.write_all(&[0; BLOCK][..padding])
     }
@@ -69,9 +72,11 @@ mod tests {
         archive.add("empty", b"").unwrap();
         archive.add("block", &[7; BLOCK]).unwrap();
         assert!(archive.add(&"x".repeat(101), b"").is_err());
+
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.tar.gz");
         std::fs::write(&path, archive.finish().unwrap()).unwrap();
+
         let done = Command::new("tar").arg("-xzf").arg(&path).current_dir(folder.path()).status().unwrap();
         assert!(done.success());
         assert_eq!(std::fs::read(folder.path().join("a/b.txt")).unwrap(), b"hello\n");

@@ -40,6 +40,7 @@ pub(crate) async fn restart(session: &Session, restart: &RestartArgs, out: &mut 
         arguments.job,
         arguments.job
     );
+
     let nonce = (session.now)().to_string();
     if restart.fresh {
         let status = job.status.unwrap_or_default();
@@ -53,6 +54,7 @@ pub(crate) async fn restart(session: &Session, restart: &RestartArgs, out: &mut 
         let acted = move |job: &StreamingJob| job.status.as_ref().is_some_and(|now| now.epoch > status.epoch);
         return change(session, arguments, patch, "restarted with empty state", Some(Phase::Running), acted, out).await;
     }
+
     let patch = json!({"metadata": {"annotations": {RESTART_ANNOTATION: nonce}}});
     let acted = move |job: &StreamingJob| job.status.as_ref().and_then(|s| s.restart_nonce.as_deref()) == Some(nonce.as_str());
     change(session, arguments, patch, "restarted", Some(Phase::Running), acted, out).await
@@ -82,16 +84,20 @@ pub(super) async fn change(
     let api: Api<StreamingJob> = Api::namespaced(session.client.clone(), namespace);
     let what = format!("the StreamingJob {namespace}/{name}");
     let parameters = PatchParams { field_manager: Some("kubectl-tiderace".to_owned()), ..PatchParams::default() };
+
     let job = api.patch(name, &parameters, &Patch::Merge(patch)).await.map_err(|error| explain_error(error, &what))?;
     if let Some(manager) = git_manager(&job) {
         writeln!(out, "note: {manager} manages this job and may revert the change: make it in Git too")?;
     }
+
     if arguments.no_wait {
         writeln!(out, "{namespace}/{name}: requested; run `kubectl tiderace status {name}` to see the progress")?;
         return Ok(Outcome::Done);
     }
+
     let generation = job.metadata.generation;
     let deadline = tokio::time::Instant::now() + Duration::from_secs(arguments.timeout);
+
     let mut printed = String::new();
     loop {
         let job = api.get(name).await.map_err(|error| explain_error(error, &what))?;
@@ -109,6 +115,7 @@ pub(super) async fn change(
             }
             return Ok(Outcome::Done);
         }
+
         if let Some(stalled) = find("Stalled").filter(|_| is_seen) {
             if stalled.reason == "RolledBack" && phase.is_some() && status.phase == phase {
                 writeln!(out, "note: the last change is still rolled back; run `kubectl tiderace status {name}` for details")?;
@@ -118,12 +125,14 @@ pub(super) async fn change(
             writeln!(out, "{namespace}/{name}: {}: {}", stalled.reason, stalled.message)?;
             return Ok(Outcome::Unhealthy);
         }
+
         let now =
             find("Reconciling").map_or_else(|| "waiting for the operator".to_owned(), |c| format!("{}: {}", c.reason, c.message));
         if now != printed {
             writeln!(out, "{namespace}/{name}: {now}")?;
             printed = now;
         }
+
         if tokio::time::Instant::now() >= deadline {
             writeln!(
                 out,
@@ -132,6 +141,7 @@ pub(super) async fn change(
             )?;
             return Ok(Outcome::Unhealthy);
         }
+
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

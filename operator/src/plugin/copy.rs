@@ -19,8 +19,10 @@ pub(crate) fn run(session: &Session, arguments: &CopyArgs, out: &mut dyn Write) 
     let destination = &arguments.destination;
     let name = source.file_name().with_context(|| format!("'{path}' does not name a file or folder"))?;
     anyhow::ensure!(!destination.exists(), "{} already exists: name a file or folder to create", destination.display());
+
     let staging = destination.with_file_name(format!(".tiderace-cp-{}", std::process::id()));
     std::fs::create_dir(&staging).with_context(|| format!("cannot create {}", staging.display()))?;
+
     let pod = names::pod(job, arguments.worker);
     let copied = fetch(session, &pod, &source, &staging).and_then(|counts| {
         std::fs::rename(staging.join(name), destination).with_context(|| format!("cannot create {}", destination.display()))?;
@@ -38,12 +40,15 @@ fn fetch(session: &Session, pod: &str, source: &Path, folder: &Path) -> anyhow::
     let mut command = Command::new(program);
     command.args(connection).args(["exec", "--namespace", &session.namespace, "--container", WORKER_CONTAINER]);
     command.arg(format!("pod/{pod}")).args(["--", "tiderace", "archive"]).arg(source);
+
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context("cannot run kubectl: is it in PATH?")?;
     let unpacked = unpack(child.stdout.take().context("kubectl has no output")?, folder);
+
     // If unpacking failed the pipe is closed by now, which ends kubectl.
     let status = child.wait()?;
     let counts = unpacked.context("cannot unpack the files")?;
     anyhow::ensure!(status.success(), "cannot read {} in the pod {pod}: kubectl ended with {status}", source.display());
+
     Ok(counts)
 }
 
@@ -60,6 +65,7 @@ fn unpack(input: impl Read, folder: &Path) -> std::io::Result<(u64, u64)> {
             size += entry.size();
         }
     }
+
     // kubectl fails if its last bytes are not read.
     std::io::copy(&mut archive.into_inner(), &mut std::io::sink())?;
     Ok((files, size))

@@ -28,22 +28,27 @@ pub(crate) async fn run(session: &Session, arguments: &CheckArgs, out: &mut dyn 
     let text = read_text(&arguments.filename)?;
     let Some(mut wanted) = parse_manifest(&text, &arguments.filename, out)? else { return Ok(Outcome::Unhealthy) };
     let name = wanted.name_any();
+
     // Looking in the wrong namespace would find no job, and so no state to lose.
     if let Some(namespace) = wanted.namespace().filter(|namespace| *namespace != session.namespace) {
         anyhow::bail!("the manifest is for the namespace {namespace}: pass --namespace {namespace}");
     }
+
     let live = Api::<StreamingJob>::namespaced(session.client.clone(), &session.namespace).get_opt(&name).await;
     let live = live.map_err(|error| explain_error(error, &format!("the StreamingJob {name}")))?;
+
     // A manifest without replicas leaves them to `kubectl scale` or an autoscaler.
     if let Some(live) = &live
         && serde_saphyr::from_str::<Value>(&text).is_ok_and(|manifest| manifest["spec"]["replicas"].is_null())
     {
         wanted.spec.replicas = live.spec.replicas;
     }
+
     let (outcome, revision) = assess(session, live.as_ref(), &wanted, &arguments.planning, out).await?;
     if outcome == Outcome::DropsState {
         writeln!(out, "to accept this, set spec.upgrade.allowDroppedState: {revision}")?;
     }
+
     Ok(outcome)
 }
 
@@ -59,12 +64,14 @@ pub(super) async fn assess(
     let status = live.and_then(|live| live.status.clone()).unwrap_or_default();
     let mut sized = wanted.clone();
     sized.spec.replicas = autoscale::size(&wanted.spec, &status);
+
     let wanted = &sized;
     let statements = statements(session, &wanted.spec).await?;
     let revision = revision_of(wanted, &status, &statements)?;
     if wanted.spec.restore_from.is_some() && live.is_none_or(|live| live.spec.restore_from != wanted.spec.restore_from) {
         writeln!(out, "note: spec.restoreFrom is new, and replaces the job's state; the workers check it when they start")?;
     }
+
     let owner = live.and_then(|live| state_owner(&live.spec, &status));
     if status.deployed.as_ref().is_some_and(|deployed| deployed.revision == revision)
         && owner.is_none_or(|owner| owner == revision)
@@ -72,6 +79,7 @@ pub(super) async fn assess(
         writeln!(out, "{name}: revision {revision} is already deployed")?;
         return Ok((Outcome::Done, revision));
     }
+
     let is_same_job = match owner {
         Some(owner) => {
             let (mut spec, old) = read_revision(session, owner).await?;
@@ -83,34 +91,41 @@ pub(super) async fn assess(
         }
         None => false,
     };
+
     let previous = owner.map(|revision| Previous { revision, plan_version: status.state.plan_version });
     let reply = check_plan(session, wanted, previous, planning).await?;
     write_reply(&name, &reply, out)?;
     if !reply.valid {
         return Ok((Outcome::Unhealthy, revision));
     }
+
     if let Some(format) =
         status.state.checkpoint_format.filter(|format| *format > reply.checkpoint_format.unwrap_or(RELEASED_FORMAT))
     {
         writeln!(out, "{name}: this image cannot read the job's checkpoints, which have format {format}")?;
         return Ok((Outcome::Unhealthy, revision));
     }
+
     // A change moves such a job to the operator's default image, which only the operator knows.
     anyhow::ensure!(
         reply.checkpoint_format.is_some() || owner.is_none() || planning.image.is_some() || wanted.spec.image.is_some(),
         "{name} runs an image of version 0.1, which cannot compare state: pass the operator's default image with --image"
     );
+
     if let Some(diff) = reply.state.as_ref().filter(|diff| !diff.operators.is_empty()) {
         let mut rows = vec![["OPERATOR", "VERDICT", "REASON"].map(str::to_owned).to_vec()];
         rows.extend(diff.operators.iter().map(|change| vec![change.name.clone(), change.verdict.clone(), change.reason.clone()]));
         out.write_all(table(&rows).as_bytes())?;
     }
+
     let (is_kept, effect) = effect(&wanted.spec, &status, &reply, is_same_job);
     writeln!(out, "{name}: revision {revision} {effect}")?;
+
     let is_allowed = wanted.spec.upgrade.as_ref().is_some_and(|upgrade| upgrade.allow_dropped_state.as_ref() == Some(&revision));
     if !is_kept && is_allowed {
         writeln!(out, "upgrade.allowDroppedState allows this")?;
     }
+
     Ok((if is_kept || is_allowed { Outcome::Done } else { Outcome::DropsState }, revision))
 }
 

@@ -31,6 +31,7 @@ pub(crate) fn count(number: u64) -> String {
         }
         out.push(digit);
     }
+
     out
 }
 
@@ -61,6 +62,7 @@ pub(crate) fn table(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |at: usize| rows.iter().filter_map(|row| row.get(at)).map(|cell| cell.chars().count()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns).map(width).collect();
+
     let mut out = String::new();
     for row in rows {
         let mut line = String::new();
@@ -71,6 +73,7 @@ pub(crate) fn table(rows: &[Vec<String>]) -> String {
         out.push_str(line.trim_end());
         out.push('\n');
     }
+
     out
 }
 

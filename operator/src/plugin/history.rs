@@ -20,6 +20,7 @@ pub(crate) async fn list(session: &Session, arguments: &HistoryArgs, out: &mut d
         writeln!(out, "{} has no history yet: it begins with the job's next start", arguments.job)?;
         return Ok(Outcome::Done);
     }
+
     let mut rows = vec![["REVISION", "AGE", "IMAGE", "WORKERS", "STATE", "STARTED FROM"].map(str::to_owned).to_vec()];
     let deployed = status.deployed.as_ref().and_then(|d| status.history.iter().rposition(|entry| entry.revision == d.revision));
     for (index, entry) in status.history.iter().enumerate() {
@@ -28,6 +29,7 @@ pub(crate) async fn list(session: &Session, arguments: &HistoryArgs, out: &mut d
             (false, true) => "replaced",
             (false, false) => "never ready",
         };
+
         rows.push(vec![
             entry.revision.clone(),
             age(entry.at.as_ref(), (session.now)()),
@@ -37,6 +39,7 @@ pub(crate) async fn list(session: &Session, arguments: &HistoryArgs, out: &mut d
             entry.resumed_from.as_deref().map_or_else(|| "-".to_owned(), one_line),
         ]);
     }
+
     out.write_all(table(&rows).as_bytes())?;
     Ok(Outcome::Done)
 }
@@ -46,6 +49,7 @@ pub(crate) async fn roll_back(session: &Session, arguments: &RollbackArgs, out: 
     let name = &arguments.change.job;
     let live = session.job(name).await?;
     let mut status = live.status.clone().unwrap_or_default();
+
     // A job that an earlier operator started has no history.
     if let Some(deployed) = status.deployed.clone().filter(|_| status.history.is_empty()) {
         let mut entry = HistoryEntry::default();
@@ -55,6 +59,7 @@ pub(crate) async fn roll_back(session: &Session, arguments: &RollbackArgs, out: 
         entry.was_ready = deployed.was_ready;
         status.history.push(entry);
     }
+
     // The ConfigMap may be the very thing that is broken.
     let current_sql = statements(session, &live.spec).await.ok();
     let current = revision_of(&live, &status, current_sql.as_deref().unwrap_or_default())?;
@@ -77,13 +82,16 @@ pub(crate) async fn roll_back(session: &Session, arguments: &RollbackArgs, out: 
                 session.namespace
             )?;
         }
+
         wanted.spec.sql.inline = Some(old_sql);
         wanted.spec.sql_include = Vec::new();
     }
+
     if wanted.spec.image.is_none() && status.deployed.as_ref().is_some_and(|deployed| deployed.image != entry.image) {
         writeln!(out, "note: spec.image is set to {}, which was the operator's default then", entry.image)?;
         wanted.spec.image = Some(entry.image.clone());
     }
+
     let planning = PlanningArgs { image: Some(entry.image.clone()), timeout: arguments.change.timeout };
     match assess(session, Some(&live), &wanted, &planning, out).await? {
         (Outcome::Done, _) => {}
@@ -96,12 +104,14 @@ pub(crate) async fn roll_back(session: &Session, arguments: &RollbackArgs, out: 
             return Ok(outcome);
         }
     }
+
     let patch = json!({"spec": merge_patch(&json!(live.spec), &json!(wanted.spec))});
     if arguments.dry_run {
         let fields: Vec<&str> = patch["spec"].as_object().into_iter().flat_map(Map::keys).map(String::as_str).collect();
         writeln!(out, "dry run: {name} was not changed; a rollback would change these fields: {}", fields.join(", "))?;
         return Ok(Outcome::Done);
     }
+
     let generation = session.job(name).await?.metadata.generation;
     anyhow::ensure!(generation == live.metadata.generation, "{name} was changed in the meantime: run the command again");
     change(session, &arguments.change, patch, "rolled back", None, |_| true, out).await
@@ -129,15 +139,18 @@ fn with_workers_of(live: &StreamingJobSpec, old: StreamingJobSpec) -> StreamingJ
             account.name = None;
         }
     }
+
     spec.sql = old.sql;
     spec.image = old.image;
     spec.image_pull_secrets = old.image_pull_secrets;
     spec.config = old.config;
     spec.resources = old.resources;
     spec.seccomp = old.seccomp;
+
     if spec.autoscale.is_none() {
         spec.replicas = old.replicas;
     }
+
     spec.peer_port = old.peer_port;
     spec.sql_include = old.sql_include;
     spec
@@ -148,6 +161,7 @@ fn merge_patch(from: &Value, to: &Value) -> Value {
     let (Value::Object(from), Value::Object(to)) = (from, to) else { return to.clone() };
     let removed = from.keys().filter(|key| !to.contains_key(*key)).map(|key| (key.clone(), Value::Null));
     let changed = to.iter().filter(|(key, value)| from.get(*key) != Some(value));
+
     Value::Object(
         changed
             .map(|(key, value)| (key.clone(), merge_patch(from.get(key).unwrap_or(&Value::Null), value)))

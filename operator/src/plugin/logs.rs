@@ -45,6 +45,7 @@ pub(crate) async fn run(session: &Session, arguments: &LogsArgs, out: &mut dyn W
         arguments.job,
         arguments.job
     );
+
     let api: Api<Pod> = Api::namespaced(session.client.clone(), &session.namespace);
     let parameters = LogParams {
         container: Some(WORKER_CONTAINER.to_owned()),
@@ -53,6 +54,7 @@ pub(crate) async fn run(session: &Session, arguments: &LogsArgs, out: &mut dyn W
         tail_lines: Some(arguments.tail),
         ..LogParams::default()
     };
+
     let mut streams = Vec::new();
     let mut errors = Vec::new();
     for pod in &pods {
@@ -62,15 +64,18 @@ pub(crate) async fn run(session: &Session, arguments: &LogsArgs, out: &mut dyn W
             Err(error) => errors.push(explain_error(error, &format!("the log of the pod {name}"))),
         }
     }
+
     // A pod that has not started, or has no previous process, must not hide the logs of the others.
     if streams.is_empty()
         && let Some(error) = errors.pop()
     {
         return Err(error);
     }
+
     for error in errors {
         writeln!(std::io::stderr(), "warning: {error:#}")?;
     }
+
     let mut lines = futures::stream::select_all(streams);
     while let Some((pod, line)) = lines.next().await {
         let line = line?;
@@ -85,6 +90,7 @@ pub(crate) async fn run(session: &Session, arguments: &LogsArgs, out: &mut dyn W
             out.flush()?;
         }
     }
+
     Ok(Outcome::Done)
 }
 
@@ -100,10 +106,12 @@ pub(crate) fn readable(line: &str) -> String {
     let Ok(mut event) = serde_json::from_str::<Map<String, Value>>(line) else { return line.to_owned() };
     let mut take = |key: &str| event.remove(key).and_then(|value| value.as_str().map(str::to_owned));
     let (Some(time), Some(level)) = (take("timestamp"), take("level")) else { return line.to_owned() };
+
     let message = take("message").unwrap_or_default();
     let _source: Option<String> = take("target");
     let clock = time.split_once('T').map_or(time.as_str(), |(_, clock)| clock);
     let clock = clock.split_once('.').map_or(clock, |(seconds, _)| seconds);
+
     let rest: Vec<String> = event
         .iter()
         .filter(|(_, value)| !value.is_null())

@@ -49,11 +49,13 @@ pub(crate) fn session(answers: impl Answers) -> (Session, Calls) {
                 path: parts.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
                 body: serde_json::from_slice(&bytes).unwrap_or(Value::Null),
             };
+
             let before = {
                 let mut calls = seen.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
                 calls.push(call.clone());
                 calls.len() - 1
             };
+
             let (status, text) = answers(&call, before).unwrap_or_else(|| {
                 let status = json!({
                     "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
@@ -61,6 +63,7 @@ pub(crate) fn session(answers: impl Answers) -> (Session, Calls) {
                 });
                 (404, status.to_string())
             });
+
             let mut response = Response::new(Body::from(text.into_bytes()));
             *response.status_mut() = StatusCode::from_u16(status).unwrap_or_default();
             Ok::<_, std::convert::Infallible>(response)
@@ -87,6 +90,7 @@ pub(crate) fn job() -> Value {
             "lastTransitionTime": "2026-11-21T18:57:00Z", "observedGeneration": 7,
         })
     };
+
     json!({
         "apiVersion": "tiderace.dev/v1alpha1", "kind": "StreamingJob",
         "metadata": {"name": "orders", "namespace": "shop", "generation": 7, "creationTimestamp": "2026-11-21T17:00:00Z", "uid": "u"},

@@ -118,8 +118,10 @@ async fn connect(connection: &Connection) -> anyhow::Result<Session> {
         }
         None => Config::from_kubeconfig(&options).await,
     };
+
     let config = config.context("no usable kubeconfig found: set KUBECONFIG or pass --kubeconfig")?;
     let namespace = connection.namespace.clone().unwrap_or_else(|| config.default_namespace.clone());
+
     // Several crates bring a crypto provider, so one must be chosen explicitly.
     let _already_set = rustls::crypto::ring::default_provider().install_default();
     let mut kubectl = vec![std::env::var_os("KUBECTL_PATH").unwrap_or_else(|| "kubectl".into())];
@@ -157,6 +159,7 @@ pub(crate) fn explain_error(error: kube::Error, what: &str) -> anyhow::Error {
         kube::Error::Api(status) if status.code == 403 => format!("permission denied for {what}: {}", status.message),
         _ => format!("{what}: the request to the API server failed"),
     };
+
     match error {
         kube::Error::Api(status) if matches!(status.code, 403 | 404) => anyhow::anyhow!(text),
         other => anyhow::Error::new(other).context(text),

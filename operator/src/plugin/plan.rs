@@ -66,10 +66,12 @@ pub(super) fn write_reply(job: &str, reply: &PlanCheckReply, out: &mut dyn Write
             }
         }
     }
+
     match &reply.plan_hash {
         Some(hash) if reply.valid => writeln!(out, "{job}: valid; engine {}, plan {hash}", reply.engine_version)?,
         _ => writeln!(out, "{job}: invalid; {} error(s), engine {}", reply.errors.len(), reply.engine_version)?,
     }
+
     Ok(())
 }
 
@@ -83,6 +85,7 @@ pub(crate) async fn explain(session: &Session, arguments: &ExplainArgs, out: &mu
         (None, Some(name)) => session.job(name).await?,
         (None, None) => anyhow::bail!("specify a job, or a manifest with -f"),
     };
+
     let log =
         plan(session, &job, None, &arguments.planning, &["explain", "--format", arguments.format.word(), JOB_DIRECTORY]).await?;
     out.write_all(log.as_bytes())?;
@@ -137,10 +140,12 @@ async fn plan(
         let statements = super::diff::statements(session, &job.spec).await?;
         job.spec = names::with_inline(&job.spec, &statements);
     }
+
     let pods: Api<Pod> = Api::namespaced(session.client.clone(), &session.namespace);
     let pod: Pod = serde_json::from_value(pod(job, previous, &image, command, planning.timeout))?;
     let pod = pods.create(&PostParams::default(), &pod).await.map_err(|error| explain_error(error, "the planning pod"))?;
     let printed = printed(session, job, &pod, planning).await;
+
     // The ConfigMap belongs to the pod and is deleted with it.
     let deleted = pods.delete(&pod.name_any(), &DeleteParams::default().grace_period(0)).await;
     let printed = printed?;
@@ -152,6 +157,7 @@ async fn printed(session: &Session, job: &StreamingJob, pod: &Pod, planning: &Pl
     let name = pod.name_any();
     let pods: Api<Pod> = Api::namespaced(session.client.clone(), &session.namespace);
     let maps: Api<ConfigMap> = Api::namespaced(session.client.clone(), &session.namespace);
+
     let map: ConfigMap = serde_json::from_value(json!({
         "metadata": {
             "name": name,
@@ -161,6 +167,7 @@ async fn printed(session: &Session, job: &StreamingJob, pod: &Pod, planning: &Pl
         "data": {"job.yaml": manifest(job, &session.namespace).to_string()},
     }))?;
     maps.create(&PostParams::default(), &map).await.map_err(|error| explain_error(error, "the planning pod's ConfigMap"))?;
+
     let deadline = tokio::time::Instant::now() + Duration::from_secs(planning.timeout);
     loop {
         let now = pods.get(&name).await.map_err(|error| explain_error(error, &format!("the pod {name}")))?;
@@ -168,10 +175,12 @@ async fn printed(session: &Session, job: &StreamingJob, pod: &Pod, planning: &Pl
         if matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
             break;
         }
+
         let waiting = status.container_statuses.iter().flatten().find_map(|c| c.state.as_ref()?.waiting.clone());
         let reason = waiting.as_ref().and_then(|w| w.reason.clone()).unwrap_or_default();
         let message = waiting.as_ref().and_then(|w| w.message.clone()).unwrap_or_default();
         anyhow::ensure!(!PERMANENT.contains(&reason.as_str()), "the planning pod cannot start: {reason}: {message}");
+
         if tokio::time::Instant::now() >= deadline {
             let unscheduled = status.conditions.iter().flatten().find(|c| c.type_ == "PodScheduled" && c.status == "False");
             let why = unscheduled.and_then(|c| c.message.clone()).unwrap_or_else(|| format!("{reason} {message}"));
@@ -179,6 +188,7 @@ async fn printed(session: &Session, job: &StreamingJob, pod: &Pod, planning: &Pl
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     let parameters = LogParams { container: Some(CONTAINER.to_owned()), ..LogParams::default() };
     pods.logs(&name, &parameters).await.map_err(|error| explain_error(error, &format!("the log of the pod {name}")))
 }
@@ -206,8 +216,10 @@ fn pod(job: &StreamingJob, previous: Option<Previous<'_>>, image: &str, command:
     if let Some(statements) = &job.spec.sql.config_map_key_ref {
         sources.push(json!({"configMap": {"name": statements.name, "items": [{"key": statements.key, "path": "job.sql"}]}}));
     }
+
     let name = format!("{}-plan-{}", job.name_any(), suffix());
     sources[0]["configMap"]["name"] = json!(name);
+
     let mut volumes = vec![json!({"name": "job", "projected": {"sources": sources}})];
     let mut mounts = vec![json!({"name": "job", "mountPath": JOB_DIRECTORY, "readOnly": true})];
     let mut variables = Vec::new();
@@ -216,6 +228,7 @@ fn pod(job: &StreamingJob, previous: Option<Previous<'_>>, image: &str, command:
         mounts.push(json!({"name": "previous", "mountPath": PREVIOUS_DIRECTORY, "readOnly": true}));
         variables.extend(previous.plan_version.map(|n| json!({"name": PREVIOUS_PLAN_VERSION_VARIABLE, "value": n.to_string()})));
     }
+
     let mut pod = json!({
         "metadata": {"name": name, "labels": labels()},
         "spec": {
@@ -242,9 +255,11 @@ fn pod(job: &StreamingJob, previous: Option<Previous<'_>>, image: &str, command:
             "volumes": volumes,
         },
     });
+
     if !job.spec.image_pull_secrets.is_empty() {
         pod["spec"]["imagePullSecrets"] = json!(job.spec.image_pull_secrets);
     }
+
     pod
 }
 

@@ -55,6 +55,7 @@ pub(crate) fn object(value: &mut Value) {
                 // This annotation holds a second copy of the object, as text.
                 annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
             }
+
             let named = map.get("name").and_then(Value::as_str).is_some_and(is_sensitive);
             for (key, inner) in map.iter_mut() {
                 match inner {
@@ -94,6 +95,7 @@ fn addresses(line: &str) -> String {
         let (before, after) = rest.split_at(at + 3);
         out.push_str(before);
         let end = after.find(|c: char| c.is_whitespace() || "/'\"`,;)".contains(c)).unwrap_or(after.len());
+
         let authority = &after[..end];
         match authority.rsplit_once('@') {
             Some((user, host)) => {
@@ -102,8 +104,10 @@ fn addresses(line: &str) -> String {
             }
             None => out.push_str(authority),
         }
+
         rest = &after[end..];
     }
+
     out.push_str(rest);
     out
 }
@@ -122,6 +126,7 @@ fn assignments(line: &str) -> String {
             + line[at + word.len()..]
                 .find(|c: char| !(c.is_alphanumeric() || "._-".contains(c)))
                 .unwrap_or(line.len() - at - word.len());
+
         let mut value = name_end;
         let mut assigned = word == "bearer";
         for (offset, character) in line[name_end..].char_indices() {
@@ -136,21 +141,25 @@ fn assignments(line: &str) -> String {
             }
             value = name_end + offset + character.len_utf8();
         }
+
         let rest = &line[value..];
         if !assigned || rest.trim().is_empty() || lower[value..].starts_with("secret '") || rest.starts_with(HIDDEN) {
             out.push_str(&line[from..name_end]);
             from = name_end;
             continue;
         }
+
         let length = match rest.chars().next() {
             Some(quote @ ('\'' | '"' | '`')) => rest[1..].find(quote).map_or(rest.trim_end().len(), |end| end + 2),
             Some('\\') => rest[2..].find("\\\"").map_or(rest.trim_end().len(), |end| end + 4),
             _ => rest.find(|c: char| c.is_whitespace() || ",;)}".contains(c)).unwrap_or(rest.len()),
         };
+
         out.push_str(&line[from..value]);
         out.push_str(HIDDEN);
         from = value + length;
     }
+
     out.push_str(&line[from..]);
     out
 }
@@ -193,6 +202,7 @@ mod tests {
         });
         object(&mut pod);
         assert_eq!(pod["metadata"], json!({"annotations": {"a": "b"}}));
+
         assert_eq!(
             pod["spec"]["containers"][0]["env"],
             json!([
@@ -201,6 +211,7 @@ mod tests {
                 {"name": "OTHER_TOKEN", "valueFrom": {"secretKeyRef": {"name": "n", "key": "k"}}},
             ])
         );
+
         assert_eq!(pod["spec"]["volumes"][0]["secret"]["secretName"], "orders-tls");
     }
 

@@ -38,20 +38,24 @@ struct Report {
 pub(crate) async fn run(session: &Session, arguments: &ReportArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {
     let name = arguments.job.as_str();
     let namespace = session.namespace.as_str();
+
     // Fetch the job untyped, to keep fields that this version doesn't know.
     let job =
         Api::<DynamicObject>::namespaced_with(session.client.clone(), namespace, &resource(names::API_VERSION, "StreamingJob"))
             .get(name)
             .await
             .map_err(|error| explain_error(error, &format!("the StreamingJob {namespace}/{name}")))?;
+
     let mut report = Report { files: BTreeMap::new(), missing: Vec::new() };
     report.object("job.json", &job);
     report.gather(session, name, &arguments.operator_namespace).await;
+
     let now = (session.now)();
     let mut about = format!("kubectl-tiderace {}\ntaken {now}\njob {namespace}/{name}\n", env!("CARGO_PKG_VERSION"));
     if let Ok(version) = session.client.apiserver_version().await {
         about.push_str(&format!("cluster {}\n", version.git_version));
     }
+
     for missing in &report.missing {
         about.push_str(&format!("missing: {missing}\n"));
     }
@@ -63,6 +67,7 @@ pub(crate) async fn run(session: &Session, arguments: &ReportArgs, out: &mut dyn
     for (file, text) in &report.files {
         archive.add(&format!("report/{file}"), text.as_bytes())?;
     }
+
     std::fs::write(&path, archive.finish()?)?;
     writeln!(out, "{}: {} files", path.display(), report.files.len())?;
     for missing in &report.missing {
@@ -82,6 +87,7 @@ impl Report {
         self.list::<PersistentVolumeClaim>(session, namespace, &of_job, "volumeclaims").await;
         self.list::<PodDisruptionBudget>(session, namespace, &of_job, "disruptionbudgets").await;
         self.list::<Event>(session, namespace, &ListParams::default().limit(LIST_MAX), "events").await;
+
         let pods = self.list::<Pod>(session, namespace, &of_job, "pods").await;
         for pod in &pods {
             self.logs(session, namespace, pod).await;
@@ -90,6 +96,7 @@ impl Report {
                 Ok(text) => self.text(&format!("metrics-{pod_name}.txt"), &text),
                 Err(error) => self.missing.push(format!("metrics of {pod_name}: {error:#}")),
             }
+
             if let Some(node) = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()) {
                 match Api::<Node>::all(session.client.clone()).get(node).await {
                     Ok(found) => self.object(&format!("node-{node}.json"), &found),
@@ -97,11 +104,13 @@ impl Report {
                 }
             }
         }
+
         let operator = ListParams::default().labels(OPERATOR).limit(LIST_MAX);
         let operators = self.list::<Pod>(session, operator_namespace, &operator, "operator-pods").await;
         for pod in &operators {
             self.logs(session, operator_namespace, pod).await;
         }
+
         if operators.is_empty() {
             self.missing
                 .push(format!("the operator's log: no operator pod found in {operator_namespace} (see --operator-namespace)"));
@@ -134,10 +143,12 @@ impl Report {
                 .iter()
                 .flat_map(|status| status.container_statuses.iter().flatten())
                 .any(|status| status.name == container.name && status.restart_count > 0);
+
             for previous in [false, true] {
                 if previous && !restarted {
                     continue;
                 }
+
                 let parameters = LogParams {
                     container: Some(container.name.clone()),
                     previous,
@@ -145,6 +156,7 @@ impl Report {
                     limit_bytes: Some(LOG_BYTES_MAX),
                     ..LogParams::default()
                 };
+
                 let file = format!("log-{name}-{}{}.txt", container.name, if previous { "-previous" } else { "" });
                 match api.logs(&name, &parameters).await {
                     Ok(text) => self.text(&file, &text),

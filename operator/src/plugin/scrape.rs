@@ -86,6 +86,7 @@ fn sample(line: &str) -> Option<Sample> {
             (name, BTreeMap::new(), rest)
         }
     };
+
     let value = rest.split_whitespace().next()?.parse().ok()?;
     Some(Sample { name: name.to_owned(), labels, value })
 }
@@ -99,6 +100,7 @@ fn labels(text: &str) -> Option<(BTreeMap<String, String>, &str)> {
         if let Some(behind) = rest.strip_prefix('}') {
             return Some((out, behind));
         }
+
         let (name, after) = rest.split_once("=\"")?;
         let mut value = String::new();
         let mut characters = after.char_indices();
@@ -112,6 +114,7 @@ fn labels(text: &str) -> Option<(BTreeMap<String, String>, &str)> {
                 (_, other) => value.push(other),
             }
         };
+
         out.insert(name.to_owned(), value);
         rest = &after[end + 1..];
     }

@@ -22,6 +22,7 @@ pub(crate) async fn create(session: &Session, arguments: &SnapshotArgs, out: &mu
     spec.uri = arguments.uri.clone();
     spec.storage_class_name = arguments.storage_class.clone();
     spec.deletion_policy = arguments.retain.then_some(DeletionPolicy::Retain);
+
     let api = Api::<StreamingSnapshot>::namespaced(session.client.clone(), &session.namespace);
     let what = format!("the StreamingSnapshot {}/{name}", session.namespace);
     let parameters = PostParams { field_manager: Some("kubectl-tiderace".to_owned()), ..PostParams::default() };
@@ -30,6 +31,7 @@ pub(crate) async fn create(session: &Session, arguments: &SnapshotArgs, out: &mu
         writeln!(out, "{name}: requested; run `kubectl tiderace snapshot list {job}` to see the progress")?;
         return Ok(Outcome::Done);
     }
+
     let deadline = tokio::time::Instant::now() + Duration::from_secs(arguments.change.timeout);
     let mut printed = String::new();
     loop {
@@ -40,6 +42,7 @@ pub(crate) async fn create(session: &Session, arguments: &SnapshotArgs, out: &mu
             writeln!(out, "{line}")?;
             printed = line;
         }
+
         match phase {
             SnapshotPhase::Complete => return Ok(Outcome::Done),
             SnapshotPhase::Failed => return Ok(Outcome::Unhealthy),
@@ -61,6 +64,7 @@ pub(crate) async fn list(session: &Session, arguments: &SnapshotListArgs, out: &
         writeln!(out, "no StreamingSnapshots found in the namespace {}", session.namespace)?;
         return Ok(Outcome::Done);
     }
+
     snapshots.sort_by_key(|snapshot| (snapshot.creation_timestamp().map(|at| at.0), snapshot.name_any()));
     let mut rows =
         vec![["SNAPSHOT", "JOB", "TRIGGER", "PHASE", "AGE", "SIZE", "REVISION", "DETAILS"].map(str::to_owned).to_vec()];
@@ -78,6 +82,7 @@ pub(crate) async fn list(session: &Session, arguments: &SnapshotListArgs, out: &
             one_line(message_of(snapshot)),
         ]);
     }
+
     out.write_all(table(&rows).as_bytes())?;
     Ok(Outcome::Done)
 }

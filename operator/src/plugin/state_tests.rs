@@ -44,14 +44,17 @@ fn session_with(outcome: &'static str, format: u32, change: impl FnOnce(&mut Val
             "replicas": spec["replicas"].as_u64().unwrap_or(1), "resumedFrom": "resumed from checkpoint 7",
         })
     };
+
     live["spec"] = live_spec();
     live["status"]["deployed"]["revision"] = json!(revision(&live_spec()));
     live["status"]["history"] = json!([entry(&old_spec(), "2026-11-21T17:00:00Z"), entry(&live_spec(), "2026-11-21T18:57:00Z")]);
+
     live["status"]["state"] = json!({
         "revision": revision(&live_spec()), "checkpointFormat": 3, "planVersion": 2,
         "lastCheckpoint": {"version": 9, "time": "2026-11-21T18:59:00Z"},
         "resumedFrom": {"source": "Checkpoint", "message": "resumed from checkpoint 7", "epoch": 12, "at": "2026-11-21T18:57:00Z"},
     });
+
     let verdict = json!({"name": "group-aggregate.1", "verdict": if outcome == "Kept" { "keep" } else { "dropped" }});
     let mut reply = json!({
         "valid": true, "engineVersion": "0.1.0", "planHash": "sha256:1", "checkpointFormat": format,
@@ -62,6 +65,7 @@ fn session_with(outcome: &'static str, format: u32, change: impl FnOnce(&mut Val
         reply = json!({"valid": true, "engineVersion": "0.1.0", "planHash": "sha256:1"});
     }
     change(&mut live);
+
     let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": []}, "status": {"phase": "Succeeded"}});
     mock::session(move |call: &Call, before| match (call.method.as_str(), call.path.split('?').next()?) {
         ("POST", _) => Some((201, call.body.to_string())),
@@ -110,10 +114,12 @@ async fn diff_fails_until_the_manifest_names_the_revision_that_drops_state() {
     let (session, _) = session("Dropped", 3);
     let mut wanted = spec("SELECT 3");
     let (outcome, text) = diff(&session, &wanted).await;
+
     // The manifest has no replicas, so the job keeps its three.
     let mut applied = wanted.clone();
     applied["replicas"] = json!(3);
     assert!(outcome == Outcome::DropsState && text.contains(&format!("allowDroppedState: {}", revision(&applied))), "{text}");
+
     wanted["upgrade"] = json!({"allowDroppedState": revision(&old_spec())});
     assert_eq!(diff(&session, &wanted).await.0, Outcome::DropsState);
     wanted["upgrade"] = json!({"allowDroppedState": revision(&applied)});
@@ -158,6 +164,7 @@ async fn an_autoscaled_job_shows_its_decisions_and_keeps_its_size() {
     let mut applied = live_spec();
     applied["replicas"] = json!(2);
     applied["autoscale"] = json!({"maxReplicas": 8});
+
     let (session, calls) = session_with("Kept", 3, |live| {
         live["spec"] = applied.clone();
         let status = &mut live["status"];
@@ -165,6 +172,7 @@ async fn an_autoscaled_job_shows_its_decisions_and_keeps_its_size() {
         history
             .insert(1, json!({"revision": "orders-2222222222", "image": "example/tiderace:1", "replicas": 2, "wasReady": true}));
         history[2]["autoscaled"] = json!(true);
+
         let rescale = json!({
             "at": "2026-11-21T18:57:00Z", "from": 2, "to": 3, "reason": "Overloaded", "message": "busy", "result": "Helped",
             "resultMessage": "faster", "pauseSeconds": 7,
@@ -172,6 +180,7 @@ async fn an_autoscaled_job_shows_its_decisions_and_keeps_its_size() {
         status["autoscale"] = json!({"replicas": 3, "reason": "WithinTarget", "message": "fine", "history": [rescale]});
         status["stableRevision"] = json!(revision(&live_spec()));
     });
+
     let text = command(&session, &["status", "orders"]).await.1;
     for line in [
         "Autoscale  3 worker(s) of 1 to 8, WithinTarget: fine",
@@ -180,6 +189,7 @@ async fn an_autoscaled_job_shows_its_decisions_and_keeps_its_size() {
     ] {
         assert!(text.contains(line), "{text}");
     }
+
     assert!(diff(&session, &applied).await.1.contains("already deployed"));
     assert_eq!(command(&session, &["rollback", "orders"]).await.0.unwrap(), Outcome::Done);
     assert_eq!(bodies(&calls, "PATCH"), [json!({"spec": {"sql": {"inline": "SELECT 1"}, "config": null}})]);
@@ -222,6 +232,7 @@ async fn snapshots_are_created_awaited_and_listed() {
         }
         _ => cluster(call, before),
     });
+
     let (outcome, text) = command(&session, &["snapshot", "create", "orders", "--uri", "s3://b", "--retain"]).await;
     assert_eq!((outcome.unwrap(), text.as_str()), (Outcome::Done, "orders-20261121-190000: Complete: saved to s3://b/a\n"));
     assert_eq!(
@@ -243,6 +254,7 @@ async fn cp_creates_its_destination_only_if_all_arrived() {
     std::fs::create_dir(pod.path().join("totals")).unwrap();
     std::fs::write(pod.path().join("totals/part-0.csv"), "ann,12\n").unwrap();
     std::os::unix::fs::symlink("part-0.csv", pod.path().join("totals/link")).unwrap();
+
     let (mut session, _) = mock::session(cluster);
     let destination = local.path().join("out");
     let expected = "exec --namespace shop --container worker pod/orders-1 -- tiderace archive /var/lib/tiderace/totals";
@@ -253,6 +265,7 @@ async fn cp_creates_its_destination_only_if_all_arrived() {
         assert_eq!(outcome.is_ok(), is_copied, "{outcome:?}");
         assert_eq!(std::fs::read_dir(&local).unwrap().count(), usize::from(exit == 0));
     }
+
     assert_eq!(std::fs::read_to_string(destination.join("part-0.csv")).unwrap(), "ann,12\n");
     assert!(!destination.join("link").is_symlink());
 }

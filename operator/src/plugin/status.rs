@@ -37,6 +37,7 @@ pub(crate) async fn run(session: &Session, arguments: &StatusArgs, out: &mut dyn
             }
             None => (list(&jobs(session, arguments.all_namespaces).await?, (session.now)(), arguments.all_namespaces), true),
         };
+
         if arguments.watch {
             // Clears the screen and moves the cursor to the top.
             out.write_all(b"\x1b[2J\x1b[H")?;
@@ -46,6 +47,7 @@ pub(crate) async fn run(session: &Session, arguments: &StatusArgs, out: &mut dyn
         if !arguments.watch {
             return Ok(if is_healthy { Outcome::Done } else { Outcome::Unhealthy });
         }
+
         tokio::time::sleep(WATCH).await;
     }
 }
@@ -138,20 +140,24 @@ async fn gather(session: &Session, name: &str) -> anyhow::Result<Facts> {
     let namespace = session.namespace.as_str();
     let job = session.job(name).await?;
     let selector = ListParams::default().labels(&format!("{}={name}", names::JOB_LABEL));
+
     // Omit forbidden objects, so that a user with few permissions still sees the job.
     let sets =
         Api::<StatefulSet>::namespaced(client.clone(), namespace).list(&selector).await.map(|l| l.items).unwrap_or_default();
+
     let claims = Api::<PersistentVolumeClaim>::namespaced(client.clone(), namespace)
         .list(&selector)
         .await
         .map(|l| l.items)
         .unwrap_or_default();
+
     let fields = format!("involvedObject.name={name},involvedObject.kind=StreamingJob");
     let events = Api::<Event>::namespaced(client.clone(), namespace)
         .list(&ListParams::default().fields(&fields).limit(LIST_MAX))
         .await
         .map(|list| list.items)
         .unwrap_or_default();
+
     let facts = measure(session, pods(session, name).await?, RATE).await;
     Ok(Facts { job, sets, pods: facts, claims, events, now: (session.now)() })
 }
@@ -161,6 +167,7 @@ fn list(jobs: &[StreamingJob], now: Timestamp, all: bool) -> String {
     if jobs.is_empty() {
         return "no StreamingJobs found; use --all-namespaces to list those in other namespaces\n".to_owned();
     }
+
     let mut rows = vec![["JOB", "PHASE", "READY", "WHY", "RESTARTS", "ROWS IN", "LAG", "AGE"].map(str::to_owned).to_vec()];
     for job in jobs {
         let nothing = StreamingJobStatus::default();
@@ -178,6 +185,7 @@ fn list(jobs: &[StreamingJob], now: Timestamp, all: bool) -> String {
             age(job.creation_timestamp().as_ref(), now),
         ]);
     }
+
     table(&rows)
 }
 
@@ -195,6 +203,7 @@ impl Tree {
             let below = self.0[at + 1..].iter().map(|(other, _)| *other);
             below.take_while(|other| *other >= depth).any(|other| other == depth)
         };
+
         let mut out = String::new();
         for (at, (depth, text)) in self.0.iter().enumerate() {
             for above in 1..*depth {
@@ -206,6 +215,7 @@ impl Tree {
             out.push_str(text);
             out.push('\n');
         }
+
         out
     }
 }
@@ -220,35 +230,42 @@ fn tree(facts: &Facts) -> String {
         DesiredState::Running => "",
         DesiredState::Suspended => ", spec.state is Suspended",
     };
+
     let age = age(job.creation_timestamp().as_ref(), facts.now);
     tree.line(
         0,
         &format!("StreamingJob {}/{}  {phase}{asked}  (age {age})", job.namespace().unwrap_or_default(), job.name_any()),
     );
+
     if job.metadata.deletion_timestamp.is_some() {
         tree.line(1, "being deleted");
     }
+
     if status.observed_generation != job.metadata.generation {
         tree.line(1, "the latest change has not been reconciled yet (is the operator running?)");
     }
     conditions(&mut tree, facts, status);
     deployment(&mut tree, facts, status);
+
     for set in &facts.sets {
         let of = set.spec.replicas.unwrap_or(1);
         let ready = set.status.as_ref().and_then(|status| status.ready_replicas).unwrap_or(0);
         tree.line(1, &format!("StatefulSet {}  {ready} of {of} ready", set.name_any()));
     }
+
     group_lines(&mut tree, facts);
     state_lines(&mut tree, facts, status);
     for pod in &facts.pods {
         pod_lines(&mut tree, pod, facts.now);
     }
+
     for claim in &facts.claims {
         let phase = claim.status.as_ref().and_then(|status| status.phase.clone()).unwrap_or_default();
         let capacity =
             claim.status.as_ref().and_then(|status| status.capacity.as_ref()).and_then(|capacity| capacity.get("storage"));
         tree.line(1, &format!("Volume {}  {phase}  {}", claim.name_any(), capacity.map_or("", |size| size.0.as_str())));
     }
+
     events(&mut tree, facts);
     tree.text()
 }
@@ -263,9 +280,11 @@ fn conditions(tree: &mut Tree, facts: &Facts, status: &StreamingJobStatus) {
             vec![c.type_.clone(), c.status.clone(), c.reason.clone(), since, one_line(&c.message)]
         })
         .collect();
+
     for line in table(&rows).lines() {
         tree.line(2, line);
     }
+
     if rows.is_empty() {
         tree.line(2, "none");
     }
@@ -285,6 +304,7 @@ fn deployment(tree: &mut Tree, facts: &Facts, status: &StreamingJobStatus) {
             ),
         );
     }
+
     if let Some(operation) = &status.operation {
         let why = operation.reason.as_deref().map(|reason| format!(": {}", one_line(reason))).unwrap_or_default();
         tree.line(
@@ -297,22 +317,26 @@ fn deployment(tree: &mut Tree, facts: &Facts, status: &StreamingJobStatus) {
                 operation.attempts
             ),
         );
+
         if let Some(error) = &operation.last_error {
             tree.line(2, &one_line(error));
         }
     }
+
     if let Some(plan) = status.plan.as_ref().filter(|plan| !plan.valid) {
         tree.line(1, &format!("Plan  rejected by {}", plan.image));
         for line in plan.message.as_deref().unwrap_or_default().lines() {
             tree.line(2, line);
         }
     }
+
     if let Some(outcome) = &status.outcome {
         tree.line(
             1,
             &format!("Ended  {:?} {} ago: {}", outcome.kind, age(Some(&outcome.at), facts.now), one_line(&outcome.message)),
         );
     }
+
     if let Some(restarts) = status.restarts.as_ref().filter(|restarts| restarts.count > 0) {
         let last = restarts.last_reason.as_deref().map(one_line).unwrap_or_default();
         let when = age(restarts.last_time.as_ref(), facts.now);
@@ -323,12 +347,14 @@ fn deployment(tree: &mut Tree, facts: &Facts, status: &StreamingJobStatus) {
                 restarts.count, restarts.window_count
             ),
         );
+
         if let Some(until) = &restarts.backoff_until
             && until.0 > facts.now
         {
             tree.line(2, &format!("next start in {}", seconds(until.0.as_second() - facts.now.as_second())));
         }
     }
+
     if let Some(rows) = status.rows {
         let lag = status.lag.map(|lag| format!(", lag {}", seconds(lag.seconds))).unwrap_or_default();
         tree.line(
@@ -347,12 +373,15 @@ fn group_lines(tree: &mut Tree, facts: &Facts) {
         let run = newest("tiderace_run").unwrap_or(0.0);
         tree.line(1, &format!("Raft  {leader}, term {term}, run {run}"));
     }
+
     if let Some(vnodes) = newest("tiderace_moving_vnodes").filter(|vnodes| *vnodes > 0.0) {
         tree.line(1, &format!("Rescale  {vnodes} vnodes are moving to other workers"));
     }
+
     // A worker that is cut off sees fewer copies than there are.
     let (Some(wanted), Some(fewest)) = (newest("tiderace_copies_wanted"), newest("tiderace_copies")) else { return };
     tree.line(1, &format!("Copies  {fewest} of {wanted}"));
+
     for pod in &facts.pods {
         let name = pod.pod.name_any();
         if let Some(standbys) = standbys(&facts.job, &name) {
@@ -385,12 +414,15 @@ fn state_lines(tree: &mut Tree, facts: &Facts, status: &StreamingJobStatus) {
     } else if status.state.volatile {
         tree.line(1, "Checkpoint  none: a restart drops the job's state");
     }
+
     if let Some(resumed) = &status.state.resumed_from {
         tree.line(1, &format!("Last start  {} ago: {}", age(resumed.at.as_ref(), facts.now), one_line(&resumed.message)));
     }
+
     if let Some(dropped) = &status.state.dropped {
         tree.line(1, &format!("Dropped state  {}", one_line(&dropped.message)));
     }
+
     if let Some(advice) = &status.advice {
         tree.line(1, &format!("Advice  {} worker(s): {}", advice.replicas, one_line(&advice.message)));
     }
@@ -404,6 +436,7 @@ fn autoscale_lines(tree: &mut Tree, facts: &Facts, status: &StreamingJobStatus) 
     let replicas = autoscale.replicas;
     let reason = &autoscale.reason;
     tree.line(1, &format!("Autoscale  {replicas} worker(s) of {bounds}, {reason}: {}", one_line(&autoscale.message)));
+
     for rescale in autoscale.history.iter().rev().take(RESCALES_SHOWN_MAX) {
         let when = age(Some(&rescale.at), facts.now);
         let from = rescale.from;
@@ -421,22 +454,26 @@ fn pod_lines(tree: &mut Tree, facts: &PodFacts, now: Timestamp) {
     let phase = status.and_then(|status| status.phase.as_deref()).unwrap_or("Unknown");
     let phase = if pod.metadata.deletion_timestamp.is_some() { "Terminating" } else { phase };
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).unwrap_or("no node");
+
     let containers = status.and_then(|status| status.container_statuses.as_deref()).unwrap_or_default();
     let worker = containers.iter().find(|container| container.name == names::WORKER_CONTAINER);
     let ready = if worker.is_some_and(|worker| worker.ready) { "ready" } else { "not ready" };
     let restarts = worker.map_or(0, |worker| worker.restart_count);
     let age = age(pod.creation_timestamp().as_ref(), now);
     tree.line(1, &format!("Pod {}  {phase}, {ready}, {restarts} container restarts, on {node}  (age {age})", pod.name_any()));
+
     if let Some(waiting) = worker.and_then(|w| w.state.as_ref()).and_then(|state| state.waiting.as_ref()) {
         let message = waiting.message.as_deref().map(one_line).unwrap_or_default();
         tree.line(2, &format!("waiting: {} {message}", waiting.reason.as_deref().unwrap_or("?")));
     }
+
     if let Some(unscheduled) = status
         .and_then(|status| status.conditions.as_ref())
         .and_then(|conditions| conditions.iter().find(|c| c.type_ == "PodScheduled" && c.status == "False"))
     {
         tree.line(2, &format!("not scheduled: {}", unscheduled.message.as_deref().map(one_line).unwrap_or_default()));
     }
+
     if let Some(last) = worker.and_then(|w| w.last_state.as_ref()).and_then(|state| state.terminated.as_ref()) {
         let message = last.message.as_deref().map(one_line).unwrap_or_default();
         tree.line(
@@ -444,6 +481,7 @@ fn pod_lines(tree: &mut Tree, facts: &PodFacts, now: Timestamp) {
             &format!("last terminated with exit code {} ({}): {message}", last.exit_code, last.reason.as_deref().unwrap_or("?")),
         );
     }
+
     if facts.metric("tiderace_workers").is_some_and(|workers| workers > 1.0) {
         let amount = |name| facts.metric(name).unwrap_or(0.0);
         tree.line(
@@ -451,6 +489,7 @@ fn pod_lines(tree: &mut Tree, facts: &PodFacts, now: Timestamp) {
             &format!("{} vnodes, {} partitions", amount("tiderace_worker_vnodes"), amount("tiderace_source_partitions")),
         );
     }
+
     if let Some((first, second, apart)) = &facts.pages {
         metrics_lines(tree, first, second, *apart);
     }
@@ -471,6 +510,7 @@ fn metrics_lines(tree: &mut Tree, first: &Page, second: &Page, apart: Duration) 
             bytes(second.sum("tiderace_memory_peak_bytes").unwrap_or(0.0)),
         ),
     );
+
     let before = first.by("tiderace_rows_in_total", "source");
     let after = second.by("tiderace_rows_in_total", "source");
     for (source, rows) in &after {
@@ -483,12 +523,14 @@ fn metrics_lines(tree: &mut Tree, first: &Page, second: &Page, apart: Duration) 
         let rate = short(since / apart.as_secs_f64());
         tree.line(2, &format!("source {source}  {} rows, {rate}/s{lag}{silent}", count(*rows as u64)));
     }
+
     let before = first.by("tiderace_rows_out_total", "sink");
     let after = second.by("tiderace_rows_out_total", "sink");
     for (sink, rows) in &after {
         let since = rows - before.get(sink).copied().unwrap_or(0.0);
         tree.line(2, &format!("sink {sink}  {} rows, {}/s", count(*rows as u64), short(since / apart.as_secs_f64())));
     }
+
     for (cause, rows) in second.by("tiderace_rows_dropped_total", "cause") {
         tree.line(2, &format!("dropped  {} rows: {cause}", count(rows as u64)));
     }
@@ -510,11 +552,13 @@ fn events(tree: &mut Tree, facts: &Facts) {
         ];
         times.into_iter().flatten().max()
     };
+
     let mut events: Vec<&Event> = facts.events.iter().collect();
     events.sort_by_key(|event| when(event));
     if events.is_empty() {
         return;
     }
+
     tree.line(1, "Events");
     let skipped = events.len().saturating_sub(EVENTS_SHOWN_MAX);
     let rows: Vec<Vec<String>> = events[skipped..]
@@ -526,6 +570,7 @@ fn events(tree: &mut Tree, facts: &Facts) {
             vec![since, kind, reason, one_line(event.message.as_deref().unwrap_or_default())]
         })
         .collect();
+
     for line in table(&rows).lines() {
         tree.line(2, line);
     }

@@ -68,6 +68,7 @@ fn rates_hidden(text: &str) -> String {
         if let Some(at) = line.find("rows/s in") {
             line = format!("{}… {}", &line[..line.find(|c: char| c.is_ascii_digit()).unwrap()], &line[at..]);
         }
+
         for unit in ["rows/s out", "/s", " of 2 cores busy"] {
             if let Some(at) = line.find(unit) {
                 let start = line[..at].rfind([' ', ',']).map_or(0, |i| i + 1);
@@ -75,9 +76,11 @@ fn rates_hidden(text: &str) -> String {
                 line.replace_range(start..at, "…");
             }
         }
+
         out.push_str(&line);
         out.push('\n');
     }
+
     out
 }
 
@@ -106,6 +109,7 @@ async fn status_of_a_job_in_trouble_says_why() {
             "id": "o", "type": "Upgrade", "step": "Starting", "targetGeneration": 8, "fromEpoch": 12, "toEpoch": 13,
             "startedAt": "2026-11-21T18:59:00Z", "stepAt": "2026-11-21T18:59:30Z", "attempts": 2, "lastError": "no answer",
         });
+
         match call.path.split('?').next() {
             Some("/apis/tiderace.dev/v1alpha1/namespaces/shop/streamingjobs/orders") => object(&sick),
             Some("/api/v1/namespaces/shop/pods") => {
@@ -120,6 +124,7 @@ async fn status_of_a_job_in_trouble_says_why() {
             _ => cluster(call, before),
         }
     });
+
     let (outcome, text) = command(&session, &["status", "orders"]).await;
     assert_eq!(outcome.unwrap(), Outcome::Unhealthy);
     insta::assert_snapshot!("status-in-trouble", text);
@@ -133,6 +138,7 @@ async fn status_without_a_name_lists_jobs() {
     JOB     PHASE    READY  WHY      RESTARTS  ROWS IN  LAG  AGE
     orders  Running  True   Running  1         12 345   2s   2h
     ");
+
     let (_, text) = command(&session, &["status", "-A"]).await;
     assert!(text.contains("shop/orders"), "{text}");
     assert!(calls.lock().unwrap().last().unwrap().path.starts_with("/apis/tiderace.dev/v1alpha1/streamingjobs"));
@@ -143,6 +149,7 @@ async fn what_is_not_there_or_not_allowed_is_said_in_words() {
     let (session, _) = mock::session(|_: &Call, _| None);
     let (outcome, _) = command(&session, &["status", "orders"]).await;
     assert_eq!(format!("{:#}", outcome.unwrap_err()), "the StreamingJob shop/orders was not found");
+
     let (session, _) = mock::session(|_: &Call, _| {
         let status = json!({"kind": "Status", "metadata": {}, "status": "Failure", "message": "no rights", "reason": "Forbidden", "code": 403});
         Some((403, status.to_string()))
@@ -177,6 +184,7 @@ async fn suspend_waits_until_the_job_is_suspended() {
         }
         (call.path.contains("streamingjobs/orders")).then(|| (200, job.to_string()))
     });
+
     let (outcome, text) = command(&session, &["suspend", "orders"]).await;
     assert_eq!(outcome.unwrap(), Outcome::Done);
     assert!(text.contains("argocd-controller manages this job") && text.ends_with("shop/orders: suspended\n"), "{text}");
@@ -193,6 +201,7 @@ async fn resume_that_stalls_says_why() {
         ]);
         (call.path.contains("streamingjobs/orders")).then(|| (200, job.to_string()))
     });
+
     let (outcome, text) = command(&session, &["resume", "orders"]).await;
     assert_eq!(outcome.unwrap(), Outcome::Unhealthy);
     assert!(text.contains("PodUnschedulable: no node has 2 cores"), "{text}");
@@ -221,14 +230,17 @@ async fn restart_writes_the_annotation_and_refuses_a_suspended_job() {
         job["status"]["restartNonce"] = json!("2026-11-21T19:00:00Z");
         (call.path.contains("streamingjobs/orders")).then(|| (200, job.to_string()))
     });
+
     let (outcome, text) = command(&session, &["restart", "orders"]).await;
     assert_eq!(outcome.unwrap(), Outcome::Done, "{text}");
     assert_eq!(patches(&calls), [json!({"metadata": {"annotations": {"tiderace.dev/restart": "2026-11-21T19:00:00Z"}}})]);
+
     let (session, calls) = mock::session(|_: &Call, _| {
         let mut job = job();
         job["spec"]["state"] = json!("Suspended");
         object(&job)
     });
+
     let (outcome, _) = command(&session, &["restart", "orders"]).await;
     assert!(outcome.unwrap_err().to_string().contains("kubectl tiderace resume orders"));
     assert!(patches(&calls).is_empty());
@@ -250,10 +262,12 @@ async fn logs_are_text_unless_raw_is_asked_for() {
     let (session, calls) = mock::session(cluster);
     let (_, text) = command(&session, &["logs", "orders"]).await;
     assert!(text.starts_with("19:08:32 INFO  state  state=Running\n"), "{text}");
+
     let (_, raw) = command(&session, &["logs", "orders", "--raw"]).await;
     assert!(raw.starts_with("{\"timestamp\""), "{raw}");
     let (_, previous) = command(&session, &["logs", "orders", "--previous"]).await;
     assert_eq!(previous, "before\n");
+
     let last = calls.lock().unwrap().last().unwrap().path.clone();
     assert!(last.contains("container=worker") && last.contains("tailLines=200"), "{last}");
 }
@@ -269,6 +283,7 @@ async fn who_follows_the_log_waits_for_the_worker() {
         }
         _ => cluster(call, before),
     });
+
     let (outcome, text) = command(&session, &["logs", "-f", "orders"]).await;
     assert_eq!(outcome.unwrap(), Outcome::Done);
     assert!(text.starts_with("19:08:32 INFO"), "{text}");
@@ -304,20 +319,24 @@ async fn check_plans_in_a_pod_of_the_jobs_image_and_cleans_up() {
         ("DELETE", _) => object(&json!({"metadata": {"name": "p"}, "spec": {"containers": []}})),
         _ => cluster(call, before),
     });
+
     let folder = tempfile::tempdir().unwrap();
     let (outcome, text) = command(&session, &["check", "-f", &manifest(&folder, "SELECT * FROM x")]).await;
     assert_eq!(outcome.unwrap(), Outcome::Unhealthy);
+
     insta::assert_snapshot!(text, @r"
     error TR-1001 at line 3, column 7 of the SQL: there is no table `x`
       hint: there are: t
     orders: invalid; 1 error(s), engine 0.1.0
     ");
+
     let calls = calls.lock().unwrap().clone();
     let made: Vec<_> = calls.iter().filter(|call| call.method == "POST").collect();
     let pod = &made[0].body;
     assert_eq!(pod["spec"]["containers"][0]["image"], "example/tiderace:1", "the image that the job runs with");
     assert_eq!(pod["spec"]["containers"][0]["args"], json!(["check", "--format", "json", "/etc/tiderace/job"]));
     assert!(pod["metadata"]["labels"].get("tiderace.dev/job").is_none(), "the operator would take it for a worker");
+
     let map = &made[1].body;
     assert_eq!(map["metadata"]["ownerReferences"][0]["uid"], "pod-uid");
     assert!(map["data"]["job.yaml"].as_str().unwrap().contains("SELECT * FROM x"));
@@ -338,6 +357,7 @@ async fn a_pod_that_cannot_start_is_deleted_and_its_reason_told() {
         ("DELETE", _) => object(&json!({"metadata": {"name": "p"}, "spec": {"containers": []}})),
         _ => cluster(call, before),
     });
+
     let (outcome, _) = command(&session, &["explain", "orders", "--image", "wrong"]).await;
     assert!(outcome.unwrap_err().to_string().contains("ErrImagePull: no such image"));
     assert_eq!(calls.lock().unwrap().last().unwrap().method, "DELETE");
@@ -350,6 +370,7 @@ async fn a_manifest_that_no_cluster_takes_is_told_without_one() {
     let path = manifest(&folder, "SELECT 1");
     let text = std::fs::read_to_string(&path).unwrap() + "  replicaz: 3\n";
     std::fs::write(&path, text).unwrap();
+
     let (outcome, text) = command(&session, &["check", "-f", &path]).await;
     assert_eq!(outcome.unwrap(), Outcome::Unhealthy);
     assert!(text.starts_with("error at line 8, column 3: unknown field spec.replicaz"), "{text}");
@@ -364,8 +385,10 @@ async fn a_report_has_everything_but_credentials() {
     let (outcome, text) = command(&session, &["report", "orders", "-o", &path.display().to_string()]).await;
     assert_eq!(outcome.unwrap(), Outcome::Done);
     assert!(!text.contains("not included: the operator's log"), "{text}");
+
     let done = std::process::Command::new("tar").arg("-xzf").arg(&path).current_dir(folder.path()).status().unwrap();
     assert!(done.success());
+
     let mut all = String::new();
     let mut names = Vec::new();
     for entry in std::fs::read_dir(folder.path().join("report")).unwrap() {
@@ -373,6 +396,7 @@ async fn a_report_has_everything_but_credentials() {
         names.push(path.file_name().unwrap().to_str().unwrap().to_owned());
         all.push_str(&std::fs::read_to_string(&path).unwrap());
     }
+
     for wanted in [
         "about.txt",
         "job.json",
@@ -385,6 +409,7 @@ async fn a_report_has_everything_but_credentials() {
     ] {
         assert!(names.iter().any(|name| name == wanted), "{wanted} is not in {names:?}");
     }
+
     assert!(!all.contains("hunter2"), "a password got out");
     assert!(all.contains("v1.36.2") && all.contains("SELECT 1"));
 }
@@ -400,6 +425,7 @@ fn three_workers(call: &Call, before: usize) -> Option<(u16, String)> {
         );
         Some((200, mock::metrics(before) + &group))
     };
+
     match call.path.split('?').next()?.strip_prefix("/api/v1/namespaces/shop/pods") {
         Some("") => list(&json!(["orders-2", "orders-0", "orders-1"].map(|name| {
             let mut pod = pod();
@@ -421,6 +447,7 @@ async fn status_and_top_show_the_leader_and_each_workers_share() {
     for line in ["Raft  leader orders-1, term 5, run 2", "Checkpoint  41, 4s ago", "86 vnodes, 2 partitions"] {
         assert!(text.contains(line), "{line} is not in\n{text}");
     }
+
     let (_, text) = command(&session, &["top", "orders"]).await;
     let ends = |line: &str| {
         let cells: Vec<&str> = line.split_whitespace().collect();
@@ -438,17 +465,21 @@ async fn status_and_top_show_copies_and_standbys() {
             let fewest = if call.path.contains("orders-2") { 0 } else { 1 };
             return Some((code, format!("{body}tiderace_copies_wanted 2\ntiderace_copies {fewest}\n")));
         }
+
         if !call.path.contains("/streamingjobs/orders") {
             return Some((code, body));
         }
+
         let mut job: Value = serde_json::from_str(&body).unwrap();
         job["status"]["workers"] = json!({"copies": 2, "members": [{"standbys": [1]}, {}, {"standbys": [0, 1]}]});
         Some((code, job.to_string()))
     });
+
     let (_, text) = command(&session, &["status", "orders"]).await;
     for line in ["Copies  1 of 2", "orders-0  standbys: orders-1", "orders-1  standbys: none"] {
         assert!(text.contains(line), "{line} is not in\n{text}");
     }
+
     let (_, text) = command(&session, &["top", "orders"]).await;
     let last: Vec<&str> = text.lines().filter_map(|line| line.rsplit(' ').next()).collect();
     assert_eq!(last, ["STANDBYS", "orders-1", "none", "orders-0,orders-1"], "{text}");
@@ -482,12 +513,14 @@ async fn a_fresh_start_is_only_for_lost_state_and_warns() {
     let (session, calls) = mock::session(cluster);
     let (outcome, _) = command(&session, &["restart", "orders", "--fresh"]).await;
     assert!(outcome.unwrap_err().to_string().contains("only to a job in StateLost") && patches(&calls).is_empty());
+
     let (session, calls) = mock::session(|_: &Call, _| {
         let mut job = job();
         job["status"]["outcome"] =
             json!({"kind": "Failed", "at": "2026-11-21T18:59:00Z", "generation": 7, "reason": "StateLost", "message": ""});
         object(&job)
     });
+
     let (_, text) = command(&session, &["restart", "orders", "--fresh", "--no-wait"]).await;
     assert!(text.contains("output repeats"), "{text}");
     assert!(patches(&calls)[0]["metadata"]["annotations"]["tiderace.dev/fresh-start"].is_string());

@@ -38,21 +38,25 @@ async fn measure(session: &Session, arguments: &TopArgs) -> anyhow::Result<Strin
         }
         None => jobs(session, arguments.all_namespaces).await?,
     };
+
     let apart = Duration::from_secs(arguments.interval);
     let rows: Vec<Vec<Vec<String>>> = futures::stream::iter(found)
         .map(|job| async move { rows_of(session, &job, apart).await })
         .buffered(CONCURRENCY)
         .collect()
         .await;
+
     let head = ["WORKER", "ROWS IN/S", "ROWS OUT/S", "CORES", "STATE", "BUDGET", "LAG", "ROLE", "VNODES", "PARTITIONS"];
     let mut all = vec![head.map(str::to_owned).to_vec()];
     all.extend(rows.into_iter().flatten());
     if all.len() == 1 {
         return Ok("no workers found\n".to_owned());
     }
+
     if all.iter().any(|row| row.len() > head.len()) {
         all[0].push("STANDBYS".to_owned());
     }
+
     Ok(table(&all))
 }
 
@@ -68,6 +72,7 @@ async fn rows_of(session: &Session, job: &StreamingJob, apart: Duration) -> Vec<
             rows.push(vec![name, "no response".to_owned()]);
             continue;
         };
+
         let rate = |metric| rate(first, second, metric, *apart);
         let count = |metric| pod.metric(metric).map_or_else(|| "-".to_owned(), |count| count.to_string());
         let role = match pod.metric("tiderace_raft_has_leader") {
@@ -76,6 +81,7 @@ async fn rows_of(session: &Session, job: &StreamingJob, apart: Duration) -> Vec<
             Some(_) => "follower",
             None => "-",
         };
+
         let amount = |metric| second.sum(metric).unwrap_or(0.0);
         let lag = second.max_with("tiderace_lag_seconds", "kind", "source");
         let standbys = status::standbys(job, &name);
@@ -94,5 +100,6 @@ async fn rows_of(session: &Session, job: &StreamingJob, apart: Duration) -> Vec<
         ];
         rows.push(row.into_iter().chain(standbys).collect());
     }
+
     rows
 }

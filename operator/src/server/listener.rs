@@ -174,6 +174,7 @@ mod tests {
             held.push(stream);
         }
         assert!(ask(address, PROBE).await?.ends_with("ok"));
+
         // The first connection was evicted.
         assert!(matches!(held[0].read(&mut [0; 8]).await, Ok(0) | Err(_)));
         let dropped = || {
@@ -190,6 +191,7 @@ mod tests {
         let short = Duration::from_millis(200);
         let (address, _) = start(Limits { head: short, ..generous() }).await?;
         assert_eq!(ask(address, "").await?, "");
+
         // The connection may be reset instead, if it was closed before these bytes arrived.
         assert!(
             ask(address, "GET /livez HT").await.map_or_else(|error| error.kind() != io::ErrorKind::TimedOut, |a| a.is_empty())
@@ -198,6 +200,7 @@ mod tests {
         let (address, _) = start(Limits { body: short, bodies_max: 1, ..generous() }).await?;
         let half = "POST /echo HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: 9\r\n\r\nhalf";
         assert!(ask(address, half).await?.starts_with("HTTP/1.1 408"));
+
         // The permit is released: a complete request succeeds, if not at once on a busy machine.
         let whole = half.replace("9\r\n\r\nhalf", "5\r\n\r\nwhole");
         tokio::time::timeout(TIMEOUT, async { while !ask(address, &whole).await.is_ok_and(|a| a.ends_with("whole")) {} }).await?;
@@ -208,12 +211,14 @@ mod tests {
         stream.write_all(PROBE.replace("livez", "large").as_bytes()).await?;
         stream.read_u8().await?;
         until("the connection to close", || metrics.connections("test").get() == 0).await;
+
         let mut rest = vec![0; 1 << 20];
         let mut count = 0;
         while let Ok(read @ 1..) = stream.read(&mut rest).await {
             count += read;
         }
         assert!(count < LARGE, "{count}");
+
         Ok(())
     }
 }

@@ -76,26 +76,31 @@ impl Metrics {
             registry.register(Box::new(metric.clone())).expect("names differ");
             metric
         };
+
         let gauges = |name: &str, help: &str, labels: &[&str]| {
             let metric = IntGaugeVec::new(Opts::new(full(name), help), labels).expect("a valid name");
             registry.register(Box::new(metric.clone())).expect("names differ");
             metric
         };
+
         let histograms = |name: &str, help: &str, labels: &[&str], buckets: Vec<f64>| {
             let metric = HistogramVec::new(HistogramOpts::new(full(name), help).buckets(buckets), labels).expect("a valid name");
             registry.register(Box::new(metric.clone())).expect("names differ");
             metric
         };
+
         let leader = IntGauge::new(full("leader"), "Whether this process is the leader").expect("a valid name");
         registry.register(Box::new(leader.clone())).expect("names differ");
         let queue_depth = Gauge::new(full("queue_depth"), "Reconciliations in progress").expect("a valid name");
         registry.register(Box::new(queue_depth.clone())).expect("names differ");
+
         let job_lag = GaugeVec::new(
             Opts::new(full("job_lag_seconds"), "How far a job is behind its input"),
             &["job_namespace", "job_name"],
         )
         .expect("a valid name");
         registry.register(Box::new(job_lag.clone())).expect("names differ");
+
         let inner = Inner {
             reconciles: counters("reconcile_total", "Completed reconciliations", &["kind", "result"]),
             reconcile_seconds: histograms(
@@ -226,10 +231,12 @@ impl Metrics {
         let count = status.restarts.as_ref().map_or(0, |r| r.count);
         let failures = || status.restarts.iter().flat_map(|restarts| &restarts.window).map(|time| time.0.as_second());
         let failed_at = failures().max().unwrap_or(0);
+
         let key = (job.namespace.clone(), job.name.clone());
         if jobs.get(&key).is_some_and(|seen| seen.uid != job.uid) {
             self.remove(&key, jobs.remove(&key));
         }
+
         let seen = jobs.entry(key).or_insert_with(|| Seen {
             uid: job.uid.clone(),
             phase: None,
@@ -240,17 +247,21 @@ impl Metrics {
             rescaled_at: last_rescale(status).map_or(0, |rescale| rescale.at.0.as_second()),
         });
         self.update_autoscale(job, status, seen);
+
         if seen.phase != status.phase {
             self.remove_phase(labels, seen.phase);
             seen.phase = status.phase;
         }
+
         if let Some(phase) = status.phase {
             self.0.job_phase.with_label_values(&[labels[0], labels[1], &format!("{phase:?}")]).set(1);
         }
+
         let is_true = |kind| crate::controller::decide::is_true(&status.conditions, kind);
         for kind in CONDITIONS {
             self.0.job_condition.with_label_values(&[labels[0], labels[1], kind]).set(i64::from(is_true(kind)));
         }
+
         for kind in OPTIONAL_CONDITIONS {
             if is_true(kind) {
                 self.0.job_condition.with_label_values(&[labels[0], labels[1], kind]).set(1);
@@ -258,6 +269,7 @@ impl Metrics {
                 let _absent = self.0.job_condition.remove_label_values(&[labels[0], labels[1], kind]);
             }
         }
+
         for (kind, count) in [
             ("desired", i64::from(job.spec.replicas)),
             ("current", status.replicas.into()),
@@ -265,11 +277,13 @@ impl Metrics {
         ] {
             self.0.job_replicas.with_label_values(&[labels[0], labels[1], kind]).set(count);
         }
+
         self.set_lag(labels, status.lag);
         self.0.job_restarts.with_label_values(&labels).inc_by(count.saturating_sub(seen.restarts));
         seen.restarts = count;
         self.0.job_failures.with_label_values(&labels).inc_by(failures().filter(|at| *at > seen.failed_at).count() as u64);
         seen.failed_at = seen.failed_at.max(failed_at);
+
         let step =
             status.operation.as_ref().map(|o| (format!("{:?}", o.kind), format!("{:?}", o.step), o.step_at.0.as_millisecond()));
         if step != seen.step {
@@ -288,15 +302,18 @@ impl Metrics {
         let (Some(spec), Some(autoscale)) = (&job.spec.autoscale, &status.autoscale) else {
             return self.remove_autoscale(labels, seen.autoscale_reason.take());
         };
+
         if let Some(old) = seen.autoscale_reason.replace(autoscale.reason.clone()).filter(|old| *old != autoscale.reason) {
             let _absent = self.0.job_autoscale.remove_label_values(&[labels[0], labels[1], &old]);
         }
+
         self.0.job_autoscale.with_label_values(&with(&autoscale.reason)).set(1);
         self.0.job_replicas.with_label_values(&with("min")).set(spec.min_replicas.unwrap_or(1).into());
         self.0.job_replicas.with_label_values(&with("max")).set(spec.max_replicas.into());
         if let Some(seconds) = autoscale.pause_seconds {
             self.0.job_rescale_pause.with_label_values(&labels).set(seconds.into());
         }
+
         // Both series exist from the start, so that the first rescale shows as an increase.
         let [up, down] = DIRECTIONS.map(|direction| self.0.job_rescales.with_label_values(&with(direction)));
         if let Some(rescale) = last_rescale(status).filter(|rescale| rescale.at.0.as_second() > seen.rescaled_at) {
@@ -312,6 +329,7 @@ impl Metrics {
         for kind in ["min", "max"] {
             let _absent = self.0.job_replicas.remove_label_values(&[labels[0], labels[1], kind]);
         }
+
         for direction in DIRECTIONS {
             let _absent = self.0.job_rescales.remove_label_values(&[labels[0], labels[1], direction]);
         }
@@ -355,12 +373,15 @@ impl Metrics {
         // Removing a series that never existed fails harmlessly.
         self.remove_phase(labels, seen.as_ref().and_then(|seen| seen.phase));
         self.remove_autoscale(labels, seen.and_then(|seen| seen.autoscale_reason));
+
         for kind in CONDITIONS.into_iter().chain(OPTIONAL_CONDITIONS) {
             let _absent = self.0.job_condition.remove_label_values(&[labels[0], labels[1], kind]);
         }
+
         for kind in ["desired", "current", "ready"] {
             let _absent = self.0.job_replicas.remove_label_values(&[labels[0], labels[1], kind]);
         }
+
         let _absent = self.0.job_restarts.remove_label_values(&labels);
         let _absent = self.0.job_failures.remove_label_values(&labels);
         self.set_lag(labels, None);
@@ -390,6 +411,7 @@ mod tests {
         let spec = serde_json::from_value(json!({"sql": {"inline": "SELECT 1"}})).unwrap();
         let name = "orders".to_owned();
         let namespace = "shop".to_owned();
+
         Job {
             name,
             namespace,
@@ -428,6 +450,7 @@ mod tests {
         };
         assert_eq!(counts(json!({"count": 0})), [0, 0]);
         assert_eq!(counts(json!({"count": 3})), [3, 0]);
+
         let failed = json!({"count": 4, "window": ["2026-01-01T00:00:00Z"]});
         assert_eq!([counts(failed.clone()), counts(failed)], [[4, 1]; 2]);
     }
@@ -436,19 +459,23 @@ mod tests {
     fn a_job_has_series_for_what_is_and_none_for_what_is_gone() {
         let metrics = Metrics::new();
         metrics.update_job(&job("a"), &status(Phase::Starting, Some(5)));
+
         let phases =
             |metrics: &Metrics| series(metrics).into_iter().filter(|line| line.contains("job_phase")).collect::<Vec<_>>();
         assert!(phases(&metrics)[0].contains("Starting") && phases(&metrics).len() == 1);
         assert!(series(&metrics).iter().any(|line| line.contains("job_lag_seconds")));
+
         metrics.update_job(&job("a"), &status(Phase::Running, None));
         assert!(phases(&metrics)[0].contains("Running") && phases(&metrics).len() == 1);
         assert!(!series(&metrics).iter().any(|line| line.contains("job_lag_seconds")));
         assert!(series(&metrics).len() <= 12, "{:#?}", series(&metrics));
+
         // A second job of the same name appears before the first is forgotten.
         metrics.update_job(&job("b"), &status(Phase::Pending, None));
         let of_second = series(&metrics);
         metrics.forget("a");
         assert_eq!(series(&metrics), of_second);
+
         metrics.forget("b");
         assert_eq!(series(&metrics), Vec::<String>::new());
     }

@@ -108,6 +108,7 @@ pub(super) fn decide(snapshot: &StreamingSnapshot, facts: &Facts, now: Timestamp
     let status = snapshot.status.clone().unwrap_or_default();
     let job = facts.job.as_ref().filter(|job| is_of(snapshot, &job.uid));
     let decider = Decider { snapshot, facts, job, status, now };
+
     let is_held = snapshot.finalizers().iter().any(|finalizer| finalizer == FINALIZER);
     match (&snapshot.metadata.deletion_timestamp, is_held) {
         (Some(_), false) => Step::Wait(None),
@@ -166,12 +167,14 @@ impl Decider<'_> {
                 None => self.wait("JobMissing", format!("waiting for the StreamingJob {name} to be created")),
             };
         };
+
         if let Some(obstacle) = &job.obstacle {
             return self.wait("JobNotRunning", format!("waiting for the job {name}: {obstacle}"));
         }
         if !job.is_settled && !matches!(trigger_of(self.snapshot), Some(Trigger::Upgrade | Trigger::Deletion)) {
             return self.wait("JobNotRunning", format!("waiting for the job {name} to run"));
         }
+
         let id = id_of(self.snapshot);
         let mut source = SnapshotSource::default();
         (source.revision, source.image) =
@@ -179,6 +182,7 @@ impl Decider<'_> {
         source.job_uid = job.uid.clone();
         source.max_parallelism = job.max_parallelism;
         source.config_map_name = id.clone();
+
         let base = spec.uri.as_ref().or(job.uri.as_ref().filter(|_| spec.storage_class_name.is_none()));
         self.status.uri = base.map(|base| format!("{}/{id}", base.trim_end_matches('/')));
         self.status.source = Some(source);
@@ -192,6 +196,7 @@ impl Decider<'_> {
         if let Some(obstacle) = &job.obstacle {
             return self.wait("JobNotRunning", format!("waiting for the job: {obstacle}"));
         }
+
         let may_request = self.may_request(job);
         let reply = match &self.facts.answer {
             None => return if may_request { Step::Take } else { Step::Read },
@@ -208,6 +213,7 @@ impl Decider<'_> {
                 return self.fail("JobChanged", "the job was changed before the snapshot was taken: take another".to_owned());
             }
         };
+
         match (reply.state, self.status.uri.is_some()) {
             (SnapshotState::Failed, _) => self.fail("SnapshotFailed", problems_text(reply.error.as_slice())),
             (SnapshotState::Complete, true) => self.complete(Some(reply)),
@@ -239,10 +245,12 @@ impl Decider<'_> {
             Some(Helper::Running(problem)) => problem,
         };
         let Some(job) = self.job else { return self.job_deleted() };
+
         // A worker that restarted serves the pin only after it is asked again.
         if self.facts.answer.is_none() && job.obstacle.is_none() && self.may_request(job) {
             return Step::Take;
         }
+
         let message = copying(self.status.claim_name.as_deref().unwrap_or_default());
         let problem = problem.as_ref().or(job.obstacle.as_ref());
         self.wait("Copying", problem.map_or_else(|| message.clone(), |problem| format!("{message}: {problem}")))
@@ -253,6 +261,7 @@ impl Decider<'_> {
         if phase_of(self.snapshot) == SnapshotPhase::Failed && pin_of(self.snapshot).is_some() {
             return Step::Wait(None);
         }
+
         match (self.status.holds_pin, self.facts.is_released) {
             (false, _) => Step::Wait(None),
             (true, None) => Step::Release,
@@ -275,6 +284,7 @@ impl Decider<'_> {
             }
             return Step::LetGo { kept: (!is_kept).then(|| format!("the job {job} is still restoring it")) };
         }
+
         match self.facts.is_released {
             None if self.status.holds_pin => return Step::Release,
             Some(false) if waited < RELEASE_TIME_MAX => {
@@ -282,11 +292,13 @@ impl Decider<'_> {
             }
             _ => {}
         }
+
         // A volume is owned by the snapshot, so Kubernetes deletes it.
         let Some(uri) = self.status.uri.clone().filter(|_| !is_kept) else { return Step::LetGo { kept: None } };
         if location::is_recreated(self.snapshot) {
             return Step::LetGo { kept: Some("this object was recreated, and the original may still need the files".to_owned()) };
         }
+
         match &self.facts.disposal {
             None => Step::Dispose,
             Some(Helper::Succeeded(_)) => Step::LetGo { kept: None },
@@ -320,6 +332,7 @@ impl Decider<'_> {
         if self.now.duration_since(since) >= SignedDuration::from_secs(seconds.into()) {
             return self.fail("DeadlineExceeded", format!("not complete within {seconds} s: {message}"));
         }
+
         let snapshot = self.snapshot;
         let poll = self.poll(since);
         let status = self.enter(phase_of(snapshot), reason, message);
@@ -353,6 +366,7 @@ impl Decider<'_> {
             SnapshotPhase::Failed => vec![condition("Complete", "False"), condition("Stalled", "True")],
             _ => vec![condition("Complete", "False"), condition("Reconciling", "True")],
         };
+
         self.status.conditions = transition(&self.status.conditions, wanted, self.generation(), self.now);
         self.status.observed_generation = Some(self.generation());
         self.status.phase = Some(phase);

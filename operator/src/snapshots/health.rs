@@ -27,6 +27,7 @@ pub(super) fn health(job: &Job, status: &StreamingJobStatus, snapshots: &[Stream
     let failed = failures.max_by_key(|snapshot| created_at(snapshot)).map(|snapshot| {
         Reason::new(SNAPSHOT_FAILED, format!("the snapshot {} failed: {}", snapshot.name_any(), message_of(snapshot)))
     });
+
     let overdue = || {
         let runs = job.spec.state == DesiredState::Running && status.outcome.is_none();
         let started_at = status.deployed.as_ref().filter(|_| runs)?.started_at.0;

@@ -29,6 +29,7 @@ pub(super) async fn ensure(context: &Context, namespace: &str, object: Value) ->
     if let Some(found) = api.get_opt(&name).await.or_else(at(format!("reading the {kind} {name}")))? {
         return Ok(found);
     }
+
     ensure_leading(context)?;
     let object: DynamicObject = serde_json::from_value(object).map_err(|error| ExecuteError::Refused(error.to_string()))?;
     let params = PostParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PostParams::default() };
@@ -60,12 +61,14 @@ pub(super) async fn base_pod(context: &Context, job: &Job, image: &str) -> Resul
         }
         pod
     };
+
     for size in CHECK_SIZES {
         let pod = pod(size);
         if context.takes_pod(&job.namespace, &pod).await? {
             return Ok(pod);
         }
     }
+
     // A quota may have room later, and the Job's events say what is in the way.
     Ok(pod(CheckSize::Small))
 }
@@ -109,16 +112,19 @@ pub(super) async fn state(context: &Context, helper: &DynamicObject) -> Result<H
     let listed = api.list(&ListParams::default().labels(&format!("{POD_OF_LABEL}={name}"))).await;
     let mut pods = listed.or_else(at(format!("listing the pods of the Job {name}")))?.items;
     pods.sort_by_key(|pod| std::cmp::Reverse(pod.creation_timestamp().map(|at| at.0)));
+
     let ends: Vec<(i32, String)> = pods.iter().filter_map(|pod| pod_facts::end_of(pod, CONTAINER)).collect();
     let success = ends.iter().find(|(code, _)| *code == 0);
     if success.is_some() || condition(helper, "Complete").is_some() {
         return Ok(Helper::Succeeded(success.map(|(_, message)| message.clone()).unwrap_or_default()));
     }
+
     let failure = ends.first().map(|(code, message)| failure_text(*code, message));
     if let Some(failed) = condition(helper, "Failed") {
         let why = || format!("the Job {name} failed: {}", failed["message"].as_str().unwrap_or("no reason was given"));
         return Ok(Helper::Failed(failure.unwrap_or_else(why)));
     }
+
     let problem = pods.iter().find_map(|pod| pod_facts::problem(pod, now)).map(|problem| problem.message);
     let no_pod = pods.is_empty().then(|| format!("the Job {name} has no pod yet"));
     Ok(Helper::Running(problem.or(failure.map(|failure| format!("retrying after {failure}"))).or(no_pod)))

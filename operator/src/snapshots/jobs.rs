@@ -76,10 +76,12 @@ pub(crate) async fn facts(
     if wanted.restore {
         facts.restore = resolve(context, job).await?;
     }
+
     let snapshots = if wanted.copies || wanted.health { object::list(context, job).await? } else { Vec::new() };
     if wanted.health {
         facts.health = health(job, status, &snapshots, context.now());
     }
+
     if wanted.copies {
         let is_copying = |snapshot: &StreamingSnapshot| {
             matches!(phase_of(snapshot), SnapshotPhase::Taking | SnapshotPhase::Copying)
@@ -87,6 +89,7 @@ pub(crate) async fn facts(
         };
         facts.is_copying = snapshots.iter().any(is_copying);
     }
+
     if let Some(name) = wanted.final_snapshot {
         facts.final_snapshot =
             object::api(context, &job.namespace).get_opt(name).await?.map(|snapshot| match phase_of(&snapshot) {
@@ -95,6 +98,7 @@ pub(crate) async fn facts(
                 _ => FinalSnapshot::Pending,
             });
     }
+
     Ok(facts)
 }
 
@@ -114,6 +118,7 @@ pub(crate) async fn create(
     if let Some(policy) = job.spec.snapshots.as_ref().and_then(|settings| settings.deletion_policy.as_ref()) {
         snapshot["spec"]["deletionPolicy"] = json!(policy);
     }
+
     if let Some(pin) = pin {
         for (key, value) in PIN_ANNOTATIONS.into_iter().zip([&pin.name, &pin.revision, &pin.image]) {
             snapshot["metadata"]["annotations"][key] = json!(value);
@@ -122,6 +127,7 @@ pub(crate) async fn create(
             snapshot["metadata"]["annotations"][REPLACED_ANNOTATION] = json!("true");
         }
     }
+
     ensure(context, &job.namespace, snapshot).await.map(drop)
 }
 
@@ -140,6 +146,7 @@ async fn resolve(context: &Context, job: &Job) -> Result<Option<RestoreFacts>, k
         let uri = job.spec.restore_from.as_ref().and_then(|from| from.uri.as_ref().or(from.newest_in.as_ref()));
         return Ok(uri.map(|uri| RestoreFacts::Ready { uri: uri.clone() }));
     };
+
     let snapshot = match object::api(context, namespace).get_opt(name).await {
         Ok(Some(snapshot)) => snapshot,
         Ok(None) => return Ok(Some(RestoreFacts::Waiting(format!("the StreamingSnapshot {namespace}/{name} does not exist")))),
@@ -151,6 +158,7 @@ async fn resolve(context: &Context, job: &Job) -> Result<Option<RestoreFacts>, k
         }
         Err(error) => return Err(error),
     };
+
     let facts = judge(job, &snapshot);
     if matches!(facts, RestoreFacts::Ready { .. }) && !snapshot.annotations().contains_key(&mark_of(job)) {
         // With the version that was judged: either this write or a deletion by retention fails.
@@ -158,6 +166,7 @@ async fn resolve(context: &Context, job: &Job) -> Result<Option<RestoreFacts>, k
         let metadata = json!({"annotations": annotations, "resourceVersion": snapshot.resource_version()});
         annotate(context, namespace, name, metadata).await?;
     }
+
     Ok(Some(facts))
 }
 
@@ -176,12 +185,14 @@ fn judge(job: &Job, snapshot: &StreamingSnapshot) -> RestoreFacts {
         SnapshotPhase::Failed => return RestoreFacts::Refused(format!("{what} failed: {}", message_of(snapshot))),
         _ => return RestoreFacts::Waiting(format!("{what} is not complete yet: {}", message_of(snapshot))),
     }
+
     if snapshot.metadata.deletion_timestamp.is_some() && !snapshot.annotations().contains_key(&mark_of(job)) {
         return RestoreFacts::Refused(format!("{what} is being deleted"));
     }
     if let Some(partitions) = status.source.map(|source| source.max_parallelism).filter(|n| *n != job.spec.max_parallelism) {
         return RestoreFacts::Refused(format!("{what} has maxParallelism {partitions}: restore it into a job that has the same"));
     }
+
     match status.uri {
         Some(uri) => RestoreFacts::Ready { uri },
         None if namespace == job.namespace => {
@@ -207,6 +218,7 @@ pub(crate) async fn serve_restore(context: &Context, job: &Job) -> Result<(), Ex
     let snapshot = object::api(context, namespace).get_opt(name).await.or_else(at(format!("reading the snapshot {name}")))?;
     let Some(snapshot) = snapshot.filter(|snapshot| phase_of(snapshot) == SnapshotPhase::Complete) else { return Ok(()) };
     let Some(claim) = snapshot.status.as_ref().and_then(|status| status.claim_name.as_deref()) else { return Ok(()) };
+
     let name = server_name(job, &snapshot);
     let server = match helpers::find(context, namespace, &name).await? {
         Some(server) if ["Complete", "Failed"].iter().any(|end| helpers::condition(&server, end).is_some()) => {
@@ -219,12 +231,15 @@ pub(crate) async fn serve_restore(context: &Context, job: &Job) -> Result<(), Ex
             ensure(context, namespace, render::server_job(&name, (&job.name, &job.uid), claim, &pod)).await?
         }
     };
+
     let host = server_host(job, &snapshot);
     helpers::certify(context, job, &server, HelperRole::Server(&host), context.options.lifetimes.leaf_seconds).await?;
+
     let [service, policy] = render::server_network(&name, &server.uid().unwrap_or_default(), &job.name);
     if job.spec.network_policy.clone().unwrap_or_default().mode == NetworkPolicyMode::Restricted {
         ensure(context, namespace, policy).await?;
     }
+
     ensure(context, namespace, service).await.map(drop)
 }
 
@@ -235,6 +250,7 @@ pub(crate) async fn end_restore(context: &Context, job: &Job) -> Result<(), Exec
     for server in servers.or_else(at("listing the Jobs that serve snapshots"))? {
         helpers::delete(context, &job.namespace, &server.name_any()).await?;
     }
+
     let Some((namespace, name)) = named(job) else { return Ok(()) };
     match gone(annotate(context, namespace, name, json!({"annotations": {mark_of(job): null}})).await) {
         Err(kube::Error::Api(status)) if status.code == 403 && namespace != job.namespace => Ok(()),
@@ -263,6 +279,7 @@ pub(super) async fn restorer(context: &Context, snapshot: &StreamingSnapshot) ->
         let Some((namespace, name)) = path.split_once('/').filter(|(namespace, name)| is_name(namespace) && is_name(name)) else {
             continue;
         };
+
         let job = match read_job(context, namespace, name).await {
             Err(kube::Error::Api(status)) if status.code == 403 => None,
             other => other?,
@@ -272,5 +289,6 @@ pub(super) async fn restorer(context: &Context, snapshot: &StreamingSnapshot) ->
             return Ok(Some(path.clone()));
         }
     }
+
     Ok(None)
 }

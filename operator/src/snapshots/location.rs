@@ -37,12 +37,14 @@ pub(super) fn update(snapshot: &StreamingSnapshot) -> Option<String> {
     if phase == SnapshotPhase::Pending || is_recreated(snapshot) {
         return None;
     }
+
     let mut status = snapshot.status.clone().filter(|_| phase == SnapshotPhase::Complete);
     if let Some(status) = &mut status {
         status.conditions = Vec::new();
         status.holds_pin = false;
         status.observed_generation = None;
     }
+
     let wanted = Location { name: snapshot.name_any(), uid: snapshot.uid().unwrap_or_default(), status };
     serde_json::to_string(&wanted).ok().filter(|_| recorded(snapshot).as_ref() != Some(&wanted))
 }

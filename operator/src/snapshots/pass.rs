@@ -41,8 +41,10 @@ pub async fn reconcile_snapshot(trigger: Arc<DynamicObject>, context: Arc<Contex
     if !context.leadership.is_held() {
         return Ok(Action::requeue(crate::cluster::election::RETRY));
     }
+
     let start = Instant::now();
     context.metrics.begin();
+
     let result = Box::pin(run(&context, &trigger.namespace().unwrap_or_default(), &trigger.name_any())).await;
     let error = result.as_ref().err().map(|error| if error.is_conflict() { "conflict" } else { "execute" });
     context.metrics.end(KIND, start.elapsed().as_secs_f64(), error);
@@ -52,15 +54,18 @@ pub async fn reconcile_snapshot(trigger: Arc<DynamicObject>, context: Arc<Contex
 async fn run(context: &Context, namespace: &str, name: &str) -> Result<Option<Duration>, ExecuteError> {
     let found = object::api(context, namespace).get_opt(name).await.or_else(at("reading the snapshot"))?;
     let Some(snapshot) = found else { return Ok(None) };
+
     // The API server stores whole seconds, and a status is compared with the stored one.
     let now = Timestamp::from_second(context.now().as_second()).unwrap_or_default();
     let mut pass = Pass { context, namespace, snapshot, job: None, worker: None, facts: Facts::default() };
     pass.observe().await?;
+
     for _ in 0..STEPS_MAX {
         let step = decide(&pass.snapshot, &pass.facts, now);
         if !matches!(step, Step::Wait(_)) {
             ensure_leading(context)?;
         }
+
         match step {
             Step::Wait(wait) => return Ok(wait),
             Step::LetGo { kept } => return pass.let_go(kept).await.map(|()| None),
@@ -78,6 +83,7 @@ async fn run(context: &Context, namespace: &str, name: &str) -> Result<Option<Du
             Step::Dispose => pass.facts.disposal = Some(unless_rejected(pass.dispose().await, Helper::Failed)?),
         }
     }
+
     tracing::warn!(snapshot = name, namespace, "the snapshot's status is not stored as it is written");
     Ok(Some(STUCK_WAIT))
 }
@@ -108,11 +114,13 @@ impl Pass<'_> {
         } else if has_ended(&self.snapshot) && !status.holds_pin {
             return Ok(());
         }
+
         let job =
             read_job(self.context, self.namespace, &self.snapshot.spec.job_ref.name).await.or_else(at("reading the job"))?;
         let Some((job, job_status)) = job.filter(|(job, _)| is_of(&self.snapshot, &job.uid)) else {
             return Ok(());
         };
+
         let worker = self.find_worker(&job, &job_status).await?;
         let (revision, image) = job_status.deployed.map(|deployed| (deployed.revision, deployed.image)).unwrap_or_default();
         self.facts.job = Some(JobFacts {
@@ -124,6 +132,7 @@ impl Pass<'_> {
             obstacle: worker.as_ref().err().cloned(),
             is_settled: matches!(job_status.phase, Some(Phase::Running | Phase::Finished)),
         });
+
         self.job = Some(job);
         self.worker = worker.ok();
         Ok(())
@@ -144,9 +153,11 @@ impl Pass<'_> {
                 format!("its pod {name} is not running")
             }));
         };
+
         let Some(identity) = certificates::client_identity(&helpers::authority(self.context, job).await?) else {
             return Ok(Err("its certificates are missing".to_owned()));
         };
+
         let server_name = names::server_name(&job.name, &job.namespace);
         let token = self.context.leadership.token();
         Ok(Ok((Target { address, server_name, identity: Arc::new(identity.for_job(&job.uid)), token }, deployed.epoch)))
@@ -156,12 +167,14 @@ impl Pass<'_> {
         let mut finalizers = self.snapshot.finalizers().to_vec();
         finalizers.push(FINALIZER.to_owned());
         let mut metadata = json!({"finalizers": finalizers});
+
         // No job has a name that is not a valid label value.
         let job = &self.snapshot.spec.job_ref.name;
         let is_word = |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric());
         if job.len() <= LABEL_BYTES_MAX && job.trim_matches('-') == job && is_word(&job.replace('-', "")) {
             metadata["labels"] = json!({JOB_LABEL: job});
         }
+
         self.patch_metadata(metadata).await
     }
 
@@ -188,6 +201,7 @@ impl Pass<'_> {
     async fn keep_manifest(&self, status: &StreamingSnapshotStatus) -> Result<(), ExecuteError> {
         let Some(source) = &status.source else { return Ok(()) };
         let Some(data) = self.config_map(&source.revision).await?.and_then(|map| map.data) else { return Ok(()) };
+
         match ensure(self.context, self.namespace, render::config_map(&self.snapshot, &data)).await {
             // The snapshot's own files have its SQL too, so a full quota is no reason to go without a snapshot.
             Err(error) if error.rejection().is_some() => {
@@ -217,11 +231,13 @@ impl Pass<'_> {
             let message = "the installed StreamingSnapshot CRD lacks status.phase: upgrade the tiderace-crds chart";
             return Err(ExecuteError::Refused(message.to_owned()));
         }
+
         if !had_ended && has_ended(&self.snapshot) {
             let is_warning = phase_of(&self.snapshot) == SnapshotPhase::Failed;
             let (kind, reason) =
                 if is_warning { (EventType::Warning, "SnapshotFailed") } else { (EventType::Normal, "SnapshotComplete") };
             let message = message_of(&self.snapshot).to_owned();
+
             // Nobody watches an automatic snapshot, so the job reports it too.
             if let Some(job) = &self.job {
                 let event =
@@ -230,6 +246,7 @@ impl Pass<'_> {
             }
             self.publish(kind, reason, message).await;
         }
+
         Ok(())
     }
 
@@ -276,10 +293,12 @@ impl Pass<'_> {
                 ensure(self.context, self.namespace, render::copy_job(&self.snapshot, &pod)).await?
             }
         };
+
         if let Some(job) = &self.job {
             helpers::certify(self.context, job, &helper, HelperRole::Reader, self.snapshot.spec.deadline_seconds().into())
                 .await?;
         }
+
         helpers::state(self.context, &helper).await
     }
 
@@ -303,15 +322,18 @@ impl Pass<'_> {
         if let Some(helper) = helpers::find(self.context, self.namespace, &render::disposal_name(&self.snapshot)).await? {
             return helpers::state(self.context, &helper).await;
         }
+
         // The job's own credentials are newer than those in the kept manifest.
         let job = match &self.job {
             Some(job) => Some(job.clone()),
             None => self.kept_job().await?,
         };
         let Some(job) = job else { return Ok(Helper::Failed("the job and its manifest no longer exist".to_owned())) };
+
         let uri = self.snapshot.status.as_ref().and_then(|status| status.uri.as_deref()).unwrap_or_default();
         let pod = helpers::base_pod(self.context, &job, self.image()).await?;
         ensure(self.context, self.namespace, render::disposal_job(&self.snapshot, uri, &pod, &job.spec)).await?;
+
         Ok(Helper::Running(None))
     }
 

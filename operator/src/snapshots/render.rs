@@ -68,14 +68,17 @@ pub(super) fn claim(snapshot: &StreamingSnapshot, job: &StreamingJobSpec) -> Val
     let size = format!("{}Gi", bytes.saturating_add(bytes / 4).div_ceil(1 << 30).max(1));
     let mut spec =
         json!({"accessModes": ["ReadWriteOnce"], "volumeMode": "Filesystem", "resources": {"requests": {"storage": size}}});
+
     let classes = [
         snapshot.spec.storage_class_name.as_ref(),
         job.snapshots.as_ref().and_then(|snapshots| snapshots.storage_class_name.as_ref()),
         job.storage.as_ref().and_then(|storage| storage.storage_class_name.as_ref()),
     ];
+
     if let Some(class) = classes.into_iter().flatten().next() {
         spec["storageClassName"] = json!(class);
     }
+
     let owner = owned_by(snapshot).filter(|_| snapshot.spec.deletion_policy != Some(DeletionPolicy::Retain));
     let mut claim = object("v1", "PersistentVolumeClaim", &id_of(snapshot), owner, json!({"spec": spec}));
     claim["metadata"]["labels"][COPY_LABEL] = json!(snapshot.spec.job_ref.name);
@@ -88,6 +91,7 @@ fn template(check: &Value, arguments: &[&str]) -> Value {
     for field in ["labels", "annotations"] {
         template["metadata"][field] = check["metadata"][field].clone();
     }
+
     if let Some(labels) = template["metadata"]["labels"].as_object_mut() {
         labels.remove(CHECK_LABEL);
         labels.insert("app.kubernetes.io/name".to_owned(), json!("streamingjob-snapshot"));
@@ -95,6 +99,7 @@ fn template(check: &Value, arguments: &[&str]) -> Value {
     }
     template["metadata"]["annotations"]["kubectl.kubernetes.io/default-container"] = json!(CONTAINER);
     template["spec"]["volumes"] = json!([{"name": "tmp", "emptyDir": {"sizeLimit": "64Mi"}}]);
+
     let container = &mut template["spec"]["containers"][0];
     container["name"] = json!(CONTAINER);
     container["args"] = json!(arguments);
@@ -142,12 +147,14 @@ pub(super) fn disposal_job(snapshot: &StreamingSnapshot, uri: &str, check: &Valu
     for field in ["env", "envFrom"] {
         template["spec"]["containers"][0][field] = json!(items(&worker[field]));
     }
+
     for wanted in items(&worker["volumeMounts"]) {
         let is_config = |volume: &Value| ["secret", "configMap", "projected"].iter().any(|kind| volume.get(kind).is_some());
         if let Some(volume) = items(&user["spec"]["volumes"]).into_iter().find(|v| v["name"] == wanted["name"] && is_config(v)) {
             mount(&mut template, volume, wanted);
         }
     }
+
     let spec = json!({"backoffLimit": DISPOSAL_RETRIES, "activeDeadlineSeconds": DISPOSAL_SECONDS_MAX, "template": template});
     object("batch/v1", "Job", &disposal_name(snapshot), owned_by(snapshot), json!({"spec": spec}))
 }

@@ -84,13 +84,16 @@ fn expired(snapshots: &[StreamingSnapshot], keep: u32, max_age_seconds: Option<u
                     && phase_of(s) == phase
                     && s.metadata.deletion_timestamp.is_none()
             };
+
             let mut alike: Vec<_> = snapshots.iter().filter(is_alike).collect();
             alike.sort_by_key(|snapshot| std::cmp::Reverse((created_at(snapshot), snapshot.name_any())));
+
             // The newest always stays.
             let older = alike.into_iter().enumerate().skip(1);
             expired.extend(older.filter(|(newer, snapshot)| *newer >= kept || is_old(*snapshot)).map(|(_, snapshot)| snapshot));
         }
     }
+
     expired
 }
 
@@ -107,10 +110,12 @@ async fn pass(context: &Context, namespace: &str, name: &str) -> Result<Option<D
     let found = context.api(API_VERSION, "StreamingJob", namespace).get_opt(name).await.or_else(at("reading the job"))?;
     let Some(object) = found.filter(|object| object.metadata.deletion_timestamp.is_none()) else { return Ok(None) };
     let Ok((job, status)) = job_of(&object) else { return Ok(None) };
+
     let settings = job.spec.snapshots.clone().unwrap_or_default();
     let now = context.now();
     let snapshots = object::list(context, &job).await.or_else(at("listing the job's snapshots"))?;
     let mut waits = Vec::from_iter(settings.max_age_seconds.map(|seconds| Duration::from_secs(seconds.into()) / 10 + RETRY));
+
     // The job's own controller reports an invalid schedule.
     if let Some(schedule) = settings.schedule.as_deref().and_then(|text| Schedule::parse(text).ok()) {
         let (due, next) = schedule.around(now);
@@ -124,11 +129,13 @@ async fn pass(context: &Context, namespace: &str, name: &str) -> Result<Option<D
             None => {}
         }
     }
+
     for snapshot in expired(&snapshots, settings.keep.unwrap_or(KEEP_DEFAULT), settings.max_age_seconds, now) {
         if restorer(context, snapshot).await.or_else(at("reading the jobs that restore a snapshot"))?.is_some() {
             waits.push(RETRY);
             continue;
         }
+
         ensure_leading(context)?;
         // A job that begins to restore the snapshot changes its version first.
         let mut resource_version = snapshot.resource_version();
@@ -144,11 +151,13 @@ async fn pass(context: &Context, namespace: &str, name: &str) -> Result<Option<D
             gone(claims.delete(&claim, &DeleteParams::background()).await.map(drop))
                 .or_else(at(format!("deleting the claim {claim}")))?;
         }
+
         let preconditions = Preconditions { uid: snapshot.uid(), resource_version };
         let params = DeleteParams { preconditions: Some(preconditions), ..DeleteParams::background() };
         let deleted = object::api(context, namespace).delete(&snapshot.name_any(), &params).await;
         gone(deleted.map(drop)).or_else(at(format!("deleting the snapshot {}", snapshot.name_any())))?;
     }
+
     Ok(waits.into_iter().min().map(|wait| wait.min(WAIT_MAX)))
 }
 
@@ -209,6 +218,7 @@ mod tests {
             snapshot(9, "Schedule", "Failed"),
             snapshot(10, "Schedule", "Taking"),
         ];
+
         let names =
             |keep, age| expired(&all, keep, age, at("2026-11-21T12:00:00Z")).iter().map(|s| s.name_any()).collect::<Vec<_>>();
         assert_eq!(names(3, None), ["7"]);

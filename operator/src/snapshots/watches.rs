@@ -60,6 +60,7 @@ pub async fn run(client: Client, namespace: Option<String>, context: Arc<Context
     let automatic = watch(KIND, paged().labels(TRIGGER_LABEL), |snapshot| snapshot["status"]["completedAt"].clone())
         .applied_objects()
         .try_filter(|snapshot| std::future::ready(!snapshot.data.is_null()));
+
     let owner_kind = job_kind.clone();
     let job_of = move |snapshot: DynamicObject| {
         Some(ObjectRef::new_with(snapshot.labels().get(JOB_LABEL)?, owner_kind.clone()).within(&snapshot.namespace()?))

@@ -49,6 +49,7 @@ impl WorkerBackoff {
         if let Some(error) = self.last_error(address) {
             return Box::pin(async move { Err(CallError::Unreachable(error)) });
         }
+
         let call = call();
         Box::pin(async move {
             let start = self.clock.now();
@@ -71,6 +72,7 @@ impl WorkerBackoff {
             unresponsive.remove(&address);
             return;
         };
+
         let now = self.clock.now();
         if unresponsive.len() >= TRACKED_MAX {
             unresponsive.retain(|_, entry| now < entry.until);
@@ -78,6 +80,7 @@ impl WorkerBackoff {
                 return;
             }
         }
+
         let entry = unresponsive.entry(address).or_insert_with(|| Unresponsive { calls: 0, until: now, error: String::new() });
         entry.until = now + (BACKOFF.0 * (1 << entry.calls.min(10))).min(BACKOFF.1);
         entry.calls = entry.calls.saturating_add(1);

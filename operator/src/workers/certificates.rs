@@ -182,6 +182,7 @@ pub fn issue(
             (format!("{new}{before}"), key)
         }
     };
+
     let signer = first_certificate(&authorities).unwrap_or_default();
     let issuer = Issuer::from_ca_cert_pem(&signer, &key)?;
     let kept = |contents: Option<&Contents>| {
@@ -198,6 +199,7 @@ pub fn issue(
             now,
         )?,
     };
+
     let of_worker = match kept(worker) {
         Some(pair) => pair,
         None => {
@@ -209,11 +211,13 @@ pub fn issue(
                 "localhost".to_owned(),
                 PEER_NAME.to_owned(),
             ];
+
             let all = [server.clone(), pods].into_iter().chain(also).collect();
             let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
             leaf(&issuer, &server, all, usages, lifetimes, now)?
         }
     };
+
     let worker = BTreeMap::from([(CA_CERTIFICATE, authorities.clone()), (CERTIFICATE, of_worker.0), (KEY, of_worker.1)]);
     let ca = BTreeMap::from([(CA_CERTIFICATE, authorities), (CA_KEY, key.serialize_pem()), (CERTIFICATE, own.0), (KEY, own.1)]);
     Ok(Issued { authority: ca, worker })
@@ -283,6 +287,7 @@ pub(crate) fn for_clients(
         let chain = tiderace_tls::certificates(CERTIFICATE, certificate.as_bytes()).unwrap_or_default();
         chain.first().is_some_and(|leaf| tiderace_tls::has_name(leaf, &names::readers(job)))
     };
+
     stored.filter(|stored| is_good(stored, authorities, now)).and_then(server_pair).filter(has_all_names).or_else(|| {
         let services = [names::sql_service(job), names::ingest_service(job), names::readers(job)];
         let spellings = |name: String| {
@@ -293,6 +298,7 @@ pub(crate) fn for_clients(
                 name,
             ]
         };
+
         // `localhost` is for forwarded ports.
         let host = names::sql_host(job, namespace);
         let all = services.into_iter().flat_map(spellings).chain(["localhost".to_owned()]).collect();
@@ -354,6 +360,7 @@ fn leaf(
     params.extended_key_usages = usages;
     params.use_authority_key_identifier_extension = true;
     set_life(&mut params, lifetimes.leaf_seconds, now);
+
     let key = KeyPair::generate()?;
     Ok((params.signed_by(&key, issuer)?.pem(), key.serialize_pem()))
 }
@@ -438,6 +445,7 @@ mod tests {
     fn only_new_certificates_suit_peers() {
         let mut issued = renew(None, 0);
         assert!(is_valid_for_peers(&contents(&issued.worker)) && !is_valid_for_peers(&contents(&issued.authority)));
+
         let key = KeyPair::from_pem(&issued.authority[CA_KEY]).unwrap();
         let issuer = Issuer::from_ca_cert_pem(&issued.authority[CA_CERTIFICATE], &key).unwrap();
         let names = vec![names::server_name("orders", "shop")];
@@ -467,8 +475,10 @@ mod tests {
             if !due(&old, day) {
                 continue;
             }
+
             let new = renew(Some(&old), day);
             assert!(!due(&new, day), "day {day}");
+
             for (trust, stored) in [
                 (&old.worker, &new.authority),
                 (&new.worker, &old.authority),
@@ -477,12 +487,14 @@ mod tests {
             ] {
                 assert!(is_trusted(&trust["ca.crt"], &stored["tls.crt"], at(day)), "day {day}");
             }
+
             if new.authority["ca.crt"] != old.authority["ca.crt"] {
                 authorities += 1;
                 assert_eq!(new.authority["ca.crt"].matches("BEGIN CERTIFICATE").count(), 2);
             }
             old = new;
         }
+
         assert!((3..6).contains(&authorities), "{authorities} authorities in two years");
     }
 
@@ -492,10 +504,12 @@ mod tests {
         use rustls::pki_types::{CertificateDer, UnixTime};
         use rustls::server::WebPkiClientVerifier;
         use rustls::{RootCertStore, client::WebPkiServerVerifier};
+
         let mut roots = RootCertStore::empty();
         for der in CertificateDer::pem_slice_iter(trusted.as_bytes()) {
             roots.add(der.unwrap()).unwrap();
         }
+
         let roots = std::sync::Arc::new(roots);
         let certificate = CertificateDer::from_pem_slice(stored.as_bytes()).unwrap();
         let time = UnixTime::since_unix_epoch(Duration::from_secs(u64::try_from(now.as_second()).unwrap()));
@@ -503,7 +517,9 @@ mod tests {
         if client.verify_client_cert(&certificate, &[], time).is_ok() {
             return true;
         }
+
         use rustls::client::danger::ServerCertVerifier;
+
         let server = WebPkiServerVerifier::builder(roots).build().unwrap();
         let name = names::server_name("orders", "shop").try_into().unwrap();
         server.verify_server_cert(&certificate, &[], &name, &[], time).is_ok()
@@ -519,8 +535,10 @@ mod tests {
                 if let Some(value) = value {
                     ca.insert(key.to_owned(), value);
                 }
+
                 let worker = contents(&first.worker);
                 assert!(is_due(Some(&ca), Some(&worker), at(0)), "{key}");
+
                 let new = issue("orders", "shop", Some(&ca), Some(&worker), Lifetimes::default(), at(0)).unwrap();
                 assert!(!due(&new, 0), "{key}");
                 assert!(is_trusted(&new.worker["ca.crt"], &new.authority["tls.crt"], at(0)), "{key}");
@@ -538,6 +556,7 @@ mod tests {
             let ca = contents(&ca.authority);
             let mut worker = contents(&worker.worker);
             assert!(is_due(Some(&ca), Some(&worker), at(0)));
+
             // Even where somebody copied the newer CA beside the older certificate.
             for is_copied in [false, true] {
                 if is_copied {

@@ -200,6 +200,7 @@ impl WorkerApi for Network {
                 SnapshotCall::Read(name) => (Method::GET, format!("{SNAPSHOTS_PATH}/{name}"), None),
                 SnapshotCall::Release(name) => (Method::DELETE, format!("{SNAPSHOTS_PATH}/{name}"), None),
             };
+
             let sent = over_tls(target, method, &path, body);
             let result = match call {
                 SnapshotCall::Release(_) => within(SNAPSHOT_TIME_MAX, sent).await.map(|_| None),
@@ -217,8 +218,10 @@ async fn poll(address: SocketAddr) -> Result<Option<u64>, CallError> {
     let mut stream = TcpStream::connect(address).await.map_err(lost)?;
     let request = format!("GET /readyz HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.map_err(lost)?;
+
     let mut answer = Vec::with_capacity(512);
     stream.take(POLL_BYTES_MAX).read_to_end(&mut answer).await.map_err(lost)?;
+
     let answer = String::from_utf8_lossy(&answer);
     let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
     let version = head.lines().find_map(|line| line.strip_prefix(NOTICES_HEADER)?.strip_prefix(':')?.trim().parse::<u64>().ok());
@@ -242,6 +245,7 @@ pub(crate) fn progress_of(page: &str) -> Option<Progress> {
     for line in page.lines().filter(|line| !line.starts_with('#')) {
         let Some((series, value)) = line.rsplit_once(' ') else { continue };
         let Ok(value) = value.parse::<f64>() else { continue };
+
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
@@ -261,6 +265,7 @@ pub(crate) fn progress_of(page: &str) -> Option<Progress> {
             _ => {}
         }
     }
+
     has_source.then_some(progress)
 }
 
@@ -297,10 +302,12 @@ async fn over_tls<T: Serialize>(target: &Target, method: Method, path: &str, bod
         .connect(name, stream)
         .await
         .map_err(|e| CallError::Unreachable(format!("{address}: TLS: {e}")))?;
+
     let mut headers = vec![(TOKEN_HEADER, target.token.to_string())];
     if !target.identity.job_uid.is_empty() {
         headers.push((JOB_UID_HEADER, target.identity.job_uid.clone()));
     }
+
     exchange(TokioIo::new(stream), &target.server_name, &headers, method, path, body).await
 }
 
@@ -322,11 +329,13 @@ where
         None => Vec::new(),
     };
     let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.map_err(lost)?;
+
     let mut request = Request::builder().method(method).uri(path).header("host", host).header(CONTENT_TYPE, "application/json");
     for (name, value) in headers {
         request = request.header(*name, value);
     }
     let request = request.body(axum::body::Body::from(body)).map_err(|e| CallError::Unreachable(e.to_string()))?;
+
     // The connection is driven beside the call and dropped with it.
     let call = async {
         let response = sender.send_request(request).await.map_err(lost)?;
@@ -335,15 +344,18 @@ where
         if body.size_hint().lower() > ANSWER_BYTES_MAX as u64 {
             return Err(CallError::Unreachable("response too large".to_owned()));
         }
+
         let bytes = axum::body::to_bytes(axum::body::Body::new(body), ANSWER_BYTES_MAX)
             .await
             .map_err(|e| CallError::Unreachable(e.to_string()))?;
         if status.is_success() {
             return Ok(bytes);
         }
+
         Err(CallError::Refused { status: status.as_u16(), body: excerpt(status, &bytes) })
     };
     tokio::pin!(call);
+
     tokio::select! {
         done = &mut call => done,
         ended = connection => match ended {
@@ -382,10 +394,12 @@ mod tests {
                 assert!(request[..length].starts_with(b"GET /readyz HTTP/1.1\r\n"));
                 stream.write_all(answer.as_bytes()).await
             };
+
             let (served, version) = futures::join!(server, poll(address));
             served?;
             assert_eq!(version.ok(), Some(runs), "{answer}");
         }
+
         Ok(())
     }
 

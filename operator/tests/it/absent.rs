@@ -70,6 +70,7 @@ async fn larger_workers_need_no_room_on_the_node_of_an_absent_one() {
         node["spec"]["taints"] = json!([{"key": "node.kubernetes.io/unreachable", "effect": "NoSchedule"}]);
         world.server.apply("nodes", node);
         evict(&mut world, pod, is_lost).await;
+
         // Only a trial pod would request CPU before the old workers stop.
         world.server.state().workers.no_room = true;
         world.change(json!({"resources": {"cpu": 2}}));
@@ -143,14 +144,17 @@ async fn survivors_share_the_vnodes_and_give_them_back_whenever_the_operator_die
         let pods = pod_uids(&world.server);
         let history = status(&world)["history"].clone();
         evict(&mut world, "orders-2", false).await;
+
         let calls = world.server.state().calls;
         world.server.state().fault = fault(calls);
         until_absent(&mut world, json!([{"ordinal": 2, "hostedBy": 0}])).await;
         bring_back(&mut world).await;
         assert_eq!((&pod_uids(&world.server)[..2], &status(&world)["history"]), (&pods[..2], &history));
         assert_eq!((&status(&world)["epoch"], world.server.names(SNAPSHOTS).len()), (&json!(3), 0));
+
         (world, calls)
     }
+
     let (undisturbed, calls) = share_and_return(|_| Fault::None).await;
     let asked = undisturbed.server.state().asked.clone();
     let writes = (1..).zip(&asked[calls..]).filter(|(_, asked)| asked.verb == "patch" && asked.resource != "events");

@@ -40,12 +40,14 @@ impl State {
         if plural != "pods" || object["spec"]["containers"][0]["name"] != "worker" {
             return object;
         }
+
         for policy in self.keys("policies").iter().map(|key| &self.objects[key]) {
             match object.pointer_mut(policy["path"].as_str().unwrap()).unwrap() {
                 Value::Array(items) => items.push(policy["value"].clone()),
                 field => *field = policy["value"].clone(),
             }
         }
+
         object
     }
 
@@ -68,6 +70,7 @@ impl State {
                                 return refuse(403, &text);
                             }
                         }
+
                         for (what, least) in line["min"].as_object().into_iter().flatten() {
                             if amount(&request[what]) < amount(least) {
                                 let text = format!(
@@ -77,6 +80,7 @@ impl State {
                                 return refuse(403, &text);
                             }
                         }
+
                         for (what, ratio) in line["maxLimitRequestRatio"].as_object().into_iter().flatten() {
                             if amount(&limit[what]) * 1000 > amount(&request[what]) * amount(ratio) {
                                 let text = format!(
@@ -89,6 +93,7 @@ impl State {
                 }
             }
         }
+
         for quota in self.keys("resourcequotas") {
             for (line, hard) in self.objects[&quota]["spec"]["hard"].as_object().into_iter().flatten() {
                 let wants = used(&key.0, object, line);
@@ -100,12 +105,14 @@ impl State {
                     })
                     .map(|(_, o)| used(&key.0, o, line))
                     .sum();
+
                 if wants > 0 && has + wants > amount(hard) {
                     let text = format!("{} \"{name}\" is forbidden: exceeded quota: {}, limited: {line}={hard}", key.0, quota.2);
                     return refuse(403, &text);
                 }
             }
         }
+
         Ok(())
     }
 
@@ -128,12 +135,14 @@ impl State {
                 if size(new) < size(old) {
                     return refuse(422, "spec.resources.requests.storage: field can not be less than previous value");
                 }
+
                 let class = old["spec"]["storageClassName"].as_str().unwrap_or_default();
                 let class = self.objects.get(&("storageclasses.storage".into(), String::new(), class.into()));
                 if size(new) > size(old) && class.is_some_and(|class| class["allowVolumeExpansion"] != true) {
                     let text = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
                     return refuse(403, &format!("persistentvolumeclaims \"{}\" is forbidden: {text}", key.2));
                 }
+
                 Ok(())
             }
             _ => Ok(()),

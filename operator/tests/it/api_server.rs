@@ -188,15 +188,18 @@ impl ApiServer {
     fn answer(&self, method: &Method, path: &str, query: &str, metadata_only: bool, content_type: &str, body: &[u8]) -> Answer {
         let mut state = self.state();
         state.calls += 1;
+
         let call = state.calls;
         let Some(asked) = asked(method, path, query) else { return Answer::PageNotFound };
         state.asked.push(asked.clone());
+
         let point = (state.version, asked.clone());
         if matches!(state.fault, Fault::None) && state.dies_at.is_some_and(|dies| dies(&asked)) && !state.deaths.contains(&point)
         {
             state.fault = Fault::DiesAfter(call);
             state.deaths.push(point);
         }
+
         let refused = |code: u16, message: &str| Answer::Json(code, status(code, message));
         match &state.fault {
             Fault::DiesBefore(k) if call >= *k => return Answer::Lost,
@@ -209,16 +212,19 @@ impl ApiServer {
             Fault::Hangs(resource, verb) if *resource == asked.resource && *verb == asked.verb => return Answer::Never,
             _ => {}
         }
+
         let lost = matches!(&state.fault, Fault::DiesAfter(k) if call == *k);
         let place = Place::of(path);
         if state.unknown_kinds.contains(place.plural.as_str()) {
             return Answer::PageNotFound;
         }
+
         if asked.verb == "watch" {
             let since = parameter(query, "resourceVersion").parse().unwrap_or(state.version);
             let labels = parameter(query, "labelSelector");
             return Answer::Watch(Watch { plural: place.plural, namespace: place.namespace, labels, metadata_only, since });
         }
+
         let (code, mut value) = state.handle(method, &place, query, content_type, body);
         if metadata_only && code < 300 {
             value = match value.get("items").and_then(Value::as_array) {
@@ -229,6 +235,7 @@ impl ApiServer {
                 None => partial(&value),
             };
         }
+
         if lost { Answer::Lost } else { Answer::Json(code, value) }
     }
 
@@ -286,8 +293,10 @@ impl Place {
             namespace = rest[1];
             rest = &rest[2..];
         }
+
         let plural =
             if group.is_empty() { rest[0].to_owned() } else { format!("{}.{}", rest[0], group.split('.').next().unwrap()) };
+
         Self {
             plural,
             namespace: namespace.to_owned(),
@@ -342,9 +351,11 @@ impl State {
                     let text = format!("unable to create new content in namespace {NAMESPACE} because it is being terminated");
                     return (403, status(403, &text));
                 }
+
                 if let Err(refused) = self.admit(&key(&name), &object) {
                     return refused;
                 }
+
                 self.events.extend(place.plural.starts_with("events").then(|| object.clone()));
                 if query.contains("dryRun=All") || place.plural.starts_with("events") {
                     return (201, object);
@@ -352,6 +363,7 @@ impl State {
                 if self.objects.contains_key(&key(&name)) {
                     return (409, status(409, &format!("{} {name} already exists", place.plural)));
                 }
+
                 self.applied.insert(key(&name), object.clone());
                 (201, self.put(&key(&name), object, false))
             }
@@ -372,15 +384,18 @@ impl State {
                 if !uid.is_null() && *uid != found["metadata"]["uid"] {
                     return (409, status(409, "the uid is another"));
                 }
+
                 let version = &options["preconditions"]["resourceVersion"];
                 if !version.is_null() && *version != found["metadata"]["resourceVersion"] {
                     return (409, status(409, "the object has been modified"));
                 }
+
                 let propagation = match options["propagationPolicy"].as_str() {
                     Some("Orphan") => Propagation::Orphan,
                     Some("Foreground") => Propagation::Foreground,
                     _ => Propagation::Background,
                 };
+
                 if options["gracePeriodSeconds"] == 0 {
                     self.remove(&key(name));
                 }
@@ -423,6 +438,7 @@ impl State {
                 other => panic!("no operation on {other}"),
             }
         }
+
         (200, self.put(key, object, is_status))
     }
 
@@ -430,6 +446,7 @@ impl State {
         if content_type.contains("json-patch") {
             return self.json_patch(key, &change, is_status);
         }
+
         let is_apply = content_type.contains("apply-patch");
         let Some(old) = self.objects.get(key).cloned() else {
             if is_apply && !is_status {
@@ -441,6 +458,7 @@ impl State {
             }
             return (404, status(404, "not found"));
         };
+
         let version = &change["metadata"]["resourceVersion"];
         let uid = &change["metadata"]["uid"];
         if !version.is_null() && *version != old["metadata"]["resourceVersion"] {
@@ -449,6 +467,7 @@ impl State {
         if !uid.is_null() && *uid != old["metadata"]["uid"] {
             return (409, status(409, "the uid is another"));
         }
+
         let mut new = old.clone();
         if is_status {
             new["status"] = change["status"].clone();
@@ -461,22 +480,27 @@ impl State {
                 metadata.remove("resourceVersion");
                 metadata.remove("uid");
             }
+
             if let Some(object) = change.as_object_mut() {
                 object.remove("status");
             }
+
             if is_apply && let Some(before) = self.applied.insert(key.clone(), change.clone()) {
                 take_away(&mut new, &before, &change);
             }
             merge(&mut new, &change);
+
             if key.0 == "statefulsets.apps" && is_apply {
                 // All is the manager's now that forces it.
                 new["metadata"]["managedFields"] =
                     json!([{"manager": "tiderace-operator", "operation": "Apply", "fieldsV1": {"f:spec": {}}}]);
             }
+
             if let Err(refused) = self.admit_change(key, &old, &new) {
                 return refused;
             }
         }
+
         (200, self.put(key, new, is_status))
     }
 
@@ -486,13 +510,16 @@ impl State {
                 object["data"][name] = serde_json::to_value(ByteString(value.as_str().unwrap().as_bytes().to_vec())).unwrap();
             }
         }
+
         let old = self.objects.get(key).cloned();
         let now = self.time(0);
         let metadata = &mut object["metadata"];
         metadata["name"] = json!(key.2);
+
         if !key.1.is_empty() {
             metadata["namespace"] = json!(key.1);
         }
+
         match &old {
             Some(old) => {
                 for field in ["uid", "creationTimestamp", "generation", "resourceVersion", "deletionTimestamp"] {
@@ -500,15 +527,19 @@ impl State {
                         metadata[field] = old["metadata"][field].clone();
                     }
                 }
+
                 if key.0 == "streamingjobs.tiderace" && metadata["finalizers"].is_null() {
                     metadata["finalizers"] = old["metadata"]["finalizers"].clone();
                 }
+
                 if !is_status && object["status"].is_null() && !old["status"].is_null() {
                     object["status"] = old["status"].clone();
                 }
+
                 if object == *old {
                     return object;
                 }
+
                 if object["spec"] != old["spec"] {
                     object["metadata"]["generation"] = json!(old["metadata"]["generation"].as_i64().unwrap_or(1) + 1);
                 }
@@ -523,16 +554,20 @@ impl State {
                 }
             }
         }
+
         self.version += 1;
         object["metadata"]["resourceVersion"] = json!(self.version.to_string());
+
         let is_dead = !object["metadata"]["deletionTimestamp"].is_null()
             && key.0 != "pods"
             && object["metadata"]["finalizers"].as_array().is_none_or(Vec::is_empty);
         self.objects.insert(key.clone(), object.clone());
         self.tell(key, old, Some(object.clone()));
+
         if is_dead {
             self.remove(key);
         }
+
         object
     }
 
@@ -545,14 +580,17 @@ impl State {
         {
             finalizers.push(json!(finalizer));
         }
+
         let is_running = key.0 == "pods" && self.workers.is_there(&object);
         if finalizers.is_empty() && !is_running {
             return self.remove(key);
         }
+
         let before = object.clone();
         if !finalizers.is_empty() {
             object["metadata"]["finalizers"] = json!(finalizers);
         }
+
         if object["metadata"]["deletionTimestamp"].is_null() {
             let grace = if key.0 == "pods" { object["spec"]["terminationGracePeriodSeconds"].as_u64().unwrap_or(30) } else { 0 };
             object["metadata"]["deletionTimestamp"] = self.time(grace);
@@ -562,12 +600,14 @@ impl State {
                 self.workers.terminate(&object, now);
             }
         }
+
         if object != before {
             self.version += 1;
             object["metadata"]["resourceVersion"] = json!(self.version.to_string());
             self.objects.insert(key.clone(), object.clone());
             self.tell(key, Some(before), Some(object));
         }
+
         self.collect_garbage();
     }
 
@@ -596,6 +636,7 @@ impl State {
             if change.key.0 != watch.plural || (!watch.namespace.is_empty() && change.key.1 != watch.namespace) {
                 continue;
             }
+
             let before = change.before.as_ref().filter(is_seen);
             let after = change.after.as_ref().filter(is_seen);
             let (kind, object) = match (before, after) {
@@ -604,10 +645,12 @@ impl State {
                 (Some(object), None) => ("DELETED", object),
                 (None, None) => continue,
             };
+
             let mut object = if watch.metadata_only { partial(object) } else { object.clone() };
             object["metadata"]["resourceVersion"] = json!(change.version.to_string());
             lines += &format!("{}\n", json!({"type": kind, "object": object}));
         }
+
         watch.since = self.version;
         lines
     }
@@ -670,6 +713,7 @@ impl tower::Service<Request<Body>> for ApiServer {
                 &header("content-type"),
                 &body,
             );
+
             let (code, body) = match answer {
                 Answer::Json(code, value) => (code, Answered::from(serde_json::to_vec(&value).unwrap())),
                 Answer::PageNotFound => (404, Answered::from("404 page not found\n")),
@@ -677,6 +721,7 @@ impl tower::Service<Request<Body>> for ApiServer {
                 Answer::Lost => return Err(std::io::Error::other("the connection broke")),
                 Answer::Never => std::future::pending().await,
             };
+
             let answer = Response::builder().status(code).header("content-type", "application/json");
             answer.body(body).map_err(std::io::Error::other)
         })

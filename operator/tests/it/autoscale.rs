@@ -61,9 +61,11 @@ async fn a_job_grows_and_shrinks_with_its_state_its_spec_and_its_image() {
     for mode in ["Savepoint", "Stateless"] {
         let more = json!({"upgrade": {"mode": mode}, "resources": {"memory": "1Gi"}, "activeDeadlineSeconds": 3600});
         let mut world = autoscaled(more, 100).await;
+
         // The same revision in other words, and a new default image.
         world.change(json!({"resources": {"memory": "1024Mi"}}));
         world.context = context_with_image(&world.server, &world.clock, Duration::ZERO, "tiderace:2");
+
         let before = job(&world.server);
         until_at(&mut world, 2, "WithinTarget").await;
         assert_eq!(status(&world)["state"]["order"]["policy"], "Keep");
@@ -73,15 +75,18 @@ async fn a_job_grows_and_shrinks_with_its_state_its_spec_and_its_image() {
         let after = job(&world.server);
         assert_eq!(rescales(&world), ["1>2 Helped", "2>1 Completed"]);
         assert_eq!((lineage(&world), worker_claims(&world).len(), world.server.names(SNAPSHOTS).len()), (1, 1, 0));
+
         for unchanged in ["/spec", "/metadata/generation", "/status/deployed/image", "/status/deployed/startedAt"] {
             assert_eq!(after.pointer(unchanged).unwrap(), before.pointer(unchanged).unwrap(), "{unchanged}");
         }
+
         assert_eq!(
             ["ScalingUp", "ScalingDown", "Rescaled", "SpecChanged"].map(|reason| events(&world, reason).len()),
             [1, 1, 2, 0]
         );
         assert!(events(&world, "ScalingUp")[0]["note"].as_str().unwrap().contains("the busiest core works 100% of the time"));
         assert!(autoscale(&world.server)["pauseSeconds"].as_u64() > Some(0));
+
         let metrics = world.context.metrics.text().unwrap();
         for line in [
             r#"job_rescales_total{direction="up",job_name="orders",job_namespace="shop"} 1"#,
@@ -91,6 +96,7 @@ async fn a_job_grows_and_shrinks_with_its_state_its_spec_and_its_image() {
         ] {
             assert!(metrics.contains(line), "{line} is not in {metrics}");
         }
+
         assert_eq!(metrics.matches("job_autoscale{").count(), 1);
     }
 }
@@ -113,12 +119,15 @@ async fn an_idle_job_is_measured_without_the_api_server() {
     timeline.apply("orders", json!({"storage": {"size": "1Gi"}, "autoscale": {"maxReplicas": 4}}));
     timeline.run(Duration::from_secs(200), |_| false).await;
     assert!(is_at(&timeline.world.server, 1, "WithinTarget"), "{:#}", status(&timeline.world));
+
     set_work(&timeline.world, 65);
     let calls = timeline.world.server.state().calls;
     timeline.run(Duration::from_secs(600), |_| false).await;
+
     let asked = timeline.world.server.state().asked[calls..].to_vec();
     assert!(asked.len() <= 3, "one write each five minutes: {asked:?}");
     assert!(autoscale(&timeline.world.server)["message"].as_str().unwrap().contains("65%"));
+
     set_work(&timeline.world, 100);
     timeline.run(Duration::from_secs(180), |server| is_at(server, 2, "Measuring")).await;
     assert_eq!((rescales(&timeline.world), &status(&timeline.world)["advice"]), (vec!["1>2 Completed".to_owned()], &Value::Null));
@@ -148,11 +157,13 @@ async fn bounds_apply_at_once_and_their_rescales_keep_the_history_of_edits() {
     let first = status(&world)["deployed"]["revision"].clone();
     assert_eq!((&status(&world)["workers"]["count"], rescales(&world)), (&json!(2), vec![]));
     apply(&mut world, json!({"sql": {"inline": "SELECT 2 GROUP BY a"}})).await;
+
     for size in [1, 2].repeat(6) {
         apply(&mut world, bounds(size, size)).await;
         assert_eq!(status(&world)["workers"]["count"], size);
     }
     assert_eq!((rescales(&world).len(), &autoscale(&world.server)["history"][9]["reason"]), (10, &json!("OutOfBounds")));
+
     let history = status(&world)["history"].clone();
     assert_eq!(
         (&history[0]["revision"], &history[1]["autoscaled"], &history[2]["autoscaled"]),

@@ -25,6 +25,7 @@ async fn a_secret_that_is_not_written_costs_no_worker_its_trust() {
         (1..=state.calls).filter(is_write).collect()
     };
     assert!(writes.len() >= 2, "{writes:?}");
+
     for k in writes {
         for fault in [Fault::Answers(k, 500), Fault::DiesBefore(k), Fault::DiesAfter(k)] {
             let mut world = World::new();
@@ -47,6 +48,7 @@ async fn a_new_job_has_one_authority() {
     world.change(json!({}));
     world.until_ready("Running").await;
     world.passes(3).await;
+
     let state = world.server.state();
     let writes = state.asked.iter().filter(|a| a.resource == "secrets" && a.verb == "patch").count();
     let versions = state.objects.iter().filter(|(k, _)| k.0 == "secrets").map(|(_, o)| o["data"]["ca.crt"].clone());
@@ -61,6 +63,7 @@ async fn workers_take_orders_from_the_operator_alone() {
     let mut world = World::new();
     world.change(json!({}));
     world.until_ready("Running").await;
+
     let pod = world.server.get("pods", "orders-0").unwrap();
     let mut state = world.server.state();
     let contents = crate::worker::contents(&state, &(NAMESPACE.to_owned(), names::ca_secret("orders")));
@@ -68,6 +71,7 @@ async fn workers_take_orders_from_the_operator_alone() {
     let issuer = Issuer::from_ca_cert_pem(&contents["ca.crt"], KeyPair::from_pem(&contents["ca.key"]).unwrap()).unwrap();
     let mut other = CertificateParams::new(vec!["orders-1".to_owned()]).unwrap();
     other.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+
     let certificate = other.signed_by(&KeyPair::generate().unwrap(), &issuer).unwrap().pem();
     let order = StopRequest::new("x", 1, StopMode::Drain);
     for (certificate, refused_with) in [(certificate, Some(403)), (operator.certificate.clone(), None)] {
@@ -77,6 +81,7 @@ async fn workers_take_orders_from_the_operator_alone() {
             identity: Arc::new(tiderace_operator::certificates::ClientIdentity { certificate, ..operator.clone() }),
             token: u64::MAX,
         };
+
         let status = match state.stop(&target, &order) {
             Err(CallError::Refused { status, .. }) => Some(status),
             other => other.map(|()| None).unwrap(),

@@ -25,16 +25,19 @@ async fn a_held_watermark_is_told_soon_and_costs_one_write() {
     let mut time = Timeline::new();
     time.apply("orders", json!({}));
     time.run(6 * MINUTE, |_| false).await;
+
     let held = |server: &ApiServer| condition(&server.get(JOBS, "orders").unwrap(), "WatermarkHeld")["message"] == "orders/7";
     let before = time.world.server.state().asked.len();
     time.world.server.state().workers.notices = (notice(Notice::WATERMARK_HELD, "orders/7"), 1);
     assert!(time.run(2 * MINUTE, held).await <= MINUTE);
+
     time.run(MINUTE, |_| false).await;
     let settled = time.world.server.state().asked.len();
     time.run(10 * MINUTE, |_| false).await;
     assert_eq!(time.world.server.state().asked.len(), settled);
     assert_eq!(time.world.server.state().asked[before..].iter().filter(|asked| asked.verb == "patch").count(), 1);
     assert!(is_ready(&time.world.server.get(JOBS, "orders").unwrap()));
+
     time.world.server.state().workers.notices = (Vec::new(), 2);
     assert!(time.run(3 * MINUTE, |server| !held(server)).await < 2 * MINUTE);
 }
@@ -62,6 +65,7 @@ async fn a_deletion_tells_of_unsent_rows_only_when_its_time_is_over() {
             world.server.state().workers.unsent_rows = Some(42);
             world.server.delete_by(JOBS, "orders", propagation);
             world.until_gone().await;
+
             assert_eq!(
                 events(&world.server, "RowsNotSent").contains("42 rows of sink `out`"),
                 is_told,
@@ -82,6 +86,7 @@ async fn a_slot_goes_with_the_checkpoints_or_is_told() {
             world.change(json!({"state": state, "storage": {"size": "1Gi", "retention": retention}}));
             world.until_ready(state).await;
         }
+
         world.restart();
         world.server.delete(JOBS, "orders");
         world.until_gone().await;

@@ -44,6 +44,7 @@ impl State {
             self.put(&("events".into(), key.1.clone(), name), event, false);
             return false;
         }
+
         self.put(key, object, false);
         true
     }
@@ -68,6 +69,7 @@ impl State {
             {
                 continue;
             }
+
             let mut pod = job["spec"]["template"].clone();
             pod["apiVersion"] = json!("v1");
             pod["kind"] = json!("Pod");
@@ -85,6 +87,7 @@ impl State {
                 Some("Failed") => "Failed",
                 _ => continue,
             };
+
             let mut job = self.objects[&key].clone();
             if job["status"]["conditions"].is_null() {
                 job["status"] = json!({"conditions": [{"type": end, "status": "True"}]});
@@ -102,6 +105,7 @@ impl State {
             if set["metadata"]["labels"]["app.kubernetes.io/component"] == "reader" {
                 continue; // only workers are simulated
             }
+
             let replicas = set["spec"]["replicas"].as_u64().unwrap_or(1);
             for ordinal in 0..replicas.max(PODS_MAX) {
                 self.tend_set_pod(&set, &("pods".to_owned(), key.1.clone(), format!("{}-{ordinal}", key.2)), ordinal < replicas);
@@ -116,10 +120,12 @@ impl State {
                 if !selected.iter().all(|(label, value)| pod["metadata"]["labels"][label] == *value) {
                     return; // it isn't its own any more
                 }
+
                 if pod["metadata"]["ownerReferences"].as_array().is_none_or(Vec::is_empty) {
                     pod["metadata"]["ownerReferences"] = owner(set);
                     self.put(pod_key, pod, false);
                 }
+
                 if !is_wanted {
                     self.delete(pod_key, Propagation::Background);
                 }
@@ -138,14 +144,17 @@ impl State {
             k.0 == "pods" && labels["tiderace.dev/epoch"].is_string() && labels["tiderace.dev/job"] == *job
         });
         let absent = order_of(&pod).map(|order| order.absent).unwrap_or_default();
+
         let others = others.filter(|(key, _)| absent.iter().all(|absent| !key.2.ends_with(&format!("-{}", absent.ordinal))));
         for (_, other) in others.filter(|(_, other)| !(can_rescale(&self.workers, other) && self.workers.is_idle(other))) {
             assert_eq!(other["metadata"]["labels"]["tiderace.dev/epoch"], epoch.to_string(), "two epochs at once");
         }
+
         let ordinal: usize = pod_key.2.rsplit('-').next().unwrap().parse().unwrap();
         let previous_workers = order_of(&pod).map_or(0, |order| order.previous_workers as usize);
         let can_wait = can_rescale(&self.workers, &pod);
         assert!(ordinal < workers_of(&pod).max(previous_workers) || can_wait, "more pods than the job has workers");
+
         for template in set["spec"]["volumeClaimTemplates"].as_array().into_iter().flatten() {
             let volume = template["metadata"]["name"].as_str().unwrap();
             let claim = format!("{volume}-{}", pod_key.2);
@@ -156,6 +165,7 @@ impl State {
             let volume = json!({"name": volume, "persistentVolumeClaim": {"claimName": claim}});
             pod["spec"]["volumes"].as_array_mut().unwrap().push(volume);
         }
+
         pod["apiVersion"] = json!("v1");
         pod["kind"] = json!("Pod");
         pod["metadata"]["ownerReferences"] = owner(set);
@@ -176,6 +186,7 @@ impl State {
                 }
                 continue;
             }
+
             let container = pod["spec"]["containers"][0]["name"].as_str().unwrap_or_default().to_owned();
             if !matches!(container.as_str(), "worker" | "check") || pod["metadata"]["ownerReferences"].is_null() {
                 continue; // a test's, of somebody else
@@ -183,6 +194,7 @@ impl State {
             if matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed")) {
                 continue;
             }
+
             let status = match self.why_not(&pod) {
                 Some(status) => status,
                 None if container == "check" => {
@@ -204,15 +216,18 @@ impl State {
         if self.workers.is_there(pod) {
             return None;
         }
+
         let requests_cpu = pod["spec"]["containers"][0]["resources"]["requests"]["cpu"] != "0";
         if self.workers.no_room && requests_cpu || self.workers.no_room_for.is_some_and(|name| pod["metadata"]["name"] == name) {
             let why = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/3 nodes are available: 3 Insufficient cpu."});
             return Some(json!({"phase": "Pending", "conditions": [why]}));
         }
+
         if pod["spec"]["schedulingGates"].as_array().is_some_and(|gates| !gates.is_empty()) {
             let why = json!({"type": "PodScheduled", "status": "False", "reason": "SchedulingGated", "message": "Scheduling is blocked due to non-empty scheduling gates"});
             return Some(json!({"phase": "Pending", "conditions": [why]}));
         }
+
         let container = &pod["spec"]["containers"][0];
         let name = container["name"].as_str().unwrap();
         let waits = |reason: &str, message: &str| {
@@ -225,9 +240,11 @@ impl State {
             status["initContainerStatuses"] = json!([init]);
             return Some(status);
         }
+
         if container["image"].as_str().unwrap().contains("missing") {
             return Some(waits("ImagePullBackOff", "not found"));
         }
+
         for volume in pod["spec"]["volumes"].as_array().into_iter().flatten() {
             let has = |plural: &str, name: &Value| {
                 let at = (
@@ -237,6 +254,7 @@ impl State {
                 );
                 self.objects.contains_key(&at)
             };
+
             let map = revision_of(volume);
             let secret = &volume["secret"]["secretName"];
             let is_required = !map.is_null() && volume["configMap"]["optional"] != true;
@@ -244,6 +262,7 @@ impl State {
                 return Some(waits("ContainerCreating", ""));
             }
         }
+
         None
     }
 
@@ -252,6 +271,7 @@ impl State {
             let process = crate::worker::Process::start(self, pod, now);
             self.workers.add(pod, process);
         }
+
         let condition = |is_ready: bool| json!([{"type": "Ready", "status": if is_ready { "True" } else { "False" }}]);
         let address = self.workers.address(pod);
         match self.workers.look(pod, now) {
@@ -291,6 +311,7 @@ impl State {
                     .filter(|(_, o)| owners(o).iter().any(|r| r["uid"] == *uid))
                     .map(|(k, _)| k.clone())
                     .collect();
+
                 for key in owned {
                     let mut object = self.objects[&key].clone();
                     object["metadata"]["ownerReferences"].as_array_mut().unwrap().retain(|r| r["uid"] != *uid);
@@ -299,23 +320,27 @@ impl State {
                 self.release(&key, "orphan");
                 continue;
             }
+
             let foreground: Vec<Value> = self
                 .objects
                 .values()
                 .filter(|o| leaving(o) && has(o, "foregroundDeletion"))
                 .map(|o| o["metadata"]["uid"].clone())
                 .collect();
+
             let garbage = self.objects.iter().find(|(_, o)| {
                 let owners = owners(o);
                 let is_owned = owners.iter().any(|r| uids.contains(&r["uid"]) && !foreground.contains(&r["uid"]));
                 !owners.is_empty() && !is_owned && !leaving(o)
             });
+
             if let Some((key, object)) = garbage.map(|(k, o)| (k.clone(), o.clone())) {
                 let owns = self.objects.values().any(|o| owners(o).iter().any(|r| r["uid"] == object["metadata"]["uid"]));
                 let is_waited_for = owners(&object).iter().any(|r| foreground.contains(&r["uid"]));
                 self.delete(&key, if is_waited_for && owns { Propagation::Foreground } else { Propagation::Background });
                 continue;
             }
+
             // What has another owner only loses the one that waits.
             let waits = |r: &Value| foreground.contains(&r["uid"]);
             let stays = |r: &Value| uids.contains(&r["uid"]) && !waits(r);
@@ -325,6 +350,7 @@ impl State {
                 self.put(&key, object, false);
                 continue;
             }
+
             let done = self.objects.iter().find(|(_, o)| {
                 let blocks = |r: &Value| r["uid"] == o["metadata"]["uid"] && r["blockOwnerDeletion"] == true;
                 leaving(o) && has(o, "foregroundDeletion") && !self.objects.values().any(|d| owners(d).iter().any(blocks))

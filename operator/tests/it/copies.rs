@@ -36,6 +36,7 @@ fn put_node(server: &ApiServer, ordinal: u32, ready: &str, taint: Option<&str>) 
 async fn on_local_disks(workers: u32) -> World {
     let mut spec = copies(2);
     spec["replicas"] = json!(workers);
+
     let mut world = running(spec).await;
     for n in 0..workers {
         let server = &world.server;
@@ -48,6 +49,7 @@ async fn on_local_disks(workers: u32) -> World {
         let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": node}, "spec": spec});
         server.apply("persistentvolumes", volume);
     }
+
     world.passes(2).await;
     world
 }
@@ -106,8 +108,10 @@ async fn missing_copies_are_named_and_hold_drains_back() {
     world.server.state().workers.lacks_copies = true;
     let message = until_reason(&mut world, "UnderReplicated", "SingleCopy").await;
     assert!(message.contains("should have 2 copies, but that of worker 0 has 1"), "{message}");
+
     world.passes(3).await;
     assert_eq!((budget(&world), &condition(&job(&world.server), "Ready")["status"]), (json!(0), &json!("True")));
+
     // From here on, a job that seems settled gets only health polls.
     world.context = crate::operator::context(&world.server, &world.clock, std::time::Duration::from_secs(600));
     world.server.state().workers.lacks_copies = false;
@@ -143,12 +147,14 @@ async fn the_operator_may_die_at_any_call_of_a_replacement() {
         let mut world = on_local_disks(3).await;
         let claims = claim_uids(&world.server);
         lose_node(&world.server, 0, Some(OUT_OF_SERVICE));
+
         let last = world.server.state().calls + call;
         world.server.state().fault = Fault::DiesAfter(last);
         world.until("a new claim", |server| claim_uids(server)[0].is_string() && claim_uids(server) != claims).await;
         if world.server.state().calls < last {
             break;
         }
+
         until_whole(&mut world).await;
         assert_eq!((changed(&claims, &claim_uids(&world.server)), lineage(&world)), (vec![0], 1), "call {call}");
     }

@@ -27,8 +27,10 @@ async fn nothing_is_remembered_of_a_deleted_job() {
     world.change(json!({}));
     world.until_ready("Running").await;
     assert!(world.context.metrics.text().unwrap().contains("job_name=\"orders\""));
+
     world.server.delete(JOBS, "orders");
     world.until_gone().await;
+
     // What it owned goes after it, and watches report that.
     world.mark_changed();
     let text = world.context.metrics.text().unwrap();

@@ -52,6 +52,7 @@ async fn the_first_leads_and_the_second_waits_until_the_lease_has_run_out_by_its
     assert!(first.attempt().await && first.leadership.is_held());
     assert!(!second.attempt().await && !second.leadership.is_held());
     let token = first.leadership.token();
+
     // The first one renews: the second's patience begins anew each time.
     for _ in 0..20 {
         for process in [&mut first, &mut second] {
@@ -60,14 +61,17 @@ async fn the_first_leads_and_the_second_waits_until_the_lease_has_run_out_by_its
         assert!(first.attempt().await);
         assert!(!second.attempt().await);
     }
+
     assert_eq!(first.leadership.token(), token, "a renewal is no change of hands");
     // The first one falls silent.
     second.pass(LEASE_DURATION - SECOND);
     assert!(!second.attempt().await, "a second too early");
+
     second.pass(2 * SECOND);
     assert!(second.attempt().await && second.leadership.is_held());
     assert!(second.leadership.token() > token);
     assert_eq!(lease(&server)["spec"]["holderIdentity"], "b");
+
     // The first one comes back: its time was over before the second's began.
     first.pass(LEASE_DURATION);
     assert!(!first.leadership.is_held());
@@ -79,10 +83,12 @@ async fn a_holder_that_cannot_renew_stops_before_another_may_begin() {
     let server = ApiServer::new(&Arc::default());
     let mut holder = Process::new(&server, "a", 0);
     assert!(holder.attempt().await);
+
     server.state().fault = Fault::Always("leases", "update", 500);
     holder.pass(RENEW_DEADLINE - SECOND);
     assert!(holder.candidate.attempt().await.is_err());
     assert!(holder.leadership.is_held(), "an error alone loses nothing");
+
     holder.pass(2 * SECOND);
     assert!(!holder.leadership.is_held());
     assert!(RENEW_DEADLINE + 2 * SECOND < LEASE_DURATION);
@@ -93,12 +99,15 @@ async fn of_two_that_take_over_at_once_one_is_refused() {
     let server = ApiServer::new(&Arc::default());
     let mut holder = Process::new(&server, "a", 0);
     assert!(holder.attempt().await);
+
     let mut second = Process::new(&server, "b", 0);
     let mut third = Process::new(&server, "c", 0);
     assert!(!second.attempt().await && !third.attempt().await);
+
     for process in [&mut second, &mut third] {
         process.pass(LEASE_DURATION + SECOND);
     }
+
     let (one, other) = futures::join!(second.candidate.attempt(), third.candidate.attempt());
     assert!(one.unwrap() ^ other.unwrap(), "one of them leads");
     assert!(second.leadership.is_held() ^ third.leadership.is_held());
@@ -133,11 +142,13 @@ async fn a_lease_that_was_deleted_comes_back_with_a_higher_token() {
     let mut first = Process::new(&server, "a", 0);
     // As one that was made some time ago and changed hands since.
     assert!(first.attempt().await);
+
     let mut old = lease(&server);
     let made = old["spec"]["leaseTransitions"].as_i64().unwrap();
     old["spec"]["leaseTransitions"] = json!(made - 1000);
     server.apply(LEASES, old);
     server.delete(LEASES, "operator");
+
     let mut second = Process::new(&server, "b", 0);
     assert!(second.attempt().await);
     assert!(second.leadership.token() > u64::try_from(made - 1000).unwrap());
@@ -149,6 +160,7 @@ async fn a_lease_from_a_backup_gives_no_older_token() {
     let server = ApiServer::new(&Arc::default());
     let mut first = Process::new(&server, "a", 0);
     assert!(first.attempt().await);
+
     let heard = first.leadership.token();
     let restore = |holder: &str| {
         let mut old = lease(&server);
@@ -159,6 +171,7 @@ async fn a_lease_from_a_backup_gives_no_older_token() {
     restore("a");
     assert!(first.attempt().await);
     assert_eq!(first.leadership.token(), heard, "who led goes on");
+
     restore("");
     let mut second = Process::new(&server, "b", 0);
     assert!(second.attempt().await);
@@ -181,13 +194,16 @@ proptest! {
                 for process in &processes {
                     process.pass(Duration::from_millis(ms));
                 }
+
                 if fails {
                     server.state().fault = Fault::Always("leases", "update", 500);
                 }
+
                 let outcome = processes[who].candidate.attempt().await;
                 server.state().fault = Fault::None;
                 let leaders: Vec<_> = processes.iter().filter(|p| p.leadership.is_held()).collect();
                 assert!(leaders.len() <= 1, "{} lead", leaders.len());
+
                 if matches!(outcome, Ok(true)) {
                     assert!(processes[who].leadership.token() >= highest, "a token went back");
                     highest = processes[who].leadership.token();

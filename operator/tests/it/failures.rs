@@ -27,6 +27,7 @@ async fn what_may_not_be_read_is_said_and_mended() {
             world.server.state().fault = Fault::Always(resource, verb, 403);
             world.change(json!({"sql": {"inline": "SELECT 2"}}));
             world.passes(3).await;
+
             let job = world.server.get(JOBS, "orders").unwrap();
             let ready = condition(&job, "Ready");
             let stalled = condition(&job, "Stalled");
@@ -37,6 +38,7 @@ async fn what_may_not_be_read_is_said_and_mended() {
             );
             assert!(stalled["message"].as_str().unwrap().contains(resource), "{stalled}");
             assert_eq!(condition(&job, "Running")["status"] == "True", is_running, "what runs goes on");
+
             world.server.state().fault = Fault::None;
             world.until_ready("Running").await;
             assert!(condition(&world.server.get(JOBS, "orders").unwrap(), "Stalled").is_null());
@@ -51,6 +53,7 @@ async fn a_mistake_of_the_operator_is_said() {
     world.until_ready("Running").await;
     world.server.state().workers.panics = true;
     assert!(world.pass().await.is_err());
+
     let job = world.server.get(JOBS, "orders").unwrap();
     assert_eq!(condition(&job, "Stalled")["reason"], "OperatorFailed", "{job:#}");
     world.server.state().workers.panics = false;
@@ -65,6 +68,7 @@ async fn a_stopping_leader_holds_the_lease_until_its_passes_end() {
         let leases = Api::namespaced(server.client(), "shop");
         let mut candidate = Candidate::new(leases, "operator", "a", Leadership::by_clock(Monotonic::test(Arc::default())));
         assert!(candidate.attempt().await.unwrap());
+
         let holder = || server.get("leases.coordination", "operator").unwrap()["spec"]["holderIdentity"].clone();
         let controllers = CancellationToken::new();
         let stop = CancellationToken::new();
@@ -72,6 +76,7 @@ async fn a_stopping_leader_holds_the_lease_until_its_passes_end() {
         let mut running = JoinSet::new();
         running.spawn(async move { ended.await.unwrap_or_default() });
         stop.cancel();
+
         let during = async {
             controllers.cancelled().await;
             // Give a premature release the chance to happen.
@@ -81,6 +86,7 @@ async fn a_stopping_leader_holds_the_lease_until_its_passes_end() {
             // Without `is_given`, the pass outlives `lead`.
             (holder(), (!is_given).then_some(end))
         };
+
         let grace = Duration::from_millis(grace_ms);
         let (is_asked, (during, _unfinished)) = futures::join!(lead(&mut candidate, running, &controllers, &stop, grace), during);
         assert!(is_asked);

@@ -42,6 +42,7 @@ async fn pods_that_stay_are_kept_with_volumes_and_with_a_bucket() {
         world.passes(20).await;
         let pods = pod_uids(&world.server);
         let failures = status(&world)["restarts"]["count"].clone();
+
         for (replicas, staying) in [(4, 3), (2, 2), (3, 2), (1, 1), (2, 1)] {
             scale(&mut world, replicas).await;
             assert_eq!(pod_uids(&world.server)[..staying], pods[..staying], "{replicas} workers");
@@ -57,15 +58,18 @@ async fn changed_tables_get_a_new_order_in_the_same_pods() {
         let mut world = new_world();
         world.server.state().workers.rescale_in_place = true;
         start(&mut world, json!({"replicas": replicas})).await;
+
         let pods = pod_uids(&world.server);
         let before = status(&world);
         let notice = Notice { condition: Notice::TABLES_CHANGED.to_owned(), message: "table `t` is new".to_owned() };
         world.server.state().workers.notices = (vec![notice], 1);
         world.until("another epoch", |server| job(server)["status"]["epoch"] != before["epoch"]).await;
         world.server.state().workers.notices = (Vec::new(), 2);
+
         let has_new_order = |job: Value| job["status"]["state"]["order"]["id"] != before["state"]["order"]["id"];
         world.until("it runs again", |server| is_running(server) && has_new_order(job(server))).await;
         world.passes(20).await;
+
         let after = status(&world);
         assert_eq!((pod_uids(&world.server), &after["restarts"], lineage(&world)), (pods, &before["restarts"], 1));
         assert_eq!(after["epoch"].as_u64(), before["epoch"].as_u64().map(|epoch| epoch + 1));
@@ -103,10 +107,12 @@ async fn no_worker_is_stopped_before_all_have_fetched_their_new_vnodes() {
     let mut world = three_workers(json!({})).await;
     world.server.state().workers.is_prefetching = true;
     world.change(json!({"replicas": 4}));
+
     let says_so = |job: Value| job["status"]["conditions"].to_string().contains("orders-3 to fetch new vnodes (192 MiB so far)");
     world.until("it waits", |server| says_so(job(server))).await;
     world.passes(20).await;
     assert!(is_running(&world.server) && world.server.state().workers.stopped.is_empty());
+
     world.server.state().workers.is_prefetching = false;
     scale(&mut world, 4).await;
 }
@@ -123,6 +129,7 @@ async fn the_operator_may_die_at_any_write_of_a_rescale() {
         assert_eq!(pod_uids(&world.server)[..2], pods[..2]);
         (world, calls)
     }
+
     let (undisturbed, calls) = grow_and_shrink(|_| Fault::None).await;
     let asked = undisturbed.server.state().asked.clone();
     let writes = (1..).zip(&asked[calls..]).filter(|(_, asked)| asked.verb == "patch" && asked.resource != "events");
@@ -183,6 +190,7 @@ async fn the_autoscaler_gives_up_pods_without_room_and_stops_no_worker() {
         state.workers.has_planner = true;
         state.workers.no_room = true;
     }
+
     world.until("the new pod waits", |server| server.get("pods", "orders-3").is_some()).await;
     world.until("the new pod is gone", |server| server.get("pods", "orders-3").is_none()).await;
     assert!(events(&world, "RescaleRefused")[0]["note"].to_string().contains("Insufficient cpu"));
@@ -216,6 +224,7 @@ async fn all_pods_are_replaced_if_more_changes_or_a_worker_does_not_confirm_its_
 async fn a_rescale_waits_for_the_one_before_it_and_the_mounted_revision_stays() {
     let mut world = three_workers(json!({})).await;
     let pod = world.server.get("pods", "orders-0").unwrap();
+
     // More sizes than the history and the unused revisions have room for.
     for replicas in [4, 5, 6, 7, 8, 2].into_iter().chain([4, 5].repeat(5)) {
         world.change(json!({"replicas": replicas}));

@@ -26,14 +26,17 @@ async fn all_that_a_job_owns_has_its_labels() {
     label(&world.server, json!({"team": "shop", "app": "web", "argocd.argoproj.io/instance": "shop"}));
     world.change(json!({"storage": {"size": "1Gi"}, "monitoring": {"podMonitor": true}}));
     world.until_ready("Running").await;
+
     let all = owned(&world.server);
     assert!(all.len() >= 10, "{all:#?}");
+
     for (name, labels) in all {
         let version = &labels["app.kubernetes.io/version"];
         assert!(labels["team"] == "shop" && version == "1", "{name}: {labels}");
         assert!(labels["argocd.argoproj.io/instance"].is_null(), "{name}: {labels}");
         assert_eq!(labels["app"].is_null(), name.starts_with("pods"), "{name}: {labels}");
     }
+
     let claim = world.server.get("persistentvolumeclaims", "work-orders-0").unwrap();
     assert!(claim["metadata"]["labels"]["team"].is_null(), "nobody owns it: whoever prunes by labels would delete it");
 }
@@ -44,12 +47,14 @@ async fn a_new_operator_labels_what_is_there_and_restarts_nothing() {
     let mut world = World::new();
     world.change(json!({}));
     world.until_ready("Running").await;
+
     let strip = |metadata: &mut Value| {
         metadata["labels"].as_object_mut().unwrap().remove("app.kubernetes.io/version");
         if let Some(annotations) = metadata["annotations"].as_object_mut() {
             annotations.remove("tiderace.dev/inherited-labels");
         }
     };
+
     for (key, object) in &mut world.server.state().objects {
         if key.0 != JOBS && key.0 != "events" {
             strip(&mut object["metadata"]);
@@ -58,16 +63,20 @@ async fn a_new_operator_labels_what_is_there_and_restarts_nothing() {
             strip(&mut object["spec"]["template"]["metadata"]);
         }
     }
+
     let pod = world.server.get("pods", "orders-0").unwrap();
     world.restart();
     label(&world.server, json!({"team": "shop"}));
     world.passes(5).await;
+
     for (name, labels) in owned(&world.server) {
         assert!(labels["team"] == "shop" && labels["app.kubernetes.io/version"] == "1", "{name}: {labels}");
     }
+
     let now = world.server.get("pods", "orders-0").unwrap();
     assert_eq!((&now["metadata"]["uid"], &now["spec"]), (&pod["metadata"]["uid"], &pod["spec"]));
     assert_eq!(world.server.state().epochs, [1]);
+
     let before = world.server.state().objects.clone();
     world.passes(5).await;
     assert_eq!(world.server.state().objects, before, "it is done once");
@@ -81,6 +90,7 @@ async fn labels_that_can_not_be_changed_hold_nothing_up() {
     world.until_ready("Running").await;
     world.server.state().fault = Fault::Always("pods", "patch", 403);
     label(&world.server, json!({"team": "shop"}));
+
     let warning = |server: &ApiServer| condition(&server.get(JOBS, "orders").unwrap(), "Warning");
     world.until("a warning", |server| warning(server)["message"].as_str().is_some_and(|m| m.contains("labels of the Pod"))).await;
     world.change(json!({"sql": {"inline": "SELECT 2"}}));
@@ -93,8 +103,10 @@ async fn a_changed_label_is_passed_on() {
     let cluster = Cluster::start();
     label(&cluster.server, json!({"team": "shop", "stage": "test"}));
     cluster.until_ready(&["orders".to_owned()]).await;
+
     let pod = cluster.server.get("pods", "orders-0").unwrap();
     label(&cluster.server, json!({"team": "web"}));
+
     let has_changed = |server: &ApiServer| {
         let all = owned(server);
         all.iter().all(|(_, labels)| labels["team"] == "web" && labels["stage"].is_null())

@@ -15,6 +15,7 @@ async fn an_orphaned_worker_is_taken_up() {
     world.server.delete_by(JOBS, "orders", Propagation::Orphan);
     world.until_gone().await;
     assert!(world.server.get("pods", "orders-0").is_some(), "its worker runs on");
+
     // A backup is a copy with all labels and annotations.
     let mut copy = world.server.get("secrets", "orders-ca").unwrap();
     copy["metadata"]["name"] = json!("orders-ca-backup");
@@ -22,12 +23,15 @@ async fn an_orphaned_worker_is_taken_up() {
     world.server.apply("secrets", copy);
     world.change(json!({}));
     world.until_ready("Running").await;
+
     let job = world.server.get(JOBS, "orders").unwrap();
     assert_eq!(job["status"]["epoch"], 2, "no epoch is given twice");
+
     for (plural, name) in [("statefulsets.apps", "orders"), ("secrets", "orders-ca"), ("services", "orders-api")] {
         let owners = world.server.get(plural, name).unwrap()["metadata"]["ownerReferences"].clone();
         assert_eq!(owners[0]["uid"], job["metadata"]["uid"], "{plural} {name}: {owners}");
     }
+
     world.server.delete(JOBS, "orders");
     world.until_gone().await;
     assert_eq!(world.server.names("secrets"), ["orders-ca-backup"]);
@@ -47,6 +51,7 @@ async fn labelled_things_of_others_stay() {
             json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name, "labels": labels}, "status": {"conditions": []}});
         world.server.apply(plural, theirs);
     }
+
     world.change(json!({"storage": {"size": "1Gi", "retention": "Delete"}}));
     world.until_ready("Running").await;
     world.server.delete(JOBS, "orders");
@@ -63,10 +68,12 @@ async fn a_finished_job_can_be_changed() {
     world.until_ready("Finished").await;
     world.passes(3).await;
     assert!(world.server.get("pods", "orders-0").is_some(), "its output is gone");
+
     let gates = |world: &World| {
         world.server.get("statefulsets.apps", "orders").unwrap().pointer("/spec/template/spec/schedulingGates").cloned()
     };
     assert!(gates(&world).is_some(), "another worker would run it again");
+
     world.change(json!({"sql": {"inline": "SELECT 1"}}));
     world.until_ready("Running").await;
     assert!(gates(&world).is_none_or(|gates| gates.is_null()));

@@ -24,6 +24,7 @@ async fn the_released_steps_start_the_same_revision() {
     let context = Context::new(world.server.client(), options, workers, Metrics::new(), Leadership::alone(), "test");
     let context = context.with_clock(Clock::Test(Arc::clone(&world.clock)));
     world.change(json!({"serviceAccount": {"name": "reader"}}));
+
     for _ in 0..20 {
         let object: DynamicObject = serde_json::from_value(world.server.get(JOBS, "orders").unwrap()).unwrap();
         let job = Job {
@@ -38,17 +39,21 @@ async fn the_released_steps_start_the_same_revision() {
             restart_nonce: None,
             spec: serde_json::from_value(object.data["spec"].clone()).unwrap(),
         };
+
         let status = read_status(&object);
         let scene = context.observe(&job, &status).await.unwrap();
         assert_eq!(scene.revision, Some(names::revision("orders", &job.spec, "SELECT 1")));
+
         let decision = decide(&job, &status, &scene.observed, context.now());
         context.execute(&job, &object, &status, &scene, &decision).await.unwrap();
         world.advance(1);
         world.server.live();
     }
+
     let job = world.server.get(JOBS, "orders").unwrap();
     assert_eq!(condition(&job, "Ready")["reason"], "Running", "{job:#}");
     assert_eq!(job["status"]["rows"]["written"], 2, "the worker's reply was converted");
+
     let pod = world.server.get("pods", "orders-0").unwrap();
     assert_eq!(pod["spec"]["serviceAccountName"], "reader");
     world.passes(5).await;

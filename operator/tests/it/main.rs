@@ -140,6 +140,7 @@ async fn what_the_api_server_forbids_is_said_and_mended() {
                 stalled["reason"] == "ApplyFailed" && stalled["message"].as_str().unwrap_or_default().contains(word)
             })
             .await;
+
         world.server.state().fault = Fault::None;
         world.until_ready("Running").await;
     }
@@ -150,10 +151,12 @@ async fn a_plan_that_can_not_be_run_is_said_with_its_place() {
     let mut world = World::new();
     world.change(json!({"sql": {"inline": "SELECT\n       nope"}}));
     world.until("refused", |server| condition(&server.get(JOBS, "orders").unwrap(), "PlanValid")["status"] == "False").await;
+
     let job = world.server.get(JOBS, "orders").unwrap();
     let message = condition(&job, "PlanValid")["message"].as_str().unwrap().to_owned();
     assert!(message.contains("TR-1002 (line 2, column 8)"), "{message}");
     assert!(world.server.names("statefulsets.apps").is_empty());
+
     for _ in 0..3 {
         world.pass().await.unwrap();
     }
@@ -167,11 +170,13 @@ async fn objects_of_others_are_not_touched() {
     let theirs = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "orders"}, "spec": {"replicas": 5}});
     world.server.apply("statefulsets.apps", theirs);
     world.change(json!({}));
+
     world
         .until("a conflict of names", |server| {
             condition(&server.get(JOBS, "orders").unwrap(), "Stalled")["reason"] == "NameConflict"
         })
         .await;
+
     assert_eq!(world.server.get("statefulsets.apps", "orders").unwrap()["spec"]["replicas"], 5);
     world.server.delete("statefulsets.apps", "orders");
     world.until_ready("Running").await;
@@ -202,6 +207,7 @@ async fn objects_of_others_outlive_the_job() {
         let mut world = World::new();
         let name = object["metadata"]["name"].as_str().unwrap().to_owned();
         world.server.apply(plural, object);
+
         let theirs = world.server.get(plural, &name).unwrap();
         world.change(json!({"storage": {"size": "1Gi", "retention": "Delete"}}));
         world
@@ -210,6 +216,7 @@ async fn objects_of_others_outlive_the_job() {
                 stalled["reason"] == "NameConflict" && stalled["message"].as_str().unwrap().contains(&name)
             })
             .await;
+
         for _ in 0..10 {
             let _shown = world.pass().await;
             world.server.live();
@@ -226,8 +233,10 @@ async fn a_refusal_is_said_without_a_break() {
     let mut world = World::new();
     world.server.state().fault = Fault::Always("services", "patch", 403);
     world.change(json!({}));
+
     let reason = |world: &World| condition(&world.server.get(JOBS, "orders").unwrap(), "Stalled")["reason"].clone();
     world.until("refused", |server| condition(&server.get(JOBS, "orders").unwrap(), "Stalled")["reason"] == "ApplyFailed").await;
+
     for _ in 0..20 {
         let _refused = world.pass().await;
         world.server.live();
@@ -246,12 +255,14 @@ async fn a_missing_kind_holds_nothing_up() {
     world.until_ready("Running").await;
     world.change(json!({"sql": {"inline": "SELECT 2"}}));
     world.until_ready("Running").await;
+
     let is_warned = |server: &api_server::ApiServer| {
         let warning = condition(&server.get(JOBS, "orders").unwrap(), "Warning");
         warning["status"] == "True" && warning["message"].as_str().unwrap().contains("PodMonitor")
     };
     world.until("a warning", is_warned).await;
     world.server.state().fault = Fault::None;
+
     // A changed manifest is reason to try again at once.
     world.change(json!({"monitoring": {"podMonitor": true, "podMonitorLabels": {"release": "prometheus"}}}));
     world.pass().await.unwrap();
@@ -267,6 +278,7 @@ async fn a_pass_that_panics_is_only_a_failed_pass() {
     world.until_ready("Running").await;
     world.server.state().workers.panics = true;
     world.mark_changed();
+
     let error = world.pass().await.unwrap_err().to_string();
     assert!(error.contains("a mistake made on purpose"), "{error}");
     world.server.state().workers.panics = false;
@@ -281,6 +293,7 @@ async fn a_lost_status_gives_no_epoch_twice() {
     world.until_ready("Running").await;
     world.change(json!({"sql": {"inline": "SELECT 2"}}));
     world.until_ready("Running").await;
+
     let key = (JOBS.to_owned(), "shop".to_owned(), "orders".to_owned());
     world.server.state().objects.get_mut(&key).unwrap()["status"] = Value::Null;
     world.restart();
@@ -301,6 +314,7 @@ async fn an_edited_status_is_put_right() {
         let mut world = World::new();
         world.change(json!({"activeDeadlineSeconds": 315_360_000}));
         world.until_ready("Running").await;
+
         let mut job = world.server.get(JOBS, "orders").unwrap();
         for (field, value) in edited.as_object().unwrap() {
             for (inner, value) in value.as_object().unwrap() {
@@ -309,10 +323,12 @@ async fn an_edited_status_is_put_right() {
         }
         world.server.state().edited = edited.clone();
         world.server.apply(JOBS, job);
+
         for _ in 0..20 {
             let _shown = world.pass().await;
             world.server.live();
         }
+
         let job = world.server.get(JOBS, "orders").unwrap();
         let is_said = condition(&job, "Ready")["observedGeneration"] == job["metadata"]["generation"];
         assert!(is_said && job["status"]["operation"].is_null(), "{edited}: {job:#}");
@@ -327,13 +343,16 @@ async fn conditions_of_others_are_left_alone() {
     let mut world = World::new();
     world.change(json!({}));
     world.until_ready("Running").await;
+
     let mut job = world.server.get(JOBS, "orders").unwrap();
     let theirs = json!({"type": "Audited", "status": "True", "reason": "Yes", "message": "", "lastTransitionTime": "2026-11-21T12:00:00Z"});
     job["status"]["conditions"].as_array_mut().unwrap().push(theirs);
     world.server.apply(JOBS, job);
+
     for _ in 0..3 {
         world.pass().await.unwrap();
     }
+
     let before = world.server.get(JOBS, "orders");
     world.pass().await.unwrap();
     assert_eq!(world.server.get(JOBS, "orders"), before);
@@ -346,6 +365,7 @@ async fn pods_are_known_by_name_and_labels() {
     let mut world = World::new();
     world.change(json!({}));
     world.until_ready("Running").await;
+
     let mut copy = world.server.get("pods", "orders-0").unwrap();
     copy["metadata"] =
         json!({"name": "orders-debug", "labels": {"app.kubernetes.io/name": "streamingjob", "tiderace.dev/job": "orders"}});
@@ -353,6 +373,7 @@ async fn pods_are_known_by_name_and_labels() {
     world.change(json!({"state": "Suspended"}));
     world.until_ready("Suspended").await;
     assert_eq!(world.server.names("pods"), ["orders-debug"]);
+
     world.change(json!({"state": "Running"}));
     world.until_ready("Running").await;
 
@@ -361,12 +382,14 @@ async fn pods_are_known_by_name_and_labels() {
     worker["metadata"]["ownerReferences"] = json!([]);
     world.server.apply("pods", worker);
     world.mark_changed();
+
     world
         .until("told", |server| {
             let stalled = condition(&server.get(JOBS, "orders").unwrap(), "Stalled");
             stalled["reason"] == "NameConflict" && stalled["message"].as_str().unwrap().contains("has lost the labels")
         })
         .await;
+
     world.change(json!({"state": "Suspended"}));
     world.until_ready("Suspended").await;
     assert_eq!(world.server.names("pods"), ["orders-debug"], "a worker that nobody knows runs on");
@@ -378,27 +401,32 @@ async fn a_changed_stateful_set_is_put_right() {
     let mut world = World::new();
     world.change(json!({}));
     world.until_ready("Running").await;
+
     let pod = world.server.get("pods", "orders-0").unwrap();
     let entry = |manager: &str, fields: Value| json!({"manager": manager, "operation": "Update", "apiVersion": "apps/v1", "fieldsV1": fields});
     let ours = entry("tiderace-operator", json!({"f:spec": {}}));
     let mut set = world.server.get("statefulsets.apps", "orders").unwrap();
     set["metadata"]["managedFields"] = json!([ours]);
     world.server.apply("statefulsets.apps", set.clone());
+
     for _ in 0..3 {
         world.pass().await.unwrap();
     }
     set["spec"]["template"]["spec"]["containers"][0]["image"] = json!("evil:1");
+
     let theirs = json!({"f:spec": {"f:template": {"f:spec": {"f:containers": {"k:{\"name\":\"worker\"}": {"f:image": {}}}}}}});
     set["metadata"]["managedFields"] = json!([ours, entry("kubectl-set", theirs)]);
     world.server.apply("statefulsets.apps", set);
     world.restart();
     world.mark_changed();
+
     world
         .until("put right", |server| {
             let set = server.get("statefulsets.apps", "orders").unwrap();
             set.pointer("/spec/template/spec/containers/0/image") == Some(&json!("tiderace:1"))
         })
         .await;
+
     world.until_ready("Running").await;
     assert_eq!(world.server.get("pods", "orders-0").unwrap(), pod);
 }
@@ -412,10 +440,12 @@ async fn a_steady_job_is_not_written_to() {
     for _ in 0..3 {
         world.pass().await.unwrap();
     }
+
     let before = world.server.state().asked.len();
     for _ in 0..50 {
         world.pass().await.unwrap();
     }
+
     let writes: Vec<_> =
         world.server.state().asked[before..].iter().filter(|a| !matches!(a.verb, "get" | "list")).cloned().collect();
     assert!(writes.is_empty(), "{writes:?}");
@@ -429,17 +459,21 @@ async fn an_idle_job_is_only_polled() {
     world.until_ready("Running").await;
     world.restart_with_interval(std::time::Duration::from_secs(3600));
     world.clock.fetch_add(120_000, std::sync::atomic::Ordering::SeqCst);
+
     for _ in 0..3 {
         world.pass().await.unwrap();
     }
+
     let before = world.server.state().calls;
     for _ in 0..50 {
         world.pass().await.unwrap();
     }
     assert_eq!(world.server.state().calls, before);
+
     world.mark_changed();
     world.pass().await.unwrap();
     assert!(world.server.state().calls > before, "a change is looked at");
+
     world.pass().await.unwrap();
     world.server.state().workers.set(WorkerState::Finished);
     world.until_ready("Finished").await;
@@ -454,6 +488,7 @@ async fn what_somebody_deleted_comes_back() {
     for _ in 0..3 {
         world.pass().await.unwrap();
     }
+
     let pod = world.server.get("pods", "orders-0").unwrap();
     let mut kinds = 0;
     let owned: Vec<_> = world.server.state().objects.keys().filter(|k| k.0 != JOBS && k.0 != "pods").cloned().collect();
@@ -469,6 +504,7 @@ async fn what_somebody_deleted_comes_back() {
         }
         assert!(world.server.get(&key.0, &key.2).is_some(), "{key:?} is not made again");
     }
+
     assert!(kinds >= 8, "{kinds} objects");
     assert_eq!(world.server.get("pods", "orders-0").unwrap(), pod);
 }
@@ -482,6 +518,7 @@ async fn a_new_operator_touches_nothing() {
     for _ in 0..3 {
         world.pass().await.unwrap();
     }
+
     let before = world.server.state().objects.clone();
     world.restart();
     for _ in 0..5 {
@@ -496,12 +533,14 @@ async fn certificates_are_renewed_and_the_worker_runs_on() {
     let mut world = World::new();
     world.change(json!({}));
     world.until_ready("Running").await;
+
     let pod = world.server.get("pods", "orders-0");
     let secret = world.server.get("secrets", "orders-worker-tls").unwrap();
     world.clock.fetch_add(61 * 86_400_000, std::sync::atomic::Ordering::SeqCst);
     for _ in 0..3 {
         world.pass().await.unwrap();
     }
+
     assert_ne!(world.server.get("secrets", "orders-worker-tls").unwrap()["data"]["tls.crt"], secret["data"]["tls.crt"]);
     assert_eq!(world.server.get("secrets", "orders-worker-tls").unwrap()["data"]["ca.crt"], secret["data"]["ca.crt"]);
     assert_eq!(world.server.get("pods", "orders-0"), pod);
@@ -520,17 +559,21 @@ async fn rights_cover_what_is_asked() {
     world.until_ready("Running").await;
     world.change(json!({"networkPolicy": {"mode": "Disabled"}, "podDisruptionBudget": {"enabled": false}, "monitoring": {}}));
     world.until_ready("Running").await;
+
     for _ in 0..3 {
         world.pass().await.unwrap();
     }
+
     for kind in ["networkpolicies.networking", "poddisruptionbudgets.policy", "podmonitors.monitoring"] {
         assert!(world.server.names(kind).is_empty(), "{kind} that nobody asks for any more");
     }
     world.server.delete(JOBS, "orders");
     world.until("gone", |server| server.get(JOBS, "orders").is_none()).await;
+
     let state = world.server.state();
     let asked: BTreeSet<_> = state.asked.iter().map(|a| (a.group.clone(), a.resource.clone(), a.verb)).collect();
     assert!(asked.len() > 20, "{asked:?}");
+
     for (group, resource, verb) in asked {
         assert!(rbac::allows(&group, &resource, verb), "no right to {verb} {resource} in '{group}'");
     }
@@ -546,11 +589,13 @@ async fn a_spec_that_no_rule_refuses_and_nobody_can_read_is_said() {
     world.change(json!({"resources": {"memory": "1Gi"}}));
     world.until_ready("Running").await;
     world.change(json!({"tomorrow": true}));
+
     world
         .until("a field of tomorrow", |server| {
             condition(&server.get(JOBS, "orders").unwrap(), "Stalled")["reason"] == "InvalidSpec"
         })
         .await;
+
     assert!(world.server.get("pods", "orders-0").is_some(), "what runs goes on");
     world.server.delete(JOBS, "orders");
     world.until("gone", |server| server.get(JOBS, "orders").is_none()).await;
@@ -567,6 +612,7 @@ fn any_spec() -> impl Strategy<Value = Value> {
         Just(json!({"spec": null})),
         Just(json!({"spec": {"volumes": [{"name": "x"}]}})),
     ];
+
     let maybe = |value: BoxedStrategy<Value>| prop::option::of(value);
     (
         (
@@ -608,11 +654,13 @@ fn any_spec() -> impl Strategy<Value = Value> {
                 ("upgrade", upgrade),
                 ("activeDeadlineSeconds", deadline),
             ];
+
             for (field, value) in fields {
                 if let Some(value) = value {
                     spec[field] = value;
                 }
             }
+
             spec
         })
 }
@@ -632,9 +680,11 @@ proptest! {
                 let _shown = world.pass().await;
                 world.server.live();
             }
+
             let job = world.server.get(JOBS, "orders").unwrap();
             let ready = condition(&job, "Ready");
             assert_eq!(ready["observedGeneration"], job["metadata"]["generation"], "{job:#}");
+
             // What may come yet is waited for, and said all the same.
             let is_awaited = ready["reason"] == "StorageClassMissing";
             assert!(is_awaited || ready["status"] == "True" || condition(&job, "Stalled")["status"] == "True", "{job:#}");

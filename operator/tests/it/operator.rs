@@ -85,6 +85,7 @@ impl World {
             }
             self.server.live();
         }
+
         panic!("not within 400 passes: {what}; the job is {:#}", self.server.get(JOBS, "orders").unwrap_or_default());
     }
 
@@ -135,10 +136,12 @@ impl Timeline {
     fn deliver_changes(&mut self) {
         let soon = self.now() + 100;
         let context = Arc::clone(&self.world.context);
+
         let changes = std::mem::take(&mut self.world.server.state().changes);
         for change in changes {
             let name = change.key.2;
             let object = change.after.as_ref().or(change.before.as_ref()).unwrap();
+
             let key = |name: &str| (NAMESPACE.to_owned(), name.to_owned());
             if change.key.0 == JOBS {
                 let told = |job: &Option<Value>| {
@@ -168,6 +171,7 @@ impl Timeline {
             self.world.server.live();
             self.deliver_changes();
             let now = self.now();
+
             let names: Vec<String> = self.due.iter().filter(|(_, due)| **due <= now).map(|(name, _)| name.clone()).collect();
             for name in names {
                 let Some(job) = self.world.server.get(JOBS, &name) else { continue };
@@ -175,11 +179,13 @@ impl Timeline {
                 let wait = look_after(&trigger, &self.world.context).await.unwrap_or(Some(Duration::from_secs(1)));
                 self.due.insert(name, wait.map_or(u64::MAX, |wait| now + wait.as_millis() as u64));
             }
+
             self.deliver_changes();
             // Nothing happens before the next is due but what workers do.
             let next = self.due.values().copied().min().unwrap_or(end).clamp(now + 100, now + 1000);
             self.world.clock.store(next.min(end), Ordering::SeqCst);
         }
+
         Duration::from_millis(self.now() - start)
     }
 
@@ -215,10 +221,12 @@ impl Cluster {
         let clock = Arc::new(AtomicU64::new(START_MS));
         let server = ApiServer::new(&clock);
         server.state().is_watched = true;
+
         let context = context(&server, &clock, Duration::from_secs(6 * 3600));
         context.set_concurrency(concurrency);
         let stop = CancellationToken::new();
         tokio::spawn(controllers::jobs(server.client(), None, Arc::clone(&context), stop.clone()));
+
         let living = server.clone();
         let ended = stop.clone();
         let start = Instant::now();
@@ -229,6 +237,7 @@ impl Cluster {
                 living.live();
             }
         });
+
         Self { server, context, stop }
     }
 
@@ -292,6 +301,7 @@ pub fn context_with_image(
         worker_otlp_endpoint: None,
         lifetimes: Lifetimes::default(),
     };
+
     let workers = Arc::new(server.clone());
     let context = Context::with_api(server.client(), options, workers, Metrics::new(), Leadership::alone(), "test");
     Arc::new(context.with_clock(Clock::Test(Arc::clone(clock))))

@@ -114,6 +114,7 @@ impl OrderedState {
             let has_part = |volume: &&String| self.stored.get(*volume).is_some_and(|part| part.version == newest.version);
             self.is_shared || volumes.iter().filter(has_part).count() == newest.workers
         };
+
         let is_done = self.is_done(order, volumes);
         let mut restores = newest.as_ref().map(|newest| newest.restores.clone()).unwrap_or_default();
         let restore = order.restore.as_ref().filter(|restore| !is_done && !restores.contains(&restore.id));
@@ -124,12 +125,15 @@ impl OrderedState {
         if self.stranger.is_some() && self.stranger != order.take_over_from {
             return Err(IN_USE);
         }
+
         self.stranger = None;
         if restore.is_none() && newest.as_ref().map_or(order.expects_state, |newest| !is_whole(newest)) {
             return Err(LOST);
         }
+
         let mut from = StartedFrom::new(&order.id, StartSource::Checkpoint, "resumed from the newest checkpoint");
         from.checkpoint = newest.as_ref().map(|newest| newest.version);
+
         let is_kept = |newest: &Checkpoint| match order.state {
             StatePolicy::Stateless => newest.statements == statements,
             _ => fits(&newest.statements, statements),
@@ -158,10 +162,12 @@ impl OrderedState {
                 self.lineages
             }
         };
+
         if let Some(newest) = newest {
             from.pin = order.pin.clone().or_else(|| (newest.lineage != lineage).then(|| format!("before-{}", order.id)));
             self.pins.extend(from.pin.clone().map(|pin| (pin, newest)));
         }
+
         Ok(Start { lineage, from, restores })
     }
 
@@ -177,6 +183,7 @@ impl OrderedState {
     pub fn commit(&mut self, start: &Start, statements: &str, volumes: &[String]) {
         self.versions += 1;
         self.restores.extend(start.from.uri.clone().filter(|_| !start.from.is_committed));
+
         let Start { lineage, from, restores } = start.clone();
         let checkpoint = Checkpoint {
             lineage,
@@ -186,6 +193,7 @@ impl OrderedState {
             from,
             restores,
         };
+
         for key in self.keys(volumes) {
             self.stored.insert(key, checkpoint.clone());
         }

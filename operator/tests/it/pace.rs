@@ -23,23 +23,28 @@ fn are_ready(server: &ApiServer, names: &[String]) -> bool {
 async fn jobs_that_run_are_not_read() {
     let mut time = Timeline::new();
     time.world.server.state().workers.rows_move = true;
+
     let jobs = names(10);
     for name in &jobs {
         time.apply(name, json!({}));
     }
+
     let took = time.run(5 * MINUTE, |server| are_ready(server, &jobs)).await;
     assert!(took < MINUTE, "{took:?}");
     // Rows are written for the first time after five minutes, when the version of each job is read once.
     time.run(12 * MINUTE, |_| false).await;
+
     let before = time.world.server.state().asked.len();
     let rows = |time: &Timeline| time.world.server.get(JOBS, "job-7").unwrap()["status"]["rows"]["read"].as_u64().unwrap();
     let rows_before = rows(&time);
     time.run(20 * MINUTE, |_| false).await;
     assert!(rows(&time) > rows_before);
+
     let state = time.world.server.state();
     let asked = &state.asked[before..];
     let reads: Vec<_> = asked.iter().filter(|a| matches!(a.verb, "get" | "list")).collect();
     assert!(reads.is_empty(), "{reads:?}");
+
     let writes = asked.iter().filter(|a| a.verb == "patch").count();
     assert!((20..=40).contains(&writes), "{writes} writes for 10 jobs in 20 minutes");
 }
@@ -65,9 +70,11 @@ async fn lost_nodes_cost_little() {
     for name in &jobs {
         time.apply(name, json!({}));
     }
+
     time.run(5 * MINUTE, |server| are_ready(server, &jobs)).await;
     time.world.server.state().workers.lose(|_| true);
     time.run(10 * MINUTE, |_| false).await;
+
     let before = time.world.server.state().calls;
     time.run(10 * MINUTE, |_| false).await;
     let calls = time.world.server.state().calls - before;
@@ -84,11 +91,13 @@ async fn deleted_jobs_leave_nothing_behind() {
     }
     cluster.until_ready(&jobs).await;
     assert_eq!(cluster.context.known_jobs(), 3);
+
     for name in &jobs {
         cluster.server.delete(JOBS, name);
     }
     cluster.until("they are gone", |server| server.names(JOBS).is_empty()).await;
     cluster.until("they are forgotten", |_| cluster.context.known_jobs() == 0).await;
+
     // Their objects are deleted after them, and the watch events must not bring an entry back for good.
     cluster.until("their objects are gone", |server| server.state().objects.keys().all(|key| key.0 == "events")).await;
     let has_series = || cluster.context.metrics.text().unwrap().contains("job_name=");
@@ -103,9 +112,11 @@ async fn lost_nodes_delay_nobody() {
     for name in &jobs {
         cluster.apply(name, json!({"inline": "SELECT 1"}));
     }
+
     cluster.until_ready(&jobs).await;
     cluster.server.state().workers.silent_calls_hang = true;
     assert_eq!(cluster.server.state().workers.lose(|job| job != "job-0"), 4);
+
     cluster.until("all four calls hang", |server| server.state().workers.silent_calls >= 4).await;
     cluster.apply("job-0", json!({"inline": "SELECT 2"}));
     cluster.until_ready(&jobs[..1]).await;
@@ -120,10 +131,12 @@ async fn a_changed_config_map_is_noticed_at_once() {
     cluster.server.apply("configmaps", map("SELECT 1"));
     cluster.apply("orders", json!({"configMapKeyRef": {"name": "sql", "key": "job.sql"}}));
     cluster.until_ready(&["orders".to_owned()]).await;
+
     // Until nothing but the worker's health is polled.
     cluster.until("it rests", |_| cluster.context.is_idle(&("shop".to_owned(), "orders".to_owned()))).await;
     cluster.server.apply("configmaps", map("SELECT 2"));
     let runs_new = |server: &ApiServer| server.state().workers.running().iter().any(|worker| worker.1 == "SELECT 2");
+
     // The next full pass of an idle job is hours away, so only the watch can have caused this.
     cluster.until("the new statements run", runs_new).await;
 }
@@ -138,8 +151,10 @@ async fn a_changed_include_is_an_edit_and_a_missing_one_is_waited_for() {
         );
     };
     apply("company", "SELECT 1");
+
     let include = ["company", "team"].map(|name| json!({"name": name, "key": "a.sql"}));
     cluster.apply("orders", json!({"include": include, "inline": "SELECT 3"}));
+
     let names_it =
         |server: &ApiServer| server.get(JOBS, "orders").unwrap().to_string().contains("team (spec.sql.include) not found");
     cluster.until("the missing ConfigMap is named", names_it).await;
@@ -147,6 +162,7 @@ async fn a_changed_include_is_an_edit_and_a_missing_one_is_waited_for() {
     cluster.until_ready(&["orders".to_owned()]).await;
     cluster.until("it rests", |_| cluster.context.is_idle(&("shop".to_owned(), "orders".to_owned()))).await;
     apply("company", "SELECT 4");
+
     let is_new = |sql: &str| sql.chars().filter(char::is_ascii_digit).eq("423".chars());
     cluster
         .until("the new statements run", |server| server.state().workers.running().iter().any(|worker| is_new(worker.1)))
@@ -160,6 +176,7 @@ async fn a_call_without_an_answer_is_given_up_and_said() {
     cluster.apply("first", json!({"inline": "SELECT 1"}));
     cluster.until_ready(&["first".to_owned()]).await;
     cluster.server.state().fault = Fault::Hangs("persistentvolumeclaims", "list");
+
     let mut job = crate::operator::new_job("second");
     job["spec"]["storage"] = json!({"size": "1Gi"});
     cluster.server.apply(JOBS, job);

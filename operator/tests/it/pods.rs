@@ -29,9 +29,11 @@ pub async fn held_back(world: &mut World, change: Value, reason: &str) -> String
     until_reason(world, "Ready", reason).await;
     world.restart();
     world.passes(10).await;
+
     let job = job(&world.server);
     assert_eq!((pod_uids(&world.server), &condition(&job, "Running")["status"]), (pods, &json!("True")), "{job:#}");
     assert!(world.server.state().workers.stopped.is_empty());
+
     until_reason(world, "Ready", reason).await
 }
 
@@ -165,6 +167,7 @@ async fn a_restart_that_loses_the_state_says_so() {
         world.until_ready("Running").await;
         world.passes(3).await;
         assert_eq!(warnings(&world.server, "StateReset"), 0);
+
         replace_pod(&world.server);
         world.passes(5).await;
         let running = condition(&job(&world.server), "Running");
@@ -191,6 +194,7 @@ async fn a_job_that_stands_still_is_not_running() {
     world.server.state().workers.standing_still = Some("source orders waits for its server".to_owned());
     let message = until_reason(&mut world, "Running", "StandingStill").await;
     assert_eq!(message, "no rows flow: source orders waits for its server");
+
     world.passes(3).await;
     let stored = job(&world.server);
     assert_eq!(
@@ -198,6 +202,7 @@ async fn a_job_that_stands_still_is_not_running() {
         (&json!("False"), &json!(message))
     );
     assert_eq!(warnings(&world.server, "StandingStill"), 1);
+
     world.server.state().workers.standing_still = None;
     until_reason(&mut world, "Running", "ProcessingData").await;
     assert_eq!(world.server.state().epochs, [1]);
@@ -208,6 +213,7 @@ async fn a_finished_job_runs_again_only_for_other_statements_or_a_restart() {
     let mut world = running(json!({})).await;
     world.server.state().workers.set(WorkerState::Finished);
     world.until_ready("Finished").await;
+
     for change in [json!({"resources": {"memory": "300Mi"}}), json!({"image": "tiderace:2"})] {
         world.change(change);
         world.until_ready("Finished").await;
@@ -215,11 +221,13 @@ async fn a_finished_job_runs_again_only_for_other_statements_or_a_restart() {
         world.passes(10).await;
         assert_eq!(world.server.state().epochs, [1]);
     }
+
     let mut stored = job(&world.server);
     stored["metadata"]["annotations"]["tiderace.dev/restart"] = json!("1");
     world.server.apply(JOBS, stored);
     world.until_ready("Running").await;
     assert_eq!(world.server.get("pods", "orders-0").unwrap()["spec"]["containers"][0]["image"], "tiderace:2");
+
     world.server.state().workers.set(WorkerState::Finished);
     world.until_ready("Finished").await;
     world.change(json!({"sql": {"inline": "SELECT 2"}}));
@@ -240,9 +248,11 @@ async fn a_changed_secret_restarts_only_a_job_that_asks_for_it() {
     let mut world = World::new();
     put_secret(&world.server, "kafka", json!({"password": "1"}));
     put_secret(&world.server, "aws", json!({"AWS_ACCESS_KEY_ID": "1"}));
+
     let worker = json!({"name": "worker", "envFrom": [{"secretRef": {"name": "aws"}}]});
     world.change(json!({"sql": with_password(), "template": {"spec": {"containers": [worker]}}}));
     world.until_ready("Running").await;
+
     for (is_asked, secret, data, starts) in [
         (false, "kafka", json!({"password": "2"}), 1),
         (true, "kafka", json!({"password": "2", "unused": "1"}), 1),
@@ -287,6 +297,7 @@ async fn a_rescale_keeps_the_image_after_the_default_has_changed() {
 async fn a_watch_reports_a_changed_secret_of_an_idle_job() {
     let cluster = Cluster::start();
     put_secret(&cluster.server, "kafka", json!({"password": "1"}));
+
     let mut manifest = crate::operator::new_job("orders");
     manifest["spec"]["sql"] = with_password();
     manifest["spec"]["restartOnSecretChange"] = json!(true);

@@ -77,12 +77,14 @@ async fn room_counts_only_where_a_workers_volume_can_be_attached() {
     let mut world = on_nodes(three()).await;
     occupy(&world.server, "node-2");
     put_node(&world.server, "node-3", 8);
+
     let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["node-2"]}]});
     let spec = json!({"nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}});
     world.server.apply(
         "persistentvolumes",
         json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "disk"}, "spec": spec}),
     );
+
     let mut claim = world.server.get("persistentvolumeclaims", "work-orders-2").unwrap();
     claim["spec"]["volumeName"] = json!("disk");
     world.server.apply("persistentvolumeclaims", claim);

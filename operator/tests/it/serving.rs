@@ -47,6 +47,7 @@ async fn roles_certificates_and_peers_change_without_a_restart() {
     let clients = || server.get("networkpolicies.networking", "orders").unwrap()["spec"]["ingress"][3]["from"].clone();
     let first_pod = pod();
     let issued = mounted(&server, "tls.crt");
+
     assert!(mounted(&server, "roles.json").contains(r#""password":"hunter-1""#));
     assert_eq!(
         server.get("configmaps", "orders-sql-ca").unwrap()["data"],
@@ -54,6 +55,7 @@ async fn roles_certificates_and_peers_change_without_a_restart() {
     );
     assert_eq!(server.get(JOBS, "orders").unwrap()["status"]["serving"]["host"], format!("orders-sql.{NAMESPACE}.svc"));
     assert_eq!(clients(), json!([{"podSelector": {}}]));
+
     let calls = server.state().asked.len();
     world.passes(3).await;
     assert!(server.state().asked[calls..].iter().all(|asked| asked.verb != "patch" || asked.resource.ends_with("status")));
@@ -65,9 +67,11 @@ async fn roles_certificates_and_peers_change_without_a_restart() {
 
     let own = rcgen::generate_simple_self_signed(["shop.test".to_owned()]).unwrap();
     set_secret(&server, "own", json!({"tls.crt": own.cert.pem(), "tls.key": mounted(&server, "tls.key")}));
+
     let peers = json!([{"podSelector": {"matchLabels": {"app": "grafana"}}}]);
     world.change(json!({"serving": {"roles": [role("ann"), role("bob")], "tls": {"secretName": "own"}, "allowFrom": peers}}));
     world.passes(4).await;
+
     let warning = message(&world, "Warning");
     assert!(warning.contains("role bob cannot log in") && warning.contains("a matching tls.key"), "{warning}");
     assert_eq!((mounted(&server, "tls.crt"), clients()), (renewed, peers));
@@ -76,6 +80,7 @@ async fn roles_certificates_and_peers_change_without_a_restart() {
     set_secret(&server, "bob", json!({"password": "hunter-2"}));
     server.state().workers.notices =
         (vec![Notice { condition: Notice::VIEW_NOT_SERVED.to_owned(), message: "large".to_owned() }], 1);
+
     world.passes(4).await;
     assert_eq!((mounted(&server, "tls.crt"), server.get("configmaps", "orders-sql-ca")), (own.cert.pem(), None));
     assert!(mounted(&server, "roles.json").contains("hunter-2") && message(&world, "ViewNotServed").contains("large"));
@@ -91,6 +96,7 @@ async fn removing_serving_leaves_no_port_and_no_password() {
         server.state().objects.values().filter(|object| object["spec"].to_string().contains(":8445")).count()
     };
     assert!(mentions(&world.server) >= 3);
+
     world.change(json!({"serving": null}));
     world.until_ready("Running").await;
     world.passes(3).await;
@@ -116,6 +122,7 @@ async fn a_watch_reports_a_changed_password() {
     job["spec"]["serving"] = json!({"roles": [role("ann")]});
     cluster.server.apply(JOBS, job);
     cluster.until_ready(&["orders".to_owned()]).await;
+
     for password in ["hunter-1", "hunter-2"] {
         // Lets the job become idle, so that only the watch can cause a pass.
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
@@ -135,6 +142,7 @@ async fn a_job_with_modules_is_checked_by_a_pod_that_mounts_them() {
         "template": {"spec": {"volumes": volumes, "containers": [{"name": "worker", "volumeMounts": mounts}]}},
     }));
     world.until("a check", |server| !server.names("jobs.batch").is_empty()).await;
+
     let check = world.server.get("jobs.batch", &world.server.names("jobs.batch")[0]).unwrap();
     let pod = &check["spec"]["template"]["spec"];
     let last = |list: &Value| list.as_array().unwrap().last().unwrap().clone();

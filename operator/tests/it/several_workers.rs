@@ -38,9 +38,11 @@ async fn life(world: &mut World) {
         world.change(change);
         world.until_ready(reason).await;
     }
+
     assert_eq!(world.server.state().workers.running(), [(WorkerState::Running, "SELECT 2"); 3]);
     world.server.delete(JOBS, "orders");
     world.until_gone().await;
+
     let state = world.server.state();
     let left: Vec<_> = state.objects.keys().filter(|key| key.0 != "events").collect();
     assert!(left.is_empty() && state.epochs.is_sorted(), "{left:?} {:?}", state.epochs);
@@ -64,9 +66,11 @@ async fn the_operator_may_die_between_writes() {
         world.server.state().workers.take_checkpoints = true;
         world
     };
+
     let mut undisturbed = world();
     life(&mut undisturbed).await;
     let asked = undisturbed.server.state().asked.clone();
+
     // A sample of the writes of the status and the StatefulSet; a job with one worker is tested at every write.
     let is_write = |verb: &str, resource: &str| !["get", "list"].contains(&verb) && resource.starts_with("st");
     for (call, _) in (1..).zip(&asked).filter(|(_, asked)| is_write(asked.verb, &asked.resource)).step_by(5) {
@@ -81,12 +85,15 @@ async fn the_status_counts_all_workers() {
     let mut timeline = Timeline::new();
     timeline.apply("orders", three());
     timeline.run(Duration::from_secs(30), |_| false).await;
+
     let server = timeline.world.server.clone();
     let status = job(&server)["status"].clone();
     assert_eq!((&status["workers"]["ready"], &status["rows"]["written"]), (&json!("3/3"), &json!(6)), "{status:#}");
+
     // An idle job's row counts are written without a full pass.
     server.state().workers.rows_move = true;
     timeline.run(Duration::from_secs(900), |server| job(server)["status"]["rows"] != status["rows"]).await;
+
     let later = job(&server)["status"].clone();
     assert_eq!((&later["workers"], &later["rows"]["written"]), (&status["workers"], &json!(6)));
     assert_ne!(later["rows"], status["rows"]);
@@ -98,6 +105,7 @@ async fn polls_notice_an_interruption_and_its_end() {
     let mut timeline = Timeline::new();
     timeline.apply("orders", three());
     timeline.run(Duration::from_secs(30), |_| false).await;
+
     let server = timeline.world.server.clone();
     for (state, expected) in [(WorkerState::Stopped, false), (WorkerState::Running, true)] {
         server.state().workers.set_one("orders-2", state);
@@ -110,11 +118,13 @@ async fn polls_notice_an_interruption_and_its_end() {
 async fn workers_that_fail_together_count_once() {
     let mut world = running().await;
     let count = |world: &World| job(&world.server)["status"]["restarts"]["windowCount"].clone();
+
     for pod in ["orders-0", "orders-1", "orders-2"] {
         world.server.state().workers.kill(pod);
         world.passes(2).await;
     }
     assert_eq!(count(&world), 1);
+
     world.passes(15).await;
     world.server.state().workers.kill("orders-1");
     world.passes(2).await;
@@ -129,14 +139,17 @@ async fn only_the_pod_in_back_off_is_replaced() {
     world.server.state().workers.set_one("orders-1", WorkerState::Failed);
     world.passes(4).await;
     assert_eq!(pod_uids(&world.server), before, "the restart policy's back-off comes first");
+
     let missing = condition(&job(&world.server), "WorkerMissing");
     assert!(
         missing["message"].as_str().unwrap().starts_with("worker 1 (pod orders-1) has been missing since 2026-"),
         "{missing}"
     );
+
     world.until_ready("Running").await;
     let after = pod_uids(&world.server);
     assert!(after[0] == before[0] && after[1] != before[1] && after[2] == before[2], "{after:?}");
+
     let status = job(&world.server)["status"].clone();
     assert_eq!(status["epoch"], 1);
     assert_eq!(status["restarts"]["count"], status["restarts"]["windowCount"], "the replacement is not another failure");
@@ -157,13 +170,16 @@ async fn a_worker_that_is_cut_off_is_named_and_waited_for() {
     let pods = pod_uids(&world.server);
     world.server.state().workers.cut_off("orders-2");
     world.passes(3).await;
+
     let first = condition(&job(&world.server), "WorkerMissing");
     assert!(first["message"].as_str().unwrap().starts_with("worker 2 (pod orders-2)"), "{first}");
     world.restart();
     world.passes(30).await;
+
     let cut_off = job(&world.server);
     assert_eq!(condition(&cut_off, "WorkerMissing"), first);
     assert_eq!((is_ready(&cut_off), &cut_off["status"]["workers"]["ready"]), (false, &json!("2/3")));
+
     world.server.state().workers.silent.clear();
     world.until_ready("Running").await;
     assert!(pod_uids(&world.server) == pods && condition(&job(&world.server), "WorkerMissing").is_null());
@@ -207,10 +223,12 @@ async fn a_status_of_a_newer_operator_is_left_alone() {
         *newer["status"].pointer_mut(field).unwrap() = value;
         newer["spec"]["sql"]["inline"] = json!("SELECT 2");
         world.server.apply(JOBS, newer);
+
         let objects = world.server.state().objects.clone();
         world.passes(10).await;
         assert!(world.server.state().objects == objects, "{field}");
         assert!(world.server.state().events.iter().any(|event| event["reason"] == "StatusTooNew"), "{field}");
+
         world.server.delete(JOBS, "orders");
         world.until_gone().await;
     }

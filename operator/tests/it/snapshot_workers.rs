@@ -49,6 +49,7 @@ fn reply(name: &str, state: SnapshotState) -> SnapshotReply {
             reply.bytes = Some(3 << 30);
         }
     }
+
     reply
 }
 
@@ -57,19 +58,23 @@ impl State {
         let uid = self.reach(target)?;
         let pod = self.objects.values().find(|object| object["metadata"]["uid"] == uid).unwrap().clone();
         assert!(is_operator(&target.identity.certificate) && pod["metadata"]["name"].as_str().unwrap().ends_with("-0"));
+
         if pod["spec"]["containers"][0]["image"].as_str().unwrap().starts_with("old") {
             return Ok(None);
         }
+
         let store = &mut self.snapshots;
         match call {
             SnapshotCall::Take(request) => {
                 if pod["metadata"]["labels"]["tiderace.dev/epoch"].as_str().unwrap().parse() != Ok(request.epoch) {
                     return Err(CallError::Refused { status: 409, body: "another epoch".to_owned() });
                 }
+
                 let is_new = store.asked.insert(request.name.clone(), uid.clone()) != Some(uid);
                 if is_new || store.is_stalled {
                     return Ok(Some(reply(&request.name, SnapshotState::Pending)));
                 }
+
                 let revision = pod["metadata"]["annotations"]["tiderace.dev/revision"].as_str().unwrap();
                 let content = store.pins.entry(request.name.clone()).or_insert_with(|| revision.to_owned()).clone();
                 let state = match &request.uri {
@@ -100,6 +105,7 @@ impl State {
             if pod["spec"]["containers"][0]["name"] != "snapshot" || !pod["status"]["containerStatuses"].is_null() {
                 continue;
             }
+
             if let Some(result) = self.run_snapshot_pod(&key, &pod) {
                 let (phase, code) = if result.state == SnapshotState::Complete { ("Succeeded", 0) } else { ("Failed", 1) };
                 let end = json!({"terminated": {"exitCode": code, "message": json!(result).to_string()}});
@@ -118,6 +124,7 @@ impl State {
         if pod["spec"]["serviceAccountName"].as_str().is_some_and(|account| !exists("serviceaccounts", account)) {
             return None;
         }
+
         let end = |is_done: bool| Some(reply("", if is_done { SnapshotState::Complete } else { SnapshotState::Failed }));
         if let ["snapshot-delete", uri] = arguments[..] {
             let has_key = pod["spec"]["containers"][0]["envFrom"][0]["secretRef"]["name"] == "s3";
@@ -126,15 +133,18 @@ impl State {
             }
             return end(has_key && !self.snapshots.is_read_only);
         }
+
         let mounted = |kind: &str, field: &str| pod["spec"]["volumes"].as_array()?.iter().find_map(|v| v[kind][field].as_str());
         let secret = mounted("secret", "secretName").filter(|name| exists("secrets", name))?;
         let claim = mounted("persistentVolumeClaim", "claimName").filter(|name| exists("persistentvolumeclaims", name))?;
         let job = pod["metadata"]["labels"]["app.kubernetes.io/instance"].as_str().unwrap();
         let own = contents(self, &(key.1.clone(), secret.to_owned()));
+
         let worker = contents(self, &(key.1.clone(), format!("{job}-worker-tls")));
         let now = Timestamp::from_millisecond(self.now_ms() as i64).unwrap();
         let is_trusted_as = |name| is_trusted(&worker["ca.crt"], &own["tls.crt"], name, now).is_ok();
         assert!(!own.contains_key("ca.key") && !is_operator(&own["tls.crt"]) && !is_trusted_as(Some("tiderace-worker")));
+
         match arguments[..] {
             ["snapshot-copy", "--from", _, "--name", name, "--to", _] => {
                 assert!(is_trusted_as(None) && pod["metadata"]["labels"]["tiderace.dev/snapshot-of"] == job);
@@ -170,6 +180,7 @@ impl World {
                 } else {
                     reconcile_snapshot(trigger, context).await
                 };
+
                 if result.is_err() && self.server.state().fault.is_death() {
                     self.server.state().fault = Fault::None;
                     self.restart();

@@ -46,6 +46,7 @@ async fn until(world: &mut World, what: &str, done: impl Fn(&ApiServer) -> bool)
         world.advance(1);
         world.server.live();
     }
+
     let statuses =
         |plural| json!(world.server.names(plural).iter().map(|name| status(&world.server, plural, name)).collect::<Vec<_>>());
     panic!("not within 100 passes: {what}; the snapshots are {:#}, the jobs {:#}", statuses(SNAPSHOTS), statuses(JOBS));
@@ -114,11 +115,13 @@ async fn restore(world: &mut World, snapshot: &str) {
     // A real worker waits for the pod that serves the snapshot. This one may start first, and must not finish its restore then.
     world.server.state().workers.ordered.holds_checkpoints = true;
     begin_restore(world, snapshot).await;
+
     let uri = status(&world.server, JOBS, "orders")["state"]["order"]["restore"]["uri"].clone();
     until(world, "a pod serves the snapshot", |server| uri == server.state().snapshots.served.concat()).await;
     world.server.state().workers.no_room = false;
     world.server.state().workers.ordered.holds_checkpoints = false;
     until_running(world).await;
+
     // After a crash the Job of the plan check may stay until its time to live ends.
     until(world, "that pod is gone", |server| !server.names("jobs.batch").concat().contains("-restore-")).await;
 }
@@ -128,10 +131,12 @@ async fn die_at_each_write(prepare: impl AsyncFn() -> World, scenario: impl Asyn
     let mut world = prepare().await;
     let before = world.server.state().calls;
     scenario(&mut world).await;
+
     let asked = world.server.state().asked.clone();
     for one in &asked {
         assert!(rbac::allows(&one.group, &one.resource, one.verb), "no right for {one:?}");
     }
+
     // The job's own objects are applied rather than created, and other tests cover them.
     let is_write = |k: &usize| match (asked[k - 1].resource.as_str(), asked[k - 1].verb) {
         (_, "get" | "list") | ("events" | "pods" | "statefulsets", _) => false,
@@ -139,6 +144,7 @@ async fn die_at_each_write(prepare: impl AsyncFn() -> World, scenario: impl Asyn
     };
     let writes: Vec<usize> = (before + 1..=asked.len()).filter(is_write).collect();
     assert!(writes.len() >= 7, "{writes:?}");
+
     for fault in writes.into_iter().flat_map(|k| [Fault::DiesBefore(k), Fault::DiesAfter(k)]) {
         println!("{fault:?}");
         let mut world = prepare().await;
@@ -204,12 +210,14 @@ async fn a_snapshot_that_cannot_be_taken_says_why_and_holds_nothing() {
 async fn a_snapshot_waits_for_its_job_and_needs_a_new_image() {
     let mut world = World::new();
     request(&world, "early", json!({}));
+
     let mut old = world.server.get(SNAPSHOTS, "early").unwrap();
     let stalled = json!({"type": "Stalled", "status": "True", "reason": "NotYetAvailable", "message": "", "lastTransitionTime": "2026-11-21T11:00:00Z"});
     old["status"] = json!({"observedGeneration": 1, "conditions": [stalled]});
     world.server.apply(SNAPSHOTS, old);
     until_ended(&mut world, "early", "JobMissing").await;
     assert!(condition(&world.server.get(SNAPSHOTS, "early").unwrap(), "Stalled").is_null());
+
     world.change(json!({"image": "old:1"}));
     until_ended(&mut world, "early", "WorkerTooOld").await;
 }
@@ -221,6 +229,7 @@ async fn a_snapshot_survives_a_restart_but_never_holds_another_revision() {
         world.server.state().snapshots.is_stalled = true;
         request(&world, name, json!({"activeDeadlineSeconds": 86_400}));
         until(&mut world, "it is being taken", |server| status(server, SNAPSHOTS, name)["phase"] == "Taking").await;
+
         if name == "changed" {
             world.change(json!({"sql": {"inline": "SELECT 2"}}));
             world.passes(10).await;
@@ -230,6 +239,7 @@ async fn a_snapshot_survives_a_restart_but_never_holds_another_revision() {
             world.server.delete("pods", "orders-0");
             world.passes(5).await;
         }
+
         world.until_ready("Running").await;
         world.server.state().snapshots.is_stalled = false;
         until_ended(&mut world, name, reason).await;
@@ -244,14 +254,17 @@ async fn data_is_kept_if_the_policy_says_so_or_it_cannot_be_deleted() {
     for name in ["denied", "terminating"] {
         request(&world, name, json!({"uri": "s3://b"}));
     }
+
     for name in ["volume", "retained", "denied", "terminating"] {
         until_ended(&mut world, name, "Saved").await;
     }
+
     for name in ["volume", "retained", "denied", "terminating"] {
         world.server.state().snapshots.is_read_only = name == "denied";
         world.server.state().is_terminating = name == "terminating";
         delete(&mut world, SNAPSHOTS, name).await;
     }
+
     assert_eq!(world.server.state().snapshots.bucket.len(), 3);
     assert!(has_event(&world, "DataKept", "s3://b/denied-"));
     assert!(world.server.names(CLAIMS).iter().any(|claim| claim.starts_with("volume-")));
@@ -262,11 +275,13 @@ async fn four_hours(world: &mut World) {
     world.change(json!({"snapshots": {"schedule": "30 * * * *", "uri": "s3://b", "keep": 2}}));
     until_running(world).await;
     world.advance(1800);
+
     // The operator is down at 14:30 and 15:30.
     for (name, hours) in [("orders-20261121-1230", 1), ("orders-20261121-1330", 2), ("orders-20261121-1530", 0)] {
         until_ended(world, name, "Saved").await;
         world.advance(hours * 3600);
     }
+
     until(world, "the oldest is gone", |server| server.names(SNAPSHOTS) == ["orders-20261121-1330", "orders-20261121-1530"])
         .await;
     assert_eq!(world.server.state().snapshots.bucket.len(), 2);
@@ -276,11 +291,13 @@ async fn four_hours(world: &mut World) {
 async fn an_operator_may_die_at_any_write_of_a_schedule() {
     let mut world = running().await;
     four_hours(&mut world).await;
+
     let asked = world.server.state().asked.clone();
     let writes = (1..=asked.len())
         .filter(|k| asked[k - 1].resource == "streamingsnapshots" && matches!(asked[k - 1].verb, "create" | "delete"));
     let faults: Vec<_> = writes.flat_map(|k| [Fault::DiesBefore(k), Fault::DiesAfter(k)]).collect();
     assert_eq!(faults.len(), 8);
+
     for fault in faults {
         let mut world = running().await;
         world.server.state().fault = fault;
@@ -296,6 +313,7 @@ async fn retention_leaves_the_snapshots_of_a_deleted_job_of_the_same_name() {
     world.change(spec());
     world.change(json!({"snapshots": {"schedule": "30 * * * *", "uri": "s3://b", "keep": 1}}));
     until_running(&mut world).await;
+
     for name in ["orders-20261121-1630", "orders-20261121-1730"] {
         world.advance(3600);
         until_ended(&mut world, name, "Saved").await;
@@ -335,14 +353,17 @@ async fn an_object_that_is_recreated_without_its_status_names_the_same_files_and
         object.as_object_mut().unwrap().remove("status");
         object
     };
+
     request(&world, "nightly", json!({"uri": "s3://b"}));
     let saved = until_ended(&mut world, "nightly", "Saved").await;
     world.server.state().snapshots.is_stalled = true;
     request(&world, "halfway", json!({"uri": "s3://b"}));
     until(&mut world, "it is being taken", |server| status(server, SNAPSHOTS, "halfway")["phase"] == "Taking").await;
     world.server.state().snapshots.is_stalled = false;
+
     let mut renamed = backup(&world, "nightly");
     renamed["metadata"]["name"] = json!("another");
+
     for name in ["nightly", "halfway"] {
         let object = backup(&world, name);
         world.server.state().remove(&(SNAPSHOTS.to_owned(), "shop".to_owned(), name.to_owned()));
@@ -354,6 +375,7 @@ async fn an_object_that_is_recreated_without_its_status_names_the_same_files_and
     assert!(["phase", "uri", "source", "completedAt"].iter().all(|field| recreated[field] == saved[field]), "{recreated}");
     assert_eq!(until_ended(&mut world, "halfway", "Recreated").await["phase"], "Failed");
     assert_ne!(until_ended(&mut world, "another", "Saved").await["uri"], saved["uri"]);
+
     delete(&mut world, SNAPSHOTS, "nightly").await;
     assert!(world.server.state().snapshots.bucket.contains_key(saved["uri"].as_str().unwrap()));
     assert!(has_event(&world, "DataKept", "recreated"));
@@ -363,15 +385,18 @@ async fn an_object_that_is_recreated_without_its_status_names_the_same_files_and
 async fn a_snapshot_stays_while_a_job_restores_it() {
     let mut world = running().await;
     four_hours(&mut world).await;
+
     let older = "orders-20261121-1330";
     begin_restore(&mut world, older).await;
     world.change(json!({"snapshots": {"keep": 1}}));
     world.snapshot_passes().await;
     assert!(world.server.get(SNAPSHOTS, older).unwrap()["metadata"]["deletionTimestamp"].is_null(), "retention spares it");
+
     world.server.delete(SNAPSHOTS, older);
     world.snapshot_passes().await;
     let waiting = condition(&world.server.get(SNAPSHOTS, older).unwrap(), "Reconciling");
     assert!(waiting["message"].as_str().unwrap().contains("shop/orders to finish restoring"), "{waiting}");
+
     world.server.state().workers.no_room = false;
     until(&mut world, "it is gone after the restore", |server| server.get(SNAPSHOTS, older).is_none()).await;
     assert_eq!(world.server.state().snapshots.bucket.len(), 1);
@@ -383,13 +408,16 @@ async fn a_restore_says_why_it_cannot_begin() {
     request(&world, "local", json!({}));
     request(&world, "remote", json!({"uri": "s3://b"}));
     until_ended(&mut world, "local", "Saved").await;
+
     let uri = until_ended(&mut world, "remote", "Saved").await["uri"].clone();
     delete(&mut world, JOBS, "orders").await;
+
     for name in ["local", "remote"] {
         let snapshot = world.server.get(SNAPSHOTS, name).unwrap();
         world.server.state().put(&(SNAPSHOTS.to_owned(), "other".to_owned(), name.to_owned()), snapshot, false);
     }
     world.change(spec());
+
     for (from, partitions, text) in [
         (json!({"snapshot": "missing"}), 256, "shop/missing does not exist"),
         (json!({"snapshot": "local", "namespace": "other"}), 256, "take a snapshot to S3"),
@@ -399,6 +427,7 @@ async fn a_restore_says_why_it_cannot_begin() {
         until(&mut world, text, |server| status(server, JOBS, "orders")["conditions"].to_string().contains(text)).await;
         assert!(world.server.names("statefulsets.apps").is_empty());
     }
+
     world.change(json!({"restoreFrom": {"snapshot": "remote", "namespace": "other"}, "maxParallelism": 256}));
     until(&mut world, "it is restored", |server| status(server, JOBS, "orders")["state"]["order"]["restore"]["uri"] == uri).await;
 }
@@ -409,6 +438,7 @@ async fn the_controllers_notice_a_schedule_and_its_snapshot() {
     let world = running().await;
     world.server.state().is_watched = true;
     world.advance(3600);
+
     let stop = tokio_util::sync::CancellationToken::new();
     let controllers = tiderace_operator::controllers::snapshots(world.server.client(), None, world.context.clone(), stop.clone());
     let scenario = async {

@@ -52,12 +52,15 @@ fn annotate(server: &ApiServer, name: &str, value: &str) {
 async fn until_lost(world: &mut World) -> String {
     world.until("StateLost", |server| condition(&job(server), "Stalled")["reason"] == "StateLost").await;
     world.until("no pods", |server| server.names("pods").iter().all(|pod| pod.ends_with("-x"))).await;
+
     let starts = world.server.state().epochs.len();
     world.restart();
     world.passes(20).await;
+
     let job = job(&world.server);
     assert_eq!((&job["status"]["phase"], world.server.state().epochs.len()), (&json!("Failed"), starts), "{job:#}");
     assert_eq!(condition(&job, "Ready")["reason"], "StateLost");
+
     condition(&job, "Stalled")["message"].as_str().unwrap().to_owned()
 }
 
@@ -66,14 +69,18 @@ async fn the_marker_reaches_running_pods() {
     let mut world = World::new();
     world.change(three());
     world.until_ready("Running").await;
+
     let pods = pod_uids(&world.server);
     let pod = world.server.get("pods", "orders-1").unwrap();
     assert!(!sees_marker(&world.server.state(), &pod));
+
     world.server.state().workers.take_checkpoints = true;
     world.passes(2).await;
     assert!(sees_marker(&world.server.state(), &pod) && pod_uids(&world.server) == pods);
+
     let uids = [0, 1, 2].map(|ordinal| claim_uid(&world.server, ordinal));
     assert_eq!(job(&world.server)["status"]["workers"]["checkpointed"]["claimUids"], json!(uids));
+
     world.server.delete("configmaps", "orders-checkpoint-marker");
     world.passes(2).await;
     assert!(sees_marker(&world.server.state(), &pod), "it is written again");
@@ -131,6 +138,7 @@ async fn a_claim_from_a_backup_is_used_in_a_new_epoch() {
     world.passes(1).await;
     world.until_ready("Running").await;
     world.passes(2).await;
+
     let status = job(&world.server)["status"].clone();
     assert_eq!(status["epoch"], 2);
     assert_eq!(status["workers"]["checkpointed"]["claimUids"][2], claim_uid(&world.server, 2));

@@ -97,6 +97,7 @@ async fn with_snapshots(world: &mut World, what: &str, done: impl Fn(&ApiServer)
         world.until(what, |_| turns.next().is_none()).await;
         world.snapshot_passes().await;
     }
+
     panic!("not within 200 passes: {what}; the job is {:#}", world.server.get(JOBS, "orders").unwrap_or_default());
 }
 
@@ -145,6 +146,7 @@ async fn turning_checkpoints_off_is_a_change_that_drops_state() {
     let pods = pod_uids(&world.server);
     apply(&mut world, storage(true)).await;
     assert_eq!(pod_uids(&world.server), pods);
+
     // The planner and the workers of this stand-in do not read the field; the pod of a check does.
     apply(&mut world, json!({"image": "tiderace:2", "storage": storage(false)["storage"]})).await;
     let dropped = condition(&job(&world.server), "StateDropped");
@@ -157,8 +159,10 @@ async fn stateless_starts_empty_and_says_so_until_that_is_accepted() {
     let mut world = running(mode("Stateless")).await;
     apply(&mut world, json!({"resources": {"memory": "2Gi"}})).await;
     assert_eq!(lineage(&world), 1);
+
     apply(&mut world, sql(FITTING)).await;
     assert_eq!((lineage(&world), &condition(&job(&world.server), "StateDropped")["status"]), (2, &json!("True")));
+
     let pods = pod_uids(&world.server);
     let revision = status(&world)["deployed"]["revision"].clone();
     apply(&mut world, json!({"upgrade": {"mode": "Stateless", "allowDroppedState": revision}})).await;
@@ -265,9 +269,11 @@ async fn workers_that_find_other_state_than_the_check_wait_for_consent_too() {
         part.statements = OTHER.to_owned();
     }
     world.change(json!({"state": "Running", "sql": {"inline": FITTING}}));
+
     let message = until_stalled(&mut world, "StartRefused").await;
     let revision = status(&world)["deployed"]["revision"].clone();
     assert!(message.contains(revision.as_str().unwrap()), "{message}");
+
     apply(&mut world, json!({"upgrade": {"mode": "LastState", "allowDroppedState": revision}})).await;
     assert_eq!(lineage(&world), 2);
 }
@@ -305,9 +311,11 @@ async fn a_job_that_was_rolled_back_has_no_second_snapshot_and_can_be_suspended_
         running(json!({"upgrade": {"mode": "Savepoint", "rollback": "Automatic", "progressDeadlineSeconds": 20}})).await;
     world.change(sql("SELECT fails GROUP BY a"));
     until_stalled(&mut world, "RolledBack").await;
+
     let before = world.server.names(SNAPSHOTS);
     world.until("done", |server| job(server)["status"]["state"]["order"]["stage"] == "Done").await;
     assert_eq!(world.server.names(SNAPSHOTS), before);
+
     for state in ["Suspended", "Running"] {
         world.change(json!({"state": state}));
         world.until(state, |server| job(server)["status"]["phase"] == state).await;
@@ -323,6 +331,7 @@ async fn a_change_that_has_committed_its_dropped_state_is_not_rolled_back() {
     world.server.state().workers.ordered.holds_checkpoints = true;
     world.change(sql(OTHER));
     world.until_ready("Running").await;
+
     // Its run ends right after its first checkpoint, so the operator never sees it run with one.
     world.server.state().workers.ordered.holds_checkpoints = false;
     world.server.live();
@@ -332,8 +341,10 @@ async fn a_change_that_has_committed_its_dropped_state_is_not_rolled_back() {
     world.server.state().workers.fail_with = Some("TR-2002: division by zero");
     world.server.state().workers.set(WorkerState::Failed);
     world.until("a warning", |server| condition(&job(server), "Warning")["reason"] == "RollbackUnsafe").await;
+
     let warning = condition(&job(&world.server), "Warning").to_string();
     assert!(warning.contains(stable.as_str().unwrap()) && warning.contains("dropped its state"), "{warning}");
+
     world.advance(60);
     world.passes(5).await;
     assert!(events(&world, "RollbackStarted").is_empty() && !events(&world, "RollbackUnsafe").is_empty());
@@ -349,8 +360,10 @@ async fn a_volume_that_only_its_pod_still_holds_is_a_warning_and_holds_changes_b
     };
     set_phase(&world, "Lost");
     world.until("a warning", |server| condition(&job(server), "Warning")["reason"] == "VolumeLost").await;
+
     let message = held(&mut world, sql(FITTING), "VolumeLost").await;
     assert!(message.contains("work-orders-0") && !events(&world, "VolumeLost").is_empty(), "{message}");
+
     set_phase(&world, "Bound");
     world.advance(600);
     apply(&mut world, json!({})).await;
@@ -387,6 +400,7 @@ async fn a_job_of_format_3_is_edited_on_its_image_and_cannot_return_to_it_from_f
     world.server.state().workers.ordered.has_format_3 = false;
     apply(&mut world, json!({"image": "tiderace:0.3"})).await;
     assert_eq!((lineage(&world), &status(&world)["state"]["checkpointFormat"]), (1, &json!(4)));
+
     world.server.state().workers.ordered.has_format_3 = true;
     held(&mut world, json!({"image": "tiderace:0.2"}), "CheckpointUnreadable").await;
 }
@@ -397,18 +411,22 @@ async fn released(more: Value) -> World {
     world.server.state().workers.take_checkpoints = true;
     world.change(json!({"sql": {"inline": FIRST}, "image": "old:1", "storage": {"size": "1Gi"}}));
     apply(&mut world, more).await;
+
     let mut old = job(&world.server);
     for field in ["workers", "state", "history", "plan"] {
         old["status"].as_object_mut().unwrap().remove(field);
     }
     old["status"]["deployed"]["rendererVersion"] = json!(2);
     world.server.apply(JOBS, old);
+
     let claim = world.server.get(CLAIMS, "work-orders-0").unwrap();
     world.server.state().workers.ordered.leave(claim["metadata"]["uid"].as_str().unwrap(), FIRST);
+
     let set = world.server.get("statefulsets.apps", "orders");
     world.restart();
     world.passes(10).await;
     assert_eq!((world.server.get("statefulsets.apps", "orders"), world.server.state().epochs.clone()), (set, vec![1]));
+
     world
 }
 
@@ -452,6 +470,7 @@ async fn rescaling_keeps_the_state_and_removes_the_volumes_that_are_left_over() 
         assert_eq!((lineage(&world), worker_claims(&world).len()), (1, replicas));
         assert_eq!(status(&world)["workers"]["ready"], format!("{replicas}/{replicas}"));
     }
+
     assert_eq!(world.server.state().epochs, [1, 2, 2, 2, 3, 3, 3, 4, 4]);
     assert!(events(&world, "Restarting").is_empty() && events(&world, "StopIncomplete").is_empty());
 }
@@ -465,8 +484,10 @@ async fn a_slow_rescale_misses_no_worker() {
     world.passes(5).await;
     world.advance(60);
     world.passes(5).await;
+
     let ready = condition(&job(&world.server), "Ready");
     assert!(ready["status"] == "False" && ready.to_string().contains("orders-2 is loading its state"), "{ready}");
+
     world.server.state().workers.fetching = None;
     apply(&mut world, json!({})).await;
     assert_eq!((lineage(&world), events(&world, "WorkerMissing")), (1, Vec::new()));
@@ -484,14 +505,17 @@ async fn an_autoscaler_finds_the_workers_and_rescales_them() {
             let mut labels = selector.split(',').map(|label| label.split_once('=').unwrap());
             labels.all(|(key, value)| pod["metadata"]["labels"][key] == value)
         };
+
         let pods: Vec<Value> = server.names("pods").iter().filter_map(|name| server.get("pods", name)).filter(matches).collect();
         for pod in &pods {
             assert_eq!(pod["spec"]["containers"][0]["args"][0], "serve", "the selector matches {}", pod["metadata"]["name"]);
             assert!(!pod["spec"]["containers"][0]["resources"]["requests"]["cpu"].is_null(), "utilization needs a request");
         }
+
         pods.len()
     };
     let mut world = running(mode("LastState")).await;
+
     // It changes its mind while the first rescale is under way.
     for sizes in [&[3][..], &[4, 2]] {
         for replicas in sizes {
@@ -500,6 +524,7 @@ async fn an_autoscaler_finds_the_workers_and_rescales_them() {
             world.server.apply(JOBS, scaled);
             world.until("it begins", |server| selected(server) > 0 && job(server)["status"]["operation"].is_object()).await;
         }
+
         apply(&mut world, json!({})).await;
         world.passes(3).await;
         let wanted = sizes[sizes.len() - 1];
@@ -516,6 +541,7 @@ async fn donors_stay_until_the_first_checkpoint_and_volumes_with_output_for_good
     world.until_ready("Running").await;
     world.passes(20).await;
     assert_eq!(world.server.state().workers.running().len(), 3);
+
     world.server.state().workers.ordered.holds_checkpoints = false;
     apply(&mut world, json!({})).await;
     world.passes(3).await;
@@ -565,10 +591,12 @@ async fn a_scale_up_whose_pods_found_no_node_is_taken_back_without_them() {
     world.until("the change begins", |server| job(server)["status"]["operation"].is_object()).await;
     world.server.state().workers.no_room = true;
     world.until("it says so", |server| condition(&job(server), "Ready")["reason"] == "PodUnschedulable").await;
+
     world.server.state().workers.has_planner = true;
     world.change(json!({"replicas": 1}));
     world.until("the old size", |server| job(server)["status"]["workers"]["count"] == 1).await;
     assert_eq!(world.server.get("statefulsets.apps", "orders").unwrap()["spec"]["replicas"], 1);
+
     world.server.state().workers.no_room = false;
     apply(&mut world, json!({})).await;
     assert_eq!((lineage(&world), worker_claims(&world).len()), (1, 1));
@@ -592,6 +620,7 @@ async fn each_value_of_restore_from_is_applied_once() {
     world.server.state().workers.ordered.snapshot = 7;
     let message = held(&mut world, json!({"restoreFrom": {"uri": "s3://b/a"}}), "RestoreRefused").await;
     assert!(message.contains("Rewind"), "{message}");
+
     held(&mut world, json!({"restoreFrom": {"uri": "s3://b/a", "mode": "Fork"}}), "RestoreRefused").await;
     let from = |nonce: &str| json!({"restoreFrom": {"uri": "s3://b/a", "mode": "Rewind", "nonce": nonce}});
     for (change, restores) in
@@ -600,6 +629,7 @@ async fn each_value_of_restore_from_is_applied_once() {
         apply(&mut world, change).await;
         assert_eq!((lineage(&world), world.server.state().workers.ordered.restores.len()), (7, restores));
     }
+
     assert_eq!(status(&world)["epoch"], 4);
 }
 
@@ -637,6 +667,7 @@ async fn a_recreated_job_waits_for_a_snapshot_only_if_its_volume_has_not_restore
         let from = json!({"snapshot": "good", "mode": "Rewind", "nonce": nonce});
         json!({"sql": {"inline": FIRST}, "storage": {"size": "1Gi", "retention": "Retain"}, "restoreFrom": from})
     };
+
     let restores = |world: &World| world.server.state().workers.ordered.restores.len();
     let mut world = running(json!({})).await;
     request_snapshot(&world, "good");
@@ -644,6 +675,7 @@ async fn a_recreated_job_waits_for_a_snapshot_only_if_its_volume_has_not_restore
     apply(&mut world, manifest("1")).await;
     apply(&mut world, json!({"resources": {"cpu": 2}})).await;
     assert_eq!(status(&world)["state"]["order"]["appliedRestores"][1], status(&world)["state"]["restored"][0]);
+
     let key = (SNAPSHOTS.to_owned(), "shop".to_owned(), "good".to_owned());
     let snapshot = world.server.get(SNAPSHOTS, "good").unwrap();
     world.server.state().remove(&key);
@@ -659,6 +691,7 @@ async fn a_recreated_job_waits_for_a_snapshot_only_if_its_volume_has_not_restore
     world.until("it waits", |server| condition(&job(server), "Ready")["reason"] == "SnapshotNotReady").await;
     world.passes(5).await;
     assert_eq!((restores(&world), &condition(&job(&world.server), "Running")["status"]), (1, &json!("False")));
+
     world.server.state().put(&key, snapshot, false);
     apply(&mut world, json!({})).await;
     assert_eq!(restores(&world), 2);
@@ -697,6 +730,7 @@ async fn rescales_do_not_expire_the_snapshot_of_dropped_state() {
         names.push(name);
         world.advance(10);
     }
+
     with_snapshots(&mut world, "one has expired", |server| server.get(SNAPSHOTS, &names[1]).is_none()).await;
     assert!(is_complete(&world.server, &names[0]) && is_complete(&world.server, &names[2]));
 }
@@ -704,6 +738,7 @@ async fn rescales_do_not_expire_the_snapshot_of_dropped_state() {
 #[tokio::test]
 async fn a_foreground_deletion_takes_the_final_snapshot_and_one_that_orphans_leaves_the_workers() {
     use crate::api_server::Propagation;
+
     for (propagation, snapshots, sets) in [(Propagation::Foreground, 1, 0), (Propagation::Orphan, 0, 1)] {
         let mut world = running(json!({})).await;
         world.change(json!({"snapshots": {"onDeletion": true, "deletionPolicy": "Retain"}}));
@@ -711,6 +746,7 @@ async fn a_foreground_deletion_takes_the_final_snapshot_and_one_that_orphans_lea
         world.server.delete_by(JOBS, "orders", propagation);
         with_snapshots(&mut world, "gone", |server| server.get(JOBS, "orders").is_none()).await;
         world.passes(5).await;
+
         let names = world.server.names(SNAPSHOTS);
         let is_kept = |name: &&String| world.server.get(SNAPSHOTS, name).unwrap()["spec"]["deletionPolicy"] == "Retain";
         assert_eq!(names.iter().filter(|name| is_complete(&world.server, name)).filter(is_kept).count(), snapshots, "{names:?}");
@@ -749,14 +785,17 @@ async fn the_service_for_clients_follows_the_work_of_worker_0() {
     let mut world = new_world();
     world.server.state().workers.ordered.is_shared = true;
     start(&mut world, json!({"replicas": 3, "config": {"checkpoint.directory": "s3://b/orders"}, "serving": {}})).await;
+
     let selects = |server: &ApiServer, pod: &str| {
         server.get("services", "orders-sql").unwrap()["spec"]["selector"]["statefulset.kubernetes.io/pod-name"] == pod
     };
     assert!(selects(&world.server, "orders-0"));
+
     world.server.state().workers.no_room = true;
     world.server.state().remove(&("pods".into(), "shop".into(), "orders-0".into()));
     world.until("clients reach the standby", |server| selects(server, "orders-1")).await;
     assert_eq!(status(&world)["serving"]["standbyPod"], "orders-1");
+
     world.server.state().workers.no_room = false;
     world.until("they reach the first pod again", |server| selects(server, "orders-0")).await;
 }
@@ -767,11 +806,13 @@ async fn a_rescale_waits_while_a_hosted_worker_has_no_node() {
     world.server.state().workers.ordered.is_shared = true;
     start(&mut world, json!({"replicas": 3, "config": {"checkpoint.directory": "s3://b/orders"}})).await;
     world.server.state().workers.no_room = true;
+
     world.server.state().remove(&("pods".into(), "shop".into(), "orders-2".into()));
     world.until("hosted", |server| condition(&job(server), "WorkerMissing")["reason"] == "HostedBySurvivor").await;
     world.change(json!({"replicas": 4}));
     world.until("it waits", |server| condition(&job(server), "Ready")["reason"] == "WorkerUnavailable").await;
     assert_eq!((&status(&world)["phase"], &status(&world)["epoch"]), (&json!("Running"), &json!(1)));
+
     world.server.state().workers.no_room = false;
     world.until("the change is made", |server| job(server)["status"]["epoch"] == 2).await;
 }
@@ -793,6 +834,7 @@ async fn with_checkpoints_in_a_bucket_a_lost_worker_is_hosted_and_comes_back() {
     world.change(json!({"replicas": 4}));
     world.until("it waits", |server| condition(&job(server), "Ready")["reason"] == "WorkerUnavailable").await;
     assert!(world.server.names("jobs.batch").is_empty());
+
     world.server.state().workers.no_room = false;
     world.change(json!({"replicas": 3}));
 
@@ -832,11 +874,13 @@ async fn outlasts(failure: &'static str) {
     world.server.state().workers.fail_with = Some(failure);
     world.server.state().remove(&("pods".into(), "shop".into(), "orders-0".into()));
     world.passes(100).await;
+
     assert!(
         status(&world)["outcome"].is_null() && status(&world)["restarts"]["count"].as_u64() > Some(5),
         "{:#}",
         status(&world)
     );
+
     world.server.state().workers.fail_with = None;
     world.until_ready("Running").await;
 }
@@ -848,11 +892,14 @@ async fn advice_is_written_with_the_row_counts() {
     timeline.world.server.state().workers.busy_percent = Some(100);
     timeline.apply("orders", json!({"replicas": 2, "storage": {"size": "1Gi"}}));
     timeline.run(Duration::from_secs(120), |_| false).await;
+
     let calls = timeline.world.server.state().calls;
     timeline.run(Duration::from_secs(900), |_| false).await;
+
     let status = status(&timeline.world);
     assert_eq!((&status["advice"]["replicas"], &status["advice"]["reason"]), (&json!(3), &json!("Overloaded")), "{status:#}");
     assert_eq!(status["state"]["lastCheckpoint"]["version"], 9);
+
     let asked = timeline.world.server.state().asked[calls..].to_vec();
     assert!(asked.len() <= 4, "one write each five minutes: {asked:?}");
 }
@@ -885,6 +932,7 @@ async fn the_operator_may_die_in_every_step_of_a_change() {
         is_step && !matches!(asked.verb, "get" | "list")
     });
     life(&mut world).await;
+
     let deaths = world.server.state().deaths.len();
     assert!(deaths > 50, "{deaths} deaths");
 }
@@ -924,6 +972,7 @@ proptest! {
         runtime.block_on(async {
             let rollback = if is_automatic { "Automatic" } else { "Never" };
             let upgrade = json!({"mode": "LastState", "rollback": rollback, "progressDeadlineSeconds": 10});
+
             let mut world = running(json!({"replicas": 2, "upgrade": upgrade})).await;
             for (happening, passes) in history {
                 match happening {
@@ -943,9 +992,11 @@ proptest! {
                     }
                     Happening::LosePod(_) => {}
                 }
+
                 let mut turns = 0..passes;
                 world.until("some passes", |_| turns.next().is_none()).await;
             }
+
             world.server.state().workers.ordered.holds_checkpoints = false;
             apply(&mut world, json!({"sql": {"inline": "SELECT 3 GROUP BY a"}, "state": "Running", "upgrade": {"mode": "LastState"}})).await;
             let replicas = job(&world.server)["spec"]["replicas"].as_u64().unwrap();

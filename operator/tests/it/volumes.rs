@@ -13,6 +13,7 @@ async fn a_job_that_is_made_again_on_its_kept_volume_runs() {
         let mut world = World::new();
         world.change(json!({"storage": {"size": "1Gi"}}));
         world.until_ready("Running").await;
+
         if end == WorkerState::Finished {
             world.server.state().workers.set(end);
             world.until_ready("Finished").await;
@@ -20,6 +21,7 @@ async fn a_job_that_is_made_again_on_its_kept_volume_runs() {
         world.server.delete(JOBS, "orders");
         world.until_gone().await;
         assert_eq!(world.server.names("persistentvolumeclaims"), ["work-orders-0"]);
+
         world.change(json!({"storage": {"size": "1Gi"}, "sql": {"inline": "SELECT 2"}}));
         world.until_ready("Running").await;
         assert_eq!(world.server.state().workers.running(), [(WorkerState::Running, "SELECT 2")], "after {end:?}");
@@ -48,6 +50,7 @@ async fn a_volume_grows_while_its_job_fails_or_is_suspended() {
     world
         .until("a failure", |server| server.get(JOBS, "orders").unwrap()["status"]["restarts"]["count"].as_u64() > Some(0))
         .await;
+
     for (state, size) in [("Running", "2Gi"), ("Suspended", "3Gi")] {
         world.change(json!({"state": state}));
         world.passes(10).await;

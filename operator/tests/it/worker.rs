@@ -202,6 +202,7 @@ pub fn check(state: &mut State, pod: &Value) -> PlanCheckReply {
         state.workers.ordered.compare(&mut reply, &statements, previous.as_deref());
         reply.has_checkpoints = (!spec_of(state, pod).allows_checkpoints()).then_some(false);
     }
+
     reply
 }
 
@@ -235,6 +236,7 @@ impl Process {
         let secret = volumes.iter().find_map(|v| v["secret"]["secretName"].as_str()).unwrap();
         let secret = (namespace, secret.to_owned());
         let is_old = pod["spec"]["containers"][0]["image"].as_str().unwrap().starts_with("old");
+
         let mut process = Self {
             job: pod["metadata"]["labels"]["tiderace.dev/job"].as_str().unwrap().to_owned(),
             epoch: variable(pod, "TIDERACE_DEPLOY_EPOCH").unwrap().parse().unwrap(),
@@ -261,21 +263,25 @@ impl Process {
             order: order_of(pod).filter(|_| state.workers.ordered.is_on && !is_old),
             start: None,
         };
+
         if process.workers > 1 {
             let worker = &process.certificates.0;
             let time = Timestamp::from_millisecond(now as i64).unwrap();
             is_trusted(&worker["ca.crt"], &worker["tls.crt"], Some("tiderace-worker"), time).unwrap();
             is_trusted(&worker["ca.crt"], &worker["tls.crt"], None, time).unwrap();
         }
+
         if let Some(text) = pod["metadata"]["annotations"]["tiderace.dev/rescale"].as_str() {
             process.follow(&serde_json::from_str(text).unwrap(), now);
         }
+
         let previous_workers = process.order.as_ref().map_or(0, |order| order.previous_workers as usize);
         if process.ordinal() >= process.workers.max(previous_workers) {
             process.state = WorkerState::Starting;
             process.order = None;
             return process;
         }
+
         let ended = process.volume.as_ref().and_then(|volume| state.workers.volumes.get(volume));
         let is_own = |ended: &&Ended| {
             let is_uid = is_old || ended.job_uid == process.job_uid;
@@ -292,6 +298,7 @@ impl Process {
             process.state = WorkerState::Failed;
             process.cause = "TR-5003: the volume has no checkpoint";
         }
+
         process
     }
 
@@ -361,6 +368,7 @@ impl Workers {
         let pod_of = |ordinal: usize| group.iter().find(|uid| self.processes[*uid].ordinal() == ordinal);
         let is_absent = |ordinal: usize| order.absent.iter().any(|absent| absent.ordinal as usize == ordinal);
         let present = Vec::from_iter((0..workers).filter_map(pod_of).cloned());
+
         let first_missing = (0..).find(|ordinal| pod_of(*ordinal).is_none() && !is_absent(*ordinal)).unwrap();
         let is_up = |count: usize| count <= first_missing;
         let volume = |ordinal| match pod_of(ordinal) {
@@ -371,6 +379,7 @@ impl Workers {
         if process.copies > 1 && is_up(workers) {
             self.ordered.fetch_missing_part(&volumes);
         }
+
         let pods = if self.ordered.is_done(&order, &volumes) { workers } else { workers.max(order.previous_workers as usize) };
         let loaded = present.iter().map(|uid| self.processes[uid].start.clone()).collect::<Option<Vec<_>>>();
         let start = match loaded.and_then(|starts| starts.into_iter().next()) {
@@ -388,6 +397,7 @@ impl Workers {
                 start
             }),
         };
+
         for uid in &present {
             let process = self.processes.get_mut(uid).unwrap();
             match &start {
@@ -483,14 +493,17 @@ impl Workers {
         {
             self.checkpoints.extend(process.volume.clone().map(|volume| (volume, process.statements.clone())));
         }
+
         let Some(process) = self.processes.get_mut(uid) else { return };
         if process.state == WorkerState::Running && process.statements.contains("ends") && now >= process.started + 1000 {
             process.state = WorkerState::Finished;
         }
+
         let is_drained = process.drains_since.is_some_and(|since| now >= since + self.drains_for_ms);
         if is_drained && matches!(process.state, WorkerState::Starting | WorkerState::Running | WorkerState::Draining) {
             process.state = WorkerState::Stopped;
         }
+
         // An end by a signal is the pod's, not the job's.
         let is_end =
             process.state == WorkerState::Finished || (process.state == WorkerState::Stopped && process.operation_id.is_some());
@@ -508,6 +521,7 @@ impl Workers {
             process.restarts += i32::from(process.workers == 1 || process.restarts < 2);
             return Outcome::Failed { restarts: process.restarts, message: process.cause };
         }
+
         let is_loading = process.workers == 1 && process.ordinal() == 0 && process.order.is_some() && process.start.is_none();
         let is_spare = process.state == WorkerState::Starting && process.ordinal() >= process.workers;
         let is_ready = is_spare
@@ -532,6 +546,7 @@ impl Workers {
         if self.silent.contains(&process.address) {
             return false;
         }
+
         let is_over = matches!(process.state, WorkerState::Stopped | WorkerState::Finished | WorkerState::Failed);
         let is_killed = process.killed_at.is_some_and(|at| now >= at);
         self.rows_lost |= is_killed && !is_over;
@@ -559,6 +574,7 @@ pub fn is_trusted(authorities: &str, certificate: &str, server: Option<&str>, no
     for der in CertificateDer::pem_slice_iter(authorities.as_bytes()) {
         roots.add(der.map_err(|e| e.to_string())?).map_err(|e| e.to_string())?;
     }
+
     let roots = std::sync::Arc::new(roots);
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now.as_second() as u64));
     let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).map_err(|e| e.to_string())?;
@@ -593,11 +609,13 @@ impl State {
         let now = self.now_ms();
         let found = self.workers.processes.iter().find(|(_, p)| p.address == target.address).map(|(uid, _)| uid.clone());
         let Some(uid) = found else { return Err(CallError::Unreachable("connection refused".to_owned())) };
+
         let process = &self.workers.processes[&uid];
         if now >= process.certificates.1 + MOUNT_AGE_MS {
             let read = contents(self, &process.secret);
             self.workers.processes.get_mut(&uid).unwrap().certificates = (read, now);
         }
+
         let worker = &self.workers.processes[&uid].certificates.0;
         let get = |key: &str| worker.get(key).cloned().unwrap_or_default();
         let day = now / 86_400_000;
@@ -606,17 +624,20 @@ impl State {
         let certificate = get("tls.crt");
         let pair =
             format!("{}{}{authorities}{certificate}{}{day}", identity.authorities, identity.certificate, target.server_name);
+
         let time = Timestamp::from_millisecond(now as i64).unwrap();
         let shaken = self.workers.handshakes.entry(pair).or_insert_with(|| {
             is_trusted(&identity.authorities, &certificate, Some(&target.server_name), time)?;
             is_trusted(&authorities, &identity.certificate, None, time)
         });
         shaken.clone().map_err(|error| CallError::Unreachable(format!("TLS: {error}")))?;
+
         let meant = identity.job_uid.as_str();
         let ours = self.workers.processes[&uid].job_uid.as_deref();
         if !meant.is_empty() && ours.is_some_and(|ours| ours != meant) {
             return Err(refused(409, "the call means another job of this name"));
         }
+
         self.workers.go_on(&uid, now);
         Ok(uid)
     }
@@ -648,17 +669,21 @@ impl State {
         if self.workers.processes[&id].epoch == request.epoch {
             return Ok(());
         }
+
         let pod = self.objects.values().find(|object| uid(object) == id).unwrap();
         let recorded = pod["metadata"]["annotations"]["tiderace.dev/rescale"].as_str().map(serde_json::from_str);
         let recorded: Option<RescaleRequest> = recorded.transpose().unwrap();
         assert_eq!(recorded.as_ref(), Some(request), "a restart of the container would undo the rescale");
+
         let is_absent = |other: &Process| request.order.absent.iter().any(|absent| absent.ordinal as usize == other.ordinal());
         let runs = |other: &Process| matches!(other.state, WorkerState::Running | WorkerState::Draining) && !is_absent(other);
         assert!(!self.workers.processes.values().any(|other| other.epoch < request.epoch && runs(other)), "two epochs at once");
+
         let process = self.workers.processes.get_mut(&id).unwrap();
         if self.workers.refuses_rescale == Some(process.name.as_str()) {
             return Err(refused(409, "this worker has not stopped"));
         }
+
         process.follow(request, now);
         Ok(())
     }
@@ -672,16 +697,20 @@ impl State {
         if let Some(field) = json!(order).as_object().unwrap().keys().find(|field| !ORDER_FIELDS.contains(&field.as_str())) {
             return Err(refused(400, &format!("this worker doesn't know `{field}` of the order")));
         }
+
         if order.mode == StopMode::Drain && order.epoch == self.workers.processes[&uid].epoch {
             self.workers.follow_order(&uid, true);
         }
+
         let process = self.workers.processes.get_mut(&uid).unwrap();
         if order.epoch != process.epoch || target.token < process.token {
             return Err(refused(409, "another epoch, or an older operator"));
         }
+
         process.token = target.token;
         self.workers.stopped.insert(process.name.clone());
         process.operation_id = Some(order.operation_id.clone());
+
         if process.state == WorkerState::Running {
             process.state = WorkerState::Draining;
             process.drains_since.get_or_insert(now);
@@ -712,6 +741,7 @@ impl Workers {
         let rows: u64 = seconds.clone().map(|second| (percent(second) / process.workers as u64).min(100)).sum();
         let busy = rows as f64 / 100.0;
         let idle = (seconds.count() as u64 * 100 - rows) as f64 / 100.0;
+
         Some(format!(
             "tiderace_rows_in_total {rows}\ntiderace_core_busy_seconds_total {busy}\ntiderace_core_idle_seconds_total {idle}\n"
         ))
@@ -723,12 +753,14 @@ impl Workers {
             let view = json!({"workers": [{"ordinal": ordinal, "missingSinceMs": 0}]});
             reply.cluster = (process.ordinal() != ordinal).then(|| serde_json::from_value(view).unwrap());
         }
+
         let Some(start) = &process.start else { return };
         reply.started_from = Some(start.from.clone());
         reply.plan_version = Some(2);
         reply.has_shared_checkpoints = self.ordered.is_shared;
         reply.checkpoints_completed = process.volume.as_ref().map(|_| start.from.is_committed.into());
         reply.checkpoint_format = reply.checkpoints_completed.filter(|count| *count > 0).map(|_| self.ordered.format());
+
         let host = self.group(&process.job).first().map_or(0, |uid| self.processes[uid].ordinal());
         reply.cluster = serde_json::from_value(view(host, &self.hosted(process))).unwrap();
         if process.copies > 1 {
@@ -759,6 +791,7 @@ impl ApiServer {
     ) -> Call<'static, T> {
         let panics = self.state().workers.panics;
         assert!(!panics, "a mistake made on purpose");
+
         let is_blocking = self.state().workers.silent_calls_hang;
         let (is_silent, answer) = {
             let mut state = self.state();
@@ -770,6 +803,7 @@ impl ApiServer {
                 (false, ask(&mut state))
             }
         };
+
         Box::pin(async move {
             if is_silent && is_blocking {
                 std::future::pending::<()>().await;
@@ -801,11 +835,13 @@ impl worker_client::WorkerApi for ApiServer {
             reply.checkpoints_completed = state.workers.take_checkpoints.then(|| state.workers.has_checkpoint(process).into());
             state.workers.report_state(process, &mut reply);
             reply.standing_still.clone_from(&state.workers.standing_still);
+
             let drains = state.workers.processes.values().any(|p| p.drains_since.is_some() && p.state != WorkerState::Stopped);
             if let Some(rows) = state.workers.unsent_rows.filter(|_| drains) {
                 reply.state = WorkerState::Draining;
                 reply.unsent_rows.insert("out".to_owned(), rows);
             }
+
             Ok(reply)
         })
     }
@@ -838,6 +874,7 @@ impl worker_client::WorkerApi for ApiServer {
             let page = state.workers.page_of_work(address, seconds);
             return Box::pin(async move { Ok(page) });
         }
+
         let page = state.workers.busy_percent.map(|percent| {
             let busy = seconds * percent / 100;
             let idle = seconds * (100 - percent) / 100;

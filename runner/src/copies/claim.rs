@@ -65,6 +65,7 @@ fn try_claim(link: &Link<'_>, own: Own) -> Outcome<Result<Claimed, String>> {
     if let Plan::Wait(what) = plan(link, &survey, own)? {
         return Ok(Err(what));
     }
+
     // A run finds damage to its tables itself, before it copies anything.
     let is_checked =
         |path: &str| own == Own::Suspect || Kind::of(path) != Kind::Data || link.copies.settings.layout.is_irreplaceable(path);
@@ -76,6 +77,7 @@ fn try_claim(link: &Link<'_>, own: Own) -> Outcome<Result<Claimed, String>> {
         Plan::Wait(what) => return Ok(Err(what)),
         Plan::Use(sources, current) => (sources, current),
     };
+
     let mut fetched = Ok(());
     for source in sources {
         fetched = if source == link.ordinal() { Ok(()) } else { copy_from(link, source, false) };
@@ -83,12 +85,15 @@ fn try_claim(link: &Link<'_>, own: Own) -> Outcome<Result<Claimed, String>> {
             break;
         }
     }
+
     fetched?;
     let settings = &link.copies.settings;
     let holder = link.ordinal();
+
     // The others stay current until this holder has loaded the state and goes on without them. A job without copies never tells them.
     current.retain(|_| settings.wanted > 1);
     current.insert(holder);
+
     let record = Record {
         generation: link.generation,
         revision: 0,
@@ -97,6 +102,7 @@ fn try_claim(link: &Link<'_>, own: Own) -> Outcome<Result<Claimed, String>> {
         holder,
         current,
     };
+
     let (layout, digests) =
         link.copies.begin_use(link.seat, link.generation).map_err(Trouble::Failed)?.ok_or(Trouble::Superseded)?;
     register::write(link, &record, survey.needs_all()).inspect_err(|_| link.copies.end_use(link.seat))?;
@@ -117,13 +123,16 @@ fn plan(link: &Link<'_>, survey: &Survey, own: Own) -> Outcome<Plan> {
         Finding::Forgotten => return lost("most volumes are empty, so it is unknown which copy is current"),
         Finding::Known(record) => record,
     };
+
     let is_whole = |worker: &usize| survey.answers.get(worker).is_some_and(|standing| standing.position.is_some());
     let current = BTreeSet::from_iter(record.current.iter().copied().filter(|worker| is_whole(worker) || survey.lacks(*worker)));
     let mut sources =
         Vec::from_iter(current.iter().copied().filter(|worker| is_whole(worker) && !survey.answers[worker].is_in_use));
+
     // The furthest, as any other may be a volume that was restored from a backup.
     let is_suspect = |worker: usize| worker == ordinal && own == Own::Suspect;
     sources.sort_by_key(|worker| (is_suspect(*worker), Reverse(survey.answers[worker].position), *worker != ordinal));
+
     let damage = survey.answers.get(&ordinal).and_then(|standing| standing.damage.as_ref());
     match (sources.is_empty(), current.is_empty()) {
         (false, _) => Ok(Plan::Use(sources, current)),
@@ -163,10 +172,12 @@ pub(super) fn copy_from(link: &Link<'_>, source: usize, is_metadata_only: bool) 
     if theirs.position.is_none() && !is_metadata_only {
         return Err(Trouble::Peer(format!("that of worker {source} is damaged")));
     }
+
     theirs.files.retain(|path, _| link.copies.settings.layout.includes(path));
     link.call(ordinal, Operation::Unstage, &[])?;
     let ours = link.list(ordinal, is_metadata_only)?;
     let base = link.copies.standing(link.seat).position;
+
     let mut batch = Batch { base, log_lengths: theirs.log_lengths, clears_staged: true, ..Batch::default() };
     if !is_metadata_only {
         batch.position = Some((link.generation, 0));
@@ -174,8 +185,10 @@ pub(super) fn copy_from(link: &Link<'_>, source: usize, is_metadata_only: bool) 
         batch.fingerprint = Some(fingerprint(theirs.files.iter().map(|(path, digest)| (path, digest.bytes))));
     }
     theirs.files.retain(|path, digest| ours.files.get(path) != Some(digest));
+
     let total_bytes = theirs.files.values().map(|digest| digest.bytes).fold(0, u64::saturating_add);
     let done_bytes = Cell::new(0);
+
     let mut upload = Upload::new(*link, ordinal);
     for (path, expected) in theirs.files {
         let (file, digest) = upload.add(expected.bytes, |offset, _| {
@@ -193,8 +206,10 @@ pub(super) fn copy_from(link: &Link<'_>, source: usize, is_metadata_only: bool) 
         if digest != expected {
             return Err(Trouble::Peer(format!("{path} on worker {source} has changed or is damaged")));
         }
+
         batch.puts.insert(path, (file, digest));
     }
+
     upload.commit(batch)?;
     tracing::info!(bytes = total_bytes, "fetched what was missing of the state of worker {} from worker {source}", link.seat);
     Ok(())

@@ -99,6 +99,7 @@ impl Claim {
         let link = Link { copies, transport: &*transport, seat, generation: 0, is_cancelled };
         let claimed = claim::claim(&link, if is_suspect { Own::Suspect } else { Own::Trusted });
         copies.set_wait(seat, None);
+
         let Claimed { record, layout, digests } = claimed.map_err(|trouble| trouble.diagnostic(seat))?;
         let standbys = record.current.iter().filter(|worker| **worker != record.holder).map(|worker| (*worker, None)).collect();
         let holder = Arc::new(Holder {
@@ -122,6 +123,7 @@ impl Claim {
             has_begun: false.into(),
             is_over: false.into(),
         });
+
         let repaired = holder.clone();
         let repairer = thread::Builder::new().name(format!("copies-{seat}")).spawn(move || repair::run(&repaired));
         let repairer = repairer.inspect_err(|_| copies.end_use(seat));
@@ -161,10 +163,12 @@ impl Holder {
             generation: self.generation,
             is_cancelled,
         };
+
         let outcome = link.check().and_then(|()| work(&link));
         if matches!(outcome, Err(Trouble::Superseded)) {
             self.is_over.store(true, Ordering::Release);
         }
+
         outcome
     }
 
@@ -221,6 +225,7 @@ impl Holder {
                 Err(trouble) => return Err(trouble),
             }
         }
+
         upload.flush()?;
         staged.extend(added);
         Ok(bytes)
@@ -241,6 +246,7 @@ impl Holder {
         let mut upload = Upload::new(*link, worker);
         let mut files = view.files.clone();
         let mut batch = Batch { base: view.position, clears_staged: staged.is_some(), ..Batch::default() };
+
         for (path, file) in found.iter().filter(|(path, _)| staged.is_some() || Kind::of(path) != Kind::Data) {
             if !self.has(view, path, file)? {
                 if Kind::of(path) == Kind::Log {
@@ -252,9 +258,11 @@ impl Holder {
                 files.insert(path.clone(), (digest, Some(sent.inode)));
             }
         }
+
         if let Some(before) = before.filter(|_| may_remove.is_some_and(|may_remove| may_remove())) {
             batch.removals =
                 files.keys().filter(|path| !before.contains_key(*path) && !found.contains_key(*path)).cloned().collect();
+
             // A copy that is made equal anew may have files of an unfinished batch, which must go at once.
             if staged.is_none() {
                 let is_kept = |path: &String| {
@@ -265,15 +273,18 @@ impl Holder {
                     |path: &String| state.gone.entry(path.clone()).or_insert_with(Instant::now).elapsed() >= REMOVAL_DELAY;
                 batch.removals.retain(|path| !self.layout.is_irreplaceable(path) || is_due(path));
             }
+
             for path in &batch.removals {
                 files.remove(path);
             }
             lock(&self.digests).0.retain(|path, _| found.contains_key(path));
         }
+
         // A position of this generation keeps the late writes of earlier holders out.
         if batch.puts.is_empty() && batch.removals.is_empty() && view.position.is_some_and(|(of, _)| of == self.generation) {
             return Ok(());
         }
+
         state.batches += 1;
         let position = Some((self.generation, state.batches));
         batch.position = position;
@@ -304,6 +315,7 @@ impl Holder {
         for worker in Vec::from_iter(state.standbys.keys().copied()) {
             let began = Instant::now();
             let mut may_repeat = true;
+
             // A step that is cancelled or fails may have been applied, so the view is put back only after a success.
             let mut known = state.standbys.insert(worker, None).flatten();
             let mut is_listed = false;
@@ -314,6 +326,7 @@ impl Holder {
                     view.position.ok_or_else(|| Trouble::Peer("its copy is missing or damaged".to_owned()))?;
                     step(state, (worker, view), is_listed)
                 });
+
                 match stepped {
                     Ok(()) => _ = state.standbys.insert(worker, known),
                     Err(Trouble::Changed) if attempt < ATTEMPTS_MAX => continue,
@@ -330,9 +343,11 @@ impl Holder {
                     Err(Trouble::InUse) => state.remove(worker, self.seat, "it still runs that worker itself"),
                     Err(trouble) => return Err(trouble),
                 }
+
                 break;
             }
         }
+
         self.record(link, state)
     }
 
@@ -343,6 +358,7 @@ impl Holder {
             CopyScope::Commit(may_remove) => (false, Some(may_remove)),
             CopyScope::Metadata => (false, None),
         };
+
         // Tables take long, so they are staged while writes to logs go on.
         let mut staged = BTreeMap::<usize, Staged>::new();
         let mut failed = Vec::new();
@@ -357,22 +373,27 @@ impl Holder {
                 }
             }
         }
+
         let mut state = self.turn(link)?;
         for (worker, reason) in &failed {
             state.remove(*worker, self.seat, reason);
         }
+
         if matches!(scope, CopyScope::Start(_)) {
             for view in state.standbys.values_mut() {
                 *view = None;
             }
         }
+
         self.for_each_standby(link, &mut state, |state, (worker, view), is_listed| {
             let none = Staged::new();
             let staged = if is_listed { Some(&none) } else { has_data.then(|| staged.get(&worker).unwrap_or(&none)) };
             self.update(link, state, (worker, view), staged, may_remove)
         })?;
+
         let position = (self.generation, state.batches);
         drop(state);
+
         match scope {
             CopyScope::Start(_) => {
                 self.has_begun.store(true, Ordering::Release);
@@ -391,6 +412,7 @@ impl Holder {
         if let Ok((file, _)) = self.open(path) {
             self.lengths.note_write(path, &file, range);
         }
+
         self.for_each_standby(link, &mut state, |state, (worker, view), is_listed| {
             let (file, found) = self.open(path)?;
             if is_listed || !self.has(view, path, &found)? {

@@ -76,6 +76,7 @@ impl Trouble {
             Self::Changed => "its files keep changing".to_owned(),
             Self::Cancelled => "it was stopped".to_owned(),
         };
+
         Diagnostic::new(Code::RunInterrupted, format!("cannot copy the state of worker {seat}: {reason}"))
             .hint("the job resumes from its last checkpoint")
     }
@@ -117,6 +118,7 @@ impl Link<'_> {
     pub fn call(&self, worker: usize, operation: Operation, content: &[u8]) -> Outcome<(Reply, Vec<u8>)> {
         let request = self.request(operation);
         self.check()?;
+
         let answer =
             if worker == self.ordinal() { self.copies.handle(&request, content) } else { self.send(worker, &request, content)? };
         match answer.0 {
@@ -164,6 +166,7 @@ impl Link<'_> {
         let (own, others) = workers.partition::<Vec<_>, _>(|worker| *worker == self.ordinal());
         let mut replies = BTreeMap::from_iter(own.into_iter().map(|own| (own, self.copies.handle(&request, &[]).0)));
         let message = message::encode(&request, &[]);
+
         let mut pending = Vec::from_iter(others.into_iter().map(|worker| (worker, self.transport.send(worker, message.clone()))));
         let mut enough_since = None;
         loop {
@@ -171,11 +174,13 @@ impl Link<'_> {
             if replies.values().any(|reply| matches!(reply, Reply::Superseded)) {
                 return Err(Trouble::Superseded);
             }
+
             let awaited = pending.iter().map(|(worker, _)| *worker).find(|worker| !self.transport.is_silent(*worker));
             let has_waited = |since: Instant| awaited.is_none() || since.elapsed() >= STRAGGLER_TIMEOUT;
             if pending.is_empty() || is_enough(&replies) && has_waited(*enough_since.get_or_insert_with(Instant::now)) {
                 return Ok(replies);
             }
+
             let awaited = awaited.unwrap_or(pending[0].0);
             pending.retain(|(worker, answer)| {
                 let Some(answer) = receive(answer, if *worker == awaited { POLL_INTERVAL } else { Duration::ZERO }) else {

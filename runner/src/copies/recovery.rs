@@ -39,12 +39,14 @@ impl Copies {
     ) -> Result<()> {
         let Settings { ordinal: seat, workers, wanted, ref start, .. } = self.settings;
         let record = self.standing(seat).record;
+
         // The others forget a worker that a rescale has removed, and every record of a job that no longer keeps copies.
         let is_claimed = record.as_ref().is_some_and(|record| record.start == *start && record.holder == seat);
         let may_have_copies = self.is_asked_for && transport.workers() > 1 && (wanted > 1 || !self.has_unrecorded_state());
         if is_claimed && (wanted == 1 || seat >= workers) || record.is_none() && !may_have_copies {
             return Ok(());
         }
+
         let link = Link { copies: self, transport, seat, generation: 0, is_cancelled };
         let recover = || loop {
             match find(&link, patience)? {
@@ -120,6 +122,7 @@ fn find(link: &Link<'_>, patience: Duration) -> Outcome<(Whereabouts, bool)> {
                 return Ok((Whereabouts::Unattended, records.all(|record| record.start != link.copies.settings.start)));
             }
         };
+
         // A volume that was set back to before its own last claim is outdated, whatever the record says.
         let position = survey.answers.get(&seat).and_then(|standing| standing.position);
         let is_whole = position.is_some_and(|(generation, _)| record.holder != seat || generation >= record.generation);
@@ -132,6 +135,7 @@ fn find(link: &Link<'_>, patience: Duration) -> Outcome<(Whereabouts, bool)> {
         if unattended_since.get_or_insert_with(Instant::now).elapsed() >= patience {
             return Ok((Whereabouts::Unattended, false));
         }
+
         link.wait_for("another worker to do its work while it fetches its state".to_owned())?;
     }
 }

@@ -129,10 +129,12 @@ pub(super) fn write(link: &Link<'_>, record: &Record, needs_all: bool) -> Outcom
             let is_needed = !is_stored(&replies);
             replies.extend(link.round(blank.into_iter(), write(true), |_| !is_needed)?);
         }
+
         if is_stored(&replies) {
             link.copies.set_wait(link.seat, None);
             return Ok(());
         }
+
         let missing = Vec::from_iter((0..all).filter(|worker| !is_done(&replies, worker)));
         link.wait_for(format!("{} to record who has the state of worker {}", crate::workers_text(&missing), link.seat))?;
     }

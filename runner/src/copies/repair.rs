@@ -44,10 +44,12 @@ pub(super) fn at_start(holder: &Holder, link: &Link<'_>) -> Outcome<()> {
         state.is_recorded = false;
         holder.record(link, &mut state)?;
     }
+
     let is_short = holder.turn(link)?.standbys.len() + 1 < holder.copies.wanted();
     if is_short && holder.scan()?.values().map(|file| file.bytes).sum::<u64>() <= QUICK_BYTES_MAX {
         check(holder, link)?;
     }
+
     Ok(())
 }
 
@@ -62,9 +64,11 @@ pub(super) fn check(holder: &Holder, link: &Link<'_>) -> Outcome<bool> {
     {
         return Err(Trouble::Superseded);
     }
+
     if !survey.can_write() {
         return Ok(false);
     }
+
     let standbys = {
         let mut state = holder.turn(link)?;
         for worker in Vec::from_iter(state.standbys.keys().copied()) {
@@ -74,21 +78,25 @@ pub(super) fn check(holder: &Holder, link: &Link<'_>) -> Outcome<bool> {
                 Some(_) | None => {}
             }
         }
+
         // A worker that was away, or has a new volume, gets the record.
         let is_known = survey.answers.values().all(|standing| standing.record.as_ref() == Some(&state.record));
         state.is_recorded &= is_known;
         holder.record(link, &mut state)?;
         Vec::from_iter(state.standbys.keys().copied())
     };
+
     if standbys.iter().any(|worker| !survey.answers.contains_key(worker)) {
         return Ok(false);
     }
+
     repairs.0.retain(|_, failed| failed.elapsed() < AVOID_TIME);
     let candidates = survey
         .answers
         .iter()
         .filter(|(worker, standing)| **worker != own && !standing.is_in_use && !repairs.0.contains_key(worker));
     let candidates = candidates.map(|(worker, standing)| (*worker, &standing.place)).collect();
+
     let chosen = choose(seat, link.transport.workers(), &holder.copies.settings.place, candidates, count);
     for worker in chosen.iter().copied().filter(|worker| !standbys.contains(worker)) {
         let reason = match add(holder, link, worker) {
@@ -102,25 +110,30 @@ pub(super) fn check(holder: &Holder, link: &Link<'_>) -> Outcome<bool> {
         repairs.0.insert(worker, Instant::now());
         return Ok(false);
     }
+
     {
         let mut state = holder.turn(link)?;
         if chosen.len() < count || chosen.iter().any(|worker| !state.standbys.contains_key(worker)) {
             return Ok(false);
         }
+
         let is_exact = state.standbys.len() == count;
         // A new standby may have got its copy from a volume that was being deleted.
         if !is_exact && state.extended.elapsed() < REMOVAL_DELAY {
             return Ok(false);
         }
+
         state.standbys.retain(|worker, _| chosen.contains(worker));
         state.is_recorded &= is_exact;
         holder.record(link, &mut state)?;
     }
+
     let is_unused = |worker: usize| worker != own && worker != seat && !chosen.contains(&worker);
     for (worker, _) in survey.answers.iter().filter(|(worker, standing)| standing.has_files && is_unused(**worker)) {
         // The next check tries again.
         let _kept = link.call(*worker, Operation::Discard, &[]);
     }
+
     Ok(seat == own && survey.silent().is_empty())
 }
 
@@ -146,6 +159,7 @@ pub(super) fn choose(
         chosen.push(worker);
         taken.push(place);
     }
+
     chosen
 }
 
@@ -154,6 +168,7 @@ fn add(holder: &Holder, link: &Link<'_>, worker: usize) -> Outcome<()> {
     let mut staged = Staged::new();
     let mut bytes = 0;
     link.call(worker, Operation::Unstage, &[])?;
+
     let view = holder.view_of(link, worker, false)?;
     let pace = |bytes: usize| thread::sleep(Duration::from_secs_f64(bytes as f64 / REPAIR_BYTES_PER_SECOND));
     for _ in 0..PASSES_MAX {
@@ -163,6 +178,7 @@ fn add(holder: &Holder, link: &Link<'_>, worker: usize) -> Outcome<()> {
             break;
         }
     }
+
     let mut state = holder.turn(link)?;
     let mut view = holder.view_of(link, worker, true)?;
     let mut attempts = 0..PASSES_MAX;
@@ -171,11 +187,13 @@ fn add(holder: &Holder, link: &Link<'_>, worker: usize) -> Outcome<()> {
             return Err(trouble);
         }
     }
+
     // It gets every write from here on, even if the record takes a while.
     state.standbys.insert(worker, Some(view));
     state.is_recorded = false;
     state.extended = Instant::now();
     holder.record(link, &mut state)?;
+
     let seat = holder.seat;
     let elapsed_ms = began.elapsed().as_millis() as u64;
     tracing::info!(bytes, elapsed_ms, "worker {worker} now has a current copy of the state of worker {seat}");

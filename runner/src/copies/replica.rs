@@ -99,6 +99,7 @@ impl Replica {
         if !self.folder.join(INDEX_FILE).try_exists()? {
             return Err(io::Error::other("its files were removed"));
         }
+
         let entries = self.lengths.entries();
         let found = self.layout.scan()?;
         self.lengths.remove_others(entries, found.keys());
@@ -110,6 +111,7 @@ impl Replica {
             let is_emptied = found.is_empty() && !known.is_empty();
             return if is_emptied { self.give_up(None) } else { Ok(()) };
         }
+
         for (path, (stamp, digest)) in known {
             match found.get(&path) {
                 Some(file) if file.stamp == stamp || Kind::of(&path) == Kind::Log => {}
@@ -117,6 +119,7 @@ impl Replica {
                 Some(_) | None => return self.give_up(Some(&path)),
             }
         }
+
         Ok(())
     }
 
@@ -138,6 +141,7 @@ impl Replica {
         if self.position().is_none() {
             return Ok(());
         }
+
         // A damaged log matters most, as a run might not notice it.
         let damaged = self.read_files(is_chosen)?.into_iter().max_by_key(|path| Kind::of(path) == Kind::Log);
         match damaged {
@@ -148,6 +152,7 @@ impl Replica {
             }
             None => {}
         }
+
         Ok(())
     }
 
@@ -174,6 +179,7 @@ impl Replica {
                 damaged.push(path);
             }
         }
+
         Ok(damaged)
     }
 
@@ -215,6 +221,7 @@ impl Replica {
             }
             files.insert(path, file.digest);
         }
+
         Ok(Listing { position: None, files, log_lengths: BTreeMap::new() })
     }
 
@@ -233,6 +240,7 @@ impl Replica {
         if !folder.is_dir() {
             create_directory(&folder).map_err(refused)?;
         }
+
         for chunk in chunks {
             let part = content.split_off(..chunk.bytes).ok_or_else(|| Error::Refused("a message is truncated".to_owned()))?;
             let path = folder.join(staged_name(generation, chunk.file));
@@ -241,15 +249,18 @@ impl Replica {
             if file.metadata().map_err(refused)?.len() < chunk.offset {
                 return Err(Error::Refused("a part of a file is missing".to_owned()));
             }
+
             if let Err(error) = file.write_all_at(part, chunk.offset) {
                 // The space is better used for this worker's own checkpoints.
                 self.unstage();
                 return Err(refused(error));
             }
+
             if (chunk.offset + part.len() as u64) / UNSYNCED_BYTES_MAX > chunk.offset / UNSYNCED_BYTES_MAX {
                 file.sync_data().map_err(Error::Fatal)?;
             }
         }
+
         Ok(())
     }
 
@@ -257,19 +268,23 @@ impl Replica {
         if batch.position.is_some() && batch.position == self.position() {
             return Ok(());
         }
+
         self.check_base(batch.base)?;
         for path in batch.puts.keys().chain(&batch.removals) {
             self.file(path)?;
         }
+
         let mut lengths =
             BTreeMap::from_iter(self.layout.scan().map_err(refused)?.into_iter().map(|(path, file)| (path, file.bytes)));
         for path in &batch.removals {
             lengths.remove(path);
         }
+
         lengths.extend(batch.puts.iter().map(|(path, (_, digest))| (path.clone(), digest.bytes)));
         if batch.fingerprint.is_some_and(|expected| expected != fingerprint(lengths.iter().map(|(path, bytes)| (path, *bytes)))) {
             return Err(Error::Refused("its copy has other files than expected".to_owned()));
         }
+
         let staging = self.folder.join(STAGING_FOLDER);
         let mut digests = self.index.digests.clone();
         let mut logs = Vec::new();
@@ -286,19 +301,23 @@ impl Replica {
             changes.insert(path.clone(), Some(name));
             logs.extend(batch.log_lengths.get(path).map(|bytes| (path, found.inode, *bytes)));
         }
+
         digests.0.retain(|path, _| lengths.contains_key(path));
         if !batch.puts.is_empty() {
             sync_directory(&staging).map_err(Error::Fatal)?;
         }
+
         self.index = Index { position: batch.position, is_standby: batch.position.is_some(), digests, changes };
         self.damage = None;
         self.save().and_then(|()| self.apply()).map_err(Error::Fatal)?;
         for (path, inode, bytes) in logs {
             self.lengths.set(path, inode, bytes);
         }
+
         if batch.clears_staged {
             self.unstage();
         }
+
         Ok(())
     }
 
@@ -325,10 +344,12 @@ impl Replica {
             file.set_len(bytes).map_err(refused)?;
         }
         file.sync_data().map_err(Error::Fatal)?;
+
         // After a full message, more of the same record may follow.
         if content.len() < CONTENT_BYTES_MAX {
             self.lengths.note_write(path, &file, &(offset..offset + content.len() as u64));
         }
+
         Ok(())
     }
 
@@ -370,6 +391,7 @@ impl Replica {
         let root = &self.layout.root;
         let staging = self.folder.join(STAGING_FOLDER);
         let mut changes = Vec::from_iter(std::mem::take(&mut self.index.changes));
+
         // A start may read the folder meanwhile, and takes a marker of published output without its manifest for damage.
         changes.sort_by_key(|(path, staged)| (staged.is_none(), path.ends_with("-shown.json")));
         let mut touched = BTreeSet::new();
@@ -383,13 +405,16 @@ impl Replica {
             if_found(staged.map_or_else(|| fs::remove_file(&target), |name| fs::rename(staging.join(name), &target)))?;
             touched.insert(folder);
         }
+
         for folder in &touched {
             if_found(sync_directory(folder))?;
         }
+
         for folder in touched.iter().rev() {
             // This fails for one that has files.
             let _kept = folder.ancestors().take_while(|folder| folder != root).try_for_each(fs::remove_dir);
         }
+
         Ok(())
     }
 }

@@ -88,6 +88,7 @@ impl Copies {
     pub fn open(mut settings: Settings) -> Result<Arc<Self>> {
         let is_asked_for = settings.wanted > 1;
         settings.wanted = settings.wanted.clamp(1, settings.workers);
+
         let open = |seat: usize| {
             let folder = settings.folder_of(seat);
             let root = if seat == settings.ordinal { settings.layout.root.clone() } else { folder.join("volume") };
@@ -96,10 +97,12 @@ impl Copies {
             let standing = Mutex::new(Standing { promised, record, place: settings.place.clone(), ..Standing::default() });
             Ok(Seat { folder, standing, recording: Mutex::default(), replica: Mutex::new(replica) })
         };
+
         let seats = (0..WORKERS_MAX).map(open).collect::<io::Result<_>>().map_err(|error| unusable(&settings.folder, &error))?;
         let this =
             Self { settings, is_asked_for, seats, staged: AtomicU64::new(0), waits: Mutex::default(), failure: OnceLock::new() };
         this.verify();
+
         // A start reads these before it claims the seat.
         this.check(this.settings.ordinal, &|path| Kind::of(path) == Kind::Metadata)?;
         this.failure().map_or(Ok(Arc::new(this)), Err)
@@ -165,6 +168,7 @@ impl Copies {
                         .and_then(|file| Digest::of_file(&file, &pace))
                         .is_ok_and(|found| found == expected)
                 };
+
                 if !pause(Duration::ZERO)
                     || !is_intact && self.change(at, |replica| replica.report_damage(&path, expected)).is_err()
                 {
@@ -184,6 +188,7 @@ impl Copies {
                 warn_unless_removed(&seat.folder);
             }
         }
+
         if *wanted == 1 {
             warn_unless_removed(folder);
         }
@@ -260,6 +265,7 @@ impl Copies {
             None if request.seat >= WORKERS_MAX => Err(Error::Refused(format!("there is no worker {}", request.seat))),
             None => self.perform(request, content, &mut fetched),
         };
+
         match reply {
             Ok(reply) => (reply, fetched),
             Err(Error::Refused(reason)) => (Reply::Failed(reason), Vec::new()),
@@ -277,6 +283,7 @@ impl Copies {
             Operation::Promise if matches!(seat.record(generation, None)?, Reply::Superseded) => return Ok(Reply::Superseded),
             _ => {}
         }
+
         // A promise waits here for a batch that is being applied, and later ones see it.
         let mut replica = lock(&seat.replica);
         let Standing { promised, is_in_use, .. } = self.standing(at);
@@ -305,6 +312,7 @@ impl Copies {
             Operation::Discard if at != self.settings.ordinal => replica.discard().map_err(Error::Fatal),
             Operation::Discard | Operation::Read | Operation::Write { .. } | Operation::Fetch { .. } => Ok(()),
         };
+
         seat.show(&replica);
         done.map(
             |()| if matches!(request.operation, Operation::Promise) { Reply::Standing(self.standing(at)) } else { Reply::Done },
@@ -341,8 +349,10 @@ impl Seat {
         if known.is_none() && record.is_some_and(|(_, enrolls)| !enrolls) {
             return Ok(Reply::Blank);
         }
+
         let newest =
             known.iter().chain(record.map(|(record, _)| record)).max_by_key(|record| (record.generation, record.revision));
+
         let stored = Stored { promised: generation, record: newest.cloned() };
         if (stored.promised, &stored.record) != (promised, &known) {
             write_checked(&self.folder, RECORD_FILE, &stored).map_err(Error::Fatal)?;
@@ -350,6 +360,7 @@ impl Seat {
             standing.promised = stored.promised;
             standing.record = stored.record;
         }
+
         Ok(Reply::Done)
     }
 }

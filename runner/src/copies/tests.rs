@@ -326,9 +326,11 @@ fn a_standby_takes_over_with_every_write_and_fences_the_holder() {
     let (job, zombie) = Job::running(3, 2);
     append(&job, (0, &zombie), 2, b"acknowledged").unwrap();
     job.cut_off(&[0]);
+
     let heir = job.run(1, 0).unwrap();
     assert_eq!(job.read(1, 0, LOG).unwrap(), b"\0\0acknowledged");
     assert_eq!(job.read(1, 0, TABLES).unwrap(), vec![1; LARGE_BYTES]);
+
     job.expect_standbys(1, &[2]);
     job.cut_off(&[]);
     assert_eq!(append(&job, (0, &zombie), 14, b"late").unwrap_err().code, Code::RunInterrupted);
@@ -364,9 +366,11 @@ fn a_minority_cannot_claim_and_an_emptied_volume_is_no_vote() {
     drop(claim);
     job.cut_off(&[0, 2]);
     assert_eq!(job.run(1, 0).unwrap_err().code, Code::RunInterrupted);
+
     job.empty(2);
     job.cut_off(&[0]);
     assert_eq!(job.run(1, 0).unwrap_err().code, Code::RunInterrupted);
+
     job.cut_off(&[]);
     job.run(1, 0).unwrap();
 }
@@ -413,6 +417,7 @@ fn a_worker_that_returns_gets_only_what_it_lacks_and_the_spare_copy_goes() {
     let (job, claim) = Job::running(3, 2);
     drop(claim);
     job.cut_off(&[0]);
+
     let heir = job.run(1, 0).unwrap();
     job.expect_standbys(1, &[2]);
     job.write(1, 0, "checkpoints/0123456789abcdef/v2.json", b"second");
@@ -421,6 +426,7 @@ fn a_worker_that_returns_gets_only_what_it_lacks_and_the_spare_copy_goes() {
     job.network.bytes.store(0, Ordering::Relaxed);
     job.cut_off(&[]);
     job.expect_standbys(1, &[0]);
+
     assert!(job.network.bytes.load(Ordering::Relaxed) < LARGE_BYTES / 10);
     assert_eq!(
         (job.read(0, 0, MANIFEST), job.read(0, 0, "checkpoints/0123456789abcdef/v2.json")),
@@ -475,6 +481,7 @@ fn a_damaged_copy_is_found_and_fetched_again() {
     let (job, claim) = Job::running(3, 2);
     let standby = job.copies(1);
     let file = job.file(1, 0, TABLES);
+
     let damages: [(&dyn Fn(), &dyn Fn()); 2] =
         [(&|| flip_a_bit(&file), &|| standby.scrub(&|_| true)), (&|| fs::remove_file(&file).unwrap(), &|| standby.verify())];
     for (damage, find) in damages {
@@ -513,6 +520,7 @@ fn a_backup_from_before_the_last_claim_is_brought_up_to_date_before_a_start_read
     let (job, claim) = Job::running(3, 2);
     let restore = job.back_up_first_volume();
     drop(claim);
+
     let claim = job.run(0, 0).unwrap();
     job.write(0, 0, MANIFEST, b"later");
     copy(&claim, CopyScope::Metadata).unwrap();
@@ -534,6 +542,7 @@ fn a_smaller_job_finds_a_state_that_only_a_donor_has() {
     job.deploy(2, 2, 3);
     job.recover(0, false).unwrap();
     assert_eq!(job.read(0, 0, LOG).unwrap(), b"only on 0 and 2");
+
     job.deploy(1, 1, 2);
     job.recover(0, false).unwrap();
     assert_eq!(job.copies(1).standbys(0), [0; 0], "nobody keeps the copies of a job without any current");
@@ -549,6 +558,7 @@ fn standbys_are_on_other_nodes_and_in_other_zones_and_follow_the_seat() {
     };
     assert_eq!(choose(&places, 0, 0, 4), [3, 2, 4, 1]);
     assert_eq!(choose(&places, 0, 1, 2), [0, 3], "the home comes first");
+
     let unknown = vec![Place::default(); 4];
     assert_eq!(Vec::from_iter((0..4).flat_map(|seat| choose(&unknown, seat, seat, 1))), [1, 2, 3, 0]);
 }
@@ -564,9 +574,11 @@ fn paths_outside_a_copy_and_broken_messages_are_refused() {
         message(Operation::Put { chunks: vec![Chunk { file: 0, offset: 0, bytes: 1 }], batch: Some(batch) })
     };
     job.write(0, 0, "owner.json", b"private");
+
     for path in ["owner.json", "../0/owner.json", "checkpoints/../owner.json", "/owner.json", ".ingest/../owner.json"] {
         assert!(is_refused(&put(path)) && is_refused(&message(Operation::Fetch { path: path.to_owned(), offset: 0 })), "{path}");
     }
+
     let whole = put(MANIFEST);
     assert!((0..whole.len()).all(|bytes| is_refused(&whole[..bytes])));
     assert!(!is_refused(&whole));

@@ -94,6 +94,7 @@ impl Layout {
             return is_plain(rest);
         }
         let Some(rest) = path.strip_prefix(&self.checkpoints) else { return false };
+
         let is_revision = |name: &str| name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
         MARKERS.contains(&rest) || is_plain(rest) && (self.logs.is_none() || rest.split('/').next().is_some_and(is_revision))
     }
@@ -120,11 +121,13 @@ impl Layout {
                 }
             }
         }
+
         let mut later = None;
         for (path, file) in files.iter_mut().rev().filter(|(path, _)| path.ends_with(SEGMENT_ENDING)) {
             let folder = path.rsplit_once('/').map(|(folder, _)| folder);
             file.is_sealed = std::mem::replace(&mut later, folder) == folder;
         }
+
         Ok(files)
     }
 }
@@ -154,6 +157,7 @@ impl Digest {
             pace(block.len() as u64)?;
             block.clear();
         }
+
         Ok(Self { bytes, xxh3: hasher.finish() })
     }
 }

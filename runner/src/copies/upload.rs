@@ -31,11 +31,13 @@ impl<'a> Upload<'a> {
             if part.len() != wanted {
                 return Err(Trouble::Changed);
             }
+
             if self.content.len() + wanted > CONTENT_BYTES_MAX {
                 self.flush()?;
             }
             hasher.write(&part);
             self.chunks.push(Chunk { file, offset, bytes: wanted });
+
             if self.content.is_empty() {
                 self.content = part
             } else {

@@ -19,8 +19,10 @@ impl Pem {
         let mut ca = CertificateParams::new(Vec::new())?;
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         ca.distinguished_name.push(DnType::CommonName, "tiderace run");
+
         let mut worker = CertificateParams::new(vec![WORKER_NAME.to_owned()])?;
         worker.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+
         let ca_pem = ca.self_signed(&ca_key)?.pem();
         let certificate = worker.signed_by(&key, &Issuer::new(ca, ca_key))?.pem();
         Ok(Self { ca: ca_pem, certificate, key: key.serialize_pem() })

@@ -70,6 +70,7 @@ impl Group {
         let Some(is_standby) = self.takeovers().map(|takeovers| takeovers.is_standby()) else {
             return Leases { process, numbers: [(self.ordinal, node.incarnation())].into() };
         };
+
         let held = |(worker, lease): (usize, &Option<Lease>)| {
             let is_wanted = node.failure().is_none() && (worker == self.ordinal || is_standby);
             lease.filter(|lease| is_wanted && lease.process == process).map(|lease| (worker, lease.number))
@@ -84,6 +85,7 @@ impl Group {
         let lease_in = move |node: &Node| node.log().state().leases.get(worker).copied().flatten();
         let held = lease_in(&self.node());
         let current = Arc::downgrade(&self.node);
+
         move || {
             let Some(node) = current.upgrade().map(|current| current.get()) else { return false };
             // The others may have left a job that has finished.
@@ -113,6 +115,7 @@ impl Group {
             "cannot take over from a lost worker: {}",
             error.message
         );
+
         if let Some(mut takeovers) = self.takeovers() {
             takeovers.declined = Some((error.clone(), Instant::now()));
         }

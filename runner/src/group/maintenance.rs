@@ -25,6 +25,7 @@ pub(super) fn run(group: &Group, copies: &Copies, end: &Receiver<()>) {
             }
             is_tidy = true;
         }
+
         copies.verify();
         if scrubbed.elapsed() >= SCRUB_INTERVAL {
             let verified = Cell::new(Instant::now());

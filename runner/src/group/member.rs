@@ -70,14 +70,17 @@ impl Runner<'_> {
         let failover = member.failover.as_ref();
         group.warm.set_ordinal(group.ordinal);
         group.ends_preloads.store(false, Ordering::Relaxed);
+
         if let Some(failover) = failover {
             standby::prepare(group, failover);
         }
+
         let ended = thread::scope(|scope| {
             let [(_checking, end), (_maintaining, maintenance_end), (_loading, loading_end)] = [(); 3].map(|()| mpsc::channel());
             if let Some(copies) = &group.copies {
                 spawn(scope, "copies", move || maintenance::run(group, copies, &maintenance_end))?;
             }
+
             // The job goes on without this worker until it has loaded its state.
             if self.wait_for_repair(group, events)? {
                 let loading = spawn(scope, "preload", || preload::load(member, &self.options, group.ordinal))?;
@@ -87,6 +90,7 @@ impl Runner<'_> {
                     group.pause(IDLE_POLL_INTERVAL, &|| loading.is_finished());
                 }
             }
+
             // The lease of an absent worker may come at once, and whoever gets it looks for the markers of all others.
             if let Some(failover) = failover
                 && !group.has_stopped_takeovers()
@@ -94,6 +98,7 @@ impl Runner<'_> {
                 failover.output.mark();
             }
             group.announce();
+
             let probe = |failover: &Failover<'_>| match failover.mirror {
                 Some(mirror) => mirror.probe(),
                 None => Some(StorageProbe::of_volume(failover.work.join(PROBE_FILE))),
@@ -102,6 +107,7 @@ impl Runner<'_> {
                 spawn(scope, "self-check", move || self_check::run(group, probe, &end))?;
                 spawn(scope, "preload", move || preload::run(member, &self.options, &loading_end))?;
             }
+
             let mut running = BTreeSet::from([group.ordinal]);
             let mut before_run = |leases: &Leases| {
                 let Some(failover) = failover else { return Ok(()) };
@@ -113,6 +119,7 @@ impl Runner<'_> {
                 }
                 failover.mirror.map_or(Ok(()), |mirror| mirror.catch_up(group.state().has_checkpointed, failover.progress))
             };
+
             let mut own = LeaseHolder::new(member, group.ordinal, failover.and_then(|failover| failover.mirror), &mut before_run);
             own.unused_plan = Some(plan);
             let ended = self.run(&mut own, events);
@@ -120,6 +127,7 @@ impl Runner<'_> {
             group.ends_preloads.store(true, Ordering::Relaxed);
             ended
         });
+
         // The process may stay up for a long time, unless it was ordered to stop: a rescale may follow that.
         let kept = matches!(ended, Ok((RunEnd::Ordered(_), _))).then_some(group.ordinal);
         group.warm.trim(kept.as_slice(), &[], 0);
@@ -132,6 +140,7 @@ impl Runner<'_> {
         let Some(copies) = group.copies() else {
             return Ok(false);
         };
+
         let events = RefCell::new(events);
         let failure = RefCell::new(None);
         let is_cancelled = || {
@@ -199,14 +208,17 @@ impl<'a> LeaseHolder<'a> {
                 group.renew()?;
             }
             self.joined_with = group.leases();
+
             let lease = self.joined_with.of(self.ordinal);
             self.claim.take_if(|(known, claim)| Some(*known) != lease || claim.is_superseded());
             if lease.is_some() || !is_own {
                 return Ok(lease);
             }
+
             events.idle();
             group.pause(IDLE_POLL_INTERVAL, &|| group.leases() != self.joined_with);
         }
+
         Ok(None)
     }
 
@@ -215,6 +227,7 @@ impl<'a> LeaseHolder<'a> {
         let group = self.member.group;
         let ordinal = self.ordinal;
         let is_open = || group.leases().of(ordinal) == self.joined_with.of(ordinal) && !stop.is_requested();
+
         // Counted, as the clock goes on while a process is paused.
         let polls = group.takeover_time().as_millis() / IDLE_POLL_INTERVAL.as_millis();
         if matches!(error.code, Code::SinkFenced | Code::CommitMismatch | Code::ChangesGone) && polls > 0 && is_open() {
@@ -230,6 +243,7 @@ impl<'a> LeaseHolder<'a> {
         let group = self.member.group;
         let events = RefCell::new(events);
         let Some(copies) = group.copies().filter(|_| self.claim.is_none()) else { return Ok(true) };
+
         let is_cancelled = || {
             events.borrow_mut().idle();
             stop.is_requested() || self.must_abort()
@@ -239,6 +253,7 @@ impl<'a> LeaseHolder<'a> {
             Err(error) if error.code == Code::RunInterrupted => {}
             Err(error) => return Err(error),
         }
+
         Ok(self.claim.is_some())
     }
 }
@@ -252,15 +267,18 @@ impl Membership for LeaseHolder<'_> {
                 break lease;
             }
         };
+
         let member = self.member;
         let ordinal = self.ordinal;
         let plan = self.unused_plan.take().map_or_else(|| events.replanning().and_then(|()| (member.plan)(ordinal)), Ok)?;
         for view in plan.views.values() {
             view.set_keeps_final_rows(false);
         }
+
         if self.identity.take_if(|(known, _)| *known != lease).is_some() {
             self.overwrites = 0;
         }
+
         let (_, worker) = self.identity.get_or_insert_with(|| {
             let node = member.group.node();
             let worker = Worker::new(ordinal, member.group.workers, lease.1, node.log(), node.network_of(ordinal));
@@ -268,16 +286,19 @@ impl Membership for LeaseHolder<'_> {
             (lease, worker.expecting_checkpoint(member.expects_checkpoint).with_warm_state(member.group.warm.clone()))
         });
         let worker = &worker.clone().with_standbys(self.claim.as_ref().map(|(_, claim)| claim.standbys()));
+
         // The workers in this process share its memory and its CPUs.
         let mut options = runner.options.clone();
         let workers = self.joined_with.numbers.keys().copied();
         options.pin &= workers.len() == 1;
         options.memory_bytes = member.group.absent.share(member.state_bytes(&options, &self.joined_with), ordinal, workers);
+
         let run =
             (!runner.stop.is_requested()).then(|| runner::start(Arc::new(plan), options, Some(worker), events)).transpose()?;
         if let Some(run) = run.as_ref().filter(|_| ordinal == member.group.ordinal) {
             *lock(&member.group.own_job) = Arc::downgrade(&run.job);
         }
+
         Ok(run)
     }
 
@@ -298,14 +319,17 @@ impl Membership for LeaseHolder<'_> {
         if !group.has_failover() {
             return end;
         }
+
         if let RunEnd::Failed(error) = &end {
             self.await_lost_lease(error, stop);
         }
+
         let now = group.leases();
         let is_held = now.of(ordinal) == before.of(ordinal);
         if job.has_stuck_threads() {
             // No other worker may copy from files that can still change, or into them.
             std::mem::forget(self.claim.take());
+
             // The process must end, but what the run has made of a lost lease, such as an outdated volume, is not the cause.
             let error = Diagnostic::new(
                 Code::RunInterrupted,
@@ -318,6 +342,7 @@ impl Membership for LeaseHolder<'_> {
                 end => end,
             };
         }
+
         let is_behind = |mirror: &WorkingDirectory| mirror.is_behind(&standby::log).unwrap_or(false);
         RunEnd::Interrupted(match end {
             // The next run reports a failure of the node, unless it can be renewed.

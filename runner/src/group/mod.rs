@@ -114,6 +114,7 @@ impl Group {
         let (ordinal, workers) = config.peers.as_ref().map_or((0, 1), |peers| (peers.ordinal, peers.addresses.len()));
         let takeovers = config.failover_timeout.map(|_| Mutex::default());
         let node = RwLock::new(Arc::new(Node::start(config).map_err(|error| diagnostic(&error))?));
+
         Ok(Self {
             node: Arc::new(CurrentNode { node, workers }),
             copies,
@@ -215,10 +216,12 @@ impl Group {
             if left.is_zero() || is_due() {
                 return;
             }
+
             let mut seen = lock(&self.seen);
             if seen.0 != applied {
                 *seen = (applied, Instant::now());
             }
+
             let quiet = seen.1.elapsed();
             drop(seen);
             log.wait(applied, left.min(CHECK_INTERVAL_MIN.max(quiet / 2)));
@@ -245,6 +248,7 @@ impl Group {
         let state = self.state();
         let has_reported = state.members.get(self.ordinal).is_some_and(|member| member.has_reported);
         let waits_for_copies = self.copies().is_some_and(|copies| copies.waiting_for().is_some());
+
         self.workers > 1
             && (has_reported
                 || waits_for_copies
@@ -261,12 +265,14 @@ impl Group {
         {
             return Some(format!("worker {standby} to hand its work back; the leader has found that worker {worker} {fault}"));
         }
+
         if let Some(what) = self.copies().and_then(|copies| copies.waiting_for()) {
             return Some(what);
         }
         if let Some((peer, refusal)) = needed(&status, &state).find_map(|peer| Some((peer.ordinal, peer.refusal.as_ref()?))) {
             return Some(format!("worker {peer}, which was refused ({}: {refusal})", diagnostic(refusal).code));
         }
+
         let missing: Vec<usize> = needed(&status, &state).filter(|peer| !peer.reachable).map(|peer| peer.ordinal).collect();
         if !missing.is_empty() {
             return Some(format!("{} to become reachable", workers_text(&missing)));
@@ -277,6 +283,7 @@ impl Group {
         if status.leader.is_none() {
             return Some("the election of a Raft leader".to_owned());
         }
+
         let task = match state.phase {
             Phase::Join => "join",
             Phase::Store => "store the checkpoint",
@@ -286,6 +293,7 @@ impl Group {
             Phase::Run if !state.is_waiting() => return None,
             Phase::Run => "prepare a checkpoint",
         };
+
         let awaited: Vec<usize> = state.awaited().collect();
         let obstacle = self.obstacle().filter(|_| state.phase == Phase::Join);
         let obstacle = obstacle.map(|code| format!("; worker {} has failed to take over ({code})", self.ordinal));
@@ -299,6 +307,7 @@ impl Group {
         if let Some(failure) = self.failure_of_copies() {
             return RunEnd::Failed(failure);
         }
+
         let interruption = match (waited, job.outcome(), node.failure()) {
             (Err(error), ..) if error.code != Code::RunInterrupted => return RunEnd::Failed(error),
             (Ok(_), Some(Outcome::Finished), _) => return RunEnd::Finished,
@@ -308,9 +317,11 @@ impl Group {
             (Err(error), ..) => Some(error.message),
             (Ok(_), ..) => None,
         };
+
         if is_asked() {
             return RunEnd::Stopped { interruption };
         }
+
         let reason = interruption.unwrap_or_else(|| "another worker is shutting down".to_owned());
         if job.has_stuck_threads() {
             // The thread could still write, so the next run needs a new process.
@@ -318,6 +329,7 @@ impl Group {
             let hint = "the job resumes from its last checkpoint when this worker is restarted";
             return RunEnd::Failed(Diagnostic::new(Code::RunInterrupted, message).hint(hint));
         }
+
         RunEnd::Interrupted(reason)
     }
 
@@ -331,12 +343,14 @@ impl Group {
         let is_standby =
             |peer: &PeerStatus| peer.reachable && self.copies().is_some_and(|copies| copies.has_copy(self.ordinal, peer.ordinal));
         let peers = self.status().peers;
+
         // A minority could begin a run with this worker's vote, but neither finish a checkpoint nor drain.
         let leaves_quorum = is_quorum(self.workers, peers.iter().filter(|peer| peer.reachable).map(|peer| peer.ordinal));
         let hands_over = leaves_quorum && state.allows_takeover() && peers.iter().any(is_standby);
         if hands_over {
             self.node().hand_over();
         }
+
         let has_moved_on = |state: &State| state.run > run && state.started_us.is_some();
         let is_done =
             |state: &State| if hands_over && self.status().leader.is_some() { has_moved_on(state) } else { state.is_end_known() };
@@ -365,6 +379,7 @@ fn needed<'a>(status: &'a Status, state: &'a State) -> impl Iterator<Item = &'a 
 /// Gives an error of the cluster its code and hint.
 pub fn diagnostic(error: &tiderace_cluster::Error) -> Diagnostic {
     use tiderace_cluster::Error;
+
     let (code, hint) = match error {
         Error::PeerMismatch(_) => (Code::PeerMismatch, "start all workers with the same image, job, deploy epoch and --peers"),
         Error::BadFrame(_) => (Code::BadFrame, "check the network between the workers; the job resumes from its last checkpoint"),

@@ -63,6 +63,7 @@ impl OutputFolders {
                 return Err(not_shared(sink, folder, &why));
             }
         }
+
         Ok(())
     }
 

@@ -36,10 +36,12 @@ pub(super) fn run(member: &Member<'_>, options: &RunOptions, end: &Receiver<()>)
         group.warm.trim(&[&running[..], &[group.ordinal]].concat(), &followed, member.state_bytes(options, &group.leases()));
         let state = group.state();
         let began = Instant::now();
+
         // Until then, it is unknown how much memory this worker's own state needs, and the copies may be those before a rescale.
         has_run |= state.started_us.is_some() && state.has_checkpointed && !running.is_empty();
         let wanted = (state.complete, state.run, followed.clone());
         let is_new = state.run != loaded.1 || followed.iter().any(|worker| !loaded.2.contains(worker));
+
         // While no rows flow, a takeover may be near.
         let is_urgent = is_new || state.started_us.is_none() || state.stop.is_some();
         if has_run && wanted != loaded && (is_urgent || began >= rest.until || idle_time(group) >= rest.idle) {

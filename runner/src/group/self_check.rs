@@ -60,11 +60,13 @@ impl Check {
             }
             None => (self.running.is_some() && self.began.elapsed() >= timeout).then(|| format!("no answer within {timeout:?}")),
         };
+
         if let Some(failure) = failure
             && !std::mem::replace(&mut self.is_failing, true)
         {
             tracing::warn!("this worker {}: {failure}", self.fault);
         }
+
         if (is_wanted || self.is_failing) && self.running.is_none() && self.began.elapsed() >= timeout / CHECKS_PER_TIMEOUT {
             let probe = probe.clone();
             let write = self.write;
@@ -87,6 +89,7 @@ pub(super) fn run(group: &Group, probe: StorageProbe, end: &Receiver<()>) {
     let mut progressed = Instant::now();
     let mut complete = 0;
     let mut heartbeats = Heartbeats::default();
+
     while end.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         let state = group.state();
         // That barrier waits for a sink's target, possibly for hours.
@@ -94,11 +97,13 @@ pub(super) fn run(group: &Group, probe: StorageProbe, end: &Receiver<()>) {
         if std::mem::replace(&mut complete, state.complete) != state.complete || !state.is_waiting() || is_publishing {
             progressed = Instant::now();
         }
+
         let is_late = progressed.elapsed() >= timeout / CHECKS_PER_TIMEOUT;
         let is_wanted = is_late || standby_for(&state, group.ordinal).is_some();
         for check in &mut checks {
             check.poll(&probe, is_wanted, timeout);
         }
+
         let job = lock(&group.own_job).upgrade();
         let silence = heartbeats.silence(&job.as_ref().map_or_else(Vec::new, |job| job.heartbeats()), Instant::now());
         let mut health = Health::default();

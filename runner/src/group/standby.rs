@@ -57,6 +57,7 @@ pub(super) fn spawn<'s>(
             group.pause(IDLE_POLL_INTERVAL, &|| group.leases() != before);
         }
     };
+
     if let Err(error) =
         thread::Builder::new().name(format!("standby-{ordinal}")).stack_size(STACK_BYTES).spawn_scoped(scope, stand_by)
     {
@@ -75,9 +76,11 @@ fn take_over(
 ) -> Result<()> {
     let group = member.group;
     failover.output.check_markers(group)?;
+
     let location = failover.mirror.map(|mirror| location_of(mirror.path()));
     let source = location.as_ref().map_or_else(|| "its copies".to_owned(), |location| location.display().to_string());
     tracing::warn!("worker {ordinal} is lost: taking over from it, with its state from {source}");
+
     let work = failover.work.join(DIRECTORY);
     let workers = member.group.workers;
     let (prepared, refresh) = group.absent.take_bucket(ordinal).map(|bucket| (bucket.mirror, bucket.refresh)).unzip();
@@ -89,6 +92,7 @@ fn take_over(
         checkpoints.directory = in_bucket.or_else(in_copy).ok_or_else(|| Diagnostic::internal("a failover has no source"))?;
         lock(&group.volumes).insert(ordinal, checkpoints.directory.clone());
     }
+
     let ended = {
         let mut catch_up = |_: &Leases| {
             let Some(mirror) = &mirror else { return Ok(()) };
@@ -101,6 +105,7 @@ fn take_over(
         *identity = holder.identity.take();
         ended
     };
+
     let result = ended.and_then(|(end, run)| {
         // A stuck thread could still write to the folder that the next takeover would use.
         if run.is_some_and(|run| run.job.has_stuck_threads()) || matches!(end, RunEnd::Finished | RunEnd::Ordered(_)) {
@@ -108,8 +113,10 @@ fn take_over(
         }
         if let RunEnd::Failed(error) = end { Err(error) } else { Ok(()) }
     });
+
     tracing::info!("no longer running worker {ordinal}");
     lock(&group.volumes).remove(&ordinal);
+
     match (mirror, refresh.filter(|_| !group.state().has_checkpointed)) {
         (Some(mirror), Some(refresh)) => group.absent.keep_bucket(ordinal, PreparedBucket { mirror, refresh }),
         (mirror, _) => {
@@ -118,5 +125,6 @@ fn take_over(
             }
         }
     }
+
     result
 }

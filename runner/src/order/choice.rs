@@ -140,6 +140,7 @@ impl Found {
         let version = self.stored.version();
         let mut started = StartedFrom::new(&order.id, StartSource::Checkpoint, format!("resumed from checkpoint {version}"));
         started.checkpoint = Some(version);
+
         if let Some(StartRecord { started: first, .. }) = self.start.clone().filter(|_| self.is_of(order)) {
             started.changes = first.changes;
             started.dropped = first.dropped;
@@ -147,6 +148,7 @@ impl Found {
             started.advice = first.advice;
             started.is_committed = true;
         }
+
         started
     }
 
@@ -199,6 +201,7 @@ impl Starting<'_> {
         let newest = folders.first().map(|folder| self.open(volumes, folder)).transpose()?.flatten();
         let found = newest.as_ref().map(|(found, _)| found);
         found.map_or(Ok(()), |found| self.check_owner(volumes, found))?;
+
         let starting = Self { rank_min, restores: found.map(Found::restores).unwrap_or_default(), ..self.clone() };
         let outcome = starting.choose(
             volumes,
@@ -246,9 +249,11 @@ impl Starting<'_> {
                 Move::ByDefault => newest.start.is_none(),
                 Move::FromNowhere | Move::FromElsewhere => true,
             };
+
         if is_outdated && self.moved == Move::FromElsewhere && policy == StatePolicy::Keep {
             return Err(directory_changed().into());
         }
+
         if is_outdated && (!newest.is_same_job || self.has_slot) {
             let message = "started with empty state, as the checkpoint in its directory is not of the revision that ran last";
             let mut started = StartedFrom::new(&self.order.id, StartSource::Empty, message);
@@ -256,13 +261,16 @@ impl Starting<'_> {
             started.dropped = vec![ALL_OPERATORS.to_owned()];
             return self.start_empty(volumes, started, Some(&newest.stored));
         }
+
         let source = if is_outdated { StartSource::EarlierCheckpoint } else { StartSource::Checkpoint };
         let is_unchanged = newest.is_same_job && (is_done || newest.stored.shape() == self.shape);
         if is_unchanged || policy == StatePolicy::Keep {
             return self.resume(newest, Some(gathered), source, None);
         }
+
         let may_go_back = matches!(policy, StatePolicy::KeepOrEmpty | StatePolicy::Stateless) && !self.has_slot;
         let way_back = if may_go_back { self.find_earlier(volumes, earlier) } else { None };
+
         // Taking back a change that dropped state asks for that state, even if the little that came since would fit.
         let is_taken_back =
             way_back.is_some() && !newest.is_same_job && newest.start.as_ref().is_some_and(|one| one.has_replaced_state);
@@ -273,15 +281,18 @@ impl Starting<'_> {
                 resumed => return resumed,
             }
         }
+
         let mut left = StartedFrom::new(&self.order.id, StartSource::Empty, "");
         let verdicts = self.plan(&self.planner, &newest.stored, false).map(|planned| planned.verdicts).unwrap_or_default();
         left.changes = changes::changes(&verdicts, self.secrets);
         left.dropped = all_state(&verdicts);
+
         // The folder stays for some time as an earlier revision. A bucket has only one.
         left.pin = self.pin(gathered, self.mirror.is_some())?;
         if let Some((found, gathered)) = &way_back {
             return self.resume(found, Some(&**gathered), StartSource::EarlierCheckpoint, Some(left));
         }
+
         left.message = format!("started without the state of checkpoint {}: {why}", newest.stored.version());
         self.start_empty(volumes, left, Some(&newest.stored))
     }
@@ -307,6 +318,7 @@ impl Starting<'_> {
     ) -> Result<Outcome, Diagnostics> {
         gathered.map_or(Ok(()), Gathered::check_whole)?;
         let is_done = found.is_of(self.order) && found.is_same_job;
+
         // Other workers may have resumed by themselves, so an order never changes its rules.
         let planner = match &found.start {
             Some(start) if is_done => self.planner_of(start, &found.stored)?,
@@ -314,11 +326,13 @@ impl Starting<'_> {
         };
         let planned = self.plan(&planner, &found.stored, false)?;
         self.check(&planned)?;
+
         let mut started = found.resumed(self.order);
         started.is_committed = is_done;
         if !is_done {
             self.describe(&mut started, &found.stored, &planned);
         }
+
         if let Some(left) = left {
             started.changes = left.changes;
             started.dropped = left.dropped;
@@ -327,11 +341,13 @@ impl Starting<'_> {
         {
             started.pin = self.pin(gathered, true)?;
         }
+
         if source == StartSource::EarlierCheckpoint {
             started.source = source;
             started.message +=
                 "; it is not the job's newest checkpoint, so the input since then is read again and output repeats";
         }
+
         self.prepare(Chosen {
             folder: &found.folder,
             gathered,
@@ -355,6 +371,7 @@ impl Starting<'_> {
                 .hint("reattach the job's volume, or restore a snapshot with spec.restoreFrom; `tiderace error TR-5003` has more")
                 .into());
         }
+
         if self.order.expects_state {
             if self.order.state == StatePolicy::Keep {
                 return Err(directory_changed().into());
@@ -362,6 +379,7 @@ impl Starting<'_> {
             started.message += ", as 'checkpoint.directory' has changed; the earlier directory still has its checkpoints";
             started.dropped = vec![ALL_OPERATORS.to_owned()];
         }
+
         self.start_empty(volumes, started, None)
     }
 
@@ -374,14 +392,18 @@ impl Starting<'_> {
         if !started.dropped.is_empty() && self.moves_slot_of(replaced) {
             started.advice = Some(SLOT_RESET_ADVICE.to_owned());
         }
+
         let mut options = RestoreOptions::default();
         options.lists_tables = true;
+
         let planned = self.planner.plan_restore(self.sql, self.planner.plan(self.sql), None, &options)?;
         let folder = self.new_folder(planned.plan.identity());
         let gathered = volumes.gather(&folder)?;
+
         // In a bucket the empty state is staged like any other, and replaces the old one with its first checkpoint.
         let stored = replaced.filter(|_| self.mirror.is_some());
         let discarded = stored.map(|stored| self.planner.plan_stored(stored, self.previous.as_ref())).transpose()?;
+
         self.prepare(Chosen {
             folder: &folder,
             gathered: Some(&*gathered),
@@ -426,6 +448,7 @@ impl Starting<'_> {
             }
             None => order.uri.clone(),
         };
+
         let savepoint = Savepoint::open_part(&volumes.savepoint(uri)?, &|path| !is_of_tables(path), self.progress)?;
         let stored = savepoint.checkpoint();
         let (mode, effect) = match order.mode {
@@ -434,18 +457,22 @@ impl Starting<'_> {
             v1::RestoreMode::Fork => (RestoreMode::Fork, "; this is a new job"),
             other => return Err(Diagnostic::new(Code::InvalidConfig, format!("unknown restore mode {other:?}")).into()),
         };
+
         savepoint.check_restore(own.map(|(found, _)| &found.stored), mode).map_err(|error| {
             let message = error.message.replace(&savepoint.path().display().to_string(), uri);
             Diagnostic { message, ..error }.hint(RESTORE_HINT)
         })?;
+
         let planned = self.plan(&self.planner, stored, true)?;
         self.check(&planned)?;
+
         let message = format!("restored checkpoint {} from {uri}", stored.version());
         let mut started = StartedFrom::new(&self.order.id, StartSource::Savepoint, message);
         started.checkpoint = Some(stored.version());
         started.uri = Some(uri.clone());
         self.describe(&mut started, stored, &planned);
         started.message += effect;
+
         let (folder, fresh);
         let (folder, gathered) = match own {
             Some((found, gathered)) => {
@@ -459,6 +486,7 @@ impl Starting<'_> {
                 (folder.as_str(), &*fresh)
             }
         };
+
         let chosen = Chosen {
             folder,
             gathered: Some(gathered),
@@ -470,6 +498,7 @@ impl Starting<'_> {
             discarded: None,
             fetch_savepoint: Some(&|| volumes.fetch_savepoint_tables()),
         };
+
         let with_hint = |error: Diagnostic| if error.code == Code::OutputRepeats { error.hint(RESTORE_HINT) } else { error };
         self.prepare(chosen).map_err(|errors| Diagnostics(errors.0.into_iter().map(with_hint).collect()))
     }
@@ -478,9 +507,11 @@ impl Starting<'_> {
         let mut options = RestoreOptions::default();
         options.previous = self.previous.clone();
         options.is_savepoint = is_savepoint;
+
         // Other workers may have resumed by themselves from a checkpoint of this order, with its tables.
         let start = stored.record().map(StartRecord::of).transpose()?.flatten();
         options.lists_tables = self.shape.workers == 1 || start.is_none_or(|start| start.started.order_id != self.order.id);
+
         planner.plan_restore(self.sql, planner.plan(self.sql), Some(stored), &options).map_err(|errors| {
             let is_unknown = |error: &Diagnostic| error.code == Code::CheckpointMismatch && stored.record().is_none();
             let hint = "apply the manifest that wrote the checkpoint, let it run until its next checkpoint, then make the change";
@@ -502,21 +533,26 @@ impl Starting<'_> {
         let verdicts = &planned.verdicts;
         started.changes = changes::changes(verdicts, self.secrets);
         started.dropped = changes::dropped(verdicts);
+
         let (from, to) = (stored.shape(), self.shape);
         if (from.workers, from.cores) != (to.workers, to.cores) {
             started.message += &format!(", rescaled from {from} to {to}");
         }
+
         if let Some(first) = planned.changes.first() {
             started.message += &format!("; {first}");
         }
+
         if !self.absent.is_empty() {
             started.message += &format!(", without {}", workers_text(&self.absent));
         }
+
         let moved = restore::vnodes_changing_workers(stored, &planned.plan.graph, to, &self.absent);
         if let Some(moved) = moved.filter(|moved| *moved > 0) {
             started.moved_vnodes = Some(moved as u32);
             started.message += &format!(", which moves {moved} of {} vnodes to other workers", to.max_parallelism);
         }
+
         if !started.dropped.is_empty() {
             started.message += &format!(", without the state of `{}`", started.dropped.join("`, `"));
             started.advice = self.moves_slot_of(Some(stored)).then(|| SLOT_ADVANCE_ADVICE.to_owned());
@@ -531,6 +567,7 @@ impl Starting<'_> {
         };
         let name = self.order.pin.clone().unwrap_or_else(own_name);
         self.download_tables()?;
+
         match gathered.pin(&name) {
             Ok(is_pinned) => Ok(is_pinned.then_some(name)),
             Err(error) if is_needed || self.order.pin.is_some() => Err(error),
@@ -548,17 +585,21 @@ impl Starting<'_> {
     fn prepare(&self, chosen: Chosen<'_>) -> Result<Outcome, Diagnostics> {
         let Chosen { folder, gathered, stored, planned, mut started, is_new_job, has_replaced_state, discarded, fetch_savepoint } =
             chosen;
+
         // Otherwise the other workers would plan by other rules, or for no stored state.
         let can_plan_again = !started.is_committed && discarded.is_none();
         let (plan, mut migration): (_, Migration) = planned.into_parts();
+
         // They would also plan for the checkpoint's tables.
         let can_plan_again = can_plan_again && plan.table_check().is_none();
+
         // A conversion that is refused must be so here, while another state can still be chosen.
         let has_fallback = self.order.state != StatePolicy::Keep && fetch_savepoint.is_none();
         let can_plan_again = can_plan_again && !(has_fallback && migration.converts());
         if let Some(discarded) = discarded {
             migration.old = Some(discarded.graph);
         }
+
         if let Some(advice) = started.advice.as_ref().filter(|_| !started.is_committed) {
             started.message += &format!(". {advice}");
         } else if let Some(pin) = started.pin.as_ref().filter(|_| !started.dropped.is_empty() && !started.is_committed) {
@@ -566,6 +607,7 @@ impl Starting<'_> {
             let source = if self.order.pin.is_some() { format!("the snapshot {pin}") } else { format!("pin:{pin}") };
             started.message += &format!("; to get it back, restore {source} in mode Rewind");
         }
+
         started.message = self.secrets.redact(&started.message);
         let mut start = StartRecord {
             started: started.clone(),
@@ -579,11 +621,13 @@ impl Starting<'_> {
             rank_min: self.rank_min,
         };
         start.add_restores(self.order.restore.iter().flat_map(RestoreOrder::ids).chain(&self.order.applied_restores));
+
         // Every worker plans the job like this, now and after a restart.
         let planner = start.with_rules(&self.planner)?.inherit(&migration.record);
         let again = planner.plan(self.sql)?;
         start.identity = hash_of(&[again.identity()]);
         migration.record = start.added_to(&migration.record)?;
+
         let definition = again.definition();
         let scratch = self.scratch.clone();
         let mut target = match (gathered, stored) {
@@ -595,15 +639,18 @@ impl Starting<'_> {
             (None, None) => return Err(Diagnostic::internal("a start has no directory").into()),
         };
         target.new_job = is_new_job;
+
         // Other workers may have resumed by themselves, with the owners that the order has chosen before.
         let chosen = stored.filter(|stored| started.is_committed && stored.shape() == self.shape);
         target.idle_workers = chosen.map_or_else(|| self.absent.clone(), StoredCheckpoint::idle_workers);
         target.allows_stale_rows = started.source == StartSource::Savepoint
             && self.order.restore.as_ref().is_some_and(|restore| restore.allow_stale_rows);
+
         let plan_again = || planner.plan(self.sql).map(|plan| plan.graph).map_err(first_error);
         let fetch = || self.download_tables().and_then(|()| gathered.map_or(Ok(()), Gathered::fetch_state));
         let fetch_outboxes = || gathered.map_or(Ok(()), Gathered::fetch_outboxes);
         let mut request = Request::new(stored, &plan.graph, &migration, &plan_again);
+
         request.fetch_outboxes = &fetch_outboxes;
         request.exporters = gathered.and_then(Gathered::exporters);
         request.progress = self.progress;
@@ -611,6 +658,7 @@ impl Starting<'_> {
         request.fetch = fetch_savepoint.unwrap_or(&fetch);
         request.can_plan_again = can_plan_again;
         let prepared = restore::prepare(request, &target)?;
+
         // Staged state of a finished job must be committed too, or it would still need the volumes that it came from.
         let reopens_finished = prepared.reopens_finished || prepared.is_staged;
         let folder = folder.to_owned();

@@ -26,6 +26,7 @@ fn choose(newest_first: &[ListedSavepoint], folder: &str, job: &str) -> Result<S
         None if all_jobs.is_empty() => format!("{folder} has no complete snapshot of the job {job}"),
         None => format!("{folder} has no complete snapshot of the job {job}, only of {}", all_jobs.join(", ")),
     };
+
     Err(Diagnostic::new(Code::SavepointFailed, message).hint(format!(
         "set spec.restoreFrom.job to NAMESPACE/NAME, or name one snapshot in spec.restoreFrom.uri; `tiderace inspect savepoints \
          {folder}` lists them"
@@ -45,6 +46,7 @@ fn is_of(snapshot: &ListedSavepoint, job: &str) -> bool {
     if let Some(owner) = &snapshot.owner {
         return owner == job || last_part(owner) == job;
     }
+
     // Version 0.2 recorded no owner, but its automatic snapshots are named after their job.
     let rest = last_part(&snapshot.uri).strip_prefix(last_part(job)).unwrap_or_default();
     let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
@@ -78,6 +80,7 @@ mod tests {
             snapshot.owner = owner.map(str::to_owned);
             snapshot
         });
+
         let chosen = |job: &str| choose(&newest_first, "s3://b", job);
         for (job, name) in [("shop/orders", "c"), ("clicks", "b"), ("orders-eu", "orders-eu-2026"), ("totals", "totals-final")] {
             assert!(chosen(job).unwrap().starts_with(&format!("s3://b/{name}")), "{job}");

@@ -52,9 +52,11 @@ impl Starting<'_> {
             None if self.order.expects_state || self.was_checkpointed => return Ok(()),
             None => "another job".to_owned(),
         };
+
         if !self.is_still_written(volumes, newest, directory)? {
             return Ok(());
         }
+
         Err(Diagnostic::new(Code::CheckpointsInUse, format!("{other} is still writing checkpoints to {directory}")).hint(
             "give this job its own 'checkpoint.directory', or suspend or delete the other, which may be in another cluster",
         ))
@@ -77,6 +79,7 @@ impl Starting<'_> {
             is_written = mirror.is_behind(&|text| tracing::warn!("{text}"))?;
             Ok(is_written || now >= end)
         })?;
+
         Ok(is_written)
     }
 }

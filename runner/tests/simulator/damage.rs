@@ -37,6 +37,7 @@ pub fn next_victim(volumes: &[PathBuf], host: usize, done: &BTreeSet<String>) ->
             victims.insert(kind.clone(), Victim { kind, path, seat });
         }
     }
+
     victims.into_values().next()
 }
 

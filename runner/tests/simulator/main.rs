@@ -108,10 +108,12 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let number = |text: &str| text.parse::<u64>().unwrap_or_else(|_| panic!("expected a number, got '{text}'"));
     machine::sandbox::fix_hash_seed();
+
     // No simulation then pays for what the planner and Tokio initialize at first use, or is killed in the middle of that.
     drop(tokio::runtime::Builder::new_current_thread().enable_all().build());
     scenario::create_topics(&mut Random::new(0));
     LazyLock::force(&EXPLAINED);
+
     let result = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["--replay", seed] => replay(number(seed)),
         ["--soak", seconds, first, ref word @ ..] => {
@@ -139,6 +141,7 @@ fn run_tests(arguments: &[&str]) -> TestResult {
             println!("test {name} ... ok <{:.3}s>", began.elapsed().as_secs_f64());
         }
     }
+
     Ok(())
 }
 
@@ -149,6 +152,7 @@ fn simulate(seed: u64, defect: Option<Defect>) -> Report {
         }
         scenario::run(seed);
     });
+
     result.map(|bytes| serde_json::from_slice(&bytes).unwrap()).unwrap_or_else(|status| {
         let violations = vec![(Promise::CleanFailure, format!("the simulation ended with {status}"))];
         Report { lines: Vec::new(), schedule: 0, counts: BTreeMap::new(), violations }
@@ -183,6 +187,7 @@ fn explore(seeds: impl Iterator<Item = u64>) -> Result<BTreeMap<String, u64>, St
         tried += 1;
         failed += u64::from(!report.violations.is_empty());
     }
+
     println!("{tried} seeds: {}", counts.iter().map(|(what, count)| format!("{count} {what}")).collect::<Vec<_>>().join(", "));
     match failed {
         0 => Ok(counts),
@@ -203,6 +208,7 @@ fn jobs_keep_their_promises_under_all_faults() -> TestResult {
             counts.extend(explore(seed..=seed)?);
         }
     }
+
     Ok(())
 }
 
@@ -215,6 +221,7 @@ fn a_flipped_bit_in_any_file_loses_no_row() -> TestResult {
             return Err(format!("no seed had a flip in {file}"));
         }
     }
+
     Ok(())
 }
 
@@ -228,6 +235,7 @@ fn a_seed_replays_exactly_in_another_process() -> TestResult {
             return Err(format!("two runs of seed {seed} differ, first in {lines:#?}"));
         }
     }
+
     Ok(())
 }
 

@@ -85,12 +85,14 @@ pub fn prepare(deployment: Deployment, planner: Planner, order_id: u64) -> Resul
     let layout = deployment.layout;
     let workers = deployment.layout.processes();
     let mut order = StartOrder::new(order_id.to_string(), StatePolicy::Keep);
+
     // The savepoint may have been restored without an order.
     if let Some(uri) = deployment.savepoint.as_ref().and_then(|savepoint| savepoint.to_str())
         && StoredCheckpoint::open(LocalCopy::open(&deployment.location, &say)?.path())?.is_none()
     {
         order.restore = Some(RestoreOrder::new(uri, uri, RestoreMode::Continue));
     }
+
     let starting = Starting {
         job_uid: JOB,
         progress: &say,
@@ -113,16 +115,19 @@ pub fn prepare(deployment: Deployment, planner: Planner, order_id: u64) -> Resul
         rank_min: 0,
         restores: Vec::new(),
     };
+
     let outcome = starting.decide(&Downloaded(mirror.path())).map_err(first_error)?;
     say(&outcome.started.message);
     let planner = outcome.planner(&starting.planner)?;
     drop(starting);
+
     let files_of = |worker| {
         let volume = worker_volume(mirror.path(), worker);
         let files = files(&volume, Path::new(""));
         fs::remove_dir_all(volume.join(".start")).unwrap();
         Delivery::Files(files)
     };
+
     let others = unsimulated(|| Vec::from_iter((1..workers).map(files_of)));
     let state = State::Pods([Delivery::Mirror(mirror)].into_iter().chain(others).map(Some).map(Mutex::new).collect());
     Ok(Launch { deployment, planner, reopens_finished: outcome.reopens_finished, state })
@@ -142,6 +147,7 @@ pub fn open(deployment: &Deployment, worker: usize, delivery: Option<Delivery>) 
         Some(Delivery::Files(files)) => files,
         None => Vec::new(),
     };
+
     let mirror = WorkingDirectory::of_worker(
         &deployment.location,
         &deployment.folder_of(worker),
@@ -149,9 +155,11 @@ pub fn open(deployment: &Deployment, worker: usize, delivery: Option<Delivery>) 
         worker,
         &say,
     )?;
+
     for (path, content) in files {
         let path = worker_volume(mirror.path(), worker).join(path);
         unsimulated(|| fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(&path, content))).unwrap();
     }
+
     Ok(mirror)
 }

@@ -152,6 +152,7 @@ impl Deployment {
     fn prepare_copies(&self) -> Result<()> {
         let workers = if self.layout.copies > 1 { self.layout.processes() } else { 0 };
         bring_home(&self.location)?;
+
         if workers == 0 || workers != COPYING_WORKERS.load(Ordering::Relaxed) {
             COPYING_WORKERS.store(0, Ordering::Relaxed);
             for worker in (0..WORKERS_MAX).map(|worker| self.folder_of(worker)).filter(|worker| worker.join("copies").exists()) {
@@ -160,6 +161,7 @@ impl Deployment {
                 removed.map_err(|error| Diagnostic::new(Code::CheckpointFailed, error.to_string()))?;
             }
         }
+
         COPYING_WORKERS.store(workers, Ordering::Relaxed);
         Ok(())
     }
@@ -192,17 +194,20 @@ impl Deployment {
             trace::count("restored savepoints");
             policy.savepoint = Some((Savepoint::open(savepoint, &say)?, RestoreMode::Continue));
         }
+
         let (restore, plan) =
             Restore::plan((planner, &self.sql), planner.plan(&self.sql), working, policy).map_err(first_error)?;
         if restore.verdicts.iter().any(|one| one.verdict == Verdict::Rebuild) {
             trace::count("rebuilding edits");
         }
+
         let target = restore.target(&plan, &self.options(&plan, 0), self.layout.workers)?;
         let prepared = restore.prepare(&plan, &target, &say)?;
         if let Some(stored) = restore.stored() {
             trace::note(format_args!("prepared from checkpoint {} of {}: {prepared:?}", stored.version(), stored.shape()));
             trace::count(if stored.shape() == target.shape { "resumed starts" } else { "rescales" });
         }
+
         let state = State::Shared { target, _working: Some(restore.working) };
         Ok(Launch { deployment: self, planner: restore.planner, reopens_finished: prepared.reopens_finished, state })
     }
@@ -217,6 +222,7 @@ impl Deployment {
             options.memory_bytes = SPILLING_CORE_BYTES * cores_each * if self.has_failover() { 2 } else { 1 };
             options.state_directory = Some(format!("state-{worker}").into());
         }
+
         options
     }
 }
@@ -228,6 +234,7 @@ impl Launch {
         let stop = Arc::<StopSignal>::default();
         let new_plan = |_| self.planner.plan(&deployment.sql).map_err(first_error);
         let plan = new_plan(worker)?;
+
         let mut checkpoints = checkpoint_options(&plan, PathBuf::new(), self.reopens_finished);
         let mut mirror = None;
         let mut is_start_committed = false;
@@ -242,6 +249,7 @@ impl Launch {
                 checkpoints.directory = worker_volume(mirror.insert(pods::open(deployment, worker, delivery)?).path(), worker);
             }
         }
+
         let runner =
             Runner::new(RunOptions { checkpoints: Some(checkpoints.clone()), ..deployment.options(&plan, worker) }, &stop);
         let mut observer = Observer { worker, counted: 0, must_stop, stop: stop.clone(), copies: None };
@@ -254,10 +262,12 @@ impl Launch {
                 let work = &deployment.folder_of(worker);
                 let find = || find_checkpoint(&checkpoints, layout.processes() * layout.cores_each, layout.max_parallelism);
                 let found = (layout.copies == 1).then(find).transpose()?.flatten();
+
                 // The process stays up after the job's end, so that the others keep their quorum.
                 let group = self.join(worker, epoch, found.map_or(0, |found| found.version), is_start_committed)?;
                 let group = &*Box::leak(Box::new(group));
                 observer.copies = group.copies().cloned();
+
                 let output = &mirror.as_ref().map(|_| OutputFolders::new(&plan, JOB, epoch.number, group)).unwrap_or_default();
                 let failover = group.has_failover().then_some(Failover {
                     mirror: mirror.as_ref(),
@@ -267,10 +277,12 @@ impl Launch {
                     events_of: &take_over,
                     serving_bytes: 0,
                 });
+
                 let member = Member { group, plan: &new_plan, plan_hash: "", expects_checkpoint: false, job_uid: None, failover };
                 runner.run_as(&member, plan, &mut observer)?
             }
         };
+
         match end {
             RunEnd::Finished => Ok(Exit::Finished),
             RunEnd::Failed(error) => Err(error),
@@ -283,12 +295,14 @@ impl Launch {
             Vec::from_iter((0..self.deployment.layout.processes()).map(|worker| format!("127.0.0.1:{}", 8000 + worker)));
         let listener = TcpListener::bind(&addresses[worker]).unwrap();
         let tls = Arc::new(epoch.certificates.configs().unwrap());
+
         let mut config = Config::new(JOB, epoch.number, group::build(), self.deployment.folder_of(worker).join("raft"));
         config.checkpoint = checkpoint;
         config.link_timeout = LINK_TIMEOUT;
         config.is_start_committed = is_start_committed;
         config.failover_timeout = self.deployment.has_failover().then_some(FAILOVER_TIMEOUT);
         config.peers = Some(Peers::new(worker, addresses, listener, tls));
+
         let Deployment { layout, location, .. } = &self.deployment;
         let settings = copies_settings(location, worker, (layout.processes(), layout.copies), epoch.number.to_string());
         Group::start(config, (layout.copies > 1).then(|| Copies::open(settings)).transpose()?)
@@ -324,11 +338,13 @@ impl Events for Observer {
         if run.job.is_open() && self.copies.as_ref().is_some_and(|copies| !copies.standbys(self.worker).is_empty()) {
             COPIED_US[self.worker].store(scheduler::now_us(), Ordering::Relaxed);
         }
+
         let completed = run.job.checkpoint_stats().unwrap().completed;
         if self.worker == 0 && completed > self.counted {
             CHECKPOINTS.fetch_add(completed - std::mem::replace(&mut self.counted, completed), Ordering::Relaxed);
             scheduler::wake(Event::Director, 1);
         }
+
         None
     }
 

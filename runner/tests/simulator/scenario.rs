@@ -55,27 +55,33 @@ pub fn run(seed: u64) -> ! {
     let random = &mut script.random;
     let faults = script.faults.clone();
     sandbox::set_environment(&[&bucket::ENVIRONMENT[..], &[("XDG_CACHE_HOME", &format!("{}/cache", sandbox::ROOT))]].concat());
+
     let timing = Timing { step_us_max: random.pick(&[20, 100, 300]), stall_odds: random.pick(&[1_000, 5_000, u64::MAX]) };
     scheduler::start(random.next(), timing);
     std::panic::set_hook(Box::new(|panic| unsimulated(|| trace::fail(Promise::CleanFailure, panic.to_string()))));
+
     let input = create_topics(random);
     let mut scenario = Scenario::draw(script);
     scenario.launch();
+
     for (nth, fault) in (1..).zip(&faults) {
         // In some simulations the last fault hits a job that is finishing.
         let may_finish = nth == faults.len() && !matches!(fault, Fault::Edit | Fault::RefusedStart | Fault::FlippedBits(..));
         scenario.percent = if may_finish && scenario.random.one_in(5) { 100 } else { 100 * nth / (faults.len() + 1) };
+
         if matches!(fault, Fault::FlippedBits(..)) {
             // The input must last for all files.
             scenario.percent = 0;
         }
         source::produce(scenario.percent, scenario.random.within(0..=300_000));
         scenario.inject(*fault);
+
         // Otherwise the next fault hits the recovery.
         if scenario.random.one_in(3) {
             scenario.expect_rows(&format!("after {fault:?}"));
         }
     }
+
     scenario.finish();
     scenario.workload.check(&input);
     trace::finish()
@@ -87,6 +93,7 @@ pub fn create_topics(random: &mut Random) -> Input {
         let ids = 0..random.within(count) as i64;
         ids.map(|id| Record { id, k: random.within(1..=keys) as i64, v: random.within(0..=20) as i64 }).collect()
     };
+
     let input = Input { t: records(60..=160), u: records(3..=8) };
     for (table, records) in [("t", &input.t), ("u", &input.u), ("upserts", &input.t), ("changes", &input.t)] {
         let partitions = random.within(1..=4) as usize;
@@ -97,6 +104,7 @@ pub fn create_topics(random: &mut Random) -> Input {
             Reading { partitions, ring, follows_checkpoints: ring == Ring::Io && random.one_in(2) },
         );
     }
+
     input
 }
 
@@ -119,16 +127,19 @@ impl Scenario {
             edge_bytes_max: random.pick(&[1, 4 << 20, 4 << 20]),
             spills: workload.has("texts") || random.one_in(8),
         };
+
         // On the slowest disks a checkpoint takes longer than its interval.
         let sync_us_max = random.pick(&[200, 1_000, 3_000, 3_000, 10_000, if has_bucket { 200 } else { 60_000 }]);
         for host in 0..WORKERS_MAX {
             disk::of_host(host, |disk| disk.sync_us_max = sync_us_max);
         }
+
         network().latency_us_max = random.pick(&[200, 3_000]);
         trace::note(format_args!("{tuning:?}, syncs take up to {sync_us_max} µs"));
         if has_bucket {
             bucket::start();
         }
+
         let location = new_location("checkpoints", has_bucket);
         let deployment = Deployment { sql: workload.sql(), layout, tuning, location, savepoint: None };
         Self { supervisor: Supervisor::new(random.pick(&[0, 0, 200_000])), random, has_bucket, workload, deployment, percent: 0 }
@@ -208,10 +219,12 @@ impl Scenario {
                 | Fault::Backlog(_)
                 | Fault::FlippedBits(..)
         );
+
         if needs_rows {
             self.expect_rows(&format!("before {fault:?}"));
             self.expect_copies();
         }
+
         let victim = self.await_moment(if needs_rows { 0 } else { 2 });
         let workers = self.deployment.layout.processes();
         let other = (victim + 1) % workers;
@@ -220,6 +233,7 @@ impl Scenario {
         let long_us = 16 * duration_us;
         let all_others = (0..workers).filter(|host| *host != victim).chain([bucket::HOST]);
         trace::note(format_args!("FAULT {fault:?} at host {victim}"));
+
         match fault {
             Fault::Kill => self.supervisor.kill(victim),
             Fault::PowerLoss => self.lose_power(victim),
@@ -277,9 +291,11 @@ impl Scenario {
                     Trouble::MissesBucket => vec![Cut::Connections(victim, bucket::HOST)],
                     Trouble::HungDisk => Vec::new(),
                 };
+
                 if !self.do_rows_flow(FAILOVER_US_MAX) {
                     trace::fail(Promise::Progress, format!("no rows flow around a pod with {trouble:?}"));
                 }
+
                 if !self.supervisor.has_finished() {
                     trace::count(&format!("pods with {trouble:?}"));
                 }
@@ -289,6 +305,7 @@ impl Scenario {
                 self.redeploy(fault)
             }
         }
+
         network().heal();
         // A second crash soon after the first finds what a recovery has relied on without making it durable.
         if matches!(fault, Fault::Kill | Fault::FailedSync | Fault::Rescale(_) | Fault::Savepoint(_) | Fault::Edit)
@@ -317,6 +334,7 @@ impl Scenario {
         self.supervisor.lost_host = Some(victim);
         self.supervisor.kill(victim);
         self.expect_rows("while one worker of three is gone");
+
         if !self.has_bucket {
             trace::count("takeovers from copies");
         } else if self.random.one_in(2) && !self.supervisor.has_finished() {
@@ -326,6 +344,7 @@ impl Scenario {
             self.lose_volume(second);
             self.expect_rows("while one worker of three is gone, and another has lost its volume");
         }
+
         if self.random.one_in(2) {
             self.lose_volume(victim);
         }
@@ -342,9 +361,11 @@ impl Scenario {
             if !parts.iter().any(|part| victim.kind.contains(part)) {
                 continue;
             }
+
             trace::note(format_args!("FAULT flips a bit in {}", victim.path.display()));
             trace::count(&format!("flips in {}", victim.kind));
             unsimulated(|| damage::flip_a_bit(&victim.path, &mut self.random));
+
             if victim.kind.starts_with("raft") {
                 // The worker may need a new volume.
                 self.supervisor.kill(host);
@@ -395,6 +416,7 @@ impl Scenario {
                 trace::fail(Promise::Termination, "the job doesn't stop".to_owned());
             }
         }
+
         self.supervisor.kill_all();
         match fault {
             Fault::RefusedStart => self.try_unfit_job(),
@@ -402,6 +424,7 @@ impl Scenario {
             Fault::Savepoint(_) => self.move_by_savepoint(),
             _ => {}
         }
+
         if let Fault::Rescale(layout) | Fault::Savepoint(layout) = fault {
             self.deployment.layout = layout;
         }
@@ -424,6 +447,7 @@ impl Scenario {
         if !self.run_until(STUCK_US, Supervisor::has_stopped) {
             trace::fail(Promise::Termination, "a savepoint doesn't complete".to_owned());
         }
+
         if self.supervisor.has_finished() {
             self.deployment.location = new_location("checkpoints", self.has_bucket);
             self.deployment.savepoint = Some(to);
@@ -434,6 +458,7 @@ impl Scenario {
     fn try_unfit_job(&mut self) {
         let stored = unsimulated(|| StoredCheckpoint::open(&self.deployment.location)).ok().flatten();
         let Some((stored, sql)) = stored.zip(self.workload.unfit_sql()) else { return };
+
         let deployment = Deployment { sql, ..self.deployment.clone() };
         let order = match self.supervisor.launch.as_deref() {
             // The last job with another plan, as after a change of the planner. Only the cores can notice the difference.
@@ -446,12 +471,14 @@ impl Scenario {
             }
             _ => Order::Prepare(deployment),
         };
+
         let output = || (workload::output_files(), sinks::server().tables.clone());
         let before = output();
         self.supervisor.start(order);
         if !self.supervisor.run_until(STUCK_US, Supervisor::was_refused) {
             trace::fail(Promise::HarmlessRefusal, "a job that doesn't fit its checkpoint was not refused".to_owned());
         }
+
         trace::count("refused starts");
         self.supervisor.kill_all();
         if output() != before {
@@ -463,10 +490,12 @@ impl Scenario {
     fn finish(&mut self) {
         self.await_moment(1);
         source::produce(100, 0);
+
         let before = checkpoints();
         if !self.run_until(STUCK_US, |_| false) {
             trace::fail(Promise::Termination, "the job doesn't finish".to_owned());
         }
+
         let taken = checkpoints() - before;
         if taken > DRAINING_CHECKPOINTS_MAX {
             trace::violation(

@@ -87,9 +87,11 @@ impl Script {
                 random,
             };
         }
+
         let has_bucket = random.one_in(4);
         let workload = Workload::draw(seed, has_bucket, &mut random);
         let layout = draw_layout(has_bucket, &mut random);
+
         let mut faults = Vec::new();
         let mut current = layout;
         for _ in 0..random.within(1..=FAULTS_MAX) {
@@ -98,6 +100,7 @@ impl Script {
                 current = *next;
             }
         }
+
         Self { has_bucket, workload, layout, faults, random }
     }
 }
@@ -114,6 +117,7 @@ fn draw_layout(has_bucket: bool, random: &mut Random) -> Layout {
 
 fn draw_fault(seed: u64, layout: Layout, has_bucket: bool, random: &mut Random) -> Fault {
     use {Fault::*, Trouble::*};
+
     let trouble =
         [MissesPeer, CannotConnect, CannotAccept, if has_bucket { MissesBucket } else { HungDisk }, HungDisk][seed as usize % 5];
     let next = draw_layout(has_bucket, random);
@@ -122,6 +126,7 @@ fn draw_fault(seed: u64, layout: Layout, has_bucket: bool, random: &mut Random) 
     let in_group = 3 * usize::from(layout.processes() > 1);
     let with_copies = 6 * usize::from(layout.copies > 1);
     let with_failover = (2 * in_bucket + with_copies) * usize::from(layout.processes() > 2);
+
     let weights: [(usize, &[Fault]); 9] = [
         (1, &[FullDisk, StalledDisk, FailedSync, TargetOutage, LostReply, Backlog(backlog)]),
         (2, &[Kill, Savepoint(next)]),

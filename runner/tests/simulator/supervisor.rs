@@ -188,6 +188,7 @@ impl Supervisor {
             }
             Slot::Starting { .. } | Slot::Finished | Slot::Stopped | Slot::Refused => return false,
         }
+
         true
     }
 
@@ -198,6 +199,7 @@ impl Supervisor {
         let exit = Arc::<Mutex<_>>::default();
         let own_exit = exit.clone();
         let epoch = self.epoch.clone();
+
         let skew_us = scheduler::random(|random| random.within(0..=self.clock_skew_us_max)) as i64;
         let skew_us = self.wrong_clock.filter(|(host, _)| *host == index).map_or(skew_us, |(_, skew_us)| skew_us);
         let id = process::spawn(index, skew_us, move || {
@@ -217,6 +219,7 @@ impl Supervisor {
         if let Err(error) = &exit {
             trace::note(format_args!("process {id} fails with {}: {}", error.code, error.message));
         }
+
         match exit {
             Ok(Exit::Prepared(launch)) => self.take(launch),
             Ok(Exit::Finished) => self.slots[index] = Slot::Finished,

@@ -64,6 +64,7 @@ pub fn effect(text: fmt::Arguments<'_>) {
         *process = scheduler::process();
         is_last
     };
+
     if is_last {
         scheduler::wake(Event::Director, 1);
     }

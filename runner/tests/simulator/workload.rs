@@ -122,11 +122,13 @@ impl Workload {
                 write!(sql, "INSERT INTO {name} {select};").unwrap();
             }
         }
+
         for (name, definition) in DEFINITIONS {
             if sql.split([' ', '(', ',', ';', '.']).any(|word| word == name) {
                 sql = format!("{definition};{sql}");
             }
         }
+
         let (select, aggregates) = match self.is_respelled {
             false => ("SELECT", "count(*) AS n, sum(v) AS total, max(v) AS most, count(DISTINCT v) AS kinds"),
             true => ("select", "MAX(v) most, COUNT(DISTINCT v) kinds, SUM(v) total, COUNT(*) n"),
@@ -146,6 +148,7 @@ impl Workload {
             for row in (query.oracle)(input).into_iter().filter(|row| *name != "totals" || row[1] >= self.rows_min) {
                 add(&mut surplus, row.into_iter().map(|value| (value != NULL).then_some(value)).collect(), -1);
             }
+
             if !surplus.is_empty() {
                 let shown: Vec<_> = surplus.iter().take(SHOWN_ROWS_MAX).collect();
                 let text = format!("{} rows of {name} in {target:?} are surplus (1) or missing (-1): {shown:?}", surplus.len());
@@ -186,5 +189,6 @@ fn published_rows(query: &Query) -> Rows {
             add(&mut rows, (0..query.columns).map(|at| data[format!("c{at}")].as_i64()).collect(), weight);
         }
     }
+
     rows
 }

@@ -69,6 +69,7 @@ impl Access {
                 account
             });
         }
+
         for (role, account) in previous {
             tracing::info!(role, "role was changed or removed; closing its connections");
             account.login.grants.send_replace(None);
@@ -120,17 +121,20 @@ impl Access {
         if throttle.is_blocked(address, role, now) {
             return Err(throttled());
         }
+
         if let Some(account) = proven.filter(|account| !account.login.is_revoked()) {
             if throttle.succeeded(address, role, protocol, now) {
                 tracing::info!(role, %address, protocol, "login succeeded");
             }
             return Ok(account.login.clone());
         }
+
         let shown: String = role.escape_debug().take(SHOWN_NAME_MAX).collect();
         if throttle.failed(address, role, now) {
             let throttled = throttle.is_blocked(address, role, now);
             tracing::warn!(role = shown, %address, protocol, throttled, "login failed");
         }
+
         Err(Diagnostic::new(Code::LoginFailed, format!("password authentication failed for role `{shown}`"))
             .hint("check the role's name and password"))
     }
@@ -217,6 +221,7 @@ mod tests {
             assert!(!login.may_select("a") && attempt.finish(true).is_err());
             assert_eq!(login.revoked().await.code, Code::LoginFailed);
         }
+
         Ok(())
     }
 

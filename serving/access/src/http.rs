@@ -125,9 +125,11 @@ pub fn refuse_cross_site(request: &Parts) -> Result<(), HttpError> {
         }
         (None, None) => true,
     };
+
     if is_allowed {
         return Ok(());
     }
+
     Err(Diagnostic::new(Code::PermissionDenied, "requests from pages of other sites are not allowed")
         .hint("send the request from a server instead of a browser")
         .into())

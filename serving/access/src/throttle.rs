@@ -88,6 +88,7 @@ mod tests {
         let now = Instant::now();
         let here = IpAddr::from([127, 0, 0, 1]);
         let elsewhere = IpAddr::from([127, 0, 0, 2]);
+
         for _ in 0..ROLE_FAILURES_MAX {
             assert!(!throttle.is_blocked(here, "a", now));
             throttle.succeeded(here, "a", "http", now);
@@ -95,10 +96,12 @@ mod tests {
         }
         assert!(throttle.is_blocked(here, "a", now));
         assert!(!throttle.is_blocked(here, "b", now) && !throttle.is_blocked(elsewhere, "a", now));
+
         for name in ROLE_FAILURES_MAX..ADDRESS_FAILURES_MAX {
             throttle.failed(here, &name.to_string(), now);
         }
         assert!(!throttle.is_blocked(here, "b", now));
+
         throttle.failed(here, "b", now);
         assert!(throttle.is_blocked(here, "b", now));
         assert!(!throttle.is_blocked(here, "a", now + WINDOW));

@@ -58,9 +58,11 @@ impl Diagnosis {
         if !job.nodes.is_empty() && job.nodes.iter().all(|node| node.ended) {
             return Self::of_job(Health::Finished, "All nodes have ended.".to_owned());
         }
+
         let limit = CpuLimit::of(&job.cores.iter().map(|core| core.busy).collect::<Vec<_>>());
         // A core that polls its disk is saturated without computing; on one that computes, waits end late and seem long.
         let computing = limit.filter(|limit| job.nodes.iter().map(|node| node.cores[limit.core].busy).sum::<f32>() > MOST);
+
         not_reporting(job)
             .or_else(|| outage(job))
             .or_else(|| busiest(plan, job, computing?))
@@ -116,6 +118,7 @@ fn busiest(plan: &Plan, job: &Overview, limit: CpuLimit) -> Option<Diagnosis> {
     } else {
         "Add cores or simplify this step."
     };
+
     let percent = share * 100.0;
     Some(Diagnosis::of_node(at, format!("It takes {percent:.0} % of core {core}, which is fully loaded. {advice}")))
 }

@@ -31,6 +31,7 @@ impl Errors {
             known.last_ms = at_ms;
             return;
         }
+
         self.0.insert(0, Cause { node: node.map(str::to_owned), problem, count, first_ms: at_ms, last_ms: at_ms });
         self.0.truncate(CAUSES_MAX);
     }

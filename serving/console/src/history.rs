@@ -36,6 +36,7 @@ impl Point {
                 load.rate_out += node.load.rate_in;
             }
         }
+
         Self { time_ms, load, lag_ms: job.nodes.iter().filter_map(|node| node.lag_ms).max() }
     }
 }

@@ -24,6 +24,7 @@ impl Reports {
         for (window, core) in self.cores.iter_mut().zip(sample.cores.drain(..)) {
             window.push(core, now_ms);
         }
+
         if sample.waiting_for != self.last.waiting_for {
             self.waiting_since_ms = now_ms;
         }
@@ -102,15 +103,18 @@ impl Overview {
         for reports in workers.iter_mut() {
             reports.expire(now_ms);
         }
+
         let mut nodes: Vec<Node> = Vec::with_capacity(plan.nodes.len());
         for (at, planned) in plan.nodes.iter().enumerate() {
             let upstream = planned.inputs.iter().filter_map(|edge| nodes.get(edge.from)?.held_by.clone());
             let holders = if planned.makes_watermarks() { source_holders(at, workers) } else { upstream.collect() };
             nodes.push(merge_node(at, workers, holders.into_iter().min_by_key(|holder| holder.watermark_us)));
         }
+
         let mut warnings: Vec<String> = workers.iter().flat_map(|reports| reports.last.warnings.clone()).collect();
         warnings.sort();
         warnings.dedup();
+
         let core = |(worker, id, window): (usize, usize, &CoreWindow)| Core {
             worker,
             id,
@@ -119,6 +123,7 @@ impl Overview {
             state_bytes: window.latest.state_bytes,
             budget_bytes: window.latest.budget_bytes,
         };
+
         Self {
             uptime_ms: all_cores(workers).map(|(.., window)| window.latest.elapsed_us / 1000).max().unwrap_or(0),
             workers: workers.iter().map(|reports| Worker::new(reports, now_ms)).collect(),
@@ -165,6 +170,7 @@ fn merge_node(at: usize, workers: &[Reports], held_by: Option<Holder>) -> Node {
     let counters = || all_cores(workers).filter_map(|(.., window)| window.latest.nodes.get(at));
     let samples = || workers.iter().filter_map(|reports| reports.last.nodes.get(at));
     let watermark_us = counters().filter_map(|node| node.watermark_us).min().filter(|us| ![i64::MIN, i64::MAX].contains(us));
+
     Node {
         load,
         skew: (cores.len() > 1 && load.rate_in > 0.0).then(|| highest_rate * cores.len() as f32 / load.rate_in),

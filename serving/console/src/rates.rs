@@ -52,10 +52,12 @@ impl CoreWindow {
         if sample.elapsed_us == self.latest.elapsed_us {
             return;
         }
+
         if sample.elapsed_us < self.latest.elapsed_us {
             // A new run has begun.
             *self = Self::default();
         }
+
         self.earlier.push_back(std::mem::replace(&mut self.latest, sample));
         while self.earlier.get(1).is_some_and(|next| self.latest.elapsed_us - next.elapsed_us >= WINDOW_US) {
             self.earlier.pop_front();

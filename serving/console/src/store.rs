@@ -93,6 +93,7 @@ impl Store {
         if let Some(parts) = &sample.checkpoints {
             self.checkpoints.get_or_insert_default().record(sample.worker, parts);
         }
+
         self.errors.add_rejected(&self.plan, &reports.last, &sample, now_ms);
         reports.push(sample, now_ms);
         if self.history.is_due(now_ms) {

@@ -20,6 +20,7 @@ fn store() -> Store {
         inputs: at.checked_sub(1).map(|from| Edge { from, exchange: "local".to_owned() }).into_iter().collect(),
         ..PlanNode::default()
     };
+
     let mut store = Store::new("job", 2);
     store.set_plan(Plan { nodes: ["Source", "Join", "Sink"].into_iter().enumerate().map(node).collect() }, 0);
     store
@@ -61,6 +62,7 @@ fn the_bottleneck_is_the_cause_of_back_pressure_not_its_victim() {
         })["diagnosis"];
         assert!(diagnosis["node"] == json!(bottleneck) && diagnosis["text"].as_str().unwrap().contains(text), "{diagnosis}");
     }
+
     assert_eq!(status_with(|sample| sample.nodes[2].waiting_for = Some("a broker".to_owned()))["diagnosis"]["node"], 2);
     assert_eq!(status_with(|sample| sample.nodes[0].backlog = Some(1_000_000))["diagnosis"]["node"], 0);
     assert_eq!(status_with(|sample| sample.nodes[0].backlog = Some(100))["diagnosis"]["health"], "running");
@@ -144,5 +146,6 @@ async fn every_api_route_needs_the_monitor_permission() {
             assert_eq!(router.call(request.unwrap()).await.unwrap().status(), expected, "{path} {login}");
         }
     }
+
     assert_eq!(address("http://h", "r", "a+b&é"), "http://h/#user=r&password=a%2Bb%26%C3%A9");
 }

@@ -19,6 +19,7 @@ pub(crate) fn status(error: Diagnostic) -> Status {
         (_, Class::Retryable) => tonic::Code::Unavailable,
         (_, Class::Fatal) => tonic::Code::Internal,
     };
+
     let text = format!("{}: {}{}", error.code, error.message, error.hint.map(|hint| format!("{HINT}{hint}")).unwrap_or_default());
     Status::new(code, String::from_iter(text.chars().take(CHARACTERS_MAX)))
 }

@@ -100,9 +100,11 @@ pub(crate) fn read_batch(data: &Data, schema: &SchemaRef, values_max: i64) -> Re
         .flatten()
         .map(arrow::ipc::FieldNode::length)
         .chain(batch.variadicBufferCounts().into_iter().flatten());
+
     if counts.map(i64::saturating_abs).fold(0, i64::saturating_add) > values_max {
         return Err(Diagnostic::new(Code::ClientLimit, format!("a batch has more than {values_max} values")).hint("send fewer"));
     }
+
     let body = Buffer::from_slice_ref(&data.body);
     guarded(|| read_record_batch(&body, batch, schema.clone(), &HashMap::new(), None, &message.version()))?.map_err(malformed)
 }

@@ -49,6 +49,7 @@ impl Cursor {
             };
             ready.push(batch);
         }
+
         Self { columns, input: Input::Query(Lease::new(Batches::new(stream::iter(ready).chain(rows).boxed()), deadline)) }
     }
 
@@ -106,6 +107,7 @@ impl Batches {
                 self.rest = Some(batch.slice(count, batch.num_rows() - count));
                 return Poll::Ready(Ok(Some(batch.slice(0, count))));
             }
+
             self.rest = std::task::ready!(self.rows.poll_next_unpin(context)).transpose()?;
             if self.rest.is_none() {
                 self.rows = stream::empty().boxed();

@@ -65,6 +65,7 @@ impl Error {
             .chain(self.diagnostic.hint.as_deref().map(|hint| (b'H', hint)))
             .chain((self.diagnostic.message == OUTDATED_PLAN).then_some((b'R', "RevalidateCachedQuery")))
             .chain(position.as_deref().map(|position| (b'P', position)));
+
         // A NUL from a row would end the field early.
         ErrorResponse::new(fields.map(|(kind, text)| (kind, text.replace('\0', "\\0"))).collect())
     }

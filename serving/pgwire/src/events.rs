@@ -74,14 +74,17 @@ async fn open(server: &Server, login: Login, view: String, request: &Parts) -> R
     if options.after.is_some() && (options.snapshot == Some(true) || options.read.as_deref() == Some("latest")) {
         return Err(Error::new(Code::BadRequest, "'after' cannot be combined with snapshot=true or read=latest"));
     }
+
     let (mut reader, slot) = server.admit(login)?;
     if let Some(read) = &options.read {
         reader.catalog.settings.set("tiderace.read", read, false)?;
     }
+
     let writes = request.headers.get("tiderace-after").map(|tokens| String::from_utf8_lossy(tokens.as_bytes()));
     if let Some(tokens) = &writes {
         reader.catalog.settings.set("tiderace.after", tokens, false)?;
     }
+
     let last_id = request.headers.get("last-event-id").map(|id| String::from_utf8_lossy(id.as_bytes()).into_owned());
     let view = Name { text: view, is_quoted: false };
     let has_snapshot = options.snapshot.unwrap_or(true);
@@ -90,6 +93,7 @@ async fn open(server: &Server, login: Login, view: String, request: &Parts) -> R
     let subscription = reader.subscribe(&subscribe, None).await?;
     let catalog = reader.catalog;
     let (sender, mut receiver) = mpsc::channel(QUEUED_CHUNKS_MAX);
+
     // A task, as the body isn't polled while the client doesn't read.
     tokio::spawn(async move {
         let Ok(last) = sender.reserve().await else { return };
@@ -102,6 +106,7 @@ async fn open(server: &Server, login: Login, view: String, request: &Parts) -> R
         last.send(last_event(outcome));
         drop(slot);
     });
+
     Ok(Body::from_stream(futures::stream::poll_fn(move |context| {
         receiver.poll_recv(context).map(|chunk| chunk.map(Ok::<_, Infallible>))
     })))
@@ -112,6 +117,7 @@ async fn forward(mut subscription: Changes, has_snapshot: bool, sender: &mpsc::S
     let mut writer = None;
     let mut heartbeat = interval_at(Instant::now() + HEARTBEAT, HEARTBEAT);
     send(sender, std::mem::take(&mut chunk)).await?;
+
     loop {
         let change = tokio::select! {
             biased;
@@ -126,11 +132,13 @@ async fn forward(mut subscription: Changes, has_snapshot: bool, sender: &mpsc::S
                 continue;
             }
         };
+
         match change {
             Ok(Some(Change::Rows { time, rows, diffs })) => {
                 let rows = with_interval_texts(&rows).map_err(Diagnostic::internal)?;
                 let known = writer.take().map_or_else(|| RecordWriter::new(rows.schema_ref(), JsonOptions::default()), Ok)?;
                 let cells = known.cells(&rows)?;
+
                 let mut object = String::new();
                 for (row, diff) in diffs.iter().enumerate() {
                     object.clear();
@@ -142,6 +150,7 @@ async fn forward(mut subscription: Changes, has_snapshot: bool, sender: &mpsc::S
                         send(sender, std::mem::take(&mut chunk)).await?;
                     }
                 }
+
                 writer = Some(known);
             }
             Ok(Some(Change::Progress { time, token })) => {

@@ -31,6 +31,7 @@ impl Server {
         let mut connections = JoinSet::new();
         // Dropping a sender ends its login, so idle sockets can't keep real clients out.
         let mut logins: VecDeque<oneshot::Sender<()>> = VecDeque::new();
+
         // Their calls take the slots, so idle ones need a limit of their own.
         let others = Arc::new(Semaphore::new(self.connections_max() + LOGINS_MAX));
         loop {
@@ -39,11 +40,13 @@ impl Server {
                 sleep(ACCEPT_RETRY).await;
                 continue;
             };
+
             while connections.try_join_next().is_some() {}
             logins.retain(|login| !login.is_closed());
             if logins.len() == LOGINS_MAX {
                 logins.pop_front();
             }
+
             let (login, evicted) = oneshot::channel();
             logins.push_back(login);
             connections.spawn(connection(self.clone(), socket, peer.ip(), tls.clone(), evicted, others.clone()));
@@ -62,12 +65,14 @@ async fn connection(
     if socket.set_nodelay(true).and_then(|()| SockRef::from(&socket).set_tcp_keepalive(&KEEPALIVE)).is_err() {
         return;
     }
+
     let deadline = Instant::now() + LOGIN_TIMEOUT;
     let mut first = [0];
     tokio::select! {
         _ = timeout_at(deadline, socket.peek(&mut first)) => {}
         _ = &mut evicted => return,
     }
+
     if let Some(accept) = server.other_protocol.filter(|_| OTHER_FIRST_BYTES.contains(&first[0])) {
         let rest = tokio::select! {
             rest = timeout_at(deadline, accept(server, socket, tls)) => rest.ok().flatten(),
@@ -78,11 +83,13 @@ async fn connection(
         }
         return;
     }
+
     let admitted = tokio::select! {
         admitted = admit(&server, Wire::new(socket), address, tls, deadline) => admitted,
         _ = evicted => None,
     };
     let Some((mut wire, (reader, _slot))) = admitted else { return };
+
     let catalog = reader.catalog.clone();
     let (key, cancels) = server.register_cancel();
     let outcome: Result<()> = tokio::select! {
@@ -90,6 +97,7 @@ async fn connection(
         error = catalog.closed() => Err(error),
         outcome = Session::new(&mut wire, reader).run(key, cancels) => outcome,
     };
+
     if let Err(error) = &outcome
         && error.diagnostic.code == Code::ClientLimit
     {

@@ -40,9 +40,11 @@ pub(crate) async fn log_in(server: &Server, wire: &mut Wire, address: IpAddr, tl
         }
         _ => return Err(Error::protocol("expected a startup message")),
     };
+
     if tls.is_some() && !is_encrypted {
         return Err(Error::new(Code::LoginFailed, "TLS is required").state("28000").hint("connect with sslmode=verify-full"));
     }
+
     negotiate_version(wire, &startup)?;
     let role = startup.parameters.get("user").ok_or_else(|| Error::protocol("the startup message names no user"))?;
     let login = authenticate(wire, server.access.scram(address, role)?).await?;
@@ -63,6 +65,7 @@ async fn negotiate_tls(wire: &mut Wire, tls: Option<&Tls>) -> Result<bool> {
             (Frontend::SslNegotiation(Negotiation::PostgresGss(_)), _) => wire.send(GssEncResponse::Refuse)?,
             _ => return Ok(false),
         }
+
         wire.flush().await?;
     }
 }
@@ -80,10 +83,12 @@ async fn authenticate(wire: &mut Wire, attempt: ScramAttempt) -> Result<Login> {
     if first.auth_method != MECHANISM {
         return Err(Error::protocol(format!("the only login mechanism is {MECHANISM}")));
     }
+
     let secret = ScramSecret::SaltedPassword { salt: attempt.salt(), salted_password: attempt.salted_password() };
     let (challenge, exchange) =
         ScramServerAuth::new().on_client_first_message_with_secret(&first.data.unwrap_or_default(), secret)?;
     let proof = ask(wire, Authentication::SASLContinue(challenge.into())).await?.into_sasl_response()?;
+
     // SCRAM can also report a failure as a message, `e=…`.
     let signature = exchange.on_client_final_message(&proof.data).ok().filter(|answer| answer.starts_with("v="));
     let login = attempt.finish(signature.is_some())?;
@@ -114,6 +119,7 @@ fn apply_parameters(catalog: &mut Catalog, parameters: &BTreeMap<String, String>
             _ => catalog.settings.set(name, value, false)?,
         }
     }
+
     Ok(())
 }
 

@@ -99,10 +99,12 @@ impl Reader {
             Source::Show(name) => show::show(&self.catalog, name)?.schema(),
             Source::Columns(name) => show::columns(&self.catalog, name)?.schema(),
         };
+
         let of_filter = match source {
             Source::Subscribe(Subscribe { filter: Some(query), .. }) => self.describe_query(query, declared).await?,
             _ => Description::default(),
         };
+
         Ok(Description {
             columns: Column::all(&schema),
             fields: schema.fields().clone(),
@@ -125,6 +127,7 @@ impl Reader {
             }
             *description = renewed;
         }
+
         Ok(())
     }
 
@@ -142,6 +145,7 @@ impl Reader {
                 return Err(run_ended());
             }
         }
+
         Ok(())
     }
 
@@ -167,6 +171,7 @@ impl Reader {
         if query.explain.is_some() || !query.words.iter().any(|word| is_about_catalog(word)) {
             return Err(None);
         }
+
         let sql = query.sql.clone();
         let declared = declared.to_vec();
         let bind = move || Ok(Interpreted::bind(&sql, &declared).map(|bound| (bound.schema(), bound.parameters()))?);
@@ -175,6 +180,7 @@ impl Reader {
         let parameters = pg_types.iter().map(types::storage).collect();
         let run = Arc::downgrade(&self.catalog.run);
         let fits = columns.len() <= COLUMNS_MAX;
+
         fits.then_some(Description {
             columns,
             parameters,
@@ -209,6 +215,7 @@ impl Reader {
                 Err(reason) => reason,
             },
         };
+
         let described = prepared.as_ref().map(|(description, _)| description.columns.clone());
         let (statement, values) = self.bind(query, prepared).await.map_err(|error| clearer(reason, error))?;
         self.execute(&statement, described.unwrap_or_else(|| columns(&statement)), values).await
@@ -223,6 +230,7 @@ impl Reader {
         let fields = plan.statement.schema().fields().clone();
         let run = Arc::downgrade(&self.catalog.run);
         let implied = uuid_parameters(plan.statement.plan()).map_err(Diagnostic::internal)?;
+
         Ok(Description {
             columns,
             parameters,
@@ -240,6 +248,7 @@ impl Reader {
         let variant =
             query.scalar_variant.as_ref().filter(|(_, arrays)| arrays.iter().any(|index| declared_type(*index).is_none()));
         let Some((sql, arrays)) = variant else { return Ok(declared.to_vec()) };
+
         let scalars: Vec<_> =
             (0..declared.len()).map(|index| declared_type(index).filter(|_| !arrays.contains(&index))).collect();
         let plan = self.plan(&Query { sql: sql.clone(), ..Query::default() }, &scalars).await?;
@@ -253,6 +262,7 @@ impl Reader {
         if self.catalog.run.ended.is_cancelled() {
             return Err(run_ended());
         }
+
         match source {
             Source::Query(query) => self.open_query(query, prepared).await,
             Source::Subscribe(_) if self.pinned.is_some() => {
@@ -293,6 +303,7 @@ impl Reader {
             }
             return Ok((statement, Vec::new()));
         };
+
         let exact_type = |(value, planned): (&ScalarValue, &DataType)| match value.data_type() {
             own if needs_more_digits(&own, planned) => Some(own),
             _ => Some(planned.clone()),

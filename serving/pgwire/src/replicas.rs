@@ -29,12 +29,14 @@ pub(crate) async fn replicate(State(server): State<Server>, request: Parts) -> R
                 && (catalog.run.ended.is_cancelled() || !catalog.run.replaced.is_cancelled())
             {}
         };
+
         tokio::select! {
             _ = catalog.closed() => {}
             () = send => {}
         }
         drop(slot);
     });
+
     Ok(Body::from_stream(futures::stream::poll_fn(move |context| {
         receiver.poll_recv(context).map(|frame| frame.map(Ok::<_, Infallible>))
     })))

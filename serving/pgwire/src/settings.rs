@@ -128,10 +128,12 @@ impl Settings {
         if value.len() > NAME_BYTES_MAX {
             return Err(Error::limit(format!("the value of {name} is longer than {NAME_BYTES_MAX} bytes"), "shorten it"));
         }
+
         let value = values.check(default, value).map_err(|allowed| {
             Error::new(Code::InvalidArgument, format!("cannot set {name} to '{value}'")).hint(format!("use {allowed}"))
         })?;
         self.local.remove(name);
+
         let scope = if is_local || *name == ISOLATION { &mut self.local } else { &mut self.session };
         scope.insert(name, value);
         Ok(())

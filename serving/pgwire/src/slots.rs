@@ -55,6 +55,7 @@ mod tests {
         let greedy = take_all("till");
         let other = take_all("office");
         assert_eq!((greedy.len(), other.len()), (CONNECTIONS_MAX, ROLE_RESERVE));
+
         let many: Vec<_> = (0..100).flat_map(|role| take_all(&role.to_string())).collect();
         assert_eq!(slots.taken(), CONNECTIONS_MAX + RESERVE_MAX);
         drop((greedy, other, many));

@@ -96,6 +96,7 @@ fn columns(change: Change, view: &Schema, has_progress: bool) -> Vec<ArrayRef> {
             (time, vec![0], token, view.fields().iter().map(|field| new_null_array(field.data_type(), 1)).collect())
         }
     };
+
     let count = diffs.len();
     let mut columns: Vec<ArrayRef> =
         vec![Arc::new(Int64Array::from_value(time as i64, count)), Arc::new(Int64Array::from(diffs))];

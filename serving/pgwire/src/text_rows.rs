@@ -40,6 +40,7 @@ impl Server {
             }
             _ => return Err(Error::unsupported("a statement other than SELECT or SHOW").hint("run it in psql")),
         };
+
         let columns = cursor.columns.iter().map(|column| (column.name.clone(), column.is_numeric())).collect();
         let mut result = TextRows { columns, ..TextRows::default() };
         let mut bytes_left = TEXT_BYTES_MAX;
@@ -52,6 +53,7 @@ impl Server {
                 }
             }
         }
+
         Ok(result)
     }
 }

@@ -47,8 +47,10 @@ impl Wire {
         if !self.input.is_empty() {
             return Err(Error::protocol("unencrypted data follows the request for TLS"));
         }
+
         let mut config = config.clone();
         config.alpn_protocols = vec![b"postgresql".to_vec()];
+
         let plain = std::mem::replace(&mut self.socket, Box::new(tokio::io::empty()));
         self.socket = Box::new(TlsAcceptor::from(Arc::new(config)).accept(plain).await?);
         Ok(())
@@ -58,6 +60,7 @@ impl Wire {
         let mut context = DecodeContext::new(ProtocolVersion::PROTOCOL3_0);
         context.awaiting_frontend_ssl = phase == Phase::Encryption;
         context.awaiting_frontend_startup = phase <= Phase::Startup;
+
         loop {
             self.check_length(phase)?;
             if let Some(message) = PgWireFrontendMessage::decode(&mut self.input, &context)? {
@@ -114,14 +117,17 @@ impl Wire {
     pub async fn flush(&mut self) -> Result<()> {
         let stalled = |_| slow_reader();
         let is_oversized = self.output.len() > 4 * FLUSH_BYTES;
+
         while !self.output.is_empty() {
             if timeout(WRITE_TIMEOUT, self.socket.write_buf(&mut self.output)).await.map_err(stalled)?? == 0 {
                 return Err(io::Error::from(ErrorKind::WriteZero).into());
             }
         }
+
         if is_oversized {
             self.output = BytesMut::new();
         }
+
         Ok(timeout(WRITE_TIMEOUT, self.socket.flush()).await.map_err(stalled)??)
     }
 

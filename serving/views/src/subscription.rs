@@ -117,15 +117,18 @@ impl Subscription {
             return Err(Diagnostic::new(Code::Unsupported, "only a committed subscription can resume after a token")
                 .hint("run SET tiderace.read = 'committed' first"));
         }
+
         let snapshot = store.snapshot(read, &[]).await?;
         let time = snapshot.time;
         let digest = store.content(&snapshot, view)?.digest;
         let scan = Scan::of_changes(Vec::new());
         let shared_time = Arc::new(AtomicU64::new(time));
         store.with_history(read, view, |history| history.add_subscriber(&shared_time));
+
         let mut updates = store.published.subscribe();
         let is_stored = updates.wait_for(|published| read == Read::Latest || !published.lacks_log[view] || published.has_ended);
         drop(tokio::time::timeout(LOG_WAIT, is_stored).await);
+
         let reads_all_changes = filter.as_ref().is_none_or(|filter| filter.changes == [with_prefix(&[])]);
         let mut this =
             Self { store, view, read, filter, reads_all_changes, time, digest, shared_time, phase: Phase::Progress, scan };
@@ -134,6 +137,7 @@ impl Subscription {
             Start::Now => {}
             Start::After(token) => this.resume(&token).await?,
         }
+
         this.position().map(|_| this)
     }
 
@@ -144,6 +148,7 @@ impl Subscription {
         let Some((token, skipped)) = part else { return Ok(this) };
         let from = after.map(|_| this.time);
         this.resume(&token).await?;
+
         let past = this.store.past(view).filter(|past| past.history.at(from.unwrap_or(this.time)).is_some());
         let past = past.ok_or_else(|| this.expired())?;
         let steps = |after: u64, last: u64| {
@@ -151,6 +156,7 @@ impl Subscription {
                 past.history.steps().filter(|step| after < step.time && step.time <= last).map(|step| step.changes.clone()),
             )
         };
+
         let (added, removed) = match from {
             Some(from) => (steps(from, this.time), Vec::new()),
             None => (past.rows.runs.clone(), steps(this.time, u64::MAX)),
@@ -162,6 +168,7 @@ impl Subscription {
     async fn resume(&mut self, token: &str) -> Result<()> {
         let time = token.split_once('-').and_then(|(time, _)| time.parse().ok());
         self.time = time.ok_or_else(|| self.gone("the token is malformed"))?;
+
         let mut updates = self.store.published.subscribe();
         let reached = updates.wait_for(|published| published.timeline(self.read).head.time >= self.time);
         if tokio::time::timeout(CATCH_UP_WAIT, reached).await.is_err() {
@@ -173,6 +180,7 @@ impl Subscription {
                 ahead
             });
         }
+
         let (start, digest) = updates.borrow().timeline(self.read).histories[self.view].start();
         // No history is needed for a time in which the rows have not changed.
         if self.time < start && self.token(self.time, digest) == token {
@@ -180,11 +188,13 @@ impl Subscription {
             self.digest = digest;
             return Ok(());
         }
+
         self.digest = self.digest_at(self.time)?;
         if self.token(self.time, self.digest) != token {
             return Err(self
                 .gone("the token belongs to another view or condition, or to other rows than the view had at that checkpoint"));
         }
+
         Ok(())
     }
 
@@ -227,6 +237,7 @@ impl Subscription {
                 (_, None) if position.has_ended => return Ok(None),
                 (_, None) => updates.changed().await.map(|()| None).map_err(Diagnostic::internal)?,
             };
+
             if change.is_some() {
                 return Ok(change);
             }
@@ -238,6 +249,7 @@ impl Subscription {
         self.store.check(&published, self.view)?;
         let timeline = published.timeline(self.read);
         let found = timeline.histories[self.view].at(self.time);
+
         // A reader outlasts a job that goes back to an earlier checkpoint.
         let (_, next) = found
             .filter(|(digest, _)| *digest == self.digest && self.time <= timeline.head.time)
@@ -252,6 +264,7 @@ impl Subscription {
             (Phase::Snapshot(_), Some(filter)) => filter.rows.1.clone(),
             (_, Some(filter)) => filter.changes.clone(),
         };
+
         self.phase = phase;
         self.scan = Scan::of_changes(ranges);
         self.shared_time.store(self.time, Ordering::Relaxed);
@@ -272,11 +285,13 @@ impl Subscription {
         let read = self.scan.read(Sum { added: &rest.added, removed: &rest.removed }, usize::MAX)?;
         let mut entries = Vec::from_iter(read.iter().filter(|(_, weight)| (*weight < 0) == rest.is_deleting));
         rest.skipped -= entries.drain(..rest.skipped.min(entries.len())).len();
+
         if self.scan.is_done() && std::mem::take(&mut rest.is_deleting) {
             self.scan = Scan::of_changes(vec![with_prefix(&[])]);
         } else if self.scan.is_done() {
             self.enter(Phase::Progress);
         }
+
         self.decode(self.time, 0, entries)
     }
 
@@ -284,6 +299,7 @@ impl Subscription {
         if self.reads_all_changes && step.changes.bytes() <= decoded::STEP_BYTES_MAX {
             return self.read_decoded(step);
         }
+
         let read = self.scan.read(Sum::of(std::slice::from_ref(&step.changes)), usize::MAX)?;
         let deletions = read.iter().filter(|entry| entry.1 < 0);
         let insertions = read.iter().filter(|entry| entry.1 > 0);
@@ -292,12 +308,14 @@ impl Subscription {
             (Phase::Insertions, _) => insertions.collect(),
             _ => deletions.collect(),
         };
+
         match (&self.phase, self.scan.is_done()) {
             (Phase::Deletions, true) => self.enter(Phase::Insertions),
             (_, true) => self.finish(step),
             (Phase::Waiting, false) => self.phase = Phase::Deletions,
             (_, false) => {}
         }
+
         self.decode(step.time, 0, entries)
     }
 
@@ -306,10 +324,12 @@ impl Subscription {
         let (rows, diffs) = &*self.store.decoded.get(&step.changes, &self.store.decoders[self.view][0])?;
         self.finish(step);
         let Some(filter) = &self.filter else { return Ok(Some(Change::Rows { time, rows: rows.clone(), diffs: diffs.clone() })) };
+
         let passed = Vec::from_iter(filter.passed(rows)?.set_indices_u32());
         if passed.is_empty() {
             return Ok(None);
         }
+
         let diffs = passed.iter().map(|row| diffs[*row as usize]).collect();
         Ok(Some(Change::Rows {
             time,

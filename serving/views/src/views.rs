@@ -33,6 +33,7 @@ impl Views {
             key: view.key().to_vec(),
             indexes: view.indexes(),
         });
+
         let views = Self::new(infos.collect(), plan.settings.zone, Space::new(options))?;
         let store = views.store.clone();
         let (feed, reader) = ViewFeed::new(store.copied().map(|view| store.infos[view].name.clone()).collect());
@@ -174,6 +175,7 @@ fn copy(store: &Arc<Store>, mut reader: FeedReader) -> Result<()> {
             reader.cancel(view);
         }
     }
+
     Ok(())
 }
 

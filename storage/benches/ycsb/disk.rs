@@ -39,6 +39,7 @@ impl Driver<'_> {
         self.shard.complete_pending(wait);
         let mut completed = Vec::new();
         self.shard.take_completed(&mut completed);
+
         for (ticket, answer) in completed {
             answer.unwrap();
             let began = self.began.remove(&ticket).unwrap();
@@ -63,8 +64,10 @@ impl Driver<'_> {
                     continue;
                 }
             }
+
             break;
         }
+
         if self.began.len() >= PENDING_MAX {
             self.settle(Duration::from_micros(200));
         }
@@ -108,6 +111,7 @@ pub(super) fn part(device: &str, data_bytes: u64, value_bytes: usize, threads: &
                 Mutex::new(Shard::with_device(ShardOptions { budget_bytes }, layout, opened.device, store).unwrap())
             })
             .collect();
+
         let together = |what: &str, work: &(dyn Fn(usize, &mut Driver<'_>) + Sync)| {
             let start = Instant::now();
             let all = Mutex::new((0, 0.0, Histogram::new(3).unwrap()));
@@ -123,10 +127,12 @@ pub(super) fn part(device: &str, data_bytes: u64, value_bytes: usize, threads: &
                             latencies: Histogram::new(3).unwrap(),
                             done: 0,
                         };
+
                         let begin_cpu = thread_cpu();
                         work(thread, &mut driver);
                         driver.drain();
                         assert!(driver.shard.used_bytes() <= driver.shard.budget_bytes());
+
                         let mut all = all.lock().unwrap();
                         all.0 += driver.done;
                         all.1 += thread_cpu() - begin_cpu;
@@ -134,9 +140,11 @@ pub(super) fn part(device: &str, data_bytes: u64, value_bytes: usize, threads: &
                     });
                 }
             });
+
             let (done, cpu, latencies) = all.into_inner().unwrap();
             print(&name(what, &format!("{count} threads")), done, start.elapsed().as_secs_f64(), cpu, &latencies);
         };
+
         together("load", &|_, driver| {
             for key in 0..each {
                 driver.run(key, || Operation::Upsert(vec![7; value_bytes]));
@@ -145,6 +153,7 @@ pub(super) fn part(device: &str, data_bytes: u64, value_bytes: usize, threads: &
                 }
             }
         });
+
         for (spread, choice) in [("uniform", Choice::Uniform), ("zipfian", Choice::zipfian(each))] {
             for (letter, workload) in [("A", Workload::A), ("B", Workload::B), ("C", Workload::C), ("F", Workload::F)] {
                 together(&format!("{letter} {spread}"), &|thread, driver| {
@@ -162,6 +171,7 @@ pub(super) fn part(device: &str, data_bytes: u64, value_bytes: usize, threads: &
                             })),
                             (false, _) => Operation::Upsert(vec![9; value_bytes]),
                         });
+
                         at += 1;
                         if at % 64 == 0 {
                             driver.settle(Duration::ZERO);
@@ -170,6 +180,7 @@ pub(super) fn part(device: &str, data_bytes: u64, value_bytes: usize, threads: &
                 });
             }
         }
+
         for shard in &shards {
             let shard = shard.lock().unwrap();
             println!("     {:?}", shard.store_counts());

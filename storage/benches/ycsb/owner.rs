@@ -66,6 +66,7 @@ pub(super) fn load(shard: &mut Shard, keys: u64, value_bytes: usize) -> Outcome 
         }
         latencies.record(begin.elapsed().as_nanos() as u64 / batch.hashes.len() as u64).unwrap();
     }
+
     assert_eq!(table.len() as u64, keys);
     Outcome { operations: keys, seconds: start.elapsed().as_secs_f64(), cpu_seconds: cpu_seconds() - cpu, latencies }
 }
@@ -83,8 +84,10 @@ pub(super) fn part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f6
                 scope.spawn(move || *outcome.lock().unwrap() = Some(load(&mut shard.lock().unwrap(), each, value_bytes)));
             }
         });
+
         let first = loads[0].lock().unwrap().take().unwrap();
         print(&name("load", &format!("owner, {count} threads, batched (of one)")), &first);
+
         for (spread, choice) in [("uniform", Choice::Uniform), ("zipfian", Choice::zipfian(each))] {
             for (letter, workload) in [("A", Workload::A), ("B", Workload::B), ("C", Workload::C), ("F", Workload::F)] {
                 let alone = measure(*count, seconds, |thread| {
@@ -96,6 +99,7 @@ pub(super) fn part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f6
                             let i = (at * 64 + i) % plan.keys.len();
                             let key = mix(plan.keys[i]).to_le_bytes();
                             let timed = i.is_multiple_of(64).then(Instant::now);
+
                             if plan.reads[i] {
                                 std::hint::black_box(table.get(hash(&key), &key).map(|v| v[0]));
                             } else if workload == Workload::F {
@@ -103,14 +107,17 @@ pub(super) fn part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f6
                             } else {
                                 table.change(hash(&key), &key, |value, _| value.fill(9));
                             }
+
                             if let Some(timed) = timed {
                                 histogram.record(timed.elapsed().as_nanos() as u64).unwrap();
                             }
                         }
+
                         64
                     }
                 });
                 print(&name(letter, &format!("{spread}, owner, {count} threads, alone")), &alone);
+
                 let batched = measure(*count, seconds, |thread| {
                     let plan = Plan::new(workload, choice, each, thread as u64);
                     let mut shard = shards[thread].lock().unwrap();
@@ -119,11 +126,13 @@ pub(super) fn part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f6
                     let mut found = Vec::new();
                     let mut entries = Vec::new();
                     let mut sum = 0_u64;
+
                     move |at, histogram| {
                         let begin = Instant::now();
                         let table = shard.point(TABLE, value_bytes);
                         reads.clear();
                         writes.clear();
+
                         for i in 0..BATCH {
                             let i = (at * BATCH + i) % plan.keys.len();
                             if plan.reads[i] { &mut reads } else { &mut writes }.push(plan.keys[i]);
@@ -135,6 +144,7 @@ pub(super) fn part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f6
                         }
                         entries.clear();
                         table.entries(&writes.as_batch(), &mut entries);
+
                         for entry in &entries {
                             let value = table.value_mut(entry.record);
                             if workload == Workload::F {
@@ -143,6 +153,7 @@ pub(super) fn part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f6
                                 value.fill(9);
                             }
                         }
+
                         std::hint::black_box(sum);
                         histogram.record(begin.elapsed().as_nanos() as u64 / BATCH as u64).unwrap();
                         BATCH as u64
@@ -151,6 +162,7 @@ pub(super) fn part(keys: u64, value_bytes: usize, threads: &[usize], seconds: f6
                 print(&name(letter, &format!("{spread}, owner, {count} threads, batches of {BATCH}")), &batched);
             }
         }
+
         drop(shards);
         hashbrown_part(each, value_bytes, *count, seconds);
     }
@@ -161,6 +173,7 @@ fn hashbrown_part(each: u64, value_bytes: usize, count: usize, seconds: f64) {
     if value_bytes != 8 {
         return;
     }
+
     let tables: Vec<Mutex<HashTable<([u8; 8], [u8; 8])>>> = (0..count)
         .map(|_| {
             let mut table = HashTable::with_capacity(each as usize);
@@ -171,6 +184,7 @@ fn hashbrown_part(each: u64, value_bytes: usize, count: usize, seconds: f64) {
             Mutex::new(table)
         })
         .collect();
+
     for (spread, choice) in [("uniform", Choice::Uniform), ("zipfian", Choice::zipfian(each))] {
         for (letter, workload) in [("C", Workload::C), ("F", Workload::F)] {
             let outcome = measure(count, seconds, |thread| {
@@ -181,6 +195,7 @@ fn hashbrown_part(each: u64, value_bytes: usize, count: usize, seconds: f64) {
                         let i = (at * 64 + i) % plan.keys.len();
                         let key = mix(plan.keys[i]).to_le_bytes();
                         let timed = i.is_multiple_of(64).then(Instant::now);
+
                         let found = table.find_mut(hash(&key), |(k, _)| *k == key);
                         if let Some((_, value)) = found {
                             if plan.reads[i] {
@@ -189,13 +204,16 @@ fn hashbrown_part(each: u64, value_bytes: usize, count: usize, seconds: f64) {
                                 value[0] = value[0].wrapping_add(1);
                             }
                         }
+
                         if let Some(timed) = timed {
                             histogram.record(timed.elapsed().as_nanos() as u64).unwrap();
                         }
                     }
+
                     64
                 }
             });
+
             let keys = each * count as u64;
             print(
                 &format!("{letter:<4} {keys:>9} keys {value_bytes:>4} B {spread}, hashbrown, {count} threads, alone"),

@@ -36,6 +36,7 @@ impl Chase {
     fn new() -> Self {
         let count = CHASE_BYTES / LINE_BYTES;
         let mut lines: Vec<[u64; LINE_BYTES / 8]> = Vec::with_capacity(count);
+
         // Whole pages inside of the vector's memory.
         let start = lines.as_ptr() as usize;
         let end = lines.as_ptr() as usize + CHASE_BYTES;
@@ -43,6 +44,7 @@ impl Chase {
         // SAFETY: the range is ours, and nobody has written to it yet; the call is advice and changes no content.
         let _ = unsafe { libc::madvise(start as *mut libc::c_void, end - start, libc::MADV_HUGEPAGE) };
         lines.extend((0..count as u64).map(|i| [i; LINE_BYTES / 8]));
+
         // Sattolo's shuffle: a single cycle through all lines.
         let mut random = Random(7);
         for i in (1..count).rev() {
@@ -51,6 +53,7 @@ impl Chase {
             lines[i][0] = b;
             lines[other][0] = a;
         }
+
         Self { lines, at: 0 }
     }
 
@@ -114,11 +117,13 @@ pub(super) fn part(keys: u64, value_bytes: usize, rounds: usize) {
     let operations = 1 << 19;
     let mut shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
     load(&mut shard, keys, value_bytes);
+
     let mut map: HashTable<([u8; 8], [u8; 8])> = HashTable::with_capacity(keys as usize);
     for key in 0..keys {
         let key = mix(key).to_le_bytes();
         map.insert_unique(hash(&key), (key, [7; 8]), |(k, _)| hash(k));
     }
+
     let mut chase = Chase::new();
     let mut random = Random(11);
     let mut reads = Rounds { plan: Plan::new(Workload::F, Choice::Uniform, keys, 3), at: 0 };
@@ -126,12 +131,14 @@ pub(super) fn part(keys: u64, value_bytes: usize, rounds: usize) {
     let mut found: Vec<Option<RecordRef>> = Vec::new();
     let mut entries: Vec<Entry> = Vec::new();
     let value = vec![3; value_bytes];
+
     let mut lines = NAMES.map(|what| Line { what, ns: Vec::new() });
     for _ in 0..rounds {
         for (which, line) in lines.iter_mut().enumerate() {
             let range = reads.next(operations);
             let keys = &reads.plan.keys[range];
             let begin = cpu_ns();
+
             match which {
                 0 => chase.dependent(operations / 4),
                 1 => chase.independent(operations, &mut random),
@@ -199,10 +206,12 @@ pub(super) fn part(keys: u64, value_bytes: usize, rounds: usize) {
                     }
                 }
             }
+
             let ns = (cpu_ns() - begin) as f64;
             line.ns.push(ns / if which == 0 { operations / 4 } else { operations } as f64);
         }
     }
+
     println!(
         "{keys} keys of 8 B, values of {value_bytes} B (hashbrown's of 8), uniform, 1 thread, {rounds} rounds of {operations} operations, CPU time"
     );

@@ -67,6 +67,7 @@ mod tests {
             assert_eq!(foreign_file(&others, wanted), None);
             assert_eq!(foreign_file(&[], wanted), None);
         }
+
         let of_wal = Some(DirectoryKind::WriteAheadLog);
         let of_pages = Some(DirectoryKind::Pages);
         assert_eq!(foreign_file(std::slice::from_ref(&log), of_wal), Some((log.0.clone(), "a log")));

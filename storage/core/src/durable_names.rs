@@ -23,6 +23,7 @@ pub fn create_directory(path: &Path) -> io::Result<()> {
             },
         }
     }
+
     Ok(())
 }
 
@@ -104,6 +105,7 @@ fn rename_by(ways: &[RenameMethod], from: &Path, to: &Path) -> io::Result<()> {
             RenameMethod::Look if fs::symlink_metadata(to).is_ok() => Err(io::Error::from(io::ErrorKind::AlreadyExists)),
             RenameMethod::Look => return fs::rename(from, to),
         };
+
         match done {
             Ok(()) => return Ok(()),
             // This file system doesn't support the call; FAT returns EPERM for links.
@@ -113,6 +115,7 @@ fn rename_by(ways: &[RenameMethod], from: &Path, to: &Path) -> io::Result<()> {
             Err(e) => return Err(e),
         }
     }
+
     Err(refused.unwrap_or_else(|| io::Error::from(io::ErrorKind::Unsupported)))
 }
 
@@ -173,9 +176,11 @@ mod tests {
             fs::write(&from, "one").unwrap();
             rename_by(ways, &from, &to).unwrap();
             assert!(!from.exists() && fs::read(&to).unwrap() == b"one", "{ways:?}");
+
             fs::write(&from, "two").unwrap();
             assert_eq!(rename_by(ways, &from, &to).unwrap_err().kind(), io::ErrorKind::AlreadyExists, "{ways:?}");
             assert!(from.exists() && fs::read(&to).unwrap() == b"one", "{ways:?}");
+
             fs::remove_file(&from).unwrap();
             fs::remove_file(&to).unwrap();
             assert_eq!(rename_by(ways, &from, &to).unwrap_err().kind(), io::ErrorKind::NotFound, "{ways:?}");

@@ -78,6 +78,7 @@ impl Frame {
         if header[..8] != self.magic {
             return Err(FrameError::Damaged(format!("not {} (wrong magic number)", self.name)));
         }
+
         let number = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("four bytes"));
         if number(12) as usize != body.len() {
             return Err(FrameError::Damaged(format!("the body is {} B long, expected {} B", body.len(), number(12))));
@@ -88,6 +89,7 @@ impl Frame {
         if !(self.oldest_format..=self.format).contains(&number(8)) {
             return Err(FrameError::Unsupported(format!("format {} is not supported by this version", number(8))));
         }
+
         Ok((number(8), body))
     }
 }

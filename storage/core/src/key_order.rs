@@ -30,6 +30,7 @@ pub fn equal(a: &[u8], b: &[u8]) -> bool {
 pub fn compare(a: &[u8], b: &[u8]) -> Ordering {
     let common = a.len().min(b.len());
     let (x, y) = (&a[..common], &b[..common]);
+
     // Where the ends overlap, the second repeats bytes that were equal.
     match (ends::<16>(x), ends::<16>(y), ends::<8>(x), ends::<8>(y)) {
         _ if common > SHORT_BYTES => x.cmp(y),

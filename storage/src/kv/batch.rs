@@ -116,14 +116,17 @@ impl Groups {
         self.starts.resize(shards as usize + 1, 0);
         self.shards.clear();
         self.shards.extend(hashes.iter().map(|hash| vnode_of(*hash, shards) as u16));
+
         for shard in &self.shards {
             self.starts[usize::from(*shard) + 1] += 1;
         }
+
         for i in 1..self.starts.len() {
             self.starts[i] += self.starts[i - 1];
         }
         self.order.clear();
         self.order.resize(hashes.len(), 0);
+
         // Each start advances to its group's end, which is the next group's start.
         for (i, shard) in self.shards.iter().enumerate() {
             let at = &mut self.starts[usize::from(*shard)];
@@ -155,6 +158,7 @@ mod tests {
             let mut groups = Groups::default();
             groups.of(&[1, 2, 3], 7);
             groups.of(&hashes, shards);
+
             let mut seen = vec![false; hashes.len()];
             for (shard, keys) in groups.iter() {
                 prop_assert!(!keys.is_empty() && keys.windows(2).all(|w| w[0] < w[1]));
@@ -163,6 +167,7 @@ mod tests {
                     prop_assert!(!std::mem::replace(&mut seen[*i as usize], true));
                 }
             }
+
             prop_assert!(seen.iter().all(|s| *s));
         }
     }

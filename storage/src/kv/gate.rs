@@ -123,13 +123,16 @@ impl Gate {
             }
             version = now;
         }
+
         let batch = Batch { slot, version };
         if *known < version {
             *known = slot.cut_for(version).version;
         }
+
         if self.drained.load(Ordering::Acquire) < version && !self.wait_drained(version, timeout) {
             return None;
         }
+
         Some(batch)
     }
 

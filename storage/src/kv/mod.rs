@@ -221,6 +221,7 @@ impl Inner {
         let before = locked.shard.used_bytes();
         // Left by a checkpoint that failed while this shard was locked.
         while locked.shard.is_capturing() && locked.shard.abandon_capture(usize::MAX) {}
+
         let is_rewritten = {
             let rewrites = self.rewrites.lock().unwrap_or_else(PoisonError::into_inner);
             rewrites.contains(&Part::Vnode(shard as u32))
@@ -298,9 +299,11 @@ impl<D: Device> ShardedKv<D> {
                     format!("the stored value size is {} B, but {} B was requested", found.value_bytes, options.value_bytes);
                 return Err(foreign(because));
             }
+
             options.shards = checkpoint.vnode_count();
             table = Some(found);
         }
+
         let mut shards = Vec::new();
         let mut used = 0;
         for number in 0..options.shards {
@@ -312,12 +315,14 @@ impl<D: Device> ShardedKv<D> {
             used += shard.used_bytes();
             shards.push(CachePadded::new(Mutex::new(Locked { shard, version, cut: None })));
         }
+
         let gate = Gate::new(version);
         let mut sessions = Sessions::default();
         if let Some(table) = table {
             sessions.next = table.next_session;
             gate.slots().extend(table.serials.iter().map(|(id, serial)| Arc::new(Slot::new(*id, *serial, version))));
         }
+
         let inner = Inner {
             options,
             gate,
@@ -338,9 +343,11 @@ impl<D: Device> ShardedKv<D> {
         if slots.len() >= SESSIONS_MAX {
             return Err(KvError::TooManySessions { limit: SESSIONS_MAX });
         }
+
         let id = sessions.next;
         sessions.next += 1;
         sessions.live.insert(id);
+
         let slot = Arc::new(Slot::new(id, 0, self.inner.gate.version()));
         slots.push(Arc::clone(&slot));
         drop((slots, sessions));
@@ -355,10 +362,12 @@ impl<D: Device> ShardedKv<D> {
         if sessions.live.contains(&id) {
             return Err(KvError::SessionInUse { session: id });
         }
+
         let expected = slot.serial() + 1;
         if next_serial != expected {
             return Err(KvError::SerialGap { session: id, expected, got: next_serial });
         }
+
         sessions.live.insert(id);
         drop(sessions);
         Ok(Session::new(Arc::clone(&self.inner), slot))
@@ -392,18 +401,21 @@ impl<D: Device> ShardedKv<D> {
             Err(TryLockError::WouldBlock) => return Err(KvError::Busy),
             Err(TryLockError::Poisoned(_)) => return Err(KvError::Poisoned),
         };
+
         let inner = &*self.inner;
         let result = Self::cut_and_write(inner, &mut checkpoints, timeout);
         inner.capturing.store(0, Ordering::SeqCst);
         if result.is_err() {
             inner.abandon_captures();
         }
+
         let (checkpoint, serials) = result?;
         for slot in inner.gate.slots().iter() {
             if let Ok(at) = serials.binary_search_by_key(&slot.id, |(id, _)| *id) {
                 slot.durable.fetch_max(serials[at].1, Ordering::Release);
             }
         }
+
         Ok(KvCheckpoint { version: checkpoint.version(), records: checkpoint.records(), serials })
     }
 
@@ -416,14 +428,17 @@ impl<D: Device> ShardedKv<D> {
         let count = inner.options.shards;
         inner.base.store(checkpoints.base(count).unwrap_or(0), Ordering::SeqCst);
         *inner.rewrites.lock().unwrap_or_else(PoisonError::into_inner) = checkpoints.parts_to_rewrite();
+
         // From here on a batch of the new version that reaches a shard cuts it first.
         let next = inner.gate.version() + 1;
         inner.capturing.store(next, Ordering::SeqCst);
         let version = inner.gate.raise();
         debug_assert_eq!(version, next, "only checkpoints raise the version, one at a time");
+
         if !inner.gate.wait_drained(version, timeout) {
             return Err(KvError::Timeout { waited_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX) });
         }
+
         let mut cuts = Vec::with_capacity(inner.shards.len());
         for shard in 0..inner.shards.len() {
             let mut locked = inner.lock(shard, version)?;
@@ -435,15 +450,18 @@ impl<D: Device> ShardedKv<D> {
             };
             cuts.push(cut);
         }
+
         inner.capturing.store(0, Ordering::SeqCst);
         let serials = inner.gate.cut_all(version);
         let next_session = inner.sessions().next;
         let table = SessionTable { value_bytes: inner.options.value_bytes as u32, next_session, serials };
+
         let mut writer = checkpoints.begin(version, count)?;
         for (cut, part) in cuts.iter().zip((0..count).map(Part::Vnode)) {
             writer.begin_part(part, cut.kind);
         }
         writer.begin_part(Part::Ordered, CaptureKind::Whole);
+
         // One slice of each shard in turn, so that no batch waits for more than a slice.
         let mut left: Vec<usize> = (0..inner.shards.len()).collect();
         let mut blocks = Vec::new();
@@ -458,6 +476,7 @@ impl<D: Device> ShardedKv<D> {
                 for block in blocks.drain(..) {
                     writer.push(&block)?;
                 }
+
                 if more {
                     at += 1;
                 } else {
@@ -465,6 +484,7 @@ impl<D: Device> ShardedKv<D> {
                 }
             }
         }
+
         let records = cuts.iter().map(|cut| cut.records).sum();
         let checkpoint = writer.commit(records, &table.encode())?;
         Ok((checkpoint, table.serials))
@@ -485,6 +505,7 @@ impl<D: Device> ShardedKv<D> {
                 }
             }
         }
+
         Ok(())
     }
 

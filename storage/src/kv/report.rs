@@ -32,6 +32,7 @@ pub struct KvReport {
 pub fn inspect_kv(device: &mut (impl Device + ?Sized), version: Option<u64>, reads_data: bool) -> Result<KvReport, InspectError> {
     let checkpoint = inspect_checkpoint(device, version, reads_data)?;
     let mut report = KvReport { value_bytes: 0, next_session: 0, sessions: Vec::new(), checkpoint };
+
     // An unreadable manifest has already been reported as a problem.
     if let Some(note) = checkpoint_note(device, report.checkpoint.version)? {
         match SessionTable::decode(&note) {
@@ -47,5 +48,6 @@ pub fn inspect_kv(device: &mut (impl Device + ?Sized), version: Option<u64>, rea
             }
         }
     }
+
     Ok(report)
 }

@@ -83,10 +83,12 @@ impl Session {
         self.inner.has_room()?;
         check_key(key.len())?;
         check_value(value.len())?;
+
         let hash = hash(key);
         let batch = Self::enter(&self.inner, &self.slot, &mut self.known, self.wait)?;
         let mut locked = self.inner.lock(self.inner.shard_of(hash), batch.version)?;
         let before = locked.shard.used_bytes();
+
         locked.shard.point(TABLE, self.inner.options.value_bytes).put(hash, key, value);
         self.inner.account(before, locked.shard.used_bytes());
         drop(locked);
@@ -99,6 +101,7 @@ impl Session {
     pub fn rmw(&mut self, key: &[u8], f: impl FnOnce(Option<&[u8]>) -> Option<Vec<u8>>) -> Result<(), KvError> {
         self.inner.has_room()?;
         check_key(key.len())?;
+
         let hash = hash(key);
         let batch = Self::enter(&self.inner, &self.slot, &mut self.known, self.wait)?;
         let mut locked = self.inner.lock(self.inner.shard_of(hash), batch.version)?;
@@ -106,15 +109,18 @@ impl Session {
         let mut table = locked.shard.point(TABLE, self.inner.options.value_bytes);
         let new = f(table.get(hash, key));
         check_value(new.as_ref().map_or(0, Vec::len))?;
+
         if bugs::is_on(Bug::RmwBetweenLocks) {
             drop(locked);
             locked = self.inner.lock(self.inner.shard_of(hash), batch.version)?;
             table = locked.shard.point(TABLE, self.inner.options.value_bytes);
         }
+
         match new {
             Some(value) => drop(table.put(hash, key, &value)),
             None => drop(table.remove(hash, key)),
         }
+
         self.inner.account(before, locked.shard.used_bytes());
         drop(locked);
         batch.complete(1);
@@ -128,6 +134,7 @@ impl Session {
         let mut locked = self.inner.lock(self.inner.shard_of(hash), batch.version)?;
         let before = locked.shard.used_bytes();
         let removed = locked.shard.point(TABLE, self.inner.options.value_bytes).remove(hash, key);
+
         self.inner.account(before, locked.shard.used_bytes());
         drop(locked);
         batch.complete(1);
@@ -147,6 +154,7 @@ impl Session {
     pub fn read_batch(&mut self, keys: &KvKeys, mut f: impl FnMut(usize, Option<&[u8]>)) -> Result<(), KvError> {
         let Self { inner, slot, known, wait, groups, group, found, .. } = self;
         groups.of(keys.hashes(), inner.options.shards);
+
         let batch = Self::enter(inner, slot, known, *wait)?;
         for (shard, numbers) in groups.iter() {
             Self::gather(group, keys, numbers);
@@ -158,6 +166,7 @@ impl Session {
                 f(*i as usize, record.map(|r| table.value(r)));
             }
         }
+
         Ok(())
     }
 
@@ -170,6 +179,7 @@ impl Session {
             check_value(value(i).len())?;
         }
         groups.of(keys.hashes(), inner.options.shards);
+
         let width = inner.options.value_bytes;
         let batch = Self::enter(inner, slot, known, *wait)?;
         for (shard, numbers) in groups.iter() {
@@ -188,12 +198,14 @@ impl Session {
                     continue;
                 }
             }
+
             // A value of another length moves its record, so the records that were found before may be stale.
             for (at, i) in numbers.iter().enumerate() {
                 table.put(group.hashes()[at], group.key(at), value(*i as usize));
             }
             inner.account(before, locked.shard.used_bytes());
         }
+
         batch.complete(keys.len() as u64);
         Ok(())
     }
@@ -206,6 +218,7 @@ impl Session {
         inner.has_room()?;
         check_key(keys.longest_bytes())?;
         groups.of(keys.hashes(), inner.options.shards);
+
         let batch = Self::enter(inner, slot, known, *wait)?;
         for (shard, numbers) in groups.iter() {
             Self::gather(group, keys, numbers);
@@ -214,12 +227,14 @@ impl Session {
             let table = locked.shard.point(TABLE, inner.options.value_bytes);
             entries.clear();
             table.entries(&group.as_batch(), entries);
+
             for (i, entry) in numbers.iter().zip(&*entries) {
                 let value = table.value_mut(entry.record);
                 f(*i as usize, if entry.is_new { KvSlot::Initial(value) } else { KvSlot::InPlace(value) });
             }
             inner.account(before, locked.shard.used_bytes());
         }
+
         batch.complete(keys.len() as u64);
         Ok(())
     }
@@ -229,6 +244,7 @@ impl Session {
         let Self { inner, slot, known, wait, groups, .. } = self;
         groups.of(keys.hashes(), inner.options.shards);
         let batch = Self::enter(inner, slot, known, *wait)?;
+
         let mut removed = 0;
         for (shard, numbers) in groups.iter() {
             let mut locked = inner.lock(shard, batch.version)?;
@@ -237,6 +253,7 @@ impl Session {
             removed += numbers.iter().filter(|i| table.remove(keys.hashes()[**i as usize], keys.key(**i as usize))).count();
             inner.account(before, locked.shard.used_bytes());
         }
+
         batch.complete(keys.len() as u64);
         Ok(removed)
     }

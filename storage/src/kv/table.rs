@@ -23,10 +23,12 @@ impl SessionTable {
         bytes.extend_from_slice(&self.value_bytes.to_le_bytes());
         bytes.extend_from_slice(&self.next_session.to_le_bytes());
         bytes.extend_from_slice(&(self.serials.len() as u32).to_le_bytes());
+
         for (session, serial) in &self.serials {
             bytes.extend_from_slice(&session.to_le_bytes());
             bytes.extend_from_slice(&serial.to_le_bytes());
         }
+
         bytes
     }
 
@@ -40,12 +42,14 @@ impl SessionTable {
         if !rest.len().is_multiple_of(SESSION_BYTES) || rest.len() / SESSION_BYTES != number(24) as usize {
             return Err("the length does not match the number of sessions".to_owned());
         }
+
         let wide = |b: &[u8]| b.iter().rev().fold(0_u64, |n, byte| n << 8 | u64::from(*byte));
         let serials: Vec<_> = rest.chunks_exact(SESSION_BYTES).map(|s| (wide(&s[..8]), wide(&s[8..]))).collect();
         let table = Self { value_bytes: number(12), next_session: wide(&header[16..24]), serials };
         if !table.serials.windows(2).all(|pair| pair[0].0 < pair[1].0) {
             return Err("duplicate or out-of-order session".to_owned());
         }
+
         match table.serials.last() {
             Some((session, _)) if *session >= table.next_session => Err(format!("session {session} was never allocated")),
             _ => Ok(table),

@@ -37,6 +37,7 @@ fn change(shard: &mut Shard, model: &mut Model, random: &mut Random, count: u64)
         let range = if random.below(3) > 0 { 12 } else { 400 };
         let key = (random.below(range) as u32).to_be_bytes()[2..].to_vec();
         let value: Vec<u8> = (0..random.below(40)).map(|_| random.next() as u8).collect();
+
         let removes = random.below(4) == 0;
         match (table, removes) {
             (2, _) if random.below(40) == 0 => {
@@ -57,16 +58,19 @@ fn change(shard: &mut Shard, model: &mut Model, random: &mut Random, count: u64)
                 let points = shard.point(id, 8);
                 let mut entries = Vec::new();
                 points.entries(&batch, &mut entries);
+
                 let place = points.value_mut(entries[0].record);
                 for (to, from) in place.iter_mut().zip(value.iter().chain(std::iter::repeat(&7))) {
                     *to = *from;
                 }
+
                 let now = place.to_vec();
                 model.insert((table, key), now);
                 continue;
             }
             (_, false) => drop(shard.point(id, 8).put(hash(&key), &key, &value)),
         }
+
         if removes {
             model.remove(&(table, key));
         } else {
@@ -84,6 +88,7 @@ fn content(shard: &mut Shard) -> Model {
         model.extend(records.iter().map(|r| ((table.0, found.key(*r).to_vec()), found.value(*r).to_vec())));
         assert_eq!(found.len(), records.len());
     }
+
     let found = shard.ordered(TableId(1));
     model.extend(found.range(Bound::Unbounded, Bound::Unbounded).map(|(k, v)| ((1, k.to_vec()), v.to_vec())));
     model
@@ -105,6 +110,7 @@ fn work(device: &mut SimDevice, seed: u64, rounds: u64, history: &mut History) -
     let mut random = Random(seed);
     let mut shard = shard();
     let mut model = Model::new();
+
     if let Some(newest) = checkpoints.newest()? {
         checkpoints.restore(&newest, &mut shard, 0..VNODES, |_, _| true)?;
         model = history.cuts[&newest.version()].clone();
@@ -113,11 +119,14 @@ fn work(device: &mut SimDevice, seed: u64, rounds: u64, history: &mut History) -
             shard.go_on_from(newest.version());
         }
     }
+
     let first = checkpoints.versions().last().copied().unwrap_or(0) + 1;
     change(&mut shard, &mut model, &mut random, 300);
+
     for version in first..first + rounds {
         let changes = random.below(60);
         change(&mut shard, &mut model, &mut random, changes);
+
         let base = checkpoints.base(VNODES).filter(|_| checkpoints.parts_to_rewrite().len() < 4);
         let kind = shard.begin_capture(version, base)?;
         let records = model.len() as u64;
@@ -132,10 +141,12 @@ fn work(device: &mut SimDevice, seed: u64, rounds: u64, history: &mut History) -
             history.abandoned += 1;
             continue;
         }
+
         history.cuts.insert(version, model.clone());
         history.changes += u64::from(kind == CaptureKind::Changes);
         let mut writer = checkpoints.begin(version, VNODES)?;
         writer.begin_all(kind);
+
         let mut blocks: Vec<CapturedBlock> = Vec::new();
         loop {
             let more = shard.capture_slice(1 + random.below(900) as usize, &mut blocks);
@@ -148,6 +159,7 @@ fn work(device: &mut SimDevice, seed: u64, rounds: u64, history: &mut History) -
             let changes = random.below(7);
             change(&mut shard, &mut model, &mut random, changes);
         }
+
         if version.is_multiple_of(2) {
             writer.compact()?;
         }
@@ -155,6 +167,7 @@ fn work(device: &mut SimDevice, seed: u64, rounds: u64, history: &mut History) -
         history.committed.push(version);
         assert!(content(&mut shard) == model, "a capture changes nothing");
     }
+
     Ok(())
 }
 
@@ -165,30 +178,36 @@ fn judge(device: SimDevice, history: &History) -> Result<(), String> {
     if newest < acknowledged.copied() {
         return Err(format!("{newest:?} is the newest, {acknowledged:?} was acknowledged"));
     }
+
     let versions = checkpoints.versions().to_vec();
     if versions.len() < history.committed.len().min(2) {
         return Err(format!("only {versions:?} are kept of {:?}", history.committed));
     }
+
     for version in versions {
         let checkpoint = checkpoints.load(version).map_err(|e| e.to_string())?;
         let cut = history.cuts.get(&version).ok_or(format!("version {version} was never cut"))?;
         let mut all = shard();
         checkpoints.restore(&checkpoint, &mut all, 0..VNODES, |_, _| true).map_err(|e| format!("{version}: {e}"))?;
+
         let held = content(&mut all);
         if held != *cut || checkpoint.note() != version.to_le_bytes() {
             let differs: Vec<_> = cut.iter().filter(|(k, v)| held.get(*k) != Some(*v)).map(|(k, _)| k).take(3).collect();
             let extra: Vec<_> = held.keys().filter(|k| !cut.contains_key(*k)).take(3).collect();
             return Err(format!("version {version} differs at {differs:?}, has besides {extra:?}"));
         }
+
         let one = version as u32 % VNODES;
         let mut some = shard();
         checkpoints.restore(&checkpoint, &mut some, one..one + 1, |_, _| false).map_err(|e| e.to_string())?;
+
         let mut wanted = cut.clone();
         wanted.retain(|(table, key), _| table.is_multiple_of(2) && vnode_of(hash(key), VNODES) == one);
         if content(&mut some) != wanted {
             return Err(format!("vnode {one} of version {version} holds something else than was cut"));
         }
     }
+
     Ok(())
 }
 
@@ -207,12 +226,14 @@ fn changes_that_are_captured_beside_the_work_come_back_as_they_were_cut() {
     let mut changes = 0;
     let mut abandoned = 0;
     let mut taken = 0;
+
     for seed in base..base + setting("TIDERACE_CRASH_ROUNDS", 150).min(20_000) {
         let (_, history) = whole(seed, 9);
         changes += history.changes;
         abandoned += history.abandoned;
         taken += history.committed.len() as u64;
     }
+
     // A few workloads may happen to abandon no capture.
     assert!(
         taken < 500 || changes > taken / 3 && abandoned > taken / 30,
@@ -230,6 +251,7 @@ fn checkpoints_of_changes_survive_a_crash_at_every_operation() {
             let mut device = SimDevice::new(seed);
             let mut history = History::default();
             device.inject(at, Fault::PowerOff);
+
             let _ = work(&mut device, seed, rounds, &mut history);
             for crash in 0..6 {
                 let place = || format!("workload {seed}, operation {at}, crash {crash}");
@@ -238,6 +260,7 @@ fn checkpoints_of_changes_survive_a_crash_at_every_operation() {
                 if crash > 0 {
                     continue;
                 }
+
                 // Continue from the recovered state, crash again.
                 let mut second = history.clone();
                 let mut random = Random(seed * 100 + at);
@@ -249,6 +272,7 @@ fn checkpoints_of_changes_survive_a_crash_at_every_operation() {
             }
         }
     }
+
     tally.finish("captures", if base == 1 { 5000 } else { 0 });
 }
 
@@ -262,6 +286,7 @@ fn every_damaged_byte_of_any_layer_is_an_error_and_never_other_content() {
             (files.len() > 4).then_some((device, history, files))
         })
         .expect("one of them does");
+
     let newest = *history.committed.last().unwrap();
     let mut errors = 0;
     let mut same = 0;
@@ -269,6 +294,7 @@ fn every_damaged_byte_of_any_layer_is_an_error_and_never_other_content() {
         for offset in (0..*len as usize).step_by(5) {
             let mut damaged = device.crash(1);
             assert!(damaged.corrupt(file, offset, 0x04));
+
             let mut target = shard();
             let result = Checkpoints::open(damaged, 2).and_then(|mut checkpoints| {
                 let checkpoint = checkpoints.newest()?.unwrap();
@@ -284,6 +310,7 @@ fn every_damaged_byte_of_any_layer_is_an_error_and_never_other_content() {
             }
         }
     }
+
     assert!(errors > 100, "{errors} errors, {same} without effect");
 }
 
@@ -293,6 +320,7 @@ fn old_layers_are_rewritten_and_their_files_removed() {
     let mut history = History::default();
     work(&mut device, 4, 60, &mut history).unwrap();
     let Done::Files(files) = device.execute(DeviceOp::List).unwrap() else { panic!("files") };
+
     let bytes: u64 = files.iter().map(|(_, len)| len).sum();
     let live =
         history.cuts[history.committed.last().unwrap()].iter().map(|((_, k), v)| k.len() + v.len() + 16).sum::<usize>() as u64;

@@ -40,6 +40,7 @@ fn open(device: &Shared, at: OpenAt) -> Result<(Shard, Option<u64>), CheckpointE
             tiderace_storage::Device::poll(d, &mut Vec::new());
         }
     });
+
     let options = ShardOptions { budget_bytes: BUDGET };
     let (shard, recovered) = Shard::open(options, LAYOUT, Box::new(device.clone()), store, 2, at)?;
     Ok((shard, recovered.map(|r| r.version)))
@@ -59,10 +60,12 @@ fn perform(shard: &mut Shard, key: u64, operation: impl Fn() -> Operation) -> Re
             }
         }
     };
+
     let Submitted::Pending(ticket) = submitted else {
         let Submitted::Done(answer) = submitted else { unreachable!("done or pending") };
         return Ok(answer);
     };
+
     let mut out = Vec::new();
     for _ in 0..10_000 {
         shard.complete_pending(Duration::from_micros(100));
@@ -72,6 +75,7 @@ fn perform(shard: &mut Shard, key: u64, operation: impl Fn() -> Operation) -> Re
             return Ok(out.swap_remove(at).1?);
         }
     }
+
     panic!("an operation waits for ever: {} B used", shard.used_bytes());
 }
 
@@ -97,6 +101,7 @@ impl Run<'_> {
                 21 => (some_cold, false, true),
                 _ => (self.random.below(HOT_KEYS), false, false),
             };
+
             let answer = if removes {
                 perform(&mut self.shard, key, || Operation::Delete)?
             } else if changes {
@@ -104,6 +109,7 @@ impl Run<'_> {
             } else {
                 perform(&mut self.shard, key, || Operation::Upsert(fresh.clone()))?
             };
+
             let before = match (removes, changes) {
                 (true, _) => self.model.remove(&key),
                 (_, true) => {
@@ -112,10 +118,12 @@ impl Run<'_> {
                 }
                 _ => self.model.insert(key, fresh),
             };
+
             // Results are meaningless after a device failure.
             if let Some(error) = self.shard.failure() {
                 return Err(error.into());
             }
+
             // `existed` must match the model; a record that compaction lost would show here first.
             assert_eq!(answer, Answer::Done { existed: before.is_some() }, "key {key}");
             if self.random.below(3) == 0 {
@@ -123,6 +131,7 @@ impl Run<'_> {
             }
             assert!(self.shard.used_bytes() <= BUDGET, "{} B", self.shard.used_bytes());
         }
+
         Ok(())
     }
 }
@@ -149,6 +158,7 @@ fn work(device: &Shared, seed: u64, rounds: u64, history: &mut History) -> Resul
         }
         run.shard.cut(version, b"")?;
         history.cuts.insert(version, (run.model.clone(), run.next_cold));
+
         let mut turns = 0;
         while run.shard.is_checkpointing() {
             if run.random.below(3) == 0 {
@@ -162,6 +172,7 @@ fn work(device: &Shared, seed: u64, rounds: u64, history: &mut History) -> Resul
             assert!(turns < 10_000, "a checkpoint never ends");
         }
     }
+
     Ok(())
 }
 
@@ -179,6 +190,7 @@ fn content(shard: &mut Shard) -> Result<Model, String> {
             }
         }
     }
+
     let found = shard.point(TABLE, WIDTH).len();
     if found != model.len() { Err(format!("{} records, the index has {found}", model.len())) } else { Ok(model) }
 }
@@ -190,10 +202,12 @@ fn judge(device: SimDevice, history: &History) -> Result<(), String> {
     if newest < acknowledged.copied() {
         return Err(format!("{newest:?} is the newest, {acknowledged:?} was acknowledged"));
     }
+
     let versions = shard.versions();
     if versions.len() < history.committed.len().min(2) {
         return Err(format!("only {versions:?} are kept of {:?}", history.committed));
     }
+
     drop(shard);
     for version in versions {
         let (mut shard, _) = open(&device, OpenAt::Version(version)).map_err(|e| format!("{version}: {e}"))?;
@@ -204,6 +218,7 @@ fn judge(device: SimDevice, history: &History) -> Result<(), String> {
             let extra: Vec<_> = held.keys().filter(|k| !cut.contains_key(*k)).take(3).collect();
             return Err(format!("version {version}: differs at {differs:?}, has besides {extra:?}"));
         }
+
         // Look up keys by hash, including evicted ones, to catch entries that an index split sent to the wrong half.
         for (key, value) in cut.iter().step_by(7) {
             if shard.point(TABLE, WIDTH).get(hash(*key), &key.to_be_bytes()) != Some(value.as_slice()) {
@@ -211,10 +226,12 @@ fn judge(device: SimDevice, history: &History) -> Result<(), String> {
             }
             shard.maintain().map_err(|e| e.to_string())?;
         }
+
         if let Some(error) = shard.failure() {
             return Err(error.to_string());
         }
     }
+
     Ok(())
 }
 
@@ -224,6 +241,7 @@ fn whole(seed: u64) -> u64 {
     let mut history = History::default();
     work(&device, seed, ROUNDS, &mut history).unwrap();
     judge(device.with(|d| d.crash(0)), &history).unwrap();
+
     let counts = history.counts;
     let records = history.cuts[&ROUNDS].0.len();
     assert!(counts.pages_compacted > 10 && counts.records_compacted > 40, "compaction did little: {counts:?}");
@@ -231,6 +249,7 @@ fn whole(seed: u64) -> u64 {
     assert!(counts.segments_removed > 0, "no space came back: {counts:?}");
     assert!(counts.pages_read > 40, "nothing was larger than memory: {counts:?}");
     assert!(records > 80, "the index has grown from 2 buckets for {records} records only");
+
     device.with(|d| d.submitted())
 }
 
@@ -244,6 +263,7 @@ fn compaction_growth_and_eviction_survive_a_crash_at_every_operation() {
             let device = Shared::new(SimDevice::new(seed));
             let mut history = History::default();
             device.with(|d| d.inject(at, Fault::PowerOff));
+
             let _ = work(&device, seed, ROUNDS, &mut history);
             for crash in 0..3 {
                 let place = || format!("workload {seed}, operation {at}, crash {crash}");
@@ -252,10 +272,12 @@ fn compaction_growth_and_eviction_survive_a_crash_at_every_operation() {
                 if crash > 0 || at % 3 > 0 {
                     continue;
                 }
+
                 // Restart, compact what recovery has counted as dead, crash again.
                 let mut second = history.clone();
                 let mut random = Random(seed * 100 + at);
                 after.inject(after.submitted() + 20 + random.below(300), Fault::PowerOff);
+
                 let again = Shared::new(after);
                 let opened = open(&Shared::new(again.with(|d| d.crash(1))), OpenAt::Newest);
                 second.committed = opened.ok().and_then(|(_, version)| version).into_iter().collect();
@@ -264,5 +286,6 @@ fn compaction_growth_and_eviction_survive_a_crash_at_every_operation() {
             }
         }
     }
+
     tally.finish("compaction", if base == 1 { 5000 } else { 0 });
 }

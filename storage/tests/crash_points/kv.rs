@@ -42,6 +42,7 @@ fn change(session: &mut Session, model: &mut Model, random: &mut Random) -> Resu
             }
         }
     }
+
     Ok(())
 }
 
@@ -53,22 +54,27 @@ fn work(device: SimDevice, seed: u64, history: &mut History) -> (Result<(), KvEr
     let mut random = Random(seed);
     let mut model = Model::new();
     kv.for_each(|k, v| drop(model.insert(k.to_vec(), v.to_vec()))).unwrap();
+
     let mut sessions: Vec<Session> =
         kv.sessions().iter().map(|(id, serial)| kv.resume_session(*id, serial + 1).unwrap()).collect();
     while sessions.len() < 3 {
         sessions.push(kv.start_session().unwrap());
     }
+
     let mut result = Ok(());
     for _ in 0..4 {
         for _ in 0..random.below(8) {
             let at = random.below(3) as usize;
             change(&mut sessions[at], &mut model, &mut random).unwrap();
         }
+
         let cut = model.clone();
         let serials = kv.sessions();
+
         // The version is one above the last, whether that was committed or not.
         let next = history.cuts.keys().next_back().map_or(2, |v| v + 1);
         history.cuts.insert(next, (cut, serials));
+
         match kv.checkpoint(Duration::from_secs(5)) {
             Ok(checkpoint) => {
                 assert_eq!(checkpoint.version, next);
@@ -80,6 +86,7 @@ fn work(device: SimDevice, seed: u64, history: &mut History) -> (Result<(), KvEr
             }
         }
     }
+
     drop(sessions);
     (result, kv.into_device().unwrap())
 }
@@ -88,12 +95,14 @@ fn judge(device: SimDevice, history: &History) -> Result<(), String> {
     let kv = ShardedKv::open(device, options()).map_err(|e| e.to_string())?;
     let mut found = Model::new();
     kv.for_each(|k, v| drop(found.insert(k.to_vec(), v.to_vec()))).map_err(|e| e.to_string())?;
+
     let sessions = kv.sessions();
     let fits = |(model, serials): &(Model, Vec<(u64, u64)>)| *model == found && *serials == sessions;
     let empty = history.acknowledged == 0 && found.is_empty() && sessions.is_empty();
     if empty || history.cuts.range(history.acknowledged..).any(|(_, cut)| fits(cut)) {
         return Ok(());
     }
+
     Err(format!("{} keys and {sessions:?} are no cut from {} on", found.len(), history.acknowledged))
 }
 
@@ -115,5 +124,6 @@ fn checkpoints_of_a_store_are_cuts_of_all_sessions_after_a_crash_at_every_operat
             }
         }
     }
+
     tally.finish("kv", if base == 1 { 4000 } else { 0 });
 }

@@ -47,6 +47,7 @@ fn patiently<T>(shard: &mut Shard, mut call: impl FnMut(&mut Shard) -> Result<T,
             }
         }
     }
+
     let busy = call(shard).err();
     panic!("no room in {TURNS_MAX} attempts: {} B of {}, {busy:?}", shard.used_bytes(), shard.budget_bytes());
 }
@@ -60,6 +61,7 @@ fn drain(shard: &mut Shard, out: &mut Vec<(Ticket, Result<Answer, StoreError>)>)
             return;
         }
     }
+
     panic!("{} operations wait for ever, {} B of {} used", shard.pending(), shard.used_bytes(), shard.budget_bytes());
 }
 
@@ -80,6 +82,7 @@ fn run(seed: u64, layout: TableLayout, keys: u64, budget_bytes: usize, ops: u64)
     let mut model: BTreeMap<u64, Vec<u8>> = BTreeMap::new();
     let mut expected: BTreeMap<Ticket, Answer> = BTreeMap::new();
     let mut completed = Vec::new();
+
     for op in 0..ops {
         let key = if random.below(4) == 0 { random.below(10) } else { random.below(keys) };
         let before = model.get(&key).cloned();
@@ -92,6 +95,7 @@ fn run(seed: u64, layout: TableLayout, keys: u64, budget_bytes: usize, ops: u64)
             6..=8 => Answer::Done { existed: model.insert(key, sum(before.as_deref(), add)).is_some() },
             _ => Answer::Done { existed: model.remove(&key).is_some() },
         };
+
         let submitted = patiently(&mut shard, |shard| {
             let operation = match what {
                 0..=2 => Operation::Read,
@@ -101,14 +105,17 @@ fn run(seed: u64, layout: TableLayout, keys: u64, budget_bytes: usize, ops: u64)
             };
             shard.submit(TABLE, WIDTH, hash(key), &key.to_be_bytes(), operation)
         });
+
         match submitted {
             Submitted::Done(done) => assert_eq!(done, answer, "seed {seed}, operation {op}"),
             Submitted::Pending(ticket) => assert!(expected.insert(ticket, answer).is_none()),
         }
         assert!(shard.used_bytes() <= budget_bytes, "seed {seed}, operation {op}: {} B of {budget_bytes}", shard.used_bytes());
+
         if random.below(30) == 0 {
             shard.maintain().unwrap();
         }
+
         if random.below(20) == 0 {
             shard.complete_pending(Duration::ZERO);
         }
@@ -117,11 +124,13 @@ fn run(seed: u64, layout: TableLayout, keys: u64, budget_bytes: usize, ops: u64)
             assert_eq!(Some(done.unwrap()), expected.remove(&ticket), "seed {seed}, {ticket:?}");
         }
     }
+
     drain(&mut shard, &mut completed);
     for (ticket, done) in completed.drain(..) {
         assert_eq!(Some(done.unwrap()), expected.remove(&ticket), "seed {seed}, {ticket:?}");
     }
     assert!(expected.is_empty());
+
     check(&mut shard, &model, keys, seed);
     assert_eq!(shard.failure(), None);
     shard
@@ -134,6 +143,7 @@ fn check(shard: &mut Shard, model: &BTreeMap<u64, Vec<u8>>, keys: u64, seed: u64
         assert_eq!(found.as_ref(), model.get(&key), "seed {seed}, key {key}");
         shard.maintain().unwrap();
     }
+
     let mut cursor = Some(0);
     let mut seen = BTreeMap::new();
     while let Some(at) = cursor {
@@ -146,6 +156,7 @@ fn check(shard: &mut Shard, model: &BTreeMap<u64, Vec<u8>>, keys: u64, seed: u64
         }
         shard.maintain().unwrap();
     }
+
     assert_eq!(&seen, model, "seed {seed}");
     assert_eq!(shard.point(TABLE, WIDTH).len(), model.len());
 }
@@ -172,6 +183,7 @@ fn the_index_grows_while_records_are_on_the_device() {
             shard.maintain().unwrap();
         }
     }
+
     let mut out = Vec::new();
     drain(&mut shard, &mut out);
     let model = (0..6000).map(|k| (k, vec![k as u8; 60])).collect();
@@ -187,6 +199,7 @@ fn rmw_of_a_key_on_the_device_sees_it() {
         shard.maintain().unwrap();
     }
     drain(&mut shard, &mut Vec::new());
+
     let mut tickets = 0;
     for _ in 0..10 {
         let add = Operation::Rmw(Box::new(|old| {
@@ -197,11 +210,13 @@ fn rmw_of_a_key_on_the_device_sees_it() {
         let submitted = shard.submit(TABLE, 8, hash(0), &0_u64.to_be_bytes(), add).unwrap();
         tickets += u32::from(matches!(submitted, Submitted::Pending(_)));
     }
+
     assert_eq!(tickets, 10, "the first is on the device, the others wait for it");
     let mut out = Vec::new();
     drain(&mut shard, &mut out);
     assert_eq!(out.len(), 10);
     assert!(out.is_sorted_by_key(|(ticket, _)| *ticket), "in the order of submission: {out:?}");
+
     let read = shard.submit(TABLE, 8, hash(0), &0_u64.to_be_bytes(), Operation::Read).unwrap();
     let Submitted::Done(Answer::Value(Some(value))) = read else { panic!("{read:?}") };
     assert_eq!((value[0], value.len()), (11, 100));
@@ -216,6 +231,7 @@ fn a_pending_read_sees_what_was_submitted_before_it_and_nothing_later() {
         shard.maintain().unwrap();
     }
     drain(&mut shard, &mut Vec::new());
+
     let key = 1_u64.to_be_bytes();
     let mut submit = |operation| match shard.submit(TABLE, 8, hash(1), &key, operation).unwrap() {
         Submitted::Pending(ticket) => ticket,
@@ -223,11 +239,14 @@ fn a_pending_read_sees_what_was_submitted_before_it_and_nothing_later() {
     };
     let first = submit(Operation::Read);
     submit(Operation::Delete);
+
     let gone = submit(Operation::Read);
     submit(Operation::Upsert(b"new".to_vec()));
+
     let new = submit(Operation::Read);
     let mut out = Vec::new();
     drain(&mut shard, &mut out);
+
     let answers: BTreeMap<_, _> = out.into_iter().collect();
     assert_eq!(answers[&first], Ok(Answer::Value(Some(vec![1; 100]))));
     assert_eq!(answers[&gone], Ok(Answer::Value(None)));
@@ -253,10 +272,12 @@ fn batches_that_were_fetched_never_wait_for_the_device() {
             Residency::Pending(_) => Err(NoRoom::Busy { bytes_needed: 0 }),
             Residency::Resident => Ok(()),
         });
+
         let waited = shard.store_counts().pages_waited_for;
         let table = shard.point(TABLE, 40);
         entries.clear();
         table.entries(&batch, &mut entries);
+
         for (entry, key) in entries.iter().zip(&keys) {
             let count = model.entry(*key).or_insert_with(|| {
                 assert!(entry.is_new, "round {round}, key {key}");
@@ -269,9 +290,11 @@ fn batches_that_were_fetched_never_wait_for_the_device() {
             // An existing reference sees the change, even if the record has moved.
             assert_eq!(table.value(entry.record)[..8], count.to_le_bytes());
         }
+
         assert_eq!(shard.store_counts().pages_waited_for, waited, "round {round}: a fetched key was waited for");
         assert!(shard.used_bytes() <= budget, "round {round}: {} B", shard.used_bytes());
     }
+
     assert!(shard.store_counts().pages_read > 1000, "{:?}", shard.store_counts());
 }
 
@@ -283,10 +306,12 @@ fn damage_and_errors_of_the_device_are_errors_and_never_absence() {
         let mut device = SimDevice::new(seed);
         let mut random = Random(seed);
         device.inject(20 + random.below(200), fault);
+
         let mut shard = Shard::with_device(ShardOptions { budget_bytes: 72 << 10 }, SMALL, Box::new(device), store()).unwrap();
         let mut model: BTreeMap<u64, Vec<u8>> = BTreeMap::new();
         let mut expected: BTreeMap<Ticket, Option<Vec<u8>>> = BTreeMap::new();
         let mut completed = Vec::new();
+
         'work: for _ in 0..4000 {
             let key = random.below(600);
             let write = random.below(2) == 0;
@@ -305,16 +330,20 @@ fn damage_and_errors_of_the_device_are_errors_and_never_absence() {
                     }
                     Err(_) => break 'work,
                 }
+
                 break;
             }
+
             shard.complete_pending(Duration::ZERO);
             let failed = shard.maintain().is_err();
             shard.take_completed(&mut completed);
+
             for (ticket, answer) in completed.drain(..) {
                 if let (Some(right), Ok(answer)) = (expected.remove(&ticket), answer) {
                     assert_eq!(answer, Answer::Value(right), "seed {seed} {fault:?}");
                 }
             }
+
             if failed {
                 assert!(shard.failure().is_some());
                 break;
@@ -335,11 +364,13 @@ fn a_shard_on_real_files_is_what_it_was_after_it_is_opened_anew() {
             let (device, _) = open_device(directory.path(), allow_io_uring).unwrap();
             Shard::open(ShardOptions { budget_bytes: budget }, layout, device, options, 2, OpenAt::Newest).unwrap()
         };
+
         let mut model: BTreeMap<u64, Vec<u8>> = BTreeMap::new();
         let mut random = Random(21);
         for version in 1..4 {
             let (mut shard, recovered) = open();
             assert_eq!(recovered.map(|r| r.version), (version > 1).then(|| version - 1));
+
             for _ in 0..6000 {
                 let key = random.below(8000);
                 let fresh = value(&mut random, 600);
@@ -351,13 +382,16 @@ fn a_shard_on_real_files_is_what_it_was_after_it_is_opened_anew() {
                     patiently(&mut shard, |s| s.submit(TABLE, WIDTH, hash(key), &key.to_be_bytes(), upsert()));
                     model.insert(key, fresh);
                 }
+
                 assert!(shard.used_bytes() <= budget, "{} B", shard.used_bytes());
             }
+
             drain(&mut shard, &mut Vec::new());
             shard.checkpoint_now(version, b"").unwrap();
             // Changes after the checkpoint are gone after reopening.
             patiently(&mut shard, |s| s.submit(TABLE, WIDTH, hash(9999), &9999_u64.to_be_bytes(), Operation::Upsert(vec![1])));
         }
+
         let (mut shard, _) = open();
         check(&mut shard, &model, 10_000, 21);
         assert_eq!(shard.failure(), None);

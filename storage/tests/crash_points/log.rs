@@ -44,6 +44,7 @@ fn work(log: &mut OwnedLog<SimDevice>, random: &mut Random, steps: u64, history:
                         (0..random.below(longest)).map(|_| random.next() as u8 & 3).collect()
                     })
                     .collect();
+
                 let views: Vec<_> = payloads.iter().map(Vec::as_slice).collect();
                 match log.append_batch(&views) {
                     Ok(Lsn(mut at)) => {
@@ -64,6 +65,7 @@ fn work(log: &mut OwnedLog<SimDevice>, random: &mut Random, steps: u64, history:
                 let at = Lsn(random.below(log.tail().0 + 1));
                 let name = ["a", "b", "c"][random.below(3) as usize];
                 let removes = random.below(4) == 0;
+
                 let result = if removes { log.remove_iterator(name) } else { log.set_iterator(name, at) };
                 match result {
                     Ok(until) => {
@@ -102,9 +104,11 @@ fn work(log: &mut OwnedLog<SimDevice>, random: &mut Random, steps: u64, history:
             10 if random.below(3) == 0 => log.commit().and_then(|lsn| log.wait_for_commit(lsn, Duration::from_secs(5))),
             _ => log.poll(now),
         };
+
         history.durable = log.durable().0;
         result?;
     }
+
     Ok(())
 }
 
@@ -121,16 +125,19 @@ fn recover(device: SimDevice, salt: u64) -> Result<Found, String> {
     if beside.end() != end || beside.begin() != begin {
         return Err(format!("the reader sees {:?} to {:?}, the writer {begin:?} to {end:?}", beside.begin(), beside.end()));
     }
+
     let mut cursor = begin;
     let mut records = Vec::new();
     while let Some(record) = beside.next(&mut cursor).map_err(|e| format!("scan: {e}"))? {
         records.push((record.lsn.0, record.payload.to_vec()));
     }
+
     for (at, payload) in records.iter().step_by(7) {
         if beside.read(Lsn(*at)).as_deref() != Ok(payload.as_slice()) {
             return Err(format!("a read by position {at} differs from the scan"));
         }
     }
+
     Ok(Found { log, records })
 }
 
@@ -139,6 +146,7 @@ fn judge(history: &History, found: &Found) -> Result<(), String> {
     if end < history.durable {
         return Err(format!("{} was acknowledged, the log ends at {end}", history.durable));
     }
+
     let expected: Vec<_> = history.appended.iter().filter(|(l, ..)| (begin..end).contains(l)).collect();
     if expected.iter().map(|(l, p, _)| (l, p)).ne(found.records.iter().map(|(l, p)| (l, p))) {
         return Err(format!("{} records from {begin} to {end}, {} were appended", found.records.len(), expected.len()));
@@ -146,12 +154,14 @@ fn judge(history: &History, found: &Found) -> Result<(), String> {
     if let Some(pair) = history.appended.windows(2).find(|w| w[0].2 == w[1].2 && w[0].0 < end && w[1].0 >= end) {
         return Err(format!("group {} is there in part", pair[0].2));
     }
+
     let state = history.states.range(..=end).next_back().map(|(_, s)| s.clone()).unwrap_or_default();
     let iterators: BTreeMap<String, u64> =
         ["a", "b", "c"].iter().filter_map(|n| Some(((*n).to_owned(), found.log.iterator(n)?.0))).collect();
     if (begin, &iterators) != (state.0, &state.1) {
         return Err(format!("begin and iterators are {begin} {iterators:?} instead of {state:?}"));
     }
+
     Ok(())
 }
 
@@ -173,15 +183,18 @@ fn run(seed: u64, at: Option<(u64, Fault)>) -> (SimDevice, History) {
     if let Some((number, fault)) = at {
         device.inject(number, fault);
     }
+
     // An owned log keeps its device; if it can't be opened, its operations are run on a copy.
     let mut probe = SimDevice::new(seed);
     if let Some((number, fault)) = at {
         probe.inject(number, fault);
     }
+
     if OwnedLog::open(&mut probe, options(seed)).is_err() {
         return (probe, history);
     }
     let Ok(mut log) = OwnedLog::open(device, options(seed)) else { unreachable!("the probe could be opened") };
+
     let _ = work(&mut log, &mut Random(seed), 70, &mut history);
     (log.into_device(), history)
 }
@@ -204,18 +217,21 @@ fn committed_records_state_and_begin_survive_a_crash_at_every_operation() {
                     }
                 };
                 tally.check(judge(&history, &found).map_err(|e| format!("{place}: {e}")));
+
                 // Continue, crash again somewhere, recover again.
                 let mut second = go_on(&history, &found);
                 let mut log = found.log;
                 let mut random = Random(seed * 1000 + at * 16 + crash);
                 let power_off = log.device_mut().submitted() + random.below(40);
                 log.device_mut().inject(power_off, Fault::PowerOff);
+
                 let _ = work(&mut log, &mut random, 30, &mut second);
                 let again = recover(log.into_device().crash(crash), seed + 2).and_then(|found| judge(&second, &found));
                 tally.check(again.map_err(|e| format!("{place}, again: {e}")));
             }
         }
     }
+
     tally.finish("log", if base == 1 { 30_000 } else { 0 });
 }
 
@@ -230,12 +246,14 @@ fn an_error_poisons_a_log_and_what_it_acknowledged_survives() {
                 if log.device_mut().submitted() > at {
                     continue;
                 }
+
                 log.device_mut().inject(at, fault);
                 let mut history = History::default();
                 if work(&mut log, &mut Random(seed), 70, &mut history).is_err() {
                     assert!(matches!(log.append_batch(&[b"x"]), Err(LogError::Poisoned { .. })));
                     assert!(matches!(log.truncate_before(Lsn(8)), Err(LogError::Poisoned { .. })));
                 }
+
                 let device = log.into_device();
                 for crash in 0..3 {
                     let result = recover(device.crash(crash), seed + 1).and_then(|found| judge(&history, &found));
@@ -244,5 +262,6 @@ fn an_error_poisons_a_log_and_what_it_acknowledged_survives() {
             }
         }
     }
+
     tally.finish("log errors", 1500);
 }

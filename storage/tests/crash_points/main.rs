@@ -50,11 +50,13 @@ impl Tally {
         let points = self.points.load(Ordering::Relaxed);
         let violations = self.violations.load(Ordering::Relaxed);
         println!("{part}: crash points checked: {points}, violations: {violations}");
+
         // Parts end one after the other; the last line that a run prints is the sum of all.
         let all = ALL.0.fetch_add(points, Ordering::SeqCst) + points;
         let all_violations = ALL.1.fetch_add(violations, Ordering::SeqCst) + violations;
         println!("crash points checked: {all}, violations: {all_violations}");
         assert_eq!(violations, 0, "{part}: violations");
+
         // Requesting fewer workloads yields fewer crash points.
         let asked_for_fewer = std::env::var_os("TIDERACE_CRASH_ROUNDS").is_some();
         assert!(points >= least || asked_for_fewer, "{part}: only {points} of {least} crash points");

@@ -50,8 +50,10 @@ fn run(bug: &str, filters: &[&str], timeout: Duration) -> (bool, Vec<String>) {
     // A workload or two each: a bug that shows at one crash in thousands is left to `make soak`.
     command.env("TIDERACE_BUG", bug).env("TIDERACE_CRASH_ROUNDS", "2").env("RUST_BACKTRACE", "0");
     command.args(filters).args(["--skip", "mistakes::"]);
+
     let output = tempfile::NamedTempFile::new().unwrap();
     command.stdout(Stdio::from(output.reopen().unwrap())).stderr(Stdio::null());
+
     let mut child = command.spawn().unwrap();
     let start = Instant::now();
     let failed = loop {
@@ -65,6 +67,7 @@ fn run(bug: &str, filters: &[&str], timeout: Duration) -> (bool, Vec<String>) {
             None => std::thread::park_timeout(Duration::from_millis(20)),
         }
     };
+
     let text = std::fs::read_to_string(output.path()).unwrap();
     assert!(!text.contains("running 0 tests"), "no test is named {filters:?}");
     let names = text.lines().filter_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
@@ -88,10 +91,12 @@ fn each_mistake_is_noticed_by_the_tests_that_are_for_it() {
     let filters: Vec<&str> = NOTICED_BY.iter().flat_map(|(_, tests)| tests.iter().copied()).collect();
     let start = Instant::now();
     let (failed, names) = run("", &filters, BASELINE_TIMEOUT);
+
     // A test that fails because few rounds give too few checks is only reported by name.
     assert!(!failed, "without a mistake these fail: {names:?}");
     // A hang counts as detection, so the timeout must be one that a slow machine doesn't reach without a bug.
     let timeout = start.elapsed() * 2;
+
     let mut unnoticed = Vec::new();
     for (bug, tests) in NOTICED_BY {
         let mut by = Vec::new();
@@ -104,5 +109,6 @@ fn each_mistake_is_noticed_by_the_tests_that_are_for_it() {
         }
         println!("{bug}: noticed by {} tests: {by:?}", by.len());
     }
+
     assert!(unnoticed.is_empty(), "not noticed: {unnoticed:?}");
 }

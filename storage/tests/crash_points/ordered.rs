@@ -73,6 +73,7 @@ impl Run<'_> {
             self.shard.maintain()?;
             self.shard.complete_pending(Duration::from_micros(100));
         }
+
         let used = self.shard.used_bytes();
         let busy = call(&mut self.shard).err();
         panic!("no room in 1000 turns: {used} B of {}, {busy:?}, {:?}", self.budget_bytes, self.shard.store_counts());
@@ -93,21 +94,25 @@ impl Run<'_> {
         let value = vec![n as u8; self.random.below(if n % 50 == 0 { 900 } else { 50 }) as usize];
         let end = key_of(n + self.random.below(12));
         let (from, to) = if key <= end { (key.clone(), end) } else { (end, key.clone()) };
+
         let kind = self.random.below(24);
         let fetches = self.random.below(3) > 0;
         let room = self.shard.ordered(id).room_for(1, key.len() + value.len());
         self.patiently(|shard| shard.reserve(room))?;
+
         let is_range = (9..=12).contains(&kind) && from != to && fetches;
         let last = if is_range {
             self.model.range((id.0, from.clone())..=(id.0, to.clone())).map(|((_, k), _)| k.clone()).nth(30)
         } else {
             None
         };
+
         if fetches {
             let (first, last) =
                 if is_range { (from.clone(), last.clone().unwrap_or(to.clone())) } else { (key.clone(), key.clone()) };
             self.fetch(id, &first, &last)?;
         }
+
         let waited = self.shard.store_counts().pages_waited_for;
         let table = self.shard.ordered(id);
         let place = (id.0, key.clone());
@@ -141,6 +146,7 @@ impl Run<'_> {
                 let mut below = std::mem::replace(self.model, kept);
                 let mut others = below.split_off(&(id.0, Vec::new()));
                 std::mem::swap(&mut below, &mut others);
+
                 // `others` belong to tables with lower numbers.
                 self.model.extend(others);
                 (
@@ -153,10 +159,12 @@ impl Run<'_> {
                 (held.into_iter().collect(), self.model.get(&place).map(|v| (key.clone(), v.clone())).into_iter().collect())
             }
         };
+
         // Unreadable entries appear absent, and the store then reports a failure.
         if let Some(error) = self.shard.failure() {
             return Err(error.into());
         }
+
         assert_eq!(held, right, "{kind} at {key:?}");
         let counts = self.shard.store_counts();
         let used = self.shard.used_bytes();
@@ -167,14 +175,17 @@ impl Run<'_> {
             assert!(!fetches || (9..=12).contains(&kind) || kind == 17, "{kind} waited for what was fetched");
             assert!(used <= limit + (16 << 10), "{used} B of {limit} after calls that waited");
         }
+
         if self.random.below(40) == 0 {
             let key = self.random.below(200);
             self.shard.point(POINT, 8).put(Random(key).next(), &key.to_be_bytes(), &value_of(key));
             self.model.insert((POINT.0, key.to_be_bytes().to_vec()), value_of(key));
         }
+
         if self.random.below(3) == 0 {
             self.shard.maintain()?;
         }
+
         Ok(())
     }
 
@@ -201,6 +212,7 @@ fn work(device: &Shared, seed: u64, rounds: u64, changes: u64, history: &mut His
     let (shard, recovered) = open(device, OpenAt::Newest)?;
     let mut model = recovered.map_or_else(Model::new, |version| history.cuts[&version].clone());
     let first = recovered.unwrap_or(0).max(shard.versions().last().copied().unwrap_or(0)) + 1;
+
     let mut run = Run { shard, model: &mut model, random: Random(seed), budget_bytes: BUDGET };
     if recovered.is_none() {
         for n in 0..KEYS {
@@ -213,6 +225,7 @@ fn work(device: &Shared, seed: u64, rounds: u64, changes: u64, history: &mut His
             run.model.insert((ORDERED.0, key), value);
         }
     }
+
     for version in first..first + rounds {
         run.change(changes)?;
         for _ in 0..run.random.below(60) {
@@ -221,6 +234,7 @@ fn work(device: &Shared, seed: u64, rounds: u64, changes: u64, history: &mut His
         }
         run.shard.cut(version, b"")?;
         history.cuts.insert(version, run.model.clone());
+
         let mut turns = 0;
         while run.shard.is_checkpointing() {
             // The shard keeps changing while the checkpoint is written.
@@ -235,6 +249,7 @@ fn work(device: &Shared, seed: u64, rounds: u64, changes: u64, history: &mut His
             assert!(turns < 10_000, "a checkpoint never ends");
         }
     }
+
     Ok(())
 }
 
@@ -252,8 +267,10 @@ fn content(shard: &mut Shard) -> Result<Model, CheckpointError> {
             model.extend(window.into_iter().map(|(k, v)| ((id.0, k), v)));
             shard.maintain()?;
         }
+
         assert_eq!(shard.ordered(id).len(), model.range((id.0, Vec::new())..(id.0 + 1, Vec::new())).count());
     }
+
     let mut records = Vec::new();
     let point = shard.point(POINT, 8);
     point.scan(0, usize::MAX, &mut records);
@@ -268,8 +285,10 @@ fn judge(device: SimDevice, history: &History) -> Result<(), String> {
     if newest < acknowledged.copied() {
         return Err(format!("{newest:?} is the newest, {acknowledged:?} was acknowledged"));
     }
+
     let versions = shard.versions();
     drop(shard);
+
     for version in versions {
         let (mut shard, _) = open(&device, OpenAt::Version(version)).map_err(|e| format!("{version}: {e}"))?;
         let cut = history.cuts.get(&version).ok_or(format!("version {version} was never cut"))?;
@@ -277,12 +296,14 @@ fn judge(device: SimDevice, history: &History) -> Result<(), String> {
         if let Some(error) = shard.failure() {
             return Err(error.to_string());
         }
+
         if held != *cut {
             let differs: Vec<_> = cut.iter().filter(|(k, v)| held.get(*k) != Some(*v)).map(|(k, _)| k).take(3).collect();
             let extra: Vec<_> = held.keys().filter(|k| !cut.contains_key(*k)).take(3).collect();
             return Err(format!("version {version}: differs at {differs:?}, has besides {extra:?}"));
         }
     }
+
     Ok(())
 }
 
@@ -292,10 +313,12 @@ fn whole(seed: u64, changes: u64) -> u64 {
     let mut history = History::default();
     work(&device, seed, ROUNDS, changes, &mut history).unwrap();
     assert_eq!(history.committed.len() as u64, ROUNDS);
+
     judge(device.with(|d| d.crash(0)), &history).unwrap();
     let counts = history.counts;
     assert!(counts.pages_read > 60 && counts.pages_waited_for > 10, "nothing was larger than memory: {counts:?}");
     assert!(counts.segments_removed > 0 && counts.pages_compacted > 0, "no space came back: {counts:?}");
+
     let bytes: usize = history.cuts[&ROUNDS].iter().map(|((_, k), v)| k.len() + v.len() + 8).sum();
     assert!(bytes > 3 * BUDGET / 2, "{bytes} B are hardly more than memory");
     device.with(|d| d.submitted())
@@ -312,6 +335,7 @@ fn an_ordered_table_larger_than_memory_survives_a_crash_at_every_operation() {
             let device = Shared::new(SimDevice::new(seed));
             let mut history = History::default();
             device.with(|d| d.inject(at, Fault::PowerOff));
+
             let _ = work(&device, seed, ROUNDS, CHANGES, &mut history);
             for crash in 0..2 {
                 let place = || format!("workload {seed}, operation {at}, crash {crash}");
@@ -320,10 +344,12 @@ fn an_ordered_table_larger_than_memory_survives_a_crash_at_every_operation() {
                 if crash > 0 || at % 4 > 0 {
                     continue;
                 }
+
                 // Restart, continue with blocks that recovery has left on the device, crash again.
                 let mut second = history.clone();
                 let mut random = Random(seed * 100 + at);
                 after.inject(after.submitted() + 20 + random.below(400), Fault::PowerOff);
+
                 let again = Shared::new(after);
                 let opened = open(&Shared::new(again.with(|d| d.crash(1))), OpenAt::Newest);
                 second.committed = opened.ok().and_then(|(_, version)| version).into_iter().collect();
@@ -332,6 +358,7 @@ fn an_ordered_table_larger_than_memory_survives_a_crash_at_every_operation() {
             }
         }
     }
+
     tally.finish("ordered tables", if base == 1 { tiderace_testing::rounds(250, 1000) } else { 0 });
 }
 
@@ -351,6 +378,7 @@ fn damage_and_errors_under_an_ordered_table_are_errors_and_never_absence() {
             let device = Shared::new(SimDevice::new(seed));
             let mut history = History::default();
             device.with(|d| d.inject(Random(seed).below(operations), fault));
+
             // `one` compares each answer with the model, unless the store reports a failure.
             match work(&device, seed, ROUNDS, CHANGES, &mut history) {
                 Err(_) => {}
@@ -383,14 +411,17 @@ fn blocks_that_live_long_are_moved_so_that_space_comes_back() {
         run.model.insert((ORDERED.0, key.to_vec()), value);
         run.shard.maintain().unwrap();
     };
+
     let keys = 4000;
     for n in 0..keys {
         put(&mut run, n, 1);
     }
+
     let on_disk = || -> u64 {
         let Done::Files(files) = device.with(|d| d.execute(DeviceOp::List)).unwrap() else { panic!("files") };
         files.iter().map(|(_, len)| len).sum()
     };
+
     let mut most = 0;
     for round in 0..60_u64 {
         // One block in five changes all the time, interleaved with others that change once: each segment keeps some of these.
@@ -398,16 +429,20 @@ fn blocks_that_live_long_are_moved_so_that_space_comes_back() {
             put(&mut run, n, round as u8);
         }
         run.shard.checkpoint_now(round + 1, b"").unwrap();
+
         for _ in 0..100 {
             run.shard.maintain().unwrap();
             run.shard.complete_pending(Duration::ZERO);
         }
+
         if round > 5 {
             most = most.max(on_disk());
         }
     }
+
     let counts = run.shard.store_counts();
     assert!(counts.pages_compacted_from_device > 20 && counts.segments_removed > 50, "{counts:?}");
+
     // Twice the live data, plus the old data that two checkpoints retain.
     assert!(most < 8 * (keys * 76), "{most} B for {} B", keys * 76);
     let held = content(&mut run.shard).unwrap();

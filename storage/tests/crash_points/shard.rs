@@ -52,12 +52,14 @@ fn hash(key: &[u8]) -> u64 {
 fn open(device: &Shared, keep: usize, at: OpenAt) -> Result<(Shard, Option<(u64, Vec<u8>)>), CheckpointError> {
     let store = StoreOptions { shard: 5, segment_bytes: 8 << 10, batch_bytes: 2 << 10 };
     let options = ShardOptions { budget_bytes: BUDGET };
+
     // Drain the operations that the previous shard left in flight.
     device.with(|d| {
         for _ in 0..200 {
             d.poll(&mut Vec::new());
         }
     });
+
     let (shard, recovered) = Shard::open(options, LAYOUT, Box::new(device.clone()), store, keep, at)?;
     Ok((shard, recovered.map(|r| (r.version, r.note))))
 }
@@ -92,6 +94,7 @@ fn change(shard: &mut Shard, model: &mut Model, random: &mut Random, count: u64)
                         }
                     }
                 }
+
                 if let Submitted::Pending(_) = answer.expect("room comes within 200 turns") {
                     let mut out: Vec<(_, Result<Answer, _>)> = Vec::new();
                     let mut turns = 0;
@@ -101,6 +104,7 @@ fn change(shard: &mut Shard, model: &mut Model, random: &mut Random, count: u64)
                         shard.complete_pending(Duration::from_micros(100));
                         shard.maintain()?;
                     }
+
                     shard.take_completed(&mut out);
                     for (_, answer) in out {
                         answer?;
@@ -110,15 +114,18 @@ fn change(shard: &mut Shard, model: &mut Model, random: &mut Random, count: u64)
             (false, 0..=3) => drop(shard.ordered(id).remove(&key)),
             (false, _) => shard.ordered(id).put(&key, &value),
         }
+
         if kind < 4 {
             model.remove(&(table, key));
         } else {
             model.insert((table, key), value);
         }
+
         if random.below(4) == 0 {
             shard.maintain()?;
         }
     }
+
     shard.maintain()?;
     Ok(())
 }
@@ -141,6 +148,7 @@ fn content(shard: &mut Shard) -> Model {
             model.extend(found.range(Bound::Unbounded, Bound::Unbounded).map(|(k, v)| ((table, k.to_vec()), v.to_vec())));
         }
     }
+
     model
 }
 
@@ -159,12 +167,14 @@ fn work(device: &Shared, seed: u64, rounds: u64, history: &mut History) -> Resul
         Some((version, _)) => history.cuts[version].clone(),
         None => Model::new(),
     };
+
     let first = recovered.map_or(1, |(version, _)| version + 1);
     let first = first.max(shard.versions().last().copied().unwrap_or(0) + 1);
     for version in first..first + rounds {
         change(&mut shard, &mut model, &mut random, 90)?;
         shard.cut(version, &version.to_le_bytes())?;
         history.cuts.insert(version, model.clone());
+
         // The shard keeps changing while the checkpoint is written.
         let mut turns = 0;
         while shard.is_checkpointing() {
@@ -179,6 +189,7 @@ fn work(device: &Shared, seed: u64, rounds: u64, history: &mut History) -> Resul
             assert!(turns < 10_000, "a checkpoint never ends");
         }
     }
+
     Ok(())
 }
 
@@ -192,10 +203,12 @@ fn judge(device: SimDevice, history: &History) -> Result<(), String> {
     if acknowledged.is_some_and(|version| newest < *version) {
         return Err(format!("{newest} is the newest, {acknowledged:?} was acknowledged"));
     }
+
     let versions = shard.versions();
     if versions.len() < history.committed.len().min(2) {
         return Err(format!("only {versions:?} are kept of {:?}", history.committed));
     }
+
     drop(shard);
     for version in versions {
         let (mut shard, recovered) = open(&device, 2, OpenAt::Version(version)).map_err(|e| format!("{version}: {e}"))?;
@@ -208,10 +221,12 @@ fn judge(device: SimDevice, history: &History) -> Result<(), String> {
                 "version {version} of {newest} holds something else than was cut: {differs:?}, and besides {extra:?}"
             ));
         }
+
         if let Some(error) = shard.failure() {
             return Err(error.to_string());
         }
     }
+
     Ok(())
 }
 
@@ -233,6 +248,7 @@ fn checkpoints_of_pages_survive_a_crash_at_every_operation() {
             let device = Shared::new(SimDevice::new(seed));
             let mut history = History::default();
             device.with(|d| d.inject(at, Fault::PowerOff));
+
             let _ = work(&device, seed, 4, &mut history);
             for crash in 0..4 {
                 let place = || format!("workload {seed}, operation {at}, crash {crash}");
@@ -241,10 +257,12 @@ fn checkpoints_of_pages_survive_a_crash_at_every_operation() {
                 if crash % 2 > 0 {
                     continue;
                 }
+
                 // Restart, continue, crash again.
                 let mut second = history.clone();
                 let mut random = Random(seed * 100 + at * 8 + crash);
                 after.inject(after.submitted() + 20 + random.below(300), Fault::PowerOff);
+
                 let again = Shared::new(after);
                 let opened = open(&Shared::new(again.with(|d| d.crash(1))), 2, OpenAt::Newest);
                 second.committed = opened.ok().and_then(|(_, r)| r).map(|(version, _)| version).into_iter().collect();
@@ -253,6 +271,7 @@ fn checkpoints_of_pages_survive_a_crash_at_every_operation() {
             }
         }
     }
+
     tally.finish("shard", if base == 1 { tiderace_testing::rounds(2000, 10_000) } else { 0 });
 }
 
@@ -265,6 +284,7 @@ fn move_vnode(from: &Shared, to: &Shared, vnode: u32, moved: &mut bool) -> Resul
     image.put_into(&mut target);
     target.checkpoint_now(target_at.map_or(1, |(v, _)| v + 1), b"moved in")?;
     assert_eq!(source.remove_vnodes(8, vnode..vnode + 1, odd), image.records());
+
     source.checkpoint_now(at.map_or(1, |(v, _)| v + 1), b"moved out")?;
     *moved = true;
     Ok(())
@@ -277,6 +297,7 @@ fn a_vnode_that_moves_is_in_one_shard_or_the_other_whatever_crashes() {
         let from = Shared::new(SimDevice::new(seed));
         let mut history = History::default();
         work(&from, seed, 2, &mut history).unwrap();
+
         let whole = history.cuts[history.committed.last().unwrap()].clone();
         let before = from.with(|d| d.crash(1));
         let vnode = (seed % 8) as u32;
@@ -286,17 +307,20 @@ fn a_vnode_that_moves_is_in_one_shard_or_the_other_whatever_crashes() {
         let moving: Model = whole.iter().filter(|((t, k), _)| moves(*t, k)).map(|(k, v)| (k.clone(), v.clone())).collect();
         let staying: Model = whole.iter().filter(|((t, k), _)| !moves(*t, k)).map(|(k, v)| (k.clone(), v.clone())).collect();
         assert!(!moving.is_empty() && !staying.is_empty());
+
         // Each device in turn loses power at each of its operations.
         for side in 0..2 {
             for at in 0..200 {
                 let source = Shared::new(before.crash(1));
                 let target = Shared::new(SimDevice::new(seed));
                 [&source, &target][side].with(|d| d.inject(d.submitted() + at, Fault::PowerOff));
+
                 let mut moved = false;
                 let _ = move_vnode(&source, &target, vnode, &mut moved);
                 if ![&source, &target][side].with(|d| d.is_off()) {
                     break;
                 }
+
                 for crash in 0..4 {
                     let after = |d: &Shared| open(&Shared::new(d.with(|d| d.crash(crash))), 2, OpenAt::Newest);
                     let check = after(&source).and_then(|(mut s, _)| Ok((content(&mut s), content(&mut after(&target)?.0))));
@@ -310,6 +334,7 @@ fn a_vnode_that_moves_is_in_one_shard_or_the_other_whatever_crashes() {
             }
         }
     }
+
     tally.finish("vnode move", 300);
 }
 
@@ -322,6 +347,7 @@ fn an_error_stops_a_shards_checkpoints_and_leaves_those_before() {
                 let device = Shared::new(SimDevice::new(seed));
                 let mut history = History::default();
                 device.with(|d| d.inject(at, fault));
+
                 // A failed file removal is the only error that may go unreported.
                 let _ = work(&device, seed, 4, &mut history);
                 for crash in 0..2 {
@@ -333,6 +359,7 @@ fn an_error_stops_a_shards_checkpoints_and_leaves_those_before() {
             }
         }
     }
+
     tally.finish("shard errors", 500);
 }
 
@@ -343,6 +370,7 @@ fn every_damaged_byte_of_a_page_or_manifest_is_an_error() {
     let mut history = History::default();
     work(&device, 5, 2, &mut history).unwrap();
     let Done::Files(files) = device.with(|d| d.execute(DeviceOp::List)).unwrap() else { panic!("files") };
+
     let newest = *history.committed.last().unwrap();
     let mut errors = 0;
     let mut same = 0;
@@ -350,6 +378,7 @@ fn every_damaged_byte_of_a_page_or_manifest_is_an_error() {
         for offset in (0..*len as usize).step_by(7) {
             let mut damaged = device.with(|d| d.crash(1));
             assert!(damaged.corrupt(file, offset, 0x10));
+
             let result = open(&Shared::new(damaged), 2, OpenAt::Newest).and_then(|(mut shard, _)| {
                 let held = content(&mut shard);
                 shard.failure().map_or(Ok(held), |e| Err(e.into()))
@@ -364,6 +393,7 @@ fn every_damaged_byte_of_a_page_or_manifest_is_an_error() {
             }
         }
     }
+
     assert!(errors > 300, "{errors} errors, {same} without effect");
 }
 
@@ -372,16 +402,20 @@ fn an_unreadable_newest_manifest_fails_the_open_unless_told_otherwise() {
     let device = Shared::new(SimDevice::new(6));
     let mut history = History::default();
     work(&device, 6, 3, &mut history).unwrap();
+
     let newest = *history.committed.last().unwrap();
     let file = tiderace_storage::FileName::new(&format!("pages-manifest-{newest:020}")).unwrap();
     assert!(device.with(|d| d.corrupt(&file, 30, 1)));
     assert!(matches!(open(&device, 2, OpenAt::Newest), Err(CheckpointError::Damaged { .. })));
+
     let (mut shard, recovered) = open(&device, 2, OpenAt::Version(newest - 1)).unwrap();
     assert_eq!(recovered.unwrap().0, newest - 1);
     assert!(content(&mut shard) == history.cuts[&(newest - 1)]);
     assert!(matches!(shard.cut(newest, b""), Err(CheckpointError::NotNewer { .. })));
+
     shard.checkpoint_now(newest + 1, b"").unwrap();
     drop(shard);
+
     let (mut shard, recovered) = open(&device, 2, OpenAt::Newest).unwrap();
     assert_eq!(recovered.unwrap().0, newest + 1);
     assert_eq!(shard.versions(), [newest - 1, newest + 1]);
@@ -393,6 +427,7 @@ fn an_unreadable_newest_manifest_fails_the_open_unless_told_otherwise() {
 fn compaction_keeps_what_lives_and_gives_space_back() {
     let device = Shared::new(SimDevice::new(3));
     let (mut shard, _) = open(&device, 2, OpenAt::Newest).unwrap();
+
     let mut model = Model::new();
     let mut random = Random(3);
     let mut most = 0;
@@ -406,11 +441,14 @@ fn compaction_keeps_what_lives_and_gives_space_back() {
         let Done::Files(files) = device.with(|d| d.execute(DeviceOp::List)).unwrap() else { panic!("files") };
         most = most.max(files.iter().map(|(_, len)| len).sum());
     }
+
     assert!(content(&mut shard) == model);
     assert!(most < 1 << 20, "{most} B for {} records", model.len());
+
     let counts = shard.store_counts();
     assert!(counts.segments_removed > 20, "{counts:?}");
     assert!(counts.bytes_written > 2 * most, "{counts:?}");
+
     drop(shard);
     let (mut shard, _) = open(&device, 2, OpenAt::Newest).unwrap();
     assert!(!content(&mut shard).is_empty());
@@ -425,6 +463,7 @@ fn a_checkpoint_after_another_writes_only_what_has_changed() {
     let options = ShardOptions { budget_bytes: 4 << 20 };
     let open = || Shard::open(options.clone(), layout, Box::new(device.clone()), store, 2, OpenAt::Newest).unwrap();
     let (mut shard, _) = open();
+
     let mut model = Model::new();
     for key in 0..4000_u32 {
         let key = key.to_be_bytes();
@@ -432,17 +471,21 @@ fn a_checkpoint_after_another_writes_only_what_has_changed() {
         shard.ordered(TableId(1)).put(&key, &[1; 50]);
         model.extend([((0, key.to_vec()), vec![1; 100]), ((1, key.to_vec()), vec![1; 50])]);
     }
+
     shard.checkpoint_now(1, b"").unwrap();
     let all = shard.store_counts().bytes_written;
+
     for key in (0..4000_u32).step_by(400) {
         let key = key.to_be_bytes();
         shard.point(TableId(0), 8).put(hash(&key), &key, &[2; 100]);
         shard.ordered(TableId(1)).put(&key, &[2; 50]);
         model.extend([((0, key.to_vec()), vec![2; 100]), ((1, key.to_vec()), vec![2; 50])]);
     }
+
     shard.checkpoint_now(2, b"").unwrap();
     let changed = shard.store_counts().bytes_written - all;
     assert!(all > 700_000 && changed < all / 20, "{all} B, then {changed} B");
+
     drop(shard);
     let (mut shard, recovered) = open();
     assert_eq!(recovered.unwrap().version, 2);
@@ -458,6 +501,7 @@ fn a_shard_larger_than_its_memory_comes_back_whole() {
     let options = ShardOptions { budget_bytes: 320 << 10 };
     let open = || Shard::open(options.clone(), layout, Box::new(device.clone()), store, 2, OpenAt::Newest).unwrap();
     let (mut shard, _) = open();
+
     let value = |key: u64| vec![key as u8; 400];
     for key in 0..3000_u64 {
         for attempt in 0.. {
@@ -470,15 +514,18 @@ fn a_shard_larger_than_its_memory_comes_back_whole() {
         }
         assert!(shard.used_bytes() <= 320 << 10);
     }
+
     while shard.pending() > 0 {
         shard.complete_pending(Duration::from_millis(1));
         shard.maintain().unwrap();
     }
     shard.checkpoint_now(1, b"note").unwrap();
     drop(shard);
+
     let (mut shard, recovered) = open();
     assert_eq!(recovered.unwrap().note, b"note");
     assert_eq!(shard.point(TableId(0), 8).len(), 3000);
+
     for key in 0..3000_u64 {
         let found = shard.point(TableId(0), 8).get(hash(&key.to_be_bytes()), &key.to_be_bytes()).map(<[u8]>::to_vec);
         assert_eq!(found, Some(value(key)), "{key}");
@@ -493,13 +540,16 @@ fn checkpoints_of_an_empty_shard_and_without_changes_end_and_come_back() {
     let device = Shared::new(SimDevice::new(8));
     let (mut shard, recovered) = open(&device, 2, OpenAt::Newest).unwrap();
     assert_eq!(recovered, None);
+
     shard.checkpoint_now(1, b"empty").unwrap();
     shard.checkpoint_now(2, b"still empty").unwrap();
     shard.point(TableId(0), 8).put(1, b"key", b"value");
     shard.checkpoint_now(3, b"one").unwrap();
+
     let written = shard.store_counts().bytes_written;
     shard.checkpoint_now(4, b"the same").unwrap();
     assert_eq!(shard.store_counts().bytes_written, written, "nothing has changed");
+
     drop(shard);
     let (mut shard, recovered) = open(&device, 2, OpenAt::Newest).unwrap();
     assert_eq!(recovered, Some((4, b"the same".to_vec())));
@@ -526,8 +576,10 @@ fn a_cut_waits_for_operations_that_wait_for_the_device() {
                 }
             }
         }
+
         panic!("no room");
     };
+
     let finish = |shard: &mut Shard| {
         for _ in 0..5000 {
             if shard.pending() == 0 {
@@ -538,17 +590,21 @@ fn a_cut_waits_for_operations_that_wait_for_the_device() {
         }
         panic!("operations wait for ever");
     };
+
     for key in 0..1500 {
         upsert(&mut shard, key, vec![1; 100]);
         shard.maintain().unwrap();
     }
     finish(&mut shard);
+
     let waiting = (0..50).filter(|key| matches!(upsert(&mut shard, *key, vec![2; 50]), Submitted::Pending(_))).count();
     assert!(waiting > 0, "the oldest keys are on the device");
     assert!(matches!(shard.cut(1, b""), Err(CheckpointError::OperationsPending { count }) if count > 0));
+
     finish(&mut shard);
     shard.checkpoint_now(1, b"").unwrap();
     drop(shard);
+
     let mut shard = open();
     for key in 0..1500_u64 {
         let wanted = if key < 50 { vec![2; 50] } else { vec![1; 100] };
@@ -565,6 +621,7 @@ fn one_vnodes_tables_are_restored_without_reading_the_others() {
     let (mut shard, _) = open(&device, 2, OpenAt::Newest).unwrap();
     let mut models = vec![Model::new(); 8];
     let mut random = Random(10);
+
     let table = |vnode: usize, is_ordered: bool| TableId(vnode as u64 * 2 + u64::from(is_ordered));
     for version in 1..6 {
         for _ in 0..600 {
@@ -583,9 +640,11 @@ fn one_vnodes_tables_are_restored_without_reading_the_others() {
                 model.insert((0, key), value);
             }
         }
+
         shard.maintain().unwrap();
         shard.checkpoint_now(version, b"moving").unwrap();
     }
+
     drop(shard);
     let mut reads = 0;
     for (vnode, model) in models.iter().enumerate() {
@@ -595,22 +654,26 @@ fn one_vnodes_tables_are_restored_without_reading_the_others() {
         let wants = |id: TableId| id.0 / 2 == vnode as u64;
         let (recovered, records) = target.restore_tables(&mut source, 5, 5, wants).unwrap();
         assert_eq!((recovered.version, recovered.note.as_slice(), records), (5, b"moving".as_slice(), model.len() as u64));
+
         reads += source.submitted() - before - 1;
         let mut held = Model::new();
         let mut found = Vec::new();
         let points = target.point(table(vnode, false), 8);
         assert_eq!(points.scan(0, usize::MAX, &mut found), None);
+
         held.extend(found.iter().map(|r| ((0, points.key(*r).to_vec()), points.value(*r).to_vec())));
         let ordered = target.ordered(table(vnode, true)).range(Bound::Unbounded, Bound::Unbounded);
         held.extend(ordered.map(|(k, v)| ((1, k.to_vec()), v.to_vec())));
         assert!(held == *model, "vnode {vnode}");
     }
+
     // All vnodes together have read each page once.
     let mut source = device.with(|d| d.crash(3));
     let before = source.submitted();
     let mut all = Shard::with_layout(ShardOptions { budget_bytes: usize::MAX }, LAYOUT);
     all.restore_tables(&mut source, 5, 5, |_| true).unwrap();
     assert_eq!(source.submitted() - before - 1, reads);
+
     // Damage is an error only on a page that is read.
     let Done::Files(files) = source.execute(DeviceOp::List).unwrap() else { panic!("files") };
     let mut errors = 0;
@@ -629,5 +692,6 @@ fn one_vnodes_tables_are_restored_without_reading_the_others() {
             }
         }
     }
+
     assert!(errors > 0 && same > 3 * errors, "{errors} errors, {same} without effect");
 }

@@ -86,14 +86,17 @@ fn content(shard: &mut Shard, now_us: i64) -> Content {
         assert_eq!(table.scan(0, usize::MAX, &mut records), None);
         content.extend(records.drain(..).map(|r| ((id, table.key(r).to_vec()), table.value(r).to_vec())));
     }
+
     let mut table = shard.expiring(EXPIRING, 8, TTL);
     table.advance(now_us);
     assert_eq!(table.scan(0, usize::MAX, &mut records), None);
     content.extend(records.drain(..).map(|r| ((EXPIRING, table.key(r).to_vec()), table.value(r).to_vec())));
+
     for id in [SORTED, QUEUE] {
         let entries = shard.ordered(id).range(Bound::Unbounded, Bound::Unbounded);
         content.extend(entries.map(|(key, value)| ((id, key.to_vec()), value.to_vec())));
     }
+
     content
 }
 
@@ -109,6 +112,7 @@ fn fetch(shard: &mut Shard, table: TableId, keys: &[Vec<u8>]) {
         shard.complete_pending(Duration::ZERO);
         shard.maintain().unwrap();
     }
+
     let tables: Vec<_> = shard.table_bytes().collect();
     panic!("the keys never become resident: {:?} with {} B in {tables:?}", shard.fetch(table, 8, &batch), shard.used_bytes());
 }
@@ -139,6 +143,7 @@ impl Workload {
         let mut value = Some(vec![random.next() as u8; bytes as usize]).filter(|_| random.below(5) > 0);
         model.now_us += 1;
         shard.expiring(EXPIRING, 8, TTL).advance(model.now_us);
+
         match (table, random.below(200), &value) {
             (CLEARED | QUEUE, 0, _) => {
                 if table == CLEARED && random.below(2) == 0 {
@@ -187,6 +192,7 @@ impl Workload {
                 if shard.submit(table, 8, hash(&key), &key, operation).is_err() {
                     return;
                 }
+
                 for turn in 0.. {
                     if shard.pending() == 0 {
                         break;
@@ -195,6 +201,7 @@ impl Workload {
                     shard.complete_pending(Duration::ZERO);
                     shard.maintain().unwrap();
                 }
+
                 let mut answers = Vec::new();
                 shard.take_completed(&mut answers);
                 assert!(answers.iter().all(|(_, answer)| answer.is_ok()), "{answers:?}");
@@ -202,6 +209,7 @@ impl Workload {
             (_, _, Some(value)) => drop(shard.point(table, 8).put(hash(&key), &key, value)),
             (_, _, None) => drop(shard.point(table, 8).remove(hash(&key), &key)),
         }
+
         match value {
             Some(value) => model.content.insert((table, key), value),
             None => model.content.remove(&(table, key)),
@@ -235,6 +243,7 @@ fn run(setup: Setup, device: &mut SimDevice, seed: u64, history: &mut History) -
     let mut work = Workload { setup, shard, model: Model::default(), random: Random(seed), scan: None };
     let newest = checkpoints.newest()?;
     assert!(newest.as_ref().map(tiderace_storage::Checkpoint::version) >= history.committed, "{what}");
+
     match &newest {
         Some(newest) => {
             checkpoints.restore(newest, &mut work.shard, 0..VNODES, |_, _| true)?;
@@ -244,6 +253,7 @@ fn run(setup: Setup, device: &mut SimDevice, seed: u64, history: &mut History) -
         }
         None => work.change(4 * setup.keys),
     }
+
     let first = newest.map_or(1, |newest| newest.version() + 1);
     for version in first..first + 8 {
         let changes = [0, 30, 100, 1500][work.random.below(4) as usize];
@@ -259,15 +269,18 @@ fn run(setup: Setup, device: &mut SimDevice, seed: u64, history: &mut History) -
             }
             continue;
         }
+
         history.cuts.insert(version, cut.clone());
         history.incremental += u64::from(kind == CaptureKind::Changes);
         let mut writer = checkpoints.begin(version, VNODES)?;
         let mut blocks = Vec::new();
         writer.begin_all(kind);
+
         // Sometimes all that is in memory at the cut is evicted before the first slice.
         let delay = [0, 0, 1500][work.random.below(3) as usize];
         let pace = 1 + work.random.below(4);
         work.change(delay);
+
         while work.shard.is_capturing() {
             work.shard.capture_slice(1 + work.random.below(4000) as usize, &mut blocks);
             assert!(work.shard.used_bytes() <= work.shard.budget_bytes(), "{what}");
@@ -278,9 +291,11 @@ fn run(setup: Setup, device: &mut SimDevice, seed: u64, history: &mut History) -
             let changes = work.random.below(pace);
             work.change(changes);
         }
+
         if work.random.below(2) == 0 {
             writer.compact()?;
         }
+
         let checkpoint = writer.commit(records, b"")?;
         history.committed = Some(version);
         let mut restored = in_memory(TableLayout::default());
@@ -289,18 +304,22 @@ fn run(setup: Setup, device: &mut SimDevice, seed: u64, history: &mut History) -
         assert_eq!(count?, records, "{what}");
         assert_holds(&mut restored, &cut, &format!("{what}, version {version}"));
     }
+
     history.records_compacted += work.shard.store_counts().records_compacted;
     assert_holds(&mut work.shard, &work.model, &what);
+
     // Captures have left nothing behind, in memory or on the device.
     for table in [POINT, CLEARED, EXPIRING, SORTED, QUEUE] {
         work.shard.drop_table(table);
     }
     while work.shard.reclaim(1) {}
+
     for _ in 0..100 {
         work.shard.maintain().unwrap();
         work.shard.complete_pending(Duration::ZERO);
     }
     assert_eq!(work.shard.state_bytes(), 0, "{what}");
+
     Ok(())
 }
 
@@ -310,11 +329,13 @@ fn checkpoints_hold_the_state_at_their_cut_through_evictions_and_crashes() {
     let rounds = setting("TIDERACE_CRASH_ROUNDS", 4).min(5000);
     let mut totals = [0; 3];
     let is_covered = |totals: &[u64; 3]| rounds < 4 || totals.iter().all(|total| *total > 20);
+
     // The order of a checkpoint's blocks varies between runs, and with it what a seed compacts; so more seeds may be needed.
     for seed in base..base + rounds + 60 {
         if seed >= base + rounds && is_covered(&totals) {
             break;
         }
+
         let setup = SETUPS[seed as usize % SETUPS.len()];
         let mut random = Random(seed);
         let mut device = SimDevice::new(seed);
@@ -327,9 +348,11 @@ fn checkpoints_hold_the_state_at_their_cut_through_evictions_and_crashes() {
             assert!(result.is_ok() || device.is_off(), "seed {seed}: {result:?}");
             device = device.crash(start);
         }
+
         assert_eq!(inspect_checkpoint(&mut device, None, true).unwrap().problems, [], "seed {seed}");
         totals = [totals[0] + history.incremental, totals[1] + history.waits, totals[2] + history.records_compacted];
     }
+
     assert!(is_covered(&totals), "incremental, waits, compacted: {totals:?}");
 }
 
@@ -358,6 +381,7 @@ fn capture(shard: &mut Shard, version: u64) -> (Vec<CapturedBlock>, u64) {
         assert!(blocks.len() <= count + 2 && shard.used_bytes() <= shard.budget_bytes());
         most_reads = most_reads.max(shard.store_counts().pages_read - reads);
     }
+
     (blocks, most_reads)
 }
 
@@ -373,16 +397,19 @@ fn slices_never_block_and_fetched_records_are_no_changes() {
     assert_eq!(bytes(&whole), KEYS as usize * 128);
     assert!((1..=33).contains(&most_reads), "{most_reads}");
     assert_eq!(shard.store_counts().pages_waited_for, waited_for);
+
     for (version, changed) in [(2, 0), (3, 100), (4, 0)] {
         for key in (0..changed).map(|i| key_of(i * 397)) {
             shard.point(POINT, 8).put(hash(&key), &key, &[2; 100]);
             shard.make_room().unwrap();
         }
+
         // Twice, so that changed records are evicted and fetched, too.
         for first in (0..2 * KEYS).step_by(50) {
             fetch(&mut shard, POINT, &(first..first + 50).map(|key| key_of(key % KEYS)).collect::<Vec<_>>());
             shard.maintain().unwrap();
         }
+
         let reads = shard.store_counts().pages_read;
         assert_eq!(bytes(&capture(&mut shard, version).0), changed as usize * 128, "version {version}");
         assert!(shard.store_counts().pages_read - reads <= changed, "version {version}");
@@ -396,17 +423,21 @@ fn a_capture_that_cannot_read_a_page_is_never_committed() {
     for number in 0..100_000 {
         device.inject(number, Fault::BitFlip);
     }
+
     let setup = Setup { layout: TableLayout::for_device(), budget_bytes: Some(1 << 20), keys: KEYS };
     let mut shard = setup.shard_on(device);
+
     // Ascending keys of an ordered table are written without reading any.
     for key in (0..KEYS).map(key_of) {
         shard.ordered(SORTED).put(&key, &[1; 100]);
         shard.make_room().unwrap();
     }
+
     let (blocks, _) = capture(&mut shard, 1);
     let mut checkpoints = Checkpoints::open(SimDevice::new(2), 2).unwrap();
     let mut writer = checkpoints.begin(1, VNODES).unwrap();
     writer.begin_all(CaptureKind::Whole);
+
     let error = blocks.iter().try_for_each(|block| writer.push(block)).unwrap_err();
     assert!(matches!(error, CheckpointError::Store(StoreError::Damaged { .. })), "{error}");
     assert!(writer.commit(KEYS, b"").is_err() && checkpoints.versions().is_empty());
@@ -421,6 +452,7 @@ fn scattered_changes_of_an_ordered_table_cost_their_entries() {
         let mut random = Random(5);
         let mut checkpoints = Checkpoints::open(SimDevice::new(2), 2).unwrap();
         let mut sizes = Vec::new();
+
         for version in 1..=120_u64 {
             let keys: Vec<u64> =
                 if version == 1 { (0..100_000).collect() } else { (0..300).map(|_| random.below(100_000)).collect() };
@@ -442,18 +474,22 @@ fn scattered_changes_of_an_ordered_table_cost_their_entries() {
 
             sizes.push(checkpoint(&mut shard, &mut checkpoints, version).saturating_sub(300_000));
         }
+
         let whole = sizes[0];
         let rewrites = sizes[1..].iter().filter(|bytes| **bytes > 300 * 40 + 200).count();
         assert!(whole > 4_000_000 && (1..=2).contains(&rewrites), "{sizes:?}");
+
         for key in 0..3 {
             model.content.insert((QUEUE, key_of(key)), vec![0; 100_000]);
         }
+
         let report = inspect_checkpoint(checkpoints.device_mut(), None, true).unwrap();
         assert!(report.problems.is_empty() && report.data_bytes < 4 * whole as u64, "{report:?}");
         let newest = checkpoints.newest().unwrap().unwrap();
         let mut restored = in_memory(TINY);
         checkpoints.restore(&newest, &mut restored, 0..VNODES, |_, _| true).unwrap();
         assert_holds(&mut restored, &model, "all keys");
+
         let mut even = in_memory(TINY);
         model.content.retain(|(_, key), _| key[3] % 2 == 0);
         assert_eq!(checkpoints.restore(&newest, &mut even, 0..VNODES, |_, key| key[3] % 2 == 0), Ok(model.content.len() as u64));
@@ -468,9 +504,11 @@ fn checkpoint(shard: &mut Shard, checkpoints: &mut Checkpoints<SimDevice>, versi
     let mut blocks = Vec::new();
     writer.begin_all(kind);
     while shard.capture_slice(64 << 10, &mut blocks) {}
+
     for block in &blocks {
         writer.push(block).unwrap();
     }
+
     writer.compact().unwrap();
     writer.commit(shard.records(), b"").unwrap();
     bytes(&blocks)

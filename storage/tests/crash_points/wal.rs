@@ -101,9 +101,11 @@ fn work<D: Device>(wal: &mut Wal<D>, random: &mut Random, steps: u64, history: &
             9 if random.below(3) == 0 => wal.commit().and_then(|lsn| wal.wait_durable(lsn, Duration::from_secs(5))),
             _ => wal.poll(now),
         };
+
         history.durable = wal.durable().0;
         result?;
     }
+
     Ok(())
 }
 
@@ -135,20 +137,24 @@ fn judge(history: &History, recovered: &[(Lsn, Item)], wal: &Wal<SimDevice>) -> 
             other => return Err(format!("recovered {lsn:?} where {:?} was appended", other.map(|(l, ..)| l))),
         }
     }
+
     let missing_before = history.appended[..first].iter().find(|(l, ..)| l.0 >= history.truncated);
     if let Some((lsn, ..)) = missing_before {
         return Err(format!("{lsn:?} is missing at the beginning, truncated below {}", history.truncated));
     }
+
     let rest = &history.appended[first + recovered.len()..];
     if let Some((lsn, ..)) = rest.iter().find(|(l, ..)| l.0 < history.durable) {
         return Err(format!("{lsn:?} was acknowledged (durable {}) and is missing", history.durable));
     }
+
     if let (Some((_, _, group)), Some((.., next))) =
         (recovered.len().checked_sub(1).map(|n| &history.appended[first + n]), rest.first())
         && group == next
     {
         return Err(format!("group {group} was recovered in part"));
     }
+
     // The newest commit record that is recovered, even if its original position has been truncated.
     let commits = history.appended[..first + recovered.len()].iter().rev().find_map(|(_, item, _)| match item {
         Item::Commit(commit) => Some(commit),
@@ -157,6 +163,7 @@ fn judge(history: &History, recovered: &[(Lsn, Item)], wal: &Wal<SimDevice>) -> 
     if wal.last_commit() != commits.or(history.commit_before.as_ref()) {
         return Err(format!("the last commit is {:?} instead of {commits:?}", wal.last_commit()));
     }
+
     Ok(())
 }
 
@@ -175,17 +182,21 @@ fn run(seed: u64, at: Option<(u64, Fault)>) -> (SimDevice, History) {
     if let Some((number, fault)) = at {
         device.inject(number, fault);
     }
+
     let mut history = History::default();
     let mut random = Random(seed);
+
     // The log owns its device; when it can't even be opened, the device is recreated and brought to the same point.
     let mut probe = SimDevice::new(seed);
     if let Some((number, fault)) = at {
         probe.inject(number, fault);
     }
+
     match Wal::open(&mut probe, options(seed), |_, _| {}) {
         Err(_) => return (probe, history),
         Ok(wal) => drop(wal),
     }
+
     let Ok(mut wal) = Wal::open(device, options(seed), |_, _| {}) else { unreachable!("the probe could be opened") };
     let _ = work(&mut wal, &mut random, 60, &mut history);
     (wal.into_device(), history)
@@ -211,6 +222,7 @@ fn acknowledged_records_survive_a_crash_at_every_operation() {
                         let mut random = Random(seed * 1000 + at * 16 + crash);
                         let power_off = wal.device_mut().submitted() + random.below(40);
                         wal.device_mut().inject(power_off, Fault::PowerOff);
+
                         let _ = work(&mut wal, &mut random, 30, &mut second);
                         let after = wal.into_device().crash(crash);
                         let result = match recover(after, seed + 2) {
@@ -225,6 +237,7 @@ fn acknowledged_records_survive_a_crash_at_every_operation() {
             }
         }
     }
+
     tally.finish("wal", if base == 1 { 100_000 } else { 0 });
 }
 
@@ -243,6 +256,7 @@ fn a_crash_during_recovery_loses_nothing() {
                     if Wal::open(&mut after, options(seed + 1), |_, _| records += 1).is_ok() {
                         break;
                     }
+
                     let again = after.crash(crash + 100);
                     let place = || format!("workload {seed}, operation {at}, crash {crash}, recovery operation {recovery_op}");
                     tally.check(match recover(again, seed + 2) {
@@ -253,6 +267,7 @@ fn a_crash_during_recovery_loses_nothing() {
             }
         }
     }
+
     tally.finish("wal recovery", 2500);
 }
 
@@ -267,6 +282,7 @@ fn an_error_poisons_the_log_and_what_it_acknowledged_survives() {
                 if wal.device_mut().submitted() > at {
                     continue;
                 }
+
                 wal.device_mut().inject(at, fault);
                 let mut history = History::default();
                 let result = work(&mut wal, &mut Random(seed), 60, &mut history);
@@ -274,6 +290,7 @@ fn an_error_poisons_the_log_and_what_it_acknowledged_survives() {
                     assert!(matches!(wal.append(b"x"), Err(WalError::Poisoned { .. })), "after {result:?}");
                     assert!(matches!(wal.commit(), Err(WalError::Poisoned { .. })));
                 }
+
                 let device = wal.into_device();
                 for crash in 0..4 {
                     tally.check(match recover(device.crash(crash), seed + 1) {
@@ -285,6 +302,7 @@ fn an_error_poisons_the_log_and_what_it_acknowledged_survives() {
             }
         }
     }
+
     tally.finish("wal errors", 3000);
 }
 
@@ -301,6 +319,7 @@ fn settled(seed: u64) -> (SimDevice, Vec<(Lsn, Item)>, u64) {
         wal.wait_durable(wal.tail(), Duration::from_secs(5)).unwrap();
         records.push((lsn, Item::Record(payload)));
     }
+
     let last = records.last().unwrap().0.0;
     (wal.into_device(), records, last)
 }
@@ -312,11 +331,13 @@ fn damage_inside_is_an_error_and_never_garbage_or_emptiness() {
     let (device, records, last) = settled(3);
     let Done::Files(files) = device.crash(1).execute(DeviceOp::List).unwrap() else { panic!("files") };
     assert!(files.len() >= 3);
+
     for (file, len) in &files {
         for offset in (0..*len as usize).step_by(5) {
             for (what, mask) in [("bit", 1_u8), ("byte", 0xFF)] {
                 let mut damaged = device.crash(1);
                 assert!(damaged.corrupt(file, offset, mask));
+
                 match recover(damaged, 9) {
                     Err(WalError::Damaged { .. }) => errors += 1,
                     Err(e) => panic!("{file} {offset}: {e}"),
@@ -331,6 +352,7 @@ fn damage_inside_is_an_error_and_never_garbage_or_emptiness() {
             }
         }
     }
+
     assert!(errors > 2000 && cut > 0, "{errors} errors, {cut} cut");
     assert!(last > 0);
 }
@@ -339,12 +361,14 @@ fn damage_inside_is_an_error_and_never_garbage_or_emptiness() {
 fn zeroed_sectors_and_missing_segments_are_errors() {
     let (device, records, last) = settled(4);
     let Done::Files(files) = device.crash(1).execute(DeviceOp::List).unwrap() else { panic!("files") };
+
     for (i, (file, len)) in files.iter().enumerate() {
         let base: u64 = file.as_str()[4..24].parse().unwrap();
         for sector in 0..*len / 512 {
             let mut damaged = device.crash(1);
             let zeros = DeviceOp::WriteSync { file: file.clone(), offset: sector * 512, data: vec![0; 512] };
             damaged.execute(zeros).unwrap();
+
             let end = base + (sector * 512 + 512).saturating_sub(4096);
             match recover(damaged, 9) {
                 Err(_) => {}
@@ -355,8 +379,10 @@ fn zeroed_sectors_and_missing_segments_are_errors() {
                 }
             }
         }
+
         let mut damaged = device.crash(1);
         assert!(damaged.lose(file));
+
         match recover(damaged, 9) {
             Err(WalError::Damaged { .. }) => assert!(i > 0),
             Ok((_, recovered)) if i == 0 => assert_eq!(recovered, records[records.len() - recovered.len()..]),
@@ -386,6 +412,7 @@ fn lying_writes_are_found_out_when_later_ones_prove_them() {
                 }
                 records.push((lsn, Item::Record(payload)));
             }
+
             match recover(wal.into_device().crash(3), 9) {
                 Err(_) => found += 1,
                 Ok((_, recovered)) => {
@@ -393,6 +420,7 @@ fn lying_writes_are_found_out_when_later_ones_prove_them() {
                 }
             }
         }
+
         assert!(found > 15, "{name}: {found}");
     }
 }
@@ -403,10 +431,12 @@ fn segments_below_the_truncation_are_removed_and_others_not() {
     let (mut wal, _) = recover(device, 9).unwrap();
     let middle = records[15].0;
     wal.truncate_before(middle).unwrap();
+
     while !wal.is_idle() {
         wal.poll(0).unwrap();
     }
     assert!(wal.begin() <= middle && wal.begin().0 > 0);
+
     let begin = wal.begin();
     let (_, recovered) = recover(wal.into_device(), 10).unwrap();
     assert_eq!(recovered, records[records.iter().position(|(l, _)| *l == begin).unwrap()..]);
@@ -424,10 +454,12 @@ fn a_full_log_refuses_and_takes_again_when_it_has_been_committed() {
     };
     assert_eq!(refused, WalError::Full { pending_bytes: accepted * 120, limit_bytes: 3000 });
     assert_eq!(accepted, 25);
+
     let lsn = wal.commit().unwrap();
     wal.wait_durable(lsn, Duration::from_secs(5)).unwrap();
     wal.append(&[7; 100]).unwrap();
     assert!(matches!(wal.append(&[0; 5000]), Err(WalError::TooLarge { limit_bytes: 2232, .. })));
+
     let (_, recovered) = recover(wal.into_device().crash(1), 2).unwrap();
     assert_eq!(recovered.len(), accepted);
 }
@@ -458,6 +490,7 @@ fn grouped(seed: u64) -> (SimDevice, Vec<(Lsn, Item, u64)>) {
         let end = wal.commit().unwrap();
         wal.wait_durable(end, Duration::from_secs(5)).unwrap();
     }
+
     (wal.into_device(), history)
 }
 
@@ -474,6 +507,7 @@ fn judge_repaired(
             return Err(format!("{lsn:?} was never appended"));
         }
     }
+
     let kept = |lsn: &Lsn| recovered.iter().any(|(l, _)| l == lsn);
     if let Some((lsn, ..)) = appended.iter().find(|(l, _, g)| {
         let group_end = appended.iter().filter(|(.., other)| other == g).map(|(l, ..)| l.0).max().unwrap_or(0);
@@ -482,11 +516,13 @@ fn judge_repaired(
     }) {
         return Err(format!("{lsn:?} lies before the damage at {before} and is gone"));
     }
+
     for pair in appended.windows(2) {
         if pair[0].2 == pair[1].2 && kept(&pair[0].0) != kept(&pair[1].0) {
             return Err(format!("group {} is there in part", pair[0].2));
         }
     }
+
     let gap = appended.iter().position(|(l, ..)| !kept(l)).unwrap_or(appended.len());
     match policy {
         RepairPolicy::Truncate if recovered.len() != gap => Err("there is something behind the damage".to_owned()),
@@ -509,6 +545,7 @@ fn repair_saves_what_is_whole_and_keeps_copies_through_crashes_of_its_own() {
     for seed in 1..12 {
         let (device, appended) = grouped(seed);
         let Done::Files(files) = device.crash(1).execute(DeviceOp::List).unwrap() else { panic!("files") };
+
         let mut random = Random(seed);
         for round in 0..60 {
             let mut damaged = device.crash(1);
@@ -519,6 +556,7 @@ fn repair_saves_what_is_whole_and_keeps_copies_through_crashes_of_its_own() {
             for at in start..start + bytes {
                 damaged.corrupt(file, at, random.next() as u8);
             }
+
             let damage = (base + (start as u64).saturating_sub(4096), base + (start as u64 + bytes as u64).saturating_sub(4096));
             let policy = if round % 2 == 0 { RepairPolicy::Truncate } else { RepairPolicy::Skip };
             let place = format!("log {seed}, round {round}: {file} at {start}, {bytes} B, {policy:?}");
@@ -526,23 +564,28 @@ fn repair_saves_what_is_whole_and_keeps_copies_through_crashes_of_its_own() {
             let mut device = damaged.crash(1);
             let examined = Wal::examine(&mut device, policy).unwrap();
             assert!(!examined.applied && examined.findings.is_empty() == opens, "{place}: {examined:?}");
+
             let first_op = device.submitted();
             let report = Wal::repair(&mut device, policy).unwrap();
             let ops = device.submitted() - first_op;
             assert_eq!(report.findings, examined.findings);
+
             if opens {
                 assert!(report.copies.is_empty() && !report.applied, "{place}");
                 continue;
             }
+
             repaired += 1;
             for copy in &report.copies {
                 let original = FileName::new(copy.strip_prefix("before-repair-1-").unwrap()).unwrap();
                 assert_eq!(device.content(&FileName::new(copy).unwrap()), damaged.content(&original), "{place}");
             }
+
             tally.check(match recover(device.crash(9), 78) {
                 Ok((_, recovered)) => judge_repaired(&appended, &recovered, policy, damage).map_err(|e| format!("{place}: {e}")),
                 Err(e) => Err(format!("{place}: {e}")),
             });
+
             for at in 0..ops {
                 let mut device = damaged.crash(1);
                 device.inject(at, Fault::PowerOff);
@@ -557,6 +600,7 @@ fn repair_saves_what_is_whole_and_keeps_copies_through_crashes_of_its_own() {
             }
         }
     }
+
     assert!(repaired > 100, "{repaired}");
     tally.finish("wal repair", 1000);
 }
@@ -566,19 +610,23 @@ fn a_lost_segment_is_bridged_or_ends_the_log() {
     let (device, records, _) = settled(3);
     let Done::Files(files) = device.crash(1).execute(DeviceOp::List).unwrap() else { panic!("files") };
     assert!(files.len() >= 3);
+
     for (policy, keeps_end) in [(RepairPolicy::Truncate, false), (RepairPolicy::Skip, true)] {
         let mut damaged = device.crash(1);
         assert!(damaged.lose(&files[1].0));
         let report = Wal::repair(&mut damaged, policy).unwrap();
         assert_eq!(report.findings.len(), 1, "{report:?}");
+
         let (wal, recovered) = recover(damaged, 9).unwrap();
         assert!(recovered.first() == records.first() && recovered.len() < records.len());
         assert_eq!(recovered.last() == records.last(), keeps_end);
+
         // The log is still writable.
         let mut wal = wal;
         let lsn = wal.append(b"behind").unwrap();
         let end = wal.commit().unwrap();
         wal.wait_durable(end, Duration::from_secs(5)).unwrap();
+
         let (_, again) = recover(wal.into_device().crash(4), 10).unwrap();
         assert_eq!(again.len(), recovered.len() + 1);
         assert_eq!(again.last(), Some(&(lsn, Item::Record(b"behind".to_vec()))));

@@ -111,13 +111,16 @@ fn appends_race_commits_and_closing() {
                     })
                 })
                 .collect();
+
             for a in appenders {
                 a.join().unwrap();
             }
             Arc::into_inner(log).unwrap().close().unwrap();
+
             let log = disk.log();
             let found = records(&log);
             assert_eq!(found.len(), 18);
+
             let mut next = [0_u8; 3];
             for pair in found.chunks(2) {
                 let [thread, i] = pair[1][..] else { panic!("a batch is torn") };
@@ -125,6 +128,7 @@ fn appends_race_commits_and_closing() {
                 assert_eq!(next[usize::from(thread)], i);
                 next[usize::from(thread)] += 1;
             }
+
             log.close().unwrap();
         },
         SEED,
@@ -151,6 +155,7 @@ fn a_tailing_scan_races_appends_and_truncation() {
                     log.wait_for_commit(until, SOON).unwrap();
                 })
             };
+
             let mut scan = log.scan(Lsn(0)).unwrap();
             for i in 0..6_u8 {
                 match scan.next_or_wait(SOON) {
@@ -159,6 +164,7 @@ fn a_tailing_scan_races_appends_and_truncation() {
                     Err(e) => panic!("{e}"),
                 }
             }
+
             writer.join().unwrap();
             drop(scan);
             Arc::into_inner(log).unwrap().close().unwrap();
@@ -199,6 +205,7 @@ fn checkpoints_race_batches_and_sessions() {
             let options = KvOptions { shards: 3, ..KvOptions::new(1) };
             let kv = Arc::new(ShardedKv::open(SimDevice::new(1), options.clone()).unwrap());
             let _idle = kv.start_session().unwrap();
+
             let workers: Vec<_> = (0..3_u64)
                 .map(|worker| {
                     let kv = Arc::clone(&kv);
@@ -212,19 +219,23 @@ fn checkpoints_race_batches_and_sessions() {
                     })
                 })
                 .collect();
+
             let first = kv.checkpoint(SOON).unwrap();
             let last = kv.checkpoint(SOON).unwrap();
             for w in workers {
                 w.join().unwrap();
             }
+
             let went_back = |(id, s): &(u64, u64)| last.serials.iter().any(|(i, later)| i == id && later < s);
             assert!(first.version < last.version && !first.serials.iter().any(went_back));
             drop(_idle);
+
             let device = Arc::into_inner(kv).unwrap().into_device().unwrap();
             let kv = ShardedKv::open(device.crash(1), options).unwrap();
             assert_eq!(kv.sessions(), last.serials);
             let mut expected = BTreeMap::new();
             let mut found = BTreeMap::new();
+
             for (id, last) in &last.serials {
                 for serial in 1..=*last {
                     *expected.entry(key(*id, serial).to_vec()).or_insert(0_u8) += 1;

@@ -45,6 +45,7 @@ fn room_is_made_in_a_shard_that_was_filled_to_just_below_its_budget() {
             shard.make_room().unwrap();
         }
     }
+
     shard.make_room().unwrap();
     assert!(shard.used_bytes() <= shard.budget_bytes() / 16 * 15);
 }
@@ -61,6 +62,7 @@ fn a_budget_below_the_least_is_refused_and_the_error_tells_the_least() {
             let refused = Shard::open(options, layout, Box::new(SimDevice::new(1)), store(), 2, OpenAt::Newest).unwrap_err();
             assert!(matches!(refused, CheckpointError::Store(StoreError::BudgetTooSmall { .. })), "{refused}");
         }
+
         let options = ShardOptions { budget_bytes: least };
         drop(Shard::with_device(options, layout, Box::new(SimDevice::new(1)), store()).unwrap());
     }
@@ -99,6 +101,7 @@ impl Run {
             }
             self.turn();
         }
+
         let used = self.shard.used_bytes();
         let budget = self.shard.budget_bytes();
         let busy = call(&mut self.shard).err();
@@ -110,6 +113,7 @@ impl Run {
         let value = vec![mix(self.random) as u8; (value_bytes / 2 + self.below(value_bytes)) as usize];
         let kind = self.below(8);
         let before = self.model.get(&key).cloned();
+
         let (answer, make): (Answer, Box<dyn Fn() -> Operation>) = match kind {
             0 => (Answer::Value(before), Box::new(|| Operation::Read)),
             1 => {
@@ -121,6 +125,7 @@ impl Run {
                 new.truncate(value.len());
                 new.push(kind as u8);
                 self.model.insert(key, new);
+
                 let limit = value.len();
                 let make = move |old: Option<&[u8]>| {
                     let mut new = old.unwrap_or_default().to_vec();
@@ -135,6 +140,7 @@ impl Run {
                 (Answer::Done { existed: before.is_some() }, Box::new(move || Operation::Upsert(value.clone())))
             }
         };
+
         match self.patiently(|shard| shard.submit(POINT, 8, mix(key), &key.to_be_bytes(), make())) {
             Submitted::Done(done) => assert_eq!(done, answer, "{}", self.what),
             Submitted::Pending(ticket) => drop(self.expected.insert(ticket, answer)),
@@ -151,6 +157,7 @@ impl Run {
             Residency::Resident => Ok(()),
             Residency::Pending(_) => Err(NoRoom::Busy { bytes_needed: 0 }),
         });
+
         let kind = self.below(4);
         let table = self.shard.ordered(ORDERED);
         match kind {
@@ -172,12 +179,15 @@ fn run(layout: TableLayout, budget_bytes: usize, seed: u64, is_durable: bool) {
     } else {
         Shard::with_device(options, layout, device, store()).unwrap()
     };
+
     let what = format!("budget {budget_bytes}, pages of 2^{}, seed {seed}, durable {is_durable}", layout.page_bits);
     let mut run = Run { shard, random: seed, model: BTreeMap::new(), ordered: BTreeMap::new(), expected: BTreeMap::new(), what };
+
     // About three times the memory, most of it in the point table, whose index takes a part of that.
     let value_bytes = [100, 300, 1500][seed as usize % 3];
     let keys = 2 * budget_bytes as u64 / (value_bytes + 24);
     let entries = budget_bytes as u64 / (value_bytes / 2 + 16);
+
     let operations = 3 * (keys + entries);
     let mut version = 0;
     for i in 0..operations.min(60_000) {
@@ -186,11 +196,14 @@ fn run(layout: TableLayout, budget_bytes: usize, seed: u64, is_durable: bool) {
         } else {
             run.point(keys, value_bytes)
         }
+
         if run.below(16) == 0 {
             run.turn();
         }
+
         let used = run.shard.used_bytes();
         assert!(used <= budget_bytes, "{}: {used} B used", run.what);
+
         if is_durable && i % (operations / 3 + 1) == operations / 4 {
             for _ in 0..20_000 {
                 if run.shard.pending() == 0 {
@@ -201,19 +214,23 @@ fn run(layout: TableLayout, budget_bytes: usize, seed: u64, is_durable: bool) {
             version += 1;
             run.shard.cut(version, b"").unwrap();
         }
+
         if run.shard.is_checkpointing() {
             run.shard.advance_checkpoint().unwrap();
         }
     }
+
     for _ in 0..20_000 {
         if run.shard.pending() == 0 {
             break;
         }
         run.turn();
     }
+
     assert!(run.expected.is_empty(), "{}: {} operations wait for ever", run.what, run.expected.len());
     let model = std::mem::take(&mut run.model);
     let ordered = std::mem::take(&mut run.ordered);
+
     for (key, value) in model.iter().step_by(7) {
         let found = run.shard.point(POINT, 8).get(mix(*key), &key.to_be_bytes()).map(<[u8]>::to_vec);
         assert_eq!(found.as_ref(), Some(value), "{}: key {key}", run.what);
@@ -221,6 +238,7 @@ fn run(layout: TableLayout, budget_bytes: usize, seed: u64, is_durable: bool) {
     }
     assert_eq!(run.shard.point(POINT, 8).len(), model.len(), "{}", run.what);
     assert_eq!(run.shard.ordered(ORDERED).len(), ordered.len(), "{}", run.what);
+
     for (key, value) in ordered.iter().step_by(7) {
         assert_eq!(run.shard.ordered(ORDERED).get(&key.to_be_bytes()), Some(value.as_slice()), "{}: entry {key}", run.what);
         run.shard.maintain().unwrap();
@@ -270,6 +288,7 @@ impl Asker {
         self.shard.complete_pending(Duration::from_micros(200));
         let mut done = Vec::new();
         self.shard.take_completed(&mut done);
+
         for (_, answer) in done {
             match answer {
                 Ok(_) => {}
@@ -289,6 +308,7 @@ impl Asker {
             }
             self.turn();
         }
+
         Err(refusal)
     }
 
@@ -306,6 +326,7 @@ impl Asker {
                 self.turn();
             }
         }
+
         unreachable!("a budget has an end")
     }
 
@@ -338,16 +359,19 @@ fn a_shard_whose_budget_its_index_fills_says_what_it_needs_and_leaves_its_device
             let (keys, why) = asker.fill(0);
             let (before, after) = asker.insist(keys, 1000);
             assert_eq!(before, after, "{what}: {keys} keys, {why}");
+
             let refusal = asker.put(keys, 1);
             let Err(NoRoom::BudgetTooSmall(shortfall)) = refusal else { panic!("{what}: {refusal:?}") };
             let BudgetShortfall { admitted_bytes, index_bytes, places_bytes, bytes_needed, .. } = shortfall;
             assert!(shortfall.budget_bytes == budget_bytes && index_bytes > budget_bytes / 4, "{what}: {shortfall:?}");
             assert!(index_bytes + places_bytes + bytes_needed > admitted_bytes, "{what}: {shortfall:?}");
+
             let text = shortfall.to_string();
             for number in [budget_bytes, index_bytes, places_bytes, bytes_needed, admitted_bytes, shortfall.least_bytes()] {
                 assert!(text.contains(&format!("{number} B")), "{what}: {text}");
             }
             assert!(asker.shard.used_bytes() <= budget_bytes && asker.shard.failure().is_none(), "{what}");
+
             // No accepted key was lost, and keys can always be removed to make room for others.
             let mut known = 0;
             for key in (0..keys).step_by(97) {
@@ -355,11 +379,14 @@ fn a_shard_whose_budget_its_index_fills_says_what_it_needs_and_leaves_its_device
                 asker.turn();
             }
             assert!(known + asker.refused >= keys.div_ceil(97), "{what}: {known} of {keys} keys, {} refused", asker.refused);
+
             for key in 0..keys / 8 * 7 {
                 asker.ask(key, 400, || Operation::Delete).unwrap();
             }
+
             let (more, _) = asker.fill(keys);
             assert!(more > keys + keys / 16, "{what}: {keys} keys, most of them removed, then {} more", more - keys);
+
             // The key fits in the suggested budget plus a margin.
             let (enough, _) = Asker::open(layout, shortfall.least_bytes() / 8 * 9, seed, is_durable).fill(0);
             assert!(enough > keys, "{what}: {keys} keys, {enough} in {} B", shortfall.least_bytes());
@@ -373,30 +400,36 @@ fn small_pages_of_many_checkpoints_are_merged_or_left_alone() {
         let mut asker = Asker::open(TableLayout { tag_bits: 24, ..layout }, budget_bytes, seed, true);
         let (keys, _) = asker.fill(0);
         let what = format!("{layout:?}, budget {budget_bytes}, {keys} keys");
+
         let mut version = 0;
         for i in 0..400_u64 {
             for j in 0..3 {
                 let _ = asker.put(mix(i * 3 + j) % keys, 3);
             }
+
             for _ in 0..100 {
                 if asker.shard.pending() > 0 {
                     asker.turn();
                 }
             }
+
             if asker.shard.pending() == 0 && !asker.shard.is_checkpointing() {
                 version += 1;
                 asker.shard.cut(version, b"").unwrap();
             }
+
             for _ in 0..20 {
                 asker.shard.advance_checkpoint().unwrap();
             }
         }
+
         for _ in 0..10_000 {
             if asker.shard.is_checkpointing() {
                 asker.shard.advance_checkpoint().unwrap();
             }
         }
         assert!(version > 10 && !asker.shard.is_checkpointing(), "{what}: {version} checkpoints");
+
         let (keys, _) = asker.fill(keys);
         let (before, after) = asker.insist(keys, 1000);
         assert_eq!(before, after, "{what}: {version} checkpoints");

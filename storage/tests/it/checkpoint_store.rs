@@ -19,11 +19,13 @@ async fn conforms(store: Arc<dyn CheckpointStore>) {
     assert_eq!(store.list("").await.unwrap(), []);
     assert_eq!(store.create(&one, Bytes::from_static(b"0123456789")).await.unwrap(), Created::Now);
     assert_eq!(store.create(&one, Bytes::from_static(b"0123456789")).await.unwrap(), Created::Before);
+
     for other in [&b"012345678"[..], b"0123456789x", b"x123456789"] {
         let refused = store.create(&one, Bytes::from_static(other)).await;
         assert!(matches!(&refused, Err(CheckpointStoreError::Exists { file }) if *file == one), "{refused:?}");
     }
     assert_eq!(store.read(&one, 10).await.unwrap(), "0123456789");
+
     let too_large = store.read(&one, 9).await;
     assert!(matches!(too_large, Err(CheckpointStoreError::TooLarge { size_bytes: 10, limit_bytes: 9, .. })), "{too_large:?}");
     assert_eq!(store.read_part(&one, 3, 4).await.unwrap(), "3456");
@@ -35,10 +37,12 @@ async fn conforms(store: Arc<dyn CheckpointStore>) {
     assert_eq!(store.create(&two, Bytes::new()).await.unwrap(), Created::Now);
     assert_eq!(store.list("").await.unwrap(), [(two.clone(), 0), (one.clone(), 10)]);
     assert_eq!(store.list("shard-").await.unwrap(), [(one.clone(), 10)]);
+
     store.remove(&two).await.unwrap();
     store.remove(&two).await.unwrap();
     assert_eq!(store.list("").await.unwrap(), [(one.clone(), 10)]);
     assert_eq!(store.create(&two, Bytes::from_static(b"again")).await.unwrap(), Created::Now);
+
     store.remove(&one).await.unwrap();
     store.remove(&two).await.unwrap();
 }
@@ -58,6 +62,7 @@ async fn fences(store: Arc<dyn CheckpointStore>) {
                 })
             })
             .collect();
+
         let mut committed = Vec::new();
         for task in tasks {
             let (data, text, result) = task.await.unwrap();
@@ -67,10 +72,12 @@ async fn fences(store: Arc<dyn CheckpointStore>) {
                 other => panic!("{other:?}"),
             }
         }
+
         assert_eq!(committed.len(), 1);
         assert_eq!(store.read(&name(&format!("manifest-{version}")), 1000).await.unwrap(), committed[0].1);
         assert_eq!(store.read(&committed[0].0, 10_000).await.unwrap().len(), 5000);
     }
+
     for (file, _) in store.list("").await.unwrap() {
         store.remove(&file).await.unwrap();
     }
@@ -122,6 +129,7 @@ fn a_file_that_was_moved_and_linked_is_listed_and_a_link_that_leads_nowhere_is_a
 fn memory_keeps_the_promises_of_a_store() {
     run(conforms(Arc::new(ObjectCheckpointStore::in_memory())));
     run(fences(Arc::new(ObjectCheckpointStore::in_memory())));
+
     let bucket = Arc::new(object_store::memory::InMemory::new());
     run(async {
         let one = ObjectCheckpointStore::new(bucket.clone(), "jobs/one");
@@ -151,6 +159,7 @@ impl Server {
             std::io::Write::write_all(&mut std::io::stderr(), &available.stderr).unwrap();
             return None;
         }
+
         let started = server.script("start");
         assert!(started.status.success(), "{}", String::from_utf8_lossy(&started.stderr));
         Some(server)
@@ -192,6 +201,7 @@ fn an_s3_compatible_service_keeps_the_promises_of_a_store() {
     let Some(server) = Server::start() else { return };
     let endpoint = format!("http://127.0.0.1:{}", server.port);
     let store = client(&endpoint, "s3://tiderace/job", "tiderace-secret");
+
     // Without Tokio, as in the engine.
     block_on(conforms(Arc::new(store.clone())));
     block_on(store.check_conditional_writes()).unwrap();
@@ -206,6 +216,7 @@ fn an_s3_compatible_service_keeps_the_promises_of_a_store() {
         folder.download(&file, bytes as u64, &mut copy).unwrap();
         assert!(copy == content[..bytes], "{bytes} bytes");
     }
+
     assert!(folder.upload(&file, content.len() as u64 + 1, &mut content.as_slice()).is_err(), "the source is short");
     assert_eq!(block_on(folder.list("")).unwrap(), [(file.clone(), content.len() as u64)]);
     assert_eq!((block_on(store.list("")).unwrap(), block_on(store.folders()).unwrap()), (vec![], vec!["core-0".to_owned()]));
@@ -217,6 +228,7 @@ fn an_s3_compatible_service_keeps_the_promises_of_a_store() {
             "{refused:?}"
         );
     }
+
     let refused = block_on(client(&endpoint, "s3://tiderace/job", "wrong").list(""));
     assert!(matches!(&refused, Err(CheckpointStoreError::Failed { is_transient: false, .. })), "{refused:?}");
 }
@@ -234,8 +246,10 @@ fn settings_that_cannot_be_are_refused_by_name() {
 /// A mock service that sends these responses in order and records the requests.
 fn service(answers: &'static [(&'static str, &'static str)]) -> (String, std::thread::JoinHandle<Vec<String>>) {
     use std::io::{BufRead, BufReader, Read, Write};
+
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
+
     let served = std::thread::spawn(move || {
         let mut asked = Vec::new();
         for (status, body) in answers {
@@ -243,6 +257,7 @@ fn service(answers: &'static [(&'static str, &'static str)]) -> (String, std::th
             let mut head = String::new();
             let mut length = 0;
             stream.read_line(&mut head).unwrap();
+
             loop {
                 let mut line = String::new();
                 stream.read_line(&mut line).unwrap();
@@ -253,6 +268,7 @@ fn service(answers: &'static [(&'static str, &'static str)]) -> (String, std::th
                     length = value.trim().parse().unwrap();
                 }
             }
+
             stream.read_exact(&mut vec![0; length]).unwrap();
             asked.push(head.split(' ').next().unwrap().to_owned());
             let answer = format!(
@@ -261,6 +277,7 @@ fn service(answers: &'static [(&'static str, &'static str)]) -> (String, std::th
             );
             stream.get_mut().write_all(answer.as_bytes()).unwrap();
         }
+
         asked
     });
     (address, served)
@@ -274,6 +291,7 @@ fn a_file_that_is_refused_and_is_not_there_is_made_by_trying_again() {
         ("404 Not Found", ""),
         ("200 OK", ""),
     ]);
+
     let store = client(&address, "s3://bucket/job", "secret");
     run(async move {
         assert_eq!(store.create(&name("v1.json"), Bytes::from_static(b"one")).await.unwrap(), Created::Now);
@@ -295,6 +313,7 @@ fn a_service_that_ignores_the_condition_is_refused() {
 #[test]
 fn only_an_outage_is_transient_and_no_error_quotes_the_response() {
     const DENIED: &str = "<Error><Code>SignatureDoesNotMatch</Code><CanonicalRequest>the-token</CanonicalRequest></Error>";
+
     let cases: [(&'static [(&str, &str)], bool, &str); 5] = [
         (&[("403 Forbidden", DENIED)], false, "403 (SignatureDoesNotMatch)"),
         (&[("400 Bad Request", "the-token")], false, "400"),
@@ -302,6 +321,7 @@ fn only_an_outage_is_transient_and_no_error_quotes_the_response() {
         (&[("501 Not Implemented", ""); 4], false, "501"),
         (&[("503 Service Unavailable", ""); 4], true, "503"),
     ];
+
     for (answers, expected, text) in cases {
         let (address, served) = service(answers);
         let error = block_on(client(&address, "s3://bucket/job", "secret").list("")).unwrap_err();

@@ -56,6 +56,7 @@ impl Device for Counting {
         if self.1.lock().unwrap().is_stalled {
             return;
         }
+
         self.0.poll(done);
         for completion in done.iter_mut().filter(|_| self.1.lock().unwrap().are_damaged) {
             if let Ok(Done::Data(bytes)) = &mut completion.result {
@@ -79,6 +80,7 @@ fn filled(device: Box<dyn Device + Send>) -> (Shard, Arc<Mutex<Reads>>) {
     let reads = Arc::new(Mutex::new(Reads::default()));
     let options = ShardOptions { budget_bytes: 8 << 20 };
     let device = Box::new(Counting(device, reads.clone()));
+
     let mut shard = Shard::with_device(options, TableLayout::for_device(), device, StoreOptions::default()).unwrap();
     for key in 0..KEYS {
         shard.point(TABLE, WIDTH).put(hash(key), &key.to_le_bytes(), &[key as u8; WIDTH]);
@@ -86,6 +88,7 @@ fn filled(device: Box<dyn Device + Send>) -> (Shard, Arc<Mutex<Reads>>) {
             shard.make_room().unwrap();
         }
     }
+
     assert_eq!(reads.lock().unwrap().syncs, 0, "the pages are scratch");
     *reads.lock().unwrap() = Reads::default();
     (shard, reads)
@@ -97,13 +100,16 @@ fn fetch(shard: &mut Shard, keys: &[u64]) -> Result<(), StoreError> {
     let offsets: Vec<u32> = (0..=keys.len() as u32).map(|i| 8 * i).collect();
     let hashes: Vec<u64> = keys.iter().copied().map(hash).collect();
     shard.make_room()?;
+
     while shard.fetch(TABLE, WIDTH, &KeyBatch { bytes: &bytes, offsets: &offsets, hashes: &hashes }) != Ok(Residency::Resident) {
         shard.complete_pending(Duration::from_millis(1));
         shard.maintain()?;
     }
+
     for key in keys {
         assert_eq!(shard.point(TABLE, WIDTH).get(hash(*key), &key.to_le_bytes()), Some(&[*key as u8; WIDTH][..]));
     }
+
     Ok(())
 }
 
@@ -147,14 +153,17 @@ fn a_damaged_part_of_a_page_is_an_error() {
 fn a_fetch_waits_for_a_slow_device_to_free_memory() {
     let (mut shard, reads) = filled(Box::new(SimDevice::new(1)));
     reads.lock().unwrap().is_stalled = true;
+
     let mut key = KEYS;
     while shard.reserve(1).is_ok() {
         shard.point(TABLE, WIDTH).put(hash(key), &key.to_le_bytes(), &[0; WIDTH]);
         key += 1;
     }
+
     let waited = shard.store_counts().pages_waited_for;
     let batch = KeyBatch { bytes: &777_u64.to_le_bytes(), offsets: &[0, 8], hashes: &[hash(777)] };
     assert_eq!(shard.fetch(TABLE, WIDTH, &batch), Ok(Residency::Pending(0)));
+
     reads.lock().unwrap().is_stalled = false;
     fetch(&mut shard, &[777]).unwrap();
     assert_eq!(shard.store_counts().pages_waited_for, waited);
@@ -166,9 +175,11 @@ fn only_what_the_page_cache_lacks_is_queued() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (mut shard, reads) = filled(open_device(directory.path(), true).unwrap().0);
     reads.lock().unwrap().has_cache = true;
+
     let waited = shard.store_counts().pages_waited_for;
     fetch(&mut shard, &[50_000, 300, 9001, 9000, 50_000, 70_000]).unwrap();
     assert_eq!((reads.lock().unwrap().count, shard.store_counts().pages_waited_for), (1, waited));
+
     reads.lock().unwrap().are_damaged = true;
     assert!(matches!(fetch(&mut shard, &[30_000]), Err(StoreError::Damaged { .. })));
 }
@@ -188,6 +199,7 @@ fn a_scan_of_keys_sees_each_once_and_never_waits() {
         // Moves a record before or behind the cursor.
         fetch(&mut shard, &[turn * 61_803 % KEYS]).unwrap();
     }
+
     seen.sort_unstable();
     assert!(seen.into_iter().eq(0..KEYS));
     assert_eq!(shard.store_counts().pages_waited_for, waited);

@@ -12,6 +12,7 @@ fn each_defect_of_other_stores_has_a_test_that_is_there() {
         let cells: Vec<&str> = row.trim_matches('|').split('|').map(str::trim).collect();
         let [defect, _, named] = cells.as_slice() else { panic!("three cells: {row}") };
         defects.push_str(&format!("{defect}, "));
+
         for test in named.split(", ") {
             let (file, function) =
                 test.trim_matches('`').split_once(": ").unwrap_or_else(|| panic!("file: function, not {test}"));
@@ -21,6 +22,7 @@ fn each_defect_of_other_stores_has_a_test_that_is_there() {
             tests += 1;
         }
     }
+
     assert_eq!(defects.matches("oxifaster").count(), 14, "each defect of oxifaster needs a row");
     assert!(tests > 35, "{tests}");
 }

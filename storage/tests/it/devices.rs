@@ -105,6 +105,7 @@ fn expected(model: &mut BTreeMap<FileName, Vec<u8>>, op: &DeviceOp) -> Result<Do
         DeviceOp::Remove { file } => drop(model.remove(file).ok_or_else(|| missing(file))?),
         DeviceOp::List => return Ok(Done::Files(model.iter().map(|(f, c)| (f.clone(), c.len() as u64)).collect())),
     }
+
     Ok(Done::Nothing)
 }
 
@@ -147,12 +148,14 @@ proptest! {
         reads in prop::collection::vec((0_usize..250, 1_usize..160, any::<bool>()), 1..14),
     ) {
         let file = name("file");
+
         // In sectors, or a few bytes off.
         let place = |sector: usize, sectors: usize, odd: bool| (sector * 512 + usize::from(odd) * 7, sectors * 512 - usize::from(odd) * 3);
         for options in all_options() {
             let directory = tempfile::tempdir().unwrap();
             let mut device = open_device_with(directory.path(), &options).unwrap().device;
             device.execute(DeviceOp::Create { file: file.clone() }).unwrap();
+
             let mut model = Vec::new();
             for (sector, sectors, odd, byte, sync) in &writes {
                 let (offset, len) = place(*sector, *sectors, *odd);
@@ -166,12 +169,14 @@ proptest! {
                 };
                 prop_assert_eq!(device.execute(op), Ok(Done::Nothing));
             }
+
             for (sector, sectors, odd) in &reads {
                 let (offset, len) = place(*sector, *sectors, *odd);
                 let expected = model.get(offset.min(model.len())..(offset + len).min(model.len())).unwrap().to_vec();
                 let read = DeviceOp::Read { file: file.clone(), offset: offset as u64, len };
                 prop_assert_eq!(device.execute(read), Ok(Done::Data(expected)));
             }
+
             drop(device);
             prop_assert!(std::fs::read(directory.path().join("file")).unwrap() == model);
         }
@@ -189,6 +194,7 @@ proptest! {
         for op in [DeviceOp::Create { file: file.clone() }, DeviceOp::Allocate { file: file.clone(), len: 8 * 512 }, DeviceOp::Sync { file: file.clone() }, DeviceOp::SyncDir] {
             device.execute(op).unwrap();
         }
+
         let mut possible = vec![vec![0_u8]; 8];
         for (i, (sector, byte)) in writes.iter().enumerate() {
             device.execute(DeviceOp::Write { file: file.clone(), offset: *sector as u64 * 512, data: vec![*byte; 512] }).unwrap();
@@ -200,9 +206,11 @@ proptest! {
                 }
             }
         }
+
         let after = device.crash(crash_seed);
         let content = after.content(&file).unwrap();
         prop_assert_eq!(content.len(), 8 * 512);
+
         for (sector, possible) in possible.iter().enumerate() {
             let bytes = &content[sector * 512..(sector + 1) * 512];
             prop_assert!(bytes.iter().all(|b| *b == bytes[0]) && possible.contains(&bytes[0]));
@@ -216,8 +224,10 @@ fn a_crash_keeps_any_part_of_what_was_not_synced_and_all_parts_occur() {
     let file = name("a");
     device.execute(DeviceOp::Create { file: file.clone() }).unwrap();
     device.execute(DeviceOp::Write { file: file.clone(), offset: 0, data: vec![1; 1024] }).unwrap();
+
     let outcomes: std::collections::BTreeSet<Option<Vec<u8>>> =
         (0..200).map(|seed| device.crash(seed).content(&file).map(|c| c.chunks(512).map(|s| s[0]).collect())).collect();
+
     // No entry, no sector, the first, the second after a hole, both.
     let all = [None, Some(vec![]), Some(vec![1]), Some(vec![0, 1]), Some(vec![1, 1])];
     assert_eq!(outcomes, all.into_iter().collect());
@@ -238,6 +248,7 @@ fn a_failed_sync_loses_what_was_dirty_even_if_the_next_succeeds() {
         assert_eq!(device.content(&file), Some([1; 512].as_slice()));
         lost += usize::from(device.crash(seed).content(&file) != Some([1; 512].as_slice()));
     }
+
     assert!((10..50).contains(&lost), "{lost} of 50");
 }
 
@@ -250,25 +261,31 @@ fn faults_do_what_they_say() {
     device.inject(2, Fault::Lost);
     device.inject(3, Fault::Zeroed);
     device.inject(5, Fault::BitFlip);
+
     let write = |byte| DeviceOp::Write { file: file.clone(), offset: 0, data: vec![byte; 1024] };
     device.execute(write(1)).unwrap();
     assert_eq!(device.content(&file).unwrap()[..512], [0; 512]);
     assert_eq!(device.content(&file).unwrap()[512..], [1; 1024]);
+
     device.execute(write(2)).unwrap();
     assert!(!device.content(&file).unwrap().contains(&2));
+
     device.execute(write(3)).unwrap();
     assert_eq!(device.content(&file).unwrap()[..512], [0; 512]);
     assert_eq!(device.content(&file).unwrap()[512..1024], [3; 512]);
+
     let read = || DeviceOp::Read { file: file.clone(), offset: 0, len: 4096 };
     let good = device.execute(read()).unwrap();
     let bad = device.execute(read()).unwrap();
     let (Done::Data(good), Done::Data(bad)) = (good, bad) else { panic!("data") };
     assert_eq!(good.iter().zip(&bad).map(|(a, b)| (a ^ b).count_ones()).sum::<u32>(), 1);
+
     device.set_capacity_bytes(2000);
     assert_eq!(
         device.execute(DeviceOp::Write { file: file.clone(), offset: 1900, data: vec![1; 200] }),
         Err(DeviceError::NoSpace { file: file.clone() })
     );
+
     device.inject(7, Fault::PowerOff);
     assert_eq!(device.execute(read()), Err(DeviceError::Gone));
     assert!(device.is_off());
@@ -285,8 +302,10 @@ fn many_operations(options: DeviceOptions) {
     let directory = tempfile::tempdir().unwrap();
     let Opened { mut device, backend, direct_io } = open_device_with(directory.path(), &options).unwrap();
     println!("{backend:?}, {direct_io:?}");
+
     let file = name("file");
     device.execute(DeviceOp::Create { file: file.clone() }).unwrap();
+
     let mut tokens: std::collections::BTreeSet<_> = (0..1000_u64)
         .map(|i| {
             let offset = i * 4096;
@@ -296,6 +315,7 @@ fn many_operations(options: DeviceOptions) {
         })
         .collect();
     assert_eq!(tokens.len(), 1000);
+
     let mut done: Vec<Completion> = Vec::new();
     while !tokens.is_empty() {
         device.wait(Duration::from_secs(10));
@@ -305,9 +325,11 @@ fn many_operations(options: DeviceOptions) {
             completion.result.unwrap();
         }
     }
+
     let Done::Data(data) = device.execute(DeviceOp::Read { file, offset: 999 * 4096, len: 5000 }).unwrap() else {
         panic!("data")
     };
+
     assert_eq!(data, vec![999_u64 as u8; 4096]);
 }
 
@@ -318,6 +340,7 @@ fn a_device_dropped_with_operations_on_their_way_waits_for_them() {
         let mut device = open_device_with(directory.path(), &options).unwrap().device;
         let file = name("file");
         device.execute(DeviceOp::Create { file: file.clone() }).unwrap();
+
         for i in 0..50_u64 {
             let offset = i * 102_400;
             let data = vec![9; 102_400];
@@ -336,14 +359,17 @@ fn reads_on_their_way_get_each_their_own_bytes() {
         let mut device = open_device_with(directory.path(), &options).unwrap().device;
         let file = name("file");
         device.execute(DeviceOp::Create { file: file.clone() }).unwrap();
+
         for i in 0..120_u64 {
             let offset = i * 66_048;
             let data = vec![i as u8; 66_048];
             device.execute(DeviceOp::Write { file: file.clone(), offset, data }).unwrap();
         }
+
         let mut expected: BTreeMap<_, _> = (0..120_u64)
             .map(|i| (device.submit(DeviceOp::Read { file: file.clone(), offset: i * 66_048, len: 66_048 }), i as u8))
             .collect();
+
         let mut done = Vec::new();
         while !expected.is_empty() {
             device.wait(Duration::from_secs(10));
@@ -370,18 +396,21 @@ fn a_file_that_was_removed_or_replaced_is_not_written_any_more() {
                 device.execute(DeviceOp::Create { file: file.clone() }).unwrap();
                 device.execute(DeviceOp::Write { file, offset: 0, data: vec![round; 32 << 10] }).unwrap();
             }
+
             for file in [&a, &b] {
                 device.execute(DeviceOp::Create { file: file.clone() }).unwrap();
                 device.execute(DeviceOp::Write { file: file.clone(), offset: 0, data: vec![round; 32 << 10] }).unwrap();
             }
             device.execute(DeviceOp::Write { file: a.clone(), offset: 0, data: vec![100 + round; 32 << 10] }).unwrap();
             device.execute(DeviceOp::Rename { from: a.clone(), to: b.clone() }).unwrap();
+
             let read = DeviceOp::Read { file: b.clone(), offset: 0, len: 32 << 10 };
             assert_eq!(device.execute(read).unwrap(), Done::Data(vec![100 + round; 32 << 10]));
             device.execute(DeviceOp::Remove { file: b.clone() }).unwrap();
             let gone = device.execute(DeviceOp::Read { file: b.clone(), offset: 0, len: 32 << 10 });
             assert_eq!(gone, Err(DeviceError::NotFound { file: b.clone() }));
         }
+
         let open: Vec<_> = std::fs::read_dir("/proc/self/fd")
             .unwrap()
             .filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok())
@@ -396,15 +425,18 @@ fn direct_io_is_told_and_where_a_file_system_has_none_the_cache_is_used() {
     let directory = tempfile::tempdir().unwrap();
     let with_direct = DeviceOptions { direct_io: true, ..DeviceOptions::default() };
     assert_eq!(open_device_with(directory.path(), &DeviceOptions::default()).unwrap().direct_io, DirectIo::Off);
+
     match open_device_with(directory.path(), &with_direct).unwrap().direct_io {
         DirectIo::On { alignment_bytes } => assert!([512, 4096].contains(&alignment_bytes)),
         DirectIo::Refused { because } => assert!(!because.is_empty()),
         DirectIo::Off => panic!("it was asked for"),
     }
+
     // A file system in memory: kernels before 6.6 refuse, later ones accept and ignore direct I/O. Either way the device works.
     let Ok(memory) = tempfile::tempdir_in("/dev/shm") else { return };
     let Opened { mut device, direct_io, .. } = open_device_with(memory.path(), &with_direct).unwrap();
     println!("in memory: {direct_io:?}");
+
     let file = name("file");
     device.execute(DeviceOp::Create { file: file.clone() }).unwrap();
     device.execute(DeviceOp::WriteSync { file: file.clone(), offset: 0, data: vec![3; 65_536] }).unwrap();

@@ -70,6 +70,7 @@ impl Kind {
             Self::Kv => "kv-v2",
             Self::Pages => "pages-v1",
         };
+
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name);
         read_directory(&directory)
     }
@@ -118,6 +119,7 @@ fn held(shard: &mut Shard) -> Vec<Vec<u8>> {
         assert_eq!(points.scan(0, usize::MAX, &mut records), None);
         content.extend(records.iter().map(|r| [&[table as u8], points.key(*r), b"=", points.value(*r)].concat()));
     }
+
     content.sort();
     let all = shard.ordered(TableId(9)).range(Bound::Unbounded, Bound::Unbounded);
     content.extend(all.map(|(k, v)| [k, b"=", v].concat()));
@@ -242,6 +244,7 @@ fn a_file_that_was_cut_off_anywhere_is_an_error_or_makes_no_difference() {
         let whole = kind.fixture();
         let expected = expected(kind);
         let last_segment = whole.keys().rfind(|file| file.ends_with(".seg")).cloned();
+
         let mut errors = 0;
         let mut same = 0;
         for (file, data) in &whole {
@@ -262,6 +265,7 @@ fn a_file_that_was_cut_off_anywhere_is_an_error_or_makes_no_difference() {
                 }
             }
         }
+
         assert!(errors > 300, "{kind:?}: {errors} errors, {same} without effect");
         let keeps_older = matches!(kind, Kind::Checkpoints | Kind::Pages);
         assert_eq!(same > 0, keeps_older, "{kind:?}: {errors} errors, {same} without effect");
@@ -282,12 +286,14 @@ fn a_log_that_was_cut_off_is_repaired_to_all_that_is_left() {
                 let report = Wal::repair(&mut device, policy).unwrap();
                 assert!(report.applied && !report.copies.is_empty(), "{file} of {len} B: {report:?}");
                 assert!(report.findings.iter().any(|f| f.what.contains("missing") && f.offset == len as u64), "{report:?}");
+
                 let read = read_wal(Box::new(device)).unwrap_or_else(|e| panic!("{file} of {len} B: {e}"));
                 let is_subsequence = {
                     let mut all = expected.iter();
                     read.iter().all(|record| all.any(|other| other == record))
                 };
                 assert!(is_subsequence, "{file} of {len} B, {policy:?}");
+
                 if policy == RepairPolicy::Skip && !is_last {
                     assert_eq!(read.last(), expected.last(), "{file} of {len} B: what is behind is kept");
                 }
@@ -317,6 +323,7 @@ fn foreign_files_are_left_alone_and_disturb_nobody() {
         "Ünïcode",
         "core-0",
     ];
+
     for kind in Kind::ALL {
         let directory = write_directory(&kind.fixture());
         for file in foreign {
@@ -328,6 +335,7 @@ fn foreign_files_are_left_alone_and_disturb_nobody() {
         for _ in 0..2 {
             assert!(kind.read(real(directory.path())).unwrap() == expected(kind), "{kind:?}");
         }
+
         for file in foreign {
             assert_eq!(fs::read(directory.path().join(file)).unwrap(), b"not ours", "{kind:?}: {file}");
         }
@@ -348,12 +356,14 @@ fn a_file_that_was_moved_away_and_linked_is_read_and_none_is_overlooked_where_a_
             fs::rename(&place, &moved).unwrap();
             std::os::unix::fs::symlink(&moved, &place).unwrap();
             assert!(kind.read(real(directory.path())).unwrap() == expected, "{kind:?}: {file} is a link");
+
             // The disk with the link's target is unavailable.
             fs::rename(&moved, elsewhere.path().join("away")).unwrap();
             let away = kind.read(real(directory.path()));
             fs::rename(elsewhere.path().join("away"), &moved).unwrap();
             fs::remove_file(&place).unwrap();
             fs::create_dir(&place).unwrap();
+
             let folder = kind.read(real(directory.path()));
             for (what, read) in [("leads nowhere", away), ("is a folder", folder)] {
                 // May succeed if only an older version needs the file.
@@ -362,6 +372,7 @@ fn a_file_that_was_moved_away_and_linked_is_read_and_none_is_overlooked_where_a_
                     Err(error) => assert!(error.contains(file.as_str()), "{kind:?}: {file} {what}: {error}"),
                 }
             }
+
             fs::remove_dir(&place).unwrap();
             fs::rename(&moved, &place).unwrap();
             assert!(kind.read(real(directory.path())).unwrap() == expected, "{kind:?}: {file} is back");
@@ -380,8 +391,10 @@ fn of_a_newer_version(kind: Kind) -> Files {
         Kind::Checkpoints | Kind::Kv => newest(&files, "manifest-"),
         Kind::Pages => newest(&files, "pages-manifest-"),
     };
+
     let data = files.get_mut(&file).unwrap();
     data[8..12].copy_from_slice(&77_u32.to_le_bytes());
+
     if matches!(kind, Kind::Wal | Kind::Log) {
         let crc = crc32c(&data[..60]);
         data[60..64].copy_from_slice(&crc.to_le_bytes());
@@ -389,6 +402,7 @@ fn of_a_newer_version(kind: Kind) -> Files {
     } else {
         reseal(data);
     }
+
     files
 }
 
@@ -400,6 +414,7 @@ fn files_of_a_newer_version_are_refused_by_name_and_neither_repaired_nor_removed
         let error = kind.read(Box::new(Hand::new(device.crash(1)))).unwrap_err();
         assert!(error.contains("format 77") && error.contains("the version that wrote it"), "{kind:?}: {error}");
         assert!(!error.contains("damaged"), "{kind:?}: {error}");
+
         let refused = match kind {
             Kind::Wal => Wal::repair(&mut device, RepairPolicy::Truncate).unwrap_err().to_string(),
             Kind::Log => tiderace_storage::Log::repair(&mut device, RepairPolicy::Truncate, true).unwrap_err().to_string(),
@@ -408,6 +423,7 @@ fn files_of_a_newer_version_are_refused_by_name_and_neither_repaired_nor_removed
         };
         assert!(refused.contains("format 77"), "{kind:?}: {refused}");
         assert!(files(&mut device) == newer, "{kind:?}");
+
         // Falling back to this version's checkpoint is an explicit choice, and leaves the newer one intact.
         let hand = Hand::new(device);
         let older = match kind {
@@ -436,6 +452,7 @@ fn a_directory_of_another_kind_is_refused_and_stays_as_it_is() {
             }
             assert!(hand.with(files) == whole, "{there:?} as {opened:?}");
         }
+
         // A shard that only spills would remove all pages that it finds.
         let hand = Hand::new(device(&whole));
         let spilling = Shard::with_device(ShardOptions { budget_bytes: 1 << 20 }, LAYOUT, Box::new(hand.clone()), STORE);
@@ -452,6 +469,7 @@ fn copies_of_a_directory_are_independent_of_each_other() {
         let device = real(directory.path());
         Shard::open(ShardOptions { budget_bytes: 1 << 20 }, LAYOUT, device, STORE, 2, OpenAt::Newest).unwrap().0
     };
+
     let mut shards = directories.each_ref().map(open);
     for (number, shard) in shards.iter_mut().enumerate() {
         for i in 0..200_u64 {
@@ -460,6 +478,7 @@ fn copies_of_a_directory_are_independent_of_each_other() {
         shard.checkpoint_now(6, &[number as u8]).unwrap();
         shard.checkpoint_now(7, &[number as u8]).unwrap();
     }
+
     drop(shards);
     for (number, directory) in directories.iter().enumerate() {
         let mut shard = open(directory);
@@ -493,6 +512,7 @@ fn interrupted(kind: Kind) -> Files {
             files.insert("pages-temporary-00000000000000000009".to_owned(), vec![7; 90]);
         }
     }
+
     files
 }
 
@@ -510,15 +530,18 @@ fn a_device_that_fails_once_while_something_is_opened_costs_nothing() {
                 let place = || format!("{kind:?}, {fault:?} at operation {at}");
                 let hand = Hand::new(device(&files));
                 hand.with(|d| d.inject(first + at, fault));
+
                 // A file that can't be removed now may be removed later; all else is an error.
                 if let Ok(read) = kind.read(Box::new(hand.clone())) {
                     assert!(read == expected, "{}", place());
                 }
+
                 // Either the process continues with a recovered device, or power is lost, and lost again during the restart.
                 if fault != Fault::PowerOff {
                     let healed = kind.read(Box::new(hand.clone())).unwrap_or_else(|e| panic!("{}: {e}", place()));
                     assert!(healed == expected, "{}", place());
                 }
+
                 for seed in 0..3 {
                     let mut after = hand.with(|d| d.crash(seed));
                     after.inject(after.submitted() + (at * 7 + seed) % operations, Fault::PowerOff);
@@ -528,10 +551,12 @@ fn a_device_that_fails_once_while_something_is_opened_costs_nothing() {
                     let read = kind.read(Box::new(third)).unwrap_or_else(|e| panic!("{}: {e}", place()));
                     assert!(read == expected, "{}, crash {seed}", place());
                 }
+
                 faults_tried += 1;
             }
         }
     }
+
     assert!(faults_tried > 100, "{faults_tried}");
 }
 
@@ -553,20 +578,24 @@ fn while_a_manifest_cannot_be_read_nothing_is_removed_that_it_may_need() {
             let hand = Hand::new(device(&whole));
             assert!(hand.with(|d| d.corrupt(&file, 25, 0x40)));
             assert!(read(&hand, damaged).unwrap_err().contains("damaged"));
+
             for _ in 0..2 {
                 assert!(read(&hand, opened).unwrap() == expected[opened as usize - 4], "{kind:?} at {opened}");
             }
+
             // The corruption was transient: undo it.
             assert!(hand.with(|d| d.corrupt(&file, 25, 0x40)));
             for version in [4, 5] {
                 assert!(read(&hand, version).unwrap() == expected[version as usize - 4], "{kind:?} at {version} afterwards");
             }
+
             // The same holds for a failed read.
             let hand = Hand::new(device(&whole));
             for at in 0..6 {
                 hand.with(|d| d.inject(d.submitted() + at, Fault::Io));
                 let _ = read(&hand, opened);
             }
+
             for version in [4, 5] {
                 assert!(read(&hand, version).unwrap() == expected[version as usize - 4], "{kind:?} at {version} after errors");
             }
@@ -579,6 +608,7 @@ fn segments_that_an_unreadable_manifest_kept_are_removed_when_it_is_gone() {
     let hand = Hand::new(device(&Kind::Pages.fixture()));
     assert!(hand.with(|d| d.corrupt(&name("pages-manifest-00000000000000000004"), 25, 0x40)));
     hand.with(|d| d.execute(DeviceOp::Create { file: name("pages-0000000050.seg") }).unwrap());
+
     let open = || {
         let device = Box::new(hand.clone());
         Shard::open(ShardOptions { budget_bytes: 1 << 20 }, LAYOUT, device, STORE, 2, OpenAt::Newest).unwrap().0
@@ -586,11 +616,13 @@ fn segments_that_an_unreadable_manifest_kept_are_removed_when_it_is_gone() {
     let has = |file: &str| hand.with(|d| d.content(&name(file)).is_some());
     let mut shard = open();
     assert!(has("pages-0000000050.seg"));
+
     for version in 6..8 {
         shard.point(TableId(1), 8).put(version, &version.to_le_bytes(), b"new");
         shard.checkpoint_now(version, b"").unwrap();
     }
     assert_eq!(shard.versions(), [6, 7]);
+
     drop(shard);
     let mut shard = open();
     assert!(!has("pages-0000000050.seg"));
@@ -611,14 +643,17 @@ fn setting_checkpoints_aside_may_crash_anywhere_and_be_done_again() {
             _ => read_checkpoints(boxed(&whole), Some(4)),
         };
         let older = older.unwrap();
+
         let damaged = || {
             let mut device = device(&whole);
             assert!(device.corrupt(&name(&format!("{prefix}-{:020}", 5)), 25, 0x40));
             device
         };
+
         let mut device = damaged();
         let first = device.submitted();
         assert_eq!(aside(&mut device).unwrap().kept, 4);
+
         let operations = device.submitted() - first;
         for at in 0..operations {
             for crash in 0..6 {
@@ -627,6 +662,7 @@ fn setting_checkpoints_aside_may_crash_anywhere_and_be_done_again() {
                 let _ = aside(&mut device);
                 let mut after = device.crash(crash);
                 let place = || format!("{kind:?}, crash {crash} at operation {at}");
+
                 // The repair either had no effect or completed.
                 match kind.read(Box::new(after.crash(1))) {
                     Ok(read) => assert!(read == older, "{}", place()),
@@ -636,9 +672,11 @@ fn setting_checkpoints_aside_may_crash_anywhere_and_be_done_again() {
                 assert!(kind.read(Box::new(after)).unwrap() == older, "{}", place());
             }
         }
+
         // If no checkpoint is intact, none is set aside.
         let mut device = damaged();
         assert!(device.corrupt(&name(&format!("{prefix}-{:020}", 4)), 25, 0x40));
+
         let before = files(&mut device);
         assert!(matches!(aside(&mut device), Err(InspectError::Nothing { .. })));
         assert!(files(&mut device) == before);

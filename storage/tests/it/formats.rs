@@ -52,6 +52,7 @@ fn checked_in(name: &str, made: &Files) -> Files {
             std::fs::write(directory.join(file), data).unwrap();
         }
     }
+
     read_directory(&directory)
 }
 
@@ -78,6 +79,7 @@ fn make_wal() -> Files {
         let until = wal.commit().unwrap();
         wal.wait_durable(until, SOON).unwrap();
     }
+
     files(&mut wal.into_device())
 }
 
@@ -101,6 +103,7 @@ fn write_ahead_logs_of_the_first_version_open_and_are_written_alike() {
     assert!(whole == made, "the same calls write other bytes than are checked in");
     assert_eq!(whole.len(), 4);
     assert_eq!(wal_content(&whole).unwrap(), (wal_records(), Some(commit())));
+
     let report = inspect_wal(&mut device(&whole), 3).unwrap();
     assert_eq!((report.records, report.commits, report.problems.len()), (80, 1, 0));
     assert_eq!(report.entries.iter().map(|e| e.position).collect::<Vec<_>>(), [0, 16, 232]);
@@ -111,9 +114,11 @@ fn write_ahead_logs_of_the_first_version_open_and_are_written_alike() {
     let last = torn.last_entry().unwrap().into_mut();
     let end = last.iter().rposition(|b| *b != 0).unwrap();
     last[end - 40..].fill(0);
+
     let torn = checked_in("wal-v1-torn", &torn);
     let (records, _) = wal_content(&torn).unwrap();
     assert_eq!(records, wal_records()[..79]);
+
     let report = inspect_wal(&mut device(&torn), 0).unwrap();
     assert!(report.problems.is_empty() && report.segments.last().unwrap().torn_bytes > 0);
 
@@ -121,14 +126,18 @@ fn write_ahead_logs_of_the_first_version_open_and_are_written_alike() {
     let mut damaged = whole.clone();
     let name = whole.keys().nth(1).unwrap().clone();
     damaged.get_mut(&name).unwrap()[5000] ^= 0x10;
+
     let damaged = checked_in("wal-v1-damaged", &damaged);
     let error = wal_content(&damaged).unwrap_err();
     assert!(matches!(&error, WalError::Damaged { file, .. } if file.as_str() == name), "{error}");
+
     let report = inspect_wal(&mut device(&damaged), 0).unwrap();
     assert_eq!((report.problems.len(), report.problems[0].file.as_str()), (1, name.as_str()));
+
     let mut repaired = device(&damaged);
     let found = Wal::repair(&mut repaired, RepairPolicy::Skip).unwrap();
     assert_eq!((found.findings.len(), found.copies.len()), (1, 1));
+
     let repaired = checked_in("wal-v1-repaired", &files(&mut repaired));
     let (records, last) = wal_content(&repaired).unwrap();
     assert!((77..80).contains(&records.len()) && last == Some(commit()), "{}", records.len());
@@ -142,11 +151,13 @@ fn write_ahead_logs_of_the_first_version_open_and_are_written_alike() {
             let crc = crc32c::crc32c(&bytes[..60]);
             bytes[60..64].copy_from_slice(&crc.to_le_bytes());
         }
+
         let newer = checked_in(if opens { "wal-v1-with-optional-feature" } else { "wal-v1-with-unknown-feature" }, &newer);
         match wal_content(&newer) {
             Ok((records, _)) => assert!(opens && records == wal_records()),
             Err(e) => assert!(!opens && matches!(e, WalError::Unsupported { .. }), "{e}"),
         }
+
         if opens {
             // A writer doesn't modify a segment with a feature that it doesn't know.
             let mut wal = Wal::open(device(&newer), options(), |_, _| {}).unwrap();
@@ -171,13 +182,17 @@ fn logs_of_the_first_version_open_and_are_written_alike() {
         let until = log.commit().unwrap();
         log.wait_for_commit(until, SOON).unwrap();
     }
+
     let until = log.truncate_before(lsns[3]).unwrap();
     log.wait_for_commit(until, SOON).unwrap();
+
     let made = files(&mut log.into_device());
     let whole = checked_in("log-v1", &made);
     assert!(whole == made, "the same calls write other bytes than are checked in");
+
     let log = OwnedLog::open(device(&whole), options()).unwrap();
     assert_eq!((log.begin(), log.iterator("audit")), (lsns[3], Some(lsns[4])));
+
     let mut reader = ReadOnlyLog::open(device(&whole)).unwrap();
     let mut cursor = Lsn(lsns[3].0);
     for i in 3..60_u8 {
@@ -185,6 +200,7 @@ fn logs_of_the_first_version_open_and_are_written_alike() {
         assert_eq!((found.lsn, found.payload), (lsns[usize::from(i)], record(i).as_slice()));
     }
     assert_eq!(reader.next(&mut cursor), Ok(None));
+
     let report = inspect_log(&mut device(&whole), 1).unwrap();
     assert_eq!(
         (report.begin, report.iterators, report.entries[0].position),
@@ -201,9 +217,11 @@ fn stores_of_the_first_version_open_and_damaged_ones_are_refused() {
         let keys: KvKeys = [[i, 1], [i, 2]].iter().collect();
         session.upsert_batch(&keys, |_| &[7; 8]).unwrap();
     }
+
     session.upsert(b"long", &[8; 100]).unwrap();
     kv.checkpoint(SOON).unwrap();
     drop(session);
+
     let now = files(&mut kv.into_device().unwrap());
     let whole = checked_in("kv-v2", &now);
     assert!(whole == now, "the same calls write other bytes than are checked in");
@@ -211,13 +229,16 @@ fn stores_of_the_first_version_open_and_damaged_ones_are_refused() {
         from_the_documentation::checkpoint(&whole, 2).content,
         from_the_documentation::checkpoint(&fixture_files("kv-v1"), 2).content
     );
+
     // The same content in the format that predates layers.
     let whole = fixture_files("kv-v1");
     let kv = ShardedKv::open(device(&whole), options.clone()).unwrap();
     assert_eq!((kv.len().unwrap(), kv.sessions()), (101, vec![(0, 101)]));
+
     let mut session = kv.resume_session(0, 102).unwrap();
     assert_eq!(session.read(b"long").unwrap().unwrap(), [8; 100]);
     assert_eq!(session.read(&[49, 2]).unwrap().unwrap(), [7; 8]);
+
     let report = inspect_checkpoint(&mut device(&whole), None, true).unwrap();
     assert_eq!((report.records, report.tables[0].records, report.problems.len()), (101, 101, 0));
 
@@ -228,12 +249,14 @@ fn stores_of_the_first_version_open_and_damaged_ones_are_refused() {
                 data[50] ^= 1;
             }
         }
+
         let damaged = checked_in(name, &damaged);
         let refused = ShardedKv::open(device(&damaged), options.clone()).map(drop);
         let is_damage = matches!(refused, Err(tiderace_storage::KvError::Checkpoint(CheckpointError::Damaged { .. })));
         assert!(is_damage, "{name}: {refused:?}");
         assert_eq!(inspect_checkpoint(&mut device(&damaged), None, true).unwrap().problems.len(), 1, "{name}");
     }
+
     // The table that the store keeps its keys in is the first.
     let mut shard = tiderace_storage::Shard::new(tiderace_storage::ShardOptions { budget_bytes: usize::MAX });
     let mut checkpoints = Checkpoints::open(device(&whole), 2).unwrap();
@@ -269,6 +292,7 @@ fn change(shard: &mut Shard, round: u8, content: &mut Content) {
             put(shard, 9, &[i / 3, i], &[round, i, 7], content);
         }
     }
+
     if round == 0 {
         put(shard, 3, b"of a table that is cleared", b"12345678", content);
         put(shard, 3, b"", b"of an empty key", content);
@@ -287,6 +311,7 @@ fn change(shard: &mut Shard, round: u8, content: &mut Content) {
 fn checkpoints_of_changes_open_are_written_alike_and_are_as_documented() {
     let mut shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
     let mut device = SimDevice::new(1);
+
     let mut content = Content::new();
     let mut checkpoints = Checkpoints::open(&mut device, 2).unwrap();
     let mut cuts = Vec::new();
@@ -295,6 +320,7 @@ fn checkpoints_of_changes_open_are_written_alike_and_are_as_documented() {
         let version = 4 + u64::from(round);
         let kind = shard.begin_capture(version, checkpoints.base(8)).unwrap();
         assert_eq!(kind == CaptureKind::Changes, round == 1);
+
         let mut writer = checkpoints.begin(version, 8).unwrap();
         let mut blocks = Vec::new();
         writer.begin_all(kind);
@@ -305,10 +331,12 @@ fn checkpoints_of_changes_open_are_written_alike_and_are_as_documented() {
         writer.commit(content.values().map(|t| t.len() as u64).sum(), b"a note").unwrap();
         cuts.push(content.clone());
     }
+
     drop(checkpoints);
     let made = files(&mut device);
     let whole = checked_in("checkpoints-v2", &made);
     assert!(whole == made, "the same calls write other bytes than are checked in");
+
     for (version, cut) in [(4, &cuts[0]), (5, &cuts[1])] {
         let read = from_the_documentation::checkpoint(&whole, version);
         assert!(read.content == *cut, "version {version}");
@@ -319,6 +347,7 @@ fn checkpoints_of_changes_open_are_written_alike_and_are_as_documented() {
         checkpoints.restore(&checkpoint, &mut target, 0..8, |_, _| true).unwrap();
         assert!(held(&mut target) == *cut, "version {version}");
     }
+
     // The concurrent store's checkpoint in the previous format: one data file, no layers.
     let kv = fixture_files("kv-v1");
     let content = &from_the_documentation::checkpoint(&fixture_files("kv-v1"), 2);
@@ -334,11 +363,13 @@ fn logs_of_ordered_tables_build_on_the_previous_format_and_are_as_documented() {
     let mut device = self::device(&old);
     let mut content = from_the_documentation::checkpoint(&old, 5).content;
     let mut checkpoints = Checkpoints::open(&mut device, 2).unwrap();
+
     let layout = TableLayout { block_bits: 7, chunk_blocks: 32, ..TableLayout::default() };
     let mut shard = Shard::with_layout(ShardOptions { budget_bytes: usize::MAX }, layout);
     let base = checkpoints.load(5).unwrap();
     checkpoints.restore(&base, &mut shard, 0..8, |_, _| true).unwrap();
     shard.go_on_from(5);
+
     for version in 6..=7_u8 {
         for i in (0..=250).step_by(if version == 6 { 1 } else { 50 }) {
             put(&mut shard, 9, &[200, i], &[version; 5], &mut content);
@@ -346,6 +377,7 @@ fn logs_of_ordered_tables_build_on_the_previous_format_and_are_as_documented() {
         remove(&mut shard, 9, &[200, version], &mut content);
         let kind = shard.begin_capture(version.into(), checkpoints.base(8)).unwrap();
         assert_eq!(kind, CaptureKind::Changes);
+
         let mut writer = checkpoints.begin(version.into(), 8).unwrap();
         let mut blocks = Vec::new();
         writer.begin_all(kind);
@@ -355,12 +387,14 @@ fn logs_of_ordered_tables_build_on_the_previous_format_and_are_as_documented() {
         }
         writer.commit(shard.records(), b"a note").unwrap();
     }
+
     drop(checkpoints);
     let made = files(&mut device);
     let whole = checked_in("checkpoints-v3", &made);
     assert!(whole == made, "the same calls write other bytes than are checked in");
     assert_eq!([6, 7].map(|version| whole[&format!("manifest-{version:020}")][8]), [2, 3]);
     assert!(from_the_documentation::checkpoint(&whole, 7).content == content);
+
     // From the folder itself, which is neither locked nor changed.
     let (mut checkpoints, checkpoint) = tiderace_storage::read_checkpoint(&fixture("checkpoints-v3"), 7).unwrap();
     let mut target = Shard::new(ShardOptions { budget_bytes: usize::MAX });
@@ -373,9 +407,11 @@ fn files_of_a_checkpoint_that_are_gone_or_short_are_named() {
     let whole = fixture_files("checkpoints-v2");
     let mut checkpoints = Checkpoints::open(device(&whole), 2).unwrap();
     assert_eq!(checkpoints.missing_files(), Ok(Vec::new()));
+
     let [(old, old_bytes), (new, new_bytes), (manifest, 0)] = &checkpoints.load(5).unwrap().files()[..] else {
         panic!("3 files")
     };
+
     assert_eq!([*old_bytes, *new_bytes], [old, new].map(|file| whole[file.as_str()].len() as u64));
     checkpoints.device_mut().execute(DeviceOp::Truncate { file: new.clone(), len: new_bytes - 1 }).unwrap();
     assert!(checkpoints.device_mut().lose(old));
@@ -394,6 +430,7 @@ fn pages_of_shards_open_are_written_alike_and_are_as_documented() {
         Shard::open(ShardOptions { budget_bytes: 1 << 20 }, layout, device, store, 2, at).unwrap()
     };
     let (mut shard, _) = open(directory.path(), OpenAt::Newest);
+
     let mut content = Content::new();
     let mut cuts = Vec::new();
     for round in 0..2_u8 {
@@ -402,10 +439,12 @@ fn pages_of_shards_open_are_written_alike_and_are_as_documented() {
         cuts.push(content.clone());
     }
     drop(shard);
+
     let mut made = read_directory(directory.path());
     made.remove(".lock");
     let whole = checked_in("pages-v1", &made);
     assert!(whole == made, "the same calls write other bytes than are checked in");
+
     for (version, cut) in [(4, &cuts[0]), (5, &cuts[1])] {
         let (note, read) = from_the_documentation::pages(&whole, version, 6);
         assert!(read == *cut, "version {version}");
@@ -428,6 +467,7 @@ fn held(shard: &mut Shard) -> Content {
         assert_eq!(points.scan(0, usize::MAX, &mut records), None);
         content.insert(table, records.iter().map(|r| (points.key(*r).to_vec(), points.value(*r).to_vec())).collect());
     }
+
     let all = shard.ordered(TableId(9)).range(Bound::Unbounded, Bound::Unbounded);
     content.insert(9, all.map(|(k, v)| (k.to_vec(), v.to_vec())).collect());
     content
@@ -483,11 +523,13 @@ mod from_the_documentation {
         assert_eq!(crc32c(&bytes[..60]), u32_at(bytes, 60));
         assert_eq!(bytes[..64], bytes[2048..2112]);
         assert_eq!(u64_at(bytes, 32), base);
+
         let salt = &bytes[24..32];
         let mut records = Vec::new();
         let mut group = Vec::new();
         let mut at = 4096;
         let mut end = base;
+
         loop {
             let position = base + (at as u64 - 4096);
             let Some(header) = bytes.get(at..at + 16) else { break };
@@ -496,25 +538,30 @@ mod from_the_documentation {
             if length < 8 || at + 8 + length > bytes.len() {
                 break;
             }
+
             let place = [salt, &position.to_le_bytes()].concat();
             let check = crc32c(&[&place, &header[..4], &header[8..12], &flags.to_le_bytes()[..]].concat());
             let crc = crc32c(&[&place, &header[..4], &bytes[at + 8..at + 8 + length]].concat());
             if check >> 8 != u32_at(header, 12) >> 8 || crc != u32_at(header, 4) || flags > 15 {
                 break;
             }
+
             if flags & 8 != 0 {
                 at += u32_at(header, 8) as usize * 8;
                 end = base + (at as u64 - 4096);
                 continue;
             }
+
             assert_eq!(flags & 2 != 0, group.is_empty(), "a group begins with its first record");
             group.push(Record { position, flags, payload: bytes[at + 16..at + 8 + length].to_vec() });
             at += (8 + length).next_multiple_of(8);
+
             if flags & 1 != 0 {
                 records.append(&mut group);
                 end = base + (at as u64 - 4096);
             }
         }
+
         (records, end)
     }
 
@@ -556,16 +603,19 @@ mod from_the_documentation {
         let (format, body) = sealed(&files[&format!("manifest-{version:020}")], b"TRMANIFE");
         let mut body = Reader(body);
         assert_eq!(body.u64(), version);
+
         let vnodes = body.u32();
         let records = body.u64();
         let data_bytes = if format == 1 { body.u64() } else { 0 };
         let note_bytes = body.u32() as usize;
         let note = body.bytes(note_bytes).to_vec();
+
         let data_files: Vec<(u64, u64)> = match format {
             1 => vec![(version, data_bytes)],
             2 | 3 => (0..body.u32()).map(|_| (body.u64(), body.u64())).collect(),
             other => panic!("format {other}"),
         };
+
         // Within each part (and so for each key), later blocks override earlier ones.
         let mut held: std::collections::BTreeMap<u64, std::collections::BTreeMap<Vec<u8>, (u32, Vec<u8>)>> = Default::default();
         let mut blocks = Vec::new();
@@ -573,18 +623,23 @@ mod from_the_documentation {
             let file = data_files[if format == 1 { 0 } else { body.u32() as usize }];
             blocks.push((file, body.u64(), body.u32() as usize, body.u32(), body.u32()));
         }
+
         // The log of ordered tables is read last.
         const LOG: u32 = 0xffff_fffe;
+
         blocks.sort_by_key(|(.., part, _)| *part == LOG);
         assert_eq!(format == 3, blocks.iter().any(|(.., part, _)| *part == LOG));
+
         for ((of, data_bytes), offset, bytes, part, crc) in blocks {
             let data = &files[&format!("shard-{of:020}.data")];
             assert_eq!(data.len() as u64, data_bytes);
             let block = &data[offset as usize..offset as usize + bytes];
             let payload = &block[12..];
             assert_eq!((u32_at(block, 0) as usize, u32_at(block, 4), u32_at(block, 8)), (payload.len(), crc, part));
+
             let place = [&of.to_le_bytes()[..], &offset.to_le_bytes(), &part.to_le_bytes(), payload].concat();
             assert_eq!(crc32c(&place), crc);
+
             let mut payload = Reader(payload);
             while !payload.0.is_empty() {
                 let table = payload.u64();
@@ -596,6 +651,7 @@ mod from_the_documentation {
                     assert_eq!(records, 0);
                     table.retain(|_, (of, _)| *of != part);
                 }
+
                 for _ in 0..records {
                     let hash = if kind == 1 || kind == 4 { None } else { Some(payload.u64()) };
                     let key = payload.u32() as usize;
@@ -603,10 +659,12 @@ mod from_the_documentation {
                     let is_removed = kind == 4 && value == u32::MAX;
                     let key = payload.bytes(key).to_vec();
                     let value = payload.bytes(if is_removed { 0 } else { value as usize }).to_vec();
+
                     match hash {
                         Some(hash) => assert_eq!((u128::from(hash) * u128::from(vnodes)) >> 64, u128::from(part)),
                         None => assert_eq!(part, if kind == 4 { LOG } else { u32::MAX }),
                     }
+
                     match kind {
                         4 if is_removed => drop(table.remove(&key)),
                         0 | 1 | 4 => drop(table.insert(key, (part, value))),
@@ -616,10 +674,12 @@ mod from_the_documentation {
                 }
             }
         }
+
         assert!(body.0.is_empty());
         let content: Content =
             held.into_iter().map(|(table, held)| (table, held.into_iter().map(|(k, (_, v))| (k, v)).collect())).collect();
         assert_eq!(content.values().map(|t| t.len() as u64).sum::<u64>(), records);
+
         Checkpoint { vnodes, note, content }
     }
 
@@ -640,14 +700,17 @@ mod from_the_documentation {
         let (format, body) = sealed(&files[&format!("pages-manifest-{version:020}")], b"TRFOLDOV");
         let mut body = Reader(body);
         assert_eq!((format, body.u64(), body.u32()), (1, version, shard));
+
         let note_bytes = body.u32() as usize;
         let note = body.bytes(note_bytes).to_vec();
+
         let mut content = Content::new();
         for _ in 0..body.u32() {
             let table = body.u64();
             let kind = body.u32();
             let _width = body.u32();
             let next = body.u64();
+
             let count = body.u32();
             let mut pages = Vec::new();
             for _ in 0..count {
@@ -657,17 +720,20 @@ mod from_the_documentation {
                 let sectors = body.u32();
                 let crc = body.u32();
                 assert!(number <= next);
+
                 let from = sector as usize * 512;
                 let frame = &files[&format!("pages-{segment:010}.seg")][from..from + sectors as usize * 512];
                 let trailer = &frame[frame.len() - 64..];
                 assert_eq!((&trailer[..8], u32_at(trailer, 8), u32_at(trailer, 12)), (b"TRPAGE01".as_slice(), 1, shard));
                 assert_eq!((u64_at(trailer, 16), u64_at(trailer, 24)), (table, number));
+
                 let used = u64_at(trailer, 32) as usize;
                 assert_eq!((u32_at(trailer, 40), u32_at(trailer, 44), u32_at(trailer, 48)), (sectors, segment, sector));
                 assert_eq!((u32_at(trailer, 60), crc32c(&frame[..frame.len() - 4])), (crc, crc));
                 assert_eq!((used + 64).next_multiple_of(512), frame.len());
                 pages.push((number, &frame[..used]));
             }
+
             let of = content.entry(table).or_default();
             if kind == 1 {
                 let mut last: Option<Vec<u8>> = None;
@@ -683,8 +749,10 @@ mod from_the_documentation {
                         of.insert(key, value);
                     }
                 }
+
                 continue;
             }
+
             pages.sort_by_key(|(number, _)| *number);
             let mut found_on = std::collections::BTreeMap::new();
             for (number, page) in pages {
@@ -695,6 +763,7 @@ mod from_the_documentation {
                     let key_bytes = (word >> 6) as usize & ((1 << 26) - 1);
                     let flags = word & 63;
                     assert_eq!(flags & 0b11_0000, 0);
+
                     let padded = value_bytes.next_multiple_of(8);
                     if flags & 3 != 0 {
                         let value = &page[at + 16..at + 16 + value_bytes];
@@ -706,10 +775,12 @@ mod from_the_documentation {
                             of.remove(&key);
                         }
                     }
+
                     at += (16 + padded + key_bytes.next_multiple_of(8)).max(24);
                 }
             }
         }
+
         assert!(body.0.is_empty());
         (note, content)
     }
@@ -738,9 +809,11 @@ fn a_reader_written_from_the_documentation_reads_all_fixtures() {
                 end = behind;
             }
         }
+
         let own: Vec<_> = records.iter().filter(|r| r.flags & 4 == 0).collect();
         assert!(own.len() >= count && own.len() <= count + 2, "{fixture}: {}", own.len());
         assert!(own.windows(2).all(|w| w[0].position < w[1].position));
+
         let control: Vec<_> = records.iter().filter(|r| r.flags & 4 != 0).map(|r| &r.payload).collect();
         if fixture.starts_with("wal") {
             let offsets =
@@ -751,6 +824,7 @@ fn a_reader_written_from_the_documentation_reads_all_fixtures() {
                         .clone()
                         .all(|(_, version, flags, epoch, partition)| { (version, flags, epoch, partition) == (1, 1, 9, b"p1") })
             );
+
             assert_eq!(offsets.filter(|(kind, ..)| *kind == 1).count(), 1);
             let expected = wal_records();
             assert!(own.iter().all(|r| expected.contains(&r.payload)));

@@ -48,6 +48,7 @@ fn no_update_of_a_hot_key_is_lost() {
             });
         }
     });
+
     assert_eq!(number(kv.start_session().unwrap().read(b"hot").unwrap()), 2_000_000);
 }
 
@@ -120,6 +121,7 @@ fn each_checkpoint_under_load_is_a_prefix_of_every_session() {
                 let stop = &stop;
                 scope.spawn(move || change_until(&mut session, stop, u64::MAX / 2));
             }
+
             for _ in 0..3 + round {
                 let checkpoint = kv.checkpoint(SOON).unwrap();
                 if let Some(before) = &last {
@@ -128,17 +130,21 @@ fn each_checkpoint_under_load_is_a_prefix_of_every_session() {
                         assert!(checkpoint.serials.iter().any(|(i, s)| i == id && s >= serial), "session {id} went back");
                     }
                 }
+
                 let began = Instant::now();
                 while kv.sessions() == checkpoint.serials && began.elapsed() < SOON {
                     std::thread::yield_now();
                 }
                 last = Some(checkpoint);
             }
+
             stop.store(true, Ordering::Relaxed);
         });
+
         let last = last.unwrap();
         let finals = kv.sessions();
         drop(kv);
+
         let kv = open(directory.path());
         assert_eq!(kv.sessions(), last.serials);
         assert!(content(&kv) == expected(&last.serials), "round {round}: something else than the serials tell");
@@ -152,6 +158,7 @@ fn each_checkpoint_under_load_is_a_prefix_of_every_session() {
 fn sessions_go_on_where_the_checkpoint_has_them() {
     let directory = tempfile::tempdir().unwrap();
     let goal = 4000;
+
     let mut generation = 0;
     loop {
         let kv = open(directory.path());
@@ -160,6 +167,7 @@ fn sessions_go_on_where_the_checkpoint_has_them() {
         } else {
             kv.sessions().iter().map(|(id, serial)| kv.resume_session(*id, serial + 1).unwrap()).collect()
         };
+
         generation += 1;
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
@@ -172,6 +180,7 @@ fn sessions_go_on_where_the_checkpoint_has_them() {
             kv.checkpoint(SOON).unwrap();
             stop.store(generation < 5, Ordering::Relaxed);
         });
+
         if generation >= 5 {
             assert!(kv.sessions().iter().all(|(_, serial)| *serial == goal));
             let checkpoint = kv.checkpoint(SOON).unwrap();
@@ -179,6 +188,7 @@ fn sessions_go_on_where_the_checkpoint_has_them() {
             break;
         }
     }
+
     let kv = open(directory.path());
     assert_eq!(content(&kv), expected(&(0..10).map(|id| (id, goal)).collect::<Vec<_>>()));
 }
@@ -190,6 +200,7 @@ fn idle_dropped_and_fresh_sessions_never_hold_up_a_checkpoint() {
     let kv = open(directory.path());
     let soon = Duration::from_secs(30);
     assert_eq!(kv.checkpoint(soon).unwrap().records, 0);
+
     let mut idle = kv.start_session().unwrap();
     let never_used = kv.start_session().unwrap();
     let mut dropped = kv.start_session().unwrap();
@@ -197,18 +208,22 @@ fn idle_dropped_and_fresh_sessions_never_hold_up_a_checkpoint() {
     change_until(&mut idle, &no_stop, 10);
     change_until(&mut dropped, &no_stop, 20);
     drop(dropped);
+
     let start = Instant::now();
     let checkpoint = kv.checkpoint(soon).unwrap();
     assert!(start.elapsed() < soon);
     assert_eq!(checkpoint.serials, [(0, 10), (1, 0), (2, 20)]);
     assert_eq!((idle.durable_serial(), never_used.durable_serial()), (10, 0));
+
     let mut fresh = kv.start_session().unwrap();
     change_until(&mut fresh, &no_stop, 5);
     change_until(&mut idle, &no_stop, 15);
+
     // Two checkpoints without changes between them have the same content.
     let one = kv.checkpoint(soon).unwrap();
     let two = kv.checkpoint(soon).unwrap();
     assert_eq!((one.serials.as_slice(), &one.serials), ([(0, 15), (1, 0), (2, 20), (3, 5)].as_slice(), &two.serials));
+
     drop((idle, never_used, fresh, kv));
     let kv = open(directory.path());
     assert_eq!(content(&kv), expected(&two.serials));
@@ -225,12 +240,14 @@ fn serials_are_validated_when_a_session_is_resumed() {
     change_until(&mut session, &AtomicBool::new(false), 9);
     assert_eq!(kv.resume_session(0, 10).map(|_| ()), Err(KvError::SessionInUse { session: 0 }));
     assert_eq!(kv.forget_session(0), Err(KvError::SessionInUse { session: 0 }));
+
     drop((session, kv));
     let kv = open(directory.path());
     assert_eq!(kv.resume_session(0, 10).map(|_| ()), Err(KvError::SerialGap { session: 0, expected: 8, got: 10 }));
     assert_eq!(kv.resume_session(0, 7).map(|_| ()), Err(KvError::SerialGap { session: 0, expected: 8, got: 7 }));
     assert_eq!(kv.resume_session(5, 1).map(|_| ()), Err(KvError::UnknownSession { session: 5 }));
     assert_eq!(kv.resume_session(0, 8).unwrap().serial(), 7);
+
     kv.forget_session(0).unwrap();
     assert_eq!(kv.forget_session(0), Err(KvError::UnknownSession { session: 0 }));
     assert_eq!(kv.checkpoint(SOON).unwrap().serials, []);
@@ -243,6 +260,7 @@ fn a_batch_that_hangs_costs_a_checkpoint_and_nothing_else() {
     let kv = open(directory.path());
     let mut writer = kv.start_session().unwrap();
     change_until(&mut writer, &AtomicBool::new(false), 50);
+
     let (release, wait) = mpsc::channel::<()>();
     let (entered, has_entered) = mpsc::channel::<()>();
     let mut slow = kv.start_session().unwrap();
@@ -258,9 +276,11 @@ fn a_batch_that_hangs_costs_a_checkpoint_and_nothing_else() {
         assert_eq!(kv.checkpoint(Duration::from_millis(40)), Err(KvError::Timeout { waited_ms: 40 }));
         release.send(()).unwrap();
     });
+
     change_until(&mut writer, &AtomicBool::new(false), 80);
     let checkpoint = kv.checkpoint(SOON).unwrap();
     assert_eq!((checkpoint.version, checkpoint.serials[0]), (3, (0, 80)));
+
     drop((writer, kv));
     assert_eq!(content(&open(directory.path())), expected(&[(0, 80)]));
 }
@@ -270,6 +290,7 @@ fn a_panic_inside_a_change_stops_the_store_and_hangs_nobody() {
     let kv = ShardedKv::open(SimDevice::new(1), KvOptions { shards: 1, ..KvOptions::new(1) }).unwrap();
     let mut session = kv.start_session().unwrap();
     session.upsert(b"a", b"12345678").unwrap();
+
     let panicked = std::thread::scope(|scope| {
         let mut other = kv.start_session().unwrap();
         scope.spawn(move || other.rmw(b"a", |_| panic!("meant"))).join()
@@ -291,9 +312,11 @@ fn a_store_over_its_budget_refuses_changes_until_keys_are_removed() {
             Err(e) => break e,
         }
     };
+
     assert!(matches!(refused, KvError::Full { budget_bytes: 4_194_304, .. }), "{refused}");
     assert!(added > 3000 && kv.len().unwrap() as u64 == added, "{added}");
     assert_eq!(session.serial(), added);
+
     let keys: KvKeys = (0..added).map(u64::to_be_bytes).collect();
     assert_eq!(session.delete_batch(&keys).unwrap() as u64, added);
     session.upsert(b"again", &[1; 500]).unwrap();
@@ -306,9 +329,11 @@ fn values_of_another_kind_are_refused_and_shards_stay_as_they_were_made() {
     kv.start_session().unwrap().upsert(b"key", b"a value of another length").unwrap();
     kv.checkpoint(SOON).unwrap();
     drop(kv);
+
     let device = || FileDevice::open(directory.path()).unwrap();
     let other = ShardedKv::open(device(), KvOptions { value_bytes: 16, ..KvOptions::new(2) }).map(drop);
     assert!(matches!(other, Err(KvError::Foreign { .. })), "{other:?}");
+
     let kv = ShardedKv::open(device(), KvOptions { shards: 5, ..KvOptions::new(2) }).unwrap();
     assert_eq!(kv.shards(), 16);
     assert_eq!(kv.start_session().unwrap().read(b"key").unwrap().unwrap(), b"a value of another length");
@@ -323,16 +348,20 @@ fn keys_and_values_that_are_too_long_are_refused_and_the_store_goes_on() {
     let is_refused = |result: Result<(), KvError>| matches!(result, Err(KvError::TooLarge { what: "key", .. }));
     assert!(is_refused(session.upsert(&long, b"")));
     assert!(is_refused(session.rmw(&long, |_| Some(Vec::new()))));
+
     let keys: KvKeys = [b"short".as_slice(), &long].into_iter().collect();
     assert!(is_refused(session.upsert_batch(&keys, |_| b"12345678")));
     assert!(is_refused(session.rmw_batch(&keys, |_, slot| add_one(slot))));
+
     // Such a key reads as absent.
     assert_eq!(session.read(&long).unwrap(), None);
     assert!(!session.delete(&long).unwrap());
     assert_eq!((session.serial(), kv.len().unwrap()), (1, 0));
+
     // A key one byte shorter works normally, including in a checkpoint.
     session.upsert(&long[1..], b"value").unwrap();
     kv.checkpoint(SOON).unwrap();
+
     let kv = ShardedKv::open(kv.into_device().unwrap(), KvOptions::new(1)).unwrap();
     assert_eq!(kv.start_session().unwrap().read(&long[1..]).unwrap().unwrap(), b"value");
 }
@@ -342,12 +371,14 @@ fn only_one_checkpoint_is_taken_at_a_time() {
     let kv = ShardedKv::open(SimDevice::new(1), KvOptions { shards: 8, ..KvOptions::new(2) }).unwrap();
     let taken = AtomicU64::new(0);
     let stop = AtomicBool::new(false);
+
     // A device in memory is not shared between threads by itself, the store's lock does that.
     std::thread::scope(|scope| {
         let kv = &kv;
         let stop = &stop;
         let taken = &taken;
         scope.spawn(move || change_until(&mut kv.start_session().unwrap(), stop, u64::MAX / 2));
+
         let checkpoints: Vec<_> = (0..3)
             .map(|_| {
                 scope.spawn(move || {
@@ -360,11 +391,13 @@ fn only_one_checkpoint_is_taken_at_a_time() {
                 })
             })
             .collect();
+
         for c in checkpoints {
             c.join().unwrap();
         }
         stop.store(true, Ordering::Relaxed);
     });
+
     assert!(taken.load(Ordering::Relaxed) >= 20);
 }
 
@@ -403,6 +436,7 @@ proptest! {
         let mut model: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
         let mut saved = None;
         let mut serial = 0;
+
         let batch = |keys: &[u8]| keys.iter().map(|k| [*k; 3]).collect::<KvKeys>();
         for step in steps {
             match step {
@@ -423,6 +457,7 @@ proptest! {
                         };
                         value[0] = value[0].wrapping_add(keys[i]).wrapping_add(u8::from(is_new));
                     }).unwrap();
+
                     serial += keys.len() as u64;
                     for k in keys {
                         let is_new = !model.contains_key([k; 3].as_slice());
@@ -441,6 +476,7 @@ proptest! {
                         value.map(|v| vec![v; usize::from(v % 12)])
                     }).unwrap();
                     serial += 1;
+
                     match value {
                         // Batches change the first byte of values in place, so none of length 0 stays.
                         Some(v) if v % 12 > 0 => drop(model.insert(vec![key; 3], vec![v; usize::from(v % 12)])),
@@ -475,6 +511,7 @@ proptest! {
                     session = if saved.is_some() { kv.resume_session(0, serial + 1).unwrap() } else { kv.start_session().unwrap() };
                 }
             }
+
             prop_assert_eq!(session.serial(), serial);
             prop_assert_eq!(kv.len().unwrap(), model.len());
         }
@@ -489,6 +526,7 @@ fn a_checkpoint_whose_note_is_another_kind_is_refused() {
         4,
     );
     tiderace_storage::Checkpoints::open(&mut device, 2).unwrap().commit(1, &image, b"of a job").unwrap();
+
     let Done::Files(files) = tiderace_storage::Device::execute(&mut device, DeviceOp::List).unwrap() else { panic!("files") };
     assert_eq!(files.len(), 1, "a manifest; nothing has no data");
     let refused = ShardedKv::open(device, KvOptions::new(1)).map(drop);

@@ -36,6 +36,7 @@ fn all(log: &Log) -> Vec<(Lsn, Vec<u8>)> {
 fn appends_beyond_the_buffer_are_refused_and_none_that_was_accepted_is_lost() {
     let directory = tempfile::tempdir().unwrap();
     let log = open(directory.path(), 1);
+
     let mut expected = Vec::new();
     let mut refused = 0;
     for i in 0..1000_u64 {
@@ -50,10 +51,12 @@ fn appends_beyond_the_buffer_are_refused_and_none_that_was_accepted_is_lost() {
             Err(e) => panic!("{e}"),
         }
     }
+
     let until = log.commit().unwrap();
     log.wait_for_commit(until, SOON).unwrap();
     assert!(refused > 0, "the buffer was never full");
     assert!(all(&log) == expected);
+
     log.close().unwrap();
     assert!(all(&open(directory.path(), 2)) == expected);
 }
@@ -72,6 +75,7 @@ fn a_log_opened_again_and_again_goes_on_where_it_was() {
         }
         log.close().unwrap();
     }
+
     assert!(expected.len() > 1000);
 }
 
@@ -139,6 +143,7 @@ impl Device for SharedDevice {
             DeviceOp::SyncDir => drop(self.syncs_of_directory.fetch_add(1, Ordering::SeqCst)),
             _ => {}
         }
+
         self.sim.lock().unwrap().execute(op)
     }
 }
@@ -148,6 +153,7 @@ impl Device for SharedDevice {
 fn waiting_for_a_commit_on_a_full_disk_ends_with_an_error() {
     let mut sim = SimDevice::new(1);
     sim.set_capacity_bytes(40 << 10);
+
     let device = SharedDevice::new(sim);
     let log = device.log(small(1)).unwrap();
     let start = Instant::now();
@@ -159,11 +165,13 @@ fn waiting_for_a_commit_on_a_full_disk_ends_with_an_error() {
             Err(e) => break e,
         }
     };
+
     assert!(matches!(&error, LogError::Poisoned { because } if because.contains("no space")), "{error}");
     assert!(start.elapsed() < SOON / 2);
     assert_eq!(log.durable().unwrap(), durable);
     assert!(matches!(log.append(b"x"), Err(LogError::Poisoned { .. })));
     assert!(matches!(log.close(), Err(LogError::Poisoned { .. })));
+
     let sim = device.sim.lock().unwrap().crash(5);
     let again = SharedDevice::new(sim).log(small(2)).unwrap();
     assert_eq!(again.durable().unwrap(), durable);
@@ -196,6 +204,7 @@ fn records_of_racing_appenders_are_whole_and_in_order_and_batches_stay_together(
             });
         }
     });
+
     log.close().unwrap();
     let log = open(directory.path(), 2);
     let mut next = BTreeMap::new();
@@ -208,11 +217,13 @@ fn records_of_racing_appenders_are_whole_and_in_order_and_batches_stay_together(
         assert!(record[24..].iter().all(|b| *b == (thread * 31 + i) as u8) && record.len() == 24 + (i % 90) as usize, "{lsn:?}");
         assert_eq!(*next.entry(thread).or_insert(0), i, "thread {thread}");
         assert!(part == 0 || batch == Some((thread, i, part - 1)), "batch of {thread} at {i} is torn");
+
         batch = Some((thread, i, part));
         if part == i % 3 {
             next.insert(thread, i + 1);
         }
     }
+
     assert!(next.len() == 6 && next.values().all(|n| *n == 800), "{next:?}");
 }
 
@@ -223,6 +234,7 @@ fn a_commit_costs_one_write_and_its_sync() {
     let options = LogOptions { commit_interval_us: u64::MAX / 2, ..LogOptions::new(1) };
     let log = device.log(LogOptions { segment_bytes: 1 << 20, ..options }).unwrap();
     log.append_and_wait(&[1; 100], SOON).unwrap();
+
     let writes = device.writes.load(Ordering::SeqCst);
     let syncs = device.syncs_of_directory.load(Ordering::SeqCst);
     for _ in 0..50 {
@@ -239,18 +251,22 @@ fn waiting_ends_at_once_where_there_is_nothing_to_wait_for_and_at_the_deadline_o
     let log = device.log(small(1)).unwrap();
     let lsn = log.append_and_wait(b"one", SOON).unwrap();
     log.wait_for_commit(lsn, Duration::ZERO).unwrap();
+
     let end = log.tail().unwrap();
     assert_eq!(log.wait_for_commit(Lsn(end.0 + 8), SOON), Err(LogError::BeyondEnd { lsn: Lsn(end.0 + 8), end }));
+
     device.hangs.store(1, Ordering::SeqCst);
     log.append(b"two").unwrap();
     let until = log.commit().unwrap();
     assert!(matches!(log.wait_for_commit(until, Duration::from_millis(30)), Err(LogError::Timeout { waited_ms: 30, .. })));
+
     // Appending continues while the device hangs, up to the bound.
     let mut accepted = 0;
     while log.append(&[0; 100]).is_ok() {
         accepted += 1;
     }
     assert_eq!(accepted, (8192 - 24) / 120);
+
     device.hangs.store(0, Ordering::SeqCst);
     log.wait_for_commit(until, SOON).unwrap();
 }
@@ -261,10 +277,12 @@ fn a_device_that_panics_ends_the_log_and_nobody_waits_for_it() {
     let log = device.log(small(1)).unwrap();
     log.append_and_wait(b"one", SOON).unwrap();
     device.hangs.store(PANICS, Ordering::SeqCst);
+
     let start = Instant::now();
     let error = log.append_and_wait(b"two", SOON).unwrap_err();
     assert!(matches!(error, LogError::Poisoned { .. }) && start.elapsed() < SOON / 2, "{error}");
     assert!(matches!(log.append(b"three"), Err(LogError::Poisoned { .. })));
+
     let mut scan = log.scan(Lsn(0)).unwrap();
     assert_eq!(scan.next().unwrap().unwrap().payload, b"one");
     assert!(matches!(log.close(), Err(LogError::Poisoned { .. })));
@@ -278,18 +296,22 @@ fn a_scan_that_truncation_overtakes_says_so() {
     let lsns: Vec<_> = (0..600_u64).map(|i| log.append_or_wait(&[&[i as u8; 200]], SOON).unwrap()).collect();
     let until = log.commit().unwrap();
     log.wait_for_commit(until, SOON).unwrap();
+
     let files = || std::fs::read_dir(directory.path()).unwrap().count();
     let before = files();
     let mut scan = log.scan(lsns[0]).unwrap();
     assert_eq!(scan.next().unwrap().unwrap().lsn, lsns[0]);
+
     let until = log.truncate_before(lsns[400]).unwrap();
     log.wait_for_commit(until, SOON).unwrap();
     assert_eq!(scan.next(), Err(LogError::Truncated { lsn: lsns[1], begin: lsns[400] }));
     assert_eq!(log.read(lsns[399]), Err(LogError::Truncated { lsn: lsns[399], begin: lsns[400] }));
     assert_eq!(log.read(lsns[400]).unwrap(), [400_u64 as u8; 200]);
     assert_eq!(all(&log).len(), 200);
+
     log.close().unwrap();
     assert!(files() + 4 < before, "{before} files, now {}", files());
+
     // Garnet #559: segments that don't begin at 0 are a valid log, neither damaged nor empty.
     let log = open(directory.path(), 2);
     assert_eq!((log.begin().unwrap(), all(&log).len()), (lsns[400], 200));
@@ -304,11 +326,14 @@ fn only_positions_of_records_can_be_read() {
     let second = log.append_and_wait(&[2; 30], SOON).unwrap();
     assert_eq!(log.read(first).unwrap(), [1; 100]);
     assert_eq!(log.read(second).unwrap(), [2; 30]);
+
     for wrong in [0, first.0 + 1, first.0 + 8, second.0 - 8] {
         assert_eq!(log.read(Lsn(wrong)), Err(LogError::NoRecord { lsn: Lsn(wrong) }), "{wrong}");
     }
+
     let end = log.durable().unwrap();
     assert_eq!(log.read(end), Err(LogError::BeyondEnd { lsn: end, end }));
+
     // A scan may begin anywhere.
     assert_eq!(log.scan(Lsn(first.0 + 8)).unwrap().next().unwrap().unwrap().lsn, second);
 }
@@ -330,6 +355,7 @@ fn a_tailing_scan_gets_each_record_once_it_is_durable() {
             }
             assert_eq!(scan.next_or_wait(Duration::from_millis(5)), Ok(None));
         });
+
         for i in 0..3000_u64 {
             log.append_or_wait(&[&i.to_le_bytes()], SOON).unwrap();
         }
@@ -344,6 +370,7 @@ fn a_reader_beside_follows_the_writer_and_is_told_of_truncation() {
     let mut beside = ReadOnlyLog::open(ReadOnlyDevice::open(directory.path()).unwrap()).unwrap();
     let mut cursor = Lsn(0);
     assert_eq!(beside.next(&mut cursor), Ok(None));
+
     let mut lsns = Vec::new();
     for i in 0..400_u64 {
         lsns.push(log.append_and_wait(&[i as u8; 150], SOON).unwrap());
@@ -355,21 +382,26 @@ fn a_reader_beside_follows_the_writer_and_is_told_of_truncation() {
             assert!(beside.durable_at_least() <= log.durable().unwrap() && beside.end() >= beside.durable_at_least());
         }
     }
+
     assert_eq!(
         log.set_iterator("copied", lsns[200]).and_then(|_| log.commit()).and_then(|u| log.wait_for_commit(u, SOON)),
         Ok(())
     );
+
     let until = log.truncate_before(lsns[300]).unwrap();
     log.wait_for_commit(until, SOON).unwrap();
     log.append_and_wait(b"x", SOON).unwrap();
     beside.refresh().unwrap();
     assert_eq!((beside.begin(), beside.iterator("copied")), (lsns[300], Some(lsns[200])));
+
     let mut from = lsns[10];
     assert!(matches!(beside.next(&mut from), Err(LogError::Truncated { .. })));
     assert_eq!(beside.read(lsns[350]).unwrap(), [350_u64 as u8; 150]);
+
     // A newly opened reader finds the same without reading everything.
     let fresh = ReadOnlyLog::open(ReadOnlyDevice::open(directory.path()).unwrap()).unwrap();
     assert_eq!((fresh.begin(), fresh.end(), fresh.iterator("copied")), (lsns[300], beside.end(), Some(lsns[200])));
+
     // A second writer is rejected, and readers can't write.
     assert!(matches!(Log::open_directory(directory.path(), small(3), true), Err(LogError::Device(DeviceError::Locked { .. }))));
     let mut reading = ReadOnlyDevice::open(directory.path()).unwrap();
@@ -388,9 +420,11 @@ fn iterators_survive_with_the_log_and_are_independent_of_it() {
     log.remove_iterator("gone").unwrap();
     log.remove_iterator("never there").unwrap();
     assert!(matches!(log.set_iterator("ahead", Lsn(1 << 40)), Err(LogError::BeyondEnd { .. })));
+
     log.close().unwrap();
     let log = open(directory.path(), 2);
     assert_eq!(log.iterators().unwrap(), vec![("audit".to_owned(), lsns[5]), ("copy".to_owned(), lsns[7])]);
+
     let mut scan = log.scan(log.iterator("audit").unwrap().unwrap()).unwrap();
     assert_eq!(scan.next().unwrap().unwrap().payload, [5; 10]);
     assert_eq!(scan.position(), lsns[6]);
@@ -402,10 +436,12 @@ fn what_waits_becomes_durable_by_time_and_by_size_without_being_asked() {
     let by_time = device.log(LogOptions { commit_interval_us: 300, ..LogOptions::new(1) }).unwrap();
     by_time.append(b"x").unwrap();
     by_time.wait_for_commit(by_time.tail().unwrap(), SOON).unwrap();
+
     let device = SharedDevice::new(SimDevice::new(2));
     let by_size = device.log(LogOptions { commit_interval_us: u64::MAX / 2, commit_bytes: 1000, ..LogOptions::new(1) }).unwrap();
     by_size.append(&[0; 100]).unwrap();
     assert!(matches!(by_size.wait_for_commit(by_size.tail().unwrap(), Duration::from_millis(30)), Err(LogError::Timeout { .. })));
+
     // The last of these makes it 1000 bytes; one more could come after the commit, and wait forever.
     for _ in 0..8 {
         by_size.append(&[0; 100]).unwrap();
@@ -417,12 +453,15 @@ fn what_waits_becomes_durable_by_time_and_by_size_without_being_asked() {
 fn a_log_of_a_newer_version_is_refused_by_name() {
     let directory = tempfile::tempdir().unwrap();
     open(directory.path(), 1).close().unwrap();
+
     let path = directory.path().join("log-00000000000000000000.seg");
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[16] = 1;
+
     let crc = crc32c::crc32c(&bytes[..60]);
     bytes[60..64].copy_from_slice(&crc.to_le_bytes());
     std::fs::write(&path, bytes).unwrap();
+
     let refused = Log::open_directory(directory.path(), small(2), true).map(drop);
     assert!(matches!(refused, Err(LogError::Unsupported { .. })), "{refused:?}");
     let repair = Log::repair(&mut FileDevice::open(directory.path()).unwrap(), tiderace_storage::RepairPolicy::Skip, true);
@@ -434,9 +473,11 @@ fn a_clock_that_goes_back_makes_no_record_wait_longer() {
     let mut log = OwnedLog::open(SimDevice::new(1), small(1)).unwrap();
     log.poll(3_600_000_000).unwrap();
     let lsn = log.append_batch(&[b"record"]).unwrap();
+
     // The clock jumps back by an hour, then advances again.
     log.poll(10).unwrap();
     assert!(log.durable() <= lsn, "it waits for others, as long as it may");
+
     for i in 0..100 {
         log.poll(600 + i).unwrap();
     }
@@ -460,13 +501,16 @@ fn a_log_is_opened_with_other_settings_than_it_was_written_with() {
             commit_interval_us: 1 << below(12),
             salt: below(4),
         };
+
         let log = Log::open_directory(directory.path(), options.clone(), below(2) == 0).unwrap();
         assert!(all(&log) == expected, "round {round}: {options:?}");
+
         for i in 0..40 + below(80) {
             let payload = vec![i as u8; below(1500) as usize];
             expected.push((log.append_or_wait(&[&payload], SOON).unwrap(), payload));
         }
         log.wait_for_commit(log.commit().unwrap(), SOON).unwrap();
+
         if below(3) == 0 {
             let gone = below(expected.len() as u64) as usize;
             log.wait_for_commit(log.truncate_before(expected[gone].0).unwrap(), SOON).unwrap();

@@ -68,8 +68,10 @@ impl Store {
         self.shard.maintain().unwrap();
         self.shard.complete_pending(Duration::from_millis(1));
         assert!(self.shard.used_bytes() <= self.shard.budget_bytes());
+
         let mut done = Vec::new();
         self.shard.take_completed(&mut done);
+
         for (ticket, answer) in done {
             let (key, expected) = self.expected.remove(&ticket).unwrap();
             assert_eq!(answer.unwrap(), expected, "key {key}");
@@ -97,6 +99,7 @@ impl Store {
                 }
             }
         }
+
         let shard = &self.shard;
         let waiting = self.expected.len();
         let used = shard.used_bytes();
@@ -196,6 +199,7 @@ fn what_was_deleted_stays_deleted_through_compaction_until_it_is_inserted_anew()
         for key in 1..=KEYS {
             store.upsert(key, &stored(key), false);
         }
+
         for key in (1..=KEYS).filter(|key| key % 2 == 1) {
             store.delete(key, true);
         }
@@ -203,6 +207,7 @@ fn what_was_deleted_stays_deleted_through_compaction_until_it_is_inserted_anew()
         for key in 1..=KEYS {
             store.expect(key, if key % 2 == 0 { number(key) } else { None });
         }
+
         for key in (1..=KEYS).filter(|key| key % 2 == 1) {
             store.upsert(key, &stored(key * 5), false);
         }
@@ -221,6 +226,7 @@ fn read_modify_writes_around_compactions_are_each_applied_once() {
         for key in 1..=KEYS {
             store.add(key, 5, false);
         }
+
         let times = |n: u64| shuffled((1..=KEYS).flat_map(|key| (0..n).map(move |_| key)).collect(), n);
         for key in times(4) {
             store.add(key, 1, true);
@@ -229,6 +235,7 @@ fn read_modify_writes_around_compactions_are_each_applied_once() {
         for key in 1..=KEYS {
             store.expect(key, number(9));
         }
+
         for key in times(8) {
             store.add(key, 1_u64.wrapping_neg(), true);
         }
@@ -247,6 +254,7 @@ fn newer_values_win_over_compacted_ones_and_their_space_comes_back() {
         for key in 1..=KEYS {
             store.upsert(key, &stored(key), false);
         }
+
         for round in 2..8 {
             for key in (1..=KEYS).filter(|key| key % 2 == 1) {
                 store.upsert(key, &stored(key * round), true);
@@ -254,6 +262,7 @@ fn newer_values_win_over_compacted_ones_and_their_space_comes_back() {
         }
         store.compact();
         assert!(store.shard.store_counts().segments_removed > 0, "{:?}", store.shard.store_counts());
+
         for key in 1..=KEYS {
             store.expect(key, number(if key % 2 == 1 { key * 7 } else { key }));
         }
@@ -269,21 +278,25 @@ fn compaction_between_checkpoints_loses_nothing_of_either() {
     for key in 1..=KEYS {
         store.upsert(key, &stored(key), false);
     }
+
     for key in (1..=KEYS).filter(|key| key % 3 == 0) {
         store.delete(key, true);
     }
+
     store.settle();
     store.shard.checkpoint_now(1, b"first").unwrap();
     store.compact();
     for key in (1..=KEYS).filter(|key| key % 3 == 1) {
         store.add(key, 1000, true);
     }
+
     store.compact();
     store.shard.checkpoint_now(2, b"second").unwrap();
     for key in 1..=KEYS {
         store.upsert(key, b"after the checkpoint", key % 3 != 0);
     }
     store.compact();
+
     for (version, added) in [(2, 1000), (1, 0)] {
         let after = Disk(Arc::new(Mutex::new(disk.0.lock().unwrap().crash(version))));
         let layout = TableLayout { page_bits: 13, segment_bits: 8, ..TableLayout::for_device() };
@@ -292,6 +305,7 @@ fn compaction_between_checkpoints_loses_nothing_of_either() {
         let (shard, recovered) =
             Shard::open(ShardOptions { budget_bytes: BUDGET }, layout, Box::new(after), options, 2, at).unwrap();
         assert_eq!(recovered.unwrap().version, version);
+
         let mut store = Store { shard, expected: BTreeMap::new() };
         for key in 1..=KEYS {
             let value = if key % 3 == 1 { key + added } else { key };
@@ -310,18 +324,22 @@ fn large_records_on_the_device_are_read_and_changed() {
         for key in 0..keys {
             store.upsert(key, &value(key, 1), false);
         }
+
         for key in 0..keys {
             store.expect(key, Some(value(key, 1)));
         }
+
         for key in shuffled((0..keys).collect(), 3) {
             store.submit(key, Answer::Done { existed: true }, move || {
                 Operation::Rmw(Box::new(move |old| old.unwrap().iter().map(|b| b.wrapping_add(1)).collect()))
             });
         }
+
         for key in 0..keys {
             let changed: Vec<u8> = value(key, 1).iter().map(|b| b.wrapping_add(1)).collect();
             store.expect(key, Some(changed));
         }
+
         for key in keys..2 * keys {
             store.expect(key, None);
         }
@@ -348,10 +366,12 @@ fn values_grow_and_shrink_by_read_modify_writes() {
                     }))
                 });
             }
+
             for key in 0..keys {
                 store.expect(key, Some(of_length(key, len + (key % 5) as usize)));
             }
         }
+
         store.settle();
     });
 }
@@ -363,11 +383,13 @@ fn a_conditional_insert_changes_nothing_that_is_there() {
         for key in (0..KEYS).filter(|key| key % 4 == 0) {
             store.upsert(key, &stored(key), false);
         }
+
         for key in 0..KEYS {
             store.submit(key, Answer::Done { existed: key % 4 == 0 }, move || {
                 Operation::Rmw(Box::new(|old| old.map_or_else(|| stored(7), <[u8]>::to_vec)))
             });
         }
+
         for key in 0..KEYS {
             store.expect(key, number(if key % 4 == 0 { key } else { 7 }));
         }
@@ -380,6 +402,7 @@ fn a_conditional_insert_changes_nothing_that_is_there() {
 fn the_index_grows_through_many_doublings_and_shrinks_again() {
     let mut shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
     let table = shard.point(TABLE, WIDTH);
+
     let mut next = 0_u64;
     for doubling in 4..17_u32 {
         while next < 1 << doubling {
@@ -392,6 +415,7 @@ fn the_index_grows_through_many_doublings_and_shrinks_again() {
         }
         assert_eq!(table.get(mix(next), &next.to_le_bytes()), None);
     }
+
     let full = table.used_bytes();
     for key in 0..next {
         if key % 64 != 0 {
@@ -399,6 +423,7 @@ fn the_index_grows_through_many_doublings_and_shrinks_again() {
         }
     }
     assert!(table.used_bytes() < full / 4, "{} B of {full}", table.used_bytes());
+
     for key in 0..next {
         assert_eq!(table.get(mix(key), &key.to_le_bytes()).is_some(), key % 64 == 0, "key {key}");
     }
@@ -416,6 +441,7 @@ fn a_log_of_entries_of_every_length_is_scanned_truncated_and_opened_again() {
         }
         found
     };
+
     let options =
         || LogOptions { segment_bytes: 256 << 10, pending_bytes_max: 128 << 10, commit_bytes: 16 << 10, ..LogOptions::new(9) };
     for io_uring in [true, false] {
@@ -427,15 +453,18 @@ fn a_log_of_entries_of_every_length_is_scanned_truncated_and_opened_again() {
             for i in run * 300..(run + 1) * 300 {
                 log.append_or_wait(&[&entry(i)], Duration::from_secs(30)).unwrap();
             }
+
             let until = log.commit().unwrap();
             log.wait_for_commit(until, Duration::from_secs(30)).unwrap();
             let found = scan(&log);
             let expected: Vec<_> = (kept..(run + 1) * 300).map(entry).collect();
             assert!(found.iter().map(|(_, payload)| payload).eq(&expected), "run {run}");
+
             log.truncate_before(found[100].0).unwrap();
             kept += 100;
             log.close().unwrap();
         }
+
         drop(FileDevice::open(path).unwrap());
     }
 }
@@ -468,6 +497,7 @@ fn a_scan_may_truncate_behind_itself() {
         log.append_or_wait(&[&entry(i)], SOON).unwrap();
     }
     log.wait_for_commit(log.commit().unwrap(), SOON).unwrap();
+
     let mut scan = log.scan(Lsn(0)).unwrap();
     let mut count = 0;
     while let Some(record) = scan.next().unwrap() {
@@ -477,12 +507,15 @@ fn a_scan_may_truncate_behind_itself() {
             log.truncate_before(scan.position()).unwrap();
         }
     }
+
     assert_eq!(count, 3000);
     log.wait_for_commit(log.commit().unwrap(), SOON).unwrap();
     log.close().unwrap();
+
     // The start position is durable, and the disk space is reclaimed.
     let log = Log::open_directory(directory.path(), options(), false).unwrap();
     assert_eq!(every_record(&log).len(), 0);
+
     let segments = std::fs::read_dir(directory.path()).unwrap().filter(|f| f.as_ref().unwrap().file_name() != ".lock").count();
     assert!(segments <= 2, "{segments} segments of an empty log");
 }
@@ -493,6 +526,7 @@ fn a_scan_shows_nothing_that_is_not_durable() {
     let options = LogOptions { commit_interval_us: u64::MAX, ..LogOptions::new(3) };
     let directory = tempfile::tempdir().unwrap();
     let log = Log::open_directory(directory.path(), options, true).unwrap();
+
     let mut scan = log.scan(Lsn(0)).unwrap();
     for i in 0..200_u32 {
         let lsn = log.append(&i.to_le_bytes()).unwrap();
@@ -512,12 +546,15 @@ fn entries_as_long_as_a_segment_fit_and_longer_ones_are_refused() {
     let directory = tempfile::tempdir().unwrap();
     let log = Log::open_directory(directory.path(), options(), true).unwrap();
     let Err(LogError::TooLarge { limit_bytes, .. }) = log.append(&vec![0; 64 << 10]) else { panic!("it fits no segment") };
+
     let longest = limit_bytes - 16;
     assert!(matches!(log.append(&vec![0; longest + 1]), Err(LogError::TooLarge { .. })));
+
     for i in 0..7_u8 {
         log.append_and_wait(&vec![i; longest - usize::from(i % 2)], SOON).unwrap();
     }
     log.close().unwrap();
+
     let found = every_record(&Log::open_directory(directory.path(), options(), true).unwrap());
     let expected: Vec<_> = (0..7_u8).map(|i| vec![i; longest - usize::from(i % 2)]).collect();
     assert!(found.into_iter().map(|(_, payload)| payload).eq(expected));
@@ -529,11 +566,13 @@ fn a_log_that_was_truncated_at_its_end_is_empty_and_goes_on() {
     let options =
         || LogOptions { segment_bytes: 8 << 10, pending_bytes_max: 16 << 10, commit_bytes: 2 << 10, ..LogOptions::new(3) };
     let directory = tempfile::tempdir().unwrap();
+
     let mut last = Lsn(0);
     for round in 0..6_u64 {
         let log = Log::open_directory(directory.path(), options(), round % 2 == 0).unwrap();
         assert!(every_record(&log).is_empty());
         assert!(matches!(log.read(last), Err(LogError::Truncated { .. } | LogError::BeyondEnd { .. })) || round == 0);
+
         for i in 0..100_u64 {
             let lsn = log.append_or_wait(&[&(round * 100 + i).to_le_bytes()], SOON).unwrap();
             assert!(lsn > last || (round, i) == (0, 0), "{lsn:?} again, after {last:?}");
@@ -541,6 +580,7 @@ fn a_log_that_was_truncated_at_its_end_is_empty_and_goes_on() {
         }
         log.wait_for_commit(log.commit().unwrap(), SOON).unwrap();
         assert_eq!(every_record(&log).len(), 100);
+
         let until = log.truncate_before(log.durable().unwrap()).unwrap();
         log.wait_for_commit(until, SOON).unwrap();
         assert!(every_record(&log).is_empty());
@@ -565,11 +605,13 @@ fn threads_that_wait_for_each_of_their_entries_find_all_of_them_in_their_order()
             });
         }
     });
+
     // Simulate a crash: acknowledged records must not depend on a clean shutdown.
     let copy = tempfile::tempdir().unwrap();
     for file in std::fs::read_dir(directory.path()).unwrap().map(Result::unwrap) {
         std::fs::copy(file.path(), copy.path().join(file.file_name())).unwrap();
     }
+
     let mut next = [0; 8];
     for (_, payload) in every_record(&Log::open_directory(copy.path(), options(), true).unwrap()) {
         let (thread, i) = payload.split_at(8);
@@ -577,6 +619,7 @@ fn threads_that_wait_for_each_of_their_entries_find_all_of_them_in_their_order()
         assert_eq!(u64::from_le_bytes(i.try_into().unwrap()), *at);
         *at += 1;
     }
+
     assert_eq!(next, [40; 8]);
 }
 
@@ -607,6 +650,7 @@ fn change(shard: &mut Shard, model: &mut Model, seed: u64, count: u64) {
                 model.1.insert(key, value);
             }
         }
+
         if shard.has_device() && i % 16 == 0 {
             shard.maintain().unwrap();
             shard.complete_pending(Duration::from_millis(1));
@@ -620,9 +664,11 @@ fn assert_holds(shard: &mut Shard, model: &Model, what: &str) {
     let mut records = Vec::new();
     let table = shard.point(TABLE, WIDTH);
     assert_eq!(table.scan(0, usize::MAX, &mut records), None);
+
     let found: BTreeMap<_, _> = records.iter().map(|r| (table.key(*r).to_vec(), table.value(*r).to_vec())).collect();
     assert_eq!(found.len(), records.len(), "{what}: a key stands there twice");
     assert!(found == model.0, "{what}");
+
     let ordered = shard.ordered(SORTED);
     let all = ordered.range(Bound::Unbounded, Bound::Unbounded).map(|(k, v)| (k.to_vec(), v.to_vec()));
     assert!(all.eq(model.1.iter().map(|(k, v)| (k.clone(), v.clone()))), "{what}");
@@ -657,14 +703,17 @@ fn each_checkpoint_that_is_kept_of_many_can_be_recovered() {
             cuts.pop_first();
         }
         assert!(shard.versions().iter().eq(cuts.keys()), "{:?}", shard.versions());
+
         if version % 3 > 0 {
             continue;
         }
+
         for (kept, cut) in &cuts {
             let copy = Disk(Arc::new(Mutex::new(disk.0.lock().unwrap().crash(version))));
             let mut older = open_pages(&copy, 256 << 10, SMALL, STORE, 5, OpenAt::Version(*kept));
             assert_holds(&mut older, cut, &format!("{kept} of pages, after {version} checkpoints"));
         }
+
         let gone = Shard::open(
             ShardOptions { budget_bytes: 256 << 10 },
             SMALL,
@@ -680,6 +729,7 @@ fn each_checkpoint_that_is_kept_of_many_can_be_recovered() {
     let mut model = Model::default();
     let mut cuts = BTreeMap::new();
     let mut checkpoints = Checkpoints::open(SimDevice::new(6), 5).unwrap();
+
     for version in 1..=14_u64 {
         change(&mut shard, &mut model, version + 100, if version % 4 == 0 { 0 } else { 500 });
         capture(&mut shard, &mut checkpoints, version * 10, &model);
@@ -688,6 +738,7 @@ fn each_checkpoint_that_is_kept_of_many_can_be_recovered() {
             cuts.pop_first();
         }
         assert!(checkpoints.versions().iter().eq(cuts.keys()));
+
         for (kept, cut) in cuts.iter().filter(|_| version % 3 == 0) {
             let mut copies = Checkpoints::open(checkpoints.device_mut().crash(version), 5).unwrap();
             let checkpoint = copies.load(*kept).unwrap();
@@ -705,6 +756,7 @@ fn capture(shard: &mut Shard, checkpoints: &mut Checkpoints<SimDevice>, version:
     let mut blocks = Vec::new();
     writer.begin_all(kind);
     while shard.capture_slice(2000, &mut blocks) {}
+
     for block in &blocks {
         writer.push(block).unwrap();
     }
@@ -723,17 +775,21 @@ fn state_moves_between_checkpoints_of_changes_and_checkpoints_of_pages_and_back(
             checkpoints.restore(&newest, &mut in_memory, 0..4, |_, _| true).unwrap();
         }
         assert_holds(&mut in_memory, &model, &format!("in memory, round {round}"));
+
         change(&mut in_memory, &mut model, 50 + round, 800);
         capture(&mut in_memory, &mut checkpoints, round * 2 + 1, &model);
+
         // Move the state into pages, which hold the previous round's state.
         let mut paged = open_pages(&disk, 256 << 10, SMALL, STORE, 2, OpenAt::Newest);
         paged.point(TABLE, WIDTH).clear();
         paged.drop_table(SORTED);
+
         let newest = checkpoints.newest().unwrap().unwrap();
         checkpoints.restore(&newest, &mut paged, 0..4, |_, _| true).unwrap();
         change(&mut paged, &mut model, 90 + round, 800);
         paged.checkpoint_now(round + 1, b"").unwrap();
         drop(paged);
+
         let mut paged = open_pages(&disk, 256 << 10, SMALL, STORE, 2, OpenAt::Newest);
         assert_holds(&mut paged, &model, &format!("in pages, round {round}"));
         checkpoints.commit(round * 2 + 2, &Image::of(&paged, 4), b"").unwrap();
@@ -750,6 +806,7 @@ fn a_shard_is_opened_with_other_settings_than_it_was_written_with() {
         TableLayout { page_bits: 14, block_bits: 12, ..SMALL },
         TableLayout::for_device(),
     ];
+
     let disk = Disk(Arc::new(Mutex::new(SimDevice::new(8))));
     let mut model = Model::default();
     let mut largest = 0;
@@ -762,9 +819,11 @@ fn a_shard_is_opened_with_other_settings_than_it_was_written_with() {
             batch_bytes: (2 << 10) << (mix(round + 70) % 4),
             ..STORE
         };
+
         for _ in 0..200 {
             disk.0.lock().unwrap().poll(&mut Vec::new());
         }
+
         let options = ShardOptions { budget_bytes: budget };
         let keep = 2 + (round % 3) as usize;
         let mut shard = match Shard::open(options, layout, Box::new(disk.clone()), store, keep, OpenAt::Newest) {
@@ -777,11 +836,14 @@ fn a_shard_is_opened_with_other_settings_than_it_was_written_with() {
             }
         };
         assert_holds(&mut shard, &model, &format!("round {round}: {layout:?}, {budget} B, {store:?}"));
+
         change(&mut shard, &mut model, 200 + round, 600);
         shard.checkpoint_now(round + 1, b"").unwrap();
         largest = largest.max(layout.page_bits);
     }
+
     assert!((3..20).contains(&refused), "{refused}");
+
     // The shard number isn't a setting that may change.
     let other = StoreOptions { shard: 3, ..STORE };
     let options = ShardOptions { budget_bytes: 16 << 20 };
@@ -795,6 +857,7 @@ fn records_longer_than_a_page_are_kept_like_others() {
     let lengths = [0, 1, 1000, 5000, 40_000, 8191, 100_000, 8192, 300];
     let value = |key: u64, round: u64| vec![(key + round) as u8; lengths[((key + round) % 9) as usize]];
     let disk = Disk(Arc::new(Mutex::new(SimDevice::new(5))));
+
     let mut store = Store::open(Box::new(disk.clone()), 2 << 20);
     for round in 0..4_u64 {
         for key in 0..120 {
@@ -803,10 +866,12 @@ fn records_longer_than_a_page_are_kept_like_others() {
         store.settle();
         store.shard.checkpoint_now(round + 1, b"").unwrap();
     }
+
     drop(store);
     for _ in 0..200 {
         disk.0.lock().unwrap().poll(&mut Vec::new());
     }
+
     let mut store = Store::open(Box::new(disk), 2 << 20);
     for key in 0..120 {
         store.expect(key, Some(value(key, 3)));
@@ -819,6 +884,7 @@ fn records_longer_than_a_page_are_kept_like_others() {
 fn records_expire_across_recoveries_and_a_clock_that_goes_back_brings_none_back() {
     let rule = TimeToLive { ttl_us: 1000, renewed_by_writes: true };
     let disk = Disk(Arc::new(Mutex::new(SimDevice::new(5))));
+
     // Each key's value and expiry time.
     let mut model: BTreeMap<u64, (u64, i64)> = BTreeMap::new();
     let mut now = 10_000_i64;
@@ -829,11 +895,13 @@ fn records_expire_across_recoveries_and_a_clock_that_goes_back_brings_none_back(
             let key = random % 90;
             let mut table = shard.expiring(TABLE, 8, rule);
             table.advance(now);
+
             // The clock goes back by an hour for a moment.
             table.advance(now - 3_600_000_000);
             let bytes = key.to_le_bytes();
             let expected = model.get(&key).filter(|(_, until)| *until > now).map(|(value, _)| value.to_le_bytes());
             assert_eq!(table.get(mix(key), &bytes), expected.as_ref().map(<[u8; 8]>::as_slice), "key {key}, round {round}");
+
             match random >> 60 {
                 0..=2 => {
                     assert_eq!(table.remove(mix(key), &bytes), expected.is_some());
@@ -845,11 +913,13 @@ fn records_expire_across_recoveries_and_a_clock_that_goes_back_brings_none_back(
                 }
                 _ => {}
             }
+
             now += (random >> 32) as i64 % 20;
             if step % 9 == 0 {
                 shard.maintain().unwrap();
             }
         }
+
         shard.checkpoint_now(round + 1, b"").unwrap();
         // Sometimes a long time passes.
         now += [0, 300, 5000][round as usize % 3];
@@ -866,6 +936,7 @@ fn a_scan_in_steps_sees_each_key_that_stays_once_while_others_come_and_go() {
     for key in 0..3000_u64 {
         table.put(mix(key), &key.to_le_bytes(), &stored(key));
     }
+
     let mut cursor = Some(0);
     let mut seen = BTreeMap::new();
     let mut step = 0_u64;
@@ -876,6 +947,7 @@ fn a_scan_in_steps_sees_each_key_that_stays_once_while_others_come_and_go() {
             let key = u64::from_le_bytes(table.key(*record).try_into().unwrap());
             *seen.entry(key).or_insert(0) += 1;
         }
+
         for i in 0..40 {
             let key = mix(step * 64 + i) % 6000;
             if stays(key) {
@@ -887,8 +959,10 @@ fn a_scan_in_steps_sees_each_key_that_stays_once_while_others_come_and_go() {
                 table.put(mix(key), &key.to_le_bytes(), &stored(i));
             }
         }
+
         step += 1;
     }
+
     for key in (0..3000).filter(|key| stays(*key)) {
         assert_eq!(seen.get(&key), Some(&1), "key {key}");
     }

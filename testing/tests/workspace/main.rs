@@ -41,6 +41,7 @@ fn selections() -> BTreeSet<String> {
             selections.insert(if names.is_empty() { "--workspace".to_owned() } else { format!("-p {}", names.join(" -p ")) });
         }
     }
+
     selections
 }
 
@@ -48,6 +49,7 @@ fn selections() -> BTreeSet<String> {
 fn every_make_target_builds_dependencies_with_the_same_features() {
     let selections = selections();
     assert!(selections.contains("-p tiderace-worker") && selections.contains("--workspace"), "{selections:?}");
+
     // Build scripts and macros have features of their own, so the programs' dependencies are also compared without theirs.
     for edges in ["normal,no-proc-macro", "normal,build"] {
         let all = dependencies("--workspace", &format!("{edges},dev"));
@@ -76,6 +78,7 @@ fn visit(units: &[Value], unit: &Value, is_for_build: bool, seen: &mut BTreeSet<
 fn the_tests_of_one_crate_reuse_what_the_workspace_has_built() {
     let mut command = Command::new(env!("CARGO"));
     command.args("build --workspace --bins --tests --locked -Zunstable-options --unit-graph".split(' ')).current_dir(ROOT);
+
     let graph: Value = serde_json::from_slice(&command.env("RUSTC_BOOTSTRAP", "1").output().unwrap().stdout).unwrap();
     let units = graph["units"].as_array().unwrap();
     let roots = graph["roots"].as_array().unwrap();
@@ -86,6 +89,7 @@ fn the_tests_of_one_crate_reuse_what_the_workspace_has_built() {
         }
         seen
     };
+
     let unit = |root: &Value| &units[root.as_u64().unwrap() as usize];
     let all = below(&Vec::from_iter(roots));
     let linked = roots.iter().find(|root| unit(root)["target"]["name"] == "linked").unwrap();

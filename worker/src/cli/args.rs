@@ -776,6 +776,7 @@ pub(crate) fn directory(accepts_s3: bool) -> impl TypedValueParser<Value = PathB
         text.starts_with(|c: char| c.is_ascii_alphabetic())
             && text.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c))
     };
+
     PathBufValueParser::new().try_map(move |path| {
         let is_url = path.to_string_lossy().trim_start().split_once(":/").is_some_and(|(scheme, _)| is_scheme(scheme));
         match (is_url, accepts_s3) {
@@ -860,6 +861,7 @@ mod tests {
         ])
         .unwrap();
         assert_eq!(cli.log, LogFormat::Json);
+
         let Command::Run(run) = cli.command else { panic!("{:?}", cli.command) };
         assert_eq!(run.job.variables, [("a".to_owned(), "1=2".to_owned()), ("b".to_owned(), String::new())]);
         assert_eq!(run.job.settings, [("engine.tick".to_owned(), "50ms".to_owned())]);

@@ -21,15 +21,18 @@ pub(super) fn with_file(path: &Path, mut command_line: Vec<OsString>) -> Result<
     if read.map_err(|error| invalid(&error.to_string()))? as u64 > FILE_BYTES_MAX {
         return Err(invalid(&format!("the file exceeds the limit of {FILE_BYTES_MAX} bytes")));
     }
+
     let text = text_of(bytes).map_err(|_| invalid("it is not a text file in UTF-8 or UTF-16"))?;
     let document: DocumentMut = text.parse().map_err(|error: toml_edit::TomlError| invalid(&error.to_string()))?;
     let serve = ServeArgs::augment_args(clap::Command::new("serve"));
+
     let mut flags = Vec::new();
     for (key, item) in document.iter() {
         let name = key.replace('_', "-");
         let Some(flag) = serve.get_arguments().find(|flag| flag.get_long() == Some(&name) && name != "config") else {
             return Err(invalid(&format!("unknown key `{key}`")).hint("the keys are the flags in `tiderace serve --help`"));
         };
+
         let is_path = flag.get_value_names().is_some_and(|names| names.iter().any(|name| name == "DIR" || name == "FILE"));
         let value: OsString = match (item.as_value(), flag.get_action().takes_values()) {
             (Some(Value::Boolean(is_set)), false) => {
@@ -44,8 +47,10 @@ pub(super) fn with_file(path: &Path, mut command_line: Vec<OsString>) -> Result<
         };
         flags.push(OsString::from_iter([format!("--{name}=").into(), value]));
     }
+
     let after_serve = command_line.iter().position(|argument| argument == "serve").map_or(command_line.len(), |at| at + 1);
     command_line.splice(after_serve..after_serve, flags);
+
     let matches = Cli::command().args_override_self(true).try_get_matches_from(command_line);
     match matches.and_then(|matches| Cli::from_arg_matches(&matches)).map(|cli| cli.command) {
         Ok(Command::Serve(arguments)) => Ok(arguments),

@@ -52,15 +52,18 @@ fn run_command() -> Outcome {
     if std::env::args_os().nth(1).is_some_and(|command| command == workers::child::COMMAND) {
         return workers::child::main().into();
     }
+
     let is_terminal = || io::stdin().is_terminal() && io::stdout().is_terminal();
     if std::env::args_os().len() == 1 && is_terminal() {
         return query::shell(&Console::new(LogFormat::Text)).into();
     }
+
     if std::env::args_os().len() == 1
         && let Some(exit) = query::run_piped(&Console::new(LogFormat::Text))
     {
         return exit.into();
     }
+
     match Cli::try_parse_from(args::process_arguments()) {
         Ok(cli) => Console::new(cli.log).run(cli.command),
         Err(error) => {
@@ -138,12 +141,14 @@ impl Console {
         if arguments.check.format == CheckFormat::Json {
             return self.check_as_json(arguments);
         }
+
         match self.plan(&arguments.check.job, false) {
             Ok((file, plan)) => {
                 let given = Given::to_plan(&arguments.check.job, &file);
                 if let Err(error) = given.and_then(|given| plan_check::check_deployable(&plan, &file, &given)) {
                     return self.refuse_alone(error);
                 }
+
                 let of_storage = Vec::from_iter(
                     checkpoints::changed_meaning(&plan, &file).into_iter().chain(checkpoints::too_many_copies(&file)),
                 );
@@ -152,6 +157,7 @@ impl Console {
                 for note in &plan_check::notes(&notes, &file) {
                     self.info(note);
                 }
+
                 let count = |is: fn(&Role) -> bool| plan.graph.nodes.iter().filter(|node| is(&node.role)).count();
                 let sources = counted(count(|role| matches!(role, Role::Source(_))) as u64, "source");
                 let sinks = counted(count(|role| matches!(role, Role::Sink(_))) as u64, "sink");
@@ -169,6 +175,7 @@ impl Console {
         if let Some(path) = &arguments.check.termination_log {
             termination::write_plan_check(path, &reply);
         }
+
         let valid = reply.valid;
         match self.rows(&format!("{}\n", plan_check::to_json(&reply))) {
             Exit::Success if !valid => Exit::UserError,
@@ -188,6 +195,7 @@ impl Console {
             PlanFormat::Svg => plan_picture::svg(&plan.explain(ExplainFormat::Json)),
             PlanFormat::Html => plan_picture::html(&plan.explain(ExplainFormat::Json), &file.source.name),
         };
+
         match text {
             Ok(text) => self.rows(&format!("{}\n", text.trim_end())),
             Err(error) => self.refuse_alone(Diagnostic::new(Code::Internal, format!("cannot draw the plan: {error}"))),
@@ -202,6 +210,7 @@ impl Console {
         } else {
             Demand::decide(&file, arguments.cores, machine::cores_available()).map_err(|error| self.refuse_alone(error))?.cores
         };
+
         let given = Given::to_plan(arguments, &file).map_err(|error| self.refuse_alone(error))?;
         if prints_trace {
             // Errors are reported below, along with those of the checks for several workers.
@@ -211,6 +220,7 @@ impl Console {
                 exit => return Err(exit),
             }
         }
+
         match planning::plan_for_workers(&file, &given, file.replicas, cores) {
             Ok(plan) => Ok((file, plan)),
             Err(errors) => Err(self.refuse(&Located::in_sql(&errors, &file), &errors)),

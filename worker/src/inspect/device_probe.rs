@@ -47,12 +47,14 @@ pub(crate) fn probe(directory: &Path) -> Result<DeviceReport, Diagnostic> {
     };
     let unique = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
     let folder = directory.join(format!(".tiderace-probe-{}-{unique}", std::process::id()));
+
     // Don't create parents: a missing directory is a user error.
     std::fs::create_dir(&folder).map_err(|error| failed(error.to_string()))?;
     let report = in_folder(&folder);
     let removed = std::fs::remove_dir_all(&folder);
     let (backend, write_sync_us) = report.map_err(|error| failed(error.to_string()))?;
     removed.map_err(|error| failed(format!("cannot remove {}: {error}", folder.display())))?;
+
     let (backend, without, because) = match backend {
         Backend::IoUring { without } => ("io_uring", without, None),
         Backend::Threads { because, .. } => ("threads", Vec::new(), Some(because)),
@@ -66,9 +68,11 @@ fn in_folder(folder: &Path) -> Result<(Backend, u64), DeviceError> {
     let mut opened = open_device_with(folder, &DeviceOptions::default())?;
     let data: Vec<u8> = (0..PROBE_BYTES).map(|n| (n % 251) as u8).collect();
     opened.device.execute(DeviceOp::Create { file: file.clone() })?;
+
     let start = Instant::now();
     opened.device.execute(DeviceOp::WriteSync { file: file.clone(), offset: 0, data: data.clone() })?;
     let write_sync_us = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
+
     match opened.device.execute(DeviceOp::Read { file: file.clone(), offset: 0, len: PROBE_BYTES })? {
         Done::Data(read) if read == data => {}
         _ => return Err(wrong("the data read back differs from the data written")),
@@ -86,11 +90,13 @@ mod tests {
     fn it_says_what_a_device_there_is_and_leaves_nothing() {
         let folder = tempfile::tempdir().unwrap();
         let report = probe(folder.path()).unwrap();
+
         // Determine independently which backend this machine supports.
         let (_, expected) = tiderace_storage::open_device(&folder.path().join("a"), true).unwrap();
         assert_eq!(report.backend == "io_uring", matches!(expected, Backend::IoUring { .. }), "{report:?}");
         assert_eq!(report.because.is_none(), report.backend == "io_uring");
         assert!(report.text().contains("io_uring"));
+
         std::fs::remove_dir_all(folder.path().join("a")).unwrap();
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
     }

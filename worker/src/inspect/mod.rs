@@ -47,10 +47,12 @@ fn answer(arguments: &InspectArgs) -> Result<Findings, Diagnostic> {
         InspectKind::Exceptions => return exceptions_answer(arguments),
         _ => {}
     }
+
     let (directory, version) = locate(&arguments.path, arguments.version)?;
     if let Some(policy) = arguments.repair {
         return repair(arguments.kind, &directory, policy);
     }
+
     let mut device = ReadOnlyDevice::open(&directory).map_err(|e| unreadable(&directory, &e.to_string()))?;
     let failed = |e: InspectError| unreadable(&directory, &e.to_string());
     Ok(match arguments.kind {
@@ -88,16 +90,19 @@ fn exceptions_answer(arguments: &InspectArgs) -> Result<Findings, Diagnostic> {
     let found = exceptions::of_directory(&directory).map_err(|e| unreadable(&directory, &e.to_string()))?;
     let found = found.ok_or_else(|| unreadable(&directory, "no worker has written an error history here"))?;
     let time = |ms: i64| jiff::Timestamp::from_millisecond(ms).map_or_else(|_| ms.to_string(), |at| format!("{at:.0}"));
+
     let mut table = TextTable::new(["last", "first", "count", "where", "code", "message"]).numeric([2]);
     for one in &found.exceptions {
         let place = one.operator.clone().unwrap_or_else(|| "the job".to_owned());
         let message = one.problem.message.lines().next().unwrap_or_default().to_owned();
         table.row([time(one.at_ms), time(one.first_ms), one.count.to_string(), place, one.problem.code.clone(), message]);
     }
+
     let mut text = if table.is_empty() { "No errors recorded.\n".to_owned() } else { table.plain() };
     if found.truncated {
         text += "Older errors were discarded.\n";
     }
+
     Ok(Findings { text, json: json(&found), is_damaged: false })
 }
 
@@ -111,6 +116,7 @@ fn locate(path: &Path, version: Option<u64>) -> Result<(PathBuf, Option<u64>), D
     if metadata.is_dir() {
         return Ok((path.to_owned(), version));
     }
+
     let name = path.file_name().and_then(|n| n.to_str()).unwrap_or_default();
     let digits = name
         .strip_prefix("manifest-")
@@ -135,11 +141,13 @@ fn repair(kind: InspectKind, directory: &Path, policy: RepairKind) -> Result<Fin
                 .hint("use `--repair set-aside` to fall back to the latest intact checkpoint"));
         }
     };
+
     let failed = |because: String| unreadable(directory, &because);
     // Takes the directory's lock, so files in use are never repaired.
     if !directory.is_dir() {
         return Err(failed("no such directory".to_owned()));
     }
+
     let mut device = FileDevice::open(directory).map_err(|e| failed(e.to_string()))?;
     let Some(policy) = policy else {
         let report = match kind {
@@ -148,6 +156,7 @@ fn repair(kind: InspectKind, directory: &Path, policy: RepairKind) -> Result<Fin
         };
         return Ok(set_aside_answer(&report.map_err(|e| failed(e.to_string()))?));
     };
+
     let report = match kind {
         InspectKind::Log => Log::repair(&mut device, policy, true),
         _ => Wal::repair(&mut &mut device, policy),
@@ -167,6 +176,7 @@ fn set_aside_answer(report: &SetAsideReport) -> Findings {
         text += &table.plain();
         let _infallible = writeln!(text, "\nVersion {} is now the latest. Changes made after it are lost.", report.kept);
     }
+
     Findings { text, json: json(report), is_damaged: false }
 }
 
@@ -185,21 +195,25 @@ fn pages_answer(report: &PagesReport) -> Findings {
             (false, _) => "manifest intact",
         };
         manifests.row(numbers.iter().map(u64::to_string).chain([state.to_owned()]));
+
         for t in &m.tables {
             let row = [m.version.to_string(), t.table.to_string(), t.kind.to_owned(), t.pages.to_string(), t.bytes.to_string()];
             tables.row(row.into_iter().chain([shown(t.live_records), shown(t.written_records), shown(t.tombstones)]));
         }
     }
+
     let mut segments = TextTable::new(["segment", "bytes", "referenced bytes", "manifests"]).numeric(1..4);
     for s in &report.segments {
         segments.row([s.file.clone(), s.file_bytes.to_string(), s.named_bytes.to_string(), s.manifests.to_string()]);
     }
+
     for table in [manifests, tables, segments] {
         if !table.is_empty() {
             text += &table.plain();
             text.push('\n');
         }
     }
+
     problems_text(&mut text, &report.problems);
     Findings { text, json: json(report), is_damaged: !report.problems.is_empty() }
 }
@@ -213,10 +227,12 @@ fn kv_answer(report: &KvReport) -> Findings {
         report.next_session,
         report.value_bytes
     );
+
     let mut sessions = TextTable::new(["session", "last serial"]).numeric([0, 1]);
     for s in &report.sessions {
         sessions.row([s.session.to_string(), s.serial.to_string()]);
     }
+
     if !sessions.is_empty() {
         text += &sessions.plain();
     }
@@ -244,6 +260,7 @@ fn repair_answer(report: &RepairReport) -> Findings {
             let _infallible = writeln!(text, "  {copy}");
         }
     }
+
     Findings { text, json: json(report), is_damaged: false }
 }
 
@@ -251,6 +268,7 @@ fn problems_text(text: &mut String, problems: &[Problem]) {
     if problems.is_empty() {
         return;
     }
+
     let mut table = TextTable::new(["DAMAGED file", "offset", "problem"]).numeric([1]);
     for p in problems {
         table.row([p.file.clone(), p.offset.map_or_else(String::new, |o| o.to_string()), p.what.clone()]);
@@ -268,6 +286,7 @@ fn segments_answer(report: &SegmentsReport) -> Findings {
         table.row(std::iter::once(s.file.clone()).chain(numbers.iter().map(u64::to_string)));
     }
     text += &table.plain();
+
     let _infallible = writeln!(
         text,
         "\n{}: positions {} to {}, {} records in {} segments",
@@ -277,6 +296,7 @@ fn segments_answer(report: &SegmentsReport) -> Findings {
         report.records,
         report.segments.len()
     );
+
     if let Some(commit) = &report.last_commit {
         let watermark = commit.watermark_us.map_or_else(|| "none".to_owned(), |us| format!("{us} µs"));
         let _infallible =
@@ -289,6 +309,7 @@ fn segments_answer(report: &SegmentsReport) -> Findings {
             text += &offsets.plain();
         }
     }
+
     if !report.iterators.is_empty() {
         let mut iterators = TextTable::new(["iterator", "position"]).numeric([1]);
         for (name, at) in &report.iterators {
@@ -297,6 +318,7 @@ fn segments_answer(report: &SegmentsReport) -> Findings {
         text.push('\n');
         text += &iterators.plain();
     }
+
     if !report.entries.is_empty() {
         let mut entries = TextTable::new(["position", "kind", "bytes", "preview"]).numeric([0, 2]);
         for e in &report.entries {
@@ -305,6 +327,7 @@ fn segments_answer(report: &SegmentsReport) -> Findings {
         text.push('\n');
         text += &entries.plain();
     }
+
     problems_text(&mut text, &report.problems);
     Findings { text, json: json(report), is_damaged: !report.problems.is_empty() }
 }
@@ -322,6 +345,7 @@ fn checkpoints_answer(reports: &[CheckpointReport]) -> Findings {
         table.row(numbers.iter().map(u64::to_string).chain([state.to_owned()]));
         problems.extend(r.problems.iter().cloned());
     }
+
     let mut text = table.plain();
     problems_text(&mut text, &problems);
     Findings { text, json: json(&reports), is_damaged: !problems.is_empty() }
@@ -349,6 +373,7 @@ fn manifest_answer(r: &CheckpointReport) -> Findings {
         text.push('\n');
         text += &table.plain();
     }
+
     problems_text(&mut text, &r.problems);
     Findings { text, json: json(r), is_damaged: !r.problems.is_empty() }
 }
@@ -360,6 +385,7 @@ fn shard_answer(r: &CheckpointReport) -> Findings {
         let numbers = [t.records, t.key_bytes, t.value_bytes].map(|n| n.to_string());
         table.row([t.table.to_string(), t.kind.to_owned()].into_iter().chain(numbers));
     }
+
     text.push('\n');
     text += &table.plain();
     problems_text(&mut text, &r.problems);
@@ -389,11 +415,14 @@ mod tests {
         arguments.verify = false;
         arguments.entries = 0;
         assert!(answer(&arguments).err().unwrap().message.contains("no worker"));
+
         let mut all = exceptions::Exceptions::new(7);
         all.keep_in(folder.path(), "orders");
+
         let write = |all: &mut exceptions::Exceptions| all.take_write(true, 0, str::to_owned).unwrap().write().unwrap();
         write(&mut all);
         assert_eq!(answer(&arguments).unwrap().text, "No errors recorded.\n");
+
         let problem = tiderace_crds::admin::Problem {
             code: "TR-3008".into(),
             message: "the folder\nis away".into(),
@@ -403,11 +432,13 @@ mod tests {
         };
         all.add(String::new(), problem, 1, 1_700_000_000_000);
         write(&mut all);
+
         let found = answer(&arguments).unwrap();
         for word in ["2023-11-14T22:13:20Z", "the job", "TR-3008", "the folder"] {
             assert!(found.text.contains(word), "{}", found.text);
         }
         assert_eq!(found.json["exceptions"][0]["occurrences"][0]["epoch"], 7);
+
         arguments.verify = true;
         assert!(answer(&arguments).is_err(), "an option that says nothing here");
     }
@@ -433,27 +464,34 @@ mod tests {
     fn a_whole_log_is_shown_and_a_damaged_one_named_and_repaired_on_request_with_a_copy() {
         let directory = tempfile::tempdir().unwrap();
         wal(directory.path());
+
         let shown = answer(&arguments(InspectKind::Wal, directory.path())).unwrap();
         assert!(!shown.is_damaged);
         assert!(shown.text.contains("40 records in 4 segments") && shown.text.contains("epoch 39"), "{}", shown.text);
         assert_eq!(shown.json["entries"][0]["preview"], format!("row 0 {}…", "x".repeat(26)));
         assert_eq!(shown.json["last_commit"]["offsets"][0], serde_json::json!([1, "p0", "0027"]));
+
         let file = directory.path().join(shown.json["segments"][1]["file"].as_str().unwrap());
         let mut bytes = std::fs::read(&file).unwrap();
         bytes[6000] ^= 1;
         std::fs::write(&file, &bytes).unwrap();
+
         let before: Vec<_> = std::fs::read_dir(directory.path()).unwrap().map(|e| e.unwrap().file_name()).collect();
         let shown = answer(&arguments(InspectKind::Wal, &file)).unwrap();
         assert!(shown.is_damaged && shown.text.contains("DAMAGED file"), "{}", shown.text);
+
         let after: Vec<_> = std::fs::read_dir(directory.path()).unwrap().map(|e| e.unwrap().file_name()).collect();
         assert_eq!(before, after, "looking changes nothing");
         let mut repairing = arguments(InspectKind::Wal, directory.path());
         repairing.repair = Some(RepairKind::Skip);
+
         let repaired = answer(&repairing).unwrap();
         let copy = repaired.json["copies"][0].as_str().unwrap();
         assert!(std::fs::read(directory.path().join(copy)).unwrap() == bytes && repaired.text.contains(copy));
+
         let shown = answer(&arguments(InspectKind::Wal, directory.path())).unwrap();
         assert!(!shown.is_damaged && shown.text.contains("39 records"), "{}", shown.text);
+
         // An open log can be inspected but not repaired.
         let open = FileDevice::open(directory.path()).unwrap();
         assert!(answer(&repairing).map(|a| a.text).unwrap_err().to_string().contains("in use"));
@@ -481,35 +519,45 @@ mod tests {
             shard.point(TableId(3), 8).put(i << 56, &i.to_be_bytes(), &[1; 8]);
             shard.ordered(TableId(4)).put(&i.to_be_bytes(), b"value");
         }
+
         let mut checkpoints = Checkpoints::open(FileDevice::open(directory.path()).unwrap(), 2).unwrap();
         checkpoints.commit(5, &Image::of(&shard, 16), b"note").unwrap();
         checkpoints.commit(6, &Image::of(&shard, 16), b"note").unwrap();
         drop(checkpoints);
+
         let shown = answer(&arguments(InspectKind::Checkpoint, directory.path())).unwrap();
         assert_eq!(shown.text.matches("verified").count(), 2, "{}", shown.text);
+
         let manifest = directory.path().join("manifest-00000000000000000005");
         let shown = answer(&arguments(InspectKind::Manifest, &manifest)).unwrap();
         assert_eq!((shown.json["version"].as_u64(), shown.json["records"].as_u64()), (Some(5), Some(200)));
+
         let shown = answer(&arguments(InspectKind::Shard, directory.path())).unwrap();
         assert_eq!(shown.json["tables"][0]["records"], 100, "{}", shown.json);
         assert_eq!(shown.json["tables"][1]["value_bytes"], 500);
+
         let data = directory.path().join("shard-00000000000000000006.data");
         let mut bytes = std::fs::read(&data).unwrap();
         bytes[40] ^= 1;
         std::fs::write(&data, bytes).unwrap();
+
         let shown = answer(&arguments(InspectKind::Checkpoint, directory.path())).unwrap();
         assert!(shown.is_damaged && shown.text.contains("DAMAGED") && shown.text.contains("checksum"), "{}", shown.text);
+
         let mut repairing = arguments(InspectKind::Checkpoint, directory.path());
         repairing.repair = Some(RepairKind::Truncate);
         assert!(answer(&repairing).is_err(), "checkpoints aren't truncated");
+
         repairing.repair = Some(RepairKind::SetAside);
         let repaired = answer(&repairing).unwrap();
         assert_eq!(repaired.json["kept"], 5, "{}", repaired.text);
         assert!(directory.path().join(repaired.json["copies"][0].as_str().unwrap()).exists());
+
         let shown = answer(&arguments(InspectKind::Checkpoint, directory.path())).unwrap();
         assert!(!shown.is_damaged && shown.text.matches("verified").count() == 1, "{}", shown.text);
         let again = answer(&repairing).unwrap();
         assert!(again.text.contains("Nothing was changed"), "{}", again.text);
+
         let mut log = arguments(InspectKind::Wal, directory.path());
         log.repair = Some(RepairKind::SetAside);
         assert!(answer(&log).is_err(), "logs aren't set aside");
@@ -533,36 +581,45 @@ mod tests {
             shard.ordered(TableId(4)).put(&version.to_be_bytes(), b"value");
             shard.checkpoint_now(version, b"note").unwrap();
         }
+
         drop(shard);
         let before: Vec<_> = std::fs::read_dir(directory.path()).unwrap().map(|e| e.unwrap().file_name()).collect();
         let shown = answer(&arguments(InspectKind::Pages, directory.path())).unwrap();
         assert!(!shown.is_damaged, "{}", shown.text);
+
         let newest = &shown.json["manifests"][2];
         assert_eq!((newest["version"].as_u64(), newest["tables"][0]["live_records"].as_u64()), (Some(3), Some(298)), "{newest}");
         assert!(newest["tables"][0]["tombstones"].as_u64() > Some(0) && shown.text.contains("verified"), "{}", shown.text);
+
         let after: Vec<_> = std::fs::read_dir(directory.path()).unwrap().map(|e| e.unwrap().file_name()).collect();
         assert_eq!(before, after, "looking changes nothing");
+
         let manifest = directory.path().join("pages-manifest-00000000000000000003");
         let mut bytes = std::fs::read(&manifest).unwrap();
         bytes[40] ^= 1;
         std::fs::write(&manifest, &bytes).unwrap();
+
         let shown = answer(&arguments(InspectKind::Pages, &manifest)).unwrap();
         assert!(shown.is_damaged && shown.text.contains("checksum"), "{}", shown.text);
         let mut repairing = arguments(InspectKind::Pages, directory.path());
         repairing.repair = Some(RepairKind::SetAside);
+
         let repaired = answer(&repairing).unwrap();
         assert_eq!(repaired.json["kept"], 2, "{}", repaired.text);
         let copy = directory.path().join(repaired.json["copies"][0].as_str().unwrap());
         assert!(std::fs::read(copy).unwrap() == bytes, "the copy is what was there");
+
         let (mut shard, recovered) =
             Shard::open(options(), TableLayout::for_device(), device(), StoreOptions::default(), 3, OpenAt::Newest).unwrap();
         assert_eq!((recovered.unwrap().version, shard.point(TableId(3), 8).len()), (2, 199));
         drop(shard);
+
         // Corrupt a page that both versions share: no intact version remains, and nothing is changed.
         let segment = directory.path().join("pages-0000000000.seg");
         let mut bytes = std::fs::read(&segment).unwrap();
         bytes[100] ^= 1;
         std::fs::write(&segment, bytes).unwrap();
+
         let shown = answer(&arguments(InspectKind::Pages, directory.path())).unwrap();
         assert!(shown.is_damaged && shown.text.contains("pages-0000000000.seg"), "{}", shown.text);
     }
@@ -578,6 +635,7 @@ mod tests {
         }
         kv.checkpoint(Duration::from_secs(120)).unwrap();
         drop((session, kv));
+
         let shown = answer(&arguments(InspectKind::Kv, directory.path())).unwrap();
         assert!(!shown.is_damaged && shown.text.contains("Sessions: 1 "), "{}", shown.text);
         assert_eq!(
@@ -585,12 +643,14 @@ mod tests {
             (Some(50), Some(50))
         );
         assert_eq!(shown.json["checkpoint"]["vnodes"], 4);
+
         // A shard's checkpoint is not a store checkpoint.
         let other = tempfile::tempdir().unwrap();
         let shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
         let mut checkpoints = Checkpoints::open(FileDevice::open(other.path()).unwrap(), 2).unwrap();
         checkpoints.commit(1, &Image::of(&shard, 4), b"note").unwrap();
         drop(checkpoints);
+
         let shown = answer(&arguments(InspectKind::Kv, other.path())).unwrap();
         assert!(shown.is_damaged && shown.text.contains("not a valid table of sessions"), "{}", shown.text);
     }

@@ -33,6 +33,7 @@ pub(crate) fn run(console: &Console, arguments: &SavepointsArgs) -> Exit {
     if found.is_empty() {
         return console.rows(&format!("{} has no savepoints\n", arguments.folder.display()));
     }
+
     let mut table = TextTable::new(["time (UTC)", "job", "checkpoint", "size", "uri"]).numeric([2, 3]);
     for one in found {
         if let Some(error) = one.error {
@@ -41,5 +42,6 @@ pub(crate) fn run(console: &Console, arguments: &SavepointsArgs) -> Exit {
         }
         table.row([timestamp(one.time_us), one.owner.unwrap_or_default(), one.checkpoint.to_string(), bytes(one.bytes), one.uri]);
     }
+
     console.rows(&table.plain())
 }

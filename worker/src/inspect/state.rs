@@ -90,6 +90,7 @@ pub(crate) fn run(console: &Console, arguments: &StateArgs) -> Exit {
         secrets: arguments.secrets.clone(),
         cores: None,
     };
+
     let file = match arguments.previous.as_ref().map(|_| console.read(&job)).transpose() {
         Ok(file) => file.unwrap_or_else(|| JobFile::of_sql("", "", 1)),
         Err(exit) => return exit,
@@ -123,6 +124,7 @@ fn read_newest(console: &Console, arguments: &StateArgs, file: &JobFile, given: 
             Err(error) => return Err(error.into()),
         }
     }
+
     let message = format!(
         "the job has replaced its checkpoint in {} while it was read, {ATTEMPTS_MAX} times in a row",
         arguments.directory.display()
@@ -166,6 +168,7 @@ impl<'p> Survey<'p> {
             let rows = StoredRows::new(&plan.graph, &explained, node, arguments.key.clone(), rows_max, plan.settings.zone);
             survey.chosen = Some((node, rows));
         }
+
         Ok(survey)
     }
 
@@ -197,6 +200,7 @@ impl<'p> Survey<'p> {
         let memory_bytes = memory.map(MemorySize::bytes).or_else(|| machine::memory_available_bytes().map(|bytes| bytes / 2));
         let memory_bytes = memory_bytes.unwrap_or(RunOptions::default().memory_bytes as u64);
         let size = |file: &PathBuf| std::fs::metadata(stored.directory().join(file)).map_or(0, |found| found.len());
+
         // Tables take more room in memory than in files, and one core may have most of the state.
         let spills = stored.files()?.iter().map(size).sum::<u64>().saturating_mul(4) > memory_bytes;
         let folder = spills.then(tempfile::tempdir).transpose().map_err(|error| {
@@ -222,6 +226,7 @@ impl<'p> Survey<'p> {
             let message = format!("cannot show the state of `{}` as rows", self.name(found.node));
             return Err(Diagnostic::new(Code::Unsupported, message).hint("without --operator, the command shows its size"));
         }
+
         Ok(())
     }
 
@@ -229,6 +234,7 @@ impl<'p> Survey<'p> {
         let ending = if stored.is_finished() { "; the job has finished" } else { "" };
         let title =
             format!("checkpoint {} of {} UTC, on {}{ending}\n\n", stored.version(), timestamp(stored.time_us()), stored.shape());
+
         Ok(match &self.chosen {
             None => title + &self.overview(),
             Some((node, _)) if self.is_source(*node) => {
@@ -256,6 +262,7 @@ impl<'p> Survey<'p> {
                 operators.row([name, id, grouped(node.records), bytes(node.bytes), watermark]);
             }
         }
+
         let operators = if operators.is_empty() { "No operator has state.\n".to_owned() } else { operators.plain() };
         format!("{operators}\n{}", sources.plain())
     }
@@ -272,6 +279,7 @@ impl<'p> Survey<'p> {
             }
             object
         };
+
         let all = |are_sources: bool| -> Vec<Value> {
             let is_chosen = |at: usize| self.chosen.as_ref().is_none_or(|(node, _)| *node == at);
             self.listed().filter(|(at, _)| self.is_source(*at) == are_sources && is_chosen(*at)).map(&describe).collect()
@@ -284,9 +292,11 @@ impl<'p> Survey<'p> {
             "operators": all(false),
             "sources": all(true),
         });
+
         if let Some((_, rows)) = &self.chosen {
             object["parts"] = rows.json()?;
         }
+
         Ok(object)
     }
 }

@@ -66,13 +66,16 @@ impl StoredRows {
             });
             self.parts.len() - 1
         });
+
         let part = &mut self.parts[at];
         part.found += rows.len() as u64;
         rows.truncate(self.rows_max - part.shown);
+
         if !rows.is_empty() {
             part.shown += rows.len();
             part.batches.push(take_record_batch(&batch, &UInt32Array::from(rows)).map_err(Diagnostic::internal)?);
         }
+
         Ok(())
     }
 
@@ -86,6 +89,7 @@ impl StoredRows {
             );
             return Err(Diagnostic::new(Code::InvalidConfig, message).hint("give --key once for each of the first columns"));
         }
+
         let mut rows: Vec<u32> = (0..batch.num_rows() as u32).collect();
         let mut text = String::new();
         for ((value, column), formatter) in self.key.iter().zip(batch.columns()).zip(formatters(batch)?) {
@@ -95,6 +99,7 @@ impl StoredRows {
                 formatter.value(*row as usize).write(&mut text).is_ok() && text == wanted
             });
         }
+
         Ok(rows)
     }
 
@@ -104,10 +109,12 @@ impl StoredRows {
         let mut rows = concat_batches(&schema, &part.batches).map_err(Diagnostic::internal)?;
         let columns: Vec<SortColumn> =
             rows.columns().iter().map(|values| SortColumn { values: values.clone(), options: None }).collect();
+
         // Some types have no order.
         if let Ok(order) = lexsort_to_indices(&columns, None) {
             rows = take_record_batch(&rows, &order).map_err(Diagnostic::internal)?;
         }
+
         // Both inputs of a join have the same generated names.
         let first = if part.name.contains("right") { self.names.last() } else { None };
         let mut taken: Vec<String> = Vec::new();
@@ -117,6 +124,7 @@ impl StoredRows {
             taken.push(name.clone());
             field.clone().with_name(name)
         };
+
         let named = Schema::new(schema.fields().iter().map(|own| field(own)).collect::<Vec<_>>());
         let rows = RecordBatch::try_new(Arc::new(named), rows.columns().to_vec()).map_err(Diagnostic::internal)?;
         with_interval_texts(&rows).map_err(Diagnostic::internal)
@@ -134,12 +142,14 @@ impl StoredRows {
             for row in 0..rows.num_rows() {
                 table.row(formatters.iter().map(|column| column.value(row).to_string()));
             }
+
             let count = match counted(part.found, "row") {
                 all if part.found == part.shown as u64 => all,
                 all => format!("{} of {all}; use --key or --rows for others", grouped(part.shown as u64)),
             };
             tables.push(format!("{}:\n{}({count})\n", part.name, table.with_rule()));
         }
+
         Ok(if tables.is_empty() { "(0 rows)\n".to_owned() } else { tables.join("\n") })
     }
 

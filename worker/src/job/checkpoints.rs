@@ -53,14 +53,17 @@ pub(crate) fn check_takeover(plan: &JobPlan, file: &JobFile) -> Result<(), Diagn
     else {
         return Ok(());
     };
+
     let sinks = plan.graph.sinks();
     let mut written = sinks.iter().filter_map(|(name, sink)| Some((name, sink.capabilities().folder?)));
     let Some((sink, folder)) = written.find(|(_, folder)| !folders.may_outlive_job(folder)) else { return Ok(()) };
+
     let message = format!(
         "spec.storage.copies is {}, but sink `{sink}` writes to '{}', which is each worker's own, so no other can take it over",
         file.copies,
         folder.display()
     );
+
     let hint = "write to S3 or to a ReadWriteMany volume that spec.template mounts, or remove spec.storage.copies";
     Err(Diagnostic::new(Code::NeedsOneWorker, message).hint(hint))
 }
@@ -80,6 +83,7 @@ pub(crate) fn too_many_copies(file: &JobFile) -> Option<Diagnostic> {
 pub(crate) fn changed_meaning(plan: &JobPlan, file: &JobFile) -> Option<Diagnostic> {
     let is_by_default = !file.chooses_checkpoints
         && directory(plan, file.replicas, false) != directory(plan, file.replicas, file.has_checkpoint_volume());
+
     let change = |node: &NodeSpec| match &node.role {
         Role::Source(spec) if spec.source.capabilities().slot.is_some_and(ReplicationSlot::has_slot) => {
             Some(format!("source `{}` keeps a permanent replication slot", node.name))
@@ -89,6 +93,7 @@ pub(crate) fn changed_meaning(plan: &JobPlan, file: &JobFile) -> Option<Diagnost
         }
         _ => None,
     };
+
     let change = plan.graph.nodes.iter().find_map(change).filter(|_| is_by_default)?;
     let message = format!("spec.storage turns checkpoints on, unlike in version 0.1.0, so {change}");
     let hint = "set spec.storage.checkpoints to true to remove this note, or to false for a job that starts anew at each restart";

@@ -71,6 +71,7 @@ impl Waits {
             }
             waiting.insert(who);
         }
+
         // A connector with nothing to report is not in the list.
         lines.extend(self.0.extract_if(.., |who, _| !waiting.contains(who)).map(|(who, _)| format!("{who} has resumed")));
         lines
@@ -91,6 +92,7 @@ pub(crate) fn at_end(now: &[ConnectorReport]) -> Vec<String> {
             format!("{} `{name}`: {count} records {fate} ({cause}){hint}", kind_name(*kind))
         }));
     }
+
     lines
 }
 
@@ -113,6 +115,7 @@ mod tests {
                 assert_eq!(rules.effect(key), released.effect(key), "{}: {key}", spec.name);
                 assert_eq!(rules.column_of(key), released.column_of(key), "{}: {key}", spec.name);
             }
+
             let table = |topic: &str| {
                 BTreeMap::from([("connector".to_owned(), spec.name.to_owned()), ("topic".to_owned(), topic.to_owned())])
             };

@@ -7,6 +7,7 @@ use tiderace_engine::runtime::{JobProgress, NodeProgress};
 pub(crate) fn carry(now: &mut JobProgress, earlier: &JobProgress) {
     now.elapsed += earlier.elapsed;
     now.epoch = Epoch(now.epoch.0 + earlier.epoch.0);
+
     for (node, earlier) in now.nodes.iter_mut().zip(&earlier.nodes) {
         node.merge(&NodeProgress {
             ended: node.ended,
@@ -19,6 +20,7 @@ pub(crate) fn carry(now: &mut JobProgress, earlier: &JobProgress) {
             ..earlier.clone()
         });
     }
+
     now.cores.resize(now.cores.len().max(earlier.cores.len()), Default::default());
     for (core, earlier) in now.cores.iter_mut().zip(&earlier.cores) {
         core.busy += earlier.busy;
@@ -32,11 +34,13 @@ pub(crate) fn without_state(mut progress: JobProgress) -> JobProgress {
     for core in &mut progress.cores {
         core.state_bytes = 0;
     }
+
     for node in &mut progress.nodes {
         node.state_bytes = 0;
         node.queued_bytes = 0;
         node.outbound_bytes = 0;
     }
+
     progress
 }
 
@@ -59,6 +63,7 @@ mod tests {
             rejected: vec![(Code::FieldType, count)],
             ..NodeProgress::new(NodeId(0), "t", NodeKind::Source)
         };
+
         let time = Duration::from_secs(count);
         let core = CoreProgress { busy: time, state_bytes: count, ..CoreProgress::default() };
         JobProgress { nodes: vec![node], cores: vec![core], epoch: Epoch(count), elapsed: time, finished: false }

@@ -98,11 +98,13 @@ impl JobFile {
             let sql = if sql.exists() { Some(read_text(&sql)?.0) } else { None };
             return Self::parse(source, sql, Some(path));
         }
+
         let (source, is_manifest) = read_text(path)?;
         let is_stdin = path == Path::new("-");
         if is_manifest {
             return Self::parse(source, None, path.parent());
         }
+
         let stem = path.file_stem().and_then(|s| s.to_str()).filter(|_| !is_stdin).unwrap_or("job");
         Ok(Self { source: source.clone(), ..Self::of_sql(stem, &source.text, MAX_PARALLELISM_DEFAULT) })
     }
@@ -153,6 +155,7 @@ impl JobFile {
             });
             refuse(diagnostics.collect())
         })?;
+
         let place = word_at(&source.text, manifest.sql_position.offset(&source.text));
         let is_joined = |text: &str| include::split(text).1 > 0;
         let (sql, lines, statements) = match (manifest.sql, statements) {
@@ -176,6 +179,7 @@ impl JobFile {
                 ]));
             }
         };
+
         let spec = manifest.job.spec;
         let mut names = Vec::new();
         let mut texts = Vec::new();
@@ -187,6 +191,7 @@ impl JobFile {
             names.push(found.name);
             texts.push((at, found.text));
         }
+
         let sql = include::join(texts, &sql);
         let mut names = names.into_iter();
         let (included, own_start) = include::split(&sql);
@@ -194,10 +199,12 @@ impl JobFile {
             included.into_iter().map(|(name, range)| (names.next().unwrap_or_else(|| name.to_owned()), range)).collect();
         let folders = Some(PodFolders::of(&spec));
         let allows_checkpoints = spec.allows_checkpoints();
+
         let chooses_checkpoints = spec.storage.as_ref().is_some_and(|storage| storage.checkpoints.is_some());
         let copies = spec.copies() as usize;
         let operator_refusal = validation::invalid(&spec);
         let resources = spec.resources.unwrap_or_default();
+
         Ok(Self {
             folders,
             serving: spec.serving,
@@ -299,6 +306,7 @@ pub(crate) fn read_text(path: &Path) -> Result<(SourceText, bool), Unusable> {
             "check that the path is that of a job, not of its data",
         ));
     }
+
     // Editors and shells on Windows write UTF-16, or a byte order mark.
     let text = text_of(bytes).map_err(|no_text| unreadable(format!("it {}", no_text.what), &no_text.hint))?;
     let text = with_plain_line_ends(text);
@@ -355,11 +363,13 @@ spec:
     fn a_place_in_inline_sql_is_a_place_in_the_yaml() {
         let job = manifest(YAML).unwrap();
         assert_eq!((job.name.as_str(), job.cores.unwrap().count()), ("orders", 4));
+
         for word in ["'ä'", "missing", "FROM", "SELECT"] {
             let start = job.sql.find(word).unwrap();
             let found = job.locate(Span { start, end: start + word.len() });
             assert_eq!(&job.quoted().text[found], word);
         }
+
         let end = job.sql.len();
         assert!(job.locate(Span { start: end, end }).start <= YAML.len());
     }
@@ -396,13 +406,16 @@ spec:
             std::fs::write(&path, text).unwrap();
             JobFile::read(&path)
         };
+
         assert_eq!(write("a.sql", b"SELECT 1").unwrap().name, "a");
         assert_eq!(write("a.yaml", YAML.as_bytes()).unwrap().name, "orders");
         assert_eq!(write("plain", YAML.as_bytes()).unwrap().name, "orders");
         assert_eq!(write("plain", b"SELECT 1").unwrap().sql, "SELECT 1");
+
         let latin = write("bad.sql", b"SELECT 1,\n'Z\xFCrich'").unwrap_err().diagnostics.0.remove(0);
         assert_eq!(latin.code, Code::FileUnreadable);
         assert!(latin.message.contains("in line 2") && latin.hint.unwrap().contains("windows-1252"), "{}", latin.message);
+
         let wide = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
         assert_eq!(write("a.sql", &wide("\u{feff}SELECT 'ü'")).unwrap().sql, "SELECT 'ü'");
         assert_eq!(write("plain", &wide(YAML)).unwrap().name, "orders");

@@ -55,6 +55,7 @@ fn memory_bytes_under(root: &Path) -> Option<u64> {
         } else {
             continue;
         };
+
         // In a container the group's own path may not be visible: then the mount itself is the group.
         let mount = root.join(mount);
         let mut folder = mount.join(group.trim_start_matches('/'));
@@ -67,6 +68,7 @@ fn memory_bytes_under(root: &Path) -> Option<u64> {
             }
         }
     }
+
     least
 }
 
@@ -96,15 +98,18 @@ mod tests {
     fn the_least_limit_holds() {
         assert_eq!(machine(&[]), None);
         assert_eq!(machine(&[MEMINFO]), Some(16384));
+
         let v2 = ("proc/self/cgroup", "0::/a/b\n");
         let parent = ("sys/fs/cgroup/a/memory.max", "4096\n");
         let child = ("sys/fs/cgroup/a/b/memory.max", "max\n");
         assert_eq!(machine(&[MEMINFO, v2, parent, child]), Some(4096), "a parent's limit holds for its children");
+
         assert_eq!(
             machine(&[MEMINFO, v2, ("sys/fs/cgroup/memory.max", "8192\n")]),
             Some(8192),
             "a group seen from its container"
         );
+
         let v1 = ("proc/self/cgroup", "5:cpu,cpuacct:/x\n4:memory:/x\n");
         assert_eq!(machine(&[MEMINFO, v1, ("sys/fs/cgroup/memory/x/memory.limit_in_bytes", "2048\n")]), Some(2048));
         assert_eq!(

@@ -43,6 +43,7 @@ pub(crate) fn check_request(request: &PlanCheckRequest) -> PlanCheckReply {
         let statements = sql.clone().map(|text| SourceText { name: "job.sql".to_owned(), text });
         JobFile::from_manifest_and_sql(source, statements).map_err(|unusable| unusable.diagnostics)
     };
+
     let checked = read(&request.job, &request.sql).map_err(|errors| problems_of(&errors)).and_then(|file| {
         let secrets = Secrets::named(file.secret_names.iter().cloned());
         let previous = request.previous.as_ref();
@@ -75,13 +76,16 @@ fn check_file(
             (plan.filter(|_| state.is_some()).ok_or_else(|| problems_in(&errors, file))?, state)
         }
     };
+
     let directory = checkpoints::directory(&plan, workers, file.has_checkpoint_volume());
     checkpoints::check_allowed(file, directory.as_deref()).map_err(|error| vec![problem(&error, None)])?;
     check_deployable(&plan, file, given).map_err(|error| vec![problem(&error, None)])?;
+
     let of_checkpoints = of_checkpoints(&plan, file, directory.as_deref()).map(|one| given.secrets.redact_diagnostic(one));
     let of_storage = of_checkpoints.into_iter().chain(checkpoints::too_many_copies(file));
     let of_manifest = refused_by_operator(file).into_iter().chain(of_storage);
     let warnings: Vec<_> = of_manifest.chain(plan.notes.iter().cloned()).chain(of_folders(&plan, file, given)).collect();
+
     let mut reply = PlanCheckReply::new(true, env!("CARGO_PKG_VERSION"));
     reply.plan_hash = Some(plan_hash(&plan, file));
     reply.warnings = bounded(warnings.iter().map(|one| problem(one, Some(file))), warnings.len());
@@ -98,9 +102,11 @@ pub(crate) fn check_deployable(plan: &JobPlan, file: &JobFile, given: &Given) ->
         ingest::check_plan(plan, file.serving.is_some(), directory.is_some() && file.has_checkpoint_volume())?;
         pod_memory::serving_bytes(file, pod_memory::budget_bytes(plan, file, None))?;
     }
+
     checkpoints::check_copies(file, directory.as_deref())
         .and_then(|()| checkpoints::check_takeover(plan, file))
         .map_err(|error| given.secrets.redact_diagnostic(error))?;
+
     let Some(directory) = directory else { return Ok(()) };
     let checked = checkpoints::obstacle(plan).map_or_else(|| remote::check_sinks(&plan.graph, &directory), Err);
     checked.map_err(|error| given.secrets.redact_diagnostic(error))
@@ -142,12 +148,14 @@ pub(crate) fn planned_cores(file: &JobFile) -> usize {
 pub(crate) fn plan_hash(plan: &JobPlan, file: &JobFile) -> String {
     let mut hash = Sha256::new();
     hash.update(plan.fingerprint());
+
     for (key, value) in &file.config {
         hash.update([0]);
         hash.update(key);
         hash.update([0]);
         hash.update(value);
     }
+
     hash.update(file.max_parallelism.to_le_bytes());
     let digest: String = hash.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
     format!("sha256:{digest}")
@@ -272,8 +280,10 @@ mod tests {
         let told: Vec<_> = checked.warnings.iter().map(|one| (one.code.as_str(), one.line, one.column)).collect();
         assert_eq!(told, [("TR-1521", Some(2), Some(8)), ("TR-1521", Some(2), Some(24))], "{checked:?}");
         assert!(checked.valid && checked.warnings[0].hint.as_ref().unwrap().contains("a || b"), "{checked:?}");
+
         // Without a table there is nothing that Flink would run.
         assert!(reply("SELECT log(10)").warnings.is_empty());
+
         // No warning where both systems behave the same.
         let same =
             reply(&format!("{SOURCE}SELECT left('abc', 2), CAST(a AS BIGINT), lower('A'), ln(a), concat('a', 'b') FROM t;"));
@@ -293,11 +303,13 @@ mod tests {
             assert!(checked.valid, "{checked:?}");
             checked.warnings.into_iter().map(|one| format!("{} {}", one.code, one.message)).collect::<Vec<_>>().join("\n")
         };
+
         let storage = json!({"storage": {"size": "1Gi"}});
         let template = |volume: serde_json::Value| {
             let container = json!({"name": "worker", "volumeMounts": [{"name": "out", "mountPath": "/out"}]});
             json!({"template": {"spec": {"volumes": [volume], "containers": [container]}}})
         };
+
         let claim = json!({"name": "out", "persistentVolumeClaim": {"claimName": "results"}});
         let goes = "TR-3010 table `o` is written to '/var/lib/tiderace/o', which is deleted with the worker's pod";
         assert_eq!(warnings("/var/lib/tiderace/o", json!({})), goes);
@@ -321,6 +333,7 @@ mod tests {
             assert!(checked.valid && checked.checkpoint_format == Some(4), "{checked:?}");
             (checked.has_checkpoints.unwrap(), checked.warnings.into_iter().map(|one| one.code).collect::<Vec<_>>().join(" "))
         };
+
         let print = "WITH (connector = 'print')";
         let storage = json!({"storage": {"size": "1Gi"}});
         let directory = |directory: &str| json!({"config": {"checkpoint.directory": directory}});
@@ -328,6 +341,7 @@ mod tests {
         assert_eq!(check(print, storage.clone()), (true, String::new()));
         assert_eq!(check(print, directory("s3://bucket/job")), (true, String::new()));
         assert_eq!(check(print, directory("checkpoints")), (true, "TR-3010".to_owned()));
+
         let success_files = "PARTITIONED BY (p) WITH (connector = 'filesystem', path = '/var/lib/tiderace/o', format = 'csv', \
                              'sink.partition-commit.policy.kind' = 'success-file')";
         assert_eq!(check(success_files, storage), (false, "TR-4005".to_owned()));
@@ -353,6 +367,7 @@ mod tests {
         };
         assert_eq!(check(3, "checkpoints", "/out/o"), (true, String::new()));
         assert_eq!(check(2, "checkpoints", "/var/lib/tiderace/o"), (true, String::new()));
+
         for (replicas, directory, path, is_valid, words) in [
             (3, "s3://b/j", "/out/o", false, "TR-7002 spec.storage.copies is 2, but 'checkpoint.directory' is in a bucket"),
             (3, "/out/c", "/out/o", false, "TR-7002 spec.storage.copies is 2, but 'checkpoint.directory' is '/out/c'"),
@@ -363,6 +378,7 @@ mod tests {
             let (valid, told) = check(replicas, directory, path);
             assert!(valid == is_valid && told.contains(words), "{directory} {path}: {told}");
         }
+
         let mut file = JobFile::of_sql("a", "SELECT 1", 1);
         assert!(checkpoints::check_copies(&file, None).is_ok());
         file.copies = 2;
@@ -379,6 +395,7 @@ mod tests {
             let plan = planning::plan_for_workers(&file, &Given::default(), 1, 1).unwrap();
             checkpoints::changed_meaning(&plan, &file).map(|note| note.message)
         };
+
         assert!(note(jdbc, json!({"storage": {"size": "1Gi"}})).unwrap().contains("sink `o` needs a table"));
         assert_eq!(note(jdbc, json!({"storage": {"size": "1Gi", "checkpoints": true}})), None);
         assert_eq!(note(jdbc, json!({})), None);
@@ -410,12 +427,15 @@ mod tests {
             request.previous = Some(previous);
             check_request(&request).state
         };
+
         let outcome = |query: &str, spec: serde_json::Value| diff(query, spec, Some(2)).unwrap().outcome;
         assert_eq!(outcome("SELECT k, SUM(v) FROM t GROUP BY k", json!({"resources": {"cpu": 2}})), StateOutcome::Kept);
         assert_eq!(outcome(total, json!({"replicas": 3, "config": {"checkpoint.directory": "checkpoints"}})), StateOutcome::Kept);
         assert_eq!(outcome(total, json!({"config": {"checkpoint.directory": "other"}})), StateOutcome::Refused);
+
         let dropped = diff("SELECT k, sum(v), max(v) FROM t GROUP BY k", json!({}), Some(2)).unwrap();
         assert_eq!((dropped.outcome, dropped.operators[0].verdict.as_str()), (StateOutcome::Dropped, "partial"), "{dropped:?}");
+
         // A release wrote no checkpoints just because there was a volume.
         assert_eq!(diff(total, json!({}), None), None);
     }
@@ -437,8 +457,10 @@ mod tests {
                 "secretRefs": {"where": {"name": "n", "key": "k"}},
             }},
         });
+
         let checked = check_request(&PlanCheckRequest::new(job.clone()));
         assert!(checked.valid, "{checked:?}");
+
         let mut without = job;
         without["spec"]["sql"]["secretRefs"] = json!({});
         let refused = check_request(&PlanCheckRequest::new(without));
@@ -453,6 +475,7 @@ mod tests {
         });
         let mut request = PlanCheckRequest::new(job.clone());
         request.sql = Some("SELECT * FROM\n missing".to_owned());
+
         let bad = check_request(&request);
         assert_eq!((bad.errors[0].line, bad.errors[0].column), (Some(2), Some(2)));
         let without = check_request(&PlanCheckRequest::new(job));

@@ -35,6 +35,7 @@ impl Demand {
             }
             return Ok(Self { cores: asked, note: None });
         }
+
         let wanted = file.cores.map(tiderace_crds::Cores::count);
         let note = wanted
             .filter(|wanted| *wanted > most)
@@ -139,6 +140,7 @@ pub(crate) fn check_size(file: &JobFile, workers: usize, cores: usize) -> Result
     } else {
         return Ok(());
     };
+
     let message = format!("cannot run on {workers} workers × {cores} cores: {problem}");
     Err(Diagnostic::new(Code::InvalidConfig, message).hint("use fewer workers or cores"))
 }

@@ -32,6 +32,7 @@ impl PodFolders {
                 }
             }
         }
+
         Self { mounts, has_storage }
     }
 

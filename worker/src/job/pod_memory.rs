@@ -25,10 +25,12 @@ pub(crate) fn budget_bytes(plan: &JobPlan, file: &JobFile, available: Option<u64
 pub(crate) fn serving_bytes(file: &JobFile, budget_bytes: usize) -> Result<usize, Diagnostic> {
     let Some(serving) = &file.serving else { return Ok(0) };
     let Some(memory) = &serving.memory else { return Ok(budget_bytes / 4) };
+
     let most = budget_bytes as u64 / 10 * 9;
     if (SERVING_BYTES_MIN..=most).contains(&memory.bytes()) {
         return Ok(memory.bytes() as usize);
     }
+
     let message =
         format!("spec.serving.memory is {memory}, but must be between {} and {}", bytes(SERVING_BYTES_MIN), bytes(most));
     Err(Diagnostic::new(Code::InvalidConfig, message)

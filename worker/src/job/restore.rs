@@ -86,6 +86,7 @@ impl Starting<'_> {
         let previous = |stored: &StoredCheckpoint| {
             arguments.consent.previous.as_deref().map(|path| previous_job(path, given, stored.shape().cores)).transpose()
         };
+
         let mut policy = StatePolicy::default();
         policy.savepoint = savepoint.transpose()?.map(|savepoint| (savepoint, arguments.mode()));
         policy.previous = Some(&previous);
@@ -100,15 +101,18 @@ impl Starting<'_> {
             if let Some(from) = &arguments.restore_from {
                 console.info(&format!("restoring the savepoint {} of checkpoint {}", from.display(), stored.version()));
             }
+
             let (from, to) = (stored.shape(), target.shape);
             if (from.workers, from.cores) != (to.workers, to.cores) {
                 console.info(&format!("rescaling the state from {from} to {to}"));
             } else if from != to {
                 console.info(&format!("changing maxParallelism from {} to {}", from.max_parallelism, to.max_parallelism));
             }
+
             for change in &restore.changes {
                 console.info(change);
             }
+
             // What a changed table means for its operators is no news.
             let is_told = |one: &&OperatorVerdict| match one.verdict {
                 Verdict::Keep => false,
@@ -119,6 +123,7 @@ impl Starting<'_> {
                 console.info(&given.secrets.redact(&format!("edit: {} `{}`: {}", one.verdict, one.name, one.reason)));
             }
         }
+
         let began = Instant::now();
         let progress = |step: &str| {
             if began.elapsed() >= QUIET_TIME {

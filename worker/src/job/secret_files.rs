@@ -26,12 +26,14 @@ pub(crate) fn read(folder: &Path) -> Result<Secrets, Diagnostic> {
         if path.is_dir() {
             continue;
         }
+
         let mut bytes = Vec::new();
         let file = File::open(&path).map_err(|error| unreadable(&path, error))?;
         file.take(SECRET_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| unreadable(&path, error))?;
         if bytes.len() as u64 > SECRET_BYTES_MAX {
             return Err(unreadable(&path, io::Error::other(format!("a secret is limited to {SECRET_BYTES_MAX} bytes"))));
         }
+
         // A detailed error could leak part of the secret.
         let mut value = text_of(bytes).map_err(|_| unreadable(&path, io::Error::other("a secret must be UTF-8 text")))?;
         if value.ends_with('\n') {
@@ -40,11 +42,13 @@ pub(crate) fn read(folder: &Path) -> Result<Secrets, Diagnostic> {
                 value.pop();
             }
         }
+
         values.insert(name.to_owned(), value);
         if values.len() > SECRETS_MAX {
             return Err(unreadable(folder, io::Error::other(format!("a job is limited to {SECRETS_MAX} secrets"))));
         }
     }
+
     Ok(Secrets::new(values))
 }
 
@@ -68,6 +72,7 @@ mod tests {
         std::os::unix::fs::symlink("..data/password", folder.path().join("password")).unwrap();
         std::fs::write(folder.path().join("plain"), "a\n\nb \r\n").unwrap();
         std::fs::write(folder.path().join("windows"), "\u{feff}p4ss\r\n").unwrap();
+
         let secrets = read(folder.path()).unwrap();
         assert_eq!(secrets.names().collect::<Vec<_>>(), ["password", "plain", "windows"]);
         assert_eq!(secrets.value("windows"), Some("p4ss"), "the mark of an editor is no part of it");

@@ -57,10 +57,12 @@ pub(crate) fn run(console: &Console, arguments: &JobArgs) -> Result<(), Exit> {
         );
         return Err(console.refuse_alone(error.hint("if the job will never resume from them, move that directory away first")));
     }
+
     let answers = Slots::of(&plan.graph).drop_all();
     if answers.is_empty() {
         console.info("the job has no replication slots");
     }
+
     let mut outcome = Ok(());
     for answer in answers {
         match answer {
@@ -68,5 +70,6 @@ pub(crate) fn run(console: &Console, arguments: &JobArgs) -> Result<(), Exit> {
             Err(error) => outcome = Err(console.refuse_alone(given.secrets.redact_diagnostic(error))),
         }
     }
+
     outcome
 }

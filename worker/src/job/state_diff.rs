@@ -46,6 +46,7 @@ pub(crate) fn compare(file: &JobFile, given: &Given, plan: &JobPlan, previous: &
     let old = &previous.file;
     let version = previous.plan_version.map_or(Some(PlanVersion::FIRST), PlanVersion::new);
     let Some(version) = version else { return refused(ALL_OPERATORS, "a newer version of Tiderace has planned the running job") };
+
     let planner = planning::planner(old, &previous.given(&given.secrets), all_cores(old)).version(version);
     let old_plan = match planner.plan(&old.sql) {
         Ok(plan) => plan,
@@ -53,21 +54,25 @@ pub(crate) fn compare(file: &JobFile, given: &Given, plan: &JobPlan, previous: &
             return refused(ALL_OPERATORS, &format!("cannot plan the running job: {}", planning::first_error(errors).message));
         }
     };
+
     let old_directory =
         checkpoints::directory(&old_plan, old.replicas, old.has_checkpoint_volume() && previous.plan_version.is_some())?;
     let Some(directory) = checkpoints::directory(plan, file.replicas, file.has_checkpoint_volume()) else {
         return refused(ALL_OPERATORS, "the changed job has no checkpoints");
     };
+
     if !checkpoints::is_same_directory(&old_directory, &directory) {
         let (from, to) = (old_directory.display(), directory.display());
         return refused(ALL_OPERATORS, &format!("'checkpoint.directory' changes from {from} to {to}"));
     }
+
     let (from, to) = (all_cores(old), all_cores(file));
     if (from != to || from > 1 && old.max_parallelism != file.max_parallelism)
         && let Some((sink, option)) = sink_tied_to_cores(&old_plan, plan)
     {
         return refused(sink, &format!("it has {option}, so a rescale would put later changes of a row into another partition"));
     }
+
     match planning::planner(file, given, to).diff(&file.sql, &PreviousJob::new(planner, &old.sql)) {
         Ok(restore) => Some(StateDiff::new(outcome(&restore.verdicts), changes(&restore.verdicts, &given.secrets))),
         Err(errors) => refused(ALL_OPERATORS, &planning::first_error(errors).message),

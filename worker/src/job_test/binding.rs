@@ -64,6 +64,7 @@ impl Bound {
         let mut problems = Vec::new();
         let (timeline, tables) = timeline(case, job, folder, console, &mut problems);
         let outputs = job.outputs();
+
         let mut wanted: Vec<BoundWanted> = Vec::new();
         for one in &case.wanted {
             match BoundWanted::new(one, &outputs, job, folder, console) {
@@ -71,6 +72,7 @@ impl Bound {
                 Err(found) => problems.extend(found),
             }
         }
+
         if problems.is_empty() { Ok(Self { timeline, tables, wanted }) } else { Err(Diagnostics(problems)) }
     }
 }
@@ -103,6 +105,7 @@ fn timeline(
     let mut tables = TableRows::new();
     let mut sources: Vec<Source<'_>> = job.inputs().map(Source::new).collect();
     let names: Vec<String> = sources.iter().map(|source| source.table.name.clone()).collect();
+
     let mut rows = 0;
     for step in &case.given {
         match step {
@@ -118,11 +121,13 @@ fn timeline(
                     problems.push(unknown("the job does not read a table", named, names.iter().map(String::as_str)));
                     continue;
                 };
+
                 if sources[at].is_lookup && tables.contains_key(&names[at]) {
                     let error = invalid(format!("the lookup table `{}` cannot change during a case", names[at]), &named.span);
                     problems.push(error.hint("give all of its rows in one step"));
                     continue;
                 }
+
                 match sources[at].steps(given, job, folder, console, ROWS_MAX.saturating_sub(rows)) {
                     Ok(steps) => {
                         rows += steps.iter().map(|step| step.rows.num_rows()).sum::<usize>();
@@ -135,6 +140,7 @@ fn timeline(
                     }
                     Err(found) => problems.extend(found),
                 }
+
                 if rows > ROWS_MAX {
                     problems.push(invalid(format!("a case is limited to {ROWS_MAX} input rows"), &named.span));
                     break;
@@ -142,9 +148,11 @@ fn timeline(
             }
         }
     }
+
     if case.is_open {
         timeline.stay_open();
     }
+
     (timeline, tables)
 }
 
@@ -153,6 +161,7 @@ impl<'j> Source<'j> {
         let (declared, computed) = given_columns(table);
         let names = table.primary_key.iter().map(|column| table.schema.field(*column).name());
         let key = names.filter_map(|name| declared.fields().iter().position(|field| field.name() == name)).collect();
+
         Self {
             table,
             is_append_only,
@@ -183,6 +192,7 @@ impl<'j> Source<'j> {
                 if self.is_append_only && steps.iter().any(|step| has_deletion(&step.rows)) {
                     return Err(vec![self.append_only_error(&file.span)]);
                 }
+
                 if !read.rejected.is_empty() {
                     // Bad records go before all rows: if the job skips them, their position is unobservable.
                     let none = DeltaBatch::append(arrow::array::RecordBatch::new_empty(self.schema.clone()));
@@ -191,6 +201,7 @@ impl<'j> Source<'j> {
                 return Ok(steps);
             }
         };
+
         let columns = Columns { of: name, schema: self.schema.clone(), computed: &self.computed, zone: job.plan.settings.zone };
         let read = columns.read(&inline.rows)?;
         let mut steps = Vec::with_capacity(inline.rows.len());
@@ -202,6 +213,7 @@ impl<'j> Source<'j> {
                 problems.push(self.append_only_error(&row.span));
                 continue;
             }
+
             if is_added {
                 let missing = self
                     .declared
@@ -209,6 +221,7 @@ impl<'j> Source<'j> {
                     .iter()
                     .zip(one.columns())
                     .find(|(field, column)| !field.is_nullable() && column.is_null(0));
+
                 if let Some((field, _)) = missing {
                     problems.push(invalid(
                         format!("`{name}`.`{}` is NOT NULL, but the row has no value for it", field.name()),
@@ -217,15 +230,18 @@ impl<'j> Source<'j> {
                     continue;
                 }
             }
+
             if self.is_append_only {
                 steps.push(GivenRows { rows: DeltaBatch::append(one), rejected: Vec::new() });
                 continue;
             }
+
             match self.present.take(&one, row, &self.key, at + 1 == inline.rows.len()) {
                 Ok(rows) => steps.extend(rows.map(|rows| GivenRows { rows, rejected: Vec::new() })),
                 Err(problem) => problems.push(problem),
             }
         }
+
         if problems.is_empty() { Ok(steps) } else { Err(problems) }
     }
 
@@ -261,6 +277,7 @@ impl BoundWanted {
         let Some((sink, all)) = find(&wanted.sink.name, names.clone()).and_then(|at| outputs.iter().nth(at)) else {
             return Err(vec![unknown("the job has no sink or materialized view", &wanted.sink, names)]);
         };
+
         let whole = Columns { of: sink, schema: all.clone(), computed: &[], zone: job.plan.settings.zone };
         let mut indexes: Vec<usize> = Vec::new();
         let mut problems = Vec::new();
@@ -270,12 +287,15 @@ impl BoundWanted {
                 None => problems.push(whole.unknown(&named.name, &named.span)),
             }
         }
+
         if !problems.is_empty() {
             return Err(problems);
         }
+
         if indexes.is_empty() {
             indexes = (0..all.fields().len()).collect();
         }
+
         let schema = Arc::new(all.project(&indexes).map_err(|error| vec![invalid(error.to_string(), &wanted.sink.span)])?);
         let read = |schema: &SchemaRef| {
             let rows = match &wanted.rows {
@@ -304,11 +324,13 @@ impl BoundWanted {
             };
             rows.map_err(|problem| vec![problem])
         };
+
         let mut rows = read(&schema)?;
         // Typed formats may refuse to read a decimal as a string.
         if let Some(Ok(written)) = decimals::as_strings(&schema).map(|strings| read(&strings)) {
             decimals::restore(&mut rows, &written, &schema);
         }
+
         Ok(Self { sink: sink.clone(), columns: SinkColumns::new(&schema, indexes), rows })
     }
 }

@@ -75,9 +75,11 @@ pub(super) fn run(job: &TestedJob, mut plan: JobPlan, timeline: &Timeline, cores
         start_us: Some(timeline.start_us()),
         ..RunOptions::default()
     };
+
     for view in plan.views.values() {
         view.start(cores);
     }
+
     let started = Instant::now();
     let running = Job::launch(None, plan.graph, options, None);
     let mut pause = Duration::from_micros(50);
@@ -93,9 +95,11 @@ pub(super) fn run(job: &TestedJob, mut plan: JobPlan, timeline: &Timeline, cores
             running.abandon();
             return Ending::TimedOut;
         }
+
         if is_finished {
             break;
         }
+
         // A source that was stopped before its first answer would hold event time back.
         if timeline.is_through() && running.is_open() {
             running.stop();
@@ -103,10 +107,12 @@ pub(super) fn run(job: &TestedJob, mut plan: JobPlan, timeline: &Timeline, cores
         std::thread::sleep(pause);
         pause = (pause * 2).min(Duration::from_millis(5));
     }
+
     let progress = match running.wait() {
         Ok(report) => report.progress,
         Err(error) => return Ending::Failed(running.refused_record().map_or(error.clone(), |record| record.told_with(error))),
     };
+
     let mut views = BTreeMap::new();
     for (name, view) in &plan.views {
         match view.snapshot(VIEW_TIMEOUT).and_then(|(_, batches)| of_view(&batches)) {
@@ -114,6 +120,7 @@ pub(super) fn run(job: &TestedJob, mut plan: JobPlan, timeline: &Timeline, cores
             Err(error) => return Ending::Failed(error),
         }
     }
+
     let late = progress.nodes.iter().map(|node| node.late_rows).sum();
     let rejected = progress.nodes.iter().flat_map(|node| &node.rejected).map(|(_, rows)| rows).sum();
     Ending::Ended(Ran { sinks, views, late, rejected })
@@ -136,6 +143,7 @@ impl Ran {
             }
             (None, None) => return Err(Diagnostic::new(Code::Internal, format!("unknown sink `{sink}`"))),
         }
+
         sort(&mut rows);
         Ok(rows)
     }

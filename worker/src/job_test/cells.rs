@@ -70,6 +70,7 @@ impl Columns<'_> {
                     None => problems.push(self.unknown(&entry.key, &entry.key_span)),
                 }
             }
+
             // Name every column: a record with none of them would be mistaken for an envelope around rows.
             text.push('{');
             for (at, (field, value)) in self.schema.fields().iter().zip(values).enumerate() {
@@ -81,19 +82,24 @@ impl Columns<'_> {
                     None => text.push_str("null"),
                 }
             }
+
             text.push_str("}\n");
         }
+
         if !problems.is_empty() {
             return Err(problems);
         }
+
         let mut decoder = json().decoder(&self.schema, &self.schema).map_err(|problem| vec![problem])?;
         decoder.begin(self.of);
         decoder.push(text.as_bytes());
         decoder.end();
+
         let decoded = decoder.finish().map_err(|problem| vec![problem])?;
         if decoded.rejected.is_empty() {
             return Ok(decoded.rows);
         }
+
         let told = decoded.rejected.into_iter().map(|bad| {
             // Strip the markers that delimit values for redaction.
             let message = bad.message.replace(['\u{2068}', '\u{2069}'], "");
@@ -202,6 +208,7 @@ pub(super) fn texts(rows: &RecordBatch) -> Result<Vec<Vec<String>>> {
             row.push(value.ok_or_else(|| failed(format!("unexpected encoding {line}")))?.to_owned());
         }
     }
+
     Ok(texts)
 }
 
@@ -268,6 +275,7 @@ mod tests {
             Field::new("instant", micros(Some("UTC")), true),
             Field::new("tags", DataType::List(Arc::new(Field::new("item", DataType::Utf8View, true))), true),
         ];
+
         let schema = Arc::new(Schema::new(fields));
         Columns { of, schema, computed: &[], zone: Zone::parse("Europe/Berlin").unwrap() }
     }
@@ -288,6 +296,7 @@ mod tests {
         let rows = rows.unwrap();
         let wanted = ["1", "\"007\"", "1.10", "0.5", "\"2026-01-01 00:00:00\"", "\"2026-07-01 10:00:00Z\"", "[\"a\",\"b, c\"]"];
         assert_eq!(rows[0], wanted);
+
         let wanted = ["2", "\"\"", "null", "\"Infinity\"", "\"2026-01-01 00:00:05.25\"", "\"2026-07-01 12:00:00Z\"", "null"];
         assert_eq!(rows[1], wanted);
     }

@@ -29,6 +29,7 @@ impl Present {
         if self.old.is_some() && kind != RowKind::UpdateAfter {
             return Err(invalid("`-U` must be followed by `+U` with the new row", &row.span));
         }
+
         match kind {
             RowKind::Insert => {
                 self.rows.entry(id).or_default().push(rows.clone());
@@ -49,12 +50,14 @@ impl Present {
                     return Err(invalid(format!("cannot retract the row: {what}"), &row.span)
                         .hint("insert the row first; with a PRIMARY KEY, the key columns are enough to retract it"));
                 };
+
                 if kind == RowKind::Delete {
                     return Ok(Some(DeltaBatch::new(old, Weights::from_vec(vec![-1]))));
                 }
                 if is_last {
                     return Err(invalid("`-U` must be followed by `+U` with the new row", &row.span));
                 }
+
                 self.old = Some(old);
                 Ok(None)
             }

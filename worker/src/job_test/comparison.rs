@@ -58,9 +58,11 @@ impl Rule<'_> {
         for (at, row) in wanted.iter().enumerate() {
             alike.entry((row.kind, self.exact(row))).or_default().wanted.push(at);
         }
+
         for (at, row) in came.iter().enumerate() {
             alike.entry((row.kind, self.exact(row))).or_default().came.push(at);
         }
+
         let mut missing = Vec::new();
         let mut extra = Vec::new();
         for rows in alike.values() {
@@ -69,6 +71,7 @@ impl Rule<'_> {
             for at in rows.came.iter().rev() {
                 equal.entry(&came[*at].cells).or_default().push(*at);
             }
+
             let mut left = Vec::new();
             for at in &rows.wanted {
                 if let Some(other) = equal.get_mut(wanted[*at].cells.as_slice()).and_then(Vec::pop) {
@@ -77,6 +80,7 @@ impl Rule<'_> {
                     left.push(*at);
                 }
             }
+
             if self.columns.floats.contains(&true) {
                 let mut search = Search { rule: self, wanted, came, rows, partners: &mut partners, looks: PAIRS_MAX };
                 left.retain(|at| !search.finds(*at, &mut HashSet::new(), 0));
@@ -84,6 +88,7 @@ impl Rule<'_> {
             missing.extend(left);
             extra.extend(rows.came.iter().filter(|at| !partners.contains_key(at)));
         }
+
         missing.sort_unstable();
         extra.sort_unstable();
         (missing, extra)
@@ -136,10 +141,12 @@ impl Search<'_> {
             if self.looks == 0 || depth > Self::DEPTH_MAX {
                 return false;
             }
+
             self.looks -= 1;
             if !self.rule.is_near(&self.wanted[at], &self.came[*other]) || !seen.insert(*other) {
                 continue;
             }
+
             let is_free = match self.partners.get(other).copied() {
                 None => true,
                 Some(before) => self.finds(before, seen, depth + 1),
@@ -149,6 +156,7 @@ impl Search<'_> {
                 return true;
             }
         }
+
         false
     }
 }
@@ -157,6 +165,7 @@ impl Search<'_> {
 fn near(a: &str, b: &str, tolerance: f64) -> bool {
     fn same(a: &serde_json::Value, b: &serde_json::Value, tolerance: f64) -> bool {
         use serde_json::Value;
+
         match (a, b) {
             (Value::Number(x), Value::Number(y)) => match (x.as_f64(), y.as_f64()) {
                 (Some(x), Some(y)) => x == y || (x - y).abs() <= tolerance,
@@ -169,6 +178,7 @@ fn near(a: &str, b: &str, tolerance: f64) -> bool {
             _ => a == b,
         }
     }
+
     match (serde_json::from_str(a), serde_json::from_str(b)) {
         (Ok(a), Ok(b)) => same(&a, &b, tolerance),
         _ => false,
@@ -187,12 +197,14 @@ fn paired(wanted: &[SinkRow], came: &[SinkRow], missing: Vec<usize>, mut extra: 
             (row.kind == other.kind && same > 0 && 2 * same >= row.cells.len()).then_some(same)
         };
         let best = extra.iter().enumerate().filter(|_| looks).filter_map(|(place, other)| Some((alike(*other)?, place)));
+
         // Ties go to the first.
         match best.max_by_key(|(same, place)| (*same, std::cmp::Reverse(*place))) {
             Some((_, place)) => differences.push(Difference::Changed(at, extra.remove(place))),
             None => differences.push(Difference::Missing(at)),
         }
     }
+
     differences.extend(extra.into_iter().map(Difference::Extra));
     differences
 }

@@ -19,6 +19,7 @@ pub(super) fn as_strings(schema: &SchemaRef) -> Option<SchemaRef> {
             other => other.clone(),
         }))
     }
+
     let converted = Schema::new(schema.fields().iter().map(convert).collect::<Vec<_>>());
     (converted.fields() != schema.fields()).then(|| Arc::new(converted))
 }

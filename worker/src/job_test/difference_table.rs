@@ -30,6 +30,7 @@ impl Differences<'_> {
                 self.in_actual_order(is_terminal)
             );
         }
+
         let differences = &self.comparison.differences;
         let count = |is: fn(&Difference) -> bool| differences.iter().filter(|one| is(one)).count();
         let missing = count(|d| matches!(d, Difference::Missing(_)));
@@ -39,6 +40,7 @@ impl Differences<'_> {
         let told: Vec<_> =
             told.iter().filter(|(n, _)| *n > 0).map(|(n, what)| format!("{} {what}", grouped(*n as u64))).collect();
         let equal = self.wanted.len() - missing - changed;
+
         let mut table = self.table("", is_terminal);
         for difference in differences.iter().take(SHOWN_MAX) {
             let (mark, kind, cells) = match *difference {
@@ -55,6 +57,7 @@ impl Differences<'_> {
             };
             table.row([mark.to_owned()].into_iter().chain(kind.map(|kind| kind.short().to_owned())).chain(cells));
         }
+
         let more = differences.len().saturating_sub(SHOWN_MAX);
         let more = if more > 0 { format!("… and {} more\n", grouped(more as u64)) } else { String::new() };
         format!("{}: {}; {} matching\n{}{more}", self.sink, told.join(", "), grouped(equal as u64), table.with_rule())
@@ -70,6 +73,7 @@ impl Differences<'_> {
                 table.row([moment.to_string()].into_iter().chain(kind).chain(shown(&row.cells)));
             }
         }
+
         table.with_rule()
     }
 

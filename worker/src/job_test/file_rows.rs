@@ -29,11 +29,13 @@ impl FileRows {
         if given.get("csv.header") == Some("false") {
             return;
         }
+
         // The reader reports unreadable files.
         let Ok(found) = infer::find(&path.display().to_string(), given) else { return };
         let columns = || schema.fields().iter().map(|field| field.name().as_str());
         let in_file: Vec<String> = found.column_names().map(folded).collect();
         let in_table: Vec<String> = columns().map(folded).collect();
+
         // All very short names resemble each other.
         let missing: Vec<&str> = columns().filter(|column| column.len() > 2 && !in_file.contains(&folded(column))).collect();
         for name in found.column_names().filter(|name| !in_table.contains(&folded(name))) {
@@ -53,26 +55,31 @@ impl FileRows {
             return Err(invalid(format!("cannot infer the format of '{}' from its name", self.path), &self.span)
                 .hint("add `format:` next to `file:`, such as csv, json, parquet or debezium-json"));
         };
+
         let path = folder.join(&self.path);
         let mut values = vec![
             ("connector".to_owned(), "filesystem".to_owned(), None),
             ("path".to_owned(), path.display().to_string(), None),
             ("format".to_owned(), format.to_owned(), None),
         ];
+
         for (key, value, span) in &self.options {
             if ["path", "format", "connector"].contains(&key.as_str()) {
                 return Err(invalid(format!("`{key}` cannot be set in `options`"), span));
             }
             values.push((key.clone(), value.clone(), invalid("", span).span));
         }
+
         // Test CSV files have a header by default.
         if format.eq_ignore_ascii_case("csv") && !values.iter().any(|(key, ..)| key == "csv.header") {
             values.push(("csv.header".to_owned(), "true".to_owned(), None));
         }
+
         if ["csv", "json", "parquet"].contains(&format) {
             let given = values[2..].iter().fold(Given::default(), |given, (key, value, _)| given.with(key, value));
             self.check_names(&path, &given, table, schema, console);
         }
+
         let options = Options::new(values);
         let spec = TableSpec {
             name: table,
@@ -83,6 +90,7 @@ impl FileRows {
             partitioned_by: Vec::new(),
             options: &options,
         };
+
         let source = connector("filesystem").and_then(|filesystem| filesystem.source);
         let source = source.ok_or_else(|| Diagnostic::new(Code::Internal, "the filesystem connector is missing"))?;
         let source = source(&spec).map_err(|error| if error.span.is_some() { error } else { at_file(error) })?;
@@ -90,6 +98,7 @@ impl FileRows {
         if let Err(mut unknown) = options.finish(&table_options::options_of(&options)) {
             return Err(unknown.remove(0));
         }
+
         let mut reader = source.planned().open(CoreInit { core: CoreId(0), cores: 1 }).map_err(at_file)?;
         let mut read = Read { batches: Vec::new(), rejected: Vec::new() };
         let mut rows = 0;
@@ -103,6 +112,7 @@ impl FileRows {
                     read.batches.push(DeltaBatch::new(batch.rows, batch.weights));
                 }
             }
+
             if rows > rows_max {
                 return Err(invalid(format!("'{}' has more than {rows_max} rows, the limit for a case", self.path), &self.span));
             }
@@ -136,6 +146,7 @@ impl Read {
             let line = bad.position.map(|line| format!(", line {line}")).unwrap_or_default();
             return Err(invalid(format!("'{}'{line}: {message}", file.path), &file.span));
         }
+
         let is_append = |batch: &DeltaBatch| match &batch.weights {
             Weights::Ones(_) => true,
             Weights::Signed(weights) => weights.iter().all(|weight| *weight == 1),
@@ -146,6 +157,7 @@ impl Read {
                 &file.span,
             ));
         }
+
         Ok(self.batches.iter().map(|batch| batch.rows.clone()).collect())
     }
 }

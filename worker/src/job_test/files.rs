@@ -29,6 +29,7 @@ pub(super) fn find(paths: &[PathBuf]) -> Result<Vec<PathBuf>> {
         let new: Vec<_> = more.into_iter().filter(|file| !found.contains(file)).collect();
         found.extend(new);
     }
+
     Ok(found)
 }
 
@@ -42,6 +43,7 @@ fn in_folder(folder: &Path) -> Result<Vec<PathBuf>> {
             files.push(path.strip_prefix(".").map_or(path.clone(), Path::to_path_buf));
         }
     }
+
     files.sort();
     Ok(files)
 }
@@ -58,6 +60,7 @@ fn of_job(job: &Path) -> Result<PathBuf> {
         return Err(Diagnostic::new(Code::FileUnreadable, format!("{} does not exist", job.display()))
             .hint("pass a test file (JOB.test.yaml), a job that has one, or a directory"));
     }
+
     match [test, other].into_iter().find(|file| file.exists()) {
         Some(file) => Ok(file),
         None => Err(Diagnostic::new(Code::FileUnreadable, format!("{} has no test file", job.display()))
@@ -81,6 +84,7 @@ pub(super) fn job_of(test: &Path, named: Option<&str>) -> Result<PathBuf> {
         )
         .hint("set `job:` in the test file to the path of the job"));
     };
+
     // The statements of a folder's job may be in a file next to its manifest.
     let is_of_folder = job.file_name() == Some(OsStr::new("job.yaml")) && folder.join("job.sql").exists();
     let folder = if folder.as_os_str().is_empty() { Path::new(".") } else { folder };

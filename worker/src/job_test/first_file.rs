@@ -15,6 +15,7 @@ pub(super) fn text(job: &TestedJob, name: &str) -> String {
         "# Tests of {name}: `tiderace test` runs them, `tiderace test --update` replaces the expected rows with the actual ones.\n\
          cases:\n  - name: two rows\n    given:"
     );
+
     let mut has_sources = false;
     for table in job.inputs().map(|input| input.table) {
         has_sources = true;
@@ -22,6 +23,7 @@ pub(super) fn text(job: &TestedJob, name: &str) -> String {
         let rows: Vec<_> = (0..ROWS).map(|row| format!("        - {}", example(table, row))).collect();
         text += &rows.join("\n");
     }
+
     text += if has_sources { "\n    expect:" } else { " {}\n    expect:" };
     for sink in job.outputs().keys() {
         text += &format!("\n      {}: []", key(sink));

@@ -65,6 +65,7 @@ impl TestedJob {
         let unneeded = Unneeded::in_sql(&file.sql, &variables);
         let mut given = Given { variables, settings, secrets: Secrets::named(unneeded.secrets.iter().cloned()) };
         given.variables.extend(unneeded.variables.iter().map(|(name, _)| (name.clone(), UNNEEDED.to_owned())));
+
         let read = Arc::new(Mutex::new(BTreeMap::new()));
         let recorded = read.clone();
         let record = move |table: &str, real: SourceRef| -> SourceRef {
@@ -153,6 +154,7 @@ impl Unneeded {
             let name = text.get(span.start..span.end)?.strip_prefix("${")?.strip_suffix('}')?;
             Some((name.to_owned(), span))
         };
+
         let unbound: Vec<_> = sql::parse_partial(text, variables).errors.iter().filter_map(unbound).collect();
         let mut all = variables.clone();
         all.extend(unbound.iter().map(|(name, _)| (name.clone(), UNNEEDED.to_owned())));
@@ -162,10 +164,12 @@ impl Unneeded {
         let spans: Vec<Span> =
             options.iter().flat_map(|options| options.iter().filter_map(move |(key, _)| options.span(key))).collect();
         let is_in_option = |span: &Span| spans.iter().any(|option| option.start <= span.start && span.end <= option.end);
+
         // A variable that also appears elsewhere affects the query.
         let elsewhere: Vec<String> =
             unbound.iter().filter(|(_, span)| !is_in_option(span)).map(|(name, _)| name.clone()).collect();
         let secrets = options.iter().flat_map(|options| options.iter().filter_map(move |(key, _)| options.secret_name(key)));
+
         Self {
             secrets: secrets.map(str::to_owned).collect(),
             variables: unbound.into_iter().filter(|(name, _)| !elsewhere.contains(name)).collect(),

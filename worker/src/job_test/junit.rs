@@ -12,6 +12,7 @@ use super::outcome::{Outcome, Suite};
 pub(super) fn document(suites: &[Suite], elapsed: Duration) -> io::Result<Vec<u8>> {
     let mut writer = Writer::new_with_indent(Vec::new(), b' ', 2);
     writer.write_event(Event::Decl(BytesDecl::new("1.0", Some("UTF-8"), None)))?;
+
     let count = |count: fn(&Suite) -> usize| suites.iter().map(count).sum::<usize>().to_string();
     writer
         .create_element("testsuites")
@@ -23,6 +24,7 @@ pub(super) fn document(suites: &[Suite], elapsed: Duration) -> io::Result<Vec<u8
             ("time", seconds(elapsed).as_str()),
         ])
         .write_inner_content(|writer| suites.iter().try_for_each(|suite| write_suite(writer, suite)))?;
+
     let mut document = writer.into_inner();
     document.push(b'\n');
     Ok(document)
@@ -50,6 +52,7 @@ fn write_suite(writer: &mut Writer<Vec<u8>>, suite: &Suite) -> io::Result<()> {
     let tests = tests(suite).to_string();
     let failures = failures(suite).to_string();
     let errors = errors(suite).to_string();
+
     writer
         .create_element("testsuite")
         .with_attributes([
@@ -70,6 +73,7 @@ fn write_suite(writer: &mut Writer<Vec<u8>>, suite: &Suite) -> io::Result<()> {
                 .write_inner_content(|writer| write_fault(writer, "error", error))?;
             Ok(())
         })?;
+
     Ok(())
 }
 
@@ -81,11 +85,13 @@ fn write_case(writer: &mut Writer<Vec<u8>>, file: &str, outcome: &Outcome) -> io
         ("classname", file),
         ("time", time.as_str()),
     ]);
+
     if outcome.has_passed() {
         case.write_empty()?;
     } else {
         case.write_inner_content(|writer| write_fault(writer, "failure", &outcome.failures.join("\n")))?;
     }
+
     Ok(())
 }
 
@@ -120,10 +126,12 @@ mod tests {
             rejected: 0,
             is_updated: false,
         };
+
         let outcomes = vec![outcome(vec![odd.to_owned()]), outcome(Vec::new())];
         let suites = [Suite { file: odd.to_owned(), outcomes, error: Some(odd.to_owned()) }];
         let text = String::from_utf8(document(&suites, Duration::from_secs(1)).unwrap()).unwrap();
         assert!(text.contains(r#"tests="3" failures="1" errors="1" time="1.000""#), "{text}");
+
         let mut reader = Reader::from_str(&text);
         let mut names = Vec::new();
         let mut texts = String::new();
@@ -139,6 +147,7 @@ mod tests {
                 _ => {}
             }
         }
+
         assert_eq!(names.len(), 5);
         assert!(text.chars().all(|c| c == '\n' || !c.is_control()), "{text:?}");
         assert!(texts.contains("ü 🦀"));

@@ -54,6 +54,7 @@ pub(crate) fn run(console: &Console, arguments: &TestArgs) -> Exit {
     if arguments.init {
         return init(console, arguments);
     }
+
     let started = Instant::now();
     let files = match files::find(&arguments.paths) {
         Ok(files) => files,
@@ -63,13 +64,16 @@ pub(crate) fn run(console: &Console, arguments: &TestArgs) -> Exit {
         console.info("no test files (JOB.test.yaml) found; create one with: tiderace test --init JOB");
         return Exit::Usage;
     }
+
     let suites: Vec<Suite> = files.iter().map(|file| Tester { console, arguments }.suite(file)).collect();
     if suites.iter().all(|suite| suite.outcomes.is_empty() && suite.error.is_none()) {
         console.info(&format!("no case name contains '{}'", arguments.filter.as_deref().unwrap_or_default()));
         return Exit::Usage;
     }
+
     let (summary, has_passed) = outcome::summary(&suites, started.elapsed(), console.style.format);
     print_outcome(console, &summary);
+
     if let Some(path) = &arguments.junit {
         let written = junit::document(&suites, started.elapsed()).and_then(|document| std::fs::write(path, document));
         if let Err(error) = written {
@@ -77,6 +81,7 @@ pub(crate) fn run(console: &Console, arguments: &TestArgs) -> Exit {
                 .refuse_alone(Diagnostic::new(Code::FileUnreadable, format!("cannot write {}: {error}", path.display())));
         }
     }
+
     if has_passed { Exit::Success } else { Exit::UserError }
 }
 
@@ -98,6 +103,7 @@ fn init(console: &Console, arguments: &TestArgs) -> Exit {
         if path.exists() {
             return console.refuse_alone(failed("it already exists".to_owned()).hint("add cases to it, or remove it first"));
         }
+
         let tester = Tester { console, arguments };
         let name = job.file_name().map_or_else(|| job.display().to_string(), |name| name.to_string_lossy().into_owned());
         let text = match tester.job(job, &BTreeMap::new()) {
@@ -107,14 +113,17 @@ fn init(console: &Console, arguments: &TestArgs) -> Exit {
         if let Err(error) = std::fs::write(&path, text) {
             return console.refuse_alone(failed(error.to_string()));
         }
+
         let filled = TestArgs { update: true, ..arguments.clone() };
         let suite = Tester { console, arguments: &filled }.suite(&path);
         if suite.error.is_some() {
             return Exit::UserError;
         }
+
         console
             .info(&format!("created {} with an example case; replace its input, and review the expected rows", path.display()));
     }
+
     Exit::Success
 }
 
@@ -156,6 +165,7 @@ impl Tester<'_> {
                 Diagnostic::new(Code::NothingToRun, format!("{} has no statement that produces rows", job_path.display()));
             return Err(refuse(&nowhere, error.into()));
         }
+
         let folder = path.parent().map(Path::to_path_buf).unwrap_or_default();
         // Validate all cases first, so that all errors are reported together.
         let mut cases = Vec::new();
@@ -166,13 +176,16 @@ impl Tester<'_> {
                 Err(found) => errors.extend(found.0),
             }
         }
+
         if !errors.is_empty() {
             return Err(refuse(&source, Diagnostics(errors)));
         }
+
         let is_chosen = |case: &Case| self.arguments.filter.as_ref().is_none_or(|part| case.name.contains(part.as_str()));
         let has_colours = self.console.is_stdout_terminal && self.console.style.is_terminal;
         let print =
             |outcome: &Outcome| print_outcome(self.console, &outcome.render(name, self.console.style.format, has_colours));
+
         let mut edits = Vec::new();
         for (case, bound) in cases.into_iter().filter(|(case, _)| is_chosen(case)) {
             let plan = job.plan_for(&bound.tables).map_err(|errors| refuse(&nowhere, errors))?;
@@ -184,11 +197,13 @@ impl Tester<'_> {
             outcomes.push(outcome);
             edits.extend(changed);
         }
+
         let written = if edits.is_empty() { Ok(()) } else { write(path, &source.text, edits) };
         for outcome in outcomes.iter_mut().filter(|outcome| outcome.is_updated) {
             outcome.is_updated = written.is_ok();
             print(outcome);
         }
+
         written.map_err(|error| refuse(&nowhere, error.into()))
     }
 
@@ -212,14 +227,17 @@ impl Tester<'_> {
                 verdict.rejected = ran.rejected;
             }
         }
+
         if self.arguments.update && verdict.edits_shared_text(text) {
             verdict.fail("not updated: the expected values are shared through a YAML alias; edit them by hand".to_owned());
         }
+
         if !verdict.failures.is_empty() {
             let empty = job.inputs().filter(|input| input.is_lookup && !bound.tables.contains_key(&input.table.name));
             let note = |input: Input<'_>| format!("note: the case gives no rows for the lookup table `{}`", input.table.name);
             verdict.failures.extend(empty.map(note));
         }
+
         let is_updated = self.arguments.update && !verdict.failures.is_empty() && !verdict.is_beyond_update;
         let outcome = Outcome {
             name: case.name.clone(),
@@ -271,10 +289,12 @@ impl Verdict {
             if comparison.is_equal() {
                 continue;
             }
+
             let sink = bound.sink.as_str();
             let columns = &bound.columns;
             let differences = Differences { sink, columns, wanted: &bound.rows, came: &came, comparison: &comparison };
             self.failures.push(differences.render(is_terminal));
+
             match &wanted.rows {
                 Rows::Inline(list) => {
                     self.lists.push(list.span.start);
@@ -283,6 +303,7 @@ impl Verdict {
                 Rows::File(_) => self.is_beyond_update = true,
             }
         }
+
         Ok(())
     }
 
@@ -304,6 +325,7 @@ fn write(path: &Path, text: &str, edits: Vec<Edit>) -> Result<()> {
     let bytes = std::fs::read(path).map_err(|error| failed(error.to_string()))?;
     let edited = update::apply(text, edits);
     TestFile::parse(&edited).map_err(|errors| failed(format!("the result would be invalid: {errors}")))?;
+
     let form: fn(&str) -> String = if bytes == text.as_bytes() {
         str::to_owned
     } else if bytes == text.replace('\n', "\r\n").as_bytes() {
@@ -313,6 +335,7 @@ fn write(path: &Path, text: &str, edits: Vec<Edit>) -> Result<()> {
             failed("it is not plain UTF-8, or it changed during the run".to_owned()).hint("save it as UTF-8 and try again")
         );
     };
+
     // Replace the file atomically, following symlinks.
     let replace = || {
         let target = path.canonicalize()?;

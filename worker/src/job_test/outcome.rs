@@ -44,6 +44,7 @@ impl Outcome {
             (false, true) => "updated",
             (false, false) => "FAILED",
         };
+
         let ms = self.elapsed.as_millis() as u64;
         if format == LogFormat::Json {
             let level = if self.has_passed() { "info" } else { "error" };
@@ -53,11 +54,13 @@ impl Outcome {
             });
             return format!("{line}\n");
         }
+
         let dropped = [(self.late, "late row"), (self.rejected, "rejected row")];
         let dropped: String =
             dropped.iter().filter(|(n, _)| *n > 0).map(|(n, what)| format!(", {}", counted(*n, what))).collect();
         let colour = if self.has_passed() { AnsiColor::Green } else { AnsiColor::Red };
         let style = if has_colours { colour.on_default() } else { Style::new() };
+
         let mut text = format!("{style}{word:<8}{style:#}{file}: {} ({ms} ms{dropped})\n", one_line(&self.name));
         if !self.is_updated {
             for line in self.failures.iter().flat_map(|failure| failure.lines()) {
@@ -65,6 +68,7 @@ impl Outcome {
                 text.push('\n');
             }
         }
+
         text
     }
 }
@@ -83,6 +87,7 @@ pub(super) fn summary(suites: &[Suite], elapsed: Duration, format: LogFormat) ->
             json!({"level": level, "event": "tests", "passed": passed, "failed": failed, "unusable_files": errors, "ms": ms});
         return (format!("{line}\n"), has_passed);
     }
+
     let unusable = match errors {
         0 => String::new(),
         1 => ", 1 invalid file".to_owned(),

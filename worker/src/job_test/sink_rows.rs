@@ -95,6 +95,7 @@ impl Written {
             }
             return Ok(rows.into_values().collect());
         }
+
         // In an epoch one core may retract a row before another inserts it: only the sum counts.
         let mut rows: BTreeMap<Vec<String>, (i64, u64)> = BTreeMap::new();
         for row in changes {
@@ -107,12 +108,14 @@ impl Written {
                 }
             }
         }
+
         let mut last = Vec::new();
         for (cells, (count, moment)) in rows {
             let count = usize::try_from(count)
                 .map_err(|_| Diagnostic::new(Code::NegativeWeight, "the job retracts a row that was never inserted"))?;
             last.extend(std::iter::repeat_n(SinkRow { kind: None, cells, moment }, count));
         }
+
         Ok(last)
     }
 }

@@ -39,6 +39,7 @@ impl StandIn {
             let all = RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options);
             project::project(&all.map_err(Diagnostic::internal)?, &schema)
         };
+
         let batches = self.given.iter().map(convert).collect::<Result<Vec<_>>>()?;
         concat_batches(&schema, &batches).map_err(Diagnostic::internal)
     }

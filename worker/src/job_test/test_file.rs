@@ -131,6 +131,7 @@ impl TestFile {
         let variables = fields.get("variables").map(|node| variables(node, &mut problems)).unwrap_or_default();
         let listed = fields.get("cases");
         fields.finish(&mut problems);
+
         let mut cases: Vec<Case> = Vec::new();
         match listed.and_then(Node::items) {
             Some(items) if !items.is_empty() => {
@@ -151,6 +152,7 @@ impl TestFile {
                 ));
             }
         }
+
         if problems.is_empty() { Ok(Self { job, variables, cases }) } else { Err(Diagnostics(problems)) }
     }
 }
@@ -160,6 +162,7 @@ fn variables(node: &Node, problems: &mut Vec<Diagnostic>) -> BTreeMap<String, St
         problems.push(invalid(format!("`variables` must be a map, not {}", node.kind()), &node.span));
         return BTreeMap::new();
     };
+
     let mut values = BTreeMap::new();
     for entry in entries {
         match &entry.value.value {
@@ -167,6 +170,7 @@ fn variables(node: &Node, problems: &mut Vec<Diagnostic>) -> BTreeMap<String, St
             _ => problems.push(invalid(format!("the variable `{}` must be a string", entry.key), &entry.value.span)),
         }
     }
+
     values
 }
 
@@ -175,6 +179,7 @@ impl Case {
         let mut fields = Fields::of(node, "a case")?;
         let name = fields.parsed("name", "a string", problems, |text| Some(text.to_owned()));
         let start_us = fields.parsed("at", TIME, problems, time_us).unwrap_or(0);
+
         let mut given = Vec::new();
         match fields.get("given") {
             Some(node) if node.items().is_some() => {
@@ -185,6 +190,7 @@ impl Case {
             Some(node) => steps(node, false, &mut given, problems),
             None => {}
         }
+
         let mut wanted = Vec::new();
         if let Some(node) = fields.get("expect") {
             match node.entries() {
@@ -196,31 +202,38 @@ impl Case {
                 None => problems.push(invalid(format!("`expect` must be a map of sinks, not {}", node.kind()), &node.span)),
             }
         }
+
         let mut count = |key| {
             let span = fields.get(key)?.span.clone();
             let rows = fields.parsed(key, "a number of rows", problems, |text| text.parse().ok())?;
             Some(Count { rows, span })
         };
+
         let late = count("late");
         let rejected = count("rejected");
         let fails = fields.parsed("fails", "the code of an error, such as TR-2002", problems, |text| {
             Code::ALL.iter().copied().find(|code| code.to_string().eq_ignore_ascii_case(text))
         });
+
         let is_open = fields.parsed("end", "open or bounded", problems, |text| match text {
             "open" => Some(true),
             "bounded" => Some(false),
             _ => None,
         });
+
         fields.finish(problems);
         let Some(name) = name else { return Err(invalid("the case has no `name`", &node.span)) };
+
         if wanted.is_empty() && late.is_none() && rejected.is_none() && fails.is_none() && problems.is_empty() {
             return Err(invalid(format!("the case '{name}' expects nothing"), &node.span)
                 .hint("add `expect:` with a sink and its rows, or `[]` for no rows"));
         }
+
         if fails.is_some() && (!wanted.is_empty() || late.is_some() || rejected.is_some()) {
             return Err(invalid(format!("the case '{name}' expects both a failure and rows"), &node.span)
                 .hint("`fails` cannot be combined with `expect`, `late` or `rejected`"));
         }
+
         let is_open = is_open.unwrap_or(false);
         Ok(Self { name, span: node.span.clone(), start_us, given, wanted, late, rejected, fails, is_open })
     }
@@ -244,6 +257,7 @@ fn steps(node: &Node, has_clock: bool, steps: &mut Vec<Step>, problems: &mut Vec
         problems.push(invalid(format!("`given` must be {wanted}, not {}", node.kind()), &node.span));
         return;
     };
+
     for entry in entries {
         // A table may have any name; rows are never a single value.
         let text = entry.value.text().filter(|_| has_clock);
@@ -260,6 +274,7 @@ fn steps(node: &Node, has_clock: bool, steps: &mut Vec<Step>, problems: &mut Vec
             }
             _ => Rows::read(&entry.value, problems).map(|rows| Step::Rows(named(entry), rows)),
         };
+
         match step {
             Ok(step) => steps.push(step),
             Err(problem) => problems.push(problem),
@@ -325,6 +340,7 @@ impl Row {
             return Err(invalid(format!("a row must be a map of columns, not {}", node.kind()), &node.span)
                 .hint("write {COLUMN: VALUE, …}"));
         };
+
         if let [only] = entries
             && let Some(kind) = KINDS.into_iter().find(|kind| kind.short() == only.key)
         {
@@ -333,6 +349,7 @@ impl Row {
             };
             return Ok(Self { kind: Some(kind), columns: columns.to_vec(), span: node.span.clone() });
         }
+
         Ok(Self { kind: None, columns: entries.to_vec(), span: node.span.clone() })
     }
 }
@@ -345,6 +362,7 @@ impl Wanted {
             let rows = Rows::Inline(InlineRows::read(node, problems)?);
             return Ok(Self { sink, rows, is_ordered: false, is_changes: false, columns: None, tolerance: 0.0 });
         }
+
         let mut fields = Fields::of(node, "a sink's expected output")?;
         let rows = Rows::in_fields(&mut fields, node, problems);
         let is_ordered = fields.flag("ordered", problems);
@@ -352,6 +370,7 @@ impl Wanted {
         let tolerance = fields.parsed("tolerance", "a non-negative number", problems, |text| {
             text.parse().ok().filter(|tolerance: &f64| tolerance.is_finite() && *tolerance >= 0.0)
         });
+
         let columns = fields.get("columns").map(|node| {
             let names: Option<Vec<Named>> = node
                 .items()
@@ -359,6 +378,7 @@ impl Wanted {
                 .and_then(Iterator::collect);
             names.filter(|names| !names.is_empty()).ok_or_else(|| invalid("`columns` must be a list of names", &node.span))
         });
+
         fields.finish(problems);
         Ok(Self { sink, rows: rows?, is_ordered, is_changes, columns: columns.transpose()?, tolerance: tolerance.unwrap_or(0.0) })
     }
@@ -392,14 +412,17 @@ cases:
     end: open
     late: 1
 ";
+
         let file = TestFile::parse(text).unwrap();
         let case = &file.cases[0];
         assert_eq!((case.start_us, case.is_open, case.late.as_ref().unwrap().rows), (1_767_268_800_000_000, true, 1));
+
         let [Step::Rows(orders, Rows::Inline(rows)), Step::Advance(wait), Step::MoveTo(us, _), Step::Rows(at, _)] =
             &case.given[..]
         else {
             panic!("{:?}", case.given)
         };
+
         assert_eq!((orders.name.as_str(), at.name.as_str(), wait.as_secs()), ("orders", "at", 10));
         assert_eq!((rows.rows[0].kind, rows.rows[1].kind), (None, Some(RowKind::UpdateAfter)));
         assert_eq!(*us, case.start_us - 59 * 60 * 1_000_000);

@@ -25,6 +25,7 @@ pub(super) fn apply(text: &str, mut edits: Vec<Edit>) -> String {
         out.push_str(&edit.text);
         at = edit.span.end.max(at);
     }
+
     out + &text[at..]
 }
 
@@ -48,10 +49,12 @@ pub(super) fn edits(
     let Some(marker) = marker.filter(|_| !list.is_flow && !comparison.is_out_of_order) else {
         return vec![whole(text, list, came.iter().map(|row| row_text(&columns.names, row)).collect())];
     };
+
     let kept = list.rows.len() - comparison.differences.iter().filter(|one| matches!(one, Difference::Missing(_))).count();
     if kept == 0 {
         return vec![whole(text, list, (0..came.len()).map(row).collect())];
     }
+
     let mut edits = Vec::new();
     let mut added = String::new();
     for difference in &comparison.differences {
@@ -64,6 +67,7 @@ pub(super) fn edits(
             Difference::Extra(other) => added += &format!("{marker}- {}\n", row(other)),
         }
     }
+
     if !added.is_empty() {
         // Append after the last row, even if that row is removed.
         let end = line_end(text, list.span.end);
@@ -72,6 +76,7 @@ pub(super) fn edits(
         }
         edits.push(Edit { span: end..end, text: added });
     }
+
     edits
 }
 
@@ -86,18 +91,22 @@ fn whole(text: &str, list: &InlineRows, rows: Vec<String>) -> Edit {
         let colon = colon.map_or(span.start, |colon| colon + 1);
         span = colon..colon;
     }
+
     let blank = if is_nothing { " " } else { "" };
     if rows.is_empty() || list.is_in_flow {
         return Edit { span, text: format!("{blank}[{}]", rows.join(", ")) };
     }
+
     let line = &text[line_start(text, span.start)..span.start];
     if !list.is_flow {
         // It begins at its first `-`.
         return Edit { span, text: format!("- {}", rows.join(&format!("\n{line}- "))) };
     }
+
     // List items are indented deeper than their key, which may itself follow the `-` of an outer list.
     let depth = line.chars().take_while(|c| *c == ' ' || *c == '-').count() + 2;
     let lines: String = rows.iter().map(|row| format!("\n{}- {row}", " ".repeat(depth))).collect();
+
     // Also remove the whitespace before the brackets.
     let start = span.start - (text[..span.start].len() - text[..span.start].trim_end_matches(' ').len());
     Edit { span: start..span.end, text: lines }
@@ -136,11 +145,13 @@ mod tests {
         let Rows::Inline(list) = &file.cases[0].wanted[0].rows else { panic!("{file:?}") };
         let wanted = list.rows.iter().map(|row| row.columns.iter().map(|entry| entry.value.text().unwrap().to_owned()).collect());
         let wanted: Vec<_> = wanted.map(|cells| SinkRow { kind: None, cells, moment: 0 }).collect();
+
         let row = |(at, text): (usize, &&str)| SinkRow {
             kind: None,
             cells: text.split(' ').map(str::to_owned).collect(),
             moment: at as u64,
         };
+
         let came: Vec<_> = came.iter().enumerate().map(row).collect();
         let fields = vec![Field::new("k", DataType::Int64, true), Field::new("v", DataType::Int64, true)];
         let columns = SinkColumns::new(&Arc::new(Schema::new(fields)), vec![0, 1]);
@@ -166,6 +177,7 @@ cases:
         - {k: 4,   v: 40}
     late: 0  # last
 ";
+
         let wanted = "\
 # Why
 cases:
@@ -193,13 +205,16 @@ cases:
         );
         assert_eq!(updated(&format!("{head} {{s: []}}\n"), &["1 2"], false), format!("{head} {{s: [{{k: 1, v: 2}}]}}\n"));
         assert_eq!(updated(&format!("{head}\n      s:{rows}"), &[], false), format!("{head}\n      s:\n        []\n"));
+
         let turned = "\n        - {k: 3, v: 4}\n        - {k: 1, v: 2}\n";
         assert_eq!(
             updated(&format!("{head}\n      s: {{ordered: true, rows: []}}\n"), &["1 2"], true).matches("k: 1").count(),
             1
         );
+
         let nested = |rows: &str| format!("{head}\n      s:\n       rows:{rows}       ordered: true\n");
         assert_eq!(updated(&nested(rows), &["3 4", "1 2"], true), nested(turned));
+
         // No line break after the last row.
         assert_eq!(
             updated(&format!("{head}\n      s:\n        - {{k: 1, v: 2}}"), &["1 2", "3 4"], false),

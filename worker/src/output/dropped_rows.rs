@@ -89,6 +89,7 @@ fn text(node: &NodeDrops) -> String {
             text.push_str(&format!("    for example {example}\n"));
         }
     }
+
     text
 }
 
@@ -109,6 +110,7 @@ mod tests {
             origin: "bids.csv".to_owned(),
             position: Some(7),
         };
+
         let mut node = NodeProgress::new(NodeId(0), "bids", NodeKind::Source);
         node.rejected = if rejected > 0 { vec![(Code::FieldType, rejected)] } else { vec![] };
         node.rows_in = rows_in;
@@ -121,6 +123,7 @@ mod tests {
     fn only_what_lost_most_is_warned_of() {
         assert_eq!(LeftOut::of(&progress(0, 0, 0)), None);
         assert_eq!(LeftOut::of(&progress(2000, 1000, 0)), None);
+
         let warning = LeftOut::of(&progress(2000, 1000, 1)).unwrap();
         insta::assert_snapshot!(warning.render(LogFormat::Text), @r"
         warning: bids dropped most of its input (1 001 of 2 000 rows)
@@ -128,6 +131,7 @@ mod tests {
             for example bids.csv, line 7: invalid price
           1 with TR-2007 Late row
         ");
+
         let line: serde_json::Value = serde_json::from_str(&warning.render(LogFormat::Json)).unwrap();
         assert_eq!((&line["rows"], &line["causes"][0]["code"]), (&1001.into(), &"TR-3105".into()));
     }

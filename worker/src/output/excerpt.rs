@@ -33,6 +33,7 @@ impl Excerpt {
         let mut offset = own_start.checked_sub(1).map_or(0, line_start);
         let first_line = source[..offset].matches('\n').count();
         let column = source[own_start..span.start].chars().count();
+
         let mut text = String::new();
         let mut start = 0;
         let mut end = 0;
@@ -43,6 +44,7 @@ impl Excerpt {
             if skipped > 0 {
                 text.push('…');
             }
+
             let mut chars = content.char_indices().skip(skipped);
             let kept: Vec<_> = chars.by_ref().take(LINE_CHARS_MAX).collect();
             let line_break = (content.len() < line.len()).then_some((content.len(), '\n'));
@@ -52,11 +54,14 @@ impl Excerpt {
                 start = if offset + at < span.start { text.len() } else { start };
                 end = if offset + at < span.end { text.len() } else { end };
             }
+
             if offset > span.end {
                 break;
             }
+
             offset += line.len();
         }
+
         Self { name: name.to_owned(), text, span: start..end, first_line, column }
     }
 }

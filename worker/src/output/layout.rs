@@ -49,16 +49,19 @@ impl Layout {
             };
             self.columns.iter().map(narrow).collect()
         };
+
         let space = |column: &Column| column.width + SEPARATOR.len();
         let fits = |columns: &Vec<Column>| columns.iter().map(space).sum::<usize>() <= screen + 1;
         if let Some(columns) = (CELL_WIDTH_MIN..=CELL_WIDTH_MAX).rev().map(narrowed).find(fits) {
             return Self { columns, gap: None, truncates: true };
         }
+
         // Take columns alternately from the start and the end.
         let mut columns = narrowed(CELL_WIDTH_WITH_GAP);
         let mut first = 0;
         let mut last = columns.len();
         let mut used = 1 + SEPARATOR.len();
+
         while first < last {
             let next = if first <= columns.len() - last { first } else { last - 1 };
             used += space(&columns[next]);
@@ -67,11 +70,13 @@ impl Layout {
             }
             if next == first { first += 1 } else { last -= 1 }
         }
+
         let gap = (last < columns.len()).then_some(first);
         columns.drain(first..last);
         for column in &mut columns {
             column.width = column.width.min(screen);
         }
+
         Self { columns, gap, truncates: true }
     }
 
@@ -119,6 +124,7 @@ impl Layout {
             let cell = truncate(&cells[column.index], if self.truncates { column.width } else { usize::MAX });
             line.push_str(&pad(&cell, column.width, column.is_numeric));
         }
+
         line.truncate(line.trim_end().len());
         line + "\n"
     }
@@ -135,6 +141,7 @@ pub(crate) fn truncate(text: &str, width: usize) -> String {
     if text.len() <= width || text.width() <= width {
         return text.to_owned();
     }
+
     let mut used = 0;
     let fits = |c: &char| {
         used += c.width().unwrap_or(0);
@@ -167,6 +174,7 @@ mod tests {
         let is_text = [true, true, false, false, false, true, true, false, false];
         let layout = || Layout::new(&headers, &rows, &is_text.map(|is_text| !is_text));
         assert!(layout().fit(100, &is_text).shown_columns() < headers.len());
+
         let [_, right] = layout().in_two(100, &is_text).expect("both halves fit");
         assert_eq!(right.ruled_line(&rows[0]), format!(" created_at | {time} | {time} | 7012.125 | 1204.331\n"));
         assert!(layout().in_two(40, &is_text).is_none());

@@ -92,10 +92,12 @@ impl Node {
     fn facts(&self) -> Vec<String> {
         let mut facts = vec![self.changelog.clone()];
         facts.extend(self.details.iter().cloned());
+
         if self.kind == "Chain" && self.details.is_empty() {
             let names: Vec<&str> = self.columns.iter().map(|column| column.name.as_str()).collect();
             facts.push(format!("project {}", names.join(", ")));
         }
+
         facts.extend((!self.keys.is_empty()).then(|| format!("keys: {}", self.keys.join(", "))));
         facts.extend(self.time.as_ref().map(|time| format!("time: {time}")));
         facts.extend(self.state.as_ref().map(|state| format!("state: {state}; {}", self.bound)));
@@ -133,6 +135,7 @@ pub(crate) fn html(explained: &str, title: &str) -> serde_json::Result<String> {
          <table>\n<tr><th>node<th>details<th>columns\n",
         draw(&plan)
     );
+
     for node in &plan.nodes {
         let facts: Vec<_> = node.facts().iter().map(|fact| escaped(fact)).collect();
         let columns = node.columns.iter().map(|column| {
@@ -142,6 +145,7 @@ pub(crate) fn html(explained: &str, title: &str) -> serde_json::Result<String> {
         let columns: Vec<_> = columns.collect();
         let _ = writeln!(page, "<tr><td>{}<td>{}<td>{}", escaped(&node.name), facts.join("<br>"), columns.join("<br>"));
     }
+
     page.push_str("</table>\n</html>\n");
     Ok(page)
 }
@@ -157,6 +161,7 @@ fn draw(plan: &Plan) -> String {
          <style>{STYLE}</style>\n<defs><marker id=\"arrow\" viewBox=\"0 0 8 8\" refX=\"7\" refY=\"4\" markerUnits=\"userSpaceOnUse\" \
          markerWidth=\"10\" markerHeight=\"10\" orient=\"auto\"><path d=\"M0 0 8 4 0 8z\"/></marker></defs>\n"
     );
+
     for node in &plan.nodes {
         let to = &boxes[node.id];
         let count = node.inputs.len();
@@ -167,6 +172,7 @@ fn draw(plan: &Plan) -> String {
             let x2 = to.x + to.width * (at + 1) / (count + 1);
             let y2 = to.y;
             let middle = usize::midpoint(y1, y2);
+
             let is_local = input.exchange == "local";
             let class = if is_local { "" } else { " class=\"exchange\"" };
             let _ =
@@ -182,6 +188,7 @@ fn draw(plan: &Plan) -> String {
             }
         }
     }
+
     for node in &plan.nodes {
         let NodeBox { lines, x, y, width, height } = &boxes[node.id];
         let all = escaped(&node.facts().join("\n"));
@@ -190,6 +197,7 @@ fn draw(plan: &Plan) -> String {
             "<g class=\"{}\"><title>{all}</title><rect x=\"{x}\" y=\"{y}\" width=\"{width}\" height=\"{height}\"/>",
             node.class()
         );
+
         for (at, line) in lines.iter().enumerate() {
             let class = if at == 0 { "name" } else { "quiet" };
             let y = y + PADDING + LINE * at + 12;
@@ -197,11 +205,13 @@ fn draw(plan: &Plan) -> String {
         }
         out.push_str("</g>\n");
     }
+
     for (at, (class, meaning)) in LEGEND.iter().enumerate() {
         let y = legend_y + at * LINE;
         let _ = writeln!(out, "<g class=\"{class}\"><rect x=\"{GAP_X}\" y=\"{y}\" width=\"24\" height=\"12\"/></g>");
         let _ = writeln!(out, "<text class=\"quiet\" x=\"{}\" y=\"{}\">{meaning}</text>", GAP_X + 32, y + 10);
     }
+
     let _ = writeln!(out, "<text class=\"quiet\" x=\"{GAP_X}\" y=\"{}\">{ARROW_LEGEND}</text>", height - GAP_X + 10);
     out.push_str("</svg>\n");
     out
@@ -212,6 +222,7 @@ fn arrange(plan: &Plan) -> Vec<NodeBox> {
     let count = plan.nodes.len();
     let mut rows: Vec<Vec<usize>> = Vec::new();
     let mut row_of = vec![0; count];
+
     // Inputs come before the nodes that read them.
     for node in &plan.nodes {
         let row = node.inputs.iter().map(|input| row_of[input.from] + 1).max().unwrap_or(0);
@@ -221,6 +232,7 @@ fn arrange(plan: &Plan) -> Vec<NodeBox> {
         }
         rows[row].push(node.id);
     }
+
     let mut boxes: Vec<NodeBox> = vec![NodeBox::default(); count];
     for node in &plan.nodes {
         let facts = node.facts();
@@ -229,14 +241,17 @@ fn arrange(plan: &Plan) -> Vec<NodeBox> {
             lines.truncate(LINES_MAX - 1);
             lines.push("…".to_owned());
         }
+
         let longest = lines.iter().map(|line| line.chars().count()).max().unwrap_or(0);
         let place = &mut boxes[node.id];
         place.width = longest * CHARACTER + 2 * PADDING + 8;
         place.height = lines.len() * LINE + 2 * PADDING;
         place.lines = lines;
     }
+
     let row_width = |row: &[usize], boxes: &[NodeBox]| row.iter().map(|id| boxes[*id].width + GAP_X).sum::<usize>();
     let widest = rows.iter().map(|row| row_width(row, &boxes)).max().unwrap_or(0);
+
     let mut y = GAP_X;
     for row in &mut rows {
         let middle = |id: &usize| {
@@ -247,6 +262,7 @@ fn arrange(plan: &Plan) -> Vec<NodeBox> {
         row.sort_by_key(middle);
         let mut x = GAP_X + (widest - row_width(row, &boxes)) / 2;
         let height = row.iter().map(|id| boxes[*id].height).max().unwrap_or(0);
+
         for id in row.iter() {
             boxes[*id].x = x;
             boxes[*id].y = y;
@@ -254,6 +270,7 @@ fn arrange(plan: &Plan) -> Vec<NodeBox> {
         }
         y += height + GAP_Y;
     }
+
     boxes
 }
 
@@ -275,6 +292,7 @@ fn wrapped(line: &str) -> Vec<String> {
             }
         }
     }
+
     lines
 }
 
@@ -300,6 +318,7 @@ fn escaped(text: &str) -> String {
             c => out.push(c),
         }
     }
+
     out
 }
 
@@ -328,6 +347,7 @@ mod tests {
         let is_below = |a: usize, b: usize| boxes[a].y >= boxes[b].y + boxes[b].height;
         assert!(is_below(2, 0) && is_below(2, 1) && is_below(3, 2));
         assert!(boxes[1].x >= boxes[0].x + boxes[0].width, "sources overlap");
+
         let picture = svg(&plan.to_string()).unwrap();
         assert_eq!(picture.matches("<rect").count(), 4 + LEGEND.len());
         assert_eq!(picture.matches("marker-end").count(), 3);

@@ -103,10 +103,12 @@ pub fn source_line(source: &SourceObservation, rate: f64, now_us: i64) -> String
     if let Some(total) = source.rows_total.filter(|total| *total > 0) {
         line += &format!(" of {} ({:.0} %)", grouped(total), 100.0 * source.rows as f64 / total as f64);
     }
+
     if let Some(total) = source.bytes_total.filter(|total| *total > 0) {
         line += &format!("  {} of {} ({:.0} %)", bytes(source.bytes), bytes(total), 100.0 * source.bytes as f64 / total as f64);
     }
     line += &format!("  {}/s", short_count(rate));
+
     if let Some(watermark) = source.watermark_us {
         line += &format!("  watermark {}", timestamp(watermark));
         // A watermark that is years old indicates historical data, not lag.
@@ -115,9 +117,11 @@ pub fn source_line(source: &SourceObservation, rate: f64, now_us: i64) -> String
             line += &format!("  lag {}", duration(Duration::from_micros(behind.unsigned_abs())));
         }
     }
+
     if let Some(rows) = source.lag_rows {
         line += &format!("  {} rows behind", grouped(rows));
     }
+
     line
 }
 
@@ -134,6 +138,7 @@ pub fn silence_text(silent: &SilentSource) -> String {
              partition. To let them close, {remedy} or use fewer cores"
         );
     }
+
     let whose = match split {
         Some(split) => format!("{split} of `{source}` has had no rows"),
         None => format!("`{source}` has had no new rows"),
@@ -179,6 +184,7 @@ impl Silences {
             if is_new && silent.time < least {
                 continue;
             }
+
             let text = silence_text(silent);
             if is_new {
                 news.push(text.clone());
@@ -186,6 +192,7 @@ impl Silences {
             self.reported.insert(silent.source.clone(), silent.time);
             self.current.insert(silent.source.clone(), text);
         }
+
         news
     }
 
@@ -250,6 +257,7 @@ pub(crate) fn json_line_with(now: &Observation, rates: &Rates, rows_late: u64) -
         watermark_us: source.watermark_us,
         lag_rows: source.lag_rows,
     });
+
     let record = ProgressRecord {
         level: "info",
         event: "progress",
@@ -261,6 +269,7 @@ pub(crate) fn json_line_with(now: &Observation, rates: &Rates, rows_late: u64) -
         state_bytes: now.state_bytes,
         sources: sources.collect(),
     };
+
     // A struct of strings and numbers always serializes.
     serde_json::to_string(&record).unwrap_or_default()
 }
@@ -277,6 +286,7 @@ pub fn grouped(number: u64) -> String {
         }
         out.push_str(&digits[at..at + 3]);
     }
+
     out
 }
 
@@ -353,6 +363,7 @@ impl Live {
             bar.set_prefix(pad(&truncate(name, width), width, false));
             bar
         };
+
         let bars = sources
             .iter()
             .map(|s| {
@@ -360,6 +371,7 @@ impl Live {
                 line(&s.name, if total.is_some() { TEMPLATE_KNOWN } else { TEMPLATE_OPEN }, total)
             })
             .collect();
+
         let sinks = line("out", TEMPLATE_OPEN, None);
         Self { board, sources: bars, sinks }
     }
@@ -380,6 +392,7 @@ impl Live {
             bar.set_message(source_line(source, *rate, now_us));
             bar.tick();
         }
+
         self.sinks.set_message(sinks_line(now, rates.out) + remark);
         self.sinks.tick();
     }
@@ -430,9 +443,11 @@ mod tests {
         assert_eq!(source_line(&source, 1234.0, 0), "1 000 rows of 4 000 (25 %)  1.2 k/s");
         let file = SourceObservation { rows_total: None, bytes: 1 << 20, bytes_total: Some(4 << 20), ..source.clone() };
         assert_eq!(source_line(&file, 1234.0, 0), "1 000 rows  1.0 MiB of 4.0 MiB (25 %)  1.2 k/s");
+
         source.watermark_us = Some(1_700_000_000_000_000);
         let line = source_line(&source, 0.0, 1_700_000_002_500_000);
         assert!(line.ends_with("watermark 2023-11-14 22:13:20  lag 2.50 s"), "{line}");
+
         let old = source_line(&source, 0.0, 1_800_000_000_000_000);
         assert!(old.ends_with("watermark 2023-11-14 22:13:20"), "{old}");
         assert_eq!(sinks_line(&at(1, 0, 12_345), 12_345.0), "12 345 rows  12.3 k/s  state 3.0 MiB");
@@ -463,6 +478,7 @@ mod tests {
                 "partition 3 of `bids` has had no rows for 2 min 5 s: windows that end after 2023-11-14 22:13:20 stay"
             )
         );
+
         assert!(text.contains("'scan.watermark.idle-timeout' = '30 s'"), "{text}");
         let text = silence_text(&silent(125, None, Watermark::MIN));
         assert!(text.starts_with("core 1 has had no input from `bids` for 2 min 5 s: windows cannot close"), "{text}");

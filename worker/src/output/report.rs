@@ -156,12 +156,14 @@ pub fn render(errors: &[Located], style: Style) -> String {
             LogFormat::Json => render_json(error, &mut out),
         }
     }
+
     if let Some(more) = errors.len().checked_sub(ERRORS_SHOWN_MAX).filter(|n| *n > 0) {
         out.push_str(&match style.format {
             LogFormat::Text => format!("… and {more} more errors\n"),
             LogFormat::Json => format!("{}\n", serde_json::json!({"level": "error", "errors_not_shown": more})),
         });
     }
+
     out
 }
 
@@ -172,12 +174,14 @@ fn render_text(error: &Located, style: Style, out: &mut String) {
             self.1.debug(self.0, f)
         }
     }
+
     let theme = if style.is_terminal { GraphicalTheme::unicode() } else { GraphicalTheme::unicode_nocolor() };
     let handler = GraphicalReportHandler::new_themed(theme)
         .with_width(style.width.clamp(40, 160))
         .with_links(false)
         .with_context_lines(1)
         .with_wrap_lines(true);
+
     let text = Shown(error, handler).to_string();
     out.push_str(text.trim_matches('\n'));
     out.push_str("\n\n");
@@ -190,6 +194,7 @@ fn render_json(error: &Located, out: &mut String) {
         let (end_line, end_column) = error.line_and_column(place.end);
         PlaceFields { file: &error.source.name, line, column, end_line, end_column }
     });
+
     let line = ErrorLine {
         level: "error",
         code: diagnostic.code.to_string(),
@@ -199,6 +204,7 @@ fn render_json(error: &Located, out: &mut String) {
         place,
         page: format!("docs/errors/{}.md", diagnostic.code),
     };
+
     // A struct of strings and numbers always serializes; if it ever fails, the message must still be printed.
     out.push_str(
         &serde_json::to_string(&line).unwrap_or_else(|_| format!("{{\"level\":\"error\",\"code\":\"{}\"}}", diagnostic.code)),
@@ -296,6 +302,7 @@ mod tests {
         let start = sql.find("nope").unwrap();
         let text = render_at(&sql, start, start + 4);
         assert!(text.len() < 2000 && text.contains("[a.sql:4:100001]"), "{text}");
+
         let column = |part: &str| text.lines().find_map(|line| Some(line.split_once(part)?.0.chars().count()));
         assert_eq!(column("nope"), column(" ────").map(|column| column + 1), "{text}");
         let tall = "SELECT\n".repeat(100_000);

@@ -33,6 +33,7 @@ impl ResultTable {
         let ordered = result.ordered_rows()?;
         let is_ordered = ordered.is_some();
         let net = ordered.map_or_else(|| result.rows(), Ok)?;
+
         let indexes = if is_ordered { (0..net.num_rows()).collect() } else { sorted(&net.rows) };
         let mut order = Vec::new();
         for index in indexes {
@@ -40,6 +41,7 @@ impl ResultTable {
                 .map_err(|_| Diagnostic::new(Code::NegativeWeight, "the result retracts a row that was never inserted"))?;
             order.extend(std::iter::repeat_n(index, weight));
         }
+
         Ok(Self { rows: to_local_time(&net.rows, result.zone)?, order })
     }
 
@@ -55,13 +57,16 @@ impl ResultTable {
         let schema = rows.schema();
         let formatters = formatters(&rows)?;
         let numeric = schema.fields().iter().enumerate().filter(|(_, f)| f.data_type().is_numeric()).map(|(i, _)| i);
+
         let mut table = TextTable::new(schema.fields().iter().map(|f| f.name().as_str())).numeric(numeric);
         if is_terminal {
             table = table.for_terminal();
         }
+
         for index in &self.order {
             table.row(formatters.iter().map(|formatter| formatter.value(*index).to_string()));
         }
+
         Ok(format!("{}({})\n\n", table.with_rule(), counted(self.order.len() as u64, "row")))
     }
 }
@@ -81,6 +86,7 @@ pub(crate) fn to_local_time(rows: &RecordBatch, zone: Zone) -> Result<RecordBatc
     if zone.is_utc() {
         return Ok(rows.clone());
     }
+
     let failed = |error| Diagnostic::new(Code::Internal, format!("cannot convert to time zone {zone}: {error}"));
     let zone: Arc<str> = zone.to_string().into();
     let fields = rows.schema().fields().iter().map(|field| in_zone(field, &zone)).collect::<Vec<_>>();
@@ -112,10 +118,12 @@ fn sorted(rows: &RecordBatch) -> Vec<usize> {
     if fields.is_empty() || !RowConverter::supports_fields(&fields) {
         return order;
     }
+
     let encoded = RowConverter::new(fields).and_then(|converter| converter.convert_columns(rows.columns()));
     if let Ok(encoded) = encoded {
         order.sort_by(|a, b| encoded.row(*a).cmp(&encoded.row(*b)));
     }
+
     order
 }
 
@@ -134,8 +142,10 @@ mod tests {
             ("n", Arc::new(Int64Array::from(vec![10, 5, 7])) as ArrayRef, true),
         ])
         .unwrap();
+
         let order = sorted(&rows);
         assert_eq!(order, [2, 1, 0], "NULL behind every text");
+
         let table = ResultTable { rows, order: vec![2, 1, 0, 0] };
         insta::assert_snapshot!(table.render(false).unwrap(), @r"
          at                      | k    |  n

@@ -107,12 +107,15 @@ impl Summary {
                 String::new()
             }
         };
+
         let rate = format!("{} rows/s", short_count(self.rows_in_per_second()));
         lines.push(("rows in", format!("{}  {rate}{}", grouped(sum(&self.rows_in)), by_name(&self.rows_in))));
+
         // Rows that the sink got before it failed may not all be on its disk.
         let unsure = matches!(self.ending, Ending::Failed | Ending::Aborted) && sum(&self.rows_out) > 0;
         let given = if unsure { "  sent to sinks, possibly not all written" } else { "" };
         lines.push(("rows out", format!("{}{}{given}", grouped(sum(&self.rows_out)), by_name(&self.rows_out))));
+
         let late: Vec<_> = self.late.iter().filter(|(_, n)| *n > 0).map(|(name, n)| format!("{name} {}", grouped(*n))).collect();
         let late = if late.is_empty() {
             "0".to_owned()
@@ -120,22 +123,26 @@ impl Summary {
             format!("{}  ({}): {}", grouped(sum(&self.late)), late.join(", "), Code::LateRow)
         };
         lines.push(("late", late));
+
         let rejected: u64 = self.rejected.iter().map(|(_, _, n)| n).sum();
         lines.push(("rejected", grouped(rejected)));
         for (name, code, count) in self.rejected.iter().filter(|(_, _, n)| *n > 0) {
             lines.push(("", format!("{} at {name}: {code} {}", grouped(*count), code.title())));
         }
+
         let cores = if self.cores == 1 { "1 core".to_owned() } else { format!("{} cores", self.cores) };
         lines.push(("time", format!("{} on {cores}", duration(self.elapsed))));
         if let Some(peak) = self.memory_peak_bytes {
             lines.push(("peak memory", bytes(peak)));
         }
+
         let verb = match self.ending {
             Ending::Finished => "finished",
             Ending::Stopped => "stopped and drained",
             Ending::Aborted => "aborted before draining; totals so far",
             Ending::Failed => "failed; totals so far",
         };
+
         let body: String = lines.iter().map(|(label, text)| format!("  {label:<13}{text}\n")).collect();
         format!("{} {verb}\n{body}", self.job)
     }
@@ -147,6 +154,7 @@ impl Summary {
             title: code.title(),
             rows: *rows,
         });
+
         let record = SummaryRecord {
             level: "info",
             event: match self.ending {
@@ -169,6 +177,7 @@ impl Summary {
             rejected_by_code: rejected.collect(),
             memory_peak_bytes: self.memory_peak_bytes,
         };
+
         // A struct of strings and numbers always serializes.
         serde_json::to_string(&record).unwrap_or_default()
     }

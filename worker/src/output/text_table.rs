@@ -85,6 +85,7 @@ pub(crate) fn shown(cell: &str, chars_max: usize) -> String {
         }
         if is_control(c) { out.extend(c.escape_default()) } else { out.push(c) }
     }
+
     out
 }
 

@@ -67,6 +67,7 @@ impl<'c> Asker<'c> {
             stdin,
             config: settings.iter().cloned().collect(),
         })?;
+
         Ok(Self {
             console,
             session: session.with_connectors(crate::job::connectors::all()),
@@ -86,10 +87,12 @@ impl<'c> Asker<'c> {
             Ok(statements) => statements,
             Err(errors) => return refused(&errors),
         };
+
         let mut answers = 0;
         for statement in &statements {
             let reading = Arc::new(Reading::default());
             self.interrupt.watch(Some(&reading));
+
             let waiting = Waiting::start(self.console, &reading);
             let started = self.tells_time.then(Instant::now);
             let outcome = self.session.run(statement, &reading).and_then(|reply| {
@@ -104,17 +107,21 @@ impl<'c> Asker<'c> {
                     target,
                 )
             });
+
             self.interrupt.watch(None);
             if let Some(signal) = self.interrupt.signal() {
                 return Asked::Refused(Exit::Interrupted(signal));
             }
+
             for note in &self.session.take_notes() {
                 self.console.info(note);
             }
+
             for note in &self.events.take() {
                 self.console.info(note);
             }
             report_skipped(self.console, &reading);
+
             match outcome {
                 Ok(true) => {}
                 Ok(false) => return Asked::Unread,
@@ -124,6 +131,7 @@ impl<'c> Asker<'c> {
                 }
             }
         }
+
         Asked::Answered
     }
 }

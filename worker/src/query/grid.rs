@@ -81,6 +81,7 @@ impl Grid {
                 || kind.is_nested()
                 || matches!(kind, DataType::Binary | DataType::BinaryView | DataType::LargeBinary)
         };
+
         Self {
             screen,
             zone: answer.zone(),
@@ -114,6 +115,7 @@ impl Grid {
                 self.waiting.push(formatters.iter().map(|formatter| shown(&formatter.value(row).to_string(), most)).collect());
             }
         }
+
         let is_due = self.layout.is_some() || self.waiting.len() >= ALIGNED_ROWS;
         Ok(is_due.then(|| self.lines()))
     }
@@ -133,9 +135,11 @@ impl Grid {
             let _infallible =
                 write!(count, "; {columns} of {} columns: select others by name, or use --format json", self.names.len());
         }
+
         if let Some(started) = self.started {
             let _infallible = write!(count, "; {:.2} s", started.elapsed().as_secs_f64());
         }
+
         let _infallible = writeln!(out, "({count})\n");
         out
     }

@@ -23,6 +23,7 @@ impl Interrupt {
     pub fn listen(signals_max: u8) -> Self {
         let interrupt = Self::default();
         let Some(signals) = crate::run::listen() else { return interrupt };
+
         let shared = interrupt.0.clone();
         let wait = move || {
             let mut count = 0;
@@ -40,6 +41,7 @@ impl Interrupt {
                 }
             }
         };
+
         // If the thread can't be spawned, signals go unnoticed until the query ends.
         drop(std::thread::Builder::new().name("interrupt".to_owned()).spawn(wait));
         interrupt

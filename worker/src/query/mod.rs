@@ -55,6 +55,7 @@ pub(crate) fn run_piped(console: &Console) -> Option<Exit> {
     if std::io::stdin().is_terminal() {
         return None;
     }
+
     let arguments = QueryArgs {
         sql: "-".to_owned(),
         format: None,
@@ -64,6 +65,7 @@ pub(crate) fn run_piped(console: &Console) -> Option<Exit> {
         settings: Vec::new(),
         memory: None,
     };
+
     match stdin::statements() {
         Ok(sql) if sql.trim().is_empty() => None,
         Ok(sql) => Some(on_deep_stack(console, || run_text(console, &arguments, sql))),
@@ -87,10 +89,12 @@ fn run_text(console: &Console, arguments: &QueryArgs, sql: String) -> Exit {
         let error = Diagnostic::new(Code::InvalidConfig, "cannot write Parquet to a terminal");
         return console.refuse_alone(error.hint("write it to a file: -o result.parquet"));
     }
+
     if format == AnswerFormat::Parquet && arguments.output.as_deref().is_some_and(target::is_gzip) {
         let error = Diagnostic::new(Code::InvalidConfig, "cannot compress a Parquet file with gzip");
         return console.refuse_alone(error.hint("remove `.gz`: Parquet has its own compression"));
     }
+
     let opened = Input::for_question(&arguments.sql)
         .and_then(|input| Ok((input, Target::open(arguments.output.as_deref(), arguments.overwrite)?)));
     let (input, mut target) = match opened {
@@ -105,6 +109,7 @@ fn run_text(console: &Console, arguments: &QueryArgs, sql: String) -> Exit {
     asker.format = format;
     asker.is_tsv = arguments.format.is_none() && arguments.output.as_deref().and_then(format_extension).as_deref() == Some("tsv");
     asker.screen = Screen::of(is_terminal, arguments.rows.unwrap_or_default());
+
     let source = SourceText { name: "<query>".to_owned(), text: sql };
     match asker.ask(&source, &mut target) {
         Asked::Answered => match target.finish() {

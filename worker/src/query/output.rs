@@ -67,6 +67,7 @@ impl Output {
                         }
                     }
                 }
+
                 self.waiting.end();
                 let written = target.write_all(grid.finish().as_bytes()).and_then(|()| target.flush());
                 is_read(written, target)
@@ -77,6 +78,7 @@ impl Output {
                 let mut encoder = encoder(is_csv.then_some(if self.is_tsv { "\\t" } else { "," }), &schema)?;
                 let mut text = Vec::new();
                 encoder.start(&mut text);
+
                 while let Some(batch) = answer.next_batch()? {
                     let batch = if is_csv { as_cells(&with_intervals(&batch)?, &schema)? } else { with_intervals(&batch)? };
                     encoder.encode(&batch, None, &mut text)?;
@@ -87,6 +89,7 @@ impl Output {
                         return Ok(false);
                     }
                 }
+
                 self.waiting.end();
                 let written = target.write_all(&text).and_then(|()| target.flush());
                 is_read(written, target)
@@ -121,15 +124,18 @@ fn listed(text: &str, columns: &[&str]) -> String {
     if columns.is_empty() {
         return format!("{}\n", text.trim_end());
     }
+
     let lines = || text.lines().map(|line| line.split('\t'));
     // Omit empty columns.
     let filled = (0..columns.len()).filter(|at| lines().any(|mut cells| cells.nth(*at).is_some_and(|cell| !cell.is_empty())));
     let filled: Vec<usize> = filled.collect();
+
     let mut table = TextTable::new(filled.iter().map(|at| columns[*at]));
     for cells in lines() {
         let cells: Vec<&str> = cells.collect();
         table.row(filled.iter().map(|at| cells.get(*at).copied().unwrap_or_default()));
     }
+
     format!("{}\n", table.with_rule())
 }
 
@@ -141,6 +147,7 @@ fn encoder(delimiter: Option<&str>, schema: &SchemaRef) -> Result<Box<dyn Encode
         ("csv.null-literal", ""),
         ("csv.field-delimiter", delimiter.unwrap_or_default()),
     ];
+
     let options = if delimiter.is_some() { &csv[..] } else { &[("format", "json")] };
     let options = Options::new(options.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned(), None)));
     Format::read(&options)?.encoder(schema)
@@ -181,6 +188,7 @@ fn json_texts(column: &ArrayRef, field: &FieldRef) -> Result<ArrayRef> {
     let mut text = Vec::new();
     encoder(None, &schema)?.encode(&rows, None, &mut text)?;
     let text = String::from_utf8(text).map_err(Diagnostic::internal)?;
+
     // Each line is {"v":…}.
     let values = text.lines().map(|line| line.strip_prefix("{\"v\":").and_then(|rest| rest.strip_suffix('}')));
     Ok(Arc::new(values.map(|value| value.filter(|value| *value != "null")).collect::<StringArray>()))

@@ -33,6 +33,7 @@ impl Pager {
             Ok(child) => self.child = Some(child),
             Err(_) => self.is_off = true,
         }
+
         let begun = std::mem::take(&mut self.begun);
         self.write_all(&begun)
     }
@@ -56,11 +57,13 @@ impl Write for Pager {
         if self.is_off {
             return io::stdout().write(bytes);
         }
+
         self.begun.extend_from_slice(bytes);
         self.lines += bytes.iter().filter(|byte| **byte == b'\n').count();
         if self.lines >= self.height {
             self.start()?;
         }
+
         Ok(bytes.len())
     }
 

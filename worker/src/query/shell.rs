@@ -51,6 +51,7 @@ pub(crate) fn shell(console: &Console) -> Exit {
         .bell_style(BellStyle::None)
         .max_history_size(HISTORY_MAX)
         .map(Builder::build);
+
     let editor = config.and_then(Editor::<Words, DefaultHistory>::with_config);
     let mut editor = match editor {
         Ok(editor) => editor,
@@ -58,19 +59,23 @@ pub(crate) fn shell(console: &Console) -> Exit {
             return console.refuse_alone(Diagnostic::new(Code::Internal, format!("cannot use the terminal: {error}")));
         }
     };
+
     let mut asker = match Asker::new(console, None, None, &[], Interrupt::listen(3)) {
         Ok(asker) => asker,
         Err(errors) => return console.refuse_all(&errors),
     };
     asker.tells_time = true;
     editor.set_helper(Some(Words::new()));
+
     let history = std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".tiderace_history"));
     if let Some(history) = &history {
         // There is no history on the first run.
         drop(editor.load_history(history));
     }
+
     console
         .rows(&format!("tiderace {}: SELECT * FROM 'orders.csv' LIMIT 10;   Type .help for help.\n", env!("CARGO_PKG_VERSION")));
+
     loop {
         let line = match read_statement(console, &mut editor) {
             Ok(line) => line,
@@ -81,6 +86,7 @@ pub(crate) fn shell(console: &Console) -> Exit {
                 break;
             }
         };
+
         let line = line.trim();
         if is_command(line) {
             if !command(console, &mut asker, line.trim_start_matches(['.', '\\'])) {
@@ -89,16 +95,19 @@ pub(crate) fn shell(console: &Console) -> Exit {
         } else if !line.is_empty() {
             ask(console, &mut asker, &SourceText { name: String::new(), text: line.to_owned() });
         }
+
         if let Some(words) = editor.helper_mut() {
             let names = asker.session.names().chain(asker.session.column_names());
             words.names = names.map(str::to_owned).collect();
         }
     }
+
     if let Some(history) = &history
         && let Err(error) = editor.save_history(history)
     {
         console.info(&format!("cannot save the history to {}: {error}", history.display()));
     }
+
     Exit::Success
 }
 
@@ -109,16 +118,19 @@ fn read_statement(console: &Console, editor: &mut Editor<Words, DefaultHistory>)
         if let Some(words) = editor.helper_mut() {
             words.pending.clone_from(&text);
         }
+
         let line = editor.readline(if text.is_empty() { PROMPT } else { CONTINUATION_PROMPT })?;
         if !text.is_empty() && is_stray_command(&text, &line) {
             console.info("the statement is incomplete: end it with `;`, or press Ctrl-C to discard it");
             continue;
         }
+
         text += &line;
         if is_whole(&text) {
             editor.add_history_entry(&text)?;
             return Ok(text);
         }
+
         text.push('\n');
     }
 }
@@ -180,5 +192,6 @@ fn command(console: &Console, asker: &mut Asker<'_>, line: &str) -> bool {
         ("format" | "mode", _) => drop(console.rows("expected a format: table, csv or json\n")),
         _ => drop(console.rows(&format!("unknown command .{line}; type .help for a list\n"))),
     }
+
     true
 }

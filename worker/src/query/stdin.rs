@@ -33,11 +33,13 @@ impl Input {
         if io::stdin().is_terminal() {
             return Ok(Self::Unused);
         }
+
         if let Ok(path) = std::fs::read_link("/proc/self/fd/0")
             && path.is_file()
         {
             return Ok(Self::File(path));
         }
+
         let failed = |error: io::Error| {
             Diagnostic::new(Code::SourceUnavailable, format!("cannot copy stdin to a temporary file: {error}"))
                 .hint("set TMPDIR to a directory with enough space, or save the input to a file and query that")

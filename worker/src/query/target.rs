@@ -54,10 +54,12 @@ impl Target {
         let Some(path) = path.filter(|path| *path != Path::new("-")) else {
             return Ok(Self::Stdout(BufWriter::with_capacity(64 * 1024, io::stdout())));
         };
+
         if path.to_str().is_some_and(s3::is_url) {
             return Err(Diagnostic::new(Code::InvalidConfig, "the output of a query must be a local file")
                 .hint("to write to a bucket, run a job that inserts into a 'filesystem' table"));
         }
+
         match std::fs::metadata(path) {
             Ok(there) if there.is_dir() => {
                 return Err(Diagnostic::new(Code::InvalidConfig, format!("'{}' is a directory", path.display()))
@@ -70,8 +72,10 @@ impl Target {
             }
             _ => {}
         }
+
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let mut builder = tempfile::Builder::new();
+
         // Like any new file, subject to the umask.
         let new = builder.prefix(".tiderace-").permissions(Permissions::from_mode(0o666)).tempfile_in(folder);
         let new = BufWriter::with_capacity(256 * 1024, new.map_err(|error| failed(path, &error))?);

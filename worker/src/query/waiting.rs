@@ -26,16 +26,19 @@ impl Waiting {
         if !console.style.is_terminal || console.style.format == LogFormat::Json {
             return Self(None);
         }
+
         let (ended, end) = channel::<()>();
         let reading = reading.clone();
         let show = move || {
             if end.recv_timeout(SHOW_AFTER) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
+
             let bar = ProgressBar::new_spinner();
             if let Ok(style) = ProgressStyle::with_template("{spinner} {msg}") {
                 bar.set_style(style);
             }
+
             while end.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 // Don't draw over the terminal's echo of Ctrl-C.
                 if reading.is_stopped() {
@@ -47,6 +50,7 @@ impl Waiting {
                 bar.set_message(format!("{} rows read{part} (Ctrl-C to cancel)", grouped(reading.rows())));
                 bar.tick();
             }
+
             bar.finish_and_clear();
         };
         Self(std::thread::Builder::new().name("waiting".to_owned()).spawn(show).ok().map(|thread| (ended, thread)))

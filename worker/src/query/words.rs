@@ -86,6 +86,7 @@ impl Words {
         if s3::is_url(path) {
             return Vec::new();
         }
+
         let mut known = self.columns.borrow_mut();
         let find = || {
             infer::find_with(path, &Given::default(), &crate::job::connectors::all())
@@ -110,6 +111,7 @@ fn open_quote(text: &str) -> Option<(char, usize)> {
         }
         last = c;
     }
+
     open
 }
 
@@ -142,6 +144,7 @@ fn paths(begun: &str) -> Vec<Pair> {
         None if folder.is_empty() => PathBuf::from("."),
         None => PathBuf::from(folder),
     };
+
     let entries = std::fs::read_dir(place).into_iter().flatten().flatten();
     let found = entries.filter_map(|entry| {
         let file = entry.file_name().into_string().ok()?;
@@ -149,6 +152,7 @@ fn paths(begun: &str) -> Vec<Pair> {
         let end = if entry.path().is_dir() { "/" } else { "'" };
         is_meant.then(|| Pair { replacement: format!("{folder}{file}{end}"), display: file + end.trim_matches('\'') })
     });
+
     let mut found: Vec<Pair> = found.take(OFFERED_MAX).collect();
     found.sort_by(|a, b| a.display.cmp(&b.display));
     found
@@ -163,12 +167,14 @@ impl Completer for Words {
         if let Some(('\'', start)) = quote {
             return Ok((start, paths(&before[start..])));
         }
+
         if let Some((command, path)) = before.split_once(' ').filter(|(command, _)| matches!(*command, ".schema" | ".read")) {
             let found = paths(path)
                 .into_iter()
                 .map(|pair| Pair { replacement: pair.replacement.trim_end_matches('\'').to_owned(), ..pair });
             return Ok((command.len() + 1, found.collect()));
         }
+
         let start = before
             .rfind(|c: char| !c.is_alphanumeric() && c != '_')
             .map_or(0, |at| at + before[at..].chars().next().map_or(1, char::len_utf8));
@@ -177,6 +183,7 @@ impl Completer for Words {
         if begun.is_empty() && quote.is_none() {
             return Ok((start, Vec::new()));
         }
+
         let statement = format!("{}{line}", self.pending);
         let files = statement.split('\'').skip(1).step_by(2).filter(|path| path.contains(['.', '/']));
         let columns: Vec<String> = files.flat_map(|path| self.columns(path)).chain(self.names.iter().cloned()).collect();
@@ -186,8 +193,10 @@ impl Completer for Words {
             let pair = |name: &String| Pair { display: name.clone(), replacement: name.replace('"', "\"\"") + "\"" };
             return Ok((start, names.into_iter().map(pair).collect()));
         }
+
         let is_upper = before[start..].chars().all(|c| !c.is_lowercase());
         let keywords = KEYWORDS.iter().map(|word| if is_upper { (*word).to_owned() } else { word.to_lowercase() });
+
         // Mixed case suggests a column: `Uni` is `"Unit Price"` rather than UNION.
         let is_column = !is_upper && before[start..] != begun && columns.iter().any(|name| is_begun(&name));
         let others = self.functions.iter().cloned().chain(keywords).filter(|_| !is_column);
@@ -195,6 +204,7 @@ impl Completer for Words {
         let mut found: Vec<String> =
             words.filter(|word| word.trim_start_matches('"').to_lowercase().starts_with(&begun)).collect();
         found.truncate(OFFERED_MAX);
+
         let mut seen = std::collections::HashSet::new();
         found.retain(|word| seen.insert(word.clone()));
         Ok((start, found.into_iter().map(|word| Pair { display: word.clone(), replacement: word }).collect()))
@@ -239,6 +249,7 @@ mod tests {
     fn words_go_on_as_columns_files_and_functions() {
         let folder = tempfile::tempdir().expect("a folder");
         std::fs::write(folder.path().join("orders.csv"), "Order ID,amount\n1,2\n").expect("a file");
+
         let history = rustyline::history::DefaultHistory::new();
         let complete = |line: &str| {
             let (start, found) = Words::new().complete(line, line.len(), &Context::new(&history)).expect("no error");
@@ -247,8 +258,10 @@ mod tests {
         let path = folder.path().display().to_string();
         let line = format!("SELECT * FROM '{path}/or");
         assert_eq!(complete(&line), (15, vec![format!("{path}/orders.csv'")]));
+
         let line = format!("SELECT * FROM '{path}/orders.csv' WHERE am");
         assert_eq!(complete(&line).1, ["amount"]);
+
         let line = format!("SELECT * FROM '{path}/orders.csv' ORDER BY ord");
         assert_eq!(complete(&line).1, ["\"Order ID\"", "order by"]);
         assert_eq!(complete(&format!("FROM '{path}/orders.csv' SELECT Ord")).1, ["\"Order ID\""]);

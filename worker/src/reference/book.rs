@@ -37,6 +37,7 @@ pub fn pages() -> Vec<(&'static str, String)> {
         summary += &format!("  - [{code}: {}](errors/{code}.md)\n", escaped(code.title()));
         errors += &format!("| [{code}](../errors/{code}.md) | {} |\n", code.title());
     }
+
     vec![
         ("SUMMARY.md", summary),
         ("reference/errors.md", errors),
@@ -83,6 +84,7 @@ mod tests {
                 stale.push(path);
             }
         }
+
         assert!(stale.is_empty(), "docs/{} out of date: run make update", stale.join(", docs/"));
     }
 
@@ -100,6 +102,7 @@ mod tests {
                 }
             }
         }
+
         pages
     }
 
@@ -113,6 +116,7 @@ mod tests {
             .filter(|page| page != "SUMMARY.md" && !summary.contains(&format!("({page})")))
             .collect();
         assert!(missing.is_empty(), "not in docs/SUMMARY.md: {missing:?}");
+
         let mut links: Vec<_> = summary.split("](").skip(1).filter_map(|rest| rest.split(')').next()).collect();
         links.sort_unstable();
         let twice: Vec<_> = links.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]).collect();
@@ -136,6 +140,7 @@ mod tests {
         let root = docs().join("..");
         let mut pages = all_pages();
         pages.extend([root.join("README.md"), root.join("CONTRIBUTING.md")]);
+
         let mut broken = Vec::new();
         for page in &pages {
             let text = std::fs::read_to_string(page).unwrap();
@@ -151,6 +156,7 @@ mod tests {
                 }
             }
         }
+
         assert!(pages.len() > 60 && broken.is_empty(), "{}", broken.join("\n"));
     }
 }

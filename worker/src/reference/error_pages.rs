@@ -26,6 +26,7 @@ pub fn mismatches() -> Vec<String> {
             Some(_) => {}
         }
     }
+
     let known = |number: u16| Code::ALL.iter().any(|code| *code as u16 == number);
     wrong.extend(
         PAGES
@@ -33,6 +34,7 @@ pub fn mismatches() -> Vec<String> {
             .filter(|(n, _)| !known(*n))
             .map(|(n, _)| format!("docs/errors/TR-{n:04}.md documents a code that does not exist")),
     );
+
     wrong
 }
 

@@ -38,6 +38,7 @@ pub fn connectors_text(name: Option<&str>, format: ListFormat) -> Result<String,
             ListFormat::Markdown => connectors().iter().map(spec_markdown).collect::<Vec<_>>().join("\n"),
         });
     };
+
     if let Some(spec) = formats().iter().find(|spec| spec.name.eq_ignore_ascii_case(name)) {
         return Ok(match format {
             ListFormat::Text => format_text(spec),
@@ -45,12 +46,14 @@ pub fn connectors_text(name: Option<&str>, format: ListFormat) -> Result<String,
             ListFormat::Markdown => format_markdown(spec),
         });
     }
+
     let spec = crate::job::connectors::all().specs().find(|spec| spec.name.eq_ignore_ascii_case(name)).ok_or_else(|| {
         let names: Vec<_> = connectors().iter().map(|spec| spec.name).collect();
         let formats: Vec<_> = formats().iter().map(|spec| spec.name).collect();
         Connectors::how_to_get(name)
             .unwrap_or_else(|| format!("available connectors: {}; available formats: {}", names.join(", "), formats.join(", ")))
     })?;
+
     Ok(match format {
         ListFormat::Text => spec_text(spec),
         ListFormat::Json => pretty(&spec_json(spec)),
@@ -67,10 +70,12 @@ fn all_text() -> String {
     for spec in &connectors() {
         table.row([spec.name, roles(spec), spec.doc]);
     }
+
     let mut of_formats = TextTable::new(["format", "changes", "description"]);
     for spec in &formats() {
         of_formats.row([spec.name, change_kinds(spec), spec.doc]);
     }
+
     format!("{}\n{}\nRun `tiderace connectors NAME` to see the options of one.\n", table.plain(), of_formats.plain())
 }
 
@@ -112,6 +117,7 @@ pub fn everything_markdown() -> String {
         options_markdown(WATERMARK_OPTIONS),
         options_markdown(LOOKUP_OPTIONS)
     );
+
     let connectors = connectors();
     let formats = formats();
     let sections = connectors.iter().map(spec_markdown).chain(formats.iter().map(format_markdown));
@@ -145,6 +151,7 @@ fn all_functions() -> Vec<Listed> {
         aliases: f.aliases,
         doc: without_links(&f.doc),
     });
+
     let basic = AggregateFunction::NAMES.iter().map(|(function, names)| (*names, function.usage().0, function.usage().1));
     let aggregate = basic.chain(statistic::REFERENCE.iter().copied()).map(|(names, signature, doc)| Listed {
         family: "aggregate".to_owned(),
@@ -153,6 +160,7 @@ fn all_functions() -> Vec<Listed> {
         aliases: names[1..].iter().map(|n| (*n).to_owned()).collect(),
         doc: doc.to_owned(),
     });
+
     let mut all: Vec<_> = scalar.chain(aggregate).collect();
     all.sort_by(|a, b| (&a.family, &a.name).cmp(&(&b.family, &b.name)));
     all
@@ -168,6 +176,7 @@ fn without_links(doc: &str) -> String {
         out += &before[open + 1..];
         rest = &link[close + 1..];
     }
+
     out + rest
 }
 
@@ -203,6 +212,7 @@ pub fn functions_text(format: ListFormat) -> String {
                 }
                 out += &format!("| `{}` | {} | {} |\n", cell(&f.signature), cell(&f.aliases.join(", ")), cell(&f.doc));
             }
+
             out
         }
     }
@@ -232,16 +242,20 @@ fn spec_text(spec: &ConnectorSpec) -> String {
     if spec.takes_format {
         out += "Requires a 'format'.\n";
     }
+
     out += "\n";
     out += &options_text(spec.options);
     out += &format!("\nOptions of every table:\n{}", options_text(TABLE_OPTIONS));
+
     if spec.source.is_some() {
         out += &format!("\nOptions of tables with a WATERMARK:\n{}", options_text(WATERMARK_OPTIONS));
         out += &format!("\nOptions of lookup tables:\n{}", options_text(LOOKUP_OPTIONS));
     }
+
     if spec.takes_partitions {
         out += "\nSupports PARTITIONED BY.\n";
     }
+
     if !spec.metadata.is_empty() {
         let mut table = TextTable::new(["METADATA FROM", "type"]);
         for (key, sql_type) in spec.metadata {
@@ -249,6 +263,7 @@ fn spec_text(spec: &ConnectorSpec) -> String {
         }
         out += &format!("\n{}", table.plain());
     }
+
     out
 }
 
@@ -289,12 +304,14 @@ fn options_markdown(options: &[OptionSpec]) -> String {
     if options.is_empty() {
         return String::new();
     }
+
     let mut out = "\n| option | type | default | |\n|---|---|---|---|\n".to_owned();
     for option in options {
         let kind = kind_name(option.kind);
         let default = default_name(option);
         out += &format!("| `{}` | {} | {} | {} |\n", option.key, cell(&kind), cell(default), cell(option.doc));
     }
+
     out
 }
 
@@ -304,12 +321,14 @@ fn spec_markdown(spec: &ConnectorSpec) -> String {
         out += "Requires a `'format'`, which adds its own options.\n";
     }
     out += &options_markdown(spec.options);
+
     if !spec.metadata.is_empty() {
         out += "\n| `METADATA FROM` | type |\n|---|---|\n";
         for (key, sql_type) in spec.metadata {
             out += &format!("| `'{key}'` | `{sql_type}` |\n");
         }
     }
+
     out
 }
 
@@ -325,6 +344,7 @@ mod tests {
         let page = everything_markdown();
         let json: Value = serde_json::from_str(&connectors_text(None, ListFormat::Json).unwrap()).unwrap();
         assert_eq!(json.as_array().unwrap().len(), connectors().len());
+
         for spec in &connectors() {
             assert!(text.contains(spec.name) && markdown.contains(&format!("## `{}`", spec.name)), "{}", spec.name);
             let one = connectors_text(Some(spec.name), ListFormat::Text).unwrap();

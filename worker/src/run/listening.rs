@@ -38,6 +38,7 @@ impl<'a> Listening<'a> {
         if self.sampler.is_due(job) {
             self.server.record(serving::redacted(serving::sample(0, Some(job), None), |text| self.secrets.redact(text)));
         }
+
         if !self.is_announced && (is_open || job.progress().elapsed >= ANNOUNCE_AFTER) {
             self.announce(is_open, format)
         } else {
@@ -64,6 +65,7 @@ impl<'a> Listening<'a> {
         let format = console.style.format;
         console.note(&self.poll(job, format).or_else(|| self.announce(true, format)).unwrap_or_default());
         console.info(FINISHED_NOTE);
+
         while signals.recv_timeout(SAMPLE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
             self.poll(job, format);
             for text in &events.take() {

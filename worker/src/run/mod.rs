@@ -61,12 +61,14 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
             workers::run(console, &file, arguments, count.into(), restarts)
         });
     }
+
     if file.replicas > 1 {
         let count = file.replicas;
         console.info(&format!(
             "the manifest has {count} replicas, but the job runs in one process; use --workers {count} to start them all"
         ));
     }
+
     let demand = match Demand::decide(&file, arguments.job.cores, machine::cores_available()) {
         Ok(demand) => demand,
         Err(error) => return console.refuse_alone(error),
@@ -74,11 +76,13 @@ pub(crate) fn run(console: &Console, arguments: &RunArgs) -> Exit {
     if let Some(note) = &demand.note {
         console.info(note);
     }
+
     let given = match Given::by(&arguments.job, &file) {
         Ok(given) => given,
         Err(error) => return console.refuse_alone(error),
     };
     let events = Events::collect(given.secrets.clone());
+
     Restarts::repeat(arguments, |arguments, restarts| {
         let starting = Starting { console, file: &file, given: &given, arguments: &arguments.restore };
         start(&starting, arguments, &demand, &events, restarts)
@@ -95,6 +99,7 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
     for note in &plan_check::notes(&plan.notes, file) {
         console.info(note);
     }
+
     let serving = match Listen::decide(&arguments.serving, &plan, restore.as_ref().map(Restore::directory)) {
         Ok(serving) => serving,
         Err(error) => return console.refuse_alone(error),
@@ -104,16 +109,19 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
         Err(error) => return console.refuse_alone(Diagnostic { span: None, ..error }),
     };
     machine::fit_pages_to(&plan.graph);
+
     let options = job_options(file, arguments, &plan, 1, demand.cores);
     let exit = show_explanations(console, &plan, &options);
     if exit != Exit::Success || plan.graph.nodes.is_empty() {
         return exit;
     }
+
     let (mut listening, feed) = match serving.map(|how| Listening::open(how, &file.name, &plan, &given.secrets)).transpose() {
         Ok(opened) => opened.unzip(),
         Err(error) => return console.refuse_alone(error),
     };
     let has_queries = !queries.is_empty() || listening.is_some();
+
     // Before the restore, which counts only once the job has taken a checkpoint.
     let signals = restarts.signals();
     let prepare = |restore: &Restore| {
@@ -125,6 +133,7 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
         }
         Ok((checkpoint_options(&plan, target.directory.clone(), has_queries || prepared.reopens_finished), target))
     };
+
     let (checkpoints, target) = match restore.as_ref().map(prepare).transpose() {
         Ok(prepared) => prepared.unzip(),
         Err(error) => return console.refuse_alone(error),
@@ -138,10 +147,12 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
         Ok((_, None)) => return Exit::Success,
         Err(error) => return console.refuse_alone(error),
     };
+
     let has_failed_unasked = matches!(end, RunEnd::Failed(_)) && !stop.is_requested();
     if has_failed_unasked && let Some(why) = &restarts.after_failure(&plan) {
         console.info(why);
     }
+
     let aborted_by = watch.aborted_by();
     let (ending, failure) = match end {
         RunEnd::Finished => (Ending::Finished, None),
@@ -149,31 +160,38 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
         _ => (if aborted_by.is_some() { Ending::Aborted } else { Ending::Stopped }, None),
     };
     log_checkpoints(console, run.job.checkpoint_stats().filter(|_| matches!(ending, Ending::Finished | Ending::Stopped)));
+
     let progress = run.job.progress();
     let summary = summary(file, demand.cores, &progress, ending);
     let left_out = LeftOut::of(&progress);
+
     if let Some(listening) = &listening
         && let Some(error) = &failure
     {
         listening.show_failure(error);
     }
     drop(listening.take_if(|_| summary.ending != Ending::Finished));
+
     // What is left was for a start that has failed; the next one would remove it, too.
     if let Some(target) = &target {
         _ = discard(target);
     }
+
     for text in &events.take() {
         console.info(text);
     }
+
     if restarts.is_due() {
         if !has_failed_unasked && let Some(error) = &failure {
             console.info(&given.secrets.redact(&error.message));
         }
         return Exit::Success;
     }
+
     for (_, slot) in Slots::of(&plan.graph).taken() {
         console.info(&slot_note(&slot, given));
     }
+
     let exit = match failure {
         None => aborted_by.map_or_else(|| show_results(console, &plan, &queries), Exit::Interrupted),
         Some(error) => {
@@ -182,6 +200,7 @@ fn start(starting: &Starting<'_>, arguments: &RunArgs, demand: &Demand, events: 
             Exit::Failed
         }
     };
+
     if aborted_by.is_some() {
         run.abandon();
     } else if let Some((listening, signals)) = listening.zip(signals) {
@@ -207,6 +226,7 @@ fn show_explanations(console: &Console, plan: &JobPlan, options: &RunOptions) ->
             return exit;
         }
     }
+
     for analysis in &plan.analyses {
         let exit = match analysis.measure(options.clone()) {
             Ok(text) => console.rows(&format!("{}\n", printable(text.trim_end()))),
@@ -219,6 +239,7 @@ fn show_explanations(console: &Console, plan: &JobPlan, options: &RunOptions) ->
             return exit;
         }
     }
+
     Exit::Success
 }
 
@@ -234,18 +255,22 @@ fn plan_job(job: &Starting<'_>, arguments: &RunArgs, demand: &Demand) -> Result<
         tiderace_runner::check_needs_no_restore(&plan)?;
         return Ok((plan, None));
     };
+
     let working = WorkingDirectory::open(&location, 1, &|text| console.info(text))?;
     workers::copies::recover(working.path(), arguments)?;
+
     // Bare queries print their changes: rows that were collected before a crash would be missing in a table.
     let (restore, plan) = job.plan(&planner, working)?;
     workers::check_one_process(&restore)?;
     workers::copies::remove_unwanted(restore.directory(), 1)?;
+
     if fresh
         .is_ok_and(|fresh| fresh.edition() != plan.edition() && plan.keeps_state() && fresh.fingerprint() != plan.fingerprint())
     {
         console
             .info("the checkpoint is from an earlier release, so the job keeps that release's numeric types; new jobs use the current ones");
     }
+
     Ok((plan, Some(restore)))
 }
 
@@ -284,6 +309,7 @@ pub(crate) fn show_results(console: &Console, plan: &JobPlan, queries: &[ViewQue
     let render = |table: ResultTable| table.render(console.is_stdout_terminal);
     let mut tables: Vec<_> = plan.results.iter().map(|result| ResultTable::of_sink(result).and_then(render)).collect();
     tables.extend(queries.iter().map(|query| ResultTable::of_query(query).and_then(render)));
+
     for table in tables {
         let exit = match table {
             Ok(text) => console.rows(&text),
@@ -296,6 +322,7 @@ pub(crate) fn show_results(console: &Console, plan: &JobPlan, queries: &[ViewQue
             return exit;
         }
     }
+
     Exit::Success
 }
 
@@ -371,6 +398,7 @@ impl Totals {
             watermark_us: Some(node.watermark.0).filter(|us| *us != i64::MIN && *us != i64::MAX),
             lag_rows: behind.get(&node.name).copied(),
         });
+
         Observation {
             elapsed: now.elapsed,
             sources: sources.collect(),
@@ -466,11 +494,13 @@ fn now_us() -> i64 {
 /// by default.
 pub(crate) fn listen() -> Option<Receiver<u8>> {
     use tokio::signal::unix::{SignalKind, signal};
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let (mut interrupt, mut terminate) = {
         let _inside = runtime.enter();
         (signal(SignalKind::interrupt()).ok()?, signal(SignalKind::terminate()).ok()?)
     };
+
     let (sender, receiver) = channel();
     let wait = move || {
         runtime.block_on(async move {

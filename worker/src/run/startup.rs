@@ -50,6 +50,7 @@ mod tests {
                 .filter_map(|(is_open, seconds)| startup.update(*is_open, Duration::from_secs(*seconds)))
                 .collect::<Vec<_>>()
         };
+
         assert_eq!(
             messages(Some(7), &[(false, 1), (false, 2), (false, 3), (true, 4), (true, 5)]),
             ["waiting for state to load from checkpoint 7 and sources to open", "running after 4.00 s"]

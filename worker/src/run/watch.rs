@@ -107,30 +107,37 @@ impl tiderace_runner::Events for Watch<'_, '_> {
         let now = job.progress();
         let connectors = job.connectors();
         let (screen, last, sampled) = self.shown.as_mut()?;
+
         let mut notes = Vec::from_iter(self.startup.update(job.is_open(), now.elapsed));
         if !stop.is_requested() {
             notes.extend(self.silences.news(&job.silent_sources()));
         }
+
         for text in notes.iter().chain(&events.take()).chain(&self.waits.changes(&connectors)) {
             screen.say(console, text);
         }
+
         if let Some(addresses) = self.listening.as_mut().and_then(|listening| listening.poll(job, console.style.format)) {
             screen.print(console, &addresses);
         }
+
         let sample = || Sample { waiting_for: self.startup.waiting_for().map(str::to_owned), ..Sample::of(name, job) };
         if let Some(socket) = &self.socket {
             socket.answer(sample);
         }
+
         if sampled.elapsed() >= top::INTERVAL {
             let before = std::mem::replace(last, sample());
             screen.set_bottleneck(last, &before);
             *sampled = Instant::now();
         }
+
         let rows = now.nodes.iter().map(|node| node.rows_in).sum();
         if rows != self.moved.0 {
             self.moved = (rows, Instant::now());
         }
         screen.show(console, &totals.observe(&now, &connectors), &now);
+
         match stop.requested() {
             None if self.socket.as_ref().is_some_and(Socket::is_asked_to_stop) => self.drain(STOP_REQUESTED),
             None if plan.has_reached_limits(&now) => stop.request(Stop::Drain),
@@ -143,6 +150,7 @@ impl tiderace_runner::Events for Watch<'_, '_> {
             }
             _ => {}
         }
+
         None
     }
 
@@ -171,6 +179,7 @@ impl tiderace_runner::Events for Watch<'_, '_> {
         } else {
             Vec::new()
         };
+
         for text in silent.iter().chain(&connectors::at_end(&run.job.connectors())) {
             self.terminal.console.info(text);
         }

@@ -60,6 +60,7 @@ fn save(console: &Console, arguments: &SavepointArgs) -> Result<(), Diagnostic> 
     } else if arguments.stop && to_stop.is_none() {
         say("the job is not running");
     }
+
     if arguments.dry_run {
         match &to_stop {
             Some(job) => say(&format!("would stop {}, and save its final checkpoint", top::names([job]))),
@@ -71,6 +72,7 @@ fn save(console: &Console, arguments: &SavepointArgs) -> Result<(), Diagnostic> 
         }
         return Ok(());
     }
+
     destination.check_writable()?;
     if let Some(job) = &to_stop {
         top::ask_to_stop(job.process).map_err(|error| {
@@ -82,12 +84,14 @@ fn save(console: &Console, arguments: &SavepointArgs) -> Result<(), Diagnostic> 
             std::thread::sleep(POLL_INTERVAL);
         }
     }
+
     let unconfirmed = to_stop.filter(|job| top::withdraw_stop(job.process));
     let pinned = source.pin(&say)?;
     if let Some(job) = unconfirmed.filter(|_| !pinned.checkpoint().is_finished()) {
         let message = format!("{} has ended without a final checkpoint", top::names([&job]));
         return Err(Diagnostic::new(Code::SavepointFailed, message).hint("resume the job, and take the savepoint again"));
     }
+
     destination.write(&pinned)?;
     report(console, arguments, &pinned);
     Ok(())
@@ -103,6 +107,7 @@ pub(crate) fn checkpoints_of(job: &Path) -> Result<PathBuf, Diagnostic> {
     if is_remote(job) || name.contains('/') {
         return Ok(job.to_owned());
     }
+
     let running = top::running().or_else(|error| if job.is_dir() { Ok(Vec::new()) } else { Err(error) })?;
     let named: Vec<&Sample> = running.iter().filter(|one| one.is_named(&name)).collect();
     let refuse = |message: String, hint: String| Diagnostic::new(Code::SavepointFailed, message).hint(hint);
@@ -138,6 +143,7 @@ fn job_to_stop(source: &SavepointSource, location: &Path) -> Result<Option<Sampl
         }
         std::thread::sleep(POLL_INTERVAL);
     }
+
     let message = format!("cannot stop the job of {}: it is not one of your `tiderace run` processes here", location.display());
     Err(Diagnostic::new(Code::SavepointFailed, message)
         .hint("stop it where it runs, with Ctrl-C or SIGTERM; then take the savepoint without --stop"))

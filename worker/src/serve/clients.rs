@@ -64,10 +64,12 @@ impl Clients {
             workers: Mutex::default(),
             is_reload_failing: AtomicBool::default(),
         });
+
         if ordinal == 0 {
             this.open(host).await?;
         }
         host.set_clients(this.clone());
+
         let builder = std::thread::Builder::new().name("samples".to_owned());
         let shared = host.clone();
         let spawned = host.threads.spawn(builder, move || this.maintain(&shared, &transfer));
@@ -126,6 +128,7 @@ impl Clients {
                 self.forward_to(serving, &transfer.hosts());
                 transfer.send_samples(serving, &self.samples(host), &mut connection);
             }
+
             if !host.threads.pause(SAMPLE_INTERVAL) {
                 return drop(std::mem::take(&mut *lock(&self.forwarder)));
             }
@@ -178,15 +181,18 @@ impl Clients {
             }
             Watched::Finished(sample) => Some(Sample::clone(sample)),
         };
+
         let mut samples: Vec<Sample> = self.workers().iter().filter_map(of_worker).collect();
         if samples.iter().all(|sample| sample.worker != self.ordinal) {
             let warnings = host.standing_still().into_iter().collect();
             samples.push(Sample { warnings, ..serving::sample(self.ordinal, None, raft.as_ref()) });
         }
+
         // Worker 0 says it for the whole job.
         if let Some((first, vnodes)) = samples.iter_mut().find(|sample| sample.worker == 0).zip(host.moving_vnodes()) {
             first.warnings.push(format!("a rescale is moving {vnodes} vnodes to other workers"));
         }
+
         samples.into_iter().map(|sample| serving::redacted(sample, |text| host.redact(text))).collect()
     }
 }
@@ -212,6 +218,7 @@ fn unserved(views: &[ViewStatus], roles: &[RoleEntry]) -> Vec<String> {
             error.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default()
         ))
     });
+
     let grants = roles.iter().flat_map(|role| role.select.iter().map(move |name| (&role.name, name)));
     let unknown = grants.filter(|(_, name)| *name != "*" && views.iter().all(|view| view.name != **name));
     stopped

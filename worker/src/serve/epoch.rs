@@ -51,12 +51,15 @@ pub(super) async fn serve(
     let order = setup::order_of(arguments)?;
     let previous_workers = order.as_ref().map_or(0, |order| order.previous_workers.min(WORKERS_MAX) as usize);
     let health_listener = listener::bind(arguments.listen_address, arguments.health_port).await?;
+
     let mut admin_listeners = Vec::new();
     for port in [arguments.admin_port].into_iter().chain(arguments.transfer_port).filter(|_| certificates.is_some()) {
         admin_listeners.push(listener::bind(arguments.listen_address, port).await?);
     }
+
     let membership = Membership::open(arguments, certificates.as_ref(), previous_workers).await?;
     let started_ms = host::now_ms();
+
     // The name comes from the manifest; a job with an unreadable manifest has none.
     let host = file.as_ref().map(|file| new_host(process, arguments, file.as_ref().map_or("", |file| file.name.as_str())));
     let transfer = host.clone().map(|host| Transfer::new(arguments, host, membership.ordinal(), previous_workers));
@@ -65,6 +68,7 @@ pub(super) async fn serve(
     {
         Clients::start(host, arguments, membership.ordinal(), transfer.clone()).await?;
     }
+
     tracing::info!(
         admin = admin_listeners.first().map(local),
         health = local(&health_listener),
@@ -72,12 +76,14 @@ pub(super) async fn serve(
         version = env!("CARGO_PKG_VERSION"),
         "listening"
     );
+
     let (over, shutdown) = watch::channel(false);
     let health = Health { host: host.clone(), requests: requests.clone(), certificates: certificates.clone(), started_ms };
     let mut plain = health::routes(health);
     if arguments.planner {
         plain = plain.merge(admin::routes(None, Router::new(), admin::REQUEST_TIME_MAX));
     }
+
     let plain = answer::finished(plain, requests.clone());
     let mut services = vec![tokio::spawn(listener::serve(health_listener, None, plain, Limits::default(), shutdown.clone()))];
     let more = transfer.clone().map_or_else(Router::new, transfer::routes);
@@ -87,6 +93,7 @@ pub(super) async fn serve(
         let serving = listener::serve(listener, certificates.clone(), router.clone(), Limits::default(), shutdown.clone());
         services.push(tokio::spawn(serving));
     }
+
     let end = match (host, file, transfer) {
         (Some(host), Some(file), Some(transfer)) => {
             if let Some(machines) = process.machines.clone() {
@@ -105,10 +112,12 @@ pub(super) async fn serve(
             Ok(End::Exit(Exit::Success))
         }
     };
+
     over.send_replace(true);
     for service in services {
         let _panicked = service.await;
     }
+
     end
 }
 
@@ -133,12 +142,14 @@ async fn run(
 ) -> Result<End, Diagnostic> {
     let spawned = host.threads.spawn(std::thread::Builder::new().name("job".to_owned()).stack_size(STACK_BYTES), work);
     spawned.map_err(|error| Diagnostic::new(Code::Internal, format!("cannot start a thread: {error}")))?;
+
     let end = wait(&host, signals, arguments).await;
     if matches!(end, End::Rescale(_)) {
         tokio::task::spawn_blocking(move || host.end_epoch()).await.map_err(Diagnostic::internal)??;
     } else {
         let _panicked = tokio::task::spawn_blocking(move || host.leave()).await;
     }
+
     Ok(end)
 }
 
@@ -167,9 +178,11 @@ async fn drain(host: &Arc<Host>, signals: &mut Signals, arguments: &ServeArgs) -
     let grace = Duration::from_secs(arguments.drain_seconds);
     let span = tracing::info_span!("drain", job = host.job(), epoch = host.epoch(), outcome = tracing::field::Empty);
     tracing::info!(parent: &span, seconds = grace.as_secs(), "received a signal; draining");
+
     if !is_over(&host.state()) {
         host.stop(None, StopMode::Drain);
     }
+
     let drained = tokio::select! {
         over = tokio::time::timeout(grace, state.wait_for(is_over)) => over.is_ok(),
         () = signals.next() => false,
@@ -181,6 +194,7 @@ async fn drain(host: &Arc<Host>, signals: &mut Signals, arguments: &ServeArgs) -
         let _stuck = tokio::time::timeout(ABORT_TIMEOUT, state.wait_for(is_over)).await;
         return Exit::Failed;
     }
+
     if host.state() == WorkerState::Failed { Exit::Failed } else { Exit::Success }
 }
 
@@ -191,6 +205,7 @@ fn host_job(host: &Arc<Host>, file: &JobFile, arguments: &ServeArgs, membership:
         Role::Donor => setup::donate(host, file, arguments, &membership, orders),
         Role::Spare => setup::be_spare(host, file, arguments, orders),
     };
+
     let is_interruption = |problem: &Problem| {
         [Code::RunInterrupted, Code::CheckpointStoreUnavailable].iter().any(|code| problem.code == code.to_string())
     };
@@ -202,10 +217,12 @@ fn host_job(host: &Arc<Host>, file: &JobFile, arguments: &ServeArgs, membership:
         }
         Err(problems) => host.fail(&problems),
     }
+
     // Return memory to the OS: the process may stay up for a long time, and it shares the node.
     if host.rescale.is_none() {
         host.warm.clear();
     }
+
     if host.threads.pause(PURGE_DELAY) {
         drop(std::hint::black_box(Vec::<u8>::with_capacity(PURGE_TRIGGER_BYTES)));
     }

@@ -23,6 +23,7 @@ impl Forwarder {
         {
             tracing::warn!(code = %error.code, hint = error.hint, "this worker cannot accept webhooks: {}", error.message);
         }
+
         if let Some((_, credentials)) = &mut self.open {
             credentials.reload();
             self.upstream.set(&format!("https://{host}:{}", flags.serving.https_port), credentials.certificate());

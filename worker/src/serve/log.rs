@@ -21,12 +21,14 @@ pub(crate) fn start(arguments: &ServeArgs, hidden: Hidden) -> Result<Option<Expo
     let silenced: String = noisy.flat_map(|name| [name, "=off,"]).collect();
     let filter = EnvFilter::try_new(format!("{silenced}{}", with_engine_crates(filter)))
         .map_err(|error| format!("invalid log filter '{filter}': {error}"))?;
+
     let lines = tracing_subscriber::fmt::layer()
         .json()
         .flatten_event(true)
         .with_current_span(false)
         .with_span_list(false)
         .with_writer(Redacting { hidden: hidden.clone() });
+
     let export = |endpoint: Endpoint| {
         let redact: Redact = Arc::new(move |text: &str| hidden.redact(text));
         tiderace_telemetry::export(endpoint, source(&arguments.otlp_attributes), Some(redact))
@@ -82,14 +84,17 @@ fn source(attributes: &str) -> Source {
 /// common word, and could make the line unreadable.
 fn redact_line(secrets: &Hidden, line: &str) -> String {
     const FIXED: [&str; 5] = ["timestamp", "level", "target", "code", "state"];
+
     let redacted = secrets.redact(line);
     let fields = (redacted != line).then(|| serde_json::from_str::<serde_json::Map<String, Value>>(line).ok()).flatten();
     let Some(mut fields) = fields else { return redacted };
+
     for (_, value) in fields.iter_mut().filter(|(key, _)| !FIXED.contains(&key.as_str())) {
         if let Value::String(text) = value {
             *text = secrets.redact(text);
         }
     }
+
     format!("{}\n", Value::Object(fields))
 }
 

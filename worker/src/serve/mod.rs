@@ -101,6 +101,7 @@ pub(crate) fn run(console: &Console, arguments: ServeArgs) -> Exit {
             return console.refuse_alone(error);
         }
     };
+
     log::log_panics();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(SERVICE_THREADS)
@@ -108,6 +109,7 @@ pub(crate) fn run(console: &Console, arguments: ServeArgs) -> Exit {
         .thread_name("service")
         .enable_all()
         .build();
+
     let runtime = match runtime {
         Ok(runtime) => runtime,
         Err(error) => return console.refuse_alone(Diagnostic::new(Code::Internal, format!("cannot start a thread: {error}"))),
@@ -120,14 +122,17 @@ pub(crate) fn run(console: &Console, arguments: ServeArgs) -> Exit {
                 let _over = ended.await;
             }))
         });
+
         let exit = serve(arguments, hidden).await;
         drop(end);
         if let Some(spans) = spans {
             // Flush the remaining spans; an unreachable collector must not block shutdown.
             let _sent = tokio::time::timeout(SPAN_FLUSH_TIMEOUT, spans).await;
         }
+
         exit
     });
+
     // An abandoned planning task may still be running.
     runtime.shutdown_timeout(Duration::from_secs(1));
     exit
@@ -141,12 +146,14 @@ async fn serve(mut arguments: ServeArgs, hidden: Hidden) -> Exit {
             return refuse(&arguments, &Diagnostic::new(Code::Internal, format!("cannot install signal handlers: {error}")));
         }
     };
+
     // A planner has no secrets and changes nothing, so it serves plain HTTP if it has no certificates.
     let is_plain = arguments.planner && !arguments.tls_directory.exists();
     let certificates = match (!is_plain).then(|| Certificates::load(&arguments.tls_directory)).transpose() {
         Ok(certificates) => certificates,
         Err(error) => return refuse(&arguments, &error),
     };
+
     let file = (!arguments.planner).then(|| JobFile::read(&arguments.job_directory));
     let machines = match file.as_ref().zip(certificates.as_ref()).filter(|_| is_on_machines) {
         Some((Ok(file), certificates)) => match Machines::join(&mut arguments, file, certificates, &mut signals).await {
@@ -157,6 +164,7 @@ async fn serve(mut arguments: ServeArgs, hidden: Hidden) -> Exit {
         Some((Err(unusable), _)) => return refuse(&arguments, &first_error(unusable.diagnostics.clone())),
         None => None,
     };
+
     let follow = certificates.clone().map(|certificates| tokio::spawn(certificates.follow()));
     let mut process = Process { certificates, hidden, signals, machines, requests: Requests::default(), warm: Arc::default() };
     let exit = serve_epochs(&mut process, &mut arguments, file).await.unwrap_or_else(|error| refuse(&arguments, &error));
@@ -182,6 +190,7 @@ async fn serve_epochs(
                 file.replicas = request.workers as usize;
             }
         }
+
         match epoch::serve(process, arguments, file.clone()).await? {
             End::Exit(exit) => return Ok(exit),
             End::Rescale(request) => next = Some(request),

@@ -61,6 +61,7 @@ impl Membership {
             let listener = listener::bind_std(flags.listen_address, port, "--peer-port").await?;
             peers.insert(Peers::new(ordinal, addresses, listener, tls)).advertise = flags.pod_ip;
         }
+
         let link_timeout = flags.link_timeout;
         let failover_timeout = flags.failover_timeout;
         let pin = !flags.pinning.no_pin;
@@ -108,6 +109,7 @@ impl Membership {
         config.fault_timeout = self.failover_timeout.is_none().then_some(FAILOVER_TIMEOUT);
         config.is_start_committed = host.started_from().is_some_and(|started| started.is_committed);
         config.absent = hosts;
+
         let group = Arc::new(Group::start(config, Some(copies))?.with_warm_state(host.warm.clone()).with_absent(absent));
         host.set_group(group.clone());
         Ok(group)
@@ -144,6 +146,7 @@ fn ordinal(flags: &ServeArgs, pods: usize) -> Result<usize, Diagnostic> {
 /// The address of every worker, and the port in this one's. A list may go on with the donors.
 fn addresses(flags: &ServeArgs, ordinal: usize, pods: usize) -> Result<(Vec<String>, u16), Diagnostic> {
     const HINT: &str = "for example: --peers 'orders-{ordinal}.orders:8444', or --peers a:8444,b:8444,c:8444";
+
     let workers = usize::from(flags.workers);
     let peers = flags.peers.as_deref().ok_or_else(|| invalid(format!("--workers {workers} needs --peers"), HINT))?;
     let mut addresses: Vec<String> = if peers.contains(PLACEHOLDER) {
@@ -151,9 +154,11 @@ fn addresses(flags: &ServeArgs, ordinal: usize, pods: usize) -> Result<(Vec<Stri
     } else {
         peers.split(',').map(|address| address.trim().to_owned()).collect()
     };
+
     if !(workers..=pods).contains(&addresses.len()) {
         return Err(invalid(format!("expected {pods} addresses in --peers, found {}", addresses.len()), HINT));
     }
+
     let port = |(at, address): (usize, &String)| {
         if addresses[..at].contains(address) {
             return Err(invalid(format!("--peers has the address '{address}' twice"), HINT));
@@ -161,6 +166,7 @@ fn addresses(flags: &ServeArgs, ordinal: usize, pods: usize) -> Result<(Vec<Stri
         let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty()).and_then(|(_, port)| port.parse().ok());
         port.filter(|port| *port > 0).ok_or_else(|| invalid(format!("expected HOST:PORT in --peers, found '{address}'"), HINT))
     };
+
     let ports: Vec<u16> = addresses.iter().enumerate().map(port).collect::<Result<_, _>>()?;
     addresses.truncate(workers);
     Ok((addresses, ports[ordinal]))
@@ -188,6 +194,7 @@ pub(crate) fn cluster_status(group: &Group, cores: usize) -> ClusterStatus {
         worker.missing_since_ms = since.and_then(|time| i64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok());
         worker
     };
+
     let mut reply = ClusterStatus::default();
     reply.ordinal = group.ordinal as u32;
     reply.leader = status.leader.map(|leader| leader as u32);

@@ -28,6 +28,7 @@ pub(super) fn last(arguments: &ServeArgs) -> Result<Option<RescaleRequest>> {
             .hint("delete the pod; its successor needs none")
     };
     let Some(text) = arguments.rescale.as_deref().filter(|text| !text.is_empty()) else { return Ok(None) };
+
     let request: RescaleRequest = serde_json::from_str(text).map_err(|error| invalid(error.to_string()))?;
     match fault_of(&request) {
         Some(why) => Err(invalid(why)),

@@ -41,15 +41,18 @@ pub(crate) fn run_job(
         }
         return Ok(());
     }
+
     if let Err(error) = end_mark::remove(&work) {
         tracing::warn!(%error, "cannot remove an old end marker from the working directory");
     }
     orders.transfer.watch_for_end();
+
     let (setup, plan) = Setup::new(host, file, arguments, &start, &mut membership, orders, false)?;
     let group = host.group().ok_or_else(|| one(Diagnostic::internal("the worker has not joined its Raft group")))?;
     if let Err(error) = check_webhooks(group, &plan) {
         group.refuse_takeovers(&error);
     }
+
     let output = OutputFolders::new(&plan, start.identity(), start.epoch, group);
     let progress = &|text: &str| host.set_waiting(Some(format!("its checkpoints: {text}")));
     let events_of = &|ordinal| {
@@ -57,6 +60,7 @@ pub(crate) fn run_job(
             group.copies().zip(setup.serving.ingest_folder.as_ref()).map(|(copies, own)| copies.path_of(ordinal, own));
         Box::new(TakenOver::new(host.clone(), ordinal, Resources { ingest_folder, ..setup.serving.clone() })) as Box<dyn Events>
     };
+
     let mirror = setup.mirror.as_ref();
     let member = Member {
         group,
@@ -73,10 +77,12 @@ pub(crate) fn run_job(
             serving_bytes: setup.serving.memory_bytes,
         }),
     };
+
     setup.note_slots(host, &plan);
     let refresh = || setup.refresh(host);
     let open = |plan: &JobPlan| setup.open(host, plan);
     let mut reporter = Reporter::new(host, group, &refresh, &open);
+
     // The process may stay up for a long time, so the last run is dropped, with the content of its views.
     let ended = Runner::new(setup.options.clone(), &host.stop).run_as(&member, plan, &mut reporter).map(|(end, _)| end);
     let (state, is_job_over) = match ended.map_err(|error| vec![plan_check::problem(&error, Some(file))])? {
@@ -94,14 +100,17 @@ pub(crate) fn run_job(
         // The reporter has recorded it.
         RunEnd::Failed(_) | RunEnd::Interrupted(_) => return Ok(()),
     };
+
     if is_job_over {
         output.unmark();
     }
+
     host.end(state, |status: &StatusReply| {
         if is_job_over && let Err(error) = end_mark::set(&work, &start, status) {
             tracing::error!("cannot write the end marker to {}: {error}; a restart would run the job again", work.display());
         }
     });
+
     Ok(())
 }
 
@@ -126,12 +135,14 @@ fn is_stopped_for_good(host: &Host, group: &Group) -> bool {
 fn open_work_directory(host: &Host, arguments: &ServeArgs, start: &Start) -> Result<PathBuf, Diagnostic> {
     let path = arguments.work_directory.clone();
     work_directory::hold(&path)?;
+
     if let Some(uid) = &start.uid {
         let forget = || [fence::FILE, exceptions::FILE].iter().try_for_each(|name| remove_file(&path, name));
         if let Err(error) = owner::take_over(&path, owner::WORK_OWNER_FILE, uid, forget) {
             tracing::warn!(%error, "cannot record the owner of the working directory");
         }
     }
+
     if let Err(error) = host.keep_token_in(&path) {
         tracing::warn!(%error, "cannot persist the operator's fencing token");
     }

@@ -55,10 +55,12 @@ pub(super) fn order_of(arguments: &ServeArgs) -> Result<Option<StartOrder>, Diag
             .hint("use a worker image that is at least as new as the operator")
     };
     let Some(text) = arguments.start_order.as_deref().filter(|text| !text.is_empty()) else { return Ok(None) };
+
     let order: StartOrder = serde_json::from_str(text).map_err(|error| invalid(&error))?;
     if let Some(why) = problem_with(&order.absent, arguments.workers.into()) {
         return Err(invalid(&why));
     }
+
     if order.id.is_empty() { Err(invalid(&"it has no id")) } else { Ok(Some(order)) }
 }
 
@@ -163,14 +165,17 @@ impl<'a> Setup<'a> {
         let secrets = read_secrets(host, &arguments.secrets_directory, file)?;
         let workers = membership.workers();
         let ordinal = membership.ordinal();
+
         if workers == 1 {
             // A job's only worker always loads its state.
             host.warm.clear();
         }
+
         let cores = own_cores(file, workers).map_err(one)?;
         let given = Given { secrets: secrets.clone(), ..Given::default() };
         let errors = |errors| plan_check::problems_in(&errors, file);
         let span = tracing::info_span!("plan", job = file.name, epoch = arguments.deploy_epoch, cores).entered();
+
         // Only a checkpoint can allow the first version, but this plan must say where to look for one.
         let first = planning::plan_in_any_version(file, &given, workers, cores).map_err(errors)?;
         let plan_hash = match plan_check::planned_cores(file) {
@@ -186,10 +191,12 @@ impl<'a> Setup<'a> {
         let has_volume = file.allows_checkpoints && orders.order.as_ref().is_some_and(|order| order.has_volume);
         let directory = checkpoints::directory(&first, workers, has_volume);
         checkpoints::check_allowed(file, directory.as_deref()).map_err(one)?;
+
         let copies = copies::open((file, arguments), membership, orders, directory.as_deref(), has_ended).map_err(one)?;
         let ingest_folder =
             ingest::folder(&arguments.work_directory).filter(|_| directory.is_some() && file.has_checkpoint_volume());
         ingest::check_start(&first, file.serving.is_some(), ingest_folder.as_deref()).map_err(one)?;
+
         let bucket = directory.clone().filter(|directory| is_remote(directory));
         let order =
             orders.order.clone().or_else(|| implied_order(start, &arguments.work_directory, directory.as_deref()?, workers));
@@ -200,11 +207,13 @@ impl<'a> Setup<'a> {
             None => unordered::locate(&context, directory.as_deref()),
         };
         host.set_waiting(None);
+
         let Located { planner, plan, checkpoints, mirror, repeat, absent } = located?;
         orders.transfer.set_job(planner.clone(), &file.sql);
         for rule in plan.withheld_rules().iter().filter(|_| checkpoints.is_some()) {
             tracing::warn!(version = %plan.version(), withheld_rule = %rule, "resuming with the plan version of the checkpoint");
         }
+
         orders.transfer.set_checkpoints(match (checkpoints.as_ref().map(|own| own.directory.clone()), bucket) {
             (Some(volume), Some(url)) => Checkpoints::Bucket { url, volume },
             (Some(volume), None) => Checkpoints::Volume(volume),
@@ -218,15 +227,18 @@ impl<'a> Setup<'a> {
         let checkpoint_interval = checkpoints.is_some().then_some(plan.settings.checkpoint_interval);
         let kept = Planned::kept(&plan.graph);
         host.set_planned(Planned { plan_hash: plan_hash.clone(), cores, budget_bytes, kept, checkpoint_interval });
+
         let started = host.started_from();
         if let Some(started) = &started {
             let has_run = checkpoints.is_some() && (started.is_committed || context.was_checkpointed());
             host.set_retry(Retry::new(arguments.secrets_directory.clone(), secrets.clone(), checkpoints.is_some(), has_run));
         }
+
         // A revision that has had a checkpoint may still be ordered to start anew.
         let is_resumed = started.as_ref().is_some_and(|started| started.source != StartSource::Empty);
         let is_reset = started.is_some_and(|started| !started.dropped.is_empty());
         let expects_checkpoint = checkpoints.is_some() && (is_resumed || context.was_checkpointed() && !is_reset);
+
         if workers > 1 || !has_ended {
             let found = checkpoints.as_ref().map(|own| find_checkpoint(own, shape.cores, shape.max_parallelism));
             let found = found.transpose().map_err(one)?.flatten();
@@ -241,6 +253,7 @@ impl<'a> Setup<'a> {
 
         let options = RunOptions { checkpoints, pin: membership.pin, ..pod_options(&plan, file, arguments, cores, budget_bytes) };
         orders.transfer.set_prefetch_options(options.clone());
+
         let may_outlive_job =
             |directory: PathBuf| is_remote(&directory) || file.folders.as_ref().is_none_or(|all| all.may_outlive_job(&directory));
         let setup = Self {
@@ -264,6 +277,7 @@ impl<'a> Setup<'a> {
         if !self.has_order {
             return Ok(());
         }
+
         let now = secret_files::read_if_any(&self.secrets_directory)?.of_job(&self.file.sql);
         {
             let (planner, before) = &mut *self.planner.lock().unwrap_or_else(PoisonError::into_inner);
@@ -274,6 +288,7 @@ impl<'a> Setup<'a> {
                 *before = now;
             }
         }
+
         self.repeat.as_ref().zip(self.mirror.as_ref()).map_or(Ok(()), |(transfer, mirror)| transfer.follow_again(mirror.path()))
     }
 
@@ -309,16 +324,19 @@ pub(super) fn donate(
     let plan = planning::plan_in_any_version(file, &given, 1, 1).map_err(|errors| plan_check::problems_in(&errors, file))?;
     let directory = plan.settings.checkpoint_directory.as_deref().unwrap_or(Path::new(checkpoints::DIRECTORY_DEFAULT));
     copies::open((file, arguments), membership, orders, Some(directory), false).map_err(one)?;
+
     let work = &arguments.work_directory;
     let ordinal = membership.ordinal();
     let workers = membership.workers();
     let say = |text: &str| host.set_waiting(Some(format!("its checkpoints: {text}")));
+
     let download = is_remote(directory).then(|| WorkingDirectory::of_worker(directory, work, workers, ordinal, &say));
     let download = download.transpose().map_err(one)?;
     match &download {
         Some(download) => orders.transfer.donate_download(&worker_volume(download.path(), ordinal)),
         None => orders.transfer.donate(&folders::base(work, directory, ordinal, workers)),
     }
+
     host.set_waiting(None);
     tracing::info!(job = file.name, "this pod is no longer a worker; serving its checkpoints to the others");
     stay_idle(host);
@@ -368,13 +386,16 @@ fn own_cores(file: &JobFile, workers: usize) -> Result<usize, Diagnostic> {
     if workers > 1 {
         return Demand::of_each_worker(file, available);
     }
+
     if file.replicas > 1 {
         tracing::warn!("the manifest requests {} replicas, but without --workers this process runs the whole job", file.replicas);
     }
+
     let demand = Demand::decide(file, None, available)?;
     if let Some(note) = &demand.note {
         tracing::warn!("{note}");
     }
+
     Ok(demand.cores)
 }
 

@@ -40,15 +40,18 @@ fn problems_text(problems: &[Problem]) -> String {
         if is_outage(problem) {
             text.push_str(OUTAGE_MARK);
         }
+
         if let (Some(line), Some(column)) = (problem.line, problem.column) {
             let _infallible = write!(text, " line {line}, column {column}");
         }
+
         let _infallible = write!(text, ": {}", problem.message);
         if let Some(hint) = &problem.hint {
             let _infallible = write!(text, " ({hint})");
         }
         text.push('\n');
     }
+
     text.truncate(text.floor_char_boundary(TERMINATION_BYTES_MAX));
     text
 }
@@ -60,11 +63,13 @@ fn plan_check_text(reply: &PlanCheckReply) -> String {
         if text.len() <= TERMINATION_BYTES_MAX {
             return text;
         }
+
         // The outcome and its first reason count more than a warning.
         let operators = reply.state.as_mut().map(|state| &mut state.operators).filter(|operators| operators.len() > 1);
         if operators.and_then(Vec::pop).is_some() || reply.warnings.pop().is_some() {
             continue;
         }
+
         if reply.errors.len() > 1 {
             reply.errors.pop();
         } else if let Some(error) = reply.errors.first_mut() {

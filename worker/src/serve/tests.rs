@@ -78,6 +78,7 @@ impl Authority {
     fn client(&self, identity: Option<&Identity>) -> ClientConfig {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.pem.as_bytes()).unwrap()).unwrap();
+
         let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()
@@ -123,24 +124,29 @@ impl Worker {
         let authority = Authority::new();
         let folder = tempfile::tempdir().unwrap();
         authority.server_files(folder.path());
+
         let certificates = Certificates::load(folder.path()).unwrap();
         let client = authority.client(Some(&authority.issue(ExtendedKeyUsagePurpose::ClientAuth)));
         let host = Arc::new(Host::new("orders", 3).with_uid(Some("uid-1".to_owned())));
         let requests = Requests::default();
         let bind = || listener::bind(Some([127, 0, 0, 1].into()), 0);
         let admin_listener = bind().await.unwrap();
+
         let health_listener = bind().await.unwrap();
         let admin = admin_listener.local_addr().unwrap();
         let health = health_listener.local_addr().unwrap();
         let (over, shutdown) = watch::channel(false);
+
         let facts = Health {
             host: Some(host.clone()),
             requests: requests.clone(),
             certificates: Some(certificates.clone()),
             started_ms: 0,
         };
+
         let plain = answer::finished(health::routes(facts), requests.clone());
         tokio::spawn(listener::serve(health_listener, None, plain, limits, shutdown.clone()));
+
         let router = router_of(Some(host.clone()), requests, time_max);
         tokio::spawn(listener::serve(admin_listener, Some(certificates.clone()), router, limits, shutdown));
         Self { admin, health, host, certificates, authority, client, folder, over }
@@ -186,10 +192,12 @@ impl Worker {
         let planned =
             Planned { plan_hash: "sha256:x".to_owned(), cores: 1, budget_bytes: 1 << 24, kept, checkpoint_interval: None };
         let config = tiderace_cluster::Config::new("uid", 3, group::build(), self.folder.path().join("raft"));
+
         let host = self.host.clone();
         let group = Arc::new(Group::start(config, None).unwrap());
         host.set_planned(planned);
         host.set_group(group.clone());
+
         std::thread::spawn(move || {
             let options = RunOptions { memory_bytes: 1 << 24, pin: false, interval_ms: 20, ..RunOptions::default() };
             let starting = |_: &JobPlan| {
@@ -198,6 +206,7 @@ impl Worker {
             };
             let plan_hash = "sha256:x";
             let again = |_| panic!("the run was interrupted");
+
             let member =
                 Member { group: &group, plan: &again, plan_hash, expects_checkpoint: false, job_uid: None, failover: None };
             let mut reporter = Reporter::new(&host, &group, &|| Ok(()), &starting);
@@ -255,8 +264,10 @@ async fn http(
         body.len()
     );
     stream.write_all(head.as_bytes()).await.unwrap();
+
     // A server that refuses a body by its length need not read it.
     let _refused: std::io::Result<()> = stream.write_all(body).await;
+
     // TLS buffers the bytes that the socket didn't accept until the next write or flush.
     let _refused: std::io::Result<()> = stream.flush().await;
     answer(stream).await
@@ -282,6 +293,7 @@ async fn who_has_no_certificate_of_the_jobs_authority_is_refused() {
     let worker = Worker::with_defaults().await;
     assert_eq!(worker.get("/v1/version").await.0, 200);
     let stranger = Authority::new();
+
     let foreign = stranger.issue(ExtendedKeyUsagePurpose::ClientAuth);
     let server = worker.authority.issue(ExtendedKeyUsagePurpose::ServerAuth);
     for (what, client) in [
@@ -299,10 +311,12 @@ async fn who_has_no_certificate_of_the_jobs_authority_is_refused() {
         };
         assert!(refused, "{what}");
     }
+
     assert!(
         connect(worker.admin, &stranger.client(Some(&foreign))).await.is_err(),
         "the client refuses a server of another authority"
     );
+
     let plain = http(TcpStream::connect(worker.admin).await.unwrap(), "GET", "/v1/version", "", b"").await;
     assert_ne!(plain.0, 200, "plain HTTP on the port of the API");
 }
@@ -330,10 +344,12 @@ async fn a_call_of_another_deploy_epoch_is_refused() {
     let worker = Worker::with_defaults().await;
     let header = |epoch: &str| format!("{EPOCH_HEADER}: {epoch}\r\n");
     assert_eq!(worker.call("GET", "/v1/status", &header("3"), b"").await.0, 200);
+
     for (epoch, status, code) in [("2", 409, "TR-7014"), ("4", 409, "TR-7014"), ("x", 400, "TR-7015")] {
         let (found, reply) = worker.call("GET", "/v1/status", &header(epoch), b"").await;
         assert_eq!((found, reply["error"]["code"].as_str()), (status, Some(code)), "{epoch}");
     }
+
     let (status, reply) = worker.post("/v1/stop", &json!({"operationId": "a", "epoch": 2, "mode": "Cancel"})).await;
     assert_eq!((status, reply["error"]["code"].as_str()), (409, Some("TR-7014")));
     assert_eq!(worker.host.state(), WorkerState::Starting, "an order of another epoch does nothing");
@@ -360,14 +376,17 @@ async fn an_order_is_the_operators_and_known_as_a_whole_or_nothing_is_done() {
         let (status, text) = http(stream, method, path, "", order.to_string().as_bytes()).await;
         assert_eq!(status, wanted, "{text}");
     }
+
     let mut newer = order.clone();
     newer["savepoint"] = json!("s3://savepoints/1");
+
     for (path, order) in [("/v1/stop", &newer), ("/v1/stop?savepoint=1", &order)] {
         let (status, reply) = worker.post(path, order).await;
         assert_eq!((status, reply["error"]["code"].as_str()), (400, Some("TR-7015")), "{reply}");
         assert!(reply["error"]["message"].as_str().unwrap().contains("savepoint"), "{reply}");
     }
     assert_eq!(worker.host.status().operation_id, None);
+
     newer["savepoint"] = Value::Null;
     assert_eq!(worker.post("/v1/stop", &newer).await.0, 202, "it asks for nothing more");
 }
@@ -413,17 +432,22 @@ async fn a_job_is_ready_while_it_runs_and_stops_as_it_is_told() {
     assert_eq!(worker.plain("/startupz").await.0, 503);
     assert_eq!(worker.plain("/livez").await.0, 200);
     assert_eq!(worker.get("/v1/status").await.1.get("runningSinceMs"), None);
+
     let thread = worker.run(ENDLESS);
     worker.until_rows_flow().await;
     assert!(worker.get("/v1/status").await.1["runningSinceMs"].is_i64());
+
     for probe in ["/readyz", "/startupz", "/livez"] {
         assert_eq!(worker.plain(probe).await.0, 200, "{probe}");
     }
+
     let order = json!({"operationId": "stop-1", "epoch": 3, "mode": "Drain"});
     let (status, reply) = worker.post("/v1/stop", &order).await;
     assert_eq!((status, reply["operationId"].as_str()), (202, Some("stop-1")));
+
     worker.until(WorkerState::Stopped).await;
     thread.join().unwrap();
+
     let (_, reply) = worker.get("/v1/status").await;
     let reply: StatusReply = serde_json::from_value(reply).unwrap();
     assert_eq!((reply.job.as_str(), reply.epoch, reply.state, reply.cores), ("orders", 3, WorkerState::Stopped, 1));
@@ -450,6 +474,7 @@ async fn bad_rows_are_counted_where_people_look() {
     let worker = Worker::with_defaults().await;
     let input = worker.folder.path().join("rows.csv");
     std::fs::write(&input, "1\nx\n3\ny\n").unwrap();
+
     let sql = format!(
         "SET on_error = skip; CREATE TABLE t (a INT) WITH (connector = 'filesystem', path = '{}', format = 'csv'); \
          CREATE TABLE o (a INT) WITH (connector = 'blackhole'); INSERT INTO o SELECT a FROM t",
@@ -457,19 +482,24 @@ async fn bad_rows_are_counted_where_people_look() {
     );
     worker.run(&sql).join().unwrap();
     assert_eq!(worker.host.state(), WorkerState::Finished);
+
     let status = worker.host.status();
     assert_eq!((status.rows_in, status.rows_out, status.rows_dropped), (4, 2, 2));
+
     let (_, reply) = worker.get("/v1/exceptions").await;
     assert_eq!(
         (&reply["exceptions"][0]["count"], &reply["exceptions"][0]["problem"]["code"]),
         (&json!(2), &json!("TR-3105")),
         "{reply}"
     );
+
     let first = &reply["exceptions"][0];
     assert_eq!(first["operator"], "t");
     assert!(first["occurrences"][0]["count"].as_u64().unwrap() >= 1, "{first}");
+
     let message = first["problem"]["message"].as_str().unwrap();
     assert!(message.contains("rows.csv, line 4)"), "the last bad row's place: {message}");
+
     let page = worker.plain("/metrics").await.1;
     assert!(page.contains("tiderace_rows_dropped_total{cause=\"TR-3105\",node=\"t\"} 2\n"), "{page}");
     assert!(page.contains("tiderace_job_state{state=\"Finished\"} 1\n"), "{page}");
@@ -521,9 +551,11 @@ async fn every_metric_of_a_job_is_in_the_table_and_the_page_is_well_formed() {
     let thread = worker.run(ENDLESS);
     worker.until_rows_flow().await;
     assert_eq!(worker.plain("/livez").await.0, 200);
+
     let (_, page) = worker.plain("/metrics").await;
     worker.host.stop(None, StopMode::Cancel);
     thread.join().unwrap();
+
     let mut found = std::collections::BTreeSet::new();
     for line in page.lines().filter(|line| !line.starts_with('#')) {
         let name = line.split(['{', ' ']).next().unwrap();
@@ -532,6 +564,7 @@ async fn every_metric_of_a_job_is_in_the_table_and_the_page_is_well_formed() {
         assert!(value.parse::<f64>().is_ok(), "{line}");
         found.insert(name.to_owned());
     }
+
     for wanted in [
         "tiderace_build_info",
         "tiderace_job_info",
@@ -558,14 +591,17 @@ async fn a_plan_check_tells_line_and_column() {
             "apiVersion": "tiderace.dev/v1alpha1", "kind": "StreamingJob", "metadata": {"name": "a"}, "spec": {"sql": {"inline": sql}},
         }})
     };
+
     let table = "CREATE TABLE t (a INT) WITH (connector = 'datagen', 'number-of-rows' = '1');\n";
     let (status, reply) = worker.post("/v1/plan:check", &job(&format!("{table}SELECT a,\n  b FROM t"))).await;
     assert_eq!(status, 200);
+
     assert_eq!(
         (&reply["valid"], &reply["errors"][0]["line"], &reply["errors"][0]["column"]),
         (&json!(false), &json!(3), &json!(3)),
         "{reply}"
     );
+
     let (_, reply) = worker.post("/v1/plan:check", &job(&format!("{table}SELECT a FROM t"))).await;
     assert_eq!(reply["valid"], json!(true), "{reply}");
     assert!(reply["planHash"].as_str().unwrap().starts_with("sha256:"));
@@ -582,17 +618,20 @@ async fn a_megabyte_of_sql_gets_an_answer_and_more_is_refused() {
     sql.push_str(&format!("-- {}\n", "x".repeat(1000)).repeat(1000));
     sql.push_str("SELECT * FROM missing");
     assert!(sql.len() > 1_000_000);
+
     let (status, reply) = worker.post("/v1/plan:check", &json!({"job": job, "sql": sql})).await;
     assert_eq!(
         (status, reply["errors"][0]["code"].as_str(), reply["errors"][0]["line"].as_u64()),
         (200, Some("TR-1001"), Some(1001)),
         "{reply}"
     );
+
     let inline = json!({
         "apiVersion": "tiderace.dev/v1alpha1", "kind": "StreamingJob", "metadata": {"name": "a"}, "spec": {"sql": {"inline": sql}},
     });
     let (status, reply) = worker.post("/v1/plan:check", &json!({"job": inline})).await;
     assert_eq!((status, &reply["valid"]), (200, &json!(false)), "the schema's bound on inline statements");
+
     let (status, _) = worker.call("POST", "/v1/plan:check", "", &vec![b' '; REQUEST_BYTES_MAX + 1]).await;
     assert_eq!(status, 413);
 }
@@ -612,6 +651,7 @@ async fn what_is_not_there_is_said_in_json() {
         let (found, reply) = worker.call(method, path, "", body.as_bytes()).await;
         assert_eq!((found, reply["error"]["code"].as_str()), (status, Some("TR-7015")), "{method} {path} {body}: {reply}");
     }
+
     assert_eq!(worker.plain("/v1/status").await.0, 404, "the plain port has no admin API");
     assert_eq!(worker.get("/openapi.json").await.1["openapi"], json!("3.1.0"));
 }
@@ -628,10 +668,12 @@ async fn a_planner_plans_and_nothing_else() {
     };
     assert_eq!(ask("GET", "/v1/version").await, 200);
     assert_eq!(ask("POST", "/v1/plan:check").await, 400);
+
     for path in ["/v1/status", "/v1/exceptions"] {
         assert_eq!(ask("GET", path).await, 404, "{path}");
     }
     assert_eq!(ask("POST", "/v1/stop").await, 404);
+
     over.send_replace(true);
     tokio::time::timeout(PATIENCE, served).await.unwrap().unwrap();
 }
@@ -645,20 +687,25 @@ async fn who_dawdles_is_cut_off() {
     let mut silent = TcpStream::connect(worker.admin).await.unwrap();
     let mut rest = Vec::new();
     tokio::time::timeout(PATIENCE, silent.read_to_end(&mut rest)).await.unwrap().unwrap();
+
     // No head, and half a head.
     let worker = Worker::start(limits(|limits| limits.head = quick), PATIENCE).await;
     let silent = TcpStream::connect(worker.health).await.unwrap();
     assert_ne!(tokio::time::timeout(PATIENCE / 2, answer(silent)).await.unwrap().0, 200);
+
     let mut half = TcpStream::connect(worker.health).await.unwrap();
     half.write_all(b"GET /livez HTTP/1.1\r\nHost").await.unwrap();
     let (status, _) = tokio::time::timeout(PATIENCE / 2, answer(half)).await.unwrap();
     assert!(status == 408 || status == 0, "{status}");
+
     // Half a body.
     let worker = Worker::start(limits(|_| {}), quick).await;
     let mut stream = connect(worker.admin, &worker.client).await.unwrap();
     stream.write_all(b"POST /v1/stop HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\nConnection: close\r\n\r\n{").await.unwrap();
+
     let (status, _) = tokio::time::timeout(PATIENCE, answer(stream)).await.unwrap();
     assert_eq!(status, 408);
+
     // More connections than the limit: a later client evicts a slow one.
     let worker = Worker::start(limits(|limits| limits.connections_max = 4), PATIENCE).await;
     let mut dawdlers = Vec::new();
@@ -706,6 +753,7 @@ proptest! {
             http(TcpStream::connect(address).await.unwrap(), "POST", path, "", &body).await
         });
         prop_assert!([200, 202, 400, 409].contains(&status), "{status} {text}");
+
         let reply: Value = serde_json::from_str(&text).unwrap();
         prop_assert!(status < 400 || reply["error"]["code"].is_string(), "{text}");
     }

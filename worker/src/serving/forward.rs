@@ -69,9 +69,11 @@ async fn forward(State((upstream, access)): State<(Upstream, Access)>, request: 
     if Access::has_credentials(&head) {
         access.authenticate(&head)?;
     }
+
     if head.headers.get_all(MARK).iter().count() >= HOPS_MAX {
         return Err(unavailable("the workers disagree on which one that is").into());
     }
+
     // A URL's parser would take a backslash for the end of the name.
     let request = upstream.request(Method::POST, &head.uri.path().replace('\\', "%5C"))?;
     let request = request.headers(end_to_end(head.headers)).header(MARK, "1").timeout(REQUEST_TIMEOUT);

@@ -44,10 +44,12 @@ impl Listen {
         if !arguments.listen {
             return Ok(None);
         }
+
         if plan.graph.nodes.is_empty() {
             return Err(Diagnostic::new(Code::NothingToRun, "--listen needs a job that runs")
                 .hint("add a CREATE MATERIALIZED VIEW statement"));
         }
+
         let password = std::env::var(PASSWORD_VARIABLE).ok().filter(|text| !text.is_empty()).unwrap_or_else(random_password);
         let by_default = || machine::memory_available_bytes().map_or(MEMORY_BYTES_DEFAULT, |bytes| bytes / 4);
         let memory_bytes = arguments.serving_memory.as_ref().map_or_else(by_default, tiderace_crds::MemorySize::bytes);
@@ -71,6 +73,7 @@ impl Listen {
         let sql = format!("postgresql://{login}:{sql_port}/{}", encoded(job));
         let http = format!("http://127.0.0.1:{http_port}");
         let console = tiderace_console::address(&http, ROLE, &self.password);
+
         let mut tables = Vec::new();
         let mut commands = String::new();
         for name in ingest::tables(plan) {
@@ -81,6 +84,7 @@ impl Listen {
             commands.extend(["send     ", &send_command(&url, signature_header, has_check), "\n"]);
             tables.push(url);
         }
+
         match format {
             LogFormat::Text => format!("query    psql {sql}\n{commands}console  {console}\n"),
             LogFormat::Json => {

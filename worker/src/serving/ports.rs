@@ -62,6 +62,7 @@ impl Ports {
             .thread_name("clients")
             .enable_all()
             .build()?;
+
         let register = |listener: TcpListener| {
             let _inside = runtime.enter();
             listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener))
@@ -72,9 +73,11 @@ impl Ports {
         let handle = Handle::new();
         let mut limits = Limits::default();
         limits.connections_max = HTTP_CONNECTIONS_MAX.max(server.as_ref().map_or(0, |server| 2 * server.connections_max()));
+
         if let Some((server, sql)) = server.zip(sql) {
             runtime.spawn(async move { server.serve(sql, sql_tls).await });
         }
+
         let serving = listener::serve(http, tls, router, limits, Arc::new(()), handle.clone());
         let thread = std::thread::Builder::new().name("clients".to_owned()).spawn(move || {
             if let Err(error) = runtime.block_on(serving) {

@@ -27,9 +27,11 @@ pub(crate) fn redacted(mut sample: Sample, redact: impl Fn(&str) -> String) -> S
         .nodes
         .iter_mut()
         .flat_map(|node| node.rejected.iter_mut().map(|(problem, _)| &mut problem.message).chain(&mut node.waiting_for));
+
     let splits = sample.cores.iter_mut().flat_map(|core| &mut core.nodes).flat_map(|node| &mut node.slowest_split);
     for text in of_nodes.chain(splits).chain(&mut sample.warnings).chain(&mut sample.waiting_for) {
         *text = redact(text);
     }
+
     sample
 }

@@ -28,6 +28,7 @@ pub(crate) fn sample(worker: usize, job: Option<&Job>, raft: Option<&Status>) ->
     let Some(job) = job else {
         return Sample { worker, raft, waiting_for: Some(format!("worker {worker} to start")), ..Sample::default() };
     };
+
     let progress = job.progress();
     let mut nodes: Vec<NodeSample> = progress.nodes.iter().map(node).collect();
     let mut warnings: Vec<String> = job.silent_sources().iter().map(silence_text).collect();
@@ -40,6 +41,7 @@ pub(crate) fn sample(worker: usize, job: Option<&Job>, raft: Option<&Status>) ->
             None => warnings.extend(status.waits_for.map(|what| format!("lookup table `{name}` is waiting for {what}"))),
         }
     }
+
     let cores = job.activity().into_iter().map(core).collect();
     let checkpoints = job.checkpoint_stats().map(|_| job.checkpoint_history().iter().map(checkpoint).collect());
     Sample { worker, raft, waiting_for: waiting_for(job), cores, nodes, checkpoints, warnings }
@@ -81,6 +83,7 @@ fn core(CoreActivity { core, nodes, .. }: CoreActivity) -> CoreSample {
         watermark_us: node.watermark.map(|watermark| watermark.0),
         slowest_split: node.slowest_split,
     });
+
     CoreSample {
         elapsed_us: micros(core.busy + core.idle),
         busy_us: micros(core.busy),

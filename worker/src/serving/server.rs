@@ -69,6 +69,7 @@ impl Server {
             options.keep_history_in(resources.directory.as_ref().map(|directory| directory.join(HISTORY_FOLDER))),
         )?;
         self.webhooks.report_epochs(views.write_listener());
+
         let status = self.status.clone();
         self.console.set_plan(samples::plan(plan));
         self.sql.start_run(views.clone(), JobInfo::new(plan).with_status(move || lock(&status).clone()));

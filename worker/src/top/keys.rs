@@ -17,6 +17,7 @@ impl Keys {
         let mut mode = before.clone();
         // Ctrl-C arrives as a key, since its signal would end the process before the mode is restored.
         mode.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG);
+
         // A read returns after a tenth of a second at most.
         mode.special_codes[SpecialCodeIndex::VMIN] = 0;
         mode.special_codes[SpecialCodeIndex::VTIME] = 1;

@@ -50,6 +50,7 @@ fn show(console: &Console, arguments: &TopArgs) -> io::Result<Exit> {
     if !before.iter().any(|one| is_wanted(&one)) {
         return Ok(console.refuse_alone(not_running(arguments.job.as_deref(), &before)));
     }
+
     let is_live = !arguments.once && console.is_stdout_terminal;
     let keys = is_live.then(keys::Keys::open).flatten();
     loop {
@@ -58,6 +59,7 @@ fn show(console: &Console, arguments: &TopArgs) -> io::Result<Exit> {
             Some(_) => {}
             None => std::thread::sleep(INTERVAL),
         }
+
         let now = socket::ask_all(&folder)?;
         let size = rustix::termios::tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_col > 0);
         let width = size.map_or(usize::MAX, |size| size.ws_col.into());
@@ -67,9 +69,11 @@ fn show(console: &Console, arguments: &TopArgs) -> io::Result<Exit> {
             console.info("the job has ended or is suspended");
             return Ok(Exit::Success);
         }
+
         if !is_live {
             return Ok(console.rows(&pages));
         }
+
         match console.rows(&format!("{CLEAR}{}", fit_to_screen(&pages))) {
             Exit::Success => before = now,
             exit => return Ok(exit),
@@ -91,6 +95,7 @@ fn not_running(wanted: Option<&str>, running: &[Sample]) -> Diagnostic {
 fn fit_to_screen(text: &str) -> String {
     let size = rustix::termios::tcgetwinsize(io::stdout()).ok().filter(|size| size.ws_row > 2 && size.ws_col > 0);
     let Some(size) = size else { return text.to_owned() };
+
     let mut shown = String::new();
     let mut rows = 2;
     for line in text.lines() {
@@ -100,5 +105,6 @@ fn fit_to_screen(text: &str) -> String {
         }
         shown.extend([line, "\n"]);
     }
+
     shown
 }

@@ -24,6 +24,7 @@ pub(super) fn render(now: &Sample, before: &Sample, width: usize) -> String {
         let budget = bytes(core.budget_bytes);
         page += &format!("core {number:<2} {bar:╌<BAR_CHARS$} {:3.0} %  state {state} of {budget}\n", share * 100.0);
     }
+
     let seconds = now.elapsed_ms.saturating_sub(before.elapsed_ms).max(1) as f64 / 1000.0;
     let rate = |now: u64, then: u64| short_count(now.saturating_sub(then) as f64 / seconds);
     let row = |(node, then): (&NodeSample, &NodeSample)| {
@@ -38,6 +39,7 @@ pub(super) fn render(now: &Sample, before: &Sample, width: usize) -> String {
             timestamp(node.watermark_us),
         ]
     };
+
     let rows: Vec<_> = now.nodes.iter().zip(&before.nodes).map(row).collect();
     let mut tables = (0..=OPTIONAL.len()).map(|omitted| table(&rows, &OPTIONAL[..omitted]));
     let fitting = tables.find(|table| table.lines().all(|line| line.width() <= width));

@@ -73,6 +73,7 @@ impl Sample {
             budget_bytes: core.budget_bytes,
             pages_read: core.state_io.map_or(0, |io| io.pages_read),
         });
+
         let nodes = now.nodes.iter().map(|node| NodeSample {
             name: node.name.clone(),
             is_sink: node.kind == NodeKind::Sink,
@@ -83,6 +84,7 @@ impl Sample {
             queued_bytes: node.queued_bytes,
             watermark_us: node.watermark.0,
         });
+
         Self {
             job: name.to_owned(),
             process: std::process::id(),
@@ -118,11 +120,13 @@ impl Sample {
         if self.cores.iter().zip(&before.cores).any(|(now, then)| now.pages_read > then.pages_read) {
             return "state on disk (more --memory helps)".to_owned();
         }
+
         match CpuLimit::of(&self.busy_shares(before)) {
             Some(limit) if limit.is_skewed => return format!("core {} (it has most of the keys or splits)", limit.core),
             Some(_) => return "CPU".to_owned(),
             None => {}
         }
+
         // Cores with time to spare leave rows in a queue only if its reader waits for an external system.
         let waiting = self
             .nodes
@@ -130,6 +134,7 @@ impl Sample {
             .zip(&before.nodes)
             .rev()
             .find(|(now, then)| now.queued_bytes.min(then.queued_bytes) >= BACKLOG_BYTES);
+
         match waiting {
             Some((node, _)) if node.is_sink => format!("the sink `{}`", node.name),
             Some((node, _)) => format!("`{}`", node.name),

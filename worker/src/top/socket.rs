@@ -27,10 +27,12 @@ pub(super) fn folder() -> io::Result<PathBuf> {
     let folder = parent.map_or_else(std::env::temp_dir, PathBuf::from).join(format!("tiderace-{user}"));
     let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", folder.display()));
     DirBuilder::new().recursive(true).mode(0o700).create(&folder).map_err(named)?;
+
     let found = fs::symlink_metadata(&folder).map_err(named)?;
     if found.uid() != user || found.mode() & 0o077 != 0 {
         return Err(named(io::Error::other("other users have access to it")));
     }
+
     Ok(folder)
 }
 
@@ -113,6 +115,7 @@ pub(super) fn ask_all(folder: &Path) -> io::Result<Vec<Sample>> {
         if path.extension().is_none_or(|extension| extension != EXTENSION) {
             continue;
         }
+
         match ask(&path) {
             Ok(sample) => samples.push(sample),
             // Its process was killed.
@@ -121,6 +124,7 @@ pub(super) fn ask_all(folder: &Path) -> io::Result<Vec<Sample>> {
             Err(_) => {}
         }
     }
+
     samples.sort_by_key(|sample| sample.process);
     Ok(samples)
 }

@@ -59,6 +59,7 @@ impl Transfer {
     pub fn wait_for_commit(&self) -> Result<()> {
         let absent = self.absent();
         let Some(host) = absent.get(&self.ordinal) else { return Ok(()) };
+
         let others = (0..self.workers).filter(|worker| !absent.contains_key(worker));
         let mut clients = others.map(|worker| self.peers.client(worker)).collect::<Result<Vec<_>>>()?;
         let ask = || match clients.iter_mut().any(|client| client.get(routes::COMMITTED).unwrap_or(false)) {

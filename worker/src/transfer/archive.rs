@@ -15,6 +15,7 @@ pub(super) fn write(path: &Path, output: impl Write) -> Result<()> {
     };
     let root = path.canonicalize().map_err(|error| failed(path, error))?;
     let parent = root.parent().unwrap_or(&root);
+
     let mut pending = vec![root.clone()];
     let mut archive = tar::Builder::new(BufWriter::new(output));
     while let Some(next) = pending.pop() {
@@ -22,6 +23,7 @@ pub(super) fn write(path: &Path, output: impl Write) -> Result<()> {
         let below = if_found(append(&mut archive, &next, name)).map_err(|error| failed(&next, error))?;
         pending.extend(below.into_iter().flatten().rev());
     }
+
     archive.into_inner().and_then(|mut output| output.flush()).map_err(|error| failed(path, error))
 }
 
@@ -45,6 +47,7 @@ fn append(archive: &mut tar::Builder<impl Write>, path: &Path, name: &Path) -> i
             return Err(io::Error::other("the file was truncated while it was read"));
         }
     }
+
     Ok(below)
 }
 
@@ -60,8 +63,10 @@ mod tests {
         fs::create_dir_all(out.join("day")).unwrap();
         fs::write(out.join("day/part.csv"), "1,2\n").unwrap();
         std::os::unix::fs::symlink("day", out.join("link")).unwrap();
+
         let mut bytes = Vec::new();
         write(&out, &mut bytes).unwrap();
+
         let mut archive = tar::Archive::new(&bytes[..]);
         let entries = archive.entries().unwrap().map(Result::unwrap);
         let found: Vec<_> =

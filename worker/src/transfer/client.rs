@@ -64,6 +64,7 @@ impl Server {
         let advertised = Arc::default();
         let headers = HeaderMap::new();
         let tls_directory = tls_directory.to_owned();
+
         Self {
             label: host.to_owned(),
             host: Arc::new(host.to_owned().into()),
@@ -88,6 +89,7 @@ impl Server {
                 format!("{host}:{}", self.port).to_socket_addrs().map_err(|_| format!("cannot resolve {host}"))?.collect()
             }
         };
+
         let builder = http::builder_with(tls, self.timeout).resolve_to_addrs(&self.name, &addresses).no_proxy();
         builder.default_headers(self.headers.clone()).connect_timeout(CONNECT_TIMEOUT).build().map_err(http::cause)
     }
@@ -154,10 +156,12 @@ impl Client {
                 (watcher.report)(&format!("{what}: {} of {total}", bytes(done_bytes)));
             }
         };
+
         for (path, length) in listing {
             let target = files::below(folder, path)?;
             self.copy(root, (path, *length), (&mut files::create(&target)?, &target), (what, watcher), &mut progress)?;
         }
+
         Ok(())
     }
 
@@ -180,6 +184,7 @@ impl Client {
             offset += chunk.len() as u64;
             progress(chunk.len() as u64);
         }
+
         Ok(())
     }
 
@@ -192,16 +197,19 @@ impl Client {
             *lock(&self.server.advertised) = None;
             Fault::Wait(reason)
         })?;
+
         // A pod of an earlier epoch may still answer at the address: with a conflict, or without knowing the route.
         let is_other_pod = matches!(status, StatusCode::CONFLICT | StatusCode::NOT_FOUND);
         self.connected = (!is_other_pod).then_some(client);
         if status.is_success() {
             return Ok((headers, reply));
         }
+
         let ErrorReply { error } = serde_json::from_slice(&reply).map_err(|_| self.unexpected(&format!("status {status}")))?;
         if is_other_pod || matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::REQUEST_TIMEOUT) {
             return Err(Fault::Wait(error.message));
         }
+
         let code = Code::ALL.iter().copied().find(|code| code.to_string() == error.code).unwrap_or(Code::CheckpointFailed);
         Err(Diagnostic { code, message: format!("{}: {}", self.server.label, error.message), hint: error.hint, span: None }
             .into())

@@ -118,6 +118,7 @@ pub(crate) fn run(console: &Console, command: Command) -> Exit {
     let logged = |done: Result<()>, log: &TerminationLog| {
         done.inspect_err(|error| termination::write_problems(&log.termination_log, &[problem(error, None)]))
     };
+
     let done = match command {
         Command::Copy(arguments) => {
             let copied = copy(&arguments, &say);
@@ -126,6 +127,7 @@ pub(crate) fn run(console: &Console, command: Command) -> Exit {
                 reply.error = Some(problem(&error, None));
                 reply
             });
+
             // The operator learns the result only from this file.
             let path = &arguments.log.termination_log;
             let text = serde_json::to_string(&reply).unwrap_or_default();
@@ -146,11 +148,13 @@ pub(crate) fn run(console: &Console, command: Command) -> Exit {
 fn copy(arguments: &CopyArgs, say: &(dyn Fn(&str) + Sync)) -> Result<SnapshotReply> {
     let CopyArgs { from, name, to, tls, .. } = arguments;
     pins::check_name(name)?;
+
     if !to.join(INDEX_FILE).exists() {
         if !files::names(to)?.is_empty() {
             return Err(Diagnostic::new(Code::SavepointFailed, format!("{} already exists", to.display()))
                 .hint("choose a new name: a savepoint never replaces anything"));
         }
+
         let waiting = Mutex::new((String::new(), Instant::now()));
         let report = |what: &str| {
             let mut waiting = lock(&waiting);
@@ -159,12 +163,15 @@ fn copy(arguments: &CopyArgs, say: &(dyn Fn(&str) + Sync)) -> Result<SnapshotRep
                 *waiting = (what.to_owned(), Instant::now());
             }
         };
+
         let watcher = Watcher { report: &report, is_cancelled: &|| lock(&waiting).1.elapsed() > WAIT_TIME_MAX };
         download(Client::new(Server::at(from, &tls.tls_directory)?)?, name, to, watcher, say)?;
     }
+
     let savepoint = Savepoint::open(to, say)?;
     let stored = savepoint.checkpoint();
     let mut reply = SnapshotReply::new(name, SnapshotState::Complete);
+
     // Reads the cores' own manifests, so it fails if a worker's part is missing.
     stored.files()?;
     reply.checkpoint = Some(stored.version());
@@ -182,14 +189,17 @@ fn download(mut client: Client, name: &str, to: &Path, watcher: Watcher<'_>, say
     let unfinished = parent.join(format!(".{}.unfinished", to.file_name().unwrap_or_default().display()));
     files::remove(&unfinished)?;
     create_directory(&unfinished).map_err(|error| failed(&unfinished, &error))?;
+
     let root = routes::snapshot(name);
     let what = format!("snapshot '{name}'");
     let outline: Outline = watcher.retry(&what, || client.get(&format!("{root}/files")))?;
     client.download(&root, &outline.files, &unfinished, &what, watcher)?;
+
     // A restarted worker that had lost the pin has pinned another checkpoint under the name.
     if watcher.retry(&what, || client.get::<Outline>(&format!("{root}/files")))? != outline {
         return Err(Diagnostic::new(Code::SavepointFailed, format!("{what} has changed during the copy")).hint("copy it again"));
     }
+
     outline.seal(&unfinished, say)?;
     fs::rename(&unfinished, &to).and_then(|()| sync_directory(parent)).map_err(|error| failed(&to, &error))
 }
@@ -201,12 +211,14 @@ fn serve(arguments: &SnapshotServeArgs, say: &dyn Fn(&str)) -> Result<()> {
         let message = format!("{} has no {INDEX_FILE}: it is not a savepoint, or an unfinished one", folder.display());
         return Err(Diagnostic::new(Code::SavepointFailed, message).hint("use a snapshot that is complete"));
     }
+
     let certificates = Certificates::load(&arguments.tls.tls_directory)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Diagnostic::internal)?;
     runtime.block_on(async {
         let mut signals = Signals::listen().map_err(Diagnostic::internal)?;
         let bound = listener::bind(arguments.listen_address, arguments.port).await?;
         say(&format!("serving the savepoint {}", folder.display()));
+
         let router = answer::finished(routes::savepoint_routes(folder.clone()), Requests::default());
         let (over, shutdown) = tokio::sync::watch::channel(false);
         let stop = async {

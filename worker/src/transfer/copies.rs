@@ -39,6 +39,7 @@ impl Transport for AdminPorts {
             lock(&answered).insert(worker);
             Ok(answer)
         };
+
         // Without a thread the sender is dropped, which counts as a failed request.
         let _detached = std::thread::Builder::new()
             .name("copies".to_owned())

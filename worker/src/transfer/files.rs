@@ -54,6 +54,7 @@ pub(super) fn list(root: &Path, enters: &dyn Fn(&str) -> bool) -> Result<Listing
             }
         }
     }
+
     Ok(files)
 }
 

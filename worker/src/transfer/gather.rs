@@ -124,6 +124,7 @@ impl<'a> Lead<'a> {
         for unused in gathered.values() {
             files::remove(&unused.directory)?;
         }
+
         let Some(volumes) = chosen else { return Ok(Vec::new()) };
         let mut deliveries = vec![Delivery::default()];
         for (worker, (delivery, before)) in volumes.before.iter().enumerate().skip(1) {
@@ -137,6 +138,7 @@ impl<'a> Lead<'a> {
             deliveries.push(Delivery { files: files::list_all(&target)?, ..delivery.clone() });
             files::remove(&if self.is_bucket { volume.join(START_FOLDER) } else { volume })?;
         }
+
         // The run still reads the undo logs of workers that go.
         for worker in lock(&volumes.fetched).range(self.transfer.workers..) {
             let volume = worker_volume(&volumes.directory, *worker);
@@ -145,6 +147,7 @@ impl<'a> Lead<'a> {
                 files::remove(&core)?;
             }
         }
+
         Ok(deliveries)
     }
 }
@@ -159,6 +162,7 @@ impl order::Volumes for Lead<'_> {
         let mut found = folders_in(self.base)?;
         found.extend(transfer.watched(|watcher| watcher.for_each(1..transfer.workers, ask))?.into_iter().flatten());
         found.sort_unstable();
+
         let mut seen = BTreeSet::new();
         Ok(found.into_iter().rev().filter(|(_, name)| seen.insert(name.clone())).collect())
     }
@@ -168,13 +172,16 @@ impl order::Volumes for Lead<'_> {
         if self.is_bucket {
             return Ok(Box::new(self.downloaded()?));
         }
+
         let transfer = self.transfer;
         let own = files::below(self.base, folder)?;
         let directory = files::below(&transfer.scratch.join(GATHERED_FOLDER), folder)?;
         files::remove(&directory)?;
+
         let link = worker_volume(&directory, 0);
         let linked = create_directory(&own).and_then(|()| link.parent().map_or(Ok(()), fs::create_dir_all));
         linked.and_then(|()| std::os::unix::fs::symlink(std::path::absolute(&own)?, &link)).map_err(|e| failed(&link, &e))?;
+
         // The workers of a start that never committed may have left undo logs.
         let started = self.started.as_ref().filter(|(started, _)| started == folder && own.join(START_FOLDER).exists());
         let mut wanted = transfer.workers.max(started.map_or(0, |(_, workers)| *workers));
@@ -185,6 +192,7 @@ impl order::Volumes for Lead<'_> {
                 transfer.fetch(worker, folder, &Selection::Summary, &volume, watcher)?;
                 newest_on_volume(&volume)
             };
+
             let missing = found.len()..wanted.min(transfer.peers.count());
             found.extend(transfer.watched(|watcher| watcher.for_each(missing, summary))?);
             wanted = newest(&found).map_or(0, |newest| newest.parts.len());
@@ -192,6 +200,7 @@ impl order::Volumes for Lead<'_> {
                 break;
             }
         }
+
         let mut before = Vec::new();
         for (worker, offered) in found.iter().enumerate() {
             let volume = worker_volume(&directory, worker);
@@ -204,6 +213,7 @@ impl order::Volumes for Lead<'_> {
                 before.push((Delivery { offered, is_stale, files: Listing::new() }, stamps(&volume)?));
             }
         }
+
         Ok(Box::new(self.remember(Volumes { folder: folder.to_owned(), directory, before, fetched: Mutex::new([0].into()) })))
     }
 
@@ -216,6 +226,7 @@ impl order::Volumes for Lead<'_> {
         let folder = self.transfer.scratch.join(SAVEPOINT_FOLDER);
         files::remove(&folder)?;
         create_directory(&folder).map_err(|error| failed(&folder, &error))?;
+
         let source = transfer.find_savepoint(uri)?;
         let files =
             transfer.watched(|watcher| transfer.fetch_savepoint(&source, &folder, &|path| !is_of_tables(path), watcher))?;
@@ -269,17 +280,20 @@ impl order::Gathered for Gathered<'_> {
     fn pin(&self, name: &str) -> Result<bool> {
         let transfer = self.transfer;
         let Some(stored) = self.whole()? else { return Ok(false) };
+
         // The host of worker 0 may have only its own part.
         let is_whole = |record: &PinRecord| record.is_hosted || transfer.hosted_by.is_none();
         if transfer.pins.record(name)?.is_some_and(|record| record.is_of(stored.checkpoint()) && is_whole(&record)) {
             return Ok(true);
         }
+
         // The volumes of donors will be deleted, and the copy of an absent worker too. So this volume keeps their parts.
         let absent = transfer.absent();
         let end = if self.is_bucket { 1 } else { transfer.workers.min(stored.volumes().len()) };
         let holders =
             Vec::from_iter((1..end).filter(|worker| !absent.contains_key(worker) && transfer.hosted_by != Some(*worker)));
         self.fetch_from(&stored, &|worker| !holders.contains(&worker), &Selection::Tables(stored.checkpoint().clone()))?;
+
         let restored = lock(&self.savepoint).clone();
         let names = (name, if let Some(SavepointSource::Pin(name, _)) = &restored { Some(name.as_str()) } else { None });
         transfer.watched(|watcher| transfer.pin_at_start(names, &stored, (&self.volumes.folder, &holders), watcher))?;
@@ -308,6 +322,7 @@ impl Gathered<'_> {
         if self.is_bucket {
             return Ok(());
         }
+
         let transfer = self.transfer;
         let volumes = &*self.volumes;
         let fetch = |worker: usize, watcher: Watcher<'_>| {
@@ -353,14 +368,17 @@ impl Transfer {
         if matches!(selection, Selection::Summary) {
             return Ok(files::list(&volume, &|name| is_donor && name == UNDO_FOLDER)?);
         }
+
         let mut listing = files::list(&volume, &|name| is_donor && name.starts_with(TABLE_PREFIX))?;
         listing.retain(|path, _| path.contains('/'));
         let Selection::Tables(checkpoint) = selection else { return Ok(listing) };
+
         let tables = VolumePart::new(&volume, checkpoint, self.ordinal).map(|part| part.table_files()).transpose()?;
         for path in tables.unwrap_or_default() {
             let found = fs::metadata(volume.join(&path)).map_err(|error| failed(&volume.join(&path), &error))?;
             listing.insert(path, found.len());
         }
+
         Ok(listing)
     }
 }
@@ -410,6 +428,7 @@ mod tests {
             let parts = vec![Part::default(); workers];
             Some(Checkpoint { job, definition, run, version: 5, time_us, finished: false, owners: Vec::new(), parts })
         };
+
         let own = of("a", 2, 100, 1);
         for (other, wins) in [
             // Left from an earlier job, and from an earlier size of this one.

@@ -24,6 +24,7 @@ impl Transfer {
                 tracing::warn!("cannot fetch the pins that were made without this worker: {}", error.message);
             }
         };
+
         if let Err(error) = self.host.threads.spawn(Builder::new().name("pins".to_owned()), take_back) {
             tracing::warn!(%error, "cannot start a thread; the next start fetches the pins that were made without this worker");
         }
@@ -48,6 +49,7 @@ impl Transfer {
         if list()?.is_empty() {
             return Ok(());
         }
+
         // Another thread may be taking the same ones.
         let _taking = lock(&self.taking_pins);
         for (name, record) in list()? {
@@ -57,6 +59,7 @@ impl Transfer {
             self.pins.receive(&name, &record, |folder| client.download(&root, &listing, folder, &what, watcher))?;
             watcher.retry(&what, || client.delete(&root))?;
         }
+
         Ok(())
     }
 

@@ -20,6 +20,7 @@ impl Transfer {
     pub(super) fn fetch_imports(&self, volume: &Path, folder: &str) -> Result<()> {
         let missing = Import::missing(volume)?;
         let Some(last) = missing.iter().map(Import::worker).max() else { return Ok(()) };
+
         let fetch = |worker: usize, watcher: Watcher<'_>| {
             let what = format!("its vnodes from worker {worker}");
             let route = routes::vnodes(folder);
@@ -40,8 +41,10 @@ impl Transfer {
                     Ok(chunk)
                 })?;
             }
+
             Ok(())
         };
+
         self.watched(|watcher| {
             (watcher.report)("its vnodes");
             watcher.for_each(0..last + 1, fetch).map(drop)

@@ -31,12 +31,14 @@ impl Peers {
             (JOB_UID_HEADER, host.uid().map(str::to_owned)),
             (ADDRESS_HEADER, arguments.pod_ip.map(|address| format!("{ordinal} {address}"))),
         ];
+
         let mut headers = HeaderMap::new();
         for (name, value) in values {
             if let Some(value) = value.and_then(|value| HeaderValue::try_from(value).ok()) {
                 headers.insert(name, value);
             }
         }
+
         let server = |worker: usize| {
             let peers = arguments.peers.as_deref()?;
             let address = match peers.contains("{ordinal}") {

@@ -161,6 +161,7 @@ impl Pins {
         if files::read_json::<PinRecord>(&draft.join(RECORD_FILE))?.is_some_and(|record| record.is_of(checkpoint)) {
             return Ok(());
         }
+
         remove(&draft)?;
         for (path, part) in parts {
             part.keep_state_in(&draft.join(FILES_FOLDER).join(path))?;
@@ -178,10 +179,12 @@ impl Pins {
         if begun.is_none_or(|begun| (begun.run, begun.version) != (record.run, record.version)) {
             return Err(Diagnostic::new(Code::SavepointFailed, format!("pin '{name}' was released while it was being made")));
         }
+
         for (path, part) in parts {
             part.keep_connectors_in(&draft.join(FILES_FOLDER).join(path), is_running)?;
         }
         files::sync(&draft, &files::list_all(&draft)?)?;
+
         // The oldest pins are removed first, so a clock that is behind must not make this one old.
         let after_ms = self.records()?.first().map_or(i64::MIN, |(_, newest)| newest.created_ms.saturating_add(1));
         files::write_json(&draft, RECORD_FILE, &PinRecord { created_ms: record.created_ms.max(after_ms), ..record.clone() })?;
@@ -194,6 +197,7 @@ impl Pins {
         let _changing = lock(&self.changing);
         let draft = self.draft(name)?;
         let folder = self.folder(name)?;
+
         remove(&draft)?;
         fetch(&draft.join(FILES_FOLDER))?;
         files::sync(&draft, &files::list_all(&draft)?)?;
@@ -257,12 +261,15 @@ impl Transfer {
             of_starts += usize::from(record.is_of_start);
             !record.is_of_start || of_starts < START_PINS_MAX || restored == Some(other)
         };
+
         let others = self.pins.records()?.into_iter().filter(|(other, _)| other != name);
         let kept: Vec<String> = others.filter(is_kept).map(|(name, _)| name).collect();
         self.pins.keep_only(&kept)?;
         self.pins.begin(name, checkpoint, &parts)?;
+
         let request = PinRequest { checkpoint: checkpoint.clone(), folder: Some(folder.to_owned()) };
         watcher.for_each(0..holders.len(), |at, watcher| self.ask_to_pin(holders[at], name, &request, watcher))?;
+
         let is_published = local_parts(stored, &[]).iter().all(|(_, part)| part.is_published());
         self.pins.finish(
             name,
@@ -330,10 +337,12 @@ impl Transfer {
             let message = format!("a part of pin '{name}' was on the volume of worker {worker}, which the job no longer has");
             return Err(Diagnostic::new(Code::SavepointFailed, message).hint("use another snapshot"));
         }
+
         let mut listing = match (worker != self.ordinal).then(|| self.peers.client(worker)).transpose()? {
             Some(mut client) => watcher.retry(&part_of(worker), || client.get(&routes::pin(name)))?,
             None => self.pinned_files(name)?,
         };
+
         // Worker 0 may have more, from a takeover that was interrupted.
         listing.retain(|path, _| record.holder_of(path).unwrap_or(0) == worker);
         Ok(listing)
@@ -370,8 +379,10 @@ impl Transfer {
             } else {
                 self.peers.client(worker)?.download(&routes::pin(name), &held, folder, &part_of(worker), watcher)?;
             }
+
             fetched.extend(held);
         }
+
         Ok(fetched)
     }
 
@@ -386,9 +397,11 @@ impl Transfer {
                 }
                 held => held?,
             };
+
             let own = self.pins.files(&name)?;
             self.peers.client(donor)?.download(&routes::pin(&name), &held, &own, &part_of(donor), watcher)?;
             files::sync(&own, &held)?;
+
             // Other donors are taken over at the same time.
             let _changing = lock(&self.pins.changing);
             if let Some(mut record) = self.pins.record(&name)? {
@@ -396,6 +409,7 @@ impl Transfer {
                 files::write_json(&self.pins.folder(&name)?, RECORD_FILE, &record)?;
             }
         }
+
         Ok(())
     }
 }

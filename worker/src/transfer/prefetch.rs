@@ -91,6 +91,7 @@ impl Transfer {
                 self.remove_prefetched();
             }
             drop(wanted);
+
             let Some(request) = request else { return };
             self.prefetch_for(&request);
             followed = Some(request);
@@ -105,6 +106,7 @@ impl Transfer {
         let mut sources = Vec::new();
         let mut passes = 0;
         let mut failures = 0;
+
         while is_wanted() {
             let began = Instant::now();
             match (failures < FAILURES_MAX).then(|| self.prefetch_pass(&mut sources, &mut status, &is_wanted)) {
@@ -126,6 +128,7 @@ impl Transfer {
                 }
                 _ => {}
             }
+
             self.host.set_prefetch(Some(status.clone()));
             self.host.threads.pause(PASS_INTERVAL);
         }
@@ -135,17 +138,20 @@ impl Transfer {
     fn prefetch_pass(&self, sources: &mut Vec<Source>, status: &mut PrefetchStatus, is_wanted: &dyn Fn() -> bool) -> Result<()> {
         let rescale = status.request.clone();
         let absent = hosts_of(&status.request.absent);
+
         // A job's only worker always loads its state from its files.
         let no_memory = RunOptions { memory_bytes: 0, ..RunOptions::default() };
         let options = self.prefetch.options.get().filter(|_| rescale.workers > 1).unwrap_or(&no_memory);
         for worker in sources.len()..self.workers {
             sources.push(Source { worker, client: self.peers.client_among(worker, &absent)?, imports: None });
         }
+
         for Source { worker, client, imports } in sources {
             if imports.is_none() {
                 let question = Question { worker: self.ordinal, rescale: rescale.clone() };
                 *imports = Some(client.post(routes::EXPECTED_IMPORTS, &question).map_err(Fault::into_error)?);
             }
+
             for (index, import) in imports.iter().flatten().enumerate() {
                 let folder = self.scratch.join(FOLDER).join(format!("{worker}-{index}"));
                 import.prefetch(&self.host.warm, &folder, options, &mut |request| {
@@ -160,6 +166,7 @@ impl Transfer {
                 })?;
             }
         }
+
         Ok(())
     }
 

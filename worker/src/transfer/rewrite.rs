@@ -40,10 +40,12 @@ impl Transfer {
         else {
             return Ok(());
         };
+
         let planned = planner.plan_restore(sql, planner.plan(sql), Some(pending.stored()), &RestoreOptions::default());
         let (plan, migration) = planned.map_err(first_error)?.into_parts();
         let received = self.scratch.join(RECEIVED_FOLDER);
         tracing::info!(cores = pending.tables().len(), "rewriting this worker's share of the state");
+
         self.watched(|watcher| {
             match savepoint {
                 Some(savepoint) => {
@@ -56,6 +58,7 @@ impl Transfer {
             let receive = |step: RewriteStep, worker: usize| self.receive((folder, step, worker), &received, watcher);
             pending.run((&plan.graph, &migration), scratch, &|step| (watcher.report)(&format!("its state: {step}")), &receive)
         })?;
+
         files::remove(&received)
     }
 
@@ -65,6 +68,7 @@ impl Transfer {
         let root = routes::volume(folder);
         let selection = Selection::Rewritten(step, self.ordinal);
         let what = format!("the state from worker {worker}");
+
         let mut listing: Listing = watcher.retry(&what, || client.post(&root, &selection))?;
         for _ in 0..RECEIVE_ATTEMPTS_MAX {
             files::remove(to)?;
@@ -74,6 +78,7 @@ impl Transfer {
                 return fetched.map(|()| step.output(to, self.ordinal));
             }
         }
+
         Err(Diagnostic::new(Code::RunInterrupted, format!("cannot fetch {what}, which keeps making it anew"))
             .hint("see in that worker's log why it restarts; the start goes on when this worker is restarted"))
     }
@@ -94,9 +99,11 @@ impl Transfer {
                     continue;
                 }
             };
+
             let target = std::path::absolute(local.join(tables.file_name().unwrap_or_default()));
             target.and_then(|target| std::os::unix::fs::symlink(target, &link)).map_err(|error| failed(&link, &error))?;
         }
+
         let tables = Selection::Tables(stored.checkpoint().clone());
         donors.into_iter().try_for_each(|donor| self.fetch(donor, folder, &tables, &stored.volumes()[donor], watcher))
     }
@@ -107,10 +114,12 @@ impl Transfer {
             let hint = "the job resumes from it when this worker is restarted";
             return Err(Diagnostic::new(Code::RunInterrupted, "the start has a checkpoint already").hint(hint).into());
         }
+
         // Until then, `.start` may be that of an earlier change.
         if !self.is_installed.load(Ordering::Acquire) || !step.output(volume, worker).exists() {
             return Err(Fault::Wait("it rewrites its state".to_owned()));
         }
+
         let relative: PathBuf = step.output(Path::new(""), worker);
         let listing = files::list_all(&step.output(volume, worker))?;
         Ok(listing.into_iter().map(|(path, bytes)| (format!("{}/{path}", relative.display()), bytes)).collect())

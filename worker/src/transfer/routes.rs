@@ -109,10 +109,12 @@ pub(crate) fn routes(transfer: Arc<Transfer>) -> Router {
         .route(&pin("{name}/files/{*path}"), get(pinned_file))
         .layer(DefaultBodyLimit::max(MESSAGE_BYTES_MAX))
         .route_layer(middleware::from_fn_with_state(transfer.clone(), note_caller));
+
     let of_copies = Router::new()
         .route(&snapshot("{name}/files"), get(snapshot_files))
         .route(&snapshot("{name}/files/{*path}"), get(snapshot_file))
         .route_layer(middleware::from_fn_with_state(&[COPY_NAME, PEER_NAME][..], require_name));
+
     let of_operator = Router::new()
         .route("/v1/prefetch", post(prefetch))
         .route(SNAPSHOTS_PATH, post(request_snapshot))

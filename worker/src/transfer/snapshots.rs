@@ -73,6 +73,7 @@ impl Transfer {
     pub(super) fn request_snapshot(self: &Arc<Self>, request: SnapshotRequest) -> Result<SnapshotReply, Fault> {
         check_name(&request.name)?;
         request.pin.as_deref().map_or(Ok(()), check_name)?;
+
         let invalid = |message: String| Fault::from(Diagnostic::new(Code::BadRequest, message));
         if request.uri.as_ref().is_some_and(|uri| !is_remote(Path::new(uri))) {
             return Err(invalid("`uri` must begin with s3://, gs:// or abfss://".to_owned()));
@@ -80,6 +81,7 @@ impl Transfer {
         if self.ordinal > 0 {
             return Err(invalid(format!("worker 0 takes snapshots, not worker {}", self.ordinal)));
         }
+
         let mut all = lock(&self.snapshots.0);
         if let Some(known) = all.get(&request.name) {
             if (&known.request.pin, &known.request.uri) != (&request.pin, &request.uri) {
@@ -87,12 +89,15 @@ impl Transfer {
             }
             return Ok(known.reply());
         }
+
         if all.len() >= REMEMBERED_MAX {
             all.retain(|_, known| !known.is_over());
         }
+
         if all.values().filter(|known| !known.is_over()).count() >= SNAPSHOTS_MAX {
             return Err(Fault::Wait(format!("{SNAPSHOTS_MAX} snapshots are being taken")));
         }
+
         let reply = SnapshotReply::new(&request.name, SnapshotState::Pending);
         let snapshot = Arc::new(Snapshot {
             request,
@@ -100,6 +105,7 @@ impl Transfer {
             is_cancelled: AtomicBool::default(),
             pinned: OnceLock::new(),
         });
+
         let this = self.clone();
         let own = snapshot.clone();
         let spawned = self.host.threads.spawn(Builder::new().name("snapshot".to_owned()), move || this.take(&own));
@@ -123,6 +129,7 @@ impl Transfer {
         if let Some(known) = &known {
             known.is_cancelled.store(true, Ordering::Relaxed);
         }
+
         // An upload that went on would leave objects behind after `snapshot-delete`.
         while known.as_ref().is_some_and(|known| known.is_pending()) {
             if began.elapsed() > CANCEL_TIME_MAX {
@@ -130,11 +137,13 @@ impl Transfer {
             }
             std::thread::sleep(RETRY_PAUSE);
         }
+
         lock(&self.snapshots.0).remove(name);
         let pin = known.as_ref().map_or(name, |known| known.pin());
         if !self.is_in_use(pin) {
             self.release(pin)?;
         }
+
         Ok(())
     }
 
@@ -186,9 +195,11 @@ impl Transfer {
             // It has not failed: the operator asks for it again in the next deploy epoch.
             return;
         }
+
         let mut reply = lock(&snapshot.reply);
         let name = snapshot.request.name.as_str();
         reply.message = None;
+
         match taken {
             Ok(()) => {
                 reply.uri.clone_from(&snapshot.request.uri);
@@ -213,9 +224,11 @@ impl Transfer {
             (None, Some(_)) => self.take_back_pins(watcher)?,
             (None, None) => self.release_forgotten().and_then(|()| self.pin_next(name, &checkpoints, watcher))?,
         }
+
         let record = watcher.retry("the job to publish the output of the pinned checkpoint", || self.published_pin(name))?;
         let mut outline = self.outline(name, &record, watcher)?;
         outline.owner.clone_from(&snapshot.request.owner);
+
         {
             let mut reply = lock(&snapshot.reply);
             reply.checkpoint = Some(record.version);
@@ -224,10 +237,12 @@ impl Transfer {
             reply.max_parallelism = Some(record.max_parallelism);
             reply.bytes = Some(outline.bytes());
         }
+
         let (record, outline) = snapshot.pinned.get_or_init(|| (record, outline));
         let Some(uri) = &snapshot.request.uri else { return Ok(()) };
         let what = format!("the upload to {uri}");
         (watcher.report)(&what);
+
         let open = |path: &str| {
             watcher.retry(&what, || Ok(()))?;
             self.open_pinned(name, record, (path, outline.files.get(path).copied().unwrap_or(0)), watcher)
@@ -253,10 +268,12 @@ impl Transfer {
         if record.is_published {
             return Ok(record);
         }
+
         let has_ended = self.host.has_ended();
         let volume = self.volume()?;
         let newest = newest_on_volume(&volume).map_err(|error| Fault::Wait(error.message))?;
         self.pins.note_published(&volume).map_err(|error| Fault::Wait(error.message))?;
+
         match self.pins.record(name)?.filter(|record| record.is_published) {
             Some(record) => Ok(record),
             None if has_ended || newest.is_some_and(|newest| newest.job != record.job) => Err(pins::unpublished(name).into()),
@@ -278,6 +295,7 @@ impl Transfer {
         if let Checkpoints::Bucket { url, .. } = checkpoints {
             return self.pin_in_bucket(name, url, checkpoint.version, watcher);
         }
+
         let mut attempts = 1;
         loop {
             match self.pin_on_volumes(name, &volume, &checkpoint, watcher) {
@@ -304,10 +322,12 @@ impl Transfer {
         let began_us = (now_ms() + 1) * 1000;
         let seen = watcher.retry(what, || self.newest(volume))?;
         let (seen, seen_us) = seen.map_or((0, i64::MIN), |seen| (seen.version, seen.time_us));
+
         // The next checkpoint may have been cut already, the one after it not. Its time tells, unless the job's clock is ahead.
         let is_recent = |found: &Checkpoint| {
             found.version > seen + 1 || found.version > seen && seen_us <= began_us && found.time_us > began_us
         };
+
         watcher.retry(what, || {
             let has_ended = self.host.has_ended();
             match self.newest(volume)? {
@@ -327,6 +347,7 @@ impl Transfer {
             _ => self.ask_to_pin(worker, name, &request, watcher),
         };
         watcher.for_each(0..workers, pin)?;
+
         let what = format!("worker 0 to pin checkpoint {}", checkpoint.version);
         let is_running = watcher.retry(&what, || self.check_published(&parts[0].1))?;
         self.pins.finish(name, &PinRecord::new(checkpoint, &Vec::from_iter(1..workers)), &parts, is_running)
@@ -336,10 +357,12 @@ impl Transfer {
     fn pin_in_bucket(&self, name: &str, url: &Path, version: u64, watcher: Watcher<'_>) -> Result<()> {
         let what = format!("a published checkpoint from {}", url.display());
         (watcher.report)(&what);
+
         watcher.retry(&what, || {
             let has_ended = self.host.has_ended();
             let source = SavepointSource::open(url, &|text| (watcher.report)(&format!("{what}: {text}")))?;
             let stored = StoredCheckpoint::open(source.directory())?.ok_or_else(no_checkpoints)?;
+
             let parts = local_parts(&stored, &[]);
             match parts.iter().find(|(_, part)| !part.is_published()) {
                 Some((_, part)) if has_ended => return self.check_published(part).map(drop),

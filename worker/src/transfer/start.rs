@@ -138,10 +138,12 @@ impl Transfer {
                 agreement
             }
         };
+
         let decision = agreement.decision.clone();
         if self.ordinal == 0 {
             self.publish(agreement, files::below(base, &decision.folder).map_err(one)?);
         }
+
         Ok(decision)
     }
 
@@ -156,6 +158,7 @@ impl Transfer {
         if self.ordinal > 0 {
             return self.follow_in_bucket(root).map_err(one);
         }
+
         let agreement = self.lead(Lead::of_bucket(self, root), &now_ms().to_string(), decide)?;
         let decision = agreement.decision.clone();
         let volume = if volume.join(START_FOLDER).exists() { volume } else { root.to_owned() };
@@ -205,6 +208,7 @@ impl Transfer {
     ) -> Result<Agreement, Problems> {
         *lock(&self.announcement) = None;
         tidy(&self.scratch);
+
         let taken = self.hosted_by.map_or_else(|| self.watched(|watcher| self.take_back_pins(watcher)), |_| Ok(()));
         let agreement = taken.map_err(one).and_then(|()| decide(&lead)).and_then(|decision| {
             let decision = Decision { savepoint: lead.savepoint_source(), ..decision };
@@ -212,10 +216,12 @@ impl Transfer {
             let pins = Some(self.pins.names().map_err(one)?).filter(|_| self.absent().is_empty());
             Ok(Agreement { start_id: start_id.to_owned(), decision, deliveries, pins })
         });
+
         if let Err(problems) = &agreement {
             *lock(&self.announcement) = problems.first().cloned().map(Announcement::Refused);
             tidy(&self.scratch);
         }
+
         agreement
     }
 
@@ -231,6 +237,7 @@ impl Transfer {
     fn publish(&self, agreement: Agreement, volume: PathBuf) {
         let before = newest_on_volume(&volume).ok().flatten().map(|newest| (newest.run, newest.version));
         *lock(&self.announcement) = Some(Announcement::Prepared(agreement, volume.clone(), before));
+
         let scratch = self.scratch.clone();
         let pins = self.pins.clone();
         let host = self.host.clone();
@@ -245,6 +252,7 @@ impl Transfer {
                 tracing::warn!("cannot update the pins: {}", error.message);
             }
         });
+
         if let Err(error) = spawned {
             tracing::warn!(%error, "cannot start a thread; the files of this start stay until the next");
         }
@@ -294,6 +302,7 @@ impl Transfer {
                     DecisionReply::Prepared(agreement, first) => (agreement.decision, first),
                     DecisionReply::Committed(decision, newest) => (decision, newest),
                 };
+
                 let volume = volume_of(&decision)?;
                 if let Some(part) = newest.as_ref().and_then(|newest| VolumePart::new(&volume, newest, self.ordinal)) {
                     match part.is_present()? {
@@ -303,9 +312,11 @@ impl Transfer {
                         false => return Err(volume_lost(self.ordinal, "the job's newest checkpoint")),
                     }
                 }
+
                 return Ok(decision);
             }
         };
+
         if start_id.is_some_and(|own| own != agreement.start_id) {
             return Err(Diagnostic::new(
                 Code::PeerMismatch,
@@ -313,10 +324,12 @@ impl Transfer {
             )
             .hint("start all workers with the same TIDERACE_START"));
         }
+
         let volume = volume_of(&agreement.decision)?;
         if lock(&self.installed).as_ref() == Some(&agreement.start_id) && volume.join(START_FILE).exists() {
             return Ok(agreement.decision);
         }
+
         if let Some(delivery) = agreement.deliveries.get(self.ordinal) {
             self.is_installed.store(false, Ordering::Release);
             if delivery.is_stale {
@@ -325,6 +338,7 @@ impl Transfer {
             } else if start_id.is_some() && newest_on_volume(&volume)?.map(|own| (own.run, own.version)) != delivery.offered {
                 return Err(volume_lost(self.ordinal, "the checkpoint that this start was prepared from"));
             }
+
             let incoming = volume.join(INCOMING_FOLDER);
             for old in &[volume.join(START_FILE), volume.join(START_FOLDER), incoming.clone()] {
                 files::remove(old)?;
@@ -333,9 +347,11 @@ impl Transfer {
             client.download(&routes::deliveries(self.ordinal), &delivery.files, &incoming, "its state from worker 0", watcher)?;
             install(&incoming, &delivery.files, &volume)?;
         }
+
         if let Some(pins) = &agreement.pins {
             self.pins.keep_only(pins)?;
         }
+
         if start_id.is_some() {
             files::write_json(&self.scratch, DECISION_FILE, &agreement)?;
         }
@@ -350,6 +366,7 @@ fn install(incoming: &Path, listing: &Listing, volume: &Path) -> Result<()> {
     let mut paths: Vec<&String> = listing.keys().collect();
     // A volume with files but no job ID is taken for a foreign directory.
     paths.sort_by_key(|path| (*path != JOB_FILE, *path == START_FILE));
+
     for path in paths {
         let target = volume.join(path);
         let moved = target.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::rename(incoming.join(path), &target));

@@ -58,6 +58,7 @@ impl Watcher<'_> {
             std::thread::sleep(pause);
             pause = RETRY_PAUSE.min(pause + pause / 4);
         }
+
         Err(Diagnostic::new(Code::RunInterrupted, format!("stopped while waiting for {waiting_for}")))
     }
 
@@ -81,6 +82,7 @@ impl Watcher<'_> {
             is_done[at].store(true, Ordering::Relaxed);
             done.map_err(|error| failure.get_or_init(|| error).clone())
         };
+
         let results: Vec<Result<T>> = std::thread::scope(|scope| {
             let run = &run;
             let spawn = |at| std::thread::Builder::new().name("transfer".to_owned()).spawn_scoped(scope, move || run(at));

@@ -61,6 +61,7 @@ impl Column {
         if let (DataType::Timestamp(unit, None), true) = (written.data_type(), stores_instants && store == Store::Lake) {
             field.set_data_type(DataType::Timestamp(*unit, Some("UTC".into())));
         }
+
         let change = match (stored, store) {
             (Some(stored), Store::Postgres | Store::MySql) => in_database(written, stored, store)?,
             _ if stored.is_some_and(|stored| stored.data_type() == &DataType::FixedSizeBinary(16)) && is_text(written) => {
@@ -93,6 +94,7 @@ impl Column {
             }
             _ => cast(values, kind)?,
         };
+
         let changed = match (self.change, kind) {
             (Change::None, _) => values,
             (Change::Round(step, middle), DataType::Decimal128(..)) => {
@@ -126,9 +128,11 @@ fn is_text(field: &Field) -> bool {
 
 fn in_database(written: &Field, stored: &Field, store: Store) -> Option<Change> {
     use DataType as T;
+
     let name = stored.metadata().get(DATABASE_TYPE).map_or("", String::as_str);
     let cut =
         |digits: i32, middle: i64| if digits > 0 { Change::Round(10_i128.pow(digits as u32), middle) } else { Change::None };
+
     Some(match (written.data_type(), stored.data_type()) {
         (T::List(item), T::List(stored_item)) => {
             let stored_item = stored_item.as_ref().clone().with_metadata(stored.metadata().clone());
@@ -177,6 +181,7 @@ fn map_texts(values: &ArrayRef, write: impl Fn(&str, &mut String)) -> Result<Arr
         }
         texts.append_option(text.map(|_| &buffer));
     }
+
     Ok(Arc::new(texts.finish()))
 }
 

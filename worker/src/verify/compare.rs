@@ -99,6 +99,7 @@ impl Group {
             self.end_row();
             self.row.0 = row;
         }
+
         match mark {
             Mark::Expected(weight) => self.row.1 += weight,
             Mark::Found => self.row.2 += 1,
@@ -129,6 +130,7 @@ impl Group {
             self.key.copies = 1;
             self.has_unequal_counts = true;
         }
+
         // If the result has several rows with the key, the target keeps the newest, which may be any.
         let is_right = !self.has_unequal_counts || self.key.copies == 1 && self.has_expected_row;
         (self.key, !is_right && !self.has_several_splits)
@@ -175,11 +177,13 @@ pub(super) fn compare(
     let is_first = earlier.is_none();
     let mut read = || earlier.as_mut().map_or(Ok(None), Suspect::read);
     let mut next = read()?;
+
     // Without a group, it takes the rest of the earlier suspects.
     let mut judge = |group: Option<Group>| -> Result<()> {
         if let Some(group) = group.as_ref().filter(|group| group.has_several_splits) {
             totals[group.key.table].unordered += 1;
         }
+
         let now = group.map(Group::finish);
         let place = now.map_or((usize::MAX, 0), |(key, _)| (key.table, key.key));
         let mut before = None;
@@ -192,21 +196,26 @@ pub(super) fn compare(
             }
             next = read()?;
         }
+
         let Some((mut key, differs)) = now else { return Ok(()) };
         let totals = &mut totals[key.table];
         totals.rows += u64::from(key.expected.row != 0);
         totals.sums = [totals.sums[0].wrapping_add(key.expected.sum), totals.sums[1].wrapping_add(key.found.sum)];
+
         if let Some(before) = before {
             totals.caught_up += u64::from(before.expected == key.expected && before.found != key.found);
             key.stable_rounds = if before.found == key.found { before.stable_rounds + 1 } else { 0 };
         }
+
         if differs && (is_first || before.is_some()) && (scopes[key.table] == Scope::All || key.expected.row != 0) {
             totals.suspects += 1;
             totals.unchanged += u64::from(key.stable_rounds > 0);
             suspects.push(key.encode())?;
         }
+
         Ok(())
     };
+
     let mut current: Option<Group> = None;
     sorter.drain(|[table, key, row, mark]: Record| {
         let table = table as usize;
@@ -219,6 +228,7 @@ pub(super) fn compare(
         }
         each()
     })?;
+
     judge(current)?;
     judge(None)?;
     Ok((suspects, totals))
@@ -260,6 +270,7 @@ mod tests {
         let overwritten = [(2, 20, EXPECTED), (2, 20, upsert(1, 2, false)), (2, 21, upsert(1, 3, false))];
         let deleted = [(3, 30, EXPECTED), (3, 30, upsert(0, 4, false)), (3, 31, upsert(0, 5, true))];
         let gone = [(4, 41, upsert(0, 6, false)), (4, 40, upsert(0, 7, true))];
+
         let moved = [(5, 50, EXPECTED), (5, 50, upsert(0, 8, false)), (5, 51, upsert(1, 9, false))];
         let (found, totals) = round(&mut None, &[&updated[..], &overwritten, &deleted, &gone, &moved].concat());
         assert_eq!(found, [(2, Kind::Differing, 0), (3, Kind::Missing, 0)]);

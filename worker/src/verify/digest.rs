@@ -102,6 +102,7 @@ impl Digester {
             self.collector.columns.iter().zip(rows.columns()).map(|(column, values)| column.of_target(values)).collect();
         let first = self.upserts;
         self.upserts += rows.num_rows() as u64;
+
         self.add(columns, |row| match upserts {
             Some((split, weights)) => {
                 Mark::Upsert { split: split.0.into(), sequence: first + row as u64, is_delete: weights.get(row) < 0 }
@@ -120,13 +121,16 @@ impl Digester {
             Some(digests) => digests,
             none => none.insert((new(&key)?, new(&columns)?)),
         };
+
         let count = columns[0].len();
         let keys = of_keys.of(&key, count).map_err(failed)?;
         let rows = of_rows.of(&columns, count).map_err(failed)?;
+
         // Zero stands for no row.
         let hash = |row: usize| (rows[row][0] ^ rows[row][1]).max(1);
         let record = |row: usize| [collector.table as u64, keys[row][0] ^ keys[row][1], hash(row), mark(row).encode()];
         lock(&collector.sorter).extend((0..count).map(record))?;
+
         let is_wanted = |row: &usize| {
             let is_delete = matches!(mark(*row), Mark::Upsert { is_delete: true, .. });
             collector.wanted.binary_search(&hash(*row)).is_ok() && !is_delete
@@ -135,6 +139,7 @@ impl Digester {
             let cells = columns.iter().map(|values| cell(values.slice(row, 1))).collect::<Result<_>>()?;
             lock(&collector.kept).insert(hash(row), cells);
         }
+
         Ok(())
     }
 }
@@ -144,9 +149,11 @@ fn cell(value: ArrayRef) -> Result<Cell> {
     let row = RecordBatch::try_from_iter([("value", value)]).map_err(Diagnostic::internal)?;
     let mut text = formatters(&row)?[0].value(0).to_string();
     let hash = XxHash3_64::oneshot(text.as_bytes());
+
     if let Some((end, _)) = text.char_indices().nth(VALUE_CHARS_MAX) {
         text.replace_range(end.., "…");
         text.shrink_to_fit();
     }
+
     Ok(Cell { text: (!is_null).then_some(text), hash })
 }

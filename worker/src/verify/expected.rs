@@ -43,9 +43,11 @@ pub(super) fn read(
             rejected.push((collector.table, counts.sum()));
         }
     }
+
     if !listed.is_empty() {
         list(session, job, &listed)?;
     }
+
     Ok(rejected)
 }
 
@@ -84,6 +86,7 @@ fn bounded_graph(planned: &Planned, tables: &[Wanted<'_>]) -> Result<Graph> {
             taps.push(*at);
         }
     }
+
     let needed = upstream(&graph, &taps);
     for (at, node) in graph.nodes.iter_mut().enumerate() {
         if !needed.contains(&at) {
@@ -102,6 +105,7 @@ fn bounded_graph(planned: &Planned, tables: &[Wanted<'_>]) -> Result<Graph> {
             }
         }
     }
+
     // The tables of a database then share a connection and a moment. The warnings are about slots.
     drop(graph.link_sources());
     Ok(graph)
@@ -130,6 +134,7 @@ fn run(session: &Session<'_>, planned: &Planned, graph: Graph) -> Result<JobProg
         for text in &waits.changes(&job.connectors()) {
             session.say(text);
         }
+
         let progress = job.progress();
         let read = || format!("read {} of the sources", counted(progress.sources().map(|node| node.rows_in).sum(), "row"));
         let moved = progress.nodes.iter().map(|node| node.rows_in).sum();
@@ -138,6 +143,7 @@ fn run(session: &Session<'_>, planned: &Planned, graph: Graph) -> Result<JobProg
             return Err(error);
         }
     }
+
     job.wait().map_err(|error| job.refused_record().map_or(error.clone(), |record| record.told_with(error)))?;
     Ok(job.progress())
 }
@@ -150,9 +156,11 @@ fn list(session: &Session<'_>, job: &VerifiedJob<'_>, tables: &[Wanted<'_>]) -> 
         let nodes = listed_nodes(&pinned.plan, sinks.get(table.name.as_str()), &table.written).map_err(|_| changed(table))?;
         digesters.extend(nodes.into_iter().map(|node| (node, Digester::new(collector))));
     }
+
     let scratch = Scratch::new(session.state_bytes(), Some(pinned.folder.path().join("state")));
     let nodes = Vec::from_iter(digesters.keys().copied());
     let mut rows = 0;
+
     Ok(pinned.checkpoint.list_rows(&pinned.plan.graph, &scratch, &nodes, |node, batch| {
         rows += batch.num_rows() as u64;
         session.tick(|| format!("read {} of checkpoint {}", counted(rows, "row"), pinned.checkpoint.version()))?;

@@ -144,10 +144,12 @@ impl<'s> VerifiedJob<'s> {
         let mut planner = planning::planner(session.file, &session.given, session.cores);
         let fresh = planner.plan(sql).ok();
         let location = checkpoint_location(arguments.checkpoint_dir.as_deref(), fresh.as_ref(), &planner, sql);
+
         // The job's own setting may name a folder of another machine.
         let location = location.filter(|path| arguments.checkpoint_dir.is_some() || is_remote(path) || has_checkpoint(path));
         let stored = location.as_deref().map(|location| stored_job(session.console, &planner, location)).transpose()?;
         let (stored, record) = stored.unzip();
+
         // A job that resumes may keep the types and the rules that it began with.
         let is_older = |stored: &&JobPlan| {
             !stored.withheld_rules().is_empty() || fresh.as_ref().is_none_or(|fresh| fresh.edition() != stored.edition())
@@ -155,12 +157,14 @@ impl<'s> VerifiedJob<'s> {
         if let Some(stored) = stored.as_ref().filter(is_older) {
             planner = planner.edition(stored.edition()).version(stored.version());
         }
+
         // A copied database may have tables and columns that the job has not noticed yet.
         planner = match record {
             Some(record) => planner.stored_tables(&record),
             None if fresh.is_some_and(|fresh| fresh.table_check().is_some()) => planner.current_tables(sql)?,
             None => planner,
         };
+
         let planned = Planned::new(&planner, sql)?;
         let (tables, skipped) = tables::choose(&planned, stored.as_ref(), &arguments.tables)?;
         let wait = arguments.wait.unwrap_or(planned.plan.settings.checkpoint_interval.max(WAIT_MIN));
@@ -201,6 +205,7 @@ impl<'s> VerifiedJob<'s> {
         let folder = tempfile::tempdir().map_err(temporary_failed)?;
         let copy = folder.path().join("checkpoint");
         SavepointDestination::new(&copy, location, &say)?.write(&source.newest()?.ok_or_else(missing)?)?;
+
         let checkpoint = StoredCheckpoint::open(&copy)?.ok_or_else(missing)?;
         Ok(Pinned { plan: plan_of(&self.planner, &checkpoint)?, checkpoint, folder })
     }

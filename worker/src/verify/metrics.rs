@@ -42,6 +42,7 @@ impl Metrics {
         let gauge = |name: &str, help: &str| gauges(name, &[], help)?.get_metric_with_label_values::<&str>(&[]);
         let failures = Counter::new("failures_total", "Verifications that failed, for all tables or some.")?;
         registry.register(Box::new(failures.clone()))?;
+
         Ok(Self {
             differences: gauges("differences", &["table", "kind"], "Keys that are missing, extra or differing.")?,
             changing: gauges("changing_keys", &["table"], "Keys that changed too often to be compared.")?,
@@ -61,11 +62,13 @@ impl Metrics {
     pub fn serve(address: Option<IpAddr>, port: u16) -> Result<Self> {
         let metrics = Self::new().map_err(Diagnostic::internal)?;
         metrics.publish();
+
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Diagnostic::internal)?;
         let socket =
             runtime.block_on(listener::bind(address, port)).map_err(|error| error.hint("choose another --metrics-port"))?;
         let page = metrics.page.clone();
         let shutdown = metrics.serving.subscribe();
+
         let scrape = move || std::future::ready(([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], lock(&page).clone()));
         let router = Router::new().route("/metrics", get(scrape));
         let serve = move || runtime.block_on(listener::serve(socket, None, router, Limits::default(), shutdown));
@@ -85,8 +88,10 @@ impl Metrics {
                 gauges.reset();
             }
         }
+
         self.compared.reset();
         self.inconclusive.reset();
+
         for report in reports.unwrap_or_default() {
             let table = report.name.as_str();
             self.compared.with_label_values(&[table]).set(report.failure.is_none().into());
@@ -99,6 +104,7 @@ impl Metrics {
                 }
             }
         }
+
         self.publish();
     }
 

@@ -107,6 +107,7 @@ pub(crate) fn run(console: &Console, arguments: &VerifyArgs) -> Outcome {
         Ok(started) => started,
         Err(error) => return console.refuse_alone(error).into(),
     };
+
     let mut is_first = true;
     loop {
         let began = Instant::now();
@@ -116,9 +117,11 @@ pub(crate) fn run(console: &Console, arguments: &VerifyArgs) -> Outcome {
         if let Some(signal) = session.signal() {
             return Exit::Interrupted(signal).into();
         }
+
         if let Some(metrics) = &metrics {
             metrics.record(reports.as_deref().ok(), began.elapsed());
         }
+
         let exit = match reports {
             Ok(reports) => exit_of(&reports),
             Err(errors) => {
@@ -128,9 +131,11 @@ pub(crate) fn run(console: &Console, arguments: &VerifyArgs) -> Outcome {
                 Outcome::Exit(if is_refused { exit } else { Exit::Failed })
             }
         };
+
         // A schedule outlasts outages, but doesn't begin with a job that is invalid.
         let is_invalid = std::mem::take(&mut is_first) && is_refused && exit == Exit::UserError.into();
         let Some(every) = arguments.every.filter(|_| !is_invalid) else { return exit };
+
         let rest = every.saturating_sub(began.elapsed());
         session.say(&format!("the next verification begins in {}", duration(rest)));
         if let (Err(_), Some(signal)) = (session.sleep(rest), session.signal()) {
@@ -145,18 +150,22 @@ fn verify(session: &Session<'_>, job: &VerifiedJob<'_>) -> Result<Vec<TableRepor
     reports.extend(job.skipped.iter().cloned());
     add_omissions(session, job, &mut reports)?;
     report::print(session, &reports);
+
     let mut differing = Vec::from_iter((0..job.tables.len()).filter(|at| reports[*at].status() == Status::Different));
     let is_behind = !differing.is_empty() || reports.iter().any(|report| report.changing > 0);
     if is_behind && job.is_stopped() {
         session.say("the job is not running, so its targets may only be behind");
     }
+
     if !session.arguments.repair || differing.is_empty() {
         return Ok(reports);
     }
+
     let refused = |error| session.console.refuse_alone(session.given.secrets.redact_diagnostic(error));
     if request_repair(session, job, &differing).map_err(refused) != Ok(true) {
         return Ok(reports);
     }
+
     let repaired = differing.clone();
     for _ in 0..REPAIR_CHECKS_MAX {
         session.say(&format!("waiting {} for the job to commit the repair", duration(job.wait)));
@@ -169,6 +178,7 @@ fn verify(session: &Session<'_>, job: &VerifiedJob<'_>) -> Result<Vec<TableRepor
             break;
         }
     }
+
     session.say(if differing.is_empty() { "repaired" } else { "the repair has not taken effect yet; see the job's log" });
     report::print(session, &Vec::from_iter(repaired.iter().map(|at| reports[*at].clone())));
     Ok(reports)
@@ -184,6 +194,7 @@ fn add_omissions(session: &Session<'_>, job: &VerifiedJob<'_>, reports: &mut Vec
             reports.push(TableReport { omissions: vec![omission], ..TableReport::new(&name) });
         }
     }
+
     Ok(())
 }
 
@@ -192,11 +203,13 @@ fn request_repair(session: &Session<'_>, job: &VerifiedJob<'_>, differing: &[usi
     let mut names = Vec::from_iter(differing.iter().flat_map(|at| job.tables[*at].resynchronized.iter().cloned()));
     names.sort();
     names.dedup();
+
     let Some(directory) = job.local_checkpoints() else {
         session.say("cannot repair from here, as the job has no local checkpoint directory; in a cluster, run:");
         session.say(&format!("kubectl tiderace resync {} {}", session.file.name, names.join(" ")));
         return Ok(false);
     };
+
     crate::resync::request(session.console, directory, &names)?;
     Ok(!job.is_stopped())
 }

@@ -33,12 +33,14 @@ impl Difference {
         let found = kept.get(&suspect.found.row);
         let row = expected.or(found)?;
         let name = |at: usize| collector.columns[at].field.name().clone();
+
         let mut columns = Vec::new();
         if kind == Kind::Differing {
             // The expected row is unknown if the source has changed it again.
             let pairs = expected.into_iter().flatten().zip(found?).enumerate().filter(|(_, (expected, found))| expected != found);
             columns.extend(pairs.map(|(at, (expected, found))| (name(at), expected.text.clone(), found.text.clone())));
         }
+
         let key = collector.key.iter().map(|at| (name(*at), row[*at].text.clone())).collect();
         Some(Self { kind, key, columns, copies: suspect.copies })
     }
@@ -142,6 +144,7 @@ impl TableReport {
             Status::Skipped => format!("skipped, because {reason}"),
             Status::Inconclusive => format!("inconclusive after reading {rows}"),
         };
+
         let hidden = self.counts.iter().sum::<u64>() - self.shown.len() as u64;
         let more = (hidden > 0 && !self.shown.is_empty()).then(|| format!("and {} more", grouped(hidden)));
         let details = self.shown.iter().map(Difference::text).chain(more).chain(self.gaps()).chain(self.notes.iter().cloned());
@@ -157,6 +160,7 @@ impl TableReport {
             "missing": missing, "extra": extra, "differing": differing, "changing": self.changing, "notes": self.notes,
             "unordered": self.unordered, "rejected": self.rejected, "omissions": self.omissions,
         });
+
         self.shown
             .iter()
             .map(|difference| difference.json(&self.name))

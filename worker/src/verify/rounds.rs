@@ -64,6 +64,7 @@ impl Patience {
         self.has_load |= read().any(|(at, (now, _))| self.previous.get(at).is_some_and(|before| before.sums != now.sums));
         self.calm_rounds = if self.rounds == 1 || sum(|totals| totals.caught_up) > 0 { 0 } else { self.calm_rounds + 1 };
         self.previous = totals.to_vec();
+
         let are_all_changing = self.rounds > STABLE_ROUNDS_AT_REST && self.calm_rounds > 0 && sum(|totals| totals.unchanged) == 0;
         if sum(|totals| totals.suspects) == 0 || are_all_changing || self.calm_rounds >= self.stable_rounds() {
             Next::Report
@@ -87,6 +88,7 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
         reports.push(report);
         targets.push(target);
     }
+
     let mut patience = Patience::default();
     let mut suspects = None::<Suspects>;
     let mut wanted: Vec<Vec<Suspect>> = vec![Vec::new(); chosen.len()];
@@ -98,6 +100,7 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
         for (table, rows) in expected::read(session, job, &tables)? {
             reports[table].rejected = rows;
         }
+
         let mut scopes = vec![Scope::None; chosen.len()];
         for (at, (target, collector)) in open.iter().enumerate() {
             session.tick(|| format!("read {at} of {}", counted(open.len() as u64, "target")))?;
@@ -107,6 +110,7 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
             }
             session.check_signal()?;
         }
+
         let earlier = suspects.as_mut().map(Suspects::read_all).transpose()?;
         let mut records = 0_u64;
         let (found, totals) = compare::compare(&mut lock(&sorter), &scopes, earlier, || {
@@ -117,12 +121,14 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
                 Ok(())
             }
         })?;
+
         let found = suspects.insert(found);
         let mut next = patience.after(&totals, &scopes);
         for (_, Collector { table, .. }) in &open {
             reports[*table].rows = totals[*table].rows;
             reports[*table].unordered = totals[*table].unordered;
         }
+
         if next == Next::Round {
             let keys = counted(totals.iter().map(|totals| totals.suspects).sum(), "key");
             session.say(&format!(
@@ -132,6 +138,7 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
             ));
             next = await_commit(session, job)?;
         }
+
         if next != Next::Round {
             let stable_rounds = if next == Next::Report { patience.stable_rounds() } else { u64::MAX };
             conclude(found, stable_rounds, &open, &mut reports, usize::from(session.arguments.keys))?;
@@ -140,10 +147,12 @@ pub(super) fn compare(session: &Session<'_>, job: &VerifiedJob<'_>, chosen: &[us
             }
             return Ok(reports);
         }
+
         drop(open);
         for (target, _) in targets.iter_mut().zip(&totals).filter(|(_, totals)| totals.suspects == 0) {
             *target = None;
         }
+
         let count = if patience.may_end_next() { usize::from(session.arguments.keys) + SPARE_KEYS } else { 0 };
         wanted = most_stable(found, chosen.len(), count)?;
     }
@@ -156,6 +165,7 @@ fn await_commit(session: &Session<'_>, job: &VerifiedJob<'_>) -> Result<Next> {
     let mut held = job.uncommitted();
     // An irregular wait keeps the rounds out of step with writers that have a period.
     session.sleep(job.wait.mul_f64(1.0 + f64::from(RandomState::new().hash_one(0) as u8) / 1024.0))?;
+
     while began.elapsed() < job.wait.saturating_mul(2).saturating_add(COMMIT_TIME_MAX) {
         if let Some(now) = job.uncommitted() {
             let held = held.get_or_insert_with(|| now.clone());
@@ -168,6 +178,7 @@ fn await_commit(session: &Session<'_>, job: &VerifiedJob<'_>) -> Result<Next> {
             .tick(|| "waiting for the job to commit what it has read, as after a snapshot or a large transaction".to_owned())?;
         std::thread::sleep(POLL_INTERVAL);
     }
+
     Ok(Next::GiveUp)
 }
 
@@ -196,9 +207,11 @@ fn most_stable(suspects: &mut Suspects, tables: usize, count: usize) -> Result<V
             shorten(best);
         }
     }
+
     for item in &mut all {
         shorten(item);
     }
+
     Ok(all)
 }
 
@@ -217,6 +230,7 @@ fn conclude(
             report.changing += 1;
             continue;
         }
+
         report.counts[suspect.kind() as usize] += 1;
         if report.shown.len() < keys_max
             && let Ok(at) = open.binary_search_by_key(&suspect.table, |(_, collector)| collector.table)
@@ -224,9 +238,11 @@ fn conclude(
             report.shown.extend(Difference::describe(&suspect, &open[at].1));
         }
     }
+
     for report in reports.iter_mut() {
         report.shown.sort();
     }
+
     Ok(())
 }
 

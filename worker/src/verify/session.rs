@@ -46,6 +46,7 @@ impl<'a> Session<'a> {
             let message = format!("a verification needs at least {} of memory for each core", bytes(MEMORY_BYTES_MIN));
             return Err(Diagnostic::new(Code::InvalidConfig, message).hint("raise --memory"));
         }
+
         Ok(Self {
             console,
             file,

@@ -66,6 +66,7 @@ impl<const N: usize> Records<'_, N> {
             self.unread.start += count;
             self.at = 0;
         }
+
         let (numbers, _) = self.buffer[self.at..self.at + size].as_chunks();
         self.at += size;
         Ok(Some(std::array::from_fn(|at| u64::from_ne_bytes(numbers[at]))))
@@ -98,6 +99,7 @@ impl Sorter {
             }
             self.records.push(record);
         }
+
         Ok(())
     }
 
@@ -113,21 +115,26 @@ impl Sorter {
             sort(&mut self.records);
             return std::mem::take(&mut self.records).into_iter().try_for_each(each);
         }
+
         self.spill()?;
         self.records = Vec::new();
+
         let mut spool = std::mem::take(&mut self.spool);
         let runs = std::mem::take(&mut self.runs);
         spool.flush()?;
+
         let buffer_bytes = (self.records_max * size_of::<Record>() / runs.len()).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         let mut runs = Vec::from_iter(runs.into_iter().map(|run| spool.read(run, buffer_bytes)));
         let mut heads = BinaryHeap::new();
         for (at, run) in runs.iter_mut().enumerate() {
             heads.extend(run.take()?.map(|record| Reverse((record, at))));
         }
+
         while let Some(Reverse((record, at))) = heads.pop() {
             each(record)?;
             heads.extend(runs[at].take()?.map(|record| Reverse((record, at))));
         }
+
         Ok(())
     }
 }
@@ -161,6 +168,7 @@ mod tests {
             sorter.drain(keep).unwrap();
             sorted
         });
+
         records.sort_unstable();
         assert!(sorted.iter().all(|sorted| *sorted == records));
     }

@@ -73,19 +73,23 @@ pub(super) fn choose(
 ) -> Result<(Vec<Table>, Vec<TableReport>), Diagnostics> {
     let mut sinks = sink_nodes(&planned.plan.graph);
     sinks.retain(|name, _| planned.sink(name).is_some());
+
     let place = |name: &str, nodes: &[usize]| {
         let Role::Sink(spec) = &planned.plan.graph.nodes[nodes[0]].role else { return None };
         let options = &planned.sink(name)?.options;
         Some((spec.sink.planned().target()?, ADDRESSES.map(|key| options.text(key))))
     };
+
     let mut writers = BTreeMap::<_, Vec<&str>>::new();
     for (name, nodes) in &sinks {
         if let Some(place) = place(name, nodes) {
             writers.entry(place).or_default().push(name);
         }
     }
+
     let chosen = names.iter().map(|name| find(&sinks, name)).collect::<Result<BTreeSet<_>, _>>()?;
     let stored = stored.map(|plan| (plan, sink_nodes(&plan.graph)));
+
     let mut tables = Vec::new();
     let mut skipped = Vec::new();
     let mut errors = Vec::new();
@@ -104,6 +108,7 @@ pub(super) fn choose(
             }
         }
     }
+
     if sinks.is_empty() {
         errors.push(Diagnostic::new(Code::NothingToRun, "the job writes no table").hint("name a job with an INSERT INTO"));
     }
@@ -115,6 +120,7 @@ fn find<'s>(sinks: &BTreeMap<&'s str, Vec<usize>>, name: &str) -> Result<&'s str
     let ending = format!(".{}", name.to_lowercase());
     let tests: [&dyn Fn(&str) -> bool; 3] =
         [&|known| known == name, &|known| known.eq_ignore_ascii_case(name), &|known| known.to_lowercase().ends_with(&ending)];
+
     let found = tests.map(|test| Vec::from_iter(sinks.keys().copied().filter(|known| test(known))));
     match found.iter().find(|found| !found.is_empty()).map(Vec::as_slice) {
         Some([only]) => Ok(*only),
@@ -144,24 +150,29 @@ fn table(
         "upsert-kafka" => Store::Topic,
         connector => return Err(format!("connector '{connector}' cannot be read by key")),
     };
+
     let keeps_last_row = matches!(&plan.graph.nodes[nodes[0]].role, Role::Sink(spec) if spec.sink.capabilities().stores_by_key);
     if declaration.primary_key.is_empty() || !keeps_last_row {
         return Err("it has no primary key by which rows are replaced".to_owned());
     }
+
     let written = plan.graph.nodes[nodes[0]].schema.clone();
     let names = |at: usize| plan.graph.nodes[at].schema.fields().iter().map(|field| (field.name(), field.metadata()));
     if nodes.iter().any(|at| plan.result_nodes(*at).is_none() || names(*at).ne(names(nodes[0]))) {
         return Err("its statements write different columns, or it gets late or rejected rows".to_owned());
     }
+
     let sources = upstream(&plan.graph, nodes).into_iter().filter_map(|at| match &plan.graph.nodes[at].role {
         Role::Source(spec) => Some((planned.source(&plan.graph.nodes[at].name, &spec.source)?, &spec.source)),
         _ => None,
     });
     let sources: Vec<(&Declaration, &SourceRef)> = sources.collect();
+
     // As when a copied database has lost the table. The target then keeps its rows.
     if sources.is_empty() {
         return Err("it has no source".to_owned());
     }
+
     let obstacle = sources.iter().find_map(|(table, source)| sources::read_once(table, source).err());
     let obstacle = obstacle.or_else(|| nodes.iter().find_map(|at| plan.recomputation_obstacle(*at)));
     if let Some(obstacle) = &obstacle {
@@ -172,11 +183,14 @@ fn table(
         });
         reason.map_err(|reason| if reason == *obstacle { reason } else { format!("{obstacle}, and {reason}") })?;
     }
+
     let captured = sources.iter().filter(|(table, _)| obstacle.is_none() && sources::is_capture(table));
     let mut resynchronized = Vec::from_iter(captured.map(|(table, _)| table.name.clone()));
     resynchronized.extend(resynchronized.is_empty().then(|| name.to_owned()));
+
     let is_partial =
         sources.iter().any(|(table, source)| !source.capabilities().is_append_only && sources::starts_midstream(table));
+
     Ok(Table {
         name: name.to_owned(),
         declaration: declaration.clone(),

@@ -50,6 +50,7 @@ impl<'t> Target<'t> {
     pub fn open(table: &'t Table) -> Result<Self> {
         let declared = &table.declaration;
         let stored = stored_schema(&table.declaration)?;
+
         let is_metadata =
             |field: &Field| declared.metadata.iter().any(|(at, _)| declared.schema.field(*at).name() == field.name());
         let mut columns = Vec::new();
@@ -63,6 +64,7 @@ impl<'t> Target<'t> {
                 None => left_out.push(field.name().clone()),
             }
         }
+
         let key_column = |at: &usize| {
             let name = declared.schema.field(*at).name();
             columns.iter().position(|column| column.field.name() == name).ok_or_else(|| {
@@ -70,6 +72,7 @@ impl<'t> Target<'t> {
                     .hint("declare the column with the type that the target has")
             })
         };
+
         Ok(Self {
             table,
             key: declared.primary_key.iter().map(key_column).collect::<Result<_>>()?,
@@ -93,6 +96,7 @@ impl<'t> Target<'t> {
         let declared = &self.table.declaration;
         let mut options = without_source_options(&declared.options);
         let schema = Arc::new(Schema::new(Vec::from_iter(self.columns.iter().map(|column| column.field.clone()))));
+
         let mut physical = schema.clone();
         if self.table.store == Store::Topic {
             options = options.with("scan.bounded.mode", "latest-offset");
@@ -101,6 +105,7 @@ impl<'t> Target<'t> {
                 declared.schema.fields().iter().enumerate().filter(|(at, _)| declared.metadata.iter().all(|(of, _)| of != at));
             physical = Arc::new(Schema::new(Vec::from_iter(stored.map(|(_, field)| field.as_ref().clone().with_nullable(true)))));
         }
+
         let name = declared.name.clone();
         let primary_key = self.key.clone();
         Declaration { name, options, schema, physical, metadata: Vec::new(), primary_key, partitioned_by: Vec::new() }
@@ -113,6 +118,7 @@ impl<'t> Target<'t> {
         if self.table.store != Store::Topic {
             return self.read_from(&source, session, collector);
         }
+
         let ended = Arc::new(Ended::default());
         let run = JobRun::new(&format!("{}-verify", session.file.name), 1, session.state_bytes(), ended.clone());
         let outcome = source.planned().begin(&run).and_then(|()| self.read_from(&source, session, collector));
@@ -124,10 +130,12 @@ impl<'t> Target<'t> {
     fn read_from(&self, source: &SourceRef, session: &Session<'_>, collector: &Collector) -> Result<()> {
         let mut reader = source.planned().open(CoreInit { core: CoreId(0), cores: 1 })?;
         reader.ignore_event_time();
+
         let mut digester = Digester::new(collector);
         let mut events = Vec::new();
         let mut rows = 0;
         let mut stall = Stall::new();
+
         let what = format!("`{}`", self.table.name);
         loop {
             let poll = reader.poll(POLL_ROWS, &mut events)?;
@@ -141,12 +149,14 @@ impl<'t> Target<'t> {
                 rows += batch.rows.num_rows() as u64;
                 digester.add_found(&batch.rows, (self.table.store == Store::Topic).then_some((batch.split, &batch.weights)))?;
             }
+
             match poll {
                 SourcePoll::Finished => return Ok(()),
                 SourcePoll::Idle => std::thread::sleep(IDLE_PAUSE),
                 SourcePoll::More => {}
             }
             stall.check(rows, &what)?;
+
             session.tick(|| match source.planned().status().waits_for {
                 Some(reason) => format!("{what} is waiting for {reason}"),
                 None if rows == 0 => format!("reading {what}"),

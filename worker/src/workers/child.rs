@@ -67,6 +67,7 @@ pub(crate) fn main() -> Exit {
     let _socket_remains = rustix::process::set_parent_process_death_signal(Some(Signal::KILL));
     // It was started as /proc/self/exe, and would be listed as `exe`.
     let _cosmetic = rustix::thread::set_name(c"tiderace");
+
     let child = match Child::connect() {
         Ok(child) => Arc::new(child),
         Err(error) => {
@@ -74,10 +75,12 @@ pub(crate) fn main() -> Exit {
             return Exit::Usage;
         }
     };
+
     let ended = child.run();
     if let Some(server) = child.server.get() {
         server.close();
     }
+
     match ended {
         Ok(()) => Exit::Success,
         // Only a new process can go on; the parent starts one.
@@ -100,6 +103,7 @@ impl Child {
         let stop = Arc::<StopSignal>::default();
         let server = Arc::<OnceLock<Server>>::default();
         let received = stop.clone();
+
         let recipient = server.clone();
         std::thread::Builder::new().name("orders".to_owned()).spawn(move || {
             while let Ok(order) = messages::receive(&mut reader) {
@@ -113,8 +117,10 @@ impl Child {
                     (Order::Samples(_), None) => {}
                 }
             }
+
             received.request(Stop::Abort);
         })?;
+
         let terminated = stop.clone();
         std::thread::Builder::new().name("terminate".to_owned()).spawn(move || {
             // It ends as a pod does: the others wait for its successor.
@@ -123,6 +129,7 @@ impl Child {
                 terminated.request(Stop::Drain);
             }
         })?;
+
         Ok(Self { socket, assignment, stop, server, witness: OnceLock::new() })
     }
 
@@ -153,29 +160,35 @@ impl Child {
         let given = Given { variables: job.variables.clone(), settings: job.settings.clone(), secrets };
         let events = Events::collect(given.secrets.clone());
         self.listen()?;
+
         let all_cores = job.addresses.len() * job.cores;
         let planner = planning::planner(&file, &given, all_cores)
             .collect_results(job.collects_results)
             .edition(if job.is_first_edition { Edition::First } else { Edition::default() })
             .version(PlanVersion::new(job.plan_version).unwrap_or(PlanVersion::FIRST))
             .inherit(&job.record);
+
         let new_plan = |ordinal| {
             let mut plan = planner.plan(&file.sql).map_err(planning::first_error)?;
             results::redirect(&mut plan, &WorkerDirectory::of(&job.directory, ordinal));
             Ok::<_, Diagnostic>(plan)
         };
+
         let plan = new_plan(job.ordinal)?;
         let mut checkpoints = checkpoint_options(&plan, own.checkpoints(), job.exports_views || job.reopens_finished);
         checkpoints.definition.clone_from(&job.definition);
+
         // With copies, the folder may be outdated or empty until this worker has its lease.
         let found = (job.copies == 1).then(|| find_checkpoint(&checkpoints, all_cores, job.max_parallelism)).transpose()?;
         let group = Arc::new(self.join(&own, found.flatten().map_or(0, |found| found.version))?);
         crate::job::machine::fit_pages_to(&plan.graph);
+
         let mut options = job_options(&plan, &job.name, job.cores, job.max_parallelism);
         options.memory_bytes = job.memory_bytes;
         options.pin = job.pin;
         options.state_directory = job.state_directory.clone();
         options.checkpoints = Some(checkpoints);
+
         let plan_hash = &plan_check::plan_hash(&plan, &file);
         let expects_checkpoint = job.expects_checkpoint;
         let reporter_of = |ordinal, events| {
@@ -184,6 +197,7 @@ impl Child {
             let secrets = given.secrets.clone();
             Reporter { child, ordinal, group, secrets, events, run: Reported::default() }
         };
+
         let events_of = &|ordinal| {
             self.report(&Report::Note(format!("worker {} takes over from worker {ordinal}", job.ordinal)));
             Box::new(reporter_of(ordinal, None)) as Box<dyn tiderace_runner::Events>
@@ -198,6 +212,7 @@ impl Child {
             events_of,
             serving_bytes: 0,
         });
+
         let member = Member { group: &group, plan: &new_plan, plan_hash, expects_checkpoint, job_uid: None, failover };
         let mut reporter = reporter_of(job.ordinal, Some(events));
         let (end, run) = Runner::new(options, &self.stop).run_as(&member, plan, &mut reporter)?;
@@ -209,6 +224,7 @@ impl Child {
             // Before rows flow, the first worker to stop interrupts the others.
             (RunEnd::Stopped { .. } | RunEnd::Interrupted(_), _) => End::Idle,
         };
+
         if end >= End::Stopped || self.is_ordered_to_stop() {
             let mut notes = Vec::new();
             let mut has_views = false;
@@ -222,6 +238,7 @@ impl Child {
                 notes.extend(Slots::of(&run.plan.graph).taken().iter().map(|(_, slot)| run::slot_note(slot, &given)));
                 has_views = job.exports_views && end >= End::Stopped && results::export_views(&run.plan, &own)?;
             }
+
             let served = run.filter(|_| end == End::Finished && job.listen.is_some());
             self.report(&Report::Ended { end, has_views, notes });
             while !self.must_exit() {
@@ -233,6 +250,7 @@ impl Child {
         } else if !self.must_exit() {
             group.leave();
         }
+
         // The group ends with the parent, so there is nothing for its node to finish.
         std::mem::forget(group);
         Ok(())
@@ -251,6 +269,7 @@ impl Child {
         let job = &self.assignment;
         let mut config = Config::new(JOB_UID, job.epoch, group::build(), own.raft());
         config.checkpoint = checkpoint;
+
         if job.addresses.len() > 1 {
             let address = &job.addresses[job.ordinal];
             let listener = TcpListener::bind(address).map_err(|error| {
@@ -260,17 +279,21 @@ impl Child {
             let tls = job.tls.configs().map_err(|error| group::diagnostic(&error))?;
             config.peers = Some(Peers::new(job.ordinal, job.addresses.clone(), listener, Arc::new(tls)));
         }
+
         if job.copies == 1 {
             return Group::start(config, None);
         }
+
         config.link_timeout = COPIES_LINK_TIMEOUT;
         config.failover_timeout = Some(COPIES_FAILOVER_TIMEOUT);
         config.fault_timeout = Some(FAILOVER_TIMEOUT);
+
         // A volume that can't be written fails the next step, with a better message.
         let witness = create_directory(own.path()).and_then(|()| File::create(own.path().join(WITNESS_FILE)));
         if let Ok(file) = witness {
             _ = self.witness.set(file);
         }
+
         let settings = copies::settings(&job.directory, job.ordinal, (job.addresses.len(), job.copies), job.epoch.to_string());
         Group::start(config, Some(Copies::open(settings)?))
     }
@@ -314,6 +337,7 @@ impl Reporter {
             Some(Outcome::Stopped(StopReason::Order(_))) => End::Stopped,
             _ => return,
         };
+
         let job = &self.child.assignment;
         let export = || results::export_views(&run.plan, &WorkerDirectory::of(&job.directory, self.ordinal));
         self.report(match job.exports_views.then(export).transpose() {
@@ -353,6 +377,7 @@ impl tiderace_runner::Events for Reporter {
         for view in plan.views.values() {
             view.set_keeps_final_rows(job.exports_views);
         }
+
         if !self.is_own() {
             let listen = job.listen.as_ref().filter(|_| self.ordinal == 0);
             if let Some(listen) = &listen {
@@ -360,6 +385,7 @@ impl tiderace_runner::Events for Reporter {
             }
             return Ok(None);
         }
+
         server
             .get()
             .zip(job.listen.as_ref())
@@ -395,6 +421,7 @@ impl tiderace_runner::Events for Reporter {
         {
             server.end_run();
         }
+
         self.report_progress(run);
         if !self.is_own() {
             self.report_end_of_other(run);

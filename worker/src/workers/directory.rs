@@ -130,6 +130,7 @@ impl Shape {
         if self.collects_results && (self.workers, self.cores) != (new.workers, new.cores) {
             return Err(self.needed_for_table(path));
         }
+
         match (self.collects_results, new.collects_results) {
             (true, false) => Err(mismatch(path, "by a job that prints a final table", "the same job without --changes")),
             (false, true) => Err(mismatch(path, "by a job that prints changes", "the same job with --changes")),
@@ -150,6 +151,7 @@ impl Record {
             Diagnostic::new(Code::CheckpointDamaged, format!("cannot read {}: {reason}", path.join(RECORD_FILE).display()))
                 .hint("restore the file from a copy, or start from the beginning, without state, with another --checkpoint-dir")
         };
+
         let mut text = Vec::new();
         match File::open(path.join(RECORD_FILE)).and_then(|file| file.take(RECORD_BYTES_MAX).read_to_end(&mut text)) {
             Ok(_) => {}
@@ -157,6 +159,7 @@ impl Record {
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => return Ok(None),
             Err(error) => return Err(unusable(path, &error)),
         }
+
         match serde_json::from_slice::<Self>(&text) {
             Ok(record) if record.format == FORMAT => Ok(Some(record)),
             Ok(record) => Err(damaged(format!("expected format {FORMAT}, found {}", record.format))),
@@ -231,6 +234,7 @@ impl Directory {
             discards_copies: false,
             rescaled: 0..0,
         });
+
         record.rescaled = stored_workers.min(shape.workers)..record.folders().max(stored_workers).max(shape.workers);
         record.shape = shape;
         record.epoch += 1;
@@ -258,6 +262,7 @@ impl Directory {
             }
             sync_directory(&shared)
         };
+
         let is_needed = self.record.shape.collects_results && (has_copies || shared.exists());
         if is_needed { share().map_err(|error| unusable(&shared, &error)) } else { Ok(()) }
     }

@@ -186,12 +186,14 @@ impl Counts {
             rejected: node.rejected.iter().map(|(code, rows)| (*code as u16, *rows)).collect(),
             last_rejected: node.last_rejected.iter().map(example).collect(),
         };
+
         let core = |core: &CoreProgress| CoreCounts {
             busy: core.busy,
             idle: core.idle,
             state_bytes: core.state_bytes,
             budget_bytes: core.budget_bytes,
         };
+
         let of_sources = job.connectors().into_iter().filter(|(kind, ..)| *kind == tiderace_engine::runtime::NodeKind::Source);
         let network = job.network_stats();
         Self {
@@ -221,12 +223,14 @@ impl Counts {
             node.rejected = counts.rejected.into_iter().map(|(code, rows)| (code_of(code), rows)).collect();
             node.last_rejected = counts.last_rejected.into_iter().map(example).collect();
         }
+
         for (core, counts) in blank.cores.iter_mut().zip(&self.cores) {
             core.busy = counts.busy;
             core.idle = counts.idle;
             core.state_bytes = counts.state_bytes;
             core.budget_bytes = counts.budget_bytes;
         }
+
         blank
     }
 }

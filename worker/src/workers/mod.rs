@@ -108,6 +108,7 @@ impl<'a> Launch<'a> {
             Diagnostic::new(Code::NeedsOneWorker, format!("{what} cannot be used with --workers"))
                 .hint("run the job without --workers")
         };
+
         // This plan only tells the settings and whether the input ends. A job may resume with the first plan version.
         let to_run = |given: &Given| planning::plan_to_run(file, given, &Demand { cores: 1, note: None }, arguments.changes);
         let first = to_run(&given).or_else(|errors| {
@@ -115,9 +116,11 @@ impl<'a> Launch<'a> {
             earlier.settings.insert("plan.version".to_owned(), PlanVersion::FIRST.to_string());
             to_run(&earlier).map_err(|_| errors)
         })?;
+
         if !first.analyses.is_empty() {
             return Err(needs_one("EXPLAIN ANALYZE").into());
         }
+
         let named = checkpoint_location(
             arguments.checkpoint_dir.as_deref(),
             Some(&first),
@@ -125,12 +128,14 @@ impl<'a> Launch<'a> {
             &file.sql,
         );
         named.is_none().then(|| tiderace_runner::check_needs_no_restore(&first)).transpose()?;
+
         let temporary = named.is_none().then(|| arguments.restore.check_unused().and_then(|()| directory::temporary()));
         let temporary = temporary.transpose()?;
         let location = named.as_deref().or(temporary.as_ref().map(TempDir::path)).unwrap_or(Path::new(""));
         let working = WorkingDirectory::open(location, workers, &|text| console.info(text))?;
         let copies = copies::wanted(file, arguments, workers, location)?;
         copies::recover(working.path(), arguments)?;
+
         let own = StoredCheckpoint::open(working.path())?;
         if !is_remote(location)
             && arguments.restore.restore_from.is_none()
@@ -138,6 +143,7 @@ impl<'a> Launch<'a> {
         {
             directory::check_volumes(path)?;
         }
+
         // Since then the job may have run in one process.
         let before = Record::read(working.path())?.filter(|_| own.as_ref().is_none_or(|own| own.volumes() != [working.path()]));
         let available = machine::cores_available();
@@ -151,27 +157,33 @@ impl<'a> Launch<'a> {
             }
         };
         planning::check_size(file, workers, cores)?;
+
         // The rows of a final table are in the workers' folders, and neither in a bucket nor in another job's state.
         let has_all_rows =
             !is_remote(location) && arguments.restore.restore_from.is_none() && (own.is_none() || before.is_some());
         let shape = Shape { workers, cores, collects_results: !first.results.is_empty() && has_all_rows };
         let started = before.as_ref().map_or(workers, |before| before.shape.workers);
         let stored_workers = own.as_ref().map_or(started, |own| own.shape().workers);
+
         if let Some(before) = before.filter(|_| own.is_some()) {
             before.shape.check(&shape, working.path())?;
         }
+
         let planner = planning::planner(file, &given, workers * cores).collect_results(shape.collects_results);
         let starting = Starting { console, file, given: &given, arguments: &arguments.restore };
         let (restore, mut plan) = starting.plan(&planner, working)?;
+
         // The parent's sinks are never opened.
         results::redirect(&mut plan, &WorkerDirectory::of(Path::new(""), 0));
         if workers > 1 {
             planning::check_workers(&plan).map_err(|error| given.secrets.redact_diagnostic(error))?;
         }
+
         let query = |sql: &String| ViewQuery::plan(&plan.views, plan.settings.zone, sql);
         let queries =
             arguments.query.iter().map(query).collect::<Result<_, _>>().map_err(|error| Diagnostic { span: None, ..error })?;
         let listen = Listen::decide(&arguments.serving, &plan, temporary.is_none().then(|| restore.directory()))?;
+
         Ok(Self {
             console,
             file,
@@ -193,6 +205,7 @@ impl<'a> Launch<'a> {
         for note in &plan_check::notes(&self.plan.notes, self.file) {
             console.info(note);
         }
+
         let mut printed = self.plan.texts.iter().map(|text| console.rows(&format!("{}\n", printable(text.trim_end()))));
         if let Some(exit) = printed.find(|exit| *exit != Exit::Success) {
             return Ok(exit);
@@ -200,14 +213,17 @@ impl<'a> Launch<'a> {
         if self.plan.graph.nodes.is_empty() {
             return Ok(Exit::Success);
         }
+
         let signals = restarts.signals();
         restarts.watch(&self.plan)?;
         copies::remove_unwanted(self.restore.directory(), self.copies)?;
         let mut directory = Directory::open(self.restore.directory().to_owned(), self.shape, self.stored_workers)?;
+
         // A worker's folder without the record would count as damage.
         directory.write()?;
         copies::forget_former_workers(&directory, self.stored_workers)?;
         directory.share_results(self.copies > 1)?;
+
         let options = run::job_options(self.file, arguments, &self.plan, self.shape.workers, self.shape.cores);
         let target = self.restore.target(&self.plan, &options, Some(self.shape.workers))?;
         let starting = Starting { console, file: self.file, given: &self.given, arguments: &arguments.restore };
@@ -215,10 +231,12 @@ impl<'a> Launch<'a> {
         if let Some(stored) = self.restore.stored() {
             console.info(&run::resume_note(stored, &prepared, !self.queries.is_empty() || self.listen.is_some()));
         }
+
         let mut supervisor = Supervisor::start(self.assignment(arguments, options, &directory, &prepared)?, &self.plan.graph)?;
         supervisor.is_restoring = arguments.restore.restore_from.is_some();
         let is_temporary = self.temporary.take().map(TempDir::keep).is_some();
         self.announce(&supervisor, &directory);
+
         let resumed = self.restore.stored().map_or(0, StoredCheckpoint::version);
         let mut outcome = self.watch(&mut supervisor, &mut directory, restarts, resumed);
         if matches!(outcome, Outcome::Failed(_))
@@ -227,6 +245,7 @@ impl<'a> Launch<'a> {
         {
             console.info(why);
         }
+
         let progress = supervisor.progress();
         if let (Outcome::Ended(End::Finished), Some(signals)) = (&outcome, signals)
             && self.listen.is_some()
@@ -235,22 +254,27 @@ impl<'a> Launch<'a> {
             let (exit, _) = self.conclude(outcome, &supervisor, &directory);
             outcome = self.linger(&mut supervisor, signals).map_or_else(Outcome::Failed, |()| Outcome::Served(exit));
         }
+
         if let Some(other) = dismiss(&mut supervisor, &outcome, signals)
             && matches!(outcome, Outcome::Ended(_) | Outcome::Served(_))
         {
             outcome = other;
         }
+
         if let Err(error) = copies::bring_home(&directory.path, &directory.record, false) {
             console.info(&format!("a worker's folder may be outdated until the job resumes: {}", error.message));
         }
+
         // What is left was for a start that has failed; the next one would remove it, too.
         drop(restore::discard(&target));
         for note in &supervisor.last_notes {
             console.info(note);
         }
+
         if restarts.is_due() {
             return Ok(Exit::Success);
         }
+
         let (exit, ending) = self.conclude(outcome, &supervisor, &directory);
         let has_finished = ending == Ending::Finished || supervisor.counts().any(|counts| counts.is_complete);
         let path = directory.path.display().to_string();
@@ -260,6 +284,7 @@ impl<'a> Launch<'a> {
             console.info(&format!("cannot remove {path}: {error}"));
         }
         self.note_traffic(&supervisor);
+
         let summary = run::summary(self.file, self.shape.workers * self.shape.cores, &progress, ending);
         let memory_peak_bytes = supervisor.counts().map(|counts| counts.memory_peak_bytes).sum();
         run::show_summary(console, &Summary { memory_peak_bytes, ..summary }, LeftOut::of(&progress));
@@ -276,6 +301,7 @@ impl<'a> Launch<'a> {
         // A port is unbound while its worker starts or restarts. On a loopback address of the job's own, no other job takes it then.
         let [_, high, middle, low] = std::process::id().to_be_bytes();
         let own = Ipv4Addr::new(127, 128 | high, middle, low);
+
         // All stay bound until each has its port, so that they differ.
         let bind = |_| TcpListener::bind((own, 0)).or_else(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
         let listeners: std::io::Result<Vec<_>> = (0..self.shape.workers).map(bind).collect();
@@ -286,6 +312,7 @@ impl<'a> Launch<'a> {
         })?;
         let tls = Pem::generate()
             .map_err(|error| Diagnostic::new(Code::Certificates, format!("cannot create certificates: {error}")))?;
+
         Ok(Assignment {
             ordinal: 0,
             addresses,
@@ -343,6 +370,7 @@ impl<'a> Launch<'a> {
             let warnings = workers.counts().flat_map(|counts| counts.warnings.clone()).collect();
             Sample::new(&self.file.name, &workers.progress(), Some(workers.checkpoint.saturating_sub(resumed)), warnings)
         };
+
         // The job runs even if the socket can't be opened.
         let socket = Socket::open().ok().map(|socket| socket.with_directory(Some(&directory.path)));
         let mut sampled = (Instant::now(), sample(workers));
@@ -357,10 +385,12 @@ impl<'a> Launch<'a> {
                 }
                 Err(error) => return Outcome::Failed(error),
             }
+
             if let Some((listen, is_running)) = workers.listening().filter(|_| !is_announced) {
                 screen.print(console, &listen.announcement(&self.file.name, &self.plan, is_running, console.style.format));
                 is_announced = true;
             }
+
             if let Some(end) = workers.end() {
                 if socket.as_ref().is_some_and(Socket::is_asked_to_stop) {
                     restarts.withdraw();
@@ -372,6 +402,7 @@ impl<'a> Launch<'a> {
                 }
                 return Outcome::Ended(end);
             }
+
             match restarts.signals().and_then(|signals| signals.try_recv().ok()) {
                 Some(signal) if !restarts.withdraw() && workers.is_stopping => return Outcome::Aborted(signal),
                 Some(_) => {
@@ -396,14 +427,17 @@ impl<'a> Launch<'a> {
                     }
                 }
             }
+
             if let Some(socket) = &socket {
                 socket.answer(|| sample(workers));
             }
+
             if sampled.0.elapsed() >= top::INTERVAL {
                 let now = sample(workers);
                 screen.set_bottleneck(&now, &sampled.1);
                 sampled = (Instant::now(), now);
             }
+
             let now = workers.progress();
             screen.show(console, &totals.observe(&now, &workers.backlogs()), &now);
         }
@@ -427,6 +461,7 @@ impl<'a> Launch<'a> {
             self.console.refuse(&Located::in_sql(&errors, self.file), &errors);
             Exit::Failed
         };
+
         let show = || match self.import(supervisor, directory) {
             Ok(()) => run::show_results(self.console, &self.plan, &self.queries),
             Err(error) => fail(error),
@@ -459,6 +494,7 @@ impl<'a> Launch<'a> {
         if self.queries.is_empty() {
             return Ok(());
         }
+
         if !supervisor.has_views() {
             return Err(Diagnostic::new(
                 Code::RunInterrupted,
@@ -466,6 +502,7 @@ impl<'a> Launch<'a> {
             )
             .hint("run it again with the same --checkpoint-dir: the views are restored from its last checkpoint"));
         }
+
         results::import_views(&self.plan, &workers)
     }
 
@@ -504,5 +541,6 @@ fn dismiss(supervisor: &mut Supervisor, outcome: &Outcome, signals: Option<&Rece
         std::thread::sleep(Duration::from_millis(5));
         is_flushed = supervisor.is_flushed();
     }
+
     is_flushed.err().map(Outcome::Failed)
 }

@@ -38,8 +38,10 @@ impl Process {
         let ordinal = assignment.ordinal;
         let (socket, theirs) = UnixStream::pair()?;
         socket.set_write_timeout(Some(SEND_TIMEOUT))?;
+
         let (stdout, their_stdout) = io::pipe()?;
         let (stderr, their_stderr) = io::pipe()?;
+
         // This is the running program even if its file has been replaced.
         let child = Command::new("/proc/self/exe")
             .arg0("tiderace")
@@ -48,6 +50,7 @@ impl Process {
             .stdout(their_stdout)
             .stderr(their_stderr)
             .spawn()?;
+
         let mut process = Self { child, socket };
         let forwarders = [forwarder(stdout, io::stdout(), events.clone())?, forwarder(stderr, io::stderr(), events.clone())?];
         let mut reports = BufReader::new(process.socket.try_clone()?);
@@ -60,11 +63,13 @@ impl Process {
             }
             let _parent_is_done = events.send(Event::Closed(ordinal));
         })?;
+
         match messages::send(&process.socket, assignment) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(error),
             Err(_) => process.kill(),
             Ok(()) => {}
         }
+
         Ok((process, forwarders))
     }
 
@@ -117,9 +122,11 @@ fn forward(from: impl Read, mut to: impl Write) -> io::Result<()> {
         if lines.last() != Some(&b'\n') {
             return Ok(());
         }
+
         let complete = from.buffer().iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
         lines.extend_from_slice(&from.buffer()[..complete]);
         from.consume(complete);
+
         // Stdout and stderr hold their lock during the call.
         to.write_all(&lines)?;
         to.flush()?;

@@ -53,6 +53,7 @@ pub(super) fn import_results(plan: &JobPlan, workers: &[WorkerDirectory]) -> Res
                 parts.extend(read(&folder.join(name))?);
             }
         }
+
         let schema = parts.first().map_or_else(|| result.schema.clone(), |(rows, _)| rows.schema());
         let mut writer = result.output.sink().open(CoreInit { core: CoreId(0), cores: 1 }, schema, ChangelogMode::Retract)?;
         for (rows, tags) in parts {
@@ -62,6 +63,7 @@ pub(super) fn import_results(plan: &JobPlan, workers: &[WorkerDirectory]) -> Res
         }
         writer.end_epoch(Epoch(1))?;
     }
+
     Ok(())
 }
 
@@ -69,6 +71,7 @@ pub(super) fn import_results(plan: &JobPlan, workers: &[WorkerDirectory]) -> Res
 pub(super) fn export_views(plan: &JobPlan, directory: &WorkerDirectory) -> Result<bool> {
     let folder = directory.views();
     create_directory(&folder).map_err(|error| failed(&folder, &error))?;
+
     for (index, view) in plan.views.values().enumerate() {
         let Some(parts) = view.final_rows() else { return Ok(false) };
         let mut file = RowFile::create(folder.join(index.to_string()), view.schema())?;
@@ -77,6 +80,7 @@ pub(super) fn export_views(plan: &JobPlan, directory: &WorkerDirectory) -> Resul
         }
         file.finish()?;
     }
+
     Ok(true)
 }
 
@@ -90,6 +94,7 @@ pub(super) fn import_views(plan: &JobPlan, workers: &[WorkerDirectory]) -> Resul
         }
         view.set_final_rows(parts);
     }
+
     Ok(())
 }
 
@@ -145,6 +150,7 @@ fn read(path: &Path) -> Result<Vec<(RecordBatch, Vec<i64>)>> {
         rows.remove_column(rows.num_columns() - 1);
         Ok((rows, tags))
     };
+
     let reader = File::open(path).map_err(ArrowError::from).and_then(|file| StreamReader::try_new(BufReader::new(file), None));
     reader.and_then(|reader| reader.map(split).collect()).map_err(|error| failed(path, &error))
 }
@@ -188,12 +194,14 @@ impl TwoPhaseCommit for ResultSink {
         if pieces.is_empty() {
             return Ok(());
         }
+
         for published in pieces.iter().map(|piece| (self.folder.join(format!(".{piece}")), self.folder.join(piece))) {
             match fs::rename(&published.0, &published.1) {
                 Err(_) if published.1.is_file() => {}
                 renamed => renamed.map_err(|error| failed(&published.0, &error))?,
             }
         }
+
         sync_directory(&self.folder).map_err(|error| failed(&self.folder, &error))
     }
 }

@@ -105,15 +105,18 @@ impl Supervisor {
             samples: BTreeMap::new(),
             is_listening: false,
         };
+
         for ordinal in 0..this.workers.len() {
             this.spawn(ordinal)?;
         }
+
         Ok(this)
     }
 
     fn spawn(&mut self, ordinal: usize) -> Result<()> {
         self.assignment.ordinal = ordinal;
         self.assignment.expects_checkpoint |= self.checkpoint > 0;
+
         let (process, forwarders) = Process::start(&self.assignment, &self.sender).map_err(|error| {
             Diagnostic::new(Code::Internal, format!("cannot start worker {ordinal}: {error}"))
                 .hint("check the limits on processes, open files and memory")
@@ -153,6 +156,7 @@ impl Supervisor {
                 Event::OutputFailed(error) => return Err(output_failed(&error)),
             }
         }
+
         self.abandon_stragglers();
         Ok(std::mem::take(&mut self.notes))
     }
@@ -165,10 +169,12 @@ impl Supervisor {
             Ok(Event::OutputFailed(error)) => return Err(output_failed(&error)),
             Err(_) => {}
         }
+
         if self.workers[0].process.is_none() {
             return Err(Diagnostic::new(Code::RunInterrupted, "worker 0, which served the job's views, has exited")
                 .hint("resume the job: the views are restored from its last checkpoint"));
         }
+
         Ok(std::mem::take(&mut self.notes))
     }
 
@@ -187,6 +193,7 @@ impl Supervisor {
         if self.given_up.get_or_insert_with(Instant::now).elapsed() < STRAGGLER_TIMEOUT {
             return;
         }
+
         for (ordinal, worker) in self.workers.iter_mut().enumerate().filter(|(_, worker)| worker.end.is_none()) {
             self.notes.push(format!("worker {ordinal} does not respond: killing it"));
             worker.end = Some(end);
@@ -201,6 +208,7 @@ impl Supervisor {
                     self.checkpoint = counts.checkpoint;
                     self.restarts_without_checkpoint = 0;
                 }
+
                 if counts.is_open {
                     self.startup.get_or_insert(self.started.elapsed());
                 }
@@ -244,6 +252,7 @@ impl Supervisor {
             Report::Failed(failure) => return Err(failure.into()),
             Report::About(worker, report) => self.record(worker, *report)?,
         }
+
         Ok(())
     }
 
@@ -264,10 +273,12 @@ impl Supervisor {
             self.workers[ordinal].end.get_or_insert(if self.startup.is_some() { End::Interrupted } else { End::Idle });
             return Ok(());
         }
+
         // Ctrl-C has reached a new worker before it could ignore it. The parent gets it too.
         if status.and_then(|status| status.signal()) == Some(Signal::INT.as_raw()) {
             return self.spawn(ordinal);
         }
+
         let limit = if self.restarts_without_checkpoint == RESTARTS_WITHOUT_CHECKPOINT_MAX {
             format!("{RESTARTS_WITHOUT_CHECKPOINT_MAX} restarts without a new checkpoint")
         } else if self.restarts == RESTARTS_MAX {
@@ -278,6 +289,7 @@ impl Supervisor {
             self.notes.push(format!("{what}: restarting it, and resuming from the last checkpoint"));
             return self.spawn(ordinal);
         };
+
         Err(Diagnostic::new(Code::RunInterrupted, format!("{what}; giving up after {limit}"))
             .hint("if the system is out of memory, lower --memory or --workers; then resume the job"))
     }
@@ -320,6 +332,7 @@ impl Supervisor {
             all.cores.extend(one.cores);
             all
         };
+
         let all = self.workers.iter().map(|worker| self.progress_of(worker)).reduce(merge);
         JobProgress { elapsed: self.started.elapsed(), ..all.unwrap_or_else(|| self.blank.clone()) }
     }
@@ -338,6 +351,7 @@ impl Supervisor {
         for process in self.workers.iter().filter_map(|worker| worker.process.as_ref()) {
             process.dismiss();
         }
+
         let deadline = Instant::now() + timeout;
         let mut result = Ok(());
         while self.workers.iter().any(|worker| worker.process.is_some())
@@ -352,9 +366,11 @@ impl Supervisor {
                 Event::OutputFailed(error) => result = Err(output_failed(&error)),
             }
         }
+
         for worker in &mut self.workers {
             worker.process = None;
         }
+
         result
     }
 
@@ -389,6 +405,7 @@ fn blank(graph: &Graph, cores: usize) -> JobProgress {
         };
         NodeProgress::new(node.id, &node.name, kind)
     };
+
     let nodes = graph.nodes.iter().map(node).collect();
     let cores = vec![CoreProgress::default(); cores];
     JobProgress { nodes, cores, epoch: Epoch(0), elapsed: Duration::ZERO, finished: false }

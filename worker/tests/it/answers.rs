@@ -59,6 +59,7 @@ fn a_database_that_is_copied_for_a_lookup_is_reloaded_by_default() {
              EXPLAIN SELECT k FROM t JOIN m FOR SYSTEM_TIME AS OF PROCTIME() ON {on};"
         )
     };
+
     for on in ["region = lower(s)", "region = CAST(k AS STRING)", "id IS NOT DISTINCT FROM k"] {
         assert!(printed(&sql("", on)).concat().contains("reloads it every 10s"), "{on}");
         assert!(!printed(&sql(", 'lookup.cache' = 'FULL'", on)).concat().contains("reloads"), "{on}");
@@ -76,6 +77,7 @@ fn two_statements_may_write_one_folder() {
     );
     let outcome = tiderace_with(&["run", "-"], &sql);
     assert_eq!(outcome.exit, 0, "{}", outcome.notes);
+
     let files = std::fs::read_dir(folder.path()).unwrap().map(|entry| std::fs::read_to_string(entry.unwrap().path()).unwrap());
     let mut ids: Vec<String> = files.flat_map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>()).collect();
     ids.sort();
@@ -87,6 +89,7 @@ fn a_tables_own_on_error_holds_where_its_rows_are_first_computed_with() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("p.jsonl");
     std::fs::write(&path, "{\"id\":1,\"x\":5,\"d\":0}\n{\"id\":2,\"x\":6,\"d\":2}\n").unwrap();
+
     let rows = printed(&format!(
         "CREATE TABLE ps (id BIGINT, x BIGINT, d BIGINT) WITH (connector = 'filesystem', path = '{}', format = 'json', on_error = 'skip');
         SELECT id, x / d AS q FROM ps;",
@@ -106,26 +109,31 @@ fn a_tables_own_on_error_holds_behind_a_shuffle_until_its_rows_meet_those_of_ano
         "{\"g\":2,\"x\":8,\"ts\":null}",
     ];
     std::fs::write(&path, rows.join("\n")).unwrap();
+
     let tables = format!(
         "CREATE TABLE bad (origin STRING, code STRING) WITH (connector = 'print');
         CREATE TABLE ps (g BIGINT, x BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH (connector = 'filesystem', path = '{}', format = 'json', on_error = '__');\n",
         path.display()
     );
+
     let window = "SELECT window_end, count(*) AS n FROM TUMBLE(ps, ts, INTERVAL '1' MINUTE) GROUP BY window_start, window_end;";
     let sums = "SELECT g, sum(x) AS s FROM ps GROUP BY g;";
     let skipping = tables.replace("__", "skip");
     let rows = printed(&format!("{skipping}{window}"));
     assert!(rows.iter().any(|row| row.contains("00:01:00") && row.contains('3')), "the row without a time is left out: {rows:?}");
+
     let rows = printed(&format!("{skipping}{sums}"));
     assert!(rows.iter().any(|row| row.contains("15")), "{rows:?}");
     let outcome = tiderace_with(&["run", "-"], &format!("{}{sums}", tables.replace("__", "dead_letter(bad)")));
     assert!(outcome.exit == 0 && outcome.rows.contains("TR-2001"), "{} {}", outcome.rows, outcome.notes);
+
     // Rows combined from several tables fall under the job's policy, and the hint says so.
     let other =
         "CREATE TABLE other (g BIGINT, x BIGINT) WITH (connector = 'datagen', 'number-of-rows' = '1', 'rows-per-second' = '0');";
     let both = "SELECT g, sum(x) AS s FROM (SELECT g, x FROM ps UNION ALL SELECT g, 1 FROM other) GROUP BY g;";
     let outcome = tiderace_with(&["run", "-"], &format!("{other}{skipping}{both}"));
     assert!(outcome.exit == 3 && outcome.notes.contains("TR-2001") && outcome.notes.contains("SET"), "{}", outcome.notes);
+
     let outcome = tiderace_with(&["run", "-"], &format!("SET 'on_error' = 'skip'; {other}{skipping}{both}"));
     assert_eq!(outcome.exit, 0, "{}", outcome.notes);
 }
@@ -151,9 +159,11 @@ fn constants_that_do_not_fit_their_type_are_refused_not_wrapped() {
     for sum in ["9223372036854775807 + 1", "CAST(32767 AS SMALLINT) + CAST(1 AS SMALLINT)", "3000000000 * 4000000000"] {
         refused(&format!("{T}SELECT {sum} AS s FROM t;"), "TR-2001");
     }
+
     // Also when they are combined only by pushing a filter down through a view.
     let view = format!("{T}CREATE VIEW v AS SELECT 9223372036854775807 AS x, id FROM t;");
     refused(&format!("{view} SELECT id FROM v WHERE x + 1 > 0;"), "TR-2001");
+
     let outcome = tiderace_with(&["run", "-"], &format!("{view} SELECT x + 1 AS s FROM v;"));
     assert!(outcome.exit == 3 && outcome.notes.contains("TR-2001"), "{}", outcome.notes);
     assert!(printed("SELECT 9223372036854775806 + 1 AS s;").iter().any(|row| row.contains("9223372036854775807")));
@@ -198,6 +208,7 @@ fn a_not_null_column_of_which_only_is_null_is_asked_is_checked_all_the_same() {
         assert_eq!(outcome.exit, 3, "{query}\n{}", outcome.notes);
         assert!(outcome.notes.contains("TR-3103"), "{query}\n{}", outcome.notes);
     }
+
     let skipped = format!("{}SELECT count(*) AS n FROM f WHERE id IS NOT NULL;", table(", 'on_error' = 'skip'"));
     assert!(printed(&skipped).iter().any(|row| row.contains("| 1 |") || row.split(' ').any(|cell| cell == "1")), "{skipped}");
 }
@@ -211,6 +222,7 @@ fn nexmark_stops_at_an_event_and_may_stay_open() {
     assert!(count(of_flink).iter().any(|row| row.contains("5000")));
     assert!(count(", 'events.num' = '5000', 'stop-at' = '1200'").iter().any(|row| row.contains("1200")));
     assert!(count(", 'stop-at' = '700'").iter().any(|row| row.contains("700")));
+
     let explained = tiderace_with(
         &["check", "-"],
         &format!("{}SELECT count(*) AS n FROM x;", table(", 'stop-at' = '7', 'keep-alive' = 'true'")),
@@ -225,6 +237,7 @@ fn options_of_the_watermark_are_listed_and_taken() {
     {
         assert!(listed.rows.contains(&format!("'{key}'")), "{key}\n{}", listed.rows);
     }
+
     let table = "CREATE TABLE x (n BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen', 'number-of-rows' = '50', \
                  'rows-per-second' = '0', 'scan.watermark.idle-timeout' = '5 s', 'scan.watermark.alignment.max-drift' = '1 min', \
                  'scan.watermark.alignment.group' = 'g');\n";
@@ -246,19 +259,24 @@ fn damaged_files_lose_nothing_else_and_are_counted_by_name_and_line() {
             with("*.json*", &format!("'format' = 'json', 'on_error' = '{on_error}'"))
         )
     };
+
     let run = |on_error: &str| tiderace_with(&["run", "-"], &format!("{}INSERT INTO o SELECT id FROM f;", tables(on_error)));
     let failed = run("fail");
     assert_eq!(failed.exit, 3, "{}", failed.notes);
     assert!(failed.notes.contains("TR-3107") && failed.notes.contains(".json."), "{}", failed.notes);
+
     let skipped = run("skip");
     assert_eq!(skipped.exit, 0, "{}", skipped.notes);
     assert!(skipped.notes.contains("TR-3107"), "it is counted: {}", skipped.notes);
+
     let kept = run("dead_letter(bad)");
     assert_eq!(kept.exit, 0, "{}", kept.notes);
+
     for name in ["a.json.gz", "b.json.zst"] {
         let told = kept.notes.lines().find(|line| line.contains(name)).unwrap_or_else(|| panic!("{name}: {}", kept.notes));
         assert!(told.contains("TR-3107"), "{told}");
     }
+
     let rows = kept.rows.lines().count();
     assert!(rows > 200, "what stood before the damage is read: {rows} rows");
     assert!(kept.rows.contains("-7") && kept.rows.contains("-8"), "the other file is read");
@@ -280,6 +298,7 @@ fn messages_about_values_call_types_as_sql_does() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("p.jsonl");
     std::fs::write(&path, "{\"i\":null,\"s\":\"abc\",\"b\":70000}\n").unwrap();
+
     for (expr, told) in [
         ("COALESCE(i, CAST(s AS INT))", "cannot parse 'abc' as INT"),
         ("CAST(b AS SMALLINT)", "70000 is out of range for SMALLINT"),
@@ -294,9 +313,11 @@ fn messages_about_values_call_types_as_sql_does() {
             SELECT {expr} AS x FROM p;",
             path.display()
         );
+
         let outcome = tiderace_with(&["run", "-"], &sql);
         assert_eq!(outcome.exit, 3, "{expr}\n{}", outcome.notes);
         assert!(outcome.notes.contains(told), "{expr}\n{}", outcome.notes);
+
         for theirs in ["Int", "Utf8", "Decimal128", "Cannot", "Date32", "Arrow", "arrow"] {
             assert!(!outcome.notes.contains(theirs), "{expr}: {theirs}\n{}", outcome.notes);
         }
@@ -326,6 +347,7 @@ fn a_query_over_views_is_read_like_a_job() {
     let path = folder.path().join("job.sql");
     std::fs::write(&path, format!("{T}CREATE MATERIALIZED VIEW m AS SELECT id, TIMESTAMP '2024-05-06 07:08:09' AS ts FROM t;"))
         .unwrap();
+
     for (query, shown) in [
         ("SELECT FLOOR(ts TO DAY) AS d FROM m WHERE id = 9", "2024-05-06 00:00:00"),
         ("SELECT MAP['a', id] AS d FROM m WHERE id = 9", "{a: 9}"),

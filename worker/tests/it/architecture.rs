@@ -15,6 +15,7 @@ fn paths(page: &str) -> Vec<&str> {
         let targets = prose.split("](").skip(1).filter_map(|rest| rest.split([')', '#']).next());
         paths.extend(targets.filter(|target| !target.is_empty() && !target.contains("://")));
     }
+
     paths
 }
 

@@ -76,6 +76,7 @@ fn steps(page: &str) -> Vec<Step> {
             _ => {}
         }
     }
+
     steps
 }
 
@@ -89,6 +90,7 @@ fn commands(block: &[(usize, &str)], steps: &mut Vec<Step>) {
             let (_, next) = lines.next().unwrap_or_else(|| panic!("line {}: the command doesn't end", at + 1));
             command = format!("{command}\n{next}");
         }
+
         let mut shown = String::new();
         while let Some((_, output)) = lines.next_if(|(_, line)| has_output && !line.starts_with("$ ")) {
             shown += output;
@@ -103,6 +105,7 @@ fn fits(shown: &str, text: &str) -> bool {
     let clean = |text: &str| text.trim_end().lines().map(str::trim_end).collect::<Vec<_>>().join("\n");
     let shown = clean(shown);
     let text = clean(text);
+
     let pieces: Vec<&str> = shown.split('…').map(|piece| piece.trim_matches('\n')).collect();
     let mut rest = text.as_str();
     for (i, piece) in pieces.iter().enumerate() {
@@ -114,6 +117,7 @@ fn fits(shown: &str, text: &str) -> bool {
         let Some(at) = found else { return false };
         rest = &rest[at + piece.len()..];
     }
+
     rest.is_empty() || pieces.len() > 1
 }
 
@@ -133,6 +137,7 @@ fn run(page: &Path) -> Vec<String> {
     if !own.iter().any(|step| matches!(step, Step::Run { .. })) {
         return wrong;
     }
+
     // Everything that the commands may touch is in this folder, and the ports are its own.
     let pod = Pod::new(JOB, &[]);
     let folder = pod.path("");
@@ -148,14 +153,17 @@ fn run(page: &Path) -> Vec<String> {
     ] {
         std::fs::write(folder.join(name), text).unwrap();
     }
+
     // The README queries a file of the checkout.
     let events = "engine/tests/data/golden/events.jsonl.gz";
     std::fs::create_dir_all(folder.join(events).parent().unwrap()).unwrap();
     std::os::unix::fs::symlink(root().join(events), folder.join(events)).unwrap();
     std::fs::create_dir_all(folder.join(".shell/bin")).unwrap();
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_tiderace"), folder.join(".shell/bin/tiderace")).unwrap();
+
     let http_port = free_port().to_string();
     let sql_port = free_port().to_string();
+
     let mut script = String::new();
     for (i, step) in own.iter().enumerate() {
         match step {
@@ -171,6 +179,7 @@ fn run(page: &Path) -> Vec<String> {
             }
         }
     }
+
     let path = format!("{}:{}", folder.join(".shell/bin").display(), std::env::var("PATH").unwrap());
     let status = Command::new("timeout")
         .args(["120", "bash", "-c", &script])
@@ -189,9 +198,11 @@ fn run(page: &Path) -> Vec<String> {
         .stdin(Stdio::null())
         .status()
         .unwrap();
+
     if status.code() == Some(124) {
         wrong.push("it takes more than two minutes".to_owned());
     }
+
     let last = own.iter().rposition(|step| matches!(step, Step::Run { .. }));
     for (i, step) in own.iter().enumerate() {
         let Step::Run { line, command, shown } = step else { continue };
@@ -207,6 +218,7 @@ fn run(page: &Path) -> Vec<String> {
             wrong.push(format!("line {line}: `{command}` ended with {}:\n{output}", exit.trim()));
         }
     }
+
     wrong
 }
 
@@ -218,6 +230,7 @@ fn own_steps(text: &str, wrong: &mut Vec<String>) -> Vec<Step> {
             own.push(step);
             continue;
         };
+
         let Some((_, file, part)) = ELSEWHERE.iter().find(|(begin, ..)| command.starts_with(begin)) else {
             let program = command.split_whitespace().next().unwrap_or_default();
             let is_far = match program {
@@ -225,6 +238,7 @@ fn own_steps(text: &str, wrong: &mut Vec<String>) -> Vec<Step> {
                 "psql" => !command.contains("@127.0.0.1:5433/"),
                 _ => false,
             };
+
             if PROGRAMS.contains(&program) && !is_far {
                 own.push(step);
             } else {
@@ -232,15 +246,18 @@ fn own_steps(text: &str, wrong: &mut Vec<String>) -> Vec<Step> {
             }
             continue;
         };
+
         let test = std::fs::read_to_string(root().join(file)).unwrap_or_default();
         if !test.contains(part) {
             wrong.push(format!("line {line}: no test of `{command}`: {file} lacks {part}"));
         }
+
         let snapshot = test.splitn(3, "---\n").nth(2).filter(|_| file.ends_with(".snap"));
         if snapshot.is_some_and(|snapshot| !fits(shown, snapshot)) {
             wrong.push(format!("line {line}: the output isn't that of {file}"));
         }
     }
+
     own
 }
 

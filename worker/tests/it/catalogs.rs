@@ -40,19 +40,23 @@ fn assert_folders_are_tables(site: &Site, root: &str) {
         fs::write(site.path("job.sql"), sql).unwrap();
         site.start("run job.sql --cores 1").succeeds();
     }
+
     for folder in [format!("{root}/delta/orders"), format!("{root}/sales/orders")] {
         let declared = stdout(site, &["schema", &folder]);
         assert!(declared.contains(COLUMNS.split(",\n  PRIMARY").next().unwrap()), "{declared}");
         assert!(declared.contains("PARTITIONED BY (region)"), "{declared}");
+
         for (setup, from) in
             [("", format!("'{folder}/'")), ("", format!("read_parquet('{folder}')")), (&declared, "orders".into())]
         {
             let rows = query(site, &format!("{setup} SELECT id, region FROM {from} ORDER BY id"));
             assert_eq!(rows, "id,region\n1,north\n2,south\n3,south\n", "{from}");
         }
+
         assert_eq!(query(site, &format!("SELECT count(*) AS n FROM '{folder}'")), "n\n3\n");
         assert_refused(&command(site, &["query", &format!("FROM '{folder}/**/*.parquet'")]), "may hold deleted rows");
     }
+
     assert_refused(&command(site, &["schema", root]), "may hold deleted rows");
 }
 
@@ -60,16 +64,19 @@ fn assert_folders_are_tables(site: &Site, root: &str) {
 fn a_local_lake_folder_is_read_as_its_table() {
     let site = Site::new();
     assert_folders_are_tables(&site, "lake");
+
     // Each variant reads the Iceberg table of the declared name.
     let sql = "CREATE DATABASE db; USE db; CREATE TABLE orders (id BIGINT)
         WITH ('connector' = 'iceberg', 'catalog-type' = 'hadoop', 'warehouse' = 'lake', 'catalog-database' = 'sales');
         SELECT a.id FROM orders a JOIN orders /*+ OPTIONS('branch' = 'main') */ b ON a.id = b.id + 2";
     fs::write(site.path("job.sql"), sql).unwrap();
     assert_eq!(stdout(&site, &["run", "job.sql", "--changes", "--cores", "1"]), "+I[3]\n");
+
     // The metadata has absolute paths, which the link keeps valid.
     fs::rename(site.path("lake/sales"), site.path("lake/sales.db")).unwrap();
     std::os::unix::fs::symlink("sales.db", site.path("lake/sales")).unwrap();
     assert_eq!(query(&site, "SELECT max(id) AS id FROM 'lake/sales.db/orders'"), "id\n3\n");
+
     // A catalog server names its metadata files like this.
     fs::create_dir_all(site.path("served/metadata")).unwrap();
     fs::write(site.path("served/metadata/00001-ab.metadata.json"), "{}").unwrap();
@@ -88,11 +95,13 @@ fn a_lake_folder_on_s3_is_read_as_its_table() {
 fn the_error_for_an_undeclared_table_leads_to_its_declaration() {
     let Some((s3, mut environment)) = start_s3() else { return };
     let mut site = Site::new();
+
     // Only the catalog has the right key.
     let (_, key) = environment.iter_mut().find(|(name, _)| *name == "AWS_SECRET_ACCESS_KEY").unwrap();
     fs::create_dir(site.path("secrets")).unwrap();
     fs::write(site.path("secrets/key"), std::mem::replace(key, "wrong".to_owned())).unwrap();
     site.environment = environment;
+
     let catalog = hadoop("'s3://tiderace/lake', 's3.access-key' = 'tiderace', 's3.secret-key' = SECRET 'key'");
     let run = |sql: &str| {
         fs::write(site.path("job.sql"), format!("{catalog} USE lake.sales; {sql}")).unwrap();
@@ -101,6 +110,7 @@ fn the_error_for_an_undeclared_table_leads_to_its_declaration() {
     let written = run(&format!("CREATE TABLE orders {COLUMNS}; INSERT INTO orders (id, region) VALUES (7, 'north')"));
     assert!(written.exit == 0 && s3.objects("lake/sales/orders").exists(), "{}", written.notes);
     assert_refused(&run("SELECT id FROM orders"), "tiderace schema lake.sales.orders --job FILE");
+
     let schema = |table| command(&site, &["schema", table, "--job", "job.sql", "--secrets", "secrets"]);
     let declared = schema("lake.sales.orders");
     assert_eq!(declared.rows, format!("CREATE TABLE lake.sales.orders {COLUMNS};\n"), "{}", declared.notes);
@@ -152,16 +162,19 @@ fn an_option_moves_into_a_hint_without_losing_state() {
     let plain = fs::read_to_string(site.path("job.sql")).unwrap();
     let hinted = plain.replace("path = 'in'", "path = 'unused'").replace("FROM ids", "FROM ids /*+ OPTIONS(path = 'in') */");
     let with_catalog = REST.replace("first", "hunter2") + &hinted;
+
     for sql in [&plain, &hinted, &plain, &with_catalog] {
         fs::write(site.path("job.sql"), sql).unwrap();
         let mut job = site.start("run job.sql --cores 1 --checkpoint-dir checkpoints");
         site.advance(&mut job, "out");
         job.stop();
     }
+
     site.assert_output("out", 0..4);
     let stored = Vec::from_iter(files_in(&site.path("checkpoints")).iter().flat_map(|file| fs::read(file).unwrap()));
     let stored = String::from_utf8_lossy(&stored);
     assert!(stored.contains("CREATE CATALOG") && !stored.contains("hunter2"));
+
     fs::write(site.path("job.sql"), with_catalog.replace("OPTIONS(", "OPTIONS('csv.header' = 'true', ")).unwrap();
     site.start("run job.sql --cores 1 --checkpoint-dir checkpoints").fails_with(&["option 'csv.header' has changed"]);
 }
@@ -182,6 +195,7 @@ fn a_job_is_tested_without_its_servers_secrets_and_variables() {
         INSERT INTO lake.sales.named /*+ OPTIONS('credential' = SECRET 'writer', 'catalog-table' = '${target}') */
         SELECT id, name FROM lake.sales.orders /*+ OPTIONS('streaming' = 'true') */
         LEFT JOIN names FOR SYSTEM_TIME AS OF PROCTIME() ON orders.customer = names.customer;";
+
     let cases = "
 cases:
   - name: rows are copied
@@ -191,8 +205,10 @@ cases:
     given: {lake.sales.orders: [{id: 1, customer: a}]}
     expect: {lake.sales.named: [{id: 1, name: null}]}
 ";
+
     fs::write(site.path("job.sql"), sql).unwrap();
     fs::write(site.path("job.test.yaml"), cases).unwrap();
+
     let out = command(&site, &["test", "job.test.yaml"]);
     assert!(out.exit == 0 && out.notes.contains(r#""passed":2"#), "{}", out.notes);
     assert!(!site.path("copies").exists());

@@ -13,6 +13,7 @@ const KILLS: u32 = 6;
 fn run(folder: &Path, sql: &str) -> std::process::Child {
     let job = folder.join("job.sql");
     std::fs::write(&job, sql).unwrap();
+
     Command::new(env!("CARGO_BIN_EXE_tiderace"))
         .args(["run", "--cores", "1", "--checkpoint-dir"])
         .arg(folder.join("checkpoints"))
@@ -49,6 +50,7 @@ fn the_views_of_a_job_that_has_ended_can_still_be_asked() {
             outcome.rows,
             outcome.notes
         );
+
         assert_eq!(outcome.notes.contains("has already finished"), run > 0, "{}", outcome.notes);
     }
 }
@@ -63,6 +65,7 @@ fn visible(folder: &Path) -> BTreeMap<String, u64> {
             }
         }
     }
+
     lines
 }
 
@@ -77,6 +80,7 @@ fn kill_and_resume(rows_per_second: u32) -> bool {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let deadline = Instant::now() + PATIENCE;
+
     let sql = format!(
         "SET 'engine.tick' = '10 ms'; SET 'checkpoint.interval' = '50 ms';
          CREATE TABLE numbers (n BIGINT) WITH ('connector' = 'datagen', 'number-of-rows' = '{ROWS}', 'rows-per-second' = '{rows_per_second}',
@@ -89,9 +93,11 @@ fn kill_and_resume(rows_per_second: u32) -> bool {
         folder.join("out").display(),
         folder.join("sums").display(),
     );
+
     for kill in 0..KILLS {
         let before = newest(folder);
         let mut job = run(folder, &sql);
+
         // Kill the job at a varying delay after it has committed something.
         while newest(folder) <= before + 1 {
             assert!(Instant::now() < deadline, "kill {kill}: no checkpoint");
@@ -101,20 +107,25 @@ fn kill_and_resume(rows_per_second: u32) -> bool {
             }
             std::thread::sleep(Duration::from_millis(1));
         }
+
         std::thread::sleep(Duration::from_millis(u64::from(kill) * 13));
         job.kill().unwrap();
         job.wait().unwrap();
     }
+
     let end = run(folder, &sql).wait_with_output().unwrap();
     let notes = String::from_utf8(end.stderr).unwrap();
     assert!(end.status.success(), "{notes}");
+
     if notes.contains("has already finished") {
         return false;
     }
+
     assert!(notes.contains("resuming from checkpoint"), "{notes}");
     let out = visible(&folder.join("out"));
     assert!(out.values().all(|n| *n == 1), "rows that are there twice");
     assert!(out.len() as u64 == ROWS && (0..ROWS).all(|n| out.contains_key(&n.to_string())), "{} rows", out.len());
+
     let mut sums = BTreeMap::<(u64, u64, u64), i64>::new();
     for (line, times) in visible(&folder.join("sums")) {
         let change: serde_json::Value = serde_json::from_str(&line).unwrap();
@@ -122,26 +133,32 @@ fn kill_and_resume(rows_per_second: u32) -> bool {
         let weight = if change["op"] == "+I" || change["op"] == "+U" { 1 } else { -1 };
         *sums.entry((number("k"), number("n"), number("s"))).or_default() += weight * times as i64;
     }
+
     sums.retain(|_, n| *n != 0);
     let expected: BTreeMap<_, _> = (0..10).map(|k| ((k, ROWS / 10, (0..ROWS).filter(|n| n % 10 == k).sum::<u64>()), 1)).collect();
     assert_eq!(sums, expected);
+
     // A further run has nothing to do.
     let again = run(folder, &sql).wait_with_output().unwrap();
     let notes = String::from_utf8(again.stderr).unwrap();
     assert!(again.status.success() && notes.contains("has already finished"), "{notes}");
     assert_eq!(visible(&folder.join("out")), out);
+
     true
 }
 
 #[test]
 fn a_skipped_record_does_not_excuse_a_shortened_file() {
     const LINES: usize = 500_000;
+
     let folder = tempfile::tempdir().unwrap();
     let input = folder.path().join("in.csv");
     let directory = folder.path().join("checkpoints").display().to_string();
+
     // The cut is far behind the zero, so that no checkpoint covers it with the text that the reader has decoded.
     let rows = "1\n".repeat(LINES);
     let write = |last: &str| std::fs::write(&input, format!("bad\n{rows}0\n{rows}{last}")).unwrap();
+
     let sql = |options: &str| {
         format!(
             "SET 'engine.tick' = '1 ms'; SET 'checkpoint.interval' = '10 ms';
@@ -152,10 +169,12 @@ fn a_skipped_record_does_not_excuse_a_shortened_file() {
             input.display()
         )
     };
+
     let start = |options: &str| {
         let arguments = ["run", "-", "--cores", "1", "--checkpoint-dir", &directory];
         crate::tiderace_with(&arguments, &sql(options))
     };
+
     // Because of `strict`, the division stops the job at the zero, so each of its checkpoints has unread rows.
     write("1\n");
     let deadline = Instant::now() + PATIENCE;
@@ -164,8 +183,10 @@ fn a_skipped_record_does_not_excuse_a_shortened_file() {
         assert!(stopped.exit == 3 && stopped.notes.contains("TR-2002") && Instant::now() < deadline, "{}", stopped.notes);
     }
     write("");
+
     let refused = start("");
     assert!(refused.exit != 0 && refused.notes.contains("unread rows may be lost"), "{}", refused.notes);
+
     let resumed = start(", 'source.allow-shorter-files' = 'true'");
     assert!(resumed.exit == 3 && resumed.notes.contains("TR-2002"), "{}", resumed.notes);
     assert!(resumed.notes.contains("its unread part is read as it is now"), "{}", resumed.notes);

@@ -44,10 +44,12 @@ fn the_printed_tables_of_a_database_run() {
     server.run("sql", TABLES);
     fs::create_dir(site.path("secrets")).unwrap();
     fs::write(site.path("secrets/password"), "hid&den").unwrap();
+
     let run = |sql: String| {
         fs::write(site.path("job.sql"), sql).unwrap();
         stdout(&site, &["run", "job.sql", "--secrets", "secrets", "--changes", "--cores", "1"])
     };
+
     let assert_copied = || {
         let texts = |table| server.run("sql", &format!("SELECT x::text FROM {table} x"));
         assert_eq!(texts(r#""Sales"."Copy""#), texts("orders"));
@@ -60,10 +62,12 @@ fn the_printed_tables_of_a_database_run() {
         server.port
     );
     fs::write(site.path("catalog.sql"), &catalog).unwrap();
+
     let in_catalog = |name| command(&site, &["schema", name, "--job", "catalog.sql", "--secrets", "secrets"]);
     assert_eq!(in_catalog("pg.tiderace.orders").rows, ORDERS);
     assert!(in_catalog("pg.tiderace.v").rows.contains("one INT"));
     assert_refused(&in_catalog("pg.tiderace.none"), "does not exist");
+
     let all = in_catalog("pg.tiderace");
     assert!(
         all.rows.matches("CREATE TABLE").count() == 4 && all.notes.contains("'doubled' is generated"),
@@ -71,6 +75,7 @@ fn the_printed_tables_of_a_database_run() {
         all.rows,
         all.notes
     );
+
     let copy = r#"USE CATALOG pg; INSERT INTO "Sales.Copy" SELECT * FROM orders; INSERT INTO "a.b" SELECT doubled FROM twice"#;
     run(format!("{catalog} {} {copy}", all.rows));
     assert_copied();
@@ -80,12 +85,14 @@ fn the_printed_tables_of_a_database_run() {
     let target = stdout(&site, &["schema", &url, "--table", r#""Sales"."Copy""#, "--name", "target"]);
     let sources = command(&site, &["schema", &url, "--connector", "postgres-cdc", "--with", "scan.startup.mode=snapshot"]);
     assert!(!format!("{target}{}{}", sources.rows, sources.notes).contains("hid"), "{target}{}{}", sources.rows, sources.notes);
+
     assert!(
         sources.rows.matches("upsert").count() == 3 && sources.notes.contains("types: doubled"),
         "{}{}",
         sources.rows,
         sources.notes
     );
+
     run(format!("{} {target} INSERT INTO target SELECT * FROM orders", sources.rows));
     assert_copied();
     assert_refused(&command(&site, &["schema", &url, "--connector", "postgres-cdc", "--table", "v"]), "no table named v");
@@ -99,6 +106,7 @@ fn a_jdbc_catalog_is_checked_without_its_server() {
         let sql = format!("CREATE CATALOG c WITH ('type' = 'jdbc', 'username' = 'u', {options}); {sql}");
         crate::tiderace_with(&["--log", "json", "check", "-"], &sql)
     };
+
     // Never contacted.
     let good = "'base-url' = 'jdbc:postgresql://127.0.0.1:1', 'default-database' = 'a'";
     let out = check(good, "CREATE TABLE c.b.t (id INT); INSERT INTO c.b.t VALUES (1)");

@@ -56,6 +56,7 @@ impl Site {
     pub fn run_until(&self, job: &str, flags: &[&str], inspect: &[&str], text: &str) -> Running {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tiderace"));
         command.args(["run", job, "--cores", "1", "--checkpoint-dir", &self.path("checkpoints")]).args(flags);
+
         let mut running = Running(command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap());
         let deadline = Instant::now() + Duration::from_secs(120);
         loop {
@@ -87,6 +88,7 @@ impl Site {
                 }
             }
         }
+
         let mut files = BTreeMap::new();
         add(self.0.path(), &mut files);
         files
@@ -116,8 +118,10 @@ fn two_files_get_a_verdict_for_each_operator() {
         let operators = report["operators"].as_array().unwrap();
         let groups = operators.iter().find(|one| one["name"].as_str().unwrap().starts_with("GroupAggregate")).unwrap();
         assert_eq!((&groups["verdict"], &groups["line"]), (&verdict.into(), &4.into()), "{report:#}");
+
         let starts = verdict != "partial";
         assert_eq!((out.exit, &report["starts"], report["flag"].is_null()), (i32::from(!starts), &starts.into(), starts));
+
         let text = diff(&old, &new, &["--cores", "1"]);
         let is_row = |line: &str| line.starts_with("GroupAggregate") && line.contains(verdict);
         assert!(text.exit == out.exit && text.rows.lines().any(is_row), "{}", text.rows);
@@ -175,5 +179,6 @@ fn errors_name_the_side_that_has_them() {
         let out = diff(old, new, flags);
         assert!(out.exit == 1 && out.rows.is_empty() && out.notes.contains(expected), "{expected}: {}", out.notes);
     }
+
     assert!(tiderace(&["diff", "--help"]).rows.contains("<OLD> <NEW>"));
 }

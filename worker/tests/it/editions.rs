@@ -46,18 +46,22 @@ fn run(folder: &Path, checkpoints: &str) -> (Vec<String>, String) {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
+
     let deadline = Instant::now() + PATIENCE;
     let has_read = || notes(&directory).iter().any(|(version, note)| *version > before && note.contains("\"records\":6"));
     while !has_read() && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(5));
     }
+
     // When stopped, the job takes a last checkpoint and prints its result.
     let stopped = Command::new("kill").args(["-TERM", &job.id().to_string()]).status().unwrap();
     assert!(stopped.success());
+
     let output = job.wait_with_output().unwrap();
     let rows = String::from_utf8(output.stdout).unwrap();
     let notes = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{notes}");
+
     let cells = rows.lines().skip(2).map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
     (cells, notes)
 }
@@ -68,11 +72,13 @@ fn state_of_the_first_edition_goes_on_in_its_types() {
     copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join(FIXTURE), folder.path());
     let more = "{\"k\":\"spring\",\"clicks\":2,\"views\":3,\"p\":0.5}\n{\"k\":\"autumn\",\"clicks\":1,\"views\":4,\"p\":0.5}\n";
     fs::write(folder.path().join("in/b.jsonl"), more).unwrap();
+
     for _again in 0..2 {
         let (rows, notes) = run(folder.path(), "checkpoints");
         assert!(notes.contains("resuming from checkpoint") && notes.contains("numeric types"), "{notes}");
         assert_eq!(rows[..3], ["autumn | 0.25000 | 1", "spring | 1.12499 | 3", "summer | 0.66666 | 1"], "{notes}");
     }
+
     let (rows, notes) = run(folder.path(), "anew");
     assert!(!notes.contains("numeric types"), "{notes}");
     assert_eq!(

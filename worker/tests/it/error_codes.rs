@@ -322,6 +322,7 @@ const CASES: &[(Code, Reach)] = &[
 /// Returns the error codes on stderr, and stderr itself.
 fn codes_of(arguments: &[&str], stdin: &str, stdout: Stdio) -> (Vec<String>, String) {
     use std::io::Write;
+
     let mut child = Command::new(env!("CARGO_BIN_EXE_tiderace"))
         .args(arguments)
         .args(["--log", "json"])
@@ -331,6 +332,7 @@ fn codes_of(arguments: &[&str], stdin: &str, stdout: Stdio) -> (Vec<String>, Str
         .spawn()
         .unwrap();
     child.stdin.take().unwrap().write_all(stdin.as_bytes()).unwrap();
+
     let output = child.wait_with_output().unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
     let codes = text
@@ -372,6 +374,7 @@ fn each_code_is_reached() {
     for (name, bytes) in FILES {
         std::fs::write(folder.path().join(name), bytes).unwrap();
     }
+
     let mut wrong = Vec::new();
     for (code, reach) in CASES {
         if let Elsewhere(file, test) = reach {
@@ -381,11 +384,13 @@ fn each_code_is_reached() {
             }
             continue;
         }
+
         let (codes, told) = reached(reach, folder.path());
         if codes.is_empty() || codes.iter().any(|found| *found != code.to_string()) {
             wrong.push(format!("{code} alone was expected, not {codes:?}: {told}"));
         }
     }
+
     let is_covered = |code: &&Code| CASES.iter().any(|(covered, _)| covered == *code);
     wrong.extend(
         Code::ALL.iter().filter(|c| !is_covered(c)).map(|code| format!("{code} ({}) is reached by no case", code.title())),
@@ -399,6 +404,7 @@ fn what_a_sink_gathers_of_an_epoch_counts_against_the_memory() {
     let row =
         |n: usize| format!("{{\"op\": \"c\", \"before\": null, \"after\": {{\"id\": {n}, \"k\": \"{}\"}}}}\n", "x".repeat(80));
     std::fs::write(folder.path().join("rows.json"), (0..30_000).map(row).collect::<String>()).unwrap();
+
     // One epoch for all rows; nothing else of the job keeps any.
     let sql = format!(
         "SET 'engine.tick' = '10 s'; SET 'engine.memory' = '1 MiB';
@@ -407,8 +413,10 @@ fn what_a_sink_gathers_of_an_epoch_counts_against_the_memory() {
          INSERT INTO o SELECT id, k FROM f;",
         folder.path().display()
     );
+
     let job = folder.path().join("job.sql");
     std::fs::write(&job, sql).unwrap();
+
     let (codes, told) = codes_of(&["run", "--cores", "1", job.to_str().unwrap()], "", Stdio::null());
     assert_eq!(codes, ["TR-2009"], "{told}");
     assert!(told.contains("`o`"), "{told}");

@@ -22,6 +22,7 @@ fn a_script_runs_with_its_settings_and_derived_tables() {
     let site = Site::new();
     fs::write(site.path("in/1.json"), r#"{"id": 4, "exact": "2026-01-01 00:00:00.123456789", "ts": "2026-01-01 00:00:00"}"#)
         .unwrap();
+
     let sql = format!(
         "SET 'pipeline.name' = 'copy'; SET parallelism.default = 4; RESET 'parallelism.default';
          SET 'state.checkpoints.dir' = 'file://{}'; {BASE}
@@ -31,13 +32,16 @@ fn a_script_runs_with_its_settings_and_derived_tables() {
         site.path("saved").display()
     );
     fs::write(site.path("job.sql"), &sql).unwrap();
+
     let notes = site.start("run job.sql --cores 1").succeeds();
     for expected in ["TR-1527", "'pipeline.name' has no effect", "--cores", "TIMESTAMP(9) is reduced"] {
         assert!(notes.contains(expected), "{expected}: {notes}");
     }
+
     // The job resumes, so it writes no second copy.
     fs::write(site.path("job.sql"), sql.replace("'copy'", "'renamed'")).unwrap();
     site.start("run job.sql --cores 1").succeeds();
+
     let copy = "CREATE TABLE copy (twice INT, exact STRING, _p INT, `.a:b` STRING) PARTITIONED BY (_p, `.a:b`)
         WITH ('connector' = 'filesystem', 'path' = 'out', 'format' = 'csv');";
     let rows = query(&site, &format!("{copy} CREATE TABLE same LIKE copy; SELECT * FROM same"));

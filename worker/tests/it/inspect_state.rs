@@ -30,15 +30,18 @@ fn sizes_and_rows_are_shown_beside_a_running_job() {
     let name = groups["name"].as_str().unwrap();
     let text = site.inspect(&[]).rows;
     assert!(text.lines().any(|line| line.starts_with(name) && line.contains(id)), "{text}");
+
     let rows = |operator: &str, flags: &[&str]| site.inspect(&[&["--operator", operator], flags].concat());
     let all = rows(name, &[]).rows;
     assert!(all.contains(" region | sum(amount)") && all.contains("19.75") && all.contains("(3 rows)"), "{all}");
     assert!(rows(id, &["--rows", "2"]).rows.contains("(2 of 3 rows;"));
+
     for (key, expected) in
         [(&["--key", "NULL"][..], "(1 row)"), (&["--key", "west"], "(0 rows)"), (&["--key", "south", "--key", "3"], "(1 row)")]
     {
         assert!(rows(id, key).rows.contains(expected), "{key:?}");
     }
+
     let sides = parsed(&rows(join["id"].as_str().unwrap(), &["--key", "south", "--json"]));
     assert_eq!(
         sides["parts"],
@@ -53,6 +56,7 @@ fn sizes_and_rows_are_shown_beside_a_running_job() {
     let before = site.files();
     assert_eq!(rows(id, &["--memory", "1Ki"]).rows.split_once('\n').unwrap().1, all.split_once('\n').unwrap().1);
     assert!(site.files() == before, "inspect has changed a file");
+
     for (out, expected) in [(rows("nothing", &[]), name), (rows("orders", &["--key", "1"]), "is a source")] {
         assert!(out.exit == 1 && out.notes.contains(expected), "{}", out.notes);
     }
@@ -65,9 +69,11 @@ fn a_released_checkpoint_needs_its_job() {
     let job = format!("{folder}/job.sql");
     let alone = tiderace(&["inspect", "state", &checkpoints]);
     assert!(alone.exit == 1 && alone.notes.contains("--previous"), "{}", alone.notes);
+
     let overview = parsed(&tiderace(&["inspect", "state", &checkpoints, "--previous", &job, "--json"]));
     assert_eq!(overview["checkpoint"], 118);
     assert!(operator(&overview, "GroupAggregate")["records"].as_u64() > Some(0), "{overview:#}");
+
     let same = tiderace(&["diff", &checkpoints, &job, "--previous", &job, "--cores", "2"]);
     assert!(same.exit == 0 && same.rows.contains("from 1 core to 2 cores"), "{}{}", same.rows, same.notes);
 }

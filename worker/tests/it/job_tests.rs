@@ -81,6 +81,7 @@ cases:
     expect:
       result1: [{total: 320}]
 ";
+
     for options in ["'upsert-kafka', 'key.format' = 'json', 'value.format' = 'json'", "'kafka', 'format' = 'debezium-json'"] {
         let sql = format!(
             "CREATE TABLE stock (item STRING, n INT, PRIMARY KEY (item) NOT ENFORCED)
@@ -130,6 +131,7 @@ cases:
     expect:
       minutes: [{start: 2026-01-01 12:00:00, region: north, n: 1, total: 12.50}]
 ";
+
     let jobs = Jobs::new(ORDERS, tests);
     jobs.pass();
     assert!(!jobs.path("written").exists(), "the sink's folder");
@@ -145,6 +147,7 @@ CREATE TABLE minutes (start TIMESTAMP_LTZ(3), n BIGINT) WITH (connector = 'print
 INSERT INTO seen SELECT id, CURRENT_TIMESTAMP FROM clicks;
 INSERT INTO minutes SELECT window_start, count(*) FROM TUMBLE(clicks, at, INTERVAL '1' MINUTE) GROUP BY window_start, window_end;
 ";
+
     let tests = "\
 cases:
   - name: windows close as time goes by
@@ -179,6 +182,7 @@ CREATE TABLE b (at TIMESTAMP(3), WATERMARK FOR at AS at) WITH (connector = 'data
 CREATE VIEW both_of_them AS SELECT at FROM a UNION ALL SELECT at FROM b;
 SELECT window_start, count(*) AS n FROM TUMBLE(both_of_them, at, INTERVAL '1' MINUTE) GROUP BY window_start, window_end;
 ";
+
     let case = |name: &str, step: &str, windows: &str| {
         format!(
             "  - name: {name}
@@ -193,6 +197,7 @@ SELECT window_start, count(*) AS n FROM TUMBLE(both_of_them, at, INTERVAL '1' MI
 "
         )
     };
+
     let both = "{window_start: 2026-01-01 11:00:00, n: 1}, {window_start: 2026-01-01 12:00:00, n: 1}";
     Jobs::new(sql, &format!("cases:\n{}{}", case("waits", "29 s", ""), case("is idle", "31 s", both))).pass();
 }
@@ -207,6 +212,7 @@ CREATE MATERIALIZED VIEW regions AS SELECT region, count(*) AS n FROM accounts G
 INSERT INTO sizes SELECT region, count(*) FROM accounts GROUP BY region;
 SELECT CAST(id AS DOUBLE) / 2 AS half FROM accounts;
 ";
+
     let tests = "\
 cases:
   - name: an account moves and another is closed
@@ -239,9 +245,11 @@ cases:
           - -U: {region: north, n: 2}
           - +U: {region: north, n: 1}
 ";
+
     let jobs = Jobs::new(sql, tests);
     jobs.pass();
     jobs.write("job.test.yaml", "cases: [{name: a, given: {accounts: [{-D: {id: 7}}]}, expect: {sizes: []}}]");
+
     let out = jobs.test(&[]);
     assert!(out.exit == 1 && out.notes.contains("no row has this key"), "{}", out.notes);
 }
@@ -265,10 +273,12 @@ cases:
   - name: it goes on
     expect: {minutes: []}
 ";
+
     let jobs = Jobs::new(ORDERS, tests);
     let report = jobs.path("report.xml");
     let out = jobs.test(&["--junit", report.to_str().unwrap()]);
     assert_eq!(out.exit, 1, "{}", out.notes);
+
     let table = "\
         minutes: 1 missing, 1 unexpected, 1 changed (expected -> actual); 1 matching
                     | start               | region |    n |        total
@@ -280,6 +290,7 @@ cases:
     assert!(out.rows.contains(table), "{}", out.rows);
     assert!(out.rows.contains("FAILED  ") && out.rows.contains("job.test.yaml: it goes on ("), "{}", out.rows);
     assert!(out.rows.lines().last().unwrap().starts_with("1 passed, 1 failed, in "), "{}", out.rows);
+
     let xml = jobs.read("report.xml");
     assert!(
         xml.contains("name=\"totals &lt;by&gt; region\"") && xml.contains("tests=\"2\" failures=\"1\" errors=\"0\""),
@@ -288,6 +299,7 @@ cases:
 
     let json = jobs.test(&["--log", "json"]);
     assert!(json.exit == 1 && json.rows.is_empty(), "{}", json.rows);
+
     let events: Vec<serde_json::Value> = json.notes.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!((&events[0]["event"], &events[0]["outcome"]), (&"case".into(), &"failed".into()));
     assert_eq!((&events[2]["event"], &events[2]["passed"], &events[2]["failed"]), (&"tests".into(), &1.into(), &1.into()));
@@ -318,6 +330,7 @@ cases:
     expect: {minutes: []}
     latte: 1
 ";
+
     let jobs = Jobs::new(ORDERS, tests);
     let out = jobs.test(&[]);
     assert!(
@@ -325,6 +338,7 @@ cases:
         "{}",
         out.notes
     );
+
     jobs.write("job.test.yaml", &tests.replace("    latte: 1\n", ""));
     let out = jobs.test(&["--log", "json"]);
     let errors: Vec<serde_json::Value> = out.notes.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
@@ -340,6 +354,7 @@ cases:
     ] {
         assert!(found.iter().any(|one| one.starts_with(wanted)), "{wanted}\n{found:#?}");
     }
+
     assert_eq!(out.exit, 1);
     let only = |row: &str| format!("cases: [{{name: a, given: {{orders: [{row}]}}, late: 0}}]");
     for (row, wanted) in [("{region: north}", "is NOT NULL"), ("{+U: {id: 1}}", "is append-only")] {
@@ -353,15 +368,19 @@ cases:
 fn a_first_file_is_written_and_passes() {
     let jobs = Jobs::new(ORDERS, "");
     std::fs::remove_file(jobs.path("job.test.yaml")).unwrap();
+
     let job = jobs.path("job.sql").display().to_string();
     let out = tiderace(&["test", &job]);
     assert!(out.exit == 1 && out.notes.contains("tiderace test --init"), "{}", out.notes);
+
     let out = tiderace(&["test", "--init", &job]);
     assert_eq!(out.exit, 0, "{}{}", out.rows, out.notes);
+
     let text = jobs.read("job.test.yaml");
     assert!(text.contains("- {id: 1, region: a, amount: 1.00, at: 2026-01-01 12:00:00}"), "{text}");
     assert!(text.contains("- {start: 2026-01-01 12:00:00, region: b, n: 1, total: 2.00}"), "{text}");
     assert_eq!(tiderace(&["test", &job]).exit, 0);
+
     let again = tiderace(&["test", "--init", &job]);
     assert!(again.exit == 1 && again.notes.contains("already exists"), "{}", again.notes);
 }
@@ -375,6 +394,7 @@ fn rows_come_from_files_and_manifests_of_folders_are_found() {
     );
     jobs.write("orders.csv", "id;region;amount;at\n1;north;2.5;2026-01-01 12:00:00\n2;north;1;2026-01-01 12:00:01\n");
     jobs.write("wanted.jsonl", "{\"region\": \"north\", \"n\": 2, \"total\": 3.5, \"start\": \"2026-01-01 12:00:00\"}\n");
+
     let tests = "\
 cases:
   - name: files
@@ -384,6 +404,7 @@ cases:
     jobs.write("job.test.yaml", tests);
     jobs.pass();
     jobs.write("job.test.yaml", &tests.replace("field-delimiter", "field-delimitr"));
+
     let out = jobs.test(&[]);
     assert!(out.exit == 1 && out.notes.contains("TR-3002"), "{}", out.notes);
 }
@@ -396,13 +417,16 @@ fn a_case_has_limits_and_may_expect_a_failure() {
         "cases:\n  - {name: zero, given: {t: [{a: 0}]}, fails: TR-2002}\n  - {name: one, given: {t: [{a: 1}]}, expect: {result1: [{q: 10}]}}\n",
     );
     jobs.pass();
+
     let one = jobs.test(&["--filter", "one"]);
     assert!(one.exit == 0 && one.rows.contains("1 passed"), "{}", one.rows);
     let ended = jobs.test(&["--filter", "one", "--timeout", "1us"]);
     assert!(ended.exit == 1 && ended.rows.contains("timed out after"), "{}", ended.rows);
+
     for options in [&["--filter", "nothing"][..], &["--cores", "0"], &["--timeout", "soon"]] {
         assert_eq!(jobs.test(options).exit, 2, "{options:?}");
     }
+
     let empty = tempfile::tempdir().unwrap();
     let out = tiderace(&["test", Path::new(empty.path()).to_str().unwrap()]);
     assert!(out.exit == 2 && out.notes.contains("no test file"), "{}", out.notes);
@@ -451,10 +475,12 @@ fn an_update_leaves_rows_that_other_cases_share() {
 fn an_update_that_cannot_be_written_is_a_failure() {
     let sql = "CREATE TABLE t (a INT) WITH (connector = 'datagen'); SELECT 'x' || chr(65534) AS s FROM t;";
     let tests = "cases: [{name: x, given: {t: [{a: 1}]}, expect: {result1: []}}]\n";
+
     // A file with a byte order mark is not rewritten.
     let jobs = Jobs::new(sql, &format!("\u{feff}{tests}"));
     let out = jobs.test(&["--update"]);
     assert!(out.exit == 1 && out.rows.starts_with("FAILED") && out.notes.contains("cannot update"), "{}{}", out.rows, out.notes);
+
     jobs.write("job.test.yaml", tests);
     assert!(jobs.test(&["--update"]).rows.starts_with("updated"));
     jobs.pass();
@@ -490,11 +516,13 @@ fn a_lookup_file_takes_its_rows_from_the_case() {
         &lookup_case(CUSTOMERS),
     )
     .pass();
+
     let jobs = Jobs::new(&lookup_job(options, LOOKUP), &lookup_case(CUSTOMERS));
     jobs.pass();
     jobs.write("customers.csv", "id,name\n7,ada\n8,bo\n8,cy\n");
     jobs.write("job.test.yaml", &lookup_case("customers: {file: customers.csv}"));
     jobs.pass();
+
     for (customers, message) in
         [("", "no rows for the lookup table `customers`"), ("customers: [], customers: []", "cannot change")]
     {

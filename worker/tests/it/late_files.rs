@@ -16,19 +16,24 @@ fn table(folder: &Path, name: &str, rows: i64, spacing: i64) -> (String, usize) 
     let mut times: Vec<i64> = (0..rows).map(|row| row * spacing + if row % 7 == 0 { 0 } else { 30_000 }).collect();
     // The row that decides the second watermark is one of the first, so a resumed job must remember it.
     times[STEP_ROWS + 1] = (2 * STEP_ROWS as i64 + 5000) * spacing + 30_000;
+
     let mut watermark = i64::MIN;
     let mut on_time = 0;
     let mut text = String::new();
+
     for step in times.chunks(STEP_ROWS) {
         on_time += step.iter().filter(|ms| (*ms / WINDOW_MS + 1) * WINDOW_MS > watermark).count();
         watermark = watermark.max(*step.iter().max().unwrap());
     }
     assert!(on_time < times.len());
+
     for ms in &times {
         writeln!(text, "{ms}").unwrap();
     }
+
     let path = folder.join(format!("{name}.csv"));
     std::fs::write(&path, text).unwrap();
+
     let sql = format!(
         "CREATE TABLE {name} (ms BIGINT, ts AS TO_TIMESTAMP_LTZ(ms, 3), WATERMARK FOR ts AS ts)
          WITH (connector = 'filesystem', path = '{}', format = 'csv');",
@@ -69,15 +74,18 @@ fn neither_do_kills_and_stops() {
     let path = folder.path().join("job.sql");
     let checkpoints = folder.path().join("checkpoints");
     std::fs::write(&path, format!("SET 'engine.tick' = '5 ms'; SET 'checkpoint.interval' = '10 ms'; {sql}")).unwrap();
+
     let run = || {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tiderace"));
         command.args(["run", "--cores=1", TOTAL, "--checkpoint-dir"]).arg(&checkpoints).arg(&path).stdin(Stdio::null());
         command
     };
+
     let newest = || {
         let names = std::fs::read_dir(&checkpoints).into_iter().flatten().map(|entry| entry.unwrap().file_name());
         names.filter_map(|name| name.to_str()?.strip_prefix('v')?.strip_suffix(".json")?.parse::<u64>().ok()).max().unwrap_or(0)
     };
+
     let deadline = Instant::now() + Duration::from_secs(180);
     for signal in [rustix::process::Signal::KILL, rustix::process::Signal::TERM].repeat(4) {
         let before = newest();
@@ -90,8 +98,10 @@ fn neither_do_kills_and_stops() {
             }
             std::thread::sleep(Duration::from_millis(1));
         }
+
         job.wait().unwrap();
     }
+
     let out = run().output().unwrap();
     assert!(String::from_utf8_lossy(&out.stdout).contains(&expected), "expected{expected}{out:?}");
 }

@@ -34,6 +34,7 @@ fn net(folder: &Path, columns: &[&str]) -> Option<BTreeMap<String, i64>> {
         if file.file_name().unwrap().to_string_lossy().starts_with('.') {
             continue;
         }
+
         for line in std::fs::read_to_string(file).unwrap().lines() {
             let change: Value = serde_json::from_str(line).unwrap();
             let row: Vec<String> = columns.iter().map(|column| change["data"][column].to_string()).collect();
@@ -42,6 +43,7 @@ fn net(folder: &Path, columns: &[&str]) -> Option<BTreeMap<String, i64>> {
             *texts.entry(line.rsplit_once(",\"op\"").unwrap().0.to_owned()).or_default() += weight;
         }
     }
+
     rows.retain(|_, weight| *weight != 0);
     texts.values().all(|weight| *weight >= 0).then_some(rows)
 }
@@ -55,12 +57,14 @@ fn a_job_goes_on_from_the_first_layout_of_aggregates() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/first-layout"), folder);
+
     // A wrong reading is corrected, and a new one comes; the third station is left alone.
     let changes = [
         r#"{"before":{"id":2,"station":"fjord","sensor":"b","temp":1e20,"us":1700000000000001,"price":"0.20"},"after":{"id":2,"station":"fjord","sensor":"b","temp":22.0,"us":1700000000000001,"price":"0.20"},"op":"u"}"#,
         r#"{"before":null,"after":{"id":9,"station":"hill","sensor":"a","temp":0.3,"us":1700000000000020,"price":"8.00"},"op":"c"}"#,
     ];
     std::fs::write(folder.join("in/2.json"), changes.join("\n") + "\n").unwrap();
+
     let mut job = Command::new(env!("CARGO_BIN_EXE_tiderace"))
         .args(["run", "--cores", "1", "--checkpoint-dir", "checkpoints", "job.sql"])
         .current_dir(folder)
@@ -69,6 +73,7 @@ fn a_job_goes_on_from_the_first_layout_of_aggregates() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
+
     let sums = rows(&[
         // Squaring the large value cost the deviation precision, so it isn't checked.
         r#""fjord" 3 64.0 1.0"#,
@@ -76,6 +81,7 @@ fn a_job_goes_on_from_the_first_layout_of_aggregates() {
         // Unchanged until a new row arrives.
         r#""still" 3 0.6 0.0"#,
     ]);
+
     let sets = rows(&[
         "null null 9 15300000000000036",
         r#""fjord" null 3 5100000000000003"#,
@@ -86,6 +92,7 @@ fn a_job_goes_on_from_the_first_layout_of_aggregates() {
         r#""hill" "a" 3 5100000000000030"#,
         r#""still" "a" 3 5100000000000003"#,
     ]);
+
     let deadline = Instant::now() + PATIENCE;
     let shown = || {
         let out = folder.join("out");
@@ -93,6 +100,7 @@ fn a_job_goes_on_from_the_first_layout_of_aggregates() {
         (sums, net(&out.join("sets"), &["station", "sensor", "n", "total"]), net(&out.join("none"), &["station", "n"]))
     };
     let expected = (Some(sums), Some(sets), Some(rows(&["null 0"])));
+
     // Rows that were waiting for the end of an hour that has now passed.
     let printed = || std::fs::read_to_string(folder.join("stdout")).unwrap();
     let has_printed = || ["fjord", "still"].iter().all(|station| printed().contains(station));
@@ -100,6 +108,7 @@ fn a_job_goes_on_from_the_first_layout_of_aggregates() {
         std::thread::sleep(Duration::from_millis(20));
     }
     job.kill().unwrap();
+
     let output = job.wait_with_output().unwrap();
     let notes = String::from_utf8(output.stderr).unwrap();
     assert_eq!(shown(), expected, "{notes}");

@@ -57,9 +57,11 @@ fn tiderace_with(arguments: &[&str], stdin: &str) -> Outcome {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
+
     // A command that is refused may exit before it reads its input.
     let written = child.stdin.take().unwrap().write_all(stdin.as_bytes());
     assert!(written.as_ref().err().is_none_or(|error| error.kind() == std::io::ErrorKind::BrokenPipe), "{written:?}");
+
     let output = child.wait_with_output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     Outcome { exit: output.status.code().unwrap(), rows: text(output.stdout), notes: text(output.stderr) }
@@ -130,6 +132,7 @@ fn rows_are_alone_on_stdout_and_machines_read_stderr() {
     assert_eq!(out.exit, 0, "{}", out.notes);
     assert_eq!(out.rows.lines().count(), 4);
     assert!(out.rows.lines().all(|line| line.starts_with("+I[")), "{}", out.rows);
+
     let notes: Vec<serde_json::Value> = out.notes.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let last = notes.last().unwrap();
     assert_eq!((&last["event"], &last["rows_in"], &last["rows_out"]), (&"finished".into(), &4.into(), &4.into()));
@@ -145,6 +148,7 @@ fn a_materialized_view_answers_at_the_end() {
     let out = tiderace_with(&["run", "-", "-D", &path, "--query", query], &sql);
     assert_eq!(out.exit, 0, "{}", out.notes);
     assert!(out.rows.contains(" south  |  3.00\n(1 row)"), "{}", out.rows);
+
     let unknown = tiderace_with(&["run", "-", "-D", &path, "--query", "SELECT * FROM totalz"], &sql);
     assert_eq!(unknown.exit, 1);
     assert!(
@@ -184,10 +188,12 @@ fn a_job_that_fails_while_it_runs_exits_with_3() {
     let file = folder.path().join("orders.jsonl");
     let text = std::fs::read_to_string(&file).unwrap() + "\n{\"id\": 5, \"region\": ";
     std::fs::write(&file, text).unwrap();
+
     let sql = format!("{ORDERS}SELECT region FROM orders;");
     let out = tiderace_with(&["run", "-", "-D", &path], &sql);
     assert_eq!(out.exit, 3, "{}", out.notes);
     assert!(out.notes.contains("TR-3100") && out.notes.contains("failed"), "{}", out.notes);
+
     let skipping = sql.replace("format = 'json'", "format = 'json', 'on_error' = 'skip'");
     let out = tiderace_with(&["run", "-", "-D", &path], &skipping);
     assert_eq!(out.exit, 0, "{}", out.notes);
@@ -212,6 +218,7 @@ fn too_many_cores_are_refused() {
 fn lists_and_plans_go_to_stdout() {
     let plan = tiderace(&["explain", EXAMPLE, "-D", EVENTS, "--format", "json"]);
     assert_eq!(plan.exit, 0, "{}", plan.notes);
+
     serde_json::from_str::<serde_json::Value>(&plan.rows).unwrap();
     assert!(tiderace(&["explain", EXAMPLE, "-D", EVENTS, "--format", "dot"]).rows.starts_with("digraph"));
     assert!(tiderace(&["functions"]).rows.contains("split_index"));

@@ -42,6 +42,7 @@ impl Service {
     /// `variables` are assignments for the script's start.
     fn start_with(name: &'static str, variables: &str) -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
+
         // Below the ephemeral ports, so they are still free after a restart. Kafka needs four.
         let mut ports = std::iter::repeat_with(|| 10_000 + (std::process::id() + NEXT.fetch_add(1, Ordering::Relaxed)) % 500 * 4);
         let port = ports.find(|first| (*first..first + 4).all(|port| TcpListener::bind(format!("127.0.0.1:{port}")).is_ok()));
@@ -50,6 +51,7 @@ impl Service {
         let guard = service.guard.insert(service.shell(&script).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
         let is_ready = BufReader::new(guard.stdout.take().unwrap()).lines().any(|line| line.unwrap() == "ready");
         assert!(is_ready, "{name} doesn't start; `make services` installs what it needs");
+
         service
     }
 
@@ -59,6 +61,7 @@ impl Service {
         let mut command = Command::new("bash");
         command.args(["-c", &format!("{downloads}; {script}")]).arg(crate::root().join(format!("e2e/services/{}.sh", self.name)));
         command.env("TIDERACE_E2E_HOME", self.home.path()).env("TIDERACE_E2E_WAIT", "240");
+
         for (name, offset) in [
             ("S3", 0),
             ("GCS", 0),
@@ -71,6 +74,7 @@ impl Service {
         ] {
             command.env(format!("TIDERACE_{name}_PORT"), (self.port + offset).to_string());
         }
+
         command
     }
 
@@ -130,6 +134,7 @@ fn a_killed_job_resumes_on_an_empty_or_outdated_machine_in_any_shape() {
         let mut job = site.start_on(machine, &format!("run job.sql {shape} --checkpoint-dir s3://tiderace/job"));
         site.advance(&mut job, "out");
         assert_eq!(job.notes().contains("resuming from checkpoint"), round > 0, "{}", job.notes());
+
         if machine == "d" {
             // A worker that restarts keeps its working directory.
             let notes = job.notes();
@@ -137,16 +142,19 @@ fn a_killed_job_resumes_on_an_empty_or_outdated_machine_in_any_shape() {
             kill_process(Pid::from_raw(worker).unwrap(), Signal::KILL).unwrap();
             site.advance(&mut job, "out");
         }
+
         // The kill finds this file at a different stage each time.
         site.feed();
         std::thread::sleep(std::time::Duration::from_millis(round as u64 * 23));
     }
+
     let mut job = site.start(&format!("run {ON_S3}"));
     for _ in 0..8 {
         site.advance(&mut job, "out");
     }
     job.stop();
     site.assert_output("out", 0..21);
+
     // Three checkpoints of one core, and some files that are too long for a record.
     let data = files_in(&s3.objects("job/volume-0/data"));
     let log = files_in(&s3.objects("job/volume-0/log"));
@@ -213,6 +221,7 @@ fn savepoints_move_between_folders_and_buckets() {
     job.stop();
     site.start_on("elsewhere", "savepoint s3://tiderace/other s3://tiderace/saved/third").succeeds();
     site.start_on("elsewhere", "diff s3://tiderace/other job.sql").succeeds();
+
     // The objects are the files of a savepoint in a folder.
     let copy = s3.objects("saved/third");
     site.run_once_more(&format!("job.sql --cores 1 --checkpoint-dir last --restore-from {}", copy.display()), "out");
@@ -241,11 +250,13 @@ fn wrong_settings_and_damaged_objects_are_named() {
     for object in files_in(&s3.objects("job/volume-0/data")) {
         fs::remove_file(object).unwrap();
     }
+
     site.start_on("other", &format!("--log json run {ON_S3}")).fails_with(&["TR-4003", "job/volume-0/data/", "missing"]);
     site.start("run job.sql --checkpoint-dir s3://missing/job").fails_with(&["TR-4004", "bucket does not exist"]);
     site.start("run job.sql --checkpoint-dir local --restore-from hdfs://tiderace/job")
         .fails_with(&["hdfs:// locations are not supported"]);
     site.environment.push(("AWS_SECRET_ACCESS_KEY", "wrong-secret".to_owned()));
+
     let notes = site.start(&format!("run {ON_S3}")).fails_with(&["TR-4004", "403"]);
     assert!(!notes.contains("wrong-secret") && !notes.contains("waiting"), "{notes}");
     site.environment.push(("AWS_ALLOW_HTTP", "false".to_owned()));
@@ -259,6 +270,7 @@ fn the_outbox_of_a_database_sink_survives_its_machine() {
     let database = Service::start("postgres");
     let sql = |sql: &str| database.run(&format!(r#"echo "{sql}" | "$0" sql"#));
     sql("CREATE TABLE copies (id bigint); CREATE TABLE counts (k bigint PRIMARY KEY, n bigint)");
+
     let jdbc = format!(
         "connector = 'jdbc', url = 'jdbc:postgresql://127.0.0.1:{}/tiderace', username = 'tiderace', password = 'tiderace'",
         database.port
@@ -269,26 +281,33 @@ fn the_outbox_of_a_database_sink_survives_its_machine() {
             "CREATE TABLE copies (id BIGINT) WITH ({jdbc}, 'table-name' = 'copies'); INSERT INTO copies SELECT id FROM ids;"
         ),
     );
+
     let has = |ids: u64| sql("SELECT count(*), count(DISTINCT id) FROM copies") == format!("{ids}|{ids}");
     let mut job = site.start_on("a", &format!("run {ON_S3}"));
     let ids = site.feed();
     job.until("the first rows", || has(ids));
+
     // The next rows are committed in the bucket, but can't be published.
     let mut lock = database.shell(r#""$0" sql"#).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     std::io::Write::write_all(lock.stdin.as_mut().unwrap(), b"BEGIN; LOCK copies;\n").unwrap();
+
     let has_lock =
         |which: &str| sql(&format!("SELECT count(*) FROM pg_locks WHERE relation = 'copies'::regclass AND {which}")) != "0";
     until("the table is locked", || has_lock("granted AND mode = 'AccessExclusiveLock'"));
+
     let ids = site.feed();
     job.until("the sink waits", || has_lock("NOT granted AND mode = 'RowExclusiveLock'"));
     drop(job);
+
     // The rows can't be read again.
     fs::remove_file(site.path("in/1.csv")).unwrap();
     lock.wait().unwrap();
+
     let mut job = site.start_on("b", &format!("run {ON_S3}"));
     job.until("the rows of the outbox", || has(ids));
     site.start_on("b", "savepoint job saved --stop").succeeds();
     job.succeeds();
+
     let mut job = site.start("run job.sql --cores 1 --checkpoint-dir local --restore-from saved");
     let ids = site.feed();
     job.until("the rows after the savepoint", || has(ids));
@@ -301,6 +320,7 @@ fn the_outbox_of_a_database_sink_survives_its_machine() {
              INSERT INTO counts SELECT id % 10, count(*) FROM ids GROUP BY id % 10;"
         ),
     );
+
     site.start("run keyed.sql --cores 1 --checkpoint-dir s3://tiderace/keyed").fails_with(&["TR-4005", "counts", "exactly-once"]);
     site.start("check keyed.sql --set checkpoint.directory=s3://tiderace/keyed").fails_with(&[
         "TR-4005",
@@ -315,6 +335,7 @@ fn a_topic_gets_each_row_once_across_lost_machines_and_a_savepoint() {
     let Some((_s3, mut site)) = site_with_s3() else { return };
     let broker = Service::start("kafka");
     broker.run(r#""$0" topic ids 2"#);
+
     let topic = format!(
         "connector = 'kafka', topic = 'ids', 'properties.bootstrap.servers' = '127.0.0.1:{}', format = 'json'",
         broker.port
@@ -326,6 +347,7 @@ fn a_topic_gets_each_row_once_across_lost_machines_and_a_savepoint() {
              INSERT INTO topic SELECT id FROM ids;"
         ),
     );
+
     site.write_sql(
         "reader",
         &format!(
@@ -334,6 +356,7 @@ fn a_topic_gets_each_row_once_across_lost_machines_and_a_savepoint() {
              INSERT INTO copies SELECT id FROM topic;"
         ),
     );
+
     let _reader = site.start("run reader.sql --cores 1 --checkpoint-dir reader");
     let restore = "job.sql --cores 1 --checkpoint-dir s3://tiderace/other --restore-from saved";
     for (machine, arguments) in [("a", ON_S3), ("b", ON_S3), ("c", ON_S3), ("d", restore)] {

@@ -42,14 +42,17 @@ fn answers_come_as_a_table_csv_json_or_parquet() {
     let table = ask(dir.path(), "SELECT id, city, amount FROM '@/orders.csv' WHERE id < 4", &[]);
     let wanted = " id | city     | amount\n----+----------+--------\n  1 | Oslo     |    2.5\n  2 | Bern, CH |    3.0\n  3 | NULL     |    4.0\n(3 rows)\n\n";
     assert_eq!(table.rows, wanted, "{}", table.notes);
+
     let json = ask(dir.path(), "SELECT id, city FROM '@/orders.csv' LIMIT 2", &["--format", "json"]);
     assert_eq!(json.rows, "{\"id\":1,\"city\":\"Oslo\"}\n{\"id\":2,\"city\":\"Bern, CH\"}\n");
+
     // NULL and the empty string stay distinct after a round trip through each format.
     let csv = ask(dir.path(), "SELECT * FROM '@/orders.csv'", &["--format", "csv"]);
     assert_eq!(
         csv.rows,
         "id,city,amount,at\n1,Oslo,2.5,2026-01-01 12:00:00\n2,\"Bern, CH\",3.0,2026-01-01 13:00:00\n3,,4.0,\n4,\"\",1.0,\n"
     );
+
     for name in ["copy.csv", "copy.tsv", "copy.csv.gz", "copy.json", "copy.parquet"] {
         let path = dir.path().join(name);
         let out = ask(dir.path(), "SELECT * FROM '@/orders.csv'", &["-o", path.to_str().unwrap()]);
@@ -62,14 +65,18 @@ fn answers_come_as_a_table_csv_json_or_parquet() {
         assert_eq!(replaced.exit, 0, "{}", replaced.notes);
         assert_eq!(ask(dir.path(), &format!("SELECT * FROM '@/{name}'"), &["--format", "csv"]).rows, "id\n1\n");
     }
+
     // No other files are left behind.
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 6);
     assert!(fs::read(dir.path().join("copy.csv.gz")).unwrap().starts_with(&[0x1f, 0x8b]));
+
     let tabs = dir.path().join("tabs.tsv");
     ask(dir.path(), "SELECT 1 a, 2 b", &["-o", tabs.to_str().unwrap()]);
     assert_eq!(fs::read_to_string(&tabs).unwrap(), "a\tb\n1\t2\n");
+
     tiderace(&["query", &format!("-o{}", tabs.display()), "--overwrite", "--format", "csv", "SELECT 1 a, 2 b"]);
     assert_eq!(fs::read_to_string(tabs).unwrap(), "a,b\n1,2\n");
+
     let packed = dir.path().join("a.parquet.gz");
     let out = ask(dir.path(), "SELECT 1", &["-o", packed.to_str().unwrap()]);
     assert!(out.notes.contains("remove `.gz`") && !packed.exists(), "{}", out.notes);
@@ -114,6 +121,7 @@ fn a_schema_is_the_start_of_a_job() {
         schema.rows,
         schema.notes
     );
+
     let job = format!("{}SELECT dt, Datum, Betrag, \"order\" FROM Sales_1;", schema.rows);
     let out = tiderace_with(&["run", "-"], &job);
     assert!(out.rows.contains(" 2026-01-01 | 2025-12-31 | 1234.5 |     7\n"), "{}{}", out.rows, out.notes);
@@ -132,6 +140,7 @@ fn errors_point_into_the_question() {
         let notes = out.notes.split_whitespace().filter(|word| *word != "│").collect::<Vec<_>>().join(" ");
         assert!(out.exit == exit && parts.iter().all(|part| notes.contains(part)), "{sql}: {} {notes}", out.exit);
     }
+
     let two = ask(dir.path(), "SELECT 1 AS a; SELECT 2 AS b", &["--format", "json"]);
     assert!(two.exit == 1 && two.notes.contains("more than one result"), "{}", two.notes);
 }

@@ -30,11 +30,13 @@ fn thousands_of_errors_are_counted_in_little_memory() {
 fn a_url_is_never_taken_for_a_directory() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("job.sql"), "SELECT 1 AS a").unwrap();
+
     let run = |argument: String| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tiderace"));
         let out = command.args(["run", "job.sql", "--log=json", &argument]).current_dir(folder.path()).output().unwrap();
         (out.status.code().unwrap(), String::from_utf8(out.stderr).unwrap())
     };
+
     for (flag, exit) in
         [("--checkpoint-dir", 2), ("--state-dir", 2), ("--set=checkpoint.directory", 1), ("--set=state.directory", 1)]
     {
@@ -44,6 +46,7 @@ fn a_url_is_never_taken_for_a_directory() {
             assert!(found == exit && notes.contains("the path of a local directory"), "{flag}={url}: {notes}");
         }
     }
+
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1);
     assert_eq!(run("--checkpoint-dir=./at-12:/00".to_owned()).0, 0);
 }
@@ -83,6 +86,7 @@ fn check_warns_of_a_manifest_that_the_operator_would_refuse() {
             "apiVersion: tiderace.dev/v1alpha1\nkind: StreamingJob\nmetadata: {{name: a}}\nspec:\n  sql: {{inline: SELECT 1}}\n  {field}\n"
         )
     };
+
     let refused = [
         ("replicas: 3", "spec.replicas is 3: several workers need spec.storage for their checkpoints"),
         ("upgrade: {mode: Savepoint}", "spec.upgrade.mode Savepoint needs checkpoints that outlive a pod"),
@@ -115,6 +119,7 @@ fn a_trace_precedes_the_plan() {
         "{}",
         traced.rows
     );
+
     assert_eq!(tiderace_with(&["explain", "-", "--trace", "--format=json"], sql).exit, 2);
 }
 
@@ -123,6 +128,7 @@ fn a_warning_of_a_connector_is_printed() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("a.csv");
     std::fs::write(&path, "id,amount\n1,5\n").unwrap();
+
     let sql = "CREATE TABLE t (id INT, amout INT) WITH (connector = 'filesystem', path = '${path}', format = 'csv', 'csv.header' = 'true');
         SELECT * FROM t;";
     for size in ["--cores=1", "--workers=2"] {

@@ -47,6 +47,7 @@ impl Job {
              CREATE SINK sums WITH ('connector' = 'filesystem', 'path' = 'sums', 'format' = 'changelog-json') AS {sums};"
         );
         fs::write(self.path("job.sql"), sql).unwrap();
+
         let mut command = Command::new(env!("CARGO_BIN_EXE_tiderace"));
         command.current_dir(self.folder.path()).args(["run", "job.sql", "--checkpoint-dir", "ck"]).args(flags.split(' '));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(fs::File::create(self.path("log")).unwrap());
@@ -78,12 +79,14 @@ impl Job {
     fn is_right(&self) -> bool {
         let mut copies: Vec<u64> = self.lines("copies").iter().map(|row| row["n"].as_u64().unwrap()).collect();
         copies.sort_unstable();
+
         let mut net = BTreeMap::<(u64, u64), i64>::new();
         for change in self.lines("sums") {
             let row = (change["data"]["k"].as_u64().unwrap(), change["data"]["total"].as_u64().unwrap());
             *net.entry(row).or_default() += if change["op"] == "+I" || change["op"] == "+U" { 1 } else { -1 };
         }
         net.retain(|_, weight| *weight != 0);
+
         let all = 0..self.files * FILE_ROWS;
         let expected = (0..KEYS).map(|k| ((k, all.clone().filter(|n| n % KEYS == k).sum()), 1));
         copies.into_iter().eq(all.clone()) && net == expected.collect()
@@ -107,10 +110,12 @@ impl Job {
         self.add_files(2);
         std::thread::sleep(Duration::from_millis(self.files * 7 % 150));
         drop(run);
+
         // Workers end with their parent, but not at the same moment. Until then they may remove a former worker's volume.
         for lock in files(&self.path("ck")).keys().filter(|path| path.ends_with(".lock")).flat_map(fs::File::open) {
             lock.lock().unwrap();
         }
+
         self.log()
     }
 }
@@ -133,10 +138,12 @@ fn state_moves_between_one_process_and_any_number_of_workers() {
     job.run_and_kill(SUMS, "--cores 1");
     let log = job.run_and_kill(SUMS, "--workers 3 --cores 1");
     assert!(log.contains("rescaling the state from 1 core to 3 workers × 1 core"), "{log}");
+
     job.run_and_kill(SUMS, "--workers 2 --cores 1 --state-dir state");
     job.run_and_kill(SUMS, "--workers 3 --cores 1");
     job.run_and_kill(SUMS, "--cores 1 --state-dir state");
     job.run_and_kill(SUMS, "--cores 1");
+
     // The state of workers that are gone is removed, unless a kill comes first.
     job.add_files(1);
     drop(job.run_until(SUMS, "--cores 1", || job.is_right() && !job.path("ck/worker-0/checkpoints").exists()));
@@ -147,14 +154,17 @@ fn a_kill_while_a_former_workers_state_is_removed_leaves_a_job_that_resumes() {
     let mut job = Job::new();
     job.run_and_kill(SUMS, "--workers 2 --cores 1");
     let volume = job.path("ck/worker-1/checkpoints");
+
     // These make the removal long enough for the kill to interrupt it.
     let fillers: Vec<PathBuf> = (0..20_000).map(|file| volume.join(format!(".filler-{file}"))).collect();
     for file in &fillers {
         fs::write(file, "").unwrap();
     }
+
     job.add_files(1);
     drop(job.run_until(SUMS, "--cores 1", || fillers.iter().step_by(200).any(|file| !file.exists())));
     assert!(!volume.exists(), "a volume is either whole or gone");
+
     job.run_and_kill(SUMS, "--cores 1");
     assert!(!job.path("ck/worker-1/.removed-checkpoints").exists(), "the next start completes the removal");
     job.run_and_kill(SUMS, "--workers 2 --cores 1");
@@ -164,12 +174,15 @@ fn a_kill_while_a_former_workers_state_is_removed_leaves_a_job_that_resumes() {
 fn an_edit_keeps_the_state_or_changes_nothing() {
     let mut job = Job::new();
     job.run_and_kill(SUMS, "--cores 1");
+
     let before = files(job.folder.path());
     let refused = job.command("SELECT n % 5 AS k, sum(n) AS total FROM t GROUP BY n % 5", "--cores 1").status().unwrap();
     assert!(refused.code() == Some(1) && job.log().contains("TR-4002"), "{}", job.log());
+
     let is_output = |(path, _): &(PathBuf, Vec<u8>)| !path.ends_with("log") && !path.ends_with("job.sql");
     assert!(files(job.folder.path()).into_iter().filter(is_output).eq(before.into_iter().filter(is_output)));
     job.run_and_kill("select x.n % 17 k, SUM(x.n) total from t as x group by 1", "--cores 1");
+
     let log =
         job.run_and_kill("SELECT n % 17 AS k, sum(n) AS total FROM t WHERE n >= 0 GROUP BY n % 17", "--workers 2 --cores 1");
     assert!(log.contains("edit: forward"), "{log}");
@@ -180,6 +193,7 @@ fn a_refused_start_without_copies_keeps_those_that_the_job_has() {
     let mut job = Job::new();
     let flags = "--workers 3 --cores 1 --copies 2";
     job.run_and_kill(SUMS, flags);
+
     for flags in ["--cores 1", "--workers 3 --cores 1"] {
         let refused = job.command("SELECT n % 5 AS k, sum(n) AS total FROM t GROUP BY n % 5", flags).status().unwrap();
         assert!(refused.code() == Some(1) && job.log().contains("TR-4002"), "{}", job.log());
@@ -193,6 +207,7 @@ fn a_rescale_keeps_the_copies_until_it_has_a_checkpoint() {
     let mut job = Job::new();
     let flags = |workers| format!("--workers {workers} --cores 1 --copies 2");
     job.run_and_kill(SUMS, &flags(3));
+
     for (workers, lost) in [(2, "ck/worker-2"), (3, "ck/worker-1")] {
         // No worker can open this sink, so the rescale has no checkpoint.
         fs::rename(job.path("sums"), job.path("aside")).unwrap();
@@ -211,6 +226,7 @@ fn a_rescale_keeps_the_copies_until_it_has_a_checkpoint() {
 fn a_file_that_is_removed_under_a_running_job_is_replaced() {
     let mut job = Job::new();
     job.run_and_kill(SUMS, "--cores 1");
+
     let run = Running(job.command(SUMS, "--cores 1").spawn().unwrap());
     let began = Instant::now();
     let until = |holds: &dyn Fn() -> bool| {
@@ -219,6 +235,7 @@ fn a_file_that_is_removed_under_a_running_job_is_replaced() {
             std::thread::sleep(Duration::from_millis(5));
         }
     };
+
     let newest = || {
         let names = fs::read_dir(job.path("ck")).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
         names.filter_map(|name| name.strip_prefix('v')?.strip_suffix(".json")?.parse::<u64>().ok()).max().unwrap_or(0)
@@ -229,9 +246,11 @@ fn a_file_that_is_removed_under_a_running_job_is_replaced() {
     };
     until(&|| job.is_right());
     after_three_checkpoints();
+
     for (path, _) in files(&job.path("ck/core-0")).iter().filter(|(path, bytes)| is_data(path) && !bytes.is_empty()) {
         drop(fs::remove_file(path));
     }
+
     after_three_checkpoints();
     drop(run);
     job.run_and_kill(SUMS, "--cores 1");

@@ -159,6 +159,7 @@ impl Site {
         }
         command.args(arguments.split(' ')).current_dir(self.folder.path()).envs(self.environment.iter().cloned());
         command.env("XDG_RUNTIME_DIR", self.path(&format!("{machine}-run"))).env("XDG_CACHE_HOME", self.path(machine));
+
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
         let socket = format!("{machine}-run/tiderace-{}/{}.sock", rustix::process::geteuid().as_raw(), child.id());
         Running { child, log: path, socket: arguments.starts_with("run ").then(|| self.path(&socket)) }
@@ -244,11 +245,13 @@ fn a_stopped_job_continues_from_its_savepoint_on_other_cores_with_edited_sql() {
     site.stop_with_savepoint("--cores 1 --checkpoint-dir old", "saved/first");
     fs::remove_dir_all(site.path("old")).unwrap();
     fs::rename(site.path("saved/first"), site.path("moved")).unwrap();
+
     let before = site.snapshot("moved");
     site.write_job("edited", "out", "COUNT(*) AS total");
     site.run_once_more("edited.sql --cores 2 --checkpoint-dir new --restore-from moved", "out");
     site.assert_output("out", 0..2);
     assert_eq!(site.snapshot("moved"), before);
+
     fs::remove_dir_all(site.path("moved")).unwrap();
     site.run_once_more("edited.sql --cores 2 --checkpoint-dir new", "out");
     site.assert_output("out", 0..3);
@@ -270,10 +273,12 @@ fn a_restore_that_would_repeat_output_needs_consent() {
     site.stop_with_savepoint("--cores 1 --checkpoint-dir state", "saved");
     site.run_once_more(restore, "out");
     site.assert_output("out", 0..2);
+
     let before = site.snapshot("state");
     site.start(&format!("run {restore}")).fails_with(&["TR-4012", "--rewind"]);
     site.start(&format!("run {restore} --fork")).fails_with(&["TR-4002", "empty checkpoint directory"]);
     assert_eq!(site.snapshot("state"), before);
+
     // An empty directory can't tell, but the sink's files do.
     site.start("run job.sql --cores 1 --checkpoint-dir empty --restore-from saved")
         .fails_with(&["TR-4012", "has rows of checkpoint"]);
@@ -287,17 +292,21 @@ fn a_fork_runs_beside_the_job_that_it_was_saved_from() {
     let mut site = Site::new();
     let mut job = site.start("run job.sql --cores 1 --checkpoint-dir state");
     site.advance(&mut job, "out");
+
     let notes = site.start("savepoint job saved --stop --dry-run").succeeds();
     assert!(notes.contains("would stop job") && notes.contains("would save") && !site.path("saved").exists(), "{notes}");
+
     site.start("savepoint ./state saved").succeeds();
     site.start("savepoint job saved --stop").fails_with(&["TR-4011", "already exists"]);
     site.start("savepoint job state/saved --stop").fails_with(&["TR-4011", "inside"]);
     site.start("savepoint other elsewhere").fails_with(&["TR-4011", "running jobs: job"]);
     site.advance(&mut job, "out");
+
     let saved = files_in(&site.path("saved"));
     let manifest = saved.iter().filter_map(|file| file.file_name()?.to_str()).find(|name| name.starts_with('v')).unwrap();
     job.until("the job has removed the saved checkpoint", || !site.path("state").join(manifest).exists());
     site.write_job("fork", "forked", "count(*)");
+
     let mut fork = site.start("run fork.sql --cores 2 --checkpoint-dir fork --restore-from saved --fork");
     site.advance(&mut fork, "forked");
     job.until("the job has caught up", || site.copies("out").len() == 300);
@@ -313,9 +322,11 @@ fn a_savepoint_of_a_running_job_is_newer_than_the_command() {
     let mut job = site.start("run job.sql --cores 1 --checkpoint-dir state");
     site.advance(&mut job, "out");
     job.signal(Signal::STOP);
+
     let mut savepoint = site.start("savepoint ./state saved");
     let log = savepoint.log.clone();
     savepoint.until("it says that it waits", || fs::read_to_string(&log).unwrap().contains("next checkpoint"));
+
     let manifests = |folder| {
         let names = files_in(&site.path(folder)).into_iter().map(|file| file.file_name().unwrap().to_str().unwrap().to_owned());
         names.filter_map(|name| name.strip_prefix('v')?.strip_suffix(".json")?.parse::<u64>().ok()).max().unwrap()
@@ -337,12 +348,14 @@ fn stopping_with_a_savepoint_fires_no_window() {
          INSERT INTO sizes SELECT count(*) FROM TABLE(TUMBLE(TABLE events, DESCRIPTOR(at), INTERVAL '1' MINUTE))
            GROUP BY window_start, window_end;",
     );
+
     let mut job = site.start("run job.sql --cores 1 --checkpoint-dir old");
     site.feed();
     job.until("the first window", || !site.copies("out").is_empty());
     site.start("savepoint job saved --stop").succeeds();
     job.succeeds();
     assert_eq!(site.copies("out"), [60]);
+
     let mut job = site.start("run job.sql --cores 1 --checkpoint-dir new --restore-from saved");
     site.feed();
     job.until("two more windows", || site.copies("out").len() >= 3);
@@ -354,10 +367,12 @@ fn each_damaged_or_missing_file_is_named_and_no_job_writes_to_a_savepoint() {
     let mut site = Site::new();
     site.run_once_more("job.sql --cores 1 --checkpoint-dir state", "out");
     site.start("savepoint state saved").succeeds();
+
     // Its files are linked to these.
     fs::remove_dir_all(site.path("state")).unwrap();
     let files = site.snapshot("saved");
     assert!(files.len() >= 7, "{files:?}");
+
     for (file, content) in &files {
         let name = file.strip_prefix(site.path("")).unwrap().to_str().unwrap();
         let refused = |wanted: &str| {
@@ -366,6 +381,7 @@ fn each_damaged_or_missing_file_is_named_and_no_job_writes_to_a_savepoint() {
         };
         let mut flipped = content.clone();
         flipped[content.len() / 2] ^= 1;
+
         fs::write(file, flipped).unwrap();
         refused(name);
         File::options().write(true).open(file).unwrap().set_len(content.len() as u64 - 1).unwrap();
@@ -374,6 +390,7 @@ fn each_damaged_or_missing_file_is_named_and_no_job_writes_to_a_savepoint() {
         refused(if name == "saved/savepoint.json" { "saved has no savepoint.json" } else { name });
         fs::write(file, content).unwrap();
     }
+
     site.start("run job.sql --cores 1 --checkpoint-dir saved").fails_with(&["is a savepoint", "--restore-from"]);
     assert_eq!(site.snapshot("saved"), files);
 }

@@ -31,6 +31,7 @@ impl Pod {
         for name in ["job", "tls", "secrets", "work"] {
             std::fs::create_dir(folder.path().join(name)).unwrap();
         }
+
         let names: serde_json::Map<_, _> =
             secrets.iter().map(|(name, _)| ((*name).to_owned(), json!({"name": "s", "key": "k"}))).collect();
         let job = json!({
@@ -40,14 +41,17 @@ impl Pod {
         let pod = Self { folder };
         std::fs::write(pod.path("job/job.yaml"), job.to_string()).unwrap();
         std::fs::write(pod.path("job/job.sql"), sql).unwrap();
+
         for (name, value) in secrets {
             std::fs::write(pod.path("secrets").join(name), format!("{value}\n")).unwrap();
         }
+
         let ca_key = KeyPair::generate().unwrap();
         let key = KeyPair::generate().unwrap();
         let mut ca = CertificateParams::new(Vec::new()).unwrap();
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         std::fs::write(pod.path("tls/ca.crt"), ca.self_signed(&ca_key).unwrap().pem()).unwrap();
+
         let leaf = CertificateParams::new(vec!["worker.test".to_owned()]).unwrap();
         let leaf = leaf.signed_by(&key, &Issuer::new(ca, ca_key)).unwrap();
         std::fs::write(pod.path("tls/tls.crt"), leaf.pem()).unwrap();
@@ -82,6 +86,7 @@ impl Pod {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
+
         let (sender, lines) = channel();
         let stderr = BufReader::new(child.stderr.take().unwrap());
         std::thread::spawn(move || {
@@ -93,6 +98,7 @@ impl Pod {
                 }
             }
         });
+
         Process { child, lines, log: Vec::new() }
     }
 }
@@ -129,9 +135,11 @@ impl Process {
                 None => std::thread::sleep(Duration::from_millis(10)),
             }
         };
+
         while let Ok(line) = self.lines.recv_timeout(PATIENCE) {
             self.log.push(line);
         }
+
         (exit, std::mem::take(&mut self.log))
     }
 }
@@ -180,6 +188,7 @@ fn rows(folder: &Path) -> Vec<u64> {
             rows.extend(std::fs::read_to_string(path).unwrap().lines().map(|line| line.parse::<u64>().unwrap()));
         }
     }
+
     rows.sort_unstable();
     rows
 }
@@ -188,10 +197,12 @@ fn rows(folder: &Path) -> Vec<u64> {
 fn sigterm_drains_every_row_that_was_taken_in_and_the_next_pod_runs_the_job() {
     let pod = Pod::new("SELECT 1", &[]);
     std::fs::write(pod.path("job/job.sql"), endless(&pod.path("out"))).unwrap();
+
     let mut process = pod.start(1, &[]);
     let health = process.until("message", "listening")["health"].as_str().unwrap().to_owned();
     process.until("state", "Running");
     assert_eq!(get(&health, "/readyz").0, 200);
+
     // The first epochs may have no rows.
     let is_counting = |line: &str| line.strip_prefix("tiderace_rows_in_total{source=\"t\"} ").is_some_and(|rows| rows != "0");
     let deadline = Instant::now() + PATIENCE;
@@ -200,8 +211,10 @@ fn sigterm_drains_every_row_that_was_taken_in_and_the_next_pod_runs_the_job() {
         std::thread::sleep(Duration::from_millis(5));
     }
     process.signal();
+
     let (exit, log) = process.end();
     assert_eq!(exit, 0, "{log:#?}");
+
     let ended = log.iter().find(|line| line["message"] == "the job has ended").unwrap();
     let found = rows(&pod.path("out"));
     assert!(!found.is_empty());
@@ -222,6 +235,7 @@ fn a_killed_pod_goes_on_from_its_checkpoint_and_so_does_a_job_that_is_changed_ba
         format!("{set}\n{}{insert}", endless(&pod.path("out")).replace("'200'", "'2000'"))
     };
     std::fs::write(pod.path("job/job.sql"), sql("")).unwrap();
+
     let deadline = Instant::now() + PATIENCE;
     for (kill, epoch) in [1, 1, 2].into_iter().enumerate() {
         let before = rows(&pod.path("out")).len();
@@ -233,10 +247,12 @@ fn a_killed_pod_goes_on_from_its_checkpoint_and_so_does_a_job_that_is_changed_ba
         }
         process.child.kill().unwrap();
     }
+
     let mut last = pod.start(2, &[]);
     last.until("state", "Running");
     last.signal();
     assert_eq!(last.end().0, 0);
+
     let found = rows(&pod.path("out"));
     assert_eq!(found, (1..=found.len() as u64).collect::<Vec<_>>(), "each row once, over four processes");
 
@@ -245,12 +261,14 @@ fn a_killed_pod_goes_on_from_its_checkpoint_and_so_does_a_job_that_is_changed_ba
                         INSERT INTO o SELECT id FROM n;";
     std::fs::write(pod.path("job/job.sql"), sql(from_nowhere)).unwrap();
     assert_eq!(pod.start(3, &[]).end().0, 3);
+
     let run = |epoch, insert: &str, rows_more: usize| {
         std::fs::write(pod.path("job/job.sql"), sql(insert)).unwrap();
         let before = rows(&pod.path("out")).len();
         let deadline = Instant::now() + PATIENCE;
         let mut process = pod.start(epoch, &[]);
         process.until("state", "Running");
+
         while rows(&pod.path("out")).len() < before + rows_more {
             assert!(Instant::now() < deadline, "epoch {epoch}: {:#?}", process.log);
             std::thread::sleep(Duration::from_millis(5));
@@ -259,12 +277,14 @@ fn a_killed_pod_goes_on_from_its_checkpoint_and_so_does_a_job_that_is_changed_ba
         assert_eq!(process.end().0, 0);
         rows(&pod.path("out"))
     };
+
     let found = run(4, "", 100);
     assert_eq!(found, (1..=found.len() as u64).collect::<Vec<_>>(), "each row once, also over a change that failed");
 
     // A changed query starts from scratch. Once reverted, the job resumes where it was.
     let changed = run(5, "\nINSERT INTO o SELECT id + 1000000 FROM t;", 100);
     assert_eq!(changed[..2], [1, 1], "from the start");
+
     let back = run(6, "", 100);
     let of_changed = back.iter().filter(|row| **row > 1_000_000).count() as u64;
     let mut expected: Vec<_> =
@@ -280,6 +300,7 @@ fn a_pod_resumes_with_the_plan_version_of_its_checkpoint_and_keeps_its_plan_hash
         CREATE TABLE o (k INT) WITH (connector = 'blackhole');
         INSERT INTO o SELECT x.k FROM TUMBLE(a, ts, INTERVAL '1' MINUTE) x
         JOIN TUMBLE(a, ts, INTERVAL '1' MINUTE) y ON x.k = y.k AND x.window_start = y.window_start;";
+
     let pod = Pod::new(&format!("SET 'plan.version' = '1'; {sql}"), &[]);
     let run = |epoch| {
         let mut process = pod.start(epoch, &[]);
@@ -290,9 +311,11 @@ fn a_pod_resumes_with_the_plan_version_of_its_checkpoint_and_keeps_its_plan_hash
         assert_eq!(exit, 0, "{log:#?}");
         (plan_hash, log.iter().any(|line| line["withheld_rule"].as_str().is_some_and(|rule| rule.contains("implied-bounds"))))
     };
+
     let (plan_hash, _) = run(1);
     std::fs::write(pod.path("job/job.sql"), sql).unwrap();
     assert_eq!(run(2), (plan_hash, true));
+
     let folders = std::fs::read_dir(pod.path("work/checkpoints")).unwrap().map(|entry| entry.unwrap().path());
     assert_eq!(folders.filter(|folder| folder.join("job.json").is_file()).count(), 1, "both runs use one revision");
 }
@@ -330,12 +353,15 @@ fn a_job_that_is_made_again_on_its_volume_runs() {
         assert_eq!(exit, 0, "{log:#?}");
         log.iter().find(|line| line["message"] == "the job has ended").map(|line| line["rows_in"].as_u64().unwrap())
     };
+
     assert_eq!(run(&bounded(50), 1, "a"), Some(50));
     assert_eq!(run(&bounded(50), 1, "a"), None, "it has ended");
     assert_eq!(run(&bounded(50), 1, "b"), Some(50), "another job, though nothing but its uid differs");
+
     // Without a uid from the operator, the job is identified by its definition.
     assert_eq!(run(&bounded(50), 1, ""), None);
     assert_eq!(run(&bounded(60), 1, ""), Some(60));
+
     // An old marker doesn't apply to a later epoch with the same number either.
     assert_eq!(run(&bounded(60), 2, ""), Some(60));
     assert_eq!(run(&bounded(70), 1, ""), Some(70));
@@ -354,6 +380,7 @@ fn a_job_that_is_made_again_goes_on_with_what_had_not_ended() {
     let pod = Pod::new("SELECT 1", &[]);
     let set = "SET 'engine.tick' = '10 ms'; SET 'checkpoint.interval' = '50 ms'; SET 'checkpoint.directory' = 'checkpoints';";
     std::fs::write(pod.path("job/job.sql"), format!("{set}\n{}", endless(&pod.path("out")))).unwrap();
+
     for uid in ["--job-uid=a", "--job-uid=b"] {
         let before = rows(&pod.path("out")).len();
         let mut process = pod.start(1, &[uid]);
@@ -366,6 +393,7 @@ fn a_job_that_is_made_again_goes_on_with_what_had_not_ended() {
         process.signal();
         assert_eq!(process.end().0, 0);
     }
+
     let found = rows(&pod.path("out"));
     assert_eq!(found, (1..=found.len() as u64).collect::<Vec<_>>(), "each row once");
 }
@@ -388,10 +416,12 @@ fn a_job_that_cannot_run_leaves_its_cause_behind() {
         assert!(pod.termination().starts_with(cause), "{}", pod.termination());
         assert!(log.iter().any(|line| line["level"] == "ERROR" && line["code"] == cause[..7]), "{log:#?}");
     }
+
     let pod = Pod::new("SELECT 1", &[]);
     std::fs::write(pod.path("job/job.yaml"), "kind: StreamingJob\n").unwrap();
     assert_eq!(pod.start(1, &[]).end().0, 3);
     assert!(pod.termination().starts_with("TR-7000: "), "{}", pod.termination());
+
     std::fs::remove_file(pod.path("tls/tls.key")).unwrap();
     assert_eq!(pod.start(1, &[]).end().0, 3);
     assert!(pod.termination().starts_with("TR-7012: "), "{}", pod.termination());
@@ -400,12 +430,14 @@ fn a_job_that_cannot_run_leaves_its_cause_behind() {
 #[test]
 fn nothing_that_others_read_has_the_text_of_a_row() {
     const TEXT: &str = "patient-4711";
+
     let table = |format: &str, on_error: &str| {
         format!(
             "CREATE TABLE t (id INT, name STRING) WITH (connector = 'filesystem', path = 'PATH', format = '{format}'{on_error}); \
              CREATE TABLE o (id INT, name STRING) WITH (connector = 'blackhole');"
         )
     };
+
     for (what, content, format, select) in [
         ("a field", format!("{TEXT},x\n"), "csv", "id, name"),
         ("a record", format!("{{\"id\": 1, \"name\": \"{TEXT}\n"), "json", "id, name"),
@@ -417,15 +449,19 @@ fn nothing_that_others_read_has_the_text_of_a_row() {
             std::fs::write(pod.path("in"), &content).unwrap();
             let sql = table(format, on_error).replace("PATH", &pod.path("in").display().to_string());
             std::fs::write(pod.path("job/job.sql"), format!("{sql} INSERT INTO o SELECT {select} FROM t;")).unwrap();
+
             let mut process = pod.start(1, &[]);
             process.until("state", if on_error.is_empty() { "Failed" } else { "Finished" });
             process.signal();
+
             let (_, log) = process.end();
             let kept = std::fs::read_to_string(pod.path("work/exceptions.json")).unwrap();
             let all = format!("{log:?}{}", pod.termination());
             assert!(kept.contains("TR-") && !all.contains(TEXT), "{what}{on_error}: {all}");
+
             // Only /v1/exceptions reveals the row that a job failed on: its callers have a certificate of the job.
             assert_eq!(kept.contains(TEXT), on_error.is_empty(), "{what}{on_error}: {kept}");
+
             // An expression names its operator.
             if on_error.is_empty() && what != "an expression" {
                 let place = format!("({}, line 1)", pod.path("in").display());
@@ -450,15 +486,18 @@ fn a_working_directory_has_one_worker() {
 #[test]
 fn a_secret_reaches_its_option_and_no_message() {
     const VALUE: &str = "/nowhere/s3cr3t-value";
+
     let sql = |name: &str| {
         format!(
             "CREATE TABLE t (a INT) WITH (connector = 'filesystem', path = SECRET '{name}', format = 'csv'); \
              CREATE TABLE o (a INT) WITH (connector = 'blackhole'); INSERT INTO o SELECT a FROM t"
         )
     };
+
     let pod = Pod::new(&sql("where"), &[("where", VALUE)]);
     let (exit, log) = pod.start(1, &["--log-filter=trace"]).end();
     assert_eq!(exit, 3, "the path is none");
+
     let all = format!("{log:?}{}", pod.termination());
     assert!(pod.termination().contains("no such file or folder 'SECRET 'where''"), "{}", pod.termination());
     assert!(!all.contains("s3cr3t"), "{all}");
@@ -467,6 +506,7 @@ fn a_secret_reaches_its_option_and_no_message() {
         let out = Command::new(env!("CARGO_BIN_EXE_tiderace")).args(arguments).output().unwrap();
         format!("{}{}", String::from_utf8_lossy(&out.stdout), String::from_utf8_lossy(&out.stderr))
     };
+
     let job = pod.path("job").display().to_string();
     let secrets = pod.path("secrets").display().to_string();
     for arguments in [&["explain", &job, "--secrets", &secrets][..], &["run", &job, "--secrets", &secrets], &["check", &job]] {
@@ -494,14 +534,17 @@ fn a_check_for_machines_is_one_line_whatever_is_wrong() {
         assert!(out.stderr.is_empty());
         (out.status.code().unwrap(), serde_json::from_str::<Value>(text.trim_end()).unwrap())
     };
+
     let (exit, reply) = check();
     assert_eq!(
         (exit, &reply["valid"], &reply["errors"][0]["line"], &reply["errors"][0]["column"]),
         (1, &json!(false), &json!(2), &json!(3))
     );
+
     std::fs::write(pod.path("job/job.sql"), bounded(1)).unwrap();
     let (exit, reply) = check();
     assert_eq!((exit, &reply["valid"]), (0, &json!(true)), "{reply}");
+
     std::fs::remove_file(pod.path("job/job.yaml")).unwrap();
     assert_eq!(check().1["errors"][0]["code"], "TR-7001");
 }
@@ -511,11 +554,13 @@ fn a_planner_answers_in_plain_http_where_it_has_no_certificates() {
     let pod = Pod::new("SELECT 1", &[]);
     std::fs::remove_dir_all(pod.path("tls")).unwrap();
     std::fs::remove_dir_all(pod.path("job")).unwrap();
+
     let mut planner = pod.start(0, &["--planner"]);
     let address = planner.until("message", "listening")["health"].as_str().unwrap().to_owned();
     assert_eq!(get(&address, "/readyz").0, 200);
     assert_eq!(get(&address, "/v1/version").0, 200);
     assert_eq!(get(&address, "/v1/status").0, 404);
+
     planner.signal();
     assert_eq!(planner.end().0, 0);
     assert_eq!(pod.start(0, &[]).end().0, 3, "a worker has certificates");

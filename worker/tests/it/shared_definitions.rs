@@ -31,21 +31,25 @@ fn a_job_runs_with_included_tables_and_a_change_of_them_is_an_edit() {
             "SELECT * FROM total",
         ])
     };
+
     fs::write(path("orders.csv"), "1,1200\n2,many\n3,34\n").unwrap();
     fs::write(
         path("job.yaml"),
         manifest("CREATE MATERIALIZED VIEW total AS SELECT id % 2 AS k, sum(amount) FROM large GROUP BY 1;"),
     )
     .unwrap();
+
     assert!(run().notes.contains("TR-7001"));
     fs::create_dir(path("team")).unwrap();
     fs::write(path("team/tables.sql"), format!("\u{feff}{}", TABLES.replace('\n', "\r\n"))).unwrap();
+
     let first = run();
     assert!(first.rows.contains("1234") && first.notes.contains("rejected     1"), "{}{}", first.rows, first.notes);
 
     fs::write(path("team/tables.sql"), format!("CREATE CONNECTION more WITH ('type' = 'datagen'); {TABLES}")).unwrap();
     let kept = run();
     assert!(kept.rows.contains("1234") && kept.notes.contains("rows in      0"), "{}{}", kept.rows, kept.notes);
+
     fs::write(path("team/tables.sql"), TABLES.replace("SELECT id,", "SELECT CAST(amount AS DOUBLE) AS id,")).unwrap();
     let refused = run();
     assert!(refused.exit != 0 && refused.notes.contains("TR-4002"), "{}", refused.notes);
@@ -82,11 +86,13 @@ fn a_worker_runs_the_text_that_the_operator_has_joined() {
     let at = tiderace_crds::ConfigMapKey { name: "team".into(), key: "tables.sql".into() };
     let own = "SELECT n + 1 FROM v";
     fs::write(folder.path().join("job.yaml"), manifest(own)).unwrap();
+
     let with = |included: &str, arguments: &[&str]| {
         fs::write(folder.path().join("job.sql"), tiderace_crds::include::join([(&at, included.to_owned())], own)).unwrap();
         tiderace(&[arguments, &[folder.path().to_str().unwrap()]].concat()).rows
     };
     assert!(with("CREATE VIEW v AS SELECT 41 AS n", &["run"]).contains("42"));
+
     let reply = with("\nCREATE VIEW v AS SELECT n FROM nowhere", &["check", "--format", "json"]);
     assert!(reply.contains("in team/tables.sql: ") && reply.contains("\"line\":2"), "{reply}");
 }

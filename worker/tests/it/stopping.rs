@@ -18,6 +18,7 @@ impl Running {
     fn start(folder: &Path, sql: &str) -> Self {
         let job = folder.join("job.sql");
         std::fs::write(&job, sql).unwrap();
+
         let child = Command::new(env!("CARGO_BIN_EXE_tiderace"))
             .args(["run", "--log", "json", "--cores", "1"])
             .arg(&job)
@@ -26,6 +27,7 @@ impl Running {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
+
         let (running, ended) = channel::<()>();
         let pid = child.id().to_string();
         std::thread::spawn(move || {
@@ -33,6 +35,7 @@ impl Running {
                 drop(Command::new("kill").args(["-s", "KILL", &pid]).status());
             }
         });
+
         Self(child, running)
     }
 
@@ -76,13 +79,16 @@ fn a_signal_drains_an_endless_job_into_its_files() {
     let mut notes = job.notes();
     let is_flowing = |note: &serde_json::Value| note["event"] == "progress" && note["rows_out"].as_u64().unwrap() > 0;
     assert!(notes.any(|note| is_flowing(&note)), "the job ended before a row came out");
+
     job.signal("TERM");
     let last = notes.last().unwrap();
     assert_eq!(job.wait().code(), Some(0));
     assert_eq!(last["event"], "stopped");
+
     let taken_in = last["rows_in"].as_u64().unwrap();
     assert!(taken_in > 0);
     assert_eq!((lines_of_files(&out), last["rows_out"].as_u64().unwrap()), (taken_in, taken_in));
+
     let hidden =
         std::fs::read_dir(&out).unwrap().filter(|e| e.as_ref().unwrap().file_name().to_string_lossy().starts_with(['.', '_']));
     assert_eq!(hidden.count(), 0, "a part is left unfinished");
@@ -96,6 +102,7 @@ fn a_job_whose_reader_has_gone_ends() {
     let mut line = String::new();
     rows.read_line(&mut line).unwrap();
     assert!(line.starts_with("+I["), "{line}");
+
     drop(rows);
     let notes: Vec<_> = job.notes().collect();
     assert_eq!(job.wait().code(), Some(0), "{notes:?}");
@@ -111,12 +118,15 @@ fn a_job_with_another_sink_goes_on_without_its_reader() {
     let mut job = Running::start(folder.path(), &sql);
     let mut first = [0; 1];
     job.0.stdout.take().unwrap().read_exact(&mut first).unwrap();
+
     let mut notes = job.notes();
     let rows_in = |note: serde_json::Value| note["rows_in"].as_u64();
+
     // Two more progress reports while rows keep coming; had the job stopped, it would have done so by the first.
     let mut highest = 0;
     let growing = notes.by_ref().filter_map(rows_in).filter(|rows| *rows > std::mem::replace(&mut highest, *rows));
     assert_eq!(growing.take(3).count(), 3);
+
     job.signal("INT");
     assert_eq!(notes.last().unwrap()["event"], "stopped");
     assert_eq!(job.wait().code(), Some(0));
@@ -128,10 +138,12 @@ fn a_second_signal_ends_a_job_that_cannot_drain() {
     let mut job = Running::start(folder.path(), &format!("{ENDLESS}SELECT n FROM numbers;").replace("'5000'", "'500000'"));
     // Nobody reads stdout, but it stays open: the writer is stuck as soon as the pipe is full.
     let mut notes = job.notes();
+
     // These rows take over 200 KB as text, and the pipe holds 64 KiB.
     assert!(notes.any(|note| note["rows_in"].as_u64() > Some(10_000)), "the job ended by itself");
     job.signal("TERM");
     assert!(notes.any(|note| note["message"].as_str().is_some_and(|text| text.starts_with("stopping"))));
+
     job.signal("TERM");
     let last = notes.last().unwrap();
     assert_eq!(job.wait().code(), Some(128 + 15));

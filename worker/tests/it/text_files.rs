@@ -30,9 +30,11 @@ fn a_table_is_the_same_however_it_was_saved() {
     let folder = tempfile::tempdir().unwrap();
     let clean = run(folder.path(), "clean.csv", CLEAN.as_bytes(), JOB, "");
     assert!(clean.exit == 0 && clean.rows.contains("  2 | Zürich   |    3.0"), "{}{}", clean.rows, clean.notes);
+
     let semicolons = "sep=;\r\nParcels by city;;\r\n;;\r\nID;City;Weight\r\n1;Oslo;2.5\r\n2;Zürich;3\r\n3;Bern, CH;0.5\r\n;;\r\n";
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     packed.write_all(&utf16(&format!("\u{feff}{CLEAN}"), false)).unwrap();
+
     for (name, bytes, more) in [
         ("mark.csv", format!("\u{feff}{CLEAN}").into_bytes(), ""),
         ("utf16.csv", utf16(&format!("\u{feff}{CLEAN}"), false), ""),
@@ -57,6 +59,7 @@ fn json_lines_are_the_same_however_they_were_saved() {
     let lines = "{\"id\": 1, \"city\": \"Zürich\"}\n{\"id\": 2, \"city\": \"Málaga\"}\n";
     let clean = run(folder.path(), "a.jsonl", lines.as_bytes(), job, "");
     assert!(clean.exit == 0 && clean.rows.contains("Málaga"), "{}", clean.notes);
+
     for (name, bytes, more) in [
         ("b.jsonl", utf16(&format!("\u{feff}{lines}"), false), ""),
         ("c.jsonl", lines.replace('\n', "\r").into_bytes(), ""),
@@ -93,12 +96,14 @@ fn a_job_that_leaves_out_most_of_its_rows_says_so() {
     let most = "id,city,weight\n1,Oslo,2.5\nx,Bern,1\ny,Rome,1\n";
     let out = run(folder.path(), "most.csv", most.as_bytes(), JOB, ", on_error = 'skip'");
     assert_eq!(out.exit, 0, "{}", out.notes);
+
     let warning = out.notes.split_once("warning: ").unwrap().1;
     assert!(
         warning.starts_with("parcels dropped most of its input (2 of 3 rows)") && warning.contains("2 with TR-3105"),
         "{warning}"
     );
     assert!(warning.contains("most.csv, line "), "{warning}");
+
     let few = run(folder.path(), "few.csv", CLEAN.replace("2,", "x,").as_bytes(), JOB, ", on_error = 'skip'");
     assert!(few.exit == 0 && !few.notes.contains("warning"), "{}", few.notes);
 }
@@ -110,13 +115,16 @@ fn statements_and_manifests_are_read_as_windows_writes_them() {
     let manifest = "apiVersion: tiderace.dev/v1alpha1\nkind: StreamingJob\nmetadata: {name: a}\nspec:\n  sql:\n    inline: |\n      \
                     SELECT 'Zürich' AS city -- one\n      , 1 + 1 AS two;\n";
     let list = format!("apiVersion: v1\nkind: List\nitems:\n-\n  {}\n---\n", manifest.trim_end().replace('\n', "\n  "));
+
     let run = |name: &str, bytes: &[u8]| {
         let path = folder.path().join(name);
         std::fs::write(&path, bytes).unwrap();
         tiderace(&["run", path.to_str().unwrap()])
     };
+
     let clean = run("clean.sql", sql.as_bytes());
     assert!(clean.exit == 0 && clean.rows.contains(" Zürich |   2"), "{}{}", clean.rows, clean.notes);
+
     for (name, text) in [("a.sql", sql), ("a.yaml", manifest), ("list.yaml", &list)] {
         let forms = [
             text.as_bytes().to_vec(),
@@ -126,11 +134,13 @@ fn statements_and_manifests_are_read_as_windows_writes_them() {
             text.replace('\n', "\r\n").into_bytes(),
             text.replace('\n', "\r").into_bytes(),
         ];
+
         for (form, bytes) in forms.iter().enumerate() {
             let out = run(name, bytes);
             assert_eq!((out.exit, &out.rows), (0, &clean.rows), "{name}, form {form}: {}", out.notes);
         }
     }
+
     let quotes = run("quotes.sql", "SELECT ‘Zürich’;".as_bytes());
     assert!(quotes.exit == 1 && quotes.notes.contains("typographic quote"), "{}", quotes.notes);
 }

@@ -57,6 +57,7 @@ fn times_are_written_with_the_digits_that_they_were_declared_with() {
             ("CAST(t3 AS VARCHAR(10))", "2020-02-29"),
         ],
     );
+
     let rows = run(&format!(
         "{ONE}SELECT CAST(m AS STRING) AS a, CAST(e AS STRING) AS b FROM
         (SELECT max(t3) AS m, max(t3 + INTERVAL '1' SECOND) AS e FROM one) x;"
@@ -97,6 +98,7 @@ fn parts_of_an_instant_are_those_of_the_sessions_clock() {
             ("UNIX_TIMESTAMP(l3)", "1583006462"),
         ],
     );
+
     values("", &[("HOUR(l3)", "20"), ("CAST(l3 AS DATE)", "2020-02-29")]);
 }
 
@@ -138,6 +140,7 @@ fn expressions_mean_what_they_mean_in_postgresql() {
         (format!("CAST(EXTRACT(EPOCH FROM {b} - {a}) AS BIGINT)"), "90600"),
     ];
     values("", &between.iter().map(|(expr, expected)| (expr.as_str(), *expected)).collect::<Vec<_>>());
+
     values(
         "",
         &[
@@ -182,6 +185,7 @@ fn at_time_zone_is_postgresqls() {
             ("t3 AT TIME ZONE 'Asia/Tokyo' AT TIME ZONE 'Asia/Tokyo' = t3", "true"),
         ],
     );
+
     values("America/New_York", &[("t3 AT TIME ZONE 'UTC'", "2020-02-29 15:01:02.123")]);
 }
 
@@ -195,11 +199,13 @@ fn windows_over_instants_begin_on_the_sessions_clock() {
             SELECT CAST(window_start AS STRING) AS s, CAST(window_end AS STRING) AS e, count(*) AS n
             FROM TABLE(TUMBLE(TABLE e, DESCRIPTOR(at), {size})) GROUP BY window_start, window_end;"
         );
+
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("e.jsonl");
         std::fs::write(&path, "{\"ms\": 1583006462123}\n").unwrap();
         tiderace_with(&["run", "-"], &sql.replace("{path}", path.to_str().unwrap()))
     };
+
     for (zone, size, start, end) in [
         ("UTC", "INTERVAL '1' DAY", "2020-02-29 00:00:00.000", "2020-03-01 00:00:00.000"),
         ("Asia/Shanghai", "INTERVAL '1' DAY", "2020-03-01 00:00:00.000", "2020-03-02 00:00:00.000"),
@@ -212,6 +218,7 @@ fn windows_over_instants_begin_on_the_sessions_clock() {
         assert_eq!(outcome.exit, 0, "{zone} {size}\n{}", outcome.notes);
         assert!(outcome.rows.contains(start) && outcome.rows.contains(end), "{zone} {size}\n{}", outcome.rows);
     }
+
     let outcome = windows("Europe/Berlin", "INTERVAL '12' HOUR");
     assert_eq!(outcome.exit, 1);
     assert!(outcome.notes.contains("TR-1511") && outcome.notes.contains("Europe/Berlin"), "{}", outcome.notes);
@@ -224,6 +231,7 @@ fn columns_take_as_many_digits_as_they_declare() {
     let output = folder.path().join("out");
     let line = r#"{"a": "2020-01-01 00:00:00.123456", "r": {"b": "2020-01-01 00:00:00.987654"}, "t": "10:11:12.345678"}"#;
     std::fs::write(&input, line).unwrap();
+
     let sql = format!(
         "CREATE TABLE src (a TIMESTAMP(3), r ROW<b TIMESTAMP(1)>, t TIME(0), c AS a)
            WITH (connector = 'filesystem', path = '{}', format = 'json');
@@ -234,6 +242,7 @@ fn columns_take_as_many_digits_as_they_declare() {
         output.display()
     );
     run(&sql);
+
     let written: String =
         std::fs::read_dir(&output).unwrap().map(|entry| std::fs::read_to_string(entry.unwrap().path()).unwrap()).collect();
     for part in ["00:00:00\"", "00:00:00.9", "10:11:12\"", "00:00:00.12", "00:00:00.123"] {
@@ -249,6 +258,7 @@ fn declared_types_are_shown_as_declared() {
         CREATE VIEW v AS SELECT a, a + INTERVAL '1' DAY AS later, date_trunc('hour', b) AS hour FROM c;
         DESCRIBE c; SHOW CREATE TABLE c; DESCRIBE v;")
     .rows;
+
     for part in [
         "a\tTIMESTAMP(3)",
         "b\tTIMESTAMP_LTZ(0)",
@@ -315,6 +325,7 @@ fn other_spellings_of_flink() {
             ("(named_struct('a', n)).a", "1"),
         ],
     );
+
     let outcome = tiderace_with(&["run", "-"], &format!("{ONE}SELECT ELEMENT(ARRAY[n, 2]) AS e FROM one;"));
     assert!(outcome.exit != 0 && outcome.notes.contains("TR-1009"), "{}", outcome.notes);
 }
@@ -324,21 +335,25 @@ fn group_windows_have_their_parts_and_maps_their_elements() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("e.jsonl");
     std::fs::write(&path, "{\"ms\": 1583006462123, \"m\": {\"z\": {\"x\": 5}}, \"rs\": [{\"a\": 7}]}\n").unwrap();
+
     let table = format!(
         "CREATE TABLE e (ms BIGINT, m MAP<STRING, ROW<x INT>>, rs ARRAY<ROW<a INT>>, pt AS PROCTIME(),
            at AS TO_TIMESTAMP_LTZ(ms, 3), WATERMARK FOR at AS at)
          WITH (connector = 'filesystem', path = '{}', format = 'json');\n",
         path.display()
     );
+
     let minute = "INTERVAL '1' MINUTE";
     let rows = run(&format!(
         "{table}SELECT CAST(TUMBLE_START(at, {minute}) AS STRING) AS s, CAST(TUMBLE_END(at, {minute}) AS STRING) AS e,
            CAST(TUMBLE_ROWTIME(at, {minute}) AS STRING) AS r, count(*) AS n FROM e GROUP BY TUMBLE(at, {minute});"
     ))
     .rows;
+
     for time in ["2020-02-29 20:01:00.000", "2020-02-29 20:02:00.000", "2020-02-29 20:01:59.999"] {
         assert!(rows.contains(time), "{rows}");
     }
+
     // The row time of a window is a time column, so further windows can use it.
     let rows = run(&format!(
         "{table}SELECT CAST(HOP_END(r, INTERVAL '1' HOUR, INTERVAL '1' HOUR) AS STRING) AS e, sum(n) AS n FROM
@@ -347,11 +362,13 @@ fn group_windows_have_their_parts_and_maps_their_elements() {
     ))
     .rows;
     assert!(rows.contains("2020-02-29 21:00:00.000"), "{rows}");
+
     let rows = run(&format!(
         "{table}SELECT TUMBLE_PROCTIME(pt, {minute}) IS NOT NULL AS p, count(*) AS n FROM e GROUP BY TUMBLE(pt, {minute});"
     ))
     .rows;
     assert!(rows.contains("true"), "{rows}");
+
     let rows = run(&format!("{table}SELECT m['z'].x AS x, rs[1].a AS a, e.rs[1].a AS b, m['y'].x IS NULL AS none FROM e;")).rows;
     assert!(rows.contains("5 | 7 | 7 | true"), "{rows}");
 }
@@ -367,6 +384,7 @@ fn decimals_of_more_than_38_digits_are_an_error() {
         let outcome = tiderace_with(&["run", "-"], &sql);
         assert!(outcome.exit != 0 && outcome.notes.contains("TR-2001"), "{sum}\n{}{}", outcome.rows, outcome.notes);
     }
+
     let near = "SELECT CAST('99999999999999999999999999999999999998' AS DECIMAL(38, 0)) + CAST('1' AS DECIMAL(38, 0)) AS s;";
     assert!(run(near).rows.contains("99999999999999999999999999999999999999"));
 }
@@ -387,6 +405,7 @@ fn constants_that_are_wrong_for_every_row_are_refused_before_the_first() {
     ] {
         refused(&format!("SELECT {expr} AS v FROM one;"), code, place);
     }
+
     refused("SET 'table.local-time-zone' = 'Mars/Olympus'; SELECT n FROM one;", "TR-7002", "Mars/Olympus");
     for expr in ["now()", "TIMESTAMP '2020-01-01 00:00:00'", "at - random() * INTERVAL '1' SECOND"] {
         let sql = format!(

@@ -44,14 +44,17 @@ fn a_job_is_shown_with_what_holds_it_up_until_it_is_killed() {
         CREATE TABLE shown (n BIGINT) WITH ('connector' = 'print');
         INSERT INTO shown SELECT n FROM numbers;";
     std::fs::write(folder.join("flood.sql"), sql).unwrap();
+
     // Nobody reads the pipe.
     let job = program(folder).args(["run", "flood.sql", "--cores", "1"]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
     let job = Killed(job.unwrap());
     let page = until_top_says(folder, &[&job.0.id().to_string()], "limited by the sink `shown`");
     assert!(page.contains("core 0") && page.contains("numbers"), "{page}");
+
     until_top_says(folder, &["other"], "running jobs: flood");
     drop(job);
     assert!(top(folder, &[]).contains("you have no running job"));
+
     let sockets = folder.join(format!("tiderace-{}", rustix::process::geteuid().as_raw()));
     assert_eq!(std::fs::read_dir(&sockets).unwrap().count(), 0);
     std::fs::set_permissions(&sockets, std::fs::Permissions::from_mode(0o777)).unwrap();

@@ -65,6 +65,7 @@ fn the_example_runs_and_its_manifest_is_valid() {
         "{}",
         out.notes
     );
+
     let manifest = fs::read_to_string(root().join("examples/functions/streaming-job.yaml")).unwrap();
     let out = tiderace_with(&["check", "-"], &manifest.replace("'/functions/", "'examples/functions/"));
     assert_eq!(out.exit, 0, "{}", out.notes);

@@ -24,12 +24,14 @@ pub fn without_layers(text: &str) -> &str {
         "type_coercion\ncaused by\n",
         "caused by\n",
     ];
+
     let mut rest = text.trim_start();
     loop {
         let before = rest.len();
         for layer in LAYERS {
             rest = rest.strip_prefix(layer).unwrap_or(rest).trim_start();
         }
+
         // `'simplify_expressions' failed\ncaused by\n…`
         if let Some((rule, inner)) = rest.split_once("\ncaused by\n")
             && rule.lines().count() == 1
@@ -37,6 +39,7 @@ pub fn without_layers(text: &str) -> &str {
         {
             rest = inner;
         }
+
         if rest.len() == before {
             return rest;
         }
@@ -59,13 +62,16 @@ pub fn about_a_value_of_a_row(text: &str) -> Option<(Code, String)> {
         let (text, kind) = rest.rsplit_once(" to value of ")?;
         return unparsable(text, kind.strip_suffix(" type").unwrap_or(kind));
     }
+
     if let Some((number, kind)) = line.strip_prefix("Can't cast value ").and_then(|rest| rest.rsplit_once(" to type ")) {
         return Some((Code::InvalidCast, format!("{} is out of range for {}", value(number), in_sql_types(kind))));
     }
+
     if let Some(rest) = line.strip_prefix("Error parsing timestamp from ") {
         let text = rest.rsplit_once("': ").map_or_else(|| rest.to_owned(), |(text, _)| format!("{text}'"));
         return unparsable(&text, "TIMESTAMP");
     }
+
     if let Some(text) = line.strip_prefix("Failed to parse ").and_then(|rest| rest.strip_suffix(" as time")) {
         return unparsable(text, "TIME");
     }
@@ -78,18 +84,22 @@ pub fn about_a_value_of_a_row(text: &str) -> Option<(Code, String)> {
     if let Some(text) = line.strip_prefix("can't parse the string value ").and_then(|rest| rest.strip_suffix(" to decimal")) {
         return unparsable(&format!("'{text}'"), "DECIMAL");
     }
+
     for start in ["Invalid decimal format: ", "Cannot parse decimal format: "] {
         if let Some(text) = line.strip_prefix(start) {
             return unparsable(&in_single_quotes(text), "DECIMAL");
         }
     }
+
     if let Some(number) = line.strip_prefix("parse decimal overflow (").and_then(|rest| rest.strip_suffix(')')) {
         return range(format!("{} has too many digits for DECIMAL", value(number)));
     }
+
     if let Some((_, rest)) = line.split_once(" to store in a Decimal") {
         let digits = rest.split_once("of precision ").map_or("", |(_, rest)| rest.split('.').next().unwrap_or_default());
         return range(format!("numeric value does not fit a DECIMAL with precision {digits}"));
     }
+
     if let Some(rest) = line.strip_prefix("Cannot cast to ").or_else(|| line.strip_prefix("Cannot convert ")) {
         if let Some((kind, number)) = rest.split_once(". Overflowing on ") {
             return Some((Code::InvalidCast, format!("{} is out of range for {}", value(number), in_sql_types(kind))));
@@ -97,6 +107,7 @@ pub fn about_a_value_of_a_row(text: &str) -> Option<(Code, String)> {
         let is_range = rest.contains("overflow") || rest.contains("Overflow");
         return is_range.then(|| (Code::Overflow, "numeric value out of range for the target type of the cast".to_owned()));
     }
+
     if let Some(what) = line.strip_prefix("Overflow happened on: ") {
         let what = match what.strip_prefix("- ") {
             Some(number) => format!("-({number})"),
@@ -104,6 +115,7 @@ pub fn about_a_value_of_a_row(text: &str) -> Option<(Code, String)> {
         };
         return range(format!("numeric value out of range: {}", value(what)));
     }
+
     if let Some(what) = line.strip_prefix("Date arithmetic overflow: ") {
         return range(format!("date or time out of range: {}", value(what)));
     }
@@ -116,12 +128,14 @@ pub fn about_a_value_of_a_row(text: &str) -> Option<(Code, String)> {
     if let Some(part) = line.strip_prefix("Date part ").and_then(|rest| rest.strip_suffix(" not supported")) {
         return Some((Code::InvalidArgument, format!("unknown date part {part}")));
     }
+
     for (from, to) in [("Casting from ", " to "), ("Unsupported CAST from ", " to "), ("Unsupported cast from ", " to ")] {
         let Some((source, target)) = line.strip_prefix(from).and_then(|rest| rest.split_once(to)) else { continue };
         let target = target.trim_end_matches(" not supported").trim_end_matches(" is not supported");
         let source = source.strip_prefix("type ").unwrap_or(source);
         return Some((Code::InvalidCast, format!("cannot cast {} to {}", in_sql_types(source), in_sql_types(target))));
     }
+
     None
 }
 
@@ -140,9 +154,11 @@ pub fn in_sql_types(line: &str) -> String {
             rest = &rest[ch.len_utf8()..];
             continue;
         }
+
         let end = rest.find(|ch| !is_word(ch)).unwrap_or(rest.len());
         let (word, after_word) = rest.split_at(end);
         rest = after_word;
+
         let known = after_word.strip_prefix('(').and_then(|inner| {
             let at = closing(inner)?;
             Some((with_arguments(word, &inner[..at])?, &inner[at + 1..]))
@@ -155,6 +171,7 @@ pub fn in_sql_types(line: &str) -> String {
             None => out.push_str(plain(word).unwrap_or(word)),
         }
     }
+
     out
 }
 
@@ -232,6 +249,7 @@ fn decimal(inner: &str) -> Option<String> {
     if scale == 0 || scale > 38 {
         return Some(format!("{sign}{digits}"));
     }
+
     let digits = format!("{digits:0>width$}", width = scale + 1);
     let (whole, part) = digits.split_at_checked(digits.len() - scale)?;
     Some(format!("{sign}{whole}.{part}"))
@@ -282,6 +300,7 @@ pub fn closing(text: &str) -> Option<usize> {
             _ => {}
         }
     }
+
     None
 }
 
@@ -333,6 +352,7 @@ mod tests {
         ] {
             assert_eq!(about_a_value(theirs), Some((code, ours.to_owned())));
         }
+
         assert_eq!(about_a_value("something that nobody has seen before"), None);
     }
 }

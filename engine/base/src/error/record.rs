@@ -141,8 +141,10 @@ mod tests {
         let bad = bad(format!("field 'iban': cannot parse {} as INT", value("'DE02 1203'")), r#"{"iban":"DE02 1203"}"#);
         let error = ended_by(&bad);
         assert_eq!(error.message, "field 'iban': cannot parse … as INT (a.json, line 3)");
+
         let record = RefusedRecord::new(bad);
         assert!(!format!("{record:?}").contains("DE02"));
+
         // Still works when a caller prefixes the message.
         let named = Diagnostic { message: format!("source `t`: {}", error.message), ..error };
         let expected = r#"source `t`: field 'iban': cannot parse 'DE02 1203' as INT (a.json, line 3): {"iban":"DE02 1203"}"#;

@@ -43,6 +43,7 @@ pub(super) fn column(data_type: &DataType, options: SortOptions, rows: &mut [&[u
         let values = column(values, options, rows)?;
         return cast(&values, data_type).map_err(arrow);
     }
+
     let turn = if options.descending { u8::MAX } else { 0 };
     let mut valid = BooleanBufferBuilder::new(rows.len());
     let nulls = |mut valid: BooleanBufferBuilder| Some(NullBuffer::new(valid.finish())).filter(|n| n.null_count() > 0);
@@ -77,6 +78,7 @@ pub(super) fn column(data_type: &DataType, options: SortOptions, rows: &mut [&[u
         }
         None => {}
     }
+
     match data_type {
         DataType::Struct(_) | DataType::List(_) | DataType::LargeList(_) | DataType::Map(..) | DataType::FixedSizeList(..) => {
             nested(data_type, turn, rows)
@@ -97,15 +99,18 @@ fn strings(data_type: &DataType, turn: u8, rows: &mut [&[u8]]) -> Result<ArrayRe
             values.push(None);
             continue;
         }
+
         let end = string_end(rest, turn)?;
         let raw = cut(rest, end)?;
         cut(rest, 1)?;
+
         let mut value = Cow::Borrowed(raw);
         if turn != 0 {
             for b in value.to_mut().iter_mut() {
                 *b ^= turn;
             }
         }
+
         if memchr::memchr(ESCAPE, &value).is_some() {
             let mut plain = Vec::with_capacity(value.len());
             let mut bytes = value.iter();
@@ -114,8 +119,10 @@ fn strings(data_type: &DataType, turn: u8, rows: &mut [&[u8]]) -> Result<ArrayRe
             }
             value = Cow::Owned(plain);
         }
+
         values.push(Some(value));
     }
+
     let text = || values.iter().map(|v| v.as_deref().map(std::str::from_utf8).transpose()).collect::<Result<Vec<_>, _>>();
     let bytes = || values.iter().map(Option::as_deref);
     Ok(match data_type {
@@ -143,6 +150,7 @@ fn length(data_type: &DataType, row: &[u8]) -> Result<usize> {
     if *row.first().ok_or_else(damaged)? != VALUE {
         return Ok(1);
     }
+
     let mut at = 1;
     match data_type {
         DataType::Struct(fields) => {
@@ -158,6 +166,7 @@ fn length(data_type: &DataType, row: &[u8]) -> Result<usize> {
         }
         _ => at += string_end(&row[1..], 0)? + 1,
     }
+
     Ok(at)
 }
 
@@ -173,6 +182,7 @@ fn nested(data_type: &DataType, turn: u8, rows: &mut [&[u8]]) -> Result<ArrayRef
         }
         return Ok(array);
     }
+
     // The contents of the rows that are not NULL.
     let mut inner: Vec<&[u8]> = Vec::with_capacity(rows.len());
     let mut valid = Vec::with_capacity(rows.len());
@@ -183,6 +193,7 @@ fn nested(data_type: &DataType, turn: u8, rows: &mut [&[u8]]) -> Result<ArrayRef
             inner.push(&value[1..]);
         }
     }
+
     let nulls = Some(NullBuffer::from(valid.clone())).filter(|n| n.null_count() > 0);
     if let DataType::Struct(fields) = data_type {
         let mut next = 0_u32;
@@ -193,20 +204,25 @@ fn nested(data_type: &DataType, turn: u8, rows: &mut [&[u8]]) -> Result<ArrayRef
                 v.then(|| next - 1)
             })
             .collect();
+
         let mut columns = Vec::with_capacity(fields.len());
         for field in fields {
             let dense = column(field.data_type(), ASCENDING, &mut inner)?;
             columns.push(take(&dense, &expand, None).map_err(arrow)?);
         }
+
         if fields.is_empty() {
             return Ok(Arc::new(StructArray::new_empty_fields(rows.len(), nulls)));
         }
+
         return Ok(Arc::new(StructArray::try_new(fields.clone(), columns, nulls).map_err(arrow)?));
     }
+
     let item: &FieldRef = match data_type {
         DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _) | DataType::Map(item, _) => item,
         _ => return Err(damaged()),
     };
+
     let mut elements: Vec<&[u8]> = Vec::new();
     let mut lengths = Vec::with_capacity(rows.len());
     let mut lists = inner.into_iter();
@@ -222,8 +238,10 @@ fn nested(data_type: &DataType, turn: u8, rows: &mut [&[u8]]) -> Result<ArrayRef
             // A NULL fixed-size list still has elements.
             elements.extend(std::iter::repeat_n(&[0_u8; 0][..], *size as usize));
         }
+
         lengths.push(elements.len() - before);
     }
+
     if let DataType::FixedSizeList(_, size) = data_type {
         let mut next = 0_u32;
         let expand: UInt32Array = elements
@@ -233,11 +251,13 @@ fn nested(data_type: &DataType, turn: u8, rows: &mut [&[u8]]) -> Result<ArrayRef
                 (!e.is_empty()).then(|| next - 1)
             })
             .collect();
+
         elements.retain(|e| !e.is_empty());
         let dense = column(item.data_type(), ASCENDING, &mut elements)?;
         let values = take(&dense, &expand, None).map_err(arrow)?;
         return Ok(Arc::new(FixedSizeListArray::try_new(item.clone(), *size, values, nulls).map_err(arrow)?));
     }
+
     let values = column(item.data_type(), ASCENDING, &mut elements)?;
     Ok(match data_type {
         DataType::List(_) => Arc::new(ListArray::try_new(item.clone(), offsets_of(&lengths), values, nulls).map_err(arrow)?),

@@ -26,11 +26,13 @@ pub(super) fn all_equal(array: &ArrayRef) -> bool {
     if array.logical_null_count() > 0 {
         return false;
     }
+
     if let Some(texts) = array.as_string_view_opt() {
         // Equal views of one array are equal texts, wherever the bytes are; a short text is in its view.
         let views = texts.views();
         return views.iter().all(|view| *view == views[0]);
     }
+
     match array.data_type() {
         DataType::Int64 | DataType::Timestamp(..) | DataType::Int32 | DataType::Date32 => {
             numbers(array, View::Ordinal64).is_ok_and(|values| values.as_i64().iter().all(|value| *value == values.as_i64()[0]))
@@ -109,6 +111,7 @@ fn for_each_string(array: &ArrayRef, mut each: impl FnMut(usize, &[u8])) -> Resu
             }
         }};
     }
+
     match array.data_type() {
         DataType::Utf8 => go!(array.as_string::<i32>(), str::as_bytes),
         DataType::LargeUtf8 => go!(array.as_string::<i64>(), str::as_bytes),
@@ -119,6 +122,7 @@ fn for_each_string(array: &ArrayRef, mut each: impl FnMut(usize, &[u8])) -> Resu
         DataType::FixedSizeBinary(_) => go!(array.as_fixed_size_binary(), std::convert::identity),
         other => return Err(cannot_encode(format!("expected a string, got {other}"))),
     }
+
     Ok(())
 }
 
@@ -140,6 +144,7 @@ fn prepare(data_type: &DataType, options: SortOptions, array: &ArrayRef) -> Resu
     if array.data_type() != data_type {
         return Err(cannot_encode(format!("expected a column of type {data_type}, got {}", array.data_type())));
     }
+
     let nulls = array.logical_nulls().filter(|n| n.null_count() > 0);
     let part = match data_type {
         DataType::Dictionary(_, values) => {
@@ -176,6 +181,7 @@ fn prepare(data_type: &DataType, options: SortOptions, array: &ArrayRef) -> Resu
             None => Part::Strings { array: array.clone(), escapes: any_special(array)? },
         },
     };
+
     Ok(Column { part, nulls, options })
 }
 
@@ -190,6 +196,7 @@ fn list_part(values: &ArrayRef, ends: impl Iterator<Item = usize>) -> Result<Par
         &mut items,
         &mut item_offsets,
     )?;
+
     let mut bytes = Vec::with_capacity(items.len() * 2);
     let mut offsets = vec![0_u32];
     let mut start = None;
@@ -204,6 +211,7 @@ fn list_part(values: &ArrayRef, ends: impl Iterator<Item = usize>) -> Result<Par
         }
         start = Some(end);
     }
+
     Ok(Part::Nested { bytes, offsets })
 }
 
@@ -238,6 +246,7 @@ impl Column {
             views::add_lengths(texts, lengths);
             return Ok(());
         }
+
         match &self.part {
             Part::Strings { array, escapes } => {
                 let escapes = *escapes;
@@ -260,6 +269,7 @@ impl Column {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -294,6 +304,7 @@ impl Column {
             }
             Part::Strings { .. } | Part::Nested { .. } => {}
         }
+
         if let (Some(nulls), Some(width)) = (&self.nulls, self.width()) {
             for (row, valid) in out.chunks_exact_mut(stride).zip(nulls) {
                 if !valid {
@@ -310,6 +321,7 @@ impl Column {
             views::write(texts, out, places);
             return Ok(());
         }
+
         let turn = if self.options.descending { u8::MAX } else { 0 };
         match &self.part {
             Part::Strings { array, escapes } => {
@@ -321,6 +333,7 @@ impl Column {
                         places[row] += 1;
                         return;
                     }
+
                     out[at] = VALUE;
                     let mut end = at + 1;
                     if escapes {
@@ -338,6 +351,7 @@ impl Column {
                         out[end..end + bytes.len()].copy_from_slice(bytes);
                         end += bytes.len();
                     }
+
                     out[end] = END;
                     end += 1;
                     if turn != 0 {
@@ -356,10 +370,12 @@ impl Column {
                         *place += 1;
                         continue;
                     }
+
                     out[at] = VALUE;
                     let value = &bytes[offsets[row] as usize..offsets[row + 1] as usize];
                     let target = &mut out[at + 1..at + 1 + value.len()];
                     target.copy_from_slice(value);
+
                     if turn != 0 {
                         for b in target.iter_mut() {
                             *b ^= turn;
@@ -403,6 +419,7 @@ impl Column {
                 }
             }
         }
+
         Ok(())
     }
 }
@@ -416,9 +433,11 @@ fn put_narrow(out: &mut [u8], value: i64, signed: bool, turn: u8) {
     } else {
         out.copy_from_slice(&bytes[8 - width..]);
     }
+
     if signed {
         out[0] ^= 0x80;
     }
+
     if turn != 0 {
         for b in out.iter_mut() {
             *b ^= turn;
@@ -439,6 +458,7 @@ pub(super) fn rows(
     let prefix_width = if prefix.is_some() { 8 } else { 0 };
     let fixed = columns.iter().map(Column::width).sum::<Option<usize>>();
     offsets.reserve(count + 1);
+
     if let Some(fixed) = fixed {
         let stride = prefix_width + fixed;
         let total = u32::try_from(stride as u64 * count as u64).map_err(|_| too_long())?;
@@ -447,9 +467,11 @@ pub(super) fn rows(
         if stride == 0 {
             return Ok(());
         }
+
         for (row, id) in bytes.chunks_exact_mut(stride).zip(prefix.unwrap_or(&[])) {
             row[..8].copy_from_slice(&id.to_be_bytes());
         }
+
         let mut at = prefix_width;
         for column in &columns {
             column.write_fixed(bytes, stride, at);
@@ -457,19 +479,24 @@ pub(super) fn rows(
         }
         return Ok(());
     }
+
     let mut lengths = vec![prefix_width as u64; count];
     for column in &columns {
         column.add_lengths(&mut lengths)?;
     }
+
     let mut end = 0_u64;
     offsets.push(0);
+
     for length in &lengths {
         end += length;
         // Checked below, before the offsets are used.
         offsets.push(end as u32);
     }
+
     let total = u32::try_from(end).map_err(|_| too_long())?;
     bytes.resize(total as usize, 0);
+
     let mut places = offsets[..count].to_vec();
     if let Some(prefix) = prefix {
         for (place, id) in places.iter_mut().zip(prefix) {
@@ -477,9 +504,11 @@ pub(super) fn rows(
             *place += 8;
         }
     }
+
     for column in &columns {
         column.write(bytes, &mut places)?;
     }
+
     Ok(())
 }
 

@@ -42,6 +42,7 @@ impl KeyGroups {
             let fixed = &bytes.as_chunks::<WIDTH>().0[..keys.len()];
             self.find_by(keys.hashes, |a, b| fixed[a] == fixed[b]);
         }
+
         is_fixed
     }
 
@@ -53,10 +54,12 @@ impl KeyGroups {
         self.slots.resize(mask + 1, u32::MAX);
         self.places.resize(rows, 0);
         self.firsts.resize(rows, 0);
+
         let slots = &mut self.slots[..=mask];
         let places = &mut self.places[..rows];
         let firsts = &mut self.firsts[..rows];
         let mut count = 0;
+
         // Avoids an unpredictable branch on whether the key is new: in an empty slot, a row finds itself.
         for (row, hash) in hashes.iter().enumerate() {
             let mut slot = *hash as usize & mask;
@@ -73,6 +76,7 @@ impl KeyGroups {
             firsts[count] = row as u32;
             count += usize::from(first == row);
         }
+
         self.firsts.truncate(count);
     }
 
@@ -114,16 +118,19 @@ impl KeyGroups {
         self.ends.clear();
         self.ends.resize(self.firsts.len(), 0);
         self.sorted.resize(self.places.len(), 0);
+
         let ends = self.ends.as_mut_slice();
         let sorted = self.sorted.as_mut_slice();
         for group in &self.places {
             ends[*group as usize] += 1;
         }
+
         // Convert counts to start offsets, which then advance to the end offsets.
         let mut start = 0;
         for count in &mut *ends {
             start += std::mem::replace(count, start);
         }
+
         for (row, group) in self.places.iter().enumerate() {
             let place = &mut ends[*group as usize];
             sorted[*place as usize] = row as u32;
@@ -151,11 +158,13 @@ mod tests {
         for key in ["b", "a", "b", "", "a", "b"] {
             keys.push(key.as_bytes(), u64::MAX);
         }
+
         groups.find(&keys.as_batch());
         groups.sort();
         assert_eq!(groups.places, [0, 1, 0, 2, 1, 0]);
         assert_eq!(groups.firsts, [0, 1, 3]);
         assert_eq!([groups.rows(0), groups.rows(1), groups.rows(2)], [&[0, 2, 5][..], &[1, 4], &[3]]);
+
         groups.find(&Keys::default().as_batch());
         assert!(groups.places.is_empty() && groups.firsts.is_empty());
     }

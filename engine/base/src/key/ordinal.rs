@@ -166,6 +166,7 @@ pub fn from_ordinals64(ordinals: &[i64], nulls: Option<NullBuffer>, data_type: &
             unmapped::<$type, _>(ordinals, nulls, data_type, $map)
         };
     }
+
     Ok(match data_type {
         DataType::Int64 => of!(Int64Type, |o| o),
         DataType::Int8 => of!(Int8Type, |o| o as i8),

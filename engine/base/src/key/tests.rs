@@ -21,6 +21,7 @@ fn check_column(array: &ArrayRef) {
         for nulls_first in [false, true] {
             let options = SortOptions { descending, nulls_first };
             let keys = encode(array, options);
+
             // Inside of nested values NULL is always least, so only the outermost NULL follows the options.
             let compare =
                 make_comparator(array.as_ref(), array.as_ref(), SortOptions { descending: false, nulls_first: true }).unwrap();
@@ -30,12 +31,14 @@ fn check_column(array: &ArrayRef) {
                 _ if nulls_first => compare(i, j),
                 _ => compare(j, i),
             };
+
             for i in 0..array.len() {
                 for j in 0..array.len() {
                     assert_eq!(keys.key(i).cmp(keys.key(j)), expected(i, j), "{} rows {i}, {j} {options:?}", array.data_type());
                     assert!(i == j || !keys.key(j).starts_with(keys.key(i)) || keys.key(i) == keys.key(j));
                 }
             }
+
             let codec = RowCodec::new(vec![(array.data_type().clone(), options)]).unwrap();
             let back = codec.decode((0..array.len()).map(|i| keys.key(i))).unwrap().remove(0);
             assert_eq!(&back, array);
@@ -48,6 +51,7 @@ fn every_fixed_type_keeps_order_and_comes_back() {
     let ints = [Some(i64::MIN), None, Some(-1), Some(0), Some(1), Some(255), Some(256), Some(i64::MAX), Some(77)];
     let base: ArrayRef = Arc::new(Int64Array::from(ints.to_vec()));
     check_column(&base);
+
     macro_rules! narrow {
         ($($array:ty, $native:ty);*) => {$(
             let values: Vec<Option<$native>> =
@@ -55,19 +59,23 @@ fn every_fixed_type_keeps_order_and_comes_back() {
             check_column(&(Arc::new(<$array>::from(values)) as ArrayRef));
         )*};
     }
+
     narrow!(Int8Array, i8; Int16Array, i16; Int32Array, i32; UInt8Array, u8; UInt16Array, u16; UInt32Array, u32; UInt64Array, u64;
         Date32Array, i32; Date64Array, i64; Time32SecondArray, i32; Time32MillisecondArray, i32; Time64MicrosecondArray, i64;
         Time64NanosecondArray, i64; TimestampSecondArray, i64; TimestampMillisecondArray, i64; TimestampMicrosecondArray, i64;
         TimestampNanosecondArray, i64; DurationMicrosecondArray, i64; IntervalYearMonthArray, i32);
     check_column(&(Arc::new(BooleanArray::from(vec![Some(true), None, Some(false)])) as ArrayRef));
+
     let zoned = TimestampMicrosecondArray::from(vec![Some(5), None, Some(-5)]).with_timezone("UTC");
     check_column(&(Arc::new(zoned) as ArrayRef));
     let decimals = Decimal128Array::from(vec![Some(-10_i128.pow(37)), Some(0), None, Some(1), Some(10_i128.pow(37))]);
     check_column(&(Arc::new(decimals.with_precision_and_scale(38, 4).unwrap()) as ArrayRef));
+
     let interval = |m, d, n| Some(IntervalMonthDayNano::new(m, d, n));
     let intervals =
         vec![interval(-1, 0, 0), interval(1, -1, 0), None, interval(1, 0, -1), interval(1, 0, 1), interval(0, i32::MAX, 0)];
     check_column(&(Arc::new(IntervalMonthDayNanoArray::from(intervals)) as ArrayRef));
+
     let day_time = |d, m| Some(IntervalDayTime::new(d, m));
     check_column(
         &(Arc::new(IntervalDayTimeArray::from(vec![day_time(1, -5), day_time(1, 5), None, day_time(-1, 0)])) as ArrayRef),
@@ -83,15 +91,18 @@ fn floats_have_one_nan_and_one_zero() {
     let keys = encode(&array, SortOptions { descending: false, nulls_first: true });
     assert_eq!(keys.key(2), keys.key(3));
     assert_eq!(keys.key(7), keys.key(8));
+
     for (i, j) in [(0, 1), (1, 2), (3, 4), (4, 5), (5, 6), (6, 7)] {
         assert!(keys.key(i) < keys.key(j), "{i} {j}");
     }
+
     let codec = RowCodec::new(vec![(DataType::Float64, SortOptions { descending: false, nulls_first: true })]).unwrap();
     let back = codec.decode((0..9).map(|i| keys.key(i))).unwrap().remove(0);
     let back = back.as_primitive::<Float64Type>();
     assert_eq!(back.value(2).to_bits(), 0);
     assert!(back.value(8).is_nan() && back.value(8).is_sign_positive());
     assert_eq!(back.value(1), -1.5);
+
     let single: ArrayRef = Arc::new(Float32Array::from(vec![Some(1.5_f32), None, Some(-2.25), Some(f32::INFINITY)]));
     check_column(&single);
 }
@@ -130,10 +141,12 @@ proptest! {
             Arc::new(rows.iter().map(|r| r.1.clone()).collect::<StringArray>()),
             Arc::new(rows.iter().map(|r| r.2).collect::<Int32Array>()),
         ];
+
         let options: Vec<SortOptions> = flags.iter().map(|(descending, nulls_first)| SortOptions { descending: *descending, nulls_first: *nulls_first }).collect();
         let codec = RowCodec::new(columns.iter().zip(&options).map(|(c, o)| (c.data_type().clone(), *o)).collect()).unwrap();
         let mut keys = Keys::default();
         codec.encode(&columns, rows.len(), None, &mut keys).unwrap();
+
         let compare: Vec<_> = columns.iter().zip(&options).map(|(c, o)| make_comparator(c.as_ref(), c.as_ref(), *o).unwrap()).collect();
         for i in 0..rows.len() {
             for j in 0..rows.len() {
@@ -142,11 +155,14 @@ proptest! {
             }
             prop_assert_eq!(keys.hashes[i], twox_hash::XxHash3_64::oneshot(keys.key(i)));
         }
+
         let back = codec.decode((0..rows.len()).map(|i| keys.key(i))).unwrap();
         prop_assert_eq!(&back, &columns);
+
         let prefix: Vec<u64> = (0..rows.len() as u64).collect();
         let mut prefixed = Keys::default();
         codec.encode(&columns, rows.len(), Some(&prefix), &mut prefixed).unwrap();
+
         for i in 0..rows.len() {
             prop_assert_eq!(&prefixed.key(i)[..8], &(i as u64).to_be_bytes()[..]);
             prop_assert_eq!(&prefixed.key(i)[8..], keys.key(i));
@@ -168,6 +184,7 @@ proptest! {
             }
             builder.append(list.is_some());
         }
+
         let array: ArrayRef = Arc::new(builder.finish());
         check_column(&array);
     }
@@ -189,6 +206,7 @@ fn fixed_size_lists_maps_and_dictionaries_come_back() {
     map.values().append_value(1);
     map.append(true).unwrap();
     map.append(false).unwrap();
+
     let array: ArrayRef = Arc::new(map.finish());
     let keys = encode(&array, SortOptions { descending: false, nulls_first: true });
     let codec = KeyCodec::new(&Arc::new(Schema::new(vec![Field::new("m", array.data_type().clone(), true)])), &[0]).unwrap();
@@ -199,6 +217,7 @@ fn fixed_size_lists_maps_and_dictionaries_come_back() {
     let plain: ArrayRef = Arc::new(StringArray::from(vec![Some("x"), None, Some("y"), Some("x")]));
     let options = SortOptions { descending: false, nulls_first: true };
     assert_eq!(encode(&array, options).bytes, encode(&plain, options).bytes);
+
     let codec = RowCodec::new(vec![(array.data_type().clone(), options)]).unwrap();
     let keys = encode(&array, options);
     let back = codec.decode((0..4).map(|i| keys.key(i))).unwrap().remove(0);
@@ -214,6 +233,7 @@ fn golden_keys_never_change() {
         Field::new("price", DataType::Float64, true),
         Field::new("total", DataType::Decimal128(10, 2), true),
     ]));
+
     let rows = RecordBatch::try_new(
         schema.clone(),
         vec![
@@ -224,8 +244,10 @@ fn golden_keys_never_change() {
         ],
     )
     .unwrap();
+
     let mut keys = Keys::default();
     KeyCodec::new(&schema, &[0, 1, 2, 3]).unwrap().encode(&rows, &mut keys).unwrap();
+
     let hex = |i: usize| keys.key(i).iter().map(|b| format!("{b:02x}")).collect::<String>();
     assert_eq!(
         hex(0),
@@ -233,12 +255,14 @@ fn golden_keys_never_change() {
                         7fffffffffffffffffffffffffffffff"
             .replace(' ', "")
     );
+
     assert_eq!(
         hex(1),
         "000000000000000000010101610102000140\
                         0fffffffffffff0000000000000000000000000000000000"
             .replace(' ', "")
     );
+
     assert_eq!(hash(b""), 0x2d06_8005_38d3_94c2);
     let mut single = Keys::default();
     KeyCodec::new(&schema, &[0]).unwrap().encode(&rows, &mut single).unwrap();
@@ -277,6 +301,7 @@ fn one_key_for_rows_that_are_all_equal_is_the_key_of_each() {
         (vec![Arc::new(Int64Array::from(vec![5, 5, 5]))], true),
         (vec![day, Arc::new(Int64Array::from(vec![5, 5, 6]))], false),
     ];
+
     for (columns, equal) in cases {
         let fields: Vec<Field> =
             columns.iter().enumerate().map(|(i, c)| Field::new(i.to_string(), c.data_type().clone(), true)).collect();

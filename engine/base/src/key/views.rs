@@ -46,6 +46,7 @@ pub(super) fn write(texts: &StringViewArray, out: &mut [u8], places: &mut [u32])
         let at = *place as usize;
         let length = *view as u32 as usize;
         *place += length as u32 + 2;
+
         match out[at..].first_chunk_mut::<16>() {
             // One store, with no branch on the length. It preserves the following bytes, which may belong to the next row.
             Some(word) if length <= INLINE_BYTES_MAX => {

@@ -32,6 +32,7 @@ pub fn hash(bytes: &[u8]) -> u64 {
             .wrapping_add(folded_product(word(len - 16) ^ SECRET[2], word(len - 8) ^ SECRET[3])),
         _ => return twox_hash::XxHash3_64::oneshot(bytes),
     };
+
     let mixed = (sum ^ (sum >> 37)).wrapping_mul(PRIME_MX1);
     mixed ^ (mixed >> 32)
 }

@@ -78,10 +78,12 @@ mod tests {
         let (a, b) = (slot(0), slot(1));
         assert!(groups.slot("g", 2, 10).is_none() && groups.slot("h", 0, 10).is_none());
         assert_eq!(a.limit_us(), Watermark::MIN.0.saturating_add(10), "nobody has a row yet");
+
         a.publish(Some(Watermark(100)));
         assert_eq!(b.limit_us(), Watermark::MIN.0.saturating_add(10), "b has no row yet");
         b.publish(Some(Watermark(90)));
         assert_eq!((a.limit_us(), b.limit_us()), (100, 100));
+
         b.publish(None);
         assert_eq!(a.limit_us(), 110, "b no longer counts");
         a.publish(None);

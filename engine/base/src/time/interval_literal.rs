@@ -14,6 +14,7 @@ pub fn literal(months: i32, days: i32, micros: i64) -> String {
         (0, 0, micros) if micros != 0 => units.iter().find(|(_, us)| micros % us == 0).map(|(unit, us)| (micros / us, *unit)),
         _ => None,
     };
+
     match one {
         Some((count, unit)) => format!("INTERVAL '{count}' {unit}"),
         None => format!("INTERVAL '{}'", text(months, i64::from(days), micros)),
@@ -30,10 +31,12 @@ pub fn text(months: i32, days: i64, micros: i64) -> String {
             parts.push(format!("{count} {unit}{}", if count.abs() == 1 { "" } else { "s" }));
         }
     };
+
     part(i64::from(months), "month");
     part(days, "day");
     part(micros / (3600 * SECOND_US), "hour");
     part(micros / (60 * SECOND_US) % 60, "minute");
+
     let seconds = micros % (60 * SECOND_US);
     if seconds % SECOND_US == 0 {
         part(seconds / SECOND_US, "second");
@@ -42,5 +45,6 @@ pub fn text(months: i32, days: i64, micros: i64) -> String {
         let fraction = format!("{:06}", (seconds % SECOND_US).abs());
         parts.push(format!("{sign}{}.{} seconds", (seconds / SECOND_US).abs(), fraction.trim_end_matches('0')));
     }
+
     if parts.is_empty() { "0 seconds".to_owned() } else { parts.join(" ") }
 }

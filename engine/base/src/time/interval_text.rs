@@ -29,9 +29,11 @@ fn write(out: &mut String, months: i64, days: i64, time_us: i64) {
             was_negative = value < 0;
         }
     }
+
     if time_us == 0 && out.len() > start {
         return;
     }
+
     let between = if out.len() > start { " " } else { "" };
     let sign = if time_us < 0 {
         "-"
@@ -40,6 +42,7 @@ fn write(out: &mut String, months: i64, days: i64, time_us: i64) {
     } else {
         ""
     };
+
     let time = time_us.unsigned_abs();
     let hour = HOUR_US.unsigned_abs();
     let minute = MINUTE_US.unsigned_abs();
@@ -67,9 +70,11 @@ pub fn with_interval_texts(rows: &RecordBatch) -> Result<RecordBatch> {
         *field = Arc::new(field.as_ref().clone().with_data_type(DataType::Utf8View));
         is_changed = true;
     }
+
     if !is_changed {
         return Ok(rows.clone());
     }
+
     Ok(RecordBatch::try_new(Arc::new(Schema::new(fields)), columns)?)
 }
 
@@ -84,6 +89,7 @@ pub fn texts(spans: &ArrayRef) -> Result<ArrayRef> {
             out.append_null();
             continue;
         }
+
         buffer.clear();
         if let Some(durations) = durations {
             // In a duration, a day is always 24 hours.
@@ -92,8 +98,10 @@ pub fn texts(spans: &ArrayRef) -> Result<ArrayRef> {
             let span = intervals.value(row);
             write(&mut buffer, span.months.into(), span.days.into(), span.nanoseconds / 1000);
         }
+
         out.try_append_value(&buffer)?;
     }
+
     Ok(Arc::new(out.finish()))
 }
 

@@ -127,6 +127,7 @@ impl SplitWatermarks {
     pub fn open(&mut self, split: SplitId) {
         self.occupied = true;
         self.heard_us = self.waited_us;
+
         let opened = &mut self.opened;
         let unread = &mut self.unread;
         let heard_us = self.heard_us;
@@ -144,6 +145,7 @@ impl SplitWatermarks {
         if !self.splits.contains_key(&split) {
             self.open(split);
         }
+
         if let Some(state) = self.splits.get_mut(&split) {
             self.unread -= usize::from(state.is_unread());
             state.active = true;
@@ -200,13 +202,16 @@ impl SplitWatermarks {
             self.reached = Watermark::MAX.0;
             return (Watermark::MAX, false);
         }
+
         if self.unread > 0 {
             return (Watermark(self.reached), false);
         }
+
         let least = self.splits.values().filter(|split| !split.idle).map(|split| split.watermark).min();
         if let Some(least) = least {
             self.reached = self.reached.max(least);
         }
+
         let vacant = self.splits.is_empty() && self.idle_timeout_us.is_none_or(|timeout_us| self.vacant_us < timeout_us);
         let idle = least.is_none() && !vacant;
         (Watermark(self.reached), idle)
@@ -218,6 +223,7 @@ impl SplitWatermarks {
         if starved {
             self.waited_us = self.waited_us.saturating_add(elapsed_us);
         }
+
         if let Some(timeout_us) = self.idle_timeout_us {
             // A small file may be opened, read and finished within one epoch: its rows still count.
             if self.occupied || !self.splits.is_empty() {
@@ -226,6 +232,7 @@ impl SplitWatermarks {
                 self.vacant_us = self.vacant_us.saturating_add(elapsed_us);
             }
             self.occupied = false;
+
             for split in self.splits.values_mut() {
                 if split.active {
                     split.silent_us = 0;
@@ -237,6 +244,7 @@ impl SplitWatermarks {
                 }
             }
         }
+
         let active = self.splits.values_mut().filter_map(|split| std::mem::take(&mut split.active).then_some(split.watermark));
         match (active.filter(|us| *us > Watermark::MIN.0).min(), self.current()) {
             // Splits may deliver rows and turn idle within one epoch. An idle source's watermark is ignored, so their windows
@@ -263,6 +271,7 @@ impl SplitWatermarks {
         if self.finished || self.waited_us < least_us {
             return None;
         }
+
         let last =
             self.splits.iter().filter(|(_, split)| !split.idle).min_by_key(|(id, split)| (split.watermark, split.heard_us, id.0));
         let is_vacant = self.splits.is_empty() && self.idle_timeout_us.is_none_or(|timeout_us| self.vacant_us < timeout_us);
@@ -321,6 +330,7 @@ mod tests {
             source.finish(split);
             assert_eq!(source.cut(1000, false).0, Watermark(us));
         }
+
         source.open(A);
         source.open(B);
         source.advance(A, Some(900));
@@ -335,15 +345,18 @@ mod tests {
             before.advance(split, Some(us));
             before.identify(split, key);
         }
+
         let mut source = SplitWatermarks::new(None);
         source.resume_splits(before.by_key());
         assert_eq!(source.by_key().count(), 3, "a checkpoint may come before the first poll");
+
         for (split, key) in [(B, 70), (A, 80)] {
             source.open(split);
             source.identify(split, key);
         }
         source.forget_unopened();
         assert_eq!((source.current().0, source.by_key().count()), (Watermark(100), 2));
+
         source.advance(A, Some(2000));
         assert_eq!(source.current().0, Watermark(900));
     }
@@ -366,21 +379,26 @@ mod tests {
     fn the_slowest_split_holds_the_watermark_and_unread_ones_hold_it_at_the_start() {
         let mut source = SplitWatermarks::new(None);
         assert_eq!(source.current(), (Watermark::MIN, false), "no split is known yet");
+
         source.open(A);
         source.open(B);
         source.advance(A, Some(100));
         assert_eq!(source.current(), (Watermark::MIN, false), "B is unread");
+
         source.advance(B, Some(40));
         source.advance(A, Some(90));
         source.advance(A, None);
         assert_eq!(source.current(), (Watermark(40), false));
+
         source.finish(B);
         assert_eq!(source.current(), (Watermark(100), false), "a running maximum, of A alone");
         source.open(B);
         assert_eq!(source.current(), (Watermark(100), false), "never back for a split that joins later");
+
         source.advance(B, Some(50));
         source.advance(A, Some(200));
         assert_eq!(source.current(), (Watermark(100), false));
+
         source.finish_all();
         assert_eq!(source.current(), (Watermark::MAX, false));
         assert_eq!(source.counts(), (3, 3));
@@ -392,10 +410,12 @@ mod tests {
         source.open(A);
         source.rest(A);
         assert_eq!(source.current(), (Watermark::MIN, true), "unread, and nobody waits for it");
+
         source.advance(B, Some(30));
         assert_eq!(source.current(), (Watermark(30), false));
         source.advance(A, Some(10));
         assert_eq!(source.current(), (Watermark(30), false), "never back");
+
         source.advance(B, Some(50));
         assert_eq!(source.current(), (Watermark(30), false), "A counts again");
         source.rest(A);
@@ -418,6 +438,7 @@ mod tests {
         let mut source = SplitWatermarks::new(None);
         source.advance(A, Some(10));
         source.catch_up(B);
+
         for step in 2..5 {
             source.advance(A, Some(10 * i64::from(step)));
             source.catch_up(SplitId(step + 1));
@@ -432,25 +453,31 @@ mod tests {
         let silent = |split, for_us| Some(Silent { split, for_us });
         source.cut(100, true);
         assert_eq!((source.silent(100), source.silent(101)), (silent(None, 100), None), "no split has come");
+
         source.open(A);
         source.open(B);
         source.advance(A, Some(10));
         source.advance(B, Some(20));
+
         for _ in 0..3 {
             source.advance(B, Some(30));
             source.cut(100, true);
         }
         assert_eq!((source.silent(200), source.quiet_us()), (silent(Some(A), 300), 100));
+
         source.cut(1000, false);
         assert_eq!(source.silent(200), silent(Some(A), 300), "a reader that was busy says nothing of its splits");
         source.advance(A, Some(25));
         assert_eq!(source.silent(200), None, "A is behind, but speaks");
+
         source.advance(A, Some(40));
         source.cut(300, true);
         assert_eq!(source.silent(200), silent(Some(B), 400), "now B is the last");
+
         source.finish(A);
         source.finish(B);
         assert_eq!(source.silent(1), None);
+
         source.cut(100, true);
         assert_eq!(source.silent(1), silent(None, 100), "more may come");
         source.finish_all();
@@ -461,6 +488,7 @@ mod tests {
         source.cut(100, true);
         source.cut(100, true);
         assert_eq!(source.silent(100), silent(Some(A), 200));
+
         source.cut(100, true);
         assert_eq!(source.silent(100), None, "it is idle and holds nobody");
     }
@@ -469,15 +497,18 @@ mod tests {
     fn splits_beyond_the_limit_are_held_and_their_silence_does_not_count() {
         let mut source = SplitWatermarks::new(Some(100));
         assert!(!source.hold_beyond(0) && !source.is_held(), "there is no split");
+
         source.advance(A, Some(60));
         source.advance(B, Some(40));
         assert!(source.hold_beyond(50) && !source.hold_beyond(50), "told once");
         assert_eq!((source.held(), source.is_held()), (vec![A], false));
+
         source.cut(100, true);
         for _ in 0..3 {
             source.advance(B, Some(45));
             source.cut(100, true);
         }
+
         assert!(source.hold_beyond(30) && source.is_held());
         assert!(source.hold_beyond(i64::MAX) && source.held().is_empty());
         assert_eq!(source.cut(50, true), (Watermark(45), false), "A was held, not idle");
@@ -488,24 +519,30 @@ mod tests {
         let mut source = SplitWatermarks::new(Some(250));
         source.advance(A, Some(10));
         source.advance(B, Some(20));
+
         for _ in 0..3 {
             source.advance(B, Some(300));
             assert_eq!(source.cut(100, true).0, Watermark(10));
         }
         source.advance(B, Some(400));
         assert_eq!(source.cut(100, false), (Watermark(10), false), "held back: that time does not count");
+
         source.advance(B, Some(500));
         assert_eq!(source.cut(100, true), (Watermark(500), false), "A was silent for 300 µs");
+
         for _ in 0..2 {
             assert!(!source.cut(100, true).1);
         }
         assert_eq!(source.cut(100, true), (Watermark(500), true), "all are idle: the last value is kept");
+
         source.advance(A, Some(30));
         assert_eq!(source.cut(100, true), (Watermark(500), false), "A counts again, and the watermark does not go back");
+
         source.finish(A);
         source.finish(B);
         assert_eq!(source.cut(200, true), (Watermark(500), false), "others may join");
         assert_eq!(source.cut(200, true), (Watermark(500), true));
+
         source.open(A);
         assert_eq!(source.cut(200, true), (Watermark(500), false));
     }

@@ -53,6 +53,7 @@ impl Zone {
         if ["UTC", "GMT", "Z", "UT"].iter().any(|name| text.eq_ignore_ascii_case(name)) {
             return Some(Self::UTC);
         }
+
         let difference = ["UTC", "GMT", "UT"]
             .iter()
             .find(|name| text.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name)))
@@ -60,6 +61,7 @@ impl Zone {
         if let Some(seconds) = difference_seconds(difference) {
             return Some(Self::Fixed(seconds));
         }
+
         let found = match text.parse::<Tz>() {
             Ok(zone) => zone,
             Err(_) => *chrono_tz::TZ_VARIANTS.iter().find(|zone| zone.name().eq_ignore_ascii_case(text))?,
@@ -96,10 +98,12 @@ impl Zone {
     #[must_use]
     pub fn steady_ahead_us(self, period_us: i64) -> Option<i64> {
         let Self::Named(_) = self else { return Some(self.ahead_us(0).rem_euclid(period_us)) };
+
         const FROM_US: i64 = 946_684_800 * SECOND_US;
         const UNTIL_US: i64 = 2_208_988_800 * SECOND_US;
         // No change of a clock was ever reverted within a week.
         const WEEK_US: i64 = 7 * 86_400 * SECOND_US;
+
         let steady = self.ahead_us(FROM_US).rem_euclid(period_us);
         let mut instant_us = FROM_US;
         while instant_us < UNTIL_US {
@@ -108,6 +112,7 @@ impl Zone {
             }
             instant_us += WEEK_US;
         }
+
         Some(steady)
     }
 
@@ -127,8 +132,10 @@ impl Zone {
     fn instant_of(self, clock_us: i64, choose: fn(i64, i64) -> i64) -> Option<i64> {
         let Self::Named(zone) = self else { return clock_us.checked_sub(self.ahead_us(0)) };
         let ahead = |offset: chrono_tz::TzOffset| i64::from(offset.fix().local_minus_utc()) * SECOND_US;
+
         // Search for the last valid local time before `clock_us`: the largest gap on record is a day.
         const QUARTER_US: i64 = 900 * SECOND_US;
+
         let mut shown_us = clock_us;
         for _ in 0..=100 {
             match zone.offset_from_local_datetime(&clamped(shown_us)) {
@@ -138,6 +145,7 @@ impl Zone {
                 LocalResult::None => shown_us = shown_us.checked_sub(QUARTER_US)?,
             }
         }
+
         None
     }
 }
@@ -158,9 +166,11 @@ fn difference_seconds(text: &str) -> Option<i32> {
         b'-' => (-1, &text[1..]),
         _ => return None,
     };
+
     let number = |digits: &str| -> Option<i32> {
         (matches!(digits.len(), 1 | 2) && digits.bytes().all(|b| b.is_ascii_digit())).then(|| digits.parse().ok()).flatten()
     };
+
     let mut parts = rest.split(':');
     let first = parts.next()?;
     let (hours, mut minutes) = match first.len() {
@@ -173,6 +183,7 @@ fn difference_seconds(text: &str) -> Option<i32> {
         }
         minutes = number(more)?;
     }
+
     let seconds = parts.next().map_or(Some(0), number)?;
     let total = hours * 3600 + minutes * 60 + seconds;
     (parts.next().is_none() && minutes < 60 && seconds < 60 && total <= OFFSET_SECONDS_MAX).then_some(sign * total)
@@ -247,6 +258,7 @@ mod tests {
         ] {
             assert_eq!(Zone::parse(text).map(|zone| zone.to_string()).as_deref(), Some(shown), "{text}");
         }
+
         for text in ["", "Berlin", "Europe/Nowhere", "+19", "+1:2:3:4", "+02:60", "02:00", "+é", "GMT+", "+12345"] {
             assert_eq!(Zone::parse(text), None, "{text}");
         }
@@ -257,12 +269,15 @@ mod tests {
         let berlin = Zone::parse("Europe/Berlin").unwrap();
         assert_eq!(berlin.clock_us(us("2024-07-01T10:00:00Z")), Some(us("2024-07-01T12:00:00Z")));
         assert_eq!(berlin.instant_us(us("2024-07-01T12:00:00Z")), Some(us("2024-07-01T10:00:00Z")));
+
         // 02:30 didn't exist on 2024-03-31: 03:30 summer time, 01:30 UTC.
         assert_eq!(berlin.instant_us(us("2024-03-31T02:30:00Z")), Some(us("2024-03-31T01:30:00Z")));
         assert_eq!(berlin.last_instant_us(us("2024-03-31T02:30:00Z")), Some(us("2024-03-31T01:30:00Z")));
+
         // 02:30 occurred twice on 2024-10-27: first in summer time.
         assert_eq!(berlin.instant_us(us("2024-10-27T02:30:00Z")), Some(us("2024-10-27T00:30:00Z")));
         assert_eq!(berlin.last_instant_us(us("2024-10-27T02:30:00Z")), Some(us("2024-10-27T01:30:00Z")));
+
         // Samoa skipped a day.
         let apia = Zone::parse("Pacific/Apia").unwrap();
         assert_eq!(apia.instant_us(us("2011-12-30T12:00:00Z")), Some(us("2011-12-30T22:00:00Z")));
@@ -293,6 +308,7 @@ mod tests {
                 instant += 6_523_000_000;
             }
         }
+
         for extreme in [i64::MIN, i64::MAX, i64::MIN + 1, 0] {
             let zone = Zone::parse("Asia/Tokyo").unwrap();
             let _may_be_out_of_range = (zone.clock_us(extreme), zone.instant_us(extreme));

@@ -130,6 +130,7 @@ impl SinkWriter for BlackholeWriter {
             None => count as i64,
             Some(kinds) => kinds.iter().map(|kind| sign(*kind)).sum(),
         };
+
         let Some(digests) = &mut self.digests else { return Ok(()) };
         let rows = digests.of(changes.rows.columns(), count).map_err(Diagnostic::internal)?;
         let wide = |lanes: &[u64; 2]| u128::from(lanes[0]) | u128::from(lanes[1]) << 64;
@@ -229,6 +230,7 @@ mod tests {
             write(&sink, &[inserted(ids)]);
             digests.push(total("others").unwrap().digest);
         }
+
         let count = digests.len();
         digests.sort_unstable();
         digests.dedup();
@@ -243,6 +245,7 @@ mod tests {
             write(&sink, &[Changes { rows, kinds: None }]);
             total(table).unwrap().digest
         };
+
         let texts = ["short", "longer than a view holds inside"];
         assert_eq!(
             of("views", Arc::new(StringViewArray::from_iter_values(texts))),

@@ -66,11 +66,13 @@ impl Blocks {
         let stride = self.inherited.last_mut().unwrap_or(&mut self.own);
         let rows = stride.next..stride.block_end.min(end).min(stride.next.saturating_add(rows_max)).max(stride.next);
         stride.next = rows.end;
+
         if stride.next == stride.block_end {
             stride.next += stride.gap;
             stride.block_end = stride.next + self.block_rows;
             self.order_inherited();
         }
+
         rows
     }
 
@@ -109,14 +111,17 @@ fn read(position: &Position, block_rows: u64) -> Result<Stored> {
 pub fn redistribute(positions: &[Position], block_rows: u64, cores: usize) -> Result<Vec<Position>> {
     let old = positions.iter().map(|position| read(position, block_rows)).collect::<Result<Vec<_>>>()?;
     let gap = (old.len() as u64).saturating_sub(1) * block_rows;
+
     // Where the last block that a core has begun ends. After a rescale that is at least where the inherited strides end.
     let begun = |of: &Stored| if of.next + block_rows == of.block_end { of.next.saturating_sub(gap) } else { of.block_end };
     let end = old.iter().map(begun).max().unwrap_or(0);
+
     let mut left = Vec::new();
     for Stored { next, block_end, inherited, .. } in old {
         left.extend(inherited);
         left.extend((next < end).then_some(Stride { next, block_end, gap, end }));
     }
+
     let paced_from = Some(left.iter().map(|stride| stride.next).fold(end, u64::min));
     let position = |core: usize| {
         let next = end + core as u64 * block_rows;
@@ -154,20 +159,24 @@ mod tests {
                 let cores = counts.len();
                 let resumed = (!positions.is_empty()).then(|| redistribute(&positions, BLOCK_ROWS, cores).unwrap());
                 positions.clear();
+
                 for (core, count) in counts.into_iter().enumerate() {
                     let mut blocks = blocks(core, cores);
                     let mut rows = Vec::new();
                     if let Some(resumed) = &resumed {
                         blocks.resume(&resumed[core]).unwrap();
                     }
+
                     while (rows.len() as u64) < count && blocks.next() < ROWS {
                         rows.extend(blocks.take(3.min(count - rows.len() as u64), ROWS));
                     }
                     prop_assert!(rows.is_sorted());
+
                     all.extend(rows);
                     positions.push(Position::from([blocks.entry()]));
                 }
             }
+
             all.sort_unstable();
             prop_assert_eq!(all, Vec::from_iter(0..ROWS));
         }
@@ -180,6 +189,7 @@ mod tests {
         for cores in [7, 3, 5, 1] {
             positions = redistribute(&positions, BLOCK_ROWS, cores).unwrap();
         }
+
         let mut only = blocks(0, 1);
         only.resume(&positions[0]).unwrap();
         assert_eq!((only.inherited.len(), only.paced_from), (2, 4));

@@ -35,6 +35,7 @@ fn plan(table: &TableSpec<'_>) -> Result<SinkRef> {
     let prefix = table.options.text("print-identifier").map(|id| format!("{id}> ")).unwrap_or_default();
     let stderr = table.options.bool("standard-error")?.unwrap_or(false);
     let open: OpenOutput = if stderr { || Box::new(io::stderr()) } else { || Box::new(io::stdout()) };
+
     Ok(Arc::new(PrintSink {
         name: table.name.to_owned(),
         prefix,
@@ -126,6 +127,7 @@ impl PrintWriter {
             self.text.clear();
             return Ok(());
         }
+
         // One call for whole lines: stdout and stderr hold their lock from its beginning to its end.
         let written = chunks_of_lines(&self.text, self.write_bytes_max).try_for_each(|chunk| self.output.write_all(chunk));
         match written.and_then(|()| self.output.flush()) {
@@ -136,6 +138,7 @@ impl PrintWriter {
             }
             Err(e) => return Err(Diagnostic::new(Code::SinkUnavailable, format!("table `{}`: cannot print: {e}", self.table))),
         }
+
         self.text.clear();
         Ok(())
     }
@@ -146,6 +149,7 @@ impl SinkWriter for PrintWriter {
         if self.closed.load(Ordering::Relaxed) {
             return Ok(());
         }
+
         let rows = with_interval_texts(&changes.rows).map_err(Diagnostic::internal)?;
         let columns = formatters(&rows)?;
         for row in 0..changes.rows.num_rows() {
@@ -154,12 +158,14 @@ impl SinkWriter for PrintWriter {
             self.text.extend_from_slice(self.prefix.as_bytes());
             self.text.extend_from_slice(kind.short().as_bytes());
             self.text.push(b'[');
+
             for (i, column) in columns.iter().enumerate() {
                 if i > 0 {
                     self.text.extend_from_slice(b", ");
                 }
                 write!(self.text, "{}", column.value(row)).map_err(Diagnostic::internal)?;
             }
+
             // Keep each row on one line, even if a string contains a line break.
             for i in (start..self.text.len()).rev() {
                 let escape: &[u8] = match self.text[i] {
@@ -169,11 +175,13 @@ impl SinkWriter for PrintWriter {
                 };
                 self.text.splice(i..=i, escape.iter().copied());
             }
+
             self.text.extend_from_slice(b"]\n");
             if self.text.len() >= Self::TEXT_BYTES_MAX {
                 self.flush()?;
             }
         }
+
         self.flush()
     }
 
@@ -241,6 +249,7 @@ mod tests {
             closed: Arc::default(),
             has_peers: AtomicBool::new(false),
         };
+
         let schema = Arc::new(arrow::datatypes::Schema::empty());
         let writer = sink.open(CoreInit { core: CoreId(0), cores: 1 }, schema, ChangelogMode::Retract).unwrap();
         (sink, writer)
@@ -251,6 +260,7 @@ mod tests {
             Arc::new(Field::new("x", DataType::Int64, true)),
             Arc::new(Int64Array::from(vec![Some(7), None, Some(9)])) as ArrayRef,
         )]);
+
         let lists = ListArray::from_iter_primitive::<Int32Type, _, _>([Some(vec![Some(1), None]), None, Some(vec![])]);
         let times = TimestampMicrosecondArray::from(vec![1_700_000_000_123_000, 0, 1_000_000]);
         let rows = RecordBatch::try_from_iter_with_nullable([
@@ -270,6 +280,7 @@ mod tests {
         writer.write(Epoch(1), &changes()).unwrap();
         writer.end_epoch(Epoch(1)).unwrap();
         writer.finish().unwrap();
+
         let written = WRITTEN.lock().unwrap();
         let expected = "out> +I[1, a, b, 2023-11-14 22:13:20.123, {x: 7}, [1, null]]\n\
                         out> +U[2, null, 1970-01-01 00:00:00, {x: null}, null]\n\
@@ -314,9 +325,11 @@ mod tests {
                 partitioned_by: vec![],
                 options: &options,
             };
+
             let planned = plan(&table).map(|sink| format!("{sink:?}"));
             (planned, options.finish(SPEC.options))
         };
+
         let (planned, rest) = plan_with(&[("print-identifier", "job1"), ("standard-error", "TRUE")]);
         assert!(planned.unwrap().contains("prefix: \"job1> \""));
         assert!(rest.is_ok());

@@ -98,6 +98,7 @@ mod tests {
                     equal[bit] += ((word ^ next) >> bit & 1) as u32;
                 }
             }
+
             // Five standard deviations of a fair coin thrown 20 000 times are 354.
             for bit in 0..64 {
                 assert!(set[bit].abs_diff(n as u32 / 2) < 354, "stream {stream}, bit {bit}: set {} times", set[bit]);

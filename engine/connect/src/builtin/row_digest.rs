@@ -53,6 +53,7 @@ impl RowDigests {
     pub fn of(&mut self, columns: &[ArrayRef], rows: usize) -> Result<&[[u64; 2]], ArrowError> {
         self.lanes.clear();
         self.lanes.resize(rows, SEED);
+
         for (column, converter) in columns.iter().zip(&self.converters) {
             match converter {
                 None => fold_column(&mut self.lanes, column)?,
@@ -64,6 +65,7 @@ impl RowDigests {
                 }
             }
         }
+
         Ok(&self.lanes)
     }
 }
@@ -103,6 +105,7 @@ fn fold_column(lanes: &mut [[u64; 2]], column: &ArrayRef) -> Result<(), ArrowErr
             fold_rows(lanes, column, |row| values[row] as u64);
         }};
     }
+
     match column.data_type() {
         DataType::Boolean => {
             let values = column.as_boolean().values();
@@ -140,6 +143,7 @@ fn fold_column(lanes: &mut [[u64; 2]], column: &ArrayRef) -> Result<(), ArrowErr
         }
         other => return Err(ArrowError::NotYetImplemented(format!("a digest of {other}"))),
     }
+
     Ok(())
 }
 
@@ -182,6 +186,7 @@ mod tests {
         let plain: ArrayRef = Arc::new(StringArray::from_iter_values(texts));
         assert_eq!(digests(std::slice::from_ref(&view)), digests(&[plain]));
         assert_eq!(digests(std::slice::from_ref(&view))[1..], digests(&[view.slice(1, 2)])[..]);
+
         let long: ArrayRef = Arc::new(Int64Array::from(vec![1, 2, 3]));
         let time: ArrayRef = Arc::new(TimestampMicrosecondArray::from(vec![1, 2, 3]));
         assert_eq!(digests(std::slice::from_ref(&long))[2..], digests(&[time.slice(2, 1)])[..]);
@@ -192,6 +197,7 @@ mod tests {
     fn nulls_zeros_and_nested_values_are_told_apart() {
         let floats: ArrayRef = Arc::new(Float64Array::from(vec![Some(0.0), Some(-0.0), None, Some(f64::NAN)]));
         assert_eq!(digests(&[floats]).into_iter().collect::<HashSet<_>>().len(), 4);
+
         let lists: ArrayRef = Arc::new(ListArray::from_iter_primitive::<Int64Type, _, _>(vec![
             Some(vec![Some(1), Some(2)]),
             Some(vec![Some(1)]),

@@ -29,6 +29,7 @@ impl Nulls {
         if mask == 0 {
             return;
         }
+
         let word = first / 64;
         let bits = u128::from(mask) << (first % 64);
         if self.0.len() < word + 2 {
@@ -140,6 +141,7 @@ impl Texts {
             };
             return;
         }
+
         let block = self.block_for(length);
         let start = block.len();
         match rest.first_chunk::<PIECE_BYTES>() {
@@ -149,6 +151,7 @@ impl Texts {
             }
             _ => block.extend_from_slice(&rest[..length]),
         }
+
         self.set_written(row, start);
     }
 
@@ -187,6 +190,7 @@ impl Texts {
             self.block.shrink_to_fit();
         }
         self.replace_block(0);
+
         let nulls = self.nulls.finish(self.views.len());
         let views = take_and_reserve(&mut self.views).into();
         let buffers = std::mem::take(&mut self.full);

@@ -49,6 +49,7 @@ pub fn check_type(field: &Field, nested: bool) -> Result<()> {
         )
         .hint("use the 'json' or 'parquet' format, or select its fields"));
     }
+
     Ok(())
 }
 
@@ -152,6 +153,7 @@ impl Cells {
         if self.is_null(row) {
             return out.push_str("null");
         }
+
         match &self.kind {
             CellsKind::Null => out.push_str("null"),
             CellsKind::Bool(_) | CellsKind::Int(_) | CellsKind::Uint(_) | CellsKind::Decimal(..) => {
@@ -197,6 +199,7 @@ impl Cells {
                     out.push(':');
                     values.write_json(i, standard, ignore_nulls, out);
                 }
+
                 out.push('}');
             }
         }
@@ -223,6 +226,7 @@ pub fn write_json_object(
         out.push_str(name);
         cell.write_json(row, standard, ignore_nulls, out);
     }
+
     out.push('}');
 }
 
@@ -233,6 +237,7 @@ pub fn row_json<'a>(columns: impl Iterator<Item = (&'a Field, &'a ArrayRef)>, ro
     for (field, column) in columns {
         let value = value_json(field, column, row);
         let name = json_name(field.name());
+
         // The comma, the bracket, and a cut value of nothing but `…` in quotes.
         let Some(room) = bytes_max.checked_sub(out.len() + name.len() + 7) else { break };
         if out.len() > 1 {
@@ -243,11 +248,13 @@ pub fn row_json<'a>(columns: impl Iterator<Item = (&'a Field, &'a ArrayRef)>, ro
             out.push_str(&value);
             continue;
         }
+
         // An escape may take six bytes.
         let start = value.strip_prefix('"').unwrap_or(&value);
         let cut = format!("{}…", &start[..start.floor_char_boundary(room / 6)]);
         write_json_string(&cut, &mut out);
     }
+
     out.push('}');
     out
 }
@@ -256,6 +263,7 @@ pub fn row_json<'a>(columns: impl Iterator<Item = (&'a Field, &'a ArrayRef)>, ro
 fn value_json(field: &Field, column: &ArrayRef, row: usize) -> String {
     let mut out = String::new();
     let row = arrow::array::UInt32Array::from_value(u32::try_from(row).unwrap_or(u32::MAX), 1);
+
     // Extract the value first: the conversions below process whole columns.
     let Ok(alone) = arrow::compute::take(column, &row, None) else { return "null".to_owned() };
     let readable = super::columns::Column::new(&std::sync::Arc::new(field.clone())).and_then(|_| Cells::new(field, &alone));
@@ -267,6 +275,7 @@ fn value_json(field: &Field, column: &ArrayRef, row: usize) -> String {
             write_json_string(&text.unwrap_or_else(|_| "?".to_owned()), &mut out);
         }
     }
+
     out
 }
 
@@ -301,6 +310,7 @@ pub fn write_json_string(text: &str, out: &mut String) {
         if byte >= 0x20 && byte != b'"' && byte != b'\\' {
             continue;
         }
+
         out.push_str(&text[start..i]);
         start = i + 1;
         match byte {
@@ -312,6 +322,7 @@ pub fn write_json_string(text: &str, out: &mut String) {
             other => write_infallibly(out, format_args!("\\u{other:04x}")),
         }
     }
+
     out.push_str(&text[start..]);
     out.push('"');
 }
@@ -349,10 +360,12 @@ mod tests {
             ("text", Arc::new(texts)),
             ("lasted", Arc::new(DurationSecondArray::from(vec![Some(5), None, Some(7)]))),
         ];
+
         let batch = RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(n, c)| (n, c, true))).unwrap();
         let read = |row, max| serde_json::from_str::<serde_json::Value>(&shown(&batch, row, max)).unwrap();
         assert_eq!(read(0, 1000)["text"], "a\"b\n");
         assert_eq!(shown(&batch, 1, 1000), r#"{"id":2,"text":null,"lasted":null}"#);
+
         for max in [12, 40, 100, 1000, 16384] {
             assert!(shown(&batch, 2, max).len() <= max, "{max}");
             assert!(read(2, max).is_object());

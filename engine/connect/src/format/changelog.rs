@@ -44,6 +44,7 @@ pub(super) fn members<'a, const N: usize>(
         scanner.skip(0, scratch)?;
         return flaw(Code::BadRecord, "the record is not a JSON object");
     }
+
     let mut is_first = scanner.open(b'{', 0)?;
     while scanner.next_item(b'}', &mut is_first)? {
         let name = scanner.name(scratch)?;
@@ -55,6 +56,7 @@ pub(super) fn members<'a, const N: usize>(
             return flaw(Code::BadRecord, "duplicate field in the envelope");
         }
     }
+
     scanner.end()?;
     // `null` and absent mean the same in these envelopes.
     Ok(found.map(|value| value.filter(|v| *v != "null")))
@@ -85,6 +87,7 @@ impl LineDecoder for ChangelogLines {
             }
             None => return flaw(Code::BadRecord, "the record has no 'op'"),
         };
+
         let Some(data) = data else { return flaw(Code::BadRecord, "the record has no 'data'") };
         self.reader.record(data)?;
         weights.push(weight);
@@ -131,6 +134,7 @@ impl Encoder for DebeziumEncoder {
                 (Some(_), None) => "d",
                 (None, _) => "c",
             };
+
             line.clear();
             for (name, image) in [("{\"before\":", before), (",\"after\":", after)] {
                 line.push_str(name);
@@ -139,11 +143,13 @@ impl Encoder for DebeziumEncoder {
                     None => line.push_str("null"),
                 }
             }
+
             line.push_str(",\"op\":\"");
             line.push_str(op);
             line.push_str("\"}\n");
             out.extend_from_slice(line.as_bytes());
         }
+
         Ok(())
     }
 }
@@ -171,6 +177,7 @@ impl Encoder for ChangelogEncoder {
             line.push_str("\"}\n");
             out.extend_from_slice(line.as_bytes());
         }
+
         Ok(())
     }
 }

@@ -161,6 +161,7 @@ impl Column {
                 if key.data_type().is_nested() {
                     return Err(unsupported(field));
                 }
+
                 Kind::Map {
                     entries: Arc::clone(entries),
                     keys: Box::new(Self::new(key)?),
@@ -180,6 +181,7 @@ impl Column {
     #[allow(clippy::len_without_is_empty)]
     pub fn len(&self) -> usize {
         use arrow::array::ArrayBuilder as _;
+
         match &self.kind {
             Kind::Bool(b) => b.len(),
             Kind::I8(b) => b.len(),
@@ -242,6 +244,7 @@ impl Column {
         if self.field.is_nullable() {
             return self.append_null();
         }
+
         match &mut self.kind {
             Kind::Bool(b) => b.append_value(false),
             Kind::I8(b) => b.append_value(0),
@@ -301,6 +304,7 @@ impl Column {
                 $b.append_value(scalar::parse_integer(text)?.try_into().map_err(|_| Misfit::Range)?)
             };
         }
+
         match &mut self.kind {
             // PostgreSQL writes a letter.
             Kind::Bool(b) => b.append_value(match text {
@@ -346,6 +350,7 @@ impl Column {
             }
             Kind::Null(_) | Kind::List { .. } | Kind::Struct { .. } | Kind::Map { .. } => return Err(Misfit::Type),
         }
+
         Ok(())
     }
 
@@ -486,6 +491,7 @@ impl FieldSet {
         for column in &self.columns {
             is_partial |= column.len() > self.rows;
         }
+
         if is_partial {
             for column in &mut self.columns {
                 if column.len() == self.rows {
@@ -494,6 +500,7 @@ impl FieldSet {
             }
             self.rows += 1;
         }
+
         self.dead.extend(from..self.rows);
     }
 
@@ -516,6 +523,7 @@ impl FieldSet {
         let rows = alive.as_ref().map_or(self.rows, BooleanArray::true_count);
         self.rows = 0;
         self.dead.clear();
+
         let arrays = self.columns.iter_mut().map(|column| {
             let array = column.finish()?;
             match &alive {
@@ -523,6 +531,7 @@ impl FieldSet {
                 None => Ok(array),
             }
         });
+
         let arrays = arrays.collect::<std::result::Result<Vec<_>, _>>();
         arrays
             .and_then(|arrays| {

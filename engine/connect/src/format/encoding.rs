@@ -71,12 +71,14 @@ fn unmarked_utf16(head: &[u8]) -> Option<Charset> {
         second += usize::from(pair[1] == 0);
         all += 1;
     }
+
     let is_often = |many: usize, few: usize| many > 8 * few && many * 8 >= all;
     let encoding = match (is_often(second, first), is_often(first, second)) {
         (true, _) => UTF_16LE,
         (_, true) => UTF_16BE,
         _ => return None,
     };
+
     // The last character may be cut in two.
     let whole = &head[..head.len().saturating_sub(4) / 2 * 2];
     encoding.decode_without_bom_handling_and_without_replacement(whole).map(|_| Charset::Listed(encoding))
@@ -105,6 +107,7 @@ pub(crate) fn foreign(head: &[u8]) -> Option<(&'static str, &'static str)> {
         (b"Obj\x01", "is an Avro file", "convert it to JSON or CSV, and keep its name"),
         (b"%PDF-", "is a PDF", "export the table as CSV, and keep the file's name"),
     ];
+
     KINDS.iter().find(|(magic, ..)| head.starts_with(magic)).map(|(_, what, instead)| (*what, *instead))
 }
 
@@ -148,6 +151,7 @@ impl Recoder {
                 begun.extend_from_slice(bytes);
                 let units = begun.chunks_exact(4);
                 let rest = units.remainder().to_vec();
+
                 let mut filled = 0;
                 for unit in units {
                     let unit = [unit[0], unit[1], unit[2], unit[3]];
@@ -156,6 +160,7 @@ impl Recoder {
                         take(&mut piece[..filled]);
                         filled = 0;
                     }
+
                     match char::from_u32(number) {
                         Some(c) => filled += c.encode_utf8(&mut piece[filled..]).len(),
                         None => {
@@ -164,6 +169,7 @@ impl Recoder {
                         }
                     }
                 }
+
                 take(&mut piece[..filled]);
                 if is_last && !rest.is_empty() {
                     take(&mut Self::BAD.to_vec());
@@ -186,6 +192,7 @@ pub(crate) fn plain_line_ends(text: &mut [u8], was_return: &mut bool) -> usize {
             kept += 1;
         }
     }
+
     kept
 }
 
@@ -214,14 +221,17 @@ pub(super) fn not_utf8(record: &[u8]) -> String {
         sound += chunk.valid().chars().filter(|c| !c.is_ascii()).count();
         unsound += usize::from(!chunk.invalid().is_empty());
     }
+
     let charset = likely(record);
     if sound > unsound && matches!(charset, Charset::Listed(encoding) if encoding.is_single_byte()) {
         return format!("{place}; the rest of the line is UTF-8, so correct this line");
     }
+
     let name = charset.name();
     // One letter is often the same in both.
     let or_else =
         if charset == Charset::Listed(encoding_rs::WINDOWS_1252) { " (for Central European files: 'windows-1250')" } else { "" };
+
     format!(
         "{place}; it looks like {name}: if the whole file uses that encoding, set 'encoding' = '{name}'{or_else} on the table"
     )
@@ -242,6 +252,7 @@ pub fn text_of(bytes: Vec<u8>) -> Result<String, NoText> {
     if let Some((what, _)) = foreign(&bytes) {
         return Err(NoText { what: what.to_owned(), hint: "provide plain text in UTF-8".to_owned() });
     }
+
     let (charset, mark) = Charset::of_head(&bytes, None);
     let text = if charset == Charset::UTF_8 {
         let mut bytes = bytes;
@@ -253,6 +264,7 @@ pub fn text_of(bytes: Vec<u8>) -> Result<String, NoText> {
         Recoder::new(charset).recode(&bytes[mark..], true, &mut piece, |decoded| text.extend_from_slice(decoded));
         text
     };
+
     String::from_utf8(text).map_err(|error| {
         let good = error.utf8_error().valid_up_to();
         let text = error.as_bytes();
@@ -285,6 +297,7 @@ mod tests {
             }
             bytes
         };
+
         match width {
             2 => text.encode_utf16().flat_map(|unit| order(unit.to_le_bytes().to_vec())).collect(),
             _ => text.chars().flat_map(|c| order(u32::from(c).to_le_bytes().to_vec())).collect(),
@@ -296,9 +309,11 @@ mod tests {
         let text = "SELECT 'Zürich', '東京', '😀' -- ß\nFROM t;\n";
         assert_eq!(text_of(text.into()).unwrap(), text);
         assert_eq!(text_of(format!("\u{feff}{text}").into()).unwrap(), text);
+
         for (width, is_big) in [(2, false), (2, true), (4, false), (4, true)] {
             assert_eq!(text_of(wide(&format!("\u{feff}{text}"), width, is_big)).unwrap(), text, "{width} {is_big}");
         }
+
         assert_eq!(text_of(wide(text, 2, false)).unwrap(), text, "without a mark");
         assert_eq!(text_of(wide(text, 2, true)).unwrap(), text, "without a mark");
         assert_eq!(text_of(Vec::new()).unwrap(), "");
@@ -340,6 +355,7 @@ mod tests {
         ] {
             assert_eq!(likely(&record(charset, text)).name(), charset, "{text}");
         }
+
         let told = not_utf8(b"3,Z\xFCrich");
         assert!(told.contains("byte 0xFC at column 4; it looks like windows-1252") && told.contains("'windows-1250'"), "{told}");
         assert!(

@@ -117,17 +117,21 @@ impl<D: Enveloped> LineDecoder for WithMetadata<D> {
         if self.columns.is_empty() {
             return Ok(rows);
         }
+
         let all = std::mem::take(&mut self.envelopes);
         let indexes = alive.map_or_else(|| (0..rows.num_rows()).collect(), |alive| Vec::from_iter(alive.values().set_indices()));
+
         // Each remaining row was appended by a record that succeeded, so an envelope precedes it.
         let of_rows: Vec<&Envelope> =
             indexes.iter().map(|row| &all[all.partition_point(|(first, _)| first <= row) - 1].1).collect();
+
         let mut fields = rows.schema().fields().to_vec();
         let mut columns = rows.columns().to_vec();
         for (field, key) in &self.columns {
             fields.push(field.clone());
             columns.push(column(field, key, &of_rows).map_err(Diagnostic::internal)?);
         }
+
         RecordBatch::try_new(Arc::new(Schema::new(fields)), columns).map_err(Diagnostic::internal)
     }
 }

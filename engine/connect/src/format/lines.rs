@@ -133,6 +133,7 @@ impl<D: LineDecoder> LineFramer<D> {
             }
             self.decode(line);
         }
+
         self.line += 1;
     }
 
@@ -149,6 +150,7 @@ impl<D: LineDecoder> LineFramer<D> {
             self.weights.resize(self.decoder.fields().rows(), 0);
             self.reject(*flaw, line);
         }
+
         self.lines.resize(self.weights.len(), self.line as i64);
     }
 
@@ -162,6 +164,7 @@ impl<D: LineDecoder> LineFramer<D> {
             self.line += 1;
             return;
         }
+
         let mut carry = std::mem::take(&mut self.carry);
         carry.extend_from_slice(rest);
         self.line(&carry);
@@ -213,6 +216,7 @@ impl<D: LineDecoder> Decoder for LineFramer<D> {
                 None => return self.carry_on(block),
             }
         }
+
         let end = memchr::memrchr(b'\n', block).map_or(0, |i| i + 1);
         self.whole_lines(&block[..end]);
         self.carry_on(&block[end..]);
@@ -247,6 +251,7 @@ impl<D: LineDecoder> Decoder for LineFramer<D> {
         let alive = fields.alive();
         let rows = fields.finish()?;
         let rows = self.decoder.append_columns(rows, alive.as_ref())?;
+
         let mut weights = take_and_reserve(&mut self.weights);
         let mut lines = take_and_reserve(&mut self.lines);
         if let Some(alive) = alive {
@@ -255,6 +260,7 @@ impl<D: LineDecoder> Decoder for LineFramer<D> {
             let mut keep = alive.values().iter();
             lines.retain(|_| keep.next().unwrap_or(false));
         }
+
         assert_eq!(rows.num_rows(), weights.len(), "a weight for each decoded row");
         Ok(Decoded { rows, weights: Weights::from_vec(weights), lines, rejected: std::mem::take(&mut self.rejected) })
     }
@@ -266,6 +272,7 @@ impl<D: LineDecoder> LineFramer<D> {
         if self.is_skipping {
             return;
         }
+
         // Two extra bytes: one for "\r", and one so that `line` can detect an overlong record.
         let room = (self.record_bytes_max + 2).saturating_sub(self.carry.len());
         if block.len() > room {
@@ -285,8 +292,10 @@ impl<D: LineDecoder> super::records::RecordDecoder for LineFramer<D> {
         if record.len() > self.record_bytes_max {
             return self.reject(too_long(record, self.record_bytes_max), record);
         }
+
         let rejected = self.rejected.len();
         self.decode(record);
+
         // Advice on a file's encoding doesn't apply.
         if let Some(bad) = self.rejected.get_mut(rejected).filter(|_| std::str::from_utf8(record).is_err()) {
             bad.message = record_not_utf8(record);

@@ -15,12 +15,14 @@ pub fn advice(field: &Field, misfit: Misfit, text: &str) -> Option<String> {
             "this is MongoDB extended JSON: declare the column {name} ROW<`${key}` {kind}>, and write {name}.`${key}`"
         ));
     }
+
     if text == r"\N" {
         return Some(r"database exports write NULL this way: set 'csv.null-literal' = '\N'".to_owned());
     }
     if text.starts_with("{\"0\":") && !field.data_type().is_nested() {
         return Some("this is pandas' column layout: write rows with to_json(orient='records', lines=True)".to_owned());
     }
+
     match field.data_type() {
         DataType::Timestamp(..) | DataType::Time32(_) | DataType::Time64(_) | DataType::Date32 if is_number => {
             Some(number_as_time(field.data_type(), &name, text))
@@ -112,21 +114,25 @@ fn number_as_time(kind: &DataType, name: &str, text: &str) -> String {
         let added = column_name(&format!("{}_{column}", name.trim_matches('`')));
         return format!("declare the column STRING, and add a column {added} AS {function}({name}, '{pattern}')");
     }
+
     if digits == 5 && !matches!(kind, DataType::Time64(_)) {
         return number_of_days(kind, name);
     }
+
     // Guess the unit from the number of digits, assuming a present-day time.
     let precision = match digits {
         0..=11 => 0,
         12..=14 => 3,
         _ => 6,
     };
+
     let instant = format!("TO_TIMESTAMP_LTZ({name}, {precision})");
     let (column, expression) = match kind {
         DataType::Date32 => ("day", format!("CAST({instant} AS DATE)")),
         DataType::Time32(_) | DataType::Time64(_) => ("time", format!("CAST({instant} AS TIME)")),
         _ => ("at", instant),
     };
+
     let added = column_name(&format!("{}_{column}", name.trim_matches('`')));
     format!(
         "the number's unit is unknown: declare the column BIGINT, and add a column {added} AS {expression} (0 is for seconds, 3 for milliseconds, 6 for microseconds)"
@@ -141,6 +147,7 @@ fn number_of_days(kind: &DataType, name: &str) -> String {
         _ => ("at", "DOUBLE", format!("TIMESTAMP '1899-12-30 00:00:00' + {name} * INTERVAL '1' DAY")),
     };
     let added = column_name(&format!("{plain}_{column}"));
+
     format!(
         "the number's unit is unknown: if it is an Excel date, declare the column {number}, and add a column {added} AS {expression} (use 1970-01-01 for days since 1970)"
     )
@@ -150,10 +157,12 @@ fn number_of_days(kind: &DataType, name: &str) -> String {
 fn spelled_pattern(text: &str) -> Option<String> {
     const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
     const DAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
+
     let mut pattern = String::new();
     let mut rest = text;
     let mut has_month = false;
     let mut units = ["HH", "mm", "ss"].iter();
+
     while let Some(first) = rest.chars().next() {
         let is_same = |ch: char| ch.is_ascii_digit() == first.is_ascii_digit() && ch.is_alphabetic() == first.is_alphabetic();
         let end = rest.find(|ch| !is_same(ch)).unwrap_or(rest.len());
@@ -178,8 +187,10 @@ fn spelled_pattern(text: &str) -> Option<String> {
         } else {
             return None;
         }
+
         rest = behind;
     }
+
     has_month.then_some(pattern)
 }
 
@@ -188,6 +199,7 @@ fn date_pattern(text: &str) -> String {
     if let Some(pattern) = spelled_pattern(text) {
         return pattern;
     }
+
     let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, ""));
     let separator = date.chars().find(|ch| !ch.is_ascii_digit());
     let date = match (separator, date.find(|ch: char| !ch.is_ascii_digit())) {
@@ -197,6 +209,7 @@ fn date_pattern(text: &str) -> String {
         (Some(at), _) => format!("MM{at}dd{at}yyyy"),
         (None, _) => "yyyyMMdd".to_owned(),
     };
+
     match time.matches(':').count() {
         0 => date,
         1 => format!("{date} HH:mm"),
@@ -210,16 +223,19 @@ fn not_a_number(field: &Field, name: &str, text: &str) -> Option<String> {
     if field.data_type().is_integer() && is(text) {
         return Some("it has a fraction: declare the column DOUBLE or DECIMAL".to_owned());
     }
+
     let lower = text.trim().to_lowercase();
     if NO_VALUES.contains(&lower.as_str()) || lower.starts_with('#') && !lower.contains(' ') {
         return Some(format!("if it means NULL, declare the column STRING and write TRY_CAST({name} AS {kind})"));
     }
+
     if matches!(lower.trim_start_matches(['+', '-']), "nan" | "inf" | "infinity") {
         return Some(match field.data_type().is_floating() {
             true => format!("declare the column STRING, and write CAST({name} AS {kind})"),
             false => format!("only DOUBLE can hold this value: declare the column STRING, and write CAST({name} AS DOUBLE)"),
         });
     }
+
     let bare = text.trim().trim_matches(['(', ')', '-']);
     if is(bare) && (text.trim().ends_with('-') || text.trim().starts_with('(') && text.trim().ends_with(')')) {
         let sign = if text.trim().ends_with('-') { "%-" } else { "(%" };
@@ -227,6 +243,7 @@ fn not_a_number(field: &Field, name: &str, text: &str) -> Option<String> {
             "declare the column STRING, and write CASE WHEN {name} LIKE '{sign}' THEN -CAST(TRIM(BOTH '()-' FROM {name}) AS {kind}) ELSE CAST({name} AS {kind}) END"
         ));
     }
+
     // Strip currency symbols, units, and blanks between digits; accept a typographic minus.
     let mut expression = name.to_owned();
     let mut number = text.to_owned();
@@ -234,6 +251,7 @@ fn not_a_number(field: &Field, name: &str, text: &str) -> Option<String> {
         number = number.replace(minus, "-");
         expression = format!("REPLACE({expression}, '{minus}', '-')");
     }
+
     let is_of_number = |ch: char| ch.is_ascii_digit() || matches!(ch, '.' | ',' | '-');
     if !number.chars().all(is_of_number) {
         let inner = number.trim_matches(|ch| !is_of_number(ch));
@@ -246,15 +264,18 @@ fn not_a_number(field: &Field, name: &str, text: &str) -> Option<String> {
         number.retain(is_of_number);
         expression = format!("REGEXP_REPLACE({expression}, '[^0-9.,-]', '', 'g')");
     }
+
     let commas = number.matches(',').count();
     let points = number.matches('.').count();
     let is_point_last = number.rfind('.') > number.rfind(',');
+
     // `1,234` may be either: nothing is guessed.
     if (commas, points) == (1, 0) && number.len() - number.find(',').unwrap_or(0) == 4 && is(&number.replace(',', "")) {
         return Some(format!(
             "declare the column STRING, and write CAST(REPLACE({expression}, ',', '.') AS {kind}) if that is a decimal comma, or CAST(REPLACE({expression}, ',', '') AS {kind}) if it groups digits"
         ));
     }
+
     let plain = match (commas, points) {
         (0, 0 | 1) if is(&number) => expression,
         (1.., 1) if is_point_last && is(&number.replace(',', "")) => format!("REPLACE({expression}, ',', '')"),
@@ -334,6 +355,7 @@ mod tests {
             let told = advice(&Field::new("v", kind.clone(), true), Misfit::Type, text).unwrap();
             assert!(told.contains(wanted), "{kind} {text:?}: {told}");
         }
+
         assert!(advice(&Field::new("v", DataType::Int32, true), Misfit::Range, "3000000000").unwrap().contains("BIGINT"));
         for other in ["abc", "room 12", "12 of 15"] {
             let told = advice(&Field::new("v", DataType::Int32, true), Misfit::Type, other);

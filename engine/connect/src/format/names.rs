@@ -136,6 +136,7 @@ impl NameTable {
                 return guess.target;
             }
         }
+
         let index = match self.by_name.get(name) {
             Some(index) => *index,
             None => {
@@ -150,6 +151,7 @@ impl NameTable {
                 index
             }
         };
+
         self.entries[place.0 as usize].next = index;
         *place = Place(index);
         self.entries[index as usize].target
@@ -168,6 +170,7 @@ impl NameTable {
         if let Some((declared, column)) = self.declared.iter().find(|(n, _)| n == name) {
             return Like::One(declared, *column);
         }
+
         let folds: [fn(&str) -> String; 2] = [str::to_lowercase, plain];
         for fold in folds {
             let wanted = fold(name);
@@ -178,6 +181,7 @@ impl NameTable {
                 (None, _) => {}
             }
         }
+
         Like::None
     }
 }

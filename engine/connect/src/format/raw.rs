@@ -55,11 +55,13 @@ impl LineDecoder for RawLines {
         if !self.takes_bytes {
             return flaw(Code::BadUtf8, not_utf8(line));
         }
+
         for column in &mut self.fields.columns {
             if let Kind::Bytes(builder) = &mut column.kind {
                 builder.append_value(line);
             }
         }
+
         self.fields.end_row();
         weights.push(1);
         Ok(())

@@ -60,14 +60,17 @@ impl Recoded {
             self.state = State::Plain;
             return self.inner.push(begun.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(begun));
         }
+
         if let Some((what, instead)) = foreign(head) {
             self.state = State::Refused;
             return self.inner.break_off(Code::CorruptFile, format!("the file {what}: {instead}"));
         }
+
         let (charset, mark) = Charset::of_head(head, self.declared);
         self.charset = charset;
         let is_plain = charset == Charset::UTF_8;
         self.state = if is_plain { State::Plain } else { State::Recoded(Recoder::new(charset)) };
+
         // In UTF-16 either byte may be half of another character. Then either nothing changes, or a `\r` is left unconverted.
         self.has_returns = memchr::memchr(b'\n', head).is_none() && memchr::memchr(b'\r', head).is_some();
         self.flow(&begun[mark..], false);
@@ -160,6 +163,7 @@ impl Decoder for Recoded {
                 bad.message = format!("the record is not valid {name}: check the table's 'encoding'");
             }
         }
+
         Ok(decoded)
     }
 }

@@ -51,12 +51,14 @@ impl Run<'_> {
             Framing::Spans(spans) if spans[0].end == end && end - spans[0].start <= self.record_bytes_max => *spans = &spans[1..],
             _ => return false,
         }
+
         for (has_row, weight) in [(has_old_row, -1), (has_new_row, 1)] {
             if has_row {
                 self.weights.push(weight);
                 self.lines.push(self.line as i64);
             }
         }
+
         self.line += 1;
         true
     }

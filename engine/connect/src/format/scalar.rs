@@ -28,10 +28,12 @@ impl Number {
             b'+' => (false, &text[1..]),
             _ => (false, text),
         };
+
         let mut digits = smallvec::SmallVec::new();
         let mut exponent = 0i64;
         let mut any = false;
         let mut behind_point = false;
+
         while let Some((&byte, tail)) = rest.split_first() {
             match byte {
                 b'0'..=b'9' => {
@@ -44,11 +46,14 @@ impl Number {
                 b'.' if !behind_point => behind_point = true,
                 _ => break,
             }
+
             rest = tail;
         }
+
         if !any {
             return None;
         }
+
         if let Some((b'e' | b'E', tail)) = rest.split_first() {
             let (minus, tail) = match tail.first()? {
                 b'-' => (true, &tail[1..]),
@@ -58,18 +63,22 @@ impl Number {
             if tail.is_empty() || !tail.iter().all(u8::is_ascii_digit) {
                 return None;
             }
+
             // Far beyond what any type holds, and far from the limits of i64.
             let size = tail.iter().fold(0i64, |sum, d| (sum * 10 + i64::from(d - b'0')).min(1_000_000_000));
             exponent += if minus { -size } else { size };
             rest = &[];
         }
+
         if !rest.is_empty() {
             return None;
         }
+
         while digits.last() == Some(&0) {
             digits.pop();
             exponent += 1;
         }
+
         Some(Self { negative, digits, exponent })
     }
 
@@ -86,15 +95,18 @@ impl Number {
         if kept > 39 {
             return Err(Misfit::Range);
         }
+
         let mut value = 0i128;
         for i in 0..kept.max(0) {
             let digit = self.digits.get(i as usize).copied().unwrap_or(0);
             value = value.checked_mul(10).and_then(|v| v.checked_add(i128::from(digit))).ok_or(Misfit::Range)?;
         }
+
         // `kept >= 0` and the next digit decides; with `kept < 0` the value is below a tenth of the last place.
         if kept >= 0 && self.digits.get(kept as usize).is_some_and(|d| *d >= 5) {
             value = value.checked_add(1).ok_or(Misfit::Range)?;
         }
+
         Ok(Some(if self.negative { -value } else { value }))
     }
 }
@@ -160,9 +172,11 @@ pub fn parse_double(text: &str) -> Result<f64, Misfit> {
         "-Infinity" => return Ok(f64::NEG_INFINITY),
         _ => {}
     }
+
     if !text.bytes().any(|b| b.is_ascii_digit()) {
         return Err(Misfit::Type); // "inf", "nan" and their like
     }
+
     let value: f64 = text.parse().map_err(|_| Misfit::Type)?;
     if value.is_finite() { Ok(value) } else { Err(Misfit::Range) }
 }
@@ -197,6 +211,7 @@ pub fn parse_date(text: &str) -> Result<i32, Misfit> {
 pub(super) fn days_of_date(text: &[u8]) -> Result<i32, Misfit> {
     const DAYS_BEFORE_MONTH: [u32; 13] = [0, 31, 59, 90, 120, 151, 181, 212, 243, 273, 304, 334, 365];
     const DAYS_BEFORE_1970: i32 = 719_528;
+
     let [y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2] = *text else { return Err(Misfit::Type) };
     let part = |a: u8, b: u8| two_digits(&[a, b]).map(|number| number as u32).ok_or(Misfit::Type);
     let year = part(y1, y2)? * 100 + part(y3, y4)?;
@@ -205,15 +220,18 @@ pub(super) fn days_of_date(text: &[u8]) -> Result<i32, Misfit> {
     if !(1..=12).contains(&month) {
         return Err(Misfit::Range);
     }
+
     let days_before = |month: usize| {
         let februaries = year + u32::from(month > 2);
         let leap_days = februaries.div_ceil(4) - februaries.div_ceil(100) + februaries.div_ceil(400);
         year * 365 + leap_days + DAYS_BEFORE_MONTH[month - 1]
     };
+
     let first = days_before(month);
     if day == 0 || first + day > days_before(month + 1) {
         return Err(Misfit::Range);
     }
+
     Ok((first + day - 1) as i32 - DAYS_BEFORE_1970)
 }
 
@@ -224,10 +242,12 @@ pub fn parse_time(text: &str) -> Result<i64, Misfit> {
     let Some(([h1, h2, b':', m1, m2, b':', s1, s2], fraction)) = bytes.split_first_chunk::<8>() else {
         return if bytes.len() == 5 { parse_time(&format!("{text}:00")) } else { Err(Misfit::Type) };
     };
+
     let part = |a: &u8, b: &u8| two_digits(&[*a, *b]).ok_or(Misfit::Type);
     let hour = part(h1, h2)?;
     let minute = part(m1, m2)?;
     let second = part(s1, s2)?;
+
     let mut micros = 0i64;
     if let Some((point, digits)) = fraction.split_first() {
         if !matches!(point, b'.' | b',') || digits.is_empty() || digits.len() > 9 || !digits.iter().all(u8::is_ascii_digit) {
@@ -237,9 +257,11 @@ pub fn parse_time(text: &str) -> Result<i64, Misfit> {
             micros = micros * 10 + digits.get(i).map_or(0, |d| i64::from(d - b'0'));
         }
     }
+
     if hour > 23 || minute > 59 || second > 59 {
         return Err(Misfit::Range);
     }
+
     Ok(((hour * 60 + minute) * 60 + second) * 1_000_000 + micros)
 }
 
@@ -258,10 +280,12 @@ pub fn parse_timestamp(text: &str, zoned: bool, standard: Option<TimestampStanda
     let (Some(date), Some(separator), Some(rest)) = (text.get(..10), text.as_bytes().get(10), text.get(11..)) else {
         return Err(Misfit::Type);
     };
+
     match (separator, standard) {
         (b' ', None | Some(TimestampStandard::Sql)) | (b'T', None | Some(TimestampStandard::Iso8601)) => {}
         _ => return Err(Misfit::Type),
     }
+
     let (time, offset_us) = if zoned { split_zone(rest).ok_or(Misfit::Type)? } else { (rest, 0) };
     let days = i64::from(parse_date(date)?);
     Ok(days * DAY_US + parse_time(time)? - offset_us)
@@ -274,16 +298,19 @@ fn split_zone(text: &str) -> Option<(&str, i64)> {
     let Some((time, zone)) = text.rfind(['+', '-']).map(|at| text.split_at(at)) else {
         return text.strip_suffix("UTC").or_else(|| text.strip_suffix("GMT")).map(|time| (time.trim_end(), 0));
     };
+
     let (sign, h1, h2, m1, m2) = match *zone.as_bytes() {
         [sign, h1, h2, b':', m1, m2] | [sign, h1, h2, m1, m2] => (sign, h1, h2, m1, m2),
         [sign, h1, h2] => (sign, h1, h2, b'0', b'0'),
         _ => return None,
     };
+
     let hours = two_digits(&[h1, h2])?;
     let minutes = two_digits(&[m1, m2])?;
     if hours > 18 || minutes > 59 {
         return None;
     }
+
     let us = (hours * 60 + minutes) * 60_000_000;
     Some((time.trim_end(), if sign == b'-' { -us } else { us }))
 }
@@ -306,9 +333,11 @@ pub(super) fn write_integer(number: i64, width: usize, out: &mut String) {
         digits[start] = b'0' + (rest % 10) as u8;
         rest /= 10;
     }
+
     if number < 0 {
         out.push('-');
     }
+
     let least = width.saturating_sub(usize::from(number < 0)).max(1);
     // The mask tells the compiler that each is one byte of UTF-8.
     out.extend(digits[start.min(digits.len() - least)..].iter().map(|digit| char::from(digit & 0x7f)));
@@ -330,6 +359,7 @@ pub fn write_time(us: i64, out: &mut String) {
     write_integer(seconds / 3600, 2, out);
     write_two_digits(':', seconds / 60 % 60, out);
     write_two_digits(':', seconds % 60, out);
+
     if micros != 0 {
         out.push('.');
         write_integer(micros, 6, out);
@@ -345,6 +375,7 @@ pub fn write_timestamp(us: i64, zoned: bool, standard: TimestampStandard, out: &
         TimestampStandard::Iso8601 => 'T',
     });
     write_time(us.rem_euclid(DAY_US), out);
+
     if zoned {
         out.push('Z');
     }
@@ -356,6 +387,7 @@ pub fn write_decimal(value: i128, scale: i8, out: &mut String) {
     if value < 0 {
         out.push('-');
     }
+
     match usize::try_from(scale) {
         Ok(0) => out.push_str(&digits),
         Ok(scale) if digits.len() > scale => {
@@ -406,6 +438,7 @@ pub fn parse_base64(text: &str) -> Option<Vec<u8>> {
     if !bytes.len().is_multiple_of(4) {
         return None;
     }
+
     let mut out = Vec::with_capacity(bytes.len() / 4 * 3);
     let groups = bytes.len() / 4;
     for (g, group) in bytes.chunks_exact(4).enumerate() {
@@ -413,6 +446,7 @@ pub fn parse_base64(text: &str) -> Option<Vec<u8>> {
         if padding > 2 || (padding > 0 && g + 1 != groups) {
             return None;
         }
+
         let mut word = 0u32;
         for byte in &group[..4 - padding] {
             let value = match byte {
@@ -425,12 +459,15 @@ pub fn parse_base64(text: &str) -> Option<Vec<u8>> {
             };
             word = word << 6 | u32::from(value);
         }
+
         word <<= 6 * padding;
         if word & ((1 << (8 * padding)) - 1) != 0 {
             return None; // bits that belong to no byte
         }
+
         out.extend_from_slice(&word.to_be_bytes()[1..4 - padding]);
     }
+
     Some(out)
 }
 
@@ -467,6 +504,7 @@ mod tests {
         assert_eq!(parse_integer("0e999999999999"), Ok(0));
         assert_eq!(parse_integer("1e999999999999"), Err(Misfit::Range));
         assert_eq!(parse_integer("1e-400"), Err(Misfit::Type));
+
         for wrong in ["", "-", "+", ".", "e1", "1e", "1e+", "1.2.3", "0x10", " 1", "1 ", "--1", "1_0"] {
             assert_eq!(parse_integer(wrong), Err(Misfit::Type), "{wrong:?}");
         }
@@ -477,6 +515,7 @@ mod tests {
         for text in ["-12.30", "0.00", "99.99", "100.00", "001.00", ".25", "-.25", "1.2.30", "--1.00", "1.-1"] {
             assert_eq!(parse_decimal(text, 4, 2), parse_decimal(&format!("{text}e0"), 4, 2), "{text}");
         }
+
         assert_eq!(parse_decimal("1.005", 10, 2), Ok(101));
         assert_eq!(parse_decimal("-1.005", 10, 2), Ok(-101));
         assert_eq!(parse_decimal("0.0049", 10, 2), Ok(0));
@@ -494,6 +533,7 @@ mod tests {
         assert_eq!(parse_timestamp("2023-11-14 22:13:20.123456789", false, None), Ok(at));
         assert_eq!(parse_timestamp("2023-11-14T22:13:20.123456Z", true, Some(TimestampStandard::Iso8601)), Ok(at));
         assert_eq!(parse_timestamp("2023-11-15 00:13:20.123456+02:00", true, Some(TimestampStandard::Sql)), Ok(at));
+
         for zone in ["Z", "+02:00", "+0200", "+02", " +0200", "-01:30", " UTC", " GMT"] {
             let hours = if zone.contains('2') {
                 2 * 3600
@@ -506,10 +546,12 @@ mod tests {
             assert_eq!(parse_timestamp(&text, true, None), Ok((1_700_000_000 - hours) * 1_000_000), "{text}");
             assert_eq!(parse_timestamp(&text, false, None), Err(Misfit::Type), "{text}");
         }
+
         assert_eq!(parse_timestamp("2023-11-14T22:13", false, None), Ok(1_699_999_980_000_000));
         for zone in ["+2", "+19:00", "+02:60", "+02:0", "CET", "-", ""] {
             assert_eq!(parse_timestamp(&format!("2023-11-14T22:13:20{zone}"), true, None), Err(Misfit::Type), "{zone}");
         }
+
         assert_eq!(parse_timestamp("2023-11-14 22:13:20", true, None), Err(Misfit::Type));
         assert_eq!(parse_timestamp("2023-11-14T22:13:20", false, Some(TimestampStandard::Sql)), Err(Misfit::Type));
         assert_eq!(parse_timestamp("2023-02-29 00:00:00", false, None), Err(Misfit::Range));

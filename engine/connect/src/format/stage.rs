@@ -111,6 +111,7 @@ impl<'a> Stage<'a> {
             }
             *cells = [NULL; ROWS_MAX];
         }
+
         self.fields.end_rows(rows);
     }
 }
@@ -154,6 +155,7 @@ fn set_texts(vector: Option<Vector>, texts: &mut Texts, first: usize, cells: &Ce
     if wanted == 0 {
         return;
     }
+
     // A loop for each kind of text, as a branch for each text would be unpredictable.
     let escaped = wanted & !mask(cells, |cell| has(cell, Escapes::None));
     let inline = wanted & !escaped & mask(cells, |cell| cell as u32 >> 2 <= INLINE_BYTES as u32);
@@ -162,6 +164,7 @@ fn set_texts(vector: Option<Vector>, texts: &mut Texts, first: usize, cells: &Ce
             texts.set(first + row, input, text_of(cells[row]));
         }
     }
+
     let mut scratch = String::new();
     for row in bits(escaped) {
         let text = text_of(cells[row]);

@@ -43,6 +43,7 @@ impl TextOptions {
             },
             _ => {}
         }
+
         let csv = if matches!(format.kind, FormatKind::Csv(_)) { CsvReading::read(options)? } else { CsvReading::default() };
         Ok(Self { charset, csv, placeholder: placeholder(options, &format.kind)? })
     }
@@ -109,6 +110,7 @@ impl TextOptions {
                     .hint("declare a separate table to read files in other encodings"));
             }
         }
+
         Ok(())
     }
 }

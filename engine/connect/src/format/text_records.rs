@@ -33,14 +33,17 @@ fn read(options: &Options) -> Result<TableFormat> {
             return Err(options.invalid(key, "applies only to files; here each record is one row"));
         }
     }
+
     if matches!(format.kind, FormatKind::Csv(_)) && options.integer(SKIP_LINES)?.is_some_and(|lines| lines > 0) {
         return Err(options.invalid(SKIP_LINES, "applies only to files; here each record is one row"));
     }
+
     if format.kind == FormatKind::Raw
         && options.text(RAW_CHARSET).is_some_and(|name| Charset::named(name) != Some(Charset::UTF_8))
     {
         return Err(options.invalid(RAW_CHARSET, "must be UTF-8 for records").hint("declare the column as BYTES"));
     }
+
     Ok(format)
 }
 
@@ -56,6 +59,7 @@ fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
     let placeholder = super::text_options::placeholder(table.options, &kind)?;
     let schema = table.schema.clone();
     let declared = table.declared.clone();
+
     let wanted = table.metadata.clone();
     let make = move || -> Result<Box<dyn RecordDecoder>> {
         if let Some(binlog) = &format.binlog {
@@ -64,6 +68,7 @@ fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
                 max,
             )));
         }
+
         Ok(match &kind {
             FormatKind::ChangelogJson(options) => {
                 Box::new(LineFramer::new(ChangelogLines::new(&schema, &declared, *options)?, max))
@@ -80,6 +85,7 @@ fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
             FormatKind::Parquet(_) => return Err(no_records()),
         })
     };
+
     make()?;
     Ok(Arc::new(make))
 }
@@ -88,6 +94,7 @@ fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
     let format = read(table.options)?;
     let schema = table.schema.clone();
     format.check_sink(&schema, table.options)?;
+
     Ok(Arc::new(move || -> Result<Box<dyn RecordEncoder>> {
         let quote = match &format.kind {
             FormatKind::Csv(options) => Some(options.quote),
@@ -113,6 +120,7 @@ impl RecordEncoder for Lines {
     fn encode(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>, out: &mut Records) -> Result<()> {
         self.text.clear();
         self.encoder.encode(rows, kinds, &mut self.text)?;
+
         let mut start = 0;
         let mut row = 0;
         let mut is_quoted = false;
@@ -128,9 +136,11 @@ impl RecordEncoder for Lines {
                 row += 1;
             }
         }
+
         if row != rows.num_rows() {
             return Err(Diagnostic::internal(format!("{} rows were written as {row} lines", rows.num_rows())));
         }
+
         Ok(())
     }
 }
@@ -146,6 +156,7 @@ impl RecordEncoder for RawEncoder {
                 out.end(row);
             }
         }
+
         Ok(())
     }
 }

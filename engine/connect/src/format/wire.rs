@@ -92,12 +92,15 @@ pub fn decimal(text: &str, scale: i32) -> Result<String, Misfit> {
     let bytes = scalar::parse_base64(text).filter(|bytes| !bytes.is_empty()).ok_or(Misfit::Type)?;
     let sign = if bytes[0] & 0x80 == 0 { 0 } else { 0xFF };
     let start = bytes.len().saturating_sub(16);
+
     // Bytes beyond an i128 may only repeat the sign.
     if bytes[..start].iter().any(|byte| *byte != sign) || (bytes[start] & 0x80) != (sign & 0x80) {
         return Err(Misfit::Range);
     }
+
     let mut wide = [sign; 16];
     wide[16 - (bytes.len() - start)..].copy_from_slice(&bytes[start..]);
+
     let scale = i8::try_from(scale).map_err(|_| Misfit::Range)?;
     let mut out = String::new();
     scalar::write_decimal(i128::from_be_bytes(wide), scale, &mut out);
@@ -130,6 +133,7 @@ pub fn reading(text: &str, has_fraction: bool, shown: &mut Numbers) -> Reading {
         (true, true, Numbers::Unknown) if has_fraction => return Reading::Either,
         _ => {}
     }
+
     Reading::Digits
 }
 
@@ -189,6 +193,7 @@ mod tests {
         assert_eq!(date("2147483647"), Err(Misfit::Range));
         assert_eq!(time_of_day("36000000", Unit::Milli), Ok(36_000_000_000));
         assert_eq!(time_of_day("86400000000", Unit::Micro), Err(Misfit::Range));
+
         let at = 1_714_557_600_123_456;
         assert_eq!(clock_time("1714557600123456789", Unit::Nano), Ok(at));
         assert_eq!(clock_time("1714557600123", Unit::Milli), Ok(at - 456));

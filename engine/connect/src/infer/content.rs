@@ -41,6 +41,7 @@ fn unreadable(path: &Path, error: &io::Error) -> Diagnostic {
     if let Some(failure) = failure_in(error) {
         return failure;
     }
+
     let path = path.display();
     match error.kind() {
         io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData => {
@@ -68,6 +69,7 @@ pub fn open(file: &FileInfo, given: &Given) -> Result<Opened> {
     if start[..length] == *b"PAR1" {
         return Ok(Opened::Parquet);
     }
+
     let mut options = Vec::new();
     let by_name = Compression::of_name(path);
     let found = packed_as(&start[..length]);
@@ -82,6 +84,7 @@ pub fn open(file: &FileInfo, given: &Given) -> Result<Opened> {
             if length == 0 { Compression::None } else { compression }
         }
     };
+
     let stored = Box::new(io::Cursor::new(start).take(length as u64).chain(stored));
     let mut content = compression.reader(stored, Arc::default()).map_err(failed)?;
     let mut raw = vec![0; BLOCK_BYTES];
@@ -90,6 +93,7 @@ pub fn open(file: &FileInfo, given: &Given) -> Result<Opened> {
     if let Some((what, instead)) = foreign(&raw) {
         return Err(Diagnostic::new(Code::CorruptFile, format!("file '{}' {what}", path.display())).hint(instead));
     }
+
     let declared = given.get("encoding").and_then(Charset::named);
     let (mut charset, mark) = Charset::of_head(&raw, declared);
     if charset == Charset::UTF_8
@@ -100,10 +104,12 @@ pub fn open(file: &FileInfo, given: &Given) -> Result<Opened> {
         options.push(("encoding".to_owned(), other.name().to_owned()));
         charset = other;
     }
+
     let head = &raw[..raw.len().min(HEAD_BYTES)];
     let has_returns = memchr::memchr(b'\n', head).is_none() && memchr::memchr(b'\r', head).is_some();
     let recoder = (charset != Charset::UTF_8).then(|| Recoder::new(charset));
     raw.drain(..mark);
+
     Ok(Opened::Text(Content {
         content,
         recoder,
@@ -125,15 +131,18 @@ fn code_page(raw: &[u8]) -> Option<Charset> {
         if line.is_ascii() {
             continue;
         }
+
         for chunk in line.utf8_chunks() {
             sound += chunk.valid().chars().filter(|c| !c.is_ascii()).count();
             unsound += usize::from(!chunk.invalid().is_empty());
         }
+
         if around.len() < 4096 {
             around.extend_from_slice(line);
             around.push(b'\n');
         }
     }
+
     // The last character of the block may be cut.
     (unsound > sound && unsound > 1
         || unsound == 1 && sound == 0 && std::str::from_utf8(raw).is_err_and(|e| e.error_len().is_some()))
@@ -150,6 +159,7 @@ fn read_full(from: &mut impl Read, block: &mut [u8]) -> io::Result<usize> {
             Err(error) => return Err(error),
         }
     }
+
     Ok(filled)
 }
 
@@ -169,6 +179,7 @@ impl Content {
                 self.raw.truncate(length);
                 self.is_at_end = length < BLOCK_BYTES;
             }
+
             let mut raw = std::mem::take(&mut self.raw);
             let begin = self.text.len();
             match &mut self.recoder {
@@ -178,10 +189,12 @@ impl Content {
                 }
                 None => self.text.append(&mut raw),
             }
+
             if self.has_returns {
                 let kept = plain_line_ends(&mut self.text[begin..], &mut self.was_return);
                 self.text.truncate(begin + kept);
             }
+
             let whole = match std::str::from_utf8(&self.text) {
                 Err(error) if error.error_len().is_none() && !self.is_at_end => error.valid_up_to(),
                 _ => self.text.len(),
@@ -189,6 +202,7 @@ impl Content {
             text.push_str(&String::from_utf8_lossy(&self.text[..whole]));
             self.text.drain(..whole);
         }
+
         Ok(())
     }
 }

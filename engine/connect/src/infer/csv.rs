@@ -49,6 +49,7 @@ fn records(marks: Marks, text: &str, from: usize, is_last: bool, most: usize) ->
                 text[at..].find('\n').map_or(text.len(), |end| at + end + 1)
             }
         };
+
         let record = texts(text, &cells);
         if record.iter().any(|cell| !cell.is_empty()) {
             let is_prose = marks.delimiter == b','
@@ -56,8 +57,10 @@ fn records(marks: Marks, text: &str, from: usize, is_last: bool, most: usize) ->
                 && text[at..next].split(',').skip(1).all(|rest| rest.starts_with(' '));
             found.push(Record { range: at..next, cells: record, is_prose });
         }
+
         at = next;
     }
+
     found
 }
 
@@ -76,6 +79,7 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
     let Sample { path, content, mut text, bytes } = skip_lines(sample, skip.unwrap_or(0))?;
     let mut notes = Vec::new();
     let mut note = |note: &str| notes.push(format!("'{}': {note}", path.display()));
+
     let character =
         |key: &str| given.get(key).map(|text| if text == "\\t" { b'\t' } else { text.bytes().next().unwrap_or(b',') });
     let quote = character("csv.quote-character").unwrap_or(b'"');
@@ -93,12 +97,14 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
             None => return Ok(None),
         },
     };
+
     let marks = Marks { delimiter, quote };
     let mut options = Vec::new();
     if delimiter != b',' {
         let shown = if delimiter == b'\t' { "\\t".to_owned() } else { char::from(delimiter).to_string() };
         options.push(("csv.field-delimiter".to_owned(), shown));
     }
+
     let start = records(marks, &text, from, is_last, HEADER_RECORDS_MAX);
     let candidate = if skip.is_some() { 0 } else { table_start(&start) };
     let above: Vec<Vec<String>> =
@@ -107,10 +113,12 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
     let range = start.get(candidate).map_or(from..from, |record| record.range.clone());
     let below = range.end;
     let line = text[..range.start].matches('\n').count() + 1;
+
     let is_doubtful = skip.is_none() && has_rival(&start[candidate..]);
     let has_index = start.get(candidate + 1).is_some_and(|row| matches!(row.cells[0], "0" | "1"));
     let has_years = names_years(&start[candidate..]);
     let may_be_concatenated = looks_like_names(&start[candidate..]);
+
     let mut columns = Cells {
         texts: vec![Texts::default(); header.len()],
         overlong: Vec::new(),
@@ -120,6 +128,7 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
         header_line: bare_line(&text.as_bytes()[range]).to_vec(),
         null_literal: given.get("csv.null-literal"),
     };
+
     text.drain(..below);
     loop {
         let used = columns.read(marks, &text, content.is_at_end());
@@ -129,21 +138,26 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
         text.drain(..used);
         content.read(path, bytes, &mut text)?;
     }
+
     let is_header = match given.get("csv.header") {
         Some(word) => word.eq_ignore_ascii_case("true"),
         None => columns.are_below_a_header(has_index, may_be_concatenated) || is_doubtful_header(&header, has_years, &mut note),
     };
     let Cells { texts: mut below, overlong, repeats_line, .. } = columns;
     let mut names = header;
+
     if is_header && candidate > 0 {
         note(&format!("line {line} is the header, and the lines above it are skipped; to choose another: read_csv(…, skip = N)"));
     }
+
     if is_header && is_doubtful {
         note(&format!("line {line} is read as the header; if it is a title: read_csv(…, skip = {line})"));
     }
+
     if is_header && repeats_line {
         note("lines that repeat the header are skipped; if they are rows: read_csv(…, header = false)");
     }
+
     // Below a header, the decoder rejects overlong records.
     if !is_header {
         if !overlong.is_empty() {
@@ -152,12 +166,14 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
         add_as_rows(&mut below, overlong, &above);
         names = Vec::new();
     }
+
     // Trailing empty cells are not columns.
     let is_named = |at: usize| names.get(at).is_some_and(|name| !name.is_empty());
     while below.len() > 1 && !is_named(below.len() - 1) && below.last().is_some_and(Texts::is_blank) {
         below.pop();
     }
     names.resize(below.len(), String::new());
+
     let are_names_good = names.iter().enumerate().all(|(at, name)| name.is_empty() || !names[..at].contains(name));
     let has_names = is_header && (are_names_good || candidate > 0 || separator.is_some());
     if has_names {
@@ -166,13 +182,16 @@ pub fn inspect(sample: Sample<'_>, given: &Given, is_named_csv: bool) -> Result<
         // Columns are matched by position.
         options.push(("csv.ignore-first-line".to_owned(), "true".to_owned()));
     }
+
     // Concatenated files may repeat their header beyond the sample.
     if is_header && (repeats_line || (names.len() > 1 && !content.is_at_end())) {
         options.push((REPEATED_HEADER.to_owned(), "true".to_owned()));
     }
+
     if !is_named_csv && matches!(&below[..], [lone] if !lone.is_typed()) {
         return Ok(None);
     }
+
     let columns =
         unique(names).into_iter().zip(below).map(|(name, texts)| Column { name, kind: Kind::Cells(Box::new(texts)) }).collect();
     Ok(Some(Found { columns, options, has_names, notes }))
@@ -263,6 +282,7 @@ fn unique(names: Vec<String>) -> Vec<String> {
         }
         given.push(own);
     }
+
     given
 }
 
@@ -295,6 +315,7 @@ impl Cells<'_> {
                     text[at..].find('\n').map_or(text.len(), |end| at + end + 1)
                 }
             };
+
             // A lone text is a title or a total.
             let is_record = cells.len() > 1 || self.header.len() <= 1;
             if bare_line(&text.as_bytes()[at..next]) == self.header_line {
@@ -304,6 +325,7 @@ impl Cells<'_> {
                 if is_overlong {
                     self.overlong.resize_with(self.overlong.len().max(cells.len().min(COLUMNS_MAX)), Texts::default);
                 }
+
                 let columns = if is_overlong { &mut self.overlong } else { &mut self.texts };
                 for (at, (cell, texts)) in cells.iter().zip(columns).enumerate() {
                     let value = text.get(cell.start..cell.end).unwrap_or_default();
@@ -313,8 +335,10 @@ impl Cells<'_> {
                     }
                 }
             }
+
             at = next;
         }
+
         at
     }
 
@@ -332,6 +356,7 @@ impl Cells<'_> {
                 return true;
             }
         }
+
         let is_twice = |at: usize| !self.header[at].is_empty() && self.header[..at].contains(&self.header[at]);
         !is_typed
             && !self.repeats_name

@@ -18,28 +18,34 @@ pub fn choose(table: &mut Inspection, path: &str, given: &Given) -> bool {
     let nulls =
         if given.is_all_text || given.get("csv.null-literal").is_some() { NullWords::default() } else { null_word(&cells) };
     table.options.push(("csv.null-literal".to_owned(), nulls.single().unwrap_or_default().to_owned()));
+
     if nulls.single().is_some() {
         table.options.push(("csv.empty-string-as-null".to_owned(), "true".to_owned()));
     }
+
     if given.is_all_text {
         return false;
     }
+
     let delimiter = table.options.iter().find(|(key, _)| key == "csv.field-delimiter").map_or(",", |(_, value)| value.as_str());
     let uses = |mark: char| cells.iter().any(|texts| texts.decimal_mark() == Some(mark));
     let has_commas = uses(',');
     let has_points = uses('.');
+
     let mut notes = Vec::new();
     let mut is_ambiguous = false;
     for (Column { name, kind }, texts) in table.columns.iter_mut().zip(&cells) {
         if given.types.iter().any(|(other, _)| other == name) {
             continue;
         }
+
         *kind = texts.kind(nulls);
         let mut convert = |has_decimal_comma: bool, note: &str| {
             *kind = Kind::LocalNumber { has_decimal_comma };
             is_ambiguous = true;
             Some(note.to_owned())
         };
+
         let note = match texts.ambiguous_mark(nulls) {
             Some('.') if has_commas && !has_points => {
                 convert(true, "with `.` between thousands, since other columns have decimal commas")
@@ -56,14 +62,17 @@ pub fn choose(table: &mut Inspection, path: &str, given: &Given) -> bool {
             }
             _ => texts.why_text(nulls).map(|reason| format!("as text because {reason}")),
         };
+
         is_ambiguous |= texts.has_ambiguous_dates();
         notes.extend(note.map(|note| (name.as_str(), note)));
     }
+
     table.notes.extend(notes.iter().take(NOTES_MAX).map(|(name, note)| format!("'{path}': `{name}` is read {note}")));
     if notes.len() > NOTES_MAX {
         let names: Vec<&str> = notes[NOTES_MAX..].iter().map(|(name, _)| *name).collect();
         table.notes.push(format!("'{path}': also check the types of {}", names.join(", ")));
     }
+
     is_ambiguous
 }
 

@@ -117,6 +117,7 @@ fn strip<'t>(pattern: &str, mut text: &'t str) -> Option<&'t str> {
             _ => text = text.strip_prefix(char::from(field[0]))?,
         }
     }
+
     NaiveDate::from_ymd_opt(i32::try_from(year).ok()?, month, day).map(|_| text)
 }
 

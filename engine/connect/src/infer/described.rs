@@ -43,14 +43,17 @@ pub fn declare(name: &str, table: TableDescription, options: &Options) -> FoundT
             None => unsupported.push(field.name().clone()),
         }
     }
+
     if primary_key.iter().any(|name| unsupported.contains(name)) {
         primary_key.clear();
         notes.push("its primary key has a column that was skipped, so none is declared".to_owned());
     }
+
     let secret = |(key, _): (&str, _)| Some((key.to_owned(), options.secret_name(key)?.to_owned()));
     let plain = options.iter().filter(|(key, _)| options.secret_name(key).is_none());
     let mut plain = Vec::from_iter(plain.map(|(key, value)| (key.to_owned(), value.into_owned())));
     plain.sort_by_key(|(key, _)| key != "connector");
+
     FoundTable {
         path: name.to_owned(),
         format: None,

@@ -50,6 +50,7 @@ fn starts_table(records: &[Record<'_>], first: usize, at: usize) -> bool {
         // An unquoted delimiter shifts text into a column of values, but such a row still has its own values.
         (names > 0 && !record.has_value()) || names_years(&records[at..])
     };
+
     let is_next = at == first + 1;
     let follows_gap = records[at - 1].range.end < record.range.start;
     let is_all_words = record.cells.iter().all(|cell| Texts::one(cell).is_word());
@@ -63,25 +64,30 @@ fn starts_table(records: &[Record<'_>], first: usize, at: usize) -> bool {
             1 => is_next && is_apart_from_one_column(&records[first..]),
             _ => is_below_groups || is_below_prose || (follows_gap && title.has_value()),
         };
+
         // Directly below a title, `Year,2024` is part of that title.
         let above = &records[first + usize::from(first > 0)..at];
         return is_apart && !names_years(&records[first..]) && names_values() && !are_rows(above, below);
     }
+
     let is_wider = mostly(&|row| row.filled() > title.filled() || row.cells.len() > title.cells.len());
     let stays_fuller = below.len() >= at - first && below.iter().all(|row| row.filled() > title.filled());
     if is_all_words && fits_below && (is_next || stays_fuller) {
         return true;
     }
+
     if title.filled() == 1 {
         return is_wider
             || names_values()
             || (is_next && record.filled() > 2 && !record.has_value())
             || (below.is_empty() && (follows_gap || at == 1));
     }
+
     let is_apart = follows_gap || title.has_value();
     if names_values() {
         return is_wider || (is_apart && !are_rows(&records[first + 1..at], below));
     }
+
     let is_short = title.cells.len() < record.cells.len() || (is_next && 2 * title.filled() <= record.filled());
     is_wider && (is_apart || (is_short && !record.has_value()))
 }
@@ -95,6 +101,7 @@ fn are_rows(above: &[Record<'_>], below: &[Record<'_>]) -> bool {
         }
         (values.is_typed() && !cell.is_empty()).then(|| values.would_take(cell))
     };
+
     let is_row = |row: &&Record<'_>| row.cells.iter().enumerate().filter_map(fits).reduce(|a, b| a && b) == Some(true);
     !above.is_empty() && 2 * above.iter().filter(is_row).count() >= above.len()
 }
@@ -130,10 +137,12 @@ pub fn names_years(records: &[Record<'_>]) -> bool {
         let years = values.map(|cell| cell.parse().ok().filter(|year| (1900..=2100).contains(year)));
         years.collect::<Option<Vec<i32>>>().filter(|years| years.len() > 1)
     };
+
     let Some(first) = records.first().and_then(years) else { return false };
     let step = first[1] - first[0];
     let is_year = |cell: &&str| cell.parse().is_ok_and(|year: i32| (1500..=2100).contains(&year));
     let mut values = records[1..].iter().flat_map(|row| &row.cells).filter(|cell| is_value(cell)).peekable();
+
     (1..=10).contains(&step.abs())
         && first.windows(2).all(|pair| pair[1] - pair[0] == step)
         && (values.peek().is_none() || !values.all(is_year))

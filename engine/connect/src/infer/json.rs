@@ -102,6 +102,7 @@ impl Shape {
             }
             _ => return None,
         }
+
         Some(())
     }
 
@@ -116,6 +117,7 @@ impl Shape {
         } else if self.texts.has_ambiguous_dates() {
             report(name, "because the order of day and month is ambiguous; TO_DATE takes a pattern such as 'd/M/yyyy'");
         }
+
         for (field, shape) in self.fields.iter().flat_map(|fields| &fields.named) {
             shape.explain_text(&format!("{name}.{field}"), report);
         }
@@ -126,16 +128,20 @@ impl Shape {
         if self.has_boolean {
             kinds.push(Kind::Boolean);
         }
+
         if self.has_number {
             kinds.push(self.numbers.kind(Default::default()));
         }
+
         if self.has_text {
             // An empty string is a value here, so it rules out a date.
             kinds.push(self.texts.kind_in_json());
         }
+
         if let Some(elements) = &self.elements {
             kinds.push(Kind::List(Box::new(elements.kind())));
         }
+
         if let Some(fields) = &self.fields {
             let fields: Vec<(String, Kind)> = fields.named.iter().map(|(name, shape)| (name.clone(), shape.kind())).collect();
             kinds.push(if fields.len() > FIELDS_MAX {
@@ -144,6 +150,7 @@ impl Shape {
                 Kind::Row(fields)
             });
         }
+
         match kinds.len() {
             0 => Kind::Unknown,
             1 => kinds.remove(0),
@@ -167,9 +174,11 @@ pub fn inspect(sample: Sample<'_>, given: &Given) -> Result<Found> {
     let mut record = Shape::default();
     let mut scratch = String::new();
     let mut longest = 0;
+
     while !content.is_at_end() && text.len() <= RECORD_BYTES_MAX && ends_in_first_record(&text) {
         content.read(path, text.len(), &mut text)?;
     }
+
     loop {
         let used = read_records(&text, content.is_at_end(), &mut record, &mut scratch, &mut longest);
         if content.is_at_end() || !given.looks_at_all {
@@ -179,6 +188,7 @@ pub fn inspect(sample: Sample<'_>, given: &Given) -> Result<Found> {
         text.drain(..used);
         content.read(path, bytes, &mut text)?;
     }
+
     let fields = record.fields.unwrap_or_default().named;
     let mut notes = Vec::new();
     for (name, shape) in fields.iter().filter(|(name, _)| given.types.iter().all(|(other, _)| other != name)) {
@@ -188,6 +198,7 @@ pub fn inspect(sample: Sample<'_>, given: &Given) -> Result<Found> {
             }
         });
     }
+
     let columns = fields.into_iter().map(|(name, shape)| Column { name, kind: shape.kind() }).collect();
     Ok(Found { columns, notes, has_long_record: longest > RECORD_BYTES_DEFAULT })
 }
@@ -208,6 +219,7 @@ fn read_records(text: &str, is_last: bool, record: &mut Shape, scratch: &mut Str
             at = begin + 1;
             continue;
         }
+
         let mut scanner = Scanner::new(&text[begin..]);
         let is_whole = text.as_bytes()[begin] == b'{' && record.read(&mut scanner, scratch, 0, COLUMNS_MAX).is_some();
         if is_whole {
@@ -215,11 +227,13 @@ fn read_records(text: &str, is_last: bool, record: &mut Shape, scratch: &mut Str
             at = begin + scanner.place();
             continue;
         }
+
         // Truncated or invalid: the decoder will report it.
         match text[begin..].find('\n') {
             Some(end) if is_last || text[begin + end..].len() > 1 << 20 || scanner.peek().is_some() => at = begin + end + 1,
             _ => return begin,
         }
     }
+
     text.len()
 }

@@ -76,6 +76,7 @@ impl Kind {
         let column = format!("NULLIF(TRIM({}), '')", quoted(column));
         // Only before three digits: beyond the sample, `1.5` among decimal commas must not become 15.
         let ungrouped = |mark: char| format!(r"REGEXP_REPLACE({column}, '[{mark}](\d{{3}})\b', '\1', 'g')");
+
         Some(match self {
             Self::LocalTime(patterns) => patterns.conversion(&column)?,
             Self::LocalNumber { has_decimal_comma: true } => {
@@ -101,6 +102,7 @@ pub fn joined(mut one: Vec<(String, Kind)>, two: Vec<(String, Kind)>) -> Vec<(St
             None => one.push((name, kind)),
         }
     }
+
     one
 }
 

@@ -35,6 +35,7 @@ pub(super) fn find(path: &str, pattern: &Pattern, given: &Given, connectors: &Co
     if pattern.is_glob() {
         return Ok(None);
     }
+
     let folder = pattern.client().map_or(pattern.base(), |client| Path::new(&client.location.key));
     let mut located = match layout_of(pattern, folder)? {
         None => return Ok(None),
@@ -42,6 +43,7 @@ pub(super) fn find(path: &str, pattern: &Pattern, given: &Given, connectors: &Co
         Some(Layout::Hadoop) => hadoop_options(pattern, folder).ok_or_else(|| needs_catalog(path))?,
         Some(Layout::InCatalog) => return Err(needs_catalog(path)),
     };
+
     let is_for_files = |option: (&str, &str)| option != ("format", "parquet") && option.0 != ON_ERROR;
     if given.has_file_name || !given.types.is_empty() || given.iter().any(is_for_files) {
         return Err(Diagnostic::new(
@@ -50,10 +52,12 @@ pub(super) fn find(path: &str, pattern: &Pattern, given: &Given, connectors: &Co
         )
         .hint(format!("write FROM {}", literal(path))));
     }
+
     located.extend(given.get(ON_ERROR).map(|policy| (ON_ERROR, policy.to_owned())));
     let mut options = located.iter().fold(Options::default(), |all, (key, value)| all.with(key, value));
     options.set_connectors(connectors);
     options.set_settings(&given.settings);
+
     let table = describe(path, &options)?;
     Ok(Some(FoundTable { options: located.into_iter().map(|(key, value)| (key.to_owned(), value)).collect(), ..table }))
 }
@@ -65,9 +69,11 @@ pub(super) fn refuse_data_files(path: &str, pattern: &Pattern, files: &[FileInfo
     if matches!(files[..], [only] if own_path(only) == pattern.base()) {
         return Ok(());
     }
+
     let parents: BTreeSet<PathBuf> = files.iter().filter_map(|file| Some(own_path(file).parent()?.to_owned())).collect();
     let parents = Vec::from_iter(parents.iter().map(|parent| absolute(pattern, parent)));
     let folders = Vec::from_iter(BTreeSet::from_iter(parents.iter().flat_map(|parent| parent.ancestors())));
+
     let check = |folder: &&Path| {
         if layout_of(pattern, folder)?.is_none() {
             return Ok(());
@@ -94,6 +100,7 @@ fn layout_of(pattern: &Pattern, folder: &Path) -> Result<Option<Layout>> {
             return Ok(Some(layout));
         }
     }
+
     Ok(None)
 }
 
@@ -104,6 +111,7 @@ fn has_object(client: &Arc<Client>, prefix: &str, end: &str) -> Result<bool> {
         // Only an error ends a listing early.
         if is_found { Err(Diagnostic::new(Code::Internal, "the listing was cancelled")) } else { Ok(()) }
     });
+
     match listed {
         // A policy may allow only the files themselves.
         Err(failure) if !is_found && failure.kind != s3::Kind::Denied => Err(failure.error),
@@ -116,9 +124,11 @@ fn hadoop_options(pattern: &Pattern, folder: &Path) -> Option<Vec<(&'static str,
     let table = absolute(pattern, folder);
     let database = table.parent()?;
     let name = |folder: &Path| Some(folder.file_name()?.to_str()?.to_owned());
+
     // A dot would be taken for a nested namespace, so such a folder becomes the warehouse.
     let (warehouse, database) =
         database.parent().zip(name(database).filter(|name| !name.contains('.'))).unwrap_or((database, String::new()));
+
     Some(vec![
         ("connector", "iceberg".to_owned()),
         ("catalog-type", "hadoop".to_owned()),

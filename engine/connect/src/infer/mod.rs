@@ -107,9 +107,11 @@ fn from_files(path: &str, pattern: &Pattern, given: &Given) -> Result<FoundTable
     if files.is_empty() {
         return Err(pattern.not_found());
     }
+
     lake::refuse_data_files(path, pattern, &files)?;
     let chosen = chosen(&files, given.looks_at_all);
     let bytes = if chosen.len() == 1 { SAMPLE_BYTES } else { (SAMPLE_BYTES / chosen.len()).max(SAMPLE_BYTES_MIN) };
+
     let mut table: Option<(Inspection, &Path)> = None;
     for file in &chosen {
         let inspection = inspect(file, given, bytes)?;
@@ -140,6 +142,7 @@ fn from_files(path: &str, pattern: &Pattern, given: &Given) -> Result<FoundTable
             }
         };
     }
+
     let (mut inspection, _) = table.unwrap_or_else(|| unreachable!("there is a file"));
     let partitions = partitions(&files);
     if inspection.columns.is_empty() {
@@ -147,32 +150,39 @@ fn from_files(path: &str, pattern: &Pattern, given: &Given) -> Result<FoundTable
         return Err(Diagnostic::new(Code::NoColumns, format!("'{path}' {what}, so its columns cannot be inferred"))
             .hint("declare its columns with CREATE TABLE"));
     }
+
     let is_partial = inspection.is_partial || chosen.len() < files.iter().filter(|file| file.size > 0).count();
     let is_ambiguous = inspection.format == "csv" && csv_types::choose(&mut inspection, path, given);
     if is_ambiguous && is_partial {
         return from_files(path, pattern, &given.clone().looking_at_all(true));
     }
+
     if inspection.has_names {
         let count = inspection.columns.len();
         inspection.columns.retain(|column| !partitions.iter().any(|(other, _)| other.name == column.name));
         inspection.ignores_keys |= inspection.columns.len() < count;
     }
+
     if partitions.iter().any(|(_, is_hive)| *is_hive) {
         inspection.options.push(("partition.default-name".to_owned(), HIVE_DEFAULT_NAME.to_owned()));
     }
+
     for (key, value) in given.iter().filter(|(key, _)| !key.starts_with("csv.") || inspection.format == "csv") {
         inspection.options.retain(|(known, _)| known != key);
         if key != "format" {
             inspection.options.push((key.to_owned(), value.to_owned()));
         }
     }
+
     let partitioned_by = partitions.iter().map(|(column, _)| column.name.clone()).collect();
     inspection.columns.extend(partitions.into_iter().map(|(column, _)| column));
+
     let count = inspection.columns.len() + usize::from(given.has_file_name);
     if count > COLUMNS_MAX {
         let message = format!("'{path}' has {count} columns, but a table can have at most {COLUMNS_MAX}");
         return Err(Diagnostic::new(Code::NoColumns, message).hint("declare only the columns that you need with CREATE TABLE"));
     }
+
     Ok(FoundTable {
         path: path.to_owned(),
         format: Some(inspection.format),
@@ -214,6 +224,7 @@ fn with_given(mut columns: Vec<Column>, path: &str, given: &Given) -> Result<Vec
         };
         columns[at].kind = Kind::Declared(sql_type.clone());
     }
+
     if given.has_file_name {
         if position(&columns, FILE_NAME).is_some() {
             return Err(Diagnostic::new(Code::InvalidArgument, format!("'{path}' already has a column `{FILE_NAME}`"))
@@ -221,6 +232,7 @@ fn with_given(mut columns: Vec<Column>, path: &str, given: &Given) -> Result<Vec
         }
         columns.push(Column { name: FILE_NAME.to_owned(), kind: Kind::Declared("STRING METADATA FROM 'file.path'".to_owned()) });
     }
+
     Ok(columns)
 }
 
@@ -243,8 +255,10 @@ fn inspect(file: &FileInfo, given: &Given, bytes: usize) -> Result<Inspection> {
         }
         Opened::Text(content) => content,
     };
+
     let mut text = String::new();
     content.read(path, bytes, &mut text)?;
+
     let mut options = std::mem::take(&mut content.options);
     let endings = endings(path);
     let is_named = |names: &[&str]| endings.iter().any(|ending| names.contains(&ending.as_str()));
@@ -264,9 +278,11 @@ fn inspect(file: &FileInfo, given: &Given, bytes: usize) -> Result<Inspection> {
         None if !is_named_csv && (is_named(&["json", "jsonl", "ndjson"]) || begins_as_json()) => "json",
         None => "",
     };
+
     if text.trim().is_empty() {
         return Ok(Inspection { format: "csv", options, ..Inspection::default() });
     }
+
     let is_partial = !given.looks_at_all && !content.is_at_end();
     let sample = Sample { path, content: &mut content, text, bytes };
     if format == "json" {
@@ -274,12 +290,14 @@ fn inspect(file: &FileInfo, given: &Given, bytes: usize) -> Result<Inspection> {
         if has_long_record {
             options.push((MAX_RECORD_SIZE.to_owned(), format!("{} MiB", RECORD_BYTES_MAX >> 20)));
         }
+
         let ignores_keys = columns.iter().any(|column| column.name.is_empty());
         columns.retain(|column| !column.name.is_empty());
         if columns.is_empty() {
             let message = format!("cannot infer columns: file '{}' does not start with a JSON object", path.display());
             return Err(Diagnostic::new(Code::NoColumns, message));
         }
+
         return Ok(Inspection {
             format,
             columns,
@@ -291,6 +309,7 @@ fn inspect(file: &FileInfo, given: &Given, bytes: usize) -> Result<Inspection> {
             ..Inspection::default()
         });
     }
+
     let found = if format == "raw" { None } else { csv::inspect(sample, given, is_named_csv || format == "csv")? };
     Ok(match found {
         Some(found) => {
@@ -333,6 +352,7 @@ fn both(mut one: Inspection, two: Inspection) -> Inspection {
             }
         }
     }
+
     for (key, value) in two.options {
         if (key == "encoding" || key == MAX_RECORD_SIZE || (key == REPEATED_HEADER && one.has_names))
             && one.options.iter().all(|(known, _)| *known != key)
@@ -340,6 +360,7 @@ fn both(mut one: Inspection, two: Inspection) -> Inspection {
             one.options.push((key, value));
         }
     }
+
     one.notes.extend(two.notes);
     one.notes.truncate(FILE_NOTES_MAX);
     one.is_partial |= two.is_partial;
@@ -355,6 +376,7 @@ fn partitions(files: &[FileInfo]) -> Vec<(Column, bool)> {
         folders.map(|(name, value)| (name.to_owned(), partition::unescape(value))).collect()
     };
     let Some(first) = files.first().map(parts) else { return Vec::new() };
+
     let mut found: Vec<(String, Texts, bool)> =
         first.into_iter().filter(|(name, _)| !name.is_empty()).map(|(name, _)| (name, Texts::default(), false)).collect();
     for file in files {
@@ -370,6 +392,7 @@ fn partitions(files: &[FileInfo]) -> Vec<(Column, bool)> {
             value.is_some()
         });
     }
+
     let column = |(name, texts, is_hive): (String, Texts, bool)| {
         let kind = match texts.kind(NullWords::default()) {
             kind if kind.conversion("").is_some() => Kind::Text,

@@ -99,10 +99,12 @@ pub fn of_path(path: &str) -> String {
     let last = path.split('/').rfind(is_named).unwrap_or_default();
     let stem = Path::new(last).file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let stem = stem.trim_start_matches('.').split('.').next().unwrap_or_default();
+
     let mut name: String = stem.chars().map(|c| if c.is_alphanumeric() { c } else { '_' }).collect();
     if name.is_empty() || name.starts_with(|c: char| c.is_numeric()) {
         name.insert_str(0, "t_");
     }
+
     name.trim_end_matches('_').to_owned()
 }
 

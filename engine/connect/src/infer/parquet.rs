@@ -20,6 +20,7 @@ pub fn inspect(file: &FileInfo) -> Result<(Vec<Column>, Vec<String>)> {
             None => unsupported.push(field.name().clone()),
         }
     }
+
     Ok((columns, unsupported))
 }
 

@@ -67,6 +67,7 @@ impl FoundTable {
         if !self.partitioned_by.is_empty() {
             let _infallible = write!(out, " PARTITIONED BY ({})", list(&self.partitioned_by));
         }
+
         let of_files = self.format.map(|format| [("connector", "filesystem"), ("path", self.path.as_str()), ("format", format)]);
         let all = of_files.into_iter().flatten().chain(self.options.iter().map(|(key, value)| (key.as_str(), value.as_str())));
         let secrets = self.secrets.iter().map(|(key, name)| format!("  {} = SECRET {}", literal(key), literal(name)));
@@ -74,6 +75,7 @@ impl FoundTable {
         if !options.is_empty() {
             let _infallible = write!(out, " WITH (\n{}\n)", options.join(",\n"));
         }
+
         out
     }
 
@@ -105,12 +107,15 @@ impl FoundTable {
         if let Some((_, charset)) = self.options.iter().find(|(key, _)| key == "encoding") {
             notes.push(format!("'{}' is not UTF-8, and is read as {charset}", self.path));
         }
+
         if !self.unsupported.is_empty() {
             notes.push(format!("'{}': skipped columns with unsupported types: {}", self.path, self.unsupported.join(", ")));
         }
+
         if self.files_seen < self.files && self.files_seen > 1 {
             notes.push(format!("'{}': columns were inferred from {} of {} files", self.path, self.files_seen, self.files));
         }
+
         notes
     }
 }

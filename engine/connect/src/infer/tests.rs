@@ -30,6 +30,7 @@ fn a_csv_file_tells_its_header_delimiter_and_types() {
         "id BIGINT, city STRING, weight DOUBLE",
         "csv csv.header=true csv.null-literal=",
     );
+
     assert_found("a.csv", "1,Oslo,2.5\n2,Rome,3\n", "column1 BIGINT, column2 STRING, column3 DOUBLE", "csv csv.null-literal=");
     assert_found(
         "a.csv",
@@ -37,27 +38,32 @@ fn a_csv_file_tells_its_header_delimiter_and_types() {
         "Datum STRING, PLZ STRING, Betrag STRING",
         "csv csv.field-delimiter=; csv.header=true csv.null-literal=",
     );
+
     assert_found(
         "a.tsv",
         "a\tb\n1\ttrue\n",
         "a BIGINT, b BOOLEAN",
         "csv csv.field-delimiter=\\t csv.header=true csv.null-literal=",
     );
+
     assert_found(
         "a.csv",
         "Parcels by city;;\nmade on 2024-05-01;;\n\nID;Order City;Weight\n1;Oslo;2.5\n",
         "ID BIGINT, \"Order City\" STRING, Weight DOUBLE",
         "csv csv.field-delimiter=; csv.header=true csv.null-literal=",
     );
+
     // As pandas writes the number of a row.
     assert_found("a.csv", ",x\n0,5\n1,6\n", "column1 BIGINT, x BIGINT", "csv csv.header=true csv.null-literal=");
     assert_found("a.csv", "x,x\n1,a\n", "x BIGINT, x_1 STRING", "csv csv.ignore-first-line=true csv.null-literal=");
+
     assert_found(
         "a.csv",
         "n,country\n1,DE\nNULL,FR\n",
         "n BIGINT, country STRING",
         "csv csv.header=true csv.null-literal=NULL csv.empty-string-as-null=true",
     );
+
     // Here NA is Namibia.
     assert_found("a.csv", "n,country\n1,NA\nNA,FR\n", "n STRING, country STRING", "csv csv.header=true csv.null-literal=");
 }
@@ -83,9 +89,11 @@ fn records_of_json_are_rows_with_all_their_fields() {
     let columns = "id DOUBLE, at TIMESTAMP_LTZ, \"user\" ROW<name STRING, \"order\" BIGINT, age BIGINT>, tags ARRAY<STRING>, x STRING, \
                    zip STRING, none STRING";
     assert_found("a.jsonl", lines, columns, "json");
+
     let array = format!("[\n{}]", lines.trim_end().replace('\n', ",\n"));
     assert_found("a.json", array, columns, "json");
     assert_found("a", "{\n  \"a\": true\n}\n{\n  \"b\": [[1]]\n}\n", "a BOOLEAN, b ARRAY<ARRAY<BIGINT>>", "json");
+
     let names: Vec<String> = (0..300).map(|at| format!("\"u{at}\": {at}")).collect();
     assert_found("a.json", format!("{{\"by_user\": {{{}}}}}", names.join(",")), "by_user MAP<STRING, BIGINT>", "json");
 }
@@ -93,14 +101,17 @@ fn records_of_json_are_rows_with_all_their_fields() {
 #[test]
 fn what_a_file_is_packed_and_encoded_in_is_found() {
     use std::io::Write as _;
+
     let text = "id,city\n1,Zürich\n2,Málaga\n";
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     packed.write_all(text.as_bytes()).unwrap();
+
     let packed = packed.finish().unwrap();
     let columns = "id BIGINT, city STRING";
     assert_found("a.csv.gz", &packed, columns, "csv csv.header=true csv.null-literal=");
     assert_found("a.csv", &packed, columns, "csv compression=gzip csv.header=true csv.null-literal=");
     assert_found("a.csv.gz", text, columns, "csv compression=none csv.header=true csv.null-literal=");
+
     let utf16: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_found("a.csv", utf16, columns, "csv csv.header=true csv.null-literal=");
     let latin: Vec<u8> = text.chars().map(|c| u8::try_from(u32::from(c)).unwrap()).collect();
@@ -119,12 +130,14 @@ fn a_folder_has_the_columns_of_all_its_files_and_of_its_folders() {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, text).unwrap();
     }
+
     let path = folder.path().to_str().unwrap();
     let table = find(path, &Given::default()).unwrap();
     let (columns, options) = told(&table);
     assert_eq!(columns, "id DOUBLE, x BIGINT, y STRING, dt DATE, region STRING");
     assert_eq!(options, "csv csv.header=true csv.null-literal= partition.default-name=__HIVE_DEFAULT_PARTITION__");
     assert_eq!(table.partitioned_by, ["dt", "region"]);
+
     fs::write(folder.path().join("c.json"), "{\"a\": 1}").unwrap();
     let error = find(path, &Given::default()).unwrap_err();
     assert!(error.code == Code::NoColumns && error.message.contains("c.json' is json"), "{error}");
@@ -150,6 +163,7 @@ fn numbers_and_dates_that_are_read_as_text_get_advice_that_loses_no_value() {
         let notes = find_in(name, content).unwrap().notes();
         assert!(matches!(&notes[..], [note] if note.contains(advice)), "{content}: {notes:?}");
     }
+
     assert_eq!(find_in("a.json", r#"{"a":1,"b":"x","c":"2026-01-31","d":"12"}"#).unwrap().notes(), [""; 0]);
 }
 

@@ -108,12 +108,14 @@ impl Texts {
         if text.is_empty() {
             return;
         }
+
         if text.len() <= 4
             && let Some(word) = NULL_WORDS.iter().position(|word| *word == text)
         {
             self.words.0 |= 1 << word;
             return;
         }
+
         self.has_any = true;
         // Once it is plainly a column of texts, no cell is parsed.
         if self.untyped <= self.typed + 100 {
@@ -122,6 +124,7 @@ impl Texts {
             self.has_plus |= text.starts_with('+');
             self.has_minus_or_fraction |= text.bytes().any(|byte| matches!(byte, b'-' | b'.' | b','));
             self.has_uneven_groups |= text.split_once(',').is_some_and(|(first, rest)| first.len() != 3 || rest.starts_with('0'));
+
             // A postal code with a leading zero is no mistake.
             if readings != 0 || !self.patterns.is_empty() || !Patterns::ANY.narrowed(text).is_empty() {
                 self.typed += 1;
@@ -132,6 +135,7 @@ impl Texts {
                 self.formatted += usize::from(is_formatted(text));
                 self.first_untyped.get_or_insert_with(|| text.chars().take(40).collect());
             }
+
             self.common &= readings;
             self.whole_digits = self.whole_digits.max(whole);
             self.fraction_digits = self.fraction_digits.max(fraction);
@@ -147,6 +151,7 @@ impl Texts {
         self.has_any |= other.has_any;
         self.words = self.words.and(other.words);
         self.whole_digits = self.whole_digits.max(other.whole_digits);
+
         self.fraction_digits = self.fraction_digits.max(other.fraction_digits);
         self.typed += other.typed;
         self.untyped += other.untyped;
@@ -199,11 +204,13 @@ impl Texts {
         if self.kind(nulls) != Kind::Text {
             return None;
         }
+
         if let Some(cell) = self.first_untyped.as_ref().filter(|_| !self.is_word()) {
             return Some(format!(
                 "of cells like {cell:?}; convert them with REPLACE and CAST, or with TO_TIMESTAMP and a pattern"
             ));
         }
+
         if let Some(cell) = self.odd_one(nulls) {
             let advice = if self.first_untyped.is_none() {
                 format!("if it means NULL: read_csv(…, nullstr = '{cell}')")
@@ -215,6 +222,7 @@ impl Texts {
             };
             return Some(format!("of the cell {cell:?}; {advice}"));
         }
+
         let reason = if self.typed == 0 || self.untyped > 0 || self.has_code {
             return None;
         } else if self.has_ambiguous_dates() {
@@ -354,6 +362,7 @@ fn number(text: &str) -> Option<(u16, usize, usize)> {
     if !are_digits(whole) || !are_digits(fraction) || (whole.is_empty() && fraction.is_empty()) || is_name {
         return None;
     }
+
     if let Some(exponent) = exponent {
         let size = exponent.strip_prefix(['+', '-']);
         let is_sure = size.is_some() || mantissa.contains('.');
@@ -364,10 +373,12 @@ fn number(text: &str) -> Option<(u16, usize, usize)> {
             0,
         ));
     }
+
     let mut readings = TypeFlags::DECIMAL;
     if whole.len() + fraction.len() <= 15 || round_trips(text, whole, fraction) {
         readings |= TypeFlags::DOUBLE;
     }
+
     if !mantissa.contains('.') {
         // It is also valid in a column with decimal commas or digit groups.
         readings |= TypeFlags::DECIMAL_COMMA | TypeFlags::GROUPED;
@@ -377,9 +388,11 @@ fn number(text: &str) -> Option<(u16, usize, usize)> {
     } else if (1..=3).contains(&whole.len()) && whole != "0" && fraction.len() == 3 {
         readings |= TypeFlags::DECIMAL_COMMA;
     }
+
     if mantissa.contains('.') {
         readings |= TypeFlags::GROUPED;
     }
+
     Some((readings, whole.len(), fraction.len()))
 }
 
@@ -434,6 +447,7 @@ fn local(text: &str) -> u16 {
         let is_name = (first.len() > 1 || is_grouped) && first.starts_with('0');
         are_groups && is_first && !is_name && fraction.bytes().all(|byte| byte.is_ascii_digit()) && !digits.ends_with(point)
     };
+
     let comma = if has_form('.', ',') { TypeFlags::DECIMAL_COMMA } else { 0 };
     comma | if has_form(',', '.') { TypeFlags::GROUPED } else { 0 }
 }
@@ -502,11 +516,13 @@ mod tests {
         for text in &["1", "NULL", "3", "NULL"] {
             texts.add(text);
         }
+
         let words = texts.null_words();
         assert_eq!(
             (words.single(), texts.kind(words), texts.kind(NullWords::default())),
             (Some("NULL"), Kind::Integer, Kind::Text)
         );
+
         texts.add("N/A");
         assert_eq!((texts.null_words().single(), texts.kind(words)), (None, Kind::Text));
     }

@@ -160,6 +160,7 @@ impl PlannedSink for Adapter {
         capabilities.stores_by_key = sink.stores_by_key();
         capabilities.updates_columns = sink.updates_columns();
         capabilities.stores_instants = sink.stores_instants();
+
         capabilities.needs_one_publisher = sink.needs_one_publisher();
         capabilities.commits_globally = sink.commits_globally();
         capabilities.checkpoint_interval = sink.checkpoint_interval();
@@ -167,6 +168,7 @@ impl PlannedSink for Adapter {
         capabilities.is_at_least_once = sink.is_at_least_once();
         capabilities.places_by_core = sink.places_by_core();
         capabilities.shared_files = sink.shared_files();
+
         // The default methods answer as if these were absent.
         capabilities.two_phase_commit = Some(self);
         capabilities.commit_recovery = Some(self);

@@ -184,12 +184,15 @@ impl PlannedSource for Adapter {
         capabilities.has_immutable_snapshots = source.has_immutable_snapshots();
         capabilities.time_digits = source.time_digits();
         capabilities.continuation = source.as_continuation();
+
         if source.is_resumable() {
             capabilities.resumable = Some(self);
         }
+
         if source.follows_checkpoints() {
             capabilities.checkpoint_listener = Some(self);
         }
+
         // The default methods answer as if these were absent.
         capabilities.slot = Some(self);
         capabilities.peer_messages = Some(self);

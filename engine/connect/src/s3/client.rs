@@ -92,6 +92,7 @@ impl Client {
             for meta in page.result.objects {
                 visit(Object { client: self.clone(), meta }).map_err(|error| Failure { kind: Kind::Other, error })?;
             }
+
             page_token = page.page_token.filter(|token| !token.is_empty());
             if page_token.is_none() {
                 return Ok(());

@@ -94,6 +94,7 @@ impl Config {
                 }
             }
         }
+
         config.with_defaults(options.settings())
     }
 
@@ -105,6 +106,7 @@ impl Config {
         {
             add_setting(&mut defaults, key, value)?;
         }
+
         // Catalogs name a signature after its account, or after the account's host.
         if let Some((_, host)) = bucket.split_once('@') {
             let mut names = [host].into_iter().chain(host.split('.').next());
@@ -112,6 +114,7 @@ impl Config {
                 add_setting(&mut defaults, azure::SAS_TOKEN, token)?;
             }
         }
+
         self.clone().with_defaults(&defaults)
     }
 
@@ -119,15 +122,18 @@ impl Config {
         // A login replaces the default one as a whole, so that its keys don't get another login's token.
         self.login()?;
         let logins: [&[Names]; 3] = [&S3_LOGIN, &GCS_LOGIN, &AZURE_LOGIN];
+
         let missing = Vec::from_iter(logins.into_iter().filter(|login| self.count_set(login) == 0).flatten());
         for names in SERVICE.iter().chain(missing) {
             if let Some(value) = defaults.get(names[0]) {
                 self.0.entry(names[0]).or_insert_with(|| value.clone());
             }
         }
+
         if let Some(login) = [GCS_LOGIN, AZURE_LOGIN].into_iter().find(|login| self.count_set(login) > 1) {
             return Err(only_one_of(login));
         }
+
         Ok(self)
     }
 
@@ -170,6 +176,7 @@ impl Config {
                     .hint("give both keys in the table's options, or both as settings"));
             }
         };
+
         match (keys, self.flag(INSTANCE_ROLE) == Some(true), self.flag(ANONYMOUS) == Some(true)) {
             (keys, false, false) => Ok(keys.unwrap_or(Login::Environment)),
             (None, true, false) => Ok(Login::InstanceRole),

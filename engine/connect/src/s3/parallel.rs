@@ -20,6 +20,7 @@ pub fn in_parallel<T: Sync, R: Send + Sync, E: Send + Sync>(
             }
         }
     };
+
     std::thread::scope(|scope| {
         for _ in 1..items.len().min(threads_max) {
             // If a thread can't start, the others do its share.
@@ -27,5 +28,6 @@ pub fn in_parallel<T: Sync, R: Send + Sync, E: Send + Sync>(
         }
         run();
     });
+
     results.into_iter().filter_map(OnceLock::into_inner).collect()
 }

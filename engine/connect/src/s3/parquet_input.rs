@@ -55,6 +55,7 @@ impl ParquetInput {
                 _ => merged.push(start..end),
             }
         }
+
         for range in merged {
             let mut reader = RangeReader::new(ranges.object.clone(), range.clone());
             reader.prefetch();
@@ -97,11 +98,13 @@ impl ChunkReader for ParquetInput {
         if length as u64 > self.len().saturating_sub(start) {
             return Err(ParquetError::EOF(format!("expected {length} bytes at offset {start}")));
         }
+
         if length > PAGE_BYTES_MAX {
             return Err(ParquetError::General(format!(
                 "a page or footer of {length} bytes exceeds the limit of {PAGE_BYTES_MAX}"
             )));
         }
+
         let mut bytes = vec![0; length];
         self.get_read(start)?.read_exact(&mut bytes)?;
         Ok(bytes.into())

@@ -62,6 +62,7 @@ impl RangeReader {
         }
         self.read_ahead(start + BLOCK_BYTES);
         self.window = WINDOW_MAX.min(self.window + 1);
+
         let action = format!("read '{}'", self.object.url());
         Ok(self
             .object
@@ -86,11 +87,13 @@ impl RangeReader {
             let if_match = object.etag().map(|etag| format!("\"{etag}\""));
             let options = GetOptions { if_match, range: Some((start..end).into()), ..GetOptions::default() };
             let found = store.get_opts(&object.meta.location, options).await?;
+
             // Not every service honours the condition.
             let is_same = found.meta.size == object.size() && etag_of(&found.meta).zip(object.etag()).is_none_or(|(a, b)| a == b);
             if !is_same {
                 return Err(object_store::Error::Precondition { path: String::new(), source: "another version".into() });
             }
+
             match found.bytes().await? {
                 bytes if bytes.len() as u64 == end - start => Ok(bytes),
                 _ => Err(object_store::Error::Generic { store: "S3", source: "the response has the wrong length".into() }),

@@ -142,21 +142,25 @@ impl Retries {
                 Ok(value) => return Ok(value),
                 Err(failure) => failure,
             };
+
             // A single failure is routine.
             if first_failure.is_some() {
                 self.report(&reason);
             }
+
             let has_time = first_failure.get_or_insert_with(Instant::now).elapsed() < RETRY_TIME_MAX;
             if kind != Kind::Transient || !(has_time || self.is_unlimited.load(Ordering::Relaxed)) || !self.sleep(pause) {
                 let Failure { kind, error } = Failure::new(kind, service, self.access.unavailable(), action, &reason);
                 return Err(Failure { kind, error: if kind == Kind::Transient { error.of_outage() } else { error } });
             }
+
             pause = PAUSE_MAX.min(pause * 2);
         }
     }
 
     fn response<T>(&self, attempt: &Attempt<T>) -> Result<T, (Kind, String)> {
         const SILENT: &str = "the service has not responded";
+
         let began = Instant::now();
         while !self.is_aborted() {
             match attempt.response.recv_timeout(POLL_INTERVAL) {
@@ -169,6 +173,7 @@ impl Retries {
                 Err(RecvTimeoutError::Timeout) => self.report(SILENT),
             }
         }
+
         Err((Kind::Transient, SILENT.to_owned()))
     }
 

@@ -22,6 +22,7 @@ pub(super) fn connect(location: &Location, config: &Config) -> Result<Arc<dyn St
         Service::Gcs => gcs::connect(&location.bucket, &setup()),
         Service::Azure => azure::connect(&location.bucket, &setup()),
     };
+
     connected.map_err(|error| match error {
         SetupError::NoCredentials(_) => {
             Diagnostic::new(Code::MissingOption, error.to_string()).hint(location.service.login_hint())
@@ -39,6 +40,7 @@ fn builder(bucket: &str, config: &Config, environment: &[(String, String)]) -> R
     let login = config.login()?;
     let is_of_login =
         |key: Key| matches!(key, Key::Token | Key::SkipSignature) || PROVIDERS.iter().any(|keys| keys.contains(&key));
+
     let mut builder = Builder::new(no_retries());
     for (name, value) in environment.iter().filter(|(_, value)| !value.trim().is_empty()) {
         let key = match name.as_str() {
@@ -50,6 +52,7 @@ fn builder(bucket: &str, config: &Config, environment: &[(String, String)]) -> R
             builder = builder.with(key, value);
         }
     }
+
     let (encryption, kms_key) = config.encryption()?;
     // The library doesn't export the type of these keys.
     for (name, value) in [("aws_server_side_encryption", encryption), ("aws_sse_kms_key_id", kms_key)] {
@@ -57,6 +60,7 @@ fn builder(bucket: &str, config: &Config, environment: &[(String, String)]) -> R
             builder = builder.with(key, value);
         }
     }
+
     with_login(with_service(builder.with(Key::Bucket, bucket), bucket, config)?, &login)
 }
 
@@ -65,15 +69,18 @@ fn with_service(mut builder: Builder, bucket: &str, config: &Config) -> Result<B
     if let Some(region) = config.region() {
         builder = builder.with(Key::Region, region);
     }
+
     if builder.get(Key::Region).is_some_and(|region| !is_region(&region)) {
         return Err(invalid("AWS_REGION must be a region such as 'eu-west-1'"));
     }
+
     let Some(endpoint) = config.endpoint().map(str::to_owned).or_else(|| builder.endpoint()) else {
         // Amazon's certificates don't cover other names.
         let is_host_name = bucket.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
         let is_path_style = config.is_path_style().unwrap_or(!is_host_name);
         return Ok(builder.with(Key::VirtualHostedStyleRequest, (!is_path_style).to_string()));
     };
+
     let mut url =
         parse_endpoint(&endpoint).ok_or_else(|| invalid("AWS_ENDPOINT_URL must be a URL such as 'https://host:9000'"))?;
     let is_path_style = config.is_path_style().unwrap_or(true);
@@ -82,6 +89,7 @@ fn with_service(mut builder: Builder, bucket: &str, config: &Config) -> Result<B
         host.and_then(|host| url.set_host(Some(&host)).ok())
             .ok_or_else(|| invalid("'s3.path.style.access' must be true for an endpoint that is an IP address"))?;
     }
+
     Ok(builder
         .with(ALLOW_HTTP, (url.scheme() == "http").to_string())
         .with(Key::S3Endpoint, url.as_str().trim_end_matches('/'))
@@ -127,6 +135,7 @@ mod tests {
             text.split(' ').filter_map(|pair| pair.split_once('=')).map(|(key, value)| (key.into(), value.into())).collect()
         };
         let mut options = Options::new(pairs(table).into_iter().map(|(key, value)| (key, value, None)));
+
         let mut settings = BTreeMap::new();
         for (key, value) in pairs(set) {
             assert!(add_setting(&mut settings, &key, &value)?);

@@ -43,11 +43,13 @@ impl Upload {
                 async move { store.create_multipart(&path?).await }
             })?;
             let Err(failure) = self.send_parts(client, &id) else { return Ok(()) };
+
             // A lifecycle rule has aborted it, or the response to its completion was lost.
             if failure.kind == Kind::NoUpload && restarts < RESTARTS_MAX {
                 restarts += 1;
                 continue;
             }
+
             let path = Path::parse(&self.key);
             if let Ok(attempt) = client.start(|store| async move { store.abort_multipart(&path?, &id).await }) {
                 attempt.finish_cleanup();
@@ -68,6 +70,7 @@ impl Upload {
                 async move { store.put_part(&path?, &id, index as usize, content.into()).await }
             })
         })?;
+
         client.write(|store| {
             let path = Path::parse(&self.key);
             let id = id.to_owned();

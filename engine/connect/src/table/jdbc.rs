@@ -109,6 +109,7 @@ pub fn for_mysql(options: &Options) -> Result<Option<&Connector>> {
     if !(url.trim().starts_with("jdbc:mysql:") || url == Secrets::UNKNOWN && has_driver()) {
         return Ok(None);
     }
+
     options.connectors().jdbc_for_mysql.as_deref().map(Some).ok_or_else(|| {
         let error = Diagnostic::new(Code::UnknownConnector, "connector 'jdbc' for MySQL is not included in this build");
         error.at(options.span("url")).hint(Connectors::how_to_get("mysql-cdc").unwrap_or_default())
@@ -161,6 +162,7 @@ impl Delivery {
             let error = options.invalid(GUARANTEE, "cannot be exactly-once together with 'sink.buffer-flush' options");
             return Err(error.hint("remove those options; exactly-once sinks write at each checkpoint"));
         }
+
         Ok(Self {
             is_exactly_once,
             allows_partial_commits: options.bool(PARTIAL_COMMITS)?.unwrap_or(false),

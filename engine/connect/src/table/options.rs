@@ -82,6 +82,7 @@ impl OptionSpec {
             lists = others;
             free = rest;
         }
+
         assert!(free.is_empty());
         all
     }
@@ -218,6 +219,7 @@ impl Options {
                 }
             }
         }
+
         errors
     }
 
@@ -255,6 +257,7 @@ impl Options {
             settings: self.settings.clone(),
             ..Self::default()
         };
+
         let answer = read(&inner);
         self.read.borrow_mut().extend(inner.read.take().iter().map(|key| format!("{prefix}{key}")));
         self.passed.borrow_mut().extend(inner.passed.take().iter().map(|key| format!("{prefix}{key}")));
@@ -380,6 +383,7 @@ impl Options {
                 if !known.iter().any(|spec| spec.covers(key)) && !is_of_record_format(self, key) {
                     return unknown_option(self, key, known);
                 }
+
                 let error = Diagnostic::new(Code::InvalidOption, format!("option '{key}' has no effect here")).at(value.span);
                 if key.starts_with("scan.watermark.") {
                     error.hint("it applies to the watermark, but the table has none: add WATERMARK FOR, or remove the option")
@@ -428,6 +432,7 @@ pub fn parse_bytes(text: &str) -> Option<u64> {
         "t" | "tb" | "ti" | "tib" => 40,
         _ => return None,
     };
+
     let bytes = number * (1u64 << shift) as f64;
     (0.0..9e18).contains(&bytes).then_some(bytes as u64)
 }

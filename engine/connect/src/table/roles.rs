@@ -58,11 +58,13 @@ impl Role {
     pub fn common_values(self) -> Vec<String> {
         const NUMBERS: [u32; 28] =
             [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12, 15, 16, 20, 24, 30, 32, 45, 50, 60, 64, 100, 128, 200, 256, 500, 512, 1024];
+
         let amounts = |units: &[&str]| {
             let each = NUMBERS.iter().flat_map(|number| units.iter().map(move |unit| (number, unit)));
             each.flat_map(|(number, unit)| [format!("{number} {unit}"), format!("{number}{unit}")]).collect()
         };
         let (Adjustable(kind) | AdjustableValue(kind)) = self else { return Vec::new() };
+
         match kind {
             Bool => vec!["true".to_owned(), "false".to_owned()],
             Choice(words) => words.iter().map(|word| (*word).to_owned()).collect(),

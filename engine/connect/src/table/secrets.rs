@@ -35,6 +35,7 @@ impl Secrets {
             }
             hidden.push((value.clone(), shown(name)));
         }
+
         hidden.sort_by_key(|(text, _)| std::cmp::Reverse(text.len()));
         Self { values: Arc::new(values), hidden: Arc::new(hidden), public: Arc::default() }
     }
@@ -81,6 +82,7 @@ impl Secrets {
                 out.replace(hidden.as_str(), shown)
             };
         }
+
         out
     }
 

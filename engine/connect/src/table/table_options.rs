@@ -56,6 +56,7 @@ pub fn all_options(connector: &ConnectorSpec, format: Option<&FormatSpec>) -> im
     let of_format = format.filter(|_| takes_format).map_or(&[] as &[_], |format| format.options);
     let common = if format.is_some_and(|_| takes_format) { format::COMMON_OPTIONS } else { &[] };
     let of_time = if connector.source.is_some() { WATERMARK_OPTIONS } else { &[] };
+
     TABLE_OPTIONS
         .iter()
         .chain(connector.options)
@@ -150,6 +151,7 @@ mod tests {
         let mut given = vec![("connector", connector.name), ("path", "nowhere")];
         given.extend(format.map(|format| ("format", format.name)));
         given.extend(more);
+
         for is_source in [true, false] {
             let options = Options::new(given.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned(), None)));
             let table = TableSpec {
@@ -161,15 +163,18 @@ mod tests {
                 partitioned_by: vec![],
                 options: &options,
             };
+
             let error = match (is_source, connector.source, connector.sink) {
                 (true, Some(plan), _) => plan(&table).err(),
                 (false, _, Some(plan)) => plan(&table).err(),
                 _ => None,
             };
+
             // Nothing is registered in memory under any name.
             assert!(error.is_none() || connector.name == "memory", "{}: {error:?}", connector.name);
             read.extend(options.keys_read());
         }
+
         read
     }
 
@@ -184,6 +189,7 @@ mod tests {
                     let sequence = [("fields.n.kind", "sequence"), ("fields.n.start", "1"), ("fields.n.end", "9")];
                     read.extend(keys_read(connector, format, &sequence));
                 }
+
                 let of_all: Vec<&str> =
                     TABLE_OPTIONS.iter().chain(WATERMARK_OPTIONS).chain(LOOKUP_OPTIONS).map(|option| option.key).collect();
                 let listed: Vec<OptionSpec> = all_options(connector, format).collect();
@@ -191,6 +197,7 @@ mod tests {
                 for option in listed.iter().filter(|option| !of_all.contains(&option.key)) {
                     assert!(read.iter().any(|key| option.covers(key)), "{what}: nobody reads '{}'", option.key);
                 }
+
                 for key in &read {
                     assert!(listed.iter().any(|option| option.covers(key)), "{what}: '{key}' is in no list");
                 }

@@ -48,11 +48,13 @@ fn keeps_offsets(options: [&BTreeMap<String, String>; 2], retracts: bool) -> Opt
     let is_kafka = values("connector")[1].is_some_and(|name| name.ends_with("kafka"));
     let is_only_change = NAMES.iter().chain(PATHS).all(|key| options[0].get(*key) == options[1].get(*key));
     let is_unbounded = values("scan.bounded.mode").iter().flatten().all(|mode| mode.eq_ignore_ascii_case("unbounded"));
+
     let may_overlap = match values("topic") {
         [Some(old), Some(new)] => old.split(';').any(|old| new.split(';').any(|new| new.trim() == old.trim())),
         // Changes from topics that replace the old ones would not match the rows that were read.
         _ => !retracts,
     };
+
     let reason =
         "its topics have changed: those that it has read before keep their offsets, and others are read from their start";
     (is_kafka && is_only_change && is_unbounded && may_overlap).then_some(reason)

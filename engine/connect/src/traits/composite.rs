@@ -139,6 +139,7 @@ impl OptionNames {
             }
             out += piece;
         }
+
         out
     }
 }

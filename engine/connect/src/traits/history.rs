@@ -77,6 +77,7 @@ impl WriteHistory {
         let latest = Mutex::new(logged.iter().copied().filter(|stamp| stamp.worker == worker).max());
         let job = lineage(job).to_owned();
         let publishing_us = AtomicI64::new(checkpoint.map_or(0, |(time_us, _)| time_us));
+
         Self {
             job,
             others: Vec::new(),
@@ -264,6 +265,7 @@ mod tests {
             assert_eq!(history.check(job, found, "t").is_ok(), is_known, "{job} {found}");
             assert_eq!(WriteStamp::parse(&found.to_string()), Some(found));
         }
+
         assert_eq!(history.next(90, 6), stamp(120, 5, 8, 0), "stamps grow although the clock was set back");
     }
 

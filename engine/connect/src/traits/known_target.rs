@@ -57,16 +57,19 @@ impl KnownTarget {
         let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| run.has_updates()) else { return Ok(None) };
         let mut files = table_files::read_in_revisions(&checkpoints.folder, Self::FILE)?;
         files.extend(table_files::read(&checkpoints.folder, Self::FILE)?);
+
         let records = files.iter().map(|text| serde_json::from_str::<Record>(text)).collect::<Result<Vec<_>, _>>();
         let own = records.map_err(|error| table_files::damaged(&checkpoints.folder, Self::FILE, &error))?;
         let is_here =
             |old: &Record| old.identity.id == found.id || !found.server.is_empty() && old.identity.server == found.server;
+
         let mut earlier = own.into_iter().find(|old| old.name == name);
         if earlier.is_none() {
             let others = table_files::read_in_other_tables(&checkpoints.folder, Self::FILE)?;
             earlier =
                 others.iter().filter_map(|text| serde_json::from_str(text).ok()).filter(is_here).find(|old| old.name == name);
         }
+
         // A job without state writes all its rows again.
         let earlier = earlier.filter(|old| checkpoints.version > 0 || old.identity.id == found.id);
         let new = || Record { name: name.to_owned(), identity: found.clone(), is_written: false, contents: Value::Null };
@@ -74,6 +77,7 @@ impl KnownTarget {
         if checkpoints.version == 0 {
             record.contents = Value::Null;
         }
+
         let this = Self { folder: checkpoints.folder.clone(), accepted: accepted.map(str::to_owned), record: record.into() };
         this.store(&this.record())?;
         Ok(Some(this))
@@ -98,6 +102,7 @@ impl KnownTarget {
             } else if !is_other_server {
                 return Ok(());
             }
+
             record.identity.storage.clone_from(&found.storage);
             if is_other_server {
                 record.identity.server.clone_from(&found.server);
@@ -105,6 +110,7 @@ impl KnownTarget {
             }
             return Ok(self.store(&record)?);
         }
+
         let is_moved = known.id.is_empty() || is_other_server && !known.server.is_empty() && has_rows()?;
         if record.is_written && !is_moved {
             self.accept(
@@ -112,6 +118,7 @@ impl KnownTarget {
                 format!("{name} was deleted and created again, so it may lack the rows that the job has written"),
             )?;
         }
+
         let partitions = if is_moved { known.partitions.min(found.partitions) } else { found.partitions };
         record.identity = TargetIdentity { partitions, ..found.clone() };
         record.contents = Value::Null;

@@ -143,6 +143,7 @@ impl LookupOptions {
             (true, true) => "PARTIAL",
             (true, false) => "NONE",
         };
+
         let cache = match options.choice(CACHE, CACHES)?.unwrap_or(default) {
             "FULL" => {
                 options.choice(STRATEGY, STRATEGIES)?;
@@ -175,6 +176,7 @@ impl LookupOptions {
         if bytes.is_some_and(|bytes| bytes > 2 << 30) {
             return Err(options.invalid(CACHE_SIZE, "must be at most 2 GiB"));
         }
+
         let disk_bytes_max = if matches!(cache, Caching::Partial(_)) { options.bytes(DISK_SIZE)?.unwrap_or(0) } else { 0 };
         Ok(Self {
             cache,

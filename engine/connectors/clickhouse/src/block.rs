@@ -50,6 +50,7 @@ impl Block {
             let rows = unfit.set_indices().filter(|row| binding.is_key || !self.deleted.value(*row));
             flaws.extend(rows.map(|row| (row, binding.flaw(column, row))));
         }
+
         flaws.sort_by_key(|(row, _)| *row);
         flaws.dedup_by_key(|(row, _)| *row);
         flaws
@@ -70,6 +71,7 @@ impl Block {
             return Err(Diagnostic::new(Code::DatabaseRefused, format!("{} was altered: {flaw}", settings.target()))
                 .hint("give the column its earlier type, and resume the job"));
         }
+
         let mut columns = self.columns();
         let has_deletes = self.deleted.count_set_bits() > 0;
         if has_deletes {
@@ -80,6 +82,7 @@ impl Block {
                     .map_err(Diagnostic::internal)?;
             }
         }
+
         match &table.mode {
             Mode::Upsert { version, deleted } => {
                 columns.push((version, Arc::new(UInt64Array::from_iter_values((first_version..).take(self.rows.num_rows())))));
@@ -92,6 +95,7 @@ impl Block {
             Mode::Append(_) if has_deletes => return Err(edited()),
             Mode::Append(_) => {}
         }
+
         let names: Vec<_> = columns.iter().map(|(name, _)| sql::name(name)).collect();
         let statement = format!("INSERT INTO {} ({}) FORMAT ArrowStream", settings.qualified(&settings.table), names.join(", "));
         Ok((statement, stream(Vec::new(), columns).map_err(Diagnostic::internal)?.into()))
@@ -111,9 +115,11 @@ impl Block {
 fn stream(mut head: Vec<u8>, columns: Vec<(&str, ArrayRef)>) -> Result<Vec<u8>, ArrowError> {
     /// Room for a column's description and padding.
     const OVERHEAD_BYTES: usize = 1024;
+
     // Growing would copy the rows again. Every column is written with a bitmap of its NULLs.
     let bytes = |array: &ArrayRef| array.to_data().get_slice_memory_size().unwrap_or(0) + array.len() / 8 + OVERHEAD_BYTES;
     head.reserve(columns.iter().map(|(_, array)| bytes(array)).sum::<usize>().min(2 * BYTES_MAX));
+
     let batch = RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, array)| (name, array, true)))?;
     let mut writer = StreamWriter::try_new(head, batch.schema_ref())?;
     writer.write(&batch)?;
@@ -147,6 +153,7 @@ impl Joiner {
             && self.bytes + record.len() <= BYTES_MAX
             && self.batches.first().is_none_or(|first| first.schema_ref() == batch.schema_ref());
         let full = if fits { None } else { self.take()? };
+
         self.rows += batch.num_rows();
         self.bytes += record.len();
         self.batches.push(batch);

@@ -76,11 +76,13 @@ impl Client {
         if reply.status.is_success() && code.is_none() {
             return reply.body.ok_or_else(|| self.unexpected("it is too large"));
         }
+
         let message = if code.is_some() { reply.excerpt() } else { format!("status {} {}", reply.status, reply.excerpt()) };
         let is_transient = match code {
             Some(code) => TRANSIENT_CODES.contains(&code),
             None => reply.status.is_server_error() || [408, 429].contains(&reply.status.as_u16()),
         };
+
         // It shares its code with "too many parts".
         let hint = if message.contains("Too many partitions") {
             "the deduplication window must hold a part for each partition of an insert: enlarge it with ALTER TABLE … MODIFY SETTING"
@@ -89,6 +91,7 @@ impl Client {
         } else {
             "check the URL, the login, its privileges and the table"
         };
+
         Err(Diagnostic::new(Code::DatabaseRefused, format!("ClickHouse at {} returned an error: {message}", url.authority()))
             .hint(hint)
             .into())

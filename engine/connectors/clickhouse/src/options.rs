@@ -83,6 +83,7 @@ impl Settings {
         let options = table.options;
         check_refused(options, OPTIONS)?;
         options.required(TABLE)?;
+
         let url = read_url(options)?;
         let name = |key| options.parsed(key, "a name", |text| (!text.is_empty()).then(|| text.to_owned()));
         let rows = |text: &str| text.parse().ok().filter(|rows| (1..=block::ROWS_MAX).contains(rows));
@@ -90,6 +91,7 @@ impl Settings {
             Some(duration) if duration.as_millis() == 0 => Err(options.invalid(key, "must be at least 1 ms")),
             duration => Ok(duration),
         };
+
         Ok(Self {
             name: table.name.to_owned(),
             schema: types::sent_schema(table)?,
@@ -136,5 +138,6 @@ fn read_url(options: &Options) -> Result<Url> {
         let hint = format!("write http://host:8123, and use the options '{DATABASE}', '{USERNAME}' and '{PASSWORD}'");
         return Err(options.invalid(URL, "must name only one server and its HTTP port").hint(hint));
     }
+
     Ok(url)
 }

@@ -48,6 +48,7 @@ impl Publisher {
     pub(crate) fn start(settings: &Arc<Settings>, run: &JobRun) -> Attempt<Self> {
         let client = Client::new(settings, run)?;
         let table = Table::describe(&client)?;
+
         if settings.key.is_empty() {
             for hazard in views::check(&client)? {
                 tracing::warn!(
@@ -55,6 +56,7 @@ impl Publisher {
                 );
             }
         }
+
         let this = Self {
             client,
             bindings: table.bind(settings, &settings.schema)?,
@@ -63,11 +65,13 @@ impl Publisher {
             sent_blocks: Mutex::new(0),
         };
         commits::create(&this.client)?;
+
         let found = Commit::read(&this.client, &this.job)?;
         let sent = this.outbox.as_ref().map_or(Ok(0), Outbox::sent)?;
         if let Some(commit) = found.as_ref().filter(|commit| commit.position.checkpoint() > this.first_checkpoint()) {
             return Err(this.overtaken(commit, this.first_checkpoint()).into());
         }
+
         this.check_history(&table)?;
         if found.is_none() && run.is_new_target() {
             this.reset_commit(&table, &this.job, Position::after(sent))?;
@@ -84,6 +88,7 @@ impl Publisher {
     fn check_history(&self, table: &Table) -> Attempt<()> {
         let Client { settings, run, .. } = &self.client;
         let Some(history) = run.write_history().filter(|_| settings.is_fenced && !settings.key.is_empty()) else { return Ok(()) };
+
         let mut is_stamped = false;
         for lineage in history.jobs() {
             for stamp in commits::stamps(&self.client, lineage)? {
@@ -91,9 +96,11 @@ impl Publisher {
                 is_stamped = true;
             }
         }
+
         if !is_stamped && run.has_updates() && !table.is_empty {
             history.check_unstamped(&settings.target())?;
         }
+
         Ok(())
     }
 
@@ -119,12 +126,14 @@ impl Publisher {
         if Outbox::records_in(&earlier.folder, pieces) == 0 {
             return Ok(());
         }
+
         let Client { settings, run, .. } = &self.client;
         let outbox = Outbox::open(&earlier.folder)?;
         let Some(commit) = self.client.persist(|| Commit::read(&self.client, &earlier.job))? else { return Ok(()) };
         if commit.position >= Position::after(earlier.version) {
             return outbox.note_sent(earlier.version, pieces);
         }
+
         let signature = block::signature(settings);
         let mut is_ours = commit.position >= Position::after(outbox.sent()?);
         outbox.read(pieces, &mut |record| {
@@ -134,6 +143,7 @@ impl Publisher {
         if !is_ours {
             return Ok(());
         }
+
         let history = run.write_history().filter(|_| run.has_updates() && settings.is_fenced);
         let stamp = history.map(|history| history.left_by(&earlier.job, &settings.target())).transpose()?;
         self.publish(&outbox, &earlier.job, [earlier.version; 2], pieces, stamp)
@@ -162,6 +172,7 @@ impl Publisher {
             send(joiner.take()?)?;
             self.complete(&output)?;
         }
+
         outbox.note_sent(checkpoint, pieces)
     }
 
@@ -170,6 +181,7 @@ impl Publisher {
         let rows = block.rows.num_rows() as u64;
         let position = Position::of_insert(output.checkpoint, number)
             .ok_or_else(|| Diagnostic::internal("a checkpoint has too many inserts"))?;
+
         client.persist(|| {
             // The time is read before the record, so a paused process can't get versions above its successor's later inserts.
             let table = Table::describe(client)?;
@@ -180,19 +192,23 @@ impl Publisher {
                 (Ordering::Equal, Some(window)) if !self.should_repeat(&table, window, &commit, rows)? => return Ok(()),
                 (order, _) => order.is_lt(),
             };
+
             if is_new {
                 let next_version = commit.next_version.max(table.now_ns) + rows;
                 let parts = window.map_or(Ok(0), |window| window.inserted_parts(client))?;
                 let stamp = output.stamp.max(WriteStamp::parse(&commit.stamp)).map(|stamp| stamp.to_string()).unwrap_or_default();
                 commit = Commit { position, output: output.id, begun_ns: table.now_ns, parts, next_version, stamp, ..commit };
             }
+
             let (statement, data) = block.insert(&client.settings, &table, commit.next_version.saturating_sub(rows))?;
             if is_new {
                 commit.write(client)?;
             }
+
             let token = format!("tiderace-{}-{}-{:x}-{number}", output.job, output.checkpoint, output.id);
             client.insert(&statement, data, &token, window.and(Some(&table)))
         })?;
+
         client.settings.progress.note_sent(rows);
         Ok(())
     }
@@ -245,6 +261,7 @@ impl Publisher {
         {
             return Err(self.overtaken(&commit, output.checkpoint).into());
         }
+
         Ok(commit)
     }
 
@@ -260,6 +277,7 @@ impl Publisher {
             }
             Some(_) => "it was truncated or created again".to_owned(),
         };
+
         let message = format!("{} may have lost rows that the job wrote: {evidence}", settings.target());
         if settings.accepted_loss != Some(sent) {
             let hint = format!(
@@ -267,6 +285,7 @@ impl Publisher {
             );
             return Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint).into());
         }
+
         tracing::warn!(sink = settings.name, code = %Code::CommitMismatch, "{message}");
         let Some(commit) = found else { return self.reset_commit(table, job, Position::after(sent)) };
         let commit = Commit { table_id: String::new(), ..commit };
@@ -282,12 +301,14 @@ impl Publisher {
             }
             Mode::Append(_) => 0,
         };
+
         if highest > FOUND_VERSION_MAX {
             let message = format!("{} has a row with the version {highest}, which is too high to replace", settings.target());
             return Err(Diagnostic::new(Code::DatabaseRefused, message)
                 .hint("copy the rows to a new table with the version 0")
                 .into());
         }
+
         let (lineage, stamp) =
             run.write_history().map(|history| (history.job().to_owned(), history.origin().to_string())).unwrap_or_default();
         let target = settings.table.clone();

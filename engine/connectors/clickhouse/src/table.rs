@@ -99,6 +99,7 @@ impl Table {
              AS needs_deduplicate_insert FROM system.tables {}",
             filter(settings, "name")
         ))?;
+
         let missing = || unfit(settings, "does not exist", "create it, or grant the user INSERT and SELECT on it");
         let found = found.into_iter().next().ok_or_else(missing)?;
         let columns = Column::of_table(client, &settings.database, &settings.table)?;
@@ -113,6 +114,7 @@ impl Table {
             )
             .into());
         }
+
         let mode = if settings.key.is_empty() {
             check_partitions(settings, &columns)?;
             Mode::Append(Window::read(client, &settings.qualified(&settings.table), &words)?)
@@ -122,6 +124,7 @@ impl Table {
             check_ttl(settings, &words, &columns, &deleted)?;
             Mode::Upsert { version, deleted }
         };
+
         let may_expire = words.iter().any(|word| *word == "TTL" || word.contains("replacing_merge_with_cleanup"));
         Ok(Self {
             id: found.uuid,
@@ -152,6 +155,7 @@ impl Table {
             if ["MATERIALIZED", "ALIAS"].contains(&default_kind.as_str()) {
                 return Err(unfit(settings, &format!("computes its column '{name}'"), "remove the column from the sink"));
             }
+
             let domain = Domain::new(field.data_type(), r#type, &self.zone).ok_or_else(|| {
                 let hint = match field.data_type() {
                     DataType::Timestamp(_, None) => {
@@ -159,12 +163,14 @@ impl Table {
                     }
                     _ => "change one of the types; docs/guide/clickhouse.md lists those that fit",
                 };
+
                 unfit(
                     settings,
                     &format!("has the type {type} for column '{name}', which cannot store {} unchanged", sql_type(field)),
                     hint,
                 )
             })?;
+
             Ok(Binding {
                 domain,
                 is_key: settings.key.contains(name),
@@ -185,6 +191,7 @@ impl Window {
                 .and_then(|words| words[2].trim_matches([',', '\'']).parse().ok());
             own.map_or_else(|| client.number("any(value)", &format!("system.merge_tree_settings WHERE name = '{name}'")), Ok)
         };
+
         let is_replicated = words[0].starts_with("Replicated") || words[0].starts_with("Shared");
         let name = if is_replicated { "replicated_deduplication_window" } else { "non_replicated_deduplication_window" };
         let parts = setting(name)?;
@@ -195,6 +202,7 @@ impl Window {
             );
             return Err(Diagnostic::new(Code::DatabaseRefused, message).hint(hint).into());
         }
+
         Ok(Self { parts, seconds: is_replicated.then(|| setting("replicated_deduplication_window_seconds")).transpose()? })
     }
 
@@ -241,6 +249,7 @@ fn check_key(settings: &Settings, sorting_key: &str, columns: &[Column]) -> Resu
         let why = format!("is ordered by ({sorting_key}), but the sink's key is ({})", settings.key.join(", "));
         return Err(unfit(settings, &why, "give ORDER BY and PRIMARY KEY the same columns"));
     }
+
     match columns.iter().find(|column| column.is_in_partition_key != 0 && !settings.key.contains(&column.name)) {
         Some(Column { name, .. }) => Err(unfit(
             settings,
@@ -265,6 +274,7 @@ fn check_ttl(settings: &Settings, words: &[&str], columns: &[Column], deleted: &
             return Err(unfit(settings, &format!("has the TTL {rule}, which would bring deleted rows back"), &hint));
         }
     }
+
     Ok(())
 }
 
@@ -277,6 +287,7 @@ fn check_partitions(settings: &Settings, columns: &[Column]) -> Result<()> {
     else {
         return Ok(());
     };
+
     let why =
         format!("is partitioned by '{name}', whose default {default_expression} could differ in a retry and so repeat rows");
     Err(unfit(settings, &why, "add that column to the sink, and compute it in the query"))
@@ -292,6 +303,7 @@ pub(crate) fn partition_inputs<'a>(columns: &'a [Column], is_written: &dyn Fn(&C
         }
         inputs.push(column);
     }
+
     inputs
 }
 

@@ -37,6 +37,7 @@ pub(crate) fn sent_schema(table: &TableSpec<'_>) -> Result<SchemaRef> {
         if table.primary_key.contains(&at) && (field.data_type().is_floating() || field.data_type().is_nested()) {
             return Err(refuse("part of a ClickHouse sink's key"));
         }
+
         Ok(sent_field(field).ok_or_else(|| refuse("written to ClickHouse"))?.with_nullable(true))
     };
     Ok(Arc::new(Schema::new(table.schema.fields().iter().enumerate().map(column).collect::<Result<Fields>>()?)))
@@ -44,6 +45,7 @@ pub(crate) fn sent_schema(table: &TableSpec<'_>) -> Result<SchemaRef> {
 
 fn sent_field(field: &FieldRef) -> Option<Field> {
     use DataType as T;
+
     let data_type = match field.data_type() {
         T::Utf8View | T::Utf8 => T::Utf8,
         T::List(item) => T::List(sent_field(item)?.into()),
@@ -77,12 +79,14 @@ impl Domain {
     /// `None` if the types don't fit. `zone` is the server's.
     pub(crate) fn new(from: &DataType, to: &str, zone: &str) -> Option<Self> {
         use DataType as T;
+
         let (name, arguments) = sql::call(to);
         // A TIMESTAMP is sent as UTC, and another zone would show another time.
         let shows_unchanged = |own_zone: &[&str]| {
             let zone = sql::unquoted(own_zone.first().unwrap_or(&zone));
             matches!(from, T::Timestamp(_, Some(_))) || UTC_NAMES.contains(&zone.trim_start_matches("Etc/"))
         };
+
         let values = match (from, name, &arguments[..]) {
             (_, "LowCardinality" | "SimpleAggregateFunction", [.., inner]) => return Self::new(from, inner, zone),
             (_, "Nullable", [inner]) if !from.is_nested() => {
@@ -141,6 +145,7 @@ impl Domain {
             let texts = array.as_string::<i32>();
             each(&|row| test(texts.value(row)))
         };
+
         let fits = match &self.values {
             Values::All => BooleanBuffer::new_set(array.len()),
             Values::Numbers(range, step) => downcast_integer_array!(
@@ -169,6 +174,7 @@ impl Domain {
                 fields.fold(BooleanBuffer::new_set(array.len()), |all, (domain, field)| &all & &domain.contains(field))
             }
         };
+
         match array.nulls() {
             Some(valid) if self.is_nullable => &fits | &!valid.inner(),
             Some(valid) => &fits & valid.inner(),
@@ -182,6 +188,7 @@ impl Domain {
             let unfit = domain.contains(values).iter().position(|fits| !fits);
             unfit.map(|at| domain.broken_rule(values, at))
         };
+
         let rule = match &self.values {
             _ if array.is_null(row) => Some("NULL needs a Nullable type".to_owned()),
             Values::All => None,
@@ -228,6 +235,7 @@ fn numbers<T: ArrowPrimitiveType<Native: Into<i128>>>(
     let low = *range.start();
     let high = *range.end();
     let fits = |value: i128, step: i64| (low <= value) & (value <= high) & (value as i64 % step == 0);
+
     // A division by a constant is many times faster.
     let all_fit = match step {
         1 => values.iter().all(|value| fits((*value).into(), 1)),
@@ -235,9 +243,11 @@ fn numbers<T: ArrowPrimitiveType<Native: Into<i128>>>(
         1_000_000 => values.iter().all(|value| fits((*value).into(), 1_000_000)),
         _ => false,
     };
+
     if all_fit {
         return BooleanBuffer::new_set(values.len());
     }
+
     BooleanBuffer::collect_bool(values.len(), |row| fits(values[row].into(), step))
 }
 

@@ -68,6 +68,7 @@ pub(crate) fn check(client: &Client) -> Attempt<Vec<String>> {
             }
         }
     }
+
     Ok(hazards)
 }
 
@@ -114,6 +115,7 @@ fn add_varying_aliases(query: &str, varying: &mut Vec<String>) {
                 add_varying_aliases(subquery, varying);
             }
         }
+
         for (at, pair) in words.windows(2).enumerate().filter(|(_, pair)| pair[0] == "AS") {
             let expression = words[..at].join(" ");
             if sql::varies(&expression) || varying.iter().any(|name| sql::mentions(&expression, name)) {

@@ -51,11 +51,13 @@ impl Writer {
         if flaws.is_empty() {
             return Ok(block);
         }
+
         let mut is_kept = vec![true; block.rows.num_rows()];
         for (row, flaw) in flaws {
             is_kept[row] = false;
             self.rejected.push(self.rejection(&block, row, Code::FieldRange, &flaw));
         }
+
         let deleted =
             block.deleted.iter().zip(&is_kept).filter_map(|(is_deleted, is_kept)| is_kept.then_some(is_deleted)).collect();
         Ok(Block { rows: filter_record_batch(&block.rows, &BooleanArray::from(is_kept)).map_err(Diagnostic::internal)?, deleted })
@@ -82,6 +84,7 @@ impl Writer {
                 self.rejected.push(self.rejection(&part, 0, Code::RecordTooLong, &format!("the row exceeds {BYTES_MAX} bytes")));
             }
         }
+
         Ok(())
     }
 }
@@ -91,12 +94,14 @@ impl SinkWriter for Writer {
         let schema = &self.settings.schema;
         let columns = changes.rows.columns().iter().zip(schema.fields()).map(|(column, field)| cast(column, field.data_type()));
         let rows = columns.collect::<Result<_, _>>().and_then(|columns| RecordBatch::try_new(schema.clone(), columns));
+
         let deleted = match &changes.kinds {
             Some(kinds) => {
                 BooleanBuffer::collect_bool(kinds.len(), |row| matches!(kinds[row], RowKind::Delete | RowKind::UpdateBefore))
             }
             None => BooleanBuffer::new_unset(changes.rows.num_rows()),
         };
+
         let block = self.without_flaws(Block { rows: rows.map_err(Diagnostic::internal)?, deleted })?;
         self.store(&block, self.settings.rows_max)
     }

@@ -77,6 +77,7 @@ fn check_partitions(spec: &TableSpec<'_>) -> Result<()> {
         None if spec.partitioned_by.len() >= spec.physical.fields().len() => "all its columns".to_owned(),
         None => return Ok(()),
     };
+
     Err(Diagnostic::new(Code::UnsupportedSchema, format!("Delta table '{}' cannot be partitioned by {what}", spec.name))
         .hint("change PARTITIONED BY"))
 }

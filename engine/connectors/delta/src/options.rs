@@ -89,6 +89,7 @@ impl Settings {
         let declared = read_properties(options)?;
         let mut sink = SinkOptions::read(options)?;
         sink.has_retention = declared.contains_key(properties::FILE_RETENTION);
+
         let table: TableRef = if options.choice(unity::TYPE, &["unity"])?.is_some() {
             if options.contains(PATH) {
                 return Err(options.invalid(PATH, "cannot be combined with 'catalog-type': the catalog has the table's folder"));
@@ -123,6 +124,7 @@ fn read_properties(options: &Options) -> Result<Properties> {
         };
         set.extend(value.map(|value| ((*key).to_owned(), value)));
     }
+
     Ok(set)
 }
 
@@ -134,9 +136,11 @@ fn read_source(options: &Options) -> Result<SourceOptions> {
     } else {
         ("streaming", &[STARTING_VERSION, STARTING_TIMESTAMP, CHECK_INTERVAL])
     };
+
     if let Some(key) = its_keys.iter().find(|key| options.text(key).is_some()) {
         return Err(options.invalid(key, format!("requires '{MODE}' = '{other_mode}'")));
     }
+
     let interval = Duration::from_millis(positive(options, CHECK_INTERVAL)?.unwrap_or(5000));
     source.monitor_interval = is_streaming.then_some(interval);
     source.start = read_start(options)?;
@@ -156,6 +160,7 @@ fn read_start(options: &Options) -> Result<Start> {
         (STARTING_VERSION, options.parsed(STARTING_VERSION, "a version number or 'latest'", from)?),
         (STARTING_TIMESTAMP, time_ms(STARTING_TIMESTAMP)?.map(Start::Since)),
     ];
+
     let mut given = starts.into_iter().filter_map(|(key, start)| Some((key, start?)));
     match (given.next(), given.next()) {
         (Some((first, _)), Some((second, _))) => Err(options.invalid(second, format!("cannot be combined with '{first}'"))),

@@ -58,6 +58,7 @@ impl State {
                 _ => break,
             }
         }
+
         Ok(None)
     }
 
@@ -74,12 +75,14 @@ impl State {
                 *marker = Some(transaction.version);
             }
         }
+
         let mut domains = lock(&self.domains).clone();
         for changed in &actions.domains {
             if let Some(known) = domains.get_mut(&changed.domain) {
                 *known = changed.configuration.clone().filter(|_| !changed.removed);
             }
         }
+
         let files = self.files.get().map(|files| self.files_after(files, actions)).transpose()?;
         Ok(Self {
             log: self.log.clone(),
@@ -98,6 +101,7 @@ impl State {
         for action in actions.adds.iter().chain(&actions.removes) {
             replaced.entry(self.log.location(&action.path)?).or_default().insert(action.deletion_vector.as_ref().map(Vector::id));
         }
+
         let stays = |file: &&FileRef| {
             replaced.get(&file.location).is_none_or(|ids| !ids.contains(&file.deletes.as_ref().map(|deletes| deletes.id.clone())))
         };

@@ -74,6 +74,7 @@ impl Table for DeltaTable {
                 break;
             }
         }
+
         Ok(())
     }
 }

@@ -83,11 +83,13 @@ impl UnityTable {
         if name.split('.').count() != 3 || name.split('.').any(str::is_empty) {
             return Err(options.invalid(TABLE, "must be 'catalog.schema.table'"));
         }
+
         if options.bool(SCHEMA_EVOLUTION)? == Some(true) {
             return Err(
                 options.invalid(SCHEMA_EVOLUTION, "is not supported with Unity Catalog, which would keep the old columns")
             );
         }
+
         let server = parse_url(options, URI, options.required(URI)?)?.trim_end_matches('/').to_owned();
         let table = Arc::new(Self {
             http: Http::new(store, &PROTOCOL),
@@ -98,6 +100,7 @@ impl UnityTable {
             declared,
             resolved: Mutex::default(),
         });
+
         let weak = Arc::downgrade(&table);
         let closed = || Diagnostic::internal("a file was accessed after its table was closed");
         table.store().set_credential_source(Arc::new(move || weak.upgrade().ok_or_else(closed)?.vended_options()));
@@ -111,11 +114,13 @@ impl UnityTable {
         if response.status == 404 {
             return Ok(None);
         }
+
         let entry = response.json::<Entry>()?;
         let mut resolved = lock(&self.resolved);
         if resolved.as_ref().is_none_or(|known| known.entry != entry) {
             *resolved = Some(Resolved { table: Arc::new(self.open(&entry)?), entry, vended: None });
         }
+
         Ok(resolved.as_ref().map(|known| known.table.clone()))
     }
 
@@ -136,6 +141,7 @@ impl UnityTable {
         if let Some(current) = vended.as_ref().filter(|current| !current.is_due()) {
             return Ok(current.options.clone());
         }
+
         let operation = if self.access == Access::Write { "READ_WRITE" } else { "READ" };
         let response = self.auth.send(&self.http, "get storage keys from the catalog", |client| {
             let request = client.post(format!("{}/temporary-table-credentials", self.api));
@@ -143,6 +149,7 @@ impl UnityTable {
                 .header("content-type", "application/json")
                 .body(json!({"table_id": entry.table_id, "operation": operation}).to_string())
         })?;
+
         let keys: Json = response.json()?;
         let options =
             VENDED.into_iter().filter_map(|(part, option)| Some((option.to_owned(), keys.pointer(part)?.as_str()?.to_owned())));

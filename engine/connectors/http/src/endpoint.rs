@@ -87,6 +87,7 @@ impl Endpoint {
             let hint = format!("keep one of: a user in '{URL}', the header Authorization, and '{TOKEN_URL}'");
             return Err(Diagnostic::new(Code::InvalidOption, "the table has more than one login").hint(hint));
         }
+
         let uses_tls = tokens.iter().map(|tokens| &tokens.url).chain([&sample]).any(|url| url.scheme() == "https");
         Ok(Arc::new(Self {
             origin: sample.origin().ascii_serialization(),
@@ -130,15 +131,18 @@ impl Endpoint {
         if url.as_str().len() > URL_BYTES_MAX {
             return Err(format!("the URL is longer than {URL_BYTES_MAX} bytes"));
         }
+
         let value = |text: &str| HeaderValue::from_bytes(text.as_bytes()).map_err(|error| error.to_string());
         let mut headers = HeaderMap::new();
         headers.insert(IDEMPOTENCY_KEY, value(key)?);
         if let Some(media_type) = media_type {
             headers.insert(CONTENT_TYPE, value(media_type)?);
         }
+
         for (name, template) in &self.headers {
             headers.insert(name, value(&template.text(values)?)?);
         }
+
         Ok(Request { url, headers, body: Bytes::new() })
     }
 
@@ -155,10 +159,12 @@ impl Endpoint {
             status if self.retried.contains(status) => Err(Fault::Unavailable(format!("status {status}"), reply.retry_after())),
             _ => Ok(Outcome::Refused(reply)),
         });
+
         if let Err(Fault::Unavailable(_, pause)) = &outcome {
             let mut until = lock(&self.paused_until);
             *until = (Instant::now() + *pause).max(*until);
         }
+
         outcome
     }
 
@@ -197,11 +203,13 @@ impl Endpoint {
             client.request(self.method.clone(), request.url.clone()).headers(request.headers.clone()).body(request.body.clone())
         };
         let Some(tokens) = &self.tokens else { return Reply::of(build()).await };
+
         let token = tokens.get(client, None).await?;
         let reply = Reply::of(build().header(AUTHORIZATION, &token)).await?;
         if reply.status != StatusCode::UNAUTHORIZED {
             return Ok(reply);
         }
+
         // A token may be revoked before it expires.
         let token = tokens.get(client, Some(&token)).await?;
         Reply::of(build().header(AUTHORIZATION, token)).await
@@ -218,6 +226,7 @@ impl Endpoint {
             404 | 405 => (String::new(), "check the table's URL and method"),
             _ => (reply.excerpt(), hint),
         };
+
         let colon = if excerpt.is_empty() { "" } else { ": " };
         Diagnostic::new(
             Code::HttpRefused,
@@ -241,6 +250,7 @@ fn read_url(table: &TableSpec<'_>) -> Result<(Template, Url)> {
     let aliases: Option<Vec<_>> =
         options.parsed(URL_MAP, "a list of column:placeholder", |text| text.split(',').map(pair).collect())?;
     let url = Template::url(url_text(options, URL)?, &aliases.unwrap_or_default());
+
     // Text that follows a complete host and port can't change them.
     let ends_host = |prefix| Url::parse(&format!("{prefix}x")).is_ok_and(|url| url.path() != "/" || url.query().is_some());
     if !url.prefix().is_none_or(ends_host) {
@@ -248,6 +258,7 @@ fn read_url(table: &TableSpec<'_>) -> Result<(Template, Url)> {
             .invalid(URL, "can have placeholders only in its path and query")
             .hint("declare a table for each server"));
     }
+
     url.check(options, URL, &table.physical)?;
     parse_url(options, URL, &url.sample("x")).map(|sample| (url, sample))
 }
@@ -265,6 +276,7 @@ fn read_headers(table: &TableSpec<'_>, prefix: &str) -> Result<Vec<(HeaderName, 
         if name == AUTHORIZATION && is_fixed && !is_raw && text.split_once(':').is_some_and(|(user, _)| !user.contains(' ')) {
             value = Template::literal(&format!("Basic {}", BASE64_STANDARD.encode(text)));
         }
+
         let problems = [
             (text.contains(char::is_control), "cannot contain a control character"),
             (name == CONTENT_LENGTH || name == TRANSFER_ENCODING, "names a header that the connector sets"),
@@ -275,8 +287,10 @@ fn read_headers(table: &TableSpec<'_>, prefix: &str) -> Result<Vec<(HeaderName, 
         if let Some((_, problem)) = problems.iter().find(|(applies, _)| *applies) {
             return Err(options.invalid(&key, problem));
         }
+
         value.check(options, &key, &table.physical)?;
         headers.push((name, value));
     }
+
     Ok(headers)
 }

@@ -29,6 +29,7 @@ impl Tokens {
         if !options.contains(TOKEN_URL) && !options.contains(TOKEN_REQUEST) {
             return Ok(None);
         }
+
         Ok(Some(Self {
             url: parse_url(options, TOKEN_URL, url_text(options, TOKEN_URL)?)?,
             form: options.required(TOKEN_REQUEST)?.trim().to_owned(),
@@ -45,6 +46,7 @@ impl Tokens {
         if let Some((token, _)) = current.as_ref().filter(|(token, until)| Some(token) != rejected && asked < *until) {
             return Ok(token.clone());
         }
+
         let mut outage = self.outage.lock().await;
         let (_, why, pause) = match outage.as_ref().filter(|(at, ..)| asked < *at) {
             Some(outage) => outage.clone(),
@@ -62,6 +64,7 @@ impl Tokens {
         if reply.status.is_server_error() || reply.status == StatusCode::TOO_MANY_REQUESTS {
             return Err(Fault::Unavailable(format!("status {}", reply.status), reply.retry_after()));
         }
+
         let answer: Value = serde_json::from_slice(&reply.body.unwrap_or_default()).unwrap_or_default();
         let token = answer["access_token"].as_str().and_then(|token| HeaderValue::try_from(format!("Bearer {token}")).ok());
         let Some(token) = token else {
@@ -70,6 +73,7 @@ impl Tokens {
                 .hint(format!("check '{TOKEN_URL}' and '{TOKEN_REQUEST}'"))
                 .into());
         };
+
         let lifetime = Duration::from_secs(answer["expires_in"].as_u64().unwrap_or(u64::MAX).min(LIFETIME_MAX_S));
         Ok((token, Instant::now() + lifetime.saturating_sub(self.margin)))
     }

@@ -88,10 +88,12 @@ impl Template {
         if options.secret_name(BODY_TEMPLATE).is_some() {
             return Err(options.invalid(BODY_TEMPLATE, "cannot be a SECRET").hint("send the secret in a header"));
         }
+
         let body = Self::parse(text, ["{{", "}}"], |before| {
             let quotes = before.replace(r"\\", "").replace(r#"\""#, "").matches('"').count();
             if quotes % 2 == 1 { Place::JsonString } else { Place::JsonValue }
         });
+
         // Valid as a value and inside a string, but not as part of a number or of an escape.
         serde_json::from_str::<serde_json::Value>(&body.sample("[]"))
             .map_err(|error| options.invalid(BODY_TEMPLATE, format!("is not valid JSON: {error}")))?;
@@ -137,6 +139,7 @@ impl Template {
             let refuse = |why: &str| Err(format!("column '{column}' cannot be sent in {part}: {why}"));
             let Some(value) = values.get(column) else { return refuse("it has no value") };
             text.push_str(before);
+
             match place {
                 _ if value.len() > VALUE_BYTES_MAX => return refuse(&format!("it is longer than {VALUE_BYTES_MAX} bytes")),
                 // Escaped dots are resolved, too.
@@ -150,6 +153,7 @@ impl Template {
                 _ => text.extend(utf8_percent_encode(value, RESERVED)),
             }
         }
+
         Ok(text + &self.end)
     }
 
@@ -168,6 +172,7 @@ impl Template {
                 }
             }
         }
+
         out.push_str(&self.end);
     }
 }

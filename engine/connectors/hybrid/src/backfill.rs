@@ -68,6 +68,7 @@ impl Backfill {
             None => history.source.planned().open(init),
         })?;
         reader.ignore_event_time();
+
         let mut start = stored.unwrap_or_default();
         let mut changed = Vec::new();
         reader.position(&mut changed);
@@ -76,10 +77,12 @@ impl Backfill {
         if start.contains_key(&PHASE_KEY) {
             return Err(Diagnostic::internal("the history's position uses the key of the hybrid source"));
         }
+
         // From the same position both passes see the same rows, whatever is added to the history meanwhile.
         let mut indexer = index.qualified(index.source.planned().reopen(init, &start))?;
         indexer.ignore_event_time();
         changed.push(run.restored.entry());
+
         Ok(Self {
             run: run.clone(),
             reader,
@@ -103,6 +106,7 @@ impl Backfill {
         if polls.current == 1 {
             out.extend(SPLITS.map(SourceEvent::SplitOpened));
         }
+
         let activity =
             if matches!(self.step, Step::CheckTopic | Step::AwaitChecks) { Activity::Indexing } else { Activity::Reading };
         self.run.progress.note(&self.run.table.name, activity);
@@ -112,10 +116,12 @@ impl Backfill {
         if let Some(indexer) = self.indexer.take() {
             return self.poll_index(indexer, rows_max, out);
         }
+
         if self.boundary.is_none() {
             self.boundary = self.run.barriers.boundary(&self.run.table.switch)?;
             self.changed.extend(self.boundary.as_deref().map(|boundary| Phase::History(boundary.clone()).entry()));
         }
+
         match self.boundary.clone() {
             Some(boundary) => self.advance(&boundary, rows_max, polls, out),
             None => Ok(self.wait()),
@@ -140,9 +146,11 @@ impl Backfill {
             if let SourceEvent::SplitFinished(split) = event {
                 self.index.finish(split);
             }
+
             let SourceEvent::Rows(mut batch) = event else { continue };
             progress.count(|counts| counts.indexed += records(&batch));
             let unplaced = self.index.add(&batch, &table.switch)?;
+
             // Under other policies, the second pass reports them.
             if !skips_bad_records && batch.rejected.len() + unplaced.len() > 0 {
                 table.reject(&mut batch, &unplaced, &*self.reader);
@@ -152,14 +160,17 @@ impl Backfill {
                 return Ok(SourcePoll::More);
             }
         }
+
         if answer != SourcePoll::Finished {
             self.indexer = Some(indexer);
             return Ok(answer);
         }
+
         self.reader.read_in_order(&|split| self.index.unread.least_us_of(split));
         if barriers.boundary(&table.switch)?.is_none() {
             barriers.report(Report::Indexed(self.index.take_summary()));
         }
+
         Ok(SourcePoll::More)
     }
 
@@ -196,6 +207,7 @@ impl Backfill {
                 (barriers.may_switch(polls.epoch) && table.ask_live(|live| live.switch())?).then_some(Step::Done)
             }
         };
+
         let Some(next) = next else { return Ok(self.wait()) };
         self.step = next;
         Ok(SourcePoll::More)
@@ -215,6 +227,7 @@ impl Backfill {
                 SourceEvent::Rows(_) | SourceEvent::SplitOpened(_) => {}
             }
         }
+
         Ok(answer)
     }
 

@@ -101,6 +101,7 @@ impl Barriers {
             }
             Report::Skipped(counts) => lock(&self.skipped).set(counts),
         }
+
         self.changed.notify_all();
     }
 

@@ -35,10 +35,12 @@ impl Index {
             None => (TimestampMicrosecondArray::new_null(count), TimestampMicrosecondArray::new_null(count)),
         };
         self.unread.add(batch.split, count, min(&times).unwrap_or(i64::MAX));
+
         // The job may reject a row from the future, which must then not have moved the watermark.
         let now_us = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as i64);
         let watermarks = watermarks.iter().zip(&times).map(|(us, time)| us.filter(|_| time.is_some_and(|time| time <= now_us)));
         let summary = self.open.entry(batch.split).or_default();
+
         let mut unplaced = Vec::new();
         match &switch.rule {
             Rule::Offsets(columns) => {
@@ -61,11 +63,13 @@ impl Index {
                 unplaced.extend(times.iter().enumerate().filter_map(|(row, us)| us.is_none().then_some(row)));
             }
         }
+
         summary.bad_records += (batch.rejected.len() + unplaced.len()) as u64;
         if summary.partitions.len().max(self.summary.partitions.len()) > PARTITIONS_MAX {
             return Err(Diagnostic::new(Code::InvalidOption, format!("the history has more than {PARTITIONS_MAX} partitions"))
                 .hint(format!("check that '{OFFSET_COLUMNS}' names the partition first")));
         }
+
         Ok(unplaced)
     }
 

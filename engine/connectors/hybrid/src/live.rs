@@ -48,8 +48,10 @@ impl Live {
             None => live.source.planned().open(init),
         })?;
         run.progress.note(&run.table.name, Activity::Live);
+
         let skipped = CoreCounts { core: init.core.0, rows: skipped.unwrap_or_default(), is_final: false };
         lock(&run.barriers.skipped).set_local(skipped.clone());
+
         Ok(Self {
             reader,
             boundary,
@@ -68,11 +70,13 @@ impl Live {
         let Some(coverage) = self.boundary.coverage.as_ref().filter(|_| !run.table.switch.ignores_gaps) else {
             return Ok(answer);
         };
+
         let must_wait = answer == SourcePoll::Finished && run.barriers.awaits_counts();
         lock(&run.barriers.skipped).take_total().map_or(Ok(()), |total| coverage.check(&total))?;
         if !must_wait {
             return Ok(answer);
         }
+
         if !has_ended {
             // A source without splits would hold the watermark.
             out.push(SourceEvent::SplitOpened(FLOOR));
@@ -95,17 +99,20 @@ impl Live {
         else {
             return Ok(());
         };
+
         let mut has_changed = is_final;
         for event in events {
             let SourceEvent::Rows(batch) = event else { continue };
             let times = event_times(exprs, &batch.rows)?;
             has_changed |= self.skipped.rows.add(*switch_us, times.iter().flatten().filter(|us| *us >= coverage.earliest_us));
         }
+
         if has_changed {
             self.skipped.is_final = is_final;
             self.has_new_counts = true;
             lock(&run.barriers.skipped).set_local(self.skipped.clone());
         }
+
         Ok(())
     }
 
@@ -114,12 +121,14 @@ impl Live {
         let mut events = Vec::new();
         let answer = run.table.live.qualified(self.reader.poll(rows_max, &mut events))?;
         self.count_skipped(run, &events, answer == SourcePoll::Finished)?;
+
         for event in events {
             out.extend(match event {
                 SourceEvent::Rows(batch) => run.select(batch, Side::Live, &self.boundary, &*self.reader)?.map(SourceEvent::Rows),
                 SourceEvent::SplitOpened(_) | SourceEvent::SplitFinished(_) => Some(event),
             });
         }
+
         // Its first poll has opened the splits that hold the watermark from now on.
         if polls.current == self.polls_before + 1 {
             self.times = run.table.ask_live(|live| Ok(self.watermarks_of_history(live, out)))?;
@@ -127,6 +136,7 @@ impl Live {
                 out.extend(SPLITS.map(SourceEvent::SplitFinished));
             }
         }
+
         Ok(answer)
     }
 
@@ -140,6 +150,7 @@ impl Live {
                 SourceEvent::Rows(_) => {}
             }
         }
+
         let reached = |split| self.boundary.partitions_us.get(&live.partition_of(split)?).copied().map(EventTime::Reached);
         open.into_iter().filter_map(|split| Some((split, reached(split)?))).collect()
     }

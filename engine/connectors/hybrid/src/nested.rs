@@ -50,6 +50,7 @@ impl NestedPlanner<'_> {
                 return Err(self.table.options.invalid(key, "applies to the whole table").hint(format!("write '{own}'")));
             }
         }
+
         // The inner result keeps `below` from adding the prefix a second time.
         self.table.options.below(&prefix, |options| {
             let names = OptionNames::new(&prefix, options);
@@ -63,6 +64,7 @@ impl NestedPlanner<'_> {
         let plan = spec.source.ok_or_else(|| options.invalid("connector", format!("must be a source, not '{}'", spec.name)))?;
         let source = plan(&self.table_spec(wanted, spec, options)?)?;
         options.finish(&options_of(options)).map_err(|mut errors| errors.remove(0))?;
+
         let capabilities = source.capabilities();
         if let Some(reason) = self.obstacle(&capabilities) {
             let message = format!("source '{}' (connector '{}') {reason}", self.name, spec.name);
@@ -70,6 +72,7 @@ impl NestedPlanner<'_> {
                 "a hybrid table reads a snapshot or files that aren't watched, then a Kafka topic, and both may only insert rows",
             ));
         }
+
         let live = capabilities.continuation;
         live.map_or(Ok(()), |live| live.check_options(options, !self.switch.offset_columns().is_empty()))?;
         Ok((source, spec.name))
@@ -101,6 +104,7 @@ impl NestedPlanner<'_> {
                 Origin::Missing => self.check_nullable(field)?,
             }
         }
+
         let stored = self.declaration.columns.iter().filter(|column| self.origin(column, spec) == Origin::Record);
         let physical = Schema::new(Vec::from_iter(stored.map(|column| column.field.clone())));
         let partitions = self.table.partitioned_by.iter().filter(|_| self.side == Side::History);
@@ -109,6 +113,7 @@ impl NestedPlanner<'_> {
         if !partitioned_by.is_empty() && !spec.takes_partitions {
             return Err(options.invalid("connector", format!("is '{}', which does not support PARTITIONED BY", spec.name)));
         }
+
         let schema = Arc::new(Schema::new(fields));
         let physical = Arc::new(physical);
         Ok(TableSpec { name: self.table.name, schema, physical, metadata, primary_key: Vec::new(), partitioned_by, options })
@@ -130,6 +135,7 @@ impl NestedPlanner<'_> {
         if field.is_nullable() && !is_time {
             return Ok(());
         }
+
         let need = if is_time { "the watermark needs it" } else { "it is NOT NULL" };
         let message = format!("source '{}' lacks the metadata of column `{}`, but {need}", self.name, field.name());
         Err(Diagnostic::new(Code::UnsupportedSchema, message).hint(match self.side {
@@ -144,11 +150,13 @@ fn connector(options: &Options) -> Result<&'static ConnectorSpec> {
     if let Some(key) = of_plan.into_iter().find(|key| options.secret_name(key).is_some()) {
         return Err(options.invalid(key, "cannot be a SECRET because it affects the plan"));
     }
+
     let name = options.required("connector")?;
     let all = options.connectors();
     let connector = all.require(name).map_err(|error| error.at(options.span("connector")))?;
     if connector.gives_upserts(options) || connector.composite_planner().is_some() {
         return Err(options.invalid("connector", format!("cannot be '{name}' in a hybrid table")));
     }
+
     Ok(connector.spec())
 }

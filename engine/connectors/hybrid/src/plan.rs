@@ -23,6 +23,7 @@ pub fn plan(table: &TableSpec<'_>, declaration: &Declaration) -> Result<SourceRe
         Vec::from_iter(fields.iter().chain(added).cloned())
     };
     let of_time = declaration.time.as_ref().map(|time| time.inputs.fields().clone()).unwrap_or_default();
+
     Ok(Arc::new(HybridSource::new(Table {
         name: table.name.to_owned(),
         schema: table.schema.clone(),

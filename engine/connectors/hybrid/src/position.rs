@@ -49,6 +49,7 @@ pub fn unpack(positions: &[Position]) -> Result<(Phase, Vec<Position>)> {
         let entries = position.range(..end).filter(|_| phase.is_live() == latest.is_live());
         entries.map(|(key, value)| (*key, value.clone())).collect()
     });
+
     let nested = nested.collect();
     Ok((latest, nested))
 }
@@ -63,6 +64,7 @@ pub fn skipped(positions: &[Position]) -> Result<Option<RowCounts>> {
             total.get_or_insert_default().merge(&RowCounts::deserialize(entry).map_err(|_| invalid())?);
         }
     }
+
     Ok(total)
 }
 

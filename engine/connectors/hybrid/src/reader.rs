@@ -37,6 +37,7 @@ impl Reader {
         let (phase, mut stored) = unpack(positions)?;
         let stored = stored.pop();
         let history_keys = stored.iter().filter(|_| !phase.is_live()).flat_map(Position::keys).copied().collect();
+
         let input = match &run.restored {
             Phase::Live(boundary) => {
                 let stored = stored.filter(|_| phase.is_live());
@@ -50,15 +51,18 @@ impl Reader {
     fn switch_if_due(&mut self) -> Result<()> {
         let Input::History(history) = &self.input else { return Ok(()) };
         let Some(boundary) = history.finished() else { return Ok(()) };
+
         let mut live = Live::open(&self.run, self.init, boundary, None, None)?;
         live.polls_before = self.polls.current;
         live.bytes_before = history.bytes_read();
         self.input = Input::Live(live);
+
         if self.has_watermark {
             self.manage_idleness(self.idle_timeout);
         } else {
             self.ignore_event_time();
         }
+
         Ok(())
     }
 }

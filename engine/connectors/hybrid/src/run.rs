@@ -68,6 +68,7 @@ impl Run {
     ) -> Result<Option<SourceBatch>> {
         let (rows, unplaced) = self.table.switch.select(&batch.rows, side, boundary)?;
         self.table.reject(&mut batch, &unplaced, reader);
+
         let dropped = (batch.rows.num_rows() - rows.num_rows() - unplaced.len()) as u64;
         if dropped > 0 {
             self.progress.count(|counts| match side {
@@ -78,6 +79,7 @@ impl Run {
                 return Ok(None);
             }
         }
+
         Ok(Some(SourceBatch { weights: Weights::Ones(rows.num_rows()), rows: project(&rows, &self.table.schema)?, ..batch }))
     }
 }

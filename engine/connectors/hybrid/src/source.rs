@@ -64,6 +64,7 @@ impl PlannedSource for HybridSource {
         if self.table.live.source.capabilities().resumable.is_some() {
             capabilities.resumable = Some(self);
         }
+
         capabilities.checkpoint_listener = Some(self);
         capabilities.peer_messages = Some(self);
         capabilities.known_input = Some(self);
@@ -92,10 +93,12 @@ impl PlannedSource for HybridSource {
             }
             table.ask_live(|live| live.stand_by(&run, None))?;
         }
+
         let barriers = Barriers::new(run);
         if let Phase::History(boundary) | Phase::Live(boundary) = &restored {
             barriers.report(Report::Restored { boundary: boundary.clone(), has_switched: restored.is_live() });
         }
+
         let skips_bad_records = run.skips_bad_records();
         let progress = Progress::default();
         *lock(&self.run) = Some(Arc::new(Run { table, restored, skips_bad_records, barriers, progress }));
@@ -149,6 +152,7 @@ impl Resumable for HybridSource {
         let (phase, positions) = unpack(positions)?;
         let nested = self.nested_of(&phase);
         let source = nested.source.capabilities().require_resumable()?;
+
         let mut dealt = nested.qualified(source.redistribute(&positions, cores, workers))?;
         for position in &mut dealt {
             position.extend([phase.entry()]);
@@ -185,6 +189,7 @@ impl PeerMessages for HybridSource {
             }
             all.append(&mut messages);
         }
+
         all
     }
 

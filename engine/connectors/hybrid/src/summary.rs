@@ -73,11 +73,13 @@ impl Summary {
         for (partition, span) in &other.partitions {
             self.add(*partition, span);
         }
+
         self.bad_records += other.bad_records;
         self.watermark_us = self.watermark_us.max(other.watermark_us);
         self.latest_us = self.latest_us.max(other.latest_us);
         self.earliest_us = self.earliest_us.into_iter().chain(other.earliest_us).min();
         self.rows.merge(&other.rows);
+
         for (partition, records) in &other.bad_by_partition {
             self.assign(*partition, *records);
         }
@@ -113,6 +115,7 @@ impl Summary {
         if !switch.ignores_gaps {
             self.check_gaps()?;
         }
+
         let (point, watermark_us) = match switch.rule {
             Rule::Offsets(_) => {
                 let next = self.partitions.iter().map(|(partition, span)| (*partition, span.last + 1));
@@ -121,6 +124,7 @@ impl Summary {
             }
             Rule::Time(us) => (SwitchPoint::Time(us), self.watermark_us.min(Some(us - 1))),
         };
+
         let partitions_us =
             self.partitions.iter().filter_map(|(partition, span)| Some((*partition, span.watermark_us?))).collect();
         let coverage =
@@ -136,9 +140,11 @@ impl Summary {
                  '{ON_GAP}' = 'ignore'"
             )));
         }
+
         let Some((partition, 1..)) = self.unexplained().max_by_key(|(_, offsets)| *offsets) else { return Ok(()) };
         let span @ Span { first, last, .. } = self.partitions[&partition];
         let message = format!("the history lacks {} offsets of partition {partition} between {first} and {last}", span.missing());
+
         Err(Diagnostic::new(Code::RecordsGone, message).hint(format!(
             "if files are missing or were still being published, start with a new checkpoint directory once they are there; if the \
              topic has transactions or is compacted, or these offsets are skipped bad records, set '{ON_GAP}' = 'ignore'"

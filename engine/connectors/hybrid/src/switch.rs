@@ -104,6 +104,7 @@ impl Switch {
             }
             _ => return Err(Diagnostic::new(Code::CheckpointMismatch, "the checkpoint has another kind of switch")),
         };
+
         let unplaced = is_own.nulls().map(|nulls| (!nulls.inner()).set_indices().collect()).unwrap_or_default();
         Ok((filter_record_batch(rows, &is_own).map_err(Diagnostic::internal)?, unplaced))
     }
@@ -122,6 +123,7 @@ impl Switch {
             Rule::Time(_) => (Code::NullEventTime, format!("the event time is NULL or invalid, but '{TIMESTAMP}' needs it")),
         };
         let mut writer = LineDelimitedWriter::new(Vec::new());
+
         // The text is only an aid, and JSON lacks some types.
         let json = writer.write(row).map(|()| writer.into_inner()).unwrap_or_default();
         let json = String::from_utf8_lossy(&json);
@@ -161,6 +163,7 @@ fn offset_column(options: &Options, declaration: &Declaration, name: &str, key: 
     let Some(column) = declaration.columns.iter().find(|column| column.field.name() == name) else {
         return Err(invalid("the table has no such physical or metadata column"));
     };
+
     match (column.metadata.as_deref(), column.field.data_type(), key) {
         (Some(other), ..) if other != key => Err(invalid(&format!("it is the metadata '{other}'"))),
         (_, DataType::Int64, _) | (_, DataType::Int32, "partition") => Ok(column.field.clone()),
@@ -175,6 +178,7 @@ fn timestamp(options: &Options, declaration: &Declaration) -> Result<Option<i64>
     let Some(exprs) = &declaration.time else {
         return Err(options.invalid(TIMESTAMP, "requires a WATERMARK that is computed from the row alone"));
     };
+
     let has_zone = matches!(exprs.time.data_type(&exprs.inputs), Ok(DataType::Timestamp(_, Some(_))));
     let expected = if has_zone {
         "a time with a zone like the event time, such as '2026-01-31 00:00:00Z'"

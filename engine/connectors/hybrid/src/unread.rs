@@ -95,6 +95,7 @@ mod tests {
             for batch in times.chunks(indexed) {
                 unread.add(SplitId(3), batch.len(), least(batch));
             }
+
             for done in (read..times.len()).step_by(read) {
                 unread.advance(SplitId(3), read);
                 let allowed = least(&times[done.saturating_sub(indexed + STEP_ROWS_MIN as usize)..])..=least(&times[done..]);

@@ -153,6 +153,7 @@ impl Settings {
             delete_files: Recent::default(),
             last_expiry: Mutex::default(),
         };
+
         let mut sink = read_sink(options)?;
         sink.folder = Some(shared.catalog.table_name()).filter(|name| store::is_local(name)).map(Into::into);
         Ok(Self { table: IcebergTable(Arc::new(shared)), source: read_source(options)?, sink })
@@ -180,6 +181,7 @@ fn read_properties(options: &Options) -> Result<BTreeMap<String, String>> {
         };
         declared.extend(value.map(|value| ((*key).to_owned(), value)));
     }
+
     Ok(declared)
 }
 
@@ -188,11 +190,13 @@ fn read_sink(options: &Options) -> Result<SinkOptions> {
         one_of(options, spellings)?;
     }
     options.choice(FORMAT, &["parquet"])?;
+
     let mut sink = SinkOptions::read(options)?;
     sink.has_retention = options.contains(properties::SNAPSHOT_AGE_MAX);
     sink.upserts = options.bool(UPSERT[1])?.or(options.bool(UPSERT[0])?);
     sink.compaction = options.bool(REWRITE[0])?.or(sink.compaction);
     sink.target_file_bytes = positive(options, FILE_SIZE[0], i64::MAX)?.map_or(sink.target_file_bytes, i64::unsigned_abs);
+
     let with_codec = options.parsed(CODEC[0], "uncompressed, snappy, gzip, zstd or lz4", |name| sink.clone().with_codec(name))?;
     Ok(with_codec.unwrap_or(sink))
 }
@@ -203,10 +207,12 @@ fn read_source(options: &Options) -> Result<SourceOptions> {
     if let Some(key) = of_other_mode.iter().find(|key| options.text(key).is_some()) {
         return Err(options.invalid(key, format!("requires '{STREAMING}' = '{}'", !is_streaming)));
     }
+
     let interval = options.duration(INTERVAL)?.unwrap_or(Duration::from_secs(10));
     if interval.is_zero() {
         return Err(options.invalid(INTERVAL, "must be greater than 0"));
     }
+
     one_of(options, &[SNAPSHOT, AS_OF, END])?;
     let mut source = SourceOptions::read(options)?;
     source.monitor_interval = is_streaming.then_some(interval);

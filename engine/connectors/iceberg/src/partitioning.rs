@@ -19,9 +19,11 @@ pub(crate) struct Field {
 /// Also takes Spark's plurals, and the number after the column.
 pub(crate) fn parse(text: &str) -> Option<Vec<Field>> {
     use Token::{Comma, LParen, Number, RParen, Whitespace, Word};
+
     let mut tokens = Tokenizer::new(&GenericDialect, text).tokenize().ok()?;
     tokens.retain(|token| !matches!(token, Whitespace(_)));
     tokens.push(Comma);
+
     let mut fields = Vec::new();
     let mut unread = &tokens[..];
     while !unread.is_empty() {
@@ -34,6 +36,7 @@ pub(crate) fn parse(text: &str) -> Option<Vec<Field>> {
             }
             _ => return None,
         };
+
         let transform = match (name.to_ascii_lowercase().as_str(), number) {
             ("identity", None) => Transform::Identity,
             ("year" | "years", None) => Transform::Year,
@@ -47,6 +50,7 @@ pub(crate) fn parse(text: &str) -> Option<Vec<Field>> {
         fields.push(Field { column: column.value.clone(), transform });
         unread = rest;
     }
+
     Some(fields)
 }
 
@@ -63,6 +67,7 @@ pub(crate) fn bind<'a>(fields: impl IntoIterator<Item = &'a Field>, schema: &Sch
             columns().find(|it| it.name == *column).or_else(|| columns().find(|it| it.name.eq_ignore_ascii_case(column)));
         let source = source.ok_or_else(|| refused("the table has no such physical column".to_owned()))?;
         transform.result_type(&source.field_type).map_err(|_| refused(format!("its type is {}", source.field_type)))?;
+
         let name = match transform {
             Transform::Identity => source.name.clone(),
             Transform::Bucket(_) => format!("{}_bucket", source.name),
@@ -71,5 +76,6 @@ pub(crate) fn bind<'a>(fields: impl IntoIterator<Item = &'a Field>, schema: &Sch
         };
         spec = spec.add_partition_field(&source.name, name, *transform).map_err(|error| refused(shorten(error.message())))?;
     }
+
     spec.build().map_err(crate::metadata::schema::rejected)
 }

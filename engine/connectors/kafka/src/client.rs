@@ -109,12 +109,14 @@ impl Context {
     /// An error about `what`: TR-3202 if the user has to act, else with the code `transient`.
     pub fn explain(&self, error: &KafkaError, what: &str, transient: Code) -> Diagnostic {
         use RDKafkaErrorCode as E;
+
         let is_locked_out = match &*lock(&self.last_error) {
             // librdkafka has one code for all of these. A missing token and MSK's throttling pass by themselves.
             Some((E::Authentication, reason)) => !reason.contains("token") && !is_throttled_login(reason),
             Some((E::SSL, reason)) => reason.contains("certificate"),
             _ => false,
         };
+
         let hint = match code_of(error) {
             Some(E::TopicAuthorizationFailed) => TOPIC_ACL_HINT,
             Some(E::GroupAuthorizationFailed) => "grant Read on the consumer group",
@@ -265,11 +267,13 @@ impl Client {
         let (waker, woken) = sync_channel(1);
         let on_event = waker.clone();
         consumer.set_nonempty_callback(move || wake(&on_event));
+
         let consumer = share(consumer, login, |consumer| consumer.client())?;
         let has_stray = Arc::new(AtomicBool::new(false));
         let (closing, closed) = channel();
         let own = consumer.clone();
         let stray = has_stray.clone();
+
         // Callbacks only run during a poll.
         let serve = move || {
             while Arc::strong_count(&own) > 1 {
@@ -309,6 +313,7 @@ impl Client {
         if partitions.is_empty() {
             return Ok(Offsets::new());
         }
+
         let asked = list(partitions.iter().map(|(topic, partition)| (topic.as_str(), *partition, which)))?;
         let found = self.consumer.offsets_for_times(asked, self.lookup_timeout())?;
         let mut offsets = Offsets::new();
@@ -322,6 +327,7 @@ impl Client {
                 _ => {}
             }
         }
+
         Ok(offsets)
     }
 }

@@ -18,6 +18,7 @@ fn keeps_offsets(options: [&BTreeMap<String, String>; 2], retracts: bool) -> Opt
         // Changes from topics that replace the old ones would not match the rows that were read.
         _ => !retracts,
     };
+
     (is_unbounded && may_overlap).then_some(
         "its topics have changed: those that it has read before keep their offsets, and others are read from their start",
     )

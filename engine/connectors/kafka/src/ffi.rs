@@ -65,6 +65,7 @@ impl Queue {
             c::rd_kafka_queue_forward(own, self.queue);
             self.partitions.push(own);
         }
+
         Ok(())
     }
 
@@ -119,6 +120,7 @@ impl Queue {
             let error = (message.err != c::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR).then(|| message.err.into());
             *step = Step::Message(message.offset, error);
         }
+
         let name = CString::new(topic)?;
         let mut step = Step::Hidden;
         // SAFETY: the client is alive; the topic's handle is ours, and destroyed once; `note` runs before the call returns.
@@ -131,6 +133,7 @@ impl Queue {
             c::rd_kafka_topic_destroy(topic);
             taken
         };
+
         match taken {
             ..0 => Err(KafkaError::Global(RDKafkaErrorCode::UnknownPartition)),
             0 => Ok(Step::Nothing),
@@ -229,10 +232,12 @@ impl Message<'_> {
     /// Calls `each` with the name and value of each header.
     pub fn headers(&self, mut each: impl FnMut(&[u8], Option<&[u8]>)) -> Result<(), RDKafkaErrorCode> {
         use c::rd_kafka_resp_err_t::{RD_KAFKA_RESP_ERR__NOENT as NONE, RD_KAFKA_RESP_ERR_NO_ERROR as FINE};
+
         let mut headers = ptr::null_mut();
         let mut at = 0;
         let mut name = ptr::null();
         let mut value = ptr::null();
+
         let mut length = 0;
         // SAFETY: the headers belong to the message, and are only read after librdkafka has reported that they exist. Each name
         // follows its `HeaderSizes` in one allocation.
@@ -242,6 +247,7 @@ impl Message<'_> {
                 NONE => return Ok(()),
                 _ => return Err(RDKafkaErrorCode::BadMessage),
             }
+
             while c::rd_kafka_header_get_all(headers, at, &mut name, &mut value, &mut length) == FINE {
                 let sizes = name.cast::<HeaderSizes>().sub(1).read_unaligned();
                 if (sizes.value, sizes.value_bytes) != (value, length) {
@@ -251,6 +257,7 @@ impl Message<'_> {
                 at += 1;
             }
         }
+
         Ok(())
     }
 }
@@ -302,10 +309,12 @@ impl Response {
             c::rd_kafka_AdminOptions_set_request_timeout(options, millis(timeout), message.as_mut_ptr(), message.len());
             send(options, answers.queue);
             c::rd_kafka_AdminOptions_destroy(options);
+
             let event = c::rd_kafka_queue_poll(answers.queue, millis(2 * timeout));
             if event.is_null() {
                 return Err(RDKafkaErrorCode::OperationTimedOut);
             }
+
             let response = Self { event, _queue: answers };
             match RDKafkaErrorCode::from(c::rd_kafka_event_error(event)) {
                 RDKafkaErrorCode::NoError => Ok(response),
@@ -327,6 +336,7 @@ pub fn describe(client: &Arc<Client>, names: &[String], timeout: Duration) -> Ka
     if names.is_empty() {
         return Ok(Vec::new());
     }
+
     let names = names.iter().map(|name| CString::new(name.as_str())).collect::<Result<Vec<_>, _>>()?;
     let mut pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
     // SAFETY: the request copies the names. The response is alive while it is read.
@@ -355,6 +365,7 @@ unsafe fn described(event: *mut c::rd_kafka_event_t) -> Result<Vec<Topic>, RDKaf
                 RDKafkaErrorCode::UnknownTopicOrPartition => continue,
                 error => return Err(error),
             }
+
             let id = c::rd_kafka_TopicDescription_topic_id(topic);
             let mut partitions = 0;
             let infos = c::rd_kafka_TopicDescription_partitions(topic, &mut partitions);
@@ -363,6 +374,7 @@ unsafe fn described(event: *mut c::rd_kafka_event_t) -> Result<Vec<Topic>, RDKaf
                 .filter(|info| c::rd_kafka_TopicPartitionInfo_leader(*info).is_null())
                 .map(|info| c::rd_kafka_TopicPartitionInfo_partition(info))
                 .collect();
+
             let id = match (c::rd_kafka_Uuid_most_significant_bits(id), c::rd_kafka_Uuid_least_significant_bits(id)) {
                 (0, 0) => String::new(),
                 (high, low) => format!("{high:016x}{low:016x}"),
@@ -370,6 +382,7 @@ unsafe fn described(event: *mut c::rd_kafka_event_t) -> Result<Vec<Topic>, RDKaf
             let name = CStr::from_ptr(c::rd_kafka_TopicDescription_name(topic)).to_string_lossy().into_owned();
             topics.push(Topic { name, id, partitions: partitions as i32, leaderless });
         }
+
         Ok(topics)
     }
 }
@@ -383,11 +396,13 @@ pub fn topic_settings(client: &Arc<Client>, topic: &str, timeout: Duration) -> K
         if resource.is_null() {
             return Err(KafkaError::MetadataFetch(RDKafkaErrorCode::InvalidTopic));
         }
+
         let response =
             Response::to(client, c::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_DESCRIBECONFIGS, timeout, |options, queue| {
                 c::rd_kafka_DescribeConfigs(client.native(), &mut resource, 1, options, queue);
             });
         c::rd_kafka_ConfigResource_destroy(resource);
+
         let mut settings = HashMap::new();
         let mut count = 0;
         if let Ok(response) = &response {
@@ -400,6 +415,7 @@ pub fn topic_settings(client: &Arc<Client>, topic: &str, timeout: Duration) -> K
                 settings.extend(name.zip(value));
             }
         }
+
         Ok(settings)
     }
 }
@@ -457,6 +473,7 @@ impl<'c> EventAlarm<'c> {
             // SAFETY: it is the boxed thread, which the alarm frees only after it has removed this callback.
             unsafe { &*thread.cast::<std::thread::Thread>() }.unpark();
         }
+
         let thread = Box::new(std::thread::current());
         // SAFETY: the client outlives the alarm, which owns the queue's handle and the callback's argument.
         let queue = unsafe {
@@ -527,11 +544,13 @@ pub fn set_token<C: ClientContext>(
     if !token.value.bytes().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace() && byte != 0x0C) {
         return Err("the token contains characters other than printable ASCII".to_owned());
     }
+
     let text = |text: &String| CString::new(text.as_str()).map_err(|_| "the token contains a NUL character".to_owned());
     let value = text(&token.value)?;
     let principal = text(&token.principal)?;
     let extensions = extensions.iter().flat_map(|(name, value)| [name, value]).map(text).collect::<Result<Vec<_>, _>>()?;
     let mut pointers = Vec::from_iter(extensions.iter().map(|text| text.as_ptr()));
+
     let mut message = [0; 256];
     // SAFETY: the client is alive, the call copies all texts, and it leaves `message` NUL-terminated.
     unsafe {
@@ -545,6 +564,7 @@ pub fn set_token<C: ClientContext>(
             message.as_mut_ptr(),
             message.len(),
         );
+
         match RDKafkaErrorCode::from(error) {
             RDKafkaErrorCode::NoError => Ok(()),
             _ => Err(CStr::from_ptr(message.as_ptr()).to_string_lossy().into_owned()),

@@ -61,10 +61,12 @@ impl Layout {
             }
             _ => {}
         }
+
         let has_short_name = kind == Kind::Plain && options.text("format").is_some();
         if has_short_name && options.text("value.format").is_some() {
             return Err(options.invalid("format", "cannot be combined with its synonym 'value.format'"));
         }
+
         let options_prefix = if has_short_name { "" } else { "value." };
         let format = number::for_columns(format(options, options_prefix, kind == Kind::Upsert)?, &columns);
         Ok(Self { key, value: Part { format, options_prefix, columns, names_prefix: String::new() } })
@@ -82,6 +84,7 @@ fn key(table: &TableSpec<'_>, kind: Kind, physical: &[FieldRef]) -> Result<Optio
         Kind::Plain if options.text("key.format").or(options.text("key.fields")).is_none() => return Ok(None),
         Kind::Plain => options.required("key.fields")?.split(';').map(str::trim).collect(),
     };
+
     let names_prefix = options.text("key.fields-prefix").unwrap_or_default().to_owned();
     let mut columns = Vec::new();
     for name in names {
@@ -94,6 +97,7 @@ fn key(table: &TableSpec<'_>, kind: Kind, physical: &[FieldRef]) -> Result<Optio
         }
         columns.push(column.clone());
     }
+
     Ok(Some(Part {
         format: number::for_columns(format(options, "key.", true)?, &columns),
         options_prefix: "key.",
@@ -106,6 +110,7 @@ fn format(options: &Options, prefix: &str, needs_rows: bool) -> Result<&'static 
     let key = format!("{prefix}format");
     let names: Vec<_> = options.connectors().formats().map(|format| format.spec.name).collect();
     let hint = format!("available formats: {}", names.join(", "));
+
     let name = options.required(&key).map_err(|error| error.hint(&hint))?;
     match options.connectors().format(name) {
         None => {

@@ -59,6 +59,7 @@ impl RecordDecoder for Decoder {
             append_swapped(record, &mut self.bytes);
             return self.lines.push(ordinal as i64);
         }
+
         self.rejected.push(Rejected {
             code: Code::BadRecord,
             message: format!(
@@ -76,6 +77,7 @@ impl RecordDecoder for Decoder {
         let lines = std::mem::take(&mut self.lines);
         let values = Buffer::from_slice_ref(self.bytes.as_slice());
         self.bytes.clear();
+
         let column = |field: &FieldRef| {
             ArrayData::builder(field.data_type().clone()).len(lines.len()).add_buffer(values.clone()).build().map(make_array)
         };
@@ -101,6 +103,7 @@ impl RecordEncoder for Encoder {
                 out.end(row);
             }
         }
+
         Ok(())
     }
 }

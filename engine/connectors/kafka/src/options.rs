@@ -152,17 +152,21 @@ pub fn check(options: &Options, kind: Kind, other_side: &str) -> Result<()> {
         ("sink.parallelism", "the sink runs on every core of the job"),
         ("sink.transaction-naming-strategy", "a sink always uses one transactional id"),
     ];
+
     if kind == Kind::Upsert {
         refused.push(("scan.startup.mode", "'upsert-kafka' always starts at the first offset, as it needs every key"));
         refused.push(("key.fields", "the key of 'upsert-kafka' is the PRIMARY KEY"));
     }
+
     if let Some((key, because)) = refused.into_iter().find(|(key, _)| options.text(key).is_some()) {
         return Err(options.invalid(key, format!("is not supported: {because}")).hint("remove the option"));
     }
+
     let own = if kind == Kind::Upsert { UPSERT_KAFKA.options } else { KAFKA.options };
     for option in own.iter().filter(|option| option.key.starts_with(other_side)) {
         options.pass_over(option.key);
     }
+
     Ok(())
 }
 
@@ -174,6 +178,7 @@ pub fn topics(options: &Options) -> Result<Vec<String>> {
     if !names.iter().all(is_legal) {
         return Err(options.invalid("topic", "must be topic names (letters, digits, '.', '_' and '-') separated by ';'"));
     }
+
     names.sort();
     names.dedup();
     Ok(names)

@@ -58,6 +58,7 @@ impl Offset {
             Progress::Through(id) => json!(base64(id.as_bytes())),
             Progress::Complete => json!(true),
         };
+
         let stored = json!({
             "collection": self.collection,
             "snapshot": snapshot,
@@ -79,6 +80,7 @@ impl Offset {
         let document = |text: &Value| RawDocumentBuf::from_bytes(parse_base64(text.as_str()?)?).ok();
         let (time, increment) = serde_json::from_value(stored["time"].clone()).ok()?;
         let last_change: Option<(u32, u32)> = serde_json::from_value(stored["last_change"].clone()).ok()?;
+
         Some(Self {
             collection: serde_json::from_value(stored["collection"].clone()).ok()?,
             progress: match &stored["snapshot"] {

@@ -87,6 +87,7 @@ impl Settings {
     pub fn read(table: &TableSpec<'_>) -> Result<Self> {
         let options = table.options;
         refuse_unsupported(options)?;
+
         let start = start(options)?;
         let has_images = options.bool(FULL_CHANGELOG)? == Some(true) && start != Start::Snapshot;
         if has_images && start != Start::Initial {
@@ -94,10 +95,12 @@ impl Settings {
                 .invalid(FULL_CHANGELOG, "requires a snapshot: otherwise it would retract rows that the job has never read")
                 .hint(format!("remove it, or set '{MODE}' = 'initial'")));
         }
+
         let number = |key: &str, least: u32, most: u32| {
             let parse = |text: &str| text.parse::<u32>().ok().filter(|number| (least..=most).contains(number));
             options.parsed(key, &format!("between {least} and {most}"), parse)
         };
+
         Ok(Self {
             server: Server::read(options)?,
             namespace: Namespace::new(name(options, "database")?, name(options, "collection")?),

@@ -36,12 +36,14 @@ impl Reader {
         self.deliveries = Some(capture::start(self.settings.clone(), self.offset.clone(), &self.run, self.monitor.clone())?);
         out.push(SourceEvent::SplitOpened(ROWS));
         out.extend((self.offset.progress != Progress::Complete).then_some(SourceEvent::SplitOpened(SNAPSHOT)));
+
         // The job's first checkpoint follows this poll. It must say when "latest" was, or a crash would move the start.
         if self.settings.start == Start::Latest && self.run.checkpoints.is_some() {
             while self.offset.collection.is_none() && !self.run.is_stopped() && !self.run.is_aborted() {
                 self.receive(out)?;
             }
         }
+
         Ok(())
     }
 
@@ -52,10 +54,12 @@ impl Reader {
             Err(RecvTimeoutError::Timeout) => return Ok(()),
             Err(RecvTimeoutError::Disconnected) => return Err(Diagnostic::internal("the thread of 'mongodb-cdc' has panicked")),
         };
+
         out.extend(rows.into_iter().map(SourceEvent::Rows));
         if offset.progress == Progress::Complete && self.offset.progress != Progress::Complete {
             out.push(SourceEvent::SplitFinished(SNAPSHOT));
         }
+
         self.offset = offset;
         self.is_offset_reported = false;
         Ok(())

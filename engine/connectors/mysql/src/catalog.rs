@@ -123,6 +123,7 @@ impl Column {
                 value.iter().flat_map(|byte| [byte >> 4, byte & 15]).filter_map(|digit| char::from_digit(digit.into(), 16)),
             )
         };
+
         match form {
             Form::Number => value.iter().map(|byte| char::from(*byte)).filter(|c| matches!(c, '0'..='9' | '.' | '-')).collect(),
             Form::Local | Form::Instant => literal(&String::from_utf8_lossy(value)),
@@ -155,6 +156,7 @@ impl Description {
         let refuse = |why: &str, hint: &str| -> Fault {
             Diagnostic::new(Code::CaptureNotSetUp, format!("table {table} {why}")).hint(hint.to_owned()).into()
         };
+
         let missing = |why: &str| -> Fault {
             let (code, hint) = match has_rows {
                 true => (Code::CapturedTableChanged, format!("check the user's privileges; {START_OVER}")),
@@ -162,6 +164,7 @@ impl Description {
             };
             Diagnostic::new(code, format!("table {table} {why}")).hint(hint).into()
         };
+
         let of_table = format!("table_schema = {} AND table_name = {}", literal(&settings.database), literal(&settings.table));
         let mut found =
             connection.rows(&format!("SELECT engine, create_options FROM information_schema.tables WHERE {of_table}"))?;
@@ -176,6 +179,7 @@ impl Description {
             ))?),
             Some(_) => PartitionLists::default(),
         };
+
         if settings.start != Start::Snapshot && !settings.allows_cascades && variables.get("innodb_native_foreign_keys") != "OFF"
         {
             let [_, definition] = connection.row(&format!("SHOW CREATE TABLE {}", quoted_name(settings)))?;
@@ -184,9 +188,11 @@ impl Description {
                 return Err(refuse("has a foreign key that changes its rows, and the server doesn't log such changes", &hint));
             }
         }
+
         let all = Column::of_table(connection, &of_table)?;
         let find =
             |name: &String| all.get(&name.to_lowercase()).cloned().ok_or_else(|| missing(&format!("has no column '{name}'")));
+
         let mut columns = settings.columns.iter().map(find).collect::<Attempt<Vec<_>>>()?;
         let mut key = Vec::new();
         if needs_key {
@@ -196,6 +202,7 @@ impl Description {
                  ORDER BY seq_in_index"
             ))?;
             let Some([.., first_direction]) = parts.first() else { return Err(refuse("has no primary key", hint)) };
+
             for [name, prefix, direction] in &parts {
                 let column = find(name)?;
                 let is_unordered = matches!(column.kind.as_str(), "enum" | "set" | "float" | "double" | "bit" | "time");
@@ -206,6 +213,7 @@ impl Description {
                 columns.extend((key.last() == Some(&columns.len())).then_some(column));
             }
         }
+
         let form = |column: &Column| {
             let why = format!("has the column '{}' in the unsupported character set {}", column.name, column.charset);
             column.form().ok_or_else(|| refuse(&why, "convert the column to utf8mb4, or don't read it"))
@@ -241,6 +249,7 @@ impl Description {
             Some(rest) => Some(format!("({column} > {value} OR {column} = {value} AND {rest})")),
             None => Some(format!("{column} > {value}")),
         });
+
         format!(
             "SELECT {} FROM {} FORCE INDEX (PRIMARY) WHERE {} ORDER BY {} LIMIT {rows}",
             Vec::from_iter(self.columns.iter().map(Column::expression)).join(", "),

@@ -22,12 +22,14 @@ pub fn list_jdbc(options: &Options) -> Result<Vec<ListedTable>> {
     let Address { server, database, .. } = Address::read(options)?;
     let named = options.contains("table-name").then(|| TableName::read(options, "table-name", &database)).transpose()?;
     let listed = named.as_ref().map_or(&database, |named| &named.database);
+
     let mut tables = list(&server, listed, named.as_ref().map(|named| named.table.as_str()), false)?;
     for table in &mut tables {
         table.namespace = (*listed != database).then(|| listed.clone());
         let parts = Vec::from_iter(table.namespace.iter().chain([&table.name]).map(|part| quoted(part)));
         table.options = vec![("table-name".to_owned(), parts.join("."))];
     }
+
     Ok(tables)
 }
 
@@ -54,6 +56,7 @@ fn list(server: &Server, database: &str, table: Option<&str>, is_capture: bool) 
         connection.execute(&format!("USE {}", identifier(database)))?;
         tables(&mut connection, database, table, is_capture)
     };
+
     match (read().map_err(|fault| fault.diagnose(server))?, table) {
         (none, Some(table)) if none.is_empty() => {
             Err(Diagnostic::new(Code::DatabaseRefused, format!("{server} has no table {database}.{table}"))
@@ -69,22 +72,26 @@ fn tables(connection: &mut Connection, database: &str, name: Option<&str>, is_ca
     let chosen = format!("WHERE table_schema = {} {of_name}", literal(database));
     let engines = connection.rows(&format!("SELECT table_name, engine, create_time FROM information_schema.tables {chosen}"))?;
     let engines = HashMap::<_, _>::from_iter(engines.into_iter().map(|[table, engine, defined]| (table, (engine, defined))));
+
     let mut keys = HashMap::<_, Vec<_>>::new();
     for [table, column] in connection.rows(&format!(
         "SELECT table_name, column_name FROM information_schema.statistics {chosen} AND index_name = 'PRIMARY' ORDER BY seq_in_index"
     ))? {
         keys.entry(table).or_default().push(column);
     }
+
     let mut rows: Vec<Row> = connection.rows(&format!(
         "SELECT table_name, column_name, data_type, column_type, numeric_precision, coalesce(numeric_scale, datetime_precision), \
            character_set_name, is_nullable, left(generation_expression, 1) \
          FROM information_schema.columns {chosen} ORDER BY ordinal_position LIMIT {}",
         COLUMNS_MAX + 1
     ))?;
+
     if rows.len() > COLUMNS_MAX {
         let error = Diagnostic::new(Code::InvalidArgument, format!("the tables have more than {COLUMNS_MAX} columns"));
         return Err(error.hint("name the table that you need").into());
     }
+
     rows.sort_by(|one, other| one[0].cmp(&other[0]));
     let mut tables = Vec::new();
     for columns in rows.chunk_by(|one, next| one[0] == next[0]) {
@@ -93,6 +100,7 @@ fn tables(connection: &mut Connection, database: &str, name: Option<&str>, is_ca
         if name.is_none() && (engine.is_empty() || table == "tiderace_commits") {
             continue;
         }
+
         let mut description = description(columns, defined, is_capture);
         description.primary_key = keys.remove(table).unwrap_or_default();
         if is_capture && engine != "InnoDB" {
@@ -100,6 +108,7 @@ fn tables(connection: &mut Connection, database: &str, name: Option<&str>, is_ca
         }
         tables.push(ListedTable::new(table.clone(), description));
     }
+
     Ok(tables)
 }
 
@@ -115,6 +124,7 @@ fn description(columns: &[Row], defined: String, is_capture: bool) -> TableDescr
             description.notes.push(format!("column '{name}' is generated; remove it to write the table"));
         }
     }
+
     description
 }
 
@@ -140,6 +150,7 @@ fn field([_, name, kind, full_type, precision, scale, charset, is_nullable, _]: 
         _ if Form::of_charset(charset)? == Form::Bytes => DataType::BinaryView,
         _ => DataType::Utf8View,
     };
+
     // `tiderace verify` must know how the server changes a value.
     let field = Field::new(name, data_type, is_nullable == "YES")
         .with_metadata([("tiderace.database-type".to_owned(), kind.clone())].into());

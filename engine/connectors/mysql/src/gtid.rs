@@ -43,6 +43,7 @@ impl GtidSet {
                 }
             }
         }
+
         Some(set)
     }
 
@@ -103,6 +104,7 @@ impl GtidSet {
             bytes.extend((ranges.len() as u64).to_le_bytes());
             bytes.extend(ranges.iter().flat_map(|(first, last)| [*first, last + 1]).flat_map(u64::to_le_bytes));
         }
+
         bytes
     }
 }
@@ -140,6 +142,7 @@ mod tests {
                 assert_eq!(undone, before);
                 assert_eq!(GtidSet::parse(&set.to_string()).as_ref(), Some(&set));
             }
+
             assert!(set.to_string().ends_with(":1-100"));
         }
     }

@@ -15,6 +15,7 @@ use crate::statements::{Captured, Statement};
 pub fn read(options: &Options, tables: &[ReadTable<'_>]) -> Result<Vec<TableChange>> {
     let server = Server::read(options)?;
     let database = options.required("database-name")?;
+
     let mut changes = vec![TableChange::Unknown; tables.len()];
     let mut begun = Vec::new();
     let mut gtids = None;
@@ -29,8 +30,10 @@ pub fn read(options: &Options, tables: &[ReadTable<'_>]) -> Result<Vec<TableChan
             begun.push((table.name, offset, change));
         }
     }
+
     let Some(gtids) = gtids else { return Ok(changes) };
     tracing::info!("reading the log of {server} since the checkpoint, to see how tables have changed");
+
     let scanned = each_statement(&server, &gtids, |statement, variables| {
         for (table, offset, change) in &mut begun {
             let ignores_case = variables.ignores_case();

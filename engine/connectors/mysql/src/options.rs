@@ -141,12 +141,14 @@ impl Settings {
     pub fn read(table: &TableSpec<'_>) -> Result<Self> {
         let options = table.options;
         refuse_unsupported(options)?;
+
         let start = start(options)?;
         let is_upsert = is_upsert(options);
         if is_upsert && options.choice(CHANGELOG, CHANGELOGS)? == Some("all") {
             let why = "requires a snapshot: otherwise it would retract rows that the job has never read";
             return Err(options.invalid(CHANGELOG, why).hint(format!("remove it, or set '{MODE}' = 'initial'")));
         }
+
         FieldSet::new(&table.schema)?;
         let mut origins = Vec::new();
         let mut columns = Vec::new();
@@ -155,6 +157,7 @@ impl Settings {
             origins.push(origin(field, key, columns.len(), is_upsert)?);
             columns.extend(key.is_none().then(|| field.name().clone()));
         }
+
         let first_id = |text: &str| text.split('-').next()?.trim().parse().ok().filter(|id| *id > 0);
         let chunk = |text: &str| text.parse().ok().filter(|rows| (1..=1_000_000).contains(rows));
         Ok(Self {

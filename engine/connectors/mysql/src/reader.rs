@@ -49,6 +49,7 @@ impl SourceReader for Reader {
             });
             thread.map_err(|error| Diagnostic::new(Code::SourceUnavailable, format!("cannot start a thread: {error}")))?;
         }
+
         let is_first = !std::mem::replace(&mut self.has_splits, true);
         if is_first {
             out.extend([ROWS, SNAPSHOT].map(SourceEvent::SplitOpened));
@@ -56,12 +57,14 @@ impl SourceReader for Reader {
                 return Ok(SourcePoll::More);
             }
         }
+
         let mut received = self.deliveries.recv_timeout(TICK);
         if let Some(run) = self.awaits_start.take() {
             while matches!(received, Err(RecvTimeoutError::Timeout)) && !run.is_stopped() && !run.is_aborted() {
                 received = self.deliveries.recv_timeout(TICK);
             }
         }
+
         match received {
             Ok(Delivery { rows, entries, is_snapshot_complete }) => {
                 out.extend(rows.into_iter().map(SourceEvent::Rows));

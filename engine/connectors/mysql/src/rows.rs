@@ -122,6 +122,7 @@ impl Batches {
                 Ok(())
             }
         });
+
         match appended {
             Ok(()) => {
                 self.fields.end_row();
@@ -134,6 +135,7 @@ impl Batches {
                 self.rejected.push(Rejected { position: None, ..rejected(*flaw, &settings.full_name(), 0, raw.as_bytes()) });
             }
         }
+
         self.bytes += row.size();
         if self.fields.rows() >= BATCH_ROWS_MAX || self.bytes >= BATCH_BYTES_MAX { self.seal() } else { Ok(()) }
     }
@@ -160,6 +162,7 @@ pub fn append(column: &mut Column, cell: Option<&[u8]>, form: Form, zone: Option
         let message = || format!("column '{}' is declared NOT NULL, but the value is NULL or a zero date", column.field.name());
         return if column.field.is_nullable() { Ok(()) } else { flaw(Code::MissingField, message()) };
     };
+
     let text = match (form, &mut column.kind) {
         (_, Kind::Bytes(values)) => {
             values.append_value(bytes);
@@ -169,10 +172,12 @@ pub fn append(column: &mut Column, cell: Option<&[u8]>, form: Form, zone: Option
         (Form::Text(charset), _) if form != Form::UTF8 => charset.decode(bytes),
         _ => as_text(bytes).map(Cow::from),
     };
+
     let Some(text) = text else {
         column.append_filler();
         return flaw(Code::FieldType, format!("field '{}' is not valid text: declare it as BYTES", column.field.name()));
     };
+
     match (form, &mut column.kind) {
         (Form::Number | Form::Bits, Kind::Bool(values)) => values.append_value(text != "0"),
         (Form::Local | Form::Instant, Kind::Timestamp(values, is_instant)) => match parse_timestamp(&text, false, None) {
@@ -185,6 +190,7 @@ pub fn append(column: &mut Column, cell: Option<&[u8]>, form: Form, zone: Option
         },
         _ => return column.append_text(&text, TextRules::default()),
     }
+
     Ok(())
 }
 

@@ -143,19 +143,23 @@ impl LinkedSource for MysqlSource {
         if self.member.get().is_some() {
             return Vec::new();
         }
+
         let all: Vec<(usize, &Self)> =
             sources.iter().enumerate().filter_map(|(at, source)| Some((at, source.as_any()?.downcast_ref()?))).collect();
         let Some(own) = all.iter().position(|(_, source)| std::ptr::eq(*source, self)) else {
             return Vec::new();
         };
+
         let later = all[own + 1..].iter().map(|(_, source)| *source).filter(|other| self.can_share(other));
         let members = Vec::from_iter(std::iter::once(self).chain(later));
         let group = Arc::new(Group { size: members.len(), id: all[own].0, ..Group::default() });
         for (source, place) in members.iter().zip(0..) {
             source.member.get_or_init(|| (group.clone(), place));
         }
+
         let apart =
             all[..own].iter().map(|(_, other)| &other.settings).find(|other| other.server.has_address_of(&self.settings.server));
+
         let warning = |other: &Arc<Settings>| {
             let first = &other.name;
             let second = &self.settings.name;

@@ -45,6 +45,7 @@ pub fn attributes(connection: &mut Connection, table: u32) -> PgResult<Vec<Attri
            (SELECT typdelim FROM pg_type WHERE oid = atttypid) \
          FROM pg_attribute WHERE attrelid = {table} AND attnum > 0 AND NOT attisdropped ORDER BY attnum"
     ))?;
+
     let attribute = |[name, kind, modifier, cast, generated, place, number, padded, delimiter]: [String; 9]| {
         let kind = (parsed(&kind)?, parsed(&modifier)?);
         Ok(Attribute {

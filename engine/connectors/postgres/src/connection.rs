@@ -104,6 +104,7 @@ impl Connection {
                 this.probe = Some(Box::new(Probe { server, waiting: Waiting::default(), asked: None }));
                 Ok((this, fits))
             });
+
             match opened {
                 Ok((mut this, fits)) => {
                     this.prelude = settings(server, "LOCAL");
@@ -116,6 +117,7 @@ impl Connection {
                 Err(fault) => return Err(fault),
             }
         }
+
         other_kind.filter(|_| matches!(server.preference, Preference::Prefer(_))).ok_or(failure)
     }
 
@@ -161,11 +163,13 @@ impl Connection {
             probe: None,
             version: None,
         };
+
         let user = server.user.as_str();
         let database = server.database.as_str();
         let application = server.application.as_str();
         let parameters = [("user", user), ("database", database), ("client_encoding", "UTF8"), ("application_name", application)];
         frontend::startup_message(parameters.into_iter().chain(more), &mut this.output)?;
+
         loop {
             this.send()?;
             this.until(b'R')?;
@@ -173,6 +177,7 @@ impl Connection {
                 break;
             }
         }
+
         this.until(b'Z')?;
         this.silence_max = server.silence_max;
         this.end_silence();
@@ -184,6 +189,7 @@ impl Connection {
         if !matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted) {
             return Err(error.into());
         }
+
         self.silence += TICK;
         if let Some(probe) = &mut self.probe
             && (self.silence >= probe.asked.map_or(PROBE_AFTER.0, |asked| asked + PROBE_AFTER.1) || self.silence > self.deadline)
@@ -194,15 +200,18 @@ impl Connection {
                 // Reconnecting would leave this backend behind, and queue another for the same lock.
                 self.deadline = self.silence + self.silence_max;
             }
+
             probe.waiting.set(Some(match blockers.as_deref() {
                 None => format!("a response from {}", probe.server),
                 Some("") => format!("a slow statement in {} (process {})", probe.server, self.backend),
                 Some(processes) => format!("a lock in {}, blocked by process {processes}", probe.server),
             }));
         }
+
         if self.silence > self.deadline {
             return Err(Fault::Unavailable(format!("no response for {} s", self.silence_max.as_secs())));
         }
+
         if (self.stop)() { Err(Fault::Stopped) } else { Ok(()) }
     }
 
@@ -234,10 +243,12 @@ impl Connection {
                 Err(error) => self.waited(error)?,
             }
         }
+
         self.output.clear();
         while let Err(error) = self.stream.flush() {
             self.waited(error)?;
         }
+
         Ok(())
     }
 
@@ -252,6 +263,7 @@ impl Connection {
                         "invalid message length {length}; the limit is {MESSAGE_BYTES_MAX} bytes"
                     )));
                 }
+
                 if length <= self.unread.len() {
                     self.body = self.unread.start + 5..self.unread.start + length;
                     self.unread.start = self.body.end;
@@ -262,14 +274,17 @@ impl Connection {
                     }
                     return if tag == b'E' { Err(Fault::of_server(self.body().0)) } else { Ok(Some(tag)) };
                 }
+
                 wanted = wanted.max(length);
             }
+
             if self.unread.start > 0 {
                 self.input.copy_within(self.unread.clone(), 0);
                 self.unread = 0..self.unread.len();
             }
             self.input.resize(wanted, 0);
             self.input.shrink_to(wanted);
+
             match self.stream.read(&mut self.input[self.unread.end..]) {
                 Ok(0) => return Err(Fault::Unavailable("the connection was closed".into())),
                 Ok(bytes) => {

@@ -45,6 +45,7 @@ pub fn list_captured(options: &Options) -> Result<Vec<ListedTable>> {
             None => "true".to_owned(),
         };
         let Some(table) = table else { return tables(connection, &format!("{schemas} AND {ALL_TABLES}"), true) };
+
         // A partition is listed only by its own name.
         let exact = format!("{schemas} AND relkind IN ('r', 'p') AND relname = {}", literal(table));
         match tables(connection, &exact, true)? {
@@ -56,6 +57,7 @@ pub fn list_captured(options: &Options) -> Result<Vec<ListedTable>> {
             found => Ok(found),
         }
     })?;
+
     match table {
         Some(table) if found.is_empty() => {
             Err(Diagnostic::new(Code::DatabaseRefused, format!("{server} has no table named {table}"))
@@ -72,6 +74,7 @@ pub fn history(options: &Options, tables: &[ReadTable<'_>]) -> Result<Vec<TableC
             let Some(table) = Offset::read(read.position, 0)?.and_then(|mut offset| offset.tables.pop()) else {
                 return Ok(TableChange::Unknown);
             };
+
             let oid = table.oid;
             let schema = literal(&table.schema);
             let name = literal(&table.name);
@@ -142,19 +145,23 @@ fn table(columns: &[Row], is_capture: bool) -> PgResult<ListedTable> {
             fields.push(field(name, kind, parsed(modifier)?, parsed(dimensions)?).with_nullable(not_null != "t"));
         }
     }
+
     key.sort();
     let [schema, name, is_visible, logs_old_rows, oid, columns_ever, persistence, has_children, ..] = &columns[0];
     let identity = [("tiderace.table-id", oid), ("tiderace.columns-ever", columns_ever)];
     let columns = Schema::new(fields).with_metadata(identity.map(|(key, value)| (key.to_owned(), value.clone())).into());
     let mut table = ListedTable::new(name.clone(), TableDescription::new(Arc::new(columns)));
     table.namespace = (is_visible != "t").then(|| schema.clone());
+
     let description = &mut table.description;
     description.primary_key = key.into_iter().map(|(_, name)| name).collect();
+
     if is_capture {
         description.unsupported = generated;
         table.options = vec![("schema-name".to_owned(), schema.clone()), ("table-name".to_owned(), name.clone())];
         // Each child is listed as a table of its own.
         table.options.extend((has_children == "t").then(|| (ONLY_OWN_ROWS.to_owned(), "true".to_owned())));
+
         if description.primary_key.is_empty() {
             description.notes.push("a snapshot needs a primary key that is not deferrable; add one".to_owned());
         } else if persistence != "p" {
@@ -169,6 +176,7 @@ fn table(columns: &[Row], is_capture: bool) -> PgResult<ListedTable> {
         let parts = Vec::from_iter(table.namespace.iter().chain([name]).map(|part| quoted(part)));
         table.options = vec![("table-name".to_owned(), parts.join("."))];
     }
+
     Ok(table)
 }
 
@@ -198,10 +206,12 @@ fn field(name: &str, kind: &str, modifier: i32, dimensions: usize) -> Field {
         "timestamptz" => timestamp_ltz(),
         _ => DataType::Utf8View,
     };
+
     for _ in 0..dimensions.min(DIMENSIONS_MAX) {
         data_type = DataType::new_list(data_type, true);
     }
     let has_digits = matches!(data_type, DataType::Time64(_) | DataType::Timestamp(..));
+
     // `tiderace verify` must know how the server changes a text.
     let field = Field::new(name, data_type, true).with_metadata([("tiderace.database-type".to_owned(), kind.to_owned())].into());
     if has_digits { with_time_digits(field, u8::try_from(modifier).unwrap_or(TIME_DIGITS_MAX)) } else { field }

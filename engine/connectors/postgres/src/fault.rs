@@ -40,6 +40,7 @@ impl From<Diagnostic> for Fault {
 impl From<std::io::Error> for Fault {
     fn from(error: std::io::Error) -> Self {
         use std::io::ErrorKind::{InvalidData, InvalidInput};
+
         let of_tls = error.get_ref().and_then(|inner| inner.downcast_ref::<openssl::ssl::Error>()?.ssl_error());
         if let Some(stack) = of_tls {
             Self::refused(format!("TLS failed: {}", crate::tls::reason(stack)))
@@ -68,6 +69,7 @@ impl Fault {
             let found = body.split(|byte| *byte == 0).find_map(|field| field.strip_prefix(&[tag]));
             String::from_utf8_lossy(found.unwrap_or_default()).into_owned()
         };
+
         let state = field(b'C');
         let mut message = field(b'M');
         if state.starts_with("22") {
@@ -77,8 +79,10 @@ impl Fault {
                 message = format!("{before}…{after}");
             }
         }
+
         // Connections, deadlocks, resources, shutdowns and cancels, timeouts, a primary that has become a standby.
         let transient = ["080", "40", "53100", "53200", "53300", "57P", "57014", "25P03", "25P04", "25006", "55P03"];
+
         // PgBouncer reports all its errors as protocol violations, without the source file that PostgreSQL always names.
         let is_of_pooler = state == "08P01" && field(b'F').is_empty();
         let is_bad_login = ["authentication failed", "no such ", "not allowed"].iter().any(|part| message.contains(part));

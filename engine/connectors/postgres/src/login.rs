@@ -51,6 +51,7 @@ pub fn negotiate<T>(server: &Server, attempt: impl Fn(&mut Login<'_>) -> PgResul
     };
     let is_rejected = fault.has_state(NOT_AUTHORIZED);
     let has_tls_failed = fault.has_state("") || first.progress == Progress::Handshake && matches!(fault, Fault::Unavailable(_));
+
     let (mut second, how) = match first.progress {
         // A proxy that ends TLS passes on the server's offer to bind, but shows another certificate.
         Progress::Bound if is_rejected => (Login::new(server, true, false), "without channel binding"),
@@ -62,6 +63,7 @@ pub fn negotiate<T>(server: &Server, attempt: impl Fn(&mut Login<'_>) -> PgResul
         }
         _ => return Err(fault),
     };
+
     match (attempt(&mut second), fault) {
         (Ok(connected), Fault::Refused { message: why, .. } | Fault::Unavailable(why)) if first.wants_tls => {
             static WARNED: Once = Once::new();
@@ -89,10 +91,13 @@ impl<'a> Login<'a> {
         for address in (host, port).to_socket_addrs()? {
             socket = socket.or_else(|_| TcpStream::connect_timeout(&address, timeout));
         }
+
         let mut socket = socket?;
         socket.set_nodelay(true)?;
+
         let time_out =
             |socket: &TcpStream, after| socket.set_read_timeout(Some(after)).and(socket.set_write_timeout(Some(after)));
+
         let mut answer = [b'N'];
         if self.wants_tls {
             let mut request = BytesMut::new();
@@ -101,6 +106,7 @@ impl<'a> Login<'a> {
             socket.write_all(&request)?;
             socket.read_exact(&mut answer)?;
         }
+
         match answer {
             [b'S'] => {
                 self.progress = Progress::Handshake;
@@ -129,6 +135,7 @@ impl<'a> Login<'a> {
         if self.server.tls.binding == Binding::Require && end_point.is_none() && self.progress != Progress::Bound {
             return Err(Fault::refused("channelBinding is 'require', but the server does not offer scram-sha-256 bound to TLS"));
         }
+
         match (kind, self.scram.take()) {
             (0, None) => return Ok(true),
             (3 | 5 | 10, None) if self.progress == Progress::Bound => return Err(Fault::protocol()),
@@ -144,6 +151,7 @@ impl<'a> Login<'a> {
                     }
                     None => (SCRAM_SHA_256, ChannelBinding::unsupported()),
                 };
+
                 frontend::sasl_initial_response(
                     mechanism,
                     self.scram.insert(ScramSha256::new(password, binding)).message(),
@@ -157,6 +165,7 @@ impl<'a> Login<'a> {
             (12, Some(mut begun)) => begun.finish(request.0)?,
             _ => return Err(Fault::refused("unsupported authentication method; use scram-sha-256, md5, password or cert")),
         }
+
         Ok(false)
     }
 }

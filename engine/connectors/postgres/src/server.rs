@@ -70,6 +70,7 @@ impl Server {
         let pem = |name: &str| options.text(&format!("debezium.database.{name}")).map(str::to_owned);
         let mode = options.choice("debezium.database.sslmode", MODES)?.and_then(Mode::named).unwrap_or_default();
         let binding = options.choice("debezium.database.channelBinding", BINDINGS)?.and_then(Binding::named).unwrap_or_default();
+
         Ok(Self {
             host: options.required("hostname")?.to_owned(),
             port: options.parsed("port", "a port", |text| text.parse().ok())?.unwrap_or(PORT),
@@ -112,6 +113,7 @@ pub fn names(text: &str, separator: char) -> Vec<String> {
         is_quoted ^= letter == '"';
         letter == separator && !is_quoted
     });
+
     Vec::from_iter(names.map(str::trim).map(|name| match name.strip_prefix('"').and_then(|name| name.strip_suffix('"')) {
         Some(name) => name.replace("\"\"", "\""),
         None => name.to_ascii_lowercase(),

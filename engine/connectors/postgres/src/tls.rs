@@ -135,10 +135,12 @@ impl Tls {
             (None, None) => return Ok(()),
             _ => return Err(unusable("a client certificate", "both sslcert and sslkey are required")),
         };
+
         for (at, certificate) in certificates("sslcert", certificate)?.into_iter().enumerate() {
             let added = if at == 0 { context.set_certificate(&certificate) } else { context.add_extra_chain_cert(certificate) };
             added.map_err(|e| unusable("sslcert", reason(&e)))?;
         }
+
         let key = private_key(key)?;
         context.set_private_key(&key).and_then(|()| context.check_private_key()).map_err(|e| unusable("sslkey", reason(&e)))
     }
@@ -148,15 +150,19 @@ impl Tls {
         let failed = |e: ErrorStack| unusable("TLS", reason(&e));
         let mut context = SslContext::builder(SslMethod::tls_client()).map_err(failed)?;
         context.set_min_proto_version(Some(SslVersion::TLS1_2)).map_err(failed)?;
+
         // Messages have lengths, so a connection that is cut loses nothing unnoticed.
         context.set_options(SslOptions::IGNORE_UNEXPECTED_EOF);
         context.set_mode(SslMode::AUTO_RETRY | SslMode::ACCEPT_MOVING_WRITE_BUFFER | SslMode::ENABLE_PARTIAL_WRITE);
         context.set_read_ahead(true);
+
         let trusted = self.trusted()?;
         let verifies = trusted.is_some();
         context.set_verify_callback(if verifies { SslVerifyMode::PEER } else { SslVerifyMode::NONE }, accept_expired_root);
+
         let store = context.cert_store_mut();
         trusted.into_iter().flatten().try_for_each(|root| store.add_cert(root)).map_err(failed)?;
+
         // Unlike libpq, trust an intermediate CA without its root: existing jobs may rely on that.
         store.set_flags(X509VerifyFlags::PARTIAL_CHAIN).map_err(failed)?;
         self.identify(&mut context)?;
@@ -166,6 +172,7 @@ impl Tls {
         if host.parse::<IpAddr>().is_err() {
             session.set_hostname(host).map_err(failed)?;
         }
+
         let mut stream = SslStream::new(session, socket).map_err(failed)?;
         if let Err(error) = stream.connect() {
             let verdict = stream.ssl().verify_result();
@@ -177,9 +184,11 @@ impl Tls {
                 None => Fault::Unavailable(format!("the TLS handshake failed: {error}")),
             });
         }
+
         if self.mode == Mode::VerifyFull && !stream.ssl().peer_certificate().is_some_and(|found| is_for(&found, host)) {
             return Err(Fault::refused("the server's certificate is not valid for its host name, which verify-full requires"));
         }
+
         Ok(stream)
     }
 }
@@ -201,6 +210,7 @@ fn is_for(certificate: &X509Ref, host: &str) -> bool {
         IpAddr::V4(address) => address.octets().to_vec(),
         IpAddr::V6(address) => address.octets().to_vec(),
     });
+
     let mut has_own_kind = false;
     for name in certificate.subject_alt_names().into_iter().flatten() {
         if name.dnsname().is_some_and(|name| covers(name, host)) || address.is_some() && name.ipaddress() == address.as_deref() {
@@ -208,6 +218,7 @@ fn is_for(certificate: &X509Ref, host: &str) -> bool {
         }
         has_own_kind |= if address.is_some() { name.ipaddress().is_some() } else { name.dnsname().is_some() };
     }
+
     let common = certificate.subject_name().entries_by_nid(Nid::COMMONNAME).next();
     !has_own_kind && common.and_then(|entry| entry.data().to_string().ok()).is_some_and(|name| covers(&name, host))
 }

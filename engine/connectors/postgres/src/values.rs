@@ -26,6 +26,7 @@ pub fn check(schema: &Schema) -> Result<()> {
                 .hint("declare it as STRING, which can hold any PostgreSQL type as text"));
         }
     }
+
     Ok(())
 }
 
@@ -56,6 +57,7 @@ pub fn append(column: &mut Column, cell: Cell<'_>, form: TextForm) -> Decode<()>
         }
         return flaw(Code::MissingField, format!("column '{}' is declared NOT NULL, but the value is NULL", column.field.name()));
     };
+
     let text = if form.is_padded { text.trim_end_matches(' ') } else { text };
     let rules = TextRules::default();
     match &column.kind {
@@ -109,6 +111,7 @@ fn elements(child: &mut Column, rest: &mut &str, form: TextForm) -> Option<Decod
                     letter => unquoted.push(letter),
                 }
             }
+
             *rest = letters.as_str();
             append(child, Some(&unquoted), form)
         } else {
@@ -119,8 +122,10 @@ fn elements(child: &mut Column, rest: &mut &str, form: TextForm) -> Option<Decod
         if answer.is_err() {
             return Some(answer);
         }
+
         *rest = rest.strip_prefix(form.delimiter).unwrap_or(rest);
     }
+
     *rest = &rest[1..];
     Some(Ok(()))
 }
@@ -182,6 +187,7 @@ impl Printer {
         if matches!(self, Self::Array(..)) {
             return self.print(at, out);
         }
+
         out.push('"');
         let start = out.len();
         self.print(at, out);
@@ -247,6 +253,7 @@ mod tests {
     #[test]
     fn any_text_adds_one_slot_to_an_array() {
         const PARTS: [&str; 7] = ["{", "}", ",", "\"", "\\", "ä", "[0:1]="];
+
         let field = Field::new("a", DataType::new_list(DataType::new_list(DataType::Utf8View, true), true), true);
         let mut column = Column::new(&field.into()).expect("a type of text");
         for number in 0..7_usize.pow(5) {

@@ -27,6 +27,7 @@ impl Printer {
         if let Some(bytes) = self.cells.bytes(row) {
             return Some(bytes);
         }
+
         self.text.clear();
         self.cells.write_text(row, TimestampStandard::Sql, &mut self.text);
         Some(self.text.as_bytes())
@@ -50,6 +51,7 @@ impl<'a> Keys<'a> {
     pub(crate) fn get(&mut self, row: usize) -> Option<&[u8]> {
         self.key.clear();
         self.key.extend_from_slice(self.prefix.as_bytes());
+
         let (last, others) = self.columns.split_last_mut()?;
         for column in others {
             for byte in column.get(row)? {
@@ -60,6 +62,7 @@ impl<'a> Keys<'a> {
             }
             self.key.push(b':');
         }
+
         // The last column needs no escapes, so a single column can name any key that another program has written.
         self.key.extend_from_slice(last.get(row)?);
         Some(&self.key)

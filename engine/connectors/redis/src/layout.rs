@@ -46,18 +46,22 @@ impl Layout {
         if key.is_empty() {
             return Err(unsupported("connector 'redis' requires a primary key", "add PRIMARY KEY (…) NOT ENFORCED"));
         }
+
         for at in &key {
             check_key(schema.field(*at))?;
         }
+
         let prefix = options.parsed(KEY_PREFIX, "text", |_| options.text(KEY_PREFIX))?.unwrap_or_default().to_owned();
         if prefix.starts_with(RESERVED_PREFIX) {
             return Err(options.invalid(KEY_PREFIX, format!("cannot begin with '{RESERVED_PREFIX}', which is reserved")));
         }
+
         let declared =
             table.physical.fields().iter().filter(|field| key.iter().all(|at| schema.field(*at).name() != field.name()));
         let declared_values = Arc::new(Schema::new(declared.cloned().collect::<Vec<_>>()));
         let encoding = read_encoding(options)?;
         check_values(encoding, &declared_values)?;
+
         let values = (0..schema.fields().len()).filter(|at| !key.contains(at)).collect();
         Ok(Self { prefix, encoding, schema, key, values, declared_values })
     }
@@ -106,6 +110,7 @@ fn check_key(field: &Field) -> Result<()> {
 
 fn check_values(encoding: Encoding, values: &Schema) -> Result<()> {
     const USE_JSON: &str = "use 'data-type' = 'string' with 'format' = 'json'";
+
     match (encoding, values.fields().len()) {
         (Encoding::Raw | Encoding::Record(_), 0) => {
             Err(unsupported("a Redis string needs a column outside the primary key", "add one, or use 'data-type' = 'hash'"))

@@ -74,6 +74,7 @@ impl<'a> Datum<'a> {
             (Self::Bytes(bytes), Kind::Bytes(to)) => to.append_value(bytes),
             _ => return self.convert(column),
         }
+
         Ok(())
     }
 
@@ -107,6 +108,7 @@ impl<'a> Datum<'a> {
             (Self::Time(us), _) => scalar::write_time(us, &mut text),
             (Self::Timestamp(us), _) => scalar::write_timestamp(us, false, TimestampStandard::Sql, &mut text),
         }
+
         column.append_text(&text, rules)
     }
 }

@@ -80,6 +80,7 @@ impl Tally {
             }
             fields.kill_from(self.rows);
             self.weights.truncate(self.ordinals.len());
+
             let raw = BASE64_STANDARD.encode(&record[..record.len().min(Rejected::RAW_BYTES_MAX / 4 * 3)]);
             self.rejected.push(Rejected {
                 code: flaw.code,
@@ -89,6 +90,7 @@ impl Tally {
                 raw,
             });
         }
+
         self.ordinals.resize(self.weights.len(), ordinal as i64);
         self.rows = fields.rows();
     }
@@ -132,6 +134,7 @@ fn decoders(
     let schema = table.schema.clone();
     let tally = Tally::new(options)?;
     FieldSet::new(&schema)?;
+
     Ok(Arc::new(move || {
         Ok(Box::new(Decoder {
             readers: readers()?,
@@ -156,6 +159,7 @@ impl Readers {
             Self::One(reader) => return Ok((reader, record)),
             Self::ById { known, .. } => known,
         };
+
         let (id, rest) = framing.split(record)?;
         match known.get_mut(&id) {
             Some(Ok(reader)) => Ok((reader, rest)),
@@ -226,6 +230,7 @@ impl RecordDecoder for Decoder {
                 }
             }
         }
+
         Ok(None)
     }
 

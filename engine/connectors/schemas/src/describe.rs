@@ -30,8 +30,10 @@ fn topics(client: &Client<'_>, options: &Options) -> Answer<Vec<ListedTable>> {
     if let Some(name) = options.text("topic") {
         return Ok(vec![topic(client, name, class)?.ok_or_else(|| client.refusal(format!("has no subject '{name}-value'")))?]);
     }
+
     let subjects = client.call(&["subjects"], &[], None)?.unwrap_or_default();
     let subjects = subjects.as_array().ok_or_else(|| client.refusal("returned no list of subjects"))?;
+
     // The subjects of other contexts begin with a colon.
     let names =
         subjects.iter().filter_map(|subject| subject.as_str()?.strip_suffix("-value")).filter(|name| !name.starts_with(':'));
@@ -56,6 +58,7 @@ fn topic(client: &Client<'_>, name: &str, class: Option<&str>) -> Answer<Option<
         json_schema::JSON => json_schema::columns_of(&schema, &mut walk),
         other => Err(format!("its type is {other}")),
     };
+
     // One schema must not hide the other topics.
     let (format, columns) = found.unwrap_or_else(|why| {
         walk.notes.push(format!("cannot read its schema: {why}"));
@@ -64,6 +67,7 @@ fn topic(client: &Client<'_>, name: &str, class: Option<&str>) -> Answer<Option<
     let mut description = TableDescription::new(Arc::new(Schema::new(columns)));
     description.unsupported = walk.unsupported;
     description.notes = walk.notes;
+
     if format == avro::DEBEZIUM.spec.name
         && let Some(Ok((_, key))) =
             latest(client, &format!("{name}-key"))?.map(|key| avro::columns_of(&key, &mut Walk::default()))
@@ -71,6 +75,7 @@ fn topic(client: &Client<'_>, name: &str, class: Option<&str>) -> Answer<Option<
     {
         description.primary_key = key.iter().map(|part| part.name().clone()).collect();
     }
+
     let mut table = ListedTable::new(name.to_owned(), description);
     table.options = vec![("format".to_owned(), format.to_owned()), ("topic".to_owned(), name.to_owned())];
     Ok(Some(table))
@@ -109,9 +114,11 @@ impl Walk {
         if self.depth == DEPTH_MAX || self.enclosing.iter().any(|outer| Some(outer.as_str()) == name) {
             return None;
         }
+
         let count = self.enclosing.len();
         self.enclosing.extend(name.map(str::to_owned));
         self.depth += 1;
+
         let found = find(self);
         self.depth -= 1;
         self.enclosing.truncate(count);

@@ -36,9 +36,11 @@ impl Framing {
                 None => return flaw(Code::BadRecord, "the record's schema id header is malformed"),
             },
         };
+
         if indexes.is_empty() {
             return Ok((id, record));
         }
+
         // Protobuf's message indexes follow the id, wherever that is.
         indexes.clone_into(&mut self.joined);
         self.joined.extend_from_slice(record);

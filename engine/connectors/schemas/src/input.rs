@@ -54,6 +54,7 @@ impl<'a> Input<'a> {
                 return Ok(number);
             }
         }
+
         damaged("unterminated varint")
     }
 

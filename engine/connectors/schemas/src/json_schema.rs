@@ -44,6 +44,7 @@ fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
     if options.text("url").is_some() {
         Registry::read(options)?;
     }
+
     let schema = table.schema.clone();
     let declared = table.declared.clone();
     let tally = Tally::new(options)?;
@@ -104,12 +105,14 @@ fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
             own
         }
     };
+
     let fit = move |schema: &Registered| -> Fitted {
         let root: Value = serde_json::from_str(&schema.text).map_err(|e| format!("invalid JSON: {e}"))?;
         Fit { root: &root, detours: 0 }.check(&root, &row, 0).map(|()| writer.clone())
     };
     let text = given.map_or_else(|| own.to_string(), str::to_owned);
     fit(&Registered::alone(JSON, &text)).map_err(unfit)?;
+
     let record = own["title"].as_str().unwrap_or("record").to_owned();
     let proposal = Proposal { language: JSON, record, schema: Ok(text), is_given: given.is_some() };
     Ok(encoder::framed(Registry::read(options)?, Subject::read(table, options)?, move || Ok(proposal.clone()), fit))
@@ -126,6 +129,7 @@ impl RowWriter for RecordWriter {
             out.bytes.extend_from_slice(text.as_bytes());
             out.end(row);
         }
+
         Ok(())
     }
 }
@@ -145,6 +149,7 @@ fn derive(column: &Field) -> Value {
     if is_json(column) {
         return json!({});
     }
+
     let kind = json_type(column.data_type());
     let mut schema = if column.is_nullable() { json!({ "type": [kind, "null"] }) } else { json!({ "type": kind }) };
     match (column.data_type(), entry(column.data_type())) {
@@ -158,6 +163,7 @@ fn derive(column: &Field) -> Value {
         }
         _ => {}
     }
+
     schema
 }
 
@@ -175,12 +181,15 @@ fn column_type(root: &Value, schema: &Value, walk: &mut Walk) -> Option<DataType
     if let Some(path) = schema["$ref"].as_str() {
         return walk.inside(Some(path), |walk| column_type(root, root.pointer(path.strip_prefix('#')?)?, walk));
     }
+
     if let Some(all) = schema["oneOf"].as_array().or(schema["anyOf"].as_array()) {
         let [only] = Vec::from_iter(all.iter().filter(|one| one["type"] != "null"))[..] else { return None };
         return column_type(root, only, walk);
     }
+
     let kinds = schema["type"].as_array().map_or(std::slice::from_ref(&schema["type"]), Vec::as_slice);
     let [kind] = Vec::from_iter(kinds.iter().filter(|kind| *kind != "null"))[..] else { return None };
+
     // STRING takes any value as its JSON text.
     let inner = |schema, walk: &mut Walk| walk.inside(None, |walk| column_type(root, schema, walk)).unwrap_or(DataType::Utf8View);
     match (kind.as_str().unwrap_or("object"), schema["properties"].as_object()) {
@@ -219,6 +228,7 @@ impl Fit<'_> {
         if depth > crate::input::DEPTH_MAX || self.detours > DETOURS_MAX {
             return Err("the schema is nested too deeply".into());
         }
+
         if let Some(reference) = schema["$ref"].as_str() {
             let found = reference.strip_prefix('#').and_then(|path| root.pointer(path));
             return self.check(
@@ -227,14 +237,17 @@ impl Fit<'_> {
                 depth + 1,
             );
         }
+
         if let Some(alternatives) = alternatives {
             return alternatives.iter().find_map(|schema| self.check(schema, column, depth + 1).ok()).ok_or_else(unfit);
         }
+
         let types = schema["type"].as_array().map_or(std::slice::from_ref(&schema["type"]), Vec::as_slice);
         let takes = |wanted: &Value| wanted.is_null() || wanted == kind || wanted == "number" && kind == "integer";
         if *schema == false || !is_json(column) && !types.iter().any(takes) {
             return Err(unfit());
         }
+
         match (column.data_type(), entry(column.data_type())) {
             (DataType::List(item), _) => self.check(&schema["items"], item, depth + 1),
             (_, Some((_, value))) => self.check(&schema["additionalProperties"], value, depth + 1),

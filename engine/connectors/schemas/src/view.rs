@@ -46,6 +46,7 @@ impl View {
             |by: DataType| cast(&cast(array, &by)?, &DataType::Int64).map(|all| all.as_primitive::<Int64Type>().values().clone());
         let digits = |of: &ArrayRef| of.as_primitive::<Decimal128Type>().values().clone();
         let mut children: &[ArrayRef] = &[];
+
         let values = match array.data_type() {
             DataType::Boolean => Values::Bool(array.as_boolean().values().clone()),
             DataType::Float32 => Values::Float(array.as_primitive::<Float32Type>().values().clone()),

@@ -51,12 +51,14 @@ impl BodyFormat {
         if !matches!(format.kind, FormatKind::Json(_) | FormatKind::Csv(_) | FormatKind::Raw) {
             return Err(table.options.invalid("format", "must be json, csv or raw for a webhook table"));
         }
+
         let column = |(index, field): (usize, &FieldRef)| match table.metadata.iter().find(|(at, _)| *at == index) {
             Some((_, key)) if key == FILE_RECORD && format.kind == FormatKind::Raw => Ok(Column::Null),
             Some((_, key)) if key == FILE_RECORD => Ok(Column::Body(table.physical.fields().len())),
             Some((_, key)) => Metadata::plan(key, field).map(Column::Metadata),
             None => table.physical.index_of(field.name()).map(Column::Body).map_err(Diagnostic::internal),
         };
+
         // The plan may want only some fields of a ROW.
         let as_planned =
             |field: &FieldRef| table.schema.fields().find(field.name()).map_or(field, |(_, planned)| planned).clone();
@@ -65,11 +67,13 @@ impl BodyFormat {
         if is_whole && !decoded.fields().iter().all(|field| matches!(&*sql_name(field), "STRING" | "BYTES")) {
             return Err(table.options.invalid(SPLITS_BODY, "needs a column of STRING or BYTES"));
         }
+
         // The options for lines stay unread, so that the planner reports them.
         let text =
             if is_whole { TextOptions::read(&Options::default(), &format)? } else { TextOptions::read(table.options, &format)? };
         let record = table.metadata.iter().find(|(_, key)| key == FILE_RECORD).map(|(at, _)| table.schema.fields()[*at].clone());
         text.request_decoder(&format, &decoded, record.as_ref())?;
+
         Ok(Self {
             schema: table.schema.clone(),
             hints: ScanHints::default(),
@@ -105,11 +109,13 @@ impl BodyFormat {
         if self.is_whole {
             return self.one_row(body, decoder.finish()?);
         }
+
         for block in body.chunks(BLOCK_BYTES) {
             decoder.push(block);
             check_count(decoder.rows() + decoder.rejections(), records_max)?;
         }
         decoder.end();
+
         let decoded = decoder.finish()?;
         check_count(decoded.rows.num_rows() + decoded.rejected.len(), records_max)?;
         Ok(decoded)
@@ -128,6 +134,7 @@ impl BodyFormat {
             decoded.weights = Weights::Ones(1);
             decoded.lines = vec![1];
         }
+
         Ok(decoded)
     }
 
@@ -146,6 +153,7 @@ impl BodyFormat {
             Column::Metadata(metadata) => metadata.column(field, count, time_us, headers),
             Column::Null => Ok(new_null_array(field.data_type(), count)),
         });
+
         let columns = columns.collect::<Result<_, _>>().map_err(Diagnostic::internal)?;
         let options = RecordBatchOptions::new().with_row_count(Some(count));
         RecordBatch::try_new_with_options(self.schema.clone(), columns, &options).map_err(Diagnostic::internal)
@@ -163,6 +171,7 @@ impl BodyFormat {
         let latest_us = self.hints.max_future_us.map_or(i64::MAX, |ahead_us| now_us.saturating_add(ahead_us));
         let times = row_times::event_times(exprs, &self.project(&decoded.rows, now_us, headers)?)?;
         let bad = times.iter().zip(&decoded.lines).find(|(time_us, _)| time_us.is_none_or(|us| us > latest_us));
+
         Ok(bad.map(|(time_us, line)| {
             let (code, message) = match time_us {
                 None => (Code::NullEventTime, "the event time is missing or cannot be computed"),

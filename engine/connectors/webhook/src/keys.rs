@@ -30,6 +30,7 @@ impl Keys {
             self.receipts.remove(&std::mem::replace(newest, receipt.sequence));
             self.receipts.insert(receipt.sequence, receipt);
         }
+
         if self.receipts.len() > self.limits.count_max {
             self.forget_oldest();
         }
@@ -74,6 +75,7 @@ mod tests {
         for (sequence, name) in [(3, "a"), (0, "a"), (2, "c"), (1, "b"), (2, "c")] {
             keys.insert(Receipt { sequence, time_us: sequence as i64, key: Some(key(name)), ..Receipt::default() });
         }
+
         let mut known = |now_us| ["a", "b", "c"].map(|name| Some(keys.get(key(name), now_us)?.sequence));
         assert_eq!(known(4), [Some(3), None, Some(2)]);
         assert_eq!(known(12), [Some(3), None, None]);

@@ -73,6 +73,7 @@ impl Settings {
         for key in [SECRET, SIGNATURE_HEADER].into_iter().filter(|_| has_check) {
             options.required(key)?;
         }
+
         let signature = match options.text(SECRET) {
             Some(secret) => Some(Signature {
                 secret: secret.to_owned(),
@@ -98,10 +99,12 @@ fn read_keys(options: &Options) -> Result<KeyLimits> {
     if retention.is_zero() {
         return Err(options.invalid(KEY_RETENTION, "must be greater than 0"));
     }
+
     let count = options.integer(KEY_COUNT)?.unwrap_or(100_000);
     if !(1..=KEYS_MAX).contains(&count) {
         return Err(options.invalid(KEY_COUNT, format!("must be between 1 and {KEYS_MAX}")));
     }
+
     Ok(KeyLimits { retention_us: retention.as_micros().try_into().unwrap_or(i64::MAX), count_max: count as usize })
 }
 

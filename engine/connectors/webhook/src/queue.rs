@@ -124,6 +124,7 @@ impl Queue {
             log_bytes,
             failure: None,
         };
+
         let progress = watch::Sender::new(Progress { phase: Phase::Starting, durable: next });
         Self {
             limits,
@@ -163,10 +164,12 @@ impl Queue {
         if self.progress().phase != Phase::Open {
             return Err(Refusal::NotRunning);
         }
+
         let key = request.record.receipt.key;
         if let Some(receipt) = key.and_then(|key| state.keys.get(key, now_us)) {
             return if receipt.key == key { Ok(Accepted { receipt, is_duplicate: true }) } else { Err(Refusal::KeyReused) };
         }
+
         self.check_room(&state)?;
         // Arrival times never decrease, so they can be an event time without a delay.
         let receipt = Receipt { sequence: state.next, time_us: now_us.max(state.time_us), ..request.record.receipt };
@@ -174,6 +177,7 @@ impl Queue {
         state.next = receipt.sequence + 1;
         state.time_us = receipt.time_us;
         state.keys.insert(receipt);
+
         if self.limits.log.is_some() {
             state.log_bytes += request.record.charged_bytes() as u64;
             state.unwritten.push(request.record.clone());
@@ -181,6 +185,7 @@ impl Queue {
         } else {
             self.publish(&state);
         }
+
         state.memory_bytes += memory_bytes;
         state.unread.push_back((request, memory_bytes));
         Ok(Accepted { receipt, is_duplicate: false })
@@ -217,6 +222,7 @@ impl Queue {
         let (mut state, _) =
             self.readable.wait_timeout_while(lock(&self.state), timeout, waits).unwrap_or_else(PoisonError::into_inner);
         state.failure.clone().map_or(Ok(()), Err)?;
+
         let next = if is_ready(&state) { state.unread.pop_front() } else { None };
         Ok(next.map(|(request, memory_bytes)| {
             state.memory_bytes -= memory_bytes;
@@ -249,6 +255,7 @@ impl Queue {
             (_, Err(Refusal::VolumeFull)) => Some("a checkpoint, because its log has half of the volume's space".to_owned()),
             _ => None,
         };
+
         let behind = state.unread.iter().map(|(request, _)| request.record.receipt.rows as u64).sum();
         ConnectorStatus { behind: Some(behind), waits_for, counts: Vec::new() }
     }
@@ -323,8 +330,10 @@ mod tests {
         let groups = [(); 3].map(|()| submit(&queue).map(|_| queue.take_group().unwrap()).unwrap());
         queue.written(&groups[1]);
         assert_eq!((answer(&queue, 1), read(&queue)), (Poll::Pending, vec![]));
+
         queue.written(&groups[0]);
         assert_eq!((answer(&queue, 1), read(&queue)), (Poll::Ready(true), vec![0, 1]));
+
         queue.fail(Diagnostic::internal("fdatasync failed"));
         assert_eq!((answer(&queue, 2), submit(&queue)), (Poll::Ready(false), Err(Refusal::NotRunning)));
         assert!(queue.read(Duration::ZERO).is_err());

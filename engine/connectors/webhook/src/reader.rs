@@ -54,6 +54,7 @@ impl Reader {
             self.replaying = None;
             out.push(SourceEvent::SplitFinished(REPLAY));
         }
+
         self.is_drained = self.queue.is_drained();
         let wait = if self.deliveries.are_pending() { BUSY_POLL_WAIT } else { POLL_WAIT };
         self.queue.read(if out.is_empty() && !self.is_drained { wait } else { Duration::ZERO })
@@ -66,6 +67,7 @@ impl SourceReader for Reader {
             out.push(SourceEvent::SplitOpened(REQUESTS));
             out.extend(self.replaying.is_some().then_some(SourceEvent::SplitOpened(REPLAY)));
         }
+
         let mut count = 0;
         let mut bytes = 0;
         let mut next = None;
@@ -78,6 +80,7 @@ impl SourceReader for Reader {
             out.push(SourceEvent::Rows(SourceBatch { split: REQUESTS, rows, weights, rejected }));
             next = Some(record.receipt.sequence + 1);
         }
+
         if let (Some(cursor), Some(next)) = (&mut self.cursor, next) {
             cursor.next = next;
         }
@@ -162,6 +165,7 @@ mod tests {
             partitioned_by: vec![],
             options,
         };
+
         let format = BodyFormat::plan(&table).unwrap();
         let Settings { log, keys, .. } = Settings::read(options).unwrap();
         let root = folder.path();
@@ -182,6 +186,7 @@ mod tests {
             )
             .unwrap()
         };
+
         for (cores, bodies) in [(3, ["a", "b", "c"]), (1, ["d", "e", "f"])] {
             let store = open(cores);
             store.checkpointed(&store.start).unwrap();
@@ -191,12 +196,14 @@ mod tests {
                 assert!(store.queue.durable(accepted.receipt.sequence).await);
             }
         }
+
         let store = Arc::new(open(2));
         let mut reader = Reader::new(format, store.queue.clone(), Some(store), Deliveries::default());
         let mut events = Vec::new();
         while reader.drain() {
             reader.poll(1, &mut events).unwrap();
         }
+
         let shown = events.iter().map(|event| match event {
             SourceEvent::SplitOpened(REPLAY) => "(",
             SourceEvent::SplitFinished(REPLAY) => ")",

@@ -41,6 +41,7 @@ impl Signature {
             let passed = check.evaluate(&row).and_then(|passed| passed.into_array(1));
             return self.require(passed.is_ok_and(|passed| passed.as_boolean().true_count() == 1));
         }
+
         let key = hmac::Key::new(hmac::HMAC_SHA256, self.secret.as_bytes());
         self.require(self.claimed(headers).is_some_and(|claimed| hmac::verify(&key, body, &claimed).is_ok()))
     }
@@ -55,10 +56,12 @@ impl Signature {
         if is_right {
             return Ok(());
         }
+
         let hint = match self.has_check {
             true => "sign the request as the table's 'signature.check' requires",
             false => "send the HMAC-SHA256 of the exact bytes of the body, in hex or Base64",
         };
+
         Err(Diagnostic::new(Code::LoginFailed, format!("the signature in header `{}` is missing or wrong", self.header))
             .hint(hint))
     }

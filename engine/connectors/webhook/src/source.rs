@@ -154,6 +154,7 @@ impl PlannedSource for WebhookSource {
         if run.worker() > 0 {
             return Ok(());
         }
+
         let host = lock(&self.host).clone();
         self.check(host.is_listening, host.folder.is_some())?;
         if self.table.settings.signature.as_ref().is_some_and(|signature| signature.secret.is_empty()) {
@@ -161,6 +162,7 @@ impl PlannedSource for WebhookSource {
                 Diagnostic::new(Code::InvalidOption, format!("option '{SECRET}' is empty")).hint("use a long random value")
             );
         }
+
         let memory_bytes = (run.buffer_bytes / 2).clamp(2 * BODY_BYTES_MAX, BUFFER_BYTES_MAX);
         let queue = self.open_queue(run, memory_bytes)?;
         let log = self.store().map_or_else(|| now_us().to_string(), |store| store.start.log.clone());
@@ -171,6 +173,7 @@ impl PlannedSource for WebhookSource {
             body_bytes: BodyBudget::new(memory_bytes),
             decoders: Arc::new(Semaphore::new(run.local_cores().len() + 1)),
         })));
+
         Ok(())
     }
 
@@ -189,6 +192,7 @@ impl PlannedSource for WebhookSource {
         if init.core.0 > 0 {
             return Ok(Box::new(IdleReader::default()));
         }
+
         let run = self.table.run.borrow().clone().ok_or_else(|| {
             Diagnostic::new(Code::Unsupported, format!("webhook table `{}` can only be read by a running job", self.table.name))
         })?;

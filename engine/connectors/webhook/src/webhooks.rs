@@ -42,6 +42,7 @@ impl Webhooks {
             let logged = sources.iter().filter(|source| source.table.settings.log.is_some());
             store::check_other_tables(folder, &Vec::from_iter(logged.map(|source| source.table.name.as_str())))?;
         }
+
         for source in &sources {
             source.check(true, folder.is_some())?;
             source.attach(folder.map(Path::to_owned));

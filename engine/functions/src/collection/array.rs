@@ -80,14 +80,17 @@ pub(super) fn list_and_elements(types: &[DataType]) -> Option<(Vec<DataType>, Da
         DataType::Null => return Some((types.to_vec(), DataType::Null)),
         _ => return None,
     };
+
     let all: Vec<DataType> = std::iter::once(item.data_type()).chain(elements).cloned().collect();
     let common = type_union_resolution(&all)?;
+
     // Keep the column's field, which may carry more than the type.
     let field = if *item.data_type() == common && item.is_nullable() {
         item.clone()
     } else {
         Arc::new(Field::new_list_field(common.clone(), true))
     };
+
     let list = DataType::List(field);
     Some((std::iter::once(list.clone()).chain(elements.iter().map(|_| common.clone())).collect(), list))
 }
@@ -121,6 +124,7 @@ fn array_has(call: &Call<'_>) -> Result<ArrayRef> {
     let list = call.column(0)?;
     let wanted = call.column(1)?;
     let Some(list) = list.as_list_opt::<i32>() else { return Ok(new_null_array(&DataType::Boolean, call.rows)) };
+
     let is_equal = equal(list, &wanted, &rows_of(list))?;
     let has = |row: usize| {
         let elements = list.value_offsets()[row] as usize..list.value_offsets()[row + 1] as usize;
@@ -134,6 +138,7 @@ fn array_position(call: &Call<'_>) -> Result<ArrayRef> {
     let wanted = call.column(1)?;
     let starts = if call.arity() > 2 { call.integer(2)? } else { Integer::Constant(Some(1)) };
     let Some(list) = list.as_list_opt::<i32>() else { return Ok(new_null_array(&DataType::UInt64, call.rows)) };
+
     let is_equal = equal(list, &wanted, &rows_of(list))?;
     let position = |row: usize| {
         let start = usize::try_from(starts.get(row)?.max(1) - 1).ok()?;
@@ -150,9 +155,11 @@ fn array_remove(call: &Call<'_>) -> Result<ArrayRef> {
     if *call.return_type == DataType::Null {
         return Ok(list);
     }
+
     let list = list_of(call, &list)?;
     let DataType::List(field) = call.return_type else { return Err(error(Code::Internal, "array_remove must return a list")) };
     let is_equal = equal(list, &wanted, &rows_of(list))?;
+
     let mut is_kept = vec![false; list.values().len()];
     let mut lengths = Vec::with_capacity(list.len());
     for ends in list.offsets().windows(2) {
@@ -164,6 +171,7 @@ fn array_remove(call: &Call<'_>) -> Result<ArrayRef> {
         }
         lengths.push(kept);
     }
+
     let values = filter(list.values(), &BooleanArray::from(is_kept))?;
     Ok(Arc::new(ListArray::try_new(field.clone(), OffsetBuffer::from_lengths(lengths), values, list.nulls().cloned())?))
 }
@@ -175,8 +183,10 @@ fn array_replace(call: &Call<'_>) -> Result<ArrayRef> {
     if *call.return_type == DataType::Null {
         return Ok(list);
     }
+
     let list = list_of(call, &list)?;
     let DataType::List(field) = call.return_type else { return Err(error(Code::Internal, "array_replace must return a list")) };
+
     let rows = rows_of(list);
     let is_equal = equal(list, &from, &rows)?;
     let values =

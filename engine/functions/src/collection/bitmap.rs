@@ -171,6 +171,7 @@ fn reduce(call: &Call<'_>) -> Result<ArrayRef> {
     let arrays = call.column(0)?;
     let arrays = arrays.as_list::<i32>();
     let values = arrays.values().as_binary::<i32>();
+
     call.map_to_bytes(&mut |row, out| {
         let mut present = elements(arrays.offsets(), row.index).filter(|at| values.is_valid(*at));
         let Some(first) = present.next() else { return Ok(false) };
@@ -183,6 +184,7 @@ fn reduce(call: &Call<'_>) -> Result<ArrayRef> {
                 _ => bitmap ^= other,
             }
         }
+
         write(bitmap, out)
     })
 }
@@ -200,6 +202,7 @@ fn to_array(call: &Call<'_>) -> Result<ArrayRef> {
         out.append(row.is_some());
         Ok(())
     })?;
+
     Ok(Arc::new(out.finish()))
 }
 
@@ -214,6 +217,7 @@ fn to_string(call: &Call<'_>) -> Result<ArrayRef> {
             }
             append(out, format_args!("{value}"));
         }
+
         out.push('}');
         Ok(true)
     })

@@ -27,12 +27,14 @@ pub(crate) const FUNCTIONS: &[Function] = &[Function {
 fn element(call: &Call<'_>) -> Result<ArrayRef> {
     let lists = call.column(0)?;
     let lists = lists.as_list::<i32>();
+
     let mut indexes = Vec::with_capacity(call.rows);
     for row in 0..call.rows {
         if lists.is_null(row) {
             indexes.push(None);
             continue;
         }
+
         indexes.push(match lists.value_length(row) {
             0 => None,
             // Offsets are not negative.
@@ -46,5 +48,6 @@ fn element(call: &Call<'_>) -> Result<ArrayRef> {
             }
         });
     }
+
     Ok(take(lists.values(), &UInt32Array::from(indexes), None)?)
 }

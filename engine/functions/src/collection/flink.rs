@@ -76,6 +76,7 @@ fn add(call: &Call<'_>, in_front: bool) -> Result<ArrayRef> {
         }
         rows.end_row(arrays.is_valid(row));
     }
+
     rows.arrays(call, &concat(&[arrays.values(), &call.column(1)?])?)
 }
 
@@ -90,6 +91,7 @@ fn rearrange(call: &Call<'_>, arrays: &ArrayRef, choose: &dyn Fn(Row<'_>, Range<
         rows.end_row(row.is_some());
         Ok(())
     })?;
+
     rows.arrays(call, arrays.values())
 }
 
@@ -110,6 +112,7 @@ fn sort(call: &Call<'_>) -> Result<ArrayRef> {
     let values = arrays.as_list::<i32>().values();
     let order = |nulls_first| make_comparator(values, values, SortOptions { descending: false, nulls_first });
     let (nulls_least, nulls_greatest) = (order(true)?, order(false)?);
+
     rearrange(call, &arrays, &|row, all, out| {
         let ascending = row.boolean_or(1, true);
         let compare = if row.boolean_or(2, ascending) == ascending { &nulls_least } else { &nulls_greatest };

@@ -55,6 +55,7 @@ fn alike_maps(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
         };
         type_union_resolution(&types.iter().filter(|map| !map.is_null()).map(part).collect::<Option<Vec<_>>>()?)
     };
+
     let map = map_type(common(0)?, common(1)?);
     Some((vec![map.clone(); types.len()], map))
 }
@@ -72,16 +73,19 @@ pub(crate) fn maps(call: &Call<'_>, all: &Gathered, keys: &dyn Array, values: &d
         kept.positions.append(&mut sorted);
         kept.end_row(is_valid);
     }
+
     let keys = kept.take(keys)?;
     if keys.logical_null_count() > 0 {
         return Err(error(Code::RowExpression, format!("{}: a key cannot be NULL", call.name)));
     }
+
     if let DataType::Map(field, _) = call.return_type
         && let DataType::Struct(fields) = field.data_type()
     {
         let entries = StructArray::try_new(fields.clone(), vec![keys, kept.take(values)?], None)?;
         return Ok(Arc::new(MapArray::try_new(field.clone(), kept.offsets(), entries, kept.nulls(), false)?));
     }
+
     internal_err!("{} must return a map", call.name)
 }
 
@@ -90,6 +94,7 @@ fn from_arrays(call: &Call<'_>) -> Result<ArrayRef> {
     let values = call.column(1)?;
     let keys = keys.as_list::<i32>();
     let values = values.as_list::<i32>();
+
     let mut of_keys = Gathered::default();
     let mut of_values = Gathered::default();
     for row in 0..call.rows {
@@ -104,8 +109,10 @@ fn from_arrays(call: &Call<'_>) -> Result<ArrayRef> {
             of_keys.positions.extend(left);
             of_values.positions.extend(right);
         }
+
         of_keys.end_row(is_valid);
     }
+
     let keys = of_keys.take(keys.values())?;
     let values = of_values.take(values.values())?;
     of_keys.positions = (0..keys.len()).collect();
@@ -116,6 +123,7 @@ fn union(call: &Call<'_>) -> Result<ArrayRef> {
     let columns = (0..call.arity()).map(|at| call.column(at)).collect::<Result<Vec<_>>>()?;
     let all = concat(&columns.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
     let all = all.as_map();
+
     let mut rows = Gathered::default();
     for row in 0..call.rows {
         let parts = (row..all.len()).step_by(call.rows);
@@ -125,5 +133,6 @@ fn union(call: &Call<'_>) -> Result<ArrayRef> {
         }
         rows.end_row(is_valid);
     }
+
     maps(call, &rows, all.keys(), all.values())
 }

@@ -76,10 +76,12 @@ fn add(instant_us: i64, span: IntervalMonthDayNano, sign: i64, clock: &mut ZoneC
         let moved_us = add_months(clock.clock_us(instant_us)?, sign * i64::from(span.months))?;
         instant_us = clock.last_instant_us(moved_us)?;
     }
+
     if span.days != 0 {
         let moved_us = clock.clock_us(instant_us)?.checked_add(sign * i64::from(span.days) * DAY_US)?;
         instant_us = clock.last_instant_us(moved_us)?;
     }
+
     instant_us.checked_add(sign * (span.nanoseconds / 1000))
 }
 
@@ -89,6 +91,7 @@ fn moved(call: &Call<'_>, sign: i64) -> Result<ArrayRef> {
     let spans = call.column(1)?;
     let spans = spans.as_primitive::<IntervalMonthDayNanoType>();
     let names = if call.arity() == 3 { Some(call.text(2)?) } else { None };
+
     let mut zones = Zones::default();
     let mut out = TimestampMicrosecondArray::builder(call.rows);
     for row in 0..call.rows {
@@ -102,5 +105,6 @@ fn moved(call: &Call<'_>, sign: i64) -> Result<ArrayRef> {
             error(Code::Overflow, "the result of adding or subtracting an interval is out of range for TIMESTAMP")
         })?);
     }
+
     Ok(Arc::new(out.finish().with_data_type(call.return_type.clone())))
 }

@@ -69,6 +69,7 @@ fn fraction(out: &mut String, micros: i64, digits: Option<u8>) {
             }
         }
     }
+
     if width > 0 {
         // Writing to a String can't fail.
         let _infallible = write!(out, ".{value:0width$}");
@@ -99,6 +100,7 @@ fn date_and_time(out: &mut String, time_us: i64, digits: Option<u8>) {
         // ISO 8601 requires a sign on years outside the four-digit range.
         let _infallible = write!(out, "{}{:04}", if year < 0 { '-' } else { '+' }, year.abs());
     }
+
     out.push('-');
     two(out, month);
     out.push('-');
@@ -123,6 +125,7 @@ impl TimeText {
             }
             Ok(())
         };
+
         match times.data_type() {
             DataType::Timestamp(TimeUnit::Microsecond, _) => {
                 write(times.as_primitive::<TimestampMicrosecondType>().values(), date_and_time)?;
@@ -132,6 +135,7 @@ impl TimeText {
             }
             other => return Err(error(Code::Internal, format!("{TIME_TEXT}: unexpected type {other}"))),
         }
+
         let texts: ArrayRef = Arc::new(out.finish());
         Ok(if self.to == DataType::Utf8View { texts } else { cast(&texts, &self.to)? })
     }
@@ -204,6 +208,7 @@ impl ScalarUDFImpl for ListText {
             } else {
                 times.clone()
             };
+
             let write = TimeText { digits: None, to: DataType::Utf8View, signature: self.signature.clone() };
             let texts = write.texts(&(Arc::new(shown) as ArrayRef))?;
             let field = Arc::new(Field::new_list_field(DataType::Utf8View, true));
@@ -248,6 +253,7 @@ impl ScalarUDFImpl for ReadInstant {
                     out.append_null();
                     continue;
                 };
+
                 match read_time_in(text, None, self.zone) {
                     Some(time_us) => out.append_value(time_us),
                     None if self.is_try => out.append_null(),
@@ -261,6 +267,7 @@ impl ScalarUDFImpl for ReadInstant {
                     }
                 }
             }
+
             Ok(Arc::new(out.finish().with_data_type(timestamp_ltz())) as ArrayRef)
         })
     }
@@ -301,6 +308,7 @@ impl ScalarUDFImpl for WrittenTime {
             if !all.iter().flatten().any(|text| as_written(text, self.keeps_zone).is_some()) {
                 return Ok(texts);
             }
+
             let mut out = StringViewBuilder::with_capacity(all.len());
             for text in all {
                 match text.map(|text| (text, as_written(text, self.keeps_zone))) {
@@ -309,6 +317,7 @@ impl ScalarUDFImpl for WrittenTime {
                     None => out.append_null(),
                 }
             }
+
             Ok(Arc::new(out.finish()) as ArrayRef)
         })
     }
@@ -376,6 +385,7 @@ mod tests {
         ] {
             assert_eq!(shown(time_us, digits), expected);
         }
+
         assert_eq!(shown(0, None), "1970-01-01 00:00:00");
         assert_eq!(shown(-1, Some(6)), "1969-12-31 23:59:59.999999");
         assert_eq!(shown(-62_167_219_200_000_000 - 1, None), "-0001-12-31 23:59:59.999999");

@@ -301,6 +301,7 @@ fn format(call: &Call<'_>, read: fn(&str) -> Result<Pattern>) -> Result<ArrayRef
     let text = call.text(1)?;
     let mut patterns = Patterns::new(read);
     let mut out = Substrings::new(Text::Constant(None), call.rows);
+
     // The last pattern used, and the range of times that give the same output.
     let mut last: Option<(&str, Range<i64>)> = None;
     let mut buffer = String::new();
@@ -310,11 +311,13 @@ fn format(call: &Call<'_>, read: fn(&str) -> Result<Pattern>) -> Result<ArrayRef
             last = None;
             continue;
         };
+
         let time_us = times.value(row);
         if last.as_ref().is_some_and(|(known, same)| std::ptr::eq(*known, text) && same.contains(&time_us)) {
             out.push_again();
             continue;
         }
+
         let pattern = patterns.get(text)?;
         buffer.clear();
         pattern.write(time_us, &mut buffer);
@@ -322,6 +325,7 @@ fn format(call: &Call<'_>, read: fn(&str) -> Result<Pattern>) -> Result<ArrayRef
         let start = time_us.saturating_sub(time_us.rem_euclid(pattern.granule_us));
         last = Some((text, start..start.saturating_add(pattern.granule_us)));
     }
+
     Ok(out.finish())
 }
 
@@ -333,11 +337,13 @@ fn from_unixtime(call: &Call<'_>) -> Result<ArrayRef> {
     let mut patterns = Patterns::new(Pattern::java);
     let mut out = StringViewBuilder::with_capacity(call.rows);
     let mut buffer = String::new();
+
     for row in 0..call.rows {
         let (Some(seconds), Some(text), Some(zone)) = (seconds.get(row), pattern_text.get(row), zone_text.get(row)) else {
             out.append_null();
             continue;
         };
+
         let time_us = seconds
             .checked_mul(SECOND_US)
             .ok_or_else(|| error(Code::Overflow, format!("Unix time {seconds} is out of range for TIMESTAMP")))?;
@@ -346,6 +352,7 @@ fn from_unixtime(call: &Call<'_>) -> Result<ArrayRef> {
         patterns.get(text)?.write(time_us, &mut buffer);
         out.try_append_value(&buffer)?;
     }
+
     Ok(Arc::new(out.finish()))
 }
 
@@ -378,6 +385,7 @@ fn read_times(call: &Call<'_>, is_try: bool, leniency: Leniency, what: &str, mut
     let text = call.text(0)?;
     let pattern_text = if call.arity() >= 2 { Some(call.text(1)?) } else { None };
     let zone_text = if call.arity() == 3 { Some(call.text(2)?) } else { None };
+
     let mut patterns = Patterns::new(Pattern::either);
     let mut zones = Named::default();
     for row in 0..call.rows {
@@ -391,6 +399,7 @@ fn read_times(call: &Call<'_>, is_try: bool, leniency: Leniency, what: &str, mut
                 }
             },
         };
+
         let pattern = match pattern_text {
             None => None,
             Some(pattern) => match pattern.get(row) {
@@ -403,15 +412,18 @@ fn read_times(call: &Call<'_>, is_try: bool, leniency: Leniency, what: &str, mut
                 }
             },
         };
+
         let Some(text) = text.get(row) else {
             push(None);
             continue;
         };
+
         let read_leniently = || {
             let pattern = pattern.filter(|_| leniency != Leniency::Exact)?;
             let read = pattern.read_with(text.trim(), leniency)?;
             if pattern.has_zone() { Some(read) } else { zone.last_instant_us(read) }
         };
+
         match read_time_in(text, pattern, zone).or_else(read_leniently) {
             Some(time_us) => push(Some(time_us)),
             None if is_try => push(None),
@@ -426,6 +438,7 @@ fn read_times(call: &Call<'_>, is_try: bool, leniency: Leniency, what: &str, mut
             }
         }
     }
+
     Ok(())
 }
 
@@ -451,8 +464,10 @@ fn to_timestamp(call: &Call<'_>, lenient: bool) -> Result<ArrayRef> {
             })?;
             return Ok(times(out, call.return_type));
         }
+
         return Ok(values);
     }
+
     let mut out = TimestampMicrosecondArray::builder(call.rows);
     read_times(call, lenient, Leniency::Exact, "to_timestamp", |time| out.append_option(time))?;
     Ok(times(out.finish(), call.return_type))
@@ -461,6 +476,7 @@ fn to_timestamp(call: &Call<'_>, lenient: bool) -> Result<ArrayRef> {
 fn flink_to_timestamp(call: &Call<'_>) -> Result<ArrayRef> {
     let texts = call.text(0)?;
     let pattern_texts = call.text(1)?;
+
     let mut patterns = Patterns::new(Pattern::either);
     let mut out = TimestampMicrosecondArray::builder(call.rows);
     for row in 0..call.rows {
@@ -474,6 +490,7 @@ fn flink_to_timestamp(call: &Call<'_>) -> Result<ArrayRef> {
         };
         out.append_option(patterns.get(pattern)?.read_with(text, Leniency::LocalTime).or_else(as_literal));
     }
+
     Ok(Arc::new(out.finish()))
 }
 
@@ -483,12 +500,14 @@ fn to_timestamp_ltz(call: &Call<'_>) -> Result<ArrayRef> {
         read_times(call, false, Leniency::Offsets, "to_timestamp_ltz", |time| out.append_option(time))?;
         return Ok(times(out.finish(), call.return_type));
     }
+
     // As in Flink, a float keeps its fraction down to milliseconds, and a DECIMAL loses it.
     let given = call.column(0)?;
     let floats = given.data_type().is_floating().then(|| cast(&given, &DataType::Float64)).transpose()?;
     let whole = cast_with_options(&given, &DataType::Int64, &CastOptions { safe: false, ..CastOptions::default() })?;
     let number = crate::call::Integer::Column(whole.as_primitive());
     let precision = if call.arity() == 2 { call.integer(1)? } else { crate::call::Integer::Constant(Some(3)) };
+
     // Many tables compute event time this way, so it gets a single branchless pass.
     if let (crate::call::Integer::Column(numbers), crate::call::Integer::Constant(Some(digits @ (0 | 3 | 6)))) =
         (number, precision)
@@ -501,16 +520,19 @@ fn to_timestamp_ltz(call: &Call<'_>) -> Result<ArrayRef> {
             overflows |= is_over;
             micros
         });
+
         let micros: Vec<i64> = micros.collect();
         if !overflows {
             return Ok(times(TimestampMicrosecondArray::new(micros.into(), numbers.nulls().cloned()), call.return_type));
         }
     }
+
     for row in 0..call.rows {
         let (Some(number), Some(precision)) = (number.get(row), precision.get(row)) else {
             out.append_null();
             continue;
         };
+
         let unit_us = match precision {
             0 => SECOND_US,
             3 => 1_000,
@@ -523,12 +545,14 @@ fn to_timestamp_ltz(call: &Call<'_>) -> Result<ArrayRef> {
                 ));
             }
         };
+
         let micros = number
             .checked_mul(unit_us)
             .ok_or_else(|| error(Code::Overflow, format!("to_timestamp_ltz: {number} is out of range for TIMESTAMP_LTZ")))?;
         let float = floats.as_ref().filter(|_| precision == 0).map(|floats| floats.as_primitive::<Float64Type>().value(row));
         out.append_value(float.map_or(micros, |seconds| ((seconds * 1e3) as i64).saturating_mul(1_000)));
     }
+
     Ok(times(out.finish(), call.return_type))
 }
 
@@ -543,9 +567,11 @@ fn to_date(call: &Call<'_>, lenient: bool) -> Result<ArrayRef> {
         }
         None => out.append_null(),
     })?;
+
     if is_out_of_range && !lenient {
         return Err(error(Code::Overflow, "to_date: date out of range"));
     }
+
     Ok(Arc::new(out.finish()))
 }
 
@@ -555,6 +581,7 @@ fn unix_timestamp(call: &Call<'_>, lenient: bool) -> Result<ArrayRef> {
         let values: &TimestampMicrosecondArray = values.as_primitive();
         return Ok(Arc::new(values.unary::<_, Int64Type>(|time| time.div_euclid(SECOND_US))));
     }
+
     let mut out = Int64Builder::with_capacity(call.rows);
     let leniency = if lenient { Leniency::Prefix } else { Leniency::Offsets };
     read_times(call, lenient, leniency, "unix_timestamp", |time| out.append_option(time.map(|time| time.div_euclid(SECOND_US))))?;
@@ -566,12 +593,14 @@ fn timestampdiff(call: &Call<'_>) -> Result<ArrayRef> {
     let (from, to) = (call.column(1)?, call.column(2)?);
     let from: &TimestampMicrosecondArray = from.as_primitive();
     let to: &TimestampMicrosecondArray = to.as_primitive();
+
     let mut out = Int64Builder::with_capacity(call.rows);
     for row in 0..call.rows {
         let Some(unit) = unit.get(row).filter(|_| from.is_valid(row) && to.is_valid(row)) else {
             out.append_null();
             continue;
         };
+
         let (from, to) = (from.value(row), to.value(row));
         let singular = unit.strip_suffix(['s', 'S']).unwrap_or(unit).to_ascii_uppercase();
         let fixed = |unit_us: i64| to.checked_sub(from).map(|between| between / unit_us);
@@ -598,6 +627,7 @@ fn timestampdiff(call: &Call<'_>) -> Result<ArrayRef> {
         };
         out.append_value(value.ok_or_else(|| error(Code::Overflow, "timestampdiff: the times are too far apart"))?);
     }
+
     Ok(Arc::new(out.finish()) as Arc<Int64Array>)
 }
 
@@ -609,6 +639,7 @@ fn months_between(from: i64, to: i64, is_flink: bool) -> i64 {
     if to < from {
         return -months_between(to, from, is_flink);
     }
+
     let place = |time: i64| {
         let (year, month, day) = civil(days(time));
         (year * 12 + month, (day - 1) * DAY_US + time.rem_euclid(DAY_US))

@@ -40,6 +40,7 @@ fn convert_tz(call: &Call<'_>) -> Result<ArrayRef> {
     let names = [call.text(1)?, call.text(2)?];
     let mut sources = Zones::default();
     let mut targets = Zones::default();
+
     call.map_to_text(&mut |row, out| {
         let [from, to] = names.map(|name| full_name(name.get(row.index).unwrap_or_default()));
         let (from, to) = (sources.get(from)?, targets.get(to)?);

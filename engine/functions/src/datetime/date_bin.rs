@@ -36,11 +36,13 @@ fn types(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
     if !matches!(stride, DataType::Interval(_)) && !is_text(stride) {
         return None;
     }
+
     let interval = DataType::Interval(IntervalUnit::MonthDayNano);
     let time = match time {
         DataType::Time32(_) | DataType::Time64(_) => DataType::Time64(TimeUnit::Microsecond),
         other => as_time(other)?,
     };
+
     let mut args = vec![interval, time.clone()];
     match rest {
         [] => {}
@@ -50,6 +52,7 @@ fn types(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
         [origin @ DataType::Timestamp(..), zone] if is_text(zone) => args.extend([as_time(origin)?, DataType::Utf8View]),
         _ => return None,
     }
+
     Some((args, time))
 }
 
@@ -80,6 +83,7 @@ impl Stride {
                 Err(wrong("the interval must be greater than zero"))
             };
         }
+
         if micros > 0 { Ok(Self::Micros(micros)) } else { Err(wrong("the interval must be greater than zero")) }
     }
 
@@ -139,13 +143,16 @@ fn date_bin(call: &Call<'_>) -> Result<ArrayRef> {
             let start = Stride::read(strides.value(row))?.cut(times.value(row), origin).ok_or_else(out_of_range)?;
             out.append_value(start.rem_euclid(DAY_US));
         }
+
         return Ok(Arc::new(out.finish()));
     }
+
     let times = times.as_primitive::<TimestampMicrosecondType>();
     let is_instant = |kind: &DataType| matches!(kind, DataType::Timestamp(_, Some(_)));
     let is_on_clock = is_instant(times.data_type()) && origins.as_ref().is_some_and(|origins| !is_instant(origins.data_type()));
     let origins = origins.as_ref().map(AsArray::as_primitive::<TimestampMicrosecondType>);
     let names = if call.arity() == 4 { Some(call.text(3)?) } else { None };
+
     let mut zones = Zones::default();
     let mut out = TimestampMicrosecondArray::builder(call.rows);
     for row in 0..call.rows {
@@ -154,6 +161,7 @@ fn date_bin(call: &Call<'_>) -> Result<ArrayRef> {
             out.append_null();
             continue;
         };
+
         let stride = Stride::read(strides.value(row))?;
         let time = times.value(row);
         let start = match origins {
@@ -163,5 +171,6 @@ fn date_bin(call: &Call<'_>) -> Result<ArrayRef> {
         };
         out.append_value(start.ok_or_else(out_of_range)?);
     }
+
     Ok(Arc::new(out.finish().with_data_type(call.return_type.clone())))
 }

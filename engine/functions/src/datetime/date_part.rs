@@ -88,14 +88,17 @@ fn of_timestamp(part: Part, time_us: i64) -> Option<Value> {
     if part == Part::Epoch {
         return Some(Fraction(time_us as f64 / 1e6));
     }
+
     let days = time_us.div_euclid(DAY_US);
     // 1970-01-01 is day 2440588.
     if part == Part::Julian {
         return Some(Fraction((days + 2_440_588) as f64 + time_us.rem_euclid(DAY_US) as f64 / DAY_US as f64));
     }
+
     let (year, month, day) = civil(days);
     // There is no year 0: 1 BC is -1, and belongs to the first century before Christ.
     let counted = |length: i64| if year > 0 { (year + length - 1) / length } else { -((length - year) / length) };
+
     Some(Whole(match part {
         Part::Unit(Unit::Year) => {
             if year > 0 {
@@ -129,6 +132,7 @@ fn of_interval(part: Part, span: IntervalMonthDayNano) -> Option<Value> {
     if let Some(value) = of_time(part, time_us) {
         return Some(value);
     }
+
     Some(Whole(match part {
         // A year has 365.25 days here, a month 30.
         Part::Epoch => {
@@ -173,6 +177,7 @@ fn part_of(value: Option<&ScalarValue>) -> Result<Part> {
     let Some(text) = value.and_then(|value| value.try_as_str().flatten()) else {
         return Err(error_with_hint(Code::InvalidArgument, "date_part: the part must be a string literal", hint));
     };
+
     Part::parse(text).ok_or_else(|| {
         let shown: String = text.chars().take(80).collect();
         error_with_hint(Code::InvalidArgument, format!("date_part: unknown part '{shown}'"), hint)
@@ -190,6 +195,7 @@ fn values<T: ArrowPrimitiveType>(
             Fraction(value) => value as i64,
         })
     };
+
     Ok(match kind {
         DataType::Float64 => {
             let out: Float64Array = array.try_unary::<_, Float64Type, DataFusionError>(|value| {
@@ -237,6 +243,7 @@ impl ScalarUDFImpl for DatePart {
             },
             _ => None,
         };
+
         let time = time.ok_or_else(|| no_overload(NAME, types, SIGNATURE))?;
         // Leave the part's type alone: wrapped in a cast, it would no longer be a constant.
         Ok(vec![types[0].clone(), time])
@@ -256,6 +263,7 @@ impl ScalarUDFImpl for DatePart {
         let [ColumnarValue::Scalar(part), times] = args.args.as_slice() else {
             return part_of(None).map(|_| ColumnarValue::Scalar(ScalarValue::Null));
         };
+
         let part = part_of(Some(part))?;
         let is_constant = matches!(times, ColumnarValue::Scalar(_));
         let times = times.to_array(if is_constant { 1 } else { args.number_rows })?;
@@ -265,6 +273,7 @@ impl ScalarUDFImpl for DatePart {
                 error(Code::InvalidArgument, format!("date_part: this part is not supported for {kind}"))
             })
         };
+
         let kind = part.kind();
         let out = match times.data_type() {
             DataType::Timestamp(..) => {

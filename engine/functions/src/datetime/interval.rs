@@ -131,6 +131,7 @@ fn interval_length(call: &Call<'_>) -> Result<ArrayRef> {
 /// The canonical form of all intervals of this length: months, days below 30 and time below 24 hours, all with the same sign.
 fn justify(span: IntervalMonthDayNano) -> Option<IntervalMonthDayNano> {
     const DAY_NS: i64 = DAY_US * 1000;
+
     let mut days = i64::from(span.months) * 30 + i64::from(span.days) + span.nanoseconds / DAY_NS;
     let mut time = span.nanoseconds % DAY_NS;
     if days > 0 && time < 0 {
@@ -140,6 +141,7 @@ fn justify(span: IntervalMonthDayNano) -> Option<IntervalMonthDayNano> {
         days += 1;
         time -= DAY_NS;
     }
+
     Some(IntervalMonthDayNano::new(i32::try_from(days / 30).ok()?, (days % 30) as i32, time))
 }
 
@@ -148,22 +150,26 @@ fn justified(call: &Call<'_>) -> Result<ArrayRef> {
     let Some(intervals) = spans.as_primitive_opt::<IntervalMonthDayNanoType>() else {
         return Ok(spans); // The difference of two times has one form.
     };
+
     let mut out = IntervalMonthDayNanoArray::builder(call.rows);
     for span in intervals {
         let out_of_range = || error(Code::Overflow, "interval out of range");
         out.append_option(span.map(|span| justify(span).ok_or_else(out_of_range)).transpose()?);
     }
+
     Ok(Arc::new(out.finish()))
 }
 
 /// Scales an interval. Fractional months carry into days, and fractional days into time.
 fn scale(span: IntervalMonthDayNano, by: impl Fn(f64) -> f64) -> Option<IntervalMonthDayNano> {
     const ROOM: f64 = 9.2e18;
+
     let whole = |value: f64| (value.abs() <= f64::from(i32::MAX)).then_some(value as i32);
     // Round away floating-point noise.
     let clean = |value: f64| (value * 1e6).round() / 1e6;
     let months = by(f64::from(span.months));
     let days_of_months = clean(months.fract() * 30.0);
+
     let days = by(f64::from(span.days));
     let rest_days = days.fract() + days_of_months.fract();
     let time_us = (by((span.nanoseconds / 1000) as f64) + rest_days * DAY_US as f64).round();
@@ -190,8 +196,10 @@ fn scaled(call: &Call<'_>, by: fn(f64, f64) -> f64) -> Result<ArrayRef> {
             }
             out.append_value(value as i64);
         }
+
         return Ok(Arc::new(out.finish()));
     }
+
     let spans = spans.as_primitive::<IntervalMonthDayNanoType>();
     let mut out = IntervalMonthDayNanoArray::builder(call.rows);
     for row in 0..call.rows {
@@ -201,6 +209,7 @@ fn scaled(call: &Call<'_>, by: fn(f64, f64) -> f64) -> Result<ArrayRef> {
         }
         out.append_value(scale(spans.value(row), |value| by(value, numbers.value(row))).ok_or_else(out_of_range)?);
     }
+
     Ok(Arc::new(out.finish()))
 }
 
@@ -225,6 +234,7 @@ mod tests {
             assert_eq!(justify(span(given)), Some(span(expected)), "{given:?}");
             assert_eq!(length_us(span(given)), length_us(span(expected)), "{given:?}");
         }
+
         assert_eq!(justify(IntervalMonthDayNano::new(i32::MAX, i32::MAX, 0)), None);
     }
 
@@ -240,6 +250,7 @@ mod tests {
         ] {
             assert_eq!(scale(from, |value| value * factor), Some(expected), "{from:?} * {factor}");
         }
+
         assert_eq!(scale(span(0, 0, HOUR_US * 1000), |value| value / 3.0), Some(span(0, 0, 20 * MINUTE_US * 1000)));
         let seventh = scale(span(0, 1, HOUR_US * 1000), |value| value / 7.0);
         assert_eq!(seventh, Some(span(0, 0, 12_857_142_857_000)));

@@ -192,12 +192,14 @@ impl Pattern {
     pub(crate) fn either(text: &str) -> Result<Self> {
         let is_postgres =
             ["HH24", "HH12", "YYYY", "MI", "DD", "Mon", "Day", "MON", "MONTH", "Month"].iter().any(|word| text.contains(word));
+
         // In a mixed pattern such as `YYYY-MM-dd HH:mm`, `mm` must not be read as the month.
         let pattern = if is_postgres { Self::postgres_with(text, false) } else { Self::java(text) }?;
         if pattern.has_week_year() {
             let message = format!("'Y' in the time pattern '{text}' is the year of the week, which cannot be parsed");
             return Err(error_with_hint(Code::InvalidArgument, message, "write yyyy or yy"));
         }
+
         Ok(pattern)
     }
 
@@ -214,8 +216,10 @@ impl Pattern {
                 rest = &rest[end + 2..];
                 continue;
             }
+
             let count = rest.chars().take_while(|c| *c == letter).count();
             rest = &rest[count * letter.len_utf8()..];
+
             let name = |short| (short, Case::Title, false);
             items.push(match (letter, count) {
                 ('y' | 'u', 2) => Item::ShortYear,
@@ -259,6 +263,7 @@ impl Pattern {
                 (other, count) => Item::Literal(other.to_string().repeat(count)),
             });
         }
+
         let pattern = Self::new(items);
         Ok(if pattern.has_week_year() { pattern.with_us_weeks() } else { pattern })
     }
@@ -297,11 +302,13 @@ impl Pattern {
                 rest = &rest[end + 2..];
                 continue;
             }
+
             if let Some(more) = rest.strip_prefix("FM").or_else(|| rest.strip_prefix("fm").filter(|_| allows_lower_case)) {
                 is_filled = false;
                 rest = more;
                 continue;
             }
+
             let width = |digits: usize| if is_filled { digits } else { 1 };
             let padded = is_filled;
             let known: [(&str, Item); 37] = [
@@ -343,6 +350,7 @@ impl Pattern {
                 ("OF", Item::Zone("+00")),
                 ("yyyy", Item::Year(width(4))),
             ];
+
             // `ssss` and `iddd` are fields of their own, which must not be read in pieces.
             let follows_i =
                 text[..text.len() - rest.len()].ends_with(['i', 'I']) && matches!(items.last(), Some(Item::Literal(_)));
@@ -355,6 +363,7 @@ impl Pattern {
                     "use HH24:MI:SS, or DATE_FORMAT, which takes Java patterns",
                 ));
             }
+
             for (word, item) in known {
                 let is_number = item.is_numeric() || matches!(item, Item::IsoWeek(_) | Item::IsoYear(_));
                 let lower = || (reads_lower_case && is_number).then(|| rest.strip_prefix(word.to_ascii_lowercase().as_str()))?;
@@ -365,6 +374,7 @@ impl Pattern {
                     continue 'next;
                 }
             }
+
             // PostgreSQL matches keywords in either case and treats the rest as text. Reject words that it would interpret
             // differently.
             if letter.is_ascii_alphabetic() {
@@ -383,9 +393,11 @@ impl Pattern {
                     ));
                 }
             }
+
             items.push(Item::Literal(letter.to_string()));
             rest = &rest[letter.len_utf8()..];
         }
+
         Ok(Self::new(items))
     }
 
@@ -450,10 +462,12 @@ impl Pattern {
         let mut day = 1;
         let mut hour = 0;
         let mut minute = 0;
+
         let mut second = 0;
         let mut micros = 0;
         let mut is_afternoon = None;
         let mut ordinal = None;
+
         for (index, item) in self.items.iter().enumerate() {
             let is_run = self.items.get(index + 1).is_some_and(Item::is_numeric);
             match item {
@@ -518,20 +532,24 @@ impl Pattern {
                 | Item::UsWeekYear(_) => return None,
             }
         }
+
         if is_afternoon == Some(true) {
             hour += 12;
         }
+
         let fits = (rest.is_empty() || leniency == Leniency::Prefix)
             && (1..=12).contains(&month)
             && (1..=month_length(year, month)).contains(&day);
         if !fits || hour > 23 || minute > 59 || second > 59 {
             return None;
         }
+
         let days = match ordinal {
             Some(ordinal) if (1..=365 + i64::from(is_leap(year))).contains(&ordinal) => days_from_civil(year, 1, 1) + ordinal - 1,
             Some(_) => return None,
             None => days_from_civil(year, month, day),
         };
+
         let of_day = hour * HOUR_US + minute * MINUTE_US + second * SECOND_US + micros;
         let offset_us = if leniency == Leniency::LocalTime { 0 } else { offset_us };
         days.checked_mul(DAY_US)?.checked_add(of_day - offset_us)
@@ -581,6 +599,7 @@ fn name(out: &mut String, full: &'static str, short: bool, case: Case, padded: b
         Case::Upper => out.push_str(&text.to_ascii_uppercase()),
         Case::Lower => out.push_str(&text.to_ascii_lowercase()),
     }
+
     if padded {
         // PostgreSQL pads names to the longest, "September" and "Wednesday".
         let missing = 9usize.saturating_sub(out.len() - start);
@@ -628,6 +647,7 @@ mod tests {
             let expected = expected.replace("o'clock", "oclock");
             assert_eq!(shown(&Pattern::java(pattern).unwrap(), time), expected, "{pattern}");
         }
+
         for (pattern, expected) in [
             ("YYYY-MM-DD HH24:MI:SS.US", "2024-02-29 13:04:05.678901"),
             ("FMMonth FMDD, HH12:MI am", "February 29, 01:04 pm"),
@@ -638,6 +658,7 @@ mod tests {
         ] {
             assert_eq!(shown(&Pattern::postgres(pattern).unwrap(), time), expected, "{pattern}");
         }
+
         assert!(Pattern::java("yyyy-bb").is_err());
         for pattern in ["YYYY WW", "HH:mm:ss", "yyyyMMddHHmmss", "mm:ss.SSS", "iddd", "id", "iyy", "iy", "yyy", "ssss"] {
             assert!(Pattern::postgres(pattern).is_err(), "{pattern}");
@@ -667,6 +688,7 @@ mod tests {
             prop_assert_eq!(day_of_year(days), i64::from(expected.ordinal()));
             prop_assert_eq!(iso_week(days), (i64::from(expected.iso_week().year()), i64::from(expected.iso_week().week())));
             prop_assert_eq!(time_us.rem_euclid(DAY_US) / HOUR_US, i64::from(expected.hour()));
+
             if (1000..9999).contains(&expected.year()) {
                 let pattern = Pattern::java("yyyy-MM-dd HH:mm:ss.SSSSSS").unwrap();
                 let text = shown(&pattern, time_us);

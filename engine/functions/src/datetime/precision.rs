@@ -22,6 +22,7 @@ pub fn cuts_times(field: &Field) -> bool {
     if time_digits(field).is_some_and(|digits| digits < TIME_DIGITS_MAX) {
         return true;
     }
+
     match field.data_type() {
         DataType::List(inner) => cuts_times(inner),
         DataType::Map(entries, _) => cuts_times(entries),
@@ -57,6 +58,7 @@ fn cut(array: &ArrayRef, field: &Field) -> ArrayRef {
     if !cuts_times(field) {
         return array.clone();
     }
+
     match array.data_type() {
         DataType::Timestamp(TimeUnit::Microsecond, _) => primitive::<TimestampMicrosecondType>(array, field),
         DataType::Time64(TimeUnit::Microsecond) => primitive::<Time64MicrosecondType>(array, field),

@@ -28,9 +28,11 @@ fn unit_time_and_zone(types: &[DataType]) -> Option<(Vec<DataType>, DataType)> {
         [unit, time @ DataType::Timestamp(..), zone] if is_text(zone) => (unit, time, Some(DataType::Utf8View)),
         _ => return None,
     };
+
     if !is_text(unit) {
         return None;
     }
+
     let time = match time {
         DataType::Time64(_) | DataType::Time32(_) => DataType::Time64(TimeUnit::Microsecond),
         _ => as_time(time)?,
@@ -165,6 +167,7 @@ impl<'u> Steps<'u> {
         {
             return Ok(step);
         }
+
         let unit = Unit::parse(text).ok_or_else(|| no_unit(self.function, text))?;
         let step = Step::of(unit, self.first_weekday);
         self.last = Some((text, step));
@@ -188,22 +191,27 @@ fn round(call: &Call<'_>, function: &'static str, first_weekday: i64, up: bool) 
         }
         return Ok(Arc::new(out.finish()));
     }
+
     if let Some(times) = times.as_primitive_opt::<Time64MicrosecondType>() {
         let Text::Constant(Some(unit)) = units else {
             return Err(error(Code::InvalidArgument, format!("{function}: the unit for a TIME must be a string literal")));
         };
+
         let step = steps.get(unit)?;
         if !step.is_of_time() {
             return Err(error(Code::InvalidArgument, format!("{function}: unit {unit} is not supported for TIME")));
         }
+
         let cut = times.try_unary::<_, Time64MicrosecondType, DataFusionError>(|time| {
             step.round(time, up).map(|rounded| if up { rounded % DAY_US } else { rounded }).ok_or_else(out_of_range)
         })?;
         return Ok(Arc::new(cut));
     }
+
     let times = times.as_primitive::<TimestampMicrosecondType>();
     let names = if call.arity() == 3 { Some(call.text(2)?) } else { None };
     let mut zones = Zones::default();
+
     // Nearly always the unit is the same for all rows.
     if let (Text::Constant(Some(unit)), None) = (units, names) {
         let step = steps.get(unit)?;
@@ -211,6 +219,7 @@ fn round(call: &Call<'_>, function: &'static str, first_weekday: i64, up: bool) 
             .try_unary::<_, TimestampMicrosecondType, DataFusionError>(|time| step.round(time, up).ok_or_else(out_of_range))?;
         return Ok(Arc::new(cut.with_data_type(call.return_type.clone())));
     }
+
     let mut out = TimestampMicrosecondArray::builder(call.rows);
     for row in 0..call.rows {
         let zone = names.map_or(Some(""), |names| names.get(row));
@@ -223,6 +232,7 @@ fn round(call: &Call<'_>, function: &'static str, first_weekday: i64, up: bool) 
         let rounded = if names.is_some() { step.round_instant(time, up, zones.get(zone)?) } else { step.round(time, up) };
         out.append_value(rounded.ok_or_else(out_of_range)?);
     }
+
     Ok(Arc::new(out.finish().with_data_type(call.return_type.clone())))
 }
 
@@ -260,6 +270,7 @@ mod tests {
             assert_eq!(parsed.round(time, true), Some(us(ceil)), "{unit}");
             assert_eq!(parsed.round(us(floor), true), Some(us(floor)), "{unit}");
         }
+
         assert_eq!(Step::of(Unit::Year, SUNDAY).round(-1, false), Some(us("1969-01-01T00:00:00Z")));
         assert_eq!(Step::of(Unit::Second, SUNDAY).round(i64::MIN, false), None);
         assert_eq!(Unit::parse("FORTNIGHT"), None);
@@ -276,6 +287,7 @@ mod tests {
                 prop_assert!(floor <= time && time <= ceil, "{}", unit);
                 prop_assert_eq!(floor == ceil, floor == time, "{}", unit);
                 prop_assert_eq!(parsed.round(floor, false), Some(floor));
+
                 if unit == "MONTH" {
                     let date = DateTime::from_timestamp_micros(time).unwrap();
                     let start = DateTime::from_timestamp_micros(floor).unwrap();

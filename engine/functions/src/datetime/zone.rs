@@ -73,6 +73,7 @@ fn at_time_zone(call: &Call<'_>) -> Result<ArrayRef> {
     let times: &TimestampMicrosecondArray = times.as_primitive();
     let is_instant = matches!(call.return_type, DataType::Timestamp(_, None));
     let names = call.text(1)?;
+
     let mut zones = Zones::default();
     let mut out = TimestampMicrosecondArray::builder(call.rows);
     for row in 0..call.rows {
@@ -85,5 +86,6 @@ fn at_time_zone(call: &Call<'_>) -> Result<ArrayRef> {
         let moved = if is_instant { clock.clock_us(time_us) } else { clock.last_instant_us(time_us) };
         out.append_value(moved.ok_or_else(out_of_range)?);
     }
+
     Ok(Arc::new(out.finish().with_data_type(call.return_type.clone())))
 }

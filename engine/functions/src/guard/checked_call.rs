@@ -51,6 +51,7 @@ impl CheckedCall {
         if !is_limited && call.fun().inner().downcast_ref::<crate::call::Builtin>().is_some() {
             return None;
         }
+
         let options = Arc::new(call.config_options().clone());
         let copy = ScalarFunctionExpr::new(
             call.name(),
@@ -59,6 +60,7 @@ impl CheckedCall {
             call.return_field(&Schema::empty()).ok()?,
             options.clone(),
         );
+
         silence_caught_panics();
         Some(Arc::new(Self { is_limited, call: Arc::new(copy), options }))
     }
@@ -67,6 +69,7 @@ impl CheckedCall {
 /// Makes the panic hook skip the panics caught here. Installed once per process.
 fn silence_caught_panics() {
     static ONCE: Once = Once::new();
+
     ONCE.call_once(|| {
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
@@ -83,6 +86,7 @@ fn caught<T>(function: &str, body: impl FnOnce() -> Result<T>) -> Result<T> {
     IS_INSIDE.set(true);
     let done = catch_unwind(AssertUnwindSafe(body));
     IS_INSIDE.set(false);
+
     done.unwrap_or_else(|panic| {
         let reason = panic
             .downcast_ref::<String>()
@@ -133,6 +137,7 @@ impl PhysicalExpr for CheckedCall {
         if self.is_limited && value_limit::check(function, &mut args, rows)? == Demand::TooMuchTogether {
             return Err(error(Code::RowExpression, format!("{function}: the results of {rows} rows are too large for one call")));
         }
+
         super::interrupt::check_call(function, &args)?;
         let all_constant = !args.is_empty() && args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         let output = caught(function, || {
@@ -144,6 +149,7 @@ impl PhysicalExpr for CheckedCall {
                 config_options: self.options.clone(),
             })
         })?;
+
         match output {
             ColumnarValue::Array(array) if array.len() != rows => {
                 if array.len() == 1 && all_constant {

@@ -110,6 +110,7 @@ pub(crate) fn check_call(function: &str, args: &[ColumnarValue]) -> Result<()> {
     if IS_CANCELED.with_borrow(Option::is_none) {
         return Ok(());
     }
+
     match (function, args) {
         ("regexp_like" | "regexp_match", [texts, patterns, ..]) => PatternSyntax::Regex.check_search(texts, patterns),
         // Each character of a text is searched among those of the set.
@@ -128,6 +129,7 @@ fn check_pairs(function: &str, args: &[ColumnarValue]) -> Result<()> {
     if args.iter().filter_map(longest).fold(1, usize::saturating_mul) <= PAIRS_MAX {
         return Ok(());
     }
+
     let message = format!("{function} would compare more than {PAIRS_MAX} pairs of elements");
     Err(error_with_hint(Code::ClientLimit, message, "use array_except or array_intersect"))
 }

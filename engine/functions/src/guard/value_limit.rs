@@ -87,9 +87,11 @@ pub(crate) fn check(function: &str, args: &mut [ColumnarValue], rows: usize) -> 
             }
         };
     }
+
     if rows == 0 {
         return Ok(Demand::Fine);
     }
+
     let args = &*args;
     // A bound based on the longest values nearly always suffices.
     if quick_bound(function, args)?
@@ -97,9 +99,11 @@ pub(crate) fn check(function: &str, args: &mut [ColumnarValue], rows: usize) -> 
     {
         return Ok(Demand::Fine);
     }
+
     let all_constant = args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
     let count = if all_constant { 1 } else { rows };
     let length = lengths(function, args)?;
+
     // A result may exceed the limit if it is no longer than the longest argument.
     let given = args.iter().map(Sizes::of).collect::<Result<Vec<_>>>()?;
     let mut together = 0u64;
@@ -115,6 +119,7 @@ pub(crate) fn check(function: &str, args: &mut [ColumnarValue], rows: usize) -> 
         }
         together = together.saturating_add(bytes);
     }
+
     Ok(if together > CALL_BYTES_MAX && count > 1 { Demand::TooMuchTogether } else { Demand::Fine })
 }
 
@@ -142,6 +147,7 @@ type Length<'a> = Box<dyn Fn(usize) -> Result<Option<u64>> + 'a>;
 fn lengths<'a>(function: &'a str, args: &'a [ColumnarValue]) -> Result<Length<'a>> {
     let sizes = |index: usize| args.get(index).map(Sizes::of).transpose();
     let size = |index: usize| sizes(index).map(Option::unwrap_or_default);
+
     Ok(match function {
         "lpad" | "rpad" => {
             let text = size(0)?;
@@ -264,6 +270,7 @@ fn levenshtein(args: &[ColumnarValue]) -> Result<Length<'_>> {
                 ),
             ));
         }
+
         Ok(None)
     }))
 }
@@ -279,10 +286,12 @@ fn regexp_replace(args: &[ColumnarValue]) -> Result<Length<'_>> {
     let pattern = Texts::of(pattern)?;
     let to = Texts::of(to)?;
     let flags = flags.first().map(Texts::of).transpose()?;
+
     Ok(Box::new(move |row| {
         let (Some(text), Some(pattern), Some(to)) = (text.get(row), pattern.get(row), to.get(row)) else { return Ok(None) };
         let flags = flags.as_ref().and_then(|flags| flags.get(row)).unwrap_or("");
         let len = text.len() as u64;
+
         // Matches don't overlap, so a group's captures over all matches total at most the length of the text.
         let groups = to.bytes().filter(|byte| matches!(byte, b'\\' | b'$')).count() as u64;
         let base = len.saturating_add(groups.saturating_mul(len));
@@ -291,8 +300,10 @@ fn regexp_replace(args: &[ColumnarValue]) -> Result<Length<'_>> {
         if most <= VALUE_BYTES_MAX || !flags.contains('g') {
             return Ok(Some(most));
         }
+
         let inline: String = flags.chars().filter(|flag| matches!(flag, 'i' | 'm' | 's' | 'U' | 'x')).collect();
         let pattern = if inline.is_empty() { pattern.to_owned() } else { format!("(?{inline}){pattern}") };
+
         // The function itself reports an invalid pattern.
         let found = regex::Regex::new(&pattern).map(|pattern| pattern.find_iter(text).count() as u64);
         Ok(Some(found.map_or(0, of)))
@@ -309,6 +320,7 @@ fn series(args: &[ColumnarValue]) -> Result<Length<'_>> {
             [start, stop, step, ..] => (Some(integers(start)?), integers(stop)?, Some(integers(step)?)),
             [] => return Ok(Box::new(|_| Ok(None))),
         };
+
         return Ok(Box::new(move |row| {
             let start = start.as_ref().map_or(Some(0), |start| start.get(row));
             let step = step.as_ref().map_or(Some(1), |step| step.get(row));
@@ -320,10 +332,12 @@ fn series(args: &[ColumnarValue]) -> Result<Length<'_>> {
             Ok(Some((start.abs_diff(stop) / step.unsigned_abs()).saturating_add(1).saturating_mul(8)))
         }));
     }
+
     let [start, stop, step] = args else { return Ok(Box::new(|_| Ok(None))) };
     if start.data_type().is_null() || stop.data_type().is_null() || step.data_type().is_null() {
         return Ok(Box::new(|_| Ok(None)));
     }
+
     let is_date = matches!(first, DataType::Date32 | DataType::Date64);
     let nanoseconds = |value: &ColumnarValue| -> Result<Column> {
         let column = Column::of(value)?;
@@ -334,12 +348,15 @@ fn series(args: &[ColumnarValue]) -> Result<Length<'_>> {
         };
         Ok(Column { array, ..column })
     };
+
     let start = nanoseconds(start)?;
     let stop = nanoseconds(stop)?;
     let step = Column::of(step)?;
     let steps = cast(&step.array, &DataType::Interval(arrow::datatypes::IntervalUnit::MonthDayNano))?;
     let step = Column { array: steps, ..step };
+
     const DAY_NS: i128 = 86_400_000_000_000;
+
     Ok(Box::new(move |row| {
         let time = |column: &Column| -> Option<i128> {
             let row = column.row(row)?;
@@ -348,17 +365,20 @@ fn series(args: &[ColumnarValue]) -> Result<Length<'_>> {
                 None => i128::from(column.array.as_primitive::<TimestampNanosecondType>().value(row)),
             })
         };
+
         let (Some(first), Some(last), Some(at)) = (time(&start), time(&stop), step.row(row)) else { return Ok(None) };
         let step = step.array.as_primitive::<IntervalMonthDayNanoType>().value(at);
         let parts = [i128::from(step.months) * 28 * DAY_NS, i128::from(step.days) * DAY_NS, i128::from(step.nanoseconds)];
         if parts.iter().any(|part| *part < 0) && parts.iter().any(|part| *part > 0) {
             return Err(error(Code::RowExpression, "range: all fields of the step interval must have the same sign"));
         }
+
         // A series of dates ignores the step's time part.
         let length: i128 = if is_date { parts[..2].iter().sum() } else { parts.iter().sum() };
         if length == 0 || (first < last) != (length > 0) {
             return Ok(Some(8));
         }
+
         let count = (last - first) / length + 2;
         Ok(Some(u64::try_from(count).unwrap_or(u64::MAX).saturating_mul(8)))
     }))
@@ -458,6 +478,7 @@ fn bytes(array: &ArrayRef) -> Vec<u64> {
     fn lengths<'a>(values: impl Iterator<Item = Option<&'a [u8]>>) -> Vec<u64> {
         values.map(|value| value.map_or(0, |value| value.len() as u64)).collect()
     }
+
     match array.data_type() {
         DataType::Utf8View => array.as_string_view().lengths().map(u64::from).collect(),
         DataType::Utf8 => lengths(array.as_string::<i32>().iter().map(|v| v.map(str::as_bytes))),

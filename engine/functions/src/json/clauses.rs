@@ -97,6 +97,7 @@ fn evaluate(call: &Call<'_>, wanted: &str, write: &dyn Fn(&Value<'_>, &mut Strin
     let on_error = (has(call, ERROR_ON_ERROR), ERROR_ON_ERROR, call.text(4)?);
     let mut out = StringViewBuilder::with_capacity(call.rows);
     let mut buffer = String::new();
+
     follow(call, Numbers::AsWritten, &mut |row, found| {
         buffer.clear();
         match found {
@@ -113,7 +114,9 @@ fn evaluate(call: &Call<'_>, wanted: &str, write: &dyn Fn(&Value<'_>, &mut Strin
                 out.append_option(default.get(row));
             }
         }
+
         Ok(())
     })?;
+
     Ok(cast(&out.finish(), call.return_type)?)
 }

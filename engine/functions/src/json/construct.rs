@@ -103,6 +103,7 @@ impl Value {
             let inner = column.as_struct().column(0).clone();
             return Ok(Self::Embedded(arrow::compute::cast(&inner, &DataType::Utf8View)?));
         }
+
         let field = Field::new(format!("value {}", index + 1), column.data_type().clone(), true);
         let cells = Cells::new(&field, &column).map_err(|e| error(e.code, e.message))?;
         Ok(Self::Cells(cells))
@@ -141,16 +142,19 @@ fn object(call: &Call<'_>, leaves_null_out: bool) -> Result<ArrayRef> {
     for row in 0..call.rows {
         text.clear();
         text.push('{');
+
         for (at, value) in values.iter().enumerate() {
             let Some(key) = call.text(at * 2)?.get(row) else {
                 return Err(error(Code::RowExpression, "json_object: a key cannot be NULL"));
             };
+
             let start = text.len();
             if start > 1 {
                 text.push(',');
             }
             write_json_string(key, &mut text);
             text.push(':');
+
             if !value.write(row, TimestampStandard::Sql, &mut text) {
                 if leaves_null_out {
                     text.truncate(start);
@@ -159,9 +163,11 @@ fn object(call: &Call<'_>, leaves_null_out: bool) -> Result<ArrayRef> {
                 }
             }
         }
+
         text.push('}');
         out.try_append_value(&text)?;
     }
+
     Ok(Arc::new(out.finish()))
 }
 
@@ -172,11 +178,13 @@ fn array(call: &Call<'_>, leaves_null_out: bool) -> Result<ArrayRef> {
     for row in 0..call.rows {
         text.clear();
         text.push('[');
+
         for value in &values {
             let start = text.len();
             if start > 1 {
                 text.push(',');
             }
+
             if !value.write(row, TimestampStandard::Sql, &mut text) {
                 if leaves_null_out {
                     text.truncate(start);
@@ -185,8 +193,10 @@ fn array(call: &Call<'_>, leaves_null_out: bool) -> Result<ArrayRef> {
                 }
             }
         }
+
         text.push(']');
         out.try_append_value(&text)?;
     }
+
     Ok(Arc::new(out.finish()))
 }

@@ -51,10 +51,12 @@ impl Path {
         let (head, tail) = self.steps.split_at(single);
         let start = head.iter().try_fold(root, |value, step| step.one(value));
         let Some(first) = tail.first() else { return Ok(start.map(Cow::Borrowed)) };
+
         let start = start.filter(|value| value.is_array() || matches!(first, Step::Children | Step::Descendants));
         if start.is_none() && !self.is_lax {
             return Ok(None);
         }
+
         let mut matches = Vec::from_iter(start);
         for step in tail {
             for value in std::mem::take(&mut matches) {
@@ -62,6 +64,7 @@ impl Path {
                 call.check_size(matches.len() * ELEMENT_BYTES)?;
             }
         }
+
         // Matches may repeat or contain each other.
         let mut bytes = 0;
         for value in &matches {
@@ -81,6 +84,7 @@ fn steps(text: &str) -> Option<Vec<Step>> {
             steps.push(Step::Descendants);
             rest = &rest[1..];
         }
+
         if let Some(more) = rest.strip_prefix('[').or_else(|| rest.strip_prefix(".[")) {
             let (inner, after) = more.split_once(']')?;
             steps.push(in_brackets(inner)?);
@@ -96,6 +100,7 @@ fn steps(text: &str) -> Option<Vec<Step>> {
             rest = after;
         }
     }
+
     Some(steps)
 }
 
@@ -103,6 +108,7 @@ fn in_brackets(text: &str) -> Option<Step> {
     if let Some(name) = ['\'', '"'].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote)) {
         return Some(Step::Field(name.to_owned()));
     }
+
     let number = |text: &str| text.trim().parse().ok();
     let bound = |text: &str, default| if text.trim().is_empty() { Some(default) } else { number(text) };
     Some(match text.split_once(':') {

@@ -126,20 +126,24 @@ pub(super) fn follow(
 ) -> Result<()> {
     let json = call.text(0)?;
     let path_text = call.text(1)?;
+
     let mut current: Option<(&str, Path)> = None;
     for row in 0..call.rows {
         let (Some(json), Some(text)) = (json.get(row), path_text.get(row)) else {
             each(row, None)?;
             continue;
         };
+
         if current.as_ref().is_none_or(|(known, _)| *known != text) {
             current = Some((text, Path::parse(text)?));
         }
+
         let value = Value::parse(json, numbers).ok();
         let Some((_, path)) = &current else { continue };
         let found = value.as_ref().map_or(Ok(None), |value| path.follow(call, value))?;
         each(row, Some((path, found.as_deref())))?;
     }
+
     Ok(())
 }
 
@@ -154,6 +158,7 @@ fn json_value(call: &Call<'_>, numbers: Numbers) -> Result<ArrayRef> {
         }
         Ok(())
     })?;
+
     Ok(Arc::new(out.finish()))
 }
 
@@ -166,6 +171,7 @@ fn json_query(call: &Call<'_>, numbers: Numbers) -> Result<ArrayRef> {
         }
         Ok(())
     })?;
+
     Ok(Arc::new(out.finish()))
 }
 
@@ -193,7 +199,9 @@ fn parse_json(call: &Call<'_>, numbers: Numbers, lenient: bool) -> Result<ArrayR
             }
             _ => out.append_null(),
         }
+
         Ok(())
     })?;
+
     Ok(Arc::new(out.finish()))
 }

@@ -133,6 +133,7 @@ fn quote(call: &Call<'_>) -> Result<ArrayRef> {
                 _ => _ = append(out, format_args!("\\u{unit:04x}")),
             }
         }
+
         out.push('"');
         Ok(true)
     })

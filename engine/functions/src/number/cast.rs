@@ -144,6 +144,7 @@ impl Values<'_> {
                 Err(because) => return Err(refusal(because, &show(value), &self.cast.to)),
             }
         }
+
         Ok(Arc::new(out.finish()))
     }
 
@@ -151,6 +152,7 @@ impl Values<'_> {
         let precision = column.precision();
         let scale = column.scale();
         let show = |value| Decimal128Type::format_decimal(value, precision, scale);
+
         // Literals with a negative scale have already been rescaled.
         let scale = u32::from(scale.unsigned_abs());
         match self.cast.to {

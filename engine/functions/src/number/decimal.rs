@@ -75,6 +75,7 @@ pub fn quotient(dividend: i128, divisor: i128, digits: u32) -> Result<i128, NoDe
     if let Some(dividend) = power(digits).and_then(|factor| dividend.checked_mul(factor)) {
         return Ok(rounded(dividend, divisor));
     }
+
     // A value that overflows 256 bits is more than 10³⁸ times any divisor.
     let factor = i256::from_i128(10).checked_pow(digits).ok_or(NoDecimal::TooLong)?;
     let dividend = i256::from_i128(dividend).checked_mul(factor).ok_or(NoDecimal::TooLong)?;
@@ -120,11 +121,13 @@ pub fn to_double(value: i128, scale: u32, buffer: &mut String) -> f64 {
     if scale == 0 {
         return value as f64;
     }
+
     match DOUBLE_POWERS.get(scale as usize) {
         // Both are exact, so the quotient is rounded once.
         Some(power) if value.unsigned_abs() <= EXACT_IN_DOUBLE => return value as f64 / power,
         _ => {}
     }
+
     written(value, scale, buffer).parse().unwrap_or(f64::NAN)
 }
 
@@ -150,6 +153,7 @@ pub fn from_double(value: f64, digits: u32, scale: u32, buffer: &mut String) -> 
     if !value.is_finite() {
         return Err(NoDecimal::TooLong);
     }
+
     // Fast path: arithmetic suffices when the remaining digits can't affect the rounding.
     if let (Some(power), Some(end)) = (DOUBLE_POWERS.get(scale as usize), DOUBLE_POWERS.get(digits as usize - 1)) {
         let shifted = value * power;
@@ -158,6 +162,7 @@ pub fn from_double(value: f64, digits: u32, scale: u32, buffer: &mut String) -> 
             return Ok(shifted.round() as i128);
         }
     }
+
     buffer.clear();
     let _infallible = write!(buffer, "{value:.*e}", digits as usize - 1);
     from_text(buffer, scale)
@@ -186,6 +191,7 @@ impl<'t> Written<'t> {
             b'+' => (false, &text[1..]),
             _ => (false, text),
         };
+
         let (digits, exponent) = match rest.find(['e', 'E']) {
             Some(at) => (&rest[..at], Self::exponent(&rest[at + 1..])?),
             None => (rest, 0),
@@ -215,6 +221,7 @@ pub fn from_text(text: &str, scale: u32) -> Result<i128, NoDecimal> {
     let number = Written::read(text).ok_or(NoDecimal::Unreadable)?;
     // The number of digits before the rounding position.
     let kept = number.before.len() as i64 + number.exponent + i64::from(scale);
+
     let mut value = 0i128;
     let mut taken = 0i64;
     let mut is_up = false;
@@ -226,6 +233,7 @@ pub fn from_text(text: &str, scale: u32) -> Result<i128, NoDecimal> {
         value = value.checked_mul(10).and_then(|v| v.checked_add(i128::from(digit))).ok_or(NoDecimal::TooLong)?;
         taken += 1;
     }
+
     if value != 0 && taken < kept {
         let zeros = u32::try_from(kept - taken).map_err(|_| NoDecimal::TooLong)?;
         value = power(zeros).and_then(|factor| value.checked_mul(factor)).ok_or(NoDecimal::TooLong)?;
@@ -238,12 +246,14 @@ pub fn from_text(text: &str, scale: u32) -> Result<i128, NoDecimal> {
 pub fn exact(text: &str) -> Option<(i128, u8, i8)> {
     let number = Written::read(text)?;
     let mut scale = (number.behind.len() as i64 - number.exponent).max(0);
+
     // Trailing zeros may be dropped if they don't fit.
     let mut zeros = number.digits().collect::<Vec<_>>().iter().rev().take_while(|digit| **digit == 0).count() as i64;
     while scale > i64::from(DIGITS_MAX) && zeros > 0 {
         scale -= 1;
         zeros -= 1;
     }
+
     let scale = u32::try_from(scale).ok().filter(|scale| *scale <= u32::from(DIGITS_MAX))?;
     let value = from_text(text, scale).ok().filter(|value| fits(*value, DIGITS_MAX))?;
     let digits = value.unsigned_abs().checked_ilog10().map_or(1, |log| log + 1);
@@ -291,6 +301,7 @@ mod tests {
         assert_eq!(quotient(1, -8, 2), Ok(-13));
         assert_eq!(quotient(0, 5, 70), Ok(0));
         assert_eq!(quotient(7, 0, 2), Err(NoDecimal::DividedByZero));
+
         let most = 10i128.pow(38) - 1;
         assert_eq!(quotient(most, most, 38), Ok(10i128.pow(38)), "by 256 bits");
         assert_eq!(quotient(most, 1, 38), Err(NoDecimal::TooLong));
@@ -325,6 +336,7 @@ mod tests {
         ] {
             assert_eq!(from_text(text, scale), Ok(value), "{text}");
         }
+
         for text in ["", " ", ".", "e5", "1e", "1e+", "1 2", "0x10", "1.2.3", "--1", "nan", "½"] {
             assert_eq!(from_text(text, 2), Err(NoDecimal::Unreadable), "{text}");
         }

@@ -141,20 +141,24 @@ impl DecimalCall {
         let is_constant = matches!((&left, &right), (Operand::Constant(_), Operand::Constant(_)));
         let rows = if is_constant { 1 } else { args.number_rows };
         let precision = self.precision();
+
         let mut out = Decimal128Builder::with_capacity(rows).with_data_type(self.result.clone());
         for row in 0..rows {
             let (Some(a), Some(b)) = (left.get(row), right.get(row)) else {
                 out.append_null();
                 continue;
             };
+
             let value = match self.math {
                 // The result's scale is at least the dividend's scale minus the divisor's.
                 DecimalMath::Quotient => decimal::quotient(a, b, (scales.2 + scales.1).saturating_sub(scales.0)),
                 _ => decimal::product(a, b, (scales.0 + scales.1).saturating_sub(scales.2)),
             };
+
             let value = value.and_then(|value| if decimal::fits(value, precision) { Ok(value) } else { Err(NoDecimal::TooLong) });
             out.append_value(value.map_err(refusal)?);
         }
+
         let values = out.finish();
         Ok(if is_constant {
             ColumnarValue::Scalar(ScalarValue::try_from_array(&values, 0)?)
@@ -175,6 +179,7 @@ impl DecimalCall {
             })?;
             Ok(Arc::new(computed.with_data_type(self.result.clone())))
         };
+
         match self.math {
             DecimalMath::Ceil => by(&|value| decimal::ceil(value, scale)),
             DecimalMath::Floor => by(&|value| decimal::floor(value, scale)),

@@ -55,6 +55,7 @@ impl Digits {
             }
             _ => return None,
         }
+
         Some(())
     }
 
@@ -68,6 +69,7 @@ impl Digits {
         if !goes_up {
             return;
         }
+
         while self.digits.pop_if(|digit| *digit == b'9').is_some() {}
         if let Some(last) = self.digits.last_mut() {
             *last += 1;

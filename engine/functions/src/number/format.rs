@@ -42,6 +42,7 @@ pub(crate) fn to_char(call: &Call<'_>) -> Result<Option<ArrayRef>> {
         }
         _ => return Ok(None),
     };
+
     let patterns = call.text(1)?;
     let mut out = StringViewBuilder::with_capacity(call.rows);
     let mut read: Option<(&str, NumberPattern)> = None;
@@ -51,15 +52,18 @@ pub(crate) fn to_char(call: &Call<'_>) -> Result<Option<ArrayRef>> {
             out.append_null();
             continue;
         };
+
         if read.as_ref().is_none_or(|(known, _)| *known != pattern) {
             read = Some((pattern, NumberPattern::parse(pattern)?));
         }
+
         if let Some((_, pattern)) = &read {
             text.clear();
             pattern.write(unscaled(row, pattern.fraction_digits()), &mut text);
             out.try_append_value(&text)?;
         }
     }
+
     Ok(Some(Arc::new(out.finish())))
 }
 
@@ -115,6 +119,7 @@ impl NumberPattern {
                 "a number pattern consists of 9 0 . D , G S MI PR $ FM, for example '9,990.00'",
             )
         };
+
         let mut read = Self { parts: Vec::new(), fill: false, whole_digits: 0, fraction_digits: 0 };
         let mut has_point = false;
         let mut rest = pattern;
@@ -148,14 +153,17 @@ impl NumberPattern {
                 (_, ' ' | '$' | '%' | '-' | '/' | ':' | '(' | ')') => read.parts.push(Part::Literal(ch)),
                 _ => return Err(refuse(&format!("unknown character '{ch}'"))),
             }
+
             rest = &rest[taken..];
         }
+
         if read.whole_digits + read.fraction_digits == 0 {
             return Err(refuse("no digits"));
         }
         if read.whole_digits + read.fraction_digits > Self::DIGITS_MAX {
             return Err(refuse("more than 38 digits"));
         }
+
         Ok(read)
     }
 
@@ -171,18 +179,22 @@ impl NumberPattern {
         if digits.len() <= self.fraction_digits {
             digits.insert_str(0, &"0".repeat(self.fraction_digits + 1 - digits.len()));
         }
+
         let (whole, fraction) = digits.split_at(digits.len() - self.fraction_digits);
         let whole = whole.trim_start_matches('0');
         let overflows = whole.len() > self.whole_digits;
+
         // Digits left of `from` are blank: the number has no digit there, and no 0 in the pattern forces one.
         let leading = self.whole_digits.saturating_sub(whole.len());
         let is_digit = |part: &&Part| matches!(part, Part::Digit { .. });
         let first_zero =
             self.parts.iter().filter(is_digit).take(self.whole_digits).position(|p| *p == Part::Digit { zero: true });
+
         let mut from = first_zero.map_or(leading, |zero| zero.min(leading));
         if from == self.whole_digits && self.whole_digits > 0 && self.fraction_digits == 0 {
             from -= 1;
         }
+
         // With FM, a 9 after the point shows no trailing zero.
         let behind: Vec<&Part> = self.parts.iter().filter(is_digit).skip(self.whole_digits).collect();
         let forced = behind.iter().rposition(|part| **part == Part::Digit { zero: true });
@@ -191,14 +203,17 @@ impl NumberPattern {
         } else {
             self.fraction_digits
         };
+
         let has_own_sign = self.parts.iter().any(|part| matches!(part, Part::Sign | Part::Minus | Part::Brackets));
         let mut sign_is_due = !has_own_sign;
         let start = out.len();
+
         let put_sign = |out: &mut String| match (negative, self.fill) {
             (true, _) => out.push('-'),
             (false, false) => out.push(' '),
             (false, true) => {}
         };
+
         let mut at_whole = 0;
         let mut at_fraction = 0;
         let mut behind_point = false;
@@ -225,6 +240,7 @@ impl NumberPattern {
                     } else if !self.fill {
                         out.push(' ');
                     }
+
                     at_whole += 1;
                 }
                 Part::Group => {

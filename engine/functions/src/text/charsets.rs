@@ -82,6 +82,7 @@ fn encode(call: &Call<'_>) -> Result<ArrayRef> {
 
 fn decode(call: &Call<'_>) -> Result<ArrayRef> {
     const INVALID: char = char::REPLACEMENT_CHARACTER;
+
     call.map_to_text(&mut |row, out| {
         let bytes = row.bytes(0);
         match charset(row.text(1))? {
@@ -98,6 +99,7 @@ fn decode(call: &Call<'_>) -> Result<ArrayRef> {
                 out.extend(char::decode_utf16(units).map(|ch| ch.unwrap_or(INVALID)).chain(rest.iter().map(|_| INVALID)));
             }
         }
+
         Ok(true)
     })
 }

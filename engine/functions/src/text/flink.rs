@@ -101,12 +101,14 @@ fn overlay(call: &Call<'_>) -> Result<ArrayRef> {
         let new = row.text(1);
         let start = row.integer(2);
         let length = row.integer_or(3, new.chars().count() as i64);
+
         let (before, rest) = split_after(text, start.saturating_sub(1));
         if start < 1 || rest.is_empty() {
             out.push_str(text);
         } else {
             out.extend([before, new, if length > 0 { split_after(rest, length).1 } else { "" }]);
         }
+
         Ok(true)
     })
 }

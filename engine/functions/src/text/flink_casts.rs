@@ -40,15 +40,18 @@ pub(crate) const FUNCTIONS: &[Function] = &[
 pub fn padded_time(text: &str) -> Option<String> {
     let bytes = text.as_bytes();
     let is_digit = |at: usize| bytes.get(at).is_some_and(u8::is_ascii_digit);
+
     // A fraction and what follows it stay as they are.
     let end = text.find('.').unwrap_or(text.len());
     let is_short = |at: &usize| is_digit(*at) && !is_digit(at + 1) && (*at == 0 || b"- :T".contains(&bytes[at - 1]));
     let mut places = (0..end).filter(is_short).take(5).peekable();
     places.peek()?;
+
     let mut padded = text.to_owned();
     for (added, at) in places.enumerate() {
         padded.insert(at + added, '0');
     }
+
     Some(padded)
 }
 
@@ -62,6 +65,7 @@ fn pad_times(call: &Call<'_>) -> Result<ArrayRef> {
             None => out.push_null(),
         }
     }
+
     Ok(out.finish())
 }
 
@@ -84,6 +88,7 @@ fn write_value(values: &dyn Array, row: usize, out: &mut String) -> Result<()> {
         out.push(brackets[1]);
         Ok(())
     };
+
     match values.data_type() {
         kind if values.is_null(row) || kind.is_null() => out.push_str("NULL"),
         DataType::List(_) => {
@@ -104,5 +109,6 @@ fn write_value(values: &dyn Array, row: usize, out: &mut String) -> Result<()> {
         DataType::Boolean => out.push_str(if values.as_boolean().value(row) { "TRUE" } else { "FALSE" }),
         _ => ArrayFormatter::try_new(values, &FormatOptions::default())?.value(row).write(out)?,
     }
+
     Ok(())
 }

@@ -83,11 +83,13 @@ fn keyed_hash(call: &Call<'_>) -> Result<ArrayRef> {
             ("sha384", hmac::HMAC_SHA384),
             ("sha512", hmac::HMAC_SHA512),
         ];
+
         // The message doesn't repeat the argument, which may be a key in the wrong place.
         let Some((_, algorithm)) = algorithms.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(row.text(2))) else {
             let hint = "use 'sha1', 'sha256', 'sha384' or 'sha512'";
             return Err(error_with_hint(Code::InvalidArgument, "hmac: unsupported algorithm".to_owned(), hint));
         };
+
         out.extend_from_slice(hmac::sign(&hmac::Key::new(algorithm, row.bytes(1)), row.bytes(0)).as_ref());
         Ok(true)
     })
@@ -118,6 +120,7 @@ fn sha2(call: &Call<'_>) -> Result<ArrayRef> {
                 return Err(error_with_hint(Code::InvalidArgument, message, "use 224, 256, 384 or 512"));
             }
         }
+
         Ok(true)
     })
 }

@@ -74,6 +74,7 @@ fn translate(mut rest: &str, out: &mut String) {
             rest = chars.as_str();
         }
     }
+
     out.push_str(rest);
 }
 
@@ -118,6 +119,7 @@ fn extract_all(call: &Call<'_>) -> Result<ArrayRef> {
         let Some(group) = usize::try_from(row.integer_or(2, 1)).ok().filter(|group| *group < matcher.groups()) else {
             return Ok(false);
         };
+
         let text = row.text(0);
         let mut from = 0;
         while matcher.next(text, &mut from)?.is_some() {
@@ -143,6 +145,7 @@ fn str_to_map(call: &Call<'_>) -> Result<ArrayRef> {
     let mut values = StringViewBuilder::new();
     let mut rows = Gathered::default();
     let mut entries = Vec::new();
+
     let mut count = 0;
     call.each_row(&mut |row| {
         if let Some(row) = row {
@@ -156,9 +159,11 @@ fn str_to_map(call: &Call<'_>) -> Result<ArrayRef> {
                 call.check_size(entries.len() * ELEMENT_BYTES)?;
                 start = found.end;
             }
+
             entries.push(&text[start..]);
             while entries.pop_if(|entry| entry.is_empty()).is_some() {}
             call.count_result(text.len() + entries.len() * ELEMENT_BYTES)?;
+
             for entry in entries.drain(..) {
                 let found = separator(inner, entry, &mut 0)?;
                 keys.append_value(found.as_ref().map_or(entry, |found| &entry[..found.start]));
@@ -167,8 +172,10 @@ fn str_to_map(call: &Call<'_>) -> Result<ArrayRef> {
                 count += 1;
             }
         }
+
         rows.end_row(row.is_some());
         Ok(())
     })?;
+
     maps(call, &rows, &keys.finish(), &values.finish())
 }

@@ -78,6 +78,7 @@ impl Words {
                 return Some(Self::Tail { word: memmem::Finder::new(short).into_owned(), before: *before });
             }
         }
+
         Prefilter::from_hir_prefix(MatchKind::LeftmostFirst, hir).map(Self::Any)
     }
 
@@ -115,6 +116,7 @@ impl Direct {
                 Err(_) => return None,
             }
         }
+
         None
     }
 }
@@ -132,6 +134,7 @@ fn compiled(text: &str) -> Result<Rc<Pattern>> {
             cache.swap(index, last);
             return Ok(cache[last].clone());
         }
+
         let general = engine(text)?;
         let size = PatternSyntax::Regex.size(text);
         let compiled = Rc::new(Pattern { general, size, direct: Direct::new(text), text: text.to_owned() });
@@ -167,6 +170,7 @@ fn engine(pattern: &str) -> Result<Engine> {
         }
         Err(error) => error.syntax_error().map_or_else(|| error.to_string(), ToString::to_string),
     };
+
     let reason = reason.lines().last().unwrap_or_default().trim_start_matches("error: ");
     Err(error_with_hint(
         Code::InvalidArgument,
@@ -190,6 +194,7 @@ impl Matcher {
             Engine::Linear(regex) => regex.captures_len(),
             Engine::Backtracking(regex) => regex.captures_len(),
         };
+
         Ok(Self {
             cache: pattern.direct.as_ref().map(|direct| direct.dfa.create_cache()),
             slots: vec![None; 2 * groups],
@@ -252,8 +257,10 @@ impl Matcher {
         self.admit(text.len().saturating_sub(*from))?;
         let is_found = *from <= text.len() && self.search(text, *from)?;
         let Some(found) = self.group(0).filter(|_| is_found) else { return Ok(None) };
+
         // `\K` in a look-behind can move the start into the previous match.
         let found = found.start.max(*from)..found.end.max(*from);
+
         // After an empty match, advance a whole character: a match can't start inside one.
         *from = found.end + if found.is_empty() { text[found.end..].chars().next().map_or(1, char::len_utf8) } else { 0 };
         Ok(Some(found))
@@ -266,6 +273,7 @@ impl Matcher {
             }
             Engine::Backtracking(regex) => regex,
         };
+
         let found = regex.captures_from_pos(text, from).map_err(|_| {
             error_with_hint(
                 Code::RowExpression,
@@ -273,10 +281,12 @@ impl Matcher {
                 "remove nested repetitions; an expression without look-around or backreferences has no limit",
             )
         })?;
+
         let Some(found) = found else { return Ok(false) };
         for (group, slots) in self.slots.as_chunks_mut::<2>().0.iter_mut().enumerate() {
             *slots = found.get(group).map_or([None; 2], |part| [part.start().min(part.end()), part.end()].map(NonMaxUsize::new));
         }
+
         Ok(true)
     }
 }
@@ -308,6 +318,7 @@ mod tests {
         ] {
             let compiled = compiled(pattern).expect("a pattern");
             direct += usize::from(compiled.direct.is_some());
+
             let mut matcher = Matcher::new(pattern).expect("a pattern");
             let reference = regex::Regex::new(pattern).expect("a pattern");
             for n in 0..4000 {
@@ -317,6 +328,7 @@ mod tests {
                     word = word.rotate_left(5).wrapping_mul(0x9e37_79b9_7f4a_7c15);
                     text.push_str(["a", "b", "c", "d", "&", "é", "A", "channel_id=", " "][(word >> 40) as usize % 9]);
                 }
+
                 let captures = reference.captures(&text);
                 for group in 0..matcher.groups() {
                     let expected = captures.as_ref().and_then(|found| found.get(group)).map(|found| found.range());
@@ -324,6 +336,7 @@ mod tests {
                 }
             }
         }
+
         assert!(direct >= 4, "the quick way is taken by {direct} of the patterns");
     }
 }

@@ -90,10 +90,12 @@ fn parse(mut rest: &str) -> Option<Format<'_>> {
             Some(position) => Some(number(position)?.checked_sub(1)?),
             None => next.next(),
         };
+
         previous = index.or(previous);
         fields.push((before, Field { index, flags, width, precision, conversion }));
         rest = &tail[1..];
     }
+
     Some((fields, rest))
 }
 
@@ -107,8 +109,10 @@ fn format_string(call: &Call<'_>) -> Result<ArrayRef> {
         };
         Ok(Column { values: cast(&call.column(at)?, &stored)?, kind })
     };
+
     let mut printer = Printer { columns: (1..call.arity()).map(column).collect::<Result<_>>()?, ..Printer::default() };
     let formats = call.text(0)?;
+
     let mut current = (None, None);
     let mut out = StringViewBuilder::with_capacity(call.rows);
     let mut line = String::new();
@@ -122,6 +126,7 @@ fn format_string(call: &Call<'_>) -> Result<ArrayRef> {
         call.count_result(line.len())?;
         out.append_option(is_valid.then_some(line.as_str()));
     }
+
     Ok(Arc::new(out.finish()))
 }
 
@@ -153,6 +158,7 @@ impl Printer {
             let Some(kind) = self.convert(field, row) else { return Ok(false) };
             pad(field, &kind, &mut self.body, out);
         }
+
         out.push_str(end);
         Ok(true)
     }
@@ -164,6 +170,7 @@ impl Printer {
             body.push(if field.conversion == 'n' { '\n' } else { '%' });
             return Some(Body::Text);
         };
+
         let Column { kind, values } = columns.get(index).filter(|_| "sSbBcCdoxXeEfgG".contains(field.conversion))?;
         match field.conversion.to_ascii_lowercase() {
             'b' if *kind != DataType::Boolean || values.is_null(row) => {
@@ -185,6 +192,7 @@ impl Printer {
             }
             _ => return None,
         }
+
         Some(Body::Text)
     }
 }
@@ -217,6 +225,7 @@ fn pad(field: &Field<'_>, kind: &Body, body: &mut String, out: &mut String) {
         }
         _ => {}
     }
+
     let (prefix, suffix) = match kind {
         Body::Number { is_negative: true } if has('(') => ("(", ")"),
         Body::Number { is_negative: true } => ("-", ""),
@@ -225,10 +234,12 @@ fn pad(field: &Field<'_>, kind: &Body, body: &mut String, out: &mut String) {
         Body::Prefixed(prefix) => (*prefix, ""),
         _ => ("", ""),
     };
+
     let missing = field.width.saturating_sub(prefix.len() + body.chars().count() + suffix.len());
     let fill = |applies: bool, with| std::iter::repeat_n(with, if applies { missing } else { 0 });
     let has_zeros = has('0') && !has('-') && !matches!(kind, Body::Text);
     out.extend(fill(!has('-') && !has_zeros, ' ').chain(prefix.chars()).chain(fill(has_zeros, '0')));
+
     if field.conversion.is_ascii_uppercase() {
         out.extend(body.chars().flat_map(char::to_uppercase));
     } else {

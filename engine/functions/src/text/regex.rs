@@ -121,15 +121,18 @@ fn pieces(new: &str) -> Vec<Piece> {
                 continue;
             }
         };
+
         chars.next();
         if !text.is_empty() {
             out.push(Piece::Text(std::mem::take(&mut text)));
         }
         out.push(Piece::Group(group));
     }
+
     if !text.is_empty() {
         out.push(Piece::Text(text));
     }
+
     out
 }
 
@@ -138,6 +141,7 @@ fn with_flags(pattern: &str, flags: &str, inline: &mut String) -> Result<bool> {
     let mut all = false;
     let mut dot_is_all = true;
     inline.replace_range(.., "(?");
+
     for flag in flags.chars() {
         match flag {
             'g' => all = true,
@@ -156,6 +160,7 @@ fn with_flags(pattern: &str, flags: &str, inline: &mut String) -> Result<bool> {
             }
         }
     }
+
     if dot_is_all {
         inline.push('s');
     }
@@ -169,6 +174,7 @@ fn regexp_replace(call: &Call<'_>) -> Result<ArrayRef> {
     let new = call.text(2)?;
     let flags = if call.arity() == 4 { call.text(3)? } else { Text::Constant(Some("")) };
     let mut out = Substrings::new(text, call.rows);
+
     // The previous row's pattern and replacement, cached for the next row.
     let mut current: Option<([&str; 3], Matcher, Vec<Piece>, bool)> = None;
     let mut buffer = String::new();
@@ -178,12 +184,15 @@ fn regexp_replace(call: &Call<'_>) -> Result<ArrayRef> {
             out.push_null();
             continue;
         };
+
         if current.as_ref().is_none_or(|(known, ..)| *known != [pattern, new, flags]) {
             let all = with_flags(pattern, flags, &mut buffer)?;
             current = Some(([pattern, new, flags], Matcher::new(&buffer)?, pieces(new), all));
         }
+
         let Some((_, matcher, pieces, all)) = &mut current else { continue };
         buffer.clear();
+
         let mut copied = 0;
         let mut from = 0;
         let mut found = false;
@@ -200,11 +209,13 @@ fn regexp_replace(call: &Call<'_>) -> Result<ArrayRef> {
                     call.check_size(buffer.len())?;
                 }
             }
+
             copied = matched.end;
             if !*all {
                 break;
             }
         }
+
         if found {
             buffer.push_str(&text[copied..]);
             call.count_result(buffer.len().saturating_sub(text.len() + new.len()))?;
@@ -213,6 +224,7 @@ fn regexp_replace(call: &Call<'_>) -> Result<ArrayRef> {
             out.push(row, 0..text.len());
         }
     }
+
     Ok(out.finish())
 }
 
@@ -228,6 +240,7 @@ fn similar_pattern(pattern: &str, escape: Option<char>) -> String {
             }
             continue;
         }
+
         match ch {
             '\\' => out.push_str("\\\\"),
             _ if is_in_set => {
@@ -246,6 +259,7 @@ fn similar_pattern(pattern: &str, escape: Option<char>) -> String {
             }
         }
     }
+
     out + ")$"
 }
 
@@ -253,6 +267,7 @@ fn similar_to(call: &Call<'_>) -> Result<ArrayRef> {
     let text = call.text(0)?;
     let pattern = call.text(1)?;
     let escape = if call.arity() == 3 { call.text(2)? } else { Text::Constant(Some("\\")) };
+
     let mut out = BooleanBuilder::with_capacity(call.rows);
     let mut current: Option<([&str; 2], Matcher)> = None;
     for row in 0..call.rows {
@@ -265,6 +280,7 @@ fn similar_to(call: &Call<'_>) -> Result<ArrayRef> {
         }
         out.append_option(current.as_mut().map(|(_, matcher)| matcher.is_match(text)).transpose()?);
     }
+
     Ok(Arc::new(out.finish()))
 }
 
@@ -336,6 +352,7 @@ fn match_position(call: &Call<'_>) -> Result<ArrayRef> {
         if call.arity() == 2 {
             return Ok(Some(position(matcher.find(text, 0)?)));
         }
+
         let mut from = start_of(row)?;
         let group = counted(row, 5, "group", 0)?;
         for _ in 0..counted(row, 3, "occurrence", 1)? {
@@ -343,6 +360,7 @@ fn match_position(call: &Call<'_>) -> Result<ArrayRef> {
                 return Ok(Some(0));
             }
         }
+
         Ok(Some(position(matcher.group(group.min(matcher.groups())))))
     })
 }
@@ -351,6 +369,7 @@ fn regexp_extract(call: &Call<'_>) -> Result<ArrayRef> {
     let text = call.text(0)?;
     let pattern = call.text(1)?;
     let group = if call.arity() == 3 { call.integer(2)? } else { Integer::Constant(Some(0)) };
+
     let mut out = Substrings::new(text, call.rows);
     let mut current: Option<(&str, Matcher)> = None;
     for row in 0..call.rows {
@@ -358,10 +377,12 @@ fn regexp_extract(call: &Call<'_>) -> Result<ArrayRef> {
             out.push_null();
             continue;
         };
+
         let is_current = current.as_ref().is_some_and(|(known, ..)| std::ptr::eq(*known, pattern) || *known == pattern);
         if !is_current {
             current = Some((pattern, Matcher::new(pattern)?));
         }
+
         let Some((_, matcher)) = &mut current else { continue };
         let found = match usize::try_from(group) {
             Ok(group) if group < matcher.groups() => matcher.find(text, group)?,
@@ -375,10 +396,12 @@ fn regexp_extract(call: &Call<'_>) -> Result<ArrayRef> {
                 ));
             }
         };
+
         match found {
             Some(range) => out.push(row, range),
             None => out.push_null(),
         }
     }
+
     Ok(out.finish())
 }

@@ -167,6 +167,7 @@ fn like_escape(call: &Call<'_>) -> Result<ArrayRef> {
             }
             out.push(ch);
         }
+
         Ok(true)
     })
 }

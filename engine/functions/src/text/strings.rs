@@ -76,6 +76,7 @@ fn count_char(call: &Call<'_>) -> Result<ArrayRef> {
         let nulls = arrow::array::Array::nulls(column).cloned();
         return Ok(Arc::new(Int64Array::new(counts.into(), nulls)));
     }
+
     let mut out = Int64Builder::with_capacity(call.rows);
     for row in 0..call.rows {
         let (Some(text), Some(wanted)) = (text.get(row), wanted.get(row)) else {
@@ -89,6 +90,7 @@ fn count_char(call: &Call<'_>) -> Result<ArrayRef> {
         };
         out.append_value(count as i64);
     }
+
     Ok(Arc::new(out.finish()))
 }
 
@@ -99,13 +101,16 @@ fn part(text: &str, separator: &str, index: usize) -> Option<(usize, usize)> {
         let start = if index == 0 { 0 } else { ends.nth(index - 1)? + 1 };
         return Some((start, ends.next().unwrap_or(text.len())));
     }
+
     if separator.is_empty() {
         return (index == 0).then_some((0, text.len()));
     }
+
     let mut start = 0;
     for _ in 0..index {
         start += text[start..].find(separator)? + separator.len();
     }
+
     Some((start, text[start..].find(separator).map_or(text.len(), |at| start + at)))
 }
 
@@ -126,6 +131,7 @@ fn split_index(call: &Call<'_>) -> Result<ArrayRef> {
         }
         return Ok(out.finish());
     }
+
     let mut buffer = [0u8; 4];
     for row in 0..call.rows {
         let separator: Option<&str> = match code_point {
@@ -135,17 +141,20 @@ fn split_index(call: &Call<'_>) -> Result<ArrayRef> {
                 None => None,
             },
         };
+
         let found = match (text.get(row), separator, index.get(row)) {
             (Some(text), Some(separator), Some(index)) => {
                 usize::try_from(index).ok().and_then(|index| part(text, separator, index)).map(|(start, end)| start..end)
             }
             _ => None,
         };
+
         match found {
             Some(range) => out.push(row, range),
             None => out.push_null(),
         }
     }
+
     Ok(out.finish())
 }
 
@@ -188,6 +197,7 @@ fn part_between(text: &[u8], separator: u8, index: usize) -> Option<std::ops::Ra
                 separators(&filled, spread)
             }
         };
+
         while found != 0 {
             let at = number * BLOCK_BYTES + found.trailing_zeros() as usize;
             if missing == 0 {
@@ -198,6 +208,7 @@ fn part_between(text: &[u8], separator: u8, index: usize) -> Option<std::ops::Ra
             found &= found - 1;
         }
     }
+
     (missing == 0).then_some(start..text.len())
 }
 
@@ -228,6 +239,7 @@ fn change_case(call: &Call<'_>, case: &Case) -> Result<ArrayRef> {
             out.push_null();
             continue;
         };
+
         // Two loops over all bytes without an early exit, so that they are vectorised.
         let ascii = text.bytes().fold(0, |all, byte| all | byte) < 0x80;
         if !ascii {
@@ -240,6 +252,7 @@ fn change_case(call: &Call<'_>, case: &Case) -> Result<ArrayRef> {
             out.push_new(&buffer);
         }
     }
+
     Ok(out.finish())
 }
 
@@ -259,6 +272,7 @@ mod tests {
                     ['/', 'a', '.', 'é', '\u{af}', '0'][(word >> 40) as usize % 6]
                 })
                 .collect();
+
             for index in 0..12 {
                 let expected = text.split('/').nth(index);
                 let found = part_between(text.as_bytes(), b'/', index).map(|range| &text[range]);

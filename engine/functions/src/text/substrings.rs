@@ -35,6 +35,7 @@ impl<'a> Substrings<'a> {
             Text::Column(column) => column.data_buffers().to_vec(),
             Text::Constant(_) => Vec::new(),
         };
+
         Self {
             source,
             views: Vec::with_capacity(rows),
@@ -112,12 +113,14 @@ impl<'a> Substrings<'a> {
         if !self.fresh.is_empty() {
             self.buffers.push(Buffer::from_vec(self.fresh));
         }
+
         let views = ScalarBuffer::from(self.views);
         let nulls = self.nulls.finish();
         if cfg!(debug_assertions) {
             let checked = StringViewArray::try_new(views, self.buffers, nulls);
             return Arc::new(checked.expect("views lie inside their buffers and cut UTF-8 at its borders"));
         }
+
         // SAFETY: every view was built above, as `make_view` does, from a `&str`, so it is UTF-8 with the right length and
         // prefix. A view of more than 12 bytes points either into `fresh`, where those bytes were just copied (its block is the
         // number of buffers before it, and a full `fresh` is pushed before the next one is begun), or into the source's buffers
@@ -142,6 +145,7 @@ mod tests {
     fn parts_and_new_texts_of_every_length_pass_the_full_check() {
         let texts: Vec<String> = (0..40).map(|len| "aé-0123456789".chars().cycle().take(len).collect()).collect();
         let source = StringViewArray::from_iter_values(&texts);
+
         let mut out = Substrings::new(Text::Column(&source), 0);
         let mut expected = Vec::new();
         for (row, text) in texts.iter().enumerate() {
@@ -152,6 +156,7 @@ mod tests {
                     expected.push(Some(&text[*start..*end]));
                 }
             }
+
             out.push_new(text);
             expected.push(Some(text));
             out.push_again();
@@ -161,6 +166,7 @@ mod tests {
             out.push_again();
             expected.push(None);
         }
+
         let column = out.finish();
         let column = column.as_string_view();
         let nulls = column.nulls().cloned();

@@ -28,6 +28,7 @@ pub(crate) const FUNCTIONS: &[Function] = &[Function {
 fn part<'u>(url: &'u str, name: &str, key: Option<&str>) -> Option<Option<&'u str>> {
     let (protocol, rest) = url.split_once("://").map_or((None, url), |(protocol, rest)| (Some(protocol), rest));
     let Some(protocol) = protocol else { return part("http://", name, None).map(|_| None) };
+
     let (rest, reference) = rest.split_once('#').map_or((rest, None), |(rest, reference)| (rest, Some(reference)));
     let (file_end, query) = rest.split_once('?').map_or((rest, None), |(rest, query)| (rest, Some(query)));
     let (authority, path) = file_end.split_at(file_end.find('/').unwrap_or(file_end.len()));
@@ -37,6 +38,7 @@ fn part<'u>(url: &'u str, name: &str, key: Option<&str>) -> Option<Option<&'u st
     } else {
         host.split(':').next().unwrap_or(host)
     };
+
     Some(match name {
         "PROTOCOL" => Some(protocol),
         "USERINFO" => user,
@@ -57,6 +59,7 @@ fn parse_url(call: &Call<'_>) -> Result<ArrayRef> {
     let url = call.text(0)?;
     let name = call.text(1)?;
     let key = if call.arity() == 3 { Some(call.text(2)?) } else { None };
+
     let mut out = Substrings::new(url, call.rows);
     for row in 0..call.rows {
         let key = key.map(|key: Text<'_>| key.get(row));
@@ -65,6 +68,7 @@ fn parse_url(call: &Call<'_>) -> Result<ArrayRef> {
             out.push_null();
             continue;
         };
+
         let found = part(url, name, key).ok_or_else(|| {
             error_with_hint(
                 Code::InvalidArgument,
@@ -72,6 +76,7 @@ fn parse_url(call: &Call<'_>) -> Result<ArrayRef> {
                 "the parts are PROTOCOL, USERINFO, AUTHORITY, HOST, PATH, FILE, QUERY and REF",
             )
         })?;
+
         match found {
             Some(part) => {
                 let start = part.as_ptr() as usize - url.as_ptr() as usize;
@@ -80,5 +85,6 @@ fn parse_url(call: &Call<'_>) -> Result<ArrayRef> {
             None => out.push_null(),
         }
     }
+
     Ok(out.finish())
 }

@@ -160,17 +160,21 @@ impl Aggregates {
             group_ids: Vec::new(),
             row_ids: Vec::new(),
         };
+
         // The row count is an ordinary state, stored at the start of the slot.
         this.sources.push(Source::default());
         this.states.push(State { kind: StateKind::Count, source: 0, at: 0, locals: StateKind::Count.locals() });
+
         for call in calls {
             let evaluation = this.compile(call, tables)?;
             this.evaluations.push((evaluation, call.output.data_type().clone()));
         }
+
         if tables.has_overflowed() {
             return Err(Diagnostic::new(Code::QueryTooLarge, "the query has too many aggregates that keep their own state")
                 .hint("split the aggregates over several queries"));
         }
+
         if this.has_sets() {
             for state in &mut this.states {
                 state.at += if state.at >= HEADER_BYTES { 8 } else { 0 };
@@ -180,6 +184,7 @@ impl Aggregates {
             }
             this.width += 8;
         }
+
         this.weights = vec![Vec::new(); this.sources.len()];
         Ok(this)
     }
@@ -210,6 +215,7 @@ impl Aggregates {
         if self.distincts.iter().all(|set| set.is_empty(shard)) {
             return;
         }
+
         let mut ids = HashSet::default();
         let width = self.record_width();
         for table in tables {
@@ -221,6 +227,7 @@ impl Aggregates {
                 ids.extend(self.groups.iter().map(|record| u64::from_le_bytes(array(table.value(*record), ID_AT))));
             }
         }
+
         self.groups.clear();
         for set in &self.distincts {
             set.forget_others(shard, &ids);
@@ -304,6 +311,7 @@ impl Aggregates {
     pub(crate) fn index_groups(&mut self, table: &mut PointTable, records: &[RecordRef]) {
         self.group_indexes.clear();
         self.groups.clear();
+
         for record in records {
             let slot = table.value_mut(*record);
             let index = u32::from_le_bytes(array(slot, BATCH_INDEX_AT));
@@ -335,6 +343,7 @@ impl Aggregates {
         if self.has_sets() {
             self.number_groups(shard.point(groups, self.record_width()));
         }
+
         for set in 0..self.distincts.len() {
             let column = columns.array(self.distincts[set].column)?;
             let filters = self.filters_of(set, &mut columns)?;
@@ -342,17 +351,20 @@ impl Aggregates {
             set.encode(&column, &filters, &self.row_ids)?;
             set.apply(shard, &self.group_indexes, self.groups.len(), &batch.weights);
         }
+
         self.sum_up(batch, &mut columns, self.groups.len(), Scope::All)?;
         for set in &mut self.multisets {
             let arrays: Vec<ArrayRef> = set.columns.iter().map(|(c, _)| columns.array(*c)).collect::<Result<_>>()?;
             let weights = weights_of(&self.resolved, &self.weights, &batch.weights, set.source);
             set.apply(shard, &arrays, &self.row_ids, &self.group_indexes, self.groups.len(), weights)?;
         }
+
         for set in &mut self.sketches {
             let weights = weights_of(&self.resolved, &self.weights, &batch.weights, set.source);
             set.apply(shard, &columns.array(set.column)?, &self.group_ids, &self.group_indexes, weights)?;
         }
         self.update_cursors(shard, groups, &batch.weights);
+
         for state in &mut self.states {
             let tally = match state.kind {
                 StateKind::Entries(set) => &self.distincts[set].entry_tally,
@@ -364,6 +376,7 @@ impl Aggregates {
                 locals.clone_from(tally);
             }
         }
+
         self.place_best(shard, groups);
         self.merge_locals(shard, groups);
         Ok(())
@@ -405,6 +418,7 @@ impl Aggregates {
                 rest = state.locals.add_partial(&state.kind, &self.group_indexes, rest);
             }
         }
+
         self.merge_locals(shard, groups);
         Ok(())
     }
@@ -454,6 +468,7 @@ impl Aggregates {
             };
             state.locals.to_partial(&state.kind, count, best, &mut out);
         }
+
         out
     }
 
@@ -478,6 +493,7 @@ impl Aggregates {
             }
             self.group_ids.push(id);
         }
+
         self.row_ids.clear();
         self.row_ids.extend(self.group_indexes.iter().map(|index| self.group_ids[*index as usize]));
     }
@@ -489,27 +505,32 @@ impl Aggregates {
         {
             return Err(Diagnostic::new(Code::Internal, "an aggregate planned for append-only input received a retraction"));
         }
+
         self.resolve(batch, columns, scope)?;
         for order in &mut self.orders {
             let arrays: Vec<ArrayRef> = order.columns.iter().map(|(c, _)| columns.array(*c)).collect::<Result<_>>()?;
             order.codec.encode_unhashed(&arrays, batch.num_rows(), None, &mut order.keys)?;
         }
+
         for state in &mut self.states {
             state.locals.reset(count);
             if !scope.covers(&self.sources[state.source]) {
                 continue;
             }
+
             let weights = weights_of(&self.resolved, &self.weights, &batch.weights, state.source);
             if let StateKind::Best { order, last } = state.kind {
                 state.locals.add_best(&self.group_indexes, weights, &self.orders[order].keys, last);
                 continue;
             }
+
             let view = match state.kind.view() {
                 Some((column, view)) => Some(columns.numbers(column, view)?),
                 None => None,
             };
             state.locals.add(&state.kind, &self.group_indexes, weights, view.as_ref());
         }
+
         Ok(())
     }
 
@@ -535,6 +556,7 @@ impl Aggregates {
         let mut handles: Vec<Handle> = Vec::with_capacity(records.len());
         let table = shard.point(groups, record_width);
         handles.extend(records.iter().map(|r| array::<HANDLE_BYTES>(table.value(*r), at)));
+
         let hashes: Vec<u64> = records.iter().map(|record| table.hash(*record)).collect();
         let table = shard.point(values.table, 0);
         for ((handle, row), hash) in handles.iter_mut().zip(rows).zip(hashes) {
@@ -547,6 +569,7 @@ impl Aggregates {
                 *handle = values.store(table, candidate);
             }
         }
+
         let table = shard.point(groups, record_width);
         for (record, handle) in records.iter().zip(&handles) {
             table.value_mut(*record)[at..at + HANDLE_BYTES].copy_from_slice(handle);
@@ -556,6 +579,7 @@ impl Aggregates {
     fn merge_locals(&mut self, shard: &mut Shard, groups: TableId) {
         let record_width = self.record_width();
         let table = shard.point(groups, record_width);
+
         // Sums that don't fit in their slot.
         let mut far: Vec<(usize, usize)> = Vec::new();
         for (local, record) in self.groups.iter().enumerate() {
@@ -566,6 +590,7 @@ impl Aggregates {
                 }
             }
         }
+
         self.has_far |= !far.is_empty();
         let values = self.values.table;
         for (i, local) in far {
@@ -582,11 +607,13 @@ impl Aggregates {
     fn resolve(&mut self, batch: &DeltaBatch, columns: &mut Columns<'_>, scope: Scope) -> Result<()> {
         let rows = batch.num_rows();
         self.resolved.clear();
+
         for (i, source) in self.sources.iter().enumerate() {
             if !scope.covers(source) {
                 self.resolved.push(Resolved::Ones);
                 continue;
             }
+
             let nulls = match source.present {
                 Some(column) => columns.array(column)?.logical_nulls().filter(|n| n.null_count() > 0),
                 None => None,
@@ -595,6 +622,7 @@ impl Aggregates {
                 self.resolved.push(if matches!(batch.weights, Weights::Ones(_)) { Resolved::Ones } else { Resolved::Batch });
                 continue;
             }
+
             let own = &mut self.weights[i];
             own.clear();
             match (source.distinct, &batch.weights) {
@@ -602,6 +630,7 @@ impl Aggregates {
                 (None, Weights::Ones(_)) => own.resize(rows, 1),
                 (None, Weights::Signed(w)) => own.extend_from_slice(w),
             }
+
             for column in source.filter.iter().chain(&source.truth) {
                 let flags = columns.booleans(*column)?;
                 let both = flags.nulls().map(|n| flags.values() & n.inner());
@@ -610,11 +639,13 @@ impl Aggregates {
                     *weight *= i64::from(bit);
                 }
             }
+
             if let Some(column) = source.frequency {
                 for (weight, frequency) in own.iter_mut().zip(columns.array(column)?.as_primitive::<Int32Type>()) {
                     *weight = weight.wrapping_mul(frequency.unwrap_or(0).max(0).into());
                 }
             }
+
             if let Some(nulls) = nulls {
                 for (weight, valid) in own.iter_mut().zip(nulls.iter()) {
                     *weight *= i64::from(valid);
@@ -622,6 +653,7 @@ impl Aggregates {
             }
             self.resolved.push(Resolved::Own);
         }
+
         Ok(())
     }
 
@@ -634,6 +666,7 @@ impl Aggregates {
             matches!(state.kind, SumFloat(_) | Moments { .. } | Count | NegativeRows(_) | NegativeValues(_))
         };
         let looked_at: Vec<&State> = self.states.iter().filter(is_looked_at).collect();
+
         let mut rounded: Vec<(&State, RecordRef)> = Vec::new();
         for record in records {
             for state in &looked_at {
@@ -651,6 +684,7 @@ impl Aggregates {
                 }
             }
         }
+
         for (state, record) in rounded {
             self.values.group_hash = Some(shard.point(groups, self.width + self.extra).hash(record));
             let mut sum: [u8; EXACT_BYTES] = array(shard.point(groups, self.width + self.extra).value(record), state.at);
@@ -663,6 +697,7 @@ impl Aggregates {
             let slot = shard.point(groups, self.width + self.extra).value_mut(record);
             slot[state.at..state.at + EXACT_BYTES].copy_from_slice(&sum);
         }
+
         let mut made = Vec::new();
         for state in &self.states {
             let at = state.at;
@@ -675,6 +710,7 @@ impl Aggregates {
                         let id = u64::from_le_bytes(array(slot, ID_AT));
                         let old = array::<HANDLE_BYTES>(slot, at);
                         made.clear();
+
                         match part {
                             Part::First | Part::Last => self.multisets[set].end(shard, id, part == Part::Last, &mut made),
                             Part::All => self.multisets[set].all(shard, id, &mut made),
@@ -689,6 +725,7 @@ impl Aggregates {
                                 cursor.write(&mut shard.point(groups, self.width + self.extra).value_mut(*record)[at..]);
                             }
                         }
+
                         let table = shard.point(self.values.table, 0);
                         if Values::bytes(table, &old) != made {
                             self.values.retire(table, &old);
@@ -710,6 +747,7 @@ impl Aggregates {
                 _ => {}
             }
         }
+
         Ok(())
     }
 
@@ -740,6 +778,7 @@ impl Aggregates {
             }
             evaluated.columns.push(column);
         }
+
         Ok(evaluated)
     }
 
@@ -761,9 +800,11 @@ impl Aggregates {
                     self.has_far |= state.kind.exact_of().is_some() && far_handle(&into[state.at..]).is_some();
                     continue;
                 };
+
                 let handles = state.at..state.at + HANDLE_BYTES;
                 let candidate = Values::bytes(values, &from[handles.clone()]);
                 let have = Values::bytes(values, &into[handles.clone()]);
+
                 let better = have.is_empty() || if last { candidate > have } else { candidate < have };
                 if !candidate.is_empty() && better {
                     let candidate = candidate.to_vec();
@@ -787,6 +828,7 @@ impl Aggregates {
             let slot = shard.point(groups, self.width + self.extra).value(*record);
             let has_id = !(self.distincts.is_empty() && self.multisets.is_empty() && self.sketches.is_empty());
             let id = if has_id { u64::from_le_bytes(array(slot, ID_AT)) } else { 0 };
+
             let mut handles = Vec::new();
             let mut entries = Vec::new();
             for state in &self.states {
@@ -795,23 +837,29 @@ impl Aggregates {
                     entries.push((set, i64::from_le_bytes(array(slot, state.at))));
                 }
             }
+
             let values = shard.point(self.values.table, 0);
             for handle in handles {
                 Values::forget(values, &handle);
             }
+
             if id == 0 {
                 continue;
             }
+
             for (set, entries) in entries {
                 self.distincts[set].forget(id, entries);
             }
+
             for set in &self.multisets {
                 set.forget(shard, id);
             }
+
             for set in &self.sketches {
                 set.forget(shard, id);
             }
         }
+
         for set in &mut self.distincts {
             set.sweep(shard);
         }

@@ -156,6 +156,7 @@ impl AggregateFunction {
             Diagnostic::new(Code::TypeMismatch, format!("`{}({})` does not exist", self.name(), types.join(", ")))
                 .hint("cast the arguments to types that the function accepts")
         };
+
         let only = || if let [one] = arguments.as_slice() { Ok(*one) } else { Err(refuse()) };
         match self {
             Self::Count if arguments.len() <= 1 => Ok(DataType::Int64),

@@ -26,6 +26,7 @@ impl<'a> Columns<'a> {
         if let Some(array) = &self.plain[column] {
             return Ok(array.clone());
         }
+
         let array = self.rows.column(column);
         let array = match array.data_type() {
             DataType::Dictionary(_, values) => {

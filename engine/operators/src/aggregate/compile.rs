@@ -34,8 +34,10 @@ impl Aggregates {
         if let Some(state) = self.states.iter().find(|s| s.kind == kind && s.source == source) {
             return state.at;
         }
+
         let at = self.width;
         self.width += kind.width();
+
         let locals = kind.locals();
         self.states.push(State { kind, source, at, locals });
         at
@@ -62,6 +64,7 @@ impl Aggregates {
                 set
             }
         };
+
         let lanes = &mut self.distincts[set].lanes;
         let lane = lanes.iter().position(|f| *f == filter).unwrap_or_else(|| {
             lanes.push(filter);
@@ -75,8 +78,10 @@ impl Aggregates {
         if let Some(set) = self.multisets.iter().position(|m| m.columns == columns && m.source == at) {
             return Ok(set);
         }
+
         let codec = self.codec(&columns)?;
         self.multisets.push(Multiset::new(columns, at, tables.next(), codec));
+
         let set = self.multisets.len() - 1;
         self.state(StateKind::NegativeRows(set), Source::default());
         Ok(set)
@@ -152,6 +157,7 @@ impl Aggregates {
 
     pub(super) fn compile(&mut self, call: &AggregateCall, tables: &mut TableIds) -> Result<Evaluation> {
         use AggregateFunction as F;
+
         let (types, result) = self.checked_types(call)?;
 
         let rows = Source { filter: call.filter, ..Source::default() };
@@ -161,6 +167,7 @@ impl Aggregates {
             }
             return Ok(Evaluation::Count { count: self.state(StateKind::Count, rows) });
         };
+
         let first = types[0].clone();
         let mut present = Source { present: Some(column), ..rows };
         let cares_for_multiplicity =
@@ -169,9 +176,11 @@ impl Aggregates {
             let distinct = Some(self.distinct(column, call.filter, tables)?);
             present = Source { filter: None, distinct, ..present };
         }
+
         if let Some(statistic) = call.statistic() {
             return self.statistic(statistic, call, present, result, tables);
         }
+
         Ok(match call.function {
             F::Count => Evaluation::Count { count: self.state(StateKind::Count, present) },
             F::Sum | F::Avg => self.sum(call.function, column, &first, present, result),
@@ -182,6 +191,7 @@ impl Aggregates {
                     _ if first.is_integer() => Numeric::Whole,
                     _ => Numeric::Float,
                 };
+
                 Evaluation::Variance {
                     moments: self.state(StateKind::Moments { column, of }, present),
                     of,
@@ -238,6 +248,7 @@ impl Aggregates {
     /// The types of a valid call's arguments, and that of its result.
     fn checked_types(&self, call: &AggregateCall) -> Result<(Vec<DataType>, DataType)> {
         use AggregateFunction as F;
+
         let columns = self.input.fields().len();
         let used = call.args.iter().chain(&call.filter).chain(call.order_by.iter().map(|(c, _)| c));
         if let Some(column) = used.copied().find(|c| *c >= columns) {
@@ -246,11 +257,13 @@ impl Aggregates {
                 format!("aggregate column {column} is out of range: the input has {columns} columns"),
             ));
         }
+
         if let Some(filter) = call.filter.filter(|f| *self.input.field(*f).data_type() != DataType::Boolean) {
             let what =
                 format!("the FILTER of `{}` must be BOOLEAN, not {}", call.function.name(), self.input.field(filter).data_type());
             return Err(Diagnostic::new(Code::TypeMismatch, what));
         }
+
         let name = call.function.name();
         let types: Vec<DataType> = call.args.iter().map(|c| plain(self.input.field(*c).data_type()).clone()).collect();
         let result = call.return_type(&types)?;
@@ -262,11 +275,13 @@ impl Aggregates {
         if !fits {
             return Err(Diagnostic::new(Code::Internal, format!("`{name}` returns {result}, not {declared}")));
         }
+
         if !self.append_only && !call.function.retracts() {
             let what = format!("`{name}` does not support input with updates or deletes");
             return Err(Diagnostic::new(Code::NoRetraction, what)
                 .hint("use an exact function such as count(DISTINCT …), or an append-only input"));
         }
+
         Ok((types, result))
     }
 
@@ -314,16 +329,19 @@ impl Aggregates {
         tables: &mut TableIds,
     ) -> Result<Evaluation> {
         use AggregateFunction as F;
+
         let name = call.function.name();
         if call.distinct && call.order_by.iter().any(|(c, _)| *c != column) {
             let what = format!("`{name}(DISTINCT …)` can only be ordered by its own argument");
             return Err(Diagnostic::new(Code::InvalidArgument, what));
         }
+
         let order: Vec<_> = call.order_by.iter().copied().chain([(column, ASCENDING)]).collect();
         let codec = self.codec(&order)?;
         let set = self.multiset(order, source, tables)?;
         let handle = self.state(StateKind::SetValue { set, part: Part::All }, Source::default());
         let once = call.distinct;
+
         Ok(match (call.function, call.output.data_type()) {
             (F::ArrayAgg, DataType::List(item)) => Evaluation::List { handle, codec, item: item.clone(), once },
             (F::ArrayAgg, other) => {

@@ -64,15 +64,18 @@ impl Cursor {
         if value.is_empty() {
             *self = Self { weight: 0, total: table.prefix(&first).map(|(_, entry)| weight_of(entry)).sum() };
         }
+
         if self.total <= 0 {
             return value.clear();
         }
+
         let index = match rank.is_discrete {
             true => discrete_position(rank.fraction, self.total),
             false => continuous_position(rank.fraction, self.total).0,
         };
         value.truncate(neighbours(value)[0].len());
         value.splice(..0, first);
+
         let mut start = value.as_slice();
         if self.weight > index {
             for (key, entry) in table.range(Included(&first[..]), Excluded(start)).rev() {
@@ -83,8 +86,10 @@ impl Cursor {
                 }
             }
         }
+
         let mut rows = table.range(Included(start), Excluded(&end[..]));
         value.clear();
+
         while let Some((key, entry)) = rows.next() {
             let through = self.weight + weight_of(entry);
             if through > index {
@@ -127,13 +132,16 @@ impl Added<'_> {
         let (mut handles, mut cursors): (Vec<Handle>, Vec<Cursor>) =
             states.map(|state| (array::<HANDLE_BYTES>(state, 0), Cursor::read(state))).unzip();
         let stored = shard.point(values.table, 0);
+
         let mut known = Rows::default();
         for handle in &handles {
             known.push(Values::bytes(stored, handle));
         }
+
         if known.byte_len() == 0 {
             return;
         }
+
         if part == Part::Mode {
             let modes = self.modes(shard.ordered(self.set.table), &known, &mut cursors);
             for (group, mode) in modes.into_iter().enumerate().filter(|(group, mode)| *mode != known.row(*group)) {
@@ -149,6 +157,7 @@ impl Added<'_> {
                 cursors[group].total += weight;
             });
         }
+
         let table = shard.point(self.table.0, self.table.1);
         for ((group, handle), cursor) in self.groups.iter().zip(&handles).zip(cursors) {
             let state = &mut table.value_mut(*group)[at..];
@@ -165,6 +174,7 @@ impl Added<'_> {
             if weight == 0 || modes[group].is_empty() {
                 return;
             }
+
             let key = self.set.keys.key(row);
             let value = &key[ID_BYTES..];
             let weight = table.get(key).map_or(0, weight_of);
@@ -176,6 +186,7 @@ impl Added<'_> {
                 is_outdated[group] = true;
             }
         });
+
         modes.into_iter().zip(is_outdated).map(|(mode, is_outdated)| if is_outdated { &[][..] } else { mode }).collect()
     }
 }

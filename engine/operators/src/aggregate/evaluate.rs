@@ -180,6 +180,7 @@ fn lists<'s>(sets: impl Iterator<Item = &'s [u8]>, codec: &RowCodec, item: &Fiel
         lengths.push(rows.len() - before);
         valid.push(rows.len() > before);
     }
+
     let items = last_column(codec, &rows)?;
     let offsets = OffsetBuffer::from_lengths(lengths);
     let lists = ListArray::try_new(item.clone(), offsets, items, Some(NullBuffer::from(valid))).map_err(Diagnostic::internal)?;
@@ -210,8 +211,10 @@ fn joined<'s>(
                 }
             }
         }
+
         joined.push(text);
     }
+
     cast(&StringArray::from(joined), result).map_err(Diagnostic::internal)
 }
 /// The last column of canonical rows.
@@ -229,10 +232,12 @@ fn last_or_null<'r>(codec: &RowCodec, all: impl Iterator<Item = &'r [u8]>, resul
             rows.len() as u32 - 1
         })
     };
+
     let indices: UInt32Array = all.map(index).collect();
     if rows.is_empty() {
         return Ok(new_null_array(result, indices.len()));
     }
+
     take(&last_column(codec, &rows)?, &indices, None).map_err(Diagnostic::internal)
 }
 
@@ -322,6 +327,7 @@ impl Evaluation {
             let valid: NullBuffer = each().map(|s| long(s, count) != 0).collect();
             Some(valid).filter(|n| n.null_count() > 0)
         };
+
         // Computes a number per slot: NULL if it has no rows, a failure if it has rows but yields no number.
         let mut checked = |count: usize, number: &dyn Fn(&[u8], i64) -> Option<i128>| -> Vec<Option<i128>> {
             let mut out = Vec::with_capacity(slots.len() / width);
@@ -335,6 +341,7 @@ impl Evaluation {
             }
             out
         };
+
         let fits_long = |v: &i128| i64::try_from(*v).is_ok();
         Ok(match self {
             Self::Count { count } => Arc::new(Int64Array::from_iter_values(each().map(|s| long(s, *count)))),

@@ -143,6 +143,7 @@ impl GroupAggregate {
         let groups = tables.point("groups", 1, 0);
         let aggregates = Aggregates::new(&plan.calls, &plan.input, plan.append_only, &mut tables.only_aggregates(core))?;
         tables.set_width(groups, aggregates.record_width());
+
         Ok(Self {
             plan: plan.clone(),
             schema: plan.output_schema(),
@@ -171,6 +172,7 @@ impl GroupAggregate {
         let ascending = SortOptions { descending: false, nulls_first: true };
         let keys = &self.schema.fields()[..self.schema.fields().len() - self.aggregates.calls()];
         let Some((set, others)) = keys.split_last().filter(|_| !sets.is_empty()) else { return Ok(self) };
+
         let numbers: ArrayRef = Arc::new(UInt64Array::from(sets.to_vec()));
         let numbers = cast(&numbers, set.data_type()).map_err(Diagnostic::internal)?;
         let columns: Vec<ArrayRef> =
@@ -219,14 +221,17 @@ impl GroupAggregate {
         if !self.touched.load(which.clone(), self.groups, &mut self.aggregates, cx)? {
             return Ok(false);
         }
+
         let mut records = std::mem::take(&mut self.records);
         self.touched.records(which.clone(), cx.shard.point(self.groups, self.aggregates.record_width()), &mut records)?;
         let count = records.len();
         self.aggregates.settle(cx.shard, self.groups, &records).map_err(|e| self.named(e, cx))?;
+
         // All old slots, then all new ones.
         let mut slots = self.touched.before(which.clone(), width).to_vec();
         self.emitted = which.end;
         self.aggregates.gather(cx.shard, self.groups, &records, &mut slots);
+
         let mut gaps = Gaps::default();
         self.aggregates.gather_gaps(cx.shard, self.groups, &records, 0, &mut gaps);
         let evaluated = self.aggregates.evaluate_with(cx.shard, &slots, &gaps.twice(count))?;
@@ -242,6 +247,7 @@ impl GroupAggregate {
                 cx.rows.reject(bad)?;
             }
         }
+
         let same = same_rows(&evaluated, count)?;
         let mut indices = Vec::with_capacity(2 * count);
         let mut weights = Vec::with_capacity(2 * count);
@@ -256,18 +262,22 @@ impl GroupAggregate {
             if had && has && same(i) {
                 continue;
             }
+
             if had {
                 indices.push(i as u32);
                 weights.push(-1);
             }
+
             if has {
                 indices.push((count + i) as u32);
                 weights.push(1);
             }
+
             if !self.global && !is_total && rows_of(count + i) == 0 {
                 self.dead.push(table.key(records[i]), table.hash(records[i]));
             }
         }
+
         if !indices.is_empty() {
             let of_key: UInt32Array = indices.iter().map(|i| i % count as u32).collect();
             let of_result = UInt32Array::from(indices);
@@ -278,11 +288,13 @@ impl GroupAggregate {
             let rows = RecordBatch::try_new_with_options(self.schema.clone(), columns, &options).map_err(Diagnostic::internal)?;
             out.emit(PORT_MAIN, DeltaBatch::new(rows, Weights::from_vec(weights)));
         }
+
         self.records = records;
         // With a device the other groups are listed by key, so these can go while they are in memory.
         if cx.shard.has_device() {
             self.remove_dead(cx.shard);
         }
+
         Ok(true)
     }
 
@@ -294,6 +306,7 @@ impl GroupAggregate {
             table.find(&self.dead.as_batch(), &mut found);
             let records: Vec<RecordRef> = found.into_iter().flatten().collect();
             self.aggregates.forget(shard, self.groups, &records);
+
             let table = shard.point(self.groups, self.aggregates.record_width());
             let dead = self.dead.as_batch();
             for i in 0..dead.len() {
@@ -338,6 +351,7 @@ pub(crate) fn same_rows(evaluated: &Evaluated, count: usize) -> Result<impl Fn(u
             }
         }
     }
+
     Ok(move |i: usize| !different[i] && comparators.iter().all(|compare| compare(i, count + i).is_eq()))
 }
 
@@ -390,6 +404,7 @@ impl Operator for GroupAggregate {
         if rest.num_rows() == 0 {
             return Ok(Progress::Done);
         }
+
         let count = rest.num_rows().min(step_rows_of(cx.shard, &rest.rows, self.aggregates.loaded_bytes()));
         let front = (count < rest.num_rows()).then(|| rest.rows.slice(0, count));
         let rows = front.as_ref().unwrap_or(&rest.rows);
@@ -398,18 +413,22 @@ impl Operator for GroupAggregate {
         } else {
             self.codec.encode_once_if_equal(rows, &mut self.keys)?;
         }
+
         let access = if self.merges { Access::Merge } else { Access::Add(rows) };
         if !self.aggregates.load(cx, self.groups, &self.keys.as_batch(), access)? {
             return Ok(Progress::Waiting);
         }
+
         let batch = if front.is_some() { rest.take_front(count) } else { rest.take() };
         self.touch(cx.shard, count);
+
         if self.merges {
             let partial = &batch.rows.columns()[self.schema.fields().len() - self.aggregates.calls()..];
             self.aggregates.apply_partial(cx.shard, self.groups, partial)?;
         } else {
             self.aggregates.apply(cx.shard, self.groups, &batch)?;
         }
+
         Ok(if front.is_some() { Progress::More } else { Progress::Done })
     }
 
@@ -418,16 +437,19 @@ impl Operator for GroupAggregate {
         if (releases || !self.are_totals_out) && self.emitted == 0 && !self.totals.hashes.is_empty() {
             self.touch_totals(cx.shard);
         }
+
         if self.global && (releases || !self.started) && self.touched.len() == 0 && cx.core == CoreId(0) {
             self.set_global_key();
             self.touch(cx.shard, 1);
         }
+
         if self.emitted < self.touched.len() && !self.emit_slice(mark.last, cx, out)? {
             return Ok(Progress::Waiting);
         }
         if self.emitted < self.touched.len() {
             return Ok(Progress::More);
         }
+
         self.remove_dead(cx.shard);
         let progress = self.aggregates.release_step(cx);
         if progress == Progress::Done {
@@ -436,6 +458,7 @@ impl Operator for GroupAggregate {
             self.started = true;
             self.are_totals_out = true;
         }
+
         Ok(progress)
     }
 

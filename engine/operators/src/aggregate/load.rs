@@ -72,6 +72,7 @@ impl Aggregates {
         }
         let Some(mut loader) = Loader::new(cx).filter(|_| self.needs_forget()) else { return Ok(true) };
         self.load_outside(&mut loader, groups, keys, access)?;
+
         // A merge loads two tables, which could disagree for ever.
         if !matches!(access, Access::Merge) {
             if loader.is_full() && (2..=self.step_rows(loader.cx.shard)).contains(&keys.len()) {
@@ -80,6 +81,7 @@ impl Aggregates {
             }
             self.step_halvings = self.step_halvings.saturating_sub(u32::from(loader.is_ready() && loader.has_much_room()));
         }
+
         Ok(loader.is_ready())
     }
 
@@ -87,6 +89,7 @@ impl Aggregates {
         let table = loader.cx.shard.point(groups, self.record_width());
         let mut found = Vec::new();
         table.find(keys, &mut found);
+
         let mut slots = vec![0; keys.len() * self.width];
         for ((slot, record), hash) in slots.chunks_exact_mut(self.width).zip(found).zip(keys.hashes) {
             if let Some(record) = record {
@@ -96,23 +99,28 @@ impl Aggregates {
                 slot[ID_AT..ID_AT + 8].copy_from_slice(&in_group(*hash, self.next_id).to_le_bytes());
             }
         }
+
         let earlier = if let Access::Evaluate(earlier) = access { earlier } else { &[] };
         let both = slots.chunks_exact(self.width).chain(earlier.chunks_exact(self.width));
         self.values.load(loader, both.flat_map(|slot| self.states.iter().filter_map(|state| state.handle(slot))));
+
         // Cursors are among the values.
         if !loader.is_ready() || !self.has_sets() || matches!(access, Access::Merge) {
             return Ok(());
         }
+
         let mut ids: Vec<u64> = slots.chunks_exact(self.width).map(|slot| u64::from_le_bytes(array(slot, ID_AT))).collect();
         for set in &self.sketches {
             loader.records((set.table, REGISTERS), &id_keys(&ids));
         }
+
         if let Access::Add(rows) = access {
             ids.resize(rows.num_rows(), ids.first().copied().unwrap_or(0));
             self.load_entries(loader, &ids, rows)?;
         } else {
             self.load_multisets(loader, &ids, &slots, matches!(access, Access::Remove));
         }
+
         Ok(())
     }
 
@@ -124,6 +132,7 @@ impl Aggregates {
             set.keys_of(&columns.array(set.column)?, ids, &mut keys)?;
             loader.records(set.table(), &keys);
         }
+
         for set in &self.multisets {
             if loader.cx.shard.has_evicted(set.table) {
                 let arrays: Vec<ArrayRef> =
@@ -134,6 +143,7 @@ impl Aggregates {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -146,6 +156,7 @@ impl Aggregates {
             if !loader.cx.shard.has_evicted(table) {
                 continue;
             }
+
             for (id, slot) in ids.iter().zip(slots.chunks_exact(self.width)) {
                 let first = id.to_be_bytes();
                 let end = (id + 1).to_be_bytes();
@@ -154,6 +165,7 @@ impl Aggregates {
                     loader.range(table, &first, &end, usize::MAX);
                     continue;
                 }
+
                 from.clear();
                 from.extend_from_slice(&first);
                 let mut blocks = 2;
@@ -166,6 +178,7 @@ impl Aggregates {
                     loader.block(table, &first);
                     blocks = 3;
                 }
+
                 loader.range(table, &from, &end, blocks * BLOCK_BYTES);
                 loader.block(table, &end);
             }

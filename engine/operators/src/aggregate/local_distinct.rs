@@ -36,6 +36,7 @@ impl LocalDistinct {
         if !plan.append_only {
             return Err(Diagnostic::new(Code::Internal, "retractions cannot be deduplicated locally"));
         }
+
         Ok(Self {
             key_columns: plan.keys.clone(),
             set,
@@ -56,10 +57,12 @@ impl LocalDistinct {
             self.row_numbers.resize(rows.num_rows(), 1);
             return Ok(());
         }
+
         self.groups.find_of(&mut self.codec, rows, &mut self.keys)?;
         if self.numbers.len() + self.groups.firsts.len() > GROUPS_MAX {
             self.numbers.clear();
         }
+
         let mut of_group = Vec::with_capacity(self.groups.firsts.len());
         for first in &self.groups.firsts {
             let key = self.keys.key(*first as usize);
@@ -74,6 +77,7 @@ impl LocalDistinct {
             };
             of_group.push(number);
         }
+
         self.row_numbers.extend(self.groups.places.iter().map(|place| of_group[*place as usize]));
         Ok(())
     }
@@ -84,15 +88,18 @@ impl Operator for LocalDistinct {
         if batch.num_rows() == 0 {
             return Ok(());
         }
+
         self.number(&batch.rows)?;
         let chosen = self.aggregates.select_unknown(self.set, &batch, &self.row_numbers)?;
         if chosen.is_empty() {
             return Ok(());
         }
+
         if chosen.len() == batch.num_rows() {
             out.emit(PORT_MAIN, batch);
             return Ok(());
         }
+
         let weights = match &batch.weights {
             Weights::Ones(_) => Weights::Ones(chosen.len()),
             Weights::Signed(all) => Weights::Signed(chosen.iter().map(|row| all[*row as usize]).collect()),

@@ -55,6 +55,7 @@ fn emit_partial(
     for key in keys {
         columns.push(take(batch.rows.column(*key), &rows, None).map_err(Diagnostic::internal)?);
     }
+
     for column in aggregates.to_partial(firsts.len()) {
         columns.push(if kept.values().len() == firsts.len() {
             column
@@ -62,6 +63,7 @@ fn emit_partial(
             take(&column, &kept, None).map_err(Diagnostic::internal)?
         });
     }
+
     let options = RecordBatchOptions::new().with_row_count(Some(rows.values().len()));
     let rows = RecordBatch::try_new_with_options(schema.clone(), columns, &options).map_err(Diagnostic::internal)?;
     out.emit(PORT_MAIN, DeltaBatch::append(rows));
@@ -130,6 +132,7 @@ impl LocalAggregate {
     pub fn new(plan: &GroupPlan, node: NodeId, core: CoreId) -> Result<Self> {
         let aggregates = Aggregates::new(&plan.calls, &plan.input, plan.append_only, &mut TableIds::of(node, core))?;
         refuse_unsplittable(plan, &aggregates)?;
+
         Ok(Self {
             schema: plan.partial_schema()?,
             key_columns: plan.keys.clone(),
@@ -148,6 +151,7 @@ impl Operator for LocalAggregate {
         if rows == 0 {
             return Ok(());
         }
+
         if self.key_columns.is_empty() {
             self.groups.one(rows);
         } else if self.reduction.is_on() {
@@ -156,6 +160,7 @@ impl Operator for LocalAggregate {
         } else {
             self.groups.each_row(rows);
         }
+
         self.aggregates.sum_up_local(&batch, &self.groups.places, self.groups.firsts.len(), Scope::Plain)?;
         emit_partial(&self.aggregates, &self.schema, &self.key_columns, &batch, &self.groups.firsts, out)
     }
@@ -189,10 +194,12 @@ impl DistinctCount {
         let mut tables = Tables::of(node);
         let aggregates = Aggregates::new(&plan.calls, &plan.input, plan.append_only, &mut tables.only_aggregates(core))?;
         refuse_unsplittable(plan, &aggregates)?;
+
         let columns = aggregates.distinct_columns();
         let Some(column) = columns.get(set) else {
             return Err(Diagnostic::new(Code::Internal, format!("unknown set of distinct values {set}")));
         };
+
         let value_columns: Vec<usize> = plan.keys.iter().copied().chain([*column]).collect();
         Ok(Self {
             schema: plan.partial_schema()?,
@@ -234,12 +241,14 @@ impl Operator for DistinctCount {
         if rows == 0 {
             return Ok(());
         }
+
         if self.plan.keys.is_empty() {
             self.groups.one(rows);
         } else {
             self.groups.find_of(&mut self.group_codec, &batch.rows, &mut self.keys)?;
         }
         self.value_codec.encode(&batch.rows, &mut self.keys)?;
+
         let count = self.groups.firsts.len();
         self.aggregates.sum_up_distinct(cx.shard, &batch, &mut self.keys, &self.groups.places, count, self.set)?;
         self.below_zero += self.aggregates.values_below_zero(self.set);

@@ -37,9 +37,11 @@ impl RecentValues {
             self.off_for -= 1;
             return false;
         }
+
         if self.slots.is_empty() {
             self.slots = vec![Slot::default(); SLOTS];
         }
+
         if self.rows >= SAMPLE_ROWS {
             if self.hits * 4 < self.rows {
                 self.off_for = BATCHES_OFF;
@@ -47,6 +49,7 @@ impl RecentValues {
             self.rows = 0;
             self.hits = 0;
         }
+
         self.off_for == 0
     }
 
@@ -57,6 +60,7 @@ impl RecentValues {
         let mixed = (group.rotate_left(32) ^ value as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let slot = &mut self.slots[(mixed >> (64 - SLOTS.trailing_zeros())) as usize];
         self.rows += 1;
+
         // Without a branch, so that the cache misses of many rows overlap.
         let seen = std::hint::select_unpredictable((slot.group == group) & (slot.value == value), slot.seen, 0);
         let known = lanes & !seen == 0;
@@ -78,6 +82,7 @@ mod tests {
         let random = RandomStream::new(5, 0);
         let mut recent = RecentValues::default();
         assert!(recent.is_on());
+
         let mut counted: HashMap<(u64, i64), u64> = HashMap::new();
         let mut known = 0;
         for i in 0..200_000 {
@@ -93,6 +98,7 @@ mod tests {
             }
             *before |= lanes;
         }
+
         assert!(known > 50_000, "{known}");
     }
 

@@ -100,6 +100,7 @@ impl DistinctSet {
         if self.selected.len() == column.len() {
             return entry_keys(&self.codec, column, ids, &mut self.keys);
         }
+
         let indices = arrow::array::UInt32Array::from(self.selected.clone());
         let values = arrow::compute::take(column, &indices, None)
             .map_err(|e| Diagnostic::new(Code::Internal, format!("cannot select values: {e}")))?;
@@ -124,9 +125,11 @@ impl DistinctSet {
         if !self.append_only || ordinal_of(column.data_type()) != Some(View::Ordinal64) || !self.recent.is_on() {
             return Ok(());
         }
+
         let values = numbers(column, View::Ordinal64)?;
         let values = values.as_i64();
         let nulls = column.nulls().filter(|nulls| nulls.null_count() > 0);
+
         let Self { recent, active, selected, .. } = self;
         let mut kept = 0;
         for at in 0..selected.len() {
@@ -137,6 +140,7 @@ impl DistinctSet {
                 nulls.is_some_and(|nulls| nulls.is_null(row)) || !recent.is_known(ids[row], values[row], active[row]),
             );
         }
+
         selected.truncate(kept);
         Ok(())
     }
@@ -153,6 +157,7 @@ impl DistinctSet {
         let always: u64 = filters.iter().enumerate().filter(|(_, f)| f.is_none()).map(|(lane, _)| 1 << lane).sum();
         self.active.clear();
         self.active.resize(rows, always);
+
         for (lane, filter) in filters.iter().enumerate() {
             let Some(filter) = filter else { continue };
             let both = filter.nulls().map(|n| filter.values() & n.inner());
@@ -161,6 +166,7 @@ impl DistinctSet {
                 *active |= u64::from(bit) << lane;
             }
         }
+
         self.selected.clear();
         if always != 0 {
             self.selected.extend(0..rows as u32);
@@ -173,16 +179,19 @@ impl DistinctSet {
     pub(crate) fn apply(&mut self, shard: &mut Shard, groups: &[u32], count: usize, weights: &Weights) {
         let rows = groups.len();
         self.sweep.keep_pace(shard, self.table(), self.selected.len());
+
         let table = shard.point(self.table, self.value_width());
         self.entries.clear();
         if !self.selected.is_empty() {
             table.entries(&self.keys.as_batch(), &mut self.entries);
         }
+
         self.entry_tally.clear();
         self.entry_tally.resize(count, 0);
         for (entry, row) in self.entries.iter().zip(&self.selected) {
             self.entry_tally[groups[*row as usize] as usize] += i64::from(entry.is_new);
         }
+
         if self.append_only {
             self.fresh.clear();
             self.fresh.resize(rows, 0);
@@ -194,15 +203,19 @@ impl DistinctSet {
                     self.fresh[*row as usize] = fresh;
                 }
             }
+
             return;
         }
+
         self.negative_tally.clear();
         self.negative_tally.resize(count, 0);
         self.deltas.resize_with(self.lanes.len(), Vec::new);
+
         for lane in &mut self.deltas {
             lane.clear();
             lane.resize(rows, 0);
         }
+
         let mut zero = Vec::new();
         for (i, (entry, row)) in self.entries.iter().zip(&self.selected).enumerate() {
             let weight = weights.get(*row as usize);
@@ -217,10 +230,12 @@ impl DistinctSet {
                     self.negative_tally[groups[row] as usize] += i64::from(after < 0) - i64::from(before < 0);
                 }
             }
+
             if value.iter().all(|b| *b == 0) {
                 zero.push(i);
             }
         }
+
         // A value may have been reinserted after reaching zero, and may be listed twice.
         zero.retain(|i| table.value(self.entries[*i].record).iter().all(|b| *b == 0));
         for i in zero {
@@ -309,12 +324,14 @@ impl Sweep {
             self.dead_entries = 0;
             self.cursor = 0;
         }
+
         let may_wait = self.credit < SWEEP_CREDIT_MAX;
         let (next, visited) = remove_some(shard, table, self.cursor, may_wait, |id| self.dying.contains(&id));
         match next {
             Some(cursor) => self.cursor = cursor,
             None => self.dying = HashSet::new(),
         }
+
         next.map_or(SWEEP_ENTRIES, |_| visited)
     }
 }
@@ -335,6 +352,7 @@ fn remove_some(
             table.remove(*hash, keys.key(i));
         }
     }
+
     (next, keys.hashes.len())
 }
 
@@ -370,6 +388,7 @@ impl Multiset {
         self.codec.encode_unhashed(arrays, groups.len(), Some(ids), &mut self.keys)?;
         self.negative_tally.clear();
         self.negative_tally.resize(count, 0);
+
         let table = shard.ordered(self.table);
         let keys = &self.keys;
         let tally = &mut self.negative_tally;
@@ -377,6 +396,7 @@ impl Multiset {
             if weight == 0 {
                 return;
             }
+
             let key = keys.key(row);
             let before = table.get(key).map_or(0, |v| i64::from_le_bytes(array(v, 0)));
             let after = before.wrapping_add(weight);
@@ -387,6 +407,7 @@ impl Multiset {
             }
             tally[group] += i64::from(after < 0) - i64::from(before < 0);
         });
+
         Ok(())
     }
 
@@ -444,12 +465,14 @@ impl SketchSet {
         let table = shard.point(self.table, sketch::REGISTERS);
         let mut entries = Vec::with_capacity(group_ids.len());
         table.entries(&id_keys(group_ids).as_batch(), &mut entries);
+
         let hashes = &self.keys.hashes;
         each_row(groups, weights, |row, group, weight| {
             if weight > 0 {
                 sketch::add(table.value_mut(entries[group].record), hashes[row]);
             }
         });
+
         Ok(())
     }
 

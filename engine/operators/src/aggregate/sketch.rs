@@ -15,10 +15,12 @@ pub(crate) fn add(registers: &mut [u8], hash: u64) {
 /// The estimate, after O. Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017), algorithm 6: without bias at any size.
 pub(crate) fn estimate(registers: &[u8]) -> i64 {
     const RANK_MAX: usize = (64 - PRECISION) as usize;
+
     let mut counts = [0_u32; RANK_MAX + 2];
     for rank in registers {
         counts[*rank as usize] += 1;
     }
+
     let m = REGISTERS as f64;
     let mut z = m * tau(1.0 - f64::from(counts[RANK_MAX + 1]) / m);
     for rank in (1..=RANK_MAX).rev() {
@@ -32,6 +34,7 @@ fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
     }
+
     let mut y = 1.0;
     let mut z = x;
     loop {
@@ -49,6 +52,7 @@ fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
     }
+
     let mut y = 1.0;
     let mut z = 1.0 - x;
     loop {
@@ -70,6 +74,7 @@ mod tests {
     fn the_estimate_is_within_four_standard_errors_at_any_size() {
         let mut registers = vec![0; REGISTERS];
         assert_eq!(estimate(&registers), 0);
+
         let mut n = 0_u64;
         for target in [1_u64, 10, 100, 1000, 5000, 10_000, 20_000, 100_000, 1_000_000] {
             while n < target {

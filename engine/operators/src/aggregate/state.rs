@@ -144,6 +144,7 @@ impl StateKind {
                 from.merge_far(into, of, values, table);
             }
         }
+
         match self {
             Self::Count => {
                 let sum = i64::from_le_bytes(array(into, at)).wrapping_add(i64::from_le_bytes(array(from, at)));
@@ -266,6 +267,7 @@ impl Locals {
             values.clear();
             values.resize_with(count, T::default);
         }
+
         match self {
             Self::Count(v) => fill(v, count),
             Self::Integer(v) => fill(v, count),
@@ -366,6 +368,7 @@ impl Locals {
             if weight <= 0 || key.is_empty() {
                 return;
             }
+
             let wins = best[group].checked_sub(1).is_none_or(|old| {
                 let old = keys.key(old as usize);
                 if last { key > old } else { key < old }
@@ -419,6 +422,7 @@ impl Locals {
             Self::Bits(v, bits) => add_counts(v[local * bits..][..*bits].iter().copied(), &mut slot[at..]),
             Self::Row(_) | Self::Nothing => {}
         }
+
         true
     }
 
@@ -436,6 +440,7 @@ impl Locals {
         fn longs(values: impl Iterator<Item = i64>) -> ArrayRef {
             Arc::new(Int64Array::from_iter_values(values))
         }
+
         fn exacts<const SQUARES: bool>(sums: &[Exact<SQUARES>]) -> ArrayRef {
             let mut out = BinaryBuilder::with_capacity(sums.len(), sums.len() * EXACT_BYTES);
             let mut bytes = Vec::with_capacity(EXACT_BYTES);
@@ -446,13 +451,16 @@ impl Locals {
             }
             Arc::new(out.finish())
         }
+
         fn wides(values: impl Iterator<Item = i128>) -> ArrayRef {
             // The precision of 38 is nominal: all 128 bits are used.
             Arc::new(Decimal128Array::from_iter_values(values).with_data_type(DataType::Decimal128(38, 0)))
         }
+
         if !kind.is_sent_as_partial() {
             return;
         }
+
         match self {
             Self::Count(v) => out.push(longs(v[..count].iter().copied())),
             Self::Integer(v) => out.push(wides(v[..count].iter().copied())),
@@ -484,6 +492,7 @@ impl Locals {
         if !kind.is_sent_as_partial() {
             return columns;
         }
+
         let used = match self {
             Self::Count(sums) => {
                 let values = long(0);

@@ -107,6 +107,7 @@ impl Statistic {
 
     fn return_type(self, columns: &[DataType]) -> Result<DataType> {
         use DataType as T;
+
         let columns: Vec<&DataType> = columns.iter().map(plain).collect();
         match (self, columns.as_slice()) {
             (Self::PercentileCont, [value @ (T::Float32 | T::Float64)] | [value @ T::Float64, T::Int32])

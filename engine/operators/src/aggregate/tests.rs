@@ -60,6 +60,7 @@ fn batch(rows: &[(Row, i64)]) -> DeltaBatch {
         Arc::new(rows.iter().map(|r| r.0.s.clone()).collect::<StringArray>()),
         Arc::new(rows.iter().map(|r| Some(r.0.t)).collect::<Int64Array>()),
     ];
+
     let weights = Weights::from_vec(rows.iter().map(|r| r.1).collect());
     DeltaBatch::new(RecordBatch::try_new(schema(), columns).unwrap(), weights)
 }
@@ -193,6 +194,7 @@ fn present<T: Clone>(rows: &[&Row], get: impl Fn(&Row) -> Option<T>) -> Vec<T> {
 /// Functions whose partial results can be sent on.
 fn mergeable_cases() -> Vec<Case> {
     use AggregateFunction as A;
+
     let ints = |rows: &[&Row]| present(rows, |r| r.i);
     let floats = |rows: &[&Row]| present(rows, |r| r.f);
     let decimals = |rows: &[&Row]| present(rows, |r| r.d);
@@ -200,6 +202,7 @@ fn mergeable_cases() -> Vec<Case> {
     let non_empty = |v: &Vec<i64>| !v.is_empty();
     let as_floats = move |rows: &[&Row]| ints(rows).iter().map(|v| *v as f64).collect::<Vec<_>>();
     let different = move |rows: &[&Row]| ints(rows).into_iter().collect::<BTreeSet<_>>();
+
     vec![
         case(A::Count, &[], |r| r.len().to_string()),
         case(A::Count, &[], |r| r.len().to_string()).filtered(),
@@ -249,17 +252,20 @@ fn mergeable_cases() -> Vec<Case> {
 /// Functions that compare rows.
 fn comparing_cases() -> Vec<Case> {
     use AggregateFunction as A;
+
     let by_float = |a: &f64, b: &f64| float_order(*a).partial_cmp(&float_order(*b)).unwrap();
     let by_time = |r: &[&Row]| {
         let mut rows: Vec<(i64, Option<String>)> = r.iter().map(|r| (r.t, r.s.clone())).collect();
         rows.sort();
         rows
     };
+
     let by_time_down = |r: &[&Row]| {
         let mut rows: Vec<_> = r.iter().map(|r| (std::cmp::Reverse(r.t), r.i)).collect();
         rows.sort();
         rows
     };
+
     vec![
         case(A::Min, &[I], |r| text(present(r, |r| r.i).into_iter().min())),
         case(A::Max, &[I], |r| text(present(r, |r| r.i).into_iter().max())).filtered(),
@@ -294,10 +300,12 @@ fn comparing_cases() -> Vec<Case> {
 /// Functions that need all rows.
 fn whole_cases() -> Vec<Case> {
     use AggregateFunction as A;
+
     let sorted = |mut v: Vec<Option<i64>>| {
         v.sort();
         v
     };
+
     vec![
         case(A::ArrayAgg, &[I], move |r| list(&sorted(r.iter().map(|r| r.i).collect()))),
         case(A::ArrayAgg, &[I], move |r| list(&sorted(r.iter().filter(|r| r.i.is_some()).map(|r| r.i).collect())))
@@ -390,12 +398,14 @@ impl Bench {
         let mark = EpochMark { epoch: Epoch(self.epoch), time_us: 0, watermark: Watermark::MIN, last: false };
         let mut out = Output::default();
         while operator.on_mark(&mark, &mut self.cx(), &mut out)? == Progress::More {}
+
         for (_, batch) in out.batches {
             for row in 0..batch.num_rows() {
                 let weight = self.result.entry(exact(&batch.rows, row)).or_default();
                 *weight += batch.weights.get(row);
             }
         }
+
         self.result.retain(|_, weight| *weight != 0);
         self.epoch += 1;
         Ok(())
@@ -411,9 +421,11 @@ fn expected(cases: &[Case], rows: &[Row], keys: &[usize]) -> Vec<Vec<String>> {
     if keys.is_empty() {
         groups.insert(None, Vec::new());
     }
+
     for row in rows {
         groups.entry((!keys.is_empty()).then_some(row.k)).or_default().push(row);
     }
+
     let mut out: Vec<Vec<String>> = groups
         .iter()
         .map(|(key, rows)| key.iter().map(|k| text(*k)).chain(cases.iter().map(|c| (c.model)(rows))).collect())
@@ -426,6 +438,7 @@ fn expected(cases: &[Case], rows: &[Row], keys: &[usize]) -> Vec<Vec<String>> {
 fn script(random: &mut Random, append_only: bool) -> Vec<(Vec<(Row, i64)>, Vec<Row>)> {
     let mut live: Vec<Row> = Vec::new();
     let epochs = 1 + random.below(5);
+
     (0..epochs)
         .map(|_| {
             let mut changes = Vec::new();
@@ -440,6 +453,7 @@ fn script(random: &mut Random, append_only: bool) -> Vec<(Vec<(Row, i64)>, Vec<R
                     changes.push((row, weight));
                 }
             }
+
             if !append_only && random.below(8) == 0 {
                 changes.extend(live.drain(..).map(|r| (r, -1)));
             }
@@ -464,6 +478,7 @@ fn check(bench: &Bench, cases: &[Case], live: &[Row], keys: &[usize], seed: u64)
     assert!(bench.result.values().all(|w| *w == 1), "seed {seed}: not what was emitted is retracted: {:?}", bench.result);
     let mut have: Vec<Vec<String>> = bench.result.keys().map(|row| shown(row)).collect();
     have.sort();
+
     let want = expected(cases, live, keys);
     if have != want {
         for (have, want) in have.iter().zip(&want) {
@@ -473,6 +488,7 @@ fn check(bench: &Bench, cases: &[Case], live: &[Row], keys: &[usize], seed: u64)
             }
         }
     }
+
     assert_eq!(have, want, "seed {seed}");
 }
 
@@ -481,6 +497,7 @@ fn run(cases: &[Case], keys: &[usize], append_only: bool, seed: u64) {
     let mut bench = Bench::new();
     let mut operator = GroupAggregate::new(&plan(cases, keys, append_only), NodeId(3), CoreId(0)).unwrap();
     operator.open(&mut bench.shard).unwrap();
+
     for (changes, live) in script(&mut random, append_only) {
         for rows in cut(&mut random, &changes) {
             assert!(bench.delta(&mut operator, batch(&rows)).is_empty());
@@ -529,14 +546,17 @@ fn a_total_has_a_row_without_rows_and_after_its_last_row() {
     let of = |shown: &[&str]| {
         shown.iter().map(|row| (row.split(',').map(str::to_owned).collect(), 1)).collect::<BTreeMap<Vec<_>, i64>>()
     };
+
     let mut bench = Bench::new();
     let mut operator = make(0);
     operator.open(&mut bench.shard).unwrap();
     bench.mark(&mut operator);
     assert_eq!(bench.result, of(&[",3,0"]));
+
     bench.delta(&mut operator, batch(&rows(1)));
     bench.mark(&mut operator);
     assert_eq!(bench.result, of(&[",3,2", "1,3,1"]));
+
     // Layout 1 saves two numbers, and its totals had no output before their first input row.
     for numbers in [3, 2] {
         let saved = operator.save();
@@ -546,10 +566,12 @@ fn a_total_has_a_row_without_rows_and_after_its_last_row() {
         bench.mark(&mut operator);
         assert_eq!(bench.result, of(&[",3,2", "1,3,1"]), "{numbers}");
     }
+
     bench.delta(&mut operator, batch(&rows(-1)));
     bench.mark(&mut operator);
     assert_eq!(bench.result, of(&[",3,0"]));
     bench.result.clear();
+
     let saved = operator.save();
     operator = make(0);
     operator.restore(&saved[..2]).unwrap();
@@ -574,6 +596,7 @@ fn each_function_works_alone() {
 fn distinct_rows_of_growing_input_are_only_added() {
     let plan = plan(&[], &[K], true);
     assert!(plan.emits_append_only());
+
     let mut random = Random(7);
     let mut bench = Bench::new();
     let mut operator = GroupAggregate::new(&plan, NodeId(0), CoreId(0)).unwrap();
@@ -590,11 +613,13 @@ fn run_in_phases(cases: &[Case], keys: &[usize], append_only: bool, seed: u64) {
     let plan = plan(cases, keys, append_only);
     let phases = plan.first_phases().unwrap();
     let mut benches: Vec<Bench> = (0..2).map(|_| Bench::new()).collect();
+
     // One operator per node and core.
     let mut nodes: Vec<Vec<_>> = (0..)
         .zip(&phases)
         .map(|(node, phase)| (0..2).map(|core| (phase.factory)(NodeId(node), CoreId(core)).unwrap()).collect())
         .collect();
+
     let mut before: Vec<Vec<_>> = (10..)
         .zip(&phases)
         .map(|(node, phase)| {
@@ -602,6 +627,7 @@ fn run_in_phases(cases: &[Case], keys: &[usize], append_only: bool, seed: u64) {
             make.map_or_else(Vec::new, |make| (0..2).map(|core| make(NodeId(node), CoreId(core)).unwrap()).collect())
         })
         .collect();
+
     let mut merging = GroupAggregate::merging(&plan, NodeId(9), CoreId(0)).unwrap();
     let mut bench = Bench::new();
     for (changes, live) in script(&mut random, append_only) {
@@ -618,6 +644,7 @@ fn run_in_phases(cases: &[Case], keys: &[usize], append_only: bool, seed: u64) {
                     if let Route::Hash(columns) = &phase.route {
                         crate::key::KeyCodec::new(&schema(), columns).unwrap().encode(&input.rows, &mut hashed).unwrap();
                     }
+
                     for (core, operator) in operators.iter_mut().enumerate() {
                         let goes = |row: usize| hashed.hashes.get(row).map_or(here, |h| (h >> 63) as usize) == core;
                         let own: Vec<u32> = (0..input.num_rows()).filter(|row| goes(*row)).map(|row| row as u32).collect();
@@ -629,11 +656,13 @@ fn run_in_phases(cases: &[Case], keys: &[usize], append_only: bool, seed: u64) {
                     }
                 }
             }
+
             for partial in partials {
                 assert_eq!(partial.rows.schema(), plan.partial_schema().unwrap());
                 bench.delta(&mut merging, partial);
             }
         }
+
         for operators in &mut nodes {
             for (core, operator) in operators.iter_mut().enumerate() {
                 benches[core].mark(operator.as_mut());
@@ -662,6 +691,7 @@ fn a_first_phase_without_use_switches_itself_off_and_stays_right() {
     let mut bench = Bench::new();
     let mut random = Random(1);
     let template = random.row();
+
     let mut rows_out = 0;
     for part in 0..40 {
         let rows: Vec<(Row, i64)> = (0..4096).map(|i| (Row { t: part * 4096 + i, ..template.clone() }, 1)).collect();
@@ -669,9 +699,11 @@ fn a_first_phase_without_use_switches_itself_off_and_stays_right() {
         rows_out += out.iter().map(DeltaBatch::num_rows).sum::<usize>();
     }
     assert_eq!(rows_out, 40 * 4096);
+
     // Pre-aggregation is off: even a single group is emitted row by row.
     let same: Vec<(Row, i64)> = (0..100).map(|_| (template.clone(), 1)).collect();
     assert_eq!(bench.delta(&mut local, batch(&same))[0].num_rows(), 100);
+
     // It is retried later.
     for _ in 0..300 {
         bench.delta(&mut local, batch(&same));
@@ -685,6 +717,7 @@ fn values_that_were_sent_on_lately_do_not_cross_again() {
     let plan = plan(&cases, &[T], true);
     let mut local = LocalDistinct::new(&plan, 0, NodeId(1), CoreId(0)).unwrap();
     let mut bench = Bench::new();
+
     let template = Random(1).row();
     let rows = |group: i64, keys: std::ops::Range<i64>| -> Vec<(Row, i64)> {
         keys.map(|k| (Row { t: group, k: Some(k % 50), ..template.clone() }, 1)).collect()
@@ -717,14 +750,17 @@ fn a_skipped_overflow_is_counted_and_comes_back_when_it_fits() {
     let cases = vec![case(AggregateFunction::Sum, &[I], |r| text(Some(r.iter().filter_map(|r| r.i).sum::<i64>())))];
     let mut bench = Bench::new();
     bench.accounts.policy = RowPolicy::Skip;
+
     let mut operator = GroupAggregate::new(&plan(&cases, &[K], false), NodeId(0), CoreId(0)).unwrap();
     bench.delta(&mut operator, batch(&sum_of(&[i64::MAX])));
     bench.mark(&mut operator);
     assert_eq!(bench.result.len(), 1);
+
     bench.delta(&mut operator, batch(&sum_of(&[i64::MAX])));
     bench.mark(&mut operator);
     assert!(bench.result.is_empty(), "the old row is retracted, no wrapped one comes: {:?}", bench.result);
     assert_eq!(bench.accounts.rejected, [(Code::Overflow, 1)]);
+
     let mut gone = sum_of(&[i64::MAX]);
     gone[0].1 = -1;
     bench.delta(&mut operator, batch(&gone));
@@ -745,10 +781,12 @@ fn a_decimal_sum_beyond_38_digits_is_an_overflow_and_comes_back() {
     };
     let mut bench = Bench::new();
     bench.accounts.policy = RowPolicy::Skip;
+
     let mut operator = GroupAggregate::new(&plan, NodeId(0), CoreId(0)).unwrap();
     bench.delta(&mut operator, rows(1));
     bench.mark(&mut operator);
     assert!(bench.result.is_empty());
+
     bench.delta(&mut operator, rows(-1));
     bench.mark(&mut operator);
     assert_eq!(bench.result.keys().next().unwrap(), &vec![String::new()]);
@@ -765,6 +803,7 @@ fn taking_back_what_was_never_there_is_an_error() {
             let mut rows = sum_of(&[5, 6, 7]);
             rows[0].1 = -1;
             bench.delta(&mut operator, batch(&rows));
+
             // The group has enough rows, but not this one.
             let result = bench.try_mark(&mut operator);
             if function != AggregateFunction::Count || distinct {
@@ -772,6 +811,7 @@ fn taking_back_what_was_never_there_is_an_error() {
             }
         }
     }
+
     let mut bench = Bench::new();
     let mut operator = GroupAggregate::new(&plan(&[], &[K], false), NodeId(0), CoreId(0)).unwrap();
     let mut rows = sum_of(&[5]);
@@ -805,12 +845,15 @@ fn removed_groups_leave_nothing_behind() {
     let mut rows: Vec<(Row, i64)> = (0..200).map(|_| (random.row(), 1)).collect();
     bench.delta(&mut operator, batch(&rows));
     bench.mark(&mut operator);
+
     for r in &mut rows {
         r.1 = -1;
     }
+
     bench.delta(&mut operator, batch(&rows));
     bench.mark(&mut operator);
     assert!(bench.result.is_empty());
+
     for table in 0..20 {
         assert!(bench.shard.point(tiderace_storage::TableId(table), 8).is_empty(), "point table {table}");
         assert!(bench.shard.ordered(tiderace_storage::TableId(table)).is_empty(), "ordered table {table}");
@@ -823,6 +866,7 @@ fn different_values_of_forgotten_groups_are_swept() {
     let calls: Vec<AggregateCall> = cases.iter().map(|c| c.call.clone()).collect();
     let mut tables = TableIds::of(NodeId(0), CoreId(0));
     let groups = tables.next();
+
     let mut aggregates = Aggregates::new(&calls, &schema(), true, &mut tables).unwrap();
     let mut shard = Shard::new(ShardOptions { budget_bytes: 1 << 30 });
     for round in 0..50_i64 {
@@ -831,14 +875,17 @@ fn different_values_of_forgotten_groups_are_swept() {
         keys.push(&key, crate::key::hash(&key));
         let mut entries = Vec::new();
         shard.point(groups, aggregates.record_width()).entries(&keys.as_batch(), &mut entries);
+
         let rows = sum_of(&(0..100).collect::<Vec<_>>());
         let records = vec![entries[0].record; rows.len()];
         aggregates.update(&mut shard, groups, &records, &batch(&rows)).unwrap();
+
         let mut slots = Vec::new();
         aggregates.settle(&mut shard, groups, &records[..1]).unwrap();
         aggregates.gather(&mut shard, groups, &records[..1], &mut slots);
         let evaluated = aggregates.evaluate(&mut shard, &slots).unwrap();
         assert_eq!(evaluated.columns[0].as_primitive::<Int64Type>().value(0), 100);
+
         aggregates.forget(&mut shard, groups, &records[..1]);
         shard.point(groups, aggregates.record_width()).remove(keys.hashes[0], &key);
         aggregates.release(&mut shard);
@@ -850,6 +897,7 @@ fn different_values_of_forgotten_groups_are_swept() {
 #[test]
 fn the_sweep_keeps_pace_with_groups_of_many_values() {
     const VALUES: usize = 40_000;
+
     let calls = [case(AggregateFunction::Count, &[I], |_| String::new()).distinct().call];
     let mut tables = TableIds::of(NodeId(0), CoreId(0));
     let groups = tables.next();
@@ -863,6 +911,7 @@ fn the_sweep_keeps_pace_with_groups_of_many_values() {
         let mut entries = Vec::new();
         keys.push(&key, crate::key::hash(&key));
         shard.point(groups, aggregates.record_width()).entries(&keys.as_batch(), &mut entries);
+
         let record = [entries[0].record];
         let mut slots = Vec::new();
         for rows in &batches {
@@ -872,6 +921,7 @@ fn the_sweep_keeps_pace_with_groups_of_many_values() {
         aggregates.gather(&mut shard, groups, &record, &mut slots);
         let evaluated = aggregates.evaluate(&mut shard, &slots).unwrap();
         assert_eq!(evaluated.columns[0].as_primitive::<Int64Type>().value(0), VALUES as i64);
+
         aggregates.forget(&mut shard, groups, &record);
         shard.point(groups, aggregates.record_width()).remove(keys.hashes[0], &key);
         aggregates.release(&mut shard);
@@ -890,16 +940,19 @@ fn panes_merge_to_what_one_slot_would_hold() {
         let groups = tables.next();
         let mut aggregates = Aggregates::new(&calls, &schema(), true, &mut tables).unwrap();
         assert!(aggregates.can_merge());
+
         let mut shard = Shard::new(ShardOptions { budget_bytes: 1 << 30 });
         let mut keys = crate::key::Keys::default();
         for pane in 0..5_u8 {
             keys.push(&[pane], crate::key::hash(&[pane]));
         }
+
         let mut entries = Vec::new();
         shard.point(groups, aggregates.record_width()).entries(&keys.as_batch(), &mut entries);
         let rows: Vec<(Row, i64)> = (0..random.below(40)).map(|_| (random.row(), 1)).collect();
         let records: Vec<_> = rows.iter().map(|_| entries[random.below(5) as usize].record).collect();
         aggregates.update(&mut shard, groups, &records, &batch(&rows)).unwrap();
+
         let mut merged = vec![0; aggregates.slot_width()];
         for entry in &entries {
             let mut slot = Vec::new();
@@ -907,6 +960,7 @@ fn panes_merge_to_what_one_slot_would_hold() {
             aggregates.gather(&mut shard, groups, &[entry.record], &mut slot);
             aggregates.merge_slots(&mut shard, &slot, &mut merged);
         }
+
         let evaluated = aggregates.evaluate(&mut shard, &merged).unwrap();
         let columns = evaluated.columns.into_iter().zip(&cases).map(|(c, case)| (case.call.function.name(), c));
         let live: Vec<&Row> = rows.iter().map(|r| &r.0).collect();
@@ -926,23 +980,28 @@ fn many_groups_go_out_in_slices_and_all_come_back() {
     let template = Random(5).row();
     let rows = |weight: i64| -> Vec<(Row, i64)> { (0..20_000).map(|t| (Row { t, ..template.clone() }, weight)).collect() };
     bench.delta(&mut operator, batch(&rows(1)));
+
     let mark = EpochMark { epoch: Epoch(1), time_us: 0, watermark: Watermark::MIN, last: false };
     let mut calls = 1;
     let mut emitted = 0;
     let mut out = Output::default();
+
     while operator.on_mark(&mark, &mut bench.cx(), &mut out).unwrap() == Progress::More {
         let now: usize = out.batches.drain(..).map(|b| b.1.num_rows()).sum();
         assert!(now <= crate::SLICE_ROWS);
         calls += 1;
         emitted += now;
     }
+
     emitted += out.batches.iter().map(|b| b.1.num_rows()).sum::<usize>();
     assert!(calls > 4, "{calls}");
     assert_eq!(emitted, 20_000);
+
     bench.delta(&mut operator, batch(&rows(1)));
     bench.delta(&mut operator, batch(&rows(-1)));
     bench.mark(&mut operator);
     assert!(bench.result.is_empty(), "nothing changed in the epoch, nothing goes out");
+
     bench.delta(&mut operator, batch(&rows(-1)));
     bench.mark(&mut operator);
     assert!(bench.result.len() == 20_000 && bench.result.values().all(|w| *w == -1));
@@ -955,6 +1014,7 @@ fn dictionaries_count_as_their_values() {
     let output = |name: &str, t: &DataType| Arc::new(Field::new(name, t.clone(), true));
     let mut distinct = AggregateCall::new(AggregateFunction::Count, vec![0], output("n", &DataType::Int64));
     distinct.distinct = true;
+
     let max = AggregateCall::new(AggregateFunction::Max, vec![0], output("max", &dictionary));
     for append_only in [true, false] {
         let calls = vec![distinct.clone(), max.clone()];

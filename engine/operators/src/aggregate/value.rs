@@ -77,6 +77,7 @@ impl Values {
             handle[4..4 + value.len()].copy_from_slice(value);
             return handle;
         }
+
         let number = self.group_hash.map_or(self.next, |group| in_group(group, self.next)).to_le_bytes();
         self.next += 1;
         handle[8..].copy_from_slice(&number);
@@ -90,6 +91,7 @@ impl Values {
         if u32::from_le_bytes(array(handle, 0)) as usize <= INLINE_MAX {
             return;
         }
+
         let number: [u8; 8] = array(handle, 8);
         let value = u64::from_le_bytes(number);
         if (counter(self.epoch_begin)..counter(self.next)).contains(&counter(value)) {
@@ -112,10 +114,12 @@ impl Values {
         if !loader.cx.shard.has_evicted(self.table) {
             return;
         }
+
         let all = handles.map(|handle| (u32::from_le_bytes(array(handle, 0)) as usize, array::<8>(handle, 8)));
         let mut long: Vec<_> = all.filter(|(length, _)| *length > INLINE_MAX).collect();
         long.sort_unstable();
         long.dedup();
+
         let mut keys = Keys::default();
         for (_, number) in long.iter().take_while(|(length, _)| loader.admits(*length)) {
             keys.push(number, hash(number));
@@ -132,6 +136,7 @@ impl Values {
                 return Progress::Waiting;
             }
         }
+
         let table = cx.shard.point(self.table, 0);
         for handle in self.retired.drain(kept..) {
             Self::forget(table, &handle);

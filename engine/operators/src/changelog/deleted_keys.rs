@@ -64,6 +64,7 @@ impl Operator for DeletedKeys {
         if is_empty && !self.includes_upserts && matches!(batch.weights, Weights::Ones(_)) {
             return Ok(());
         }
+
         self.codec.encode(&batch.rows, &mut self.keys)?;
         for (at, hash) in self.keys.hashes.iter().enumerate() {
             let key = self.keys.key(at);
@@ -72,6 +73,7 @@ impl Operator for DeletedKeys {
             {
                 continue;
             }
+
             if self.includes_upserts || batch.weights.get(at) < 0 {
                 self.deleted.set(cx.shard, 0, *hash, key, &[]);
                 is_empty = false;
@@ -79,6 +81,7 @@ impl Operator for DeletedKeys {
                 self.deleted.cancel(cx.shard, 0, *hash, key);
             }
         }
+
         Ok(())
     }
 
@@ -93,12 +96,14 @@ impl Operator for DeletedKeys {
                     None => Ok(new_null_array(field.data_type(), count)),
                 }
             });
+
             let rows = columns
                 .collect::<Result<Vec<ArrayRef>, _>>()
                 .and_then(|columns| RecordBatch::try_new(self.output.clone(), columns))
                 .map_err(Diagnostic::internal)?;
             out.emit(PORT_MAIN, DeltaBatch::new(rows, Weights::from_vec(vec![DELETE_BY_KEY; count])));
         }
+
         Ok(if more { Progress::More } else { Progress::Done })
     }
 }

@@ -83,6 +83,7 @@ impl Operator for LastChanges {
             changes.encode(&mut self.stored);
             self.changed.set(cx.shard, 0, hash, &self.key, &self.stored);
         }
+
         Ok(())
     }
 

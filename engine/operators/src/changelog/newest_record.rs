@@ -114,6 +114,7 @@ impl NewestRecord {
 
         next.is_traced = last.is_traced;
         next.displaced = last.displaced;
+
         if new.adds_row() && !last.is_deleted {
             next.displaced_unknown = last.displaced_unknown || last.hash.is_none();
             if let Some(hash) = last.hash.filter(|hash| Some(*hash) != next.hash) {
@@ -121,9 +122,11 @@ impl NewestRecord {
             }
             next.previous = last.as_previous_of(new);
         }
+
         if let Some(hash) = next.hash {
             next.forget(mark(hash, &new.stamp));
         }
+
         next
     }
 
@@ -132,6 +135,7 @@ impl NewestRecord {
         if self.transaction == 0 || new.transaction() == 0 || self.stamp.partition != new.stamp.partition {
             return PreviousRow::None;
         }
+
         let order = new.transaction().wrapping_sub(self.transaction).cast_signed().cmp(&0);
         let had_equal = matches!(self.previous, PreviousRow::Equal | PreviousRow::EqualAndDeleted);
         match order {
@@ -192,6 +196,7 @@ impl NewestRecord {
         if !self.keeps_previous() || !new.is_delete || new.stamp.partition != self.stamp.partition {
             return None;
         }
+
         let previous = self.displaced[0];
         let outcome = if self.is_deleted_within_transaction(new) {
             // The two change places, as this delete may be repeated.
@@ -203,6 +208,7 @@ impl NewestRecord {
         } else {
             return None;
         };
+
         self.previous = PreviousRow::None;
         Some(outcome)
     }
@@ -252,11 +258,13 @@ impl NewestRecord {
         if let Some(position) = self.position {
             bytes.extend(position.encode());
         }
+
         if let Some(hash) = self.hash {
             bytes.extend(hash.to_le_bytes());
             bytes.extend(self.transaction.to_le_bytes());
             bytes.extend(self.displaced.iter().filter(|mark| **mark != 0).flat_map(|mark| mark.to_le_bytes()));
         }
+
         let flags = [
             (self.is_deleted, DELETED),
             (self.inherits_values, INHERITS_VALUES),
@@ -274,6 +282,7 @@ impl NewestRecord {
         let (position, hashes) = rest.get(RecordStamp::BYTES..)?.split_at_checked(position_bytes)?;
         let (hashes, _) = hashes.as_chunks();
         let mut hashes = hashes.iter().copied().map(u32::from_le_bytes);
+
         Some(Self {
             stamp: RecordStamp::decode(rest)?,
             is_deleted: flags & DELETED != 0,

@@ -84,6 +84,7 @@ impl Operator for RestoreMetadata {
         self.identity.encode(&batch.rows, &mut self.keys)?;
         self.format.encode(&batch.rows, &mut self.given)?;
         self.restored.clear();
+
         let table = cx.shard.ordered(self.inserted);
         let mut rows = Vec::with_capacity(batch.num_rows());
         let mut weights = Vec::with_capacity(batch.num_rows());
@@ -93,6 +94,7 @@ impl Operator for RestoreMetadata {
                 rows.push(at as u32);
                 weights.push(weight);
             };
+
             ordered_key(&mut self.name, self.routes.hashes[at], self.keys.key(at));
             let prefix = self.name.len();
             let mut weight = batch.weights.get(at);
@@ -104,15 +106,18 @@ impl Operator for RestoreMetadata {
                 self.value.extend_from_slice(given);
                 table.put(&self.name, &self.value);
             }
+
             while weight < 0 {
                 self.name.truncate(prefix);
                 let Some((name, value)) = table.prefix(&self.name).next() else { break };
                 self.name.extend_from_slice(&name[prefix..]);
                 value.clone_into(&mut self.value);
+
                 let (count, metadata) = split_number(&self.value);
                 let taken = count.min(weight.unsigned_abs());
                 emit(metadata, -(taken as i64));
                 weight += taken as i64;
+
                 if taken == count {
                     table.remove(&self.name);
                 } else {
@@ -120,17 +125,21 @@ impl Operator for RestoreMetadata {
                     table.put(&self.name, &self.value);
                 }
             }
+
             if weight != 0 {
                 emit(given, weight);
             }
         }
+
         let mut columns = batch.rows.columns().to_vec();
         if rows.len() != batch.num_rows() {
             columns = take_arrays(&columns, &UInt32Array::from(rows), None).map_err(Diagnostic::internal)?;
         }
+
         for (at, column) in self.metadata.iter().zip(self.format.decode_columns(self.restored.iter())?) {
             columns[*at] = column;
         }
+
         let rows = RecordBatch::try_new(batch.rows.schema(), columns).map_err(Diagnostic::internal)?;
         out.emit(PORT_MAIN, DeltaBatch::new(rows, Weights::from_vec(weights)));
         Ok(())

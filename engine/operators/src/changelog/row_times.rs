@@ -77,6 +77,7 @@ impl RowTimes {
         let table = cx.shard.ordered(self.times);
         let row = self.rows.row(at);
         ordered_key(&mut self.name, self.keys.hashes[at], row);
+
         let prefix = self.name.len();
         while weight < 0 {
             let Some((name, value)) = table.prefix(&self.name).next_back() else { break };
@@ -86,17 +87,21 @@ impl RowTimes {
             emit(time_us, -(removed as i64));
             weight += removed as i64;
             self.name.extend_from_slice(&time_bytes(time_us));
+
             match count - removed {
                 0 => _ = table.remove(&self.name),
                 rest => table.put(&self.name, &rest.to_be_bytes()),
             }
             self.name.truncate(prefix);
         }
+
         if weight == 0 {
             return;
         }
+
         let now_us = present_us(cx.time_us);
         emit(now_us, weight);
+
         let added = self.pending_retractions.change(row, 0, weight);
         if added > 0 {
             self.name.extend_from_slice(&time_bytes(now_us));
@@ -121,6 +126,7 @@ impl Operator for RowTimes {
     fn on_delta(&mut self, _port: Port, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         self.codec.encode(&batch.rows, &mut self.keys)?;
         self.format.encode(&batch.rows, &mut self.rows)?;
+
         let mut rows = Vec::new();
         let mut times = Vec::new();
         let mut weights = Vec::new();
@@ -131,6 +137,7 @@ impl Operator for RowTimes {
                 weights.push(weight);
             });
         }
+
         out.emit(PORT_MAIN, self.with_times(taken(batch.rows.columns(), &rows.into())?, times, weights)?);
         Ok(())
     }

@@ -41,6 +41,7 @@ impl Unchanged {
         let is_marked = |bit: &usize| bitmap.get(bit / 8).is_some_and(|byte| byte >> (bit % 8) & 1 == 1);
         let mut old = if self.bits.iter().flatten().any(is_marked) { old.map_err(lacks)? } else { format.null_row() };
         out.clear();
+
         for (at, bits) in self.bits.iter().enumerate() {
             let old = format.take_value(at, &mut old)?;
             let new = format.take_value(at, &mut new)?;
@@ -52,6 +53,7 @@ impl Unchanged {
             // The old row's bitmap is NULL.
             out.extend_from_slice(if marked > 0 || at == self.column { old } else { new });
         }
+
         Ok(())
     }
 }

@@ -111,6 +111,7 @@ impl UpsertMaterialize {
                 None => groups.push(Group { inputs: writers, columns: vec![column] }),
             }
         }
+
         let mut tables = Tables::of(node);
         Ok(Self {
             rows: tables.ordered("rows", 1),
@@ -144,6 +145,7 @@ impl UpsertMaterialize {
             has_row |= newest.is_some();
             out.push(newest.map_or(self.format.null_row(), |(_, row)| row));
         }
+
         if !has_row {
             out.clear();
         }
@@ -163,6 +165,7 @@ impl UpsertMaterialize {
         let hash = self.count_name(key, input, row);
         let table = shard.point(self.counts, COUNT_BYTES);
         let (before, number) = table.get(hash, &self.name).map_or((0, 0), counted);
+
         let after = before.checked_add(weight).ok_or_else(overflow)?;
         if after == 0 {
             table.remove(hash, &self.name);
@@ -170,6 +173,7 @@ impl UpsertMaterialize {
             let number = if weight > 0 { self.number } else { number };
             table.put(hash, &self.name, [after.to_be_bytes(), number.to_be_bytes()].as_flattened());
         }
+
         Ok((after, (before > 0).then_some(number)))
     }
 
@@ -180,9 +184,11 @@ impl UpsertMaterialize {
         } else {
             self.count(cx.shard, key, input, row, weight)?
         };
+
         if left < 0 {
             self.undecided.push(key, Some(input), row);
         }
+
         let table = cx.shard.ordered(self.rows);
         let mut before = None;
         if let Some(number) = stored {
@@ -190,6 +196,7 @@ impl UpsertMaterialize {
             before = table.get(&self.name).map(|value| split_number(value).0);
             table.remove(&self.name);
         }
+
         if left > 0 {
             // A row that only loses a copy keeps its place.
             let (number, epoch) = stored.zip(before).filter(|_| weight < 0).unwrap_or((self.number, cx.epoch.0));
@@ -202,6 +209,7 @@ impl UpsertMaterialize {
             self.value.extend_from_slice(row);
             table.put(&self.name, &self.value);
         }
+
         Ok(())
     }
 
@@ -210,6 +218,7 @@ impl UpsertMaterialize {
         if weights.is_empty() {
             return Ok(());
         }
+
         let mut columns = vec![None; self.format.schema().fields().len()];
         for (at, group) in self.groups.iter().enumerate() {
             let decoded = self.format.decode_columns(rows.iter().skip(at).step_by(self.groups.len()))?;
@@ -217,6 +226,7 @@ impl UpsertMaterialize {
                 columns[*column] = Some(decoded[*column].clone());
             }
         }
+
         rows.clear();
         let rows = RecordBatch::try_new(self.format.schema().clone(), columns.into_iter().flatten().collect());
         out.emit(PORT_MAIN, DeltaBatch::new(rows.map_err(Diagnostic::internal)?, Weights::from_vec(std::mem::take(weights))));
@@ -240,16 +250,19 @@ impl UpsertMaterialize {
                 }
                 table.remove(hash, &self.name);
             }
+
             ordered_key(&mut self.name, key.hash, key.bytes);
             if shard.ordered(self.rows).prefix(&self.name).next().is_none() {
                 let weight = if all.inputs[at].is_some() { -1 } else { DELETE_BY_KEY };
                 self.changes.push(std::iter::repeat_n(row, self.groups.len()), weight);
             }
         }
+
         let has_more = all.decided < all.inputs.len();
         if has_more {
             self.undecided = all;
         }
+
         has_more
     }
 
@@ -262,16 +275,19 @@ impl UpsertMaterialize {
         for (at, (name, value)) in cx.shard.ordered(self.rows).range(Bound::Included(&from), Bound::Unbounded).enumerate() {
             let (epoch, row) = split_number(value);
             let arrival = Some((&name[..name.len() - NUMBER_BYTES], epoch & !IS_REPEATED));
+
             // The row at which a slice resumes was the last of the slice before.
             let is_repeated = epoch & IS_REPEATED != 0 && name != from.as_slice();
             if std::mem::replace(&mut previous, arrival) == arrival || is_repeated {
                 duplicates.push(row);
             }
+
             if at == SLICE_ROWS {
                 self.checked = name.to_vec();
                 break;
             }
         }
+
         let rows = self.format.decode(duplicates.iter())?;
         for row in 0..rows.num_rows() {
             let message = "two rows of the result have the same primary key".to_owned();
@@ -284,6 +300,7 @@ impl UpsertMaterialize {
                 raw: render_row(&rows, row),
             })?;
         }
+
         Ok(!self.checked.is_empty())
     }
 }
@@ -354,20 +371,24 @@ impl Operator for UpsertMaterialize {
         let mut after = std::mem::take(&mut self.after);
         self.codec.encode(&batch.rows, &mut keys)?;
         self.format.encode(&batch.rows, &mut rows)?;
+
         for (at, row) in rows.iter().enumerate() {
             let key = Key::of(&keys, at);
             if port >= self.inputs.len() {
                 self.undecided.push(key, None, row);
                 continue;
             }
+
             self.current(cx.shard, key, &mut before);
             self.apply(cx, key, port, row, batch.weights.get(at))?;
             self.current(cx.shard, key, &mut after);
+
             if before != after {
                 self.changes.push(before.iter(), -1);
                 self.changes.push(after.iter(), 1);
             }
         }
+
         self.keys = keys;
         self.encoded = rows;
         self.before = before;
@@ -401,6 +422,7 @@ impl Forget for UpsertMaterialize {
                 cx.shard.point(self.counts, COUNT_BYTES).remove(hash, &self.name);
             }
         }
+
         Ok(())
     }
 }

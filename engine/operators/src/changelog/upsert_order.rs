@@ -56,6 +56,7 @@ impl UpsertOrderPlan {
         if i64::from(last.stamp.read_s) + MARGIN_S <= i64::from(new.stamp.complete_s) {
             return Ok(true);
         }
+
         let order = new.stamp.time_ms.cmp(&last.stamp.time_ms);
         // A key that moves within a millisecond is ordered by its rows.
         if order.is_eq() && last.is_traced {
@@ -75,8 +76,10 @@ impl UpsertOrderPlan {
             Ordering::Less if self.needs_history => "a temporal join got a newer version before an older one",
             Ordering::Less | Ordering::Greater => return Ok(order.is_ge()),
         };
+
         let message =
             format!("table `{}` has a key in more than one partition, and {doubt} ({} ms)", self.table, new.stamp.time_ms);
+
         Err(Diagnostic::new(Code::RecordsGone, message).hint(
             "have the producer write all current rows to a new topic, partitioned by the primary key, and read that; or, to go on \
              although such keys may have wrong values, SET 'consistency' = 'lenient'",
@@ -169,11 +172,13 @@ impl Operator for UpsertOrder {
     fn on_delta(&mut self, _port: Port, mut batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         self.codec.encode(&batch.rows, &mut self.keys)?;
         let stamps = batch.rows.remove_column(self.plan.stamps);
+
         // The rows that a test gives a table come in order, from no partition.
         if stamps.null_count() == stamps.len() {
             out.emit(PORT_MAIN, batch);
             return Ok(());
         }
+
         let marks = batch.rows.columns().get(self.plan.stamps).map(AsArray::as_binary_view);
         let upserts = Upserts { keys: &self.keys, weights: &batch.weights, stamps: stamps.as_binary_view(), marks };
 
@@ -182,6 +187,7 @@ impl Operator for UpsertOrder {
         cx.shard.point(self.newest, 0).find(&self.keys.as_batch(), &mut self.found);
         self.passed.clear();
         self.displacements.clear();
+
         for at in 0..batch.num_rows() {
             let hash = self.keys.hashes[at];
             let key = self.keys.key(at);
@@ -223,14 +229,17 @@ impl Operator for UpsertOrder {
             if let Some(last) = last.filter(|last| last.is_deleted) {
                 self.deleted.cancel(cx.shard, last.stamp.read_s.into(), hash, key);
             }
+
             if new.is_delete {
                 self.deleted.set(cx.shard, new.stamp.read_s.into(), hash, key, &[]);
             }
         }
+
         if self.passed.len() < batch.num_rows() {
             let rows = take_record_batch(&batch.rows, &UInt32Array::from(self.passed.clone())).map_err(Diagnostic::internal)?;
             batch = DeltaBatch::new(rows, batch.weights.take(&self.passed));
         }
+
         if !self.displacements.is_empty() {
             let mut weights = Vec::from_iter((0..batch.num_rows()).map(|at| batch.weights.get(at)));
             for (at, displacement) in &self.displacements {
@@ -238,6 +247,7 @@ impl Operator for UpsertOrder {
             }
             batch.weights = Weights::from_vec(weights);
         }
+
         out.emit(PORT_MAIN, batch);
         Ok(())
     }
@@ -274,6 +284,7 @@ mod tests {
         stamp.value_hash = partition as u32;
         stamp.read_s = READ_S;
         stamp.complete_s = complete_s;
+
         let rows = RecordBatch::try_from_iter([
             ("key", Arc::new(Int64Array::from(vec![key])) as ArrayRef),
             ("stamp", Arc::new(BinaryViewArray::from_iter_values([stamp.encode()]))),
@@ -290,6 +301,7 @@ mod tests {
         let rows = &mut RowAccounts::default();
         let epoch = Epoch(1);
         let watermark = Watermark::MIN;
+
         let mut cx = OpCx { shard, core: CoreId(0), epoch, watermark, time_us: 0, may_wait: true, rows };
         let mut out = Output::default();
         for record in records {
@@ -297,6 +309,7 @@ mod tests {
             operator.on_delta(0, batch(*record), &mut cx, &mut out).map_err(|error| error.code)?;
             operator.on_mark(&EpochMark { epoch, time_us: 0, watermark, last: false }, &mut cx, &mut out).unwrap();
         }
+
         Ok((out.batches.iter().any(|(_, batch)| batch.num_rows() > 0), cx.shard.point(operator.newest, 0).len()))
     }
 

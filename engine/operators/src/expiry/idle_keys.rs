@@ -59,9 +59,11 @@ impl IdleKeys {
         let now = now_us.to_le_bytes();
         self.entries.clear();
         table.entries(&keys.as_batch(), &mut self.entries);
+
         for entry in self.entries.iter().filter(|entry| entry.is_new || self.renews) {
             table.value_mut(entry.record).copy_from_slice(&now);
         }
+
         for (row, _) in self.entries.iter().enumerate().filter(|(_, entry)| entry.is_new) {
             self.timers.set(cx.shard, now_us, keys.hashes[row], keys.key(row), &[]);
         }
@@ -73,16 +75,19 @@ impl IdleKeys {
         let through_us = now_us.saturating_sub(self.ttl_us);
         let most = step_rows(cx).min(KEYS_MAX);
         expired.clear();
+
         if !self.is_loading {
             if !self.timers.load_due(cx, through_us, most) {
                 return Ok(Progress::Waiting);
             }
             self.timers.take_due(cx.shard, through_us, most, &mut self.due);
         }
+
         self.is_loading = !self.due.is_empty() && !self.fetch(&self.due.keys, cx);
         if self.is_loading {
             return Ok(Progress::Waiting);
         }
+
         for (at, hash) in self.due.keys.hashes.iter().enumerate() {
             let table = cx.shard.point(self.times, TIME_BYTES);
             let key = self.due.keys.key(at);
@@ -97,6 +102,7 @@ impl IdleKeys {
                 self.timers.set(cx.shard, last_us, *hash, key, &[]);
             }
         }
+
         Ok(if self.due.is_empty() { Progress::Done } else { Progress::More })
     }
 

@@ -36,6 +36,7 @@ impl KeptRows {
     pub(super) fn admit(&mut self, batch: &DeltaBatch, keys: &Keys, shard: &mut Shard) -> Result<DeltaBatch> {
         self.format.encode(&batch.rows, &mut self.encoded)?;
         let table = shard.ordered(self.table);
+
         let mut passed = Vec::new();
         let mut weights = Vec::new();
         for (at, row) in self.encoded.iter().enumerate() {
@@ -48,6 +49,7 @@ impl KeptRows {
                 weights.push(after as i64 - before as i64);
             }
         }
+
         let rows = if passed.len() == batch.num_rows() { batch.rows.clone() } else { take_rows(&batch.rows, &passed)? };
         Ok(DeltaBatch::new(rows, Weights::from_vec(weights)))
     }
@@ -63,6 +65,7 @@ impl KeptRows {
         let table = shard.ordered(self.table);
         let mut weights = Vec::new();
         self.encoded.clear();
+
         while *next < keys.hashes.len() && weights.len() < SLICE_ROWS && self.encoded.byte_len() < SLICE_BYTES {
             self.counted.seek_to(keys.hashes[*next], keys.key(*next));
             let Some(first) = table.prefix(self.counted.prefix()).next() else {
@@ -74,9 +77,11 @@ impl KeptRows {
             weights.push(-(first.count as i64));
             self.counted.set(table, &[], self.encoded.row(weights.len() - 1), 0);
         }
+
         if weights.is_empty() {
             return Ok(None);
         }
+
         Ok(Some(DeltaBatch::new(self.format.decode(self.encoded.iter())?, Weights::from_vec(weights))))
     }
 }

@@ -59,6 +59,7 @@ fn convert_inner(
     if new.fit(old, edit) != Fit::Same {
         return new.convert(old, edit, from, to);
     }
+
     to.saved.clone_from(from.saved);
     for before in specs(&*old)? {
         let now = specs(&*new)?.iter().find(|now| now.role == before.role).ok_or_else(not_convertible)?;
@@ -66,6 +67,7 @@ fn convert_inner(
             copy_table(from.shard, table, to.shard, TableId(table.0 - before.ids.start + now.ids.start))?;
         }
     }
+
     Ok(())
 }
 
@@ -76,6 +78,7 @@ impl Expiring {
         let before = &old.plan;
         let now = &self.plan;
         require(before.keeps_rows == now.keeps_rows, "its input has changed between append-only and updating")?;
+
         // After a first phase, the input has the keys in the same columns as the rows before it.
         let rekey = Recode::of_keys(map, (&before.input, &before.keys), (&now.input, &now.keys))?;
         let mut fit =
@@ -86,9 +89,11 @@ impl Expiring {
             require(widths([&map.old, &map.new]) == widths([&before.input, &now.input]), "its input has other columns")?;
             fit = fit.and(reshape.insert(map.reshape_all(false)?).fit());
         }
+
         if (before.ttl_us, before.renews, before.retracts) != (now.ttl_us, now.renews, now.retracts) {
             fit = Fit::Forward("its time to live has changed, for stored keys too".to_owned()).and(fit);
         }
+
         Ok((rekey, reshape, fit))
     }
 }
@@ -109,6 +114,7 @@ impl StoredState for Expiring {
             let own = self.conversion(old, edit).map_or_else(Fit::Incompatible, |(_, _, fit)| fit);
             return self.operator.fit(old.operator.as_ref(), edit).and(own);
         }
+
         let own = if self.rows.is_some() {
             Fit::Incompatible("a time to live over updating input needs each key's rows, which were not kept".to_owned())
         } else if self.operator.key_table().is_none() {
@@ -124,13 +130,16 @@ impl StoredState for Expiring {
             convert_inner(self.operator.as_mut(), old, edit, from, StatePart::new(to.shard, to.saved))?;
             return self.idle.adopt(self.operator.key_table().ok_or_else(not_convertible)?, to.shard);
         }
+
         let old = downcast_mut::<Self>(old)?;
         let (rekey, reshape, _) = accepted(self.conversion(old, edit))?;
         self.idle.convert(&old.idle, rekey.as_ref(), from.shard, to.shard)?;
+
         if let (Some(reshape), Some(before), Some(now)) = (reshape, &old.rows, &self.rows) {
             let stored = CountedTable { table: before.table, input: &old.plan.input, keys: &old.plan.keys };
             stored.convert(&reshape, rekey.as_ref(), from.shard, to.shard, now.table)?;
         }
+
         let (saved, downtime_us) = DOWNTIME.split(from.saved);
         let mut before = saved.to_vec();
         let mut now = Vec::new();

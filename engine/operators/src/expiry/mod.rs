@@ -116,6 +116,7 @@ impl Expiring {
                         return Ok(progress);
                     }
                 }
+
                 let next = if let Some(rows) = &mut self.rows {
                     rows.take(&self.keys, &mut self.emptied, cx.shard)?.map_or(Stage::Searching, Stage::Deleting)
                 } else {
@@ -132,9 +133,11 @@ impl Expiring {
                 (Progress::Done, next)
             }
         };
+
         if progress != Progress::Done {
             return Ok(progress);
         }
+
         self.stage = next;
         Ok(Progress::More)
     }
@@ -199,6 +202,7 @@ impl Operator for Expiring {
                 return Ok(Progress::Done);
             }
         }
+
         let progress = self.operator.on_part(port, rest, cx, out)?;
         self.is_in_batch = progress != Progress::Done;
         Ok(progress)
@@ -216,6 +220,7 @@ impl Operator for Expiring {
             self.stage = Stage::Searching;
             self.emptied = self.keys.hashes.len();
         }
+
         if self.plan.retracts { self.expire(mark, cx, out) } else { self.expire(mark, cx, &mut Output::default()) }
     }
 

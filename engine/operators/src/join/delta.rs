@@ -115,6 +115,7 @@ impl Delta {
                 self.keys.offsets[row + 1] += 1;
             }
         }
+
         std::mem::swap(&mut self.keys, &mut self.row_keys);
     }
 
@@ -126,6 +127,7 @@ impl Delta {
         self.groups.clear();
         self.changes.clear();
         self.seen.clear();
+
         for at in 0..self.by_key.firsts.len() {
             let start = self.changes.len();
             let mut sum = 0;
@@ -134,9 +136,11 @@ impl Delta {
                 sum += weight;
                 Change { row, bytes: self.rows.row(row as usize).len() as u32, weight, effect: weight, stored: Counts::default() }
             }));
+
             if nets && self.changes.len() > start + 1 {
                 self.net(start);
             }
+
             let changes = start..self.changes.len();
             self.groups.push(Group { row: self.by_key.firsts[at], changes, weight: sum, ..Group::default() });
         }
@@ -160,6 +164,7 @@ impl Delta {
                 self.changes[first as usize].weight += std::mem::take(&mut self.changes[at].weight);
             }
         }
+
         self.changes.extract_if(start.., |change| change.weight == 0).for_each(drop);
         for change in &mut self.changes[start..] {
             change.effect = change.weight;

@@ -80,12 +80,14 @@ impl EquiJoin {
         let heads = tables.point("keys", LAYOUT_VERSION, HEADS_BYTES);
         let mut sides = [Side::new(plan, 0, &mut tables)?, Side::new(plan, 1, &mut tables)?];
         let windows = plan.window.clone().map(|window| Windows::new(window, heads, &mut tables));
+
         // Such a side keeps its rows for ever, as a dictionary keeps its texts.
         for (side, role) in
             sides.iter_mut().zip(["left texts", "right texts"]).filter(|(side, _)| side.appends() && windows.is_none())
         {
             side.texts.declare(&mut tables, role);
         }
+
         Ok(Self {
             plan: plan.clone(),
             heads,
@@ -129,22 +131,27 @@ impl EquiJoin {
         if let Some(windows) = &self.windows {
             batch = windows.in_time(side, batch, cx, out)?;
         }
+
         let strict = batch.rows.columns().iter().zip(&self.plan.null_safe).filter(|(_, is_null_safe)| !**is_null_safe);
         let nulls = strict.fold(None, |all, (key, _)| NullBuffer::union(all.as_ref(), key.logical_nulls().as_ref()));
         let mut nulls = nulls.filter(|nulls| nulls.null_count() > 0);
+
         // A row with NULL in its key never matches. It is only kept if it is emitted and may have to be retracted.
         let own = &self.plan.sides[side];
         if let Some(nulls) = nulls.take_if(|_| !own.alone.is_provisional() || (own.append_only && own.ttl_us.is_none())) {
             batch = self.without_null_keys(side, &batch, &nulls, out)?;
         }
+
         if batch.num_rows() == 0 {
             return Ok(());
         }
+
         let (keys, values) = batch.rows.columns().split_at(self.plan.null_safe.len());
         self.delta.side = side;
         self.delta.key_columns = keys.to_vec();
         self.delta.value_columns = values.to_vec();
         self.sides[side].encode(&batch.rows, cx, &mut self.delta)?;
+
         if let Some(nulls) = nulls {
             self.delta.isolate_null_keys(&nulls);
         }
@@ -159,6 +166,7 @@ impl EquiJoin {
             let side = &mut self.sides[at];
             let delta = &mut self.delta;
             delta.side = at;
+
             let weights = match origin {
                 Origin::Expiry => side.take_expired(cx.shard, self.heads, mark.time_us, most, delta),
                 Origin::EarlyDeletes | Origin::Input => side.take_early_deletes(cx.shard, most, delta),
@@ -170,6 +178,7 @@ impl EquiJoin {
                 break;
             }
         }
+
         Ok(())
     }
 
@@ -200,6 +209,7 @@ impl EquiJoin {
             self.sides[self.delta.side].admit(&mut self.delta, cx)?;
             self.stage = Stage::Probe;
         }
+
         if self.stage == Stage::Probe {
             if self.delta.origin != Origin::Expiry || self.plan.retracts_expired {
                 let other = &mut self.sides[1 - self.delta.side];
@@ -212,10 +222,12 @@ impl EquiJoin {
                     JoinKind::Intersect { .. } | JoinKind::Except { .. } => self.emit_keys(out)?,
                 }
             }
+
             self.store(cx);
             self.check_cross_join()?;
             self.stage = Stage::Idle;
         }
+
         Ok(Progress::Done)
     }
 
@@ -225,15 +237,19 @@ impl EquiJoin {
         if !cx.fetch(self.heads, HEADS_BYTES, &keys) {
             return false;
         }
+
         let table = cx.shard.point(self.heads, HEADS_BYTES);
         self.records.clear();
         table.find(&keys, &mut self.records);
         self.delta.inline.clear();
+
         for (group, record) in self.delta.groups.iter_mut().zip(&self.records) {
             group.read(record.map(|record| table.value(record)), &mut self.delta.inline);
         }
+
         let side = &mut self.sides[self.delta.side];
         side.chunks_of(&self.delta, &mut self.names);
+
         let has_timers = self.windows.as_mut().is_none_or(|windows| windows.load(&self.delta, cx));
         if !cx.fetch(side.rows.id(), 0, &self.names.as_batch()) || !has_timers {
             return false;
@@ -241,6 +257,7 @@ impl EquiJoin {
         if side.appends() {
             return true;
         }
+
         // Only to bring the chunks into the cache: a batched lookup overlaps its misses, the single ones that follow would not.
         self.records.clear();
         side.rows.open(cx.shard).find(&self.names.as_batch(), &mut self.records);
@@ -255,6 +272,7 @@ impl EquiJoin {
         if alone == Alone::Never {
             return Ok(());
         }
+
         let mut unpaired = UnpairedRows::new(delta.side, alone);
         for group in &delta.groups {
             for change in &delta.changes[group.changes.clone()] {
@@ -262,6 +280,7 @@ impl EquiJoin {
                 unpaired.push(change.row, change.row, change.weight, matches > 0);
             }
         }
+
         unpaired.emit(&self.plan, &delta.key_columns, &delta.value_columns, out)
     }
 
@@ -279,6 +298,7 @@ impl EquiJoin {
                 weights.push(weight);
             }
         }
+
         // Decode from the canonical keys, so that −0.0 retracts what 0.0 has added.
         let columns = self.sides[0].codec.decode(keys.into_iter())?;
         let rows = UInt32Array::from_iter_values(0..weights.len() as u32);
@@ -291,6 +311,7 @@ impl EquiJoin {
             windows.open(delta, cx.shard);
         }
         self.sides[delta.side].store(delta, cx);
+
         let table = cx.shard.point(self.heads, HEADS_BYTES);
         if self.packed.is_some() {
             for (at, group) in delta.groups.iter().enumerate() {
@@ -306,6 +327,7 @@ impl EquiJoin {
                 group.heads[delta.side].write(&mut table.value_mut(entry.record)[delta.side * Head::BYTES..]);
             }
         }
+
         for (at, _) in delta.groups.iter().enumerate().filter(|(_, group)| group.heads == [Head::default(); 2]) {
             table.remove(delta.keys.hashes[at], delta.keys.key(at));
         }
@@ -343,11 +365,13 @@ impl Operator for EquiJoin {
         for (side, offset_us) in self.sides.iter_mut().take(sides).zip(saved) {
             side.timer_offset_us = offset_us.cast_signed();
         }
+
         if let Some(withheld) = &mut self.probe.failures.withheld {
             *withheld = Withheld::restored(saved.get(sides..).unwrap_or_default());
         } else if let Some(after_us) = saved.get(sides) {
             self.start_after(after_us.cast_signed());
         }
+
         Ok(())
     }
 
@@ -370,10 +394,12 @@ impl Operator for EquiJoin {
         for side in &mut self.sides {
             side.start_clock(cx.time_us);
         }
+
         if self.stage == Stage::Idle {
             let batch = rest.take_front(front_rows(rest, stored_rows_max(self.sides[port].appends(), cx)));
             self.begin(port, batch, cx, out)?;
         }
+
         Ok(match self.advance(cx, out)? {
             Progress::Done if rest.num_rows() > 0 => Progress::More,
             progress => progress,
@@ -384,15 +410,18 @@ impl Operator for EquiJoin {
         for side in &mut self.sides {
             side.start_clock(cx.time_us);
         }
+
         if self.stage == Stage::Idle {
             self.begin_deletes(mark, cx)?;
         }
+
         if self.stage != Stage::Idle {
             return Ok(if self.advance(cx, out)? == Progress::Waiting { Progress::Waiting } else { Progress::More });
         }
         if self.probe.failures.settle(mark, cx.rows)? == Progress::More {
             return Ok(Progress::More);
         }
+
         match &mut self.windows {
             Some(windows) => windows.close(&self.plan, &mut self.sides, mark, cx, out),
             None => Ok(Progress::Done),

@@ -61,6 +61,7 @@ impl<'r> KeyRecord<'r> {
                 buffer.extend_from_slice(entries);
             }
         }
+
         // Storage pads values anyway, and changes one in place if its length stays.
         buffer.resize(buffer.len() | 7, 0);
         buffer

@@ -55,6 +55,7 @@ impl Operator for NetChanges {
                 self.changes.set(cx.shard, 0, hash, row, &weight.to_le_bytes());
             }
         }
+
         Ok(())
     }
 

@@ -33,15 +33,18 @@ impl Parts<'_> {
                     continue;
                 }
             };
+
             let kind = field.data_type();
             let array = match from {
                 Some((arrays, rows)) if is_whole(rows, arrays[at].len()) => arrays[at].clone(),
                 Some((arrays, rows)) => take(&arrays[at], rows, None).map_err(Diagnostic::internal)?,
                 None => new_null_array(kind, self.keys.1.len()),
             };
+
             // The sides may hold equal keys in different string layouts.
             columns.push(if array.data_type() == kind { array } else { cast(&array, kind).map_err(Diagnostic::internal)? });
         }
+
         Ok(columns)
     }
 

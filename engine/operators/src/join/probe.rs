@@ -81,6 +81,7 @@ impl Probe {
         if self.partners.is_empty() && !self.load(plan, delta, other, cx)? {
             return Ok(Progress::Waiting);
         }
+
         if plan.visits_pairs() {
             self.next_pairs(delta);
             if let Some(residual) = &plan.residual {
@@ -91,14 +92,17 @@ impl Probe {
                 return Ok(Progress::More);
             }
         }
+
         if !self.is_read_only {
             self.update_partners(plan, delta, other, cx, out)?;
         }
+
         self.partners.clear();
         self.columns.clear();
         if self.next.0 < delta.groups.len() {
             return Ok(Progress::More);
         }
+
         self.next = (0, 0);
         Ok(Progress::Done)
     }
@@ -109,6 +113,7 @@ impl Probe {
         let most = (step_rows(cx) / 4).min(LOADED_CHUNKS_MAX);
         self.names.clear();
         self.cursors.clear();
+
         let mut next = self.next;
         while let Some(group) = delta.groups.get(next.0) {
             let is_inline = !group.inline(side).is_empty();
@@ -126,12 +131,15 @@ impl Probe {
                 next.1 += 1;
             }
         }
+
         if !cx.fetch(other.rows.id(), 0, &self.names.as_batch()) {
             return Ok(false);
         }
+
         let table = other.rows.open(cx.shard);
         self.records.clear();
         table.find(&self.names.as_batch(), &mut self.records);
+
         let layout = other.rows.layout();
         let is_existence_only = plan.is_existence_only(side);
         let mut rows = Vec::with_capacity(self.cursors.len());
@@ -142,6 +150,7 @@ impl Probe {
                 next = *change_at;
                 break;
             }
+
             let group = &delta.groups[change_at.0];
             let key_bytes = delta.keys.key(change_at.0).len();
             let (chunk, entries) = if group.heads[side].chunks == 0 {
@@ -151,6 +160,7 @@ impl Probe {
             } else {
                 continue;
             };
+
             for row in layout.rows(entries) {
                 let (matches, gained) =
                     if layout.counts_matches { (row.counts.matches, 0) } else { (group.heads[delta.side].weight, group.weight) };
@@ -164,13 +174,16 @@ impl Probe {
                     matches,
                     gained,
                 });
+
                 rows.push(row.bytes);
                 loaded_bytes += bytes;
             }
         }
+
         if !rows.is_empty() {
             self.columns = other.texts.decode_columns(rows)?;
         }
+
         self.next = next;
         self.paired = (0, 0);
         Ok(true)
@@ -194,6 +207,7 @@ impl Probe {
                     self.pairs.push((self.paired.0 as u32, at as u32));
                 }
             }
+
             self.paired = (self.paired.0 + 1, 0);
         }
     }
@@ -211,8 +225,10 @@ impl Probe {
         if self.pairs.is_empty() {
             return Ok(());
         }
+
         let mut columns = self.with_parts(delta, |parts| parts.columns(&residual.columns, &residual.input))?;
         columns.push(Arc::new(UInt32Array::from_iter_values(0..self.pairs.len() as u32)));
+
         let pairs = batch(&residual.input, columns, Weights::Ones(self.pairs.len()))?;
         let mut kept = 0;
         let mut chain_cx = ChainCx { time_us: cx.time_us, watermark: cx.watermark, rows: cx.rows };
@@ -223,12 +239,14 @@ impl Probe {
             let weight = product(self.partners[partner as usize].weight, delta.changes[change as usize].effect)?;
             self.failures.hold(&values, weight, bad, accounts)
         })?;
+
         for part in parts {
             for at in part.rows.column(0).as_primitive::<UInt32Type>().values() {
                 self.pairs[kept] = self.pairs[*at as usize];
                 kept += 1;
             }
         }
+
         self.pairs.truncate(kept);
         Ok(())
     }
@@ -236,6 +254,7 @@ impl Probe {
     fn join_pairs(&mut self, plan: &JoinPlan, delta: &mut Delta, out: &mut Output) -> Result<()> {
         let counts_own = plan.counts_matches(delta.side);
         let counts_partners = plan.counts_matches(1 - delta.side);
+
         let mut weights = Vec::with_capacity(self.pairs.len());
         for (partner, change) in &self.pairs {
             let partner = &mut self.partners[*partner as usize];
@@ -248,9 +267,11 @@ impl Probe {
             }
             weights.push(product(partner.weight, change.effect)?);
         }
+
         if plan.kind != JoinKind::Pairs {
             return Ok(());
         }
+
         self.with_parts(delta, |parts| parts.emit(plan, weights, out))
     }
 
@@ -268,6 +289,7 @@ impl Probe {
         if plan.sides[side].alone == Alone::Never {
             return Ok(());
         }
+
         if layout.counts_matches {
             let table = other.rows.open(cx.shard);
             let chunks = self.partners.chunk_by(|a, b| a.chunk == b.chunk);
@@ -279,6 +301,7 @@ impl Probe {
                     }
                     continue;
                 }
+
                 // Look up by key: records may have moved since they were loaded.
                 let name = Key::of(&self.names, partners[0].chunk as usize);
                 table.change(name.hash, name.bytes, |chunk, is_new| {
@@ -289,6 +312,7 @@ impl Probe {
                 });
             }
         }
+
         let mut unpaired = UnpairedRows::new(side, plan.alone_at_once(side));
         for (at, partner) in self.partners.iter().enumerate() {
             let before = partner.matches > 0;
@@ -299,6 +323,7 @@ impl Probe {
                 unpaired.push(key_row, at as u32, partner.weight, after);
             }
         }
+
         unpaired.emit(plan, &delta.key_columns, &self.columns, out)
     }
 }

@@ -53,6 +53,7 @@ impl Side {
         let columns: Vec<usize> = (0..plan.null_safe.len() + side.values).collect();
         let (keys, values) = columns.split_at(plan.null_safe.len());
         let format = RowFormat::of_columns(&side.input, values)?;
+
         Ok(Self {
             codec: KeyCodec::new(&side.input, keys)?,
             texts: Dictionary::new(format.clone()),
@@ -83,11 +84,13 @@ impl Side {
         if !self.stamps_rows {
             return self.texts.encode(batch, cx.shard, &mut delta.rows);
         }
+
         self.format.encode(batch, &mut self.unstamped)?;
         delta.rows.clear();
         for row in self.unstamped.iter() {
             delta.rows.push(concat(&mut self.name, &[row, &cx.time_us.to_le_bytes()]));
         }
+
         Ok(())
     }
 
@@ -111,6 +114,7 @@ impl Side {
         if self.appends() {
             return Ok(());
         }
+
         for (at, group) in delta.groups.iter_mut().enumerate() {
             let key = Key::of(&delta.keys, at);
             let mut end = group.changes.start;
@@ -122,6 +126,7 @@ impl Side {
                     head if self.is_inline(head) => self.rows.layout().find(&delta.inline[group.inline(delta.side)], row),
                     head => self.rows.get(self.rows.open(cx.shard), key, head, row),
                 };
+
                 let missing = -(change.stored.weight + change.weight);
                 if missing > 0 {
                     change.weight += missing;
@@ -131,16 +136,20 @@ impl Side {
                         Origin::EarlyDeletes | Origin::Expiry => self.consistency.missing_row(cx.rows, missing as u64)?,
                     }
                 }
+
                 let before = change.stored.weight;
                 let after = change.stored.weight + change.weight;
                 change.effect = if self.is_existence_only { after.min(1) - before.min(1) } else { change.weight };
+
                 if change.weight != 0 {
                     delta.changes[end] = change;
                     end += 1;
                 }
             }
+
             group.changes.end = end;
         }
+
         Ok(())
     }
 
@@ -168,11 +177,14 @@ impl Side {
                 });
                 self.rows.append(table, Key::of(&delta.keys, at), &mut group.heads[delta.side], rows);
             }
+
             return;
         }
+
         for (at, group) in delta.groups.iter_mut().enumerate() {
             let key = Key::of(&delta.keys, at);
             concat(&mut self.inline, &[&delta.inline[group.inline(delta.side)]]);
+
             for change in &delta.changes[group.changes.clone()] {
                 let row = delta.rows.row(change.row as usize);
                 let mut counts = Counts { weight: change.stored.weight + change.weight, ..change.stored };
@@ -186,8 +198,10 @@ impl Side {
                         self.expiry.set(cx.shard, counts.expiry_us, key.hash, name, &[]);
                     }
                 }
+
                 self.set(cx.shard, key, &mut group.heads[delta.side], row, counts);
             }
+
             group.set_inline(delta.side, &self.inline, &mut delta.inline);
         }
     }
@@ -221,12 +235,14 @@ impl Side {
         self.early_deletes.take_due(shard, 0, max, &mut self.due);
         delta.row_keys.clear();
         delta.rows.clear();
+
         for at in 0..self.due.len() {
             let (length, rest) = split_number(self.due.keys.key(at));
             let (key, row) = rest.split_at(length as usize);
             delta.row_keys.push(key, self.due.keys.hashes[at]);
             delta.rows.push(row);
         }
+
         (!self.due.is_empty())
             .then(|| Weights::Signed(self.due.values.iter().map(|value| split_number(value).0 as i64).collect()))
     }
@@ -242,10 +258,12 @@ impl Side {
     ) -> Option<Weights> {
         /// Take only a few timers at a time, as the size of their rows is unknown.
         const STEP: usize = 32;
+
         let through_us = now_us.saturating_add(self.timer_offset_us.saturating_sub(self.ttl_us?));
         self.expiry.earliest(shard).filter(|earliest| *earliest <= through_us)?;
         delta.row_keys.clear();
         delta.rows.clear();
+
         let mut weights = Vec::new();
         let mut more = true;
         while more && weights.len() < max && delta.rows.byte_len() + delta.row_keys.bytes.len() < SLICE_BYTES {
@@ -255,6 +273,7 @@ impl Side {
                 let key = Key { bytes, hash: self.due.keys.hashes[at] };
                 let head = KeyRecord::read(shard.point(heads, HEADS_BYTES).get(key.hash, bytes)).heads[delta.side];
                 let table = self.rows.open(shard);
+
                 let bucket = self.rows.bucket(table, key, head, row_hash);
                 for row in self.rows.layout().rows(bucket) {
                     if row.counts.expiry_us == *time_us && key::hash(row.bytes) == row_hash {
@@ -265,6 +284,7 @@ impl Side {
                 }
             }
         }
+
         Some(Weights::from_vec(weights))
     }
 }

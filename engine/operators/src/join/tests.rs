@@ -56,6 +56,7 @@ impl Job {
         let epoch = Epoch(1);
         let watermark = Watermark::MIN;
         let mut rows = RowAccounts::default();
+
         let mut out = Output::default();
         let mut cx =
             OpCx { shard: &mut self.shard, core: CoreId(0), epoch, watermark, time_us, may_wait: false, rows: &mut rows };
@@ -65,6 +66,7 @@ impl Job {
                 self.join.on_delta(side, DeltaBatch::append(batch.clone()), &mut cx, &mut out).unwrap();
             }
         }
+
         let mark = EpochMark { epoch, time_us, watermark, last: false };
         while self.join.on_mark(&mark, &mut cx, &mut out).unwrap() != Progress::Done {}
         out.batches.iter().flat_map(|(_, batch)| (0..batch.num_rows()).map(|row| batch.weights.get(row))).sum()

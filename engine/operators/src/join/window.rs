@@ -62,10 +62,12 @@ impl Windows {
         if missed.is_none() && ends.values().iter().all(|end| *end > now_us) {
             return Ok(rows);
         }
+
         let [in_time, late] =
             partition(&rows, |row| ends.value(row) > now_us && missed.as_ref().is_none_or(|missed| !missed[row]))?;
         let count = late.num_rows();
         cx.rows.late += (0..count).map(|row| late.weights.get(row).unsigned_abs()).sum::<u64>();
+
         if let Some(wanted) = &self.window.late {
             let columns =
                 wanted.columns.iter().zip(wanted.schema.fields()).map(|(column_indexes, field)| match column_indexes[side] {
@@ -76,6 +78,7 @@ impl Windows {
                 Arc::new(TimestampMicrosecondArray::from_value(now_us, count).with_data_type(ends.data_type().clone()));
             out.emit(PORT_LATE, batch(&wanted.schema, columns.chain([watermark]).collect(), late.weights)?);
         }
+
         Ok(in_time)
     }
 
@@ -93,18 +96,22 @@ impl Windows {
         let Some(mut loader) = Loader::new(cx) else { return Some(usize::MAX) };
         let table = &*loader.cx.shard.point(self.heads, HEADS_BYTES);
         let mut names = [Keys::default(), Keys::default()];
+
         let chunks = (self.closed..self.closing.len()).flat_map(|at| {
             let key = Key::of(&self.closing.keys, at);
             let heads =
                 self.rest.filter(|_| at == self.closed).unwrap_or_else(|| KeyRecord::read(table.get(key.hash, key.bytes)).heads);
             (0..2).flat_map(move |side| (0..heads[side].chunks).rev().map(move |chunk| (side, key, chunk)))
         });
+
         for (side, key, chunk) in chunks.take(most) {
             sides[side].rows.push_name(key, chunk, &mut names[side]);
         }
+
         for (side, names) in sides.iter().zip(&names) {
             loader.records((side.rows.id(), 0), names);
         }
+
         loader.is_ready().then_some(most)
     }
 
@@ -139,14 +146,17 @@ impl Windows {
                 return Ok(Progress::Done);
             }
         }
+
         if !cx.fetch(self.heads, HEADS_BYTES, &self.closing.keys.as_batch()) {
             return Ok(Progress::Waiting);
         }
         let Some(mut chunks_left) = self.load_chunks(sides, cx) else { return Ok(Progress::Waiting) };
+
         let mut waited = [0, 1].map(|side| (UnpairedRows::new(side, plan.sides[side].alone), Rows::default()));
         let first = self.closed;
         let mut visited = 0;
         let mut bytes = 0;
+
         let first_chunks: Vec<u64> = self.closing.keys.hashes[first..].iter().map(|hash| hash_of_part(*hash, 0)).collect();
         while self.closed < self.closing.len() && chunks_left > 0 && visited < SLICE_ROWS && bytes < SLICE_BYTES {
             let key = Key::of(&self.closing.keys, self.closed);
@@ -160,13 +170,16 @@ impl Windows {
                 table.remove(key.hash, key.bytes);
                 heads
             });
+
             let Some(side) = heads.iter().position(|head| head.chunks > 0) else {
                 self.closed += 1;
                 self.rest = None;
                 continue;
             };
+
             heads[side].chunks -= 1;
             chunks_left -= 1;
+
             let stored = &mut sides[side].rows;
             let alone = plan.sides[side].alone;
             let (unpaired, rows) = &mut waited[side];
@@ -175,6 +188,7 @@ impl Windows {
             let chunk = stored.read(table, key, heads[side].chunks);
             visited += 1;
             bytes += chunk.len();
+
             if alone.is_provisional() {
                 for row in layout.rows(chunk) {
                     let matches = if layout.counts_matches { row.counts.matches } else { heads[1 - side].weight };
@@ -186,12 +200,15 @@ impl Windows {
                     bytes += key.bytes.len();
                 }
             }
+
             stored.remove(table, key, heads[side].chunks);
         }
+
         for (side, (unpaired, rows)) in sides.iter().zip(waited).filter(|(_, (_, rows))| !rows.is_empty()) {
             let keys = (first..self.closing.len().min(self.closed + 1)).map(|at| self.closing.keys.key(at));
             unpaired.emit(plan, &side.codec.decode(keys)?, &side.format.decode_columns(rows.iter())?, out)?;
         }
+
         Ok(Progress::More)
     }
 }

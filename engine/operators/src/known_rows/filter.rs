@@ -27,6 +27,7 @@ impl Filter {
         let results = rows.remove_column(rows.num_columns() - 1);
         let mut weights = Vec::new();
         self.passes.clear();
+
         let stays = results.as_boolean().iter().enumerate().map(|(row, result)| {
             let passes = result == Some(true);
             let weight = batch.weights.get(row);
@@ -36,6 +37,7 @@ impl Filter {
             }
             passes || weight < 0
         });
+
         let rows = filter_record_batch(&rows, &BooleanArray::from(Vec::from_iter(stays))).map_err(Diagnostic::internal)?;
         Ok(DeltaBatch::new(rows, Weights::from_vec(weights)))
     }
@@ -57,6 +59,7 @@ impl Filter {
                 None => {}
             }
         }
+
         Ok(())
     }
 

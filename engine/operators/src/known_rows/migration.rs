@@ -77,6 +77,7 @@ impl StoredState for KnownRows {
         let old = downcast_mut::<Self>(old)?;
         let reshape = accepted(self.reshape(old, edit))?;
         to.saved.clone_from(from.saved);
+
         old.scan(from.shard, |columns, weights| {
             let count = weights.len();
             let compared = reshape.apply(&columns, count)?;
@@ -86,6 +87,7 @@ impl StoredState for KnownRows {
             });
             let rows = named(columns, count)?;
             self.encode(&rows)?;
+
             let keyed = self.filter.as_ref().zip(self.route.as_ref().map(|(_, keys)| keys));
             for (row, hash) in self.keys.hashes.iter().enumerate() {
                 add_weight(to.shard, self.rows, (*hash, self.keys.key(row)), weights.get(row))?;
@@ -97,6 +99,7 @@ impl StoredState for KnownRows {
                     horizon.watch(to.shard, time_us, &self.keys, keyed.map(|(_, keys)| keys), row);
                 }
             }
+
             Ok(())
         })
     }

@@ -27,6 +27,7 @@ impl Alarm {
                     Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
+
                 let due = waiting.partition_point(|(since, _)| since.elapsed() >= delay);
                 for (_, number) in waiting.drain(..due) {
                     let _gone = ring.send(number);

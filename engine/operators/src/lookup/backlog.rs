@@ -82,10 +82,12 @@ impl Backlog {
                 table.remove(&number.to_be_bytes());
                 continue;
             };
+
             self.format.encode(&batch.rows, &mut rows)?;
             record.clear();
             record.extend_from_slice(&watermark.0.to_le_bytes());
             push_varint(&mut record, *attempts);
+
             for (at, row) in rows.iter().enumerate() {
                 push_varint(&mut record, batch.weights.get(at) as u64);
                 push_varint(&mut record, row.len() as u64);
@@ -93,6 +95,7 @@ impl Backlog {
             }
             table.put(&number.to_be_bytes(), &record);
         }
+
         Ok(())
     }
 
@@ -107,9 +110,11 @@ impl Backlog {
                 let length = take_count(&mut record)? as usize;
                 rows.push(record.split_off(..length).ok_or_else(damaged)?);
             }
+
             let batch = DeltaBatch::new(self.format.decode(rows)?, Weights::from_vec(weights));
             self.put(u64::from_be_bytes(take_bytes(&mut key)?), Waiting { batch, watermark, attempts });
         }
+
         self.changed.clear();
         Ok(())
     }

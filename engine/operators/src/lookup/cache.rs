@@ -53,11 +53,13 @@ impl Cache {
             self.trim();
             self.insert(key, Answer { rows, written, used, is_spared: false });
         }
+
         let answer = self.answers.get_mut(key)?;
         let is_over = |since: Instant, limit: Option<Duration>| limit.is_some_and(|limit| now - since >= limit);
         if is_over(answer.written, self.limits.after_write) || is_over(answer.used, self.limits.after_access) {
             return None;
         }
+
         answer.used = now;
         answer.is_spared = true;
         Some(&answer.rows)
@@ -127,6 +129,7 @@ impl SharedCache {
             Diagnostic::new(Code::WorkDirectory, format!("cannot create the file of a lookup cache: {error}"))
                 .hint("set TMPDIR to a writable directory")
         })?;
+
         Ok(Some(Arc::new(Self {
             cache: Mutex::new(Cache::new(limits, disk)),
             bytes_max: options.bytes_max,

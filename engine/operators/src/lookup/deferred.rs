@@ -106,9 +106,11 @@ impl DeferredLookup {
         let mut options = plan.options;
         let mut loader = None;
         let mut connections = Vec::new();
+
         if let Caching::Partial(limits) = &mut options.cache {
             limits.keeps_missing &= deferral.attempts_max == 1;
         }
+
         match &plan.access {
             Access::Whole(table) => loader = Some(table.loader(&plan.right, options)?),
             Access::ByKey { table, found, .. } => {
@@ -119,8 +121,10 @@ impl DeferredLookup {
                 }
             }
         }
+
         let watch = Alarm::start(deferral.timeout / CHECKS_PER_TIMEOUT)?;
         watch.set(0);
+
         Ok(Self {
             plan: plan.clone(),
             deferral,
@@ -145,6 +149,7 @@ impl DeferredLookup {
     fn poll(&mut self, cx: &mut OpCx<'_>) -> Result<()> {
         let plan = &self.plan;
         self.unasked.extend(std::iter::from_fn(|| self.delayed.last_fired()));
+
         if let Some(loader) = &self.loader
             && let Some((loaded, rejected)) = loader.newest().map_err(|e| plan.of_table(e))?
         {
@@ -154,6 +159,7 @@ impl DeferredLookup {
                 self.answered.push_back((number, loaded.index.clone()));
             }
         }
+
         let Access::ByKey { asked: columns, .. } = &plan.access else { return Ok(()) };
         let looks = self.watch.last_fired().inspect(|number| self.watch.set(*number)).is_some();
         for connection in &mut self.connections {
@@ -164,11 +170,13 @@ impl DeferredLookup {
                 connection.unanswered_checks = 0;
                 plan.reject(answer.rejected, cx)?;
             }
+
             if connection.unanswered_checks > CHECKS_PER_TIMEOUT {
                 let error = Diagnostic::new(Code::SourceUnavailable, format!("no response within {:?}", self.deferral.timeout));
                 return Err(plan.of_table(error.hint("check the database, or raise 'timeout' in the LOOKUP hint").of_outage()));
             }
         }
+
         while let Some(free) = self.connections.iter_mut().min_by_key(|connection| connection.asked.len())
             && free.asked.len() < BATCHES_MAX
             && let Some(number) = self.unasked.pop_front()
@@ -177,6 +185,7 @@ impl DeferredLookup {
             free.lookup_thread.submit(columns.iter().map(|at| rows.column(*at).clone()).collect(), cx.shard);
             free.asked.push_back(number);
         }
+
         Ok(())
     }
 
@@ -184,6 +193,7 @@ impl DeferredLookup {
     fn check_answer(&mut self, number: u64, index: Arc<Index>) -> Result<Option<Probe>> {
         let Waiting { batch, attempts, .. } = &self.backlog.batches()[&number];
         self.codec.encode(&batch.rows, &mut self.keys)?;
+
         let firsts: Vec<_> = (0..batch.num_rows()).map(|row| index.first(&self.keys, row)).collect();
         let can_match = self.plan.left.can_match(&batch.rows);
         let is_miss = |row: usize| firsts[row].is_none() && can_match.as_ref().is_none_or(|valid| valid.is_valid(row));
@@ -191,17 +201,20 @@ impl DeferredLookup {
             self.ready.insert(number, (index, firsts));
             return Ok(None);
         };
+
         let is_oldest = self.is_oldest(number);
         let goes = |row: &u32| {
             if self.deferral.is_ordered { is_oldest && (*row as usize) < first_miss } else { !is_miss(*row as usize) }
         };
         let (going, staying): (Vec<u32>, Vec<u32>) = (0..firsts.len() as u32).partition(goes);
         let Some(Waiting { batch, watermark, attempts }) = self.backlog.take(number) else { return Ok(None) };
+
         self.backlog.put(number, Waiting { batch: take_delta(&batch, &staying)?, watermark, attempts: attempts + 1 });
         self.delayed.set(number);
         if going.is_empty() {
             return Ok(None);
         }
+
         Ok(Some(Probe::new(take_delta(&batch, &going)?, index, going.iter().map(|row| firsts[*row as usize]).collect())))
     }
 
@@ -229,10 +242,12 @@ impl DeferredLookup {
                 return Ok(false);
             }
         }
+
         if let Some(mut probe) = self.probe.take() {
             probe.join_slice(&self.plan, cx, out)?;
             self.probe = (!probe.is_done()).then_some(probe);
         }
+
         Ok(true)
     }
 }
@@ -282,6 +297,7 @@ impl Operator for DeferredLookup {
             let batch = rest.take_front(count.div_ceil(bytes.div_ceil(SLICE_BYTES).max(1)));
             self.unasked.push_back(self.backlog.push(batch, cx.watermark));
         }
+
         self.poll(cx)?;
         Ok(match self.advance(cx, out)? {
             false if rest.num_rows() == 0 => Progress::Done,
@@ -296,12 +312,14 @@ impl Operator for DeferredLookup {
         if !std::mem::replace(&mut self.is_ending, true) || drains {
             self.poll(cx)?;
         }
+
         if self.advance(cx, out)? {
             return Ok(Progress::More);
         }
         if drains && self.owes_rows() {
             return Ok(Progress::Waiting);
         }
+
         self.is_ending = false;
         self.backlog.store(cx.shard)?;
         Ok(Progress::Done)

@@ -47,6 +47,7 @@ impl DiskCache {
             record.extend((part.len() as u32).to_le_bytes());
             record.extend_from_slice(part);
         }
+
         let length = record.len() as u64;
         let start = if self.end % self.size + length > self.size { self.end.next_multiple_of(self.size) } else { self.end };
         if length <= self.size && self.file.write_all_at(&record, start % self.size).is_ok() {
@@ -73,15 +74,18 @@ impl DiskCache {
         let mut record = vec![0; place.length as usize];
         let mut rows = Rows::default();
         self.file.read_exact_at(&mut record, place.start % self.size).ok()?;
+
         let mut rest = Some(&record[..]).filter(|record| hash(record) as u32 == place.checksum)?;
         let mut parts = std::iter::from_fn(|| {
             let length = u32::from_le_bytes(rest.split_off(..4)?.try_into().ok()?);
             rest.split_off(..length as usize)
         });
         parts.next().filter(|stored| *stored == key)?;
+
         for row in parts {
             rows.push(row);
         }
+
         Some((rows, place.times))
     }
 }

@@ -33,10 +33,12 @@ impl Index {
     pub(super) fn new(rows: RecordBatch, input: &JoinInput) -> Result<Self> {
         let mut keys = Keys::default();
         KeyCodec::new(&input.schema, &input.keys)?.encode(&rows, &mut keys)?;
+
         let count = rows.num_rows();
         let can_match = input.can_match(&rows);
         let mut first = HashTable::with_capacity(count);
         let mut next = vec![END; count];
+
         for row in (0..count).rev().filter(|row| can_match.as_ref().is_none_or(|valid| valid.is_valid(*row))) {
             let is_same = |other: &u32| keys.key(*other as usize) == keys.key(row);
             match first.entry(keys.hashes[row], is_same, |other| keys.hashes[*other as usize]) {
@@ -44,6 +46,7 @@ impl Index {
                 Entry::Vacant(vacant) => _ = vacant.insert(row as u32),
             }
         }
+
         Ok(Self { rows, keys, first, next })
     }
 
@@ -87,6 +90,7 @@ impl TableRows {
             let done = parts.into_iter().filter(|part| part.num_rows() > 0).map(|part| chain.apply(part, &mut cx));
             parts = done.collect::<Result<Vec<_>>>()?.concat();
         }
+
         // Messages of dead letters quote values, which must not reach a log if the row ends the job.
         let without_values = |bad: Rejected| Rejected { message: bad.code.title().to_lowercase(), ..bad };
         rejected.extend(accounts.dead_letters.into_iter().map(without_values));

@@ -142,6 +142,7 @@ impl LookupJoin {
             Retractions::Pinned(columns, consistency) => Some(Pinned::new(plan, columns, *consistency, &mut tables)?),
             Retractions::None | Retractions::SameTable => None,
         };
+
         let supplier = match &plan.access {
             Access::Whole(table) => Backend::Loader(table.loader(&plan.right, plan.options)?),
             Access::ByKey { table, found, asked } => Backend::LookupThread(
@@ -149,6 +150,7 @@ impl LookupJoin {
                 asked.clone(),
             ),
         };
+
         Ok(Self {
             codec: KeyCodec::new(&plan.left.schema, &plan.left.keys)?,
             plan: plan.clone(),
@@ -187,6 +189,7 @@ impl LookupJoin {
                 answer.rejected
             }
         };
+
         self.plan.reject(rejected, cx)
     }
 
@@ -195,6 +198,7 @@ impl LookupJoin {
         if self.index.is_none() {
             self.receive(cx)?;
         }
+
         let (Some(rest), Some((index, batches))) = (self.waiting.front_mut(), &mut self.index) else { return Ok(None) };
         let (batch, index, firsts) = if let Some(pinned) = &self.pinned {
             self.codec.encode(&rest.rows.slice(0, rest.num_rows().min(step_rows(cx))), &mut self.keys)?;
@@ -205,11 +209,13 @@ impl LookupJoin {
             let firsts = (0..rest.num_rows()).map(|row| index.first(&self.keys, row)).collect();
             (rest.take(), index.clone(), firsts)
         };
+
         if rest.num_rows() == 0 {
             *batches -= 1;
             self.waiting.pop_front();
             self.index.take_if(|(_, batches)| *batches == 0);
         }
+
         Ok(Some(Probe::new(batch, index, firsts)))
     }
 
@@ -221,6 +227,7 @@ impl LookupJoin {
             }
             self.probe = self.next_probe(cx)?;
         }
+
         let Some(mut probe) = self.probe.take() else { return Ok(Progress::Waiting) };
         probe.join_slice(&self.plan, cx, out)?;
         self.probe = (!probe.is_done()).then_some(probe);
@@ -258,6 +265,7 @@ impl Probe {
         let Self { batch, index, firsts, cursor } = self;
         let count = batch.num_rows();
         let first = cursor.row;
+
         let mut lefts = Vec::with_capacity(count);
         let mut rights = Vec::with_capacity(count);
         while cursor.row < count && lefts.len() < SLICE_ROWS {
@@ -268,6 +276,7 @@ impl Probe {
             }
             cursor.row += usize::from(cursor.candidate.is_none());
         }
+
         let left = plan.left.own(&batch.rows);
         let right = plan.right.input.own(&index.rows);
         if let Some(condition) = &plan.condition {
@@ -275,6 +284,7 @@ impl Probe {
             let passing = condition.passing(pairs, lefts.len(), cx)?;
             (lefts, rights) = passing.iter().map(|at| (lefts[*at as usize], rights[*at as usize])).unzip();
         }
+
         let rights = if plan.is_outer {
             let mut padded = UInt32Builder::with_capacity(rights.len());
             let mut pairs = std::mem::take(&mut lefts).into_iter().zip(rights).peekable();
@@ -289,11 +299,13 @@ impl Probe {
                     padded.append_null();
                 }
             }
+
             padded.finish()
         } else {
             rights.into()
         };
         let weights = batch.weights.take(&lefts);
+
         // Usually each row has one partner, and its columns need no copy.
         let mut columns = if lefts.iter().copied().eq(0..count as u32) { left.to_vec() } else { taken(left, &lefts.into())? };
         columns.extend(taken(right, &rights)?);
@@ -356,6 +368,7 @@ impl Operator for LookupJoin {
             }
             self.waiting.push_back(batch);
         }
+
         Ok(match self.advance(cx, out)? {
             Progress::Waiting if !self.is_woken() => Progress::Waiting,
             // Pending rows are processed with the next batch or the mark.

@@ -95,6 +95,7 @@ impl WholeTable {
                 Arc::new(Loader { mailbox, owner })
             }
         };
+
         *running = Arc::downgrade(&loader);
         loader.mailbox.lock().unwrap_or_else(PoisonError::into_inner).cores.push(std::thread::current());
         Ok(loader)
@@ -124,11 +125,13 @@ impl Reader {
             Caching::Full(interval) if !self.table.is_fixed => interval.or(loaded.map(|_| POLL_INTERVAL)),
             _ => None,
         };
+
         // A file that is being replaced may be gone for a moment.
         let as_passing = |error: Diagnostic| match error.code {
             Code::PathNotFound => Diagnostic::new(Code::SourceUnavailable, error.message),
             _ => error,
         };
+
         let mut seen = loaded;
         while interval.is_some_and(|interval| retry.pause(interval)) {
             let version = retry.run(|| self.version().map_err(as_passing))?;
@@ -138,6 +141,7 @@ impl Reader {
             }
             seen = version;
         }
+
         Ok(())
     }
 
@@ -154,6 +158,7 @@ impl Reader {
             return Err(Diagnostic::new(Code::SourceUnavailable, "the table changed while it was being read")
                 .hint("write a new file under a hidden name, then rename it"));
         }
+
         let (loaded, rejected) = read?;
         self.post(Ok(loaded), rejected);
         Ok(version)
@@ -166,12 +171,14 @@ impl Reader {
         let mut events = Vec::new();
         let mut bytes = 0;
         let mut polled = SourcePoll::More;
+
         while polled != SourcePoll::Finished {
             if polled == SourcePoll::Idle {
                 retry.pause(IDLE_PAUSE);
             }
             retry.check()?;
             polled = reader.poll(SLICE_ROWS, &mut events)?;
+
             for event in events.drain(..) {
                 let SourceEvent::Rows(mut batch) = event else { continue };
                 for part in self.rows.compute(batch.rows, &mut batch.rejected)? {
@@ -182,6 +189,7 @@ impl Reader {
                 bytes += batch.rejected.iter().map(|bad| size_of_val(bad) + bad.raw.len() + bad.message.len()).sum::<usize>();
                 rejected.append(&mut batch.rejected);
             }
+
             if bytes > self.options.bytes_max {
                 let message = format!("the table needs more than {} bytes of memory", self.options.bytes_max);
                 return Err(Diagnostic::new(Code::LookupTooLarge, message).hint(format!(
@@ -189,6 +197,7 @@ impl Reader {
                 )));
             }
         }
+
         let mut digest = 0u64;
         if self.table.is_fixed {
             let format = RowFormat::new(&self.rows.input.schema)?;
@@ -198,6 +207,7 @@ impl Reader {
                 digest = rows.iter().map(key::hash).fold(digest, u64::wrapping_add);
             }
         }
+
         Ok((Loaded { index: Arc::new(self.rows.index(&parts)?), digest }, rejected))
     }
 }

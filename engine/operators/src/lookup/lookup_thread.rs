@@ -61,6 +61,7 @@ impl LookupThread {
             rows: rows.clone(),
             cache: cache.clone(),
         };
+
         let (questions, asked) = sync_channel(BATCHES_MAX);
         let (answered, answers) = sync_channel(1);
         let core = std::thread::current();
@@ -124,10 +125,12 @@ impl Client {
         let mut keys = Keys::default();
         let now = Instant::now();
         self.codec.encode(&wanted, &mut keys)?;
+
         let mut all = Rows::default();
         let mut missing = Vec::new();
         let mut seen = hashbrown::HashSet::new();
         let mut cache = self.cache.as_deref().map(SharedCache::lock);
+
         for row in 0..wanted.num_rows() {
             if wanted.columns().iter().all(|column| column.is_valid(row)) && seen.insert(keys.key(row)) {
                 match cache.as_mut().and_then(|cache| cache.get(keys.key(row), now)) {
@@ -140,6 +143,7 @@ impl Client {
                 }
             }
         }
+
         drop(cache);
         let cached_bytes = all.byte_len();
         let mut encoded = Rows::default();
@@ -154,6 +158,7 @@ impl Client {
                 return Err(Diagnostic::new(Code::LookupTooLarge, message)
                     .hint("join on a key that has fewer rows, or select fewer columns; the changed job may lose its state"));
             }
+
             let mut cache = self.cache.as_deref().map(SharedCache::lock);
             for key in part.iter().map(|row| *row as usize) {
                 let of_key = || {
@@ -162,6 +167,7 @@ impl Client {
                 for row in of_key() {
                     all.push(row);
                 }
+
                 if let Some(cache) = &mut cache {
                     let mut rows = Rows::default();
                     for row in of_key() {
@@ -171,6 +177,7 @@ impl Client {
                 }
             }
         }
+
         let parts = self.rows.compute(self.format.decode(all.iter())?, &mut rejected)?;
         let counts = LookupCounts { hits: (wanted.num_rows() - missing.len()) as u64, misses: missing.len() as u64 };
         Ok(Answer { batches: batches.len(), index: Arc::new(self.rows.index(&parts)?), rejected, counts })

@@ -55,29 +55,35 @@ impl Pinned {
             fresh.extend(std::iter::successors(index.first(keys, ends.len() - 1), |row| index.next(*row)));
             ends.push(fresh.len());
         }
+
         let mut encoded = Rows::default();
         let mut records = Keys::default();
         self.left.encode(&rest.rows.slice(0, ends.len() - 1), &mut encoded)?;
         for (row, hash) in encoded.iter().zip(&keys.hashes) {
             records.push(row, hash_under(*hash, key::hash(row)));
         }
+
         if !cx.fetch(self.table, 0, &records.as_batch()) {
             return Ok(None);
         }
+
         let count = fresh.len();
         self.right.encode(&assemble(&index.rows.schema(), taken(index.rows.columns(), &fresh.into())?, count)?, &mut encoded)?;
+
         let table = cx.shard.point(self.table, 0);
         let mut value = Vec::new();
         let mut answers = Rows::default();
         let mut kept = Vec::new();
         let mut runs = Vec::new();
         let mut done = 0;
+
         while done < records.hashes.len() && answers.byte_len() < SLICE_BYTES {
             let row = done;
             let hash = records.hashes[done];
             let record = records.key(done);
             done += 1;
             value.clear();
+
             if let Some(known) = table.get(hash, record) {
                 value.extend_from_slice(known);
             } else {
@@ -87,6 +93,7 @@ impl Pinned {
                     value.extend_from_slice(right);
                 }
             }
+
             let weight = i64::from_le_bytes(*value.first_chunk().ok_or_else(damaged)?).saturating_add(rest.weights.get(row));
             value[..8].copy_from_slice(&weight.to_le_bytes());
             match weight {
@@ -97,6 +104,7 @@ impl Pinned {
                 0 => _ = table.remove(hash, record),
                 _ => _ = table.put(hash, record, &value),
             }
+
             let first = answers.len() as u32;
             let mut rights = &value[8..];
             while let Some(length) = take_varint(&mut rights) {
@@ -105,10 +113,12 @@ impl Pinned {
             kept.push(row as u32);
             runs.push(first..answers.len() as u32);
         }
+
         let front = rest.take_front(done);
         let weights = front.weights.take(&kept);
         let rows = assemble(&front.rows.schema(), taken(front.rows.columns(), &kept.into())?, weights.len())?;
         let index = Index::of_runs(self.right.decode(answers.iter())?, &runs);
+
         Ok(Some(Answered {
             batch: DeltaBatch::new(rows, weights),
             index,

@@ -46,12 +46,14 @@ impl Feed {
             return Ok(Progress::Waiting);
         }
         let Some(cursor) = self.cursor else { return Ok(Progress::Done) };
+
         let (batch, next) = rows.scan(shard, cursor, SLICE_ROWS)?;
         self.lane.rows(Epoch(0), batch)?;
         self.cursor = next;
         if next.is_none() {
             self.lane.mark(Epoch(0), false);
         }
+
         Ok(Progress::More)
     }
 
@@ -65,6 +67,7 @@ impl Feed {
             self.lane.mark(mark.epoch, mark.last);
             self.marked = mark.epoch;
         }
+
         // Links close when the run ends, and would drop what they still carry.
         Ok(if mark.last && !self.lane.is_drained() { Progress::Waiting } else { Progress::Done })
     }

@@ -99,12 +99,14 @@ impl RowRanges {
             return Err(Diagnostic::new(Code::MemoryExceeded, what)
                 .hint("use smaller partitions, order by event time, bound the frame with ROWS, or limit the rank; the changed job may lose its state"));
         }
+
         self.rows.push(row);
         self.counts.push((counts, order != self.last_order));
         order.clone_into(&mut self.last_order);
         if let Some((_, span)) = self.spans.last_mut() {
             span.end += 1;
         }
+
         Ok(())
     }
 
@@ -139,6 +141,7 @@ impl ChangingOver {
         let mut tables = Tables::of(node);
         let output = plan.output_schema();
         let results: Vec<usize> = (plan.by.input.fields().len()..output.fields().len()).collect();
+
         Ok(Self {
             plan: plan.clone(),
             window,
@@ -177,6 +180,7 @@ impl ChangingOver {
                 let Some(batch) = self.gathered.take(rows)? else { return Ok(Progress::Done) };
                 self.partitions.group(&batch.rows)?;
                 self.format.encode(&batch.rows, &mut self.encoded)?;
+
                 if let Some(window) = &self.window {
                     let times = window.times(&batch.rows)?;
                     for partition in 0..self.partitions.count() {
@@ -184,13 +188,16 @@ impl ChangingOver {
                         self.closing.set(cx.shard, times[self.partitions.rows(partition)[0] as usize], hash, key, &[]);
                     }
                 }
+
                 (batch.weights, 0)
             }
         };
+
         while next < self.partitions.count() && !self.stretches.fill_a_slice() {
             self.change(next, &weights, cx.shard)?;
             next += 1;
         }
+
         self.emit(cx, out)?;
         self.work = (next < self.partitions.count()).then_some((weights, next));
         Ok(if self.work.is_some() { Progress::More } else { Progress::Done })
@@ -203,9 +210,11 @@ impl ChangingOver {
         let (hash, key) = partitions.key(partition);
         let bytes = |row: u32| (partitions.order(row), encoded.row(row as usize));
         counted.seek_to(hash, key);
+
         let mut sorted = partitions.rows(partition).to_vec();
         sorted.sort_unstable_by_key(|row| bytes(*row));
         changes.clear();
+
         for same in sorted.chunk_by(|a, b| bytes(*a) == bytes(*b)) {
             let weight = same.iter().fold(0_i64, |sum, row| sum.saturating_add(weights.get(*row as usize)));
             let (order, row) = bytes(same[0]);
@@ -215,6 +224,7 @@ impl ChangingOver {
                 changes.push(Change { row: same[0], counts: [before, now] });
             }
         }
+
         let margin = self.plan.reach_rows().unwrap_or(usize::MAX);
         let mut left = if self.window.is_some() { &[] } else { changes.as_slice() };
         while let Some(first) = left.first() {
@@ -227,6 +237,7 @@ impl ChangingOver {
             let entries = start.map_or(above, |(key, _)| table.range(Bound::Included(key), Bound::Unbounded));
             let mut entries = entries.take_while(is_own).map(|entry| counted.read(entry));
             stretches.begin(hash);
+
             // A stretch ends one margin after a change, so no row sees changes of two stretches.
             let mut kept = entries.next().transpose()?;
             let mut room = usize::MAX;
@@ -242,15 +253,18 @@ impl ChangingOver {
                     stretches.push_unchanged(kept)?;
                     room -= 1;
                 }
+
                 if change.is_none_or(|change| change.counts[0] > 0) {
                     kept = entries.next().transpose()?;
                 }
             }
         }
+
         for change in changes {
             let (order, row) = bytes(change.row);
             counted.set(table, order, row, change.counts[1]);
         }
+
         Ok(())
     }
 
@@ -258,6 +272,7 @@ impl ChangingOver {
     fn range_values(&self, rows: &RecordBatch) -> Result<Vec<i128>> {
         let has_range = self.evaluator.frames.iter().any(|frame| frame.units == FrameUnits::Range);
         let Some((column, order)) = self.plan.by.order.first().filter(|_| has_range) else { return Ok(vec![0; rows.num_rows()]) };
+
         let column = rows.column(*column);
         let unit = if *column.data_type() == DataType::Date32 { DAY_US } else { 1 };
         let unit = if order.descending { -unit } else { unit };
@@ -265,6 +280,7 @@ impl ChangingOver {
         if let Some(decimals) = column.as_primitive_opt::<Decimal128Type>() {
             return Ok(decimals.iter().map(|value| value.map_or(null, |value| value * unit)).collect());
         }
+
         let numbers = cast(column, &DataType::Int64).map_err(Diagnostic::internal)?;
         Ok(numbers.as_primitive::<Int64Type>().iter().map(|value| value.map_or(null, |value| i128::from(value) * unit)).collect())
     }
@@ -275,11 +291,13 @@ impl ChangingOver {
         if rows.is_empty() {
             return Ok(());
         }
+
         let rows = batch_of(&self.plan.by.input, self.format.decode_columns(rows.iter())?, rows.len())?;
         let values = self.range_values(&rows)?;
         let mut sequence = Vec::<(u32, Position)>::new();
         let mut cursor = Cursor::default();
         let mut parts = Keys::default();
+
         // Where the next old and the next new result are.
         let mut next = [0; 2];
         for (time, next) in next.iter_mut().enumerate() {
@@ -295,18 +313,21 @@ impl ChangingOver {
                         sequence.push((row as u32, Position { group, value: values[row] }));
                     }
                 }
+
                 let part = parts.hashes.len() as i64;
                 push_part(&mut parts, *hash, &[], part);
                 self.evaluator.rewind(&mut cursor);
                 self.evaluator.walk((*hash, &[], part), &mut cursor, sequence.len() as i64, &mut sequence)?;
             }
         }
+
         let results = self.evaluator.finish(cx.shard, &rows, (0..rows.num_rows() as i64).collect())?;
         self.evaluator.forget(cx.shard, &parts);
 
         let mut encoded = Rows::default();
         self.results_format.encode(&results.rows, &mut encoded)?;
         let outcome = |at: Option<usize>| at.map(|at| (encoded.row(at), results.failed[at]));
+
         let mut changed = Vec::new();
         let mut weights = Vec::new();
         for (counts, _) in counts {
@@ -315,6 +336,7 @@ impl ChangingOver {
                 if outcome(old) == outcome(new) {
                     continue;
                 }
+
                 for (at, weight) in old.zip(Some(-1)).into_iter().chain(new.zip(Some(1))) {
                     match results.failed[at] {
                         None => {
@@ -328,11 +350,14 @@ impl ChangingOver {
                     }
                 }
             }
+
             next = [0, 1].map(|time| next[time] + counts[time] as usize);
         }
+
         for (rows, weights) in changed.chunks(SLICE_ROWS).zip(weights.chunks(SLICE_ROWS)) {
             out.emit(PORT_MAIN, DeltaBatch::new(take_rows(&results.rows, rows)?, Weights::from_vec(weights.to_vec())));
         }
+
         Ok(())
     }
 
@@ -352,6 +377,7 @@ impl ChangingOver {
                 keys.push(entry.0);
             }
         }
+
         let table = cx.shard.ordered(self.rows);
         for at in 0..keys.len() {
             table.remove(keys.row(at));
@@ -392,6 +418,7 @@ impl Operator for ChangingOver {
                 batch = take_delta(&batch, &open)?;
             }
         }
+
         self.gathered.push(batch);
         Ok(())
     }

@@ -65,6 +65,7 @@ impl Evaluator {
         let mut frames = Vec::new();
         let mut notes = Vec::new();
         let mut aggregates = Vec::new();
+
         for call in &plan.calls {
             let frame = frames.iter().position(|frame| *frame == call.frame).unwrap_or(frames.len());
             if frame == frames.len() {
@@ -72,6 +73,7 @@ impl Evaluator {
             }
             notes.push(Notes { frame, ..Notes::default() });
         }
+
         for (at, frame) in frames.iter().enumerate() {
             let of_frame = |(number, call): (usize, &OverCall)| match &call.function {
                 OverFunction::Aggregate(aggregate) if call.frame == *frame => Some((number, aggregate.clone())),
@@ -84,6 +86,7 @@ impl Evaluator {
                 aggregates.push((at, numbers, Sliding::new(slots)));
             }
         }
+
         Ok(Self { plan: plan.clone(), frames, aggregates, notes, current: Vec::new(), partitions: Keys::default() })
     }
 
@@ -129,8 +132,10 @@ impl Evaluator {
         if cursor.next >= end {
             return Ok(());
         }
+
         let partition = self.partitions.hashes.len();
         push_part(&mut self.partitions, hash, key, part);
+
         for ordinal in cursor.next..end {
             for (at, (frame, before)) in self.frames.iter().zip(&mut cursor.frames).enumerate() {
                 let now = frame.slide(before, ordinal, rows)?;
@@ -139,8 +144,10 @@ impl Evaluator {
                 }
                 *before = now;
             }
+
             let current = rows.index(ordinal)?;
             self.current.push(current);
+
             for (call, notes) in self.plan.calls.iter().zip(&mut self.notes) {
                 let frame = &cursor.frames[notes.frame];
                 let count = rows.count();
@@ -159,6 +166,7 @@ impl Evaluator {
                 }
             }
         }
+
         cursor.next = end;
         Ok(())
     }
@@ -188,6 +196,7 @@ impl Evaluator {
                 OverFunction::Aggregate(_) => None,
             });
         }
+
         let numbered = rows.columns().iter().cloned().chain([Arc::new(Int64Array::from(ordinals)) as ArrayRef]).collect();
         let numbered = batch_of(&self.plan.numbered_schema(), numbered, rows.num_rows())?;
         let mut failed = vec![None; self.current.len()];
@@ -200,6 +209,7 @@ impl Evaluator {
                 failed[row] = Some(rows.num_columns() + calls[call]);
             }
         }
+
         let mut columns = take_rows(rows, &self.current)?.columns().to_vec();
         columns.extend(results.into_iter().flatten());
         self.current.clear();

@@ -65,6 +65,7 @@ impl Frame {
         let own = self.coordinate(ordinal, rows)?;
         // NULL is at distance 0 from NULL, and infinitely far from any value.
         let is_null = own == i128::MIN || own == i128::MAX;
+
         let bound = |offset: i128| if is_null { own } else { own.saturating_add(offset).clamp(i128::MIN + 1, i128::MAX - 1) };
         let mut start = before.start;
         if let Some(first) = self.start.map(bound) {
@@ -72,11 +73,13 @@ impl Frame {
                 start += 1;
             }
         }
+
         let Some(last) = self.end.map(bound) else { return Ok(start..rows.count()) };
         let mut end = before.end.max(start);
         while end < rows.count() && self.coordinate(end, rows)? <= last {
             end += 1;
         }
+
         Ok(start..end)
     }
 }

@@ -124,6 +124,7 @@ impl OverPlan {
                     (new, old) => new == old,
                 }
         };
+
         match self.calls.len() == old.calls.len() && self.calls.iter().zip(&old.calls).all(is_same) {
             true => Fit::Same,
             false => Fit::Convert("its functions follow from what is stored".to_owned()),

@@ -77,12 +77,14 @@ impl Head {
         self.count = 0;
         self.last = Position { group: -1, value: i64::MIN.into() };
         self.timer_us = None;
+
         let Some(mut rest) = record else { return Ok(()) };
         let mut number = || take_i64(&mut rest);
         self.count = number()?;
         self.last = Position { group: number()?, value: number()?.into() };
         self.timer_us = (number()? != 0).then_some(number()?);
         self.cursor.next = number()?;
+
         for frame in &mut self.cursor.frames {
             *frame = number()?..number()?;
         }
@@ -170,6 +172,7 @@ impl RunningOver {
     pub fn new(plan: &OverPlan, clock: Option<Clock>, node: NodeId, core: CoreId) -> Result<Self> {
         let mut tables = Tables::of(node);
         let evaluator = Evaluator::new(plan, &mut tables, core)?;
+
         Ok(Self {
             plan: plan.clone(),
             clock: clock.unwrap_or(Clock { column: 0, delay_us: 1, is_processing: true, emits_late: false }),
@@ -195,9 +198,11 @@ impl RunningOver {
         let head = &mut self.head;
         let evaluator = &mut self.evaluator;
         let stored = head.count - self.work.arrived.len() as i64;
+
         // Rows that have waited are emitted in slices.
         let end_max =
             head.cursor.next + (self.work.arrived.len() + (2 * SLICE_ROWS).saturating_sub(evaluator.pending_rows())) as i64;
+
         let mut rows = Partition { hash, key, stored, table: shard.point(self.rows, 0), work: &mut self.work };
         let mut end = head.cursor.next;
         let mut due_us = None;
@@ -212,6 +217,7 @@ impl RunningOver {
             }
             end += 1;
         }
+
         let kept_from = evaluator.needed_from(&head.cursor);
         evaluator.walk((hash, key, 0), &mut head.cursor, end, &mut rows)?;
 
@@ -222,6 +228,7 @@ impl RunningOver {
             let hash = rows.address(ordinal);
             rows.table.remove(hash, &rows.work.key);
         }
+
         for ordinal in (stored..head.count).filter(|ordinal| *ordinal >= needed_from || self.pinned.contains(ordinal)) {
             let (row, position) = rows.work.arrived[(ordinal - stored) as usize];
             self.record.clear();
@@ -230,6 +237,7 @@ impl RunningOver {
             let hash = rows.address(ordinal);
             rows.table.put(hash, &rows.work.key, &self.record);
         }
+
         self.work.arrived.clear();
 
         if expires {
@@ -240,9 +248,11 @@ impl RunningOver {
             push_part(&mut self.forgotten, hash, key, 0);
             return Ok(());
         }
+
         if let Some(due_us) = due_us.or(expiry_us) {
             head.timer_us = Some(self.timers.bring_forward(shard, head.timer_us, due_us, hash, key));
         }
+
         head.write(&mut self.record);
         shard.point(self.heads, 0).put(hash, key, &self.record);
         Ok(())
@@ -255,6 +265,7 @@ impl RunningOver {
             let read = batch_of(input, self.format.decode_columns(self.work.read.iter())?, self.work.read.len())?;
             self.work.read.clear();
             let rows = concat_batches(input, arrived.into_iter().chain([&read])).map_err(Diagnostic::internal)?;
+
             let results = self.evaluator.finish(cx.shard, &rows, ordinals)?;
             let mut fitting = Vec::with_capacity(results.failed.len());
             for (row, failed) in results.failed.iter().enumerate() {
@@ -263,9 +274,11 @@ impl RunningOver {
                     None => fitting.push(row as u32),
                 }
             }
+
             let rows = if fitting.len() == results.failed.len() { results.rows } else { take_rows(&results.rows, &fitting)? };
             out.emit(PORT_MAIN, DeltaBatch::append(rows));
         }
+
         self.evaluator.forget(cx.shard, &self.forgotten);
         self.forgotten.clear();
         Ok(())
@@ -303,9 +316,11 @@ impl Operator for RunningOver {
         self.format.encode(&rows, &mut self.encoded)?;
         self.work.ordinals.resize(rows.num_rows(), 0);
         let times = if self.is_by_arrival { &[] } else { self.clock.times(&rows)? };
+
         // The input is sorted, so all rows before the last one's time have arrived.
         let complete = times.last().unwrap_or(&cx.time_us).saturating_sub(1);
         let keys = std::mem::take(&mut self.partitions.keys);
+
         // Prefetch the records.
         cx.shard.point(self.heads, 0).find(&keys.as_batch(), &mut Vec::new());
         for (partition, hash) in keys.hashes.iter().enumerate() {
@@ -322,8 +337,10 @@ impl Operator for RunningOver {
                 self.work.ordinals[*row as usize] = head.count;
                 head.count += 1;
             }
+
             self.advance(*hash, keys.key(partition), complete, cx.shard)?;
         }
+
         self.partitions.keys = keys;
         self.emit(Some(&rows), cx, out)
     }
@@ -332,6 +349,7 @@ impl Operator for RunningOver {
         let complete = self.clock.complete_at(mark);
         let mut due = Due::default();
         self.timers.take_due(cx.shard, complete, SLICE_ROWS / 8, &mut due);
+
         for (at, hash) in due.keys.hashes.iter().enumerate() {
             self.head.load(cx.shard.point(self.heads, 0).get(*hash, due.keys.key(at)), &self.evaluator)?;
             self.head.timer_us = None;

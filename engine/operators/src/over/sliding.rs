@@ -43,6 +43,7 @@ impl Sliding {
         if is_first {
             self.partitions.push(self.steps.len()..self.steps.len());
         }
+
         if is_first || from != to {
             let begin = self.moved.len();
             for (ordinals, weight) in [(from.end.max(to.start)..to.end, 1), (from.start..to.start.min(from.end), -1)] {
@@ -54,6 +55,7 @@ impl Sliding {
             self.steps.push(begin..self.moved.len());
             self.partitions[partition].end += 1;
         }
+
         self.results.push(self.steps.len() - 1);
         Ok(())
     }
@@ -72,6 +74,7 @@ impl Sliding {
         } else {
             self.by_rounds(shard, &records, rows)?
         };
+
         self.slots.aggregates.release(shard);
         let indices: Vec<(usize, usize)> = self.results.drain(..).map(|step| of_step[step]).collect();
         let columns = (0..self.slots.aggregates.calls()).map(|call| {
@@ -83,6 +86,7 @@ impl Sliding {
             parts.iter().enumerate().flat_map(|(at, part)| part.failures.iter().map(move |one| ((at, one.row), one.call)));
         let failed: foldhash::HashMap<(usize, usize), usize> = failed.collect();
         let failures = indices.iter().enumerate().filter_map(|(row, index)| Some((row, *failed.get(index)?))).collect();
+
         self.moved.clear();
         self.weights.clear();
         self.steps.clear();
@@ -99,6 +103,7 @@ impl Sliding {
                 push_part(&mut step_keys, *hash, &[], !(step as i64));
             }
         }
+
         let sums = self.slots.records(shard, &step_keys);
         let of_row: Vec<_> = self.steps.iter().zip(&sums).flat_map(|(step, sum)| std::iter::repeat_n(*sum, step.len())).collect();
         self.slots.add(
@@ -106,6 +111,7 @@ impl Sliding {
             &of_row,
             &DeltaBatch::new(take_rows(rows, &self.moved)?, Weights::from_vec(self.weights.clone())),
         )?;
+
         let mut scratch = Vec::new();
         for (steps, record) in self.partitions.iter().zip(records) {
             let mut before = *record;
@@ -113,6 +119,7 @@ impl Sliding {
                 self.slots.merge(shard, std::mem::replace(&mut before, *sum), *sum, &mut scratch);
             }
         }
+
         let evaluated = self.slots.evaluate(shard, &sums)?;
         // The last sum becomes the partition's slot. They are swapped so that the old slot's data is freed with the sums.
         let table = self.slots.table(shard);
@@ -123,6 +130,7 @@ impl Sliding {
             table.value_mut(*record).swap_with_slice(&mut scratch);
             table.value_mut(last).copy_from_slice(&scratch);
         }
+
         self.slots.remove(shard, &step_keys);
         Ok((vec![evaluated], (0..sums.len()).map(|step| (0, step)).collect()))
     }
@@ -144,10 +152,12 @@ impl Sliding {
                 of_step[steps.start] = (parts.len(), at);
                 steps.start += 1;
             }
+
             self.slots.add(shard, &of_row, &DeltaBatch::new(take_rows(rows, &moved)?, Weights::from_vec(weights)))?;
             parts.push(self.slots.evaluate(shard, &left.iter().map(|(_, record)| *record).collect::<Vec<_>>())?);
             left.retain(|(steps, _)| !steps.is_empty());
         }
+
         Ok((parts, of_step))
     }
 }

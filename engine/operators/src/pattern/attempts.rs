@@ -83,6 +83,7 @@ impl Attempts {
     pub(super) fn push(&mut self, run: Run, rows: &mut PartitionRows<'_>) -> Result<()> {
         let identities = |run: &Run| self.threads[run.threads.clone()].iter().map(|thread| self.identity(*thread));
         let fits = |other: &Run| other.last < run.first.row && other.end == run.end && identities(other).eq(identities(&run));
+
         let mut found = self.runs.iter().take(UNHASHED_RUNS).position(fits);
         if found.is_none() && self.runs.len() >= UNHASHED_RUNS {
             let mut hasher = self.hasher.build_hasher();
@@ -96,13 +97,16 @@ impl Attempts {
                 self.hashed.insert_unique(hash, (hash, self.runs.len()), |(hash, _)| *hash);
             }
         }
+
         let Some(before) = found.map(|at| &mut self.runs[at]) else {
             self.runs.push_back(run);
             return Ok(());
         };
+
         if run.first.row > before.last + 1 {
             rows.set_gap(before.last, run.first.row - before.last - 1)?;
         }
+
         before.last = run.last;
         self.threads.truncate(run.threads.start);
         Ok(())
@@ -121,6 +125,7 @@ impl Attempts {
                 self.runs.swap(at, at + 1);
             }
         }
+
         Ok(())
     }
 
@@ -164,14 +169,17 @@ impl Attempts {
             let end_row = number()?.checked_sub(1);
             let time_us = number()? as i64;
             let from = self.threads.len();
+
             for _ in 0..number()? {
                 let position = take_count(&mut record)? as u32;
                 self.threads.push(Thread { position, context: self.contexts.len() as u32, segment: None });
                 self.contexts.push(take_sized(&mut record)?);
             }
+
             let end = end_row.map(|row| Point { row, time_us });
             self.runs.push_back(Run { first, last, end, threads: from..self.threads.len() });
         }
+
         Ok(())
     }
 }

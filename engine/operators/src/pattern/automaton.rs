@@ -87,18 +87,22 @@ impl Automaton {
         if pattern.can_be_empty() {
             return Err(invalid("the pattern can match no rows at all", "require at least one row, as with + instead of *"));
         }
+
         let mut it = Self::default();
         it.starts = it.add(pattern, &[ACCEPT])?;
+
         let is_never_later = |variable| it.positions.iter().all(|from| !super::has(it.variables(&from.targets), variable));
         let is_stuck = match skip {
             Skip::ToFirst(variable) => it.variables(&it.starts) == 1 << variable || is_never_later(variable),
             Skip::ToLast(variable) => is_never_later(variable),
             Skip::PastLastRow | Skip::ToNextRow => false,
         };
+
         if is_stuck {
             let what = "AFTER MATCH SKIP can never move past the first row of a match";
             return Err(invalid(what, "skip to a later variable, or write SKIP TO NEXT ROW"));
         }
+
         Ok(it)
     }
 
@@ -121,9 +125,11 @@ impl Automaton {
                         "make it at least 1, and at least the lower bound",
                     ));
                 }
+
                 if *max != Some(1) && body.can_be_empty() {
                     return Err(invalid("a repeated group can match no rows at all", "require at least one row in the group"));
                 }
+
                 let optional = |body: &[u32]| reduced(if *is_greedy { [body, next] } else { [next, body] }.concat());
                 let (entry, required) = match max {
                     Some(max) => {
@@ -155,6 +161,7 @@ impl Automaton {
                 self.grow(again.len())?;
             }
         }
+
         Ok(entry)
     }
 
@@ -182,6 +189,7 @@ impl Automaton {
                 has_grown |= std::mem::replace(&mut later[at], all) != all;
             }
         }
+
         later
     }
 }

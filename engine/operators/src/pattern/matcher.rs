@@ -74,6 +74,7 @@ impl Matcher {
                 passed: Vec::new(),
             })
         };
+
         let needed_by = |variable: usize| {
             let read = plan.variables[variable].condition.iter().flat_map(|condition| &condition.operands);
             read.filter(move |at| !is_of_current_row(&plan.operands[**at], variable))
@@ -82,6 +83,7 @@ impl Matcher {
             (0..plan.variables.len()).filter(|at| has(later, *at)).flat_map(needed_by).fold(0, |all, at| all | 1 << at)
         };
         let batched = plan.variables.iter().map(|one| one.condition.as_ref().filter(|condition| condition.predicate.is_none()));
+
         Ok(Self {
             plan: plan.clone(),
             starts: automaton.variables(&automaton.starts),
@@ -120,6 +122,7 @@ impl Matcher {
         let mut tests = self.tests[variable].as_mut().filter(|_| is_tested);
         let condition = self.plan.variables[variable].condition.as_ref().filter(|_| is_tested);
         self.context.clear();
+
         for (at, accumulator) in self.operands.iter().enumerate() {
             let mut state = if context.is_empty() { &[] } else { take_sized(&mut context)? };
             let is_read = condition.is_some_and(|condition| condition.operands.contains(&at));
@@ -128,6 +131,7 @@ impl Matcher {
                 accumulator.update(&mut self.state, row)?;
                 state = &self.state;
             }
+
             match tests.as_mut().and_then(|tests| tests.operands[at].as_mut()) {
                 Some(column) => column.push(state)?,
                 None if is_read => self.ordinals[at] = accumulator.result_ordinal(state)?,
@@ -136,6 +140,7 @@ impl Matcher {
             push_sized(&mut self.context, if has(live, at) { state } else { &[] });
             self.work += state.len() / (SLICE_BYTES / SLICE_ROWS);
         }
+
         let predicate = condition.and_then(|condition| condition.predicate.as_ref());
         Ok(predicate.is_none_or(|predicate| predicate.holds(&self.ordinals)).then_some(&self.context[..]))
     }
@@ -144,6 +149,7 @@ impl Matcher {
     pub(super) fn run_tests(&mut self, cx: &mut OpCx<'_>) -> Result<()> {
         /// What a batch costs by itself, in steps.
         const BATCH_WORK: usize = 32;
+
         let numbers = |batch: &DeltaBatch, at: usize| batch.rows.column(at).as_primitive::<UInt32Type>().values().clone();
         for tests in self.tests.iter_mut().flatten().filter(|tests| !tests.are_repeats.is_empty()) {
             let count = tests.are_repeats.len();
@@ -157,6 +163,7 @@ impl Matcher {
             })?;
             tests.passed.clear();
             tests.passed.resize(count, false);
+
             for part in &passed {
                 for test in &numbers(part, 0) {
                     tests.passed[*test as usize] = true;
@@ -165,6 +172,7 @@ impl Matcher {
             tests.are_repeats.clear();
             self.work += BATCH_WORK;
         }
+
         Ok(())
     }
 
@@ -193,8 +201,10 @@ impl Matcher {
                     measure.push(&self.state)?;
                 }
             }
+
             self.work += 1 + 8 * (measure.gathered_bytes() - bytes_before) / (SLICE_BYTES / SLICE_ROWS);
         }
+
         self.matches += 1;
         Ok(())
     }
@@ -226,15 +236,18 @@ fn finish<'a>(
         failed.extend(failures.into_iter().map(|(row, reason)| (row, (at, reason))));
     }
     columns.extend(last);
+
     let rows = batch_of(schema, columns, count)?;
     if failed.is_empty() {
         return Ok(rows);
     }
+
     for (row, (column, reason)) in failed.iter().filter(|(row, _)| is_new(**row)) {
         match reason {
             Some(bad) => accounts.reject(bad.clone())?,
             None => overflow(schema.field(*column), &rows, *row, accounts)?,
         }
     }
+
     take_rows(&rows, &Vec::from_iter((0..count as u32).filter(|row| !failed.contains_key(&(*row as usize)))))
 }

@@ -25,6 +25,7 @@ impl MatchRecognize {
         let now = &self.matcher.plan;
         require(now.clock.continues(&before.clock, map), "it is ordered by another time")?;
         now.by.require_same(&before.by, map)?;
+
         // Contexts have the values of these columns as bytes, as keys do.
         let read = |plan: &PatternPlan| Vec::from_iter(plan.operands.iter().flat_map(|operand| operand.function.columns()));
         require(map.require_key(&read(before), &read(now)).is_ok(), "its conditions read other columns or types")?;
@@ -51,9 +52,11 @@ impl StoredState for MatchRecognize {
         let reshape = accepted(self.reshape(old, edit))?;
         copy_table(from.shard, old.heads, to.shard, self.heads)?;
         copy_table(from.shard, old.timers.table(), to.shard, self.timers.table())?;
+
         if self.matcher.plan.emits_event_time {
             copy_table(from.shard, old.holds.table(), to.shard, self.holds.table())?;
         }
+
         let mut encoded = Rows::default();
         let mut record = Vec::new();
         scan_point(from.shard, old.rows, |_, records| {
@@ -77,6 +80,7 @@ impl StoredState for MatchRecognize {
             columns.push(Arc::new(Int64Array::from(counts.collect::<Result<Vec<_>>>()?)) as ArrayRef);
             emit("partitions", named(names.clone().zip(columns), heads.len())?)
         })?;
+
         scan_point(shard, self.rows, |_, records| {
             let rows = records.values.iter().map(|record| Ok(Row::read(record)?.values)).collect::<Result<Vec<_>>>()?;
             emit("rows", shown(&DeltaBatch::append(self.matcher.format.decode(rows)?), &by.keys)?)

@@ -90,6 +90,7 @@ impl Accumulator {
             Function::Aggregate(call) => method_of(call, arguments.schema()),
             Function::Deferred { call, .. } => collected(call),
         };
+
         Ok(Self {
             operand: operand.clone(),
             method,
@@ -132,6 +133,7 @@ impl Accumulator {
     pub(super) fn update(&self, state: &mut Vec<u8>, row: Row<'_>) -> Result<()> {
         let value = self.columns.first().map_or(Ok(&[][..]), |column| row.value(&self.input, *column))?;
         state.resize(state.len().max(COUNT_BYTES), 0);
+
         let mut rest = &state[..];
         let mut count = take_i64(&mut rest)? + 1;
         match self.method {
@@ -173,6 +175,7 @@ impl Accumulator {
                 }
             }
         }
+
         // Counts stop where they no longer matter, so that more states are equal.
         if matches!(self.method, Method::Sum { is_average: false }) {
             count = 1;
@@ -218,6 +221,7 @@ impl Accumulator {
                 }
             }
         }
+
         self.results += 1;
         Ok(())
     }
@@ -253,11 +257,13 @@ impl Accumulator {
         let mut columns = self.arguments.decode_columns(self.gathered.iter())?;
         fields.push(Arc::new(Field::new("position", DataType::Int64, false)));
         columns.push(Arc::new(Int64Array::from_iter_values(0..self.owners.len() as i64)));
+
         let rows = DeltaBatch::append(batch_of(&Arc::new(Schema::new(fields)), columns, self.owners.len())?);
         let owners = |part: &DeltaBatch| {
             let positions = part.rows.column(part.rows.num_columns() - 1).as_primitive::<Int64Type>();
             Vec::from_iter(positions.values().iter().map(|at| self.owners[*at as usize]))
         };
+
         let mut failures = Failures::new();
         let (schema, parts) = match &self.operand.function {
             Function::Deferred { arguments, .. } => {
@@ -271,6 +277,7 @@ impl Accumulator {
             }
             _ => (rows.rows.schema(), vec![rows]),
         };
+
         let shard = &mut Shard::new(ShardOptions { budget_bytes: usize::MAX });
         let tables = &mut Tables::of(NodeId(0));
         let mut slots = Slots::new(std::slice::from_ref(call), &schema, true, tables, "matches", CoreId(0))?;
@@ -278,10 +285,12 @@ impl Accumulator {
         for result in 0..self.results as i64 {
             push_part(&mut keys, 0, &[], result);
         }
+
         let records = slots.records(shard, &keys);
         for part in &parts {
             slots.add(shard, &Vec::from_iter(owners(part).into_iter().map(|owner| records[owner])), part)?;
         }
+
         let mut results = slots.evaluate(shard, &records)?;
         failures.extend(results.failures.iter().map(|failure| (failure.row, None)));
         Ok((results.columns.remove(0), failures))
@@ -290,6 +299,7 @@ impl Accumulator {
 
 fn method_of(call: &AggregateCall, arguments: &Schema) -> Method {
     use AggregateFunction as F;
+
     let is_plain = !call.distinct && call.filter.is_none();
     let is_of_numbers = is_plain && arguments.fields().iter().all(|field| Number::supports(field.data_type()));
     match call.function {
@@ -303,15 +313,18 @@ fn method_of(call: &AggregateCall, arguments: &Schema) -> Method {
 
 fn collected(call: &AggregateCall) -> Method {
     use AggregateFunction as F;
+
     let mut call = call.clone();
     let mut width = 0;
     for column in call.args.iter_mut().chain(&mut call.filter).chain(call.order_by.iter_mut().map(|(at, _)| at)) {
         *column = width;
         width += 1;
     }
+
     let is_ordered = matches!(call.function, F::ArrayAgg | F::StringAgg | F::FirstValue | F::LastValue);
     if is_ordered && !call.distinct && call.statistic().is_none() {
         call.order_by.push((width, SortOptions::default()));
     }
+
     Method::Collect(call)
 }

@@ -77,6 +77,7 @@ impl MatchRecognize {
         self.matcher.format.encode(rows, &mut self.batch.values)?;
         headers.clear();
         headers.extend(plan.clock.times(rows)?.iter().map(|time_us| Header { gap: 0, time_us: *time_us, flags: 0 }));
+
         for (at, variable) in plan.variables.iter().enumerate() {
             let Some(column) = variable.flag else {
                 for header in headers.iter_mut() {
@@ -89,6 +90,7 @@ impl MatchRecognize {
                 header.flags |= Variables::from(flag == Some(true)) << at;
             }
         }
+
         Ok(())
     }
 
@@ -107,6 +109,7 @@ impl MatchRecognize {
                 let Some((key, slot)) = self.active.pop_front() else { break };
                 self.advance(key, slot, fired_us, cx)?;
             }
+
             while self.loaded < self.partitions.keys.hashes.len()
                 && !self.matcher.has_used_slice()
                 && let Some(slot) = self.free.pop()
@@ -118,8 +121,10 @@ impl MatchRecognize {
                 self.loaded += 1;
                 self.advance(self.loaded - 1, slot, fired_us, cx)?;
             }
+
             self.matcher.run_tests(cx)?;
         }
+
         self.matcher.emit(cx.rows, out)
     }
 
@@ -134,12 +139,14 @@ impl MatchRecognize {
             batch: &mut self.batch,
             table: cx.shard.point(self.rows, 0),
         };
+
         if partition.advance(&mut self.matcher, &mut rows, fired_us.unwrap_or(i64::MIN), cx.rows)? == Status::Done {
             rows.keep_from(partition.needed_from());
             self.store(at, slot, cx.shard);
         } else {
             self.active.push_back((at, slot));
         }
+
         Ok(())
     }
 
@@ -156,6 +163,7 @@ impl MatchRecognize {
                 self.holds.set(shard, pending_us, hash, key, &[]);
             }
         }
+
         if let Some(due_us) = partition.deadline_us(plan.within_us) {
             if plan.within_us.is_some() || pending_us.is_some() {
                 partition.timer_us = Some(self.timers.bring_forward(shard, partition.timer_us, due_us, hash, key));
@@ -168,6 +176,7 @@ impl MatchRecognize {
             }
             shard.point(self.heads, 0).remove(hash, key);
         }
+
         partition.shrink();
         self.free.push(slot);
     }
@@ -216,6 +225,7 @@ impl Operator for MatchRecognize {
             self.partitions.keys = due.keys;
             self.begin_keys(cx.shard);
         }
+
         self.work(Some(complete_us), cx, out)?;
         Ok(Progress::More)
     }

@@ -96,12 +96,14 @@ impl Partition {
     pub(super) fn read(&mut self, record: Option<&[u8]>) -> Result<()> {
         self.scanned = 0;
         self.timer_us = None;
+
         let mut rest = record.unwrap_or_default();
         if record.is_some() {
             let mut number = || take_count(&mut rest);
             self.scanned = number()?;
             self.timer_us = (number()? != 0).then_some(number()? as i64);
         }
+
         self.scan.read(rest)?;
         self.stored = self.needed_from()..self.scanned;
         self.held_us = self.scan.pending_us();
@@ -147,9 +149,11 @@ impl Partition {
             if let Some(point) = self.current.take() {
                 self.take_row(point, matcher, rows, accounts)?;
             }
+
             if matcher.has_used_slice() {
                 return Ok(Status::Interrupted);
             }
+
             matcher.work += 1;
             if self.replaying.is_empty() {
                 let header = if self.scanned < rows.end() { Some(rows.get(self.scanned)?.header) } else { None };
@@ -157,6 +161,7 @@ impl Partition {
                     continue;
                 }
                 let Some(header) = header else { return Ok(Status::Done) };
+
                 if header.flags & matcher.starts != 0 {
                     self.scan.open(Point { row: self.scanned, time_us: header.time_us }, &matcher.automaton.starts);
                 } else if self.scan.runs.is_empty() {
@@ -164,10 +169,12 @@ impl Partition {
                     continue;
                 }
             }
+
             while let Some(limit) = self.offer_row(matcher, rows)? {
                 // Halving keeps the number of offers small.
                 self.reject_oldest(limit, self.scan.runs.len() / 2, usize::MAX, matcher, rows, accounts)?;
             }
+
             if self.candidates.iter().any(|candidate| candidate.test.is_some()) {
                 return Ok(Status::Testing);
             }
@@ -182,12 +189,14 @@ impl Partition {
         let Some(at) = self.scan.runs.iter().take(eligible).position(|run| is_over || run.threads.is_empty()) else {
             return Ok(false);
         };
+
         if let Run { first, end: Some(end), .. } = self.scan.runs[at] {
             self.replaying = first.row..end.row + 1;
             self.segments.clear();
             self.replay.clear();
             self.replay.open(first, &matcher.automaton.starts);
         }
+
         self.scan.pop(at, rows)?;
         Ok(true)
     }
@@ -207,15 +216,18 @@ impl Partition {
             if accounts.policy == RowPolicy::Fail {
                 return Err(Diagnostic::new(Code::PatternFailed, limit.message()).hint(OVER_LIMIT_HINT));
             }
+
             let oldest = &self.scan.runs[0];
             if oldest.first.row == oldest.last {
                 threads -= oldest.threads.len();
             }
+
             let first = matcher.format.decode([rows.get(oldest.first.row)?.values])?;
             let message = format!("{}, so no match starts at this row", limit.message());
             accounts.reject(refused(&first, 0, &accounts.node, Code::PatternFailed, message))?;
             self.scan.pop(0, rows)?;
         }
+
         Ok(())
     }
 
@@ -229,8 +241,10 @@ impl Partition {
         self.current = Some(Point { row: number, time_us: row.header.time_us });
         self.candidates.clear();
         self.next.clear();
+
         // A replay is known to succeed, so its only thread needs no test.
         let is_certain = is_replay && attempts.threads.len() == 1;
+
         let mut successors = 0;
         for (run, Run { threads, .. }) in attempts.runs.iter().enumerate() {
             matcher.work += threads.len();
@@ -241,6 +255,7 @@ impl Partition {
                     let test = if is_certain { None } else { matcher.queue_test(variable, is_replay) };
                     let thread = Thread { context: self.next.contexts.len() as u32, ..*thread };
                     let Some(context) = matcher.extend(position as usize, context, row, !is_certain)? else { continue };
+
                     self.next.contexts.push(context);
                     self.candidates.push(Candidate { run, thread, test });
                     successors += matcher.automaton.positions[position as usize].targets.len();
@@ -253,6 +268,7 @@ impl Partition {
                 }
             }
         }
+
         Ok(None)
     }
 
@@ -267,20 +283,24 @@ impl Partition {
         let is_replay = !self.replaying.is_empty();
         let attempts = if is_replay { &mut self.replay } else { &mut self.scan };
         let next = &mut self.next;
+
         let mut candidates = self.candidates.iter().peekable();
         let mut accepted = None;
         for (at, mut run) in attempts.runs.iter().cloned().enumerate() {
             let from = next.threads.len();
             self.seen.clear();
+
             while let Some(&Candidate { mut thread, test, .. }) = candidates.next_if(|candidate| candidate.run == at) {
                 let position = &matcher.automaton.positions[thread.position as usize];
                 if run.end == Some(point) || test.is_some_and(|test| !matcher.has_passed(position.variable, test)) {
                     continue;
                 }
+
                 if is_replay && thread.segment.is_none_or(|at| self.segments[at as usize].variable != position.variable) {
                     let before = thread.segment.replace(self.segments.len() as u32);
                     self.segments.push(Segment { variable: position.variable, first: point.row, before });
                 }
+
                 for target in &position.targets {
                     match *target {
                         ACCEPT => {
@@ -291,21 +311,25 @@ impl Partition {
                     }
                 }
             }
+
             run.threads = from..next.threads.len();
             if matcher.plan.skip == Skip::PastLastRow && next.runs.is_empty() && run.end == Some(point) {
                 // The oldest attempt will match at least this far, and so skip all others.
                 next.runs.push_back(Run { last: run.first.row, ..run });
                 break;
             }
+
             if run.end.is_some() || !run.threads.is_empty() {
                 next.push(run, rows)?;
             }
         }
+
         std::mem::swap(attempts, next);
         if !is_replay {
             self.scanned += 1;
             return self.reject_oldest(Limit::PartialMatches, PARTIAL_MATCHES_MAX, PARTIAL_MATCHES_MAX, matcher, rows, accounts);
         }
+
         self.replaying.start += 1;
         if self.replaying.is_empty() { self.finish_match(accepted, matcher, rows, accounts) } else { Ok(()) }
     }
@@ -322,14 +346,17 @@ impl Partition {
             let error = Diagnostic::new(Code::PatternFailed, "a condition in DEFINE gave different results for the same rows");
             return Err(error.hint("make the user functions in it deterministic"));
         }
+
         let mut start = self.replaying.end;
         self.spans.clear();
+
         while let Some(&Segment { variable, first, before }) = segment.map(|at| &self.segments[at as usize]) {
             self.spans.push((variable, first..start));
             start = first;
             segment = before;
         }
         self.spans.reverse();
+
         let rows_of = |variable| self.spans.iter().filter(move |(own, _)| *own == variable).flat_map(|(_, rows)| rows.clone());
         let target = match matcher.plan.skip {
             Skip::ToNextRow => return matcher.add_match(&self.spans, rows),
@@ -337,6 +364,7 @@ impl Partition {
             Skip::ToFirst(variable) => rows_of(variable).next(),
             Skip::ToLast(variable) => rows_of(variable).next_back(),
         };
+
         let problem = match target {
             None => "has no row in the match",
             Some(target) if target == start => "is at the first row of the match",
@@ -345,6 +373,7 @@ impl Partition {
                 return self.scan.skip_to(target, rows);
             }
         };
+
         let first = matcher.format.decode([rows.get(start)?.values])?;
         accounts.reject(refused(
             &first,
@@ -363,6 +392,7 @@ fn add_thread(attempts: &mut Attempts, from: usize, thread: Thread, seen: &mut H
     if own.iter().take(UNHASHED_THREADS).any(is_same) {
         return;
     }
+
     if own.len() >= UNHASHED_THREADS {
         let hash = |thread: &Thread| hasher.hash_one(attempts.identity(*thread));
         let hashbrown::hash_table::Entry::Vacant(entry) = seen.entry(hash(&thread), is_same, hash) else { return };

@@ -99,6 +99,7 @@ impl PartitionRows<'_> {
             self.batch.headers[at].gap = gap;
             return Ok(());
         }
+
         let hash = self.address(number);
         let mut row = Row::read(self.table.get(hash, &self.batch.key).ok_or_else(damaged)?)?;
         row.header.gap = gap;
@@ -113,6 +114,7 @@ impl PartitionRows<'_> {
             let hash = self.address(number);
             self.table.remove(hash, &self.batch.key);
         }
+
         for number in first.max(self.stored.end)..self.end() {
             let hash = self.address(number);
             let at = self.arrived[(number - self.stored.end) as usize] as usize;

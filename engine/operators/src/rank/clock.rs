@@ -67,10 +67,12 @@ impl Clock {
         if times.null_count() == 0 {
             return Ok(batch);
         }
+
         let (known, unknown): (Vec<u32>, Vec<u32>) = (0..times.len() as u32).partition(|row| times.is_valid(*row as usize));
         for row in unknown {
             refuse_null_time(&batch.rows, row as usize, cx.rows)?;
         }
+
         take_delta(&batch, &known)
     }
 
@@ -82,6 +84,7 @@ impl Clock {
         if times.iter().all(|time| *time > complete) {
             return Ok(batch);
         }
+
         let (open, late): (Vec<u32>, Vec<u32>) = (0..times.len() as u32).partition(|row| times[*row as usize] > complete);
         self.late(&batch, &late, cx, out)?;
         take_delta(&batch, &open)
@@ -99,6 +102,7 @@ impl Clock {
             let rows = batch_of(&self.late_schema(late.rows.schema_ref()), columns, rows.len())?;
             out.emit(PORT_LATE, DeltaBatch::new(rows, late.weights));
         }
+
         Ok(())
     }
 }

@@ -56,6 +56,7 @@ impl CountedRows {
             table.remove(&self.key);
             return;
         }
+
         self.value.clear();
         push_varint(&mut self.value, count);
         push_varint(&mut self.value, order.len() as u64);

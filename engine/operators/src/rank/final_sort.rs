@@ -47,11 +47,13 @@ impl FinalSort {
     fn add(&mut self, batch: &DeltaBatch, shard: &mut Shard) -> Result<()> {
         self.partitions.encode(&batch.rows)?;
         self.format.encode(&batch.rows, &mut self.encoded)?;
+
         for (at, row) in self.encoded.iter().enumerate() {
             let order = self.partitions.order(at as u32);
             self.key.clear();
             self.key.extend_from_slice(order);
             self.key.extend_from_slice(row);
+
             let before = self.rows.get(shard, 0, 0, &self.key).map_or(Ok(0), |mut value| take_i64(&mut value))?;
             match before + batch.weights.get(at) {
                 0 => _ = self.rows.cancel(shard, 0, 0, &self.key),
@@ -60,6 +62,7 @@ impl FinalSort {
                 }
             }
         }
+
         Ok(())
     }
 }
@@ -75,6 +78,7 @@ impl Operator for FinalSort {
         if !mark.last || mark.watermark < Watermark::MAX {
             return Ok(Progress::Done);
         }
+
         let more = self.rows.take_due(cx.shard, 0, SLICE_ROWS, &mut self.due);
         let mut rows = Vec::new();
         let mut weights = Vec::new();
@@ -88,10 +92,12 @@ impl Operator for FinalSort {
                 weights.push(weight);
             }
         }
+
         if !rows.is_empty() {
             let rows = batch_of(self.format.schema(), self.format.decode_columns(rows)?, weights.len())?;
             out.emit(PORT_MAIN, DeltaBatch::new(rows, Weights::from_vec(weights)));
         }
+
         Ok(if more { Progress::More } else { Progress::Done })
     }
 }

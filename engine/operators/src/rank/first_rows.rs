@@ -63,9 +63,11 @@ impl Operator for FirstRows {
     fn on_delta(&mut self, _port: Port, batch: DeltaBatch, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         let rows = once_each(batch)?;
         self.partitions.encode(&rows)?;
+
         let table = cx.shard.point(self.counts, COUNT_BYTES);
         self.entries.clear();
         table.entries(&self.partitions.row_keys.as_batch(), &mut self.entries);
+
         let mut passed = Vec::new();
         let mut ranks = Vec::new();
         for (row, entry) in self.entries.iter().enumerate() {
@@ -79,6 +81,7 @@ impl Operator for FirstRows {
                 }
             }
         }
+
         let mut columns = if passed.len() == rows.num_rows() { rows } else { take_rows(&rows, &passed)? }.columns().to_vec();
         columns.extend(self.ranks.are_shown.then(|| Arc::new(Int64Array::from(ranks)) as ArrayRef));
         out.emit(PORT_MAIN, DeltaBatch::append(batch_of(&self.schema, columns, passed.len())?));

@@ -30,15 +30,18 @@ impl Gathered {
         if self.rows < rows && self.bytes < BYTES_MAX {
             return Ok(None);
         }
+
         let Self { mut batches, rows, .. } = std::mem::take(self);
         if batches.len() <= 1 {
             return Ok(batches.pop());
         }
+
         let weights = if batches.iter().all(|batch| matches!(batch.weights, Weights::Ones(_))) {
             Weights::Ones(rows)
         } else {
             Weights::from_vec(batches.iter().flat_map(|batch| (0..batch.num_rows()).map(|row| batch.weights.get(row))).collect())
         };
+
         let rows = concat_batches(batches[0].rows.schema_ref(), batches.iter().map(|batch| &batch.rows))
             .map_err(Diagnostic::internal)?;
         Ok(Some(DeltaBatch::new(rows, weights)))

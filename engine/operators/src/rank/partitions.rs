@@ -67,15 +67,18 @@ impl Partitions {
             keys.offsets.resize(batch.num_rows() + 1, 0);
             keys.hashes.resize(batch.num_rows(), 0);
         };
+
         if self.has_keys {
             self.key_codec.encode(batch, &mut self.row_keys)?;
         } else {
             empty(&mut self.row_keys);
         }
+
         if self.order_columns.is_empty() {
             empty(&mut self.orders);
             return Ok(());
         }
+
         let columns: Vec<ArrayRef> = self.order_columns.iter().map(|column| batch.column(*column).clone()).collect();
         self.order_codec.encode_unhashed(&columns, batch.num_rows(), None, &mut self.orders)
     }

@@ -141,6 +141,7 @@ impl Ranking {
             out.extend_from_slice(row);
             at = end;
         }
+
         Ok(())
     }
 
@@ -150,17 +151,20 @@ impl Ranking {
         self.bytes.extend_from_slice(record);
         self.entries.clear();
         self.has_reserve = record.first().is_some_and(|flags| flags & HAS_RESERVE != 0);
+
         let mut at = 1;
         while at < record.len() {
             let entry = entry_at(record, at)?;
             at = entry.at[2];
             self.entries.push(entry);
         }
+
         self.entries.reverse();
         self.rank();
         for entry in &mut self.entries {
             entry.before = std::mem::take(&mut entry.now);
         }
+
         Ok(())
     }
 
@@ -209,12 +213,14 @@ impl Ranking {
         if entry.count == 0 {
             return true;
         }
+
         let has_peers = function != RankFunction::RowNumber;
         let rank = counter
             .next_rank(function, has_peers && counter.last.is_some_and(|(from, to)| &self.bytes[from..to] == self.order(entry)));
         if rank > to {
             return false;
         }
+
         *counter = Counter { rows: counter.rows.saturating_add(entry.count), rank, last: Some((entry.at[0], entry.at[1])) };
         let first = rank.max(from);
         let copies =
@@ -234,8 +240,10 @@ impl Ranking {
         if counter.rows == 0 {
             return Ok(());
         }
+
         let is_full = counter.next_rank(self.ranks.function, false) > self.ranks.to;
         record.push(u8::from(is_full) * IS_FULL + u8::from(self.has_reserve) * HAS_RESERVE);
+
         for entry in self.entries[..count].iter().rev().filter(|entry| entry.count > 0) {
             let [order, row, end] = entry.at;
             if record.len() + (end - order) > RECORD_BYTES_MAX {
@@ -247,6 +255,7 @@ impl Ranking {
             push_varint(record, entry.count);
             record.extend_from_slice(&self.bytes[order..end]);
         }
+
         Ok(())
     }
 }
@@ -260,6 +269,7 @@ fn entry_at(record: &[u8], at: usize) -> Result<Entry> {
     if order.saturating_add(row) > rest.len() {
         return Err(damaged());
     }
+
     let start = record.len() - rest.len();
     let at = [start, start + order, start + order + row];
     Ok(Entry { at, count, arrived: None, before: Placement::default(), now: Placement::default() })

@@ -137,6 +137,7 @@ impl Slots {
             let records = self.records(shard, keys);
             self.aggregates.forget(shard, self.table, &records);
         }
+
         let table = self.table(shard);
         for (at, hash) in keys.hashes.iter().enumerate() {
             table.prefetch(&keys.hashes[at..]);

@@ -86,6 +86,7 @@ impl Operator for TimeSort {
         let rows = once_each(self.clock.in_time(batch, cx, out)?)?;
         self.partitions.encode(&rows)?;
         self.format.encode(&rows, &mut self.encoded)?;
+
         for (row, time) in self.clock.times(&rows)?.iter().enumerate() {
             self.key.clear();
             self.key.extend_from_slice(self.partitions.order(row as u32));
@@ -93,6 +94,7 @@ impl Operator for TimeSort {
             self.arrived += 1;
             self.waiting.set(cx.shard, *time, self.partitions.row_keys.hashes[row], &self.key, self.encoded.row(row));
         }
+
         Ok(())
     }
 

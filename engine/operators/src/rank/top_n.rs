@@ -140,10 +140,12 @@ impl TopN {
         let best = tables.point("best rows", 1, 0);
         let reserve = tables.ordered("reserve", 1);
         let closing = tables.timers("closing", 1);
+
         let mut texts = Dictionary::new(RowFormat::new(&plan.by.input)?);
         if plan.append_only && plan.window.is_none() {
             texts.declare(&mut tables, "texts");
         }
+
         Ok(Self {
             plan: plan.clone(),
             schema: plan.ranks.output_schema(&plan.by.input),
@@ -225,6 +227,7 @@ impl TopN {
                         self.work = Work::Chosen(chosen, next);
                         return Ok(Progress::More);
                     }
+
                     if self.rest.is_some() {
                         return Ok(Progress::More);
                     }
@@ -253,6 +256,7 @@ impl TopN {
         table.find(&partitions.keys.as_batch(), &mut self.found);
         self.candidates.clear();
         self.ends.clear();
+
         let wanted = self.plan.ranks.to as usize;
         for (partition, found) in self.found.iter().enumerate() {
             let threshold = match found {
@@ -263,6 +267,7 @@ impl TopN {
             rows.clear();
             let reaches = |row: u32, last: &[u8]| key_order::compare(partitions.order(row), last).is_le();
             rows.extend(partitions.rows(partition).iter().filter(|row| threshold.is_none_or(|last| reaches(**row, last))));
+
             if self.plan.append_only && rows.len() > wanted && self.plan.ranks.function != RankFunction::DenseRank {
                 let by_order = |a: &u32, b: &u32| key_order::compare(partitions.order(*a), partitions.order(*b));
                 let last = partitions.order(*rows.select_nth_unstable_by(wanted - 1, by_order).1);
@@ -271,6 +276,7 @@ impl TopN {
             self.candidates.extend_from_slice(rows);
             self.ends.push(self.candidates.len() as u32);
         }
+
         Ok(())
     }
 
@@ -282,36 +288,44 @@ impl TopN {
         if candidates.is_empty() {
             return Ok(());
         }
+
         let (hash, key) = self.partitions.key(partition);
         // Records move when others are written, so only their existence is still known.
         let record = if self.found[partition].is_some() { table.get(hash, key) } else { None };
         self.ranking.load(record.unwrap_or_default())?;
+
         if let (Some(window), None) = (&self.plan.window, self.found[partition]) {
             self.closing.set(shard, window.times(&chosen.rows)?[candidates.start as usize], hash, key, &[]);
         }
+
         if !self.plan.append_only {
             self.reserved.seek_to(hash, key);
         }
+
         self.sorted.clear();
         self.sorted.extend(candidates);
         self.merge(&chosen.weights, shard)?;
+
         let (mut count, mut counter) = self.ranking.rank();
         if !self.plan.append_only {
             count = self.balance(count, &mut counter, shard)?;
         }
         self.ranking.write(count, &counter, &mut self.record)?;
+
         let (hash, key) = self.partitions.key(partition);
         if self.record.is_empty() {
             shard.point(self.best, 0).remove(hash, key);
         } else {
             shard.point(self.best, 0).put(hash, key, &self.record);
         }
+
         if self.plan.window.is_none() {
             for entry in self.ranking.entries.iter().filter(|entry| entry.before != entry.now) {
                 self.changes.push(&self.ranking, entry, entry.before, -1, self.plan.ranks);
                 self.changes.push(&self.ranking, entry, entry.now, 1, self.plan.ranks);
             }
         }
+
         Ok(())
     }
 
@@ -329,9 +343,11 @@ impl TopN {
                 Ties::Oldest => arrival(*a).cmp(&arrival(*b)),
             })
         };
+
         self.sorted.sort_unstable_by(compare);
         std::mem::swap(stored, &mut ranking.entries);
         ranking.entries.clear();
+
         let mut stored = stored.iter().copied().peekable();
         for same in self.sorted.chunk_by(|a, b| compare(a, b).is_eq()) {
             let order = order_of(same[0]);
@@ -340,9 +356,11 @@ impl TopN {
             if weight == 0 {
                 continue;
             }
+
             while let Some(better) = stored.next_if(|entry| ranking.compare(entry, order, row, ties, texts).is_lt()) {
                 ranking.entries.push(better);
             }
+
             if let Some(mut known) = stored.next_if(|entry| ranking.compare(entry, order, row, ties, texts).is_eq()) {
                 known.count = self.pending_retractions.change(row, known.count, weight);
                 ranking.entries.push(known);
@@ -356,6 +374,7 @@ impl TopN {
                 ranking.entries.push(entry);
             }
         }
+
         ranking.entries.extend(stored);
         Ok(())
     }
@@ -372,20 +391,24 @@ impl TopN {
             ranking.has_reserve = true;
             return Ok(count);
         }
+
         while ranking.has_reserve && ranking.has_room(counter) {
             let Some(first) = table.prefix(self.reserved.prefix()).next() else {
                 ranking.has_reserve = false;
                 break;
             };
+
             let first = self.reserved.read(first)?;
             let entry = ranking.entry(first.order, first.row, first.count);
             ranking.entries.push(entry);
             if !ranking.rank_next(count, counter) {
                 break;
             }
+
             self.reserved.set(table, ranking.order(&entry), ranking.row(&entry), 0);
             count += 1;
         }
+
         Ok(count)
     }
 
@@ -402,6 +425,7 @@ impl TopN {
             columns.extend(self.plan.ranks.are_shown.then(|| Arc::new(Int64Array::from(ranks)) as ArrayRef));
             out.emit(PORT_MAIN, DeltaBatch::new(batch_of(&self.schema, columns, weights.len())?, Weights::from_vec(weights)));
         }
+
         changes.arrived.clear();
         changes.stored.clear();
         Ok(())
@@ -417,9 +441,11 @@ impl TopN {
             }
             more = self.closing.take_due(cx.shard, complete, max, &mut self.due);
         }
+
         if !self.due.is_empty() && !cx.fetch(self.best, 0, &self.due.keys.as_batch()) {
             return Ok(Progress::Waiting);
         }
+
         let table = cx.shard.point(self.best, 0);
         let due = std::mem::take(&mut self.due);
         for (at, hash) in due.keys.hashes.iter().enumerate() {
@@ -429,6 +455,7 @@ impl TopN {
                 self.changes.push(&self.ranking, entry, entry.before, 1, self.plan.ranks);
             }
         }
+
         self.emit(None, out)?;
         Ok(if more { Progress::More } else { Progress::Done })
     }
@@ -470,6 +497,7 @@ impl Operator for TopN {
         if progress != Progress::Done {
             return Ok(progress);
         }
+
         self.pending_retractions.settle(self.plan.consistency, cx.rows)?;
         match self.plan.window {
             Some(window) => self.close(window.complete_at(mark), cx, out),

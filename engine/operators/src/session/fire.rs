@@ -60,21 +60,27 @@ impl SessionWindows {
                 }
                 self.timers.take_due(cx.shard, complete, max, &mut self.firing.due);
             }
+
             if self.firing.due.is_empty() {
                 return Ok(Progress::Done);
             }
+
             self.firing.is_loading = !self.load_due(complete, cx)?;
             if self.firing.is_loading {
                 return Ok(Progress::Waiting);
             }
+
             self.take_sessions(complete, cx.shard)?;
         }
+
         if self.keeps_rows && !self.read_rows(cx, out)? {
             return Ok(Progress::More);
         }
+
         self.emit_results(cx, out)?;
         self.firing.sessions.clear();
         self.firing.read = 0;
+
         let may_have_more =
             cx.shard.has_evicted(self.timers.table()) || self.timers.earliest(cx.shard).is_some_and(|time| time <= complete);
         Ok(if may_have_more { Progress::More } else { Progress::Done })
@@ -98,8 +104,10 @@ impl SessionWindows {
                 session.is_emitted = true;
                 !expires
             });
+
             self.store(*hash, keys.key(key), shard);
         }
+
         self.firing.due.keys = keys;
         Ok(())
     }
@@ -112,19 +120,23 @@ impl SessionWindows {
         let mut owners = Vec::new();
         let mut weights = Vec::new();
         let mut expired = Rows::default();
+
         let mut rows = 0;
         let mut bytes = 0;
         let mut first = Vec::new();
         self.encoded.clear();
+
         'sessions: while let Some(fired) = firing.sessions.get(firing.read) {
             self.counted.seek_to(firing.due.keys.hashes[fired.key], firing.due.keys.key(fired.key));
             let resume = firing.resume.take();
             self.counted.key(&time_bytes(fired.session.start_us), &[]).clone_into(&mut first);
+
             // Bounded, so that the block after the session isn't read.
             let end = match fired.session.end_us.checked_add(1) {
                 Some(after_us) => Bound::Excluded(self.counted.key(&time_bytes(after_us), &[])),
                 None => Bound::Unbounded,
             };
+
             let entries = table.range(Bound::Included(resume.as_deref().unwrap_or(&first)), end);
             for entry in entries.take_while(|(key, _)| key.starts_with(self.counted.prefix())) {
                 let kept = self.counted.read(entry)?;
@@ -132,6 +144,7 @@ impl SessionWindows {
                     firing.resume = Some(entry.0.to_vec());
                     break 'sessions;
                 }
+
                 rows += 1;
                 bytes += entry.0.len();
                 if fired.is_incomplete {
@@ -141,15 +154,19 @@ impl SessionWindows {
                     weights.push(kept.count as i64);
                     owners.push(*fired);
                 }
+
                 if fired.expires {
                     expired.push(entry.0);
                 }
             }
+
             firing.read += 1;
         }
+
         for at in 0..expired.len() {
             table.remove(expired.row(at));
         }
+
         let mut columns = self.read_format.decode_columns(self.encoded.iter())?;
         let weights = Weights::from_vec(weights);
         if let Some(slots) = &mut self.slots {
@@ -159,6 +176,7 @@ impl SessionWindows {
             columns.extend(self.bounds(owners.iter().map(|fired| &fired.session)));
             out.emit(PORT_MAIN, DeltaBatch::new(batch_of(&self.schema, columns, owners.len())?, weights));
         }
+
         Ok(self.firing.read == self.firing.sessions.len())
     }
 
@@ -175,21 +193,25 @@ impl SessionWindows {
         let firing = &self.firing;
         let (old, new): (Vec<Fired>, Vec<Fired>) = firing.sessions.iter().partition(|fired| fired.session.is_emitted);
         let Some(slots) = &mut self.slots else { return Ok(()) };
+
         let keys = firing.slot_keys(&new);
         let records = slots.records(cx.shard, &keys);
         let evaluated = slots.evaluate(cx.shard, &records)?;
+
         if self.starts_after_us.is_some() && !self.keeps_rows {
             let dropped = firing.slot_keys(firing.sessions.iter().filter(|fired| fired.is_incomplete && fired.expires));
             for record in slots.records(cx.shard, &dropped) {
                 cx.rows.late += take_i64(&mut slots.table(cx.shard).value(record))?.unsigned_abs();
             }
         }
+
         slots.remove(cx.shard, &firing.slot_keys(firing.sessions.iter().filter(|fired| fired.expires || self.keeps_rows)));
 
         let mut columns = self.partitions.key_codec.decode(new.iter().map(|fired| firing.due.keys.key(fired.key)))?;
         columns.extend(self.bounds(new.iter().map(|fired| &fired.session)));
         let results_at = columns.len();
         columns.extend(evaluated.columns);
+
         let rows = batch_of(&self.schema, columns, new.len())?;
         let mut fits: Vec<bool> = new.iter().map(|fired| !fired.is_incomplete).collect();
         for failure in &evaluated.failures {
@@ -203,12 +225,14 @@ impl SessionWindows {
         for (at, hash) in final_rows.hashes.iter().enumerate() {
             table.remove(*hash, final_rows.key(at));
         }
+
         if new.iter().any(|fired| !fired.expires) {
             self.output_format.encode(&rows, &mut self.encoded)?;
             for at in (0..new.len()).filter(|at| fits[*at] && !new[*at].expires) {
                 table.put(keys.hashes[at], keys.key(at), self.encoded.row(at));
             }
         }
+
         let fitting: Vec<u32> = (0..new.len() as u32).filter(|at| fits[*at as usize]).collect();
         out.emit(PORT_MAIN, DeltaBatch::append(take_rows(&rows, &fitting)?));
         Ok(())

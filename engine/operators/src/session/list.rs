@@ -36,16 +36,19 @@ impl SessionList {
         self.sessions.clear();
         self.timer_us = None;
         self.next_number = 0;
+
         let Some(mut record) = record else { return Ok(()) };
         let rest = &mut record;
         self.timer_us = Some(take_i64(rest)?);
         self.next_number = take_i64(rest)?;
+
         while !rest.is_empty() {
             let start_us = take_i64(rest)?;
             let end_us = take_i64(rest)?;
             let number = take_i64(rest)?;
             self.sessions.push(Session { start_us, end_us, number, is_emitted: take_bytes::<1>(rest)? != [0] });
         }
+
         Ok(())
     }
 
@@ -78,6 +81,7 @@ impl SessionList {
             joined.end_us = end_us.max(last.end_us);
             joined.number = first.number;
         }
+
         self.sessions.splice(touching, [joined]);
         joined.number
     }

@@ -53,6 +53,7 @@ impl SessionWindows {
             "DISTINCT, lists and sketches need the rows of open sessions, which it has not kept",
         )?;
         map.require_key(&before.by.keys, &now.by.keys)?;
+
         let calls_before = before.calls.as_deref().unwrap_or_default();
         let calls = now.calls.as_deref().unwrap_or_default();
         let (contents, mut fit) = match old.slots.as_ref().zip(self.slots.as_ref()).filter(|_| !old.keeps_rows) {
@@ -72,6 +73,7 @@ impl SessionWindows {
                 (Contents::Rows(reshape), fit)
             }
         };
+
         let mut emitted = None;
         if now.calls.is_some() && (now.emits_open || now.lateness_us > 0) {
             let leading = self.schema.fields().len() - calls.len();
@@ -82,6 +84,7 @@ impl SessionWindows {
             fit = fit.and(reshape.fit());
             emitted = Some(reshape);
         }
+
         Ok(Conversion { contents, emitted, fit })
     }
 
@@ -98,6 +101,7 @@ impl SessionWindows {
                 let session = self.list.sessions[self.list.touching(time_us, time_us)].first().ok_or_else(damaged)?;
                 push_part(&mut slot_keys, hash, key, session.number);
             }
+
             let weights = Weights::from_vec(rows.iter().map(|kept| kept.count as i64).collect());
             let records = slots.records(to, &slot_keys);
             slots.add(to, &records, &DeltaBatch::new(reshape.decode(rows.iter().map(|kept| kept.row))?, weights))?;
@@ -129,16 +133,19 @@ impl StoredState for SessionWindows {
         let Conversion { contents, emitted, .. } = accepted(self.conversion(old, edit))?;
         copy_table(from.shard, old.lists, to.shard, self.lists)?;
         copy_table(from.shard, old.timers.table(), to.shard, self.timers.table())?;
+
         match &contents {
             Contents::Rows(reshape) if self.keeps_rows => old.stored().convert(reshape, None, from.shard, to.shard, self.rows)?,
             Contents::Rows(reshape) => self.aggregate_rows(old, reshape, from.shard, to.shard)?,
             Contents::Slots(_) => {}
         }
+
         let saved = match (&mut self.slots, &old.slots, &contents) {
             (Some(slots), Some(old), Contents::Slots(mapping)) => slots.convert(old, mapping, from.shard, to.shard)?,
             (slots, ..) => slots.iter().flat_map(|slots| slots.aggregates.save()).collect(),
         };
         *to.saved = STARTS_AFTER.join(saved, old.starts_after_us);
+
         let Some(reshape) = emitted else { return Ok(()) };
         let mut rows = Rows::default();
         scan_point(from.shard, old.emitted, |_, records| {
@@ -157,6 +164,7 @@ impl StoredState for SessionWindows {
         let bounds_at = if self.plan.calls.is_some() { self.plan.by.keys.len() } else { input.fields().len() };
         let fields = self.plan.by.keys.iter().map(|key| &input.fields()[*key]).chain(&output.fields()[bounds_at..]);
         let names: Vec<&str> = fields.map(|field| field.name().as_str()).collect();
+
         scan_point(shard, self.lists, |shard, lists| {
             let mut keys = Vec::new();
             let mut slot_keys = Keys::default();
@@ -169,14 +177,17 @@ impl StoredState for SessionWindows {
                     sessions.push(*session);
                 }
             }
+
             let mut columns = self.partitions.key_codec.decode(keys.into_iter())?;
             columns.extend(self.bounds(sessions.iter()));
             if let (Some(slots), false) = (&mut self.slots, self.keeps_rows) {
                 let records = slots.records(shard, &slot_keys);
                 columns.extend(slots.evaluate(shard, &records)?.columns);
             }
+
             emit("sessions", named(names.iter().copied().zip(columns), sessions.len())?)
         })?;
+
         self.stored().decode(shard, &self.read_format, |rows| emit("rows", shown(&rows, &self.plan.by.keys)?)).map(|()| true)
     }
 }

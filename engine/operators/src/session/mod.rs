@@ -120,11 +120,13 @@ impl SessionWindows {
         let schema = plan.output_schema();
         let slots = plan.calls.as_ref().map(|calls| Slots::new(calls, &plan.by.input, true, &mut tables, "sessions", core));
         let slots = slots.transpose()?;
+
         let read = plan.calls.as_ref().map_or(plan.by.input.fields().len(), |calls| {
             let columns =
                 calls.iter().flat_map(|call| call.args.iter().chain(&call.filter).chain(call.order_by.iter().map(|(at, _)| at)));
             columns.max().map_or(0, |last| last + 1)
         });
+
         Ok(Self {
             plan: plan.clone(),
             input_format: RowFormat::new(&plan.by.input)?,
@@ -176,8 +178,10 @@ impl SessionWindows {
         let mut joined = Joined { run_of_row: vec![None; times.len()], ..Joined::default() };
         let gap_us = self.plan.gap_us;
         let keys = std::mem::take(&mut self.partitions.keys);
+
         // Prefetch the lists.
         shard.point(self.lists, 0).find(&keys.as_batch(), &mut Vec::new());
+
         let mut sorted: Vec<(i64, u32)> = Vec::new();
         for (partition, hash) in keys.hashes.iter().copied().enumerate() {
             let key = keys.key(partition);
@@ -185,6 +189,7 @@ impl SessionWindows {
             sorted.clear();
             sorted.extend(self.partitions.rows(partition).iter().map(|row| (times[*row as usize], *row)));
             sorted.sort_unstable_by_key(|(time, _)| *time);
+
             let mut rest = sorted.as_slice();
             while let Some(&(start_us, _)) = rest.first() {
                 let mut length = 0;
@@ -193,12 +198,14 @@ impl SessionWindows {
                     length += 1;
                     end_us = end_us.max(lasts[*row as usize].saturating_add(gap_us));
                 }
+
                 let run;
                 (run, rest) = rest.split_at(length);
                 let touching = self.list.touching(start_us, end_us);
                 if touching.is_empty() && end_us.saturating_add(self.plan.lateness_us) <= complete {
                     continue;
                 }
+
                 let number = joined.runs.hashes.len();
                 for (at, session) in self.list.sessions[touching.clone()].iter().enumerate() {
                     if session.is_emitted {
@@ -209,13 +216,16 @@ impl SessionWindows {
                         joined.absorbed_by.push(number);
                     }
                 }
+
                 push_part(&mut joined.runs, hash, key, self.list.join(touching, start_us, end_us));
                 for (_, row) in run {
                     joined.run_of_row[*row as usize] = Some(number as u32);
                 }
             }
+
             self.store(hash, key, shard);
         }
+
         self.partitions.keys = keys;
         Ok(joined)
     }
@@ -223,6 +233,7 @@ impl SessionWindows {
     fn retract(&mut self, sessions: &Keys, shard: &mut Shard, out: &mut Output) -> Result<()> {
         let table = shard.point(self.emitted, 0);
         self.encoded.clear();
+
         for (at, hash) in sessions.hashes.iter().enumerate() {
             // A session whose result was rejected has no row.
             if let Some(row) = table.get(*hash, sessions.key(at)) {
@@ -230,10 +241,12 @@ impl SessionWindows {
                 table.remove(*hash, sessions.key(at));
             }
         }
+
         if !self.encoded.is_empty() {
             let rows = batch_of(&self.schema, self.output_format.decode_columns(self.encoded.iter())?, self.encoded.len())?;
             out.emit(PORT_MAIN, DeltaBatch::new(rows, Weights::Ones(self.encoded.len()).negated()));
         }
+
         Ok(())
     }
 
@@ -241,20 +254,24 @@ impl SessionWindows {
         let clock = self.plan.clock;
         let mut batch = clock.with_time(batch, cx)?;
         self.partitions.group(&batch.rows)?;
+
         let times = clock.times(&batch.rows)?;
         let is_partial = is_partial(&batch.rows);
         let lasts = if is_partial { timestamps(&batch.rows, clock.column + 1)?.values() } else { times };
         let joined = self.join(times, lasts, clock.complete_before(cx), cx.shard)?;
         self.retract(&joined.outdated, cx.shard, out)?;
+
         if self.keeps_rows {
             self.keep_rows(&batch, &joined, cx.shard)?;
         }
+
         if joined.run_of_row.contains(&None) {
             let (taken, late): (Vec<u32>, Vec<u32>) =
                 (0..batch.num_rows() as u32).partition(|row| joined.run_of_row[*row as usize].is_some());
             clock.late(&batch, &late, cx, out)?;
             batch = take_delta(&batch, &taken)?;
         }
+
         if let (Some(slots), false) = (&mut self.slots, self.keeps_rows) {
             let runs = slots.records(cx.shard, &joined.runs);
             let records: Vec<_> = joined.run_of_row.iter().flatten().map(|run| runs[*run as usize]).collect();
@@ -263,10 +280,12 @@ impl SessionWindows {
             } else {
                 slots.add(cx.shard, &records, &batch)?;
             }
+
             let mut scratch = Vec::new();
             for (absorbed, run) in slots.records(cx.shard, &joined.absorbed).into_iter().zip(&joined.absorbed_by) {
                 slots.merge(cx.shard, absorbed, runs[*run], &mut scratch);
             }
+
             for (at, run) in joined.absorbed_by.iter().enumerate() {
                 let absorbed = &joined.absorbed;
                 let runs = &joined.runs;
@@ -274,6 +293,7 @@ impl SessionWindows {
             }
             slots.remove(cx.shard, &joined.absorbed);
         }
+
         Ok(())
     }
 
@@ -293,6 +313,7 @@ impl SessionWindows {
                 self.counted.set(table, &order, row, count);
             }
         }
+
         Ok(())
     }
 }

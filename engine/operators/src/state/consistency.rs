@@ -18,16 +18,19 @@ impl Consistency {
     #[cold]
     pub fn missing_row(self, rows: &mut RowAccounts, count: u64) -> Result<()> {
         const WHAT: &str = "retraction of a row that was never inserted";
+
         let code = Code::NegativeWeight;
         if count == 0 {
             return Ok(());
         }
+
         if self == Self::Strict {
             return Err(Diagnostic::new(code, format!("operator `{}`: {WHAT}", rows.node)).hint(
                 "check the input for changes that repeat or arrive out of order. If the changelog just starts midstream, \
                  SET 'consistency' = 'lenient' to count and ignore such deletes. The job keeps its checkpoint, unless that adds a KnownRows node to its plan (TR-4002)",
             ));
         }
+
         match rows.rejected.iter_mut().find(|(known, _)| *known == code) {
             Some((_, sum)) => *sum = sum.saturating_add(count),
             None => {
@@ -40,6 +43,7 @@ impl Consistency {
                 });
             }
         }
+
         Ok(())
     }
 }

@@ -52,12 +52,14 @@ pub(crate) fn scan_keys(
     if may_wait {
         return shard.scan_keys(table, cursor, max, |hash, key| keys.push(key, hash));
     }
+
     let table = shard.point(table, width);
     let mut records = Vec::new();
     let next = table.scan(cursor, max, &mut records);
     for record in records {
         keys.push(table.key(record), table.hash(record));
     }
+
     next
 }
 

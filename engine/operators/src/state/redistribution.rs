@@ -74,6 +74,7 @@ impl<'a> Redistribution<'a> {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -163,6 +164,7 @@ pub fn copy_table(from: &mut Shard, table: TableId, to: &mut Shard, to_table: Ta
     if !has_table(from, table) {
         return Ok(());
     }
+
     scan_point(from, table, |from, records| {
         let copy = to.point(to_table, from.point(table, 0).value_width());
         for (hash, key, value) in records.iter() {
@@ -170,6 +172,7 @@ pub fn copy_table(from: &mut Shard, table: TableId, to: &mut Shard, to_table: Ta
         }
         make_room(to)
     })?;
+
     scan_ordered(from, table, |_, records| {
         let copy = to.ordered(to_table);
         for (_, key, value) in records.iter() {

@@ -30,6 +30,7 @@ impl TypeChange {
     /// `None` if the new type doesn't hold all values of the old one.
     pub(crate) fn of(old: &DataType, new: &DataType) -> Option<Self> {
         use DataType as T;
+
         let finer_if = |is_finer: bool| Some(if is_finer { Self::Finer } else { Self::Wider });
         match (old, new) {
             _ if old == new => Some(Self::None),
@@ -97,16 +98,20 @@ impl ColumnMap {
                 sources.push(None);
                 continue;
             };
+
             sources.push(Some(old.iter().position(|at| *at == source).ok_or("it needs a column that it has not stored")?));
             let before = self.old.fields().get(source).ok_or("its input has other columns")?;
             require(field.is_nullable() || !before.is_nullable(), "a stored column may no longer be NULL")?;
+
             let change = TypeChange::of(before.data_type(), field.data_type());
             let Some(change) = change.filter(|change| allows_new_values || *change != TypeChange::Finer) else {
                 let [from, to] = [before, field].map(|field| data_type_name(field.data_type()));
                 return Err(format!("a stored column has changed from {from} to {to}"));
             };
+
             is_retyped |= change != TypeChange::None;
         }
+
         let format = |format: Result<RowFormat>| format.map_err(|error| error.message);
         let schema: SchemaRef = Arc::new(Schema::new(fields));
         Ok(Reshape {
@@ -174,6 +179,7 @@ impl Reshape {
             }
             known.push(source);
         }
+
         true
     }
 
@@ -224,6 +230,7 @@ pub(crate) fn passing(filter: &FusedChain, rows: RecordBatch) -> Result<Vec<bool
             passes[part.weights.get(row) as usize - 1] = true;
         }
     }
+
     Ok(passes)
 }
 
@@ -259,6 +266,7 @@ mod tests {
         assert_eq!(converts(Int64, Decimal128(19, 0)), [true, true]);
         assert_eq!(converts(Float32, Float64), [true, false]);
         assert_eq!(converts(Decimal128(10, 2), Decimal128(12, 4)), [true, false]);
+
         for (old, new) in [(Int64, Int32), (Int64, Float64), (Decimal128(10, 2), Decimal128(10, 4)), (Int64, Utf8)] {
             assert_eq!(converts(old, new), [false, false]);
         }
@@ -272,6 +280,7 @@ mod tests {
             let new: Vec<_> = sources.iter().map(|at| (old[*at].clone(), Some(*at))).collect();
             map(&old, &new).reshape_all(false).unwrap().keeps_order(equal)
         };
+
         assert!(keeps(&[0, 1], &[]));
         assert!(!keeps(&[1, 2], &[]));
         assert!(keeps(&[1, 2], &[0]));

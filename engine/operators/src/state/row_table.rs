@@ -159,6 +159,7 @@ impl RowLayout {
             head.weight -= weight;
             head.fill -= 1;
         }
+
         if counts.weight > 0 {
             self.push(entries, row, counts);
             head.weight += counts.weight;
@@ -172,10 +173,12 @@ impl RowLayout {
         if counts.weight != 1 {
             push_varint(chunk, counts.weight as u64);
         }
+
         chunk.extend_from_slice(row);
         if self.expires {
             chunk.extend_from_slice(&counts.expiry_us.to_le_bytes());
         }
+
         if self.counts_matches {
             chunk.extend_from_slice(&counts.matches.to_le_bytes());
         }
@@ -295,11 +298,13 @@ impl RowTable {
     ) {
         debug_assert_eq!(self.layout.placement, Placement::Appended);
         self.chunk.clear();
+
         if let Some(last) = self.chunk_for(key, *head, &[]) {
             let tail = self.read(table, key, last);
             self.chunk.extend_from_slice(tail);
             head.chunks = last;
         }
+
         for (row, counts) in rows {
             if self.chunk.len() >= CHUNK_BYTES + key.bytes.len() {
                 self.write(table, key, head.chunks);
@@ -308,6 +313,7 @@ impl RowTable {
             self.layout.push(&mut self.chunk, row, counts);
             head.weight += counts.weight;
         }
+
         head.fill = u32::try_from(self.chunk.len()).unwrap_or(u32::MAX);
         self.write(table, key, head.chunks);
         head.chunks += 1;
@@ -333,6 +339,7 @@ impl RowTable {
             head.weight = counts.weight;
             return;
         }
+
         let row_hash = key::hash(row);
         let bucket = self.bucket(table, key, *head, row_hash);
         self.chunk.clear();
@@ -340,6 +347,7 @@ impl RowTable {
         self.layout.set(&mut self.chunk, head, row, counts);
         head.chunks = head.chunks.max(1);
         self.write(table, key, bucket_of(row_hash, head.chunks));
+
         let entries = u64::from(head.fill);
         let buckets = u64::from(head.chunks);
         if entries == 0 {
@@ -367,11 +375,13 @@ impl RowTable {
         let parent = parent_of(head.chunks);
         let new = head.chunks;
         head.chunks += 1;
+
         let both = self.read(table, key, parent);
         for stored in self.layout.rows(both) {
             let moves = bucket_of(key::hash(stored.bytes), head.chunks) == new;
             self.layout.push(if moves { &mut self.spare } else { &mut self.chunk }, stored.bytes, stored.counts);
         }
+
         self.write(table, key, parent);
         std::mem::swap(&mut self.chunk, &mut self.spare);
         self.write(table, key, new);

@@ -63,6 +63,7 @@ pub(crate) fn scan_point(
         for record in &found {
             records.push(stored.hash(*record), stored.key(*record), stored.value(*record));
         }
+
         let visited = if found.is_empty() { Ok(()) } else { visit(shard, &records) };
         if let Err(error) = visited.and_then(|()| make_room(shard)) {
             if cursor.is_some() {
@@ -71,6 +72,7 @@ pub(crate) fn scan_point(
             return Err(error);
         }
     }
+
     Ok(())
 }
 
@@ -95,6 +97,7 @@ pub(crate) fn scan_prefix(
         let last = records.len().checked_sub(1).map(|last| records.keys.key(last).to_vec());
         records.clear();
         let from = last.as_deref().map_or(Bound::Included(prefix), Bound::Excluded);
+
         let rest = shard.ordered(table).range(from, Bound::Unbounded);
         for (key, value) in rest.take_while(|(key, _)| key.starts_with(prefix)).take(SLICE_RECORDS) {
             records.push(0, key, value);
@@ -102,10 +105,12 @@ pub(crate) fn scan_prefix(
                 break;
             }
         }
+
         if records.len() == 0 {
             // A block that couldn't be read seems empty.
             return make_room(shard);
         }
+
         visit(shard, &records)?;
         make_room(shard)?;
     }

@@ -19,6 +19,7 @@ pub(crate) fn shown(batch: &DeltaBatch, keys: &[usize]) -> Result<RecordBatch> {
             order.push(column);
         }
     }
+
     let schema = batch.rows.schema_ref();
     let columns = order.iter().map(|at| (schema.field(*at).name().as_str(), batch.rows.column(*at).clone()));
     let copies: ArrayRef = Arc::new(Int64Array::from_iter_values((0..batch.num_rows()).map(|row| batch.weights.get(row))));

@@ -186,6 +186,7 @@ impl Tables {
             is_optional: false,
             is_shared: false,
         });
+
         ids
     }
 
@@ -202,6 +203,7 @@ impl Tables {
             return Err(Diagnostic::new(Code::QueryTooLarge, format!("an operator needs more than {TABLES_MAX} state tables"))
                 .hint("split the SELECT into several queries"));
         }
+
         let mut roles = std::collections::HashSet::new();
         match self.specs.iter().find(|spec| !roles.insert(&spec.role)) {
             Some(spec) => {

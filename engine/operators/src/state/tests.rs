@@ -81,8 +81,10 @@ impl Input {
             let key = Some(random(0, self.keys)).filter(|key| *key > 0);
             [key, Some(epoch * 10 + random(1, 4) * 7), Some(random(2, 2) * 1000), Some(random(3, 2))]
         };
+
         let mut rows: Vec<_> = (0..self.rows).map(|n| (row(epoch, n), 1)).collect();
         rows.extend((0..self.rows).step_by(3).filter(|_| self.retracts && epoch > 0).map(|n| (row(epoch - 1, n), -1)));
+
         let schema = schema(columns);
         let columns = columns.iter().zip(schema.fields());
         let columns =
@@ -134,6 +136,7 @@ impl Job {
                 let mut keys = Keys::default();
                 let epoch = mark.epoch;
                 let watermark = Watermark(time_us);
+
                 let mut cx = OpCx { shard, core: CoreId(core as u16), epoch, watermark, time_us, may_wait: false, rows };
                 for (port, batch) in changes.iter().enumerate() {
                     KeyCodec::new(batch.rows.schema_ref(), &[KEY]).unwrap().encode(&batch.rows, &mut keys).unwrap();
@@ -144,6 +147,7 @@ impl Job {
                         make_room(cx.shard).unwrap();
                     }
                 }
+
                 while operator.on_mark(&mark, &mut cx, &mut out).unwrap() != Progress::Done {}
                 make_room(cx.shard).unwrap();
                 self.late += cx.rows.late;
@@ -169,6 +173,7 @@ impl Job {
     fn migrate(mut self, make: Make<'_>, columns: &[usize], cores: usize) -> Self {
         let edit = self.edit(columns);
         let make = || make(&schema(columns), NodeId(2));
+
         let mut new: Vec<_> = (0..cores).map(|_| (shard(self.input), Vec::new())).collect();
         for (core, (old, from)) in self.cores.iter_mut().enumerate() {
             let mut converted = shard(self.input);
@@ -182,11 +187,13 @@ impl Job {
             let to = &mut Redistribution::new(parts, CoreId(core as u16), &owner);
             make().redistribute(StatePart::new(&mut converted, &mut saved), to).unwrap();
         }
+
         let start = |(mut shard, saved): (Shard, Vec<u64>)| {
             let mut operator = make();
             operator.restore(&saved).and_then(|()| operator.open(&mut shard)).unwrap();
             (operator, shard)
         };
+
         let width = self.columns.len();
         let mut result = Bag::new();
         for (row, weight) in self.result {
@@ -194,6 +201,7 @@ impl Job {
             let sides = sides.chunks(width).flat_map(|side| edit.inputs[0].sources.iter().map(|at| side[(*at)?]));
             add(&mut result, sides.chain(rest.iter().copied()).collect(), weight);
         }
+
         Self { columns: columns.to_vec(), cores: new.into_iter().map(start).collect(), result, ..self }
     }
 
@@ -211,6 +219,7 @@ impl Job {
             };
             operator.snapshot(shard, &mut emit).unwrap();
         }
+
         assert!(snapshot == self.result, "{name}: its snapshot");
     }
 }
@@ -219,9 +228,11 @@ fn check(name: &str, make: Make<'_>, input: Input, columns: &[usize]) {
     let mut job = Job::new(make, input, &ALL, 3);
     job.run(0..3);
     assert!(matches!(job.fit(make, columns), Fit::Convert(_)), "{name}: {:?}", job.fit(make, columns));
+
     let mut job = job.migrate(make, columns, 2);
     job.check_snapshot(name);
     job.run(3..=EPOCHS);
+
     let mut wanted = Job::new(make, input, columns, 1);
     wanted.run(0..=EPOCHS);
     assert!(!wanted.result.is_empty() && job.result == wanted.result, "{name}");
@@ -231,11 +242,13 @@ fn join_plan(input: &SchemaRef, kind: JoinKind, alone: [Alone; 2], append_only: 
     let values = input.fields().len() - 1;
     let shown = if kind == JoinKind::Pairs { 2 } else { 1 };
     let of_side = |side| std::iter::once(JoinColumn::Key(side, 0)).chain((0..values).map(move |at| JoinColumn::Value(side, at)));
+
     let side = |at: usize| {
         // A subquery stores only what its condition reads.
         let values = if at < shown { values } else { 1 };
         JoinSide { input: input.clone(), values, append_only, alone: alone[at], ttl_us: None }
     };
+
     JoinPlan {
         kind,
         sides: [side(0), side(1)],
@@ -267,12 +280,14 @@ fn joining(change: impl Fn(&SchemaRef) -> JoinPlan) -> impl Fn(&SchemaRef, NodeI
 #[test]
 fn joins_drop_a_column() {
     use Alone::{Matched, Never, Unmatched};
+
     let kinds = [
         (JoinKind::Pairs, [Never, Never]),
         (JoinKind::Pairs, [Unmatched, Unmatched]),
         (JoinKind::Existence, [Matched, Never]),
         (JoinKind::Existence, [Unmatched, Never]),
     ];
+
     for (kind, alone) in kinds {
         for (retracts, has_residual) in [(false, false), (false, true), (true, false), (true, true)] {
             let make = joining(|input| JoinPlan {
@@ -301,9 +316,11 @@ fn a_join_converts_within_its_memory() {
 fn a_new_column_is_null_in_stored_rows_unless_they_may_be_retracted() {
     let make = |append_only| joining(move |input| join_plan(input, JoinKind::Pairs, [Alone::Never; 2], append_only));
     assert!(matches!(Job::new(&make(false), Input::new(2, true, 2), &ALL[..3], 1).fit(&make(false), &ALL), Fit::Incompatible(_)));
+
     let mut job = Job::new(&make(true), Input::new(2, false, 2), &ALL[..3], 2);
     job.run(0..1);
     assert!(matches!(job.fit(&make(true), &ALL), Fit::Forward(_)));
+
     let mut job = job.migrate(&make(true), &ALL, 3);
     job.run(1..2);
     job.check_snapshot("a new column");
@@ -322,21 +339,25 @@ fn a_join_gains_and_loses_its_time_to_live() {
                 plan
             })
         };
+
         let mut job = Job::new(&make(None), Input::new(2, retracts, 2), &ALL, 2);
         job.run(0..2);
         assert!(matches!(job.fit(&make(Some(25)), &ALL), Fit::Forward(_)));
         let mut job = job.migrate(&make(Some(25)), &ALL, 3);
         let before = job.result.clone();
+
         // Stored rows count as arriving at 100, however old they are. Ten of the 25 don't count.
         job.input.rows = 0;
         job.run([10]);
         for (join, _) in &mut job.cores {
             join.skip_downtime(10);
         }
+
         let mut job = job.migrate(&make(Some(25)), &ALL, 1);
         job.run([12]);
         assert_eq!(job.result, before);
         assert_eq!(matches!(job.fit(&make(None), &ALL), Fit::Incompatible(_)), retracts);
+
         job.run([13]);
         assert!(!before.is_empty() && job.result.is_empty());
     }
@@ -377,6 +398,7 @@ fn a_window_operator_that_starts_late_drops_the_windows_that_had_begun() {
         plan.ranks.from = 1;
         Box::new(TopN::new(&plan, node).unwrap().with_window_start(Some((TIME, 20))))
     };
+
     let join: Make<'_> = &|input, node| {
         let mut plan = join_plan(input, JoinKind::Pairs, [Alone::Never; 2], true);
         plan.null_safe = vec![false; 2];
@@ -388,6 +410,7 @@ fn a_window_operator_that_starts_late_drops_the_windows_that_had_begun() {
         plan.output = input.clone();
         Box::new(EquiJoin::new(&plan, node).unwrap().with_window_start(Some((TIME, 20))))
     };
+
     for (make, ports) in [(top, 1), (join, 2)] {
         let [mut job, mut wanted] = [(); 2].map(|()| Job::new(make, Input::new(ports, false, 1), &ALL, 1));
         job.cores[0].0.start_after(11);
@@ -412,6 +435,7 @@ fn joins_by_time_drop_a_column() {
         };
         [side.clone(), side]
     };
+
     let clock = time_join::Clock::Event;
     let input = Input::new(2, false, 2);
     for (kind, shown, keys) in
@@ -426,6 +450,7 @@ fn joins_by_time_drop_a_column() {
         };
         check(&format!("{kind}"), make, Input { shown, keys, ..input }, &[KEY, TIME, 3]);
     }
+
     for direction in [Direction::Backward, Direction::Forward, Direction::Nearest] {
         let make: Make<'_> = &|input, node| {
             let plan = AsOfPlan {
@@ -469,6 +494,7 @@ fn buffers_and_changelog_operators_drop_a_column() {
             Box::new(UpsertMaterialize::new(input, &[KEY], &[SinkInput::new(all(input), true)], node).unwrap())
         }),
     ];
+
     for (name, retracts, make) in operators {
         // Which of two rows that become equal is the oldest decides the metadata, so they only change places.
         let columns: &[usize] = if name == "metadata" { &[KEY, TIME, 3, 2] } else { &[KEY, TIME, 3] };
@@ -484,10 +510,12 @@ fn rows_of_a_keyed_sink_that_become_equal_are_all_retracted() {
     };
     let mut job = Job::new(make, Input { keys: 3, ..Input::new(1, true, 1) }, &ALL, 2);
     job.run(0..3);
+
     let mut job = job.migrate(make, &[KEY, TIME], 3);
     job.check_snapshot("converted");
     job.run(3..5);
     job.check_snapshot("continued");
+
     let mut copies = 0;
     for (operator, shard) in &mut job.cores {
         let mut count = |_: &str, rows: RecordBatch| {
@@ -496,5 +524,6 @@ fn rows_of_a_keyed_sink_that_become_equal_are_all_retracted() {
         };
         operator.stored_rows(shard, &mut count).unwrap();
     }
+
     assert_eq!(copies, 5 * 60 - 4 * 20);
 }

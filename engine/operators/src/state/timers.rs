@@ -142,6 +142,7 @@ impl Timers {
         due.times.clear();
         due.keys.clear();
         due.values.clear();
+
         let table = shard.ordered(self.table);
         let mut last = None;
         let mut more = false;
@@ -158,6 +159,7 @@ impl Timers {
             due.values.push(value);
             last = Some(record);
         }
+
         if let Some(last) = last {
             // The least key above the last one.
             self.record.clear();
@@ -165,6 +167,7 @@ impl Timers {
             self.record.push(0);
             table.remove_below(&self.record);
         }
+
         more
     }
 }

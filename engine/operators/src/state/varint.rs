@@ -42,6 +42,7 @@ pub(super) fn read(bytes: &mut &[u8]) -> Option<Option<u64>> {
         };
         ((word << (64 - 8 * length)) >> (64 - 7 * length)).checked_sub(1)
     };
+
     *bytes = rest;
     Some(number)
 }

@@ -244,10 +244,12 @@ impl AsOfJoin {
                     consistency.missing_row(cx.rows, 1)?;
                     continue;
                 }
+
                 // Changelog order takes precedence over timestamps.
                 entry.time_us = entry.time_us.max(newest_us);
                 let value = [time_bytes(entry.time_us), time_bytes(rows)];
                 cx.shard.point(self.arrived, ARRIVED_BYTES).put(entry.hash, entry.key, value.as_flattened());
+
                 if rows == 0 {
                     // A retraction with a later time ends the version at that time. With the version's time it may be half of an
                     // update.
@@ -256,10 +258,12 @@ impl AsOfJoin {
                     }
                     self.queue.put(cx.shard, Entry { kind: RETRACTION, ..entry }, &[]);
                 }
+
                 if weight < 0 {
                     continue;
                 }
             }
+
             self.bytes.clear();
             if passes && arrival.batch.weights.get(row) > 0 {
                 self.bytes.extend_from_slice(&time_bytes(entry.time_us));
@@ -267,6 +271,7 @@ impl AsOfJoin {
             }
             self.queue.put(cx.shard, entry, &self.bytes);
         }
+
         Ok(())
     }
 
@@ -278,12 +283,14 @@ impl AsOfJoin {
                 if self.plan.direction != Direction::Backward && !self.answer_parked(entry, value, shard, joined) {
                     return false;
                 }
+
                 let current = shard.point(self.current, 0);
                 if self.plan.direction == Direction::Forward
                     || current.get(hash, key).is_some_and(|newer| time_of(newer) > time_us)
                 {
                     return true;
                 }
+
                 if value.is_empty() {
                     current.remove(hash, key);
                 } else {
@@ -320,6 +327,7 @@ impl AsOfJoin {
                 }
             }
         }
+
         true
     }
 
@@ -330,11 +338,13 @@ impl AsOfJoin {
             ordered_key(&mut self.bytes, version.hash, version.key);
             let parked = shard.ordered(self.parked);
             let Some((parked_key, left)) = parked.prefix(&self.bytes).next() else { return true };
+
             let number = u64::from_be_bytes(*parked_key.last_chunk().expect("a parked row has a number"));
             let row = Entry { time_us: time_of(&parked_key[self.bytes.len()..]), number, ..version };
             self.encoded.clear();
             self.encoded.push(left);
             parked.remove(row.parked(&mut self.bytes));
+
             let before = shard.point(self.current, 0).get(version.hash, version.key);
             let deadline = before.map(|before| row.deadline(time_of(before)));
             let is_nearer = deadline.is_none_or(|deadline| version.time_us <= deadline.time_us);
@@ -343,6 +353,7 @@ impl AsOfJoin {
                 self.queue.remove(shard, deadline);
             }
         }
+
         false
     }
 
@@ -365,9 +376,11 @@ impl AsOfJoin {
         for entry in &entries {
             keys.push(entry.key, entry.hash);
         }
+
         if !cx.fetch(self.current, 0, &keys.as_batch()) {
             return Ok(Progress::Waiting);
         }
+
         // Prefetch the versions in one batch.
         cx.shard.point(self.current, 0).find(&keys.as_batch(), &mut Vec::new());
         for entry in entries {
@@ -376,6 +389,7 @@ impl AsOfJoin {
             }
             self.played += 1;
         }
+
         Ok(Progress::More)
     }
 }
@@ -412,10 +426,12 @@ impl Operator for AsOfJoin {
             false => rest.take_front(step_rows(cx).min(rest.num_rows())),
         };
         let earliest = if is_event && self.plan.clock == Clock::Event { cx.watermark } else { Watermark::MIN };
+
         let arrival = self.sides[side].admit(batch, earliest.held_back(self.plan.slack_us).0)?;
         if let Some(rows) = &arrival.late {
             late::report(self.plan.late.as_ref(), side, rows, cx, out)?;
         }
+
         if let Some(rows) = arrival.unmatchable.as_ref().filter(|_| side == LEFT && self.plan.is_outer) {
             let left = &self.plan.inputs[LEFT];
             let count = rows.num_rows();
@@ -426,11 +442,13 @@ impl Operator for AsOfJoin {
                 out.emit(PORT_MAIN, DeltaBatch::append(output_rows(&self.plan, columns.clone(), asked)?));
             }
         }
+
         self.sides[side].format.encode(&arrival.batch.rows, &mut self.encoded)?;
         match side {
             LEFT => self.queue_left(&arrival, cx.shard),
             _ => self.queue_right(&arrival, cx)?,
         }
+
         Ok(if rest.num_rows() == 0 { Progress::Done } else { Progress::More })
     }
 
@@ -441,11 +459,13 @@ impl Operator for AsOfJoin {
         };
         let mut due = std::mem::take(&mut self.due);
         let mut joined = Joined::default();
+
         if self.played == due.len() {
             let max = step_rows(cx);
             self.queue.timers.take_due(cx.shard, through.0, max, &mut due);
             self.played = 0;
         }
+
         let progress = if !due.is_empty() {
             self.replay_due(&due, cx, &mut joined)?
         } else if through != Watermark::MAX || self.release_parked(cx.shard, &mut joined) {
@@ -453,6 +473,7 @@ impl Operator for AsOfJoin {
         } else {
             Progress::More
         };
+
         self.due = due;
         joined.emit(&self.plan, &self.sides, cx, out)?;
         Ok(progress)

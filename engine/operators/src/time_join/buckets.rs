@@ -151,6 +151,7 @@ impl Buckets {
                 }
             }
         }
+
         visits
     }
 
@@ -180,6 +181,7 @@ impl Buckets {
         let table = &*shard.point(self.table, 0);
         self.found.clear();
         table.find(&visits.remaining(), &mut self.found);
+
         let first = visits.next;
         let mut partners = Partners::default();
         let mut key = Vec::new();
@@ -193,6 +195,7 @@ impl Buckets {
                     table.get(hash, &key)
                 }
             };
+
             if let Some(chunk) = chunk {
                 let header = Header::of(chunk)?;
                 let times = wanted(visits.rows[at]);
@@ -208,13 +211,16 @@ impl Buckets {
                         bytes += row_bytes;
                     }
                 }
+
                 bytes += chunk.len();
                 if header.newest_us >= *times.start() {
                     visits.chunk = header.before;
                 }
             }
+
             visits.next += usize::from(visits.chunk == 0);
         }
+
         Ok(partners)
     }
 
@@ -228,10 +234,12 @@ impl Buckets {
     ) -> Result<Vec<(usize, RowId)>> {
         let table = shard.point(self.table, 0);
         let records = &visits.records;
+
         // Group rows by bucket, so that a hot key's chunk is written once.
         let mut groups = std::mem::take(&mut self.groups);
         groups.find(&records.as_batch());
         groups.sort();
+
         let hashes: Vec<u64> = groups.firsts.iter().map(|first| records.hashes[*first as usize]).collect();
         let mut chunk = Vec::new();
         let mut full_key = Vec::new();
@@ -242,6 +250,7 @@ impl Buckets {
             let hash = hashes[group];
             let mut header = Header { newest_us: i64::MIN, before: 0 };
             chunk.clear();
+
             match table.get(hash, key) {
                 Some(old) => {
                     header = Header::of(old)?;
@@ -249,6 +258,7 @@ impl Buckets {
                 }
                 None => chunk.resize(HEADER_BYTES, 0),
             }
+
             for visit in groups.rows(group) {
                 let row = visits.rows[*visit as usize] as usize;
                 let time_us = times[row];
@@ -260,6 +270,7 @@ impl Buckets {
                     table.put(hash, &full_key, &chunk);
                     chunk.truncate(HEADER_BYTES);
                 }
+
                 stored.push((row, RowId { time_us, location: header.location(chunk.len()) }));
                 chunk.extend_from_slice(&time_us.to_le_bytes());
                 push_varint(&mut chunk, bytes.len() as u64);
@@ -267,9 +278,11 @@ impl Buckets {
                 header.newest_us = header.newest_us.max(time_us);
                 self.cover(time_us);
             }
+
             header.write(&mut chunk);
             table.put(hash, key, &chunk);
         }
+
         self.groups = groups;
         Ok(stored)
     }
@@ -296,6 +309,7 @@ impl Buckets {
             self.oldest_us = i64::MAX;
             self.newest_us = i64::MIN;
         }
+
         let mut records = Vec::new();
         let mut expired = Keys::default();
         for _ in 0..max.div_ceil(SWEPT_CHUNKS) {
@@ -307,11 +321,13 @@ impl Buckets {
                     newest_us => self.cover(newest_us),
                 }
             }
+
             table.remove_all(&expired.as_batch());
             if self.cursor.is_none() {
                 break;
             }
         }
+
         self.survivors = table.len();
         self.survivors_until_us = self.newest_us;
         Ok(self.cursor.is_some())

@@ -88,9 +88,11 @@ impl ChangingAsOfJoin {
         let mut wholes = Rows::default();
         self.sides[LEFT].codec.encode(&batch.rows, &mut keys)?;
         self.identity.encode(&batch.rows, &mut rows)?;
+
         if self.stores_whole_rows() {
             self.sides[LEFT].format.encode(&batch.rows, &mut wholes)?;
         }
+
         let input = &self.plan.inputs[LEFT];
         for (at, time_us) in input.times(batch.rows.columns(), batch.num_rows())?.iter().enumerate() {
             let key = Key::of(&keys, at);
@@ -105,6 +107,7 @@ impl ChangingAsOfJoin {
                 self.left_changes.set(shard, 0, key.hash, &self.name, &self.value);
             }
         }
+
         Ok(())
     }
 
@@ -112,6 +115,7 @@ impl ChangingAsOfJoin {
         let arrival = self.sides[RIGHT].admit(batch, i64::MIN)?;
         let mut rows = Rows::default();
         self.sides[RIGHT].format.encode(&arrival.batch.rows, &mut rows)?;
+
         let filter = self.filter.map(|at| arrival.batch.rows.column(at).as_boolean());
         for (at, row) in rows.iter().enumerate() {
             let key = Key::of(&arrival.keys, at);
@@ -123,6 +127,7 @@ impl ChangingAsOfJoin {
                 Versions::Events | Versions::Upserts => self.set_version(cx.shard, key, time_us, row.filter(|_| weight > 0)),
             }
         }
+
         Ok(())
     }
 
@@ -134,10 +139,12 @@ impl ChangingAsOfJoin {
         if head.rows < 0 {
             return self.consistency.missing_row(cx.rows, 1);
         }
+
         if head.rows == 0 && self.plan.clock == Clock::Processing {
             self.history.remove(cx.shard, key);
             return Ok(());
         }
+
         // Changelog order takes precedence over timestamps.
         head.newest_us = head.newest_us.max(time_us);
         if weight > 0 || head.rows == 0 && time_us > before.newest_us {
@@ -153,6 +160,7 @@ impl ChangingAsOfJoin {
             let last = cx.shard.ordered(self.left).range(Included(from), Included(to)).next_back();
             head.hidden_from_us = last.map_or(head.newest_us, |(name, _)| key.time_in(name) + 1);
         }
+
         self.history.set_head(cx.shard, key, head);
         Ok(())
     }
@@ -177,20 +185,25 @@ impl ChangingAsOfJoin {
             None if name.has_time => Emitted { count: 0, version: self.history.find(cx.shard, key, name.time_us), ..change },
             None => Emitted { count: 0, ..change },
         };
+
         let sum = before.count.saturating_add(change.count);
         if sum < 0 {
             self.consistency.missing_row(cx.rows, sum.unsigned_abs())?;
         }
+
         let count = sum.max(0);
         if count == before.count {
             return Ok(());
         }
+
         before.push(&name, count - before.count, joined);
         Emitted { count, ..before }.write(&mut self.value);
+
         match count {
             0 => _ = cx.shard.ordered(self.left).remove(record),
             _ => cx.shard.ordered(self.left).put(record, &self.value),
         }
+
         Ok(())
     }
 
@@ -202,16 +215,19 @@ impl ChangingAsOfJoin {
         let mut end = Vec::new();
         let mut stored = Vec::new();
         key.position(&mut end, times.end().saturating_add(1));
+
         match last {
             [] => _ = key.position(&mut self.name, *times.start()),
             _ => last.clone_into(&mut self.name),
         }
+
         while *visits > 0 && !joined.is_full() {
             let mut rest = shard.ordered(self.left).range(Excluded(&self.name[..]), Excluded(&end[..]));
             let Some((record, value)) = rest.next() else { return Ok(()) };
             *visits -= 1;
             record.clone_into(&mut self.name);
             value.clone_into(&mut stored);
+
             let name = Name::parse(&self.name)?;
             let before = Emitted::parse(&stored)?;
             let after = Emitted { version: self.history.find(shard, key, name.time_us), ..before };
@@ -222,6 +238,7 @@ impl ChangingAsOfJoin {
                 shard.ordered(self.left).put(&self.name, &self.value);
             }
         }
+
         self.version_changes.set(shard, due.times[at], key.hash, key.bytes, &self.name);
         Ok(())
     }
@@ -253,6 +270,7 @@ impl Operator for ChangingAsOfJoin {
         let mut joined = Joined::default();
         let mut visits = step_rows(cx);
         let mut progress = Progress::More;
+
         while progress == Progress::More && visits > 0 && !joined.is_full() {
             // Left changes come first, so that no deleted row is paired with a new version.
             if !self.left_changes.is_empty(cx.shard) {
@@ -268,8 +286,10 @@ impl Operator for ChangingAsOfJoin {
             } else {
                 progress = Progress::Done;
             }
+
             visits = visits.saturating_sub(CHANGES_PER_STEP);
         }
+
         joined.emit(&self.plan, &self.sides, cx, out)?;
         Ok(progress)
     }

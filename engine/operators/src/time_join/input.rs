@@ -97,6 +97,7 @@ impl Side {
         let can_match = self.input.can_match(&batch.rows);
         let mut unmatchable = None;
         let mut late = None;
+
         if can_match.is_some() || times.iter().any(|time| *time < earliest_us) {
             let has_time = |row| self.input.time.is_some_and(|at| batch.rows.column(at).is_valid(row));
             let mut good = Vec::new();
@@ -111,6 +112,7 @@ impl Side {
                     good.push(row as u32);
                 }
             }
+
             let part = |rows: Vec<u32>| (!rows.is_empty()).then(|| rows_at(&batch.rows, rows)).transpose();
             unmatchable = part(with_null)?;
             late = part(too_old)?;
@@ -118,6 +120,7 @@ impl Side {
             let weights = batch.weights.take(&good);
             batch = DeltaBatch::new(rows_at(&batch.rows, good)?, weights);
         }
+
         let mut keys = Keys::default();
         self.codec.encode(&batch.rows, &mut keys)?;
         Ok(Arrival { batch, keys, times, unmatchable, late })
@@ -158,6 +161,7 @@ pub(super) fn take_single_rows(rest: &mut DeltaBatch, max: usize) -> Result<Delt
         weights[whole] -= count as i64;
         whole += usize::from(count == weight);
     }
+
     let front = rows_at(&rest.rows, rows)?;
     *rest = DeltaBatch::new(rest.rows.slice(whole, weights.len() - whole), Weights::from_vec(weights.split_off(whole)));
     Ok(DeltaBatch::append(front))

@@ -145,9 +145,11 @@ impl IntervalJoin {
         if let Some(rows) = &arrival.late {
             late::report(self.plan.late.as_ref(), side, rows, cx, out)?;
         }
+
         if let Some(rows) = arrival.unmatchable.as_ref().filter(|_| self.plan.emits_alone(side, false)) {
             self.emit_alone(side, self.plan.inputs[side].own(rows), rows.num_rows(), false, out)?;
         }
+
         let visits = self.stored[1 - side].to_search(&arrival, |time_us| self.plan.partner_times(side, time_us));
         Ok(Probe { has_partner: vec![false; arrival.times.len()], arrival, visits })
     }
@@ -163,6 +165,7 @@ impl IntervalJoin {
         if of.is_empty() {
             return Ok(());
         }
+
         let mut partners = self.sides[other].format.decode_columns(rows)?;
         let mut own = taken(columns, &of.clone().into())?;
         if let Some(condition) = &self.plan.condition {
@@ -174,9 +177,11 @@ impl IntervalJoin {
                 partners = taken(&partners, &passing)?;
             }
         }
+
         for row in &of {
             probe.has_partner[*row as usize] = true;
         }
+
         if self.plan.is_watched(other) {
             let mut key = Vec::new();
             let mut first_matches = Vec::new();
@@ -188,9 +193,11 @@ impl IntervalJoin {
             }
             self.emit_matched(other, &partners, first_matches.into_iter(), out)?;
         }
+
         if self.plan.emits_pairs() {
             out.emit(PORT_MAIN, DeltaBatch::append(assemble(&self.plan.output, side_by_side(side, &own, &partners), of.len())?));
         }
+
         Ok(())
     }
 
@@ -205,15 +212,18 @@ impl IntervalJoin {
                 return Ok(Progress::More);
             }
         }
+
         let Probe { arrival, has_partner, .. } = &*probe;
         let is_watched = self.plan.is_watched(side);
         let rows = 0..has_partner.len();
+
         // If no pairs are emitted, a row isn't needed after its first match.
         let keeps_all = self.plan.emits_pairs() || !is_watched;
         let visits = self.stored[side].to_fill(arrival, rows.clone().filter(|row| keeps_all || !has_partner[*row]));
         if !self.stored[side].fetch(&visits, cx) {
             return Ok(Progress::Waiting);
         }
+
         self.sides[side].format.encode(&arrival.batch.rows, &mut self.encoded)?;
         let mut stored = self.stored[side].insert(cx.shard, &visits, &arrival.times, &self.encoded)?;
         if is_watched {
@@ -226,9 +236,11 @@ impl IntervalJoin {
                 let value = if is_emitted { self.encoded.row(row) } else { &[] };
                 self.unmatched[side].set(cx.shard, id.time_us, arrival.keys.hashes[row], key, value);
             }
+
             let matched = rows.filter(|row| has_partner[*row]).map(|row| row as u32);
             self.emit_matched(side, self.plan.inputs[side].own(&arrival.batch.rows), matched, out)?;
         }
+
         Ok(Progress::Done)
     }
 
@@ -275,6 +287,7 @@ impl Operator for IntervalJoin {
             Some(probe) => probe,
             None => self.begin(side, take_single_rows(rest, step_rows(cx))?, cx, out)?,
         };
+
         Ok(match self.join_and_store(side, &mut probe, cx, out)? {
             Progress::Done if rest.num_rows() == 0 => Progress::Done,
             Progress::Done => Progress::More,
@@ -299,6 +312,7 @@ impl Operator for IntervalJoin {
                 return Ok(Progress::More);
             }
         }
+
         Ok(Progress::Done)
     }
 }

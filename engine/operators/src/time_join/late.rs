@@ -32,6 +32,7 @@ impl LateRows {
                 let is_same = |at: usize| fields[at].name() == field.name() && fields[at].data_type() == field.data_type();
                 let shared = (Self::OWN_COLUMNS..fields.len()).find(|at| is_same(*at) && !column_indexes.contains(at));
                 column_indexes.push(shared.unwrap_or(fields.len()));
+
                 if shared.is_none() {
                     let mut name = field.name().clone();
                     let mut number = 0;
@@ -42,6 +43,7 @@ impl LateRows {
                     fields.push(field.as_ref().clone().with_name(name).with_nullable(true));
                 }
             }
+
             column_indexes
         });
         Self { schema: Arc::new(Schema::new(fields)), column_indexes }
@@ -65,11 +67,13 @@ pub(super) fn report(
     let count = rows.num_rows();
     cx.rows.late += count as u64;
     let Some(LateRows { schema, column_indexes }) = wanted else { return Ok(()) };
+
     let mut columns: Vec<ArrayRef> = schema.fields().iter().map(|field| new_null_array(field.data_type(), count)).collect();
     columns[0] = Arc::new(StringViewArray::from_iter_values(std::iter::repeat_n(["left", "right"][side], count)));
     columns[1] = Arc::new(
         TimestampMicrosecondArray::from_value(cx.watermark.0, count).with_data_type(schema.field(1).data_type().clone()),
     );
+
     for (column_index, column) in column_indexes[side].iter().zip(rows.columns()) {
         columns[*column_index] = column.clone();
     }

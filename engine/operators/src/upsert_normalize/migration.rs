@@ -54,6 +54,7 @@ impl StoredState for UpsertNormalize {
                 make_room(to.shard)
             })?;
         }
+
         Ok(())
     }
 

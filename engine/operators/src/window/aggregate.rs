@@ -170,10 +170,12 @@ impl WindowAggregate {
         if plan.lateness_us < 0 {
             return Err(Diagnostic::new(Code::InvalidArgument, "the ALLOW LATENESS interval must not be negative"));
         }
+
         let mut tables = Tables::of(node);
         let directory = tables.shared("windows", 1);
         let aggregates = Aggregates::new(&plan.calls, &plan.input, plan.append_only, &mut tables.only_aggregates(core))?;
         let ids = tables.windows(node, 1, aggregates.record_width());
+
         let layout = match plan.windows {
             WindowSource::Assign { spec, .. }
                 if spec.windows_per_row() > 1
@@ -185,6 +187,7 @@ impl WindowAggregate {
             }
             _ => Layout::Windows,
         };
+
         Ok(Self {
             schema: plan.output_schema()?,
             late_schema: plan.late_schema()?,
@@ -247,6 +250,7 @@ impl WindowAggregate {
                         refuse(&batch.rows, row, Refusal::NullTime, cx.rows)?;
                         continue;
                     }
+
                     let ts_us = times.value(row as usize);
                     if !cursor.holds(ts_us) {
                         if let Err(refusal) = cursor.seek(ts_us) {
@@ -255,6 +259,7 @@ impl WindowAggregate {
                         }
                         routes.seek_to(cursor.slice(), cursor.windows());
                     }
+
                     if times.null_count() == 0 {
                         next += times.values()[next as usize..].iter().take_while(|ts_us| cursor.holds(**ts_us)).count() as u32;
                     }
@@ -285,6 +290,7 @@ impl WindowAggregate {
                 }
             }
         }
+
         Ok(routes)
     }
 
@@ -293,6 +299,7 @@ impl WindowAggregate {
         if !self.plan.late_rows {
             return Ok(());
         }
+
         let weights = batch.weights.take(&late);
         let rows = take_record_batch(&batch.rows, &UInt32Array::from(late)).map_err(Diagnostic::internal)?;
         let zone = if let DataType::Timestamp(_, zone) = &self.window_type { zone.clone() } else { None };
@@ -310,13 +317,16 @@ impl WindowAggregate {
         if batch.num_rows() == 0 {
             return Ok(None);
         }
+
         let mut routes = self.route(&batch, cx)?;
         if !routes.late.is_empty() {
             self.emit_late(&batch, std::mem::take(&mut routes.late), cx, out)?;
         }
+
         if routes.rows.is_empty() {
             return Ok(None);
         }
+
         let (order, ends) = routes.by_target();
         let batch = if order.iter().copied().eq(0..batch.num_rows() as u32) {
             batch
@@ -325,6 +335,7 @@ impl WindowAggregate {
             let rows = take_record_batch(&batch.rows, &UInt32Array::from(order)).map_err(Diagnostic::internal)?;
             DeltaBatch::new(rows, weights)
         };
+
         let mut keys = std::mem::take(&mut self.keys);
         let has_one_key = self.codec.encode_once_if_equal(&batch.rows, &mut keys)?;
         Ok(Some(Routed { batch, keys, has_one_key, targets: routes.targets, ends, added: 0 }))
@@ -336,8 +347,10 @@ impl WindowAggregate {
         if !self.panes.load(cx) {
             return Ok(Progress::Waiting);
         }
+
         let step_rows = step_rows_of(cx.shard, &batch.rows, self.aggregates.loaded_bytes());
         let first = *added;
+
         let end = added.saturating_add(step_rows).min(batch.num_rows());
         while *added < end {
             let at = ends.partition_point(|end| *end <= *added);
@@ -348,17 +361,20 @@ impl WindowAggregate {
             let part = (to - from < batch.num_rows())
                 .then(|| DeltaBatch::new(batch.rows.slice(from, to - from), batch.weights.slice(from, to - from)));
             let rows = part.as_ref().unwrap_or(batch);
+
             let table = self.panes.pane(cx.shard, PaneKind::Pane, target.span, target.keep_until_us).table;
             let access = if is_partial(&rows.rows) { Access::Merge } else { Access::Add(&rows.rows) };
             if !self.aggregates.load(cx, table, &keys, access)? {
                 return Ok(if from == first { Progress::Waiting } else { Progress::More });
             }
+
             self.accumulate(target, &keys, rows, cx.shard)?;
             if let Layout::Slices(_) = self.layout {
                 self.firing.due_with(target);
             }
             *added = to;
         }
+
         Ok(if end < batch.num_rows() { Progress::More } else { Progress::Done })
     }
 
@@ -369,17 +385,20 @@ impl WindowAggregate {
         let tracked = self.plan.emission == WindowEmission::Changes || pane.fired;
         let table = shard.point(pane.table, width);
         self.finder.find(table, keys, batch.num_rows(), &mut self.aggregates);
+
         if tracked {
             if pane.touched.len() == 0 {
                 self.dirty.push(target.span);
             }
             pane.touched.note(table, self.aggregates.touched(), self.aggregates.slot_width());
         }
+
         let table = pane.table;
         if is_partial(&batch.rows) {
             let first = self.plan.keys.len() + usize::from(!self.is_processing_time());
             return self.aggregates.apply_partial(shard, table, &batch.rows.columns()[first..]);
         }
+
         self.aggregates.apply(shard, table, batch)
     }
 }
@@ -434,12 +453,14 @@ impl Operator for WindowAggregate {
         if self.routed.is_none() {
             self.routed = self.sort_into_panes(rest.take(), cx, out)?;
         }
+
         let Some(mut routed) = self.routed.take() else { return Ok(Progress::Done) };
         let progress = self.add_step(&mut routed, cx)?;
         match progress {
             Progress::Done => self.keys = routed.keys,
             _ => self.routed = Some(routed),
         }
+
         Ok(progress)
     }
 
@@ -518,6 +539,7 @@ impl Routes {
         let is_open = |w: &Window| w.end_us.saturating_add(lateness_us) > now_us && Some(w.start_us) > self.starts_after_us;
         let open: Vec<Window> = windows.iter().copied().filter(is_open).collect();
         self.is_late = open.len() < windows.len();
+
         if let Layout::Slices(_) = self.layout {
             if let Some(keep_until_us) = open.iter().map(|w| w.end_us).max() {
                 self.target(slice, keep_until_us, open);
@@ -555,19 +577,23 @@ impl Routes {
             let ends = (0..self.targets.len() as u32).map(|target| self.row_targets.partition_point(|of_row| *of_row <= target));
             return (self.rows.clone(), ends.collect());
         }
+
         let mut ends = vec![0_usize; self.targets.len()];
         for target in &self.row_targets {
             ends[*target as usize] += 1;
         }
+
         let mut begin = 0;
         for end in &mut ends {
             (begin, *end) = (begin + *end, begin);
         }
+
         let mut order = vec![0; self.rows.len()];
         for (row, target) in self.rows.iter().zip(&self.row_targets) {
             order[ends[*target as usize]] = *row;
             ends[*target as usize] += 1;
         }
+
         (order, ends)
     }
 }

@@ -60,6 +60,7 @@ pub(super) fn window_columns(window_type: &DataType, windows: &[Window]) -> [Arr
     let column = |value: fn(&Window) -> i64| -> ArrayRef {
         Arc::new(TimestampMicrosecondArray::from_iter_values(windows.iter().map(value)).with_timezone_opt(zone.clone()))
     };
+
     // A window is at least 1 ms long, so this can't wrap.
     [column(|w| w.start_us), column(|w| w.end_us), column(|w| w.end_us - WINDOW_TIME_BEFORE_END_US)]
 }
@@ -128,6 +129,7 @@ impl Operator for WindowAssign {
                 }
             }
         }
+
         let all_once =
             assignment.rows.len() == batch.num_rows() && assignment.refused.is_empty() && self.spec.windows_per_row() == 1;
         let (rows, weights) = if all_once {
@@ -136,6 +138,7 @@ impl Operator for WindowAssign {
             let indices = UInt32Array::from(assignment.rows.clone());
             (take_record_batch(&batch.rows, &indices).map_err(Diagnostic::internal)?, batch.weights.take(&assignment.rows))
         };
+
         let columns = rows.columns().iter().cloned().chain(window_columns(&self.window_type, &assignment.windows)).collect();
         out.emit(
             crate::PORT_MAIN,
@@ -232,9 +235,11 @@ mod tests {
             run(WindowTime::Column(0), spec, RowPolicy::Skip, batch(&[(Some(12_000), 1, 1), (None, 2, 1), (Some(-1), 3, -2)]));
         result.unwrap();
         assert_eq!(accounts.rejected, [(Code::NullEventTime, 1)]);
+
         let rows = &out[0].rows;
         assert_eq!(rows.column(1).as_primitive::<Int64Type>().values(), &[1, 1, 3, 3]);
         assert_eq!(out[0].weights, Weights::from_vec(vec![1, 1, -2, -2]));
+
         let times = |i: usize| rows.column(i).as_primitive::<TimestampMicrosecondType>().values().to_vec();
         assert_eq!(times(2), [5000, 10_000, -10_000, -5000]);
         assert_eq!(times(3), [15_000, 20_000, 0, 5000]);
@@ -247,6 +252,7 @@ mod tests {
         let spec = WindowSpec::tumble_us(1000).unwrap();
         let (result, _, _) = run(WindowTime::Column(0), spec, RowPolicy::Fail, batch(&[(None, 2, 1)]));
         assert_eq!(result.unwrap_err().code, Code::NullEventTime);
+
         let (result, out, accounts) =
             run(WindowTime::Column(0), spec, RowPolicy::DeadLetter, batch(&[(Some(i64::MAX), 7, 1), (Some(5), 8, 1)]));
         result.unwrap();

@@ -84,15 +84,18 @@ impl WindowCombiner {
     ) -> Result<Option<Self>> {
         let aggregates = Aggregates::new(calls, input, true, &mut TableIds::of(NodeId(0), CoreId(0)))?;
         let key_count = key_columns.len();
+
         // Partial rows are routed like raw ones, so their keys must be in the same columns.
         let has_keys_first = key_columns.iter().copied().eq(0..key_count);
         if !(has_keys_first && aggregates.can_merge() && aggregates.distinct_columns().is_empty()) {
             return Ok(None);
         }
+
         let keys = || input.fields()[..key_count].iter().map(|field| Field::clone(field));
         let times = time.into_iter().chain(gap_us.and(time)).map(|time| input.field(time).clone());
         let fields: Vec<Field> = keys().chain(times).chain(aggregates.partial_fields()).collect();
         let sliced = Arc::new(Schema::new(keys().chain([Field::new("slice", DataType::Int64, false)]).collect::<Vec<_>>()));
+
         Ok(Some(Self {
             spec,
             key_count,
@@ -118,13 +121,16 @@ impl WindowCombiner {
         if times.null_count() > 0 || cursor.seek(values[0]).is_err() {
             return Ok(false);
         }
+
         let is_within =
             |gap_us: i64| max(times).zip(min(times)).is_some_and(|(last, first)| last.saturating_sub(first) <= gap_us);
         if self.gap_us.is_some_and(is_within) || values.iter().all(|ts_us| cursor.holds(*ts_us)) {
             return self.group_by_key(rows).map(|()| true);
         }
+
         let slice_of = |ts_us: &i64| cursor.seek(*ts_us).is_ok().then(|| cursor.slice().start_us);
         let Some(slices) = values.iter().map(slice_of).collect::<Option<Vec<i64>>>() else { return Ok(false) };
+
         let columns = rows.columns()[..self.key_count].iter().cloned().chain([Arc::new(Int64Array::from(slices)) as ArrayRef]);
         let sliced = RecordBatch::try_new(self.sliced_schema.clone(), columns.collect()).map_err(Diagnostic::internal)?;
         self.groups.find_of(&mut self.sliced_codec, &sliced, &mut self.keys)?;
@@ -140,6 +146,7 @@ impl WindowCombiner {
             firsts[group] = firsts[group].min(*time);
             lasts[group] = lasts[group].max(*time);
         }
+
         [firsts, lasts]
             .map(|bound| Arc::new(TimestampMicrosecondArray::from(bound).with_data_type(times.data_type().clone())) as _)
     }
@@ -160,25 +167,30 @@ impl Combiner for WindowCombiner {
         if rows < 2 || !matches!(batch.weights, Weights::Ones(_)) || !self.reduction.is_on() || !self.group(&batch.rows)? {
             return Ok(None);
         }
+
         let count = self.groups.firsts.len();
         self.reduction.observe(rows, count);
         if 2 * count > rows {
             return Ok(None);
         }
+
         self.aggregates.sum_up_local(batch, &self.groups.places, count, Scope::Plain)?;
         let firsts = UInt32Array::from(self.groups.firsts.clone());
         let kept = (0..self.key_count)
             .chain(self.time.filter(|_| self.gap_us.is_none()))
             .map(|column| take(batch.rows.column(column), &firsts, None));
+
         let mut columns = kept.collect::<Result<Vec<_>, _>>().map_err(Diagnostic::internal)?;
         if let Some(time) = self.gap_us.and(self.time) {
             columns.extend(self.bounds(timestamps(&batch.rows, time)?));
         }
         columns.extend(self.aggregates.to_partial(count));
+
         let mut weights = vec![0; count];
         for group in &self.groups.places {
             weights[*group as usize] += 1;
         }
+
         let partial = RecordBatch::try_new(self.schema.clone(), columns).map_err(Diagnostic::internal)?;
         Ok(Some(DeltaBatch::new(partial, Weights::from_vec(weights))))
     }

@@ -135,9 +135,11 @@ impl WindowAggregate {
             if !self.panes.load(cx) {
                 return Ok(Progress::Waiting);
             }
+
             self.firing.in_mark = true;
             let now_us = self.now(mark.watermark, mark.time_us);
             self.plan_changes(now_us);
+
             match self.layout {
                 Layout::Windows => self.plan_windows(now_us, cx.shard),
                 Layout::Slices(spec) => {
@@ -146,6 +148,7 @@ impl WindowAggregate {
                 }
             }
         }
+
         let step_rows = self.aggregates.step_rows(cx.shard).min(SLICE_ROWS);
         let mut budget = step_rows;
         while budget > 0
@@ -161,10 +164,12 @@ impl WindowAggregate {
                 self.firing.actions.push_front(rest);
             }
         }
+
         self.flush(cx, out)?;
         if !self.firing.actions.is_empty() {
             return Ok(if budget == step_rows { Progress::Waiting } else { Progress::More });
         }
+
         let progress = self.aggregates.release_step(cx);
         self.firing.in_mark = progress != Progress::Done;
         Ok(progress)
@@ -187,20 +192,24 @@ impl WindowAggregate {
                 (*table, cursor, rows_max, Access::Remove, None)
             }
         };
+
         let (keys, next) = self.firing.scanned.get_or_insert_with(|| {
             let mut keys = Keys::default();
             let next = scan_keys(cx.shard, (table, aggregates.record_width()), *cursor, rows_max, cx.may_wait, &mut keys);
             (keys, next)
         });
+
         if keys.hashes.is_empty() && *next == Some(*cursor) {
             self.firing.scanned = None;
             return Ok(false);
         }
+
         for table in into.into_iter().chain([table]) {
             if !aggregates.load(cx, table, &keys.as_batch(), access)? {
                 return Ok(false);
             }
         }
+
         Ok(true)
     }
 
@@ -228,6 +237,7 @@ impl WindowAggregate {
             } else if drops {
                 self.firing.actions.push_back(Action::Drop { table, cursor: 0 });
             }
+
             if drops {
                 self.panes.forget(shard, PaneKind::Pane, window);
             } else if fires {
@@ -241,6 +251,7 @@ impl WindowAggregate {
     fn plan_slices(&mut self, now_us: i64, is_cumulate: bool, shard: &mut Shard) {
         let due = &mut self.firing.due;
         let open = if now_us == i64::MAX { BTreeSet::new() } else { due.split_off(&(now_us + 1, i64::MIN)) };
+
         let closed = std::mem::replace(due, open);
         for (end_us, start_us) in closed {
             let window = Window { start_us, end_us };
@@ -252,6 +263,7 @@ impl WindowAggregate {
                 .filter(|((_, s), _)| *s >= start_us)
                 .map(|(k, p)| (*k, p.table, p.keep_until_us))
                 .collect();
+
             if is_cumulate {
                 let known = self.panes.prefixes.iter().find(|((_, s), _)| *s == start_us).map(|(_, p)| p.keep_until_us);
                 let Some(until_us) = known.or(slices.first().map(|(_, _, until_us)| *until_us)) else { continue };
@@ -261,6 +273,7 @@ impl WindowAggregate {
                     self.panes.forget(shard, PaneKind::Pane, Window { start_us: slice_start_us, end_us: slice_end_us });
                     self.firing.actions.push_back(Action::Merge { from, into, cursor: 0, drops: true });
                 }
+
                 let drops = end_us >= until_us;
                 self.firing.actions.push_back(Action::Fire { window, table: into, cursor: 0, drops });
                 if drops {
@@ -276,6 +289,7 @@ impl WindowAggregate {
                 self.firing.actions.push_back(Action::Fire { window, table: into, cursor: 0, drops: true });
             }
         }
+
         let done: Vec<_> = self
             .panes
             .panes
@@ -283,6 +297,7 @@ impl WindowAggregate {
             .filter(|(_, p)| p.keep_until_us <= now_us)
             .map(|(k, p)| (*k, p.table))
             .collect();
+
         for ((end_us, start_us), table) in done {
             self.panes.forget(shard, PaneKind::Pane, Window { start_us, end_us });
             self.firing.actions.push_back(Action::Drop { table, cursor: 0 });
@@ -305,6 +320,7 @@ impl WindowAggregate {
                 touched.records(at..to, cx.shard.point(table, self.aggregates.record_width()), &mut records)?;
                 self.collect(window, table, &records, cx)?;
                 self.firing.rows.before.extend_from_slice(touched.before(at..to, self.aggregates.slot_width()));
+
                 if !is_last {
                     let groups = cx.shard.point(table, self.aggregates.record_width());
                     for record in &records {
@@ -313,8 +329,10 @@ impl WindowAggregate {
                         }
                     }
                 }
+
                 self.firing.records = records;
                 let cost = 2 * (to - at);
+
                 // With a device the other groups are listed by key, so these can go while they are in memory.
                 if !dead.hashes.is_empty() && (to == touched.len() || cx.shard.has_device()) {
                     self.firing.after.push(After::Remove { table, dead: std::mem::take(&mut dead) });
@@ -326,12 +344,14 @@ impl WindowAggregate {
                     // Merging may replace values that collected slots still refer to.
                     self.flush(cx, out)?;
                 }
+
                 let next = self.merge(from, into, cursor, rows_max.div_ceil(MERGED_ROW_COST), cx.shard);
                 let cost = self.firing.records.len() * MERGED_ROW_COST;
                 if drops && self.aggregates.needs_forget() {
                     // The merged groups own copies of these groups' out-of-slot data.
                     self.aggregates.forget(cx.shard, from, &self.firing.records);
                 }
+
                 let rest = next.map(|cursor| Action::Merge { from, into, cursor, drops });
                 if rest.is_none() && drops {
                     self.panes.drop_table(cx.shard, from);
@@ -344,11 +364,13 @@ impl WindowAggregate {
                 let records = std::mem::take(&mut self.firing.records);
                 self.collect(window, table, &records, cx)?;
                 let cost = records.len();
+
                 if drops && self.aggregates.needs_forget() {
                     self.firing.after.push(After::Forget { table, records });
                 } else {
                     self.firing.records = records;
                 }
+
                 let rest = next.map(|cursor| Action::Fire { window, table, cursor, drops });
                 if rest.is_none() && drops {
                     self.firing.after.push(After::Drop { table });
@@ -360,6 +382,7 @@ impl WindowAggregate {
                     self.firing.after.push(After::Drop { table });
                     return Ok((0, None));
                 }
+
                 let next = self.firing.next_groups(cx.shard.point(table, self.aggregates.record_width()), cursor, rows_max);
                 let records = std::mem::take(&mut self.firing.records);
                 let cost = records.len();
@@ -387,9 +410,11 @@ impl WindowAggregate {
             problem.message = format!("operator `{}`: {}", cx.rows.node, problem.message);
             problem
         })?;
+
         let rows = &mut self.firing.rows;
         self.aggregates.gather(cx.shard, table, records, &mut rows.after);
         self.aggregates.gather_gaps(cx.shard, table, records, rows.windows.len(), &mut rows.gaps);
+
         let groups = cx.shard.point(table, self.aggregates.record_width());
         for record in records {
             push_key(&mut rows.keys, groups.key(*record), groups.hash(*record));
@@ -406,30 +431,38 @@ impl WindowAggregate {
         keys.bytes.clear();
         keys.offsets.clear();
         keys.hashes.clear();
+
         let mut with_gaps = Vec::new();
         for (at, record) in records.iter().enumerate() {
             with_gaps.extend((source.value(*record).len() > width).then_some(at));
             push_key(keys, source.key(*record), source.hash(*record));
         }
+
         if records.is_empty() {
             return next;
         }
+
         let mut parts = Vec::new();
         let mut sums = Vec::new();
         self.aggregates.gather(shard, from, records, &mut parts);
+
         let mut entries = Vec::with_capacity(records.len());
         shard.point(into, width).entries(&keys.as_batch(), &mut entries);
+
         let targets: Vec<RecordRef> = entries.iter().map(|e| e.record).collect();
         self.aggregates.gather(shard, into, &targets, &mut sums);
         self.aggregates.merge_groups(shard, &parts, &mut sums, &keys.hashes);
+
         let slot_width = self.aggregates.slot_width();
         let target = shard.point(into, width);
         for (record, slot) in targets.iter().zip(sums.chunks_exact(slot_width)) {
             target.value_mut(*record)[..slot_width].copy_from_slice(slot);
         }
+
         for (hash, key) in with_gaps.into_iter().map(|at| (keys.hashes[at], keys.key(at))) {
             self.aggregates.merge_gaps(shard, (from, hash, key), (into, hash, key));
         }
+
         next
     }
 
@@ -440,6 +473,7 @@ impl WindowAggregate {
             self.emit_rows(&rows, cx, out)?;
             self.firing.rows = rows.emptied();
         }
+
         for after in self.firing.after.drain(..) {
             match after {
                 After::Forget { table, records } => self.aggregates.forget(cx.shard, table, &records),
@@ -455,12 +489,14 @@ impl WindowAggregate {
                 After::Drop { table } => self.panes.drop_table(cx.shard, table),
             }
         }
+
         Ok(())
     }
 
     fn emit_rows(&mut self, rows: &Rows, cx: &mut OpCx<'_>, out: &mut Output) -> Result<()> {
         let count = rows.windows.len();
         let width = self.aggregates.slot_width();
+
         // All old slots, then all new ones.
         let slots = if rows.are_changes { [rows.before.as_slice(), &rows.after].concat() } else { Vec::new() };
         let slots = if rows.are_changes { &slots } else { &rows.after };
@@ -469,6 +505,7 @@ impl WindowAggregate {
         let evaluated = self.aggregates.evaluate_with(cx.shard, slots, gaps)?;
         let key_batch = rows.keys.as_batch();
         let keys = self.codec.decode((0..count).map(|i| key_batch.key(i)))?;
+
         let mut failed = vec![false; new + count];
         for failure in &evaluated.failures {
             failed[failure.row] = true;
@@ -477,6 +514,7 @@ impl WindowAggregate {
                 cx.rows.reject(self.overflow(failure.call, &keys, rows.windows[row], row, &cx.rows.node))?;
             }
         }
+
         let has_rows = |i: usize| rows_of(&slots[i * width..]) > 0 && !failed[i];
         let mut indices = Vec::with_capacity(new + count);
         let mut weights = Vec::new();
@@ -488,6 +526,7 @@ impl WindowAggregate {
                 if had && has && same(i) {
                     continue;
                 }
+
                 for (is, index, weight) in [(had, i, -1), (has, count + i, 1)] {
                     if is {
                         indices.push(index as u32);
@@ -498,9 +537,11 @@ impl WindowAggregate {
         } else {
             indices.extend((0..count).filter(|i| has_rows(*i)).map(|i| i as u32));
         }
+
         if indices.is_empty() {
             return Ok(());
         }
+
         let weights = if rows.are_changes { Weights::from_vec(weights) } else { Weights::Ones(indices.len()) };
         let all = !rows.are_changes && indices.len() == count;
         let windows =
@@ -511,6 +552,7 @@ impl WindowAggregate {
             which.as_ref().map_or_else(|| Ok(column.clone()), |which| take(column, which, None))
         };
         let keys = keys.iter().map(|column| pick(column, &of_key));
+
         let windows = window_columns(&self.window_type, windows).into_iter().map(Ok);
         let results = evaluated.columns.iter().map(|column| pick(column, &of_result));
         let columns: Result<Vec<ArrayRef>, _> = keys
@@ -522,6 +564,7 @@ impl WindowAggregate {
                 if column.data_type() == field.data_type() { Ok(column) } else { cast(&column, field.data_type()) }
             })
             .collect();
+
         let batch =
             RecordBatch::try_new(self.schema.clone(), columns.map_err(Diagnostic::internal)?).map_err(Diagnostic::internal)?;
         out.emit(PORT_MAIN, DeltaBatch::new(batch, weights));

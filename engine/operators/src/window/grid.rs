@@ -37,11 +37,13 @@ impl Grid {
                         (i64::from(date.year()) - 1970) * 12 + i64::from(date.month0())
                     }
                 };
+
                 // Near a clock change a local time may be ambiguous, so check against the boundaries.
                 let mut index = (units - shift).div_euclid(*step);
                 while self.boundary(index)? > ts_us {
                     index -= 1;
                 }
+
                 while self.boundary(index + 1)? <= ts_us {
                     index += 1;
                 }
@@ -87,6 +89,7 @@ fn clock(zone: Tz, instant_us: i64) -> Option<i64> {
 /// The first instant at which the zone's clock shows `clock_us`, or, where clocks were put forward over it, the instant of that change.
 fn first_instant(zone: Tz, clock_us: i64) -> Option<i64> {
     const QUARTER_US: i64 = 900_000_000;
+
     let us = |offset: chrono_tz::TzOffset| i64::from(offset.fix().local_minus_utc()) * 1_000_000;
     match zone.offset_from_local_datetime(&civil(clock_us)?) {
         LocalResult::Single(offset) => clock_us.checked_sub(us(offset)),
@@ -102,6 +105,7 @@ fn first_instant(zone: Tz, clock_us: i64) -> Option<i64> {
                     LocalResult::None => {}
                 }
             };
+
             // The change lies in (shown − before, clock − before]: the first instant with another offset.
             let mut low = shown.checked_sub(before)?;
             let mut high = clock_us.checked_sub(before)?;
@@ -109,6 +113,7 @@ fn first_instant(zone: Tz, clock_us: i64) -> Option<i64> {
                 let middle = low + (high - low) / 2;
                 if utc_offset_us(zone, middle)? == before { low = middle } else { high = middle }
             }
+
             Some(high)
         }
     }
@@ -149,6 +154,7 @@ mod tests {
         let beirut = days(chrono_tz::Asia::Beirut);
         let i = beirut.index(at("2022-03-27T12:00:00+03:00")).unwrap();
         assert_eq!(beirut.boundary(i), Some(at("2022-03-27T01:00:00+03:00")));
+
         // Samoa skipped 2011-12-30 entirely: that day is empty.
         let apia = days(chrono_tz::Pacific::Apia);
         let thirty_first = apia.index(at("2011-12-31T00:00:00+14:00")).unwrap();
@@ -159,6 +165,7 @@ mod tests {
     #[test]
     fn index_and_boundary_agree_around_every_change_of_the_clock() {
         use chrono_tz::*;
+
         for zone in [
             UTC,
             Europe::Berlin,

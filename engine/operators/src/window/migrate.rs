@@ -41,9 +41,11 @@ impl WindowAggregate {
                     panes.closed(shard, closed_us);
                     *closed_there_us = closed_us;
                 }
+
                 if let Some(known) = panes.get(kind, span) {
                     return if known.fired == pane.fired { Ok(known.table) } else { Err(disagreement()) };
                 }
+
                 let table = panes.pane(shard, kind, span, pane.keep_until_us).table;
                 if pane.fired {
                     panes.fired(shard, span);
@@ -51,6 +53,7 @@ impl WindowAggregate {
                 Ok(table)
             })?;
         }
+
         let tables = targets.iter().take(1).flat_map(|(panes, _)| panes.all().map(|(_, _, pane)| pane.table)).collect();
         Ok((mover.finish(from, to)?, tables))
     }
@@ -71,6 +74,7 @@ impl WindowAggregate {
             old.layout == self.layout || old.layout == Layout::Windows,
             "its windows share slices, which cannot hold DISTINCT values, lists or sketches",
         )?;
+
         let rekey = Recode::of_keys(map, (&before.input, &before.keys), (&now.input, &now.keys))?;
         let mapping = Mapping::new((&old.aggregates, &before.calls), (&self.aggregates, &now.calls), map, NewCalls::AreNull)?;
         let keys =
@@ -107,6 +111,7 @@ impl StoredState for WindowAggregate {
         let saved = self.aggregates.complete(&mapping, &tables, to.shard, &saved.concat())?;
         let saved = WHOLE_WINDOWS.join(saved, (old.layout != self.layout).then_some(1));
         *to.saved = STARTS_AFTER.join(saved, old.starts_after_us);
+
         let shows_open = self.plan.emission == WindowEmission::Changes;
         let emitted = |panes: &Panes| {
             Vec::from_iter(panes.all().filter(|(.., pane)| shows_open || pane.fired).map(|(.., pane)| pane.table))
@@ -125,6 +130,7 @@ impl StoredState for WindowAggregate {
                 (Layout::Slices(_), PaneKind::Pane) => "slices",
                 (Layout::Slices(_), PaneKind::Prefix) => "closed slices",
             };
+
             scan_point(shard, pane.table, |shard, groups| {
                 let mut columns = self.codec.decode(groups.iter().map(|(_, key, _)| key))?;
                 columns.extend(window_columns(&self.window_type, &vec![span; groups.len()]));
@@ -132,6 +138,7 @@ impl StoredState for WindowAggregate {
                 emit(part, named(names.clone().zip(columns), groups.len())?)
             })?;
         }
+
         Ok(true)
     }
 }

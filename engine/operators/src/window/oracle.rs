@@ -41,6 +41,7 @@ fn batch(rows: &[Row], spec: Option<WindowSpec>) -> DeltaBatch {
             _ => all.push((*row, None)),
         }
     }
+
     let column = |value: &dyn Fn(&(Row, Option<Window>)) -> Option<i64>| {
         Arc::new(TimestampMicrosecondArray::from_iter(all.iter().map(value)))
     };
@@ -51,6 +52,7 @@ fn batch(rows: &[Row], spec: Option<WindowSpec>) -> DeltaBatch {
         column(&|r| r.1.map(|w| w.start_us)),
         column(&|r| r.1.map(|w| w.end_us)),
     ];
+
     let weights = Weights::from_vec(all.iter().map(|r| r.0.3).collect());
     DeltaBatch::new(RecordBatch::try_new(input(), columns).unwrap(), weights)
 }
@@ -120,8 +122,10 @@ impl Bench {
                 }
                 continue;
             }
+
             assert_eq!(port, PORT_MAIN);
             assert_eq!(b.rows.schema(), self.plan.output_schema().unwrap());
+
             let keys = self.plan.keys.len();
             for i in 0..b.num_rows() {
                 let key = if keys == 1 { known(&longs(0), i) } else { None };
@@ -134,6 +138,7 @@ impl Bench {
                 assert!(self.net.insert(shown, b.weights.get(i)).is_none(), "{shown:?} occurs twice in one epoch");
             }
         }
+
         self.call_rows = self.call_rows.max(rows);
     }
 
@@ -141,6 +146,7 @@ impl Bench {
         self.net = BTreeMap::new();
         self.late = Vec::new();
         self.calls = 0;
+
         let before = self.mark;
         let mut accounts = std::mem::take(&mut self.accounts);
         let mut shard = std::mem::replace(&mut self.shard, Shard::new(ShardOptions { budget_bytes: 0 }));
@@ -149,6 +155,7 @@ impl Bench {
         let watermark = before.watermark;
         let time_us = before.time_us;
         let rows = &mut accounts;
+
         let mut cx = OpCx { shard: &mut shard, core: CoreId(0), epoch, watermark, time_us, may_wait: true, rows };
         let mut out = Output::default();
         for batch in batches {
@@ -156,6 +163,7 @@ impl Bench {
             self.take(&mut out);
         }
         self.call_rows = 0;
+
         loop {
             let progress = self.operator.on_mark(&mark, &mut cx, &mut out)?;
             self.calls += 1;
@@ -164,6 +172,7 @@ impl Bench {
                 break;
             }
         }
+
         self.mark = mark;
         self.accounts = accounts;
         self.shard = shard;
@@ -195,6 +204,7 @@ impl Model {
             let sum = values.iter().map(|(v, w)| v * w).sum();
             view.insert((*key, window.start_us, window.end_us, count, sum, least), 1);
         }
+
         view
     }
 
@@ -211,10 +221,12 @@ impl Model {
                 let key = if plan.keys.is_empty() { None } else { *key };
                 *self.accepted.entry((window, key)).or_default().entry(*value).or_default() += weight;
             }
+
             // With attached windows each row counts once per window.
             let attached = matches!(plan.windows, WindowSource::Attached { .. });
             self.late += weight.unsigned_abs() * if attached { late } else { late.min(1) };
         }
+
         let view = self.view(plan, watermark);
         let mut net = view.clone();
         for (row, weight) in std::mem::replace(&mut self.out, view) {
@@ -254,6 +266,7 @@ fn check(plan: WindowPlan, spec: WindowSpec, epochs: &[EpochPlan]) -> Result<(),
     let mut bench = Bench::new(plan.clone());
     let mut model = Model::default();
     let attached = matches!(plan.windows, WindowSource::Attached { .. }).then_some(spec);
+
     let mut live: Vec<Row> = Vec::new();
     let mut watermark = -15_000;
     let mut before = i64::MIN;
@@ -268,30 +281,37 @@ fn check(plan: WindowPlan, spec: WindowSpec, epochs: &[EpochPlan]) -> Result<(),
                 }
             }
         }
+
         let accepted =
             |row: &&Row| spec.assign(row.0.unwrap()).unwrap().iter().all(|w| w.end_us.saturating_add(plan.lateness_us) > before);
         live.extend(rows.iter().filter(|r| r.3 > 0).filter(accepted).copied().collect::<Vec<_>>());
+
         let last = i + 1 == epochs.len();
         watermark = if last { i64::MAX } else { watermark + step };
         let cut = rows.len() / 2;
         bench.epoch(&[batch(&rows[..cut], attached), batch(&rows[cut..], attached)], watermark, last);
+
         let expected = model.epoch(&plan, spec, &rows, before, watermark);
         prop_assert_eq!(&bench.net, &expected, "epoch {}", i + 1);
         prop_assert_eq!(bench.accounts.late, model.late);
+
         if plan.emits_append_only() {
             prop_assert!(bench.net.values().all(|w| *w == 1));
         }
+
         for (row, check_answer) in &bench.late {
             prop_assert_eq!(*check_answer, before);
             prop_assert!(
                 spec.assign(row.0.unwrap()).unwrap().iter().any(|w| w.end_us.saturating_add(plan.lateness_us) <= before)
             );
         }
+
         before = watermark;
         if *restart {
             bench.restart();
         }
     }
+
     prop_assert_eq!(bench.operator.panes.panes.len() + bench.operator.panes.prefixes.len(), 0, "tables are left");
     Ok(())
 }
@@ -322,12 +342,14 @@ fn slices_are_shared_where_that_is_possible_and_pays() {
             .unwrap()
             .shares_slices()
     };
+
     let hop = WindowSpec::hop_us(2000, 10_000).unwrap();
     assert!(shares(hop, WindowEmission::OnClose, 0));
     assert!(shares(WindowSpec::cumulate_us(1000, 60_000).unwrap(), WindowEmission::OnClose, 0));
     assert!(!shares(hop, WindowEmission::OnClose, 1));
     assert!(!shares(hop, WindowEmission::Changes, 0));
     assert!(!shares(WindowSpec::tumble_us(2000).unwrap(), WindowEmission::OnClose, 0));
+
     // slices of 1 µs: cheaper to add a row to its two windows
     assert!(!shares(WindowSpec::hop_us(6001, 10_000).unwrap(), WindowEmission::OnClose, 0));
 }
@@ -349,10 +371,12 @@ fn a_row_within_the_lateness_corrects_its_window() {
     let mut bench = Bench::new(plan(by_column(spec), true, true, WindowEmission::OnClose, 5000));
     bench.epoch(&[batch(&[(Some(5000), Some(1), 7, 1)], None)], 10_000, false);
     bench.epoch(&[batch(&[(Some(5001), Some(1), 3, 1), (Some(5001), Some(2), 3, 1)], None)], 15_000, false);
+
     let old = (Some(1), 0, 10_000, 1, 7, Some(7));
     let new = (Some(1), 0, 10_000, 2, 10, Some(3));
     let other = (Some(2), 0, 10_000, 1, 3, Some(3));
     assert_eq!(bench.net, BTreeMap::from([(old, -1), (new, 1), (other, 1)]));
+
     bench.epoch(&[batch(&[(Some(5002), Some(1), 1, 1)], None)], 15_000, true);
     assert!(bench.net.is_empty());
     assert_eq!(bench.accounts.late, 1);
@@ -364,9 +388,11 @@ fn different_values_of_closed_windows_do_not_pile_up_over_restarts() {
     let mut plan = plan(by_column(spec), true, true, WindowEmission::OnClose, 0);
     plan.calls[1] = AggregateCall { distinct: true, ..call(AggregateFunction::Count, vec![2]) };
     let mut bench = Bench::new(plan);
+
     // A window that stays open has so many values that those of closed ones aren't swept yet when the operator ends.
     let open: Vec<Row> = (0..3000).map(|v| (Some(1_000_000), Some(1), v, 1)).collect();
     bench.epoch(&[batch(&open, None)], 0, false);
+
     for window in 0..12 {
         let rows: Vec<Row> = (0..500).map(|v| (Some(window * 10_000 + v), Some(1), v, 1)).collect();
         bench.epoch(&[batch(&rows, None)], window * 10_000, false);
@@ -387,6 +413,7 @@ fn windows_of_processing_time_close_by_the_epochs_time_or_the_end() {
     let row = || batch(&[(None, Some(1), 7, 1)], None);
     bench.try_epoch(&[row()], 9999, i64::MIN, false).unwrap();
     assert!(bench.net.is_empty());
+
     bench.try_epoch(&[row()], 10_000, i64::MIN, false).unwrap();
     assert_eq!(bench.net, BTreeMap::from([((Some(1), 0, 10_000, 2, 14, Some(7)), 1)]));
     bench.try_epoch(&[row()], 10_001, i64::MAX, true).unwrap();
@@ -448,6 +475,7 @@ fn many_groups_fire_in_slices() {
         assert_eq!(bench.net.values().sum::<i64>() as usize, many.len() * spec.windows_per_row());
         assert!(bench.call_rows <= SLICE_ROWS && bench.calls >= 5, "{} rows in one of {} calls", bench.call_rows, bench.calls);
     }
+
     // Very many small windows are processed in slices too.
     let spread: Vec<Row> = (0..5000).map(|k| (Some(k * 1000), Some(1), 1, 1)).collect();
     let mut bench = Bench::new(plan(by_column(WindowSpec::tumble_us(1000).unwrap()), true, true, WindowEmission::OnClose, 0));

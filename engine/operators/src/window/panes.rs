@@ -74,6 +74,7 @@ impl Panes {
                 closed_us = ordered_to_time(word(value, 0));
                 continue;
             }
+
             // The operator may have had a different position in the plan.
             let table = TableId(self.tables_base + word(value, 0) % self.tables_count);
             let keep_until_us = ordered_to_time(word(value, 8));
@@ -82,6 +83,7 @@ impl Panes {
             self.next = self.next.max(table.0 - self.tables_base + 1);
             if key[0] == PaneKind::Pane as u8 { &mut self.panes } else { &mut self.prefixes }.insert(bounds, pane);
         }
+
         closed_us
     }
 
@@ -139,6 +141,7 @@ impl Panes {
             self.write(shard, kind, span, &pane);
             if kind == PaneKind::Pane { &mut self.panes } else { &mut self.prefixes }.insert(bounds, pane);
         }
+
         let known = if kind == PaneKind::Pane { &mut self.panes } else { &mut self.prefixes };
         known.get_mut(&bounds).expect("it was there or has just been inserted")
     }

@@ -51,6 +51,7 @@ impl fmt::Display for Interval {
                 parts.push(format!("{count} {unit}{}", if count == 1 { "" } else { "s" }));
             }
         }
+
         let units = [(3_600_000_000, "h"), (60_000_000, "min"), (1_000_000, "s"), (1000, "ms"), (1, "µs")];
         if self.micros != 0
             && let Some((us, unit)) = units.iter().find(|(us, _)| self.micros % us == 0)
@@ -145,6 +146,7 @@ impl WindowSpec {
             WindowKind::Hop { slide, size } => ("HOP", ("slide", slide), size),
             WindowKind::Cumulate { step, size } => ("CUMULATE", ("step", step), size),
         };
+
         let refuse = |what: String, hint: &str| Err(Diagnostic::new(Code::InvalidWindow, format!("{name}: {what}")).hint(hint));
         let lengths = || match kind {
             WindowKind::Tumble { .. } => format!("size {size}"),
@@ -157,12 +159,14 @@ impl WindowSpec {
                 "specify an interval in only time units, only days, or only months",
             );
         };
+
         if fine.count() < fine.least() || whole.count() < whole.least() {
             return refuse(
                 format!("{} must be at least 1 ms", lengths()),
                 "use a positive interval, such as INTERVAL '1' MINUTE",
             );
         }
+
         let (fine, whole, unit) = match (fine, whole) {
             (Measure::Micros(a), Measure::Micros(b)) => (a, b, None),
             (Measure::Days(a), Measure::Days(b)) => (a, b, Some(CivilUnit::Day)),
@@ -177,6 +181,7 @@ impl WindowSpec {
                 );
             }
         };
+
         if fine > whole {
             let hint = match kind {
                 WindowKind::Hop { .. } => {
@@ -186,23 +191,28 @@ impl WindowSpec {
             };
             return refuse(format!("{} {} is longer than size {size}", finer.0, finer.1), hint);
         }
+
         if matches!(kind, WindowKind::Cumulate { .. }) && whole % fine != 0 {
             return refuse(format!("size {size} is not a multiple of step {}", finer.1), "choose a step that divides the size");
         }
+
         if whole / fine >= Self::WINDOWS_PER_ROW_MAX {
             return refuse(
                 format!("each row would be in {} windows; the limit is {}", whole / fine, Self::WINDOWS_PER_ROW_MAX),
                 "use a longer slide or step, or a shorter size",
             );
         }
+
         let slice = match kind {
             WindowKind::Hop { .. } => greatest_common_divisor(fine, whole),
             _ => fine,
         };
+
         // Shifting by this period leaves the windows unchanged.
         let period = if matches!(kind, WindowKind::Cumulate { .. }) { whole } else { fine };
         let day_us = 86_400_000_000_i64;
         let in_us = i64::from(offset.days).checked_mul(day_us).and_then(|days| days.checked_add(offset.micros));
+
         let grid = match (unit, in_us) {
             (_, None) => return refuse(format!("offset {offset} is too long"), "use an offset shorter than the window"),
             (None, Some(offset_us)) if offset.months == 0 => {
@@ -229,12 +239,14 @@ impl WindowSpec {
                 );
             }
         };
+
         // Offsets of a civil grid are in local time; a large one can always be written as a small one.
         if let Grid::Civil { offset_us, .. } = grid
             && offset_us.unsigned_abs() > 31 * day_us.unsigned_abs()
         {
             return refuse(format!("offset {offset} is too long"), "use an offset shorter than the window");
         }
+
         let slide = if matches!(kind, WindowKind::Cumulate { .. }) { 1 } else { fine / slice };
         let size = whole / slice;
         Ok(Self { kind, offset, zone, grid, slide, size })
@@ -300,12 +312,14 @@ impl WindowSpec {
         out.rows.clear();
         out.windows.clear();
         out.refused.clear();
+
         let mut cursor = WindowCursor::new(*self);
         for (row, ts) in times.values().iter().enumerate() {
             if times.is_null(row) {
                 out.refused.push((row as u32, Refusal::NullTime));
                 continue;
             }
+
             match cursor.seek(*ts) {
                 Ok(windows) => {
                     out.windows.extend_from_slice(windows);
@@ -332,6 +346,7 @@ impl WindowSpec {
                 first += self.slide;
             }
         }
+
         Some(())
     }
 }
@@ -381,11 +396,13 @@ impl WindowCursor {
         self.from_us = 0;
         self.to_us = 0;
         self.windows.clear();
+
         let grid = &self.spec.grid;
         let windows = &mut self.windows;
         let slice = grid.index(ts_us)?;
         let from_us = grid.boundary(slice)?;
         let to_us = grid.boundary(slice.checked_add(1)?)?;
+
         let mut all = Some(());
         self.spec.windows_of_slice(slice, |first, end| match (grid.boundary(first), grid.boundary(end)) {
             (Some(start_us), Some(end_us)) => windows.push(Window { start_us, end_us }),
@@ -406,12 +423,15 @@ impl fmt::Display for WindowSpec {
             WindowKind::Hop { slide, size } => write!(f, "HOP(slide => {}, size => {}", literal(slide), literal(size))?,
             WindowKind::Cumulate { step, size } => write!(f, "CUMULATE(step => {}, size => {}", literal(step), literal(size))?,
         }
+
         if self.offset != Interval::ZERO {
             write!(f, ", offset => {}", literal(self.offset))?;
         }
+
         if matches!(self.grid, Grid::Civil { .. }) {
             write!(f, ", zone => {}", self.zone)?;
         }
+
         f.write_str(")")
     }
 }
@@ -472,6 +492,7 @@ mod tests {
         let mut found = Vec::new();
         let every = if shape == 'c' { size } else { fine };
         let mut k = (ts - offset - size).div_euclid(every) - 1;
+
         while offset + k * every <= ts {
             let start = offset + k * every;
             if shape == 'c' {
@@ -485,8 +506,10 @@ mod tests {
             } else if start <= ts && ts < start + size {
                 found.push((start, start + size));
             }
+
             k += 1;
         }
+
         found
     }
 
@@ -539,6 +562,7 @@ mod tests {
             let spec = spec(kind, offset);
             let mut out = Assignment::default();
             spec.assign_column(&TimestampMicrosecondArray::from(ts.clone()), &mut out);
+
             let mut expected = Assignment::default();
             for (row, ts) in ts.iter().enumerate() {
                 match ts.map(|ts| spec.assign(ts)) {
@@ -550,6 +574,7 @@ mod tests {
                     }
                 }
             }
+
             prop_assert_eq!(out, expected);
         }
     }
@@ -560,8 +585,10 @@ mod tests {
         let month = WindowSpec::new(WindowKind::Tumble { size: Interval::months(1) }, Interval::ZERO, Tz::UTC).unwrap();
         let feb = Window { start_us: at("2024-02-01T00:00:00Z"), end_us: at("2024-03-01T00:00:00Z") };
         assert_eq!(month.assign(at("2024-02-29T23:59:59.999999Z")), Ok(vec![feb]));
+
         let before = Window { start_us: at("1969-12-01T00:00:00Z"), end_us: 0 };
         assert_eq!(month.assign(-1), Ok(vec![before]));
+
         // quarters that begin in February, on the third, at six
         let offset = Interval { months: 1, days: 2, micros: 6 * 3_600_000_000 };
         let quarter =
@@ -572,6 +599,7 @@ mod tests {
             quarter.to_string(),
             "TUMBLE(size => INTERVAL '3' MONTH, offset => INTERVAL '1 month 2 days 6 hours', zone => Europe/Berlin)"
         );
+
         // a hop of 2 months by 1
         let slide = Interval::months(1);
         let size = Interval::months(2);
@@ -606,6 +634,7 @@ mod tests {
             (WindowKind::Hop { slide: micros(1000), size: micros(100_000_000) }, Interval::ZERO, "longer slide"),
             (WindowKind::Tumble { size: micros(5000) }, Interval::months(1), "offset in days"),
         ];
+
         for (kind, offset, hint) in cases {
             let refused = WindowSpec::new(kind, offset, Tz::UTC).unwrap_err();
             assert_eq!(refused.code, Code::InvalidWindow, "{kind:?}");

@@ -91,6 +91,7 @@ impl Answer {
             if self.reading.is_stopped() {
                 return Err(Reading::stopped());
             }
+
             let Self { stream, reading, runtime, .. } = self;
             // A long computation yields periodically, which is when cancellation is checked.
             let next = poll_fn(|context| match reading.is_stopped() {
@@ -98,6 +99,7 @@ impl Answer {
                 false => stream.poll_next_unpin(context),
             });
             let Some(batch) = runtime.block_on(next) else { return Ok(None) };
+
             let batch = batch.map_err(|error| self.explained(to_diagnostic(&error, self.memory_bytes)))?;
             if batch.num_rows() > 0 {
                 let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
@@ -122,6 +124,7 @@ fn with_own_names(schema: &SchemaRef) -> SchemaRef {
         fields.push(if name == *field.name() { field.clone() } else { Arc::new(field.as_ref().clone().with_name(&name)) });
         names.push(name);
     }
+
     Arc::new(Schema::new_with_metadata(fields, schema.metadata().clone()))
 }
 
@@ -132,10 +135,12 @@ pub(crate) fn to_diagnostic(error: &DataFusionError, memory_bytes: usize) -> Dia
         return Diagnostic::new(Code::MemoryExceeded, message)
             .hint("raise the limit with --memory, put the larger table first in a join, or select fewer rows and columns");
     }
+
     let mut diagnostic = diagnose(error, Span { start: 0, end: 0 });
     if diagnostic.code == Code::Datafusion {
         // Errors that the planner doesn't recognize are row errors.
         (diagnostic.code, diagnostic.message) = classify(error);
     }
+
     Diagnostic { span: diagnostic.span.filter(|span| span.end > 0), ..diagnostic }
 }

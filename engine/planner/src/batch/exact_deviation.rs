@@ -93,6 +93,7 @@ impl Moments {
                 return;
             }
         }
+
         match self.of {
             Numeric::Float => self.sums.add_double(f64::from_bits(value as u64), weight),
             Numeric::Whole | Numeric::Decimal(_) => self.sums.add_integer(value, weight),
@@ -147,6 +148,7 @@ impl Accumulator for Moments {
             }
             None => self.sums.encode(&mut bytes),
         }
+
         Ok(vec![ScalarValue::Binary(Some(bytes))])
     }
 
@@ -162,6 +164,7 @@ impl Accumulator for Moments {
                 self.sums.merge(&Exact::decode(state));
             }
         }
+
         Ok(())
     }
 

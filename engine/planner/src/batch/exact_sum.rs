@@ -88,6 +88,7 @@ impl AggregateUDFImpl for ExactTotal {
         if !is_exact(&of) {
             return self.inner().accumulator(args);
         }
+
         Ok(Box::new(Total {
             kind: args.return_type().clone(),
             scale: scale(&of),
@@ -103,6 +104,7 @@ impl AggregateUDFImpl for ExactTotal {
         if !is_exact(&of) {
             return self.inner().state_fields(args);
         }
+
         let values = Field::new_list_field(wide(scale(&of)), true);
         Ok(vec![
             Arc::new(Field::new_list(format_state_name(args.name, "exact sum"), values, false)),
@@ -206,6 +208,7 @@ impl Total {
                 return;
             }
         }
+
         self.sum = self.sum.wrapping_add(value);
         self.count += 1;
     }
@@ -220,6 +223,7 @@ impl Total {
                 _ => drop(distinct.remove(&value)),
             }
         }
+
         self.sum = self.sum.wrapping_sub(value);
         self.count = self.count.saturating_sub(1);
     }
@@ -255,6 +259,7 @@ impl Accumulator for Total {
             None if self.count == 0 => Vec::new(),
             None => vec![scalar(self.sum)],
         };
+
         let count = ScalarValue::Int64(Some(i64::try_from(self.count).unwrap_or(i64::MAX)));
         Ok(vec![ScalarValue::List(ScalarValue::new_list_nullable(&values, &wide)), count])
     }
@@ -271,6 +276,7 @@ impl Accumulator for Total {
                 self.count = before + counts.value(row).unsigned_abs();
             }
         }
+
         Ok(())
     }
 
@@ -278,12 +284,14 @@ impl Accumulator for Total {
         if self.count == 0 {
             return ScalarValue::try_from(&self.kind);
         }
+
         let too_large = || {
             external(
                 Diagnostic::new(Code::Overflow, format!("sum is out of range for {}", self.kind))
                     .hint("cast the argument to DECIMAL(38, 0) or DOUBLE: sum(CAST(x AS …))"),
             )
         };
+
         if self.is_average {
             let digits = u32::from((scale(&self.kind) - self.scale).unsigned_abs());
             let average = average(self.sum, self.count, digits).map_err(|_| too_large())?;
@@ -294,6 +302,7 @@ impl Accumulator for Total {
                 _ => Err(too_large()),
             };
         }
+
         let value = self.sum.to_i128().ok_or_else(too_large)?;
         Ok(match self.kind {
             DataType::Int64 => ScalarValue::Int64(Some(i64::try_from(value).map_err(|_| too_large())?)),

@@ -81,6 +81,7 @@ impl BatchSession {
                 Ok(result) => return Ok(result),
                 Err(error) => error,
             };
+
             // No row has been returned yet, so infer the schema again from the whole file.
             match reading.take_misjudged() {
                 Some(path) if self.whole_files.insert(path.clone()) => {
@@ -104,6 +105,7 @@ impl BatchSession {
             let plan = interruptible(super::state::physical(&context, &plan).await?)?;
             execute_stream(plan, context.task_ctx())
         });
+
         let stream = stream.map_err(|error| to_diagnostic(&error, self.options.memory_bytes))?;
         let notes = notes.into_iter().chain(found).collect();
         Ok(Answer::new(stream, runtime, self.settings.zone, self.options.memory_bytes, reading, notes, key_hint))
@@ -133,6 +135,7 @@ impl BatchSession {
             if depth >= VIEWS_DEEP_MAX {
                 return Err(too_deep());
             }
+
             let steps = self.steps(view, views, depth + 1)?;
             views.insert(name.clone(), steps);
             Ok(steps)
@@ -148,6 +151,7 @@ impl BatchSession {
     ) -> Result<(tokio::runtime::Runtime, SessionContext, Query, Vec<String>)> {
         let mut views = BTreeMap::new();
         self.steps(query, &mut views, 0)?;
+
         let large = views.into_iter().filter(|(_, steps)| is_of_view && *steps > EXPANDED_STEPS_MAX);
         let unexpanded = large.map(|(name, _)| name).collect();
         let mut query = query.clone();
@@ -155,22 +159,27 @@ impl BatchSession {
             let schema = self.schema(query, place_of(query), &Arc::default())?;
             Ok(schema.fields().iter().map(|field| field.name().clone()).collect())
         })?;
+
         let mut read =
             Read { session: self, reading, tables: Vec::new(), notes: Vec::new(), depth: 0, unexpanded, selects_all: true };
         read.resolve(&mut query)?;
         numbers::write_out_numbers_of(&mut query);
         name_expressions(&mut query);
+
         let internal = |error| Diagnostic::new(Code::Internal, format!("cannot prepare the query: {error}"));
         let state = session_state(Some(self.environment.clone()), self.settings.zone, self.version).map_err(internal)?;
         let context = SessionContext::new_with_state(state);
         for function in self.functions.declared() {
             context.register_udf(function.as_ref().clone());
         }
+
         for (name, table) in read.tables {
             context.register_table(datafusion::common::TableReference::bare(name), table).map_err(internal)?;
         }
+
         let runtime = runtime()?;
         rewrite_functions(&context, self.settings.zone, &mut query).map_err(|error| diagnose(&error, span))?;
+
         // The input of `SELECT *` has the names of its tables.
         let schema_of = |query: Box<Query>| {
             Some(logical(&runtime, &context, self.settings.zone, *query).ok()?.inputs().first()?.schema().clone())
@@ -196,6 +205,7 @@ impl BatchSession {
                     .hint("name a file, or pipe one in: cat FILE | tiderace query \"SELECT * FROM '-'\"")
             });
         }
+
         let home = self.options.home.as_ref().and_then(|home| home.to_str());
         Ok(match (written.strip_prefix('~'), home) {
             (Some(rest), Some(home)) if rest.is_empty() || rest.starts_with('/') => format!("{home}{rest}"),
@@ -230,6 +240,7 @@ impl Read<'_> {
             *factor = self.files(&paths, &options, given.take()).map_err(|error| error.at(span))?;
             return Ok(());
         }
+
         let hint = options_hint::take(name)?;
         if hint.is_some() && self.session.catalog.table(name).is_err() {
             return Err(options_hint::not_a_table(&names::last(name)).at(span));
@@ -238,6 +249,7 @@ impl Read<'_> {
         if name.0.len() == 1 && self.tables.iter().any(|(key, _)| *key == ident.value) {
             return Ok(());
         }
+
         if ident.quote_style != Some('\'')
             && let Some(known) = self.session.catalog.key(name)?
         {
@@ -245,6 +257,7 @@ impl Read<'_> {
             *factor = self.defined(&known, hint.as_ref(), own).map_err(|error| error.at(span))?;
             return Ok(());
         }
+
         let parts: Vec<&str> = name.0.iter().filter_map(ObjectNamePart::as_ident).map(|ident| ident.value.as_str()).collect();
         let path = parts.join(".");
         let is_quoted = ident.quote_style == Some('\'');
@@ -253,6 +266,7 @@ impl Read<'_> {
             *factor = self.file(&path, &Given::default(), given.take()).map_err(|error| error.at(span))?;
             return Ok(());
         }
+
         Err(self.unknown(&path).at(span))
     }
 
@@ -262,14 +276,17 @@ impl Read<'_> {
         if function == shorthand::DESCRIBE {
             return query_of(&summary::columns(&schema));
         }
+
         let mut input = derived(Box::new(query.clone()), alias(summary::INPUT));
         if let TableFactor::Derived { alias: Some(alias), .. } = &mut input {
             alias.columns = schema.fields().iter().map(|field| TableAliasColumnDef::from_name(field.name())).collect();
         }
+
         let mut figures = query_of(&summary::figures(&schema))?;
         if let SetExpr::Select(select) = figures.body.as_mut() {
             select.from[0].relation = input;
         }
+
         Ok(figures)
     }
 
@@ -292,6 +309,7 @@ impl Read<'_> {
         if let Some(file) = file {
             return error.hint(format!("put file names in single quotes: FROM {}", literal(file)));
         }
+
         match keyword::closest(name, self.session.names()) {
             Some(near) => error.hint(format!("did you mean `{near}`?")),
             None => error.hint("put file names in single quotes: FROM 'data/events.csv'"),
@@ -305,11 +323,13 @@ impl Read<'_> {
             self.tables.push((key.clone(), table.clone()));
             return Ok(aliased(&key, alias));
         }
+
         if let Some(view) = self.session.catalog.views().find(|view| view.name == name && self.unexpanded.contains(name)) {
             let key = format!("{name}#{}", self.tables.len() + 1);
             self.tables.push((key.clone(), Arc::new(EmptyTable::new(view.schema.clone()))));
             return Ok(aliased(&key, alias));
         }
+
         if let Some(view) = self.session.views.get(name) {
             let mut query = view.clone();
             self.depth += 1;
@@ -320,12 +340,14 @@ impl Read<'_> {
             self.depth -= 1;
             return Ok(derived(query, alias));
         }
+
         let def = self.session.catalog.tables().find(|table| table.name == name);
         let def = def.ok_or_else(|| Diagnostic::new(Code::UnknownTable, format!("cannot read `{name}`")))?;
         let hinted = hint.map(|hint| TableDef { options: def.options.clone().overridden_by(hint), ..def.clone() });
         if let Some(table) = &hinted {
             check_options(table)?;
         }
+
         let def = hinted.as_ref().unwrap_or(def);
         let table = Table::new(def, &self.session.settings.on_error, self.session.options.cores, self.reading)?;
         let key = self.add(name, table);
@@ -335,6 +357,7 @@ impl Read<'_> {
                 None => aliased(&key, alias),
             })
         };
+
         let Some(watermark) = &def.watermark else { return named(alias) };
         let relation = named(relations::alias(&format!("{TIMED_TABLE}{}", watermark.column)))?;
         Ok(derived(scopes::select_from(vec![TableWithJoins { relation, joins: Vec::new() }]), alias))
@@ -353,27 +376,32 @@ impl Read<'_> {
         let given = given.clone().looking_at_all(looks_at_all).with_settings(&self.session.s3_settings);
         let found = infer::find_with(&path, &given, &self.session.connectors).map_err(|error| with_near_name(error, &path))?;
         self.notes.extend(found.notes());
+
         let name = if path == written { found.name() } else { infer::of_path(written) };
         let taken = self.tables.iter().filter(|(key, _)| key.split('#').next() == Some(&name)).count();
         let own = own.unwrap_or_else(|| alias(&if taken == 0 { name.clone() } else { format!("{name}_{}", taken + 1) }));
         let mut def = definition(&found.create_table(&name))?;
         def.options.set_connectors(&self.session.connectors);
+
         let function = match def.options.text("format") {
             Some("csv") => "read_csv",
             Some("json") => "read_json",
             Some("parquet") => "read_parquet",
             _ => "read_text",
         };
+
         let full_scan = format!("{function}({}, sample_size = -1)", literal(written));
         if found.may_lack_columns() {
             self.reading.suggest_full_scan(&full_scan);
         }
+
         let rejects_new_keys = self.selects_all && found.may_lack_columns() && !found.ignores_keys() && function == "read_json";
         let again = (!looks_at_all && def.options.contains("format")).then_some(Found {
             looks_at_all: full_scan,
             path,
             rejects_new_keys,
         });
+
         let table = Table::new(&def, &self.session.settings.on_error, self.session.options.cores, self.reading)?;
         let key = self.add(&name, table.found(again));
         match found.query(&key) {
@@ -425,17 +453,20 @@ fn as_declared(def: &TableDef, key: &str) -> Option<String> {
     if is_in_order && def.columns.iter().all(|column| !is_computed(&column.source) && !is_cut(&column.field)) {
         return None;
     }
+
     let read = def.columns.iter().filter(|column| !is_computed(&column.source)).map(|column| {
         let name = quoted(column.field.name());
         if is_cut(&column.field) { format!("CAST({name} AS {}) AS {name}", sql_name(&column.field)) } else { name }
     });
     let mut query = format!("SELECT {} FROM {}", read.collect::<Vec<_>>().join(", "), quoted(key));
+
     // A computed column may refer to earlier ones.
     for column in &def.columns {
         if let ColumnSource::Computed(expr) = &column.source {
             query = format!("SELECT *, ({expr}) AS {} FROM ({query}) AS t", quoted(column.field.name()));
         }
     }
+
     let all: Vec<String> = def.columns.iter().map(|column| quoted(column.field.name())).collect();
     Some(format!("SELECT {} FROM ({query}) AS t", all.join(", ")))
 }
@@ -453,11 +484,13 @@ fn with_near_name(error: Diagnostic, path: &str) -> Diagnostic {
     if error.code != Code::PathNotFound || s3::is_url(path) {
         return error;
     }
+
     let path = Path::new(path);
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
     let names = files_in(folder.unwrap_or(Path::new(".")));
     let wanted = path.file_name().unwrap_or_default().to_string_lossy();
     let stem = wanted.split('.').next().unwrap_or_default();
+
     let near = keyword::closest(&wanted, names.iter().map(String::as_str))
         .or_else(|| names.iter().map(String::as_str).find(|name| !stem.is_empty() && name.split('.').next() == Some(stem)));
     match near {
@@ -479,8 +512,10 @@ fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(
         "read_text" => Some("raw"),
         _ => return Ok(None),
     };
+
     let mut given = format.map_or_else(Given::default, |format| Given::default().with("format", format));
     let wrong = |what: String| Diagnostic::new(Code::InvalidArgument, format!("{function}: {what}"));
+
     let mut path = None;
     for arg in &args.args {
         let (key, value) = match arg {
@@ -491,6 +526,7 @@ fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(
             FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => (None, value),
             other => return Err(wrong(format!("invalid argument {other}"))),
         };
+
         if let (None, None, Expr::Array(list)) = (&key, &path, value) {
             path = list
                 .elem
@@ -498,12 +534,15 @@ fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(
                 .map(constant)
                 .collect::<Option<Vec<_>>>()
                 .filter(|paths| (1..=LISTED_MAX).contains(&paths.len()));
+
             if path.is_none() {
                 return Err(wrong(format!("expected a list of 1 to {LISTED_MAX} quoted paths"))
                     .hint("use a glob or a folder to read more files"));
             }
+
             continue;
         }
+
         let is_csv = format == Some("csv");
         if (is_csv || format == Some("parquet")) && matches!(key.as_deref(), Some("types" | "dtypes" | "column_types")) {
             let Expr::Dictionary(types) = value else { return Err(wrong("write types = {'column': 'TYPE', …}".to_owned())) };
@@ -514,6 +553,7 @@ fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(
             }
             continue;
         }
+
         let Some(text) = constant(value) else { return Err(wrong(format!("{value} is not a constant"))) };
         given = match key.as_deref() {
             None if path.is_none() => {
@@ -543,6 +583,7 @@ fn read_function(name: &ObjectName, args: &TableFunctionArgs) -> Result<Option<(
             }
         };
     }
+
     match path {
         Some(path) => Ok(Some((path, given))),
         None => Err(wrong("missing file name".to_owned())),

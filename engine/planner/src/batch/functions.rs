@@ -74,6 +74,7 @@ impl ScalarUDFImpl for Function {
             ColumnarValue::Scalar(ScalarValue::Float64(Some(number))) => Ok(number),
             _ => Err(invalid("the second argument must be a constant number")),
         };
+
         Ok(ColumnarValue::Array(match self.kind {
             Kind::TypeOf => return Ok(ColumnarValue::Scalar(ScalarValue::Utf8View(Some(sql_name(&call.arg_fields[0]))))),
             Kind::Mode => pick(&values, None)?,
@@ -94,6 +95,7 @@ fn pick(lists: &ArrayRef, fraction: Option<f64>) -> Result<ArrayRef> {
     if fraction.is_some_and(|fraction| !(0.0..=1.0).contains(&fraction)) {
         return Err(invalid("a quantile must be between 0 and 1"));
     }
+
     let lists = lists.as_list::<i32>();
     let mut picked = Vec::with_capacity(lists.len());
     for (list, start) in lists.iter().zip(lists.value_offsets()) {
@@ -101,6 +103,7 @@ fn pick(lists: &ArrayRef, fraction: Option<f64>) -> Result<ArrayRef> {
             picked.push(None);
             continue;
         };
+
         let count = list.len() - list.logical_null_count();
         let order = sort_to_indices(&list, Some(SortOptions { descending: false, nulls_first: false }), None)?.slice(0, count);
         let index = if let Some(fraction) = fraction {
@@ -114,5 +117,6 @@ fn pick(lists: &ArrayRef, fraction: Option<f64>) -> Result<ArrayRef> {
         };
         picked.push(index.map(|index| start.unsigned_abs() + index));
     }
+
     Ok(take(lists.values(), &UInt32Array::from(picked), None)?)
 }

@@ -70,6 +70,7 @@ impl OrderedRows {
             let reader = source.planned().open(CoreInit { core: CoreId(core as u16), cores: readers })?;
             let lane = Arc::new(Lane::default());
             lanes.push(lane.clone());
+
             let reading = reading.clone();
             let ahead_bytes = AHEAD_BYTES / readers;
             let work = move || {
@@ -80,11 +81,13 @@ impl OrderedRows {
                 share.has_begun = true;
                 lane.change.notify_all();
             };
+
             std::thread::Builder::new()
                 .name("reading".to_owned())
                 .spawn(work)
                 .map_err(|error| Diagnostic::new(Code::Internal, format!("cannot start a reader thread: {error}")))?;
         }
+
         Ok(Self { lanes, splits: BTreeMap::new(), has_begun: false, is_done: false, reading: reading.clone() })
     }
 
@@ -99,6 +102,7 @@ impl OrderedRows {
                 share = lane.wait(share);
             }
         }
+
         for (at, lane) in self.lanes.iter().enumerate() {
             let share = lane.lock();
             let opened = share.events.iter().filter_map(|event| match event {
@@ -107,6 +111,7 @@ impl OrderedRows {
             });
             self.splits.extend(opened);
         }
+
         self.has_begun = true;
         Ok(())
     }
@@ -115,11 +120,13 @@ impl OrderedRows {
         if !self.has_begun {
             self.begin()?;
         }
+
         loop {
             // After all splits have finished, each lane must still report its result.
             let Some(at) = self.splits.first_key_value().map(|(_, lane)| *lane).or_else(|| self.open_lane()) else {
                 return Ok(None);
             };
+
             let lane = &self.lanes[at];
             let mut share = lane.lock();
             let event = loop {
@@ -129,6 +136,7 @@ impl OrderedRows {
                 if let Some(event) = share.events.pop_front() {
                     break Some(event);
                 }
+
                 match &share.end {
                     Some(Err(error)) => return Err(error.clone()),
                     Some(Ok(())) => break None,
@@ -136,6 +144,7 @@ impl OrderedRows {
                 }
                 share = lane.wait(share);
             };
+
             match event {
                 Some(SourceEvent::Rows(batch)) => {
                     share.bytes = share.bytes.saturating_sub(batch.rows.get_array_memory_size());
@@ -206,21 +215,26 @@ fn read(mut reader: Box<dyn SourceReader>, lane: &Lane, ahead_bytes: usize, read
                 bytes += batch.rows.get_array_memory_size();
             }
         }
+
         let now = reader.bytes_read();
         reading.add(rows, now.saturating_sub(bytes_read));
         bytes_read = now;
+
         let mut share = lane.lock();
         while share.bytes >= ahead_bytes && !share.is_closed {
             share = lane.wait(share);
         }
+
         if share.is_closed || reading.is_stopped() {
             return Ok(());
         }
+
         share.events.extend(events.drain(..));
         share.bytes += bytes;
         share.has_begun = true;
         lane.change.notify_all();
         drop(share);
+
         match poll {
             SourcePoll::More => {}
             SourcePoll::Finished => return Ok(()),

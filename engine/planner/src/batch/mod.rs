@@ -122,10 +122,12 @@ impl BatchSession {
     pub fn new(options: BatchOptions) -> Result<Self, Diagnostics> {
         let settings = Settings::from_config(&options.config).map_err(Diagnostics)?;
         check_semantics(Semantics::configured(&options.config))?;
+
         let pool = Arc::new(FairSpillPool::new(options.memory_bytes));
         let environment = RuntimeEnvBuilder::new().with_memory_pool(pool).build_arc().map_err(|error| {
             Diagnostics::from(Diagnostic::new(Code::Internal, format!("cannot start the query session: {error}")))
         })?;
+
         Ok(Self {
             version: version::configured(&options.config).unwrap_or(PlanVersion::NEWEST),
             s3_settings: s3::configured(&options.config),
@@ -223,6 +225,7 @@ impl BatchSession {
             Diagnostic::new(Code::Unsupported, format!("{what} is only supported in jobs"))
                 .hint("save it to a file and run: tiderace run job.sql")
         };
+
         Ok(match &statement.kind {
             StatementKind::Query(query) => {
                 if query.emit != Emit::default() {
@@ -253,17 +256,20 @@ impl BatchSession {
                     )
                     .hint("name them in the query: SELECT a AS b"));
                 }
+
                 if let Some(old) = self.catalog.key(&create.name)?
                     && relations::reads(&query, &old, &self.views)
                 {
                     let message = format!("cannot replace `{old}`: the new query reads it");
                     return Err(Diagnostic::new(Code::StillInUse, message).hint("give the new view another name"));
                 }
+
                 let schema = self.columns(&query, statement.span, reading, true)?;
                 if let Some(name) = self.catalog.create_view(create, schema)? {
                     self.forget(&name);
                     self.views.insert(name, query);
                 }
+
                 Reply::Done
             }
             StatementKind::CreateView(_) => return Err(job("a stream or materialized view")),

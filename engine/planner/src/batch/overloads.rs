@@ -45,6 +45,7 @@ impl ExprPlanner for Overloads {
             }
             _ => {}
         }
+
         Ok(PlannerResult::Original(expr))
     }
 
@@ -56,6 +57,7 @@ impl ExprPlanner for Overloads {
             GetFieldAccess::ListRange { start, stop, stride } if is_string && **stride == lit(1_i64) => (start, stop),
             _ => return Ok(PlannerResult::Original(access)),
         };
+
         let position = |at: &Expr| cast(at.clone(), DataType::Int64);
         let arguments = vec![cast(text.clone(), DataType::Utf8View), position(first), position(last)];
         Ok(PlannerResult::Planned(functions::slice().call(arguments)))

@@ -71,6 +71,7 @@ pub(super) fn count(query: &Query) -> Result<usize> {
         }
         ControlFlow::Continue(())
     });
+
     invalid.break_value().map_or(Ok(count), |name| {
         Err(Diagnostic::new(Code::Syntax, format!("invalid parameter {name}")).hint(format!("use $1 to ${PARAMETERS_MAX}")))
     })
@@ -100,14 +101,17 @@ pub(super) fn infer(plan: &LogicalPlan, types: &mut [Option<DataType>]) -> PlanR
             Expr::Placeholder(placeholder) => (expr, placeholder.field.as_ref().map(|field| field.data_type())),
             _ => (expr, None),
         };
+
         if let Expr::Placeholder(placeholder) = operand
             && let Some(slot @ None) = index_of(&placeholder.id).and_then(|index| types.get_mut(index))
         {
             *slot = data_type.filter(|data_type| !data_type.is_null()).cloned();
         }
+
         Ok(TreeNodeRecursion::Continue)
     };
     plan.apply_nested(|node| node.apply_exprs(|expr| expr.apply(|part| visit(part, matches!(node, LogicalPlan::Limit(_))))))?;
+
     plan.apply_nested(|node| {
         let schema = merge_schema(&node.inputs());
         node.apply_exprs(|expr| {
@@ -129,6 +133,7 @@ fn infer_alternatives(expr: &Expr, schema: &DFSchema, types: &mut [Option<DataTy
         Expr::Case(case) => case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr).map(AsRef::as_ref).collect(),
         _ => return,
     };
+
     for value in &values {
         if let Expr::Placeholder(placeholder) = value
             && let Some(slot @ None) = index_of(&placeholder.id).and_then(|index| types.get_mut(index))
@@ -146,6 +151,7 @@ pub(super) fn bind(plan: LogicalPlan, values: &[ScalarValue]) -> PlanResult<Logi
             Ok(value.map_or(Transformed::no(part), |value| Transformed::yes(lit(value.clone()))))
         })
     };
+
     let bound = plan.transform_up_nested(|node| {
         let names = NamePreserver::new(&node);
         node.map_exprs(|expr| keep_names(&names, expr, &mut replace))

@@ -83,6 +83,7 @@ pub(crate) fn window_inputs_as_subqueries(query: &mut Query) {
             ControlFlow::Continue(())
         }
     }
+
     let _: ControlFlow<()> = walk::tree_mut(query, &mut Windows);
 }
 

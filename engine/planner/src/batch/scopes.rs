@@ -55,10 +55,12 @@ impl Scopes<'_> {
         if !options.to_string().is_empty() {
             return None;
         }
+
         let path: Vec<&Ident> = name.0.iter().filter_map(ObjectNamePart::as_ident).collect();
         let input = self.input(select)?;
         let first = *path.first()?;
         let table = input.iter().filter_map(|(table, _)| table).find(|table| names::matches(first, table.table()));
+
         let mut fields: Vec<_> = input.iter().filter(|(of, _)| table.is_none() || *of == table).map(|(_, field)| field).collect();
         let mut spelled: Vec<Ident> = table.iter().map(|table| Ident::with_quote('"', table.table())).collect();
         for part in path.get(spelled.len()..).filter(|rest| !rest.is_empty())? {
@@ -67,6 +69,7 @@ impl Scopes<'_> {
             spelled.push(Ident::with_quote('"', field.name()));
             fields = inner.iter().collect();
         }
+
         let items = fields.iter().map(|field| {
             let alias = Ident::with_quote('"', field.name());
             SelectItem::ExprWithAlias { expr: Expr::CompoundIdentifier(spelled.iter().chain([&alias]).cloned().collect()), alias }
@@ -81,12 +84,14 @@ impl VisitorMut for Scopes<'_> {
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<()> {
         let ctes = query.with.as_mut().map(|with| std::mem::take(&mut with.cte_tables));
         self.with.push(query.with.take());
+
         for mut cte in ctes.unwrap_or_default() {
             walk::tree_mut(cte.query.as_mut(), self)?;
             if let Some(Some(with)) = self.with.last_mut() {
                 with.cte_tables.push(cte);
             }
         }
+
         ControlFlow::Continue(())
     }
 

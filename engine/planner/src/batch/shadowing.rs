@@ -43,10 +43,12 @@ impl<'a> Aliases<'a> {
                 }
             }
         }
+
         let is_used = |alias: &Alias| exprs.iter().any(|expr| mentions(expr, &alias.name));
         if !aliases.iter().any(is_used) {
             return None;
         }
+
         let input = scopes.input(select);
         for alias in &mut aliases {
             alias.shadows = match &input {
@@ -54,11 +56,14 @@ impl<'a> Aliases<'a> {
                 None => mentions(&alias.value, &alias.name),
             };
         }
+
         if !aliases.iter().any(|alias| alias.shadows && is_used(alias)) {
             return None;
         }
+
         let mut computed: Vec<&Expr> = select.projection.iter().filter_map(value_of).collect();
         let is_aggregate = scopes.is_aggregate;
+
         let mut is_grouped = computed.iter().any(|expr| contains(expr, &|part| aggregates(part, is_aggregate)));
         match &select.group_by {
             GroupByExpr::All(_) => is_grouped = true,
@@ -75,6 +80,7 @@ impl<'a> Aliases<'a> {
                 }
             }
         }
+
         let computed = computed.into_iter().map(text).collect();
         Some(Self { aliases, is_aggregate, is_grouped, computed, allows_columns: Vec::new(), subqueries: 0 })
     }
@@ -94,6 +100,7 @@ impl<'a> Aliases<'a> {
         let exprs: Vec<&Expr> =
             keys.iter().map(|key| bare(&key.expr)).filter(|key| !matches!(key, Expr::Identifier(_))).collect();
         let Some(mut aliases) = Self::new(select, &exprs, scopes) else { return };
+
         let mut hidden = Vec::new();
         for key in keys {
             let mut expr = bare(&key.expr).clone();
@@ -110,9 +117,11 @@ impl<'a> Aliases<'a> {
                 hidden.push((expr, alias));
             }
         }
+
         let mut hidden_names = hidden.iter().map(|(_, name)| name.clone());
         let Some(first_element) = hidden_names.next() else { return };
         let except = ExceptSelectItem { first_element, additional_elements: hidden_names.collect() };
+
         // The added columns must not become group keys.
         if matches!(select.group_by, GroupByExpr::All(_))
             && let Some(values) = select.projection.iter().map(value_of).collect::<Option<Vec<_>>>()
@@ -121,9 +130,11 @@ impl<'a> Aliases<'a> {
             let keys = keys.map(|at| Expr::value(Value::Number(at.to_string(), false))).collect();
             select.group_by = GroupByExpr::Expressions(keys, Vec::new());
         }
+
         select.projection.extend(hidden.into_iter().map(|(expr, alias)| SelectItem::ExprWithAlias { expr, alias }));
         let mut subquery = select_from(Vec::new());
         std::mem::swap(&mut subquery.body, &mut query.body);
+
         if let SetExpr::Select(outer) = query.body.as_mut()
             && let [SelectItem::Wildcard(options)] = outer.projection.as_mut_slice()
         {
@@ -162,6 +173,7 @@ impl VisitorMut for Aliases<'_> {
         {
             *expr = Expr::Nested(Box::new(alias.value.clone()));
         }
+
         ControlFlow::Continue(())
     }
 }

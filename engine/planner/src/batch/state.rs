@@ -38,11 +38,14 @@ pub(crate) fn session_state(
 ) -> Result<SessionState, DataFusionError> {
     let mut config = SessionConfig::new().with_target_partitions(1);
     read_as_ours(config.options_mut());
+
     // DataFusion's logical and physical plans disagree on whether `x IS TRUE` can be NULL, which would fail a GROUP BY above it.
     config.options_mut().execution.skip_physical_aggregate_schema_check = true;
     config.options_mut().extensions.insert(LogicalRules::new(version));
+
     let mut planners = own_planners().to_vec();
     planners.insert(0, Arc::new(overloads::Overloads));
+
     let mut builder = SessionStateBuilder::new()
         .with_config(config)
         // Our planners go first, since the first match wins.
@@ -51,20 +54,25 @@ pub(crate) fn session_state(
         .with_type_planner(Arc::new(TideraceTypes))
         .with_physical_optimizer_rules(filter_by_name::without_pushdown(projection_below_limit::rules()))
         .with_default_features();
+
     if let Some(environment) = environment {
         builder = builder.with_runtime_env(environment);
     }
+
     let mut state = builder.build();
     crate::functions::register(&mut state)?;
     for function in functions::all() {
         state.register_udf(Arc::new(function))?;
     }
+
     for total in [ExactTotal::default(), ExactTotal::average()] {
         state.register_udaf(Arc::new(AggregateUDF::new_from_impl(total)))?;
     }
+
     for function in deviations().chain(crate::bind::statistics::shared()) {
         state.register_udaf(Arc::new(function))?;
     }
+
     Ok(state)
 }
 

@@ -46,6 +46,7 @@ impl BatchSession {
         if create.if_not_exists && self.catalog.key(&create.name)?.is_some() {
             return Ok(());
         }
+
         let limit = self.options.memory_bytes;
         let pool = self.environment.memory_pool.clone();
         let (rows, notes) = self.with_retries(&create.query.query, create.span, reading, |mut answer| {
@@ -61,8 +62,10 @@ impl BatchSession {
                 })?;
                 rows.batches.push(batch);
             }
+
             Ok((rows, answer.notes().to_vec()))
         })?;
+
         let table =
             StreamingTable::try_new(rows.schema.clone(), vec![Arc::new(rows)]).map_err(|error| to_diagnostic(&error, limit))?;
         if let Some(name) = self.catalog.create_view(create, table.schema())? {

@@ -21,6 +21,7 @@ pub(crate) fn figures(schema: &Schema) -> String {
             format!("CAST({value} AS {kind})")
         })
     };
+
     let is_simple = |field: &Field| !field.data_type().is_nested() && !field.data_type().is_binary();
     let is_number = |field: &Field| field.data_type().is_numeric();
     let all = [

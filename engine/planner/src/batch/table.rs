@@ -33,6 +33,7 @@ pub(crate) fn check(def: &TableDef, lengths: LengthPolicy) -> Result<()> {
         let message = format!("cannot read `{}`: connector '{}' only supports writing", def.name, connector.name);
         return Err(Diagnostic::new(Code::InvalidArgument, message).at(def.span));
     }
+
     if crate::connect::connector(connector.name).is_none() {
         if def.options.connectors().connector(connector.name).and_then(Connector::describer).is_none() {
             let message = format!("connector '{}' is only supported in jobs", connector.name);
@@ -42,6 +43,7 @@ pub(crate) fn check(def: &TableDef, lengths: LengthPolicy) -> Result<()> {
         }
         check_options(def)?;
     }
+
     let has_length = def.columns.iter().find(|column| column.length.is_some() || column.has_length_inside);
     if let Some(column) = has_length.filter(|_| lengths != LengthPolicy::Ignore) {
         let message = format!("column `{}` of `{}`: length limits are only enforced in jobs", column.field.name(), def.name);
@@ -49,6 +51,7 @@ pub(crate) fn check(def: &TableDef, lengths: LengthPolicy) -> Result<()> {
             .at(column.span)
             .hint("use STRING or BYTES, or first SET 'table.exec.sink.type-length-enforcer' = 'ignore'"));
     }
+
     Ok(())
 }
 
@@ -106,6 +109,7 @@ impl Table {
                     .hint("'on_error' = 'skip' counts invalid records and skips them"));
             }
         };
+
         let is_physical = |at: &usize| matches!(def.columns[*at].source, ColumnSource::Physical);
         let physical: Vec<usize> = (0..def.columns.len()).filter(is_physical).collect();
         let metadata = def.columns.iter().filter_map(|column| match &column.source {
@@ -115,6 +119,7 @@ impl Table {
         let (fields, keys): (Vec<_>, Vec<_>) = metadata.unzip();
         let fields = physical.iter().map(|at| def.columns[*at].field.clone()).chain(fields);
         let keys_of = def.options.iter().map(|(key, _)| key.to_owned()).collect::<Vec<_>>();
+
         Ok(Self {
             name: def.name.clone(),
             schema: Arc::new(Schema::new(fields.collect::<Vec<_>>())),
@@ -150,12 +155,14 @@ impl Table {
     fn source(&self, columns: &[usize]) -> Result<SourceRef> {
         let make = self.connectors.require(self.connector)?.spec().source;
         let make = make.ok_or_else(|| Diagnostic::new(Code::Internal, format!("cannot query `{}`", self.name)))?;
+
         // A query for all columns must not silently omit a key that the sample lacked.
         let is_strict =
             !self.skips && columns.len() >= self.physical && self.found.as_ref().is_some_and(|found| found.rejects_new_keys);
         let strict = is_strict.then(|| ("json.fail-on-unknown-field".to_owned(), "true".to_owned()));
         let mut options = Options::new(self.options.iter().chain(&strict).map(|(key, value)| (key.clone(), value.clone(), None)));
         options.set_settings(&self.settings);
+
         let metadata = columns.iter().enumerate().filter(|(_, column)| **column >= self.physical);
         let source = make(&TableSpec {
             name: &self.name,
@@ -166,14 +173,17 @@ impl Table {
             partitioned_by: self.partitioned_by.clone(),
             options: &options,
         })?;
+
         if !source.capabilities().is_bounded {
             return Err(Diagnostic::new(Code::Unsupported, "its input is unbounded")
                 .hint("bound it (set 'number-of-rows', or remove 'source.monitor-interval' or the streaming option), or run a job with tiderace run"));
         }
+
         if !source.capabilities().is_append_only {
             return Err(Diagnostic::new(Code::Unsupported, "it is a changelog, not a set of rows")
                 .hint("apply the changes in a job: use CREATE MATERIALIZED VIEW and tiderace run job.sql --query"));
         }
+
         Ok(source)
     }
 }
@@ -206,11 +216,13 @@ impl TableProvider for Table {
         let columns = projection.unwrap_or(&all);
         let mut hints = ScanHints::default();
         hints.filter = filters.iter().cloned().reduce(Expr::and);
+
         let hinted = |source: &SourceRef| source.capabilities().pushdown.map_or(Ok(None), |source| source.with_hints(&hints));
         let source = self
             .source(columns)
             .and_then(|source| Ok(hinted(&source)?.unwrap_or(source)))
             .map_err(|error| external(in_table(error, &self.name, crate::error::Span { start: 0, end: 0 })))?;
+
         let schema = Arc::new(self.schema.project(columns)?);
         let scan = Scan {
             source,
@@ -244,6 +256,7 @@ impl PartitionStream for Scan {
         if let Some(bytes) = self.source.capabilities().known_input.and_then(KnownInput::bytes_hint) {
             self.reading.expect(bytes);
         }
+
         let rows = OrderedRows::start(&self.source, self.readers, &self.reading);
         let schema = self.schema.clone();
         let skips = self.skips;
@@ -257,6 +270,7 @@ impl PartitionStream for Scan {
             reading.leave_out(&batch.rejected);
             Ok(batch.rows.with_schema(schema.clone())?)
         };
+
         let rows_max = context.session_config().batch_size();
         let pieces = move |batch: Result<RecordBatch, DataFusionError>| match batch {
             Ok(batch) if batch.num_rows() > rows_max && batch.num_columns() > 0 => split(&batch, rows_max),
@@ -295,11 +309,13 @@ fn refused(bad: &crate::connect::Rejected, found: Option<&Found>, reading: &Read
         _ => "fix the record, or SET 'on_error' = 'skip' to skip and count such records",
     };
     error.hint = error.hint.map(|_| hint.to_owned());
+
     let is_misjudged = matches!(bad.code, Code::FieldType | Code::FieldRange | Code::BadUtf8 | Code::ExtraField);
     if let Some(found) = found.filter(|_| is_misjudged) {
         reading.misjudge(&found.path);
         let again = &found.looks_at_all;
         error.hint = Some(format!("the columns were inferred from the start of the file; to scan all of it, use FROM {again}"));
     }
+
     error
 }

@@ -31,6 +31,7 @@ fn ask_in(session: &mut BatchSession, sql: &str) -> Result<String> {
             }
         }
     }
+
     Ok(out)
 }
 
@@ -58,10 +59,12 @@ fn files_are_joined_grouped_and_sorted() {
             "[{\"city\": \"Oslo\", \"country\": {\"code\": \"NO\"}}, {\"city\": \"Rome\", \"country\": {\"code\": \"IT\"}}]",
         ),
     ]);
+
     let sql = "SELECT c.country.code, count(*), sum(amount) AS total FROM '@/my orders.csv' o JOIN '@/cities.json' c USING (city) \
                GROUP BY c.country.code ORDER BY total DESC";
     assert_eq!(ask(dir.path(), sql).unwrap(), "NO|2|6.5\nIT|1|3.0\n");
     assert_eq!(ask(dir.path(), "SELECT my_orders.ID FROM '@/my orders.csv' WHERE amount > 2.5 LIMIT 1").unwrap(), "2\n");
+
     let both = "WITH x AS (SELECT id FROM '@/my orders.csv') SELECT count(*) FROM x AS a CROSS JOIN X AS b";
     assert_eq!(ask(dir.path(), both).unwrap(), "9\n");
 }
@@ -81,6 +84,7 @@ fn rows_stand_in_the_order_of_their_files() {
         let lines: Vec<String> = (0..500 * (file % 3 + 1)).map(|row| format!("{{\"file\": {file}, \"row\": {row}}}")).collect();
         files.push((format!("{file:02}.json"), lines.join("\n")));
     }
+
     let files: Vec<(&str, &str)> = files.iter().map(|(name, text)| (name.as_str(), text.as_str())).collect();
     let dir = folder(&files);
     let found = ask(dir.path(), "SELECT file, \"row\" FROM '@'").unwrap();
@@ -96,13 +100,16 @@ fn a_type_that_changes_behind_the_start_is_found_by_a_second_look() {
         writeln!(text, "{row},1").unwrap();
     }
     assert!(text.len() > 2 << 20);
+
     text.push_str("a7,1\n");
     let dir = folder(&[("a.csv", &text)]);
     assert_eq!(ask(dir.path(), "SELECT max(id), sum(x) FROM '@/a.csv'").unwrap(), "a7|300001\n");
+
     // Rows already returned can't be changed, so the query fails.
     let error = ask(dir.path(), "SELECT id FROM '@/a.csv'").unwrap_err();
     assert!(error.code == Code::FieldType && error.message.contains("line 300002"), "{error}");
     assert!(error.hint.unwrap().contains("read_csv('"));
+
     let whole = ask(dir.path(), "SELECT id FROM read_csv('@/a.csv', sample_size = -1)").unwrap();
     assert_eq!(whole.lines().count(), 300_001);
 }
@@ -163,6 +170,7 @@ fn untidy_files_are_read_like_clean_ones_or_the_cause_is_named() {
         ("k;n\na;1.234,50\n~k;n\nb;2.000\nc;NA\n", "a|1234.5\nb|2000.0\nc|", ""),
         ("d\n31/01/2026\n~d\n01/31/2026\n", "31/01/2026\n01/31/2026", "mixed formats"),
     ];
+
     let wrong = cases.into_iter().filter_map(|(texts, wanted, note)| {
         let dir = folder(&["a.csv", "b.csv"].into_iter().zip(texts.split('~')).collect::<Vec<_>>());
         let answer = ask(dir.path(), "FROM '@'");
@@ -191,8 +199,10 @@ fn only_a_star_needs_late_json_keys() {
     let dir = folder(&[("late.json", &(rows("") + "{\"z\": 1}\n")), ("empty.json", &rows(", \"\": 1"))]);
     assert_eq!(ask(dir.path(), "SELECT length(s) FROM '@/late.json'").unwrap().lines().count(), 20_001);
     assert_eq!(ask(dir.path(), "CREATE TABLE t AS FROM '@/late.json'; SELECT count(*), sum(z) FROM t").unwrap(), "20001|1\n");
+
     std::fs::create_dir(dir.path().join("d=1")).unwrap();
     std::fs::write(dir.path().join("d=1/a.json"), rows(", \"d\": 1")).unwrap();
+
     for name in ["empty.json", "d=1"] {
         let mut session = session();
         ask_in(&mut session, &format!("FROM '{}' LIMIT 1", dir.path().join(name).display())).unwrap();
@@ -239,6 +249,7 @@ fn tables_and_views_are_asked_beside_files() {
     ask_in(session, &at(&define)).unwrap();
     assert_eq!(ask_in(session, "SELECT k, double_n, line FROM A").unwrap(), "x|2|1\ny|4|2\n");
     ask_in(session, &at("CREATE VIEW v AS SELECT a.k, b.n FROM a JOIN '@/b.csv' AS b ON a.n = b.n")).unwrap();
+
     // A CTE doesn't shadow the table that the view reads.
     assert_eq!(ask_in(session, "WITH a AS (SELECT 1 AS one) SELECT v.*, one FROM v, a").unwrap(), "y|2|1\n");
     assert_eq!(ask_in(session, "DESCRIBE v").unwrap(), "k\tSTRING\nn\tBIGINT");
@@ -274,6 +285,7 @@ fn what_is_wrong_is_told_with_what_to_write() {
         assert_eq!(error.code, code, "{sql}: {error}");
         assert!(error.hint.as_deref().unwrap_or_default().contains(part), "{sql}: {error}");
     }
+
     assert_eq!(ask(dir.path(), "SET 'on_error' = 'skip'; SELECT * FROM '@/bad.csv'").unwrap(), "1|2\n5|6\n");
     assert_eq!(ask(dir.path(), "SELECT * FROM read_csv('@/events.csv', header = false)").unwrap(), "id|x\n1|2\n");
 }
@@ -297,10 +309,12 @@ fn a_sort_that_has_no_room_goes_on_on_disk_and_a_join_is_refused() {
     for row in 0..400_000i64 {
         writeln!(text, "{},{}", (row * 7919) % 400_000, "x".repeat(60)).unwrap();
     }
+
     let dir = folder(&[("a.csv", &text)]);
     let at = |sql: &str| sql.replace('@', dir.path().to_str().unwrap());
     let sorted = ask_in(&mut session, &at("SELECT id, text FROM '@/a.csv' ORDER BY text, id")).unwrap();
     assert!(sorted.lines().enumerate().all(|(at, line)| line.split('|').next() == Some(&at.to_string())));
+
     let joined =
         ask_in(&mut session, &at("SELECT count(*) FROM '@/a.csv' a JOIN '@/a.csv' b ON a.text = b.text AND a.id = b.id"));
     assert_eq!(joined.unwrap_err().code, Code::MemoryExceeded);
@@ -434,6 +448,7 @@ fn everyday_duckdb_expressions_work() {
         ("FROM # a ASOF JOIN # b ON a.ts > b.ts", "ASOF, temporal and lookup joins are only supported in jobs"),
         ("PIVOT # ON city", "PIVOT is not supported"),
     ]);
+
     let error = ask_in(&mut session(), r#"FROM (SELECT 'a' AS note) WHERE note = "north""#).unwrap_err();
     assert!(error.hint.unwrap().contains("single quotes: 'north'"));
 }
@@ -563,12 +578,14 @@ const TIMED_ORDERS: &str = r#"{"id": 1, "region": "north", "amount": 12.50, "at"
 #[test]
 fn queries_and_jobs_agree() {
     use crate::runtime::{Job, JobOptions};
+
     let dir = folder(&[("orders.jsonl", TIMED_ORDERS)]);
     let table = format!(
         "CREATE TABLE orders (id BIGINT, region STRING, amount DECIMAL(10, 2), at TIMESTAMP(3),
              WATERMARK FOR at AS at - INTERVAL '15' SECOND) WITH (connector = 'filesystem', path = '{}', format = 'json');",
         dir.path().join("orders.jsonl").display()
     );
+
     for query in [
         "SELECT window_start, region, count(*), sum(amount) FROM TUMBLE(orders, at, INTERVAL '1' MINUTE) GROUP BY window_start, region",
         "SELECT * FROM HOP(TABLE orders, DESCRIPTOR(at), INTERVAL '30' SECOND, INTERVAL '1' MINUTE)",
@@ -592,19 +609,23 @@ fn queries_and_jobs_agree() {
         let plan =
             crate::plan::Planner::new().collect_results(true).plan(&sql).unwrap_or_else(|errors| panic!("{query}: {errors}"));
         Job::start(plan.graph, JobOptions { cores: 1, pin: false, ..JobOptions::default() }).wait().unwrap();
+
         let result = plan.results[0].rows().unwrap();
         let row = |at| result.rows.columns().iter().map(|c| array_value_to_string(c, at).unwrap()).collect::<Vec<_>>().join("|");
         let mut of_job: Vec<String> = (0..result.num_rows()).map(row).collect();
         let answer = ask_in(&mut session(), &sql).unwrap_or_else(|error| panic!("{query}: {error}"));
         let mut of_query: Vec<&str> = answer.lines().collect();
+
         of_job.sort();
         of_query.sort_unstable();
         assert!(!of_query.is_empty());
         assert_eq!(of_query, of_job, "{query}");
     }
+
     let windows =
         "SELECT count(*) FROM TUMBLE('@/orders.jsonl', at, INTERVAL '1' MINUTE) GROUP BY window_end ORDER BY window_end";
     assert_eq!(ask(dir.path(), windows).unwrap(), "3\n1\n");
+
     let sessions =
         "SELECT count(*) FROM SESSION('@/orders.jsonl', at, INTERVAL '20' SECOND) GROUP BY window_end ORDER BY window_end";
     assert_eq!(ask(dir.path(), sessions).unwrap(), "1\n3\n");
@@ -619,6 +640,7 @@ fn views_that_double_are_rejected_without_being_expanded() {
     let first = format!("CREATE VIEW v0 AS SELECT * FROM '{}';", dir.path().join("t.csv").display());
     let small: String = (1..=5).map(view).collect();
     assert_eq!(ask_in(&mut session, &format!("{first} {small} SELECT sum(K) FROM v5")).unwrap(), "32\n");
+
     // Expanding a view would now fail.
     fs::remove_file(dir.path().join("t.csv")).unwrap();
     assert_eq!(ask_in(&mut session, &(6..=20).map(view).collect::<String>()).unwrap_err().code, Code::QueryTooLarge);

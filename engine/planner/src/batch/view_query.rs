@@ -45,6 +45,7 @@ impl ViewQuery {
         if sql.len() > QUERY_BYTES_MAX {
             return Err(Diagnostic::new(Code::InvalidArgument, format!("the query is longer than {QUERY_BYTES_MAX} bytes")));
         }
+
         let mut query = *parse(sql)?;
         let read = spell_views(&mut query, views)?;
         let views = views.iter().filter(|(name, _)| read.contains(*name)).map(|(n, v)| (n.clone(), v.clone())).collect();
@@ -54,9 +55,11 @@ impl ViewQuery {
         rewrite_functions(&context, zone, &mut query.query)
             .and_then(|()| logical(&runtime, &context, zone, query.query.clone()))
             .map_err(|error| to_diagnostic(&error, sql))?;
+
         for view in query.views.values() {
             view.set_keeps_final_rows(true);
         }
+
         Ok(query)
     }
 
@@ -106,10 +109,12 @@ fn parse(sql: &str) -> Result<Box<Query>> {
     };
     let [statement] = <[_; 1]>::try_from(script.statements).map_err(|_| no_query())?;
     let StatementKind::Query(StreamQuery { mut query, emit, .. }) = statement.kind else { return Err(no_query()) };
+
     if emit != Emit::default() {
         return Err(Diagnostic::new(Code::EmitMisplaced, format!("the query '{sql}': EMIT is not supported here"))
             .hint("remove EMIT: the query reads the views as of one epoch"));
     }
+
     numbers::write_out_numbers_of(&mut query);
     Ok(query)
 }
@@ -124,6 +129,7 @@ fn spell_views(query: &mut Query, views: &BTreeMap<String, ViewHandle>) -> Resul
     let ctes = query.with.iter().flat_map(|with| &with.cte_tables);
     let named_here: Vec<String> = ctes.map(|cte| cte.alias.name.value.clone()).collect();
     relations::window_inputs_as_subqueries(query);
+
     let mut read = Vec::new();
     let outcome = walk::relations_mut(query, |name| match spell(name, views, &named_here) {
         Ok(found) => {
@@ -132,6 +138,7 @@ fn spell_views(query: &mut Query, views: &BTreeMap<String, ViewHandle>) -> Resul
         }
         Err(error) => ControlFlow::Break(error),
     });
+
     match outcome {
         ControlFlow::Continue(()) => Ok(read),
         ControlFlow::Break(error) => Err(error),
@@ -147,10 +154,12 @@ fn spell(name: &mut ObjectName, views: &BTreeMap<String, ViewHandle>, named_here
         };
         Diagnostic::new(Code::UnknownView, format!("materialized view '{name}' does not exist")).hint(hint)
     };
+
     let [ObjectNamePart::Identifier(ident)] = name.0.as_mut_slice() else { return Err(unknown(&name.to_string())) };
     if named_here.contains(&ident.value) {
         return Ok(None);
     }
+
     let same = |view: &&String| **view == ident.value || (ident.quote_style.is_none() && view.eq_ignore_ascii_case(&ident.value));
     let exact = views.keys().find(|view| **view == ident.value);
     let Some(found) = exact.or_else(|| views.keys().find(same)) else { return Err(unknown(&ident.value)) };
@@ -180,6 +189,7 @@ mod tests {
             "CREATE TABLE t (k STRING, v BIGINT) WITH (connector = 'memory', 'name' = '{name}');
              CREATE MATERIALIZED VIEW Totals AS SELECT k, sum(v) AS Total FROM t GROUP BY k;"
         );
+
         let job = Planner::new().cores(2).plan(&sql).unwrap();
         for view in job.views.values() {
             view.start(2);
@@ -222,6 +232,7 @@ mod tests {
             let asked = ViewQuery::plan(&views, Zone::UTC, &sql).and_then(|query| query.run(Duration::from_secs(5)));
             assert_eq!(asked.unwrap_err().code, Code::Overflow, "{sql}");
         }
+
         let asked = ViewQuery::plan(&views, Zone::UTC, "SELECT lpad(k, 2000000000, 'x') FROM totals");
         let asked = asked.and_then(|query| query.run(Duration::from_secs(5))).unwrap_err();
         assert!(asked.message.contains("16 MiB") || asked.message.contains("16777216"), "{asked:?}");
@@ -242,6 +253,7 @@ mod tests {
                 .join(";")
                 .replace(' ', "")
         };
+
         // a 10, b 7, c 4
         assert_eq!(
             ask("SELECT k || '-' || upper(k), total * 2 + 1, -total FROM totals ORDER BY k"),
@@ -287,6 +299,7 @@ mod tests {
             };
             (0..answer.num_rows()).map(show).collect::<Vec<_>>().join(";")
         };
+
         // a 10, b 7, c 4
         assert_eq!(
             ask(
@@ -294,6 +307,7 @@ mod tests {
             ),
             "9.0 6.0 0.7071067811865476"
         );
+
         assert_eq!(ask("SELECT var(total), stddev_pop(CAST(total AS DECIMAL(38, 2)) / 3) FROM totals WHERE k = 'a'"), " 0.0");
         assert_eq!(
             ask("SELECT k, var_pop(total) OVER (ORDER BY k ROWS BETWEEN 1 PRECEDING AND CURRENT ROW) FROM totals ORDER BY k"),

@@ -55,14 +55,17 @@ pub(crate) fn check_expr(expr: &Expr, schema: &DFSchema, ast: &impl Visit) -> Re
             }
             return Ok(TreeNodeRecursion::Jump);
         }
+
         if let Some(sample) = with_samples(part, schema)
             && let Err(fault) = compute(&sample, part)
             && is_argument(&sample, &fault)
         {
             return Err(placed(fault, ast));
         }
+
         Ok(TreeNodeRecursion::Continue)
     })?;
+
     Ok(())
 }
 
@@ -97,8 +100,10 @@ fn is_constant(expr: &Expr) -> bool {
             }
             _ => false,
         };
+
         Ok(if is_constant { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
     });
+
     walked.is_ok() && is_constant
 }
 
@@ -110,6 +115,7 @@ fn with_samples(expr: &Expr, schema: &dyn ExprSchema) -> Option<Expr> {
         }
         placeholder(function, position, &arg.get_type(schema).ok()?).map(|value| Expr::Literal(value, None))
     };
+
     let says_something = |args: &[&Expr]| args.iter().any(|arg| is_constant(arg));
     match expr {
         Expr::ScalarFunction(call) => {
@@ -147,17 +153,20 @@ fn is_argument(sample: &Expr, fault: &Fault) -> bool {
 fn compute(expr: &Expr, told: &Expr) -> Result<(), Fault> {
     let Err(error) = value_of(expr) else { return Ok(()) };
     let (code, message) = classify(&error);
+
     // Keep the hint from the function's own diagnostic.
     let hint = match error.find_root() {
         DataFusionError::External(inner) => inner.downcast_ref::<Diagnostic>().and_then(|own| own.hint.clone()),
         _ => None,
     };
+
     // A row error gets a different code when it would affect every row.
     let code = match code {
         Code::RowExpression => Code::InvalidArgument,
         Code::InvalidCast => Code::TypeMismatch,
         other => other,
     };
+
     let mut texts = Vec::new();
     let _always_walks = told.apply(|part| {
         if let Expr::Literal(value, _) = part
@@ -167,6 +176,7 @@ fn compute(expr: &Expr, told: &Expr) -> Result<(), Fault> {
         }
         Ok(TreeNodeRecursion::Continue)
     });
+
     // The string quoted in the message is the invalid one.
     texts.sort_by_key(|text| !message.contains(text.as_str()));
     let (code, message) = match texts.last() {
@@ -176,6 +186,7 @@ fn compute(expr: &Expr, told: &Expr) -> Result<(), Fault> {
         }
         _ => (code, message),
     };
+
     let function = match told {
         Expr::ScalarFunction(call) => Some(call.func.name().to_owned()),
         _ => None,
@@ -191,6 +202,7 @@ fn placed(fault: Fault, ast: &impl Visit) -> DataFusionError {
         fault.texts.iter().position(|wanted| *wanted == text).zip(span_of(value.span))
     };
     let is_function = |name: &str| fault.function.as_ref().is_some_and(|wanted| name.eq_ignore_ascii_case(wanted));
+
     // Each has a rank; 0 is best.
     let mut matches: Vec<(usize, Span)> = Vec::new();
     let _: ControlFlow<()> = walk::expressions(ast, |expr| {

@@ -96,24 +96,30 @@ pub(crate) struct Session {
 /// State shared by all jobs. Building it takes longer than planning a small job.
 fn shared_state() -> Result<&'static SessionState> {
     static STATE: OnceLock<SessionState> = OnceLock::new();
+
     if let Some(state) = STATE.get() {
         return Ok(state);
     }
+
     let mut config = SessionConfig::new();
     read_as_ours(config.options_mut());
     let mut state = SessionStateBuilder::new().with_config(config).with_default_features().build();
     crate::functions::register(&mut state)?;
+
     for (function, names) in AggregateFunction::NAMES {
         if *function != AggregateFunction::Count {
             state.register_udaf(Arc::new(AggregateUDF::from(PlannedAggregate::new(*function, names))))?;
         }
     }
+
     for function in super::statistics::of_jobs() {
         state.register_udaf(Arc::new(function))?;
     }
+
     for function in window_functions::window_functions() {
         state.register_udwf(Arc::new(function))?;
     }
+
     Ok(STATE.get_or_init(|| state))
 }
 
@@ -123,6 +129,7 @@ impl Session {
         let mut options = state.config_options().as_ref().clone();
         options.extensions.insert(edition);
         options.extensions.insert(rules);
+
         Ok(Self {
             // Our planners go first, since the first match wins.
             expr_planners: own_planners().into_iter().chain(state.expr_planners().iter().cloned()).collect(),
@@ -151,13 +158,16 @@ impl Session {
     pub(crate) fn apply_semantics(&self, syntax: &mut impl sqlparser::ast::VisitMut) -> Result<()> {
         let rules = LogicalRules::of(&self.options);
         super::types::text_literals::decode_bytea(syntax, &rules)?;
+
         let is_flink = self.semantics == Semantics::Flink;
         dot_all::apply(syntax, is_flink, &|| rules.uses(PlanRule::DotMatchesNewline)).map_err(external)?;
         crate::normalize::functions::json_paths::apply(syntax, &|| rules.uses(PlanRule::JsonValues)).map_err(external)?;
+
         if is_flink {
             crate::normalize::clauses::pattern::skip_as_in_flink(syntax);
             flink::results::apply(syntax, &|| rules.uses(PlanRule::FlinkResults)).map_err(external)?;
         }
+
         any_element::expand(syntax, &|| rules.uses(PlanRule::ThreeValuedAny)).map_err(external)
     }
 
@@ -209,6 +219,7 @@ impl Session {
         if let Some(found) = self.relations.get(wanted) {
             return Ok(found);
         }
+
         let mut near = self.relations.iter().filter(|(key, _)| key.eq_ignore_ascii_case(wanted));
         match (near.next(), near.next()) {
             (Some((_, found)), None) => Ok(found),
@@ -218,11 +229,13 @@ impl Session {
             )),
             _ => {
                 const NAMES_SHOWN_MAX: usize = 50;
+
                 let mut names: Vec<&str> = self.relations.keys().map(String::as_str).collect();
                 names.sort_unstable();
                 if names.len() > NAMES_SHOWN_MAX {
                     names.splice(NAMES_SHOWN_MAX.., ["…"]);
                 }
+
                 let diagnostic = Diagnostic::new(Code::UnknownTable, format!("table or view `{wanted}` does not exist"));
                 Err(external(if names.is_empty() {
                     diagnostic.hint("create it before this statement")

@@ -23,11 +23,13 @@ impl ExprPlanner for DateInterval {
             BinaryOperator::Multiply | BinaryOperator::Divide => return scaled(expr, schema),
             _ => return Ok(PlannerResult::Original(expr)),
         };
+
         // Typing a long sum is expensive, so check the other side first.
         let short = if matches!(expr.right, Expr::BinaryExpr(_)) { &expr.left } else { &expr.right };
         if !matches!(short.get_type(schema), Ok(DataType::Date32 | DataType::Interval(_))) {
             return Ok(PlannerResult::Original(expr));
         }
+
         let kinds = (expr.left.get_type(schema), expr.right.get_type(schema));
         let is_interval = |kind: &DataType| matches!(kind, DataType::Interval(_));
         let (date_is_left, interval) = match &kinds {
@@ -35,9 +37,11 @@ impl ExprPlanner for DateInterval {
             (Ok(left), Ok(DataType::Date32)) if is_interval(left) && op == Operator::Plus => (false, &expr.left),
             _ => return Ok(PlannerResult::Original(expr)),
         };
+
         if is_whole_days(interval) {
             return Ok(PlannerResult::Original(expr));
         }
+
         let start = |date: Expr| Box::new(Expr::Cast(Cast::new(Box::new(date), timestamp())));
         let (left, right) =
             if date_is_left { (start(expr.left), Box::new(expr.right)) } else { (Box::new(expr.left), start(expr.right)) };
@@ -57,6 +61,7 @@ fn scaled(expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBin
             || [&inner.left, &inner.right].iter().any(|part| matches!(***part, Expr::BinaryExpr(_))));
         !is_product && matches!(side.get_type(schema), Ok(DataType::Interval(_) | DataType::Duration(_)))
     };
+
     let is_number = |side: &Expr| side.get_type(schema).is_ok_and(|kind| kind.is_numeric());
     let is_product = expr.op == BinaryOperator::Multiply;
     let (function, interval, number) = if is_interval(&expr.left) && is_number(&expr.right) {

@@ -34,14 +34,17 @@ impl ExprPlanner for FieldAccess {
                 return Err(wrong.error());
             }
         }
+
         if !matches!(kind, DataType::Map(..)) {
             return Ok(PlannerResult::Original(expr));
         }
+
         let key = match &expr.field_access {
             GetFieldAccess::NamedStructField { name } => Expr::Literal(name.clone(), None),
             GetFieldAccess::ListIndex { key } => key.as_ref().clone(),
             GetFieldAccess::ListRange { .. } => return Ok(PlannerResult::Original(expr)),
         };
+
         let found = map_extract_udf().call(vec![expr.expr, key]);
         Ok(PlannerResult::Planned(array_element_udf().call(vec![found, lit(1i64)])))
     }
@@ -64,6 +67,7 @@ impl ExprPlanner for FieldAccess {
             of = inner.name();
             kind = inner.data_type();
         }
+
         Ok(PlannerResult::Original(Vec::new()))
     }
 }

@@ -23,6 +23,7 @@ pub(super) fn bind(session: &Session, table: &TableDef) -> Result<Option<(Expr, 
     if options.secret_name(key).is_some() {
         return Err(options.invalid(key, "is SQL, and cannot be a secret"));
     }
+
     let span = options.span(key).unwrap_or(table.span);
     // As a computed column, it has the limits and rewrites of other expressions.
     let statements = parse_generated(format!("CREATE TABLE t (c AS ({text}\n))"), span)?;
@@ -30,6 +31,7 @@ pub(super) fn bind(session: &Session, table: &TableDef) -> Result<Option<(Expr, 
     let [Statement { kind: StatementKind::CreateTable(parsed), .. }] = &statements[..] else { return Err(not_a_condition()) };
     let [column] = &parsed.columns[..] else { return Err(not_a_condition()) };
     let ColumnKind::Computed(written) = &column.kind else { return Err(not_a_condition()) };
+
     let located = |error| diagnose(&error, span);
     let columns = unqualified(&columns).map_err(located)?;
     let expr = plan_expr(session, written, &columns, &format!("option '{key}'")).map_err(located)?;
@@ -40,5 +42,6 @@ pub(super) fn bind(session: &Session, table: &TableDef) -> Result<Option<(Expr, 
     if clock::needs_time(&expr) {
         return Err(options.invalid(key, format!("cannot read the clock, only the columns {}", columns.field_names().join(", "))));
     }
+
     Ok(Some((expr, columns)))
 }

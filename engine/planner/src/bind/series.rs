@@ -85,6 +85,7 @@ impl VisitorMut for Clauses<'_> {
                 SelectItem::UnnamedExpr(expr) if has_call(expr) => expr,
                 _ => continue,
             };
+
             let name = set_returning(expr).unwrap_or_else(|| unique_names::of_expr(expr));
             if self.expand(expr) {
                 let expr = expr.clone();
@@ -98,11 +99,13 @@ impl VisitorMut for Clauses<'_> {
                 select.projection[at] = SelectItem::ExprWithAlias { alias: Ident::with_quote('"', name), expr };
             }
         }
+
         if let GroupByExpr::Expressions(keys, _) = &mut select.group_by {
             for key in keys {
                 self.expand(key);
             }
         }
+
         ControlFlow::Continue(())
     }
 
@@ -122,6 +125,7 @@ impl VisitorMut for Clauses<'_> {
                 }
             }
         }
+
         ControlFlow::Continue(())
     }
 
@@ -155,14 +159,17 @@ fn as_unnest(factor: &TableFactor) -> Option<TableFactor> {
         }
         _ => return None,
     };
+
     let name = Ident::new(set_returning(&call)?);
     let mut alias = alias.clone().unwrap_or(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
     if alias.columns.is_empty() {
         alias.columns.push(TableAliasColumnDef::from_name(&alias.name.value));
     }
+
     if with_ordinality && alias.columns.len() == 1 {
         alias.columns.push(TableAliasColumnDef::from_name("ordinality"));
     }
+
     let alias = Some(alias);
     let array_exprs = vec![call];
     Some(TableFactor::UNNEST { alias, array_exprs, with_offset: false, with_offset_alias: None, with_ordinality })
@@ -200,6 +207,7 @@ impl VisitorMut for Calls<'_> {
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<()> {
         let expr = &*expr;
         self.depth += usize::from(allows_no_rows(expr));
+
         let operands: Vec<&Expr> = match expr {
             Expr::Nested(inner) if self.arrays.contains(&std::ptr::from_ref(expr)) => vec![inner],
             Expr::Cast { expr: inner, data_type: DataType::Array(_), .. }

@@ -86,6 +86,7 @@ impl AggregateUDFImpl for Function {
 
     fn return_type(&self, types: &[DataType]) -> Result<DataType> {
         use DataType::{Float64, Int32};
+
         match (self.statistic, types) {
             (Statistic::Mode, [value]) | (Statistic::PercentileDisc, [value, Float64]) => Ok(value.clone()),
             (Statistic::Pairs(_) | Statistic::PercentileCont, [Float64, Float64])
@@ -277,6 +278,7 @@ impl Accumulator for Weighted {
             Some(*end)
         });
         let ends: Vec<i64> = ends.collect();
+
         Ok(ScalarValue::Float64(ends.last().map(|count| {
             let (index, part) = continuous_position(self.fraction, *count);
             let value = |index: i64| self.values[ends.partition_point(|end| *end <= index.min(count - 1))].0;

@@ -74,6 +74,7 @@ impl Alignment {
             Some(duration) if duration.is_zero() => Err(options.invalid(key, "must be greater than 0")),
             duration => Ok(duration.map(|d| i64::try_from(d.as_micros()).unwrap_or(i64::MAX))),
         };
+
         let group = options.text(table_options::ALIGNMENT_GROUP).map(str::to_owned);
         let max_drift = match (group, micros(table_options::ALIGNMENT_DRIFT)?) {
             (group, Some(drift)) => Some((group.unwrap_or_else(|| String::from("default")), drift)),
@@ -101,6 +102,7 @@ fn bind_watermark(session: &Session, def: &TableDef, schema: &SchemaRef) -> Resu
             .at(mark.span)
             .hint("add a computed TIMESTAMP column: ts AS TO_TIMESTAMP_LTZ(millis, 3)"));
     }
+
     if let Some(reason) = not_of_the_row(&expr) {
         let message = format!("the watermark of `{}` must be computed from the row's time, not from {reason}", time.name());
         return Err(Diagnostic::new(Code::InvalidArgument, message).at(mark.span).hint(format!(
@@ -108,11 +110,13 @@ fn bind_watermark(session: &Session, def: &TableDef, schema: &SchemaRef) -> Resu
             time.name()
         )));
     }
+
     let kind = expr.get_type(all.as_ref()).map_err(|e| diagnose(&e, mark.span))?;
     if !matches!(kind, DataType::Timestamp(_, _)) {
         let message = format!("a watermark must be a TIMESTAMP, not {}", data_type_name(&kind));
         return Err(Diagnostic::new(Code::TypeMismatch, message).at(mark.span));
     }
+
     let same = Arc::new(Field::new("", time.data_type().clone(), true));
     let rules = TimeRules { zone: session.zone() };
     let expr = rules.convert(expr, &same, all.as_ref()).map_err(|e| diagnose(&e, mark.span))?;
@@ -136,12 +140,15 @@ impl PlannedTable {
                 column.field = marked;
             }
         }
+
         let mut fields: Vec<FieldRef> = Vec::new();
         let mut computed: Vec<Option<Expr>> = Vec::new();
+
         // Physical columns may be declared after computed ones that read them.
         let physical_fields: Vec<FieldRef> =
             def.columns.iter().filter(|c| !matches!(c.source, ColumnSource::Computed(_))).map(|c| c.field.clone()).collect();
         let physical_schema = dfschema(&physical_fields).map_err(|e| diagnose(&e, span))?;
+
         let mut known = Known::of(physical_fields);
         let mut expressions: HashMap<String, Expr> = HashMap::new();
         let mut volatile = BTreeMap::new();
@@ -158,11 +165,13 @@ impl PlannedTable {
                             plan_expr(session, ast, &all, &what).map_err(|e| diagnose(&e, column.span))?
                         }
                     };
+
                     let expr = substitute(&written, &expressions, |_| true).map_err(|e| diagnose(&e, column.span))?;
                     if varies_by_call(&expr) {
                         let own = substitute(&written, &expressions, |other| !varies_by_call(other));
                         volatile.insert(fields.len(), own.map_err(|e| diagnose(&e, column.span))?);
                     }
+
                     let expr = to_be_inlined(expr, &physical_schema, session.options(), session.zone())
                         .map_err(|e| diagnose(&e, column.span))?;
                     let (_, field) = expr.to_field(physical_schema.as_ref()).map_err(|e| diagnose(&e, column.span))?;
@@ -182,6 +191,7 @@ impl PlannedTable {
                 }
             }
         }
+
         let schema: SchemaRef = Arc::new(Schema::new(fields));
         let watermark = bind_watermark(session, &def, &schema)?;
         let own = OnError::of_table(&def.options).map_err(|e| e.at(span))?;
@@ -191,10 +201,12 @@ impl PlannedTable {
             Some(_) => Alignment::read(&def.options).map_err(|e| in_table(e, &def.name, span))?,
             None => Alignment::default(),
         };
+
         let is_complete = def.options.bool(table_options::CHANGELOG_COMPLETE).map_err(|e| in_table(e, &def.name, span))?;
         let is_complete = is_complete.unwrap_or(false);
         let filters_changelog = def.options.bool(table_options::CHANGELOG_FILTER).map_err(|e| in_table(e, &def.name, span))?;
         let condition = option_condition::bind(session, &def).map_err(|e| in_table(e, &def.name, span))?;
+
         Ok(Self {
             def,
             schema,
@@ -263,6 +275,7 @@ fn not_of_the_row(expr: &Expr) -> Option<String> {
         }
         Ok(TreeNodeRecursion::Continue)
     });
+
     volatile.or_else(|| (!reads_column).then(|| "constants alone".to_owned()))
 }
 
@@ -282,12 +295,14 @@ pub(crate) fn plan_expr(
     session.apply_semantics(&mut ast)?;
     synonyms::write_out_in_job(&mut ast, &|name| session.has_function(name)).map_err(crate::diagnostics::external)?;
     letter_case::resolve_expr(&mut ast, schema.as_arrow());
+
     let plan = |ast: &sqlparser::ast::Expr| {
         let written = |ast| SqlToRel::new(session).sql_to_expr(ast, schema, &mut PlannerContext::new());
         let mut marked = ast.clone();
         let is_marked = deep_syntax::mark(&mut marked);
         let expr = written(marked).or_else(|error| if is_marked { written(ast.clone()) } else { Err(error) })?;
         table_check::of_one_row(&expr, what)?;
+
         let input = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema: schema.clone() });
         let plan = LogicalPlan::Projection(Projection::try_new(vec![expr.alias("__expr")], Arc::new(input))?);
         let plan = if is_marked { deep_syntax::whole(plan)? } else { plan };
@@ -330,6 +345,7 @@ pub(crate) fn connector_of(def: &TableDef) -> Result<&'static crate::connect::Co
             None => error.hint(format!("write WITH ('connector' = '…'); available: {}", connector_names(def))),
         });
     };
+
     let connector = def.options.connectors().require(name);
     connector.map(Connector::spec).map_err(|error| error.at(def.options.span("connector").unwrap_or(def.span)))
 }

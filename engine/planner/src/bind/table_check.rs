@@ -28,12 +28,14 @@ pub(crate) fn check_clauses(create: &CreateTable, def: &TableDef, connector: &Co
         if keys.contains(&key.as_str()) {
             continue;
         }
+
         let message = format!(
             "column `{}` of `{}`: connector '{}' has no metadata key '{key}'",
             column.field.name(),
             def.name,
             connector.name
         );
+
         let hint = match closest_name(key, keys.iter().copied()) {
             Some(near) => format!("did you mean '{near}'?"),
             None if keys.is_empty() => "this connector has no metadata; make the column physical, or remove it".to_owned(),
@@ -41,6 +43,7 @@ pub(crate) fn check_clauses(create: &CreateTable, def: &TableDef, connector: &Co
         };
         return Err(Diagnostic::new(Code::UnsupportedSchema, message).at(column.span).hint(hint));
     }
+
     for (at, ident) in def.partitioned_by.iter().zip(&create.partitioned_by) {
         let refused = |message| Diagnostic::new(Code::UnsupportedSchema, message).at(span_of(ident.span));
         takes_partitions(&def.name, connector).map_err(|error| error.at(span_of(ident.span)))?;
@@ -49,6 +52,7 @@ pub(crate) fn check_clauses(create: &CreateTable, def: &TableDef, connector: &Co
             return Err(refused(message).hint("partition values are stored in file paths, so name a physical column"));
         }
     }
+
     Ok(())
 }
 
@@ -77,6 +81,7 @@ pub(crate) fn of_one_row(expr: &Expr, what: &str) -> Result<(), DataFusionError>
         };
         Err(not_allowed(code, &found, what))
     })?;
+
     Ok(())
 }
 

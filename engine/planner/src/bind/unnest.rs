@@ -22,12 +22,14 @@ impl RelationPlanner for UnnestPlanner {
             }
             _ => return Ok(RelationPlanning::Original(Box::new(relation))),
         };
+
         let value = context.sql_to_expr(argument.clone(), &DFSchema::empty())?;
         let named = alias.as_ref().map_or(0, |alias| alias.columns.len());
         let kind = value.get_type(&DFSchema::empty())?;
         if !is_numbered && !value.contains_outer() && (named <= 1 || matches!(kind, DataType::Struct(_))) {
             return Ok(RelationPlanning::Original(Box::new(relation)));
         }
+
         let call = |name: &str, args: Vec<Expr>| match context.context_provider().get_function_meta(name) {
             Some(function) => Ok(function.call(args)),
             None => Err(DataFusionError::Internal(format!("function {name} does not exist"))),
@@ -45,10 +47,12 @@ impl RelationPlanner for UnnestPlanner {
                 return Err(external(Diagnostic::new(Code::TypeMismatch, what).at(span_of_node(argument))));
             }
         };
+
         if is_numbered {
             let length = cast(call("array_length", vec![lists[0].clone().unalias()])?, DataType::Int64);
             lists.push(call("generate_series", vec![lit(1_i64), length])?.alias("ordinality"));
         }
+
         let plan = LogicalPlanBuilder::empty(true).project(lists)?;
         let lists = plan.schema().columns();
         let mut plan =
@@ -59,6 +63,7 @@ impl RelationPlanner for UnnestPlanner {
             columns.extend(lists.get(1).cloned().map(Expr::Column));
             plan = plan.project(columns)?;
         }
+
         Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan.build()?, alias.clone()))))
     }
 }

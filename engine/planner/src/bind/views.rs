@@ -85,6 +85,7 @@ impl View {
         if let Some((_, plan, steps)) = known.iter().find(|(of, ..)| *of == zone) {
             return Ok((plan.clone(), *steps));
         }
+
         drop(known);
         let analyzed = if zone == self.zone { self.analyzed.clone() } else { analyze(self.plan.clone(), config, zone)? };
         let (plan, steps) = expand(analyzed, config, zone)?;
@@ -122,6 +123,7 @@ pub(crate) fn first_unproven<T>(plan: &LogicalPlan, each: &mut impl FnMut(&View)
         });
         found
     }
+
     search(plan, &mut HashSet::new(), each)
 }
 
@@ -157,8 +159,10 @@ fn expand(plan: LogicalPlan, config: &Arc<ConfigOptions>, zone: Zone) -> Result<
         }
         Ok(Transformed::yes(LogicalPlan::SubqueryAlias(SubqueryAlias::try_new(inner, scan.table_name.clone())?)))
     })?;
+
     if steps > STEPS_MAX {
         return Err(external(too_large()));
     }
+
     Ok((done.data, steps))
 }

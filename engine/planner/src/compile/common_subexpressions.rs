@@ -29,15 +29,18 @@ pub(crate) fn share(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Option
     let mut out: Vec<LogicalStep> = Vec::with_capacity(steps.len() + 1);
     let mut changed = false;
     let mut at = 0;
+
     while at < steps.len() {
         if matches!(steps[at], LogicalStep::Rename(_)) {
             out.push(steps[at].clone());
             at += 1;
             continue;
         }
+
         // Filters and the projection after them read the same columns by the same names.
         let filters = steps[at..].iter().take_while(|step| matches!(step, LogicalStep::Filter(_))).count();
         let end = at + filters + usize::from(matches!(steps.get(at + filters), Some(LogicalStep::Project(..))));
+
         let group = &steps[at..end];
         match shared_of(group) {
             found if found.is_empty() || !matches!(group.last(), Some(LogicalStep::Project(..))) => out.extend_from_slice(group),
@@ -51,8 +54,10 @@ pub(crate) fn share(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Option
                 changed = true;
             }
         }
+
         at = end;
     }
+
     Ok(changed.then_some(out))
 }
 
@@ -74,6 +79,7 @@ fn flattened(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Vec<LogicalSt
             None if renamed.is_some() => substituted(expr, &names, |at| column_at(&before, at)),
             None => Ok(expr.clone()),
         };
+
         match step {
             LogicalStep::Rename(schema) => renamed = Some(schema.clone()),
             LogicalStep::Filter(expr) => {
@@ -90,6 +96,7 @@ fn flattened(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Vec<LogicalSt
             }
         }
     }
+
     out.extend(renamed.map(LogicalStep::Rename));
     Ok(out)
 }
@@ -137,14 +144,17 @@ fn shared_of(group: &[LogicalStep]) -> Vec<Expr> {
             Ok(TreeNodeRecursion::Continue)
         });
     }
+
     let mut always = HashSet::new();
     for expr in group.first().into_iter().flat_map(exprs_of) {
         collect_unconditional(expr, &mut always);
     }
+
     // A filter's other conditions may reject the row for which its first one fails.
     if matches!(group.first(), Some(LogicalStep::Filter(Expr::BinaryExpr(binary))) if binary.op == Operator::And) {
         always.retain(|expr| !is_partial(expr, &DFSchema::empty()));
     }
+
     let mut chosen: Vec<Expr> = Vec::new();
     for expr in order {
         if chosen.len() == SHARED_MAX || counts[&expr] < 2 || !(always.contains(&expr) || is_infallible(&expr)) {
@@ -156,6 +166,7 @@ fn shared_of(group: &[LogicalStep]) -> Vec<Expr> {
             chosen.push(expr);
         }
     }
+
     chosen
 }
 
@@ -205,6 +216,7 @@ fn collect_unconditional(expr: &Expr, out: &mut HashSet<Expr>) {
     if is_expensive(expr) {
         out.insert(expr.clone());
     }
+
     match expr {
         Expr::Alias(alias) => collect_unconditional(&alias.expr, out),
         Expr::Cast(cast) => collect_unconditional(&cast.expr, out),
@@ -240,6 +252,7 @@ fn compute_first(schema: &DFSchemaRef, shared: &[Expr]) -> Result<(LogicalStep, 
         exprs.push(expr.clone());
         names.insert(expr.clone(), Expr::Column(Column::new_unqualified(name)));
     }
+
     let schema = DFSchema::new_with_metadata(fields, HashMap::new())?;
     Ok((LogicalStep::Project(exprs, Arc::new(schema)), names))
 }
@@ -254,6 +267,7 @@ fn replaced(step: &LogicalStep, names: &HashMap<Expr, Expr>) -> Result<LogicalSt
         });
         replaced.map(|t| t.data)
     };
+
     Ok(match step {
         LogicalStep::Filter(expr) => LogicalStep::Filter(replace(expr)?),
         LogicalStep::Project(exprs, schema) => {
@@ -296,11 +310,13 @@ mod tests {
         assert_eq!(shared(&[project(case.clone())]), ["lower(t)"]);
         let filter = LogicalStep::Filter(col("a").gt(lit(1i64)).or(upper(lower(col("t"))).is_not_null()));
         assert_eq!(shared(&[filter.clone(), project(case)]), ["lower(t)"]);
+
         assert_eq!(
             shared(&[filter.clone(), project(upper(lower(col("t"))))]),
             ["upper(lower(t))"],
             "the part stands in it alone"
         );
+
         assert_eq!(shared(&[filter, project(col("t"))]), [""; 0]);
     }
 
@@ -311,6 +327,7 @@ mod tests {
         let filter = LogicalStep::Filter(lower(col("t")).is_not_null());
         let steps = [filter.clone(), rename.clone(), project(lower(col("bid.t")))];
         assert_eq!(shared(&steps), ["lower(t)"]);
+
         let twice = LogicalStep::Filter(lower(col("bid.t")).eq(lit("x")));
         let kept = flattened(&input(), &[filter, rename, twice]).unwrap();
         assert!(
@@ -327,6 +344,7 @@ mod tests {
         let schema = DFSchema::new_with_metadata(taken_out.iter().map(named).collect(), HashMap::new()).unwrap();
         let first = LogicalStep::Project(taken_out, Arc::new(schema));
         let filter = LogicalStep::Filter(upper_of_lower.clone().is_not_null());
+
         let last = project(upper(col("__common_expr_1")).eq(col("__common_expr_1")));
         let flat = flattened(&input(), &[filter.clone(), first.clone(), last.clone()]).unwrap();
         assert!(
@@ -334,6 +352,7 @@ mod tests {
             "{flat:?}"
         );
         assert_eq!(shared(&[filter, first.clone(), last]), ["upper(lower(t))", "lower(t)"]);
+
         let behind = LogicalStep::Filter(col("__common_expr_1").eq(lit("x")));
         let flat = flattened(&input(), &[first, behind]).unwrap();
         assert!(

@@ -54,6 +54,7 @@ impl PhysicalExpr for ConcatLimit {
                 format!("||: the result would be {longest} bytes long, but the limit is {VALUE_BYTES_MAX}"),
             )));
         }
+
         Ok(value)
     }
 

@@ -44,6 +44,7 @@ fn extremes() -> Vec<Vec<ScalarValue>> {
     let step =
         |months, days, nanoseconds| ScalarValue::IntervalMonthDayNano(Some(IntervalMonthDayNano::new(months, days, nanoseconds)));
     let greatest = 10i128.pow(38) - 1;
+
     vec![
         [None, Some(0), Some(-1), Some(3), Some(i64::MIN), Some(i64::MAX), Some(1 << 31)].map(ScalarValue::Int64).to_vec(),
         vec![ScalarValue::Utf8View(None), text(""), text("aé€𝄞b"), text("(%"), text("-1")],
@@ -77,6 +78,7 @@ fn functions() -> Vec<Arc<ScalarUDF>> {
     config.options_mut().sql_parser.map_string_types_to_utf8view = true;
     let context = SessionContext::new_with_config(config);
     crate::functions::register(&mut *context.state_ref().write()).unwrap();
+
     let state = context.state();
     let mut found: Vec<Arc<ScalarUDF>> = state.scalar_functions().values().cloned().collect();
     found.sort_by_key(|function| function.name().to_owned());
@@ -100,6 +102,7 @@ fn table(rows: &[Vec<ScalarValue>], columns: usize) -> RecordBatch {
         let none: ArrayRef = Arc::new(Int64Array::from(vec![1]));
         return RecordBatch::try_from_iter([("a0", none)]).unwrap();
     }
+
     RecordBatch::try_from_iter_with_nullable(arrays).unwrap()
 }
 
@@ -110,6 +113,7 @@ fn run(expr: &Expr, rows: &RecordBatch) -> Option<(usize, Vec<(Code, u64)>)> {
     let kind = compiled.data_type(schema.as_arrow()).ok()?;
     let out = Arc::new(Schema::new(vec![Field::new("x", kind, true)]));
     let chain = FusedChain::new(&rows.schema(), vec![Step::Project { exprs: vec![compiled], schema: out }], false);
+
     let mut accounts = RowAccounts { policy: RowPolicy::Skip, node: "n".into(), ..Default::default() };
     let mut cx = ChainCx { time_us: 0, watermark: Watermark::MIN, rows: &mut accounts };
     let done = chain.apply(DeltaBatch::append(rows.clone()), &mut cx).unwrap_or_else(|e| panic!("the job ended: {e}"));
@@ -153,6 +157,7 @@ fn no_function_panics_or_takes_all_memory_whatever_its_arguments() {
     let mut calls = 0_usize;
     let mut values = 0;
     let mut bad = 0;
+
     // These are replaced by epoch time when a plan is bound.
     let is_bound = |function: &Arc<ScalarUDF>| {
         matches!(function.name(), "current_date" | "current_time" | "current_watermark" | "localtimestamp" | "now" | "proctime")
@@ -170,16 +175,19 @@ fn no_function_panics_or_takes_all_memory_whatever_its_arguments() {
             signatures
                 .extend((0..kinds.pow(arity as u32)).map(|n| (0..arity).map(|at| n / kinds.pow(at as u32) % kinds).collect()));
         }
+
         let calls_max = rounds(calls + 1, usize::MAX);
         for signature in signatures {
             if calls == calls_max {
                 break;
             }
+
             let types: Vec<DataType> = signature.iter().map(|kind| extremes[*kind][0].data_type()).collect();
             let columns: Vec<Expr> = (0..types.len()).map(column).collect();
             let done = catch_unwind(AssertUnwindSafe(|| {
                 let expr = call(&function, &columns, &types, &mut seen)?;
                 let rows = products(&signature.iter().map(|kind| &extremes[*kind]).collect::<Vec<_>>());
+
                 // No list has a multiple of 11 values, so each argument still varies.
                 let stride = if rows.len() > 50 { rounds(11, 1) } else { 1 };
                 let rows: Vec<_> = rows.into_iter().step_by(stride).collect();
@@ -190,11 +198,13 @@ fn no_function_panics_or_takes_all_memory_whatever_its_arguments() {
                 assert_eq!(kept as u64 + refused, batch.num_rows() as u64, "rows are lost");
                 assert!(rejected.iter().all(|(code, _)| *code != Code::Internal), "{rejected:?}");
                 assert!(largest < ALLOCATION_MAX, "{largest} bytes at once");
+
                 // Constants take different paths through many functions.
                 let wanted = match &expr {
                     Expr::ScalarFunction(call) => call.args.len(),
                     _ => 0,
                 };
+
                 // Sample a few rows per signature, different ones each time.
                 let step = (rows.len() / rounds(1_usize, if types.len() > 2 { 4 } else { 16 })).max(1);
                 for row in rows.iter().skip(calls % step).step_by(step).filter(|_| wanted > 0) {
@@ -211,13 +221,16 @@ fn no_function_panics_or_takes_all_memory_whatever_its_arguments() {
                                 _ => lit(row[at].clone()),
                             }
                         });
+
                         let constant = Expr::ScalarFunction(ScalarFunction::new_udf(function.clone(), args.collect()));
                         let (largest, _) = largest_of(|| run(&constant, &batch.slice(0, 1)));
                         assert!(largest < ALLOCATION_MAX, "{largest} bytes at once for {row:?}");
                     }
                 }
+
                 Some((kept, refused))
             }));
+
             match done {
                 Ok(Some((kept, refused))) => {
                     calls += 1;
@@ -232,6 +245,7 @@ fn no_function_panics_or_takes_all_memory_whatever_its_arguments() {
             }
         }
     }
+
     assert!(failures.is_empty(), "{} failures:\n{}", failures.len(), failures.join("\n"));
     // Make sure that the sweep covered enough.
     assert!(
@@ -248,6 +262,7 @@ fn of(name: &str, columns: Vec<ArrayRef>) -> (Vec<ArrayRef>, Vec<(Code, u64)>) {
     let batch = RecordBatch::try_from_iter_with_nullable(named).unwrap();
     let args: Vec<Expr> = (0..types.len()).map(column).collect();
     let expr = call(&function, &args, &types, &mut HashSet::new()).unwrap();
+
     let schema = DFSchema::try_from(batch.schema().as_ref().clone()).unwrap();
     let compiled = physical(&expr, &schema).unwrap();
     let out = Arc::new(Schema::new(vec![Field::new("x", compiled.data_type(schema.as_arrow()).unwrap(), true)]));
@@ -256,6 +271,7 @@ fn of(name: &str, columns: Vec<ArrayRef>) -> (Vec<ArrayRef>, Vec<(Code, u64)>) {
     let mut cx = ChainCx { time_us: 0, watermark: Watermark::MIN, rows: &mut accounts };
     let (largest, done) = largest_of(|| chain.apply(DeltaBatch::append(batch), &mut cx).unwrap());
     assert!(largest < ALLOCATION_MAX, "{name}: {largest} bytes at once");
+
     (done.iter().map(|part| part.rows.column(0).clone()).collect(), accounts.rejected)
 }
 
@@ -296,9 +312,11 @@ fn long_values_that_are_allowed_come_out_whatever_they_take_together() {
     assert_eq!(rejected, []);
     assert_eq!(values.iter().map(|array| array.len()).sum::<usize>(), 40);
     assert!(values.len() > 1, "more than one batch");
+
     // The exact count decides, not the first estimate.
     let (_, rejected) = of("replace", vec![strings(&[&"x".repeat(2_000_000)]), strings(&["y"]), strings(&["0123456789"])]);
     assert_eq!(rejected, []);
+
     let (_, rejected) = of(
         "regexp_replace",
         vec![strings(&[&"x".repeat(2_000_000)]), strings(&["y"]), strings(&["0123456789"]), strings(&["g"])],
@@ -346,6 +364,7 @@ fn the_least_number_has_no_negative() {
         let mut accounts = RowAccounts { policy: RowPolicy::Skip, node: "n".into(), ..Default::default() };
         let mut cx = ChainCx { time_us: 0, watermark: Watermark::MIN, rows: &mut accounts };
         let done = chain.apply(DeltaBatch::append(batch), &mut cx).unwrap();
+
         let options = arrow::util::display::FormatOptions::new().with_null("NULL");
         let shown = arrow::util::display::ArrayFormatter::try_new(done[0].rows.column(0), &options).unwrap();
         let all: Vec<String> = (0..done[0].num_rows()).map(|row| shown.value(row).to_string()).collect();
@@ -354,9 +373,11 @@ fn the_least_number_has_no_negative() {
         }
         assert_eq!(accounts.rejected, codes, "{kept}");
     }
+
     let constant = Expr::Negative(Box::new(lit(i64::MIN)));
     let one = table(&[], 0);
     assert_eq!(run(&constant, &one), Some((0, vec![(Code::Overflow, 1)])));
+
     let time =
         Expr::Negative(Box::new(Expr::Cast(Cast::new(Box::new(column(0)), DataType::Timestamp(TimeUnit::Microsecond, None)))));
     assert!(run(&time, &one).is_none(), "a time is not negated");

@@ -53,6 +53,7 @@ pub(crate) enum LogicalStep {
 pub(crate) fn physical(expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn PhysicalExpr>> {
     let expr = compared_floats::normalized(rewritten_calls::rewritten(expr.clone(), schema)?, schema)?.data;
     let compiled = create_physical_expr(&expr, schema, &ExecutionProps::new(), &PhysicalPlanningContext::default())?;
+
     // DataFusion's own arithmetic wraps by default.
     let checked = compiled.transform_up(|part| {
         if let Some(negative) = part.downcast_ref::<NegativeExpr>() {
@@ -64,6 +65,7 @@ pub(crate) fn physical(expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn Physica
             }
             return Ok(Transformed::yes(CheckedNegative::instead_of(negative)));
         }
+
         let lazy = TrueIfError::instead_of(&part).or_else(|| LazyCoalesce::instead_of(&part));
         if let Some(checked) = lazy.or_else(|| CheckedCall::around(&part)) {
             return Ok(Transformed::yes(checked));
@@ -75,18 +77,22 @@ pub(crate) fn physical(expr: &Expr, schema: &DFSchema) -> Result<Arc<dyn Physica
         if *binary.op() == Operator::StringConcat {
             return Ok(Transformed::yes(ConcatLimit::around(part)));
         }
+
         let is_arithmetic = matches!(binary.op(), Operator::Plus | Operator::Minus | Operator::Multiply);
         if !is_arithmetic && *binary.op() != Operator::Divide {
             return Ok(Transformed::no(part));
         }
+
         let kind = part.data_type(schema.as_arrow())?;
         if matches!(kind, DataType::Decimal128(..)) {
             // No need to descend: the children have been visited.
             return Ok(Transformed::yes(DecimalRange::around(part, schema.as_arrow())?));
         }
+
         if !is_arithmetic || !kind.is_integer() {
             return Ok(Transformed::no(part));
         }
+
         Ok(Transformed::yes(Arc::new(binary.clone().with_fail_on_overflow(true)) as Arc<dyn PhysicalExpr>))
     })?;
     Ok(checked.data)
@@ -104,9 +110,11 @@ pub(crate) fn compile(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Fuse
     if uses_time {
         schema = with_hidden(&schema)?;
     }
+
     let needed = needed_columns(input, steps)?;
     let time_later = |i: usize| steps[i + 1..].iter().any(step_needs_time);
     let mut done = Vec::with_capacity(steps.len());
+
     // `kept[k]` is the logical column index of the k-th physical column of `schema`; hidden columns are not in it.
     let mut kept: Vec<usize> = (0..input.fields().len()).collect();
     for (i, step) in steps.iter().enumerate() {
@@ -128,6 +136,7 @@ pub(crate) fn compile(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Fuse
                 let mut keep: Vec<usize> =
                     (0..kept.len()).filter(|at| needed[i].as_ref().is_none_or(|n| n.contains(&kept[*at]))).collect();
                 let kept_after: Vec<usize> = keep.iter().map(|at| kept[*at]).collect();
+
                 if hidden > 0 && time_later(i) {
                     keep.extend(kept.len()..schema.fields().len());
                 }
@@ -143,6 +152,7 @@ pub(crate) fn compile(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Fuse
                     if needed[i].as_ref().is_some_and(|n| !n.contains(&at)) {
                         continue;
                     }
+
                     let bound = bind_time(expr.clone(), &schema)?;
                     let compiled = physical(bound.clone().unalias_nested().data_ref(), &schema)?;
                     let (relation, field) = named.qualified_field(at);
@@ -153,18 +163,21 @@ pub(crate) fn compile(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Fuse
                     physicals.push(compiled);
                     kept_after.push(at);
                 }
+
                 if time_later(i) {
                     for field in hidden_fields() {
                         physicals.push(physical(&Expr::Column(Column::new_unqualified(field.name())), &schema)?);
                         fields.push((None, Arc::new(field)));
                     }
                 }
+
                 schema = DFSchema::new_with_metadata(fields, Default::default())?;
                 kept = kept_after;
                 done.push(Step::Project { exprs: physicals, schema: Arc::new(schema.as_arrow().clone()) });
             }
         }
     }
+
     // A trailing rename leaves the batches' own schema as it is: operators go by position.
     if uses_time && schema.fields().len() != kept.len() {
         let keep: Vec<usize> = (0..kept.len()).collect();
@@ -172,6 +185,7 @@ pub(crate) fn compile(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Fuse
         let exprs = (0..kept.len()).map(|at| physical(&column_at(&schema, at), &schema)).collect::<Result<Vec<_>>>()?;
         done.push(Step::Project { exprs, schema: Arc::new(shown.as_arrow().clone()) });
     }
+
     Ok(FusedChain::new(&input_arrow, done, uses_time))
 }
 
@@ -202,6 +216,7 @@ fn needed_columns(input: &DFSchemaRef, steps: &[LogicalStep]) -> Result<Vec<Opti
             LogicalStep::Rename(_) => needed[i + 1].clone(),
         };
     }
+
     Ok(needed)
 }
 

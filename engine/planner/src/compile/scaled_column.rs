@@ -53,11 +53,13 @@ impl ScaledColumn {
                 None => (product.left(), constant(product.right())?),
             }
         };
+
         let (column, factor, bound) = match inner.downcast_ref::<Self>() {
             Some(inner) => (inner.column.clone(), inner.factor, inner.bound),
             None => inner.downcast_ref::<Column>().map(|_| (inner.clone(), 1, i64::MAX))?,
         };
         let data_type = part.data_type(schema).ok()?;
+
         // Results of 38 digits have a check of their own.
         let DataType::Decimal128(digits @ ..38, _) = data_type else { return None };
         let zeros = u32::try_from(scale(&data_type)? - scale(&inner.data_type(schema).ok()?)? - times_scale).ok()?;
@@ -76,6 +78,7 @@ impl ScaledColumn {
             fits &= (-bound..=bound).contains(&value);
             i128::from(value as i64) * factor
         });
+
         let products: Vec<i128> = products.collect();
         fits.then(|| Decimal128Array::new(products.into(), column.nulls().cloned()).with_data_type(self.data_type.clone()))
     }

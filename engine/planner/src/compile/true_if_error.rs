@@ -34,6 +34,7 @@ impl TrueIfError {
         if rows <= 1 {
             return values.append_n(rows, true);
         }
+
         for part in [batch.slice(0, half), batch.slice(half, rows - half)] {
             let computed = self.0.evaluate(&part).and_then(|value| value.into_array(part.num_rows()));
             match computed.as_ref().ok().and_then(AsArray::as_boolean_opt) {

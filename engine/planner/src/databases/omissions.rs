@@ -20,6 +20,7 @@ impl DatabaseCopy {
             };
             omissions.extend(sentences.into_iter().map(|sentence| (self.target.of(&name), sentence)));
         }
+
         omissions
     }
 
@@ -36,6 +37,7 @@ impl DatabaseCopy {
                 Some(_) => {}
             }
         }
+
         sentences
     }
 }

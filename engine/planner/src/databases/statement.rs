@@ -100,14 +100,17 @@ impl DatabaseCopy {
                 return Err(options.invalid(key, "is set for each table by the statement").hint("remove the option"));
             }
         }
+
         if kind == TargetKind::Delta {
             options.required(TABLE_PATH).map_err(|error| error.hint("name the folder that gets a Delta table for each table"))?;
         }
+
         let behavior = match options.choice(BEHAVIOR, &["lenient", "evolve", "exception"])? {
             Some("evolve") => Behavior::Evolve,
             Some("exception") => Behavior::Exception,
             _ => Behavior::Lenient,
         };
+
         Ok(Self {
             source_options: of_catalog.overridden_by(&hint),
             sink_options: Options::default()
@@ -131,6 +134,7 @@ impl DatabaseCopy {
         let mut all = Vec::from_iter(others.iter().chain([self]).flat_map(names));
         all.sort();
         let Some(twice) = all.windows(2).find(|pair| pair[0] == pair[1]) else { return Ok(()) };
+
         Err(Diagnostic::new(
             Code::DuplicateName,
             format!("database `{}` is already the source or the target of a copy", twice[0]),
@@ -204,6 +208,7 @@ impl DatabaseCopy {
                 statements.push(statement);
             }
         }
+
         Ok(statements)
     }
 
@@ -214,16 +219,19 @@ impl DatabaseCopy {
             return options.with("table-name", &exact(name));
         }
         let Some(folder) = self.sink_options.text(TABLE_PATH).filter(|_| self.kind == TargetKind::Delta) else { return options };
+
         let needs_mapping = table.columns.iter().any(|(name, _)| name.contains(|letter| " ,;{}()\n\t=".contains(letter)));
         if needs_mapping && !options.contains(COLUMN_MAPPING) {
             options = options.with(COLUMN_MAPPING, "name");
         }
         let mut path = format!("{}/", folder.trim_end_matches('/'));
+
         // A table's name must not lead out of the folder, or be a pattern.
         for letter in name.chars() {
             let is_plain = letter.is_alphanumeric() || matches!(letter, '_' | '-');
             let _infallible = if is_plain { write!(path, "{letter}") } else { write!(path, "+{:X}+", u32::from(letter)) };
         }
+
         options.with("connector", "delta").with(TABLE_PATH, &path)
     }
 
@@ -234,6 +242,7 @@ impl DatabaseCopy {
             let key = Vec::from_iter(table.key.iter().map(|name| exact(name))).join(", ");
             format!("CREATE TABLE {} ({columns}, PRIMARY KEY ({key}) NOT ENFORCED);", database.sql(name))
         };
+
         let stored = table.columns.iter().chain(&table.cleared).map(|(name, kind)| (name.clone(), self.stored_type(kind)));
         let sink = create(&self.target, &Vec::from_iter(stored));
         let nulls = |columns: &[(String, String)]| {
@@ -246,6 +255,7 @@ impl DatabaseCopy {
             }
             Stage::Dropped | Stage::Gone => (String::new(), nulls(&table.columns), "WHERE false".to_owned()),
         };
+
         let values = [values, nulls(&table.cleared)].concat().join(", ");
         format!("{sink} {source} INSERT INTO {} SELECT {values} {rest}", self.target.sql(name))
     }

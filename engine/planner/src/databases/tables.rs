@@ -119,19 +119,23 @@ impl DatabaseCopy {
         let mut now = CopiedDatabase::default();
         let mut existing = BTreeSet::new();
         let mut refused = Vec::new();
+
         // A job's names are case-insensitive.
         let in_use = before.iter().flat_map(|before| &before.tables).filter(|(_, table)| table.stage != Stage::Gone);
         let mut spellings = BTreeMap::from_iter(in_use.map(|(name, _)| (name.to_lowercase(), name.clone())));
+
         // Of two tables with one name in the target, the earlier keeps it.
         let known =
             BTreeSet::from_iter(before.iter().flat_map(|before| before.tables.values()).filter_map(|old| old.id.as_ref()));
         listed.sort_by_key(|table| table.description.schema.metadata().get(TABLE_ID).is_none_or(|id| !known.contains(id)));
+
         for table in listed {
             let name = name_in_target(&table);
             existing.insert(name.clone());
             if !self.includes(&table.full_name()) {
                 continue;
             }
+
             let was_copied = old(&name).is_some_and(|old| old.stage == Stage::Copied);
             let mut is_taken =
                 || now.tables.contains_key(&name) || *spellings.entry(name.to_lowercase()).or_insert(name.clone()) != name;
@@ -151,8 +155,10 @@ impl DatabaseCopy {
                 }
             }
         }
+
         self.check(&now, &refused)?;
         let Some(before) = before else { return Ok(now) };
+
         let is_requested = |name: &str| is_requested(&self.source.of(name)) || is_requested(&self.target.of(name));
         let histories = self.histories(before, &now, &is_requested, ask)?;
         let history = |name: &str| histories.get(name).copied().unwrap_or(TableChange::Unknown);
@@ -161,12 +167,14 @@ impl DatabaseCopy {
                 self.note(name, change, is_requested(name), out)?;
             }
         }
+
         for (name, old) in &before.tables {
             let Some(place) = (!now.tables.contains_key(name)).then(|| now.tables.entry(name.clone())) else { continue };
             place.or_insert(CopiedTable {
                 stage: if old.stage == Stage::Gone { Stage::Gone } else { Stage::Dropped },
                 ..old.clone()
             });
+
             if old.stage == Stage::Copied {
                 let is_excluded = existing.contains(name) || !self.includes(&old.full_name(name));
                 if !is_excluded && !matches!(history(name), TableChange::Unknown | TableChange::Dropped) {
@@ -179,6 +187,7 @@ impl DatabaseCopy {
                 self.note(name, if is_excluded { "is no longer included" } else { "was dropped" }, is_excluded, out)?;
             }
         }
+
         Ok(now)
     }
 
@@ -200,6 +209,7 @@ impl DatabaseCopy {
         if names.is_empty() {
             return Ok(BTreeMap::new());
         }
+
         let columns = |name| now.tables.get(name).into_iter().flat_map(|new| &new.columns).map(|(column, _)| column.as_str());
         let changes = ask(names.iter().map(|name| (*name, columns(*name).collect())).collect())?;
         Ok(names.into_iter().zip(changes).collect())
@@ -234,6 +244,7 @@ impl DatabaseCopy {
         });
         let [id, columns_ever, defined] =
             [TABLE_ID, COLUMNS_EVER, DEFINED].map(|key| description.schema.metadata().get(key).cloned());
+
         CopiedTable {
             columns: columns.collect(),
             key: description.primary_key,
@@ -260,6 +271,7 @@ impl DatabaseCopy {
                 .at(self.span)
                 .hint(format!("{remedy} set 'resync.{name}' to any new text; or leave it out with EXCLUDING TABLE"))
         };
+
         let may_lose_rows = is_requested || self.behavior == Behavior::Evolve;
         if old.stage != Stage::Copied || old.id != new.id || history == TableChange::Dropped {
             if !may_lose_rows {
@@ -268,13 +280,16 @@ impl DatabaseCopy {
             out.resync.push(self.source.of(name));
             return Ok(Some("was created again"));
         }
+
         if BTreeSet::from_iter(&old.key) != BTreeSet::from_iter(&new.key) && !is_requested {
             return Err(stop("has another primary key", "drop or rename its target, and"));
         }
+
         let is_dropped = |(name, _): &&(String, String)| new.columns.iter().all(|(other, _)| other != name);
         if self.behavior == Behavior::Evolve {
             new.cleared = old.cleared.iter().chain(&old.columns).filter(is_dropped).cloned().collect();
         }
+
         // The log has no rows for a new column's default. Another order may mean that columns have swapped their names.
         let mut earlier = old.columns.iter();
         let has_new_columns =
@@ -287,6 +302,7 @@ impl DatabaseCopy {
             out.resync.push(self.source.of(name));
             return Ok(Some("was altered, and is read again"));
         }
+
         Ok((new.columns.len() < old.columns.len()).then_some("has lost a column"))
     }
 

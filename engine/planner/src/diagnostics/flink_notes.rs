@@ -60,6 +60,7 @@ impl FlinkNotes {
                     }
                 }
             }
+
             Ok(TreeNodeRecursion::Continue)
         });
     }

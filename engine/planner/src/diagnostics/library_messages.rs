@@ -15,6 +15,7 @@ pub(crate) fn translated(text: &str) -> Diagnostic {
         .or_else(|| operator(&line))
         .or_else(|| group(&line))
         .or_else(|| shape(&line));
+
     known.unwrap_or_else(|| {
         let lower = line.to_lowercase();
         let code = if ["not supported", "unsupported", "not implemented", "not yet", "not currently"]
@@ -37,6 +38,7 @@ pub(crate) fn not_done(text: &str) -> Diagnostic {
     if known.code != Code::Unsupported && known.code != Code::Datafusion {
         return known;
     }
+
     // The tree is shown after a colon, or in braces.
     let line = known.message;
     let cut = ["{", "[", "Ident", "Span", "Some(", ": "].iter().filter_map(|sign| line.find(sign)).min().unwrap_or(line.len());
@@ -61,6 +63,7 @@ fn value(text: &str) -> Option<Diagnostic> {
 /// Messages about functions and their arguments.
 fn function(text: &str, line: &str) -> Option<Diagnostic> {
     const LIST: &str = "run `tiderace functions` to list the functions and their arguments";
+
     let wrong = |message: String| Diagnostic::new(Code::UnknownFunction, message).hint(LIST);
     if let Some(name) = between(line, "Invalid function '", "'") {
         let error = Diagnostic::new(Code::UnknownFunction, format!("function `{name}` does not exist"));
@@ -74,28 +77,34 @@ fn function(text: &str, line: &str) -> Option<Diagnostic> {
             "json_extract" | "json_extract_string" => Some("json_value"),
             _ => None,
         };
+
         return Some(match known_as.or_else(|| keyword::closest(name, between(text, "Did you mean '", "'"))) {
             Some(near) => error.hint(format!("did you mean `{near}`?")),
             None => error.hint(LIST),
         });
     }
+
     if let Some(name) =
         between(line, "Window Function ", " not found").or_else(|| between(line, "no window function named ", "\n"))
     {
         return Some(Diagnostic::new(Code::UnsupportedOver, format!("window function `{name}` does not exist")));
     }
+
     if let Some(name) = line.strip_prefix("Function ").and_then(|rest| rest.strip_suffix(" not found")) {
         return Some(wrong(format!("function `{}` does not exist", name.trim_matches('\''))));
     }
+
     if line.contains("Table Functions are not supported") || line.contains("table function") {
         return Some(
             Diagnostic::new(Code::UnknownFunction, "unknown table function")
                 .hint("jobs have TUMBLE, HOP, CUMULATE, SESSION and UNNEST"),
         );
     }
+
     if line.starts_with("Substring without") {
         return Some(wrong("substring requires a start position: substring(text, start, length)".to_owned()));
     }
+
     // Our functions' own messages are embedded in the planner's.
     if let Some(own) = crate::functions::take_overload_error().filter(|own| line.contains(&own.message)) {
         return Some(own);
@@ -106,29 +115,35 @@ fn function(text: &str, line: &str) -> Option<Diagnostic> {
     if let Some(call) = between(line, "given name and argument types '", "'") {
         return Some(wrong(format!("no function matches the call {call}")));
     }
+
     if let (Some(name), Some((_, from))) = (between(line, "call to '", "'"), line.split_once("coercion from ")) {
         let types = from.split_once(" to the signature").map_or(from, |(types, _)| types);
         return Some(wrong(format!("function `{name}` does not accept {}", types.trim_matches(['[', ']', ' ']))));
     }
+
     if let Some((name, kind)) = line.split_once(" does not support type ")
         && !name.contains(' ')
     {
         return Some(wrong(format!("function `{name}` does not accept {kind}")));
     }
+
     let name = ["function '", "Function '", "function \"", "The function "]
         .iter()
         .find_map(|start| line.split_once(start))
         .map(|(_, rest)| rest.split(['\'', '"', ' ']).next().unwrap_or_default().to_owned())
         .filter(|name| !name.is_empty())?;
+
     if let Some((_, inner)) = line.split_once("user-defined coercion failed with: ") {
         let inner = translated(inner).message;
         return Some(wrong(format!("invalid arguments for function `{name}`: {inner}")));
     }
+
     if let Some((_, wanted)) = line.split_once(" requires ") {
         let (wanted, given) = wanted.split_once(", but received ").unwrap_or((wanted, "something else"));
         let given = given.split(" (DataType").next().unwrap_or(given);
         return Some(wrong(format!("function `{name}` expects {wanted}, not {given}")));
     }
+
     let expects = ["expects ", "expected "].iter().find_map(|word| line.split_once(word)).map(|(_, rest)| rest);
     if let Some(rest) = expects {
         let (wanted, given) = ["but received ", "but "].iter().find_map(|word| rest.split_once(word)).unwrap_or((rest, ""));
@@ -137,41 +152,49 @@ fn function(text: &str, line: &str) -> Option<Diagnostic> {
         let given = if given.is_empty() { String::new() } else { format!(", not {given}") };
         return Some(wrong(format!("function `{name}` expects {wanted}{given}")));
     }
+
     if line.contains("does not support zero arguments") || line.contains("does not accept") {
         return Some(wrong(format!("function `{name}` requires arguments")));
     }
+
     if line.contains("failed to match any signature")
         || line.contains("does not support type")
         || line.contains("does not support")
     {
         return Some(wrong(format!("invalid arguments for function `{name}`")));
     }
+
     None
 }
 
 /// Messages about operators, conversions and conditions.
 fn operator(line: &str) -> Option<Diagnostic> {
     const CAST: &str = "cast one operand to the type of the other";
+
     let meaningless = |what: &str| Diagnostic::new(Code::TypeMismatch, format!("operator does not exist: {what}")).hint(CAST);
     if let Some(what) = between(line, "Cannot coerce arithmetic expression ", " to valid types") {
         return Some(meaningless(what));
     }
+
     if line.starts_with("Cannot infer common") || line.starts_with("Cannot get result type for") {
         let what = line.split_once("operation ").map_or(line, |(_, what)| what);
         // Arrow's reason follows.
         let reason = what.find(": Invalid").or_else(|| what.find(": Cast")).or_else(|| what.find(": Compute"));
         return Some(meaningless(reason.map_or(what, |at| &what[..at])));
     }
+
     if let Some((_, of)) = line.split_once("There isn't a common type to coerce ") {
         let of = of.trim_end_matches(" expression");
         return Some(Diagnostic::new(Code::TypeMismatch, format!("incompatible types: {of}")).hint(CAST));
     }
+
     if let Some((_, kind)) = line.rsplit_once(" returning ").filter(|_| line.contains("non-boolean")) {
         return Some(
             Diagnostic::new(Code::TypeMismatch, format!("a condition must be BOOLEAN, not {kind}"))
                 .hint("write a comparison, such as column = value"),
         );
     }
+
     if let Some((_, types)) = line.split_once("Incompatible inputs for Union: Previous inputs were of type ")
         && let Some((first, rest)) = types.split_once(", but got incompatible type ")
         && let Some((second, column)) = rest.rsplit_once(" on column ")
@@ -180,12 +203,14 @@ fn operator(line: &str) -> Option<Diagnostic> {
             format!("the combined queries have incompatible types {first} and {second} for column {}", backquoted(column));
         return Some(Diagnostic::new(Code::TypeMismatch, message).hint(CAST));
     }
+
     if let Some((_, kind)) = line.split_once(": type ").filter(|_| line.starts_with("Cannot access field")) {
         return Some(no_fields("this", kind.split(" is not ").next().unwrap_or(kind)));
     }
     if let Some(rest) = line.strip_prefix("get_field is only possible on maps or structs. Received ") {
         return Some(no_fields("this", rest.split(" with ").next().unwrap_or(rest)));
     }
+
     for (start, between, verb) in [
         ("Can not find compatible types to compare ", " with [", "cannot be compared with"),
         ("Cannot find compatible types to compare ", " with [", "cannot be compared with"),
@@ -196,22 +221,26 @@ fn operator(line: &str) -> Option<Diagnostic> {
             return Some(Diagnostic::new(Code::TypeMismatch, format!("{left} {verb} {right}")).hint(CAST));
         }
     }
+
     if let Some((_, kind)) = line.split_once(" must be boolean type, but got ") {
         return Some(
             Diagnostic::new(Code::TypeMismatch, format!("a condition must be BOOLEAN, not {kind}"))
                 .hint("write a comparison, such as column = value"),
         );
     }
+
     if let Some((_, kind)) = line.split_once("requires a boolean expression, got ") {
         return Some(
             Diagnostic::new(Code::TypeMismatch, format!("the argument of NOT must be BOOLEAN, not {kind}"))
                 .hint("write a comparison, such as NOT column = value"),
         );
     }
+
     if line.starts_with("Negation only supports") || (line.starts_with("Unary operator ") && line.contains(" only supports ")) {
         let message = "unary + and - require a number, an INTERVAL or a TIMESTAMP";
         return Some(Diagnostic::new(Code::TypeMismatch, message).hint("cast the value to one of these types"));
     }
+
     if let Some(op) = line.split_once("unary operator ").map(|(_, op)| op) {
         let hint = match op {
             "PGAbs" => "write abs(value)",
@@ -222,6 +251,7 @@ fn operator(line: &str) -> Option<Diagnostic> {
         };
         return Some(Diagnostic::new(Code::Unsupported, "this operator is not supported").hint(hint));
     }
+
     if line.starts_with("Invalid escape character") {
         let what = if line.contains("SIMILAR TO") { "SIMILAR TO" } else { "LIKE" };
         return Some(
@@ -229,6 +259,7 @@ fn operator(line: &str) -> Option<Diagnostic> {
                 .hint("write ESCAPE '\\'"),
         );
     }
+
     by_keyword(line)
 }
 
@@ -241,6 +272,7 @@ fn by_keyword(line: &str) -> Option<Diagnostic> {
                 .hint("UNNEST returns one row for each element of an array"),
         );
     }
+
     let is_type = [
         "can't be evaluated",
         "incompatible",
@@ -259,12 +291,14 @@ fn by_keyword(line: &str) -> Option<Diagnostic> {
         "error parsing",
         "is not supported for type",
     ];
+
     if is_type.iter().any(|sign| lower.contains(sign)) || lower.starts_with("parser error") || lower.starts_with("cast error") {
         return Some(Diagnostic::new(Code::TypeMismatch, line.to_owned()));
     }
     if lower.starts_with("unsupported") && lower.contains("operator") {
         return Some(Diagnostic::new(Code::Unsupported, "this operator is not supported".to_owned()));
     }
+
     None
 }
 
@@ -283,15 +317,18 @@ fn group(line: &str) -> Option<Diagnostic> {
                 .hint("add it to GROUP BY, or aggregate it, for example with max(…) or arg_max(…, ts)"),
         );
     }
+
     if lower.contains("aggregate functions are not allowed") {
         return Some(Diagnostic::new(Code::NotGrouped, "aggregate functions are not allowed in WHERE").hint("write HAVING"));
     }
+
     if lower.contains("having clause references") {
         return Some(
             Diagnostic::new(Code::NotGrouped, "a column in HAVING must appear in GROUP BY or be used in an aggregate function")
                 .hint("add it to GROUP BY, or aggregate it, for example with max(…) or arg_max(…, ts)"),
         );
     }
+
     if lower.contains("with position") {
         let range = line.split_once("Valid columns: ").map_or("", |(_, range)| range);
         return Some(
@@ -299,26 +336,31 @@ fn group(line: &str) -> Option<Diagnostic> {
                 .hint(format!("valid positions: {range}").trim_end().to_owned()),
         );
     }
+
     if lower.contains("cannot be nested") {
         return Some(
             Diagnostic::new(Code::NotGrouped, "aggregate function calls cannot be nested").hint("aggregate in a subquery first"),
         );
     }
+
     if lower.contains("within group") {
         return Some(Diagnostic::new(Code::NotGrouped, "this function does not support WITHIN GROUP".to_owned()));
     }
+
     if lower.contains("distinct on expressions must match") {
         return Some(
             Diagnostic::new(Code::UnsupportedOrder, "ORDER BY must begin with the keys of DISTINCT ON")
                 .hint("write DISTINCT ON (key) … ORDER BY key, time DESC"),
         );
     }
+
     if lower.contains("qualify clause requires") {
         return Some(Diagnostic::new(Code::UnsupportedOver, "QUALIFY requires a window function").hint("use WHERE or HAVING"));
     }
     if lower.contains("window frame") || lower.starts_with("the window ") || lower.contains("requires exactly one order by") {
         return Some(Diagnostic::new(Code::UnsupportedOver, "the window in OVER is undefined or has an invalid frame").hint("define a named window with WINDOW w AS (…); frame offsets must be constants, and RANGE with an offset needs exactly one ORDER BY column"));
     }
+
     None
 }
 
@@ -328,11 +370,13 @@ fn shape(line: &str) -> Option<Diagnostic> {
     if lower.starts_with("table") && lower.contains("not found") {
         return Some(Diagnostic::new(Code::UnknownTable, line.to_owned()));
     }
+
     if let Some(name) = line.strip_prefix("Invalid qualifier ") {
         return Some(
             no_relation(name).hint("use the table's alias if it has one; .* on a ROW column is not supported: list its fields"),
         );
     }
+
     if lower.contains("unique expression names") {
         let name = between(line, "expression \"", "\"").unwrap_or("?");
         let is_column = name.chars().all(|ch| ch.is_alphanumeric() || matches!(ch, '_' | '.'));
@@ -341,43 +385,51 @@ fn shape(line: &str) -> Option<Diagnostic> {
             Diagnostic::new(Code::DuplicateName, format!("two columns are named `{name}`")).hint("rename one of them with AS"),
         );
     }
+
     if let Some(name) = between(line, "WITH query name \"", "\"") {
         return Some(Diagnostic::new(Code::DuplicateName, format!("WITH query name `{name}` is specified more than once")));
     }
     if lower.contains("duplicate") || lower.contains("specified more than once") || lower.contains("specified multiple times") {
         return Some(Diagnostic::new(Code::DuplicateName, line.to_owned()));
     }
+
     if lower.contains("compound identifier") {
         return Some(
             Diagnostic::new(Code::UnknownColumn, "the qualified name does not refer to a column")
                 .hint("write table.column, column.field or table.column.field"),
         );
     }
+
     if lower.contains("field") && lower.contains("not found in struct") {
         let field = between(line, "Field ", " not found").unwrap_or("?");
         return Some(Diagnostic::new(Code::UnknownColumn, format!("the ROW has no field {}", backquoted(field))));
     }
+
     if lower.contains("subquery should only return one column") {
         return Some(
             Diagnostic::new(Code::UnsupportedJoin, "this subquery must return one column")
                 .hint("compare several columns with EXISTS or NOT EXISTS"),
         );
     }
+
     if lower.contains("scalarsubquery") || lower.contains("scalar subquery") {
         return Some(
             Diagnostic::new(Code::UnsupportedJoin, "a scalar subquery is not supported here")
                 .hint("compute it as a column in FROM first"),
         );
     }
+
     if lower.contains("subquery") {
         return Some(
             Diagnostic::new(Code::UnsupportedJoin, "a subquery is not supported here")
                 .hint("compute it as a column in FROM first"),
         );
     }
+
     if lower.contains("inconsistent data length across values") {
         return Some(Diagnostic::new(Code::ColumnCount, "the rows of VALUES have different numbers of columns".to_owned()));
     }
+
     let is_count = [
         "same number of",
         "equal number",
@@ -386,29 +438,34 @@ fn shape(line: &str) -> Option<Diagnostic> {
         "columns specified",
         "cannot be zero length",
     ];
+
     if is_count.iter().any(|sign| lower.contains(sign)) {
         let both =
             lower.contains("queries") || lower.contains("union") || lower.contains("intersect") || lower.contains("except");
         let message = if both { "the combined queries have different numbers of columns".to_owned() } else { line.to_owned() };
         return Some(Diagnostic::new(Code::ColumnCount, message));
     }
+
     if lower.contains("no tables specified") {
         return Some(Diagnostic::new(Code::InvalidArgument, "SELECT * requires a FROM clause".to_owned()));
     }
     if lower.contains("limit must be") || lower.contains("offset must be") || lower.contains("to be an integer or null") {
         return Some(Diagnostic::new(Code::InvalidArgument, "LIMIT and OFFSET must be non-negative integers".to_owned()));
     }
+
     if lower.contains("placeholder") {
         return Some(
             Diagnostic::new(Code::Unsupported, "parameters ($1, ?) are not supported").hint("use ${name} and -D name=value"),
         );
     }
+
     if lower.contains("unnest") {
         return Some(Diagnostic::new(
             Code::InvalidArgument,
             "UNNEST requires an ARRAY; use it in FROM or on its own in the select list".to_owned(),
         ));
     }
+
     None
 }
 
@@ -484,6 +541,7 @@ mod tests {
             let known = translated(sentence);
             assert_eq!((known.code, known.message.as_str()), (code, message));
         }
+
         assert_eq!(translated("something that nobody has seen before").code, Code::Datafusion);
     }
 

@@ -34,8 +34,10 @@ pub(crate) fn find<A: Clone + Visit + VisitMut>(
     if count > EXPRESSIONS_MAX {
         return None;
     }
+
     let wanted = error.strip_backtrace();
     let mut left = ATTEMPTS_MAX;
+
     // Whether the query has the same error with `expr` in place of the outermost expression number `at`.
     let mut stays = |at: usize, expr: &Expr| -> Option<bool> {
         left = left.checked_sub(1)?;
@@ -44,18 +46,22 @@ pub(crate) fn find<A: Clone + Visit + VisitMut>(
             walk::tree_mut(&mut changed, &mut Outermost { depth: 0, count: 0, replace: Some((at, expr)), found: Vec::new() });
         Some(attempt(&changed).is_err_and(|error| error.strip_backtrace() == wanted))
     };
+
     let mut outermost = Outermost { depth: 0, count: 0, replace: None, found: Vec::new() };
     let _: ControlFlow<()> = walk::tree_mut(&mut ast.clone(), &mut outermost);
     let null = Expr::Value(Value::Null.with_empty_span());
+
     let mut culprits = Vec::new();
     for at in 0..outermost.found.len() {
         if !stays(at, &null)? {
             culprits.push(at);
         }
     }
+
     if let [at] = culprits.as_slice() {
         let mut expr = &outermost.found[*at];
         let mut parts = children(expr);
+
         // Terminates, because each child is smaller than its parent.
         loop {
             let mut same = None;
@@ -65,13 +71,16 @@ pub(crate) fn find<A: Clone + Visit + VisitMut>(
                     break;
                 }
             }
+
             let Some(part) = same else { break };
             parts = children(&part);
             outermost.found[*at] = part;
             expr = &outermost.found[*at];
         }
+
         return extent(expr, text);
     }
+
     culprits.into_iter().filter_map(|at| extent(&outermost.found[at], text)).reduce(Span::to)
 }
 
@@ -95,6 +104,7 @@ impl VisitorMut for Outermost<'_> {
             }
             self.count += 1;
         }
+
         self.depth += 1;
         ControlFlow::Continue(())
     }
@@ -111,6 +121,7 @@ fn children(expr: &Expr) -> Vec<Expr> {
         depth: usize,
         found: Vec<Expr>,
     }
+
     impl Visitor for Parts {
         type Break = ();
 
@@ -127,6 +138,7 @@ fn children(expr: &Expr) -> Vec<Expr> {
             ControlFlow::Continue(())
         }
     }
+
     let mut parts = Parts { depth: 0, found: Vec::new() };
     let _: ControlFlow<()> = walk::tree(expr, &mut parts);
     parts.found
@@ -172,9 +184,11 @@ fn extent(expr: &Expr, text: &str) -> Option<Span> {
         }
         _ => {}
     }
+
     for _ in 0..open_at_end(text.get(start..end)?) {
         end += closing(text.get(end..)?)? + 1;
     }
+
     Some(Span { start, end })
 }
 
@@ -192,6 +206,7 @@ fn open_at_end(text: &str) -> usize {
             _ => {}
         }
     }
+
     open
 }
 

@@ -22,6 +22,7 @@ pub(crate) fn diagnose(error: &DataFusionError, statement: Span) -> Diagnostic {
         let place = ours.span.unwrap_or(span);
         return ours.at(place);
     }
+
     match error.find_root() {
         DataFusionError::SchemaError(schema_error, _) => schema(schema_error).at(span),
         DataFusionError::External(inner) => match inner.downcast_ref::<Diagnostic>() {
@@ -93,6 +94,7 @@ pub(crate) fn schema(error: &SchemaError) -> Diagnostic {
                 };
                 return Diagnostic::new(Code::UnknownColumn, message).hint(hint);
             }
+
             if let Some(relation) = &field.relation
                 && !valid_fields.iter().any(|c| c.relation.as_ref().is_some_and(|r| r.table() == relation.table()))
             {
@@ -104,6 +106,7 @@ pub(crate) fn schema(error: &SchemaError) -> Diagnostic {
                     None => no_relation(relation.table()),
                 };
             }
+
             let message = match &field.relation {
                 Some(relation) => format!("column `{}` does not exist in `{}`", field.name, relation.table()),
                 None => format!("column `{}` does not exist", field.name),
@@ -141,6 +144,7 @@ fn listed(names: &[&str]) -> String {
 fn nearest<'n>(name: &str, names: &[&'n str]) -> Option<&'n str> {
     // The comparison is quadratic.
     const COMPARED_BYTES_MAX: usize = 256;
+
     let lower = name.to_lowercase();
     names
         .iter()
@@ -161,11 +165,14 @@ mod tests {
         let statement = Span { start: 3, end: 9 };
         let told = diagnose(&DataFusionError::Internal("something that nobody has seen before".into()), statement);
         assert_eq!((told.code, told.span), (Code::Datafusion, Some(statement)));
+
         let refused = diagnose(&DataFusionError::Plan("something that nobody has seen before".into()), statement);
         assert_eq!((refused.code, refused.span), (Code::InvalidArgument, Some(statement)));
+
         let known = diagnose(&DataFusionError::Plan("Invalid function 'frob'.\nDid you mean 'floor'?".into()), statement);
         assert_eq!(known.code, Code::UnknownFunction);
         assert_eq!(known.message, "function `frob` does not exist");
+
         let types = diagnose(
             &DataFusionError::Plan("Cannot coerce arithmetic expression Int64 + Utf8View to valid types".into()),
             statement,

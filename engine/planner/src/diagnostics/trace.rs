@@ -40,6 +40,7 @@ impl Trace {
         if bytes > TRACE_BYTES_MAX {
             return;
         }
+
         let plan = Some(plan.to_string()).filter(|plan| Some(plan) != steps.iter().rev().find_map(|step| step.plan.as_ref()));
         if plan.is_some() || lists_unchanged {
             steps.push(Step { name: name.to_owned(), total_bytes: bytes + plan.as_ref().map_or(0, String::len), plan });
@@ -67,9 +68,11 @@ impl Trace {
                 None => format!("== {}: no change ==\n", step.name),
             };
         }
+
         if steps.last().is_some_and(|step| step.total_bytes > TRACE_BYTES_MAX) {
             text += &format!("== later steps omitted: the trace exceeds {TRACE_BYTES_MAX} bytes ==\n");
         }
+
         text
     }
 }

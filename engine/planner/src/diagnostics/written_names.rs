@@ -25,14 +25,17 @@ pub(crate) fn as_written(mut error: Diagnostic, sql: impl FnOnce() -> String) ->
     if !matches!(error.code, Code::UnknownFunction | Code::InvalidArgument | Code::TypeMismatch) {
         return error;
     }
+
     let has = |text: &str, name: &str| {
         text.split(|c: char| !c.is_alphanumeric() && c != '_').any(|word| word.eq_ignore_ascii_case(name))
     };
     let sql = sql();
+
     let is_meant = |(written, ours): &&(&str, &str)| has(&error.message, ours) && has(&sql, written) && !has(&sql, ours);
     if let [(written, ours)] = SYNONYMS.iter().filter(is_meant).collect::<Vec<_>>()[..] {
         error.message = error.message.replace(ours, written);
         error.hint = error.hint.map(|hint| format!("`{written}` passes its arguments to `{ours}`; {hint}"));
     }
+
     error
 }

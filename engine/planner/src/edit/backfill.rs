@@ -59,6 +59,7 @@ impl Comparison<'_> {
         if !matches!(&reader.op, StreamOp::GroupAggregate(group) | StreamOp::Distinct(group) if group.is_second_phase) {
             return self.backfills.push(Backfill::Insert { node, input });
         }
+
         for phase in reader.inputs.iter().map(|edge| edge.from.0 as usize) {
             let before = self.new.node(phase).inputs[0].from.0 as usize;
             let node = if matches!(self.new.node(before).op, StreamOp::LocalDistinct { .. }) { before } else { phase };
@@ -72,10 +73,12 @@ impl Comparison<'_> {
         let before = &self.old.node(old.node).schema;
         let after = &self.new.node(sink.node).schema;
         let declared = self.new.job.tables.iter().find(|table| Some(&table.name) == sink.descriptor.table.as_ref());
+
         // A sink that takes its columns from its query gives their nullability to such a format.
         let options =
             sink.descriptor.table.as_ref().and_then(|table| self.new.job.table_options.get(table)).into_iter().flatten();
         let has_schema = options.filter(|(key, _)| key.ends_with("format")).any(|(_, format)| !format.ends_with("json"));
+
         let mut columns = Vec::new();
         for (at, field) in after.fields().iter().enumerate() {
             let name = field.name();
@@ -86,6 +89,7 @@ impl Comparison<'_> {
                 true => !sink.descriptor.keys[0].contains(&at),
                 false => declared.map_or(field.is_nullable() || !has_schema, Field::is_nullable),
             };
+
             match from {
                 Some(from) if !widens(before.field(from).data_type(), field.data_type()) => {
                     return Err(format!("column `{name}` has another type in the rows that were written"));
@@ -96,12 +100,14 @@ impl Comparison<'_> {
                 _ => columns.push(from),
             }
         }
+
         let route = self.route(sink).ok_or("its rows are not partitioned by its own columns")?;
         let has_nulls = |at: &usize| columns[*at].is_none_or(|from| before.field(from).is_nullable());
         let padded: Vec<usize> = (0..columns.len()).filter(|at| !after.field(*at).is_nullable()).filter(has_nulls).collect();
         if !padded.is_empty() {
             self.padded.entry(sink.node).or_default().extend(padded);
         }
+
         let retract =
             |path| Backfill::Retract { node: sink.node, input: 0, path, columns: columns.clone(), route: route.clone() };
         self.backfills.extend(paths.into_iter().map(retract));
@@ -127,8 +133,10 @@ impl Comparison<'_> {
                 }
                 _ => return None,
             }
+
             open.extend(node.inputs.iter().map(|edge| (edge, path.clone())));
         }
+
         None
     }
 
@@ -139,6 +147,7 @@ impl Comparison<'_> {
         if *route != Route::Local {
             return Some(route.clone());
         }
+
         let of_origin = || {
             let origin = &self.new.entry(*input.origins.first().filter(|_| input.origins.len() == 1)?).descriptor;
             let key = origin.keys.first()?;

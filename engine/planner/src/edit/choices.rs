@@ -44,6 +44,7 @@ pub(super) fn of_shape(plan: &JobPlan, old: &JobPlan) -> Option<Inherited> {
     let (join_orders, join_strategies) = stored_joins(&plan.join_orders, &old.join_orders);
     let has_orders = join_orders.iter().all(|(at, steps)| steps.iter().all(|step| plan.join_orders[*at].steps.contains(step)));
     let has_strategies = join_strategies.iter().all(|(at, paths)| plan.join_orders[*at].paths == *paths);
+
     (!has_prefilters || !has_orders || !has_strategies).then(|| Inherited {
         join_orders,
         join_strategies,
@@ -57,6 +58,7 @@ pub(super) fn of_operators(plan: &JobPlan, old: &Outline<'_>, shape: Inherited) 
     if groupings(&plan.stream).is_empty() && plan.stream.joins().is_empty() {
         return None;
     }
+
     let (new, partners) = pair(plan, old);
     let partner = |node: usize| match partners.get(&node)? {
         Partner::Own(from) | Partner::Shared(from) => Some(*from),
@@ -82,6 +84,7 @@ pub(super) fn of_operators(plan: &JobPlan, old: &Outline<'_>, shape: Inherited) 
         }
         (!order.is_sorted()).then_some((at, order))
     };
+
     let join_keys: BTreeMap<_, _> = plan.stream.joins().into_iter().enumerate().filter_map(key_order).collect();
     (split_distincts != planned || !join_keys.is_empty()).then_some(Inherited { split_distincts, join_keys, ..shape })
 }

@@ -25,6 +25,7 @@ pub(super) fn by_lineage(old: &Descriptor, new: &Descriptor, input: usize) -> Co
             (0..before.columns.len()).filter(is_equal).min_by_key(|from| (has_other_role(from), sources.contains(&Some(*from))));
         sources.push(best);
     }
+
     let mut map = ColumnMap::new(schema_of(&before.columns), schema_of(&after.columns), sources);
     map.is_append_only = !before.retracts && !after.retracts;
     map
@@ -39,6 +40,7 @@ fn fits(old: &Column, new: &Column) -> bool {
 pub(super) fn add_edited(map: &mut ColumnMap, was: (&Outline<'_>, &Entry), is: (&Outline<'_>, &Entry), input: usize) -> bool {
     let (old, new) = (&was.1.descriptor, &is.1.descriptor);
     let (old_node, new_node) = (was.0.node(was.1.node), is.0.node(is.1.node));
+
     let (before, after) = (&old.inputs[input], &new.inputs[input]);
     let mut is_edited = false;
     for at in (0..after.columns.len()).filter(|at| !new.keys[input].contains(at)) {
@@ -50,15 +52,18 @@ pub(super) fn add_edited(map: &mut ColumnMap, was: (&Outline<'_>, &Entry), is: (
             }
             Class::Source | Class::Values | Class::Sink | Class::Rows => false,
         };
+
         if map.sources[at].is_some() {
             continue;
         }
+
         let candidates = (0..before.columns.len()).filter(|from| fits(&before.columns[*from], &after.columns[at]));
         if let [from] = candidates.filter(continues).collect::<Vec<_>>()[..] {
             map.sources[at] = Some(from);
             is_edited = true;
         }
     }
+
     is_edited
 }
 
@@ -76,6 +81,7 @@ fn continues_calls(
     if before.columns[from].reads.is_disjoint(&after.columns[at].reads) {
         return false;
     }
+
     let in_old_columns = |call: &Call, source: &dyn Fn(usize) -> Option<usize>| {
         let columns = call.columns.iter().map(|column| source(*column)).collect::<Option<Vec<_>>>()?;
         Some(Call { shape: call.shape.clone(), columns }.text(before))
@@ -88,6 +94,7 @@ fn continues_calls(
             && !continued.contains(&text)
             && Uses::of(old_plan, was, position, is).continue_in(&Uses::of(new_plan, is, position, was))
     };
+
     let mut calls = new.calls.iter().enumerate().filter(|(_, call)| call.columns.contains(&at)).peekable();
     calls.peek().is_some() && calls.all(replaces)
 }
@@ -98,6 +105,7 @@ pub(super) fn stricter_filter(old: &Flow, new: &Flow, map: &ColumnMap) -> Option
     if old.base != new.base || !old.filters.keys().all(|condition| new.filters.contains_key(condition)) {
         return None;
     }
+
     let step = |(condition, columns): &(Physical, std::rc::Rc<[Column]>)| {
         let mut is_computable = true;
         let predicate = condition.clone().transform_up(|part| {
@@ -105,11 +113,13 @@ pub(super) fn stricter_filter(old: &Flow, new: &Flow, map: &ColumnMap) -> Option
             let Some(read) = part.downcast_ref::<df::Column>().map(|column| &columns[column.index()]) else {
                 return Ok(Transformed::no(part));
             };
+
             let is_stored = |at: &usize| {
                 map.sources[*at].is_some()
                     && new.columns[*at].term == read.term
                     && new.columns[*at].data_type() == read.data_type()
             };
+
             let found = (0..new.columns.len()).find(is_stored);
             is_computable &= found.is_some();
             Ok(match found {
@@ -117,9 +127,11 @@ pub(super) fn stricter_filter(old: &Flow, new: &Flow, map: &ColumnMap) -> Option
                 None => Transformed::no(part),
             })
         });
+
         let predicate = predicate.ok().filter(|_| is_computable)?.data;
         Some(Step::Filter { predicate, keep: (0..new.columns.len()).collect(), schema: map.new.clone() })
     };
+
     let added = new.filters.iter().filter(|(condition, _)| !old.filters.contains_key(*condition));
     Some(FusedChain::new(&map.new, added.map(|(_, condition)| step(condition)).collect::<Option<_>>()?, false))
 }

@@ -148,6 +148,7 @@ pub(super) fn compare(old: &Outline<'_>, job: &JobPlan, stored: &Stored) -> Resu
         padded: BTreeMap::new(),
         limit_conflicts: limits::conflicts(old.job, job, may_have_skipped),
     };
+
     for entry in new.entries().filter(|entry| entry.descriptor.class != Class::Sink) {
         let decision = match entry.descriptor.class {
             Class::Source if it.resync.contains(entry.node) => it.resynchronized(entry),
@@ -156,10 +157,12 @@ pub(super) fn compare(old: &Outline<'_>, job: &JobPlan, stored: &Stored) -> Resu
         };
         it.decide(entry, decision);
     }
+
     let succession = targets::succession(old, &new, &stored.former_targets);
     for (table, writer) in succession.writers {
         it.sinks(table, writer);
     }
+
     Ok(it.finish(&partners, may_have_skipped, succession.former))
 }
 
@@ -179,12 +182,14 @@ impl Comparison<'_> {
         if let Some(reason) = self.limit_conflicts.get(&entry.node).filter(|_| decision.from.is_some()) {
             decision = Decision { from: decision.from, ..Decision::refuse(reason, limits::HINT) };
         }
+
         let has_results = !matches!(self.new.node(entry.node).op, StreamOp::DeltaJoin(_));
         let passed_on = |input: &Decision| match input.verdict {
             Verdict::Forward | Verdict::Partial | Verdict::Refuse => input.verdict,
             _ if input.is_filtered && has_results && decision.from.is_some() && !decision.replays => Verdict::Forward,
             _ => Verdict::Keep,
         };
+
         let worst =
             self.inputs_of(entry).map(|(node, input)| (passed_on(input), node)).max_by_key(|(verdict, _)| verdict.severity());
         if let Some((verdict, node)) = worst.filter(|(verdict, _)| verdict.severity() > decision.verdict.severity()) {
@@ -194,23 +199,27 @@ impl Comparison<'_> {
                 Verdict::Partial => format!("its input `{name}` is incomplete"),
                 _ => format!("earlier rows of its input `{name}` follow the old SQL"),
             };
+
             if verdict == Verdict::Refuse {
                 decision.verdict = Verdict::Keep;
             }
             decision.add(verdict, &reason);
             decision.is_inherited = true;
         }
+
         if decision.verdict == Verdict::Forward && decision.from.is_some_and(|from| self.has_other_moved_conditions(entry, from))
         {
             decision.add(Verdict::Partial, OTHER_MOVED_CONDITIONS);
             decision.is_inherited = false;
         }
+
         if let Some(from) = decision.from {
             if matches!(self.origins[entry.node], Origin::Empty) {
                 self.origins[entry.node] = Origin::Kept(from);
             }
             self.keep_steps(entry.node, from);
         }
+
         self.decisions.insert(entry.node, decision);
     }
 
@@ -233,6 +242,7 @@ impl Comparison<'_> {
                         | StreamOp::UpsertOrder(_)
                         | StreamOp::LastChanges { .. }
                 );
+
                 if is_plain && op.kind() == old_op.kind() && matches!(self.origins[new], Origin::Empty) {
                     self.origins[new] = Origin::Kept(old);
                     open.push((new, old));
@@ -246,12 +256,14 @@ impl Comparison<'_> {
         let plan = &self.new.job.stream;
         let is_step = |at: usize| self.new.get(at).is_none();
         let inputs = |at: usize| plan.nodes[at].inputs.iter().map(|edge| edge.from.0 as usize);
+
         let mut is_backfilled = vec![false; plan.nodes.len()];
         for backfill in &self.backfills {
             if let Backfill::Insert { node, input } = *backfill {
                 is_backfilled[plan.nodes[node].inputs[input].from.0 as usize] = true;
             }
         }
+
         for at in (0..plan.nodes.len()).rev().filter(|at| is_step(*at)) {
             if is_backfilled[at] {
                 for from in inputs(at) {
@@ -259,6 +271,7 @@ impl Comparison<'_> {
                 }
             }
         }
+
         let mut is_rebuilt = Vec::with_capacity(plan.nodes.len());
         for (at, node) in plan.nodes.iter().enumerate() {
             is_rebuilt.push(match is_step(at) {
@@ -283,6 +296,7 @@ impl Comparison<'_> {
         let read_again = self.new.entries().filter(|new| new.descriptor.class == Class::Source && self.resync.contains(new.node));
         let read_again = BTreeSet::from_iter(read_again.map(|new| &new.id));
         let sources = self.old.entries().filter(|old| old.descriptor.class == Class::Source && read_again.contains(&old.id));
+
         let mut derivable = BTreeSet::from_iter(sources.map(|old| old.node));
         for entry in self.old.entries().filter(|entry| !entry.descriptor.inputs.is_empty() && !entry.descriptor.depends_on_time) {
             let is_known =
@@ -291,6 +305,7 @@ impl Comparison<'_> {
                 derivable.insert(entry.node);
             }
         }
+
         derivable
     }
 
@@ -302,6 +317,7 @@ impl Comparison<'_> {
         let derivable = if left.is_empty() { BTreeSet::new() } else { self.derivable() };
         let is_replaced = |old: &Entry| self.new.entries().any(|new| self.decisions[&new.node].replays && new.shares_output(old));
         let is_ended = |old: &Entry| !old.outputs.is_empty() && old.outputs.iter().all(|table| self.stored.ended.contains(table));
+
         let mut verdicts = Vec::new();
         let mut removes_sinks = false;
         for old in left {
@@ -325,6 +341,7 @@ impl Comparison<'_> {
             };
             verdicts.push(OperatorVerdict { statement: None, ..verdict(self.old, old, &old.id, &decision) });
         }
+
         (verdicts, removes_sinks)
     }
 
@@ -333,6 +350,7 @@ impl Comparison<'_> {
         let mut verdicts = Vec::new();
         let mut ids = BTreeMap::new();
         let mut incomplete = BTreeMap::new();
+
         for entry in self.new.entries().filter(|entry| !entry.is_repeated) {
             let decision = &self.decisions[&entry.node];
             let is_copy = matches!(partners.get(&entry.node), Some(Partner::Shared(_)));
@@ -344,9 +362,11 @@ impl Comparison<'_> {
             let since = of_inputs.chain(own).chain((decision.verdict == Verdict::Partial).then_some(self.stored.time_us)).min();
             incomplete.extend(since.map(|since| (entry.node, since)));
         }
+
         let (dropped, removes_sinks) = self.dropped(partners);
         verdicts.extend(dropped);
         self.forget_withheld_rows();
+
         // A row must be gone before its replacement arrives.
         self.backfills.sort_by_key(|backfill| matches!(backfill, Backfill::Insert { .. }));
         Outcome {
@@ -385,6 +405,7 @@ impl Outcome {
             Some(_) => Decision::unchanged(entry.node),
             None => Decision::empty(Verdict::New, "there is no checkpoint"),
         };
+
         Self {
             verdicts: entries().map(|entry| verdict(outline, entry, &entry.id, &decision(entry))).collect(),
             origins: (0..outline.job.stream.nodes.len()).map(|at| stored.map_or(Origin::Empty, |_| Origin::Kept(at))).collect(),

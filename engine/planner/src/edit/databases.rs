@@ -61,6 +61,7 @@ impl TableCheck {
                 return Ok(change);
             }
         }
+
         Ok(None)
     }
 }
@@ -113,16 +114,19 @@ pub(super) fn follow_tables(
     if !options.lists_tables {
         return Ok((stored, found));
     }
+
     let requests = job.resync_requests().iter().chain(&options.resync);
     let requests = Vec::from_iter(requests.filter(|request| record.is_none_or(|record| !record.resynced.contains(request))));
     let is_requested =
         |table: &str| requests.iter().any(|request| request.table.as_ref().is_none_or(|name| resync::is_name_of(name, table)));
+
     let mut databases = CopiedDatabases::new();
     for copy in &job.copies() {
         let mut before = stored.remove(&copy.key());
         if let Some(before) = &mut before {
             before.forget_dropped(copy, |sink| unpublished.contains(sink));
         }
+
         let ask = |tables: Vec<(&str, Vec<&str>)>| {
             history(copy, checkpoint, tables).map_err(|error| secrets.redact_diagnostic(error.at(copy.span)))
         };
@@ -134,6 +138,7 @@ pub(super) fn follow_tables(
         };
         databases.insert(copy.key(), now);
     }
+
     Ok((databases, found))
 }
 

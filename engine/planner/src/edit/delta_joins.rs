@@ -29,6 +29,7 @@ impl Comparison<'_> {
         if !matches!(self.new.node(entry.node).op, StreamOp::Join(_)) || self.restarted_origin(wanted).is_some() {
             return None;
         }
+
         let indexes = self.old.entries().filter(|old| matches!(self.old.node(old.node).op, StreamOp::Index { .. }));
         indexes.filter(|old| !self.stored.incomplete.contains_key(&old.node)).find_map(|old| {
             let stored =
@@ -47,6 +48,7 @@ impl Comparison<'_> {
         if !any_input(|input| input.from.is_some() || input.replays) {
             return Decision::empty(Verdict::New, "its inputs start empty");
         }
+
         let reason = if any_input(|input| input.from.is_none()) {
             // That input's rows find all others as they arrive.
             "one of its inputs starts empty"

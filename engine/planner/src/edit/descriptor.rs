@@ -101,6 +101,7 @@ pub(super) enum Described {
 /// Whether [`describe`] gives a descriptor for this operator.
 pub(super) fn has_descriptor(op: &StreamOp) -> bool {
     use StreamOp as O;
+
     match op {
         O::LookupJoin(lookup) | O::BroadcastJoin(lookup) => {
             lookup.deferral.is_some() || lookup.plan.retractions != Retractions::None
@@ -139,12 +140,15 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
         window_start: _,
         text: _,
     } = node;
+
     if let Some(side) = inputs.first().filter(|edge| edge.port != PORT_MAIN && !has_descriptor(op)) {
         let what = if side.port == crate::operators::PORT_LATE { "late rows" } else { "rejected rows" };
         return Described::Step(Flow::side_output(what, schema));
     }
+
     let inputs: Vec<Flow> = inputs.iter().map(|edge| flows[edge.from.0 as usize].clone()).collect();
     let first = inputs.first().cloned().unwrap_or_default();
+
     let mut it = Descriptor { kind: op.kind(), keys: vec![Vec::new(); inputs.len()], inputs, ..Descriptor::default() };
     match op {
         StreamOp::Chain { chain, is_behind_join: _ } => {
@@ -284,13 +288,16 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
         StreamOp::ChangingOver { plan, window, consistency: _ } => it.over(plan, *window),
         StreamOp::MatchRecognize(plan) => it.pattern(plan),
     }
+
     if let Some(ExpiryPlan { input: _, keys: _, ttl_us, renews, retracts, keeps_rows }) = expiry {
         let flags = [flag(*renews, ", renewed"), flag(*retracts, ", retracted"), flag(*keeps_rows, ", with rows")];
         it.settings.push((TTL, format!("{ttl_us} us{}", flags.concat())));
     }
+
     if *changes == ChangeKind::Retract && it.class != Class::Sink {
         it.settings.push(("emits", "changes".to_owned()));
     }
+
     Described::Node(Box::new(it))
 }
 
@@ -357,9 +364,11 @@ fn aggregate_call(call: &AggregateCall, width: usize) -> Call {
     options.extend(
         [flag(*distinct, "distinct"), flag(*ignore_nulls, "ignore nulls"), flag(filter.is_some(), "filter")].map(str::to_owned),
     );
+
     // A column after the input's is the row's position in its partition.
     options.extend(order_by.iter().map(|(at, order)| format!("by {}{}", flag(*at >= width, "position "), direction(*order))));
     options.retain(|option| !option.is_empty());
+
     let function = format!("{function:?}").to_lowercase();
     let shape = if options.is_empty() { function } else { format!("{function}[{}]", options.join(", ")) };
     let columns = args.iter().chain(filter).chain(order_by.iter().map(|(at, _)| at));
@@ -446,11 +455,13 @@ impl Descriptor {
         self.class = Class::Source;
         self.parameters.push((CONNECTOR, (*connector).to_owned()));
         self.options(job, &node.name);
+
         let rows = chain.iter().fold(table_rows(job, &node.name, source.planned().schema().fields()), Flow::through);
         if let Some(WatermarkSpec { column, expr, idle_timeout_us: _, max_future_us: _, max_drift: _ }) = watermark {
             self.parameters.push((TIME, rows.columns[*column].term.to_string()));
             self.settings.push((WATERMARK, Scope::new(&rows.columns).term(expr).to_string()));
         }
+
         if let Some(order) = sources::positional_columns(job, &node.name) {
             self.settings.push(("fields", joined(order.into_iter().map(name), ", ")));
         }
@@ -470,12 +481,14 @@ impl Descriptor {
         let SinkOp { connector, spec: SinkSpec { sink: _, mode, key } } = op;
         let table = sink_table(node, at);
         self.class = Class::Sink;
+
         // Where the rows of a bare query go depends on the command.
         let connector = if job.table_options.contains_key(table) { connector.as_str() } else { "result" };
         self.parameters.push((CONNECTOR, connector.to_owned()));
         self.options(job, table);
         self.settings.push(("mode", format!("{mode:?}").to_lowercase()));
         self.settings.push(("columns", joined(node.schema.fields().iter().map(|field| name(field.name())), ", ")));
+
         // The other inputs are deletes by key.
         self.inputs.truncate(1);
         self.keys = vec![key.clone()];
@@ -494,9 +507,11 @@ impl Descriptor {
         self.class = Class::Aggregate;
         self.keys = vec![keys.to_vec()];
         self.outputs = keys.iter().map(|at| (self.inputs[0].columns[*at].clone(), false)).collect();
+
         if has_windows {
             self.window_bounds();
         }
+
         let width = self.inputs[0].columns.len();
         for call in calls {
             self.add_call(aggregate_call(call, width));
@@ -542,6 +557,7 @@ impl Descriptor {
         self.clock(Some(*clock));
         self.parameters.push(("gap", format!("{gap_us} us")));
         self.settings.extend([("emits open sessions", emits_open.to_string()), (LATENESS, format!("{lateness_us} us"))]);
+
         match calls {
             Some(calls) => self.grouping(&by.keys, true, calls),
             None => self.window_bounds(),
@@ -570,6 +586,7 @@ impl Descriptor {
         let OverPlan { by, calls } = plan;
         self.partitioning(by);
         self.clock(clock);
+
         for OverCall { function, frame: Frame { units, start, end }, output: _ } in calls {
             let plain = |shape: &str| Call { shape: shape.to_owned(), columns: Vec::new() };
             let mut call = match function {
@@ -584,6 +601,7 @@ impl Descriptor {
                 },
                 OverFunction::Aggregate(call) => aggregate_call(call, by.input.fields().len()),
             };
+
             let [start, end] = [start, end].map(|bound| bound.map_or_else(String::new, |offset| offset.to_string()));
             call.shape = format!("{}[{units:?} {start}..{end}]", call.shape);
             self.add_call(call);
@@ -599,10 +617,12 @@ impl Descriptor {
         };
         let classes = equal.iter().map(|class| joined(BTreeSet::from_iter(class.iter().map(|it| column(it).term)), " = "));
         self.parameters.push(("equal", joined(BTreeSet::from_iter(classes), " and ")));
+
         if let Some((read, filter)) = condition {
             self.parameters.push(("condition", conditions(filter, read.iter().map(column).collect())));
         }
         self.outputs = columns.iter().map(|one| (column(one), true)).collect();
+
         // The order of FROM means nothing.
         inputs.sort_by(|a, b| a.base.cmp(&b.base));
         self.keys = vec![Vec::new(); inputs.len()];
@@ -622,30 +642,36 @@ impl Descriptor {
             cross_rows_max: _,
             consistency: _,
         } = plan;
+
         self.keys = vec![(0..null_safe.len()).collect(); 2];
         self.parameters.push(("kind", format!("{kind:?}, alone: {:?} and {:?}", sides[0].alone, sides[1].alone)));
         self.parameters.extend(null_safe.contains(&true).then(|| ("null equals null", format!("{null_safe:?}"))));
+
         let column = |column: &JoinColumn| match *column {
             JoinColumn::Key(side, at) => of_side(side, &self.inputs[side].columns[at]),
             JoinColumn::Value(side, at) => of_side(side, &self.inputs[side].columns[null_safe.len() + at]),
             JoinColumn::Mark => Column::new("has_match".to_owned(), &untyped(), []),
         };
+
         if let Some(Residual { columns, input, filter }) = residual {
             // The last column numbers the pairs.
             let pairs = columns.iter().map(column).chain([Column::new("pair".to_owned(), &untyped(), [])]);
             let pairs = pairs.zip(input.fields()).map(|(column, field)| column.with_field(field)).collect();
             self.parameters.push(("condition", conditions(filter, pairs)));
         }
+
         self.outputs = columns.iter().map(|one| (column(one), true)).collect();
         if let Some(JoinWindow { end, is_processing, late: _ }) = window {
             self.time(*end);
             self.parameters.extend(is_processing.then(|| ("clock", "Processing".to_owned())));
         }
+
         let mut ttls = Vec::new();
         for JoinSide { input: _, values, append_only: _, alone: _, ttl_us } in sides {
             self.settings.push(("stored values", values.to_string()));
             ttls.push(ttl_us.map_or_else(|| "none".to_owned(), |us| format!("{us} us")));
         }
+
         if sides.iter().any(|side| side.ttl_us.is_some()) {
             self.settings.push((TTL, ttls.join(" and ") + flag(*retracts_expired, ", retracted")));
         }
@@ -669,6 +695,7 @@ impl Descriptor {
 
     fn interval_join(&mut self, plan: &IntervalPlan) {
         use datafusion::common::JoinType as J;
+
         let IntervalPlan { inputs, kind, distance_us, condition, clock, slack_us, late: _, output: _ } = plan;
         let [left, right] = self.timed_sides(inputs, condition.as_ref());
         let columns = match kind {
@@ -676,10 +703,12 @@ impl Descriptor {
             J::LeftSemi | J::LeftAnti | J::LeftMark => left,
             J::RightSemi | J::RightAnti | J::RightMark => right,
         };
+
         self.outputs = columns.into_iter().map(|column| (column, true)).collect();
         if matches!(kind, J::LeftMark | J::RightMark) {
             self.add_output("has_match");
         }
+
         let distance = format!("{} to {} us, slack {slack_us} us", distance_us.start(), distance_us.end());
         self.parameters.extend([("kind", format!("{kind:?}")), ("distance", distance), ("clock", format!("{clock:?}"))]);
     }
@@ -700,20 +729,24 @@ impl Descriptor {
             output: _,
         } = plan;
         self.outputs = self.timed_sides(inputs, condition.as_ref()).concat().into_iter().map(|column| (column, true)).collect();
+
         if *shows_offsets {
             self.add_output("offset");
             self.add_output("offset_time");
         }
+
         let versions = match versions {
             Versions::Events => "events",
             Versions::Upserts => "upserts",
             Versions::Changes(_) => "changes",
         };
+
         self.parameters.extend([
             ("kind", format!("{direction:?} over {versions}{}", flag(*is_outer, ", outer"))),
             ("offsets", format!("{offsets_us:?} us, slack {slack_us} us")),
             ("clock", format!("{clock:?}")),
         ]);
+
         self.parameters.extend(filter.map(|at| ("versions pass if", self.inputs[1].columns[at].term.to_string())));
         self.settings.extend(retractions.as_ref().map(|(compared, _)| ("compares", self.inputs[0].terms(compared).join(", "))));
     }
@@ -727,6 +760,7 @@ impl Descriptor {
         let fields = table_op.source().map(|spec| spec.source.planned().schema().fields().clone()).unwrap_or_default();
         let table = if let StreamOp::Values(rows) = &**table_op { values_text(rows) } else { table.clone() };
         let found = chains.iter().fold(table_rows(job, &table, &fields), Flow::through);
+
         let prefix = rows.next_expansion("lookup");
         let found_columns = found.columns[..input.width].iter();
         let found_columns =
@@ -739,10 +773,12 @@ impl Descriptor {
         self.keys[0].clone_from(&left.keys);
         self.parameters.push(("join", join.clone()));
         self.settings.push(("looked up", joined(columns[left.width..].iter().map(|column| &column.term), ", ")));
+
         match retractions {
             Retractions::None | Retractions::SameTable => self.class = Class::Buffer,
             Retractions::Pinned(identity, _) => self.settings.push(("compares", rows.terms(identity).join(", "))),
         }
+
         self.parameters.extend(deferral.map(|_| ("waits for answers", "true".to_owned())));
         self.outputs = passed(&columns);
         Flow { is_transient: true, ..rows.expanded(&join, columns) }
@@ -761,21 +797,26 @@ impl fmt::Display for Descriptor {
         if let Some(table) = self.table.as_ref().filter(|_| self.class != Class::Results) {
             write!(f, " {}", name(table))?;
         }
+
         for (input, key) in self.inputs.iter().zip(&self.keys) {
             write!(f, "\n  input: {}{}\n    columns: {}", input.rows(), flag(input.retracts, ", retracting"), input.layout())?;
             if !key.is_empty() {
                 write!(f, "\n    key: {}", input.terms(key).join(", "))?;
             }
         }
+
         for (key, value) in self.parameters.iter().chain(&self.settings).filter(|(_, value)| !value.is_empty()) {
             write!(f, "\n  {key}: {value}")?;
         }
+
         for call in &self.calls {
             write!(f, "\n  call: {}", call.text(&self.inputs[0]))?;
         }
+
         if self.class == Class::Source {
             write!(f, "\n  reads: {}", joined(self.outputs.iter().map(|(column, _)| &column.term), ", "))?;
         }
+
         f.write_char('\n')
     }
 }

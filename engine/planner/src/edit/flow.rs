@@ -69,6 +69,7 @@ impl Flow {
         if chain.uses_time() {
             self.columns = self.columns.iter().cloned().chain(clock_columns()).collect();
         }
+
         for step in chain.steps() {
             let input = self.columns.clone();
             let scope = Scope::new(&input);
@@ -84,6 +85,7 @@ impl Flow {
                 }
             };
         }
+
         self.with_schema(chain.output())
     }
 
@@ -108,11 +110,13 @@ impl Flow {
         if let [only] = &branches[..] {
             return only.clone().with_schema(schema);
         }
+
         branches.sort_by_cached_key(Self::rows);
         let columns = schema.fields().iter().enumerate().map(|(at, field)| {
             let parts = || branches.iter().map(|branch| &branch.columns[at]);
             Column::new(format!("union({})", joined(parts().map(|part| &part.term), ", ")), field, parts())
         });
+
         Self {
             base: term(format!("union({})", joined(branches.iter().map(Self::rows), "; "))),
             filters: BTreeMap::new(),
@@ -127,6 +131,7 @@ impl Flow {
     pub(super) fn unnested(self, op: &UnnestOp, schema: &Schema) -> Self {
         let UnnestOp { input: _, lists, structs, options, names: _ } = op;
         let element = self.next_expansion("element");
+
         let mut texts = Vec::new();
         for (at, column) in self.columns.iter().enumerate() {
             let depths = lists.iter().filter(|(list, _)| *list == at).map(|(_, depth)| depth);
@@ -140,15 +145,19 @@ impl Flow {
                 _ if depths.clone().next().is_none() => texts.push((column.term.to_string(), column)),
                 _ => {}
             }
+
             texts.extend(depths.map(|depth| (format!("{element}({}, {depth})", column.term), column)));
         }
+
         let columns =
             texts.into_iter().zip(schema.fields()).map(|((text, from), field)| Column::new(text, field, [from])).collect();
+
         let kind = match options.null_handling {
             NullHandling::Drop => "unnest",
             NullHandling::Preserve => "unnest keeping null",
             NullHandling::PreserveAndExpandEmpty => "outer unnest",
         };
+
         let lists = joined(lists.iter().map(|(at, depth)| format!("{}, {depth}", self.columns[*at].term)), "; ");
         self.expanded(&format!("{kind}({lists})"), columns)
     }

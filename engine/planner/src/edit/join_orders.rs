@@ -21,10 +21,12 @@ pub(super) fn stored_joins(new: &[JoinOrder], old: &[JoinOrder]) -> (BTreeMap<us
             }
         }
     }
+
     candidates.sort();
     let mut found = BTreeMap::new();
     let mut strategies = Strategies::new();
     let mut claimed = BTreeSet::new();
+
     // A region has one successor. Others that repeat it take its order too, so that they can share its state.
     for may_repeat in [false, true] {
         for (Reverse((_, is_same, ..)), at, from, places) in &candidates {
@@ -37,6 +39,7 @@ pub(super) fn stored_joins(new: &[JoinOrder], old: &[JoinOrder]) -> (BTreeMap<us
             }
         }
     }
+
     found.retain(|at, _| new[*at].steps.len() > 1);
     (found, strategies)
 }
@@ -55,5 +58,6 @@ fn places(new: &JoinOrder, old: &JoinOrder) -> Vec<Option<usize>> {
             places[at] = place;
         }
     }
+
     places
 }

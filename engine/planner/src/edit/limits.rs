@@ -44,6 +44,7 @@ pub(super) fn conflicts(old: &JobPlan, new: &JobPlan, may_have_skipped: bool) ->
         if earlier.is_empty() || earlier == limits_of(&after, &call.identity) {
             continue;
         }
+
         let why = if earlier.iter().any(|was| call.limits.fuel < was.fuel || call.limits.memory_bytes < was.memory_bytes) {
             "has a lower limit, so it could fail on the retraction of an earlier row"
         } else if may_have_skipped && earlier != [call.limits] {
@@ -53,6 +54,7 @@ pub(super) fn conflicts(old: &JobPlan, new: &JobPlan, may_have_skipped: bool) ->
         };
         found.insert(call.node, format!("function {} {why}", call.name));
     }
+
     // Only nodes with a descriptor get a verdict.
     for (at, node) in new.stream.nodes.iter().enumerate() {
         let mut steps = node.inputs.iter().filter(|edge| !has_descriptor(&new.stream[edge.from].op));
@@ -60,6 +62,7 @@ pub(super) fn conflicts(old: &JobPlan, new: &JobPlan, may_have_skipped: bool) ->
             found.insert(at, reason);
         }
     }
+
     found
 }
 
@@ -83,6 +86,7 @@ fn calls(job: &JobPlan) -> Vec<Call> {
             }
         }
     }
+
     calls
 }
 
@@ -100,6 +104,7 @@ fn add_calls(expr: &Physical, node: usize, calls: &mut Vec<Call>) {
             _ => {}
         }
     }
+
     for part in parts {
         add_calls(part, node, calls);
     }

@@ -174,6 +174,7 @@ impl RestorePlan {
                 .at(first.statement)
                 .hint(first.hint.as_deref().unwrap_or(compare::SECOND_JOB)));
         }
+
         let is_allowed = |one: &OperatorVerdict| {
             let is_named = |name: &String| name.eq_ignore_ascii_case(&one.id) || name.eq_ignore_ascii_case(&one.name);
             options.allow_dropped_state.as_ref().is_some_and(|names| names.is_empty() || names.iter().any(is_named))
@@ -182,6 +183,7 @@ impl RestorePlan {
             own().filter(|one| matches!(one.verdict, Verdict::Partial | Verdict::Dropped)).collect();
         let denied: Vec<&OperatorVerdict> = lossy.iter().copied().filter(|one| !is_allowed(one)).collect();
         let Some(first) = denied.first() else { return Ok(()) };
+
         let ids: Vec<&str> = lossy.iter().map(|one| one.id.as_str()).collect();
         let message = format!("the edited job would lose state of its checkpoint, or give incomplete results: {}", list(&denied));
         Err(Diagnostic::new(Code::CheckpointMismatch, message).at(first.statement).hint(format!(

@@ -25,6 +25,7 @@ pub(super) fn newly_moved(plan: &JobPlan, old: &JobPlan) -> BTreeMap<String, Con
             found.insert(own.statement.clone(), added);
         }
     }
+
     found
 }
 
@@ -55,10 +56,12 @@ impl Comparison<'_> {
         if of_node(self.new.job, entry.node) == of_node(self.old.job, from) {
             return false;
         }
+
         let (old, new) = (&self.old.entry(from).descriptor, &entry.descriptor);
         if new.class == Class::Aggregate && may_differ_by_key(&old.inputs[0], &new.inputs[0], &new.keys[0]) {
             return true;
         }
+
         // The condition may have moved further, below a join.
         let upstream = self.new.job.stream.upstream_ids(NodeId(entry.node as u32), |_| true);
         upstream.iter().filter_map(|node| self.decisions.get(&(node.0 as usize))).any(|decision| decision.is_filtered)

@@ -57,11 +57,13 @@ impl Comparison<'_> {
         if let StreamOp::DeltaJoin(op) = &self.new.node(entry.node).op {
             return self.delta_join(entry, op, partner.filter(|_| !is_resynced));
         }
+
         if is_resynced {
             let decision = self.start_empty(entry, "it is resynchronized");
             // The lines of its sources and sinks say enough.
             return Decision { is_inherited: matches!(decision.verdict, Verdict::Rebuild | Verdict::New), ..decision };
         }
+
         let old = self.old;
         let from = match partner {
             Some(Partner::Own(from) | Partner::Shared(from)) => old.entry(from),
@@ -80,6 +82,7 @@ impl Comparison<'_> {
             }
             None => return self.start_empty(entry, "it is new, or has another input, key, window, order or condition"),
         };
+
         self.take_over(entry, from).unwrap_or_else(|why| {
             let mut decision = self.start_empty(entry, &why);
             if decision.skips_earlier_rows {
@@ -96,6 +99,7 @@ impl Comparison<'_> {
         if new.class != Class::Aggregate && old.key_terms() != new.key_terms() {
             return Err("the columns of its key have another order".into());
         }
+
         let mut decision = Decision::unchanged(before.node);
         let mut maps = Vec::new();
         let is_narrowed = self.is_narrowed(entry);
@@ -111,11 +115,13 @@ impl Comparison<'_> {
             if is.retracts && map.sources.contains(&None) {
                 return Err("it needs a new or changed column of rows that can be retracted".into());
             }
+
             if !is.retracts && add_edited(&mut map, (self.old, before), (self.new, entry), input) {
                 decision.add(Verdict::Forward, "an expression has changed, and earlier rows keep their old values");
             }
             maps.push(map);
         }
+
         let is_grouping = matches!(new_node.op, StreamOp::GroupAggregate(_) | StreamOp::Distinct(_));
         if let Some(first) = maps.first().cloned().filter(|_| !is_grouping) {
             // Deletes by key have the columns of the other inputs.
@@ -133,8 +139,10 @@ impl Comparison<'_> {
             }
             fit = self.fit(entry, before, &edit);
         }
+
         let parts = self.convert_parts(entry, before, &edit)?;
         let adds_calls = new.inputs.iter().any(|input| input.retracts) && !new.call_terms().is_subset(&old.call_terms());
+
         // Rebuilding an operator that only appends would emit its rows twice.
         let may_rebuild = || (new.parameter("emits").is_some() || new.class == Class::Results) && self.can_rebuild(entry);
         match &fit {
@@ -149,12 +157,14 @@ impl Comparison<'_> {
             Fit::Incompatible(why) => return Err(why.clone()),
             _ => return Err("its state cannot be converted for this change".into()),
         }
+
         if !matches!(fit, Fit::Forward(_)) {
             for setting in [TTL, LATENESS].into_iter().filter(|setting| old.parameter(setting) != new.parameter(setting)) {
                 decision.add(Verdict::Forward, &format!("its {setting} has changed, which applies from now on"));
             }
         }
         decision.is_filtered = edit.inputs.iter().any(|map| map.filter.is_some());
+
         let mut inputs = old.inputs.iter().zip(&new.inputs).zip(&edit.inputs);
         if !is_narrowed && inputs.any(|((was, is), map)| was.rows() != is.rows() && map.filter.is_none()) {
             if new.class == Class::Rows {
@@ -169,12 +179,15 @@ impl Comparison<'_> {
                 );
             }
         }
+
         if decision.is_filtered && decision.verdict == Verdict::Keep {
             decision.add(Verdict::Convert, "stored rows that fail the new filter are removed");
         }
+
         for (node, origin) in parts {
             self.origins[node] = origin;
         }
+
         if fit != Fit::Same || decision.is_filtered {
             self.origins[entry.node] = Origin::Converted(before.node, edit.clone());
         }
@@ -208,6 +221,7 @@ impl Comparison<'_> {
         if is.retracts && !is_narrowed && was.rows() != is.rows() {
             return Err("a filter or another step before it has changed".into());
         }
+
         match self.restarted_origin(is) {
             Some(origin) => Err(format!("the rows of its input `{}` change", self.new.node(origin).name)),
             None => Ok(()),
@@ -228,12 +242,14 @@ impl Comparison<'_> {
             && edit.inputs.iter().all(is_identity)
             && distinct_parts(self.old, before.node).len() == distinct_parts(self.new, entry.node).len();
         let fit = if has_same_layout { Fit::Same } else { self.ask(entry.node, before.node, edit) };
+
         // It has no key that would show where its rows belong.
         let was = self.old.node(before.node);
         let is = self.new.node(entry.node);
         if fit == Fit::Same && matches!(is.op, StreamOp::EmitAfterWatermark { .. }) && was.inputs[0].route != is.inputs[0].route {
             return Fit::Convert("its rows move to the cores that get their retractions".into());
         }
+
         fit
     }
 
@@ -257,6 +273,7 @@ impl Comparison<'_> {
                 _ => (part, Origin::Converted(*from, edit.clone())),
             });
         }
+
         Ok(origins)
     }
 
@@ -285,6 +302,7 @@ impl Comparison<'_> {
                 ..decision
             };
         }
+
         let mut filled = Vec::new();
         let mut copies = Vec::new();
         let mut is_incomplete = false;
@@ -304,11 +322,13 @@ impl Comparison<'_> {
                 History::Stored | History::Gone => is_incomplete = true,
             }
         }
+
         let replays = !filled.is_empty() || !copies.is_empty() || self.inputs_of(entry).any(|(_, input)| input.replays);
         self.backfills.extend(copies);
         for input in filled {
             self.insert(entry.node, input);
         }
+
         // Rows that are sent again are late for it.
         let decision = if is_incomplete || replays && descriptor.depends_on_time && !is_buffer {
             Decision::empty(Verdict::Partial, format!("{why}; it starts empty, without the rows that were already read"))

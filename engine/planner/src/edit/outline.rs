@@ -95,6 +95,7 @@ impl<'j> Outline<'j> {
         let mut outputs = outputs(nodes, renamed);
         let mut flows = vec![Flow::default(); nodes.len()];
         let mut outline = Self { job, entries: nodes.iter().map(|_| None).collect(), sinks: BTreeMap::new() };
+
         for level in levels(nodes) {
             let (described, steps): (Vec<usize>, Vec<usize>) = level.into_iter().partition(|at| has_descriptor(&nodes[*at].op));
             let mut tables = BTreeMap::<_, Vec<_>>::new();
@@ -111,6 +112,7 @@ impl<'j> Outline<'j> {
                     _ => operators.push(entry),
                 }
             }
+
             assign(&mut operators);
             for entry in tables.into_values().flatten().chain(operators) {
                 let at = entry.node;
@@ -120,12 +122,14 @@ impl<'j> Outline<'j> {
                 flows[at] = entry.descriptor.output(at, &entry.id, &nodes[at]);
                 outline.entries[at] = Some(entry);
             }
+
             for at in steps {
                 if let Described::Step(flow) = describe(job, at, &flows) {
                     flows[at] = flow;
                 }
             }
         }
+
         outline
     }
 
@@ -133,6 +137,7 @@ impl<'j> Outline<'j> {
         let ids = |input: &Flow| input.origins.iter().map(|origin| self.entry(*origin).id.clone()).collect();
         let statement = self.node(node).text.statement;
         let uid = self.job.uids.iter().find(|(at, _)| statement.is_some_and(|span| (span.start..span.end).contains(&at.start)));
+
         Entry {
             node,
             id: String::new(),
@@ -190,6 +195,7 @@ fn name_table(entry: &mut Entry, earlier: &[Entry]) {
         entry.id = table;
         return;
     }
+
     let same_table = || earlier.iter().filter(|other| !other.is_repeated);
     let twin = same_table().find(|other| entry.upstream[0].is_empty() && other.text == entry.text);
     (entry.id, entry.is_repeated) = match (twin, same_table().count()) {
@@ -209,6 +215,7 @@ fn levels(nodes: &[StreamNode]) -> impl Iterator<Item = Vec<usize>> + use<> {
         depths.push(depth);
         levels.entry(if matches!(node.op, StreamOp::Sink(_)) { usize::MAX } else { depth }).or_default().push(at);
     }
+
     levels.into_values()
 }
 
@@ -224,11 +231,13 @@ fn outputs(nodes: &[StreamNode], renamed: &BTreeMap<String, String>) -> Vec<BTre
             StreamOp::Materialize(view) => outputs[at].insert(view.name().to_owned()),
             _ => false,
         };
+
         let own = outputs[at].clone();
         for edge in node.inputs.iter().filter(|edge| edge.port == PORT_MAIN) {
             outputs[edge.from.0 as usize].extend(own.iter().cloned());
         }
     }
+
     outputs
 }
 

@@ -44,6 +44,7 @@ impl<'o> Pairing<'o> {
     fn pair_level(&mut self, entries: &[Entry]) {
         let has_uid =
             |new: &Entry, old: &Entry| new.uid.as_ref().is_some_and(|uid| old.uid.as_ref() == Some(uid) || old.id == *uid);
+
         // Two hints that differ say that these are different statements.
         let is_nearby = |new: &Entry, old: &Entry| new.shares_output(old) && (new.uid.is_none() || old.uid.is_none());
         self.take_first(entries, |new, old| has_uid(new, old) && new.text == old.text);
@@ -51,6 +52,7 @@ impl<'o> Pairing<'o> {
         self.take_first(entries, |new, old| new.shares_output(old) && new.text == old.text);
         self.take_only(entries, |new, old| is_nearby(new, old) && has_same_rows(new, old));
         self.take_only(entries, is_nearby);
+
         for new in self.unpaired(entries) {
             if self.free(new).any(|old| has_uid(new, old) || is_nearby(new, old))
                 && !self.old.entries().any(|old| covers(old, new))
@@ -58,8 +60,10 @@ impl<'o> Pairing<'o> {
                 self.partners.insert(new.node, Partner::Ambiguous);
             }
         }
+
         self.take_first(entries, |new, old| new.text == old.text);
         self.take_first(entries, |new, old| covers(old, new));
+
         // Constant rows are sent once, so a copy of their position would send none.
         for new in self.unpaired(entries).into_iter().filter(|new| new.descriptor.class != Class::Values) {
             let donor = self.old.entries().find(|old| covers(old, new));
@@ -116,6 +120,7 @@ fn covers(old: &Entry, new: &Entry) -> bool {
             .iter()
             .all(|new| old.columns.iter().any(|old| old.term == new.term && widens(old.data_type(), new.data_type())))
     });
+
     new.is_like(old)
         && has_same_rows(new, old)
         && has_columns

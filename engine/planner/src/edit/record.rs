@@ -93,12 +93,14 @@ impl JobRecord {
         let Redacted { sql, secrets, variables } = redact(sql, &planner.variables);
         let job = outline.job;
         let is_stored = |(key, value): &(&String, &String)| !is_secret(key, value) && !key.to_lowercase().ends_with(".directory");
+
         let operators = outline.entries().filter(|entry| !entry.is_repeated).map(|entry| OperatorRecord {
             node: entry.node,
             id: entry.id.clone(),
             descriptor: digest(&entry.text),
             incomplete_since_us: job.incomplete.get(&entry.node).copied(),
         });
+
         Self {
             format: FORMAT,
             sql,
@@ -144,6 +146,7 @@ impl JobRecord {
         struct Format {
             format: u32,
         }
+
         let damaged = |error: serde_json::Error| {
             Diagnostic::new(Code::CheckpointDamaged, format!("cannot read the checkpoint's record of its job: {error}"))
         };
@@ -151,6 +154,7 @@ impl JobRecord {
         if format > FORMAT {
             return Err(newer(format!("a job record of format {format}")));
         }
+
         serde_json::from_str(json).map_err(damaged)
     }
 
@@ -202,6 +206,7 @@ impl JobRecord {
             let value = present.variables.get(name).filter(|_| self.withheld_variables.contains(name));
             (name.to_owned(), value.cloned().unwrap_or_else(|| format!("${{{name}}}")))
         };
+
         let secret = |name: &String| (name.clone(), present.secrets.value(name).unwrap_or(Secrets::UNKNOWN).to_owned());
         let mut planner = present
             .clone()
@@ -215,12 +220,14 @@ impl JobRecord {
         planner.inherited = self.inherited();
         planner.functions.modules = self.modules.clone();
         planner.databases = self.databases.clone();
+
         let mut job = planner.plan(&self.sql)?;
         job.incomplete = self.incomplete();
         if !self.describes(&job) {
             let message = "it now gives other operators than those that wrote the checkpoint";
             return Err(Diagnostic::new(Code::CheckpointMismatch, message).into());
         }
+
         Ok(job)
     }
 }

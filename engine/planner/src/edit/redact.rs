@@ -38,6 +38,7 @@ fn without_secret_settings(sql: &str) -> String {
         words.next().is_some_and(|first| first.eq_ignore_ascii_case("SET"))
             && is_secret(&words.take_while(|word| word != "=" && !word.eq_ignore_ascii_case("TO")).collect::<String>(), "")
     };
+
     let tokens = tokens(sql);
     let kept = tokens.split_inclusive(|(token, _)| *token == Token::SemiColon).filter(|statement| !sets_secret(statement));
     kept.flatten().map(|(_, span)| &sql[span.start..span.end]).collect()
@@ -55,16 +56,19 @@ impl Redacted {
                 self.sql += "*/";
                 continue;
             }
+
             let written = match &token {
                 Token::Whitespace(Whitespace::MultiLineComment(comment)) if !comment.starts_with('+') => " ",
                 Token::Whitespace(Whitespace::SingleLineComment { comment, .. }) if !comment.starts_with('+') => "\n",
                 _ => &text[span.start..span.end],
             };
+
             let was_after_keyword = is_after_keyword;
             if !matches!(token, Token::Whitespace(_)) {
                 is_after_keyword =
                     matches!(&token, Token::Word(word) if word.quote_style.is_none() && word.value.eq_ignore_ascii_case(keyword));
             }
+
             match (&mut option, &token) {
                 (Some(parts), Token::Comma | Token::RParen) => {
                     self.add_option(&std::mem::take(parts));
@@ -77,6 +81,7 @@ impl Redacted {
                 (None, Token::LParen) if was_after_keyword => option = Some(Vec::new()),
                 (None, _) => {}
             }
+
             self.sql.push_str(written);
         }
     }
@@ -90,6 +95,7 @@ impl Redacted {
             value.iter().map(|(token, _)| token).filter(|token| !matches!(token, Token::Whitespace(_))).collect();
         let name = written(key).replace(['\'', '"', '`', '='], "");
         self.sql += &written(key);
+
         match words[..] {
             [Token::Word(_), Token::SingleQuotedString(secret)] => {
                 self.secrets.insert(secret.clone());
@@ -101,6 +107,7 @@ impl Redacted {
             }
             _ => {}
         }
+
         self.sql += &written(value);
     }
 }
@@ -120,8 +127,10 @@ mod tests {
             CREATE CATALOG c WITH ('type' = 'iceberg', 'credential' = 'me:hunter10', 'header.Authorization' = 'hunter11');
             SELECT * FROM t /*+ OPTIONS('token' = 'hunter12', 'topic' = 'hinted') */;
             WITH c AS (SELECT /*+ UID('é') */ md5('${secret_salt}'), 'it''s' FROM t) SELECT * FROM c";
+
         let redacted = redact(sql, &variables);
         assert!(!redacted.sql.contains("hunter"), "{}", redacted.sql);
+
         for kept in [
             "topic = 'orders'",
             "/*+ OPTIONS('token' = SECRET 'withheld', 'topic' = 'hinted') */",
@@ -131,6 +140,7 @@ mod tests {
         ] {
             assert!(redacted.sql.contains(kept), "{kept}: {}", redacted.sql);
         }
+
         assert_eq!(Vec::from_iter(redacted.secrets), ["user", WITHHELD]);
         assert_eq!(Vec::from_iter(redacted.variables), ["secret_salt"]);
     }

@@ -39,12 +39,15 @@ impl Planner {
         let Some(copying) = fresh.as_ref().ok().filter(|fresh| !fresh.copies().is_empty()) else {
             return self.plan_for_state(sql, Box::new(|| fresh), stored, options, BTreeSet::new());
         };
+
         let (databases, found) = follow_tables(copying, stored, &stored.map(unpublished).unwrap_or_default(), options)?;
         let mut planner = self.clone();
         let mut options = options.clone();
         planner.databases = databases;
+
         let id = format!("tables at checkpoint {}", stored.map_or(0, StoredCheckpoint::version));
         options.resync.extend(found.resync.into_iter().map(|table| ResyncRequest::new(Some(&table), &id)));
+
         let mut restore = std::thread::scope(|scope| {
             // The job is stopped meanwhile, so the new tables are planned beside the old ones.
             let thread = std::thread::Builder::new().spawn_scoped(scope, || planner.plan(sql)).map_err(Diagnostic::internal)?;
@@ -72,6 +75,7 @@ impl Planner {
                 plan = self.plan_with(sql, Inherited { table_rows, ..Inherited::default() })?;
             }
             let outline = Outline::with_ids(&plan, &BTreeMap::new());
+
             // A new job writes all its rows anyway. Where it can, it also deletes those that the targets had before.
             let possible = plan.resync_requests().iter().filter_map(|request| Resync::select(&outline, [request], false).ok());
             let replaced = possible.flat_map(|resync| resync.replaced_tables(&outline)).collect();
@@ -79,6 +83,7 @@ impl Planner {
             drop(outline);
             return self.restore_plan(sql, plan, outcome, None, &options.resync);
         };
+
         let mut facts = Stored {
             time_us: checkpoint.time_us(),
             unpublished: unpublished(checkpoint),
@@ -86,6 +91,7 @@ impl Planner {
             requested: options.resync.clone(),
             ..Stored::default()
         };
+
         let mut restore = match checkpoint.record().map(JobRecord::decode).transpose()? {
             Some(record) => {
                 facts.incomplete = record.incomplete();
@@ -99,10 +105,12 @@ impl Planner {
             }
             None => self.without_record(sql, fresh(), checkpoint, options.previous.as_ref(), &facts)?,
         };
+
         restore.migration.skips_downtime = restore.plan.settings.joins.skips_downtime.unwrap_or(options.is_savepoint);
         if checkpoint.is_finished() {
             restore.refuse_edits_without_input();
         }
+
         Ok(restore)
     }
 
@@ -132,6 +140,7 @@ impl Planner {
             Some(record) => OldJob { job: record.plan(self).map_err(|errors| not_plannable(&errors))?, ids: record.ids() },
             None => previous_job(stored, previous)?,
         };
+
         let outline = Outline::with_ids(&job, &ids);
         let mut ids: Vec<Option<String>> =
             (0..job.stream.nodes.len()).map(|at| outline.get(at).map(|entry| entry.id.clone())).collect();
@@ -143,6 +152,7 @@ impl Planner {
                 ids[index] = Some(entry.id.clone());
             }
         }
+
         Ok((job, ids))
     }
 
@@ -177,9 +187,11 @@ impl Planner {
                 (_, fresh) => self.edit(sql, fresh, previous_job(checkpoint, previous)?, facts),
             };
         };
+
         if cores != self.cores.max(1) || !job.resync_requests().is_empty() || !facts.requested.is_empty() {
             return self.edit(sql, fresh, OldJob { job, ids: BTreeMap::new() }, facts);
         }
+
         // The hash doesn't cover hints and error policies, so the runtime checks this plan against the stored catalog.
         let outcome = Outcome::uniform(&Outline::with_ids(&job, &BTreeMap::new()), Some(facts));
         let old = self.clone().edition(job.edition()).version(job.version()).plan(sql)?;
@@ -216,6 +228,7 @@ impl Planner {
         let search = Search { planner: self, sql, old: &outline, facts };
         let mut best = fresh.and_then(|plan| search.best(plan));
         let has_older_rules = old.job.edition() != self.edition || !old.job.withheld_rules().is_empty();
+
         // Waiting rows can be sorted again, but the job would then find other matches than it has so far.
         let has_other_ties = old.job.withheld_rules().contains(&PlanRule::TiesByPosition);
         if has_older_rules && (has_other_ties || !best.as_ref().is_ok_and(|best| best.outcome.is_exact())) {
@@ -226,6 +239,7 @@ impl Planner {
             let older = planner.plan(sql).and_then(|plan| Search { planner: &planner, ..search }.best(plan));
             best = if older.is_ok() { older } else { best };
         }
+
         let Candidate { plan, outcome } = best?;
         drop(outline);
         self.restore_plan(sql, plan, outcome, Some(old.job), &facts.requested)
@@ -241,10 +255,12 @@ impl Planner {
     ) -> Result<RestorePlan, Diagnostics> {
         plan.incomplete = outcome.incomplete;
         plan.allow_nulls(&outcome.padded);
+
         let mut record = JobRecord::new(self, sql, &Outline::with_ids(&plan, &outcome.ids));
         record.may_have_skipped = outcome.may_have_skipped;
         record.former_targets = outcome.former_targets;
         record.resynced = plan.resync_requests().iter().chain(requested).cloned().collect();
+
         let mut migration = Migration::new(record.encode()?, outcome.origins);
         migration.backfills = outcome.backfills;
         migration.replaced = outcome.replaced;
@@ -260,6 +276,7 @@ impl RestorePlan {
         if !self.migration.backfills.is_empty() || self.plan.stream.nodes.iter().zip(&self.migration.nodes).any(is_new_source) {
             return;
         }
+
         for one in self.verdicts.iter_mut().filter(|one| matches!(one.verdict, Verdict::Forward | Verdict::Partial)) {
             one.verdict = Verdict::Refuse;
             one.reason += "; but the job has finished, so no more rows will come";
@@ -287,6 +304,7 @@ fn previous_job(checkpoint: &StoredCheckpoint, previous: Option<&PreviousJob>) -
             "pass the job's original SQL with --previous JOB, or resume with it once before you edit it",
         ));
     };
+
     let job = planner.clone().cores(checkpoint.shape().cores).recognize(sql, &checkpoint.stored_jobs()?)?.ok_or_else(|| {
         mismatch(
             "was not written by the previous job either",

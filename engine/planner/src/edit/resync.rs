@@ -36,6 +36,7 @@ impl Resync {
         for request in requests {
             nodes.extend(named(outline, request)?);
         }
+
         let mut count = 0;
         while std::mem::replace(&mut count, nodes.len()) < nodes.len() {
             for entry in outline.entries() {
@@ -48,6 +49,7 @@ impl Resync {
                 }
             }
         }
+
         let this = Self(nodes);
         let obstacle = this.0.iter().find_map(|node| this.obstacle(outline, outline.entry(*node)));
         obstacle.map_or(Ok(this), |why| Err(refusal(&why)))
@@ -88,10 +90,12 @@ impl Resync {
             _ if waits => return Some(format!("the results of `{name}` depend on when its rows arrive")),
             _ => {}
         }
+
         let inputs = &entry.descriptor.inputs;
         if inputs.iter().any(|input| input.origins.is_empty()) {
             return Some(format!("`{name}` gets late or rejected rows, which are not kept"));
         }
+
         let stored = inputs.iter().flat_map(|input| &input.origins).filter(|origin| !self.contains(**origin));
         let mut upstream = stored.flat_map(|origin| outline.job.stream.upstream(NodeId(*origin as u32), |_| true));
         let StreamNode { name, .. } = upstream.find(|node| node.has_ttl())?;
@@ -133,8 +137,10 @@ pub(super) fn named(outline: &Outline<'_>, request: &ResyncRequest) -> Result<Ve
             refusal("no source begins with a snapshot").hint("name a sink, to write the job's result to it again")
         });
     };
+
     let found =
         find(&|_, table| table == name || without_variant(table) == name).or_else(|| find(&|_, table| is_name_of(name, table)));
+
     found.ok_or_else(|| {
         let known = Vec::from_iter(BTreeSet::from_iter(tables().map(|(_, table)| table)).into_iter().take(LISTED_MAX));
         Diagnostic::new(
@@ -150,12 +156,14 @@ fn needed_by(outline: &Outline<'_>, entry: &Entry, with_state: bool) -> Vec<usiz
     if with_state && matches!(outline.node(entry.node).op, StreamOp::DeltaJoin(_)) {
         return Vec::new();
     }
+
     let sink = entry.descriptor.table.as_deref().filter(|_| entry.descriptor.class == Class::Sink);
     let mut needed = Vec::from_iter(sink.into_iter().flat_map(|table| outline.sinks_of(table)).map(|other| other.node));
     for input in &entry.descriptor.inputs {
         let origins = input.origins.iter().filter(|origin| !outline.never_has_rows(**origin));
         needed.extend(origins.filter(|origin| !with_state || input.is_transient || !outline.has_snapshot(**origin)));
     }
+
     needed
 }
 
@@ -164,6 +172,7 @@ impl Comparison<'_> {
     pub(super) fn resynchronized(&mut self, entry: &Entry) -> Decision {
         let rebuilt = |reason| Decision { replays: true, ..Decision::empty(Verdict::Rebuild, reason) };
         let Some(input) = entry.descriptor.inputs.first() else { return rebuilt("it is read again, from a new snapshot") };
+
         let lacks_rows = |node: &StreamNode| {
             let source = self.new.entries().find(|source| std::ptr::eq(self.new.node(source.node), node));
             source.is_some_and(|source| {
@@ -172,16 +181,19 @@ impl Comparison<'_> {
                     && !begins_with_snapshot(self.new, source)
             })
         };
+
         let upstream = self.new.job.stream.upstream(NodeId(entry.node as u32), |_| true);
         if let Some(source) = upstream.filter(|node| node.inputs.is_empty()).find(|node| lacks_rows(node)) {
             let reason = format!("it cannot be resynchronized while the job has yet to read `{}`", source.name);
             return Decision::refuse(reason, "make the edit first, and resynchronize once the job has caught up");
         }
+
         match self.history(input) {
             History::Gone => return Decision::refuse("no state lists the current rows of its input", SECOND_JOB),
             History::Stored => self.insert(entry.node, 0),
             History::Ahead => {}
         }
+
         rebuilt("it gets all its rows again, and its target's other rows are deleted")
     }
 }

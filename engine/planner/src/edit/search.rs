@@ -35,6 +35,7 @@ impl Search<'_> {
                 best = other;
             }
         }
+
         Ok(best)
     }
 

@@ -49,6 +49,7 @@ impl Comparison<'_> {
         let changed = predecessor.map(|name| changed_options((old.job, name), (new.job, table))).unwrap_or_default();
         let format = changed.iter().find(|key| key.ends_with("format"));
         let has_moved = predecessor != Some(table) && old.sinks_of(table).next().is_some();
+
         // Unpublished output is stored under the table's name, with the spelling of its target.
         if predecessor != Some(table) || changed.iter().any(|key| edit_rules(new.job, table).is_location(key)) {
             let is_waiting = old.sinks_of(table).chain(left.iter().copied()).any(|before| self.is_unpublished(before));
@@ -82,6 +83,7 @@ impl Comparison<'_> {
             |new, old| new.upstream == old.upstream,
             |new, old| new.upstream[0].is_empty() == old.upstream[0].is_empty(),
         ];
+
         let mut partners: Vec<Option<&Entry>> = vec![None; sinks.len()];
         for test in tests {
             for (sink, partner) in sinks.iter().zip(&mut partners).filter(|(_, partner)| partner.is_none()) {
@@ -91,6 +93,7 @@ impl Comparison<'_> {
                 *partner = left.iter().position(fits).map(|at| left.remove(at));
             }
         }
+
         let mut decisions: Vec<Decision> = Vec::new();
         for (sink, partner) in sinks.iter().zip(partners) {
             let mut decision = match partner {
@@ -102,14 +105,17 @@ impl Comparison<'_> {
                     "but the job has written to its target before, and that still has the old rows unless you have emptied it";
                 decision.add(Verdict::Partial, reason);
             }
+
             if let Some(key) = format.filter(|_| decision.from.is_some()) {
                 decision.add(
                     Verdict::Forward,
                     &format!("option '{key}' has changed, which applies to rows that are written from now on"),
                 );
             }
+
             decisions.push(decision);
         }
+
         // The rows of a removed statement are still in the target.
         let heir = sinks.iter().position(|sink| retracts(sink));
         for before in left.into_iter().filter(|before| retracts(before) && !is_bare_query(before)) {
@@ -122,6 +128,7 @@ impl Comparison<'_> {
                 Some(Err(_)) | None => decision.add(Verdict::Partial, "the rows of a removed statement stay in the table"),
             }
         }
+
         for (sink, decision) in sinks.into_iter().zip(decisions) {
             self.decide(sink, decision);
         }
@@ -156,9 +163,11 @@ impl Comparison<'_> {
             let from = old_columns.iter().position(|(old, old_kind)| *old == name && widens(old_kind, kind));
             from.is_some_and(|from| was.columns[from].term == is.columns[at].term)
         };
+
         let is_restarted = self.restarted_origin(is).is_some();
         let has_same_rows = was.rows() == is.rows() && !is_restarted;
         let has_same_values = has_same_rows && (0..new_columns.len()).all(is_unchanged);
+
         let mut decision = Decision::unchanged(before.node);
         match (was.retracts, is.retracts) {
             (false, false) if is_restarted => {
@@ -185,16 +194,19 @@ impl Comparison<'_> {
                         NEW_TABLE,
                     );
                 }
+
                 if has_same_values {
                     if old_columns != new_columns {
                         decision.add(Verdict::Convert, "columns were removed, moved or widened");
                     }
                     return decision;
                 }
+
                 let has_same_keys = has_same_rows && sink.descriptor.keys[0].iter().all(|at| is_unchanged(*at));
                 return self.replace_rows(sink, before, has_same_keys);
             }
         }
+
         decision
     }
 

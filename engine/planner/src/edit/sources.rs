@@ -42,6 +42,7 @@ pub(super) fn positional_columns<'j>(job: &'j JobPlan, table: &str) -> Option<Ve
         let key = nested_option(key, |key| options.get(key).cloned()).map_or(key.as_str(), |(_, key)| key);
         matches!(key, "format" | "value.format") && format.eq_ignore_ascii_case("csv")
     })?;
+
     let table = job.tables.iter().find(|one| one.name == table)?;
     let physical = table.schema.fields().iter().zip(&table.sources).filter(|(_, source)| match source {
         ColumnSource::Physical => true,
@@ -61,13 +62,16 @@ impl Comparison<'_> {
         else {
             return Decision::empty(Verdict::New, "the table was not read before");
         };
+
         let old = &before.descriptor;
         let jobs = [self.old.job, self.new.job];
         let [old_rules, rules] = jobs.map(|job| edit_rules(job, table));
+
         // A generated column that is added or removed brings its options along.
         let is_of_other_column = |key: &str| {
             rules.column_of(key).is_some_and(|column| declares(jobs[0], table, column) != declares(jobs[1], table, column))
         };
+
         let changed = changed_options((jobs[0], table), (jobs[1], table));
         let with = |wanted: OptionEffect| changed.iter().find(|key| rules.effect(key) == wanted && !is_of_other_column(key));
         let retracts = [old, new].map(|source| source.parameter("emits").is_some());
@@ -84,12 +88,14 @@ impl Comparison<'_> {
                 Decision::empty(Verdict::Partial, reason)
             };
         }
+
         if let Some(key) = with(OptionEffect::Unknown) {
             return Decision::refuse(format!("option '{key}' has changed, so the stored position may not be valid"), SECOND_JOB);
         }
         if retracts[0] != retracts[1] || old.parameter(CONNECTOR) != new.parameter(CONNECTOR) {
             return Decision::refuse("the table delivers another kind of changes", SECOND_JOB);
         }
+
         if old.parameter(TIME).zip(new.parameter(TIME)).is_some_and(|(old, new)| old != new) {
             return Decision::refuse(
                 "the event time is another column or expression, so the stored watermark is not valid",
@@ -101,6 +107,7 @@ impl Comparison<'_> {
         if let Some(reason) = kept {
             decision.add(Verdict::Forward, reason);
         }
+
         let [fields_before, fields_after] = jobs.map(|job| positional_columns(job, table).unwrap_or_default());
         let has_moved = |(at, field): (usize, &&str)| fields_after.contains(field) && fields_after.get(at) != Some(field);
         let values = with(OptionEffect::Values).map(|key| format!("option '{key}' has changed"));
@@ -112,9 +119,11 @@ impl Comparison<'_> {
             }
             decision.add(Verdict::Forward, &format!("{change}, which applies to rows that are read from now on"));
         }
+
         if old.parameter(WATERMARK) != new.parameter(WATERMARK) {
             decision.add(Verdict::Forward, "its watermark has changed, but does not go back");
         }
+
         decision
     }
 }

@@ -38,6 +38,7 @@ impl Target {
         let rules = edit_rules(outline.job, table);
         let is_location = |key: &str| rules.is_location(key) && !(own.is_some() && rules.effect(key) == OptionEffect::Path);
         let options = text_of(outline.job.table_options.get(table), &is_location);
+
         Self {
             is_named: own.is_some(),
             location: format!("{options} {}", own.unwrap_or_default()),
@@ -63,6 +64,7 @@ fn described(outline: &Outline<'_>, sink: &Entry) -> Option<String> {
             .target()
             .map(|text| text.replace("s3a://", "s3://").replace("abfs://", "abfss://").trim_end_matches(['\'', '/']).to_owned());
     };
+
     let folder = folder.canonicalize().or_else(|_| path::absolute(folder)).ok()?;
     Some(folder.components().collect::<path::PathBuf>().display().to_string())
 }
@@ -113,6 +115,7 @@ pub(super) fn succession<'o>(old: &'o Outline<'_>, new: &'o Outline<'_>, former:
             writers.insert(*table, Writer::Table(table));
         }
     }
+
     for (table, target) in &targets {
         let is_same = |before: &Target| before.location == target.location && before.address == target.address;
         let before = left.iter().find(|(_, before)| target.is_named && is_same(before)).map(|(name, _)| *name);
@@ -121,11 +124,13 @@ pub(super) fn succession<'o>(old: &'o Outline<'_>, new: &'o Outline<'_>, former:
             writers.insert(*table, Writer::Table(before));
         }
     }
+
     let mut former = former.to_vec();
     former.extend(left.values().filter(|target| target.is_named && target.is_updated).map(Target::digest));
     for (table, target) in &targets {
         writers.entry(*table).or_insert(if former.contains(&target.digest()) { Writer::Former } else { Writer::Nobody });
     }
+
     former.retain(|digest| targets.values().all(|target| target.digest() != *digest));
     former.drain(..former.len().saturating_sub(FORMER_MAX));
     Succession { writers, former }

@@ -116,6 +116,7 @@ pub(super) fn widens(from: &DataType, to: &DataType) -> bool {
 /// A type without Arrow's choice of layout.
 pub(super) fn type_text(data_type: &DataType) -> String {
     use DataType as T;
+
     let bits = 8 * data_type.primitive_width().unwrap_or(0);
     match data_type {
         T::Null => "null".into(),
@@ -179,6 +180,7 @@ pub(super) fn type_suffix(data_type: &DataType) -> String {
 /// One value of an array, without its type.
 pub(super) fn value_text(array: &dyn Array, row: usize) -> String {
     use DataType as T;
+
     let all = |values: &dyn Array| format!("[{}]", joined((0..values.len()).map(|at| value_text(values, at)), ", "));
     let hex = |bytes: &[u8]| format!("x'{}'", joined(bytes.iter().map(|byte| format!("{byte:02x}")), ""));
     match array.data_type() {
@@ -240,6 +242,7 @@ impl<'c> Scope<'c> {
         if let Some(column) = expr.downcast_ref::<df::Column>().and_then(|column| self.columns.get(column.index())) {
             return column.term.clone();
         }
+
         let children = expr.children();
         let is_wrapper = expr.downcast_ref::<ScaledColumn>().is_some()
             || expr.downcast_ref::<DecimalRange>().is_some()
@@ -247,6 +250,7 @@ impl<'c> Scope<'c> {
         if let Some(inner) = children.last().filter(|_| is_wrapper) {
             return self.term(inner);
         }
+
         let call =
             expr.downcast_ref::<CheckedCall>().map(CheckedCall::call).or_else(|| expr.downcast_ref::<ScalarFunctionExpr>());
         if let Some(call) = call {
@@ -261,8 +265,10 @@ impl<'c> Scope<'c> {
         if let Some(cast) = expr.downcast_ref::<TryCastExpr>() {
             return self.cast("try_cast", cast.expr(), cast.cast_type());
         }
+
         let of_children = |name: &str| format!("{name}({})", joined(children.iter().map(|child| self.term(child)), ", "));
         let not = |is_negated: bool| if is_negated { "not_" } else { "" };
+
         term(if let Some(literal) = expr.downcast_ref::<Literal>() {
             literal_text(literal.value())
         } else if let Some(case) = expr.downcast_ref::<CaseExpr>() {
@@ -312,9 +318,11 @@ impl<'c> Scope<'c> {
             }
             return term(format!("({})", joined(parts, if op == Operator::And { " and " } else { " or " })));
         }
+
         let (left, right) = (self.term(binary.left()), self.term(binary.right()));
         let is_symmetric = matches!(op, Operator::Eq | Operator::NotEq | Operator::Plus | Operator::Multiply);
         let (left, right) = if is_symmetric && right < left { (right, left) } else { (left, right) };
+
         term(match (op, self.field(whole).data_type()) {
             (Operator::Gt, _) => format!("({right} < {left})"),
             (Operator::GtEq, _) => format!("({right} <= {left})"),
@@ -331,11 +339,13 @@ impl<'c> Scope<'c> {
         if let Some(body) = compiled_body(function) {
             return Scope::new(&as_columns()).term(body);
         }
+
         let name = match UserCall::of(function).map(|call| &call.implementation) {
             Some(Implementation::Sql { body, .. }) => return Scope::new(&as_columns()).term(body),
             Some(Implementation::External { identity, .. }) => identity.as_str(),
             None => function.name(),
         };
+
         if let Some(steps) = steps_of(function) {
             let mut values = as_columns();
             for (step, places) in steps {
@@ -345,6 +355,7 @@ impl<'c> Scope<'c> {
             }
             return values.pop().map_or_else(|| "null".into(), |last| last.term);
         }
+
         let parameters = stored_parameters(function).or_else(|| declared_length::stored_parameters(function));
         let parameters = parameters.map(|text| format!("{{{text}}}")).unwrap_or_default();
         match args {

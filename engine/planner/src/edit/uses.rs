@@ -43,11 +43,13 @@ impl Uses {
                     uses.columns.insert([table.clone(), field.name().clone(), untyped(&column.term)]);
                 }
             }
+
             for (term, (condition, columns)) in descriptor.inputs.iter().flat_map(|input| &input.filters) {
                 if columns_read(condition, columns).into_iter().any(has_result) {
                     uses.conditions.insert(untyped(term));
                 }
             }
+
             let parameters = descriptor.parameters.iter().map(|(_, value)| value.as_str());
             let texts = parameters.chain(descriptor.inputs.iter().map(|input| &*input.base));
             uses.conditions.extend(texts.filter(|text| text.contains(&result)).map(untyped));

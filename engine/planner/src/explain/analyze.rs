@@ -45,6 +45,7 @@ impl Analysis {
                 std::thread::sleep(POLL_INTERVAL);
             }
             job.stop();
+
             let report = job.wait().map_err(|error| self.secrets.redact_diagnostic(error))?;
             let profiles = profile.nodes();
             let busy: Duration = profiles.iter().map(|node| node.busy).sum();
@@ -54,6 +55,7 @@ impl Analysis {
                 node.compiled_rows = after - before;
             }
         }
+
         Ok(Explanation { plan: &self.plan, withheld: &self.withheld, measured: &measured }.render(self.format))
     }
 
@@ -78,6 +80,7 @@ impl Analysis {
                 })?;
             }
         }
+
         Ok(graph)
     }
 }
@@ -131,18 +134,22 @@ impl Measured {
                 rows += &format!(", {count} {what}");
             }
         }
+
         let mut lines = vec![rows, format!("busy: {:.1} ms ({:.0} %)", self.busy_seconds * 1e3, self.busy_share * 100.0)];
         if self.compiled_rows > 0 {
             lines.push(format!("compiled: {} rows", self.compiled_rows));
         }
+
         if self.peak_state_bytes > 0 {
             lines.push(format!("state bytes: {} at most, {} at the end", self.peak_state_bytes, self.state_bytes));
         }
+
         lines.extend(self.hot_keys.iter().map(|hot| {
             let input = if inputs > 1 { format!(" of input {}", hot.input + 1) } else { String::new() };
             let percent = hot.rows as f64 * 100.0 / self.rows_in.max(1) as f64;
             format!("hot key{input}: ({}), {} rows ({percent:.0} %)", hot.key.escape_debug(), hot.rows)
         }));
+
         lines
     }
 }

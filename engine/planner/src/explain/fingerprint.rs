@@ -24,16 +24,19 @@ fn node(plan: &StreamPlan, id: u32, node: &StreamNode) -> Value {
         ChangeKind::Append => "append-only",
         ChangeKind::Retract => "retract",
     };
+
     let bound = match node.bound {
         StateBound::None => "none".to_owned(),
         StateBound::Watermark | StateBound::Fixed => format!("bounded: {}", node.text.retention.released()),
         StateBound::Keys => format!("unbounded: {}", node.text.retention.released()),
     };
+
     let details: Vec<&str> = node.text.details.iter().map(Phrase::released).collect();
     let fields = node.schema.fields().iter().enumerate().filter(|(_, field)| !PLACE_COLUMNS.contains(&field.name().as_str()));
     let columns: Vec<Value> = fields
         .map(|(at, field)| json!({ "name": column_name(node, at), "type": sql_name(field), "nullable": field.is_nullable() }))
         .collect();
+
     json!({
         "id": id,
         "name": node.name,

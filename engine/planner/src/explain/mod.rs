@@ -145,9 +145,11 @@ impl Explanation<'_> {
         for id in self.plan.outputs() {
             self.tree(id, 0, "", &mut seen, &mut out);
         }
+
         for rule in self.withheld {
             let _ = writeln!(out, "withheld rule: {rule}");
         }
+
         out
     }
 
@@ -158,10 +160,12 @@ impl Explanation<'_> {
             let _ = writeln!(out, "{pad}{}{arrived}  (shown above)", node.name);
             return;
         }
+
         let _ = writeln!(out, "{pad}{}{arrived}  [{}]", node.name, changelog(node.changes));
         for line in self.lines(id) {
             let _ = writeln!(out, "{pad}  · {line}");
         }
+
         for input in &node.inputs {
             let how = match &input.route {
                 Route::Local => port(input.port).to_owned(),
@@ -206,10 +210,12 @@ impl Explanation<'_> {
                     .collect(),
             })
             .collect();
+
         let mut json = serde_json::json!({ "nodes": nodes });
         if !self.withheld.is_empty() {
             json["withheld_rules"] = self.withheld.iter().map(|rule| rule.name()).collect();
         }
+
         format!("{json:#}")
     }
 
@@ -225,6 +231,7 @@ impl Explanation<'_> {
             }
             let _ = writeln!(out, "  n{id} [label=\"{label}\"];");
         }
+
         for (id, node) in self.plan.iter() {
             for input in &node.inputs {
                 let _ = writeln!(
@@ -236,6 +243,7 @@ impl Explanation<'_> {
                 );
             }
         }
+
         for rule in self.withheld {
             let _ = writeln!(out, "  // withheld rule: {rule}");
         }

@@ -15,5 +15,6 @@ pub(crate) fn render(plan: &StreamPlan) -> String {
         let bound = node.bound;
         let _ = writeln!(out, "{id}: {kind} inputs={inputs:?} changes={changes:?} key={key:?} time={time} state={bound:?}");
     }
+
     out
 }

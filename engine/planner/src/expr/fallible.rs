@@ -72,6 +72,7 @@ pub(crate) fn can_fail(expr: &Expr, schema: &DFSchema) -> bool {
 
 fn is_partial_step(expr: &Expr, schema: &DFSchema) -> bool {
     use Operator::{Divide, Modulo, RegexIMatch, RegexMatch, RegexNotIMatch, RegexNotMatch};
+
     match expr {
         Expr::BinaryExpr(BinaryExpr {
             op: Divide | Modulo | RegexMatch | RegexIMatch | RegexNotMatch | RegexNotIMatch,
@@ -116,6 +117,7 @@ pub(crate) fn is_widening(from: &DataType, to: &DataType) -> bool {
         DataType::Decimal128(precision, scale) => Some((i16::from(precision) - i16::from(scale), scale)),
         _ => None,
     };
+
     match (from, to) {
         _ if from == to || is_text(from) && is_text(to) => true,
         (DataType::Timestamp(from, _), DataType::Timestamp(to, _)) => from <= to,

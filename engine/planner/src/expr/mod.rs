@@ -67,6 +67,7 @@ pub(crate) fn references<'e>(exprs: impl Iterator<Item = &'e Expr>, schema: &DFS
             found.insert(at);
         }
     }
+
     Ok(found)
 }
 

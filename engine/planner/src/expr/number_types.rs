@@ -67,21 +67,25 @@ pub(crate) fn arithmetic(op: Operator, left: Side<'_>, right: Side<'_>) -> Optio
     if !matches!(op, Operator::Plus | Operator::Minus | Operator::Multiply | Operator::Divide | Operator::Modulo) {
         return None;
     }
+
     let is_real = is_as_real(left) && is_as_real(right);
     let (left, right) = (left.0, right.0);
     if let Some(float) = float_of([left, right]) {
         let float = if is_real { float } else { DataType::Float64 };
         return Some(Arithmetic { left: float.clone(), right: float.clone(), result: float, by: By::Operator });
     }
+
     if !matches!((left, right), (DataType::Decimal128(..), _) | (_, DataType::Decimal128(..))) {
         return None;
     }
+
     let one = digits(left)?;
     let other = digits(right)?;
     let before = one.0 - one.1;
     let other_before = other.0 - other.1;
     let behind = one.1.max(other.1);
     let (mut left, mut right) = (decimal_of(one), decimal_of(other));
+
     let (result, by) = match op {
         Operator::Divide => (quotient(one, other), By::Quotient),
         Operator::Multiply => product(one, other),
@@ -137,6 +141,7 @@ pub(crate) fn float_of<'t>(kinds: impl IntoIterator<Item = &'t DataType>) -> Opt
             _ => {}
         }
     }
+
     float.filter(|_| is_numeric)
 }
 
@@ -152,9 +157,11 @@ pub(crate) fn compared(sides: &[Side<'_>]) -> Option<DataType> {
         let is_real = float == DataType::Float32 && sides.iter().all(|side| is_as_real(*side));
         return Some(if is_real { float } else { DataType::Float64 });
     }
+
     if !sides.iter().any(|(kind, _)| matches!(kind, DataType::Decimal128(..))) {
         return None;
     }
+
     let mut before = 0;
     let mut behind = 0;
     for (kind, constant) in sides {
@@ -165,6 +172,7 @@ pub(crate) fn compared(sides: &[Side<'_>]) -> Option<DataType> {
         before = before.max(precision - scale);
         behind = behind.max(scale);
     }
+
     Some(decimal(before, behind))
 }
 
@@ -234,6 +242,7 @@ mod tests {
         assert_eq!(result(Float32, Operator::Multiply, Int64), Float64);
         assert_eq!(result(Float32, Operator::Multiply, Float32), Float32);
         assert_eq!(result(Float32, Operator::Plus, Float64), Float64);
+
         let tenth = ScalarValue::Decimal128(Some(1), 1, 1);
         let by_constant = arithmetic(Operator::Plus, (&Float32, None), (&D(1, 1), Some(&tenth)));
         assert_eq!(by_constant.map(|types| types.result), Some(Float32));

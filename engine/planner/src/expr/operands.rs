@@ -84,6 +84,7 @@ fn rounded(value: f64) -> f64 {
         let exponents = -(EXPONENT_MAX as i32)..=EXPONENT_MAX as i32;
         exponents.filter_map(|exponent| format!("1e{exponent}").parse().ok()).collect()
     });
+
     // The index of the power that the third digit counts.
     match POWERS.partition_point(|power| *power <= value.abs()).checked_sub(3) {
         None => value,

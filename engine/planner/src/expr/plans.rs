@@ -19,6 +19,7 @@ pub(crate) fn peel(mut plan: &LogicalPlan, with_filters: bool) -> (Vec<&LogicalP
         };
         steps.push(std::mem::replace(&mut plan, input.as_ref()));
     }
+
     steps.reverse();
     (steps, plan)
 }
@@ -40,6 +41,7 @@ pub(crate) fn follow(at: usize, steps: &[&LogicalPlan]) -> (Vec<usize>, bool) {
             _ => {}
         }
     }
+
     (copies, is_used)
 }
 

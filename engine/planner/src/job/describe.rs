@@ -23,6 +23,7 @@ impl Planner {
         let name = table_name(name)?;
         let statements = normalize::parse(sql, &self.variables)?.statements;
         let settings = s3::of_job(&self.config, &statements)?;
+
         let mut namespaces = Namespaces::for_job();
         for statement in statements
             .into_iter()
@@ -30,22 +31,27 @@ impl Planner {
         {
             namespaces.resolve(statement, &self.connectors)?;
         }
+
         let database = namespaces.locate_database(&name);
         let is_database = database.is_some();
+
         // The name has no position in `sql`.
         let (name, mut options) =
             database.map_or_else(|| namespaces.locate(&name), Ok).map_err(|error| Diagnostic { span: None, ..error })?;
         options.set_connectors(&self.connectors);
         options.set_settings(&settings);
+
         let missing = options.resolve(&self.secrets);
         if !missing.is_empty() {
             return Err(Diagnostics(missing));
         }
+
         let redacted = |error| self.secrets.redact_diagnostic(error);
         if options.text("connector") == Some(ICEBERG) {
             let table = infer::describe(&name, &options).map_err(redacted)?;
             return Ok(vec![(name, table)]);
         }
+
         let declare = |table: ListedTable| {
             let name = if is_database { format!("{name}.{}", infer::quoted(&table.full_name())) } else { name.clone() };
             let (_, inherited) = namespaces.locate(&table_name(&name)?)?;

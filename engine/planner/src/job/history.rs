@@ -59,6 +59,7 @@ impl JobPlan {
         if first.version() < self.version() {
             return first;
         }
+
         // Equal plans may be worded differently. Released hashes have the earliest wording with the same logical rules.
         let mut plan = self;
         while plan.history.logical_since < plan.history.since
@@ -66,6 +67,7 @@ impl JobPlan {
         {
             plan = earlier;
         }
+
         plan
     }
 
@@ -89,6 +91,7 @@ impl JobPlan {
             let is_same = version == latest && plan.stream == self.stream;
             Some((Box::new(plan), is_same))
         };
+
         let search = || PlanVersion::all().rev().filter(|version| *version <= latest).find_map(plan_in);
         let (plan, is_same) = previous.get_or_init(|| on_deep_stack(search).ok().flatten()).as_ref()?;
         Some((plan.as_ref(), *is_same))

@@ -226,6 +226,7 @@ impl Planner {
             }
             (plan, trace.into_text())
         };
+
         let (result, trace) = on_deep_stack(work).unwrap_or_else(|error| (Err(error.into()), String::new()));
         let redacted =
             |errors: Diagnostics| Diagnostics(errors.0.into_iter().map(|error| self.secrets.redact_diagnostic(error)).collect());

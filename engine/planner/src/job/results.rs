@@ -52,6 +52,7 @@ impl ResultOrder {
         if kind == ChangeKind::Append {
             return Some(Self::AsEmitted);
         }
+
         let steps = [below, above].concat();
         let keys = sort.expr.iter().map_while(|by| {
             let at = sort.input.schema().maybe_index_of_column(plain_column(&by.expr)?)?;

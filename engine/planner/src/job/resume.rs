@@ -99,6 +99,7 @@ fn find(text: &JobText<'_>, plan: &JobPlan, all_rules: &[Rules], stored: &Stored
     let definition = text.definition();
     let identity = text.identity(&plan.hint_identity);
     let complete = |text: &str, (edition, version): Rules| format!("{text}{}", suffix(edition, version));
+
     // The newest of `jobs` that began with a definition, and its index.
     let by_definition = |jobs: &[StoredJob], definition: &str, rules: Rules| {
         let definition = complete(definition, rules);
@@ -106,17 +107,20 @@ fn find(text: &JobText<'_>, plan: &JobPlan, all_rules: &[Rules], stored: &Stored
         let at = jobs.iter().position(|job| job.has_definition(&key))?;
         Some((at, rules, stored.location(&definition, &complete(&identity, rules))))
     };
+
     let by_identity = |rules: Rules| {
         let identity = complete(&identity, rules);
         let key = stored.key(&identity);
         let at = stored.jobs().iter().position(|job| job.identity() == Some(key.as_str()))?;
         Some((at, rules, CheckpointLocation::of_recorded(&stored.jobs()[at], &identity)))
     };
+
     // A released version kept a revision for each text, and an old manifest that is applied again returns to its own.
     let unchanged = all_rules.iter().find_map(|rules| by_definition(stored.jobs(), &definition, *rules));
     if let Some((_, rules, location)) = unchanged.clone().filter(|(at, ..)| stored.jobs()[*at].identity().is_none()) {
         return Some((rules, location));
     }
+
     let known = all_rules.iter().flat_map(|rules| [by_identity(*rules), by_definition(stored.jobs(), &identity, *rules)]);
     let mut newest = known.flatten().chain(unchanged).min_by_key(|(at, ..)| *at);
     let mut earlier = None;
@@ -131,6 +135,7 @@ fn find(text: &JobText<'_>, plan: &JobPlan, all_rules: &[Rules], stored: &Stored
         let mut released = all_rules.iter().filter(|(_, version)| *version == PlanVersion::FIRST);
         newest = released.find_map(|rules| by_definition(newer, &definition, *rules)).or(newest);
     }
+
     newest.map(|(_, rules, location)| (rules, location))
 }
 
@@ -157,11 +162,14 @@ mod tests {
         let planner = Planner::new();
         let plain = planner.plan(&job("", "")).unwrap();
         assert_eq!(plain.identity(), plain.definition());
+
         for same in [job(BAD, ", on_error = 'dead_letter(bad)'"), job("set ON_ERROR = skip;", ", 'max-record-size' = '1 MiB'")] {
             assert_eq!(identity(&planner, &same), plain.identity(), "{same}");
         }
+
         let given = Planner::new().setting("table.exec.source.idle-timeout", "1 s").variable("size", "1 MiB");
         assert_eq!(identity(&given, &job("", ", 'max-record-size' = '${size}'")), plain.identity());
+
         for other in [
             job("", ", 'csv.header' = 'true'"),
             job("", ", 'source.monitor-interval' = '1 s'"),
@@ -171,6 +179,7 @@ mod tests {
         ] {
             assert_ne!(identity(&planner, &other), plain.identity(), "{other}");
         }
+
         let watched = |interval: &str| identity(&planner, &job("", &format!(", 'source.monitor-interval' = '{interval}'")));
         assert_eq!(watched("1 s"), watched("2 s"));
         let reading = |path: &str| identity(&Planner::new().variable("path", path), &job("", "").replace("'in'", "'${path}'"));
@@ -190,6 +199,7 @@ mod tests {
             let text = planner.text_of(&after, &planner.plan(&after).unwrap());
             assert!(text.earlier_definitions().any(|definition| definition == wanted), "{after}");
         }
+
         let given = Planner::new().setting("time.max_future", "1 d").variable("size", "8 MiB");
         let after = job("", ", 'on_error' = 'skip', 'max-record-size' = '${size}'");
         let wanted = planner.definition(Edition::First, PlanVersion::FIRST, &skips, &Default::default());

@@ -35,6 +35,7 @@ impl JobPlan {
     pub fn recomputation_obstacle(&self, sink: usize) -> Option<String> {
         let mut nodes: Vec<_> = self.stream.upstream(NodeId(sink as u32), |_| true).collect();
         nodes.sort_by_key(|node| &node.name);
+
         nodes.into_iter().find_map(|node| {
             let why = if node.has_ttl() {
                 "has a time to live"
@@ -74,6 +75,7 @@ impl JobPlan {
                 _ => return Some(format!("no state lists the rows of `{}`", node.name)),
             }
         }
+
         None
     }
 }
@@ -91,11 +93,13 @@ fn is_volatile(node: &StreamNode) -> bool {
 /// Whether the result is the same for any history that leaves the same input rows. Operators that aren't listed count as not.
 fn ignores_order(op: &StreamOp) -> bool {
     use StreamOp as Op;
+
     let is_exact = |call: &AggregateCall| match call.function {
         AggregateFunction::Min | AggregateFunction::Max => true,
         AggregateFunction::FirstValue | AggregateFunction::LastValue => false,
         _ => !call.output.data_type().is_floating(),
     };
+
     match op {
         Op::GroupAggregate(GroupOp { plan, withholds_empty_totals, .. }) => {
             !withholds_empty_totals && plan.calls.iter().all(is_exact)

@@ -55,6 +55,7 @@ fn a_job_that_no_rule_changes_keeps_the_definition_of_version_1() {
         );
         assert!(plan.notes.is_empty() && first(&sql).withheld_rules().is_empty());
     }
+
     let sql = join_into("debezium-json");
     assert_eq!(plan(&sql).definition(), released_definition(Edition::Second, &sql) + "\nplan version 2");
 }
@@ -73,6 +74,7 @@ fn a_new_job_is_planned_once_until_its_version_or_hash_is_needed() {
             counter.fetch_add(1, Ordering::Relaxed);
             source
         }));
+
         let sql = format!("{TABLE} {query}");
         let job = planner.plan(&sql).unwrap();
         assert_eq!(count.load(Ordering::Relaxed), 1, "{query}");
@@ -96,11 +98,13 @@ fn a_released_job_resumes_with_its_version_and_a_warning() {
         assert!(
             resumed.notes.iter().any(|note| note.code == Code::EarlierPlanVersion && note.message.contains("implied-bounds"))
         );
+
         for format in [ExplainFormat::Text, ExplainFormat::Json, ExplainFormat::Dot] {
             assert!(resumed.explain(format).contains("implied-bounds") && !fresh.explain(format).contains("implied-bounds"));
         }
         assert_eq!(resumed.fingerprint(), fresh.fingerprint(), "the plan hash of a running job stays");
     }
+
     assert!(resume(&[]).is_none());
     assert!(resume(&[fresh.definition(), &released_definition(Edition::Second, &sql)]).is_none());
 }
@@ -158,6 +162,7 @@ fn released_sql_is_accepted_without_withholding_a_rule() {
          CREATE VIEW implied AS SELECT x.k, x.window_end AS e FROM TUMBLE(a, ts, INTERVAL '1' MINUTE) x
              JOIN TUMBLE(a, ts, INTERVAL '1' MINUTE) y ON x.window_start = y.window_start;"
     );
+
     for statement in [
         "SELECT count(*) FROM TUMBLE(padded, ts, INTERVAL '1' MINUTE) GROUP BY window_end",
         "SELECT count(*) FROM SESSION(padded, ts, INTERVAL '1' MINUTE) GROUP BY window_start, window_end",
@@ -228,6 +233,7 @@ fn with_queries_that_double_are_rejected_before_they_are_expanded() {
 /// The final rows of a job's only query, sorted.
 fn rows(plan: JobPlan) -> Result<String, crate::error::Diagnostic> {
     use crate::runtime::{Job, JobOptions};
+
     Job::start(plan.graph, JobOptions { cores: 1, pin: false, ..JobOptions::default() }).wait()?;
     let result = plan.results[0].rows()?;
     let row = |at| {
@@ -247,6 +253,7 @@ const CORRECTIONS: &[(PlanRule, &str, &str)] = {
         ConsistentTies, CumulativeKeys, ExactDefaults, ExactSimplification, FiltersInPlace, GuardedExpressions, NullableTime,
         RetractedMetadata, RowsByPosition, SeriesAsRows, TotalsAwaitInput, ValuesByEventTime,
     };
+
     &[
         (ExactSimplification, "SELECT id FROM t WHERE CAST(d AS DECIMAL(8, 2)) = 2.00", "1;2"),
         (ExactSimplification, "SELECT id FROM t WHERE TRY_CAST(n AS INT) > 0", "1"),
@@ -291,6 +298,7 @@ fn correction_tables(folder: &std::path::Path) -> String {
         std::fs::write(folder.join(name), text).unwrap();
         format!("connector = 'filesystem', path = '{}', format = '{format}'", folder.join(name).display())
     };
+
     format!(
         "CREATE TABLE t (id INT, j INT, n BIGINT, d DECIMAL(8, 3), s STRING, r ROW<a INT, b INT>, ts TIMESTAMP(3),
                          WATERMARK FOR ts AS ts) WITH ({});
@@ -321,6 +329,7 @@ fn corrections_apply_to_new_jobs_and_are_named_when_withheld() {
     let folder = tempfile::tempdir().unwrap();
     let tables = correction_tables(folder.path());
     let planner = Planner::new().collect_results(true);
+
     let mut failures = Vec::new();
     for (rule, query, expected) in CORRECTIONS {
         let sql = format!("{tables} {query}");
@@ -338,6 +347,7 @@ fn corrections_apply_to_new_jobs_and_are_named_when_withheld() {
         };
         failures.extend(check().err().map(|why| format!("{query}\n{why}")));
     }
+
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
@@ -356,6 +366,7 @@ fn queries_that_were_rejected_or_failed_have_their_rows() {
         let plan = Planner::new().collect_results(true).plan(&format!("{tables} {query}")).unwrap();
         assert_eq!(rows(plan).unwrap(), expected, "{query}");
     }
+
     // If the input ends without rows, the query fails as a batch query does.
     let plan = Planner::new().collect_results(true).plan(&format!("{tables} SELECT 6 / count(*) FROM t WHERE id > 9")).unwrap();
     assert!(rows(plan).is_err());

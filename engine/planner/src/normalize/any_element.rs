@@ -38,6 +38,7 @@ impl VisitorMut for Expander<'_> {
                 other => equality_as_search(other),
             }
         }
+
         ControlFlow::Continue(())
     }
 
@@ -47,9 +48,11 @@ impl VisitorMut for Expander<'_> {
             _ => return ControlFlow::Continue(()),
         };
         equality_as_search(expr);
+
         if *array != Expr::value(Value::Null) && (self.is_three_valued)() {
             *expr = filled(THREE_VALUED, &[expr, &array], expr).map_or_else(ControlFlow::Break, ControlFlow::Continue)?;
         }
+
         ControlFlow::Continue(())
     }
 }

@@ -15,6 +15,7 @@ pub(crate) fn rewrite(whole: &mut Expr) -> Result<()> {
     if !names::last(name).eq_ignore_ascii_case("array") {
         return Ok(());
     }
+
     let refuse = |what: &str| {
         Diagnostic::new(Code::Unsupported, what).at(span_of_node(name)).hint("write ARRAY(SELECT x FROM (…) ORDER BY y)")
     };
@@ -22,12 +23,14 @@ pub(crate) fn rewrite(whole: &mut Expr) -> Result<()> {
     if matches!(&*query.body, SetExpr::Query(_)) || query.body.as_select().is_some_and(|select| select.projection.len() != 1) {
         return Err(refuse("ARRAY(…) requires a single-column query without extra parentheses"));
     }
+
     let order = if query.limit_clause.is_some() { query.order_by.clone() } else { query.order_by.take() };
     let mut order = match order.map(|order| order.kind) {
         Some(OrderByKind::Expressions(keys)) => keys,
         Some(OrderByKind::All(_)) => return Err(refuse("ARRAY(…) does not support ORDER BY ALL")),
         None => Vec::new(),
     };
+
     let mut width = 1;
     for key in &mut order {
         let at = match query.body.as_mut() {
@@ -44,12 +47,14 @@ pub(crate) fn rewrite(whole: &mut Expr) -> Result<()> {
         };
         key.expr = numbered_column(at);
     }
+
     let mut elements = call("array_agg", Span::empty(), vec![numbered_column(0)]);
     if let Expr::Function(Function { args: FunctionArguments::List(list), .. }) = &mut elements
         && !order.is_empty()
     {
         list.clauses.push(FunctionArgumentClause::OrderBy(order));
     }
+
     let elements = Expr::Subquery(select_from(&query, width, Some(elements), None));
     *whole = call("coalesce", Span::empty(), vec![elements, call("make_array", Span::empty(), Vec::new())]);
     Ok(())

@@ -22,9 +22,11 @@ pub(crate) fn expression(expr: &mut Expr) {
         length += 1;
         at = left;
     }
+
     if length < CHAIN_MAX {
         return;
     }
+
     let mut parts = Vec::new();
     let mut rest = std::mem::replace(expr, Expr::Value(Value::Null.with_empty_span()));
     loop {
@@ -39,6 +41,7 @@ pub(crate) fn expression(expr: &mut Expr) {
             }
         }
     }
+
     parts.reverse();
     let pair = |left, right| Expr::BinaryOp { left: Box::new(left), op: op.clone(), right: Box::new(right) };
     if let Some(whole) = in_pairs(parts, pair) {
@@ -65,6 +68,7 @@ fn chain(body: &mut SetExpr) {
         }
         _ => return,
     };
+
     let mut parts = Vec::new();
     let mut rest = std::mem::replace(
         body,
@@ -84,6 +88,7 @@ fn chain(body: &mut SetExpr) {
             }
         }
     }
+
     parts.reverse();
     let pair = |left, right| SetExpr::SetOperation {
         op: SetOperator::Union,
@@ -91,6 +96,7 @@ fn chain(body: &mut SetExpr) {
         left: Box::new(left),
         right: Box::new(right),
     };
+
     let whole = if parts.len() > CHAIN_MAX { in_pairs(parts, pair) } else { parts.into_iter().reduce(pair) };
     if let Some(whole) = whole {
         *body = whole;
@@ -110,6 +116,7 @@ pub(crate) fn in_pairs<T>(mut parts: Vec<T>, pair: impl Fn(T, T) -> T) -> Option
         }
         parts = pairs;
     }
+
     parts.pop()
 }
 

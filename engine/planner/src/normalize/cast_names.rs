@@ -39,6 +39,7 @@ fn keys(select: &Select) -> Vec<&Expr> {
     let GroupByExpr::Expressions(keys, _) = &select.group_by else {
         return select.projection.iter().filter_map(expr_of).collect();
     };
+
     let item = |key: &Expr| match key {
         Expr::Value(value) => select.projection.get(value.to_string().parse::<usize>().ok()?.checked_sub(1)?),
         Expr::Identifier(name) => select.projection.iter().find(
@@ -46,6 +47,7 @@ fn keys(select: &Select) -> Vec<&Expr> {
         ),
         _ => None,
     };
+
     let parts = keys.iter().flat_map(|key| match key {
         Expr::Rollup(sets) | Expr::Cube(sets) | Expr::GroupingSets(sets) => sets.iter().flatten().collect(),
         key => vec![key],
@@ -76,6 +78,7 @@ fn text(expr: &Expr, with_casts: bool) -> String {
         }
         ControlFlow::Continue(())
     });
+
     expr.to_string().to_lowercase()
 }
 
@@ -90,12 +93,14 @@ fn has_clash(select: &Select, order: &Option<OrderBy>) -> bool {
     collect_calls(&select.having, &mut calls);
     collect_calls(&select.qualify, &mut calls);
     collect_calls(order, &mut calls);
+
     let all: Vec<&Expr> = calls.iter().chain(keys(select)).collect();
     let is_cast =
         |part: &Expr| if matches!(part, Expr::Cast { .. }) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
     if all.len() < 2 || !all.iter().any(|expr| walk::expressions(*expr, is_cast).is_break()) {
         return false;
     }
+
     let mut seen = HashMap::new();
     all.into_iter().any(|expr| {
         let whole = text(expr, true);
@@ -117,8 +122,10 @@ fn mark_casts(select: &mut Select, order: &mut Option<OrderBy>) {
                 else_result: None,
             };
         }
+
         ControlFlow::<()>::Continue(())
     };
+
     for item in &mut select.projection {
         let before = item.clone();
         let _ = walk::outer_expressions_mut(item, mark);
@@ -128,6 +135,7 @@ fn mark_casts(select: &mut Select, order: &mut Option<OrderBy>) {
             *item = SelectItem::ExprWithAlias { alias: Ident::with_quote('"', unique_names::of_expr(before)), expr: take(expr) };
         }
     }
+
     let _ = walk::outer_expressions_mut(&mut select.group_by, mark);
     let _ = walk::outer_expressions_mut(&mut select.having, mark);
     let _ = walk::outer_expressions_mut(&mut select.qualify, mark);

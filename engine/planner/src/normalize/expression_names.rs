@@ -18,6 +18,7 @@ pub(crate) fn apply(query: &mut Query) {
         used.0.extend(name.and_then(|name| name.value.strip_prefix("EXPR$")?.parse::<usize>().ok()));
         ControlFlow::Continue(())
     });
+
     if !used.0.is_empty() {
         let _: ControlFlow<()> = walk::tree_mut(query, &mut used);
     }

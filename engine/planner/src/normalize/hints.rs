@@ -58,6 +58,7 @@ fn body(set: &SetExpr, errors: &mut Vec<Diagnostic>) {
 pub(crate) fn uid(text: &str) -> Option<String> {
     let mut tokens = Tokenizer::new(&TideraceDialect, text).tokenize().ok()?;
     tokens.retain(|token| !matches!(token, Token::Whitespace(_)));
+
     tokens.windows(4).find_map(|call| match call {
         [Token::Word(word), Token::LParen, Token::SingleQuotedString(name), Token::RParen]
             if word.value.eq_ignore_ascii_case(UID) =>
@@ -78,15 +79,18 @@ fn names(hint: &OptimizerHint) -> Vec<String> {
             word.push(ch);
             continue;
         }
+
         if !word.is_empty() {
             found.push(std::mem::take(&mut word));
         }
+
         match ch {
             '(' => depth += 1,
             ')' => depth = depth.saturating_sub(1),
             _ => {}
         }
     }
+
     found
 }
 

@@ -41,11 +41,13 @@ fn in_select(select: &mut Select) -> Result<()> {
         Diagnostic::new(Code::InvalidArgument, "the JOIN_ORDER hint expects one list of two or more different tables")
             .hint("write JOIN_ORDER(orders, customers, countries)")
     })?;
+
     let mut relations = Vec::new();
     for from in &mut select.from {
         relations.push(&mut from.relation);
         relations.extend(from.joins.iter_mut().filter(|join| keeps_rows(join)).map(|join| &mut join.relation));
     }
+
     for (place, table) in tables.iter().enumerate() {
         let found = relations.iter_mut().find_map(|relation| {
             let name = name_of(relation).filter(|name| name.value.eq_ignore_ascii_case(table))?;
@@ -56,9 +58,11 @@ fn in_select(select: &mut Select) -> Result<()> {
                 format!("the JOIN_ORDER hint names `{table}`, which is not an input of a regular join in this FROM clause");
             return Err(Diagnostic::new(Code::UnknownHint, message).hint("use the table's alias if it has one"));
         };
+
         let alias = Ident::with_quote('"', format!("{ALIAS}{place} {}", tables.len()));
         **relation = aliased(aliased(relation.clone(), alias), name);
     }
+
     Ok(())
 }
 
@@ -67,6 +71,7 @@ fn arguments(text: &str) -> Option<Vec<String>> {
     let Ok(mut tokens) = Tokenizer::new(&TideraceDialect, text).tokenize() else {
         return (!text.to_ascii_uppercase().contains(NAME)).then(Vec::new);
     };
+
     tokens.retain(|token| !matches!(token, Token::Whitespace(_)));
     let is_name = |token: &Token| matches!(token, Token::Word(word) if word.value.eq_ignore_ascii_case(NAME));
     let mut tokens = tokens.into_iter();
@@ -74,6 +79,7 @@ fn arguments(text: &str) -> Option<Vec<String>> {
     if !tokens.any(|token| is_name(&token)) {
         return Some(found);
     }
+
     let mut separator = tokens.next().filter(|token| *token == Token::LParen)?;
     while separator != Token::RParen {
         let table = match tokens.next()? {
@@ -87,5 +93,6 @@ fn arguments(text: &str) -> Option<Vec<String>> {
         found.push(table);
         separator = tokens.next().filter(|token| matches!(token, Token::Comma | Token::RParen))?;
     }
+
     (found.len() > 1 && !tokens.any(|token| is_name(&token))).then_some(found)
 }

@@ -25,17 +25,20 @@ pub(crate) fn rewrite(expr: &mut Expr) -> Result<()> {
         }
         return Ok(());
     }
+
     let Value::Number(written, _) = &value.value else { return Ok(()) };
     let text = written.replace('_', "");
     if !is_long(&text) {
         return Ok(());
     }
+
     // Underflow gives 0.
     if !text.parse::<f64>().is_ok_and(f64::is_finite) {
         return Err(Diagnostic::new(Code::InvalidArgument, format!("{written} is out of range for DOUBLE"))
             .at(span_of(value.span))
             .hint("the largest DOUBLE is 1.7976931348623157e308"));
     }
+
     *expr = double(text, value);
     Ok(())
 }
@@ -104,6 +107,7 @@ fn written_out(expr: &mut Expr) -> ControlFlow<()> {
             None => *expr = double(text, value),
         }
     }
+
     ControlFlow::Continue(())
 }
 
@@ -150,9 +154,11 @@ mod tests {
         for text in ["1", "0.5", ".5", "5.", "1e9", "1.5E-3", "1e-70", "1e127", "1_000"] {
             assert_eq!(planned(text).unwrap(), text);
         }
+
         assert_eq!(planned("1e-300").unwrap(), "CAST('1e-300' AS DOUBLE)");
         assert_eq!(planned("1e-400").unwrap(), "CAST('1e-400' AS DOUBLE)");
         assert_eq!(planned(&"9".repeat(80)).unwrap(), format!("CAST('{}' AS DOUBLE)", "9".repeat(80)));
+
         for text in ["1e309", "1e400", "1e99999999999999999999"] {
             assert_eq!(planned(text).unwrap_err().code, Code::InvalidArgument, "{text}");
         }

@@ -59,6 +59,7 @@ pub(crate) fn statement(statement: &mut Statement, is_batch: bool) -> Vec<Diagno
         | StatementKind::Catalog(_)
         | StatementKind::Describe(_) => {}
     }
+
     // Some nodes of the tree have no span.
     errors.into_iter().map(|error| if error.span.is_some() { error } else { error.at(statement.span) }).collect()
 }
@@ -132,9 +133,11 @@ impl VisitorMut for Rewriter<'_> {
         distinct_on::match_order(query);
         self.errors.extend(fetch::rewrite(query).err());
         grouping::rewrite(query);
+
         if let Err(error) = group_window::rewrite(query) {
             self.errors.push(error);
         }
+
         cast_names::rewrite(query);
         if !self.is_batch {
             order_position::rewrite(query);
@@ -149,6 +152,7 @@ impl VisitorMut for Rewriter<'_> {
         self.errors.extend(array_query::rewrite(expr).err());
         self.errors.extend(standard_forms::rewrite(expr).err());
         self.errors.extend(json::rewrite(expr).err());
+
         if let Expr::Interval(literal) = expr {
             if let Err(error) = interval::normalize(literal) {
                 self.errors.push(error);
@@ -156,6 +160,7 @@ impl VisitorMut for Rewriter<'_> {
         } else if let Err(error) = function_forms::rewrite(expr).and_then(|()| numbers::rewrite(expr)) {
             self.errors.push(error);
         }
+
         ControlFlow::Continue(())
     }
 }

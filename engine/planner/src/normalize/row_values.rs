@@ -25,6 +25,7 @@ const REPEATED_BYTES_MAX: usize = 1 << 20;
 /// Rewrites the conditions of WHERE and ON, where NULL counts as false. Runs before [`rewrite`].
 pub(crate) fn rewrite_conditions(select: &mut Select) {
     use JoinOperator::{FullOuter, Inner, Join, Left, LeftOuter, Right, RightOuter};
+
     let mut open: Vec<&mut Expr> = select.selection.iter_mut().collect();
     for join in select.from.iter_mut().flat_map(|from| &mut from.joins) {
         if let Join(on) | Inner(on) | Left(on) | LeftOuter(on) | Right(on) | RightOuter(on) | FullOuter(on) =
@@ -34,16 +35,19 @@ pub(crate) fn rewrite_conditions(select: &mut Select) {
             open.push(condition);
         }
     }
+
     while let Some(condition) = open.pop() {
         if let Expr::InSubquery { expr, subquery, negated: false } = condition
             && let Expr::Tuple(values) = expr.as_ref()
         {
             *condition = Members::new(values, subquery).has_equal();
         }
+
         // Otherwise the conjuncts would be pushed below a join, whose checkpoints hold the unfiltered rows.
         if compares_with_constants(condition) {
             *condition = Expr::IsTrue(Box::new(Expr::Nested(Box::new(condition.clone()))));
         }
+
         match condition {
             Expr::Nested(inner) => open.push(inner),
             Expr::BinaryOp { left, op, right } => match (op, columns(left), columns(right)) {
@@ -55,6 +59,7 @@ pub(crate) fn rewrite_conditions(select: &mut Select) {
             _ => {}
         }
     }
+
     for item in &mut select.projection {
         if let SelectItem::UnnamedExpr(whole) = item
             && matches!(whole, Expr::InSubquery { expr, .. } if matches!(**expr, Expr::Tuple(_)))
@@ -120,6 +125,7 @@ pub(crate) fn rewrite(whole: &mut Expr) -> Result<()> {
         }
         _ => return Ok(()),
     };
+
     *whole = if is_negated { Expr::UnaryOp { op: UnaryOperator::Not, expr: Box::new(new) } } else { new };
     Ok(())
 }
@@ -151,6 +157,7 @@ pub(crate) fn select_from(subquery: &Query, width: usize, item: Option<Expr>, co
             select.projection = vec![SelectItem::UnnamedExpr(item)];
         }
     }
+
     query
 }
 
@@ -174,8 +181,10 @@ fn check_not_aggregated(row: &Expr) -> Result<()> {
     if found.is_continue() {
         return Ok(());
     }
+
     let error =
         Diagnostic::new(Code::UnsupportedJoin, "the row on the left of IN (SELECT …) cannot contain an aggregate function");
+
     Err(error
         .at(span_of_node(row))
         .hint("aggregate in a subquery: FROM (SELECT k, count(*) AS n … GROUP BY k) WHERE (k, n) IN (…)"))
@@ -232,6 +241,7 @@ fn columns(row: &Expr) -> Option<Vec<Expr>> {
     let is_column = |value: &Expr| matches!(value, Expr::Identifier(_) | Expr::CompoundIdentifier(_));
     // DataFusion accepts no other tuples.
     let is_planned = |first: &Expr| is_column(first) || matches!(first, Expr::Value(_)) || matches!(row, Expr::Function(_));
+
     let is_flat = |value: &Expr| {
         walk::expressions(value, |part| match part {
             Expr::Subquery(_) | Expr::Exists { .. } | Expr::InSubquery { .. } => ControlFlow::Break(()),
@@ -239,6 +249,7 @@ fn columns(row: &Expr) -> Option<Vec<Expr>> {
         })
         .is_continue()
     };
+
     members(row).filter(|values| {
         is_planned(&values[0]) && values.iter().all(is_flat) && !values.iter().all(|value| matches!(value, Expr::Value(_)))
     })

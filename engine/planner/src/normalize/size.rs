@@ -81,6 +81,7 @@ impl Visitor for Steps<'_> {
                 total += 1;
             }
         }
+
         let names = query.with.iter().flat_map(|with| with.cte_tables.iter().rev()).map(|cte| cte.alias.name.clone());
         self.open.push(Level { pending: names.collect(), named: HashMap::new(), total });
         ControlFlow::Continue(())
@@ -89,14 +90,17 @@ impl Visitor for Steps<'_> {
     fn post_visit_query(&mut self, _query: &Query) -> ControlFlow<Diagnostic> {
         let total = self.open.pop().map_or(0, |level| level.total);
         let Some(outer) = self.open.last_mut() else { return ControlFlow::Continue(()) };
+
         let name = outer.pending.pop();
         if total > STEPS_MAX {
             return ControlFlow::Break(too_large().at(name.and_then(|name| span_of(name.span))));
         }
+
         match name {
             Some(name) => drop(outer.named.insert(name.value.to_lowercase(), total)),
             None => self.add(total),
         }
+
         ControlFlow::Continue(())
     }
 

@@ -16,6 +16,7 @@ pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
     if let Some(args) = marked(expr, BETWEEN_SYMMETRIC) {
         *expr = filled("($1 BETWEEN $2 AND $3 OR $1 BETWEEN $3 AND $2)", &args, expr)?;
     }
+
     match expr {
         Expr::Like { pattern, escape_char: Some(escape), .. } | Expr::ILike { pattern, escape_char: Some(escape), .. } => {
             if let Some(written) = escape.value.clone().into_string().filter(|it| it != "\\" && it.chars().count() <= 1) {
@@ -27,6 +28,7 @@ pub(super) fn rewrite(expr: &mut Expr) -> Result<()> {
         Expr::Cast { expr: value, .. } => row(value),
         _ => {}
     }
+
     Ok(())
 }
 
@@ -60,6 +62,7 @@ fn value_lists(operand: &mut Option<Box<Expr>>, branches: &mut [CaseWhen]) -> Re
             *condition = (*only).clone();
         }
     }
+
     let Some(list) = branches.iter().find(|branch| marked(&branch.condition, WHEN_LIST).is_some()) else { return Ok(()) };
     let place = span_of_node(&list.condition);
     let Some(operand) = operand.take() else {
@@ -67,14 +70,17 @@ fn value_lists(operand: &mut Option<Box<Expr>>, branches: &mut [CaseWhen]) -> Re
             .at(place)
             .hint("combine them with AND or OR"));
     };
+
     if operand.to_string().len() * branches.len() > REPEATED_BYTES_MAX {
         return Err(Diagnostic::new(Code::QueryTooLarge, "the value after CASE is too long")
             .at(place)
             .hint("compute it in a subquery"));
     }
+
     for CaseWhen { condition, .. } in branches {
         let list = marked(condition, WHEN_LIST).unwrap_or_else(|| vec![&*condition]).into_iter().cloned().collect();
         *condition = Expr::InList { expr: Box::new(Expr::Nested(operand.clone())), list, negated: false };
     }
+
     Ok(())
 }

@@ -58,6 +58,7 @@ fn in_select(select: &mut Select, place: usize) -> Result<()> {
                 .hint("write STATE_TTL('orders' = '1 d', 'customers' = '12 h')")
         })?);
     }
+
     // Each relation, and whether it is an input of a join that keeps its rows.
     let mut relations = Vec::new();
     let has_commas = select.from.len() > 1;
@@ -68,6 +69,7 @@ fn in_select(select: &mut Select, place: usize) -> Result<()> {
             relations.push((&mut join.relation, is_kept));
         }
     }
+
     let is_alone = relations.len() == 1;
     for (table, ttl_us) in given {
         let found = relations.iter_mut().find_map(|(relation, is_kept)| {
@@ -81,14 +83,17 @@ fn in_select(select: &mut Select, place: usize) -> Result<()> {
             )
             .hint("use the table's alias if it has one"));
         };
+
         if !is_kept && !is_alone {
             let what = format!("the STATE_TTL hint has no effect here: `{table}` is not an input of a regular join");
             return Err(Diagnostic::new(Code::Unsupported, what)
                 .hint("for a GROUP BY, put the join in a subquery and name that subquery in the hint"));
         }
+
         let alias = if is_alone { format!("{ALIAS_OF_KEYS}{ttl_us} {place}") } else { format!("{ALIAS}{ttl_us}") };
         **relation = aliased(aliased(relation.clone(), Ident::with_quote('"', alias)), name);
     }
+
     Ok(())
 }
 
@@ -115,6 +120,7 @@ fn arguments(text: &str) -> Option<Vec<(String, i64)>> {
             separator = tokens.next().filter(|token| matches!(token, Token::Comma | Token::RParen))?;
         }
     }
+
     Some(found)
 }
 

@@ -58,8 +58,10 @@ fn a_table_has_columns_key_watermark_and_options() {
     else {
         panic!()
     };
+
     assert_eq!(table.name.to_string(), "`Orders`");
     assert!(table.if_not_exists);
+
     let shown: Vec<String> = table
         .columns
         .iter()
@@ -73,6 +75,7 @@ fn a_table_has_columns_key_watermark_and_options() {
             }
         })
         .collect();
+
     assert_eq!(
         shown,
         [
@@ -85,9 +88,11 @@ fn a_table_has_columns_key_watermark_and_options() {
             "t2 TIMESTAMP_LTZ(3)",
         ]
     );
+
     assert_eq!(table.columns[3].comment.as_deref(), Some("in cents"));
     assert_eq!(table.primary_key.len(), 2);
     assert_eq!(table.watermark.unwrap().expr.to_string(), "ts - INTERVAL '5 seconds'");
+
     let options: Vec<_> = table.options.iter().map(|(k, v)| format!("{k}={v}")).collect();
     assert_eq!(options.join(" "), "b=true connector=kafka n=-5 scan.startup-mode=earliest topic=orders");
 }
@@ -107,9 +112,11 @@ fn emit_is_no_alias_and_its_parts_come_in_any_order() {
         assert_eq!(&text[lateness.span.start..lateness.span.end], "ALLOW LATENESS INTERVAL '30' SECOND");
         assert_eq!(emit.late_data_to.unwrap().value.to_string(), "l");
     }
+
     let StatementKind::Query(query) = one("SELECT late, allow FROM t late EMIT EVERY INTERVAL '1:30' MINUTE TO SECOND") else {
         panic!()
     };
+
     assert_eq!(query.query.to_string(), "SELECT late, allow FROM t late");
     assert_eq!(query.emit.mode.unwrap().value, EmitMode::Every(Interval::from_micros(90_000_000)));
 }
@@ -128,6 +135,7 @@ fn each_spelling_of_a_window_is_one_call() {
     use crate::parse::window::WindowKind::Hop;
     use crate::parse::window::WindowKind::Session;
     use crate::parse::window::WindowKind::Tumble;
+
     let seconds = |n: i64| Interval::from_micros(n * 1_000_000);
     for (from, kind, offset, input, time) in [
         ("FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '10' SECOND))", Tumble { size: seconds(10) }, 0, "t", "ts"),
@@ -211,6 +219,7 @@ fn each_spelling_of_a_window_is_one_call() {
         assert_eq!(call.offset, seconds(offset), "{text}");
         assert_eq!(call.input.to_string(), input, "{text}");
         assert_eq!(call.time_column.map(|c| c.to_string()).unwrap_or_default(), time, "{text}");
+
         assert_eq!(
             call.partition_keys.len(),
             if text.contains("PARTITION") { 2 } else { usize::from(text.contains("BY SESSION")) },
@@ -265,6 +274,7 @@ fn windows_that_do_not_fit_are_refused() {
         assert_eq!(error.code, Code::InvalidWindow, "{text}");
         assert!(error.to_string().contains(part), "{text}: {error}");
     }
+
     assert_eq!(
         diagnostics("SELECT TUMBLE_START(ts, INTERVAL '5' SECOND) FROM t GROUP BY TUMBLE(ts, INTERVAL '10' SECOND)"),
         [(
@@ -291,6 +301,7 @@ fn all_errors_of_a_script_are_told_each_at_its_place() {
         ],
         "{diagnostics:#?}"
     );
+
     assert!(diagnostics[0].2.contains("did you mean CREATE?"), "{}", diagnostics[0].2);
     assert!(diagnostics[1].2.contains("did you mean FROM"), "{}", diagnostics[1].2);
 }
@@ -339,6 +350,7 @@ fn statements_around_queries() {
         CREATE SINK s WITH (connector = 'print') AS SELECT a FROM t EMIT CHANGES; CREATE SINK s2 FROM v WITH (connector = 'print'); \
         CREATE STREAM st AS SELECT 1; CREATE OR REPLACE MATERIALIZED VIEW mv (a, b) AS SELECT 1, 2 EMIT EVERY INTERVAL '1 s'; (SELECT 1) UNION ALL SELECT 2; \
         CREATE FUNCTION cc AS 'com.github.nexmark.flink.udf.CountChar' LANGUAGE JAVA;";
+
     let kinds = parsed(text);
     let set = |kind: &StatementKind| match kind {
         StatementKind::Set(set) => format!("{}={}", set.key, set.value),
@@ -349,6 +361,7 @@ fn statements_around_queries() {
     assert!(matches!(&kinds[4], StatementKind::Drop(DropObject { if_exists: true, kind: DropKind::View(ViewKind::View), .. })));
     assert!(matches!(&kinds[5], StatementKind::Show(Show::Create(_))));
     assert!(matches!(&kinds[6], StatementKind::Describe(_)));
+
     assert!(matches!(
         &kinds[7],
         StatementKind::Explain(Explain { format: ExplainFormat::Json, changelog: true, state: false, .. })
@@ -360,6 +373,7 @@ fn statements_around_queries() {
     );
     assert!(matches!(&kinds[11], StatementKind::StatementSet(inserts) if inserts.len() == 2 && inserts[0].columns.len() == 2));
     assert!(matches!(&kinds[12], StatementKind::CreateSink(sink) if sink.query.emit.mode.is_some()));
+
     assert!(
         matches!(&kinds[13], StatementKind::CreateSink(sink) if sink.query.query.to_string() == "SELECT * FROM v" && sink.options.text("connector") == Some("print"))
     );
@@ -387,12 +401,15 @@ fn published_nexmark_sql_parses_unchanged() {
         "FLINK_HOME",
     ]
     .map(|name| (name.to_owned(), "1".to_owned()));
+
     let mut variables: BTreeMap<String, String> = names.into();
     variables.insert("NEXMARK_TABLE".to_owned(), "datagen".to_owned());
+
     for query in 0..=22 {
         let text = [read("ddl_gen.sql"), read("ddl_views.sql"), read(&format!("q{query}.sql"))].concat();
         let script = parse(&text, &variables).unwrap_or_else(|e| panic!("q{query}: {e}"));
         assert!(matches!(script.statements.last().unwrap().kind, StatementKind::Insert(_)), "q{query}");
+
         if query == 11 {
             let StatementKind::Insert(insert) = &script.statements.last().unwrap().kind else { panic!() };
             assert_eq!(

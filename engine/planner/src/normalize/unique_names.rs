@@ -28,6 +28,7 @@ fn select(select: &mut Select) {
             *item = SelectItem::ExprWithAlias { alias: Ident::with_quote('"', of_expr(expr)), expr: expr.clone() };
         }
     }
+
     let names: Vec<Option<String>> = select.projection.iter().map(name).collect();
     let mut taken: HashSet<String> = HashSet::new();
     let mut numbering = Numbering::default();
@@ -37,6 +38,7 @@ fn select(select: &mut Select) {
         if taken.insert(name.clone()) {
             continue;
         }
+
         let fresh = numbering.next(&name, |other| all.contains(other) || taken.contains(other));
         taken.insert(fresh.clone());
         let expr = match item {

@@ -19,15 +19,19 @@ pub(crate) fn check(query: &Query, is_batch: bool, errors: &mut Vec<Diagnostic>)
     if !query.locks.is_empty() {
         refuse("FOR UPDATE and FOR SHARE are not supported", "remove the clause");
     }
+
     if query.for_clause.is_some() {
         refuse("FOR XML, FOR JSON and FOR BROWSE are not supported", "use the sink's 'format' option");
     }
+
     if query.settings.is_some() || query.format_clause.is_some() {
         refuse("SETTINGS and FORMAT clauses are not supported", "use SET, and the sink's 'format' option");
     }
+
     if !query.pipe_operators.is_empty() {
         refuse("the pipe operator |> is not supported", "use a SELECT with subqueries or WITH");
     }
+
     if !is_batch && query.with.as_ref().is_some_and(|with| with.recursive) {
         refuse("WITH RECURSIVE is not supported", "jobs cannot run recursive queries");
     }
@@ -92,6 +96,7 @@ fn select(select: &Select, errors: &mut Vec<Diagnostic>) {
         ),
     ];
     errors.extend(clauses.iter().filter(|(stands, ..)| *stands).map(|(_, what, hint)| refusal(what, hint, place)));
+
     for item in &select.projection {
         let (SelectItem::Wildcard(more) | SelectItem::QualifiedWildcard(_, more)) = item else { continue };
         if more.opt_rename.is_some() || more.opt_alias.is_some() || more.opt_ilike.is_some() {
@@ -99,6 +104,7 @@ fn select(select: &Select, errors: &mut Vec<Diagnostic>) {
             errors.push(refusal("* with RENAME, ILIKE or AS is not supported", hint, span_of_node(item)));
         }
     }
+
     for from in &select.from {
         relation(&from.relation, errors);
         for join in &from.joins {
@@ -134,12 +140,15 @@ pub(super) fn relation(relation: &TableFactor, errors: &mut Vec<Diagnostic>) {
                     "put the options in CREATE TABLE … WITH (…); in CREATE SINK they come before AS",
                 );
             }
+
             if version.is_some() {
                 refuse(time_join::MISPLACED_VERSION, time_join::TEMPORAL_FORM);
             }
+
             if sample.is_some() {
                 refuse("TABLESAMPLE is not supported", "write WHERE random() < 0.1");
             }
+
             if !index_hints.is_empty() || !partitions.is_empty() || json_path.is_some() {
                 refuse("index hints, PARTITION and JSON paths after a table name are not supported", "remove them");
             }
@@ -183,6 +192,7 @@ pub(crate) fn check_expr(expr: &Expr, errors: &mut Vec<Diagnostic>) {
         let refusal = Diagnostic::new(Code::UnsupportedOver, "a window function cannot have ORDER BY among its arguments");
         errors.push(refusal.at(span_of_node(expr)).hint("move ORDER BY into OVER (…)"));
     }
+
     let found = match expr {
         Expr::Collate { .. } => {
             ("COLLATE is not supported: strings are compared bytewise", "compare lower(…) or upper(…) instead")

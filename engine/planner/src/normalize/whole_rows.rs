@@ -49,6 +49,7 @@ fn tables_of(from: &TableWithJoins, padded: &mut Vec<Ident>) -> Vec<Ident> {
         TableFactor::NestedJoin { table_with_joins, .. } => tables_of(table_with_joins, padded),
         _ => Vec::from_iter(name_of(relation)),
     };
+
     let mut left = of_relation(&from.relation, padded);
     for join in &from.joins {
         let right = of_relation(&join.relation, padded);
@@ -60,5 +61,6 @@ fn tables_of(from: &TableWithJoins, padded: &mut Vec<Ident>) -> Vec<Ident> {
         }
         left.extend(right);
     }
+
     left
 }

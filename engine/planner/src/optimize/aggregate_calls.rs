@@ -47,6 +47,7 @@ fn fix_result(function: &mut Arc<AggregateUDF>, args: &mut Vec<Expr>) -> bool {
         }
         _ => return false,
     }
+
     true
 }
 
@@ -71,6 +72,7 @@ fn guarded(mut call: Expr, schema: &DFSchema, rules: &LogicalRules) -> Result<Tr
         Expr::WindowFunction(call) => (call.params.filter.as_deref(), call.params.args.iter_mut().collect()),
         _ => (None, Vec::new()),
     };
+
     let mut is_changed = false;
     if let Some(filter) = filter.filter(|filter| !filter.is_volatile()) {
         let needs_guard = |arg: &Expr| can_fail(arg, schema) || has_partial_subquery(arg, schema);
@@ -79,5 +81,6 @@ fn guarded(mut call: Expr, schema: &DFSchema, rules: &LogicalRules) -> Result<Tr
             is_changed = true;
         }
     }
+
     Ok(Transformed::new_transformed(call, is_changed))
 }

@@ -44,6 +44,7 @@ impl CheckedExpressions {
         if !(computes(&expr) || budget.is_some() && has_costly_pattern(&expr)) {
             return Ok(Transformed::no(expr));
         }
+
         budget.map_or(Ok(()), |budget| budget.check())?;
         if is_of_columns(&expr)? {
             return Ok(Transformed::new(CompiledExpression::instead_of(&expr, schema, budget)?, true, TreeNodeRecursion::Jump));
@@ -51,6 +52,7 @@ impl CheckedExpressions {
         if Mark::of(&expr).is_some() || needs_time(&expr) {
             return Ok(Transformed::no(expr));
         }
+
         CompiledExpression::instead_of_root(expr, schema, budget).map(Transformed::yes)
     }
 
@@ -79,6 +81,7 @@ pub(crate) fn guard_conditions(plan: LogicalPlan) -> Result<LogicalPlan> {
             scan.filters.retain(|filter| Mark::of(filter) != Some(Mark::TrueIfError));
             return Ok(Transformed::no(LogicalPlan::TableScan(scan)));
         }
+
         let schema = merge_schema(&node.inputs());
         let names = NamePreserver::new(&node);
         let is_filter = matches!(node, LogicalPlan::Filter(_));
@@ -180,11 +183,13 @@ impl CompiledExpression {
     fn instead_of(expr: &Expr, schema: &DFSchema, budget: Option<&Arc<Budget>>) -> Result<Expr> {
         let mut columns: Vec<Column> = expr.column_refs().into_iter().cloned().collect();
         columns.sort_by_cached_key(Column::flat_name);
+
         let mut fields = Vec::with_capacity(columns.len());
         for column in &columns {
             let (qualifier, field) = schema.qualified_field_from_column(column)?;
             fields.push((qualifier.cloned(), field.clone()));
         }
+
         let read = DFSchema::new_with_metadata(fields, HashMap::new())?;
         Ok(Self::function(expr, &read, budget)?.call(columns.into_iter().map(Expr::Column).collect()))
     }
@@ -212,6 +217,7 @@ impl CompiledExpression {
         if let Some(meter) = &meter {
             compiled = meter.attach(compiled, read.as_arrow())?;
         }
+
         Ok(ScalarUDF::new_from_impl(Self {
             compiled,
             meter,
@@ -285,6 +291,7 @@ impl ScalarUDFImpl for CompiledExpression {
                 format!("{} was planned as {} but returned {}", self.expr, self.field.data_type(), value.data_type()),
             )));
         }
+
         match value {
             ColumnarValue::Array(array) if rows == 1 => {
                 Ok(ColumnarValue::Scalar(datafusion::common::ScalarValue::try_from_array(&array, 0)?))

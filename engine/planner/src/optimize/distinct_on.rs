@@ -35,6 +35,7 @@ fn ranked(distinct: DistinctOn, is_limited: bool) -> Result<LogicalPlan> {
     let mut call = WindowFunction::new(Arc::new(window_function("row_number")), Vec::new());
     call.params.order_by = sort_expr.iter().flatten().skip(on_expr.len()).cloned().collect();
     call.params.partition_by = on_expr;
+
     let rank = free_name(input.schema(), RANK);
     let window = LogicalPlan::Window(Window::try_new(vec![Expr::from(call).alias(&rank)], input)?);
     let is_first = Expr::Column(Column::new_unqualified(rank)).eq(lit(1_i64));
@@ -42,5 +43,6 @@ fn ranked(distinct: DistinctOn, is_limited: bool) -> Result<LogicalPlan> {
     if let Some(expr) = sort_expr.filter(|_| is_limited) {
         plan = LogicalPlan::Sort(Sort { expr, input: Arc::new(plan), fetch: None });
     }
+
     Projection::try_new_with_schema(select_expr, Arc::new(plan), schema).map(LogicalPlan::Projection)
 }

@@ -32,6 +32,7 @@ pub(crate) fn order_first_and_last(plan: LogicalPlan, rules: &LogicalRules) -> R
         let Some(input) = with_order(&aggregate.input)?.filter(|_| rules.uses(PlanRule::ValuesByEventTime)) else {
             return Ok(Transformed::no(node));
         };
+
         let names = NamePreserver::new(&node);
         let keys = order_columns(&input);
         let order = |mut part: Expr| {
@@ -42,6 +43,7 @@ pub(crate) fn order_first_and_last(plan: LogicalPlan, rules: &LogicalRules) -> R
             }
             Ok(Transformed::new_transformed(part, is_changed))
         };
+
         let ordered = |call: &Expr| Ok(keep_names(&names, call.clone(), &mut |call| call.transform_up(order))?.data);
         let calls = aggregate.aggr_expr.iter().map(ordered).collect::<Result<_>>()?;
         Ok(Transformed::yes(LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(input), aggregate.group_expr.clone(), calls)?)))
@@ -57,6 +59,7 @@ fn order_columns(plan: &LogicalPlan) -> Vec<Expr> {
 /// `plan` with the columns of [`ORDER`], if its rows are those of one such table.
 fn with_order(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
     use LogicalPlan as P;
+
     if let P::SubqueryAlias(alias) = plan
         && let Some(time) = alias.alias.table().strip_prefix(TIMED_TABLE).and_then(|at| at.parse().ok())
     {
@@ -64,11 +67,14 @@ fn with_order(plan: &LogicalPlan) -> Result<Option<LogicalPlan>> {
         let exprs = [columns(numbered.schema()), vec![column_at(plan.schema(), time).alias(ORDER[1])]].concat();
         return project(numbered, exprs).map(Some);
     }
+
     let (P::Projection(_) | P::Filter(_) | P::SubqueryAlias(_) | P::Extension(_)) = plan else { return Ok(None) };
     let Some(input) = with_order(plan.inputs()[0])? else { return Ok(None) };
+
     if let P::Projection(projection) = plan {
         let exprs = [projection.expr.clone(), order_columns(&input)].concat();
         return project(input, exprs).map(Some);
     }
+
     plan.clone().map_children(|_| Ok(Transformed::yes(input.clone())))?.data.recompute_schema().map(Some)
 }

@@ -26,6 +26,7 @@ pub(crate) fn push_down_column_filter(rule: &Rule, plan: LogicalPlan, config: &d
         if let Some(join) = time_join::TimeJoin::of(&filter.input) {
             return join.push_down(filter);
         }
+
         let stays = match filter.input.as_ref() {
             LogicalPlan::Aggregate(aggregate) => aggregate.group_expr.is_empty() || session_call::is_below(aggregate),
             LogicalPlan::Projection(projection) => grows(&filter.predicate, projection),
@@ -40,6 +41,7 @@ pub(crate) fn push_down_column_filter(rule: &Rule, plan: LogicalPlan, config: &d
             return Ok(Transformed::no(plan));
         }
     }
+
     rule.rewrite(plan, config)
 }
 
@@ -77,9 +79,11 @@ pub(crate) fn balance_conditions(plan: LogicalPlan, _config: &dyn OptimizerConfi
         length += 1;
         at = left;
     }
+
     if length <= CHAIN_MAX {
         return Ok(Transformed::no(LogicalPlan::Filter(filter)));
     }
+
     let conditions = split_conjunction_owned(std::mem::take(&mut filter.predicate));
     filter.predicate = in_pairs(conditions, Expr::and).unwrap_or_else(|| lit(true));
     Ok(Transformed::yes(LogicalPlan::Filter(filter)))

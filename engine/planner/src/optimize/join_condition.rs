@@ -19,6 +19,7 @@ impl Condition {
         for pair in &join.on {
             condition.push(join, pair.clone(), join.null_equality == NullEquality::NullEqualsNull)?;
         }
+
         let mut rest = Vec::new();
         for part in join.filter.iter().flat_map(split_conjunction).filter(|part| **part != lit(true)) {
             if let Some((a, b, is_null_safe)) = equality(part)
@@ -29,6 +30,7 @@ impl Condition {
                 rest.push(part.clone());
             }
         }
+
         condition.residual = conjunction(rest);
         Ok(condition)
     }

@@ -62,6 +62,7 @@ impl Tracker {
                 watched.push(rule);
                 continue;
             }
+
             let tracker = self.clone();
             watched.push(from_fn("reset_step_count", None, move |plan, _| {
                 tracker.steps.store(0, Ordering::Relaxed);
@@ -70,6 +71,7 @@ impl Tracker {
             let tracker = self.clone();
             watched.push(wrap(rule, move |rule, plan, config| tracker.visit(rule, plan, config)));
         }
+
         watched
     }
 
@@ -136,5 +138,6 @@ fn with_pinned(plan: &LogicalPlan, held: Vec<Expr>) -> Result<LogicalPlan> {
             all.push(pinned);
         }
     }
+
     filtered(below_filters(plan).clone(), all)
 }

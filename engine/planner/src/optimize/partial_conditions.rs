@@ -41,15 +41,18 @@ enum Action {
 /// Wraps `PushDownFilter`.
 pub(crate) fn pin_partial_conditions(rule: &Rule, plan: LogicalPlan, config: &dyn OptimizerConfig) -> Rewritten {
     use LogicalPlan as P;
+
     let mut predicates = Vec::new();
     let mut step = &plan;
     while let P::Filter(filter) = step {
         predicates.push(&filter.predicate);
         step = &filter.input;
     }
+
     if !matches!(step, P::Join(_) | P::Aggregate(_) | P::Window(_) | P::Unnest(_) | P::Extension(_)) {
         return rule.rewrite(plan, config);
     }
+
     let join = if let P::Join(join) = step { Some(join) } else { None };
     let above: Vec<&Expr> = predicates.into_iter().rev().flat_map(split_conjunction).collect();
     let on: Vec<&Expr> = join.iter().flat_map(|join| &join.filter).flat_map(split_conjunction).collect();
@@ -63,10 +66,12 @@ pub(crate) fn pin_partial_conditions(rule: &Rule, plan: LogicalPlan, config: &dy
     {
         return rule.rewrite(plan, config);
     }
+
     let (moved, pinned) = split(&above, actions_above);
     let (moved_on, pinned_on) = split(&on, actions_on);
     let step = join.map_or_else(|| step.clone(), |join| P::Join(Join { filter: conjunction(moved_on), ..join.clone() }));
     let pushed = rule.rewrite(filtered(step, moved)?, config)?.data;
+
     Ok(Transformed::yes(match with_join_conditions(pushed, pinned_on) {
         P::Filter(Filter { predicate, input, .. }) => filtered(Arc::unwrap_or_clone(input), [vec![predicate], pinned].concat())?,
         other => filtered(other, pinned)?,
@@ -101,12 +106,14 @@ fn split(conditions: &[&Expr], actions: Vec<Action>) -> (Vec<Expr>, Vec<Expr>) {
             }
         }
     }
+
     (moved, pinned)
 }
 
 /// For one of `all` conditions of a filter above `step`.
 fn above_step(condition: &Expr, all: &[&Expr], step: &LogicalPlan) -> Action {
     use JoinType::{Full, Inner, Left, LeftAnti, LeftMark, LeftSemi, Right, RightAnti, RightMark, RightSemi};
+
     // Whether it would move ahead of a condition that stays.
     let overtakes = |moves: &dyn Fn(&Expr) -> bool| moves(condition) && !all.iter().all(|other| moves(other));
     let (input, sees_more) = match step {
@@ -219,6 +226,7 @@ fn for_both_sides(condition: &Expr, join: &Join) -> Action {
             other => reads_only(other, side) && is_partial(other, side.schema()),
         }
     }
+
     let is_split = [&join.left, &join.right].into_iter().any(|side| has_partial_operand(condition, side));
     if is_split && equality(condition).is_none() { Action::Pin } else { Action::Move }
 }
@@ -268,6 +276,7 @@ pub(crate) fn guard_join_keys(plan: LogicalPlan, rules: &LogicalRules) -> Result
                 is_changed = true;
             }
         }
+
         Ok(Transformed::new_transformed(LogicalPlan::Join(join), is_changed))
     })?;
     Ok(done.data)
@@ -312,10 +321,12 @@ pub(crate) fn keep_partial_keys_in_place(rule: &Rule, plan: LogicalPlan, config:
                     is_changed = true;
                 }
             }
+
             Ok(Transformed::new_transformed(LogicalPlan::Join(join), is_changed))
         }
         other => Ok(Transformed::no(other)),
     })?;
+
     let done = rule.rewrite(marked.data, config)?;
     if marked.transformed { done.map_data(|plan| unmarked(plan, Mark::Whole)) } else { Ok(done) }
 }
@@ -341,6 +352,7 @@ pub(crate) fn keep_conditions_whole(rule: &Rule, plan: LogicalPlan, config: &dyn
         }
         other => Ok(Transformed::no(other)),
     })?;
+
     let done = rule.rewrite(marked.data, config)?;
     if marked.transformed { done.map_data(|plan| unmarked(plan, Mark::Whole)) } else { Ok(done) }
 }

@@ -25,6 +25,7 @@ pub(crate) fn filter_first(plan: LogicalPlan, rules: &LogicalRules) -> Result<Lo
         let LogicalPlan::Filter(filter) = &node else { return Ok(Transformed::no(node)) };
         let conditions = split_conjunction(&filter.predicate);
         let schema = filter.input.schema();
+
         let mut input = filter.input.as_ref().clone();
         let mut rest = Vec::new();
         for condition in &conditions {
@@ -34,6 +35,7 @@ pub(crate) fn filter_first(plan: LogicalPlan, rules: &LogicalRules) -> Result<Lo
                 _ => rest.push((*condition).clone()),
             }
         }
+
         if rest.len() == conditions.len() { Ok(Transformed::no(node)) } else { filtered(input, rest).map(Transformed::yes) }
     })?;
     Ok(done.data)
@@ -44,12 +46,14 @@ fn below_key(plan: &LogicalPlan, condition: &Expr, above: &[&Expr]) -> Result<Op
     let LogicalPlan::Join(join) = plan else { return Ok(None) };
     let mut join = join.clone();
     let own: Vec<Expr> = join.filter.iter().flat_map(split_conjunction).cloned().collect();
+
     let side = match join.join_type {
         _ if is_lateral(&join.right) => return Ok(None),
         JoinType::Inner | JoinType::Left if depends_only_on(condition, &join.left) => &mut join.left,
         JoinType::Inner | JoinType::Right if depends_only_on(condition, &join.right) => &mut join.right,
         _ => return Ok(None),
     };
+
     let is_partial_key = |operand: &Expr| !is_in(operand) && reads_only(operand, side) && is_partial(operand, side.schema());
     let mut equalities = own.iter().chain(above.iter().copied()).filter_map(equality);
     let has_key = equalities.any(|(a, b, _)| is_partial_key(a) || is_partial_key(b));
@@ -58,6 +62,7 @@ fn below_key(plan: &LogicalPlan, condition: &Expr, above: &[&Expr]) -> Result<Op
         None if has_key => filtered(side.as_ref().clone(), vec![condition.clone()])?,
         None => return Ok(None),
     });
+
     Ok(Some(LogicalPlan::Join(join)))
 }
 

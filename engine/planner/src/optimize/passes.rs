@@ -68,6 +68,7 @@ const PASSES: &[Step] = {
     use Phase::{Analysis, Functions, Names, Optimization};
     use Scope::{All, Batch, Jobs};
     use Step::{Pass, Syntax};
+
     &[
         Syntax { name: "split_group_keys", phase: Functions, scope: All, run: split_group_keys },
         Syntax { name: "name_expressions", phase: Functions, scope: Jobs, run: name_expressions },
@@ -188,6 +189,7 @@ impl Context<'_> {
                 self.trace.step(name, &*query);
             }
         }
+
         Ok(())
     }
 
@@ -206,6 +208,7 @@ impl Context<'_> {
                 self.trace.step(name, plan.display_indent());
             }
         }
+
         Ok(plan)
     }
 }
@@ -275,13 +278,16 @@ fn apply_rules(plan: LogicalPlan, cx: &Context<'_>) -> Result<LogicalPlan> {
         Target::Job { keeps_columns, .. } => (rules::for_streams(keeps_columns), &of_job),
         Target::Batch(state) => (Optimizer::new().rules, state),
     };
+
     let mut rules = unnest_keys::guarded(rules::exact(rules));
     if let Target::Job { tracker: Some(tracker), .. } = cx.target {
         rules = tracker.watch(rules);
     }
+
     if let Some(budget) = cx.budget() {
         rules = rules.into_iter().map(|rule| budgeted(rule, budget.clone())).collect();
     }
+
     Optimizer::with_rules(rules)
         .optimize(plan, config, |plan, rule| cx.trace.change(&format!("apply_rules: {}", rule.name()), plan.display_indent()))
 }

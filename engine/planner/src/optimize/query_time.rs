@@ -24,6 +24,7 @@ pub(crate) fn fix_current_time(plan: LogicalPlan) -> Result<LogicalPlan> {
         }
         _ => Err(external(Diagnostic::new(Code::Unsupported, "watermarks are only available in jobs").hint("use max(time)"))),
     };
+
     plan.transform_up_nested(|plan| {
         let names = NamePreserver::new(&plan);
         plan.map_exprs(|expr| keep_names(&names, expr, &mut |expr| expr.transform_up(constant)))

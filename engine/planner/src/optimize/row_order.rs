@@ -115,6 +115,7 @@ pub(crate) fn order_first_and_last(plan: LogicalPlan, rules: &LogicalRules) -> R
         {
             return Ok(Transformed::no(node));
         }
+
         let names = NamePreserver::new(&node);
         let mut input = aggregate.input.as_ref().clone();
         let mut carrier = Carrier::default();
@@ -129,6 +130,7 @@ pub(crate) fn order_first_and_last(plan: LogicalPlan, rules: &LogicalRules) -> R
             }
             Ok(Transformed::new_transformed(part, is_changed))
         };
+
         let mut calls = Vec::new();
         for call in &aggregate.aggr_expr {
             calls.push(keep_names(&names, call.clone(), &mut |call| call.transform_up(&mut order))?.data);
@@ -190,11 +192,13 @@ impl Carrier {
     /// `plan` with a column that orders its rows for `value`.
     fn carry(&mut self, plan: &LogicalPlan, value: Value) -> Result<(LogicalPlan, Column)> {
         use LogicalPlan as P;
+
         if let Some(order) = RowOrder::of(plan) {
             let mut order = order.clone();
             order.keys.retain(|key| plain_column(key).is_some_and(|key| value.keys.contains(key)));
             return Ok(order.into_plan());
         }
+
         match plan {
             P::Projection(projection) => {
                 let value = value.through(&projection.schema, |at| projection.expr[at].clone());
@@ -249,14 +253,17 @@ impl Carrier {
             let value = Value { keys: Vec::new(), ..by_position(value, &union.schema, input) };
             carried.push((columns(input.schema()), self.carry(input, value)?));
         }
+
         // An earlier call has added the column if each input has it at the same place.
         let is_at = |at: &usize| carried.iter().all(|(before, (_, column))| before[*at].try_as_col() == Some(column));
         let known = (0..width).rev().find(is_at);
+
         let mut inputs = Vec::new();
         for (mut exprs, (input, column)) in carried {
             exprs.extend(known.is_none().then(|| Expr::Column(column).alias(&name)));
             inputs.push(Arc::new(if known.is_some() { input } else { project(input, exprs)? }));
         }
+
         let schema = if known.is_some() { union.schema.clone() } else { with_order_column(&union.schema, &name)? };
         Ok(with_column(LogicalPlan::Union(Union { inputs, schema }), known.unwrap_or(width)))
     }
@@ -295,6 +302,7 @@ fn leading_side(join: &Join, value: &Value) -> Option<(usize, Vec<Column>)> {
     if join.join_type != JoinType::Inner && !join.join_type.is_outer() {
         return None;
     }
+
     let conditions = conditions_of(join);
     let links = conditions.iter().flat_map(split_conjunction).filter(|part| !sides.iter().any(|side| reads_only(part, side)));
     let fixed = links.map(|link| {
@@ -302,9 +310,11 @@ fn leading_side(join: &Join, value: &Value) -> Option<(usize, Vec<Column>)> {
         let pair: Vec<Column> = [a, b].into_iter().filter_map(plain_column).cloned().collect();
         pair.iter().any(|column| value.keys.contains(column)).then_some(pair)
     });
+
     if let Some(fixed) = fixed.collect::<Option<Vec<_>>>().filter(|fixed| !fixed.is_empty()) {
         return Some((side, fixed.concat()));
     }
+
     let has_time =
         |side: &LogicalPlan| side.exists(|node| Ok(leaf(node).is_some_and(|leaf| leaf.event_time.is_some()))).unwrap_or(false);
     (has_time(sides[side]) && !has_time(sides[1 - side])).then(|| (side, Vec::new()))

@@ -33,9 +33,11 @@ fn postponed(limit: &Limit, rules: &LogicalRules) -> Result<Option<LogicalPlan>>
             || Projection::try_new_with_schema(select.expr.clone(), kept, select.schema.clone()).map(LogicalPlan::Projection);
         return (waits && rules.uses(PlanRule::GuardedExpressions)).then(selected).transpose();
     }
+
     // The steps above the sort drop the columns that only it reads.
     let (above, LogicalPlan::Sort(sort)) = peel(&limit.input, false) else { return Ok(None) };
     let LogicalPlan::Projection(select) = sort.input.as_ref() else { return Ok(None) };
+
     let input = select.input.schema();
     let sorted_by = references(sort.expr.iter().map(|by| &by.expr), &select.schema)?;
     let waits = |(at, item): (usize, &Expr)| !sorted_by.contains(&at) && is_partial(item, input) && !item.is_volatile();
@@ -48,12 +50,14 @@ fn postponed(limit: &Limit, rules: &LogicalRules) -> Result<Option<LogicalPlan>>
     let mut first = items(false).cloned().collect::<Vec<_>>();
     let mut read = Vec::new();
     let mut carried = Vec::new();
+
     for at in references(items(true), input)? {
         let name = free_name(&select.schema, &format!("__operand{at}"));
         first.push(column_at(input, at).alias(&name));
         read.push(column_at(input, at));
         carried.push(Expr::Column(Column::new_unqualified(name)));
     }
+
     let sorted = LogicalPlan::Sort(Sort { input: Arc::new(project(select.input.as_ref().clone(), first)?), ..sort.clone() });
     let kept = LogicalPlan::Limit(Limit { input: Arc::new(sorted), ..limit.clone() });
 
@@ -64,6 +68,7 @@ fn postponed(limit: &Limit, rules: &LogicalRules) -> Result<Option<LogicalPlan>>
             false => last.push(column_at(&select.schema, at)),
         }
     }
+
     let selected = named_as(kept, last, select.schema.columns())?;
     above.into_iter().try_fold(selected, |plan, step| step.with_new_exprs(step.expressions(), vec![plan])).map(Some)
 }

@@ -35,6 +35,7 @@ pub(crate) fn expand(plan: LogicalPlan) -> Result<LogicalPlan> {
             grouped.input = Arc::new(by_group_keys(aggregate, &steps, session)?);
             return Ok(Transformed::yes(LogicalPlan::Aggregate(grouped)));
         }
+
         let Some(session) = as_session(&node) else { return Ok(Transformed::no(node)) };
         let keys = session.keys.clone().ok_or_else(unsupported)?;
         let width = session.input.schema().fields().len();
@@ -55,6 +56,7 @@ fn by_group_keys(aggregate: &Aggregate, steps: &[&LogicalPlan], session: &Sessio
     let width = session.input.schema().fields().len();
     let followed = [0, 1, 2].map(|bound| follow(width + bound, steps));
     let is_computed_with = followed.iter().any(|(_, is_used)| *is_used);
+
     let places = followed.map(|(copies, _)| copies);
     let reads_bound = |expr: &Expr| places.iter().any(|copies| reads(expr, schema, copies));
     let keys = aggregate.group_expr.iter().filter(|key| plain_column(key).is_none() || !reads_bound(key));
@@ -62,6 +64,7 @@ fn by_group_keys(aggregate: &Aggregate, steps: &[&LogicalPlan], session: &Sessio
     if is_computed_with || keys.iter().any(|key| reads_bound(key) || matches!(key, Expr::GroupingSet(_))) {
         return Err(unsupported());
     }
+
     let rows = steps.iter().try_fold(with_times(session)?, |plan, step| step.with_new_exprs(step.expressions(), vec![plan]))?;
     with_bounds(rows, keys, &places, session)
 }
@@ -70,6 +73,7 @@ fn by_group_keys(aggregate: &Aggregate, steps: &[&LogicalPlan], session: &Sessio
 fn with_bounds(rows: LogicalPlan, keys: Vec<Expr>, places: &[Vec<usize>; 3], session: &SessionTvf) -> Result<LogicalPlan> {
     let schema = rows.schema().clone();
     let Some(time) = places.iter().flatten().next().map(|at| column_at(&schema, *at)) else { return Ok(rows) };
+
     let call = |bound: Bound| {
         let function = SessionBound { bound, gap_us: session.gap_us, signature: Signature::any(1, Volatility::Immutable) };
         let mut call = WindowFunction::new(Arc::new(WindowUDF::from(function)), vec![time.clone()]);
@@ -77,6 +81,7 @@ fn with_bounds(rows: LogicalPlan, keys: Vec<Expr>, places: &[Vec<usize>; 3], ses
         call.params.order_by = vec![time.clone().sort(true, true)];
         Expr::from(call).alias(free_name(&schema, &format!("__{}", WINDOW_COLUMNS[bound as usize])))
     };
+
     let rows = LogicalPlan::Window(Window::try_new(Bound::ALL.map(call).into(), Arc::new(rows))?);
     let mut exprs = columns(&schema);
     let width = schema.fields().len();
@@ -86,6 +91,7 @@ fn with_bounds(rows: LogicalPlan, keys: Vec<Expr>, places: &[Vec<usize>; 3], ses
             exprs[*at] = as_field(column_at(rows.schema(), width + bound), field);
         }
     }
+
     named_as(rows, exprs, schema.columns())
 }
 
@@ -129,11 +135,13 @@ impl PartitionEvaluator for SessionBound {
         if times.null_count() > 0 {
             return Err(refused(Refusal::NullTime));
         }
+
         let mut bounds = Vec::with_capacity(rows);
         for session in times.values().chunk_by(|a, b| *b <= a.saturating_add(self.gap_us)) {
             let end_us = session[session.len() - 1].checked_add(self.gap_us).ok_or_else(|| refused(Refusal::OutOfRange))?;
             bounds.extend(std::iter::repeat_n(self.bound.of(session[0], end_us), session.len()));
         }
+
         Ok(Arc::new(TimestampMicrosecondArray::from(bounds).with_data_type(times.data_type().clone())))
     }
 }

@@ -33,6 +33,7 @@ pub(crate) fn instead_of(join: &Join) -> Result<LogicalPlan> {
     let inputs = [side(left, left_keys)?, side(&join.right, right_keys)?];
     let node = SetOperation { inputs, is_except: join.join_type == JoinType::LeftAnti, all };
     let plan = LogicalPlan::Extension(Extension { node: Arc::new(node) });
+
     // Every result row comes from the left side, so it fits the left side's types.
     let columns = columns_of(plan.schema()).into_iter().zip(join.schema.fields());
     let columns = columns.map(|(column, field)| column.cast_to(field.data_type(), plan.schema())).collect::<Result<_>>()?;

@@ -64,11 +64,13 @@ impl SharedViews {
                 *sum = sum.saturating_add(times);
             });
         }
+
         let mut reads = HashMap::new();
         let mut leaves = HashMap::new();
         for plan in readers {
             count(&mut reads, plan, 1);
         }
+
         for (number, view) in views.iter().enumerate().rev().filter(|(_, view)| view.zone == zone) {
             let mut times = reads.get(&Arc::as_ptr(view)).copied().unwrap_or(0);
             if times > 0 && is_shared(view, times) && stands_alone(view.analyzed()) {
@@ -82,8 +84,10 @@ impl SharedViews {
                 leaves.insert(Arc::as_ptr(view), Arc::new(leaf));
                 times = 1;
             }
+
             count(&mut reads, view.analyzed(), times);
         }
+
         (!leaves.is_empty()).then(|| Self { zone, leaves, plans: HashMap::new() })
     }
 
@@ -94,6 +98,7 @@ impl SharedViews {
             let Some(view) = scan.source.downcast_ref::<View>().filter(|view| view.zone == self.zone) else {
                 return Ok(Transformed::no(node));
             };
+
             let id = std::ptr::from_ref(view);
             let leaf = self.leaves.get(&id).cloned();
             let inner = match self.plans.get(&id) {
@@ -109,6 +114,7 @@ impl SharedViews {
                         });
                         plan = LogicalPlan::TableScan(TableScan { source: leaf, ..scan.clone() });
                     }
+
                     self.plans.entry(id).or_insert(Arc::new(plan)).clone()
                 }
             };

@@ -28,6 +28,7 @@ pub(crate) fn in_conflict<'p>(plans: impl Iterator<Item = &'p LogicalPlan>) -> B
             Ok(TreeNodeRecursion::Continue)
         });
     }
+
     let differing = readers.into_values().filter(|all| all.iter().any(|(_, columns)| *columns != all[0].1));
     differing.flatten().map(|(index, _)| index).collect()
 }

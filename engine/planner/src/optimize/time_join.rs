@@ -78,6 +78,7 @@ impl TimeJoin {
             |part: &Expr| !part.is_volatile() && part.column_refs().iter().all(|column| self.left.schema().has_column(column));
         let (below, above): (Vec<Expr>, Vec<Expr>) = split_conjunction(&filter.predicate).into_iter().cloned().partition(is_left);
         let Some(below) = conjunction(below) else { return Ok(Transformed::no(LogicalPlan::Filter(filter.clone()))) };
+
         let left = Arc::new(LogicalPlan::Filter(Filter::try_new(below, self.left.clone())?));
         let join = Self { left, ..self.clone() }.into_plan()?;
         Ok(Transformed::yes(match conjunction(above) {
@@ -164,6 +165,7 @@ fn lift_join(join: &Join, filter: &Expr) -> Result<LogicalPlan> {
     let (markers, parts): (Vec<&Expr>, Vec<&Expr>) =
         split_conjunction(filter).into_iter().partition(|part| marked(part).is_some());
     let [marker] = markers[..] else { return Err(malformed()) };
+
     let (word, args) = marked(marker).ok_or_else(malformed)?;
     let hint = word.strip_prefix(LOOKUP).map(LookupHint::parse).transpose().map_err(external)?;
     let kind = match (word, args) {
@@ -184,6 +186,7 @@ fn lift_join(join: &Join, filter: &Expr) -> Result<LogicalPlan> {
         }
         _ => return Err(malformed()),
     };
+
     let is_swapped = word == "broadcast left";
     let (left, right, outer) =
         if is_swapped { (&join.right, &join.left, JoinType::Right) } else { (&join.left, &join.right, JoinType::Left) };
@@ -191,6 +194,7 @@ fn lift_join(join: &Join, filter: &Expr) -> Result<LogicalPlan> {
         let what = "the lookup side cannot be the outer side of this join";
         return Err(external(invalid(what, "write JOIN or LEFT JOIN, with the stream on the left")));
     }
+
     let node = TimeJoin {
         left: left.clone(),
         right: right.clone(),
@@ -202,9 +206,11 @@ fn lift_join(join: &Join, filter: &Expr) -> Result<LogicalPlan> {
         offset_columns: Vec::new(),
         schema: join.schema.clone(),
     };
+
     if !is_swapped {
         return node.into_plan();
     }
+
     let columns = join.schema.columns().into_iter().map(Expr::Column).collect();
     Ok(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(node.into_plan()?))?))
 }

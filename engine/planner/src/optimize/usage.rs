@@ -84,9 +84,11 @@ pub(crate) fn reads(plan: &LogicalPlan, name: &str) -> bool {
             }
             Ok(if found { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         });
+
         // If the walk fails, conservatively assume that the leaf is read.
         found || walked.is_err()
     }
+
     search(plan, name, &mut HashSet::new())
 }
 
@@ -115,6 +117,7 @@ fn walk<'p>(plan: &'p LogicalPlan, above: &mut Vec<&'p LogicalPlan>, usages: &mu
             }
         }
     }
+
     Ok(())
 }
 
@@ -123,6 +126,7 @@ fn add_scan(scan: &TableScan, above: &[&LogicalPlan], usages: &mut BTreeMap<Stri
     let usage = usages.entry(leaf.name.clone()).or_default();
     let schema = scan.source.schema();
     let columns: Vec<usize> = scan.projection.clone().unwrap_or_else(|| (0..schema.fields().len()).collect());
+
     // From the scan upwards to the first projection.
     let mut filters = Vec::new();
     let mut exprs: Option<Vec<&Expr>> = None;
@@ -136,6 +140,7 @@ fn add_scan(scan: &TableScan, above: &[&LogicalPlan], usages: &mut BTreeMap<Stri
             _ => break,
         }
     }
+
     match exprs {
         Some(projected) => {
             for expr in projected.iter().copied().chain(filters.iter().copied()) {
@@ -148,6 +153,7 @@ fn add_scan(scan: &TableScan, above: &[&LogicalPlan], usages: &mut BTreeMap<Stri
             }
         }
     }
+
     let kept = filters.iter().find_map(|predicate| kept_values(predicate, scan, &columns));
     usage.only = match (usage.readers, usage.only.take(), kept) {
         (0, _, Some(kept)) => Some(vec![kept]),
@@ -157,12 +163,14 @@ fn add_scan(scan: &TableScan, above: &[&LogicalPlan], usages: &mut BTreeMap<Stri
         }
         _ => None,
     };
+
     let filter = filters.into_iter().cloned().reduce(Expr::and);
     usage.filter = match usage.readers {
         0 => filter,
         1..FILTERED_READERS_MAX => usage.filter.take().zip(filter).map(|(others, own)| others.or(own)),
         _ => None,
     };
+
     usage.readers += 1;
     Ok(())
 }
@@ -175,13 +183,16 @@ fn add_expr(expr: &Expr, scan: &TableScan, columns: &[usize], usage: &mut TableU
             usage.add_column(columns[at], ColumnUsage::Fields([field.to_owned()].into()));
             return Ok(TreeNodeRecursion::Jump);
         }
+
         if let Expr::Column(column) = e
             && let Some(at) = scan.projected_schema.maybe_index_of_column(column)
         {
             usage.add_column(columns[at], ColumnUsage::Whole);
         }
+
         Ok(TreeNodeRecursion::Continue)
     })?;
+
     Ok(())
 }
 

@@ -40,12 +40,15 @@ fn rows(window: &WindowTvf, node: &LogicalPlan) -> Result<LogicalPlan> {
         let error = Diagnostic::new(Code::InvalidWindow, message).at(window.span);
         return Err(external(error.hint("use a longer slide or step, or run the script with tiderace run")));
     }
+
     let mut exprs = columns(window.input.schema());
     let width = exprs.len();
+
     for (bound, name) in Bound::ALL.into_iter().zip(WINDOW_COLUMNS) {
         let bounds = Bounds { spec: window.spec, bound, signature: Signature::any(1, Volatility::Immutable) };
         exprs.push(ScalarUDF::from(bounds).call(vec![window.time.clone()]).alias(name));
     }
+
     let lists = WINDOW_COLUMNS.map(Column::new_unqualified).into();
     let plan = LogicalPlanBuilder::from(project(window.input.clone(), exprs)?);
     let plan = plan.unnest_columns_with_options(lists, UnnestOptions::new())?.build()?;
@@ -102,6 +105,7 @@ impl ScalarUDFImpl for Bounds {
     fn invoke_with_args(&self, call: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let [times] = take_function_args(self.name(), call.args)?;
         let times = times.into_array(call.number_rows)?;
+
         let micros = times.as_primitive_opt::<TimestampMicrosecondType>();
         let micros = micros.ok_or_else(|| DataFusionError::Internal("the time of a window is not in microseconds".into()))?;
         let mut cursor = WindowCursor::new(self.spec);
@@ -112,6 +116,7 @@ impl ScalarUDFImpl for Bounds {
             counts.push(windows.len());
             values.extend(windows.iter().map(|window| self.bound.of(window.start_us, window.end_us)));
         }
+
         let values = TimestampMicrosecondArray::from(values).with_data_type(times.data_type().clone());
         let item = Arc::new(Field::new_list_field(times.data_type().clone(), true));
         Ok(ColumnarValue::Array(Arc::new(ListArray::try_new(item, OffsetBuffer::from_lengths(counts), Arc::new(values), None)?)))

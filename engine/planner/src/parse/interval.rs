@@ -65,6 +65,7 @@ pub fn constant(expr: &Expr) -> Result<Interval> {
                 .hint("write a literal, such as INTERVAL '10' SECOND"));
         }
     };
+
     let out_of_range = || out_of_range(expr);
     let days = parts.days.checked_mul(DAY_US).ok_or_else(out_of_range)?;
     Ok(Interval {
@@ -83,6 +84,7 @@ fn out_of_range(node: &impl fmt::Display) -> Diagnostic {
 pub(crate) fn normalize(interval: &mut SqlInterval) -> Result<()> {
     let parts = parts(interval)?;
     let months = i32::try_from(parts.months).map_err(|_| out_of_range(interval))?;
+
     // Nanoseconds overflow at 292 years, so longer intervals use days.
     let fits = parts.micros.checked_mul(1000).is_some();
     let (days, micros) = if fits { (0, parts.micros) } else { (parts.micros / DAY_US, parts.micros % DAY_US) };
@@ -90,6 +92,7 @@ pub(crate) fn normalize(interval: &mut SqlInterval) -> Result<()> {
     if let Expr::Value(value) = interval.value.as_mut() {
         value.value = Value::SingleQuotedString(canonical);
     }
+
     interval.leading_field = None;
     interval.leading_precision = None;
     interval.last_field = None;
@@ -102,6 +105,7 @@ fn unit(name: &str) -> Option<Parts> {
     let micros = |micros: i64| Parts { micros, ..Parts::default() };
     let name = name.to_ascii_lowercase();
     let singular = name.strip_suffix('s').filter(|s| s.len() > 1 && !matches!(*s, "m" | "u" | "n")).unwrap_or(&name);
+
     Some(match singular {
         "microsecond" | "usec" | "us" | "µs" => micros(1),
         "millisecond" | "msec" | "ms" => micros(1_000),
@@ -125,14 +129,17 @@ fn parts(interval: &SqlInterval) -> Result<Parts> {
             .at(span_of_node(interval.value.as_ref()))
             .hint("write INTERVAL '10' SECOND, INTERVAL '1 hour 30 minutes' or INTERVAL '1:30' MINUTE TO SECOND")
     };
+
     let Expr::Value(value) = interval.value.as_ref() else {
         return Err(bad("its length must be a literal").hint("multiply a literal instead: x * INTERVAL '1' DAY"));
     };
+
     let text = match &value.value {
         Value::SingleQuotedString(text) | Value::DoubleQuotedString(text) | Value::EscapedStringLiteral(text) => text.trim(),
         Value::Number(number, _) => number.as_str(),
         _ => return Err(bad("its length must be a literal")),
     };
+
     let found = match (&interval.leading_field, &interval.last_field) {
         (Some(first), Some(last)) => ranged(text, first, last),
         (Some(field), None) => match text.parse::<f64>().is_ok() || text.starts_with(['+', '-']) && !text.contains([' ', ':']) {
@@ -155,6 +162,7 @@ fn scaled(number: &str, unit_name: &str) -> Option<Parts> {
     if whole.len() > 18 || fraction.len() > 12 || (whole.is_empty() && fraction.is_empty()) {
         return None;
     }
+
     let is_number = whole.chars().chain(fraction.chars()).all(|c| c.is_ascii_digit());
     let sign = if negative { -1 } else { 1 };
     let whole: i64 = if whole.is_empty() { 0 } else { is_number.then(|| whole.parse().ok())?? };
@@ -163,9 +171,11 @@ fn scaled(number: &str, unit_name: &str) -> Option<Parts> {
         days: unit.days.checked_mul(whole * sign)?,
         micros: unit.micros.checked_mul(whole * sign)?,
     };
+
     if !fraction.is_empty() && fraction.bytes().any(|b| b != b'0') {
         let numerator: i128 = is_number.then(|| fraction.parse().ok())??;
         let denominator = 10i128.pow(fraction.len() as u32);
+
         // Half a month has no exact length, but half a year does.
         let exact = |unit: i64| -> Option<i64> {
             let product = numerator * i128::from(unit);
@@ -178,6 +188,7 @@ fn scaled(number: &str, unit_name: &str) -> Option<Parts> {
             parts.micros = parts.micros.checked_add(sign * micros)?;
         }
     }
+
     Some(parts)
 }
 
@@ -202,13 +213,16 @@ fn free(text: &str) -> Option<Parts> {
             None => words.push(word),
         }
     }
+
     let ago = words.last().is_some_and(|word| word.eq_ignore_ascii_case("ago"));
     if ago {
         words.pop();
     }
+
     if words.is_empty() {
         return None;
     }
+
     let mut sum = Parts::default();
     let mut at = 0;
     while at < words.len() {
@@ -224,6 +238,7 @@ fn free(text: &str) -> Option<Parts> {
             at += 1;
         }
     }
+
     Some(if ago { Parts { months: -sum.months, days: -sum.days, micros: -sum.micros } } else { sum })
 }
 
@@ -236,14 +251,17 @@ fn clock(text: &str, first_us: i64) -> Option<Parts> {
         if index > 0 {
             unit_us /= 60;
         }
+
         let (whole, fraction) = part.split_once('.').unwrap_or((part, ""));
         if unit_us < SECOND_US || whole.is_empty() || !whole.bytes().chain(fraction.bytes()).all(|b| b.is_ascii_digit()) {
             return None;
         }
+
         let whole: i64 = whole.parse().ok()?;
         if index > 0 && whole > 59 {
             return None;
         }
+
         micros = micros.checked_add(whole.checked_mul(unit_us)?)?;
         if !fraction.is_empty() {
             if unit_us != SECOND_US || fraction.len() > 6 {
@@ -252,12 +270,14 @@ fn clock(text: &str, first_us: i64) -> Option<Parts> {
             micros = micros.checked_add(format!("{fraction:0<6}").parse().ok()?)?;
         }
     }
+
     Some(Parts { micros: if negative { -micros } else { micros }, ..Parts::default() })
 }
 
 /// `'1-6' YEAR TO MONTH`, `'1 02:03' DAY TO MINUTE`, `'1:30' MINUTE TO SECOND`.
 fn ranged(text: &str, first: &DateTimeField, last: &DateTimeField) -> Option<Parts> {
     use DateTimeField::{Day, Days, Hour, Hours, Minute, Minutes, Month, Months, Second, Seconds, Year, Years};
+
     let negative = text.starts_with('-');
     let body = text.trim_start_matches(['+', '-']);
     let parts = match (first, last) {
@@ -364,6 +384,7 @@ mod tests {
             normalize(&mut interval).unwrap();
             assert_eq!(interval.to_string(), normal, "{sql}");
         }
+
         assert_eq!(literal(0, 1, 3600 * SECOND_US), "INTERVAL '1 day 1 hour'");
         assert_eq!(Interval::from_micros(25 * 3600 * SECOND_US).to_string(), "INTERVAL '1 day 1 hour'");
     }

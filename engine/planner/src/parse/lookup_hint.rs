@@ -37,6 +37,7 @@ impl LookupHint {
         {
             return Err(wrong(&format!("requires '{missing}' for retries")));
         }
+
         let mut deferral = Deferral::default();
         let mut shuffles = false;
         let mut defers = false;
@@ -47,6 +48,7 @@ impl LookupHint {
                     .filter(|time| *time >= Duration::from_millis(1))
                     .ok_or_else(|| invalid(": it must be at least 1 ms"))
             };
+
             let count = || {
                 value
                     .parse::<u64>()
@@ -54,6 +56,7 @@ impl LookupHint {
                     .filter(|count| (1..=COUNT_MAX).contains(count))
                     .ok_or_else(|| invalid(&format!(": it must be from 1 to {COUNT_MAX}")))
             };
+
             match (key.as_str(), value.to_ascii_lowercase().as_str()) {
                 ("async", word @ ("true" | "false")) => deferral.is_async = word == "true",
                 ("shuffle", word @ ("true" | "false")) => shuffles = word == "true",
@@ -65,8 +68,10 @@ impl LookupHint {
                 ("retry-predicate", "lookup_miss") | ("retry-strategy", "fixed_delay") => {}
                 _ => return Err(invalid("")),
             }
+
             defers |= key != "shuffle" && (key != "async" || deferral.is_async);
         }
+
         Ok(Self { table, shuffles, deferral: defers.then_some(deferral) })
     }
 }
@@ -74,6 +79,7 @@ impl LookupHint {
 fn options(text: &str) -> Option<BTreeMap<String, String>> {
     let mut tokens = Tokenizer::new(&TideraceDialect, text).tokenize().ok()?;
     tokens.retain(|token| !matches!(token, Token::Whitespace(_)));
+
     let mut options = BTreeMap::new();
     for option in tokens.split(|token| *token == Token::Comma) {
         let [Token::SingleQuotedString(key), Token::Eq, Token::SingleQuotedString(value)] = option else { return None };
@@ -81,5 +87,6 @@ fn options(text: &str) -> Option<BTreeMap<String, String>> {
             return None;
         }
     }
+
     Some(options)
 }

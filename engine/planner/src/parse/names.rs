@@ -55,6 +55,7 @@ pub fn resolve<'n>(ident: &Ident, names: impl IntoIterator<Item = &'n str>) -> R
             }
         }
     }
+
     match (near, other) {
         (Some((_, first)), Some(second)) => Err(Diagnostic::new(
             Code::AmbiguousName,

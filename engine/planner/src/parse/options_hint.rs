@@ -38,6 +38,7 @@ pub(crate) fn parse(text: &str, span: sqlparser::tokenizer::Span) -> Result<Opti
         expect_end(&parser)?;
         Ok(options)
     };
+
     let error = match read() {
         Ok(options) if !options.contains("connector") => return Ok(options),
         Ok(_) => Diagnostic::new(Code::InvalidOption, "the OPTIONS hint cannot change 'connector'").hint("create another table"),
@@ -53,12 +54,14 @@ pub(crate) fn adapt(tokens: Vec<TokenWithSpan>, errors: &mut Vec<Diagnostic>) ->
     let is_database = ["CREATE", "DATABASE"].iter().all(|word| words.next().is_some_and(|token| is_word(token, word)));
     let end = tokens.iter().rposition(|token| !matches!(token.token, Token::Whitespace(_))).unwrap_or(0);
     let is_copy = is_database && tokens.iter().any(|token| is_word(&token.token, "INCLUDING"));
+
     let mut out = Vec::with_capacity(tokens.len());
     for (at, token) in tokens.into_iter().enumerate() {
         let Some(text) = text_of(&token.token) else {
             out.push(token);
             continue;
         };
+
         let start = if is_copy { (at > end).then_some(out.len()) } else { table_name_start(&out) };
         match start.ok_or_else(misplaced).and_then(|start| parse(text, token.span).map(|_| start)) {
             Ok(start) => {
@@ -69,6 +72,7 @@ pub(crate) fn adapt(tokens: Vec<TokenWithSpan>, errors: &mut Vec<Diagnostic>) ->
             Err(error) => errors.push(error.at(span_of(token.span))),
         }
     }
+
     out
 }
 

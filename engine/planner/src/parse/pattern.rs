@@ -29,6 +29,7 @@ pub(crate) fn adapt(tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
     if !tokens.iter().any(is_keyword) {
         return Ok(tokens);
     }
+
     let code: Vec<usize> = (0..tokens.len()).filter(|at| !matches!(tokens[*at].token, Token::Whitespace(_))).collect();
     let mut edits = Edits { tokens: &tokens, code, out: tokens.iter().map(|token| vec![token.token.clone()]).collect() };
     let is_clause = |at: &usize| edits.is(*at, "MATCH_RECOGNIZE") && *edits.token(at + 1) == Token::LParen;
@@ -40,6 +41,7 @@ pub(crate) fn adapt(tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>> {
         edits.wrap_input(start, true);
         edits.clause(start + 2)?;
     }
+
     let placed = edits.out.into_iter().zip(&tokens);
     Ok(placed.flat_map(|(new, old)| new.into_iter().map(|token| TokenWithSpan::new(token, old.span))).collect())
 }
@@ -98,6 +100,7 @@ impl<'t> Edits<'t> {
             }
             _ => before + 1,
         };
+
         let word = Token::make_keyword;
         self.edit(first).splice(..0, [word(INPUT), Token::LParen, Token::LParen, word("SELECT"), Token::Mul, word("FROM")]);
         self.edit(close).extend([Token::RParen, Token::RParen]);
@@ -113,6 +116,7 @@ impl<'t> Edits<'t> {
             [pattern] => pattern,
             [_, second, ..] => return Err(self.refuse(second, "the clause has a second PATTERN", "combine them with |")),
         };
+
         for at in start..end {
             if self.is(at, "SKIP") && self.is(at + 1, "TO") && at + 3 == pattern {
                 self.edit(at + 1).push(Token::make_keyword("LAST"));
@@ -125,9 +129,11 @@ impl<'t> Edits<'t> {
                 self.edit(at).clear();
             }
         }
+
         let close = self.partner(pattern + 1..end).unwrap_or(end);
         self.split_operators(pattern + 1..close)?;
         let Some(define) = (close..end).find(|at| self.is_any(*at, &["DEFINE", "SUBSET"])) else { return Ok(()) };
+
         if self.is(define, "SUBSET") {
             return Err(self.refuse(
                 define,
@@ -135,10 +141,12 @@ impl<'t> Edits<'t> {
                 "a column without a variable refers to all rows of the match",
             ));
         }
+
         if self.is(close + 1, "WITHIN") {
             *self.edit(close + 1) = ["DEFINE", WITHIN, "AS"].map(Token::make_keyword).into();
             *self.edit(define) = vec![Token::Comma];
         }
+
         Ok(())
     }
 
@@ -155,11 +163,13 @@ impl<'t> Edits<'t> {
                     "remove the braces: they have no effect with one row per match",
                 ));
             }
+
             operators += symbols.len() + usize::from(matches!(self.token(at), Token::LParen | Token::LBrace));
             if operators > OPERATORS_MAX {
                 let what = format!("the pattern has more than {OPERATORS_MAX} groups, alternatives and quantifiers");
                 return Err(self.refuse(at, &what, "shorten it"));
             }
+
             if !symbols.is_empty() {
                 let tokens = symbols.chars().map(|symbol| match symbol {
                     '*' => Token::Mul,
@@ -170,6 +180,7 @@ impl<'t> Edits<'t> {
                 *self.edit(at) = tokens.collect();
             }
         }
+
         Ok(())
     }
 }

@@ -12,6 +12,7 @@ const PREFIXES: &str = "ALL CASE DISTINCT INTERVAL NOT SELECT WITH";
 pub(super) fn adapt(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let is_one_of = |token: &Token, words: &str| words.split(' ').any(|word| is_word(token, word));
     let mut code = Vec::from_iter(tokens.iter_mut().map(|it| &mut it.token).filter(|it| !matches!(it, Token::Whitespace(_))));
+
     // For each open parenthesis, whether it is a type's. Outside all of them, `row` would be the name of a table or a function.
     let mut open = Vec::new();
     for at in 0..code.len() {
@@ -27,5 +28,6 @@ pub(super) fn adapt(mut tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
             *code[at] = Token::Gt;
         }
     }
+
     tokens
 }

@@ -91,14 +91,17 @@ pub(crate) fn parse_substituted(
         let errors = vec![Diagnostic::new(Code::Syntax, message)];
         return Partial { script: Script { statements: Vec::new() }, errors, broken: Vec::new(), is_whole: false };
     }
+
     let (parts, more) = split(&substituted);
     errors.extend(more);
     let is_whole = errors.iter().all(|error| error.code == Code::UnknownHint);
+
     let mut script = Loop { statements: Vec::new(), errors, broken: Vec::new(), set: None, nesting, is_batch, normalize };
     for part in parts {
         let tokens = if is_batch { shorthand::write_out(part.tokens) } else { part.tokens };
         script.take(StatementTokens { tokens, span: part.span });
     }
+
     script.finish(is_whole)
 }
 
@@ -122,10 +125,12 @@ fn created_name(tokens: &[TokenWithSpan]) -> Option<String> {
         "NOT",
         "EXISTS",
     ];
+
     let mut words = tokens.iter().map(|token| &token.token).filter(|token| !matches!(token, Token::Whitespace(_)));
     if !words.next().is_some_and(|first| is_word(first, "CREATE")) {
         return None;
     }
+
     let name = words.find(|token| !BEFORE.iter().any(|word| is_word(token, word)))?;
     match name {
         Token::Word(word) => Some(word.value.clone()),
@@ -158,6 +163,7 @@ impl Loop {
         let errors_before = self.errors.len();
         let parsed = self.statement(&mut parser, span);
         self.keep(parsed, &tokens, span);
+
         if self.errors.len() > errors_before {
             self.broken.extend(created_name(&tokens));
         }
@@ -171,6 +177,7 @@ impl Loop {
                     self.errors.extend(errors);
                     return;
                 }
+
                 let parsed_span = parsed.span;
                 match (&mut self.set, parsed.kind) {
                     (Some(set), StatementKind::Insert(insert)) => set.inserts.push(insert),
@@ -204,6 +211,7 @@ impl Loop {
                 }
             }
         }
+
         if let Some(explain) = statement::explain_set(parser)? {
             self.open_set(span, Some(explain))?;
         } else if statement::begin_set(parser)? {
@@ -214,9 +222,11 @@ impl Loop {
             self.close_set(span);
             return Ok(None);
         }
+
         if is_end(&parser.peek_token_ref().token) {
             return Ok(None);
         }
+
         let start = span_of(parser.peek_token_ref().span).map_or(span.start, |s| s.start);
         let own_span = Span { start, end: span.end };
         let kind = if self.is_batch && statement::is_table_as(parser) {
@@ -247,6 +257,7 @@ impl Loop {
             }
             return;
         }
+
         let statement = Statement { kind: StatementKind::StatementSet(set.inserts), span };
         self.statements.push(match set.explain {
             Some(explain) => Statement { kind: StatementKind::Explain(explain.of(statement)), span },
@@ -312,6 +323,7 @@ pub(crate) fn last_span(parser: &Parser<'_>) -> Option<Span> {
             return span_of(token.span);
         }
     }
+
     None
 }
 

@@ -39,11 +39,13 @@ fn about_query(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
         word if is_any(word, &["DESCRIBE", "DESC"]) && (is_query || is_call) => DESCRIBE,
         _ => return tokens,
     };
+
     let from = || Token::make_keyword("FROM");
     let mut call = added([from(), Token::make_keyword(function), Token::LParen, Token::LParen], first).to_vec();
     if !is_query {
         call.extend(added([from()], first));
     }
+
     call.extend_from_slice(&tokens[1..]);
     call.extend(added([Token::RParen, Token::RParen], rest.last().unwrap_or(second)));
     call
@@ -55,6 +57,7 @@ fn operators(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let mut out: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
     // For each open bracket, whether IN is an operator inside it.
     let mut levels = vec![!is_word(get(0), "SHOW")];
+
     // The depth of each list after IN that has not ended yet.
     let mut lists = Vec::new();
     for (at, token) in tokens.iter().enumerate() {
@@ -71,6 +74,7 @@ fn operators(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
             (Token::RParen | Token::RBracket, _) => drop(levels.pop()),
             _ => {}
         }
+
         out.push(token.clone());
         let is_operator = levels.last() == Some(&true)
             && !matches!(previous, Token::Period | Token::Comma)
@@ -90,6 +94,7 @@ fn operators(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
             lists.pop();
         }
     }
+
     out
 }
 
@@ -101,6 +106,7 @@ fn missing_words(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
         if *near(0) == Token::Comma && is_word(near(1), "FROM") {
             continue;
         }
+
         if is_any(near(0), &["ANTI", "SEMI"]) && is_word(near(1), "JOIN") && !is_any(near(-1), &["LEFT", "RIGHT", "AS"]) {
             out.extend(added([Token::make_keyword("LEFT")], token));
         }
@@ -109,6 +115,7 @@ fn missing_words(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
             out.extend(added([Token::make_keyword("WHERE")], token));
         }
     }
+
     out
 }
 
@@ -121,6 +128,7 @@ fn select_first(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
         from: Option<usize>,
         select: Option<usize>,
     }
+
     fn settle(level: &mut Level, out: &mut Vec<TokenWithSpan>) {
         match (level.from.take(), level.select.take()) {
             (Some(from), Some(select)) => out[from..].rotate_left(select - from),
@@ -131,6 +139,7 @@ fn select_first(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
             (None, _) => {}
         }
     }
+
     let mut out = Vec::<TokenWithSpan>::new();
     let mut level = Level::default();
     let mut outer = Vec::new();
@@ -166,8 +175,10 @@ fn select_first(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
             }
             _ => {}
         }
+
         out.push(token);
     }
+
     settle(&mut level, &mut out);
     out
 }

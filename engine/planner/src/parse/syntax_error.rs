@@ -61,6 +61,7 @@ pub(crate) fn diagnose(error: &ParserError, tokens: &[TokenWithSpan], span: Span
     if let Some(misplaced) = misplaced_emit(tokens) {
         return misplaced;
     }
+
     let message = match error {
         ParserError::RecursionLimitExceeded => {
             return Diagnostic::new(Code::Syntax, "the statement is nested too deeply")
@@ -69,12 +70,14 @@ pub(crate) fn diagnose(error: &ParserError, tokens: &[TokenWithSpan], span: Span
         }
         ParserError::TokenizerError(message) | ParserError::ParserError(message) => message,
     };
+
     let (message, offset) = split_place(message);
     let found = offset.and_then(|offset| {
         tokens
             .iter()
             .position(|t| !is_space(t) && span_of(t.span).is_some_and(|s| s.start <= offset && offset < s.end.max(s.start + 1)))
     });
+
     let place = match found {
         Some(index) => span_of(tokens[index].span).unwrap_or(span),
         None => offset.map_or(Span { start: span.end, end: span.end }, |offset| Span { start: offset, end: offset + 1 }),
@@ -82,6 +85,7 @@ pub(crate) fn diagnose(error: &ParserError, tokens: &[TokenWithSpan], span: Span
     if let Some(frame) = found.and_then(|index| unsupported_frame(&tokens[index..])) {
         return frame.at(place);
     }
+
     let expected = message
         .strip_prefix("Expected: ")
         .or_else(|| message.strip_prefix("Expected "))
@@ -91,6 +95,7 @@ pub(crate) fn diagnose(error: &ParserError, tokens: &[TokenWithSpan], span: Span
         Some((expected, found)) => format!("expected {}, found {}", expected_words(expected), quoted(found)),
         None => format!("syntax error: {}", lower_first(message)),
     };
+
     let diagnostic = Diagnostic::new(Code::Syntax, sentence).at(place);
     match found.and_then(|index| misspelled(tokens, index)) {
         Some((word, near, place)) => diagnostic.hint(format!("did you mean {near} instead of {word}?")).at(place),
@@ -132,6 +137,7 @@ fn misplaced_emit(tokens: &[TokenWithSpan]) -> Option<Diagnostic> {
             Token::RParen => depth -= 1,
             _ => {}
         }
+
         let clause = is_word(&pair[0].token, "EMIT")
             && ["ON", "AFTER", "CHANGES", "EVERY"].iter().any(|word| is_word(&pair[1].token, word));
         if depth > 0 && clause {
@@ -142,6 +148,7 @@ fn misplaced_emit(tokens: &[TokenWithSpan]) -> Option<Diagnostic> {
             );
         }
     }
+
     None
 }
 

@@ -42,6 +42,7 @@ pub(crate) fn adapt(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>
         if !is_asof && !is_word(&tokens[start].token, "TEMPORAL") {
             continue;
         }
+
         // A name.
         let before = tokens[..start].iter().rfind(|token| !matches!(token.token, Token::Whitespace(_)));
         if before.is_some_and(|before| {
@@ -49,26 +50,31 @@ pub(crate) fn adapt(mut tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>
         }) {
             continue;
         }
+
         let mut clause = Clause {
             rest: &tokens[start + 1..],
             first: &tokens[start],
             form: if is_asof { ASOF_FORM } else { PROBE_FORM },
             out: Vec::new(),
         };
+
         let is_join = (is_asof || clause.takes("PROBE")) && clause.join_words()?;
         if !is_join {
             continue;
         }
+
         joins += 1;
         if joins > JOINS_MAX {
             let message = format!("the statement has more than {JOINS_MAX} ASOF joins and probes");
             return Err(Diagnostic::new(Code::QueryTooLarge, message).at(span_of(clause.first.span)).hint("split it into views"));
         }
+
         if is_asof { clause.as_of() } else { clause.probe() }?;
         let end = tokens.len() - clause.rest.len();
         let out = clause.out;
         tokens.splice(start..end, out);
     }
+
     Ok(tokens)
 }
 
@@ -115,6 +121,7 @@ impl<'t> Clause<'t> {
             is_field = *token == Token::Period;
             false
         });
+
         let (taken, rest) = self.rest.split_at(end.unwrap_or(self.rest.len()));
         self.rest = rest;
         taken
@@ -146,6 +153,7 @@ impl<'t> Clause<'t> {
         if self.takes("ON") {
             return self.write(&format!("JOIN {{}} ON `{MARKER}`('asof') AND"), &[table]);
         }
+
         self.expect("MATCH_CONDITION")?;
         let is_enclosed = self.takes("(");
         let condition = self.rest;
@@ -157,14 +165,17 @@ impl<'t> Clause<'t> {
             let condition = self.until(&["ON"]);
             self.write(&format!("JOIN {{}} ON `{MARKER}`('asof') AND ({{}})"), &[table, condition])?;
         }
+
         if is_enclosed {
             self.expect(")")?;
         } else if !is(self.peek(), "ON") {
             return Err(self.wrong("expected ON after a MATCH_CONDITION without parentheses"));
         }
+
         if is(self.peek(), "USING") {
             return Err(self.wrong("an ASOF join requires ON, not USING"));
         }
+
         if self.takes("ON") { self.write("AND", &[]) } else { Ok(()) }
     }
 
@@ -184,20 +195,24 @@ impl<'t> Clause<'t> {
     fn probe(&mut self) -> Result<()> {
         let table = self.until(&["ON", "TIMESTAMPS"]);
         self.write("JOIN {} ON", &[table])?;
+
         if self.takes("ON") {
             let condition = self.until(&["TIMESTAMPS"]);
             self.write("({}) AND", &[condition])?;
         }
         self.expect("TIMESTAMPS")?;
         self.expect("(")?;
+
         let [left, right] = self.two_times()?;
         let offsets = self.offsets_ms()?.iter().map(i64::to_string).collect::<Vec<_>>().join(" ");
         self.expect("AS")?;
         if !matches!(self.peek(), Token::Word(_)) {
             return Err(self.wrong("expected a name for the offsets"));
         }
+
         let (name, rest) = self.rest.split_at(1);
         self.rest = rest;
+
         // The subquery only gives the two columns their names and types.
         let columns = "SELECT CAST(0 AS BIGINT) AS offset_ms, {} AS probe_ts";
         let sql =
@@ -224,9 +239,11 @@ impl<'t> Clause<'t> {
             }
             offsets.extend((from..=to).step_by(step as usize).take(OFFSETS_MAX + 1));
         }
+
         if offsets.len() > OFFSETS_MAX {
             return Err(self.wrong(format!("a probe can have at most {OFFSETS_MAX} offsets")));
         }
+
         Ok(offsets)
     }
 
@@ -236,6 +253,7 @@ impl<'t> Clause<'t> {
         let start = self.rest;
         let text: String =
             self.until(&[",", "TO", "STEP", "AS"]).iter().map(|token| token.to_string().replace('\'', "")).collect();
+
         let (sign, length) = text.trim().strip_prefix('-').map_or((1, text.trim()), |length| (-1, length.trim()));
         match parse_duration(length).map(|length| (length.as_nanos() + 500) / 1000) {
             Some(us) if us.is_multiple_of(1000) && us / 1000 <= OFFSET_MS_MAX => Ok(sign * (us / 1000) as i64),

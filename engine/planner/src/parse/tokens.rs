@@ -65,6 +65,7 @@ impl Cursor<'_> {
                 self.column += 1;
             }
         }
+
         self.at
     }
 }
@@ -74,6 +75,7 @@ pub(crate) fn split(source: &Substituted) -> (Vec<StatementTokens>, Vec<Diagnost
     let mut raw = Vec::new();
     let mut errors = Vec::new();
     let result = Tokenizer::new(&TideraceDialect, &source.text).tokenize_with_location_into_buf(&mut raw);
+
     let mut cursor = Cursor { text: &source.text, at: 0, line: 1, column: 1 };
     let mut statements = Vec::new();
     let mut tokens: Vec<TokenWithSpan> = Vec::new();
@@ -87,6 +89,7 @@ pub(crate) fn split(source: &Substituted) -> (Vec<StatementTokens>, Vec<Diagnost
             tokens.push(token);
         }
     }
+
     if let Err(error) = result {
         let at = cursor.offset(error.location);
         errors.push(open_quote(&error.message).at(source.original(at, (at + 1).min(source.text.len()))));
@@ -94,6 +97,7 @@ pub(crate) fn split(source: &Substituted) -> (Vec<StatementTokens>, Vec<Diagnost
     } else {
         finish(&mut tokens, &mut statements, &mut errors);
     }
+
     (statements, errors)
 }
 
@@ -117,6 +121,7 @@ fn finish(tokens: &mut Vec<TokenWithSpan>, statements: &mut Vec<StatementTokens>
     let Some(first) = words.next() else { return };
     let span = words.fold(first, Span::to);
     check_hints(&tokens, errors);
+
     match super::marker::check(&tokens)
         .and_then(|()| time_join::adapt(options_hint::adapt(tokens, errors)))
         .and_then(|tokens| super::pattern::adapt(adapt(super::row_type::adapt(tokens))))
@@ -160,6 +165,7 @@ fn word(value: &str, keyword: Keyword) -> Token {
 fn adapt(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
     let code: Vec<usize> = (0..tokens.len()).filter(|i| !matches!(tokens[*i].token, Token::Whitespace(_))).collect();
     let at = |position: usize| code.get(position).map_or(&Token::EOF, |index| &tokens[*index].token);
+
     // Replacement tokens, by index.
     let mut replaced: Vec<(usize, Vec<Token>)> = Vec::new();
     let mut angle_depth = 0usize;
@@ -168,6 +174,7 @@ fn adapt(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
         if position < skip_to {
             continue;
         }
+
         let token = &tokens[index].token;
         let previous = if position == 0 { &Token::EOF } else { at(position - 1) };
         if angle_depth > 0 {
@@ -178,6 +185,7 @@ fn adapt(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
                 _ => {}
             }
         }
+
         if is_word(token, "ROW") && *at(position + 1) == Token::Lt {
             replaced.push((index, vec![word("STRUCT", Keyword::STRUCT)]));
             if angle_depth == 0 {
@@ -244,9 +252,11 @@ fn adapt(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
             replaced.push((index, vec![word("TIMESTAMPTZ", Keyword::TIMESTAMPTZ)]));
         }
     }
+
     if replaced.is_empty() {
         return tokens;
     }
+
     replaced.sort_by_key(|(index, _)| *index);
     let mut replaced = replaced.into_iter().peekable();
     let mut out = Vec::with_capacity(tokens.len() + 8);
@@ -256,6 +266,7 @@ fn adapt(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
             None => out.push(token),
         }
     }
+
     out
 }
 
@@ -276,8 +287,10 @@ fn when_list_end(code: &[usize], tokens: &[TokenWithSpan]) -> Option<usize> {
             _ if depth == 0 && is_word(token, "THEN") => return is_list.then_some(index),
             _ => {}
         }
+
         previous = token;
     }
+
     None
 }
 
@@ -296,6 +309,7 @@ fn list_end(code: &[usize], tokens: &[TokenWithSpan], position: usize) -> Option
             return is_list.then_some(here);
         }
     }
+
     None
 }
 
@@ -306,9 +320,11 @@ fn partition_keys(code: &[usize], tokens: &[TokenWithSpan], position: usize, rep
     while matches!(at(by), Token::Word(_) | Token::Period) && !is_word(at(by), "PARTITION") {
         by += 1;
     }
+
     if !(is_word(at(by), "PARTITION") && is_word(at(by + 1), "BY")) {
         return;
     }
+
     let mut end = by + 2;
     loop {
         while matches!(at(end), Token::Word(_) | Token::Period) {
@@ -322,8 +338,10 @@ fn partition_keys(code: &[usize], tokens: &[TokenWithSpan], position: usize, rep
         }
         end += 1;
     }
+
     replaced.push((code[by], vec![Token::Comma, word("PARTITION_KEYS", Keyword::NoKeyword), Token::RArrow, Token::LParen]));
     replaced.push((code[by + 1], vec![]));
+
     if let Some(last) = end.checked_sub(1).filter(|last| *last > by + 1) {
         let token = tokens[code[last]].token.clone();
         replaced.push((code[last], vec![token, Token::RParen]));
@@ -334,6 +352,7 @@ fn partition_keys(code: &[usize], tokens: &[TokenWithSpan], position: usize, rep
 fn json_members(code: &[usize], tokens: &[TokenWithSpan], position: usize, replaced: &mut Vec<(usize, Vec<Token>)>) {
     let at = |position: usize| code.get(position).map_or(&Token::EOF, |index| &tokens[*index].token);
     let mut depth = 0usize;
+
     // The start of the current member; `None` once past its key.
     let mut member = None;
     for (here, index) in code.iter().copied().enumerate().skip(position) {
@@ -359,6 +378,7 @@ fn json_members(code: &[usize], tokens: &[TokenWithSpan], position: usize, repla
             }
             _ => {}
         }
+
         if depth == 0 {
             return;
         }

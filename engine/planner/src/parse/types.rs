@@ -68,6 +68,7 @@ mod tests {
                 assert_eq!(sql_name(&column_type(sql).unwrap()), shown, "{sql}");
             }
         }
+
         assert_eq!(*column_type("TIMESTAMP(3)").unwrap().data_type(), DataType::Timestamp(TimeUnit::Microsecond, None));
         assert_eq!(
             *column_type("TIMESTAMP_LTZ(3)").unwrap().data_type(),
@@ -91,6 +92,7 @@ mod tests {
             let error = column_type(sql).unwrap_err();
             assert!(matches!(error.code, Code::UnknownType | Code::DuplicateName), "{sql}: {error}");
         }
+
         assert_eq!(column_type("STRNG").unwrap_err().hint.as_deref(), Some("did you mean STRING?"));
     }
 }

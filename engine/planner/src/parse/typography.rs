@@ -57,6 +57,7 @@ mod tests {
             assert_eq!(&text[span.start..span.end], at, "{text}");
             assert!(refused[0].hint.as_deref().unwrap().contains(hint), "{text}: {refused:?}");
         }
+
         assert!(
             crate::normalize::parse("SELECT '’ –'\u{a0}FROM\u{a0}t", &BTreeMap::new()).is_ok(),
             "in texts they mean themselves"

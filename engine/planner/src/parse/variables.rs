@@ -44,6 +44,7 @@ impl Substituted {
         if piece.is_variable {
             return (piece.original, true);
         }
+
         let start = piece.original.start + (at - piece.start);
         (Span { start, end: start }, false)
     }
@@ -67,12 +68,14 @@ pub(crate) fn substitute(text: &str, variables: &BTreeMap<String, String>) -> (S
     let mut within = Within::Code;
     let mut copied = 0;
     let mut at = 0;
+
     let copy = |out: &mut String, pieces: &mut Vec<Piece>, from: usize, to: usize| {
         if from < to {
             pieces.push(Piece { start: out.len(), original: Span { start: from, end: to }, is_variable: false });
             out.push_str(&text[from..to]);
         }
     };
+
     while let Some(ch) = text[at..].chars().next() {
         let rest = &text[at..];
         let mut step = ch.len_utf8();
@@ -85,6 +88,7 @@ pub(crate) fn substitute(text: &str, variables: &BTreeMap<String, String>) -> (S
             let span = Span { start: at, end };
             copy(&mut out, &mut pieces, copied, at);
             pieces.push(Piece { start: out.len(), original: span, is_variable: true });
+
             match variables.get(name) {
                 Some(value) => out.push_str(value),
                 None => {
@@ -92,10 +96,12 @@ pub(crate) fn substitute(text: &str, variables: &BTreeMap<String, String>) -> (S
                     errors.push(unbound(name, variables).at(span));
                 }
             }
+
             copied = end;
             at = end;
             continue;
         }
+
         within = match within {
             Within::Code if rest.starts_with("--") => Within::LineComment,
             Within::Code if rest.starts_with("/*+") => Within::Code,
@@ -116,8 +122,10 @@ pub(crate) fn substitute(text: &str, variables: &BTreeMap<String, String>) -> (S
             }
             other => other,
         };
+
         at += step;
     }
+
     copy(&mut out, &mut pieces, copied, text.len());
     (Substituted { text: out, pieces, original_len: text.len() }, errors)
 }
@@ -151,12 +159,15 @@ mod tests {
         let (out, errors) = substitute(text, &values(&[("TPS", "10000000"), ("x", "")]));
         assert!(errors.is_empty());
         assert_eq!(out.text, "a '10000000' ß  end");
+
         let at = out.text.find("end").unwrap();
         let span = out.original(at, at + 3);
         assert_eq!(&text[span.start..span.end], "end");
+
         let at = out.text.find("'1").unwrap();
         let span = out.original(at, at + 10);
         assert_eq!(&text[span.start..span.end], "'${TPS}'");
+
         let at = out.text.find("00").unwrap();
         let span = out.original(at, at + 2);
         assert_eq!(&text[span.start..span.end], "${TPS}");

@@ -84,6 +84,7 @@ pub fn as_window_call(relation: &TableFactor) -> Option<Result<WindowCall>> {
         } => (name, list.args.as_slice(), alias),
         _ => return None,
     };
+
     let window = window_name(name)?;
     let span = span_of_node(name).map(|span| args.iter().filter_map(span_of_node).fold(span, Span::to));
     Some(Arguments::of(window, args, span).and_then(|args| args.call(alias.clone())))
@@ -142,12 +143,14 @@ impl<'a> Arguments<'a> {
             Diagnostic::new(Code::InvalidWindow, format!("{window}: {why}")).at(span).hint(format!("write {}", signature(window)))
         };
         let mut found = Self { window, data: None, time: None, keys: None, size: None, step: None, offset: None, span };
+
         let order: &[&str] = match window {
             "TUMBLE" => &["DATA", "TIMECOL", "SIZE", "OFFSET"],
             "SESSION" => &["DATA", "TIMECOL", "GAP"],
             "HOP" => &["DATA", "TIMECOL", "SLIDE", "SIZE", "OFFSET"],
             _ => &["DATA", "TIMECOL", "STEP", "SIZE", "OFFSET"],
         };
+
         let mut position = 0;
         for arg in args {
             let (name, value) = match arg {
@@ -159,6 +162,7 @@ impl<'a> Arguments<'a> {
                     ((*name).to_owned(), arg)
                 }
             };
+
             let FunctionArgExpr::Expr(value) = value else { return Err(wrong("does not accept *".to_owned())) };
             let slot = match name.as_str() {
                 "DATA" => &mut found.data,
@@ -174,10 +178,12 @@ impl<'a> Arguments<'a> {
                 }
                 _ => return Err(wrong(format!("has no argument named {name}"))),
             };
+
             if slot.replace(value).is_some() {
                 return Err(wrong(format!("has more than one argument {name}")));
             }
         }
+
         Ok(found)
     }
 
@@ -187,6 +193,7 @@ impl<'a> Arguments<'a> {
                 .at(self.span)
                 .hint(format!("write {}", signature(self.window)))
         };
+
         let input = input(self.data.ok_or_else(|| missing("input table"))?)?;
         let time_column = self.time.map(time_column).transpose()?.flatten();
         let size = self.length(self.size.ok_or_else(|| missing(if self.window == "SESSION" { "gap" } else { "size" }))?)?;
@@ -215,10 +222,12 @@ impl<'a> Arguments<'a> {
                 WindowKind::Cumulate { step, size }
             }
         };
+
         let offset = match self.offset {
             None => Interval::default(),
             Some(expr) => self.constant(expr)?,
         };
+
         let partition_keys = match self.keys {
             None => Vec::new(),
             Some(Expr::Tuple(keys)) => keys.clone(),
@@ -241,6 +250,7 @@ impl<'a> Arguments<'a> {
             .at(span)
             .hint("use days or a smaller unit"));
         }
+
         Ok(length)
     }
 
@@ -278,11 +288,13 @@ pub(crate) fn joined_input(from: Vec<TableWithJoins>) -> TableFactor {
         left.joins.push(Join { relation, global: false, join_operator: JoinOperator::CrossJoin(JoinConstraint::None) });
         left
     });
+
     let mut subquery = query::select_all(ObjectName::from(vec![Ident::new("")])).query;
     if let SetExpr::Select(select) = subquery.body.as_mut() {
         select.projection.clear();
         select.from = joined.into_iter().collect();
     }
+
     TableFactor::Derived { lateral: false, subquery, alias: None, sample: None }
 }
 
@@ -301,6 +313,7 @@ fn time_column(expr: &Expr) -> Result<Option<Ident>> {
             .at(span_of_node(expr))
             .hint("write DESCRIPTOR(column)")
     };
+
     match expr {
         Expr::Identifier(ident) => Ok(Some(ident.clone())),
         Expr::CompoundIdentifier(idents) => idents.last().cloned().map(Some).ok_or_else(wrong),

@@ -29,6 +29,7 @@ impl CatalogType {
         if options.bool("cache-enabled")? == Some(true) {
             return Err(options.invalid("cache-enabled", "cannot be true: tables are not cached").hint("remove the option"));
         }
+
         let rest = options.clone().without(OWN_KEYS);
         let located = |error: Diagnostic| error.clone().at(error.span.or(options.span("type")));
         match name_in(options, "type")?.unwrap_or_default().to_ascii_lowercase().as_str() {

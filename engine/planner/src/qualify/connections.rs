@@ -22,6 +22,7 @@ impl Connections {
         let connector =
             options.required(key).map_err(|error| error.hint("name the connector of its tables: 'type' = 'kafka'"))?;
         connectors.require(connector).map_err(|error| error.at(options.span(key)))?;
+
         let mut options = options.clone().without(&[key]).with("connector", connector);
         options.set_connectors(connectors);
         unknown_options(&options).into_iter().next().map_or(Ok(()), Err)?;
@@ -33,9 +34,11 @@ impl Connections {
                 Err(error.at(span_of(name.span)).hint("choose another name, or add IF NOT EXISTS"))
             };
         }
+
         if self.0.len() == CONNECTIONS_MAX {
             return Err(Diagnostic::new(Code::InvalidArgument, format!("the job has more than {CONNECTIONS_MAX} connections")));
         }
+
         self.0.push((name.value.clone(), options));
         Ok(())
     }
@@ -64,6 +67,7 @@ impl Connections {
     pub(super) fn apply(&self, kind: &mut StatementKind, connectors: &Connectors) -> Result<()> {
         let Some((_, own)) = super::created_table(kind).filter(|(_, own)| own.contains(CONNECTION)) else { return Ok(()) };
         own.set_connectors(connectors);
+
         // A program's connector may have an option of this name.
         if !options_of(own).iter().any(|spec| spec.key == CONNECTION)
             && let Some(shared) = self.named_in(own)?
@@ -77,6 +81,7 @@ impl Connections {
             }
             *own = all;
         }
+
         Ok(())
     }
 }

@@ -26,6 +26,7 @@ impl JdbcCatalog {
         if options.secret_name(BASE_URL).is_some() {
             return Err(options.invalid(BASE_URL, "cannot be a SECRET").hint("give the password as 'password' = SECRET 'name'"));
         }
+
         let (server, parameters) = url.split_at(url.find('?').unwrap_or(url.len()));
         let server = server.trim_end_matches('/');
         let hosts = ["jdbc:postgresql://", "jdbc:mysql://"].iter().find_map(|start| server.strip_prefix(start));
@@ -34,6 +35,7 @@ impl JdbcCatalog {
                 options.invalid(BASE_URL, "must be jdbc:postgresql://host:port or jdbc:mysql://host:port, without a database")
             );
         }
+
         let inherited = for_tables(rest.without(&[BASE_URL]), JDBC, &["url", TABLE_NAME], connectors)?;
         Ok(Self { server: server.to_owned(), parameters: parameters.to_owned(), inherited })
     }
@@ -51,6 +53,7 @@ impl JdbcCatalog {
             Some((host, port)) => (host, options.with("port", port)),
             None => (address, options),
         };
+
         (is_plain && self.parameters.is_empty() && !address.contains(','))
             .then(|| options.with("hostname", host.trim_matches(['[', ']'])))
     }

@@ -34,6 +34,7 @@ impl Declarations {
             }
             _ => return,
         };
+
         if self.find_query(name).is_none() {
             self.queries.push((names::last(name), what));
         }
@@ -63,6 +64,7 @@ impl Declarations {
                 .at(names::span(&like.base))
                 .hint("LIKE needs a table that an earlier statement declares with its columns"));
         };
+
         self.copied.push(name.clone());
         merge(create, base, like)
     }
@@ -81,6 +83,7 @@ fn merge(create: &mut CreateTable, base: &CreateTable, like: &Like) -> Result<()
     if !base.primary_key.is_empty() && is_inherited(like, "CONSTRAINTS", "a primary key", !create.primary_key.is_empty())? {
         create.primary_key.clone_from(&base.primary_key);
     }
+
     let is_partitioned = |table: &CreateTable| !table.partitioned_by.is_empty() || table.options.contains(partitioning::OPTION);
     if is_partitioned(base) && is_inherited(like, "PARTITIONS", "PARTITIONED BY", is_partitioned(create))? {
         create.partitioned_by.clone_from(&base.partitioned_by);
@@ -88,9 +91,11 @@ fn merge(create: &mut CreateTable, base: &CreateTable, like: &Like) -> Result<()
             create.options = create.options.clone().with(key, &fields);
         }
     }
+
     if base.watermark.is_some() && is_inherited(like, "WATERMARKS", "a watermark", create.watermark.is_some())? {
         create.watermark.clone_from(&base.watermark);
     }
+
     let inherited = base.options.clone().without(&[partitioning::OPTION]);
     let shared = create.options.iter().map(|(key, _)| key.to_owned()).find(|key| inherited.contains(key));
     match (like.strategy("OPTIONS"), shared) {
@@ -98,6 +103,7 @@ fn merge(create: &mut CreateTable, base: &CreateTable, like: &Like) -> Result<()
         (Strategy::Include, Some(key)) => return Err(conflict(like, &format!("the option '{key}'"), "OVERWRITING OPTIONS")),
         _ => create.options = inherited.overridden_by(&create.options),
     }
+
     Ok(())
 }
 
@@ -116,8 +122,10 @@ fn merge_columns(own: Vec<ColumnDef>, base: &[ColumnDef], like: &Like) -> Result
         ColumnKind::Computed(_) => Some("GENERATED"),
         ColumnKind::Metadata { .. } => Some("METADATA"),
     };
+
     let mut columns = base.to_vec();
     columns.retain(|column| part_of(column).is_none_or(|part| like.strategy(part) != Strategy::Exclude));
+
     let inherited = columns.len();
     for column in own {
         let same =
@@ -131,12 +139,14 @@ fn merge_columns(own: Vec<ColumnDef>, base: &[ColumnDef], like: &Like) -> Result
             None => columns.push(column),
         }
     }
+
     if !(1..=COLUMNS_MAX).contains(&columns.len()) {
         return Err(Diagnostic::new(
             Code::Syntax,
             format!("expected 1 to {COLUMNS_MAX} columns, but LIKE gives {}", columns.len()),
         ));
     }
+
     Ok(columns)
 }
 

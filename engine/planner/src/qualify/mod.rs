@@ -54,10 +54,12 @@ pub(crate) fn job(
             statements.extend(namespaces.resolve(statement, connectors)?);
         }
     }
+
     let mut hint_identity = variants::apply_hints(&mut statements, connectors, config)?;
     hint_identity.extend(namespaces.copies.iter().map(DatabaseCopy::identity));
     let mut notes = Vec::new();
     let mut unused = BTreeSet::new();
+
     let mut is_read = BTreeMap::new();
     for statement in &mut statements {
         references::visit(&mut statement.kind, Mode::Job, &mut |name, access| {
@@ -65,6 +67,7 @@ pub(crate) fn job(
             Ok(())
         })?;
     }
+
     let dead_letters = variants::dead_letter_tables(&statements, std::iter::empty(), config);
     for (at, statement) in statements.iter_mut().enumerate() {
         let has_query = !matches!(statement.kind, StatementKind::CreateTable(_));
@@ -74,6 +77,7 @@ pub(crate) fn job(
         let has_dead_letters = dead_letters.iter().any(|table| table.eq_ignore_ascii_case(&name) || is_short_for(table, &name));
         unused.extend((access.is_none() && !has_query && !has_dead_letters && !is_read.is_empty()).then_some(at));
     }
+
     Ok(Qualified { statements, namespaces, hint_identity, notes, unused })
 }
 

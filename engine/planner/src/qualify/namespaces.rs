@@ -97,6 +97,7 @@ impl Namespaces {
         self.track_tables(&mut statement.kind).map_err(located)?;
         self.connections.apply(&mut statement.kind, connectors).map_err(located)?;
         self.define(&mut statement.kind).map_err(located)?;
+
         // A job does this after its hints.
         if let (Mode::Batch, Some((_, options))) = (self.mode, super::created_table(&mut statement.kind)) {
             super::parse_errors::translate(options, true).map_err(located)?;
@@ -163,6 +164,7 @@ impl Namespaces {
             StatementKind::Drop(drop) if drop.kind != DropKind::Function => self.declarations.remove(&drop.name),
             _ => {}
         }
+
         Ok(())
     }
 
@@ -179,6 +181,7 @@ impl Namespaces {
             (Action::CreateConnection, _) => return Err(too_many_parts().hint("a connection belongs to no catalog or database")),
             (Action::CreateCatalog | Action::CreateDatabase | Action::UseCatalog, _) => return Err(too_many_parts()),
         }
+
         Ok(())
     }
 
@@ -186,6 +189,7 @@ impl Namespaces {
         if self.mode == Mode::Batch {
             return Err(Diagnostic::new(Code::Unsupported, "CREATE DATABASE … AS DATABASE is only supported in jobs"));
         }
+
         // A Delta catalog has only the databases that the job creates.
         if let [.., name] = &statement.name[..] {
             let catalog = if let [catalog, _] = &statement.name[..] { self.catalog(catalog)? } else { self.current.catalog };
@@ -241,6 +245,7 @@ impl Namespaces {
             [catalog, name] => (self.catalog(catalog)?, name),
             _ => return Err(too_many_parts()),
         };
+
         let catalog = &mut self.catalogs[at];
         let index = match catalog.find(name)? {
             Some(index) => index,
@@ -286,9 +291,11 @@ impl Namespaces {
         if is_unused && access != Access::Write || self.mode == Mode::Batch && is_path(name) {
             return Ok(());
         }
+
         let database = self.database_of(name)?;
         let table = names::last(name);
         self.flatten(database, name);
+
         let similar = || names::last_ident(name).and_then(|flat| names::position(flat, self.declared.keys().map(String::as_str)));
         let is_stored = self.declared.get(&names::last(name)).or_else(|| self.declared.values().nth(similar()?)).copied();
         let sql_name = self.sql_name(database, &table);
@@ -306,6 +313,7 @@ impl Namespaces {
             }
             (CatalogType::Delta, _, None) => "FOLDER".to_owned(),
         };
+
         let hint = format!("add its CREATE TABLE before this statement; to print that, run: tiderace schema {arguments}");
         Err(Diagnostic::new(Code::UnknownTable, format!("table `{sql_name}` is not declared")).at(names::span(name)).hint(hint))
     }
@@ -322,22 +330,27 @@ impl Namespaces {
             _ => return Ok(()),
         };
         references::refuse_hint(name)?;
+
         let database = self.database_of(name)?;
         let table = names::last(name);
         self.flatten(database, name);
         if let Some(options) = &mut options {
             add_table_name(options, &table);
         }
+
         let stored = options.filter(|options| !options.contains("connector")).zip(self.inherited_options(database, &table));
         if stored.is_some() && or_replace {
             return Err(cannot_remove("replace", &self.sql_name(database, &table)));
         }
+
         if database != Database::default() {
             self.declared.insert(names::last(name), stored.is_some());
         }
+
         if let Some((options, inherited)) = stored {
             *options = inherited.overridden_by(options);
         }
+
         Ok(())
     }
 

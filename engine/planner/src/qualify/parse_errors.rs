@@ -12,10 +12,12 @@ pub(super) fn translate(options: &mut Options, is_read: bool) -> Result<Option<D
     let keys = FORMAT_KEYS.iter().filter_map(|(format, prefix)| Some(format!("{prefix}{}.ignore-parse-errors", get(format)?)));
     let keys = Vec::from_iter(keys.filter(|key| get(key).as_deref() == Some("true")));
     let Some(key) = keys.first() else { return Ok(None) };
+
     let policy = get(ON_ERROR);
     if is_read && policy.as_deref() == Some("fail") {
         return Err(options.invalid(key, "contradicts 'on_error' = 'fail'").hint("remove one of them"));
     }
+
     let note = (is_read && policy.is_none()).then(|| {
         Diagnostic::new(
             Code::OtherInFlink,
@@ -24,6 +26,7 @@ pub(super) fn translate(options: &mut Options, is_read: bool) -> Result<Option<D
         .at(options.span(key))
         .hint("to keep the bad records, set 'on_error' = 'dead_letter(table)'")
     });
+
     let rest = std::mem::take(options).without(&Vec::from_iter(keys.iter().map(String::as_str)));
     *options = if note.is_some() { rest.with(ON_ERROR, OnError::SKIP_UNREADABLE) } else { rest };
     Ok(note)

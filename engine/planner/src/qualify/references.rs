@@ -103,11 +103,13 @@ impl Reads<'_, '_> {
         if self.is_cte(name) {
             return options_hint::marker_of(name).map_or(Ok(()), |_| Err(options_hint::not_a_table(&short).at(span)));
         }
+
         (self.rename)(name, Access::Read)?;
         if self.is_cte(name) {
             let message = format!("table `{short}` is hidden by a WITH query of the same name");
             return Err(Diagnostic::new(Code::AmbiguousName, message).at(span).hint("rename the WITH query"));
         }
+
         Ok(())
     }
 
@@ -124,6 +126,7 @@ impl Reads<'_, '_> {
             TableFactor::Table { name, .. } => refuse_hint(name)?,
             _ => {}
         }
+
         window::input_mut(factor).map_or(Ok(()), |input| self.window_input(input))
     }
 
@@ -135,6 +138,7 @@ impl Reads<'_, '_> {
         });
         self.read(&mut name)?;
         self.window_inputs.extend(options_hint::marker_of(&name).map(|hint| hint.span));
+
         let parts: Vec<Ident> = name.0.iter().filter_map(ObjectNamePart::as_ident).cloned().collect();
         *input = <[Ident; 1]>::try_from(parts).map_or_else(Expr::CompoundIdentifier, |[name]| Expr::Identifier(name));
         Ok(())
@@ -150,6 +154,7 @@ impl VisitorMut for Reads<'_, '_> {
         let level = self.scopes.len();
         let recursive = with.iter().filter(|with| with.recursive).flat_map(|with| &with.cte_tables);
         self.scopes.push(Scope { with: None, visible: recursive.map(|cte| cte.alias.name.value.clone()).collect() });
+
         for cte in with.iter_mut().flat_map(|with| &mut with.cte_tables) {
             walk::tree_mut(cte.query.as_mut(), self)?;
             self.scopes[level].visible.push(cte.alias.name.value.clone());
@@ -173,6 +178,7 @@ impl VisitorMut for Reads<'_, '_> {
             Expr::Function(call) => options_hint::marker_of(&call.name),
             _ => None,
         };
+
         match hint.filter(|hint| !self.window_inputs.contains(&hint.span)) {
             Some(hint) => ControlFlow::Break(options_hint::misplaced().at(span_of(hint.span))),
             None => ControlFlow::Continue(()),

@@ -41,6 +41,7 @@ pub(super) fn apply_hints(
     if !has_hints(statements)? {
         return Ok(String::new());
     }
+
     let mut uses: BTreeMap<usize, Vec<Use>> = BTreeMap::new();
     visit_uses(statements, &mut |table, name, access| {
         let span = names::span(name);
@@ -48,6 +49,7 @@ pub(super) fn apply_hints(
         uses.entry(table).or_default().push(Use { access, hint, span });
         Ok(())
     })?;
+
     let dead_letters = dead_letter_tables(statements, uses.values().flatten(), config);
     let mut tables = BTreeMap::new();
     let mut identity = String::new();
@@ -57,15 +59,18 @@ pub(super) fn apply_hints(
         identity += &variants.identity(uses);
         tables.insert(*at, variants);
     }
+
     visit_uses(statements, &mut |table, name, _| {
         let hint = options_hint::take(name)?;
         tables[&table].rename(name, hint.as_ref());
         Ok(())
     })?;
+
     for (at, variants) in tables.iter().rev() {
         let created = variants.statements(&statements[*at]);
         statements.splice(*at..=*at, created);
     }
+
     Ok(identity)
 }
 
@@ -100,19 +105,23 @@ fn visit_uses(statements: &mut [Statement], each: &mut impl FnMut(usize, &mut Ob
                 }
                 _ => {}
             }
+
             Ok(())
         })?;
+
         let (name, keeps_old, table) = match &statement.kind {
             StatementKind::CreateTable(create) => (&create.name, create.if_not_exists, Some(at)),
             StatementKind::CreateView(create) => (&create.name, create.if_not_exists, None),
             _ => continue,
         };
+
         match find(&relations, name) {
             Some(_) if keeps_old => {}
             Some(old) => relations[old] = (names::last(name), table),
             None => relations.push((names::last(name), table)),
         }
     }
+
     Ok(())
 }
 
@@ -129,6 +138,7 @@ pub(super) fn dead_letter_tables<'u>(
         StatementKind::Set(set) => Some(set.value.clone()),
         _ => None,
     });
+
     let values = in_statements.chain(uses.filter_map(|one| policy(one.hint.as_ref()?))).chain(config.values().cloned());
     let table = |value: String| match OnError::parse(&value)? {
         OnError::DeadLetter(table) => Some(table),
@@ -142,15 +152,18 @@ impl Variants {
         let table = names::last(&create.name);
         let mut declared = create.options.clone();
         declared.set_connectors(connectors);
+
         let gets_dead_letters =
             dead_letters.iter().any(|name| name.eq_ignore_ascii_case(&table) || super::is_short_for(name, &table));
         let mut variants = Self { all: Vec::from_iter(gets_dead_letters.then(|| declared.clone())), table, declared };
+
         // A sink keeps the table's name, or else the readers without a hint do.
         let mut ordered = Vec::from_iter(uses);
         ordered.sort_by_key(|one| (one.access, one.hint.is_some()));
         for one in ordered {
             variants.add(one).map_err(|error| error.at(one.span))?;
         }
+
         Ok(variants)
     }
 
@@ -158,15 +171,18 @@ impl Variants {
         if self.position(one.hint.as_ref()).is_some() {
             return Ok(());
         }
+
         // Two sinks on one target would overwrite each other's keys.
         if one.access == Access::Write && !self.all.is_empty() {
             return Err(Diagnostic::new(Code::Unsupported, format!("`{}` is written with different options", self.table))
                 .hint("give each INSERT the same OPTIONS hint, or create a table for each target"));
         }
+
         if self.all.len() >= VARIANTS_MAX {
             let message = format!("`{}` has more than {VARIANTS_MAX} different OPTIONS hints", self.table);
             return Err(Diagnostic::new(Code::QueryTooLarge, message));
         }
+
         self.all.push(self.options(one.hint.as_ref()));
         Ok(())
     }

@@ -127,6 +127,7 @@ impl<'a> JobText<'a> {
             has_catalog: false,
             variables,
         };
+
         let is_early_delay = |key: &String| key.eq_ignore_ascii_case(early_fire::DELAY);
         let mut has_early_delay = config.keys().any(is_early_delay);
         match Tokenizer::new(&TideraceDialect, sql).with_unescape(false).tokenize() {
@@ -145,6 +146,7 @@ impl<'a> JobText<'a> {
             // Such SQL cannot be planned either.
             Err(_) => text.statements.push(Statement::WithOptions(sql.to_owned(), Vec::new(), String::new())),
         }
+
         for (key, value) in config {
             let role = context.setting_role(key, has_early_delay);
             if role != Role::Runtime {
@@ -152,6 +154,7 @@ impl<'a> JobText<'a> {
                 text.clauses.push(Clause { key: key.clone(), value: value.clone(), role });
             }
         }
+
         text
     }
 
@@ -171,6 +174,7 @@ impl<'a> JobText<'a> {
         if role == Role::Runtime || is_index {
             return;
         }
+
         let statement = match self.add_options(context, tokens) {
             Some(statement) if context.creates_unused_table(tokens) => {
                 let key = self.write_statement(&statement, &|_| Edit::Keep);
@@ -195,10 +199,12 @@ impl<'a> JobText<'a> {
         let texts: Vec<String> = options.clone().map(unquoted).collect();
         let get = |key: &str| texts.iter().find_map(|text| text.strip_prefix(key)?.strip_prefix('=')).map(str::to_owned);
         self.has_catalog |= is_word(&tokens[0], "CREATE") && is_word(&tokens[1], "CATALOG");
+
         let inherits = get("connector").is_none();
         if inherits && !self.has_catalog {
             return None;
         }
+
         let get = |key: &str| if inherits && key == "connector" { Some(ICEBERG.to_owned()) } else { get(key) };
         let mut kept = Vec::new();
         for (option, text) in options.zip(&texts) {
@@ -207,6 +213,7 @@ impl<'a> JobText<'a> {
                 role => kept.push(self.add_clause(option, role)),
             }
         }
+
         // Such a table may lack `WITH ()`, so adding its first runtime option must not add these tokens.
         let (start, end) = if inherits { (start - 2, end + 1) } else { (start, end) };
         Some(Statement::WithOptions(spaced(&tokens[..start]), kept, spaced(&tokens[end..])))
@@ -244,6 +251,7 @@ impl<'a> JobText<'a> {
         let changes = values.len();
         let unchanged = (1..sets).map(|set| (set, None));
         let changed = (0..sets).flat_map(move |set| (0..changes).map(move |change| (set, Some(change))));
+
         unchanged.chain(changed).filter_map(move |(set, change)| {
             let added = &added[set];
             let change = change.map(|change: usize| &values[change]);
@@ -273,6 +281,7 @@ impl<'a> JobText<'a> {
         let dense = if self.variables.is_empty() { String::new() } else { text.replace(' ', "") };
         let variables: BTreeMap<_, _> =
             self.variables.iter().filter(|(name, _)| keeps_variable(&format!("${{{name}}}"), &dense)).collect();
+
         let setting = |at: &usize| {
             let Clause { key, value, .. } = &self.clauses[*at];
             match edit(*at) {
@@ -281,6 +290,7 @@ impl<'a> JobText<'a> {
                 Edit::Value(value) => Some((key, value)),
             }
         };
+
         let config: BTreeMap<_, _> = self.config.iter().filter_map(setting).collect();
         format!("{text}\n{variables:?}\n{config:?}")
     }
@@ -299,6 +309,7 @@ impl<'a> JobText<'a> {
                 Edit::Value(value) => Some(format!("{key}'{value}' ")),
             }
         };
+
         match statement {
             Statement::Whole(at) => clause(at).unwrap_or_default(),
             Statement::WithOptions(before, options, after) => {
@@ -369,13 +380,16 @@ mod tests {
         let one = of("SET 'checkpoint.interval' = '1 s'; INSERT INTO o SELECT a FROM t WHERE b = 'x -- y'");
         let same = "-- changed\nset 'checkpoint.interval'='2 s';\n SET engine.tick = '5 ms'; INSERT  INTO o\n SELECT a /* b */ FROM t WHERE b='x -- y';";
         assert_eq!(one, of(same));
+
         for other in ["x  -- y", "X -- y"] {
             assert_ne!(one, of(&format!("INSERT INTO o SELECT a FROM t WHERE b = '{other}'")));
         }
         assert_ne!(of("SELECT 1"), of("SET 'on_error' = 'skip'; SELECT 1"));
         assert_ne!(of("SELECT 1"), of("SELECT '1'"));
+
         let config = |key: &str| definition("SELECT 1", &BTreeMap::new(), &BTreeMap::from([(key.to_owned(), "1".to_owned())]));
         assert_eq!(config("engine.memory"), of("SELECT 1"));
+
         let in_edition = |edition| definition_in(edition, "SELECT 1", &BTreeMap::new(), &BTreeMap::new());
         assert_eq!(in_edition(Edition::First), of("SELECT 1"), "checkpoints that say no edition");
         assert_ne!(in_edition(Edition::default()), of("SELECT 1"));

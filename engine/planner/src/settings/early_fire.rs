@@ -24,6 +24,7 @@ pub(crate) fn delay_us(config: &BTreeMap<String, String>, assignments: &Assignme
     if !value_of(ENABLED).is_some_and(|value| value.eq_ignore_ascii_case("true")) {
         return Ok(None);
     }
+
     value_of(DELAY).and_then(parse_delay_us).map(Some).ok_or_else(|| {
         Diagnostic::new(Code::InvalidConfig, format!("setting '{ENABLED}' needs a delay"))
             .hint(format!("add SET '{DELAY}' = '10 s' before this statement"))

@@ -68,6 +68,7 @@ impl JoinSettings {
             }
             _ => self.cross_rows_max = value.trim().parse().ok().filter(|rows| *rows > 0).ok_or("a positive integer")?,
         }
+
         Ok(())
     }
 

@@ -250,6 +250,7 @@ impl OnError {
         if text.eq_ignore_ascii_case("skip") {
             return Some(Self::Skip);
         }
+
         let (head, rest) = text.split_once('(')?;
         let sink = rest.strip_suffix(')')?.trim().trim_matches(|c| c == '`' || c == '"');
         (head.trim().eq_ignore_ascii_case("dead_letter") && !sink.is_empty()).then(|| Self::DeadLetter(sink.to_owned()))
@@ -278,6 +279,7 @@ impl Settings {
     pub fn set(&mut self, key: &str, value: &str, span: Option<Span>) -> Result<()> {
         let Some((key, value)) = flink::translate(key, value).map_err(|error| error.at(span))? else { return Ok(()) };
         let value = value.as_str();
+
         // Only checked here: tables get the values through their options.
         if crate::connect::s3::add_setting(&mut BTreeMap::new(), key, value).map_err(|error| error.at(span))? {
             return Ok(());
@@ -285,6 +287,7 @@ impl Settings {
         if resync::ResyncRequest::of_setting(key, value).is_some() {
             return Ok(());
         }
+
         let code = if span.is_some() { Code::UnsupportedSetting } else { Code::UnknownConfig };
         let Some(spec) = SETTINGS.iter().find(|s| s.key.eq_ignore_ascii_case(key) && !key.ends_with('*')) else {
             let keys: Vec<&str> = SETTINGS.iter().map(|s| s.key).collect();
@@ -292,6 +295,7 @@ impl Settings {
                 .at(span)
                 .hint(format!("available: {}", keys.join(", "))));
         };
+
         let wrong = |expected: &str| {
             Diagnostic::new(Code::InvalidConfig, format!("setting '{}' must be {expected}, not '{value}'", spec.key)).at(span)
         };
@@ -374,6 +378,7 @@ impl Settings {
                 self.max_future_us = Some(i64::try_from(ahead.as_micros()).map_err(|_| wrong("a shorter duration"))?);
             }
         }
+
         Ok(())
     }
 
@@ -415,6 +420,7 @@ impl Settings {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -506,6 +512,7 @@ mod tests {
             let error = Settings::default().set(spec.key, "nonsense(\0", None).unwrap_err();
             assert_eq!(error.code, Code::InvalidConfig, "{}", spec.key);
         }
+
         assert_eq!(Settings::default().set("engine.tik", "1", None).unwrap_err().code, Code::UnknownConfig);
     }
 

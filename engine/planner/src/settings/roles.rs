@@ -55,11 +55,14 @@ pub(crate) fn setting_role(key: &str, lengths: LengthPolicy) -> Role {
 pub(crate) fn is_secret(name: &str, value: &str) -> bool {
     const PARTS: &[&str] =
         &["passw", "pwd", "secret", "token", "credential", "jaas", "user-info", "oauthbearer.config", "key.pem"];
+
     const KEYS: &[&str] = &["access", "api", "private"];
+
     let name = name.to_lowercase();
     let value = value.to_lowercase();
     let is_key = |kind: &&str| name.replace(['.', '-', '_'], "").contains(&format!("{kind}key"));
     let authority = value.split_once("://").and_then(|(_, rest)| rest.split_once('@')).map(|(user, _)| user);
+
     (PARTS.iter().any(|part| name.contains(part)) || KEYS.iter().any(is_key)) && !name.ends_with("credentials-source")
         || is_http_header(&name)
         || value.contains("password=")

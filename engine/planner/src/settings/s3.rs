@@ -30,6 +30,7 @@ pub(crate) fn of_job(config: &BTreeMap<String, String>, statements: &[Statement]
             }
             _ => {}
         }
+
         if let Some((key, _)) = before.iter().find(|(key, value)| settings.get(*key) != Some(value)) {
             return Err(Diagnostic::new(
                 Code::InvalidConfig,
@@ -39,5 +40,6 @@ pub(crate) fn of_job(config: &BTreeMap<String, String>, statements: &[Statement]
             .hint("give it as an option of each table instead"));
         }
     }
+
     Ok(configured(config).into_iter().chain(settings).collect())
 }

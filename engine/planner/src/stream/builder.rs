@@ -156,8 +156,10 @@ impl<'t> Builder<'t> {
             policy = self.plan[inputs[0].from].policy;
             self.policy_tables.insert(id, table);
         }
+
         self.implied.add_node(id, &inputs);
         self.identities.add_node(id);
+
         let NodeInfo { changes, bound, text } = info;
         let name = format!("{}#{id}", op.name_prefix());
         let text = NotCompared(Description { statement: Some(self.statement), ..text });
@@ -174,6 +176,7 @@ impl<'t> Builder<'t> {
             window_start: None,
             text,
         });
+
         id
     }
 
@@ -225,18 +228,22 @@ impl<'t> Builder<'t> {
         if shareable && let Some(stream) = self.memo.get(&key).filter(|stream| row_identity::is_reusable(self, stream)) {
             return Ok(stream.clone());
         }
+
         let reader_ttl_us = self.identities.reader_ttl_us;
         let stream = late_rows::build_node(self, plan, emission);
         self.identities.reader_ttl_us = reader_ttl_us;
+
         let stream = stream?;
         self.implied.add_plan(plan, &stream);
         row_identity::note(self, &stream, None);
         if !stream.unique_keys.is_empty() {
             self.changelogs.derived_keys.push((plan.clone(), stream.unique_keys.clone()));
         }
+
         if shareable {
             self.memo.insert(key, stream.clone());
         }
+
         Ok(stream)
     }
 
@@ -244,16 +251,19 @@ impl<'t> Builder<'t> {
         if let Some(join) = time_join::TimeJoin::of(plan) {
             return as_of::plan(self, join, emission);
         }
+
         if let LogicalPlan::Join(join) = plan
             && let Some(stream) = join::delta::plan(self, join, emission)?
         {
             return Ok(stream);
         }
+
         if let LogicalPlan::Join(join) = plan
             && let Some(stream) = super::time_join::interval::plan(self, join, emission)?
         {
             return ttl::refuse_hints(self, join).map(|()| stream);
         }
+
         if let Some(operation) = set_operation::SetOperation::of(plan) {
             return operation.plan(self, emission);
         }
@@ -269,6 +279,7 @@ impl<'t> Builder<'t> {
         if let Some(session) = session_call::as_session(plan) {
             return super::aggregate::session::assign(self, session, emission);
         }
+
         match plan {
             LogicalPlan::TableScan(scan) => self.scan(scan),
             LogicalPlan::Projection(projection) => {
@@ -333,6 +344,7 @@ impl<'t> Builder<'t> {
             .downcast_ref::<Leaf>()
             .ok_or_else(|| Diagnostic::new(Code::Internal, format!("`{}` is not a table of this job", scan.table_name)))?
             .clone();
+
         let stream = match leaf.kind {
             LeafKind::Table => self.source(&leaf.name)?,
             LeafKind::Shared => self
@@ -341,6 +353,7 @@ impl<'t> Builder<'t> {
                 .cloned()
                 .ok_or_else(|| Diagnostic::new(Code::Internal, format!("`{}` is not planned", leaf.name)))?,
         };
+
         let exprs: Vec<Expr> =
             scan.projected_schema.fields().iter().map(|field| Expr::Column(Column::new_unqualified(field.name()))).collect();
         let unqualified = expr::unqualified(stream.schema.as_arrow()).map_err(|e| self.refuse(&e))?;
@@ -360,6 +373,7 @@ impl<'t> Builder<'t> {
         if input.kind == ChangeKind::Append {
             return Ok(());
         }
+
         for expr in exprs {
             crate::user_functions::call::check_immutable(expr).map_err(|error| error.at(self.statement))?;
             let volatile = expr
@@ -368,6 +382,7 @@ impl<'t> Builder<'t> {
                         if call.func.signature().volatility == datafusion::logical_expr::Volatility::Volatile))
                 })
                 .unwrap_or(false);
+
             if volatile {
                 let mut upstream = self.plan.upstream(input.node, |node| node.changes == ChangeKind::Retract);
                 let hint = if expr::clock::needs_time(expr) {
@@ -377,6 +392,7 @@ impl<'t> Builder<'t> {
                 } else {
                     "call it on the input rows, before the step that updates them, such as an aggregation or an outer join"
                 };
+
                 return Err(self.unsupported(
                     Code::NonDeterministic,
                     "cannot apply a non-deterministic function (now(), random(), uuid()) to rows that may be retracted",
@@ -384,6 +400,7 @@ impl<'t> Builder<'t> {
                 ));
             }
         }
+
         Ok(())
     }
 
@@ -391,6 +408,7 @@ impl<'t> Builder<'t> {
         if let Some(stream) = self.tables.built.get(name) {
             return Ok(stream.clone());
         }
+
         let stream = source::build(self, name)?;
         let identity = self.tables.planned.get(name).and_then(|table| {
             let position = |at: usize| stream.base.as_arrow().index_of(table.schema.field(at).name()).ok();
@@ -434,19 +452,23 @@ impl<'t> Builder<'t> {
                 unique_keys: Vec::new(),
                 ..stream.clone()
             };
+
             let placed = self.add_steps(before, (!window.id.is_processing).then_some(window.time))?;
             let (node, schema) = window_assign::assign(self, &placed, &window)?;
             stream.node = node;
             stream.port = PORT_MAIN;
             stream.base = with_types(&window.output, &schema).map_err(|e| self.refuse(&e))?;
         }
+
         let identity = row_identity::kept_by_steps(self, &stream);
         stream = super::aggregate::missing_groups::withhold(self, stream)?;
+
         if !stream.steps.iter().all(|step| matches!(step, LogicalStep::Rename(_))) {
             let mut chain = compile(&stream.base, &stream.steps).map_err(|e| self.refuse(&e))?;
             if let Some(column) = event_time {
                 chain = chain.with_event_time(column);
             }
+
             let info = NodeInfo::default().notes(&stream.notes).shown(&stream.shown);
             let schema = chain.output().clone();
             let op = StreamOp::Chain { chain, is_behind_join: join::halves_updates(self, stream.node) };
@@ -457,6 +479,7 @@ impl<'t> Builder<'t> {
         } else {
             stream.base = with_types(&stream.schema, stream.base.as_arrow()).map_err(|e| self.refuse(&e))?;
         }
+
         stream.schema = stream.base.clone();
         stream.steps.clear();
         stream.notes.clear();
@@ -472,6 +495,7 @@ impl<'t> Builder<'t> {
             .map(|e| e.to_field(stream.schema.as_ref()).map(|(_, f)| (None, f)))
             .collect::<Result<Vec<_>, _>>()
             .map_err(|e| self.refuse(&e))?;
+
         let schema = DFSchema::new_with_metadata(fields, HashMap::new()).map_err(|e| self.refuse(&e))?;
         let stream = stream.project(&exprs, &Arc::new(schema)).map_err(|e| self.refuse(&e))?;
         self.materialize(stream)
@@ -490,6 +514,7 @@ impl<'t> Builder<'t> {
                 _ => self.policy_tables.get(&input.from),
             }
         };
+
         let first = table_of(inputs.first()?)?;
         inputs.iter().all(|input| table_of(input) == Some(first)).then(|| first.clone())
     }

@@ -13,6 +13,7 @@ pub(crate) fn of(plan: &StreamPlan) -> ClockUse {
         StreamOp::Chain { chain, .. } => chain.uses_time(),
         _ => false,
     });
+
     match plan.iter().any(|(_, node)| keeps_time(&node.op, is_in_rows)) {
         true => ClockUse::State,
         false if is_in_rows => ClockUse::Rows,
@@ -23,6 +24,7 @@ pub(crate) fn of(plan: &StreamPlan) -> ClockUse {
 /// Whether its state relies on a clock that never goes back. `is_in_rows`: any column may be made of the clock.
 fn keeps_time(op: &StreamOp, is_in_rows: bool) -> bool {
     use StreamOp as Op;
+
     match op {
         Op::Source(source) => source.spec.watermark.is_some() && source.spec.chain.as_ref().is_some_and(FusedChain::uses_time),
         Op::WindowAssign { time, .. } => *time == WindowTime::Processing,

@@ -65,6 +65,7 @@ impl Emission {
                 EmitMode::Every(interval) => EmissionMode::Every(fixed(interval, mode.span, "EMIT EVERY")?),
             },
         };
+
         let lateness_us = match &emit.lateness {
             None => 0,
             Some(lateness) => fixed(lateness.value, lateness.span, "ALLOW LATENESS")?,
@@ -77,6 +78,7 @@ fn fixed(interval: interval::Interval, span: Span, clause: &str) -> crate::error
     if interval.months == 0 && interval.micros > 0 {
         return Ok(interval.micros);
     }
+
     Err(crate::error::Diagnostic::new(
         crate::error::Code::InvalidArgument,
         format!("{clause} requires a positive interval without months, got {interval}"),

@@ -90,6 +90,7 @@ pub(crate) fn apply(builder: &mut Builder<'_>, keys: &[usize], kept: Kept) -> Re
         retracts: builder.joins.retracts_state && node.changes == ChangeKind::Retract,
         keeps_rows: kept == Kept::Changing,
     };
+
     let since = if plan.renews { "last" } else { "first" };
     let results = if plan.retracts { "are retracted" } else { "stay" };
     let how = format!("a key is forgotten {} after its {since} row; its results {results}", interval::literal(0, 0, ttl_us));
@@ -112,9 +113,11 @@ pub(crate) fn check_subqueries(builder: &Builder<'_>, plan: &LogicalPlan) -> Res
         let number = node.schema().fields().last().and_then(|field| field.name().strip_prefix("__sub"));
         Ok(has_keys && number.is_some_and(|number| number.parse::<usize>().is_ok()))
     };
+
     if builder.joins.state_ttl_us == 0 || !plan.exists(is_of_subquery).unwrap_or(false) {
         return Ok(());
     }
+
     Err(builder.unsupported(
         Code::Unsupported,
         "'table.exec.state.ttl' would make this subquery return wrong values, because its groups must not expire",
@@ -128,6 +131,7 @@ pub(crate) fn check_hints(builder: &Builder<'_>, plan: &LogicalPlan) -> Result<(
     if !plan.exists(|node| Ok(is_unused(node) && !is_superseded(builder, node))).unwrap_or(false) {
         return Ok(());
     }
+
     Err(builder.unsupported(
         Code::Unsupported,
         "the STATE_TTL hint has no effect here: no operator that reads its table keeps keyed state",

@@ -112,6 +112,7 @@ impl DerivedEnd {
         if (0..keys[0].len()).any(has_ends) {
             return None;
         }
+
         (0..keys[0].len())
             .find_map(|at| {
                 let left = Self::of(&sides[0], &keys[0][at])?;
@@ -141,13 +142,16 @@ impl DerivedEnd {
         let exprs = [vec![end], columns(&input.schema)].concat();
         let mut input = input.project(&exprs, &before).map_err(|e| builder.refuse(&e))?;
         input.roles[0] = TimeRole::WindowEnd(self.id);
+
         let keys = [vec![column_at(&before, 0)], aggregate.group_expr.clone()].concat();
         let groups = builder.aggregate_over(input, &keys, &aggregate.aggr_expr, &after, emission, &[])?;
         let mut groups = groups.project(&columns(&after)[1..], &aggregate.schema).map_err(|e| builder.refuse(&e))?;
         groups.unique_keys = vec![(0..windows.len()).collect()];
+
         for (role, _) in groups.roles.iter_mut().zip(windows).filter(|(_, is_window)| *is_window) {
             *role = TimeRole::Window(self.id);
         }
+
         Ok(groups)
     }
 }

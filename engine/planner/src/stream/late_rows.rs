@@ -55,6 +55,7 @@ pub(crate) fn build_node(builder: &mut Builder<'_>, plan: &LogicalPlan, emission
     if emission.wants_late || !builder.late.parts.contains(plan) {
         return builder.build_node(plan, emission);
     }
+
     let was_below = std::mem::replace(&mut builder.late.is_below, true);
     let before = builder.late_outputs.len();
     let stream = builder.build_node(plan, &Emission { wants_late: true, ..emission.clone() });
@@ -85,6 +86,7 @@ fn has_column(rows: &Schema, wanted: &Field) -> bool {
 pub(crate) fn plan(builder: &mut Builder<'_>, last: NodeId, target: &Target, span: Span) -> Result<()> {
     let own = std::mem::take(&mut builder.late_outputs);
     builder.late.steps.extend(own.iter().cloned());
+
     let steps = steps_before(builder, last);
     let Some(first) = own.first().map(|(node, _)| node).or(steps.first()) else {
         return Err(Diagnostic::new(Code::EmitNotPossible, "LATE DATA TO has no effect: this query has no late rows")
@@ -93,16 +95,19 @@ pub(crate) fn plan(builder: &mut Builder<'_>, last: NodeId, target: &Target, spa
                 "only windows, time joins and sorts by event time have late rows; a stream needs the clause in its own query",
             ));
     };
+
     let can_fill = |field: &Field| steps.iter().any(|step| has_column(&builder.late.steps[step], field));
     if !target.schema.fields().iter().all(|field| can_fill(field)) {
         // Without padding this names the column and what is wrong with it.
         let rows = rows_of(builder, *first)?;
         return sink::side(builder, rows, target, span, CLAUSE);
     }
+
     for (node, _) in &own {
         builder.late.connected.insert((*node, target.name.clone()));
         connect(builder, *node, target, span)?;
     }
+
     for node in steps {
         let fits =
             target.schema.fields().iter().all(|field| field.is_nullable() || has_column(&builder.late.steps[&node], field));
@@ -111,6 +116,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, last: NodeId, target: &Target, spa
             builder.late.postponed.push((node, target.name.clone(), span, builder.times.zone));
         }
     }
+
     Ok(())
 }
 
@@ -156,6 +162,7 @@ fn connect(builder: &mut Builder<'_>, node: NodeId, target: &Target, span: Span)
         rows =
             unqualified(&Schema::new(fields)).and_then(|schema| rows.project(&exprs, &schema)).map_err(|e| builder.refuse(&e))?;
     }
+
     let chain = builder.plan.next_id();
     sink::side(builder, rows, target, span, CLAUSE)?;
     builder.plan[chain].keeps_only_inserts = true;

@@ -544,6 +544,7 @@ impl PartialEq for LookupOp {
             Access::Whole(_) => None,
             Access::ByKey { found, asked, .. } => Some((found.clone(), asked.clone())),
         };
+
         // Sizes and intervals of the cache are tuning.
         let cache = |options: &LookupOptions| discriminant::<Caching>(&options.cache);
         (left, retractions, right, policy) == (&theirs.left, &theirs.retractions, &theirs.right, &theirs.policy)

@@ -170,14 +170,17 @@ impl Stream {
                 None => implied_bounds::role(&self, expr),
             });
         }
+
         let moved = |key: &Vec<usize>| key.iter().map(|k| origin.iter().position(|o| *o == Some(*k))).collect::<Option<Vec<_>>>();
         self.unique_keys = self.unique_keys.iter().filter_map(moved).collect();
         self.partitioned_at = self.partitioned_at.take().and_then(|(node, key)| Some((node, moved(&key)?)));
         self.roles = roles;
+
         let mut shown = Vec::new();
         let mut items = Vec::new();
         let mut computes = false;
         let qualified = self.names().qualified();
+
         let mut printed = Vec::new();
         for (at, expr) in exprs.iter().enumerate() {
             let spelled = spell(expr, self.names());
@@ -187,6 +190,7 @@ impl Stream {
                 let value = spell(expr, Names { schema: &self.schema, shown });
                 printed.push(if is_made || *name == spelled { value } else { format!("{value} AS {name}") });
             }
+
             match origin[at] {
                 Some(_) if is_made || *name == spelled => {
                     items.push(spelled.clone());
@@ -204,6 +208,7 @@ impl Stream {
                 }
             }
         }
+
         // Expressions that the optimizer hoisted are displayed inline where they are used.
         let is_ahead = |at: &usize| {
             let name = schema.field(*at).name();
@@ -213,6 +218,7 @@ impl Stream {
             let printed = if qualified.is_some() { &printed } else { &items };
             self.notes.push(Phrase::from("project ").then(reworded(printed.join(", "), items.join(", "))));
         }
+
         self.shown = shown;
         self.schema = schema.clone();
         self.steps.push(LogicalStep::Project(exprs.to_vec(), schema.clone()));

@@ -82,9 +82,11 @@ pub(crate) fn note(builder: &mut Builder<'_>, stream: &Stream, columns: Option<V
 /// The columns that tell the changing rows of a node apart, if it has them.
 fn of_node(builder: &Builder<'_>, id: NodeId) -> Option<Vec<usize>> {
     use StreamOp as Op;
+
     if let Some(columns) = builder.identities.columns.get(&id) {
         return Some(columns.clone());
     }
+
     let node = &builder.plan[id];
     let input = node.inputs.first()?.from;
     let all = || Some((0..node.schema.fields().len()).collect());
@@ -156,6 +158,7 @@ pub(crate) fn carry(
     if is_keyed || columns.is_some() && late_us.is_none() || !builder.uses(PlanRule::ExpiringRowIdentity) {
         return Ok((stream, columns));
     }
+
     let time = |us| interval::literal(0, 0, us);
     let (why, hint) = match late_us {
         Some(us) => (
@@ -167,6 +170,7 @@ pub(crate) fn carry(
             "turn this time to live off with a STATE_TTL hint of '0'",
         ),
     };
+
     let what =
         format!("in the operator with a time to live of {}, the delete of an expired row could remove a live one", time(ttl_us));
     Err(builder.unsupported(Code::Unsupported, &format!("{what}: {why}"), hint))
@@ -186,6 +190,7 @@ fn widen(builder: &Builder<'_>, stream: Stream, is_kept: impl Fn(usize) -> bool)
     if stream.kind == ChangeKind::Append {
         return Ok((stream, None));
     }
+
     let are_kept = |columns: &[usize]| columns.iter().all(|at| *at < stream.roles.len() && is_kept(*at));
     let key = stream.unique_keys.iter().find(|key| are_kept(key)).or(stream.unique_keys.first());
     let (widened, columns) = match (key, of_node(builder, stream.node)) {
@@ -204,6 +209,7 @@ fn latest_ambiguous_delete_us(builder: &Builder<'_>, node: NodeId) -> Option<i64
             matches!(node.op, Op::GroupAggregate(_) | Op::Distinct(_) | Op::Deduplicate(_) | Op::Intersect(_) | Op::Except(_));
         node.changes == ChangeKind::Retract && !has_own_rows
     };
+
     let of_join = |join: &JoinPlan| {
         let is_ambiguous = |side: &usize| {
             let is_alone = join.sides[*side].alone != Alone::Never;
@@ -225,6 +231,7 @@ pub(crate) fn through_steps(
     let of_node = &builder.plan[stream.node].text.shown;
     let shown: Vec<String> = columns.iter().map(|at| of_node.get(*at).unwrap_or(stream.base.field(*at).name()).clone()).collect();
     let name = |columns: &[usize], at: usize| columns.iter().position(|column| *column == at).map(|part| shown[part].clone());
+
     let mut input = stream.base.clone();
     if let Some(window) = &mut stream.window {
         let width = window.input.fields().len();
@@ -238,14 +245,18 @@ pub(crate) fn through_steps(
             window.shown.extend((width..wide.fields().len()).filter_map(|at| name(&columns, at)));
             stream.steps.insert(0, LogicalStep::Project(expr::columns(&output), output));
         }
+
         input = window.output.clone();
     }
+
     let wide = widen_steps(&mut stream.steps, input, &mut columns)?;
     stream.schema = with_rest_of(&stream.schema, &wide)?;
+
     for at in stream.roles.len()..stream.schema.fields().len() {
         stream.roles.push(TimeRole::None);
         stream.shown.extend(name(&columns, at));
     }
+
     Ok((stream, columns))
 }
 
@@ -274,10 +285,12 @@ fn widen_steps(
                     }
                     *at = copy.unwrap_or(exprs.len() - 1);
                 }
+
                 input = schema.clone();
             }
         }
     }
+
     Ok(input)
 }
 

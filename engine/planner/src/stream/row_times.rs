@@ -60,6 +60,7 @@ fn with_times(builder: &mut Builder<'_>, input: Stream, projection: &Projection)
         input.unique_keys.first().cloned().or_else(|| row_keys::unique_keys(builder, &projection.input).into_iter().next());
     let mut kept = references(projection.expr.iter(), &input.schema).map_err(|e| builder.refuse(&e))?;
     kept.extend(unique.iter().flatten());
+
     let narrow = selected(&input.schema, kept.iter().copied()).and_then(|schema| input.project(&columns(&schema), &schema));
     let (narrow, _) = row_identity::pass(builder, narrow.map_err(|e| builder.refuse(&e))?)?;
     let placed = builder.materialize(narrow)?;
@@ -78,11 +79,13 @@ fn with_times(builder: &mut Builder<'_>, input: Stream, projection: &Projection)
         .keys(key.iter().map(|at| shown[*at].clone()).collect())
         .shown(&shown)
         .state("the time at which each row appeared", Retention::keys("every row until it is retracted".into()));
+
     let edge = Edge {
         from: placed.node,
         port: placed.port,
         route: if key.is_empty() { Route::Single } else { Route::Hash(key.clone()) },
     };
+
     let node = builder.add(StreamOp::RowTimes { key }, vec![edge], schema.inner().clone(), info);
     let roles = [&placed.roles[..], &[TimeRole::None]].concat();
     Ok(Stream {
@@ -107,6 +110,7 @@ pub(crate) fn drop_state(builder: &mut Builder<'_>, rows: &Stream, key: &[usize]
     if !leaks || rows.window.is_some() || builder.is_shared(rows.node) || !is_only_value(rows, key)? {
         return Ok(());
     }
+
     let input = selected(&rows.base, 0..rows.base.fields().len() - 1)?;
     let exprs = columns(&input).into_iter().chain([builtin("now")?.call(Vec::new())]).collect();
     let op =
@@ -115,6 +119,7 @@ pub(crate) fn drop_state(builder: &mut Builder<'_>, rows: &Stream, key: &[usize]
     let node = &mut builder.plan[rows.node];
     node.name = format!("{}#{}", op.name_prefix(), rows.node);
     node.bound = bound;
+
     node.inputs[0].route = Route::Local;
     node.text.details = text.details;
     node.text.keys = text.keys;
@@ -141,6 +146,7 @@ fn is_only_value(rows: &Stream, key: &[usize]) -> PlanResult<bool> {
             }
         }
     }
+
     Ok(key.iter().all(|at| !timed.contains(at)))
 }
 

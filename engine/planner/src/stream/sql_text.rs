@@ -63,6 +63,7 @@ fn is_compound(text: &str) -> bool {
             _ => {}
         }
     }
+
     false
 }
 
@@ -79,6 +80,7 @@ const UNARY: u8 = 12;
 
 fn precedence(op: Operator) -> u8 {
     use Operator as O;
+
     match op {
         O::Or => 1,
         O::And => 2,
@@ -122,11 +124,13 @@ fn within(expr: &Expr, names: Names<'_>, least: u8) -> String {
 fn text(expr: &Expr, names: Names<'_>) -> (String, u8) {
     let is = |inner: &Expr, what: &str| (format!("{} IS {what}", within(inner, names, COMPARISON + 1)), COMPARISON);
     let call = |name: &str, args: String| (format!("{name}({args})"), ATOM);
+
     match written_out(expr) {
         Some(Ok(whole)) => return text(&whole, names),
         Some(Err(args)) => return (format!("an expression over {}", spell_all(args, names)), LOWEST),
         None => {}
     }
+
     match expr {
         Expr::Column(column) => names.column(column),
         Expr::Literal(value, _) => literal(value),
@@ -224,12 +228,15 @@ fn case_text(case: &Case, names: Names<'_>) -> String {
     if let Some(operand) = &case.expr {
         out += &format!(" {}", spell(operand, names));
     }
+
     for (when, then) in &case.when_then_expr {
         out += &format!(" WHEN {} THEN {}", spell(when, names), spell(then, names));
     }
+
     if let Some(otherwise) = &case.else_expr {
         out += &format!(" ELSE {}", spell(otherwise, names));
     }
+
     out + " END"
 }
 
@@ -241,9 +248,11 @@ fn converted(word: &str, inner: &Expr, field: &arrow::datatypes::Field, names: N
             // Casts of numeric literals are omitted too.
             || (matches!(inner, Expr::Literal(..)) && from.is_numeric() && field.data_type().is_numeric())
     });
+
     if keeps_value {
         return text(inner, names);
     }
+
     (format!("{word}({} AS {wanted})", spell(inner, names)), ATOM)
 }
 
@@ -257,6 +266,7 @@ fn is_wider(from: &DataType, to: &DataType) -> bool {
         DataType::UInt64 => Some(20),
         _ => None,
     };
+
     match (digits(from), to) {
         (Some(have), DataType::Decimal128(precision, scale)) => i16::from(*precision) - i16::from(*scale) >= have,
         (Some(have), wider) => digits(wider).is_some_and(|room| room > have),
@@ -269,22 +279,27 @@ fn aggregate(name: &str, params: &AggregateFunctionParams, names: Names<'_>) -> 
     let is_row_count = name.eq_ignore_ascii_case("count")
         && !distinct
         && matches!(args.as_slice(), [Expr::Literal(value, _)] if !value.is_null());
+
     let mut out = format!("{name}(");
     if *distinct {
         out += "DISTINCT ";
     }
     out += &if is_row_count { "*".to_owned() } else { spell_all(args, names) };
+
     if !order_by.is_empty() {
         out += " ORDER BY ";
         out += &order_by.iter().map(|sort| sorted(sort, names)).collect::<Vec<_>>().join(", ");
     }
+
     out.push(')');
     if matches!(null_treatment, Some(NullTreatment::IgnoreNulls)) {
         out += " IGNORE NULLS";
     }
+
     if let Some(filter) = filter {
         out += &format!(" FILTER (WHERE {})", spell(filter, names));
     }
+
     out
 }
 
@@ -294,10 +309,12 @@ pub(crate) fn sorted(sort: &Sort, names: Names<'_>) -> String {
     if !sort.asc {
         out += " DESC";
     }
+
     // PostgreSQL's default: NULL sorts above all values.
     if sort.nulls_first == sort.asc {
         out += if sort.nulls_first { " NULLS FIRST" } else { " NULLS LAST" };
     }
+
     out
 }
 
@@ -309,6 +326,7 @@ fn literal(value: &ScalarValue) -> (String, u8) {
     if value.is_null() {
         return ("NULL".to_owned(), ATOM);
     }
+
     let text = match value {
         ScalarValue::Utf8(Some(text)) | ScalarValue::Utf8View(Some(text)) | ScalarValue::LargeUtf8(Some(text)) => quoted(text),
         ScalarValue::Boolean(Some(value)) => if *value { "TRUE" } else { "FALSE" }.to_owned(),
@@ -338,6 +356,7 @@ fn literal(value: &ScalarValue) -> (String, u8) {
                 DataType::Timestamp(_, Some(_)) => "TIMESTAMP_LTZ",
                 _ => "TIMESTAMP",
             };
+
             let shown = time.to_array().ok().and_then(|array| {
                 let format = arrow::util::display::FormatOptions::new()
                     .with_timestamp_format(Some("%Y-%m-%d %H:%M:%S%.f"))
@@ -348,6 +367,7 @@ fn literal(value: &ScalarValue) -> (String, u8) {
         }
         other => other.to_string(),
     };
+
     // A negative number binds like a unary minus.
     let precedence = if text.starts_with('-') { UNARY } else { ATOM };
     (text, precedence)
@@ -368,6 +388,7 @@ mod tests {
              CREATE TABLE o (v STRING) WITH ('connector' = 'print');
              INSERT INTO o SELECT CAST({expr} AS STRING) AS v FROM t;"
         );
+
         let plan = Planner::new().plan(&sql).unwrap_or_else(|e| panic!("{expr}: {e}"));
         let text = plan.explain(ExplainFormat::Text);
         let line = text.lines().find_map(|l| l.trim().strip_prefix("· project ")).unwrap_or_else(|| panic!("{text}")).to_owned();

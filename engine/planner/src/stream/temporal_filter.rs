@@ -44,15 +44,18 @@ pub(crate) fn filter(builder: &mut Builder<'_>, mut stream: Stream, predicate: &
     if predicate.exists(|part| Ok(matches!(part, Expr::WindowFunction(_)))).unwrap_or(false) {
         return Err(builder.over());
     }
+
     if !has_present(predicate) {
         builder.check_deterministic(&stream, std::iter::once(predicate))?;
         return Ok(stream.filter(predicate));
     }
+
     let (temporal, plain): (Vec<&Expr>, Vec<&Expr>) =
         split_conjunction(predicate).into_iter().partition(|part| has_present(part));
     if let Some(plain) = conjunction(plain.into_iter().cloned()) {
         stream = filter(builder, stream, &plain)?;
     }
+
     let mut all = Vec::new();
     for condition in temporal {
         let (timed, others): (Vec<&Expr>, Vec<&Expr>) =
@@ -63,6 +66,7 @@ pub(crate) fn filter(builder: &mut Builder<'_>, mut stream: Stream, predicate: &
             stream = either(builder, stream, timed, others)?;
             continue;
         }
+
         let is_time = |value: &Expr| value.get_type(stream.schema.as_ref()).is_ok_and(|kind| is_ordinal(&kind));
         let Some(found) = comparisons(condition, &stream.schema).filter(|found| found.iter().all(|(value, ..)| is_time(value)))
         else {
@@ -72,8 +76,10 @@ pub(crate) fn filter(builder: &mut Builder<'_>, mut stream: Stream, predicate: &
                 "compare the row's time with the current time, as in ts > now() - INTERVAL '1' HOUR; only one branch of an OR may use the current time or a random value",
             ));
         };
+
         all.extend(found);
     }
+
     // Apply entry conditions before expiry conditions, so that no row is stored twice.
     all.sort_by_key(|(_, op, _)| matches!(op, Operator::Gt | Operator::GtEq));
     all.into_iter().try_fold(stream, |stream, comparison| compare(builder, stream, comparison))
@@ -87,6 +93,7 @@ fn either(builder: &mut Builder<'_>, stream: Stream, timed: &Expr, plain: Expr) 
     let lasting = input.clone().filter(&plain);
     let passing = filter(builder, input.clone().filter(&plain.is_not_true()), timed)?;
     let both = builder.union(vec![lasting, passing], &input.schema)?;
+
     // Append-only rows leave together if they are equal.
     let identity = identity.or_else(|| (input.kind == ChangeKind::Append).then(|| (0..input.roles.len()).collect()));
     let both = Stream { unique_keys: input.unique_keys, ..both };
@@ -124,6 +131,7 @@ fn comparisons(condition: &Expr, schema: &DFSchema) -> Option<Vec<Comparison>> {
         },
         _ => return None,
     };
+
     let turned = written
         .into_iter()
         .map(|(left, op, right)| if has_present(left) { Some((right, op.swap()?, left)) } else { Some((left, op, right)) });
@@ -138,15 +146,18 @@ fn comparisons(condition: &Expr, schema: &DFSchema) -> Option<Vec<Comparison>> {
 fn of_difference(length: &Expr, op: Operator, difference: &Expr, schema: &DFSchema) -> Option<Comparison> {
     let (Expr::Literal(ScalarValue::Int64(Some(us)), _), Expr::ScalarFunction(call)) = (length, difference) else { return None };
     let (INTERVAL_LENGTH, [difference]) = (call.name(), call.args.as_slice()) else { return None };
+
     let difference = match difference {
         Expr::Cast(cast) if matches!(cast.field.data_type(), DataType::Interval(_)) => cast.expr.as_ref(),
         other => other,
     };
     let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right }) = difference.clone() else { return None };
+
     let kinds = (left.get_type(schema).ok()?, right.get_type(schema).ok()?);
     if !matches!(kinds, (DataType::Timestamp(one, _), DataType::Timestamp(other, _)) if one == other) {
         return None;
     }
+
     let length = lit(ScalarValue::new_interval_mdn(0, 0, us.checked_mul(1000)?));
     Some(if has_present(&left) { (*right, op, *left - length) } else { (*left, op.swap()?, *right + length) })
 }
@@ -188,23 +199,28 @@ fn compare(builder: &mut Builder<'_>, input: Stream, (value, op, present): Compa
         .map_err(|e| builder.refuse(&e))?;
     let (input, _) = row_identity::pass(builder, input)?;
     let mut rows = Partitioned::new(builder, input, std::slice::from_ref(&value), &[], &[])?;
+
     // A delete of a row that was never inserted would turn into an insert when it expires.
     rows.stream = known_rows::checked(builder, rows.stream)?;
     let expires = matches!(op, Operator::Gt | Operator::GtEq);
     let passes_equal = matches!(op, Operator::Gt | Operator::LtEq);
     let plan = TemporalFilterPlan { input: rows.by.input.clone(), column: rows.by.keys[0], present, expires, passes_equal };
+
     let (kind, kept) = if expires {
         (ChangeKind::Retract, reworded("rows that will expire", "rows that will leave"))
     } else {
         (rows.stream.kind, reworded("rows that do not match yet", "rows that will enter"))
     };
+
     let bound = Retention::watermark("a row is forgotten when the current time has passed it".into())
         .formerly("a row is forgotten when the present has passed it");
     let info = NodeInfo::default().changes(kind).detail(text).state(kept, bound);
+
     // Event time stays, as in a changelog: a change that comes after its window has closed is late.
     for role in rows.stream.roles.iter_mut().filter(|role| !matches!(role, TimeRole::Event | TimeRole::PaddedEvent)) {
         *role = TimeRole::None;
     }
+
     let stream = rows.extend(builder, info, &rows.by.input, None, StreamOp::TemporalFilter(plan))?;
     narrowed(builder, stream, Vec::new(), &schema)
 }

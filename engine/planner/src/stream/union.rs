@@ -30,6 +30,7 @@ impl Builder<'_> {
         if !are_known || passed.iter().all(|(_, identity)| identity.is_none()) || !self.uses(PlanRule::ExpiringRowIdentity) {
             return self.union(inputs, schema);
         }
+
         // Branches share the further columns that have the same type.
         let width = schema.fields().len();
         let mut further = Vec::<(DataType, String)>::new();
@@ -47,6 +48,7 @@ impl Builder<'_> {
                 further.extend(free.is_none().then(|| (kind.clone(), input.shown[at].clone())));
             }
         }
+
         let names: Vec<String> = (0..width + 1 + further.len()).map(|at| format!("__union{at}")).collect();
         let mut branches = Vec::new();
         for (number, ((input, _), sources)) in (0_i32..).zip(passed.into_iter().zip(sources)) {
@@ -59,6 +61,7 @@ impl Builder<'_> {
             }
             branches.push(self.columns(input, exprs, &names)?);
         }
+
         let wide = rank::widened(self, schema, branches[0].base.as_arrow())?;
         let mut united = self.union(branches, &wide)?;
         united.shown.truncate(width);
@@ -75,6 +78,7 @@ impl Builder<'_> {
         let mut nullable = vec![false; schema.fields().len()];
         let mut branches = Vec::new();
         let mut shown: Option<Vec<String>> = None;
+
         for input in inputs {
             let placed = self.materialize(input)?;
             shown.get_or_insert_with(|| placed.shown.clone());
@@ -83,20 +87,24 @@ impl Builder<'_> {
             for (at, field) in placed.base.fields().iter().enumerate() {
                 nullable[at] |= field.is_nullable();
             }
+
             roles = Some(match roles {
                 None => placed.roles.clone(),
                 Some(all) => all.iter().zip(&placed.roles).map(|(a, b)| if a == b { *a } else { TimeRole::None }).collect(),
             });
             branches.push(placed);
         }
+
         let fields: Vec<Field> =
             schema.fields().iter().zip(nullable).map(|(f, n)| f.as_ref().clone().with_nullable(n || f.is_nullable())).collect();
         let arrow: SchemaRef = Arc::new(Schema::new(fields));
+
         let mut edges = Vec::new();
         for branch in branches {
             let from = self.relabelled(branch, &arrow)?;
             edges.push(Edge { from: from.node, port: from.port, route: Route::Local });
         }
+
         let shown = shown.unwrap_or_default();
         let info = NodeInfo::default().changes(kind).detail(format!("{} inputs", edges.len())).shown(&shown);
         let node = self.add(StreamOp::Union, edges, arrow.clone(), info);

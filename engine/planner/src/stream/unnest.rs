@@ -26,12 +26,14 @@ impl Builder<'_> {
         let width = input.roles.len();
         let (input, identity) = self.with_identity_beside(input, is_spread)?;
         let placed = self.materialize(input)?;
+
         // For each column of the output, the one of the input that it comes from.
         let origins: Vec<usize> = unnest.dependency_indices.iter().copied().chain(width..placed.roles.len()).collect();
         let arrow: SchemaRef = Arc::new(placed.base.as_arrow().clone());
         let lists: Vec<(usize, usize)> = unnest.list_type_columns.iter().map(|(column, list)| (*column, list.depth)).collect();
         let structs = unnest.struct_type_columns.clone();
         let options = unnest.options.clone();
+
         let names: Vec<String> =
             unnest.schema.fields().iter().chain(&arrow.fields()[width..]).map(|f| f.name().clone()).collect();
         let op = UnnestOp { input: arrow, lists, structs, options, names };
@@ -49,6 +51,7 @@ impl Builder<'_> {
         let base = with_types(&rank::widened(self, &unnest.schema, &output)?, &output).map_err(|e| self.refuse(&e))?;
         let roles = origins.iter().map(|at| if is_spread(*at) { TimeRole::None } else { placed.roles[*at] }).collect();
         let stream = Stream { shown, ..Stream::behind(node, base, roles, kind, placed.has_watermark) };
+
         // The elements of one row come and go together, so they needn't be told apart.
         let in_output = |column: usize| origins.iter().position(|at| *at == column);
         row_identity::note(self, &stream, identity.and_then(|columns| columns.into_iter().map(in_output).collect()));
@@ -65,12 +68,14 @@ impl Builder<'_> {
             fields.push(fields[*at].clone());
             *at = exprs.len() - 1;
         }
+
         if exprs.len() == input.roles.len() {
             return Ok((input, identity));
         }
         if !self.uses(PlanRule::ExpiringRowIdentity) {
             return Ok((input, None));
         }
+
         let schema = rank::widened(self, &input.schema, &Schema::new(fields))?;
         Ok((input.project(&exprs, &schema).map_err(|e| self.refuse(&e))?, identity))
     }

@@ -24,6 +24,7 @@ impl Builder<'_> {
         let Some(time) = plain_column(&node.time).and_then(|c| input.schema.maybe_index_of_column(c)) else {
             return Err(Diagnostic::new(Code::Internal, "the window's time column is missing").at(node.span));
         };
+
         let role = input.roles[time];
         let mut untimed = None;
         let is_processing = match role {
@@ -43,20 +44,24 @@ impl Builder<'_> {
                 } else {
                     "use the inner window's window_time".into()
                 };
+
                 let what = format!("`{name}` is not a time attribute, so its windows never close");
                 untimed = Some(Diagnostic::new(Code::NoTimeAttribute, what).at(node.span.unwrap_or(self.statement)).hint(hint));
                 input = super::untimed_windows::without_null_times(input, &node.time);
                 false
             }
         };
+
         let number = self.next_window;
         self.next_window += 1;
+
         let is_cumulative = matches!(node.spec.kind(), WindowKind::Cumulate { .. });
         let length_us = match node.spec.kind() {
             WindowKind::Tumble { size } | WindowKind::Hop { size, .. } if (size.months, size.days) == (0, 0) => Some(size.micros),
             _ => None,
         };
         let id = WindowId { number, is_processing, is_cumulative, length_us, session: None };
+
         let mut roles = input.roles.clone();
         for r in &mut roles {
             // The columns of an earlier window lose their time roles.
@@ -64,8 +69,10 @@ impl Builder<'_> {
                 *r = TimeRole::None;
             }
         }
+
         let bounds = [TimeRole::WindowStart(id), TimeRole::WindowEnd(id), TimeRole::WindowTime(id)];
         roles.extend(if untimed.is_some() { [TimeRole::None; 3] } else { bounds });
+
         let output = datafusion::logical_expr::UserDefinedLogicalNodeCore::schema(node).clone();
         input.window = Some(PendingWindow {
             id,
@@ -77,14 +84,17 @@ impl Builder<'_> {
             time,
             output: output.clone(),
         });
+
         input.shown.extend(["window_start", "window_end", "window_time"].map(str::to_owned));
         input.unique_keys.clear();
         input.schema = output;
         input.roles = roles;
+
         if let Some(note) = untimed {
             input = self.materialize(input)?;
             super::untimed_windows::accept(self, input.node, note)?;
         }
+
         Ok(input)
     }
 }

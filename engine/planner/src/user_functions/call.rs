@@ -59,6 +59,7 @@ pub(crate) fn check_immutable(expr: &Expr) -> Result<(), Diagnostic> {
         }
         Ok(found.is_some())
     });
+
     let Some(name) = found else { return Ok(()) };
     let message = format!("cannot apply function {name} to rows that may be retracted: it is not IMMUTABLE");
     Err(Diagnostic::new(Code::NonDeterministic, message).hint(
@@ -97,6 +98,7 @@ impl UserCall {
         if is_large && longest_value(&ColumnarValue::Array(values.clone()))? > VALUE_BYTES_MAX {
             return Err(failed(format!("it returned more than {} MiB for one row", VALUE_BYTES_MAX >> 20)));
         }
+
         Ok(values)
     }
 }
@@ -144,6 +146,7 @@ impl ScalarUDFImpl for UserCall {
         if rows == 0 {
             return Ok(ColumnarValue::Array(new_empty_array(self.result.data_type())));
         }
+
         // The SQL types are right already, but the optimizer may have chosen another layout.
         let column = |(value, field): (&ColumnarValue, &FieldRef)| -> Result<ArrayRef> {
             let array = value.to_array(rows)?;
@@ -152,6 +155,7 @@ impl ScalarUDFImpl for UserCall {
         let columns = call.args.iter().zip(self.parameters.fields()).map(column).collect::<Result<_>>()?;
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
         let batch = RecordBatch::try_new_with_options(self.parameters.clone(), columns, &options)?;
+
         Ok(ColumnarValue::Array(match &self.implementation {
             Implementation::Sql { body, .. } => column((&body.evaluate(&batch)?, &self.result))?,
             Implementation::External { code, .. } => self.call_external(code, &batch)?,

@@ -40,6 +40,7 @@ impl Modules {
             let message = format!("with '{path}', the job's modules exceed {} MiB", BYTES_MAX >> 20);
             return Err(Diagnostic::new(Code::InvalidFunction, message).hint("build it for size, without debug information"));
         }
+
         Module::new(&source).map_err(|error| unusable(path, &error))
     }
 

@@ -76,6 +76,7 @@ impl TableRows {
     fn to_lists(&self, fields: &Fields, rows: usize) -> Result<ArrayRef, String> {
         check_count(self.counts.len(), rows, "counts")?;
         check_count(self.columns.len(), fields.len(), "columns")?;
+
         let total = self.counts.iter().copied().fold(0, usize::saturating_add);
         let columns = self.columns.iter().zip(fields).map(|(column, field)| checked(column, field.data_type(), total));
         let elements: ArrayRef = match columns.collect::<Result<Vec<_>, _>>()?.as_slice() {
@@ -101,5 +102,6 @@ fn checked(values: &ArrayRef, declared: &DataType, rows: usize) -> Result<ArrayR
             return Err(format!("it returned {found} instead of {declared}"));
         }
     }
+
     cast_with_options(values, declared, &CastOptions { safe: false, ..CastOptions::default() }).map_err(value)
 }

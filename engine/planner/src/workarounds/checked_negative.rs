@@ -53,10 +53,12 @@ impl PhysicalExpr for CheckedNegative {
         if array.data_type().is_null() {
             return Ok(ColumnarValue::Array(arrow::array::new_null_array(&DataType::Null, batch.num_rows())));
         }
+
         let negated = neg(array.as_ref())?;
         if is_constant {
             return Ok(ColumnarValue::Scalar(datafusion::common::ScalarValue::try_from_array(&negated, 0)?));
         }
+
         Ok(ColumnarValue::Array(negated))
     }
 

@@ -68,6 +68,7 @@ pub(super) fn compares_constants(expr: &Expr) -> bool {
 
 fn compares(expr: &Expr) -> bool {
     use datafusion::logical_expr::Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
+
     match expr {
         Expr::BinaryExpr(BinaryExpr { op: Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom, .. })
         | Expr::Between(_)
@@ -82,12 +83,14 @@ fn compares(expr: &Expr) -> bool {
 pub(super) fn with_normalized_operands(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
     let keeps_zeros = matches!(&expr, Expr::ScalarFunction(call) if ORDERING.contains(&call.name()));
     let Expr::Case(mut case) = expr else { return expr.map_children(|child| operand(child, schema, keeps_zeros)) };
+
     let has_floats = case.expr.as_ref().is_some_and(|subject| is_float(subject, schema));
     if has_floats {
         for compared in case.expr.iter_mut().chain(case.when_then_expr.iter_mut().map(|(when, _)| when)) {
             **compared = operand(std::mem::take(&mut **compared), schema, false)?.data;
         }
     }
+
     Ok(Transformed::new_transformed(Expr::Case(case), has_floats))
 }
 
@@ -116,6 +119,7 @@ fn operand(expr: Expr, schema: &DFSchema, keeps_zeros: bool) -> Result<Transform
     if !is_float(&expr, schema) {
         return Ok(Transformed::no(expr));
     }
+
     let normalize = Normalize { signature: Signature::any(1, Volatility::Immutable), keeps_zeros };
     Ok(Transformed::yes(match expr {
         // An IN list of literals is hashed.

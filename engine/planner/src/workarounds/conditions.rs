@@ -25,6 +25,7 @@ pub(crate) fn check(plan: &LogicalPlan) -> Result<()> {
                 }
             }
         }
+
         let schema = merge_schema(&node.inputs());
         node.apply_exprs(|expr| {
             expr.apply(|part| {
@@ -53,10 +54,12 @@ pub(crate) fn check(plan: &LogicalPlan) -> Result<()> {
                     }
                     _ => {}
                 }
+
                 Ok(TreeNodeRecursion::Continue)
             })
         })
     })?;
+
     Ok(())
 }
 

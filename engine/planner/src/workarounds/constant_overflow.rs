@@ -64,6 +64,7 @@ fn constant(expr: &Expr) -> Result<Option<(i128, DataType)>> {
                 Operator::Multiply => left.checked_mul(right),
                 _ => return Ok(None),
             };
+
             match value.filter(|value| fits(*value, &kind)) {
                 Some(value) => Ok(Some((value, kind))),
                 None => Err(overflow(format!("{left} {} {right}", binary.op), &kind)),

@@ -25,6 +25,7 @@ pub(crate) fn hide(plan: LogicalPlan) -> Result<LogicalPlan> {
             other => Transformed::no(other),
         })
     })?;
+
     match error {
         Some(error) => Err(error),
         None => Ok(done),
@@ -37,10 +38,12 @@ fn hides(inner: &Expr, inputs: &[DFSchemaRef], error: &mut Option<DataFusionErro
     if !is_plain {
         return false;
     }
+
     let mut all = DFSchema::empty();
     for input in inputs {
         all.merge(input);
     }
+
     match inner.nullable(&all) {
         Ok(nullable) => !nullable,
         Err(e) => {

@@ -25,6 +25,7 @@ pub(crate) fn declare_nullable(plan: LogicalPlan, rules: &LogicalRules) -> Resul
             false => Transformed::no(part),
         })
     };
+
     let done = plan.transform_up_nested(|node| {
         if !any_expression(&node, is_in) {
             return Ok(Transformed::no(node));

@@ -31,6 +31,7 @@ pub(crate) fn push_down_exactly(rule: &Rule, mut plan: LogicalPlan, config: &dyn
     {
         filter.predicate = predicate;
     }
+
     // The rule merges adjacent filters, and pushes them in the same step.
     let mut predicates = Vec::new();
     let mut below = &plan;
@@ -38,9 +39,11 @@ pub(crate) fn push_down_exactly(rule: &Rule, mut plan: LogicalPlan, config: &dyn
         predicates.push(&filter.predicate);
         below = &filter.input;
     }
+
     if !changes_row_count(below) {
         return rule.rewrite(plan, config);
     }
+
     let conditions: Vec<&Expr> = predicates.into_iter().rev().flat_map(split_conjunction).collect();
     if conditions.iter().any(|condition| must_stay(condition, below)) && uses(PlanRule::FiltersInPlace) {
         let (kept, moved): (Vec<Expr>, Vec<Expr>) = conditions.into_iter().cloned().partition(|part| must_stay(part, below));
@@ -48,6 +51,7 @@ pub(crate) fn push_down_exactly(rule: &Rule, mut plan: LogicalPlan, config: &dyn
             if moved.is_empty() { below.clone() } else { push_down_exactly(rule, filtered(below.clone(), moved)?, config)?.data };
         return filtered(input, kept).map(Transformed::yes);
     }
+
     if let LogicalPlan::Join(join) = below
         && would_copy_a_fallible_condition(join, &conditions)
         && uses(PlanRule::GuardedExpressions)
@@ -56,6 +60,7 @@ pub(crate) fn push_down_exactly(rule: &Rule, mut plan: LogicalPlan, config: &dyn
         let pushed = rule.rewrite(filtered(without_keys, conditions.into_iter().cloned().collect())?, config)?;
         return Ok(Transformed::yes(with_keys(pushed.data, &join.on)));
     }
+
     rule.rewrite(plan, config)
 }
 
@@ -88,6 +93,7 @@ fn would_copy_a_fallible_condition(join: &Join, above: &[&Expr]) -> bool {
     let all = above.iter().copied().chain(join.filter.iter().flat_map(split_conjunction));
     let on_keys: Vec<&Expr> =
         all.filter(|condition| condition.column_refs().iter().any(|column| keys.contains(column))).collect();
+
     !on_keys.is_empty() && {
         let schema = merge_schema(&[&join.left, &join.right]);
         on_keys.iter().any(|condition| can_fail(condition, &schema))
@@ -109,6 +115,7 @@ fn with_keys(plan: LogicalPlan, keys: &[(Expr, Expr)]) -> LogicalPlan {
 /// A comparison of a column with a literal, and the same with the column first, or NULL if the literal is NULL.
 fn bound(condition: &Expr) -> Option<(&Column, Expr)> {
     use Operator::{Eq, Gt, GtEq, Lt, LtEq};
+
     let Expr::BinaryExpr(BinaryExpr { left, op: op @ (Eq | Gt | GtEq | Lt | LtEq), right }) = condition else { return None };
     match (left.as_ref(), right.as_ref()) {
         (Expr::Column(column), Expr::Literal(value, _)) | (Expr::Literal(value, _), Expr::Column(column)) if value.is_null() => {
@@ -128,12 +135,14 @@ fn with_canonical_bounds(filter: &Filter) -> Option<Expr> {
     if odd.is_empty() {
         return None;
     }
+
     let below =
         if let LogicalPlan::Filter(below) = filter.input.as_ref() { split_conjunction(&below.predicate) } else { Vec::new() };
     let bounded: Vec<&Column> = own.iter().chain(&below).filter_map(|part| Some(bound(part)?.0)).collect();
     if !odd.iter().any(|column| bounded.iter().filter(|other| *other == column).count() > 1) {
         return None;
     }
+
     conjunction(own.into_iter().map(|part| bound(part).map_or_else(|| part.clone(), |(_, canonical)| canonical)))
 }
 

@@ -23,6 +23,7 @@ impl ExprPlanner for LongProduct {
         {
             return Ok(PlannerResult::Planned(DecimalMath::Product.call(vec![expr.left, expr.right], types.result)));
         }
+
         Ok(PlannerResult::Original(expr))
     }
 }

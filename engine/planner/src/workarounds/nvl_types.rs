@@ -15,6 +15,7 @@ pub(crate) fn retyped(expr: &Expr, schema: &DFSchema) -> Option<Expr> {
         }
         _ => return None,
     };
+
     let given = expr.get_type(schema).ok()?;
     let wanted = coalesce(values.to_vec()).get_type(schema).ok()?;
     (given != wanted && !wanted.is_null() && !(given.is_string() && wanted.is_string())).then_some(exact)

@@ -57,6 +57,7 @@ impl AggregateUDFImpl for Percentile {
         let ColumnarValue::Scalar(ScalarValue::Float64(Some(fraction))) = fraction.cast_to(&DataType::Float64, None)? else {
             return internal_err!("the fraction of percentile_cont is not a constant");
         };
+
         Ok(Box::new(Values {
             values: Vec::new(),
             fraction,
@@ -114,9 +115,11 @@ impl Accumulator for Values {
         } else {
             &mut self.values
         };
+
         if values.is_empty() {
             return ScalarValue::try_from(&self.result);
         }
+
         let order = |a: &f64, b: &f64| if self.is_descending { b.total_cmp(a) } else { a.total_cmp(b) };
         let (index, part) = continuous_position(self.fraction, values.len() as i64);
         let (_, &mut lower, rest) = values.select_nth_unstable_by(index as usize, order);

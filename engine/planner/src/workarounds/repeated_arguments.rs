@@ -65,6 +65,7 @@ fn nesting(expr: &Expr) -> Result<usize> {
         at += 1;
         Ok(TreeNodeRecursion::Continue)
     })?;
+
     Ok(deepest)
 }
 
@@ -87,6 +88,7 @@ fn fill(first: ArrayRef, count: usize, mut next: impl FnMut(usize, &BooleanArray
         let missing = is_null(&values)?;
         values = zip(&missing, &next(at, &missing)?, &values)?;
     }
+
     Ok(values.into())
 }
 

@@ -44,6 +44,7 @@ mod tests {
             state.execution_props(),
             &Default::default(),
         );
+
         let rows = arrow::array::RecordBatch::new_empty(DFSchema::empty().inner().clone());
         let error = compiled.and_then(|compiled| compiled.evaluate(&rows)).expect_err("it fails");
         assert!(error.to_string().contains("should have been simplified"), "{error}");

@@ -30,6 +30,7 @@ pub(crate) fn namesakes<'t>(from: &Fields, to: &'t Fields) -> Option<Vec<&'t Fie
         let family = |kind: &DataType| (kind.is_numeric(), kind.is_string(), kind.is_temporal(), kind.is_nested());
         (field.data_type().is_null() || family(field.data_type()) == family(other.data_type())).then_some(other)
     };
+
     let found: Vec<&FieldRef> = from.iter().map(find).collect::<Option<_>>()?;
     let names: HashSet<&String> = found.iter().map(|field| field.name()).collect();
     (names.len() == from.len() && names.len() == to.len()).then_some(found)
@@ -65,6 +66,7 @@ fn relabeled(data: ArrayData, to: &DataType) -> Result<ArrayData> {
         DataType::List(item) | DataType::Map(item, _) => std::slice::from_ref(item),
         _ => return Ok(data),
     };
+
     let children = data.child_data().iter().zip(fields).map(|(child, field)| relabeled(child.clone(), field.data_type()));
     let children = children.collect::<Result<_>>()?;
     Ok(data.into_builder().data_type(to.clone()).child_data(children).build()?)

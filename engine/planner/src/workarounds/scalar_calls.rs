@@ -24,6 +24,7 @@ pub(crate) fn check(syntax: &impl Visit, is_scalar: impl Fn(&str) -> bool) -> Re
                     .hint("move the clause to the aggregate function that it belongs to"),
             );
         }
+
         ControlFlow::Continue(())
     });
     found.break_value().map_or(Ok(()), |error| Err(external(error)))

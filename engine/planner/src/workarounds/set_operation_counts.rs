@@ -21,6 +21,7 @@ pub(crate) fn numbered(mut join: Join) -> Result<LogicalPlan> {
         *side = Arc::new(LogicalPlanBuilder::from(side.clone()).window([copy])?.build()?);
         Ok(datafusion::logical_expr::col(name))
     };
+
     let (left, right) = join.on.iter().cloned().unzip();
     join.on.push((number(&mut join.left, left, "__left_copy")?, number(&mut join.right, right, "__right_copy")?));
     project(LogicalPlan::Join(join).recompute_schema()?, columns)

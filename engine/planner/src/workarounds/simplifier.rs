@@ -47,6 +47,7 @@ pub(crate) fn simplify_exactly(rule: &Rule, plan: LogicalPlan, config: &dyn Opti
     if !may_differ {
         return rule.rewrite(plan, config);
     }
+
     let schema = merge_schema(&plan.inputs());
     let names = NamePreserver::new(&plan);
     let rules = LogicalRules::of(&config.options());
@@ -55,12 +56,14 @@ pub(crate) fn simplify_exactly(rule: &Rule, plan: LogicalPlan, config: &dyn Opti
     if !hidden.transformed {
         return plain;
     }
+
     let exact = rule.rewrite(hidden.data, config)?.data.map_exprs(without_shields)?.data;
     let exprs = |plan: &LogicalPlan| plan.expressions().into_iter().map(|expr| expr.unalias_nested().data).collect::<Vec<_>>();
     let differs = !plain.as_ref().is_ok_and(|plain| exprs(&plain.data) == exprs(&exact));
     if differs && rules.uses(PlanRule::ExactSimplification) {
         return Ok(Transformed::yes(exact));
     }
+
     plain
 }
 
@@ -108,6 +111,7 @@ fn with_shields(expr: Expr, schema: &DFSchema, rules: &LogicalRules) -> Result<T
     count_lists(&expr, None, &mut lists)?;
     let repeated: Vec<Expr> = lists.into_iter().filter(|(_, count)| *count > 1).map(|(operand, _)| operand.clone()).collect();
     let expr = if repeated.is_empty() { Transformed::no(expr) } else { shield_lists(expr, None, &repeated)? };
+
     let step = |part| match part {
         _ if compares_constants(&part) => with_normalized_operands(part, schema),
         Expr::ScalarFunction(call) => Ok(shield_call(call, rules)),
@@ -161,6 +165,7 @@ fn shield_step(mut expr: Expr, schema: &DFSchema) -> Transformed<Expr> {
         }
         _ => return Transformed::no(expr),
     }
+
     Transformed::yes(expr)
 }
 
@@ -174,10 +179,12 @@ fn shield_call(mut call: ScalarFunction, rules: &LogicalRules) -> Transformed<Ex
         ("power", [_, Expr::ScalarFunction(inner)]) if inner.name() == "log" && inner.args.iter().any(varies) => Some(1),
         _ => return Transformed::no(Expr::ScalarFunction(call)),
     };
+
     if !rules.uses(PlanRule::ExactCalls) {
         return Transformed::no(Expr::ScalarFunction(call));
     }
     let Some(at) = hidden else { return Transformed::yes(shield(Expr::ScalarFunction(call), Volatility::Immutable)) };
+
     call.args[at] = shield(std::mem::take(&mut call.args[at]), Volatility::Volatile);
     Transformed::yes(Expr::ScalarFunction(call))
 }
@@ -261,6 +268,7 @@ fn without_shields(expr: Expr) -> Result<Transformed<Expr>> {
             part = call.args.remove(0);
             is_changed = true;
         }
+
         if let Expr::Case(case) = &mut part {
             is_changed |= case.expr.take_if(|operand| is_shield(operand) && literal_true(operand)).is_some();
         }

@@ -71,6 +71,7 @@ impl World {
             volume.records += 1;
             return true;
         }
+
         failover.counts.fenced_writes += 1;
         process.ticket = None;
         process.sending = None;
@@ -83,11 +84,13 @@ impl World {
         let Some(failover) = &self.failover else { return };
         let presence =
             |process: &Option<u64>| process.map_or(Presence::Lost, |process| Presence::Ready { process, takes_guests: true });
+
         let workers: Vec<Presence> = failover.processes.iter().map(presence).collect();
         if let Some(proposal) = self.history[self.history.len() - 1].next_assignment(&workers) {
             self.delayed.push(proposal.clone());
             self.apply(proposal);
         }
+
         let Some(failover) = &mut self.failover else { return };
         let view = self.history.len() - 1;
         for (seat, (process, lease)) in self.processes.iter_mut().zip(&self.history[view].leases).enumerate() {
@@ -114,15 +117,18 @@ impl World {
                 Ok(())
             };
         }
+
         let (seat, zombie) = failover.zombies.swap_remove(self.random.below(failover.zombies.len()));
         let holder = std::mem::replace(&mut self.processes[seat], zombie);
         // A worker that is cut off learns nothing more.
         self.processes[seat].is_cut_off = self.random.below(20) > 0;
+
         let acted = self.act(seat);
         let zombie = std::mem::replace(&mut self.processes[seat], holder);
         if let Some(failover) = self.failover.as_mut().filter(|_| zombie.end.is_none()) {
             failover.zombies.push((seat, zombie));
         }
+
         acted
     }
 
@@ -168,15 +174,19 @@ impl World {
             } else {
                 self.step(worker, step % 200 > 100)?;
             }
+
             let state = &self.history[self.history.len() - 1];
             let Some(failover) = &mut self.failover else { break };
+
             if state.last_outcome == Some(Outcome::Finished) {
                 return super::require(self.output.iter().all(|end| *end == super::INPUT), "output is missing")
                     .map(|()| failover.counts);
             }
+
             if self.processes.iter().any(|process| process.end == Some(End::StateLost)) {
                 return Err("a volume in the bucket lacks its part".to_owned());
             }
+
             // Otherwise the job must finish without the workers that are still lost.
             if step == super::FAULTY_STEPS * workers && !state.has_checkpointed {
                 let process = failover.next();
@@ -185,6 +195,7 @@ impl World {
                 }
             }
         }
+
         Err("the job does not finish".to_owned())
     }
 }

@@ -103,9 +103,11 @@ impl Catalog {
                 }),
             };
             lineages.push(uid.clone().unwrap_or(lineage));
+
             let columns = (!tables.is_empty()).then(|| OperatorColumns::of(graph, node));
             entries.push(uid.map(|uid| CatalogEntry { uid, tables: tables.iter().map(TableEntry::new).collect(), columns }));
         }
+
         Self { entries }
     }
 
@@ -139,6 +141,7 @@ impl Catalog {
         } else {
             self.by_uid(graph, saved, &present)?
         };
+
         let mut moves = Vec::new();
         for (at, (state, entry)) in saved.iter().zip(&self.entries).enumerate() {
             // Format 1 has no catalog: its operators declare the numbers that they had then.
@@ -149,6 +152,7 @@ impl Catalog {
                 return Err(mismatch(&format!("the state of `{}` has different columns in this plan: {how}", state.name)));
             }
         }
+
         renumber(shard, moves)?;
         Ok(saved)
     }
@@ -160,11 +164,13 @@ impl Catalog {
         for (at, (state, origin)) in saved.iter().zip(origins).enumerate() {
             moves.extend(origin.map(|old| self.moves(state, old, at, shard)).transpose()?.unwrap_or_default());
         }
+
         let kept: BTreeSet<u64> = moves.iter().map(|(from, _)| from.0).collect();
         let dropped: Vec<TableId> = shard.table_bytes().map(|(table, _)| table).filter(|id| !kept.contains(&id.0)).collect();
         for table in dropped {
             shard.drop_table(table);
         }
+
         renumber(shard, moves)
     }
 
@@ -200,6 +206,7 @@ impl Catalog {
             }
             moves.extend(within(present, &old.ids).map(|id| (TableId(id), TableId(id - old.ids.start + new.ids.start))));
         }
+
         match declared.iter().find(|new| !new.is_optional && stored.tables.iter().all(|old| old.role != new.role)) {
             Some(new) => refuse(&new.role, "is not in the checkpoint"),
             None => Ok(moves),
@@ -222,6 +229,7 @@ impl Catalog {
                 first = at;
             }
         }
+
         let Some((main, side)) = saved.split_at_checked(first) else { return };
         let is_stateless =
             |state: &NodeState| !has_tables(&state.catalog) && state.numbers.is_empty() && state.position.is_empty();
@@ -237,9 +245,11 @@ impl Catalog {
         fn uid(entry: Option<&CatalogEntry>) -> Option<&str> {
             entry.map(|entry| entry.uid.as_str())
         }
+
         let is_optional = |name: &str, uid: Option<&str>| uid.map_or(kind(name) == "Chain", |uid| uid.starts_with(SINK_PREFIX));
         // Without a catalog, tables are found only by the position of their node.
         saved.iter().find(|state| state.catalog.is_some())?;
+
         let mut required = saved.iter().filter(|state| !is_optional(&state.name, uid(state.catalog.as_ref())));
         let mut paired = Vec::with_capacity(graph.nodes.len());
         for (node, entry) in graph.nodes.iter().zip(&self.entries) {
@@ -251,6 +261,7 @@ impl Catalog {
                 required.next().filter(is_same)?.clone()
             });
         }
+
         required.next().is_none().then_some(paired)
     }
 
@@ -270,6 +281,7 @@ impl Catalog {
         if declared < present.len() || saved.iter().any(|state| state.catalog.is_none() && !state.numbers.is_empty()) {
             return Err(other("some of its state can only be restored into an identical plan"));
         }
+
         let mut by_uid = HashMap::new();
         for state in saved {
             if let Some(uid) = state.catalog.as_ref().map(|entry| entry.uid.clone())
@@ -278,6 +290,7 @@ impl Catalog {
                 return Err(other(&format!("its node `{}` matches more than one node of this plan", twin.name)));
             }
         }
+
         let mut paired: Vec<NodeState> = Vec::with_capacity(graph.nodes.len());
         for (node, entry) in graph.nodes.iter().zip(&self.entries) {
             paired.push(match entry {
@@ -286,6 +299,7 @@ impl Catalog {
                 None => NodeState::default(),
             });
         }
+
         match by_uid.values().map(|state| &state.name).min() {
             Some(name) => Err(other(&format!("no node of this plan matches its `{name}`"))),
             None => Ok(paired),
@@ -329,6 +343,7 @@ fn move_table(shard: &mut Shard, from: TableId, to: TableId) -> Result<()> {
         }
         make_room(shard)?;
     }
+
     let first = |shard: &mut Shard| {
         shard.ordered(from).range(Bound::Unbounded, Bound::Unbounded).next().map(|(key, value)| (key.to_vec(), value.to_vec()))
     };
@@ -337,6 +352,7 @@ fn move_table(shard: &mut Shard, from: TableId, to: TableId) -> Result<()> {
         shard.ordered(to).put(&key, &value);
         make_room(shard)?;
     }
+
     shard.drop_table(from);
     while shard.reclaim(SLICE_ROWS) {}
     Ok(())

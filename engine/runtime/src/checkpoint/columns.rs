@@ -97,12 +97,14 @@ fn columns(schema: &Schema) -> Vec<Column> {
 /// nullability, a decimal's precision and a timestamp's zone are left out.
 fn type_name(data_type: &DataType) -> String {
     use DataType as T;
+
     let timed = |name: &str, unit: &TimeUnit| match unit {
         TimeUnit::Second => format!("{name}(s)"),
         TimeUnit::Millisecond => format!("{name}(ms)"),
         TimeUnit::Microsecond => format!("{name}(us)"),
         TimeUnit::Nanosecond => format!("{name}(ns)"),
     };
+
     let bits = 8 * data_type.primitive_width().unwrap_or(0);
     match data_type {
         T::Null => "null".into(),

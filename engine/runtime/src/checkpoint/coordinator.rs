@@ -148,16 +148,20 @@ impl Coordinator {
         let sinks: Vec<_> = sinks.collect();
         let followers = graph.sources().filter(|(_, source)| source.capabilities().checkpoint_listener.is_some());
         let followers: Vec<_> = followers.map(|(name, source)| (name.to_owned(), source.clone())).collect();
+
         let version = state.version();
         let reached = Reached { tables: CorePart { version, checksum: None }, sinks: vec![version; sinks.len()], ending: None };
         let interval_ms = options.checkpoints.as_ref().map_or(0, |checkpoints| checkpoints.interval_ms);
         let tables = Tables::of(graph);
+
         if let Some(found) = directory.found.as_mut().filter(|_| Defect::PublishesBeforeChecking.is_on()) {
             found.parts[placement.worker].pieces.retain(|(node, _)| sinks.iter().any(|(name, _)| name == node));
         }
+
         if let Some(found) = directory.found.as_ref().filter(|_| !directory.is_published) {
             tables.check(&found.parts[placement.worker], directory.path())?;
         }
+
         let remote = Remote::of(directory.path(), &control.checkpoints.outage)?.map(Arc::new);
         let mirror = standbys.map(|standbys| {
             Arc::new(Replication {
@@ -168,8 +172,10 @@ impl Coordinator {
                 unpublished: directory.found.clone().filter(|_| !directory.is_published),
             }) as Arc<dyn Mirror>
         });
+
         let mirror = mirror.or_else(|| remote.clone().map(|remote| remote as _));
         let undo = undo_logs(&directory, graph, options, version, mirror.clone().map(|mirror| mirror as _))?;
+
         Ok(Self {
             max_parallelism: options.max_parallelism,
             every: interval_ms.div_ceil(options.interval_ms).max(1),
@@ -208,6 +214,7 @@ impl Coordinator {
         if let Some(revisions) = self.revisions() {
             revisions.store(&state.revisions)?;
         }
+
         for ((name, sink), is_updated) in self.publisher.tables.0.iter().zip(&self.updated) {
             let mut run = self
                 .with_mirror(run)
@@ -219,6 +226,7 @@ impl Coordinator {
             }
             sink.planned().begin(&run).map_err(|failure| at_node(failure, "sink", name))?;
         }
+
         let begin = |(name, sink): &(String, SinkRef)| {
             let Some(sink) = sink.capabilities().two_phase_commit else { return Ok(false) };
             sink.begin_checkpoints(&self.directory.job, self.directory.run).map_err(|failure| at_node(failure, "sink", name))
@@ -228,6 +236,7 @@ impl Coordinator {
         if let Some((remote, sink)) = self.remote.as_ref().zip(self.undo.first_user(&committed)) {
             return Err(remote.no_undo_log(sink));
         }
+
         self.committed.get_or_init(|| committed);
         Ok(())
     }
@@ -243,19 +252,23 @@ impl Coordinator {
             for pieces in lists {
                 pieces.retain(|(node, _)| !self.begins_resync(node));
             }
+
             if let Some(sending) = &part.sending {
                 tables.commit(&tables.batch(sending.version, found.time_us, &sending.pieces), |_| {})?;
                 self.on_mirror(|mirror| mirror.persist())?;
             }
+
             let batch = self.batch_of(found, &part)?;
             tables.commit(&batch, |_| {})?;
             // Until the next checkpoint the request may be withdrawn.
             self.published(&batch, part == found.parts[worker])?;
         }
+
         let replaced = tables.0.iter().filter(|(name, _)| worker == 0 && self.begins_resync(name));
         for (name, _) in replaced {
             self.publisher.replace_rows(name);
         }
+
         self.revisions().map_or(Ok(()), |revisions| revisions.commit_unpublished(&tables.0))
     }
 
@@ -373,6 +386,7 @@ impl Coordinator {
         };
         let are_ready = || self.collected().cores.iter().all(is_ready);
         self.postponement.limit_output(free_bytes(self.directory.path()), self.directory.placement.cores_each);
+
         // An abort unparks the driver's thread, too.
         self.delivered.attach();
         let mut collected = self.collected();
@@ -384,6 +398,7 @@ impl Coordinator {
             self.delivered.sleep(IDLE_TIMEOUT, are_ready);
             collected = self.collected();
         }
+
         let endings: Option<Vec<Ending>> = collected.cores.iter().map(|core| core.ending).collect();
         let ending = endings.map(|all| if all.contains(&Ending::Stopped) { Ending::Stopped } else { Ending::Finished });
         let named = |(sink, pieces): (usize, Vec<String>)| {
@@ -395,15 +410,18 @@ impl Coordinator {
         let time_us = collected.time_us;
         let withheld = collected.withheld.clone();
         drop(collected);
+
         let mut part = Part { cores, pieces: pieces.collect(), sending: None, sinks: Some(self.sink_records()) };
         let new_pieces = part.pieces.clone();
         self.publisher.carry_into(&mut part);
+
         self.on_mirror(|mirror| {
             mirror.prepare(&part.cores)?;
             // A file that is intact now was intact when it was copied.
             self.check_outboxes(&part.pieces, Outbox::check_present)?;
             self.check_outboxes(&new_pieces, Outbox::check_content)
         })?;
+
         Ok(Command::Prepared { version, part, time_us, ending, withheld })
     }
 
@@ -495,10 +513,12 @@ impl Coordinator {
             (collected.stored.clone(), collected.positions.clone())
         };
         let Some(stored) = stored else { return Ok(()) };
+
         for ((name, source), positions) in self.followers.iter().zip(&positions) {
             let Some(listener) = source.capabilities().checkpoint_listener else { continue };
             listener.checkpointed(positions).map_err(|failure| at_node(failure, "source", name))?;
         }
+
         self.directory.clean(&stored)?;
         self.take_held();
         self.control.checkpoints.completed(stored.version, stored.time_us);
@@ -506,9 +526,11 @@ impl Coordinator {
         self.next_cut.store(next_cut.0, Ordering::Release);
         self.complete.store(stored.version, Ordering::Release);
         tracing::debug!(version = stored.version, "a checkpoint is complete");
+
         for core in self.directory.placement.local_ids() {
             self.control.wake_core(core);
         }
+
         let is_first = stored.version == self.directory.found.as_ref().map_or(0, |found| found.version) + 1;
         if is_first {
             self.undo.remove_earlier();
@@ -516,6 +538,7 @@ impl Coordinator {
                 revisions.remove_old(&self.sinks);
             }
         }
+
         self.on_mirror(|mirror| mirror.persist())
     }
 
@@ -564,15 +587,18 @@ fn undo_logs(
         let idle = (0..directory.placement.cores() as u16).filter(|core| !owners.contains(core));
         layout.extend(idle.map(|core| format!(" -{core}")));
     }
+
     let writers = graph.nodes.iter().filter_map(|node| {
         let Role::Sink(spec) = &node.role else { return None };
         let is_new = directory.found.is_none() || is_new_target(directory, &node.name, &spec.sink);
         Writers::of(node, table_of(&node.name), &layout, is_new)
     });
+
     let folders: Vec<_> = [directory.path()].into_iter().chain(superseded).map(|volume| volume.join(UNDO_FOLDER)).collect();
     let worker = (directory.placement.worker, directory.placement.workers);
     let mut others = directory.revisions.as_ref().map(Revisions::jobs).transpose()?.unwrap_or_default();
     others.known.extend(directory.start().and_then(|start| start.replaced_job.clone()).map(|job| (job, None)));
+
     let stamps = Stamps::open(
         &folders,
         &directory.job,
@@ -582,6 +608,7 @@ fn undo_logs(
         others.unknown,
         directory.start(),
     )?;
+
     let stamps = Arc::new(stamps.with_mirror(mirror.clone()));
     Ok(UndoLogs {
         folders,

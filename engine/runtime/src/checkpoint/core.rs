@@ -107,6 +107,7 @@ impl Restored {
             let nodes = note.nodes.into_iter().map(NodeState::from).collect();
             return Ok(Self { nodes, origins: None, routes_by_prefix, down_since_us });
         };
+
         let state = |(at, node): (usize, &StartNode)| {
             let unknown = || damaged(directory.path(), "", &format!("core {core} has no state for `{}`", node.name));
             let stored = node.from.map(|from| note.nodes.get(from).cloned().ok_or_else(unknown)).transpose()?;
@@ -119,9 +120,11 @@ impl Restored {
                 ..stored.map(NodeState::from).unwrap_or_default()
             })
         };
+
         let nodes: Vec<NodeState> = planned.iter().enumerate().map(state).collect::<Result<_>>()?;
         note.nodes = nodes.iter().map(|node| node.note(None)).collect();
         coordinator.note_positions(core, &note);
+
         let origins =
             directory.moves().map_or_else(|| planned.iter().map(|node| node.from).collect(), |moves| moves.origins.clone());
         Ok(Self { nodes, origins: Some(origins), routes_by_prefix, down_since_us })
@@ -151,10 +154,12 @@ fn restore_kept(
     if tables.vnode_count() != vnodes {
         return Err(damaged(folder, "", &format!("its tables have {} vnodes instead of {vnodes}", tables.vnode_count())));
     }
+
     let has_vnode = |vnode| kept.has_vnode(vnode, vnodes);
     let mut has_record = kept.filter(false);
     let is_warm = restore_warm(folder, checkpoints, &tables, state);
     let shard = &mut state.shard;
+
     // A pass over ordered tables would hold all that leaves in memory.
     let reads_ordered = !is_warm || shard.has_device();
     if is_warm {
@@ -165,11 +170,13 @@ fn restore_kept(
         let removed = shard.remove_chosen(&is_dropped, &mut |table, key| !has_record(table, None, key));
         removed.map_err(|error| tables_failed(folder, &error.into()))?;
     }
+
     if reads_ordered {
         let is_read = |vnode| !is_warm && has_vnode(vnode);
         let restored = checkpoints.restore_some(&tables, shard, &is_read, &mut |table, key| has_record(table, None, key));
         restored.map_err(|e| tables_failed(folder, &e))?;
     }
+
     shard.failure().map_or(Ok(()), |error| Err(tables_failed(folder, &error.into())))?;
     shard.go_on_from(kept.version);
     Ok((0..vnodes).filter(|vnode| !has_vnode(*vnode)).collect())
@@ -185,12 +192,14 @@ fn complete_note(folder: &Path, tables: &Checkpoint, note: &mut CoreNote, record
     if records != note.records {
         return Err(damaged(folder, "", &format!("its tables hold {records} records instead of {}", note.records)));
     }
+
     let columns = columns::decode(tables.note()).map_err(|e| damaged(folder, "", &e.to_string()))?;
     for (node, columns) in note.nodes.iter_mut().zip(columns) {
         if let Some(entry) = &mut node.catalog {
             entry.columns = columns;
         }
     }
+
     Ok(())
 }
 
@@ -225,18 +234,21 @@ impl CoreFolder {
         let mut checkpoints = Checkpoints::open_unchanged(device, KEPT).map_err(failed)?;
         checkpoints.limit_buffers(state.shard.budget_bytes() / WRITER_BUFFER_PART);
         checkpoints.count_blocks_in(control.blocks_read());
+
         let found = directory.note(core)?;
         let mut version = found.as_ref().map_or(0, |(version, _)| *version);
         let vnodes = coordinator.max_parallelism.min(VNODES_MAX);
         let mut is_base = false;
         let mut dropped = Vec::new();
         let mut restored = None;
+
         let kept = directory.moves().and_then(|moves| moves.cores.get(&core.0)?.kept.as_ref());
         if (found.is_none() || directory.staged().is_some() && kept.is_none())
             && let Some(core) = &mut state.warm
         {
             core.clear();
         }
+
         if let Some((_, mut note)) = found {
             if directory.moves().is_some() {
                 if let Some(kept) = kept {
@@ -257,14 +269,17 @@ impl CoreFolder {
                     restore_tables(&folder, &mut checkpoints, &tables, &mut note, &mut state.shard)?;
                 }
                 is_base = tables.vnode_count() == vnodes;
+
                 if is_base {
                     state.shard.keep_old_records(state.warm.is_some());
                     state.shard.go_on_from(version);
                     lock(&last)[0] = Some(tables);
                 }
             }
+
             restored = Some(Restored::new(coordinator, core, note)?);
         }
+
         Ok((Self { coordinator: coordinator.clone(), core, checkpoints, vnodes, version, is_base, dropped, last }, restored))
     }
 
@@ -273,6 +288,7 @@ impl CoreFolder {
         let Self { coordinator, core, mut checkpoints, vnodes, version, is_base, dropped, last } = self;
         let removed = checkpoints.remove_unfinished().and_then(|()| checkpoints.forget_newer(version));
         removed.map_err(|e| tables_failed(&coordinator.directory.folder(core), &e))?;
+
         let (to_writer, blocks) = sync_channel(BLOCKS_MAX);
         let is_damaged = Arc::new(AtomicBool::new(false));
         let taken = Arc::new(AtomicU64::new(0));
@@ -288,8 +304,10 @@ impl CoreFolder {
             dropped,
             last,
         };
+
         let thread = IoThread { node: format!("core {core}"), kind: "checkpoints", core };
         control.clone().spawn_io(thread, move |control| writer.run(control))?;
+
         Ok(CoreCheckpoints {
             at: Epoch(if coordinator.cuts_at_once { 1 } else { coordinator.every }),
             postponed: None,
@@ -336,11 +354,13 @@ impl CoreCheckpoints {
             self.awaits_previous = false;
             return true;
         }
+
         let postponement = &self.coordinator.postponement;
         let until = postponement.cut_after(self.version - 1);
         if !self.awaits_previous || until <= self.at {
             return false;
         }
+
         let bytes = output_bytes();
         let first_bytes = self.postponed.map_or(bytes, |(_, first_bytes)| first_bytes);
         let postponed = Some((if bytes - first_bytes < postponement.core_bytes_max() { until } else { self.at }, first_bytes));
@@ -386,12 +406,14 @@ impl CoreCheckpoints {
             node.catalog = node.catalog.take().map(|entry| entry.stored(shard));
         }
         self.sliced_at = Instant::now();
+
         let state_bytes = shard.state_bytes();
         let is_large = state_bytes > WHOLE_BYTES_MAX;
         let wants_whole = self.is_damaged.load(Ordering::Relaxed) || !is_large && self.is_outgrown.load(Ordering::Relaxed);
         let base = self.base.filter(|_| !wants_whole);
         let kind = shard.begin_capture(self.version, base).map_err(|e| tables_failed(self.coordinator.directory.path(), &e))?;
         self.waiting.push_back(ToWriter::Begin(self.version, kind));
+
         self.cut = Some(Box::new(Cut { note, time_us, ending, state_bytes }));
         self.has_cut_last = ending.is_some();
         self.base = Some(self.version);
@@ -406,9 +428,11 @@ impl CoreCheckpoints {
         if !self.awaits_previous {
             shard.confirm_cut();
         }
+
         if !self.is_capturing() {
             return false;
         }
+
         // A long turn changes much state. With one slice for each, the capture would still be running at the next cut.
         let now = Instant::now();
         let until = now + ((now - self.sliced_at) / 4).min(TURN_MAX);
@@ -433,6 +457,7 @@ impl CoreCheckpoints {
                 return !shard.is_capture_waiting();
             }
         }
+
         self.full_at = None;
         while let Some(next) = self.waiting.pop_front() {
             // Load before sending, so that capacity freed in between is noticed.
@@ -451,6 +476,7 @@ impl CoreCheckpoints {
                 }
             }
         }
+
         self.waiting.len() != before || self.waiting.is_empty()
     }
 
@@ -496,6 +522,7 @@ impl Captured {
                 received => break received?,
             }
         };
+
         self.taken.fetch_add(1, Ordering::Release);
         control.wake_core(self.core);
         Ok(next)
@@ -532,12 +559,14 @@ impl Writer {
             let ToWriter::Begin(version, kind) = first else {
                 return Err(Diagnostic::new(Code::Internal, "received a block outside a checkpoint"));
             };
+
             control.checkpoints.add(0);
             let mut writer = self.checkpoints.begin(version, self.vnodes).map_err(failed)?;
             writer.begin_all(kind);
             for vnode in self.dropped.drain(..) {
                 writer.begin_part(Part::Vnode(vnode), CaptureKind::Whole);
             }
+
             let cut = loop {
                 match self.captured.next(control) {
                     Some(ToWriter::Block(block)) => writer.push(&block).map_err(failed)?,
@@ -548,6 +577,7 @@ impl Writer {
                     None => return Ok(()),
                 }
             };
+
             // A stop waits for the last checkpoint, so merging is left to the next run.
             let is_merged = cut.ending.is_none() && cut.state_bytes > WHOLE_BYTES_MAX && !writer.is_dense(cut.state_bytes);
             let compacted = if is_merged { writer.compact() } else { Ok(()) };
@@ -559,16 +589,20 @@ impl Writer {
                 }
                 Err(error) => return Err(failed(error)),
             };
+
             let columns = columns::of_note(&cut.note).map_err(|e| unusable(&folder, &e))?;
             let tables = writer.commit(cut.note.records, &columns).map_err(failed)?;
             control.checkpoints.set_state(core, tables.block_bytes(), self.coordinator.directory.has_movable_vnodes());
+
             let before = lock(&self.last)[0].take();
             *lock(&self.last) = [Some(tables), before];
             self.is_damaged.store(is_damaged, Ordering::Relaxed);
+
             // No later capture would replace the file, and the last committed checkpoint may not need it.
             if let Some(file) = self.scrub(&folder).filter(|_| cut.ending.is_some()) {
                 return Err(damaged(&folder, &file, "the file was removed while the job ran"));
             }
+
             self.is_outgrown.store(!self.checkpoints.parts_to_rewrite().is_empty(), Ordering::Relaxed);
             let checksum = Some(self.coordinator.directory.write_note(version, core, &cut.note)?);
             let data = std::fs::metadata(folder.join(format!("shard-{version:020}.data")));
@@ -579,6 +613,7 @@ impl Writer {
                 return Ok(());
             }
         }
+
         Ok(())
     }
 }

@@ -96,11 +96,13 @@ impl CoreState {
                 self.shard.set_budget(memory_bytes.saturating_sub(warm.lent_bytes()).max(least_bytes).min(memory_bytes));
             }
         }
+
         let Some(folder) = &self.folder else { return Ok(self.shard.used_bytes() + others_bytes <= self.shard.budget_bytes()) };
         // A result based on a failed read must not leave the core.
         if let Some(failure) = self.shard.failure() {
             return Err(folder.failed(&failure));
         }
+
         let mut fruitless = 0;
         let mut least = usize::MAX;
         while self.shard.used_bytes() + others_bytes > self.shard.budget_bytes() {
@@ -113,6 +115,7 @@ impl CoreState {
                 return Ok(false);
             }
         }
+
         Ok(true)
     }
 

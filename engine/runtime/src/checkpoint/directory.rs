@@ -87,11 +87,13 @@ fn find_once(options: &CheckpointOptions, cores: usize, max_parallelism: u32) ->
     if !options.directory.is_dir() {
         return Ok(None);
     }
+
     let store = DirectoryStore::open(&options.directory).map_err(|e| failed(&options.directory, &e))?;
     let (manifest, start) = origin(options, &store, None, cores, max_parallelism)?;
     if let Some(manifest) = manifest.as_ref().filter(|_| start.is_none()) {
         manifest.check(options, cores, max_parallelism)?;
     }
+
     Ok(manifest.map(|m| Found { version: m.version, cores: m.cores.len(), time_us: m.time_us, finished: m.finished }))
 }
 
@@ -110,9 +112,11 @@ fn origin(
             && start.definition == definition_hash(options)
             && start.shape == (workers.unwrap_or(start.shape.0), cores, max_parallelism)
     });
+
     if start.as_ref().is_none_or(|start| start.staged_job.is_none()) {
         return Ok((own, start));
     }
+
     let folder = Start::folder(path);
     let staged = newest(&folder, &DirectoryStore::open(&folder).map_err(|e| failed(&folder, &e))?)?;
     Ok((Some(staged.ok_or_else(|| damaged(&folder, "", "its manifest is missing"))?), start))
@@ -137,6 +141,7 @@ fn positions_once(path: &Path) -> Result<BTreeMap<String, Vec<Position>>> {
     let store = DirectoryStore::open(path).map_err(|e| failed(path, &e))?;
     let mut positions = BTreeMap::<String, Vec<Position>>::new();
     let Some(manifest) = newest(path, &store)? else { return Ok(positions) };
+
     for (core, version) in manifest.cores.iter().enumerate() {
         let file = note_name(*version, CoreId(core as u16));
         let bytes = block_on(store.read(&file, FILE_BYTES_MAX)).map_err(|e| failed(path, &e))?;
@@ -148,6 +153,7 @@ fn positions_once(path: &Path) -> Result<BTreeMap<String, Vec<Position>>> {
             }
         }
     }
+
     Ok(positions)
 }
 
@@ -184,10 +190,12 @@ impl Directory {
         let mut job = job_name(&path, &store)?;
         let (found, start) = origin(options, &store, Some(placement.workers), placement.cores(), max_parallelism)?;
         let definition = definition_hash(options);
+
         if let Some(found) = found.as_ref().filter(|_| start.is_none()) {
             found.check_workers(options, placement.workers)?;
             found.check(options, placement.cores(), max_parallelism)?;
         }
+
         let is_published = match (&found, start.as_ref().and_then(|start| start.staged_job.as_ref())) {
             (Some(found), Some(staged_job)) => {
                 job.clone_from(staged_job);
@@ -196,6 +204,7 @@ impl Directory {
             (Some(found), None) => is_published(&path, &store, found)?,
             (None, _) => false,
         };
+
         let record = match (&start, &found) {
             (Some(start), _) => {
                 let job = serde_json::from_str(&start.record).map_err(|e| unusable(&path, &e))?;
@@ -204,6 +213,7 @@ impl Directory {
             (None, Some(found)) => JobRecord::read(&path, found.run)?.filter(|record| record.definition == definition),
             (None, None) => None,
         };
+
         Ok(Self {
             run: last_run(&path, &store)?,
             found: found.map(|manifest| manifest.checkpoint(&job)),
@@ -241,15 +251,18 @@ impl Directory {
         self.job = state.job.clone();
         self.run = state.run;
         self.found = state.checkpoint.clone();
+
         // Another worker may have stored a checkpoint of the new plan already.
         if let Some(start) = self.start.as_mut().filter(|start| start.from != state.checkpoint.as_ref().map(key)) {
             *start = Start { superseded: std::mem::take(&mut start.superseded), ..Start::default() };
         }
+
         if self.is_adopted {
             for core in self.placement.local_ids() {
                 self.note(core)?;
             }
         }
+
         Ok(())
     }
 
@@ -259,6 +272,7 @@ impl Directory {
             let bytes = bytes.map_err(|because| unusable(&self.path, &because))?;
             block_on(self.store.create(file, Bytes::from(bytes))).map(drop).map_err(|e| failed(&self.path, &e))
         };
+
         // A manifest that a staged checkpoint replaces may rely on the file, and counts until this run has stored one.
         let is_needed = self.start.as_ref().is_some_and(|start| start.staged_job.is_some() && start.replaces.is_some());
         if !is_needed && job_name(&self.path, &self.store)? != self.job {
@@ -268,16 +282,20 @@ impl Directory {
             create(&temporary, encode(&self.job, Form::Readable))?;
             fs::rename(self.path.join(temporary.as_str()), self.path.join(JOB_FILE)).map_err(|e| unusable(&self.path, &e))?;
         }
+
         // This also makes the rename durable.
         let own = name(&format!("{RUN_PREFIX}{:020}", self.run));
         create(&own, encode(&self.run, Form::Readable))?;
+
         let runs = block_on(self.store.list(RUN_PREFIX)).map_err(|e| failed(&self.path, &e))?;
         for (file, _) in runs.iter().filter(|(file, _)| *file != own) {
             block_on(self.store.remove(file)).map_err(|e| failed(&self.path, &e))?;
         }
+
         if let Some(record) = &self.record {
             record.write(&self.path, &self.store, self.run)?;
         }
+
         let replaced = self.start.as_ref().and_then(|start| start.replaces).map(|(run, _)| run);
         let kept: Vec<u64> = self.found.iter().map(|found| found.run).chain(replaced).chain([self.run]).collect();
         JobRecord::remove_others(&self.store, &kept);
@@ -315,21 +333,25 @@ impl Directory {
         let Some(found) = &self.found else { return Ok(None) };
         let part = found.parts[self.placement.worker].cores[self.placement.index(core)];
         let file = note_name(part.version, core);
+
         let lost = || {
             let worker = self.placement.worker;
             let path = self.path.display();
             state_lost(&format!("{path} is empty or outdated: it lacks worker {worker}'s part of checkpoint {}", found.version))
         };
+
         let staged = self.staged().map(|folder| DirectoryStore::open(&folder).map_err(|e| failed(&folder, &e))).transpose()?;
         let bytes = block_on(staged.as_ref().unwrap_or(&self.store).read(&file, FILE_BYTES_MAX)).map_err(|e| match e {
             CheckpointStoreError::NotFound { .. } if self.placement.workers > 1 => lost(),
             CheckpointStoreError::NotFound { .. } => damaged(&self.path, file.as_str(), "the file is missing"),
             e => failed(&self.path, &e),
         })?;
+
         let note = decode(&bytes).map_err(|because| damaged(&self.path, file.as_str(), &because))?;
         if part.checksum.is_some_and(|checksum| checksum != XxHash3_64::oneshot(&bytes)) {
             return Err(lost());
         }
+
         Ok(Some((part.version, note)))
     }
 
@@ -353,6 +375,7 @@ impl Directory {
                 format!("; most of it is the list of files that `{}` has yet to read", node.name)
             })
         })?;
+
         // A leftover of a run that wrote no manifest for it.
         block_on(self.store.remove(&file)).map_err(|e| failed(&self.path, &e))?;
         let checksum = XxHash3_64::oneshot(&bytes);
@@ -364,6 +387,7 @@ impl Directory {
         if bytes as u64 <= self.file_bytes_max {
             return Ok(());
         }
+
         let message = format!(
             "checkpoints in {}: {file} would have {bytes} bytes, which exceeds the limit of {}{}",
             self.path.display(),
@@ -379,14 +403,17 @@ impl Directory {
         let pieces = checkpoint.parts.iter().flat_map(|part| part.output(0)).map(|(.., pieces)| pieces.len()).sum::<usize>();
         let file = manifest_name(checkpoint.version);
         self.check_length(&file, bytes.len(), || format!("; it lists {pieces} files written by sinks"))?;
+
         let bytes = Bytes::from(bytes);
         block_on(self.store.create(&file, bytes.clone())).map_err(|e| failed(&self.path, &e))?;
+
         // A released program looks only at the directory of one process, and must not resume from the checkpoint there.
         let superseded = self.start.iter().flat_map(|start| &start.superseded);
         for volume in superseded.filter(|volume| self.path.starts_with(volume) && volume.join("core-0").exists()) {
             let store = DirectoryStore::open(volume).map_err(|e| failed(volume, &e))?;
             block_on(store.create(&file, bytes.clone())).map_err(|e| failed(volume, &e))?;
         }
+
         Ok(())
     }
 
@@ -406,8 +433,10 @@ impl Directory {
         if self.found.as_ref().is_none_or(|found| found.version < newest) && Start::folder(&self.path).exists() {
             self.remove_replaced()?;
         }
+
         let cores: Vec<u64> = complete.parts.iter().flat_map(|part| &part.cores).map(|core| core.version).collect();
         let Ok(files) = block_on(self.store.list("v")) else { return Ok(()) };
+
         for (file, _) in files {
             let Some((version, kind)) = parse_name(file.as_str()) else { continue };
             let oldest = match kind {
@@ -420,6 +449,7 @@ impl Directory {
                 tracing::warn!(%file, %error, "cannot remove a file of an old checkpoint");
             }
         }
+
         Ok(())
     }
 
@@ -433,22 +463,27 @@ impl Directory {
             core.is_some_and(|core: usize| volume != self.path || !self.placement.local().contains(&core))
                 || is_of_tables && volume != self.path
         };
+
         let mut unused: Vec<PathBuf> = beside.into_iter().cloned().collect();
         for volume in above.into_iter().chain([&self.path]) {
             let entries = fs::read_dir(volume).into_iter().flatten().flatten();
             unused.extend(entries.filter(|entry| is_unused(volume, &entry.file_name())).map(|entry| entry.path()));
         }
+
         for folder in unused.iter().filter(|folder| folder.exists()) {
             if let Err(error) = retire(folder) {
                 tracing::warn!(folder = %folder.display(), %error, "cannot remove the state of a core or worker that is gone");
             }
         }
+
         for parent in unused.iter().filter_map(|folder| folder.parent()) {
             purge(parent).map_err(|error| unusable(parent, &error))?;
         }
+
         if let Err(error) = Start::remove(&self.path) {
             tracing::warn!(%error, "cannot remove the files of the job's start");
         }
+
         Ok(())
     }
 }
@@ -460,6 +495,7 @@ impl Manifest {
         if had == workers {
             return Ok(());
         }
+
         let path = options.directory.display();
         let plural = if had == 1 { "" } else { "s" };
         Err(Diagnostic::new(
@@ -476,9 +512,11 @@ impl Manifest {
             Err(Diagnostic::new(Code::CheckpointMismatch, message)
                 .hint("resume with the job's original SQL and settings. A new checkpoint directory starts the job from the beginning, without its state"))
         };
+
         if self.definition != definition_hash(options) {
             return differs("its statements, variables or settings differ");
         }
+
         let had = self.cores.len();
         if had != cores {
             return differs(&format!("it had {had} core{}, not {cores} (`--cores {had}`)", if had == 1 { "" } else { "s" }));
@@ -486,6 +524,7 @@ impl Manifest {
         if self.max_parallelism != max_parallelism {
             return differs(&format!("its maxParallelism was {}, not {max_parallelism}", self.max_parallelism));
         }
+
         Ok(())
     }
 }
@@ -504,6 +543,7 @@ pub(crate) fn lock(path: &Path) -> Result<Lock> {
         }
         e => unusable(path, &e),
     })?;
+
     Ok(Lock(lock))
 }
 
@@ -529,11 +569,13 @@ pub(super) fn job_name(path: &Path, store: &DirectoryStore) -> Result<String> {
             if !block_on(store.list("v")).map_err(|e| failed(path, &e))?.is_empty() {
                 return Err(damaged(path, JOB_FILE, "the file is missing"));
             }
+
             if let Some(foreign) = foreign {
                 let because = format!("the directory contains unrelated files, such as `{}`", foreign.display());
                 let hint = hint_of_newest(path).unwrap_or_else(|| "use a new or empty directory for the job".to_owned());
                 return Err(unusable(path, &because).hint(hint));
             }
+
             let job = new_job_id();
             let bytes = encode(&job, Form::Readable).map_err(|because| unusable(path, &because))?;
             block_on(store.create(&file, Bytes::from(bytes))).map_err(|e| failed(path, &e))?;
@@ -555,6 +597,7 @@ pub(super) fn newest(path: &Path, store: &DirectoryStore) -> Result<Option<Manif
             Some((_, Kind::Note(_))) | None => {}
         }
     }
+
     if manifest.map_or(0, |(version, _)| version) < shown {
         return Err(damaged(
             path,
@@ -562,8 +605,10 @@ pub(super) fn newest(path: &Path, store: &DirectoryStore) -> Result<Option<Manif
             "the file is missing, but sinks have already published its output",
         ));
     }
+
     let Some((version, file)) = manifest else { return Ok(None) };
     let bytes = block_on(store.read(file, FILE_BYTES_MAX)).map_err(|e| failed(path, &e))?;
+
     // A newer format may have fields that this build would take for damage.
     let Format { format } = decode(&bytes).map_err(|because| damaged(path, file.as_str(), &because))?;
     if format > FORMAT {
@@ -574,10 +619,12 @@ pub(super) fn newest(path: &Path, store: &DirectoryStore) -> Result<Option<Manif
         return Err(Diagnostic::new(Code::CheckpointMismatch, message)
             .hint("resume with the version of Tiderace that wrote it, or a later one"));
     }
+
     let manifest: Manifest = decode(&bytes).map_err(|because| damaged(path, file.as_str(), &because))?;
     if !manifest.is_consistent() {
         return Err(damaged(path, file.as_str(), "its worker, core and vnode counts are inconsistent"));
     }
+
     if manifest.format == 0 || manifest.version != version {
         return Err(damaged(
             path,
@@ -585,6 +632,7 @@ pub(super) fn newest(path: &Path, store: &DirectoryStore) -> Result<Option<Manif
             &format!("it unexpectedly has format {} and version {}", manifest.format, manifest.version),
         ));
     }
+
     Ok(Some(manifest))
 }
 
@@ -706,6 +754,7 @@ mod tests {
             definition: "SELECT 1".to_owned(),
             reopens_finished: false,
         };
+
         let checkpoint = |version, pieces: usize| Checkpoint {
             job: String::new(),
             definition: fingerprint("SELECT 1"),
@@ -720,19 +769,23 @@ mod tests {
                 ..Part::default()
             }],
         };
+
         let note = |files| CoreNote {
             records: 0,
             nodes: vec![node("few", 1), node("orders", files), node("none", 0)],
             routes_by_prefix: true,
         };
+
         let mut directory = Directory::open(&options, Placement::alone(1), 256).unwrap();
         directory.file_bytes_max = 4096;
         directory.write_note(1, CoreId(0), &note(10)).unwrap();
         directory.store(&checkpoint(1, 1)).unwrap();
+
         let refused = directory.write_note(2, CoreId(0), &note(1000)).unwrap_err();
         assert!(refused.code == Code::CheckpointTooLarge && refused.message.contains("`orders`"), "{refused}");
         let refused = directory.store(&checkpoint(2, 1000)).unwrap_err();
         assert!(refused.code == Code::CheckpointTooLarge && refused.message.contains("1000 files"), "{refused}");
+
         drop(directory);
         let directory = Directory::open(&options, Placement::alone(1), 256).unwrap();
         assert_eq!(directory.note(CoreId(0)).unwrap().unwrap(), (1, note(10)), "the one before counts");

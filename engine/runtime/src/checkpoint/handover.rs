@@ -38,10 +38,12 @@ pub(crate) fn hand_over(
 ) -> Result<bool> {
     let tables = Tables::of(&plan()?);
     check_keys_stay(from, to, &tables)?;
+
     // Without a record, a sink counts as new to its volume.
     for part in &mut checkpoint.parts {
         part.sinks = Some(Vec::new());
     }
+
     if to.new_job || from.directory() != to.directory {
         import(from, to, &tables)?;
     } else {
@@ -52,9 +54,11 @@ pub(crate) fn hand_over(
                 check_can_retire(from, worker, &tables)?;
             }
         }
+
         for worker in to.volumes.len()..parts.len() {
             retire(from, worker, &plan()?, checkpoint.run)?;
         }
+
         for (worker, (old, new)) in parts.iter().zip(&mut checkpoint.parts).enumerate() {
             copy_table_folders(&from.volumes()[worker], &to.volumes[worker])?;
             new.sinks.clone_from(&old.sinks);
@@ -64,6 +68,7 @@ pub(crate) fn hand_over(
             }
         }
     }
+
     let first_new = if to.new_job { 0 } else { from.volumes().len() };
     for volume in to.volumes.iter().skip(first_new) {
         for (name, sink) in &tables.0 {
@@ -71,10 +76,12 @@ pub(crate) fn hand_over(
             copy_files(&table_folder(&from.volumes()[0], name), &table_folder(volume, name), &is_shared)?;
         }
     }
+
     // All workers must get the same hash of the job's definition.
     for volume in &to.volumes[1..] {
         copy_files(&to.volumes[0], volume, &|file| file == RECORD_FILE)?;
     }
+
     Ok(checkpoint.parts.iter().all(|part| part.output(checkpoint.version).next().is_none()))
 }
 
@@ -85,6 +92,7 @@ fn check_keys_stay(from: &StoredCheckpoint, to: &Target, tables: &Tables) -> Res
     if old.cores == to.shape.cores && (old.cores == 1 || old.max_parallelism == to.shape.max_parallelism) {
         return Ok(());
     }
+
     for (name, sink) in &tables.0 {
         let is_written = records.is_none_or(|records| records.iter().any(|record| record.target == sink.planned().target()));
         if let Some(option) = sink.capabilities().places_by_core.filter(|_| is_written) {
@@ -96,6 +104,7 @@ fn check_keys_stay(from: &StoredCheckpoint, to: &Target, tables: &Tables) -> Res
                 .hint(format!("resume on {old} with maxParallelism {}, or write to a new topic", old.max_parallelism)));
         }
     }
+
     Ok(())
 }
 
@@ -109,6 +118,7 @@ fn unpublished(stored: &StoredCheckpoint) -> impl Iterator<Item = (usize, &Part)
 fn import(from: &StoredCheckpoint, to: &Target, tables: &Tables) -> Result<()> {
     // A job that has lost a volume can never publish its output; a rewind writes it again.
     let own = StoredCheckpoint::open(&to.directory)?.filter(|own| !to.new_job || !has_lost_volume(own));
+
     // The first would be missing from the new run's output; the run would delete the second.
     for stored in [Some(from), own.as_ref()].into_iter().flatten() {
         if let Some((_, node, _)) = unpublished(stored).flat_map(|(_, part)| part.output(0)).next() {
@@ -119,12 +129,15 @@ fn import(from: &StoredCheckpoint, to: &Target, tables: &Tables) -> Result<()> {
                 .hint("resume the job that wrote it, let it publish its output, and stop it; then try again"));
         }
     }
+
     if to.new_job {
         return Ok(());
     }
+
     for (name, sink) in &tables.0 {
         check_nothing_published(from, name, sink).map_err(|failure| at_node(failure, "sink", name))?;
     }
+
     for (worker, volume) in from.volumes().iter().enumerate() {
         if let Some(own) = to.volumes.get(worker) {
             copy_table_folders(volume, own)?;
@@ -132,6 +145,7 @@ fn import(from: &StoredCheckpoint, to: &Target, tables: &Tables) -> Result<()> {
         let heir = to.volumes.get(worker).unwrap_or(&to.volumes[0]);
         copy_files(&volume.join(UNDO_FOLDER), &heir.join(UNDO_FOLDER), &|_| true)?;
     }
+
     Ok(())
 }
 
@@ -157,6 +171,7 @@ fn check_nothing_published(from: &StoredCheckpoint, name: &str, sink: &SinkRef) 
         }
         Some(_) | None => return Ok(()),
     };
+
     Err(Diagnostic::new(Code::OutputRepeats, message).hint(
         "resume from the job's newest checkpoint or savepoint; or use `--rewind`, which writes all rows after this one again",
     ))
@@ -186,12 +201,15 @@ fn retire(from: &StoredCheckpoint, worker: usize, graph: &Graph, run: u64) -> Re
     let part = &from.checkpoint().parts[worker];
     let mut tables = Tables::of(graph);
     tables.0.retain(|(name, sink)| was_transactional(part, name, sink));
+
     let for_each = |step: &dyn Fn(&str, &SinkRef) -> Result<()>| {
         tables.0.iter().try_for_each(|(name, sink)| step(name, sink).map_err(|failure| at_node(failure, "sink", name)))
     };
+
     // It only stamps. The run that follows checks the targets, as it has the undo logs of other sinks that write to them.
     let history = Arc::new(WriteHistory::new(from.job(), (worker, from.shape().workers), None, Vec::new()));
     history.begin_publishing(from.time_us());
+
     let publish = || {
         for_each(&|name, sink| {
             sink.planned().begin(&old_run(from, worker, name).with_write_history(history.clone(), has_updates(graph, sink)))
@@ -199,6 +217,7 @@ fn retire(from: &StoredCheckpoint, worker: usize, graph: &Graph, run: u64) -> Re
         for_each(&|_, sink| {
             sink.capabilities().two_phase_commit.map_or(Ok(false), |sink| sink.begin_checkpoints(from.job(), run)).map(drop)
         })?;
+
         if !from.is_published(worker) {
             // Only worker 0 holds output back, and it never goes.
             let sending = part.sending.iter().map(|batch| (batch.version, &batch.pieces));
@@ -206,12 +225,15 @@ fn retire(from: &StoredCheckpoint, worker: usize, graph: &Graph, run: u64) -> Re
                 tables.commit(&tables.batch(version, from.time_us(), pieces), |_| {})?;
             }
         }
+
         for_each(&|_, sink| sink.capabilities().two_phase_commit.map_or(Ok(()), TwoPhaseCommit::remove_uncommitted))
     };
+
     let published = publish();
     for (_, sink) in &tables.0 {
         sink.planned().end();
     }
+
     published
 }
 
@@ -238,6 +260,7 @@ fn copy_files(from: &Path, to: &Path, is_wanted: &dyn Fn(&str) -> bool) -> Resul
     if names.is_empty() {
         return Ok(());
     }
+
     let copy = || -> io::Result<()> {
         create_directory(to)?;
         let temporary = to.join(".copying");

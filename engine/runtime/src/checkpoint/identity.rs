@@ -116,6 +116,7 @@ impl StoredJobs {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             entries => entries.and_then(Iterator::collect),
         };
+
         let mut jobs = Vec::new();
         for entry in entries.map_err(|error| unusable(directory, &error))? {
             let folder = entry.path();
@@ -123,6 +124,7 @@ impl StoredJobs {
             if !is_revision(&key) || folder.is_symlink() || !folder.join(JOB_FILE).is_file() {
                 continue;
             }
+
             let store = DirectoryStore::open(&folder).map_err(|error| failed(&folder, &error));
             let time_us = match store.and_then(|store| newest(&folder, &store)) {
                 Ok(None) => continue,
@@ -132,6 +134,7 @@ impl StoredJobs {
             };
             jobs.push(StoredJob { record: Record::read(&folder)?, directory: folder, key, time_us });
         }
+
         jobs.sort_by_key(|job| std::cmp::Reverse(job.time_us));
         Ok(Self { directory: directory.to_owned(), size: Some((cores, max_parallelism)), jobs })
     }
@@ -207,6 +210,7 @@ impl CheckpointLocation {
                 }
             }
         }
+
         Ok(CheckpointOptions { directory, definition, ..options })
     }
 }

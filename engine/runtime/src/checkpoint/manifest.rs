@@ -99,6 +99,7 @@ impl Manifest {
             sending: part.sending.clone(),
             sinks: part.sinks.clone(),
         };
+
         let mut workers: Vec<_> = checkpoint.parts.iter().map(worker).collect();
         Self {
             format: FORMAT,
@@ -150,12 +151,14 @@ impl Manifest {
                 sinks: worker.and_then(|worker| worker.sinks.clone()),
             }
         };
+
         let owners = match cluster {
             Some(cluster) => {
                 cluster.owners.iter().flat_map(|(core, length)| std::iter::repeat_n(*core, *length as usize)).collect()
             }
             None => even_owners(self.max_parallelism, self.cores.len()),
         };
+
         Checkpoint {
             job: cluster.map_or(job, |cluster| &cluster.job).to_owned(),
             definition: self.definition.clone(),
@@ -274,6 +277,7 @@ mod tests {
                 sending: Some(Batch { version: 3 + worker, pieces: pieces(format!("earlier-{worker}.json")) }),
                 sinks: Some(vec![SinkRecord { table: "out".to_owned(), target: None, is_transactional: true }]),
             };
+
             let job = "id".to_owned();
             let definition = fingerprint("SELECT 1");
             let parts = (0..workers).map(part).collect();
@@ -310,8 +314,10 @@ mod tests {
             pieces: vec![("out".to_owned(), vec!["part-1.json".to_owned()])],
             cluster: None,
         };
+
         let bytes = encode(&manifest, Form::Readable).unwrap();
         assert_eq!(decode::<Manifest>(&bytes).unwrap(), manifest);
+
         for at in 0..bytes.len() {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1;

@@ -104,5 +104,6 @@ pub(super) fn files_of_part(volume: &Path, worker: usize, cores: &[CorePart]) ->
         files.extend(tables.files().iter().map(|(file, _)| folder.join(file.as_str())));
         files.push(note_name(part.version, CoreId(core as u16)).as_str().into());
     }
+
     Ok(files)
 }

@@ -117,12 +117,14 @@ impl Share {
     pub(crate) fn filter(&self, has_opaque: bool) -> impl FnMut(TableId, Option<u64>, &[u8]) -> bool {
         let prefixes = PrefixSet::of([self]);
         let mut last = None::<(TableId, bool, Option<Layout>)>;
+
         move |table, hash, key| {
             last.take_if(|(known, ..)| *known != table);
             let (_, has_node, layout) = *last.get_or_insert_with(|| {
                 let layout = self.layouts.iter().find(|(ids, _)| ids.contains(&table.0)).map(|(_, layout)| *layout);
                 (table, self.nodes.contains(&(TableIds::node_of(table).0 as usize)), layout)
             });
+
             // A key that is too short goes with prefix 0, so that one core reports it.
             let has = |hash: Option<u64>| prefixes.contains(hash.unwrap_or(0));
             has_node

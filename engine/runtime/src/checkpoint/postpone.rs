@@ -73,20 +73,24 @@ impl Postponement {
         let lead = epochs(LEAD_MIN).max(every / 2);
         let mut version = 0;
         self.wake.attach();
+
         while !is_closed() {
             if late() == version {
                 self.wake.sleep(IDLE_TIMEOUT, || is_closed() || late() > version);
                 continue;
             }
+
             version = late();
             let planned = self.late.1.load(Ordering::Relaxed);
             let since = Instant::now();
+
             let mut state = seat.wait(0, Duration::ZERO);
             let mut proposed = 0;
             while state.complete + 1 == version && seat.is_in_run(&state) && !is_closed() {
                 if self.cuts[version as usize % 2].fetch_max(state.postponed_cut, Ordering::Relaxed) < state.postponed_cut {
                     control.wake_cores();
                 }
+
                 // A checkpoint that waits to be published has filled the publish queue, which must pause the job.
                 let is_wanted = (GRACE..POSTPONED_MAX).contains(&since.elapsed()) && state.phase != Phase::Publish;
                 let due = planned + epochs(since.elapsed());

@@ -69,10 +69,12 @@ impl Tables {
                 }
                 (Some(_), _) => continue,
             };
+
             let message = format!("the checkpoint in {} has unpublished output of sink `{table}`, {obstacle}", path.display());
             return Err(Diagnostic::new(Code::CheckpointMismatch, message)
                 .hint("resume once with the job's previous SQL and settings, which publishes it; then make the change"));
         }
+
         Ok(())
     }
 
@@ -149,6 +151,7 @@ impl Publisher {
                     .hint(format!("remove '{PARTIAL_COMMITS}' from it, and from the sinks that it commits with")));
             }
         }
+
         Ok(())
     }
 
@@ -208,22 +211,26 @@ impl Publisher {
             queue.sending.clone().zip(queue.waiting.clone())
         };
         let Some((sending, waiting)) = batches else { return Ok(()) };
+
         let mut bytes = 0;
         let mut count = 0;
         for (_, sink, pieces) in self.tables.pieces(&sending).chain(self.tables.pieces(&waiting)) {
             bytes += sink.capabilities().two_phase_commit.map_or(0, |sink| sink.piece_bytes(pieces));
             count += pieces.len();
         }
+
         if bytes <= QUEUE_BYTES_MAX.min(free_bytes(volume)) && count <= QUEUE_PIECES_MAX {
             return Ok(());
         }
         let Some((sink, _)) = self.tables.0.get(self.current.load(Ordering::Relaxed)) else { return Ok(()) };
+
         let what = format!(
             "the commit of checkpoint {}; the job is paused, as its publish queue is full ({bytes} bytes in {count} files)",
             sending.version
         );
         tracing::warn!("sink `{sink}` is waiting for {what}");
         self.control.checkpoints.set_full_queue(Some((sink.clone(), what)));
+
         let waited = self.wait_until(POLL_INTERVAL, |queue| queue.waiting.is_none()).map(drop);
         self.control.checkpoints.set_full_queue(None);
         waited

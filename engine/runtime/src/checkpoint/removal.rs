@@ -27,6 +27,7 @@ pub(super) fn purge(parent: &Path) -> io::Result<()> {
     if retired.is_empty() {
         return Ok(());
     }
+
     // Otherwise a power loss could bring back an old name with some of its files.
     sync_directory(parent)?;
     for folder in retired {
@@ -34,6 +35,7 @@ pub(super) fn purge(parent: &Path) -> io::Result<()> {
             tracing::warn!(folder = %folder.display(), %error, "cannot remove a folder that the job no longer uses");
         }
     }
+
     Ok(())
 }
 

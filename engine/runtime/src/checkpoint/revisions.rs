@@ -83,10 +83,12 @@ impl Revisions {
         let own = revision(&options.definition, placement.cores(), max_parallelism);
         let all = options.directory.parent()?.to_owned();
         let name = options.directory.file_name()?.to_str()?;
+
         // The folder keeps the name of the definition that the job began with.
         let is_own = name == own
             || is_revision(name) && all.join(MARKER_FILE).exists()
             || recorded_revision(&options.directory) == Some(own);
+
         // A link stands for its folder.
         let target = fs::read_link(&options.directory).ok();
         let name = target.as_deref().and_then(Path::to_str).unwrap_or(name);
@@ -110,6 +112,7 @@ impl Revisions {
                 None => {}
             }
         }
+
         Ok(jobs)
     }
 
@@ -120,6 +123,7 @@ impl Revisions {
             if !folder.join(JOB_FILE).is_file() {
                 continue;
             }
+
             let store = DirectoryStore::open(&folder).map_err(|e| failed(&folder, &e))?;
             let is_behind = newest(&folder, &store).is_ok_and(|own| own.is_none_or(|own| own.version < checkpoint.version));
             if is_behind && job_in(&folder).is_some_and(|job| job == checkpoint.job) {
@@ -128,6 +132,7 @@ impl Revisions {
                     .map_err(|e| failed(&folder, &e))?;
             }
         }
+
         Ok(())
     }
 
@@ -136,6 +141,7 @@ impl Revisions {
         // A folder that can't be listed is logged by `remove`.
         let mut others = self.others().unwrap_or_default();
         others.sort_by_key(|other| other.time_us);
+
         for other in others {
             let Ok(Some(_lock)) = lock(&other.folder) else { continue };
             for ((_, table), (earlier, pieces)) in unpublished(&other.folder, self.worker).unwrap_or_default() {
@@ -149,6 +155,7 @@ impl Revisions {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -172,6 +179,7 @@ impl Revisions {
             }
         };
         others.sort_by_key(|other| std::cmp::Reverse(other.time_us));
+
         let complete = others.iter().take_while(|other| other.time_us.is_some()).count();
         for other in others.drain(kept.min(complete)..) {
             match remove(&self.all, &other.folder, self.worker, sinks) {
@@ -205,6 +213,7 @@ impl Revisions {
             let time_us = found.map_or(Some(i64::MIN), |found| found.map(|manifest| manifest.time_us));
             others.push(Other { folder, time_us });
         }
+
         Ok(others)
     }
 }
@@ -226,6 +235,7 @@ pub fn remove_finished(all: &Path) -> io::Result<()> {
             tracing::info!(folder = %folder.display(), "removing the checkpoints of an earlier job that has finished");
         }
     }
+
     Ok(())
 }
 
@@ -263,6 +273,7 @@ fn unpublished(folder: &Path, worker: usize) -> Option<BTreeMap<(u64, String), (
         let pieces = pieces.iter().filter(|piece| *piece != SinkCapabilities::REPLACE_ROWS).cloned();
         tables.entry((version, table_of(node).to_owned())).or_insert((earlier, Vec::new())).1.extend(pieces);
     }
+
     Some(tables)
 }
 
@@ -286,10 +297,12 @@ fn remove(all: &Path, folder: &Path, worker: usize, sinks: &[(String, SinkRef)])
     {
         return Ok(false);
     }
+
     if let Some(job) = job_in(folder) {
         let mut sinks = sinks.iter().filter_map(|(_, sink)| sink.capabilities().commit_recovery);
         sinks.try_for_each(|sink| sink.remove_uncommitted_of(&job)).map_err(io::Error::other)?;
     }
+
     retire(folder)?;
     purge(all)?;
     Ok(true)
@@ -310,10 +323,12 @@ mod tests {
         let definition = String::new();
         let checkpoint = Checkpoint { job, definition, run: 1, version: 1, time_us: 5, finished: false, owners: vec![0], parts };
         let id = encode(&checkpoint.job, Form::Readable).unwrap();
+
         let manifest = encode(&Manifest::new(&checkpoint), Form::Readable).unwrap();
         let id = Some(&id[..]);
         let manifest = Some(&manifest[..]);
         let damaged = Some(&b"damaged"[..]);
+
         for (job_file, manifest_file, time_us, is_unknown) in [
             (id, manifest, Some(Some(5)), false),
             (id, None, Some(None), false),
@@ -330,16 +345,19 @@ mod tests {
             let leftover = all.path().join(format!("{REMOVED}old"));
             fs::create_dir(&folder).unwrap();
             fs::create_dir(&leftover).unwrap();
+
             for (name, bytes) in [(JOB_FILE, job_file), (manifest_name(1).as_str(), manifest_file)] {
                 if let Some(bytes) = bytes {
                     fs::write(folder.join(name), bytes).unwrap();
                 }
             }
+
             let revisions = Revisions { all: all.path().to_owned(), own: "f".repeat(16), worker: 0 };
             let known = time_us.map(|time_us| (checkpoint.job.clone(), time_us)).into_iter().collect();
             assert_eq!(revisions.jobs().unwrap(), OtherJobs { known, unknown: is_unknown.then(|| folder.clone()) });
             assert_eq!(fs::read_dir(&folder).unwrap().count(), job_file.iter().chain(&manifest_file).count());
             assert!(leftover.exists());
+
             revisions.remove_unfinished(&[]);
             assert!(!leftover.exists());
         }

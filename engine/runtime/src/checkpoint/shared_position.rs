@@ -82,14 +82,17 @@ mod tests {
         now.move_on((0..10_000).map(|number| (number, Value::from(number))));
         let cut = now.clone();
         now.move_on([(5, Value::from("new")), (6, Value::Null), (u64::MAX, Value::from(1))].into_iter());
+
         let copied = now.0.iter().filter(|(at, piece)| cut.0.get(at).is_none_or(|of_cut| !Arc::ptr_eq(of_cut, piece))).count();
         assert_eq!(copied, 2);
         let as_it_was: Position = (0..10_000).map(|number| (number, Value::from(number))).collect();
         assert_eq!(Position::from(cut.clone()), as_it_was);
+
         // Serializes like a plain position.
         let json = serde_json::to_string(&cut).unwrap();
         assert_eq!(json, serde_json::to_string(&as_it_was).unwrap());
         assert_eq!(serde_json::from_str::<SharedPosition>(&json).unwrap(), cut);
+
         now.move_on((0..10_000).chain([u64::MAX]).map(|number| (number, Value::Null)));
         assert!(now.is_empty());
     }

@@ -36,6 +36,7 @@ pub(crate) fn write_core(
     let mut checkpoints = Checkpoints::open(device, KEPT).map_err(failed)?;
     let mut writer = checkpoints.begin(version, vnodes.min(VNODES_MAX)).map_err(failed)?;
     writer.begin_all(shard.begin_capture(version, None).map_err(failed)?);
+
     let mut blocks = Vec::new();
     let mut more = true;
     while more {
@@ -46,6 +47,7 @@ pub(crate) fn write_core(
         make_room(shard)?;
         blocks.drain(..).try_for_each(|block| writer.push(&block)).map_err(failed)?;
     }
+
     writer.commit(note.records, &columns::of_note(note).map_err(|error| unusable(&folder, &error))?).map_err(failed)?;
     write_note(start, core, version, note)
 }
@@ -70,15 +72,18 @@ pub(crate) fn write_manifest(volume: &Path, checkpoint: &Checkpoint, is_publishe
     let version = checkpoint.version;
     create_directory(&folder).map_err(|error| unusable(&folder, &error))?;
     write(&folder, manifest_name(version).as_str(), encode(&Manifest::new(checkpoint), Form::Readable))?;
+
     if is_published {
         write(&folder, shown_name(version).as_str(), encode(&version, Form::Readable))?;
     }
+
     if !volume.join(JOB_FILE).exists() {
         write(&folder, JOB_FILE, encode(&checkpoint.job, Form::Readable))?;
         let synced = fs::File::open(folder.join(JOB_FILE)).and_then(|file| file.sync_all());
         // The run makes the new name durable before it stores a manifest.
         synced.and_then(|()| fs::rename(folder.join(JOB_FILE), volume.join(JOB_FILE))).map_err(|e| unusable(volume, &e))?;
     }
+
     Ok(())
 }
 

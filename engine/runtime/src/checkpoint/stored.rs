@@ -63,6 +63,7 @@ impl StoredCheckpoint {
         let Some(holder) = Volume::all(directory)?.into_iter().max_by_key(|volume| volume.newest) else { return Ok(None) };
         let path = &holder.path;
         let Some(manifest) = newest(path, &store(path)?)? else { return Ok(None) };
+
         let job = fs::read(path.join(JOB_FILE)).map_err(|error| missing(path, JOB_FILE, &error))?;
         let job: String = decode(&job).map_err(|because| damaged(path, JOB_FILE, &because))?;
         let checkpoint = manifest.checkpoint(&job);
@@ -71,12 +72,14 @@ impl StoredCheckpoint {
             true => vec![directory.to_owned()],
             false => (0..workers).map(|worker| worker_volume(directory, worker)).collect(),
         };
+
         let is_shown = |volume: &PathBuf| Ok(volume.is_dir() && is_published(volume, &store(volume)?, &manifest)?);
         let published = volumes.iter().map(is_shown).collect::<Result<_>>()?;
         let record = JobRecord::read(path, checkpoint.run)?.filter(|record| record.definition == checkpoint.definition);
         let has_movable_vnodes = record.as_ref().is_some_and(|record| record.has_movable_vnodes);
         let directory = directory.to_owned();
         let record = record.map(|record| record.job.to_string());
+
         Ok(Some(Self {
             directory,
             checkpoint,
@@ -194,6 +197,7 @@ impl StoredCheckpoint {
             // A crash may have left the manifest on only some volumes.
             manifests.extend(Some(volume.join(manifest_name(self.version()).as_str())).filter(|file| file.exists()));
         }
+
         files.iter().chain(&manifests).map(|file| self.relative(file)).collect()
     }
 
@@ -226,6 +230,7 @@ impl StoredCheckpoint {
         if part.checksum.is_some_and(|checksum| checksum != XxHash3_64::oneshot(&bytes)) {
             return Err(damaged(volume, file.as_str(), "it belongs to another run than the manifest"));
         }
+
         Ok(note)
     }
 

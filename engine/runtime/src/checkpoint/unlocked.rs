@@ -25,6 +25,7 @@ pub(super) fn read_unlocked<T>(path: &Path, is_found: impl Fn(&T) -> bool, mut r
         }
         before = after;
     }
+
     read()
 }
 

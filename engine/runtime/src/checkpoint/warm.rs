@@ -119,9 +119,11 @@ impl Slot {
         if content.is_busy() {
             return Ok(0);
         }
+
         let folder = volume.join(format!("core-{core}"));
         let (mut checkpoints, tables) = read_checkpoint(&folder, version).map_err(|error| tables_failed(&folder, &error))?;
         checkpoints.cancel_by(is_cancelled);
+
         let update = |loaded: Preloaded| {
             loaded.update(|shard| shard.update(&mut checkpoints, &tables)).map_err(|error| tables_failed(&folder, &error))
         };
@@ -130,6 +132,7 @@ impl Slot {
         let bytes =
             |loaded: &Preloaded| if loaded.directory().is_some() { needed_bytes(&tables, true) } else { loaded.used_bytes() };
         self.used_bytes.store(updated.iter().flatten().map(|(loaded, _)| bytes(loaded)).sum(), Ordering::Relaxed);
+
         let Some((loaded, read_bytes)) = updated? else { return Ok(0) };
         *content = Content::Loaded(loaded);
         Ok(read_bytes)
@@ -273,6 +276,7 @@ impl WarmCore {
             self.set_used_bytes(needed_bytes(tables, spill.is_some()));
             return false;
         };
+
         loaded.set_budget(shard.budget_bytes());
         match loaded.update(|loaded| loaded.update(checkpoints, tables)) {
             Ok((loaded, read_bytes)) => {
@@ -283,6 +287,7 @@ impl WarmCore {
                     read_bytes,
                     "resuming from state that is already loaded"
                 );
+
                 let (loaded, mut kept) = loaded.into_parts();
                 *shard = loaded;
                 if let Some((kept, unused)) = kept.as_mut().zip(spill.as_ref()) {
@@ -374,6 +379,7 @@ mod tests {
         let budget_bytes = 1_000_000;
         let load = |memory_bytes| load(&warm, volume.path(), &RunOptions { memory_bytes, ..RunOptions::default() });
         assert_eq!(load(30_000), 0);
+
         let own = warm.take(0, CoreId(0));
         for (own_bytes, followed, is_kept) in [(500_000, &[1][..], true), (860_000, &[1], false), (0, &[], false)] {
             load(2 * budget_bytes);

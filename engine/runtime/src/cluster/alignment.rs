@@ -30,6 +30,7 @@ impl Alignment {
                 sources.entry(group.clone()).or_default().push(at);
             }
         }
+
         let size = |nodes: &Vec<usize>| nodes.len() * placement.cores_each + placement.workers - 1;
         let slots = DriftGroups::new(&sources.iter().map(|(group, nodes)| (group.clone(), size(nodes))).collect());
         Self { placement, slots, sources }

@@ -41,6 +41,7 @@ impl Network for Loopback {
                 receiver.connected(peer);
             }
         }
+
         ends[self.worker] = Some((run, receiver));
         Arc::new(links)
     }

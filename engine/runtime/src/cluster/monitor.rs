@@ -44,6 +44,7 @@ impl Monitor {
         let mut has_asked = false;
         let mut gossip = None;
         let mut requested = None;
+
         loop {
             let state = self.seat.wait(applied, tick);
             applied = state.applied;
@@ -52,9 +53,11 @@ impl Monitor {
                 Some(Err(failure)) if !control.is_aborted() => control.fail(failure),
                 Some(Err(_)) | None => {}
             }
+
             if control.is_aborted() {
                 return false;
             }
+
             let is_in_run = self.seat.is_in_run(&state);
             let rows_flow = is_in_run && state.started_us.is_some();
             if let Some(reason) = self.seat.stop_request.get().filter(|_| !has_asked) {
@@ -70,9 +73,11 @@ impl Monitor {
                     has_asked = true;
                 }
             }
+
             if is_in_run && state.stop.is_some() && !control.is_stopped() {
                 control.stop();
             }
+
             if let Some(peers) = self.peers.as_ref().filter(|_| rows_flow) {
                 peers.gossip(&mut gossip);
             }
@@ -86,6 +91,7 @@ impl Monitor {
             (None, None) => Cause::Left,
         };
         self.seat.propose(Command::Abort(cause));
+
         let deadline = Instant::now() + ABORT_NOTICE;
         let mut state = self.seat.wait(0, Duration::ZERO);
         while self.seat.is_in_run(&state) && Instant::now() < deadline {

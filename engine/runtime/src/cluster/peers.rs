@@ -118,6 +118,7 @@ impl Peers {
             received_bytes: AtomicU64::new(0),
             received_rows: AtomicU64::new(0),
         });
+
         let arrivals = queues.into_iter().enumerate().map(|(index, queue)| Arrivals { inbound: inbound.clone(), index, queue });
         let arrivals = arrivals.collect();
         (
@@ -195,16 +196,19 @@ impl Peers {
             self.send(self.inbound.placement.worker_of(lane.to), frame);
             return Ok(());
         }
+
         if count <= 1 {
             let message = format!("a row of {} bytes exceeds the limit of {bytes_max} bytes between workers", frame.len());
             return Err(Diagnostic::new(Code::BadFrame, message)
                 .hint("shorten its values before the row is grouped or joined; the changed job may lose its state"));
         }
+
         drop(frame);
         let rows = (0..count).collect();
         for (start, end, charge) in [(0, count / 2, charge / 2), (count / 2, count, charge - charge / 2)] {
             self.send_within(lane, &gather(batch, &rows, start, end).map_err(failed)?, charge, bytes_max, encode)?;
         }
+
         Ok(())
     }
 
@@ -227,6 +231,7 @@ impl Peers {
                 self.send(worker, wire::source(index, &message));
             }
         }
+
         // Peers are counted in `Control` too, and must not echo each other.
         let remote = peers.iter().filter(|peer| peer.multiplies.load(Ordering::Relaxed)).count();
         let now =
@@ -293,6 +298,7 @@ impl Inbound {
             Message::Goodbye => self.peers[worker].said_goodbye.store(true, Ordering::Relaxed),
             _ => return Err("it names an edge, core or alignment group that this plan lacks".to_owned()),
         }
+
         Ok(())
     }
 
@@ -328,6 +334,7 @@ impl Receiver for Inbound {
         if is_expected || self.control.is_aborted() {
             return;
         }
+
         self.control.fail(match error {
             LinkError::BadFrame(reason) => bad_frame(worker, &reason),
             error => {
@@ -350,6 +357,7 @@ impl Arrivals {
         }
         let Ok((lane, arrival)) = self.queue.try_recv() else { return Ok(None) };
         self.inbound.queues[self.index].1.fetch_sub(1, Ordering::Relaxed);
+
         let frame = match arrival {
             Arrival::Mark(mark) => Frame::Mark(mark),
             Arrival::Rows(rows) => {
@@ -407,12 +415,14 @@ mod tests {
         let batch = DeltaBatch::append(RecordBatch::try_from_iter([("text", texts)]).unwrap());
         let lane = Lane { edge: 0, from: 0, to: 1 };
         workers[0].0.send_within(lane, &batch, 50_001, 8000, &wire::rows).unwrap();
+
         let mut parts = Vec::new();
         let mut charged = 0;
         while let Some((0, 0, Frame::Delta(part, charge))) = workers[1].1.pop().unwrap() {
             parts.push(part.rows);
             charged += charge;
         }
+
         assert_eq!((parts.len(), charged), (8, 50_001));
         assert_eq!(concat_batches(&batch.rows.schema(), &parts).unwrap(), batch.rows);
         assert_eq!(workers[0].0.send_within(lane, &batch, 0, 1000, &wire::rows).unwrap_err().code, Code::BadFrame);

@@ -69,6 +69,7 @@ impl Seat {
             }
             Step::End(outcome) => outcome,
         };
+
         Some(match outcome {
             Outcome::Finished | Outcome::Stopped(_) => Ok(outcome),
             Outcome::Aborted { worker, cause } => Err(interrupted(&format!("worker {worker} {cause}"))),
@@ -96,6 +97,7 @@ impl Seat {
         if state.members.get(self.worker)?.ticket != Some(self.ticket) {
             return Some("a majority of the workers to accept its request to join".to_owned());
         }
+
         let task = match (state.phase, state.version()) {
             (Phase::Join, _) => "join".to_owned(),
             (Phase::Store | Phase::Publish, 0) => "start".to_owned(),
@@ -104,6 +106,7 @@ impl Seat {
             (Phase::Restore, _) => "connect and open sources and sinks".to_owned(),
             (Phase::Run, version) => format!("prepare checkpoint {}", version + 1),
         };
+
         let workers: Vec<String> = state.awaited().map(|worker| worker.to_string()).collect();
         Some(format!("worker{} {} to {task}", if workers.len() == 1 { "" } else { "s" }, workers.join(", ")))
     }

@@ -165,11 +165,13 @@ pub(super) fn parse(frame: Vec<u8>) -> Result<Message, String> {
     let Some((head, body)) = frame.split_first_chunk::<HEADER_BYTES>() else {
         return Err(format!("a frame of {} bytes is shorter than its header", frame.len()));
     };
+
     let field = |at: usize, bytes: usize| head[at..at + bytes].iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
     let lane = Lane { from: field(2, 2) as usize, to: field(4, 2) as usize, edge: field(8, 4) as usize };
     let kind = head[0];
     let flags = head[1];
     let count = field(12, 4) as usize;
+
     let value = field(16, 8);
     match (kind, count) {
         // Far above any real batch, and low enough for sums of charges not to overflow.
@@ -233,11 +235,13 @@ mod tests {
         for row in 0..count {
             lists.append_value([Some(text(row)), None]);
         }
+
         let columns: [(&str, ArrayRef); 3] = [
             ("text", Arc::new(StringViewArray::from_iter_values((0..count).map(text)))),
             ("list", Arc::new(lists.finish())),
             ("amount", Arc::new(Decimal128Array::from_iter((0..count).map(|row| (row % 3 > 0).then_some(row as i128))))),
         ];
+
         let weights = Weights::from_vec((0..count).map(|row| if row % 2 == 0 { -2 } else { 1 }).collect());
         DeltaBatch::new(RecordBatch::try_from_iter(columns).unwrap(), weights)
     }
@@ -255,6 +259,7 @@ mod tests {
         let no_columns = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options).unwrap();
         let mut sliced = batch(9);
         drop(sliced.take_front(4));
+
         let only_weights = DeltaBatch::new(no_columns.clone(), batch(5).weights);
         for sent in [batch(7), batch(99), DeltaBatch::append(batch(2).rows), DeltaBatch::append(no_columns), only_weights, sliced]
         {
@@ -263,11 +268,13 @@ mod tests {
             let decoded = encoded.decode().unwrap();
             assert_eq!((decoded.rows, decoded.weights), (sent.rows, sent.weights));
         }
+
         for (last, idle) in [(true, false), (false, true)] {
             let sent = LaneMark { mark: EpochMark { epoch: Epoch(1 << 40), time_us: -5, watermark: Watermark::MIN, last }, idle };
             assert!(matches!(parse(mark(LANE, sent)), Ok(Message::Mark(LANE, got)) if got == sent));
         }
         assert!(matches!(parse(credit(LANE, u64::MAX)), Ok(Message::Credit(LANE, u64::MAX))));
+
         let sent = Gossip { multiplies: true, watermarks: vec![i64::MIN, 7] };
         assert!(matches!(parse(gossip(&sent)), Ok(Message::Gossip(got)) if got == sent));
         assert!(matches!(parse(goodbye()), Ok(Message::Goodbye)));
@@ -304,6 +311,7 @@ mod tests {
         for length in 0..frame.len() - 8 {
             assert!(received(frame[..length].to_vec()).is_err(), "cut at {length}");
         }
+
         let mut refused = 0;
         for at in 0..frame.len() {
             let mut damaged = frame.clone();
@@ -317,6 +325,7 @@ mod tests {
                 Err(_) => refused += 1,
             }
         }
+
         assert!(refused > 100, "{refused}");
     }
 }

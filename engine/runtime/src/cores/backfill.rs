@@ -33,6 +33,7 @@ impl BackfillReader {
                 Err(error) => return Err(unusable(path, &error)),
             }
         }
+
         Ok(Self { files: opened })
     }
 
@@ -48,6 +49,7 @@ impl BackfillReader {
                 self.files.pop();
                 continue;
             }
+
             let mut header = [0; HEADER_BYTES];
             file.read_exact(&mut header).map_err(failed)?;
             let number = |at: usize| u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
@@ -56,9 +58,11 @@ impl BackfillReader {
             if crc32c::crc32c(&stream) != number(4) {
                 return Err(damaged(path, "", "checksum mismatch"));
             }
+
             let batch = ipc::decode(Buffer::from_vec(stream), header[8] == 1).map_err(|because| damaged(path, "", &because))?;
             return Ok(Some((*port, batch)));
         }
+
         Ok(None)
     }
 }

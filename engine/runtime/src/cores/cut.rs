@@ -19,6 +19,7 @@ impl Core {
         let began_us = (is_due || checkpoints.is_capturing()).then(|| self.env.now_us());
         let cut = if is_due { self.cut(&mut checkpoints) } else { Ok(()) };
         let more = checkpoints.turn(&mut self.state.shard);
+
         if let Some(began_us) = began_us {
             self.control.checkpoints.paused(self.env.now_us() - began_us);
         }
@@ -30,6 +31,7 @@ impl Core {
         if checkpoints.has_cut_last() {
             return false;
         }
+
         let mut nodes = self.nodes.iter().zip(&self.inboxes);
         let has_come = nodes.all(|(node, inbox)| {
             let epoch = match &node.stage {
@@ -38,13 +40,16 @@ impl Core {
             };
             node.done || !checkpoints.allows(self.tick_of(epoch))
         });
+
         if !has_come {
             return false;
         }
+
         if !checkpoints.may_cut() {
             checkpoints.hold(self.env.now_us());
             return false;
         }
+
         let is_last = self.nodes.iter().all(|node| node.done);
         !is_last || self.is_done()
     }
@@ -57,6 +62,7 @@ impl Core {
                 Stage::Operator(_) | Stage::Union | Stage::Sink(_) => true,
             })
         };
+
         let ending = is_last.then(|| if has_finished() { Ending::Finished } else { Ending::Stopped });
         for node in self.nodes.iter().filter(|_| is_last) {
             if let Stage::Operator(operator) = &node.stage
@@ -65,6 +71,7 @@ impl Core {
                 checkpoints.note_withheld(WithheldRows::new(&node.name, count, code as u16));
             }
         }
+
         let notes = self.nodes.iter().zip(&self.inboxes).enumerate().map(|(at, (node, inbox))| {
             let (watermark, numbers, position) = match &node.stage {
                 Stage::Source(source) => (source.watermark(), source.save(), source.position()),
@@ -73,6 +80,7 @@ impl Core {
             };
             NodeNote { name: node.name.clone(), watermark_us: watermark.0, numbers, position, catalog: self.catalog.entry(at) }
         });
+
         let note =
             CoreNote { records: self.state.shard.records(), nodes: notes.collect(), routes_by_prefix: self.routes_by_prefix };
         let times = self.nodes.iter().zip(&self.inboxes).map(|(node, inbox)| match &node.stage {
@@ -83,11 +91,13 @@ impl Core {
         let version = checkpoints.version();
         checkpoints.cut(&mut self.state.shard, note, time_us, ending)?;
         self.control.feed.set_next_checkpoint(self.id, checkpoints.version());
+
         for node in &mut self.nodes {
             if let Stage::Sink(sink) = &mut node.stage {
                 sink.prepare(version, is_last).map_err(|failure| at_node(failure, "sink", &node.name))?;
             }
         }
+
         Ok(())
     }
 }

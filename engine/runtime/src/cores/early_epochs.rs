@@ -122,11 +122,13 @@ impl EarlyEpochs {
         if let Some(completed) = completed.filter(|completed| *completed != self.shared.completed[self.core].load(SeqCst)) {
             self.shared.completed[self.core].store(completed, SeqCst);
         }
+
         if self.has_input && now_us >= self.not_before_us {
             self.has_input = false;
             self.not_before_us = now_us.saturating_add(GAP_US_MIN);
             self.shared.is_wanted.store(true, SeqCst);
         }
+
         while let Some(decided) = self.shared.may_begin() {
             // Cleared first, so that a request for rows that miss this epoch is not lost.
             if !self.shared.is_wanted.swap(false, SeqCst) {
@@ -138,6 +140,7 @@ impl EarlyEpochs {
             }
             self.shared.is_wanted.store(true, SeqCst);
         }
+
         false
     }
 
@@ -208,6 +211,7 @@ mod tests {
         let [mut ahead, mut behind] = cores();
         assert!(!ahead.claim(Epoch(1)));
         assert!(!ahead.on_idle(Some(Epoch(2)), 0), "without input");
+
         ahead.note_input();
         assert!(ahead.on_idle(Some(Epoch(2)), 0));
         assert!(behind.has_news());
@@ -221,6 +225,7 @@ mod tests {
         let [mut reading, mut slow] = cores();
         reading.note_input();
         assert!(reading.on_idle(Some(Epoch(1)), 0));
+
         reading.note_input();
         assert!(!reading.on_idle(Some(Epoch(2)), GAP_US_MIN - 1));
         assert_eq!(reading.due_us(), GAP_US_MIN);
@@ -234,6 +239,7 @@ mod tests {
     #[test]
     fn racing_cores_agree_on_every_epoch() {
         const EPOCHS: u64 = 20_000;
+
         let run = |mut core: EarlyEpochs| {
             let end = |epoch: u64| {
                 core.note_input();
@@ -245,6 +251,7 @@ mod tests {
             };
             (1..=EPOCHS).map(end).collect::<Vec<_>>()
         };
+
         let seen = cores::<3>().map(|core| std::thread::spawn(move || run(core))).map(|thread| thread.join().expect("no panic"));
         assert!(seen[0].iter().any(|(is_early, _)| *is_early));
         assert!(seen[0] == seen[1] && seen[1] == seen[2]);

@@ -52,15 +52,18 @@ pub(super) fn merge(
             }
             usize::from(!prefixes.contains(hash))
         };
+
         let with_tables = Vec::from_iter(import.shard.table_bytes().map(|(table, _)| TableIds::node_of(table).0 as usize));
         for (at, node) in plan.graph.nodes.iter().enumerate().filter(|(at, _)| with_tables.contains(at)) {
             let Role::Operator(factory) = &node.role else { continue };
             let mut their_numbers = Vec::new();
             let parts =
                 vec![StatePart::new(shard, &mut nodes[at].numbers), StatePart::new(&mut others.shard, &mut their_numbers)];
+
             // The start has merged the numbers of all stored cores.
             let mut to = Redistribution::new(parts, CoreId(share.core as u16), &owner).already_counted();
             let from = StatePart::new(&mut import.shard, &mut stored[at].numbers);
+
             // A new instance replaces the core's own in what they share, such as a view's handle. So the node opens another.
             operators[at] = None;
             let moved = factory(core).and_then(|mut operator| {
@@ -70,6 +73,7 @@ pub(super) fn merge(
             moved.map_err(|failure| at_node(failure, "operator", &node.name))?;
         }
     }
+
     Ok(())
 }
 
@@ -78,6 +82,7 @@ pub(super) fn merge(
 fn load(plan: &CorePlan, folder: &Path, loaded: Option<Preloaded>, core: CoreId, budget_bytes: usize) -> Result<[CoreState; 2]> {
     let (mut checkpoints, tables) = read_import(folder).map_err(|error| tables_failed(folder, &error))?;
     checkpoints.count_blocks_in(plan.control.blocks_read());
+
     let budget_bytes = budget_bytes.max(BUDGET_BYTES_MIN);
     let directory = plan.options.state_directory.as_deref().unwrap_or(folder);
     let open = |memory_bytes: usize, index: u16| {
@@ -86,6 +91,7 @@ fn load(plan: &CorePlan, folder: &Path, loaded: Option<Preloaded>, core: CoreId,
         let id = CoreId(u16::MAX - 2 * core.0 - index);
         CoreState::open(&RunOptions { memory_bytes, cores: 1, state_directory, ..plan.options.clone() }, id)
     };
+
     let others = open((budget_bytes / OTHERS_BUDGET_PART).max(BUDGET_BYTES_MIN), 1)?;
     let import = match loaded {
         Some(mut loaded) => {

@@ -102,10 +102,12 @@ impl InlineCore {
         core.control.wake(core.id).stay_wakeable();
         core.start(schedule);
         *lock(&self.slot) = Slot { left_us: core.started_us, core: Some(core), has_ended: false };
+
         loop {
             if self.waiting.load(Ordering::Relaxed) > 0 {
                 thread::sleep(PAUSE);
             }
+
             let mut slot = lock(&self.slot);
             let turn = self.enter(&mut slot, |core, now_us| {
                 let worked = core.turn(now_us)?;
@@ -114,6 +116,7 @@ impl InlineCore {
             let Some((worked, is_loading)) = turn.flatten() else { return slot.core.take() };
             let now_us = slot.left_us;
             drop(slot);
+
             match (worked, is_loading) {
                 (true, _) => {}
                 (false, true) => thread::park_timeout(PAUSE),
@@ -148,6 +151,7 @@ impl Core {
             if self.control.is_aborted() {
                 return Ok(InlineStep::Ended);
             }
+
             self.begin_turn(now_us);
             let mut worked = false;
             if step == InlineStep::Reading {
@@ -160,6 +164,7 @@ impl Core {
                     step = InlineStep::Processing(epoch);
                 }
             }
+
             worked |= self.cut_marks(now_us)?;
             worked |= self.run_nodes()?;
             if let InlineStep::Processing(epoch) = step
@@ -167,6 +172,7 @@ impl Core {
             {
                 step = InlineStep::Done;
             }
+
             let mut nodes = self.nodes.iter().zip(&self.inboxes);
             if step == InlineStep::Done && nodes.all(|(node, inbox)| node.firing.is_none() && inbox.is_empty()) {
                 break true;
@@ -175,14 +181,17 @@ impl Core {
                 break false;
             }
         };
+
         // Freeing memory can wait for the next call or tick.
         self.state.turn()?;
         if self.advance_checkpoint()? || !is_quiet || self.nodes.iter().all(|node| node.done) {
             self.control.wake_core(self.id);
         }
+
         if now_us - self.published_us >= PUBLISH_US_MAX {
             self.publish(now_us);
         }
+
         Ok(step)
     }
 }

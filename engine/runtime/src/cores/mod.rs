@@ -218,6 +218,7 @@ impl Core {
                 source.start(schedule);
             }
         }
+
         self.started_us = self.env.now_us();
         self.tick_us = schedule.interval_us();
         self.published_us = self.started_us;
@@ -242,11 +243,13 @@ impl Core {
                 }
                 self.sleep();
             }
+
             let now_us = self.env.now_us();
             let busy_us = now_us - turn_us - (self.idle_us - idle_before);
             self.progress.longest_turn = self.progress.longest_turn.max(micros(busy_us));
             turn_us = now_us;
         }
+
         Ok(())
     }
 
@@ -266,13 +269,16 @@ impl Core {
         worked |= self.cut_marks(now_us)?;
         worked |= self.state.turn()?;
         worked |= self.release_pieces(worked, now_us)?;
+
         // After the nodes have run, or one that has completed an early epoch might seem to have passed the cut.
         worked |= self.learn_of_early_epoch();
         worked |= self.advance_checkpoint()?;
         worked = worked || self.end_idle_epoch(now_us);
+
         if self.marks_completed || now_us - self.published_us >= PUBLISH_US_MAX {
             self.publish(now_us);
         }
+
         Ok(worked)
     }
 
@@ -306,6 +312,7 @@ impl Core {
     fn run_nodes(&mut self) -> Result<bool> {
         let mut steps = 0;
         let mut at = self.nodes.len();
+
         // The rest of a turn visits each node, so an epoch of a large graph must not take many turns.
         while at > 0 && steps < STEPS_MAX.max(self.nodes.len()) {
             at -= 1;
@@ -314,6 +321,7 @@ impl Core {
                 at = self.exchange.last_reader(at).unwrap_or(at) + 1;
             }
         }
+
         Ok(steps > 0)
     }
 
@@ -326,6 +334,7 @@ impl Core {
         if self.waits_for_index(at) {
             return false;
         }
+
         let has_room = match &mut self.nodes[at].stage {
             Stage::Sink(sink) => sink.has_room(),
             Stage::Source(_) | Stage::Operator(_) | Stage::Union => {
@@ -354,10 +363,12 @@ impl Core {
         if self.nodes[at].held.is_none() && !self.nodes[at].backfill.is_done() {
             return self.feed_backfill(at);
         }
+
         let node = &mut self.nodes[at];
         if node.done {
             return Ok(Stepped::Nothing);
         }
+
         if node.held.is_some() {
             if node.sliced == self.turn || !self.has_room(at) {
                 return Ok(Stepped::Nothing);
@@ -365,6 +376,7 @@ impl Core {
             let held = self.nodes[at].held.take();
             return held.map_or(Ok(Stepped::Nothing), |held| self.feed_node(at, held));
         }
+
         let mut stepped = Stepped::Nothing;
         if node.firing.is_none() {
             if self.inboxes[at].take_marks() {
@@ -372,6 +384,7 @@ impl Core {
             }
             node.firing = self.inboxes[at].aligned();
         }
+
         if let Some(mark) = node.firing {
             if node.sliced == self.turn || !self.has_room(at) {
                 return Ok(stepped);
@@ -379,16 +392,20 @@ impl Core {
             self.fire(at, &mark)?;
             return Ok(if self.nodes[at].waits_since_us.is_some() { stepped } else { Stepped::Worked });
         }
+
         if !self.inboxes[at].has_rows() || self.nodes[at].pause.until_us().is_some() || !self.has_room(at) {
             return Ok(stepped);
         }
+
         let lanes = self.inboxes[at].lanes();
         let start = if lanes > 1 { self.env.choose(lanes) } else { 0 };
         let Some((lane, port, batch, bytes)) = self.inboxes[at].pop(start) else { return Ok(stepped) };
+
         self.exchange.took(at, lane, bytes);
         if let Some(profiler) = &mut self.profiler {
             profiler.count_keys(at, port, &batch.rows)?;
         }
+
         let node = &mut self.nodes[at];
         node.rows_in += batch.num_rows() as u64;
         node.bytes_in += bytes as u64;
@@ -420,6 +437,7 @@ impl Core {
                 return Ok(Stepped::Nothing);
             }
         }
+
         held.is_prepared = true;
         let progress = self.call(at, |stage, cx, out| {
             match stage {
@@ -431,10 +449,12 @@ impl Core {
             Ok(Progress::Done)
         })?;
         let node = &mut self.nodes[at];
+
         // A stateless node's output per row is bounded by the row or by the query.
         if matches!(&node.stage, Stage::Operator(it) if it.tables().is_some() || it.looked_up_index().is_some()) {
             node.fan_out.note(node.rows_out, &self.control.multiplying);
         }
+
         if progress != Progress::Done {
             self.hold(at, held);
         } else if held.rest.num_rows() > 0 {
@@ -444,6 +464,7 @@ impl Core {
                 format!("operator `{node}` reported a batch as done, but left rows unprocessed"),
             ));
         }
+
         Ok(if progress == Progress::Waiting { Stepped::Nothing } else { Stepped::Worked })
     }
 
@@ -460,6 +481,7 @@ impl Core {
             Stage::Sink(sink) => sink.on_mark(&mark.mark, cx.rows),
             Stage::Union | Stage::Source(_) => Ok(Progress::Done),
         })?;
+
         let node = &mut self.nodes[at];
         match progress {
             Progress::More | Progress::Waiting => node.sliced = self.turn,
@@ -468,6 +490,7 @@ impl Core {
                 node.done = mark.mark.last;
                 node.fan_out.step(node.done, &self.control.multiplying);
                 self.inboxes[at].complete(mark);
+
                 let mut passed = *mark;
                 if let Stage::Operator(operator) = &node.stage {
                     passed.mark.watermark = operator.output_watermark(mark.mark.watermark);
@@ -477,6 +500,7 @@ impl Core {
                 self.marks_completed = true;
             }
         }
+
         Ok(())
     }
 
@@ -501,6 +525,7 @@ impl Core {
             may_wait,
             rows: &mut node.accounts,
         };
+
         let began = self.times_nodes.then(Instant::now);
         let progress = work(&mut node.stage, &mut cx, &mut self.out)
             .map_err(|failure| at_node(failure, stage_name(&node.stage), &node.name))?;
@@ -508,12 +533,15 @@ impl Core {
         node.state_bytes += change;
         node.times.busy += began.map_or(Duration::ZERO, |began| began.elapsed());
         node.times.waiting.set_running(progress == Progress::Waiting);
+
         if let Some(profiler) = &mut self.profiler {
             profiler.note_state(at, node.state_bytes);
         }
+
         if matches!(node.stage, Stage::Sink(_)) {
             self.netted_bytes = self.netted_bytes.saturating_add_signed(change as isize);
         }
+
         node.waits_since_us = match progress {
             Progress::Waiting => Some(node.waits_since_us.unwrap_or_else(|| self.env.now_us())),
             Progress::Done | Progress::More => None,
@@ -521,6 +549,7 @@ impl Core {
         if !self.state.settle(self.netted_bytes)? {
             return Err(self.memory_exceeded());
         }
+
         self.deliver(at)?;
         Ok(progress)
     }
@@ -533,11 +562,13 @@ impl Core {
             }
             self.send(at, port, batch)?;
         }
+
         self.out.batches = batches;
         if !self.nodes[at].accounts.dead_letters.is_empty() {
             let letters = std::mem::take(&mut self.nodes[at].accounts.dead_letters);
             self.send(at, PORT_REJECTED, rejected_batch(&letters)?)?;
         }
+
         Ok(())
     }
 
@@ -572,6 +603,7 @@ impl Core {
                     step = step.min(source.next_step());
                 }
             }
+
             let has_room = group.iter().all(|at| self.exchange.has_room(*at, &self.inboxes, lane_bytes_max));
             for &at in group {
                 if let Stage::Source(source) = &mut self.nodes[at].stage {
@@ -592,30 +624,37 @@ impl Core {
         let lane_bytes_max = (self.lane_bytes_max / share).max(1);
         self.agree_on_steps(lane_bytes_max);
         self.choose_file();
+
         for at in 0..self.nodes.len() {
             let is_allowed = matches!(&self.nodes[at].stage, Stage::Source(source) if self.allows(source.epoch()));
             let Node { stage: Stage::Source(source), times, .. } = &mut self.nodes[at] else { continue };
+
             if source.is_closed() {
                 times.full.set_running(false);
                 continue;
             }
+
             if !is_allowed {
                 times.full.set_running(true);
                 source.hold_back();
                 continue;
             }
+
             if stopped {
                 source.stop();
             }
+
             let is_full = !source.must_poll() && !self.exchange.has_room(at, &self.inboxes, lane_bytes_max);
             times.full.set_running(is_full);
             if is_full {
                 source.hold_back();
                 continue;
             }
+
             self.current = at;
             let node = &mut self.nodes[at];
             let Stage::Source(source) = &mut node.stage else { continue };
+
             let began = self.times_nodes.then(Instant::now);
             let polled = source
                 .poll(now_us, &mut *self.env, (poll_rows / share).max(1), &mut node.accounts, &mut self.out)
@@ -630,6 +669,7 @@ impl Core {
                 self.deliver(at)?;
             }
         }
+
         Ok(worked)
     }
 
@@ -654,6 +694,7 @@ impl Core {
     fn cut_marks(&mut self, now_us: i64) -> Result<bool> {
         self.end_step();
         let mut worked = false;
+
         // In rounds, so that an early epoch that one source finds is also ended by the sources before it.
         let mut has_cut = true;
         while std::mem::take(&mut has_cut) {
@@ -663,11 +704,13 @@ impl Core {
                 if !self.end_with_source(at) {
                     continue;
                 }
+
                 let is_early = self.early.as_mut().is_some_and(|early| early.claim(epoch));
                 let Stage::Source(source) = &mut self.nodes[at].stage else { continue };
                 if is_early {
                     source.end_epoch_early();
                 }
+
                 let mark = source.cut();
                 self.nodes[at].done = mark.mark.last;
                 self.exchange.mark(at, mark, &mut self.inboxes)?;
@@ -676,6 +719,7 @@ impl Core {
                 has_cut = true;
             }
         }
+
         Ok(worked)
     }
 
@@ -703,6 +747,7 @@ impl Core {
                 until_us = until_us.min(source.retry_at_us().unwrap_or(i64::MAX));
             }
         }
+
         until_us
     }
 
@@ -723,6 +768,7 @@ impl Core {
                     Stage::Operator(_) | Stage::Union => false,
                 })
         };
+
         if until_us > before_us {
             env.park(control.wake(*id), until_us - before_us, &mut ready);
         }
@@ -755,6 +801,7 @@ fn rejected_batch(letters: &[Rejected]) -> Result<DeltaBatch> {
             Arc::new(letters.iter().map(|bad| Some(bad.raw.as_str())).collect::<StringArray>()),
         ],
     );
+
     rows.map(DeltaBatch::append)
         .map_err(|e| Diagnostic::new(Code::Internal, format!("cannot build a batch of rejected rows: {e}")))
 }

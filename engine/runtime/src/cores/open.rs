@@ -76,6 +76,7 @@ impl LoadedCore {
         let open = |coordinator| CoreFolder::open(coordinator, &plan.control, id, &mut state);
         let (folder, restored) = plan.checkpoints.as_ref().map(open).transpose()?.unzip();
         let (operators, catalog) = make_operators(&plan.graph, id)?;
+
         let mut this =
             Self { state, checkpoints: None, operators, catalog, saved: None, owners: plan.owners.clone(), down_since_us: None };
         if let Some(Restored { nodes, origins, routes_by_prefix, down_since_us }) = restored.flatten() {
@@ -86,9 +87,11 @@ impl LoadedCore {
             this.owners = this.owners.by_prefix(routes_by_prefix);
             this.down_since_us = down_since_us;
         }
+
         if let Some((moves, nodes)) = plan.checkpoints.as_deref().and_then(Coordinator::moves).zip(this.saved.as_mut()) {
             import::merge(plan, moves, (id, &this.catalog), (nodes, &mut this.operators), &mut this.state)?;
         }
+
         if let Some(warm) = &this.state.warm {
             warm.note_memory(&this.state.shard);
         }
@@ -105,15 +108,18 @@ impl Core {
         let options = &plan.options;
         let init = CoreInit { core: id, cores: plan.placement.cores() };
         let LoadedCore { mut state, checkpoints, mut operators, catalog, saved, owners, down_since_us } = loaded;
+
         let mut env = (plan.env)(id);
         let downtime_us = down_since_us.map(|since_us| env.now_us().saturating_sub(since_us).max(0));
         let states = saved.as_deref();
         let restored = checkpoints.as_ref().map_or(0, |checkpoints| start_feed(plan, id, checkpoints, states));
         let paces = paces(graph, init);
+
         let mut nodes = Vec::with_capacity(graph.nodes.len());
         for (at, node) in graph.nodes.iter().enumerate() {
             let saved = states.map(|states| &states[at]);
             let used = state.shard.used_bytes();
+
             let opened = match &node.role {
                 Role::Source(spec) => {
                     let drift = plan.alignment.slot(node, id);
@@ -137,29 +143,35 @@ impl Core {
                     SinkStage::open(node, spec, &node.schema, init, &plan.control, share).map(Stage::Sink)
                 }
             };
+
             let stage = opened.map_err(|failure| at_node(failure, role_name(&node.role), &node.name))?;
             let backfill = BackfillReader::open(saved.map_or(&[], |saved| &saved.backfills))?;
             nodes.push(Node::new(node, stage, backfill, state.shard.used_bytes() as i64 - used as i64));
         }
+
         order_index_users(&mut nodes);
         share_epoch_buffer(&mut nodes, &state);
         mark_waiting_for_time(&mut nodes, graph);
         let routes_by_prefix = owners.is_by_prefix();
         let (mut exchange, mut inboxes) = Exchange::new(graph, links, owners, options.exchange_rows)?;
+
         // A profile counts the rows and keys of the query itself.
         for (at, node) in nodes.iter().enumerate().filter(|_| init.cores > 1 && plan.options.profile.is_none()) {
             if let Stage::Operator(operator) = &node.stage {
                 exchange.combine_for(at, || operator.combiner())?;
             }
         }
+
         for (inbox, saved) in inboxes.iter_mut().zip(states.unwrap_or_default()) {
             if let Some(us) = saved.watermark_us {
                 inbox.resume(Watermark(us));
             }
         }
+
         for (node, bytes) in nodes.iter_mut().zip(state.bytes_by_node(graph.nodes.len())) {
             node.state_bytes = node.state_bytes.max(bytes);
         }
+
         // Workers would need a round trip to agree on an epoch. Files and job tests end epochs by their own rules.
         let follows_clock = paces.iter().all(|pace| *pace == Pace::Clock)
             && !nodes.iter().any(|node| matches!(&node.stage, Stage::Source(source) if source.keeps_time()));
@@ -210,6 +222,7 @@ impl Core {
                 Poll::Pending => return Ok(Poll::Pending),
             }
         }
+
         Ok(Poll::Ready(digests))
     }
 }
@@ -251,12 +264,15 @@ fn restore_operator(operator: &mut dyn Operator, saved: Option<&NodeState>, down
     if let Some(saved) = saved.filter(|saved| !saved.numbers.is_empty()) {
         operator.restore(&saved.numbers)?;
     }
+
     if let Some(downtime_us) = downtime_us {
         operator.skip_downtime(downtime_us);
     }
+
     if let Some(event_time_us) = saved.and_then(|saved| saved.added_after_us) {
         operator.start_after(event_time_us);
     }
+
     Ok(())
 }
 
@@ -304,6 +320,7 @@ pub(crate) fn make_operators(graph: &Graph, core: CoreId) -> Result<(Vec<Option<
         tables.push(declared.unwrap_or_default().to_vec());
         operators.push(operator);
     }
+
     Ok((operators, Catalog::new(graph, &tables)))
 }
 

@@ -31,6 +31,7 @@ impl Core {
         let follows_clock =
             self.nodes.iter().any(|node| matches!(&node.stage, Stage::Source(source) if source.due_us() < i64::MAX));
         let may_pause = follows_clock && !self.control.is_stopped();
+
         let mut is_any_paused = false;
         for (node, inbox) in self.nodes.iter_mut().zip(&self.inboxes) {
             let Stage::Operator(operator) = &node.stage else { continue };
@@ -42,9 +43,11 @@ impl Core {
                     *pause = Pause { epoch: Some(inbox.epoch()), until_us: Some(until_us) };
                 }
             }
+
             pause.until_us = pause.until_us.filter(|until_us| may_pause && now_us < *until_us);
             is_any_paused |= pause.until_us.is_some();
         }
+
         is_any_paused
     }
 }

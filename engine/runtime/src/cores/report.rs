@@ -27,6 +27,7 @@ impl Core {
         let budget = self.state.shard.budget_bytes();
         let most = self.nodes.iter().max_by_key(|node| node.state_bytes);
         let (name, bytes) = most.map_or(("?", 0), |node| (node.name.as_str(), node.state_bytes));
+
         Diagnostic::new(
             Code::MemoryExceeded,
             format!("operator `{name}` holds {bytes} of the {used} bytes of state on core {}, whose limit is {budget} bytes", self.id),
@@ -60,23 +61,27 @@ impl Core {
         self.progress.state_io = self.state.io();
         snapshot.queue.used_bytes = self.inboxes.iter().map(|inbox| inbox.queued_bytes() as u64).sum();
         snapshot.queue.budget_bytes = (self.lane_bytes_max * self.exchange.lane_count()) as u64;
+
         snapshot.silent.clear();
         snapshot.idle.clear();
         snapshot.outages.clear();
         snapshot.time_reports.clear();
         self.count_state();
         snapshot.core.clone_from(&self.progress);
+
         if snapshot.nodes.is_empty() {
             let names = self.nodes.iter().enumerate();
             snapshot.nodes =
                 names.map(|(at, node)| NodeProgress::new(NodeId(at as u32), &node.name, node.stage.kind())).collect();
         }
+
         for (at, (node, to)) in self.nodes.iter().zip(&mut snapshot.nodes).enumerate() {
             let inbox = &self.inboxes[at];
             to.rows_in = node.rows_in;
             to.rows_out = node.rows_out;
             to.bytes_in = node.bytes_in;
             to.late_rows = node.accounts.late;
+
             if to.rejected != node.accounts.rejected {
                 to.rejected.clone_from(&node.accounts.rejected);
                 to.last_rejected.clone_from(&node.accounts.last_rejected);
@@ -84,6 +89,7 @@ impl Core {
             to.queued_bytes = inbox.queued_bytes() as u64;
             to.outbound_bytes = self.exchange.outbound_bytes(at);
             to.state_bytes = u64::try_from(node.state_bytes).unwrap_or(0);
+
             let time_us = match &node.stage {
                 Stage::Source(source) => {
                     (to.splits_opened, to.splits_finished) = source.split_counts();
@@ -100,14 +106,17 @@ impl Core {
                     inbox.time_us()
                 }
             };
+
             if let Stage::Operator(operator) = &node.stage {
                 to.lookups = operator.lookups();
                 snapshot.outages.extend(operator.outage());
             }
+
             if let Stage::Sink(sink) = &node.stage {
                 (to.rows_out, to.bytes_out) = sink.written();
                 to.state_bytes = sink.held_bytes() as u64;
             }
+
             let known = to.watermark > crate::operators::Watermark::MIN && to.watermark < crate::operators::Watermark::MAX;
             to.lag_us = known.then(|| time_us.saturating_sub(to.watermark.0));
             if let Stage::Source(source) = &node.stage {
@@ -120,6 +129,7 @@ impl Core {
                 to.lag_us = to.lag_us.map(|us| if source.is_quiet() { 0 } else { us });
             }
         }
+
         let last = &snapshot.activity.core;
         if micros(elapsed_us) >= last.busy + last.idle + ACTIVITY_INTERVAL || self.nodes.iter().all(|node| node.done) {
             self.fill_activity(snapshot);
@@ -129,6 +139,7 @@ impl Core {
     fn fill_activity(&self, CoreSnapshot { activity, nodes, .. }: &mut CoreSnapshot) {
         activity.core.clone_from(&self.progress);
         activity.nodes.resize_with(nodes.len(), NodeActivity::default);
+
         for ((node, progress), to) in self.nodes.iter().zip(nodes).zip(&mut activity.nodes) {
             to.rows_in = progress.rows_in;
             to.rows_out = progress.rows_out;
@@ -137,6 +148,7 @@ impl Core {
             to.blocked = node.times.full.elapsed();
             to.waiting = node.times.waiting.elapsed();
             to.watermark = Some(progress.watermark);
+
             match &node.stage {
                 Stage::Source(source) => fill_source(source, to),
                 Stage::Sink(_) => to.waiting += std::mem::take(&mut to.blocked),

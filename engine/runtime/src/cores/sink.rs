@@ -75,6 +75,7 @@ impl SinkStage {
             ChangelogMode::Append => None,
             mode @ (ChangelogMode::Upsert | ChangelogMode::Retract) => Some(Netting::new(schema, mode, &spec.key)?),
         };
+
         let is_committed = share.as_ref().is_some_and(SinkShare::is_committed);
         let needs_undo = needs_undo_log(spec) && !is_committed;
         let undo_log = netting.as_mut().zip(share.as_ref()).filter(|_| needs_undo).map(|(netting, share)| {
@@ -88,6 +89,7 @@ impl SinkStage {
             Ring::Io => Writer::Io(IoWriter::spawn(node, spec, writer, init, control, share.clone(), undo_log)?),
         };
         let is_lenient = spec.sink.capabilities().rejects_rows && node.policy != RowPolicy::Fail;
+
         Ok(Self {
             mode: spec.mode,
             netting,
@@ -129,6 +131,7 @@ impl SinkStage {
         if let Some(netting) = &mut self.netting {
             return netting.add(DeltaBatch { rows: compact::for_queue(batch.rows)?, ..batch });
         }
+
         debug_assert_eq!(self.mode, ChangelogMode::Append);
         let rows = match &batch.weights {
             Weights::Ones(_) => batch.rows,
@@ -157,6 +160,7 @@ impl SinkStage {
             self.write(mark.epoch, changes, undo)?;
             return Ok(Progress::More);
         }
+
         match &mut self.writer {
             Writer::Core(writer) => {
                 writer.watermark(mark.watermark)?;
@@ -171,16 +175,19 @@ impl SinkStage {
                 if io.awaits_writes {
                     return Ok(Progress::More);
                 }
+
                 match io.direct().filter(|_| !mark.last) {
                     Some(direct) => direct.end_epoch(mark.epoch),
                     None => io.push(Command::EndEpoch(*mark)),
                 }
+
                 // With checkpoints, the last checkpoint finishes the writer.
                 if mark.last && self.share.is_none() {
                     io.push(Command::Finish);
                 }
             }
         }
+
         Ok(Progress::Done)
     }
 
@@ -207,6 +214,7 @@ impl SinkStage {
         let bytes = rows_bytes(&changes.rows);
         self.written_rows += changes.rows.num_rows() as u64;
         self.written_bytes += bytes as u64;
+
         match &mut self.writer {
             Writer::Core(writer) => writer.write(epoch, &changes),
             Writer::Io(io) => {
@@ -292,6 +300,7 @@ impl IoWriter {
         let schema = node.schema.clone();
         let mode = spec.mode;
         let key = spec.key.clone();
+
         // Only the thread can keep an undo log.
         let direct = writer.direct().filter(|_| undo_log.is_none());
         let (ring, mut commands) = RingBuffer::new(COMMANDS_MAX);
@@ -300,6 +309,7 @@ impl IoWriter {
         let core = init.core;
         let (rejects, rejected) = channel();
         let policy = node.policy;
+
         control.clone().spawn_io(IoThread { node: node.name.clone(), kind: "sink", core }, move |control| {
             io.wake.attach();
             let mut corrector = undo_log.map(|log| Corrector::open(log, schema, mode, &key, &mut *writer)).transpose()?;
@@ -312,6 +322,7 @@ impl IoWriter {
                         }
                         writer.write(epoch, &changes)?;
                         drop(changes);
+
                         for bad in writer.take_rejected() {
                             if policy == RowPolicy::Fail {
                                 return Err(ended_by(&bad));
@@ -319,6 +330,7 @@ impl IoWriter {
                             // Fails only when the core is gone, and no checkpoint follows.
                             drop(rejects.send(bad));
                         }
+
                         io.queued_writes.fetch_sub(1, Ordering::Release);
                         io.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
                     }
@@ -335,6 +347,7 @@ impl IoWriter {
                         if let Some(corrector) = &mut corrector {
                             corrector.prepared(version)?;
                         }
+
                         if last && !share.is_committed() {
                             writer.finish()?;
                         }
@@ -346,9 +359,11 @@ impl IoWriter {
                     Some(Command::Finish) => return writer.finish(),
                     None => return Ok(()),
                 }
+
                 control.wake_core(core);
             }
         })?;
+
         Ok(Self { ring, direct, overflow: VecDeque::new(), shared, was_full: false, rejected, awaits_writes: false })
     }
 
@@ -391,6 +406,7 @@ impl IoWriter {
             }
             any = true;
         }
+
         self.was_full |= !self.overflow.is_empty();
         if any {
             self.shared.wake.notify();

@@ -20,12 +20,14 @@ pub(super) fn paces(graph: &Graph, init: CoreInit) -> Vec<Pace> {
         Role::Operator(_) | Role::Union | Role::Sink(_) => None,
     });
     let sources: Vec<(usize, &SourceSpec)> = sources.collect();
+
     // Such a source can't end its first epoch on request.
     if sources.iter().any(|(_, spec)| spec.source.capabilities().checkpoint_listener.is_some())
         || sources.iter().all(|(_, spec)| spec.watermark.is_none())
     {
         return paces;
     }
+
     let splits = |spec: &SourceSpec| spec.source.capabilities().known_input?.fixed_splits(init.cores);
     let sources: Vec<_> = sources.into_iter().map(|(at, spec)| (at, spec, splits(spec))).collect();
     let mut cores = sources.iter().flat_map(|(.., splits)| splits.iter().flatten());
@@ -33,6 +35,7 @@ pub(super) fn paces(graph: &Graph, init: CoreInit) -> Vec<Pace> {
     if init.cores > 1 && (cores.any(|core| *core != reading) || sources.iter().any(|(.., splits)| splits.is_none())) {
         return paces;
     }
+
     // Taking turns aligns single files, to within a step. Among several splits, only the reader can do that.
     let is_aligned = |spec: &SourceSpec| spec.watermark.as_ref().is_some_and(|watermark| watermark.max_drift.is_some());
     let needs_alignment =
@@ -42,9 +45,11 @@ pub(super) fn paces(graph: &Graph, init: CoreInit) -> Vec<Pace> {
             paces[*at] = Pace::Steps;
         }
     }
+
     if reading != init.core && paces.contains(&Pace::Steps) {
         paces.fill(Pace::NoInput);
     }
+
     paces
 }
 
@@ -61,6 +66,7 @@ impl Core {
         if !self.has_steps {
             return;
         }
+
         let watermarks =
             open_sources(&mut self.nodes).enumerate().filter_map(|(at, source)| Some((source.step_watermark()?, at)));
         let chosen = watermarks.min().map(|(_, at)| at);
@@ -74,12 +80,14 @@ impl Core {
         if !self.has_steps {
             return;
         }
+
         // Rows that were read ahead would meet other watermarks than after a resume. They are in no position yet.
         if open_sources(&mut self.nodes).any(|source| source.step_watermark().is_some() && source.was_stopped()) {
             for source in open_sources(&mut self.nodes).filter(|source| source.step_watermark().is_some()) {
                 source.abandon();
             }
         }
+
         let goes_on = open_sources(&mut self.nodes).any(|source| !source.has_ended());
         if goes_on && open_sources(&mut self.nodes).any(|source| source.needs_mark()) {
             for source in open_sources(&mut self.nodes) {

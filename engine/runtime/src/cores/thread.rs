@@ -52,6 +52,7 @@ pub(super) fn guarded<T>(core: &mut Core, work: impl FnOnce(&mut Core) -> Result
             (at_node(failure, kind, node), text)
         }
     };
+
     core.state.warm = None;
     core.control.fail_by(failure, record);
     None
@@ -62,6 +63,7 @@ impl CoreThread {
         let id = links.core();
         let running = self.running.clone();
         running.fetch_add(1, Ordering::Relaxed);
+
         let thread = thread::Builder::new().name(format!("{job}-core{id}")).stack_size(STACK_BYTES).spawn(move || {
             self.control.wake(id).attach();
             self.run(links);
@@ -72,6 +74,7 @@ impl CoreThread {
                 self.control.wake_at_end();
             }
         });
+
         thread.map_err(|error| {
             running.fetch_sub(1, Ordering::Relaxed);
             Diagnostic::new(Code::Internal, format!("cannot start a thread for core {id}: {error}"))
@@ -82,25 +85,30 @@ impl CoreThread {
         let id = links.core();
         let control = &self.control;
         let gate = &self.gate;
+
         // A page stays on the node where it was first touched, so this comes before loading. I/O threads inherit the node.
         if let Some(node) = self.cpu.and_then(|cpu| cpu.node) {
             prefer_node(node);
         }
+
         let roll_back = || {
             if let Some((warm, volume)) = &self.warm {
                 warm.roll_back(self.seat.worker, id, volume);
             }
         };
+
         if let Err(panic) = catch_unwind(AssertUnwindSafe(roll_back)) {
             return control.fail(panicked(&*panic));
         }
         let Some(Some(plan)) = self.wait(id, || gate.plan.get()) else { return };
+
         let opened = catch_unwind(AssertUnwindSafe(|| self.open(plan, links)));
         let mut core = match opened.unwrap_or_else(|panic| Err(panicked(&*panic))) {
             Ok(Some(core)) => core,
             Ok(None) => return,
             Err(failure) => return control.fail(failure),
         };
+
         // No row flows before every node is open on every core of every worker.
         let Some(schedule) = self.wait(id, || gate.schedule.get()) else { return };
         let ended = match &self.inline {
@@ -120,21 +128,26 @@ impl CoreThread {
         let loaded = LoadedCore::load(plan, id, self.warm.as_ref().map(|(warm, _)| warm.take(self.seat.worker, id)))?;
         gate.loaded.fetch_add(1, Ordering::AcqRel);
         control.wake_all();
+
         let Some(()) = self.wait(id, || gate.may_open.load(Ordering::Acquire).then_some(())) else { return Ok(None) };
         let mut core = Core::open(plan, loaded, links)?;
+
         // Pin only after starting the I/O threads, which would otherwise inherit the affinity and compete for this CPU.
         if let Some(cpu) = self.cpu
             && core_affinity::set_for_current(core_affinity::CoreId { id: cpu.id })
         {
             core.pinned(cpu.id);
         }
+
         let digests = || match core.input_digests() {
             Ok(Poll::Pending) => None,
             Ok(Poll::Ready(digests)) => Some(Ok(digests)),
             Err(failure) => Some(Err(failure)),
         };
+
         let digests = if plan.placement.workers > 1 { self.wait(id, digests) } else { Some(Ok(Vec::new())) };
         let Some(digests) = digests.transpose()? else { return Ok(None) };
+
         gate.has_opened(digests);
         control.has_opened();
         control.wake_all();

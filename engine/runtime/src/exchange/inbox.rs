@@ -62,6 +62,7 @@ impl Inbox {
             idle: false,
             watermark: Watermark::MIN,
         };
+
         let lanes: Vec<Lane> = ports.into_iter().map(lane).collect();
         let unmarked = lanes.len();
         Self {
@@ -136,6 +137,7 @@ impl Inbox {
         for lane in self.lanes.iter_mut().filter(|lane| !lane.marked) {
             let Some(Frame::Mark(LaneMark { mark, idle })) = lane.queue.front() else { continue };
             assert_eq!(mark.epoch, self.epoch, "marks come one an epoch on each lane");
+
             lane.marked = true;
             lane.ended = mark.last;
             lane.idle = *idle;
@@ -146,6 +148,7 @@ impl Inbox {
             self.unmarked -= 1;
             any = true;
         }
+
         any
     }
 
@@ -164,6 +167,7 @@ impl Inbox {
                 return Some((at, lane.port, batch, bytes));
             }
         }
+
         None
     }
 
@@ -183,6 +187,7 @@ impl Inbox {
         if self.unmarked > 0 {
             return None;
         }
+
         let least = self.lanes.iter().filter(|lane| !lane.idle).map(|lane| lane.watermark).min();
         // The end of one input doesn't end event time for another that is only idle: all its later rows would be late.
         let goes_on = || self.lanes.iter().any(|lane| lane.watermark < Watermark::MAX);
@@ -203,6 +208,7 @@ impl Inbox {
         self.time_us = mark.mark.time_us;
         self.epoch = self.epoch.next();
         self.unmarked = 0;
+
         for lane in self.lanes.iter_mut().filter(|lane| !lane.ended) {
             lane.marked = false;
             self.unmarked += 1;
@@ -262,10 +268,12 @@ mod tests {
         }
         assert_eq!(drain(&mut inbox), (vec![(1, 0)], vec![]), "lane 1 has not ended epoch 1");
         assert_eq!((inbox.queued_bytes(), inbox.lane_bytes(0)), (20, 20));
+
         inbox.push(1, rows(4));
         inbox.push(1, mark(1, 3));
         assert_eq!(drain(&mut inbox), (vec![(1, 1), (2, 0)], vec![(1, 3)]));
         assert_eq!((inbox.watermark(), inbox.time_us()), (Watermark(3), 100));
+
         inbox.push(1, mark(2, 20));
         assert_eq!(drain(&mut inbox), (vec![(3, 0)], vec![(2, 9)]));
         assert_eq!(inbox.queued_bytes(), 0);
@@ -286,11 +294,13 @@ mod tests {
         };
         assert_eq!(epoch(&mut inbox, [(i64::MIN, false), (7, false), (8, false)]), (i64::MIN, false));
         assert_eq!(epoch(&mut inbox, [(4, true), (7, false), (9, false)]), (7, false));
+
         assert_eq!(
             epoch(&mut inbox, [(4, false), (7, false), (9, false)]),
             (7, false),
             "back from idleness, but not back in time"
         );
+
         assert_eq!(epoch(&mut inbox, [(4, true), (7, true), (9, true)]), (7, true), "nobody counts: the last value stays");
     }
 
@@ -302,6 +312,7 @@ mod tests {
         inbox.push(1, rows(1));
         inbox.push(1, mark(2, 4));
         assert_eq!(drain(&mut inbox), (vec![(2, 1)], vec![(1, 3), (2, 4)]));
+
         inbox.push(1, lane_mark(3, 4, false, true));
         inbox.take_marks();
         assert_eq!(

@@ -31,10 +31,12 @@ pub(crate) fn encode(batch: &DeltaBatch, mut out: Vec<u8>) -> Result<Vec<u8>, Ar
         Weights::Ones(_) => batch.rows.clone(),
         Weights::Signed(weights) => with_weights(&batch.rows, Arc::new(Int64Array::new(weights.clone(), None)))?,
     };
+
     // IPC writes every buffer that a view column refers to.
     let rows = compact(pack(rows)?, 1)?;
     let bytes = rows_bytes(&rows);
     out.reserve_exact(bytes + bytes / 8 + (rows.num_columns() + 1) * COLUMN_BYTES);
+
     let options = IpcWriteOptions::try_new(ALIGNMENT, false, MetadataVersion::V5)?;
     let mut writer = StreamWriter::try_new_with_options(out, &rows.schema(), options)?;
     writer.write(&rows)?;
@@ -55,6 +57,7 @@ pub(crate) fn decode(mut stream: Buffer, has_weights: bool) -> Result<DeltaBatch
     if !has_weights {
         return Ok(DeltaBatch::append(rows));
     }
+
     let last = rows.num_columns().checked_sub(1).map(|last| rows.remove_column(last));
     match last.as_ref().and_then(AsArray::as_primitive_opt::<Int64Type>) {
         Some(weights) if weights.null_count() == 0 && !weights.values().contains(&0) => {

@@ -120,6 +120,7 @@ impl Links {
                 control: control.clone(),
             })
             .collect();
+
         for from in local.clone() {
             for to in local.clone().filter(|to| *to != from) {
                 let (producer, consumer) = RingBuffer::new(RING_FRAMES);
@@ -127,6 +128,7 @@ impl Links {
                 links[to - local.start].inbound[from] = Some(consumer);
             }
         }
+
         links
     }
 
@@ -205,6 +207,7 @@ impl Exchange {
         let mut outputs = vec![Vec::new(); graph.nodes.len()];
         let mut inboxes = Vec::with_capacity(graph.nodes.len());
         let mut node_lanes = Vec::with_capacity(graph.nodes.len());
+
         for (to, node) in graph.nodes.iter().enumerate() {
             let mut ports = Vec::new();
             let mut lanes = Vec::new();
@@ -213,6 +216,7 @@ impl Exchange {
                 if from >= to || node.id.0 as usize != to {
                     return Err(Diagnostic::new(Code::Internal, format!("node `{}` precedes its input in the graph", node.name)));
                 }
+
                 let lane = ports.len();
                 let route = match &input.route {
                     Route::Local => EdgeRoute::Local,
@@ -227,6 +231,7 @@ impl Exchange {
                         EdgeRoute::Hash { columns: columns.clone(), codec }
                     }
                 };
+
                 match route {
                     EdgeRoute::Local => lanes.push((edges.len(), None)),
                     EdgeRoute::Hash { .. } | EdgeRoute::Single => lanes.extend((0..cores).map(|core| (edges.len(), Some(core)))),
@@ -236,9 +241,11 @@ impl Exchange {
                 let gathered = (0..cores).map(|_| Gathered::default()).collect();
                 edges.push(Edge { port: input.port, to, lane, route, combiner: None, gathered });
             }
+
             inboxes.push(Inbox::new(ports));
             node_lanes.push(lanes);
         }
+
         let exchange = Self {
             waiting: (0..cores).map(|_| VecDeque::new()).collect(),
             map,
@@ -287,6 +294,7 @@ impl Exchange {
                 EdgeRoute::Single => 1,
                 EdgeRoute::Hash { .. } => self.links.cores(),
             };
+
             for (to, gathered) in spec.gathered.iter().enumerate().take(reachable) {
                 if to == self.links.core {
                     if inboxes[spec.to].lane_bytes(spec.lane + to) >= bytes_max {
@@ -294,6 +302,7 @@ impl Exchange {
                     }
                     continue;
                 }
+
                 let taken = self.links.credits.at(*edge, self.links.core, to).load(Ordering::Acquire);
                 if gathered.sent_bytes.saturating_sub(taken) >= bytes_max as u64 {
                     self.full.push((*edge, to, taken));
@@ -301,6 +310,7 @@ impl Exchange {
                 }
             }
         }
+
         true
     }
 
@@ -311,10 +321,12 @@ impl Exchange {
             .copied()
             .filter(|edge| self.edges[*edge].port == port)
             .collect::<smallvec::SmallVec<[_; 4]>>();
+
         let last = readers.pop();
         for edge in readers {
             self.send_over(edge, batch.clone(), inboxes)?;
         }
+
         match last {
             Some(edge) => self.send_over(edge, batch, inboxes),
             None => Ok(()),
@@ -341,6 +353,7 @@ impl Exchange {
                     None => codec.insert(KeyCodec::new(&batch.rows.schema(), columns)?),
                 };
                 codec.encode_once_if_equal(&batch.rows, &mut self.keys)?;
+
                 match self.scatter.group(&self.keys.hashes, &self.map) {
                     Scattered::Whole(to) => self.gather_for(edge, to, batch, inboxes),
                     Scattered::Parts(rows, starts) => {
@@ -364,11 +377,13 @@ impl Exchange {
         let piece = compact_if(must_wait, piece)?;
         let bytes = piece.charged_bytes();
         let large = piece.num_rows() >= self.piece_rows || bytes >= PIECE_BYTES;
+
         // A large piece goes as it is, without a copy. Combined rows can't share a batch with others.
         let differs = |other: &DeltaBatch| other.rows.schema_ref().metadata() != piece.rows.schema_ref().metadata();
         if large || self.edges[edge].gathered[to].pieces.first().is_some_and(differs) {
             self.release(edge, to, inboxes)?;
         }
+
         let gathered = &mut self.edges[edge].gathered[to];
         gathered.rows += piece.num_rows();
         gathered.bytes += bytes;
@@ -383,15 +398,18 @@ impl Exchange {
         let Some(batch) = join(&mut gathered.pieces).map_err(|e| kernel_failed(&e))? else { return Ok(()) };
         gathered.rows = 0;
         gathered.bytes = 0;
+
         let bytes = batch.charged_bytes();
         if to == self.links.core {
             inboxes[spec.to].push(spec.lane + to, Frame::Delta(batch, bytes));
             return Ok(());
         }
+
         gathered.sent_bytes += bytes as u64;
         if let Some(peers) = self.links.peers_of(to) {
             return peers.send_rows(edge, self.links.core, to, &batch, bytes);
         }
+
         self.push(to, Packet { edge: edge as u32, frame: Frame::Delta(batch, bytes) });
         Ok(())
     }
@@ -411,9 +429,11 @@ impl Exchange {
             }
             any = true;
         }
+
         if any {
             self.links.wake(to);
         }
+
         any
     }
 
@@ -426,6 +446,7 @@ impl Exchange {
                 inboxes[spec.to].push(spec.lane, Frame::Mark(mark));
                 continue;
             }
+
             for to in 0..self.links.cores() {
                 self.release(edge, to, inboxes)?;
                 if to == self.links.core {
@@ -435,10 +456,12 @@ impl Exchange {
                     self.push(to, Packet { edge: edge as u32, frame: Frame::Mark(mark) });
                 }
             }
+
             if let Some((peers, _)) = &self.links.remote {
                 peers.send_mark(edge, self.links.core, mark);
             }
         }
+
         Ok(())
     }
 
@@ -453,6 +476,7 @@ impl Exchange {
                 any = true;
             }
         }
+
         for from in self.links.placement.local() {
             any |= !self.waiting[from].is_empty() && self.push_waiting(from);
             let Some(ring) = &mut self.links.inbound[from] else { continue };
@@ -462,12 +486,14 @@ impl Exchange {
                 inboxes[spec.to].push(spec.lane + from, frame);
                 popped = true;
             }
+
             if popped {
                 // The sender may be waiting for space in the ring.
                 self.links.wake(from);
                 any = true;
             }
         }
+
         Ok(any)
     }
 
@@ -492,6 +518,7 @@ impl Exchange {
                 }
             }
         }
+
         Ok(any)
     }
 
@@ -569,6 +596,7 @@ fn join(pieces: &mut Vec<DeltaBatch>) -> Result<Option<DeltaBatch>, ArrowError> 
     if pieces.len() <= 1 {
         return Ok(pieces.pop());
     }
+
     let rows = concat_batches(&pieces[0].rows.schema(), pieces.iter().map(|piece| &piece.rows))?;
     let weights = if pieces.iter().all(|piece| matches!(piece.weights, Weights::Ones(_))) {
         Weights::Ones(rows.num_rows())
@@ -582,6 +610,7 @@ fn join(pieces: &mut Vec<DeltaBatch>) -> Result<Option<DeltaBatch>, ArrowError> 
         }
         Weights::Signed(all.into())
     };
+
     pieces.clear();
     Ok(Some(DeltaBatch::new(rows, weights)))
 }

@@ -41,6 +41,7 @@ pub(super) fn pack(rows: RecordBatch) -> Result<RecordBatch, ArrowError> {
     if rows.num_rows() < ROWS_MIN {
         return Ok(rows);
     }
+
     replace_columns(&rows, |field, column| {
         let packed = match column.data_type() {
             DataType::Int64 | DataType::Timestamp(..) => narrow::<i64>(column),
@@ -48,6 +49,7 @@ pub(super) fn pack(rows: RecordBatch) -> Result<RecordBatch, ArrowError> {
             DataType::Utf8View => with_offsets(column)?.map(|text| (0, text)),
             _ => None,
         };
+
         Ok(packed.map(|(base, packed)| {
             let mut field = field.clone().with_data_type(packed.data_type().clone());
             field.metadata_mut().insert(PACKED.to_owned(), format!("{base} {}", column.data_type()));
@@ -60,6 +62,7 @@ pub(super) fn unpack(rows: RecordBatch) -> Result<RecordBatch, ArrowError> {
     if !rows.schema_ref().fields().iter().any(|field| field.metadata().contains_key(PACKED)) {
         return Ok(rows);
     }
+
     replace_columns(&rows, |field, column| {
         let mut field = field.clone();
         let Some(packing) = field.metadata_mut().remove(PACKED) else { return Ok(None) };
@@ -88,6 +91,7 @@ fn replace_columns(
             *column = replaced.1;
         }
     }
+
     let schema = Schema::new_with_metadata(fields, rows.schema_ref().metadata().clone());
     RecordBatch::try_new_with_options(schema.into(), columns, &RecordBatchOptions::new().with_row_count(Some(rows.num_rows())))
 }
@@ -117,6 +121,7 @@ fn widen<W: Wide>(offsets: &ArrayRef, base: i128, original: &DataType) -> Result
     fn add<W: Wide, N: ArrowNativeType + Into<u32>>(base: W, offsets: &ScalarBuffer<N>) -> Buffer {
         Buffer::from_vec(offsets.iter().map(|offset| base.add_wrapping(W::from((*offset).into()))).collect::<Vec<W>>())
     }
+
     let base = W::try_from(base).map_err(|_| invalid())?;
     let values = match offsets.data_type() {
         DataType::UInt8 => add(base, offsets.as_primitive::<UInt8Type>().values()),
@@ -124,6 +129,7 @@ fn widen<W: Wide>(offsets: &ArrayRef, base: i128, original: &DataType) -> Result
         DataType::UInt32 => add(base, offsets.as_primitive::<UInt32Type>().values()),
         _ => return Err(invalid()),
     };
+
     let data = ArrayData::builder(original.clone()).len(offsets.len()).nulls(offsets.nulls().cloned()).add_buffer(values);
     Ok(make_array(data.build()?))
 }
@@ -161,6 +167,7 @@ mod tests {
     #[test]
     fn numbers_take_the_narrowest_type_that_holds_their_range() {
         use DataType::{Int64, UInt8, UInt16, UInt32};
+
         let widths = [(0, UInt8), (255, UInt8), (256, UInt16), (65_535, UInt16), (65_536, UInt32), ((1 << 32) - 1, UInt32)];
         for (range, expected) in widths.into_iter().chain([(1 << 32, Int64)]) {
             for min in [i64::MIN, -7, i64::MAX - range] {
@@ -168,10 +175,12 @@ mod tests {
             }
         }
         assert_eq!(packed_type(Int64Array::from([i64::MIN, i64::MAX].repeat(20))), Int64);
+
         let extremes = Decimal128Array::from([i128::MIN, i128::MAX].repeat(20));
         assert_eq!(packed_type(extremes.clone()), *extremes.data_type());
         let large = Decimal128Array::from_iter_values((0..40).map(|row| -(10_i128.pow(37)) + row));
         assert_eq!(packed_type(large.with_precision_and_scale(38, 4).unwrap()), UInt8);
+
         for zone in [None, Some("UTC"), Some("+05:30"), Some("America/Argentina/Buenos_Aires")] {
             let times = TimestampMicrosecondArray::from_iter((0..40).map(|row| (row % 3 > 0).then_some(row * 100)));
             assert_eq!(packed_type(times.with_timezone_opt(zone)), UInt16);

@@ -89,6 +89,7 @@ impl Scatter {
         let vnodes = map.owners.len() as u32;
         self.destinations.clear();
         self.destinations.extend(hashes.iter().map(|hash| map.owners[key::vnode(hash & map.mask, vnodes).0 as usize]));
+
         let first = self.destinations.first().copied().unwrap_or(0);
         if self.destinations.iter().all(|to| *to == first) {
             Scattered::Whole(first.into())
@@ -123,6 +124,7 @@ impl Scatter {
             }
             starts[core + 1] = end as u32;
         }
+
         rows.truncate(end);
         Scattered::Parts(rows.into(), starts)
     }
@@ -133,21 +135,25 @@ impl Scatter {
         for to in &self.destinations {
             self.counts[*to as usize] += 1;
         }
+
         let mut starts = Vec::with_capacity(cores + 1);
         let mut sum = 0;
         for n in &self.counts {
             starts.push(sum);
             sum += n;
         }
+
         self.next.clear();
         self.next.extend_from_slice(&starts);
         starts.push(sum);
+
         let mut rows = self.take_rows(self.destinations.len());
         for (row, to) in self.destinations.iter().enumerate() {
             let at = &mut self.next[*to as usize];
             rows[*at as usize] = row as u32;
             *at += 1;
         }
+
         Scattered::Parts(rows.into(), starts)
     }
 }
@@ -193,6 +199,7 @@ mod tests {
             let mut scatter = Scatter::default();
             scatter.reclaim(vec![7; 150].into());
             prop_assert_eq!(scatter.rows.len(), 150);
+
             match scatter.group(&hashes, &map) {
                 Scattered::Whole(core) => prop_assert!((0..hashes.len()).all(|row| owner(row) == core)),
                 Scattered::Parts(rows, starts) => {

@@ -95,9 +95,11 @@ impl Iterator for FeedReader {
             Queued::Sent(view, core, payload) => (view, core, payload),
             Queued::Ended => return None,
         };
+
         if let Some(router) = &self.router {
             router.credit(core, payload.charge());
         }
+
         Some(match payload {
             Payload::Rows(epoch, batch) => Ok(FeedEvent::Rows(view, epoch, batch)),
             Payload::Encoded(epoch, rows) => rows

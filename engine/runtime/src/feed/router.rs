@@ -123,6 +123,7 @@ impl Router {
             }
             _ => return false,
         }
+
         true
     }
 
@@ -196,9 +197,11 @@ impl Router {
         if !self.views().get(view).is_some_and(|(_, is_wanted)| is_wanted.swap(false, Ordering::Relaxed)) {
             return;
         }
+
         for thread in self.senders.iter().filter_map(|core| core.thread.get()) {
             thread.unpark();
         }
+
         if let Some(peers) = self.peers().filter(|_| self.placement.worker == 0) {
             peers.broadcast(&wire::cancel_view(view));
         }

@@ -92,6 +92,7 @@ impl Driver {
         let system = SystemEnv::new(i64::try_from(setup.options.spin_us).unwrap_or(0));
         let env: EnvFactory = setup.options.env.clone().unwrap_or_else(|| Arc::new(move |_| Box::new(system.clone())));
         let clock = env(CoreId(setup.placement.local().start as u16));
+
         Self {
             setup,
             directory,
@@ -115,9 +116,11 @@ impl Driver {
         {
             control.fail(failure);
         }
+
         if let Some(coordinator) = &self.coordinator {
             coordinator.close();
         }
+
         // Their panics are caught inside.
         for thread in self.threads {
             _ = thread.join();
@@ -135,6 +138,7 @@ impl Driver {
                 control.fail_by(failure, text);
             }
         };
+
         let spawned = thread::Builder::new().name(format!("{}-{name}", self.setup.options.name)).spawn(run);
         let failed = |error| Diagnostic::new(Code::Internal, format!("cannot start a thread to {name} checkpoints: {error}"));
         self.threads.push(spawned.map_err(failed)?);
@@ -144,13 +148,16 @@ impl Driver {
     fn follow(&mut self) -> Result<()> {
         let seat = self.setup.seat.clone();
         let control = self.setup.control.clone();
+
         // Alone and without checkpoints, nothing is left to agree on once rows flow.
         let leaves_early = self.begun.is_some() && self.directory.is_none();
         seat.propose(Command::Join(Box::new(self.join()?)));
+
         if control.is_aborted() {
             // The monitor may have left before this join, which would then start a run without this worker.
             seat.propose(Command::Leave);
         }
+
         let mut applied = 0;
         let mut reported = None;
         while !control.is_aborted() {
@@ -159,9 +166,11 @@ impl Driver {
             if self.run.as_ref().is_some_and(|(run, _)| *run == state.run) {
                 self.catch_up(&state)?;
             }
+
             if leaves_early && self.schedule.is_some() {
                 break;
             }
+
             if let Some(end) = seat.end(&state) {
                 let outcome = end?.clone();
                 // A job that had finished before has no run, and its cores still wait.
@@ -170,11 +179,13 @@ impl Driver {
                 seat.propose(Command::Leave);
                 break;
             }
+
             let mut pieces = Vec::new();
             if !self.withheld.is_empty() && seat.is_in_run(&state) && state.phase != Phase::Join {
                 let awaited: Vec<u64> = state.awaited_parts(seat.worker).collect();
                 pieces = std::mem::take(&mut self.withheld).into_iter().filter(|of| awaited.contains(&of.hash)).collect();
             }
+
             if let Step::Work(phase) = seat.step(&state)
                 && reported.replace((phase, state.version())) != Some((phase, state.version()))
                 && let Some(mut report) = self.work(phase, &state)?
@@ -184,10 +195,12 @@ impl Driver {
                 }
                 seat.propose(report);
             }
+
             for pieces in pieces {
                 seat.propose(Command::Pieces(Box::new(pieces)));
             }
         }
+
         Ok(())
     }
 
@@ -199,6 +212,7 @@ impl Driver {
             now_us: self.clock.now_us(),
             ..seat.join.clone()
         };
+
         if let (Some(directory), Some(checkpoints)) = (&self.directory, &options.checkpoints) {
             directory.describe(&mut join)?;
             let stored = join.checkpoint.iter_mut().chain(join.revisions.iter_mut().map(|(_, checkpoint)| checkpoint));
@@ -208,6 +222,7 @@ impl Driver {
         } else {
             join.expects_checkpoint = false;
         }
+
         Ok(join)
     }
 
@@ -222,6 +237,7 @@ impl Driver {
                 self.setup.control.has_opened();
             }
         }
+
         match &self.coordinator {
             Some(coordinator) if state.complete > coordinator.complete() => coordinator.completed(Epoch(state.next_cut)),
             _ => Ok(()),
@@ -234,6 +250,7 @@ impl Driver {
         if state.members.len() == 1 || Defect::TrustsEveryClock.is_on() {
             return Ok(());
         }
+
         let ahead_us = started_us.saturating_sub(self.clock.now_us());
         if ahead_us <= CLOCK_SKEW_US_MAX {
             // The other worker may only have been early. If not, no row may be written with this time.
@@ -247,6 +264,7 @@ impl Driver {
             }
             return Ok(());
         }
+
         let other = state.latest_clock();
         let own = self.setup.seat.worker;
         let seconds = ahead_us / 1_000_000;
@@ -309,18 +327,22 @@ impl Driver {
             .with_generation(seat.job_uid.as_deref(), self.directory.is_some().then_some(state.job.as_str()), state.run);
         run.prefers_latency = self.setup.options.tuning.prefers_latency;
         run.has_other_revisions = !state.revisions.is_empty();
+
         let sinks = graph.sinks();
         run.sink_tables = sinks.iter().map(|(name, _)| name.split('#').next().unwrap_or(name).to_owned()).collect();
         run.sink_targets = sinks.iter().map(|(_, sink)| sink.planned().target()).collect();
         self.run = Some((state.run, run.clone()));
+
         let Some(directory) = self.directory.take() else {
             return sinks.iter().try_for_each(|(name, sink)| sink.planned().begin(&run).map_err(|e| at_node(e, "sink", name)));
         };
+
         let coordinator = Arc::new(Coordinator::new(directory, state, graph, options, control.clone(), seat.standbys.clone())?);
         let publishing = coordinator.clone();
         let postponing = coordinator.clone();
         let seat = seat.clone();
         let tick_ms = options.interval_ms;
+
         self.coordinator = Some(coordinator.clone());
         self.spawn("publish", move |_| publishing.run_publisher())?;
         self.spawn("postpone", move |control| {
@@ -328,11 +350,13 @@ impl Driver {
             Ok(())
         })?;
         self.awaits_first_checkpoint = coordinator.cuts_at_once;
+
         if self.has_finished(state) {
             self.open_gate(|gate| _ = gate.plan.set(None));
         } else if !Defect::PublishesBeforeChecking.is_on() {
             self.load(state)?;
         }
+
         coordinator.begin(state, &run)
     }
 
@@ -352,11 +376,13 @@ impl Driver {
             let seconds = ahead_us / 1_000_000;
             tracing::warn!(job = %options.name, seconds, "the last checkpoint's time is ahead of this machine's clock; the job's clock resumes from it, and runs at half speed until the two agree");
         }
+
         if ahead_us > 0 {
             let machine = self.env.clone();
             self.env = Arc::new(move |core| Box::new(OffsetClock::new(machine(core), now_us, ahead_us)));
             self.clock = (self.env)(CoreId(self.setup.placement.local().start as u16));
         }
+
         Ok(())
     }
 
@@ -391,27 +417,32 @@ impl Driver {
         if let Some(coordinator) = &self.coordinator {
             coordinator.remove_uncommitted()?;
         }
+
         let Some((number, run)) = self.run.as_ref().filter(|_| !self.has_finished(state)) else { return Ok(Vec::new()) };
         let Setup { graph, placement, gate, peers, .. } = &self.setup;
         if let Some(peers) = peers {
             peers.connect(*number);
         }
+
         for NodeSpec { name, role, policy, .. } in &graph.nodes {
             let Role::Source(spec) = role else { continue };
             let run = self.coordinator.as_ref().map_or_else(|| run.clone(), |coordinator| coordinator.run_of_source(run, name));
             let run = run.with_skipped_records(*policy != RowPolicy::Fail);
             spec.source.planned().begin(&run).map_err(|failure| at_node(failure, "source", name))?;
         }
+
         self.begun = None;
         if self.coordinator.is_none() || Defect::PublishesBeforeChecking.is_on() {
             self.load(state)?;
         }
         self.open_gate(|gate| gate.may_open.store(true, Ordering::Release));
         self.wait_until(|| gate.opened.load(Ordering::Acquire) == placement.cores_each)?;
+
         let Some(peers) = peers else { return Ok(Vec::new()) };
         self.wait_until(|| peers.unconnected().is_none())?;
         self.setup.control.feed.connect(peers);
         self.wait_until(|| self.setup.control.feed.is_ready())?;
+
         let mut digests = gate.take_digests();
         let known = graph.sources().filter_map(|(name, source)| Some((name, source.capabilities().known_input?)));
         digests.extend(known.filter_map(|(name, input)| Some((name.to_owned(), input.input_digest()?))));
@@ -445,6 +476,7 @@ fn check_found_time(found_us: i64, now_us: i64, clock_use: ClockUse) -> Result<(
         ClockUse::Rows => format!("set 'checkpoint.reset-time' = '{}'", found_us / 1_000_000),
         ClockUse::State => "its state depends on that time: start it from an earlier savepoint".to_owned(),
     };
+
     let message = format!("the last checkpoint's time is {} h ahead of this machine's clock", ahead_us / 3_600_000_000);
     let hint = format!("check this machine's clock; if the job has run on a wrong one, {remedy}");
     Err(Diagnostic::new(Code::CheckpointInFuture, message).hint(hint))

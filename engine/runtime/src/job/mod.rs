@@ -75,6 +75,7 @@ impl Job {
         if placement.workers > 1 {
             graph.route_for_workers(options.checkpoints.is_some());
         }
+
         let mut control = Control::new(&options.name, placement);
         control.is_inline = options.tuning.is_inline && placement.cores() == 1;
         let mut job = Self {
@@ -91,12 +92,14 @@ impl Job {
             started: Instant::now(),
             ended: Mutex::new(None),
         };
+
         if let Some(feed) = feed.filter(|_| placement.worker == 0) {
             job.control.feed.serve(feed, job.keeps_checkpoints);
         }
         if let Err(failure) = job.spawn(worker, placement, options) {
             job.control.fail(failure);
         }
+
         job
     }
 
@@ -106,6 +109,7 @@ impl Job {
         if peer.is_some_and(|worker| !worker.shares_process) {
             self.graph.check_workers()?;
         }
+
         let directory = self.open_checkpoints(&options, placement)?;
         let graph = self.graph.clone();
         let control = self.control.clone();
@@ -116,6 +120,7 @@ impl Job {
             Peers::new(&graph, placement, worker.network.clone(), control.clone(), credits.clone(), alignment.clone())
         });
         self.peers = remote.as_ref().map(|(peers, _)| peers.clone());
+
         let gate = Arc::<Gate>::default();
         let mut cpus = cpus_for(&options, placement.worker).into_iter();
         let warm = peer.and_then(|worker| worker.warm.clone());
@@ -130,6 +135,7 @@ impl Job {
                     .spawn(&options.name, links)?;
             self.cores.get_mut().unwrap_or_else(PoisonError::into_inner).push(thread);
         }
+
         let io_thread =
             |node: &str| IoThread { node: node.to_owned(), kind: "coordination", core: CoreId(placement.local().start as u16) };
         if self.is_member {
@@ -139,6 +145,7 @@ impl Job {
                 Ok(())
             })?;
         }
+
         // With nobody to wait for, sources and sinks have begun when this returns.
         let (begun, has_begun) = channel();
         let begun = (!self.is_member).then_some(begun);
@@ -174,6 +181,7 @@ impl Job {
             drop(thread.join());
         }
         self.control.join_io();
+
         if ended.is_none() {
             self.control.feed.end();
             for (_, source) in self.graph.sources() {
@@ -183,8 +191,10 @@ impl Job {
                 sink.planned().end();
             }
         }
+
         ended.get_or_insert_with(|| self.started.elapsed());
         drop(ended);
+
         match self.control.failure() {
             Some(failure) => Err(failure),
             None => Ok(JobReport { progress: self.progress() }),
@@ -279,6 +289,7 @@ impl Job {
         if let Some(inline) = &self.inline {
             inline.publish();
         }
+
         let snapshots = without_idle(self.control.snapshots());
         let mut nodes = Vec::with_capacity(self.graph.nodes.len());
         for (at, node) in self.graph.nodes.iter().enumerate() {
@@ -287,6 +298,7 @@ impl Job {
                 Role::Operator(_) | Role::Union => NodeKind::Operator,
                 Role::Sink(_) => NodeKind::Sink,
             };
+
             let unpublished = NodeProgress::new(node.id, &node.name, kind);
             let mut per_core = snapshots.iter().map(|snapshot| snapshot.nodes.get(at).unwrap_or(&unpublished));
             let mut sum = per_core.next().unwrap_or(&unpublished).clone();
@@ -295,8 +307,10 @@ impl Job {
             }
             nodes.push(sum);
         }
+
         let inputs = |at: usize| self.graph.nodes[at].inputs.iter().map(|input| input.from.0 as usize);
         measure_from_sources(&mut nodes, inputs);
+
         let ended = self.ended.try_lock().ok().and_then(|ended| *ended);
         JobProgress {
             epoch: nodes.iter().filter(|node| node.kind != NodeKind::Source).map(|node| node.epoch).min().unwrap_or(Epoch(0)),
@@ -443,9 +457,11 @@ fn check(options: &RunOptions, placement: Placement) -> Result<()> {
         ("interval_ms", options.interval_ms, 1, 3_600_000),
         ("poll_rows", options.poll_rows as u64, 1, 1 << 24),
     ];
+
     if let Some((name, value, least, most)) = limits.iter().find(|(_, value, least, most)| value < least || value > most) {
         return Err(Diagnostic::new(Code::InvalidConfig, format!("{name} is {value}, but must be between {least} and {most}")));
     }
+
     let budget_bytes = options.memory_bytes / options.cores;
     if options.state_directory.is_some() && budget_bytes < BUDGET_BYTES_MIN {
         let message = format!(
@@ -453,5 +469,6 @@ fn check(options: &RunOptions, placement: Placement) -> Result<()> {
         );
         return Err(Diagnostic::new(Code::InvalidConfig, message).hint("give the job more memory (`--memory`), or fewer cores"));
     }
+
     Ok(())
 }

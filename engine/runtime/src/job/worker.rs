@@ -37,6 +37,7 @@ impl Worker {
         let process = RandomState::new().hash_one(std::process::id());
         let attempts = Arc::default();
         let join = Join::default();
+
         Self {
             index,
             workers,

@@ -56,6 +56,7 @@ impl Env for SystemEnv {
             }
             std::hint::spin_loop();
         }
+
         if spin_us < timeout_us {
             wake.sleep(Duration::from_micros(u64::try_from(timeout_us - spin_us).unwrap_or(0)), ready);
         }

@@ -140,9 +140,11 @@ impl CheckpointMeter {
         stats.completed += 1;
         stats.last_version = version;
         stats.last_time_us = Some(time_us);
+
         if history.len() == HISTORY_MAX {
             history.pop_front();
         }
+
         let pause = Duration::from_micros(self.recent_pause_us.swap(0, Ordering::Relaxed));
         let write = std::mem::take(write);
         let commit = stats.last_duration.saturating_sub(write);

@@ -245,6 +245,7 @@ pub(crate) fn without_idle(mut snapshots: Vec<CoreSnapshot>) -> Vec<CoreSnapshot
             }
         }
     }
+
     snapshots
 }
 
@@ -262,6 +263,7 @@ pub(crate) fn silent_sources(snapshots: &[CoreSnapshot]) -> Vec<SilentSource> {
             None => found.push(silent.clone()),
         }
     }
+
     found
 }
 
@@ -343,25 +345,30 @@ impl NodeProgress {
         self.bytes_read += other.bytes_read;
         self.bytes_out += other.bytes_out;
         self.splits_opened += other.splits_opened;
+
         self.splits_finished += other.splits_finished;
         self.ended &= other.ended;
         self.watermark = self.watermark.min(other.watermark);
         self.lag_us = self.lag_us.max(other.lag_us);
         self.late_rows += other.late_rows;
+
         if let Some(lookups) = other.lookups {
             *self.lookups.get_or_insert_default() += lookups;
         }
+
         for (code, n) in &other.rejected {
             match self.rejected.iter_mut().find(|(mine, _)| mine == code) {
                 Some((_, sum)) => *sum += n,
                 None => self.rejected.push((*code, *n)),
             }
         }
+
         for last in &other.last_rejected {
             if !self.last_rejected.iter().any(|mine| mine.code == last.code) {
                 self.last_rejected.push(last.clone());
             }
         }
+
         self.state_bytes += other.state_bytes;
         self.queued_bytes += other.queued_bytes;
         self.outbound_bytes += other.outbound_bytes;
@@ -376,16 +383,19 @@ mod tests {
     #[test]
     fn nobody_falls_behind_a_source_that_has_nothing_to_read() {
         use NodeKind::{Operator, Sink, Source};
+
         let node = |kind, watermark, lag_us| {
             let watermark = Watermark(watermark);
             let lag_us = Some(lag_us);
             NodeProgress { watermark, lag_us, ..NodeProgress::new(NodeId(0), "n", kind) }
         };
+
         // One source has been quiet since 30, the other is reading. The time is 100.
         let mut nodes =
             [node(Source, 30, 0), node(Source, 90, 10), node(Operator, 30, 70), node(Operator, 30, 70), node(Sink, 25, 75)];
         let inputs: [&[usize]; 5] = [&[], &[], &[0], &[0, 1], &[2]];
         measure_from_sources(&mut nodes, |at| inputs[at].iter().copied());
+
         let lags = nodes.map(|node| node.lag_us.unwrap_or(-1));
         assert_eq!(lags, [0, 10, 0, 70, 5], "the second operator holds back rows that are read, the sink works on some");
     }

@@ -121,8 +121,10 @@ impl Profiler {
                 self.nodes[at].hot_keys.push(HotKey { port, key: key.unwrap_or_default(), rows });
             }
         }
+
         let mut all = self.shared.nodes.lock().unwrap_or_else(PoisonError::into_inner);
         all.resize_with(self.nodes.len(), NodeProfile::default);
+
         for ((sum, own), busy) in all.iter_mut().zip(self.nodes).zip(busy) {
             sum.busy += busy;
             sum.peak_state_bytes += own.peak_state_bytes;
@@ -130,6 +132,7 @@ impl Profiler {
             sum.hot_keys.sort_by_key(|key| (Reverse(key.rows), key.port));
             sum.hot_keys.truncate(HOT_KEYS_MAX);
         }
+
         Ok(())
     }
 }

@@ -65,6 +65,7 @@ impl StoredCheckpoint {
                 writer.add_insertions(&Backfill::Insert { node: *node, input: 0 }, &mut image, graph, &origins)?;
             }
         }
+
         Ok(())
     }
 }
@@ -110,6 +111,7 @@ impl<'a> BackfillWriter<'a> {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -119,6 +121,7 @@ impl<'a> BackfillWriter<'a> {
         if sources.is_empty() {
             return Ok(false);
         }
+
         let (state, copied) = match &mut self.gathered {
             Some(gathered) => gathered,
             empty => empty.insert((open_state(&self.target.scratch, self.owners.cores() + 2, GATHERED_FOLDER)?, HashSet::new())),
@@ -128,6 +131,7 @@ impl<'a> BackfillWriter<'a> {
                 copy_table(&mut core.state.shard, table, &mut state.shard, table)?;
             }
         }
+
         Ok(true)
     }
 
@@ -142,6 +146,7 @@ impl<'a> BackfillWriter<'a> {
         let (node, input) = backfill.target();
         let edge = &new.nodes[node].inputs[input];
         let schema = &new.nodes[edge.from.0 as usize].schema;
+
         let mut steps = Vec::new();
         match backfill {
             Backfill::Retract { path, columns, route, .. } => {
@@ -153,6 +158,7 @@ impl<'a> BackfillWriter<'a> {
             Backfill::Copy { columns, .. } => steps.extend([Step::Columns(columns, schema), Step::Route(&edge.route)]),
             Backfill::Insert { .. } => {}
         }
+
         // The stored core may be gone, and rows that aren't routed can go to any.
         let place = usize::from(core.id.0) % self.owners.cores();
         self.add_snapshot(core, old, first, place, &mut steps, (node, input))
@@ -161,6 +167,7 @@ impl<'a> BackfillWriter<'a> {
     /// Adds a new core's part of a [`Backfill::Insert`].
     pub fn add_insertions(&mut self, backfill: &Backfill, core: &mut CoreImage, graph: &Graph, origins: &[Origin]) -> Result<()> {
         let Backfill::Insert { node, input } = *backfill else { return Ok(()) };
+
         // Each path lists edges as their reader and its input, from the backfill's node upstream.
         let mut paths = vec![vec![(node, input)]];
         while let Some(path) = paths.pop() {
@@ -174,25 +181,30 @@ impl<'a> BackfillWriter<'a> {
                 paths.extend((0..graph.nodes[from].inputs.len()).map(|edge| [&path[..], &[(from, edge)]].concat()));
                 continue;
             }
+
             // Its rows will come through the edge.
             if matches!(origins[from], Origin::Empty) {
                 continue;
             }
+
             let mut steps = Vec::new();
             if self.gather_sources(core, graph, from)? {
                 steps.push(Step::Route(&graph.nodes[from].inputs[0].route));
             }
+
             for (reader, edge) in path.into_iter().rev() {
                 steps.push(Step::Route(&graph.nodes[reader].inputs[edge].route));
                 if reader != node && !core.placed(graph, reader)?.is_some_and(|operator| operator.only_consolidates()) {
                     steps.extend(operator_step(graph, reader, core)?);
                 }
             }
+
             self.add_snapshot(core, graph, from, usize::from(core.id.0), &mut steps, (node, input))?;
             for step in &steps {
                 step.check_complete()?;
             }
         }
+
         Ok(())
     }
 
@@ -217,6 +229,7 @@ impl<'a> BackfillWriter<'a> {
         if is_gathered && usize::from(core.id.0) + 1 < core.owners.cores() {
             return Ok(());
         }
+
         let mut gathered = self.gathered.take();
         let state = gathered.as_mut().filter(|_| is_gathered).map_or(&mut core.state, |(state, _)| state);
         let passed = operator.snapshot(&mut state.shard, &mut |batch| self.pass(steps, place, batch, to));
@@ -229,6 +242,7 @@ impl<'a> BackfillWriter<'a> {
             return Ok(());
         }
         let Some((step, rest)) = steps.split_first_mut() else { return self.write(core, &batch, to) };
+
         let failed = |error: ArrowError| Diagnostic::internal(format!("cannot make a backfill: {error}"));
         match step {
             Step::Route(Route::Local) => self.pass(rest, core, batch, to),
@@ -321,6 +335,7 @@ fn run_epoch(
             }
         }
     }
+
     Ok(())
 }
 
@@ -336,6 +351,7 @@ fn with_columns(rows: &RecordBatch, columns: &[Option<usize>], schema: &SchemaRe
         fields.push(Field::clone(field).with_nullable(field.is_nullable() || array.null_count() > 0));
         arrays.push(array);
     }
+
     let schema = Schema::new_with_metadata(fields, schema.metadata().clone());
     RecordBatch::try_new_with_options(schema.into(), arrays, &RecordBatchOptions::new().with_row_count(Some(rows.num_rows())))
 }

@@ -54,11 +54,13 @@ impl Import {
     pub fn fetch(&self, warm: &WarmState, read: Read<'_>) -> Result<()> {
         let folder = &self.folder;
         clear(folder)?;
+
         // The folders may be on different file systems.
         let early = warm.prefetched.take(&self.share).and_then(|mut early| early.writer.move_to(folder).ok().map(|()| early));
         let EarlyCopy { mut writer, loaded } = early.unwrap_or_else(|| EarlyCopy::new(folder));
         let bytes = follow(&mut writer, &self.share, folder, read)?;
         writer.commit().map_err(|error| tables_failed(folder, &error))?;
+
         if let Some(loaded) = loaded {
             warm.prefetched.keep_loaded(folder, loaded);
         }
@@ -83,6 +85,7 @@ impl ExpectedImport {
             let updated = loaded.map(|loaded| loaded.update(|shard| copy.writer.load(shard))).transpose().map_err(failed)?;
             copy.loaded = updated.map(|(loaded, _)| loaded);
         }
+
         warm.prefetched.keep(&self.0, copy);
         followed.map(drop)
     }
@@ -125,11 +128,13 @@ fn follow(writer: &mut ImportWriter, share: &Share, folder: &Path, read: Read<'_
     let mut request = ChunkRequest { share: share.clone(), blocks: None };
     let mut bytes = 0;
     writer.follow(&read(&request)?, &|vnode, count| share.has_vnode(vnode, count)).map_err(failed)?;
+
     while let Some(blocks) = writer.request() {
         request.blocks = Some(blocks);
         let chunk = read(&request)?;
         bytes += chunk.len();
         writer.push(&chunk).map_err(failed)?;
     }
+
     Ok(bytes)
 }

@@ -136,6 +136,7 @@ impl StoredCheckpoint {
                 visit(StoredNode { core, node, records, bytes, watermark_us: *watermark_us, position, operator })?;
             }
         }
+
         Ok(())
     }
 }

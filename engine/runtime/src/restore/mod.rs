@@ -116,11 +116,13 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
     if let Some((name, _)) = graph.sources().find(|(_, source)| source.capabilities().resumable.is_none()) {
         return Err(crate::checkpoint::not_resumable(name));
     }
+
     let is_one_process = target.volumes == [target.directory.clone()];
     let own = StoredCheckpoint::open(&target.directory)?;
     if is_one_process && own.is_none() {
         claim_directory(&target.directory)?;
     }
+
     let _lock = is_one_process.then(|| lock(&target.directory)).transpose()?;
     let volumes = Volume::all(&target.directory)?;
     let newest = volumes.iter().filter_map(|volume| volume.newest).max();
@@ -132,12 +134,14 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
         )
         .hint("make sure that only one process runs the job, and start it again"));
     }
+
     discard(target)?;
     // A rescale that was given up may have left imports on other volumes.
     for volume in &volumes {
         Start::remove(&volume.path)?;
     }
     purge_job(&target.directory).map_err(|error| unusable(&target.directory, &error))?;
+
     let mut start = Start {
         from: stored.map(StoredCheckpoint::key),
         shape: (target.shape.workers, target.shape.cores, target.shape.max_parallelism),
@@ -151,6 +155,7 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
         replaced_job: own.as_ref().filter(|_| is_imported).map(|own| own.job().to_owned()),
         ..Start::default()
     };
+
     let mut prepared = Prepared::default();
     let mut work = Work::default();
     if let Some(stored) = stored {
@@ -159,14 +164,17 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
         if !stored.is_finished() || prepared.reopens_finished {
             check_sources(request, stored, &target.directory)?;
         }
+
         let changed = owners::of_start(stored, graph, target.shape, &target.idle_workers);
         prepared.is_staged =
             is_imported || target.new_job || changed.is_some() || !fits_in_place(stored, graph, migration, target);
+
         let owners = changed.unwrap_or_else(|| stored.checkpoint().owners.clone());
         prepared.idle_workers = owners::idle_workers(&owners, target.shape);
         if prepared.is_staged || stored.record().is_some() {
             start.nodes = start_nodes(stored, graph, migration, prepared.is_staged)?;
         }
+
         if prepared.is_staged {
             let checkpoint;
             (checkpoint, work) = stage(request, stored, target, owners, &volumes).inspect_err(|_| drop(discard(target)))?;
@@ -176,8 +184,10 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
             start.staged_job = Some(checkpoint.job);
         }
     }
+
     let is_superseded =
         |volume: &&Volume| (volume.newest.is_some() || volume.last_run > 0) && !target.volumes.contains(&volume.path);
+
     let mut superseded: Vec<PathBuf> = volumes.iter().filter(is_superseded).map(|volume| volume.path.clone()).collect();
     let mut moves = work.moves.into_iter();
     let mut rewrites = work.rewrites.into_iter();
@@ -188,12 +198,14 @@ pub fn prepare(request: Request<'_>, target: &Target) -> Result<Prepared> {
             definition: target.definition.clone(),
             reopens_finished: false,
         };
+
         let replaces = volumes.iter().find(|volume| volume.path == *path).and_then(|volume| volume.newest);
         let superseded = std::mem::take(&mut superseded);
         let moves = moves.next();
         let rewrite = rewrites.next();
         Start { replaces, definition: definition_hash(&options), superseded, moves, rewrite, ..start.clone() }.write(path)?;
     }
+
     Ok(prepared)
 }
 
@@ -207,6 +219,7 @@ fn check_sources(request: Request<'_>, stored: &StoredCheckpoint, scratch: &Path
     let Request { graph, migration, progress, is_cancelled, .. } = request;
     let context = EditContext::new(progress, is_cancelled, scratch);
     let Some(old) = migration.old.as_ref().filter(|_| stored.record() != Some(migration.record.as_str())) else { return Ok(()) };
+
     let cores = (0..stored.shape().cores).map(|core| stored.note(core).map(load::states)).collect::<Result<Vec<_>>>()?;
     for (node, origin) in graph.nodes.iter().zip(&migration.nodes) {
         let Some(from) = origin.old() else { continue };
@@ -216,6 +229,7 @@ fn check_sources(request: Request<'_>, stored: &StoredCheckpoint, scratch: &Path
         let checked = spec.source.capabilities().require_resumable()?.check_edit(&*before.source, &positions, context);
         checked.map_err(|failure| at_node(failure, "source", &node.name))?;
     }
+
     Ok(())
 }
 
@@ -230,6 +244,7 @@ fn fits_in_place(stored: &StoredCheckpoint, graph: &Graph, migration: &Migration
     if stored.volumes() != target.volumes || !migration.backfills.is_empty() {
         return false;
     }
+
     if stored.record().is_none() {
         // Only the catalog can pair the notes' nodes, and it needs the same plan.
         let is_same = |old: &Graph| {
@@ -239,6 +254,7 @@ fn fits_in_place(stored: &StoredCheckpoint, graph: &Graph, migration: &Migration
         let is_own = |(at, origin): (usize, &Origin)| matches!(origin, Origin::Kept(old) if *old == at);
         return migration.nodes.iter().enumerate().all(is_own) && migration.old.as_ref().is_none_or(is_same);
     }
+
     keeps_records(graph, migration)
 }
 
@@ -268,6 +284,7 @@ fn start_nodes(stored: &StoredCheckpoint, graph: &Graph, migration: &Migration, 
             }
         }
     }
+
     let mut nodes = Vec::with_capacity(graph.nodes.len());
     for (at, node) in graph.nodes.iter().enumerate() {
         read_us[at] = node.inputs.iter().map(|input| read_us[input.from.0 as usize]).fold(read_us[at], Option::max);
@@ -275,10 +292,12 @@ fn start_nodes(stored: &StoredCheckpoint, graph: &Graph, migration: &Migration, 
             migration.backfills.iter().map(Backfill::target).filter(|(to, _)| *to == at).map(|(_, input)| input).collect();
         backfills.sort_unstable();
         backfills.dedup();
+
         // A node that is rebuilt has missed nothing.
         if !backfills.is_empty() {
             read_us[at] = None;
         }
+
         nodes.push(StartNode {
             name: node.name.clone(),
             from: migration.nodes[at].old().map(|old| if is_staged { at } else { old }),
@@ -286,6 +305,7 @@ fn start_nodes(stored: &StoredCheckpoint, graph: &Graph, migration: &Migration, 
             backfills,
         });
     }
+
     Ok(nodes)
 }
 
@@ -319,6 +339,7 @@ fn stage(
             (cores, Work { moves: Vec::new(), rewrites })
         }
     };
+
     let part = |cores: &[CorePart]| Part { cores: cores.to_vec(), ..Part::default() };
     let mut checkpoint = Checkpoint {
         job: if target.new_job { WriteHistory::descendant_id(stored.job(), &new_job_id()) } else { stored.job().to_owned() },
@@ -328,10 +349,12 @@ fn stage(
         parts: cores.chunks(target.shape.cores / target.shape.workers).map(part).collect(),
         ..stored.checkpoint().clone()
     };
+
     let is_published = hand_over(stored, target, request.plan_again, &mut checkpoint)?;
     for volume in &target.volumes {
         staged::write_manifest(volume, &checkpoint, is_published)?;
     }
+
     Ok((checkpoint, work))
 }
 
@@ -351,6 +374,7 @@ fn move_vnodes(
         (request.progress)(&format!("copying the vnodes that change cores, part {} of {}", at + 1, imports.len()));
         import.fetch(&WarmState::default(), &mut |chunk| chunk.answer(&stored.volumes()[import.worker()]))?;
     }
+
     let write = |(core, note): (usize, _)| {
         staged::write_note(&Start::folder(&target.volumes[target.shape.worker_of(core)]), CoreId(core as u16), version, note)
     };

@@ -31,10 +31,12 @@ fn rebalance(owners: &[u16], from: Shape, to: Shape, idle: &[usize]) -> Vec<u16>
     if from.max_parallelism != to.max_parallelism {
         return rebalance(&even_owners(to.max_parallelism, to.cores), to, to, idle);
     }
+
     // Sinks that choose a partition by core rely on this.
     if from.cores == to.cores && idle_workers(owners, from) == idle {
         return owners.to_vec();
     }
+
     let (old_each, new_each) = (from.cores / from.workers, to.cores / to.workers);
     // A core survives with its worker and its index there, although its number in the job may change.
     let survivor = |core: usize| {
@@ -42,10 +44,12 @@ fn rebalance(owners: &[u16], from: Shape, to: Shape, idle: &[usize]) -> Vec<u16>
         let index = core % old_each;
         (worker < to.workers && index < new_each).then_some(worker * new_each + index)
     };
+
     let mut held = vec![0; to.cores];
     for core in owners.iter().filter_map(|core| survivor(usize::from(*core))) {
         held[core] += 1;
     }
+
     let mut room = shares(&held, owners.len(), |core| !idle.contains(&to.worker_of(core)));
     let mut chosen: Vec<Option<usize>> = vec![None; owners.len()];
     let mut assign = |candidates: &dyn Fn(usize) -> std::ops::Range<usize>| {
@@ -56,6 +60,7 @@ fn rebalance(owners: &[u16], from: Shape, to: Shape, idle: &[usize]) -> Vec<u16>
             }
         }
     };
+
     assign(&|old| survivor(old).map_or(0..0, |core| core..core + 1));
     assign(&|old| (old / old_each * new_each).min(to.cores)..((old / old_each + 1) * new_each).min(to.cores));
     assign(&|_| 0..to.cores);
@@ -115,8 +120,10 @@ mod tests {
         let shared = rebalance(&owners, shape, shape, &[1]);
         assert_eq!((counts(&shared, 6), idle_workers(&shared, shape)), (vec![30, 30, 0, 0, 30, 30], vec![1]));
         assert_eq!(rebalance(&shared, shape, shape, &[1]), shared);
+
         let back = rebalance(&shared, shape, shape, &[]);
         assert_eq!(counts(&back, 6), [20; 6]);
+
         for other in [owners, back] {
             assert!(other.iter().zip(&shared).all(|(other, shared)| other == shared || other / 2 == 1));
         }

@@ -47,14 +47,17 @@ impl Rescale {
             let state = |origin: &Option<usize>| origin.and_then(|old| states.get(old)).cloned().unwrap_or_default();
             Ok(Vec::from_iter(origins.iter().map(state)))
         };
+
         let old: Vec<Vec<NodeState>> = (0..stored.shape().cores).map(in_run_order).collect::<Result<_>>()?;
         let (operators, catalog) = make_operators(graph, CoreId(0))?;
+
         // A program's own operator may send any record anywhere, so it must see all of them.
         let is_known = |(at, operator): (usize, &Option<Box<dyn Operator>>)| {
             operator.as_deref().is_none_or(|operator| {
                 operator.moves_by_vnode() || operator.tables().is_none() && old.iter().all(|core| core[at].numbers.is_empty())
             })
         };
+
         if !operators.iter().enumerate().all(is_known) {
             return Ok(None);
         }
@@ -65,8 +68,10 @@ impl Rescale {
             let volume = target.volumes.get(target.shape.worker_of(core));
             shares.add(core, states, volume == Some(&stored.volumes()[stored.shape().worker_of(core)]), &mut cores);
         }
+
         let planning = Planning { stored, graph, target, origins, old };
         let notes = planning.notes(&cores, operators)?;
+
         let mut moves = vec![Moves { origins: planning.origins.clone(), ..Moves::default() }; target.shape.workers];
         for (core, own) in cores.into_iter().enumerate() {
             let moves = &mut moves[target.shape.worker_of(core)];
@@ -79,6 +84,7 @@ impl Rescale {
             }
             moves.cores.insert(core as u16, own);
         }
+
         Ok(Some(Self { notes, moves }))
     }
 }
@@ -93,6 +99,7 @@ impl Planning<'_> {
             // A node waits for the slowest core that it may take keys from.
             let empty =
                 NodeState { watermark_us: old.iter().filter_map(|state| state.watermark_us).min(), ..NodeState::default() };
+
             let mut states = vec![empty; cores.len()];
             match (&node.role, operator) {
                 _ if self.origins[at].is_none() => {}
@@ -107,11 +114,13 @@ impl Planning<'_> {
                 }
                 (_, None) => {}
             }
+
             for (notes, state) in new.iter_mut().zip(states) {
                 let catalog = state.catalog.clone();
                 notes.push(NodeState { name: node.name.clone(), ..state }.note(catalog));
             }
         }
+
         Ok(new.into_iter().map(|nodes| CoreNote { records: 0, nodes, routes_by_prefix: true }).collect())
     }
 }
@@ -132,5 +141,6 @@ fn merge_numbers(
         let mut to = if keeps(core) { to.already_counted() } else { to };
         operator.redistribute(StatePart::new(&mut empty(), &mut state.numbers), &mut to)?;
     }
+
     Ok(())
 }

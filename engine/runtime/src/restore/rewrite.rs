@@ -79,12 +79,14 @@ pub(super) fn rewrite(
     let Request { graph, migration, progress, .. } = request;
     let old = old_plan(stored, migration)?;
     let is_imported = stored.directory() != target.directory;
+
     // Without a record, only the tables tell which notes belong to which nodes.
     let is_spread = target.shape.workers > 1
         && stored.record().is_some()
         && (is_imported || stored.shape().workers > 1)
         && (request.exporters.is_none() || request.can_plan_again)
         && !may_read_all_cores(migration, graph)?;
+
     if !is_spread {
         (request.fetch)()?;
         let folders = Vec::from_iter(target.volumes.iter().map(|volume| Start::folder(volume)));
@@ -94,12 +96,14 @@ pub(super) fn rewrite(
         let nodes = deal_nodes(stored, (graph, migration), target, &states)?;
         return Ok((transfer.write_cores(nodes, (&folders, version), progress)?, Vec::new()));
     }
+
     let orders = orders(request, stored, target, (owners, version))?;
     let cores = vec![CorePart { version, checksum: None }; target.shape.cores];
     if request.exporters.is_none() {
         (request.fetch)()?;
         return rewrite_here(request, stored, target, &orders).map(|()| (cores, Vec::new()));
     }
+
     (if is_imported { &|| Ok(()) } else { request.fetch_outboxes })()?;
     for (volume, file) in
         target.volumes.iter().flat_map(|volume| stored.files_without_tables().into_iter().map(move |file| (volume, file)))
@@ -108,6 +112,7 @@ pub(super) fn rewrite(
         let copied = to.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::copy(stored.directory().join(&file), &to));
         copied.map_err(|error| unusable(&to, &error))?;
     }
+
     Ok((cores, orders))
 }
 
@@ -152,6 +157,7 @@ fn orders(
         let stays = after.routes_like(&before.clone().by_prefix(note.routes_by_prefix));
         Ok((states(note), stays))
     };
+
     let nodes = deal_nodes(stored, (graph, migration), target, &(0..from.cores).map(of_core).collect::<Result<Vec<_>>>()?)?;
     let converter = |core: usize| match from.worker_of(core) {
         _ if stored.directory() != target.directory => core * to.workers / from.cores,
@@ -159,6 +165,7 @@ fn orders(
         worker if exporters.is_some_and(|(first, last)| !(first..=last).contains(&worker)) => 0,
         worker => worker % to.workers,
     };
+
     let order = |(worker, nodes): (usize, &[Vec<NodeState>])| RewriteOrder {
         worker,
         stored_cores: (0..from.cores).filter(|core| converter(*core) == worker).collect(),
@@ -188,9 +195,11 @@ fn rewrite_here(request: Request<'_>, stored: &StoredCheckpoint, target: &Target
     for (worker, part) in parts.iter_mut().enumerate() {
         part.merge(&receive(worker), request.progress)?;
     }
+
     for (worker, part) in parts.into_iter().enumerate() {
         part.collect(&receive(worker))?;
     }
+
     target.volumes.iter().try_for_each(|volume| remove(&Start::folder(volume).join(OUTPUT_FOLDER)))
 }
 
@@ -231,10 +240,12 @@ impl PendingRewrite {
             let message = format!("workers 0 and {} have planned the change of the job's state differently", self.order.worker);
             return Err(Diagnostic::new(Code::PeerMismatch, message).hint("start all workers with the same image and job"));
         }
+
         let place = Place::new(&self.volume, &self.order, self.shape, scratch);
         let mut part = Part::convert(&place, &self.stored, plans, progress)?;
         part.merge(receive, progress)?;
         part.collect(receive)?;
+
         let folder = Start::folder(&self.volume);
         let done = Start::folder(&self.volume).join(OUTPUT_FOLDER).join(DONE_FILE);
         let synced =
@@ -266,6 +277,7 @@ impl<'a> Place<'a> {
         let draft = step.draft(&self.target.directory);
         remove(&draft)?;
         let mut folders = Vec::from_iter((0..self.target.shape.workers).map(|worker| draft.join(worker.to_string())));
+
         // Its name tells the files of this attempt from those of another.
         let label = format!("{:016x}-{}", self.order.migration, new_job_id());
         let create = |folder: &PathBuf| fs::create_dir_all(folder).and_then(|()| fs::write(folder.join(&label), ""));
@@ -321,14 +333,17 @@ impl<'a> Part<'a> {
         let Place { order, target } = place;
         let folders = place.begin(RewriteStep::Records)?;
         let own = order.worker * order.nodes.len()..(order.worker + 1) * order.nodes.len();
+
         // An earlier attempt may have written them. Its backfills are replaced.
         for core in own.clone() {
             remove(&folders[order.worker].join(format!("core-{core}")))?;
         }
+
         let mut transfer =
             Transfer::new(stored, old_plan(stored, migration)?, graph, migration, target, (&order.owners, own.clone()))?;
         transfer.backfills.write_to(folders.clone());
         add_cores(&mut transfer, order.stored_cores.iter().copied(), stored, progress)?;
+
         for mut core in transfer.cores.extract_if(.., |core| !own.contains(&usize::from(core.id.0))) {
             let folder = &folders[target.shape.worker_of(usize::from(core.id.0))];
             let note = core.note();
@@ -347,6 +362,7 @@ impl<'a> Part<'a> {
                 self.transfer.add_part(index, &folder, order.version)?;
             }
         }
+
         let folders = self.place.begin(RewriteStep::Rows)?;
         let nodes = order.nodes.iter().map(|core| core.iter().cloned().map(NodeState::from).collect()).collect();
         self.transfer.backfills.write_to(folders.clone());
@@ -383,5 +399,6 @@ fn sync(folder: &Path) -> io::Result<()> {
             sync(&entry.path())?;
         }
     }
+
     sync_directory(folder)
 }

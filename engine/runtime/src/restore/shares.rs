@@ -60,6 +60,7 @@ impl<'a> Shares<'a> {
             nodes: nodes.iter().filter_map(|at| self.origins[*at]).collect(),
             layouts: nodes.iter().flat_map(|at| self.catalog.layouts(*at, &states[*at])).collect(),
         };
+
         let has_tables = |nodes: &[usize]| nodes.iter().any(|at| self.catalog.has_tables(*at));
         // The records of a key may be in two of the checkpoint's vnodes unless their number is a power of two.
         let has_same_vnodes = from.max_parallelism == to.max_parallelism && to.max_parallelism.is_power_of_two();
@@ -75,12 +76,15 @@ impl<'a> Shares<'a> {
         if builds_on_folder {
             cores[core].kept = Some(share(kept, &self.all));
         }
+
         if share(Vec::new(), &self.keyed).layouts.iter().any(|(_, layout)| *layout == Layout::Opaque) {
             leaving.entry(Some(heir)).or_default();
         }
+
         if core == 0 && has_tables(&self.single) {
             cores[0].imports.push(share(leaving.values().flatten().cloned().collect(), &self.single));
         }
+
         for (to, prefixes) in leaving.into_iter().filter(|_| has_tables(&self.keyed)) {
             cores[to.unwrap_or(heir)].imports.push(share(prefixes, &self.keyed));
         }
@@ -98,15 +102,18 @@ impl ExpectedImport {
         let Some(owners) = owners::of_start(&stored, graph, shape, idle).filter(|_| stored.has_movable_vnodes()) else {
             return Ok(Vec::new());
         };
+
         let (_, catalog) = make_operators(graph, CoreId(0))?;
         let origins = Vec::from_iter((0..graph.nodes.len()).map(Some));
         let shares = Shares::new(&stored, (graph, &catalog, &origins), shape, &owners);
+
         let mut cores = vec![CoreMoves::default(); shape.cores];
         for core in from * each..(from + 1) * each {
             let mut states = states(stored.note(core)?);
             states.resize_with(origins.len(), NodeState::default);
             shares.add(core, &states, true, &mut cores);
         }
+
         Ok(cores
             .into_iter()
             .skip(to * each)

@@ -60,6 +60,7 @@ impl<'a> Transfer<'a> {
             let (_, catalog) = make_operators(graph, id)?;
             Ok(CoreImage { id, state, nodes, catalog, owners: owners.clone() })
         };
+
         let cores = (0..target.shape.cores).map(empty).collect::<Result<_>>()?;
         Ok(Self { stored, old, graph, migration, target, shares, cores, backfills: BackfillWriter::new(target, owners) })
     }
@@ -69,10 +70,12 @@ impl<'a> Transfer<'a> {
         let graph = self.graph;
         let migration = self.migration;
         let mut from = CoreImage::load(self.stored, core, self.old, &self.target.scratch, self.shares)?;
+
         // First, as a node's tables are dropped once they are moved.
         for source in migration.backfills.iter().filter_map(Backfill::stored_source) {
             self.backfills.gather_sources(&mut from, self.old, source)?;
         }
+
         let stays = self.cores.get(core).is_some_and(|new| new.owners.routes_like(&from.owners));
         let mut transit = open_state(&self.target.scratch, self.shares, TRANSIT_FOLDER)?;
         for (at, origin) in migration.nodes.iter().enumerate() {
@@ -83,10 +86,12 @@ impl<'a> Transfer<'a> {
                 drop_tables(&mut from.state.shard, old);
             }
         }
+
         // Last, as opening an operator may change its tables.
         for backfill in &migration.backfills {
             self.backfills.add_stored_rows(backfill, &mut from, self.old, graph)?;
         }
+
         Ok((from.nodes, stays))
     }
 
@@ -107,6 +112,7 @@ impl<'a> Transfer<'a> {
             moved.map_err(|failure| at_node(failure, "operator", &graph.nodes[at].name))?;
             drop_tables(&mut part.state.shard, at);
         }
+
         self.backfills.append(folder, usize::from(core.id.0), &self.migration.backfills)
     }
 
@@ -129,10 +135,12 @@ impl<'a> Transfer<'a> {
                 for (table, to_table) in moves {
                     copy_table(&mut from.state.shard, table, to, to_table)?;
                 }
+
                 if stays {
                     self.cores[usize::from(from.id.0)].nodes[at].numbers = state.numbers;
                     return Ok(());
                 }
+
                 saved = state.numbers;
             }
             Origin::Converted(old, edit) => {
@@ -143,6 +151,7 @@ impl<'a> Transfer<'a> {
                 operator = from.placed(self.graph, at)?.ok_or_else(not_operator)?;
             }
         }
+
         let owners = self.cores[0].owners.clone();
         let is_single = runs_on_one_core(self.graph, at);
         let owner = |hash: u64| if is_single { 0 } else { usize::from(owners.owner(hash).0) };
@@ -164,6 +173,7 @@ impl<'a> Transfer<'a> {
         let shape = self.target.shape;
         let mut parts = Vec::new();
         self.backfills.drop_gathered();
+
         for (core, nodes) in self.cores.iter_mut().zip(nodes) {
             progress(&format!("writing the state of core {} of {}", core.id.0 + 1, shape.cores));
             for ((own, state), node) in core.nodes.iter_mut().zip(nodes).zip(&self.graph.nodes) {
@@ -174,6 +184,7 @@ impl<'a> Transfer<'a> {
             let note = core.note();
             parts.push(staged::write_core(folder, core.id, (version, shape.max_parallelism), &mut core.state.shard, &note)?);
         }
+
         // Last, as it opens their operators.
         let origins = &self.migration.nodes;
         for backfill in &self.migration.backfills {
@@ -181,6 +192,7 @@ impl<'a> Transfer<'a> {
                 self.backfills.add_insertions(backfill, core, self.graph, origins)?;
             }
         }
+
         self.backfills.flush().map(|()| parts)
     }
 }
@@ -198,6 +210,7 @@ pub(super) fn deal_nodes(
             .old()
             .map(|from| old.iter().map(move |(states, stays)| (states.get(from).cloned().unwrap_or_default(), *stays)));
         let old = Vec::from_iter(old.into_iter().flatten());
+
         // A node waits for the slowest core that it takes keys from.
         let of_core = |core: usize| {
             let givers = old.iter().enumerate().filter(|(from, (_, stays))| !stays || *from == core);
@@ -207,10 +220,12 @@ pub(super) fn deal_nodes(
         if matches!(node.role, Role::Source(_)) && !old.is_empty() {
             states = deal_source(stored, target, node, old.into_iter().map(|(state, _)| state).collect())?;
         }
+
         for (core, state) in cores.iter_mut().zip(states) {
             core.push(NodeState { name: node.name.clone(), ..state });
         }
     }
+
     Ok(cores)
 }
 
@@ -223,9 +238,11 @@ pub(super) fn deal_source(
 ) -> Result<Vec<NodeState>> {
     let (from, to) = (stored.shape(), target.shape);
     let Role::Source(spec) = &node.role else { return Ok(states) };
+
     if stored.directory() != target.directory {
         source::check_positions(spec, &states, target.new_job).map_err(|failure| at_node(failure, "source", &node.name))?;
     }
+
     match (from.workers, from.cores) == (to.workers, to.cores) {
         true => Ok(states),
         false => {
@@ -245,6 +262,7 @@ pub(super) fn runs_on_one_core(graph: &Graph, at: usize) -> bool {
         });
         is_single.push(all && !node.inputs.is_empty());
     }
+
     is_single[at]
 }
 

@@ -75,6 +75,7 @@ fn a_delete_that_could_make_a_result_wrong_is_still_found() {
     assert_eq!(after_an_insert(json!({ "id": 1 })), Err(Code::NegativeWeight));
     assert_eq!(after_an_insert(row(1, "closed", 5)), Err(Code::NegativeWeight));
     assert_eq!(after_an_insert(row(2, "closed", 5)), Ok(()));
+
     let computed = TABLE.replace("v BIGINT", "v BIGINT, s AS concat(state, '')");
     for (sql, delete) in [
         (format!("{computed} SELECT count(*) FROM t WHERE s = 'open'"), json!({ "id": 1 })),
@@ -82,6 +83,7 @@ fn a_delete_that_could_make_a_result_wrong_is_still_found() {
     ] {
         assert_eq!(checked_rows(&sql, &[(row(1, "open", 5), 1), (delete, -1)]), Err(Code::NegativeWeight), "{sql}");
     }
+
     let failing = format!("{TABLE} SELECT count(*) FROM t WHERE 10 / v > 1");
     assert!(checked_rows(&failing, &[(row(1, "open", 0), 1)]).is_err());
 }
@@ -89,12 +91,14 @@ fn a_delete_that_could_make_a_result_wrong_is_still_found() {
 #[test]
 fn rows_enter_and_leave_the_filter_across_restarts() {
     type Row = (Option<&'static str>, i64);
+
     let filters: [(&str, fn(Row) -> bool); 4] = [
         ("state = 'open'", |(state, _)| state == Some("open")),
         ("state <> 'open' AND v + 1 > 3", |(state, v)| state.is_some_and(|state| state != "open") && v > 2),
         ("state IS NULL", |(state, _)| state.is_none()),
         ("state = 'held' OR v = 1", |(state, v)| state == Some("held") || v == 1),
     ];
+
     for (seed, chosen) in [&filters[..1], &filters[1..2], &filters[2..3], &filters[1..]].into_iter().enumerate() {
         let view = |(at, (filter, _)): (usize, &(&str, _))| {
             format!("CREATE MATERIALIZED VIEW v{at} AS SELECT count(*) AS n, coalesce(sum(v), 0) AS s FROM t WHERE {filter};")
@@ -102,6 +106,7 @@ fn rows_enter_and_leave_the_filter_across_restarts() {
         let sql = TABLE.to_owned() + &chosen.iter().enumerate().map(view).collect::<String>();
         let job = EditedJob::new(&["t"]);
         let rng = &mut Rng::new(seed as u64);
+
         let mut model = BTreeMap::<u64, Row>::new();
         for cores in [1, 3, 2] {
             let run = job.start(&sql, cores);
@@ -116,6 +121,7 @@ fn rows_enter_and_leave_the_filter_across_restarts() {
                     changes.push(change(new, 1));
                 }
             }
+
             run.change("t", &changes);
             for (at, (filter, holds)) in chosen.iter().enumerate() {
                 let values = Vec::from_iter(model.values().filter(|row| holds(**row)).map(|row| row.1));
@@ -144,12 +150,15 @@ fn an_edit_may_ask_for_fewer_rows_but_not_for_more() {
         assert_eq!([run.view("open"), run.view("held")], [[sum], ["300"]]);
         run.stop();
     }
+
     let mut job = job;
     job.allows_dropped_state = true;
     let run = job.start(&format!("{TABLE} {OPEN}"), 2);
     assert!(run.verdicts().iter().all(|verdict| matches!(verdict, Verdict::Keep | Verdict::Dropped)), "{:?}", run.verdicts());
+
     run.change("t", &[(row(3, "held", 300), -1), (row(3, "open", 300), 1), (row(1, "open", 1), -1)]);
     assert_eq!(run.view("open"), ["320"]);
+
     run.stop();
     let refusal = job.try_start(&format!("{TABLE} {OPEN} {HELD}"), 2).err().unwrap();
     assert_eq!(refusal.0[0].code, Code::CheckpointMismatch, "{refusal}");

@@ -30,6 +30,7 @@ fn job(target: &str, statements: &str) -> PipelineBuilder {
              WITH ('connector' = 'memory', 'scan.startup.mode' = '{mode}');"
         );
     }
+
     let read =
         ["l", "r", "again", "latest"].into_iter().filter(|name| statements.split([' ', ';', ')']).any(|word| word == *name));
     read.fold(Pipeline::builder(&(sql + statements)).connectors(connectors()).cores(2), PipelineBuilder::changelog)
@@ -82,6 +83,7 @@ proptest! {
         for (statements, row_of) in SHAPES {
             let folder = tempfile::tempdir().unwrap();
             let (target, declared) = Target::with(Rows::new(), false);
+
             let mut tables = BTreeMap::new();
             for steps in &runs {
                 let job = job(&declared, statements).cores(cores).checkpoints(folder.path()).start().unwrap();
@@ -97,6 +99,7 @@ proptest! {
                     }
                     push(&job, &changes).unwrap();
                 }
+
                 job.stop().unwrap();
                 let current: BTreeSet<(i64, i64)> = tables.iter().map(|((is_l, id), v)| row_of(*is_l, *id, *v)).collect();
                 let stored = target.rows();
@@ -211,6 +214,7 @@ fn rows_are_kept_only_if_the_key_is_not_proven_unique() {
              WITH ('connector' = 'filesystem', 'path' = '{name}', 'format' = 'debezium-json');"
         )
     };
+
     let tables = table("l") + &table("r") + &Target::with(Rows::new(), false).1 + "CREATE STREAM s AS SELECT v, id FROM l;";
     for (is_unique, query) in [
         (true, "SELECT id, v FROM l WHERE k > 0"),
@@ -238,6 +242,7 @@ fn rows_are_kept_only_if_the_key_is_not_proven_unique() {
 fn the_current_time_reaches_a_keyed_target_and_is_stored_only_if_it_must_be() {
     const TTL: &str = "SET 'table.exec.state.ttl' = '1 d';";
     const NOW: &str = "CAST(EXTRACT(EPOCH FROM now()) * 1000000 AS BIGINT)";
+
     let grouped = format!("SELECT id, sum(v), {NOW} AS b FROM l GROUP BY id");
     for (settings, query, is_stored) in [
         ("", format!("SELECT id, v, {NOW} FROM l"), true),

@@ -25,6 +25,7 @@ fn table(folder: &tempfile::TempDir, columns: &str, changes: &[Change]) -> Strin
         };
         format!("{}\n", serde_json::json!({"before": row(*old), "after": row(*new), "op": op, "source": {"ts_ms": at * 1000}}))
     };
+
     let path = folder.path().join("changes.json");
     std::fs::write(&path, changes.iter().enumerate().map(record).collect::<String>()).unwrap();
     let options = format!("'connector' = 'filesystem', 'path' = '{}', 'format' = 'debezium-json'", path.display());
@@ -55,6 +56,7 @@ fn a_retraction_has_the_metadata_of_its_insert() {
         let drawn = format!(", drawn AS random() {key}");
         assert_eq!(result("", &drawn, &changes, "SELECT id, drawn FROM c").unwrap().len(), 2);
     }
+
     let twice = [(None, Some((1, 5))), (None, Some((1, 5))), (Some((1, 5)), None)];
     assert_eq!(result("", ", line BIGINT METADATA FROM 'file.line'", &twice, "SELECT line FROM c").unwrap(), ["2"]);
 }

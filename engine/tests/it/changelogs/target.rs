@@ -108,6 +108,7 @@ impl SinkWriter for Writer {
                 *stored = column.map_or(*stored, value);
             }
         }
+
         Ok(())
     }
 

@@ -49,11 +49,13 @@ fn check_rescales(queries: &[&str], max_parallelism: u32, cores: [usize; PHASES]
     let mut job = EditedJob::new(&["c"]);
     job.max_parallelism = max_parallelism;
     job.settings = settings.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
+
     for (phase, cores) in cores[..PHASES - 1].iter().enumerate() {
         let run = job.start(&sql, *cores);
         feed(&run, phase);
         run.stop();
     }
+
     let run = finish(job.start(&sql, cores[PHASES - 1]), PHASES - 1..PHASES);
     let plain = finish(plain.start(&sql, 1), 0..PHASES);
     for (at, query) in queries.iter().enumerate() {
@@ -131,6 +133,7 @@ fn groups_of_format_1_go_on_with_other_cores() {
                     .unwrap()
                     .success()
             );
+
             let builder = Pipeline::builder(&read("job.sql")).variable("events", "60000").cores(cores);
             let run = Run(builder.checkpoints(folder.join("checkpoints")).start().unwrap());
             run.0.wait().unwrap();
@@ -151,6 +154,7 @@ fn edit(old: &str, new: &str, allows_dropped_state: bool) -> (Vec<Verdict>, Net)
     feed(&run, 0);
     run.stop();
     job.allows_dropped_state = allows_dropped_state;
+
     let run = job.start(new, 3);
     let verdicts = run.verdicts();
     drop(finish(run, 1..PHASES));
@@ -171,6 +175,7 @@ fn check_converts(old: (&str, &str), new: (&str, &str)) {
     let run = job.start(&old, 2);
     feed(&run, 0);
     run.stop();
+
     let run = job.start(&new, 3);
     assert!(run.verdicts().contains(&Verdict::Convert), "{:?}: {new}", run.verdicts());
     assert_eq!(finish(run, 1..PHASES).view("m"), finish(plain.start(&new, 1), 0..PHASES).view("m"), "{new}");
@@ -192,6 +197,7 @@ fn edited_groups_have_the_rows_of_the_new_query() {
             "SELECT k, v, sum(v) OVER (PARTITION BY k ORDER BY v) a FROM c",
         ),
     ];
+
     for (old, new) in edits {
         check_converts((TABLES, old), (TABLES, new));
     }
@@ -210,6 +216,7 @@ fn a_new_aggregate_counts_from_the_edit_on() {
     let (verdicts, output) = edit(&old, &new, true);
     assert!(verdicts.contains(&Verdict::Partial), "{verdicts:?}");
     assert!(output.values().all(|weight| *weight == 1), "{output:?}");
+
     let only = |names: &[&str]| -> Net {
         let row = |row: &String| Vec::from_iter(row.split(' ').filter(|cell| names.contains(&&cell[..1]))).join(" ");
         output.keys().map(|cells| (row(cells), 1)).collect()
@@ -226,8 +233,10 @@ fn a_new_aggregate_is_null_in_open_windows() {
             &format!("SELECT window_start w, {calls} FROM TUMBLE(t, ts, INTERVAL '20' SECOND) GROUP BY window_start, window_end"),
         )
     });
+
     let (verdicts, output) = edit(&old, &new, false);
     assert!(verdicts.contains(&Verdict::Forward), "{verdicts:?}");
+
     // The first window had closed, and the second was open.
     let is_early = |row: &str| row.contains("00:00:00") || row.contains("00:00:20");
     let expected = undisturbed(&new, 0..PHASES).into_iter().map(|(row, weight)| match row.split_once(" x=") {
@@ -291,6 +300,7 @@ fn a_conversion_that_changes_which_results_overflow_is_refused() {
                 "CREATE TABLE b (k INT, v BIGINT, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'memory');";
             format!("SET 'on_error' = 'skip'; {table} CREATE MATERIALIZED VIEW m AS {};", query.replace('#', calls))
         };
+
         let job = EditedJob::new(&[]);
         let large = json!({"k": 1, "v": i64::MAX, "ts": "2026-01-01 00:00:00"});
         let overflows = sql("count(*) n, sum(v) s");
@@ -298,6 +308,7 @@ fn a_conversion_that_changes_which_results_overflow_is_refused() {
         let run = job.start(&overflows, 1);
         run.insert("b", &[large.clone(), large]);
         assert!(run.view("m").is_empty());
+
         run.stop();
         let refusal = job.try_start(&fits, 1).err().unwrap();
         assert!(refusal.0[0].message.contains("too large for its type in only one"), "{query}: {refusal}");

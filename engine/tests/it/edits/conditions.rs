@@ -11,6 +11,7 @@ fn a_condition_after_a_grouping_is_not_removed_or_replaced_without_consent() {
     let windows = "SELECT k, sum(v) AS a FROM TUMBLE(t, ts, INTERVAL '5' SECOND) GROUP BY k, window_end";
     let branches =
         "o: SELECT k, sum(v) AS a FROM t GROUP BY k HAVING k <> 1 UNION ALL SELECT k, sum(x) FROM u GROUP BY k HAVING k<>1";
+
     check(&[
         (HAVING, " HAVING k <> 1", "", "keep partial partial"),
         (HAVING, "k <> 1", "k <> 2", "keep partial partial"),
@@ -67,6 +68,7 @@ fn an_added_condition_gives_the_rows_of_the_new_sql() {
     let top = "o: SELECT * FROM (SELECT k, v FROM t QUALIFY ROW_NUMBER() OVER (PARTITION BY k ORDER BY v) <= 2)";
     let stricter =
         |query: &str, condition: &str| [query.to_owned(), format!("{query} {condition}"), format!("{query} {condition}")];
+
     for queries in [
         [TOTALS.to_owned(), having.clone(), TOTALS.to_owned()],
         [having.clone(), format!("{having} AND k <> 7"), format!("{having} AND k <> 9")],
@@ -85,6 +87,7 @@ fn an_aggregate_keeps_its_value_only_if_the_steps_after_it_stay() {
     let nested = "o: SELECT sum(total) * 2 AS a FROM g";
     let narrow =
         "CREATE TABLE r (k INT, a INT) WITH ('connector' = 'blackhole'); INSERT INTO r SELECT k, min(v) FROM t GROUP BY k";
+
     check(&[
         (least, "min(v) * 100", "min(v * 100)", "keep partial partial"),
         (least, "min(v) * 100", "min(v * 10) * 10", "keep partial partial"),

@@ -77,6 +77,7 @@ fn grow(rng: &mut Rng, query: &mut Query, depth: u64) {
         grow(rng, query, depth);
         query.last()
     });
+
     let step = if depth == 0 {
         Step::Table(pick(rng, &[0, 0, 1, CHANGING]))
     } else {
@@ -108,6 +109,7 @@ fn edited(rng: &mut Rng, query: &Query, at: usize) -> Step {
         Step::Join { is_outer, .. } => *is_outer = !*is_outer,
         Step::Nothing | Step::Group(..) | Step::Top { .. } => return operator(rng, query.has_time(at - 1)),
     }
+
     step
 }
 
@@ -130,6 +132,7 @@ fn changes(rng: &mut Rng) -> [Vec<Change>; 3] {
                 current.push((id, row, 1));
             }
         }
+
         all
     })
 }
@@ -148,6 +151,7 @@ impl Case {
         let mut old = Query(Vec::new());
         let depth = pick(rng, &[0, 1, 1, 1, 2, 2, 2, 3]);
         grow(rng, &mut old, depth);
+
         let mut new = old.clone();
         let mut step = 0;
         let is_respelled = rng.below(10) == 0;
@@ -156,6 +160,7 @@ impl Case {
             step = rng.below(old.0.len() as u64) as usize;
             new.0[step] = edited(rng, &old, step);
         }
+
         Self { old, new, step, cores: [(); 2].map(|()| 1 + rng.below(CORES_MAX) as usize), changes: changes(rng) }
     }
 
@@ -218,6 +223,7 @@ impl Case {
             }
             input
         };
+
         let unknown: BTreeMap<_, _> = in_open_windows.iter().map(|place| (*place, edit_time)).collect();
         let [before, after] = [1, 2].map(|runs| Moment { unknown: unknown.clone(), ..self.input(runs) });
         let new_rows = |input: &Moment| self.new.rows(self.step, &as_stored(input.clone()), None);
@@ -236,6 +242,7 @@ impl Case {
                 added.extend([1, 2].into_iter().filter(|column| !had(new[column - 1])).map(|column| (at, column)));
             }
         }
+
         vec![self.forwarded(&added), self.forwarded(&[])]
     }
 }
@@ -245,6 +252,7 @@ fn job(query: &str, sources: [&str; 2], sink: &str) -> String {
     let columns = "id BIGINT, k BIGINT, a BIGINT, b BIGINT";
     let growing =
         |name: &str| format!("CREATE TABLE {name} ({columns}, ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ({});", sources[0]);
+
     format!(
         "SET 'engine.tick' = '5 ms'; {} {}
          CREATE TABLE {} ({columns}, PRIMARY KEY (id) NOT ENFORCED) WITH ({});
@@ -283,16 +291,20 @@ fn feed(pipeline: &Pipeline, case: &Case, run: usize, sink: &mut Rows) -> Result
                 |of: &dyn Fn(&Change) -> Option<i64>| Arc::new(changes.iter().map(of).collect::<Int64Array>()) as ArrayRef;
             let mut columns = vec![("id", numbers(&|change| Some(change.0)))];
             columns.extend(COLUMNS.iter().enumerate().map(|(at, name)| (*name, numbers(&|change| change.1[at]))));
+
             if table != CHANGING {
                 let times: TimestampMicrosecondArray = changes.iter().map(|change| Some(change.1[3]? * 1_000_000)).collect();
                 columns.push(("ts", Arc::new(times)));
             }
+
             let batch = InputBatch::new(RecordBatch::try_from_iter(columns).unwrap()).at(2 * run + part);
             let batch = batch.weights(changes.iter().map(|change| change.2).collect());
             pipeline.input(TABLES[table]).and_then(|input| input.push(batch)).map_err(|error| error.to_string())?;
         }
+
         pipeline.flush().map_err(|error| error.to_string())?;
     }
+
     pipeline.stop().map_err(|error| error.to_string())?;
     while let Some(batch) = output.try_next() {
         let batch = batch.map_err(|error| error.to_string())?;
@@ -303,6 +315,7 @@ fn feed(pipeline: &Pipeline, case: &Case, run: usize, sink: &mut Rows) -> Result
             return Err(format!("run {run} retracts {row:?}, which the sink doesn't have"));
         }
     }
+
     Ok(())
 }
 
@@ -323,6 +336,7 @@ fn check(case: &Case, queries: &[String; 2], found: &[Verdict]) -> Result<(), St
             other => return Err(format!("expected TR-4002, got {:?}", other.map(drop))),
         }
     }
+
     // After a refusal, the old SQL must run on as if nothing had happened.
     let resumed =
         resume(&queries[usize::from(!is_refused)], needs_consent && !is_refused).map_err(|errors| errors.to_string())?;
@@ -330,6 +344,7 @@ fn check(case: &Case, queries: &[String; 2], found: &[Verdict]) -> Result<(), St
     if !is_refused && at_start != found {
         return Err(format!("the start has other verdicts: {at_start:?}"));
     }
+
     feed(&resumed, case, 1, &mut sink)?;
     let allowed = match [Verdict::Refuse, Verdict::Partial, Verdict::Forward].into_iter().find(|worst| found.contains(worst)) {
         Some(Verdict::Refuse) => vec![case.answer(&case.old, 2)],
@@ -369,6 +384,7 @@ fn check_cases(generate: fn(&mut Rng) -> Case, count: u64, expected: &[&str]) {
     let mut failures = Vec::new();
     let mut seen = BTreeMap::<String, u64>::new();
     let only: Option<u64> = std::env::var("TIDERACE_CASE").ok().map(|text| text.parse().unwrap());
+
     for number in only.map_or(0..count, |number| number..number + 1) {
         let case = generate(&mut Rng::new(seed << 32 | number));
         let queries = [case.old.sql("step"), case.new.sql("part").replace("sum(", "SUM(")];
@@ -377,6 +393,7 @@ fn check_cases(generate: fn(&mut Rng) -> Case, count: u64, expected: &[&str]) {
         for name in found.iter().map(Verdict::to_string).collect::<BTreeSet<_>>() {
             *seen.entry(name).or_default() += 1;
         }
+
         let outcome = match case.old == case.new && found.iter().any(|verdict| *verdict != Verdict::Keep) {
             true => Err("only the spelling and the cores have changed".to_owned()),
             false => check(&case, &queries, &found),
@@ -390,10 +407,12 @@ fn check_cases(generate: fn(&mut Rng) -> Case, count: u64, expected: &[&str]) {
                 .push(format!("case {number}, step {}, cores {:?}: {problem}\n{old}\n{new}\n{reasons}", case.step, case.cores));
         }
     }
+
     println!("TIDERACE_SEED={seed}: of {count} edits, these many have each verdict: {seen:?}");
     failures.sort_by_key(String::len);
     let shown = failures[..failures.len().min(FAILURES_SHOWN_MAX)].join("\n\n");
     assert!(failures.is_empty(), "TIDERACE_SEED={seed}: {} of {count} edits fail\n\n{shown}", failures.len());
+
     for verdict in expected {
         assert!(
             only.is_some() || count < EDITS || seen.contains_key(*verdict),

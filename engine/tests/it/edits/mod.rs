@@ -66,11 +66,13 @@ impl EditedJob {
             .patience(TIMEOUT)
             .checkpoints(self.folder().join("checkpoints"))
             .checkpoint_interval(Duration::from_secs(3600));
+
         builder = self.changelogs.iter().fold(builder, PipelineBuilder::changelog);
         builder = self.settings.iter().fold(builder, |builder, (key, value)| builder.setting(key, value));
         if self.allows_dropped_state {
             builder = builder.allow_dropped_state();
         }
+
         builder.start().map(Run)
     }
 
@@ -88,6 +90,7 @@ impl EditedJob {
             let weight = if line["op"] == "+I" || line["op"] == "+U" { 1 } else { -1 };
             *net.entry(values.collect::<Vec<_>>().join(" ").replace('"', "")).or_default() += weight;
         }
+
         net.retain(|_, weight| *weight != 0);
         net
     }

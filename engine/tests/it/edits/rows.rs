@@ -102,11 +102,13 @@ fn each_operator_keeps_its_state_on_other_cores() {
     let mut job = job();
     // Not a power of two, so that a core's keys don't end where a prefix of their hashes does.
     job.max_parallelism = 120;
+
     for (phase, cores) in [(0, 1), (1, 7)] {
         let run = job.start(&sql, cores);
         feed(&run, phase);
         run.stop();
     }
+
     let run = job.start(&sql, 2);
     feed(&run, 2);
     assert_same(OPERATORS, &final_views(run, OPERATORS.len()), &uninterrupted(OPERATORS));
@@ -121,6 +123,7 @@ fn held_rows_meet_their_retractions_from_other_cores() {
         feed(&run, phase);
         if phase == 0 { run.stop() } else { drop(run.finish()) }
     }
+
     // No row was released before its delete came, so none is ever retracted.
     let changes = crate::recovery::lines(&job.folder().join("o"));
     assert!(changes.iter().all(|change| change["op"] == "+I"));
@@ -137,12 +140,15 @@ fn rows_held_under_plan_version_1_meet_their_retractions_on_the_same_cores() {
     let job = job();
     let first = job.start(&format!("SET 'plan.version' = '1'; {sql}"), 3);
     assert!(!is_routed(&first));
+
     feed(&first, 0);
     first.stop();
     let second = job.start(&sql, 3);
     assert!(is_routed(&second) && second.verdicts().contains(&Verdict::Convert), "{}", second.0.explain());
+
     feed(&second, 1);
     drop(second.finish());
+
     let changes = crate::recovery::lines(&job.folder().join("o"));
     assert!(changes.iter().all(|change| change["op"] == "+I"));
     assert_eq!(changes.len(), 200 - 34);
@@ -158,6 +164,7 @@ fn a_changelog_and_a_keyed_sink_keep_their_rows_on_other_cores_and_with_fewer_co
              CREATE MATERIALIZED VIEW m0 AS SELECT {columns}, seen FROM c;"
         )
     };
+
     let job = job();
     for (phase, cores) in [(0, 1), (1, 7)] {
         let run = job.start(&sql("k, s"), cores);
@@ -165,10 +172,12 @@ fn a_changelog_and_a_keyed_sink_keep_their_rows_on_other_cores_and_with_fewer_co
         feed(&run, phase);
         run.stop();
     }
+
     let run = job.start(&sql("s"), 2);
     assert!(run.verdicts().contains(&Verdict::Convert));
     feed(&run, 2);
     let ids = Vec::from_iter((0..PHASES * PHASE_ROWS).filter(|id| *id >= 2 * PHASE_ROWS || id % PHASE_ROWS % 3 > 0));
+
     // Reading the view fails if a delete got other metadata than its row.
     assert_eq!(final_views(run, 1)[0].len(), ids.len());
     assert_eq!(job.output("o"), ids.iter().map(|id| (format!("id={id}"), 1)).collect());
@@ -187,6 +196,7 @@ fn assert_exact(verdict: Verdict, cases: &[(&str, &str, &str)]) {
             feed(&run, phase);
         }
         run.stop();
+
         let run = job.start(&views(&[&new]), 3);
         assert!(run.verdicts().contains(&verdict), "{:?}: {new}", run.0.verdicts());
         feed(&run, PHASES - 1);
@@ -232,6 +242,7 @@ fn a_stricter_filter_is_run_on_the_rows_of_an_inner_join() {
     let run = job.start(&views(&[query]), 2);
     run.insert("t", &[1, 60, 2, 70].map(|v| json!({"k": 7, "v": v, "ms": 0})));
     run.stop();
+
     let run = job.start(&views(&[&format!("{query} WHERE t.v > 50")]), 3);
     run.insert("u", &[json!({"id": 3, "k": 7, "ms": 1})]);
     assert_eq!(final_views(run, 1), [["60 3", "70 3"]]);
@@ -255,8 +266,10 @@ fn a_column_that_is_new_at_its_source_is_null_in_stored_rows() {
     let run = job.start(&views(&[query]).replacen("s STRING, ", "", 1), 2);
     run.insert("t", &[json!({"id": 1, "k": 7, "s": "old", "ms": 0})]);
     run.stop();
+
     let run = job.start(&views(&[&query.replace(" FROM", ", t.s FROM")]), 3);
     assert!(run.verdicts().contains(&Verdict::Forward));
+
     run.insert("t", &[json!({"id": 2, "k": 7, "s": "new", "ms": 0})]);
     run.insert("u", &[json!({"id": 3, "k": 7, "ms": 0})]);
     assert_eq!(final_views(run, 1), [["1 3 ", "2 3 new"]]);
@@ -300,16 +313,20 @@ fn a_new_window_operator_leaves_out_the_windows_that_began_without_it() {
         "SELECT window_end - INTERVAL '7' SECOND AS window_start, id FROM TUMBLE(t, ts, INTERVAL '7' SECOND)
            QUALIFY ROW_NUMBER() OVER (PARTITION BY window_end ORDER BY id) = 1",
     ];
+
     let mut job = job();
     let new = [old, added].concat();
     job.allows_dropped_state = true;
+
     let run = job.start(&views(&old), 1);
     feed(&run, 0);
     run.stop();
+
     let run = job.start(&views(&new), 2);
     for phase in 1..PHASES {
         feed(&run, phase);
     }
+
     // The first phase ends at about 110 s, in the window that began at 105 s.
     let mut wanted = uninterrupted(&new);
     for rows in &mut wanted[2..] {

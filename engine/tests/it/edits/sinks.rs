@@ -37,12 +37,14 @@ fn a_job_runs_through_an_outage_and_a_stop_waits_for_its_output() {
         let mut job = copying_to_files(folder.path());
         let run = job.start(workers, 1);
         job.outage.from_version.store(1, SeqCst);
+
         for _ in 0..3 {
             job.feed(&run);
         }
         run.jobs[0].stop();
         crate::workers::until("the cores end", || run.jobs.iter().all(Job::is_finished));
         assert!(numbers(folder.path(), "b").is_empty() && !run.jobs.iter().any(Job::is_settled));
+
         job.outage.from_version.store(0, SeqCst);
         run.finish();
         assert_eq!(["a", "b"].map(|table| numbers(folder.path(), table)), [Vec::from_iter(0..36), Vec::from_iter(0..36)]);
@@ -57,6 +59,7 @@ fn a_full_queue_pauses_the_job_until_the_sink_is_back() {
     job.outage.from_version.store(1, SeqCst);
     job.feed(&run);
     job.outage.piece_bytes.store(1 << 31, SeqCst);
+
     let waits_for = || run.jobs[0].connectors().into_iter().find(|(_, name, _)| name == "gate")?.2.waits_for;
     run.until(|| waits_for().is_some_and(|what| what.contains("publish queue is full")));
     job.add_files();
@@ -83,6 +86,7 @@ fn an_edit_that_would_lose_unpublished_output_is_refused_until_it_is_published()
     let mut job = copying_to_files(folder.path());
     let run = job.start(1, 1);
     job.kill_during_an_outage(run);
+
     let original = job.sql.clone();
     let moved = original.replace("/b'", "/moved'");
     for edited in [original.replace("INSERT INTO b SELECT n FROM t;", ""), moved.clone()] {
@@ -93,9 +97,11 @@ fn an_edit_that_would_lose_unpublished_output_is_refused_until_it_is_published()
             assert!(refused.code == Code::CheckpointMismatch && refused.message.contains("output of sink `b`"), "{refused}");
         }
     }
+
     job.sql = original;
     job.start(1, 1).stop();
     job.sql = moved;
+
     let run = job.start(1, 1);
     job.feed(&run);
     run.stop();
@@ -120,6 +126,7 @@ fn sinks_that_are_renamed_or_spelled_otherwise_get_no_row_again() {
         (["b", "c"], format!("{root}/./o/")),
         (["d", "c"], format!("file://{root}/p/../o")),
     ];
+
     for (k, ([all, odd], path)) in (0..).zip(&revisions) {
         let sql = format!("{TOTALS} {} {}", sink(all, path, "true"), sink(odd, &format!("{root}/p"), "k % 2 = 1"));
         let run = job.start(&sql, 1 + k % 2);
@@ -127,6 +134,7 @@ fn sinks_that_are_renamed_or_spelled_otherwise_get_no_row_again() {
         run.insert("t", &[json!({"k": k, "v": 1}), json!({"k": 1, "v": 10})]);
         run.stop();
     }
+
     let rows = |keys: &[i32]| Net::from_iter(keys.iter().map(|k| (format!("k={k} total={}", if *k == 1 { 51 } else { 1 }), 1)));
     assert_eq!((job.output("o"), job.output("p")), (rows(&[0, 1, 2, 3, 4]), rows(&[1, 3])));
 }
@@ -139,11 +147,13 @@ fn a_target_that_the_job_has_left_is_written_again_only_with_consent() {
     let run = job.start(&small("p"), 1);
     run.insert("t", &[json!({"k": 1, "v": 10}), json!({"k": 2, "v": 20})]);
     run.stop();
+
     for cores in [1, 2] {
         let run = job.start(&all, cores);
         run.insert("t", &[json!({"k": 1, "v": 500})]);
         run.stop();
     }
+
     for name in ["p", "renamed"] {
         let refusal = job.try_start(&small(name), 1).err().unwrap().0.remove(0);
         assert!(
@@ -151,6 +161,7 @@ fn a_target_that_the_job_has_left_is_written_again_only_with_consent() {
             "{refusal}"
         );
     }
+
     std::fs::remove_dir_all(job.folder().join("p")).unwrap();
     job.allows_dropped_state = true;
     job.start(&small("p"), 1).stop();
@@ -170,11 +181,13 @@ fn rows_with_nulls_are_retracted_when_a_left_join_becomes_an_inner_one() {
              INSERT INTO o SELECT lent.reader, lent.n, back.n FROM lent {join} back ON lent.reader = back.reader;"
         )
     };
+
     let job = EditedJob::new(&[]);
     let run = job.start(&sql("LEFT JOIN"), 1);
     run.insert("loans", &[json!({"reader": "a", "is_back": true}), json!({"reader": "b", "is_back": false})]);
     run.stop();
     assert_eq!(job.output("o").len(), 2);
+
     job.start(&sql("JOIN"), 1).finish();
     assert_eq!(job.output("o"), Net::from([("back=1 lent=1 reader=a".to_owned(), 1)]));
 }

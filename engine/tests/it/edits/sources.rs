@@ -43,11 +43,13 @@ fn assert_same_as_one_run(sql: &str) {
         pipeline.wait().unwrap();
         view(&pipeline)
     };
+
     for cores in [1, 7, 2] {
         let pipeline = start(sql, rescaled.path(), cores);
         until(|| pipeline.is_finished() || pipeline.progress().node("t").unwrap().rows_in > 0);
         pipeline.stop().unwrap();
     }
+
     let expected = finished(whole.path());
     assert!(expected.len() > 1);
     assert_eq!(finished(rescaled.path()), expected);
@@ -136,6 +138,7 @@ fn cores_that_get_no_file_of_a_watched_folder_hold_no_window_back() {
          CREATE MATERIALIZED VIEW v AS SELECT count(*) AS c FROM TUMBLE(t, ts, INTERVAL '10' SECOND) GROUP BY window_start, window_end;",
         folder.path().display()
     );
+
     for (round, cores) in (1..).zip([3, 7, 2]) {
         let pipeline = start(&sql, directory.path(), cores);
         write(folder.path(), &format!("{round}.csv"), 20 * (round - 1)..20 * round);
@@ -151,15 +154,18 @@ fn a_quiet_input_that_was_ahead_holds_nothing_back_and_its_position_moves_with_i
             "CREATE TABLE {name} (n BIGINT, ts AS TO_TIMESTAMP_LTZ(n, 0), WATERMARK FOR ts AS ts) WITH ('connector' = 'memory');"
         )
     };
+
     let sql = table("ahead")
         + &table("behind")
         + "CREATE VIEW t AS SELECT * FROM ahead UNION ALL SELECT * FROM behind;"
         + &windows("sum(n) AS s");
+
     let push = |pipeline: &Pipeline, table: &str, seconds: Range<i64>| {
         let input = pipeline.input(table).unwrap();
         let rows = input.batch(&Vec::from_iter(seconds.clone().map(|n| json!({ "n": n })))).unwrap();
         input.push(tiderace_engine::InputBatch::new(rows).at(seconds.end)).unwrap();
     };
+
     let directory = tempfile::tempdir().unwrap();
     for (round, cores) in (0..).zip([1, 7, 2, 2]) {
         let pipeline = start(&sql, directory.path(), cores);

@@ -28,6 +28,7 @@ fn row(id: i64) -> Value {
 fn rows_beside(tables: &str, query: &str, others: [&str; 3]) -> super::Net {
     let mut job = EditedJob::new(&["c"]);
     job.allows_dropped_state = true;
+
     for (phase, others) in (0..).zip(others) {
         let views = others.split(';').filter(|other| !other.is_empty()).enumerate();
         let views: String = views.map(|(at, other)| format!("CREATE MATERIALIZED VIEW m{at} AS {other};")).collect();
@@ -45,6 +46,7 @@ fn rows_beside(tables: &str, query: &str, others: [&str; 3]) -> super::Net {
             run.stop();
         }
     }
+
     job.output("o")
 }
 
@@ -81,6 +83,7 @@ fn a_reader_of_a_view_is_not_affected_by_the_others() {
     let second = "SELECT k, v FROM j";
     let filtered = "SELECT k, n FROM g WHERE k < 2";
     let with_join = format!("{filtered}; SELECT a.id FROM t a JOIN t b ON a.v = b.v");
+
     for (query, others) in [
         (pairs, ["", second, second]),
         (pairs, [second, "", ""]),

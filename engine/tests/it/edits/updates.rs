@@ -98,6 +98,7 @@ fn exercise(views: &str, mut check: impl FnMut(&Run, &Model)) -> (EditedJob, Mod
     let seed = std::env::var("TIDERACE_SEED").map_or(1, |seed| seed.parse().unwrap());
     let read = Vec::from_iter(["orders", "rates"].into_iter().filter(|table| views.contains(table)));
     let job = EditedJob::new(&read);
+
     let mut model = Model::default();
     let mut rng = Rng::new(seed);
     for round in 0..ROUNDS {
@@ -109,6 +110,7 @@ fn exercise(views: &str, mut check: impl FnMut(&Run, &Model)) -> (EditedJob, Mod
         run.stop();
         model.clone().step(&job.start(&format!("{TABLES}{views}"), 2), (round + 1) * STEPS, &mut rng);
     }
+
     (job, model)
 }
 
@@ -118,6 +120,7 @@ fn statistics(model: &Model) -> Vec<String> {
     for (order, _) in model.orders.values() {
         groups.entry(order.k).or_default().push(order.v);
     }
+
     sorted(groups.into_iter().map(|(k, mut all)| {
         all.sort_unstable();
         let mode = all.chunk_by(PartialEq::eq).min_by_key(|run| Reverse(run.len())).unwrap()[0];
@@ -163,10 +166,12 @@ fn joins_by_time_follow_changes_of_any_age() {
         "ASOF LEFT JOIN quotes r MATCH_CONDITION (NEAREST(o.ts, r.ts)) ON o.k = r.k",
         "LEFT TEMPORAL PROBE JOIN quotes r ON o.k = r.k TIMESTAMPS (o.ts, r.ts) LIST (-5s, 9s) AS p WHERE p.offset_ms = 9000",
     ];
+
     let view = |(at, join)| format!("CREATE MATERIALIZED VIEW v{at} AS SELECT o.id, r.v FROM orders o {join};");
     let views = String::from_iter(joins.iter().enumerate().map(view))
         + "CREATE MATERIALIZED VIEW newest AS
              SELECT o.id, o.v, r.v AS rate FROM orders o JOIN rates FOR SYSTEM_TIME AS OF o.pt AS r ON o.k = r.k;";
+
     let check = |run: &Run, model: &Model| {
         assert_eq!(run.view("v0"), model.joined(|k, second| before(&model.rates, k, second).filter(|(_, v)| *v != 3)));
         assert_eq!(run.view("v1"), model.joined(|k, second| before(&model.quotes, k, second - 1)));
@@ -183,6 +188,7 @@ fn joins_by_time_follow_changes_of_any_age() {
     // The stored rows of both sides are converted, and the views are rebuilt from them.
     let run = job.start(&(TABLES.replace("v INT", "v BIGINT") + &views.replace("o.id, r.v", "abs(o.id), r.v")), 2);
     assert!(run.verdicts().contains(&Verdict::Convert) && run.verdicts().contains(&Verdict::Rebuild));
+
     model.step(&run, ROUNDS * STEPS, &mut Rng::new(7));
     check(&run, &model);
 }
@@ -193,12 +199,14 @@ fn a_deleted_version_keeps_its_rows_and_a_late_one_corrects_many() {
     let view = "CREATE MATERIALIZED VIEW v AS SELECT r.v, count(DISTINCT o.id)
         FROM orders o JOIN rates FOR SYSTEM_TIME AS OF o.ts AS r ON o.k = r.k GROUP BY r.v";
     let run = job.start(&format!("{TABLES}{view}"), 2);
+
     let row = |id, v, second| Row { id, k: 1, v, second: Some(second) }.json();
     run.insert("orders", &Vec::from_iter((0..10_000).map(|id| row(id, 0, 10))));
     run.insert("rates", &[row(0, 7, 5)]);
     run.change("rates", &[(row(0, 7, 5), -1)]);
     run.change("orders", &[(row(0, 0, 10), -1), (row(-1, 0, 9), 1), (row(-2, 0, 20), 1), (row(-3, 0, 40), 1)]);
     assert_eq!(run.view("v"), ["7 10000"]);
+
     run.insert("rates", &[row(0, 8, 30)]);
     assert_eq!(run.view("v"), ["7 10001", "8 1"]);
 }
@@ -208,18 +216,21 @@ fn a_row_keeps_its_current_time_until_it_changes() {
     let views = "CREATE MATERIALIZED VIEW stamped AS SELECT id, v, CURRENT_TIMESTAMP AS updated_at FROM orders;
         CREATE SINK o WITH (${o}) AS SELECT k, sum(v) AS total, LOCALTIMESTAMP AS updated_at FROM orders GROUP BY k;
         CREATE SINK p WITH (${p}) AS SELECT q.v, now() AS updated_at FROM orders o LEFT JOIN quotes q ON o.id = q.v;";
+
     let mut known = BTreeMap::<String, String>::new();
     let mut check = |run: &Run, model: &Model| {
         let rows = run.view("stamped");
         let times = Vec::from_iter(rows.iter().map(|row| row.rsplit_once(' ').unwrap()));
         let expected = sorted(model.orders.values().map(|(order, _)| format!("{} {}", order.id, order.v)));
         assert_eq!(Vec::from_iter(times.iter().map(|(row, _)| *row)), expected);
+
         for (row, time) in &times {
             match known.get(*row) {
                 Some(before) => assert_eq!(time, before),
                 None => assert!(!known.values().any(|older| older == time), "{row} at {time}"),
             }
         }
+
         known = times.into_iter().map(|(row, time)| (row.to_owned(), time.to_owned())).collect();
     };
     let (job, model) = exercise(views, &mut check);
@@ -228,6 +239,7 @@ fn a_row_keeps_its_current_time_until_it_changes() {
     run.0.flush().unwrap();
     check(&run, &model);
     assert!(!job.output("o").is_empty() && !job.output("p").is_empty());
+
     run.change("orders", &Vec::from_iter(model.orders.values().map(|(order, _)| (order.json(), -1))));
     assert!(run.finish().view("stamped").is_empty());
     assert_eq!([job.output("o"), job.output("p")], [BTreeMap::new(), BTreeMap::new()]);

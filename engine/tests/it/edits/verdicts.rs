@@ -57,6 +57,7 @@ pub(super) fn check(cases: &[(&str, &str, &str, &str)]) {
             }
         }
     }
+
     assert!(failures.is_empty(), "\n{failures}");
 }
 
@@ -198,6 +199,7 @@ fn deletes_never_reach_a_reader_that_lacks_their_rows() {
         (top, "k > 0", "k > 1", "keep refuse refuse"),
         (GROUPS, "'path' = 't', 'format' = 'json'", "'path' = 't', 'format' = 'csv'", "refuse refuse refuse"),
     ]);
+
     let mut options = RestoreOptions::default();
     options.allow_dropped_state = Some(Vec::new());
     let error = diff(top, &top.replace("k > 0", "k > 1")).check(&options).unwrap_err();
@@ -212,6 +214,7 @@ fn consent_names_the_operators_that_lose_state() {
         options.allow_dropped_state = names.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
         plan.check(&options)
     };
+
     let hint = check(None).unwrap_err().hint.unwrap();
     assert!(hint.ends_with("--allow-dropped-state=group-aggregate.2,group-aggregate.1"), "{hint}");
     assert!(check(Some(&["group-aggregate.1"])).is_err());
@@ -228,14 +231,17 @@ fn a_uid_resolves_an_ambiguous_edit() {
              INSERT INTO sums SELECT {second} k, count(*) FROM t WHERE v > {high} GROUP BY k"
         )
     };
+
     let plain = ["", ""];
     let named = ["/*+ UID('low') */", "/*+ UID('high') */"];
     assert_eq!(words(&diff(&both(plain, [1, 5]), &both(plain, [2, 5]))), "keep forward forward keep keep");
     assert!(diff(&both(plain, [1, 5]), &both(plain, [2, 6])).verdicts[1].reason.contains("unclear"));
     assert!(diff(&both(plain, [1, 5]), &both(named, [1, 5])).is_unchanged());
     assert_eq!(words(&diff(&both(named, [1, 5]), &both(named, [2, 6]))), "keep forward forward forward forward");
+
     let by_id = diff(&both(plain, [1, 5]), &both(["/*+ UID('group-aggregate.2') */", "/*+ UID('group-aggregate.1') */"], [2, 6]));
     assert_eq!([&by_id.verdicts[1].id, &by_id.verdicts[3].id], ["group-aggregate.2", "group-aggregate.1"]);
+
     for wrong in ["SELECT /*+ UID(1) */ k FROM t", "CREATE VIEW x AS SELECT /*+ UID('x') */ k FROM t; SELECT k FROM x"] {
         assert_eq!(Planner::new().plan(&job(wrong)).unwrap_err().0[0].code, Code::Unsupported, "{wrong}");
     }
@@ -248,10 +254,12 @@ fn a_job_moves_to_the_newest_plan_version_only_if_its_state_fits() {
         let plan = Planner::new().diff(&job(new), &previous).unwrap();
         (plan.plan.withheld_rules().len(), words(&plan))
     };
+
     let values = "o: SELECT k, last_value(v) AS v FROM t GROUP BY k";
     assert_eq!(upgraded(values, values), (1, "keep keep keep".to_owned()));
     assert_eq!(upgraded(values, &values.replace("FROM t", "FROM t WHERE w > 0")), (1, "keep forward forward".to_owned()));
     assert_eq!(upgraded(values, &format!("SET 'plan.version' = '2'; {values}")), (0, "keep partial partial".to_owned()));
+
     // No rule was withheld from this job, so its edits get all of them.
     let added = upgraded("p: SELECT k FROM u", &format!("p: SELECT k FROM u; {values}"));
     assert_eq!(added, (0, "keep keep new new new".to_owned()));
@@ -271,14 +279,17 @@ pub(super) fn ends_like_the_last(queries: [&str; 3], cores: [usize; 3]) {
     };
     let edited = EditedJob::new(&[]);
     let whole = EditedJob::new(&[]);
+
     for (phase, (query, cores)) in (0..).zip(queries.into_iter().zip(cores)) {
         let run = edited.start(&sql(query), cores);
         run.insert("t", &rows(phase));
         run.stop();
     }
+
     let run = whole.start(&sql(queries[2]), 1);
     run.insert("t", &[rows(0), rows(1), rows(2)].concat());
     run.stop();
+
     for sink in ["o", "p"].into_iter().filter(|sink| queries[2].contains(&format!("{sink}: "))) {
         // A column that was removed stays in the rows that were written.
         let expected = whole.output(sink);
@@ -300,6 +311,7 @@ fn a_rebuilt_job_ends_with_the_rows_of_its_new_sql() {
         "o: SELECT total % 4 AS r, count(DISTINCT k % 5) AS n, max(total) AS m FROM g WHERE total > 9 GROUP BY total % 4";
     let top = "o: SELECT k, total FROM g QUALIFY ROW_NUMBER() OVER (PARTITION BY k % 4 ORDER BY total, k) <= 2";
     let joined = "o: SELECT a.k, b.k AS other, a.total / (b.total + 1) AS share FROM g a JOIN g b ON a.total % 5 = b.k";
+
     for queries in [
         [
             "o: SELECT k, total FROM g",
@@ -328,11 +340,13 @@ fn distinct_values_stay_where_the_first_run_put_them() {
     let fewer = query.replace("count(DISTINCT v) AS n, ", "");
     ends_like_the_last([query, query, query], [1, 3, 2]);
     ends_like_the_last([query, query, query], [3, 1, 2]);
+
     let job = EditedJob::new(&[]);
     let sql = |query: &str| format!("{FED} {}", query.replace("o: ", "CREATE MATERIALIZED VIEW o AS "));
     let run = job.start(&sql(query), 2);
     run.insert("t", &rows(0));
     run.stop();
+
     let run = job.start(&sql(&fewer), 1);
     run.insert("t", &rows(1));
     assert_eq!(run.view("o"), ["0 5", "1 5"]);
@@ -353,13 +367,17 @@ fn ids_and_incompleteness_outlive_later_edits() {
     let run = job.start(&format!("{}; CREATE SINK p WITH (${{p}}) AS SELECT * FROM g", sql("count(*) AS n")), 1);
     run.insert("t", &rows(0));
     run.stop();
+
     let edited = format!("{FED} CREATE SINK p WITH (${{p}}) AS SELECT k, sum(v) AS total, max(v) AS m FROM t GROUP BY k");
     assert_eq!(job.try_start(&edited, 1).err().unwrap().0[0].code, Code::CheckpointMismatch);
+
     job.allows_dropped_state = true;
     job.start(&edited, 1).stop();
     job.allows_dropped_state = false;
+
     let run = job.start(&edited.replace("sum(v)", "SUM(V)"), 2);
     assert_eq!((run.verdicts(), &*run.0.verdicts()[1].id), (vec![Verdict::Keep; 3], "group-aggregate.2"));
+
     run.stop();
     let stored = StoredCheckpoint::open(&job.folder().join("checkpoints")).unwrap().unwrap();
     assert!(stored.record().unwrap().contains("incomplete_since"));
@@ -421,6 +439,7 @@ fn every_parameter_is_in_a_descriptor() {
             let _ = writeln!(failures, "no descriptor has choice {at} of {template}");
         }
     }
+
     assert!(failures.is_empty(), "{failures}");
 }
 
@@ -443,6 +462,7 @@ fn corpus() -> Vec<(String, String)> {
     let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
     let read = |path: &str| fs::read_to_string(root.join(path)).unwrap();
     let tables = read("compat/2/operators/tables.sql");
+
     let queries = read("compat/2/operators/queries");
     let mut jobs = Vec::new();
     for (head, text) in queries.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(": ")) {
@@ -450,6 +470,7 @@ fn corpus() -> Vec<(String, String)> {
         let name = head.split(' ').next().unwrap().to_owned();
         jobs.push((name, format!("{tables}{before}; CREATE MATERIALIZED VIEW result AS {query}")));
     }
+
     // Query 13 reads a file that the benchmark makes.
     for name in (0..=22).filter(|number| *number != 13).map(|number| format!("q{number}")) {
         let mut sql = ["ddl_gen", "ddl_views", &name].map(|file| read(&format!("examples/nexmark/{file}.sql"))).concat();
@@ -460,6 +481,7 @@ fn corpus() -> Vec<(String, String)> {
         }
         jobs.push((name, sql));
     }
+
     jobs.extend(OF_VERSIONS.iter().map(|(name, statements)| ((*name).to_owned(), job(statements))));
     jobs
 }
@@ -490,6 +512,7 @@ fn recorded_descriptors_are_up_to_date() {
         if std::env::var_os("UPDATE").is_some() {
             fs::write(&path, &text).unwrap();
         }
+
         let recorded = fs::read_to_string(&path).unwrap_or_default();
         let differing = recorded.split("\n\n").zip(text.split("\n\n")).find(|(recorded, planned)| recorded != planned);
         if let Some((recorded, planned)) = differing {
@@ -497,6 +520,7 @@ fn recorded_descriptors_are_up_to_date() {
                 "plan version {version} had\n{recorded}\nand now has\n{planned}\nMake the change a rule of an unreleased version."
             );
         }
+
         assert_eq!(recorded.len(), text.len(), "compat/descriptors/{version} has other queries");
     }
 }

@@ -70,11 +70,13 @@ fn each_push_has_the_results_of_a_flushed_threaded_pipeline() {
         ("SELECT k, sum(v) OVER (PARTITION BY k ORDER BY ts) FROM a", false),
         ("SELECT a.v, b.v FROM a LEFT JOIN b ON a.k = b.k AND b.ts BETWEEN a.ts AND a.ts + INTERVAL '5' SECOND", false),
     ];
+
     for (seed, (sql, retracts)) in queries.into_iter().enumerate() {
         // In the second, ticks fall between and into the pushes.
         let builders = [inline(sql), threaded(sql).inline(), threaded(sql)];
         let mut all = builders.map(|builder| start(if retracts { builder.changelog("a") } else { builder }));
         let tables: Vec<_> = ["a", "b", "c"].into_iter().filter(|table| all[0].0.input(table).is_ok()).collect();
+
         let mut rng = Rng::new(seed as u64);
         let mut live = Vec::new();
         let mut results = 0;
@@ -85,6 +87,7 @@ fn each_push_has_the_results_of_a_flushed_threaded_pipeline() {
                 changed.extend((live.len() > 4).then(|| live.swap_remove(rng.below(4) as usize)));
                 live.push(changed[0]);
             }
+
             let batch = InputBatch::new(rows(&changed)).weights([1, -1][..changed.len()].to_vec());
             let [slow, fast, expected] = [0, 1, 2].map(|at| {
                 let (pipeline, changes) = &mut all[at];
@@ -97,6 +100,7 @@ fn each_push_has_the_results_of_a_flushed_threaded_pipeline() {
             assert_eq!((&slow, &fast), (&expected, &expected), "{sql}, second {second}");
             results += expected.len();
         }
+
         assert!(results > 2, "{sql}");
         let [slow, fast, expected] = all.map(|(pipeline, mut changes)| pipeline.finish().map(|_| net(&mut changes)).unwrap());
         assert_eq!((&slow, &fast), (&expected, &expected), "{sql}");
@@ -113,6 +117,7 @@ fn operators_run_on_the_thread_that_pushes() {
     });
     let sql = "CREATE FUNCTION note(v BIGINT) RETURNS BIGINT IMMUTABLE LANGUAGE rust; SELECT k, note(max(v)) FROM a GROUP BY k";
     let (pipeline, _changes) = start(inline(sql).function("note", note));
+
     // The job's own thread takes a row if it happens to be running.
     let runs_here = |v: &i64| {
         push(&pipeline, "a", [0, *v, 0]);
@@ -128,15 +133,19 @@ fn watermarks_idleness_and_the_end_close_windows_at_once() {
     let [a, b] = ["a", "b"].map(|table| pipeline.input(table).unwrap());
     a.push(rows(&[[0, 1, 1], [0, 2, 11], [0, 4, 21]])).unwrap();
     assert_eq!(ready(&mut changes), "");
+
     b.advance_watermark(10_000_000).unwrap();
     assert_eq!(ready(&mut changes), "+I[1]");
     b.idle().unwrap();
     assert_eq!(ready(&mut changes), "+I[2]");
+
     push(&pipeline, "a", [0, 100, 12]);
     assert_eq!(pipeline.progress().nodes.iter().map(|node| node.late_rows).sum::<u64>(), 1);
+
     b.close();
     push(&pipeline, "a", [0, 8, 31]);
     assert_eq!(ready(&mut changes), "+I[4]");
+
     a.close();
     assert_eq!(ready(&mut changes), "+I[8]");
     assert_eq!(a.push(rows(&[[0, 0, 0]])).unwrap_err().code, Code::InputClosed);
@@ -172,10 +181,12 @@ fn a_full_subscription_holds_up_the_next_push() {
     b.push(many.clone()).unwrap();
     assert!(matches!(a.try_push(many.clone()), Err(TryPushError::Full(_))));
     assert!(a.push(many.clone()).unwrap_err().message.contains("`result1` is full"));
+
     let mut pushing = Box::pin(a.push_async(many.slice(0, 1)));
     assert!(pushing.as_mut().now_or_never().is_none());
     let mut count = || std::iter::from_fn(|| changes.try_next()).map(|batch| batch.unwrap().rows.num_rows()).sum::<usize>();
     assert_eq!(count(), 200 * 200);
+
     pushing.now_or_never().unwrap().unwrap();
     assert_eq!(count(), 200);
 }
@@ -192,11 +203,13 @@ fn threads_push_and_read_views_side_by_side() {
             assert!(counts.contains(&json!({"k": k, "n": n})), "{counts:?}");
         }
     };
+
     thread::scope(|scope| {
         for k in 0..3 {
             scope.spawn(move || feed(k));
         }
     });
+
     assert_eq!(pipeline.query("SELECT k FROM n WHERE n = 300").unwrap().num_rows(), 3);
 }
 
@@ -204,12 +217,14 @@ fn threads_push_and_read_views_side_by_side() {
 fn checkpoints_resume_in_either_mode() {
     let folder = tempfile::tempdir().unwrap();
     let sql = "SELECT max(v), count(*) FROM a GROUP BY k";
+
     let mut durable = 0;
     for is_inline in [true, true, false, true] {
         let builder = threaded(sql).checkpoints(folder.path()).checkpoint_interval(Duration::from_millis(10));
         let (pipeline, mut changes) = start(if is_inline { builder.inline() } else { builder });
         let from: i64 = pipeline.input("a").unwrap().resumed_from().unwrap().unwrap_or(0);
         assert!(from >= durable);
+
         durable = from + if is_inline { 300 } else { 3 };
         for n in from + 1..durable + 10 {
             push(&pipeline, "a", [0, n, 0]);
@@ -233,10 +248,12 @@ fn a_stop_keeps_open_windows_and_closed_inputs() {
     push(&pipeline, "a", [0, 5, 1]);
     pipeline.stop().unwrap();
     assert_eq!(ready(&mut changes), "");
+
     drop(pipeline);
     let (pipeline, mut changes) = start(builder.clone());
     push(&pipeline, "a", [0, 1, 11]);
     assert_eq!(ready(&mut changes), "+I[5]");
+
     pipeline.finish().unwrap();
     drop(pipeline);
     start(builder).0.wait().unwrap();
@@ -246,6 +263,7 @@ fn a_stop_keeps_open_windows_and_closed_inputs() {
 fn lookups_and_sinks_have_their_threads() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("names"), "1,one\n").unwrap();
+
     let file = |name| {
         let options = format!("'connector' = 'filesystem', 'format' = 'csv', 'path' = '{}'", folder.path().join(name).display());
         format!("CREATE TABLE {name} (k BIGINT, name STRING) WITH ({options});")
@@ -258,6 +276,7 @@ fn lookups_and_sinks_have_their_threads() {
         assert_eq!(ready(&mut changes), format!("+I[{v}, one]"));
     }
     pipeline.finish().unwrap();
+
     let written = std::fs::read_dir(folder.path().join("copies")).unwrap().next().unwrap().unwrap().path();
     assert_eq!(std::fs::read_to_string(written).unwrap().lines().count(), 200);
 }

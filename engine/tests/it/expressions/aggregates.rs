@@ -26,17 +26,21 @@ fn wrong_readings_that_are_taken_back_leave_nothing_behind() {
     let columns =
         ["k BIGINT 0..3", "d DOUBLE -4000..4000 null=5", "ts TIMESTAMP step=700ms", "watermark ts 20s"].map(str::to_owned);
     let windows = "TUMBLE(t, ts, INTERVAL '20' SECOND)";
+
     let over = |from: &str, by: &str| {
         format!(
             "SELECT {by}, count(d) AS n, sum(d) AS s, avg(d) AS a, var_pop(d) AS vp, var_samp(d) AS vs, stddev(d) AS sd FROM {from} GROUP BY {by}"
         )
     };
+
     for seed in 1..7_u64 {
         let mut rng = Rng::new(seed);
         let mut table = Table::parse(&format!("t rows=120 seed={seed} noise=90"), &columns);
+
         // Thirds, so that no sum has a short binary representation.
         table.rows = with(&table.rows, &mut |v| v / 3.0);
         table.noise = table.noise.map(|noise| with(&noise, &mut |_| WRONG[rng.below(10) as usize]));
+
         let tables = [table];
         for (sql, batch) in [
             (over("t", "k"), over("t", "k")),

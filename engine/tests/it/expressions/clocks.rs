@@ -29,15 +29,18 @@ fn values(name: &str, zone: &str, at: &[i64], exprs: &[String]) -> Vec<Vec<i64>>
          CREATE TABLE t (id BIGINT, at TIMESTAMP_LTZ(6)) WITH ('connector' = 'memory', 'name' = '{name}');
          SELECT id{columns} FROM t;"
     );
+
     let options = Planner::new().collect_results(true);
     let job = options.plan(&sql).unwrap_or_else(|e| panic!("{zone}: {e}"));
     Job::start(job.graph, JobOptions { pin: false, ..JobOptions::default() }).wait().unwrap();
+
     let found = job.results[0].rows().unwrap().rows;
     let mut out = vec![Vec::new(); at.len()];
     let column = |i: usize| found.column(i).as_primitive::<Int64Type>();
     for row in 0..found.num_rows() {
         out[column(0).value(row) as usize] = (1..found.num_columns()).map(|i| column(i).value(row)).collect();
     }
+
     out
 }
 
@@ -46,6 +49,7 @@ fn instants_are_cut_and_moved_as_in_postgresql() {
     let expressions = read("expressions.sql");
     let names: Vec<&str> = expressions.lines().filter_map(|line| line.strip_prefix("-- ")).collect();
     let exprs: Vec<String> = names.iter().map(|e| format!("unix_timestamp({e}) - unix_timestamp(at)")).collect();
+
     let table = read("postgresql.tsv");
     let mut zones: BTreeMap<&str, Vec<Vec<i64>>> = BTreeMap::new();
     for line in table.lines() {
@@ -53,6 +57,7 @@ fn instants_are_cut_and_moved_as_in_postgresql() {
         zones.entry(zone).or_default().push(numbers.split('\t').map(|n| n.parse().unwrap()).collect());
     }
     assert!(zones.len() > 10);
+
     let mut wrong = Vec::new();
     for (zone, rows) in &zones {
         let at: Vec<i64> = rows.iter().map(|row| row[0] * 1_000_000).collect();
@@ -64,5 +69,6 @@ fn instants_are_cut_and_moved_as_in_postgresql() {
             }
         }
     }
+
     assert!(wrong.is_empty(), "{} wrong:\n{}", wrong.len(), wrong[..wrong.len().min(40)].join("\n"));
 }

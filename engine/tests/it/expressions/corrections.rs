@@ -41,6 +41,7 @@ impl Folder {
         let options = JobOptions { cores: 1, pin: false, ..JobOptions::default() };
         Job::start(job.graph, options).wait().map_err(|error| error.to_string())?;
         let Some(result) = job.results.first() else { return Ok(String::new()) };
+
         let rows = result.rows().unwrap().rows;
         let options = FormatOptions::default().with_null("NULL");
         let cell = |column, row| ArrayFormatter::try_new(rows.column(column), &options).unwrap().value(row).to_string();
@@ -121,6 +122,7 @@ fn a_dot_matches_a_line_end_where_postgresql_says_so() {
     ]
     .map(|(call, value)| (format!("SELECT {call} FROM t WHERE id = 2"), value));
     assert_corrected("", &cases.each_ref().map(|(query, value)| (query.as_str(), *value)));
+
     let by_line = "SELECT regexp_like(s, 'a.b', 'm'), regexp(s, 'a.b'), length(regexp_extract(s, '.+')) FROM t WHERE id = 2";
     assert_eq!(Folder::new().run(3, by_line).unwrap(), "false|false|1");
 }
@@ -163,6 +165,7 @@ fn an_average_keeps_the_digits_that_are_declared() {
     let folder = Folder::new();
     let long = "1".repeat(30);
     fs::write(folder.0.path().join("tokens"), format!("{long}\n{}\n", "3".repeat(30))).unwrap();
+
     let tables = format!(
         "CREATE TABLE tokens (amount DECIMAL(38, 0)) {};
          CREATE VIEW copied AS SELECT amount AS x FROM tokens;
@@ -170,6 +173,7 @@ fn an_average_keeps_the_digits_that_are_declared() {
          CREATE STREAM sums AS SELECT sum(CAST(coalesce(n, 2) AS DECIMAL(10, 0))) AS total FROM t GROUP BY id;",
         folder.options("tokens", "csv")
     );
+
     let mean = "2".repeat(30);
     for (query, expected) in [
         ("SELECT avg(amount) FROM tokens", mean.as_str()),
@@ -226,6 +230,7 @@ fn the_setting_gives_flinks_results() {
             ("SELECT CAST(place AS STRING), CAST(MAP['k', n = 1] AS STRING) FROM t WHERE id = 1", "(48, 11)|{k=TRUE}"),
         ],
     );
+
     let found =
         "SELECT INSTR('abcabc', 'bc', 3), INSTR('abcabc', 'bc', 1, 2), INSTR('abcabc', 'bc', -1, 2), INSTR('abc', 'x', 1)";
     assert_eq!(Folder::new().run(3, found).unwrap(), "5|5|2|0");
@@ -240,11 +245,13 @@ fn rows_with_the_same_names_match_by_name_and_keys_may_be_in_parentheses() {
             ("SELECT id, n, count(*) FROM t GROUP BY (id, n)", "1|1|1;2|2|1;3|NULL|1"),
         ],
     );
+
     let folder = Folder::new();
     let sink = format!("CREATE TABLE o (place ROW<lon INT, lat INT>) {};", folder.options("o", "json"));
     let sql = format!("{sink} INSERT INTO o SELECT place FROM t WHERE id = 1");
     folder.run(3, &sql).unwrap();
     assert_eq!(folder.lines("o"), [r#"{"place":{"lon":11,"lat":48}}"#]);
+
     let notes = Planner::new().plan(&folder.script(&sql)).unwrap().changed_meanings();
     assert!(notes.iter().any(|note| note.code == Code::ChangedMeaning && note.message.contains("rows-by-name")), "{notes:?}");
 }
@@ -261,6 +268,7 @@ fn a_json_column_keeps_its_values_through_each_format() {
         let written = folder.lines("o").concat();
         assert!(documents.iter().all(|document| written.contains(document)), "{format}: {written}");
     }
+
     let folder = Folder::new();
     let sinks = format!(
         "CREATE TABLE texts {} AS SELECT CAST(doc AS STRING) AS doc FROM t WHERE id = 3;
@@ -270,6 +278,7 @@ fn a_json_column_keeps_its_values_through_each_format() {
     );
     folder.run(3, &sinks).unwrap();
     assert_eq!([folder.lines("texts"), folder.lines("words")].concat(), [r#"{"doc":"12"}"#, r#"{"doc":"a\nb"}"#]);
+
     let strings = format!("CREATE TABLE strings (doc STRING) {};", folder.options("strings", "json"));
     folder.run(3, &format!("{strings} INSERT INTO strings SELECT doc FROM t WHERE id = 3")).unwrap();
     assert_eq!(folder.lines("strings"), [r#"{"doc":"12"}"#]);

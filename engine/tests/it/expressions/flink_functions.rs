@@ -46,6 +46,7 @@ fn calls() -> Vec<Call> {
             calls.push(Call { function, query: query.into(), sql: parts[0].into(), answers, needs_setting: parts.len() > 2 });
         }
     }
+
     calls
 }
 
@@ -82,10 +83,12 @@ fn cell(column: &dyn Array, row: usize) -> Value {
     if column.logical_nulls().is_some_and(|nulls| nulls.is_null(row)) {
         return Value::Null;
     }
+
     let options = FormatOptions::default()
         .with_timestamp_format(Some("%F %T%.6f"))
         .with_timestamp_tz_format(Some("%F %T%.6fZ"))
         .with_time_format(Some("%T%.6f"));
+
     let text = |column: &dyn Array, row| ArrayFormatter::try_new(column, &options).unwrap().value(row).to_string();
     match column.data_type() {
         DataType::List(_) => {
@@ -164,11 +167,13 @@ fn check(calls: &[Call], run: &dyn Fn(&str) -> Result<RecordBatch, String>) {
 fn nearly_all_functions_give_the_answers_of_flink() {
     let (_folder, table) = table("t");
     check(&supported(), &|query| run(&format!("{AS_IN_FLINK} {table} {query}")));
+
     let count = |has: fn(&Call) -> bool| calls().into_iter().filter(has).map(|call| call.function).collect::<BTreeSet<_>>().len();
     let all = count(|_| true);
     let passed = count(|call| !call.is_refused());
     let needing = count(|call| call.needs_setting);
     assert!(passed * 100 >= all * 97, "{passed} of {all}");
+
     for figure in [format!("{passed} of the {all} "), format!("{needing} of them")] {
         assert!(GUIDE.contains(&figure), "the guide should say: {figure}");
     }
@@ -183,9 +188,11 @@ fn constants_give_the_same_answers() {
             other => other.to_string(),
         }
     }
+
     let (_folder, table) = table("t");
     let columns = columns();
     let mut constant = Vec::new();
+
     // The row with negative numbers and non-ASCII text, and the one with NULLs.
     for row in [1, 5] {
         for mut call in supported().into_iter().filter(|call| call.sql.contains('@')) {
@@ -196,6 +203,7 @@ fn constants_give_the_same_answers() {
             constant.push(Call { query, answers: vec![call.answers[row].clone()], ..call });
         }
     }
+
     check(&constant, &|query| run(&format!("{AS_IN_FLINK} {table} {query}")));
 }
 
@@ -261,8 +269,10 @@ fn the_setting_applies_to_the_statements_after_it() {
          CREATE TABLE t (n INT, b AS substr('abc', -1)) WITH (connector = 'datagen', 'number-of-rows' = '1');
          CREATE VIEW later AS SELECT b, whole(2.7) AS c, log(1) AS d FROM t;"
     );
+
     let rows = run(&format!("{sql} RESET; SELECT 1, a, b, c, CAST(2.7 AS INT) FROM earlier, later")).unwrap();
     assert_eq!(json!(values(&rows)), json!([["a"], ["c"], [2], [3]]));
+
     let (_folder, table) = table("t");
     let plan = Planner::new().plan(&format!("{AS_IN_FLINK} {table} SELECT greatest(i, k), CAST(x AS INT) FROM t")).unwrap();
     assert!(plan.notes.iter().all(|note| note.code != Code::OtherInFlink), "{:?}", plan.notes);

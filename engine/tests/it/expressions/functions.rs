@@ -17,8 +17,10 @@ fn context() -> SessionContext {
     let mut config = SessionConfig::new();
     config.options_mut().sql_parser.map_string_types_to_utf8view = true;
     config.options_mut().execution.time_zone = Some("UTC".into());
+
     let context = SessionContext::new_with_config(config);
     register(&mut *context.state_ref().write()).unwrap();
+
     let columns: [(&str, ArrayRef); 5] = [
         ("s", Arc::new(StringViewArray::from(vec![Some(URL), None, Some("ccc"), Some("")]))),
         ("sep", Arc::new(StringViewArray::from(vec![Some("/"), Some("/"), None, Some("")]))),
@@ -43,6 +45,7 @@ fn values(expr: &str) -> Result<Vec<String>, String> {
     let tiderace_engine::sql::StatementKind::Query(query) = &script.statements[0].kind else { unreachable!() };
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let sql = query.query.to_string();
+
     let batches = runtime
         .block_on(async { context().sql(&sql).await.map_err(|e| e.to_string())?.collect().await.map_err(|e| e.to_string()) })?;
     let mut out = Vec::new();
@@ -51,6 +54,7 @@ fn values(expr: &str) -> Result<Vec<String>, String> {
         let shown = arrow::util::display::ArrayFormatter::try_new(batch.column(0), &options).unwrap();
         out.extend((0..batch.num_rows()).map(|row| shown.value(row).to_string()));
     }
+
     Ok(out)
 }
 
@@ -76,6 +80,7 @@ fn text_functions() {
     check("SPLIT_INDEX(s, '/', 6)", ["item.htm?query=1&channel_id=1234567890123456", "NULL", "NULL", "NULL"]);
     check("SPLIT_INDEX(s, '/', n)", ["abo", "NULL", "ccc", "NULL"]);
     check("SPLIT_INDEX(s, sep, n)", ["abo", "NULL", "NULL", "NULL"]);
+
     check("SPLIT_INDEX(s, 47, 3)", ["abo", "NULL", "NULL", "NULL"]);
     check("SPLIT_INDEX(s, 'dir_', 1)", ["three/item.htm?query=1&channel_id=1234567890123456", "NULL", "NULL", "NULL"]);
     constant("SPLIT_INDEX('a,b,c', ',', 2)", "c");
@@ -83,6 +88,7 @@ fn text_functions() {
     constant("upper('abc XYZ äöß')", "ABC XYZ ÄÖSS");
     constant("lower('A TEXT OF MORE THAN TWELVE')", "a text of more than twelve");
     constant("UCASE('')", "");
+
     constant("lower(NULL)", "NULL");
     check("upper(s) = s", ["false", "NULL", "false", "true"]);
     check("regexp_extract(s, '(&|^)channel_id=([^&]*)', 2)", ["1234567890123456", "NULL", "NULL", "NULL"]);
@@ -90,6 +96,7 @@ fn text_functions() {
     check("REGEXP_EXTRACT(s, 'c(x)?', 1)", ["NULL", "NULL", "NULL", "NULL"]);
     fails("REGEXP_EXTRACT(s, 'c', 1)", "group 1 does not exist");
     fails("REGEXP_EXTRACT(s, '(c')", "invalid regular expression");
+
     check("parse_url(s, 'HOST')", ["www.nexmark.com", "NULL", "NULL", "NULL"]);
     check("parse_url(s, 'QUERY', 'channel_id')", ["1234567890123456", "NULL", "NULL", "NULL"]);
     check("xxh3(s) = xxh3(s || '')", ["true", "NULL", "true", "true"]);
@@ -128,6 +135,7 @@ fn time_functions() {
     check("MINUTE(ltz)", ["4", "NULL", "0", "59"]);
     check("SECOND(ts)", ["5", "NULL", "0", "59"]);
     check("DAYOFMONTH(ts)", ["29", "NULL", "1", "31"]);
+
     check("DAYOFWEEK(ts)", ["5", "NULL", "5", "4"]);
     check("DAYOFYEAR(ts)", ["60", "NULL", "1", "365"]);
     check("YEAR(ts) * 100 + MONTH(ts)", ["202402", "NULL", "197001", "196912"]);
@@ -138,6 +146,7 @@ fn time_functions() {
         "TO_TIMESTAMP_LTZ(n, 3)",
         ["1970-01-01T00:00:00.003Z", "1970-01-01T00:00:00.001Z", "1970-01-01T00:00:00Z", "1969-12-31T23:59:59.999Z"],
     );
+
     check(
         "to_timestamp_ltz(n, 0)",
         ["1970-01-01T00:00:03Z", "1970-01-01T00:00:01Z", "1970-01-01T00:00:00Z", "1969-12-31T23:59:59Z"],
@@ -149,6 +158,7 @@ fn time_functions() {
     constant("to_timestamp('29 Feb 2024 01 PM', 'DD Mon YYYY HH12 AM')", "2024-02-29T13:00:00");
     constant("to_timestamp(1.5)", "1970-01-01T00:00:01.500Z");
     fails("TO_TIMESTAMP('soon')", "TR-2003");
+
     constant("TRY_TO_TIMESTAMP('soon')", "NULL");
     constant("TO_DATE('2024-02-29')", "2024-02-29");
     constant("to_date('29/02/2024', 'dd/MM/yyyy')", "2024-02-29");
@@ -167,6 +177,7 @@ fn json_functions() {
     constant(&format!("JSON_QUERY({doc}, '$.a.b')"), r#"[1,"two",{"c":true}]"#);
     constant(&format!("JSON_EXISTS({doc}, '$[''x y'']')"), "true");
     constant(&format!("JSON_EXISTS({doc}, '$.q')"), "false");
+
     constant(&format!("{doc} -> 'a' -> 'b' ->> 1"), "two");
     check("JSON_VALUE(s, '$.a')", ["NULL", "NULL", "NULL", "NULL"]);
     fails(&format!("JSON_VALUE({doc}, 'a.b')"), "unsupported JSON path");
@@ -236,6 +247,7 @@ fn the_list_has_each_function_once_with_its_meaning() {
         assert!(names.insert(function.name.clone()), "{}", function.name);
         assert!(!function.signature.is_empty() && !function.doc.is_empty(), "{function:?}");
     }
+
     let context = context();
     for function in &all {
         let known = REWRITTEN.iter().any(|(name, ..)| *name == function.name) || context.udf(&function.name).is_ok();

@@ -52,8 +52,10 @@ fn both(name: &str, exprs: &[&str]) -> (Vec<(String, String)>, Vec<(String, Stri
          CREATE MATERIALIZED VIEW v AS SELECT * FROM t;
          SELECT {list} FROM t;"
     );
+
     let job = Planner::new().cores(1).collect_results(true).plan(&sql).unwrap_or_else(|e| panic!("{sql}\n{e}"));
     Job::start(job.graph, JobOptions { cores: 1, pin: false, ..JobOptions::default() }).wait().unwrap_or_else(|e| panic!("{e}"));
+
     let query = ViewQuery::plan(&job.views, Zone::UTC, &format!("SELECT {list} FROM v")).unwrap_or_else(|e| panic!("{e}"));
     let asked = query.run(Duration::from_secs(10)).unwrap_or_else(|e| panic!("{e}"));
     (cells(&job.results[0].rows().unwrap().rows), cells(&asked))
@@ -70,6 +72,7 @@ fn check(name: &str, expected: &[(&str, &str, &str)]) {
             }
         }
     }
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
@@ -84,6 +87,7 @@ fn types_and_values_are_those_of_the_guide() {
         })
         .collect();
     assert!(rows.len() > 40, "the table is there");
+
     let is_aggregate = |row: &&(&str, &str, &str)| ["sum(", "avg("].iter().any(|name| row.0.starts_with(name));
     check("numbers-guide", &rows.iter().filter(|row| !is_aggregate(row)).copied().collect::<Vec<_>>());
     check("numbers-guide-aggregates", &rows.iter().filter(is_aggregate).copied().collect::<Vec<_>>());
@@ -208,6 +212,7 @@ fn unions_and_values_have_one_type_for_a_column() {
         );
         let job = Planner::new().cores(1).collect_results(true).plan(&sql).unwrap_or_else(|e| panic!("{sql}\n{e}"));
         Job::start(job.graph, JobOptions { cores: 1, pin: false, ..JobOptions::default() }).wait().unwrap();
+
         let shown = &cells(&job.results[0].rows().unwrap().rows)[0].1;
         let same = shown == expected || shown.parse::<f64>().ok().is_some_and(|v| Some(v) == expected.parse::<f64>().ok());
         assert!(same, "{sql}: {shown}");
@@ -238,6 +243,7 @@ fn fraction(rng: &mut Rng, depth: u64) -> (String, String) {
         let leaf = pick(rng, &["m", "m", "d", "(v * 1.0)", "0.25", "7.5", "1e2", "3.0", "2.5e-1"]);
         return (leaf.clone(), format!("CAST({leaf} AS DOUBLE)"));
     }
+
     let (a, b) = (fraction(rng, depth - 1), fraction(rng, depth - 1));
     match rng.below(7) {
         0 => (format!("({} + {})", a.0, b.0), format!("({} + {})", a.1, b.1)),
@@ -267,6 +273,7 @@ fn random_arithmetic_is_that_of_doubles() {
         let (filter, oracle) = fraction(&mut rng, 1);
         let sql = |expr: &str, filter: &str| format!("SELECT k, sum({expr}) AS a FROM t WHERE {filter} > 1 GROUP BY k");
         let Ok(expected) = batch_rows(&tables, &sql(&theirs, &oracle)) else { continue };
+
         let input = cut(&tables[0], &mut rng);
         let ours = sql(&ours, &filter);
         let got = run(&tables, vec![input], &ours, 2, 2_000_000 + seed).unwrap_or_else(|e| panic!("seed {seed}: {ours}\n{e}"));
@@ -278,6 +285,7 @@ fn random_arithmetic_is_that_of_doubles() {
         let order = |a: &Vec<Option<f64>>, b: &Vec<Option<f64>>| a[0].partial_cmp(&b[0]).unwrap();
         got.sort_by(order);
         expected.sort_by(order);
+
         let near = |a: &Option<f64>, b: &Option<f64>| match (a, b) {
             (Some(a), Some(b)) => (a - b).abs() <= 1e-6 * (1.0 + a.abs()),
             (a, b) => a == b,
@@ -287,6 +295,7 @@ fn random_arithmetic_is_that_of_doubles() {
         assert!(is_same, "seed {seed}: {ours}\n{got:?}\n{expected:?}");
         compared += 1;
     }
+
     assert!(compared > 30, "{compared} compared");
 }
 

@@ -34,15 +34,18 @@ fn is_same(ours: &str, theirs: &str) -> bool {
     if ours == theirs {
         return true;
     }
+
     let is_time = |text: &str| text.as_bytes().get(4) == Some(&b'-') && text.contains(':');
     if is_time(ours) && is_time(theirs) {
         let plain = ours.replace('T', " ");
         let plain = plain.trim_end_matches('Z');
         return plain == theirs || plain.contains('.') && plain.trim_end_matches('0').trim_end_matches('.') == theirs;
     }
+
     let (Ok(a), Ok(b)) = (ours.parse::<f64>(), theirs.parse::<f64>()) else {
         return matches!((ours, theirs), ("true", "t") | ("false", "f"));
     };
+
     let digits = |text: &str| text.split_once('.').map_or(0, |(_, fraction)| fraction.len());
     let has_exponent = ours.contains('e') || theirs.contains('e');
     let last = if has_exponent { 0.0 } else { 10f64.powi(-(digits(ours).min(digits(theirs)) as i32)) };
@@ -60,6 +63,7 @@ fn expressions_have_the_values_of_postgresql() {
         let expr = parts.next().unwrap();
         zones.entry(zone).or_default().push((expr, parts.collect()));
     }
+
     let mut wrong = Vec::new();
     for (zone, lines) in &zones {
         let list: Vec<String> = lines.iter().enumerate().map(|(at, (expr, _))| format!("{expr} AS c{at}")).collect();
@@ -71,10 +75,12 @@ fn expressions_have_the_values_of_postgresql() {
              SELECT id, {list} FROM t;",
             folder.join("rows.json").display()
         );
+
         let options = Planner::new().cores(1).collect_results(true);
         let job = options.plan(&sql).unwrap_or_else(|e| panic!("{zone}: {e}"));
         let done = Job::start(job.graph, JobOptions { cores: 1, pin: false, ..JobOptions::default() }).wait();
         done.unwrap_or_else(|e| panic!("{zone}: {e}"));
+
         let streamed = cells(&job.results[0].rows().unwrap().rows);
         let query = ViewQuery::plan(&job.views, Zone::parse(zone).unwrap(), &format!("SELECT id, {list} FROM v"));
         let asked = cells(&query.unwrap_or_else(|e| panic!("{zone}: {e}")).run(Duration::from_secs(30)).unwrap());
@@ -88,6 +94,7 @@ fn expressions_have_the_values_of_postgresql() {
             }
         }
     }
+
     assert!(wrong.is_empty(), "{} wrong:\n{}", wrong.len(), wrong[..wrong.len().min(40)].join("\n"));
 }
 
@@ -105,6 +112,7 @@ fn groups_have_the_rows_of_postgresql() {
             TABLE.replacen("TABLE t", "TABLE all_rows", 1),
             folder.join("rows.json").display()
         );
+
         let job = match Planner::new().cores(1).collect_results(true).plan(&sql) {
             Ok(job) => job,
             Err(e) => {
@@ -113,6 +121,7 @@ fn groups_have_the_rows_of_postgresql() {
             }
         };
         Job::start(job.graph, JobOptions { cores: 1, pin: false, ..JobOptions::default() }).wait().unwrap();
+
         let streamed = job.results[0].rows().unwrap();
         let asked = ViewQuery::plan(&job.views, Zone::UTC, query).and_then(|query| query.run(Duration::from_secs(30)));
         match asked.map(|found| difference(&DeltaBatch::append(found), rows)) {
@@ -120,10 +129,12 @@ fn groups_have_the_rows_of_postgresql() {
             Ok(Some(ours)) => wrong.push(format!("{query}\nis, asked of a view, {ours}, not\n{rows}")),
             Err(e) => wrong.push(format!("{query}\n{e}")),
         }
+
         if let Some(ours) = difference(&streamed, rows) {
             wrong.push(format!("{query}\nis {ours}, not\n{rows}"));
         }
     }
+
     assert!(wrong.is_empty(), "{} wrong:\n{}", wrong.len(), wrong.join("\n\n"));
 }
 
@@ -135,6 +146,7 @@ fn difference(found: &DeltaBatch, rows: &str) -> Option<String> {
     let times = |at: usize| found.weights.get(at) as usize;
     let mut ours: Vec<Vec<String>> = (0..found.rows.num_rows()).flat_map(|at| vec![row(at); times(at)]).collect();
     let all = format!("{ours:?}");
+
     let is_there = rows.lines().all(|row| {
         let theirs: Vec<&str> = row.split('|').collect();
         let is_it = |ours: &Vec<String>| ours.len() == theirs.len() && ours.iter().zip(&theirs).all(|(a, b)| is_same(a, b));

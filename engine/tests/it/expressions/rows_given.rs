@@ -25,6 +25,7 @@ fn tables() -> (TempDir, String) {
             path.display()
         )
     };
+
     let numbers = "id INT, j INT, s STRING, k STRING";
     let step = "id INT, state STRING, ts TIMESTAMP(3)";
     let steps = [
@@ -33,6 +34,7 @@ fn tables() -> (TempDir, String) {
         "1,delivered,2026-03-02 09:20:00",
         "1,arrived,2026-03-02 09:10:00",
     ];
+
     let changes = [r#"{"after":{"id":1,"v":8},"op":"c"}"#, r#"{"before":{"id":1,"v":8},"after":{"id":1,"v":5},"op":"u"}"#];
     let sql = [
         table("t", numbers, "csv", &["1,2,7,num", "2,0,x,text", "3,3,12,num"]),
@@ -41,6 +43,7 @@ fn tables() -> (TempDir, String) {
         table("timed", &format!("{step}, WATERMARK FOR ts AS ts - INTERVAL '1' HOUR"), "csv", &steps),
         table("changes", "id INT, v INT, PRIMARY KEY (id) NOT ENFORCED", "debezium-json", &changes),
     ];
+
     let sql = sql.concat();
     (folder, sql)
 }
@@ -77,6 +80,7 @@ pub(super) fn in_query(sql: &str) -> Result<String, String> {
             }
         }
     }
+
     Ok(sorted(rows.into_iter()))
 }
 
@@ -192,6 +196,7 @@ fn a_key_that_fails_for_a_row_without_a_partner_names_a_rewrite() {
         let plan = Planner::new().collect_results(true).plan(&format!("{tables} {query}")).unwrap();
         Job::start(plan.graph, JobOptions { cores: 1, pin: false, ..JobOptions::default() }).wait().map(drop).unwrap_err()
     };
+
     let equality = "CAST(t.s AS INT) = u.j + 2";
     for (query, rows) in [
         ("SELECT t.id FROM t JOIN u ON t.k = u.k AND {}", "1"),
@@ -206,6 +211,7 @@ fn a_key_that_fails_for_a_row_without_a_partner_names_a_rewrite() {
         check(&[(&rewritten, rows)], |sql| in_job(sql, 2));
         check(&[(&rewritten, rows)], in_query);
     }
+
     let unrelated = "SELECT CAST(t.s AS INT) FROM t JOIN u ON t.j <= u.j";
     for hint in [run(unrelated).hint.unwrap(), in_query(&format!("{tables} {unrelated}")).unwrap_err()] {
         assert!(!hint.contains("partner"), "{hint}");
@@ -241,6 +247,7 @@ fn a_row_that_the_query_gives_an_expression_still_fails() {
             assert!(result.as_ref().is_err_and(|error| error.contains("TR-2003")), "{query}: {result:?}");
         }
     }
+
     let skipping = tables.replacen("format = 'csv'", "format = 'csv', on_error = 'skip'", 1);
     assert_eq!(in_job(&format!("{skipping} {join}"), 1).unwrap(), "3");
 }
@@ -252,6 +259,7 @@ fn computed_columns_and_watermarks_can_call_conditional_functions() {
         "id INT, state STRING, ts TIMESTAMP(3), a AS coalesce(nullif(state, 'packed'), 'none'), b AS ifnull(nullif(id, 1), 0),
         c AS nvl2(state, 1, 6 / (id - 1)), at AS coalesce(ts, TIMESTAMP '2026-01-01 00:00:00'), WATERMARK FOR at AS coalesce(at, ts)";
     let tables = tables.replacen("id INT, state STRING, ts TIMESTAMP(3)", computed, 1);
+
     let sql = format!("{tables} SELECT a, b, c, minute(at) FROM steps WHERE state > 'e'");
     for result in [in_job(&sql, 1), in_query(&sql)] {
         assert_eq!(result.as_deref(), Ok("none,0,1,0;shipped,0,1,20"));
@@ -322,6 +330,7 @@ fn first_and_last_values_follow_event_time_and_then_arrival() {
                                        GROUP BY window_start, window_end) v", "delivered"),
         ("SELECT last_value(v) FROM changes GROUP BY id", "5"),
     ];
+
     for cores in [1, 3] {
         check(&cases, |sql| in_job(sql, cores));
     }
@@ -362,6 +371,7 @@ fn arrival_goes_on_after_a_restart() {
     let start = || builder().checkpoints(directory.path()).start().unwrap();
     let first = start();
     assert_eq!([push(&first, "a", 5), push(&first, "a", 9)], ["5,5", "5,9"]);
+
     first.checkpoint().unwrap();
     first.stop().unwrap();
     drop(first);
@@ -388,6 +398,7 @@ fn a_total_without_input_fails_no_expression() {
         ("SELECT CASE WHEN n > 0 THEN x / n ELSE -1 END AS p FROM a, (SELECT count(*) AS n FROM b) v", "-1", "6"),
         ("SELECT x / nullif((SELECT count(*) FROM b), 0) IS NULL AS p FROM a", "true", "false"),
     ];
+
     for (at, (query, before, after)) in cases.into_iter().enumerate() {
         let view = if query.contains("counted") { "CREATE STREAM counted AS SELECT count(*) AS n FROM b;" } else { "" };
         let sql = format!("{QUIET} {view} CREATE MATERIALIZED VIEW v AS {query}");
@@ -400,10 +411,12 @@ fn a_total_without_input_fails_no_expression() {
 #[test]
 fn a_row_that_divides_by_a_missing_group_waits_for_it() {
     const COUNT: &str = "(SELECT count(*) FROM b WHERE b.x = a.x)";
+
     let start = |query: &str, cores| {
         let sql = format!("{QUIET} CREATE MATERIALIZED VIEW v AS {}", query.replace('#', COUNT));
         Pipeline::builder(&sql).cores(cores).start().unwrap_or_else(|error| panic!("{query}: {error}"))
     };
+
     // `a` gets the row 6, and then `b`.
     #[rustfmt::skip]
     let cases = [
@@ -416,11 +429,13 @@ fn a_row_that_divides_by_a_missing_group_waits_for_it() {
         ("SELECT CASE WHEN x > 9 THEN x / # ELSE -1 END AS p FROM a", "-1", "-1"),
         ("SELECT nullif(x, 6) / # IS NULL AS p FROM a", "true", "true"),
     ];
+
     for (at, (query, before, after)) in cases.into_iter().enumerate() {
         let pipeline = start(query, 1 + at % 2);
         assert_eq!([push(&pipeline, "a", 6), push(&pipeline, "b", 6)], [before, after], "{query}");
         pipeline.finish().unwrap_or_else(|error| panic!("{query}: {error}"));
     }
+
     let never = start("SELECT x / # AS p FROM a", 1);
     assert_eq!(push(&never, "a", 6), "");
     assert_eq!(never.finish().unwrap_err().code, Code::DivisionByZero);
@@ -477,6 +492,7 @@ fn json_functions_keep_every_digit() {
     ]
     .into_iter()
     .unzip();
+
     let json = r#"'{"z": [10.50, 123456789.987654321, -1E+999], "a": 12345678901234567890' || id || '}'"#;
     let query = format!("SELECT {} FROM (SELECT {json} AS d FROM t WHERE id = 1)", calls.join(", "));
     let values = values.join(",");

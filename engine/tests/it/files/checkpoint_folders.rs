@@ -119,6 +119,7 @@ fn who_goes_back_goes_on_from_there_whatever_ran_meanwhile() {
     job.run(&new, 1, 7).unwrap();
     job.run(&old, 1, 8).unwrap();
     assert_eq!(job.rows(), once((1..=4).chain(101..=104)), "each revision has shown each row once");
+
     // A different core count is a new revision too: it starts from scratch, while reverting resumes.
     job.run(&old, 2, 12).unwrap();
     fs::write(job.path("in/c.csv"), "5\n").unwrap();
@@ -140,9 +141,11 @@ fn the_newest_revisions_are_kept_and_nothing_is_left_of_the_others() {
         hidden.push(format!(".part-{name}-1-0-0.csv.inprogress"));
         fs::write(job.path("out").join(&hidden[change]), "").unwrap();
     }
+
     let kept: Vec<_> = revisions.iter().map(|sql| job.found(sql, 1).is_some()).collect();
     assert_eq!(kept, [false, false, true, true, true]);
     assert_eq!(names(&job.path("checkpoints")).len(), REVISIONS_KEPT + 1);
+
     let left: Vec<_> = names(&job.path("out")).into_iter().filter(|name| name.starts_with('.')).collect();
     hidden.sort();
     assert_eq!(left, hidden[2..], "unfinished files of revisions that are gone");
@@ -155,16 +158,19 @@ fn files_that_were_taken_away_before_it_was_noted_that_they_were_shown_stop_nobo
     job.run(&sql, 1, 3).unwrap();
     fs::write(job.path("in/b.csv"), "4\n").unwrap();
     job.run(&sql, 1, 4).unwrap();
+
     // As if it had been killed between the checkpoint that has the last files and the note.
     let directory = job.options(&sql, 1).directory;
     let manifests = names(&directory).into_iter().filter(|name| name.starts_with('v') && !name.contains('-'));
     let newest = manifests.max().unwrap();
     let text = fs::read_to_string(directory.join(&newest)).unwrap();
     let shown = names(&job.path("out")).into_iter().filter(|name| !name.starts_with('.')).max().unwrap();
+
     let json = text.split_once('\n').unwrap().1;
     let mut manifest: serde_json::Value = serde_json::from_str(json).unwrap();
     let cluster = manifest["pieces"].as_array_mut().unwrap().pop();
     manifest["pieces"] = serde_json::json!([["o", [shown]], cluster]);
+
     let json = serde_json::to_string(&manifest).unwrap();
     let sum = twox_hash::XxHash3_64::oneshot(json.as_bytes());
     fs::write(directory.join(&newest), format!("xxh3 {sum:016x}\n{json}\n")).unwrap();
@@ -184,10 +190,12 @@ fn a_fresh_mount_point_is_nobody_elses() {
     fs::create_dir(directory.join(".snapshot")).unwrap();
     job.run(&sql, 1, 3).unwrap();
     assert!(directory.join("lost+found").is_dir(), "it stays");
+
     let other = job.sql("in", 1);
     let directory = job.options(&other, 1).directory;
     fs::create_dir_all(&directory).unwrap();
     fs::write(directory.join("letter.txt"), "mine").unwrap();
+
     let error = job.run(&other, 1, 6).unwrap_err();
     assert!(error.code == Code::CheckpointFailed && error.message.contains("letter.txt"), "{error}");
 }

@@ -21,6 +21,7 @@ fn write(folder: &Path) {
         )
     };
     std::fs::write(folder.join("json"), String::from_iter((0..ROWS).map(|n| row(n) + "\n"))).unwrap();
+
     let inserts = (0..ROWS).map(|n| format!("{{\"after\":{},\"op\":\"c\"}}\n", row(n)));
     let deletes = (1..ROWS).step_by(4).map(|n| format!("{{\"before\":{},\"op\":\"d\"}}\n", row(n)));
     std::fs::write(folder.join("debezium-json"), String::from_iter(inserts.chain(deletes))).unwrap();
@@ -33,6 +34,7 @@ fn run(folder: &Path, format: &str, statements: &str) -> Pipeline {
          ) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = '{format}', 'on_error' = 'skip');",
         folder.join(format).display()
     );
+
     let pipeline = Pipeline::builder(&(table + statements)).cores(1).start().unwrap();
     pipeline.wait().unwrap();
     pipeline
@@ -46,6 +48,7 @@ fn results_and_counts_are_those_of_a_job_that_decodes_all_rows() {
     let has_shapes = false;
     let folder = tempfile::tempdir().unwrap();
     write(folder.path());
+
     for (format, condition, skips) in [
         ("json", "k = 2", true),
         ("json", "k <> 2 AND n % 2 = 0 AND 500 > n", true),
@@ -62,12 +65,14 @@ fn results_and_counts_are_those_of_a_job_that_decodes_all_rows() {
             .map(|other| run(folder.path(), format, &format!("{view} {other}")));
         let rows = |job: &Pipeline| job.query("SELECT * FROM result ORDER BY n").unwrap();
         assert!(rows(&whole).num_rows() > 50 && rows(&filtered) == rows(&whole), "{condition}");
+
         assert_eq!(
             [&filtered, &whole].map(|job| job.explain().contains("skips s in filtered rows")),
             [skips, false],
             "{}",
             filtered.explain()
         );
+
         let [filtered, whole] = [filtered, whole].map(|job| job.progress().node("t").unwrap().clone());
         assert_eq!((filtered.rows_in, filtered.rows_out, &filtered.rejected), (whole.rows_in, whole.rows_out, &whole.rejected));
         assert!(!filtered.rejected.is_empty());

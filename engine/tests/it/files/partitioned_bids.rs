@@ -12,6 +12,7 @@ fn q10_writes_each_bid_once_into_its_minute() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let events = root.join("tests/data/golden/events.jsonl.gz");
     let folder = tempfile::tempdir().unwrap();
+
     // The recorded twenty seconds, moved across a midnight.
     let later_ms = 6_390_000;
     let sql = format!(
@@ -33,6 +34,7 @@ fn q10_writes_each_bid_once_into_its_minute() {
             expected.push((is_next_day, format!("{},{},{},{extra}", event["auction"], event["bidder"], event["price"])));
         }
     }
+
     let mut written = Vec::new();
     for (is_next_day, partition) in [(false, "dt=2023-11-14/hm=23%3A59"), (true, "dt=2023-11-15/hm=00%3A00")] {
         let partition = folder.path().join("data/output/bid").join(partition);
@@ -44,6 +46,7 @@ fn q10_writes_each_bid_once_into_its_minute() {
             }
         }
     }
+
     expected.sort();
     written.sort();
     assert_eq!(written.len(), expected.len());

@@ -28,6 +28,7 @@ fn change(job: &Revisions, round: u64) {
         fs::remove_file(before("b.csv")).unwrap();
         fs::write(before("c.csv"), "99999\n99999\n").unwrap();
     }
+
     // All files get the same timestamp, far in the past.
     let then = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000_000_000 - round);
     let write = |name: &str, row: u64| {
@@ -36,9 +37,11 @@ fn change(job: &Revisions, round: u64) {
         File::options().append(true).open(&hidden).unwrap().set_modified(then).unwrap();
         fs::rename(hidden, job.path("in").join(format!("{round}-{name}"))).unwrap();
     };
+
     for (name, row) in ["a.csv", "b.csv", "c.csv"].iter().zip(0..) {
         write(name, row);
     }
+
     for row in LAST {
         write(&format!("z{row}.csv"), row);
     }
@@ -50,12 +53,14 @@ fn each_file_is_read_once_whatever_happens_to_it() {
         let job = Revisions::new();
         let sql = job.sql("in", 0);
         fs::remove_file(job.path("in/a.csv")).unwrap();
+
         let mut round = 0;
         for _ in 0..2 {
             let running = job.start(&sql, cores);
             if round > 0 {
                 wait_for(&job, &running, round);
             }
+
             for _ in 0..2 {
                 round += 1;
                 change(&job, round);
@@ -63,10 +68,12 @@ fn each_file_is_read_once_whatever_happens_to_it() {
             }
             running.stop();
             running.wait().unwrap();
+
             // Between two runs, too.
             round += 1;
             change(&job, round);
         }
+
         let running = job.start(&sql, cores);
         wait_for(&job, &running, round);
         running.stop();

@@ -76,6 +76,7 @@ fn intermediate_rows_are_not_stored() {
         run.insert("b", &rows(1, 0..400));
         run.0.stop().unwrap().progress.nodes.iter().map(|node| node.state_bytes).sum::<u64>()
     };
+
     let delta = state_bytes(DELTA);
     let pairwise = state_bytes("SET 'join.strategy' = 'pairwise';");
     assert!(delta * 5 < pairwise, "{delta} and {pairwise} bytes");
@@ -107,6 +108,7 @@ fn a_join_on_other_keys_is_rebuilt_from_the_indexes() {
     run.insert("b", &[rows(1, 7..8), rows(2, 7..8)].concat());
     run.insert("c", &rows(7, 3..4));
     run.stop();
+
     let run = job.start(&(tables() + DELTA + &ONE_KEY.replace("b.k = c.k", "b.v = c.k")), 2);
     run.insert("c", &rows(7, 4..5));
     assert_eq!(run.view("v"), ["1 7 3", "1 7 4", "2 7 3", "2 7 4"]);
@@ -136,6 +138,7 @@ fn the_delete_of_an_unknown_row_fails_or_is_ignored_as_consistency_says() {
         for name in NAMES {
             run.insert(name, &rows(1, 1..2));
         }
+
         let input = run.0.input(table).unwrap();
         input.push(tiderace_engine::InputBatch::new(input.batch(&rows(1, 5..6)).unwrap()).weights(vec![-1])).unwrap();
         if consistency == "strict" {
@@ -151,6 +154,7 @@ fn indexes_larger_than_memory_spill_with_their_hot_keys() {
     let mut job = EditedJob::new(&NAMES);
     let folder = job.folder().join("state").display().to_string();
     job.settings = vec![("state.directory".into(), folder), ("engine.memory".into(), "4 MiB".into())];
+
     let view =
         "CREATE MATERIALIZED VIEW v AS SELECT count(*) AS n, sum(length(b.s)) AS l FROM a, b, c WHERE a.k = b.k AND b.id = c.k";
     let sql = format!("{DELTA} {} {view}", tables());
@@ -159,9 +163,11 @@ fn indexes_larger_than_memory_spill_with_their_hot_keys() {
     run.insert("b", &Vec::from_iter((0..4000).map(row)));
     run.insert("c", &Vec::from_iter((0..4000).map(|id| json!({ "k": id }))));
     run.stop();
+
     let run = job.start(&sql, 1);
     run.insert("a", &rows(1, 0..3));
     assert_eq!(run.view("v"), ["6000 6000000"]);
+
     run.change("b", &Vec::from_iter((0..3000).map(|id| (row(id), -1))));
     assert_eq!(run.view("v"), ["1500 1500000"]);
 }
@@ -224,6 +230,7 @@ impl Query {
         let combined = self.tables.iter().fold(vec![Vec::new()], |all: Vec<Vec<Row>>, table| {
             all.iter().flat_map(|rows| tables[*table].values().map(|row| [&rows[..], &[*row]].concat())).collect()
         });
+
         let mut net = Net::new();
         for rows in combined {
             let value = |(input, column): Column| rows[input][column];
@@ -236,6 +243,7 @@ impl Query {
                 *net.entry(Vec::from_iter(shown).join(" ")).or_default() += 1;
             }
         }
+
         net
     }
 }
@@ -253,6 +261,7 @@ fn change(run: &Run, tables: &mut [BTreeMap<u64, Row>; 3], rng: &mut Rng) {
             table.insert(id, row);
         }
     }
+
     run.change("a", &changes);
 }
 
@@ -264,12 +273,14 @@ fn joins_that_share_indexes_are_right_through_edits_rescales_and_crashes() {
             "CREATE MATERIALIZED VIEW all_{name} AS SELECT id, max(k) AS k, max(v) AS v FROM a WHERE id % 3 = {at} GROUP BY id;"
         )
     });
+
     let start = format!("{DELTA} {} {}", tables(), String::from_iter(stored));
     let mut with_rows = 0;
     for seed in 0..rounds(2, 60) {
         let rng = &mut Rng::new(seed);
         let mut job = EditedJob::new(&["a"]);
         job.allows_dropped_state = true;
+
         let mut queries = [Query::new(rng), Query::new(rng)];
         let mut tables = Default::default();
         let mut history = String::new();
@@ -280,11 +291,13 @@ fn joins_that_share_indexes_are_right_through_edits_rescales_and_crashes() {
             if rng.below(4) == 0 {
                 change(&job.start(&format!("{start} {sql}"), 2), &mut Clone::clone(&tables), rng);
             }
+
             let run = job.start(&format!("{start} {sql}"), cores);
             for _ in 0..2 {
                 change(&run, &mut tables, rng);
             }
             run.stop();
+
             for (query, sink) in queries.iter_mut().zip(["o", "p"]) {
                 assert_eq!(job.output(sink), query.answer(&tables), "seed {seed}, sink {sink}: {history}");
                 with_rows += usize::from(!job.output(sink).is_empty());
@@ -292,5 +305,6 @@ fn joins_that_share_indexes_are_right_through_edits_rescales_and_crashes() {
             }
         }
     }
+
     assert!(with_rows > rounds(8, 16), "only {with_rows} results had rows");
 }

@@ -34,16 +34,19 @@ fn queries_end_with_the_rows_of_the_model() {
         let (tables, inputs) = inputs(tables, &query.sql, rng);
         let options = JobOptions { cores: 1 + rng.below(3) as usize, poll_rows: 4 << rng.below(4), ..JobOptions::default() };
         let run = |sql: &str| run_with(&tables, inputs.clone(), sql, seed, options.clone()).map(|(rows, _)| rows);
+
         // Jobs that have started under the previous version keep running under it.
         let previous = format!("SET 'plan.version' = '{}'; {}", PlanVersion::NEWEST.number() - 1, query.sql);
         if seed % rounds(8, 1) == 0 && run(&previous) != Ok(query.expected()) {
             failures.push(format!("TIDERACE_SEED={seed} {previous}"));
         }
+
         let got = run(&query.sql);
         if got != Ok(query.expected()) {
             failures.push(format!("TIDERACE_SEED={seed} {}\n  got      {got:?}\n  expected {:?}", query.sql, query.expected()));
         }
     }
+
     failures.sort_by_key(String::len);
     assert!(failures.is_empty(), "{} fail; the smallest:\n{}", failures.len(), failures[..failures.len().min(12)].join("\n"));
 }
@@ -58,6 +61,7 @@ fn killed(tables: Vec<Table>, sql: &str, expected: &std::collections::BTreeMap<S
     let of = CheckpointOptions { directory, interval_ms: 10, definition: sql.to_owned(), reopens_finished: false };
     let cores = 1 + rng.below(3) as usize;
     let mut resumed = 0;
+
     let options = JobOptions { cores, checkpoints: Some(of.clone()), poll_rows: 8, ..JobOptions::default() };
     let newest = || find_checkpoint(&of, cores, 256).ok().flatten();
     let ran = run_by(&tables, inputs, sql, seed, options, |start| {
@@ -71,9 +75,11 @@ fn killed(tables: Vec<Table>, sql: &str, expected: &std::collections::BTreeMap<S
             job.wait().map_err(|e| e.to_string())?;
             resumed += usize::from(newest().is_some_and(|found| !found.finished));
         }
+
         start().wait().map_err(|e| e.to_string())
     });
     assert_eq!(ran.as_ref().map(|(rows, _)| rows), Ok(expected), "TIDERACE_SEED={seed} {sql}");
+
     resumed
 }
 
@@ -101,6 +107,7 @@ fn timed_tables(rows: usize, noise: usize, step: &str) -> Vec<Table> {
         format!("ts TIMESTAMP step={step}"),
         "watermark ts 1s".into(),
     ];
+
     [format!("t0 rows={rows} seed=1"), format!("t1 rows={rows} seed=2 noise={noise}")]
         .map(|head| Table::parse(&head, &columns))
         .into()

@@ -20,14 +20,17 @@ fn row(id: u64, key: u64) -> Value {
 #[test]
 fn a_key_with_one_row_on_each_side_takes_one_record() {
     const KEYS: u64 = 5000;
+
     let job = EditedJob::new(&NAMES);
     let run =
         job.start(&format!("{TABLES} CREATE MATERIALIZED VIEW v AS SELECT sum(a.id + b.id) AS n FROM a JOIN b USING (k)"), 1);
     for name in NAMES {
         run.insert(name, &Vec::from_iter((0..KEYS).map(|id| row(id, id))));
     }
+
     let nodes = run.0.stop().unwrap().progress.nodes;
     let bytes = nodes.iter().find(|node| node.name.starts_with("Join")).unwrap().state_bytes;
+
     // Three records take at least 170 bytes.
     assert!((20..130).contains(&(bytes / KEYS)), "{bytes} bytes");
 }
@@ -37,6 +40,7 @@ fn keys_that_grow_and_shrink_keep_their_matches_through_edits_and_rescales() {
     for seed in 0..rounds(2, 30) {
         let rng = &mut Rng::new(seed);
         let job = EditedJob::new(&NAMES);
+
         let mut tables = [BTreeMap::new(), BTreeMap::new()];
         for (round, inserts_in_8) in [3, 7, 1, 4].into_iter().enumerate() {
             // The edit makes the join convert its rows, and emit its result again.
@@ -57,8 +61,10 @@ fn keys_that_grow_and_shrink_keep_their_matches_through_edits_and_rescales() {
                         changes.push((row(id, key), 1));
                     }
                 }
+
                 run.change(NAMES[side], &changes);
             }
+
             let pairs = tables[0].iter().flat_map(|a| tables[1].iter().map(move |b| (a, b)));
             let mut pairs = Vec::from_iter(pairs.filter(|(a, b)| a.1 == b.1 && a.0 < b.0).map(|(a, b)| [*a.0, *b.0]));
             for (side, id) in (0..2).flat_map(|side| tables[side].keys().map(move |id| (side, *id))) {
@@ -66,6 +72,7 @@ fn keys_that_grow_and_shrink_keep_their_matches_through_edits_and_rescales() {
                     pairs.push(if side == 0 { [id, 99] } else { [99, id] });
                 }
             }
+
             let mut expected = Vec::from_iter(pairs.iter().map(|[x, y]| format!("{x} {y} 0")));
             expected.sort();
             assert_eq!(run.view("v"), expected, "seed {seed}, round {round}");

@@ -156,6 +156,7 @@ pub fn query(rng: &mut Rng, tables: &[Table], depth: u64) -> Query {
         let combinations: [fn(&mut Rng, [Query; 2]) -> Query; 6] = [join, join, join, subquery, subquery, set_operation];
         pick(rng, &combinations)(rng, sides)
     };
+
     match rng.below(8) {
         0 => {
             let mut groups: BTreeMap<Value, Vec<Row>> = BTreeMap::new();
@@ -187,12 +188,15 @@ fn join(rng: &mut Rng, [a, b]: [Query; 2]) -> Query {
     for left in &a.rows {
         pairs.extend(b.rows.iter().filter(|right| matches(left, right)).map(|right| [*left, *right]));
     }
+
     if let "LEFT" | "FULL" = kind {
         pairs.extend(a.rows.iter().filter(|left| !b.rows.iter().any(|right| matches(left, right))).map(|left| [*left, NULLS]));
     }
+
     if let "RIGHT" | "FULL" = kind {
         pairs.extend(b.rows.iter().filter(|right| !a.rows.iter().any(|left| matches(left, right))).map(|right| [NULLS, *right]));
     }
+
     let sides = [(); 3].map(|()| rng.below(2) as usize);
     let [k, v, w] = sides.map(|side| ["a", "b"][side]);
     let sql = format!("SELECT {k}.k, {v}.v, {w}.w FROM ({}) a {kind} JOIN ({}) b ON {on}", a.sql, b.sql);
@@ -206,6 +210,7 @@ fn subquery(rng: &mut Rng, [a, b]: [Query; 2]) -> Query {
     let truth = |row: &Row| truth(row, &b.rows.iter().copied().filter(|inner| matches(row, inner)).collect::<Vec<_>>());
     let from = format!("FROM ({}) a", a.sql);
     let rows = a.rows.into_iter();
+
     let (sql, rows) = match rng.below(6) {
         0 | 1 => (format!("SELECT * {from} WHERE {test}"), rows.filter(|row| truth(row) == Some(true)).collect()),
         2 => (format!("SELECT * {from} WHERE NOT ({test})"), rows.filter(|row| truth(row) == Some(false)).collect()),
@@ -234,6 +239,7 @@ fn set_operation(rng: &mut Rng, sides: [Query; 2]) -> Query {
             counts.entry([row[0], row[2], row[2]]).or_default()[side] += 1;
         }
     }
+
     let [a, b] = sides.map(|side| side.sql);
     let sql = format!("SELECT k, w AS v, w FROM (SELECT k, w FROM ({a}) a {operation} SELECT k, w FROM ({b}) b) s");
     Query { sql, rows: counts.into_iter().flat_map(|(row, [a, b])| vec![row; copies(a, b)]).collect() }

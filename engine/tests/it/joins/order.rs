@@ -61,6 +61,7 @@ fn keys_and_filters_decide_and_explain_says_so() {
         let found = orders(&planned(&sql));
         assert!(found.len() == 1 && found[0].starts_with(order), "{sql}: {found:?}");
     }
+
     assert!(planned(SALES).explain(ExplainFormat::Text).contains("joined by a unique key: b, s"));
 }
 
@@ -80,6 +81,7 @@ fn a_subquery_on_a_key_is_tested_before_the_joins_of_its_table() {
         let text = planned(&sql).explain(ExplainFormat::Text);
         assert_eq!(text.find("inner, on").unwrap() < text.find("left semi, on").unwrap(), is_early, "{sql}\n{text}");
     }
+
     let job = EditedJob::new(&[]);
     let run = job.start(&format!("{TABLES} CREATE MATERIALIZED VIEW v AS {of_key}"), 2);
     run.insert("b", &[1, 2, 3].map(|id| json!({ "id": id })));
@@ -136,6 +138,7 @@ fn joins_whose_rows_or_errors_depend_on_their_place_stay_there() {
          JOIN b ON q.k = b.id WHERE b.country = 1"
     );
     assert!(planned(&interval).explain(ExplainFormat::Text).contains("IntervalJoin"));
+
     for sql in [
         interval.as_str(),
         "SELECT count(*) FROM b JOIN s ON b.country = s.country JOIN x ON x.buyer = b.id AND x.seller = s.id / s.country",
@@ -191,6 +194,7 @@ fn generated(rng: &mut Rng, count: usize) -> (String, Vec<[usize; 2]>) {
             links.push([input, other]);
         }
     }
+
     for _ in 0..rng.below(3) {
         let [a, b, c] = [0; 3].map(|_| {
             let input = rng.below(count as u64) as usize;
@@ -205,6 +209,7 @@ fn generated(rng: &mut Rng, count: usize) -> (String, Vec<[usize; 2]>) {
         ];
         conditions.push(forms[rng.below(5) as usize].clone());
     }
+
     let shown = (0..3).map(|at| format!("{} AS c{at}", column(rng, at * 2 % count))).collect::<Vec<_>>();
     (format!("SELECT {} FROM {} WHERE {}", shown.join(", "), from.join(", "), conditions.join(" AND ")), links)
 }
@@ -220,6 +225,7 @@ fn generated_queries_give_the_same_rows_in_every_order_and_as_delta_joins() {
         let count = 3 + usize::from(seed % 3 == 0);
         let (sql, links) = generated(rng, count);
         let tables = Vec::from_iter((0..3).map(table).filter(|table| sql.contains(&table.name)));
+
         // The reference tests all combinations of rows, without keys.
         let expected = batch_rows(&tables, &format!("{}) IS TRUE", sql.replace(" WHERE ", " WHERE ("))).unwrap();
         let has_keys = |order: &[usize]| {
@@ -227,6 +233,7 @@ fn generated_queries_give_the_same_rows_in_every_order_and_as_delta_joins() {
                 order[..at].iter().any(|other| links.contains(&[order[at], *other]) || links.contains(&[*other, order[at]]))
             })
         };
+
         for order in permutations(count).into_iter().map(Some).chain([None]) {
             let names = Vec::from_iter(order.iter().flatten().map(|input| format!("a{input}")));
             let sql = if order.is_some() {
@@ -234,6 +241,7 @@ fn generated_queries_give_the_same_rows_in_every_order_and_as_delta_joins() {
             } else {
                 format!("SET 'join.strategy' = 'delta'; {sql}")
             };
+
             let inputs = tables.iter().map(|table| cut(table, rng)).collect();
             let options = JobOptions { cores: 1 + rng.below(2) as usize, ..JobOptions::default() };
             match run_with(&tables, inputs, &sql, seed, options) {
@@ -246,6 +254,7 @@ fn generated_queries_give_the_same_rows_in_every_order_and_as_delta_joins() {
             }
         }
     }
+
     assert!(with_rows > runs / 2, "only {with_rows} of {runs} runs had rows");
 }
 
@@ -262,6 +271,7 @@ fn a_job_keeps_its_order_through_edits_that_would_change_it() {
         run.insert("b", &people(0..4));
         run.insert("s", &people(0..4));
         run.stop();
+
         let other = "CREATE MATERIALIZED VIEW u AS SELECT count(*) AS n FROM c p, c q, c r WHERE p.id = q.id AND q.id = r.id;";
         let edits = [
             (view.clone(), order.to_owned()),
@@ -269,6 +279,7 @@ fn a_job_keeps_its_order_through_edits_that_would_change_it() {
             (format!("{other} {}", view.replace("b, s, x", "x, s, b")), order.to_owned()),
             (format!("{other} {}", view.replace("b, s, x", "b z, s, x").replace("b.", "z.")), order.replace('b', "z")),
         ];
+
         for (at, (sql, order)) in edits.iter().enumerate() {
             let run = job.start(&format!("{TABLES} {sql}"), 1 + at % 3);
             assert!(
@@ -281,6 +292,7 @@ fn a_job_keeps_its_order_through_edits_that_would_change_it() {
             assert_eq!(run.view("v"), [(at + 1).to_string()]);
             run.stop();
         }
+
         let reordered = format!("{TABLES} {}", hinted(&view, "JOIN_ORDER(x, s, b)"));
         assert_eq!(job.try_start(&reordered, 1).err().unwrap().0[0].code, Code::CheckpointMismatch);
     }
@@ -294,6 +306,7 @@ fn a_table_that_is_added_joins_the_stored_rows() {
     run.insert("b", &people(0..4));
     run.insert("x", &[json!({ "buyer": 1, "seller": 3 })]);
     run.stop();
+
     let run = job.start(&format!("{TABLES} {view} JOIN s ON x.seller = s.id WHERE s.country = 1"), 2);
     assert_eq!(orders(run.0.plan()), ["((x, b), s), which keeps the joins that the job has stored"]);
     run.insert("s", &people(0..4));
@@ -310,6 +323,7 @@ fn sized(folder: &Path, rows: [usize; 3]) -> String {
             path.display()
         )
     };
+
     ["p", "q", "r"].into_iter().zip(rows).map(table).collect::<String>()
         + "SET 'join.strategy' = 'pairwise';
            CREATE MATERIALIZED VIEW v AS SELECT count(*) AS n FROM p JOIN q ON p.k = q.k JOIN r ON q.v = r.v;"

@@ -40,6 +40,7 @@ impl Steps {
                  WITH ('connector' = 'filesystem', 'path' = '.', 'format' = '{format}');"
             )
         });
+
         let graph = Planner::new().plan(&(tables.concat() + sql)).unwrap_or_else(|e| panic!("{e}")).graph;
         let mut shard = Shard::new(ShardOptions { budget_bytes: 1 << 30 });
         let operators = graph.nodes.iter().map(|node| {
@@ -48,6 +49,7 @@ impl Steps {
             operator.open(&mut shard).unwrap();
             Some(operator)
         });
+
         let operators = operators.collect();
         let last = EpochMark { epoch: Epoch(0), time_us: 0, watermark: Watermark::MIN, last: false };
         Self { graph, operators, shard, accounts: RowAccounts::default(), last, written: Vec::new(), most_rows: 0, calls: 0 }
@@ -79,6 +81,7 @@ impl Steps {
             };
             cast(&column, field.data_type()).unwrap()
         });
+
         let batch = RecordBatch::try_new(schema.clone(), columns.collect()).unwrap();
         self.send(at, 0, &DeltaBatch::new(batch, Weights::from_vec(vec![weight; rows.len()])))
     }
@@ -105,6 +108,7 @@ impl Steps {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -122,13 +126,16 @@ impl Steps {
             let progress = work(operator.as_mut(), &mut cx, &mut out)?;
             self.calls += 1;
             self.most_rows = self.most_rows.max(out.batches.iter().map(|(_, batch)| batch.num_rows()).sum());
+
             for (port, batch) in &out.batches {
                 self.send(at, *port, batch)?;
             }
+
             if progress == Progress::Done {
                 break;
             }
         }
+
         Ok(())
     }
 
@@ -223,6 +230,7 @@ fn a_hot_key_is_not_read_for_each_of_its_changes() {
         let rows = hot_rows(20_000);
         assert_eq!(job.insert("c", &rows).insert("d", &["cold"]).tick(1), ["+1 20000"]);
         assert!(job.shard.records() > 1000, "a change rewrites one small bucket");
+
         let calls_for = |job: &mut Steps, row: &str| {
             job.calls = 0;
             job.insert("d", &[row]).calls
@@ -267,11 +275,13 @@ fn a_window_join_waits_with_unmatched_rows_and_keeps_late_ones() {
          SELECT x.v, y.v FROM TUMBLE(a, ts, INTERVAL '10' SECOND) x FULL JOIN TUMBLE(b, ts, INTERVAL '10' SECOND) y
          ON x.k = y.k AND x.window_start = y.window_start AND x.window_end = y.window_end EMIT ON WINDOW CLOSE LATE DATA TO late",
     );
+
     assert_eq!(job.insert("a", &["1,l,-19", "2,m,-18"]).tick(-15), NOTHING);
     assert_eq!(job.insert("b", &["1,x,-17", "2,y,-10"]).tick(-11), ["+1 l|x"]);
     assert_eq!(job.tick(-10), ["+1 m|NULL"]);
     assert_eq!(job.insert("b", &["2,z,-11"]).tick(0), ["+1 NULL|y", "+1 z|1969-12-31T23:59:50"]);
     assert_eq!((job.accounts.late, job.shard.records()), (1, 0));
+
     for rows in hot_rows(30_000).chunks(1000) {
         job.insert("a", rows);
     }
@@ -350,6 +360,7 @@ fn state_is_little_more_than_the_columns() {
     for batch in 0..120 {
         job.insert("a", &(0..1500).map(|row| format!("{},{text}", batch * 100 + row % 300)).collect::<Vec<_>>());
     }
+
     let ratio = job.shard.used_bytes() as f64 / f64::from(120 * 1500 * 204);
     println!("{ratio:.3} times the columns");
     assert!(ratio < 1.2, "{ratio}");

@@ -19,6 +19,7 @@ fn the_example_writes_its_rows() {
          INSERT INTO numbers VALUES (1), (2);",
         folder.path().display()
     );
+
     let builder = Pipeline::builder(&sql).cores(1).connectors(lines::register(Connectors::default()));
     builder.checkpoints(folder.path().join("checkpoints")).start().unwrap().finish().unwrap();
     assert_eq!(std::fs::read_to_string(folder.path().join("out-0")).unwrap(), "{\"n\":1}\n{\"n\":2}\n");

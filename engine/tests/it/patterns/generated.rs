@@ -28,9 +28,11 @@ fn pattern(rng: &mut Rng, size: u64) -> (Pattern, bool) {
             _ => (Pattern::Then(first.0.into(), second.0.into()), first.1 && second.1),
         }
     };
+
     if can_be_empty || rng.below(if size == 1 { 2 } else { 6 }) > 0 {
         return (body, can_be_empty);
     }
+
     let (min, max) =
         pick(rng, &[(0, None), (1, None), (1, None), (2, None), (0, Some(1)), (0, Some(2)), (2, Some(2)), (1, Some(3))]);
     (Pattern::Repeat { body: body.into(), min, max, is_greedy: rng.below(3) > 0 }, min == 0)
@@ -38,6 +40,7 @@ fn pattern(rng: &mut Rng, size: u64) -> (Pattern, bool) {
 
 fn value(rng: &mut Rng, names: &[char]) -> Value {
     use Function::*;
+
     let offset = rng.below(3) as usize;
     let all = [
         Plain,
@@ -76,6 +79,7 @@ fn clause(rng: &mut Rng) -> Clause {
     let names: Vec<char> = ('A'..='D').filter(|name| pattern.to_string().contains(*name)).collect();
     let undefined = usize::from(names.len() > 1 && rng.below(3) == 0);
     let target = pick(rng, &names);
+
     Clause {
         pattern,
         conditions: names[undefined..].iter().map(|name| (*name, condition(rng, *name, &names))).collect(),
@@ -96,17 +100,21 @@ fn case(rng: &mut Rng, arrived: &[Event], in_time: &[Event]) -> Option<(String, 
             (row.ms, std::cmp::Reverse(row.v.filter(|_| order.contains("DESC"))), order.contains("id").then_some(row.id))
         });
     }
+
     let key = |row: &Event| row.k.filter(|_| is_keyed);
     rows.sort_by_key(key);
+
     let mut expected =
         rows.chunk_by(|a, b| key(a) == key(b)).map(|rows| clause.matches(rows)).collect::<Option<Vec<_>>>()?.concat();
     expected.sort();
+
     let skip = match clause.skip {
         Skip::PastLast => "PAST LAST ROW".into(),
         Skip::Next => "TO NEXT ROW".into(),
         Skip::First(name) => format!("TO FIRST {name}"),
         Skip::Last(name) => format!("TO LAST {name}"),
     };
+
     let mut sql = format!(
         "MATCH_RECOGNIZE ({} ORDER BY {order} MEASURES FIRST(id) AS f, LAST(id) AS l, {}, MATCH_{}TIME() AS ended
          AFTER MATCH SKIP {skip} PATTERN ({}) {} DEFINE {})",
@@ -117,6 +125,7 @@ fn case(rng: &mut Rng, arrived: &[Event], in_time: &[Event]) -> Option<(String, 
         clause.within_ms.map(|ms| format!("WITHIN INTERVAL '0.{ms:03}' SECOND")).unwrap_or_default(),
         Vec::from_iter(clause.conditions.iter().map(|(name, condition)| format!("{name} AS {condition}"))).join(", "),
     );
+
     sql = match rng.below(3) {
         // A match behind the watermark would be late for the window.
         0 if order != "pt" => {
@@ -124,12 +133,14 @@ fn case(rng: &mut Rng, arrived: &[Event], in_time: &[Event]) -> Option<(String, 
         }
         _ => format!("SELECT f, l, m0, m1, m2 FROM t {sql}"),
     };
+
     if expected.is_empty()
         && let Err(errors) = Planner::new().plan(&format!("{} {sql}", TABLE.replace("memory", "datagen")))
     {
         assert!(errors.to_string().contains("can never move"), "{errors}\n{sql}");
         return None;
     }
+
     Some((sql, expected))
 }
 
@@ -142,12 +153,14 @@ fn check(seed: u64) -> usize {
         v: (rng.below(12) > 0).then(|| rng.between(-1, 4)),
         ms: 1000 + at / 2 - rng.between(0, DELAY_MS + 3),
     }));
+
     let batches = Vec::from_iter(arrived.chunks(rng.between(4, 24) as usize));
     let mut in_time: Vec<Event> = Vec::new();
     for batch in &batches {
         let watermark = in_time.iter().map(|row| row.ms - DELAY_MS).max();
         in_time.extend(batch.iter().filter(|row| Some(row.ms) >= watermark));
     }
+
     let cases = Vec::from_iter(std::iter::repeat_with(|| case(rng, &arrived, &in_time)).flatten().take(CLAUSES_PER_JOB));
     let views = cases.iter().enumerate().map(|(at, (query, _))| format!("CREATE MATERIALIZED VIEW v{at} AS {query};\n"));
     let job = EditedJob::new(&[]);
@@ -157,6 +170,7 @@ fn check(seed: u64) -> usize {
         let rows = Vec::from_iter(batch.iter().map(|row| json!({"id": row.id, "k": row.k, "v": row.v, "ms": row.ms})));
         run.0.input("t")?.push_rows(&rows).and_then(|()| run.0.flush())
     };
+
     let stop = rng.below(batches.len() as u64);
     let crash = rng.below(batches.len() as u64);
     let mut start = || job.start(&sql, 1 + rng.below(3) as usize);
@@ -174,16 +188,20 @@ fn check(seed: u64) -> usize {
             }
             push(&run, batch)?;
         }
+
         run.0.finish().map(|_| run)
     };
     let run = finished().unwrap_or_else(|error| panic!("seed {seed}: {error}\n{sql}"));
+
     // Several aggregates over alternatives can exceed the limit on partial matches.
     if job.output("o").keys().any(|message| message.contains("partial matches")) {
         return 0;
     }
+
     for (at, (query, expected)) in cases.iter().enumerate() {
         assert_eq!(&run.view(&format!("v{at}")), expected, "seed {seed}: {query}");
     }
+
     cases.iter().map(|(_, expected)| expected.len()).sum()
 }
 

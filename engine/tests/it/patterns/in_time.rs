@@ -49,6 +49,7 @@ fn within_counts_processing_time_if_that_is_the_order() {
     let mut batches: Vec<&[i64]> = vec![&[1]; 400];
     batches.insert(0, &[0]);
     batches.push(&[2]);
+
     for (within, matches) in [("'0.1' SECOND", 0), ("'1' DAY", 1)] {
         let sql = format!(
             "INSERT INTO out SELECT * FROM (SELECT *, PROCTIME() AS pt FROM t) MATCH_RECOGNIZE (ORDER BY pt, ts
@@ -162,6 +163,7 @@ fn partial_matches_survive_an_edit_unless_it_changes_what_matches() {
          MEASURES sum(small.v) + FIRST(id) AS n PATTERN (small{{2}} large) WITHIN INTERVAL '1' HOUR
          DEFINE small AS v < 10, large AS v > max(small.v) * 5)"
     );
+
     for (from, to, expected) in [
         ("small", "tiny", Some("n=107")),
         ("sum(", "min(", Some("n=103")),
@@ -178,10 +180,12 @@ fn partial_matches_survive_an_edit_unless_it_changes_what_matches() {
         let run = job.start(&before, 2);
         run.insert("t", &[rows(1, 100, [3, 4]), rows(1, 200, [50])].concat());
         run.stop();
+
         if expected.is_none() {
             assert!(job.try_start(&after, 3).is_err(), "{to}");
             job.allows_dropped_state = true;
         }
+
         let run = job.start(&after, 3).finish();
         assert_eq!(run.verdicts().contains(&Verdict::Partial), expected.is_none(), "{to}");
         assert_eq!(Vec::from_iter(job.output("o").keys().map(String::as_str)), expected.as_slice(), "{to}");

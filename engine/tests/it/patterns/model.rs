@@ -203,6 +203,7 @@ impl Clause {
                 Skip::First(name) => search.rows_of(Some(name)).first().copied(),
                 Skip::Last(name) => search.rows_of(Some(name)).last().copied(),
             };
+
             let next = next.filter(|next| is_match && *next > start);
             if next.is_some() {
                 let measures = self.measures.iter().map(|value| search.value(*value));
@@ -211,6 +212,7 @@ impl Clause {
             }
             search.start = next.unwrap_or(start + 1);
         }
+
         (search.steps <= STEPS_MAX).then_some(found)
     }
 }

@@ -23,6 +23,7 @@ fn matches(watermark: &str, input: &str, cores: usize) -> [Vec<String>; 2] {
     let job = EditedJob::new(&[]);
     let folder = job.folder().join("logins");
     fs::create_dir(&folder).unwrap();
+
     for (name, logins) in [("1.json", &LOGINS[..5]), ("2.json", &LOGINS[5..])] {
         let lines = logins.iter().map(|(person, address, status, second)| {
             json!({"person": person, "address": address, "status": status, "ts": format!("2026-01-01 00:00:0{second}")})
@@ -37,6 +38,7 @@ fn matches(watermark: &str, input: &str, cores: usize) -> [Vec<String>; 2] {
              MEASURES {measures} PATTERN (F S) DEFINE F AS status = 'wrong', S AS status = 'ok');"
         )
     };
+
     let sql = format!(
         "CREATE TABLE logins (person STRING, address STRING, status STRING, ts TIMESTAMP(0) {watermark})
          WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'json'); {} {}",
@@ -44,6 +46,7 @@ fn matches(watermark: &str, input: &str, cores: usize) -> [Vec<String>; 2] {
         view("counted", "count(*) AS n"),
         view("located", "S.address AS address"),
     );
+
     let run = job.start(&sql, cores).finish();
     ["counted", "located"].map(|name| Vec::from_iter(run.view(name).iter().map(|row| row[..3].to_owned())))
 }

@@ -32,6 +32,7 @@ fn assert_answer(setup: &str, query: &str, expected: u32) {
     let job = with_hints(&format!("{setup} CREATE MATERIALIZED VIEW default_catalog.default_database.answer AS {query}"));
     let pipeline = Pipeline::builder(&job).cores(2).start().unwrap_or_else(|errors| panic!("{query}: {errors}"));
     pipeline.wait().unwrap();
+
     let mut answers = vec![only_value(&pipeline.rows("answer").unwrap())];
     let options = BatchOptions { cores: 1, memory_bytes: 1 << 28, home: None, stdin: None, config: Default::default() };
     let mut session = BatchSession::new(options).unwrap();
@@ -41,6 +42,7 @@ fn assert_answer(setup: &str, query: &str, expected: u32) {
             answers.extend(std::iter::from_fn(|| answer.next_batch().unwrap()).map(|rows| only_value(&rows)));
         }
     }
+
     assert_eq!(answers, vec![expected.to_string(); 2], "{query}");
 }
 
@@ -65,6 +67,7 @@ fn names_resolve_in_the_current_database() {
         &numbers("t", 5),
     ]
     .concat();
+
     for (query, expected) in [
         ("SELECT max(t.n) FROM t", 5),
         ("SELECT max(t.N) FROM C.DB.T", 5),
@@ -123,6 +126,7 @@ fn the_identity_has_the_hints_that_change_rows() {
     let tuned =
         "INSERT INTO o /*+ OPTIONS('sink.rolling-policy.file-size' = '1 MiB') */ SELECT n FROM t /*+ OPTIONS(on_error = skip) */";
     assert_eq!(identity(tuned), identity("INSERT INTO o SELECT n FROM t"));
+
     let jobs = [
         ["", "", ""],
         ["", "#3", ""],
@@ -133,12 +137,14 @@ fn the_identity_has_the_hints_that_change_rows() {
         ["/*+ OPTIONS('path' = 'other') */", "", ""],
     ]
     .map(|[sink, a, b]| plan(&format!("INSERT INTO o {sink} (n) SELECT n FROM t {a} UNION ALL SELECT -n FROM t {b}")));
+
     for (at, job) in jobs.iter().enumerate() {
         assert!(
             jobs[..at].iter().all(|other| other.identity() != job.identity() && other.definition() != job.definition()),
             "{at}"
         );
     }
+
     // The unused table `t` must not hide its namesake.
     let namesake = |end| identity(&format!("CREATE DATABASE db; USE db; {} SELECT n FROM t", numbers("t", end)));
     assert_ne!(namesake(3), namesake(4));

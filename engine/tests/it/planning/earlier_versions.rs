@@ -59,6 +59,7 @@ fn compare(sql: &str, steps: &[Step]) -> [Outcome; 2] {
 #[test]
 fn joins_do_no_more_work_than_in_the_order_of_their_text() {
     const LARGE: u64 = 600;
+
     let mut with_rows = 0;
     for seed in 0..rounds(8, 64) {
         let rng = &mut Rng::new(seed * 7919);
@@ -73,6 +74,7 @@ fn joins_do_no_more_work_than_in_the_order_of_their_text() {
             pick(rng, &["few JOIN large ON few.k = large.owner", "large JOIN few ON few.k = large.owner"]),
             if has_keys { "" } else { pick(rng, &["WHERE tag = 'a'", "WHERE tag LIKE 'a%' AND n > 0", "WHERE n > 0"]) },
         );
+
         let kinds = |n: u64, weight: i64| {
             (0..if has_keys { 3 } else { 60 }).map(move |at| (json!({ "k": at % 3, "tag": "a", "n": n }), weight))
         };
@@ -88,6 +90,7 @@ fn joins_do_no_more_work_than_in_the_order_of_their_text() {
         assert!(newest.work <= 2 * written.work, "{} rows, and {} as written: {sql}", newest.work, written.work);
         with_rows += usize::from(!newest.rows[0].starts_with("0 "));
     }
+
     assert!(with_rows > 4);
 }
 
@@ -110,6 +113,7 @@ fn a_new_row_may_come_before_the_delete_of_its_keys_old_one() {
             changes.push((row.clone(), 1));
             changes.extend(rows[id as usize].replace(row).map(|old| (old, -1)));
         }
+
         compare(&format!("{ORDERS} CREATE MATERIALIZED VIEW v AS SELECT {query}"), &[("t".to_owned(), changes)]);
     }
 }
@@ -129,6 +133,7 @@ fn edits_that_an_earlier_version_starts_still_start() {
     let view = |name: &str, total: &str, condition: &str| {
         format!("CREATE MATERIALIZED VIEW {name} AS SELECT {};", total.replace('?', condition))
     };
+
     let mut edits = Vec::new();
     for seed in 0..rounds(8, 80) {
         let rng = &mut Rng::new(seed * 7919);
@@ -140,6 +145,7 @@ fn edits_that_an_earlier_version_starts_still_start() {
         };
         edits.push([old, new].map(|views| from_files(ORDERS) + &views));
     }
+
     for (key, condition) in [("", "b.k = c.k"), ("", "b.n = c.k"), (", PRIMARY KEY (k) NOT ENFORCED", "b.k = c.k")] {
         let table = |name| {
             format!(
@@ -160,5 +166,6 @@ fn edits_that_an_earlier_version_starts_still_start() {
             started += 1;
         }
     }
+
     assert!(started * 2 > edits.len(), "only {started} edits start");
 }

@@ -132,6 +132,7 @@ fn nexmark(query: &str) -> (String, BTreeMap<String, String>) {
         ("NEXMARK_TABLE", "datagen"),
         ("NEXMARK_DIR", "/data"),
     ];
+
     let sql = [read("ddl_gen.sql"), read("ddl_views.sql"), read(&format!("{query}.sql"))].concat();
     (sql, variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into())
 }

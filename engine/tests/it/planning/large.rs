@@ -123,6 +123,7 @@ fn same() -> Vec<(&'static str, String, String)> {
         list(count, "", |n| format!("CASE WHEN v = {n} THEN {n} * 2 ELSE ")) + last + &" END".repeat(count)
     };
     let one_of = |count: usize| format!("v >= 0 AND v < {count}");
+
     vec![
         ("a sum", list(300, " + ", |_| "v".into()), "v * 300".into()),
         (
@@ -155,6 +156,7 @@ fn same() -> Vec<(&'static str, String, String)> {
 fn long_expressions_have_the_values_of_short_ones() {
     let columns = ["k BIGINT 0..5 null=5", "v BIGINT -40..150 null=5", "s STRING words=5 null=5", "d DOUBLE -40..40 null=5"];
     let tables = [Table::parse("t rows=300 seed=3", &columns.map(str::to_owned))];
+
     let mut rng = Rng::new(17);
     for (at, (name, long, short)) in same().into_iter().enumerate() {
         for (form, query) in [

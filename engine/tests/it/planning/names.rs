@@ -77,6 +77,7 @@ fn names_match_in_any_letter_case_and_keep_the_spelling_of_their_definition() {
     ] {
         assert_eq!(columns(sql), names, "{sql}");
     }
+
     for (sql, code) in [
         ("SELECT \"ID\" FROM t", Code::UnknownColumn),
         ("SELECT r.\"X\" FROM t", Code::UnknownColumn),
@@ -102,6 +103,7 @@ fn names_of_the_planner_are_not_reserved() {
     ] {
         plan(sql).unwrap_or_else(|errors| panic!("{sql}: {errors}"));
     }
+
     assert_eq!(columns("SELECT id + 1 AS __next FROM t"), "__next");
     let join =
         |name: &str| plan(&format!("SELECT a.k FROM u a JOIN u b ON \"{name}\"('asof') AND a.ts >= b.ts")).unwrap_err().0[0].code;

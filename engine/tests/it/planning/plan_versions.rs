@@ -48,6 +48,7 @@ fn a_pipeline_that_version_2_rejects_starts_only_from_a_checkpoint_of_version_1(
     let builder =
         || Pipeline::builder(sql).cores(1).checkpoint_interval(Duration::from_millis(200)).checkpoints(directory.path());
     assert!(builder().start().is_err());
+
     let first = builder().setting("plan.version", "1").start().unwrap();
     first.checkpoint().unwrap();
     first.stop().unwrap();

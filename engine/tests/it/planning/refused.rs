@@ -88,10 +88,12 @@ fn faults(code: &str, sql: &str, errors: &[Diagnostic]) -> Vec<String> {
     if first.code.to_string() != code {
         faults.push(format!("its code is {}", first.code));
     }
+
     for error in errors {
         if matches!(error.code, Code::Internal | Code::Datafusion) {
             faults.push("it is told as a bug of ours".into());
         }
+
         match error.span {
             None => faults.push("it has no place".into()),
             Some(span) if span.start < TABLES.len() || span.end > TABLES.len() + sql.len() + 1 => {
@@ -99,14 +101,17 @@ fn faults(code: &str, sql: &str, errors: &[Diagnostic]) -> Vec<String> {
             }
             Some(_) => {}
         }
+
         let hint = error.hint.as_deref().unwrap_or_default();
         if hint.matches('(').count() != hint.matches(')').count() {
             faults.push(format!("its hint is cut off: {hint}"));
         }
+
         // The user's own text may appear in the message.
         let told = format!("{} {}", error.message, error.hint.as_deref().unwrap_or_default());
         faults.extend(FORBIDDEN.iter().filter(|w| told.contains(**w) && !sql.contains(**w)).map(|w| format!("it says `{w}`")));
     }
+
     faults
 }
 
@@ -114,6 +119,7 @@ fn faults(code: &str, sql: &str, errors: &[Diagnostic]) -> Vec<String> {
 fn wrong_sql_is_refused_with_a_code_of_its_own_in_the_users_words() {
     let statements = wrong_statements();
     assert!(statements.len() >= 150, "only {} statements", statements.len());
+
     let mut wrong = Vec::new();
     for (code, sql) in statements {
         let Err(errors) = Planner::new().plan(&format!("{TABLES}{sql};")) else {
@@ -127,5 +133,6 @@ fn wrong_sql_is_refused_with_a_code_of_its_own_in_the_users_words() {
             wrong.push(format!("{code} {sql}\n    {}\n{}", faults.join("; "), told.collect::<Vec<_>>().join("\n")));
         }
     }
+
     assert!(wrong.is_empty(), "{} of the statements:\n{}", wrong.len(), wrong.join("\n"));
 }

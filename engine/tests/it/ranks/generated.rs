@@ -53,6 +53,7 @@ fn top_n(rng: &mut Rng) -> Queries {
             3 => format!("n IN ({first}, {last})"),
             _ => format!("n <= {last}"),
         };
+
         let shown = pick(rng, &["k, s, v", "k, s, v, n", "n, v"]);
         let by = partition(rng);
         format!("SELECT {shown} FROM (SELECT *, {function}() OVER ({by} ORDER BY {order}{ties}) AS n FROM {from}) WHERE {bound}")
@@ -73,6 +74,7 @@ fn frame(rng: &mut Rng, units: &str, is_time: bool) -> String {
             _ => format!("{length} FOLLOWING"),
         }
     };
+
     let end = if rng.below(2) == 0 { 0 } else { rng.between(-2, 3) };
     let start = if rng.below(4) == 0 { "UNBOUNDED PRECEDING".to_owned() } else { bound(end - rng.between(0, 4)) };
     format!("{units} BETWEEN {start} AND {}", if rng.below(12) == 0 { "UNBOUNDED FOLLOWING".to_owned() } else { bound(end) })
@@ -99,6 +101,7 @@ fn over(rng: &mut Rng) -> Queries {
         };
         format!("{call} OVER ({by} {frame}) AS c{number}")
     });
+
     let sql = format!("SELECT k, s, v, ts, {} FROM t", calls.collect::<Vec<_>>().join(", "));
     (sql.clone(), sql)
 }
@@ -131,6 +134,7 @@ fn session(rng: &mut Rng) -> Queries {
         }
         _ => (grouped(key, ""), emit),
     };
+
     let call = format!("TABLE(SESSION(TABLE t PARTITION BY {key}, DESCRIPTOR(ts), {gap}))");
     (format!("{} {emit}", sql.replace('$', &call)), sql.replace('$', &sessions("t", key, &gap)))
 }
@@ -151,6 +155,7 @@ fn others(rng: &mut Rng) -> Queries {
             "SELECT k, count(*) FROM t WHERE ts + v * INTERVAL '4000' DAY > now() GROUP BY k",
         ],
     );
+
     let batch = sql.replace('$', &format!("(SELECT *, date_bin({size}, ts) AS window_start FROM t)"));
     // The job's clock starts in 1970, the rows are of 2023.
     (sql.replace('$', &format!("TUMBLE(t, ts, {size})")), batch.replace("ts + v * INTERVAL '4000' DAY > now()", "v > -5"))
@@ -174,6 +179,7 @@ fn kill(
         job.wait().map_err(|e| e.to_string())?;
         *resumed += u64::from(find_checkpoint(of, cores, 256).unwrap().is_some_and(|found| !found.finished));
     }
+
     start().wait().map_err(|e| e.to_string())
 }
 
@@ -183,6 +189,7 @@ fn check(queries: fn(&mut Rng) -> Queries, count: u64, may_change: bool, killed_
     let count = number("TIDERACE_QUERIES").unwrap_or(count);
     let mut failures = Vec::new();
     let mut resumed = 0;
+
     for seed in only.map_or(1..=count, |seed| seed..=seed) {
         let mut rng = Rng::new(seed * 15_485_863);
         let tables = [table(seed, may_change && seed.is_multiple_of(3))];
@@ -199,6 +206,7 @@ fn check(queries: fn(&mut Rng) -> Queries, count: u64, may_change: bool, killed_
         } else {
             run(&tables, input, &sql, cores, seed)
         };
+
         let why = match (got, batch_rows(&tables, &batch)) {
             (Ok(got), Ok(expected)) if got == expected => continue,
             (Ok(got), Ok(expected)) => {
@@ -210,6 +218,7 @@ fn check(queries: fn(&mut Rng) -> Queries, count: u64, may_change: bool, killed_
         };
         failures.push(format!("TIDERACE_SEED={seed} at {cores} cores: {sql}\n  {why}"));
     }
+
     println!("{count} queries, {resumed} runs went on from a checkpoint");
     assert!(failures.is_empty(), "{} queries fail:\n{}", failures.len(), failures[..failures.len().min(10)].join("\n"));
     assert!(only.is_some() || resumed > 0, "no run went on from a checkpoint");

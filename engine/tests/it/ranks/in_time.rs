@@ -18,6 +18,7 @@ fn net(changes: &[(RowKind, String)]) -> Vec<&str> {
             rows.remove(rows.iter().position(|known| known == row).unwrap());
         }
     }
+
     rows.sort_unstable();
     rows
 }
@@ -91,19 +92,23 @@ fn processing_time_is_the_order_of_arrival() {
 fn rows_enter_and_leave_a_temporal_filter_as_time_passes() {
     let mut batches: Vec<&[i64]> = vec![&[0, 900_000_000]];
     batches.resize(400, &[-100]);
+
     let filtered =
         |condition: &str| run("temporal", &batches, &format!("INSERT INTO out SELECT ts, k FROM t WHERE {condition}")).0;
     let enters = (RowKind::Insert, "0s 1".to_owned());
     let leaves = (RowKind::Delete, "0s 1".to_owned());
     let recent = filtered("ts > now() - INTERVAL '0.2' SECOND");
     assert!(recent.len() == 3 && recent.contains(&enters) && recent[2] == leaves, "{recent:?}");
+
     for same in ["now() - ts < INTERVAL '0.2' SECOND", "ts - now() > INTERVAL '-0.2' SECOND OR k = 7"] {
         let rows = filtered(same);
         assert!(rows.len() == 3 && rows.contains(&enters) && rows[2] == leaves, "{same}: {rows:?}");
     }
+
     let lasting = filtered("ts > now() - INTERVAL '0.2' SECOND OR ts = TIMESTAMP '1970-01-01 00:00:00'");
     assert!(lasting.len() == 2 && lasting.contains(&enters), "{lasting:?}");
     assert_eq!(filtered("ts BETWEEN now() - INTERVAL '0.2' SECOND AND now() - INTERVAL '0.1' SECOND"), [enters.clone(), leaves]);
+
     let past = filtered("now() >= ts + INTERVAL '0.1' SECOND");
     assert_eq!(inserts(&past).len(), 400);
     assert!(past[0] != enters && past.contains(&enters), "it waits for its time");

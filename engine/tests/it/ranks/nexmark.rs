@@ -20,6 +20,7 @@ fn highest_bids_are_flinks() {
     let got = answered("q19", 2);
     let flinks = expected("q19");
     assert_eq!(got.values().sum::<i64>(), flinks.values().sum::<i64>());
+
     for which in [&[0, 2, 7][..], &[0, 1, 2, 3, 4, 5, 6]] {
         assert_eq!(columns(&got, which).symmetric_difference(&columns(&flinks, which)).next(), None);
     }
@@ -35,10 +36,12 @@ fn average_prices_of_sellers_are_those_computed_by_hand() {
     };
     let mut auctions: Vec<_> = of_kind(1, ["expires", "id", "seller", "dateTime"]).collect();
     auctions.sort_unstable();
+
     let mut bids: BTreeMap<i64, Vec<(i64, i64)>> = BTreeMap::new();
     for [auction, _, time, price] in of_kind(2, ["auction", "bidder", "dateTime", "price"]) {
         bids.entry(auction).or_default().push((time, price));
     }
+
     let mut sellers = BTreeMap::<i64, VecDeque<i64>>::new();
     let mut by_hand = BTreeMap::new();
     let mut forgotten = 0;
@@ -53,6 +56,7 @@ fn average_prices_of_sellers_are_those_computed_by_hand() {
         }
         *by_hand.entry(format!("{seller}\t{}", prices.iter().sum::<i64>() / prices.len() as i64)).or_insert(0) += 1;
     }
+
     assert!(forgotten > 100, "{forgotten}");
     assert!(answered("q6", 2) == by_hand);
 }

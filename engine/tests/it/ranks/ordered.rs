@@ -13,6 +13,7 @@ fn shown(count: usize, query: &str) -> Vec<i64> {
     );
     let job = Planner::new().cores(3).collect_results(true).plan(&sql).unwrap();
     Job::start(job.graph.clone(), JobOptions { cores: 3, pin: false, interval_ms: 5, ..JobOptions::default() }).wait().unwrap();
+
     let rows = job.results[0].ordered_rows().unwrap().unwrap();
     let values = rows.rows.column(0).as_primitive::<Int64Type>().values().iter();
     values.enumerate().flat_map(|(at, value)| vec![*value; rows.weights.get(at) as usize]).collect()

@@ -64,6 +64,7 @@ impl Sink for Probed {
             until("the core waits", || is_over() || self.0.parks.load(Ordering::SeqCst) >= parks + 2);
             self.0.skipped_us.fetch_add(self.0.commit_us, Ordering::SeqCst);
         }
+
         match self.0.fails_to_commit.load(Ordering::SeqCst) {
             true => Err(Diagnostic::new(Code::SinkPoisoned, "killed")),
             false => Ok(()),
@@ -122,6 +123,7 @@ fn probed(sql: &str, probe: &Arc<Probe>) -> (Graph, JobOptions) {
             spec.sink = sink.clone();
         }
     }
+
     let system = SystemEnv::new(0);
     let probe = probe.clone();
     let env: EnvFactory = Arc::new(move |_: CoreId| Box::new(ProbedClock(system.clone(), probe.clone())));
@@ -148,6 +150,7 @@ fn each_alignment_group_has_its_own_members() {
         );
         generator(name, ", ts AS TO_TIMESTAMP_LTZ(id, 0), WATERMARK FOR ts AS ts", 50_000, &options)
     };
+
     let sql = table("a")
         + &table("b")
         + "CREATE TABLE o (id BIGINT) WITH (connector = 'blackhole');
@@ -167,6 +170,7 @@ fn a_slow_checkpoint_postpones_the_next_one() {
     let job = Job::start(graph, JobOptions { checkpoints: Some(checkpoints(folder.path(), "")), ..options });
     until("checkpoints complete", || completed(&job) >= 6);
     probe.is_over.store(true, Ordering::SeqCst);
+
     let cuts = probe.cuts.lock().unwrap()[1..6].to_vec();
     assert!(cuts.windows(2).all(|pair| pair[1] - pair[0] >= 50), "missed checkpoints are not made up: {cuts:?}");
 }
@@ -176,10 +180,12 @@ fn a_job_that_is_behind_the_clock_keeps_taking_checkpoints() {
     let probe = Arc::new(Probe::default());
     let folder = tempfile::tempdir().unwrap();
     let (graph, options) = probed(&copy_ids(100), &probe);
+
     // A day is 17 million epochs.
     let start_us = Some(SystemEnv::new(0).now_us() - 86_400_000_000);
     let job = Job::start(graph, JobOptions { checkpoints: Some(checkpoints(folder.path(), "")), start_us, ..options });
     until("checkpoints complete", || completed(&job) >= 5);
+
     let cuts = probe.cuts.lock().unwrap().clone();
     assert!(cuts[4] < 100_000, "{cuts:?}");
 }
@@ -190,13 +196,16 @@ fn rows_that_wait_do_not_hold_the_text_of_filtered_rows() {
     let sql = generator("g", ", text STRING", 60_000, "'rows-per-second' = '0', 'fields.text.length' = '200'")
         + "CREATE TABLE o (text STRING) WITH (connector = 'blackhole'); INSERT INTO o SELECT text FROM g WHERE MOD(id, 500) = 0;";
     let (graph, options) = probed(&sql, &probe);
+
     // One epoch, so that only rows fill the sink's queue, and then the lane before it.
     let job = Job::start(graph, JobOptions { poll_rows: 500, interval_ms: 3_600_000, ..options });
     until("all rows are read", || job.progress().sources().all(|source| source.ended));
     probe.is_blocked.store(false, Ordering::SeqCst);
     job.wait().unwrap();
+
     let batches = probe.batch_bytes.lock().unwrap();
     let large = batches.iter().filter(|bytes| **bytes > 10_000).count();
+
     // A batch at the head of a queue is not copied.
     assert!(batches.len() >= 100 && large <= 4, "{large} of {} batches of one row hold a whole source batch", batches.len());
 }
@@ -225,8 +234,10 @@ fn a_core_behind_a_blocked_sink_sleeps() {
         epochs.push(job.progress().epoch);
         job.is_open() && epochs.ends_with(&[epochs[epochs.len() - 1]; 4]) && job.progress().sinks().all(|sink| sink.rows_in > 0)
     };
+
     let mut epochs = Vec::new();
     until("the job stands", || stands_at(&mut epochs));
+
     let counts = || (probe.parks.load(Ordering::SeqCst), probe.clock_readings.load(Ordering::SeqCst));
     let (parks, readings) = counts();
     until("the core sleeps or spins", || counts().0 >= parks + 3 || counts().1 > readings + 10_000);
@@ -259,10 +270,12 @@ fn a_refused_start_touches_neither_sinks_nor_checkpoints() {
         let (graph, options) = probed(&sql.replace("HINT", hint), &probe);
         Job::start(graph, JobOptions { checkpoints: Some(checkpoints(folder.path(), "")), ..options })
     };
+
     // The first checkpoint is committed, but not published.
     probe.fails_to_commit.store(true, Ordering::SeqCst);
     assert_eq!(start("").wait().unwrap_err().code, Code::SinkPoisoned);
     probe.fails_to_commit.store(false, Ordering::SeqCst);
+
     // The failed run may or may not have begun another checkpoint.
     std::fs::write(folder.path().join(format!("checkpoints/core-0/shard-{:020}.data", 999_999)), "unfinished").unwrap();
     let before = (probe.sink_calls.load(Ordering::SeqCst), contents(folder.path()));
@@ -286,6 +299,7 @@ fn restored_state_counts_for_its_operator() {
         (operators.map(|node| node.state_bytes).sum::<u64>(), progress.cores[0].state_bytes)
     };
     state_bytes_after(20_000);
+
     let (of_operators, of_core) = state_bytes_after(1);
     assert!(of_operators > of_core / 2, "operators hold {of_operators} of {of_core} bytes");
 }

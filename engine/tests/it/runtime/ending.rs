@@ -26,6 +26,7 @@ fn bounded_input_runs_to_its_end_on_any_ring() {
             let sum = build.operator("sum", vec![hashed(source)], |_| SumByKey::default());
             let sink = Collect::new(to);
             build.sink("out", sum, &sink, ChangelogMode::Retract, vec![0]);
+
             let report = ended(&Job::start(build.graph, options(cores))).unwrap();
             let mut expected = std::collections::BTreeMap::new();
             for split in 0..5 {
@@ -34,10 +35,12 @@ fn bounded_input_runs_to_its_end_on_any_ring() {
                     *expected.entry(i % 3).or_insert(0) += 1;
                 }
             }
+
             assert_eq!(sink.state(), expected.into_iter().map(|pair| (pair, 1)).collect(), "{cores} cores, {from:?}, {to:?}");
             assert_eq!(sink.finished(), cores);
             let progress = &report.progress;
             assert!(progress.finished && progress.sources().all(|source| source.ended));
+
             let source = progress.node("in").unwrap();
             let sum = progress.node("sum").unwrap();
             assert_eq!((source.rows_in, source.rows_out, sum.rows_in), (500, 500, 500));
@@ -69,14 +72,17 @@ fn stop_drains_every_row_that_was_taken_in() {
             let sum = build.operator("sum", vec![hashed(node)], |_| SumByKey::default());
             let sink = Collect::new(ring);
             build.sink("out", sum, &sink, ChangelogMode::Upsert, vec![0]);
+
             let job = Job::start(build.graph, options(cores));
             eventually("some rows are taken in", || taken.load(Ordering::SeqCst) > 50_000);
             eventually("some epochs are through", || job.progress().epoch > Epoch(2));
             assert!(!job.is_finished());
+
             job.stop();
             let report = ended(&job).unwrap();
             assert_eq!(report.progress.node("sum").unwrap().watermark, Watermark::MIN, "the input did not end");
             assert_eq!(report.progress.node("in").unwrap().rows_in, taken.load(Ordering::SeqCst) as u64);
+
             // The last value of each key: upserts, so deletes come without their old image.
             let mut last = std::collections::BTreeMap::new();
             for (_, _, changes) in &sink.written.lock().unwrap().changes {
@@ -96,9 +102,11 @@ fn a_bounded_source_that_is_stopped_early_keeps_its_watermark() {
     let node = build.source("in", source, None);
     let sink = Collect::new(Ring::Io);
     build.sink("out", node, &sink, ChangelogMode::Append, vec![]);
+
     let job = Job::start(build.graph, options(2));
     eventually("all rows are taken in", || taken.load(Ordering::SeqCst) == 30);
     job.stop();
+
     let report = ended(&job).unwrap();
     assert_eq!(report.progress.node("out").unwrap().watermark, Watermark::MIN);
     assert_eq!(sink.state().values().sum::<i64>(), 30);
@@ -111,26 +119,32 @@ fn failing(case: &str, cores: usize) -> Diagnostic {
     let source_fails = case.starts_with("source");
     let ring = if io { Ring::Io } else { Ring::Core };
     let endless = build.source("endless", Endless::new(Ring::Core), None);
+
     let script = if source_fails {
         split(if case.contains("panic") { Act::Panic } else { Act::Fail })
     } else {
         split(Act::Rows(pairs(&[((2, 2), 1)])))
     };
+
     let script = build.source("script", Script { ring, ..script }, None);
     let middle = match case {
         "operator" => build.operator("faulty", vec![hashed(script)], |_| Faulty(false)),
         "operator panic" => build.operator("faulty", vec![hashed(script)], |_| Faulty(true)),
         _ => build.operator("sound", vec![hashed(script)], |_| Map(Some)),
     };
+
     let mut bad = Collect::new(ring);
     bad.fails = case.starts_with("sink").then_some(if case.contains("panic") { "panic" } else { "error" });
     build.sink("bad", middle, &bad, ChangelogMode::Append, vec![]);
+
     let mut good = Collect::new(Ring::Io);
     good.counts_only = true;
     build.sink("good", endless, &good, ChangelogMode::Append, vec![]);
+
     let job = Job::start(build.graph, options(cores));
     let failure = ended(&job).expect_err(case);
     assert!(!job.has_stuck_threads(), "{case}");
+
     failure
 }
 
@@ -171,6 +185,7 @@ fn a_factory_that_fails_is_the_result() {
         vec![local(source)],
         super::support::pair_schema(),
     );
+
     let failure = ended(&Job::start(build.graph, options(2))).unwrap_err();
     assert_eq!((failure.code, failure.message.as_str()), (Code::Overflow, "operator `broken`: no"));
 }
@@ -208,6 +223,7 @@ fn rows_of_a_weight_above_one_are_written_that_often() {
     let sink = Collect::new(Ring::Core);
     build.sink("out", source, &sink, ChangelogMode::Append, vec![]);
     ended(&Job::start(build.graph, options(1))).unwrap();
+
     let mut expected = super::support::ZSet::new();
     add(&mut expected, (1, 1), 3);
     add(&mut expected, (2, 2), 1);
@@ -231,6 +247,7 @@ fn rejected_rows_follow_the_policy() {
     use tiderace_engine::connect::Rejected;
     use tiderace_engine::operators::{PORT_REJECTED, rejected_schema};
     use tiderace_engine::runtime::graph::{Input, Route};
+
     let bad = |line| Rejected {
         code: Code::BadRecord,
         message: "no JSON".to_owned(),
@@ -238,21 +255,25 @@ fn rejected_rows_follow_the_policy() {
         position: Some(line),
         raw: "{".to_owned(),
     };
+
     for policy in [RowPolicy::Fail, RowPolicy::Skip, RowPolicy::DeadLetter] {
         let mut build = Build::default();
         let acts = vec![Act::Reject(bad(3)), Act::Rows(pairs(&[((1, 1), 1)])), Act::Reject(bad(9))];
         let source = build.source("in", Script::acts(vec![acts]), None);
         build.policy(source, policy);
+
         let sink = Collect::new(Ring::Core);
         build.sink("out", source, &sink, ChangelogMode::Append, vec![]);
         let letters = Collect::new(Ring::Core);
         let input = Input { from: source, port: PORT_REJECTED, route: Route::Single };
+
         let spec = tiderace_engine::runtime::graph::SinkSpec {
             sink: std::sync::Arc::new(Rejections(letters.clone())),
             mode: ChangelogMode::Append,
             key: vec![],
         };
         build.node("letters", tiderace_engine::runtime::graph::Role::Sink(spec), vec![input], rejected_schema());
+
         let result = ended(&Job::start(build.graph, options(2)));
         match policy {
             RowPolicy::Fail => {
@@ -264,6 +285,7 @@ fn rejected_rows_follow_the_policy() {
             RowPolicy::Skip => assert_eq!(letters.rows.load(Ordering::SeqCst), 0),
             RowPolicy::DeadLetter => assert_eq!(letters.rows.load(Ordering::SeqCst), 2),
         }
+
         let progress = result.unwrap().progress;
         let source = progress.node("in").unwrap();
         assert_eq!((source.rows_in, source.rows_out), (3, 1));
@@ -303,6 +325,7 @@ fn no_thread_is_left_when_a_job_has_ended_or_is_dropped() {
         let comm = tasks.filter_map(|task| std::fs::read_to_string(task.ok()?.path().join("comm")).ok());
         comm.filter(|comm| comm.starts_with(name)).count()
     };
+
     for (name, how) in [("leakA", "stop"), ("leakB", "drop"), ("leakC", "fail")] {
         let mut build = Build::default();
         let source = build.source("in", Endless::new(Ring::Io), None);
@@ -311,9 +334,11 @@ fn no_thread_is_left_when_a_job_has_ended_or_is_dropped() {
         } else {
             build.operator("sum", vec![hashed(source)], |_| SumByKey::default())
         };
+
         let mut sink = Collect::new(Ring::Io);
         sink.counts_only = true;
         build.sink("out", middle, &sink, ChangelogMode::Retract, vec![0]);
+
         let job = Job::start(build.graph, JobOptions { name: name.to_owned(), ..options(2) });
         match how {
             "stop" => {
@@ -328,6 +353,7 @@ fn no_thread_is_left_when_a_job_has_ended_or_is_dropped() {
             }
             _ => drop(job.wait().unwrap_err()),
         }
+
         // The system lists a thread for a moment after it was joined.
         eventually(&format!("no thread is left after a {how}"), || threads(name) == 0);
     }

@@ -31,12 +31,14 @@ fn settled(what: &str, value: impl Fn() -> u64) -> u64 {
         last = now;
         still == 60
     });
+
     last
 }
 
 #[test]
 fn a_blocked_sink_stops_the_source_while_queues_stay_bounded() {
     const EDGE_BYTES: usize = 256 << 10;
+
     for (cores, ring) in [(1, Ring::Core), (2, Ring::Io)] {
         let mut build = Build::default();
         let source = Endless::new(ring);
@@ -47,6 +49,7 @@ fn a_blocked_sink_stops_the_source_while_queues_stay_bounded() {
         sink.counts_only = true;
         sink.gate.shut();
         build.sink("out", map, &sink, ChangelogMode::Append, vec![]);
+
         let job = Job::start(build.graph, JobOptions { edge_bytes_max: EDGE_BYTES, ..options(cores) });
         let stopped_at = settled("the source stops", || taken.load(Ordering::SeqCst) as u64);
         for node in &job.progress().nodes {
@@ -54,6 +57,7 @@ fn a_blocked_sink_stops_the_source_while_queues_stay_bounded() {
             assert!(node.queued_bytes <= (cores * cores * (EDGE_BYTES + (256 << 10))) as u64, "{node:#?}");
         }
         assert_eq!(taken.load(Ordering::SeqCst) as u64, stopped_at);
+
         sink.gate.open();
         eventually("the source goes on", || taken.load(Ordering::SeqCst) as u64 > 2 * stopped_at);
         job.stop();
@@ -65,27 +69,33 @@ fn a_blocked_sink_stops_the_source_while_queues_stay_bounded() {
 #[test]
 fn what_waits_between_nodes_is_bounded_whatever_the_number_of_lanes() {
     const MEMORY_BYTES: usize = 64 << 20;
+
     let cores = 4;
     let mut build = Build::default();
     let mut node = build.source("in", Endless::new(Ring::Core), None);
     for step in 0..6 {
         node = build.operator(&format!("map {step}"), vec![hashed(node)], |_| Map(Some));
     }
+
     let mut sink = Collect::new(Ring::Io);
     sink.counts_only = true;
     sink.gate.shut();
     build.sink("out", node, &sink, ChangelogMode::Append, vec![]);
+
     let job = Job::start(build.graph, JobOptions { memory_bytes: MEMORY_BYTES, exchange_rows: 256, ..options(cores) });
     let waiting = || job.progress().nodes.iter().map(|node| node.queued_bytes + node.outbound_bytes).sum::<u64>();
     settled("the queues are full", waiting);
+
     // An eighth of the budget, and a frame per lane: 6 edges between all pairs of cores.
     let limit = MEMORY_BYTES / 8 + 7 * cores * cores * (64 << 10);
     let held = waiting();
     assert!(held <= limit as u64, "{held} of {limit} bytes");
+
     eventually("each core reports its queues", || job.queues().iter().all(|queue| queue.used_bytes > 0));
     let told = job.queues();
     assert!(told.iter().all(|queue| queue.budget_bytes <= (MEMORY_BYTES / cores / 8) as u64), "{told:?}");
     sink.gate.open();
+
     let before = sink.rows.load(Ordering::SeqCst);
     eventually("rows go on", || sink.rows.load(Ordering::SeqCst) > before + 100_000);
     job.stop();
@@ -100,15 +110,19 @@ fn an_idle_job_uses_no_cpu_to_speak_of() {
     let sink = Collect::new(Ring::Io);
     let union = build.node("union", Role::Union, vec![local(source), hashed(io)], pair_schema());
     build.sink("out", union, &sink, ChangelogMode::Append, vec![]);
+
     let job = Job::start(build.graph, JobOptions { name: "idlejob".to_owned(), interval_ms: 100, ..options(2) });
     eventually("the rows are through", || sink.rows.load(Ordering::SeqCst) == 2);
+
     let before = cpu_ticks("idlejob");
     let began = Instant::now();
     let epoch = job.progress().epoch.0;
     eventually("ten epochs pass", || job.progress().epoch.0 >= epoch + 10);
+
     let spent = Duration::from_millis(10 * cpu_ticks("idlejob").saturating_sub(before));
     let passed = began.elapsed().max(Duration::from_secs(1));
     assert!(spent <= passed / 4, "{spent:?} of CPU time in {passed:?}, over two cores and their I/O threads");
+
     job.stop();
     ended(&job).unwrap();
 }
@@ -156,11 +170,13 @@ fn tiny_lanes_and_crossing_paths_never_deadlock() {
             let a = build.operator("wide a", vec![local(a)], |_| Amplify(20));
             let b = build.operator("wide b", vec![hashed(b)], |_| Amplify(3));
             let one = build.node("one", Role::Union, vec![hashed(a), local(b)], pair_schema());
+
             let single = Input { from: b, port: PORT_MAIN, route: Route::Single };
             let two = build.node("two", Role::Union, vec![single, hashed(a), hashed(one)], pair_schema());
             let sinks = [Collect::new(Ring::Io), Collect::new(Ring::Core)];
             build.sink("sink one", one, &sinks[0], ChangelogMode::Append, vec![]);
             build.sink("sink two", two, &sinks[1], ChangelogMode::Retract, vec![]);
+
             let job = Job::start(build.graph, JobOptions { edge_bytes_max: 1, ..seeded(cores, seed) });
             ended(&job).unwrap_or_else(|e| panic!("seed {seed}, {cores} cores: {e}"));
             let n = cores as i64 * 2 * 30;
@@ -193,6 +209,7 @@ impl Operator for Slow {
             }
             return Ok(Progress::More);
         }
+
         Ok(Progress::Done)
     }
 }
@@ -203,6 +220,7 @@ fn a_mark_in_many_slices_does_not_stop_the_core() {
     let source = build.source("in", Endless::new(Ring::Core), None);
     let mut sink = Collect::new(Ring::Core);
     sink.counts_only = true;
+
     let others = sink.rows.clone();
     let slow = build.operator("slow", vec![local(source)], move |_: CoreId| Slow {
         left: 1_000,
@@ -210,8 +228,10 @@ fn a_mark_in_many_slices_does_not_stop_the_core() {
         met: Arc::default(),
     });
     build.sink("out", slow, &Collect::new(Ring::Core), ChangelogMode::Append, vec![]);
+
     let other = build.source("other", Endless::new(Ring::Core), None);
     build.sink("out other", other, &sink, ChangelogMode::Append, vec![]);
+
     let job = Job::start(build.graph, options(1));
     eventually("the slow mark is through", || job.progress().node("slow").unwrap().epoch.0 >= 2 || job.is_finished());
     job.stop();

@@ -56,6 +56,7 @@ fn check_order(seen: &[Seen], interval_us: i64) {
             }
         }
     }
+
     assert!(ended);
 }
 
@@ -72,6 +73,7 @@ fn rows_are_judged_by_the_mark_before_their_epoch() {
         let report = ended(&Job::start(build.graph, seeded(1, seed))).unwrap();
         let seen = seen.lock().unwrap();
         check_order(&seen, 5_000);
+
         assert_eq!(
             seen.last(),
             Some(&Seen::Mark {
@@ -81,6 +83,7 @@ fn rows_are_judged_by_the_mark_before_their_epoch() {
                 last: true
             })
         );
+
         // An oracle that knows only rows and epochs: the watermark of a mark is the least, over the sources that have not ended,
         // of what each had emitted before that mark.
         let mut shown = std::collections::BTreeMap::from([(0, i64::MIN), (1, i64::MIN), (9, i64::MIN)]);
@@ -101,9 +104,11 @@ fn rows_are_judged_by_the_mark_before_their_epoch() {
                     let open =
                         shown.iter().filter(|(split, most)| !ends.contains(&(**split, **most))).map(|(_, most)| *most).min();
                     assert!(open.is_none_or(|open| *watermark <= open), "seed {seed}");
+
                     let least_of_all = *shown.values().min().unwrap();
                     assert!(*watermark >= least_of_all, "seed {seed}");
                     assert!(*watermark == i64::MAX || *watermark <= *shown.values().max().unwrap(), "seed {seed}");
+
                     if least_of_all == i64::MIN {
                         assert_eq!(*watermark, i64::MIN, "seed {seed}: an unread split holds the watermark");
                     }
@@ -111,6 +116,7 @@ fn rows_are_judged_by_the_mark_before_their_epoch() {
                 }
             }
         }
+
         assert_eq!(report.progress.node("witness").unwrap().late_rows, late, "seed {seed}");
     }
 }
@@ -128,8 +134,10 @@ fn marks_align_over_cores() {
         });
         build.sink("none", node, &Collect::new(Ring::Io), ChangelogMode::Append, vec![]);
         ended(&Job::start(build.graph, seeded(3, seed))).unwrap();
+
         let seen = seen.lock().unwrap();
         assert_eq!(seen.len(), 3);
+
         let marks = |core: u16| -> Vec<Seen> {
             seen[&core].lock().unwrap().iter().filter(|one| matches!(one, Seen::Mark { .. })).cloned().collect()
         };
@@ -145,28 +153,34 @@ fn an_idle_source_stops_holding_others_back() {
     let mut build = Build::default();
     let idle = WatermarkSpec { idle_timeout_us: Some(20_000), ..watermark() };
     let a = build.source("a", Script { stays: true, ..script(vec![vec![timed(&[(1, Some(5))])]]) }, Some(idle.clone()));
+
     let b = build.source(
         "b",
         Script { stays: true, ring: Ring::Io, ..script(vec![vec![timed(&[(2, Some(700))])]]) },
         Some(watermark()),
     );
+
     let seen = witness(&mut build, vec![a, b], true);
     let job = Job::start(build.graph, options(2));
+
     // Source b has no split on core 1, and no timeout: it holds everything back, as documented.
     eventually("some epochs pass", || job.progress().epoch.0 > 20);
     assert_eq!(job.progress().node("witness").unwrap().watermark, Watermark::MIN);
+
     job.stop();
     ended(&job).unwrap();
     drop(seen);
 
     let mut build = Build::default();
     let a = build.source("a", Script { stays: true, ..script(vec![vec![timed(&[(1, Some(5))])]]) }, Some(idle));
+
     // Read on the core, so that its row comes before source a is idle.
     let b = build.source("b", Script { stays: true, ..script(vec![vec![timed(&[(2, Some(700))])]]) }, Some(watermark()));
     let seen = witness(&mut build, vec![a, b], true);
     let job = Job::start(build.graph, options(1));
     eventually("source a is idle", || job.progress().node("witness").unwrap().watermark == Watermark(700));
     job.stop();
+
     let report = ended(&job).unwrap();
     assert_eq!(report.progress.node("witness").unwrap().watermark, Watermark(700), "stopped, not ended");
     assert!(seen.lock().unwrap().iter().any(|one| matches!(one, Seen::Mark { watermark: 5, .. })), "a counted at first");
@@ -179,10 +193,12 @@ fn a_job_whose_start_is_ahead_of_the_clock_goes_on() {
     let mut build = Build::default();
     let a = build.source("a", Script { stays: true, ..script(vec![vec![timed(&[(1, Some(5))])]]) }, Some(watermark()));
     let seen = witness(&mut build, vec![a], false);
+
     let job = Job::start(build.graph, JobOptions { start_us: Some(now_us + hour_us), ..options(1) });
     eventually("epochs end", || job.progress().epoch.0 > 20);
     job.stop();
     ended(&job).unwrap();
+
     let seen = seen.lock().unwrap();
     let first = seen.iter().find_map(|one| if let Seen::Mark { time_us, .. } = one { Some(*time_us) } else { None });
     assert_eq!(first, Some(now_us + hour_us + 5_000), "time begins where it was told");
@@ -195,9 +211,11 @@ fn a_row_of_the_far_future_is_refused_and_others_pass() {
     let far = 250_000_000_000_000_000; // the year 9892
     let a = build.source("a", script(vec![vec![timed(&[(1, Some(5)), (2, Some(far)), (3, None), (4, Some(6))])]]), Some(guarded));
     build.policy(a, RowPolicy::Skip);
+
     let seen = witness(&mut build, vec![a], false);
     let report = ended(&Job::start(build.graph, seeded(1, 1))).unwrap();
     assert_eq!(report.progress.node("a").unwrap().rejected, vec![(Code::FutureEventTime, 1)]);
+
     let rows: Vec<_> = seen
         .lock()
         .unwrap()
@@ -223,6 +241,7 @@ fn sources_of_a_drift_group_wait_for_each_other() {
         if cores > 1 {
             continue; // the order over cores can't be seen from one place; that it ends is the point
         }
+
         let mut at_fast = 0;
         let mut at_slow = 0;
         for one in seen.lock().unwrap().iter() {
@@ -233,6 +252,7 @@ fn sources_of_a_drift_group_wait_for_each_other() {
             }
             assert!(at_slow >= 99 || at_fast <= at_slow + 50 + 20, "fast at {at_fast}, slow at {at_slow}");
         }
+
         assert_eq!((at_fast, at_slow), (990, 99));
     }
 }
@@ -249,6 +269,7 @@ fn a_split_that_runs_ahead_of_the_slowest_is_paused_and_the_others_go_on() {
             let source = build.source("both", splits, Some(spec));
             let seen = witness(&mut build, vec![source], false);
             ended(&Job::start(build.graph, options(1))).unwrap();
+
             let mut at_fast = 0;
             let mut at_slow = 0;
             let mut lead = 0;
@@ -262,6 +283,7 @@ fn a_split_that_runs_ahead_of_the_slowest_is_paused_and_the_others_go_on() {
                     }
                 }
             }
+
             assert_eq!((at_fast, at_slow), (990, 99));
             // Rows are still in flight when the split is paused: one poll on the core, a few from a thread.
             let on_the_way = if ring == Ring::Core { 20 } else { 60 };
@@ -279,6 +301,7 @@ fn a_time_column_of_another_type_is_our_bug_not_a_panic() {
         Some(WatermarkSpec { column: 0, ..watermark() }),
     );
     witness(&mut build, vec![a], false);
+
     let failure = ended(&Job::start(build.graph, options(1))).unwrap_err();
     assert_eq!(failure.code, Code::Internal);
     assert!(failure.message.contains("`a`"), "{failure}");

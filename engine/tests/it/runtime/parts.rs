@@ -62,6 +62,7 @@ fn with_sink(sql: &str, sink: &Largest) -> Graph {
 #[test]
 fn a_row_that_gives_many_wide_ones_comes_out_in_parts() {
     const TEXT_BYTES: usize = 256 << 10;
+
     let lists = [vec![Some(1); 3], vec![Some(2); 200], vec![Some(3); 40_000]].map(Some);
     let lists: ArrayRef = Arc::new(ListArray::from_iter_primitive::<Int64Type, _, _>(lists));
     let texts: ArrayRef = Arc::new(StringArray::from(vec!["a".to_owned(), "b".repeat(TEXT_BYTES), "c".to_owned()]));
@@ -75,8 +76,10 @@ fn a_row_that_gives_many_wide_ones_comes_out_in_parts() {
          INSERT INTO o SELECT name, tag FROM t CROSS JOIN UNNEST(tags) AS u (tag);",
         &sink,
     );
+
     let report = ended(&Job::start(graph, JobOptions { pin: false, ..JobOptions::default() })).unwrap();
     drop(registered);
+
     let (rows, most_rows, most_bytes) = *sink.0.lock().unwrap();
     assert_eq!(rows, 40_203, "{:#?}", report.progress.nodes);
     assert!(most_rows <= SLICE_ROWS && most_bytes <= SLICE_BYTES + TEXT_BYTES, "{most_rows} rows, {most_bytes} bytes at once");
@@ -97,6 +100,7 @@ fn a_row_in_thousands_of_windows_comes_out_in_parts() {
     );
     ended(&Job::start(graph, JobOptions { pin: false, ..JobOptions::default() })).unwrap();
     drop(registered);
+
     let (rows, most_rows, _) = *sink.0.lock().unwrap();
     assert_eq!(rows, 40 * 3600);
     assert!(most_rows <= SLICE_ROWS, "{most_rows} rows at once");
@@ -123,6 +127,7 @@ impl Operator for Drops {
         if self.left > 0 {
             return Ok(Progress::More);
         }
+
         drop(rest.take());
         Ok(Progress::Done)
     }
@@ -139,18 +144,22 @@ fn a_batch_in_many_parts_does_not_stop_the_core() {
     let mut other_sink = Collect::new(Ring::Core);
     let met = Arc::new(Mutex::new((0, 0)));
     other_sink.counts_only = true;
+
     let others = other_sink.rows.clone();
     let writes = met.clone();
     let drops =
         build.operator("drops", vec![local(source)], move |_| Drops { left: 1_000, others: others.clone(), met: writes.clone() });
     let sink = Collect::new(Ring::Core);
     build.sink("out", drops, &sink, ChangelogMode::Append, vec![]);
+
     let other = build.source("other", Endless::new(Ring::Core), None);
     build.sink("out other", other, &other_sink, ChangelogMode::Append, vec![]);
+
     let job = Job::start(build.graph, options(1));
     eventually("all parts are through", || sink.rows.load(Ordering::SeqCst) == 1_000 || job.is_finished());
     job.stop();
     ended(&job).unwrap();
+
     let (first, last) = *met.lock().unwrap();
     assert!(last > first + 10_000, "the other path went on in between: {first} to {last}");
 }

@@ -42,6 +42,7 @@ fn flows() -> impl Strategy<Value = Flow> {
         which().prop_map(Step::Sum),
         (which(), which()).prop_map(|(a, b)| Step::Union(a, b)),
     ];
+
     (prop::collection::vec(source, 1..3), proptest::bool::ANY, prop::collection::vec((step, any::<u8>()), 1..6))
         .prop_map(|(sources, io, steps)| Flow { sources, io, steps })
 }
@@ -56,6 +57,7 @@ fn model(flow: &Flow) -> Vec<ZSet> {
         }
         nodes.push(set);
     }
+
     for (step, _) in &flow.steps {
         let n = nodes.len();
         let mut set = ZSet::new();
@@ -85,8 +87,10 @@ fn model(flow: &Flow) -> Vec<ZSet> {
                 }
             }
         }
+
         nodes.push(set);
     }
+
     nodes
 }
 
@@ -98,6 +102,7 @@ fn run(flow: &Flow, cores: usize, seed: u64) -> Result<Vec<ZSet>, String> {
         let splits = source.iter().map(|split| split.iter().map(|rows| pairs(rows)).collect()).collect();
         ids.push(build.source(&format!("source {i}"), Script { ring, ..Script::new(splits) }, None));
     }
+
     for (i, (step, way)) in flow.steps.iter().enumerate() {
         let n = ids.len();
         let routes = [Route::Local, Route::Hash(vec![0]), Route::Hash(vec![1, 0]), Route::Single];
@@ -120,12 +125,14 @@ fn run(flow: &Flow, cores: usize, seed: u64) -> Result<Vec<ZSet>, String> {
         };
         ids.push(id);
     }
+
     let mut sinks = Vec::new();
     for (i, id) in ids.iter().enumerate() {
         let sink = Collect::new(if i % 2 == 0 { ring } else { Ring::Core });
         build.sink(&format!("sink {i}"), *id, &sink, ChangelogMode::Retract, vec![]);
         sinks.push(sink);
     }
+
     let edge_bytes_max = if seed.is_multiple_of(2) { 4 << 20 } else { 2_000 };
     ended(&Job::start(build.graph, JobOptions { edge_bytes_max, ..seeded(cores, seed) })).map_err(|e| e.to_string())?;
     Ok(sinks.iter().map(Collect::state).collect())

@@ -142,17 +142,21 @@ impl SourceReader for ScriptReader {
         if !std::mem::replace(&mut self.opened, true) {
             out.extend(self.splits.iter().map(|(split, _)| SourceEvent::SplitOpened(*split)));
         }
+
         if self.splits.is_empty() {
             return Ok(if self.stays { SourcePoll::Idle } else { SourcePoll::Finished });
         }
+
         let count = self.splits.len();
         let places = (1..=count).map(|step| (self.next + step) % count);
         let Some(next) = places.into_iter().find(|at| !self.held.contains(&self.splits[*at].0)) else {
             return Ok(SourcePoll::Idle);
         };
+
         self.next = next;
         let (split, acts) = &mut self.splits[self.next];
         let split = *split;
+
         let mut batch =
             SourceBatch { split, rows: RecordBatch::new_empty(pair_schema()), weights: Weights::Ones(0), rejected: Vec::new() };
         match acts.pop_front() {
@@ -170,6 +174,7 @@ impl SourceReader for ScriptReader {
                 return Ok(if self.splits.is_empty() { SourcePoll::Finished } else { SourcePoll::More });
             }
         }
+
         self.taken.fetch_add(batch.rows.num_rows(), Ordering::SeqCst);
         out.push(SourceEvent::Rows(batch));
         Ok(SourcePoll::More)
@@ -218,15 +223,18 @@ impl SourceReader for EndlessReader {
         if !std::mem::replace(&mut self.opened, true) {
             out.push(SourceEvent::SplitOpened(self.split));
         }
+
         let rows: Vec<(Pair, i64)> = (0..1024).map(|n| ((n % 1000, 1), 1)).collect();
         let batch = pairs(&rows);
         self.taken.fetch_add(batch.num_rows(), Ordering::SeqCst);
+
         out.push(SourceEvent::Rows(SourceBatch {
             split: self.split,
             rows: batch.rows,
             weights: batch.weights,
             rejected: Vec::new(),
         }));
+
         Ok(SourcePoll::More)
     }
 }
@@ -289,6 +297,7 @@ impl Collect {
                 add(&mut set, pair, weight);
             }
         }
+
         set
     }
 
@@ -319,15 +328,18 @@ impl SinkWriter for CollectWriter {
     fn write(&mut self, epoch: Epoch, changes: &Changes) -> Result<()> {
         assert_eq!(epoch, self.epoch, "changes come in the order of epochs");
         self.sink.gate.pass();
+
         match self.sink.fails {
             Some("panic") => panic!("the writer panicked"),
             Some(_) => return Err(Diagnostic::new(Code::SinkUnavailable, "the writer failed")),
             None => {}
         }
+
         self.sink.rows.fetch_add(changes.rows.num_rows(), Ordering::SeqCst);
         if !self.sink.counts_only {
             self.sink.written.lock().unwrap().changes.push((self.core, epoch, changes.clone()));
         }
+
         Ok(())
     }
     fn end_epoch(&mut self, epoch: Epoch) -> Result<()> {
@@ -420,6 +432,7 @@ impl Operator for SumByKey {
                 rows.extend(new.map(|v| ((k, v), 1)));
             }
         }
+
         out.emit(PORT_MAIN, pairs(&rows));
         Ok(if self.dirty.is_empty() { Progress::Done } else { Progress::More })
     }
@@ -477,15 +490,18 @@ impl Operator for Parts {
                 out.emit(PORT_MAIN, pairs(&rows));
                 return Ok(if rows.is_empty() && self.below(2) == 0 { Progress::Waiting } else { Progress::More });
             }
+
             let pair = to_pairs(&rest.rows)[0];
             let weight = rest.weights.get(0);
             rows.extend((self.map)(pair).map(|pair| (pair, weight.signum())));
             self.given += 1;
+
             if self.given == weight.abs() {
                 drop(rest.take_front(1));
                 self.given = 0;
             }
         }
+
         out.emit(PORT_MAIN, pairs(&rows));
         Ok(Progress::Done)
     }

@@ -59,6 +59,7 @@ fn a_core_that_only_has_its_last_checkpoint_to_take_is_woken_for_each_block() {
         INSERT INTO o SELECT k, count(*) FROM t GROUP BY k;";
     let planned = Planner::new().plan(sql).unwrap_or_else(|e| panic!("{e}"));
     let folder = tempfile::tempdir().unwrap();
+
     let overslept: Arc<AtomicUsize> = Arc::default();
     let machine = SystemEnv::new(0);
     let counts = overslept.clone();
@@ -75,6 +76,7 @@ fn a_core_that_only_has_its_last_checkpoint_to_take_is_woken_for_each_block() {
         }),
         ..JobOptions::default()
     };
+
     Job::start(planned.graph, options).wait().unwrap();
     drop(registered);
     assert_eq!(overslept.load(Ordering::Relaxed), 0, "sleeps that nobody ended");
@@ -135,6 +137,7 @@ fn a_job_is_open_when_each_source_has_answered() {
             spec.source = Arc::new(Late { source: spec.source.clone(), is_let: is_let.clone() });
         }
     }
+
     let job = Job::start(graph, JobOptions { pin: false, interval_ms: 5, ..JobOptions::default() });
     let until = |done: &dyn Fn() -> bool| {
         let deadline = Instant::now() + OVERSLEPT;
@@ -145,6 +148,7 @@ fn a_job_is_open_when_each_source_has_answered() {
     };
     until(&|| job.progress().epoch >= Epoch(3));
     assert!(!job.is_open(), "epochs end, and nothing was read");
+
     is_let.store(true, Ordering::Relaxed);
     until(&|| job.is_open());
     job.stop();

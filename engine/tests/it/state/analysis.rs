@@ -18,12 +18,15 @@ fn it_tells_rows_state_and_hot_keys_and_writes_nothing() {
          EXPLAIN (ANALYZE, FORMAT JSON) INSERT INTO o SELECT DISTINCT k FROM analyzed",
         folder.path().display()
     );
+
     let plan = planned(&sql, 2);
     assert!(plan.graph.nodes.is_empty());
+
     let told: Value = serde_json::from_str(&plan.analyses[0].run(on(2)).unwrap()).unwrap();
     let node = &told["nodes"].as_array().unwrap().iter().find(|node| node["kind"] == "Distinct").unwrap()["measured"];
     assert!(node["rows_in"] == 40_000 && node["rows_out"] == 30_001, "{node}");
     assert!(node["state_bytes"].as_u64() > Some(30_001 * 8) && node["busy_seconds"].as_f64() > Some(0.0), "{node}");
+
     let [hot] = node["hot_keys"].as_array().unwrap().as_slice() else { panic!("{node}") };
     assert!(hot["key"] == "-7" && (9_990..=10_000).contains(&hot["rows"].as_u64().unwrap()), "{node}");
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);

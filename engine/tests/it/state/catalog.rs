@@ -33,16 +33,19 @@ fn state_follows_its_operator_to_another_place_in_the_plan() {
     let folder = tempfile::tempdir().unwrap();
     let input = folder.path().join("in");
     std::fs::create_dir(&input).unwrap();
+
     let table = format!(
         "CREATE TABLE t (k BIGINT, v BIGINT, ts AS TO_TIMESTAMP_LTZ(v, 0), WATERMARK FOR ts AS ts - INTERVAL '1' DAY)
          WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv', 'source.monitor-interval' = '20 ms');",
         input.display()
     );
+
     let mut views = [
         "CREATE MATERIALIZED VIEW a AS SELECT k, sum(DISTINCT v) AS n FROM t GROUP BY k;",
         "CREATE MATERIALIZED VIEW b AS SELECT k, string_agg(CAST(v AS STRING), '' ORDER BY v) AS s FROM t GROUP BY k;",
         "CREATE MATERIALIZED VIEW c AS SELECT k, count(*) AS n FROM TUMBLE(t, ts, INTERVAL '1' HOUR) GROUP BY window_start, k EMIT CHANGES;",
     ];
+
     for run in 1..=4_usize {
         let rows: String = (0..9).map(|k| format!("{k},1\n{k},{run}\n")).collect();
         std::fs::write(input.join(format!("{run}.csv")), rows).unwrap();
@@ -53,12 +56,14 @@ fn state_follows_its_operator_to_another_place_in_the_plan() {
             std::thread::sleep(Duration::from_millis(5));
         }
         job.stop().unwrap();
+
         let values = [(run * (run + 1) / 2).to_string(), "1".repeat(run) + &"1234"[..run], (2 * run).to_string()];
         for (view, value) in ["a", "b", "c"].into_iter().zip(values) {
             assert_eq!(lines(&job.rows(view).unwrap()), (0..9).map(|k| format!("{k} {value}")).collect::<Vec<_>>());
         }
         views.rotate_left(1);
     }
+
     let more = views.concat() + "CREATE MATERIALIZED VIEW d AS SELECT max(v) AS m FROM t;";
     for (views, because) in [(views[..2].concat(), "no node of this plan matches"), (more, "has no state for")] {
         let error = start(planned(&(table.clone() + &views), 2), folder.path()).stop().unwrap_err();
@@ -96,6 +101,7 @@ fn columns_are_recorded_in_a_fixed_spelling() {
     let query = "SELECT DISTINCT s, k > 0 AS b, CAST(k % 9 AS DECIMAL(5, 2)) AS d, TO_TIMESTAMP_LTZ(k % 9, 0) AS ts,
                  ARRAY[CAST(v AS DOUBLE)] AS l, k % 2 FROM t";
     run_over_t(query, folder.path()).unwrap();
+
     let mut stored = Checkpoints::open(open_device(&folder.path().join("checkpoints/core-0"), false).unwrap().0, 3).unwrap();
     let note = String::from_utf8(stored.load(*stored.versions().last().unwrap()).unwrap().note().to_vec()).unwrap();
     let types = ["string", "boolean", "decimal128(2)", "timestamp(us)", "array<float64>", "int64"];
@@ -132,6 +138,7 @@ fn tables_of_another_role_layout_or_width_are_refused() {
         start(plan, folder.path()).wait()
     };
     run(&[("rows", 2, 8)]).unwrap();
+
     for other in [&[("rows", 1, 8)][..], &[("rows", 2, 9)], &[("keys", 2, 8)], &[("rows", 2, 8), ("more rows", 1, 0)]] {
         let error = run(other).unwrap_err();
         assert!(error.code == Code::CheckpointMismatch && error.message.contains("rows'"), "{error}");
@@ -150,6 +157,7 @@ fn all_of_a_group_lies_in_its_vnode() {
     job.input("t").unwrap().push(InputBatch::new(rows.clone()).at(1)).unwrap();
     job.finish().unwrap();
     drop(job);
+
     let mut keys = key::Keys::default();
     key::KeyCodec::new(&rows.schema(), &[0]).unwrap().encode(&rows, &mut keys).unwrap();
     let of_groups: BTreeSet<u64> = keys.hashes.iter().map(|hash| hash >> 48).collect();
@@ -158,8 +166,10 @@ fn all_of_a_group_lies_in_its_vnode() {
     let checkpoint = stored.load(*stored.versions().last().unwrap()).unwrap();
     let mut shard = Shard::new(ShardOptions { budget_bytes: 1 << 30 });
     stored.restore(&checkpoint, &mut shard, 0..checkpoint.vnode_count(), |_, _| true).unwrap();
+
     let tables: Vec<_> = shard.table_bytes().map(|(table, _)| table).collect();
     assert_eq!(tables.len(), 5, "groups, long values, a set, a sketch, an order");
+
     for id in tables {
         let table = shard.point(id, 0);
         let mut records = Vec::new();
@@ -176,6 +186,7 @@ fn groups_are_the_same_state_in_one_phase_and_in_two() {
     let folder = tempfile::tempdir().unwrap();
     let input = folder.path().join("in");
     std::fs::create_dir(&input).unwrap();
+
     for (run, phases) in [(1, "one"), (2, "two"), (3, "one")] {
         let sql = format!(
             "SET 'engine.aggregate-phases' = '{phases}';
@@ -183,6 +194,7 @@ fn groups_are_the_same_state_in_one_phase_and_in_two() {
              CREATE MATERIALIZED VIEW v AS SELECT k, count(*) AS n, sum(k) AS s FROM t GROUP BY k",
             input.display()
         );
+
         std::fs::write(input.join(format!("{run}.csv")), "1\n2\n").unwrap();
         let job = start(planned(&sql, 2), folder.path());
         super::until(|| job.is_finished() || job.progress().sources().any(|source| source.rows_in == 2));

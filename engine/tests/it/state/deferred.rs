@@ -95,6 +95,7 @@ fn builder(hint: &str) -> PipelineBuilder {
          CREATE MATERIALIZED VIEW r AS SELECT row_number() OVER (ORDER BY PROCTIME()) AS n, k, v FROM j WHERE k < 100;
          CREATE MATERIALIZED VIEW w AS SELECT count(v) AS n FROM TUMBLE(j, ts, INTERVAL '10' SECOND) GROUP BY window_end"
     );
+
     Pipeline::builder(&sql)
         .connectors(Connectors::default().with_connector(Connector::new(&SPEC)))
         .patience(Duration::from_secs(240))
@@ -119,18 +120,22 @@ fn a_lookup_that_hangs_is_passed_by_rows_and_checkpoints_but_not_by_the_watermar
     let folder = tempfile::tempdir().unwrap();
     let start = || builder("'output-mode' = 'allow_unordered'").checkpoints(folder.path()).start().unwrap();
     key(1, |key| key.hangs = true);
+
     let job = start();
     push(&job, [(1, 5)]);
     until(|| key(1, |key| key.asked == 1));
     push(&job, [(2, 6), (3, 50)]);
     until(|| view(&job, "r") == ["1 2 -2", "2 3 -3"]);
+
     // A checkpoint in which those two rows still wait would cover them too, but not this one.
     push(&job, [(100, 50)]);
     job.checkpoint().unwrap();
     assert!(view(&job, "w").is_empty());
+
     job.abort();
     drop(job);
     key(1, |key| key.hangs = false);
+
     let job = start();
     until(|| view(&job, "r") == ["1 2 -2", "2 3 -3", "3 1 -1"]);
     until(|| view(&job, "w") == ["2"]);
@@ -173,6 +178,7 @@ fn no_row_is_lost_repeated_or_made_late_by_kills_and_rescales() {
             }
             job.abort();
         }
+
         let job = start(4);
         job.finish().unwrap();
         assert_eq!(view(&job, "w"), ["200"; 4], "{mode} on {cores:?} cores");
@@ -204,6 +210,7 @@ fn a_cache_stays_within_the_memory_of_the_job() {
 fn a_row_waits_until_a_file_has_its_key() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("1.csv"), "1\n").unwrap();
+
     let job = Pipeline::start(&format!(
         "CREATE TABLE t (k BIGINT, v BIGINT) WITH ('connector' = 'memory');
          CREATE TABLE f (k BIGINT) WITH ('connector' = 'filesystem', 'path' = '{}', 'format' = 'csv', 'lookup.full-cache.periodic-reload.interval' = '10 ms');
@@ -211,6 +218,7 @@ fn a_row_waits_until_a_file_has_its_key() {
            'fixed-delay'='10ms', 'max-attempts'='100000') */ v FROM t JOIN f FOR SYSTEM_TIME AS OF PROCTIME() x ON t.k = x.k",
         folder.path().display()
     )).unwrap();
+
     push(&job, [(1, 7), (2, 8), (1, 9)]);
     until(|| view(&job, "r") == ["7"]);
     std::fs::write(folder.path().join("2.csv"), "2\n").unwrap();

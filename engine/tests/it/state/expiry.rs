@@ -51,16 +51,19 @@ fn check(query: &str, table: &str, retracts: bool, random: &mut Rng) {
     let mut of_lives = BTreeMap::new();
     let mut lives = BTreeMap::<u64, Life>::new();
     let mut dropped = 0;
+
     for now in 0..90 {
         let rows: Vec<_> = (0..if now < 80 { random.below(7) } else { 0 })
             .map(|_| {
                 (table == "c" && random.below(3) == 0, random.below(6), "a long value ".repeat(random.below(3) as usize * 2))
             })
             .collect();
+
         // The job gets deletes before their rows, too.
         for (deletes, k, v) in &rows {
             job.try_push(table, if *deletes { -1 } else { 1 }, &[format!("{k},{v}")]).unwrap();
         }
+
         for (deletes, k, v) in rows.iter().filter(|row| !row.0).chain(rows.iter().filter(|row| row.0)) {
             let life = lives.entry(*k).or_insert_with(|| Life { began: now, ..Life::default() });
             life.renewed = if query == FIRST { life.began } else { now };
@@ -72,20 +75,25 @@ fn check(query: &str, table: &str, retracts: bool, random: &mut Rng) {
                     continue;
                 }
             }
+
             oracle.try_push(table, if *deletes { -1 } else { 1 }, &[format!("{}#{k},{v}", life.began)]).unwrap();
         }
+
         add(&mut got, job.tick(now + 1));
         add(&mut of_lives, oracle.tick(now + 1));
         lives.retain(|_, life| life.renewed + TTL > now + 1);
+
         let is_alive = |row: &str| lives.iter().any(|(k, life)| row.starts_with(&format!("{}#{k}", life.began)));
         let shown = of_lives.iter().filter(|(row, _)| !retracts || FINAL.contains(&query) || is_alive(row));
         let mut wanted = BTreeMap::new();
         add(&mut wanted, shown.map(|(row, weight)| format!("{weight} {}", row.split_once('#').unwrap().1)));
         assert_eq!(got, wanted, "{sql}, retracts: {retracts}, at {now}");
+
         if random.below(9) == 0 {
             job.restart();
         }
     }
+
     assert_eq!(job.accounts.rejected, Vec::from_iter((dropped > 0).then_some((Code::NegativeWeight, dropped))), "{sql}");
     assert_eq!(job.shard.records(), 0, "{sql}");
 }
@@ -125,6 +133,7 @@ fn the_delete_of_an_expired_row_spares_a_live_one_with_the_same_values() {
                  CREATE TABLE e (k STRING, v STRING, id STRING{key}) WITH ('connector' = 'filesystem', 'path' = '.', 'format' = 'debezium-json');
                  {query}"
             ));
+
             let mut net = BTreeMap::new();
             let reads_a = query.contains(" a ");
             for (id, end) in [("1", 9), ("2", 10)] {
@@ -136,6 +145,7 @@ fn the_delete_of_an_expired_row_spares_a_live_one_with_the_same_values() {
                     add(&mut net, job.tick(second));
                 }
             }
+
             assert_eq!(net, BTreeMap::from([((*row).to_owned(), 1)]), "{query}");
             job.delete("e", &["x,y,0,1"]);
             add(&mut net, job.tick(11));
@@ -215,6 +225,7 @@ fn rows_are_told_apart_behind_other_operators() {
             advance(job.insert("e", &["x,y,0,1"]), &mut net, 1..=9);
             advance(job.insert("e", &["x,y,0,2"]), &mut net, 10..=10);
             assert_eq!(net, BTreeMap::from([((*row).to_owned(), 1)]), "{sql}");
+
             advance(job.delete("e", &["x,y,0,1"]), &mut net, 11..=11);
             assert_eq!(net.len(), usize::from(version == 2), "{sql}, version {version}: {net:?}");
             advance(job.delete("e", &["x,y,0,2"]), &mut net, 12..=12);
@@ -284,12 +295,15 @@ fn keys_expire_after_a_restart_and_from_a_device_but_totals_do_not() {
         );
         Pipeline::builder(&sql).cores(3)
     };
+
     let push = |job: &Pipeline| job.input("t").unwrap().push(InputBatch::new(pairs((0..3000).map(|k| (k, 1)))).at(1)).unwrap();
     let job = builder("1 d").checkpoints(folder.path().join("c")).start().unwrap();
     push(&job);
     assert_eq!(lines(&job.rows("r").unwrap()), ["3001 6000"]);
+
     job.stop().unwrap();
     drop(job);
+
     let restarted = builder("1 ms").checkpoints(folder.path().join("c")).start().unwrap();
     let on_device = builder("50 ms").setting("state.directory", folder.path().join("s").to_str().unwrap()).start().unwrap();
     push(&on_device);

@@ -11,8 +11,10 @@ fn few_rows_queue_before_a_join_that_multiplies_them() {
         CREATE SINK s WITH ('connector' = 'blackhole') AS SELECT t.v FROM t JOIN hot ON (t.v = 7) = (hot.v = 7)";
     let job = Pipeline::start(sql).unwrap();
     until(|| job.progress().nodes.iter().any(|node| node.rows_out > 1_500_000));
+
     let read: u64 = job.progress().sources().map(|source| source.rows_in).sum();
     job.abort();
+
     // Full lanes hold about a million.
     assert!(read < 200_000, "{read} rows were read");
 }

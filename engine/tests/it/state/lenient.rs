@@ -32,6 +32,7 @@ fn a_count_below_zero_fails_unless_the_job_is_lenient() {
 #[test]
 fn a_delete_of_an_unknown_row_fails_also_in_memory_and_with_a_time_to_live() {
     const TTL: &str = "SET 'table.exec.state.ttl' = '1 h';";
+
     for (settings, query) in [
         ("", "SELECT sum(v) AS s FROM t"),
         ("", "SELECT v % 2 AS odd, sum(v) AS s FROM t GROUP BY v % 2"),
@@ -62,10 +63,12 @@ fn a_total_over_a_changelog_is_not_bounded() {
         );
         job(&sql, "strict").start().map(drop).map_err(|error| error.to_string())
     };
+
     let refusal = start("SELECT sum(v) FROM t").unwrap_err();
     assert!(refusal.contains("TR-1515") && refusal.contains("KnownRows"), "{refusal}");
     assert_eq!(start("SET 'plan.version' = '1'; SELECT sum(v) FROM t"), Ok(()));
     assert_eq!(start("SELECT v + 1 FROM t"), Ok(()));
+
     let expiring = "SET 'table.exec.state.ttl' = '1 h'; CREATE TABLE t (k BIGINT, v BIGINT) WITH ('connector' = 'memory');";
     for (query, keeps_all) in [("SELECT k, sum(v) FROM t GROUP BY k", false), ("SELECT sum(v) FROM t", true)] {
         let job = job(&format!("{expiring} {query}"), "strict").start().unwrap();
@@ -89,14 +92,17 @@ proptest! {
             for (row, weight) in &changes {
                 *model.entry(*row).or_default() += weight;
             }
+
             let missing: i64 = model.values().map(|weight| (-weight).max(0)).sum();
             model.retain(|_, weight| *weight > 0);
             let (rows, weights): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
             job.input("t").unwrap().push(InputBatch::new(pairs(rows)).weights(weights).at(run)).unwrap();
             job.flush().unwrap();
+
             let nodes = job.stop().unwrap().progress.nodes;
             let counted: u64 = nodes.iter().flat_map(|node| &node.rejected).map(|(_, rows)| rows).sum();
             prop_assert_eq!(counted, missing as u64, "once, behind the source");
+
             let rows: Vec<_> = model.iter().flat_map(|(row, weight)| vec![*row; *weight as usize]).collect();
             let sums = rows.chunk_by(|a, b| a.0 == b.0).map(|group| {
                 format!("{} {} {}", group[0].0, group.iter().map(|row| row.1).sum::<i64>(), group[group.len() - 1].1)

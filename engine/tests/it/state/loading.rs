@@ -47,6 +47,7 @@ fn check_with_tick(keys: i64, interval_ms: u64, query: &str) -> Vec<String> {
            repeat(CAST(100000 + id AS STRING), 150) AS s FROM keyed;
          {query}"
     );
+
     let run = |options: JobOptions| {
         let batches = Vec::from_iter(0..3 * keys).chunks(250).map(batch).collect();
         let _name = MemoryInput::new(batch(&[]).rows.schema(), batches).unwrap().register(&name).unwrap();
@@ -56,9 +57,11 @@ fn check_with_tick(keys: i64, interval_ms: u64, query: &str) -> Vec<String> {
         let report = Job::start(plan.graph, options).wait().unwrap();
         (lines(&plan.results[0].rows().unwrap().rows), report.progress.cores[0].state_io)
     };
+
     let directory = tempfile::tempdir().unwrap();
     let (rows, io) = run(JobOptions { memory_bytes: 4 << 20, state_directory: Some(directory.path().to_owned()), ..on(1) });
     assert!(!rows.is_empty() && rows == run(on(1)).0, "{query}");
+
     let io = io.unwrap();
     assert!(io.pages_read > 100 && io.pages_waited_for <= io.pages_read / 100, "{query}: {io:?}");
     rows

@@ -43,6 +43,7 @@ impl Checked {
                 changes.push((row(k, values.remove(0)), -1));
             }
         }
+
         for changes in changes.chunks(1000) {
             run.change("t", changes);
         }
@@ -143,6 +144,7 @@ fn another_number_of_vnodes_keeps_all_records() {
 fn the_state_of_an_earlier_release_is_rewritten_once() {
     let mut checked = Checked::new();
     checked.run(3, 0..KEYS, 10);
+
     for path in fs::read_dir(checked.folder()).unwrap().map(|entry| entry.unwrap().path()) {
         if path.file_name().unwrap().to_string_lossy().starts_with("plan-") {
             let mut record: Value = serde_json::from_str(fs::read_to_string(&path).unwrap().split_once('\n').unwrap().1).unwrap();
@@ -151,9 +153,11 @@ fn the_state_of_an_earlier_release_is_rewritten_once() {
             fs::write(path, format!("xxh3 {:016x}\n{text}\n", twox_hash::XxHash3_64::oneshot(text.as_bytes()))).unwrap();
         }
     }
+
     let whole = data_bytes(&checked.folder());
     checked.run(3, 0..30, 20);
     assert!(checked.prepared_bytes(4) > whole / 10 * 9);
+
     checked.run(4, 0..30, 30);
     assert!(checked.prepared_bytes(5) < whole / 3);
     checked.run(5, 0..KEYS, 40);

@@ -23,6 +23,7 @@ fn batch(columns: Vec<ArrayRef>) -> RecordBatch {
 /// A column of each type, alone and inside others.
 fn of_all_types(seeds: &[Option<i64>]) -> RecordBatch {
     use DataType as T;
+
     let numbers: ArrayRef = Arc::new(Int64Array::from(seeds.to_vec()));
     let texts: ArrayRef = Arc::new(StringArray::from_iter(seeds.iter().map(|n| n.map(|n| "é\0".repeat(n as usize % 60)))));
     let mut maps = MapBuilder::new(None, StringBuilder::new(), Int64Builder::new());
@@ -33,6 +34,7 @@ fn of_all_types(seeds: &[Option<i64>]) -> RecordBatch {
         }
         maps.append(seed.is_some()).unwrap();
     }
+
     let interval = |n: i64| IntervalMonthDayNano::new(n as i32, !n as i32, n);
     let mut columns: Vec<ArrayRef> = vec![
         Arc::new(BooleanArray::from_iter(seeds.iter().map(|n| n.map(|n| n % 2 == 0)))),
@@ -42,14 +44,18 @@ fn of_all_types(seeds: &[Option<i64>]) -> RecordBatch {
         Arc::new(NullArray::new(seeds.len())),
         Arc::new(maps.finish()),
     ];
+
     let time = T::Timestamp(TimeUnit::Microsecond, Some("+00:00".into()));
     let of_numbers = [T::Int8, T::UInt8, T::Int16, T::Int32, T::UInt32, T::Int64, T::Float32, T::Decimal256(70, 45), time];
     columns.extend(of_numbers.map(|to| cast(&numbers, &to).unwrap()));
+
     let dictionary = T::Dictionary(Box::new(T::Int32), Box::new(T::Utf8));
     columns
         .extend([T::Utf8, T::LargeUtf8, T::Utf8View, T::Binary, T::BinaryView, dictionary].map(|to| cast(&texts, &to).unwrap()));
+
     let nulls = Some(NullBuffer::from_iter((0..seeds.len()).map(|row| row % 5 != 2)));
     columns.push(Arc::new(StructArray::new(batch(columns.clone()).schema().fields().clone(), columns.clone(), nulls.clone())));
+
     let item = |column: &ArrayRef| Arc::new(Field::new_list_field(column.data_type().clone(), true));
     for column in columns.clone() {
         let offsets = OffsetBuffer::from_lengths((0..seeds.len()).map(|row| row % 3));
@@ -66,10 +72,12 @@ fn stored_bytes_stay_what_they_are() {
         Arc::new(StringArray::from(vec![Some("ab"), Some(""), None])),
         Arc::new(Float64Array::from(vec![0.0, -0.0, 2.0])),
     ]);
+
     let mut encoded = Rows::default();
     RowFormat::new(&rows.schema()).unwrap().encode(&rows, &mut encoded).unwrap();
     let expected: [&[u8]; 3] = [&[5, 7, b'a', b'b', 3], &[1, 3, 6, 2], &[0, 255, 255, 255, 255, 255, 255, 255, 255, 1, 131]];
     assert_eq!(encoded.iter().collect::<Vec<_>>(), expected);
+
     // SplitMix64's first number from the seed 0, in vnode 0.
     assert_eq!(hash_of_part(0, 0), 0xA839_7B1D_CDAF);
     let numbers: Vec<u64> = (1..64).flat_map(|bits| [(1 << bits) - 2, (1 << bits) - 1, 1 << bits]).collect();
@@ -77,6 +85,7 @@ fn stored_bytes_stay_what_they_are() {
     for number in &numbers {
         push_varint(&mut bytes, *number);
     }
+
     let mut rest = bytes.as_slice();
     assert_eq!(std::iter::from_fn(|| take_varint(&mut rest)).collect::<Vec<_>>(), numbers);
 }
@@ -94,16 +103,19 @@ proptest! {
         let mut encoded = Rows::default();
         let mut again = Rows::default();
         format.encode(&rows, &mut encoded).unwrap();
+
         let decoded = format.decode(encoded.iter()).unwrap();
         for (got, wanted) in decoded.columns().iter().zip(rows.columns()) {
             prop_assert_eq!(got, wanted);
         }
+
         // Neither the position in a batch nor the value under a NULL affects the bytes.
         for from in [0, seeds.len() / 2, seeds.len()] {
             format.encode(&decoded.slice(from, seeds.len() - from), &mut again).unwrap();
             prop_assert!(again.iter().eq(encoded.iter().skip(from)));
         }
         prop_assert!(format.decode_columns([format.null_row()]).unwrap().iter().all(|c| c.logical_null_count() == 1));
+
         for (at, byte) in damage {
             let mut row = encoded.row(at % seeds.len()).to_vec();
             let at = at % row.len();
@@ -140,6 +152,7 @@ proptest! {
                     model.insert((time, hash, key), value);
                 }
             }
+
             prop_assert_eq!(timers.earliest(shard), model.keys().next().map(|timer| timer.0));
         }
     }

@@ -47,11 +47,13 @@ fn a_join_keeps_each_text_once() {
     feed(&run, 0..12_000);
     run.stop();
     assert_smaller(&job, 7000);
+
     for (k, (cores, condition)) in [(1, "TRUE"), (3, "TRUE"), (3, "id >= 0"), (2, "id >= 0")].into_iter().enumerate() {
         let run = job.start(&join(condition), cores);
         run.insert("u", &Vec::from_iter((0..10).map(|n| json!({"k": 10 * k + n}))));
         run.stop();
     }
+
     let expected = (0..12_000).filter(|id| id % KEYS < 40).map(|id| (format!("id={id} s={}", text(id)), 1));
     assert_eq!(job.output("o"), Net::from_iter(expected));
 }
@@ -66,6 +68,7 @@ fn a_top_n_keeps_each_text_once_and_breaks_ties_by_it() {
              WHERE n = 1;"
         )
     };
+
     let job = EditedJob::new(&[]);
     let mut start = 0;
     for (end, cores, more) in [(10_000, 1, ", note"), (11_000, 1, ", note"), (11_500, 3, ", note"), (13_000, 2, "")] {
@@ -77,6 +80,7 @@ fn a_top_n_keeps_each_text_once_and_breaks_ties_by_it() {
         }
         start = end;
     }
+
     let mut rows = Vec::from_iter((0..start).map(|id| (-(id / 4000), text(id), id % KEYS)));
     rows.sort();
     let best = BTreeMap::from_iter(rows.into_iter().rev().map(|(_, s, k)| (k, s)));

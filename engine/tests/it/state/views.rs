@@ -26,6 +26,7 @@ fn a_shared_view_runs_once_and_gives_the_same_rows() {
         "SELECT k, n FROM minutes WHERE k = 1",
         "SELECT max(total) AS most FROM minutes GROUP BY window_start, window_end",
     ];
+
     let sql: String =
         readers.iter().enumerate().map(|(at, query)| format!("CREATE MATERIALIZED VIEW r{at} AS {query};")).collect();
     let [shared, apart] = [("always", (2, 2)), ("auto", (5, 3))].map(|(sharing, expected)| {
@@ -55,14 +56,17 @@ fn a_join_of_two_views_never_shows_half_an_update() {
     );
     let job = Pipeline::builder(&sql).cores(3).start().unwrap();
     assert_eq!(nodes(&job, "GroupAggregate"), 2, "{}", job.explain());
+
     let input = job.input("t").unwrap();
     let changes = job.results().unwrap();
+
     for round in 0..100 {
         input.push(pairs((0..20).map(|k| (k, 3)))).unwrap();
         if round % 5 == 0 {
             job.flush().unwrap();
         }
     }
+
     job.finish().unwrap();
     let shown: Vec<String> = changes.flat_map(|batch| lines(&batch.unwrap().rows)).collect();
     assert!(shown.len() > 400 && shown.contains(&"0 100".to_owned()), "{shown:?}");

@@ -74,12 +74,14 @@ impl LookupTable for Database {
 impl LookupClient for Database {
     fn find(&mut self, keys: &RecordBatch) -> Result<RecordBatch> {
         assert!((1..=KEYS_MAX).contains(&keys.num_rows()) && keys.column(0).null_count() == 0);
+
         // Longer than the shortest age of a cache.
         std::thread::sleep(std::time::Duration::from_millis(2));
         if self.failures.load(Ordering::SeqCst) > 0 {
             self.failures.fetch_sub(1, Ordering::SeqCst);
             return Err(Diagnostic::new(Code::SourceUnavailable, "it is away"));
         }
+
         let found =
             Int32Array::from_iter_values(keys.column(0).as_primitive::<Int32Type>().iter().flatten().rev().filter(|k| *k > 0));
         let answer = Int64Array::from_value(self.answers.fetch_add(1, Ordering::SeqCst) + 1, found.len());
@@ -103,11 +105,13 @@ fn joined(options: &str, columns: &str, epochs: &[(i64, &[i64])]) -> Result<(Net
         "CREATE TABLE d (k INT, n BIGINT) WITH ('connector' = 'database' {options});
          SELECT {columns} FROM {table} x LEFT JOIN d FOR SYSTEM_TIME AS OF PROCTIME() ON x.k = d.k"
     );
+
     let mut timeline = Timeline::new(0);
     for (weight, keys) in epochs {
         let rows: Vec<Row> = keys.iter().map(|k| Row { id: 0, k: Some(*k), ms: Some(0) }).collect();
         give(&mut timeline, table, batch(&rows, 0), vec![*weight; rows.len()]);
     }
+
     let (rows, report) = play(planned(Connector::new(&SPEC), &sql), &timeline, JobOptions::default())?;
     let counts = report.progress.nodes.iter().find_map(|node| node.lookups).unwrap();
     Ok((rows, counts.hits, counts.misses))
@@ -119,6 +123,7 @@ fn a_cache_keeps_answers_within_its_limits() {
     assert_eq!(joined("", "x.k, n", epochs).unwrap(), (counted(["1|1", "1|1", "2|1", "0|NULL", "1|2", "2|2", "0|NULL"]), 1, 6));
     let cached = |more: &str| joined(&format!(", 'lookup.cache' = 'PARTIAL' {more}"), "x.k, n", epochs).unwrap();
     assert_eq!(cached(""), (counted(["1|1", "1|1", "2|1", "0|NULL", "1|1", "2|1", "0|NULL"]), 4, 3));
+
     for (key, value, misses) in [
         ("partial-cache.cache-missing-key", "false", 4),
         ("partial-cache.max-rows", "1", 5),
@@ -130,6 +135,7 @@ fn a_cache_keeps_answers_within_its_limits() {
     ] {
         assert_eq!(cached(&format!(", 'lookup.{key}' = '{value}'")).2, misses, "{key} = {value}");
     }
+
     let on_disk = |size: &str, more: &str| {
         cached(&format!(", 'lookup.partial-cache.max-rows' = '1', 'lookup.partial-cache.disk-size' = '{size}' {more}"))
     };

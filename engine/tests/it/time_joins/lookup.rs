@@ -83,6 +83,7 @@ fn replace(folder: &Path, text: &str) {
 fn files_are_read_again_when_they_change() {
     let folder = tempfile::tempdir().unwrap();
     replace(folder.path(), "1,old\n");
+
     let table = names(folder.path(), "'format' = 'csv', 'lookup.full-cache.periodic-reload.interval' = '10 ms'");
     let (job, rows) =
         start(&format!("{ONES}{table} SELECT name FROM ones LEFT JOIN d FOR SYSTEM_TIME AS OF PROCTIME() ON ones.k = d.k"), None);
@@ -108,6 +109,7 @@ fn rows_that_are_retracted_need_the_same_broadcast_table_after_a_restart() {
             definition: sql.clone(),
             reopens_finished: false,
         };
+
         let (job, _) = start(&sql, Some(of));
         until(|| job.is_finished() || job.progress().sinks().any(|sink| sink.rows_in > 0));
         job.stop();

@@ -85,10 +85,12 @@ fn play(mut job: JobPlan, timeline: &Timeline, options: JobOptions) -> Result<(N
             spec.source = timeline.in_place_of(&node.name, &spec.source);
         }
     }
+
     let running =
         Job::start(job.graph, JobOptions { pin: false, interval_ms: 1, start_us: Some(timeline.start_us()), ..options });
     until(|| running.is_finished() || (timeline.is_through() && running.is_open()));
     running.stop();
+
     let report = running.wait()?;
     Ok((net(job.results[0].rows()?), report))
 }
@@ -113,6 +115,7 @@ fn nexmark_q7_and_q13_answer_as_flink_does() {
         columns.swap(1, 2);
         (columns.join("\t"), count)
     };
+
     for cores in [1, 2] {
         assert_eq!(answered("q7", cores), expected("q7").into_iter().map(reordered).collect());
         assert!(answered("q13", cores) == expected("q13"), "q13 at {cores} cores");

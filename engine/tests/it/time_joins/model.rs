@@ -53,11 +53,13 @@ impl Query {
             8 => Shape::Probe((0..=rng.below(4)).map(|_| rng.between(-30, 30)).collect()),
             _ => Shape::Temporal,
         };
+
         let sides: &[_] = match shape {
             Shape::Interval("INNER" | "LEFT" | "RIGHT" | "FULL", ..) => &[None, Some("a"), Some("b")],
             Shape::AsOf("<=" | "<", _) | Shape::Nearest => &[None],
             _ => &[None, Some("a")],
         };
+
         Self {
             is_outer: rng.below(2) == 0,
             has_key: matches!(shape, Shape::Temporal) || rng.below(5) > 0,
@@ -84,6 +86,7 @@ impl Query {
             if self.has_key { key } else { "true" },
             if self.has_residual { " AND (a.id + b.id) % 3 > 0" } else { "" }
         );
+
         let outer = if self.is_outer { "LEFT" } else { "" };
         let mut right = "b.id + 0 * char_length(b.s)";
         let mut offset = "0";
@@ -95,6 +98,7 @@ impl Query {
                     2 => format!("b.ts - a.ts BETWEEN {} AND {}", ms(*least), ms(*most)),
                     _ => format!("NOT (a.ts - b.ts > {} OR a.ts + {} < b.ts)", ms(-least), ms(*most)),
                 };
+
                 if kind.ends_with("EXISTS") {
                     right = "CAST(NULL AS BIGINT)";
                     format!("WHERE {kind} (SELECT 1 FROM b WHERE {on} AND {near})")
@@ -113,6 +117,7 @@ impl Query {
             Shape::Temporal if self.is_filtered() => format!("{outer} JOIN f FOR SYSTEM_TIME AS OF a.ts AS b ON {on}"),
             Shape::Temporal => format!("{outer} JOIN u FOR SYSTEM_TIME AS OF a.ts AS b ON {on}"),
         };
+
         // The texts are read, so that they are stored and fill chunks.
         let columns = format!("a.id + 0 * char_length(a.s) AS l, {right} AS r, {offset} AS o");
         let view = if self.is_filtered() { "CREATE VIEW f AS SELECT * FROM u WHERE nullif(id % 5, 0) > 1;" } else { "" };
@@ -131,6 +136,7 @@ impl Query {
     fn expected(&self, left: &[Row], right: &[Row]) -> Net {
         let distance = |l: &Row, r: &Row| (!self.has_key || l.k? == r.k?).then_some(r.ms? - l.ms?);
         let passes = |l: &Row, r: &Row| !self.has_residual || (l.id + r.id) % 3 > 0;
+
         let mut out: Vec<(Option<&Row>, Option<&Row>, i64)> = Vec::new();
         if let Shape::Interval(kind, least, most) = self.shape {
             let is_pair = |l: &Row, r: &Row| distance(l, r).is_some_and(|d| (least..=most).contains(&d)) && passes(l, r);
@@ -145,6 +151,7 @@ impl Query {
                 out.extend(is_alone.then_some((Some(l), None, 0)));
                 out.extend(partners.into_iter().filter(|_| !kind.ends_with("EXISTS")).map(|r| (Some(l), Some(r), 0)));
             }
+
             if matches!(kind, "RIGHT" | "FULL") {
                 out.extend(right.iter().filter(|r| !left.iter().any(|l| is_pair(l, r))).map(|r| (None, Some(r), 0)));
             }
@@ -159,14 +166,17 @@ impl Query {
                     Shape::Nearest => Some(-2 * d.abs() - i64::from(d > 0)),
                     _ => (d <= offset).then_some(d),
                 };
+
                 let best = right.iter().filter_map(|r| Some((merit(distance(l, r)?)?, r))).max_by_key(|(merit, _)| *merit);
                 let partner = best.map(|(_, r)| r).filter(|r| passes(l, r) && (!self.is_filtered() || r.id % 5 > 1));
                 out.extend((self.is_outer || partner.is_some()).then_some((Some(l), partner, offset)));
             }
         }
+
         out.retain(|(l, r, _)| {
             self.windowed.is_none_or(|side| if side == "a" { l } else { r }.is_some_and(|row| row.ms.is_some()))
         });
+
         let id = |row: Option<&Row>| row.map_or("NULL".to_owned(), |row| row.id.to_string());
         let mut net = counted(out.into_iter().map(|(l, r, offset)| format!("{}|{}|{offset}", id(l), id(r))));
         if self.windowed.is_some() {
@@ -174,6 +184,7 @@ impl Query {
                 *count = 1;
             }
         }
+
         net
     }
 }
@@ -202,14 +213,17 @@ fn generated_joins_end_with_the_rows_of_the_model() {
         let cores = pick(rng, &[1, 2, 3]);
         let mut timeline = Timeline::new(0);
         let mut in_time = [Vec::new(), Vec::new()];
+
         let mut clocks = [-100; 2];
         let mut newest = [None; 2];
         let mut late = 0;
         let mut id = 0;
+
         for _ in 0..30 {
             let side = rng.below(2) as usize;
             let is_version = side == 1 && query.right_table() == "u";
             let watermark = newest[0].min(newest[1]).map_or(i64::MIN, |ms: i64| ms - DISORDER_MS);
+
             let mut rows = Vec::new();
             for _ in 0..=rng.below(10) {
                 id += 1;
@@ -218,6 +232,7 @@ fn generated_joins_end_with_the_rows_of_the_model() {
                 let k = (is_version || rng.below(15) > 0).then(|| rng.below(keys) as i64);
                 let row = Row { id, k, ms: (rng.below(30) > 0).then_some(ms) };
                 newest[side] = newest[side].max(row.ms);
+
                 if row.ms.is_some_and(|ms| ms < watermark) {
                     late += 1
                 } else {
@@ -225,16 +240,20 @@ fn generated_joins_end_with_the_rows_of_the_model() {
                 }
                 rows.push(row);
             }
+
             give(&mut timeline, ["a", query.right_table()][side], batch(&rows, width), vec![1; rows.len()]);
         }
+
         let case = format!("TIDERACE_SEED={seed} at {cores} cores: {}", query.sql());
         let played = play(planned(&(tables() + &query.sql()), cores), &timeline, JobOptions { cores, ..JobOptions::default() });
         let (got, report) = played.unwrap_or_else(|e| panic!("{case}\n{e}"));
         assert_same(&got, &query.expected(&in_time[0], &in_time[1]), &case);
         assert_eq!(late_rows(&report), late, "{case}");
+
         all_late += late;
         all_rows += got.len();
     }
+
     assert!(all_late > 0 && all_rows > 0);
 }
 
@@ -244,6 +263,7 @@ fn generated_joins_go_on_from_checkpoints() {
     for seed in seeds(rounds(6, 16)) {
         let rng = &mut Rng::new(seed * 104_729);
         let query = Query::random(rng);
+
         // No two rows of a side have the same time, as splits arrive in any order.
         let rows = [0, 1].map(|_| {
             (0..200).map(|id| Row { id, k: Some(rng.between(0, 4)), ms: Some(id * 4 + rng.between(0, 3)) }).collect::<Vec<_>>()
@@ -257,6 +277,7 @@ fn generated_joins_go_on_from_checkpoints() {
             watermark: Some((2, DISORDER_MS * 1000)),
             noise: None,
         });
+
         let sql = query.sql();
         let cores = pick(rng, &[1, 2, 3]);
         let folder = tempfile::tempdir().unwrap();
@@ -266,6 +287,7 @@ fn generated_joins_go_on_from_checkpoints() {
             definition: sql.clone(),
             reopens_finished: false,
         };
+
         let options = JobOptions { cores, checkpoints: Some(of.clone()), poll_rows: 16, ..JobOptions::default() };
         let inputs = tables.iter().map(|table| cut(table, rng)).collect();
         let run = run_by(&tables, inputs, &sql, 7_000_000 + seed, options, |start| {
@@ -280,9 +302,11 @@ fn generated_joins_go_on_from_checkpoints() {
             }
             start().wait().map_err(|e| e.to_string())
         });
+
         let case = format!("TIDERACE_SEED={seed} at {cores} cores: {sql}");
         assert_same(&run.unwrap_or_else(|e| panic!("{case}\n{e}")).0, &query.expected(&rows[0], &rows[1]), &case);
     }
+
     println!("{resumed} runs went on from a checkpoint");
     assert!(resumed > 0);
 }
@@ -294,6 +318,7 @@ fn damaged_clauses_are_read_or_refused() {
         "SELECT 1 FROM a TEMPORAL PROBE JOIN b ON ( k ) TIMESTAMPS ( x , y ) RANGE FROM - 5s TO 9s STEP INTERVAL '1' SECOND AS p",
         "SELECT /*+ BROADCAST ( c , é ) */ 1 FROM a TEMPORAL PROBE JOIN b TIMESTAMPS ( x , y ) LIST ( 0s , 1e30d ) AS p CROSS JOIN c",
     ];
+
     let all: Vec<&str> = statements.iter().flat_map(|statement| statement.split(' ')).collect();
     let rng = &mut Rng::new(5);
     for _ in 0..2000 {
@@ -306,6 +331,7 @@ fn damaged_clauses_are_read_or_refused() {
                 _ => words.insert(at, pick(rng, &all)),
             }
         }
+
         let sql = words.join(" ");
         for error in tiderace_engine::sql::parse_partial(&sql, &Default::default()).errors {
             assert!(error.class() == tiderace_engine::error::Class::User && error.span.is_some(), "{sql}: {error}");

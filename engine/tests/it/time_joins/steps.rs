@@ -55,6 +55,7 @@ fn a_changelog_gives_each_row_the_version_of_its_time() {
         ("c", &[(-31, 3, 100), (41, 4, 0)]),
         ("a", &[(9, 3, 400), (10, 4, 400), (99, 9, 9000)]),
     ];
+
     let expected = ["1|NULL", "2|11", "3|12", "4|13", "5|21", "6|NULL", "7|22", "8|31", "9|NULL", "10|41"];
     assert_eq!(so_far(TEMPORAL, steps), counted(expected));
 }
@@ -68,6 +69,7 @@ fn a_version_that_is_filtered_out_ends_the_previous_one() {
         [(1, 3, 100), (2, 3, 200), (-1, 3, 100), (3, 3, 300), (-2, 3, 200)],
     ]
     .concat();
+
     let left: Vec<_> = (0..9).map(|n| (n + 1, n / 3 + 1, n % 3 * 100 + 150)).collect();
     let latest = "(SELECT * FROM b QUALIFY row_number() OVER (PARTITION BY k ORDER BY ts DESC) = 1)";
     for (table, from) in [("c", "c"), ("u", "u"), ("b", latest)] {
@@ -83,6 +85,7 @@ fn a_version_that_is_filtered_out_ends_the_previous_one() {
             assert_eq!(rows, counted(["1|-6", "3|6", "4|-6", "7|-6", "9|6"]), "{sql}");
         }
     }
+
     let newest = "CREATE VIEW f AS SELECT * FROM u WHERE id <> 2;
                   SELECT a.id, f.id FROM a LEFT JOIN f FOR SYSTEM_TIME AS OF PROCTIME() ON a.k = f.k";
     let steps: Steps<'_> = &[("u", &[(1, 1, 0)]), ("a", &[(7, 1, 0)]), ("u", &[(2, 1, 0)]), ("a", &[(8, 1, 0)])];
@@ -99,6 +102,7 @@ fn versions_may_be_compared_with_the_clock_except_in_an_or() {
             tables()
         )
     };
+
     for filter in ["ts < now() + INTERVAL '1' DAY", "ts > now() - INTERVAL '99' YEAR"] {
         for (time, expected) in [("a.ts", "7|1"), ("PROCTIME()", "7|2")] {
             let steps = timeline(&[("u", &[(1, 1, 100)]), ("u", &[(2, 1, 200)]), ("a", &[(7, 1, 150)])]);
@@ -106,6 +110,7 @@ fn versions_may_be_compared_with_the_clock_except_in_an_or() {
             assert_eq!(rows, counted([expected]), "{filter}, {time}");
         }
     }
+
     for (from, time) in [("u", "a.ts"), ("u", "PROCTIME()"), ("c", "a.ts"), (latest, "a.ts")] {
         let result = super::Planner::new().plan(&sql(from, "id <> 2 OR ts > now()", time));
         assert!(result.is_err_and(|error| error.to_string().contains("filtered by the current time")), "{from}, {time}");
@@ -115,17 +120,21 @@ fn versions_may_be_compared_with_the_clock_except_in_an_or() {
 #[test]
 fn bounds_are_always_derived_but_in_version_1_only_for_refused_statements_and_their_inputs() {
     const FIRST: &str = "SET 'plan.version' = '1';";
+
     let join = "SELECT a.id, b.id AS other FROM TUMBLE(a, ts, INTERVAL '1' SECOND) a JOIN TUMBLE(b, ts, INTERVAL '1' SECOND) b
                 ON a.window_start = b.window_start";
+
     // Row 4 comes after its window has closed.
     let steps: Steps<'_> = &[("a", &[(1, 1, 0), (2, 1, 9000)]), ("b", &[(3, 1, 9000)]), ("b", &[(4, 1, 0)])];
     let closed = format!("{join} EMIT ON WINDOW CLOSE");
+
     let other = format!("CREATE MATERIALIZED VIEW z AS {closed}");
     for sql in [format!("{other}; {join}"), format!("{join}; {other}")] {
         assert_eq!(so_far(&format!("{FIRST}{sql}"), steps), counted(["1|4", "2|3"]), "{sql}");
         assert_eq!(so_far(&sql, steps), counted(["2|3"]), "{sql}");
     }
     assert_eq!(so_far(&format!("{FIRST}CREATE MATERIALIZED VIEW z AS {join}; {closed}"), steps), counted(["2|3"]));
+
     let chained = "CREATE STREAM x AS SELECT a.ts FROM a JOIN b ON extract(epoch FROM b.ts - a.ts) BETWEEN 0 AND 1;
                    CREATE STREAM y AS SELECT * FROM x;
                    SELECT count(*) FROM y GROUP BY TUMBLE(ts, INTERVAL '1' SECOND)";
@@ -162,6 +171,7 @@ fn by_processing_time_a_row_gets_the_newest_version_and_windows_do_not_wait_for_
     let sql =
         "CREATE VIEW j AS SELECT a.id, c.id AS version, a.ts FROM a LEFT JOIN c FOR SYSTEM_TIME AS OF PROCTIME() ON a.k = c.k;
                SELECT id, max(version) FROM TUMBLE(j, ts, INTERVAL '1' SECOND) GROUP BY window_start, window_end, id";
+
     let steps: Steps<'_> = &[
         ("a", &[(1, 1, 0)]),
         ("c", &[(11, 1, 50)]),
@@ -172,6 +182,7 @@ fn by_processing_time_a_row_gets_the_newest_version_and_windows_do_not_wait_for_
         ("a", &[(4, 1, 0), (5, 1, 9000)]),
     ];
     assert_eq!(so_far(sql, steps), counted(["1|NULL", "2|11", "3|12", "4|NULL"]));
+
     let counts = "CREATE VIEW n AS SELECT k, count(*) AS n FROM b GROUP BY k;
                   SELECT id, n.n FROM a JOIN n FOR SYSTEM_TIME AS OF PROCTIME() ON a.k = n.k";
     let steps: Steps<'_> = &[("b", &[(7, 1, 0)]), ("a", &[(1, 1, 0)]), ("b", &[(8, 1, 0)]), ("a", &[(2, 1, 0)])];
@@ -207,6 +218,7 @@ fn late_rows_of_both_sides_can_be_kept() {
              {query} LATE DATA TO kept",
             tables()
         );
+
         let steps = timeline(&[("a", &[(1, 1, 1010)]), ("b", &[(2, 1, 1010)]), ("a", &[(3, 1, 999)]), ("b", &[(4, 1, 5)])]);
         let (rows, report) = play(planned(&sql, 1), &steps, JobOptions::default()).unwrap();
         assert_eq!((rows, late_rows(&report)), (counted(["1|2"]), 2));
@@ -263,6 +275,7 @@ fn state_is_cleaned_and_may_be_larger_than_memory() {
             }
             play(planned(&sql, 1), &timeline, JobOptions { memory_bytes: 8 << 20, state_directory, ..JobOptions::default() })
         };
+
         let expected = counted(["10000|10000"]);
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(run(true, None).unwrap().0, expected, "{join}");
@@ -280,6 +293,7 @@ fn explain_says_what_each_join_keeps() {
         "SELECT b.id, p.* FROM a TEMPORAL PROBE JOIN b ON a.k = b.k TIMESTAMPS (a.ts, b.ts) RANGE FROM -5s TO 30s STEP 5s AS p",
         "SELECT a.id, name FROM a JOIN d FOR SYSTEM_TIME AS OF PROCTIME() ON a.k % 10 = d.k AND name <> a.s",
     ];
+
     let names = "CREATE TABLE d (k INT, name STRING) WITH ('connector' = 'filesystem', 'path' = 'unread', 'format' = 'csv');";
     let sql = tables() + names + &queries.map(|query| format!("EXPLAIN {query};")).concat();
     insta::assert_snapshot!("explain", planned(&sql, 1).texts.join("\n"));

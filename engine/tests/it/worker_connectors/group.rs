@@ -40,12 +40,14 @@ impl Group {
             let graph = options.clone().connectors(self.connectors.clone()).plan(&sql).unwrap().graph;
             graph.check_workers().unwrap();
             sources.extend(graph.sources().map(|(_, source)| source.clone()));
+
             let checkpoints = self.directory.as_ref().map(|directory| CheckpointOptions {
                 directory: directory.join(format!("worker-{index}")),
                 interval_ms: self.checkpoint_interval_ms,
                 definition: "test".to_owned(),
                 reopens_finished: false,
             });
+
             let options =
                 JobOptions { cores: self.cores, pin: false, interval_ms: 25, spin_us: 0, checkpoints, ..JobOptions::default() };
             Job::start_as(worker, graph, options)

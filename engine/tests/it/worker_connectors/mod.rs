@@ -29,6 +29,7 @@ fn files(folder: &Path) -> Vec<(String, Vec<String>)> {
             found.push((name, fs::read_to_string(entry.path()).unwrap().lines().map(str::to_owned).collect()));
         }
     }
+
     found
 }
 
@@ -55,6 +56,7 @@ fn generators_files_and_lookups_give_the_rows_of_one_process() {
     let folder = tempfile::tempdir().unwrap();
     let input = folder.path().join("in");
     write_numbers(&input, 0..20);
+
     let sql = |output: &Path| {
         [
             COUNTER,
@@ -69,9 +71,11 @@ fn generators_files_and_lookups_give_the_rows_of_one_process() {
         ]
         .concat()
     };
+
     let alone = folder.path().join("alone");
     Pipeline::builder(&sql(&alone)).cores(1).start().unwrap().wait().unwrap();
     assert_eq!(lines(&alone).len(), 20_000 + 30_000 + 2 + 200);
+
     for (workers, cores, has_checkpoints) in [(2, 2, false), (3, 1, true)] {
         let [output, state] = ["out", "state"].map(|name| folder.path().join(format!("{name}-{workers}")));
         let mut group = Group::new(workers, Connectors::default(), has_checkpoints.then_some(&state));
@@ -94,6 +98,7 @@ fn generators_agree_on_now() {
          INSERT INTO o SELECT DISTINCT CAST(person.`dateTime` AS BIGINT) / 1000 - (person.id - 1000) FROM x;",
     ];
     Group::new(3, Connectors::default(), None).start(&sql.concat()).finish();
+
     let starts = lines(folder.path());
     assert!(starts.len() == 2 && starts[0] == starts[1], "{starts:?}");
 }
@@ -117,6 +122,7 @@ fn a_watched_folder_that_is_not_shared_stops_the_job() {
         let [own, other, output] = ["in/0", "in/1", "out"].map(|name| folder.path().join(name));
         write_numbers(&own, 0..if has_files_at_start { 64 } else { 0 });
         write_numbers(&other, 0..0);
+
         let sql = table("f (n BIGINT)", &folder.path().join("in/{worker}"), ", 'source.monitor-interval' = '10 ms'")
             + &table("o (n BIGINT)", &output, "")
             + "INSERT INTO o SELECT n FROM f; INSERT INTO o VALUES (-1);";
@@ -126,6 +132,7 @@ fn a_watched_folder_that_is_not_shared_stops_the_job() {
             // Enough files that some belong to worker 1.
             write_numbers(&own, 0..64);
         }
+
         let error = run.failure().unwrap();
         assert!(error.code == Code::InputDiffers && error.message.contains("is not shared by all workers"), "{error}");
     }
@@ -149,9 +156,11 @@ fn a_watched_folder_is_copied_once_across_aborts() {
             run.until(|| run.rows_read("f") > read);
             run.abort(round as usize);
         }
+
         let run = group.start(&sql);
         run.until(|| lines(&all).len() >= 1200);
         run.stop();
+
         let mut expected: Vec<_> = (0..600).chain(1000..1600).map(|n| n.to_string()).collect();
         expected.sort();
         assert_eq!(lines(&all), expected);

@@ -63,6 +63,7 @@ impl Sink for Gate {
         if !is_down() {
             return Ok(());
         }
+
         self.0.blocked.fetch_add(1, SeqCst);
         while is_down() && !self.1.get().is_some_and(JobRun::is_aborted) {
             std::thread::sleep(Duration::from_millis(5));
@@ -161,6 +162,7 @@ impl MovingJob {
             self.folder.display(),
             self.sql
         );
+
         let planner = Planner::new().cores(workers * cores).connectors(self.connectors.clone());
         let stored = StoredCheckpoint::open(from)?;
         let planned = planner.plan_restore(&sql, planner.plan(&sql), stored.as_ref(), &RestoreOptions::default());
@@ -168,10 +170,12 @@ impl MovingJob {
         let graph = || Ok(self.with_gate(planner.plan(&sql).unwrap().graph));
         let shape = Shape::new(workers, workers * cores, 256);
         let scratch = Scratch::new(1 << 30, None);
+
         let of_shape = if workers == 1 { Target::of_process } else { Target::of_workers };
         let mut target = of_shape(&self.directory, shape, plan.definition(), scratch);
         target.new_job = new_job;
         prepare(Request::new(stored.as_ref(), &plan.graph, &migration, &graph), &target)?;
+
         let start = |(worker, volume): (Worker, &PathBuf)| {
             let checkpoints = Some(CheckpointOptions {
                 directory: volume.clone(),
@@ -182,6 +186,7 @@ impl MovingJob {
             let options = JobOptions { cores, pin: false, interval_ms: 25, checkpoints, ..JobOptions::default() };
             Ok(Job::start_as(&worker, graph()?, options))
         };
+
         let jobs = Worker::in_process(workers).into_iter().zip(&target.volumes).map(start).collect::<Result<_>>()?;
         Ok(Run { jobs, sources: Vec::new() })
     }
@@ -234,6 +239,7 @@ impl MovingJob {
         run.until(|| self.outage.blocked.load(SeqCst) > 0);
         self.feed(&run);
         run.abort(0);
+
         let stored = StoredCheckpoint::open(&self.directory).unwrap().unwrap();
         let parts = &stored.checkpoint().parts;
         assert!(parts.iter().any(|part| part.sending.is_some()) && parts.iter().any(|part| !part.pieces.is_empty()));
@@ -246,13 +252,16 @@ impl MovingJob {
             let run = self.start(workers, cores);
             self.kill_during_an_outage(run);
         }
+
         // This start commits both batches of `a`, and is killed before the second is marked as published.
         let version = StoredCheckpoint::open(&self.directory).unwrap().unwrap().version();
         self.outage.from_version.store(version, SeqCst);
+
         let run = self.restore(&self.directory, false, (3, 1)).unwrap();
         run.until(|| self.outage.blocked.load(SeqCst) > 0);
         run.abort(0);
         self.outage.from_version.store(0, SeqCst);
+
         let run = self.start(1, 1);
         self.feed(&run);
         run.stop();
@@ -294,12 +303,14 @@ impl MovingJob {
         self.feed(&run);
         run.stop();
         copy_to(&own, &copy);
+
         let refusal = |job: &mut Self, name: &str, new_job: bool| {
             job.directory = job.folder.join(name);
             let refusal = job.restore(&copy, new_job, (1, 1)).unwrap().failure().unwrap();
             assert!(refusal.code == Code::SinkFenced && refusal.message.contains("could leave wrong rows"), "{name}: {refusal}");
             refusal.hint.unwrap()
         };
+
         // A crash is no older copy, although the target has rows from after the checkpoint.
         self.checkpoint_interval_ms = 3_600_000;
         for (workers, cores) in [(2, 1), (2, 1), (1, 2)] {
@@ -308,9 +319,11 @@ impl MovingJob {
             run.until(|| total() == self.count);
             run.abort(0);
         }
+
         refusal(self, "continued", false);
         refusal(self, "rewound", true);
         let hint = refusal(self, "copy", false);
+
         // The refusals have cost the job nothing.
         self.directory = own;
         let run = self.start(1, 1);
@@ -322,6 +335,7 @@ impl MovingJob {
         let advised = "'sink.fencing' = 'false'";
         assert!(hint.contains(advised), "{hint}");
         self.directory = copy;
+
         for sql in [fenced.replace("/**/", &format!(", {advised}")), fenced] {
             self.sql = sql;
             let run = self.start(1, 1);
@@ -337,17 +351,20 @@ impl MovingJob {
         let savepoint = self.folder.join("savepoint");
         fs::create_dir(&revisions).unwrap();
         fs::write(revisions.join(".revisions"), "").unwrap();
+
         let [first, second] = ["a", "b"].map(|digit| revisions.join(digit.repeat(16)));
         let advance = |job: &mut Self, run: Run| {
             job.add_files();
             run.until(|| total() == job.count);
             run.stop();
         };
+
         let refusal = |job: &Self, from: &Path, new_job: bool| job.restore(from, new_job, (1, 1)).unwrap().failure().unwrap();
         let assert_outdated = |refusal: Diagnostic| {
             assert!(refusal.code == Code::SinkFenced && refusal.message.contains("could leave wrong rows"), "{refusal}");
         };
         self.directory.clone_from(&first);
+
         let run = self.start(1, 1);
         advance(self, run);
         copy_to(&first, &savepoint);
@@ -361,9 +378,11 @@ impl MovingJob {
         let copy = self.folder.join("copy");
         copy_to(&first, &copy);
         self.directory.clone_from(&first);
+
         let run = self.start(1, 1);
         advance(self, run);
         self.directory = copy;
+
         let refused = refusal(self, &self.directory, false);
         assert!(refused.code == old_copy && refused.message.contains("old copy"), "{refused}");
 
@@ -374,13 +393,16 @@ impl MovingJob {
         self.start(1, 1).stop();
         self.directory = first.clone();
         self.sql = sql.clone();
+
         let run = self.start(1, 1);
         advance(self, run);
         self.directory = revisions.join("c".repeat(16));
+
         let run = self.start(1, 1);
         advance(self, run);
         self.directory = first;
         assert_outdated(refusal(self, &self.directory, false));
+
         for sql in [sql.replace("/**/", ", 'sink.fencing' = 'false'"), sql] {
             self.sql = sql;
             let run = self.start(1, 1);

@@ -56,6 +56,7 @@ impl Proxy {
                 std::thread::spawn(move || responses(server, client, [server_port, port], &state, &is_held, &*change));
             }
         });
+
         Self { port, state }
     }
 
@@ -81,13 +82,16 @@ fn requests(mut client: TcpStream, mut server: TcpStream, state: &State, is_held
             is_held.store(true, SeqCst);
             state.is_triggered.store(true, SeqCst);
         }
+
         if state.is_triggered.load(SeqCst) {
             wait_for(&state.is_released);
         }
+
         if server.write_all(&buffer[..length]).is_err() {
             break;
         }
     }
+
     if is_held.load(SeqCst) {
         wait_for(&state.is_answered);
     }
@@ -113,6 +117,7 @@ fn responses(
         drop(client.write_all(&buffer[..length]));
         state.is_answered.fetch_or(is_held.load(SeqCst) && state.is_released.load(SeqCst), SeqCst);
     }
+
     state.is_answered.fetch_or(is_held.load(SeqCst), SeqCst);
     drop(client.shutdown(Shutdown::Both));
 }

@@ -56,6 +56,7 @@ pub fn connect(bucket: &str, setup: &Setup) -> Result<Arc<dyn Store>, SetupError
     let http = Connector.connect(&options).map_err(|error| SetupError::Invalid(error.to_string()))?;
     let builder = Builder::new().with_account(account).with_container_name(container).with_endpoint(endpoint);
     let builder = builder.with_retry(setup.retry.clone()).with_client_options(options).with_http_connector(Connector);
+
     // The library's message may quote the key.
     let invalid = |_| SetupError::Invalid("an Azure access key must be Base64, and a SAS token a URL's query".to_owned());
     let client = with_login(builder, setup)?.build().map_err(invalid)?;
@@ -67,6 +68,7 @@ fn with_login(mut builder: Builder, setup: &Setup) -> Result<Builder, SetupError
     if setup.is_on(ANONYMOUS) {
         return Ok(builder.with_skip_signature(true).with_sas_authorization(Vec::new()));
     }
+
     let first = |logins: &[(Key, Option<&str>)]| logins.iter().find_map(|(key, value)| Some((*key, (*value)?.to_owned())));
     if let Some((key, value)) = first(&[
         (Key::AccessKey, setup.option(ACCESS_KEY)),
@@ -76,24 +78,29 @@ fn with_login(mut builder: Builder, setup: &Setup) -> Result<Builder, SetupError
     ]) {
         return Ok(builder.with_config(key, value));
     }
+
     let client_id = setup.variable("AZURE_CLIENT_ID");
     if let Some(id) = client_id {
         builder = builder.with_client_id(id);
     }
+
     let Some((key, value)) = first(&[
         (Key::ClientSecret, setup.variable("AZURE_CLIENT_SECRET")),
         (Key::FederatedTokenFile, setup.variable("AZURE_FEDERATED_TOKEN_FILE")),
     ]) else {
         return Ok(builder.with_msi_endpoint(setup.url("IDENTITY_ENDPOINT", "http")?.ok_or(SetupError::NoCredentials("Azure"))?));
     };
+
     let tenant = client_id.and(setup.variable("AZURE_TENANT_ID")).ok_or_else(|| {
         let message = "AZURE_CLIENT_ID or AZURE_TENANT_ID is missing; on AKS, annotate the service account with \
                        azure.workload.identity/client-id";
         SetupError::Invalid(message.to_owned())
     })?;
+
     if let Some(authority) = setup.url("AZURE_AUTHORITY_HOST", "https")? {
         builder = builder.with_authority_host(authority);
     }
+
     Ok(builder.with_tenant_id(tenant).with_config(key, value))
 }
 
@@ -123,6 +130,7 @@ impl Backend for Container {
             AzureAuthorizer::new(&credential, &self.account).authorize(&mut request);
             requests.push(request);
         }
+
         Ok(delete_each(&self.http, paths, requests).await)
     }
 
@@ -136,6 +144,7 @@ impl Backend for Container {
                 found => page.result.objects.insert(0, found?),
             }
         }
+
         Ok(page)
     }
 }

@@ -70,6 +70,7 @@ impl From<&object_store::Error> for Failure {
         let status = after("status code: ").and_then(|digits| digits.parse::<u16>().ok());
         let entra = after(&format!("\"{ENTRA}")).map(|number| format!("{ENTRA}{number}"));
         let code = after("<Code>").or(entra.as_deref());
+
         let kind = match (error, status, code) {
             (InvalidPath { .. }, ..) => Kind::InvalidKey,
             (.., Some("NoSuchBucket" | "ContainerNotFound")) => Kind::NoBucket,
@@ -87,6 +88,7 @@ impl From<&object_store::Error> for Failure {
             _ if causes(error).any(<dyn std::error::Error>::is::<HttpError>) => Kind::Transient,
             _ => Kind::Other,
         };
+
         let cause = causes(error).last().filter(|_| status.is_none() && code.is_none());
         Self { kind, status, code: code.map(str::to_owned), cause: cause.map(ToString::to_string).unwrap_or_default() }
     }

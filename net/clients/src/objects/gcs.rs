@@ -37,6 +37,7 @@ pub fn connect(bucket: &str, setup: &Setup) -> Result<Arc<dyn Store>, SetupError
     let options = connector::options().with_allow_http(endpoint.starts_with("http:"));
     let builder = Builder::new().with_bucket_name(bucket).with_base_url(&endpoint).with_retry(setup.retry.clone());
     let built = with_login(builder.with_client_options(options).with_http_connector(AsStored(Connector)), setup)?.build();
+
     // The library's message may quote the key.
     let message = match setup.option(CREDENTIALS) {
         Some(_) => "'gcs.credentials' must be the content of a service account's key file",
@@ -111,6 +112,7 @@ impl MetadataServer {
         if !response.status().is_success() {
             return Err(refusal(response.status(), Some(NO_TOKEN)));
         }
+
         let body = http::read_body(&mut response, TOKEN_BYTES_MAX).await.map_err(unreachable)?;
         let answer: Value = serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
         let token = answer["access_token"].as_str().map(|token| Arc::new(GcpCredential { bearer: token.to_owned() }));

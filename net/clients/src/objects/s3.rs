@@ -76,9 +76,11 @@ impl Builder {
         if let Some(host) = self.endpoint().filter(|endpoint| !endpoint.contains("://")) {
             self = self.with(Key::S3Endpoint, format!("https://{host}"));
         }
+
         // The library would panic at the first request.
         let invalid = |error| Error::Generic { store: "S3", source: format!("the endpoint is not a URL: {error}").into() };
         self.endpoint().map(|endpoint| Url::parse(&endpoint)).transpose().map_err(invalid)?;
+
         let builder = if self.has_connection_settings { self.inner } else { self.inner.with_http_connector(Connector) };
         let connector: Box<dyn HttpConnector> =
             if self.has_connection_settings { Box::new(ReqwestConnector::default()) } else { Box::new(Connector) };
@@ -121,6 +123,7 @@ impl Backend for Bucket {
             let http = self.connector.connect(&self.options)?;
             self.single_deletes.get_or_init(|| http)
         };
+
         let urls = self.client.signed_urls(Method::DELETE, &paths, SIGNATURE_LIFETIME).await?;
         let requests = urls.iter().map(delete_request).collect::<Result<_>>()?;
         Ok(delete_each(http, paths, requests).await)

@@ -11,6 +11,7 @@ const GROWTH_MAX: u32 = 4;
 pub(super) fn advise(policy: &Policy, load: &Load) -> Advice {
     let Sizing { replicas, why, mut message } = Judged { policy, load }.sizing(0.0);
     let replicas = replicas.min(load.workers * GROWTH_MAX);
+
     // Advice has fewer reasons than the autoscaler, and clients may rely on that.
     let why = if replicas > policy.replicas_max {
         message.push_str("; the job cannot have enough workers: raise resources.cpu, or maxParallelism in a new job");
@@ -22,6 +23,7 @@ pub(super) fn advise(policy: &Policy, load: &Load) -> Advice {
     } else {
         why
     };
+
     let mut advice = Advice::default();
     advice.replicas = policy.bound(replicas);
     advice.reason = why.name();

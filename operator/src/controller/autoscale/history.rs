@@ -40,6 +40,7 @@ pub(crate) fn begin(status: &mut AutoscaleStatus, (from, to): (u32, u32), why: W
     rescale.message = message;
     status.history.push(rescale);
     status.history.drain(..status.history.len().saturating_sub(RESCALES_MAX));
+
     status.replicas = to;
     status.scale_down = None;
     status.reason = Why::Rescaling.name();
@@ -66,6 +67,7 @@ pub(crate) fn abandon(status: &mut AutoscaleStatus, setback: Setback, back: u32,
         }
         Setback::Cancelled(why) => (RescaleResult::Cancelled, "RescaleCancelled", "was cancelled", None, why),
     };
+
     let rescale = in_progress(status)?;
     let message = format!("the rescale from {} to {} workers {verb}: {why}", rescale.from, rescale.to);
     rescale.result = result;

@@ -51,6 +51,7 @@ impl Load {
             first.workers.iter().zip(&last.workers).map(|(first, last)| WorkerLoad::of(first, last)).collect::<Option<_>>()?;
         let busiest = workers.iter().max_by(|a, b| a.busiest.total_cmp(&b.busiest))?;
         let is_sink_blocked = readings.iter().filter(|(_, reading)| reading.is_sink_blocked).count() * 2 > readings.len();
+
         // A watermark also trails by its declared delay, and while the input is quiet. Only a job at its limit is really behind.
         let trusts_lag = busiest.busiest >= SATURATED || is_sink_blocked;
         let mut backlogs = Vec::new();
@@ -63,6 +64,7 @@ impl Load {
                 }
             }
         }
+
         let read_rate = workers.iter().map(|worker| worker.rows).sum::<f64>() / seconds;
         let write_rate = (last.rows_out - first.rows_out).max(0.0) / seconds;
         let unsent_rows = readings.iter().map(|(_, reading)| reading.unsent_rows).reduce(f64::min)?;
@@ -71,6 +73,7 @@ impl Load {
         let partitions = last.sources.values().map(|source| source.partitions as u32).max().filter(|most| *most > 0);
         let cores = last.workers.iter().flat_map(|worker| worker.cores.values());
         let limited = cores.filter(|core| !last.can_spill && core.budget_bytes > 0.0);
+
         Some(Self {
             workers: workers.len() as u32,
             busiest: busiest.busiest,
@@ -116,6 +119,7 @@ impl WorkerLoad {
             let idle = last.idle_seconds - first.idle_seconds;
             (busy + idle > 0.0).then(|| busy / (busy + idle))
         };
+
         let cores: Vec<f64> = first.cores.values().zip(last.cores.values()).map(utilization).collect::<Option<_>>()?;
         Some(Self {
             busiest: cores.iter().copied().reduce(f64::max)?,

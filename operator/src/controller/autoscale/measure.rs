@@ -29,13 +29,16 @@ impl Context {
         if !is_running {
             self.monitor.forget(&job.uid);
         }
+
         self.monitor.watch(&job.uid, status.epoch, Policy::of(&job.spec));
         if job.spec.autoscale.is_none() {
             return Facts::default();
         }
+
         if is_running && self.monitor.is_due(&job.uid, self.now()) {
             self.take_reading(&job.uid, &observation.targets.iter().map(|target| target.address).collect::<Vec<_>>()).await;
         }
+
         Facts {
             load: self.monitor.load(&job.uid, self.now()),
             is_resize: observation.statements.as_deref().is_some_and(|statements| is_resize(job, status, statements)),

@@ -71,6 +71,7 @@ impl Reading {
             }
             reading.workers.push(worker);
         }
+
         reading
     }
 
@@ -81,6 +82,7 @@ impl Reading {
             rest.split('"').next().unwrap_or_default().to_owned()
         };
         let add = |sum: &mut Option<f64>| *sum = Some(sum.unwrap_or(0.0) + value);
+
         let raise = |most: &mut Option<f64>| *most = Some(most.map_or(value, |most| most.max(value)));
         match name {
             "tiderace_core_busy_seconds_total" => worker.cores.entry(label("core")).or_default().busy_seconds = value,
@@ -134,6 +136,7 @@ impl Reading {
                 && now.cores.len() == before.cores.len()
                 && now.cores.values().zip(before.cores.values()).all(|(now, before)| now.idle_seconds >= before.idle_seconds)
         };
+
         self.shows_load()
             && before.shows_load()
             && self.workers.len() == before.workers.len()

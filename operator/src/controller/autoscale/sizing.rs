@@ -79,15 +79,18 @@ impl Judged<'_> {
         let Self { policy, load } = self;
         let catch_up = policy.lag_seconds_max.max(policy.window.as_secs_f64()).max(pause_seconds * CATCH_UP_PAUSES_MIN);
         let capacity = self.capacity();
+
         // The utilization that the arriving rows cause, and the seconds of work in the backlog.
         let (demand, lag) = if self.is_pressed() && capacity > 0.0 {
             (load.arrival_rate / capacity, load.backlog() / capacity)
         } else {
             (self.utilization(), 0.0)
         };
+
         let needed =
             (f64::from(load.workers) * (demand + (lag + demand * pause_seconds) / catch_up) / policy.target).ceil() as u32;
         let is_late = lag > policy.lag_seconds_max + (1.0 - demand).max(0.0) * catch_up;
+
         // The second bound keeps a high target reachable.
         let is_overloaded = demand > (policy.target * (1.0 + TOLERANCE)).min(f64::midpoint(policy.target, 1.0));
         if self.is_sink_limited() {
@@ -126,6 +129,7 @@ impl Judged<'_> {
         let Self { policy, load } = self;
         let percent = |share: f64| format!("{:.0}%", share * 100.0);
         let mean = if self.is_skewed() { format!(", the average one {}", percent(load.mean)) } else { String::new() };
+
         let backlog = if load.backlogs.is_empty() {
             "no source reports a backlog".to_owned()
         } else if self.is_pressed() && self.capacity() > 0.0 {
@@ -135,6 +139,7 @@ impl Judged<'_> {
         } else {
             format!("the backlog is {:.0} rows", load.backlog())
         };
+
         let message = format!(
             "the busiest core works {} of the time (target {}){mean}; {:.0} rows/s arrive and {:.0} are read; {backlog}{more}",
             percent(load.busiest),

@@ -34,6 +34,7 @@ pub(crate) fn decide(
         status.message = format!("measuring the load for {} s", policy.window.as_secs());
         return (status, Vec::new());
     };
+
     let mut step = Step { policy, load, judged: Judged { policy, load }, now, status, events: Vec::new() };
     step.judge_growth();
     step.choose();
@@ -70,6 +71,7 @@ impl Step<'_> {
         let wait_seconds = history::backoff_seconds(&self.status, RescaleResult::NoGain, self.now);
         let Some(last) = self.status.history.last_mut().filter(|last| last.result == RescaleResult::Completed) else { return };
         let Some(before) = last.capacity_rows_per_minute.map(|rows| rows as f64 / 60.0) else { return };
+
         let capacity = self.judged.capacity();
         let gain_min = GAIN_MIN.max((f64::from(last.to) / f64::from(last.from) - 1.0) * EFFICIENCY_MIN);
         let measured = format!("{} workers can read {capacity:.0} rows/s, and {} could read {before:.0}", last.to, last.from);
@@ -123,17 +125,20 @@ impl Step<'_> {
         if current >= self.policy.replicas_max {
             return self.warn(Why::AtLimit, format!("{message}; the job needs more workers than maxReplicas allows"));
         }
+
         let useless = self.status.history.last().filter(|last| last.result == RescaleResult::NoGain && last.retry_at.is_some());
         if let Some(last) = useless.filter(|_| self.judged.is_skewed()) {
             // Its workers are still there and still idle, so no wait makes another try worthwhile.
             let why = last.result_message.as_deref().unwrap_or_default();
             return self.warn(Why::NoGain, format!("{message}; {why}"));
         }
+
         let has_just_helped = self
             .status
             .history
             .last()
             .is_some_and(|last| last.result == RescaleResult::Helped && self.now.duration_since(last.at.0) < SAME_RISE);
+
         let wanted = self.policy.bound(replicas.min(current * if has_just_helped { GROWTH_MAX.1 } else { GROWTH_MAX.0 }));
         match history::limit(&self.status, current, wanted, self.now) {
             Some((size, cause)) if size == current => {
@@ -151,9 +156,11 @@ impl Step<'_> {
             (self.size_for_state(), "its state needs the memory of all workers"),
             (self.size_for_input(), "fewer workers could not read the input at this rate"),
         ];
+
         if let Some((_, why)) = floors.iter().find(|(floor, _)| *floor >= current) {
             return self.keep(Why::Underused, format!("{message}; {why}"));
         }
+
         let needed = floors.iter().map(|(floor, _)| *floor).fold(replicas, u32::max);
         let needed = match history::limit(&self.status, current, needed, self.now) {
             Some((size, cause)) if size == current => {
@@ -162,14 +169,17 @@ impl Step<'_> {
             limit => limit.map_or(needed, |(size, _)| size),
         };
         let mut waiting = waiting.unwrap_or_else(|| ScaleDown::new(Time(self.now), needed));
+
         // The first windows still include the load from before its fall.
         let is_early = self.now.duration_since(waiting.since.0) <= self.policy.window;
         waiting.replicas = if is_early { needed } else { waiting.replicas.clamp(needed, current - 1) };
         let due = after(waiting.since.0, self.policy.scale_down_delay(self.pause_seconds()).as_secs());
+
         // A step that is going to be refused is not announced.
         if self.now >= due || self.policy.room_bytes(self.load, waiting.replicas) > self.policy.volume_bytes {
             return self.rescale(waiting.replicas, Why::Underused, message);
         }
+
         self.keep(Why::Underused, format!("{message}; if that lasts, the job shrinks to {} at {due:.0}", waiting.replicas));
         self.status.scale_down = Some(waiting);
     }
@@ -200,6 +210,7 @@ impl Step<'_> {
             let text = format!("{message}; a rescale to {to} workers needs volumes of {mebibytes}Mi: raise storage.size");
             return self.warn(Why::StateTooLarge, text);
         }
+
         self.events.push(history::begin(&mut self.status, (from, to), why, message, self.now));
         if let Some(rescale) = history::in_progress(&mut self.status).filter(|_| to > from) {
             rescale.capacity_rows_per_minute = Some((self.judged.capacity() * 60.0).round() as u64);

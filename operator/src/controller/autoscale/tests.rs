@@ -85,6 +85,7 @@ impl Simulation {
         let spec = json!({"sql": {"inline": "SELECT 1"}, "storage": {"size": "100Gi"}, "autoscale": autoscale});
         let mut status = AutoscaleStatus::default();
         status.replicas = workers;
+
         Self {
             model,
             policy: Policy::of(&serde_json::from_value(spec).unwrap()),
@@ -127,6 +128,7 @@ impl Simulation {
             let now = Timestamp::from_second(self.now).unwrap();
             self.monitor.watch("job", self.rescales.len() as u64, self.policy);
             self.monitor.record("job", now, Reading::of(&pages));
+
             let (status, events) = step::decide(&self.policy, &self.status, self.monitor.load("job", now).as_ref(), now);
             self.status = status;
             self.events.extend(events.iter().map(|event| event.reason));
@@ -146,9 +148,11 @@ impl Simulation {
             let event = history::abandon(&mut self.status, Setback::Blocked("no room".to_owned()), from, now);
             return self.events.push(event.unwrap().reason);
         }
+
         if to < from {
             self.backlog_at_shrink_max = self.backlog_at_shrink_max.max(self.backlog);
         }
+
         self.rescales.push((self.now, to));
         self.backlog += rate * pause as f64;
         self.now += pause;
@@ -164,22 +168,26 @@ impl Simulation {
         let size = self.size();
         let seconds = TICK as f64;
         let spread = (1.0 - model.hot_share) / f64::from(size).powf(model.efficiency);
+
         let readers = size.min(model.partitions.max(1));
         let capacity = (SPEED / (model.hot_share + spread)).min(model.sink_rate).min(model.fetch_rate * f64::from(readers));
         let rows = (self.backlog + arrival * seconds).min(capacity * seconds);
         self.backlog += arrival * seconds - rows;
         self.outbox = (self.outbox + rows - model.outbox_rate * seconds).max(0.0);
+
         // With the rows that wait for a checkpoint, every ten minutes.
         let unsent = (self.outbox + rows / seconds * (self.now % 600) as f64) / f64::from(size);
         self.now += TICK;
         self.worker_seconds += TICK * i64::from(size);
         self.lag_max = self.lag_max.max(self.backlog / capacity);
         let is_sink_blocked = model.is_sink_visible && capacity == model.sink_rate && self.backlog > 0.0;
+
         let mut pages = Vec::new();
         for (ordinal, (busy, read)) in (0..).zip(&mut self.workers) {
             *busy += rows * (spread + if ordinal == 0 { model.hot_share } else { 0.0 }) / SPEED;
             let share = if ordinal < readers { 1.0 / f64::from(readers) } else { 0.0 };
             *read += rows * share;
+
             // Rounded, so that the errors of these sums don't make the counter fall.
             let idle = (((self.now - self.started) as f64 - *busy) * 1000.0).round() / 1000.0;
             let state = model.state_bytes / f64::from(size);
@@ -195,6 +203,7 @@ impl Simulation {
                 u8::from(model.is_rewritten),
                 u8::from(is_sink_blocked)
             );
+
             let (name, value) = match model.watermark_delay {
                 Some(delay) => ("tiderace_lag_seconds", delay + self.backlog / arrival),
                 None => ("tiderace_connector_behind_records", self.backlog * share),
@@ -202,6 +211,7 @@ impl Simulation {
             writeln!(page, "{name}{{kind=\"source\",node=\"t\"}} {value}").unwrap();
             pages.push(page);
         }
+
         pages
     }
 }
@@ -216,11 +226,13 @@ fn daily(second: i64) -> f64 {
 fn the_size_follows_a_daily_load_in_few_steps() {
     let mut job = Simulation::of(PLAIN, 1);
     job.run(2 * DAY, daily);
+
     let largest = job.sizes().into_iter().max().unwrap();
     assert!((10..=14).contains(&largest) && job.size() <= 2, "{:?}", job.rescales);
     assert!(job.rescales.len() <= 2 * 14, "{:?}", job.rescales);
     assert!(job.lag_max < 60.0, "{}", job.lag_max);
     assert!(job.worker_seconds < i64::from(largest) * 2 * DAY * 2 / 3, "{}", job.worker_seconds);
+
     let turns = job.sizes().windows(3).filter(|sizes| (sizes[0] < sizes[1]) != (sizes[1] < sizes[2])).count();
     assert_eq!((turns, job.count("RescaleIneffective")), (3, 0), "{:?}", job.rescales);
 }

@@ -74,9 +74,11 @@ mod tests {
         let early_until = jiff::Timestamp::MIN;
         let poll = HealthPoll { workers, notices_version: 0, early_until, statements: None, deadline: None };
         let changes = cache.begin_pass(&key(), "uid");
+
         cache.watches.mark_changed(key());
         cache.watches.set_idle(&key(), changes, poll.clone(), interval);
         assert_eq!(cache.watches.idle(&key()), None, "the job changed during the pass");
+
         cache.watches.set_idle(&key(), cache.begin_pass(&key(), "uid"), poll.clone(), interval);
         assert_eq!(cache.watches.idle(&key()), Some(poll));
         clock.store(60_000, Ordering::SeqCst);

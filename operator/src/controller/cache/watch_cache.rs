@@ -117,6 +117,7 @@ impl Jobs {
                 }
             }
         }
+
         for name in names {
             self.by_config_map.entry((key.0.clone(), name)).or_default().insert(key.1.clone());
         }
@@ -261,9 +262,11 @@ impl WatchCache {
                 }
             }
         }
+
         for key in &changed {
             self.mark_changed(key.clone());
         }
+
         changed
     }
 
@@ -355,13 +358,16 @@ impl WatchCache {
         if !jobs.by_name.get(key).is_some_and(|job| is_progress_old(job, now)) {
             return false;
         }
+
         let (left, at) = jobs.progress_writes.unwrap_or((PROGRESS_WRITES_PER_SECOND, now));
         let left = (left + now.saturating_sub(at).as_secs_f64() * PROGRESS_WRITES_PER_SECOND).min(PROGRESS_WRITES_PER_SECOND);
         let may = left >= 1.0;
         jobs.progress_writes = Some((if may { left - 1.0 } else { left }, now));
+
         if let Some(job) = jobs.by_name.get_mut(key).filter(|_| may) {
             job.progress_at = Some(now);
         }
+
         may
     }
 

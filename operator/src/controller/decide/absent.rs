@@ -56,6 +56,7 @@ impl Pass<'_> {
     fn lost_workers(&self) -> Vec<u32> {
         let is_old = |since: Timestamp| self.now.duration_since(since) > SHARE_DELAY;
         let stopping = self.before.operation.as_ref().filter(|operation| operation.step == Step::Stopping);
+
         // Without a host, only time tells a lost pod from a slow one.
         let stays_away = |ordinal: u32| match stopping {
             Some(stopping) => is_old(stopping.step_at.0) && self.observed.pods.iter().any(|pod| self.ordinal(pod) == ordinal),
@@ -67,6 +68,7 @@ impl Pass<'_> {
                 .and_then(|one| one.missing_since.as_ref())
                 .is_some_and(|at| is_old(at.0)),
         };
+
         let mut views = (0..self.count()).filter_map(|ordinal| self.reply_of_pod(ordinal)?.cluster.as_ref());
         let can_take_over = views.all(|view| view.takeover_obstacle.is_none());
         let missing = Vec::from_iter(self.missing_workers());
@@ -101,6 +103,7 @@ impl Pass<'_> {
         let has_failover = self.has_shared_checkpoints() || (self.keeps_copies() && will_keep_copies);
         let has_majority =
             2 * lost.len() < count as usize && 2 * lost.iter().filter(|ordinal| **ordinal < voters).count() < voters as usize;
+
         // Earlier images would ignore that part of the order, and wait.
         let is_understood = (0..count).filter_map(|ordinal| self.reply_of_pod(ordinal)).all(|reply| reply.can_rescale);
         if !is_understood
@@ -111,6 +114,7 @@ impl Pass<'_> {
         {
             return None;
         }
+
         let with_host = |ordinal: &u32| {
             let before = ordered_absent(self.before).iter().find(|worker| worker.ordinal == *ordinal);
             let known = self.hosts.get(ordinal).into_iter().chain(before.map(|worker| &worker.hosted_by));
@@ -128,10 +132,12 @@ impl Pass<'_> {
             Some(operation) => operation.step_at.0,
             None => find(&self.before.conditions, "Running").map_or(self.now, |running| running.last_transition_time.0),
         };
+
         let (Some(order), Some(deployed)) = (self.replaced_order(), self.status.deployed.clone()) else { return false };
         if self.now.duration_since(since) <= SHARE_DELAY || self.is_serving() {
             return false;
         }
+
         let lost = self.lost_workers();
         let is_away = |ordinal: u32| is_among(&order.absent, ordinal) && self.reply(ordinal).is_none();
         let lost = Vec::from_iter((0..self.count()).filter(|ordinal| lost.contains(ordinal) || is_away(*ordinal)));
@@ -139,18 +145,22 @@ impl Pass<'_> {
             |absent: &Vec<AbsentWorker>| !absent.iter().map(|one| one.ordinal).eq(order.absent.iter().map(|one| one.ordinal));
         let absent = self.possible_without(order.workers, &lost);
         let Some(absent) = absent.filter(is_changed) else { return false };
+
         if let Some(next) = self.status.operation.as_mut().and_then(|operation| operation.order.as_mut()) {
             next.absent = absent;
             return false;
         }
+
         if let Some(order) = &mut self.status.state.order {
             order.absent.clone_from(&absent);
         }
+
         let epoch = self.status.epoch;
         match &mut self.status.operation {
             Some(operation) => operation.from_epoch = epoch,
             None => self.begin(OperationKind::Restart, Step::Stopping, "other workers are missing than at the start"),
         }
+
         self.target(&deployed.revision, &deployed.image, deployed.renderer_version, epoch + 1);
         self.step(Step::Stopping);
         self.requeue(0);
@@ -178,11 +188,13 @@ impl Pass<'_> {
             };
             due = due.max(since.checked_add(delay).ok());
         }
+
         let due = due?;
         if due > self.now {
             self.requeue_at(due);
             return None;
         }
+
         self.with_hosts(&lost)
     }
 
@@ -192,14 +204,17 @@ impl Pass<'_> {
         let Some(absent) = self.unbalanced().filter(|absent| is_unchanged && self.is_serving() && self.can_follow(absent)) else {
             return false;
         };
+
         let request = PrefetchRequest::new(self.status.epoch, self.count(), absent.clone());
         if self.prefetch_waits_for(&request).is_some() {
             self.prefetch(request);
             return false;
         }
+
         if !self.can_start(&deployed.revision, verdict) {
             return false;
         }
+
         let why = match &absent[..] {
             [] => "all workers are back, and get equal shares of the vnodes".to_owned(),
             absent => {
@@ -238,6 +253,7 @@ impl Pass<'_> {
         }
         self.target(&deployed.revision, &deployed.image, deployed.renderer_version, self.status.epoch + 1);
         self.attach_order(self.count(), StatePolicy::Keep, None, absent);
+
         if let Some(operation) = &mut self.status.operation
             && let Some(order) = &mut operation.order
         {

@@ -22,6 +22,7 @@ impl Pass<'_> {
             // A slot outlives its worker, and only the status remembers it for the deletion.
             (Notice::REPLICATION_SLOT, if runs || is_unknown { "InUse" } else { "NotRead" }, !runs),
         ];
+
         kinds.into_iter().filter_map(move |(kind, reason, stays)| {
             let notices = self.reported.iter().flat_map(|reported| &reported.notices).filter(|notice| notice.condition == kind);
             let mut message = notices.map(|notice| notice.message.as_str()).collect::<Vec<_>>().join("; ");
@@ -44,12 +45,14 @@ impl Pass<'_> {
         if self.observed.unsent_rows.is_empty() {
             return None;
         }
+
         let rows: Vec<_> = self.observed.unsent_rows.iter().map(|(sink, rows)| format!("{rows} rows of sink `{sink}`")).collect();
         let fate = match self.reported {
             Some(reported) if reported.checkpoints_completed.is_none() => "the job keeps no checkpoints",
             _ if volume_stays => "they will be sent if the job resumes from a checkpoint",
             _ => "the job's volume is not kept",
         };
+
         let message = format!("{} have not been acknowledged; {fate}", rows.join(", "));
         self.events.push(Event { is_warning: true, reason: "RowsNotSent", message: message.clone() });
         Some(message)
@@ -60,17 +63,20 @@ impl Pass<'_> {
         if operation.last_error.is_some() || self.observed.unsent_rows.is_empty() {
             return;
         }
+
         let by_order = operation.step == Step::Draining && self.observed.pods.iter().all(|pod| !pod.is_deleting);
         let due = if by_order { deadline } else { after(deadline, -LAST_ASKED_SECONDS) };
         if self.now < due && self.reported.is_none_or(|reported| reported.state != WorkerState::Failed) {
             return self.requeue_at(due);
         }
+
         let reported_text = self.report_unsent(self.observed.keeps_volume(self.job));
         if reported_text.is_some() && by_order {
             // SIGTERM would start another wait of the same length.
             let operation_id = format!("{}-cancel", operation.id);
             self.actions.push(Action::StopWorker { operation_id, epoch: operation.from_epoch, mode: StopMode::Cancel });
         }
+
         if let Some(operation) = &mut self.status.operation {
             operation.last_error = reported_text;
         }

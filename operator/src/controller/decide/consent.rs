@@ -27,6 +27,7 @@ pub(crate) fn losses_text(changes: &[OperatorChange]) -> String {
         "" => change.name.clone(),
         reason => format!("{} ({reason})", change.name),
     };
+
     let mut parts: Vec<String> = lost.iter().take(CHANGES_SHOWN_MAX).map(text).collect();
     if lost.len() > CHANGES_SHOWN_MAX {
         parts.push(format!("{} more", lost.len() - CHANGES_SHOWN_MAX));
@@ -40,10 +41,12 @@ impl Pass<'_> {
         // A reply without a version did not come from the image that will run.
         plan.checkpoint_format = plan.engine_version.as_ref().map(|_| reply.checkpoint_format.unwrap_or(UNREPORTED_FORMAT));
         plan.state_of = state_owner(&self.job.spec, &self.status).map(ToOwned::to_owned);
+
         if let Some(diff) = &reply.state {
             plan.state = Some(diff.outcome);
             plan.state_message = (diff.outcome != StateOutcome::Kept).then(|| losses_text(&diff.operators));
         }
+
         if reply.has_checkpoints == Some(false) && has_checkpoint(&self.status) {
             plan.state = Some(StateOutcome::Refused);
             plan.state_message = Some("the changed job cannot write checkpoints".to_owned());
@@ -58,6 +61,7 @@ impl Pass<'_> {
         if let Some(why) = self.unreadable_by(&revision, &image) {
             return Verdict::Refused(Reason::new("CheckpointUnreadable", format!("{why}: use a newer image")));
         }
+
         if wants_restore(self.job, &self.status) {
             if let Some(verdict) = self.judge_restore(&image) {
                 return verdict;
@@ -75,6 +79,7 @@ impl Pass<'_> {
             );
             return Verdict::Refused(Reason::new("StateWouldBeDropped", message));
         }
+
         self.unavailable_worker().map_or(Verdict::Valid { revision, image }, Verdict::Missing)
     }
 
@@ -132,6 +137,7 @@ impl Pass<'_> {
         if self.ignores_orders(image) {
             return refuse(format!("the image {image} does not support spec.restoreFrom: use a newer image"));
         }
+
         let has_ended = self.status.outcome.is_some() || self.status.deployed.as_ref().is_none_or(|deployed| deployed.suspended);
         // The workers would refuse both other modes too, but only after the running ones were stopped.
         if from.mode != Some(RestoreMode::Rewind) && has_checkpoint(&self.status) && !has_ended {
@@ -141,6 +147,7 @@ impl Pass<'_> {
                     .to_owned(),
             );
         }
+
         let wait = |why: String| Some(Verdict::Missing(Reason::new("SnapshotNotReady", why)));
         match &self.observed.change.snapshots.restore {
             Some(RestoreFacts::Ready { .. }) => None,
@@ -170,6 +177,7 @@ impl Pass<'_> {
         if self.status.state.volatile && runs {
             return Some("the running job keeps no checkpoints".to_owned());
         }
+
         state_owner(&self.job.spec, &self.status).filter(|owner| *owner != revision)?;
         if self.ignores_orders(image) {
             let record = self.status.workers.checkpointed.as_ref()?;
@@ -177,6 +185,7 @@ impl Pass<'_> {
             return is_changed
                 .then(|| format!("the image {image} resumes only if the statements, settings and cores are the same"));
         }
+
         self.status.plan.as_ref().filter(|plan| plan.revision == revision)?.state_message.clone()
     }
 
@@ -189,6 +198,7 @@ impl Pass<'_> {
         if let Some(what) = self.rescale_waits_for() {
             return Some(what);
         }
+
         let since = find(&self.before.conditions, "Reconciling").map_or(self.now, |since| since.last_transition_time.0);
         let waits = self.observed.change.snapshots.is_copying && self.is_serving() && self.now.duration_since(since) <= COPY_WAIT;
         waits.then(|| format!("the change waits up to {} s for a snapshot that is being copied", COPY_WAIT.as_secs()))
@@ -199,6 +209,7 @@ impl Pass<'_> {
         if let Some(last) = self.failure_with(IN_USE_CODE).filter(|_| !self.is_serving()) {
             return Some(Reason::new("StartRefused", format!("the workers do not start: {last}")));
         }
+
         let order = self.status.state.order.as_ref().filter(|order| order.stage == OrderStage::Ordered && !self.is_serving())?;
         let is_replaced = self.status.operation.as_ref().is_some_and(|operation| operation.order.is_some());
         let deployed = self.status.deployed.as_ref().filter(|deployed| !is_replaced && !deployed.suspended)?;
@@ -207,12 +218,14 @@ impl Pass<'_> {
             let message = format!("{}; it must run once more to hand over its state", problem.message);
             return Some(Reason::new(problem.reason, message));
         }
+
         if let Some(RestoreFacts::Waiting(why) | RestoreFacts::Refused(why)) = &self.observed.change.snapshots.restore
             && awaits_snapshot(&self.status)
         {
             let message = format!("{why}; the workers wait for it, unless their checkpoint shows that it was restored before");
             return Some(Reason::new("SnapshotNotReady", message));
         }
+
         let last = self.failure_with(MISMATCH_CODE).filter(|_| order.policy == StatePolicy::Keep)?;
         let message = format!(
             "the workers do not start, because they would have to drop state. Revert the change, or set \

@@ -62,6 +62,7 @@ impl Pass<'_> {
         if !runs || !self.keeps_copies() || self.status.operation.is_some() || self.is_uncommitted() {
             return None;
         }
+
         let before = find(&self.before.conditions, UNDER_REPLICATED);
         let wanted = |is_single, message| Wanted {
             kind: UNDER_REPLICATED,
@@ -69,9 +70,11 @@ impl Pass<'_> {
             reason: if is_single { SINGLE_COPY } else { FEWER_COPIES },
             message,
         };
+
         let Some(view) = self.running_view() else {
             return before.map(|before| wanted(before.reason == SINGLE_COPY, before.message.clone()));
         };
+
         let short = view.workers.iter().filter(|peer| peer.copies() < view.copies);
         let short: Vec<String> = short.map(|peer| format!("worker {} has {}", peer.ordinal, peer.copies())).collect();
         if short.is_empty() {
@@ -79,11 +82,13 @@ impl Pass<'_> {
             self.events.extend(before.map(|_| Event { is_warning: false, reason: "CopiesRestored", message }));
             return None;
         }
+
         let message = format!("each worker's state should have {} copies, but that of {}", view.copies, short.join(", "));
         let condition = wanted(view.fewest_copies() <= Some(1), message.clone());
         if before.is_none() {
             self.events.push(Event { is_warning: true, reason: UNDER_REPLICATED, message });
         }
+
         Some(condition)
     }
 
@@ -93,6 +98,7 @@ impl Pass<'_> {
         for node in self.pods().filter(|_| self.keeps_copies()).filter_map(|pod| pod.node.as_deref()) {
             *nodes.entry(node).or_default() += 1;
         }
+
         let count = self.count();
         let (node, pods) = nodes.into_iter().find(|(_, pods)| *pods > 1 && pods * 2 >= count)?;
         let message = format!(
@@ -123,11 +129,13 @@ impl Pass<'_> {
             // Its tolerations say that it should wait for its node.
             return None;
         }
+
         let claim = self.claim(ordinal).filter(|claim| claim.is_made_here);
         let stranded = claim.and_then(|claim| Some((claim, claim.stranded.as_ref()?)));
         let mut discarded = Discarded::default();
         discarded.pod_uid.clone_from(&pod.uid);
         discarded.claim_uid = stranded.map(|(claim, _)| claim.uid.clone());
+
         let text = match stranded {
             Some((claim, why)) => format!(
                 "the volume claim {} and the pod {} are replaced, because {why}. The worker fetches its state from the others",
@@ -147,19 +155,23 @@ impl Pass<'_> {
         if !self.keeps_copies() || !is_steady || !self.is_serving() || self.observed.namespace_is_terminating {
             return;
         }
+
         for (ordinal, member) in (0..).zip(&mut self.status.workers.members) {
             member.discarded.take_if(|_| !self.hosts.contains_key(&ordinal));
         }
+
         let members = &self.status.workers.members;
         let begun = (0..).zip(members).find_map(|(ordinal, member)| Some((ordinal, member.discarded.clone()?)));
         let hosted = self.hosts.keys().copied().filter(|ordinal| (*ordinal as usize) < members.len());
         let mut candidates = hosted.filter(|ordinal| begun.as_ref().is_none_or(|(begun, _)| begun == ordinal));
         let found = candidates.find_map(|ordinal| Some((ordinal, self.lost_parts(ordinal)?)));
+
         let is_known = |new: &Discarded| {
             begun
                 .as_ref()
                 .is_some_and(|(_, old)| old.pod_uid == new.pod_uid && (new.claim_uid.is_none() || old.claim_uid == new.claim_uid))
         };
+
         let (ordinal, discarded) = match (found.filter(|(_, (new, _))| !is_known(new)), begun) {
             (Some((ordinal, (discarded, message))), _) => {
                 self.events.push(Event { is_warning: true, reason: "WorkerReplaced", message });
@@ -169,10 +181,12 @@ impl Pass<'_> {
             (None, Some(begun)) => begun,
             (None, None) => return,
         };
+
         // The claim goes first, or the next pod would be tied to the same volume.
         if let Some(claim) = self.claim(ordinal).filter(|claim| Some(&claim.uid) == discarded.claim_uid.as_ref()) {
             self.state_actions.push(StateAction::DeleteClaim { name: claim.name.clone(), uid: claim.uid.clone() });
         }
+
         if let Some(pod) = self.any_pod(ordinal).filter(|pod| pod.uid == discarded.pod_uid).cloned() {
             if pod.lost_node.is_some() {
                 self.state_actions.push(StateAction::ForceDeletePod { name: pod.name, uid: pod.uid });

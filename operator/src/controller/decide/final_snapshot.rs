@@ -52,6 +52,7 @@ impl Pass<'_> {
                 return false;
             }
         };
+
         let message = format!("the final snapshot {name} was not taken, so the job's volumes are kept: {why}");
         self.events.push(Event { is_warning: true, reason: "FinalSnapshotSkipped", message });
         true

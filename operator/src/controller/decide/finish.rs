@@ -19,6 +19,7 @@ impl Pass<'_> {
         if self.now >= end || !has_output {
             return false;
         }
+
         if let Some(set) = self.observed.set.as_ref().filter(|set| !set.is_held && !set.is_deleting) {
             self.actions.push(Action::HoldSet { seen: set.resource_version.clone() });
             self.requeue(REQUEUE_MS);

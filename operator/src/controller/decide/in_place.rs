@@ -43,6 +43,7 @@ impl Pass<'_> {
             !self.hosts.contains_key(&ordinal)
                 && self.reply(ordinal).is_some_and(|reply| reply.can_rescale && is_well(reply.state))
         };
+
         self.has_peers_in_template()
             && !self.observed.pods.iter().any(|pod| pod.has_proxy_before_peers)
             && self.status.deployed.as_ref().is_some_and(|deployed| deployed.renderer_version == RENDERER_VERSION)
@@ -71,15 +72,18 @@ impl Pass<'_> {
         if !self.may_keep_pods() {
             return None;
         }
+
         if self.awaits_change() {
             let since = find(&self.before.conditions, "Running").map_or(self.now, |running| running.last_transition_time.0);
             let waits = self.now.duration_since(since) <= PREVIOUS_CHANGE_WAIT;
             return waits.then(|| "the rescale waits until the last change has a checkpoint and is cleaned up".to_owned());
         }
+
         let missing = Vec::from_iter(self.missing_spares().map(|ordinal| names::pod(&self.job.name, ordinal)));
         if !missing.is_empty() {
             return Some(format!("the rescale waits for {} to start", missing.join(", ")));
         }
+
         self.prefetch_waits_for(&self.rescale_request())
     }
 
@@ -128,12 +132,14 @@ impl Pass<'_> {
         if self.rescale_waits_for().is_none() {
             return false;
         }
+
         let replicas = self.job.spec.replicas.max(self.count());
         let epoch = self.status.epoch;
         let set = self.observed.set.as_ref().filter(|set| set.epoch == epoch && !set.is_deleting && !set.is_changed);
         if let Some(set) = set.filter(|set| set.replicas != replicas && !self.awaits_change()) {
             self.state_actions.push(StateAction::ScaleSet { seen: set.resource_version.clone(), replicas });
         }
+
         if !self.awaits_change() && self.missing_spares().next().is_none() {
             self.prefetch(self.rescale_request());
         }
@@ -173,13 +179,16 @@ impl Pass<'_> {
             }
             member
         });
+
         let joining = Vec::from_iter(joining);
         let members = &mut self.status.workers.members;
         members.extend(joining);
         members.truncate(count);
+
         for member in members.iter_mut() {
             member.standbys.clear();
         }
+
         if let Some(only) = members.pop_if(|_| count == 1) {
             let restarts = self.status.restarts.get_or_insert_with(Restarts::default);
             restarts.pod_uid = only.pod_uid;
@@ -191,6 +200,7 @@ impl Pass<'_> {
     pub(super) fn rescale_pods(&mut self, operation: &Operation) {
         let observed = self.observed;
         let is_late = self.in_step_for(operation) > FOLLOW_TIMEOUT;
+
         let mut pods = Vec::new();
         for pod in observed.pods.iter().filter(|pod| !pod.is_deleting && !pod.uid.is_empty()) {
             let ordinal = self.ordinal(pod);
@@ -203,6 +213,7 @@ impl Pass<'_> {
                 _ => pods.push(pod.clone()),
             }
         }
+
         if !pods.is_empty() {
             self.state_actions.push(StateAction::RescalePods { pods });
         }

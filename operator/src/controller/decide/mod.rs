@@ -112,9 +112,11 @@ pub fn decide(job: &Job, status: &StreamingJobStatus, observed: &Observed, now: 
         requeue_ms: IDLE_MS,
         only_polls: false,
     };
+
     // The status may have been lost, or pruned by an outdated CRD.
     pass.status.workers.count = status.workers.count.or(observed.template_workers);
     pass.run();
+
     let Pass { status, actions, state_actions, replaced_pods, events, requeue_ms, only_polls, .. } = pass;
     Decision { status, actions, state_actions, replaced_pods, events, requeue_ms, only_polls }
 }
@@ -149,11 +151,13 @@ impl Pass<'_> {
             }
             return;
         }
+
         if !self.job.has_finalizer {
             self.actions.push(Action::AddFinalizer);
             self.requeue(0);
             return;
         }
+
         self.count_pods();
         self.note_serving();
         self.note_count();
@@ -163,10 +167,12 @@ impl Pass<'_> {
         self.note_state();
         self.note_checkpoint();
         self.ignore_needless_fresh_start();
+
         let verdict = self.validate();
         if self.review_size(&verdict) {
             return;
         }
+
         if self.observed.foreign.is_some() {
             // Never write under a name that has another owner, not even for a check.
             self.actions.retain(|action| *action != Action::StartCheck);
@@ -176,6 +182,7 @@ impl Pass<'_> {
         } else {
             self.consider(&verdict);
         }
+
         self.replace_lost_worker();
         self.replace_absent_pods();
         self.tend_change();
@@ -183,6 +190,7 @@ impl Pass<'_> {
         self.update_marker();
         self.autoscale(&verdict);
         self.set_conditions(&verdict);
+
         if exceptional_budget(&self.status) != exceptional_budget(self.before) {
             // Only a full pass finds the disruption budget outdated, and no watch asks for one.
             self.only_polls = false;
@@ -196,10 +204,12 @@ impl Pass<'_> {
     fn count_pods(&mut self) {
         let present: Vec<_> = self.observed.pods.iter().filter(|p| !p.is_deleting).collect();
         self.status.observed_generation = Some(self.job.generation);
+
         if let Some(set) = self.observed.set.as_ref().filter(|_| self.status.deployed.is_none()) {
             // The status was lost. Epochs are never reused, and the worker of the last one is drained before another starts.
             self.status.epoch = self.status.epoch.max(set.epoch);
         }
+
         self.status.replicas = i32::try_from(present.len()).unwrap_or(i32::MAX);
         self.status.ready_replicas = i32::try_from(present.iter().filter(|p| p.is_ready).count()).unwrap_or(i32::MAX);
         self.status.selector = Some(names::selector_text(&self.job.name));
@@ -211,6 +221,7 @@ impl Pass<'_> {
         let is_partial = self.has_several()
             && (0..self.count()).any(|ordinal| self.reply(ordinal).is_none() && !self.hosts.contains_key(&ordinal));
         let Some(deployed) = self.status.deployed.as_mut().filter(|d| d.epoch == reported.epoch && !is_partial) else { return };
+
         if reported.plan_hash.is_some() {
             deployed.plan_hash.clone_from(&reported.plan_hash);
         }
@@ -248,6 +259,7 @@ impl Pass<'_> {
             return self.count_incidents();
         }
         let Some(pod) = self.pod().cloned() else { return };
+
         let mut restarts = self.status.restarts.clone().unwrap_or_default();
         let is_same = restarts.pod_uid.as_deref() == Some(pod.uid.as_str());
         if !is_same {
@@ -259,6 +271,7 @@ impl Pass<'_> {
                 self.record_replacement(format!("pod {} was deleted and replaced", pod.name));
             }
         }
+
         let mut restarts = self.status.restarts.clone().unwrap_or_default();
         let new = pod.restarts.saturating_sub(restarts.pod_restarts);
         if new > 0 {
@@ -277,6 +290,7 @@ impl Pass<'_> {
             // A worker that had stayed up would wait for the server, however long that takes.
             return self.record_replacement(format!("the worker cannot reach a server, and is restarted until it can: {reason}"));
         }
+
         let policy = self.job.spec.restart_policy.clone().unwrap_or_default();
         let restarts = self.status.restarts.get_or_insert_with(Restarts::default);
         restarts.count += 1;
@@ -284,6 +298,7 @@ impl Pass<'_> {
         restarts.last_time = Some(Time(self.now));
         restarts.window.push(Time(self.now));
         forget_old(restarts, policy.window_seconds, self.now);
+
         let message = format!(
             "the worker failed ({} of {} in {} s): {reason}",
             restarts.window_count, policy.max_restarts, policy.window_seconds
@@ -322,6 +337,7 @@ impl Pass<'_> {
             }
             return;
         };
+
         if !self.wants_to_run() {
             let is_finished = outcome.is_some_and(|(kind, ..)| kind == OutcomeKind::Finished);
             if is_finished && is_up {
@@ -334,8 +350,10 @@ impl Pass<'_> {
             } else {
                 self.keep_settings(verdict);
             }
+
             return;
         }
+
         if let Verdict::Valid { revision, .. } = verdict {
             if (*revision != deployed.revision || self.needs_new_order(verdict)) && !self.stays_finished() {
                 if self.prepare_rescale() {
@@ -347,6 +365,7 @@ impl Pass<'_> {
                 return self.begin_start(OperationKind::Resume, verdict, "spec.state is Running");
             }
         }
+
         if deployed.suspended {
             let is_rolled_back = matches!(verdict, Verdict::Refused(problem) if problem.reason == "RolledBack");
             if is_rolled_back && !self.is_rolled_back(&deployed.revision) && self.is_stored(&deployed.revision) {
@@ -354,13 +373,16 @@ impl Pass<'_> {
             }
             return self.wait_for(verdict);
         }
+
         if self.is_state_lost() && self.wants_fresh_start() && !is_up {
             return self.begin_fresh_start(verdict);
         }
+
         if self.is_restart_requested() && self.held_restart().is_none() {
             self.accept_claims();
             return self.begin_again("a restart was requested", verdict);
         }
+
         if let Some((kind, generation, at)) = outcome {
             if kind == OutcomeKind::Failed && self.job.generation > generation {
                 return self.begin_again("the manifest changed after the job had failed", verdict);
@@ -372,6 +394,7 @@ impl Pass<'_> {
             self.wait_for(verdict);
             return self.expire(kind, at);
         }
+
         self.watch_running(verdict, &deployed);
     }
 
@@ -384,11 +407,13 @@ impl Pass<'_> {
         if self.regroup(verdict) || self.reconsider_absent() {
             return;
         }
+
         self.note_proof();
         if let Some(why) = self.failed_upgrade(deployed.started_at.0) {
             self.roll_back(&why);
             return self.advance(verdict);
         }
+
         let may_restart = self.held_restart().is_none();
         if may_restart && self.is_restart_ordered() {
             return self.begin_again("requested by kubectl rollout restart", verdict);
@@ -396,6 +421,7 @@ impl Pass<'_> {
         if may_restart && self.pods().any(|pod| pod.has_stale_secrets) {
             return self.begin_again("a Secret changed", verdict);
         }
+
         let failure = match self.pod() {
             _ if self.has_stopped(deployed.epoch) => Some((STOPPED.to_owned(), "the worker stopped")),
             Some(pod) if pod.is_backing_off && !self.has_several() => {
@@ -403,6 +429,7 @@ impl Pass<'_> {
             }
             _ => None,
         };
+
         if let Some((cause, why)) = failure
             && self.can_start(&deployed.revision, verdict)
         {
@@ -412,6 +439,7 @@ impl Pass<'_> {
             self.target(&deployed.revision, &deployed.image, deployed.renderer_version, epoch + 1);
             return self.advance(verdict);
         }
+
         let is_releasing = self.status.state.order.as_ref().is_some_and(|order| order.stage == OrderStage::Releasing);
         let is_right = self.observed.set.as_ref().is_some_and(|set| {
             (set.replicas == pod_count(&self.status) || (is_releasing && set.replicas > self.count()) || self.has_spare_pods(set))
@@ -420,21 +448,25 @@ impl Pass<'_> {
                 && !set.is_deleting
                 && !set.is_changed
         });
+
         if !is_right {
             // Somebody changed or deleted the StatefulSet. The epoch stays: unique pod names keep a second worker from starting.
             self.begin(OperationKind::Restart, Step::Starting, "the StatefulSet was modified or deleted");
             self.target(&deployed.revision, &deployed.image, deployed.renderer_version, deployed.epoch);
             return self.advance(verdict);
         }
+
         if self.follow_tables(deployed, verdict) || self.rebalance(deployed, verdict) {
             return;
         }
+
         self.release_spare_pods();
         self.replace_failed_pods();
         if !self.is_growing() && self.has_small_template() {
             self.begin(OperationKind::ResizeVolumes, Step::RecreatingStatefulSet, "spec.storage.size increased");
             return self.advance(verdict);
         }
+
         self.keep_settings(verdict);
         let poll_ms = if !self.is_serving() {
             // A watch reports when the pod is ready. A thousand pods on lost nodes must not be polled every second.
@@ -446,6 +478,7 @@ impl Pass<'_> {
             POLL_MS
         };
         self.requeue(poll_ms);
+
         // A missing prerequisite or a blocked check may resolve without a watch event.
         let waits = matches!(verdict, Verdict::Pending(_) | Verdict::Missing(_))
             || self.is_growing()
@@ -474,9 +507,11 @@ impl Pass<'_> {
             }
             return true;
         }
+
         if self.end_if_state_is_lost() {
             return true;
         }
+
         if let Some(message) = self.exhausted() {
             if self.rollback_target().is_some() {
                 self.roll_back(&message);
@@ -486,6 +521,7 @@ impl Pass<'_> {
             self.begin(OperationKind::Finish, Step::Stopping, "the restart limit was reached");
             return true;
         }
+
         if let Some(limit) = self.job.spec.active_deadline_seconds {
             let deadline = after(deployed.started_at.0, i64::from(limit));
             if self.now >= deadline {
@@ -496,6 +532,7 @@ impl Pass<'_> {
             }
             self.requeue_at(deadline);
         }
+
         false
     }
 
@@ -580,6 +617,7 @@ impl Pass<'_> {
                 self.begin(OperationKind::Suspend, Step::Draining, "spec.state is Suspended");
                 return self.advance(verdict);
             }
+
             if let Verdict::Valid { revision, image } = verdict
                 && (operation.target_revision.as_deref() != Some(revision) || self.needs_new_order(verdict))
                 && !self.is_rolled_back(revision)
@@ -593,10 +631,12 @@ impl Pass<'_> {
                 self.actions.push(Action::StoreRevision);
                 return self.requeue(0);
             }
+
             if self.reconsider_absent() {
                 return;
             }
         }
+
         self.take_step(&operation, verdict);
     }
 

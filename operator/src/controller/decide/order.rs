@@ -76,6 +76,7 @@ fn requested_restore(job: &Job) -> Option<RestoreOrder> {
     let RestoreFrom { snapshot, namespace, uri, newest_in, job: of, mode, allow_stale_rows, nonce, .. } =
         job.spec.restore_from.as_ref()?;
     let mode = mode.unwrap_or_default();
+
     // Consent is no part of it, so that withdrawing it later restores nothing.
     let id = |namespace: Option<&String>| match newest_in {
         Some(folder) => names::hash_object(&json!([folder, of, mode, nonce])),
@@ -134,10 +135,12 @@ pub(crate) fn start_order(spec: &StreamingJobSpec, status: &StreamingJobStatus) 
     start.has_volume = spec.storage.is_some();
     start.owner = order.owner.clone();
     start.applied_restores = order.applied_restores.clone();
+
     if order.stage < OrderStage::Releasing {
         start.pin.clone_from(&order.snapshot);
         start.previous_workers = order.previous_workers;
     }
+
     if order.stage == OrderStage::Ordered {
         start.restore.clone_from(&order.restore);
         start.take_over_from.clone_from(&order.take_over_from);
@@ -146,6 +149,7 @@ pub(crate) fn start_order(spec: &StreamingJobSpec, status: &StreamingJobStatus) 
     } else {
         start.expects_state = has_checkpoint(status);
     }
+
     Some(start)
 }
 
@@ -179,6 +183,7 @@ impl Pass<'_> {
             // No mode lets the operator drop state of its own accord.
             order.policy == StatePolicy::Keep && (!order.is_rebalance || allows_dropping(&self.job.spec, revision))
         });
+
         restore.as_ref() != ordered_restore(&self.status)
             || (is_strict && !self.is_serving() && self.policy(revision, restore.is_some()) != StatePolicy::Keep)
             || (!self.is_serving() && self.unblocks_start())
@@ -189,6 +194,7 @@ impl Pass<'_> {
         let ordered = open_order(&self.status).and_then(|order| order.restore.as_ref());
         let has_snapshot = matches!(self.observed.change.snapshots.restore, Some(RestoreFacts::Ready { .. }));
         let newest = open_order(&self.status).or(self.status.state.order.as_ref());
+
         (has_snapshot && awaits_snapshot(&self.status))
             || ordered
                 .zip(requested_restore(self.job))
@@ -214,6 +220,7 @@ impl Pass<'_> {
                 (_, None) => {}
             }
         }
+
         let policy = self.policy(revision, restore.is_some());
         self.attach_order(self.job.spec.replicas, policy, restore, self.absent_from(self.job.spec.replicas));
     }
@@ -232,6 +239,7 @@ impl Pass<'_> {
     ) {
         let Some(operation) = &mut self.status.operation else { return };
         let mut order = Order::default();
+
         // Volumes may outlive the job, and epochs begin again with the next job of its name.
         let hash = names::hash_text(&format!("{} {}", self.job.uid, operation.id));
         order.id = format!("{}-{}", operation.to_epoch, &hash[..8]);
@@ -241,6 +249,7 @@ impl Pass<'_> {
         order.absent = absent;
         order.owner = Some(format!("{}/{}", self.job.namespace, self.job.name));
         order.take_over_from = take_over_from(&self.job.spec);
+
         let applied = requested_restore(self.job).filter(|restore| self.status.state.restored.contains(&restore.id));
         order.applied_restores = applied.iter().flat_map(RestoreOrder::ids).cloned().collect();
         operation.order = Some(order);
@@ -267,9 +276,11 @@ impl Pass<'_> {
             }
             return self.report_volatile_loss();
         };
+
         let in_place = self.status.operation.as_ref().is_some_and(|operation| operation.in_place);
         self.adopt_state();
         self.report_foreseen_loss(&order, revision, image);
+
         let plan = self.status.plan.as_ref().filter(|plan| plan.revision == revision);
         let starts_empty =
             order.policy != StatePolicy::Keep && plan.is_some_and(|plan| plan.state == Some(StateOutcome::Refused));
@@ -277,11 +288,14 @@ impl Pass<'_> {
         let obeys = !self.ignores_orders(image);
         let has_state = state.checkpoint_format.is_some();
         order.previous_revision.clone_from(&state.revision);
+
         // With a bucket, no pod is started only to hand over its state.
         order.previous_workers = state.volumes.filter(|_| obeys && (!state.shared || in_place)).unwrap_or(0);
         order.expects_state = has_state && order.restore.is_none() && !starts_empty;
+
         // A change that is taken back before its first checkpoint has no state of its own to save.
         let is_taken_back = self.returns_to(revision) && order.restore.is_none();
+
         // A snapshot for each of the autoscaler's steps would expire those from before real upgrades.
         let is_autoscaled = self.is_autoscaled_to(revision) && order.restore.is_none();
         if state.revision.is_some()
@@ -293,10 +307,12 @@ impl Pass<'_> {
         {
             order.snapshot = Some(names::snapshot(&self.job.name, "upgrade", &order.id));
         }
+
         if order.restore.is_some() {
             // The volumes need not hold anything now.
             self.status.workers.checkpointed = None;
         }
+
         let mut entry = HistoryEntry::default();
         entry.revision = revision.to_owned();
         entry.image = image.to_owned();
@@ -305,13 +321,16 @@ impl Pass<'_> {
         entry.generation = self.job.generation;
         entry.checkpoint_format = self.format_read_by(image);
         entry.autoscaled = is_autoscaled;
+
         if is_autoscaled && self.status.deployed.as_ref().is_some_and(|old| allows_dropping(&self.job.spec, &old.revision)) {
             // The consent names the revision of the old size, and would no longer hide the condition.
             self.status.state.dropped = None;
         }
+
         if !order.is_rebalance {
             self.add_to_history(entry);
         }
+
         self.status.workers.count = Some(order.workers);
         self.status.state.order = Some(order);
         self.status.advice = None;
@@ -322,12 +341,14 @@ impl Pass<'_> {
         if self.status.state.order.is_some() {
             return;
         }
+
         let Some(deployed) = self.status.deployed.clone() else {
             // An earlier job of this name may have left them.
             let kept = (0..).take_while(|ordinal| self.claim(*ordinal).is_some()).last();
             self.status.state.volumes = kept.map(|ordinal| ordinal + 1);
             return;
         };
+
         let count = self.count();
         let is_checkpointed =
             self.status.workers.checkpointed.as_ref().is_some_and(|record| record.revision == deployed.revision);
@@ -337,6 +358,7 @@ impl Pass<'_> {
             state.volumes = Some(count);
             state.checkpoint_format = state.checkpoint_format.or(is_checkpointed.then_some(UNREPORTED_FORMAT));
         }
+
         let mut entry = HistoryEntry::default();
         entry.checkpoint_format = Some(state.checkpoint_format.unwrap_or(UNREPORTED_FORMAT));
         entry.revision = deployed.revision;
@@ -351,6 +373,7 @@ impl Pass<'_> {
     fn add_to_history(&mut self, entry: HistoryEntry) {
         let status = &mut self.status;
         status.history.push(entry);
+
         if status.history.len() > HISTORY_MAX {
             // A rollback needs the newest entry of the stable revision.
             let stable = status.history.iter().rposition(|entry| Some(&entry.revision) == status.stable_revision.as_ref());

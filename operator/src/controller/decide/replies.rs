@@ -20,6 +20,7 @@ pub(crate) fn hosts(replies: &Replies) -> BTreeMap<u32, u32> {
 pub(crate) fn combine(replies: &Replies, count: u32) -> Option<StatusReply> {
     let epoch = replies.values().flatten().map(|reply| reply.epoch).max()?;
     let hosts = hosts(replies);
+
     // A hosted worker has no say until it is back at work.
     let at_work = replies.iter().filter(|(ordinal, _)| !hosts.contains_key(ordinal)).flat_map(|(_, reply)| reply);
     let answers: Vec<&StatusReply> = at_work.filter(|reply| reply.epoch == epoch).collect();
@@ -29,6 +30,7 @@ pub(crate) fn combine(replies: &Replies, count: u32) -> Option<StatusReply> {
     if count == 1 {
         return Some(job);
     }
+
     for reply in others {
         job.rows_in = job.rows_in.saturating_add(reply.rows_in);
         job.rows_out = job.rows_out.saturating_add(reply.rows_out);
@@ -37,6 +39,7 @@ pub(crate) fn combine(replies: &Replies, count: u32) -> Option<StatusReply> {
         job.plan_hash = job.plan_hash.take().or_else(|| reply.plan_hash.clone());
         job.checkpoints_completed = job.checkpoints_completed.max(reply.checkpoints_completed);
         job.notices_version = job.notices_version.wrapping_add(reply.notices_version);
+
         job.checkpoint_format = job.checkpoint_format.max(reply.checkpoint_format);
         job.moving_vnodes = job.moving_vnodes.max(reply.moving_vnodes);
         job.has_shared_checkpoints |= reply.has_shared_checkpoints;
@@ -45,16 +48,19 @@ pub(crate) fn combine(replies: &Replies, count: u32) -> Option<StatusReply> {
         if let (Some(sum), Some(bytes)) = (&mut job.last_checkpoint_bytes, reply.last_checkpoint_bytes) {
             *sum = sum.saturating_add(bytes);
         }
+
         for notice in &reply.notices {
             if !job.notices.contains(notice) {
                 job.notices.push(notice.clone());
             }
         }
+
         for (sink, rows) in &reply.unsent_rows {
             let sum = job.unsent_rows.entry(sink.clone()).or_default();
             *sum = sum.saturating_add(*rows);
         }
     }
+
     if let Some(from) = &mut job.started_from {
         let is_committed = |reply: &&StatusReply| reply.started_from.as_ref().is_some_and(|from| from.is_committed);
         from.is_committed = answers.len() == expected && answers.iter().all(is_committed);

@@ -48,17 +48,21 @@ impl Pass<'_> {
             self.status.autoscale = None;
             return false;
         }
+
         let size = self.job.spec.replicas;
         let chosen = chosen_size(&self.status);
         let mut autoscale = self.status.autoscale.take().unwrap_or_default();
         autoscale.replicas = chosen.unwrap_or(size);
         self.status.advice = None;
         self.note_manifest(&mut autoscale, chosen.is_some());
+
         if autoscale.replicas != size && !matches!(self.observed.target, Target::Refused(_)) {
             self.follow_bounds(&mut autoscale);
         }
+
         let is_outdated = self.abandon_rescale(&mut autoscale, verdict) && autoscale.replicas != size;
         self.status.autoscale = Some(autoscale);
+
         if is_outdated {
             self.actions.retain(|action| *action != Action::StartCheck);
             self.status.plan.take_if(|plan| !plan.valid);
@@ -66,6 +70,7 @@ impl Pass<'_> {
             self.status.observed_generation = self.before.observed_generation;
             self.requeue(0);
         }
+
         is_outdated
     }
 
@@ -78,6 +83,7 @@ impl Pass<'_> {
             );
             self.events.push(Event { is_warning: true, reason: "ReplicasIgnored", message });
         }
+
         if autoscale.observed_generation != self.job.generation || !self.observed.autoscale.is_resize {
             history::lift_limits(autoscale);
         }
@@ -93,6 +99,7 @@ impl Pass<'_> {
         let from = unfinished.map_or(self.count(), |rescale| rescale.from);
         self.events.extend(history::abandon(autoscale, Setback::Cancelled("the bounds changed".to_owned()), size, self.now));
         autoscale.replicas = size;
+
         if from != size && self.wants_to_run() && self.status.outcome.is_none() {
             let message = format!("minReplicas is {} and maxReplicas is {}", policy.replicas_min, policy.replicas_max);
             self.events.push(history::begin(autoscale, (from, size), Why::OutOfBounds, message, self.now));
@@ -110,6 +117,7 @@ impl Pass<'_> {
             None => self.refusal(&rescale, verdict),
             Some(_) => self.failure(&rescale, autoscale.pause_seconds, verdict).map(|why| Setback::Failed(shortened(&why))),
         };
+
         let (setback, back) = match setback {
             // Another size would start an ended job again.
             _ if self.status.outcome.as_ref().is_some_and(|outcome| outcome.reason != "RestartsExhausted") => {
@@ -119,6 +127,7 @@ impl Pass<'_> {
             Some(setback) => (setback, back),
             None => return false,
         };
+
         if matches!(setback, Setback::Failed(_)) && self.status.outcome.is_none() {
             // The way back has a restart budget of its own.
             self.forget_failures();
@@ -132,6 +141,7 @@ impl Pass<'_> {
         if !self.is_autoscaled() || self.status.outcome.is_some() {
             return Some(Setback::Cancelled("the job changed first".to_owned()));
         }
+
         let limit = self.progress_limit();
         let is_late = self.now >= after(rescale.at.0, limit.into());
         let has_waited = self.rescale_waits_for().is_some() && self.now.duration_since(rescale.at.0) > ROOM_WAIT;
@@ -152,15 +162,18 @@ impl Pass<'_> {
         {
             return Some(problem.message.clone());
         }
+
         if self.failures() >= FAILURES_MAX || self.exhausted().is_some() {
             return Some(format!("the workers keep failing: {}", self.cause()));
         }
+
         let started_at = rescale.started_at.as_ref().filter(|_| rescale.pause_seconds.is_none() && !self.is_at(rescale.to))?;
         let starting = self.status.operation.as_ref().filter(|operation| operation.step == Step::Starting);
         let has_waited = starting.is_some_and(|operation| self.in_step_for(operation) > ROOM_WAIT);
         if let Some(problem) = self.lack_of_room().filter(|_| has_waited) {
             return Some(problem.message.clone());
         }
+
         let limit = i64::from(self.progress_limit()).max(i64::from(last_pause_seconds.unwrap_or(0)) * PAUSES_MAX);
         (self.now >= after(started_at.0, limit)).then(|| format!("no rows flowed within {limit} s: {}", self.cause()))
     }
@@ -182,6 +195,7 @@ impl Pass<'_> {
     pub(super) fn autoscale(&mut self, verdict: &Verdict) {
         let Some(mut autoscale) = self.status.autoscale.take() else { return };
         self.follow_rescale(&mut autoscale);
+
         if history::in_progress(&mut autoscale).is_none() {
             if let Some((why, message)) = self.obstacle(verdict) {
                 if why == Why::Unsupported && !why.is(&autoscale.reason) {
@@ -203,6 +217,7 @@ impl Pass<'_> {
                 autoscale = next;
             }
         }
+
         self.status.autoscale = Some(autoscale);
     }
 
@@ -214,15 +229,18 @@ impl Pass<'_> {
             }
             return;
         }
+
         if !self.is_at(rescale.to) {
             return;
         }
+
         // The operator may have been away when rows began to flow.
         let since = self.reported.and_then(|reported| Timestamp::from_millisecond(reported.running_since_ms?).ok());
         let pause = rescale.started_at.as_ref().map_or(0, |began| {
             since.filter(|since| (began.0..self.now).contains(since)).unwrap_or(self.now).duration_since(began.0).as_secs()
         });
         self.events.extend(history::resume(autoscale, u32::try_from(pause).unwrap_or(0)));
+
         let is_committed = self.status.state.order.as_ref().is_none_or(|order| order.stage != OrderStage::Ordered);
         if let Some(rescale) = history::in_progress(autoscale).filter(|_| is_committed) {
             rescale.result = RescaleResult::Completed;
@@ -235,6 +253,7 @@ impl Pass<'_> {
         let Some(deployed) = self.status.deployed.as_ref().filter(|_| self.wants_to_run()) else {
             return wait(if self.wants_to_run() { "the job has not started" } else { "the job is suspended" });
         };
+
         let is_sink_limited = step::is_sink_limited(&Policy::of(&self.job.spec), self.observed.autoscale.load.as_ref());
         if self.status.outcome.is_some() {
             wait("the job has ended")

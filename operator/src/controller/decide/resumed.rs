@@ -58,18 +58,21 @@ impl Pass<'_> {
         let Some(deployed) = self.status.deployed.clone() else { return };
         self.note_volumes(&deployed);
         let Some(reported) = self.reported.filter(|reported| reported.epoch == deployed.epoch) else { return };
+
         let is_durable = self.job.spec.storage.is_some() || reported.has_shared_checkpoints;
         if reported.state == WorkerState::Running {
             self.status.state.volatile = !is_durable || self.observed.checkpoints_completed.is_none();
         } else if reported.state == WorkerState::Finished {
             self.status.state.volatile = false;
         }
+
         let order = self.status.state.order.clone();
         let from = reported.started_from.as_ref().filter(|from| order.as_ref().is_some_and(|order| order.id == from.order_id));
         if let (Some(order), Some(from)) = (&order, from) {
             self.note_start(reported, from);
             self.note_dropped(order, from);
         }
+
         if let Some(order) = order.filter(|order| order.stage == OrderStage::Ordered) {
             // An older image ignores the order, and writes checkpoints of its own.
             let has_begun = reported.started_from.is_none()
@@ -83,10 +86,12 @@ impl Pass<'_> {
                 return;
             }
         }
+
         let state = &mut self.status.state;
         if is_durable {
             state.checkpoint_format = reported.checkpoint_format.or(state.checkpoint_format);
         }
+
         if let Some(ms) = reported.last_checkpoint_ms {
             let mut last = LastCheckpoint::default();
             last.version = reported.last_checkpoint_version;
@@ -116,6 +121,7 @@ impl Pass<'_> {
         resumed.message = shortened(&from.message);
         resumed.epoch = reported.epoch;
         resumed.at = time_of(reported.started_ms);
+
         // Several workers start at different times, and any of them may be the one that answered.
         let is_known = self.status.state.resumed_from.as_ref().is_some_and(|known| {
             let is_same_process = known.at == resumed.at || self.has_several();
@@ -124,6 +130,7 @@ impl Pass<'_> {
         if is_known {
             return;
         }
+
         let message = format!("{} (epoch {})", resumed.message, resumed.epoch);
         if let Some(entry) = self.status.history.last_mut() {
             entry.resumed_from.get_or_insert_with(|| resumed.message.clone());
@@ -143,6 +150,7 @@ impl Pass<'_> {
             _ if !from.dropped.is_empty() => format!("the change dropped the state of {}", from.dropped.join(", ")),
             _ => return,
         };
+
         let way_back = match (&from.advice, &from.pin, &order.previous_revision) {
             (Some(advice), ..) => shortened(advice),
             (None, Some(pin), previous) => {
@@ -162,6 +170,7 @@ impl Pass<'_> {
         if known.is_some_and(|known| known.pin.is_some() || pin.is_none()) {
             return;
         }
+
         self.events.push(Event { is_warning: true, reason: STATE_DROPPED, message: message.clone() });
         let mut dropped = DroppedState::default();
         dropped.order_id = order.id.clone();
@@ -187,6 +196,7 @@ impl Pass<'_> {
             self.status.state.volatile = false;
             self.record_dropped(order, message, None);
         }
+
         self.report_volatile_loss();
     }
 
@@ -205,6 +215,7 @@ impl Pass<'_> {
             // It names claims that are about to be deleted.
             self.status.workers.checkpointed = None;
         }
+
         let state = &mut self.status.state;
         if is_durable && (self.observed.checkpoints_completed.is_some() || reported.checkpoint_format.is_some()) {
             state.revision = Some(deployed.revision.clone());
@@ -220,6 +231,7 @@ impl Pass<'_> {
             state.checkpoint_format = None;
             state.last_checkpoint = None;
         }
+
         state.dropped.take_if(|dropped| dropped.order_id != order.id);
         state.restored.extend(order.restore.as_ref().map(|restore| restore.id.clone()));
         state.restored.drain(..state.restored.len().saturating_sub(RESTORES_KEPT));
@@ -230,19 +242,23 @@ impl Pass<'_> {
         if self.observed.foreign.is_some() || self.observed.namespace_is_terminating {
             return;
         }
+
         if self.is_restoring()
             && self.wants_to_run()
             && self.job.spec.restore_from.as_ref().is_some_and(|from| from.snapshot.is_some())
         {
             self.state_actions.push(StateAction::ServeRestore);
         }
+
         let is_saved = self.save_previous_state();
         if self.status.operation.is_some() {
             return;
         }
+
         if is_saved && self.order_at(OrderStage::Committed).is_some() {
             self.set_stage(OrderStage::Releasing);
         }
+
         if self.order_at(OrderStage::Releasing).is_some() {
             self.release();
         }
@@ -261,6 +277,7 @@ impl Pass<'_> {
         if !reported.started_from.as_ref().is_some_and(|from| from.order_id == order.id && from.pin.is_some()) {
             return matches!(reported.state, WorkerState::Running | WorkerState::Finished);
         }
+
         let revision = order.previous_revision.clone().unwrap_or_default();
         let entry = self.status.history.iter().rev().skip(1).find(|entry| entry.revision == revision);
         let image = entry.map(|entry| entry.image.clone()).unwrap_or_default();
@@ -287,6 +304,7 @@ impl Pass<'_> {
             self.state_actions.push(StateAction::ScaleSet { seen: set.resource_version.clone(), replicas: count });
             return self.requeue(REQUEUE_MS);
         }
+
         // Only workers that follow orders have taken the others' state over.
         let has_moved =
             self.status.state.revision.as_ref() == Some(&deployed.revision) && self.status.state.plan_version.is_some();
@@ -295,11 +313,13 @@ impl Pass<'_> {
         let mut surplus: Vec<_> = claims.filter_map(|claim| Some((ordinal(&claim.name)?, claim))).collect();
         let kept: Vec<_> =
             surplus.extract_if(.., |_| observed.change.may_hold_output).map(|(_, claim)| claim.name.as_str()).collect();
+
         for (ordinal, claim) in &surplus {
             if !observed.pods.iter().any(|pod| self.ordinal(pod) == *ordinal) {
                 self.state_actions.push(StateAction::DeleteClaim { name: claim.name.clone(), uid: claim.uid.clone() });
             }
         }
+
         if surplus.is_empty() {
             // This or an abandoned change may have had a pod that served a snapshot.
             self.state_actions.extend(self.job.spec.has_durable_storage().then_some(StateAction::EndRestore));
@@ -322,6 +342,7 @@ impl Pass<'_> {
             self.status.deployed.as_ref().is_some_and(|deployed| allows_dropping(&self.job.spec, &deployed.revision));
         let dropped = self.status.state.dropped.iter().filter(|_| !is_allowed);
         let failing = self.observed.change.snapshots.health.problem.clone();
+
         dropped
             .map(|dropped| Wanted {
                 kind: STATE_DROPPED,

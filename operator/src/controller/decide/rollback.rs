@@ -100,6 +100,7 @@ impl Pass<'_> {
         let current = operation
             .and_then(|operation| operation.target_revision.clone())
             .or_else(|| self.status.deployed.as_ref().map(|deployed| deployed.revision.clone()));
+
         self.status
             .stable_revision
             .clone()
@@ -125,6 +126,7 @@ impl Pass<'_> {
             OperationKind::Restart => self.status.deployed.as_ref().is_some_and(|deployed| is_late(deployed.started_at.0)),
             _ => false,
         };
+
         (is_over && self.rollback_target().is_some()).then(|| {
             format!("the updated job was not ready within upgrade.progressDeadlineSeconds ({limit} s): {}", self.cause())
         })
@@ -161,16 +163,19 @@ impl Pass<'_> {
             plan.message = Some(format!("{why}; rolled back to the previous revision"));
             self.status.plan = Some(plan);
         }
+
         let image = self.status.stable_image.clone().unwrap_or_else(|| deployed.image.clone());
         let from_epoch = operation.map_or(deployed.epoch, |operation| operation.to_epoch);
         self.begin(OperationKind::Rollback, Step::Draining, why);
         if let Some(new) = &mut self.status.operation {
             new.from_epoch = from_epoch;
         }
+
         let epoch = self.status.epoch + 1;
         self.target(&stable, &image, RENDERER_VERSION, epoch);
         let entry = self.status.history.iter().rev().find(|entry| entry.revision == stable);
         let workers = entry.map_or(self.count(), |entry| entry.replicas);
+
         // Nobody has agreed to lose state by this change, so the workers fail rather than drop any.
         let policy =
             if self.policy(&stable, false) == StatePolicy::Stateless { StatePolicy::Stateless } else { StatePolicy::Keep };

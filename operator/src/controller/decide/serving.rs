@@ -19,6 +19,7 @@ impl Pass<'_> {
         };
         let Some(serving) = &mut self.status.serving else { return };
         serving.standby_pod.clone_from(&standby);
+
         let had_readers = self.before.serving.as_ref().is_some_and(|before| before.reader_host.is_some());
         if standby != before || serving.reader_host.is_some() && !had_readers {
             // The next pass writes the objects.

@@ -20,6 +20,7 @@ impl Pass<'_> {
         if !self.can_start(revision, verdict) {
             return;
         }
+
         let is_up = !self.observed.pods.is_empty() || self.observed.set.as_ref().is_some_and(|set| set.replicas > 0);
         // Another controller may revert a setting after every write; don't wait forever.
         let reconciling = find(&self.before.conditions, "Reconciling").filter(|condition| condition.reason == "Deploying");
@@ -30,16 +31,20 @@ impl Pass<'_> {
             self.actions.push(Action::ApplySettings);
             return self.requeue(REQUEUE_MS);
         }
+
         if self.change_waits_for().is_some() {
             return self.requeue(REQUEUE_MS);
         }
+
         self.note_replacement();
         let replaced = self.replaced_order();
         let in_place = self.keeps_pods(image);
         self.begin(kind, if is_up { Step::Draining } else { Step::Stopping }, why);
+
         if let Some(operation) = &mut self.status.operation {
             operation.in_place = in_place;
         }
+
         // A resumed job keeps its template version; a changed one gets the newest.
         let version = match (&self.status.deployed, kind) {
             (Some(deployed), OperationKind::Resume) => deployed.renderer_version,
@@ -47,6 +52,7 @@ impl Pass<'_> {
         };
         let epoch = self.status.epoch.max(self.epochs_before()) + 1;
         self.target(revision, image, version, epoch);
+
         if kind != OperationKind::Resume {
             self.order_manifest(revision, replaced);
         }
@@ -80,9 +86,11 @@ impl Pass<'_> {
             // The running revision couldn't be started again, so don't stop it.
             return self.wait_for(verdict);
         }
+
         let Some(deployed) = self.status.deployed.clone().filter(|deployed| self.can_start(&deployed.revision, verdict)) else {
             return self.requeue(MISSING_MS);
         };
+
         if let Some(deployed) = &mut self.status.deployed {
             // This is a new run, so its deadline restarts.
             deployed.was_ready = false;
@@ -140,9 +148,11 @@ impl Pass<'_> {
         let kind = if self.status.deployed.is_some() { OperationKind::Upgrade } else { OperationKind::Deploy };
         let replaced = self.replaced_order();
         self.begin(kind, if has_begun { Step::Draining } else { operation.step }, why);
+
         if let Some(new) = &mut self.status.operation {
             new.from_epoch = if has_begun { operation.to_epoch } else { operation.from_epoch };
         }
+
         let is_deployed = self.status.deployed.as_ref().is_some_and(|deployed| deployed.epoch == operation.to_epoch);
         let epoch = if has_begun || is_deployed { self.status.epoch + 1 } else { operation.to_epoch };
         self.target(revision, image, RENDERER_VERSION, epoch);
@@ -155,6 +165,7 @@ impl Pass<'_> {
         let (Some(revision), Some(image)) = (operation.target_revision.clone(), operation.image.clone()) else {
             return self.done();
         };
+
         // An absent worker can't run its epoch without a majority.
         let has_stopped =
             |pod: &PodFacts| (operation.in_place && pod.epoch == operation.from_epoch) || self.is_absent(self.ordinal(pod));
@@ -163,6 +174,7 @@ impl Pass<'_> {
             self.step(Step::Stopping);
             return self.requeue(0);
         }
+
         self.deploy(operation, &revision, &image);
         if self.end_if_state_is_lost() {
             return self.advance(verdict);
@@ -173,9 +185,11 @@ impl Pass<'_> {
         if self.observed.namespace_is_terminating {
             return self.requeue(MISSING_MS);
         }
+
         if !self.observed.settings_current {
             self.actions.push(Action::ApplySettings);
         }
+
         let set = self.observed.set.as_ref();
         let is_right = set.is_some_and(|set| {
             set.epoch == operation.to_epoch
@@ -184,9 +198,11 @@ impl Pass<'_> {
                 && !set.is_deleting
                 && !set.is_changed
         });
+
         if operation.in_place && set.is_none_or(|set| !set.is_deleting) {
             self.rescale_pods(operation);
         }
+
         if !is_right {
             if set.is_none_or(|set| !set.is_deleting) {
                 self.actions.push(Action::ApplySet {
@@ -198,18 +214,23 @@ impl Pass<'_> {
                     seen: set.map(|set| set.resource_version.clone()),
                 });
             }
+
             return self.requeue_with_backoff(REQUEUE_MS);
         }
+
         if self.has_stopped(operation.to_epoch) {
             return self.try_again(STOPPED, verdict);
         }
+
         let pod = self.pod().cloned();
         let has_finished = matches!(&self.observed.worker, Worker::Status(reported) if reported.epoch == operation.to_epoch && reported.state == WorkerState::Finished);
+
         // A pod that has stayed may still be ready from the old epoch.
         let runs = !operation.in_place || self.reply(0).is_some_and(|reply| reply.state == WorkerState::Running);
         if has_finished || self.changed_tables().is_some() || self.is_serving() && (runs || self.has_several()) {
             return self.started(operation);
         }
+
         self.await_start(operation, pod.as_ref(), verdict);
     }
 
@@ -218,6 +239,7 @@ impl Pass<'_> {
         if self.status.deployed.as_ref().is_some_and(|d| d.epoch == operation.to_epoch && !d.suspended) {
             return;
         }
+
         self.place_order(revision, image);
         let old = self.status.deployed.as_ref();
         let is_within_deadline = |old: &Deployed| {
@@ -233,6 +255,7 @@ impl Pass<'_> {
             }
             _ => Time(self.now),
         };
+
         let plan = self.status.plan.as_ref().filter(|plan| plan.revision == revision && plan.valid);
         let kept = old.filter(|old| old.revision == revision);
         let mut deployed = Deployed::new(revision.to_owned(), image.to_owned(), Time(self.now));
@@ -244,6 +267,7 @@ impl Pass<'_> {
         deployed.started_at = started_at;
         self.status.deployed = Some(deployed);
         self.note_count();
+
         if operation.in_place {
             self.carry_over_members();
         } else {
@@ -257,13 +281,16 @@ impl Pass<'_> {
         if let Some(deployed) = &mut self.status.deployed {
             deployed.was_ready = true;
         }
+
         if let Some(entry) = self.status.history.last_mut() {
             entry.was_ready = true;
         }
+
         self.note_first();
         if let Some(restarts) = &mut self.status.restarts {
             restarts.backoff_until = None;
         }
+
         if operation.kind == OperationKind::Rollback {
             let message = "the previous revision is running again".to_owned();
             self.events.push(Event { is_warning: false, reason: "RollbackCompleted", message });
@@ -278,13 +305,16 @@ impl Pass<'_> {
         {
             return self.advance(verdict);
         }
+
         if let Some(why) = self.failed_start(operation) {
             self.roll_back(&why);
             return self.advance(verdict);
         }
+
         if let Some(pod) = pod.filter(|p| p.is_backing_off && !self.has_several()) {
             return self.try_again(&pod.termination_message(), verdict);
         }
+
         self.replace_failed_pods();
         if self.rollback_target().is_some() {
             self.requeue_at(after(operation.started_at.0, i64::from(self.progress_limit()) + 1));
@@ -300,6 +330,7 @@ impl Pass<'_> {
         {
             return self.advance(verdict);
         }
+
         let epoch = self.status.epoch + 1;
         if let Some(operation) = &mut self.status.operation {
             operation.from_epoch = operation.to_epoch;
@@ -307,6 +338,7 @@ impl Pass<'_> {
             operation.attempts += 1;
             operation.last_error = Some(cause.to_owned());
         }
+
         self.status.epoch = epoch;
         self.step(Step::Stopping);
         self.advance(verdict);
@@ -322,16 +354,19 @@ impl Pass<'_> {
     pub(super) fn delay_start(&mut self) -> Time {
         let policy = self.job.spec.restart_policy.clone().unwrap_or_default();
         let restarts = self.status.restarts.get_or_insert_with(Restarts::default);
+
         // The kubelet made the first restart at once; each one after that waits twice as long.
         let doublings = restarts.window_count.saturating_sub(2).min(20);
         let seconds = (u64::from(policy.initial_backoff_seconds) << doublings).min(u64::from(policy.max_backoff_seconds));
         let seconds = i64::try_from(seconds).unwrap_or(3600);
         restarts.backoff_until = Some(Time(after(self.now, seconds)));
+
         // Exclude the backoff from the window; otherwise failures would expire before reaching the limit, and the policy would
         // never give up.
         for at in &mut restarts.window {
             at.0 = after(at.0, seconds);
         }
+
         Time(after(self.now, seconds))
     }
 
@@ -341,6 +376,7 @@ impl Pass<'_> {
             self.roll_back(&why);
             return self.advance(verdict);
         }
+
         match self.status.restarts.as_ref().and_then(|r| r.backoff_until.clone()).filter(|until| until.0 > self.now) {
             Some(until) => self.requeue_at(until.0),
             None => {

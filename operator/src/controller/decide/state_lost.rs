@@ -43,6 +43,7 @@ impl Pass<'_> {
         let Some(deployed) = self.status.deployed.as_ref().filter(|_| !self.is_state_lost() && !self.is_uncommitted()) else {
             return;
         };
+
         let replies = || self.observed.replies.values().flatten().filter(|reply| reply.epoch == deployed.epoch);
         let has_checkpoint = replies().any(|reply| {
             let complete = reply.cluster.as_ref().and_then(|cluster| cluster.last_complete_checkpoint);
@@ -52,12 +53,14 @@ impl Pass<'_> {
         let uids: Option<Vec<String>> = (0..volumes).map(|ordinal| Some(self.claim(ordinal)?.uid.clone())).collect();
         let Some(uids) = uids.filter(|_| has_checkpoint) else { return };
         let known = self.expected_checkpoint();
+
         // Other claims are accepted only once rows flow on workers that would have refused empty ones.
         let is_accepted = |known: &Checkpointed| {
             known.claim_uids == uids || ((known.verified_by_workers || known.claim_uids.is_empty()) && self.is_serving())
         };
         let definition = known.map(|known| &known.definition).or_else(|| self.observed.definitions.get(&deployed.revision));
         let Some(definition) = definition.filter(|_| known.is_none_or(is_accepted)) else { return };
+
         let mut record = Checkpointed::default();
         record.revision.clone_from(&deployed.revision);
         record.definition.clone_from(definition);
@@ -91,15 +94,18 @@ impl Pass<'_> {
         if !changed.is_empty() && record.is_some_and(|record| !record.verified_by_workers) {
             return Some((changed, "replaced, and workers of this version cannot tell whether the new one is empty".to_owned()));
         }
+
         if self.replaced_claim().is_some() {
             // Its worker refuses the old Raft group even if the claim was restored. The next epoch tells.
             return None;
         }
+
         let reports: Vec<_> = self
             .pods()
             .filter(|pod| !self.is_hosted(pod))
             .filter_map(|pod| Some((self.ordinal(pod), self.reported_loss(pod)?)))
             .collect();
+
         let how = format!("emptied, replaced or restored to an older state ({})", reports.first()?.1);
         Some((if changed.is_empty() { reports.iter().map(|(ordinal, _)| *ordinal).collect() } else { changed }, how))
     }
@@ -114,6 +120,7 @@ impl Pass<'_> {
         } else {
             (format!("volume claim {}", claims.join(", ")), "volume")
         };
+
         let copies = if self.keeps_copies() { ", and no copy is left" } else { "" };
         let message = format!(
             "the job is stopped because its checkpoint is lost: the {what} was {how}{copies}. Restore the {it} and run \
@@ -122,11 +129,13 @@ impl Pass<'_> {
         );
         self.end(OutcomeKind::Failed, STATE_LOST, message);
         self.begin(OperationKind::Finish, Step::Stopping, "the checkpoint is lost");
+
         // A worker of version 0.1 has started empty, and SIGTERM would make it publish what it has read again.
         if self.reported.is_some_and(|reported| reported.state == WorkerState::Running) {
             let epoch = self.status.epoch;
             self.actions.push(Action::StopWorker { operation_id: format!("state-lost-{epoch}"), epoch, mode: StopMode::Cancel });
         }
+
         true
     }
 
@@ -159,8 +168,10 @@ impl Pass<'_> {
         let Some(deployed) = self.status.deployed.clone().filter(|deployed| self.can_start(&deployed.revision, verdict)) else {
             return self.requeue(MISSING_MS);
         };
+
         self.status.workers.fresh_start_nonce.clone_from(&self.observed.fresh_start_nonce);
         self.status.workers.checkpointed = None;
+
         let message = "the job's volumes are deleted and it starts with empty state, so output repeats";
         self.events.push(Event { is_warning: true, reason: "FreshStart", message: message.to_owned() });
         self.begin(OperationKind::Restart, Step::DeletingVolumes, "a fresh start was requested, so output repeats");
@@ -168,10 +179,12 @@ impl Pass<'_> {
             deployed.was_ready = false;
         }
         self.target(&deployed.revision, &deployed.image, deployed.renderer_version, self.status.epoch + 1);
+
         let lost = std::mem::take(&mut self.status.state);
         if lost.order.is_some() {
             self.attach_order(self.count(), StatePolicy::AllowDropped, None, Vec::new());
         }
+
         self.status.state.order = lost.order;
         self.status.state.restored = lost.restored;
         self.forget_failures();
@@ -183,12 +196,14 @@ impl Pass<'_> {
         if !starts_workers(operation.kind) {
             return self.done();
         }
+
         let is_requested = self.status.workers.fresh_start_nonce.is_some() && self.status.workers.checkpointed.is_none();
         if is_requested && self.observed.claims.iter().any(|claim| claim.is_made_here) {
             self.scale_down();
             self.actions.push(Action::DeleteClaims);
             return self.requeue_with_backoff(REQUEUE_MS);
         }
+
         self.step(Step::Stopping);
         self.requeue(0);
     }

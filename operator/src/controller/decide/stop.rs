@@ -26,6 +26,7 @@ impl Pass<'_> {
             let operation = self.status.operation.clone().unwrap_or_else(|| operation.clone());
             return self.take_step(&operation, verdict);
         }
+
         let is_early = self.in_step_for(operation) < QUICK_STOP;
         self.requeue(if operation.in_place && is_early { IN_PLACE_RECHECK_MS } else { RECHECK_MS });
     }
@@ -49,6 +50,7 @@ impl Pass<'_> {
             Some(_) => format!("they did not stop within {DRAIN_SECONDS} s"),
             None => "they do not respond".to_owned(),
         };
+
         let message = format!(
             "the workers confirmed no final checkpoint, because {why}. The job resumes from its last complete checkpoint, and reads \
              the input since then again"
@@ -66,6 +68,7 @@ impl Pass<'_> {
         if self.has_several() {
             return self.have_all_drained(operation, waited);
         }
+
         match &self.observed.worker {
             Worker::Status(reported) if reported.epoch == operation.from_epoch => match reported.state {
                 WorkerState::Stopped | WorkerState::Finished | WorkerState::Failed => return true,
@@ -81,6 +84,7 @@ impl Pass<'_> {
                 return waited > SignedDuration::from_secs(UNREACHABLE_SECONDS);
             }
         }
+
         false
     }
 
@@ -90,10 +94,12 @@ impl Pass<'_> {
             operation.in_place = false;
         }
         self.scale_down();
+
         let is_down = self.observed.set.as_ref().is_none_or(|set| set.replicas == 0);
         if !is_down || !self.observed.pods.iter().all(|pod| pod.is_deleting && self.is_absent(self.ordinal(pod))) {
             return self.requeue_with_backoff(REQUEUE_MS);
         }
+
         if operation.kind == OperationKind::Suspend {
             if let Some(deployed) = &mut self.status.deployed {
                 deployed.suspended = true;
@@ -103,9 +109,11 @@ impl Pass<'_> {
             }
             return self.done();
         }
+
         if !starts_workers(operation.kind) {
             return self.done();
         }
+
         self.step(Step::BackingOff);
         let operation = self.status.operation.clone().unwrap_or_else(|| operation.clone());
         self.wait_to_start(&operation, verdict);
@@ -129,15 +137,18 @@ impl Pass<'_> {
             // `--cascade=orphan`: the worker keeps running, and a job of the same name adopts it.
             return self.actions.push(Action::RemoveFinalizer);
         }
+
         let timeout = self.job.spec.deletion.clone().unwrap_or_default().timeout_seconds;
         if self.status.operation.as_ref().is_none_or(|o| o.kind != OperationKind::Delete) {
             self.begin(OperationKind::Delete, Step::Draining, "the job was deleted");
         }
         let Some(mut operation) = self.status.operation.clone() else { return };
+
         // If no operator was running at the time of the deletion, the timeout starts when one notices it.
         let deadline = after(deleted_at.max(operation.started_at.0), i64::from(timeout));
         let last = after(self.snapshot_deadline(deadline), DELETION_GRACE_SECONDS);
         self.give_up_sinks(&operation, deadline);
+
         if operation.step == Step::Draining {
             let is_overdue = self.now >= deadline;
             let is_drained = self.awaits_final_snapshot();
@@ -149,9 +160,11 @@ impl Pass<'_> {
                 self.requeue_at(deadline);
                 return self.requeue(RECHECK_MS);
             }
+
             if !self.take_final_snapshot(self.snapshot_deadline(deadline)) {
                 return;
             }
+
             let has_stopped = is_drained && self.reported.is_none_or(|reported| reported.state == WorkerState::Stopped);
             if is_overdue && !has_stopped && self.observed.pods.iter().any(|p| p.is_running) {
                 let message =
@@ -161,6 +174,7 @@ impl Pass<'_> {
             self.step(Step::Stopping);
             operation.step = Step::Stopping;
         }
+
         if operation.step == Step::Stopping {
             self.scale_down();
             let is_down = self.observed.set.as_ref().is_none_or(|set| set.replicas == 0 || set.is_deleting);
@@ -173,9 +187,11 @@ impl Pass<'_> {
                     "some pods have not terminated, possibly on a lost node; they are removed when the node recovers or is deleted".to_owned();
                 self.events.push(Event { is_warning: true, reason: "DeletionForced", message });
             }
+
             self.step(Step::DeletingVolumes);
             operation.step = Step::DeletingVolumes;
         }
+
         let is_delete = self.job.spec.storage.as_ref().is_some_and(|s| s.retention == Retention::Delete);
         if is_delete && !self.lacks_final_snapshot() && self.observed.claims.iter().any(|claim| claim.is_made_here) {
             // Always delete the claims, however late. Only the wait is bounded, since a pod on a lost node holds on to its claim.
@@ -185,6 +201,7 @@ impl Pass<'_> {
                 return self.requeue(REQUEUE_MS);
             }
         }
+
         self.actions.push(Action::RemoveFinalizer);
     }
 }

@@ -23,11 +23,14 @@ fn a_job_is_checked_then_started() {
     let mut world = World::new(json!({}));
     world.pass(usize::MAX);
     assert!(world.job.has_finalizer && world.status.conditions.is_empty(), "the finalizer comes before anything is owned");
+
     world.pass(usize::MAX);
     assert_eq!(world.condition("Reconciling"), ("True".into(), "Validating".into()));
     assert!(world.set.is_none(), "nothing is started before the plan is known");
+
     world.settle_for(20);
     world.expect(Phase::Running, "True", "Running");
+
     let deployed = world.status.deployed.clone().unwrap();
     assert_eq!(
         (deployed.epoch, deployed.revision.as_str(), deployed.suspended, deployed.was_ready),
@@ -58,12 +61,15 @@ fn a_young_job_whose_change_waits_for_something_is_more_than_polled() {
     let mut world = running(json!({}));
     world.settings_current = true;
     world.settle_for(2);
+
     let young = world.decide();
     assert!(young.only_polls && young.requeue_ms == POLL_EARLY_MS, "{young:?}");
+
     let mut changed = world.observed();
     changed.target = Target::Missing(Reason::new("SecretMissing", "the Secret kafka is not there"));
     let waits = decide(&world.job, &world.status, &changed, world.now);
     assert!(!waits.only_polls && waits.requeue_ms == POLL_EARLY_MS, "{waits:?}");
+
     changed.target = Target::Revision("orders-b".into());
     changed.check = Check::Running(Some(Reason::new("ImagePull", "no such image")));
     assert!(!decide(&world.job, &world.status, &changed, world.now).only_polls);
@@ -86,10 +92,12 @@ fn suspend_and_resume_is_a_new_epoch_of_the_same_revision() {
     world.change(json!({"state": "Suspended"}));
     world.pass(usize::MAX);
     assert!(world.log.iter().any(|a| a.contains("StopWorker")), "it drains first");
+
     world.settle();
     world.expect(Phase::Suspended, "True", "Suspended");
     assert!(world.pods.is_empty() && world.set.is_some());
     assert_eq!(world.condition("Running"), ("False".into(), "Suspended".into()));
+
     world.change(json!({"state": "Running"}));
     world.settle();
     world.expect(Phase::Running, "True", "Running");
@@ -119,15 +127,18 @@ fn a_bad_change_leaves_the_old_job_running() {
     assert_eq!(world.condition("Stalled"), ("True".into(), "PlanInvalid".into()));
     assert_eq!(world.condition("Running").0, "True");
     assert_eq!(world.condition("PlanValid").0, "False");
+
     let message = &super::find(&world.status.conditions, "PlanValid").unwrap().message;
     assert!(message.contains("TR-1002 (line 2, column 8): no column nope"), "{message}");
     assert_eq!(world.pods[0].uid, pod);
     assert_eq!(world.event_count("PlanInvalid"), 1, "once, not with every pass");
+
     // Reverting to the running revision restarts nothing. Then apply a valid change.
     world.revise("orders-a");
     world.settle();
     world.expect(Phase::Running, "True", "Running");
     assert_eq!(world.pods[0].uid, pod);
+
     world.plan_is_good = true;
     world.revise("orders-c");
     world.settle();
@@ -153,10 +164,12 @@ fn a_change_during_a_change_goes_to_the_newest() {
     world.revise("orders-b");
     world.settle_for(30);
     world.expect(Phase::Upgrading, "False", "PodUnschedulable");
+
     world.new_pods = PodFate::Run;
     world.revise("orders-c");
     world.settle();
     world.expect(Phase::Running, "True", "Running");
+
     let deployed = world.status.deployed.as_ref().unwrap();
     assert_eq!((deployed.revision.as_str(), deployed.epoch), ("orders-c", 3));
 }
@@ -166,10 +179,12 @@ fn a_change_during_a_change_goes_to_the_newest() {
 fn a_good_change_goes_on_when_a_bad_one_follows() {
     let mut world = running(json!({}));
     world.revise("orders-b");
+
     while world.status.operation.is_none() {
         world.pass(usize::MAX);
         world.live();
     }
+
     world.plan_is_good = false;
     world.revise("orders-bad");
     world.settle();
@@ -187,6 +202,7 @@ fn what_could_not_be_started_again_is_not_stopped() {
     world.revise("orders-bad");
     world.settle_for(5);
     world.stored.clear();
+
     world.job.restart_nonce = Some("now".into());
     world.settle_for(30);
     assert_eq!(world.pods[0].uid, pod);
@@ -200,13 +216,16 @@ fn a_change_that_does_not_come_up_is_rolled_back_where_asked() {
     world.revise("orders-b");
     world.settle_for(65);
     world.new_pods = PodFate::Run;
+
     world.settle();
     world.expect(Phase::Running, "False", "RolledBack");
     assert_eq!(world.condition("Running").0, "True");
     assert_eq!(world.status.deployed.as_ref().unwrap().revision, "orders-a");
     assert_eq!((world.event_count("RollbackStarted"), world.event_count("RollbackCompleted")), (1, 1));
+
     world.settle();
     assert_eq!(world.status.deployed.as_ref().unwrap().epoch, 3, "it is not tried again by itself");
+
     world.revise("orders-c");
     world.settle();
     world.expect(Phase::Running, "True", "Running");
@@ -218,6 +237,7 @@ fn without_rollback_a_change_is_tried_on_and_says_so() {
     world.new_pods = PodFate::Run;
     world.worker_answers = true;
     world.revise("orders-b");
+
     // Pods that are never ready, without a visible cause.
     for _ in 0..100 {
         world.pass(usize::MAX);
@@ -228,6 +248,7 @@ fn without_rollback_a_change_is_tried_on_and_says_so() {
             }
         }
     }
+
     world.expect(Phase::Upgrading, "False", "ProgressDeadlineExceeded");
     world.settle();
     world.expect(Phase::Running, "True", "Running");
@@ -240,6 +261,7 @@ fn a_change_that_is_ready_and_fails_is_rolled_back_where_asked() {
         let mut world = running(json!({"upgrade": {"progressDeadlineSeconds": 30, "rollback": "Automatic"}}));
         world.checkpoints = checkpoints;
         world.revise("orders-b");
+
         for second in 0..120 {
             world.pass(usize::MAX);
             world.live();
@@ -249,6 +271,7 @@ fn a_change_that_is_ready_and_fails_is_rolled_back_where_asked() {
                 pod.last_end = Some("exit 3: TR-2002: division by zero".into());
             }
         }
+
         world.expect(Phase::Running, "False", "RolledBack");
         assert_eq!(world.status.deployed.as_ref().unwrap().revision, "orders-a");
         let message = &super::find(&world.status.conditions, "Stalled").unwrap().message;
@@ -267,6 +290,7 @@ fn a_change_that_has_run_stays() {
         world.pods[0].restarts = 1;
         world.settle_for(30);
         world.expect(Phase::Running, "True", "Running");
+
         let status = &world.status;
         assert_eq!(
             (status.deployed.as_ref().unwrap().revision.as_str(), status.stable_revision.as_deref()),
@@ -283,12 +307,15 @@ fn a_newer_manifest_wins_over_a_rollback() {
     world.revise("orders-b");
     world.settle_for(60);
     assert_eq!(world.status.operation.as_ref().unwrap().kind, OperationKind::Rollback);
+
     world.revise("orders-c");
     world.settle_for(10);
     assert_eq!(world.status.operation.as_ref().unwrap().target_revision.as_deref(), Some("orders-c"));
+
     world.new_pods = PodFate::Run;
     world.settle_for(30);
     world.expect(Phase::Running, "True", "Running");
+
     // A rolled-back revision may be retried once the manifest has changed in between.
     world.revise("orders-b");
     world.settle_for(30);
@@ -306,15 +333,19 @@ fn nothing_that_runs_is_stopped_for_what_can_not_start() {
     world.settle_for(1);
     world.check = Check::Done(PlanCheckReply::new(true, "0.1.0"));
     world.stored.insert("orders-b".into());
+
     let mut observed = world.observed();
     observed.settings_current = false;
     observed.failure = Some(Reason::new("ApplyFailed", "writing the Service orders-api: exceeded quota"));
+
     let decision = decide(&world.job, &world.status, &observed, world.now);
     assert!(is_untouched(&decision) && decision.actions == [Action::ForgetChecks, Action::ApplySettings], "{decision:?}");
+
     observed.settings_current = true;
     observed.failure = None;
     observed.target = Target::Missing(Reason::new("QuotaExceeded", "limits.cpu"));
     world.job.restart_nonce = Some("now".into());
+
     let decision = decide(&world.job, &world.status, &observed, world.now);
     assert!(is_untouched(&decision), "{decision:?}");
     assert_eq!(find(&decision.status.conditions, "Reconciling").map(|c| c.reason.as_str()), Some("QuotaExceeded"));
@@ -353,12 +384,15 @@ fn what_may_mend_itself_has_time_to() {
     world.expect(Phase::Starting, "False", "PodUnschedulable");
     assert_eq!(world.condition("Reconciling"), ("True".into(), "PodUnschedulable".into()));
     assert_eq!(world.event_count("PodUnschedulable"), 1);
+
     for _ in 0..60 {
         world.settle_for(1);
     }
     assert_eq!(world.condition("Stalled"), ("True".into(), "PodUnschedulable".into()));
+
     world.settle_for(300);
     assert_eq!(world.condition("Stalled"), ("True".into(), "PodUnschedulable".into()), "and it stays so");
+
     world.new_pods = PodFate::Run;
     world.settle_for(20);
     world.expect(Phase::Running, "True", "Running");
@@ -372,17 +406,21 @@ fn a_start_that_fails_says_why_and_ends() {
     while world.status.restarts.as_ref().is_none_or(|restarts| restarts.window_count == 0) {
         world.settle_for(1);
     }
+
     let ready = super::find(&world.status.conditions, "Ready").unwrap();
     assert!(ready.message.contains("TR-2002"), "{}", ready.message);
+
     while world.status.restarts.as_ref().unwrap().window_count < 3 {
         world.settle_for(1);
     }
+
     let mut reasons = BTreeSet::new();
     for _ in 0..3600 {
         world.settle_for(1);
         reasons.insert(world.condition("Stalled"));
     }
     world.expect(Phase::Failed, "False", "RestartsExhausted");
+
     let all = ["RestartsExhausted", "StartFailed"].map(|reason| ("True".to_owned(), reason.to_owned()));
     assert_eq!(reasons, all.into(), "once it is said it is said without a break");
 }
@@ -394,8 +432,10 @@ fn a_lost_pod_is_counted_and_no_operation_begins() {
     world.pass(usize::MAX);
     world.expect(Phase::Recovering, "False", "Recovering");
     assert!(world.status.operation.is_none());
+
     world.settle();
     world.expect(Phase::Running, "True", "Running");
+
     let restarts = world.status.restarts.as_ref().unwrap();
     assert_eq!((restarts.count, restarts.window_count), (1, 0), "a pod that was taken away is no fault of the job");
     assert_eq!(world.event_count("WorkerLost"), 1);
@@ -408,8 +448,10 @@ fn a_restarted_container_counts_against_the_budget() {
     world.pods[0].last_end = Some("killed by signal 9".into());
     world.settle_for(3);
     world.expect(Phase::Running, "True", "Running");
+
     let restarts = world.status.restarts.clone().unwrap();
     assert_eq!((restarts.count, restarts.window_count, restarts.last_reason.as_deref()), (1, 1, Some("killed by signal 9")));
+
     world.settle_for(700);
     world.pods[0].restarts = 2;
     world.settle_for(3);
@@ -434,14 +476,17 @@ fn a_job_that_fails_on_and_on_is_given_up_with_its_own_error() {
     world.new_pods = PodFate::CrashLoop;
     world.settle();
     world.expect(Phase::Failed, "False", "RestartsExhausted");
+
     let stalled = super::find(&world.status.conditions, "Stalled").unwrap();
     assert!(stalled.message.contains("TR-2002") && stalled.message.contains("maxRestarts is 4"), "{}", stalled.message);
     assert!(world.pods.is_empty(), "nothing runs on");
     assert_eq!(world.status.restarts.as_ref().unwrap().count, 5);
     assert_eq!(world.event_count("RestartsExhausted"), 1);
+
     let epoch = world.status.epoch;
     world.settle();
     assert_eq!(world.status.epoch, epoch, "it stays down");
+
     // A change or a manual request starts over.
     world.new_pods = PodFate::Run;
     world.job.restart_nonce = Some("now".into());
@@ -457,13 +502,16 @@ fn a_worker_that_stands_still_is_started_anew() {
         world.pass(usize::MAX);
         world.live();
     }
+
     world.worker = Some(WorkerState::Stopped);
     world.live();
     world.pass(usize::MAX);
     assert_ne!(world.condition("Ready").0, "True", "no rows flow");
+
     world.settle_for(30);
     world.expect(Phase::Running, "True", "Running");
     assert_eq!(world.status.epoch, 2);
+
     // The same happens later, while the worker is running.
     world.worker = Some(WorkerState::Stopped);
     world.pass(usize::MAX);
@@ -478,6 +526,7 @@ fn each_restart_waits_longer() {
     let policy = json!({"maxRestarts": 100, "windowSeconds": 86400, "initialBackoffSeconds": 2, "maxBackoffSeconds": 10});
     let mut world = World::new(json!({"restartPolicy": policy}));
     world.new_pods = PodFate::CrashLoop;
+
     let mut waits = Vec::new();
     for _ in 0..300 {
         let was = world.status.restarts.as_ref().and_then(|r| r.backoff_until.clone());
@@ -490,6 +539,7 @@ fn each_restart_waits_longer() {
         }
         world.live();
     }
+
     assert_eq!(&waits[..4], [2, 8, 10, 10], "{waits:?}");
 }
 
@@ -510,6 +560,7 @@ fn a_stateful_set_that_somebody_took_or_changed_is_put_right() {
     world.set.as_mut().unwrap().replicas = 3;
     world.settle();
     assert_eq!(world.set.as_ref().unwrap().replicas, 1);
+
     world.expect(Phase::Running, "True", "Running");
     world.set = None;
     world.settle();
@@ -526,6 +577,7 @@ fn a_new_epoch_waits_for_a_pod_on_a_lost_node() {
     world.settle();
     world.expect(Phase::Upgrading, "False", "Upgrading");
     assert_eq!(world.pods.iter().map(|p| p.epoch).collect::<Vec<_>>(), [1]);
+
     world.node_is_lost = false;
     world.worker_answers = true;
     world.settle();
@@ -545,10 +597,12 @@ fn the_pod_of_a_finished_job_stays_for_a_while() {
         assert!(world.pods.len() == 1 && world.set.as_ref().unwrap().is_held);
         world
     };
+
     let mut world = finished();
     let pod = world.pods[0].uid.clone();
     world.settle_for(60);
     assert_eq!(world.pods[0].uid, pod);
+
     world.settle_for(60);
     assert!(world.pods.is_empty());
     world.expect(Phase::Finished, "True", "Finished");
@@ -563,6 +617,7 @@ fn the_pod_of_a_finished_job_stays_for_a_while() {
     suspended.change(json!({"state": "Suspended"}));
     suspended.settle_for(20);
     assert!(suspended.pods.is_empty());
+
     suspended.change(json!({"state": "Running"}));
     suspended.settle_for(20);
     suspended.expect(Phase::Finished, "True", "Finished");
@@ -595,6 +650,7 @@ fn a_finished_job_is_not_run_again_by_a_change_that_does_not_concern_workers() {
     world.settle();
     world.expect(Phase::Finished, "True", "Finished");
     assert_eq!(world.status.epoch, 1);
+
     world.revise("orders-b");
     world.settle();
     world.expect(Phase::Running, "True", "Running");
@@ -614,6 +670,7 @@ fn a_volume_grows_around_its_pod() {
     let mut world = running(json!({"storage": {"size": "1Gi"}}));
     let pod = world.pods[0].uid.clone();
     let set = world.set.clone().unwrap().uid;
+
     world.change(json!({"storage": {"size": "2Gi"}}));
     world.settle();
     world.expect(Phase::Running, "True", "Running");
@@ -632,8 +689,10 @@ fn a_volume_that_an_earlier_job_left_grows_to_what_is_asked_for() {
         is_made_here: true,
         ..ClaimFacts::default()
     };
+
     let mut world = World::new(json!({"storage": {"size": "2Gi"}}));
     world.claims.push(claim(Some(1 << 30)));
+
     // An unbound claim can't be changed, and blocks nothing.
     world.claims.push(ClaimFacts { name: "work-orders-1".into(), ..claim(None) });
     world.settle();
@@ -657,6 +716,7 @@ fn a_job_of_its_own_image_comes_to_no_epoch_of_an_earlier_one() {
         world.settle();
         epochs.push(world.status.epoch);
     }
+
     assert!(epochs[0] > 1_000_000 && epochs[1] >= epochs[0] + 1000, "{epochs:?}");
 }
 
@@ -676,13 +736,16 @@ fn a_volume_that_does_not_grow_holds_up_nothing() {
             assert_eq!(world.claims[0].requested_bytes, if is_fixed { 1 << 30 } else { 2 << 30 });
             world
         };
+
         let mut world = stuck();
         world.set = None;
         world.settle_for(30);
         assert!(world.set.is_some(), "the StatefulSet is made again");
+
         world.job.restart_nonce = Some("now".into());
         world.settle_for(30);
         assert_eq!(world.status.deployed.as_ref().unwrap().epoch, 2, "a restart is one");
+
         world.worker = Some(WorkerState::Finished);
         world.settle_for(30);
         world.expect(Phase::Finished, "True", "Finished");
@@ -692,6 +755,7 @@ fn a_volume_that_does_not_grow_holds_up_nothing() {
         back.settle_for(30);
         back.expect(Phase::Running, "True", "Running");
         assert_eq!(back.event_count("VolumeResized"), 0, "nothing was resized");
+
         // A size between the two can be requested.
         let mut between = stuck();
         between.storage_is_full = false;
@@ -735,6 +799,7 @@ fn deletion_is_bounded_whatever_the_worker_does() {
         world.settle_for(30 + 60 + 10);
         assert!(world.gone, "{what}: {:#?}", world.status);
     }
+
     let mut fresh = World::new(json!({}));
     fresh.pass(usize::MAX);
     fresh.delete();
@@ -772,8 +837,10 @@ fn a_deletion_that_is_handled_late_is_a_whole_one() {
     world.now += SignedDuration::from_secs(130);
     world.pass(usize::MAX);
     assert!(world.log.iter().any(|a| a.contains("StopWorker")), "it drains");
+
     world.settle();
     assert!(world.gone && world.claims.is_empty());
+
     // The pod's node is lost, and so its claim stays for now, marked for deletion.
     let mut lost = running(json!({"storage": {"size": "1Gi", "retention": "Delete"}}));
     lost.node_is_lost = true;
@@ -888,6 +955,7 @@ proptest! {
         if has_storage {
             value["storage"] = json!({"size": "1Gi"});
         }
+
         let mut world = World::new(value);
         for event in &events {
             if world.gone {
@@ -895,6 +963,7 @@ proptest! {
             }
             happen(&mut world, event);
         }
+
         world.node_is_lost = false;
         world.worker_answers = true;
         world.plan_is_good = true;
@@ -903,20 +972,25 @@ proptest! {
         world.check = Check::None;
         world.status.plan = None;
         world.settle_for(1500);
+
         if world.job.deleted_at.is_some() {
             prop_assert!(world.gone, "{:#?}\n{}", world.status, world.log.join("\n"));
             return Ok(());
         }
+
         prop_assert!(world.status.operation.is_none(), "{:#?}\n{}", world.status, world.log.join("\n"));
         let phase = world.status.phase.unwrap();
         prop_assert!(matches!(phase, Phase::Running | Phase::Suspended | Phase::Finished | Phase::Failed), "{phase:?}\n{}", world.log.join("\n"));
+
         if phase == Phase::Running {
             prop_assert_eq!(&world.status.deployed.as_ref().unwrap().revision, &world.revision);
             prop_assert_eq!(world.condition("Ready").0, "True");
         }
+
         if phase == Phase::Failed {
             prop_assert_eq!(world.condition("Stalled").0, "True");
         }
+
         // Delete the job from whichever state it settled in.
         world.delete();
         world.settle_for(100);
@@ -935,11 +1009,13 @@ proptest! {
         world.follows_orders = true;
         world.checkpoints = Some(1);
         world.settle_for(20);
+
         for event in events.iter().filter(|event| !matches!(event, Event::Delete)) {
             happen(&mut world, event);
             let started = world.status.history.iter().find(|entry| entry.revision.ends_with(['1', '3']));
             prop_assert!(started.is_none(), "{started:?}\n{}", world.log.join("\n"));
         }
+
         world.node_is_lost = false;
         world.worker_answers = true;
         world.plan_is_good = true;
@@ -948,6 +1024,7 @@ proptest! {
         world.revise("orders-z");
         world.settle_for(500);
         world.expect(Phase::Running, "True", "Running");
+
         let state = &world.status.state;
         prop_assert_eq!(state.revision.as_deref(), Some("orders-z"));
         prop_assert_eq!(state.order.as_ref().map(|order| order.stage), Some(OrderStage::Done));
@@ -969,5 +1046,6 @@ fn operations_that_start_workers_are_told_apart() {
     ] {
         assert_eq!(starts_workers(kind), starts, "{kind:?}");
     }
+
     assert_ne!(Step::Draining, Step::Stopping);
 }

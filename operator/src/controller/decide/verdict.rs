@@ -57,6 +57,7 @@ impl Pass<'_> {
             Target::Missing(_) => return Verdict::Idle,
             Target::Revision(revision) => revision.clone(),
         };
+
         if let Some(plan) = self.status.plan.as_ref().filter(|plan| plan.reason.as_deref() == Some("RolledBack")) {
             if plan.revision == revision {
                 // Regardless of the image: a new default image is no reason to retry.
@@ -65,9 +66,11 @@ impl Pass<'_> {
             // The manifest has changed, so the rolled-back revision may be retried from now on.
             self.status.plan = None;
         }
+
         if let Some(image) = accepted_image(self.job, &self.status, &revision) {
             return Verdict::Valid { image: image.to_owned(), revision };
         }
+
         let image = self.observed.image.clone();
         if let Some(plan) = checked_plan(self.job, &self.status, &revision, &image) {
             return if plan.valid {
@@ -76,20 +79,24 @@ impl Pass<'_> {
                 Verdict::Refused(Reason::new("PlanInvalid", plan.message.clone().unwrap_or_default()))
             };
         }
+
         if !self.wants_to_run() {
             return Verdict::Idle;
         }
+
         if self.observed.namespace_is_terminating {
             return Verdict::Missing(Reason::new(
                 "NamespaceTerminating",
                 "the namespace is being deleted: no pods can be created in it",
             ));
         }
+
         if let Some(problem) = self.unavailable_worker().filter(|_| !matches!(self.observed.check, Check::Done(_))) {
             // A check's pod can be tied to the lost node, and would still be after that worker has moved.
             self.actions.extend(self.status.checking.take().map(|_| Action::ForgetChecks));
             return Verdict::Missing(problem);
         }
+
         let key = format!("{revision} by {image}");
         match &self.observed.check {
             Check::None => {
@@ -121,6 +128,7 @@ impl Pass<'_> {
                 plan.engine_version = Some(reply.engine_version.clone()).filter(|version| !version.is_empty());
                 self.note_diff(&mut plan, reply);
                 self.status.plan = Some(plan);
+
                 if valid {
                     for warning in reply.warnings.iter().take(3) {
                         let message = problem_text(warning);

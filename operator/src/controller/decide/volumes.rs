@@ -30,6 +30,7 @@ impl Pass<'_> {
         };
         let names: Vec<String> = self.observed.claims.iter().filter(is_due).map(|claim| claim.name.clone()).collect();
         self.actions.extend(names.into_iter().map(|name| Action::GrowClaim { name }));
+
         if self.is_growing() {
             self.requeue(REQUEUE_MS_MAX);
         }
@@ -40,6 +41,7 @@ impl Pass<'_> {
         if !self.has_small_volume() {
             return None;
         }
+
         let refused = self.observed.warnings.iter().find(|warning| warning.reason == "VolumeResizeFailed").cloned();
         let of_claim = |claim: &ClaimFacts| {
             let why = claim.problem.as_ref()?;
@@ -85,6 +87,7 @@ impl Pass<'_> {
         if self.ended(&deployed) {
             return self.advance(verdict);
         }
+
         match &self.observed.set {
             _ if !self.wants_to_run() => return self.abandon_resize(verdict),
             Some(set) if set.is_deleting => {}
@@ -99,6 +102,7 @@ impl Pass<'_> {
                 seen: None,
             }),
         }
+
         self.requeue(RECHECK_MS);
     }
 

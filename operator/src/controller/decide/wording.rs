@@ -98,28 +98,34 @@ impl Pass<'_> {
         if self.job.deleted_at.is_some() {
             return None;
         }
+
         match verdict {
             Verdict::Refused(problem) | Verdict::Missing(problem) | Verdict::Pending(Some(problem)) => {
                 return Some(problem.clone());
             }
             Verdict::Valid { .. } | Verdict::Pending(None) | Verdict::Idle => {}
         }
+
         if let Some(outcome) = self.status.outcome.as_ref().filter(|o| o.kind == OutcomeKind::Failed && self.wants_to_run()) {
             let reason = ["DeadlineExceeded", STATE_LOST].into_iter().find(|reason| *reason == outcome.reason);
             let reason = reason.unwrap_or("RestartsExhausted");
             return Some(Reason::new(reason, outcome.message.clone()));
         }
+
         if let Some(problem) = self.change_problem().or_else(|| self.spare_pod_problem()) {
             return Some(problem);
         }
+
         if self.status.outcome.is_none()
             && let Some(problem) = self.pod().and_then(|pod| pod.problem.clone())
         {
             return Some(problem);
         }
+
         if let Some(problem) = self.resize_problem().filter(|_| self.is_growing()) {
             return Some(problem);
         }
+
         if let Some(operation) = &self.status.operation {
             let failures = self.status.restarts.as_ref().filter(|restarts| restarts.window_count > 0);
             let last = failures.and_then(|restarts| restarts.last_reason.clone());
@@ -128,6 +134,7 @@ impl Pass<'_> {
                 let message = format!("the worker has failed on every start; still retrying: {last}");
                 return Some(Reason::new("StartFailed", message));
             }
+
             let age = self.now.duration_since(operation.started_at.0).as_secs();
             if age > i64::from(self.progress_limit()) {
                 let what = self.standing_still().or_else(|| operation.last_error.clone()).or(last);
@@ -136,6 +143,7 @@ impl Pass<'_> {
                 return Some(Reason::new("ProgressDeadlineExceeded", message));
             }
         }
+
         None
     }
 
@@ -148,6 +156,7 @@ impl Pass<'_> {
         {
             return false;
         }
+
         let reconciling = find(&self.before.conditions, "Reconciling").map(|reconciling| reconciling.last_transition_time.0);
         let since = self.status.operation.as_ref().map(|operation| operation.started_at.0).or(reconciling).unwrap_or(self.now);
         self.now.duration_since(since).as_secs() <= i64::from(self.progress_limit())
@@ -163,6 +172,7 @@ impl Pass<'_> {
         let phase = self.phase(verdict, stalled.is_some(), is_pod_ready);
         let mut wanted = Vec::with_capacity(6);
         wanted.push(self.ready(phase, verdict, stalled.as_ref().or(waiting.as_ref()), is_pod_ready));
+
         if let Some(problem) = &stalled {
             wanted.push(Wanted { kind: "Stalled", status: "True", reason: problem.reason, message: problem.message.clone() });
         } else if let Some(problem) = &waiting {
@@ -170,13 +180,16 @@ impl Pass<'_> {
         } else if let Some((reason, message)) = self.reconciling(verdict) {
             wanted.push(Wanted { kind: "Reconciling", status: "True", reason, message });
         }
+
         wanted.push(self.running(phase, is_pod_ready));
         wanted.push(self.plan_valid(verdict));
+
         let warnings = self.warnings();
         if let Some(first) = warnings.first() {
             let message = warnings.iter().map(|warning| warning.message.as_str()).collect::<Vec<_>>().join("; ");
             wanted.push(Wanted { kind: "Warning", status: "True", reason: first.reason, message });
         }
+
         wanted.extend(self.report_workers());
         wanted.extend(self.report_copies());
         wanted.extend(self.state_conditions());
@@ -190,6 +203,7 @@ impl Pass<'_> {
         if self.job.deleted_at.is_some() {
             return Vec::new();
         }
+
         let mut warnings = self.observed.warnings.clone();
         warnings.retain(|warning| warning.reason != "VolumeResizeFailed");
         warnings.extend(self.missing_output());
@@ -197,6 +211,7 @@ impl Pass<'_> {
         warnings.extend(self.pods().flat_map(|pod| pod.warnings.clone()));
         warnings.extend(self.resize_problem());
         warnings.extend(self.larger_volume());
+
         warnings.extend(self.state_warnings());
         warnings.extend(self.unreachable_worker());
         warnings.extend(self.held_restart());
@@ -218,6 +233,7 @@ impl Pass<'_> {
         if self.job.deleted_at.is_some() {
             return Phase::Deleting;
         }
+
         if let Some(operation) = &self.status.operation {
             match operation.kind {
                 OperationKind::Deploy | OperationKind::Resume => return Phase::Starting,
@@ -229,6 +245,7 @@ impl Pass<'_> {
                 _ => {}
             }
         }
+
         match (&self.status.outcome, &self.status.deployed) {
             (Some(outcome), _) if outcome.kind == OutcomeKind::Finished => Phase::Finished,
             (_, _) if !self.wants_to_run() => Phase::Suspended,
@@ -290,12 +307,14 @@ impl Pass<'_> {
             };
             return Some((reason, self.operation_text()));
         }
+
         if matches!(verdict, Verdict::Pending(_)) {
             return Some(("Validating", "the plan is being checked".to_owned()));
         }
         if self.is_growing() {
             return Some(("ResizingVolumes", "resizing the volumes".to_owned()));
         }
+
         let is_due = self.wants_to_run() && verdict.revision().is_some() && self.job.deleted_at.is_none();
         let message = || self.change_waits_for().unwrap_or_else(|| "preparing to apply the latest spec".to_owned());
         (is_due && !self.is_as_wanted(verdict)).then(|| ("Deploying", message()))
@@ -304,6 +323,7 @@ impl Pass<'_> {
     fn operation_text(&self) -> String {
         let Some(operation) = &self.status.operation else { return "in progress".to_owned() };
         let why = operation.reason.as_deref().map(|r| format!(" ({r})")).unwrap_or_default();
+
         let text = match operation.step {
             Step::Draining if self.awaits_final_snapshot() => "the final snapshot is being taken",
             Step::Draining if self.has_several() => "the workers are taking a final checkpoint",
@@ -318,6 +338,7 @@ impl Pass<'_> {
             Step::DeletingVolumes => "deleting the volumes",
             _ => "in progress",
         };
+
         let is_new = starts_workers(operation.kind) && operation.kind != OperationKind::Restart;
         let restarts = self.status.restarts.as_ref().filter(|restarts| is_new && restarts.window_count > 0);
         let last = restarts.and_then(|restarts| restarts.last_reason.as_ref());
@@ -329,6 +350,7 @@ impl Pass<'_> {
         if let Some(why) = self.standing_still() {
             return format!("{}; {why}", self.operation_text());
         }
+
         match (&self.observed.worker, self.pod()) {
             (Worker::Unreachable(why), Some(pod)) if pod.is_running => {
                 format!("{}; it is not responding yet: {why}", self.operation_text())
@@ -346,6 +368,7 @@ impl Pass<'_> {
         if let Some(until) = self.status.restarts.as_ref().and_then(|r| r.backoff_until.clone()).filter(|at| at.0 > self.now) {
             return format!("the next start is at {:.0}{last}", until.0);
         }
+
         match &self.status.operation {
             None if self.has_several() => format!("{}{last}", self.waiting_text()),
             Some(_) if self.has_several() => self.operation_text(),
@@ -371,6 +394,7 @@ impl Pass<'_> {
             // The workers that outlived the failure still report their first start.
             return None;
         }
+
         let has_checkpoints = reported.checkpoints_completed.is_some();
         let is_empty = reported.started_from.as_ref().map_or(!has_checkpoints, |from| from.source == StartSource::Empty);
         let why = match (self.job.spec.storage.is_some() || reported.has_shared_checkpoints, has_checkpoints) {
@@ -434,18 +458,21 @@ impl Pass<'_> {
             let reason = STALLED_REASONS.iter().find(|r| **r == stalled.reason).copied().unwrap_or("Stalled");
             events.push(Event { is_warning: true, reason, message: stalled.message.clone() });
         }
+
         if let Some(waits) = find(new, "Reconciling")
             && let Some(reason) = TRANSIENT.iter().find(|reason| **reason == waits.reason)
             && find(old, "Reconciling").is_none_or(|c| c.reason != waits.reason)
         {
             events.push(Event { is_warning: true, reason, message: waits.message.clone() });
         }
+
         if let Some(warning) = find(new, "Warning")
             && find(old, "Warning").is_none_or(|c| c.message != warning.message)
             && let Some(first) = self.warnings().first()
         {
             events.push(Event { is_warning: true, reason: first.reason, message: warning.message.clone() });
         }
+
         if let Some(running) = find(new, "Running")
             && find(old, "Running").is_none_or(|c| c.message != running.message)
         {
@@ -455,13 +482,16 @@ impl Pass<'_> {
                 events.push(Event { is_warning: true, reason: "StateReset", message });
             }
         }
+
         if let Some(missing) = find(new, WORKER_MISSING).filter(|_| !is_true(old, WORKER_MISSING)) {
             events.push(Event { is_warning: true, reason: WORKER_MISSING, message: missing.message.clone() });
         }
+
         let hosted = |conditions| find(conditions, WORKER_MISSING).filter(|missing| missing.reason == "HostedBySurvivor");
         if let Some(missing) = hosted(new).filter(|_| hosted(old).is_none()) {
             events.push(Event { is_warning: false, reason: "HostedBySurvivor", message: missing.message.clone() });
         }
+
         let resizes = |conditions| find(conditions, "Reconciling").is_some_and(|c| c.reason == "ResizingVolumes");
         if resizes(new) && !resizes(old) {
             let message = "spec.storage.size increased".to_owned();
@@ -470,6 +500,7 @@ impl Pass<'_> {
             let message = "the volumes have been resized".to_owned();
             events.push(Event { is_warning: false, reason: "VolumeResized", message });
         }
+
         let operation = self.status.operation.as_ref().filter(|operation| operation.kind != OperationKind::ResizeVolumes);
         let is_new = operation.map(|o| &o.id) != self.before.operation.as_ref().map(|o| &o.id);
         if let Some(operation) = operation.filter(|_| is_new) {
@@ -484,12 +515,14 @@ impl Pass<'_> {
                 OperationKind::ResizeVolumes => "ResizingVolumes",
                 _ => "Reconciling",
             };
+
             let target = operation.target_revision.as_deref().filter(|_| starts_workers(operation.kind));
             let what = target.map(|r| format!("revision {r}, epoch {}", operation.to_epoch)).unwrap_or_default();
             let why = operation.reason.clone().unwrap_or_default();
             let message = if what.is_empty() { why } else { format!("{why}: {what}") };
             events.push(Event { is_warning: operation.kind == OperationKind::Rollback, reason, message });
         }
+
         if is_true(new, "Ready")
             && (!is_true(old, "Ready") || find(old, "Ready").map(|c| &c.reason) != find(new, "Ready").map(|c| &c.reason))
         {
@@ -501,6 +534,7 @@ impl Pass<'_> {
             };
             events.push(Event { is_warning: false, reason, message: ready.map(|c| c.message.clone()).unwrap_or_default() });
         }
+
         self.events.extend(events);
     }
 }
@@ -509,13 +543,16 @@ impl Pass<'_> {
 #[must_use]
 pub fn problems_text(problems: &[tiderace_crds::admin::Problem]) -> String {
     const SHOWN_MAX: usize = 5;
+
     let mut lines: Vec<String> = problems.iter().take(SHOWN_MAX).map(problem_text).collect();
     if problems.len() > SHOWN_MAX {
         lines.push(format!("and {} more", problems.len() - SHOWN_MAX));
     }
+
     if lines.is_empty() {
         lines.push("the plan was rejected without a reason".to_owned());
     }
+
     lines.join("\n")
 }
 

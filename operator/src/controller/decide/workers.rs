@@ -95,12 +95,14 @@ impl Pass<'_> {
     pub(super) fn count_incidents(&mut self) {
         let count = self.count() as usize;
         self.status.workers.members.resize_with(count, MemberStatus::default);
+
         let last = self.status.restarts.as_ref().and_then(|restarts| restarts.last_time.as_ref());
         if is_true(&self.before.conditions, "Running") && last.is_none_or(|last| self.now.duration_since(last.0) > INCIDENT) {
             for member in &mut self.status.workers.members {
                 member.recent_failures = 0;
             }
         }
+
         let pods: Vec<PodFacts> = self.pods().filter(|pod| !pod.uid.is_empty()).cloned().collect();
         for pod in &pods {
             let ordinal = self.ordinal(pod);
@@ -109,6 +111,7 @@ impl Pass<'_> {
             if member.claim_uid.is_none() || self.keeps_copies() {
                 member.claim_uid = self.claim(ordinal).map(|claim| claim.uid.clone());
             }
+
             if member.pod_uid.as_ref() != Some(&pod.uid) {
                 let is_lost = member.pod_uid.is_some() && member.replace_at.is_none() && self.status.operation.is_none();
                 member.pod_uid = Some(pod.uid.clone());
@@ -118,6 +121,7 @@ impl Pass<'_> {
                     self.record_replacement(format!("the pod {} was deleted and replaced", pod.name));
                 }
             }
+
             // A container in back-off has failed, although the kubelet counts that only when it restarts it.
             let failures = pod.restarts.saturating_add(pod.is_backing_off.into());
             for _ in (member.pod_restarts..failures).take(RESTARTS_COUNTED_MAX) {
@@ -129,6 +133,7 @@ impl Pass<'_> {
                     self.record_failure(&cause);
                 }
             }
+
             member.pod_restarts = member.pod_restarts.max(failures);
             if pod.is_backing_off && member.replace_at.is_none() {
                 let waiting = self.status.restarts.as_ref().and_then(|restarts| restarts.backoff_until.clone());
@@ -136,6 +141,7 @@ impl Pass<'_> {
             } else if pod.is_running {
                 member.replace_at = None;
             }
+
             member.recent_failures = self.status.workers.members[at].recent_failures;
             self.status.workers.members[at] = member;
         }
@@ -169,6 +175,7 @@ impl Pass<'_> {
                 None => {}
             }
         }
+
         if self.are_pods_ready() && !self.is_serving() {
             self.requeue(JOINING_POLL_MS);
         }
@@ -192,6 +199,7 @@ impl Pass<'_> {
         if !self.can_start(&deployed.revision, verdict) {
             return false;
         }
+
         self.begin(OperationKind::Restart, Step::Stopping, &why);
         self.target(&deployed.revision, &deployed.image, deployed.renderer_version, self.status.epoch + 1);
         self.advance(verdict);
@@ -217,12 +225,14 @@ impl Pass<'_> {
                 _ => is_over &= waited > SignedDuration::from_secs(UNREACHABLE_SECONDS),
             }
         }
+
         if needs_order {
             let operation_id = operation.id.clone();
             let epoch = operation.from_epoch;
             let mode = self.stop_mode(operation);
             self.actions.push(Action::StopWorker { operation_id, epoch, mode });
         }
+
         is_over
     }
 
@@ -232,6 +242,7 @@ impl Pass<'_> {
             (0..self.count()).filter(|other| *other != ordinal).filter_map(|other| self.reply(other)?.cluster.as_ref()).collect();
         let missed: Vec<i64> =
             views.iter().filter_map(|view| view.workers.iter().find(|peer| peer.ordinal == ordinal)?.missing_since_ms).collect();
+
         // A worker that is cut off misses all others, so only a majority is believed.
         let is_missed = missed.len() * 2 > views.len();
         let why = match self.pods().find(|pod| self.ordinal(pod) == ordinal && !pod.uid.is_empty()) {
@@ -271,12 +282,14 @@ impl Pass<'_> {
         let count = if self.status.deployed.is_some() { self.count() } else { self.job.spec.replicas };
         self.status.workers.ready = Some(format!("{}/{count}", self.status.ready_replicas));
         self.status.workers.moving_vnodes = self.reported.and_then(|reported| reported.moving_vnodes);
+
         let is_settled = self.status.operation.as_ref().is_none_or(|operation| {
             operation.kind == OperationKind::ResizeVolumes
                 || (operation.step == Step::Starting && self.in_step_for(operation) > START_GRACE)
         });
         let is_deployed = self.status.outcome.is_none() && self.status.deployed.as_ref().is_some_and(|d| !d.suspended);
         let is_expected = is_deployed && is_settled && (!self.is_serving() || !self.hosts.is_empty());
+
         let mut missing = Vec::new();
         for (ordinal, at) in (0..).zip(0..self.status.workers.members.len()) {
             let absence = self.absence(ordinal).filter(|_| is_expected && !self.is_on_its_way(ordinal));
@@ -286,11 +299,13 @@ impl Pass<'_> {
                 member.missing_since = None;
                 continue;
             };
+
             let since = member.missing_since.get_or_insert(Time(since.map_or(self.now, |since| since.min(self.now))));
             let pod = names::pod(&self.job.name, ordinal);
             let host = self.hosts.get(&ordinal).map(|host| format!(", and worker {host} does its work")).unwrap_or_default();
             missing.push(format!("worker {ordinal} (pod {pod}) has been missing since {:.0}: {why}{host}{hint}", since.0));
         }
+
         (!missing.is_empty()).then(|| Wanted {
             kind: WORKER_MISSING,
             status: "True",
@@ -306,10 +321,12 @@ impl Pass<'_> {
         if !missing.is_empty() {
             return format!("waiting for {}{}", missing.join(", "), self.takeover_text());
         }
+
         if let Some(ordinal) = (0..self.count()).find(|ordinal| self.loading(*ordinal).is_some()) {
             let what = self.loading(ordinal).and_then(|reply| reply.standing_still.as_deref()).unwrap_or("loading its state");
             return format!("{} is {}", names::pod(&self.job.name, ordinal), shortened(what));
         }
+
         let reported_text = (0..self.count()).find_map(|ordinal| self.reply(ordinal)?.cluster.as_ref()?.waiting_for.as_deref());
         format!("waiting for {}", reported_text.unwrap_or("all workers to resume"))
     }

@@ -28,6 +28,7 @@ impl Context {
         let revision = observation.revision.clone().unwrap_or_else(|| names::revision(&job.name, &job.spec, &statements));
         let input = self.render_input(job, &job.spec, &statements, &revision, self.current_image(job, status));
         self.apply_certificates(&input, observation).await?;
+
         for object in input.settings_with_marker(&job.spec, status) {
             let kind = object["kind"].as_str().unwrap_or_default();
             if !DISPENSABLE_KINDS.contains(&kind) {
@@ -37,15 +38,18 @@ impl Context {
                 self.warn_on_rejection(job, kind, "SettingMissing", result)?;
             }
         }
+
         self.relabel(job, observation).await?;
         self.unlabel_claims(job, observation).await?;
         if observation.has_orphans {
             self.adopt_orphans(job).await?;
         }
+
         self.drop_unwanted(job, &input).await?;
         if status.deployed.as_ref().is_some_and(|d| d.revision == revision) {
             self.store_revision(job, &input).await?;
         }
+
         self.add_second_owner(job).await
     }
 
@@ -64,6 +68,7 @@ impl Context {
             let what = format!("updating the {}", relabel.about());
             self.warn_on_rejection(job, &relabel.about(), "SettingMissing", gone(result).or_else(at(what)))?;
         }
+
         Ok(())
     }
 
@@ -78,6 +83,7 @@ impl Context {
             "ConfigMap" => names::is_revision(&job.name, name),
             _ => name == job.name,
         };
+
         for (api_version, kind) in [("v1", "Secret"), ("v1", "ConfigMap"), ("apps/v1", "StatefulSet")] {
             let api = self.api(api_version, kind, &job.namespace);
             let list = ListParams::default().labels(&format!("{JOB_LABEL}={}", job.name));
@@ -93,6 +99,7 @@ impl Context {
                 gone(api.patch_metadata(&name, &params, &Patch::Merge(&patch)).await.map(drop)).or_else(at(what))?;
             }
         }
+
         Ok(())
     }
 
@@ -107,6 +114,7 @@ impl Context {
             let result = claims.patch_metadata(&claim.name, &params, &Patch::Merge(&patch)).await.map(drop);
             self.warn_on_rejection(job, &about, "SettingMissing", gone(result).or_else(at(what)))?;
         }
+
         Ok(())
     }
 
@@ -117,6 +125,7 @@ impl Context {
             if wanted.iter().any(|object| object["kind"] == kind) {
                 continue;
             }
+
             self.cache.passes.set_warning(&job.uid, kind, None);
             let api = self.api(api_version, kind, &job.namespace);
             match api.get_opt(&job.name).await {
@@ -130,6 +139,7 @@ impl Context {
                 Err(error) => return at(format!("reading the {kind} {}", job.name))(error),
             }
         }
+
         Ok(())
     }
 
@@ -138,6 +148,7 @@ impl Context {
         let worker = observation.secrets.1.as_ref();
         let issued = self.issue_certificates((input.job, input.namespace, input.uid), ca, worker);
         let Some(issued) = issued.map_err(|error| ExecuteError::Refused(error.to_string()))? else { return Ok(()) };
+
         // The CA first: a worker's certificate must never exist without the key that renews it.
         for (name, data) in [(names::ca_secret(input.job), &issued.authority), (names::worker_secret(input.job), &issued.worker)]
         {
@@ -149,6 +160,7 @@ impl Context {
                 .map(drop)
                 .or_else(at(format!("writing the Secret {name}")))?;
         }
+
         Ok(())
     }
 
@@ -165,10 +177,12 @@ impl Context {
         let input = self.render_input(job, &spec, &statements, revision, image);
         self.apply_certificates(&input, observation).await?;
         self.store_revision(job, &input).await?;
+
         let order = start_order(&spec, status);
         if order.as_ref().is_some_and(|order| order.restore.is_some()) && status.workers.checkpointed.is_none() {
             self.remove_marker(job).await?;
         }
+
         let previous_revision = status.state.order.as_ref().and_then(|order| order.previous_revision.as_deref());
         let mut set = input.stateful_set_for(scale, Start { order: order.as_ref(), previous_revision });
         if let (Some(_), Some(labels), Some(claim)) =
@@ -176,10 +190,12 @@ impl Context {
         {
             claim["labels"] = labels.clone();
         }
+
         // An apply removes the owners that it doesn't name.
         if let Some((_, owners)) = self.both_owners(job).await? {
             set["metadata"]["ownerReferences"] = owners;
         }
+
         let api = self.api("apps/v1", "StatefulSet", &job.namespace);
         let what = "writing the StatefulSet";
         let written = match seen {

@@ -96,13 +96,16 @@ impl Context {
         if decision.state_actions.contains(&StateAction::EndRestore) && self.leadership.is_held() {
             self.act_on_state(job, observation, &decision.status, &StateAction::EndRestore).await?;
         }
+
         if decision.status != *before {
             self.write_status(job, object, &decision.status).await?;
         }
+
         for event in &decision.events {
             self.events().publish(job, event).await;
         }
         self.handle_slots(job, before, observation, decision).await;
+
         // Neither this nor an action waits for the other to succeed.
         let served = self.apply_serving(job, &observation.serving).await;
         for action in &decision.actions {
@@ -110,9 +113,11 @@ impl Context {
                 !action.touches_workers() || decision.status.operation.is_some(),
                 "an action on workers requires an operation in the status: {action:?}"
             );
+
             if !self.leadership.is_held() {
                 return Err(ExecuteError::NotLeading);
             }
+
             tracing::debug!(job = %job.name, namespace = %job.namespace, ?action, "executing an action");
             let span = tracing::info_span!("act", action = action.name());
             let result = self.act(job, object, observation, &decision.status, action).instrument(span).await;
@@ -125,8 +130,10 @@ impl Context {
                 self.events().publish(job, &Event { is_warning: true, reason: "VolumesKept", message }).await;
                 continue;
             }
+
             result?;
         }
+
         for action in decision.state_actions.iter().filter(|action| **action != StateAction::EndRestore) {
             if !self.leadership.is_held() {
                 return Err(ExecuteError::NotLeading);
@@ -134,6 +141,7 @@ impl Context {
             tracing::debug!(job = %job.name, namespace = %job.namespace, ?action, "executing an action");
             self.act_on_state(job, observation, &decision.status, action).await?;
         }
+
         self.delete_pods(job, &decision.replaced_pods).await.and(served)
     }
 
@@ -198,6 +206,7 @@ impl Context {
                 for error in Permits::leave(join_all(calls)).await.into_iter().filter_map(Result::err) {
                     tracing::info!(job = %job.name, namespace = %job.namespace, %error, "the worker did not accept the stop request");
                 }
+
                 Ok(())
             }
             Action::GrowClaim { name } => {
@@ -249,6 +258,7 @@ impl Context {
             finalizers.push(FINALIZER.to_owned());
         }
         let name = object.metadata.name.clone().unwrap_or_default();
+
         // A merge patch with the version that was read preserves other controllers' finalizers. A status write changes the
         // version, so the metadata is read again before removing the finalizer.
         let mut metadata = json!({"finalizers": finalizers});
@@ -261,6 +271,7 @@ impl Context {
         } else {
             return Ok(());
         }
+
         let params = PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
         gone(jobs.patch_metadata(&name, &params, &Patch::Merge(&json!({"metadata": metadata}))).await.map(drop))
             .or_else(at("setting the finalizer"))

@@ -30,6 +30,7 @@ impl Context {
         if !job.spec.has_final_snapshot() || job.deleted_at.is_some() {
             return Ok(None);
         }
+
         let name = names::second_owner(&job.uid);
         let metadata = json!({"name": name, "labels": {MANAGED_BY_LABEL: FIELD_MANAGER}});
         let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"job": job.name}});
@@ -55,6 +56,7 @@ impl Context {
                 {
                     continue;
                 }
+
                 let patch = json!({"metadata": {"uid": object.metadata.uid, "ownerReferences": owners}});
                 let written = api.patch(&name, &params, &Patch::Merge(&patch)).await.map(|written| {
                     self.cache.passes.set_fields(&job.uid, &format!("{kind} {name}"), managed_fields::hash(&written.metadata));
@@ -65,6 +67,7 @@ impl Context {
                 gone(written).or_else(at(format!("adding an owner to the {kind} {name}")))?;
             }
         }
+
         Ok(())
     }
 

@@ -29,6 +29,7 @@ impl Context {
         if !is_due || !self.leadership.is_held() {
             return;
         }
+
         let (dropped, kept) = match self.drop_slots(job, observation).await {
             Ok(reply) => (reply.dropped.join("; "), reply.kept.join("; ")),
             Err(why) => (String::new(), why),
@@ -36,6 +37,7 @@ impl Context {
         if !dropped.is_empty() {
             self.events().publish(job, &Event { is_warning: false, reason: "SlotDropped", message: dropped }).await;
         }
+
         if !kept.is_empty() {
             let message = format!(
                 "a replication slot was not dropped and retains WAL: {kept}. If no job will resume from it, use `tiderace drop-slots` or \
@@ -56,12 +58,14 @@ impl Context {
         if observation.observed.worker.status().is_some_and(|reported| reported.has_shared_checkpoints) {
             return Err("the checkpoints in the bucket are kept".to_owned());
         }
+
         // A pod that is being deleted may still drain, and the order would cut that short.
         let stays = observation.observed.pods.iter().all(|pod| !pod.is_deleting)
             && observation.observed.set.as_ref().is_none_or(|set| !set.is_deleting);
         let (Some(worker), Some(reported), true) = (&observation.worker, observation.observed.worker.status(), stays) else {
             return Err("no worker is running that could drop it".to_owned());
         };
+
         let order = DropSlotsRequest { epoch: reported.epoch };
         match self.worker_api().drop_slots(worker, &order).await {
             Ok(reply) if reply == DropSlotsReply::default() => Err("the worker did not report the slot".to_owned()),

@@ -66,6 +66,7 @@ impl Context {
             return true;
         }
         let Some(statements) = statements else { return false };
+
         let revision = revision(job, status, statements);
         let version = status.deployed.as_ref().map_or(RENDERER_VERSION, |deployed| deployed.renderer_version);
         let image = job.spec.image.as_deref().unwrap_or(&self.options.default_image);
@@ -86,20 +87,25 @@ impl Context {
         let revision = revision(job, status, statements);
         let input = self.render_input(job, &job.spec, statements, &revision, self.current_image(job, status));
         let wanted = input.settings_with_marker(&job.spec, status);
+
         // Read again only when a watch has reported a change: a starting job has one pass per second.
         let key = (job.namespace.clone(), job.name.clone());
         let mut hasher = DefaultHasher::new();
         (&job.uid, &revision, status.deployed.as_ref().map(|deployed| &deployed.revision)).hash(&mut hasher);
+
         for object in &wanted {
             object.to_string().hash(&mut hasher);
         }
+
         let fingerprint = hasher.finish();
         if self.cache.watches.are_settings_seen(&key, fingerprint) {
             return Ok((true, None));
         }
+
         let changes = self.cache.watches.setting_changes(&key);
         let mut conflict = None;
         let mut is_complete = true;
+
         let mut reads = Vec::new();
         for object in &wanted {
             let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
@@ -113,6 +119,7 @@ impl Context {
                 }
             });
         }
+
         let found = try_join_all(reads).await?;
         let mut current = true;
         for (object, found) in wanted.iter().zip(found) {
@@ -122,6 +129,7 @@ impl Context {
                 is_complete = false;
                 continue;
             };
+
             if let Some(problem) = foreign_metadata(&found.metadata, kind, &job.uid) {
                 if DISPENSABLE_KINDS.contains(&kind) {
                     self.cache.passes.set_warning(&job.uid, kind, Some(problem));
@@ -132,16 +140,20 @@ impl Context {
                 is_complete = false;
                 continue;
             }
+
             let setting = format!("{kind} {}", object["metadata"]["name"].as_str().unwrap_or_default());
             current &= self.cache.passes.are_fields_as_before(&job.uid, &setting, managed_fields::hash(&found.metadata));
             current &= !managed_fields::is_taken(&found.metadata, object);
+
             let hash = found.metadata.annotations.as_ref().and_then(|a| a.get(RENDERED_ANNOTATION));
             current &=
                 hash.map(String::as_str) == object.pointer("/metadata/annotations").and_then(|a| a[RENDERED_ANNOTATION].as_str());
         }
+
         if conflict.is_some() {
             return Ok((false, conflict));
         }
+
         // Look for settings that the manifest no longer asks for.
         for (api_version, kind) in OPTIONAL_KINDS {
             if !current || wanted.iter().any(|object| object["kind"] == kind) {
@@ -155,6 +167,7 @@ impl Context {
                 Err(error) => return Err(error),
             }
         }
+
         if status.deployed.as_ref().is_some_and(|deployed| deployed.revision == revision) {
             let maps = Api::<ConfigMap>::namespaced(self.client.clone(), &job.namespace);
             match maps.get_metadata_opt(&revision).await? {
@@ -163,9 +176,11 @@ impl Context {
                 None => current = false,
             }
         }
+
         if current && is_complete && relabels.is_empty() {
             self.cache.watches.set_settings_seen(&key, fingerprint, changes, self.options.whole_pass_interval);
         }
+
         Ok((current, None))
     }
 }
@@ -192,10 +207,12 @@ pub(crate) fn relabel_set(set: &DynamicObject, labels: JobLabels<'_>) -> Option<
     if own.is_none() && of_pods.is_none() {
         return None;
     }
+
     let mut relabel = Relabel::new("apps/v1", "StatefulSet", &set.metadata, own.unwrap_or_else(|| json!({})));
     relabel.patch["metadata"]["resourceVersion"] = json!(set.metadata.resource_version);
     if let Some(change) = of_pods {
         relabel.patch["spec"] = json!({"template": {"metadata": change}});
     }
+
     Some(relabel)
 }

@@ -27,6 +27,7 @@ impl Context {
             let pod = names::pod(&job.name, ordinal);
             let claim = names::claim(&job.name, ordinal);
             let Some(pod) = observed.pods.iter_mut().find(|found| found.name == pod) else { continue };
+
             let answers = observed.replies.get(&ordinal).is_some_and(Result::is_ok);
             if let Some(name) = pod.node.as_ref().filter(|_| !answers) {
                 pod.lost_node = match nodes.get_opt(name).await {
@@ -35,6 +36,7 @@ impl Context {
                     Err(_) => None,
                 };
             }
+
             let Some(claim) = observed.claims.iter_mut().find(|found| found.name == claim) else { continue };
             if claim.loss.as_ref().is_some_and(|loss| loss.reason == "VolumeLost") {
                 claim.stranded = Some("the claim has lost its PersistentVolume".to_owned());
@@ -97,6 +99,7 @@ mod tests {
             from_value(json!({"metadata": {"name": name, "labels": labels}, "spec": spec, "status": {"conditions": [ready]}}))
                 .unwrap()
         };
+
         let nodes = [
             node("drained", "a", "True", 9000, "node.kubernetes.io/unschedulable"),
             node("dead", "a", "Unknown", 300, "node.kubernetes.io/unreachable"),
@@ -105,6 +108,7 @@ mod tests {
             node("broken", "c", "False", 400, "node.kubernetes.io/not-ready"),
             node("mistaken", "d", "True", 9000, OUT_OF_SERVICE),
         ];
+
         let host = "kubernetes.io/hostname";
         let zone = "topology.kubernetes.io/zone";
         for (key, value, missing_seconds, words) in [

@@ -180,9 +180,11 @@ impl Context {
     ) -> Result<Observation, kube::Error> {
         let now = self.now();
         self.follow_secrets(job);
+
         let (statements, (set, pods)) = join(self.statements(job), self.set_and_pods(job)).await;
         let set = set?;
         let pods = pods?;
+
         let (statements, statements_version, mut target) = match statements? {
             Ok((text, version)) => {
                 let target = self.target(job, status, &text);
@@ -204,6 +206,7 @@ impl Context {
         if is_changing && let Some(problem) = self.missing(job).await? {
             target = Target::Missing(problem);
         }
+
         let kept_image = image_of_rescale(job, status, statements.as_deref());
         let image = job.spec.image.as_ref().or(kept_image).unwrap_or(&self.options.default_image).clone();
         found.warnings = self.cache.passes.warnings(&job.uid);
@@ -211,6 +214,7 @@ impl Context {
 
         self.find_stale_secrets(subject, &target, &mut facts, &mut found).await?;
         self.read_events(job, set.all, set.facts.as_ref(), status, &mut facts, now).await?;
+
         let (secrets, has_orphans) = self.observe_secrets(subject, &set, &mut found).await?;
         let mut serving = self.observe_serving(job, status, secrets.0.as_ref()).await?;
         found.add_serving(&own, &mut serving);
@@ -258,6 +262,7 @@ impl Context {
         let is_shared = reported.as_ref().is_some_and(|reported| reported.has_shared_checkpoints);
         self.hold_back_restart(subject, set.count, is_shared, &mut observed).await?;
         self.find_lost_nodes(job, status, &mut observed).await;
+
         let change = self.observe_change(job, status, &observed, set.template_order).await?;
         let changed_include = self.changed_include(job, status, revision.as_deref().zip(statements.as_deref())).await?;
         observed.change = ChangeFacts { is_rescale: kept_image.is_some(), changed_include, other_pods, ..change };
@@ -301,6 +306,7 @@ impl Context {
     ) -> Result<ObservedSet, kube::Error> {
         let Subject { job, status, statements, labels, .. } = subject;
         found.foreign = set.as_ref().and_then(|set| foreign(set, &job.uid));
+
         // A StatefulSet with another owner is never touched, not even when the job is deleted.
         let set = set.filter(|_| found.foreign.is_none());
         let is_orphaned = set.as_ref().is_some_and(|set| is_orphan(&set.metadata)) || self.has_orphaned_marker(job).await?;
@@ -340,10 +346,12 @@ impl Context {
         let Subject { job, status, own, labels, now, .. } = subject;
         let staying = own.iter().filter(|pod| pod.metadata.deletion_timestamp.is_none());
         found.relabels.extend(staying.filter_map(|pod| relabel("v1", "Pod", &pod.metadata, labels)));
+
         let mut facts: Vec<PodFacts> = own.iter().map(|pod| pod_facts::worker(pod, now)).collect();
         if let Target::Revision(revision) = target {
             self.compare_pods(job, status, revision, own.iter().copied().zip(&mut facts).collect(), &mut found.relabels).await?;
         }
+
         for ordinal in absent(job, set.all, &facts).into_iter().filter(|_| set.facts.is_some()) {
             match self.unlabelled_pod(job, ordinal, now).await? {
                 Some(Ok(stray)) => facts.push(stray),
@@ -351,6 +359,7 @@ impl Context {
                 None => {}
             }
         }
+
         Ok(facts)
     }
 
@@ -395,6 +404,7 @@ impl Context {
                 facts.has_stale_secrets = references::has_stale_secrets(pod, &digest, &mut found.relabels);
             }
         }
+
         Ok(())
     }
 
@@ -424,16 +434,19 @@ impl Context {
         let Subject { job, status, own, .. } = subject;
         let ObservedSet { count, all, .. } = *set;
         let is_in_place = status.operation.as_ref().is_some_and(|operation| operation.in_place);
+
         // Spare pods tell how far they are with their vnodes.
         let asked = if is_in_place { all } else { count.max(job.spec.replicas.min(WORKERS_MAX)) };
         let mut queried = self.query_workers(job, status, facts, asked, ca).await;
         let other_pods = queried.replies.split_off(&count);
         queried.targets.retain(|ordinal, _| *ordinal < count);
+
         for (pod, facts) in own.iter().zip(facts).filter(|(pod, _)| pod_facts::is_only_worker_ready(pod)) {
             // The loss of its node changes nothing in the status of a pod that isn't ready anyway.
             let ordinal = names::ordinal(&job.name, &pod.name_any()).unwrap_or_default();
             facts.is_ready &= ordinal >= count || queried.replies.get(&ordinal).is_some_and(Result::is_ok);
         }
+
         (queried, other_pods)
     }
 
@@ -524,6 +537,7 @@ impl Context {
             facts.warnings.extend(pod_changes::warnings(pod, &job.spec, self.current_image(job, status)));
             facts.has_stale_secrets = digest.as_ref().is_some_and(|digest| references::has_stale_secrets(pod, digest, relabels));
         }
+
         Ok(())
     }
 
@@ -537,6 +551,7 @@ impl Context {
         let Some(deployed) = status.deployed.as_ref().filter(|_| job.spec.restart_on_secret_change == Some(true)) else {
             return Ok(None);
         };
+
         let is_refused = match target {
             Target::Revision(revision) => {
                 *revision != deployed.revision
@@ -545,9 +560,11 @@ impl Context {
             Target::Refused(_) => true,
             Target::Missing(_) => false,
         };
+
         if !is_refused || status.operation.is_some() {
             return Ok(None);
         }
+
         match self.read_revision(job, &deployed.revision).await {
             Ok((mut spec, _)) => {
                 spec.restart_on_secret_change = Some(true);
@@ -573,6 +590,7 @@ impl Context {
         if *revision == deployed.revision {
             return Ok(false);
         }
+
         match self.read_revision(job, &deployed.revision).await {
             Ok((spec, text)) => Ok(spec.config == job.spec.config && statements == Some(text.as_str())),
             Err(ExecuteError::Kube { error, .. }) => Err(*error),
@@ -591,6 +609,7 @@ impl Context {
         if job.spec.storage.is_none() {
             return Ok(definitions);
         }
+
         definitions.extend(manifest.map(|(revision, text)| (revision.to_owned(), names::definition(&job.spec, text))));
         if let Some(revision) = status.deployed.as_ref().map(|deployed| &deployed.revision)
             && !definitions.contains_key(revision)
@@ -603,6 +622,7 @@ impl Context {
                 Err(_) => {}
             }
         }
+
         Ok(definitions)
     }
 
@@ -624,17 +644,20 @@ impl Context {
         let Some(pod) = Api::<Pod>::namespaced(self.client.clone(), &job.namespace).get_opt(&name).await? else {
             return Ok(None);
         };
+
         let labels = pod.labels();
         let selector = names::selector(&job.name);
         let facts = pod_facts::worker(&pod, now);
         if selector.iter().all(|(key, value)| labels.get(key) == Some(value)) {
             return Ok(Some(Ok(facts))); // created after the pods were listed
         }
+
         let revision = pod.annotations().get(REVISION_ANNOTATION).and_then(|revision| revision.rsplit_once('-'));
         if revision.is_none_or(|(of, _)| of != job.name) {
             let text = format!("pod {name} already exists and does not belong to this job: delete it, or rename the job");
             return Ok(Some(Err(Reason::new("NameConflict", text))));
         }
+
         let message = format!(
             "pod {name} has lost the labels {}, so its StatefulSet can neither manage nor replace it: restore the labels, or delete the pod",
             names::selector_text(&job.name)
@@ -655,21 +678,26 @@ impl Context {
             if let std::collections::btree_map::Entry::Vacant(entry) = found.entry(&at.name) {
                 entry.insert(maps.get_opt(&at.name).await?);
             }
+
             let Some(map) = found[&at.name].clone() else {
                 let text = format!("ConfigMap {} ({field}) not found: create it in namespace {}", at.name, job.namespace);
                 return Ok(Err(Reason::new("ConfigMapMissing", text)));
             };
+
             let resource_version = map.metadata.resource_version.clone();
             version =
                 resource_version.map(|resource_version| StatementsVersion { config_map: at.name.clone(), resource_version });
+
             match text_of(map, &format!("{} ({field})", at.name), &at.key) {
                 Ok(text) => texts.push(text),
                 Err(problem) => return Ok(Err(problem)),
             }
         }
+
         let Some(own) = job.spec.sql.inline.clone().or_else(|| texts.pop()) else {
             return Ok(Err(Reason::new("ConfigMapMissing", "spec.sql must set inline or configMapKeyRef")));
         };
+
         Ok(Ok((tiderace_crds::include::join(job.spec.sql_include.iter().zip(texts), &own), version)))
     }
 
@@ -678,6 +706,7 @@ impl Context {
         if let Some(text) = invalid(&job.spec) {
             return Target::Refused(Reason::new("PlanInvalid", text));
         }
+
         let revision = revision(job, status, statements);
         let image = job.spec.image.as_deref().unwrap_or(&self.options.default_image);
         match self.render_input(job, &job.spec, statements, &revision, image).config_map() {
@@ -742,9 +771,11 @@ impl Context {
             };
             return Ok(Some(Reason::new(loss.reason, message)));
         }
+
         if let Some(problem) = self.missing_for_template(job).await? {
             return Ok(Some(problem));
         }
+
         match self.refusal_of_change(input, running, absent).await {
             Ok(problem) => Ok(problem),
             // The operator's own missing permissions are reported by the action that needs them.
@@ -773,10 +804,12 @@ impl Context {
                     pod_facts::problem_from_events(&format!("the pod {}", pod.name), &events.list(&of_pod).await?.items);
             }
         }
+
         let waits = status
             .operation
             .as_ref()
             .is_some_and(|o| o.step == tiderace_crds::v1alpha1::Step::Starting && now.duration_since(o.step_at.0) > limit);
+
         let has_spares = |set: &SetFacts| status.operation.is_none() && set.replicas > count;
         if let Some(set) = set.filter(|set| set.replicas > 0 && waits || has_spares(set))
             && let Some(ordinal) =
@@ -790,6 +823,7 @@ impl Context {
                 pods.push(PodFacts { name: names::pod(&job.name, ordinal), epoch: status.epoch, problem, ..PodFacts::default() });
             }
         }
+
         Ok(())
     }
 
@@ -808,6 +842,7 @@ impl Context {
         let worker = worker?;
         let of_others = |secret: &Option<Secret>| foreign_metadata(&secret.as_ref()?.metadata, "Secret", &job.uid);
         let problem = both(of_others(&ca), of_others(&worker));
+
         let has_orphans = [&ca, &worker].into_iter().flatten().any(|secret| is_orphan(&secret.metadata));
         let own = |secret: Option<Secret>| secret.filter(|s| foreign_metadata(&s.metadata, "Secret", &job.uid).is_none());
         let ca = own(ca);
@@ -828,6 +863,7 @@ impl Context {
                 claims.extend(claim_facts(&job.name, count, &unlabelled));
             }
         }
+
         let wanted = job.spec.storage.as_ref().map_or(0, |storage| storage.size.bytes());
         for claim in claims.iter_mut().filter(|claim| claim.must_grow_to(wanted)) {
             if let Some(class) = &claim.class
@@ -837,6 +873,7 @@ impl Context {
                 claim.problem = Some(why);
             }
         }
+
         Ok(claims)
     }
 
@@ -875,6 +912,7 @@ fn text_of(map: ConfigMap, name: &str, key: &str) -> Result<String, Reason> {
     if let Some(text) = map.data.and_then(|mut data| data.remove(key)) {
         return Ok(text);
     }
+
     let text = if map.binary_data.is_some_and(|data| data.contains_key(key)) {
         format!(
             "key {key} of ConfigMap {name} is binary data, not UTF-8 text (PowerShell's > writes UTF-16); \
@@ -905,6 +943,7 @@ mod tests {
             ..ConfigMap::default()
         };
         assert_eq!(text_of(map(), "statements", "a.sql"), Ok("SELECT 1".to_owned()));
+
         let message = |key| text_of(map(), "statements", key).err().map(|problem| problem.message).unwrap_or_default();
         assert!(message("b.sql").contains("key b.sql of ConfigMap statements is binary data"));
         assert!(message("c.sql").contains("has no key c.sql"));

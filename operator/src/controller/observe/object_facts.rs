@@ -41,18 +41,21 @@ pub(crate) fn epoch_of(metadata: &ObjectMeta) -> u64 {
 pub(crate) fn claim_facts(job: &str, count: u32, claim: &PersistentVolumeClaim) -> Option<ClaimFacts> {
     let ordinal = names::ordinal_of_claim(job, &claim.name_any())?;
     let has_labels = names::claim_labels(job).iter().all(|(key, value)| claim.labels().get(key) == Some(value));
+
     // A worker takes its volume by name, even one restored from a backup. Higher ordinals come from manual scaling of the
     // StatefulSet.
     let is_made_here = has_labels && (ordinal < count || !is_made_by_others(claim));
     if ordinal >= count && !is_made_here {
         return None;
     }
+
     let bytes = |q: Option<&k8s_openapi::apimachinery::pkg::api::resource::Quantity>| q.and_then(|q| quantity::bytes(&q.0));
     let requests = claim.spec.as_ref().and_then(|s| s.resources.as_ref()).and_then(|r| r.requests.as_ref());
     let status = claim.status.as_ref();
     let problem = status.and_then(|s| s.conditions.as_ref()).into_iter().flatten().find_map(|c| {
         matches!(c.type_.as_str(), "ControllerResizeError" | "NodeResizeError").then(|| c.message.clone().unwrap_or_default())
     });
+
     Some(ClaimFacts {
         name: claim.name_any(),
         uid: claim.uid().unwrap_or_default(),
@@ -78,6 +81,7 @@ fn loss(claim: &PersistentVolumeClaim) -> Option<Reason> {
     } else {
         return None;
     };
+
     let name = claim.name_any();
     let advice = "take a snapshot while the job still runs (`kubectl tiderace snapshot create`)";
     Some(Reason::new(reason, format!("the volume claim {name} {what}, so its data will be gone when its pod ends: {advice}")))

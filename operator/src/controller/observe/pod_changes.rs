@@ -22,12 +22,15 @@ pub(crate) fn broken_part(rendered: &Pod, admitted: &Pod) -> Option<String> {
     if let Some(label) = [JOB_LABEL, EPOCH_LABEL, "app.kubernetes.io/name"].into_iter().find(is_changed) {
         return Some(format!("the label {label}"));
     }
+
     let wanted = worker(rendered)?;
     let Some(found) = worker(admitted) else { return Some(format!("the container {WORKER_CONTAINER}")) };
+
     // Tools that inject secrets put their own program in front of the arguments.
     if !found.args.as_deref().unwrap_or_default().ends_with(wanted.args.as_deref().unwrap_or_default()) {
         return Some("the worker's arguments".to_owned());
     }
+
     // The last of several variables with one name counts.
     let value = |container: &Container, name: &str| container.env.as_ref()?.iter().rfind(|v| v.name == name)?.value.clone();
     let name = [EPOCH_VARIABLE, JOB_UID_VARIABLE].into_iter().find(|name| value(wanted, name) != value(found, name))?;
@@ -42,6 +45,7 @@ pub(super) fn warnings(pod: &Pod, spec: &StreamingJobSpec, image: &str) -> Vec<R
         // A digest in place of the tag tells nothing about the version.
         changes.extend(version(found).map(|_| format!("the image {found} instead of {image}")));
     }
+
     let changed = (!changes.is_empty()).then(|| {
         let name = pod.name_any();
         let changes = changes.join(" and ");
@@ -76,6 +80,7 @@ fn volatile_checkpoints(pod: &Pod, container: &Container, spec: &StreamingJobSpe
     let mounts = container.volume_mounts.iter().flatten().filter(|mount| directory.starts_with(&mount.mount_path));
     let mount = mounts.max_by_key(|mount| mount.mount_path.len())?;
     let volume = pod.spec.as_ref()?.volumes.as_ref()?.iter().find(|volume| volume.name == mount.name)?;
+
     (volume.empty_dir.is_some() || volume.ephemeral.is_some()).then(|| {
         let message = format!(
             "the checkpoints in {} are on the volume {}, which is deleted with pod {}: keep them on the volume of spec.storage, \

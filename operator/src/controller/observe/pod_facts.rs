@@ -31,6 +31,7 @@ pub fn worker(pod: &Pod, now: Timestamp) -> PodFacts {
     let is_running = container.is_some_and(is_running);
     let is_ready = condition(pod, "Ready").is_some_and(|ready| ready.status == "True") || is_only_worker_ready(pod);
     let is_deleting = pod.metadata.deletion_timestamp.is_some();
+
     PodFacts {
         name: pod.name_any(),
         uid: pod.uid().unwrap_or_default(),
@@ -89,10 +90,12 @@ fn unready_parts(pod: &Pod) -> Vec<Reason> {
         let what = what.unwrap_or_else(|| "is not ready".to_owned());
         Reason::new("SidecarFailed", format!("container {} of pod {name} {what}", container.name))
     };
+
     let sidecars: Vec<Reason> = containers(pod).filter(|container| !container.ready).map(describe).collect();
     if !sidecars.is_empty() {
         return sidecars;
     }
+
     let why = condition(pod, "Ready").and_then(|ready| ready.message.as_deref()).unwrap_or_default();
     vec![Reason::new("PodNotReady", format!("the worker runs, but pod {name} is not ready: {why}"))]
 }
@@ -112,15 +115,18 @@ pub fn problem(pod: &Pod, now: Timestamp) -> Option<Reason> {
             Reason::new("PodNotTerminating", message)
         });
     }
+
     if containers(pod).any(|container| container.name == WORKER_CONTAINER && is_running(container)) {
         return None;
     }
+
     if let Some(status) = pod.status.as_ref().filter(|status| status.phase.as_deref() == Some("Failed"))
         && let Some(reason) = &status.reason
     {
         let why = status.message.as_deref().unwrap_or_default();
         return Some(Reason::new("PodRefused", format!("the node has rejected or evicted pod {name} ({reason}): {why}")));
     }
+
     for container in containers(pod) {
         let Some(reason) = waiting_reason(container) else { continue };
         let message = container.state.as_ref().and_then(|s| s.waiting.as_ref()?.message.clone()).unwrap_or_default();
@@ -142,6 +148,7 @@ pub fn problem(pod: &Pod, now: Timestamp) -> Option<Reason> {
             _ => {}
         }
     }
+
     initialization_problem(pod, now).or_else(|| scheduling_problem(pod, now))
 }
 
@@ -153,6 +160,7 @@ fn initialization_problem(pod: &Pod, now: Timestamp) -> Option<Reason> {
     if let Some(end) = termination_message(container) {
         return Some(Reason::new("InitContainerFailed", format!("{which} has failed: {end}")));
     }
+
     let since = container.state.as_ref()?.running.as_ref()?.started_at.as_ref()?.0;
     (now.duration_since(since).as_secs() > INITIALIZING_SECONDS)
         .then(|| Reason::new("PodInitializing", format!("{which} has been running since {since:.0}; the worker starts after it")))
@@ -163,6 +171,7 @@ fn scheduling_problem(pod: &Pod, now: Timestamp) -> Option<Reason> {
     if now < since + SignedDuration::from_secs(SCHEDULING_SECONDS) {
         return None;
     }
+
     let name = pod.name_any();
     let spec = pod.spec.as_ref()?;
     let why = match condition(pod, "PodScheduled") {
@@ -173,6 +182,7 @@ fn scheduling_problem(pod: &Pod, now: Timestamp) -> Option<Reason> {
         }
         _ => return None,
     };
+
     let is_volume = ["persistentvolumeclaim", "storageclass", "unbound", "volume node affinity"]
         .iter()
         .any(|w| why.to_lowercase().contains(w));
@@ -189,6 +199,7 @@ pub fn problem_from_events(name: &str, events: &[Event]) -> Option<Reason> {
         |e: &&Event| e.type_.as_deref() == Some("Warning") && !e.reason.as_deref().is_some_and(|r| HARMLESS.contains(&r));
     let newest = events.iter().filter(is_cause).max_by_key(|e| time(e))?;
     let why = newest.message.clone().unwrap_or_default();
+
     let reason = match newest.reason.as_deref() {
         Some("FailedMount" | "FailedAttachVolume" | "FailedMapVolume") => "VolumeNotMounted",
         Some("FailedCreate") => "PodRefused",
@@ -231,6 +242,7 @@ fn termination_message(container: &ContainerStatus) -> Option<String> {
         _ if (129..160).contains(&end.exit_code) => format!("killed by signal {}", end.exit_code - 128),
         _ => format!("exit {}", end.exit_code),
     };
+
     // The last log lines of a killed worker don't explain the kill and may contain row data. A worker that exited by itself wrote
     // its cause, or its last log lines show it.
     let message = end.message.filter(|m| !m.trim().is_empty() && end.exit_code < 129);
@@ -240,6 +252,7 @@ fn termination_message(container: &ContainerStatus) -> Option<String> {
         let kept = if is_cause { &lines[..] } else { &lines[lines.len().saturating_sub(LAST_LINES)..] };
         text = format!("{text}: {}", kept.join("\n"));
     }
+
     text.truncate(text.floor_char_boundary(MESSAGE_BYTES_MAX));
     Some(text)
 }
@@ -295,6 +308,7 @@ mod tests {
             let found = problem(&pod(json!({}), status.clone()), now());
             assert_eq!(found.map(|t| t.reason), reason, "{status}");
         }
+
         let fresh = pod(json!({"creationTimestamp": "2026-11-21T11:59:58Z"}), unscheduled("Insufficient cpu"));
         assert_eq!(problem(&fresh, now()), None, "a pod gets time to be scheduled");
     }
@@ -308,8 +322,10 @@ mod tests {
                 json!({"conditions": [{"type": "Initialized", "status": "False"}], "initContainerStatuses": [container]});
             pod(json!({}), status)
         };
+
         let mut unscheduled = pod(json!({}), json!({"phase": "Pending"}));
         unscheduled.spec = serde_json::from_value(json!({"containers": [], "schedulerName": "volcano"})).unwrap();
+
         let evicted = pod(json!({}), json!({"phase": "Failed", "reason": "Evicted", "message": "ephemeral local storage"}));
         for (pod, reason, words) in [
             (init(json!({"terminated": {"exitCode": 2}})), "InitContainerFailed", "fetch of pod orders-0 has failed: exit 2"),
@@ -320,6 +336,7 @@ mod tests {
             let found = problem(&pod, now()).unwrap();
             assert!(found.reason == reason && found.message.contains(words), "{found:?}");
         }
+
         assert_eq!(problem(&init(json!({"running": {"startedAt": "2026-11-21T11:59:50Z"}})), now()), None);
     }
 
@@ -332,6 +349,7 @@ mod tests {
             worker(&pod(json!({}), status), now())
         };
         assert!(!facts(Value::Null).is_ready);
+
         let gated = facts(json!("ReadinessGatesNotReady"));
         assert!(gated.is_ready && gated.warnings[0].message.contains("no target group"), "{gated:?}");
     }
@@ -345,6 +363,7 @@ mod tests {
             .unwrap()
         };
         assert_eq!(problem_from_events("x", &[event("Unhealthy")]), None);
+
         let reason = |reason| problem_from_events("x", &[event("Unhealthy"), event(reason)]).unwrap().reason;
         assert_eq!((reason("FailedMount"), reason("Failed")), ("VolumeNotMounted", "ContainerCannotStart"));
     }

@@ -56,6 +56,7 @@ fn references(template: &Value) -> Vec<Reference<'_>> {
     let variables = items(&pod["initContainers"]).chain(items(&pod["containers"])).flat_map(|container| {
         items(&container["env"]).map(|variable| &variable["valueFrom"]).chain(items(&container["envFrom"]))
     });
+
     let mut found = Vec::new();
     for holder in volumes.chain(variables) {
         for (field, kind) in SOURCES {
@@ -67,6 +68,7 @@ fn references(template: &Value) -> Vec<Reference<'_>> {
             found.push(Reference { kind, name, keys, is_optional: source["optional"] == true });
         }
     }
+
     found
 }
 
@@ -76,6 +78,7 @@ pub(super) fn followed_secrets(spec: &StreamingJobSpec) -> BTreeSet<(&str, Optio
     if spec.restart_on_secret_change != Some(true) {
         return secrets;
     }
+
     secrets.extend(spec.sql.secret_refs.values().map(|at| (at.name.as_str(), Some(at.key.as_str()))));
     for reference in spec.template.iter().flat_map(references).filter(|reference| reference.kind == Kind::Secret) {
         if reference.keys.is_empty() {
@@ -83,6 +86,7 @@ pub(super) fn followed_secrets(spec: &StreamingJobSpec) -> BTreeSet<(&str, Optio
         }
         secrets.extend(reference.keys.iter().map(|key| (reference.name, Some(*key))));
     }
+
     secrets
 }
 
@@ -111,6 +115,7 @@ impl Context {
             if !read.contains_key(at.name.as_str()) {
                 read.insert(&at.name, secrets.get_opt(&at.name).await?);
             }
+
             match read.get(at.name.as_str()).and_then(Option::as_ref) {
                 None => {
                     let text = format!(
@@ -126,6 +131,7 @@ impl Context {
                 Some(_) => {}
             }
         }
+
         let Some(class) = job.spec.storage.as_ref().and_then(|s| s.storage_class_name.as_ref()) else { return Ok(None) };
         match Api::<StorageClass>::all(self.client.clone()).get_metadata_opt(class).await {
             Ok(Some(_)) => Ok(None),
@@ -147,6 +153,7 @@ impl Context {
         // A CSI driver may create Secrets only when a pod mounts its volume.
         let has_driver = items(&template["spec"]["volumes"]).any(|volume| volume["csi"].is_object());
         let is_needed = |reference: &Reference<'_>| !(reference.is_optional || (has_driver && reference.kind == Kind::Secret));
+
         let needed: Vec<_> = references(template).into_iter().filter(is_needed).collect();
         for Reference { kind, name, keys, .. } in needed {
             let what = match self.keys_of(kind, &job.namespace, name).await? {
@@ -156,14 +163,17 @@ impl Context {
                     None => continue,
                 },
             };
+
             let reason = match kind {
                 Kind::Secret => "SecretMissing",
                 Kind::ConfigMap => "ConfigMapMissing",
                 Kind::PersistentVolumeClaim => "VolumeNotBound",
             };
+
             let text = format!("{kind:?} {name} (spec.template) {what}; the current worker keeps running until it exists");
             return Ok(Some(Reason::new(reason, text)));
         }
+
         Ok(None)
     }
 
@@ -196,11 +206,13 @@ impl Context {
                 }
                 return Ok(None);
             };
+
             let mut data = secret.data.unwrap_or_default();
             data.retain(|found, _| key.is_none_or(|key| key == found));
             // The uid is a salt, so that whoever may read pods can't try passwords against the digest.
             parts.push(json!([secret.metadata.uid, data]));
         }
+
         Ok((!parts.is_empty()).then(|| names::hash_object(&Value::Array(parts))))
     }
 }

@@ -67,6 +67,7 @@ impl Context {
                 None => {}
             }
         }
+
         let calls: Vec<_> = queried.targets.values().map(|target| self.worker_api().status(target)).collect();
         let replies = Permits::leave(join_all(calls)).await.into_iter().map(|reply| reply.map_err(|error| error.to_string()));
         queried.replies.extend(queried.targets.keys().copied().zip(replies));
@@ -83,6 +84,7 @@ impl Context {
         if let Some(reported) = reported {
             return if reported.state == WorkerState::Running { BTreeMap::new() } else { reported.unsent_rows.clone() };
         }
+
         // Foreground deletion removes the certificates first.
         let ending = pods.iter().filter(|pod| job.deleted_at.is_some() && pod.is_running && pod.is_deleting);
         let calls: Vec<_> = ending.filter_map(address).map(|address| self.worker_api().unsent_rows(address)).collect();
@@ -91,6 +93,7 @@ impl Context {
             let sum = sums.entry(sink).or_default();
             *sum = sum.saturating_add(rows);
         }
+
         sums
     }
 }

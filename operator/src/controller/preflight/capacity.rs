@@ -33,13 +33,16 @@ impl Context {
         {
             return Some(Reason::new("QuotaExceeded", format!("the current workers keep running, because {why}")));
         }
+
         let spec = new.spec.as_ref()?;
         // The trial pod has no sidecars.
         let is_tried = count == 1 && spec.containers.len() == 1 && spec.init_containers.is_none();
+
         // An autoscaler adds nodes, and the scheduler preempts, only for pods that exist.
         if is_tried || self.has_node_autoscaler || spec.priority.is_some_and(|priority| priority > 0) {
             return None;
         }
+
         let ordinals = Vec::from_iter((0..count).filter(|ordinal| !absent.contains(ordinal)));
         let count = ordinals.len();
         let fitting = self.fitting(input, new, &ordinals, running).await.filter(|fitting| *fitting < count)?;
@@ -62,6 +65,7 @@ impl Context {
             for ordinal in 0..count {
                 more += 1000 * u64::from(claims.get_metadata_opt(&names::claim(input.job, ordinal)).await.ok()?.is_none());
             }
+
             let class = storage.storage_class_name.iter().map(|class| format!("{class}.storageclass.storage.k8s.io/"));
             for prefix in class.chain([String::new()]) {
                 wanted.insert(format!("{prefix}persistentvolumeclaims"), more);
@@ -69,6 +73,7 @@ impl Context {
             }
             wanted.insert("count/persistentvolumeclaims".to_owned(), more);
         }
+
         let freed = amounts(running.iter().copied());
         quotas.iter().find_map(|quota| exceeded(quota, &wanted, &freed))
     }
@@ -87,19 +92,23 @@ impl Context {
         if ordinals.len() <= running.len() && !running.iter().any(|old| grows(old) || moves(old)) {
             return None;
         }
+
         let mut nodes = Api::<Node>::all(self.client.clone()).list(&ListParams::default()).await.ok()?.items;
         if nodes.is_empty() {
             return None;
         }
+
         nodes.retain(|node| admits(node, spec));
         // The nodes that the old pods leave are the likeliest to have room.
         nodes.sort_by_key(|node| !running.iter().any(|pod| node_of(pod) == node.metadata.name.as_deref()));
+
         let mut choices: Vec<Vec<&Node>> = Vec::new();
         for &ordinal in ordinals {
             let tied_to = self.nodes_of_volume(input, ordinal).await;
             choices
                 .push(nodes.iter().filter(|node| tied_to.as_ref().is_none_or(|selector| is_selected(node, selector))).collect());
         }
+
         // Volumes are tied to a node, a zone or nothing, so placing the most restricted pods first wastes no room.
         choices.sort_by_key(Vec::len);
         let mut free = BTreeMap::<String, u64>::new();
@@ -115,6 +124,7 @@ impl Context {
                     others.retain(|pod| running.iter().all(|old| old.metadata.uid != pod.metadata.uid));
                     free.insert(name.clone(), pods_that_fit(node, &amounts(&others), &each));
                 }
+
                 if let Some(left) = free.get_mut(&name).filter(|left| **left > 0) {
                     *left -= 1;
                     fitting += 1;
@@ -122,6 +132,7 @@ impl Context {
                 }
             }
         }
+
         Some(fitting)
     }
 }

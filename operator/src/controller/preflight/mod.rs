@@ -76,6 +76,7 @@ impl Context {
             Ok(rendered) => rendered,
             Err(error) => return forbidden(format!("spec.template is not a valid pod template: {error}")),
         };
+
         let path = Pod::url_path(&(), Some(input.namespace));
         let admitted = match self.dry_run(&path, &pod, "creating the worker's pod (dry run)").await? {
             DryRun::No(message) => return forbidden(message),
@@ -87,9 +88,11 @@ impl Context {
             DryRun::Yes(admitted) => serde_json::from_value::<Pod>(admitted).ok(),
             DryRun::NoQuota(_) => None,
         };
+
         if let Some(part) = admitted.as_ref().and_then(|admitted| broken_part(&rendered, admitted)) {
             return forbidden(format!("an admission policy changes {part}, which the operator needs: exempt the job's pods"));
         }
+
         // A StatefulSet is validated differently from its pod, and is only written after the running worker is gone.
         let path = StatefulSet::url_path(&(), Some(input.namespace));
         match self.dry_run(&path, &input.set_for_dry_run(), "creating the StatefulSet (dry run)").await? {
@@ -115,12 +118,14 @@ impl Context {
         if new.spec.as_ref().zip(running.spec.as_ref()).is_some_and(|(new, old)| is_placed_differently(new, old)) {
             return Ok(Room::Elsewhere(self.nodes_of_volume(input, ordinal).await));
         }
+
         // An operator without these permissions leaves it to the scheduler.
         let Ok(Some(found)) = Api::<Node>::all(self.client.clone()).get_opt(&node).await else { return Ok(Room::InPlace) };
         let is_admitted = new.spec.as_ref().is_none_or(|pod| admits(&found, pod));
         if is_admitted && self.has_room_on(&node, &found, &running, &new).await {
             return Ok(Room::InPlace);
         }
+
         Ok(Room::Elsewhere(self.nodes_of_volume(input, ordinal).await))
     }
 
@@ -154,6 +159,7 @@ impl Context {
             return true;
         }
         let Some(beside) = self.pods_on(node).await else { return true };
+
         let taken = amounts(&beside);
         more.into_iter().all(|name| {
             let needed = of(&taken, name).saturating_sub(of(&old, name)).saturating_add(of(&new, name));
@@ -182,11 +188,13 @@ impl Context {
         if let Ok(uri) = format!("{}&fieldValidation=Strict", request.uri()).parse() {
             *request.uri_mut() = uri;
         }
+
         let status = match self.client.request::<Value>(request).await {
             Ok(admitted) => return Ok(DryRun::Yes(admitted)),
             Err(kube::Error::Api(status)) => status,
             Err(error) => return at(asking)(error),
         };
+
         match status.code {
             409 => Ok(DryRun::Yes(Value::Null)),
             // A webhook that doesn't support dry runs gives no verdict on the pod.
@@ -229,23 +237,27 @@ fn no_node_for(nodes: &[Node], new: &Pod) -> Option<String> {
     if nodes.is_empty() {
         return None;
     }
+
     if admitting.is_empty() {
         return Some(format!(
             "the updated worker cannot be scheduled, so the current one keeps running: none of {} nodes matches its selector, affinity and tolerations",
             nodes.len()
         ));
     }
+
     let wants = |name: &str| wanted.get(name).copied().unwrap_or_default();
     let fits =
         |node: &&Node| ["cpu", "memory"].into_iter().all(|name| allocatable(node, name).is_none_or(|has| wants(name) <= has));
     if admitting.iter().any(fits) {
         return None;
     }
+
     let parts = ["cpu", "memory"].map(|name| {
         let most = admitting.iter().filter_map(|node| allocatable(node, name)).max().unwrap_or_default();
         format!("{name} {} of {}", amount_text(name, wants(name)), amount_text(name, most))
     });
     let parts = parts.join(", ");
+
     Some(format!(
         "the updated worker does not fit on any node, so the current one keeps running: it requests {parts} allocatable"
     ))
@@ -268,6 +280,7 @@ pub(crate) fn amounts<'a>(pods: impl IntoIterator<Item = &'a Pod>) -> Amounts {
         for name in ["pods", "count/pods"] {
             *all.entry(name.to_owned()).or_default() += 1000;
         }
+
         let Some(spec) = &pod.spec else { continue };
         let stays = |container: &&Container| container.restart_policy.as_deref() == Some("Always");
         let beside = spec.init_containers.iter().flatten().filter(stays);
@@ -284,6 +297,7 @@ pub(crate) fn amounts<'a>(pods: impl IntoIterator<Item = &'a Pod>) -> Amounts {
             }
         }
     }
+
     all
 }
 
@@ -298,9 +312,11 @@ fn has_room(message: &str, freed: &Amounts) -> bool {
         };
         text.split(',').filter_map(pair).collect()
     };
+
     let requested = part("requested: ");
     let used = part("used: ");
     let limited = part("limited: ");
+
     requested.iter().all(|(name, more)| {
         let (Some(used), Some(limit)) = (used.get(name), limited.get(name)) else { return true };
         used.saturating_sub(freed.get(name).copied().unwrap_or_default()).saturating_add(*more) <= *limit
@@ -322,11 +338,13 @@ mod tests {
         let freed = amounts([&pod]);
         assert_eq!(freed["requests.cpu"], 1500);
         assert_eq!(freed["pods"], 1000);
+
         let message = |requested: &str, limited: &str| {
             format!(
                 "pods \"x\" is forbidden: exceeded quota: q, requested: {requested}, used: requests.cpu=2,requests.memory=2Gi, limited: {limited}"
             )
         };
+
         for (requested, limited, expected) in [
             ("requests.cpu=1500m", "requests.cpu=2", true),
             ("requests.cpu=1501m", "requests.cpu=2", false),
@@ -335,6 +353,7 @@ mod tests {
         ] {
             assert_eq!(has_room(&message(requested, limited), &freed), expected, "{requested} of {limited}");
         }
+
         assert!(has_room("exceeded quota, in other words", &freed));
     }
 
@@ -348,6 +367,7 @@ mod tests {
         };
         assert_eq!(no_node_for(&nodes, &pod("2", "8Gi", json!({}))), None);
         assert_eq!(no_node_for(&[], &pod("64", "8Gi", json!({}))), None, "nothing is known of the nodes");
+
         let text = no_node_for(&nodes, &pod("2500m", "2Gi", json!({}))).unwrap();
         assert!(text.contains("cpu 2500m of 4, memory 2048Mi of 8192Mi"), "{text}");
         let text = no_node_for(&nodes, &pod("1", "1Gi", json!({"zone": "b"}))).unwrap();

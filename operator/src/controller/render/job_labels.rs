@@ -58,19 +58,23 @@ impl<'a> JobLabels<'a> {
             let found = text("labels", name);
             before.contains(name) || found.is_none() || (name == PART_OF_LABEL && found == Some(PART_OF))
         };
+
         let own = self.labels.into_iter().flatten().map(|(name, value)| (name.as_str(), value.as_str()));
         let own = own.filter(|(name, _)| is_inherited(name) && !(is_pod && SELECTING.contains(name)));
         let all = own.chain(self.version.map(|version| (VERSION_LABEL, version)));
         let wanted: BTreeMap<&str, &str> = all.filter(|(name, _)| is_free(name)).collect();
         let new = wanted.iter().filter(|(name, value)| text("labels", name) != Some(**value));
+
         let mut labels: Map<String, Value> = new.map(|(name, value)| ((*name).to_owned(), json!(value))).collect();
         for name in before.into_iter().filter(|name| !wanted.contains_key(name)) {
             labels.insert(name.to_owned(), if name == PART_OF_LABEL { json!(PART_OF) } else { Value::Null });
         }
+
         let names = wanted.into_keys().collect::<Vec<_>>().join(",");
         if labels.is_empty() && names == recorded {
             return None;
         }
+
         let names = if names.is_empty() { Value::Null } else { json!(names) };
         Some(json!({"labels": labels, "annotations": {INHERITED_ANNOTATION: names}}))
     }
@@ -109,6 +113,7 @@ mod tests {
         for name in ["team", "example.com/cost-center", "app.kubernetes.io/part-of", "mykubernetes.io/x"] {
             assert!(is_inherited(name), "{name}");
         }
+
         for name in [
             "app.kubernetes.io/instance",
             "app.kubernetes.io/managed-by",
@@ -130,13 +135,16 @@ mod tests {
         let mut metadata = json!({"labels": {"app.kubernetes.io/part-of": "tiderace", "color": "red"}});
         let first = labels(&[("team", "a"), ("color", "blue"), ("app", "shop"), ("app.kubernetes.io/part-of", "shop")]);
         JobLabels::new(&first, "tiderace:1.2").put(&mut metadata, true);
+
         let expected =
             json!({"app.kubernetes.io/part-of": "shop", "app.kubernetes.io/version": "1.2", "color": "red", "team": "a"});
         assert_eq!(metadata["labels"], expected, "no `app` for a pod");
         assert_eq!(JobLabels::new(&first, "tiderace:1.2").change(&metadata, true), None);
+
         let change = JobLabels::new(&labels(&[("team", "b")]), "tiderace@sha256:0").change(&metadata, true);
         let gone = json!({"app.kubernetes.io/part-of": "tiderace", "app.kubernetes.io/version": null, "team": "b"});
         assert_eq!(change, Some(json!({"labels": gone, "annotations": {"tiderace.dev/inherited-labels": "team"}})));
+
         let none = JobLabels::default().change(&metadata, true).unwrap_or_default();
         assert_eq!(none["annotations"]["tiderace.dev/inherited-labels"], Value::Null);
         assert_eq!(JobLabels::default().change(&json!({"labels": {"a": "b"}}), false), None);

@@ -18,6 +18,7 @@ fn merge_to(base: Value, over: &Value, depth: usize) -> Value {
     if depth == DEPTH_MAX {
         return over.clone();
     }
+
     match (base, over) {
         (Value::Object(mut map), Value::Object(changes)) => {
             for (key, change) in changes {
@@ -42,6 +43,7 @@ fn merge_to(base: Value, over: &Value, depth: usize) -> Value {
                     None => items.push(change.clone()),
                 }
             }
+
             Value::Array(items)
         }
         (Value::Null, Value::Object(changes)) => merge_to(Value::Object(Map::new()), &Value::Object(changes.clone()), depth),

@@ -132,9 +132,11 @@ impl TemplateInput<'_> {
             let account = self.object("v1", "ServiceAccount", self.job, json!({"automountServiceAccountToken": false}));
             objects.push(with_metadata(account, "annotations", wanted.service_account_annotations()));
         }
+
         objects.push(self.object("v1", "Service", &names::headless_service(self.job), self.headless()));
         objects.push(self.object("v1", "Service", &names::api_service(self.job), self.api()));
         objects.extend(wanted.serving.as_ref().map(|_| self.sql_service(names::first_pod(self.job))));
+
         if wanted.network_policy.clone().unwrap_or_default().mode == NetworkPolicyMode::Restricted {
             let mut policy = self.network_policy();
             if let Some(serving) = &wanted.serving {
@@ -143,6 +145,7 @@ impl TemplateInput<'_> {
             }
             objects.push(self.object("networking.k8s.io/v1", "NetworkPolicy", self.job, policy));
         }
+
         if wanted.pod_disruption_budget.as_ref().is_none_or(|budget| budget.enabled) {
             let body = json!({"spec": {
                 "maxUnavailable": 1,
@@ -151,6 +154,7 @@ impl TemplateInput<'_> {
             }});
             objects.push(self.object("policy/v1", "PodDisruptionBudget", self.job, body));
         }
+
         if wanted.monitoring.as_ref().is_some_and(|m| m.pod_monitor) {
             let body = json!({"spec": {
                 "selector": {"matchLabels": names::selector(self.job)},
@@ -160,6 +164,7 @@ impl TemplateInput<'_> {
             let monitor = with_metadata(monitor, "labels", self.pod_monitor_labels);
             objects.push(with_metadata(monitor, "labels", wanted.pod_monitor_labels()));
         }
+
         objects.into_iter().map(|object| self.finish(object)).collect()
     }
 
@@ -170,22 +175,27 @@ impl TemplateInput<'_> {
     pub(crate) fn settings_with_marker(&self, wanted: &StreamingJobSpec, status: &StreamingJobStatus) -> Vec<Value> {
         let mut objects = self.settings(wanted);
         let workers = &status.workers;
+
         if let Some(unavailable) = exceptional_budget(status)
             && let Some(budget) = objects.iter_mut().find(|object| object["kind"] == "PodDisruptionBudget")
         {
             budget["spec"]["maxUnavailable"] = unavailable;
             *budget = self.finish(budget.take());
         }
+
         if let Some(service) = objects.iter_mut().find(|object| object["metadata"]["name"] == names::sql_service(self.job)) {
             *service = self.finish(self.sql_service(names::serving_pod(self.job, status)));
         }
+
         if wanted.has_final_snapshot() {
             objects.push(self.finish(self.object("v1", "ConfigMap", &names::deletion_marker(self.job), json!({}))));
         }
+
         if workers.checkpointed.is_some() || (workers.fresh_start_nonce.is_some() && wanted.storage.is_some()) {
             let data: BTreeMap<&str, &str> = workers.checkpointed.iter().map(|c| (c.definition.as_str(), "true")).collect();
             objects.push(self.finish(self.object("v1", "ConfigMap", &names::checkpoint_marker(self.job), json!({"data": data}))));
         }
+
         objects
     }
 
@@ -194,11 +204,13 @@ impl TemplateInput<'_> {
         if let Some(reason) = self.spec.pod_template().as_ref().and_then(pod::forbidden) {
             return Err(RenderError::ForbiddenTemplate(reason));
         }
+
         let manifest = json!({
             "apiVersion": names::API_VERSION, "kind": "StreamingJob",
             "metadata": {"name": self.job, "namespace": self.namespace},
             "spec": names::worker_spec(self.spec),
         });
+
         let manifest = serde_saphyr::to_string(&manifest).map_err(|error| RenderError::Unwritable(error.to_string()))?;
         let mut data = json!({"job.yaml": manifest});
         let mut bytes = manifest.len();
@@ -206,9 +218,11 @@ impl TemplateInput<'_> {
             data["job.sql"] = json!(self.statements);
             bytes += self.statements.len();
         }
+
         if bytes > CONFIG_MAP_BYTES_MAX - 4096 {
             return Err(RenderError::TooLarge { bytes });
         }
+
         Ok(self.finish(self.object("v1", "ConfigMap", self.revision, json!({"immutable": true, "data": data}))))
     }
 
@@ -230,6 +244,7 @@ impl TemplateInput<'_> {
             "selector": {"matchLabels": names::selector(self.job)},
             "template": pod::template(self, scale.epoch, scale.renderer_version, start),
         });
+
         if let Some(storage) = &self.spec.storage {
             let size = scale.claim_size.map_or_else(|| storage.size.to_string(), ToOwned::to_owned);
             let mut claim = json!({
@@ -240,12 +255,14 @@ impl TemplateInput<'_> {
             if let Some(class) = &storage.storage_class_name {
                 claim["storageClassName"] = json!(class);
             }
+
             spec["volumeClaimTemplates"] = json!([{
                 "apiVersion": "v1", "kind": "PersistentVolumeClaim",
                 "metadata": {"name": WORK_VOLUME, "labels": names::claim_labels(self.job)},
                 "spec": claim,
             }]);
         }
+
         let mut set = self.finish(self.object("apps/v1", "StatefulSet", self.job, json!({"spec": spec})));
         set["metadata"]["annotations"][REVISION_ANNOTATION] = json!(self.revision);
         set["metadata"]["labels"][names::EPOCH_LABEL] = json!(scale.epoch.to_string());
@@ -260,11 +277,13 @@ impl TemplateInput<'_> {
         pod["kind"] = json!("Pod");
         pod["metadata"]["name"] = json!(format!("{}-dry-run", self.job));
         pod["metadata"]["namespace"] = json!(self.namespace);
+
         if self.spec.storage.is_some()
             && let Some(volumes) = pod["spec"]["volumes"].as_array_mut()
         {
             volumes.push(json!({"name": WORK_VOLUME, "emptyDir": {}}));
         }
+
         pod
     }
 
@@ -305,6 +324,7 @@ impl TemplateInput<'_> {
         if let Some(revision) = previous_revision {
             pod::add_previous(&mut template, revision, plan_version);
         }
+
         let body = json!({"spec": {
             "backoffLimit": 0,
             "ttlSecondsAfterFinished": 3600,
@@ -312,6 +332,7 @@ impl TemplateInput<'_> {
             "parallelism": 1,
             "template": template,
         }});
+
         let mut job = self.object("batch/v1", "Job", &names::check_job(self.revision, self.image), body);
         job["metadata"]["labels"] = pod::check_labels(self.job);
         self.finish(job)
@@ -335,9 +356,11 @@ impl TemplateInput<'_> {
                 "ownerReferences": [owner_reference(self.job, self.uid)],
             },
         });
+
         if let (Some(object), Value::Object(body)) = (object.as_object_mut(), body) {
             object.extend(body);
         }
+
         object
     }
 
@@ -514,12 +537,14 @@ mod tests {
         all.push(plan.config_map().unwrap());
         all.push(plan.check_job());
         all.push(plan.stateful_set(scale()));
+
         let text: String = all.iter().map(|o| format!("---\n{}", serde_saphyr::to_string(o).unwrap())).collect();
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/children.yaml");
         if std::env::var_os("UPDATE").is_some() {
             std::fs::create_dir_all(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden")).unwrap();
             std::fs::write(path, &text).unwrap();
         }
+
         assert!(
             std::fs::read_to_string(path).unwrap_or_default() == text,
             "operator/tests/golden/children.yaml: look at it, then UPDATE=1"
@@ -535,22 +560,27 @@ mod tests {
         };
         let text = serde_saphyr::to_string(&template(plan(&full), 1)).unwrap();
         assert_eq!(text, include_str!("../../../tests/golden/pod_of_version_1.yaml"));
+
         let labels = BTreeMap::from([("team".to_owned(), "shop".to_owned())]);
         let second = template(TemplateInput { labels: JobLabels::new(&labels, "tiderace:1"), ..plan(&full) }, 2);
         assert_eq!(serde_saphyr::to_string(&second).unwrap(), include_str!("../../../tests/golden/pod_of_version_2.yaml"));
+
         let order = StartOrder::new("change-1", StatePolicy::Keep);
         let start = Start { order: Some(&order), previous_revision: Some("orders-9876543210") };
         let third = TemplateInput { labels: JobLabels::new(&labels, "tiderace:1"), architecture: Some("arm64"), ..plan(&full) }
             .stateful_set_for(Scale { renderer_version: 3, ..scale() }, start);
         let text = serde_saphyr::to_string(&third["spec"]["template"]).unwrap();
         assert_eq!(text, include_str!("../../../tests/golden/pod_of_version_3.yaml"));
+
         // The next version adds a variable for several workers, and gives a single one theirs.
         let mut several = full.clone();
         several.replicas = 3;
+
         let mut fifth = template(plan(&several), 5);
         let variables = fifth["spec"]["containers"][0]["env"].as_array_mut().unwrap();
         assert_eq!(variables.extract_if(.., |variable| variable["name"] == "TIDERACE_RESCALE").count(), 1);
         assert_eq!(template(plan(&several), 4), fifth);
+
         let mut single = template(plan(&full), 5);
         let added = ["TIDERACE_PEERS", "TIDERACE_POD_NAME", "TIDERACE_POD_IP", "TIDERACE_RESCALE"];
         let variables = single["spec"]["containers"][0]["env"].as_array_mut().unwrap();
@@ -572,10 +602,12 @@ mod tests {
         let check = plan(&full).check_job_after(CheckSize::Small, start.previous_revision, Some(2));
         let worker = &set["spec"]["template"]["spec"];
         let check = &check["spec"]["template"]["spec"];
+
         let text = named(&worker["containers"][0]["env"], "TIDERACE_START")["value"].as_str().unwrap();
         assert!(!text.contains('$'), "the kubelet would expand it");
         assert_eq!(order_of(&set["spec"]["template"]).as_ref(), Some(&order));
         assert_eq!(named(&check["containers"][0]["env"], "TIDERACE_PREVIOUS_PLAN_VERSION")["value"], "2");
+
         for pod in [worker, check] {
             let volume = named(&pod["volumes"], "tiderace-previous");
             assert_eq!(volume["configMap"], json!({"name": "orders-9876543210", "optional": true}));
@@ -634,6 +666,7 @@ mod tests {
         let template = plan(&moved).stateful_set(Scale { replicas: 2, ..scale() })["spec"]["template"].clone();
         let worker = &template["spec"]["containers"][0];
         let annotations = &template["metadata"]["annotations"];
+
         let arguments = ["orders-{ordinal}.orders-workers.shop.svc:17000", "--transfer-port=17001"];
         assert_eq!(worker["args"].as_array().unwrap()[4..], arguments);
         assert_eq!(worker["ports"][3], json!({"name": "transfer", "containerPort": 17001, "protocol": "TCP"}));
@@ -652,14 +685,17 @@ mod tests {
             json!(["serve", "--workers", "3", "--peers", "orders-{ordinal}.orders-workers.shop.svc:8444"])
         );
         assert_eq!(workers_of(&template), Some(3));
+
         let variable = |name: &str| worker["env"].as_array().unwrap().iter().find(|v| v["name"] == name).unwrap().clone();
         assert_eq!(variable("TIDERACE_POD_NAME")["valueFrom"]["fieldRef"]["fieldPath"], "metadata.name");
         assert_eq!(variable("TIDERACE_POD_IP")["valueFrom"]["fieldRef"]["fieldPath"], "status.podIP");
         assert_eq!(template["spec"]["topologySpreadConstraints"][1]["topologyKey"], "kubernetes.io/hostname");
+
         let annotations = &template["metadata"]["annotations"];
         assert_eq!(annotations["traffic.sidecar.istio.io/excludeInboundPorts"], "8080,8443,8444");
         assert_eq!(annotations["config.linkerd.io/skip-outbound-ports"], "8443,8444");
         assert_eq!(beyond_restricted(&template), None);
+
         let map = plan(&three).config_map().unwrap();
         assert_eq!(
             Manifest::parse(map["data"]["job.yaml"].as_str().unwrap()).unwrap().job.spec.replicas,
@@ -721,21 +757,25 @@ mod tests {
                 "containers": [{"name": "worker", "imagePullPolicy": "Never", "securityContext": {"runAsUser": 7}}, {"name": "side"}],
             },
         });
+
         let spec = spec(json!({"sql": {"inline": "SELECT 1"}, "resources": {"memory": "256Mi"}, "template": template}));
         let of = |size| plan(&spec).check_job_of(size)["spec"]["template"].clone();
         let check = of(CheckSize::Small);
         let metadata = &check["metadata"];
         let pod = &check["spec"];
+
         assert_eq!((&metadata["labels"]["team"], &metadata["annotations"]["a"]), (&json!("shop"), &json!("b")));
         assert!(metadata["labels"]["tiderace.dev/job"].is_null(), "people look for workers by it");
         assert_eq!(pod["securityContext"]["runAsUser"], 1_000_650_000);
         assert_eq!((&pod["schedulerName"], &pod["tolerations"][2]), (&json!("other"), &json!({"key": "t"})));
         assert_eq!(pod["tolerations"][1]["tolerationSeconds"], 0, "it leaves a lost node at once");
         assert!(pod["initContainers"].is_null() && !pod["affinity"].is_null());
+
         let containers = pod["containers"].as_array().unwrap();
         assert_eq!((containers.len(), &containers[0]["imagePullPolicy"]), (1, &json!("Never")));
         assert_eq!(containers[0]["securityContext"]["runAsUser"], 7);
         assert_eq!(containers[0]["resources"]["limits"]["memory"], "256Mi", "no more than the worker");
+
         let even = &of(CheckSize::Even)["spec"]["containers"][0]["resources"];
         assert_eq!(even["requests"], even["limits"]);
     }
@@ -812,6 +852,7 @@ mod tests {
         let pulled_with = |set: Value| set["spec"]["template"]["spec"]["imagePullSecrets"].clone();
         assert_eq!(pulled_with(set(&plain)), json!([{"name": "regcred"}]));
         assert_eq!(pulled_with(set(&spec(json!({"sql": {}, "imagePullSecrets": [{"name": "own"}]})))), json!([{"name": "own"}]));
+
         let rendered = |labels| TemplateInput { pod_monitor_labels: labels, ..plan(&plain) }.settings(&plain).pop().unwrap();
         let with = rendered(&labels);
         let without = rendered(&NO_LABELS);

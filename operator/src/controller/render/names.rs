@@ -229,11 +229,13 @@ pub(crate) fn worker_spec(spec: &StreamingJobSpec) -> StreamingJobSpec {
     worker.sql_include.clone_from(&spec.sql_include);
     worker.image.clone_from(&spec.image);
     worker.image_pull_secrets.clone_from(&spec.image_pull_secrets);
+
     worker.replicas = spec.replicas;
     worker.peer_port = spec.peer_port;
     worker.config.clone_from(&spec.config);
     worker.resources.clone_from(&spec.resources);
     worker.max_parallelism = spec.max_parallelism;
+
     worker.storage = spec.storage.as_ref().map(|wanted| {
         let mut storage = Storage::new(smallest_size());
         storage.storage_class_name.clone_from(&wanted.storage_class_name);
@@ -241,14 +243,17 @@ pub(crate) fn worker_spec(spec: &StreamingJobSpec) -> StreamingJobSpec {
         storage.copies = wanted.copies.filter(|copies| *copies > 1);
         storage
     });
+
     worker.seccomp.clone_from(&spec.seccomp);
     worker.template = spec.pod_template();
+
     // Roles, certificates and allowed peers change while the workers run.
     worker.serving = spec.serving.as_ref().map(|wanted| {
         let mut serving = ServingSpec::default();
         serving.memory.clone_from(&wanted.memory);
         serving
     });
+
     worker
 }
 
@@ -313,11 +318,13 @@ pub(crate) fn equal_revisions(job: &str, spec: &StreamingJobSpec, statements: &s
         Some(cpu) if cpu != CPU_DEFAULT => vec![Some(cpu)],
         _ => vec![None, Some(CPU_DEFAULT.to_owned())],
     };
+
     let memory = resources.memory.as_ref().map_or_else(|| quantity::bytes(MEMORY_DEFAULT), |memory| Some(memory.bytes()));
     let mut memories: Vec<Option<String>> = memory.map(quantity::texts).unwrap_or_default().into_iter().map(Some).collect();
     if memory == quantity::bytes(MEMORY_DEFAULT) {
         memories.push(None);
     }
+
     let is_empty = parts["template"].as_object().is_none_or(serde_json::Map::is_empty);
     let templates = if is_empty { vec![Value::Null, json!({})] } else { vec![parts["template"].clone()] };
     let mut all = Vec::new();
@@ -328,9 +335,11 @@ pub(crate) fn equal_revisions(job: &str, spec: &StreamingJobSpec, statements: &s
                 amounts.insert(name.to_owned(), json!(amount));
             }
         }
+
         if let Some(size) = &resources.ephemeral_storage {
             amounts.insert("ephemeralStorage".to_owned(), json!(size));
         }
+
         let is_nothing = amounts.is_empty();
         let mut with = |resources: Option<Value>| {
             let mut parts = parts.clone();
@@ -343,11 +352,13 @@ pub(crate) fn equal_revisions(job: &str, spec: &StreamingJobSpec, statements: &s
             }
             all.push(revision_of(job, &parts, statements));
         };
+
         with(Some(Value::Object(amounts)));
         if is_nothing {
             with(None);
         }
     }
+
     all
 }
 
@@ -401,8 +412,10 @@ mod tests {
             }
             revision("orders", &spec(changed), "SELECT 1")
         };
+
         let first = name(json!({}));
         assert_eq!(first.len(), "orders-".len() + 10);
+
         for ignored in [
             json!({"state": "Suspended"}),
             json!({"storage": {"size": "2Gi"}}),
@@ -422,6 +435,7 @@ mod tests {
         ] {
             assert_eq!(name(ignored.clone()), first, "{ignored}");
         }
+
         for restarting in [
             json!({"image": "a:2"}),
             json!({"replicas": 3}),
@@ -437,6 +451,7 @@ mod tests {
         ] {
             assert_ne!(name(restarting.clone()), first, "{restarting}");
         }
+
         assert_ne!(revision("orders", &spec(base), "SELECT 2"), first);
     }
 
@@ -451,9 +466,11 @@ mod tests {
             }
             spec(all)
         };
+
         let is_same = |one: &StreamingJobSpec, other: &StreamingJobSpec| {
             equal_revisions("orders", one, "SELECT 1").contains(&revision("orders", other, "SELECT 1"))
         };
+
         let same = [
             of(Value::Null, Value::Null),
             of(json!({}), Value::Null),
@@ -462,9 +479,11 @@ mod tests {
             of(json!({"cpu": "1", "memory": "1Gi"}), Value::Null),
             of(json!({"memory": 1_073_741_824}), json!({})),
         ];
+
         for (one, other) in same.iter().flat_map(|one| same.iter().map(move |other| (one, other))) {
             assert!(is_same(one, other), "{one:?} and {other:?}");
         }
+
         for other in [
             of(json!({"cpu": 2}), Value::Null),
             of(json!({"memory": "1G"}), Value::Null),
@@ -473,6 +492,7 @@ mod tests {
         ] {
             assert!(!is_same(&same[0], &other) && !is_same(&other, &same[0]), "{other:?}");
         }
+
         assert!(is_same(&of(json!({"memory": "1.5Gi"}), Value::Null), &of(json!({"memory": "1536Mi"}), Value::Null)));
     }
 
@@ -482,9 +502,11 @@ mod tests {
         let plain = json!({"sql": {"inline": "SELECT 1"}});
         assert_eq!(revision("orders", &spec(plain), "SELECT 1"), "orders-97d58b8ad4");
         assert!(is_revision("orders", "orders-97d58b8ad4"));
+
         for other in ["orders-97d58b8ad4-backup", "orders-statements", "orders", "shop-97d58b8ad4"] {
             assert!(!is_revision("orders", other), "{other}");
         }
+
         let full = json!({
             "sql": {"configMapKeyRef": {"name": "m", "key": "k"}, "secretRefs": {"pw": {"name": "kafka", "key": "password"}}},
             "image": "tiderace:1", "imagePullSecrets": [{"name": "regcred"}],
@@ -514,6 +536,7 @@ mod tests {
             spec.as_object_mut().unwrap().extend(ignored.as_object().unwrap().clone());
             assert_eq!(name(spec), plain, "{ignored}");
         }
+
         assert_ne!(name(json!({"sql": {"inline": "SELECT 1"}, "serviceAccount": {"name": "reader"}})), plain);
         assert_eq!(
             name(json!({"sql": {"inline": "SELECT 1", "secrets": [{"name": "pw", "secret": "kafka", "key": "password"}]}})),
@@ -534,6 +557,7 @@ mod tests {
         ] {
             assert_eq!(is_worker_pod("a-b", pod), expected, "{pod}");
         }
+
         assert_eq!((ordinal("a", "a-07"), ordinal("a", "a-70")), (None, Some(70)));
     }
 
@@ -550,6 +574,7 @@ mod tests {
         ] {
             assert_eq!(ordinal_of_claim("a-b", name), expected, "{name}");
         }
+
         assert_eq!(claim("a-b", 3), "work-a-b-3");
         assert!(!claim_labels("a").contains_key("app.kubernetes.io/instance"));
     }

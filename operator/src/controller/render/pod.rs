@@ -52,24 +52,29 @@ pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32, start
 
     let mut labels = json!(names::labels(plan.job));
     labels[EPOCH_LABEL] = json!(epoch.to_string());
+
     let mut mounts = vec![
         json!({"name": "job", "mountPath": JOB_DIRECTORY, "readOnly": true}),
         json!({"name": "tls", "mountPath": TLS_DIRECTORY, "readOnly": true}),
         json!({"name": WORK_VOLUME, "mountPath": WORK_DIRECTORY}),
         json!({"name": "tmp", "mountPath": "/tmp"}),
     ];
+
     let mut volumes = vec![
         job_volume(plan, version),
         json!({"name": "tls", "secret": {"secretName": names::worker_secret(plan.job), "defaultMode": 0o440}}),
         json!({"name": "tmp", "emptyDir": {"sizeLimit": "64Mi"}}),
     ];
+
     if !spec.sql.secret_refs.is_empty() {
         mounts.push(json!({"name": "secrets", "mountPath": SECRETS_DIRECTORY, "readOnly": true}));
         volumes.push(secrets_volume(plan));
     }
+
     if spec.storage.is_none() {
         volumes.push(json!({"name": WORK_VOLUME, "emptyDir": {}}));
     }
+
     let container = worker_container(plan, epoch, version, drain_seconds, &mounts);
     let mut pod = json!({
         "automountServiceAccountToken": false,
@@ -84,11 +89,13 @@ pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32, start
             "labelSelector": {"matchLabels": names::selector(plan.job)},
         }],
     });
+
     if !spec.image_pull_secrets.is_empty() {
         pod["imagePullSecrets"] = json!(spec.image_pull_secrets);
     } else if !is_first && !plan.image_pull_secrets.is_empty() {
         pod["imagePullSecrets"] = plan.image_pull_secrets.iter().map(|name| json!({"name": name})).collect();
     }
+
     let mut annotations =
         json!({REVISION_ANNOTATION: plan.revision, "kubectl.kubernetes.io/default-container": WORKER_CONTAINER});
     if !is_first {
@@ -97,6 +104,7 @@ pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32, start
         annotations["traffic.sidecar.istio.io/excludeInboundPorts"] = ports.clone();
         annotations["config.linkerd.io/skip-inbound-ports"] = ports;
     }
+
     if version >= START_ORDER_VERSION {
         if spec.has_durable_storage() {
             // The cluster autoscaler never removes the node of a pod with an emptyDir unless it is told that it may.
@@ -106,6 +114,7 @@ pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32, start
             pod["nodeSelector"] = json!({"kubernetes.io/arch": architecture});
         }
     }
+
     let mut base = json!({"metadata": {"labels": labels, "annotations": annotations}, "spec": pod});
     if spec.replicas > 1 || start.order.is_some_and(|order| order.previous_workers > 1) {
         add_peers(&mut base, plan, version);
@@ -114,18 +123,23 @@ pub(super) fn template(plan: &TemplateInput<'_>, epoch: u64, version: u32, start
         push(&mut base["spec"]["containers"][0]["env"], json!({"name": PEERS_VARIABLE, "value": peers(plan)}));
         add_identity(&mut base, plan.job, version);
     }
+
     if spec.copies() > 1 {
         add_placement(&mut base, plan.job);
     }
+
     if spec.serving.is_some() {
         super::serving::add_to_pod(&mut base, plan.job);
     }
+
     if let Some(order) = start.order {
         add_order(&mut base, order);
     }
+
     if let Some(revision) = start.previous_revision {
         add_previous(&mut base, revision, None);
     }
+
     let mut template = match &spec.pod_template() {
         Some(over) => merge(base, over),
         None => base,
@@ -146,6 +160,7 @@ fn worker_container(plan: &TemplateInput<'_>, epoch: u64, version: u32, drain_se
             "periodSeconds": period, "timeoutSeconds": 3, "successThreshold": 1, "failureThreshold": failures,
         })
     };
+
     let mut container = json!({
         "name": WORKER_CONTAINER,
         "image": plan.image,
@@ -167,25 +182,31 @@ fn worker_container(plan: &TemplateInput<'_>, epoch: u64, version: u32, drain_se
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "securityContext": container_security(),
     });
+
     if let Some(policy) = plan.image_pull_policy {
         container["imagePullPolicy"] = json!(policy);
     }
+
     if let (false, Some(environment)) = (is_first, container["env"].as_array_mut()) {
         environment.push(json!({"name": JOB_UID_VARIABLE, "value": plan.uid}));
     }
+
     if let (3.., Some(environment)) = (version, container["env"].as_array_mut()) {
         // Tells jobs of one name apart in Kafka's consumer groups.
         environment.push(json!({"name": "POD_NAMESPACE", "value": plan.namespace}));
     }
+
     if version >= START_ORDER_VERSION {
         // Files of an object store are cached here; the root file system is read-only.
         push(&mut container["env"], json!({"name": "XDG_CACHE_HOME", "value": format!("{WORK_DIRECTORY}/.cache")}));
     }
+
     if let (Some(endpoint), Some(environment)) = (plan.otlp_endpoint, container["env"].as_array_mut()) {
         environment.push(json!({"name": OTLP_VARIABLE, "value": endpoint}));
         let attributes = format!("k8s.namespace.name={},tiderace.deploy_epoch={epoch}", plan.namespace);
         environment.push(json!({"name": OTLP_ATTRIBUTES_VARIABLE, "value": attributes}));
     }
+
     container
 }
 
@@ -274,10 +295,12 @@ fn add_identity(template: &mut Value, job: &str, version: u32) {
     let environment = &mut template["spec"]["containers"][0]["env"];
     push(environment, field(POD_NAME_VARIABLE, "metadata.name"));
     push(environment, field(POD_IP_VARIABLE, "status.podIP"));
+
     if version >= IN_PLACE_VERSION {
         // The kubelet reads the annotation anew for each start of the container.
         push(environment, field(RESCALE_VARIABLE, &format!("metadata.annotations['{}']", names::RESCALE_ANNOTATION)));
     }
+
     let by_host = json!({
         "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway",
         "labelSelector": {"matchLabels": names::selector(job)},
@@ -290,10 +313,12 @@ fn add_peers(template: &mut Value, plan: &TemplateInput<'_>, version: u32) {
     add_identity(template, plan.job, version);
     let peer_port = plan.spec.peer_port.unwrap_or(PEER_PORT);
     let container = &mut template["spec"]["containers"][0];
+
     // Arguments rather than variables: an older image would ignore a variable, and each pod would run the whole job.
     container["args"] = json!(["serve", WORKERS_FLAG, plan.spec.replicas.to_string(), "--peers", peers(plan)]);
     push(&mut container["ports"], json!({"name": "peer", "containerPort": peer_port, "protocol": "TCP"}));
     let mut inbound_ports = format!("{HEALTH_PORT},{ADMIN_PORT},{peer_port}");
+
     // Workers that are given an order fetch checkpoint files from each other's admin API.
     let mut outbound_ports =
         if version >= START_ORDER_VERSION { format!("{ADMIN_PORT},{PEER_PORT}") } else { PEER_PORT.to_string() };
@@ -304,6 +329,7 @@ fn add_peers(template: &mut Value, plan: &TemplateInput<'_>, version: u32) {
         inbound_ports = format!("{inbound_ports},{port}");
         outbound_ports = format!("{peer_port},{port}");
     }
+
     // Peers have their own mTLS, and a proxy would hide a broken connection.
     let annotations = &mut template["metadata"]["annotations"];
     for (inbound, outbound) in [
@@ -357,6 +383,7 @@ impl CheckSize {
             let has = worker["memory"].as_str().and_then(tiderace_crds::quantity::bytes);
             if has.is_some_and(|has| has < bytes) { worker["memory"].clone() } else { json!(text) }
         };
+
         // Set a CPU limit: a namespace with a CPU quota rejects pods without one.
         let most = json!({"cpu": "1", "memory": memory(512 << 20, "512Mi")});
         match self {
@@ -396,12 +423,14 @@ pub(super) fn check_template(plan: &TemplateInput<'_>, size: CheckSize) -> Value
         "terminationMessagePath": "/dev/termination-log",
         "terminationMessagePolicy": "FallbackToLogsOnError",
     });
+
     for field in ["securityContext", "imagePullPolicy"] {
         if !worker[field].is_null() {
             container[field] = worker[field].clone();
         }
     }
     allow_beside_workers(&mut template);
+
     if let Some(pod) = template["spec"].as_object_mut() {
         for field in ["initContainers", "topologySpreadConstraints", "readinessGates", "resourceClaims", "resources", "hostname"]
         {
@@ -409,24 +438,28 @@ pub(super) fn check_template(plan: &TemplateInput<'_>, size: CheckSize) -> Value
         }
         pod.insert("restartPolicy".to_owned(), json!("Never"));
         pod.insert("terminationGracePeriodSeconds".to_owned(), json!(1));
+
         // By default a pod stays on a lost node for five minutes.
         let evicted =
             LOST_NODE_TAINTS.map(|key| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 0}));
         let own = pod.get("tolerations").and_then(Value::as_array).into_iter().flatten().cloned();
         pod.insert("tolerations".to_owned(), evicted.into_iter().chain(own).collect());
         pod.insert("containers".to_owned(), json!([container]));
+
         let volumes = json!([
             {"name": "job", "configMap": {"name": plan.revision, "items": job_files(plan.spec)}},
             {"name": "tmp", "emptyDir": {"sizeLimit": "64Mi"}},
         ]);
         pod.insert("volumes".to_owned(), volumes);
     }
+
     for (volume, mount) in module_mounts(plan) {
         if template["spec"]["volumes"].as_array().is_some_and(|all| all.iter().all(|known| known["name"] != volume["name"])) {
             push(&mut template["spec"]["volumes"], volume.clone());
         }
         push(&mut template["spec"]["containers"][0]["volumeMounts"], mount.clone());
     }
+
     if let Some(labels) = template["metadata"]["labels"].as_object_mut() {
         labels.extend(check_labels(plan.job).as_object().cloned().unwrap_or_default());
         labels.remove(EPOCH_LABEL);
@@ -435,6 +468,7 @@ pub(super) fn check_template(plan: &TemplateInput<'_>, size: CheckSize) -> Value
         // A mesh's sidecar would outlive the check, which opens no connection.
         labels.insert("sidecar.istio.io/inject".to_owned(), json!("false"));
     }
+
     if let Some(annotations) = template["metadata"]["annotations"].as_object_mut() {
         annotations.insert("kubectl.kubernetes.io/default-container".to_owned(), json!("check"));
         annotations.insert("linkerd.io/inject".to_owned(), json!("disabled"));
@@ -450,10 +484,12 @@ pub(crate) fn module_mounts<'a>(plan: &TemplateInput<'a>) -> Vec<(&'a Value, &'a
     let Some(template) = plan.spec.template.as_ref().filter(|_| plan.statements.to_lowercase().contains("wasm")) else {
         return Vec::new();
     };
+
     let with_volume = |mount: &'a Value| {
         let volume = template["spec"]["volumes"].as_array()?.iter().find(|volume| volume["name"] == mount["name"])?;
         ["configMap", "image"].iter().any(|kind| volume[kind].is_object()).then_some((volume, mount))
     };
+
     worker_of(template)
         .and_then(|worker| worker["volumeMounts"].as_array())
         .into_iter()
@@ -476,11 +512,13 @@ pub(super) fn check_labels(job: &str) -> Value {
 pub(super) fn forbidden(template: &Value) -> Option<String> {
     let refuse =
         |field: &str| Some(format!("spec.template cannot set {field}: the operator derives it from other fields of the job"));
+
     for part in ["/metadata", "/metadata/labels", "/spec", "/spec/containers", "/spec/volumes"] {
         if template.pointer(part).is_some_and(Value::is_null) {
             return Some(format!("spec.template cannot remove {}: the worker needs it", part[1..].replace('/', ".")));
         }
     }
+
     if let Some(labels) = template.pointer("/metadata/labels").and_then(Value::as_object) {
         for label in [JOB_LABEL, EPOCH_LABEL, names::MANAGED_BY_LABEL, "app.kubernetes.io/name"] {
             if labels.contains_key(label) {
@@ -488,14 +526,17 @@ pub(super) fn forbidden(template: &Value) -> Option<String> {
             }
         }
     }
+
     for field in ["restartPolicy", "hostname", "subdomain", "imagePullSecrets"] {
         if template.pointer(&format!("/spec/{field}")).is_some() {
             return refuse(&format!("spec.{field}"));
         }
     }
+
     for (list, owned) in [("containers", [WORKER_CONTAINER].as_slice()), ("volumes", &OWNED_VOLUMES)] {
         let Some(value) = template.pointer(&format!("/spec/{list}")).filter(|v| !v.is_null()) else { continue };
         let Some(items) = value.as_array() else { return Some(format!("spec.template.spec.{list} must be a list")) };
+
         for item in items {
             let Some(name) = item["name"].as_str() else {
                 return Some(format!("spec.template.spec.{list}: every item must have a name, because items are merged by name"));
@@ -512,15 +553,18 @@ pub(super) fn forbidden(template: &Value) -> Option<String> {
             if let Some(field) = ["env", "volumeMounts"].iter().find(|field| item.get(**field).is_some_and(Value::is_null)) {
                 return Some(format!("spec.template cannot remove {field} of the container {name}: the worker needs it"));
             }
+
             let mounts = item["volumeMounts"].as_array().cloned().unwrap_or_default();
             if mounts.iter().any(|mount| mount["name"].is_null()) {
                 return Some("spec.template: every volumeMount must have a name".to_owned());
             }
+
             if let Some(mount) =
                 mounts.iter().filter_map(|mount| mount["name"].as_str()).find(|name| OWNED_VOLUMES.contains(name))
             {
                 return refuse(&format!("the mount of the volume {mount} in the container {name}"));
             }
+
             let variables = item["env"].as_array().cloned().unwrap_or_default();
             let is_given = |name: &str| variables.iter().any(|variable| variable["name"] == name);
             if let Some(name) =
@@ -530,6 +574,7 @@ pub(super) fn forbidden(template: &Value) -> Option<String> {
             }
         }
     }
+
     None
 }
 

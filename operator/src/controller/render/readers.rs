@@ -24,12 +24,14 @@ impl TemplateInput<'_> {
             self.label_as_reader(&mut object);
             object
         };
+
         let ingress = json!([serving::ingress(serving), {"ports": [{"port": "health", "protocol": "TCP"}]}]);
         let policy = json!({"podSelector": selector, "policyTypes": ["Ingress"], "ingress": ingress});
         let set = json!({
             "serviceName": name, "replicas": replicas, "podManagementPolicy": "Parallel", "revisionHistoryLimit": 3,
             "selector": selector, "template": self.reader_template(serving),
         });
+
         let budget = json!({"maxUnavailable": 1, "unhealthyPodEvictionPolicy": "AlwaysAllow", "selector": selector});
         let monitor = json!({"selector": selector, "podMetricsEndpoints": [{"port": "health", "path": "/metrics"}]});
         let monitor = with_metadata(object("monitoring.coreos.com/v1", "PodMonitor", monitor), "labels", self.pod_monitor_labels);
@@ -64,9 +66,11 @@ impl TemplateInput<'_> {
         if let Some(cpu) = &size.cpu {
             amounts["cpu"] = json!(cpu.to_string());
         }
+
         if let Some(memory) = &size.memory {
             amounts["memory"] = json!(memory.to_string());
         }
+
         let probe = |path: &str, period: u32| json!({"httpGet": {"path": path, "port": "health"}, "periodSeconds": period, "timeoutSeconds": 3, "failureThreshold": 6});
         let mut container = json!({
             "name": "reader",
@@ -85,6 +89,7 @@ impl TemplateInput<'_> {
             "terminationMessagePolicy": "FallbackToLogsOnError",
         });
         copy(&["securityContext", "imagePullPolicy"], pod::worker_of(&worker).unwrap_or(&Value::Null), &mut container);
+
         let spread = ["topology.kubernetes.io/zone", "kubernetes.io/hostname"].map(|key| {
             let selector = json!({"matchLabels": names::reader_selector(self.job)});
             json!({"maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": selector})
@@ -96,10 +101,12 @@ impl TemplateInput<'_> {
                 "volumes": [{"name": "tmp", "emptyDir": {}}], "topologySpreadConstraints": spread,
             },
         });
+
         copy(&SHARED_FIELDS, &worker["spec"], &mut template["spec"]);
         if let Some(nodes) = worker.pointer("/spec/affinity/nodeAffinity") {
             template["spec"]["affinity"]["nodeAffinity"] = nodes.clone();
         }
+
         serving::add_to_pod(&mut template, self.job);
         self.label_as_reader(&mut template);
         self.labels.put(&mut template["metadata"], true);

@@ -30,17 +30,20 @@ pub(super) fn hold(template: &mut Value) {
             if security.is_null() {
                 *security = json!({});
             }
+
             let Some(security) = security.as_object_mut() else { continue };
             let is_privileged = security.get("privileged") == Some(&json!(true));
             if !is_privileged && security.get("allowPrivilegeEscalation").is_none_or(Value::is_null) {
                 security.insert("allowPrivilegeEscalation".to_owned(), json!(false));
             }
+
             let capabilities = security.entry("capabilities").or_insert_with(|| json!({}));
             if let Some(capabilities) = capabilities.as_object_mut().filter(|c| c.get("drop").is_none_or(Value::is_null)) {
                 capabilities.insert("drop".to_owned(), json!(["ALL"]));
             }
         }
     }
+
     // Don't introduce an empty list, which would look like a change.
     if let Some(pod) = template["spec"].as_object_mut()
         && pod.get("initContainers").is_some_and(Value::is_null)
@@ -62,6 +65,7 @@ fn judge(pod: &Value) -> Option<String> {
     if let Some(field) = ["hostNetwork", "hostPID", "hostIPC"].iter().find(|field| spec[**field] == true) {
         return Some(format!("spec.{field}"));
     }
+
     let items = |value: &Value| value.as_array().cloned().unwrap_or_default();
     for volume in items(&spec["volumes"]) {
         let kinds = volume.as_object().into_iter().flat_map(|volume| volume.keys()).filter(|key| *key != "name");
@@ -69,14 +73,17 @@ fn judge(pod: &Value) -> Option<String> {
             return Some(format!("the volume {} ({kind})", volume["name"].as_str().unwrap_or_default()));
         }
     }
+
     let security = &spec["securityContext"];
     if let Some(field) = common(security) {
         return Some(format!("spec.securityContext.{field}"));
     }
+
     let is_kernel = |setting: &Value| setting["name"].as_str().is_none_or(|name| !SYSCTLS.contains(&name));
     if items(&security["sysctls"]).iter().any(is_kernel) {
         return Some("spec.securityContext.sysctls".to_owned());
     }
+
     for list in ["initContainers", "containers"] {
         for container in items(&spec[list]) {
             if let Some(field) = of_container(&container, security) {
@@ -84,6 +91,7 @@ fn judge(pod: &Value) -> Option<String> {
             }
         }
     }
+
     None
 }
 
@@ -116,6 +124,7 @@ fn of_container(container: &Value, pod: &Value) -> Option<&'static str> {
     if let Some(field) = common(security) {
         return Some(field);
     }
+
     let list = |pointer: &str| security.pointer(pointer).and_then(Value::as_array).cloned().unwrap_or_default();
     let has_host_port = |port: &Value| port["hostPort"].as_u64().unwrap_or_default() != 0;
     let may_be_root = security["runAsNonRoot"] != true && pod["runAsNonRoot"] != true;
@@ -174,6 +183,7 @@ mod tests {
             let pod = pod(spec);
             assert_eq!(beyond_restricted(&pod).as_deref(), expected, "{pod}");
         }
+
         let mut plain = pod(json!({}));
         hold(&mut plain);
         assert!(plain["spec"].get("initContainers").is_none());

@@ -56,14 +56,17 @@ pub(crate) async fn run(session: &Session, arguments: &ConsoleArgs, out: &mut dy
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     writeln!(out, "console of {}: {address}\npress Ctrl-C to stop", arguments.job)?;
+
     if !arguments.no_open && open_browser(&address).is_err() {
         writeln!(out, "cannot start a browser: open the address yourself")?;
     }
+
     tokio::select! {
         served = server => served?,
         _ = interrupt.recv() => {}
         _ = terminate.recv() => {}
     }
+
     Ok(Outcome::Done)
 }
 
@@ -86,6 +89,7 @@ async fn start(
             String::new()
         }
     };
+
     let address = format!("http://{}/{fragment}", listener.local_addr()?);
     let router = Router::new().route("/", any(forward)).route("/console/{*path}", any(forward));
     Ok((address, axum::serve(listener, router.with_state(Arc::new(Proxy { tunnel, login: login.ok() }))).into_future()))

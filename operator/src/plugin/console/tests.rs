@@ -32,6 +32,7 @@ async fn open(worker: SocketAddr, certificate: &str, has_own_tls: bool, role: Op
     let tls = has_own_tls.then(|| json!({"secretName": "own-tls"}));
     job["spec"]["serving"] = json!({"roles": [spec("app", false), spec("ops", true), spec("unreadable", true)], "tls": tls});
     job["status"]["serving"] = json!({"host": HOST, "sqlPort": 5432, "httpsPort": 8445, "caConfigMap": "ca"});
+
     let (mut session, _) = mock::session(move |call: &Call, _| match call.path.split('?').next()?.rsplit('/').next()? {
         "orders" => object(&job),
         "ops" => object(&json!({"metadata": {}, "data": {"password": STANDARD.encode("hunter2\n")}})),
@@ -39,9 +40,11 @@ async fn open(worker: SocketAddr, certificate: &str, has_own_tls: bool, role: Op
         "ca" if !has_own_tls => object(&json!({"metadata": {}, "data": {"ca.crt": certificate}})),
         _ => None,
     });
+
     let expected = "port-forward --namespace shop --address 127.0.0.1 pod/orders-0 :8445";
     let script = format!("[ \"$*\" = '{expected}' ] && echo 'Forwarding from {worker} -> 8445'");
     session.kubectl = vec!["sh".into(), "-c".into(), script.into(), "kubectl".into()];
+
     let arguments = ConsoleArgs { job: "orders".to_owned(), role: role.map(str::to_owned), port: None, no_open: true };
     let (address, server) = start(&session, &arguments, &mut Vec::new()).await?;
     tokio::spawn(server);
@@ -72,6 +75,7 @@ async fn only_the_printed_token_logs_in_and_only_at_the_right_worker() {
         let refused = open(worker, &other_certificate, has_own_tls, None).await.unwrap_err();
         assert!(format!("{refused:#}").contains("invalid peer certificate"), "{refused:#}");
     }
+
     assert!(open(worker, &certificate, false, Some("unreadable")).await.unwrap().ends_with('/'), "the browser asks instead");
     let refused = open(worker, &certificate, false, Some("app")).await.unwrap_err();
     assert!(refused.to_string().contains("no role `app` with `monitor: true`"), "{refused}");

@@ -46,9 +46,11 @@ impl Tunnel {
         let response = sender.send_request(request).await?;
         let mut pool = self.pool.lock().await;
         pool.retain(|sender| !sender.is_closed());
+
         if pool.len() < POOL_MAX {
             pool.push(sender);
         }
+
         Ok(response.map(Body::new))
     }
 
@@ -79,6 +81,7 @@ impl Forward {
         let (program, connection) = session.kubectl.split_first().context("kubectl is not configured")?;
         let mut command = Command::new(program);
         command.args(connection).args(["port-forward", "--namespace", &session.namespace, "--address", "127.0.0.1"]);
+
         command
             .args([
                 format!("pod/{}", names::serving_pod(job, &session.job(job).await?.status.unwrap_or_default())),
@@ -86,6 +89,7 @@ impl Forward {
             ])
             .stdin(Stdio::null())
             .stdout(Stdio::piped());
+
         let mut kubectl = KillOnDrop(command.spawn().context("cannot run kubectl: is it in PATH?")?);
         let mut lines = BufReader::new(kubectl.0.stdout.take().context("kubectl has no output")?).lines().map_while(Result::ok);
         let (sender, receiver) = oneshot::channel();
@@ -96,6 +100,7 @@ impl Forward {
                 lines.for_each(drop);
             }
         });
+
         let address = receiver.await?.context("kubectl port-forward failed")?;
         Ok(Self { _kubectl: kubectl, address, connector, name })
     }

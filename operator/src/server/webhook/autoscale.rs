@@ -58,6 +58,7 @@ mod tests {
             let status = json!({"stableRevision": "a-1", "workers": {"count": 6}});
             from_value(json!({"metadata": {}, "spec": spec, "status": status})).unwrap()
         };
+
         for (old, new, words) in [
             ((2, true), (2, true), None),
             ((2, false), (3, false), None),

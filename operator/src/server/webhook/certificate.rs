@@ -46,6 +46,7 @@ impl Source {
             }
             Self::Own { context, namespace, service, configuration } => (context, namespace, service, configuration),
         };
+
         let secrets: Api<Secret> = Api::namespaced(context.client.clone(), namespace);
         let name = format!("{service}-tls");
         let now = context.now();
@@ -55,6 +56,7 @@ impl Source {
             let host = format!("{service}.{namespace}.svc");
             let issued =
                 certificates::issue_server(&[host.clone(), format!("{host}.cluster.local")], context.options.lifetimes, now)?;
+
             // The previous CA stays trusted for a while: the API server may call a replica that has the old certificate.
             let before = contents
                 .get(certificates::CA_CERTIFICATE)
@@ -68,6 +70,7 @@ impl Source {
                 "apiVersion": "v1", "kind": "Secret", "type": "Opaque", "stringData": data,
                 "metadata": {"name": name, "namespace": namespace, "labels": labels, "resourceVersion": version},
             });
+
             // If two replicas find the Secret missing, one writes it and the other uses the result.
             let written = match &found {
                 Some(_) => secrets.patch(&name, &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(&secret)).await,
@@ -81,11 +84,13 @@ impl Source {
             found = secrets.get_opt(&name).await?;
             contents = found.as_ref().map(texts).unwrap_or_default();
         }
+
         if let Some(configuration) = configuration
             && let Err(error) = publish(context, configuration, &contents).await
         {
             tracing::warn!(%error, configuration, "cannot write the CA to the webhook configuration");
         }
+
         let get = |key: &str| contents.get(key).cloned().with_context(|| format!("the Secret {name} has no {key}"));
         Ok((get("tls.crt")?, get("tls.key")?))
     }
@@ -96,16 +101,19 @@ async fn publish(context: &Context, name: &str, contents: &certificates::Content
     let Some(ca) = contents.get(certificates::CA_CERTIFICATE) else { return Ok(()) };
     let api: Api<ValidatingWebhookConfiguration> = Api::all(context.client.clone());
     let Some(found) = api.get_opt(name).await? else { return Ok(()) };
+
     let webhooks = found.webhooks.unwrap_or_default();
     let bundle = k8s_openapi::ByteString(ca.clone().into_bytes());
     if webhooks.iter().all(|w| w.client_config.ca_bundle.as_ref() == Some(&bundle)) {
         return Ok(());
     }
+
     let webhooks: Vec<_> = webhooks
         .iter()
         .map(|w| json!({"name": w.name, "admissionReviewVersions": w.admission_review_versions, "sideEffects": w.side_effects, "clientConfig": {"caBundle": bundle}}))
         .collect();
     let patch = json!({"webhooks": webhooks});
+
     // Patch by name, so that the webhook's other fields are left alone.
     api.patch(
         name,
@@ -113,6 +121,7 @@ async fn publish(context: &Context, name: &str, contents: &certificates::Content
         &Patch::Strategic(&patch),
     )
     .await?;
+
     Ok(())
 }
 

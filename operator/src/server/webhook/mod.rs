@@ -45,6 +45,7 @@ pub async fn serve(args: &RunArgs, context: Arc<Context>, stop: CancellationToke
         .route("/validate-streamingjob", post(validate))
         .layer(DefaultBodyLimit::disable()) // the listener has its own
         .with_state(Arc::clone(&context));
+
     let handle = Handle::new();
     let served = config.clone();
     let metrics = context.metrics.clone();
@@ -58,6 +59,7 @@ pub async fn serve(args: &RunArgs, context: Arc<Context>, stop: CancellationToke
             tracing::error!(%error, %address, "cannot serve the webhook");
         }
     });
+
     tokio::spawn(async move {
         let mut current = certificate;
         loop {
@@ -65,6 +67,7 @@ pub async fn serve(args: &RunArgs, context: Arc<Context>, stop: CancellationToke
                 () = stop.cancelled() => return handle.graceful_shutdown(Some(Duration::from_secs(5))),
                 () = tokio::time::sleep(CERTIFICATE_INTERVAL) => {}
             }
+
             match source.read().await {
                 Ok((certificate, key)) if certificate != current => match tls(&certificate, &key) {
                     Ok(new) => {
@@ -78,5 +81,6 @@ pub async fn serve(args: &RunArgs, context: Arc<Context>, stop: CancellationToke
             }
         }
     });
+
     Ok(())
 }

@@ -71,6 +71,7 @@ pub(super) async fn validate(
         Err(error) => return Json(AdmissionResponse::invalid(error.to_string()).into_review()),
     };
     let mut response = AdmissionResponse::from(&request);
+
     let verdict = match request.sub_resource.as_deref() {
         Some("scale") => review_scale(&context, &request).await,
         _ => review_job(&context, &request, parameters.time_limit()).await,
@@ -90,11 +91,13 @@ pub(super) async fn validate(
             response = response.deny(why);
         }
     }
+
     if let Some(warning) =
         request.old_object.as_ref().zip(request.object.as_ref()).and_then(|(old, new)| replicas_warning(old, new))
     {
         response.warnings.get_or_insert_default().push(warning);
     }
+
     Json(response.into_review())
 }
 
@@ -112,6 +115,7 @@ pub(super) async fn review_job(context: &Context, request: &AdmissionRequest<Dyn
     let Some(statements) = spec.sql.inline.clone().filter(|_| spec.sql_include.is_empty()) else {
         return Verdict::Good; // the ConfigMap may come after the job; the job's conditions report that
     };
+
     let is_same_image = spec.image.as_ref().is_none_or(|image| *image == context.options.default_image);
     let job = Job {
         name: request.name.clone(),
@@ -125,10 +129,12 @@ pub(super) async fn review_job(context: &Context, request: &AdmissionRequest<Dyn
         restart_nonce: None,
         spec,
     };
+
     let cost = |reply: Option<&PlanCheckReply>| {
         cost(context.default_upgrade_mode, &job, &status, &statements, reply).map_or(Verdict::Good, Verdict::Costly)
     };
     let Some(planner) = &context.options.planner_url else { return cost(None) };
+
     let check = async {
         // A job that cannot run on several workers should be refused now, and not when its load rises.
         let mut job = job.clone();
@@ -137,6 +143,7 @@ pub(super) async fn review_job(context: &Context, request: &AdmissionRequest<Dyn
         let plan = context.request_with_previous(&job, &status, &statements).await;
         context.worker_api().check_plan_by(planner, &plan.unwrap_or_else(|_| plan_request(&job, &statements))).await
     };
+
     let unknown = "the SQL was not checked because the planner did not respond in time: see the PlanValid condition";
     match tokio::time::timeout(time_limit, check).await {
         Ok(Ok(reply)) if reply.valid => cost(Some(&reply)),
@@ -181,6 +188,7 @@ fn cost(
     } else {
         losses_text(&reply?.state.as_ref().filter(|diff| diff.outcome != StateOutcome::Kept)?.operators)
     };
+
     Some(match mode {
         _ if allows_dropping(&job.spec, &revision) => {
             format!("this change drops state, as spec.upgrade.allowDroppedState allows: {what}")
@@ -225,9 +233,11 @@ mod tests {
             let reply = from_value(json!({"valid": true, "engineVersion": "1", "state": state})).unwrap();
             cost(default_mode, &job, &status, "SELECT 2", Some(&reply)).unwrap_or_default()
         };
+
         assert_eq!(warning(json!({}), None, "Kept"), "");
         assert_eq!(warning(json!({}), None, "Dropped"), "this change starts the job with empty state: join 1");
         assert!(warning(json!({"mode": "Stateless"}), None, "Kept").contains("may start with empty state"));
+
         let waits = warning(json!({}), Some(UpgradeMode::Savepoint), "Dropped");
         let revision =
             waits.strip_prefix("this change waits until spec.upgrade.allowDroppedState is ").unwrap().split(',').next();

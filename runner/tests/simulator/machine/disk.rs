@@ -91,6 +91,7 @@ pub(super) fn write(file: c_int, len: usize) -> Result<usize, c_int> {
 pub(super) fn sync(file: c_int) -> Result<(), c_int> {
     let path = path_of(file).unwrap_or_default();
     trace::effect(format_args!("sync {path}"));
+
     let snapshot = Snapshot::of(file);
     let host = process::host();
     let (most_us, stalled_until_us) = of_host(host, |disk| (disk.sync_us_max, disk.stalled_until_us));
@@ -99,6 +100,7 @@ pub(super) fn sync(file: c_int) -> Result<(), c_int> {
     if of_host(host, |disk| std::mem::take(&mut disk.fails_next_sync)) {
         return fail(libc::EIO, "failed syncs");
     }
+
     durability::keep(snapshot);
     trace::effect(format_args!("synced {path}"));
     Ok(())

@@ -47,6 +47,7 @@ impl Snapshot {
         if !metadata.is_dir() {
             return Self { content: fs::read(path).unwrap(), ..empty };
         }
+
         let entry = |entry: fs::DirEntry| {
             let metadata = entry.metadata().unwrap();
             (entry.file_name(), Inode { number: metadata.ino(), is_folder: metadata.is_dir() })
@@ -73,9 +74,11 @@ pub fn lose_power(volume: &Path) {
         for (name, inode) in &present[&root].entries {
             if inode.is_folder { fs::remove_dir_all(volume.join(name)) } else { fs::remove_file(volume.join(name)) }.unwrap();
         }
+
         for (path, content) in &survivors {
             content.as_ref().map_or_else(|| fs::create_dir(path), |content| fs::write(path, content)).unwrap();
         }
+
         for path in survivors.iter().map(|(path, _)| path.as_path()).chain([volume]) {
             keep(Snapshot::at(path));
         }
@@ -107,6 +110,7 @@ fn add_survivors(folder: u64, path: &Path, present: &BTreeMap<u64, Snapshot>, al
         trace::count("lost names");
         trace::note(format_args!("the power loss undoes {}", path.join(name).display()));
     }
+
     for (name, inode) in entries {
         let path = path.join(name);
         if inode.is_folder {
@@ -114,6 +118,7 @@ fn add_survivors(folder: u64, path: &Path, present: &BTreeMap<u64, Snapshot>, al
             add_survivors(inode.number, &path, present, all);
             continue;
         }
+
         let (synced, now) = states(inode.number, present);
         let content = surviving_content(synced.content, &now.content);
         if content != now.content {
@@ -128,6 +133,7 @@ fn surviving_content(synced: Vec<u8>, now: &[u8]) -> Vec<u8> {
     if synced == now {
         return synced;
     }
+
     let mut device = SimDevice::new(0);
     let file = FileName::new("file").unwrap();
     let same = synced.iter().zip(now).take_while(|(synced, now)| synced == now).count();
@@ -148,6 +154,7 @@ fn surviving_entries(synced: &Entries, now: &Entries) -> Entries {
         create(&mut device, &file(name), encode(inode));
     }
     device.execute(DeviceOp::SyncDir).unwrap();
+
     let mut gone: Vec<&OsString> = synced.keys().filter(|name| !now.contains_key(*name)).collect();
     for (name, inode) in now.iter().filter(|(name, inode)| synced.get(*name) != Some(inode)) {
         // A rename is atomic, also if it replaces a file.
@@ -161,9 +168,11 @@ fn surviving_entries(synced: &Entries, now: &Entries) -> Entries {
         };
         device.execute(DeviceOp::Rename { from, to: file(name) }).unwrap();
     }
+
     for name in gone {
         device.execute(DeviceOp::Remove { file: file(name) }).unwrap();
     }
+
     let device = crash(&device);
     let survivor = |name: &&OsString| {
         let code = u64::from_le_bytes(device.content(&file(name))?.try_into().unwrap());

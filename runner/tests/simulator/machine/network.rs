@@ -88,6 +88,7 @@ pub(super) fn poll(epoll: usize, events_max: usize, deadline_us: u64) -> Vec<epo
             let Some((.., token)) = object.watcher.filter(|(watcher, ..)| *watcher == epoll && events.len() < events_max) else {
                 continue;
             };
+
             let mut flags = 0;
             for segment in object.inbox.iter_mut().filter(|segment| !segment.is_reported) {
                 next_us = next_us.min(segment.at_us);
@@ -100,11 +101,14 @@ pub(super) fn poll(epoll: usize, events_max: usize, deadline_us: u64) -> Vec<epo
                     Content::Reset => EPOLLIN | EPOLLOUT | EPOLLERR | EPOLLHUP,
                 };
             }
+
             events.extend((flags != 0).then_some(epoll_event { events: flags as u32, u64: token }));
         }
+
         if !events.is_empty() || now_us >= deadline_us {
             return events;
         }
+
         scheduler::wait(Some(Event::Poll(epoll)), next_us);
     }
 }
@@ -127,12 +131,14 @@ impl Network {
         let is_between = |object: &&mut Object| {
             object.peer.is_some_and(|peer| [[object.host, peer.host], [peer.host, object.host]].contains(&hosts))
         };
+
         let mut has_any = false;
         for object in self.objects.values_mut().filter(is_between) {
             object.inbox.clear();
             object.deliver(scheduler::now_us(), Content::Reset);
             has_any = true;
         }
+
         has_any
     }
 
@@ -204,6 +210,7 @@ impl Network {
         else {
             return self.get(socket).deliver(scheduler::now_us(), Content::Reset);
         };
+
         let server =
             Peer { object: self.add(Object { owner, host, peer: Some(client), ..Object::default() }), host, is_server: true };
         let at_us = self.arrival_us(client.host, server).max(self.arrival_us(host, client));
@@ -266,6 +273,7 @@ impl Network {
                 _ => drop(inbox.pop_front()),
             }
         }
+
         if filled == 0 { Err(EAGAIN) } else { Ok(filled) }
     }
 
@@ -279,6 +287,7 @@ impl Network {
         for segment in &mut object.inbox {
             segment.is_reported = false;
         }
+
         if object.peer.is_some() && object.inbox.front().is_none_or(|first| first.content != Content::Connected) {
             object.inbox.push_front(Segment { at_us: 0, content: Content::Connected, is_reported: false });
         }

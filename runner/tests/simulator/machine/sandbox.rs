@@ -50,6 +50,7 @@ pub fn run(main: impl FnOnce()) -> Result<Vec<u8>, ExitStatus> {
     // SAFETY: no other thread exists, so the child finds no lock held.
     let child = unsafe { libc::fork() };
     assert!(child >= 0, "cannot fork: {}", std::io::Error::last_os_error());
+
     if child == 0 {
         RESULT.get_or_init(|| writer);
         std::env::set_current_dir(folder.path()).unwrap();
@@ -57,6 +58,7 @@ pub fn run(main: impl FnOnce()) -> Result<Vec<u8>, ExitStatus> {
         main();
         std::process::abort();
     }
+
     drop(writer);
     let mut result = Vec::new();
     let mut status = 0;

@@ -129,6 +129,7 @@ impl Scheduler {
                 self.running = at;
             }
         }
+
         let thread = &mut self.threads[self.running];
         self.now_us = thread.due_us;
         thread.waits_for = None;
@@ -194,12 +195,14 @@ pub fn wait(event: Option<Event>, until_us: u64) -> bool {
         thread.due_us = until_us.max(scheduler.now_us + 1);
         (thread.baton.clone(), scheduler.choose())
     };
+
     if !Arc::ptr_eq(&own, &next) {
         unsimulated(|| {
             next.pass();
             own.receive();
         });
     }
+
     let scheduler = scheduler();
     scheduler.threads[scheduler.running].was_woken
 }
@@ -236,6 +239,7 @@ pub fn wake(event: Event, count: usize) -> usize {
             woken += 1;
         }
     }
+
     woken
 }
 
@@ -272,12 +276,14 @@ pub(super) fn run_thread(baton: &Baton, main: impl FnOnce(), reap: Box<dyn FnOnc
     IS_SIMULATED.set(true);
     main();
     IS_SIMULATED.set(false);
+
     let id = {
         let scheduler = &mut *scheduler();
         scheduler.reap = Some(reap);
         scheduler.threads.remove(scheduler.running).id
     };
     wake(Event::Exit(id), usize::MAX);
+
     let next = scheduler().choose();
     next.pass();
 }

@@ -57,6 +57,7 @@ async fn serve(mut stream: BufReader<TcpStream>) -> io::Result<()> {
                 return Ok(());
             }
         }
+
         let mut body = vec![0; header(&head, "content-length").map_or(0, |length| length.parse().unwrap())];
         stream.read_exact(&mut body).await?;
         let slow_us = bucket().slow_until_us.saturating_sub(scheduler::now_us());
@@ -64,16 +65,19 @@ async fn serve(mut stream: BufReader<TcpStream>) -> io::Result<()> {
             trace::count("slow requests");
             tokio::time::sleep(Duration::from_micros(scheduler::random(|random| random.within(0..=slow_us)))).await;
         }
+
         let is_failing = bucket().failing_until_us > scheduler::now_us();
         if is_failing && scheduler::random(|random| random.one_in(2)) {
             stream.write_all(&response(503, "", b"<Error><Code>SlowDown</Code></Error>")).await?;
             continue;
         }
+
         let answer = answer(&head, body);
         if is_failing {
             trace::count("lost answers of the bucket");
             return Ok(());
         }
+
         stream.write_all(&answer).await?;
     }
 }
@@ -95,6 +99,7 @@ fn answer(head: &str, body: Vec<u8>) -> Vec<u8> {
     if method != "GET" {
         trace::effect(format_args!("{method} {key} in the bucket"));
     }
+
     let objects = &mut bucket().objects;
     match (method, objects.get(key)) {
         ("PUT", Some(_)) if header(head, "if-none-match").is_some() => response(412, "", b""),

@@ -108,6 +108,7 @@ impl ModelSink {
             trace::count("waits for a target");
             scheduler::sleep(RETRY_US);
         }
+
         trace::effect(format_args!("{what} in {}", self.table));
         self.with_table(change);
         if std::mem::take(&mut server().loses_next_reply) {
@@ -115,6 +116,7 @@ impl ModelSink {
             process::note_fault();
             return unavailable("the connection was reset");
         }
+
         Ok(())
     }
 }
@@ -203,6 +205,7 @@ impl SinkWriter for Writer {
             }
             return Ok(());
         }
+
         self.sink.request(&format!("write {} rows", rows.num_rows()), |table| {
             for (row, is_added) in changes {
                 // The first column is the key.
@@ -216,12 +219,14 @@ impl SinkWriter for Writer {
         if self.unprepared.is_empty() {
             return Ok(Vec::new());
         }
+
         let name = {
             let mut server = server();
             server.pieces += 1;
             server.pieces.to_string()
         };
         trace::effect(format_args!("prepare piece {name} of {}", self.sink.table));
+
         let piece = (self.sink.writer(), std::mem::take(&mut self.unprepared));
         self.sink.with_table(|table| table.prepared.insert(name.clone(), piece));
         let aliases = std::mem::take(&mut server().padding_bytes).div_ceil(ALIAS_BYTES);

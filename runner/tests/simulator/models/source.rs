@@ -196,6 +196,7 @@ impl SourceReader for Reader {
         if self.is_idle && self.source.reading.ring == Ring::Io {
             scheduler::sleep(FETCH_WAIT_US);
         }
+
         let TopicSource { table, schema, reading } = &self.source;
         let now_us = scheduler::now_us();
         let unfinished = self.unfinished.get_or_insert_with(|| {
@@ -205,6 +206,7 @@ impl SourceReader for Reader {
         let mut topics = TOPICS.lock().unwrap();
         let topic = topics.get_mut(table).unwrap();
         let has_arrived = |index: &usize| topic.arrivals_us.get(*index).is_some_and(|at_us| *at_us <= now_us);
+
         let ready: Vec<usize> = unfinished.iter().copied().filter(|partition| has_arrived(&self.next[partition])).collect();
         if !ready.is_empty() {
             let partition = scheduler::random(|random| random.pick(&ready));
@@ -212,10 +214,12 @@ impl SourceReader for Reader {
             if *next < topic.deleted_before[partition] {
                 trace::fail(Promise::ExactRows, format!("record {next} of {table} is read again after it was confirmed"));
             }
+
             let taken = (*next..).step_by(reading.partitions).take_while(has_arrived).take(rows_max);
             let records: Vec<Record> = taken.map(|index| topic.records[index]).collect();
             *next += records.len() * reading.partitions;
             topic.read_before = topic.read_before.max(*next + 1 - reading.partitions);
+
             let rows = RecordBatch::try_new(
                 schema.clone(),
                 schema.fields().iter().map(|field| column(field, partition, &records)).collect(),
@@ -224,9 +228,11 @@ impl SourceReader for Reader {
             let weights = Weights::from_vec(records.iter().map(|record| record.weight(table)).collect());
             out.push(SourceEvent::Rows(SourceBatch { split, rows: rows.unwrap(), weights, rejected: Vec::new() }));
         }
+
         let is_read = |partition: &mut usize| topic.ends_us <= now_us && self.next[partition] >= topic.records.len();
         out.extend(unfinished.extract_if(.., is_read).map(|partition| SourceEvent::SplitFinished(SplitId(partition as u32))));
         self.is_idle = ready.is_empty();
+
         Ok(match (unfinished.is_empty(), self.is_idle) {
             (true, _) => SourcePoll::Finished,
             (false, true) => SourcePoll::Idle,

@@ -45,6 +45,7 @@ pub(super) async fn follow(table: Arc<Table>, mut position: Delivered, output: S
         if let Err(error) = read(&table, &mut position, &output).await {
             missing_since =
                 (error.code == Code::UnknownView && position.after.is_some()).then(|| missing_since.unwrap_or_else(Instant::now));
+
             let may_pass = error.class() == Class::Retryable || matches!(error.code, Code::ClientLimit | Code::SourceUnavailable);
             if !may_pass && missing_since.is_none_or(|since| since.elapsed() > MISSING_TIME_MAX) {
                 let error = Diagnostic { message: format!("cannot read {name}: {}", error.message), ..error };
@@ -52,10 +53,12 @@ pub(super) async fn follow(table: Arc<Table>, mut position: Delivered, output: S
                     "read it again with `tiderace resync`, or start this job without its checkpoints and write to new targets";
                 return drop(output.send(Err(if error.code == Code::HistoryGone { error.hint(hint) } else { error })).await);
             }
+
             if lock(&table.waits_for).replace(format!("{name}: {}", error.message)).is_none() {
                 tracing::warn!("waiting for {name}: {}", error.message);
             }
         }
+
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
@@ -66,6 +69,7 @@ async fn connect(table: &Arc<Table>, delivered: Delivered) -> Result<Streaming<D
             .map_err(|error| format!("cannot read 'ssl.ca': {error}"))
             .and_then(|ca| tiderace_tls::authorities("'ssl.ca'", &ca))
     };
+
     let authorities = table.ca.as_ref().map(read_ca).transpose().map_err(|reason| Diagnostic::new(Code::Certificates, reason))?;
     let builder = http::builder_with(tiderace_tls::client(authorities.map_or(Trust::SYSTEM, Trust::Authorities)), Duration::MAX);
     let builder =
@@ -82,6 +86,7 @@ async fn connect(table: &Arc<Table>, delivered: Delivered) -> Result<Streaming<D
         })
         .boxed()
     });
+
     let follow = serde_json::to_vec(&Follow { view: table.view.clone(), delivered }).map_err(Diagnostic::internal)?;
     let ticket = tonic::Request::new(wrap(&Typed { kind: FOLLOW.to_owned(), value: follow.into() }));
     let path = format!("{SERVICE}DoGet").parse().map_err(Diagnostic::internal)?;
@@ -96,9 +101,11 @@ async fn read(table: &Arc<Table>, position: &mut Delivered, output: &Sender<Resu
     let schema = ipc::read_schema(&first)?;
     let (_, fields) = schema.fields().split_last().ok_or_else(|| malformed("expected weights"))?;
     let columns: Vec<_> = table.schema.fields().iter().map(|declared| find(declared, fields)).collect::<Result<_>>()?;
+
     if lock(&table.waits_for).take().is_some() {
         tracing::info!("view `{}` is available again", table.view);
     }
+
     let mut batches = Vec::new();
     let mut bytes = 0;
     let mut reached = position.clone();
@@ -116,6 +123,7 @@ async fn read(table: &Arc<Table>, position: &mut Delivered, output: &Sender<Resu
             reached.part.get_or_insert((token, 0)).1 += rows.num_rows();
             bytes += data.body.len();
         }
+
         if reached.part.is_none() || bytes >= DELIVERY_BYTES_MAX {
             *position = reached.clone();
             bytes = 0;
@@ -123,6 +131,7 @@ async fn read(table: &Arc<Table>, position: &mut Delivered, output: &Sender<Resu
             output.send(Ok(delivery)).await.map_err(Diagnostic::internal)?;
         }
     }
+
     Ok(())
 }
 
@@ -136,10 +145,12 @@ fn find(declared: &FieldRef, fields: &[FieldRef]) -> Result<usize> {
             Diagnostic::new(Code::UnknownColumn, format!("it has no column `{name}`")).hint(format!("its columns are {names}"))
         );
     };
+
     if !is_exact(fields[at].data_type(), ipc::portable(std::slice::from_ref(declared)).field(0).data_type()) {
         let message = format!("its column `{name}` cannot be read as {} without changing values", sql_name(declared));
         return Err(Diagnostic::new(Code::InvalidCast, message).hint(format!("declare it as {}", sql_name(&fields[at]))));
     }
+
     Ok(at)
 }
 

@@ -71,6 +71,7 @@ fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
     let url = schemes.iter().find_map(|(prefix, scheme)| Url::parse(&format!("{scheme}://{}", text.strip_prefix(prefix)?)).ok());
     let url = url.filter(|url| url.as_str() == url.origin().ascii_serialization() + "/");
     let url = url.ok_or_else(|| options.invalid("url", "must be grpc+tls://HOST:PORT or grpc://HOST:PORT"))?;
+
     Ok(Arc::new(Source(Arc::new(Table {
         view: options.required("view")?.to_owned(),
         username: options.text("username").unwrap_or("tiderace").to_owned(),

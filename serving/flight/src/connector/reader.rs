@@ -52,8 +52,10 @@ impl SourceReader for Reader {
             self.is_reported = false;
             answer = SourcePoll::More;
         }
+
         let was_holding = std::mem::replace(&mut self.is_holding, self.position.part.is_some());
         out.extend((self.is_holding && !was_holding).then_some(SourceEvent::SplitOpened(UNFINISHED)));
+
         for (rows, weights) in batches {
             out.push(SourceEvent::Rows(SourceBatch {
                 split: ROWS,
@@ -62,6 +64,7 @@ impl SourceReader for Reader {
                 rejected: Vec::new(),
             }));
         }
+
         out.extend((was_holding && !self.is_holding).then_some(SourceEvent::SplitFinished(UNFINISHED)));
         Ok(answer)
     }

@@ -134,6 +134,7 @@ async fn bind(client: &Client, upload: BoxStream<'static, Result<Data>>) -> Resu
     let Command::Statement(Statement { sql, .. }) = command(client, descriptor.command)? else {
         return Err(malformed("expected a statement"));
     };
+
     let mut upload = upload.into_iter().filter(|data| !data.header.is_empty());
     let statement = Statement { sql, parameter_schema: upload.next(), parameters: upload.next() };
     if upload.next().is_some() { Err(several_rows()) } else { parameters(&statement).map(|_| statement) }

@@ -35,12 +35,14 @@ pub(super) fn list(client: &Client, command: &str, request: Bytes) -> Result<Rec
             wanted.catalog.as_ref().is_none_or(|name| name == client.database()) && is_like(SCHEMA, wanted.schema.as_ref());
         Ok::<_, Diagnostic>((wanted, has_schema))
     };
+
     let place = |rows: usize, is_nullable: bool| {
         vec![
             ("catalog_name", texts(vec![client.database(); rows]), true),
             ("db_schema_name", texts(vec![SCHEMA; rows]), is_nullable),
         ]
     };
+
     let columns = match command {
         "CommandGetCatalogs" => vec![("catalog_name", texts(vec![client.database()]), false)],
         "CommandGetTableTypes" => vec![("table_type", texts(vec![TABLE_TYPE]), false)],
@@ -54,6 +56,7 @@ pub(super) fn list(client: &Client, command: &str, request: Bytes) -> Result<Rec
             let mut columns = place(views.len(), true);
             columns.push(("table_name", texts(views.iter().map(|view| view.name.as_str()).collect()), false));
             columns.push(("table_type", texts(vec![TABLE_TYPE; views.len()]), false));
+
             if wanted.includes_schema {
                 let schemas = views.iter().map(|view| ipc::schema_bytes(&ipc::portable(view.schema.fields())));
                 columns.push((
@@ -62,6 +65,7 @@ pub(super) fn list(client: &Client, command: &str, request: Bytes) -> Result<Rec
                     false,
                 ));
             }
+
             columns
         }
         "CommandGetPrimaryKeys" => {

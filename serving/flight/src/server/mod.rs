@@ -62,11 +62,13 @@ async fn serve(server: Server, stream: Box<dyn Stream>, peer: SocketAddr) -> Opt
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder.timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX).keep_alive_interval(PING_INTERVAL);
+
     let mut connection = Box::pin(builder.serve_connection(TokioIo::new(stream), service));
     tokio::select! {
         _ = &mut connection => return None,
         () = calls.notified() => {}
     }
+
     Some(Box::pin(async move {
         loop {
             tokio::select! {
@@ -92,19 +94,23 @@ async fn answer(
     let as_header = |scheme: &str| HeaderValue::try_from(format!("{scheme} {credentials}")).map_err(Diagnostic::internal);
     head.headers.insert(header::AUTHORIZATION, as_header("Basic")?);
     head.extensions.insert(ConnectInfo(peer));
+
     let login = server.access().log_in_request(&head)?;
     admitted.notify_one();
+
     let mut client = server.client(login)?;
     for (name, setting) in SETTINGS {
         if let Some(value) = &head.headers.get(name) {
             client.set(setting, &String::from_utf8_lossy(value.as_bytes()))?;
         }
     }
+
     let is_handshake = head.uri.path().ends_with("/Handshake");
     let late = |_| Diagnostic::new(Code::ClientLimit, format!("the request took longer than {} seconds", CALL_TIMEOUT.as_secs()));
     let mut response = timeout(CALL_TIMEOUT, calls::call(client, Request::from_parts(head, body))).await.map_err(late)??;
     if is_handshake {
         response.headers_mut().insert(header::AUTHORIZATION, as_header("Bearer")?);
     }
+
     Ok(response)
 }

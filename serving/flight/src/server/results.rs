@@ -45,6 +45,7 @@ impl Output {
                 unsent.extend((0..count).step_by(step).rev().map(|first| rows.slice(first, step.min(count - first))));
             }
         }
+
         Ok(())
     }
 }
@@ -64,6 +65,7 @@ fn spawn<F: Future<Output = Result<()>> + Send + 'static>(
             outcome = produce => outcome,
         }
     });
+
     let failure =
         stream::once(task).flat_map(|outcome| stream::iter(outcome.map_err(Diagnostic::internal).flatten().err().map(Err)));
     stream::poll_fn(move |context| receiver.poll_recv(context)).chain(failure).boxed()
@@ -75,6 +77,7 @@ pub(super) fn rows(mut batches: Batches, client: Client) -> BoxStream<'static, R
         let mut unsent = Vec::new();
         let mut bytes = 0;
         output.send(ipc::schema_data(&schema)).await?;
+
         loop {
             let next = batches.next().await?.map(|batch| ipc::conform(&schema, batch.columns(), batch.num_rows())).transpose()?;
             let has_ended = next.is_none();
@@ -95,6 +98,7 @@ pub(super) fn changes(mut changes: Following, client: Client) -> BoxStream<'stat
         let schema =
             ipc::portable(&[&changes.schema().fields()[..], &[Arc::new(Field::new("tr_diff", DataType::Int64, false))]].concat());
         output.send(ipc::schema_data(&schema)).await?;
+
         while let Some((change, token)) = changes.next().await? {
             let data = match change {
                 Change::Progress { .. } => Data::default(),
@@ -105,6 +109,7 @@ pub(super) fn changes(mut changes: Following, client: Client) -> BoxStream<'stat
             };
             output.send(Data { metadata: token.into(), ..data }).await?;
         }
+
         Ok(())
     })
 }

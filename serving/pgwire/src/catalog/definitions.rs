@@ -32,6 +32,7 @@ impl Definition {
         let mut words = line.split(' ');
         let (schema, name) = words.next()?.split_once('.')?;
         let oid = words.next()?.parse().ok()?;
+
         let column = |word: &'static str| {
             let (name, written) = word.split_once(':')?;
             // PostgreSQL's internal types are text here.
@@ -54,12 +55,14 @@ impl Definition {
             Kind::List { .. } => Value::List(Row::default()),
             _ => "".into(),
         }));
+
         for (names, value) in cells {
             let places = names.split(' ').filter_map(|name| self.columns.iter().position(|(column, ..)| *column == name));
             for at in places {
                 row[at] = value.clone();
             }
         }
+
         row.into()
     }
 }

@@ -19,6 +19,7 @@ pub(super) fn rows(objects: &Objects, table: &str) -> Vec<Cells> {
         "key_column_usage" | "constraint_column_usage" => keys.flat_map(Relation::attributes).map(column).collect(),
         _ => Vec::new(),
     };
+
     let shared = cells! {
         "catalog_name table_catalog constraint_catalog udt_catalog": &*objects.catalog.run.name,
         "table_schema constraint_schema": "public", "schema_owner grantor grantee": objects.catalog.login.role(),
@@ -41,6 +42,7 @@ fn column(Attribute { relation: owner, number, field, pg_type }: Attribute<'_>) 
         (_, &Type::FLOAT8) => (Some(53), Some(2), None),
         _ => (None, None, None),
     };
+
     let own = cells! {
         "column_name": &**field.name(), "ordinal_position": number, "dtd_identifier": number.to_string(), "udt_name": pg_type.name(),
         "is_nullable": if field.is_nullable() { "YES" } else { "NO" },

@@ -60,6 +60,7 @@ impl Objects {
         let Some(text) = value.text().filter(|text| text.parse::<i64>().is_err()) else {
             return value.number().or_else(|| value.text()?.parse().ok());
         };
+
         let database = format!("{}.", quote_name(&self.catalog.run.name));
         let text = text.strip_prefix(&database).filter(|rest| rest.contains('.')).unwrap_or(text);
         let plain = text.replace('"', "");

@@ -95,6 +95,7 @@ fn data_type(objects: &Objects, info: &TypeInfo, pg_type: &Type) -> Cells {
     let (category, element, array) =
         if *pg_type == info.array { ("A", info.scalar.oid(), 0) } else { (info.category, 0, info.array.oid()) };
     let procedure = |action| objects.oid(&Type::REGPROC, &procedure_name(pg_type, action).into());
+
     cells! {
         "oid": pg_type.oid(), "typname": pg_type.name(), "typnamespace": PG_CATALOG, "typowner": OWNER, "typlen": types::length(pg_type),
         "typcategory": category, "typelem": element, "typarray": array, "typtypmod": -1, "typisdefined": true, "typtype": "b",
@@ -111,11 +112,13 @@ fn setting((name, value): (&str, &str)) -> Cells {
             .zip(0..)
             .find_map(|(unit, power)| Some(u128::from(value.strip_suffix(unit)?.trim().parse::<u32>().ok()?) << (10 * power)))
     };
+
     let (number, unit) = match name {
         "work_mem" => (kilobytes(), Some("kB")),
         _ if name.ends_with("_timeout") => (parse_duration(value).map(|duration| duration.as_millis()), Some("ms")),
         _ => (None, None),
     };
+
     let value = number.map_or_else(|| value.to_owned(), |number| number.to_string());
     let kind = match &*value {
         "on" | "off" => "bool",

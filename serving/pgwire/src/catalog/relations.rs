@@ -50,6 +50,7 @@ impl Relation {
             let mut parts = vec![(view.name.clone(), Kind::View, (0..view.schema.fields().len()).collect())];
             parts.extend((!view.key.is_empty()).then(|| (format!("{}_pkey", view.name), Kind::Key, view.key.clone())));
             parts.extend(view.indexes.iter().map(|(name, columns)| (name.clone(), Kind::Index, columns.clone())));
+
             let view_oid = FIRST_OID + all.len() as i64;
             let is_indexed = parts.len() > 1;
             for (oid, (name, kind, columns)) in (view_oid..).zip(parts) {
@@ -59,6 +60,7 @@ impl Relation {
                 all.push(Self { oid, name, kind, view_oid, view, columns, has_index, rows, bytes, schema });
             }
         }
+
         // Last, so that a new grant doesn't change the numbers.
         all.retain(|relation| catalog.login.may_select(&relation.view));
         all

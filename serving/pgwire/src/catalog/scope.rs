@@ -48,6 +48,7 @@ impl QueryScope {
         let (pg_type, body) = functions::find(name)?;
         let catalog = self.catalog.clone();
         self.was_used.store(true, Ordering::Relaxed);
+
         Some(Function::new(Field::new(name, planned(&pg_type), true), Volatility::Stable, move |input| {
             let objects = &Objects::new(&catalog);
             let columns = input.arrays.iter().map(Value::from_array).collect::<Result<Vec<_>, _>>()?;
@@ -57,6 +58,7 @@ impl QueryScope {
                     "pass a name or a number",
                 ));
             }
+
             let call =
                 |row: usize| body(Call { objects, arguments: &Vec::from_iter(columns.iter().map(|column| column[row].clone())) });
             Value::to_array(&Vec::from_iter(&Vec::from_iter((0..input.rows).map(call).map(Value::from))), &planned(&pg_type))

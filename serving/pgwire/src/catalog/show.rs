@@ -28,6 +28,7 @@ pub(crate) fn columns(catalog: &Catalog, name: &Name) -> Result<RecordBatch> {
         Some((_, schema)) => schema,
         None => &catalog.view(name)?.schema,
     };
+
     Table::of(schema.fields())
         .text("name", |field| field.name())
         .string("type", |field| Some(sql_name(field)))

@@ -82,6 +82,7 @@ impl Input {
             check_length(bytes)?;
             texts.append_option(has_value.then_some(&text));
         }
+
         Ok(Arc::new(texts.finish()))
     }
 }

@@ -18,10 +18,12 @@ impl ExprPlanner for Postgres {
             Expr::BinaryExpr(sum) if sum.op != Operator::StringConcat => DataType::Null,
             _ => side.get_type(schema).unwrap_or(DataType::Null),
         };
+
         let is_json =
             |side: &Expr| matches!(type_of(side), DataType::Utf8 | DataType::Utf8View | DataType::Struct(_) | DataType::Map(..));
         let is_array = |side: &Expr| matches!(type_of(side), DataType::List(item) if !item.data_type().is_nested());
         let RawBinaryExpr { op, left, right } = expr;
+
         let planned = match &op {
             BinaryOperator::Custom(symbol) if matches!(&**symbol, "&&" | "@>" | "<@") => {
                 let [whole, part] = if symbol == "<@" { [right, left] } else { [left, right] };
@@ -32,6 +34,7 @@ impl ExprPlanner for Postgres {
                     }
                     _ => side,
                 };
+
                 match &**symbol {
                     "&&" => array_has_any(array_compact(as_array(whole)), as_array(part)),
                     _ if array.is_some() && (is_array(&whole) || is_array(&part) || !is_json(&whole) && !is_json(&part)) => {

@@ -88,6 +88,7 @@ impl VisitorMut for Rewriter<'_> {
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<Error> {
         self.scopes
             .push(Scope { tables: self.names.tables(select), elements: factors(select).filter_map(name_elements).collect() });
+
         // A name that is replaced still names its column.
         for item in &mut select.projection {
             if let SelectItem::UnnamedExpr(expr @ Expr::Identifier(_)) = item
@@ -96,6 +97,7 @@ impl VisitorMut for Rewriter<'_> {
                 *item = SelectItem::ExprWithAlias { alias: Ident::new(column_name(expr)), expr: take(expr) };
             }
         }
+
         ControlFlow::Continue(())
     }
 
@@ -126,6 +128,7 @@ impl VisitorMut for Rewriter<'_> {
                 with_ordinality,
             };
         }
+
         ControlFlow::Continue(())
     }
 
@@ -134,6 +137,7 @@ impl VisitorMut for Rewriter<'_> {
             Expr::Function(call) => self.function(call),
             _ => Ok(self.expression(expr)),
         };
+
         replaced.map_or_else(ControlFlow::Break, |replaced| {
             if let Some(replaced) = replaced {
                 *expr = replaced;
@@ -151,9 +155,11 @@ impl Rewriter<'_> {
             args: unnamed(arguments),
             clauses: Vec::new(),
         });
+
         let name = Ident::new(name).into();
         let parameters = FunctionArguments::None;
         let within_group = Vec::new();
+
         Expr::Function(Function {
             name,
             uses_odbc_syntax: false,
@@ -197,6 +203,7 @@ impl Rewriter<'_> {
         if let Some(plain) = to.to_string().strip_prefix("pg_catalog.") {
             *to = parser(plain)?.parse_data_type().ok()?;
         }
+
         let is_name = matches!(value, Expr::Value(literal) if !matches!(literal.value, Value::Number(..)));
         let function = match types::named(&to.to_string())? {
             Type::UUID => "uuid_in",
@@ -225,6 +232,7 @@ impl Rewriter<'_> {
             }
             _ => return None,
         };
+
         Some(self.call(function, vec![take(value)]))
     }
 
@@ -234,6 +242,7 @@ impl Rewriter<'_> {
         {
             *operator = op;
         }
+
         let function = match &*operator.to_string() {
             // Left to `operators`, as a job's arrows cannot tell JSON's `null` from NULL, and its arrays match NULLs.
             own @ ("->" | "->>" | "&&" | "@>" | "<@") => {
@@ -254,6 +263,7 @@ impl Rewriter<'_> {
             "#-" => "json_delete_path",
             _ => return None,
         };
+
         declare_keys(right);
         Some(self.call(function, vec![take(left), take(right)]))
     }
@@ -264,14 +274,17 @@ impl Rewriter<'_> {
         let name = written.replace("jsonb", "json");
         let is_jsonb = written.contains("jsonb");
         self.calls.insert(name.clone());
+
         let FunctionArguments::List(FunctionArgumentList { args, duplicate_treatment, .. }) = &mut call.args else {
             return Ok(
                 matches!(&*name, "current_user" | "session_user" | "current_catalog").then(|| self.call(&name, Vec::new()))
             );
         };
+
         if let Some(list) = self.list(&written, expressions(args)) {
             return Ok(Some(self.call("unnest", vec![list])));
         }
+
         let is_builder = JSON_BUILDERS.contains(&&*name);
         if let ("count", [argument], None) = (&*name, &mut args[..], &duplicate_treatment) {
             if let Some(exists) = self.table_of(argument).and_then(|table| self.presence_of(&table)) {
@@ -282,12 +295,14 @@ impl Rewriter<'_> {
                 self.write_out_row(argument)?;
             }
         }
+
         let mut arguments = expressions(args);
         if let ("json_agg", [_], Some(DuplicateTreatment::Distinct)) = (&*name, &arguments[..], duplicate_treatment) {
             call.name = Ident::new("array_agg").into();
             let array = self.call("json_of", vec![Expr::Function(call.clone())]);
             return Ok(Some(if is_jsonb { self.call("jsonb_in", vec![array]) } else { array }));
         }
+
         for (at, argument) in arguments.iter_mut().enumerate() {
             if is_builder || is_jsonb && at == 0 {
                 **argument = self.call(if is_builder { "json_of" } else { "jsonb_in" }, vec![take(argument)]);
@@ -297,6 +312,7 @@ impl Rewriter<'_> {
                 declare(argument, "INT");
             }
         }
+
         let result = match (&*name, &mut arguments[..]) {
             ("to_json" | "row_to_json" | "array_to_json", [value]) => take(value),
             ("json_agg", [_]) | ("json_object_agg", [_, _]) => {
@@ -315,6 +331,7 @@ impl Rewriter<'_> {
             _ if !is_builder && !JSONB_FUNCTIONS.split(' ').any(|known| known == written) => return Ok(None),
             _ => Expr::Function(Function { name: Ident::new(&name).into(), ..call.clone() }),
         };
+
         Ok(Some(if is_jsonb && (is_builder || name == "json_strip_nulls") {
             self.call("jsonb_in", vec![result])
         } else {
@@ -336,6 +353,7 @@ impl Rewriter<'_> {
             }
             _ => return None,
         };
+
         let arguments = Vec::from_iter(arguments.into_iter().map(take));
         let arguments = if name.starts_with("jsonb") { vec![self.call("jsonb_in", arguments)] } else { arguments };
         Some(self.call(function, arguments))
@@ -387,13 +405,16 @@ impl Rewriter<'_> {
             }
             _ => Vec::new(),
         };
+
         if !values.is_empty() {
             let always = Expr::value(Value::Boolean(true));
             *argument = self.row(always, values.into_iter().zip(1..).map(|(value, at)| (format!("f{at}"), take(value))));
             return Ok(());
         }
+
         let Some(table) = self.table_of(argument) else { return Ok(()) };
         let Some(found) = self.find(&table) else { return Ok(()) };
+
         let key = |column: &Ident| if column.quote_style.is_some() { column.value.clone() } else { column.value.to_lowercase() };
         let unknown = || {
             Error::new(Code::Unsupported, format!("the columns of `{table}` have no known, distinct names"))
@@ -404,10 +425,12 @@ impl Rewriter<'_> {
             .clone()
             .filter(|all| BTreeSet::from_iter(all.iter().map(key)).len() == all.len())
             .ok_or_else(unknown)?;
+
         self.columns += columns.len();
         if self.columns > COLUMNS_MAX {
             return Err(Error::limit(format!("the query turns more than {COLUMNS_MAX} columns into JSON"), "select fewer"));
         }
+
         let qualified = |column| Expr::CompoundIdentifier(vec![table.clone(), column]);
         let Some(exists) = self.presence_of(&table) else { return Ok(()) };
         *argument = self.row(exists, columns.into_iter().map(|column| (key(&column), qualified(column))));
@@ -432,6 +455,7 @@ fn complete<'a>(alias: &'a mut Option<TableAlias>, function: &str, is_numbered: 
         _ if function.contains("_each") => vec![Ident::new("key"), Ident::new("value")],
         _ => vec![alias.name.clone()],
     };
+
     let missing = names.into_iter().chain(is_numbered.then(|| Ident::new("ordinality"))).skip(alias.columns.len());
     alias.columns.extend(missing.map(|name| TableAliasColumnDef { name, data_type: None }));
     alias

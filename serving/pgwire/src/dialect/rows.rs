@@ -50,15 +50,19 @@ pub(super) fn add_marker(select: &mut Select, position: usize, marker: &Ident) -
         TableFactor::Derived { alias: Some(alias), lateral, .. } => (alias.name.clone(), *lateral),
         _ => return None,
     };
+
     let mut subquery = parser(&format!("SELECT *, true AS {marker} FROM t"))?.parse_query().ok()?;
     let SetExpr::Select(inner) = &mut *subquery.body else { return None };
+
     std::mem::swap(&mut inner.from[0].relation, factor);
     if let TableFactor::Derived { lateral, .. } = &mut inner.from[0].relation {
         *lateral = false;
     }
+
     let own = name.value.to_lowercase();
     let alias = Some(TableAlias { explicit: true, name, columns: Vec::new(), at: None });
     *factor = TableFactor::Derived { lateral, subquery, alias, sample: None };
+
     for item in &mut select.projection {
         let options = match item {
             SelectItem::Wildcard(options) => options,
@@ -67,17 +71,20 @@ pub(super) fn add_marker(select: &mut Select, position: usize, marker: &Ident) -
             }
             _ => continue,
         };
+
         let others = options.opt_exclude.take().map_or_else(Vec::new, |others| match others {
             ExcludeSelectItem::Single(one) => vec![one],
             ExcludeSelectItem::Multiple(all) => all,
         });
         options.opt_exclude = Some(ExcludeSelectItem::Multiple([others, vec![marker.clone().into()]].concat()));
     }
+
     Some(())
 }
 
 fn are_optional(select: &Select) -> Vec<bool> {
     use JoinOperator::{FullOuter, Left, LeftOuter, Right, RightOuter};
+
     let mut all = Vec::new();
     for from in &select.from {
         let first = all.len();
@@ -89,6 +96,7 @@ fn are_optional(select: &Select) -> Vec<bool> {
             all.push(matches!(join.join_operator, Left(_) | LeftOuter(_) | FullOuter(_)));
         }
     }
+
     all
 }
 
@@ -100,6 +108,7 @@ impl Names<'_> {
     pub fn tables(&self, select: &Select) -> Vec<Table> {
         let factors =
             select.from.iter().flat_map(|from| [&from.relation].into_iter().chain(from.joins.iter().map(|join| &join.relation)));
+
         Vec::from_iter(factors.zip(are_optional(select)).map(|(factor, is_optional)| {
             let (name, alias, columns) = match factor {
                 TableFactor::Table { name, alias, args: None, .. } => {
@@ -131,6 +140,7 @@ impl Names<'_> {
             }
             _ => return None,
         };
+
         let tables = self.tables(select);
         let mut all = Vec::new();
         for item in &select.projection {
@@ -147,10 +157,12 @@ impl Names<'_> {
                 }
                 _ => return None,
             }
+
             if all.len() > COLUMNS_MAX {
                 return None;
             }
         }
+
         Some(all)
     }
 }

@@ -43,6 +43,7 @@ fn format_rows(input: &Input, style: Style) -> Result<ArrayRef> {
 pub(crate) fn format(arguments: &[Option<&str>]) -> Result<Option<String>> {
     let invalid = |reason: &str| Error::new(Code::InvalidArgument, format!("format: {reason}")).hint("use %s, %I, %L and %%");
     let Some(mut rest) = arguments[0] else { return Ok(None) };
+
     let mut out = String::new();
     let mut position = 0;
     while let Some((before, after)) = rest.split_once('%') {
@@ -56,20 +57,24 @@ pub(crate) fn format(arguments: &[Option<&str>]) -> Result<Option<String>> {
             out.push('%');
             continue;
         }
+
         let (given, width) =
             options.split_once('$').map_or((position + 1, options), |(given, width)| (given.parse().unwrap_or(0), width));
         position = given;
+
         let text =
             match (*arguments.get(position).filter(|_| position > 0).ok_or_else(|| invalid("too few arguments"))?, &kind[..1]) {
                 (value, "s") => value.unwrap_or_default().to_owned(),
                 (value, "L") => value.map_or_else(|| "NULL".to_owned(), |text| format!("'{}'", text.replace('\'', "''"))),
                 (value, _) => quote_name(value.ok_or_else(|| invalid("a name is NULL"))?),
             };
+
         let columns =
             usize::from(format!("0{}", width.trim_start_matches('-')).parse::<u16>().map_err(|_| invalid("invalid width"))?);
         out += &if width.starts_with('-') { format!("{text:<columns$}") } else { format!("{text:>columns$}") };
         check_length(out.len())?;
     }
+
     Ok(Some(out + rest))
 }
 
@@ -82,6 +87,7 @@ fn width_buckets(input: &Input, _: Style) -> Result<ArrayRef> {
     let factor =
         input.arrays[..3].iter().try_fold(0, |most, array| Some(scale(array)?.max(most))).map(|digits| 10_f64.powi(digits));
     let columns = input.arrays.iter().map(|array| types::cast(array, &DataType::Float64)).collect::<Result<Vec<_>>>()?;
+
     let bucket = |row: usize| {
         let number = |at: usize| columns[at].as_primitive::<Float64Type>().value(row);
         let [value, low, high] = [0, 1, 2].map(|at| factor.map_or(number(at), |factor| (number(at) * factor).round()));
@@ -92,11 +98,13 @@ fn width_buckets(input: &Input, _: Style) -> Result<ArrayRef> {
                 "width_bucket needs a number, two different finite bounds and a positive count",
             ));
         }
+
         let offset = value - low;
         let width = high - low;
         let position = if (offset * count).is_finite() { offset * count / width } else { offset / width * count };
         Ok(position.floor().clamp(-1.0, count) as i32 + 1)
     };
+
     let buckets = (0..input.rows).map(|row| columns.iter().all(|column| column.is_valid(row)).then(|| bucket(row)).transpose());
     Ok(Arc::new(buckets.collect::<Result<Int32Array>>()?))
 }

@@ -33,8 +33,10 @@ pub(super) fn declare_arguments(bounds: [&mut Expr; 2], step: Option<&mut Expr>,
         }
         _ => None,
     };
+
     let is_time = |pg_type: &Type| [Type::TIMESTAMPTZ, Type::TIMESTAMP, Type::DATE].contains(pg_type);
     let time = bounds.iter().find_map(|bound| known(bound).filter(is_time));
+
     let mut has_interval = false;
     let mut has_number = true;
     if let Some(step) = step {
@@ -49,11 +51,13 @@ pub(super) fn declare_arguments(bounds: [&mut Expr; 2], step: Option<&mut Expr>,
             declare(step, "BIGINT");
         }
     }
+
     if let Some(pg_type) = if has_interval { time } else { has_number.then_some(Type::INT8) } {
         for bound in bounds.into_iter().filter(|bound| known(bound).is_none()) {
             declare(bound, pg_type.name());
         }
     }
+
     has_interval
 }
 
@@ -70,11 +74,13 @@ fn instants(bounds: &ArrayRef, zone: Zone) -> Result<Vec<Option<i64>>> {
         };
         return texts.iter().map(|text| text.map_or(Ok(None), parse)).collect();
     }
+
     let zone = match bounds.data_type() {
         DataType::Timestamp(_, Some(_)) => Zone::UTC,
         DataType::Timestamp(..) | DataType::Date32 | DataType::Null => zone,
         _ => return Err(Error::new(Code::TypeMismatch, "a series with an interval needs dates or timestamps")),
     };
+
     Ok(types::cast(bounds, &timestamp())?
         .as_primitive::<TimestampMicrosecondType>()
         .iter()
@@ -91,6 +97,7 @@ fn add(mut instant: i64, step: IntervalMonthDayNano, zone: Zone) -> Option<i64> 
             "+00:00".parse().ok()?,
         )?)?;
     }
+
     instant.checked_add(step.nanoseconds / 1000)
 }
 
@@ -98,6 +105,7 @@ fn series(input: &Input, zone: Zone) -> Result<ArrayRef> {
     let element = element(&input.fields);
     let steps = types::cast(&input.arrays[2], &types::storage(&Type::INTERVAL))?;
     let zone = if element == timestamp_ltz() { zone } else { Zone::UTC };
+
     let bounds = instants(&input.arrays[0], zone)?.into_iter().zip(instants(&input.arrays[1], zone)?);
     let mut lists = ListBuilder::new(TimestampMicrosecondBuilder::new());
     let mut bytes = 0;
@@ -114,7 +122,9 @@ fn series(input: &Input, zone: Zone) -> Result<ArrayRef> {
                 lists.values().append_value(time);
             }
         }
+
         lists.append(true);
     }
+
     Ok(Arc::new(lists.finish()))
 }

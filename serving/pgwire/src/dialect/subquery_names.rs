@@ -50,6 +50,7 @@ fn name_items(body: &mut SetExpr) {
         SetExpr::SetOperation { left, .. } => return name_items(left),
         _ => return,
     };
+
     // The `unnest` of a ROW has several columns.
     let mut taken = HashSet::from(["unnest".to_owned()]);
     for item in items.iter_mut().rev() {

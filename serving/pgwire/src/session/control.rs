@@ -34,6 +34,7 @@ impl Session<'_> {
                 self.prepared.clear();
             }
         }
+
         self.complete(tag)
     }
 
@@ -102,11 +103,13 @@ impl Session<'_> {
     fn set(&mut self, name: &str, value: Option<&str>, is_local: bool) -> Result<()> {
         let (old, mut new) = (self.settings(), self.settings().clone());
         new.set(name, value.unwrap_or(self.initial.get(name)), is_local)?;
+
         let changes_snapshot = new.is_repeatable() != old.is_repeatable()
             || old.is_repeatable() && (new.read(), new.writes()) != (old.read(), old.writes());
         if self.reader.has_read && changes_snapshot {
             return Err(Error::request("25001", format!("{name} must be set before the transaction's first query")));
         }
+
         self.replace_settings(new);
         Ok(())
     }

@@ -39,6 +39,7 @@ impl Session<'_> {
         if !name.is_empty() && self.prepared.contains_key(&name) {
             return Err(Error::request("42P05", format!("prepared statement '{name}' already exists")));
         }
+
         self.reader.follow_replacement();
         // Some drivers parse the unnamed statement for each execution.
         let is_same = |previous: &Prepared| previous.request == request && self.reader.is_current(&previous.description);
@@ -56,10 +57,12 @@ impl Session<'_> {
     async fn prepare(&mut self, request: (String, Vec<u32>)) -> Result<Prepared> {
         let mut command = parse_one(&request.0)?;
         self.check_not_failed(&command)?;
+
         let declared: Vec<_> = request.1.iter().copied().map(parameters::declared).collect::<Result<_>>()?;
         if let Command::Read(Source::Query(query), _) = &mut command {
             query.declared.clone_from(&declared);
         }
+
         let planned: Vec<_> = declared.iter().map(|pg_type| pg_type.as_ref().map(parameters::planned)).collect();
         let description = match &command {
             Command::Read(source, _) => self.reader.describe(source, &planned).await?,
@@ -70,6 +73,7 @@ impl Session<'_> {
                 description.interpreted.as_ref().map_or_else(|| types::of_data_type(planned), |all| all[index].clone());
             declared.get(index).cloned().flatten().or_else(|| description.implied.get(&index).cloned()).unwrap_or(inferred)
         };
+
         let parameters = description.parameters.iter().enumerate().map(pg_type).collect();
         Ok(Prepared { request, command: Arc::new(command), description, parameters })
     }
@@ -92,8 +96,10 @@ impl Session<'_> {
         {
             self.reader.renew(source, &mut prepared.description).await?;
         }
+
         let prepared = self.prepared.get(&statement).ok_or_else(|| unknown_statement(&statement))?;
         self.check_not_failed(&prepared.command)?;
+
         let formats = match self.result_columns(&prepared.command, Some(&prepared.description.columns)) {
             Some(columns) => Formats::new(bind.result_column_format_codes, columns.len())?,
             None => Formats::default(),
@@ -119,6 +125,7 @@ impl Session<'_> {
             let portal = self.portals.get(&name).ok_or_else(|| unknown_cursor(&name))?;
             (self.portal_columns(portal), &portal.formats)
         };
+
         match columns {
             Some(columns) => self.wire.send(describe(&columns, formats)),
             None => self.wire.send(NoData::new()),
@@ -129,11 +136,13 @@ impl Session<'_> {
         let name = execute.name.unwrap_or_default();
         let mut portal = self.take_portal(&name)?;
         self.check_not_failed(&portal.command)?;
+
         let rows_max = usize::try_from(execute.max_rows).ok().filter(|rows| *rows > 0);
         within(self.time_limit(&portal.command), self.run_portal(&mut portal, rows_max)).await?;
         if self.portal_columns(&portal).is_some() {
             self.portals.insert(name, portal);
         }
+
         Ok(())
     }
 
@@ -161,6 +170,7 @@ impl Prepared {
                 self.parameters.len()
             )));
         }
+
         let values = sent.iter().zip(&self.parameters).enumerate().map(|(index, (bytes, pg_type))| {
             let Some(bytes) = bytes else { return Ok(ScalarValue::Null) };
             parameters::decode(bytes, pg_type, formats.is_binary(index), zone).ok_or_else(|| {

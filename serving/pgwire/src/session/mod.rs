@@ -64,10 +64,12 @@ impl<'a> Session<'a> {
     pub async fn run(mut self, (process_id, secret): CancelKey, mut cancels: watch::Receiver<()>) -> Result<()> {
         self.reader.catalog.process_id = process_id;
         self.wire.send(BackendKeyData::new(process_id, SecretKey::I32(secret)))?;
+
         loop {
             self.ready().await?;
             let mut message = self.wire.receive(Phase::Session).await?;
             cancels.mark_unchanged();
+
             // After an error, messages are skipped up to the next Sync.
             let mut has_failed = false;
             loop {
@@ -76,13 +78,16 @@ impl<'a> Session<'a> {
                     Frontend::Sync(_) => break,
                     _ => matches!(message, Frontend::Query(_)) && !has_failed,
                 };
+
                 if !has_failed && let Err(error) = self.handle_or_cancel(message, &mut cancels).await {
                     self.fail(error).await?;
                     has_failed = true;
                 }
+
                 if is_simple {
                     break;
                 }
+
                 message = self.wire.receive(Phase::Session).await?;
             }
         }
@@ -130,11 +135,13 @@ impl<'a> Session<'a> {
         } else {
             None
         };
+
         self.apply_assignments()?;
         let mut portal = Portal::new(Arc::new(command), cursor, Formats::default());
         if let Some(columns) = self.portal_columns(&portal) {
             self.wire.send(describe(&columns, &portal.formats))?;
         }
+
         self.run_portal(&mut portal, None).await
     }
 
@@ -151,6 +158,7 @@ impl<'a> Session<'a> {
         if error.is_fatal {
             return Err(error);
         }
+
         if self.status == TransactionStatus::Idle {
             self.roll_back();
         } else {
@@ -159,6 +167,7 @@ impl<'a> Session<'a> {
                 self.reader.catalog.settings = settings.clone();
             }
         }
+
         self.wire.send(error.response())?;
         self.wire.flush().await
     }
@@ -167,12 +176,14 @@ impl<'a> Session<'a> {
         if self.status == TransactionStatus::Idle {
             self.end_transaction();
         }
+
         for (name, known) in REPORTED.into_iter().zip(&mut self.reported).filter(|_| self.has_set) {
             let value = self.reader.catalog.settings.get(name);
             if known.as_deref() != Some(value) {
                 self.wire.send(ParameterStatus::new(name.to_owned(), known.insert(value.to_owned()).clone()))?;
             }
         }
+
         self.has_set &= self.status != TransactionStatus::Idle;
         self.wire.send(ReadyForQuery::new(self.status))?;
         self.wire.flush().await

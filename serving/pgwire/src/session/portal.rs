@@ -111,6 +111,7 @@ impl Session<'_> {
         if fetch.timeout.is_some() && !cursor.is_subscription() {
             return Err(Error::unsupported("TIMEOUT for the cursor of a query").hint("set statement_timeout"));
         }
+
         let left = if fetch.count == 0 { cursor.repeat_row()? } else { fetch.count - statement.fetched };
         let part = rows_max.filter(|rows| *rows < left && !fetch.skips);
         let (output, tag) = if fetch.skips { (Output::Nothing, "MOVE") } else { (Output::Rows, "FETCH") };
@@ -129,9 +130,11 @@ impl Session<'_> {
         };
         let codes = vec![i16::from(code); cursor.columns.len()];
         self.wire.send(CopyOutResponse::new(code, codes.len() as i16, codes.clone()))?;
+
         if let CopyFormat::Lines { is_csv, has_header: true } = format {
             self.wire.send_row(MESSAGE_TYPE_BYTE_COPY_DATA, &copy_header(&cursor.columns, is_csv));
         }
+
         let sent = self.transfer(output, &Formats::new(codes, cursor.columns.len())?).run(cursor).await?;
         if matches!(format, CopyFormat::Binary) {
             let header = if sent.rows == 0 { BINARY_HEADER } else { &[] };

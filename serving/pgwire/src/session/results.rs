@@ -56,6 +56,7 @@ impl Transfer<'_> {
             self.send(&batch, &cursor.columns).await?;
             rows += batch.num_rows();
         }
+
         Ok(Sent { rows, is_complete: false })
     }
 
@@ -81,8 +82,10 @@ impl Transfer<'_> {
                 }
                 Output::Nothing => {}
             }
+
             self.wire.make_room().await?;
         }
+
         Ok(())
     }
 }

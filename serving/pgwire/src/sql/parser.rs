@@ -35,6 +35,7 @@ pub(crate) fn parse(sql: &str) -> Result<Vec<Result<Command>>> {
             break;
         }
     }
+
     Ok(if commands.is_empty() { vec![Ok(Command::Empty)] } else { commands })
 }
 
@@ -122,6 +123,7 @@ impl<'a> Parser<'a> {
                 }
             }
         }
+
         let explain = Some(if runs { Explain::Analyze } else { Explain::Plan });
         match (self.0.first().is_some_and(is_query) || self.is_at(WRITES)).then(|| self.source()).transpose()? {
             Some(Source::Query(query)) => Ok(Source::Query(Query { explain, ..query })),
@@ -133,6 +135,7 @@ impl<'a> Parser<'a> {
         self.take("to");
         let view = self.relation()?;
         let filter = self.take("where").then(|| self.filter(&view)).transpose()?;
+
         let mut snapshot = None;
         let mut has_progress = false;
         if self.take("with (") {
@@ -147,10 +150,12 @@ impl<'a> Parser<'a> {
                 self.take(",");
             }
         }
+
         let after = self.take("after").then(|| self.string()).transpose()?;
         if after.is_some() && snapshot == Some(true) {
             return Err(Error::new(Code::InvalidArgument, "SNAPSHOT cannot be combined with AFTER").hint("remove one of them"));
         }
+
         Ok(Subscribe { view, filter, has_snapshot: snapshot.unwrap_or(true), has_progress, after })
     }
 
@@ -162,6 +167,7 @@ impl<'a> Parser<'a> {
         if condition.is_empty() {
             return Err(self.expected("a condition"));
         }
+
         self.0 = &self.0[condition.len()..];
         let name = if view.is_quoted { format!("\"{}\"", view.text.replace('"', "\"\"")) } else { view.text.clone() };
         let select = ["SELECT", "*", "FROM", "public", ".", &name, "WHERE", "("].map(Token::new);
@@ -174,10 +180,12 @@ impl<'a> Parser<'a> {
         if !self.take("to stdout") {
             return Err(Error::new(Code::ReadOnly, "only COPY … TO STDOUT is allowed").hint("to write a file, use psql's \\copy"));
         }
+
         let source = match subject {
             [open, inner @ .., close] if open.is("(") && close.is(")") => Parser(inner).whole(Parser::source)?,
             _ => Parser(subject).whole(Parser::relation).and_then(|_| select_all(subject))?,
         };
+
         let mut is_csv = false;
         let mut has_header = false;
         let mut is_binary = false;
@@ -193,9 +201,11 @@ impl<'a> Parser<'a> {
                     .hint("the options are FORMAT text, csv or binary, and HEADER"));
             }
         }
+
         if is_binary && (is_csv || has_header) {
             return Err(Error::new(Code::Syntax, "a binary COPY cannot have CSV or HEADER").hint("remove one of the options"));
         }
+
         Ok(Command::Read(
             source,
             Target::Copy(if is_binary { CopyFormat::Binary } else { CopyFormat::Lines { is_csv, has_header } }),
@@ -208,6 +218,7 @@ impl<'a> Parser<'a> {
         if self.is_at("scroll binary") {
             return Err(Error::unsupported(format!("a {} cursor", self.keyword())));
         }
+
         self.expect("cursor")?;
         let is_held = !self.take("without hold") && self.take("with hold");
         self.expect("for")?;
@@ -220,9 +231,11 @@ impl<'a> Parser<'a> {
         if self.is_at("prior first last absolute relative backward -") {
             return Err(Error::unsupported(format!("FETCH {}", self.keyword())).hint("a cursor only moves forward"));
         }
+
         let number = self.0.first().and_then(|token| if token.is("all") { Some(usize::MAX) } else { token.text.parse().ok() });
         self.0 = &self.0[usize::from(number.is_some())..];
         self.take("from|in");
+
         let mut fetch = Fetch { cursor: self.name()?, count: number.unwrap_or(1), timeout: None, skips };
         if self.take("with ( timeout") {
             self.take("=");
@@ -230,6 +243,7 @@ impl<'a> Parser<'a> {
             fetch.timeout = Some(parse_duration(&self.string()?).ok_or(invalid)?);
             self.expect(")")?;
         }
+
         Ok(fetch)
     }
 
@@ -285,11 +299,13 @@ impl<'a> Parser<'a> {
             let (name, value) = self.isolation()?.map_or(("transaction_read_only", "on"), |level| (name, level));
             return Ok(Control::Set { name: name.to_owned(), value: Some(value.to_owned()), is_local });
         }
+
         let name = self.setting()?;
         self.take("=|to");
         if self.take("default|local") {
             return Ok(Control::Set { name, value: None, is_local });
         }
+
         if name == "timezone" && self.take("interval") {
             let invalid = self.expected("an offset such as '+02:00'");
             let offset = Some(self.string()?).filter(|offset| offset.contains(':')).ok_or(invalid)?;
@@ -300,9 +316,11 @@ impl<'a> Parser<'a> {
                 .map_or_else(|| format!("-{}", offset.trim_start_matches('+')), |rest| format!("+{rest}"));
             return Ok(Control::Set { name, value: Some(value), is_local });
         }
+
         if self.0.is_empty() {
             return Err(self.expected("a value"));
         }
+
         let items = tokens::split(std::mem::take(&mut self.0), ",");
         let items: Vec<String> = items.iter().map(|item| item.iter().map(Token::value).collect()).collect();
         Ok(Control::Set { name, value: Some(items.join(", ")), is_local })
@@ -314,10 +332,12 @@ impl<'a> Parser<'a> {
         if let Some((_, name)) = phrases.iter().find(|(phrase, _)| self.take(phrase)) {
             return Ok((*name).to_owned());
         }
+
         let mut parts = vec![self.string().or_else(|_| self.name())?];
         while self.take(".") {
             parts.push(self.name()?);
         }
+
         Ok(parts.join(".").to_ascii_lowercase())
     }
 
@@ -399,6 +419,7 @@ fn with_scalar_parameters(written: &[Token<'_>]) -> Option<(String, Vec<usize>)>
         }
         _ => None,
     };
+
     let indexes = Vec::from_iter((0..written.len()).filter_map(index_at));
     let kept = (0..written.len()).filter(|at| index_at(*at).is_none()).map(|at| written[at]);
     (!indexes.is_empty()).then(|| (tokens::text(&Vec::from_iter(kept)), indexes))

@@ -58,6 +58,7 @@ pub(crate) fn tokenize(sql: &str) -> Result<Vec<Token<'_>>> {
         let message = format!("the SQL is {} bytes long, but the limit is {SQL_BYTES_MAX}", sql.len());
         return Err(Error::limit(message, "pass long values and lists as parameters"));
     }
+
     let lexemes = Tokenizer::new(&TideraceDialect, sql).tokenize_with_location();
     let mut tokens = Vec::new();
     let mut characters = sql.chars();
@@ -65,6 +66,7 @@ pub(crate) fn tokenize(sql: &str) -> Result<Vec<Token<'_>>> {
     let mut count = 0;
     let mut end = 0;
     let mut previous_end = 0;
+
     for lexeme in lexemes.map_err(|error| Error::new(Code::Syntax, error.to_string()))? {
         let start = end;
         let position = count;
@@ -75,11 +77,13 @@ pub(crate) fn tokenize(sql: &str) -> Result<Vec<Token<'_>>> {
             end += character.len_utf8();
             count += 1;
         }
+
         if !matches!(lexeme.token, Lexeme::Whitespace(_)) {
             tokens.push(Token { space: &sql[previous_end..start], text: &sql[start..end], position });
             previous_end = end;
         }
     }
+
     Ok(tokens)
 }
 
@@ -117,6 +121,7 @@ pub(super) fn check_depth(tokens: &[Token<'_>]) -> Result<()> {
     if longest_chain(tokens, ", and or when select join", 0)? > TERM_TOKENS_MAX {
         return Err(too_complex(format!("the query has a chain of operators of more than {TERM_TOKENS_MAX} tokens")));
     }
+
     Ok(())
 }
 
@@ -124,6 +129,7 @@ fn longest_chain(mut tokens: &[Token<'_>], separators: &str, level: usize) -> Re
     if level > NESTING_MAX {
         return Err(too_complex(format!("the query is nested more than {NESTING_MAX} levels deep")));
     }
+
     let mut item = 0;
     let mut longest_item = 0;
     let mut longest_inner = 0;
@@ -136,6 +142,7 @@ fn longest_chain(mut tokens: &[Token<'_>], separators: &str, level: usize) -> Re
             tokens = &tokens[inner.len()..];
         }
     }
+
     Ok(longest_item + longest_inner)
 }
 

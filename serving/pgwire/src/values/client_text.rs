@@ -11,6 +11,7 @@ pub(crate) fn texts(values: &ArrayRef, style: Style) -> Result<StringViewArray> 
     if let Some(texts) = values.as_string_view_opt() {
         return Ok(texts.clone());
     }
+
     let mut encoder = Encoder::new(values, &types::of_data_type(values.data_type()), false, style)?;
     let mut texts = StringViewBuilder::with_capacity(values.len());
     let mut text = Vec::new();
@@ -24,5 +25,6 @@ pub(crate) fn texts(values: &ArrayRef, style: Style) -> Result<StringViewArray> 
             .map_err(|error| Error::new(Code::InvalidCast, format!("cannot write a value as text: {error}")))?;
         texts.append_value(String::from_utf8_lossy(&text));
     }
+
     Ok(texts.finish())
 }

@@ -198,14 +198,17 @@ fn write_float<T: Copy + Into<f64> + Display + LowerExp>(value: T, plain: Range<
     if wide == 0.0 || wide.is_nan() || plain.contains(&wide.abs()) {
         return write!(out, "{value}");
     }
+
     write!(out, "{value:e}")?;
     let exponent = out.len() - out.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
     if out.len() - exponent == 1 {
         out.insert(exponent, b'0');
     }
+
     if wide.abs() > 1.0 {
         out.insert(exponent, b'+');
     }
+
     Ok(())
 }
 
@@ -214,6 +217,7 @@ fn json(array: &ArrayRef) -> Result<Writer> {
     cells::check_type(&field, true)?;
     let cells = Cells::new(&field, array)?;
     let mut text = String::new();
+
     Ok(Box::new(move |row, out| {
         text.clear();
         cells.write_json(row, TimestampStandard::Sql, false, &mut text);
@@ -227,6 +231,7 @@ fn list(array: &ArrayRef, element: &Type, is_binary: bool, style: Style) -> Resu
     let mut items = Encoder::new(array.as_list::<i32>().values(), element, is_binary, style)?;
     let oid = element.oid();
     let mut scratch = Vec::new();
+
     Ok(Box::new(move |row, out| {
         let range = offsets[row] as usize..offsets[row + 1] as usize;
         if is_binary { binary_list(&mut items, range, oid, out) } else { text_list(&mut items, range, &mut scratch, out) }
@@ -252,6 +257,7 @@ fn text_list(items: &mut Encoder, range: Range<usize>, item: &mut Vec<u8>, out: 
             out.extend(b"NULL");
             continue;
         }
+
         item.clear();
         (items.write)(index, item)?;
         let is_special = |byte: &u8| b"{},\"\\ \t\n\r\x0b\x0c".contains(byte);
@@ -262,6 +268,7 @@ fn text_list(items: &mut Encoder, range: Range<usize>, item: &mut Vec<u8>, out: 
         }
         check_size(out)?;
     }
+
     out.write_all(b"}")
 }
 

@@ -15,10 +15,12 @@ pub(super) fn encode(text: &str, out: &mut Vec<u8>) {
     let groups = whole.as_bytes().rchunks(4).rev().map(number).chain(fraction.as_bytes().chunks(4).map(padded));
     let leading = groups.clone().take_while(|group| *group == 0).count();
     let count = groups.clone().rev().skip_while(|group| *group == 0).count().saturating_sub(leading);
+
     out.put_u16(count as u16);
     out.put_i16(if count == 0 { 0 } else { whole.len().div_ceil(4) as i16 - 1 - leading as i16 });
     out.put_u16(if text.starts_with('-') { NEGATIVE } else { 0 });
     out.put_u16(fraction.len() as u16);
+
     for group in groups.skip(leading).take(count) {
         out.put_u16(group);
     }
@@ -35,6 +37,7 @@ pub(super) fn decode(bytes: &[u8]) -> Option<String> {
     if body.len() != 2 * usize::from(count) || sign & !NEGATIVE != 0 || !is_in_range {
         return None;
     }
+
     let digits = |power: i16| {
         let group = usize::try_from(weight - power).ok().and_then(|index| body.chunks(2).nth(index));
         Some(format!("{:04}", group.map_or(0, |mut group| group.get_u16()))).filter(|digits| digits.len() == 4)

@@ -56,6 +56,7 @@ pub(crate) fn decode(bytes: &[u8], pg_type: &Type, is_binary: bool, zone: Zone) 
         return ScalarValue::try_from_array(&decimals(&scalar(bytes, pg_type)?.to_array().ok()?)?, 0).ok();
     }
     let Some(element) = types::element(pg_type) else { return scalar(bytes, pg_type) };
+
     let storage = types::storage(element);
     let items = if is_binary { binary_items(bytes, element) } else { text_items(bytes) }?;
     let item = |bytes: Item| bytes.map_or_else(|| ScalarValue::try_from(&storage).ok(), |bytes| scalar(&bytes, element));
@@ -75,6 +76,7 @@ fn decimals(texts: &ArrayRef) -> Option<ArrayRef> {
         whole = whole.max(digits.0);
         scale = scale.max(digits.1);
     }
+
     let precision = u8::try_from(whole + scale).ok().filter(|precision| *precision <= DECIMAL128_MAX_PRECISION)?.max(1);
     let values = texts.iter().map(|text| text.map(|text| parse_decimal(text, precision, scale as i8)).transpose().ok());
     let values = Decimal128Array::from(values.collect::<Option<Vec<_>>>()?);
@@ -111,6 +113,7 @@ fn binary(mut bytes: &[u8], pg_type: &Type) -> Option<ScalarValue> {
     if *pg_type != Type::NAME && usize::try_from(types::length(pg_type)).is_ok_and(|length| length != bytes.len()) {
         return None;
     }
+
     Some(match *pg_type {
         Type::BOOL => (bytes.get_u8() != 0).into(),
         Type::INT2 => bytes.get_i16().into(),
@@ -158,6 +161,7 @@ fn binary_items(bytes: &[u8], element: &Type) -> Option<Vec<Item>> {
         1 if oid == element.oid() => rest.split_off(..8)?.get_u32(),
         _ => return None,
     };
+
     let items = (0..count).map(|_| match usize::try_from(rest.try_get_i32().ok()?) {
         Ok(length) => Some(Some(rest.split_off(..length)?.to_vec())),
         Err(_) => Some(None),

@@ -149,10 +149,12 @@ fn cannot_encode(error: io::Error) -> Error {
     if error.kind() == io::ErrorKind::OutOfMemory {
         return Error::limit(format!("a row is larger than {} MiB", ROW_BYTES_MAX >> 20), "select fewer or shorter values");
     }
+
     if error.kind() == io::ErrorKind::InvalidData {
         return Error::new(Code::InvalidCast, "a text in the result has a NUL character, which PostgreSQL's text cannot hold")
             .hint("cast it to bytea, or replace(…, chr(0), '')")
             .state("22021");
     }
+
     Error::new(Code::Overflow, "a date in the result is out of range").state("22008")
 }

@@ -42,6 +42,7 @@ pub(super) fn write_timestamp(us: i64, zone: Option<Zone>, out: &mut Vec<u8>) ->
     let era = write_day(clock_us.div_euclid(DAY_US) as i32, out)?;
     out.push(b' ');
     write_time(clock_us.rem_euclid(DAY_US), out)?;
+
     if let Some(offset_us) = offset_us {
         out.push(if offset_us < 0 { b'-' } else { b'+' });
         write_time(offset_us.abs(), out)?;
@@ -49,6 +50,7 @@ pub(super) fn write_timestamp(us: i64, zone: Option<Zone>, out: &mut Vec<u8>) ->
             out.truncate(out.len() - 3);
         }
     }
+
     out.write_all(era)
 }
 
@@ -61,10 +63,12 @@ pub(super) fn write_interval(months: i32, days: i32, us: i64, out: &mut Vec<u8>)
             plus = if count < 0 { "+" } else { "" };
         }
     }
+
     if us == 0 && (months, days) != (0, 0) {
         out.pop();
         return Ok(());
     }
+
     out.extend(if us < 0 { "-" } else { plus }.bytes());
     write_time(us.saturating_abs(), out)
 }
@@ -84,6 +88,7 @@ pub(super) fn parse_time(text: &str) -> Option<(Option<i64>, Option<i64>)> {
         time if time.contains(':') => Some(string_to_time_nanoseconds(time).ok()? / 1000),
         _ => return None,
     };
+
     let offset_us = match offset {
         "" => None,
         _ if offset.contains(':') => Some(parse_hours(offset)?),

@@ -83,6 +83,7 @@ impl ExecutionPlan for Admission {
                 reservation.try_grow(bytes)?;
                 reservation.shrink(bytes);
             }
+
             Ok(batch)
         });
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))

@@ -32,6 +32,7 @@ impl Access {
         let mut bounds = with_prefix(&[]);
         let mut fixed_columns = 0;
         let mut fixed = Vec::new();
+
         for field in order.columns.iter().map(|column| schema.field(*column)) {
             let fewest = filters.iter().filter_map(|filter| allowed_values(filter, field)).min_by_key(BTreeSet::len);
             let Some(values) = fewest.filter(|values| values.len() * prefixes.len() <= RANGES_MAX) else {
@@ -39,6 +40,7 @@ impl Access {
                 bounds = ranges.fold(bounds, |a, b| a.start.max(b.start)..a.end.min(b.end));
                 break;
             };
+
             prefixes = prefixes.iter().flat_map(|prefix| values.iter().map(|value| joined(prefix, value))).collect();
             equal_columns += 1;
             if let [only] = &prefixes[..] {
@@ -46,6 +48,7 @@ impl Access {
                 fixed = only.clone();
             }
         }
+
         let ranges = prefixes.iter().map(|prefix| joined(prefix, &bounds.start)..joined(prefix, &bounds.end)).collect();
         Self { ranges, equal_columns, is_bounded: bounds != with_prefix(&[]), fixed_columns, fixed }
     }

@@ -48,6 +48,7 @@ impl Demand {
         if operator.name().contains("Join") || operator.is::<ScalarSubqueryExec>() && input > 0 {
             return Ok(Self::Repeats { keeps_batches: input == 0 });
         }
+
         let mut columns = Vec::new();
         let mut constant_bytes = 0;
         let mut visit = |part: &Arc<dyn PhysicalExpr>| {
@@ -133,6 +134,7 @@ impl Window {
             let name = aggregate.fun().name();
             (field.data_type().is_nested() || field.data_type().is_string()) && !matches!(name, "min" | "max")
         });
+
         let values_max = if collects { frame_rows(call.get_window_frame()).unwrap_or(usize::MAX) } else { 1 };
         Self { call: call.clone(), values_max, partition_rows: 0, partition_width: 0 }
     }
@@ -147,6 +149,7 @@ impl Window {
         let width = self.call.evaluate_args(batch)?.iter().map(widest_value).sum();
         let keys =
             self.call.partition_by().iter().map(|key| key.evaluate(batch)?.into_array(rows)).collect::<Result<Vec<_>>>()?;
+
         let lengths =
             partition(&keys).map_or_else(|_| vec![rows], |all| all.ranges().iter().map(ExactSizeIterator::len).collect());
         let mut added = 0;
@@ -160,6 +163,7 @@ impl Window {
             self.partition_width = self.partition_width.max(width);
             added += self.partition_bytes() - before;
         }
+
         Ok(added)
     }
 }

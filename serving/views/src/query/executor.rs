@@ -45,6 +45,7 @@ impl Executor {
             .with_disk_manager_builder(DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled))
             .build_arc()
             .map_err(Diagnostic::internal)?;
+
         let runtime = Builder::new_multi_thread()
             .thread_name("query")
             .worker_threads(RUNNING_THREADS)
@@ -90,6 +91,7 @@ impl Executor {
         let budget = CancelOnDrop(Some(budget));
         let (sender, mut receiver) = mpsc::channel(1);
         let _runtime = self.handle.enter();
+
         let task = SpawnedTask::spawn(async move {
             while let Ok(slot) = sender.reserve().await
                 && let Some(batch) = rows.try_next().await?
@@ -98,6 +100,7 @@ impl Executor {
             }
             Ok(())
         });
+
         let executor = self.clone();
         let failure = stream::once(async move {
             let _keeps_running = (executor, budget);

@@ -52,6 +52,7 @@ impl Explanation {
             }
             _ => (describe_node(node), None),
         };
+
         let cut = if text.chars().count() > LINE_CHARS_MAX { "…" } else { "" };
         self.lines.push((format!("{}{text:.LINE_CHARS_MAX$}{cut}", "  ".repeat(depth)), rows_read));
         node.apply_subqueries(|subquery| self.add(subquery, depth + 1).map(|()| TreeNodeRecursion::Continue))?;
@@ -71,6 +72,7 @@ impl Explanation {
                 .iter()
                 .fold(line, |line, rows| format!("{line} (read={})", rows.load(Ordering::Relaxed)))
         });
+
         let total = run.map(|(rows, time)| format!("Result: rows={rows}, time={:.3} ms", time.as_secs_f64() * 1e3));
         let lines = StringViewArray::from_iter_values(lines.chain(total));
         RecordBatch::try_new(SCHEMA.clone(), vec![Arc::new(lines)]).map_err(Diagnostic::internal)
@@ -81,6 +83,7 @@ fn describe_scan(path: &Path) -> String {
     let info = &path.store.infos[path.view];
     let used = &path.columns()[..path.access.used_columns()];
     let direction = if path.is_backward { " Backward" } else { "" };
+
     // Several indexes can share an order.
     let indexes = info.indexes.iter().filter(|(_, columns)| path.order > 0 && path.columns().starts_with(columns));
     let mut text = match indexes.max_by_key(|(_, columns)| columns.len()) {
@@ -88,9 +91,11 @@ fn describe_scan(path: &Path) -> String {
         None if used.is_empty() && path.wanted_rows.is_none() => format!("Full Scan: {}", info.name),
         None => format!("Key Scan{direction}: {}", info.name),
     };
+
     if !used.is_empty() {
         let names = Vec::from_iter(used.iter().map(|column| info.schema.field(*column).name().as_str())).join(", ");
         let _infallible = write!(text, " by ({names}){}", if path.is_joined { " from a join" } else { "" });
     }
+
     format!("{text} (rows={})", path.rows())
 }

@@ -50,6 +50,7 @@ impl Filter {
     pub(super) fn check(plan: &LogicalPlan) -> Result<ViewTable> {
         let input = if let LogicalPlan::Projection(projection) = plan { &projection.input } else { plan };
         let LogicalPlan::Filter(filter) = input else { return Err(unsupported("other clauses")) };
+
         let mut terms = 0;
         let mut refused = None;
         let visited = filter.predicate.apply(|term| {
@@ -60,11 +61,13 @@ impl Filter {
             refused = refusal(term);
             Ok(if refused.is_some() || terms > TERMS_MAX { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
         });
+
         visited.map_err(Diagnostic::internal)?;
         if terms > TERMS_MAX {
             let message = format!("the condition of a subscription has more than {TERMS_MAX} columns and operators");
             return Err(Diagnostic::new(Code::ClientLimit, message).hint("for a long chain of OR, write IN (…)"));
         }
+
         match refused {
             Some(what) => Err(unsupported(what)),
             None => whole_view(&filter.input).ok_or_else(|| unsupported("other tables")),
@@ -76,18 +79,22 @@ impl Filter {
         let schema = &table.store.infos[table.view].schema;
         let mut found = Conditions::default();
         found.add(plan).map_err(Diagnostic::internal)?;
+
         let condition = conjunction(found.exact).unwrap_or_else(|| lit(true));
         check_constants(&condition)?;
+
         let columns = Vec::from_iter(condition.column_refs().iter().filter_map(|column| schema.index_of(&column.name).ok()));
         let decoders = table.orders().iter().map(|order| order.decoder(&columns)).collect::<Result<Vec<_>>>()?;
         let read = DFSchema::try_from(decoders[0].schema.clone()).map_err(Diagnostic::internal)?;
         let access = |order: &Order| Access::new(order, schema, &found.of_scan);
         let all = table.orders().iter().map(access).enumerate().rev();
         let (order, best) = all.max_by_key(|(_, access)| (access.equal_columns, access.is_bounded)).unwrap_or_default();
+
         let mut changes = access(&table.orders()[0]).ranges;
         if let Some(last) = changes.split_off(changes.len().min(CHANGE_RANGES_MAX)).pop() {
             changes[CHANGE_RANGES_MAX - 1].end = last.end;
         }
+
         Ok(Self {
             digest: hash(condition.to_string().as_bytes()),
             rows: (order, best.ranges),
@@ -132,6 +139,7 @@ fn check_constants(condition: &Expr) -> Result<()> {
         let error = Diagnostic::new(Code::ClientLimit, "the condition of a subscription has too many or too large values");
         return Err(error.hint("list at most 10,000 short values, with IN or = ANY"));
     }
+
     Ok(())
 }
 
@@ -159,6 +167,7 @@ fn is_subquery(expr: &Expr) -> bool {
 
 fn refusal(term: &Expr) -> Option<&'static str> {
     use Operator::{And, Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq, Or};
+
     let compares = |op| matches!(op, And | Or | Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom);
     match term {
         Expr::Column(_) | Expr::Not(_) | Expr::InList(_) | Expr::Between(_) | Expr::Cast(_) | Expr::Negative(_) => None,
@@ -191,6 +200,7 @@ impl Conditions {
             }
             return Ok(node.schema().fields().iter().map(|field| Column::new_unqualified(field.name()).into()).collect());
         };
+
         let columns = self.add(input)?;
         let inlined = |expr: &Expr| {
             let replaced = expr.clone().transform_up(|part| match &part {
@@ -199,12 +209,14 @@ impl Conditions {
             });
             replaced.map(|replaced| replaced.data)
         };
+
         match node {
             LogicalPlan::Projection(projection) => return projection.expr.iter().map(inlined).collect(),
             LogicalPlan::Filter(filter) => self.exact.push(inlined(&filter.predicate)?),
             LogicalPlan::SubqueryAlias(_) => {}
             _ => return internal_err!("a subscription's plan has {}", node.display()),
         }
+
         Ok(columns)
     }
 }

@@ -42,6 +42,7 @@ impl Lookup {
             let key = leading.map(|column| equalities.iter().find(|(compared, _)| compared == column).cloned());
             Some((at, key.collect::<Option<_>>()?))
         })?;
+
         let decoder = Arc::new(table.orders()[order].decoder(&columns).ok()?);
         Some(Self { table, order, key, decoder, limit })
     }
@@ -58,9 +59,11 @@ impl Lookup {
             let value = operand.as_literal().or_else(|| parameters.get(parameter_index(operand)?))?;
             prefix.extend(key_of(value, schema.field(*column))?);
         }
+
         if self.has_key() {
             self.table.count_lookup();
         }
+
         Some(Reader {
             store: self.table.store.clone(),
             snapshot: snapshot.clone(),

@@ -55,6 +55,7 @@ impl Path {
             wanted_rows: None,
             is_joined: false,
         };
+
         let all = unchosen.in_each_order()?.into_iter().filter(|path| path.order == 0 || path.access.used_columns() > 0);
         Ok(all.min_by_key(|path| (path.entries, Reverse(path.access.used_columns()))).expect("each view has its key's order"))
     }
@@ -115,11 +116,13 @@ impl Path {
         let fixed = self.access.fixed_columns;
         let keys = Vec::from_iter(keys.iter().filter(|(column, _)| !self.columns()[..fixed].contains(column)));
         let Some((first, options)) = keys.first() else { return Some((self, true)) };
+
         self.is_backward = options.descending;
         self.has_nulls_first = options.nulls_first != options.descending;
         if self.has_nulls_first {
             self.access.put_nulls_first(self.store.infos[self.view].schema.field(*first))?;
         }
+
         let matched = self.sort_keys().skip(fixed).zip(&keys).take_while(|(own, wanted)| own == **wanted).count();
         (matched > 0).then_some((self, matched == keys.len()))
     }

@@ -45,12 +45,14 @@ impl Reader {
         if self.is_done() {
             return Ok(None);
         }
+
         let content = self.store.content(&self.snapshot, self.view)?;
         let entries = self.scan.read(content.orders[self.order].sum(), self.rows_left.min(batch_rows))?;
         if entries.iter().any(|(_, weight)| weight < 0) {
             let message = format!("materialized view `{}` has a row with a negative count", self.store.infos[self.view].name);
             return Err(Diagnostic::new(Code::NegativeWeight, message).hint("the input retracted a row that was never inserted"));
         }
+
         self.rows_left -= entries.len();
         self.store.counters[self.view].rows_read.fetch_add(entries.len() as u64, Ordering::Relaxed);
         (!entries.is_empty()).then(|| self.decoder.decode(entries.iter().map(|(row, _)| row))).transpose()

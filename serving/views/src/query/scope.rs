@@ -65,6 +65,7 @@ pub(super) fn resolve(
         [schema, name] | [_, schema, name] => (Some(folded(schema)), name),
         _ => return Err(unknown(store, scope, path)),
     };
+
     if schema.as_deref().is_none_or(|schema| schema == SCHEMA)
         && let Some(view) = names::position(name, store.infos.iter().map(|info| info.name.as_str()))
     {
@@ -78,6 +79,7 @@ pub(super) fn resolve(
         }
         return Ok(Arc::new(ViewTable { store: store.clone(), view, planned: None }));
     }
+
     scope.table(schema.as_deref(), &folded(name))?.ok_or_else(|| unknown(store, scope, path))
 }
 

@@ -62,6 +62,7 @@ impl Statement {
             &mut |path| resolve(store, scope, path, &mut views),
         )?;
         let typed = planner.typed(&query)?;
+
         // Optimization may change what is known about NULLs.
         let fields: Vec<_> = typed.schema().fields().iter().map(|field| field.as_ref().clone().with_nullable(true)).collect();
         let lookup = Lookup::of(query.plan());
@@ -125,6 +126,7 @@ impl Statement {
                 .clone()
                 .run(|budget| stream::once(self.clone().start(snapshot.clone(), values, budget)).try_flatten().boxed()),
         };
+
         let schema = self.schema().clone();
         rows.map(move |batch| batch.and_then(|batch| conform(&schema, batch.columns().iter(), batch.num_rows()))).boxed()
     }
@@ -148,6 +150,7 @@ impl Statement {
         let Self(prepared, explain) = self.clone();
         let shared = budget.clone();
         let began = Instant::now();
+
         let optimize = move || {
             let mut explanation = explain.map(|_| Explanation::default());
             let planned = prepared.planner.executable(&prepared.query, &values, shared.clone(), &mut |plan| {
@@ -156,13 +159,16 @@ impl Statement {
             })?;
             Ok((planned, explanation))
         };
+
         let ((plan, context), explanation) = self.0.executor.plan(optimize).await?;
         let Some(explanation) = explanation else { return Self::run(plan, context, &budget) };
+
         let mut run = None;
         if explain == Some(Explain::Analyze) {
             let count = |rows: usize, batch: RecordBatch| std::future::ready(Ok(rows + batch.num_rows()));
             run = Some((Self::run(plan, context, &budget)?.try_fold(0, count).await?, began.elapsed()));
         }
+
         Ok(stream::iter([explanation.finish(run)]).boxed())
     }
 
@@ -179,6 +185,7 @@ impl Statement {
             let message = format!("the query has {} parameters, but got {} values", self.parameters().len(), values.len());
             return Err(Diagnostic::new(Code::InvalidArgument, message));
         }
+
         for (index, (value, data_type)) in values.iter_mut().zip(self.parameters()).enumerate() {
             if value.data_type() != *data_type {
                 let invalid =
@@ -186,6 +193,7 @@ impl Statement {
                 *value = value.cast_to(data_type).map_err(invalid)?;
             }
         }
+
         Ok(values)
     }
 }

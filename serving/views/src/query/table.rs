@@ -82,12 +82,14 @@ impl TableProvider for ViewTable {
         if path.access.used_columns() > 0 {
             self.count_lookup();
         }
+
         let ordering = |skipped: usize| {
             LexOrdering::new(path.sort_keys().skip(skipped).map_while(|(column, options)| {
                 let at = projection.iter().position(|projected| *projected == column)?;
                 Some(PhysicalSortExpr::new(Arc::new(Column::new(path.schema().field(column).name(), at)), options))
             }))
         };
+
         let orderings = [0, path.access.fixed_columns].into_iter().filter_map(ordering);
         let rows = Partition {
             reader: path.reader(&projection).map_err(external)?,

@@ -77,6 +77,7 @@ impl Follower {
             self.space = Space::new(self.space.options.clone());
             return Err(error);
         }
+
         outcome
     }
 
@@ -90,6 +91,7 @@ impl Follower {
             Some(_) => return Err(invalid("its views in an unknown format")),
             None => return Ok(()),
         };
+
         let mut received = Received::default();
         while let (Some(frame), Some(replica)) = (next()?, loading.as_mut().or(self.served.as_mut())) {
             // A query may have found it.
@@ -104,19 +106,23 @@ impl Follower {
                     (!note.is_committed, note.is_committed || note.lacks_checkpoints || self.served.is_none())
                 }
             };
+
             if let Some(replica) = loading.take_if(|_| is_complete) {
                 report(Followed::Views(&replica.catalog.job, &replica.views));
                 let earlier = self.served.replace(replica).inspect(|earlier| earlier.publisher.store.end(Ok(())));
                 self.retired.extend(earlier.map(|earlier| (Instant::now(), earlier)));
             }
+
             if is_current && loading.is_none() {
                 report(Followed::UpToDate);
             }
+
             // Idle connections may still refer to them.
             for (_, old) in self.retired.extract_if(.., |(since, _)| since.elapsed() > RETIREMENT) {
                 old.publisher.store.clear();
             }
         }
+
         Ok(())
     }
 
@@ -125,17 +131,20 @@ impl Follower {
         if self.served.as_ref().is_some_and(|served| served.catalog == catalog) {
             return Ok(None);
         }
+
         let infos: Option<_> = catalog.views.iter().cloned().map(Described::info).collect();
         let (infos, zone) = infos.zip(Zone::parse(&catalog.zone)).ok_or_else(|| invalid("an invalid catalog"))?;
         let views = Views::new(infos, zone, self.space.clone())?;
         let mut publisher = Publisher::new(views.store.clone());
         publisher.is_replica = true;
+
         if let Some(earlier) = self.served.as_ref().map(|served| &served.publisher.store) {
             for (view, info) in views.list().iter().enumerate() {
                 let same = earlier.infos.iter().position(|old| old.name == info.name && old.identity() == info.identity());
                 publisher.past.extend(same.and_then(|old| earlier.past(old)).map(|past| (view, past)));
             }
         }
+
         Ok(Some(Replica { catalog, views, publisher }))
     }
 }
@@ -151,15 +160,18 @@ impl Replica {
             run.push(entry);
             changes.count_entry(entry);
         }
+
         if orders.len() > 1 {
             let rows = store.decoders[view][0].decode(block.entries().map(|(row, _)| row))?;
             changes.add_rows(&rows, |row| block.weight(row), &orders[1..], space)?;
         }
+
         self.publisher.release_old_versions(|_| false);
         if space.memory_bytes() > space.options.store_bytes() {
             return Err(Diagnostic::new(Code::ViewNotServed, "the views fit neither the reader's memory nor its disk")
                 .hint("give the reader more of either"));
         }
+
         Ok(())
     }
 
@@ -169,6 +181,7 @@ impl Replica {
         if note.digests.len() != store.infos.len() {
             return Err(invalid("a version of other views"));
         }
+
         let mut contents = Vec::new();
         let mut changed = Vec::new();
         let mut is_continued = !note.is_committed;
@@ -184,18 +197,23 @@ impl Replica {
                     false => Arc::make_mut(&mut content).add(&changes, space)?,
                 }
             }
+
             if digest.as_ref().is_ok_and(|digest| *digest != content.digest) {
                 return Err(invalid("rows that don't match their digest"));
             }
+
             contents.push(digest.is_ok().then_some(content));
         }
+
         let (read, time) = match note.is_committed {
             true => (Read::Committed, note.time),
             // Each run of the job counts its epochs anew.
             false => (Read::Latest, note.time.max(store.head(Read::Latest).time + 1)),
         };
+
         let head = Snapshot { version: Some(self.publisher.version(contents.clone(), time)), time };
         let changed = if is_continued { changed } else { self.publisher.compare(read, &head)? };
+
         if read == Read::Latest {
             received.base = contents;
             store.published.send_if_modified(|published| {
@@ -205,6 +223,7 @@ impl Replica {
                 false
             });
         }
+
         self.publisher.publish(read, head, &changed, Some(note.writes.clone()))?;
         self.publisher.release_old_versions(|_| false);
         Ok(())

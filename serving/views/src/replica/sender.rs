@@ -62,11 +62,13 @@ impl ReplicaStream {
         if self.sent == [None, None] {
             self.store.confirm().await?;
         }
+
         loop {
             // A reader keeps its own rows until the next run.
             if !updates.borrow().lacks_checkpoints {
                 self.store.space.check()?;
             }
+
             let (part, bytes) = if let Some(reading) = &mut self.reading {
                 let Ok(read) = timeout(HEARTBEAT, reading).await else {
                     return Ok(frame::note(&Note::Heartbeat { has_ended: false }));
@@ -93,6 +95,7 @@ impl ReplicaStream {
             if !part.scan.is_done() {
                 self.parts.push_front(part);
             }
+
             if !bytes.is_empty() {
                 return Ok(bytes);
             }
@@ -106,6 +109,7 @@ impl ReplicaStream {
         if timeline.head.version.is_none() && !self.store.serves_nothing(&published) {
             return false;
         }
+
         let contents = Vec::from_iter(self.views.iter().map(|(view, _)| {
             self.store.check(&published, *view).map_err(|error| error.message)?;
             timeline.head.content(*view).ok_or_else(|| format!("materialized view `{}` is loading", self.store.infos[*view].name))
@@ -117,16 +121,19 @@ impl ReplicaStream {
             writes: timeline.writes.included.clone(),
             lacks_checkpoints: published.lacks_checkpoints,
         };
+
         drop(published);
         if self.sent[read as usize].as_ref() == Some(&note) {
             return false;
         }
+
         for (number, ((_, last), content)) in self.views.iter_mut().zip(contents).enumerate() {
             let after = content.ok().map(|content| content.orders[0].clone());
             let before =
                 if note.is_committed { last.clone() } else { std::mem::replace(last, after.clone().unwrap_or_default()) };
             self.parts.extend(after.map(|after| Part { number, before, after, scan: Scan::of_changes(vec![with_prefix(&[])]) }));
         }
+
         self.sent[read as usize] = Some(note.clone());
         self.note = Some(Note::Version(note));
         true

@@ -75,6 +75,7 @@ impl Block {
                 high = middle;
             }
         }
+
         low
     }
 }

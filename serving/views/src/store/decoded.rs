@@ -25,9 +25,11 @@ impl DecodedSteps {
         if let Some((_, decoded)) = steps.iter().find(|(run, _)| run.as_ptr() == Arc::as_ptr(changes)) {
             return Ok(decoded.clone());
         }
+
         let blocks = changes.blocks().collect::<Result<Vec<_>>>()?;
         let mut entries = Vec::from_iter(blocks.iter().flat_map(|block| block.entries()));
         entries.sort_by_key(|(_, weight)| *weight > 0);
+
         let rows = decoder.decode(entries.iter().map(|(row, _)| *row))?;
         steps.push_front((Arc::downgrade(changes), Arc::new((rows, entries.iter().map(|(_, weight)| *weight).collect()))));
         steps.truncate(STEPS_MAX);

@@ -33,11 +33,13 @@ pub(crate) fn read<T: DeserializeOwned>(input: &mut dyn Read) -> io::Result<Fram
     let mut header = [[0; 4]; 3];
     let mut body = Vec::new();
     input.read_exact(header.as_flattened_mut())?;
+
     let [length, checksum, view] = header.map(u32::from_le_bytes);
     let damaged = || io::Error::other("a frame is damaged");
     if length > BYTES_MAX {
         return Err(damaged());
     }
+
     input.take(length.into()).read_to_end(&mut body)?;
     match view {
         _ if body.len() < length as usize => Err(io::ErrorKind::UnexpectedEof.into()),

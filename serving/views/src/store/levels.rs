@@ -27,6 +27,7 @@ impl Levels {
         if run.is_empty() {
             return Ok(());
         }
+
         let mut first = self.runs.len();
         let mut bytes = run.bytes();
         while first > 0 && self.runs[first - 1].bytes() <= SIZE_RATIO * bytes {
@@ -51,6 +52,7 @@ impl Levels {
             })?;
             self.runs.splice(first.., Some(merged.finish()).filter(|run| !run.is_empty()));
         }
+
         Ok(())
     }
 

@@ -72,6 +72,7 @@ impl Logs {
                 Err(error) => return Err(error.into()),
             }
         }
+
         Ok(())
     }
 
@@ -90,6 +91,7 @@ impl Logs {
                 found.extend(past);
             }
         }
+
         Ok(found)
     }
 
@@ -120,24 +122,29 @@ impl Logs {
         if rows.sum().bytes() + history.memory_bytes() + history.disk_bytes() > available_bytes(&self.folder) / 3 {
             return Err(io::Error::other("it would take more than a third of the volume's free space").into());
         }
+
         let next = self.folder.join("next");
         let (time, digest) = history.start();
         let followed_at = history.followed_at();
         let mut file = File::create(&next)?;
         file.write_all(&frame::note(&Note::Format(FORMAT)))?;
         file.write_all(&frame::note(&Note::Start { time, digest }))?;
+
         for step in history.steps() {
             write_step(&mut file, step, followed_at)?;
         }
+
         for run in &rows.runs {
             write_run(&mut file, run, &Note::Run)?;
         }
+
         file.write_all(&frame::note(&Note::EndOfRows { followed_at }))?;
         file.sync_data().map_err(Failure::Sync)?;
         fs::rename(next, self.path(view))?;
         if let Some(lock) = &self.lock {
             lock.sync_all().map_err(Failure::Sync)?;
         }
+
         let bytes_max = 2 * file.stream_position()? + GROWTH_BYTES_MIN;
         self.files.insert(view, (file, bytes_max));
         Ok(())
@@ -165,6 +172,7 @@ fn read(path: &Path, space: &Arc<Space>) -> Option<Past> {
     let mut rows = Levels::default();
     let mut history = History::default();
     let mut has_rows = false;
+
     let take = |run: &mut RunBuilder| std::mem::replace(run, RunBuilder::on_disk(space)).finish();
     loop {
         let frame = match frame::read(&mut input) {
@@ -173,6 +181,7 @@ fn read(path: &Path, space: &Arc<Space>) -> Option<Past> {
             Err(error) if has_rows && error.kind() == io::ErrorKind::UnexpectedEof => break,
             Err(error) => break warn(&error),
         };
+
         match frame {
             Frame::Note(Note::Format(FORMAT)) => {}
             Frame::Note(Note::Format(other)) => break warn(&format!("it has format {other}, not {FORMAT}")),
@@ -196,9 +205,11 @@ fn read(path: &Path, space: &Arc<Space>) -> Option<Past> {
                 history.last_followed = followed_at;
             }
         }
+
         while history.memory_bytes() > space.options.history_bytes() {
             history.drop_oldest();
         }
     }
+
     has_rows.then_some(Past { rows, history })
 }

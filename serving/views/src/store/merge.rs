@@ -36,6 +36,7 @@ impl<'a> Sum<'a> {
     ) -> Result<Option<Vec<u8>>> {
         let is_inside = |row: &[u8]| if is_backward { row >= range.start } else { row < range.end };
         let order = |a: &Cursor<'_>, b: &Cursor<'_>| if is_backward { b.row().cmp(a.row()) } else { a.row().cmp(b.row()) };
+
         // Sorted by their rows. The largest run mostly stays in front.
         let mut heads = Vec::new();
         for (run, sign) in self.added.iter().map(|run| (run, 1)).chain(self.removed.iter().map(|run| (run, -1))) {
@@ -44,6 +45,7 @@ impl<'a> Sum<'a> {
         }
         heads.sort_unstable_by(order);
         let is_bounded = range != ALL;
+
         let mut is_alone = false;
         while let [first, others @ ..] = &mut heads[..] {
             // Rows that are before those of all other runs need no comparisons.
@@ -51,11 +53,13 @@ impl<'a> Sum<'a> {
                 return Ok(Some(first.row().to_vec()));
             }
             let Some(row) = Some(heads[0].row()).filter(|row| !is_bounded || is_inside(row)) else { break };
+
             let equal = if is_alone { 1 } else { 1 + heads[1..].iter().take_while(|other| other.row() == row).count() };
             let weight = heads[..equal].iter().map(Cursor::weight).fold(0, i64::wrapping_add);
             if weight != 0 && !takes((row, weight)) {
                 return Ok(Some(row.to_vec()));
             }
+
             for mut at in (0..equal).rev() {
                 if !heads[at].advance(is_backward)? {
                     heads.remove(at);
@@ -69,6 +73,7 @@ impl<'a> Sum<'a> {
                 is_alone = at == 0;
             }
         }
+
         Ok(None)
     }
 }

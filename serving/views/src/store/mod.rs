@@ -124,6 +124,7 @@ impl Store {
         let lacks_log = vec![space.options.log_folder.is_some(); infos.len()];
         let orders: Vec<_> = infos.iter().map(orders).collect::<Result<_>>()?;
         let decoder = |order: &Order| order.decoder(&Vec::from_iter(0..order.columns.len()));
+
         Ok(Self {
             decoders: orders.iter().map(|orders| orders.iter().map(decoder).collect()).collect::<Result<_>>()?,
             orders,
@@ -231,6 +232,7 @@ impl Store {
             }
             tokio::time::sleep(CONFIRM_INTERVAL).await;
         }
+
         Ok(())
     }
 
@@ -240,6 +242,7 @@ impl Store {
         if let Some(outcome) = self.try_snapshot(&self.published.borrow(), read).filter(|_| writes.is_empty()) {
             return outcome;
         }
+
         let mut updates = self.published.subscribe();
         let loading = |_| {
             let awaited = match read {
@@ -249,8 +252,10 @@ impl Store {
             Diagnostic::new(Code::ViewNotServed, format!("the views are loading: the job has not {awaited} yet"))
                 .hint("try again shortly")
         };
+
         let loaded = updates.wait_for(|published| self.try_snapshot(published, read).is_some());
         drop(tokio::time::timeout(LOAD_WAIT, loaded).await.map_err(loading)?);
+
         loop {
             {
                 let published = updates.borrow_and_update();

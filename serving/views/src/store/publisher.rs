@@ -62,6 +62,7 @@ impl Publisher {
                 before = Some(past.rows);
                 self.store.with_history(read, view, |history| *history = past.history);
             }
+
             let ((time, digest), is_followed) = self.store.with_history(read, view, |history| {
                 history.last_followed = history.followed_at();
                 (history.end(), history.is_followed())
@@ -74,6 +75,7 @@ impl Publisher {
                 _ => changed.push((view, None)),
             }
         }
+
         Ok(changed)
     }
 
@@ -98,6 +100,7 @@ impl Publisher {
         for (view, changes) in changed.iter().filter(|_| read == Read::Committed) {
             self.log(*view, &head, changes.as_ref())?;
         }
+
         // Held until the end, so that its memory isn't freed under the lock.
         let _previous = self.store.head(read);
         self.store.published.send_modify(|published| {
@@ -106,6 +109,7 @@ impl Publisher {
                 let digest = head.content(*view).map_or(0, |content| content.digest);
                 timeline.histories[*view].advance(head.time, changes.clone(), digest);
             }
+
             match writes {
                 Some(included) => timeline.writes.included = included,
                 None => _ = timeline.writes.reach(head.epoch()),
@@ -113,6 +117,7 @@ impl Publisher {
             timeline.head = head;
             published.trim_histories(&self.store.space);
         });
+
         self.begin_logs()
     }
 
@@ -120,6 +125,7 @@ impl Publisher {
         let identity = self.identities[view];
         let store = &self.store;
         let (Some(logs), Some(content)) = (&mut self.logs, head.content(view)) else { return Ok(()) };
+
         let followed_at =
             store.with_history(Read::Committed, view, |history| history.is_followed().then(|| history.followed_at()));
         let Some(followed_at) = followed_at.filter(|_| !self.failed_logs.contains_key(&view)) else {
@@ -129,6 +135,7 @@ impl Publisher {
             }
             return Ok(());
         };
+
         let step = changes.map(|changes| Step::new(head.time, changes.clone(), content.digest));
         match step.map_or(Ok(false), |step| logs.append(identity, &step, followed_at)) {
             Ok(true) => Ok(()),
@@ -153,6 +160,7 @@ impl Publisher {
                 self.rewrite_log(view, &past)?;
             }
         }
+
         Ok(())
     }
 

@@ -154,6 +154,7 @@ impl RunBuilder {
         let first_page = run.pages.len() as u32;
         let common = |before: &Block| before.row(before.len() - 1).iter().zip(first).take_while(|(a, b)| a == b).count();
         let length = self.previous.as_ref().map_or(0, |before| first.len().min(common(before) + 1));
+
         let is_tiny = run.slots.is_empty() && bytes.len() < PAGE_BYTES / 4;
         let has_room = !self.prefers_disk && run.space.memory_bytes() < run.space.options.resident_bytes(run.bytes());
         let (place, kept_bytes) = if !is_tiny && !has_room && run.space.write(bytes, &mut run.pages) {
@@ -163,6 +164,7 @@ impl RunBuilder {
         };
         run.slots.push(Slot { separator: run.separators.len()..run.separators.len() + length, start: run.count, place });
         run.separators.extend_from_slice(&first[..length]);
+
         let added_bytes = size_of::<Slot>() + length + kept_bytes;
         run.count += block.len();
         run.memory_bytes += added_bytes;
@@ -204,6 +206,7 @@ impl Cursor<'_> {
                 .map_or(last, |taken| self.at + taken);
             return self.at == last;
         }
+
         true
     }
 
@@ -212,6 +215,7 @@ impl Cursor<'_> {
     pub fn advance(&mut self, is_backward: bool) -> Result<bool> {
         let step = if is_backward { -1 } else { 1 };
         self.at = self.at.wrapping_add_signed(step);
+
         if self.at >= self.block.len() {
             self.number = self.number.wrapping_add_signed(step);
             if self.number >= self.run.slots.len() {
@@ -221,6 +225,7 @@ impl Cursor<'_> {
             self.is_new_block = !is_backward;
             self.at = if is_backward { self.block.len() - 1 } else { 0 };
         }
+
         Ok(true)
     }
 }

@@ -63,9 +63,11 @@ impl Scan {
                 bytes += row.len();
                 self.repeated += 1;
             }
+
             self.repeated = 0;
             true
         };
+
         while let Some(Range { start, end }) = self.ranges.front_mut() {
             if let Some(row) = runs.visit(start.as_slice()..end.as_slice(), self.is_backward, &mut takes)? {
                 if self.is_backward {
@@ -77,6 +79,7 @@ impl Scan {
             }
             self.ranges.pop_front();
         }
+
         Ok(found)
     }
 }

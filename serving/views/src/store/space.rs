@@ -86,12 +86,14 @@ impl Space {
             pages.push(page);
             file.write_all_at(part, offset(page))
         });
+
         if let Err(error) = &written {
             self.release(&pages.split_off(before));
             if !self.has_warned.swap(true, Ordering::Relaxed) {
                 tracing::warn!(folder = %folder.display(), "cannot move served rows to disk: {error}");
             }
         }
+
         written.is_ok()
     }
 
@@ -102,10 +104,12 @@ impl Space {
         if let Some(page) = pages.free.pop_first() {
             return Ok((file, page));
         }
+
         // The job's checkpoints may share the volume.
         if pages.count.is_multiple_of(64) && offset(pages.count) >= available_bytes(folder) as u64 {
             return Err(io::Error::other("they have half of the volume's free space"));
         }
+
         pages.count += 1;
         Ok((file, pages.count - 1))
     }
@@ -120,9 +124,11 @@ impl Space {
         let Pages { count, free } = &mut *lock(&self.pages);
         let before = *count;
         free.extend(released);
+
         while *count > 0 && free.remove(&(*count - 1)) {
             *count -= 1;
         }
+
         if *count < before {
             let _only_frees_space = file.set_len(offset(*count));
         }

@@ -101,6 +101,7 @@ impl Content {
             }
             self.orders[at].add(Run::from_unsorted(entries, space), space)?;
         }
+
         Ok(())
     }
 

@@ -105,6 +105,7 @@ impl Writer {
                 self.advance()?;
             }
         }
+
         Ok(())
     }
 
@@ -128,6 +129,7 @@ impl Writer {
             let (epoch, checkpoint) = first.remove_entry();
             self.apply_epoch(epoch, checkpoint)?;
         }
+
         let Some(complete) = self.complete else { return Ok(()) };
         // A checkpoint has all of its epochs once an epoch of a later one has followed.
         while self.uncommitted.len() > 1
@@ -135,10 +137,12 @@ impl Writer {
         {
             self.commit(checkpoint, version)?;
         }
+
         // Views that have ended are the same in all later checkpoints.
         if let Some((_, version)) = self.uncommitted.back().filter(|(first, _)| unfinished == ENDED && *first <= complete) {
             self.commit(complete, version.clone())?;
         }
+
         let oldest = if unfinished == ENDED { complete } else { self.uncommitted.front().map_or(0, |(first, _)| *first) };
         self.skipped.retain(|checkpoint| *checkpoint >= oldest);
         Ok(())
@@ -153,9 +157,11 @@ impl Writer {
             changed.extend(if is_first { Some((copy.view, None)) } else { changes.map(|run| (copy.view, Some(run))) });
             contents[copy.view] = Some(copy.content.clone());
         }
+
         let version = self.publisher.version(contents, epoch);
         self.uncommitted.pop_back_if(|(last, _)| *last == checkpoint);
         self.uncommitted.push_back((checkpoint, version.clone()));
+
         // After an edit, the restored views need not agree until the first epoch has filled the new ones.
         if epoch > 0 {
             self.publisher.publish(Read::Latest, Snapshot { version: Some(version), time: epoch }, &changed, None)?;
@@ -182,9 +188,11 @@ impl Writer {
         if self.bytes() <= self.store.space.options.unmerged_bytes() {
             return Ok(None);
         }
+
         for copy in self.views.iter_mut().flatten() {
             copy.compact(&self.store.space)?;
         }
+
         let limit = self.store.space.options.merged_bytes();
         let largest = (0..self.views.len()).max_by_key(|number| self.views[*number].as_ref().map(ViewCopy::bytes));
         let number = largest.filter(|_| self.bytes() > limit);
@@ -198,6 +206,7 @@ impl Writer {
             self.publisher.release_view(view);
             self.advance()?;
         }
+
         Ok(number)
     }
 }

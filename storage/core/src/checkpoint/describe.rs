@@ -96,10 +96,12 @@ pub(crate) fn data(
     for location in &body.blocks {
         parts.entry(location.part).or_default().push(location);
     }
+
     // The log of ordered tables comes after their base.
     for locations in parts.values_mut() {
         locations.sort_by_key(|location| location.is_log);
     }
+
     let mut missing = BTreeSet::new();
     for locations in parts.values() {
         // Later blocks replace earlier ones.
@@ -109,6 +111,7 @@ pub(crate) fn data(
             if missing.contains(&location.file) {
                 continue;
             }
+
             let bytes = match read(device, file.clone(), location.offset, location.bytes as usize) {
                 Err(e @ DeviceError::NotFound { .. }) => {
                     problems.push((file, 0, e.to_string()));
@@ -117,10 +120,12 @@ pub(crate) fn data(
                 }
                 other => other?,
             };
+
             let Some(payload) = open_block(&bytes, location) else {
                 problems.push((file, location.offset, "a block has a checksum mismatch".to_owned()));
                 continue;
             };
+
             let read = read_payload(payload, |r| {
                 let records = held.entry((r.table.0, !r.kind.is_ordered())).or_default();
                 match r.kind {
@@ -133,11 +138,13 @@ pub(crate) fn data(
                 problems.push((file, location.offset, "a block has invalid records".to_owned()));
             }
         }
+
         for ((table, is_point), records) in held {
             for (key, value) in &records {
                 f(table, is_point, key, value);
             }
         }
     }
+
     Ok(problems)
 }

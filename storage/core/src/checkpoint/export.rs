@@ -47,6 +47,7 @@ pub fn export_chunk(
     if chunk_of(&blocks).len() < blocks.len() {
         return Err(malformed("a request for too many blocks"));
     }
+
     let mut chunk = vec![0; 4];
     Checkpoints::list(ReadOnlyDevice::open(folder)?, 2)?.read_blocks(&blocks, |block, payload| {
         let start = chunk.len() + 4;
@@ -56,6 +57,7 @@ pub fn export_chunk(
         chunk[start - 4..start].copy_from_slice(&payload_bytes);
         Ok(())
     })?;
+
     let crc = crc32c(&chunk[4..]);
     chunk[..4].copy_from_slice(&crc.to_le_bytes());
     Ok(chunk)
@@ -123,15 +125,18 @@ impl ImportWriter {
         let mut source = decode(manifest)?;
         let count = source.vnode_count;
         source.blocks.retain(|block| !matches!(block.part, Part::Vnode(vnode) if !has_vnode(vnode, count)));
+
         let copies = HashMap::from_iter(source.blocks.iter().filter_map(|block| Some((*block, *self.copies.get(block)?))));
         self.missing = source.blocks.iter().filter(|block| !copies.contains_key(*block)).copied().collect();
         self.source = source;
         self.copies = copies;
+
         let mut device = FileDevice::open(&self.folder)?;
         let is_unused = |version: &u64, _: &mut _| self.source.files.iter().all(|file| file.version != *version);
         for (version, _) in Vec::from_iter(self.files.extract_if(.., is_unused)) {
             device.execute(DeviceOp::Remove { file: data_name(version) })?;
         }
+
         Ok(())
     }
 
@@ -157,6 +162,7 @@ impl ImportWriter {
             device.execute(DeviceOp::Write { file: data_name(version), offset: *bytes, data })?;
             *bytes = end;
         }
+
         self.copies.extend(self.missing.drain(..copies.len()).zip(copies));
         Ok(())
     }
@@ -165,12 +171,14 @@ impl ImportWriter {
     fn split(&self, mut chunk: &[u8], pieces: &mut BTreeMap<u64, Vec<u8>>) -> Option<Vec<BlockLocation>> {
         let bytes = &mut chunk;
         take_u32(bytes).filter(|crc| *crc == crc32c(bytes))?;
+
         let copy = |block: &BlockLocation| {
             let payload_bytes = take_u32(bytes)? as usize;
             let base = self.files.get(&block.file).map_or(0, |(bytes, _)| *bytes);
             // An empty block is kept too: without its first layer, a vnode's changes would pass for one.
             Some(push_block(pieces.entry(block.file).or_default(), base, block.file, block.part, take(bytes, payload_bytes)?))
         };
+
         let copies = chunk_of(&self.missing).iter().map(copy).collect();
         if bytes.is_empty() { copies } else { None }
     }
@@ -255,23 +263,27 @@ mod tests {
                     (_, true) => shard.ordered(table).put(&name, &value),
                     (_, false) => _ = shard.point(table, 0).put(hash(*key), &name, &value),
                 }
+
                 match bytes {
                     0 => _ = model.remove(&(table, *key)),
                     1 => model.retain(|(of, _), _| *of != table),
                     _ => _ = model.insert((table, *key), value),
                 }
             }
+
             let base = checkpoints.base(VNODES);
             let mut blocks = Vec::new();
             let mut writer = checkpoints.begin(version, VNODES).unwrap();
             writer.begin_all(shard.begin_capture(version, base).unwrap());
             while shard.capture_slice(1 << 20, &mut blocks) {}
+
             for block in &blocks {
                 writer.push(block).unwrap();
             }
             writer.commit(shard.records(), &[]).unwrap();
             written(version);
         }
+
         model
     }
 
@@ -292,8 +304,10 @@ mod tests {
             }
             chunks
         };
+
         let mut writer = ImportWriter::new(&early);
         writer.sync().unwrap();
+
         let mut loaded = Some(LoadedShard::for_import(Shard::new(ShardOptions { budget_bytes: usize::MAX })));
         let mut model = write(&from, rounds, &mut |version| {
             if followed >> (version - 1) & 1 == 1 && version < rounds.len() as u64 {
@@ -301,17 +315,21 @@ mod tests {
                 loaded = Some(writer.load(loaded.take().unwrap()).unwrap().0);
             }
         });
+
         writer.move_to(&to).unwrap();
         let chunks = follow(&mut writer);
         assert!(!ImportWriter::is_complete(&to));
+
         writer.commit().unwrap();
         assert!(ImportWriter::is_complete(&to));
 
         let (mut copies, copy) = read_import(&to).unwrap();
         let mut read = shard();
         copies.restore_some(&copy, &mut read, &|_| true, &mut |_, _| true).unwrap();
+
         let (loaded, _) = loaded.unwrap().update(&mut copies, &copy).unwrap();
         model.retain(|(table, key), _| is_wanted(*key) && (*table == ORDERED || has_vnode(vnode_of(hash(*key), VNODES))));
+
         for mut shard in [read, loaded.into_shard()] {
             assert_eq!(shard.records(), model.len() as u64);
             for ((table, key), value) in model.iter().filter(|((table, _), _)| *table != ORDERED) {
@@ -320,6 +338,7 @@ mod tests {
             let ordered = shard.ordered(ORDERED).range(Bound::Unbounded, Bound::Unbounded).map(|(_, value)| value);
             assert!(ordered.eq(model.range((ORDERED, 0)..).map(|(_, value)| value.as_slice())));
         }
+
         chunks
     }
 
@@ -357,8 +376,10 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let (from, to) = (scratch.path().join("from"), scratch.path().join("to"));
         write(&from, &[vec![(7, 1, 8), (9, 2, 8)]], &mut |_| {});
+
         let mut writer = ImportWriter::new(&to);
         writer.follow(&export_manifest(&from, Some(1)).unwrap(), &|_, _| true).unwrap();
+
         let chunk = export_chunk(&from, &writer.request().unwrap(), &mut |_, _, _| true).unwrap();
         for at in 0..chunk.len() {
             let mut changed = chunk.clone();

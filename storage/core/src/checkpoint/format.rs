@@ -87,6 +87,7 @@ pub(super) enum Role {
 pub(super) fn role(name: &FileName) -> Option<Role> {
     let number =
         |digits: &str| (digits.len() == 20 && digits.bytes().all(|b| b.is_ascii_digit())).then(|| digits.parse().ok()).flatten();
+
     let name = name.as_str();
     if let Some(rest) = name.strip_prefix("shard-") {
         number(rest.strip_suffix(".data")?).map(Role::Data)
@@ -129,6 +130,7 @@ impl SectionWriter {
         if self.bytes.capacity() == 0 {
             self.bytes.reserve(self.last_bytes);
         }
+
         self.section = Some((self.bytes.len(), id, kind));
         self.bytes.extend_from_slice(&id.0.to_le_bytes());
         self.bytes.extend_from_slice(&length(value_width));
@@ -141,6 +143,7 @@ impl SectionWriter {
         if self.section.is_none_or(|(_, open, open_kind)| (open, open_kind) != (id, kind)) {
             self.mark(id, value_width, kind);
         }
+
         self.count += 1;
         if let (Ok(key), Ok(value)) = (<[u8; 8]>::try_from(key), <[u8; 8]>::try_from(value))
             && kind != SectionKind::Ordered
@@ -155,6 +158,7 @@ impl SectionWriter {
             self.bytes.extend_from_slice(&record);
             return;
         }
+
         let mut header = [0; RECORD_HEADER_BYTES];
         header[..8].copy_from_slice(&hash.to_le_bytes());
         header[8..12].copy_from_slice(&length(key.len()));
@@ -169,6 +173,7 @@ impl SectionWriter {
         if self.section.is_none_or(|(_, open, kind)| (open, kind) != (id, SectionKind::OrderedLog)) {
             self.mark(id, 0, SectionKind::OrderedLog);
         }
+
         let mut rest = entries;
         while !rest.is_empty() {
             // A checkpoint that lacks changes must not be written.
@@ -263,12 +268,14 @@ pub(super) fn read_payload<'p>(mut payload: &'p [u8], mut f: impl FnMut(BlockRec
                 return None;
             }
         }
+
         for _ in 0..count {
             let hash = if kind.is_ordered() { 0 } else { take_u64(bytes)? };
             let (key, value, is_removal) = take_entry(bytes, kind)?;
             f(BlockRecord { table, kind, value_width, hash, key, value, is_removal });
         }
     }
+
     Some(())
 }
 
@@ -289,6 +296,7 @@ pub(super) fn filter_payload(
         let count = take_u32(bytes)?;
         let mut kept = 0_u32;
         out.extend_from_slice(&section[..SECTION_BYTES]);
+
         for _ in 0..count {
             let record = *bytes;
             let hash = if kind.is_ordered() { None } else { Some(take_u64(bytes)?) };
@@ -297,11 +305,13 @@ pub(super) fn filter_payload(
                 kept += 1;
             }
         }
+
         out[at + 16..at + SECTION_BYTES].copy_from_slice(&kept.to_le_bytes());
         if kept == 0 && kind != SectionKind::Cleared {
             out.truncate(at);
         }
     }
+
     Some(())
 }
 
@@ -347,6 +357,7 @@ fn block_crc(version: u64, offset: u64, part: u32, payload: &[u8]) -> u32 {
 /// Appends a block to the bytes of a data file that begin at `base`.
 pub(super) fn push_block(out: &mut Vec<u8>, base: u64, version: u64, part: Part, payload: &[u8]) -> BlockLocation {
     let offset = base + out.len() as u64;
+
     // The first section tells: a block never mixes base and log.
     let is_log = payload.get(12..16).is_some_and(|kind| *kind == (SectionKind::OrderedLog as u32).to_le_bytes());
     let number = part_number(part, is_log);
@@ -355,6 +366,7 @@ pub(super) fn push_block(out: &mut Vec<u8>, base: u64, version: u64, part: Part,
     out.extend_from_slice(&crc.to_le_bytes());
     out.extend_from_slice(&number.to_le_bytes());
     out.extend_from_slice(payload);
+
     let bytes = u32::from_le_bytes(length(payload.len() + BLOCK_HEADER_BYTES));
     BlockLocation { file: version, offset, bytes, part, is_log, crc }
 }
@@ -366,6 +378,7 @@ pub(super) fn open_block<'a>(bytes: &'a [u8], location: &BlockLocation) -> Optio
     let crc = take_u32(&mut rest)?;
     let part = take_u32(&mut rest)?;
     let fits = length as usize == rest.len() && bytes.len() == location.bytes as usize;
+
     (fits
         && part == part_number(location.part, location.is_log)
         && crc == location.crc
@@ -414,11 +427,13 @@ impl ManifestBody {
         body.extend_from_slice(&length(self.note.len()));
         body.extend_from_slice(&self.note);
         body.extend_from_slice(&length(self.files.len()));
+
         for file in &self.files {
             body.extend_from_slice(&file.version.to_le_bytes());
             body.extend_from_slice(&file.bytes.to_le_bytes());
         }
         body.extend_from_slice(&length(self.blocks.len()));
+
         for block in &self.blocks {
             let file = self.files.iter().position(|f| f.version == block.file).expect("a block is in a file that is listed");
             body.extend_from_slice(&length(file));
@@ -427,6 +442,7 @@ impl ManifestBody {
             body.extend_from_slice(&part_number(block.part, block.is_log).to_le_bytes());
             body.extend_from_slice(&block.crc.to_le_bytes());
         }
+
         let frame = if self.blocks.iter().any(|block| block.is_log) { FRAME } else { FRAME_WITHOUT_LOG };
         frame.seal(&body, length(body.len()))
     }
@@ -445,6 +461,7 @@ impl ManifestBody {
         let data_bytes = if format == 1 { take_u64(bytes)? } else { 0 };
         let note = take_u32(bytes)? as usize;
         let note = take(bytes, note)?.to_vec();
+
         let files = if format == 1 {
             vec![DataFile { version, bytes: data_bytes }]
         } else {
@@ -455,12 +472,14 @@ impl ManifestBody {
             }
             files
         };
+
         let is_ascending = files.windows(2).all(|pair| pair[0].version < pair[1].version);
         let count = take_u32(bytes)? as usize;
         let place_bytes = if format == 1 { PLACE_BYTES_1 } else { PLACE_BYTES };
         if bytes.len() != count.checked_mul(place_bytes)? || vnode_count == 0 || !is_ascending {
             return None;
         }
+
         let mut blocks = Vec::with_capacity(count);
         for _ in 0..count {
             let file = if format == 1 { files[0] } else { *files.get(take_u32(bytes)? as usize)? };
@@ -470,13 +489,16 @@ impl ManifestBody {
             let crc = take_u32(bytes)?;
             let is_log = part == ORDERED_LOG && format >= 3;
             let part = if part == ORDERED || is_log { Part::Ordered } else { Part::Vnode(part) };
+
             let end = offset.checked_add(u64::from(length))?;
             let is_newer = file.version > version;
             if end > file.bytes || is_newer || matches!(part, Part::Vnode(v) if v >= vnode_count) {
                 return None;
             }
+
             blocks.push(BlockLocation { file: file.version, offset, bytes: length, part, is_log, crc });
         }
+
         Some(Self { version, vnode_count, records, note, files, blocks })
     }
 }
@@ -522,6 +544,7 @@ mod tests {
             let mut bytes = manifest.encode();
             prop_assert_eq!(ManifestBody::decode(&bytes), Ok(manifest));
             prop_assert!(ManifestBody::decode(&bytes[..cut.index(bytes.len())]).is_err());
+
             let bit = bit.index(bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert!(ManifestBody::decode(&bytes).is_err());

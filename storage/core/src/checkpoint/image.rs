@@ -64,12 +64,14 @@ impl Image {
             while let Some(at) = cursor {
                 found.clear();
                 cursor = table.scan(at, SCAN_ROWS, &mut found);
+
                 for record in &found {
                     let hash = table.hash(*record);
                     let vnode = vnode_of(hash, vnode_count);
                     if !has_vnode(vnode) {
                         continue;
                     }
+
                     let writer = &mut open[vnode as usize];
                     writer.push(id, SectionKind::Point, table.value_width(), hash, table.key(*record), table.value(*record));
                     image.records += 1;
@@ -79,11 +81,13 @@ impl Image {
                 }
             }
         }
+
         for (vnode, mut writer) in open.into_iter().enumerate() {
             if writer.len() > 0 {
                 image.blocks.push(ImageBlock { part: Part::Vnode(vnode as u32), payload: writer.finish() });
             }
         }
+
         let mut writer = SectionWriter::default();
         for (id, table) in shard.ordered_tables() {
             image.tables += 1;
@@ -97,9 +101,11 @@ impl Image {
                 }
             });
         }
+
         if writer.len() > 0 {
             image.blocks.push(ImageBlock { part: Part::Ordered, payload: writer.finish() });
         }
+
         image
     }
 
@@ -115,6 +121,7 @@ impl Image {
             all.tables += image.tables;
             all.blocks.extend(image.blocks);
         }
+
         Some(all)
     }
 
@@ -142,6 +149,7 @@ impl Image {
             count += records.len() as u64;
             debug_assert!(read.is_some(), "an image is what its writer made");
         }
+
         count
     }
 

@@ -81,6 +81,7 @@ impl LoadedShard {
         if dropped.has_ordered {
             held.remove(&Part::Ordered);
         }
+
         let difference = |(part, blocks): (Part, Vec<BlockLocation>)| {
             let loaded = held.get(&part).filter(|held| blocks.starts_with(held)).map_or(0, Vec::len);
             (part, Difference { blocks, loaded })
@@ -88,6 +89,7 @@ impl LoadedShard {
         let parts: BTreeMap<Part, Difference> = by_part(next).into_iter().map(difference).collect();
         let is_replaced = |part: &&Part| **part != Part::Ordered && parts.get(*part).is_none_or(|of| of.loaded == 0);
         let replaced = Vec::from_iter(held.keys().filter(is_replaced).copied());
+
         // Removing a record costs more than loading one.
         let bytes = if 3 * replaced.len() >= held.len() {
             shard.retain_tables(false, |_| false);
@@ -98,6 +100,7 @@ impl LoadedShard {
             let (emptied, overwritten) =
                 if is_import || has_lost_keys { (&replaced[..], &[][..]) } else { (&[][..], &replaced[..]) };
             remove_outdated(checkpoints, &mut shard, next.vnode_count(), &parts, emptied)?;
+
             let mut added = add_blocks(checkpoints, &mut shard, next, parts.values())?;
             if !overwritten.is_empty() && shard.records() != next.records() {
                 has_lost_keys = true;
@@ -107,15 +110,18 @@ impl LoadedShard {
                 shard.retain_tables(true, |_| true);
                 added += add_blocks(checkpoints, &mut shard, next, overwritten.iter().filter_map(|part| parts.get(part)))?;
             }
+
             reread + added
         };
         shard.make_room()?;
+
         // Another thread may go on with it.
         shard.finish_io(DEVICE_TIMEOUT)?;
         if shard.records() != next.records() && !is_import {
             let because = format!("found {} records, expected {}", shard.records(), next.records());
             return Err(CheckpointError::Damaged { file: manifest_name(next.version()), because });
         }
+
         Ok((Self { shard, held: Some(next.clone()), dropped: Dropped::default(), is_import, has_lost_keys }, bytes))
     }
 }
@@ -175,9 +181,11 @@ fn remove_outdated(
         });
         read.ok_or_else(|| damaged(location, "has invalid records"))
     })?;
+
     let kept_count = kept(parts).count();
     let keeps_ordered = parts.get(&Part::Ordered).is_some_and(|of| of.loaded > 0);
     shard.retain_tables(keeps_ordered, |id| cleared.get(&id).map_or(0, HashSet::len) < kept_count);
+
     for id in point_ids(shard) {
         let mut outdated = cleared.remove(&id).unwrap_or_default();
         outdated.extend(replaced);

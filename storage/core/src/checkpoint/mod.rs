@@ -258,6 +258,7 @@ impl<D: Device> Checkpoints<D> {
             };
             opened.named.insert(version, named);
         }
+
         Ok(opened)
     }
 
@@ -285,10 +286,12 @@ impl<D: Device> Checkpoints<D> {
             blocks_read: Arc::default(),
             is_cancelled: Arc::default(),
         };
+
         let Done::Files(files) = opened.device.execute(DeviceOp::List)? else { return Ok(opened) };
         if let Some((file, holds)) = foreign_file(&files, Some(DirectoryKind::Checkpoints)) {
             return Err(CheckpointError::Foreign { file, holds });
         }
+
         for (name, _) in &files {
             match role(name) {
                 Some(Role::Manifest(version)) => opened.versions.push(version),
@@ -297,6 +300,7 @@ impl<D: Device> Checkpoints<D> {
                 None => {}
             }
         }
+
         opened.versions.sort_unstable();
         Ok(opened)
     }
@@ -305,12 +309,14 @@ impl<D: Device> Checkpoints<D> {
     pub fn missing_files(&mut self) -> Result<Vec<FileName>, CheckpointError> {
         let Some(version) = self.versions.last().copied() else { return Ok(Vec::new()) };
         let Done::Files(present) = self.device.execute(DeviceOp::List)? else { return Ok(Vec::new()) };
+
         let present: HashMap<FileName, u64> = present.into_iter().collect();
         let needed = match &self.newest {
             Some(body) => body.file_lengths(),
             None if present.contains_key(&manifest_name(version)) => self.load(version)?.files(),
             None => vec![(manifest_name(version), 0)],
         };
+
         let is_missing = |(file, bytes): &(FileName, u64)| present.get(file).is_none_or(|found| found < bytes);
         Ok(needed.into_iter().filter(is_missing).map(|(file, _)| file).collect())
     }
@@ -321,12 +327,14 @@ impl<D: Device> Checkpoints<D> {
         let all_known = self.named.values().all(Option::is_some);
         let named: BTreeSet<u64> = self.named.values().flatten().flatten().copied().collect();
         let newest = self.versions.last().copied();
+
         let gone: Vec<u64> =
             self.data_files.iter().copied().filter(|file| !named.contains(file) && (all_known || Some(*file) > newest)).collect();
         for file in gone {
             self.device.execute(DeviceOp::Remove { file: data_name(file) })?;
             self.data_files.remove(&file);
         }
+
         Ok(())
     }
 
@@ -358,18 +366,22 @@ impl<D: Device> Checkpoints<D> {
         if let Some(because) = &self.poisoned {
             return Err(CheckpointError::Poisoned { because: because.clone() });
         }
+
         let first = self.versions.partition_point(|v| *v <= version);
         if first == self.versions.len() {
             return Ok(());
         }
+
         // Newest first, so that a crash leaves a previously committed state.
         for version in self.versions[first..].iter().rev() {
             self.device.execute(DeviceOp::Remove { file: manifest_name(*version) })?;
             self.device.execute(DeviceOp::SyncDir)?;
         }
+
         for version in self.versions.drain(first..) {
             self.named.remove(&version);
         }
+
         self.newest = None;
         self.remove_unnamed()?;
         Ok(())
@@ -386,14 +398,17 @@ impl<D: Device> Checkpoints<D> {
         if !self.versions.contains(&version) {
             return Err(CheckpointError::NoSuchVersion { version });
         }
+
         let file = manifest_name(version);
         let damaged = |because: String| CheckpointError::Damaged { file: file.clone(), because };
         let read = DeviceOp::Read { file: file.clone(), offset: 0, len: MANIFEST_BYTES_MAX as usize };
         let Done::Data(bytes) = self.device.execute(read)? else { return Err(damaged("read failed".to_owned())) };
+
         let body = ManifestBody::decode(&bytes).map_err(|e| CheckpointError::of_file(&file, e))?;
         if body.version != version {
             return Err(damaged(format!("the file belongs to version {}", body.version)));
         }
+
         Ok(Checkpoint { body })
     }
 
@@ -403,11 +418,13 @@ impl<D: Device> Checkpoints<D> {
         if note.len() > NOTE_BYTES_MAX {
             return Err(CheckpointError::NoteTooLong { size_bytes: note.len(), limit_bytes: NOTE_BYTES_MAX });
         }
+
         let mut writer = self.begin(version, image.vnode_count)?;
         writer.begin_all(CaptureKind::Whole);
         for block in &image.blocks {
             writer.push_payload(block.part, &block.payload)?;
         }
+
         writer.commit(image.records, note)
     }
 
@@ -418,17 +435,21 @@ impl<D: Device> Checkpoints<D> {
         self.versions.push(body.version);
         self.named.insert(body.version, Some(files));
         self.newest = Some(body);
+
         let gone = self.versions.len().saturating_sub(self.keep);
         if gone == 0 {
             return Ok(());
         }
+
         for version in &self.versions[..gone] {
             self.device.execute(DeviceOp::Remove { file: manifest_name(*version) })?;
         }
+
         self.device.execute(DeviceOp::SyncDir)?;
         for version in self.versions.drain(..gone) {
             self.named.remove(&version);
         }
+
         self.remove_unnamed()
     }
 
@@ -443,6 +464,7 @@ impl<D: Device> Checkpoints<D> {
         let mut next_asked = 0;
         let mut next = 0;
         let mut result = Ok(());
+
         while next < locations.len() || !asked.is_empty() {
             while result.is_ok() && next_asked < locations.len() && next_asked < next + READS_MAX {
                 let location = &locations[next_asked];
@@ -451,11 +473,13 @@ impl<D: Device> Checkpoints<D> {
                 asked.insert(self.device.submit(op), next_asked);
                 next_asked += 1;
             }
+
             let mut done: Vec<Completion> = Vec::new();
             self.device.poll(&mut done);
             if done.is_empty() && !arrived.contains_key(&next) {
                 self.device.wait(Duration::from_millis(100));
             }
+
             for Completion { token, result: read } in done {
                 let Some(at) = asked.remove(&token) else { continue };
                 match read {
@@ -464,6 +488,7 @@ impl<D: Device> Checkpoints<D> {
                     Err(e) => result = result.and(Err(e.into())),
                 }
             }
+
             while result.is_ok()
                 && let Some(bytes) = arrived.remove(&next)
             {
@@ -478,10 +503,12 @@ impl<D: Device> Checkpoints<D> {
                 next += 1;
                 self.blocks_read.fetch_add(1, Ordering::Relaxed);
             }
+
             if result.is_err() && asked.is_empty() {
                 break;
             }
         }
+
         result
     }
 

@@ -37,8 +37,10 @@ impl<D: Device> Checkpoints<D> {
         let before = shard.records();
         let mut restore = Restore::new(body.vnode_count, keep_ordered);
         self.restore_parts(checkpoint, shard, &|vnode| vnodes.contains(&vnode), &mut restore)?;
+
         let restored = shard.records().saturating_sub(before);
         let found = restored + restore.rejected;
+
         // It is unknown how many keys the rejected entries of a log add or remove.
         let is_all = vnodes.start == 0 && vnodes.end >= body.vnode_count && !restore.has_rejected_changes;
         if is_all && found != body.records {
@@ -47,6 +49,7 @@ impl<D: Device> Checkpoints<D> {
                 because: format!("found {found} records, expected {}", body.records),
             });
         }
+
         Ok(restored)
     }
 
@@ -76,6 +79,7 @@ impl<D: Device> Checkpoints<D> {
                 parts.entry((location.part, location.is_log)).or_default().push(*location);
             }
         }
+
         let vnode_parts = parts.keys().filter(|(part, _)| *part != Part::Ordered).count();
         // An estimate may be too high, so there must be memory to spare.
         let is_estimated = shard.records() == 0
@@ -89,6 +93,7 @@ impl<D: Device> Checkpoints<D> {
                 shard.expect_growth(factor as usize);
             }
         }
+
         Ok(())
     }
 
@@ -101,6 +106,7 @@ impl<D: Device> Checkpoints<D> {
     ) -> Result<(), CheckpointError> {
         let is_first = |location: &&BlockLocation| location.part == Part::Ordered || location.file == locations[0].file;
         let (first, later) = locations.split_at(locations.iter().take_while(is_first).count());
+
         // A layer that clears a table invalidates its earlier records, so find the clears first.
         let mut payloads = Vec::with_capacity(later.len());
         let mut at = 0_u64;
@@ -115,16 +121,19 @@ impl<D: Device> Checkpoints<D> {
             payloads.push((*location, payload.to_vec()));
             read.ok_or_else(|| damaged(location, "has invalid records"))
         })?;
+
         if later.is_empty() || !bugs::is_on(Bug::ForgetsBase) {
             self.read_blocks(first, |location, payload| {
                 restore.apply(shard, location, payload, |table, _| cleared.contains_key(&table)).map(drop)
             })?;
         }
         at = 0;
+
         for (location, payload) in payloads {
             let is_void = |table, number| cleared.get(&table).is_some_and(|since| at + number < *since);
             at += restore.apply(shard, &location, &payload, is_void)?;
         }
+
         Ok(())
     }
 }
@@ -169,6 +178,7 @@ impl<F: FnMut(TableId, &[u8]) -> bool> Restore<F> {
         let invalid = || damaged(location, "has invalid records");
         let mut records = Vec::with_capacity(payload.len() / 32);
         read_payload(payload, |record| records.push(record)).ok_or_else(invalid)?;
+
         let mut number = 0;
         let mut kept = Vec::new();
         for mut run in runs(&records) {
@@ -176,6 +186,7 @@ impl<F: FnMut(TableId, &[u8]) -> bool> Restore<F> {
             let is_wanted = self.only.as_ref().is_none_or(|only| only.contains(&table));
             let is_skipped = !is_wanted || kind == SectionKind::Cleared || is_void(table, number);
             number += run.len() as u64;
+
             let is_here = match (location.part, kind) {
                 (Part::Ordered, SectionKind::Ordered) => !location.is_log,
                 (Part::Ordered, SectionKind::OrderedLog) => location.is_log,
@@ -185,6 +196,7 @@ impl<F: FnMut(TableId, &[u8]) -> bool> Restore<F> {
                 }
                 _ => false,
             };
+
             let shape = (kind.is_ordered(), value_width);
             if !is_here || !is_skipped && *self.shapes.entry(table).or_insert(shape) != shape {
                 return Err(invalid());
@@ -192,6 +204,7 @@ impl<F: FnMut(TableId, &[u8]) -> bool> Restore<F> {
             if is_skipped {
                 continue;
             }
+
             if kind.is_ordered() {
                 kept.clear();
                 kept.extend(run.iter().filter(|record| (self.keep_ordered)(table, record.key)));
@@ -208,8 +221,10 @@ impl<F: FnMut(TableId, &[u8]) -> bool> Restore<F> {
                 }
                 continue;
             }
+
             put_all(shard, run)?;
         }
+
         Ok(number)
     }
 }
@@ -255,8 +270,10 @@ pub(super) fn put_records<'r, 'p>(shard: &mut Shard, run: &'r [BlockRecord<'p>],
                 return &run[i + 1..];
             }
         }
+
         return &[];
     }
+
     let table = shard.point(first.table, first.value_width);
     let limit_bytes = table.used_bytes().saturating_add(room_bytes);
     for (i, record) in run.iter().enumerate() {
@@ -268,5 +285,6 @@ pub(super) fn put_records<'r, 'p>(shard: &mut Shard, run: &'r [BlockRecord<'p>],
             return &run[i + 1..];
         }
     }
+
     &[]
 }

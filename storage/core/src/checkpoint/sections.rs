@@ -55,6 +55,7 @@ impl OpenSections {
             }
             CapturedContent::Point { table, value_width, pieces } => (*table, *value_width, pieces),
         };
+
         let mut result = Ok(());
         let mut push = |kind, hash, key: &[u8], value: &[u8]| {
             let vnode = vnode_of(hash, vnode_count);
@@ -68,6 +69,7 @@ impl OpenSections {
                 writer.clear();
             }
         };
+
         match pieces {
             CapturedPieces::Cleared => {
                 for w in &mut self.by_vnode {
@@ -84,6 +86,7 @@ impl OpenSections {
                 assert!(whole.is_some(), "a capture yields complete records");
             }
         }
+
         result
     }
 

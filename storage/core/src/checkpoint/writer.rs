@@ -64,6 +64,7 @@ impl Layers {
             let bytes = if block.file == layer.first { &mut layer.whole_bytes } else { &mut layer.change_bytes };
             *bytes += u64::from(block.bytes);
         }
+
         layers
     }
 
@@ -102,10 +103,12 @@ impl<D: Device> Checkpoints<D> {
         if let Some(newest) = self.versions.last().copied().filter(|newest| *newest >= version) {
             return Err(CheckpointError::NotNewer { version, newest });
         }
+
         // Changes can only be relative to a manifest that can be read.
         let base = self.newest_body().filter(|body| body.vnode_count == vnode_count);
         let open = OpenSections::within(self.buffer_bytes / 4 * 3, vnode_count);
         let writes_max = (self.buffer_bytes / 4 / WRITE_BYTES).clamp(2, WRITES_MAX);
+
         Ok(CheckpointWriter {
             of: self,
             version,
@@ -154,6 +157,7 @@ impl<D: Device> Checkpoints<D> {
             found.push(((location.file, location.offset), (table, key.into())));
             Ok(())
         })?;
+
         self.first_entries.extend(found);
         Ok(())
     }
@@ -203,6 +207,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
             }
             _ => {}
         }
+
         assert!(self.base.is_some() || !self.keeps_ordered(), "data that is carried over needs a base checkpoint");
         let out = &mut self.out;
         let device = &mut self.of.device;
@@ -236,6 +241,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
     pub fn compact(&mut self) -> Result<(), CheckpointError> {
         self.finish_blocks()?;
         let Some(retained) = self.retained.clone().filter(|retained| !retained.is_empty()) else { return Ok(()) };
+
         let mut left = COMPACTED_BYTES_MIN.max(COMPACTION_FACTOR * self.out.written_bytes);
         let all: Vec<BlockLocation> = retained.iter().chain(&self.out.blocks).copied().collect();
         let files: HashSet<u64> = retained.iter().map(|block| block.file).collect();
@@ -246,6 +252,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
             .into_iter()
             .filter(|(part, of)| *part != Part::Ordered && (of.has_large_delta(*part) || Some(of.first) == oldest))
             .collect();
+
         // The ones with most changes first; ties in a fixed order, so that equal calls write equal files.
         parts.sort_unstable_by_key(|(part, of)| (std::cmp::Reverse(1000 * of.change_bytes / of.whole_bytes.max(1)), *part));
         for (part, of) in parts {
@@ -256,6 +263,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
             let locations: Vec<BlockLocation> = all.iter().filter(|block| block.part == part).copied().collect();
             self.merge_blocks(part, &locations)?;
         }
+
         let moved: Vec<BlockLocation> =
             retained.iter().filter(|b| b.part == Part::Ordered && Some(b.file) == oldest).copied().collect();
         let mut copies = HashMap::new();
@@ -266,10 +274,12 @@ impl<D: Device> CheckpointWriter<'_, D> {
             }
             Ok(())
         });
+
         // A copy takes the position of its original, as the order of the log matters.
         for block in self.retained.iter_mut().flatten() {
             *block = copies.remove(&(block.file, block.offset)).unwrap_or(*block);
         }
+
         result
     }
 
@@ -279,6 +289,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
         let mut shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
         let mut restore = Restore::new(self.vnode_count, |_: TableId, _: &[u8]| true);
         self.of.restore_part(locations, &mut shard, &mut restore)?;
+
         let image = Image::of(&shard, self.vnode_count);
         drop(shard);
         self.kinds.insert(part, CaptureKind::Whole);
@@ -297,10 +308,12 @@ impl<D: Device> CheckpointWriter<'_, D> {
             payloads.push(payload.to_vec());
             Ok(())
         })?;
+
         let first = self.out.blocks.len();
         for payload in &payloads {
             self.push_payload(Part::Ordered, payload)?;
         }
+
         Ok(self.out.blocks.split_off(first))
     }
 
@@ -324,11 +337,13 @@ impl<D: Device> CheckpointWriter<'_, D> {
         if self.retained.is_some() {
             return Ok(());
         }
+
         let of_base = self.base.as_ref().map_or(&[][..], |base| &base.blocks);
         let (ordered, others): (Vec<BlockLocation>, Vec<BlockLocation>) =
             of_base.iter().copied().partition(|block| block.part == Part::Ordered);
         let mut retained = others;
         retained.retain(|block| self.kinds.get(&block.part) == Some(&CaptureKind::Changes));
+
         if self.keeps_ordered() {
             self.kept.sort_unstable();
             let kept = &self.kept;
@@ -344,6 +359,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
                     && at.checked_sub(1).map(|at| &kept[at]).is_some_and(|(of, _, last)| of == table && key[..] <= last[..])
             }));
         }
+
         self.retained = Some(retained);
         Ok(())
     }
@@ -372,9 +388,11 @@ impl<D: Device> CheckpointWriter<'_, D> {
         if let Some(because) = &self.of.poisoned {
             return Err(CheckpointError::Poisoned { because: because.clone() });
         }
+
         let all_begun = (0..self.vnode_count).map(Part::Vnode).chain([Part::Ordered]).all(|part| self.kinds.contains_key(&part));
         assert!(all_begun, "begin_part must be called for every part before commit");
         self.finish_blocks()?;
+
         let result = self.write_rest(records, note);
         let body = self.poison(result)?;
         Ok(Checkpoint { body })
@@ -395,6 +413,7 @@ impl<D: Device> CheckpointWriter<'_, D> {
             device.execute(DeviceOp::Sync { file: data_name(version) })?;
             device.execute(DeviceOp::SyncDir)?;
         }
+
         let mut blocks = self.retained.take().unwrap_or_default();
         let mut files = Vec::new();
         if let Some(base) = self.base.take() {
@@ -402,12 +421,15 @@ impl<D: Device> CheckpointWriter<'_, D> {
             let named: HashSet<u64> = blocks.iter().map(|b| b.file).collect();
             files.retain(|file| named.contains(&file.version));
         }
+
         blocks.append(&mut out.blocks);
         if out.is_created {
             files.push(DataFile { version, bytes: out.written_bytes });
         }
+
         let body = ManifestBody { version, vnode_count: self.vnode_count, records, note: note.to_vec(), files, blocks };
         write_manifest(device, &body)?;
+
         let first_entries = std::mem::take(&mut out.first_entries);
         self.of.know_first_entries(first_entries, &body);
         self.of.committed(body.clone())?;
@@ -441,15 +463,19 @@ impl DataOut {
         {
             self.first_entries.push(((location.file, location.offset), (table, key.into())));
         }
+
         self.blocks.push(location);
         if self.piece.len() < WRITE_BYTES {
             return Ok(());
         }
+
         // Writes that end at a page boundary can bypass the page cache.
         let beyond = (self.written_bytes + self.piece.len() as u64) % SYSTEM_PAGE_BYTES as u64;
+
         // Growing by doubling would copy each piece once more, and take twice its memory.
         let mut next = Vec::with_capacity(WRITE_BYTES + 2 * BLOCK_BYTES);
         next.extend(self.piece.drain(self.piece.len() - beyond as usize..));
+
         let flushed = self.flush(device);
         self.piece = next;
         flushed
@@ -461,18 +487,22 @@ impl DataOut {
         if data.is_empty() {
             return Ok(());
         }
+
         let file = data_name(self.version);
         if !self.is_created {
             device.execute(DeviceOp::Create { file: file.clone() })?;
             self.is_created = true;
         }
+
         let len = data.len() as u64;
         device.submit(DeviceOp::Write { file, offset: self.written_bytes, data });
         self.written_bytes += len;
         self.on_their_way += 1;
+
         while self.on_their_way >= self.writes_max {
             self.reap(device)?;
         }
+
         Ok(())
     }
 

@@ -34,6 +34,7 @@ impl DirectoryStore {
         let store = Self { directory: directory.to_owned(), temporary: AtomicU64::new(0) };
         let failed = |e: io::Error| failed("open", directory, &e);
         create_directory(directory).map_err(failed)?;
+
         for entry in fs::read_dir(directory).map_err(failed)? {
             let entry = entry.map_err(failed)?;
             let is_ours = entry.file_name().to_str().is_some_and(|n| n.starts_with(".creating-"));
@@ -42,6 +43,7 @@ impl DirectoryStore {
                 fs::remove_file(entry.path()).map_err(failed)?;
             }
         }
+
         Ok(store)
     }
 
@@ -55,6 +57,7 @@ impl DirectoryStore {
         if path.try_exists()? {
             return Ok(false);
         }
+
         let number = self.temporary.fetch_add(1, Ordering::Relaxed);
         let temporary = self.directory.join(format!(".creating-{}-{number}-{file}", std::process::id()));
         let result = self.write(&temporary, &path, data);
@@ -69,12 +72,14 @@ impl DirectoryStore {
         let mut open = OpenOptions::new().write(true).create(true).truncate(true).open(temporary)?;
         open.write_all(data)?;
         open.sync_all()?;
+
         // Only one of several callers succeeds, and the file is complete by then.
         let made = match rename_first(temporary, path) {
             Ok(()) => true,
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => false,
             Err(e) => return Err(e),
         };
+
         sync_directory(&self.directory)?;
         Ok(made)
     }
@@ -98,6 +103,7 @@ impl DirectoryStore {
             if !name.as_str().starts_with(prefix) {
                 continue;
             }
+
             // Links are followed: a file that was moved elsewhere is still there.
             match fs::metadata(entry.path()) {
                 Ok(metadata) if metadata.is_file() => files.push((name, metadata.len())),
@@ -106,10 +112,12 @@ impl DirectoryStore {
                 Err(e) if e.kind() == io::ErrorKind::NotFound && !entry.file_type()?.is_symlink() => {}
                 Err(e) => return Err(e),
             }
+
             if files.len() > LISTED_MAX {
                 return Err(io::Error::other(format!("more than {LISTED_MAX} files")));
             }
         }
+
         files.sort();
         Ok(files)
     }

@@ -81,8 +81,10 @@ impl ObjectCheckpointStore {
             Some(found) => found,
             None => return Err(invalid("the URL", "it must start with s3://, gs:// or abfss://".to_owned())),
         };
+
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
         service.check_bucket(bucket).map_err(|reason| invalid("the URL", format!("it {reason}")))?;
+
         let connect = if service == Service::Gcs { gcs::connect } else { azure::connect };
         let store = connect(bucket, &Setup::new(BTreeMap::new(), client_retries())).map_err(|e| invalid(url, e.to_string()))?;
         Ok(Self::new(store, prefix))
@@ -97,10 +99,12 @@ impl ObjectCheckpointStore {
         if bucket.is_empty() {
             return Err(invalid(url, "the URL has no bucket name".to_owned()));
         }
+
         if !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)) {
             // The URL isn't repeated, as it may have a password.
             return Err(invalid("the bucket's name", "it may contain only letters, digits, '-', '.' and '_'".to_owned()));
         }
+
         let known = |(name, value): (String, String)| Some((name.to_ascii_lowercase().parse::<Key>().ok()?, value));
         let variables = s3::environment().into_iter().filter_map(known);
         let builder = variables.fold(s3::Builder::new(client_retries()), |builder, (key, value)| builder.with(key, value));
@@ -108,6 +112,7 @@ impl ObjectCheckpointStore {
         for (name, value) in settings {
             builder = builder.with(name.parse::<Key>().map_err(|e| invalid(name, e.to_string()))?, value);
         }
+
         let store = builder.build().map_err(|e| invalid(url, e.to_string()))?;
         Ok(Self::new(store, prefix))
     }
@@ -143,6 +148,7 @@ impl ObjectCheckpointStore {
     pub async fn check_conditional_writes(&self) -> Result<(), CheckpointStoreError> {
         let probe = FileName::new(&format!("probe-{:016x}", RandomState::new().hash_one(0))).expect("letters, digits and a dash");
         self.create(&probe, Bytes::from_static(b"first")).await?;
+
         let second = self.create(&probe, Bytes::from_static(b"second")).await;
         let removed = self.remove(&probe).await;
         match second {
@@ -187,6 +193,7 @@ impl ObjectCheckpointStore {
         let store = self.store.clone();
         let prefix = self.prefix.clone();
         let what = format!("list '{}'", self.prefix);
+
         let list =
             async move { answered(0, || store.list_with_delimiter(Some(&prefix).filter(|p| !p.as_ref().is_empty()))).await };
         match self.spawn(list).await? {
@@ -213,6 +220,7 @@ impl ObjectCheckpointStore {
                 compared => return compared,
             }
         }
+
         Err(CheckpointStoreError::Failed {
             what: format!("create {file}"),
             because: format!("the service reported a conflict {CONFLICTS_MAX} times, but the object does not exist"),
@@ -234,6 +242,7 @@ impl ObjectCheckpointStore {
         if len == 0 {
             return self.store.head(&path).await.map(|_| Bytes::new()).map_err(failed);
         }
+
         let range = Some(GetRange::Bounded(offset..offset.saturating_add(len as u64)));
         match answered(0, || self.store.get_opts(&path, GetOptions { range: range.clone(), ..GetOptions::default() }))
             .await

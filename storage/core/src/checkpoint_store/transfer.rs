@@ -29,6 +29,7 @@ impl ObjectCheckpointStore {
             let put = async move { answered(bytes as usize, || store.put(&path, data.clone())).await };
             return block_on(self.spawn(put))?.map(drop).map_err(failed);
         }
+
         let mut upload = block_on(self.spawn(async move { store.put_multipart(&path).await }))?.map_err(failed)?;
         let sent = send_parts(self, file, bytes, source, upload.as_mut());
         let is_sent = sent.is_ok();
@@ -47,6 +48,7 @@ impl ObjectCheckpointStore {
             target.write_all(&block_on(part)?).map_err(|error| local("write", file, &error))?;
             in_flight.extend(parts.next());
         }
+
         Ok(())
     }
 }

@@ -40,10 +40,12 @@ fn try_alignments(path: &Path) -> Result<usize, String> {
     created.map_err(|e| e.to_string())?;
     // tmpfs and others: EINVAL here.
     let file = open(path).map_err(|e| format!("the file system does not support O_DIRECT: {e}"))?;
+
     let mut last = String::new();
     for alignment in ALIGNMENTS {
         let mut buffer = Buffer::for_direct_io(2 * alignment);
         buffer.bytes_mut()[..alignment].fill(0xA5);
+
         let tried = file.write_at(&buffer.bytes()[..alignment], alignment as u64).and_then(|written| {
             let read = file.read_at(&mut buffer.bytes_mut()[..alignment], alignment as u64)?;
             Ok((written, read))
@@ -59,6 +61,7 @@ fn try_alignments(path: &Path) -> Result<usize, String> {
             Err(e) => last = format!("{alignment} B: {e}"),
         }
     }
+
     Err(format!("the file system rejects reads and writes with O_DIRECT: {last}"))
 }
 

@@ -65,12 +65,14 @@ impl FileDevice {
         let failed = |e: &io::Error| DeviceError::Io { what: format!("open {}", directory.display()), message: e.to_string() };
         create_directory(directory).map_err(|e| failed(&e))?;
         let path = directory.join(LOCK_FILE);
+
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&path).map_err(|e| failed(&e))?;
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
             Err(rustix::io::Errno::WOULDBLOCK) => return Err(DeviceError::Locked { directory: directory.display().to_string() }),
             Err(errno) => return Err(failed(&errno.into())),
         }
+
         let lock = DirectoryLock(lock);
         let directory_file = Arc::new(File::open(directory).map_err(|e| failed(&e))?);
         Ok(Self {
@@ -149,6 +151,7 @@ impl FileDevice {
             DeviceOp::Sync { file } => (file, 0, 0),
             _ => unreachable!("only called for operations on open files"),
         };
+
         let file = self.file(name)?;
         let mut direct = None;
         if self.direct_alignment_bytes.is_some_and(|alignment| direct::is_eligible(alignment, offset, len)) {
@@ -157,6 +160,7 @@ impl FileDevice {
             // No error: a file that can't be opened for direct I/O goes through the cache.
             direct = if is_inside { self.direct_file(name).ok() } else { None };
         }
+
         Ok(OpenFile { file, direct })
     }
 
@@ -207,10 +211,12 @@ impl FileDevice {
                         files.push((name, len));
                     }
                 }
+
                 files.sort();
                 return Ok(Done::Files(files));
             }
         }
+
         Ok(Done::Nothing)
     }
 }
@@ -249,6 +255,7 @@ pub(super) fn perform_on(open: &OpenFile, op: &DeviceOp) -> io::Result<Done> {
         DeviceOp::Remove { file } => unlinkat(&*open.file, file.as_str(), AtFlags::empty())?,
         _ => unreachable!("only called for operations on open files"),
     }
+
     Ok(Done::Nothing)
 }
 
@@ -262,6 +269,7 @@ fn write_all(open: &OpenFile, data: &[u8], offset: u64) -> io::Result<()> {
             result => return result,
         }
     }
+
     open.file.write_all_at(data, offset)
 }
 
@@ -275,6 +283,7 @@ fn read_up_to(open: &OpenFile, offset: u64, len: usize) -> io::Result<Vec<u8>> {
             Ok(filled) => return Ok(buffer.bytes()[..filled].to_vec()),
         }
     }
+
     let mut data = vec![0; readable_bytes(&open.file, offset, len)?];
     let filled = read_exactly(&open.file, &mut data, offset)?;
     data.truncate(filled);
@@ -316,6 +325,7 @@ fn read_exactly(file: &File, into: &mut [u8], offset: u64) -> io::Result<usize> 
             Err(e) => return Err(e),
         }
     }
+
     Ok(filled)
 }
 

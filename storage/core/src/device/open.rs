@@ -128,6 +128,7 @@ fn with_backend(
     } else {
         "io_uring is switched off".to_owned()
     };
+
     let device = ThreadsDevice::new(files, options.threads.min(THREADS_MAX))?;
     let backend = Backend::Threads { threads: device.threads(), because };
     Ok(Opened { device: Box::new(device), backend, direct_io })

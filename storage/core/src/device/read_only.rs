@@ -34,6 +34,7 @@ impl ReadOnlyDevice {
             Some((name, open)) if name == *file => open,
             _ => File::open(self.directory.join(file.as_str()))?,
         };
+
         // Bounds the allocation by the file's length, whatever length was requested.
         let rest = open.metadata()?.len().saturating_sub(offset);
         let mut data = vec![0; usize::try_from(rest).unwrap_or(usize::MAX).min(len)];
@@ -46,6 +47,7 @@ impl ReadOnlyDevice {
                 Err(e) => return Err(e),
             }
         }
+
         data.truncate(filled);
         self.open = Some((file.clone(), open));
         Ok(data)
@@ -60,6 +62,7 @@ impl ReadOnlyDevice {
                 files.push((name, len));
             }
         }
+
         files.sort();
         Ok(files)
     }

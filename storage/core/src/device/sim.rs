@@ -154,6 +154,7 @@ impl SimDevice {
             pending_names: self.pending_names.clone(),
             ..Self::new(seed)
         };
+
         if !self.off {
             for (_, op, fault) in &self.waiting {
                 if *fault != Some(Fault::Lost) {
@@ -161,6 +162,7 @@ impl SimDevice {
                 }
             }
         }
+
         // Three cases: no unsynced change is kept, all are, or any subset.
         let mood = after.random() % 4;
         let mut keeps = |rng: &mut Self| match mood {
@@ -168,11 +170,13 @@ impl SimDevice {
             1 => true,
             _ => rng.random().is_multiple_of(2),
         };
+
         let mut names = before.durable_names.clone();
         for change in &before.pending_names {
             if !keeps(&mut after) {
                 continue;
             }
+
             match change {
                 NameChange::Set { file, inode } => {
                     names.insert(file.clone(), *inode);
@@ -188,6 +192,7 @@ impl SimDevice {
                 }
             }
         }
+
         for (file, inode) in names {
             let content = after.content_after_crash(&before.inodes[inode], &mut keeps);
             let number = after.inodes.len();
@@ -195,6 +200,7 @@ impl SimDevice {
             after.names.insert(file.clone(), number);
             after.durable_names.insert(file, number);
         }
+
         after
     }
 
@@ -223,6 +229,7 @@ impl SimDevice {
                 }
             }
         }
+
         content
     }
 
@@ -285,6 +292,7 @@ impl SimDevice {
                 } else {
                     self.record_unsynced(op);
                 }
+
                 return io();
             }
             Some(Fault::NoSpace) => {
@@ -322,6 +330,7 @@ impl SimDevice {
                 return Ok(result);
             }
         }
+
         self.apply(op)
     }
 
@@ -348,6 +357,7 @@ impl SimDevice {
             DeviceOp::Write { file, offset, data } | DeviceOp::WriteSync { file, offset, data } => {
                 let inode = self.inode(file)?;
                 let start = usize::try_from(*offset).expect("a simulated file fits in memory");
+
                 // Like `pwrite`, an empty write doesn't extend the file.
                 if !data.is_empty() {
                     self.has_space(file, offset + data.len() as u64)?;
@@ -358,6 +368,7 @@ impl SimDevice {
                     }
                     shown[start..start + data.len()].copy_from_slice(data);
                 }
+
                 if let DeviceOp::WriteSync { .. } = op {
                     self.sync(inode);
                 }
@@ -405,6 +416,7 @@ impl SimDevice {
                 return Ok(Done::Files(self.names.iter().map(|(file, inode)| (file.clone(), len(inode))).collect()));
             }
         }
+
         Ok(Done::Nothing)
     }
 
@@ -432,6 +444,7 @@ impl Device for SimDevice {
         let token = Token(self.submitted);
         self.submitted += 1;
         self.waiting.push((token, op, fault));
+
         if fault == Some(Fault::PowerOff) && !self.off {
             self.off = true;
             for (_, op, fault) in self.waiting.clone() {
@@ -440,6 +453,7 @@ impl Device for SimDevice {
                 }
             }
         }
+
         token
     }
 
@@ -448,6 +462,7 @@ impl Device for SimDevice {
             done.extend(self.waiting.drain(..).map(|(token, _, _)| Completion { token, result: Err(DeviceError::Gone) }));
             return;
         }
+
         // Completes some now and some later, in any order; at least one, if any is waiting.
         let mut least = 1;
         while !self.waiting.is_empty() && (least > 0 || self.random().is_multiple_of(2)) {

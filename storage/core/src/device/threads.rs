@@ -86,6 +86,7 @@ impl ThreadsDevice {
                 Err(_) => break,
             }
         }
+
         Ok(Self { files, shared, threads: started })
     }
 
@@ -109,6 +110,7 @@ impl Device for ThreadsDevice {
             | DeviceOp::Remove { .. } => Some(self.files.open_for(&op)),
             _ => None,
         };
+
         let result = match file {
             None => self.files.perform(&op),
             Some(Err(e)) => Err(error(&op, &e)),
@@ -118,6 +120,7 @@ impl Device for ThreadsDevice {
                     self.files.complete(token, Ok(done));
                     return token;
                 }
+
                 let mut state = self.shared.lock();
                 if state.queue.len() + state.running < IN_FLIGHT_MAX {
                     state.queue.push_back((token, file, op));
@@ -125,10 +128,12 @@ impl Device for ThreadsDevice {
                     self.shared.work.notify_one();
                     return token;
                 }
+
                 drop(state);
                 perform_on(&file, &op).map_err(|e| error(&op, &e))
             }
         };
+
         self.files.complete(token, result);
         token
     }
@@ -146,6 +151,7 @@ impl Device for ThreadsDevice {
         if !self.files.is_idle() {
             return;
         }
+
         let until = Instant::now() + timeout;
         let mut state = self.shared.lock();
         while state.done.is_empty() && state.queue.len() + state.running > 0 {

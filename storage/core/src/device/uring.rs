@@ -97,6 +97,7 @@ impl UringDevice {
                 } else if sync {
                     ended.sync_result.map_err(|e| failed(&e))?;
                 }
+
                 if let Some(returned) = returned {
                     *returned = data;
                 }
@@ -134,11 +135,13 @@ impl UringDevice {
                 | DeviceOp::SyncDir
                 | DeviceOp::Remove { .. }
         );
+
         if !on_open_file {
             let result = self.files.perform(&op);
             self.files.complete(token, result);
             return token;
         }
+
         let open = match self.files.open_for(&op) {
             Ok(open) => open,
             Err(e) => {
@@ -146,6 +149,7 @@ impl UringDevice {
                 return token;
             }
         };
+
         let op = match Self::for_ring(op, &open) {
             Err(op) => op,
             Ok((ring_op, rest)) => {
@@ -167,6 +171,7 @@ impl UringDevice {
                 }
             }
         };
+
         let result = perform_on(&open, &op).map_err(|e| error(&op, &e));
         self.files.complete(token, result);
         token
@@ -194,6 +199,7 @@ impl Device for UringDevice {
         self.files.poll(done);
         let mut ended = std::mem::take(&mut self.ended);
         self.ring.reap(&mut ended);
+
         for ended in ended.drain(..) {
             if let Some((op, open)) = self.ops.remove(&ended.id) {
                 let token = Token(ended.id);
@@ -201,6 +207,7 @@ impl Device for UringDevice {
                 done.push(Completion { token, result });
             }
         }
+
         self.ended = ended;
     }
 

@@ -111,6 +111,7 @@ fn report(device: &mut (impl Device + ?Sized), version: u64, reads_data: bool) -
         is_verified: reads_data,
         problems: Vec::new(),
     };
+
     let described = match describe::manifest(device, version)? {
         Ok(described) => described,
         Err(what) => {
@@ -118,12 +119,14 @@ fn report(device: &mut (impl Device + ?Sized), version: u64, reads_data: bool) -
             return Ok(report);
         }
     };
+
     let Described { vnodes, records, data_bytes, note_bytes, blocks, .. } = &described;
     report.vnodes = *vnodes;
     report.records = *records;
     report.data_bytes = *data_bytes;
     report.note_bytes = *note_bytes;
     report.blocks = blocks.len() as u64;
+
     let mut by_vnode = BTreeMap::new();
     for block in blocks {
         match block.vnode {
@@ -131,9 +134,11 @@ fn report(device: &mut (impl Device + ?Sized), version: u64, reads_data: bool) -
             None => report.ordered_blocks += 1,
         }
     }
+
     report.largest_vnodes = by_vnode.into_iter().collect();
     report.largest_vnodes.sort_by_key(|(vnode, bytes)| (std::cmp::Reverse(*bytes), *vnode));
     report.largest_vnodes.truncate(LARGEST_VNODES);
+
     if reads_data {
         let mut tables: BTreeMap<(u64, &'static str), TableReport> = BTreeMap::new();
         let mut read = 0;
@@ -146,15 +151,18 @@ fn report(device: &mut (impl Device + ?Sized), version: u64, reads_data: bool) -
             of.value_bytes += value.len() as u64;
             read += 1;
         })?;
+
         let data_file = describe::data_file(version);
         let problem =
             |(file, offset, what): describe::DataProblem| Problem { file: file.as_str().to_owned(), offset: Some(offset), what };
         report.problems.extend(problems.into_iter().map(problem));
+
         if report.problems.is_empty() && read != report.records {
             let what = format!("found {read} records, but the manifest lists {}", report.records);
             report.problems.push(Problem { file: data_file.as_str().to_owned(), offset: None, what });
         }
         report.tables = tables.into_values().collect();
     }
+
     Ok(report)
 }

@@ -94,9 +94,11 @@ pub fn inspect_pages(device: &mut (impl Device + ?Sized), reads_data: bool) -> R
             versions.push(version);
         }
     }
+
     if versions.is_empty() && lengths.is_empty() {
         return Err(nothing());
     }
+
     versions.sort_unstable();
     let mut named: BTreeMap<u32, (u64, BTreeMap<u32, u32>)> = BTreeMap::new();
     for version in versions {
@@ -114,6 +116,7 @@ pub fn inspect_pages(device: &mut (impl Device + ?Sized), reads_data: bool) -> R
                 continue;
             }
         };
+
         for (segment, end) in manifest.segments() {
             named.entry(segment).or_default().0 += 1;
             let needed = FrameLocation { segment, sector: end, sectors: 0, crc: 0 }.offset();
@@ -124,13 +127,16 @@ pub fn inspect_pages(device: &mut (impl Device + ?Sized), reads_data: bool) -> R
             };
             report.problems.push(Problem { file: segment_name(segment).as_str().to_owned(), offset: None, what });
         }
+
         for page in manifest.tables.iter().flat_map(|t| &t.pages) {
             named.entry(page.location.segment).or_default().1.insert(page.location.sector, page.location.sectors);
         }
+
         let mut tables = Vec::new();
         for table in &manifest.tables {
             tables.push(table_report(device, &manifest, table, reads_data, &mut report.problems)?);
         }
+
         report.manifests.push(PagesManifestReport {
             version,
             file: file.as_str().to_owned(),
@@ -140,6 +146,7 @@ pub fn inspect_pages(device: &mut (impl Device + ?Sized), reads_data: bool) -> R
             is_verified: reads_data,
         });
     }
+
     for (segment, file_bytes) in lengths {
         let (manifests, frames) = named.remove(&segment).unwrap_or_default();
         report.segments.push(PagesSegmentReport {
@@ -149,6 +156,7 @@ pub fn inspect_pages(device: &mut (impl Device + ?Sized), reads_data: bool) -> R
             manifests,
         });
     }
+
     // A page that several manifests reference is reported once.
     report.problems.sort_by(|a, b| (&a.file, a.offset, &a.what).cmp(&(&b.file, b.offset, &b.what)));
     report.problems.dedup();
@@ -177,9 +185,11 @@ fn table_report(
         written_records: None,
         tombstones: None,
     };
+
     if !reads_data {
         return Ok(report);
     }
+
     // Maps each key to the page with its newest record, as recovery would.
     let mut live: HashMap<Vec<u8>, u64> = HashMap::new();
     let mut written = 0;
@@ -189,12 +199,14 @@ fn table_report(
         let mut problem = |what: String| {
             problems.push(Problem { file: file.as_str().to_owned(), offset: Some(page.location.offset()), what });
         };
+
         let bytes = match read(device, file.clone(), page.location.offset(), page.location.bytes()) {
             Ok(bytes) => bytes,
             // Reported with the manifest.
             Err(DeviceError::NotFound { .. }) => continue,
             Err(e) => return Err(e.into()),
         };
+
         let label = FrameLabel { shard: manifest.shard, table: table.id, page: page.number };
         let bytes = match open_frame(bytes, &label, &page.location) {
             Ok(bytes) => bytes,
@@ -203,6 +215,7 @@ fn table_report(
                 continue;
             }
         };
+
         if !is_point {
             match count_entries(bytes) {
                 Some(entries) => written += entries as u64,
@@ -210,6 +223,7 @@ fn table_report(
             }
             continue;
         }
+
         let read = read_page(&bytes, |record| match record {
             PageRecord::Live { key, .. } => {
                 written += 1;
@@ -226,6 +240,7 @@ fn table_report(
             problem(format!("page {} of table {} has invalid records", page.number, table.id.0));
         }
     }
+
     if !is_point {
         report.live_records = Some(written);
         report.written_records = Some(written);
@@ -234,5 +249,6 @@ fn table_report(
         report.written_records = Some(written);
         report.tombstones = Some(tombstones);
     }
+
     Ok(report)
 }

@@ -33,6 +33,7 @@ pub fn set_damaged_checkpoints_aside(device: &mut (impl Device + ?Sized)) -> Res
         if let Err(FrameError::Unsupported(because)) = describe::manifest(device, *version)? {
             return Err(unsupported(&describe::manifest_file(*version), because));
         }
+
         let report = inspect_checkpoint(device, Some(*version), true)?;
         match report.problems.first() {
             None => {
@@ -42,6 +43,7 @@ pub fn set_damaged_checkpoints_aside(device: &mut (impl Device + ?Sized)) -> Res
             Some(problem) => damaged.push((*version, format!("{}: {}", problem.file, problem.what))),
         }
     }
+
     set_aside(device, whole, damaged, describe::manifest_file, "checkpoint")
 }
 
@@ -59,6 +61,7 @@ pub fn set_damaged_pages_aside(device: &mut (impl Device + ?Sized)) -> Result<Se
         {
             return Err(unsupported(&file, because));
         }
+
         let used = report.manifests.iter().find(|m| m.version == *version).map(|m| m.file.clone());
         let problem = match used {
             None => report.problems.iter().find(|p| p.file == file.as_str()).map(|p| p.what.clone()),
@@ -72,6 +75,7 @@ pub fn set_damaged_pages_aside(device: &mut (impl Device + ?Sized)) -> Result<Se
             Some(what) => damaged.push((*version, what)),
         }
     }
+
     set_aside(device, whole, damaged, pages::manifest_name, "page manifest")
 }
 
@@ -89,6 +93,7 @@ fn damage_of(
     let read = DeviceOp::Read { file: pages::manifest_name(version), offset: 0, len: pages::MANIFEST_BYTES_MAX };
     let Done::Data(bytes) = device.execute(read)? else { return Ok(None) };
     let Ok(manifest) = pages::PagesManifest::decode(&bytes) else { return Ok(Some("read failed".to_owned())) };
+
     let named = |problem: &super::Problem| {
         manifest.tables.iter().flat_map(|t| &t.pages).any(|page| {
             let file = crate::page_store::segment_name(page.location.segment);
@@ -117,6 +122,7 @@ fn set_aside(
 ) -> Result<SetAsideReport, InspectError> {
     let Some(kept) = whole else { return Err(InspectError::Nothing { what: format!("intact {what}") }) };
     let mut copies = Vec::new();
+
     // The newest first: if this is interrupted, the newest manifest is still one that existed before.
     for (version, _) in &damaged {
         let from = manifest_file(*version);
@@ -125,6 +131,7 @@ fn set_aside(
         device.execute(DeviceOp::SyncDir)?;
         copies.push(to.as_str().to_owned());
     }
+
     Ok(SetAsideReport { kept, set_aside: damaged, copies })
 }
 

@@ -122,6 +122,7 @@ pub fn intact_segment_bytes(name: &str, bytes: &[u8]) -> Option<usize> {
     if FileName::new(name).and_then(|name| SegmentKind::Wal.base(&name)).is_none() {
         return Some(bytes.len());
     }
+
     match SegmentHeader::decode(bytes, SegmentKind::Wal) {
         Ok(header) if truncation_damage(bytes, &header).is_some() => None,
         Ok(header) => {
@@ -145,6 +146,7 @@ fn inspect(device: &mut (impl Device + ?Sized), kind: SegmentKind, entries_max: 
     if names.is_empty() {
         return Err(InspectError::Nothing { what: what.to_owned() });
     }
+
     let mut report = SegmentsReport {
         kind: name,
         segments: Vec::new(),
@@ -157,6 +159,7 @@ fn inspect(device: &mut (impl Device + ?Sized), kind: SegmentKind, entries_max: 
         entries: Vec::new(),
         problems: Vec::new(),
     };
+
     let mut entries = Vec::new();
     for (base, file, len) in &names {
         let bytes = read(device, file, 0, (*len).min(SEGMENT_BYTES_MAX) as usize)?;
@@ -165,6 +168,7 @@ fn inspect(device: &mut (impl Device + ?Sized), kind: SegmentKind, entries_max: 
         if header.base != *base {
             continue;
         }
+
         let mut segment = SegmentReport {
             file: file.as_str().to_owned(),
             file_bytes: *len,
@@ -176,6 +180,7 @@ fn inspect(device: &mut (impl Device + ?Sized), kind: SegmentKind, entries_max: 
             torn_bytes: 0,
             salt: format!("{:016x}", header.salt),
         };
+
         let walked = walk(&bytes, &header, HEADER_BYTES, &mut |lsn, entry| {
             let kind = match (entry.is_control, Commit::decode(entry.payload), LogState::decode(entry.payload)) {
                 (false, ..) => {
@@ -195,6 +200,7 @@ fn inspect(device: &mut (impl Device + ?Sized), kind: SegmentKind, entries_max: 
                 }
                 _ => "unknown",
             };
+
             segment.control_records += u64::from(entry.is_control);
             entries.push(EntryReport {
                 position: lsn.0,
@@ -202,6 +208,7 @@ fn inspect(device: &mut (impl Device + ?Sized), kind: SegmentKind, entries_max: 
                 bytes: entry.payload.len(),
                 preview: readable(entry.payload, PREVIEW_BYTES),
             });
+
             // Records before the log's start position are dropped once that is known.
             if entries.len() > entries_max.saturating_mul(2).saturating_add(64) {
                 entries.retain(|e| e.position >= report.begin);
@@ -209,6 +216,7 @@ fn inspect(device: &mut (impl Device + ?Sized), kind: SegmentKind, entries_max: 
             }
         });
         segment.end = walked.end;
+
         // Only the newest segment can have a torn end; a record after the gap means damage.
         if walked.evidence.is_none() && names.last().is_some_and(|(last, ..)| last == base) {
             let rest = bytes.get(walked.kept..).unwrap_or_default();
@@ -218,10 +226,12 @@ fn inspect(device: &mut (impl Device + ?Sized), kind: SegmentKind, entries_max: 
         report.end = walked.end;
         report.segments.push(segment);
     }
+
     report.begin = report.begin.max(report.segments.first().map_or(0, |s| s.base));
     entries.retain(|e| e.position >= report.begin);
     entries.truncate(entries_max);
     report.entries = entries;
+
     // The same check as repair, without its changes.
     match repair(device, kind, RepairPolicy::Skip, false) {
         Ok(found) => {
@@ -234,5 +244,6 @@ fn inspect(device: &mut (impl Device + ?Sized), kind: SegmentKind, entries_max: 
         }
         Err(other) => report.problems.push(Problem { file: String::new(), offset: None, what: other.to_string() }),
     }
+
     Ok(report)
 }

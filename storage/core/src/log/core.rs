@@ -28,23 +28,28 @@ impl LogCore {
                 }
             }
         })?;
+
         let first = recovered.segments.first().map_or(0, |s| s.header.base);
         if let Some(lsn) = unknown {
             let base = recovered.segments.iter().rev().find(|s| s.header.base <= lsn.0).map_or(0, |s| s.header.base);
             let because = format!("unknown control record type at position {}", lsn.0);
             return Err(LogError::Unsupported { file: SegmentKind::Log.name(base), because });
         }
+
         let mut state = state.unwrap_or_default();
         state.begin = state.begin.max(first);
+
         let preamble_max = state_bytes_max(&options);
         let preamble = state.encode();
         if preamble.len() > preamble_max {
             return Err(LogError::TooLarge { size_bytes: preamble.len(), limit_bytes: preamble_max });
         }
+
         let mut writer = Writer::new(SegmentKind::Log, options, &recovered, preamble, preamble_max);
         writer.begin_first_segment();
         // Finishes a truncation that a crash interrupted.
         writer.remove_segments_before(Lsn(state.begin));
+
         let mut core = Self { writer, state, removal: None };
         while let Some(task) = core.next_task() {
             core.finished(device.execute(task.into_op()).map(|_| ()));
@@ -99,6 +104,7 @@ impl LogCore {
         if lsn.0 <= self.state.begin {
             return Ok(self.writer.durable());
         }
+
         let until = self.change_state(LogState { begin: lsn.0, ..self.state.clone() })?;
         self.removal = Some((until, lsn));
         self.writer.commit();

@@ -184,6 +184,7 @@ impl Log {
             let (_, lsn, _) = self.shared.bounds()?;
             return Err(LogError::Timeout { lsn, waited_ms: CLOSE_WAIT_MAX.as_millis() as u64 });
         }
+
         match self.thread.take().map(thread::JoinHandle::join) {
             Some(Ok(result)) => result,
             Some(Err(_)) => Err(LogError::Poisoned { because: "the log's thread panicked".to_owned() }),
@@ -246,6 +247,7 @@ impl LogScan {
             position = self.reader.align(position, end).map_err(|e| self.check_truncated(lsn, e))?;
             self.aligned = position < end;
         }
+
         let found = self.reader.next(&mut position, end, &mut self.lost_bytes);
         let found = found.map_err(|e| self.check_truncated(lsn, e))?;
         self.position = position;

@@ -45,11 +45,13 @@ impl<D: Device> OwnedLog<D> {
             self.core.finished(result);
         }
         self.core.writer().check()?;
+
         if self.pump.is_free()
             && let Some(task) = self.core.next_task()
         {
             self.pump.submit(task);
         }
+
         Ok(())
     }
 
@@ -64,10 +66,12 @@ impl<D: Device> OwnedLog<D> {
             if until > self.tail() {
                 return Err(LogError::BeyondEnd { lsn: until, end: self.tail() });
             }
+
             let left = timeout.saturating_sub(start.elapsed());
             if left.is_zero() {
                 return Err(LogError::Timeout { lsn: until, waited_ms: timeout.as_millis() as u64 });
             }
+
             self.pump.wait(left);
         }
     }

@@ -38,6 +38,7 @@ impl<D: Device> ReadOnlyLog<D> {
     fn restart(&mut self) -> Result<(), LogError> {
         let bases = self.reader.bases()?;
         let Some(first) = bases.first() else { return Ok(()) };
+
         // Every segment's first record holds the log's start position, but the newest may not have one yet.
         for base in bases.iter().rev().take(2) {
             self.end = *base;
@@ -45,6 +46,7 @@ impl<D: Device> ReadOnlyLog<D> {
                 return Ok(());
             }
         }
+
         self.state.begin = self.state.begin.max(*first);
         Ok(())
     }
@@ -72,6 +74,7 @@ impl<D: Device> ReadOnlyLog<D> {
                 };
                 pending = Some(state);
             }
+
             position = step.next;
             if step.is_last {
                 self.end = position;
@@ -82,12 +85,14 @@ impl<D: Device> ReadOnlyLog<D> {
                 }
             }
         }
+
         if let Some(later) = self.reader.bases()?.into_iter().find(|base| *base > position) {
             // Segments follow each other without gaps, so a record is missing, unless it has just been written.
             if self.reader.step(position)?.is_none() && self.reader.step(later)?.is_some() {
                 return Err(self.reader.damaged(position));
             }
         }
+
         Ok(found)
     }
 
@@ -166,6 +171,7 @@ impl<D: Device> ReadOnlyLog<D> {
             }
             std::thread::sleep(POLL_INTERVAL.min(left));
         }
+
         self.next(cursor)
     }
 

@@ -64,6 +64,7 @@ impl<D: Device> Reader<D> {
                 other => return other,
             }
         }
+
         // Written after the buffer was read, or in another segment.
         for _ in 0..LIST_ATTEMPTS_MAX {
             self.forget();
@@ -72,6 +73,7 @@ impl<D: Device> Reader<D> {
                 other => return other,
             }
         }
+
         Ok(None)
     }
 
@@ -93,6 +95,7 @@ impl<D: Device> Reader<D> {
         {
             return Err(LogError::Truncated { lsn: Lsn(position), begin: Lsn(*first) });
         }
+
         // The newest segment may not have its header yet; the written records are then in the previous one.
         for (base, file, _) in names.into_iter().rev().filter(|(base, ..)| *base <= position).take(2) {
             let bytes = recovery::read(&mut self.device, &file, 0, HEADER_BYTES)?;
@@ -107,6 +110,7 @@ impl<D: Device> Reader<D> {
                 _ => {}
             }
         }
+
         Ok(false)
     }
 
@@ -122,13 +126,16 @@ impl<D: Device> Reader<D> {
         let Some(salt) = self.segment.as_ref().map(|s| s.header.salt) else { return Ok(None) };
         self.fill(position, RECORD_HEADER_BYTES)?;
         let Some(length) = length_at(self.window(position), salt, position) else { return Ok(None) };
+
         let bytes = (8 + length).next_multiple_of(8);
         if bytes as u64 > SEGMENT_BYTES_MAX {
             return Ok(None);
         }
+
         self.fill(position, bytes)?;
         let Some(record) = record_at(self.window(position), salt, position) else { return Ok(None) };
         let start = (position - self.buffer_at) as usize + RECORD_HEADER_BYTES;
+
         Ok(Some(Step {
             payload: start..start + record.payload.len(),
             is_control: record.is_control,
@@ -150,6 +157,7 @@ impl<D: Device> Reader<D> {
             return Ok(());
         }
         let Some(segment) = &self.segment else { return Ok(()) };
+
         let offset = HEADER_BYTES as u64 + (position - segment.header.base);
         let file = segment.file.clone();
         self.buffer = recovery::read(&mut self.device, &file, offset, need.max(READ_BYTES))?;
@@ -162,6 +170,7 @@ impl<D: Device> Reader<D> {
         if from >= end || self.step(from)?.is_some() {
             return Ok(from);
         }
+
         let mut at = self.bases()?.into_iter().rev().find(|base| *base <= from).unwrap_or(from);
         while at < from {
             match self.step(at)? {
@@ -169,6 +178,7 @@ impl<D: Device> Reader<D> {
                 None => return Err(self.damaged(at)),
             }
         }
+
         Ok(at)
     }
 
@@ -195,6 +205,7 @@ impl<D: Device> Reader<D> {
                 return Ok(Some((lsn, step.payload)));
             }
         }
+
         Ok(None)
     }
 }

@@ -70,13 +70,16 @@ impl Shared {
             // The commit interval is measured from now.
             inner.core.set_now(self.now_us());
         }
+
         let lsn = match inner.core.append(payloads) {
             Ok(lsn) => lsn,
             Err(error) => return Err((error, inner.core.writer().durable())),
         };
+
         if is_first || inner.core.writer().pending_bytes() >= inner.core.writer().commit_bytes() {
             self.wake(&mut inner);
         }
+
         Ok(lsn)
     }
 
@@ -123,14 +126,17 @@ impl Shared {
             if inner.core.writer().durable() >= lsn {
                 return Ok(());
             }
+
             inner.core.writer().check()?;
             if lsn > inner.core.writer().tail() {
                 return Err(LogError::BeyondEnd { lsn, end: inner.core.writer().tail() });
             }
+
             let left = timeout.saturating_sub(start.elapsed());
             if left.is_zero() {
                 return Err(LogError::Timeout { lsn, waited_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX) });
             }
+
             let because = || LogError::Poisoned { because: "a thread panicked while modifying the log".to_owned() };
             inner = self.progress.wait_timeout(inner, left).map_err(|_| because())?.0;
         }
@@ -174,6 +180,7 @@ impl Shared {
     pub(super) fn wait_ended(&self, timeout: Duration) -> bool {
         let start = Instant::now();
         let Ok(mut inner) = self.inner.lock() else { return true };
+
         while !inner.ended {
             let left = timeout.saturating_sub(start.elapsed());
             if left.is_zero() {
@@ -184,6 +191,7 @@ impl Shared {
                 Err(_) => return true,
             }
         }
+
         true
     }
 
@@ -196,6 +204,7 @@ impl Shared {
             if inner.stops {
                 inner.core.commit()?;
             }
+
             if let Some(task) = inner.core.next_task() {
                 drop(inner);
                 let (result, memory) = task.perform(device);
@@ -206,9 +215,11 @@ impl Shared {
                 inner.core.writer().check()?;
                 continue;
             }
+
             if inner.stops {
                 return Ok(());
             }
+
             inner.sleeps = true;
             let due_us = inner.core.writer().due_us().map(|due| due.saturating_sub(self.now_us()).max(1));
             let because = || LogError::Poisoned { because: "a thread panicked while modifying the log".to_owned() };

@@ -32,11 +32,13 @@ impl LogState {
         if name.is_empty() || name.len() > ITERATOR_NAME_BYTES_MAX {
             return refused(format!("the name must be 1 to {ITERATOR_NAME_BYTES_MAX} bytes long"));
         }
+
         let mut state = self.clone();
         state.iterators.insert(name.to_owned(), position.0);
         if state.iterators.len() > ITERATORS_MAX {
             return refused(format!("a log can have at most {ITERATORS_MAX} iterators; remove one first"));
         }
+
         Ok(state)
     }
 
@@ -44,11 +46,13 @@ impl LogState {
         let mut bytes = vec![KIND, VERSION, 0, 0];
         bytes.extend_from_slice(&(self.iterators.len() as u32).to_le_bytes());
         bytes.extend_from_slice(&self.begin.to_le_bytes());
+
         for (name, position) in &self.iterators {
             bytes.extend_from_slice(&position.to_le_bytes());
             bytes.extend_from_slice(&(name.len() as u32).to_le_bytes());
             bytes.extend_from_slice(name.as_bytes());
         }
+
         bytes
     }
 
@@ -59,6 +63,7 @@ impl LogState {
         if header[..4] != [KIND, VERSION, 0, 0] || count > ITERATORS_MAX {
             return None;
         }
+
         let mut iterators = BTreeMap::new();
         for _ in 0..count {
             let (fields, behind) = rest.split_at_checked(ITERATOR_BYTES)?;
@@ -71,6 +76,7 @@ impl LogState {
             iterators.insert(std::str::from_utf8(name).ok()?.to_owned(), position);
             rest = behind;
         }
+
         let begin = u64::from_le_bytes(header[8..].try_into().ok()?);
         (rest.is_empty() && iterators.len() == count).then_some(Self { begin, iterators })
     }

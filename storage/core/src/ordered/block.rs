@@ -178,6 +178,7 @@ impl Block {
         if self.first.is_none() && body.len() > 0 {
             self.first = Some(body.key(0).into());
         }
+
         let freed = body.allocated_bytes();
         drop(body);
         self.memory.count_evicted();
@@ -255,6 +256,7 @@ impl Block {
             self.forget_frame();
         }
         self.first = None;
+
         // `body` has loaded it.
         let body = self.body.get_mut().expect("a block whose entries were asked for has some, or an empty list of them");
         let result = f(body, &mut self.live_bytes);
@@ -321,6 +323,7 @@ impl Block {
                 return (slot + 1).clamp(1, (body.len() - 1).max(1));
             }
         }
+
         body.len()
     }
 }

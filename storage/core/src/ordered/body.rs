@@ -51,6 +51,7 @@ impl Body {
             previous = Some(key);
             rest = behind;
         }
+
         slots.shrink_to_fit();
         (!slots.is_empty()).then_some(Self { entries: bytes, slots })
     }
@@ -120,6 +121,7 @@ impl Body {
                 std::cmp::Ordering::Equal => return Ok(middle),
             }
         }
+
         Err(low)
     }
 
@@ -127,6 +129,7 @@ impl Body {
         if self.slots.is_empty() {
             self.entries.clear();
         }
+
         let at = u32::try_from(self.entries.len()).expect("a block is shorter than 4 GiB: only its first entry can be large");
         let length = |bytes: &[u8]| {
             u32::try_from(bytes.len()).expect("keys and values were checked to be shorter than 4 GiB").to_le_bytes()
@@ -209,6 +212,7 @@ mod tests {
                     _ => whole = false,
                 }
             }
+
             let right = whole && !keys.is_empty() && keys.windows(2).all(|two| two[0] < two[1]);
             match Body::decode(bytes.clone()) {
                 Some(body) => {
@@ -229,10 +233,12 @@ mod tests {
             let mut keys: Vec<_> = entries.keys().collect();
             let turned = order.index(keys.len());
             keys.rotate_left(turned);
+
             for key in keys {
                 let slot = body.search(key).unwrap_err();
                 body.insert(slot, key, &entries[key]);
             }
+
             let back = Body::decode(body.encode()).unwrap();
             let held: BTreeMap<_, _> = (0..back.len()).map(|slot| back.entry(slot)).map(|(k, v)| (k.to_vec(), v.to_vec())).collect();
             prop_assert_eq!(held, entries);

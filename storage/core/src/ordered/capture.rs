@@ -82,11 +82,13 @@ impl OrderedTable {
         if value_bytes == REMOVED_LENGTH as usize || is_due && bytes > self.journal_limit_bytes() {
             self.changes = None;
         }
+
         let Some(changes) = &mut self.changes else { return };
         if is_due {
             // Finding the limit visits all chunks, so it is done ever more rarely.
             changes.check_at_bytes = bytes + bytes / 4;
         }
+
         if value.is_some() || !bugs::is_on(Bug::ChangesForgetRemovals) {
             changes.push(key, value);
         }
@@ -99,6 +101,7 @@ impl OrderedTable {
         let before = self.chunks[..chunk].iter().flat_map(|blocks| &blocks.list).chain(&self.chunks[chunk].list[..block]);
         let bytes = before.clone().map(|block| block.live_bytes()).sum::<usize>() + changes.journal.pushed_bytes();
         let is_too_long = bytes >= changes.check_at_bytes && bytes > self.journal_limit_bytes();
+
         let is_listed = !is_too_long && before.clone().all(|block| block.is_resident());
         if let Some(mut changes) = self.changes.take().filter(|_| is_listed) {
             for (key, _) in OrderedRange::new(self, (0, 0, 0), end) {
@@ -135,6 +138,7 @@ impl OrderedTable {
             store: self.memory.store().map(|(store, _)| store.clone()),
             account: Account::new(self.account.shard_bytes()),
         };
+
         let mut logged_bytes = 0;
         if let Some(changes) = self.changes.take().filter(|_| is_logged) {
             let added_bytes = changes.journal.pushed_bytes();
@@ -148,6 +152,7 @@ impl OrderedTable {
             };
             capture.pieces = self.chunks.iter().map(piece).collect();
         }
+
         let journal = Journal::new(self.memory.store().cloned(), PIECE_BLOCKS * self.block_bytes);
         self.changes = Some(Box::new(Changes { journal, logged_bytes, check_at_bytes: self.block_bytes }));
         self.settle();
@@ -263,16 +268,19 @@ impl OrderedCapture {
         }
         let Some(piece) = self.pieces.front_mut() else { return CaptureStep::End };
         self.listed_bytes += piece.open();
+
         let Piece::Blocks(blocks) = piece else {
             let Some(Piece::Kept(first, last)) = self.pop_piece() else { unreachable!("the piece was opened") };
             return CaptureStep::Kept(first, last);
         };
+
         if let Some(frame) = blocks.front().and_then(Source::evicted_frame) {
             let read = reads.take(self.table, frame);
             if read.is_none() || blocks.len().is_multiple_of(READ_AHEAD_FRAMES / 4) {
                 let ahead = blocks.iter().skip(1).take(READ_AHEAD_FRAMES);
                 ahead.filter_map(Source::evicted_frame).all(|frame| reads.request(self.table, frame));
             }
+
             let Some(bytes) = read else { return CaptureStep::Waiting };
             let mut rest = bytes.as_slice();
             while let Some((key, value, behind)) = split_entry(rest) {
@@ -289,13 +297,16 @@ impl OrderedCapture {
                 f(key, value);
             }
         }
+
         if let (Some(Source::Stored(frame)), Some(store)) = (blocks.pop_front(), &self.store) {
             store.lock().release(&frame.location);
         }
+
         let ends_chunk = blocks.is_empty();
         if ends_chunk {
             self.pop_piece();
         }
+
         CaptureStep::Block { ends_chunk }
     }
 
@@ -321,8 +332,10 @@ impl OrderedCapture {
             if passed >= SPILLED_BLOCKS_MAX {
                 return false;
             }
+
             self.listed_bytes += piece.open();
             passed += 1;
+
             if let Piece::Blocks(blocks) = piece {
                 passed += blocks.len();
                 for source in blocks {
@@ -336,14 +349,17 @@ impl OrderedCapture {
                         let (location, batch) = store.lock().append(self.table, number, &body.encode());
                         block.written(StoredFrame { location, number, batch });
                     }
+
                     if let Some(frame) = block.frame().copied() {
                         store.lock().adopt(&frame.location);
                         *source = Source::Stored(frame);
                     }
                 }
             }
+
             self.spilled += 1;
         }
+
         true
     }
 }

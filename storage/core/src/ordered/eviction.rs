@@ -78,8 +78,10 @@ impl OrderedTable {
                     break;
                 }
             }
+
             begun += 1;
             steps += 1;
+
             // A checkpoint that is being written still needs this chunk.
             let Some(blocks) = Arc::get_mut(&mut self.chunks[chunk]).filter(|blocks| blocks.is_warm.load(super::Atomic::Relaxed))
             else {
@@ -87,6 +89,7 @@ impl OrderedTable {
                 at = 0;
                 continue;
             };
+
             let from_start = at == 0;
             let mut stays = false;
             while freed < wanted && steps < STEPS && at < blocks.list.len() {
@@ -96,6 +99,7 @@ impl OrderedTable {
                 if !block.is_resident() {
                     continue;
                 }
+
                 let is_durable = block.frame().is_some_and(|frame| frame.batch <= durable);
                 match Arc::get_mut(block) {
                     Some(block) if is_durable && !block.is_in_use() => freed += block.evict(),
@@ -107,6 +111,7 @@ impl OrderedTable {
                     }
                 }
             }
+
             if at >= blocks.list.len() {
                 if from_start {
                     *blocks.is_warm.get_mut() = stays;
@@ -115,6 +120,7 @@ impl OrderedTable {
                 at = 0;
             }
         }
+
         self.evict_hand = (chunk, at);
         freed
     }
@@ -134,6 +140,7 @@ impl OrderedTable {
                     break;
                 }
             }
+
             begun += 1;
             steps += 1;
             let blocks = &self.chunks[chunk];
@@ -142,6 +149,7 @@ impl OrderedTable {
                 at = 0;
                 continue;
             }
+
             while steps < STEPS && at < blocks.list.len() {
                 let block = &blocks.list[at];
                 if block.frame().is_none()
@@ -157,14 +165,17 @@ impl OrderedTable {
                     let (location, batch) = store.lock().append(table, number, &body.encode());
                     block.written(StoredFrame { location, number, batch });
                 }
+
                 at += 1;
                 steps += 1;
             }
+
             if at >= blocks.list.len() {
                 chunk += 1;
                 at = 0;
             }
         }
+
         self.write_hand = (chunk, at);
     }
 
@@ -175,10 +186,12 @@ impl OrderedTable {
         if self.chunks.is_empty() || self.evicted_blocks() == 0 {
             return evicted;
         }
+
         let (mut chunk, mut at) = match from {
             Bound::Included(key) | Bound::Excluded(key) => self.block_of(key),
             Bound::Unbounded => (0, 0),
         };
+
         let is_first = (chunk, at);
         while evicted.len() < max
             && *bytes > 0
@@ -189,6 +202,7 @@ impl OrderedTable {
                 at = 0;
                 continue;
             };
+
             let is_behind = match to {
                 Bound::Included(key) => block.first_key() > key,
                 Bound::Excluded(key) => block.first_key() >= key,
@@ -197,6 +211,7 @@ impl OrderedTable {
             if is_behind && (chunk, at) != is_first {
                 break;
             }
+
             *bytes = bytes.saturating_sub(block.live_bytes().max(self.block_bytes));
             if block.is_resident() {
                 block.touch();
@@ -205,6 +220,7 @@ impl OrderedTable {
             }
             at += 1;
         }
+
         evicted
     }
 
@@ -223,22 +239,26 @@ impl OrderedTable {
         if self.chunks.is_empty() {
             return Some(());
         }
+
         let (chunk, at) = self.block_of(first);
         let blocks = &mut self.chunks[chunk];
         if blocks.list[at].frame().is_none_or(|frame| frame.number != number) {
             return Some(());
         }
+
         if !blocks.list[at].is_resident() {
             let body = Body::decode(bytes)?;
             blocks.warm();
             blocks.list[at].install(body);
         }
+
         if is_to_be_written
             && let Some(blocks) = Arc::get_mut(blocks)
             && let Some(block) = Arc::get_mut(&mut blocks.list[at])
         {
             block.forget_frame();
         }
+
         Some(())
     }
 
@@ -249,6 +269,7 @@ impl OrderedTable {
         if self.chunks.is_empty() {
             return found;
         }
+
         let (mut chunk, mut at) = self.block_of(from);
         for _ in 0..max {
             let Some(blocks) = self.chunks.get_mut(chunk) else { return found };
@@ -257,6 +278,7 @@ impl OrderedTable {
                 at = 0;
                 continue;
             }
+
             let block = &blocks.list[at];
             if block.frame().is_some_and(|frame| segments.binary_search(&frame.location.segment).is_ok()) {
                 if !block.is_resident() {
@@ -266,8 +288,10 @@ impl OrderedTable {
                     found.blocks += 1;
                 }
             }
+
             at += 1;
         }
+
         let next = self.chunks.get(chunk).and_then(|blocks| blocks.list.get(at));
         let next = next.or_else(|| self.chunks.get(chunk + 1).and_then(|blocks| blocks.list.first()));
         found.next = next.map(|block| block.first_key().into());
@@ -289,18 +313,22 @@ impl OrderedTable {
         if above.is_some_and(|above| body.key(0) <= above) {
             return None;
         }
+
         let last = body.key(body.len() - 1).to_vec();
         self.len += body.len();
         if let Some((store, _)) = self.memory.store() {
             store.lock().adopt(&location);
         }
+
         let mut block = Block::adopted(&self.memory, body, StoredFrame { location, number, batch: 0 });
         if !stays {
             block.evict();
         }
+
         if self.chunks.is_empty() {
             self.add_chunk(0, Vec::with_capacity(1));
         }
+
         let chunk = self.chunks.len() - 1;
         self.add_block(chunk, self.chunks[chunk].list.len(), block);
         self.settle();
@@ -315,6 +343,7 @@ impl OrderedTable {
                     f(key, value);
                 }
             };
+
             match (block.resident_body(), block.frame()) {
                 (Some(body), _) => visit(body),
                 (None, Some(frame)) => {

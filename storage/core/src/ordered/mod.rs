@@ -147,6 +147,7 @@ impl OrderedTable {
         {
             return (chunk, block);
         }
+
         let chunk = self.chunks.partition_point(|blocks| begins_at_or_below(&blocks.list[0])).saturating_sub(1);
         let block = self.chunks[chunk].list.partition_point(begins_at_or_below).saturating_sub(1);
         self.last_found.store(((chunk as u64) << 32) | block as u64, Atomic::Relaxed);
@@ -196,6 +197,7 @@ impl OrderedTable {
         let before = self.chunk_bytes(chunk);
         self.chunk_mut(chunk).insert(at, Arc::new(block));
         self.list_bytes = self.list_bytes - before + self.chunk_bytes(chunk);
+
         let len = self.chunks[chunk].list.len();
         if len > self.chunk_blocks {
             // Appending at the table's end: more will follow there, so this chunk stays full.
@@ -233,6 +235,7 @@ impl OrderedTable {
         if self.changes.is_some() {
             self.note_change(key, Some(value));
         }
+
         if self.chunks.is_empty() {
             self.add_chunk(0, Vec::with_capacity(1));
             let block = self.block_of_one(key, value);
@@ -241,6 +244,7 @@ impl OrderedTable {
             self.settle();
             return;
         }
+
         let (chunk, block) = self.block_of(key);
         let found = self.body(chunk, block);
         let slot = match found.search(key) {
@@ -275,6 +279,7 @@ impl OrderedTable {
         let target = self.body(chunk, block);
         let len = target.len();
         let filled = target.filled_bytes();
+
         let live = self.block(chunk, block).live_bytes();
         if len == 0 || filled + size <= limit {
             self.block_mut(chunk, block).insert(slot, key, value);
@@ -313,12 +318,15 @@ impl OrderedTable {
         if self.chunks.is_empty() {
             return false;
         }
+
         let (chunk, block) = self.block_of(key);
         let Ok(slot) = self.body(chunk, block).search(key) else { return false };
+
         self.block_mut(chunk, block).remove(slot);
         if self.changes.is_some() {
             self.note_change(key, None);
         }
+
         self.len -= 1;
         self.rebalance(chunk, block);
         self.settle();
@@ -334,9 +342,11 @@ impl OrderedTable {
             self.drop_block(chunk, block);
             return;
         }
+
         if live >= self.body(chunk, block).filled_bytes() / 2 {
             return;
         }
+
         self.block_mut(chunk, block).pack(SPARE_BYTES);
         let blocks = &self.chunks[chunk].list;
         if live < limit / 4 {
@@ -348,6 +358,7 @@ impl OrderedTable {
                     both && upper.is_resident() && blocks[lower].is_resident()
                 })
             };
+
             let lower = if fits(block) {
                 block
             } else if block > 0 && fits(block - 1) {
@@ -355,6 +366,7 @@ impl OrderedTable {
             } else {
                 return;
             };
+
             let upper = self.chunk_mut(chunk).remove(lower + 1);
             self.block_mut(chunk, lower).append(&upper);
             self.shrink_chunk(chunk);
@@ -366,8 +378,10 @@ impl OrderedTable {
         if self.chunks.is_empty() {
             return (0, 0, 0);
         }
+
         let (chunk, block) = self.block_of(key);
         let found = self.block(chunk, block);
+
         // The first keys decide whether the key sorts before or after a whole block, without loading the block.
         if !found.is_resident() {
             match found.first_key().cmp(key) {
@@ -376,6 +390,7 @@ impl OrderedTable {
                 Ordering::Less => {}
             }
         }
+
         let slot = match self.body(chunk, block).search(key) {
             Ok(slot) => slot + usize::from(above),
             Err(slot) => slot,
@@ -391,6 +406,7 @@ impl OrderedTable {
             Bound::Excluded(key) => self.location_of(key, true),
             Bound::Unbounded => (0, 0, 0),
         };
+
         let back = match to {
             Bound::Included(key) => self.location_of(key, true),
             Bound::Excluded(key) => self.location_of(key, false),
@@ -417,6 +433,7 @@ impl OrderedTable {
         if self.chunks.is_empty() {
             return 0;
         }
+
         let (chunk, block, slot) = self.location_of(end, false);
         let before = self.chunks[..chunk].iter().flat_map(|blocks| &blocks.list).chain(&self.chunks[chunk].list[..block]);
         let gone = slot + before.map(|b| b.len()).sum::<usize>();
@@ -425,10 +442,12 @@ impl OrderedTable {
         self.chunks.drain(..chunk);
         self.chunk_mut(0).drain(..block);
         self.shrink_chunk(0);
+
         if slot > 0 {
             self.block_mut(0, 0).remove_first(slot);
             self.rebalance(0, 0);
         }
+
         // A block that couldn't be read still counts.
         self.len = self.len.saturating_sub(gone);
         self.settle();
@@ -489,15 +508,18 @@ mod tests {
                     assert!(block.len() > 0 && block.len() == body.len());
                     assert!(body.filled_bytes() <= self.block_bytes || block.len() == 1);
                     assert_eq!(block.first_cmp(body.key(0), key_prefix(body.key(0))), Ordering::Equal);
+
                     for slot in 0..block.len() {
                         let key = body.key(slot);
                         assert!(previous.is_none_or(|p| p < key));
                         previous = Some(key);
                         len += 1;
                     }
+
                     assert_eq!(block.live_bytes(), body.encoded_bytes());
                 }
             }
+
             assert_eq!(len, self.len);
             let lists = self.chunks.iter().map(|c| c.list.capacity() * size_of::<Arc<Block>>()).sum::<usize>();
             let blocks = self.chunks.iter().flat_map(|c| c.list.iter()).map(|b| b.allocated_bytes()).sum::<usize>();
@@ -559,6 +581,7 @@ mod tests {
         ) {
             let mut model: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
             let layout = TableLayout { block_bits, chunk_blocks, ..TableLayout::default() };
+
             let mut table = OrderedTable::new(&layout, Account::new(Arc::default()));
             for op in ops {
                 match op {
@@ -594,6 +617,7 @@ mod tests {
                         };
                         let expected: Vec<_> = model.iter().filter(|(k, _)| inside(k)).map(|(k, v)| (k.as_slice(), v.as_slice())).collect();
                         assert_eq!(table.range(borrowed(&from), borrowed(&to)).collect::<Vec<_>>(), expected);
+
                         // `picks` chooses which end to take from.
                         let mut ours = table.range(borrowed(&from), borrowed(&to));
                         let mut theirs = expected.into_iter();
@@ -608,11 +632,13 @@ mod tests {
                         assert_eq!(table.prefix(&prefix).rev().count(), table.prefix(&prefix).count());
                     }
                 }
+
                 table.check();
                 for key in model.keys().take(3) {
                     assert_eq!(table.get(key), model.get(key).map(Vec::as_slice));
                 }
             }
+
             assert!(table.range(Bound::Unbounded, Bound::Unbounded).eq(model.iter().map(|(k, v)| (k.as_slice(), v.as_slice()))));
             assert_eq!(table.get(b"never there"), None);
         }
@@ -626,6 +652,7 @@ mod tests {
         }
         assert!(table.used_bytes() < 100_000 * 40, "{} B for ascending keys", table.used_bytes());
         assert_eq!(table.remove_below(&50_000_u64.to_be_bytes()), 50_000);
+
         for i in (50_000..100_000_u64).filter(|i| !i.is_multiple_of(100)) {
             assert!(table.remove(&i.to_be_bytes()));
         }
@@ -648,6 +675,7 @@ mod tests {
                     header[4..].copy_from_slice(&value.to_le_bytes());
                 }
             }
+
             let mut model = BTreeMap::new();
             let mut rest = bytes.as_slice();
             let mut whole = true;
@@ -661,9 +689,11 @@ mod tests {
                     rest = &rest[(8 + key + value) as usize..];
                 }
             }
+
             let layout = TableLayout { block_bits, chunk_blocks: 4, ..TableLayout::default() };
             let mut table = OrderedTable::new(&layout, Account::new(Arc::default()));
             prop_assert_eq!(table.put_encoded(&bytes).is_some(), whole);
+
             table.check();
             prop_assert!(table.range(Bound::Unbounded, Bound::Unbounded).eq(model.iter().map(|(k, v)| (k.as_slice(), v.as_slice()))));
         }

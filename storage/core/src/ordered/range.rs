@@ -30,6 +30,7 @@ impl<'s> Iterator for OrderedRange<'s> {
             }
             self.front = if block + 1 < self.table.chunks[chunk].list.len() { (chunk, block + 1, 0) } else { (chunk + 1, 0, 0) };
         }
+
         None
     }
 }
@@ -49,10 +50,12 @@ impl DoubleEndedIterator for OrderedRange<'_> {
                 self.back = (chunk, block, 0);
                 continue;
             }
+
             let (chunk, block) =
                 if block > 0 { (chunk, block - 1) } else { (chunk - 1, self.table.chunks[chunk - 1].list.len() - 1) };
             self.back = (chunk, block, self.table.body(chunk, block).len());
         }
+
         None
     }
 }

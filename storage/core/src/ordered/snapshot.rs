@@ -45,6 +45,7 @@ impl OrderedSnapshot {
                 self.block = 0;
                 continue;
             };
+
             match (block.frame(), block.resident_body()) {
                 (Some(frame), _) => {
                     // The table may change the block at any time, and free its space.
@@ -59,6 +60,7 @@ impl OrderedSnapshot {
                 (None, None) => self.block += 1,
             }
         }
+
         NextBlock::Passed
     }
 

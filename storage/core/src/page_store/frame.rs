@@ -73,6 +73,7 @@ pub(crate) fn push_frame(out: &mut Vec<u8>, label: &FrameLabel, page: &[u8], seg
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&FORMAT.to_le_bytes());
     out.extend_from_slice(&label.shard.to_le_bytes());
+
     out.extend_from_slice(&label.table.0.to_le_bytes());
     out.extend_from_slice(&label.page.to_le_bytes());
     out.extend_from_slice(&(page.len() as u64).to_le_bytes());
@@ -80,6 +81,7 @@ pub(crate) fn push_frame(out: &mut Vec<u8>, label: &FrameLabel, page: &[u8], seg
     out.extend_from_slice(&segment.to_le_bytes());
     out.extend_from_slice(&sector.to_le_bytes());
     out.extend_from_slice(&[0; 8]);
+
     let crc = crc32c(&out[start..]);
     out.extend_from_slice(&crc.to_le_bytes());
     FrameLocation { segment, sector, sectors, crc }
@@ -90,28 +92,34 @@ pub(crate) fn open_frame(mut bytes: Vec<u8>, label: &FrameLabel, location: &Fram
     if bytes.len() != location.bytes() {
         return Err(format!("the frame is {} B long, expected {} B", bytes.len(), location.bytes()));
     }
+
     let trailer: [u8; TRAILER_BYTES] = *bytes.last_chunk().ok_or_else(|| "the page trailer is truncated".to_owned())?;
     let u32_at = |at: usize| u32::from_le_bytes(trailer[at..at + 4].try_into().expect("four bytes"));
     let u64_at = |at: usize| u64::from_le_bytes(trailer[at..at + 8].try_into().expect("eight bytes"));
     if trailer[..8] != MAGIC {
         return Err("the page trailer is missing".to_owned());
     }
+
     if bugs::is_on(Bug::TrustsPages) {
         // The checksum isn't compared.
     } else if u32_at(60) != location.crc || crc32c(&bytes[..bytes.len() - 4]) != location.crc {
         return Err("checksum mismatch".to_owned());
     }
+
     if u32_at(8) != FORMAT {
         return Err(format!("format {} is not supported by this version", u32_at(8)));
     }
+
     let found = FrameLabel { shard: u32_at(12), table: TableId(u64_at(16)), page: u64_at(24) };
     if found != *label || (u32_at(44), u32_at(48), u32_at(40)) != (location.segment, location.sector, location.sectors) {
         return Err(format!("expected {label:?}, found {found:?}"));
     }
+
     let used = usize::try_from(u64_at(32)).unwrap_or(usize::MAX);
     if used > bytes.len() - TRAILER_BYTES {
         return Err("the page length exceeds the frame length".to_owned());
     }
+
     bytes.truncate(used);
     Ok(bytes)
 }
@@ -135,11 +143,13 @@ mod tests {
             prop_assert_eq!(bytes.len(), location.bytes());
             prop_assert!(bytes.len().is_multiple_of(SECTOR_BYTES));
             prop_assert_eq!(open_frame(bytes.clone(), &LABEL, &location), Ok(page));
+
             let other_page = FrameLabel { page: 78, ..LABEL };
             let other_sector = FrameLocation { sector: 41, ..location };
             prop_assert!(open_frame(bytes.clone(), &other_page, &location).is_err());
             prop_assert!(open_frame(bytes.clone(), &LABEL, &other_sector).is_err());
             prop_assert!(open_frame(bytes[..cut.index(bytes.len())].to_vec(), &LABEL, &location).is_err());
+
             let bit = bit.index(bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert!(open_frame(bytes, &LABEL, &location).is_err());
@@ -158,6 +168,7 @@ mod tests {
         let mut page = vec![0xAB; 4096];
         page[..8].copy_from_slice(b"firstone");
         page[8..16].copy_from_slice(b"secondly");
+
         let mut bytes = Vec::new();
         let location = push_frame(&mut bytes, &LABEL, &page, 0, 0);
         let mut swapped = bytes.clone();
@@ -167,6 +178,7 @@ mod tests {
         swapped[16..24].copy_from_slice(&[0xAB; 8]);
         assert_eq!(swapped[..8], *b"secondly");
         assert!(open_frame(swapped, &LABEL, &location).is_err());
+
         bytes[512..4096].fill(0);
         assert!(open_frame(bytes, &LABEL, &location).is_err());
     }

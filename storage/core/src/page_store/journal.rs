@@ -58,12 +58,14 @@ impl Journal {
         if !self.open.is_empty() && self.open.len() + bytes > self.piece_bytes {
             self.close_piece();
         }
+
         let needed = self.open.len() + bytes;
         if needed > self.open.capacity() {
             // Most journals stay short, so the first piece grows gradually.
             let room = if self.full.is_empty() { (2 * needed).min(self.piece_bytes) } else { self.piece_bytes };
             self.open.reserve_exact(room.max(needed) - self.open.len());
         }
+
         for part in parts {
             self.open.extend_from_slice(part);
         }
@@ -96,10 +98,12 @@ impl Journal {
             self.full.pop_front();
             return Some(bytes);
         }
+
         if let Some(Piece::Resident(bytes)) = self.full.pop_front() {
             self.resident_bytes -= bytes.capacity();
             return Some(bytes);
         }
+
         Some(std::mem::take(&mut self.open))
     }
 }

@@ -158,11 +158,14 @@ impl Batch {
                 }
                 self.on_their_way.insert(device.submit(op));
             }
+
             if !step.is_empty() || !self.on_their_way.is_empty() {
                 return false;
             }
+
             self.steps.pop_front();
         }
+
         self.on_their_way.is_empty()
     }
 }
@@ -298,8 +301,10 @@ impl PageStore {
                 }
             }
         }
+
         let segments =
             keep.iter().map(|(number, sectors)| (*number, Segment { sectors: *sectors, ..Segment::default() })).collect();
+
         Ok(Self {
             device,
             options,
@@ -388,6 +393,7 @@ impl PageStore {
                 tail
             }
         };
+
         let segment = self.segments.entry(tail).or_default();
         let sector = segment.sectors;
         let needed = frame_bytes(page.len());
@@ -400,11 +406,13 @@ impl PageStore {
             let room = if is_alone { needed } else { piece_bytes.min(self.options.batch_bytes).max(needed) };
             pieces.push((u64::from(sector) * SECTOR_BYTES as u64, Vec::with_capacity(room)));
         }
+
         let Some((_, bytes)) = pieces.last_mut() else { unreachable!("there is one: the last that was pushed") };
         let before = bytes.len();
         let label = FrameLabel { shard: self.options.shard, table, page: page_number };
         let location = push_frame(bytes, &label, page, tail, sector);
         let added = bytes.len() - before;
+
         segment.sectors += location.sectors;
         segment.live_sectors += u64::from(location.sectors);
         self.gathered_bytes += added;
@@ -454,6 +462,7 @@ impl PageStore {
         if self.writing.is_some() || self.gathered.is_empty() || !(all || self.gathered_bytes >= self.options.batch_bytes) {
             return;
         }
+
         let mut creates = VecDeque::new();
         let mut writes = VecDeque::new();
         let mut syncs = VecDeque::new();
@@ -462,6 +471,7 @@ impl PageStore {
             if is_new {
                 creates.push_back(DeviceOp::Create { file: file.clone() });
             }
+
             if !self.is_scratch
                 && pieces.len() == 1
                 && let Some((offset, data)) = pieces.pop()
@@ -472,9 +482,11 @@ impl PageStore {
                 syncs.extend((!self.is_scratch).then_some(DeviceOp::Sync { file }));
             }
         }
+
         if !creates.is_empty() && !self.is_scratch {
             if syncs.is_empty() { &mut writes } else { &mut syncs }.push_back(DeviceOp::SyncDir);
         }
+
         let steps = [creates, writes, syncs].into_iter().filter(|s| !s.is_empty()).collect();
         self.writing = Some(Batch {
             number: self.batch_number,
@@ -482,6 +494,7 @@ impl PageStore {
             on_their_way: HashSet::new(),
             bytes: std::mem::take(&mut self.gathered_bytes),
         });
+
         self.batch_number += 1;
     }
 
@@ -543,6 +556,7 @@ impl PageStore {
         let mut left = limit_bytes;
         let mut done = Vec::new();
         self.device.poll(&mut done);
+
         for Completion { token, result } in done {
             if let Some(reading) = self.reads.remove(&token) {
                 let location = *reading.location();
@@ -550,9 +564,11 @@ impl PageStore {
                 if let Some(segment) = self.segments.get_mut(&location.segment) {
                     segment.reads = segment.reads.saturating_sub(1);
                 }
+
                 if self.forgotten.remove(&token) {
                     continue;
                 }
+
                 let page = match result {
                     Ok(Done::Data(bytes)) => reading.open(bytes).map_err(|because| damaged(&location, because)),
                     Ok(_) => Err(damaged(&location, "read failed".to_owned())),
@@ -575,6 +591,7 @@ impl PageStore {
                 self.failed.get_or_insert(e.into());
             }
         }
+
         if self.failed.is_none() {
             self.advance_batch(&mut left);
             self.advance_manifest_write();
@@ -584,6 +601,7 @@ impl PageStore {
             }
             self.remove_dead();
         }
+
         self.settle();
         self.failed.clone().map_or(Ok(left < limit_bytes), Err)
     }
@@ -597,6 +615,7 @@ impl PageStore {
             .filter(|(number, segment)| dead(number, segment) && !writes && !self.gathered.contains_key(*number))
             .map(|(number, _)| *number)
             .collect();
+
         for number in gone {
             self.segments.remove(&number);
             self.removals.insert(self.device.submit(DeviceOp::Remove { file: segment_name(number) }));
@@ -617,6 +636,7 @@ impl PageStore {
                 wasteful.push(*number);
             }
         }
+
         if all > 2 * live + slack { wasteful } else { Vec::new() }
     }
 
@@ -693,6 +713,7 @@ impl PageStore {
                 DeviceOp::Read { file: file.clone(), offset, len: part.range.len() }
             }));
         }
+
         let tokens = self.device.submit_all(ops);
         for (token, part) in tokens.iter().zip(parts) {
             self.note_read(*token, Reading::Part(part));
@@ -726,8 +747,10 @@ impl PageStore {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
+
         let ticket = self.submit_read(table, page, location);
         self.counts.pages_waited_for += 1;
+
         let since = Instant::now();
         loop {
             // A failed write elsewhere doesn't prevent reading this page.

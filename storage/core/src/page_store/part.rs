@@ -23,6 +23,7 @@ impl PageChecksums {
         if page.len() <= WHOLE_BYTES_MAX {
             return Self::default();
         }
+
         match u32::try_from(longest()) {
             Ok(longest) if longest as usize <= page.len() / 2 => {
                 Self(std::iter::once(longest).chain(page.chunks(UNIT_BYTES).map(crc32c)).collect())

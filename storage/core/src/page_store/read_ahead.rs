@@ -58,6 +58,7 @@ impl ReadAhead {
         if self.is_abandoned {
             return Some(Vec::new());
         }
+
         let bytes = match self.position(&frame.location) {
             Some(at) => self.arrived(at),
             None => {
@@ -106,6 +107,7 @@ impl ReadAhead {
         let Some(store) = &self.store else { return false };
         let mut store = store.lock();
         let fits = store.shard_bytes() + frame.location.bytes() <= self.budget_bytes;
+
         // Waiting for memory only helps while writes are about to free some.
         let is_allowed = fits || is_needed_now && store.unwritten_bytes() == 0;
         if frame.batch > store.durable_batch() || !is_allowed {
@@ -115,6 +117,7 @@ impl ReadAhead {
             }
             return false;
         }
+
         let ticket = store.start_read(table, frame.number, frame.location);
         self.reads.extend(ticket.map(|ticket| (frame.location, ticket)));
         ticket.is_some()

@@ -191,6 +191,7 @@ impl Track {
         if self.is_overflowed {
             return;
         }
+
         self.changed.push(ChangedRecord::new(address, number));
         if self.changed.len() > LISTED_MIN + live_bytes / BYTES_PER_LISTED_CHANGE || number >> 56 != 0 {
             self.is_overflowed = true;
@@ -214,6 +215,7 @@ impl Track {
             Log::set_word(record, 0, now);
             return now;
         }
+
         word
     }
 
@@ -270,6 +272,7 @@ impl Log {
         debug_assert!(self.cold.is_none(), "a table with a store is captured by its pages");
         let before = self.track.take();
         debug_assert!(before.as_ref().is_none_or(|t| t.capture.is_none()), "one capture at a time");
+
         let mut capture = Capture {
             is_whole: wants_whole || before.as_ref().is_none_or(|t| t.is_overflowed),
             below: self.next_number,
@@ -280,6 +283,7 @@ impl Log {
             saved: Queue::default(),
             cleared: None,
         };
+
         let mut stale = Stale::default();
         let mut earlier = None;
         if let Some(mut before) = before {
@@ -293,6 +297,7 @@ impl Log {
                 stale = Stale { changed: before.changed, removed: before.removed };
             }
         }
+
         let is_whole = capture.is_whole;
         self.touch = if self.touch == CHANGED_EVEN { CHANGED_ODD } else { CHANGED_EVEN };
         self.track = Some(Box::new(Track { earlier, ..Track::new(Some(Box::new(capture)), stale) }));
@@ -349,14 +354,17 @@ impl Log {
             self.keep_old_record(address, None);
             return self.mark_changed(address);
         }
+
         let (slot, offset) = self.split(address);
         let touch = self.touch;
         let live_bytes = self.live_bytes;
         let Some(track) = self.track.as_deref_mut() else { return };
+
         let page = &mut self.pages[slot];
         let Some(buffer) = page.buffer.get_mut() else { unreachable!("pages of a table without a store are in memory") };
         let record = &mut buffer.bytes_mut()[offset..];
         track.keep_old_record(record, touch, live_bytes);
+
         let word = track.save_if_needed(record, touch, (slot, offset), page.number);
         Self::set_word(record, 0, word | touch);
         track.list_change(address, page.number, live_bytes);
@@ -380,6 +388,7 @@ impl Log {
         }
         let Some(mut track) = self.track.take() else { return };
         self.save_if_needed(&mut track, address);
+
         if !track.is_overflowed && !bugs::is_on(Bug::ChangesForgetRemovals) {
             track.removed.push(self.hash(address), self.key(address));
             // When removed keys take as many bytes as the records, a full capture is better.
@@ -388,6 +397,7 @@ impl Log {
                 track.forget_lists();
             }
         }
+
         self.track = Some(track);
     }
 
@@ -424,6 +434,7 @@ impl Log {
         }
         track.is_cleared = true;
         track.is_overflowed = false;
+
         if let Some(capture) = &mut track.capture
             && capture.cleared.is_none()
         {
@@ -438,6 +449,7 @@ impl Log {
     pub(super) fn capture_slice(&mut self, bytes: &mut usize, mut f: impl FnMut(Captured<'_>)) -> bool {
         let Some(mut track) = self.track.take() else { return false };
         track.stale.free_piece();
+
         let more = match (&mut track.capture, &mut track.earlier) {
             (Some(capture), None) => self.slice(capture, bytes, &mut f),
             (Some(capture), Some(undo)) => self.slice(capture, bytes, &mut |captured| {
@@ -446,6 +458,7 @@ impl Log {
             }),
             (None, _) => false,
         };
+
         if !more {
             track.capture = None;
         }
@@ -460,11 +473,13 @@ impl Log {
             }
             capture.is_cleared = false;
         }
+
         loop {
             let run = capture.removed.run((*bytes).min(RUN_BYTES));
             if run.is_empty() {
                 break;
             }
+
             f(Captured::Removed(run));
             let run_bytes = run.len();
             capture.removed.0.take(run_bytes);
@@ -473,11 +488,13 @@ impl Log {
                 return true;
             }
         }
+
         loop {
             let run = run_of_records(capture.saved.front(), (*bytes).min(RUN_BYTES));
             if run.is_empty() {
                 break;
             }
+
             f(Captured::Records(run));
             let run_bytes = run.len();
             capture.saved.take(run_bytes);
@@ -486,12 +503,14 @@ impl Log {
                 return true;
             }
         }
+
         let mut cleared = capture.cleared.take();
         let pages: &mut Self = cleared.as_deref_mut().unwrap_or(self);
         let more = if capture.is_whole { pages.walk(capture, bytes, f) } else { pages.take_listed(capture, bytes, f) };
         if more {
             capture.cleared = cleared;
         }
+
         more
     }
 
@@ -509,6 +528,7 @@ impl Log {
                         capture.cursor = (slot, offset);
                         return true;
                     }
+
                     // A run of records that the capture needs; empty if it doesn't need the first.
                     let start = offset;
                     let limit = (*bytes).min(RUN_BYTES);
@@ -522,6 +542,7 @@ impl Log {
                         }
                         offset += Lengths::of(word).size();
                     }
+
                     if offset > start {
                         f(Captured::Records(&records[start..offset]));
                         *bytes = bytes.saturating_sub(offset - start);
@@ -531,10 +552,12 @@ impl Log {
                     }
                 }
             }
+
             slot += 1;
             offset = 0;
             capture.cursor = (slot, 0);
         }
+
         false
     }
 
@@ -546,6 +569,7 @@ impl Log {
             if let Some(ahead) = capture.changed.ahead(11) {
                 self.prefetch(ahead.parts().0);
             }
+
             let (address, number) = noted.parts();
             let (slot, offset) = self.split(address);
             let mut size = VISIT_COST_BYTES;
@@ -562,11 +586,13 @@ impl Log {
                     f(Captured::Records(&record[..size]));
                 }
             }
+
             *bytes = bytes.saturating_sub(size);
             if *bytes == 0 && !capture.changed.is_empty() {
                 return true;
             }
         }
+
         false
     }
 }

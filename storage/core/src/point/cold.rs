@@ -155,9 +155,11 @@ impl Cold {
         if cleared.capture_below == 0 {
             return;
         }
+
         self.capture_below = cleared.capture_below;
         self.cleared_pages = std::mem::take(&mut cleared.cleared_pages);
         self.listing = cleared.listing.take();
+
         for (frame, page) in cleared.frames.iter_mut().zip(pages) {
             if page.in_use
                 && page.number < cleared.capture_below
@@ -185,6 +187,7 @@ impl Cold {
             + self.emptied_pages.capacity()
             + self.dead.capacity()
             + self.loaded.borrow().capacity();
+
         size_of::<Self>()
             + self.frames.capacity() * size_of::<Option<Frame>>()
             + ids * size_of::<PageId>()
@@ -207,9 +210,11 @@ impl Cold {
         } else {
             0
         };
+
         let ids = [&self.order, &self.unwritten, &self.evictable];
         let ids: usize = ids.iter().map(|ids| growth(ids.len(), ids.capacity(), pages)).sum();
         let ids = ids + growth(self.emptied_pages.len(), self.emptied_pages.capacity(), copies);
+
         ids * size_of::<PageId>()
             + growth(self.frames.len(), self.frames.capacity(), pages) * size_of::<Option<Frame>>()
             + forwards
@@ -295,14 +300,17 @@ impl Log {
                 break id;
             }
         };
+
         let (number, slot) = id;
         if self.victim.is_some_and(|v| v.page == slot) {
             self.victim = None;
         }
+
         if self.tail == Some(slot) {
             self.tail = None;
         }
         self.unlist(slot);
+
         let page = &self.pages[slot];
         let memory = page.memory();
         let live = page.live;
@@ -312,16 +320,19 @@ impl Log {
             self.sealed_below = number + 1;
             return Some(memory);
         }
+
         self.sealed_below = number + 1;
         self.page_bytes -= memory;
         self.live_bytes -= live;
         self.rest_bytes -= rest;
+
         let used = self.pages[slot].used;
         if let Some(cold) = &mut self.cold {
             push_without_doubling(&mut cold.unwritten, id);
             cold.sealed_used += used;
             cold.sealed_live += live;
         }
+
         Some(memory)
     }
 
@@ -331,6 +342,7 @@ impl Log {
         if page.live == page.used {
             return;
         }
+
         let mut offset = 0;
         while offset + RECORD_BYTES_MIN <= self.pages[slot].used {
             let address = self.address(slot, offset);
@@ -350,9 +362,11 @@ impl Log {
         self.drop_free_lists();
         self.tail = None;
         self.victim = None;
+
         let live = std::mem::take(&mut self.live_bytes);
         let used = std::mem::take(&mut self.page_bytes);
         self.rest_bytes = 0;
+
         if let Some(cold) = &mut self.cold {
             // This counts the unfilled rest of tail pages too; compaction looks at each page itself.
             cold.sealed_used += used;
@@ -360,6 +374,7 @@ impl Log {
             cold.fresh = fresh;
             cold.fresh_used = used;
             cold.fresh_live = live;
+
             if cold.unwritten.is_empty() {
                 std::mem::swap(&mut cold.unwritten, &mut cold.order);
             } else {
@@ -379,13 +394,16 @@ impl Log {
                 page => unfilled += page.memory() - page.used,
             }
         }
+
         for slot in empty {
             self.drop_page(slot);
         }
         self.seal_all();
+
         let Some(cold) = &mut self.cold else { return };
         cold.sealed_used -= unfilled;
         cold.fresh_used -= unfilled;
+
         // While memory suffices nothing is written, so dead pages would stay listed.
         if cold.unwritten.len() > 2 * self.pages.len() + 16 {
             let pages = &self.pages;
@@ -425,8 +443,10 @@ impl Log {
         }
         let Some(cold) = &mut self.cold else { return };
         let Some((number, slot)) = cold.unwritten.pop_front() else { return };
+
         let page = &self.pages[slot];
         let Some(buffer) = page.buffer.get() else { return };
+
         let bytes = &buffer.bytes()[..page.used];
         let (location, batch) = cold.store.lock().append(cold.table, number, bytes);
         let checksums = checksums_of(bytes);
@@ -442,6 +462,7 @@ impl Log {
         for id in cold.loaded.get_mut().drain(..) {
             cold.evictable.push_front(id);
         }
+
         let durable = cold.store.lock().durable_batch();
         let mut freed = 0;
         while freed < wanted {
@@ -453,6 +474,7 @@ impl Log {
                 if frame.batch > durable && !bugs::is_on(Bug::EvictsUndurable) {
                     break;
                 }
+
                 if let Some(gone) = self.pages[id.1].buffer.take() {
                     freed += gone.len();
                     self.allocated_bytes -= gone.len();
@@ -460,12 +482,15 @@ impl Log {
                         cold.evicted.set(cold.evicted.get() + 1);
                     }
                 }
+
                 self.drop_if_dead(id.1);
             }
+
             if let Some(cold) = &mut self.cold {
                 cold.evictable.pop_front();
             }
         }
+
         freed
     }
 
@@ -482,12 +507,14 @@ impl Log {
             track.note_death(slot, page, offset);
         }
         page.live -= size;
+
         if let Some(cold) = &mut self.cold {
             cold.sealed_live = cold.sealed_live.saturating_sub(size);
             if cold.fresh.contains(&page.number) {
                 cold.fresh_live = cold.fresh_live.saturating_sub(size);
             }
         }
+
         if page.live == 0 {
             self.drop_if_dead(slot);
         }
@@ -499,27 +526,33 @@ impl Log {
         if !page.in_use || page.used == 0 || page.live > 0 || cold.holds(slot, page) {
             return;
         }
+
         if self.floor.get() > 0 {
             // An open scan finds copies by the records' original addresses.
             cold.dead.push((page.number, slot));
             return;
         }
+
         cold.sealed_used = cold.sealed_used.saturating_sub(page.used);
         if cold.fresh.contains(&page.number) {
             cold.fresh_used = cold.fresh_used.saturating_sub(page.used);
         }
+
         if let Some(frame) = cold.frames[slot].take() {
             cold.checksum_bytes -= frame.checksums.allocated_bytes();
             cold.store.lock().release(&frame.location);
         }
+
         if self.pages[slot].buffer.get().is_none() {
             cold.evicted.set(cold.evicted.get() - 1);
         }
+
         // It may have been read again since the last eviction.
         self.allocated_bytes += self.loaded_bytes.take();
         let page = &mut self.pages[slot];
         self.allocated_bytes -= page.buffer.take().map_or(0, |b| b.len());
         page.used = 0;
+
         // References of this turn may still point to its records, so the slot isn't used for another page yet.
         cold.emptied_pages.push((page.number, slot));
     }
@@ -574,17 +607,21 @@ impl Log {
         let Ok([sealed, page]) = self.pages.get_disjoint_mut([from_slot, slot]) else {
             unreachable!("a sealed page isn't the tail")
         };
+
         page.latest_stamp_us = page.latest_stamp_us.max(sealed.latest_stamp_us);
         page.has_changes |= word & self.touch != 0;
         page.live += size;
+
         let bytes = &sealed.buffer.get()?.bytes()[from_offset..from_offset + size];
         let copy = &mut page.buffer.get_mut().expect("a mutable page is in memory").bytes_mut()[offset..offset + size];
         copy.copy_from_slice(bytes);
         Self::set_word(copy, 0, word);
         self.live_bytes += size;
+
         if let Some(cold) = &mut self.cold {
             cold.forwards.insert(from, to);
         }
+
         Some((to, size))
     }
 
@@ -595,19 +632,23 @@ impl Log {
         let (slot, offset) = self.split(to);
         let (from_slot, _) = self.split(from);
         let latest = self.pages[from_slot].latest_stamp_us;
+
         let word = self.word_of_copy(Self::word(bytes, 0), self.pages[from_slot].number) | flags;
         let page = &mut self.pages[slot];
         page.latest_stamp_us = page.latest_stamp_us.max(latest);
         page.has_changes |= word & self.touch != 0;
+
         let buffer = page.buffer.get_mut().expect("a mutable page is in memory");
         let copy = &mut buffer.bytes_mut()[offset..offset + size];
         copy.copy_from_slice(bytes);
         Self::set_word(copy, 0, word);
         page.live += size;
         self.live_bytes += size;
+
         if let Some(cold) = &mut self.cold {
             cold.forwards.insert(from, to);
         }
+
         to
     }
 
@@ -616,6 +657,7 @@ impl Log {
         if self.floor.get() > 0 {
             return;
         }
+
         for id in self.cold.as_mut().map_or_else(Vec::new, |c| std::mem::take(&mut c.dead)) {
             if self.is_page(id) {
                 self.drop_if_dead(id.1);
@@ -623,6 +665,7 @@ impl Log {
         }
         self.drop_emptied_pages();
         self.shrink_directory();
+
         if let Some(cold) = &mut self.cold
             && !cold.forwards.is_empty()
         {
@@ -642,6 +685,7 @@ impl Log {
         let Some((cold, frame)) = self.cold.as_ref().and_then(|c| Some((c, c.frames.get(slot)?.as_ref()?))) else {
             return &UNREADABLE;
         };
+
         let mut store = cold.store.lock();
         match store.read_now(cold.table, page.number, frame.location) {
             Ok(bytes) if bytes.len() == page.used => &self.install(cold, slot, &bytes)[offset..],
@@ -702,19 +746,23 @@ impl Log {
         if self.floor.get() > 0 || !(is_wasteful || is_scattered || now_us.is_some()) {
             return None;
         }
+
         for _ in 0..64.min(self.pages.len()) {
             cold.next_victim = (cold.next_victim + 1) % self.pages.len();
             let page = &self.pages[cold.next_victim];
             let sealed = page.in_use && page.used > 0 && page.number < self.sealed_below;
+
             // Skip pages that a checkpoint still needs.
             let has_expired = now_us.is_some_and(|now_us| page.live > 0 && page.latest_stamp_us <= now_us);
             let is_fresh = cold.fresh.contains(&page.number);
             let gains = (is_wasteful && !is_fresh && page.live < page.used / 2) || (is_scattered && is_small(page, page_bytes));
+
             // A page without live records is just waiting to be dropped after its checkpoint.
             if sealed && page.live > 0 && page.number >= cold.capture_below && (has_expired || gains) {
                 return Some((page.number, cold.next_victim));
             }
         }
+
         None
     }
 
@@ -790,6 +838,7 @@ impl Log {
             if *steps == 0 {
                 return true;
             }
+
             *steps -= 1;
             let slot = listing.slot;
             let Some(page) = self.pages.get(slot) else {
@@ -798,19 +847,23 @@ impl Log {
                 listing.is_gathered = true;
                 break;
             };
+
             if let Some(frame) = cold.frames.get(slot).and_then(Option::as_ref)
                 && page.in_use
                 && page.number < cold.capture_below
             {
                 listing.gathered.insert(page.number, frame.location);
             }
+
             listing.slot += 1;
         }
+
         while *steps > 0 {
             let Some((number, location)) = listing.gathered.pop_first() else { return false };
             f(&PageImage { number, location });
             *steps -= 1;
         }
+
         !listing.gathered.is_empty()
     }
 
@@ -833,6 +886,7 @@ impl Log {
             if *steps == 0 {
                 return true;
             }
+
             *steps -= 1;
             let Some(page) = self.pages.get(slot) else {
                 if let Some(cold) = &mut self.cold {
@@ -840,16 +894,19 @@ impl Log {
                 }
                 break;
             };
+
             let is_written = self.cold.as_ref().is_some_and(|c| c.frames.get(slot).is_some_and(Option::is_some));
             if page.in_use && page.number < below && page.live == 0 && is_written {
                 self.drop_if_dead(slot);
                 // Freeing a page costs as much as examining many.
                 *steps = steps.saturating_sub(DROP_STEPS);
             }
+
             if let Some(cold) = &mut self.cold {
                 cold.sweeping = Some((below, slot + 1));
             }
         }
+
         false
     }
 
@@ -858,8 +915,10 @@ impl Log {
         if self.is_resident(address) {
             return self.hash(address);
         }
+
         let (slot, offset) = self.split(address);
         let Some((cold, frame)) = self.cold.as_ref().and_then(|c| Some((c, c.frames.get(slot)?.as_ref()?))) else { return 0 };
+
         let mut store = cold.store.lock();
         match store.read_now(cold.table, self.pages[slot].number, frame.location) {
             Ok(page) if page.len() >= offset + 16 => Self::word(&page, offset + 8),
@@ -912,6 +971,7 @@ impl Log {
         page.in_use = true;
         page.buffer = OnceCell::new();
         page.latest_stamp_us = latest_stamp(bytes);
+
         let mut memory = 0;
         if keep_in_memory {
             let mut buffer = Buffer::zeroed(bytes.len());
@@ -919,9 +979,11 @@ impl Log {
             memory = buffer.len();
             page.buffer = OnceCell::from(buffer);
         }
+
         self.allocated_bytes += memory;
         self.next_number = self.next_number.max(image.number + 1);
         self.sealed_below = self.next_number;
+
         if let Some(cold) = &mut self.cold {
             let checksums = checksums_of(bytes);
             cold.checksum_bytes += checksums.allocated_bytes();
@@ -934,6 +996,7 @@ impl Log {
             }
             cold.store.lock().adopt(&image.location);
         }
+
         slot
     }
 

@@ -95,12 +95,14 @@ impl PointTable {
             self.log.value_mut(at).copy_from_slice(value);
             return;
         };
+
         let stamp = match old_stamp {
             Some(old) if !expiry.rule.renewed_by_writes => old,
             // If the TTL was shortened, existing records keep their later expiry time.
             Some(old) => old.max(expiry.stamp()),
             None => expiry.stamp(),
         };
+
         let stored = self.log.value_mut(at);
         stored[..value.len()].copy_from_slice(value);
         stored[value.len()..].copy_from_slice(&stamp.to_le_bytes());
@@ -132,6 +134,7 @@ impl PointTable {
     pub(super) fn drop_expired_unwritten(&mut self) -> bool {
         let Some(now_us) = self.expiry.map(|e| e.now_us) else { return false };
         let Some((slot, used)) = self.log.next_unwritten_slot() else { return false };
+
         let mut offset = 0;
         while offset + RECORD_BYTES_MIN <= used {
             let at = self.log.address(slot, offset);
@@ -153,8 +156,10 @@ impl PointTable {
                     }
                 }
             }
+
             offset += lengths.size();
         }
+
         false
     }
 
@@ -165,6 +170,7 @@ impl PointTable {
         if self.open_scans.get() > 0 || self.index.len() == 0 {
             return;
         }
+
         let (mut number, mut slot, mut offset) = expiry.swept;
         let mut pages_left = self.log.pages.len();
         let mut left = records;
@@ -189,6 +195,7 @@ impl PointTable {
                 }
             }
         }
+
         expiry.swept = (number, slot, offset);
         if let Some(own) = &mut self.expiry {
             own.swept = expiry.swept;
@@ -259,6 +266,7 @@ impl<'a> ExpiringTable<'a> {
             };
             out.push(entry);
         }
+
         self.table.settle();
     }
 
@@ -307,6 +315,7 @@ impl<'a> ExpiringTable<'a> {
             }
             self.table.log.note_stamp(at, stamp);
         }
+
         let value = self.table.log.value_mut(at);
         let len = value.len().saturating_sub(STAMP_BYTES);
         &mut value[..len]
@@ -355,12 +364,14 @@ impl PointTable {
             }
             None => self.add(hash, key, width, 0),
         };
+
         if let Some(stamp) = self.expiry.as_ref().map(Expiry::stamp) {
             if let Some(last) = self.log.value_mut(at).last_chunk_mut() {
                 *last = stamp.to_le_bytes();
             }
             self.log.note_stamp(at, stamp);
         }
+
         at
     }
 
@@ -395,6 +406,7 @@ pub(super) fn latest_stamp(page: &[u8]) -> i64 {
         }
         offset += record.len();
     }
+
     latest
 }
 
@@ -522,6 +534,7 @@ mod tests {
             } else {
                 Shard::with_layout(options, LAYOUT)
             };
+
             let mut made = Self { disk, shard, rule, model: Model::default(), committed: None, version: 0, stored };
             made.table().advance(0);
             made
@@ -551,6 +564,7 @@ mod tests {
                 self.shard.complete_pending(Duration::from_millis(1));
                 self.shard.maintain().unwrap();
             }
+
             assert_eq!(self.shard.pending(), 0);
             self.shard.take_completed(&mut done);
             done.into_iter().map(|(ticket, answer)| (ticket, answer.unwrap())).collect()
@@ -570,6 +584,7 @@ mod tests {
                     let hashes: Vec<u64> = keys.iter().map(|k| hash(*k)).collect();
                     let mut found = Vec::new();
                     self.table().find(&KeyBatch { bytes: &bytes, offsets: &offsets, hashes: &hashes }, &mut found);
+
                     for (key, record) in keys.iter().zip(found) {
                         let expected = self.model.get(*key).cloned();
                         let table = self.table();
@@ -601,6 +616,7 @@ mod tests {
                             assert!(seen.insert(table.key(record)[0], table.value(record).to_vec()).is_none());
                         }
                     }
+
                     let expected: BTreeMap<_, _> =
                         self.model.records.keys().filter_map(|k| Some((*k, self.model.get(*k)?.clone()))).collect();
                     assert_eq!(seen, expected);
@@ -637,12 +653,14 @@ mod tests {
             let mut table = self.table();
             let mut entries = Vec::new();
             table.entries(&batch, &mut entries);
+
             for (key, entry) in keys.iter().zip(entries) {
                 let before = self.model.get(*key).cloned();
                 assert_eq!(entry.is_new, before.is_none(), "key {key}");
                 let mut expected = before.unwrap_or_else(|| vec![0; WIDTH]);
                 let mut table = self.shard.expiring(TABLE, WIDTH, self.rule);
                 assert_eq!((table.key(entry.record), table.value(entry.record)), ([*key].as_slice(), expected.as_slice()));
+
                 let value = table.value_mut(entry.record);
                 if let (Some(first), Some(wanted)) = (value.first_mut(), expected.first_mut()) {
                     *first = first.wrapping_add(add);
@@ -657,6 +675,7 @@ mod tests {
         fn submit(&mut self, key: u8, what: u8, byte: u8) {
             let width = Shard::expiring_width(WIDTH);
             self.table();
+
             let before = self.model.get(key).cloned();
             let made = move |old: Option<&[u8]>| {
                 old.map_or_else(|| vec![byte], |v| [v, &[byte]].concat()[..(v.len() + 1).min(30)].to_vec())
@@ -673,6 +692,7 @@ mod tests {
                     Answer::Done { existed: before.is_some() }
                 }
             };
+
             let submitted = self.retrying(|shard| {
                 let operation = match what {
                     0 => Operation::Read,
@@ -683,6 +703,7 @@ mod tests {
                 };
                 shard.submit(TABLE, width, hash(key), &[key], operation)
             });
+
             match submitted {
                 Submitted::Done(answer) => assert_eq!(answer, expected, "key {key}"),
                 Submitted::Pending(ticket) => assert_eq!(self.drain(), [(ticket, expected)], "key {key}"),
@@ -705,11 +726,13 @@ mod tests {
                 fixture.apply(op);
             }
             fixture.apply(Op::Scan);
+
             // Once all records have expired, all are removed and counted.
             let gone = fixture.model.now_us + 1000;
             let before = fixture.table().expired();
             let stored = fixture.table().stored_len() as u64;
             fixture.table().advance(gone);
+
             for _ in 0..3000 {
                 fixture.shard.maintain().unwrap();
                 fixture.shard.complete_pending(Duration::from_millis(1));
@@ -717,6 +740,7 @@ mod tests {
                     break;
                 }
             }
+
             prop_assert_eq!(fixture.table().stored_len(), 0);
             prop_assert_eq!(fixture.table().expired() - before, stored);
         }
@@ -726,6 +750,7 @@ mod tests {
     fn memory_of_expired_records_comes_back_without_their_keys_being_asked_for() {
         let mut shard = Shard::new(ShardOptions { budget_bytes: usize::MAX });
         let rule = TimeToLive { ttl_us: 1000, renewed_by_writes: true };
+
         let mut most = 0;
         for second in 0..200_u64 {
             let mut table = shard.expiring(TABLE, 8, rule);
@@ -734,13 +759,16 @@ mod tests {
                 let key = second * 200 + i;
                 table.put(key.wrapping_mul(0x9E37_79B9_7F4A_7C15), &key.to_be_bytes(), &[1; 8]);
             }
+
             for _ in 0..8 {
                 shard.maintain().unwrap();
             }
+
             if second > 50 {
                 most = most.max(shard.used_bytes());
             }
         }
+
         // Ten "seconds" of 200 records live; a record takes 48 bytes and its index entry.
         assert!(most < 6 * 2000 * 64 && shard.expiring(TABLE, 8, rule).expired() > 30_000, "{most} B");
     }

@@ -104,6 +104,7 @@ fn put_into(bucket: &mut Bucket, entry: u64) -> bool {
         }
         maybe &= maybe - 1;
     }
+
     false
 }
 
@@ -197,6 +198,7 @@ impl Buckets {
         } else {
             *self.get_mut(id) = EMPTY;
         }
+
         self.len += 1;
         id
     }
@@ -252,6 +254,7 @@ impl Index {
         let first_bits = u32::from(layout.index_bits);
         let segment_bits = u32::from(layout.segment_bits);
         let tag_mask = (1 << u32::from(layout.tag_bits).min(TAG_BITS)) - 1;
+
         Self {
             buckets: Buckets::new(first_bits, segment_bits),
             overflow: Buckets::new(0, segment_bits),
@@ -342,15 +345,18 @@ impl Index {
         if self.buckets.len == 0 {
             return 0;
         }
+
         let bucket = self.buckets.get(self.bucket_of(hash));
         let mask = Self::matches(bucket, self.upper(hash));
         if mask != 0 {
             return Self::first_of(bucket, mask) >> (NOT_ENTRY_BITS + TAG_LOW_BITS);
         }
+
         if let Some(overflow) = link(bucket).checked_sub(1) {
             // The key may be in the overflow bucket: prefetch it, too.
             self.overflow.prefetch(overflow as usize);
         }
+
         0
     }
 
@@ -369,9 +375,11 @@ impl Index {
         while self.buckets.len < 1 << self.first_bits {
             self.buckets.push();
         }
+
         let word = self.tagged(hash) | address;
         self.put_word(self.bucket_of(hash), word);
         self.len += 1;
+
         if self.grows_at(self.len) {
             for _ in 0..STEPS {
                 self.split_one(&hash_of);
@@ -405,6 +413,7 @@ impl Index {
         if put_into(bucket, word) {
             return;
         }
+
         let mut next = link(bucket);
         while next != 0 {
             let bucket = self.overflow.get_mut(next as usize - 1);
@@ -413,6 +422,7 @@ impl Index {
             }
             next = link(bucket);
         }
+
         let fresh = match self.overflow_free {
             0 => self.overflow.push(),
             free => {
@@ -420,9 +430,11 @@ impl Index {
                 free as usize - 1
             }
         };
+
         let bucket = self.buckets.get_mut(id);
         let head = link(bucket);
         set_link(bucket, fresh as u64 + 1);
+
         let bucket = self.overflow.get_mut(fresh);
         *bucket = EMPTY;
         set_word(bucket, 0, word);
@@ -446,6 +458,7 @@ impl Index {
         let ids = [self.split, self.buckets.push()];
         let bit = 1_u64 << self.level;
         debug_assert_eq!(ids[1], ids[0] + (1 << self.level));
+
         let in_tag = self.level.checked_sub(TAG_SHIFT).filter(|b| self.tag_mask >> b & 1 == 1);
         let half_of = |word: u64| {
             let goes_up = match in_tag {
@@ -454,6 +467,7 @@ impl Index {
             };
             usize::from(goes_up != bugs::is_on(Bug::SplitsWrong))
         };
+
         // Entries keep their slots, so that no branch depends on a hash.
         let bucket = *self.buckets.get(ids[0]);
         let mut halves = [EMPTY; 2];
@@ -461,11 +475,13 @@ impl Index {
             let word = word(&bucket, slot);
             set_word(&mut halves[half_of(word)], slot, word);
         }
+
         for (id, half) in ids.into_iter().zip(halves) {
             *self.buckets.get_mut(id) = half;
         }
         self.move_overflow(link(&bucket), |word| ids[half_of(word)]);
         self.split += 1;
+
         if self.split == 1 << self.level {
             self.level += 1;
             self.half *= 2;
@@ -482,6 +498,7 @@ impl Index {
         }
         self.split -= 1;
         self.sizes_changed();
+
         let into = self.split;
         let bucket = *self.buckets.get(self.split + (1 << self.level));
         self.buckets.pop();
@@ -496,8 +513,10 @@ impl Index {
         if self.buckets.len == 0 {
             return false;
         }
+
         let mut wanted = self.tagged(hash) | address;
         let upper = self.upper(hash);
+
         let mut bucket = self.buckets.get_mut(self.bucket_of(hash));
         loop {
             let mut maybe = Self::matches(bucket, upper);
@@ -510,6 +529,7 @@ impl Index {
                 }
                 maybe &= maybe - 1;
             }
+
             match link(bucket) {
                 0 => return false,
                 next => bucket = self.overflow.get_mut(next as usize - 1),
@@ -551,6 +571,7 @@ impl Index {
                 self.clear_overflow();
             }
         }
+
         found
     }
 
@@ -628,6 +649,7 @@ impl Probe<'_> {
                     return Some(address);
                 }
             }
+
             match link(self.bucket) {
                 0 => return None,
                 next => self.bucket = self.index.overflow.get(next as usize - 1),
@@ -653,15 +675,19 @@ mod tests {
             assert_eq!(word(&bucket, slot), of(slot), "slot {slot}");
             assert_eq!(Index::first_of(&bucket, 1 << (2 * slot)) >> (NOT_ENTRY_BITS + TAG_LOW_BITS), of(slot) & ADDRESS_MASK);
         }
+
         set_link(&mut bucket, (1 << 48) - 1);
         assert!(words(&bucket).eq((0..SLOTS).map(of)) && !put_into(&mut bucket, 1));
+
         for slot in 0..SLOTS {
             let upper = (of(slot) >> (ADDRESS_BITS + TAG_LOW_BITS)) as u16;
             assert_eq!(Index::matches(&bucket, upper), 1 << (2 * slot), "slot {slot}");
         }
+
         set_word(&mut bucket, 6, 0);
         assert!(link(&bucket) == (1 << 48) - 1 && put_into(&mut bucket, of(1)));
         assert!(word(&bucket, 6) == of(1) && word(&bucket, 5) == of(5));
+
         set_link(&mut bucket, 0);
         assert_eq!((link(&bucket), word(&bucket, 6)), (0, of(1)));
     }
@@ -681,6 +707,7 @@ mod tests {
                     expected_at = 0;
                 }
             }
+
             let full = buckets.allocated_bytes;
             for _ in 0..300 {
                 buckets.pop();

@@ -411,6 +411,7 @@ impl Log {
         if page.number < sealed_below {
             return None;
         }
+
         let (value_end, end) = usual.ends();
         let record = page.buffer.get_mut()?.bytes_mut().get_mut(offset..offset + end)?;
         let lengths = Self::word(record, 0);
@@ -420,6 +421,7 @@ impl Log {
         if touch != 0 && !Lengths(lengths).is(touch) {
             return None;
         }
+
         record[HEADER_BYTES..value_end].get_mut(..usual.value_bytes as usize)
     }
 
@@ -518,22 +520,26 @@ impl Log {
         let address = self.allocate(size);
         let bytes = &mut self.from_mut(address)[..size];
         let start = HEADER_BYTES + pad(value_len);
+
         // Zero the padding of value and key first: for an empty value, this word is the hash.
         Self::set_word(bytes, start - 8, 0);
         Self::set_word(bytes, size - 8, 0);
         Self::set_word(bytes, 0, lengths.0);
         Self::set_word(bytes, 8, hash);
         write(&mut bytes[HEADER_BYTES..HEADER_BYTES + value_len]);
+
         match <[u8; 8]>::try_from(key) {
             Ok(eight) => bytes[start..start + 8].copy_from_slice(&eight),
             Err(_) => bytes[start..start + key.len()].copy_from_slice(key),
         }
         self.live_bytes += size;
+
         let (page, _) = self.split(address);
         self.page_mut(page).live += size;
         if self.touch != 0 {
             self.note_new(address);
         }
+
         address
     }
 
@@ -550,12 +556,14 @@ impl Log {
         if self.touch != 0 {
             self.note_removal(address);
         }
+
         let size = self.lengths(address).size();
         let (page_no, _) = self.split(address);
         if self.is_sealed(address) {
             self.free_sealed(address, size);
             return;
         }
+
         self.live_bytes -= size;
         let page = self.page_mut(page_no);
         page.live -= size;
@@ -563,6 +571,7 @@ impl Log {
             self.drop_page(page_no);
             return;
         }
+
         self.release(address, size);
     }
 
@@ -572,6 +581,7 @@ impl Log {
         while self.cold.as_ref().is_some_and(|c| c.capture_below > 0) && self.next_unwritten().is_some() {
             self.write_next();
         }
+
         let fresh = self.emptied();
         let mut cleared = std::mem::replace(self, fresh);
         if cleared.track.is_some() {
@@ -646,14 +656,17 @@ impl Log {
         if empty < 64 || empty < slots / 2 || self.pages.last().is_some_and(|page| page.in_use) {
             return;
         }
+
         let end = self.pages.iter().rposition(|page| page.in_use).map_or(1, |last| last + 1);
         if end > slots - slots / 8 {
             return;
         }
+
         let before = self.directory_bytes();
         self.pages.truncate(end);
         self.pages.shrink_to(end + 16);
         self.empty_slots.retain(|slot| *slot < end);
+
         // Reuses the lowest slot, so that the highest become free.
         self.empty_slots.sort_unstable_by(|a, b| b.cmp(a));
         self.empty_slots.shrink_to(self.empty_slots.len() + 16);
@@ -676,15 +689,18 @@ impl Log {
             page.oversize = true;
             return self.address(page_no, 0);
         }
+
         let floor = self.floor.get();
         if floor > 0 {
             return self.allocate_above(floor, size);
         }
+
         if self.lists.is_some()
             && let Some(address) = self.reuse_exact(size)
         {
             return address;
         }
+
         if let Some(tail) = self.tail {
             let page = self.page_mut(tail);
             if page.memory() - page.used >= size {
@@ -694,11 +710,13 @@ impl Log {
                 return self.address(tail, offset);
             }
         }
+
         if self.lists.is_some()
             && let Some(address) = self.reuse_larger(size)
         {
             return address;
         }
+
         self.start_page(size);
         self.allocate_at_tail(size)
     }
@@ -723,6 +741,7 @@ impl Log {
             page.used += size;
             return self.address(tail, offset);
         }
+
         self.start_page(size);
         self.allocate_above(floor, size)
     }
@@ -746,6 +765,7 @@ impl Log {
         } else {
             bytes / 3 * 4 + 2 * page + 64 * oversize
         };
+
         let slots =
             growth(self.pages.len(), self.pages.capacity(), self.pages_for(records, bytes)).saturating_mul(size_of::<Page>());
         let lists = if self.lists.is_none() { LISTS * 8 } else { 0 };
@@ -773,6 +793,7 @@ impl Log {
                 self.release(address, rest);
             }
         }
+
         let wanted = (self.total_live_bytes() / 2).max(PAGE_BYTES_MIN).max(size).next_power_of_two();
         self.tail = Some(self.add_page(wanted.min(self.page_bytes_max)));
     }
@@ -782,13 +803,16 @@ impl Log {
         let buffer = if self.cold.is_some() { Buffer::zeroed(bytes) } else { Buffer::for_overwriting(bytes) };
         self.page_bytes += buffer.len();
         self.allocated_bytes += buffer.len();
+
         let slot = self.add_slot();
         let number = self.next_number;
         self.next_number += 1;
         self.pages[slot] = Page { buffer: OnceCell::from(buffer), number, in_use: true, ..Page::unused() };
+
         if self.cold.is_some() {
             self.page_added(number, slot);
         }
+
         slot
     }
 
@@ -800,6 +824,7 @@ impl Log {
             self.pages.reserve_exact(4);
             self.pages.push(Page::unused());
         }
+
         let slot = self.empty_slots.pop().unwrap_or_else(|| {
             if self.pages.len() == self.pages.capacity() {
                 self.pages.reserve_exact(growth(self.pages.len(), self.pages.capacity(), 1) - 1);
@@ -808,6 +833,7 @@ impl Log {
             self.pages.len() - 1
         });
         assert!(slot < 1 << (ADDRESS_BITS - self.unit_bits), "a table holds less than 8 TiB");
+
         self.allocated_bytes += (self.pages.capacity() - directory) * size_of::<Page>();
         slot
     }
@@ -849,12 +875,14 @@ impl Log {
                 if page.buffer.get().is_none() && (left == 0 || !load(page_no)) {
                     return Some(self.address(page_no, offset));
                 }
+
                 let sealed = page.number < self.sealed_below;
                 let bytes = self.from(self.address(page_no, 0));
                 while offset + RECORD_BYTES_MIN <= page.used.min(bytes.len()) {
                     if left == 0 {
                         return Some(self.address(page_no, offset));
                     }
+
                     let lengths = Lengths(Self::word(bytes, offset));
                     let address = self.address(page_no, offset);
                     if lengths.is(LIVE) {
@@ -864,13 +892,16 @@ impl Log {
                             left -= 1;
                         }
                     }
+
                     self.prefetch_walk(page_no, offset, lengths.size());
                     offset += lengths.size();
                 }
             }
+
             page_no += 1;
             offset = 0;
         }
+
         None
     }
 
@@ -885,6 +916,7 @@ impl Log {
             if !page.in_use || page.number < self.sealed_below {
                 continue;
             }
+
             let bytes = page.buffer.get().expect("a mutable page is in memory").bytes();
             let mut at = 0;
             let mut live = 0;
@@ -895,14 +927,17 @@ impl Log {
                 linked += usize::from(lengths.is(LINKED));
                 at += lengths.size();
             }
+
             assert!(
                 at <= page.used && at + RECORD_BYTES_MIN > page.used,
                 "records of page {page_no} end at {at}, used {}",
                 page.used
             );
+
             assert_eq!(live, page.live, "live bytes of page {page_no}");
             live_total += live;
         }
+
         assert_eq!(live_total, self.live_bytes);
         let mut listed = 0;
         for (list, head) in self.lists.iter().flat_map(|l| l.iter().enumerate()) {
@@ -918,6 +953,7 @@ impl Log {
                 listed += 1;
             }
         }
+
         assert_eq!(linked, listed);
         let mutable = |p: &&Page| p.in_use && p.number >= self.sealed_below;
         let memory: usize = self.pages.iter().map(Page::memory).sum();

@@ -68,6 +68,7 @@ impl Merging {
         } else if self.credit <= 0 && self.rest.is_none() {
             self.rest = Some((page_bytes, memory.used_bytes));
         }
+
         self.rest.is_some()
     }
 
@@ -90,6 +91,7 @@ mod tests {
         let mut records = pages as u64;
         let mut looked_at = 0;
         let mut filled = 0;
+
         while pages > 1 && !merging.backs_off(records, 4096, MEMORY) {
             let begun = u64::from(filled == 0);
             filled = (filled + 1) % fill_one;
@@ -98,6 +100,7 @@ mod tests {
             records += 1;
             merging.note(Compacted { is_small: true, records: 1, pages: begun, ended: Some(true) });
         }
+
         (pages, looked_at, merging, records)
     }
 
@@ -114,14 +117,17 @@ mod tests {
         let (left, looked_at, mut merging, records) = merge(100, 1);
         assert_eq!((left, looked_at, merging.is_backing_off()), (100, CREDIT_MAX as usize, true));
         assert!((0..1000).all(|_| merging.backs_off(records, 4096, MEMORY)));
+
         // Compaction's own writes don't end the pause.
         merging.note(Compacted { is_small: false, records: 50, pages: 1, ended: Some(true) });
         assert!(merging.backs_off(records + 50, 4096, MEMORY));
         assert!(!merging.backs_off(records + 51, 4096, MEMORY) && !merging.is_backing_off());
+
         let (_, _, mut merging, records) = merge(100, 1);
         let freed = |bytes: usize| MemoryUse { used_bytes: MEMORY.used_bytes - bytes, ..MEMORY };
         assert!(merging.backs_off(records, 4096, freed((1 << 16) - 1)));
         assert!(!merging.backs_off(records, 4096, freed(1 << 16)));
+
         let (_, _, mut merging, records) = merge(100, 1);
         assert!(!merging.backs_off(records, 8192, MEMORY));
     }

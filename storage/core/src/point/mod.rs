@@ -271,15 +271,18 @@ impl PointTable {
         if !self.log.is_sealed(at) {
             return at;
         }
+
         let hash = self.log.hash(at);
         if let Some((copy, record_bytes)) = self.log.copy_resident_to_tail(at, HAS_OLDER) {
             self.replace_by_copy(hash, at, copy, record_bytes);
             self.settle();
             return copy;
         }
+
         let mut bytes = std::mem::take(&mut self.record_copy);
         bytes.clear();
         bytes.extend_from_slice(self.log.record(at));
+
         let copy = self.move_to_tail(hash, at, &bytes);
         if bytes.capacity() <= RECORD_COPY_KEPT_BYTES {
             self.record_copy = bytes;
@@ -294,11 +297,13 @@ impl PointTable {
         if let Some(hash) = keys.hashes.get(i + BUCKETS_AHEAD) {
             self.index.prefetch(*hash);
         }
+
         if let Some(hash) = keys.hashes.get(i + RECORDS_AHEAD) {
             let address = self.index.candidate(*hash);
             likely[(i + RECORDS_AHEAD) % PREFETCH_RING_LEN] = address;
             self.log.prefetch(address);
         }
+
         // The key is stored after the value.
         if self.value_width != 8 {
             self.log.prefetch_whole(likely[(i + RECORDS_AHEAD / 2) % PREFETCH_RING_LEN]);
@@ -313,9 +318,11 @@ impl PointTable {
         if let Some(hash) = coming.get(bucket) {
             self.index.prefetch(*hash);
         }
+
         if let Some(hash) = coming.get(header) {
             self.log.prefetch(self.index.candidate(*hash));
         }
+
         if let Some(hash) = coming.get(whole) {
             self.log.prefetch_whole(self.index.candidate(*hash));
         }
@@ -333,6 +340,7 @@ impl PointTable {
                 self.log.prefetch(*likely);
             }
         }
+
         likely
     }
 
@@ -362,6 +370,7 @@ impl PointTable {
             };
             out.push(entry);
         }
+
         self.settle();
     }
 
@@ -425,6 +434,7 @@ impl PointTable {
             }
             return RecordRef(first);
         }
+
         self.put_any(hash, key, value)
     }
 
@@ -433,6 +443,7 @@ impl PointTable {
     fn put_any(&mut self, hash: u64, key: &[u8], value: &[u8]) -> RecordRef {
         assert!(key.len() <= KEY_BYTES_MAX, "a key is shorter than 64 MiB");
         assert!(value.len() <= VALUE_BYTES_MAX, "a value is shorter than 4 GiB");
+
         let address = match self.locate(hash, key) {
             Some(at) if self.can_update_in_place(at, value.len()) => {
                 self.log.value_mut(at).copy_from_slice(value);
@@ -445,6 +456,7 @@ impl PointTable {
                 address
             }
         };
+
         self.settle();
         RecordRef(address)
     }
@@ -546,6 +558,7 @@ impl PointTable {
         for hash in keys.hashes.iter().take(BUCKETS_AHEAD) {
             self.index.prefetch(*hash);
         }
+
         for (i, hash) in keys.hashes.iter().enumerate() {
             if let Some(ahead) = keys.hashes.get(i + BUCKETS_AHEAD) {
                 self.index.prefetch(*ahead);
@@ -763,6 +776,7 @@ mod tests {
                     let mut out = Vec::new();
                     table.entries(&batch.as_batch(), &mut out);
                     assert_eq!(out.len(), keys.len());
+
                     for (key, entry) in keys.iter().zip(&out) {
                         assert_eq!(entry.is_new, !model.contains_key(key), "{key:?}");
                         let expected = model.entry(key.clone()).or_insert_with(|| vec![0; width]);
@@ -773,6 +787,7 @@ mod tests {
                         assert_eq!(table.hash(entry.record), hash_of(key, hash_bits));
                         assert_eq!(table.value(entry.record), expected);
                         assert_eq!(table.value(entry.record).as_ptr() as usize % 8, 0);
+
                         if let Some(last) = expected.last_mut() {
                             *last = byte;
                             *table.value_mut(entry.record).last_mut().unwrap() = byte;
@@ -821,19 +836,23 @@ mod tests {
                     let mut cursor = Some(0);
                     let mut seen = Vec::new();
                     let mut expected: Vec<_> = model.keys().cloned().collect();
+
                     while let Some(at) = cursor {
                         let mut out = Vec::new();
                         cursor = table.scan(at, max, &mut out);
                         assert!(out.len() <= max);
+
                         let keys: Vec<_> = out.iter().map(|r| table.key(*r).to_vec()).collect();
                         for (i, key) in keys.into_iter().enumerate() {
                             assert_eq!(Some(table.value(out[i])), model.get(&key).map(Vec::as_slice));
                             seen.push(key);
                         }
+
                         for key in seen.iter().skip(seen.len().saturating_sub(max)).step_by(2) {
                             assert_eq!(table.remove(hash_of(key, hash_bits), key), model.remove(key).is_some());
                         }
                     }
+
                     seen.sort();
                     expected.sort();
                     assert_eq!(seen, expected, "a scan sees each record once");
@@ -843,13 +862,16 @@ mod tests {
                     model.clear();
                 }
             }
+
             table.log.check();
             assert_eq!(table.len(), model.len());
+
             if table.log.cold.is_none() {
                 let parts = table.log.allocated_bytes() + table.index.allocated_bytes();
                 assert_eq!(table.used_bytes(), size_of::<PointTable>() + parts);
             }
         }
+
         for (key, value) in &model {
             assert_eq!(table.get(hash_of(key, hash_bits), key), Some(value.as_slice()));
         }
@@ -883,6 +905,7 @@ mod tests {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             (seed >> 33) as usize
         };
+
         let mut live: BTreeMap<u64, usize> = BTreeMap::new();
         let mut live_bytes = 0;
         for round in 0..400_000_u64 {
@@ -897,6 +920,7 @@ mod tests {
                 assert_eq!(table.remove(hash_of(&key.to_be_bytes(), 64), &key.to_be_bytes()), live.contains_key(&key));
                 live_bytes -= live.remove(&key).map_or(0, |old| old + 24);
             }
+
             if round > 10_000 {
                 assert!(
                     table.used_bytes() < 2 * live_bytes + 150_000,
@@ -905,6 +929,7 @@ mod tests {
                 );
             }
         }
+
         table.log.check();
         for key in 0..3000_u64 {
             table.remove(hash_of(&key.to_be_bytes(), 64), &key.to_be_bytes());
@@ -922,9 +947,11 @@ mod tests {
                 table
             })
             .collect();
+
         let used = shard_bytes.load(std::sync::atomic::Ordering::Relaxed);
         assert!(used < 100 * 2560, "{used}");
         assert_eq!(used, tables.iter().map(PointTable::used_bytes).sum::<usize>());
+
         drop(tables);
         assert_eq!(shard_bytes.load(std::sync::atomic::Ordering::Relaxed), 0);
     }
@@ -936,11 +963,13 @@ mod tests {
         let batch = batch(&keys, 64);
         table.entries(&batch.as_batch(), &mut Vec::new());
         assert!(table.scan(0, 1, &mut Vec::new()).is_some());
+
         let full = table.log.allocated_bytes();
         for key in &keys[..1900] {
             table.remove(hash_of(key, 64), key);
         }
         assert!(table.log.allocated_bytes() >= full);
+
         table.end_scan();
         for key in &keys[1900..] {
             table.remove(hash_of(key, 64), key);

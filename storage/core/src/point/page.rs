@@ -35,6 +35,7 @@ pub(crate) fn read_page(page: &[u8], mut f: impl FnMut(PageRecord<'_>)) -> Optio
         if !lengths.is(LIVE | TOMBSTONE) {
             continue;
         }
+
         let (hash, key, value) = parts(record)?;
         f(if lengths.is(LIVE) {
             PageRecord::Live { hash, key, value }
@@ -42,6 +43,7 @@ pub(crate) fn read_page(page: &[u8], mut f: impl FnMut(PageRecord<'_>)) -> Optio
             PageRecord::Removed { key, below: u64::from_le_bytes(value.try_into().ok()?) }
         });
     }
+
     Some(())
 }
 

@@ -90,11 +90,13 @@ impl PageTrack {
         if bugs::is_on(Bug::CaptureSavesNothing) {
             return;
         }
+
         let bits = capture.died.entry(slot).or_insert_with(|| {
             let words = if page.oversize { 1 } else { bit_of(page.used).0 + 1 };
             capture.died_bytes += words * size_of::<u64>();
             vec![0; words].into()
         });
+
         let (word, bit) = bit_of(offset);
         bits[word] |= bit;
     }
@@ -168,6 +170,7 @@ impl Log {
             track.capture =
                 Some(PageCapture { is_whole, numbers: from..below, slot: 0, removed, is_cleared, died, died_bytes: 0 });
         }
+
         is_whole
     }
 
@@ -207,15 +210,18 @@ impl Log {
             if std::mem::take(&mut capture.is_cleared) {
                 f(Captured::Cleared);
             }
+
             if *bytes == 0 {
                 return true;
             }
+
             if !capture.removed.is_empty() {
                 let Some(keys) = capture.removed.pop(reads) else { return true };
                 f(Captured::Removed(&keys));
                 *bytes = bytes.saturating_sub(keys.len().max(VISIT_COST_BYTES));
                 continue;
             }
+
             let slot = capture.slot;
             if slot >= self.pages.len() {
                 if let Some(track) = self.page_track_mut() {
@@ -223,12 +229,14 @@ impl Log {
                 }
                 return false;
             }
+
             let Some(cost) = self.capture_page(slot, index, reads, &mut f) else { return true };
             *bytes = bytes.saturating_sub(cost.max(VISIT_COST_BYTES));
             if let Some(capture) = self.page_track_mut().and_then(|track| track.capture.as_mut()) {
                 capture.slot += 1;
                 capture.died_bytes -= capture.died.remove(&slot).map_or(0, |bits| size_of_val(&*bits));
             }
+
             if self.pages[slot].number < self.sealed_below {
                 self.drop_if_dead(slot);
             }
@@ -243,6 +251,7 @@ impl Log {
         if !capture.needs(slot, page) {
             return Some(0);
         }
+
         let frame = self.stored_frame(slot);
         if page.buffer.get().is_some() {
             if let Some(frame) = &frame {
@@ -251,11 +260,13 @@ impl Log {
             self.capture_records(capture, slot, self.page_bytes_of(slot), index, f);
             return Some(page.used);
         }
+
         let Some(frame) = frame else { unreachable!("a page that isn't in memory is on the device") };
         let read = reads.take(table, &frame);
         let ahead = self.pages.iter().enumerate().skip(slot + 1).take(SLOTS_AHEAD);
         let evicted = ahead.filter(|(slot, page)| page.buffer.get().is_none() && capture.needs(*slot, page));
         evicted.filter_map(|(slot, _)| self.stored_frame(slot)).all(|frame| reads.request(table, &frame));
+
         let read = read?;
         self.capture_records(capture, slot, &read, index, f);
         Some(read.len())
@@ -275,10 +286,12 @@ impl Log {
             sealed_bytes += if lengths.is(LIVE) { lengths.size() } else { 0 };
             offset += lengths.size();
         }
+
         // The index is only asked if some record has died since the page was sealed.
         let are_all_live = sealed_bytes == self.pages[slot].live;
         let died = capture.died.get(&slot);
         let hash_at = |offset: usize| Self::word(page, offset + 8);
+
         let mut run = 0..0;
         for (i, (offset, size)) in records.iter().copied().enumerate() {
             if !are_all_live {
@@ -291,14 +304,17 @@ impl Log {
                     continue;
                 }
             }
+
             if offset != run.end || run.len() >= RUN_BYTES {
                 if !run.is_empty() {
                     f(Captured::Records(&page[run.clone()]));
                 }
                 run.start = offset;
             }
+
             run.end = offset + size;
         }
+
         if !run.is_empty() {
             f(Captured::Records(&page[run]));
         }

@@ -56,6 +56,7 @@ impl PointTable {
                 }
                 continue;
             }
+
             let number = self.log.page_number(at);
             if let Some(record) = read.and_then(|read| self.log.record_in(at, read)) {
                 if parts(record).is_some_and(|(h, k, _)| h == hash && k == key) {
@@ -65,6 +66,7 @@ impl PointTable {
                 result = Located::OnDevice(at);
             }
         }
+
         result
     }
 
@@ -103,6 +105,7 @@ impl PointTable {
                 }
             }
         }
+
         evicted.sort_unstable_by_key(|(at, _)| *at);
         evicted.dedup_by_key(|(at, _)| *at);
         evicted
@@ -194,6 +197,7 @@ impl PointTable {
             }
             Located::Absent | Located::OnDevice(_) => return false,
         }
+
         self.settle();
         true
     }
@@ -319,6 +323,7 @@ impl PointTable {
             // Records must not move while a scan is open.
             return Some(from);
         }
+
         let is_small = self.log.is_small(id);
         let next_number = self.log.next_number;
         let records = self.log.records_written;
@@ -332,6 +337,7 @@ impl PointTable {
                 ended: next.is_none().then_some(is_gone),
             });
         }
+
         self.settle();
         next
     }
@@ -345,10 +351,12 @@ impl PointTable {
             }
             offset += lengths.size();
         }
+
         offset = from;
         for _ in 0..records_max {
             let lengths = Lengths::at(page, offset)?;
             let record = page.get(offset..offset.checked_add(lengths.size())?)?;
+
             // The page is freed with its last record.
             let at = self.log.address_in(id, offset)?;
             let (hash, key, value) = parts(record)?;
@@ -379,8 +387,10 @@ impl PointTable {
                 }
                 self.log.free_sealed(at, record.len());
             }
+
             offset += record.len();
         }
+
         Some(offset)
     }
 
@@ -463,6 +473,7 @@ impl PointTable {
                 return false;
             }
         };
+
         let slot = self.log.adopt_page(image, &page, keep_in_memory);
         let mut records = Vec::with_capacity(page.len() / RECORD_BYTES_MIN / 2);
         let mut offset = 0;
@@ -474,6 +485,7 @@ impl PointTable {
             }
             offset += record.len();
         }
+
         let last = records.last().map_or(0, |(offset, ..)| *offset);
         if !self.log.has_address_for(last) {
             store.lock().fail(StoreError::PagesTooLong {
@@ -483,6 +495,7 @@ impl PointTable {
             });
             return false;
         }
+
         let mut whole = offset + RECORD_BYTES_MIN > page.len();
         for (i, (offset, lengths, record)) in records.iter().enumerate() {
             if let Some((_, _, ahead)) = records.get(i + ADOPTED_AHEAD) {
@@ -490,10 +503,12 @@ impl PointTable {
             }
             whole = whole && self.adopt_record(slot, *offset, *lengths, record);
         }
+
         if !whole {
             store.lock().fail_page(&image.location, "invalid records");
             return false;
         }
+
         self.log.adopted(slot);
         self.settle();
         store.lock().failed().is_none()
@@ -514,6 +529,7 @@ impl PointTable {
             }
             return true;
         }
+
         let Ok(origin) = value.try_into().map(u64::from_le_bytes) else { return false };
         if let Some(before) = before
             && self.log.page_number(before) < origin
@@ -521,6 +537,7 @@ impl PointTable {
             self.index.remove(hash, before);
             self.log.free(before);
         }
+
         true
     }
 
@@ -588,10 +605,12 @@ mod tests {
                     word.copy_from_slice(&(value << 32 | key << 6 | flags).to_ne_bytes());
                 }
             }
+
             let _ = latest_stamp(&bytes);
             let mut seen = 0;
             let _ = read_page(&bytes, |_| seen += 1);
             prop_assert!(seen <= bytes.len() / RECORD_BYTES_MIN);
+
             for offset in (0..bytes.len()).step_by(8) {
                 let _ = parts(&bytes[offset..]);
             }
@@ -604,6 +623,7 @@ mod tests {
             for (i, key) in keys.iter().enumerate() {
                 table.put(i as u64, key, &[1; 5]);
             }
+
             let page = Log::page_bytes_of(&table.log, 1);
             let mut seen = Vec::new();
             let read = read_page(page, |record| {

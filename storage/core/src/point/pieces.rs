@@ -52,6 +52,7 @@ impl<T> Stack<T> {
             self.pieces.push(if self.pieces.is_empty() { Vec::new() } else { Vec::with_capacity(Self::ITEMS) });
             self.allocated_bytes += self.pieces.last().map_or(0, |p| p.capacity() * size_of::<T>());
         }
+
         if let Some(piece) = self.pieces.last_mut() {
             let before = piece.capacity();
             make_room(piece, 1, Self::ITEMS);
@@ -137,11 +138,13 @@ impl Queue {
         if self.pieces.back().is_some_and(|piece| piece.is_empty() && bytes > PIECE_BYTES) {
             self.free_piece();
         }
+
         if self.pieces.back().is_none_or(|piece| piece.len() + bytes > PIECE_BYTES) {
             let room = if self.pieces.is_empty() { bytes } else { PIECE_BYTES.max(bytes) };
             self.pieces.push_back(Vec::with_capacity(room));
             self.allocated_bytes += self.pieces.back().map_or(0, Vec::capacity);
         }
+
         let Some(piece) = self.pieces.back_mut() else { unreachable!("there is one: the last that was pushed") };
         let before = piece.capacity();
         make_room(piece, bytes, PIECE_BYTES);
@@ -158,6 +161,7 @@ impl Queue {
     pub(super) fn take(&mut self, bytes: usize) {
         self.taken += bytes;
         self.len_bytes -= bytes;
+
         let is_only = self.pieces.len() == 1;
         match self.pieces.front_mut() {
             Some(piece) if self.taken < piece.len() => {}
@@ -202,6 +206,7 @@ mod tests {
                     model.push(next);
                     next += 1;
                 }
+
                 for _ in 0..pops {
                     let ahead = stack.ahead(3).copied();
                     prop_assert!(ahead.is_none() || ahead == model.len().checked_sub(4).map(|at| model[at]));
@@ -210,6 +215,7 @@ mod tests {
                 prop_assert_eq!((stack.len(), stack.is_empty()), (model.len(), model.is_empty()));
                 prop_assert!(stack.allocated_bytes() >= stack.len() * 8 && stack.allocated_bytes() <= stack.len() * 16 + PIECE_BYTES);
             }
+
             while stack.free_piece() {}
             prop_assert_eq!((stack.len(), stack.allocated_bytes(), stack.pop()), (0, 0, None));
         }
@@ -220,12 +226,14 @@ mod tests {
             let mut model = VecDeque::new();
             let mut next = 0_usize;
             queue.push(&[&long.to_le_bytes(), &[]]);
+
             // One that is longer than a piece.
             queue.push(&[&vec![7; long + 1]]);
             queue.take(8);
             queue.take(long + 1);
             prop_assert!(queue.len_bytes() == 0 && queue.front().is_empty());
             prop_assert!(queue.allocated_bytes() <= PIECE_BYTES, "one piece is kept");
+
             for (pushes, pops) in steps {
                 for _ in 0..pushes {
                     let len = (next % 40).to_le_bytes();
@@ -238,6 +246,7 @@ mod tests {
                     model.push_back(next);
                     next += 1;
                 }
+
                 for _ in 0..pops {
                     let Some(expected) = model.pop_front() else {
                         prop_assert!(queue.front().is_empty());
@@ -249,9 +258,11 @@ mod tests {
                     prop_assert!(front[8..8 + len].iter().all(|b| *b == expected as u8));
                     queue.take(8 + len);
                 }
+
                 prop_assert_eq!(queue.len_bytes(), model.iter().map(|n| 8 + n % 40).sum::<usize>());
                 prop_assert!(queue.allocated_bytes() <= 2 * queue.len_bytes() + 2 * PIECE_BYTES);
             }
+
             while queue.free_piece() {}
             prop_assert_eq!((queue.len_bytes(), queue.allocated_bytes()), (0, 0));
         }

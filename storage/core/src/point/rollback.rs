@@ -63,9 +63,11 @@ impl PointTable {
         if undoes_cut && earlier.is_none() || self.log.begin_capture_of_records(false) {
             return false;
         }
+
         while self.log.capture_slice(&mut { usize::MAX }, |_| {}) {}
         let Some(last) = self.take_undo() else { return false };
         self.forget_users();
+
         for Undo { mut old, changed } in [last].into_iter().chain(earlier) {
             self.remove_listed(changed);
             while old.len_bytes() > 0 {
@@ -73,6 +75,7 @@ impl PointTable {
                 old.free_piece();
             }
         }
+
         self.settle();
         true
     }
@@ -91,11 +94,13 @@ impl PointTable {
         let mut found = Vec::with_capacity(SCAN_RECORDS);
         let mut removed = Removals::default();
         let next = self.scan(cursor, SCAN_RECORDS, &mut found);
+
         for record in found.into_iter().filter(|record| is_removed(self.hash(*record))) {
             self.prefetch_bucket(self.hash(record));
             removed.push(self.hash(record), self.key(record));
         }
         self.remove_listed(removed);
+
         // The scan may have loaded a page.
         self.settle();
         next

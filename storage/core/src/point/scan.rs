@@ -39,6 +39,7 @@ impl PointTable {
             loaded += 1;
             loaded <= pages_max && reads.take(cold.table, &frame).map(|bytes| log.install(cold, slot, &bytes)).is_some()
         };
+
         // A copy of the record may be evicted, but has the same key.
         let next = self.scan_with(cursor, max, load, |at, _| visit(log.hash(at), log.key(at)));
         self.settle();
@@ -54,6 +55,7 @@ impl PointTable {
             (true, 0) => self.log.next_number,
             (true, _) => self.scan_ends.borrow().iter().find(|(n, _)| *n == number).map_or(0, |(_, end)| *end),
         };
+
         let now_at = |hash, at| {
             if self.index.contains(hash, at) {
                 return Some(at);
@@ -63,6 +65,7 @@ impl PointTable {
             let now = self.log.forwarded(at);
             (now != at && self.log.page_number(now) >= end && self.index.contains(hash, now)).then_some(now)
         };
+
         let next = self.log.scan(address, end, max, now_at, load, found);
         match (cursor, next) {
             (0, Some(next)) => {

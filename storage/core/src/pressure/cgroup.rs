@@ -50,6 +50,7 @@ impl Group {
                 groups.push(Self::Legacy(root.join("memory").join(path)));
             }
         }
+
         groups.push(Self::Unified(root.to_owned()));
         groups.push(Self::Legacy(root.join("memory")));
         groups.into_iter().find(|group| group.file(group.usage_name()).is_file())
@@ -82,6 +83,7 @@ impl Group {
         };
         let inactive = stat.lines().find_map(|line| number(line.strip_prefix(inactive)?)).unwrap_or(0);
         let limits = limits.iter().filter_map(|name| number(&read(&self.file(name)).ok()?));
+
         Ok(MemoryReading {
             working_bytes: usage.saturating_sub(inactive),
             limit_bytes: limits.filter(|bytes| *bytes < NO_LIMIT_BYTES).min(),
@@ -148,6 +150,7 @@ mod tests {
                 "some avg10=1.25 avg60=0.00 avg300=0.00 total=7\nfull avg10=9.00 avg60=0.00 avg300=0.00 total=3\n",
             ),
         ]);
+
         let reading = found(&folder).unwrap().read().unwrap();
         assert_eq!(reading, MemoryReading { working_bytes: 750, limit_bytes: Some(1000), stalled_permille: Some(13) });
         fs::write(folder.path().join("pods/one/memory.max"), "800\n").unwrap();
@@ -169,6 +172,7 @@ mod tests {
             ("memory/a/memory.limit_in_bytes", "100\n"),
             ("memory/a/memory.stat", "inactive_file 1\ntotal_inactive_file 20\n"),
         ]);
+
         let group = found(&folder).unwrap();
         assert_eq!(group.read().unwrap(), MemoryReading { working_bytes: 50, limit_bytes: Some(100), stalled_permille: None });
         fs::write(folder.path().join("memory/a/memory.limit_in_bytes"), "9223372036854771712\n").unwrap();

@@ -145,6 +145,7 @@ impl PressureGauge {
             is_counter,
             value: value.load(Ordering::Relaxed),
         };
+
         vec![
             PressureMetric {
                 name: "tiderace_storage_memory_relief_permille",
@@ -203,6 +204,7 @@ impl PressureGauge {
     fn sample(&self, group: &Group, options: &PressureOptions) {
         let s = &*self.0;
         s.samples.fetch_add(1, Ordering::Relaxed);
+
         match group.read() {
             Ok(reading) => {
                 s.working_bytes.store(reading.working_bytes, Ordering::Relaxed);
@@ -237,6 +239,7 @@ impl PressureWorker {
             tracing::info!(root = %options.cgroup_root.display(), "no cgroup memory controller found; only the configured memory budget applies");
             return Self { gauge, stop, thread: None };
         };
+
         gauge.sample(&group, &options);
         let own = gauge.clone();
         let own_stop = Arc::clone(&stop);
@@ -252,6 +255,7 @@ impl PressureWorker {
             }
             own.set_relief_permille(0);
         });
+
         match spawned {
             Ok(thread) => {
                 gauge.0.is_watching.store(true, Ordering::Relaxed);
@@ -317,6 +321,7 @@ mod tests {
         ] {
             assert_eq!(relief_permille(&reading, &options), expected, "{reading:?}");
         }
+
         // Degenerate thresholds don't cause a division by zero.
         let odd = PressureOptions { begin_permille: 900, full_permille: 900, ..options };
         assert_eq!(relief_permille(&reading(901, Some(1000), None), &odd), 500);
@@ -350,6 +355,7 @@ mod tests {
                     }
                 }
             }
+
             shard.point(TABLE, 64).entries(&batch, &mut Vec::new());
         }
     }
@@ -367,15 +373,18 @@ mod tests {
         let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
         write("memory.current", "100000\n");
         write("memory.high", "1000000\n");
+
         let options = PressureOptions {
             cgroup_root: folder.path().to_owned(),
             membership: folder.path().join("none"),
             interval: Duration::from_millis(2),
             ..PressureOptions::default()
         };
+
         let worker = PressureWorker::start(options);
         let gauge = worker.gauge();
         assert_eq!((gauge.relief_permille(), metric(&gauge, "is_watched"), metric(&gauge, "limit_bytes")), (0, 1, 1_000_000));
+
         let budget_bytes = 1 << 20;
         let layout = TableLayout { page_bits: 13, ..TableLayout::for_device() };
         let store = StoreOptions { segment_bytes: 256 << 10, batch_bytes: 64 << 10, ..StoreOptions::default() };
@@ -384,14 +393,18 @@ mod tests {
         shard.set_pressure_gauge(gauge.clone());
         fill(&mut shard, 0, 9000);
         settle(&mut shard);
+
         let at_ease = shard.used_bytes();
         assert!(at_ease > budget_bytes / 2, "{at_ease} B");
+
         write("memory.current", "990000\n");
         wait_until("the worker notices", || gauge.relief_permille() == RELIEF_PERMILLE_MAX);
         settle(&mut shard);
+
         let short = shard.used_bytes();
         assert!(short < at_ease * 2 / 3, "{short} B of {at_ease}");
         assert!(metric(&gauge, "evicted_bytes_total") > 0 && metric(&gauge, "relieved_turns_total") > 0);
+
         // An unreadable value causes no pressure.
         write("memory.current", "nonsense\n");
         wait_until("a sample fails", || metric(&gauge, "samples_failed_total") > 0);
@@ -399,9 +412,11 @@ mod tests {
         fill(&mut shard, 9000, 3000);
         settle(&mut shard);
         assert!(shard.used_bytes() > short && shard.used_bytes() <= budget_bytes);
+
         write("memory.current", "100000\n");
         write("memory.pressure", "some avg10=20.00 avg60=0.00 avg300=0.00 total=1\n");
         wait_until("stalls count", || gauge.relief_permille() == RELIEF_PERMILLE_MAX);
+
         for key in 0..12_000_u64 {
             let hash = key.wrapping_mul(0x9E37_79B9_7F4A_7C15);
             assert!(shard.point(TABLE, 64).get(hash, &key.to_be_bytes()).is_some(), "key {key}");
@@ -409,6 +424,7 @@ mod tests {
                 shard.maintain().unwrap();
             }
         }
+
         drop(worker);
         assert_eq!(gauge.relief_permille(), 0, "nobody watches any more");
     }
@@ -419,6 +435,7 @@ mod tests {
         let options = PressureOptions { cgroup_root: folder.path().to_owned(), ..PressureOptions::default() };
         let worker = PressureWorker::start(options);
         assert_eq!((worker.gauge().relief_permille(), metric(&worker.gauge(), "is_watched")), (0, 0));
+
         let mut names: Vec<_> = worker.gauge().metrics().iter().map(|m| m.name).collect();
         names.sort_unstable();
         names.dedup();

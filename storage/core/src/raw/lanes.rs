@@ -5,11 +5,13 @@
 pub(crate) fn matching_tags(tags: &[u8; 16], tag: u16) -> u32 {
     // Each lane gives two bits.
     const LOWER: u32 = 0x5555;
+
     #[cfg(all(target_arch = "x86_64", target_feature = "sse2", not(miri)))]
     // SAFETY: SSE2 is enabled for the whole target, as the cfg says.
     unsafe {
         by_sse2(tags, tag) & LOWER
     }
+
     #[cfg(not(all(target_arch = "x86_64", target_feature = "sse2", not(miri))))]
     {
         let lanes = tags.as_chunks::<2>().0.iter().enumerate();
@@ -43,6 +45,7 @@ mod tests {
             for (lane, bytes) in lanes.iter().zip(bytes.as_chunks_mut::<2>().0) {
                 *bytes = lane.to_le_bytes();
             }
+
             for tag in [0, 3, 15, 0x8000, 0x800F, 0xFFFF] {
                 let expected = lanes.iter().enumerate().filter(|(_, lane)| **lane == tag).fold(0, |b, (i, _)| b | 1 << (2 * i));
                 assert_eq!(matching_tags(&bytes, tag), expected, "{lanes:x?} {tag:x}");

@@ -166,6 +166,7 @@ impl fmt::Debug for Buffer {
 #[cfg(not(miri))]
 fn map(bytes: usize) -> Option<NonNull<u64>> {
     use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
+
     let bytes = bytes.next_multiple_of(4096);
     let whole = bytes.checked_add(HUGE_PAGE_BYTES)?;
     // SAFETY: a fresh private anonymous mapping at an address of the kernel's choice aliases nothing.
@@ -183,8 +184,10 @@ fn map(bytes: usize) -> Option<NonNull<u64>> {
             let _ = munmap(aligned.wrapping_byte_add(bytes), tail);
         }
     }
+
     // SAFETY: the range is ours; huge pages are advice, and a kernel without them refuses harmlessly.
     let _ = unsafe { madvise(aligned, bytes, Advice::LinuxHugepage) };
+
     // Without huge pages, this saves a fault for every 4 KiB.
     // SAFETY: the range is ours, and its content stays the same. Kernels before 5.14 refuse harmlessly.
     let _ = unsafe { madvise(aligned, bytes, Advice::LinuxPopulateWrite) };

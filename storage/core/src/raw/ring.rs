@@ -127,16 +127,19 @@ impl Ring {
         let ring = IoUring::new(entries)?;
         let mut probe = Probe::new();
         ring.submitter().register_probe(&mut probe)?;
+
         let needed = [opcode::Write::CODE, opcode::Read::CODE, opcode::Fsync::CODE];
         for code in needed.into_iter().chain([opcode::ReadFixed::CODE, opcode::WriteFixed::CODE]) {
             if !probe.is_supported(code) {
                 return Err(io::Error::new(io::ErrorKind::Unsupported, format!("the kernel's io_uring lacks operation {code}")));
             }
         }
+
         let parameters = ring.params();
         if let Some(missing_feature) = missing_feature(parameters.is_feature_nodrop(), parameters.is_feature_ext_arg()) {
             return Err(io::Error::new(io::ErrorKind::Unsupported, missing_feature));
         }
+
         let can_remove = probe.is_supported(opcode::UnlinkAt::CODE);
         let mut made = Self {
             ring,
@@ -187,6 +190,7 @@ impl Ring {
             }
             RingOp::Remove { .. } => return Lent::Data,
         };
+
         let slot = if wants_slot && len <= SLOT_BYTES { self.free_slots.pop() } else { None };
         let (number, mut buffer) = match slot {
             Some((number, buffer)) => (Some(number), buffer),
@@ -211,24 +215,29 @@ impl Ring {
         if is_full || matches!(op, RingOp::Remove { .. }) && !self.can_remove {
             return Err(op);
         }
+
         let len = match &op {
             RingOp::Write { data, .. } => data.len(),
             RingOp::Read { len, .. } => *len,
             RingOp::Sync { .. } | RingOp::Remove { .. } => 0,
         };
+
         let mut lent = self.lend(&op, len, file.direct);
         if let (Lent::Data, RingOp::Read { data, len, .. }) = (&lent, &mut op) {
             data.resize(*len, 0);
         }
+
         let mut flight = InFlight { op, lent: Lent::Data, len, file, waiting: 1, result: Ok(0), sync_result: Ok(()) };
         let memory = match (&mut lent, &mut flight.op) {
             (Lent::Own(buffer, _), _) => buffer.bytes_mut().as_mut_ptr(),
             (Lent::Data, RingOp::Write { data, .. } | RingOp::Read { data, .. }) => data.as_mut_ptr(),
             (Lent::Data, RingOp::Sync { .. } | RingOp::Remove { .. }) => std::ptr::null_mut(),
         };
+
         let entries = entries(id, &flight.file, &flight.op, &lent, memory, len);
         flight.waiting = if matches!(flight.op, RingOp::Write { sync: true, .. }) { 2 } else { 1 };
         flight.lent = lent;
+
         // SAFETY: the kernel uses the file and the memory that the entries point at until their completions come. `in_flight` owns both until
         // then (moving a Vec, Buffer or CString doesn't move its heap), nobody can reach them there, and Drop waits for all completions.
         let pushed = unsafe { self.ring.submission().push_multiple(&entries[..flight.waiting as usize]) };
@@ -236,6 +245,7 @@ impl Ring {
             self.take_back(&mut flight);
             return Err(flight.op);
         }
+
         self.in_flight.insert(id, flight);
         Ok(())
     }
@@ -258,6 +268,7 @@ impl Ring {
                 Lent::Data => data.truncate(read),
             }
         }
+
         let is_kept = matches!(flight.op, RingOp::Write { sync: false, .. }) && self.spare_buffers.len() < SPARE_BUFFERS_MAX;
         match lent {
             Lent::Own(buffer, Some(number)) => self.free_slots.push((number, buffer)),
@@ -283,12 +294,14 @@ impl Ring {
             errno => Err(io::Error::from_raw_os_error(-errno)),
         };
         let Some(flight) = self.in_flight.get_mut(&id) else { return };
+
         if completion.user_data() & SYNC_BIT == 0 {
             flight.result = result;
         } else {
             flight.sync_result = result.map(|_| ());
         }
         flight.waiting -= 1;
+
         if flight.waiting == 0
             && let Some(mut flight) = self.in_flight.remove(&id)
         {
@@ -340,6 +353,7 @@ fn entries(id: u64, file: &RingFile, op: &RingOp, lent: &Lent, memory: *mut u8, 
         }
         (RingOp::Write { offset, .. }, _) => opcode::Write::new(fd, memory.cast_const(), length).offset(*offset).build(),
     };
+
     let first = if matches!(op, RingOp::Write { sync: true, .. }) { first.flags(squeue::Flags::IO_LINK) } else { first };
     [first.user_data(id), fsync.user_data(id | SYNC_BIT)]
 }

@@ -92,6 +92,7 @@ impl SegmentHeader {
         bytes[24..32].copy_from_slice(&self.salt.to_le_bytes());
         bytes[32..40].copy_from_slice(&self.base.to_le_bytes());
         bytes[40..48].copy_from_slice(&self.file_bytes.to_le_bytes());
+
         let crc = crc32c(&bytes[..60]);
         bytes[60..64].copy_from_slice(&crc.to_le_bytes());
         bytes.copy_within(..HEADER_USED_BYTES, HEADER_COPY_AT);
@@ -117,20 +118,24 @@ impl SegmentHeader {
         if crc32c(&bytes[..60]) != u32_at(bytes, 60) {
             return damaged("header checksum mismatch");
         }
+
         let version = u32_at(bytes, 8);
         let must_know = u32_at(bytes, 16);
         if version != VERSION || must_know != 0 {
             return Err(HeaderError::Unsupported { version, must_know });
         }
+
         let header = Self {
             salt: u64_at(bytes, 24),
             base: u64_at(bytes, 32),
             file_bytes: u64_at(bytes, 40),
             may_ignore: u32_at(bytes, 12),
         };
+
         if header.base >= POSITION_MAX || !header.base.is_multiple_of(8) {
             return damaged("invalid segment start position");
         }
+
         Ok(header)
     }
 }
@@ -177,8 +182,10 @@ fn seal_one(record: &mut [u8], salt: u64, position: u64, distance: u32) -> usize
     let flags = u32_at(record, 12) & FLAGS_MASK;
     let location = position_crc(salt, position);
     record[8..12].copy_from_slice(&distance.to_le_bytes());
+
     let check = header_check(location, record, flags);
     record[12..16].copy_from_slice(&(flags | check).to_le_bytes());
+
     let crc = checksum(location, record, length);
     record[4..8].copy_from_slice(&crc.to_le_bytes());
     record_bytes(length - 8)
@@ -234,6 +241,7 @@ pub(crate) fn record_at(record: &[u8], salt: u64, position: u64) -> Option<Recor
     if length > record.len() - 8 || !(fits(record) || bugs::is_on(Bug::TrustsRecords)) {
         return None;
     }
+
     let distance = u64::from(u32_at(record, 8));
     let flags = u32_at(record, 12);
     let payload = &record[RECORD_HEADER_BYTES..8 + length];
@@ -244,6 +252,7 @@ pub(crate) fn record_at(record: &[u8], salt: u64, position: u64) -> Option<Recor
         false if distance > position || record_bytes(payload.len()) > record.len() => return None,
         false => (record_bytes(payload.len()) as u64, position - distance),
     };
+
     Some(Record {
         payload,
         batch_start,
@@ -285,10 +294,12 @@ mod tests {
             bytes[60..64].copy_from_slice(&crc.to_le_bytes());
             SegmentHeader::decode(&bytes, SegmentKind::Log)
         };
+
         assert_eq!(with(8, 2), Err(HeaderError::Unsupported { version: 2, must_know: 0 }));
         assert_eq!(with(16, 4), Err(HeaderError::Unsupported { version: 1, must_know: 4 }));
         assert_eq!(with(12, 4), Ok(SegmentHeader { may_ignore: 4, ..header }));
         assert!(matches!(with(32, 3), Err(HeaderError::Damaged(_))), "a base that is no multiple of 8");
+
         let of_wal = SegmentHeader::decode(&header.encode(SegmentKind::Wal), SegmentKind::Log);
         assert!(matches!(of_wal, Err(HeaderError::Damaged(_))));
     }
@@ -318,11 +329,13 @@ mod tests {
             let header = SegmentHeader { salt, base: base & !7, file_bytes: 4096, may_ignore: 0 };
             prop_assert_eq!(SegmentHeader::decode(&header.encode(SegmentKind::Wal), SegmentKind::Wal), Ok(header));
             prop_assert_eq!(SegmentHeader::decode_copy(&header.encode(SegmentKind::Wal), SegmentKind::Wal), Ok(header));
+
             let mut records = Vec::new();
             for p in &payloads {
                 push_record(&mut records, p, LAST_OF_GROUP);
             }
             seal(&mut records, salt, header.base);
+
             let mut at = 0;
             let mut position = header.base;
             for payload in &payloads {
@@ -332,12 +345,15 @@ mod tests {
                 at += record.bytes as usize;
                 position += record.bytes;
             }
+
             prop_assert_eq!(at, records.len());
+
             // Flipping a bit of the first record (outside its padding) invalidates it. A different salt or base invalidates all
             // records.
             let used = 16 + payloads[0].len();
             records[byte.index(used)] ^= 1 << bit;
             prop_assert_eq!(record_at(&records, salt, header.base), None);
+
             let second = record_bytes(payloads[0].len());
             prop_assert_eq!(record_at(&records[second..], salt ^ 1, header.base + second as u64), None);
             prop_assert_eq!(record_at(&records[second..], salt, header.base + 8 + second as u64), None);

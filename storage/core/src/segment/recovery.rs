@@ -72,6 +72,7 @@ pub(crate) fn recover(
         if *len > SEGMENT_BYTES_MAX {
             return Err(damaged(0, "the file exceeds the maximum segment size"));
         }
+
         let bytes = read(device, file, 0, *len as usize)?;
         let header = match SegmentHeader::decode(&bytes, kind) {
             Ok(header) if header.base == *base => header,
@@ -87,6 +88,7 @@ pub(crate) fn recover(
             }
             Err(because) => return Err(damaged(0, &because.to_string())),
         };
+
         if let Some(before) = segments.last()
             && before.end != header.base
         {
@@ -94,9 +96,11 @@ pub(crate) fn recover(
                 format!("a segment is missing: the previous one ends at {}, and this one begins at {}", before.end, header.base);
             return Err(damaged(0, &because));
         }
+
         if let Some(because) = truncation_damage(&bytes, &header) {
             return Err(damaged(bytes.len() as u64, &because));
         }
+
         let walk = walk(&bytes, &header, HEADER_BYTES, replay);
         if let Some(valid) = walk.evidence {
             return Err(damaged(
@@ -104,6 +108,7 @@ pub(crate) fn recover(
                 &format!("invalid record, followed by valid records of a later write at offset {valid}"),
             ));
         }
+
         // The last segment may have a torn end, and so may this one if the next was never finished, as nothing was written to it then.
         if let Some((next, _, _)) = names.get(i + 1)
             && *next != walk.end
@@ -111,9 +116,11 @@ pub(crate) fn recover(
             let because = format!("the records end {} B before the next segment begins", next.wrapping_sub(walk.end));
             return Err(damaged(walk.broken_at as u64, &because));
         }
+
         zero_torn_write(device, file, &bytes, walk.kept)?;
         segments.push(RecoveredSegment { header, end: walk.end });
     }
+
     Ok(Recovered { segments })
 }
 
@@ -149,11 +156,13 @@ pub(crate) fn walk(bytes: &[u8], header: &SegmentHeader, from: usize, replay: &m
     let mut at = from;
     let mut kept = from;
     let mut group: Vec<(usize, Entry<'_>)> = Vec::new();
+
     while let Some(record) = bytes.get(at..).and_then(|rest| record_at(rest, header.salt, position(at))) {
         // A group must begin with its first record; anything else is treated as the end.
         if record.is_first != group.is_empty() {
             break;
         }
+
         if record.is_filler {
             let end = position(at).saturating_add(record.bytes);
             match usize::try_from(record.bytes).ok().and_then(|n| at.checked_add(n)).filter(|next| *next < bytes.len()) {
@@ -166,10 +175,12 @@ pub(crate) fn walk(bytes: &[u8], header: &SegmentHeader, from: usize, replay: &m
             }
             continue;
         }
+
         let next = at + record.bytes as usize;
         let entry = Entry { payload: record.payload, is_control: record.is_control, end: Lsn(position(next)) };
         group.push((at, entry));
         at = next;
+
         if record.is_last {
             for (at, entry) in group.drain(..) {
                 replay(Lsn(position(at)), entry);
@@ -177,6 +188,7 @@ pub(crate) fn walk(bytes: &[u8], header: &SegmentHeader, from: usize, replay: &m
             kept = at;
         }
     }
+
     Walk { kept, end: position(kept), broken_at: at, evidence: later_write(bytes, header, at) }
 }
 

@@ -96,12 +96,14 @@ pub(crate) fn repair(
     if !apply || changes.is_empty() {
         return Ok(report);
     }
+
     let mut files: Vec<&FileName> = changes.iter().map(Change::file).collect();
     files.sort();
     files.dedup();
     for file in files {
         report.copies.push(copy(device, file)?.as_str().to_owned());
     }
+
     for change in changes {
         match change {
             Change::Write { file, offset, data } => device.execute(DeviceOp::WriteSync { file, offset, data })?,
@@ -111,6 +113,7 @@ pub(crate) fn repair(
             }
         };
     }
+
     report.applied = true;
     Ok(report)
 }
@@ -123,6 +126,7 @@ pub(crate) fn copy(device: &mut (impl Device + ?Sized), file: &FileName) -> Resu
             message: "the device returned no file list".to_owned(),
         });
     };
+
     let is_free = |name: &FileName| files.binary_search_by(|(other, _)| other.cmp(name)).is_err();
     let to =
         (1..=COPIES_MAX).filter_map(|n| FileName::new(&format!("before-repair-{n}-{file}"))).find(is_free).ok_or_else(|| {
@@ -130,6 +134,7 @@ pub(crate) fn copy(device: &mut (impl Device + ?Sized), file: &FileName) -> Resu
         })?;
     let len = files.iter().find(|(name, _)| name == file).map_or(0, |(_, len)| *len);
     device.execute(DeviceOp::Create { file: to.clone() })?;
+
     let mut at = 0;
     while at < len {
         let data = recovery::read(device, file, at, COPY_BYTES)?;
@@ -140,6 +145,7 @@ pub(crate) fn copy(device: &mut (impl Device + ?Sized), file: &FileName) -> Resu
         device.execute(DeviceOp::Write { file: to.clone(), offset: at, data })?;
         at += read;
     }
+
     device.execute(DeviceOp::Sync { file: to.clone() })?;
     device.execute(DeviceOp::SyncDir)?;
     Ok(to)
@@ -148,6 +154,7 @@ pub(crate) fn copy(device: &mut (impl Device + ?Sized), file: &FileName) -> Resu
 fn plan(device: &mut (impl Device + ?Sized), kind: SegmentKind, policy: RepairPolicy) -> Result<Plan, LogError> {
     let report =
         RepairReport { policy, findings: Vec::new(), records_kept: 0, torn_bytes: 0, applied: false, copies: Vec::new() };
+
     let mut plan = Plan { report, changes: Vec::new() };
     let names = list(device, kind)?;
     let mut chain: Option<Chain> = None;
@@ -156,6 +163,7 @@ fn plan(device: &mut (impl Device + ?Sized), kind: SegmentKind, policy: RepairPo
         let next_base = names.get(i + 1).map(|(base, ..)| *base);
         let whole = (*len).min(SEGMENT_BYTES_MAX) as usize;
         let bytes = recovery::read(device, file, 0, whole)?;
+
         let finding = |offset: usize, lost_bytes: Option<u64>, what: String, remedy: &str| Finding {
             file: file.as_str().to_owned(),
             offset: offset as u64,
@@ -164,6 +172,7 @@ fn plan(device: &mut (impl Device + ?Sized), kind: SegmentKind, policy: RepairPo
             what,
             remedy: remedy.to_owned(),
         };
+
         let header = match readable_header(&bytes, kind, *base) {
             Header::Fine(header) => header,
             Header::FromCopy(header, what) => {
@@ -185,6 +194,7 @@ fn plan(device: &mut (impl Device + ?Sized), kind: SegmentKind, policy: RepairPo
                 continue;
             }
         };
+
         if let Some(what) = recovery::truncation_damage(&bytes, &header) {
             let remedy = "the file is extended to its original length; the missing data is lost";
             plan.report.findings.push(finding(bytes.len(), None, what, remedy));
@@ -193,6 +203,7 @@ fn plan(device: &mut (impl Device + ?Sized), kind: SegmentKind, policy: RepairPo
                 plan.changes.push(Change::Write { file: file.clone(), offset: last, data: vec![0] });
             }
         }
+
         if let Some(before) = chain.as_ref().filter(|c| c.end != header.base) {
             let gap = header.base.checked_sub(before.end).filter(|gap| *gap >= 16);
             let what = format!("the previous segment ends at {}", before.end);
@@ -205,6 +216,7 @@ fn plan(device: &mut (impl Device + ?Sized), kind: SegmentKind, policy: RepairPo
             plan.report.findings.push(finding(HEADER_BYTES, gap, what, "the gap is marked as lost"));
             plan.changes.push(Change::Write { file: before.file.clone(), offset: before.offset, data });
         }
+
         let end = match walk_segment(&mut plan, file, &bytes, &header, next_base) {
             Walked::To { offset, end } => Chain { file: file.clone(), offset, end, salt: header.salt },
             Walked::Cut => {
@@ -214,6 +226,7 @@ fn plan(device: &mut (impl Device + ?Sized), kind: SegmentKind, policy: RepairPo
         };
         chain = Some(end);
     }
+
     Ok(plan)
 }
 
@@ -231,6 +244,7 @@ fn readable_header(bytes: &[u8], kind: SegmentKind, base: u64) -> Header {
         Err(e @ HeaderError::Unsupported { .. }) => return Header::Unsupported(e.to_string()),
         Err(HeaderError::Damaged(what)) => what,
     };
+
     match SegmentHeader::decode_copy(bytes, kind) {
         Ok(header) if header.base == base => Header::FromCopy(header, what),
         _ => Header::None(what),
@@ -258,6 +272,7 @@ fn walk_segment(plan: &mut Plan, file: &FileName, bytes: &[u8], header: &Segment
         let mut kept = 0;
         let walk = walk(bytes, header, from, &mut |_: Lsn, _: Entry<'_>| kept += 1);
         plan.report.records_kept += kept;
+
         let ends_right = next_base.is_none_or(|next| next == walk.end);
         if walk.evidence.is_none() && ends_right {
             let torn = bytes.get(walk.kept..).unwrap_or_default().iter().rposition(|b| *b != 0);
@@ -266,11 +281,13 @@ fn walk_segment(plan: &mut Plan, file: &FileName, bytes: &[u8], header: &Segment
             }
             return Walked::To { offset: walk.kept as u64, end: walk.end };
         }
+
         // Positions at or after the next segment's beginning can't belong to this one.
         let limit = next_base.map_or(bytes.len(), |next| {
             usize::try_from(next.saturating_sub(header.base))
                 .map_or(bytes.len(), |n| n.saturating_add(HEADER_BYTES).min(bytes.len()))
         });
+
         // A file may end within its header.
         let within = &bytes[..limit.max(walk.kept).min(bytes.len())];
         let resume = next_valid(within, header, (walk.broken_at + 8).max(walk.kept + 16), |r| r.is_first);
@@ -292,11 +309,13 @@ fn walk_segment(plan: &mut Plan, file: &FileName, bytes: &[u8], header: &Segment
                 what,
                 remedy: "the log ends here".to_owned(),
             });
+
             let rest = bytes.get(walk.kept..).unwrap_or_default();
             let zeros = vec![0; rest.iter().rposition(|b| *b != 0).map_or(0, |last| last + 1)];
             plan.changes.push(Change::Write { file: file.clone(), offset: walk.kept as u64, data: zeros });
             return Walked::Cut;
         };
+
         plan.report.findings.push(Finding {
             file: file.as_str().to_owned(),
             offset: walk.broken_at as u64,
@@ -305,6 +324,7 @@ fn walk_segment(plan: &mut Plan, file: &FileName, bytes: &[u8], header: &Segment
             what,
             remedy: "the damaged range is marked as lost; later records are kept".to_owned(),
         });
+
         plan.changes.push(Change::Write { file: file.clone(), offset: walk.kept as u64, data });
         match resume {
             Some(at) => from = at,

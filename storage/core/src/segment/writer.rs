@@ -133,6 +133,7 @@ impl Writer {
                 preamble_end: s.header.base,
             })
             .collect();
+
         let tail = recovered.segments.last().map_or(0, |s| s.end);
         let mut writer = Self {
             kind,
@@ -151,6 +152,7 @@ impl Writer {
             preamble,
             preamble_max,
         };
+
         // The last segment has features of a newer version, which this one mustn't change.
         let foreign = recovered.segments.last().is_some_and(|s| s.header.may_ignore != 0 && s.end > s.header.base);
         if writer.segments.is_empty() || foreign {
@@ -159,6 +161,7 @@ impl Writer {
             // The segment was created, but the write with its preamble was interrupted.
             writer.push_preamble();
         }
+
         writer
     }
 
@@ -187,6 +190,7 @@ impl Writer {
         let file = || segment.file.clone();
         let file_bytes = self.options.segment_bytes;
         let header = SegmentHeader { salt: segment.salt, base: segment.base, file_bytes, may_ignore: 0 };
+
         [
             Step::Prepare(DeviceOp::Create { file: file() }),
             Step::Prepare(DeviceOp::Allocate { file: file(), len: file_bytes }),
@@ -224,6 +228,7 @@ impl Writer {
         if size_bytes > limit_bytes || payloads.iter().any(|p| p.len() > limit_bytes) {
             return Err(LogError::TooLarge { size_bytes, limit_bytes });
         }
+
         let base = self.segments.back().map_or(0, |s| s.base);
         let starts_segment = self.tail - base + size_bytes as u64 > self.options.segment_bytes - HEADER_BYTES as u64;
         let with_preamble =
@@ -232,9 +237,11 @@ impl Writer {
         if pending_bytes + with_preamble > self.options.pending_bytes_max {
             return Err(LogError::Full { pending_bytes, limit_bytes: self.options.pending_bytes_max });
         }
+
         if starts_segment {
             self.start_segment();
         }
+
         let start = self.tail;
         let chunk = self.chunks.back_mut().expect("there is always a chunk");
         let last = payloads.len().saturating_sub(1);
@@ -242,10 +249,12 @@ impl Writer {
             let first = if i == 0 { FIRST_OF_GROUP } else { 0 };
             push_record(&mut chunk.bytes, payload, flags | first | if i == last { LAST_OF_GROUP } else { 0 });
         }
+
         self.tail = chunk.start + chunk.bytes.len() as u64;
         if !payloads.is_empty() {
             self.first_waiting_us.get_or_insert(self.now_us);
         }
+
         Ok(Lsn(start))
     }
 
@@ -349,6 +358,7 @@ impl Writer {
                 }
             }
         }
+
         None
     }
 
@@ -377,9 +387,11 @@ impl Writer {
         if waiting == 0 || !due {
             return false;
         }
+
         while self.chunks.len() > 1 && self.chunks[0].bytes.is_empty() {
             self.chunks.pop_front();
         }
+
         let is_only = self.chunks.len() == 1;
         let chunk = &mut self.chunks[0];
         let next = match is_only {
@@ -387,18 +399,22 @@ impl Writer {
             true => Vec::with_capacity(chunk.bytes.len()),
             false => Vec::new(),
         };
+
         let start = chunk.start;
         let data = std::mem::replace(&mut chunk.bytes, next);
         chunk.start += data.len() as u64;
         let end = chunk.start;
         debug_assert_eq!(start, self.durable);
+
         if is_only {
             self.first_waiting_us = None;
         }
+
         let segment =
             self.segments.iter().rev().find(|s| s.base <= start).expect("a chunk's segment is kept until it is durable");
         let offset = HEADER_BYTES as u64 + start - segment.base;
         let task = Task::Records { file: segment.file.clone(), offset, data, salt: segment.salt, start };
+
         if !segment.created {
             let segment = segment.clone();
             let creation = self.creation(&segment);

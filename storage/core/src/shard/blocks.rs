@@ -73,19 +73,23 @@ impl Shard {
     ) -> Result<Residency, NoRoom> {
         let Some(store) = self.store.clone() else { return Ok(Residency::Resident) };
         let Some(ordered) = self.ordered.get(&table) else { return Ok(Residency::Resident) };
+
         let evicted = ordered.evicted_in(from, to, FETCH_BATCH_BLOCKS, bytes);
         if evicted.is_empty() {
             return Ok(Residency::Resident);
         }
+
         // Each block takes memory twice, as read bytes and as entries. Memory is freed for all at once: the resident blocks of
         // the range were just marked as used, so they stay.
         let is_coming = |blocks: &BlockTraffic, block: &EvictedBlock| blocks.by_block.contains(&(table, block.number));
         let missing: usize = evicted.iter().filter(|b| !is_coming(&self.blocks, b)).map(|b| 2 * b.location.bytes()).sum();
+
         let over = (self.used_bytes() + missing).saturating_sub(self.fetched_limit());
         if over > 0 {
             // Don't age blocks: those fetched earlier have yet to be used.
             self.evict_more(over);
         }
+
         let mut pending = 0;
         let mut bytes_needed = 0;
         for block in evicted {
@@ -98,9 +102,11 @@ impl Shard {
                 break;
             }
         }
+
         if pending > 0 || self.is_device_busy() {
             return Ok(Residency::Pending(pending));
         }
+
         Err(self.shortfall_of(self.fetched_limit(), bytes_needed).map_or(NoRoom::Busy { bytes_needed }, NoRoom::BudgetTooSmall))
     }
 
@@ -126,6 +132,7 @@ impl Shard {
         let tickets = self.blocks.reads.keys();
         let arrived: Vec<_> = tickets.filter_map(|t| store.lock().take_read(*t).map(|bytes| (*t, bytes))).collect();
         let has_arrived = !arrived.is_empty();
+
         for (ticket, bytes) in arrived {
             let Some(read) = self.blocks.reads.remove(&ticket) else { continue };
             self.blocks.by_block.remove(&(read.table, read.block.number));
@@ -136,6 +143,7 @@ impl Shard {
                     continue;
                 }
             };
+
             let Some(table) = self.ordered.get_mut(&read.table) else { continue };
             let installed = table.install(&read.block.first, read.block.number, bytes, read.is_relocated);
             if installed.is_none() {
@@ -146,6 +154,7 @@ impl Shard {
                 store.counts_mut().pages_compacted_from_device += 1;
             }
         }
+
         has_arrived
     }
 
@@ -162,6 +171,7 @@ impl Shard {
             return 0;
         }
         let Some(durable) = self.store.as_ref().map(|store| store.lock().durable_batch()) else { return 0 };
+
         let mut freed = 0;
         for id in self.largest_ordered() {
             if freed < wanted
@@ -170,6 +180,7 @@ impl Shard {
                 freed += table.evict(wanted - freed, durable, ages);
             }
         }
+
         freed
     }
 
@@ -192,6 +203,7 @@ impl Shard {
         if self.ordered.is_empty() || !self.write_captured_blocks(store, wanted) {
             return;
         }
+
         for id in self.largest_ordered() {
             let Some(table) = self.ordered.get_mut(&id).filter(|table| table.unwritten_blocks() > 0) else { continue };
             table.write_unused(&mut self.blocks.next_number, may_write);
@@ -204,11 +216,13 @@ impl Shard {
             return;
         }
         let Some(mut relocation) = self.blocks.relocation.take().or_else(|| self.begin_relocation(store)) else { return };
+
         if let Some(id) = relocation.tables.front().copied() {
             let found =
                 self.ordered.get_mut(&id).map(|t| t.mark_blocks_of(&relocation.from, &relocation.segments, VISITS_PER_TURN));
             let found = found.unwrap_or_default();
             store.lock().counts_mut().pages_compacted += found.blocks;
+
             let mut next = found.next;
             for block in found.evicted {
                 if self.blocks.by_block.contains(&(id, block.number)) {
@@ -221,6 +235,7 @@ impl Shard {
                     break;
                 }
             }
+
             match next {
                 Some(from) => relocation.from = from,
                 None => {
@@ -229,6 +244,7 @@ impl Shard {
                 }
             }
         }
+
         if !relocation.tables.is_empty() {
             self.blocks.relocation = Some(relocation);
         }
@@ -237,13 +253,16 @@ impl Shard {
     fn begin_relocation(&mut self, store: &StoreHandle) -> Option<Relocation> {
         let lock = store.lock();
         let written = lock.counts().bytes_written;
+
         // Segments that are wasted by point tables can't be freed here, so they aren't searched each turn.
         if lock.failed().is_some() || written - self.blocks.relocated_at_bytes < lock.options().segment_bytes / 2 {
             return None;
         }
+
         let segments = lock.wasteful_segments();
         drop(lock);
         self.blocks.relocated_at_bytes = written;
+
         let tables = self.ordered.iter().filter(|(_, table)| !table.is_empty()).map(|(id, _)| *id).collect();
         (!segments.is_empty()).then_some(Relocation { segments, tables, from: Box::default() })
     }
@@ -281,11 +300,13 @@ impl Shard {
                 return false;
             }
         };
+
         let adopted = self.ordered(block.table).adopt(bytes, block.number, block.location, last.as_deref(), stays);
         if adopted.is_none() {
             store.lock().fail_page(&block.location, NO_ENTRIES);
             return false;
         }
+
         *last = adopted;
         true
     }

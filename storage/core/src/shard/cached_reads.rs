@@ -15,6 +15,7 @@ impl Shard {
         let (Some(table), Some(store)) = (self.point.get_mut(&id), &self.store) else { return true };
         let table_limit_bytes = table.used_bytes() + limit_bytes.saturating_sub(used_bytes);
         let evicted = table.evicted_records(hashes);
+
         let mut rest = evicted.as_slice();
         let mut bytes = Vec::new();
         let mut misses = 0;
@@ -30,6 +31,7 @@ impl Shard {
                 range.end = next.end;
                 count += 1;
             }
+
             let neighbours;
             (neighbours, rest) = rest.split_at(count);
             let part = range.and_then(|range| Some((range.start, table.part_read(first, range)?)));
@@ -37,13 +39,16 @@ impl Shard {
                 misses += 1;
                 continue;
             };
+
             if table.used_bytes() + table.memory_for_copies(count, bytes.len()) > table_limit_bytes {
                 return false;
             }
+
             for (address, _) in neighbours {
                 misses += usize::from(!table.fetch_record(*address, PageRead { number, start, bytes: &bytes }));
             }
         }
+
         misses == 0
     }
 }

@@ -167,11 +167,13 @@ impl OpenBlock {
         if self.bytes.is_empty() {
             return;
         }
+
         let mut bytes = std::mem::take(&mut self.bytes);
         if bytes.len() < bytes.capacity() / 2 {
             // Shrunk, as it may wait long to be written.
             bytes.shrink_to_fit();
         }
+
         let bytes = BlockBytes { bytes, pool: Arc::downgrade(&self.pool) };
         let pieces = if self.is_removed { CapturedPieces::Removed(bytes) } else { CapturedPieces::Records(bytes) };
         out.push(CapturedBlock { content: CapturedContent::Point { table, value_width, pieces } });
@@ -260,6 +262,7 @@ impl Shard {
         if self.captures.running.is_some() {
             return Err(CheckpointError::InProgress { version: self.captures.version.unwrap_or(version) });
         }
+
         let follows = base.is_some() && self.captures.version == base && !self.captures.is_broken;
         let (overrun, others): (Vec<_>, Vec<_>) = self.point.values().partition(|table| !table.knows_changes());
         let sum = |tables: &[&PointTable]| tables.iter().map(|table| table.used_bytes()).sum::<usize>();
@@ -268,6 +271,7 @@ impl Shard {
         let mut point: Vec<_> = self.point.keys().copied().collect();
         point.sort_unstable();
         self.captures.earlier = self.last_cut().filter(|_| !is_whole && self.captures.keeps_old_records);
+
         let mut gone = std::mem::take(&mut self.captures.gone);
         for (id, table) in &mut self.point {
             if table.begin_capture(is_whole) && !is_whole {
@@ -276,10 +280,12 @@ impl Shard {
         }
         gone.sort_unstable();
         gone.dedup();
+
         let mut ordered: Vec<_> = self.ordered.iter_mut().map(|(id, table)| table.begin_capture(*id, is_whole)).collect();
         ordered.sort_unstable_by_key(OrderedCapture::table);
         self.captures.is_broken = false;
         self.begin_interval(version);
+
         self.captures.running = Some(RecordCapture {
             point: point.into(),
             dropped: Vec::new(),
@@ -289,6 +295,7 @@ impl Shard {
             open_ordered: SectionWriter::default(),
             reads: ReadAhead::new(self.store.clone(), self.options.budget_bytes),
         });
+
         Ok(if is_whole { CaptureKind::Whole } else { CaptureKind::Changes })
     }
 
@@ -333,6 +340,7 @@ impl Shard {
     pub fn capture_slice(&mut self, bytes: usize, out: &mut Vec<CapturedBlock>) -> bool {
         let Some(mut running) = self.captures.running.take() else { return false };
         running.reads.poll();
+
         let mut more = self.capture_some(&mut running, &mut bytes.max(1), out);
         if let Some(error) = self.failure() {
             self.captures.is_broken = true;
@@ -342,9 +350,11 @@ impl Shard {
             }
             out.push(CapturedBlock { content: CapturedContent::Failed(error) });
         }
+
         if more {
             self.captures.running = Some(running);
         }
+
         more
     }
 
@@ -363,6 +373,7 @@ impl Shard {
         for id in std::mem::take(&mut running.gone) {
             out.push(of_point(id, 0, CapturedPieces::Cleared));
         }
+
         while let Some(id) = running.point.front().copied() {
             running.dropped.extend(self.point.get_mut(&id).and_then(PointTable::take_former).map(|former| (id, former)));
             let open = &mut running.open;
@@ -371,6 +382,7 @@ impl Shard {
                 running.point.pop_front();
                 continue;
             };
+
             let width = table.value_width();
             let more = table.capture_slice(left, &mut running.reads, |captured| match captured {
                 // Precedes all other blocks of the table.
@@ -381,15 +393,18 @@ impl Shard {
             if more {
                 return true;
             }
+
             open.close((id, width), out);
             running.point.pop_front();
             if let Some(at) = running.dropped.iter().position(|(dropped, _)| *dropped == id) {
                 self.retired.push_back(running.dropped.swap_remove(at).1);
             }
+
             if *left == 0 {
                 return true;
             }
         }
+
         let writer = &mut running.open_ordered;
         while let Some(capture) = running.ordered.front_mut() {
             let table = capture.table();
@@ -414,12 +429,14 @@ impl Shard {
                     is_full.then(|| CapturedContent::Ordered(writer.finish()))
                 }
             };
+
             out.extend(content.map(|content| CapturedBlock { content }));
             *left = left.saturating_sub(cost.max(VISIT_COST_BYTES));
             if *left == 0 {
                 return true;
             }
         }
+
         false
     }
 
@@ -429,6 +446,7 @@ impl Shard {
         if self.captures.tracks() {
             self.captures.gone.push(id);
         }
+
         match &mut self.captures.running {
             // A table that was recreated after the cut isn't part of the capture.
             Some(running) if running.point.contains(&id) && running.dropped.iter().all(|(dropped, _)| *dropped != id) => {
@@ -466,9 +484,11 @@ mod tests {
         let mut blocks = Vec::new();
         writer.begin_all(kind);
         while shard.capture_slice(1 << 20, &mut blocks) {}
+
         for block in &blocks {
             writer.push(block).unwrap();
         }
+
         writer.compact().unwrap();
         writer.commit(shard.records(), b"").unwrap();
         (kind, blocks.iter().map(CapturedBlock::bytes).sum())
@@ -481,9 +501,11 @@ mod tests {
         for key in 0..100_000_u64 {
             shard.ordered(SORTED).put(&key.to_be_bytes(), &[1; 16]);
         }
+
         let mut checkpoints = Checkpoints::open(SimDevice::new(1), 2).unwrap();
         let (kind, whole_bytes) = checkpoint(&mut shard, &mut checkpoints, 1);
         assert_eq!(kind, CaptureKind::Whole);
+
         for version in 2..40_u64 {
             // Each round rewrites the whole small table and one entry of the ordered one.
             put(&mut shard, BUSY, 0..20_000, version as u8);
@@ -492,13 +514,16 @@ mod tests {
             assert_eq!(kind, CaptureKind::Changes, "version {version}");
             assert!(bytes < whole_bytes / 3, "version {version}: {bytes} of {whole_bytes} bytes");
         }
+
         let Done::Files(files) = checkpoints.device_mut().execute(DeviceOp::List).unwrap() else { panic!("files") };
         let bytes: u64 = files.iter().map(|(_, bytes)| bytes).sum();
         assert!(bytes < 5 * whole_bytes as u64, "{bytes} bytes of files for {whole_bytes}");
+
         let newest = checkpoints.newest().unwrap().unwrap();
         let mut restored = Shard::new(ShardOptions { budget_bytes: usize::MAX });
         assert_eq!(checkpoints.restore(&newest, &mut restored, 0..16, |_, _| true).unwrap(), 320_000);
         assert_eq!(restored.ordered(SORTED).get(&273_u64.to_be_bytes()), Some(&[2; 16][..]));
+
         let key = 19_999_u64;
         let record = restored.point(BUSY, 8).get(key.wrapping_mul(0x9E37_79B9_7F4A_7C15), &key.to_le_bytes()).map(<[u8]>::to_vec);
         assert_eq!(record.as_deref(), Some(&[39; 8][..]));
@@ -521,27 +546,32 @@ mod tests {
             for block in &blocks {
                 writer.push(block).unwrap();
             }
+
             let is_dense = writer.is_dense(shard.state_bytes());
             writer.commit(shard.records(), b"").unwrap();
             is_dense
         };
+
         let hash = |key: u64| key.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let write = |shard: &mut Shard, keys: std::ops::Range<u64>, value: u8| {
             for key in keys {
                 shard.point(BUSY, 200).put(hash(key), &key.to_le_bytes(), &[value; 200]);
             }
         };
+
         for version in 1..=4 {
             write(&mut shard, (version - 1) * 20_000..version * 20_000, 1);
             assert!(is_dense(&mut shard, version), "version {version}");
         }
         write(&mut shard, 0..60_000, 2);
         assert!(!is_dense(&mut shard, 5));
+
         drop(checkpoints);
         let mut restored = Shard::new(ShardOptions { budget_bytes: usize::MAX });
         let mut checkpoints = open();
         let newest = checkpoints.newest().unwrap().unwrap();
         assert_eq!(checkpoints.restore(&newest, &mut restored, 0..16, |_, _| true).unwrap(), 80_000);
+
         for key in 0..80_000_u64 {
             let value = [if key < 60_000 { 2 } else { 1 }; 200];
             assert_eq!(restored.point(BUSY, 200).get(hash(key), &key.to_le_bytes()), Some(&value[..]));
@@ -566,10 +596,12 @@ mod tests {
             shard.point(TableId(1), 8).put(key.wrapping_mul(0x9E37_79B9_7F4A_7C15), &key.to_le_bytes(), &[1; 8]);
         }
         assert_eq!(shard.begin_capture(1, None).unwrap(), CaptureKind::Whole);
+
         let mut locations = HashSet::new();
         let mut blocks = 0;
         let mut out = Vec::new();
         let mut more = true;
+
         while more {
             more = shard.capture_slice(4096, &mut out);
             for block in out.drain(..) {
@@ -580,6 +612,7 @@ mod tests {
                 blocks += 1;
             }
         }
+
         assert!(blocks >= 40_000 * 32 / BLOCK_BYTES && locations.len() <= 3, "{blocks} blocks in {} places", locations.len());
     }
 }

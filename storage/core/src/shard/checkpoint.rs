@@ -121,17 +121,20 @@ impl Shard {
                 }
             }
         }
+
         found.sort_unstable();
         let chosen = match at {
             OpenAt::Newest => found.last().copied(),
             OpenAt::Version(version) if found.contains(&version) => Some(version),
             OpenAt::Version(version) => return Err(CheckpointError::NoSuchVersion { version }),
         };
+
         let mut manifest = None;
         let mut segments = BTreeMap::new();
         let mut versions = VecDeque::new();
         let mut given_up = Vec::new();
         let mut all_known = true;
+
         for version in found {
             let read = load(&mut *device, version, store.shard);
             let named = match read {
@@ -150,13 +153,16 @@ impl Shard {
                 // A device that fails now may be able to read it next time.
                 Err(error) => return Err(error),
             };
+
             for (segment, sectors) in &named {
                 let all = segments.entry(*segment).or_insert(0);
                 *all = (*all).max(*sectors);
             }
+
             let named = (version, named.into_keys().collect::<Vec<u32>>());
             if chosen.is_some_and(|chosen| version > chosen) { given_up.push(named) } else { versions.push_back(named) }
         }
+
         let account = Account::new(Arc::clone(&shard.used_bytes));
         let batch_bytes = store.batch_bytes.min(shard.options.budget_bytes / 16);
         let keep_unnamed = !all_known;
@@ -166,14 +172,17 @@ impl Shard {
         }
         shard.store = Some(StoreHandle::new(pages));
         shard.keeps_tombstones = true;
+
         let recovered = manifest.as_ref().map(|m| Recovered { version: m.version, note: m.note.clone() });
         if let Some(manifest) = &manifest {
             shard.restore_pages(manifest);
         }
+
         shard.durable = Some(Durable { versions, keep: keep.max(2), given_up, capture: None, dropped: Vec::new() });
         if let Some(error) = shard.failure() {
             return Err(error.into());
         }
+
         Ok((shard, recovered))
     }
 
@@ -196,6 +205,7 @@ impl Shard {
                             self.evict(self.used_bytes() - limit);
                         }
                     }
+
                     if let Some(point) = self.point.get_mut(&table.id) {
                         point.end_adoption(table.next_number);
                     }
@@ -239,6 +249,7 @@ impl Shard {
         if let Some(capture) = &durable.capture {
             return Err(CheckpointError::InProgress { version: capture.version });
         }
+
         let newest = durable.versions.iter().chain(&durable.given_up).map(|(v, _)| *v).max();
         if let Some(newest) = newest.filter(|newest| *newest >= version) {
             return Err(CheckpointError::NotNewer { version, newest });
@@ -246,13 +257,16 @@ impl Shard {
         if note.len() > NOTE_BYTES_MAX {
             return Err(CheckpointError::NoteTooLong { size_bytes: note.len(), limit_bytes: NOTE_BYTES_MAX });
         }
+
         if !bugs::is_on(Bug::CaptureIsLate) {
             for table in self.point.values_mut() {
                 table.cut_pages();
             }
         }
+
         let mut point: Vec<_> = self.point.keys().copied().collect();
         point.sort_unstable();
+
         let mut ordered: Vec<_> = self.ordered.iter().map(|(id, table)| (*id, table.snapshot())).collect();
         ordered.sort_unstable_by_key(|(id, _)| *id);
         durable.capture = Some(Capture { version, note: note.to_vec(), point, ordered, phase: Phase::Writing });
@@ -265,6 +279,7 @@ impl Shard {
     pub fn advance_checkpoint(&mut self) -> Result<Option<u64>, CheckpointError> {
         let Some(store) = self.store.clone() else { return Ok(None) };
         let Some(mut capture) = self.durable.as_mut().and_then(|d| d.capture.take()) else { return Ok(None) };
+
         let result = self.checkpoint_slice(&store, &mut capture);
         match result {
             Ok(Progress::Goes) => {}
@@ -283,9 +298,11 @@ impl Shard {
                 return Err(e);
             }
         }
+
         if let Some(durable) = &mut self.durable {
             durable.capture = Some(capture);
         }
+
         Ok(None)
     }
 
@@ -307,6 +324,7 @@ impl Shard {
                 store.step(true)?;
                 store.wait(Duration::from_millis(1));
             }
+
             self.evict_for_checkpoint();
             if since.elapsed() > Duration::from_secs(600) {
                 return Err(CheckpointError::Device(DeviceError::Io {
@@ -315,6 +333,7 @@ impl Shard {
                 }));
             }
         }
+
         Ok(())
     }
 
@@ -358,15 +377,18 @@ impl Shard {
                 let Phase::Describing { mut draft, .. } = std::mem::replace(&mut capture.phase, Phase::Writing) else {
                     unreachable!("checked above")
                 };
+
                 self.end_capture(capture, &mut draft);
                 let segments = draft.segments();
                 if !bugs::is_on(Bug::RemovesPinnedSegments) {
                     store.lock().pin(&segments);
                 }
+
                 for (_, table) in self.point.iter_mut().filter(|(id, _)| capture.point.binary_search(id).is_ok()) {
                     table.end_cut();
                 }
                 self.drop_kept();
+
                 let mut store = store.lock();
                 let temporary = temporary_name(capture.version);
                 let name = manifest_name(capture.version);
@@ -376,6 +398,7 @@ impl Shard {
                     vec![DeviceOp::Rename { from: temporary, to: name }],
                     vec![DeviceOp::SyncDir],
                 ]);
+
                 store.step_slice()?;
                 capture.phase = Phase::Committing { segments };
                 Ok(Progress::Goes)
@@ -384,13 +407,16 @@ impl Shard {
                 if !store.lock().is_manifest_write_done() {
                     return Ok(Progress::Goes);
                 }
+
                 let segments = std::mem::take(segments);
                 let Some(durable) = &mut self.durable else { return Ok(Progress::Ended) };
                 durable.versions.push_back((capture.version, segments));
+
                 let mut old = std::mem::take(&mut durable.given_up);
                 while durable.versions.len() > durable.keep {
                     old.extend(durable.versions.pop_front());
                 }
+
                 let removes = old.iter().map(|(version, _)| DeviceOp::Remove { file: manifest_name(*version) }).collect();
                 let unpin = old.into_iter().flat_map(|(_, segments)| segments).collect();
                 store.lock().begin_manifest_write(vec![removes, vec![DeviceOp::SyncDir]]);
@@ -405,9 +431,11 @@ impl Shard {
                     }
                     *swept += 1;
                 }
+
                 if !store.lock().is_manifest_write_done() {
                     return Ok(Progress::Goes);
                 }
+
                 store.lock().unpin(unpin);
                 store.lock().step_slice()?;
                 Ok(Progress::Ended)
@@ -433,6 +461,7 @@ impl Shard {
                 written += bytes;
             }
         }
+
         for (id, snapshot) in &mut capture.ordered {
             loop {
                 let bytes = match snapshot.next_unwritten() {
@@ -443,14 +472,17 @@ impl Shard {
                 if written > 0 && written + bytes.len() > SLICE_BYTES {
                     return false;
                 }
+
                 let used = self.used_bytes.load(std::sync::atomic::Ordering::Relaxed);
                 if used + frame_bytes(bytes.len()) > self.options.budget_bytes && store.lock().unwritten_bytes() > 0 {
                     return false;
                 }
+
                 write_block(store, &mut self.blocks.next_number, *id, snapshot, &bytes);
                 written += bytes.len();
             }
         }
+
         true
     }
 
@@ -465,14 +497,17 @@ impl Shard {
                     NextBlock::Passed => return false,
                     NextBlock::End => break,
                 };
+
                 let unwritten = store.lock().unwritten_bytes();
                 let used = self.used_bytes.load(std::sync::atomic::Ordering::Relaxed);
                 if unwritten >= wanted || !fits(self.options.budget_bytes, used, unwritten, frame_bytes(bytes.len())) {
                     return false;
                 }
+
                 write_block(store, &mut self.blocks.next_number, *id, snapshot, &bytes);
             }
         }
+
         true
     }
 
@@ -496,9 +531,11 @@ impl Shard {
                     return true;
                 }
             }
+
             *described += 1;
             *is_begun = false;
         }
+
         false
     }
 
@@ -531,10 +568,12 @@ impl Shard {
         let writing = |c: &Capture| {
             matches!(c.phase, Phase::Writing | Phase::Syncing { .. } | Phase::Describing { .. }) && c.point.contains(&id)
         };
+
         let wanted = durable.capture.as_ref().is_some_and(writing);
         if wanted {
             durable.dropped.push(id);
         }
+
         wanted
     }
 }
@@ -557,9 +596,11 @@ pub(super) fn load(device: &mut dyn Device, version: u64, shard: u32) -> Result<
     let damaged = |because: String| CheckpointError::Damaged { file: file.clone(), because };
     let read = device.execute(DeviceOp::Read { file: file.clone(), offset: 0, len: MANIFEST_BYTES_MAX })?;
     let Done::Data(bytes) = read else { return Err(damaged("read failed".to_owned())) };
+
     let manifest = PagesManifest::decode(&bytes).map_err(|e| CheckpointError::of_file(&file, e))?;
     if (manifest.version, manifest.shard) != (version, shard) {
         return Err(damaged(format!("the file belongs to version {} of shard {}", manifest.version, manifest.shard)));
     }
+
     Ok(manifest)
 }

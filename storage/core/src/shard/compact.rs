@@ -42,6 +42,7 @@ impl Shard {
                 }
             }
         }
+
         let room = self.point.get(&compaction.table).map_or(0, |t| t.memory_for_compaction(compaction.page, RECORDS_PER_TURN));
         let limit = self.options.budget_bytes / 16 * 15;
         if self.used_bytes() + room > limit {
@@ -53,12 +54,14 @@ impl Shard {
                 return;
             }
         }
+
         let Some(table) = self.point.get_mut(&compaction.table) else { return };
         let mut copied = 0;
         let next = table.compact_page(compaction.page, &compaction.bytes, compaction.offset, RECORDS_PER_TURN, &mut copied);
         let mut store = store.lock();
         let counts = store.counts_mut();
         counts.records_compacted += copied;
+
         if let Some(offset) = next {
             compaction.offset = offset;
             self.compaction = Some(compaction);
@@ -76,6 +79,7 @@ impl Shard {
         if let Some(bytes) = table.victim_bytes(page) {
             return Some(Compaction { bytes, ..begun });
         }
+
         let busy = store.lock().failed().is_some();
         let ticket = if busy { None } else { table.read_victim(page) };
         ticket.map(|ticket| Compaction { ticket: Some(ticket), ..begun })
@@ -108,17 +112,20 @@ mod tests {
             Shard::open(options, TableLayout::for_device(), device, StoreOptions::default(), 2, OpenAt::Newest).unwrap();
         change(&mut shard, 0..KEYS);
         shard.checkpoint_now(1, b"").unwrap();
+
         // Three of four records of each page are changed, so it is mostly dead.
         change(&mut shard, (0..KEYS).filter(|key| key % 4 > 0));
         for _ in 0..2000 {
             shard.maintain().unwrap();
         }
         assert_eq!(shard.store_counts().records_compacted, 0);
+
         shard.checkpoint_now(2, b"").unwrap();
         for _ in 0..2000 {
             shard.maintain().unwrap();
         }
         assert!(shard.store_counts().records_compacted > KEYS / 8, "{:?}", shard.store_counts());
+
         for key in 0..KEYS {
             let hash = key.wrapping_mul(0x9E37_79B9_7F4A_7C15);
             let value = 1 + u8::from(key % 4 > 0);

@@ -95,6 +95,7 @@ impl PagesManifest {
         let shard = take_u32(bytes)?;
         let note = take_u32(bytes)? as usize;
         let note = take(bytes, note)?.to_vec();
+
         let mut tables = Vec::new();
         for _ in 0..take_u32(bytes)? {
             let id = TableId(take_u64(bytes)?);
@@ -103,6 +104,7 @@ impl PagesManifest {
                 1 => TableKind::Ordered,
                 _ => return None,
             };
+
             let value_width = take_u32(bytes)?;
             let next_number = take_u64(bytes)?;
             let count = take_u32(bytes)? as usize;
@@ -119,8 +121,10 @@ impl PagesManifest {
                 }
                 pages.push(PageImage { number, location: FrameLocation { segment, sector, sectors, crc } });
             }
+
             tables.push(TablePages { id, kind, value_width, next_number, pages });
         }
+
         bytes.is_empty().then_some(Self { version, shard, note, tables })
     }
 
@@ -170,6 +174,7 @@ impl ManifestDraft {
         self.bytes.extend_from_slice(&u32::from(kind == TableKind::Ordered).to_le_bytes());
         self.bytes.extend_from_slice(&value_width.to_le_bytes());
         self.bytes.extend_from_slice(&next_number.to_le_bytes());
+
         self.pages_at = self.bytes.len();
         self.pages = 0;
         self.bytes.extend_from_slice(&[0; 4]);
@@ -180,12 +185,14 @@ impl ManifestDraft {
     pub(crate) fn push(&mut self, page: &PageImage) {
         let mut bytes = [0; PAGE_BYTES];
         bytes[..8].copy_from_slice(&page.number.to_le_bytes());
+
         let words = [page.location.segment, page.location.sector, page.location.sectors, page.location.crc];
         for (location, word) in bytes[8..].chunks_exact_mut(4).zip(words) {
             location.copy_from_slice(&word.to_le_bytes());
         }
         self.bytes.extend_from_slice(&bytes);
         self.pages += 1;
+
         if self.last_segment != Some(page.location.segment) {
             self.last_segment = Some(page.location.segment);
             self.segments.insert(page.location.segment);
@@ -236,16 +243,19 @@ mod tests {
             let tables = vec![table(1, TableKind::Point), table(2, TableKind::Ordered)];
             let manifest = PagesManifest { version: 9, shard: 4, note, tables };
             let mut draft = ManifestDraft::new(manifest.version, manifest.shard, &manifest.note);
+
             for table in &manifest.tables {
                 draft.begin_table(table.id, table.kind, table.value_width, table.next_number, table.pages.len());
                 for page in &table.pages {
                     draft.push(page);
                 }
             }
+
             prop_assert_eq!(draft.segments(), manifest.segments().into_keys().collect::<Vec<_>>());
             let mut bytes = draft.finish();
             prop_assert_eq!(PagesManifest::decode(&bytes), Ok(manifest));
             prop_assert!(PagesManifest::decode(&bytes[..cut.index(bytes.len())]).is_err());
+
             let bit = bit.index(bytes.len() * 8);
             bytes[bit / 8] ^= 1 << (bit % 8);
             prop_assert!(PagesManifest::decode(&bytes).is_err());

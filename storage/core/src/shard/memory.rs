@@ -111,21 +111,25 @@ impl Shard {
             if !self.is_crowded && self.used_bytes() > self.admitted_bytes() {
                 self.is_crowded = idle_turns >= IDLE_TURNS_MAX / 2 || self.shortfall(budget_bytes / BUDGET_PARTS).is_some();
             }
+
             let limit_bytes = self.loading_limit_bytes();
             match self.reserve_room(Room { bytes: 0, limit_bytes }) {
                 Ok(()) => return Ok(()),
                 Err(NoRoom::BudgetTooSmall(shortfall)) => return Err(shortfall.into()),
                 Err(NoRoom::Busy { .. }) => {}
             }
+
             let used_bytes = self.used_bytes();
             if used_bytes < least_bytes {
                 least_bytes = used_bytes;
                 since = Instant::now();
                 idle_turns = 0;
             }
+
             if idle_turns > 0 && used_bytes > self.removal_limit_bytes() {
                 self.write_beyond_budget();
             }
+
             let mut store = store.lock();
             if store.is_busy() {
                 store.check_device_timeout(since)?;
@@ -155,6 +159,7 @@ impl Shard {
         if wanted(self) > 0 && self.store.is_some() {
             self.relieve(wanted(self), 0);
         }
+
         match wanted(self) {
             0 => Ok(()),
             bytes_needed => {
@@ -187,6 +192,7 @@ impl Shard {
             // Dead pages of a checkpoint are dropped when it is written.
             places_bytes = 0;
         }
+
         (index_bytes + places_bytes + bytes > admitted_bytes).then_some(BudgetShortfall {
             budget_bytes: self.options.budget_bytes,
             admitted_bytes,
@@ -219,20 +225,24 @@ impl Shard {
             table.begin_turn();
             table.sweep(SWEEP_RECORDS_PER_TURN);
         }
+
         let Some(store) = self.store.clone() else { return Ok(()) };
         // A scan may have been finished or abandoned through its table.
         self.scans.retain(|id, _| self.point.get(id).is_some_and(PointTable::is_scanned));
         self.limit_pages();
         self.take_block_reads();
+
         let target = self.pressure.reduced(self.admitted_bytes() / 4 * 3);
         if self.used_bytes() > target {
             self.reclaim(RECLAIMED_PAGES);
         }
+
         let pressure = self.used_bytes().saturating_sub(target);
         store.lock().step(pressure > 0)?;
         if pressure > 0 {
             self.relieve(pressure, self.pressure.reduced(self.options.budget_bytes / 8));
         }
+
         self.compact_turn(&store);
         self.relocate_blocks(&store);
         store.lock().step(pressure > 0)
@@ -254,6 +264,7 @@ impl Shard {
             }
             freed += self.evict_more(wanted - freed);
         }
+
         self.pressure.note_turn(self.store_counts().bytes_written - before, freed as u64);
     }
 
@@ -282,9 +293,11 @@ impl Shard {
                 freed += table.evict(wanted - freed);
             }
         }
+
         if freed < wanted {
             freed += self.evict_blocks(wanted - freed, ages);
         }
+
         freed
     }
 
@@ -308,6 +321,7 @@ impl Shard {
             if unwritten >= wanted {
                 return;
             }
+
             // The first table with an unwritten sealed page, else the one with the most mutable bytes.
             let waiting = self.paged_tables().enumerate().find_map(|(at, t)| t.next_unwritten().map(|bytes| (at, bytes)));
             let Some((at, bytes)) = waiting else {
@@ -316,6 +330,7 @@ impl Shard {
                 if mutable <= kept_mutable {
                     return;
                 }
+
                 // Tails with free space are sealed only if there is nothing else to write: many small pages would take more
                 // memory for their directory entries than they free.
                 let busy = unwritten > 0 || self.paged_tables().any(|t| t.awaits_eviction());
@@ -326,12 +341,15 @@ impl Shard {
                 if most.and_then(PointTable::seal_oldest).is_none() {
                     return;
                 }
+
                 continue;
             };
+
             // The copy for the device counts against the budget, too.
             if !fits(self.options.budget_bytes, self.used_bytes(), unwritten, bytes) {
                 return;
             }
+
             if let Some(table) = self.paged_tables().nth(at) {
                 table.write_next();
             }
@@ -377,8 +395,10 @@ mod tests {
             source.point(TableId(1), 8).put(key.wrapping_mul(0x9E37_79B9_7F4A_7C15), &key.to_le_bytes(), &[1; 100]);
             source.ordered(TableId(2)).put(&key.to_be_bytes(), &[2; 50]);
         }
+
         let mut checkpoints = Checkpoints::open(SimDevice::new(1), 2).unwrap();
         let checkpoint = checkpoints.commit(1, &Image::of(&source, 2), b"").unwrap();
+
         // Returns whether the state takes more than the users' share; `None` if it doesn't fit.
         let mut restore = |budget_bytes: usize| {
             let used_bytes = Arc::new(std::sync::OnceLock::new());
@@ -388,6 +408,7 @@ mod tests {
             let options = ShardOptions { budget_bytes };
             let mut shard = Shard::with_device(options, TableLayout::for_device(), device, StoreOptions::default()).unwrap();
             used_bytes.set(shard.used_bytes.clone()).unwrap();
+
             let is_crowded = match checkpoints.restore(&checkpoint, &mut shard, 0..2, |_, _| true) {
                 Ok(records) => {
                     assert!(records == 60_000 && shard.state_bytes() > 5 << 20);
@@ -396,10 +417,12 @@ mod tests {
                 Err(CheckpointError::Store(StoreError::BudgetShortfall(_))) => None,
                 Err(error) => panic!("{error}"),
             };
+
             let peak_bytes = peak_bytes.load(Ordering::Relaxed);
             assert!((budget_bytes / 2..=budget_bytes).contains(&peak_bytes), "{peak_bytes} of {budget_bytes}");
             is_crowded
         };
+
         assert_eq!((restore(256 << 10), restore(2 << 20)), (None, Some(false)));
         assert_eq!((9..64).find_map(|steps| restore(steps * (32 << 10))), Some(true), "the least budget is used in full");
     }

@@ -102,6 +102,7 @@ impl Shard {
         assert!((9..=24).contains(&layout.page_bits) && layout.tag_bits <= 24, "{layout:?}");
         assert!(layout.index_bits <= 15 && (layout.index_bits..=20).contains(&layout.segment_bits), "{layout:?}");
         assert!((6..=16).contains(&layout.block_bits) && layout.chunk_blocks >= 4, "{layout:?}");
+
         let used_bytes = Arc::default();
         Self {
             options,
@@ -144,6 +145,7 @@ impl Shard {
         {
             return Err(StoreError::Foreign { file, holds });
         }
+
         let account = Account::new(Arc::clone(&shard.used_bytes));
         let batch_bytes = store.batch_bytes.min(shard.options.budget_bytes / 16);
         let store = PageStore::open(device, StoreOptions { batch_bytes, ..store }, account, &BTreeMap::new(), false)?;
@@ -181,6 +183,7 @@ impl Shard {
         if budget_bytes < least_bytes {
             return Err(StoreError::BudgetTooSmall { budget_bytes, least_bytes });
         }
+
         // An index grows by a small part of the budget at a time.
         let grows_by = (budget_bytes / (2 * PAGES_IN_BUDGET * BUCKET_BYTES)).max(1).ilog2() as u8;
         let segment_bits = layout.segment_bits.min(grows_by).max(layout.index_bits);
@@ -287,6 +290,7 @@ impl Shard {
         let store = &self.store;
         let keeps_tombstones = self.keeps_tombstones;
         let tracks = self.captures.tracks();
+
         self.point.entry(id).or_insert_with(|| {
             let mut table = PointTable::new(value_width, layout, Account::new(Arc::clone(used_bytes)));
             if let Some(store) = store {
@@ -344,6 +348,7 @@ impl Shard {
                 cursor = table.remove_by_hash(at, is_removed);
             }
         }
+
         self.remove_ordered(&mut |table, key| has_ordered(table, key));
         before - self.records()
     }
@@ -429,6 +434,7 @@ impl Shard {
         {
             self.retired.push_back(table);
         }
+
         self.ordered.remove(&id);
         self.scans.remove(&id);
     }
@@ -457,11 +463,14 @@ mod tests {
         for key in 0..300_000_u64 {
             table.put(key.wrapping_mul(0x9e37_79b9_7f4a_7c15), &key.to_be_bytes(), &[1; 8]);
         }
+
         let held = shard.used_bytes();
         assert!(held > 8 << 20, "{held}");
+
         shard.drop_table(TableId(1));
         assert_eq!(shard.used_bytes(), held, "nothing is freed at once");
         assert!(shard.point(TableId(1), 8).is_empty(), "a table of the same number is a new one");
+
         let mut calls = 0;
         let mut before = shard.used_bytes();
         while shard.reclaim(1) {

@@ -220,26 +220,31 @@ impl Shard {
                 located => Some(located),
             }
         };
+
         if let Some(located) = located {
             self.reserve_for(table, value_width, key, &operation, located, None)?;
             let (operation, existed) = self.make_value(table, value_width, operation, located, None);
             if existed.is_none() || self.reserve_for(table, value_width, key, &operation, located, None).is_ok() {
                 return Ok(Submitted::Done(self.perform(table, value_width, hash, key, operation, located, None)));
             }
+
             // The computed value is longer than expected, so it must wait for memory.
             let Operation::Upsert(value) = &operation else { unreachable!("what was made is to be set") };
             let bytes = key.len() + value.len() + 2 * size_of::<Waiting>();
             self.pending.next_ticket += 1;
+
             let ticket = Ticket(self.pending.next_ticket);
             self.pending.push(id, Waiting { key: key.to_vec(), value_width, task: Task::Answer(ticket, operation), bytes });
             self.pending.stalled.push_back(id);
             return Ok(Submitted::Pending(ticket));
         }
+
         let upsert = if let Operation::Upsert(value) = &operation { value.len() } else { 0 };
         let bytes = key.len() + upsert + 2 * size_of::<Waiting>();
         if self.pending.waiting >= WAITING_MAX {
             return Err(NoRoom::Busy { bytes_needed: bytes });
         }
+
         // Every operation but the first must leave memory for those already waiting.
         let is_alone = self.pending.waiting == 0;
         let mut limit_bytes = self.admitted_bytes();
@@ -256,13 +261,16 @@ impl Shard {
         };
         self.reserve_room(Room { bytes: bytes + if is_alone { 0 } else { room }, limit_bytes })?;
         self.pending.next_ticket += 1;
+
         let ticket = Ticket(self.pending.next_ticket);
         let is_first = !self.pending.queues.contains_key(&id);
         self.pending.push(id, Waiting { key: key.to_vec(), value_width, task: Task::Answer(ticket, operation), bytes });
+
         if is_first {
             self.advance(id, None);
             self.start_record_reads();
         }
+
         Ok(Submitted::Pending(ticket))
     }
 
@@ -272,6 +280,7 @@ impl Shard {
         if let Some(shortfall) = self.pending.unfetched.take() {
             return Err(shortfall.into());
         }
+
         let room = self.point(table, value_width).room_for_entries(keys);
         match self.request(table, value_width, keys, room) {
             // A caller that went on would read a whole page for each key, and hold all these pages at once.
@@ -292,12 +301,14 @@ impl Shard {
         if !self.point(table, value_width).has_evicted_pages() && self.pending.queues.is_empty() {
             return Ok(Residency::Resident);
         }
+
         // Callers ask again after each poll, and probing is pointless until the reads have arrived.
         let batch = keys.hashes.first().zip(keys.hashes.last()).map(|(first, last)| (table, keys.len(), *first, *last));
         if batch.is_some() && batch == self.pending.requested && self.pending.waiting > 0 {
             self.start_record_reads();
             return Ok(Residency::Pending(self.pending.waiting));
         }
+
         self.pending.requested = None;
         // Keys that wait already would only miss the cache again.
         let is_queued =
@@ -305,6 +316,7 @@ impl Shard {
         if !is_queued && self.fetch_cached(table, keys.hashes, room) {
             return Ok(Residency::Resident);
         }
+
         let mut pending = 0;
         for (i, hash) in keys.hashes.iter().enumerate() {
             let id = (table, *hash);
@@ -312,13 +324,16 @@ impl Shard {
                 pending += 1;
                 continue;
             }
+
             let point = self.point(table, value_width);
             if let Some(ahead) = keys.hashes.get(i + BUCKETS_AHEAD) {
                 point.prefetch_bucket(*ahead);
             }
+
             if point.first_evicted(*hash).is_none() {
                 continue;
             }
+
             let key = keys.key(i).to_vec();
             let bytes = key.len() + 2 * size_of::<Waiting>();
             let is_alone = self.pending.waiting == 0;
@@ -329,6 +344,7 @@ impl Shard {
             self.pending.push(id, Waiting { key, value_width, task: Task::Fetch, bytes });
             self.advance(id, None);
         }
+
         self.start_record_reads();
         self.pending.requested = batch.filter(|_| pending > 0);
         Ok(if pending == 0 { Residency::Resident } else { Residency::Pending(pending) })
@@ -379,6 +395,7 @@ impl Shard {
         let Some(store) = self.store.clone() else { return 0 };
         let start = Instant::now();
         let before = self.pending.waiting;
+
         let mut rounds = 0;
         loop {
             let arrived: Vec<_> = {
@@ -387,11 +404,13 @@ impl Shard {
                 let _ = store.step(true);
                 self.pending.reads.keys().filter_map(|ticket| store.take_read(*ticket).map(|page| (*ticket, page))).collect()
             };
+
             let mut progress = !arrived.is_empty() | self.take_block_reads();
             for (ticket, page) in arrived {
                 self.page_arrived(ticket, page);
             }
             progress |= self.advance_stalled();
+
             let has_requested = self.start_record_reads();
             progress |= has_requested;
             rounds += 1;
@@ -401,6 +420,7 @@ impl Shard {
             if start.elapsed() >= budget && !(has_requested && rounds < EAGER_ROUNDS_MAX) {
                 break;
             }
+
             if !progress {
                 if self.pending.reads.is_empty() && !store.lock().is_busy() {
                     // Operations are only waiting for memory, and the device can't free any.
@@ -413,6 +433,7 @@ impl Shard {
                 store.lock().wait(left.min(WAIT));
             }
         }
+
         before.saturating_sub(self.pending.waiting)
     }
 
@@ -438,9 +459,11 @@ impl Shard {
                 }
                 granted += room.bytes;
             }
+
             self.advance(id, None);
             progress |= self.pending.stalled.back() != Some(&id);
         }
+
         progress
     }
 
@@ -468,6 +491,7 @@ impl Shard {
     fn page_arrived(&mut self, ticket: ReadTicket, page: Result<Vec<u8>, StoreError>) {
         let Some(read) = self.pending.reads.remove(&ticket) else { return };
         self.pending.by_page.remove(&read.page);
+
         match page {
             Ok(bytes) => {
                 for id in read.waiters {
@@ -503,10 +527,12 @@ impl Shard {
             if bugs::is_on(Bug::PendingOutOfOrder) {
                 queue.waiting.rotate_left(1);
             }
+
             let Some(first) = queue.waiting.pop_front() else {
                 self.pending.queues.remove(&id);
                 return;
             };
+
             let refused = std::mem::take(&mut queue.refused);
             match self.attempt(table, hash, first, read, &refused) {
                 Ok(()) => {}
@@ -520,6 +546,7 @@ impl Shard {
                 Err((first, lacks)) => {
                     let mut refused = refused;
                     let width = first.value_width;
+
                     // Either the page has the record, or its candidates belong to other keys.
                     let is_there = |shard: &mut Self| {
                         matches!(shard.point(table, width).locate_now(hash, &first.key, read, &refused), Located::Read(_))
@@ -530,11 +557,13 @@ impl Shard {
                         refused
                             .extend(self.point(table, width).candidates_in(hash, read).iter().map(|(at, _)| (*at, read.number)));
                     }
+
                     if let Some(queue) = self.pending.queues.get_mut(&id) {
                         queue.waiting.push_front(first);
                         queue.refused = refused;
                         queue.room = if let BlockedOn::Room(room) = lacks { room } else { Room::default() };
                     }
+
                     let reads = matches!(lacks, BlockedOn::Record(at) if self.read_for(id, width, at));
                     if !reads {
                         self.pending.stalled.push_back(id);
@@ -564,18 +593,23 @@ impl Shard {
                 }
                 self.point(table, width).fetch_from(hash, read);
             }
+
             if let Some(at) = self.point(table, width).first_evicted(hash) {
                 return Err((first, BlockedOn::Record(at)));
             }
+
             self.finish(first.bytes);
             return Ok(());
         }
+
         let located = self.point(table, width).locate_now(hash, &first.key, read, refused);
         if let Located::OnDevice(at) = located {
             return Err((first, BlockedOn::Record(at)));
         }
+
         let Waiting { key, value_width, task, bytes } = first;
         let Task::Answer(ticket, operation) = task else { return Ok(()) };
+
         let (operation, _) = self.make_value(table, width, operation, located, read);
         let room = self.room_for(table, width, &key, &operation, located, read);
         if let Err(none) = self.reserve_some(room) {
@@ -584,6 +618,7 @@ impl Shard {
                 BlockedOn::room(room, none),
             ));
         }
+
         let answer = self.perform(table, width, hash, &key, operation, located, read);
         self.pending.completed.push((ticket, Ok(answer)));
         self.finish(bytes);
@@ -604,12 +639,14 @@ impl Shard {
             self.pending.wanted.push(WantedRecord { queue: id, page, address: at });
             return true;
         }
+
         if let Some(ticket) = self.pending.by_page.get(&(id.0, page)) {
             if let Some(read) = self.pending.reads.get_mut(ticket) {
                 read.waiters.push(id);
             }
             return true;
         }
+
         // A sixteenth of the budget is for pages from the device; a single one is always allowed if it fits at all.
         let limit = self.options.budget_bytes;
         if self.used_bytes() + 2 * bytes > limit {
@@ -618,6 +655,7 @@ impl Shard {
                 return false;
             }
         }
+
         let Some((ticket, number)) = self.point(id.0, width).start_read(at) else { return false };
         self.pending.by_page.insert((id.0, number), ticket);
         self.pending.reads.insert(ticket, Read { page: (id.0, number), start: 0, waiters: vec![id] });
@@ -697,6 +735,7 @@ impl Shard {
     ) -> Answer {
         let table = self.point(table, width);
         let existed = table.exists(located, read);
+
         match operation {
             Operation::Read => return Answer::Value(table.value_located(located, read).map(<[u8]>::to_vec)),
             Operation::Upsert(value) => table.put_located(hash, key, &value, located, read),
@@ -708,6 +747,7 @@ impl Shard {
                 table.remove_located(hash, key, located, read);
             }
         }
+
         Answer::Done { existed }
     }
 }

@@ -30,20 +30,24 @@ impl Shard {
     pub(super) fn start_record_reads(&mut self) -> bool {
         let before = self.pending.wanted.len();
         let Some(store) = self.store.clone().filter(|_| before > 0) else { return false };
+
         let reads_max = store.lock().free_part_reads();
         if reads_max == 0 {
             return false;
         }
+
         let planned = self.plan_record_reads(reads_max);
         let mut parts = Vec::with_capacity(planned.len());
         for plan in &planned {
             let part = self.point.get(&plan.first.queue.0).and_then(|t| t.part_read(plan.first.address, plan.range.clone()));
             parts.push(part.expect("no page is dropped between planning and reading"));
         }
+
         let tickets = store.lock().start_part_reads(parts);
         for (ticket, Planned { first, range, waiters }) in tickets.into_iter().zip(planned) {
             self.pending.reads.insert(ticket, Read { page: (first.queue.0, first.page), start: range.start, waiters });
         }
+
         self.pending.wanted.len() < before
     }
 
@@ -54,9 +58,11 @@ impl Shard {
         if missing > 0 {
             self.evict(missing);
         }
+
         let free_bytes = budget_bytes.saturating_sub(self.used_bytes()) / 2;
         // Descending, as they are taken from the end.
         self.pending.wanted.sort_unstable_by_key(|wanted| std::cmp::Reverse((wanted.queue.0, wanted.page, wanted.address)));
+
         let mut planned = Vec::<Planned>::new();
         let mut bytes = 0;
         while let Some(next) = self.pending.wanted.last().copied() {
@@ -66,6 +72,7 @@ impl Shard {
                 self.pending.stalled.push_back(next.queue);
                 continue;
             };
+
             let count = planned.len();
             let neighbour = planned.last_mut().filter(|last| {
                 (last.first.queue.0, last.first.page) == (next.queue.0, next.page)
@@ -75,6 +82,7 @@ impl Shard {
             if bytes > free_bytes || count > 0 && bytes > budget_bytes / 32 {
                 break;
             }
+
             match neighbour {
                 Some(last) => {
                     last.range.end = range.end;
@@ -83,8 +91,10 @@ impl Shard {
                 None if count < reads_max => planned.push(Planned { first: next, range, waiters: vec![next.queue] }),
                 None => break,
             }
+
             self.pending.wanted.pop();
         }
+
         planned
     }
 }

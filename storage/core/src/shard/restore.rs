@@ -40,6 +40,7 @@ impl Shard {
                 }
             }
         }
+
         Ok((Recovered { version, note: manifest.note }, records))
     }
 
@@ -47,6 +48,7 @@ impl Shard {
         // The page on which each live key was found: tombstones only apply to older pages.
         let mut found_on: HashMap<Box<[u8]>, (u64, u64)> = HashMap::new();
         self.point(of.id, of.value_width as usize);
+
         for page in &of.pages {
             let bytes = read(device, number, of.id, page)?;
             let table = self.point(of.id, of.value_width as usize);
@@ -65,9 +67,11 @@ impl Shard {
                 }
             });
             read.ok_or_else(|| damaged(page, "invalid records"))?;
+
             // A shard with a device stays within its budget meanwhile.
             self.maintain()?;
         }
+
         Ok(found_on.len() as u64)
     }
 }

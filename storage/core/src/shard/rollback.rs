@@ -65,6 +65,7 @@ impl Shard {
         self.discard_pending();
         let Some(store) = &self.store else { return Ok(()) };
         let began = Instant::now();
+
         let mut store = store.lock();
         while store.step(true).is_ok() && store.is_busy() {
             if began.elapsed() > timeout {
@@ -72,6 +73,7 @@ impl Shard {
             }
             store.wait(WAIT);
         }
+
         store.failed().cloned().map_or(Ok(()), Err)
     }
 
@@ -80,11 +82,13 @@ impl Shard {
     pub(crate) fn roll_back(&mut self, version: u64, records: u64) -> Option<Dropped> {
         let cut = self.last_cut().into_iter().chain(self.captures.earlier.take()).find(|cut| cut.version == version);
         while self.abandon_capture(BLOCK_BYTES) {}
+
         let captures = std::mem::take(&mut self.captures);
         let undoes_cut = captures.version != Some(version);
         self.discard_pending();
         self.retired.clear();
         self.scans.clear();
+
         let dropped = cut.and_then(|cut| {
             let mut point = HashSet::from_iter(captures.gone.into_iter().chain(cut.gone));
             let mut undos = Vec::new();
@@ -97,10 +101,12 @@ impl Shard {
                 point.extend((!is_kept).then_some(id));
                 !is_kept
             });
+
             self.ordered.retain(|_, table| !undoes_cut && table.forget_captures());
             for (id, steps) in undos {
                 steps.into_iter().try_for_each(|undo| self.undo(id, undo)).ok()?;
             }
+
             // The counts tell whether the dropped tables had any records at the cut.
             let missing = cut.ordered_records - self.ordered_records();
             if self.records() + missing == records {
@@ -108,9 +114,11 @@ impl Shard {
             }
             Some(Dropped { point, has_ordered: missing > 0 })
         });
+
         if dropped.is_none() {
             self.retain_tables(false, |_| false);
         }
+
         dropped
     }
 
@@ -131,8 +139,10 @@ impl Shard {
                     store.wait(WAIT);
                 }
             }
+
             self.make_room()?;
         }
+
         self.failure().map_or(Ok(()), Err)
     }
 

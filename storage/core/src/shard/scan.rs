@@ -17,6 +17,7 @@ impl Shard {
             self.scans.remove(&table).unwrap_or_else(|| ReadAhead::new(self.store.clone(), self.options.budget_bytes));
         let pages_max = if self.scans.len() < SCANS_AHEAD_MAX { PAGES_AHEAD } else { 1 };
         let point = self.point.get_mut(&table)?;
+
         // No more than a caller can fetch.
         let max = if self.store.is_some() { max.min(point.records_within(self.options.budget_bytes / 16)) } else { max };
         let next = point.scan_keys(cursor, max, &mut reads, pages_max, visit)?;

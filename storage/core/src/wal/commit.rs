@@ -42,6 +42,7 @@ impl Commit {
         bytes.extend_from_slice(&length(self.offsets.len()));
         bytes.extend_from_slice(&self.epoch.to_le_bytes());
         bytes.extend_from_slice(&self.watermark_us.unwrap_or(0).to_le_bytes());
+
         for offset in &self.offsets {
             bytes.extend_from_slice(&offset.source.to_le_bytes());
             bytes.extend_from_slice(&length(offset.partition.len()));
@@ -49,6 +50,7 @@ impl Commit {
             bytes.extend_from_slice(&offset.partition);
             bytes.extend_from_slice(&offset.offset);
         }
+
         bytes
     }
 
@@ -69,10 +71,12 @@ impl Commit {
         if !matches!(header[0], APPENDED | REPEATED) || header[1] != VERSION || flags & !HAS_WATERMARK != 0 {
             return None;
         }
+
         let count = number(4) as usize;
         if count > rest.len() / OFFSET_BYTES {
             return None;
         }
+
         let mut offsets = Vec::with_capacity(count);
         for _ in 0..count {
             let (lengths, behind) = rest.split_at_checked(OFFSET_BYTES)?;
@@ -82,6 +86,7 @@ impl Commit {
             offsets.push(SourceOffset { source: field(0), partition: partition.to_vec(), offset: offset.to_vec() });
             rest = behind;
         }
+
         let watermark_us = (flags & HAS_WATERMARK != 0).then(|| wide(16).cast_signed());
         rest.is_empty().then(|| (Self { epoch: wide(8), watermark_us, offsets }, header[0] == APPENDED))
     }

@@ -46,6 +46,7 @@ impl<D: Device> Wal<D> {
             if !entry.is_control {
                 return replay(lsn, WalEntry::Record(entry.payload));
             }
+
             match Commit::decode(entry.payload) {
                 Some((commit, is_here)) => {
                     last_commit = Some(commit.clone());
@@ -56,16 +57,19 @@ impl<D: Device> Wal<D> {
                 None => undecodable = undecodable.or(Some(lsn)),
             }
         })?;
+
         if let Some(lsn) = undecodable {
             let because = format!("unknown commit record type at position {}", lsn.0);
             let segment = recovered.segments.iter().rev().find(|s| s.header.base <= lsn.0).map_or(0, |s| s.header.base);
             return Err(WalError::Unsupported { file: SegmentKind::Wal.name(segment), because });
         }
+
         let preamble_max = preamble_bytes_max(&options);
         let preamble = last_commit.as_ref().map_or_else(Vec::new, |c: &Commit| Commit::repeated(c.encode()));
         if preamble.len() > preamble_max {
             return Err(WalError::TooLarge { size_bytes: preamble.len(), limit_bytes: preamble_max });
         }
+
         let mut writer = Writer::new(SegmentKind::Wal, options, &recovered, preamble, preamble_max);
         writer.begin_first_segment();
         while let Some(task) = writer.next_task() {
@@ -156,11 +160,13 @@ impl<D: Device> Wal<D> {
             self.writer.finished(result);
         }
         self.writer.check()?;
+
         if self.pump.is_free()
             && let Some(task) = self.writer.next_task()
         {
             self.pump.submit(task);
         }
+
         Ok(())
     }
 
@@ -176,10 +182,12 @@ impl<D: Device> Wal<D> {
             if lsn > self.tail() {
                 return Err(WalError::BeyondEnd { lsn, end: self.tail() });
             }
+
             let left = timeout.saturating_sub(start.elapsed());
             if left.is_zero() {
                 return Err(WalError::Timeout { lsn, waited_ms: timeout.as_millis() as u64 });
             }
+
             self.pump.wait(left);
         }
     }
@@ -191,9 +199,11 @@ impl<D: Device> Wal<D> {
             self.pump.wait(Duration::MAX);
             self.advance()?;
         }
+
         let (file, offset, salt) = self.writer.locate(lsn)?;
         let header = recovery::read(self.device_mut(), &file, offset, RECORD_HEADER_BYTES)?;
         let length = length_at(&header, salt, lsn.0).ok_or(WalError::NoRecord { lsn })?;
+
         let bytes = recovery::read(self.device_mut(), &file, offset, record_bytes(length - 8))?;
         match record_at(&bytes, salt, lsn.0) {
             Some(record) if record.is_control || record.is_filler => Err(WalError::NoRecord { lsn }),

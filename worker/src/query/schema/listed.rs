@@ -21,12 +21,14 @@ pub(super) fn tables(console: &Console, url: &Url<'_>, arguments: &SchemaCommand
     if arguments.table.all || arguments.table.name.is_some() && arguments.only.is_none() {
         return Err(invalid("with a URL, --all does not apply, and --name requires --table", "remove the argument"));
     }
+
     let values = given(console, url, arguments)?;
     let secrets = values.iter().filter(|(key, value)| is_secret(key, value));
     let secrets = BTreeMap::from_iter(secrets.map(|(key, value)| (secret_name(key).to_owned(), value.clone())));
     let secrets = Secrets::new(secrets).of_job("");
     let listed = options(&values, REGISTRY, &secrets);
     let found = if url.system == System::Registry { list_topics(&listed) } else { infer::list(&listed) };
+
     let declare = |table: ListedTable| {
         let format = table.options.iter().find(|(key, _)| key == "format").map_or("", |(_, format)| format);
         let own = table.options_with(&options(&values, &format!("{format}."), &secrets));
@@ -37,10 +39,12 @@ pub(super) fn tables(console: &Console, url: &Url<'_>, arguments: &SchemaCommand
         let name = arguments.table.name.clone().unwrap_or_else(|| table.full_name().replace('.', "_"));
         Ok((infer::quoted(&name), infer::declare(&table.full_name(), table.description, &own)))
     };
+
     let tables = found.map_err(|error| secrets.redact_diagnostic(error))?.into_iter().map(declare).collect::<Result<_>>()?;
     for name in secrets.names().filter(|_| arguments.secrets.is_none()) {
         console.info(&format!("put the value of SECRET '{name}' in the file DIR/{name}, and run the job with --secrets DIR"));
     }
+
     Ok(tables)
 }
 
@@ -55,9 +59,11 @@ fn given(console: &Console, url: &Url<'_>, arguments: &SchemaCommand) -> Result<
             key.to_owned()
         }
     };
+
     if let Some((key, _)) = arguments.options.iter().find(|(key, _)| ["connector", "url", "format"].contains(&key.as_str())) {
         return Err(invalid(format!("--with cannot set '{key}'"), "it follows from the URL and --connector"));
     }
+
     values.extend(arguments.options.iter().map(|(key, value)| (full_key(key), value.clone())));
     let files = arguments.secrets.as_deref().map(secret_files::read).transpose()?.unwrap_or_default();
     let credentials =
@@ -65,10 +71,12 @@ fn given(console: &Console, url: &Url<'_>, arguments: &SchemaCommand) -> Result<
     for (name, value) in credentials.iter().filter_map(|name| Some((name, files.value(name)?))) {
         values.entry(full_key(name)).or_insert_with(|| value.to_owned());
     }
+
     if is_registry && !values.contains_key(BROKERS) {
         console.info(&format!("the brokers are taken to be localhost:9092; name others with --with {BROKERS}=HOST:PORT"));
         values.insert(BROKERS.to_owned(), "localhost:9092".to_owned());
     }
+
     Ok(values)
 }
 
@@ -92,6 +100,7 @@ fn options(values: &Values, prefix: &str, secrets: &Secrets) -> Options {
         }
     });
     options.set_connectors(&connectors::all());
+
     let missing = options.resolve(secrets);
     debug_assert!(missing.is_empty(), "the secrets were made from the same values");
     options

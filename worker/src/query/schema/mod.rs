@@ -52,10 +52,12 @@ fn print(console: &Console, tables: &[(String, FoundTable)]) -> Exit {
             None => console.info(&format!("skipped {name}, which has no column of a supported type")),
         }
     }
+
     if statements.is_empty() {
         let error = Diagnostic::new(Code::NoColumns, "found no table with a column of a supported type");
         return console.refuse_alone(error.hint("check the name, and the user's privileges"));
     }
+
     console.rows(&statements.join("\n"))
 }
 
@@ -64,6 +66,7 @@ pub(super) fn of_path(console: &Console, arguments: &SchemaArgs) -> Exit {
         Ok(input) => input,
         Err(error) => return console.refuse_alone(error),
     };
+
     let path = input.path().map_or_else(|| arguments.file.clone(), |path| path.display().to_string());
     let given = Given::default().looking_at_all(arguments.all);
     match infer::find_with(&path, &given, &connectors::all()) {

@@ -55,9 +55,11 @@ impl<'a> Url<'a> {
             "http" | "https" => (System::Registry, scheme),
             _ => return None,
         };
+
         let (rest, parameters) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
         let (login, hosts) = authority.rsplit_once('@').map_or((None, authority), |(login, hosts)| (Some(login), hosts));
+
         Some(Self {
             system,
             scheme,
@@ -73,11 +75,13 @@ impl<'a> Url<'a> {
         if self.path.contains('@') || self.system == System::Registry && !self.parameters.is_empty() {
             return Err(invalid("the URL is malformed", "give one URL, and write special characters in a password as %XX"));
         }
+
         let connectors = match self.system {
             System::Postgres => &["jdbc", "postgres-cdc"][..],
             System::MySql => &["jdbc", "mysql-cdc"],
             System::Registry => &["kafka"],
         };
+
         let connector = connector.unwrap_or(connectors[0]);
         if !connectors.contains(&connector) {
             return Err(invalid(
@@ -85,6 +89,7 @@ impl<'a> Url<'a> {
                 format!("use {}", connectors.join(" or ")),
             ));
         }
+
         let mut options = Values::new();
         let mut set = |key: &str, value: &str| drop(options.insert(key.to_owned(), value.to_owned()));
         set("connector", connector);
@@ -98,14 +103,17 @@ impl<'a> Url<'a> {
             }
             return Ok(options);
         }
+
         if self.path.is_empty() {
             return Err(invalid("the URL names no database", format!("write {}://user@host:port/database", self.scheme)));
         }
+
         for (key, value) in
             ["username", "password"].into_iter().zip(self.login.into_iter().flat_map(|login| login.splitn(2, ':')))
         {
             set(key, &decoded(value));
         }
+
         let mut kept = Vec::new();
         for parameter in &self.parameters {
             let (name, value) = parameter.split_once('=').unwrap_or((parameter, "true"));
@@ -126,28 +134,35 @@ impl<'a> Url<'a> {
                 }
             }
         }
+
         if let Some(table) = table {
             set("table-name", table);
         }
+
         if connector == "jdbc" {
             set("url", format!("jdbc:{}://{}/{}?{}", self.scheme, self.hosts, self.path, kept.join("&")).trim_end_matches('?'));
             return Ok(options);
         }
+
         if self.hosts.contains(',') {
             return Err(invalid(format!("'{connector}' takes only one host"), "name the primary server"));
         }
+
         let (host, port) = self.hosts.rsplit_once(':').filter(|_| !self.hosts.ends_with(']')).unzip();
         set("hostname", host.unwrap_or(self.hosts).trim_matches(['[', ']']));
         if let Some(port) = port {
             set("port", port);
         }
+
         let database = decoded(self.path);
         set("database-name", &database);
+
         if let Some(table) = table.filter(|_| self.system == System::Postgres) {
             let (schema, table) = table.split_once('.').unwrap_or(("public", table));
             set("schema-name", schema);
             set("table-name", table);
         }
+
         Ok(options)
     }
 }
@@ -183,11 +198,13 @@ mod tests {
             options("https://u:p@registry/api/", None, Some("t"))?,
             "connector=kafka registry.basic-auth.user-info=u:p registry.url=https://registry/api topic=t"
         );
+
         for url in ["mysql://u:12/word@host/shop", "mysql://u:12?word@host/shop", "http://a,http://u:word@b", "http://u:1?word@b"]
         {
             assert!(options(url, None, None).is_err_and(|error| !error.message.contains("word@")), "{url}");
         }
         assert!(Url::parse("s3://lake/orders").is_none());
+
         Ok(())
     }
 }

@@ -283,6 +283,7 @@ impl Host {
         } else {
             tracing::info!(job = %self.job, order = order_id, "{message}");
         }
+
         let mut facts = lock(&self.facts);
         facts.started = Some(started);
         facts.notices.version += 1;
@@ -393,11 +394,13 @@ impl Host {
         self.stop.request(Stop::Abort);
         let stuck = self.threads.end(THREADS_TIMEOUT);
         self.leave();
+
         let last = self.tally().checkpoints.and_then(|checkpoints| checkpoints.last);
         if last.is_some_and(|last| last.is_rewritten_by_rescale) {
             // The rewrite needs the memory.
             self.warm.clear();
         }
+
         stuck.map_or(Ok(()), |name| {
             let message = format!("cannot rescale in this process, as its thread `{name}` does not stop");
             Err(Diagnostic::new(Code::RunInterrupted, message).hint("the rescale goes on when this worker is restarted"))
@@ -448,6 +451,7 @@ impl Host {
                 retry.has_run = true;
             }
         }
+
         if self.state.send_if_modified(|state| from.contains(state) && std::mem::replace(state, to) != to) {
             tracing::info!(job = %self.job, epoch = self.epoch, state = ?to, "state");
         }
@@ -478,9 +482,11 @@ impl Host {
             "{}",
             problem.message
         );
+
         lock(&self.exceptions).add(String::new(), detailed, 1, now_ms());
         self.write_exceptions(true);
         lock(&self.facts).error.get_or_insert_with(|| problem.clone());
+
         // Before the state changes, after which the process may exit at any time.
         if let Some(path) = &self.termination_log {
             super::termination::write_problems(path, problems);
@@ -494,9 +500,11 @@ impl Host {
         if operation_id.is_some() && facts.operation_id.as_deref() == operation_id {
             return true;
         }
+
         if let Some(id) = operation_id {
             facts.operation_id = Some(id.to_owned());
         }
+
         let order = facts.operation_id.clone();
         drop(facts);
         tracing::info!(job = %self.job, operation = operation_id, mode = ?mode, "stop requested");
@@ -550,6 +558,7 @@ impl Host {
             reply.kept.push("the checkpoints are on a volume from spec.template, which outlives the job".to_owned());
             return reply;
         }
+
         let began = Instant::now();
         while matches!(self.state(), WorkerState::Starting | WorkerState::Running | WorkerState::Draining) {
             if began.elapsed() > CANCEL_TIMEOUT {
@@ -559,6 +568,7 @@ impl Host {
             self.stop(Some("drop-slots"), StopMode::Cancel);
             std::thread::sleep(POLL_INTERVAL);
         }
+
         let slots = lock(&self.facts).slots.clone();
         for answer in slots.drop_all() {
             match answer {
@@ -566,6 +576,7 @@ impl Host {
                 Err(error) => reply.kept.push(self.redact(&error.message)),
             }
         }
+
         reply
     }
 
@@ -583,6 +594,7 @@ impl Host {
         facts.notices.checkpoint_wait = job.checkpoint_waits_for();
         facts.notices.observe(elapsed, &silent, &connectors, &slots);
         facts.notices.observe_rows(elapsed, rows_in);
+
         let sinks = connectors.into_iter().filter(|(kind, ..)| *kind == NodeKind::Sink);
         facts.unsent_rows = sinks.filter_map(|(_, name, status)| Some((name, status.behind.filter(|rows| *rows > 0)?))).collect();
     }

@@ -98,16 +98,19 @@ impl Notices {
             }
             self.waits.insert(who, wait);
         }
+
         let held = silent.iter().filter(|one| one.time >= REPORT_AFTER).map(|one| (Notice::WATERMARK_HELD, held_text(one)));
         let waits = self.waits.iter().filter(|(_, wait)| now >= wait.since + REPORT_AFTER);
         let waits = waits.map(|(who, wait)| wait.text(who)).chain(self.outage.clone());
         let waits = waits.map(|message| (Notice::CONNECTOR_WAITING, message));
         let slots = slots.iter().map(|(_, slot)| (Notice::REPLICATION_SLOT, slot_text(slot)));
         let missing = self.missing_output.values().map(|message| (Notice::OUTPUT_MISSING, message.clone()));
+
         let unserved = self.unserved_views.iter().map(|message| (Notice::VIEW_NOT_SERVED, message.clone()));
         let tables = self.changed_tables.iter().map(|message| (Notice::TABLES_CHANGED, message.clone()));
         let all = held.chain(waits).chain(slots).chain(missing).chain(unserved).chain(tables);
         let notices: Vec<_> = all.map(|(kind, message)| Notice { condition: kind.to_owned(), message }).collect();
+
         // Deleting a job relies on the reported slots, and a job may end soon after it has missed output; so neither is delayed.
         let is_urgent = |one: &&Notice| [Notice::REPLICATION_SLOT, Notice::OUTPUT_MISSING].contains(&one.condition.as_str());
         let count = |all: &[Notice]| all.iter().filter(is_urgent).count();
@@ -117,6 +120,7 @@ impl Notices {
             }
             self.spent = self.spent.max(now) + CHANGE_INTERVAL;
         }
+
         self.reported = notices;
         self.version += 1;
     }
@@ -159,6 +163,7 @@ mod tests {
             assert_eq!(notices.version, u64::from(second >= 30));
         }
         assert_eq!(notices.reported[0].message, "sink `out` is waiting for attempt 0");
+
         notices.observe(Duration::from_secs(100), &[], &[], &[]);
         assert!(notices.reported.is_empty());
     }
@@ -172,6 +177,7 @@ mod tests {
             notices.observe_rows(Duration::from_secs(second), rows_in);
             (notices.standing_still.clone(), notices.reported.first().map(|notice| notice.message.clone()), notices.version)
         };
+
         let text = |reason: &str| Some(format!("source `t` is waiting for {reason}"));
         assert_eq!(at(0, Some("a broker"), 1), (None, None, 0));
         assert_eq!(at(20, Some("a broker"), 2), (None, None, 0), "other partitions still have rows");

@@ -133,6 +133,7 @@ impl<'a> Reporter<'a> {
             lock(&host.exceptions).add(String::new(), problem, 1, now_ms());
         }
         self.log_wait();
+
         // As with end marks, an order to a job without a uid holds only for the processes that received it.
         if let Some(id) = group.agreed_order().filter(|_| group.workers > 1 && host.uid.is_some()) {
             host.stop(Some(&id), StopMode::Drain);
@@ -145,14 +146,17 @@ impl<'a> Reporter<'a> {
         let reported = std::mem::take(&mut self.run);
         let rows_in = progress.sources().map(|node| node.rows_in).sum::<u64>();
         let rows_out = progress.sinks().map(|node| node.rows_out).sum::<u64>();
+
         let (what, outcome) = match end {
             RunEnd::Finished => ("job", "Finished"),
             RunEnd::Ordered(_) | RunEnd::Stopped { .. } => ("job", "Stopped"),
             RunEnd::Interrupted(_) => ("run", "Interrupted"),
             RunEnd::Failed(_) => ("job", "Failed"),
         };
+
         let elapsed_ms = progress.elapsed.as_millis() as u64;
         tracing::info!(job = %self.host.job, rows_in, rows_out, elapsed_ms, "the {what} has ended");
+
         if let Some(span) = &reported.span {
             span.record("rows_in", rows_in).record("rows_out", rows_out).record("outcome", outcome);
             span.record("operation_id", lock(&self.host.facts).operation_id.as_deref());
@@ -181,11 +185,13 @@ impl Events for Reporter<'_> {
         let job = &self.host.job;
         let epoch = self.host.epoch;
         lock(&host.runs).1 = Some(run.job.clone());
+
         if let Some(clients) = host.clients() {
             clients.watch(self.group.ordinal, &run.job);
         }
         lock(&host.facts).sources = run.plan.graph.sources().map(|(name, source)| (name.to_owned(), source.clone())).collect();
         host.note_draining();
+
         let span =
             tracing::info_span!("run", %job, epoch, rows_in = Empty, rows_out = Empty, operation_id = Empty, outcome = Empty);
         self.run.span = Some(span.entered());
@@ -199,9 +205,11 @@ impl Events for Reporter<'_> {
         let connectors = run.job.connectors();
         host.note_missing_output(&run.plan.graph.sinks());
         host.warn(&self.run.waits.changes(&connectors));
+
         if let Some(change) = self.run.tables.as_ref().and_then(TableWatch::change) {
             host.note_tables(change);
         }
+
         if host.state() == WorkerState::Starting {
             host.note_opening(job.opening_steps(), self.group.waits_for_peers());
             self.attend_to_peers();
@@ -210,11 +218,13 @@ impl Events for Reporter<'_> {
                 host.change_state(&[WorkerState::Starting], WorkerState::Running);
             }
         }
+
         if self.group.copies().is_some() {
             let workers = peers::cluster_status(self.group, 1).workers;
             lock(&host.facts).notices.observe_copies(workers.iter().map(PeerStatus::copies).collect());
         }
         host.observe(job, &mut self.run.refused);
+
         let for_secrets = || lock(&host.facts).retry.as_mut()?.end_for_new_secrets(&connectors);
         let for_memory =
             || pod_memory::filled_by_state(&job.progress().cores, machine::memory_held_bytes()?, self.run.available_bytes?);
@@ -230,17 +240,21 @@ impl Events for Reporter<'_> {
         let host = self.host;
         let job = &run.job;
         host.wait_if_tables_changed(run, end);
+
         if let RunEnd::Failed(error) = end
             && !job.has_stuck_threads()
         {
             *end = host.fail_or_wait(error.clone());
         }
+
         if let Some(clients) = host.clients() {
             clients.end_run(host, self.group.ordinal, job, end);
         }
+
         host.note_missing_output(&run.plan.graph.sinks());
         host.observe(job, &mut self.run.refused);
         host.write_exceptions(true);
+
         {
             let mut runs = lock(&host.runs);
             let mut tally = runs.0.clone().plus(job);
@@ -248,11 +262,13 @@ impl Events for Reporter<'_> {
             tally.interrupted_runs += u64::from(matches!(end, RunEnd::Interrupted(_)));
             *runs = (tally, None);
         }
+
         {
             let mut facts = lock(&host.facts);
             facts.load = Default::default();
             facts.sources = Default::default();
         }
+
         // Before the job's end is published, after which the process may exit.
         self.log_end(job, end);
         if let RunEnd::Failed(error) = end {
@@ -283,9 +299,11 @@ impl Host {
         if !matches!(end, RunEnd::Failed(_)) || run.job.has_stuck_threads() {
             return;
         }
+
         if run.job.checkpoint_stats().is_some_and(|checkpoints| checkpoints.completed > 0) {
             self.set_committed();
         }
+
         let is_committed = lock(&self.facts).started.as_ref().is_some_and(|started| started.from.is_committed);
         let Some(change) = is_committed.then(|| TableWatch::check(&run.plan)).flatten() else { return };
         self.note_tables(change.clone());
@@ -298,15 +316,18 @@ impl Host {
         if facts.running_since_ms.is_some() || !facts.retry.as_ref().is_some_and(|retry| retry.waits_after(&error)) {
             return RunEnd::Failed(error);
         }
+
         let reason = format!("waiting to start: {}", self.redact(&error.message));
         if self.is_asked_to_stop() {
             return RunEnd::Stopped { interruption: Some(reason) };
         }
+
         if facts.notices.outage.as_deref().map(gist) != Some(gist(&reason)) {
             facts.notices.outage = Some(reason.clone());
             drop(facts);
             lock(&self.exceptions).add(String::new(), self.problem(error), 1, now_ms());
         }
+
         RunEnd::Interrupted(reason)
     }
 
@@ -316,17 +337,21 @@ impl Host {
         if tally.checkpoints.is_some_and(|checkpoints| checkpoints.completed > 0) {
             self.set_committed();
         }
+
         let Some(progress) = &tally.progress else { return };
         self.note_connectors(job, progress.sources().map(|node| node.rows_in).sum());
         lock(&self.facts).load.observe(progress);
+
         let news = lock(&self.exceptions).observe(progress, now_ms());
         logged.retain(|(_, at)| at.elapsed() < REFUSED_LOG_INTERVAL);
+
         for one in news {
             if !logged.iter().any(|(before, _)| before.node == one.node && before.code == one.code) {
                 tracing::warn!(node = one.node, code = %one.code, rows = one.rows, "rows rejected: {}", one.code.title());
                 logged.push((one, Instant::now()));
             }
         }
+
         self.write_exceptions(false);
     }
 }

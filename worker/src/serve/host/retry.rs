@@ -44,9 +44,11 @@ impl Retry {
         if self.checked.elapsed() < SECRETS_CHECK_INTERVAL {
             return None;
         }
+
         self.checked = Instant::now();
         // Unreadable files are reported when the next run reads them.
         secret_files::read_if_any(&self.secrets_directory).ok().filter(|now| !are_equal(now, &self.secrets))?;
+
         let message = format!("the job's secrets have changed while it was waiting for {reason}");
         Some(match self.has_checkpoints {
             true => RunEnd::Interrupted(message),

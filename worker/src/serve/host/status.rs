@@ -35,6 +35,7 @@ impl Host {
             (facts.planned.clone(), facts.slots.taken())
         };
         let running = self.running();
+
         Moment {
             state: self.state(),
             planned,
@@ -57,6 +58,7 @@ impl Host {
             status.started_ms = self.started_ms;
             return status;
         }
+
         let progress = moment.tally.progress.as_ref();
         let sum = |count: fn(&JobProgress) -> u64| progress.map_or(0, count);
         let mut status = StatusReply::new(&self.job, self.epoch, moment.state);
@@ -65,6 +67,7 @@ impl Host {
         status.rows_in = sum(|p| p.sources().map(|node| node.rows_in).sum());
         status.rows_out = sum(|p| p.sinks().map(|node| node.rows_out).sum());
         status.rows_dropped = progress.map_or(0, |p| dropped(p, moment.planned.as_ref()));
+
         status.state_bytes = sum(|p| p.cores.iter().map(|core| core.state_bytes).sum());
         status.state_budget_bytes = moment.planned.as_ref().map_or(0, |planned| planned.budget_bytes as u64);
         status.lag_ms = progress.and_then(|p| p.sources().filter_map(|node| node.lag_us).max()).map(|us| us / 1000);
@@ -72,6 +75,7 @@ impl Host {
         status.started_ms = self.started_ms;
         status.error = facts.error.clone();
         status.operation_id = facts.operation_id.clone();
+
         let started = facts.started.as_ref();
         let last = moment.tally.checkpoints.and_then(|checkpoints| checkpoints.last);
         status.started_from = started.map(|started| started.from.clone());
@@ -79,6 +83,7 @@ impl Host {
         status.has_shared_checkpoints = started.is_some_and(|started| started.is_shared);
         status.checkpoint_format = last.map(|_| CHECKPOINT_FORMAT).or_else(|| started?.format);
         (status.last_checkpoint_version, status.last_checkpoint_bytes) = last.map(|last| (last.version, last.bytes)).unzip();
+
         let sources = moment.connectors.iter().filter(|(kind, ..)| *kind == NodeKind::Source);
         status.behind_records = sources.filter_map(|(.., source)| source.behind).reduce(u64::saturating_add);
         status
@@ -89,21 +94,25 @@ impl Host {
         let silent = self.running().map(|job| job.silent_sources()).unwrap_or_default();
         let mut reply = self.status();
         reply.silent_sources = silent.iter().map(crate::output::progress::silent_reply).collect();
+
         let checkpoints = self.tally().checkpoints;
         let mut partitions = self.partitions();
         partitions.retain(|_, splits| !splits.is_empty());
         reply.standing_still = self.standing_still();
         reply.can_rescale = self.follows_operator;
         reply.moving_vnodes = self.moving_vnodes();
+
         let facts = lock(&self.facts);
         let redacted = |notice: &Notice| Notice { condition: notice.condition.clone(), message: self.redact(&notice.message) };
         reply.notices = facts.notices.reported.iter().map(redacted).collect();
         reply.prefetch.clone_from(&facts.prefetch);
         reply.notices_version = facts.notices.version;
+
         reply.unsent_rows.clone_from(&facts.unsent_rows);
         reply.running_since_ms = facts.running_since_ms;
         reply.checkpoints_completed = checkpoints.map(|checkpoints| checkpoints.completed);
         reply.last_checkpoint_ms = checkpoints.and_then(|checkpoints| checkpoints.last).map(|last| last.time_us / 1000);
+
         reply.cluster = self.group().map(|group| {
             let mut cluster =
                 crate::serve::peers::cluster_status(group, facts.planned.as_ref().map_or(1, |planned| planned.cores));
@@ -113,6 +122,7 @@ impl Host {
             cluster.busy = facts.load.busy_share();
             cluster
         });
+
         reply
     }
 

@@ -56,15 +56,18 @@ impl Tally {
             counters::carry(&mut progress, earlier);
         }
         self.progress = Some(progress);
+
         for (_, name, status) in job.connectors() {
             for (cause, count) in status.counts {
                 *self.passed_over.entry((name.clone(), cause)).or_default() += count;
             }
         }
+
         if let Some(stats) = job.checkpoint_stats() {
             let total = self.checkpoints.get_or_insert_default();
             total.completed += stats.completed;
             total.failed += stats.failed;
+
             if let Some(time_us) = stats.last_time_us.filter(|_| stats.completed > 0) {
                 let version = stats.last_version;
                 let duration = stats.last_duration;
@@ -74,6 +77,7 @@ impl Tally {
                 total.last = Some(LastCheckpoint { version, time_us, duration, bytes, state_bytes, is_rewritten_by_rescale });
             }
         }
+
         let network = job.network_stats();
         self.sent_bytes += network.sent_bytes;
         self.received_bytes += network.received_bytes;

@@ -39,6 +39,7 @@ impl Threads {
     pub fn end(&self, timeout: Duration) -> Option<String> {
         *lock(&self.is_over) = true;
         self.ended.notify_all();
+
         let deadline = Instant::now() + timeout;
         loop {
             let name = lock(&self.running).iter().find(|thread| !thread.is_finished())?.thread().name().map(str::to_owned);
@@ -66,6 +67,7 @@ mod tests {
         threads.spawn(Builder::new().name("stuck".to_owned()), move || _ = released.recv()).unwrap();
         threads.spawn(Builder::new(), move || while shared.pause(hour) {}).unwrap();
         assert_eq!(threads.end(Duration::ZERO).as_deref(), Some("stuck"));
+
         drop(release);
         assert_eq!(threads.end(hour), None);
     }

@@ -45,6 +45,7 @@ pub(crate) fn routes(host: Option<Arc<Host>>, more: Router, time_max: Duration) 
         planning: Arc::new(Semaphore::new(PLANS_MAX)),
         waiting: Arc::new(Semaphore::new(PLANS_WAITING_MAX)),
     };
+
     let mut router = Router::new()
         .route("/v1/version", get(version))
         .route("/v1/plan:check", post(plan_check))
@@ -53,12 +54,14 @@ pub(crate) fn routes(host: Option<Arc<Host>>, more: Router, time_max: Duration) 
         router = router.route("/v1/status", get(status)).route("/v1/stop", post(stop)).route("/v1/exceptions", get(exceptions));
         router = router.route("/v1/slots:drop", post(drop_slots)).route("/v1/rescale", post(rescale));
     }
+
     let mut router = router.with_state(admin).layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX)).merge(more);
     if let Some(host) = host {
         router = router.layer(middleware::from_fn_with_state(Arc::clone(&host), answer::check_token));
         // The outermost layer: a call for another worker gets no information about this one.
         router = router.layer(middleware::from_fn_with_state(host, answer::check_start));
     }
+
     router.layer(middleware::from_fn_with_state(time_max, answer::limit_time))
 }
 
@@ -107,6 +110,7 @@ fn since(query: &str) -> Result<i64, Refusal> {
             _ => return Err(Refusal::bad("unknown query parameter; only `since` is supported")),
         }
     }
+
     Ok(since_ms)
 }
 
@@ -119,18 +123,22 @@ async fn stop(
     if !caller.is_some_and(|Extension(caller)| caller.is_operator) {
         return Err(Refusal::not_the_operator());
     }
+
     let order: StopRequest = answer::order(query.as_deref(), body)?;
     let host = host(&admin)?;
     if order.epoch != host.epoch() {
         return Err(Refusal::epoch(order.epoch, host.epoch()));
     }
+
     if order.operation_id.is_empty() || order.operation_id.len() > OPERATION_ID_BYTES_MAX {
         let message = format!("operationId must be 1 to {OPERATION_ID_BYTES_MAX} bytes long");
         return Err(Refusal::new(StatusCode::BAD_REQUEST, Code::BadRequest, message, ""));
     }
+
     if !matches!(host.state(), WorkerState::Stopped | WorkerState::Finished | WorkerState::Failed) {
         host.stop(Some(&order.operation_id), order.mode);
     }
+
     Ok(answer::json(StatusCode::ACCEPTED, &host.status()))
 }
 
@@ -143,6 +151,7 @@ async fn rescale(
     if !caller.is_some_and(|Extension(caller)| caller.is_operator) {
         return Err(Refusal::not_the_operator());
     }
+
     let request: RescaleRequest = answer::order(query.as_deref(), body)?;
     let host = host(&admin)?;
     if let Some(why) = fault_of(&request) {
@@ -151,6 +160,7 @@ async fn rescale(
     if request.epoch < host.epoch() {
         return Err(Refusal::epoch(request.epoch, host.epoch()));
     }
+
     if request.epoch > host.epoch() {
         let conflict = |message: &str, hint| Refusal::new(StatusCode::CONFLICT, Code::BadRequest, message, hint);
         let next = host.rescale.as_ref().filter(|_| host.follows_operator);
@@ -160,6 +170,7 @@ async fn rescale(
         }
         next.send_replace(Some(request));
     }
+
     Ok(answer::json(StatusCode::ACCEPTED, &host.status()))
 }
 
@@ -172,6 +183,7 @@ async fn drop_slots(
     if !caller.is_some_and(|Extension(caller)| caller.is_operator) {
         return Err(Refusal::not_the_operator());
     }
+
     let order: DropSlotsRequest = answer::order(query.as_deref(), body)?;
     let epoch = host(&admin)?.epoch();
     let host = admin.host.filter(|_| order.epoch == epoch).ok_or_else(|| Refusal::epoch(order.epoch, epoch))?;
@@ -189,12 +201,14 @@ async fn plan_check(State(admin): State<Admin>, body: Result<Bytes, BytesRejecti
     };
     let _permit = admin.waiting.clone().try_acquire_owned().map_err(|_| busy())?;
     let turn = admin.planning.clone().acquire_owned().await.map_err(|_| busy())?;
+
     // The task holds the permit: planning occupies its core to the end even if the caller gives up.
     let planned = tokio::task::spawn_blocking(move || {
         let reply = plan_check::check_request(&request);
         drop(turn);
         reply
     });
+
     match planned.await {
         Ok(reply) => Ok(answer::json(StatusCode::OK, &reply)),
         Err(_) => Err(Refusal::new(

@@ -111,6 +111,7 @@ pub(crate) fn order<T: DeserializeOwned + Serialize>(
     if let Some(query) = query.filter(|query| !query.is_empty()) {
         return Err(Refusal::unknown(&format!("the parameters '{}'", cut(query))));
     }
+
     let given: Value = self::body(body)?;
     let order = T::deserialize(&given).map_err(|error| Refusal::bad(format!("invalid request body: {error}")))?;
     let known = serde_json::to_value(&order).unwrap_or_default();
@@ -153,6 +154,7 @@ pub(crate) async fn check_start(State(host): State<Arc<Host>>, request: Request,
             return Refusal::job(meant, ours).into_response();
         }
     }
+
     if let Some(meant) = request.headers().get(EPOCH_HEADER) {
         let ours = host.epoch();
         match meant.to_str().ok().and_then(|text| text.trim().parse::<u64>().ok()) {
@@ -161,6 +163,7 @@ pub(crate) async fn check_start(State(host): State<Arc<Host>>, request: Request,
             None => return Refusal::bad(format!("the header {EPOCH_HEADER} must be a number")).into_response(),
         }
     }
+
     next.run(request).await
 }
 
@@ -170,6 +173,7 @@ pub(crate) async fn check_token(State(host): State<Arc<Host>>, request: Request,
     let Some(token) = token.to_str().ok().and_then(|text| text.trim().parse::<u64>().ok()) else {
         return Refusal::bad(format!("the header {TOKEN_HEADER} must be a number")).into_response();
     };
+
     let recorded = if host.is_new_token(token) {
         // The token is persisted before the call proceeds.
         match tokio::task::spawn_blocking(move || host.record_token(token)).await {
@@ -179,6 +183,7 @@ pub(crate) async fn check_token(State(host): State<Arc<Host>>, request: Request,
     } else {
         host.record_token(token)
     };
+
     match recorded {
         Err(stale) if request.method() != Method::GET => Refusal::stale(token, stale.seen).into_response(),
         Ok(()) | Err(_) => next.run(request).await,
@@ -205,6 +210,7 @@ async fn count(State(requests): State<Requests>, request: Request, next: Next) -
     } else {
         tracing::Span::none()
     };
+
     let response = next.run(request).instrument(span.clone()).await;
     span.record("status", response.status().as_u16());
     requests.count(&path, response.status().as_u16());

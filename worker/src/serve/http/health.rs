@@ -58,6 +58,7 @@ async fn livez(State(health): State<Health>) -> Response {
     if host.opening_stalled_for().is_some_and(|time| time > OPENING_STALL_TIMEOUT) {
         return verdict(false, "the job's startup has made no progress for five minutes");
     }
+
     verdict(true, "ok")
 }
 
@@ -91,6 +92,7 @@ async fn metrics_page(State(health): State<Health>) -> Response {
         certificates: health.certificates.as_ref().map(|certificates| certificates.counts()),
         started_ms: health.started_ms,
     };
+
     match metrics::render(&facts) {
         Ok(text) => ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response(),
         Err(error) => {

@@ -31,6 +31,7 @@ pub(crate) async fn bind(address: Option<IpAddr>, port: u16) -> Result<TcpListen
             bound => bound,
         },
     };
+
     bound.map_err(|error| {
         Diagnostic::new(Code::PortUnavailable, format!("cannot listen on port {port}: {error}"))
             .hint("another process may be using it; choose other ports with --admin-port and --health-port")
@@ -62,11 +63,13 @@ pub(crate) async fn serve(
     let router = router.layer(axum::middleware::map_request(identify));
     let tls = certificates.map(|certificates| certificates.config());
     let serving = listener::serve(listener, tls, router, limits, Arc::new(()), handle.clone());
+
     let stopping = async {
         // A dropped sender also means that the process is exiting.
         let _closed = shutdown.wait_for(|over| *over).await.is_err();
         handle.graceful_shutdown(Some(SHUTDOWN_GRACE));
     };
+
     if let (Err(error), ()) = tokio::join!(serving, stopping) {
         tracing::error!(%error, "cannot serve HTTP requests");
     }

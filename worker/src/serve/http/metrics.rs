@@ -190,6 +190,7 @@ impl Page {
             };
             families.insert(spec.name, family);
         }
+
         Ok(Self { registry, families })
     }
 
@@ -220,23 +221,29 @@ pub(crate) fn render(facts: &Facts<'_>) -> prometheus::Result<String> {
     let version = super::admin::version_reply();
     page.set(BUILD_INFO, &[&version.version, version.commit.as_deref().unwrap_or_default()], 1.0)?;
     page.set(START_TIME, &[], facts.started_ms as f64 / 1e3)?;
+
     if let Some(bytes) = machine::memory_peak_bytes() {
         page.set(MEMORY_PEAK, &[], bytes as f64)?;
     }
+
     if let Some(bytes) = machine::memory_available_bytes() {
         page.set(MEMORY_LIMIT, &[], bytes as f64)?;
     }
+
     for ((path, code), count) in &facts.requests {
         page.set(REQUESTS, &[path, &code.to_string()], *count as f64)?;
     }
+
     if let Some(certificates) = facts.certificates {
         page.set(CERTIFICATES, &[], certificates.loaded_ms as f64 / 1e3)?;
         page.set(CERTIFICATE_FAILURES, &[], certificates.failures as f64)?;
     }
+
     if let Some(host) = facts.host {
         job(&page, host)?;
         serving(&page, host)?;
     }
+
     page.text()
 }
 
@@ -253,6 +260,7 @@ fn connectors(page: &Page, silent: &[SilentSource], told: &[ConnectorReport]) ->
     for silent in silent {
         page.set(HELD, &[&silent.source, silent.split.as_deref().unwrap_or_default()], silent.time.as_secs_f64())?;
     }
+
     for (kind, name, status) in told {
         let labels = [name.as_str(), crate::job::connectors::kind_name(*kind)];
         page.set(WAITING, &labels, f64::from(status.waits_for.is_some()))?;
@@ -260,6 +268,7 @@ fn connectors(page: &Page, silent: &[SilentSource], told: &[ConnectorReport]) ->
             page.set(BEHIND, &labels, behind as f64)?;
         }
     }
+
     Ok(())
 }
 
@@ -268,26 +277,32 @@ fn job(page: &Page, host: &Host) -> prometheus::Result<()> {
     for state in STATES {
         page.set(JOB_STATE, &[&format!("{state:?}")], if state == moment.state { 1.0 } else { 0.0 })?;
     }
+
     let plan_hash = moment.planned.as_ref().map_or("", |planned| planned.plan_hash.as_str());
     page.set(JOB_INFO, &[host.job(), &host.epoch().to_string(), plan_hash], 1.0)?;
     page.set(EXCEPTIONS, &[], moment.exceptions_total as f64)?;
     page.set(STANDING_STILL, &[], f64::from(host.standing_still().is_some()))?;
     page.set(MOVING_VNODES, &[], host.moving_vnodes().unwrap_or(0).into())?;
+
     if let Some(planned) = &moment.planned {
         page.set(CORES, &[], planned.cores as f64)?;
     }
+
     for (source, splits) in host.partitions() {
         page.set(PARTITIONS, &[&source], splits.len() as f64)?;
     }
+
     tally(page, &moment.tally)?;
     if let Some(interval) = moment.planned.as_ref().and_then(|planned| planned.checkpoint_interval) {
         checkpoints(page, host, interval, &moment.tally)?;
     }
+
     if let Some(group) = host.group() {
         let cores = moment.planned.as_ref().map_or(1, |planned| planned.cores);
         raft(page, group, cores)?;
         copies(page, &crate::serve::peers::cluster_status(group, cores))?;
     }
+
     if let Some(progress) = &moment.tally.progress {
         nodes(page, progress, moment.planned.as_ref())?;
         cores(page, progress)?;
@@ -296,14 +311,17 @@ fn job(page: &Page, host: &Host) -> prometheus::Result<()> {
             page.set(SILENT, &[&source.name], silent.map_or(0.0, |silent| silent.time.as_secs_f64()))?;
         }
     }
+
     connectors(page, &moment.silent, &moment.connectors)?;
     for (source, slot) in &moment.slots {
         page.set(RETAINED, &[source], slot.retained_bytes as f64)?;
     }
+
     for (core, queue) in moment.queues.iter().enumerate() {
         page.set(QUEUE, &[&core.to_string()], queue.used_bytes as f64)?;
         page.set(QUEUE_BUDGET, &[&core.to_string()], queue.budget_bytes as f64)?;
     }
+
     Ok(())
 }
 
@@ -346,6 +364,7 @@ fn served(page: &Page, connections: usize, is_reload_failing: bool, views: &[Vie
             page.set(VIEW_AGE, &label, age.as_secs_f64())?;
         }
     }
+
     Ok(())
 }
 
@@ -353,6 +372,7 @@ fn tally(page: &Page, tally: &Tally) -> prometheus::Result<()> {
     for ((node, cause), count) in &tally.passed_over {
         page.set(PASSED_OVER, &[node, cause], *count as f64)?;
     }
+
     page.set_all(&[
         (RUNS_INTERRUPTED, tally.interrupted_runs),
         (SENT_BYTES, tally.sent_bytes),
@@ -365,16 +385,19 @@ fn tally(page: &Page, tally: &Tally) -> prometheus::Result<()> {
 fn checkpoints(page: &Page, host: &Host, interval: Duration, tally: &Tally) -> prometheus::Result<()> {
     let checkpoints = tally.checkpoints.unwrap_or_default();
     page.set(CHECKPOINT_INTERVAL, &[], interval.as_secs_f64())?;
+
     if !host.has_ended() {
         let since_ms = checkpoints.last.map_or(host.started_ms(), |last| last.time_us / 1000);
         page.set(CHECKPOINT_AGE, &[], (now_ms() - since_ms).max(0) as f64 / 1e3)?;
     }
+
     if let Some(last) = checkpoints.last {
         page.set(CHECKPOINT_TIME, &[], last.time_us as f64 / 1e6)?;
         page.set(CHECKPOINT_DURATION, &[], last.duration.as_secs_f64())?;
         page.set_all(&[(CHECKPOINT_VERSION, last.version), (CHECKPOINT_SIZE, last.bytes), (CHECKPOINT_STATE, last.state_bytes)])?;
         page.set(RESCALE_REWRITES, &[], f64::from(u8::from(last.is_rewritten_by_rescale)))?;
     }
+
     page.set_all(&[(CHECKPOINTS_COMPLETED, checkpoints.completed), (CHECKPOINTS_FAILED, checkpoints.failed)])
 }
 
@@ -401,6 +424,7 @@ fn raft(page: &Page, group: &Group, cores: usize) -> prometheus::Result<()> {
 fn nodes(page: &Page, progress: &JobProgress, planned: Option<&Planned>) -> prometheus::Result<()> {
     page.set(JOB_UPTIME, &[], progress.elapsed.as_secs_f64())?;
     page.set(EPOCHS, &[], progress.epoch.0 as f64)?;
+
     let is_kept = |node: &str, kept| planned.is_some_and(|p| p.kept.contains(&(node.to_owned(), kept)));
     for node in &progress.nodes {
         let name = node.name.as_str();
@@ -409,6 +433,7 @@ fn nodes(page: &Page, progress: &JobProgress, planned: Option<&Planned>) -> prom
             NodeKind::Operator => "operator",
             NodeKind::Sink => "sink",
         };
+
         let labels = [name, kind];
         match node.kind {
             NodeKind::Source => {
@@ -424,6 +449,7 @@ fn nodes(page: &Page, progress: &JobProgress, planned: Option<&Planned>) -> prom
             }
             NodeKind::Operator => {}
         }
+
         page.set(NODE_ROWS_IN, &labels, node.rows_in as f64)?;
         page.set(NODE_ROWS_OUT, &labels, node.rows_out as f64)?;
         page.set(NODE_STATE, &labels, node.state_bytes as f64)?;
@@ -432,23 +458,28 @@ fn nodes(page: &Page, progress: &JobProgress, planned: Option<&Planned>) -> prom
         if let Some(us) = watermark_us(node.watermark.0) {
             page.set(WATERMARK, &labels, us as f64 / 1e6)?;
         }
+
         if let Some(lookups) = node.lookups {
             page.set(LOOKUPS, &[name, "hit"], lookups.hits as f64)?;
             page.set(LOOKUPS, &[name, "miss"], lookups.misses as f64)?;
         }
+
         if let Some(us) = node.lag_us {
             page.set(LAG, &labels, us as f64 / 1e6)?;
         }
+
         // Exported from the first scrape, so that a rate over it is always defined.
         if node.kind == NodeKind::Operator || node.late_rows > 0 {
             let name_of = if is_kept(name, Kept::Late) { ROWS_KEPT_ASIDE } else { ROWS_DROPPED };
             page.set(name_of, &[name, "late"], node.late_rows as f64)?;
         }
+
         for (code, rows) in node.rejected.iter().filter(|(code, rows)| *code != Code::LateRow && *rows > 0) {
             let name_of = if is_kept(name, Kept::Rejected) { ROWS_KEPT_ASIDE } else { ROWS_DROPPED };
             page.set(name_of, &[name, &code.to_string()], *rows as f64)?;
         }
     }
+
     Ok(())
 }
 
@@ -461,6 +492,7 @@ fn cores(page: &Page, progress: &JobProgress) -> prometheus::Result<()> {
         page.set(CORE_TURN, &label, core.longest_turn.as_secs_f64())?;
         page.set(STATE, &label, core.state_bytes as f64)?;
         page.set(STATE_BUDGET, &label, core.budget_bytes as f64)?;
+
         if let Some(io) = &core.state_io {
             page.set(IO_BACKEND, &[number.as_str(), io.backend.name()], 1.0)?;
             page.set(STATE_RELIEF, &label, f64::from(io.relief_permille) / 1000.0)?;
@@ -470,6 +502,7 @@ fn cores(page: &Page, progress: &JobProgress) -> prometheus::Result<()> {
             page.set(STATE_PAGES_AWAITED, &label, io.pages_waited_for as f64)?;
         }
     }
+
     Ok(())
 }
 
@@ -485,6 +518,7 @@ pub fn metrics_markdown() -> String {
         let labels: Vec<_> = spec.labels.iter().map(|label| format!("`{label}`")).collect();
         let _infallible = writeln!(text, "| `{}` | {kind} | {} | {} |", spec.name, labels.join(", "), spec.help);
     }
+
     text
 }
 
@@ -502,6 +536,7 @@ mod tests {
             assert_eq!(spec.name.ends_with("_total"), spec.kind == MetricKind::Counter, "{}", spec.name);
             assert!(spec.help.ends_with('.'), "{}", spec.name);
         }
+
         names.sort_unstable();
         names.dedup();
         assert_eq!(names.len(), METRICS.len());
@@ -510,6 +545,7 @@ mod tests {
     #[test]
     fn connectors_tell_their_lag_their_waits_and_the_partition_that_holds_the_watermark() {
         use tiderace_engine::connect::ConnectorStatus;
+
         let core = tiderace_engine::ids::CoreId(0);
         let time = std::time::Duration::from_secs(12);
         let silent = SilentSource::new("t", Some("orders/7".to_owned()), core, time, tiderace_engine::operators::Watermark::MIN);
@@ -518,8 +554,10 @@ mod tests {
         let page = Page::new().unwrap();
         connectors(&page, &[silent], &[(NodeKind::Source, "t".to_owned(), source), (NodeKind::Sink, "o".to_owned(), sink)])
             .unwrap();
+
         let passed_over = BTreeMap::from([(("t".to_owned(), "tombstone"), 3)]);
         tally(&page, &Tally { passed_over, ..Tally::default() }).unwrap();
+
         let wanted = [
             r#"tiderace_connector_behind_records{kind="source",node="t"} 41"#,
             r#"tiderace_connector_passed_over_total{cause="tombstone",node="t"} 3"#,
@@ -527,6 +565,7 @@ mod tests {
             r#"tiderace_connector_waiting{kind="source",node="t"} 0"#,
             r#"tiderace_watermark_held_seconds{source="t",split="orders/7"} 12"#,
         ];
+
         let text = page.text().unwrap();
         assert_eq!(text.lines().filter(|line| !line.starts_with('#') && line.contains('{')).collect::<Vec<_>>(), wanted);
     }
@@ -534,12 +573,14 @@ mod tests {
     #[test]
     fn the_state_with_the_fewest_copies_counts() {
         use serde_json::json;
+
         let shown = |wanted: u32, last: serde_json::Value| {
             let workers = json!([{"ordinal": 0, "standbys": [1, 2]}, {"ordinal": 1, "standbys": [0, 2]}, last]);
             let page = Page::new().unwrap();
             copies(&page, &serde_json::from_value(json!({"copies": wanted, "workers": workers})).unwrap()).unwrap();
             page.text().unwrap().lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>().join(", ")
         };
+
         for (last, fewest) in [
             (json!({"ordinal": 2, "standbys": [0, 1]}), 3),
             (json!({"ordinal": 2}), 1),
@@ -550,6 +591,7 @@ mod tests {
         ] {
             assert_eq!(shown(3, last), format!("tiderace_copies {fewest}, tiderace_copies_wanted 3"));
         }
+
         assert_eq!(shown(0, json!({"ordinal": 2})), "");
     }
 

@@ -195,6 +195,7 @@ fn document() -> Value {
             settings.meta_schema = None;
         })
         .into_generator();
+
     let mut paths = serde_json::Map::new();
     let error = schema::<ErrorReply>(&mut generator);
     for call in CALLS {
@@ -208,6 +209,7 @@ fn document() -> Value {
         for (status, meaning) in call.refusals {
             responses.insert(status.to_string(), json!({"description": meaning, "content": content(error.clone())}));
         }
+
         let mut operation = json!({
             "summary": call.doc,
             "parameters": [
@@ -229,6 +231,7 @@ fn document() -> Value {
             ],
             "responses": responses,
         });
+
         if let Some(parameters) = operation["parameters"].as_array_mut() {
             parameters.extend(call.query.iter().map(|(name, meaning)| {
                 json!({"name": name, "in": "query", "required": false, "description": meaning, "schema": {"type": "integer", "format": "int64"}})
@@ -236,11 +239,13 @@ fn document() -> Value {
             let name = json!({"name": "name", "in": "path", "required": true, "schema": {"type": "string"}});
             parameters.extend(call.path.ends_with("{name}").then_some(name));
         }
+
         if let Some(request) = call.request {
             operation["requestBody"] = json!({"required": true, "content": content(request(&mut generator))});
         }
         paths.entry(call.path).or_insert_with(|| json!({}))[call.method] = operation;
     }
+
     let mut schemas = generator.take_definitions(true);
     // Generated clients have a type of this name.
     if let Some(mut former) = schemas.get("StatusReply").cloned() {
@@ -248,6 +253,7 @@ fn document() -> Value {
         former["deprecated"] = json!(true);
         schemas.insert("FullStatusReply".to_owned(), former);
     }
+
     json!({
         "openapi": "3.1.0",
         "info": {
@@ -288,6 +294,7 @@ pub fn markdown() -> String {
         }
         text.push('\n');
     }
+
     text
 }
 
@@ -316,9 +323,11 @@ mod tests {
                 _ => {}
             }
         }
+
         let document = document();
         visit(&document, &document);
         assert!(document.pointer("/components/schemas/StatusReply/properties/planHash").is_some());
+
         let methods = document["paths"].as_object().unwrap().values().map(|path| path.as_object().unwrap().len());
         assert_eq!(methods.sum::<usize>(), CALLS.len());
     }

@@ -102,11 +102,13 @@ impl Certificates {
         if *self.files.read().unwrap_or_else(PoisonError::into_inner) == files {
             return Ok(false);
         }
+
         let config = files.server_config().map_err(|reason| unusable(&self.folder, &reason))?;
         if let Some(peers) = self.peers.get() {
             let configs = files.peer_configs(&self.folder)?;
             *peers.0.write().unwrap_or_else(PoisonError::into_inner) = configs;
         }
+
         self.config.reload_from_config(config);
         *self.files.write().unwrap_or_else(PoisonError::into_inner) = files;
         self.counts.write().unwrap_or_else(PoisonError::into_inner).loaded_ms = crate::serve::host::now_ms();
@@ -119,6 +121,7 @@ impl Certificates {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let this = self.clone();
+
             // Reading from a volume may block.
             let reloaded = tokio::task::spawn_blocking(move || this.reload()).await;
             match reloaded {

@@ -81,6 +81,7 @@ impl Gossip {
             )
             .hint("number the workers from 0, or raise spec.replicas on all of them"));
         }
+
         let gossip = Arc::new(Self {
             own,
             seed: arguments.join.clone(),
@@ -94,6 +95,7 @@ impl Gossip {
             state: Mutex::new(WorkerState::Starting),
             view: watch::Sender::new(View::Waiting("the other workers".to_owned())),
         });
+
         let own = gossip.clone();
         let run = move || drop(own.run().map_err(|error| own.view.send_replace(View::Failed(error))));
         std::thread::Builder::new().name("gossip".to_owned()).spawn(run).map_err(Diagnostic::internal)?;
@@ -125,10 +127,12 @@ impl Gossip {
         let mut clients = BTreeMap::new();
         let mut stored = Roster::default();
         let mut sent = Instant::now();
+
         // A new host learns first who has had its ordinal.
         let is_new = lock(&self.roster).members.is_empty();
         let mut seed_error = self.seed.as_ref().filter(|_| is_new).and_then(|seed| self.exchange(&mut clients, seed).err());
         let before = lock(&self.roster).members.get(&own.ordinal).map(|member| member.missed.clone());
+
         let mut missed = Missed::new(self.share_delay, before.unwrap_or_default());
         loop {
             let state = *lock(&self.state);
@@ -142,11 +146,13 @@ impl Gossip {
                 )
                 .hint("give each host an ordinal of its own; to move a worker, stop the old one first"));
             }
+
             roster.announce(own, missed.workers.clone());
             // A new start would wait for a worker that has just been lost.
             let may_rebalance =
                 matches!(state, WorkerState::Starting | WorkerState::Running) && !missed.has_newly_silent(own.workers);
             let agreed = roster.agree(own, may_rebalance);
+
             // Stored before anybody acts on it, so that no epoch is used twice.
             let has_changed = roster != stored;
             if has_changed {
@@ -154,6 +160,7 @@ impl Gossip {
                 lock(&self.roster).merge(roster.clone());
                 stored.clone_from(&roster);
             }
+
             let is_due = has_changed || agreed.is_err();
             let view = match (agreed, &seed_error) {
                 (Ok(agreement), _) => View::Agreed(agreement, roster.hosts(own.workers)),
@@ -161,11 +168,13 @@ impl Gossip {
                 (Err(what), _) => View::Waiting(what),
             };
             self.view.send_if_modified(|known| std::mem::replace(known, view.clone()) != view);
+
             if is_due || sent.elapsed() >= QUIET_INTERVAL.min(self.share_delay / EXCHANGES_PER_DELAY) {
                 let others = || roster.members.iter().filter(|(worker, _)| **worker != own.ordinal);
                 let mut hosts = Vec::from_iter(BTreeSet::from_iter(others().map(|(_, member)| &member.host).chain(&self.seed)));
                 // A new start must not wait for the timeouts of those that it leaves out.
                 hosts.sort_by_key(|host| others().any(|(worker, of)| of.host == **host && missed.workers.contains(worker)));
+
                 for host in hosts.into_iter().filter(|host| **host != own.host) {
                     let reply = self.exchange(&mut clients, host);
                     // While the job stands still, it may need any worker that answers.
@@ -178,8 +187,10 @@ impl Gossip {
                         seed_error = reply.err();
                     }
                 }
+
                 sent = Instant::now();
             }
+
             std::thread::sleep(POLL_INTERVAL);
         }
     }

@@ -63,12 +63,14 @@ impl Machines {
         let ordinal = arguments.ordinal.ok_or_else(|| missing("ordinal").hint("number the workers from 0"))?;
         let order = order_of(arguments, file)?;
         certificates.for_peers()?;
+
         let definition = hash_of(&[&build(), &file.source.text, &file.sql, arguments.start_order.as_deref().unwrap_or_default()]);
         let port = listener::bind(arguments.listen_address, arguments.admin_port).await?;
         let own = Own { ordinal: ordinal.into(), workers: file.replicas, host, definition, restores: order.restore.is_some() };
         let gossip = Gossip::start(arguments, own)?;
         let (over, shutdown) = watch::channel(false);
         let router = answer::finished(gossip.routes(), Requests::default());
+
         let wait = async {
             let agreed = tokio::select! {
                 agreed = await_agreement(gossip.view.subscribe()) => Some(agreed),
@@ -77,6 +79,7 @@ impl Machines {
             over.send_replace(true);
             agreed
         };
+
         let ((), agreed) =
             tokio::join!(listener::serve(port, Some(certificates.clone()), router, Limits::default(), shutdown), wait);
         let Some((agreement, hosts)) = agreed.transpose()? else { return Ok(None) };
@@ -98,6 +101,7 @@ impl Machines {
         order.previous_workers = hosts.len() as u32;
         order.has_volume = true;
         order.expects_state = lock(&self.gossip.roster).checkpointed.is_some() && order.state == StatePolicy::Keep;
+
         // The next worker is its usual standby.
         let with_host = |worker: &usize| {
             let host = (1..*workers).map(|step| (worker + step) % workers).find(|next| !absent.contains(next))?;
@@ -141,6 +145,7 @@ impl Machines {
                             roster.start_again(epoch, group.ordinal);
                         }
                     }
+
                     transfer.set_hosts(&hosts);
                     if let Some(group) = host.group() {
                         group.set_addresses(&addresses(&hosts, self.peer_port));
@@ -153,6 +158,7 @@ impl Machines {
                         .hint("start this worker again, with their job file and program");
                 }
             }
+
             let _unchanged = tokio::time::timeout(REFRESH_INTERVAL, views.changed()).await;
         };
         host.fail(&[plan_check::problem(&error, None)]);
@@ -167,6 +173,7 @@ async fn move_on(host: &Host, next: RescaleRequest) {
         absent => tracing::warn!("the other workers share the vnodes of {}", workers_text(absent)),
     }
     host.stop(Some(&format!("epoch-{}", next.epoch)), StopMode::Drain);
+
     // After the timeout, the checkpoint before counts.
     let _late = tokio::time::timeout(STOP_TIMEOUT, host.follow().wait_for(|state| has_ended(*state))).await.map(drop);
     if let Some(rescale) = &host.rescale {
@@ -197,9 +204,11 @@ fn order_of(arguments: &ServeArgs, file: &JobFile) -> Result<StartOrder> {
         return Err(Diagnostic::new(Code::InvalidConfig, format!("spec.{field} is not supported on plain machines"))
             .hint("remove it, or run the job on Kubernetes"));
     }
+
     let shape = serde_json::json!([spec["config"], spec["resources"]["cpu"], file.replicas, file.max_parallelism]);
     let revision = hash_of(&[&file.sql, &shape.to_string()]);
     tracing::info!(revision, "joining job {}", file.name);
+
     let policy = match (spec["upgrade"]["mode"].as_str(), spec["upgrade"]["allowDroppedState"].as_str()) {
         (Some("Stateless"), _) => StatePolicy::Stateless,
         (_, Some(allowed)) if allowed == revision => StatePolicy::AllowDropped,
@@ -209,10 +218,12 @@ fn order_of(arguments: &ServeArgs, file: &JobFile) -> Result<StartOrder> {
         }
         (_, None) => StatePolicy::Keep,
     };
+
     let mut order = setup::order_of(arguments)?.unwrap_or_else(|| StartOrder::new("", policy));
     if policy != StatePolicy::Keep {
         order.state = policy;
     }
+
     Ok(order)
 }
 

@@ -92,6 +92,7 @@ impl Roster {
         if let Some(unknown) = (0..own.workers.max(own.ordinal)).find(|worker| !self.members.contains_key(worker)) {
             return Err(format!("worker {unknown} to join"));
         }
+
         let current = self.agreement.clone().filter(|agreement| agreement.definition == own.definition);
         let is_committed = |order: &Agreement| self.checkpointed.is_some_and(|newest| newest.epoch >= order.ordered_in);
         let is_done = |order: &Agreement| order.is_rebalance || is_committed(order);
@@ -100,6 +101,7 @@ impl Roster {
         let absent = absent.or_else(|| Some(current.as_ref()?.absent.clone())).unwrap_or_default();
         let present = || self.members.range(..own.workers).filter(|(worker, _)| !absent.contains(worker));
         let first = present().next().map_or(0, |(worker, _)| *worker);
+
         let was_left_out = self.agreement.as_ref().is_some_and(|agreement| agreement.absent.contains(&own.ordinal));
         let awaited = match present().find(|(_, member)| member.definition != own.definition) {
             Some((other, Member { host, .. })) if was_left_out => {
@@ -115,9 +117,11 @@ impl Roster {
             }
             None => (first != own.ordinal).then(|| format!("worker {first} to start the job")),
         };
+
         let has_finished =
             |current: &Agreement| self.checkpointed.is_some_and(|newest| newest.has_finished) && is_committed(current);
         let may_rebalance = may_rebalance && !current.as_ref().is_some_and(has_finished);
+
         // An order that is repeated may turn out to have had a checkpoint, and then moves nothing.
         let is_balanced =
             |current: &Agreement| current.absent == absent && (current.ordered_in == current.epoch || !is_committed(current));
@@ -130,6 +134,7 @@ impl Roster {
             (None, Some(awaited)) => return Err(awaited),
             (None, None) => (epoch, false),
         };
+
         let definition = own.definition.clone();
         let workers = own.workers;
         Ok(self.agreement.insert(Agreement { epoch, definition, workers, absent, ordered_in, is_rebalance }).clone())
@@ -199,6 +204,7 @@ mod tests {
         for at in &up {
             rosters[*at].announce(&own(*at), down.iter().copied().collect());
         }
+
         let mut results = Vec::new();
         for _ in 0..2 * up.len() {
             for pair in up.windows(2) {
@@ -207,6 +213,7 @@ mod tests {
             }
             results = up.iter().map(|at| rosters[*at].agree(&own(*at), true).map(|agreement| agreement.epoch)).collect();
         }
+
         results
     }
 
@@ -238,6 +245,7 @@ mod tests {
         assert_eq!(start(&mut rosters, &["a"; 3]), vec![Ok(100); 3]);
         assert_eq!(start(&mut rosters, &["b"; 3]), vec![Ok(200); 3]);
         assert_eq!(start(&mut rosters, &["a"; 3]), vec![Ok(300); 3], "a reverted job must not meet its earlier start");
+
         rosters[0] = Roster::default();
         assert_eq!(start(&mut rosters, &["a"; 3]), vec![Ok(300); 3]);
     }
@@ -249,6 +257,7 @@ mod tests {
         assert_eq!(order(&rosters[2]), (vec![0], 201, true));
         assert_eq!(start(&mut rosters, &[DOWN, "b", "b"]), vec![Ok(301); 2]);
         assert_eq!(order(&rosters[2]), (vec![0], 301, false));
+
         checkpoint(&mut rosters[1], true);
         let returned = start(&mut rosters, &["a", "b", "b"]);
         assert!(
@@ -265,9 +274,11 @@ mod tests {
         assert_eq!(start(&mut rosters, &["b"; 3]), vec![Ok(200); 3]);
         assert_eq!(start(&mut rosters, &["b", "b", DOWN]), vec![Ok(300); 2]);
         assert_eq!(order(&rosters[1]), (vec![2], 200, false));
+
         checkpoint(&mut rosters[1], true);
         assert_eq!(start(&mut rosters, &["b", "b", DOWN]), vec![Ok(400); 2]);
         assert_eq!(order(&rosters[1]), (vec![2], 400, true));
+
         // Nobody has heard of a checkpoint of that, but it may have one.
         assert_eq!(start(&mut rosters, &["b"; 3]), vec![Ok(500); 3]);
         assert_eq!(order(&rosters[1]), (vec![], 500, true));

@@ -56,6 +56,7 @@ impl Link {
             if !is_absent {
                 lock(&self.progress).fault = Some(error.message.clone());
             }
+
             if lock(&self.progress).obstacle.replace(error.message.clone()).as_ref() != Some(&error.message) {
                 tracing::warn!(code = %error.code, hint = error.hint, "waiting for the job: {}", error.message);
             }
@@ -72,9 +73,11 @@ impl Link {
         if status.is_success() {
             return Ok(response);
         }
+
         let body = timeout(SILENCE_MAX, http::read_body(&mut response, ERROR_BYTES_MAX)).await;
         let answer: Value = body.ok().and_then(|body| serde_json::from_slice(&body.ok()??).ok()).unwrap_or_default();
         let message = answer["message"].as_str().map_or_else(|| format!("it has answered with {status}"), str::to_owned);
+
         Err(match status {
             StatusCode::UNAUTHORIZED | StatusCode::TOO_MANY_REQUESTS => {
                 Diagnostic::new(Code::LoginFailed, message).hint("give the reader the role and the password that the job has")
@@ -90,6 +93,7 @@ impl Link {
         if progress.obstacle.take().is_some() {
             tracing::info!("following the job");
         }
+
         if let Followed::Views(job, views) = *event {
             let shared = self.progress.clone();
             self.server.replace_views(job, views.clone(), JobInfo::default().with_status(move || lock(&shared).rows()));

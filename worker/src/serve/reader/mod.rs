@@ -122,6 +122,7 @@ async fn serve(arguments: &ReadArgs) -> Result<()> {
         .map_err(|error| error.hint("choose another --health-port"))?;
     let mut unannounced =
         Some([sql.local_addr(), http.local_addr(), health.local_addr()].map(|bound| bound.ok().map(|bound| bound.to_string())));
+
     let link = Arc::new(Link {
         upstream: Upstream::default(),
         role: arguments.role.clone(),
@@ -135,6 +136,7 @@ async fn serve(arguments: &ReadArgs) -> Result<()> {
         server: sql_server("", access.clone()).with_connections_max(CONNECTIONS_MAX),
         runtime: tokio::runtime::Handle::current(),
     });
+
     let listeners = Listeners { sql: Some(sql), http, tls: credentials.as_ref().map(|credentials| credentials.tls.clone()) };
     let router = link.server.router().merge(link.upstream.router(access));
     let _ports = Ports::open(listeners, Some(link.server.clone()), router)?;
@@ -157,6 +159,7 @@ async fn serve(arguments: &ReadArgs) -> Result<()> {
         }
     };
     reload();
+
     let by_default = || machine::memory_available_bytes().map_or(local::MEMORY_BYTES_DEFAULT, |bytes| bytes / 2);
     let options = Options::new(arguments.memory.as_ref().map_or_else(by_default, MemorySize::bytes) as usize)
         .spill_to(std::env::temp_dir());
@@ -164,6 +167,7 @@ async fn serve(arguments: &ReadArgs) -> Result<()> {
     let shared = link.clone();
     let thread = builder.spawn(move || shared.follow(Follower::new(options))).map_err(Diagnostic::internal)?;
     tracing::info!(job = arguments.job, "loading the views");
+
     while tokio::time::timeout(TICK, signals.next()).await.is_err() {
         if thread.is_finished() {
             return Err(Diagnostic::internal("the thread that copies views panicked"));
@@ -175,6 +179,7 @@ async fn serve(arguments: &ReadArgs) -> Result<()> {
             tracing::info!(sql, http, health, database, "listening for clients");
         }
     }
+
     let _second_signal = tokio::time::timeout(arguments.shutdown_delay.unwrap_or_default(), signals.next()).await;
     Ok(())
 }
@@ -188,6 +193,7 @@ fn health_router(link: Arc<Link>, is_reload_failing: Arc<AtomicBool>) -> Router 
         Progress { fault: Some(fault), .. } => (StatusCode::SERVICE_UNAVAILABLE, format!("cannot follow the job: {fault}\n")),
         _ => (StatusCode::OK, "ok\n".to_owned()),
     };
+
     let scrape = move |State(link): State<Arc<Link>>| {
         let Progress { views, up_to_date, .. } = lock(&link.progress).clone();
         let page = metrics::render_reader(&ReaderFacts {
@@ -196,6 +202,7 @@ fn health_router(link: Arc<Link>, is_reload_failing: Arc<AtomicBool>) -> Router 
             is_reload_failing: is_reload_failing.load(Ordering::Relaxed),
             staleness: up_to_date.elapsed(),
         });
+
         std::future::ready(
             page.map(|page| ([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], page))
                 .map_err(|_| StatusCode::INTERNAL_SERVER_ERROR),

@@ -28,6 +28,7 @@ pub(super) fn hosted(job: &Context<'_>, ordered: &Ordered<'_>) -> Vec<(usize, Pa
     // What an earlier process has left only takes space.
     let _absent = std::fs::remove_dir_all(work.join(DOWNLOADS_DIRECTORY));
     let own = ordered.transfer.absent().into_iter().filter(|(_, host)| *host == job.ordinal);
+
     let open = |(worker, _): (usize, usize)| {
         let work = match is_remote(ordered.directory) {
             true => work.join(DOWNLOADS_DIRECTORY).join(worker.to_string()),
@@ -60,6 +61,7 @@ pub(super) fn start_with<T>(
 ) -> Result<(T, BTreeMap<usize, PreparedBucket>), Problems> {
     let mut copied = hosted.iter().filter(|_| !is_remote(ordered.directory));
     copied.try_for_each(|(worker, ..)| ordered.transfer.recover_absent(&job.copies, *worker)).map_err(one)?;
+
     let end_waits = |_: &Problems| _ = hosted.is_empty() || job.host.stop(None, StopMode::Cancel);
     let (own, others) = thread::scope(|scope| {
         let spawn = |(worker, work, transfer)| {
@@ -72,11 +74,13 @@ pub(super) fn start_with<T>(
         let panicked = |_| Err(one(Diagnostic::internal("the start of an absent worker has panicked")));
         (own, Vec::from_iter(threads.into_iter().map(|thread| thread?.join().unwrap_or_else(panicked))))
     });
+
     // The first failure has interrupted the others.
     let is_cause = |problems: &&Problems| problems.iter().any(|problem| problem.code != Code::RunInterrupted.to_string());
     if let Some(cause) = others.iter().filter_map(|other| other.as_ref().err()).find(is_cause) {
         return Err(cause.clone());
     }
+
     let own = own?;
     let buckets = others.into_iter().collect::<Result<Vec<_>, _>>()?;
     Ok((own, hosted.iter().zip(buckets).filter_map(|((worker, ..), bucket)| Some((*worker, bucket?))).collect()))
@@ -88,9 +92,11 @@ fn start(job: &Context<'_>, ordered: &Ordered<'_>, worker: usize, work: &Path) -
     if worker == 0 && !is_remote(ordered.directory) {
         ingest::check_start(ordered.first, job.file.serving.is_some(), ingest::folder(work).as_deref()).map_err(one)?;
     }
+
     let place = ordered.open(job)?;
     let (outcome, is_prepared_alone) = ordered.prepare(job, &place, ordered.own_checkpoint(job, &place)?)?;
     let Place::Bucket { mirror, .. } = place else { return ordered.plan(job, &place, &outcome).map(|_| None) };
+
     let transfer = Some(ordered.transfer.clone()).filter(|_| worker > 0 && !is_prepared_alone);
     let refresh = move |mirror: &WorkingDirectory| transfer.iter().try_for_each(|transfer| transfer.follow_again(mirror.path()));
     Ok(Some(PreparedBucket { mirror, refresh: Box::new(refresh) }))

@@ -35,6 +35,7 @@ pub(in crate::serve) fn open(
     let is_in_bucket = directory.is_some_and(is_remote);
     let directory = directory.filter(|directory| !is_remote(directory) && checkpoints::is_private(directory));
     let start = Start::of(file, arguments);
+
     let copies = Copies::open(Settings {
         ordinal,
         workers,
@@ -45,8 +46,10 @@ pub(in crate::serve) fn open(
         place: Place { node: arguments.node.clone().unwrap_or_default(), zone: arguments.zone.clone().unwrap_or_default() },
     })?;
     orders.transfer.set_copies(copies.clone());
+
     let absent = orders.order.as_ref().filter(|_| is_in_bucket || copies.wanted() > 1).map(|order| hosts_of(&order.absent));
     orders.transfer.set_absent(absent.unwrap_or_default());
+
     if !has_ended {
         orders.transfer.wait_for_commit()?;
         // A restore replaces the state, and a worker that a rescale adds has none.
@@ -56,5 +59,6 @@ pub(in crate::serve) fn open(
             .any(|order| order.restore.is_some() || (1..=ordinal).contains(&(order.previous_workers as usize)));
         orders.transfer.recover(&copies, takeover_time(workers, membership.failover_timeout(true)), needs_none)?;
     }
+
     Ok(copies)
 }

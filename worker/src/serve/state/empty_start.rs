@@ -43,12 +43,14 @@ impl JobSize {
             definition: definition.to_owned(),
             reopens_finished: false,
         };
+
         let is_used = |revision: std::fs::DirEntry| {
             let found = find_checkpoint(&options(&revision.path()), self.all_cores, self.max_parallelism);
             found.map_or_else(|error| error.code == Code::CheckpointMismatch, |found| found.is_some())
         };
         let has_revisions = |directory: &&PathBuf| std::fs::read_dir(directory).into_iter().flatten().flatten().any(is_used);
         let Some(directory) = directories.iter().find(has_revisions) else { return };
+
         let was_run_on = |all_cores: &usize| {
             let revision = options(directory).for_revision(*all_cores, self.max_parallelism);
             revision.is_ok_and(|revision| Self { all_cores: *all_cores, ..self }.has_checkpoint(&revision))

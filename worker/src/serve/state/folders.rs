@@ -29,6 +29,7 @@ pub(in crate::serve) fn base(work: &Path, directory: &Path, ordinal: usize, work
     if checkpoints::is_private(directory) {
         return shared;
     }
+
     // Worker 0 stays where its state is when it gains or loses peers.
     let rank = |base: &Path| newest(base).map(|folder| folder.rank);
     let is_shared = ordinal == 0 && if workers == 1 { rank(&shared) >= rank(&own) } else { rank(&shared) > rank(&own) };
@@ -51,6 +52,7 @@ pub(crate) fn all(base: &Path) -> Vec<Folder> {
         let rank = checkpoint.as_ref().map_or_else(|_| modified_us(), rank);
         Some(Folder { name: entry.file_name().into_string().ok()?, checkpoint, rank })
     };
+
     let mut folders: Vec<Folder> = entries(base).filter(|entry| !entry.path().is_symlink()).filter_map(open).collect();
     folders.sort_by_key(|folder| Reverse(folder.rank));
     folders
@@ -66,6 +68,7 @@ pub(in crate::serve) fn adopt(base: &Path, folder: &str, definitions: &[String],
     let stored = StoredJobs::in_revisions(base, shape.cores, shape.max_parallelism)?;
     stored.mark_revisions()?;
     let names = definitions.iter().map(|definition| stored.key(definition)).filter(|name| name != folder);
+
     // Some file systems have no links. The operator refuses such a rollback in any case.
     if let Err(error) = remove_old_links(base).and_then(|()| names.into_iter().try_for_each(|name| link(base, &name, folder))) {
         tracing::warn!(
@@ -75,6 +78,7 @@ pub(in crate::serve) fn adopt(base: &Path, folder: &str, definitions: &[String],
             base.display()
         );
     }
+
     Ok(())
 }
 
@@ -89,6 +93,7 @@ fn link(base: &Path, name: &str, folder: &str) -> io::Result<()> {
         }
         fs::rename(&path, base.join(hash_of(&[name, folder])))?;
     }
+
     std::os::unix::fs::symlink(folder, path)
 }
 
@@ -126,9 +131,11 @@ mod tests {
         }
         adopt(base, &own, &["job 0".to_owned()], shape).unwrap();
         assert_eq!(fs::read_link(outdated).unwrap(), Path::new(&own));
+
         for edit in 1..2 * LINKS_MAX {
             adopt(base, &own, &[format!("job {edit}")], shape).unwrap();
         }
+
         let (links, folders): (Vec<_>, Vec<_>) = entries(base).partition(|entry| entry.path().is_symlink());
         assert_eq!((links.len(), folders.len()), (LINKS_MAX + 1, 2));
     }

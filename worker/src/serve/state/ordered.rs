@@ -60,12 +60,14 @@ pub(in crate::serve) fn locate(
     let Some(directory) = directory else { return without_checkpoints(job, order) };
     let ordered = &Ordered { order, transfer, first, directory, has_ended };
     let place = ordered.open(job)?;
+
     let own = ordered.own_checkpoint(job, &place)?;
     let mut hosted = absent::hosted(job, ordered);
     if let Some(own) = &own {
         // From then on, absent workers are taken over like any that are lost.
         absent::announce((job, ordered), &std::mem::take(&mut hosted), (&own.as_outcome(order), &place.volume(&own.folder)))?;
     }
+
     let ((outcome, is_prepared_alone), buckets) =
         absent::start_with((job, ordered), &hosted, || ordered.prepare(job, &place, own))?;
     let (planner, plan) = ordered.plan(job, &place, &outcome)?;
@@ -77,6 +79,7 @@ pub(in crate::serve) fn locate(
     let from = outcome.started;
     let plan_version = plan.version().number();
     job.host.set_started(Started { from, plan_version, format: outcome.format, is_shared: mirror.is_some() });
+
     let repeat = (mirror.is_some() && job.ordinal > 0 && !is_prepared_alone).then(|| transfer.clone());
     let absent = Absent::new(&outcome.idle_workers, buckets);
     Ok(Located { planner, plan, checkpoints: Some(checkpoints), mirror, repeat, absent })
@@ -104,10 +107,12 @@ impl Ordered<'_> {
             transfer.donate_download(&volume);
             return Ok(Place::Bucket { mirror, volume });
         }
+
         let base = folders::base(work, directory, job.ordinal, workers);
         if job.ordinal == 0 && order.restore.is_none() && folders::newest(&base).is_none() {
             check_checkpoint_of_run(&work.join(directory), order.state == StatePolicy::Keep).map_err(one)?;
         }
+
         job.take_over_checkpoints(&base).map_err(one)?;
         transfer.donate(&base);
         Ok(Place::Folders(base))
@@ -122,11 +127,13 @@ impl Ordered<'_> {
                 None => return Ok(None),
             },
         };
+
         let Some(stored) = stored.filter(|stored| stored.shape().workers == job.shape.workers) else { return Ok(None) };
         let start = stored.record().map(StartRecord::of).transpose().map_err(one)?.flatten();
         if start.is_none_or(|start| start.started.order_id != self.order.id) {
             return Ok(None);
         }
+
         let found = starting(job, self, place, &|_| {}, &|| false).examine(&folder, stored).map_err(one)?;
         Ok(Some(found).filter(|found| found.is_same_job))
     }
@@ -137,6 +144,7 @@ impl Ordered<'_> {
         let is_cancelled = || job.host.is_asked_to_stop();
         let starting = || starting(job, self, place, &progress, &is_cancelled);
         let is_prepared_alone = own.is_some() || job.shape.workers == 1;
+
         let outcome = match own {
             Some(own) if job.shape.workers == 1 && !self.has_ended => {
                 starting().restart(&own).map_err(|errors| job.problems(errors))?
@@ -150,11 +158,13 @@ impl Ordered<'_> {
             }
             _ => agree(job, self, place, &|lead| starting().decide(lead))?,
         };
+
         self.transfer.set_waiting(None);
         let staging = job.arguments.work_directory.join(STAGING_DIRECTORY);
         if let Err(error) = staging.exists().then(|| std::fs::remove_dir_all(&staging)).transpose() {
             tracing::warn!(%error, "cannot remove {}", staging.display());
         }
+
         Ok((outcome, is_prepared_alone))
     }
 
@@ -174,15 +184,19 @@ fn without_checkpoints(job: &Context<'_>, order: &StartOrder) -> Result<Located,
     if order.restore.is_some() {
         return Err(one(Diagnostic::new(Code::CheckpointUnsupported, "a job without checkpoints cannot be restored").hint(hint)));
     }
+
     if order.expects_state && order.state == StatePolicy::Keep {
         let message = "the changed job has no checkpoints, so it would lose its state";
         return Err(one(Diagnostic::new(Code::CheckpointMismatch, message).hint(hint)));
     }
+
     let planner = job.planner();
     let plan = planner.plan(&job.file.sql).map_err(|errors| job.problems(errors))?;
     tiderace_runner::check_needs_no_restore(&plan).map_err(one)?;
+
     let mut from = StartedFrom::new(&order.id, StartSource::Empty, "started with empty state, as the job has no checkpoints");
     from.dropped.extend(order.expects_state.then(|| ALL_OPERATORS.to_owned()));
+
     // There is nothing to wait for.
     from.is_committed = true;
     job.host.set_started(Started { from, plan_version: plan.version().number(), format: None, is_shared: false });
@@ -211,6 +225,7 @@ fn starting<'a>(
             None => Move::FromNowhere,
         })
     });
+
     Starting {
         job_uid: job.host.uid().unwrap_or_default(),
         progress,
@@ -259,6 +274,7 @@ fn agree(
         sql: job.file.sql.clone(),
         scratch: scratch(job, first, &transfer.absent()),
     });
+
     let agreed = match place {
         Place::Bucket { mirror, .. } => transfer.agree_in_bucket(mirror.path(), decide)?,
         Place::Folders(base) => {
@@ -272,6 +288,7 @@ fn agree(
             transfer.agree(base, &id, decide)?
         }
     };
+
     serde_json::from_value(agreed.note).map_err(|error| {
         one(Diagnostic::new(Code::PeerMismatch, format!("cannot read how worker 0 has prepared the start: {error}"))
             .hint("start all workers with the same image"))

@@ -22,10 +22,12 @@ pub(in crate::serve) fn locate(job: &Context<'_>, directory: Option<&Path>) -> R
     let of_worker = named.join(format!("worker-{}", job.ordinal));
     let base = directory.map(|directory| if workers == 1 || checkpoints::is_private(directory) { &named } else { &of_worker });
     let stored = |_: &JobPlan| StoredJobs::in_revisions(base?, all_cores, max_parallelism).ok().filter(|_| workers == 1);
+
     let for_workers = |given: &Given| planning::plan_for_workers(file, given, workers, all_cores / workers);
     let mut given = job.given.clone();
     let mut plan = planning::plan_or_resume(file, &mut given, all_cores, stored, for_workers).map_err(errors)?;
     tiderace_runner::check_needs_no_restore(&plan).map_err(one)?;
+
     let mut planner = planning::planner(file, &given, all_cores);
     let mut checkpoints = None;
     if let Some(base) = base {
@@ -33,6 +35,7 @@ pub(in crate::serve) fn locate(job: &Context<'_>, directory: Option<&Path>) -> R
         job.take_over_checkpoints(base).map_err(one)?;
         let stored = StoredJobs::in_revisions(base, all_cores, max_parallelism).map_err(one)?;
         let (earlier, mut location) = planner.locate(&file.sql, &plan, &stored).map_err(errors)?;
+
         // Several workers must choose the same folder, even if one has no checkpoint yet.
         if workers > 1 && !location.has_checkpoint() {
             location = stored.location(plan.identity(), plan.identity());
@@ -40,13 +43,16 @@ pub(in crate::serve) fn locate(job: &Context<'_>, directory: Option<&Path>) -> R
             planner = planner.edition(earlier.edition()).version(earlier.version());
             plan = earlier;
         }
+
         checkpoints = Some(location.claim(options).map_err(one)?);
     }
+
     let size = JobSize { workers, all_cores, max_parallelism };
     if !checkpoints.as_ref().is_some_and(|own| size.has_checkpoint(own)) {
         check_checkpoint_of_run(&named, false).map_err(one)?;
         // Where checkpoints go depends on the number of workers.
         size.warn_of_unused_checkpoints(&[of_worker, named], plan.definition());
     }
+
     Ok(Located { planner, plan, checkpoints, mirror: None, repeat: None, absent: Absent::default() })
 }

@@ -44,6 +44,7 @@ impl EndMark {
         if self.version != VERSION || self.status.job != start.job || self.status.epoch != start.epoch {
             return false;
         }
+
         let is_same_text = self.definition.as_ref().is_none_or(|definition| *definition == start.definition);
         match (self.status.state, &start.uid) {
             (WorkerState::Finished | WorkerState::Stopped, Some(_)) => self.job_uid == start.uid,
@@ -93,9 +94,11 @@ mod tests {
     #[test]
     fn an_end_holds_for_the_job_that_came_to_it() {
         use WorkerState::{Finished, Running, Stopped};
+
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path();
         assert_eq!(find(path, &start(None, 3)), None);
+
         for (state, left_by, found_by, holds) in [
             (Finished, Some("a"), Some("a"), true),
             (Stopped, Some("a"), Some("a"), true),
@@ -117,6 +120,7 @@ mod tests {
             let changed = Start { definition: "other text".into(), ..start(found_by, 3) };
             assert_eq!(find(path, &changed).is_some(), is_held, "{case}: another manifest");
         }
+
         remove(path).unwrap();
         remove(path).unwrap();
         assert_eq!(find(path, &start(None, 3)), None);

@@ -110,14 +110,17 @@ impl Exceptions {
                 return;
             }
         };
+
         let now = std::mem::take(&mut self.entries);
         self.own.clear();
         self.truncated |= before.truncated;
         self.entries.extend(before.exceptions);
+
         while self.entries.len() > EXCEPTIONS_MAX {
             self.entries.pop_front();
             self.truncated = true;
         }
+
         // Add the exceptions that this process recorded before it had a folder.
         for one in now {
             for occurrence in one.occurrences {
@@ -140,6 +143,7 @@ impl Exceptions {
                 }
             }
         }
+
         for one in &news {
             let node = progress.nodes.iter().find(|node| node.name == one.node);
             let message = match node.and_then(|node| node.last_rejected.iter().find(|last| last.code == one.code)) {
@@ -152,9 +156,11 @@ impl Exceptions {
                 }
                 None => format!("`{}`: {}", one.node, one.code.title()),
             };
+
             let problem = Problem { code: one.code.to_string(), message, hint: None, line: None, column: None };
             self.add(one.node.clone(), problem, one.rows, now_ms);
         }
+
         news
     }
 
@@ -177,11 +183,13 @@ impl Exceptions {
             count: 0,
             occurrences: Vec::new(),
         });
+
         entry.at_ms = now_ms;
         entry.problem = problem;
         entry.count = entry.count.saturating_add(count);
         let epoch = self.epoch;
         let is_own = !self.own.insert((operator.clone(), entry.problem.code.clone()));
+
         // Refused rows come in bursts and are merged; each job failure is listed separately.
         let continues =
             |last: &&mut Occurrence| operator.is_some() && is_own && now_ms.saturating_sub(last.first_ms) < OCCURRENCE_SPAN_MS;
@@ -198,11 +206,13 @@ impl Exceptions {
                 entry.occurrences.push(Occurrence { first_ms: now_ms, at_ms: now_ms, epoch, count, message });
             }
         }
+
         self.entries.push_back(entry);
         if self.entries.len() > EXCEPTIONS_MAX {
             self.entries.pop_front();
             self.truncated = true;
         }
+
         if let Some(store) = &mut self.store {
             store.is_changed = true;
         }
@@ -221,6 +231,7 @@ impl Exceptions {
             }
             reply.exceptions.push(entry);
         }
+
         reply
     }
 
@@ -262,16 +273,20 @@ fn read(folder: &Path) -> io::Result<Option<Kept>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
+
     let mut text = Vec::new();
     file.take(FILE_BYTES_MAX).read_to_end(&mut text)?;
+
     let mut kept: Kept = serde_json::from_slice(&text).map_err(io::Error::other)?;
     if kept.version != FILE_VERSION {
         return Err(io::Error::other(format!("unsupported version {}", kept.version)));
     }
+
     for one in &mut kept.exceptions.exceptions {
         let surplus = one.occurrences.len().saturating_sub(OCCURRENCES_MAX);
         one.occurrences.drain(..surplus);
     }
+
     Ok(Some(kept))
 }
 
@@ -311,6 +326,7 @@ mod tests {
         assert_eq!(all.observe(&progress(0, 3), 2), [Refused { node: "orders".into(), code: Code::FieldType, rows: 3 }]);
         assert_eq!(all.observe(&progress(0, 3), 3), []);
         assert_eq!(all.observe(&progress(2, 4), 4).len(), 2);
+
         let list = list(&all);
         assert_eq!(
             list.iter().map(|e| (e.problem.code.as_str(), e.count, e.first_ms, e.at_ms)).collect::<Vec<_>>(),
@@ -318,6 +334,7 @@ mod tests {
         );
         assert_eq!(all.total(), 6);
         assert_eq!(list[0].operator.as_deref(), Some("orders"));
+
         assert!(
             list[0].problem.message.ends_with("cannot parse 'x4' as BIGINT (orders.csv, line 4)"),
             "{}",
@@ -331,9 +348,11 @@ mod tests {
         for (at, message) in [(10, "first"), (20, "second"), (30, "third")] {
             all.add(String::new(), problem("TR-3008", message), 1, at);
         }
+
         for at in [0, 59_999, 60_000, 200_000] {
             all.add("orders".into(), problem("TR-3105", &format!("row at {at}")), 2, at);
         }
+
         let list = list(&all);
         let times = |e: &Exception| e.occurrences.iter().map(|o| (o.first_ms, o.at_ms, o.count)).collect::<Vec<_>>();
         assert_eq!(times(&list[0]), [(10, 10, 1), (20, 20, 1), (30, 30, 1)]);
@@ -352,6 +371,7 @@ mod tests {
         for n in 0..10_000 {
             all.add("orders".into(), problem("TR-3105", "bad"), 1, n * 1000);
         }
+
         let list = list(&all);
         assert_eq!(list.iter().map(|e| (e.count, e.occurrences.len())).collect::<Vec<_>>(), [(1, 1), (10_000, OCCURRENCES_MAX)]);
         assert_eq!(list[1].occurrences.last().unwrap().at_ms, 9_999_000, "the newest are kept");
@@ -365,10 +385,12 @@ mod tests {
         for n in 0..EXCEPTIONS_MAX + 5 {
             all.add(format!("node{n}"), problem("TR-9000", &n.to_string()), 1, 0);
         }
+
         let reply = all.reply(i64::MIN, str::to_owned);
         assert_eq!((reply.exceptions.len(), reply.truncated), (EXCEPTIONS_MAX, true));
         assert_eq!(reply.exceptions[0].problem.message, "5");
         all.add("node5".into(), problem("TR-9000", &"ä".repeat(5000)), 1, 1);
+
         let newest = list(&all).pop().unwrap();
         assert_eq!((newest.operator.as_deref(), newest.count), (Some("node5"), 2), "what comes again is the newest");
         assert!(newest.problem.message.len() <= MESSAGE_BYTES_MAX, "a long message is cut");
@@ -381,6 +403,7 @@ mod tests {
         all.add(String::new(), problem("TR-3008", "early"), 1, 100);
         all.add(String::new(), problem("TR-3008", "late"), 1, 200);
         all.add("orders".into(), problem("TR-3105", "bad"), 1, 150);
+
         let since = |at: i64| {
             let reply = all.reply(at, str::to_owned);
             reply.exceptions.iter().map(|e| (e.problem.code.clone(), e.occurrences.len())).collect::<Vec<_>>()
@@ -401,6 +424,7 @@ mod tests {
         all.add(String::new(), problem("TR-3008", "no login with hunter2"), 1, 10);
         all.add("t".into(), problem("TR-3105", "bad"), 4, 20);
         all.take_write(true, 20, redact).unwrap().write().unwrap();
+
         let text = std::fs::read_to_string(folder.path().join(FILE)).unwrap();
         assert!(!text.contains("hunter2"), "{text}");
 
@@ -408,6 +432,7 @@ mod tests {
         same_epoch.keep_in(folder.path(), "orders");
         same_epoch.add("t".into(), problem("TR-3105", "bad"), 1, 21);
         same_epoch.add("t".into(), problem("TR-3105", "bad"), 1, 22);
+
         let counts: Vec<_> = list(&same_epoch)[1].occurrences.iter().map(|o| o.count).collect();
         assert_eq!(counts, [4, 2], "a process that was started anew in the same minute");
 
@@ -415,11 +440,13 @@ mod tests {
         next.add(String::new(), problem("TR-3008", "again"), 1, 30);
         next.keep_in(folder.path(), "orders");
         next.add("t".into(), problem("TR-3105", "worse"), 1, 40);
+
         let list = list(&next);
         assert_eq!(
             list.iter().map(|e| (e.problem.code.as_str(), e.first_ms, e.at_ms, e.count)).collect::<Vec<_>>(),
             [("TR-3008", 10, 30, 2), ("TR-3105", 20, 40, 5)]
         );
+
         let epochs = |e: &Exception| e.occurrences.iter().map(|o| o.epoch).collect::<Vec<_>>();
         assert_eq!((epochs(&list[0]), epochs(&list[1])), (vec![3, 4], vec![3, 4]), "rows of two processes are two occurrences");
         assert_eq!(next.total(), 2, "the counter is the process's own");
@@ -427,6 +454,7 @@ mod tests {
         let mut other = Exceptions::new(1);
         other.keep_in(folder.path(), "payments");
         assert_eq!(other.reply(0, redact).exceptions, [], "a volume that another job had");
+
         for damaged in ["{", "{\"version\": 9, \"job\": \"orders\", \"exceptions\": []}"] {
             std::fs::write(folder.path().join(FILE), damaged).unwrap();
             let mut after = Exceptions::new(5);
@@ -443,6 +471,7 @@ mod tests {
         let file = folder.path().join(FILE);
         let mut all = Exceptions::new(1);
         all.keep_in(folder.path(), "orders");
+
         let written = |all: &mut Exceptions, at_once, now_ms| {
             let _gone = std::fs::remove_file(&file);
             if let Some(text) = all.take_write(at_once, now_ms, str::to_owned) {
@@ -452,11 +481,14 @@ mod tests {
         };
         assert!(written(&mut all, false, 0), "the first time");
         assert!(!written(&mut all, true, 100_000), "nothing is new");
+
         all.add("t".into(), problem("TR-3105", "bad"), 1, 100_000);
         assert!(written(&mut all, false, 100_000));
+
         all.add("t".into(), problem("TR-3105", "bad"), 1, 100_001);
         assert!(!written(&mut all, false, 100_001));
         assert!(written(&mut all, true, 100_002));
+
         all.add("t".into(), problem("TR-3105", "bad"), 1, 100_003);
         assert!(written(&mut all, false, 100_002 + WRITE_INTERVAL_MS));
         all.not_written();

@@ -51,12 +51,14 @@ impl Fence {
         if token < self.seen {
             return Err(Stale { seen: self.seen });
         }
+
         if token > self.seen {
             self.seen = token;
             if let Err(error) = self.write() {
                 tracing::warn!(%error, "cannot persist the operator's fencing token; it will be lost if this process restarts");
             }
         }
+
         Ok(())
     }
 
@@ -80,6 +82,7 @@ fn read(folder: &std::path::Path) -> io::Result<Option<u64>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
+
     match serde_json::from_slice::<Written>(&text) {
         Ok(written) if written.version == VERSION => Ok(Some(written.token)),
         Ok(written) => {

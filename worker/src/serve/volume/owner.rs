@@ -44,6 +44,7 @@ fn read(folder: &Path, name: &str) -> io::Result<Option<String>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
+
     match serde_json::from_slice::<Owner>(&text) {
         Ok(owner) if owner.version == VERSION => Ok(Some(owner.job_uid)),
         _ => {
@@ -74,8 +75,10 @@ mod tests {
             forgotten.get()
         };
         assert_eq!([take_over("a"), take_over("a"), take_over("b"), take_over("b"), take_over("a")], [0, 0, 1, 1, 2]);
+
         std::fs::write(path.join(WORK_OWNER_FILE), "{").unwrap();
         assert_eq!(take_over("b"), 2, "nobody knows whose it was");
+
         // A failed `forget` is retried.
         let full = || Err(io::Error::other("no"));
         assert!(

@@ -32,6 +32,7 @@ fn lock_within(path: &Path, timeout: Duration) -> Result<File, Diagnostic> {
             .hint("it must be writable by this process or by the pod's fsGroup")
     };
     create_directory(path).map_err(unusable)?;
+
     let lock = OpenOptions::new().create(true).truncate(false).write(true).open(path.join(LOCK)).map_err(unusable)?;
     let deadline = Instant::now() + timeout;
     loop {
@@ -58,8 +59,10 @@ mod tests {
         let first = lock_within(folder.path(), LOCK_TIMEOUT).unwrap();
         let second = lock_within(folder.path(), Duration::ZERO).unwrap_err();
         assert!(second.code == Code::WorkDirectory && second.message.contains("another process"), "{second}");
+
         drop(first);
         lock_within(folder.path(), LOCK_TIMEOUT).unwrap();
+
         let file = folder.path().join("file");
         std::fs::write(&file, "").unwrap();
         assert_eq!(lock_within(&file, LOCK_TIMEOUT).unwrap_err().code, Code::WorkDirectory);

@@ -86,6 +86,7 @@ fn the_example_listens_on_loopback_and_keeps_its_totals_on_more_workers() {
 fn a_finished_job_is_served_until_it_is_interrupted() {
     let folder = tempfile::tempdir().unwrap();
     let sql = ENDLESS.replace("'rows-per-second' = '10'", "'number-of-rows' = '50'");
+
     // The later starts find the job finished.
     for flags in [&["--checkpoint-dir=c"][..], &["--checkpoint-dir=c"], &["--checkpoint-dir=c", "--workers=2"]] {
         let mut job = Served::start(folder.path(), &sql, flags);
@@ -101,6 +102,7 @@ fn what_cannot_be_served_is_refused_before_the_job_starts() {
     let port = format!("--sql-port={}", taken.local_addr().unwrap().port());
     let manifest = std::fs::read_to_string(root().join("examples/kubernetes/shop.yaml")).unwrap();
     assert_eq!(tiderace_with(&["check", "-"], &manifest).exit, 0);
+
     for (arguments, job, expected) in [
         (&["run", "-", "--listen", &port][..], ENDLESS, "--sql-port"),
         (&["run", "-", &port], ENDLESS, "--listen"),
@@ -218,12 +220,14 @@ fn a_pod_requires_tls_and_a_grant_and_reloads_both() {
     assert_eq!([READER, WRITER].map(|login| job.https(login, STATUS, "").0), [403, 200]);
     assert_eq!(job.https(WRITER, "/v1/views/totals/changes", "").0, 403);
     assert_eq!(job.https(WRITER, "/v1/status", "").0, 404, "the admin API is on another port");
+
     job.await_totals(READER, "ann|1|12.50");
     let mut reader = job.connect(READER).unwrap();
     let mut writer = job.connect(WRITER).unwrap();
     for sql in ["SELECT * FROM n", "SELECT (SELECT max(n) FROM n) FROM totals", "SUBSCRIBE n", "SHOW JOB"] {
         assert_refused(reader.query(sql), "42501");
     }
+
     for list in
         ["relname FROM pg_class WHERE relkind = 'm'", "table_name FROM information_schema.columns", "name FROM tiderace.views"]
     {
@@ -235,6 +239,7 @@ fn a_pod_requires_tls_and_a_grant_and_reloads_both() {
     let mut changed = roles();
     changed[0]["select"] = json!(["totals", "n"]);
     changed[1]["password"] = json!("hunter-2");
+
     write(&job.pods, "roles.json", &changed.to_string());
     until("the grant to reach the open connection", || reader.query("SELECT * FROM n"));
     until("the revoked connection to close", || writer.query("SELECT 1").err().ok_or(()));
@@ -251,6 +256,7 @@ fn a_pod_requires_tls_and_a_grant_and_reloads_both() {
     assert_refused(job.connect((WRITER.0, "hunter-2")), "TR-6003");
     job.connect(READER).unwrap();
     until("the broken roles to be logged", || holds(job.pods.log(0).contains("roles.json is invalid"), ()));
+
     let log = job.pods.log(0);
     assert!(
         log.contains("login failed") && log.contains("login succeeded") && !log.contains("hunter") && !log.contains("0.0.0.0")
@@ -263,6 +269,7 @@ fn acknowledged_rows_survive_a_kill_an_edit_and_a_rescale_of_pods() {
     let sql = format!("SET 'checkpoint.interval' = '1 h'; {SHOP}");
     let mut job = Deployed::start(Pods::new(1), &sql);
     assert_eq!(job.https(WRITER, INSERT, ORDER).0, 200);
+
     job.pods.terminate_all();
     job.pods.start_all();
     job.pods.await_state("Running");
@@ -280,9 +287,11 @@ fn acknowledged_rows_survive_a_kill_an_edit_and_a_rescale_of_pods() {
     job.selected = 1;
     job.send_order();
     assert_eq!([("writer", "wrong"), READER].map(|login| job.https(login, INSERT, ORDER).0), [401, 403]);
+
     job.selected = 0;
     job.await_totals(READER, "ann|3|37.50");
     assert!(TcpStream::connect(job.pods.address(1, SQL_PORT)).is_err());
+
     until("the console to hear from both workers", || {
         let status: Value = serde_json::from_str(&job.https(WRITER, STATUS, "").1).unwrap();
         holds((0..2).all(|worker| status["job"]["workers"][worker]["raft"].is_object()), status)
@@ -295,6 +304,7 @@ fn a_process_serves_its_clients_again_after_a_rescale() {
     in_place::annotate(&mut pods, "");
     let mut job = Deployed::start(pods, &format!("SET 'checkpoint.interval' = '1 s'; {SHOP}"));
     job.send_order();
+
     for (workers, expected) in [(2, "ann|2|25.00"), (3, "ann|3|37.50")] {
         in_place::rescale(&mut job.pods, workers);
         job.send_order();
@@ -329,6 +339,7 @@ fn with_copies_acknowledged_rows_outlive_the_volume_of_worker_0() {
     copies::await_copies(&job.pods, 0);
     job.send_order();
     job.send_order();
+
     // No checkpoint has these orders until the standby has taken over.
     failover::lose_with_volume(&mut job.pods, 0);
     let standby = failover::await_takeover(&job.pods, 0);

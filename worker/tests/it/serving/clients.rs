@@ -88,9 +88,11 @@ fn psql_describes_the_job() {
         ("DESCRIBE orders", "amount|BIGINT|t"),
         ("SHOW JOB", "name|value\n"),
     ];
+
     let commands = cases.iter().flat_map(|(command, _)| ["-c", command]);
     let arguments: Vec<_> = ["--no-align", "--set=ON_ERROR_STOP=1"].into_iter().chain(commands).collect();
     let Some(output) = run_client("psql", &job, &arguments) else { return };
+
     for (command, expected) in cases {
         assert!(output.contains(expected), "{command}: no {expected:?} in\n{output}");
     }
@@ -115,8 +117,10 @@ fn transactions_keep_a_version_and_subscriptions_resume() {
     let [mut repeatable, mut plain, mut subscriber] = [(); 3].map(|()| job.connect().unwrap());
     order(&job, 5, 5);
     assert_eq!(repeatable.query("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE totals").unwrap(), ["ann|5"]);
+
     plain.query("BEGIN; DECLARE c CURSOR FOR TABLE totals").unwrap();
     subscriber.query("SET tiderace.read = committed; BEGIN; DECLARE s CURSOR FOR SUBSCRIBE totals WITH (PROGRESS)").unwrap();
+
     let first = subscriber.query("FETCH s; FETCH s").unwrap();
     assert!(first[0].ends_with("|1|f|NULL|ann|5"), "{first:?}");
     let token = first[1].split('|').nth(3).unwrap();
@@ -124,6 +128,7 @@ fn transactions_keep_a_version_and_subscriptions_resume() {
     order(&job, 2, 7);
     assert_eq!(repeatable.query("TABLE totals; COMMIT; TABLE totals").unwrap(), ["ann|5", "ann|7"]);
     assert_eq!(plain.query("TABLE totals; FETCH c").unwrap(), ["ann|7", "ann|5"]);
+
     plain.query(&format!("DECLARE s CURSOR FOR SUBSCRIBE totals AFTER '{token}'")).unwrap();
     let changes = plain.query("FETCH s; FETCH ALL s; FETCH s WITH (TIMEOUT = '10ms')").unwrap();
     assert_eq!(changes.iter().map(|row| row.split_once('|').unwrap().1).collect::<Vec<_>>(), ["-1|ann|5", "1|ann|7"]);
@@ -204,11 +209,13 @@ fn check_statement_limits(client: &mut Client) {
     assert_fails(client, "SELECT repeat(name, 2000) AS x FROM items ORDER BY x", "53000 TR-6003");
     assert_fails(client, &format!("SELECT '{}'", "x".repeat(300_000)), "54000 TR-6003");
     assert_fails(client, "SELECT * FROM pg_type a, pg_type b, pg_type c, pg_type d", "54000 TR-6003");
+
     assert_fails(
         client,
         "WITH RECURSIVE t (s) AS (SELECT version() UNION ALL SELECT s || s FROM t) SELECT * FROM t",
         "54000 TR-6003",
     );
+
     for (part, count) in [("(", 50), ("+1", 200), (" OR true", 3000), (" UNION SELECT 1,1", 3000)] {
         assert_fails(client, &format!("SELECT 1{}", part.repeat(count)), "54001 TR-6003");
     }
@@ -226,8 +233,10 @@ fn check_large_values(client: &mut Client) {
     ] {
         assert_fails(client, sql, "53000 TR-6003");
     }
+
     let random_size = client.query("SELECT repeat('x', 300000000 + CAST(random() AS INT))");
     assert!(random_size.is_err_and(|error| error.contains("TR-2000")));
+
     for (sql, expected) in [
         ("SELECT sum(octet_length(name || repeat('x', 10000))) FROM items WHERE id > 1000", "20018000"),
         ("SELECT count(DISTINCT substr(name || (SELECT repeat('x', 10000)), 1, 20)) FROM items", "3000"),
@@ -252,6 +261,7 @@ fn check_large_plans(client: &mut Client) {
     ] {
         assert_fails(client, &sql, "53000 TR-6003");
     }
+
     assert_fails(client, &format!("SELECT 1 FROM items GROUP BY CUBE ({})", nested("@, id", "name")), "54001 TR-1525");
 }
 
@@ -280,6 +290,7 @@ fn check_session_limits(mut client: Client) {
 fn check_connection_limit(job: &Served) {
     let mut subscriber = job.connect().unwrap();
     subscriber.send(|out| frontend::query("SUBSCRIBE totals", out)).unwrap();
+
     let request = job.request("GET", "/v1/views/totals/changes");
     let open = || {
         let response = block_on(async { request.try_clone().unwrap().send().await }).unwrap();
@@ -287,6 +298,7 @@ fn check_connection_limit(job: &Served) {
     };
     let _streams: Vec<_> = (0..99).map(|_| until("a free slot", open)).collect();
     assert!(job.connect().is_err_and(|error| error.starts_with("53300 TR-6003")));
+
     drop(subscriber);
     until("the subscriber's slot", || job.connect());
 }

@@ -22,6 +22,7 @@ fn the_slow_operator_is_named_among_cheap_ones() {
     for value in ["CAST(n % 7 AS STRING)", &slow, "CAST(n % 9 AS STRING)"] {
         sql += &format!("INSERT INTO nowhere SELECT {value} FROM numbers;");
     }
+
     let folder = tempfile::tempdir().unwrap();
     let job = Served::start(folder.path(), &sql, &[]);
     let named = until("a bottleneck", || {
@@ -48,9 +49,11 @@ fn every_page_works_in_chromium_and_markup_stays_text() {
     if browser().arg("available").status().unwrap().code() == Some(77) {
         return;
     }
+
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     std::fs::create_dir(folders[0].path().join("in")).unwrap();
     std::fs::write(folders[0].path().join(format!("in/{MARKUP}.csv")), format!("{MARKUP},9007199254740993\nbad,row\n")).unwrap();
+
     let sql = format!(
         "SET 'checkpoint.interval' = '1 s';
         CREATE TABLE `t{MARKUP}` (`c{MARKUP}` STRING, n BIGINT)
@@ -59,12 +62,14 @@ fn every_page_works_in_chromium_and_markup_stays_text() {
         CREATE TABLE ticks (ts TIMESTAMP(3), WATERMARK FOR ts AS ts) WITH ('connector' = 'datagen', 'rows-per-second' = '3000');
         CREATE MATERIALIZED VIEW seconds AS SELECT COUNT(*) AS n FROM ticks GROUP BY TUMBLE(ts, INTERVAL '1' SECOND);"
     );
+
     let healthy = Served::start(folders[0].path(), &sql, &["--workers=3", "--checkpoint-dir=checkpoints"]);
     healthy.await_rows(&format!("SELECT n FROM \"v\"\"{MARKUP}\""), &["9007199254740993"]);
 
     // Nobody reads the second job's output.
     let pipe = folders[1].path().join("stdout");
     assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+
     let _unread = File::options().read(true).write(true).open(pipe).unwrap();
     let mut sql = ENDLESS.to_owned();
     for at in 0..50 {
@@ -72,6 +77,7 @@ fn every_page_works_in_chromium_and_markup_stays_text() {
         sql += &format!("CREATE TABLE out{at} (n BIGINT) WITH ('connector' = '{connector}');");
         sql += &format!("INSERT INTO out{at} SELECT n FROM numbers WHERE n {filter} {at};");
     }
+
     let stuck = Served::start(folders[1].path(), &sql, &[]);
 
     let script = crate::root().join("serving/console/tests/browser.cjs");

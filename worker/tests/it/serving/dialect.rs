@@ -37,6 +37,7 @@ fn values_and_names_are_those_of_postgresql() {
         r#"CREATE TABLE accounts AS SELECT 123456789.12 AS balance, '2026-06-01 10:00:00Z'::timestamptz AS seen,
              ARRAY['a', 'b c'] AS tags, '"12"'::json AS doc"#,
     );
+
     for (expression, value, name) in [
         ("CAST(balance AS float)", "123456789.12", "balance"),
         ("a.seen::text", "2026-06-01 12:00:00+02", "seen"),
@@ -73,6 +74,7 @@ fn values_and_names_are_those_of_postgresql() {
         let judged = judge.run("sql", &format!("SET TIME ZONE 'Europe/Berlin';\n\\t off\n\\pset footer off\n{sql};"));
         assert!(judged.trim_end().ends_with(&format!("{name}\n{value}")), "PostgreSQL gives {judged} for {sql}");
     }
+
     assert_eq!(first_column(&job, "SELECT row_number() OVER () AS place FROM accounts"), ("place".to_owned(), 20));
     assert!(format!("{:?}", job.query("SELECT '23:59:59.6'::time(0)").unwrap_err()).contains("24:00:00"));
     assert_eq!(job.query("SELECT TRY_CAST('23:59:59.6' AS time(0)) IS NULL"), Ok(vec!["t".to_owned()]));
@@ -118,6 +120,7 @@ fn heavy_queries_end_and_leave_the_job_to_others() {
         let error = job.query(sql).unwrap_err();
         assert!(error.contains("TR-6003"), "{sql}: {error}");
     }
+
     assert_eq!(job.query("SELECT repeat('a', 1000000) LIKE '%a_' || repeat('a', 40)").unwrap(), ["t"]);
     for call in
         ["regexp_count(repeat('a', 200000), '.*[^a]|a')", "regexp_instr(repeat('a', 200000), '.*[^a]|a', 1, 200000)"].repeat(2)

@@ -70,6 +70,7 @@ impl Served {
             .stderr(File::create(&log).unwrap())
             .spawn()
             .unwrap();
+
         let mut this = Self { child, log, url: String::new(), sql_port: 0, http: String::new(), console: String::new() };
         let event = until("the job to listen", || {
             assert!(this.child.try_wait().unwrap().is_none(), "the job has exited: {}", this.log());
@@ -77,6 +78,7 @@ impl Served {
         });
         [this.url, this.http, this.console] = ["sql", "http", "console"].map(|key| event[key].as_str().unwrap().to_owned());
         this.sql_port = reqwest::Url::parse(&this.url).unwrap().port().unwrap();
+
         if event["running"] == false {
             let password = environment.iter().find(|(name, _)| *name == "TIDERACE_PASSWORD").map_or(PASSWORD, |(_, value)| value);
             until("the job to run", || {
@@ -84,6 +86,7 @@ impl Served {
                 holds(rows.iter().all(|row| row != "state|waiting"), this.log())
             });
         }
+
         this
     }
 
@@ -160,6 +163,7 @@ impl Drop for Served {
         let workers = self.workers();
         let _has_exited = self.child.kill();
         let _reaped = self.child.wait();
+
         // They die with their parent, and hold their locks until their last thread has ended.
         let is_gone = |status: String| status.is_empty() || status.contains("(zombie)") && status.contains("\nThreads:\t1\n");
         until("the workers to exit", || holds(workers.iter().copied().map(process_status).all(is_gone), &workers));

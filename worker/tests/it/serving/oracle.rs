@@ -69,6 +69,7 @@ fn queries() -> Vec<String> {
             all.extend(shares.map(|share| share.replace('?', &format!("({})", of_group.replace('?', of_row)))));
         }
     }
+
     all
 }
 
@@ -76,11 +77,13 @@ fn queries() -> Vec<String> {
 fn queries_give_the_values_of_postgresql() {
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("items.csv"), ROWS.replace("NULL", "").replace('\'', "").replace(", ", ",")).unwrap();
+
     let sql = format!(
         "SET 'table.local-time-zone' = 'Europe/Oslo';
          CREATE TABLE input ({COLUMNS}) WITH (connector = 'filesystem', path = 'items.csv', format = 'csv');
          CREATE MATERIALIZED VIEW items AS SELECT id, small, big, price, nullif(note, '') AS note, day, seen FROM input;"
     );
+
     let job = Served::start(folder.path(), &sql, &[]);
     job.await_rows("SELECT count(*) FROM items", &["4"]);
 
@@ -99,5 +102,6 @@ fn queries_give_the_values_of_postgresql() {
             differences.push(format!("{query}\n  gives {actual:?}\n  and not {expected:?}"));
         }
     }
+
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }

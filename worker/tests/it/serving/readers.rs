@@ -29,6 +29,7 @@ fn start_reader_on_disk(folder: &Path, job: &str, disk: &Path) -> Served {
     let log = folder.join("reader");
     let mut command = Command::new(env!("CARGO_BIN_EXE_tiderace"));
     command.args(["read", job, "--memory=16Mi", "--log=json"]).env("TIDERACE_PASSWORD", PASSWORD).env("TMPDIR", disk);
+
     let child = command.stdin(Stdio::null()).stderr(File::create(&log).unwrap()).spawn().unwrap();
     let mut reader = Served { child, log, url: String::new(), sql_port: 0, http: String::new(), console: String::new() };
     let line = until("the reader's views", || {
@@ -71,10 +72,12 @@ fn a_read_waits_for_the_write_of_its_token() {
     for nth in 1..=10 {
         order(&job, &mut client, nth);
     }
+
     client.query("SET tiderace.read = committed").unwrap();
     for nth in 11..=13 {
         order(&job, &mut client, nth);
     }
+
     assert!(client.query("SET tiderace.after = 'soon'").unwrap_err().starts_with("22023"));
     assert!(
         client.query("SET statement_timeout = 100; SET tiderace.after = 'f.1'; TABLE totals").unwrap_err().starts_with("57014")
@@ -98,15 +101,18 @@ fn a_readers_clients_see_no_error_while_the_job_is_killed_rescaled_and_edited() 
     let job = start(SHOP, "--cores=1");
     let reader = start_reader(folder.path(), &job.http);
     let is_done = AtomicBool::new(false);
+
     let [mut busy, mut writer, mut subscriber] = [(); 3].map(|()| reader.connect().unwrap());
     writer.query("SET tiderace.read = committed").unwrap();
     order(&reader, &mut writer, 1);
     subscriber.query("SET tiderace.read = committed; BEGIN; DECLARE s CURSOR FOR SUBSCRIBE totals; FETCH s").unwrap();
+
     let token = reader.query(
         "SET tiderace.read = committed; BEGIN; DECLARE s CURSOR FOR SUBSCRIBE totals WITH (SNAPSHOT = false, PROGRESS); FETCH s",
     );
     let changes = |rows: Vec<String>| Vec::from_iter(rows.iter().map(|row| row.split_once('|').unwrap().1.to_owned()));
     busy.send(|out| frontend::parse("total", "SELECT total FROM totals WHERE customer = 'ann'", [], out)).unwrap();
+
     std::thread::scope(|scope| {
         let stop = Stop(&is_done);
         let queries = scope.spawn(|| {
@@ -116,9 +122,11 @@ fn a_readers_clients_see_no_error_while_the_job_is_killed_rescaled_and_edited() 
             }
             busy.execute("total").unwrap()
         });
+
         drop(job);
         until("the reader to be stale", || holds(staleness(&reader) > 1.0, ()));
         assert_eq!(reader.post("orders", "{}").0, 503);
+
         let mut job = start(SHOP, "--workers=2");
         order(&reader, &mut writer, 2);
         job.kill_worker(0);
@@ -132,11 +140,13 @@ fn a_readers_clients_see_no_error_while_the_job_is_killed_rescaled_and_edited() 
         order(&reader, &mut writer, 4);
         reader.await_rows("SELECT count(*), min(length(s)) FROM wide", &["1000|20000"]);
         assert!(subscriber.query("FETCH s").is_err_and(|error| error.contains("TR-6005")));
+
         let resume = format!(
             "BEGIN; DECLARE s CURSOR FOR SUBSCRIBE totals AFTER '{}'; MOVE s; FETCH s",
             token.unwrap()[0].split('|').nth(3).unwrap()
         );
         assert_eq!(changes(reader.query(&resume).unwrap()), ["1|ann|2"]);
+
         until("the reader to be up to date", || holds(staleness(&reader) < 1.0, ()));
         drop(stop);
         assert_eq!(queries.join().unwrap(), ["4"]);
@@ -210,18 +220,22 @@ fn committed_rows_stay_until_the_snapshot_of_a_resync_is_whole() {
     let [first_folder, second_folder] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let port = fixed_port(21_800);
     let start_first = || Served::start(first_folder.path(), SHOP, &[&format!("--sql-port={port}"), "--checkpoint-dir=c"]);
+
     let sql = format!(
         "SET 'checkpoint.interval' = '200ms';
         CREATE TABLE totals (customer STRING, total BIGINT)
           WITH (connector = 'tiderace', url = 'grpc://127.0.0.1:{port}', view = 'totals', password = '{PASSWORD}');
         CREATE MATERIALIZED VIEW copied AS SELECT * FROM totals;"
     );
+
     let ports = [format!("--http-port={}", fixed_port(21_850)), format!("--sql-port={}", fixed_port(21_900))];
     let first = start_first();
     post_orders(&first, 5..6);
+
     let second = Served::start(second_folder.path(), &sql, &[&ports[0], &ports[1], "--checkpoint-dir=c"]);
     let reader = start_reader(second_folder.path(), &second.http);
     reader.await_rows("SET tiderace.read = committed; TABLE copied", &["ann|5"]);
+
     let mut subscriber = reader.connect().unwrap();
     subscriber.query("SET tiderace.read = committed; BEGIN; DECLARE s CURSOR FOR SUBSCRIBE copied; FETCH s").unwrap();
 
@@ -229,6 +243,7 @@ fn committed_rows_stay_until_the_snapshot_of_a_resync_is_whole() {
     drop(first);
     let resync = crate::tiderace_with(&["resync", second_folder.path().join("c").to_str().unwrap(), "totals"], "");
     assert_eq!(resync.exit, 0, "{}", resync.notes);
+
     reader.await_rows("TABLE copied", &[]);
     let checkpoint = || {
         let rows = second.query("SHOW JOB")?;
@@ -248,6 +263,7 @@ fn committed_rows_stay_until_the_snapshot_of_a_resync_is_whole() {
 #[test]
 fn a_job_over_another_jobs_view_equals_the_batch_answer_after_both_were_killed() {
     const ROWS: u64 = 1500;
+
     let [first_folder, second_folder] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let port = fixed_port(21_600);
     let first_sql = format!(
@@ -257,15 +273,18 @@ fn a_job_over_another_jobs_view_equals_the_batch_answer_after_both_were_killed()
         CREATE MATERIALIZED VIEW sums AS SELECT id % 50 AS k, count(*) AS n, sum(id) AS total,
           named_struct('low', min(id), 'high', max(id)) AS ids FROM t GROUP BY id % 50;"
     );
+
     let second_sql = format!(
         "SET 'checkpoint.interval' = '700ms';
         CREATE TABLE sums (total BIGINT, K INT) WITH (connector = 'tiderace', url = 'grpc://127.0.0.1:{port}', view = 'sums', password = '{PASSWORD}');
         CREATE MATERIALIZED VIEW halves AS SELECT k % 2 AS half, count(*) AS n, sum(total) AS total FROM sums GROUP BY k % 2;"
     );
+
     let start_first =
         |shape| Served::start(first_folder.path(), &first_sql, &[shape, &format!("--sql-port={port}"), "--checkpoint-dir=c"]);
     let start_second = |shape| Served::start(second_folder.path(), &second_sql, &[shape, "--checkpoint-dir=c"]);
     let all = ROWS * (ROWS + 1) / 2;
+
     let mut seen = 0;
     for (first_shape, second_shape) in [("--cores=1", "--cores=2"), ("--cores=2", "--workers=2"), ("--workers=2", "--cores=1")] {
         let _first = start_first(first_shape);
@@ -276,6 +295,7 @@ fn a_job_over_another_jobs_view_equals_the_batch_answer_after_both_were_killed()
             holds(sum > seen || sum == all, second.log()).map(|()| sum)
         });
     }
+
     let second = start_second("--cores=1");
     let _first = start_first("--cores=1");
     let expected = [0, 1].map(|half| format!("{half}|25|{}", (1..=ROWS).filter(|id| id % 2 == half).sum::<u64>()));

@@ -33,6 +33,7 @@ fn the_schemes_of_the_guide_accept_only_signed_and_recent_requests() {
         sql += &table(name, cells[1], cells[3]);
     }
     sql += &table("failing", "X-Key", "CAST(secret AS INT) = 1");
+
     let folder = tempfile::tempdir().unwrap();
     let job = Served::start(folder.path(), &sql, &["--checkpoint-dir=c"]);
     let post = |table: &str, headers: &[(&str, String)], body: &[u8]| {
@@ -42,6 +43,7 @@ fn the_schemes_of_the_guide_accept_only_signed_and_recent_requests() {
         assert!(!text.contains(SECRET), "{text}");
         status
     };
+
     let now = UNIX_EPOCH.elapsed().unwrap().as_secs();
     let stripe = |time: u64, others: &str| {
         vec![("stripe-signature", format!("t={time},{others}v1={},v0=00", mac(hmac::HMAC_SHA256, &format!("{time}."))))]
@@ -50,6 +52,7 @@ fn the_schemes_of_the_guide_accept_only_signed_and_recent_requests() {
         let signature = format!("v0={}", mac(hmac::HMAC_SHA256, &format!("v0:{time}:")));
         vec![("x-slack-signature", signature), ("x-slack-request-timestamp", claimed.to_owned())]
     };
+
     let bearer = |token: &str| vec![("authorization", format!("Bearer {token}"))];
     for (table, headers, status) in [
         ("stripe", stripe(now, ""), 200),
@@ -66,6 +69,7 @@ fn the_schemes_of_the_guide_accept_only_signed_and_recent_requests() {
     ] {
         assert_eq!([BODY, "{}"].map(|body| post(table, &headers, body.as_bytes())), [status, 401], "{headers:?}");
     }
+
     assert_eq!([BODY.as_bytes(), b"\xff"].map(|body| post("bearer", &bearer(SECRET), body)), [200, 400]);
     assert!(!job.log().contains(SECRET));
 
@@ -84,6 +88,7 @@ fn a_wrong_check_is_refused_and_a_job_may_have_its_own_hmac() {
             Command::new(env!("CARGO_BIN_EXE_tiderace")).args([command, "job.sql"]).current_dir(&folder).output().unwrap();
         (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     };
+
     for (sql, why) in [
         (table("t", "a", "body"), "must be one condition"),
         (table("t", "a", "true), d AS (true"), "must be one condition"),
@@ -96,6 +101,7 @@ fn a_wrong_check_is_refused_and_a_job_may_have_its_own_hmac() {
         let (is_ok, text) = output("check", &sql);
         assert!(!is_ok && text.contains(why), "{why}: {text}");
     }
+
     let (is_ok, text) =
         output("run", "CREATE FUNCTION hmac(n INT) RETURNS INT RETURN n * 1111; SELECT hmac(n) FROM (VALUES (7)) t (n);");
     assert!(is_ok && text.contains("7777"), "{text}");

@@ -27,6 +27,7 @@ impl Client {
     pub fn connect(address: &str, login: (&str, &str), database: &str, tls: Option<Arc<ClientConfig>>) -> Result<Self, String> {
         let mut socket = TcpStream::connect(address).map_err(closed)?;
         socket.set_read_timeout(Some(PATIENCE)).and_then(|()| socket.set_nodelay(true)).map_err(closed)?;
+
         let stream: Box<dyn Stream> = match tls {
             Some(config) => {
                 let mut request = BytesMut::new();
@@ -36,6 +37,7 @@ impl Client {
             }
             None => Box::new(socket),
         };
+
         let mut client = Self(BufReader::new(stream));
         client.log_in(login, database)?;
         Ok(client)

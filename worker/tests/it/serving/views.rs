@@ -31,11 +31,13 @@ fn audit(job: &Served, mode: &str) -> usize {
     let mut ids: Vec<i64> = rows.iter().filter(|row| row[0] == 0).map(|row| row[1]).collect();
     ids.sort_unstable();
     assert!(ids.windows(2).all(|pair| pair[0] < pair[1]), "a transfer is there twice");
+
     for (accounts, account) in [7, 11].into_iter().flat_map(|accounts| (0..accounts).map(move |account| (accounts, account))) {
         let expected = ids.iter().copied().filter(|id| id % accounts == account).reduce(|a, b| a + b);
         let totals: Vec<i64> = rows.iter().filter(|row| row[..2] == [accounts, account]).map(|row| row[2]).collect();
         assert_eq!(totals, Vec::from_iter(expected), "{mode}: account {account} of {accounts}");
     }
+
     ids.len()
 }
 
@@ -86,6 +88,7 @@ fn keys_and_indexes_read_only_the_rows_that_match() {
         CREATE INDEX by_half ON v (half);";
     let job = Served::start(folder.path(), &(numbers(3000) + views), &["--cores=2"]);
     job.await_rows("SELECT \"rows\" FROM tiderace.views", &["3000"]);
+
     let mut rows_read = 0;
     for (condition, expected) in [
         ("id = 7", &["7"][..]),
@@ -97,8 +100,10 @@ fn keys_and_indexes_read_only_the_rows_that_match() {
         rows_read += expected.len();
         assert_eq!(job.query("SELECT rows_read FROM tiderace.views").unwrap(), [rows_read.to_string()], "{condition}");
     }
+
     let top = "SELECT id FROM v ORDER BY half DESC LIMIT 2";
     assert_eq!(job.query(top).unwrap(), ["3000", "2999"]);
+
     for (explain, query, end) in [
         ("EXPLAIN", "TABLE v", "Full Scan: v (rows=3000)"),
         ("EXPLAIN (COSTS OFF)", "SELECT n FROM v WHERE id = 7", "Key Scan: v by (id) (rows=1)"),
@@ -112,6 +117,7 @@ fn keys_and_indexes_read_only_the_rows_that_match() {
         let plan = job.query(&format!("{explain} {query}")).unwrap();
         assert!(plan.iter().any(|line| line.ends_with(end)), "{plan:#?}");
     }
+
     for (rest, why) in
         [("(FORMAT JSON) TABLE v", "EXPLAIN option"), ("SUBSCRIBE v", "a query"), ("ANALYZE DELETE FROM v", "only read")]
     {

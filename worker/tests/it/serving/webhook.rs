@@ -93,6 +93,7 @@ impl Clients {
                     }
                 });
             }
+
             until("the job to read", || holds(stored(&job).is_ok_and(|all| all.len() >= goal), job.log()));
             interrupt(job);
         });
@@ -137,6 +138,7 @@ fn lost_by_kills(options: &str, runs: &[(&str, &str)]) -> Vec<u64> {
         clients.missing(&job);
         clients.load(job, drop);
     }
+
     let job = start((NEVER, "--cores=1"));
     let lost = clients.missing(&job);
     if lost.is_empty() {
@@ -147,6 +149,7 @@ fn lost_by_kills(options: &str, runs: &[(&str, &str)]) -> Vec<u64> {
         }
         return clients.missing(&job);
     }
+
     lost
 }
 
@@ -176,6 +179,7 @@ fn a_replay_after_the_loss_of_a_worker_closes_the_same_windows() {
          CREATE MATERIALIZED VIEW closed AS SELECT min(s) AS s, count(*) AS n
          FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '10' SECOND)) GROUP BY window_start, window_end;"
     );
+
     let job = Served::start(folder.path(), &sql, &[CHECKPOINTS, "--workers=2"]);
     let mut expected = Vec::new();
     for (start, victim) in [(0, None), (10, Some(1)), (20, Some(0))] {
@@ -202,6 +206,7 @@ fn starts_that_would_lose_rows_are_refused() {
         assert!(error.contains(code) && error.contains(text), "{error}");
         error
     };
+
     refused(&sql, &[CHECKPOINTS], "TR-7002", "--listen");
     refused(&sql, &["--listen"], "TR-4005", "--checkpoint-dir");
     refused(&sql, &["--listen", "--workers=2"], "TR-4005", "--checkpoint-dir");
@@ -211,6 +216,7 @@ fn starts_that_would_lose_rows_are_refused() {
     clients.missing(&job);
     clients.load(job, |mut job| _ = job.stop());
     assert!(tiderace(folder, &["savepoint", "first", "stopped"]).status.success());
+
     let job = Served::start(folder, &sql, &[CHECKPOINTS, "--restore-from=stopped"]);
     assert_eq!(clients.missing(&job), [0; 0]);
     assert!(!clients.deliver(&job, 1_000_000));
@@ -220,6 +226,7 @@ fn starts_that_would_lose_rows_are_refused() {
     let flags = ["--listen", CHECKPOINTS];
     refused(&batches_sql(NEVER, ", 'log.enabled' = 'false'"), &flags, "TR-6009", "no longer reads");
     refused(&sql.replace("batch BIGINT, n BIGINT", "n BIGINT, batch BIGINT"), &flags, "TR-6009", "format has changed");
+
     let table = std::fs::read_dir(folder.join("c/.ingest")).unwrap().next().unwrap().unwrap().path();
     for (lost, code) in [(table.join("core-0"), "TR-6008"), (table, "TR-6009")] {
         std::fs::rename(&lost, folder.join("away")).unwrap();
@@ -227,6 +234,7 @@ fn starts_that_would_lose_rows_are_refused() {
         std::fs::remove_dir_all(&lost).unwrap();
         std::fs::rename(folder.join("away"), &lost).unwrap();
     }
+
     let mut job = Served::start(folder, &sql, &[CHECKPOINTS]);
     assert_eq!(clients.missing(&job), [0; 0]);
     job.stop();
@@ -265,6 +273,7 @@ fn check_formats(job: &Served) {
         "[]",
         "",
     ];
+
     for (body, count) in bodies.into_iter().zip([2, 2, 2, 1, 0, 0]) {
         assert_eq!(
             answer(to(job, "j").header("Content-Type", "application/x-www-form-urlencoded").body(body)),
@@ -272,6 +281,7 @@ fn check_formats(job: &Served) {
             "{body}"
         );
     }
+
     assert_eq!(
         answer(to(job, "j").header("Content-Encoding", "gzip").header("Idempotency-Key", "k").body(gzip(br#"{"v":"h"}"#))),
         rows(1)
@@ -307,6 +317,7 @@ fn check_refusals(job: &Served) {
     ] {
         assert_eq!(refusal(request), expected);
     }
+
     assert_eq!(answer(to(job, "j").body("v=1")).1["message"], "table `j`, line 1: not JSON: expected a value at byte 1");
 }
 
@@ -317,6 +328,7 @@ fn anonymous(job: &Served, table: &str) -> RequestBuilder {
 fn check_signatures(job: &Served) {
     let printed = job.event("listening").unwrap();
     assert!(printed["tables"].as_array().unwrap().contains(&json!(format!("{}/v1/tables/hook", job.http))), "{printed}");
+
     // Test case 2 of RFC 4231.
     let body = "what do ya want for nothing?";
     let hex = "sha256=5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843";
@@ -341,12 +353,15 @@ fn requests_are_accepted_or_refused_as_a_whole_and_replayed_alike() {
         );
         job.query("SELECT arrived FROM hooks ORDER BY id").unwrap()
     };
+
     let job = Served::start(folder.path(), TABLES, &[CHECKPOINTS]);
     check_formats(&job);
     check_refusals(&job);
     check_signatures(&job);
+
     let before = arrivals(&job);
     drop(job);
+
     let job = Served::start(folder.path(), &TABLES.replacen(NEVER, "200 ms", 1), &[CHECKPOINTS]);
     assert_eq!(arrivals(&job), before);
     until("a checkpoint to make room", || holds(job.post("small", "l").0 == 200, job.log()));
@@ -360,6 +375,7 @@ fn no_record_is_dropped_or_read_as_nulls_unnoticed() {
         CREATE TABLE c (a INT, b STRING) WITH ('connector' = 'webhook', 'format' = 'csv', 'csv.header' = 'true', 'csv.allow-comments' = 'true');
         CREATE TABLE s (a INT, b STRING) WITH ('connector' = 'webhook', 'format' = 'csv', 'csv.ignore-first-line' = 'true', 'on_error' = 'skip');
         CREATE MATERIALIZED VIEW v AS SELECT a FROM j UNION ALL SELECT a FROM c UNION ALL SELECT a FROM s;";
+
     let job = Served::start(folder.path(), sql, &[CHECKPOINTS]);
     for (table, body, expected) in [
         ("j", r#"[{"insert":{"a":9}},{"insert":{"a":9}}]"#, "400 TR-3103 line 1"),
@@ -374,6 +390,7 @@ fn no_record_is_dropped_or_read_as_nulls_unnoticed() {
     ] {
         assert_eq!(refusal(to(&job, table).body(body)), expected, "{body}");
     }
+
     for (table, body, rows) in [
         ("j", r#"[{"A":1,"x":0},{"b":null},{"r":{}}]"#, 3),
         ("c", "\r\n# note\r\nother,B,a\r\nx,y,2", 1),
@@ -384,6 +401,7 @@ fn no_record_is_dropped_or_read_as_nulls_unnoticed() {
     ] {
         assert_eq!(answer(to(&job, table).body(body)), (200, json!({"rows": rows})), "{body}");
     }
+
     job.await_rows("SELECT count(*), sum(a) FROM v", &["7|15"]);
 }
 
@@ -414,12 +432,14 @@ fn idempotency_keys_outlast_the_truncation_of_the_log() {
     let sql = batches_sql(NEVER, ", 'on_error' = 'skip'");
     let mut job = Served::start(folder.path(), &sql, &[CHECKPOINTS]);
     assert!(!clients.deliver(&job, 2));
+
     let table = std::fs::read_dir(folder.path().join("c/.ingest")).unwrap().next().unwrap().unwrap().path();
     let first_segment = table.join(format!("core-0/wal-{:020}.seg", 0));
     for _ in 0..2 {
         assert_eq!(answer(to(&job, "t").body(vec![b'x'; 4 << 20])), (200, json!({"rows": 0, "rejected": 1})));
     }
     assert!(first_segment.exists());
+
     job.stop();
     assert!(!first_segment.exists());
     assert!(clients.deliver(&Served::start(folder.path(), &sql, &[CHECKPOINTS]), 2));
@@ -439,6 +459,7 @@ fn the_log_and_the_idempotency_keys_of_a_release_are_read() {
         let folder = tempfile::tempdir().unwrap();
         crate::released::unpack(format, "webhook", folder.path());
         let sql = std::fs::read_to_string(folder.path().join("job.sql")).unwrap();
+
         // The keys date from the recording.
         let sql = sql.replace("'csv'", "'csv', 'idempotency.retention' = '36500 d'");
         let job = Served::start(folder.path(), &sql, &["--checkpoint-dir=checkpoints"]);
@@ -463,11 +484,13 @@ fn the_http_sink_delivers_once_although_it_runs_twice() {
         request.url(),
         request.headers()["authorization"].to_str().unwrap()
     );
+
     for rows in ["(1, 1), (1, 2)", "(1, 1), (1, 2), (1, 4)"] {
         std::fs::write(folder.path().join("sender.sql"), format!("{sql} INSERT INTO t VALUES {rows};")).unwrap();
         let sender =
             Command::new(env!("CARGO_BIN_EXE_tiderace")).args(["run", "sender.sql"]).current_dir(&folder).output().unwrap();
         assert!(sender.status.success(), "{sender:?}");
     }
+
     job.await_rows("SELECT total FROM batches WHERE n = 3", &["7"]);
 }

@@ -64,11 +64,13 @@ fn edit_without_a_worker(mut pods: Pods, settings: &str, lost: usize) {
         pods.start(worker);
     }
     assert!(pods.exit(if lost == 0 { host } else { 0 }).1.contains("TR-4002"));
+
     edit(&mut pods, &with_beats(&job, settings), &absent);
     for worker in others {
         pods.start(worker);
     }
     job.make_progress();
+
     let mut expected = [128; 3];
     expected[lost] = 0;
     assert_eq!(vnodes(&pods, host), expected);
@@ -77,15 +79,18 @@ fn edit_without_a_worker(mut pods: Pods, settings: &str, lost: usize) {
     for worker in others {
         pods.kill(worker);
     }
+
     for worker in others {
         pods.start(worker);
     }
+
     job.make_progress();
     pods.start(lost);
     await_all_at_home(&pods);
     job.make_progress();
     rescale(&mut pods, 3);
     assert!(vnodes(&pods, lost).iter().all(|vnodes| (85..=86).contains(vnodes)));
+
     job.make_progress();
     job.await_all_rows();
     job.assert_output_of_one_process();
@@ -109,15 +114,18 @@ fn pin_without_worker_0(mut pods: Pods, settings: &str) {
     let mut job = start(&mut pods, settings);
     let absent = lose(&mut pods, &mut job, 0);
     job.await_all_rows();
+
     let other = format!(
         "{settings} {FAST_CHECKPOINTS} CREATE TABLE beats (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '5');
          CREATE TABLE void (id BIGINT) WITH (connector = 'blackhole'); INSERT INTO void SELECT id FROM beats;"
     );
     let request = json!({"operationId": "edit", "epoch": pods.epoch, "mode": "Drain"});
     pods.call(1, "POST", "/v1/stop", &request.to_string());
+
     for worker in 1..3 {
         pods.await_status(worker, |status| status["state"] == "Stopped");
     }
+
     edit(&mut pods, &other, &absent);
     order(&mut pods, json!({"id": "empty", "hasVolume": true, "state": "Stateless", "pin": "before", "absent": absent}));
     for worker in 1..3 {
@@ -127,15 +135,18 @@ fn pin_without_worker_0(mut pods: Pods, settings: &str) {
 
     pods.start(0);
     await_all_at_home(&pods);
+
     let has_pin = |worker| pods.path(worker, "work/.pins/before/pin.json").exists();
     until("worker 0 to take the pin back", || {
         holds(has_pin(0) && !has_pin(absent[0]["hostedBy"].as_u64().unwrap() as usize), ())
     });
+
     // A start doesn't take the others' parts for leftovers.
     rescale(&mut pods, 3);
     annotate(&mut pods, "");
     pods.epoch += 1;
     edit(&mut pods, &format!("{settings} {}", job.sql()), &json!([]));
+
     let restore = json!({"id": "back", "uri": "pin:before", "mode": "Rewind"});
     order(&mut pods, json!({"id": "back", "hasVolume": true, "state": "AllowDropped", "restore": restore}));
     pods.start_all();
@@ -160,15 +171,18 @@ fn survivors_share_the_vnodes_of_a_lost_worker_until_it_is_back() {
     let mut pods = pods_with_copies(3);
     let mut job = start(&mut pods, "");
     await_copies(&pods, 0);
+
     let absent = lose(&mut pods, &mut job, 1);
     rescale_without(&mut pods, 3, &absent);
     assert_eq!(vnodes(&pods, 0), [128, 0, 128]);
     assert!([0, 2].iter().all(|worker| !logged(&pods, *worker, "merging vnodes that are already loaded", "core").is_empty()));
+
     job.make_progress();
     pods.start(1);
     await_all_at_home(&pods);
     rescale(&mut pods, 3);
     assert_eq!(vnodes(&pods, 0).iter().min(), Some(&85));
+
     job.make_progress();
     job.await_all_rows();
     job.assert_output_of_one_process();
@@ -179,6 +193,7 @@ fn vnodes_stay_where_they_are_if_a_sink_orders_updates_by_core() {
     let broker = Broker::start();
     let mut pods = pods_with_copies(3);
     broker.create_topics(["changes"]);
+
     let second = format!(
         "CREATE TABLE beats (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '5');
          CREATE TABLE changes (k BIGINT, n BIGINT) WITH (connector = 'kafka', topic = 'changes', format = 'debezium-json',
@@ -186,8 +201,10 @@ fn vnodes_stay_where_they_are_if_a_sink_orders_updates_by_core() {
          INSERT INTO changes SELECT id % 3, count(*) FROM beats GROUP BY id % 3;",
         broker.port
     );
+
     let mut job = start(&mut pods, &second);
     await_copies(&pods, 0);
+
     let before = vnodes(&pods, 0);
     let absent = lose(&mut pods, &mut job, 1);
     rescale_without(&mut pods, 3, &absent);
@@ -200,16 +217,20 @@ fn a_worker_that_is_ordered_to_be_absent_waits_for_the_first_checkpoint() {
     let mut pods = pods_with_copies(3);
     let mut job = start(&mut pods, "");
     await_copies(&pods, 0);
+
     // Its host has no copy of its state yet.
     edit(&mut pods, &with_beats(&job, ""), &json!([{"ordinal": 2, "hostedBy": 1}]));
     pods.start(2);
     pods.await_status(2, |status| status["standingStill"].as_str().is_some_and(|why| why.contains("starts in its place")));
+
     for worker in 0..2 {
         pods.start(worker);
     }
+
     job.make_progress();
     await_all_at_home(&pods);
     assert_eq!(vnodes(&pods, 2), [128, 128, 0]);
+
     job.make_progress();
     job.await_all_rows();
     job.assert_output_of_one_process();

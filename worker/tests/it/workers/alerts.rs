@@ -60,6 +60,7 @@ impl Targets {
             rows.sort_by_key(|(payment, _)| *payment);
             rows
         };
+
         until("the alerts", || {
             let posted = sorted(self.receiver.distinct().iter().map(Request::json).collect());
             let stored = self.clickhouse.sql(&format!("SELECT * FROM {table} FORMAT JSONEachRow"));
@@ -74,6 +75,7 @@ impl Targets {
             "CREATE TABLE test.alerts (payment Int64) {APPENDS}; CREATE TABLE test.counts (k Int64, n Int64, {UPSERTS} ORDER BY k"
         ));
         std::fs::create_dir(input).unwrap();
+
         let [alerts, counts] = ["alerts", "counts"].map(|table| self.clickhouse.options(table));
         format!(
             "{FAST_CHECKPOINTS}
@@ -112,6 +114,7 @@ fn unconfirmed_rows_arrive_once_when_the_publisher_is_lost_or_a_zombie() {
     pods.set_job(&format!("{ON_S3} {}", targets.copying_job(&input)));
     pods.start_all();
     await_all_at_home(&pods);
+
     for round in 0..4 {
         let is_zombie = round >= 2;
         targets.leave_in_doubt(round % 2 == 0, || add_file(&input, 2 * round), || pods.log(0));
@@ -121,9 +124,11 @@ fn unconfirmed_rows_arrive_once_when_the_publisher_is_lost_or_a_zombie() {
             lose_with_volume(&mut pods, 0)
         }
         targets.confirm();
+
         let host = await_takeover(&pods, 0);
         add_file(&input, 2 * round + 1);
         targets.await_copies(2 * round + 2, || pods.log(host));
+
         if is_zombie {
             pods.signal(0, Signal::CONT)
         } else {
@@ -131,6 +136,7 @@ fn unconfirmed_rows_arrive_once_when_the_publisher_is_lost_or_a_zombie() {
         }
         await_all_at_home(&pods);
     }
+
     pods.terminate_all();
     targets.await_copies(8, || pods.log(0));
 }
@@ -142,12 +148,14 @@ fn a_savepoint_repeats_no_rows_and_hides_no_updates() {
     let input = targets.clickhouse.home.path().join("in");
     let sql = targets.copying_job(&input);
     std::fs::write(folder.join("job.sql"), &sql).unwrap();
+
     let copy = |file, flags: &str| {
         add_file(&input, file);
         let mut run = Run::start(folder, &format!("run job.sql --cores=1 {flags}"));
         targets.await_copies(file + 1, || run.notes());
         run.end(Signal::TERM);
     };
+
     let assert_refused = |flags: &str, text: &str| {
         let mut run = Run::start(folder, &format!("run job.sql --restore-from saved {flags}"));
         assert!(!run.wait().success() && run.notes().contains(text), "{}", run.notes());
@@ -155,11 +163,13 @@ fn a_savepoint_repeats_no_rows_and_hides_no_updates() {
     copy(0, "--checkpoint-dir a");
     assert!(Run::start(folder, "savepoint a saved").wait().success());
     assert_refused("--checkpoint-dir b", "the HTTP endpoint has no record");
+
     std::fs::write(
         folder.join("job.sql"),
         sql.replace("'single'", "'single', 'http.sink.header.Idempotency-Key' = '{{payment}}'"),
     )
     .unwrap();
+
     copy(1, "--checkpoint-dir c --restore-from saved");
     assert_refused("--checkpoint-dir d", "TR-4012");
     assert_refused("--checkpoint-dir e --rewind", "TR-3203");
@@ -197,11 +207,13 @@ fn the_fraud_example_gives_each_alert_one_key_and_one_row_under_kills() {
             None => reply(404, ""),
         }
     });
+
     let folder = targets.clickhouse.home.path();
     let sql = std::fs::read_to_string(crate::root().join("examples/fraud-alerts.sql")).unwrap();
     targets.clickhouse.sql(&sql[sql.find("CREATE TABLE").unwrap()..sql.find(';').unwrap()].replace("--", ""));
     std::fs::write(folder.join("job.sql"), sql).unwrap();
     broker.create_topics(["payments"]);
+
     let producer = "ConsoleProducer --topic payments --reader-property parse.key=true --command-property linger.ms=5";
     let mut producer = broker.tool(producer, Stdio::null()).stdin.take().unwrap();
     let command = format!(
@@ -213,11 +225,13 @@ fn the_fraud_example_gives_each_alert_one_key_and_one_row_under_kills() {
     let mut run = Run::start(folder, &format!("{command} --cores=2"));
     let mut expected = Vec::new();
     let mut seed = 1_u64;
+
     for (hour, shape) in shapes.iter().take(rounds(2, shapes.len())).enumerate() {
         let mut amount = |_| {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             [1, 2, 3, 4, 4, 50, 600, 900][(seed >> 61) as usize]
         };
+
         let minutes =
             [0, 1, 2, 3, 4, 5, 6, 7, 8, 20, 21, 22, 23].map(|minute| (minute, Vec::from_iter((0..CARDS).map(&mut amount))));
         for four in minutes.windows(4).filter(|four| four[3].0 - four[0].0 < 10) {
@@ -225,6 +239,7 @@ fn the_fraud_example_gives_each_alert_one_key_and_one_row_under_kills() {
             let cards = (0..CARDS).filter(|card| four[..3].iter().all(|(_, amounts)| amounts[*card] < 5) && last[*card] > 500);
             expected.extend(cards.map(|card| (payment_id(hour, *minute, card), score(card, last[card].into()))));
         }
+
         // The kill meets unconfirmed alerts and partial matches.
         let mut produce = |minutes: &[_]| producer.write_all(payments(hour, minutes).as_bytes()).unwrap();
         targets.leave_in_doubt(hour % 2 == 0, || produce(&minutes[..6]), || run.notes());
@@ -232,10 +247,12 @@ fn the_fraud_example_gives_each_alert_one_key_and_one_row_under_kills() {
         run.end(Signal::KILL);
         targets.confirm();
         run = Run::start(folder, &format!("{command} {shape}"));
+
         // Moves the watermark of every partition.
         produce(&[(40, vec![50; CARDS])]);
         targets.await_alerts("alerts", &expected, || run.notes());
     }
+
     run.end(Signal::TERM);
     targets.await_alerts("alerts", &expected, || run.notes());
     assert!(targets.receiver.requests().len() > expected.len() && expected.len() > 20);

@@ -31,9 +31,11 @@ fn change(pods: &mut Pods, job: &mut JoinJob, workers: usize) {
     for worker in pods.all() {
         pods.kill(worker);
     }
+
     pods.epoch += 1;
     pods.donors = previous.saturating_sub(workers);
     pods.resize(previous.max(workers));
+
     let id = format!("change-{}", pods.epoch);
     order(pods, json!({"id": id, "hasVolume": true, "previousWorkers": previous, "expectsState": true}));
     pods.set_job(&job.sql());
@@ -42,6 +44,7 @@ fn change(pods: &mut Pods, job: &mut JoinJob, workers: usize) {
     pods.await_status(0, |status| {
         status["startedFrom"]["isCommitted"] == true && status["checkpointsCompleted"].as_u64() > Some(0)
     });
+
     for donor in workers..previous {
         pods.kill(donor);
     }
@@ -57,11 +60,13 @@ fn a_job_outlives_lost_volumes_and_changes_without_them() {
     pods.start_all();
     job.make_progress();
     await_copies(&pods, 0);
+
     // Failover needs the first checkpoint, whose output is visible a moment before it is complete.
     pods.await_status(1, |status| status["checkpointsCompleted"].as_u64() > Some(0));
 
     lose_with_volume(&mut pods, 0);
     assert_eq!(await_takeover(&pods, 0), 1, "its standby takes over");
+
     job.make_progress();
     await_copies(&pods, 1);
     pods.await_metric(1, "tiderace_copies", |copies| copies == 2.0);
@@ -73,6 +78,7 @@ fn a_job_outlives_lost_volumes_and_changes_without_them() {
     pods.signal(1, Signal::TERM);
     assert_eq!(pods.exit(1), (0, String::new()));
     assert_eq!(await_takeover(&pods, 1), 2);
+
     job.make_progress();
     change(&mut pods, &mut job, 2);
     await_copies(&pods, 0);
@@ -95,6 +101,7 @@ fn a_takeover_and_a_return_find_the_state_in_memory() {
          CREATE TABLE counts (id BIGINT, n BIGINT) WITH (connector = 'blackhole');
          INSERT INTO counts SELECT id % 3000, count(*) FROM ids GROUP BY id % 3000;",
     );
+
     let start_and_read = |pods: &mut Pods| {
         pods.start_all();
         for worker in pods.all() {
@@ -102,6 +109,7 @@ fn a_takeover_and_a_return_find_the_state_in_memory() {
         }
         await_copies(pods, 0);
     };
+
     // The only checkpoint with records is that of this stop.
     start_and_read(&mut pods);
     pods.terminate_all();
@@ -115,8 +123,10 @@ fn a_takeover_and_a_return_find_the_state_in_memory() {
             holds(BTreeSet::from_iter(unread.map(|line| line["core"].as_u64())).len() == cores, pods.log(worker))
         });
     };
+
     lose_with_volume(&mut pods, 1);
     assert_eq!(await_takeover(&pods, 1), 2);
+
     await_unread(&pods, 0, 1);
     await_unread(&pods, 2, 2);
     pods.start(1);
@@ -147,6 +157,7 @@ fn copies_come_and_go_with_the_manifest_and_fence_a_paused_worker() {
     await_takeover(&pods, 0);
     job.make_progress();
     pods.spec = without_copies;
+
     change(&mut pods, &mut job, 4);
     until("the copies to be removed", || holds(pods.all().all(|worker| !pods.path(worker, "work/.copies").exists()), ()));
     job.await_all_rows();
@@ -163,10 +174,12 @@ fn a_job_that_has_lost_every_copy_of_a_state_does_not_start() {
     job.make_progress();
     await_copies(&pods, 0);
     pods.kill(2);
+
     for worker in [0, 1] {
         lose_with_volume(&mut pods, worker);
     }
     pods.start_all();
+
     let (code, message) = pods.exit(0);
     assert!(
         code == 3 && message.starts_with("TR-5003") && message.contains("no current copy of the state of worker 0"),
@@ -182,19 +195,23 @@ fn every_order_is_counted_once_when_workers_with_copies_are_lost_or_come_back_as
     pods.set_job(&orders.sql());
     pods.start_all();
     orders.make_progress();
+
     for (round, lost) in [pods.leader(), 0, 1].into_iter().enumerate() {
         await_all_at_home(&pods);
         await_copies(&pods, 0);
         orders.put_in_flight(&pods, lost);
+
         let is_paused = round == 2;
         if is_paused {
             pods.signal(lost, Signal::STOP)
         } else {
             lose_with_volume(&mut pods, lost)
         }
+
         let host = await_takeover(&pods, lost);
         orders.make_progress();
         orders.put_in_flight(&pods, host);
+
         if is_paused {
             pods.signal(lost, Signal::CONT)
         } else {
@@ -202,6 +219,7 @@ fn every_order_is_counted_once_when_workers_with_copies_are_lost_or_come_back_as
         }
         orders.make_progress();
     }
+
     await_all_at_home(&pods);
     pods.terminate_all();
 }

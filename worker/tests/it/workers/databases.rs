@@ -118,6 +118,7 @@ impl Changes {
             }
             .unwrap();
         }
+
         sql
     }
 
@@ -141,6 +142,7 @@ impl Changes {
                 format!("ADD COLUMN {new} INT DEFAULT 7")
             }
         };
+
         self.tables.insert(table.clone(), columns);
         format!("ALTER TABLE {table} {change};")
     }
@@ -150,9 +152,11 @@ fn targets_follow_random_changes(source: &Server, target: &Server, seed: u64) {
     let site = Site::new();
     let mut changes = Changes { seed, names: 0, tables: BTreeMap::new() };
     source.sql(&String::from_iter((0..3).map(|_| changes.create())));
+
     let copies = [("a", "ice.copy"), ("b", "delta.copy WITH ('table-path' = 'delta')"), ("c", "db.copy")];
     let copies = copies.map(|(catalog, target)| source.copy(catalog, target, "ALL TABLES")).concat();
     site.write_sql("job", &format!("SET 'checkpoint.interval' = '300 ms'; {LAKES} {} {copies}", target.catalog("db")));
+
     let start = |workers: usize| site.start(&format!("run job.sql --checkpoint-dir state --workers {workers} --cores 1"));
     let await_rows = |job: &mut Running, changes: &Changes| {
         for (table, columns) in &changes.tables {
@@ -164,10 +168,12 @@ fn targets_follow_random_changes(source: &Server, target: &Server, seed: u64) {
                  AND column_name IN ('{}')",
                 columns.join("', '")
             );
+
             let in_database = || match target.sql_in("copy", &count) == [columns.len().to_string()] {
                 true => target.sql_in("copy", &select),
                 false => vec!["columns are missing".to_owned()],
             };
+
             let in_lake = |folder: &str| in_lake(&site, &format!("{folder}/{table}"), &values);
             for read in [&in_database as &dyn Fn() -> _, &|| in_lake("ice/copy"), &|| in_lake("delta")] {
                 until(&select, || {
@@ -178,8 +184,10 @@ fn targets_follow_random_changes(source: &Server, target: &Server, seed: u64) {
             }
         }
     };
+
     let mut job = start(3);
     await_rows(&mut job, &changes);
+
     for round in 0..rounds(3, 12) {
         for kind in [2 * round, 2 * round + 5] {
             source.sql(&[changes.of_rows(), changes.of_table(source, kind), changes.of_rows()].concat());
@@ -192,8 +200,10 @@ fn targets_follow_random_changes(source: &Server, target: &Server, seed: u64) {
                 job = start(2 + changes.below(2));
             }
         }
+
         await_rows(&mut job, &changes);
     }
+
     job.stop();
 }
 
@@ -216,11 +226,13 @@ fn drops_are_forwarded_only_on_request_and_what_does_not_fit_loses_nothing() {
     let create =
         |name: &str| format!("CREATE TABLE {name} (id INT PRIMARY KEY, v INT); INSERT INTO {name} VALUES (1, 10), (2, 20);");
     source.sql(&(["a", "b", "skipped"].map(create).concat() + "CREATE TABLE keyless (v INT)"));
+
     let write_job = |settings: &str, tables: &str| {
         let [kept, dropped] = [("x", "ice.kept"), ("y", "ice.dropped WITH ('schema.change.behavior' = 'evolve')")]
             .map(|(catalog, target)| source.copy(catalog, target, tables));
         site.write_sql("job", &format!("{settings} {LAKES} {kept} {dropped}"));
     };
+
     let start = || site.start("run job.sql --checkpoint-dir state --cores 1");
     let await_rows = |job: &mut Running, table: &str, rows: &[&str]| {
         job.until(table, || in_lake(&site, &format!("ice/{table}"), "id, v") == rows);
@@ -228,8 +240,10 @@ fn drops_are_forwarded_only_on_request_and_what_does_not_fit_loses_nothing() {
     write_job("", "ALL TABLES");
     site.start("run job.sql").fails_with(&["needs checkpoints"]);
     start().fails_with(&["`keyless`: it has no primary key", "EXCLUDING TABLE"]);
+
     let tables = "ALL TABLES EXCLUDING TABLE 'skip.*|keyless'";
     write_job("", tables);
+
     let mut job = start();
     await_rows(&mut job, "dropped/b", &["1|10", "2|20"]);
     await_rows(&mut job, "kept/b", &["1|10", "2|20"]);
@@ -245,6 +259,7 @@ fn drops_are_forwarded_only_on_request_and_what_does_not_fit_loses_nothing() {
     source.sql("CREATE TABLE b (id INT PRIMARY KEY, v INT); INSERT INTO b VALUES (5, 50); INSERT INTO a VALUES (4)");
     job.fails_with(&["TR-3273", "was created again", "resync.b"]);
     assert_eq!(in_lake(&site, "ice/kept/b", "id, v"), ["1|10", "2|20"]);
+
     write_job("SET 'resync.b' = 'once';", tables);
     let mut job = start();
     await_rows(&mut job, "kept/b", &["5|50"]);
@@ -254,6 +269,7 @@ fn drops_are_forwarded_only_on_request_and_what_does_not_fit_loses_nothing() {
     job.fails_with(&["TR-3305", "`v`"]);
     source.sql("DELETE FROM b WHERE id = 6; ALTER TABLE b MODIFY v INT; INSERT INTO b VALUES (7, 70)");
     site.start("resync state b").succeeds();
+
     let mut job = start();
     await_rows(&mut job, "kept/b", &["5|50", "7|70"]);
     await_rows(&mut job, "dropped/a", &["1|", "2|", "3|", "4|", "5|"]);
@@ -270,6 +286,7 @@ fn postgres_tables_and_columns_are_known_by_identity() {
     let site = Site::new();
     source.sql("CREATE TABLE s_t (id int PRIMARY KEY, v int); INSERT INTO s_t VALUES (1, 10)");
     site.write_sql("job", &format!("{LAKES} {}", source.copy("x", "ice.copy", "ALL TABLES")));
+
     let mut job = site.start("run job.sql --checkpoint-dir state --cores 1");
     let rows = || in_lake(&site, "ice/copy/s_t", "id, v");
     job.until("the copy", || rows() == ["1|10"]);
@@ -278,8 +295,10 @@ fn postgres_tables_and_columns_are_known_by_identity() {
          CREATE SCHEMA s; CREATE TABLE s.t (id int PRIMARY KEY); COMMIT",
     );
     job.until("the new column", || rows() == ["1|"]);
+
     let notes = job.notes();
     assert!(notes.contains("`x.shop.u` is not copied: only logged") && notes.contains("`x.shop.s.t` is not copied"), "{notes}");
+
     source.sql("BEGIN; DROP TABLE s_t; CREATE TABLE s_t (id int PRIMARY KEY, v int, w int); COMMIT");
     job.fails_with(&["was created again", "resync.s_t"]);
     assert_eq!(rows(), ["1|"]);
@@ -327,6 +346,7 @@ fn a_table_that_cannot_be_read_is_not_taken_for_dropped() {
         source.sql("CREATE TABLE a (id INT PRIMARY KEY); CREATE TABLE b (id INT PRIMARY KEY); INSERT INTO b VALUES (1)");
         let copy = source.copy("x", "ice.copy WITH ('schema.change.behavior' = 'evolve')", "ALL TABLES");
         site.write_sql("job", &format!("{LAKES} {copy}"));
+
         let start = || site.start("run job.sql --checkpoint-dir state --cores 1");
         let mut job = start();
         let rows = || in_lake(&site, "ice/copy/b", "id");
@@ -334,6 +354,7 @@ fn a_table_that_cannot_be_read_is_not_taken_for_dropped() {
         source.sql(revoke);
         job.fails_with(&["`x.shop.b` was not dropped", "grant SELECT"]);
         assert_eq!(rows(), ["1"]);
+
         source.sql(&format!("INSERT INTO b VALUES (2); {grant}"));
         let mut job = start();
         job.until("the next row", || rows() == ["1", "2"]);
@@ -351,8 +372,10 @@ fn inherited_tables_odd_names_and_infinite_values_are_copied() {
            CREATE TABLE "a.child" (PRIMARY KEY (id)) INHERITS (parent);
            INSERT INTO parent VALUES (1, 'infinity', 1, 2); INSERT INTO "a.child" VALUES (2, '2027-01-02', 3, 4)"#,
     );
+
     let target = "delta.copy WITH ('table-path' = 'delta', 'columns.as-text' = 'parent.valid.*')";
     site.write_sql("job", &format!("{LAKES} {}", source.copy("x", target, "ALL TABLES")));
+
     let mut job = site.start("run job.sql --checkpoint-dir state --cores 1");
     let rows = || ["parent", "a+2E+child"].map(|table| in_lake(&site, &format!("delta/{table}"), r#""valid to", a, b"#));
     job.until("the copy", || rows() == [["infinity|1|2"], ["2027-01-02|3|4"]]);
@@ -374,6 +397,7 @@ fn the_snapshots_of_many_tables_are_whole() {
         |rows| format!("CREATE TABLE t{rows} (id int PRIMARY KEY); INSERT INTO t{rows} SELECT generate_series(1, {rows});");
     source.sql(&String::from_iter(sizes.iter().map(create)));
     site.write_sql("job", &format!("{LAKES} {}", source.copy("x", "ice.copy", "ALL TABLES")));
+
     let mut job = site.start("run job.sql --checkpoint-dir state --cores 1");
     for rows in sizes {
         job.until("the copy", || in_lake(&site, &format!("ice/copy/t{rows}"), "id").len() == rows);
@@ -390,10 +414,12 @@ fn mistakes_are_found_without_a_server() {
         site.write_sql("job", &format!("{LAKES} {catalogs} CREATE DATABASE {statement};"));
         command(&site, &["check", "job.sql"])
     };
+
     let valid = check(
         "IF NOT EXISTS ice.a AS DATABASE pg.b INCLUDING TABLE 'c.*' EXCLUDING TABLE 'cd' /*+ OPTIONS('slot.name' = 's') */",
     );
     assert_eq!(valid.exit, 0, "{}", valid.notes);
+
     for (statement, message) in [
         ("ice.a AS DATABASE pg.b INCLUDING ALL TABLES /*+ OPTIONS('slot.name' = 'S') */", "lowercase letters"),
         ("ice.a AS DATABASE my.b INCLUDING ALL TABLES /*+ OPTIONS('prot' = '1') */", "did you mean 'port'"),
@@ -419,6 +445,7 @@ fn a_damaged_copy_is_found_and_repaired_while_the_example_runs() {
     std::fs::create_dir(site.path("secrets")).unwrap();
     std::fs::write(site.path("secrets/password"), "secret").unwrap();
     std::fs::copy(crate::root().join("examples/mysql-to-iceberg.sql"), site.path("job.sql")).unwrap();
+
     let flags = format!(
         "job.sql --checkpoint-dir state --secrets secrets -D host=127.0.0.1 -D port={} --set checkpoint.interval=200ms",
         server.port
@@ -427,10 +454,12 @@ fn a_damaged_copy_is_found_and_repaired_while_the_example_runs() {
     let mut job = site.start(&format!("run {flags} --cores 1"));
     job.until("the copy", || in_lake(&site, "warehouse/shop/a", "id, v") == ["1|10", "2|20"]);
     assert_eq!(verify("").exit, 0);
+
     // The log doesn't have these changes.
     server.sql("USE shop; SET sql_log_bin = 0; DELETE FROM a WHERE id = 1; UPDATE a SET v = 0; INSERT INTO b VALUES (3, 30)");
     let found = verify("");
     assert_eq!((found.exit, found.rows.matches(r#""event":"difference""#).count()), (1, 3), "{}{}", found.rows, found.notes);
+
     let repaired = verify("--repair");
     assert_eq!(repaired.exit, 0, "{}{}", repaired.rows, repaired.notes);
     assert_eq!(["a", "b"].map(|table| in_lake(&site, &format!("warehouse/shop/{table}"), "id, v")), [["2|0"], ["3|30"]]);
@@ -458,23 +487,28 @@ fn pods_ask_for_a_new_order_when_tables_change() {
     let Some(source) = Server::mysql() else { return };
     let site = Site::new();
     source.sql("CREATE TABLE a (id INT PRIMARY KEY, v INT); INSERT INTO a VALUES (1, 10), (2, 20)");
+
     let mut pods = Pods::new(3);
     order(&mut pods, json!({"id": "first", "hasVolume": true}));
+
     let lakes = LAKES.replace("= 'ice')", &format!("= '{}')", site.path("ice").display()));
     pods.set_job(&format!("SET 'checkpoint.interval' = '200 ms'; {lakes} {}", source.copy("x", "ice.copy", "ALL TABLES")));
     in_place::annotate(&mut pods, "");
     pods.start_all();
+
     // The last one fails the source.
     let changes: [(&str, &str, &str, &[&str]); 3] = [
         ("CREATE TABLE b (id INT PRIMARY KEY); INSERT INTO b VALUES (1)", "b", "id", &["1"]),
         ("ALTER TABLE a ADD w INT DEFAULT 7", "a", "id, w", &["1|7", "2|7"]),
         ("ALTER TABLE a RENAME COLUMN v TO u; UPDATE a SET u = 11 WHERE id = 1", "a", "id, u", &["1|11", "2|20"]),
     ];
+
     for (round, (change, table, values, rows)) in changes.into_iter().enumerate() {
         for worker in pods.all() {
             pods.await_status(worker, in_place::is_committed);
         }
         source.sql(change);
+
         if round == 1 {
             pods.kill(0);
             pods.start(0);

@@ -66,6 +66,7 @@ fn every_order_is_counted_once_when_workers_are_lost_or_come_back_as_zombies() {
     let leader = pods.leader();
     orders.put_in_flight(&pods, leader);
     lose_with_volume(&mut pods, leader);
+
     let host = await_takeover(&pods, leader);
     orders.make_progress();
     pods.await_metric(host, "tiderace_hosted_workers", |count| count == 1.0);
@@ -90,6 +91,7 @@ fn every_order_is_counted_once_when_workers_are_lost_or_come_back_as_zombies() {
     for worker in pods.all() {
         lose_with_volume(&mut pods, worker);
     }
+
     pods.start_all();
     orders.make_progress();
     orders.make_progress();
@@ -110,6 +112,7 @@ fn a_minority_waits_and_an_order_stops_hosted_seats_too() {
     let host = await_takeover(&pods, 0);
     job.make_progress();
     lose_with_volume(&mut pods, host);
+
     let is_alone = |status: &Value| status["state"] == "Starting" && status["cluster"]["leader"].is_null();
     pods.await_status(3 - host, is_alone);
     for worker in [0, host] {
@@ -120,9 +123,11 @@ fn a_minority_waits_and_an_order_stops_hosted_seats_too() {
 
     pods.signal(1, Signal::TERM);
     assert_eq!(pods.exit(1), (0, String::new()));
+
     await_takeover(&pods, 1);
     job.make_progress();
     pods.order_stop(0);
+
     for worker in [0, 2] {
         assert_eq!(pods.await_status(worker, |status| status["state"] == "Stopped")["operationId"], "stop-1");
         pods.kill(worker);
@@ -144,12 +149,15 @@ fn two_workers_of_three_go_on_after_both_have_lost_their_volumes() {
     pods.start_all();
     job.make_progress();
     await_all_at_home(&pods);
+
     for worker in pods.all() {
         lose_with_volume(&mut pods, worker);
     }
+
     for worker in [1, 2] {
         pods.start(worker);
     }
+
     await_takeover(&pods, 0);
     job.make_progress();
     pods.start(0);
@@ -172,6 +180,7 @@ fn a_job_is_edited_and_rescaled_from_the_bucket_alone() {
         pods.start_all();
         job.make_progress();
         await_all_at_home(&pods);
+
         if workers == 3 {
             // The worker that has prepared the start is not needed again.
             lose_with_volume(&mut pods, 0);
@@ -180,6 +189,7 @@ fn a_job_is_edited_and_rescaled_from_the_bucket_alone() {
             pods.start(0);
             await_all_at_home(&pods);
         }
+
         job.await_all_rows();
         pods.terminate_all();
         for worker in pods.all() {
@@ -187,6 +197,7 @@ fn a_job_is_edited_and_rescaled_from_the_bucket_alone() {
         }
         pods.epoch += 1;
     }
+
     job.assert_output_of_one_process();
 }
 
@@ -200,12 +211,14 @@ fn a_survivor_without_memory_for_two_seats_stays_up_and_waits() {
          CREATE TABLE o (id BIGINT, n BIGINT) WITH (connector = 'blackhole');
          INSERT INTO o SELECT id, count(*) FROM t GROUP BY id;"
     ));
+
     pods.start_all();
     await_all_at_home(&pods);
     pods.kill(2);
     for worker in [1, 0] {
         pods.await_status(worker, |status| status["cluster"]["waitingFor"].as_str().is_some_and(|text| text.contains("TR-7002")));
     }
+
     pods.start(2);
     await_all_at_home(&pods);
     pods.terminate_all();
@@ -229,6 +242,7 @@ fn a_job_that_writes_to_its_own_volumes_says_that_it_has_no_failover() {
 fn no_worker_takes_over_from_one_whose_output_folder_it_does_not_share() {
     let Some((_s3, mut pods)) = pods_with_s3(3) else { return };
     let mut job = JoinJob::new(&pods.root());
+
     // One absolute path that is another folder in each pod, like an emptyDir.
     let sql = job.sql().replace(&format!("{}/out", pods.root().display()), "/proc/self/cwd/out");
     pods.set_job(&format!("{ON_S3} {sql}"));
@@ -237,16 +251,19 @@ fn no_worker_takes_over_from_one_whose_output_folder_it_does_not_share() {
     await_all_at_home(&pods);
     job.feed();
     pods.kill(2);
+
     for worker in [1, 0] {
         let names_folder = |why: &str| why.contains("sink `o` writes to '/proc/self/cwd/out'");
         let status = pods.await_status(worker, |status| status["cluster"]["takeoverObstacle"].as_str().is_some_and(names_folder));
         assert!(!pods.log(worker).contains("taking over from it"), "{status}");
     }
     pods.start(2);
+
     let count = || pods.all().map(|worker| lines(&pods.path(worker, "out")).len()).sum::<usize>();
     until("all rows", || holds(count() >= job.files * JoinJob::ROWS_PER_FILE, count()));
     pods.terminate_all();
     std::fs::create_dir(pods.root().join("out")).unwrap();
+
     for worker in pods.all() {
         std::fs::write(pods.root().join(format!("out/{worker}")), lines(&pods.path(worker, "out")).join("\n") + "\n").unwrap();
     }
@@ -263,6 +280,7 @@ fn a_worker_that_returns_to_a_finished_job_without_its_volume_is_finished_too() 
         pods.set_job(&format!("{ON_S3} {}", job.sql_with("out", 0, "")));
         pods.start_all();
         pods.await_state("Finished");
+
         for worker in [1, 0] {
             lose_with_volume(&mut pods, worker);
             pods.start(worker);
@@ -283,6 +301,7 @@ fn a_job_reads_on_while_its_bucket_is_down_and_says_what_it_waits_for() {
     pods.start_all();
     job.make_progress();
     s3.run(r#""$0" stop"#);
+
     let names_bucket = |why: &str| why.starts_with("a checkpoint is waiting for s3://tiderace/job");
     pods.await_status(0, |status| status["standingStill"].as_str().is_some_and(names_bucket));
     job.feed();

@@ -48,6 +48,7 @@ fn await_total(folder: &Path, total: i64, log: impl Fn() -> String) {
             *rows.entry(change["data"]["total"].as_i64()).or_default() += weight;
         }
         rows.retain(|_, weight| *weight != 0);
+
         let log = log();
         assert!(!log.contains("TR-4002"), "{log}");
         holds(rows == BTreeMap::from([(Some(total), 1)]), (rows, log))
@@ -134,14 +135,17 @@ impl Case {
             let sql = job(&format!("{settings}{table}"), options);
             Run::start(folder, &self.replaced.iter().fold(sql, |sql, (old, new)| sql.replace(old, new)), flags)
         };
+
         feed(folder, &self.files[0]);
         let run = start(self.before);
         run.await_total(40);
         feed(folder, &self.files[1]);
         run.await_error(self.error);
+
         let run = start(self.after);
         run.await_total(42);
         run.stop();
+
         let expected = if has_dead_letters(self.after) { &self.error[..1] } else { &[] };
         assert_eq!(lines(&folder.join("bad")), expected);
     }
@@ -232,6 +236,7 @@ fn the_advice_for_bad_rows_keeps_the_checkpoint() {
 fn the_advice_for_a_file_of_another_kind_keeps_the_checkpoint() {
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(record("2").as_bytes()).unwrap();
+
     for (advice, content, name, corrected) in [
         ("add the extension .gz, or in a new job", gzip.finish().unwrap(), "2", "2.gz"),
         ("remove its extension, or in a new job", record("2").into_bytes(), "2.gz", "2"),
@@ -247,6 +252,7 @@ fn the_advice_for_a_file_of_another_kind_keeps_the_checkpoint() {
         fs::rename(folder.join("in").join(name), folder.join("in").join(corrected)).unwrap();
         Run::start(folder, &sql, &[]).await_total(42);
     }
+
     let error = &["TR-3100", "a new job with 'format' = 'csv'", "'on_error' = 'dead_letter("];
     Case::json(error, format!("a,2\n{}", record("2")), ("", TO_DEAD_LETTERS)).follow(&[]);
 }
@@ -279,8 +285,10 @@ fn a_larger_lookup_cache_keeps_the_checkpoint() {
         let query = "SELECT t.k, sum(v * factor) FROM t JOIN d FOR SYSTEM_TIME AS OF PROCTIME() ON t.k = d.k GROUP BY t.k";
         Run::start(folder, &job(&table, "").replace(SUM, query), &[])
     };
+
     fs::write(folder.join("d.csv"), "a,1\n").unwrap();
     feed(folder, record("40"));
+
     let run = start("1 KiB");
     run.await_total(40);
     run.stop();
@@ -341,8 +349,10 @@ fn resume_released_volume(name: &str, jobs: &[String]) {
     let mut pods = Pods::new(1);
     let folder = pods.path(0, "");
     pods.set_job("");
+
     let archive = crate::root().join(format!("worker/tests/data/released-volumes/{name}.tar.gz"));
     assert!(Command::new("tar").arg("-xzf").arg(archive).current_dir(&folder).status().unwrap().success());
+
     for (sql, total) in jobs.iter().zip(41..) {
         feed(&folder, record("1"));
         pods.set_job(sql);
@@ -351,6 +361,7 @@ fn resume_released_volume(name: &str, jobs: &[String]) {
         await_total(&folder, total, || pods.log(0));
         pods.terminate_all();
     }
+
     let revisions =
         fs::read_dir(folder.join("work/checkpoints")).unwrap().filter(|entry| entry.as_ref().unwrap().path().is_dir());
     assert_eq!(revisions.count(), 1);
@@ -379,6 +390,7 @@ fn several_pods_keep_their_checkpoint() {
             .iter()
             .fold(sql, |sql, name| sql.replace(&format!("'{name}'"), &format!("'{}/{name}'", root.display())))
     };
+
     for (sql, total) in [(job("SET 'on_error' = 'skip';", ""), 1), (job(DEAD_LETTERS, TO_DEAD_LETTERS), 2)] {
         feed(&root, format!("test\n{}", record("1")));
         pods.set_job(&absolute(sql));
@@ -388,6 +400,7 @@ fn several_pods_keep_their_checkpoint() {
         until("the dead letter", || holds(total == 1 || !lines(&root.join("bad")).is_empty(), pods.log(0)));
         pods.terminate_all();
     }
+
     assert_eq!(lines(&root.join("bad")), ["TR-3100"]);
 }
 
@@ -397,10 +410,12 @@ fn dead_letters_are_added_to_a_checkpoint_without_a_catalog() {
     let folder = folder.path();
     let data = crate::root().join("worker/tests/data/first-layout");
     assert!(Command::new("cp").arg("-r").arg(data.join(".")).arg(folder).status().unwrap().success());
+
     let sql =
         format!("SET 'on_error' = 'dead_letter(bad)'; {DEAD_LETTERS} {}", fs::read_to_string(data.join("job.sql")).unwrap());
     let reading = r#"{"before":null,"after":{"id":9,"station":"hill","sensor":"a","temp":0.5,"us":1,"price":"8.00"},"op":"c"}"#;
     feed(folder, format!("test\n{reading}\n"));
+
     let run = Run::start(folder, &sql, &["--checkpoint-dir", "checkpoints"]);
     let has_third = || lines(&folder.join("out/sums")).iter().any(|line| line.contains(r#""station":"hill","n":3"#));
     until("the third reading", || holds(has_third() && lines(&folder.join("bad")) == ["TR-3100"], run.log()));
@@ -413,6 +428,7 @@ fn a_dead_letter_table_in_postgresql_can_be_added() {
     let folder = server.home.path();
     let port = server.port;
     server.run("sql", "CREATE TABLE bad (code text)");
+
     let table = format!(
         "CREATE TABLE bad (code STRING) WITH ('connector' = 'jdbc', 'url' = 'jdbc:postgresql://127.0.0.1:{port}/tiderace',
            'username' = 'tiderace', 'password' = 'tiderace', 'table-name' = 'bad');"
@@ -423,5 +439,6 @@ fn a_dead_letter_table_in_postgresql_can_be_added() {
         run.await_total(total);
         run.stop();
     }
+
     assert_eq!(server.run("sql", "TABLE bad"), "TR-3100");
 }

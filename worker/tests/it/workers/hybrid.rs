@@ -65,6 +65,7 @@ impl Events {
         let root = self.root.display();
         let live = self.topic("live.", "events");
         let pace = self.topic("", "pace");
+
         format!(
             "{FAST_CHECKPOINTS}
              CREATE TABLE events (n BIGINT, part INT, off BIGINT, slot BIGINT, {TIME}) PARTITIONED BY (slot) WITH (
@@ -106,6 +107,7 @@ fn every_event_is_in_its_window_once_after_kills_in_each_phase() {
         pods.kill(leader);
         pods.start(leader);
     }
+
     events.send("events", "round-robin", 4050..4550);
     events.await_windows(&pods, 4500);
     pods.terminate_all();

@@ -60,9 +60,11 @@ fn stop_and_annotate(pods: &mut Pods, workers: usize, absent: &Value) -> Value {
     let epoch = status["epoch"].as_u64().unwrap();
     let before = status["cluster"]["workers"].as_array().unwrap().len();
     pods.call(first, "POST", "/v1/stop", &json!({"operationId": "rescale", "epoch": epoch, "mode": "Drain"}).to_string());
+
     for worker in present(before, absent) {
         pods.await_status(worker, |status| status["state"] == "Stopped");
     }
+
     let id = format!("after-{epoch}");
     let order = json!({"id": id, "hasVolume": true, "previousWorkers": before, "expectsState": true, "absent": absent});
     let request = json!({"epoch": epoch + 1, "workers": workers, "order": order});
@@ -142,6 +144,7 @@ fn with_volumes(copies: usize) -> (Pods, JoinJob) {
 fn workers_keep_their_processes_and_the_state_in_their_memory() {
     let (mut pods, mut job) = with_volumes(1);
     assert_eq!(pods.get(3, "/readyz").0, 200, "the operator waits for the spare pod");
+
     for (workers, staying) in [(4, 3), (2, 2), (3, 2), (1, 0), (2, 0)] {
         let before = Vec::from_iter((0..staying).map(|worker| warm_starts(&pods, worker)));
         rescale(&mut pods, workers);
@@ -151,6 +154,7 @@ fn workers_keep_their_processes_and_the_state_in_their_memory() {
         assert_eq!((pods.status(0).get("movingVnodes"), pods.metric(0, "tiderace_moving_vnodes")), (None, 0.0));
         job.make_progress();
     }
+
     job.await_all_rows();
     pods.terminate_all();
     job.assert_output_of_one_process();
@@ -161,9 +165,11 @@ fn a_single_worker_grows_in_its_process_and_gets_copies() {
     let mut pods = Pods::new(3);
     pods.spec = json!({"storage": {"size": "1Gi", "copies": 2}});
     order(&mut pods, json!({"id": "first", "hasVolume": true}));
+
     let (mut pods, mut job) = start_with_spares(pods, 2, "");
     job.await_all_rows();
     assert!(prefetch(&pods, 3, &json!([])) > 0);
+
     rescale(&mut pods, 3);
     await_copies(&pods, 0);
     job.make_progress();
@@ -179,20 +185,24 @@ fn new_vnodes_are_fetched_and_loaded_while_rows_flow() {
     job.await_all_rows();
     // A request that is replaced leaves nothing behind for the next.
     prefetch(&pods, 2, &json!([]));
+
     for (workers, importer) in [(4, 3), (2, 1)] {
         prefetch(&pods, workers, &json!([]));
         let first_bytes = prefetched_bytes(&pods.status(importer));
         job.make_progress();
         job.await_all_rows();
+
         let early_bytes = await_prefetch_of_new_rows(&pods, importer, first_bytes);
         let earlier = logged(&pods, importer, "fetched vnodes", "bytes").len();
         rescale(&mut pods, workers);
+
         let late = logged(&pods, importer, "fetched vnodes", "bytes").split_off(earlier);
         assert!(late.iter().sum::<u64>() * 4 < early_bytes, "{late:?} after {early_bytes}");
         assert_eq!(logged(&pods, importer, "merging vnodes that are already loaded", "core").len(), earlier + late.len());
         assert!(!pods.path(importer, "work/.transfer/prefetched").exists());
         job.make_progress();
     }
+
     job.await_all_rows();
     job.assert_output_of_one_process();
 }
@@ -224,10 +234,12 @@ fn a_restarted_container_follows_the_rescale_and_copies_go_on() {
 fn moving_vnodes_are_reported_until_the_first_checkpoint() {
     let (mut pods, job) = with_volumes(1);
     let request = stop_and_annotate(&mut pods, 4, &json!([]));
+
     // With another plan, the fourth worker keeps the run from starting.
     pods.set_job_of(3, &job.sql().replace("t.id % 7", "t.id % 8"));
     pods.kill(3);
     pods.start(3);
+
     for pod in 0..3 {
         pods.call(pod, "POST", "/v1/rescale", &request.to_string());
     }
@@ -245,6 +257,7 @@ fn with_a_bucket_workers_keep_their_processes_too() {
         assert!(warm_starts(&pods, 1) > before, "worker 1 of {workers} has read its state");
         job.make_progress();
     }
+
     assert!(!logged(&pods, 1, "merging vnodes that are already loaded", "core").is_empty(), "worker 0 has passed the vnodes on");
     rescale(&mut pods, 1);
     job.make_progress();
@@ -262,6 +275,7 @@ fn only_a_stopped_worker_that_was_started_for_it_follows_a_rescale() {
     pods.start(1);
     pods.await_state("Running");
     assert_eq!([0, 1].map(|worker| pods.status(worker)["canRescale"] == true), [false, true]);
+
     for (worker, epoch, workers, expected) in [
         (0, 2, 3, (409, "cannot follow")),
         (1, 2, 3, (409, "has not stopped")),

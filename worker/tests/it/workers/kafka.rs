@@ -50,6 +50,7 @@ impl Broker {
         let is_ready = BufReader::new(guard.stdout.take().unwrap()).lines().any(|line| line.unwrap() == "ready");
         let broker = Self { home, port, guard, tools: Vec::new() };
         assert!(is_ready, "the broker doesn't start; `make services` installs what it needs");
+
         broker
     }
 
@@ -85,6 +86,7 @@ fn totals(records: &Path) -> BTreeMap<u64, (u64, u64)> {
     let text = std::fs::read_to_string(records).unwrap();
     let mut totals = BTreeMap::new();
     let records = text.split_inclusive('\n').filter(|line| line.starts_with("Partition:") && line.ends_with('\n'));
+
     // After a restart of the broker, the consumer reads the same offsets again.
     let mut offsets = BTreeSet::new();
     for (_, line) in records.map(|line| line.rsplit_once('\t').unwrap()).filter(|(offset, _)| offsets.insert(*offset)) {
@@ -93,6 +95,7 @@ fn totals(records: &Path) -> BTreeMap<u64, (u64, u64)> {
         let before = totals.insert(key, (count, sum));
         assert!(before.is_none_or(|(before, _)| before < count), "{line} after {before:?}");
     }
+
     totals
 }
 
@@ -110,9 +113,11 @@ impl Orders {
         let mut broker = Broker::start();
         let records = folder.join("records");
         broker.create_topics(["orders", "totals"]);
+
         let consumer = "consumer.ConsoleConsumer --topic totals --from-beginning --isolation-level read_committed --timeout-ms 600000 \
              --formatter-property print.partition=true --formatter-property print.offset=true";
         broker.tool(consumer, File::create(&records).unwrap().into());
+
         let producer = "ConsoleProducer --topic orders --reader-property parse.key=true --command-property linger.ms=5";
         let producer = broker.tool(producer, Stdio::null()).stdin.take().unwrap();
         Self { producer, broker, records, ids: 0.., expected: BTreeMap::new() }
@@ -164,6 +169,7 @@ fn every_order_is_counted_once_when_the_leader_is_killed() {
     let mut orders = Orders::new(&pods.root());
     pods.set_job(&orders.sql());
     pods.start_all();
+
     for _ in 0..2 {
         orders.make_progress();
         pods.await_state("Running");
@@ -179,6 +185,7 @@ fn every_order_is_counted_once_when_the_leader_is_killed() {
         });
         pods.start(leader);
     }
+
     orders.make_progress();
     orders.make_progress();
     pods.terminate_all();

@@ -53,10 +53,12 @@ fn every_row_of_a_followed_table_is_in_its_window_once_after_kills() {
         run(&format!("{} {target} INSERT INTO t SELECT n, n / 150 FROM s;", numbers(range)));
     };
     append(0..3050);
+
     let source =
         format!("CREATE TABLE t (n BIGINT, {TIME}) WITH ({table}, mode = 'streaming', 'updateCheckIntervalMillis' = '50');");
     pods.set_job(&job(&source, &pods.root()));
     pods.start_all();
+
     for (victim, end) in [(0, 4000), (2, 5000)] {
         append(end - 950..end - 50);
         await_windows(&pods, end - 100);
@@ -64,6 +66,7 @@ fn every_row_of_a_followed_table_is_in_its_window_once_after_kills() {
         pods.kill(victim);
         pods.start(victim);
     }
+
     await_windows(&pods, 5000);
     pods.terminate_all();
 }
@@ -74,11 +77,13 @@ fn a_snapshot_is_the_history_of_a_topic() {
     let mut pods = Pods::new(3);
     let broker = super::kafka::Broker::start();
     broker.create_topics(["events"]);
+
     let topic = format!(
         "'live.connector' = 'kafka', 'live.topic' = 'events', 'live.format' = 'json',
          'live.properties.bootstrap.servers' = '127.0.0.1:{}'",
         broker.port
     );
+
     let table = format!(
         "'old.connector' = 'iceberg', 'old.catalog-type' = 'hadoop', 'old.warehouse' = '{}', 'old.catalog-table' = 'events'",
         pods.root().display()
@@ -89,6 +94,7 @@ fn a_snapshot_is_the_history_of_a_topic() {
         let target = format!("CREATE TABLE t (n BIGINT) WITH ({live}, 'sink.partitioner' = 'round-robin');");
         run(&format!("{} {target} INSERT INTO t SELECT n FROM s;", numbers(range)));
     };
+
     let archive = |filter: &str| {
         run(&format!(
             "CREATE TABLE t (n BIGINT, part INT METADATA FROM 'partition', off BIGINT METADATA FROM 'offset')
@@ -97,8 +103,10 @@ fn a_snapshot_is_the_history_of_a_topic() {
              INSERT INTO a SELECT n, part, off, n / 150 FROM t WHERE {filter};"
         ));
     };
+
     send(0..3050);
     archive("n < 2020");
+
     let source = format!(
         "CREATE TABLE t (n BIGINT, part INT, off BIGINT, {TIME}) WITH (
            connector = 'hybrid', 'source-identifiers' = 'old,live', 'switch.offset-columns' = 'part,off', {table}, {topic});"

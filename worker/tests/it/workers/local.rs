@@ -144,6 +144,7 @@ fn workers_with_a_state_directory_watch_the_memory_pressure() {
     if tiderace_storage::read_memory(&options.cgroup_root, &options.membership).is_none() {
         return eprintln!("SKIPPED: this machine has no cgroup memory controller");
     }
+
     let folder = tempfile::tempdir().unwrap();
     let sql = "CREATE TABLE t (k BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '1'); SELECT DISTINCT k FROM t";
     let run = Run::start(folder.path(), sql, &["--workers=2", "--state-dir=state"]);
@@ -172,6 +173,7 @@ fn a_stop_right_after_a_restore_keeps_the_restored_state() {
     until("the stop", || if second.read("stderr").contains("stopping") { Ok(()) } else { Err(second.read("stderr")) });
     signal(paused, Signal::CONT);
     second.succeed();
+
     let saved = tiderace(&["savepoint", &path("second"), &path("again")]);
     assert_eq!(saved.exit, 0, "{}", saved.notes);
 
@@ -180,6 +182,7 @@ fn a_stop_right_after_a_restore_keeps_the_restored_state() {
     while !third.read("stderr").contains("restoring the savepoint") && !third.has_exited() {}
     signal(third.child.id(), Signal::TERM);
     third.succeed();
+
     let saved = tiderace(&["savepoint", &path("third"), &path("last")]);
     assert_eq!(saved.exit, 0, "{}", saved.notes);
 }
@@ -190,19 +193,23 @@ fn a_stop_that_loses_a_worker_gives_no_savepoint() {
     let sql = "CREATE TABLE t (k BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '20'); SELECT count(*) FROM t";
     let mut run = Run::start(folder.path(), sql, &["--workers=2", "--checkpoint-dir=state", "--set=checkpoint.interval=1 s"]);
     until("a row", || holds(run.read("stdout").lines().count() > 2, run.read("stderr")));
+
     let save = |arguments: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tiderace"));
         command.args(["savepoint", "./state"]).args(arguments).current_dir(folder.path()).env("XDG_RUNTIME_DIR", folder.path());
         command.stderr(Stdio::piped()).spawn().unwrap()
     };
     assert!(save(&["first"]).wait().unwrap().success());
+
     let lost = run.worker(1);
     signal(lost, Signal::STOP);
     let stopping = save(&["second", "--stop"]);
     until("the stop", || holds(run.read("stderr").contains("stopping"), run.read("stderr")));
+
     // The parent may have killed it already.
     let _gone = kill_process(Pid::from_raw(lost as i32).unwrap(), Signal::KILL);
     assert_eq!(run.exit().0, Some(3));
+
     let notes = String::from_utf8(stopping.wait_with_output().unwrap().stderr).unwrap();
     assert!(notes.contains("without a final checkpoint") && !folder.path().join("second").exists(), "{notes}");
 }
@@ -212,11 +219,13 @@ fn a_savepoint_opens_although_its_manifest_had_reached_only_one_volume() {
     let folder = tempfile::tempdir().unwrap();
     let sql = "CREATE TABLE t (k BIGINT) WITH (connector = 'datagen', 'number-of-rows' = '9'); SELECT count(*) FROM t";
     Run::start(folder.path(), sql, &["--workers=2", "--checkpoint-dir=state"]).succeed();
+
     let [state, saved] = ["state", "saved"].map(|name| folder.path().join(name));
     let version = StoredCheckpoint::open(&state).unwrap().unwrap().version();
     for ending in [".json", "-shown.json"] {
         std::fs::remove_file(state.join(format!("worker-1/checkpoints/v{version:020}{ending}"))).unwrap();
     }
+
     let pinned = SavepointSource::open(&state, &|_| {}).unwrap().newest().unwrap().unwrap();
     SavepointDestination::new(&saved, &state, &|_| {}).unwrap().write(&pinned).unwrap();
     assert_eq!(StoredCheckpoint::open(&saved).unwrap().unwrap().version(), version);
@@ -229,17 +238,20 @@ fn a_job_from_stdin_has_its_variables_settings_secrets_and_views() {
     for name in ["in", "secrets"] {
         std::fs::create_dir(path(name)).unwrap();
     }
+
     for file in 0..6 {
         let rows: String = (0..100).map(|row| format!("{},name number {row}\n", file * 100 + row)).collect();
         std::fs::write(path(&format!("in/{file}.csv")), rows + "bad,row\n").unwrap();
     }
     std::fs::write(path("secrets/where"), path("in")).unwrap();
+
     let sql = "CREATE TABLE t (id BIGINT, name STRING) WITH (connector = 'filesystem', path = SECRET 'where', format = 'csv');
         CREATE TABLE shown (id BIGINT) WITH (connector = 'print');
         CREATE MATERIALIZED VIEW sums AS SELECT id % ${keys} AS k, sum(id) AS total FROM t GROUP BY id % ${keys};
         INSERT INTO shown SELECT id FROM t;
         SELECT name, count(*) AS n FROM t GROUP BY name;
         SELECT id, name FROM t ORDER BY id DESC LIMIT 5;";
+
     let secrets = path("secrets");
     let common = ["run", "-", "--secrets", &secrets, "-Dkeys=7", "--set=on_error=skip", "--query=SELECT * FROM sums ORDER BY k"];
     let [alone, several] = [&["--cores=1"][..], &["--cores=1", "--workers=3"]].map(|more| {
@@ -259,14 +271,17 @@ fn output_survives_killed_workers_a_stop_and_a_killed_parent() {
     let folder = tempfile::tempdir().unwrap();
     let mut job = JoinJob::new(folder.path());
     let folder = folder.path();
+
     let mut run = Run::start(folder, &job.sql(), &["--workers=3"]);
     for ordinal in 0..3 {
         job.make_progress();
         signal(run.worker(ordinal), if ordinal == 2 { Signal::TERM } else { Signal::KILL });
     }
+
     job.make_progress();
     until("three restarts", || holds(run.read("stderr").matches("restarting it").count() == 3, run.read("stderr")));
     job.make_progress();
+
     until("three cores in top", || {
         let mut top = Command::new(env!("CARGO_BIN_EXE_tiderace"));
         let top = top.args(["top", "--once"]).env("XDG_RUNTIME_DIR", folder).output().unwrap();
@@ -284,6 +299,7 @@ fn output_survives_killed_workers_a_stop_and_a_killed_parent() {
     let directory = format!("--checkpoint-dir={}", run.directory().display());
     let run = Run::start(folder, &job.sql(), &["--workers=3", &directory]);
     job.make_progress();
+
     let workers = [0, 1, 2].map(|ordinal| run.worker(ordinal));
     signal(workers[0], Signal::STOP);
     drop(run);
@@ -319,8 +335,10 @@ fn a_table_is_complete_after_a_worker_was_killed() {
              SELECT id FROM t; SELECT id % 7 AS k, count(*) AS n, sum(id) AS total FROM t GROUP BY id % 7;"
         )
     };
+
     let expected = tiderace_with(&["run", "-", "--cores=1"], &sql(0)).rows;
     let is_published = |file: std::io::Result<std::fs::DirEntry>| !file.unwrap().file_name().to_string_lossy().starts_with('.');
+
     // On a slow machine the job may finish before the kill. The test then starts over at a lower rate.
     let was_restarted = |rate: &u32| {
         let _first_attempt = std::fs::remove_dir_all(folder.path().join("kept"));
@@ -350,6 +368,7 @@ fn with_copies_a_table_is_complete_after_a_folder_is_deleted_and_a_worker_stays_
              SELECT id % 7 AS k, count(*) AS n, sum(id) AS total FROM t GROUP BY id % 7;"
         )
     };
+
     let expected = tiderace_with(&["run", "-", "--cores=1"], &sql(0)).rows;
     let kept = folder.path().join("kept");
     let flags = ["--workers=3", "--copies=2", "--checkpoint-dir=kept"];
@@ -357,18 +376,22 @@ fn with_copies_a_table_is_complete_after_a_folder_is_deleted_and_a_worker_stays_
         let stored = StoredCheckpoint::open(&kept.join(format!("worker-{worker}/checkpoints")));
         stored.ok().flatten().map_or(0, |stored| stored.version())
     };
+
     // On a slow machine the job may finish too early. The test then starts over at a lower rate.
     let was_taken_over = |rate: &u32| {
         let _first_attempt = std::fs::remove_dir_all(&kept);
         let mut run = Run::start(folder.path(), &sql(*rate), &flags);
         until("a checkpoint", || holds(version(0) > 1, run.read("stderr")));
+
         // The parent restarts it at once, so this may remove the folder under its successor.
         run.kill_first_worker();
         until("the folder to go", || std::fs::remove_dir_all(kept.join("worker-0")));
+
         let lost = version(1);
         until("worker 0 to run again", || {
             holds(run.has_exited() || version(0) > lost + 1 && run.is_at_home(), run.read("stderr"))
         });
+
         let home = version(0);
         until("a checkpoint at home", || holds(run.has_exited() || version(0) > home + 1, run.read("stderr")));
         if let Some(process) = run.find_worker(2) {
@@ -409,9 +432,11 @@ fn a_paused_worker_does_not_hold_up_a_stop() {
         INSERT INTO shown SELECT n FROM t;";
     let mut run = Run::start(folder.path(), sql, &["--workers", "3"]);
     until("rows", || holds(!run.read("stdout").is_empty(), run.read("stderr")));
+
     let paused = run.worker(1);
     signal(paused, Signal::STOP);
     signal(run.child.id(), Signal::INT);
+
     let (_, notes) = run.exit();
     assert!(notes.contains("worker 1 does not respond") && !is_running(paused), "{notes}");
 }
@@ -448,6 +473,7 @@ fn what_needs_one_process_is_refused_before_any_is_started() {
         assert!(notes.contains(name) && !notes.contains("\"processes\""), "{notes}");
     };
     refuse("EXPLAIN ANALYZE SELECT a FROM (VALUES (1)) AS v (a)", "--changes", "TR-5004", "EXPLAIN ANALYZE");
+
     let bounded = "SELECT a FROM (VALUES (1)) AS v (a)";
     Run::start(folder.path(), bounded, &["--checkpoint-dir=table", "--workers=3"]).succeed();
     refuse(bounded, "--checkpoint-dir=table", "TR-4002", "prints a final table");

@@ -25,6 +25,7 @@ impl Machines {
             assert!(Command::new(crate::root().join(".ci/skip")).arg("network namespaces need root").status().unwrap().success());
             return None;
         }
+
         let hold = |_| Command::new("unshare").args(["--net", "cat"]).stdin(Stdio::piped()).spawn().unwrap();
         let namespaces = (0..=hosts).map(hold).collect();
         let workers = (0..hosts).map(|_| None).collect();
@@ -34,11 +35,13 @@ impl Machines {
             holds(machines.namespaces.iter().all(|one| namespace_of(one.id()) != namespace_of(std::process::id())), ())
         });
         machines.shell(hosts, "ip link add switch up type bridge");
+
         for host in 0..hosts {
             let process = machines.namespaces[host].id();
             machines.shell(hosts, &format!("ip link add port{host} up master switch type veth peer name eth0 netns {process}"));
             machines.shell(host, &format!("ip link set lo up; ip link set eth0 up; ip address add 10.0.0.1{host}/24 dev eth0"));
         }
+
         let guide = std::fs::read_to_string(crate::root().join("docs/guide/machines.md")).unwrap();
         machines.shell(hosts, guide.split("```console\n").nth(1).unwrap().split("```").next().unwrap());
         Some(machines)
@@ -78,6 +81,7 @@ impl Machines {
              share-delay = '3s'"
         );
         std::fs::write(self.path(&format!("worker-{host}.toml")), config).unwrap();
+
         let mut command = self.on(host, env!("CARGO_BIN_EXE_tiderace"));
         command.args(["serve", "--config", &format!("worker-{host}.toml")]).stdout(Stdio::null());
         self.workers[host] = Some(command.stderr(File::create(self.path(&format!("log-{host}"))).unwrap()).spawn().unwrap());
@@ -125,6 +129,7 @@ impl Drop for Machines {
                 println!("log of host {host}:\n{}", self.log(host));
             }
         }
+
         for holder in &mut self.namespaces {
             _ = holder.wait();
         }
@@ -160,9 +165,11 @@ fn hosts_join_by_one_address_and_keep_their_state_through_a_move_and_a_rescale()
             machines.await_log(0, "waiting for worker 1 at 10.0.0.13 to be started with the same job file");
         }
     }
+
     machines.await_log(0, "rescaled from");
     job.make_progress();
     assert_eq!(machines.end(2, Some(Signal::TERM)), Some(0));
+
     job.make_progress();
     job.await_all_rows();
     assert_eq!([0, 3].map(|host| machines.end(host, Some(Signal::TERM))), [Some(0); 2]);
@@ -180,6 +187,7 @@ fn a_majority_shares_the_vnodes_of_a_lost_host_and_is_edited_without_it() {
     let mut job = JoinJob::new(machines.folder.path());
     machines.copies = 2;
     machines.set_job(&job.sql(), 3);
+
     for (host, disk) in ["a", "b", "c"].into_iter().enumerate() {
         machines.start(host, host, disk, (host + 1) % 3);
     }

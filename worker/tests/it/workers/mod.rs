@@ -115,6 +115,7 @@ impl JoinJob {
         let folder = self.folder.display();
         let ids = Self::IDS;
         let keys = Self::KEYS;
+
         format!(
             "{FAST_CHECKPOINTS}
              CREATE TABLE t (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '{rate}',

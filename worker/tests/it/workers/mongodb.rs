@@ -25,6 +25,7 @@ fn net_rows(folder: &Path) -> BTreeMap<(i64, i64), i64> {
             }
         }
     }
+
     rows.retain(|_, count| *count != 0);
     rows
 }
@@ -35,6 +36,7 @@ fn copies_equal_the_collection_after_kills() {
     let items = server.create("items", true);
     let mut pods = Pods::new(3);
     items.insert_many((0..300_i64).map(|id| doc! { "_id": id, "n": 0_i64 })).run().unwrap();
+
     let folders = ["upserts", "images"].map(|name| pods.root().join(name));
     let copy = |at: usize| {
         format!(
@@ -46,13 +48,16 @@ fn copies_equal_the_collection_after_kills() {
             folders[at].display()
         )
     };
+
     pods.set_job(&format!("{FAST_CHECKPOINTS} {} {}", copy(0), copy(1)));
     server.fail("find", doc! { "skip": 12 });
     pods.start_all();
     pods.await_status(0, |status| status.to_string().contains("which is unavailable"));
+
     let checkpoints = pods.metric(0, CHECKPOINTS);
     pods.await_metric(0, CHECKPOINTS, |count| count >= checkpoints + 3.0);
     assert!(folders.iter().all(|folder| lines(folder).is_empty()), "a part of the snapshot was published");
+
     for (round, victim) in [(1_i64, 0), (2, 2), (3, 0)] {
         items.update_many(doc! {}, doc! { "$inc": { "n": round } }).run().unwrap();
         pods.kill(victim);

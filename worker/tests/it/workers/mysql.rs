@@ -20,6 +20,7 @@ fn transfers_stay_whole_and_count_once_after_kills() {
          INSERT INTO a WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 900) SELECT i, 10 FROM s;
          INSERT INTO b SELECT id, -n FROM a",
     );
+
     let mut pods = Pods::new(3);
     let [a, b] = ["a", "b"].map(|name| server.table(name, "id INT, n BIGINT", ", 'scan.incremental.snapshot.chunk.size' = '5'"));
     let out = pods.root().join("out");
@@ -30,6 +31,7 @@ fn transfers_stay_whole_and_count_once_after_kills() {
          INSERT INTO o {select};",
         out.display()
     ));
+
     let net_rows = || {
         let mut rows = BTreeMap::new();
         for change in lines(&out).iter().map(|line| serde_json::from_str::<Value>(line).unwrap()) {
@@ -40,15 +42,18 @@ fn transfers_stay_whole_and_count_once_after_kills() {
         rows.retain(|row, count| *count != 0 && row != "null|null");
         rows
     };
+
     let transfer = |round: usize| {
         let one = format!(
             "BEGIN; UPDATE a SET n = n + 1 WHERE id % 7 = {round}; UPDATE b SET n = n - 1 WHERE id % 7 = {round}; COMMIT;"
         );
         server.sql(&format!("USE shop; {} {select}", one.repeat(20))).concat()
     };
+
     // The number of changes whose balance is not 0.
     let mut of_snapshot = None;
     pods.start_all();
+
     for (round, victim) in [0, 2, 0].into_iter().enumerate() {
         transfer(round);
         pods.kill(victim);
@@ -70,11 +75,13 @@ fn sinks_equal_the_batch_answer_after_kills() {
         "SELECT k AS id, sum(v) AS v FROM t GROUP BY k",
         "SELECT id, 0 AS v FROM t WHERE v = 0 UNION ALL SELECT k, 0 FROM t WHERE v = 1",
     ];
+
     let Some(server) = Server::start() else { return };
     server.sql(
         "USE shop; CREATE TABLE t (id INT PRIMARY KEY, k INT, v BIGINT); GRANT ALL ON shop.* TO reader;
          CREATE TABLE targets (target VARCHAR(20) COLLATE utf8mb4_0900_bin, id INT, v BIGINT, PRIMARY KEY (target, id))",
     );
+
     let mut job = format!("{FAST_CHECKPOINTS} {}", server.table("t", "id INT, k INT, v BIGINT", ""));
     let mut answers = Vec::new();
     for (sink, options) in [("once", ""), ("buffered", ", 'sink.buffer-flush.interval' = '50 ms'")] {
@@ -89,6 +96,7 @@ fn sinks_equal_the_batch_answer_after_kills() {
             answers.push(answer);
         }
     }
+
     // Over so few values that many changes undo each other.
     let mut seed = 1_u64;
     let mut change = || {
@@ -103,15 +111,18 @@ fn sinks_equal_the_batch_answer_after_kills() {
         };
         server.sql(&format!("USE shop; {}", String::from_iter((0..60).map(one))));
     };
+
     let mut pods = Pods::new(3);
     pods.set_job(&job);
     pods.start_all();
+
     for (round, victim) in [1, 0, 2, 0, 0, 1].into_iter().take(rounds(3, 6)).enumerate() {
         change();
         // A row that no earlier run has written shows that this one has caught up.
         server.sql(&format!("INSERT INTO shop.t VALUES (100 + {round}, 100 + {round}, 1)"));
         let expected = server.sql(&format!("USE shop; {} ORDER BY 1, 2", answers.join(" UNION ")));
         until("the targets", || holds(server.sql("SELECT * FROM shop.targets ORDER BY 1, 2") == expected, pods.log(0)));
+
         if round + 1 < rounds(3, 6) {
             change();
             pods.kill(victim);

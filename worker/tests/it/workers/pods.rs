@@ -45,11 +45,13 @@ pub struct Pods {
 impl Pods {
     pub fn new(workers: usize) -> Self {
         static JOBS: AtomicU32 = AtomicU32::new(1);
+
         let process = std::process::id();
         let folder = tempfile::tempdir().unwrap();
         let job = JOBS.fetch_add(1, Ordering::Relaxed);
         let host = format!("127.{}.{}.{}", 1 + (process / 256 + job / 24 * 50) % 250, process % 256, 1 + job % 24);
         std::fs::create_dir(folder.path().join("tls")).unwrap();
+
         let operator = issue_certificates(&folder.path().join("tls"), &host);
         let processes = (0..workers).map(|_| None).collect();
         Self {
@@ -127,6 +129,7 @@ impl Pods {
     pub fn start(&mut self, worker: usize) {
         assert!(self.processes[worker].is_none());
         std::fs::write(self.path(worker, "termination"), "").unwrap();
+
         let log = File::options().create(true).append(true).open(self.path(worker, "log")).unwrap();
         let child = Command::new(env!("CARGO_BIN_EXE_tiderace"))
             .args(["serve", "--job-directory=job", "--tls-directory=../tls", "--secrets-directory=secrets"])
@@ -187,9 +190,11 @@ impl Pods {
         for worker in self.all() {
             self.get(worker, "/livez");
         }
+
         for worker in self.all() {
             self.signal(worker, Signal::TERM);
         }
+
         for worker in self.all() {
             assert_eq!(self.exit(worker), (0, String::new()));
         }
@@ -296,6 +301,7 @@ fn issue_certificates(folder: &Path, host: &str) -> Arc<ClientConfig> {
     let mut ca = CertificateParams::new(Vec::new()).unwrap();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     ca.distinguished_name.push(DnType::CommonName, "test CA");
+
     let root = ca.self_signed(&ca_key).unwrap();
     let issuer = Issuer::new(ca, ca_key);
     let issue = |name: &str| {
@@ -303,13 +309,16 @@ fn issue_certificates(folder: &Path, host: &str) -> Arc<ClientConfig> {
         let names: Vec<String> = (0..10).map(|worker| format!("{host}{worker}")).chain([name.to_owned()]).collect();
         (CertificateParams::new(names).unwrap().signed_by(&key, &issuer).unwrap(), key)
     };
+
     let (worker, worker_key) = issue("tiderace-worker");
     let (operator, operator_key) = issue("tiderace-operator");
     for (name, text) in [("ca.crt", root.pem()), ("tls.crt", worker.pem()), ("tls.key", worker_key.serialize_pem())] {
         std::fs::write(folder.join(name), text).unwrap();
     }
+
     let mut roots = RootCertStore::empty();
     roots.add(root.der().clone()).unwrap();
+
     let operator = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()
@@ -323,8 +332,10 @@ fn request(mut stream: impl Read + Write, method: &str, path: &str, body: &str) 
     stream.write_all(
         format!("{method} {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}").as_bytes(),
     )?;
+
     let mut text = String::new();
     stream.read_to_string(&mut text)?;
+
     let reply =
         text.split_once("\r\n\r\n").and_then(|(head, body)| Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned())));
     reply.ok_or_else(|| io::Error::other(text))

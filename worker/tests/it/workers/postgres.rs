@@ -77,6 +77,7 @@ fn transfers_stay_whole_when_the_reading_worker_is_killed() {
     sql("CREATE TABLE a (id int PRIMARY KEY, cents bigint); CREATE TABLE b (LIKE a INCLUDING ALL); CREATE TABLE total (LIKE a INCLUDING ALL);
          ALTER TABLE a REPLICA IDENTITY FULL; ALTER TABLE b REPLICA IDENTITY FULL; CREATE TABLE enough ();
          INSERT INTO a SELECT n, 5 FROM generate_series(0, 99) n; INSERT INTO b TABLE a");
+
     let transfers = server.spawn(
         "sql",
         "DO $$ DECLARE n int := 0; BEGIN WHILE NOT EXISTS (TABLE enough) LOOP n := n + 1;
@@ -85,6 +86,7 @@ fn transfers_stay_whole_when_the_reading_worker_is_killed() {
            COMMIT; PERFORM pg_sleep(0.005);
          END LOOP; END $$",
     );
+
     let login = "'username' = 'tiderace', 'password' = 'tiderace'";
     let cdc = |name: &str| {
         format!(
@@ -92,6 +94,7 @@ fn transfers_stay_whole_when_the_reading_worker_is_killed() {
                {login}, 'database-name' = 'tiderace', 'schema-name' = 'public', 'table-name' = '{name}', 'slot.name' = 'bank');"
         )
     };
+
     let job = format!(
         "{FAST_CHECKPOINTS} {} {}
          CREATE TABLE total (id INT, cents BIGINT, PRIMARY KEY (id) NOT ENFORCED)
@@ -101,6 +104,7 @@ fn transfers_stay_whole_when_the_reading_worker_is_killed() {
         cdc("b")
     );
     std::fs::write(folder.join("job.sql"), job).unwrap();
+
     let parent = Command::new(env!("CARGO_BIN_EXE_tiderace"))
         .args(["run", "job.sql", "--workers", "2", "--cores", "1", "--checkpoint-dir", "state"])
         .current_dir(folder)
@@ -109,6 +113,7 @@ fn transfers_stay_whole_when_the_reading_worker_is_killed() {
         .stdout(Stdio::null())
         .stderr(File::create(folder.join("stderr")).unwrap())
         .spawn();
+
     let parent = Parent(parent.unwrap());
     let notes = || std::fs::read_to_string(folder.join("stderr")).unwrap();
     let await_commits = || {
@@ -117,10 +122,12 @@ fn transfers_stay_whole_when_the_reading_worker_is_killed() {
             until("a commit", || holds(sql("TABLE total ORDER BY id") != before, notes()));
         }
     };
+
     await_commits();
     signal(until("worker 0", || parent.worker(0).ok_or_else(notes)), Signal::KILL);
     await_commits();
     sql("INSERT INTO enough DEFAULT VALUES");
+
     let transfers = transfers.wait_with_output().unwrap();
     assert!(transfers.status.success(), "{transfers:?}");
     let expected = sql("SELECT id % 10, sum(a.cents + b.cents) FROM a JOIN b USING (id) GROUP BY 1 ORDER BY 1");
@@ -136,6 +143,7 @@ fn a_paused_worker_neither_keeps_the_slot_nor_fails_when_it_wakes_up_fenced() {
     sql(
         "CREATE TABLE a (id serial PRIMARY KEY); ALTER TABLE a REPLICA IDENTITY FULL; CREATE TABLE b (id int PRIMARY KEY, n bigint)",
     );
+
     let login = "'username' = 'tiderace', 'password' = 'tiderace'";
     pods.set_job(&format!(
         "{FAST_CHECKPOINTS}
@@ -145,6 +153,7 @@ fn a_paused_worker_neither_keeps_the_slot_nor_fails_when_it_wakes_up_fenced() {
            'url' = 'jdbc:postgresql://127.0.0.1:{port}/tiderace', 'sink.delivery-guarantee' = 'at-least-once');
          INSERT INTO b SELECT id % 1, count(*) FROM a GROUP BY id % 1;"
     ));
+
     pods.start_all();
     let add_row = || {
         let count = sql("INSERT INTO a DEFAULT VALUES; SELECT count(*) FROM a");
@@ -158,6 +167,7 @@ fn a_paused_worker_neither_keeps_the_slot_nor_fails_when_it_wakes_up_fenced() {
     await_takeover(&pods, 0);
     add_row();
     assert!(!server.run("log", "").contains("replication timeout"), "the job has waited for the server");
+
     pods.signal(0, Signal::CONT);
     await_all_at_home(&pods);
     await_copies(&pods, 0);

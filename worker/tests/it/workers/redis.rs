@@ -62,6 +62,7 @@ fn totals_of_lookups_are_right_after_each_worker_is_killed() {
     let input = pods.root().join("in");
     std::fs::create_dir(&input).unwrap();
     redis.call(&["MSET", "price:0", "-1", "price:1", "0", "price:2", "1"]);
+
     let table = format!(
         "(id INT PRIMARY KEY NOT ENFORCED, v BIGINT) WITH (connector = 'redis', url = 'redis://127.0.0.1:{}'",
         redis.port
@@ -76,6 +77,7 @@ fn totals_of_lookups_are_right_after_each_worker_is_killed() {
            GROUP BY k HAVING sum(v) <> 0;",
         input.display()
     ));
+
     pods.start_all();
     for round in 1..=4_i64 {
         let before = redis.call(&["HGET", "total:0", "v"]);
@@ -85,16 +87,19 @@ fn totals_of_lookups_are_right_after_each_worker_is_killed() {
         }
         std::fs::write(input.join(".next"), rows.map(|(k, item)| format!("{k},{item}\n")).collect::<String>()).unwrap();
         std::fs::rename(input.join(".next"), input.join(format!("{round}.csv"))).unwrap();
+
         until("a part of the file's rows", || {
             let count = redis.call(&["HINCRBY", "total:-1", "v", "1"]);
             expected.insert(("total".to_owned(), -1), count.parse().unwrap());
             holds(redis.call(&["HGET", "total:0", "v"]) != before, pods.log(0))
         });
+
         if round <= 3 {
             pods.kill(round as usize - 1);
             pods.start(round as usize - 1);
         }
     }
+
     expected.retain(|_, total| *total != 0);
     until("the totals", || holds(redis.rows("total:") == expected, pods.log(0)));
 }

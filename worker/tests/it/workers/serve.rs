@@ -33,6 +33,7 @@ fn misses(status: &Value, worker: usize) -> bool {
 fn output_survives_killed_paused_and_terminated_workers() {
     let (mut pods, mut job) = started(3);
     pods.await_state("Running");
+
     let leader = pods.leader();
     let witness = (leader + 1) % 3;
     let follower = (leader + 2) % 3;
@@ -41,12 +42,14 @@ fn output_survives_killed_paused_and_terminated_workers() {
     let vnodes: Vec<_> = pods.all().map(|worker| cluster["workers"][worker]["vnodes"].as_u64().unwrap()).collect();
     assert_eq!((vnodes, &cluster["ordinal"]), (vec![86, 85, 85], &json!(witness)));
     assert!(cluster["run"].as_u64() > Some(0) && cluster["lastCompleteCheckpoint"].as_u64() > Some(0), "{status}");
+
     let counters = [
         "tiderace_rows_in_total{source=\"t\"}",
         "tiderace_network_sent_bytes_total",
         "tiderace_network_received_rows_total",
         "tiderace_checkpoints_completed_total",
     ];
+
     let read = |pods: &Pods| counters.map(|series| pods.metric(witness, series));
     let before =
         until("all counters to count", || Some(read(&pods)).filter(|all| !all.contains(&0.0)).ok_or_else(|| read(&pods)));
@@ -60,6 +63,7 @@ fn output_survives_killed_paused_and_terminated_workers() {
     assert_eq!([pods.get(witness, "/startupz").0, pods.get(witness, "/livez").0], [200, 200]);
     assert!(read(&pods).iter().zip(before).all(|(now, before)| *now >= before), "{:?} after {before:?}", read(&pods));
     assert!(pods.metric(witness, "tiderace_runs_interrupted_total") > 0.0 && pods.log(witness).contains("TR-5000"));
+
     pods.start(leader);
     job.make_progress();
 
@@ -75,6 +79,7 @@ fn output_survives_killed_paused_and_terminated_workers() {
 
     pods.signal(follower, Signal::TERM);
     assert_eq!(pods.exit(follower), (0, String::new()));
+
     pods.await_status(witness, |status| misses(status, follower));
     pods.start(follower);
     job.make_progress();
@@ -87,6 +92,7 @@ fn output_survives_killed_paused_and_terminated_workers() {
     for worker in pods.all() {
         pods.kill(worker);
     }
+
     pods.start_all();
     job.await_all_rows();
     pods.terminate_all();
@@ -127,9 +133,11 @@ fn a_worker_that_has_missed_the_end_of_the_input_does_not_run_again() {
     pods.set_job(&job.sql_with("out", 0, ""));
     pods.start_all();
     pods.await_state("Finished");
+
     for worker in pods.all() {
         pods.kill(worker);
     }
+
     std::fs::remove_file(pods.path(1, "work/ended.json")).unwrap();
     pods.start_all();
     pods.await_state("Finished");
@@ -168,9 +176,11 @@ fn without_a_quorum_nothing_is_committed_and_orders_still_work() {
 fn certificates_of_the_peer_port_rotate_without_a_restart() {
     let (mut pods, mut job) = started(3);
     pods.rotate_certificates();
+
     // The admin API accepts the new CA once a worker has reloaded its files.
     pods.await_state("Running");
     job.make_progress();
+
     // A new process knows only the new CA, and must both accept and make connections to the others.
     pods.kill(1);
     pods.start(1);
@@ -196,10 +206,12 @@ fn another_number_of_workers_says_that_it_starts_empty() {
         pods.log(0)[before..].lines().find(|line| line.contains("starting with empty state")).map(str::to_owned)
     };
     assert_eq!(run(2, ""), None);
+
     for (workers, size) in [(1, "1 core on 1 worker"), (3, "3 cores on 3 workers")] {
         let warning = run(workers, "").unwrap();
         assert!(["WARN", "taken on 2 cores", size].iter().all(|part| warning.contains(part)), "{warning}");
     }
+
     assert_eq!(run(2, ""), None, "the hint works");
     assert!(run(2, "WHERE id > 0").unwrap().contains("belongs to another revision"));
     assert!(pods.log(0).contains("resuming from a checkpoint"));
@@ -220,11 +232,13 @@ fn an_empty_or_outdated_volume_is_refused() {
     job.make_progress();
     pods.kill(1);
     std::fs::rename(&volume, &latest).unwrap();
+
     // First in the group that knows the volume, then in new groups.
     for (is_empty, is_new_epoch) in [(true, false), (false, false), (true, true), (false, true)] {
         if !is_empty {
             copy(&old, &volume);
         }
+
         if is_new_epoch {
             for worker in pods.all() {
                 pods.kill(worker);
@@ -234,6 +248,7 @@ fn an_empty_or_outdated_volume_is_refused() {
         } else {
             pods.start(1);
         }
+
         let (exit, message) = pods.exit(1);
         assert!(exit == 3 && message.starts_with("TR-5003"), "empty: {is_empty}, new epoch: {is_new_epoch}: {exit} {message}");
         std::fs::remove_dir_all(&volume).unwrap();
@@ -243,6 +258,7 @@ fn an_empty_or_outdated_volume_is_refused() {
     for worker in pods.all() {
         pods.kill(worker);
     }
+
     std::fs::rename(&latest, &volume).unwrap();
     pods.epoch += 1;
     pods.start_all();
@@ -287,6 +303,7 @@ fn workers_that_list_different_files_read_none() {
         "CREATE TABLE t (id BIGINT) WITH (connector = 'filesystem', path = 'in', format = 'csv');
          CREATE TABLE o (id BIGINT) WITH (connector = 'filesystem', path = '../out', format = 'csv'); INSERT INTO o SELECT id FROM t",
     );
+
     for worker in pods.all() {
         std::fs::create_dir(pods.path(worker, "in")).unwrap();
         std::fs::write(pods.path(worker, &format!("in/{worker}.csv")), "1\n").unwrap();
@@ -311,11 +328,13 @@ fn one_worker_leads_its_own_group_and_reports_its_checkpoints() {
     let mut pods = Pods::new(1);
     pods.set_job(&format!("{FAST_CHECKPOINTS} SET 'checkpoint.directory' = 'checkpoints'; {ENDLESS}"));
     pods.start(0);
+
     let status = pods.await_status(0, has_checkpoint);
     assert_eq!(
         (&status["cluster"]["leader"], &status["cluster"]["workers"]),
         (&json!(0), &json!([{"ordinal": 0, "vnodes": 256}]))
     );
+
     for name in ["version", "timestamp_seconds", "duration_seconds", "interval_seconds"] {
         pods.await_metric(0, &format!("tiderace_checkpoint_{name}"), |value| value > 0.0);
     }
@@ -328,23 +347,29 @@ fn one_worker_resumes_the_checkpoint_of_a_release() {
     let data = crate::root().join("worker/tests/data/first-layout");
     let sql = std::fs::read_to_string(data.join("job.sql")).unwrap();
     pods.set_job(&sql);
+
     let mut job: Value = serde_json::from_slice(&std::fs::read(pods.path(0, "job/job.yaml")).unwrap()).unwrap();
     job["spec"]["config"] = json!({"checkpoint.directory": "."});
     std::fs::write(pods.path(0, "job/job.yaml"), job.to_string()).unwrap();
+
     let config = serde_json::from_value(job["spec"]["config"].clone()).unwrap();
     let released = Planner::new().edition(Edition::First).version(PlanVersion::FIRST).config(config);
     let definition = released.plan(&sql).unwrap().definition().to_owned();
     let options = CheckpointOptions { directory: pods.path(0, "work"), interval_ms: 0, definition, reopens_finished: false };
     std::fs::create_dir(&options.directory).unwrap();
     copy(&data.join("checkpoints"), &options.for_revision(1, 256).unwrap().directory);
+
     for name in ["in", "out"] {
         copy(&data.join(name), &pods.path(0, name));
     }
+
     let reading = r#"{"before":null,"after":{"id":9,"station":"new","sensor":"a","temp":0.5,"us":1,"price":"8.00"},"op":"c"}"#;
     std::fs::write(pods.path(0, "in/2.json"), format!("{reading}\n")).unwrap();
+
     let before = lines(&pods.path(0, "out/sums"));
     pods.start(0);
     until("the new row", || holds(lines(&pods.path(0, "out/sums")).len() > before.len(), ()));
+
     let status = pods.await_status(0, |status| {
         status["cluster"]["lastCompleteCheckpoint"].as_u64() > Some(46) && status["rowsIn"].as_u64() > Some(0)
     });
@@ -361,17 +386,20 @@ fn the_check_of_a_manifest_is_for_all_its_workers() {
         });
         let path = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
         std::fs::write(&path, job.to_string()).unwrap();
+
         let run = |format| tiderace_with(&["check", path.path().to_str().unwrap(), "--format", format], "");
         let text = run("text");
         let json = run("json");
         assert_eq!(text.exit, json.exit, "{}{}", text.notes, json.rows);
         json.rows
     };
+
     let with_success_files = "CREATE TABLE t (k INT, id BIGINT) WITH (connector = 'datagen');
         CREATE TABLE marked (k INT, id BIGINT) PARTITIONED BY (k) WITH (connector = 'filesystem', path = 'o', format = 'csv',
           'sink.partition-commit.policy.kind' = 'success-file');
         INSERT INTO marked SELECT * FROM t";
     assert!(check(with_success_files, 1, 1).contains("\"valid\":true"));
+
     let refused = check(with_success_files, 3, 1);
     assert!(refused.contains("TR-5004") && refused.contains("marked"), "{refused}");
     assert!(check(ENDLESS, 3, 64).contains("\"valid\":true"), "the cores of this machine don't matter");

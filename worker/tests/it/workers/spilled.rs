@@ -28,6 +28,7 @@ impl Counts {
         pods.donors = 1;
         order(&mut pods, json!({"id": "first", "hasVolume": true}));
         annotate(&mut pods, "");
+
         pods.set_job(&format!(
             "{FAST_CHECKPOINTS} SET 'engine.memory' = '16 MiB'; SET 'state.directory' = 'state';
              CREATE TABLE ids (id BIGINT) WITH (connector = 'datagen', 'rows-per-second' = '2000',
@@ -38,6 +39,7 @@ impl Counts {
              INSERT INTO counts SELECT max(id), count(*) FROM (SELECT id FROM ids UNION ALL SELECT id FROM more)
                GROUP BY repeat('x', {KEY_BYTES}) || CAST(id AS STRING) HAVING count(*) > 1;"
         ));
+
         pods.start_all();
         Self { pods, files: 0 }
     }
@@ -61,6 +63,7 @@ impl Counts {
             assert!(counts.iter().all(|n| *n <= self.files + 1), "a row was counted twice");
             holds(counts.iter().filter(|n| **n == self.files + 1).count() == KEYS / STEP, counts.len())
         });
+
         self.add_file();
     }
 

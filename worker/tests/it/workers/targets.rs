@@ -76,6 +76,7 @@ fn job(postgres: u16, kafka: u16, redis: u16, clickhouse: &ClickHouse, receiver:
     let jdbc = format!("'url' = 'jdbc:postgresql://127.0.0.1:{postgres}/tiderace', {login}, 'table-name' = 'targets'");
     let topic = format!("'topic' = 'targets', 'properties.bootstrap.servers' = '127.0.0.1:{kafka}', 'key.format' = 'json'");
     let keys = format!("'url' = 'redis://127.0.0.1:{redis}'");
+
     // Checkpoints are taken only at a start and a stop, so every kill loses changes that were written.
     let mut sql = format!(
         "SET 'checkpoint.interval' = '1 h';
@@ -83,6 +84,7 @@ fn job(postgres: u16, kafka: u16, redis: u16, clickhouse: &ClickHouse, receiver:
            'hostname' = '127.0.0.1', 'port' = '{postgres}', {login}, 'database-name' = 'tiderace', 'schema-name' = 'public',
            'table-name' = 't', 'slot.name' = 'targets');"
     );
+
     for (sink, options, _) in SINKS {
         for (name, query) in QUERIES {
             let address = match sink {
@@ -92,17 +94,20 @@ fn job(postgres: u16, kafka: u16, redis: u16, clickhouse: &ClickHouse, receiver:
                 "http" => &format!("'url' = '{}'", receiver.url),
                 _ => &topic,
             };
+
             write!(
                 sql,
                 "CREATE TABLE {sink}_{name} (target STRING, id INT, v BIGINT, PRIMARY KEY (target, id) NOT ENFORCED)
                    WITH ({options}, {address});"
             )
             .unwrap();
+
             for query in if name == "statements" { query.split("UNION ALL").collect() } else { vec![query] } {
                 write!(sql, "INSERT INTO {sink}_{name} SELECT '{sink}_{name}', id, v FROM ({query});").unwrap();
             }
         }
     }
+
     sql
 }
 
@@ -147,6 +152,7 @@ fn compacted(records: &Path) -> Rows {
             None => rows.remove(&key),
         };
     }
+
     rows
 }
 
@@ -168,18 +174,22 @@ fn every_target_equals_the_batch_answer_after_kills() {
     let redis = Redis::start();
     let folder = server.home.path();
     let mut seed = 1;
+
     let clickhouse = ClickHouse::start();
     let receiver = http::Server::start(|_| http::reply(200, ""));
     clickhouse.sql(&format!("CREATE TABLE test.targets (target String, id Int32, v Int64, {UPSERTS} ORDER BY (target, id)"));
     broker.create_topics(["targets"]);
+
     let consumer = "consumer.ConsoleConsumer --topic targets --from-beginning --isolation-level read_committed \
                     --formatter-property print.key=true --timeout-ms 600000";
     broker.tool(consumer, File::create(folder.join("records")).unwrap().into());
+
     server.run(
         "sql",
         "CREATE TABLE t (id int PRIMARY KEY, k int, v bigint); ALTER TABLE t REPLICA IDENTITY FULL;
          CREATE TABLE targets (target text, id int, v bigint, PRIMARY KEY (target, id))",
     );
+
     std::fs::write(folder.join("job.sql"), job(server.port, broker.port, redis.port, &clickhouse, &receiver)).unwrap();
     let notes = || std::fs::read_to_string(folder.join("stderr")).unwrap();
     let await_targets = |has_checkpoint: bool| {
@@ -199,6 +209,7 @@ fn every_target_equals_the_batch_answer_after_kills() {
             holds(found == expected, (format!("{:?}", wrong.collect::<Vec<_>>()), notes()))
         });
     };
+
     let runs = [
         ("--cores=2", Signal::KILL),
         ("--cores=2", Signal::TERM),
@@ -211,19 +222,23 @@ fn every_target_equals_the_batch_answer_after_kills() {
         ("--cores=1 --workers=3", Signal::TERM),
         ("--cores=2", Signal::TERM),
     ];
+
     for (round, (shape, end)) in runs.into_iter().take(rounds(2, runs.len())).enumerate() {
         server.run("sql", &changes(&mut seed));
         let mut run = Run::start(folder, &format!("run job.sql --checkpoint-dir state {shape}"));
+
         // A row that no earlier run has written shows that this one has caught up.
         server.run("sql", &format!("{} INSERT INTO t VALUES (100 + {round}, 100, 1)", changes(&mut seed)));
         await_targets(false);
         server.run("sql", &format!("{} INSERT INTO t VALUES (200 + {round}, 200, 1)", changes(&mut seed)));
         await_targets(false);
         run.end(end);
+
         if shape.contains("--copies") {
             // With its undo logs, and for worker 0 its place in the slot.
             until("a folder to go", || std::fs::remove_dir_all(folder.join(format!("state/worker-{}", round % 2))));
         }
+
         if end == Signal::TERM {
             await_targets(true);
         }

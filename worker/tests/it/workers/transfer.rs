@@ -44,6 +44,7 @@ impl Deployment {
             "id": format!("order-{}", self.pods.epoch), "state": "Keep", "hasVolume": true,
             "previousWorkers": self.workers, "expectsState": self.workers > 0,
         });
+
         self.order.as_object_mut().unwrap().extend(more.as_object().cloned().unwrap_or_default());
         self.pods.environment.retain(|(name, _)| name != "TIDERACE_START");
         self.pods.environment.push(("TIDERACE_START".to_owned(), self.order.to_string()));
@@ -67,10 +68,12 @@ impl Deployment {
                 && started["isCommitted"] == true
                 && status["checkpointsCompleted"].as_u64() > Some(0)
         };
+
         let started = self.pods.await_status(0, is_committed)["startedFrom"].clone();
         for donor in self.workers..self.pods.all().end {
             self.pods.kill(donor);
         }
+
         started
     }
 
@@ -198,6 +201,7 @@ fn state_moves_through_a_port_of_its_own() {
     site.job.make_progress();
     site.plan(2, Value::Null);
     site.pods.start(1);
+
     // Worker 0 is not there yet, and the first call to it shows the port.
     let listener = std::net::TcpListener::bind(site.pods.address(0, 18446)).unwrap();
     listener.set_nonblocking(true).unwrap();
@@ -238,11 +242,13 @@ fn with_a_bucket_worker_0_downloads_no_state_of_workers_that_stay() {
     site.change(2, Value::Null);
     site.job.make_progress();
     site.next_epoch();
+
     for worker in site.pods.all() {
         site.remove_volume(worker);
     }
     site.change(3, Value::Null);
     assert_eq!(site.fetched_vnodes(2).0, [0, 1]);
+
     let of_worker_1 = site.pods.path(0, "work/.mirrors/worker-0.s3-mirror/worker-1/checkpoints");
     assert!(of_worker_1.join("job.json").exists() && !of_worker_1.join("core-1").exists());
     site.job.make_progress();
@@ -253,6 +259,7 @@ fn with_a_bucket_worker_0_downloads_no_state_of_workers_that_stay() {
 fn state_follows_the_workers_through_rescales_and_edits() {
     let mut site = Deployment::new(Vec::new());
     site.change(1, Value::Null);
+
     for (workers, cores) in [(3, 1), (2, 1), (2, 2), (1, 1), (3, 1)] {
         site.job.make_progress();
         if (workers, cores) == (1, 1) {
@@ -263,6 +270,7 @@ fn state_follows_the_workers_through_rescales_and_edits() {
         let started = site.change(workers, Value::Null);
         assert!(started["message"].as_str().unwrap().contains("rescaled"), "{started}");
     }
+
     site.job.make_progress();
     site.change(3, Value::Null);
     site.job.make_progress();
@@ -271,6 +279,7 @@ fn state_follows_the_workers_through_rescales_and_edits() {
                  INSERT INTO void SELECT id FROM beats;";
     assert_eq!(site.change(3, Value::Null)["source"], "Checkpoint");
     assert_eq!(site.fetches(), 0, "state has passed through worker 0");
+
     site.job.make_progress();
     site.assert_all_rows_once();
     let scratch = |name: &str| site.pods.path(0, "work/.transfer").join(name).exists();
@@ -281,6 +290,7 @@ fn state_follows_the_workers_through_rescales_and_edits() {
 fn a_rescale_survives_the_death_of_any_pod_at_any_step() {
     let mut site = Deployment::new(Vec::new());
     site.change(2, Value::Null);
+
     // Each step is recognized by a file on a volume. As soon as it appears, one pod is restarted, or all are replaced.
     for (workers, watched, file, victim) in [
         (3, 0, "work/.transfer/gathered", Some(0)),
@@ -299,6 +309,7 @@ fn a_rescale_survives_the_death_of_any_pod_at_any_step() {
         let before = stamp();
         site.pods.start_all();
         let deadline = std::time::Instant::now() + super::PATIENCE;
+
         // A copy may come and go unseen; the decision stays.
         let decision = site.pods.path(0, "work/.transfer/decision.json");
         let is_decided = || fs::read_to_string(&decision).is_ok_and(|text| text.contains(site.order["id"].as_str().unwrap()));
@@ -306,6 +317,7 @@ fn a_rescale_survives_the_death_of_any_pod_at_any_step() {
             assert!(std::time::Instant::now() < deadline, "timeout waiting for {}", file.display());
             std::thread::sleep(Duration::from_millis(1));
         }
+
         if let Some(victim) = victim {
             site.pods.kill(victim);
             site.pods.start(victim);
@@ -313,8 +325,10 @@ fn a_rescale_survives_the_death_of_any_pod_at_any_step() {
             site.next_epoch();
             site.pods.start_all();
         }
+
         site.await_commit();
     }
+
     // The donor is gone, and the order still names it.
     site.next_epoch();
     for worker in 0..2 {
@@ -328,20 +342,24 @@ fn a_rescale_survives_the_death_of_any_pod_at_any_step() {
 fn a_manifest_that_has_reached_only_one_volume_counts() {
     let mut site = Deployment::new(Vec::new());
     site.change(2, Value::Null);
+
     for lacking in [1, 0] {
         site.job.make_progress();
         site.stop();
         site.next_epoch();
+
         let is_manifest = |name: &str| name.starts_with("v0") && !name.contains("-core-");
         let mut manifests = files_in(&site.pods.path(lacking, "work/checkpoints"));
         manifests.retain(|path| path.file_name().unwrap().to_str().is_some_and(is_manifest));
         assert!(!manifests.is_empty());
+
         // The folder can also be reached through links.
         for path in manifests.iter().filter(|path| path.exists()) {
             fs::remove_file(path).unwrap();
         }
         site.pods.start_all();
     }
+
     site.job.make_progress();
     site.assert_all_rows_once();
 }
@@ -352,6 +370,7 @@ fn every_order_is_counted_once_when_killed_workers_come_back_in_another_number()
     let mut site = Deployment::new(Vec::new());
     let mut orders = super::kafka::Orders::new(&site.pods.root());
     site.sql = orders.sql();
+
     for workers in [1, 3, 2, 3, 1] {
         site.change(workers, Value::Null);
         orders.make_progress();
@@ -366,13 +385,16 @@ fn a_start_waits_for_a_missing_pod_and_refuses_an_emptied_volume() {
     site.change(3, Value::Null);
     site.job.make_progress();
     site.plan(2, Value::Null);
+
     for worker in 0..2 {
         site.pods.start(worker);
     }
+
     for (worker, awaited) in [(0, "worker 2 to offer"), (1, "worker 0 to prepare")] {
         site.pods.await_status(worker, |status| status["standingStill"].as_str().is_some_and(|text| text.contains(awaited)));
         assert_eq!(["/livez", "/startupz"].map(|probe| site.pods.get(worker, probe).0), [200, 200]);
     }
+
     for lost in [2, 1, 0] {
         site.next_epoch();
         let volume = site.pods.path(lost, "work");
@@ -385,6 +407,7 @@ fn a_start_waits_for_a_missing_pod_and_refuses_an_emptied_volume() {
         site.remove_volume(lost);
         fs::rename(aside, volume).unwrap();
     }
+
     site.pods.start_all();
     site.await_commit();
     site.job.make_progress();
@@ -397,6 +420,7 @@ fn a_snapshot_of_several_volumes_is_a_savepoint() {
     site.change(3, Value::Null);
     site.job.make_progress();
     site.job.await_all_rows();
+
     let pinned = site.snapshot(json!({"name": "running"}));
     assert_eq!((&pinned["state"], &pinned["workers"]), (&json!("Pinned"), &json!(3)), "{pinned}");
 
@@ -406,11 +430,13 @@ fn a_snapshot_of_several_volumes_is_a_savepoint() {
     site.pods.kill(0);
     site.pods.start(0);
     assert_eq!(site.snapshot(json!({"name": "running"})), pinned);
+
     for _ in 0..2 {
         let copied = site.copy("running");
         assert_eq!(copied["state"], "Complete");
         assert_eq!((&copied["checkpoint"], &copied["bytes"]), (&pinned["checkpoint"], &pinned["bytes"]));
     }
+
     site.delete_snapshot("running");
     assert!(site.pods.all().all(|worker| !has_files(&site.pods.path(worker, "work/.pins"))));
     assert_eq!(site.pods.try_call(0, "GET", "/v1/snapshots/running", "").0, 404);
@@ -421,6 +447,7 @@ fn a_snapshot_of_several_volumes_is_a_savepoint() {
     let fork = site.command("run fork.sql --cores 1 --checkpoint-dir forked --restore-from running --fork").spawn();
     let fork = Server(fork.unwrap());
     site.job.await_all_rows();
+
     let mut expected = site.job.output();
     expected.retain(|line| (files..site.job.files).any(|file| line.contains(&format!("file {file} "))));
     until("the rows of the fork", || holds(lines(&site.pods.root().join("fork")) == expected, ()));
@@ -429,15 +456,18 @@ fn a_snapshot_of_several_volumes_is_a_savepoint() {
     // The job is deleted with a last snapshot, and continues on new volumes.
     site.stop();
     assert_eq!(site.snapshot(json!({"name": "last"}))["state"], "Pinned");
+
     site.copy("last");
     site.next_epoch();
     for worker in site.pods.all() {
         site.remove_volume(worker);
     }
     site.workers = 0;
+
     let (_server, uri) = site.serve("last");
     assert_eq!(site.change(2, restore(&uri, "Continue"))["source"], "Savepoint");
     assert!(site.pods.log(1).contains("rewriting this worker's share"), "the savepoint has passed through worker 0");
+
     site.job.make_progress();
     site.assert_all_rows_once();
 }
@@ -450,11 +480,13 @@ fn a_snapshot_restores_a_job_that_has_lost_a_volume() {
     site.job.await_all_rows();
     site.snapshot(json!({"name": "before"}));
     site.copy("before");
+
     let files = site.job.files;
     site.job.make_progress();
     site.job.await_all_rows();
     site.next_epoch();
     site.remove_volume(1);
+
     let (_server, uri) = site.serve("before");
     site.change(2, restore(&uri, "Rewind"));
     site.assert_rows_repeat_from(files);
@@ -466,12 +498,15 @@ fn the_pin_of_a_start_outlives_the_workers_that_wrote_it() {
     site.change(3, Value::Null);
     site.job.make_progress();
     site.job.await_all_rows();
+
     let files = site.job.files;
     site.stop();
     assert_eq!(site.change(2, json!({"pin": "three"}))["pin"], "three");
+
     site.remove_volume(2);
     let pinned = site.snapshot(json!({"name": "upgrade", "pin": "three"}));
     assert_eq!(site.copy("upgrade")["bytes"], pinned["bytes"]);
+
     site.job.make_progress();
     site.job.await_all_rows();
     site.change(1, Value::Null);
@@ -485,12 +520,14 @@ fn the_pin_of_a_start_outlives_the_workers_that_wrote_it() {
 fn the_oldest_pins_are_removed_from_every_volume_whatever_the_clock_says() {
     let mut site = Deployment::new(Vec::new());
     site.change(2, Value::Null);
+
     let pins = |site: &Deployment, worker: usize| {
         let entries = fs::read_dir(site.pods.path(worker, "work/.pins")).unwrap();
         let mut names: Vec<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
         names.sort_unstable();
         names.join(" ")
     };
+
     for name in ["a", "b", "c", "d"] {
         site.stop();
         site.change(2, json!({"pin": name}));
@@ -501,6 +538,7 @@ fn the_oldest_pins_are_removed_from_every_volume_whatever_the_clock_says() {
             fs::write(path, record.to_string()).unwrap();
         }
     }
+
     // Snapshots that nobody deletes have a limit of their own. A process takes only eight at once.
     site.stop();
     for number in 0..9 {
@@ -510,6 +548,7 @@ fn the_oldest_pins_are_removed_from_every_volume_whatever_the_clock_says() {
         }
         assert_eq!(site.snapshot(json!({"name": format!("s{number}")}))["state"], "Pinned");
     }
+
     for worker in 0..2 {
         assert_eq!(pins(&site, worker), "b c d s1 s2 s3 s4 s5 s6 s7 s8");
     }
@@ -523,9 +562,11 @@ fn an_interrupted_upload_is_repeated_or_deleted() {
     site.job.make_progress();
     site.stop();
     site.snapshot(json!({"name": "held"}));
+
     let request = |name: &str| json!({"name": name, "pin": "held", "uri": format!("s3://tiderace/{name}")});
     let objects = |name: &str| files_in(&s3.objects(name)).len();
     assert_eq!(site.snapshot(request("whole"))["state"], "Complete");
+
     let ballast = site.pods.path(1, "work/.pins/held/files/worker-1/checkpoints/zz-ballast");
     for name in ["again", "deleted"] {
         // A sparse file keeps the upload busy after all others, until the worker is killed.
@@ -539,6 +580,7 @@ fn an_interrupted_upload_is_repeated_or_deleted() {
         fs::remove_file(&ballast).unwrap();
         site.pods.start(0);
     }
+
     let other = site.snapshot(json!({"name": "other", "pin": "held", "uri": "s3://tiderace/deleted"}));
     assert!(other["error"]["message"].as_str().unwrap().contains("already exists"), "{other}");
     site.run("snapshot-delete s3://tiderace/deleted");
@@ -546,10 +588,12 @@ fn an_interrupted_upload_is_repeated_or_deleted() {
 
     let complete = site.snapshot(request("again"));
     assert_eq!((&complete["state"], objects("again")), (&json!("Complete"), objects("whole")), "{complete}");
+
     site.next_epoch();
     for worker in site.pods.all() {
         site.remove_volume(worker);
     }
+
     site.workers = 0;
     site.change(1, restore("s3://tiderace/again", "Continue"));
     site.job.make_progress();
@@ -560,6 +604,7 @@ fn an_interrupted_upload_is_repeated_or_deleted() {
 fn bad_snapshot_requests_are_refused() {
     let mut site = Deployment::new(Vec::new());
     site.change(1, Value::Null);
+
     let epoch = site.pods.epoch;
     for (request, expected) in [
         (json!({"name": "../up", "epoch": epoch}), 400),
@@ -569,12 +614,15 @@ fn bad_snapshot_requests_are_refused() {
     ] {
         assert_eq!(site.pods.try_call(0, "POST", "/v1/snapshots", &request.to_string()).0, expected, "{request}");
     }
+
     // The operator never sees state.
     for path in ["/v1/transfer/volumes", "/v1/transfer/pins/a/files/job.json?offset=0", "/v1/snapshots/a/files"] {
         assert_eq!(site.pods.try_call(0, "GET", path, "").0, 403, "{path}");
     }
+
     let failed = site.snapshot(json!({"name": "a", "pin": "unknown"}));
     assert_eq!((&failed["state"], &failed["error"]["code"]), (&json!("Failed"), &json!("TR-4011")));
+
     let copy = site.command(&format!("snapshot-copy --from https://{} --name a --to a", site.pods.admin_address(0))).output();
     assert!(!copy.unwrap().status.success() && !site.pods.root().join("a").exists());
     assert!(fs::read_to_string(site.pods.root().join("result")).unwrap().contains(r#""state":"Failed""#));
@@ -587,9 +635,11 @@ fn a_snapshot_moves_a_job_from_volumes_to_s3_and_is_deleted_alone() {
     site.change(2, Value::Null);
     site.job.make_progress();
     site.stop();
+
     let request = json!({"name": "moved", "uri": "s3://tiderace/saved/moved"});
     let complete = site.snapshot(request.clone());
     assert_eq!(complete["state"], "Complete", "{complete}");
+
     // A restarted worker finds its finished upload.
     site.pods.kill(0);
     site.pods.start(0);
@@ -599,23 +649,28 @@ fn a_snapshot_moves_a_job_from_volumes_to_s3_and_is_deleted_alone() {
     for worker in site.pods.all() {
         site.remove_volume(worker);
     }
+
     site.sql = format!("SET 'checkpoint.directory' = 's3://tiderace/job'; {}", site.sql);
     site.workers = 0;
     site.change(3, restore("s3://tiderace/saved/moved", "Continue"));
     site.job.make_progress();
+
     // A bucket needs neither donors nor volumes.
     site.next_epoch();
     for worker in site.pods.all() {
         site.remove_volume(worker);
     }
+
     site.workers = 0;
     site.change(2, json!({"expectsState": true, "pin": "three"}));
     site.job.make_progress();
+
     for (name, pin, workers) in [("pinned", json!("three"), 3), ("running", Value::Null, 2)] {
         let complete = site.snapshot(json!({"name": name, "pin": pin, "uri": format!("s3://tiderace/saved/{name}")}));
         assert_eq!(complete["state"], "Complete", "{complete}");
         assert!(site.run(&format!("inspect state s3://tiderace/saved/{name}")).contains(&format!("{workers} workers")));
     }
+
     let taken = site.snapshot(json!({"name": "other", "uri": "s3://tiderace/saved/moved"}));
     assert!(taken["error"]["message"].as_str().unwrap().contains("already exists"), "{taken}");
 
@@ -624,6 +679,7 @@ fn a_snapshot_moves_a_job_from_volumes_to_s3_and_is_deleted_alone() {
         site.run(&format!("snapshot-delete s3://tiderace/{uri}"));
     }
     assert_eq!(files_in(&s3.objects("saved/moved")).len(), 1);
+
     site.run("inspect state s3://tiderace/saved/running");
     site.job.make_progress();
     site.assert_all_rows_once();

@@ -53,12 +53,14 @@ pub fn rows_of_sequences(options: &Options, physical: &SchemaRef) -> Result<Opti
         if !leads_to_column(physical.fields(), path) {
             return Err(no_column(options, key, path, physical));
         }
+
         if suffix == "kind" && kind(options, path)? {
             let (start, end) = sequence(options, path)?;
             let count = (i128::from(end) - i128::from(start) + 1) as u64;
             rows = Some(rows.map_or(count, |rows| rows.min(count)));
         }
     }
+
     Ok(rows)
 }
 
@@ -109,10 +111,12 @@ fn sequence(options: &Options, path: &str) -> Result<(i64, i64)> {
                 .hint("a sequence needs 'start' and 'end'")
         })
     };
+
     let (start, end) = (bound("start")?, bound("end")?);
     if end < start {
         return Err(options.invalid(&format!("fields.{path}.end"), format!("must not be less than the start, {start}")));
     }
+
     Ok((start, end))
 }
 
@@ -133,6 +137,7 @@ fn sequence_start(options: &Options, path: &str, data_type: &DataType) -> Result
             ));
         }
     };
+
     if start < min || end > max {
         return Err(options.invalid(&key("end"), format!("and 'start' must be between {min} and {max}")));
     }
@@ -188,10 +193,12 @@ impl Column {
             nulls_below,
             nulls: stream("null"),
         };
+
         if kind(options, path)? {
             let start = sequence_start(options, path, &data_type)?;
             return Ok(column(Values::Sequence { start }, 0));
         }
+
         let rate = options.number(&key("null-rate"))?.unwrap_or(0.0);
         if !(0.0..=1.0).contains(&rate) {
             return Err(options.invalid(&key("null-rate"), "must be between 0 and 1"));
@@ -199,12 +206,14 @@ impl Column {
         if rate > 0.0 && !field.is_nullable() {
             return Err(options.invalid(&key("null-rate"), "must be 0: the column is NOT NULL"));
         }
+
         let nulls_below = if rate >= 1.0 { u64::MAX } else { (rate * 2f64.powi(64)) as u64 };
         let length = || match options.integer(&key("length"))? {
             Some(length) if length > LENGTH_MAX => Err(options.invalid(&key("length"), format!("must be at most {LENGTH_MAX}"))),
             length => Ok(length.unwrap_or_else(|| declared_length(scope.physical, path).map_or(LENGTH, |max| max.min(LENGTH)))),
         };
         let varies = || Ok::<_, Diagnostic>(options.bool(&key("var-len"))?.unwrap_or(false));
+
         let past_us = || {
             let past = options.duration(&key("max-past"))?.unwrap_or_default().as_micros();
             match i64::try_from(past) {
@@ -212,6 +221,7 @@ impl Column {
                 _ => Err(options.invalid(&key("max-past"), "is too long")),
             }
         };
+
         let values = match &data_type {
             DataType::Boolean => Values::Bool,
             t if integer_range(t).is_some() => {
@@ -242,6 +252,7 @@ impl Column {
                             .unwrap_or(default),
                     )
                 };
+
                 let (min, max) = (bound("min", -greatest)?, bound("max", greatest)?);
                 ordered(options, &key("max"), min <= max)?;
                 Values::Decimal { min, max }
@@ -294,6 +305,7 @@ impl Column {
         let is_valid = |i: usize| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(i));
         let longs = |of: &dyn Fn(u64) -> i64| numbers.iter().map(|n| of(*n)).collect::<Vec<_>>();
         let random = self.random;
+
         let array: ArrayRef = match &self.values {
             Values::Sequence { start } => Arc::new(Int64Array::from(longs(&|n| start.wrapping_add(n as i64)))),
             Values::Bool => {
@@ -362,6 +374,7 @@ impl Column {
                     let elapsed = i64::try_from(elapsed).unwrap_or(i64::MAX);
                     start_us.saturating_add(elapsed) - below_wide(random.word(n), past_us + 1) as i64
                 };
+
                 if matches!(self.data_type, DataType::Date32 | DataType::Date64) {
                     let days = numbers.iter().map(|n| value(*n).div_euclid(DAY_US) as i32).collect::<Vec<_>>();
                     Arc::new(Date32Array::new(days.into(), nulls.clone()))

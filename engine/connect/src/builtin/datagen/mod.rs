@@ -78,6 +78,7 @@ fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
     let start_ms = options
         .parsed("start-time", expected, super::nexmark::parse_start_ms)?
         .unwrap_or_else(|| chrono::Utc::now().timestamp_millis());
+
     // Includes unused columns: a sequence ends the source even if the query doesn't read it.
     let sequences_end = column::rows_of_sequences(options, &table.physical)?;
     let rows = match (options.integer("number-of-rows")?, sequences_end) {
@@ -91,10 +92,12 @@ fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
             error
         })
     };
+
     // Validate the options of unused columns too.
     for field in table.physical.fields() {
         column(field)?;
     }
+
     let columns = table.schema.fields().iter().map(column).collect::<Result<Vec<_>>>()?;
     Ok(Arc::new(DatagenSource {
         schema: table.schema.clone(),
@@ -142,6 +145,7 @@ impl PlannedSource for DatagenSource {
             }
             self.agreed.get_or_init(|| columns.into());
         }
+
         Ok(())
     }
 
@@ -193,10 +197,12 @@ impl SourceReader for DatagenReader {
         if self.finished {
             return Ok(SourcePoll::Finished);
         }
+
         let since = *self.since.get_or_insert_with(|| {
             out.push(SourceEvent::SplitOpened(self.split));
             Instant::now()
         });
+
         // Beyond this, row numbers of other cores' blocks would overflow; at 10⁹ rows a second it takes centuries.
         let limit = self.source.rows.unwrap_or(u64::MAX / 2);
         if self.blocks.next() >= limit {
@@ -204,18 +210,22 @@ impl SourceReader for DatagenReader {
             out.push(SourceEvent::SplitFinished(self.split));
             return Ok(SourcePoll::Finished);
         }
+
         let due = match self.source.rate {
             0 => u64::MAX,
             rate => u64::try_from(since.elapsed().as_nanos() * u128::from(rate) / 1_000_000_000)
                 .unwrap_or(u64::MAX)
                 .saturating_add(self.blocks.paced_from),
         };
+
         let numbers = self.blocks.take(rows_max.max(1) as u64, limit.min(due));
         if numbers.is_empty() {
             return Ok(SourcePoll::Idle);
         }
+
         self.numbers.clear();
         self.numbers.extend(numbers);
+
         let columns = self.source.columns.iter().map(|column| column.build(&self.numbers)).collect::<Result<_>>()?;
         let options = RecordBatchOptions::new().with_row_count(Some(self.numbers.len()));
         let rows =

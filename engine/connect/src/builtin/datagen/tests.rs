@@ -15,6 +15,7 @@ use crate::ids::CoreId;
 fn all_types() -> SchemaRef {
     let field = |name: &str, data_type| Field::new(name, data_type, true);
     let row = vec![field("x", DataType::Int32), field("y", DataType::Utf8View)];
+
     Arc::new(Schema::new(vec![
         field("id", DataType::Int64),
         field("flag", DataType::Boolean),
@@ -52,6 +53,7 @@ fn planned_of(schema: SchemaRef, physical: SchemaRef, pairs: &[(&str, &str)]) ->
         partitioned_by: vec![],
         options: &options,
     };
+
     let source = plan(&table)?;
     options.finish(&[]).map_err(|mut errors| errors.remove(0))?;
     Ok(source)
@@ -68,6 +70,7 @@ fn read(source: &SourceRef, cores: usize, rows_max: usize) -> RecordBatch {
             SourceEvent::SplitOpened(_) | SourceEvent::SplitFinished(_) => None,
         }));
     }
+
     concat_batches(&source.schema(), &batches).unwrap()
 }
 
@@ -86,12 +89,15 @@ const FAST: [(&str, &str); 3] = [("rows-per-second", "0"), ("start-time", "2024-
 fn rows_are_the_same_at_any_number_of_cores_for_all_types() {
     let mut pairs = FAST.to_vec();
     pairs.extend([("number-of-rows", "10000"), ("seed", "5"), ("fields.text.null-rate", "0.5")]);
+
     let source = planned(all_types(), &pairs).unwrap();
     let expected = lines(&read(&source, 1, 100_000));
     assert_eq!(expected.len(), 10_000);
+
     for (cores, rows_max) in [(2, 100), (7, 1)] {
         assert!(lines(&read(&source, cores, rows_max)) == expected);
     }
+
     // Each column has many values.
     let rows = read(&source, 1, 100_000);
     for (column, field) in rows.columns().iter().zip(rows.schema().fields()) {
@@ -107,6 +113,7 @@ fn rows_are_the_same_at_any_number_of_cores_for_all_types() {
         };
         assert!(distinct.len() >= least, "{}: {}", field.name(), distinct.len());
     }
+
     pairs.retain(|(key, _)| *key != "seed");
     assert!(lines(&read(&planned(all_types(), &pairs).unwrap(), 1, 100_000)) != expected);
 }
@@ -127,6 +134,7 @@ fn numbers_stay_in_their_ranges_and_reach_them() {
         ("fields.at.max-past", "1 h"),
         ("fields.big.null-rate", "0.25"),
     ]);
+
     let rows = read(&planned(all_types(), &pairs).unwrap(), 1, 100_000);
     let column = |name: &str| rows.column_by_name(name).unwrap();
     let distinct =
@@ -135,13 +143,16 @@ fn numbers_stay_in_their_ranges_and_reach_them() {
     assert_eq!(distinct(small), (-3..=3).collect::<Vec<_>>());
     assert_eq!(distinct(column("money").as_primitive::<Decimal128Type>().values().to_vec()), (-5..=5).collect::<Vec<_>>());
     assert!(column("double").as_primitive::<Float64Type>().values().iter().all(|v| (1.5..=2.5).contains(v)));
+
     let lengths: Vec<i128> = column("text").as_string_view().iter().flatten().map(|t| t.len() as i128).collect();
     assert_eq!(distinct(lengths), (1..=8).collect::<Vec<_>>());
+
     let start_us = 1_704_067_200_000_000;
     for (n, at) in column("at").as_primitive::<TimestampMicrosecondType>().values().iter().enumerate() {
         let clock = start_us + n as i64 * 1000;
         assert!((clock - 3_600_000_000..=clock).contains(at));
     }
+
     let nulls = column("big").null_count();
     assert!((4700..5300).contains(&nulls), "{nulls} NULLs of 20 000");
     let list = column("list").as_list::<i32>();
@@ -157,11 +168,14 @@ fn a_sequence_counts_and_ends_the_source_even_when_it_is_not_read() {
     };
     let source = planned(schema(&["id"]), &pairs).unwrap();
     assert!(source.is_bounded());
+
     let mut ids = read(&source, 3, 1000).column(0).as_primitive::<Int64Type>().values().to_vec();
     ids.sort_unstable();
     assert_eq!(ids, (-5..9995).collect::<Vec<_>>());
+
     let other = planned_of(schema(&["flag"]), all_types(), &pairs).unwrap();
     assert_eq!(other.rows_hint(), Some(10_000));
+
     let mut fewer = pairs.to_vec();
     fewer.push(("number-of-rows", "7"));
     assert_eq!(planned(schema(&["id"]), &fewer).unwrap().rows_hint(), Some(7));
@@ -179,9 +193,11 @@ fn fields_of_rows_and_elements_of_arrays_have_options_of_their_own() {
         ("fields.list.element.min", "7"),
         ("fields.list.element.max", "7"),
     ]);
+
     let rows = read(&planned(all_types(), &pairs).unwrap(), 2, 100);
     let nested = rows.column_by_name("row").unwrap().as_struct();
     assert!((150..350).contains(&nested.null_count()));
+
     let x = nested.column(0).as_primitive::<arrow::datatypes::Int32Type>();
     assert!(x.values().iter().all(|x| (1..=2).contains(x)));
     let elements = rows.column_by_name("list").unwrap().as_list::<i32>().values().clone();
@@ -235,14 +251,17 @@ fn bad_options_and_types_are_refused_by_name() {
         assert_eq!(error.code, code, "{error}");
         assert!(error.message.trim_start_matches("table `t`: ").starts_with(message), "{}", error.message);
     }
+
     let crossed = [("fields.big.min", "5"), ("fields.big.max", "4")];
     assert_eq!(planned(all_types(), &crossed).unwrap_err().code, Code::InvalidOption);
     let backwards = [("fields.id.kind", "sequence"), ("fields.id.start", "5"), ("fields.id.end", "4")];
     assert_eq!(planned(all_types(), &backwards).unwrap_err().code, Code::InvalidOption);
+
     let flags = [("fields.flag.kind", "sequence"), ("fields.flag.start", "0"), ("fields.flag.end", "1")];
     assert_eq!(planned(all_types(), &flags).unwrap_err().code, Code::UnsupportedSchema);
     let key = Arc::new(Schema::new(vec![Field::new("id", DataType::Int64, false)]));
     assert_eq!(planned(key, &[("fields.id.null-rate", "0.1")]).unwrap_err().code, Code::InvalidOption);
+
     let span = Arc::new(Schema::new(vec![Field::new("span", DataType::Duration(TimeUnit::Second), true)]));
     assert_eq!(planned(span, &[]).unwrap_err().message, "table `t`: cannot generate column `span` of type INTERVAL");
 }

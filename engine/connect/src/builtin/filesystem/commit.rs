@@ -66,6 +66,7 @@ impl CommitRule {
         let delay = options.duration(DELAY)?;
         options.choice(ZONE, &["UTC"])?;
         options.choice(EXTRACTOR, &["default"])?;
+
         let success_file = options.text(SUCCESS_FILE);
         let pattern = options.text(PATTERN);
         if kind.is_none() {
@@ -78,9 +79,11 @@ impl CommitRule {
             }
             return Ok(None);
         }
+
         let Some(first) = columns.first() else {
             return Err(options.invalid(KIND, "requires a table with PARTITIONED BY"));
         };
+
         let trigger = match trigger {
             Some("partition-time") => {
                 let pattern = pattern.map_or_else(|| format!("${first}"), str::to_owned);
@@ -95,10 +98,12 @@ impl CommitRule {
             _ if pattern.is_some() => return Err(options.invalid(PATTERN, format!("requires '{TRIGGER}' = 'partition-time'"))),
             _ => Trigger::ProcessTime,
         };
+
         let success_file = success_file.unwrap_or("_SUCCESS").to_owned();
         if success_file.is_empty() || success_file.contains('/') {
             return Err(options.invalid(SUCCESS_FILE, "must be a file name"));
         }
+
         let delay_us = delay.map_or(0, |d| i64::try_from(d.as_micros()).unwrap_or(i64::MAX));
         Ok(Some(Self { trigger, delay_us, success_file }))
     }
@@ -110,6 +115,7 @@ impl CommitRule {
         if values.iter().any(Option::is_none) {
             return Ok(i64::MAX);
         }
+
         let pairs = columns.iter().zip(values).map(|(c, v)| (c.as_str(), v.as_deref().unwrap_or_default()));
         let text = fill(pattern, pairs);
         let time = match text.len() {
@@ -117,6 +123,7 @@ impl CommitRule {
             16 => scalar::parse_timestamp(&format!("{text}:00"), false, None),
             _ => scalar::parse_timestamp(&text, false, None),
         };
+
         let time = time.map_err(|_| {
             Diagnostic::new(
                 Code::InvalidOption,
@@ -172,12 +179,14 @@ impl Commits {
         let mut state = self.lock();
         state.passed_us[core] = clock_us.max(state.passed_us[core]);
         let least = state.passed_us.iter().copied().min().unwrap_or(i64::MIN);
+
         let complete: Vec<PathBuf> =
             state.pending.iter().filter(|(_, due)| **due <= least).map(|(folder, _)| folder.clone()).collect();
         for folder in complete {
             mark(&folder)?;
             state.pending.remove(&folder);
         }
+
         Ok(())
     }
 }
@@ -215,6 +224,7 @@ mod tests {
         ] {
             assert_eq!(CommitRule::read(&options(&pairs), &columns).unwrap_err().code, code, "{pairs:?}");
         }
+
         assert_eq!(CommitRule::read(&options(&[(KIND, "success-file")]), &[]).unwrap_err().code, Code::InvalidOption);
         assert_eq!(CommitRule::read(&options(&[]), &columns).unwrap(), None);
     }
@@ -224,6 +234,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().join("dt=1");
         std::fs::create_dir(&folder).unwrap();
+
         let mark = |folder: &Path| std::fs::write(folder.join("_SUCCESS"), "").map_err(Diagnostic::internal);
         let commits = Commits::default();
         commits.join(0, 2);
@@ -232,6 +243,7 @@ mod tests {
         commits.pass(0, 100, &mark).unwrap();
         commits.pass(1, 9, &mark).unwrap();
         assert!(!folder.join("_SUCCESS").exists());
+
         commits.pass(1, 10, &mark).unwrap();
         assert!(folder.join("_SUCCESS").exists());
     }

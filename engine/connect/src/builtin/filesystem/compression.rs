@@ -85,6 +85,7 @@ impl<R: BufRead> Read for Members<R> {
             let mut rest = member.into_inner();
             self.member = has_member(&mut rest)?.then(|| GzDecoder::new(rest));
         }
+
         Ok(0)
     }
 }
@@ -104,6 +105,7 @@ fn has_member(rest: &mut impl BufRead) -> io::Result<bool> {
             Some(0) if zeros == 0 => return Ok(true),
             Some(_) => return Err(io::Error::new(io::ErrorKind::InvalidData, "unexpected padding between gzip members")),
         }
+
         zeros += length;
     }
 }

@@ -28,6 +28,7 @@ pub fn read_error(path: &Path, compression: Compression, error: &io::Error) -> F
     if let Some(failure) = failure_in(error) {
         return Failure::Other(failure);
     }
+
     let damaged = |message: String| Failure::Damaged(Damage { message });
     match (error.kind(), compression) {
         (io::ErrorKind::NotFound, _) => Failure::Other(

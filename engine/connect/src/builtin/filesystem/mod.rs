@@ -102,6 +102,7 @@ pub fn is_on_s3(source: &dyn Source) -> bool {
 pub(crate) fn s3_client(options: &Options, access: Access) -> Result<Option<Arc<Client>>> {
     let path = options.required("path")?;
     let location = Location::parse(path).map_err(|reason| options.invalid("path", reason))?;
+
     // While a job is only checked, a secret path may be anywhere.
     for spec in s3::OPTIONS.iter().filter(|spec| path != Secrets::UNKNOWN && options.text(spec.key).is_some()) {
         let service = s3::service_of(spec.key);
@@ -109,6 +110,7 @@ pub(crate) fn s3_client(options: &Options, access: Access) -> Result<Option<Arc<
             return Err(options.invalid(spec.key, format!("applies only to a path that starts with {}", service.prefix())));
         }
     }
+
     let config = Config::read(options)?;
     Ok(location.map(|location| Client::new(location, config, access)))
 }

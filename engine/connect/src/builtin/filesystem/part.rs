@@ -125,6 +125,7 @@ impl PartFile {
             File::options().write(true).create_new(true).open(&hidden)
         };
         let file = Counted { file: open().map_err(|e| poisoned(&name, &e))?, written_bytes: 0 };
+
         // From here on the hidden file is removed by `drop`.
         let mut part = Self { hidden, name, output: None, opened: Instant::now(), rows: 0, is_done: false };
         part.output = Some(match &format.kind {
@@ -142,6 +143,7 @@ impl PartFile {
                 Output::Text { encoder, buffer, stream }
             }
         });
+
         Ok(part)
     }
 
@@ -255,6 +257,7 @@ pub fn publish(parts: &[String], root: &Path) -> Result<Vec<PathBuf>> {
         let (Some(folder), Some(file)) = (name.parent(), name.file_name().and_then(|f| f.to_str())) else {
             return Err(poisoned(&name, &"invalid file name"));
         };
+
         match rename_new(&hidden_name(folder, file), &name) {
             Err(e) if e.kind() == io::ErrorKind::NotFound && !name.exists() => missing.push(without_values(Path::new(part))),
             Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists) => {
@@ -262,8 +265,10 @@ pub fn publish(parts: &[String], root: &Path) -> Result<Vec<PathBuf>> {
             }
             shown => shown.map_err(|e| poisoned(&name, &e))?,
         }
+
         folders.extend(folders_of(&name, root).map(Path::to_owned));
     }
+
     for folder in folders {
         match sync_directory(&folder) {
             // The folder was removed along with its files.
@@ -271,6 +276,7 @@ pub fn publish(parts: &[String], root: &Path) -> Result<Vec<PathBuf>> {
             synced => synced.map_err(|e| poisoned(&folder, &e))?,
         }
     }
+
     Ok(missing)
 }
 
@@ -328,6 +334,7 @@ pub fn visit_files(folder: &Path, levels: usize, visit: &mut dyn FnMut(&str, &fs
         }
         Ok(below)
     };
+
     let below = match list() {
         Ok(below) => below,
         Err(e) if e.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -380,9 +387,11 @@ mod tests {
         let mut part = create(dir.path());
         part.write(&batch(3), None).unwrap();
         assert_eq!(files(dir.path()), [".part.inprogress"]);
+
         part.finish(dir.path()).unwrap();
         assert_eq!(files(dir.path()), ["part"]);
         assert_eq!(fs::read_to_string(dir.path().join("part")).unwrap(), "{\"a\":\"xxx\"}\n");
+
         let second = create(dir.path());
         assert_eq!(second.finish(dir.path()).unwrap_err().code, Code::SinkPoisoned);
         assert_eq!(files(dir.path()), ["part"]);

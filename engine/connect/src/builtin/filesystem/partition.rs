@@ -24,6 +24,7 @@ pub fn escape(value: &str) -> String {
             out.push(c);
         }
     }
+
     out
 }
 
@@ -49,6 +50,7 @@ pub fn unescape(text: &str) -> String {
             }
         }
     }
+
     String::from_utf8_lossy(&out).into_owned()
 }
 

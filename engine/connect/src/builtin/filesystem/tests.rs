@@ -70,11 +70,13 @@ impl<'a> Table<'a> {
             partitioned_by: self.partitioned_by.clone(),
             options: &options,
         };
+
         let answer = plan(&spec);
         if answer.is_ok() {
             let unknown = options.finish(&[]).err();
             assert_eq!(unknown, None, "each option is read");
         }
+
         answer
     }
 
@@ -100,6 +102,7 @@ fn rows_of(batch: &RecordBatch) -> Vec<String> {
     if batch.num_columns() == 0 {
         return vec![String::new(); batch.num_rows()];
     }
+
     let cell =
         |column: &ArrayRef, row| if column.is_null(row) { String::new() } else { array_value_to_string(column, row).unwrap() };
     let rows = (0..batch.num_rows()).map(|row| {
@@ -118,6 +121,7 @@ fn read(source: &SourceRef, cores: usize) -> Result<Read> {
         loop {
             let mut events = Vec::new();
             let answer = reader.poll(100, &mut events)?;
+
             for event in events {
                 match event {
                     SourceEvent::SplitOpened(split) => {
@@ -136,15 +140,18 @@ fn read(source: &SourceRef, cores: usize) -> Result<Read> {
                     SourceEvent::SplitFinished(split) => assert!(open.remove(&split.0)),
                 }
             }
+
             match answer {
                 SourcePoll::Finished => break,
                 SourcePoll::More => {}
                 SourcePoll::Idle => panic!("a bounded source is never idle"),
             }
         }
+
         assert!(open.is_empty(), "each split is finished");
         all.bytes += reader.bytes_read();
     }
+
     all.rows.sort();
     all.rejected.sort_by(|a, b| (&a.origin, a.position).cmp(&(&b.origin, b.position)));
     Ok(all)
@@ -157,6 +164,7 @@ fn dirty(file: &str) -> String {
 #[test]
 fn dirty_files_give_every_good_row_and_name_every_bad_one() {
     use Code::{BadRecord, BadUtf8, ExtraField, FieldRange, FieldType, MissingField, RecordTooLong};
+
     let long = RecordTooLong;
     for (file, ids, bad) in [
         ("bom_crlf_no_last_newline.json", vec![1, 2, 3], vec![]),
@@ -184,6 +192,7 @@ fn dirty_files_give_every_good_row_and_name_every_bad_one() {
             schema: Arc::new(table().project(&[0]).unwrap()),
             ..Table::new(&table(), &[("path", &path), ("format", format), ("max-record-size", "2 KiB")])
         };
+
         // Types are checked in needed columns only, so all are needed.
         let table = Table { schema: Arc::clone(&table.physical), ..table };
         for cores in [1, 2] {
@@ -216,6 +225,7 @@ fn a_damaged_file_is_one_bad_record_behind_what_could_be_read() {
         assert_eq!(bad.position, line, "{file}: {}", bad.message);
         assert_eq!(file == "truncated.json.gz", read.rows.len() > 200, "{file}: {} rows", read.rows.len());
     }
+
     let path = dirty("no_gzip.json.gz");
     let plain = Table::new(&table(), &[("path", &path), ("format", "json"), ("compression", "none")]).source().unwrap();
     assert_eq!(read(&plain, 1).unwrap().rows.len(), 1);
@@ -251,6 +261,7 @@ fn wrong_options_are_refused_when_the_table_is_planned() {
     ] {
         assert_eq!(Table::new(&table(), &pairs).source().unwrap_err().code, code, "{pairs:?}");
     }
+
     let changes = Table::new(&table(), &[("path", "x"), ("format", "json")]).sink().unwrap();
     assert!(changes.accepts(ChangelogMode::Append) && !changes.accepts(ChangelogMode::Retract));
 }
@@ -264,6 +275,7 @@ fn many_files(folder: &Path) -> usize {
             id += 1;
             text.push_str(&format!("{{\"id\":{id},\"name\":\"n{id}\",\"price\":{}}}\n", id * 100));
         }
+
         let path = folder.join(format!("{}/{file}.json", file % 3));
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         match file % 4 {
@@ -271,6 +283,7 @@ fn many_files(folder: &Path) -> usize {
             _ => fs::write(path, text).unwrap(),
         }
     }
+
     fs::write(folder.join("_SUCCESS"), "not json").unwrap();
     fs::write(folder.join(".part.inprogress"), "not json").unwrap();
     id
@@ -285,6 +298,7 @@ fn any_number_of_cores_reads_each_file_once() {
     let one = read(&source, 1).unwrap();
     assert_eq!((one.rows.len(), one.splits.len()), (rows, 11));
     assert_eq!(source.bytes_hint(), Some(one.bytes));
+
     for cores in [2, 7, 20] {
         assert_eq!(read(&source, cores).unwrap(), one, "{cores} cores");
     }
@@ -294,6 +308,7 @@ fn any_number_of_cores_reads_each_file_once() {
 fn metadata_and_unneeded_columns() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("a.json"), "{\"id\":1,\"price\":7}\n\n{\"id\":2}\n").unwrap();
+
     let path = format!("file://{}", dir.path().display());
     let zone: Option<Arc<str>> = Some("UTC".into());
     let schema: SchemaRef = Arc::new(Schema::new(vec![
@@ -304,6 +319,7 @@ fn metadata_and_unneeded_columns() {
         Field::new("changed", DataType::Timestamp(TimeUnit::Microsecond, zone), true),
         Field::new("path", DataType::Utf8View, true),
     ]));
+
     let metadata = vec![(0, "file.line"), (2, "file.name"), (3, "file.size"), (4, "file.modification-time"), (5, "file.path")];
     let with_unknown = ("json.fail-on-unknown-field", "true");
     let table =
@@ -315,6 +331,7 @@ fn metadata_and_unneeded_columns() {
 
     let unknown = Table { metadata: vec![(0, "file.owner")], ..table };
     assert_eq!(unknown.source().unwrap_err().code, Code::UnsupportedSchema);
+
     let count =
         Table { schema: Arc::new(Schema::empty()), ..Table::new(&unknown.physical, &[("path", &path), ("format", "json")]) };
     assert_eq!(read(&count.source().unwrap(), 2).unwrap().rows.len(), 2);
@@ -326,10 +343,12 @@ fn a_value_that_stands_in_the_path_alone_is_not_taken_for_none() {
     let file = dir.path().join("price=5/a.json");
     fs::create_dir(file.parent().unwrap()).unwrap();
     fs::write(&file, "{\"id\":1}\n{\"id\":2}\n").unwrap();
+
     let path = dir.path().display().to_string();
     let source = || Table::new(&table(), &[("path", &path), ("format", "json")]).source().unwrap();
     let refused = read(&source(), 1).unwrap_err();
     assert!(refused.message.contains("no value for column 'price'") && refused.hint.unwrap().contains("PARTITIONED BY (price)"));
+
     // The file has it, too.
     fs::write(&file, "{\"id\":1,\"price\":5}\n{\"id\":2}\n").unwrap();
     assert_eq!(read(&source(), 1).unwrap().rows.len(), 2);
@@ -342,10 +361,12 @@ fn a_watched_folder_gives_files_that_come_later_to_one_core_each() {
     for n in 0..5 {
         write(n);
     }
+
     let path = dir.path().display().to_string();
     let table = Table::new(&table(), &[("path", &path), ("format", "json"), ("source.monitor-interval", "1 ms")]);
     let source = table.source().unwrap();
     assert!(!source.is_bounded());
+
     let mut readers: Vec<_> = (0..3).map(|core| source.open(CoreInit { core: CoreId(core), cores: 3 }).unwrap()).collect();
     let mut rows = Vec::new();
     let mut splits = HashSet::new();
@@ -357,6 +378,7 @@ fn a_watched_folder_gives_files_that_come_later_to_one_core_each() {
             }
             fs::write(dir.path().join(".hidden.json"), "no json").unwrap();
         }
+
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(120);
         while rows.len() < wanted {
             assert!(std::time::Instant::now() < deadline, "{} of {wanted} rows", rows.len());
@@ -372,8 +394,10 @@ fn a_watched_folder_gives_files_that_come_later_to_one_core_each() {
                 }
             }
         }
+
         assert_eq!(rows.iter().collect::<HashSet<_>>().len(), wanted);
     }
+
     assert_eq!(splits.len(), 25);
 }
 
@@ -385,6 +409,7 @@ fn a_held_file_waits_while_others_are_read_and_goes_on_where_it_was() {
         std::fs::write(folder.path().join(format!("{file}.json")), (0..20_000).map(|row| line(file, row)).collect::<String>())
             .unwrap();
     }
+
     let path = folder.path().display().to_string();
     let source = Table::new(&table(), &[("path", &path), ("format", "json")]).source().unwrap();
     let mut reader = source.open(CoreInit { core: CoreId(0), cores: 1 }).unwrap();
@@ -402,14 +427,17 @@ fn a_held_file_waits_while_others_are_read_and_goes_on_where_it_was() {
         (answer, splits)
     };
     assert_eq!(poll(&mut reader, &mut read).1, [0]);
+
     reader.hold(&[SplitId(0)]);
     assert_eq!(poll(&mut reader, &mut read).1, [1]);
     reader.hold(&[SplitId(0), SplitId(1)]);
     assert_eq!(poll(&mut reader, &mut read).1, [2]);
+
     reader.hold(&[SplitId(0), SplitId(1), SplitId(2)]);
     assert_eq!(poll(&mut reader, &mut read), (SourcePoll::Idle, vec![]), "all are held");
     reader.hold(&[SplitId(1), SplitId(2)]);
     assert_eq!(poll(&mut reader, &mut read).1, [0], "it goes on");
+
     reader.hold(&[]);
     while poll(&mut reader, &mut read).0 != SourcePoll::Finished {}
     assert_eq!(read, [20_000; 3], "nothing is lost or read twice");
@@ -420,10 +448,12 @@ fn a_file_that_shrinks_is_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("a.json");
     fs::write(&file, "{\"id\":1}\n".repeat(10)).unwrap();
+
     let path = file.display().to_string();
     let source = Table::new(&table(), &[("path", &path), ("format", "json")]).source().unwrap();
     let mut reader = source.open(CoreInit { core: CoreId(0), cores: 1 }).unwrap();
     fs::write(&file, "{\"id\":1}\n").unwrap();
+
     let mut events = Vec::new();
     let error = loop {
         match reader.poll(100, &mut events) {
@@ -462,6 +492,7 @@ fn visible(folder: &Path) -> Vec<String> {
             }
         }
     }
+
     names.sort();
     names
 }
@@ -482,6 +513,7 @@ fn what_a_sink_writes_a_source_reads() {
         let path = dir.path().join("new/out.json").display().to_string();
         let mut pairs = vec![("path", path.as_str())];
         pairs.extend(&format_options);
+
         let sink_pairs: Vec<_> = pairs.iter().copied().chain([("sink.rolling-policy.file-size", "2 KiB")]).collect();
         for run in 0..2 {
             let sink = Table::new(&table(), &sink_pairs).sink().unwrap();
@@ -493,14 +525,17 @@ fn what_a_sink_writes_a_source_reads() {
                     writer.end_epoch(Epoch(epoch as u64 + 1)).unwrap();
                 }
             }
+
             for w in &mut writers {
                 w.finish().unwrap();
             }
         }
+
         let files = visible(Path::new(&path));
         assert!(files.len() > 2, "{format_options:?} rolls by size: {files:?}");
         let mut wanted: Vec<_> = rows_of(&batch(0..2000)).into_iter().map(|row| (row, 1)).collect();
         wanted.sort();
+
         for cores in [1, 2, 7] {
             let read = read(&Table::new(&table(), &pairs).source().unwrap(), cores).unwrap();
             assert!(read.rejected.is_empty(), "{:?}", read.rejected);
@@ -512,6 +547,7 @@ fn what_a_sink_writes_a_source_reads() {
 #[test]
 fn changes_come_back_as_weights() {
     use RowKind::{Delete, Insert, UpdateAfter, UpdateBefore};
+
     let kinds = vec![Insert, Insert, UpdateBefore, UpdateAfter, Delete, UpdateBefore, UpdateAfter];
     for (format, wanted_first) in [
         ("debezium-json", r#"{"before":null,"after":{"id":1,"name":"n,1\"é","price":1000000007},"op":"c"}"#),
@@ -522,14 +558,17 @@ fn changes_come_back_as_weights() {
         let table = Table::new(&table(), &[("path", &path), ("format", format)]);
         let sink = table.sink().unwrap();
         assert!(sink.accepts(ChangelogMode::Retract) && !sink.accepts(ChangelogMode::Upsert));
+
         let mut writer = writer(&sink, 0, 1, ChangelogMode::Retract, &table.schema);
         writer.write(Epoch(1), &Changes { rows: batch(1..8), kinds: Some(kinds.clone()) }).unwrap();
         writer.finish().unwrap();
+
         let files = visible(dir.path());
         let text = fs::read_to_string(dir.path().join(&files[0])).unwrap();
         assert_eq!(text.lines().next(), Some(wanted_first));
         let source = table.source().unwrap();
         assert!(!source.is_append_only());
+
         let weights: BTreeMap<_, _> = read(&source, 1).unwrap().rows.into_iter().collect();
         let wanted: BTreeMap<_, _> = rows_of(&batch(1..8)).into_iter().zip([1, 1, -1, 1, -1, -1, 1]).collect();
         assert_eq!(weights, wanted);
@@ -552,20 +591,25 @@ fn envelopes_of_debezium_are_read_with_and_without_schema_and_bad_ones_refused()
         r#"{"after":{"id":4},"op":"c"}"#,
     ];
     fs::write(dir.path().join("a.json"), lines.join("\n")).unwrap();
+
     let path = dir.path().display().to_string();
     let table = Table {
         schema: Arc::new(table().project(&[0]).unwrap()),
         ..Table::new(&table(), &[("path", &path), ("format", "debezium-json")])
     };
+
     let read = read(&table.source().unwrap(), 1).unwrap();
     let mut net: BTreeMap<String, i64> = BTreeMap::new();
     for (row, weight) in read.rows {
         *net.entry(row).or_default() += weight;
     }
+
     net.retain(|_, weight| *weight != 0);
     assert_eq!(net, BTreeMap::from([("| 4 |".to_owned(), 1)]));
     let bad: Vec<_> = read.rejected.iter().map(|r| (r.code, r.position.unwrap())).collect();
+
     use Code::{BadRecord, FieldType, PartialRow};
+
     // Line 8 is the tombstone after a deletion.
     assert_eq!(bad, [(PartialRow, 4), (FieldType, 5), (BadRecord, 6), (BadRecord, 7), (BadRecord, 9)]);
 }
@@ -577,6 +621,7 @@ fn partitions_are_folders_that_are_complete_when_the_watermark_says_so() {
         Field::new("dt", DataType::Utf8View, true),
         Field::new("hm", DataType::Utf8View, true),
     ]));
+
     let row = |id: i64, dt: Option<&str>, hm: &str| {
         let columns: Vec<ArrayRef> = vec![
             Arc::new(Int64Array::from(vec![id])),
@@ -585,8 +630,10 @@ fn partitions_are_folders_that_are_complete_when_the_watermark_says_so() {
         ];
         Changes { rows: RecordBatch::try_new(Arc::clone(&schema), columns).unwrap(), kinds: None }
     };
+
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().display().to_string();
+
     // As in Nexmark's q10.
     let pairs = [
         ("path", path.as_str()),
@@ -598,6 +645,7 @@ fn partitions_are_folders_that_are_complete_when_the_watermark_says_so() {
         ("sink.rolling-policy.rollover-interval", "1min"),
         ("sink.rolling-policy.check-interval", "1min"),
     ];
+
     let table = Table { partitioned_by: vec![1, 2], ..Table::new(&schema, &pairs) };
     let sink = table.sink().unwrap();
     let mut cores: Vec<_> = (0..2).map(|core| writer(&sink, core, 2, ChangelogMode::Append, &schema)).collect();
@@ -605,6 +653,7 @@ fn partitions_are_folders_that_are_complete_when_the_watermark_says_so() {
     cores[1].write(Epoch(1), &row(2, Some("2024-01-01"), "10:00")).unwrap();
     cores[1].write(Epoch(1), &row(3, Some("2024-01-01"), "10:01")).unwrap();
     cores[0].write(Epoch(1), &row(4, None, "a/b=c")).unwrap();
+
     let at = |text: &str| Watermark(crate::format::scalar::parse_timestamp(text, false, None).unwrap());
     let mark = |cores: &mut Vec<Box<dyn SinkWriter>>, core: usize, time: &str| {
         cores[core].watermark(at(time)).unwrap();
@@ -612,14 +661,18 @@ fn partitions_are_folders_that_are_complete_when_the_watermark_says_so() {
         visible(dir.path())
     };
     assert!(mark(&mut cores, 0, "2024-01-01 10:00:59").is_empty());
+
     let first = mark(&mut cores, 0, "2024-01-01 10:01:00");
     assert!(first.len() == 1 && first[0].starts_with("dt=2024-01-01/hm=10%3A00/part-"), "{first:?}");
+
     let both = mark(&mut cores, 1, "2024-01-01 10:01:30");
     assert_eq!(both.len(), 3, "{both:?}");
     assert_eq!(both[0], "dt=2024-01-01/hm=10%3A00/_SUCCESS");
+
     for w in &mut cores {
         w.finish().unwrap();
     }
+
     let all = visible(dir.path());
     assert_eq!(all.iter().filter(|f| f.ends_with("_SUCCESS")).count(), 3, "{all:?}");
     assert!(all.iter().any(|f| f.starts_with("dt=__DEFAULT_PARTITION__/hm=a%2Fb%3Dc/")), "{all:?}");
@@ -642,6 +695,7 @@ fn the_number_of_open_partitions_is_bounded_and_nothing_is_lost_by_it() {
     let mut writer = writer(&sink, 0, 1, ChangelogMode::Append, &table.schema);
     writer.write(Epoch(1), &Changes { rows: batch(0..20), kinds: None }).unwrap();
     assert_eq!(visible(dir.path()).len(), 17);
+
     writer.write(Epoch(2), &Changes { rows: batch(0..20), kinds: None }).unwrap();
     writer.finish().unwrap();
     let back = Table { partitioned_by: vec![0], ..Table::new(&table.schema, &pairs[..2]) };
@@ -679,6 +733,7 @@ fn parquet_columns_are_found_by_name_and_rows_out_of_range_refused() {
         Field::new("ts", DataType::Timestamp(TimeUnit::Microsecond, None), true),
         Field::new("ID", DataType::Int64, true),
     ]));
+
     let ids: Int64Array = (0..5000)
         .map(|i| {
             if i == 7 {
@@ -690,6 +745,7 @@ fn parquet_columns_are_found_by_name_and_rows_out_of_range_refused() {
             }
         })
         .collect();
+
     let prices: Int64Array = (0..5000).map(Some).collect();
     let times = TimestampMicrosecondArray::from_iter_values(0..5000);
     let batch = RecordBatch::try_new(Arc::clone(&in_file), vec![Arc::new(prices), Arc::new(times), Arc::new(ids)]).unwrap();
@@ -709,6 +765,7 @@ fn parquet_columns_are_found_by_name_and_rows_out_of_range_refused() {
         assert_eq!(bad, [(Code::FieldRange, Some(8)), (Code::MissingField, Some(4001))]);
         assert!(read.rejected[0].raw.contains("\"ID\":1099511627776"), "{}", read.rejected[0].raw);
     }
+
     let other = Arc::new(Schema::new(vec![Field::new("ts", DataType::Int64, true)]));
     let wrong = Table::new(&other, &[("path", &path), ("format", "parquet")]);
     let error = read(&wrong.source().unwrap(), 1).unwrap_err();
@@ -719,11 +776,13 @@ fn parquet_columns_are_found_by_name_and_rows_out_of_range_refused() {
 fn raw_lines_keep_their_bytes() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("a"), b"one\n\n\xFF\xFE\nlast").unwrap();
+
     let path = dir.path().display().to_string();
     let schema = |data_type| Arc::new(Schema::new(vec![Field::new("line", data_type, true)]));
     let pairs = [("path", path.as_str()), ("format", "raw")];
     let bytes = read(&Table::new(&schema(DataType::Binary), &pairs).source().unwrap(), 1).unwrap();
     assert_eq!(bytes.rows.len(), 4);
+
     let text = read(&Table::new(&schema(DataType::Utf8View), &pairs).source().unwrap(), 1).unwrap();
     assert_eq!(text.rows.len(), 3);
     assert_eq!(text.rejected.iter().map(|r| (r.code, r.position)).collect::<Vec<_>>(), [(Code::BadUtf8, Some(3))]);
@@ -735,14 +794,17 @@ fn numbers_survive_json_both_ways() {
     let path = dir.path().display().to_string();
     let schema: SchemaRef = Arc::new(Schema::new(vec![Field::new("price", DataType::Int64, true)]));
     let values = Int64Array::from(vec![i64::MIN, i64::MAX, 0, -1]);
+
     let sink_table = Table::new(&schema, &[("path", &path), ("format", "json")]);
     let mut writer = writer(&sink_table.sink().unwrap(), 0, 1, ChangelogMode::Append, &schema);
     let rows = RecordBatch::try_new(Arc::clone(&schema), vec![Arc::new(values)]).unwrap();
     writer.write(Epoch(1), &Changes { rows: rows.clone(), kinds: None }).unwrap();
     writer.finish().unwrap();
+
     let mut reader = sink_table.source().unwrap().open(CoreInit { core: CoreId(0), cores: 1 }).unwrap();
     let mut events = Vec::new();
     while reader.poll(10, &mut events).unwrap() != SourcePoll::Finished {}
+
     let batches: Vec<_> =
         events.into_iter().filter_map(|e| if let SourceEvent::Rows(b) = e { Some(b.rows) } else { None }).collect();
     assert_eq!(batches[0].column(0).as_primitive::<Int64Type>(), rows.column(0).as_primitive::<Int64Type>());

@@ -65,6 +65,7 @@ impl MemoryFeed {
         if batch.rows.schema_ref().fields() != self.schema.fields() || self.append_only && takes_back {
             return Err(PushError::Refused(batch));
         }
+
         let mut queue = lock(&self.queue.0);
         if queue.finished {
             return Err(PushError::Finished(batch));
@@ -72,11 +73,13 @@ impl MemoryFeed {
         if queue.rows >= Self::ROWS_MAX {
             return Err(PushError::Full(batch));
         }
+
         if batch.num_rows() > 0 {
             queue.rows += batch.num_rows();
             queue.batches.push_back(batch);
             self.queue.1.notify_all();
         }
+
         Ok(())
     }
 
@@ -130,16 +133,19 @@ impl SourceReader for FeedReader {
         if self.finished {
             return Ok(SourcePoll::Finished);
         }
+
         let split = SplitId(0);
         if !std::mem::replace(&mut self.announced, true) {
             out.push(SourceEvent::SplitOpened(split));
         }
+
         let mut taken = Vec::new();
         let finished = {
             let queue = lock(&self.feed.queue.0);
             let waiting = |queue: &mut Queue| queue.batches.is_empty() && !queue.finished;
             let waited = self.feed.queue.1.wait_timeout_while(queue, MemoryFeed::WAIT, waiting);
             let (mut queue, _) = waited.unwrap_or_else(PoisonError::into_inner);
+
             let mut rows = 0;
             while rows < rows_max.max(1) {
                 let Some(batch) = queue.batches.pop_front() else { break };
@@ -149,16 +155,19 @@ impl SourceReader for FeedReader {
             queue.rows -= rows;
             queue.finished && queue.batches.is_empty()
         };
+
         let idle = taken.is_empty();
         for batch in taken {
             let rows = project::project(&batch.rows, &self.schema)?;
             out.push(SourceEvent::Rows(SourceBatch { split, rows, weights: batch.weights, rejected: Vec::new() }));
         }
+
         if finished {
             self.finished = true;
             out.push(SourceEvent::SplitFinished(split));
             return Ok(SourcePoll::Finished);
         }
+
         Ok(if idle { SourcePoll::Idle } else { SourcePoll::More })
     }
 }

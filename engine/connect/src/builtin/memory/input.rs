@@ -75,6 +75,7 @@ impl MemoryInput {
                 ));
             }
         }
+
         Ok(Self { schema, splits: Arc::new(splits), seed: None })
     }
 
@@ -84,6 +85,7 @@ impl MemoryInput {
         let rows = concat_batches(&self.schema, batches.iter().map(|b| &b.rows)).map_err(Diagnostic::internal)?;
         let weights: Vec<i64> = batches.iter().flat_map(|b| (0..b.num_rows()).map(|i| b.weights.get(i))).collect();
         let random = RandomStream::new(scatter.seed, 0);
+
         // By content, so that equal rows stay together and in order.
         let hashes = hashes(&rows, scatter.seed)?;
         let order_keys: Vec<i64> = match scatter.shuffle {
@@ -106,12 +108,14 @@ impl MemoryInput {
                     .collect()
             }
         };
+
         let mut dealt = vec![Vec::new(); scatter.splits.max(1)];
         let split_count = dealt.len() as u64;
         for row in 0..rows.num_rows() as u32 {
             let choice = RandomStream::new(hashes[row as usize], 1).word(scatter.seed);
             dealt[below_wide(choice, split_count) as usize].push(row);
         }
+
         let mut splits = Vec::with_capacity(dealt.len());
         let mut cuts = 0u64;
         for mut indices in dealt {
@@ -126,8 +130,10 @@ impl MemoryInput {
                 batches.push(DeltaBatch::new(taken, Weights::from_vec(own.iter().map(|i| weights[*i as usize]).collect())));
                 rest = others;
             }
+
             splits.push(batches);
         }
+
         Ok(Self { schema: self.schema.clone(), splits: Arc::new(splits), seed: Some(scatter.seed) })
     }
 
@@ -159,6 +165,7 @@ fn hashes(rows: &RecordBatch, seed: u64) -> Result<Vec<u64>> {
     if fields.is_empty() {
         return Ok(vec![0; rows.num_rows()]);
     }
+
     let refused = |e: arrow::error::ArrowError| {
         Diagnostic::new(Code::UnsupportedSchema, format!("cannot distribute the rows to cores: {e}"))
     };
@@ -258,16 +265,20 @@ impl SourceReader for InputReader {
         if !std::mem::replace(&mut self.announced, true) {
             out.extend(self.open.iter().map(|(split, _)| SourceEvent::SplitOpened(SplitId(*split as u32))));
         }
+
         if self.open.is_empty() {
             return Ok(SourcePoll::Finished);
         }
+
         self.polls += 1;
         let count = self.open.len() as u64;
         let choice = self.random.map_or(self.polls % count, |random| below_wide(random.word(self.polls), count)) as usize;
+
         // Find the next split that is not held.
         let is_free = |at: &usize| self.held.binary_search_by_key(&(self.open[*at].0 as u32), |split| split.0).is_err();
         let places = (choice..self.open.len()).chain(0..choice);
         let Some(choice) = places.into_iter().find(is_free) else { return Ok(SourcePoll::Idle) };
+
         let (split, next) = &mut self.open[choice];
         let id = SplitId(*split as u32);
         match self.input.splits[*split].get(*next) {
@@ -284,6 +295,7 @@ impl SourceReader for InputReader {
                 self.open.remove(choice);
             }
         }
+
         Ok(if self.open.is_empty() { SourcePoll::Finished } else { SourcePoll::More })
     }
 

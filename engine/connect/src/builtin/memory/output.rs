@@ -113,6 +113,7 @@ impl MemoryOutput {
             };
             net.entry(&encoded[i]).or_insert((i as u32, 0)).1 += weight;
         }
+
         net.retain(|_, (_, weight)| *weight != 0);
         let (indices, weights): (Vec<u32>, Vec<i64>) = net.into_values().unzip();
         Ok(DeltaBatch::new(take(&rows, indices)?, Weights::from_vec(weights)))
@@ -130,6 +131,7 @@ impl MemoryOutput {
                 RowKind::UpdateBefore | RowKind::Delete => latest.remove(keys[i].as_slice()),
             };
         }
+
         take(&rows, latest.into_values().collect())
     }
 
@@ -140,6 +142,7 @@ impl MemoryOutput {
         let Some(schema) = schema else {
             return Err(Diagnostic::internal("no job has opened this output yet"));
         };
+
         let rows = concat_batches(&schema, parts.iter().map(|part| &part.changes.rows)).map_err(Diagnostic::internal)?;
         let kinds = parts.iter().flat_map(|part| match &part.changes.kinds {
             Some(kinds) => kinds.clone(),

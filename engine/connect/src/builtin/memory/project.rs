@@ -43,6 +43,7 @@ pub fn check(table: &str, from: &SchemaRef, to: &SchemaRef) -> Result<()> {
         };
         return Err(Diagnostic::new(Code::UnsupportedSchema, message));
     }
+
     Ok(())
 }
 
@@ -51,11 +52,13 @@ pub fn project(rows: &RecordBatch, to: &SchemaRef) -> Result<RecordBatch> {
     if rows.schema_ref() == to {
         return Ok(rows.clone());
     }
+
     let columns = to.fields().iter().map(|field| {
         let column =
             rows.column_by_name(field.name()).ok_or_else(|| Diagnostic::internal(format!("no column {}", field.name())))?;
         convert(column, field.data_type())
     });
+
     let columns = columns.collect::<Result<_>>()?;
     let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
     RecordBatch::try_new_with_options(to.clone(), columns, &options)
@@ -73,6 +76,7 @@ fn convert(column: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
                     .ok_or_else(|| Diagnostic::internal(format!("no field {}", field.name())))?;
                 convert(child, field.data_type())
             });
+
             let children = children.collect::<Result<_>>()?;
             StructArray::try_new_with_length(fields.clone(), children, from.nulls().cloned(), from.len())
                 .map(|array| Arc::new(array) as ArrayRef)

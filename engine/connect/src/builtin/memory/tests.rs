@@ -20,6 +20,7 @@ fn rows(ids: std::ops::Range<i64>) -> RecordBatch {
             Arc::new(StringArray::from_iter_values(ids.clone().map(|i| format!("b{i}")))),
         ),
     ]);
+
     RecordBatch::try_from_iter_with_nullable([
         ("id", Arc::new(Int64Array::from_iter_values(ids.clone())) as ArrayRef, true),
         ("at", Arc::new(TimestampMicrosecondArray::from_iter_values(ids.map(|i| i * 1000))), true),
@@ -43,6 +44,7 @@ fn read(source: &crate::connect::SourceRef, cores: usize) -> Vec<Vec<(RecordBatc
         let mut reader = source.open(CoreInit { core: CoreId(core as u16), cores }).unwrap();
         let mut events = Vec::new();
         while reader.poll(100, &mut events).unwrap() != SourcePoll::Finished {}
+
         let mut opened = std::collections::BTreeMap::new();
         for event in events {
             match event {
@@ -55,9 +57,11 @@ fn read(source: &crate::connect::SourceRef, cores: usize) -> Vec<Vec<(RecordBatc
                 SourceEvent::SplitFinished(split) => opened.get_mut(&split).unwrap().1 = true,
             }
         }
+
         assert!(opened.values().all(|(_, finished)| *finished));
         splits.extend(opened.into_values().map(|(rows, _)| rows));
     }
+
     splits
 }
 
@@ -75,6 +79,7 @@ fn scattered_rows_are_the_same_rows_over_all_splits_and_cores() {
     let input = MemoryInput::new(rows(0..1).schema(), vec![DeltaBatch::new(rows(0..1000), weights)]).unwrap();
     let mut expected = ids(&read(&input.source("t", &input.schema()).unwrap(), 1).concat());
     expected.sort_unstable();
+
     let mut orders = Vec::new();
     for seed in 0..5 {
         for cores in [1, 2, 7] {
@@ -82,15 +87,18 @@ fn scattered_rows_are_the_same_rows_over_all_splits_and_cores() {
             let source = input.scattered(scatter).unwrap().source("t", &input.schema()).unwrap();
             assert_eq!(source.rows_hint(), Some(1000));
             assert!(source.is_bounded() && source.is_append_only());
+
             let splits = read(&source, cores);
             assert!(splits.iter().all(|s| !s.is_empty()) && splits.len() == 5, "seed {seed}");
             assert!(splits.iter().flatten().all(|(rows, _)| rows.num_rows() <= 40));
+
             let mut found = ids(&splits.concat());
             orders.push(found.clone());
             found.sort_unstable();
             assert_eq!(found, expected, "seed {seed}, {cores} cores");
         }
     }
+
     orders.sort_unstable();
     orders.dedup();
     assert!(orders.len() >= 5);
@@ -101,11 +109,13 @@ fn half_read_splits_resume_on_other_cores() {
     let split = |first: i64| (first..first + 4).map(|id| DeltaBatch::append(rows(id..id + 1))).collect();
     let input = MemoryInput::with_splits(rows(0..0).schema(), (0..5).map(|at| split(4 * at)).collect()).unwrap();
     let source = input.source("t", &rows(0..0).schema()).unwrap();
+
     let mut positions = Vec::new();
     let mut found = Vec::new();
     for (cores, polls) in [(1, 3), (7, 1), (2, 2), (3, 100)] {
         let resumed = (!positions.is_empty()).then(|| source.redistribute(&positions, cores, 1).unwrap());
         positions.clear();
+
         for core in 0..cores {
             let mut reader = source.open(CoreInit { core: CoreId(core as u16), cores }).unwrap();
             let mut events = Vec::new();
@@ -113,11 +123,13 @@ fn half_read_splits_resume_on_other_cores() {
             if let Some(resumed) = &resumed {
                 reader.resume(&resumed[core]).unwrap();
             }
+
             for _ in 0..polls {
                 assert_ne!(reader.poll(1, &mut events).unwrap(), SourcePoll::Idle);
             }
             reader.position(&mut changed);
             positions.push(changed.into_iter().collect());
+
             for event in events {
                 if let SourceEvent::Rows(batch) = event {
                     found.push(batch.rows.column(0).as_primitive::<Int64Type>().value(0));
@@ -125,6 +137,7 @@ fn half_read_splits_resume_on_other_cores() {
             }
         }
     }
+
     found.sort_unstable();
     assert_eq!(found, Vec::from_iter(0..20));
 }
@@ -149,6 +162,7 @@ fn a_bounded_shuffle_makes_no_row_late() {
                 }
             }
         }
+
         assert!(moved > 100, "seed {seed}: {moved} rows moved");
     }
 }
@@ -160,6 +174,7 @@ fn a_row_is_never_taken_back_before_it_was_there() {
         DeltaBatch::new(rows(0..400), Weights::from_vec(vec![-1; 400])),
         DeltaBatch::append(rows(0..300)),
     ];
+
     let input = MemoryInput::new(rows(0..1).schema(), batches).unwrap();
     for shuffle in [Shuffle::Never, Shuffle::Free, Shuffle::Within { column: 1, bound_us: 10_000_000 }] {
         for seed in 0..5 {
@@ -209,10 +224,12 @@ fn names_are_unique_while_they_are_held() {
     let options = Options::default();
     let missing = plan_source(&table("held", input.schema(), &options)).unwrap_err();
     assert_eq!(missing.message, "table `held`: no in-memory table is registered as 'held'");
+
     let registration = input.register("held").unwrap();
     assert!(plan_source(&table("held", input.schema(), &options)).is_ok());
     assert_eq!(input.register("held").unwrap_err().code, Code::DuplicateName);
     assert_eq!(plan_sink(&table("held", input.schema(), &options)).unwrap_err().code, Code::InvalidOption);
+
     drop(registration);
     assert!(input.register("held").is_ok());
     let other = DeltaBatch::append(rows(0..1).project(&[0]).unwrap());
@@ -248,10 +265,12 @@ fn a_feed_is_bounded_and_gives_back_what_it_does_not_take() {
     let feed = MemoryFeed::new(rows(0..1).schema(), true);
     let large = DeltaBatch::append(rows(0..MemoryFeed::ROWS_MAX as i64));
     feed.push(large).unwrap();
+
     match feed.push(DeltaBatch::append(rows(7..9))) {
         Err(feed::PushError::Full(batch)) => assert_eq!(batch.num_rows(), 2),
         other => panic!("{other:?}"),
     }
+
     let back = DeltaBatch::new(rows(0..1), Weights::from_vec(vec![-1]));
     assert!(matches!(feed.push(back), Err(feed::PushError::Refused(_))));
 }
@@ -265,6 +284,7 @@ fn change(ids: &[i64], kinds: &[RowKind]) -> Changes {
 #[test]
 fn an_output_shows_whole_epochs_and_their_net() {
     use RowKind::{Delete, Insert, UpdateAfter, UpdateBefore};
+
     let output = MemoryOutput::default();
     let _registration = output.register("out").unwrap();
     let options = named("out");
@@ -274,6 +294,7 @@ fn an_output_shows_whole_epochs_and_their_net() {
     let mut second = open(1);
     first.write(Epoch(1), &change(&[1, 2, 3], &[Insert; 3])).unwrap();
     assert!(output.changes().is_empty(), "the epoch is not ended");
+
     first.end_epoch(Epoch(1)).unwrap();
     second.write(Epoch(2), &change(&[1, 9], &[UpdateBefore, UpdateAfter])).unwrap();
     second.end_epoch(Epoch(2)).unwrap();
@@ -281,8 +302,10 @@ fn an_output_shows_whole_epochs_and_their_net() {
     first.end_epoch(Epoch(2)).unwrap();
     first.finish().unwrap();
     second.finish().unwrap();
+
     let parts: Vec<_> = output.changes().iter().map(|p| (p.epoch.0, p.core.0, p.changes.rows.num_rows())).collect();
     assert_eq!(parts, [(1, 0, 3), (2, 0, 2), (2, 1, 2)]);
+
     let net = output.net().unwrap();
     let ids = net.rows.column(0).as_primitive::<Int64Type>().values().to_vec();
     assert_eq!((ids, net.weights), (vec![2, 9], Weights::from_vec(vec![2, 1])));
@@ -294,19 +317,23 @@ fn an_output_shows_whole_epochs_and_their_net() {
 #[test]
 fn the_latest_row_of_a_key_is_what_upserts_leave() {
     use RowKind::{Delete, Insert, UpdateAfter};
+
     let output = MemoryOutput::default();
     let mut writer =
         output.sink().open(CoreInit { core: CoreId(0), cores: 1 }, rows(0..1).schema(), ChangelogMode::Upsert).unwrap();
+
     let keyed = |key: i64, value: i64, kind| {
         let batch = rows(value..value + 1);
         let mut columns = batch.columns().to_vec();
         columns[0] = Arc::new(Int64Array::from(vec![key]));
         Changes { rows: RecordBatch::try_new(batch.schema(), columns).unwrap(), kinds: Some(vec![kind]) }
     };
+
     for (key, value, kind) in [(1, 10, Insert), (2, 20, Insert), (1, 11, UpdateAfter), (3, 30, Insert), (2, 20, Delete)] {
         writer.write(Epoch(1), &keyed(key, value, kind)).unwrap();
     }
     writer.end_epoch(Epoch(1)).unwrap();
+
     let latest = output.latest(&[0]).unwrap();
     assert_eq!(latest.column(0).as_primitive::<Int64Type>().values().to_vec(), [1, 3]);
     assert_eq!(latest.column(1).as_primitive::<TimestampMicrosecondType>().values().to_vec(), [11_000, 30_000]);

@@ -125,6 +125,7 @@ impl PlannedSource for TimelineSource {
         if reads {
             self.timeline.readers.0.fetch_add(1, Ordering::AcqRel);
         }
+
         Ok(Box::new(TimelineReader {
             rows: self.timeline.rows.get(&self.table).filter(|_| reads).cloned().unwrap_or_default(),
             ends_us: if reads { self.timeline.ends_us.clone() } else { Vec::new() },
@@ -159,6 +160,7 @@ impl SourceReader for TimelineReader {
         if step == 0 && (self.is_open || !self.ends_us.is_empty()) {
             out.push(SourceEvent::SplitOpened(split));
         }
+
         let Some(end_us) = self.ends_us.get(step) else {
             if !self.is_open {
                 return Ok(SourcePoll::Finished);
@@ -168,6 +170,7 @@ impl SourceReader for TimelineReader {
             }
             return Ok(SourcePoll::Idle);
         };
+
         self.end_us = Some(*end_us);
         let Some(given) = self.rows.remove(&step) else { return Ok(SourcePoll::Idle) };
         let rows = project::project(&with_nulls(&given.rows.rows, &self.schema)?, &self.schema)?;
@@ -184,6 +187,7 @@ fn with_nulls(rows: &RecordBatch, wanted: &SchemaRef) -> Result<RecordBatch> {
         fields.push(field.clone());
         columns.push(new_null_array(field.data_type(), rows.num_rows()));
     }
+
     let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
     RecordBatch::try_new_with_options(Arc::new(Schema::new(fields)), columns, &options)
         .map_err(|e| Diagnostic::new(Code::UnsupportedSchema, e.to_string()))

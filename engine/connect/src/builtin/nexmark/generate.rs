@@ -109,9 +109,11 @@ impl Field {
     /// source matches fields by position.
     pub fn named(kind: Kind, name: &str) -> Option<(Self, Value)> {
         let name = if name.eq_ignore_ascii_case("customTime") { "dateTime" } else { name };
+
         fn find<F: Copy>(all: &[(F, &'static str, Value)], name: &str, wrap: fn(F) -> Field) -> Option<(Field, Value)> {
             all.iter().find(|(_, column, _)| column.eq_ignore_ascii_case(name)).map(|(field, _, value)| (wrap(*field), *value))
         }
+
         match kind {
             Kind::Person => find(PersonField::ALL, name, Field::Person),
             Kind::Auction => find(AuctionField::ALL, name, Field::Auction),
@@ -278,6 +280,7 @@ impl Generator {
     fn bid(&self, field: BidField, runs: &[Run], rows: usize) -> ArrayRef {
         let random = self.random(Kind::Bid, field as u64);
         let timeline = &self.shape.timeline;
+
         // One choice for two columns.
         let channels = self.random(Kind::Bid, BidField::Channel as u64);
         let channel = |n| {
@@ -299,6 +302,7 @@ impl Generator {
                         if below(high(word), ratio) > 0 { hot } else { other }
                     }));
                 }
+
                 Arc::new(Int64Array::from(out))
             }
             BidField::Bidder => {
@@ -389,6 +393,7 @@ fn persons(
             if below(high(word), ratio) > 0 { hot } else { other }
         }));
     }
+
     Arc::new(Int64Array::from(out))
 }
 

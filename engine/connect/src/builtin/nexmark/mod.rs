@@ -124,6 +124,7 @@ fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
             })
         })
         .collect::<Result<Vec<_>>>()?;
+
     let options = table.options;
     let timeline = timeline(options)?;
     let events_max = timeline.events_max();
@@ -131,16 +132,19 @@ fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
     if events_num > events_max {
         return Err(options.invalid("events.num", format!("must be at most {events_max}, or event time would overflow")));
     }
+
     // -1 is Flink's "never".
     let stop_at = options.parsed("stop-at", "a number of events, or -1", |v| v.parse::<i64>().ok().filter(|n| *n >= -1))?;
     let stop_at = stop_at.and_then(|n| u64::try_from(n).ok());
     if stop_at.is_some_and(|n| n > events_max) {
         return Err(options.invalid("stop-at", format!("must be at most {events_max}, or event time would overflow")));
     }
+
     let events_num = match ((events_num > 0).then_some(events_num), stop_at) {
         (Some(all), Some(some)) => Some(all.min(some)),
         (all, some) => all.or(some),
     };
+
     let size = |key, default| {
         Ok::<_, Diagnostic>(match options.bytes(key)? {
             Some(bytes) if bytes > AVERAGE_BYTES_MAX => {
@@ -149,11 +153,13 @@ fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
             bytes => bytes.unwrap_or(default) as usize,
         })
     };
+
     let limited = options.bool("rate.limited")?;
     let unlimited = options.bool("max-emit-speed")?;
     if limited.is_some() && limited == unlimited {
         return Err(options.invalid("max-emit-speed", "contradicts 'rate.limited'"));
     }
+
     let rate = timeline.rate;
     let shape = Shape {
         timeline,
@@ -163,6 +169,7 @@ fn plan(table: &TableSpec<'_>) -> Result<SourceRef> {
         hot_seller_ratio: within(options, "auction.hot-ratio.sellers", 4, 1, RATIO_MAX)?,
         seed: options.integer("seed")?.unwrap_or(0),
     };
+
     Ok(Arc::new(NexmarkSource {
         schema: table.schema.clone(),
         columns: columns.into(),
@@ -183,19 +190,23 @@ fn timeline(options: &Options) -> Result<Timeline> {
         within(options, "auction.proportion", 3, 0, PROPORTION_MAX)?,
         within(options, "bid.proportion", 46, 0, PROPORTION_MAX)?,
     ];
+
     if proportions == [0; 3] {
         return Err(options.invalid("bid.proportion", "must not be 0 when the other proportions are 0"));
     }
+
     let rate = within(options, "first-event.rate", 10_000, 1, RATE_MAX)?;
     if options.integer("next-event.rate")?.is_some_and(|next| next != rate) {
         return Err(options
             .invalid("next-event.rate", format!("must equal 'first-event.rate', which is {rate}"))
             .hint("rates that change over time are not supported: give both options the same value"));
     }
+
     let expected = "a timestamp such as '2024-01-01 00:00:00', ms since 1970, or now, between the years 1 and 9999";
     // The shape has no effect between equal rates, but is still validated.
     options.choice("rate.shape", RATE_SHAPES)?;
     options.duration("rate.period")?;
+
     let start_ms = options.parsed("start-time", expected, parse_start_ms)?.unwrap_or(1_704_067_200_000);
     Ok(Timeline { start_ms, rate, proportions })
 }
@@ -217,6 +228,7 @@ pub(super) fn is_now(text: &str) -> bool {
 /// A UTC timestamp, a date, ms since 1970 or `now`, between the years 1 and 9999.
 pub(super) fn parse_start_ms(text: &str) -> Option<i64> {
     use chrono::{DateTime, NaiveDate, NaiveDateTime};
+
     let civil = |time: NaiveDateTime| time.and_utc().timestamp_millis();
     let ms = if is_now(text) {
         chrono::Utc::now().timestamp_millis()
@@ -309,6 +321,7 @@ impl Pushdown for NexmarkSource {
         if !matches!(self.columns.get(column)?, Column::EventType { .. }) {
             return None;
         }
+
         let wanted: Vec<i64> = values
             .iter()
             .map(|value| match value.cast_to(&DataType::Int64) {
@@ -316,6 +329,7 @@ impl Pushdown for NexmarkSource {
                 _ => None,
             })
             .collect::<Option<_>>()?;
+
         let kinds = Kind::ALL.map(|kind| self.kinds[kind as usize] && wanted.contains(&(kind as i64)));
         Some(Arc::new(Self { kinds, ..self.clone() }))
     }
@@ -329,6 +343,7 @@ impl KnownInput for NexmarkSource {
         if self.kinds == [true; 3] {
             return Some(events);
         }
+
         let timeline = self.generator.timeline();
         let rounds = events / timeline.round_events();
         Some(
@@ -372,6 +387,7 @@ impl Column {
                 constants: [person.map_err(internal)?, auction.map_err(internal)?, bid.map_err(internal)?],
             });
         }
+
         let kind = match name.to_ascii_lowercase().as_str() {
             "person" => Kind::Person,
             "auction" => Kind::Auction,
@@ -381,12 +397,14 @@ impl Column {
                     .hint("the physical columns are event_type INT and person, auction, bid, each a ROW"));
             }
         };
+
         let DataType::Struct(fields) = field.data_type() else {
             return Err(refused(format!("column `{name}` must be a ROW")));
         };
         if !field.is_nullable() {
             return Err(refused(format!("column `{name}` cannot be NOT NULL: it is NULL for events of other types")));
         }
+
         let sources = fields
             .iter()
             .map(|inner| {
@@ -404,6 +422,7 @@ impl Column {
                         ("TIMESTAMP(3)", matches!(inner.data_type(), DataType::Timestamp(unit, None) if wide.contains(unit)))
                     }
                 };
+
                 if fits {
                     Ok((source, inner.data_type().clone()))
                 } else {

@@ -68,6 +68,7 @@ impl SourceReader for NexmarkReader {
             Progress::Open(since) => since,
             Progress::Finished => return Ok(SourcePoll::Finished),
         };
+
         let limit = self.source.events_num.unwrap_or(self.source.events_max);
         if self.blocks.next() >= limit {
             if self.source.events_num.is_none() {
@@ -80,6 +81,7 @@ impl SourceReader for NexmarkReader {
             out.push(SourceEvent::SplitFinished(self.split));
             return Ok(SourcePoll::Finished);
         }
+
         let end = match (since, self.source.paced_rate) {
             (Some(since), Some(rate)) => {
                 let due = since.elapsed().as_nanos() * u128::from(rate) / 1_000_000_000;
@@ -87,6 +89,7 @@ impl SourceReader for NexmarkReader {
             }
             _ => limit,
         };
+
         if self.blocks.next() >= end {
             return Ok(SourcePoll::Idle);
         }
@@ -98,9 +101,11 @@ impl SourceReader for NexmarkReader {
         let rows_max = rows_max.clamp(1, BATCH_ROWS_MAX) as u64;
         let mut rows = [0usize; 3];
         let mut events = 0;
+
         for run in &mut self.runs {
             run.clear();
         }
+
         loop {
             // Choose an event count that yields at most the missing rows: whole rounds, or else assume that every event yields a
             // row.
@@ -110,6 +115,7 @@ impl SourceReader for NexmarkReader {
                 _ if wanted == round_events || wanted > missing => missing,
                 _ => missing / wanted * round_events,
             };
+
             let range = self.blocks.take(events_max.min(POLL_EVENTS_MAX - events), end);
             events += range.end - range.start;
             for kind in Kind::ALL {
@@ -117,11 +123,13 @@ impl SourceReader for NexmarkReader {
                     rows[kind as usize] += self.source.generator.timeline().runs(kind, &range, &mut self.runs[kind as usize]);
                 }
             }
+
             let total = rows.iter().sum::<usize>() as u64;
             if range.is_empty() || 2 * total >= rows_max || events >= POLL_EVENTS_MAX {
                 break;
             }
         }
+
         self.left_out += events - rows.iter().sum::<usize>() as u64;
         for kind in Kind::ALL {
             let count = rows[kind as usize];
@@ -135,6 +143,7 @@ impl SourceReader for NexmarkReader {
                 }));
             }
         }
+
         Ok(SourcePoll::More)
     }
 

@@ -22,6 +22,7 @@ fn struct_of(kind: Kind, names: &[&str]) -> Field {
         Kind::Auction => generate::AuctionField::ALL.iter().map(|f| (f.1, f.2)).collect(),
         Kind::Bid => generate::BidField::ALL.iter().map(|f| (f.1, f.2)).collect(),
     };
+
     let fields: Fields = all(kind)
         .into_iter()
         .filter(|(name, _)| names.is_empty() || names.contains(name))
@@ -77,6 +78,7 @@ fn read(source: &SourceRef, cores: usize, rows_max: usize) -> (Vec<RecordBatch>,
         let mut events = Vec::new();
         while reader.poll(rows_max, &mut events).unwrap() != SourcePoll::Finished {}
         assert_eq!(reader.poll(rows_max, &mut events).unwrap(), SourcePoll::Finished);
+
         left_out += reader.rows_left_out();
         let n = events.len();
         for (i, event) in events.into_iter().enumerate() {
@@ -91,6 +93,7 @@ fn read(source: &SourceRef, cores: usize, rows_max: usize) -> (Vec<RecordBatch>,
             }
         }
     }
+
     (batches, left_out)
 }
 
@@ -104,6 +107,7 @@ fn lines(batches: &[RecordBatch]) -> Vec<String> {
                 .map(|row| columns.iter().map(|column| column.value(row).to_string()).collect::<Vec<_>>().join(" | ")),
         );
     }
+
     lines.sort_unstable();
     lines
 }
@@ -162,6 +166,7 @@ fn kinds_come_in_their_proportions_and_only_their_own_struct_is_set() {
             }
         }
     }
+
     assert_eq!(counts, BTreeMap::from([(0, 200), (1, 600), (2, 9200)]));
     let all = ["events.num", "person.proportion", "auction.proportion", "bid.proportion"];
     let pairs: Vec<_> = all.into_iter().zip(["1000", "0", "2", "3"]).collect();
@@ -174,12 +179,15 @@ fn ids_are_dense_and_refer_to_what_exists_or_soon_will() {
     let batches = read(&source(&[("events.num", "100000")]), 1, 8192).0;
     let persons = kind_rows(&batches, Kind::Person);
     assert_eq!(longs(&persons, "id"), (1000..3000).collect::<Vec<_>>());
+
     let auctions = kind_rows(&batches, Kind::Auction);
     assert_eq!(longs(&auctions, "id"), (1000..7000).collect::<Vec<_>>());
+
     for (i, seller) in longs(&auctions, "seller").into_iter().enumerate() {
         let newest = 1000 + i as i64 / 3;
         assert!(seller >= (newest - 1000).max(1000) && seller <= newest + 10, "auction {i}: seller {seller}");
     }
+
     let bids = kind_rows(&batches, Kind::Bid);
     for (i, (auction, bidder)) in longs(&bids, "auction").into_iter().zip(longs(&bids, "bidder")).enumerate() {
         let round = i as i64 / 46;
@@ -187,6 +195,7 @@ fn ids_are_dense_and_refer_to_what_exists_or_soon_will() {
         assert!(auction >= (newest_auction - 102).max(1000) && auction <= newest_auction + 10, "bid {i}: auction {auction}");
         assert!(bidder >= (2000 + round - 999).max(2000) && bidder <= 2000 + round + 10, "bid {i}: bidder {bidder}");
     }
+
     assert!(longs(&auctions, "category").iter().all(|c| (10..15).contains(c)));
     assert_eq!(longs(&auctions, "category").into_iter().collect::<HashSet<_>>().len(), 5);
 }
@@ -198,14 +207,17 @@ fn hot_ones_are_chosen_as_often_as_the_ratios_say() {
         let keys = ["bid.hot-ratio.auctions", "bid.hot-ratio.bidders", "auction.hot-ratio.sellers"];
         let mut pairs = vec![("events.num", "200000")];
         pairs.extend(keys.into_iter().zip(texts.iter().map(String::as_str)));
+
         let batches = read(&source(&pairs), 1, 8192).0;
         let bids = kind_rows(&batches, Kind::Bid);
         let share = |ids: Vec<i64>, rest: i64| ids.iter().filter(|id| *id % 100 == rest).count() as f64 / ids.len() as f64;
+
         // Other choices hit the hot one too: 1 in 100 or so.
         let near = |share: f64, ratio: u32| (share - (1.0 - 1.0 / f64::from(ratio))).abs() < 0.02;
         assert!(near(share(longs(&bids, "auction"), 0), auctions_ratio));
         assert!(near(share(longs(&bids, "bidder"), 1), bidders_ratio));
         assert!(near(share(longs(&kind_rows(&batches, Kind::Auction), "seller"), 0), sellers_ratio));
+
         let channels = strings(&bids, "channel");
         let hot = channels.iter().filter(|c| !c.starts_with("channel-")).count() as f64 / channels.len() as f64;
         assert!((hot - 0.5).abs() < 0.01, "{hot} of the bids through a hot channel");
@@ -217,11 +229,13 @@ fn prices_spread_evenly_over_six_powers_of_ten() {
     let batches = read(&source(&[("events.num", "200000")]), 1, 8192).0;
     let prices = longs(&kind_rows(&batches, Kind::Bid), "price");
     assert!(prices.iter().all(|p| (100..=100_000_000).contains(p)));
+
     for decade in 2..8u32 {
         let share =
             prices.iter().filter(|p| (10i64.pow(decade)..10i64.pow(decade + 1)).contains(p)).count() as f64 / prices.len() as f64;
         assert!((share - 1.0 / 6.0).abs() < 0.01, "10^{decade}: {share}");
     }
+
     let auctions = kind_rows(&batches, Kind::Auction);
     for (initial, reserve) in longs(&auctions, "initialBid").into_iter().zip(longs(&auctions, "reserve")) {
         assert!(reserve >= initial + 100);
@@ -238,6 +252,7 @@ fn times_follow_the_rate_and_auctions_expire_within_the_horizon() {
         let bids = kind_rows(&batches, Kind::Bid);
         let expected: Vec<_> = (0..bids.len() as i64).map(|i| time_us(i / 46 * 50 + 4 + i % 46)).collect();
         assert_eq!(times(&bids, "dateTime"), expected);
+
         let auctions = kind_rows(&batches, Kind::Auction);
         for (i, (at, expires)) in times(&auctions, "dateTime").into_iter().zip(times(&auctions, "expires")).enumerate() {
             let event = i as i64 / 3 * 50 + 1 + i as i64 % 3;
@@ -252,12 +267,14 @@ fn rows_have_their_average_sizes() {
     let sizes = [("person.avg-size", "300 b"), ("auction.avg-size", "1kb"), ("bid.avg-size", "80")];
     let mut pairs = vec![("events.num", "50000")];
     pairs.extend(sizes);
+
     let batches = read(&source(&pairs), 1, 8192).0;
     let average = |kind, columns: &[&str], fixed: usize| {
         let rows = kind_rows(&batches, kind);
         let bytes: usize = columns.iter().flat_map(|c| strings(&rows, c)).map(|s| s.len()).sum();
         bytes as f64 / rows.len() as f64 + fixed as f64
     };
+
     let person = average(Kind::Person, &["name", "emailAddress", "creditCard", "city", "state", "extra"], 8);
     let auction = average(Kind::Auction, &["itemName", "description", "extra"], 48);
     let bid = average(Kind::Bid, &["extra"], 32);
@@ -276,22 +293,27 @@ fn texts_have_the_forms_of_the_original() {
             assert!(pattern.is_match(&text), "{column}: {text:?}");
         }
     };
+
     matches("name", &persons, "^[A-Z][a-z]+ [A-Z][a-z]+$");
     matches("emailAddress", &persons, "^[a-z ]{0,6}@[a-z ]{0,4}\\.com$");
     matches("creditCard", &persons, r"^\d{4}( \d{4}){3}$");
     matches("state", &persons, "^(AZ|CA|ID|OR|WA|WY)$");
     matches("city", &persons, "^[A-Z][A-Za-z ]+$");
+
     let auctions = kind_rows(&batches, Kind::Auction);
     matches("itemName", &auctions, "^([a-z]([a-z ]*[a-z])?)?$");
     let names = strings(&auctions, "itemName");
     assert_eq!(names.iter().map(String::len).max(), Some(19));
     assert_eq!(strings(&auctions, "description").iter().map(String::len).max(), Some(99));
+
     let bids = kind_rows(&batches, Kind::Bid);
     matches("extra", &bids, "^[H-z]{54,81}$");
+
     let urls = strings(&bids, "url").into_iter().zip(strings(&bids, "channel"));
     let pairs: HashSet<_> = urls.collect();
     let channels: HashSet<_> = pairs.iter().map(|(_, channel)| channel).collect();
     assert_eq!(pairs.len(), channels.len(), "a channel has one url");
+
     let distinct: HashSet<_> = strings(&bids, "extra").into_iter().collect();
     assert!(distinct.len() as f64 > 0.95 * bids.len() as f64, "{} of {}", distinct.len(), bids.len());
 }
@@ -331,6 +353,7 @@ fn strings_come_in_the_type_that_is_asked_for() {
         Field::new("dateTime", DataType::Timestamp(TimeUnit::Millisecond, None), true),
         Field::new("extra", DataType::LargeUtf8, true),
     ]);
+
     let schema = Arc::new(Schema::new(vec![Field::new("bid", DataType::Struct(plain), true)]));
     let own = lines(&read(&source_of(schema, &pairs).unwrap(), 1, 500).0);
     let views = Arc::new(Schema::new(vec![struct_of(Kind::Bid, &["url", "extra", "dateTime"])]));
@@ -350,6 +373,7 @@ fn a_restricted_source_leaves_out_the_other_kinds_and_counts_them() {
             full.iter().filter(|b| wanted.contains(&b.column(0).as_primitive::<Int32Type>().value(0))).cloned().collect();
         let expected = lines(&keep);
         assert_eq!(restricted.rows_hint(), Some(expected.len() as u64));
+
         for (cores, rows_max) in [(1, 8192), (2, 100), (7, 7)] {
             let (batches, left_out) = read(&restricted, cores, rows_max);
             assert!(batches.iter().all(|b| b.num_rows() <= rows_max));
@@ -357,6 +381,7 @@ fn a_restricted_source_leaves_out_the_other_kinds_and_counts_them() {
             assert_eq!(left_out + expected.len() as u64, 20_010);
         }
     }
+
     assert!(source.restrict(3, &[ScalarValue::Int32(Some(1))]).is_none());
     assert!(source.restrict(0, &[ScalarValue::from("a bid")]).is_none());
     assert!(source.restrict(17, &[]).is_none());
@@ -385,6 +410,7 @@ fn a_limited_rate_holds_events_back_until_they_are_due() {
         let rows: usize = out.iter().map(|e| if let SourceEvent::Rows(b) = e { b.rows.num_rows() } else { 0 }).sum();
         assert!(polls.contains(&SourcePoll::Idle) && rows < 1000, "{rows} rows");
     }
+
     // At a thousand million a second all of a small stream is due at once.
     let source = source(&[("events.num", "1000"), ("first-event.rate", "1000000000"), ("rate.limited", "true")]);
     assert_eq!(read(&source, 2, 100).0.iter().map(RecordBatch::num_rows).sum::<usize>(), 1000);
@@ -414,6 +440,7 @@ fn bad_options_are_refused_by_name() {
         let error = source_of(full_schema(), &pairs).unwrap_err();
         assert_eq!((error.code, error.message.as_str()), (Code::InvalidOption, message));
     }
+
     let error = source_of(full_schema(), &[("start-time", "yesterday")]).unwrap_err();
     assert!(error.message.starts_with("option 'start-time' must be a timestamp"), "{}", error.message);
 }
@@ -431,12 +458,15 @@ fn every_option_is_read_and_others_are_unknown() {
         partitioned_by: vec![],
         options,
     };
+
     // The documented defaults are the defaults.
     let source = plan(&table(&given)).unwrap();
     assert_eq!(given.finish(OPTIONS), Ok(()));
+
     let mut pairs = all.clone();
     pairs.retain(|(key, _)| *key != "events.num");
     pairs.push(("events.num", "3000"));
+
     let explicit = lines(&read(&source_of(full_schema(), &pairs).unwrap(), 1, 8192).0);
     assert!(explicit == lines(&read(&super::tests::source(&[("events.num", "3000")]), 1, 8192).0));
     assert!(!source.is_bounded());
@@ -454,14 +484,18 @@ fn the_stream_stops_at_an_event_and_stays_open_when_it_is_kept_alive() {
     assert_eq!(rows(&events(&[("events.num", "3000"), ("stop-at", "-1")])), 3000);
     assert_eq!(rows(&events(&[("events.num", "3000"), ("stop-at", "1234")])), 1234);
     assert_eq!(rows(&events(&[("stop-at", "77")])), 77);
+
     for wrong in ["-2", "many", "1.5"] {
         assert_eq!(source_of(full_schema(), &[("stop-at", wrong)]).unwrap_err().code, Code::InvalidOption);
     }
+
     let kept = events(&[("stop-at", "100"), ("keep-alive", "true")]);
     assert!(!kept.is_bounded());
+
     let mut reader = kept.open(CoreInit { core: CoreId(0), cores: 1 }).unwrap();
     let mut out = Vec::new();
     while reader.poll(8192, &mut out).unwrap() == SourcePoll::More {}
+
     let count: usize = out.iter().map(|event| if let SourceEvent::Rows(batch) = event { batch.rows.num_rows() } else { 0 }).sum();
     assert_eq!((count, reader.poll(8192, &mut out).unwrap()), (100, SourcePoll::Idle));
     assert!(!out.iter().any(|event| matches!(event, SourceEvent::SplitFinished(_))));

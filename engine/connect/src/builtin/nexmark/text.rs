@@ -136,6 +136,7 @@ fn extra_bytes(random: RandomStream) -> Vec<u8> {
             rest /= 26;
         }
     }
+
     bytes
 }
 
@@ -161,11 +162,13 @@ fn url(random: RandomStream, place: u64, number: Option<usize>) -> String {
         url.extend(words_bytes(letters, len, b'_').into_iter().map(char::from));
         url.push('/');
     }
+
     url.push_str("item.htm?query=1");
     if let Some(number) = number.filter(|_| below(low(random.word(place)), 10) > 0) {
         let reversed = i32::try_from(number).expect("channels are few").reverse_bits().wrapping_abs();
         url.push_str(&format!("&channel_id={reversed}"));
     }
+
     url
 }
 
@@ -186,12 +189,15 @@ mod tests {
         let urls = texts(&text.urls);
         assert_eq!(channels[..6], ["Google", "Facebook", "Baidu", "Apple", "channel-0", "channel-1"]);
         assert_eq!((channels.len(), urls.len()), (10_004, 10_004));
+
         let form = regex::Regex::new(r"^https://www\.nexmark\.com/([a-z_]{3,4}/){3}item\.htm\?query=1(&channel_id=-?\d+)?$")
             .expect("a pattern");
         assert!(urls.iter().all(|url| form.is_match(url)), "{:?}", urls.iter().find(|url| !form.is_match(url)));
+
         let with_id = urls.iter().filter(|url| url.contains("channel_id")).count();
         assert!((8900..9100).contains(&with_id), "{with_id} of 10 000");
         assert!(urls[..4].iter().all(|url| !url.contains("channel_id")));
+
         // As in the reference events: channel-2773 has the id 1420820480.
         if urls[4 + 2773].contains("channel_id") {
             assert!(urls[4 + 2773].ends_with("&channel_id=1420820480"));

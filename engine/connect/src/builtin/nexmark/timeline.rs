@@ -80,6 +80,7 @@ impl Timeline {
             }
             round += 1;
         }
+
         count
     }
 
@@ -146,6 +147,7 @@ mod tests {
                         assert_eq!(seen[(number - numbers.start) as usize].replace(kind), None);
                     }
                 }
+
                 for (i, kind) in seen.into_iter().enumerate() {
                     let offset = (numbers.start + i as u64) % total;
                     let expected = if offset < proportions[0] {

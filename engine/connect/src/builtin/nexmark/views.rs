@@ -111,6 +111,7 @@ fn assemble(views: Vec<u128>, buffers: Arc<[Buffer]>) -> StringViewArray {
         return StringViewArray::try_new(views, buffers, None)
             .expect("views lie inside their buffers and cut UTF-8 at its borders");
     }
+
     // SAFETY: each view was copied from a validated array over the same buffers (`TextTable`), or was made by `PoolViews::push` from a
     // slice of the pool that Rust has bounds-checked, with that slice's own length, prefix and offset, in buffer 0; the pool is ASCII.
     // Upheld by this module's privacy; `views_pass_the_full_check` repeats Arrow's validation over both kinds.
@@ -137,12 +138,14 @@ mod tests {
                 expected.push(text.trim());
             }
         }
+
         let column = column.finish();
         let checked = StringViewArray::try_new(column.views().clone(), column.data_buffers().to_vec(), None).unwrap();
         assert!(checked.iter().eq(expected.into_iter().map(Some)));
 
         let table = TextTable::new(["short", "a text that does not fit into its view", "", "zwölf Boxkämpfer jagen Viktor"]);
         assert_eq!(table.len(), 4);
+
         let run = |events| Run { round: 0, events };
         let taken = table.take(&[run(0..2), run(7..10)], 5, |number| [3, 0, 9, 9, 9, 9, 9, 1, 1, 2][number as usize]);
         let checked = StringViewArray::try_new(taken.views().clone(), taken.data_buffers().to_vec(), None).unwrap();

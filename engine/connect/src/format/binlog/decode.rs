@@ -86,6 +86,7 @@ impl BinlogLines {
     /// `None` for a record that changes no rows.
     fn change(&self, kind: &str, is_ddl: bool, sql: Option<&str>) -> Decode<Option<Change>> {
         use Producer::{Canal, Maxwell};
+
         let others = if self.format.producer == Canal { CANAL_OTHERS } else { MAXWELL_OTHERS };
         match (self.format.producer, kind) {
             (Canal, "INSERT" | "INIT") | (Maxwell, "insert" | "bootstrap-insert") => Ok(Some(Change::Insert)),
@@ -122,6 +123,7 @@ impl BinlogLines {
     fn check_nulls(&mut self, row: &str) -> Decode<()> {
         let mut names = Texts::new();
         each_member(row, &mut self.scratch, |name, _| names.push(name))?;
+
         for (at, column) in self.reader.columns().iter().map(|column| column.field.name()).enumerate() {
             // Fields are usually in the order of the columns.
             let mut names = names.iter().cycle().skip(at).take(names.len()).map(|name| unquoted(name));
@@ -131,6 +133,7 @@ impl BinlogLines {
                 return flaw(Code::PartialRow, format!("'data' lacks the field '{column}': {remedy}"));
             }
         }
+
         Ok(())
     }
 
@@ -144,11 +147,13 @@ impl BinlogLines {
             changed.push(name);
             row.extend([member, ","]);
         })?;
+
         each_member(new, &mut self.scratch, |name, member| {
             if !changed.contains(&name) {
                 row.extend([member, ","]);
             }
         })?;
+
         row.truncate(row.trim_end_matches(',').len());
         row.push('}');
         Ok(())
@@ -161,9 +166,11 @@ impl LineDecoder for BinlogLines {
         if text.trim() == "null" {
             return Ok(());
         }
+
         let names = ["type", "data", "old", "database", "table", "isDdl", "sql", "pkNames", "mysqlType", "ts"];
         let [kind, data, old, database, table, is_ddl, sql, key, types, time] = members(text, names, &mut self.scratch)?;
         let Some(kind) = kind.map(unquoted) else { return flaw(Code::BadRecord, "the record has no 'type'") };
+
         let included = [is_included(self.format.database.as_ref(), database), is_included(self.format.table.as_ref(), table)];
         if included.contains(&Some(false)) {
             return Ok(());
@@ -175,23 +182,28 @@ impl LineDecoder for BinlogLines {
         if data.is_none() {
             return flaw(Code::PartialRow, format!("type {kind} requires 'data', which is missing or null"));
         }
+
         // Records without MySQL's types come from a sink such as Flink's or ours, which writes base64.
         let is_canal = self.format.producer == Producer::Canal;
         self.set_wire(Wire::MySql { is_utc: !is_canal, has_latin1_bytes: is_canal && types.is_some() });
+
         let rows = self.rows(data)?;
         let old = self.rows(old.filter(|_| change == Change::Update))?;
         if change == Change::Update && old.len() != rows.len() {
             return flaw(Code::PartialRow, format!("the update lacks the old values of a row in 'old': {FULL_IMAGE}"));
         }
+
         if let Some((row, key)) = rows.first().zip(key).filter(|_| change != Change::Insert) {
             self.check_image(change, row, key)?;
         }
+
         // Sinks write no time, and keep the NULLs of `old`.
         if self.format.requires_nulls && !self.is_upsert && time.is_some() {
             for row in &rows {
                 self.check_nulls(row)?;
             }
         }
+
         for (at, row) in rows.iter().enumerate() {
             if let Some(old) = old.get(at) {
                 self.compose_old_row(row, old)?;
@@ -201,6 +213,7 @@ impl LineDecoder for BinlogLines {
             self.reader.encoded_record(row)?;
             weights.push(if change == Change::Delete { -1 } else { 1 });
         }
+
         Ok(())
     }
 
@@ -272,10 +285,12 @@ fn elements<'a>(array: &'a str, scratch: &mut String) -> Decode<Texts<'a>> {
     if scanner.peek() != Some(b'[') {
         return flaw(Code::BadRecord, "'data', 'old' and 'pkNames' must be arrays");
     }
+
     let mut is_first = scanner.open(b'[', 0)?;
     while scanner.next_item(b']', &mut is_first)? {
         all.push(scanner.skip(1, scratch)?);
     }
+
     Ok(all)
 }
 
@@ -285,6 +300,7 @@ fn each_member<'a>(object: &'a str, scratch: &mut String, mut visit: impl FnMut(
     if scanner.peek() != Some(b'{') {
         return flaw(Code::BadRecord, "a row in 'data' or 'old' is not a JSON object");
     }
+
     let mut is_first = scanner.open(b'{', 0)?;
     while scanner.next_item(b'}', &mut is_first)? {
         let start = scanner.place();
@@ -293,5 +309,6 @@ fn each_member<'a>(object: &'a str, scratch: &mut String, mut visit: impl FnMut(
         scanner.skip(1, scratch)?;
         visit(name, scanner.since(start));
     }
+
     Ok(())
 }

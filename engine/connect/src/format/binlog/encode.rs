@@ -29,6 +29,7 @@ impl Encoder for BinlogEncoder {
             Producer::Maxwell => ("", "", ["insert", "update", "delete"]),
         };
         let cells = self.writer.cells(rows)?;
+
         let mut line = String::new();
         for (before, after) in images(rows.num_rows(), kinds) {
             line.clear();
@@ -36,6 +37,7 @@ impl Encoder for BinlogEncoder {
             if let Some(row) = after.or(before) {
                 self.writer.write(&cells, row, &mut line);
             }
+
             let kind = match (before, after) {
                 (Some(before), Some(after)) => {
                     line.extend([close, ",\"old\":", open]);
@@ -48,6 +50,7 @@ impl Encoder for BinlogEncoder {
             line.extend([close, ",\"type\":\"", kind, "\"}\n"]);
             out.extend_from_slice(line.as_bytes());
         }
+
         Ok(())
     }
 }

@@ -74,6 +74,7 @@ impl BinlogFormat {
             MAXWELL => Producer::Maxwell,
             _ => return Ok(None),
         };
+
         let whole = |pattern: &str| Regex::new(pattern).and_then(|_| Regex::new(&format!("^(?:{pattern})$"))).ok();
         let include = |of: &str| options.parsed(&format!("{name}.{of}.include"), "a regular expression", whole);
         Ok(Some(Self {

@@ -52,6 +52,7 @@ fn each_row_of_an_update_has_its_own_old_values() {
         "null",
         r#"{"data":[{"id":"1","city":"Oslo","size":"5"}],"old":[{"id":"1"}],"pkNames":["id"],"type":"DELETE"}"#,
     ];
+
     let expected = ["+1 1 NULL 5", "+1 2 Rome 6", "-1 1 NULL 5", "+1 1 Oslo 5", "-1 2 Rome 6", "+1 3 Rome NULL", "-1 1 Oslo 5"];
     assert_eq!(rows(&decode(&named(CANAL), &places(), &[], &lines)), expected);
 }
@@ -66,6 +67,7 @@ fn a_bootstrap_inserts_rows() {
         r#"{"type":"update","data":{"id":1,"city":"Oslo","size":5},"old":{"city":null}}"#,
         r#"{"type":"delete","data":{"id":1,"city":"Oslo","size":5}}"#,
     ];
+
     assert_eq!(
         rows(&decode(&named(MAXWELL), &places(), &[], &lines)),
         ["+1 1 NULL 5", "-1 1 NULL 5", "+1 1 Oslo 5", "-1 1 Oslo 5"]
@@ -80,10 +82,12 @@ fn values_are_read_as_their_producer_writes_them() {
             {"on":"0","day":"0000-00-00","at":"0000-00-00 00:00:00","raw":"\u0000ÿ "}],"mysqlType":{"raw":"blob"},"type":"INSERT"}"#,
         r#"{"data":[{"on":true,"raw":"AAAA"}],"type":"INSERT"}"#,
     ];
+
     assert_eq!(
         rows(&decode(&named(CANAL), &kinds(timestamp()), &[], &canal)),
         ["+1 true 2024-02-29 2024-02-29T10:00:00.500 41414141", "+1 false NULL NULL 00ff20", "+1 true NULL NULL 000000"]
     );
+
     // Canal prints a TIMESTAMP in the zone of its own process.
     assert_eq!(decode(&named(CANAL), &kinds(timestamp_ltz()), &[], &canal).rejected[0].code, Code::FieldType);
     let maxwell = [r#"{"data":{"on":0,"day":"0000-00-00","at":"2024-02-29 10:00:00","raw":"AP8="},"type":"insert"}"#];
@@ -91,6 +95,7 @@ fn values_are_read_as_their_producer_writes_them() {
         rows(&decode(&named(MAXWELL), &kinds(timestamp_ltz()), &[], &maxwell)),
         ["+1 false NULL 2024-02-29T10:00:00Z 00ff"]
     );
+
     let zero = [r#"{"data":{"id":"0000-00-00"},"type":"insert"}"#];
     assert_eq!(decode(&named(MAXWELL), &schema(&[("id", DataType::Date32)]), &[], &zero).rejected[0].code, Code::MissingField);
 }
@@ -157,6 +162,7 @@ fn each_row_has_the_metadata_of_its_record() {
         false,
         true,
     );
+
     let metadata = [
         ("table", DataType::Utf8View),
         ("pk-names", names.clone()),
@@ -164,12 +170,14 @@ fn each_row_has_the_metadata_of_its_record() {
         ("event-timestamp", timestamp_ltz()),
         ("ingestion-timestamp", timestamp_ltz()),
     ];
+
     let line = r#"{"data":[{"id":"1"},{"id":"2"}],"table":"t","pkNames":["id"],"sqlType":{"id":-5},"es":1000,"ts":2000,"type":"INSERT"}"#;
     let of_record = "t [id] {id: -5} 1970-01-01T00:00:01Z 1970-01-01T00:00:02Z";
     assert_eq!(
         rows(&decode(&named(CANAL), &ids, &metadata, &[line, r#"{"data":[{"id":"3"}],"type":"INSERT"}"#])),
         [format!("+1 1 {of_record}"), format!("+1 2 {of_record}"), "+1 3 NULL NULL NULL NULL NULL".to_owned()]
     );
+
     let metadata = [("database", DataType::Utf8View), ("primary-key-columns", names), ("ingestion-timestamp", timestamp_ltz())];
     let line = r#"{"database":"d","type":"insert","ts":60,"primary_key_columns":["id"],"data":{"id":1}}"#;
     assert_eq!(rows(&decode(&named(MAXWELL), &ids, &metadata, &[line])), ["+1 1 d [id] 1970-01-01T00:01:00Z"]);
@@ -183,6 +191,7 @@ fn written_changes_are_read_back() {
         r#"{"data":{"id":1,"size":6},"old":{"city":"Oslo","size":5},"type":"update"}"#,
         r#"{"data":{"id":1,"size":6},"type":"delete"}"#,
     ];
+
     let changes = decode(&named(MAXWELL), &places(), &[], &lines);
     let (before, after) = (RowKind::UpdateBefore, RowKind::UpdateAfter);
     for name in [CANAL, MAXWELL] {

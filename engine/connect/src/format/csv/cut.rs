@@ -57,11 +57,13 @@ impl Marks {
     pub fn cut(self, buffer: &[u8], mut at: usize, is_last: bool, cells: &mut Vec<Cell>) -> Cut {
         let Self { delimiter, quote } = self;
         cells.clear();
+
         loop {
             let open = self.blanks(buffer, at);
             if buffer.get(open).is_none() && open > at && !is_last {
                 return Cut::Open;
             }
+
             let quoted = (buffer.get(open) == Some(&quote)).then(|| self.quoted(buffer, open, is_last));
             match quoted {
                 Some(Quoted::Open) => return Cut::Open,
@@ -82,6 +84,7 @@ impl Marks {
                     cells.push(Cell { start, end: at - usize::from(has_return), is_quoted: false, has_doubled: false });
                 }
             }
+
             match buffer.get(at) {
                 Some(byte) if *byte == delimiter => at += 1,
                 Some(_) => return Cut::Record { next: at + 1 },
@@ -111,8 +114,10 @@ impl Marks {
             cell.has_doubled = true;
             at += 2;
         }
+
         cell.end = at;
         at = self.blanks(buffer, at + 1);
+
         // Whether a doubled quote or a `\r\n` follows is only known with the next byte.
         match (buffer.get(at), buffer.get(at + 1)) {
             (None, _) | (Some(b'\r'), None) if !is_last => Quoted::Open,

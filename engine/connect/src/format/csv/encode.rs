@@ -27,6 +27,7 @@ impl CsvEncoder {
             }
             write_cell(field.name(), false, &options, &mut header);
         }
+
         header.push('\n');
         Ok(Self { options, header })
     }
@@ -36,6 +37,7 @@ fn has_special(text: &[u8], options: &CsvOptions) -> bool {
     let delimiter = options.delimiter;
     let quote = options.quote;
     let is_special = |b: &u8| (*b == delimiter) | (*b == quote) | (*b == b'\n') | (*b == b'\r');
+
     // Blocks without an early exit are vectorized.
     let in_block = |block: &[u8; 16]| block.iter().fold(false, |any, b| any | is_special(b));
     match text.last_chunk() {
@@ -49,6 +51,7 @@ fn write_cell(text: &str, must_quote: bool, options: &CsvOptions, out: &mut Stri
     if !must_quote && !has_special(text.as_bytes(), options) {
         return out.push_str(text);
     }
+
     out.push(quote);
     for c in text.chars() {
         if c == quote {
@@ -56,6 +59,7 @@ fn write_cell(text: &str, must_quote: bool, options: &CsvOptions, out: &mut Stri
         }
         out.push(c);
     }
+
     out.push(quote);
 }
 
@@ -72,6 +76,7 @@ impl Encoder for CsvEncoder {
         let columns = columns.map(|(field, array)| Cells::new(field, array)).collect::<Result<Vec<_>>>()?;
         let empty = [char::from(self.options.quote); 2].iter().collect::<String>();
         let null = self.options.null_literal.as_deref().unwrap_or("");
+
         let mut line = String::new();
         let mut cell = String::new();
         for row in 0..rows.num_rows() {
@@ -80,13 +85,16 @@ impl Encoder for CsvEncoder {
                 if i > 0 {
                     line.push(char::from(self.options.delimiter));
                 }
+
                 if column.is_null(row) {
                     line.push_str(null);
                     continue;
                 }
+
                 let start = line.len();
                 column.write_text(row, TimestampStandard::Sql, &mut line);
                 let text = &line[start..];
+
                 // A string that looks like NULL is quoted.
                 if (text == null && column.is_text()) || has_special(text.as_bytes(), &self.options) {
                     text.clone_into(&mut cell);
@@ -94,6 +102,7 @@ impl Encoder for CsvEncoder {
                     write_cell(&cell, true, &self.options, &mut line);
                 }
             }
+
             // Readers skip empty lines, and trailing lines that contain only delimiters.
             if line.bytes().all(|byte| byte == self.options.delimiter) {
                 line.insert_str(0, &empty);
@@ -101,6 +110,7 @@ impl Encoder for CsvEncoder {
             line.push('\n');
             out.extend_from_slice(line.as_bytes());
         }
+
         Ok(())
     }
 }

@@ -71,11 +71,13 @@ impl HeaderNames {
                 return bad(format!("the file's header names column '{}' twice", short(&header[cell])));
             }
         }
+
         let exact = named_by.clone();
         for (cell, name) in header.iter().enumerate() {
             if columns[cell].is_some() {
                 continue;
             }
+
             let near = self.folded.get(&folded(name)).into_iter().flatten().copied();
             match near.filter(|column| exact[*column].is_none()).collect::<Vec<_>>()[..] {
                 [] => {}
@@ -96,6 +98,7 @@ impl HeaderNames {
                 }
             }
         }
+
         Ok(columns)
     }
 }
@@ -126,9 +129,11 @@ impl Start {
             Ok(columns) => [names.names.len(), columns.len()].contains(&columns.iter().flatten().count()),
             Err(flaw) => flaw.code != Code::MissingField,
         };
+
         if is_first && is_certain {
             return self;
         }
+
         let message = format!(
             "the first line must be a header with all of the table's columns ({}), or with some and no other names",
             names.names.join(", ")
@@ -180,6 +185,7 @@ pub fn find(
     if let Some(found) = search(marks)? {
         return Some(found.start(names, marks));
     }
+
     for delimiter in DELIMITERS.iter().copied().filter(|byte| *byte != marks.delimiter && *byte != marks.quote) {
         let marks = Marks { delimiter, ..marks };
         // A single match among many columns may be a coincidence.
@@ -187,11 +193,13 @@ pub fn find(
             return Some(found.start(names, marks));
         }
     }
+
     let wanted: Vec<&str> = names.names.iter().map(String::as_str).collect();
     let message = format!(
         "found no header that names the table's columns, which are {}: use the file's column names, or remove 'csv.header' if it has no header; if the file does not belong to this table, narrow 'path', as in '…/*.csv'. To resume from a checkpoint, correct the file or remove all its lines instead",
         wanted.join(", ")
     );
+
     Some(Start {
         marks,
         header_at: from,
@@ -208,6 +216,7 @@ impl Candidate {
             if self.header.get(at).is_some_and(|name| !name.is_empty()) {
                 continue;
             }
+
             // As in schema inference, a name that another cell has gets a suffix.
             let mut name = unnamed_column(at);
             let mut suffix = 0;
@@ -215,12 +224,14 @@ impl Candidate {
                 suffix += 1;
                 name = format!("{}_{suffix}", unnamed_column(at));
             }
+
             let is_rival = |other: &String| !names.exact.contains_key(other) && folded(other) == name;
             if names.exact.contains_key(&name) && !self.header.iter().any(is_rival) {
                 self.header.resize(self.header.len().max(at + 1), String::new());
                 self.header[at] = name;
             }
         }
+
         let columns = match self.rival {
             Some(rival) => Err(Flaw {
                 code: Code::BadRecord,
@@ -231,6 +242,7 @@ impl Candidate {
             }),
             None => names.resolve(&self.header),
         };
+
         // A bad header is refused with all that follows it.
         let (at, line) = if columns.is_ok() { self.next } else { self.at };
         Start { marks, header_at: self.at.0, at, line, is_spaced: self.is_spaced, columns }
@@ -257,12 +269,14 @@ impl Search<'_> {
         let mut cells: Vec<Cell> = Vec::new();
         let mut best: Option<Candidate> = None;
         let mut is_first = true;
+
         while at < buffer.len() || !self.is_last {
             let searched = at - self.from;
             let reach = if is_first { self.longest + 2 } else { SEARCH_BYTES.saturating_sub(searched) };
             if reach == 0 || searched > SEARCH_BYTES + self.longest {
                 break;
             }
+
             let may_wait = !self.is_last && buffer.len() - at <= reach;
             let next = match self.marks.cut(buffer, at, self.is_last, &mut cells) {
                 Cut::Record { next } if next - at <= reach => next,
@@ -277,16 +291,20 @@ impl Search<'_> {
                     }
                 }
             };
+
             let here = (at, line);
             line += memchr::memchr_iter(b'\n', &buffer[at..next]).count().max(1) as u64;
             at = next;
+
             let width = cells.len();
             while cells.last().is_some_and(|cell| cell.is_blank(buffer)) {
                 cells.pop();
             }
+
             if cells.is_empty() {
                 continue;
             }
+
             is_first = false;
             let text = |cell: &Cell| String::from_utf8_lossy(&buffer[cell.start..cell.end]).trim().to_owned();
             let header: Vec<String> = cells.iter().map(text).collect();
@@ -311,6 +329,7 @@ impl Search<'_> {
                         has_records: false,
                         rival: None,
                     });
+
                     if named == self.names.names.len() {
                         break;
                     }
@@ -318,6 +337,7 @@ impl Search<'_> {
                 _ => {}
             }
         }
+
         Some(best)
     }
 }
@@ -342,9 +362,11 @@ mod tests {
         for text in ["order_id,City", "Order ID,city", "ORDER-ID,CITY", " order-Id ,City"] {
             assert_eq!(header(&table, text).unwrap(), [Some(0), Some(1)], "{text}");
         }
+
         assert_eq!(header(&table, "Order ID,order_id,x").unwrap(), [None, Some(0), None], "the same name wins");
         assert!(header(&table, "Order ID,order-id").unwrap_err().contains("twice: as 'Order ID' and as 'order-id'"));
         assert!(header(&table, "City,City").unwrap_err().contains("'City' twice"));
+
         let alike = names(&["a_b", "a-b"]);
         assert_eq!(header(&alike, "a-b,a_b").unwrap(), [Some(1), Some(0)]);
         assert_eq!(header(&alike, "a-b,A B").unwrap(), [Some(1), Some(0)], "the other one is taken");

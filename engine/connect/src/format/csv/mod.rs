@@ -96,9 +96,11 @@ impl CsvDecoder {
         for field in schema.fields() {
             cells::check_type(field, false)?;
         }
+
         let names = |s: &SchemaRef| s.fields().iter().map(|f| f.name().clone()).collect::<Vec<_>>();
         let built = names(schema);
         let all = names(declared);
+
         Ok(Self {
             needed: all.iter().map(|name| built.iter().position(|b| b == name)).collect(),
             names: HeaderNames::new(all),
@@ -154,6 +156,7 @@ impl CsvDecoder {
         if buffer.len() < 16 && !is_last {
             return None;
         }
+
         let mut marks = Marks::of(&self.options);
         let mut at = 0;
         let mut line = self.line;
@@ -162,6 +165,7 @@ impl CsvDecoder {
             at = next;
             line += 1;
         }
+
         let mut columns: Vec<Option<usize>> = (0..self.needed.len()).map(Some).collect();
         if self.options.header {
             let mut start = header::find(&self.names, marks, buffer, at, line, is_last, self.record_bytes_max)?;
@@ -173,6 +177,7 @@ impl CsvDecoder {
             line = start.line;
             self.is_spaced = start.is_spaced;
             self.header_line = header::bare_line(&buffer[start.header_at..start.at]).to_vec();
+
             match start.columns {
                 Ok(named) if !self.is_file => columns = named,
                 Ok(named) => {
@@ -182,10 +187,12 @@ impl CsvDecoder {
                 Err(flaw) => self.bad_header = Some(flaw),
             }
         }
+
         self.first = columns.first().copied().flatten().map(|column| FieldRef::clone(&self.declared.fields()[column]));
         self.targets = columns.iter().map(|column| column.and_then(|column| self.needed[column])).collect();
         // Two cells tell a record from a blank line.
         self.cells_needed = self.targets.iter().rposition(Option::is_some).map_or(0, |last| last + 1).max(2);
+
         let is_needed = self.targets.first().copied().flatten().is_some();
         self.probe =
             self.first.as_ref().filter(|field| !is_needed && !is_string(field)).and_then(|field| Column::new(field).ok());
@@ -220,6 +227,7 @@ impl CsvDecoder {
             }
             self.buffer.drain(..at);
         }
+
         let buffer = std::mem::take(&mut self.buffer);
         let mut at = 0;
         if !self.has_begun {
@@ -231,6 +239,7 @@ impl CsvDecoder {
                 }
             }
         }
+
         let mut indexer = self.indexer.take();
         let index = self.index(&mut indexer, &buffer);
         while at < buffer.len() || (is_last && self.is_skipping) {
@@ -240,6 +249,7 @@ impl CsvDecoder {
                     at = buffer.len();
                     break;
                 }
+
                 self.is_skipping = false;
                 let long_line = std::mem::take(&mut self.long_line);
                 self.reject(
@@ -247,10 +257,12 @@ impl CsvDecoder {
                     format!("the record is longer than {} bytes ('max-record-size')", self.record_bytes_max),
                     &long_line,
                 );
+
                 self.line += 1;
                 at = newline.map_or(buffer.len(), |i| at + i + 1);
                 continue;
             }
+
             let first_line = || memchr::memchr(b'\n', &buffer[at..]).map(|i| at + i);
             if self.reading.allows_comments && buffer[at] == b'#' {
                 let Some(end) = first_line().or(is_last.then_some(buffer.len())) else { break };
@@ -258,6 +270,7 @@ impl CsvDecoder {
                 at = (end + 1).min(buffer.len());
                 continue;
             }
+
             let (cut, newlines) = self.cut(&index, at, is_last);
             match cut {
                 Cut::Record { next } => {
@@ -279,6 +292,7 @@ impl CsvDecoder {
                             continue;
                         }
                     }
+
                     self.line += newlines + 1;
                     at = next;
                 }
@@ -296,6 +310,7 @@ impl CsvDecoder {
                 }
             }
         }
+
         let mut rest = buffer;
         rest.drain(..at.min(rest.len()));
         self.buffer = rest;
@@ -351,6 +366,7 @@ impl CsvDecoder {
             self.cells.resize(record.len() + 1, Cell { start: 0, end: 0, is_quoted: false, has_doubled: false });
             self.record(&Index::unmarked(&record, self.marks), 0, &record, false);
         }
+
         self.cells = cells;
         self.skipped = skipped;
         self.line = line;
@@ -374,6 +390,7 @@ impl CsvDecoder {
                 format!("unclosed quote, or text after a closing quote; a {quote} inside a cell is doubled: {quote}{quote}");
             self.reject(Code::BadRecord, message, line);
         }
+
         self.line += 1;
         (end + 1).min(buffer.len())
     }
@@ -388,15 +405,18 @@ impl CsvDecoder {
             self.header_line = header::bare_line(record).to_vec();
             return true;
         }
+
         if self.reading.ignores_repeated_header && header::bare_line(record) == self.header_line {
             return true;
         }
+
         if let Some(Flaw { code, message }) = &self.bad_header {
             let code = *code;
             let message = message.clone();
             self.reject(code, message, record);
             return true;
         }
+
         let rows = self.fields.rows();
         let answer = match std::str::from_utf8(record) {
             Ok(text) => self.row(index, at, text, has_newlines),
@@ -407,12 +427,14 @@ impl CsvDecoder {
             self.lines.push(self.line as i64);
             return true;
         };
+
         self.fields.kill_from(rows);
         self.weights.resize(self.fields.rows(), 0);
         self.lines.resize(self.fields.rows(), 0);
         if self.is_file && bad.code == Code::FieldType && self.has_blank_cell(index, at) {
             bad.message.push_str("; if the line is a title or a total, remove it from the file");
         }
+
         let is_misread =
             has_newlines && matches!(bad.code, Code::MissingField | Code::ExtraField) && self.lines_of(record) == Lines::Records;
         let shown = match memchr::memchr(b'\n', record) {
@@ -437,6 +459,7 @@ impl CsvDecoder {
             std::cmp::Ordering::Less => self.check_missing(index.buffer, record, has_newlines)?,
             std::cmp::Ordering::Equal => {}
         }
+
         self.check_total(index, at)?;
         for (cell, column) in self.cells.iter().zip(&self.targets) {
             let Some(column) = column.map(|index| &mut self.fields.columns[index]) else { continue };
@@ -445,6 +468,7 @@ impl CsvDecoder {
             let Some(text) = in_record.or_else(|| std::str::from_utf8(&index.buffer[cell.start..cell.end]).ok()) else {
                 return flaw(Code::BadUtf8, "a cell is not UTF-8");
             };
+
             let text = if self.is_spaced && !cell.is_quoted { text.trim_start_matches(' ') } else { text };
             if cell.has_doubled {
                 self.scratch.clear();
@@ -461,9 +485,11 @@ impl CsvDecoder {
                 append(column, text, cell.is_quoted, &self.options, self.reading)?;
             }
         }
+
         if let Some(Column { kind: Kind::Text(texts), .. }) = self.record_text.map(|at| &mut self.fields.columns[at]) {
             texts.append_option((record.len() <= Rejected::RAW_BYTES_MAX).then_some(record));
         }
+
         let rows = self.fields.rows();
         for column in self.fields.columns.iter_mut().filter(|c| c.len() == rows) {
             if !column.field.is_nullable() {
@@ -472,6 +498,7 @@ impl CsvDecoder {
             }
             column.append_null();
         }
+
         self.fields.end_row();
         Ok(())
     }
@@ -490,6 +517,7 @@ impl CsvDecoder {
         if are_blank && !self.reading.refuses_trailing_comma {
             return Ok(());
         }
+
         let delimiter = shown(self.marks.delimiter);
         flaw(
             Code::ExtraField,
@@ -504,6 +532,7 @@ impl CsvDecoder {
         if policy == Some(false) && lines != Lines::Records {
             return Ok(());
         }
+
         let mut cells = Vec::new();
         for delimiter in DELIMITERS.iter().copied().filter(|byte| *byte != self.marks.delimiter && *byte != self.marks.quote) {
             if memchr::memchr(delimiter, record.as_bytes()).is_some() {
@@ -520,9 +549,11 @@ impl CsvDecoder {
                 }
             }
         }
+
         if lines == Lines::Records || policy == Some(true) {
             return flaw(Code::MissingField, self.counts());
         }
+
         if lines == Lines::Mixed {
             let hint =
                 "remove the stray quotes, or set 'csv.fail-on-missing-columns' = 'false' to fill missing columns with NULL";
@@ -531,6 +562,7 @@ impl CsvDecoder {
                 format!("{}, and a quoted cell has lines that look like records: {hint}", self.counts()),
             );
         }
+
         match self.cells[..] {
             [lone] if !self.is_file && self.is_text(&buffer[lone.start..lone.end]) => flaw(Code::MissingField, self.counts()),
             [lone] if self.is_text(&buffer[lone.start..lone.end]) => flaw(
@@ -552,12 +584,14 @@ impl CsvDecoder {
             buffer[first.start..first.end].first().is_some_and(|byte| !matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b' '));
         let may_be_total = is_word && self.has_blank_cell(index, at);
         let Some(probe) = self.probe.as_mut().filter(|_| may_be_total) else { return Ok(()) };
+
         let text = std::str::from_utf8(&buffer[first.start..first.end]).unwrap_or_default();
         let is_null = self.options.null_literal.as_deref() == Some(text);
         let answer = if is_null { Ok(()) } else { probe.append_text(text.trim(), TextRules::default()) };
         if probe.len() >= 1024 {
             drop(probe.finish());
         }
+
         answer
     }
 
@@ -601,6 +635,7 @@ fn append(column: &mut Column, text: &str, is_quoted: bool, options: &CsvOptions
         _ if is_string => reading.empty_is_null && text.is_empty(),
         _ => !is_quoted || !matches!(column.kind, Kind::Bytes(_)),
     };
+
     if is_null {
         if !column.field.is_nullable() {
             return flaw(Code::MissingField, format!("column '{}' is NOT NULL, but its cell is empty", column.field.name()));
@@ -608,6 +643,7 @@ fn append(column: &mut Column, text: &str, is_quoted: bool, options: &CsvOptions
         column.append_null();
         return Ok(());
     }
+
     column.append_text(text, TextRules::default())
 }
 
@@ -646,6 +682,7 @@ impl Decoder for CsvDecoder {
             self.buffer = begun;
             self.records(false);
         }
+
         let begun = std::mem::take(&mut self.buffer);
         let long_line = std::mem::take(&mut self.long_line);
         let shown = if std::mem::take(&mut self.is_skipping) { &long_line } else { &begun };
@@ -666,9 +703,11 @@ impl Decoder for CsvDecoder {
             let mut keep = alive.values().iter();
             lines.retain(|_| keep.next().unwrap_or(false));
         }
+
         let rows = self.fields.finish()?;
         self.weights.clear();
         assert_eq!(rows.num_rows(), lines.len(), "a line for each decoded row");
+
         Ok(Decoded { weights: Weights::Ones(rows.num_rows()), rows, lines, rejected: std::mem::take(&mut self.rejected) })
     }
 }
@@ -679,6 +718,7 @@ impl super::records::RecordDecoder for CsvDecoder {
         if !self.has_begun {
             self.find_records(&[], true);
         }
+
         self.line = ordinal;
         if record.len() > self.record_bytes_max {
             return self.reject(
@@ -687,6 +727,7 @@ impl super::records::RecordDecoder for CsvDecoder {
                 record,
             );
         }
+
         let mut indexer = self.indexer.take();
         let index = self.index(&mut indexer, record);
         if !record.is_empty() && matches!(self.cut(&index, 0, true), (Cut::Record { next }, _) if next >= record.len()) {

@@ -80,6 +80,7 @@ impl CsvOptions {
                 .invalid("csv.ignore-parse-errors", "must be false, or true for the table's own format")
                 .hint("'on_error' = 'dead_letter(<table>)' sends bad records to another table; 'skip' counts and drops them"));
         }
+
         let character = |key: &str, default: u8| -> Result<u8> {
             // Not through `parsed`, which would trim a tab away.
             match options.text(key) {
@@ -91,16 +92,19 @@ impl CsvOptions {
                 },
             }
         };
+
         let delimiter = character("csv.field-delimiter", b',')?;
         let quote = character("csv.quote-character", b'"')?;
         if delimiter == quote {
             return Err(options.invalid("csv.field-delimiter", "must differ from 'csv.quote-character'"));
         }
+
         let header = options.bool("csv.header")?.unwrap_or(false);
         // If the table is also a source, the source reads these options.
         for spec in &OPTIONS[SOURCES_FROM..] {
             options.pass_over(spec.key);
         }
+
         Ok(Self { delimiter, quote, header, null_literal: options.text("csv.null-literal").map(str::to_owned) })
     }
 }
@@ -112,6 +116,7 @@ impl CsvReading {
         if is_set(REPEATED_HEADER)? && !is_set("csv.header")? && !is_set("csv.ignore-first-line")? {
             return Err(options.invalid(REPEATED_HEADER, "requires 'csv.header' or 'csv.ignore-first-line'"));
         }
+
         Ok(Self {
             refuses_trailing_comma: options.bool("csv.allow-trailing-comma")? == Some(false),
             fails_on_missing: options.bool("csv.fail-on-missing-columns")?,

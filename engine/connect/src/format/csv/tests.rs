@@ -20,12 +20,14 @@ fn schema() -> SchemaRef {
 fn decode(schema: &SchemaRef, options: CsvOptions, input: &[u8], cuts: &[usize]) -> Decoded {
     let mut decoder = CsvDecoder::new(schema, schema, options, 200).unwrap();
     decoder.begin("t.csv");
+
     let mut start = 0;
     for cut in cuts {
         let cut = (*cut).clamp(start, input.len());
         decoder.push(&input[start..cut]);
         start = cut;
     }
+
     decoder.push(&input[start..]);
     decoder.end();
     decoder.finish().unwrap()
@@ -45,9 +47,11 @@ fn the_text_of_a_record_is_kept_beside_the_columns_that_are_needed() {
     decoder.begin("t.csv");
     decoder.push(b"1,\"a,\nb\"\r\nx,c\n3,d");
     decoder.end();
+
     let decoded = decoder.finish().unwrap();
     let texts: Vec<_> = decoded.rows.column(1).as_string_view().iter().flatten().collect();
     assert_eq!((texts, decoded.rejected.len()), (vec!["1,\"a,\nb\"", "3,d"], 1));
+
     let json = decode(&schema(), options(), b"{\"i\":1,\"s\":\"a\"}\n", &[]);
     assert!(json.rejected[0].message.contains("'format' = 'json'"), "{}", json.rejected[0].message);
 }
@@ -69,7 +73,9 @@ fn a_stray_quote_costs_its_line_only() {
         assert_eq!(rows(&decoded), wanted);
         assert_eq!(decoded.lines, [1, 3, 5, 7, 11, 13]);
         let bad: Vec<_> = decoded.rejected.iter().map(|r| (r.code, r.position.unwrap())).collect();
+
         use Code::{BadRecord, BadUtf8, ExtraField, FieldRange, FieldType};
+
         assert_eq!(bad, [(BadRecord, 2), (BadRecord, 4), (ExtraField, 8), (FieldType, 9), (FieldRange, 10), (BadUtf8, 12)]);
     }
 }
@@ -78,6 +84,7 @@ fn a_stray_quote_costs_its_line_only() {
 fn a_line_inside_a_quoted_cell_becomes_a_row_only_between_stray_quotes() {
     let mut fields = schema().fields().to_vec();
     fields.push(Arc::new(Field::new("note", DataType::Utf8View, true)));
+
     let schema = Arc::new(Schema::new(fields));
     for (record, expected, rejected) in [
         ("1,\"two\nlines\"", vec![1, 9], 0),
@@ -123,16 +130,20 @@ fn a_header_that_names_a_column_twice_makes_every_record_bad() {
         assert_eq!(told, [(Code::BadRecord, 1), (Code::BadRecord, 2), (Code::BadRecord, 3)], "{header}");
         assert!(decoded.rejected[0].message.contains("twice"), "{:?}", decoded.rejected);
     }
+
     let others = decode(&schema(), options.clone(), b"i,x,x\n1,2,a\n", &[]);
     assert_eq!(rows(&others), [(Some(1), None)], "what the table has not is nobody's");
+
     // The plan reads one column only, and the other one occurs twice.
     let narrow = Arc::new(schema().project(&[0]).unwrap());
     let mut decoder = CsvDecoder::new(&narrow, &schema(), options, 200).unwrap();
     decoder.begin("t.csv");
     decoder.push(b"i,s,s\n1,a,b\n");
     decoder.end();
+
     let decoded = decoder.finish().unwrap();
     assert_eq!((decoded.rows.num_rows(), decoded.rejected.len()), (0, 2));
+
     decoder.begin("fine.csv");
     decoder.push(b"i,s\n1,a\n");
     decoder.end();
@@ -145,18 +156,22 @@ fn a_record_that_is_cut_off_is_no_row() {
     decoder.begin("f");
     decoder.push(b"1,a\n2,bcd");
     decoder.break_off(Code::CorruptFile, "it ends".into());
+
     let decoded = decoder.finish().unwrap();
     assert_eq!(rows(&decoded), [(Some(1), Some("a".into()))]);
     assert_eq!((decoded.rejected[0].position, decoded.rejected[0].raw.as_str()), (Some(2), "2,bcd"));
+
     decoder.begin("g");
     decoder.push(b"3,c\n");
     decoder.end();
     assert_eq!(rows(&decoder.finish().unwrap()), [(Some(3), Some("c".into()))]);
+
     // A header that lacks a column is looked for further down, too.
     let mut decoder = CsvDecoder::new(&schema(), &schema(), CsvOptions { header: true, ..options() }, 100).unwrap();
     decoder.begin("h");
     decoder.push(b"i,x\n1,a\n2,bcd");
     decoder.break_off(Code::CorruptFile, "it ends".into());
+
     let decoded = decoder.finish().unwrap();
     assert_eq!((shown(&decoded).as_str(), decoded.rejected[0].position), ("(1, NULL)", Some(3)));
 }
@@ -216,6 +231,7 @@ fn missing_and_empty_cells_are_null() {
         let decoded = reading(false, input);
         assert_eq!((shown(&decoded).as_str(), decoded.rejected.len()), (wanted, 0), "{input}");
     }
+
     let decoded = reading(false, "1,a\n\n,\n3,c\n,\n");
     assert_eq!(decoded.lines, [1, 3, 4]);
 }
@@ -235,6 +251,7 @@ fn what_is_no_record_is_refused_with_its_cause() {
         let bad = &decoded.rejected[0];
         assert!(bad.position == Some(line) && bad.message.contains(cause), "{input}: {bad:?}");
     }
+
     // The totals line is rejected even if only `s` is read.
     let narrow = Arc::new(schema().project(&[1]).unwrap());
     let wide = Arc::new(Schema::new([&schema().fields()[..], &[Arc::new(Field::new("n", DataType::Int32, true))]].concat()));
@@ -242,6 +259,7 @@ fn what_is_no_record_is_refused_with_its_cause() {
     decoder.begin("t.csv");
     decoder.push(b"1,a,1\n2,b,\nx,c,3\nTotal,,4\n");
     decoder.end();
+
     let decoded = decoder.finish().unwrap();
     assert_eq!((decoded.lines.as_slice(), decoded.rejected[0].position), (&[1, 2, 3][..], Some(4)));
 }
@@ -256,6 +274,7 @@ fn flinks_options_say_what_is_read() {
         let decoded = decoder.finish().unwrap();
         (shown(&decoded), decoded.rejected.len())
     };
+
     let plain = CsvReading::default();
     for (reading, input, wanted, bad) in [
         (CsvReading { refuses_trailing_comma: true, ..plain }, "1,a,\n2,b\n", "(2, b)", 1),
@@ -305,8 +324,10 @@ proptest! {
         let mut bytes = Vec::new();
         encoder.start(&mut bytes);
         encoder.encode(&batch, None, &mut bytes).unwrap();
+
         let mut cuts = cuts;
         cuts.sort_unstable();
+
         let decoded = decode(&schema(), options, &bytes, &cuts);
         prop_assert!(decoded.rejected.is_empty(), "{:?}", decoded.rejected);
         prop_assert_eq!(decoded.rows, batch);
@@ -322,11 +343,13 @@ proptest! {
     ) {
         let mut cuts = cuts;
         cuts.sort_unstable();
+
         let options = CsvOptions { header, ..options() };
         let whole = decode(&schema(), options.clone(), &input, &[]);
         let cut = decode(&schema(), options, &input, &cuts);
         prop_assert_eq!(&whole.rows, &cut.rows);
         prop_assert_eq!(&whole.lines, &cut.lines);
+
         let places = |d: &Decoded| d.rejected.iter().map(|r| (r.code, r.position, r.message.clone())).collect::<Vec<_>>();
         prop_assert_eq!(places(&whole), places(&cut));
     }
@@ -371,6 +394,7 @@ proptest! {
         let declared = Arc::new(Schema::new(Vec::from_iter(fields)));
         let schema = Arc::new(declared.project(&needed).unwrap());
         let reading = CsvReading { refuses_trailing_comma, fails_on_missing, ignores_extra, allows_comments, ..CsvReading::default() };
+
         let [vector, scalar] = [Some(Box::default()), None].map(|indexer| {
             let mut decoder = CsvDecoder { indexer, ..CsvDecoder::new(&schema, &declared, options(), 200).unwrap().reading(reading) };
             if is_file {
@@ -384,6 +408,7 @@ proptest! {
                     crate::format::records::RecordDecoder::push(&mut decoder, at, line);
                 }
             }
+
             let decoded = decoder.finish().unwrap();
             (decoded.rows, decoded.lines, format!("{:?}", decoded.rejected))
         });

@@ -62,6 +62,7 @@ impl<'a> Index<'a> {
         let mut skipped = 0;
         let mut newlines = 0;
         cells.clear();
+
         loop {
             let stop = self.stops.find(from)?;
             for (base, mut word) in self.delimiters.words(from, stop) {
@@ -76,6 +77,7 @@ impl<'a> Index<'a> {
                     start = base + (u64::BITS - word.leading_zeros()) as usize;
                 }
             }
+
             let (cell, after) = if buffer.get(stop) != Some(&quote) {
                 let has_return = stop > start && buffer[stop - 1] == b'\r';
                 (Cell { start, end: stop - usize::from(has_return), is_quoted: false, has_doubled: false }, stop)
@@ -89,11 +91,13 @@ impl<'a> Index<'a> {
                 from = stop + 1;
                 continue;
             };
+
             if cells.len() < cells_max {
                 cells.push(cell);
             } else {
                 skipped += 1;
             }
+
             match buffer.get(after) {
                 Some(b'\n') => return Some(Found { next: after + 1, skipped, newlines }),
                 Some(byte) if *byte == delimiter => {
@@ -185,6 +189,7 @@ mod tests {
             let mut indexer = Indexer::default();
             let mut cells = Vec::new();
             let index = indexer.index(&buffer, marks);
+
             let mut at = 0;
             while at < buffer.len() && marks::is_marked(buffer.len()) {
                 let found = index.cut(at, false, 3, &mut cells).expect("the record is standard");

@@ -21,6 +21,7 @@ fn read(text: &str, keeps_schema: bool) -> Option<Envelope> {
         Some(payload) => members(payload, ["source", "ts_ms"], scratch).ok()?,
         None => [source, time],
     };
+
     Some(Envelope {
         schema: schema.filter(|_| keeps_schema).map(str::to_owned),
         source: source.and_then(|source| serde_json::from_str(source).ok()).unwrap_or_default(),

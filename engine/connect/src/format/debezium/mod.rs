@@ -118,12 +118,14 @@ impl DebeziumLines {
 
     fn envelope<'a>(&mut self, text: &'a str) -> Decode<Envelope<'a>> {
         const NAMES: [&str; 4] = ["before", "after", "op", "source"];
+
         if self.schema_include != Some(false)
             && let Some(whole) = self.behind_known_schema(text)
         {
             let [before, after, op, source] = members(whole, NAMES, &mut self.scratch)?;
             return Ok(Envelope { before, after, op, source, whole });
         }
+
         let [before, after, op, source, payload, schema] =
             members(text, ["before", "after", "op", "source", "payload", "schema"], &mut self.scratch)?;
         let whole = match (self.schema_include, payload, op) {
@@ -136,6 +138,7 @@ impl DebeziumLines {
                 return Ok(Envelope { before, after, op, source, whole: text });
             }
         };
+
         self.use_schema(schema);
         let [before, after, op, source] = members(whole, NAMES, &mut self.scratch)?;
         Ok(Envelope { before, after, op, source, whole })
@@ -201,6 +204,7 @@ impl DebeziumLines {
             let why = format!("op {op} requires 'before', which is missing or null: {}", source.whole_rows());
             return flaw(Code::PartialRow, why);
         };
+
         let before = self.row(before);
         let after = envelope.after.map(|after| self.row(after));
         if !self.is_upsert {
@@ -209,6 +213,7 @@ impl DebeziumLines {
             }
             self.old_rows.check(&before, after.as_deref(), envelope.whole, &self.declared, &mut self.reader)?;
         }
+
         self.reader.encoded_record(&before).map_err(|mut flaw| {
             if flaw.code == Code::MissingField {
                 flaw.code = Code::PartialRow;
@@ -220,6 +225,7 @@ impl DebeziumLines {
             }
             flaw
         })?;
+
         weights.push(-1);
         Ok(())
     }
@@ -239,9 +245,11 @@ impl DebeziumLines {
         if let Some(column) = self.unsent_columns(after).first() {
             return unsent(self.reader.columns()[*column].field.name(), envelope);
         }
+
         if !self.is_upsert {
             self.old_rows.saw_new(after);
         }
+
         self.reader.encoded_record(after)?;
         weights.push(1);
         Ok(())
@@ -265,9 +273,11 @@ impl DebeziumLines {
                 return Ok(());
             }
         }
+
         if envelope.before.is_some() || !self.is_upsert {
             self.old(envelope, op, weights)?;
         }
+
         self.new_row(&after, envelope, weights)
     }
 
@@ -287,6 +297,7 @@ impl DebeziumLines {
             };
             format!("{}:{value}", serde_json::Value::from(name))
         });
+
         let row = members.collect::<Vec<_>>().join(",");
         is_changed.then(|| format!("{{{row}}}"))
     }
@@ -345,6 +356,7 @@ impl LineDecoder for DebeziumLines {
         if text.trim() == "null" {
             return Ok(());
         }
+
         let envelope = match self.envelope(text) {
             // Kafka's console consumer writes the key before the record, if it is told to.
             Err(_) if text.contains("}\t") && !text.trim_start().starts_with("null") => {
@@ -356,6 +368,7 @@ impl LineDecoder for DebeziumLines {
             }
             answer => answer?,
         };
+
         let first = weights.len();
         match envelope.op {
             Some(op @ ("\"c\"" | "\"r\"")) => self.new_row(&self.after(&envelope, op)?, &envelope, weights)?,
@@ -368,6 +381,7 @@ impl LineDecoder for DebeziumLines {
                 };
             }
         }
+
         self.learn(text, &envelope, &weights[first..]);
         Ok(())
     }

@@ -41,11 +41,13 @@ pub fn members(object: &str) -> Option<Vec<(String, &str)>> {
     let mut scratch = String::new();
     let mut members = Vec::new();
     (scanner.peek() == Some(b'{')).then_some(())?;
+
     let mut is_first = scanner.open(b'{', 0).ok()?;
     while scanner.next_item(b'}', &mut is_first).ok()? {
         let name = scanner.name(&mut scratch).ok()?.to_owned();
         members.push((name, scanner.skip(1, &mut scratch).ok()?));
     }
+
     Some(members)
 }
 
@@ -81,9 +83,11 @@ impl OldRows {
         if self.fields.is_none() {
             self.fields = members(image).map(|members| members.into_iter().map(|(name, _)| name).collect());
         }
+
         if self.are_whole || self.are_partial || image.len() > RECENT_BYTES_MAX {
             return;
         }
+
         let is_full = self.recent.len() == RECENT_MAX;
         let mut row = if is_full { self.recent.pop_front().unwrap_or_default() } else { String::new() };
         row.clear();
@@ -97,6 +101,7 @@ impl OldRows {
         if self.searches == SEARCHES_MAX || old.iter().all(|(_, value)| is_nothing(value)) {
             return None;
         }
+
         self.searches += 1;
         let mut found = None;
         for row in self.recent.iter().rev().filter_map(|row| members(row)) {
@@ -111,6 +116,7 @@ impl OldRows {
             }
             found.get_or_insert(lost);
         }
+
         found
     }
 
@@ -134,6 +140,7 @@ impl OldRows {
             return Ok(());
         }
         let Some(members) = members(old) else { return Ok(()) };
+
         let has_key = declared.fields().iter().any(|field| !field.is_nullable());
         let value_of = |reader: &mut RecordReader, column: &str| {
             members.iter().find(|(name, _)| reader.names().declared(name) == column).map(|(_, value)| *value)
@@ -142,6 +149,7 @@ impl OldRows {
             has_key && declared.field_with_name(reader.names().declared(name)).is_ok_and(|field| !field.is_nullable())
         };
         let beside_key: Vec<&str> = members.iter().filter(|(name, _)| !is_key(name)).map(|(_, value)| *value).collect();
+
         // Fields that new rows don't have either are not columns of the database's table.
         let new_fields = new.and_then(members_names).or_else(|| self.fields.clone());
         let filled = beside_key.iter().filter(|value| !is_nothing(value)).count();
@@ -154,6 +162,7 @@ impl OldRows {
             self.recent.clear();
             return Ok(());
         }
+
         let needed: Vec<String> = reader.columns().iter().map(|column| column.field.name().clone()).collect();
         let lost = if self.are_partial { None } else { self.lost(&members, has_key) };
         let mut lacking = Vec::new();
@@ -181,6 +190,7 @@ impl OldRows {
                 }
             }
         }
+
         let may_be_true = !is_sure
             && beside_key.len() < ZEROS_MIN + usize::from(!has_key)
             && beside_key.iter().all(|value| is_zero(value) || !is_nothing(value));
@@ -188,11 +198,13 @@ impl OldRows {
         if lacking.is_empty() || may_be_true && !is_missing {
             return Ok(());
         }
+
         let source = Source::of(envelope);
         if !is_sure && !is_missing && WHOLE_BY_DEFAULT.contains(&source.connector.as_str()) {
             self.are_whole = true;
             return Ok(());
         }
+
         let lacking = lacking.iter().map(|name| format!("'{name}'")).collect::<Vec<_>>().join(", ");
         let or_key = if has_key { "" } else { "; if that is already set, declare the table's PRIMARY KEY" };
         flaw(

@@ -32,18 +32,22 @@ pub fn judge(op: Option<&str>, text: &str) -> Decode<Other> {
         }
         None => {}
     }
+
     let record: Value = serde_json::from_str(text).unwrap_or_default();
     let Some(members) = record.as_object() else { return flaw(Code::BadRecord, "the record is not a Debezium envelope") };
     let has = |name: &str| members.get(name).is_some_and(|value| !value.is_null());
     let is_only_of = |names: &[&str]| members.keys().all(|name| names.contains(&name.as_str()));
+
     // A tombstone with its schema, and a heartbeat.
     if is_only_of(&["schema", "payload"]) && !has("payload") || has("ts_ms") && is_only_of(&["ts_ms", "ts_us", "ts_ns"]) {
         return Ok(Other::Nothing);
     }
+
     // The begin or end of a transaction.
     if has("status") && has("id") && (members.contains_key("event_count") || members.contains_key("data_collections")) {
         return Ok(Other::Nothing);
     }
+
     if has("ddl") || has("tableChanges") {
         let ddl = record["ddl"].as_str().unwrap_or_default().trim_start().to_ascii_uppercase();
         let takes_rows = ["TRUNCATE", "DROP TABLE", "DROP DATABASE"].iter().any(|start| ddl.starts_with(start));
@@ -56,6 +60,7 @@ pub fn judge(op: Option<&str>, text: &str) -> Decode<Other> {
             Ok(Other::Nothing)
         };
     }
+
     let flat_op = record["__op"].as_str();
     let is_deleted = record["__deleted"].as_str() == Some("true") || record["__deleted"] == true;
     let is_flat = flat_op.is_some() || has("__deleted");
@@ -88,8 +93,10 @@ mod tests {
         ] {
             assert_eq!(judge(None, nothing).unwrap(), Other::Nothing, "{nothing}");
         }
+
         assert_eq!(judge(Some("\"m\""), "{}").unwrap(), Other::Nothing);
         assert_eq!(judge(None, r#"{"id":1,"__op":"c","__deleted":"false"}"#).unwrap(), Other::NewRow);
+
         for (refused, why) in [
             (r#"{"id":1,"__op":"u","__deleted":"false"}"#, "ExtractNewRecordState"),
             (r#"{"id":1,"__deleted":"true"}"#, "ExtractNewRecordState"),
@@ -99,6 +106,7 @@ mod tests {
         ] {
             assert!(judge(None, refused).unwrap_err().message.contains(why), "{refused}");
         }
+
         assert!(judge(Some("\"t\""), "{}").unwrap_err().message.contains("TRUNCATE"));
     }
 }

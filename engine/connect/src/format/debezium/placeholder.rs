@@ -57,6 +57,7 @@ impl Placeholder {
             let is_plain = text.chars().all(|one| (one == ' ' || one.is_ascii_graphic()) && !PUNCTUATION.contains(&one));
             (is_plain && LENGTH.contains(&text.len())).then(|| Self::new(&text))
         };
+
         let expected = "4 to 1000 printable ASCII characters without brackets, braces, double quotes or backslashes";
         options.parsed(key, expected, parse).map(Option::unwrap_or_default)
     }

@@ -14,9 +14,11 @@ pub fn apply(schema: &str, reader: &mut RecordReader) {
     let outer = fields(&schema);
     let image = outer.iter().find(|field| field["field"] == "after").or_else(|| outer.iter().find(|f| f["field"] == "before"));
     let fields = image.map_or(outer.clone(), fields);
+
     for column in reader.columns().iter_mut() {
         column.set_wire(Wire::Plain);
     }
+
     for field in &fields {
         let name = field["field"].as_str().unwrap_or_default();
         if let Target::Column(at) = reader.names().find(&mut Place::default(), name) {

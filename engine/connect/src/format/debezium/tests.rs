@@ -59,6 +59,7 @@ fn with_schema(fields: &[(&str, &str, &str, &str)], after: &str) -> String {
             format!(r#"{{"type":"{kind}","optional":true,"name":"{name}","field":"{field}"{more}}}"#)
         })
         .collect();
+
     let image = |name: &str| format!(r#"{{"type":"struct","fields":[{}],"optional":true,"field":"{name}"}}"#, fields.join(","));
     format!(
         r#"{{"schema":{{"type":"struct","fields":[{},{}]}},"payload":{{"before":null,"after":{after},"op":"c"}}}}"#,
@@ -93,6 +94,7 @@ fn an_old_row_with_nothing_but_its_key_is_refused() {
             }
         }
     }
+
     let none = refused(&places(), &[r#"{"before":null,"after":{"id":1,"city":"Oslo"},"op":"u"}"#]);
     assert!(none.message.contains("REPLICA IDENTITY FULL"), "{}", none.message);
 }
@@ -109,6 +111,7 @@ fn an_old_row_is_compared_with_what_it_was_when_it_was_new() {
         let row = format!(r#"{{"order":7,"line":{line},"quantity":{quantity},"note":null}}"#);
         format!(r#"{{"before":null,"after":{row},"op":"c"}}"#)
     };
+
     let gone = |line, quantity| {
         let row = format!(r#"{{"order":7,"line":{line},"quantity":{quantity},"note":null}}"#);
         format!(r#"{{"before":{row},"after":null,"op":"d"}}"#)
@@ -125,8 +128,10 @@ fn an_old_row_is_compared_with_what_it_was_when_it_was_new() {
         let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
         assert_eq!(rows(&schema, &lines), ["+1 7 1 2 NULL", "+1 7 2 0 NULL", "-1 7 2 0 NULL", "-1 7 1 2 NULL"]);
     }
+
     // A row that is not known, beside others that all have a value.
     assert!(refused(&order_lines(false), &[&new(1, "2"), &gone(3, "null")]).message.contains("'quantity'"));
+
     // The query doesn't need what is lost.
     let needed = Arc::new(order_lines(false).project(&[0]).unwrap());
     assert_eq!(decode(&needed, &order_lines(false), &[&new(1, "2"), &gone(1, "null")]).rows.num_rows(), 2);
@@ -178,9 +183,11 @@ fn whole_old_rows_are_taken_back_also_when_they_hold_nothing_beside_their_key() 
         r#"{"before":{"id":1,"city":null},"after":null,"op":"d"}"#,
     ];
     assert_eq!(rows(&places(), &lines), ["-1 1 Oslo", "+1 1 NULL", "-1 1 NULL"]);
+
     // A balance of 0 is a real value.
     let accounts = table(&[("id", DataType::Int64, false), ("balance", DataType::Int64, true)]);
     assert_eq!(rows(&accounts, &[r#"{"before":{"id":1,"balance":0},"after":null,"op":"d"}"#]), ["-1 1 0"]);
+
     // MySQL sends whole rows.
     let mysql = r#"{"before":{"id":1,"city":null},"after":null,"source":{"connector":"mysql"},"op":"d"}"#;
     assert_eq!(rows(&places(), &[mysql]), ["-1 1 NULL"]);
@@ -191,6 +198,7 @@ fn only_values_that_a_query_needs_have_to_be_there() {
     let key = Arc::new(places().project(&[0]).unwrap());
     let decoded = decode(&key, &places(), &[r#"{"before":{"id":1},"after":null,"op":"d"}"#]);
     assert_eq!((decoded.rows.num_rows(), decoded.rejected.len()), (1, 0));
+
     // A column that the database's table doesn't have is NULL, before as after.
     let more = table(&[("id", DataType::Int64, false), ("city", DataType::Utf8View, true), ("more", DataType::Utf8View, true)]);
     let lines = [
@@ -219,9 +227,11 @@ fn a_long_value_that_was_not_sent_is_never_taken_for_one() {
         );
         let bad = refused(&schema, &[&change]);
         assert!(bad.code == Code::PartialRow && bad.message.contains("'text' was not sent"), "{}", bad.message);
+
         // The second half of a change of the key.
         let insert = format!(r#"{{"before":null,"after":{{"id":2,"city":"Bern","text":{value}}},"op":"c"}}"#);
         assert_eq!(refused(&schema, &[&insert]).code, Code::PartialRow);
+
         // The query doesn't read the column.
         let needed = Arc::new(schema.project(&[0, 1]).unwrap());
         assert_eq!(decode(&needed, &schema, &[&change]).rows.num_rows(), 2);
@@ -323,6 +333,7 @@ fn without_a_schema_nothing_is_guessed_and_the_setting_is_named() {
         assert!(bad.code == Code::UntoldEncoding && bad.message.contains(setting), "{kind} {value}: {}", bad.message);
         assert!(with_values(&bad.message).contains(value.trim_matches('"')), "{}", bad.message);
     }
+
     // Unambiguous values are accepted.
     for (kind, value, wanted) in [
         (DataType::Decimal128(10, 2), r#""1234.00""#, "1234.00"),

@@ -44,6 +44,7 @@ impl RecordReader {
         let valued = schema.fields().len() - usize::from(keeps_record);
         let built = schema.fields().iter().take(valued).map(|f| f.name().as_str());
         let declared = declared.fields().iter().map(|f| f.name().as_str());
+
         Ok(Self {
             fields: FieldSet::new(schema)?,
             names: NameTable::new(built, declared),
@@ -103,10 +104,12 @@ impl RecordReader {
             scanner.end()?;
             return flaw(Code::BadRecord, "the record is not a JSON object");
         }
+
         let rows = self.fields.rows();
         let (columns, record) = self.fields.columns.split_at_mut(self.valued);
         self.values.members::<ENCODED>(&mut scanner, columns, &mut self.names, rows, 0)?;
         scanner.end()?;
+
         if let Some(Column { kind: Kind::Text(texts), .. }) = record.first_mut() {
             // A truncated record can't be parsed again, so the row's columns are more useful.
             texts.append_option((text.len() <= Rejected::RAW_BYTES_MAX).then_some(text));
@@ -138,17 +141,21 @@ impl ValueReader {
                     None => break,
                 },
             };
+
             let Target::Column(index) = target else {
                 scanner.skip(depth + 1, &mut self.scratch)?;
                 continue;
             };
+
             let column = &mut columns[index];
             if column.len() > rows {
                 return repeated(names.name(progress.place), column);
             }
+
             progress.filled += 1;
             self.value::<ENCODED>(scanner, column, depth + 1)?;
         }
+
         if progress.filled < columns.len() {
             if self.requires_column && depth == 0 && progress.filled == 0 {
                 return unmatched(columns);
@@ -160,6 +167,7 @@ impl ValueReader {
                 column.append_null();
             }
         }
+
         Ok(())
     }
 
@@ -177,6 +185,7 @@ impl ValueReader {
         if !scanner.next_item(b'}', &mut is_first)? {
             return Ok(None);
         }
+
         let name = scanner.name(&mut self.scratch)?;
         let target = names.find(place, name);
         match target {
@@ -195,6 +204,7 @@ impl ValueReader {
                 names.expect(from, *place, scanner.since(start));
             }
         }
+
         Ok(Some(target))
     }
 
@@ -216,6 +226,7 @@ impl ValueReader {
         {
             return answer;
         }
+
         macro_rules! small_integer {
             ($b:expr) => {
                 if let Some(value) = scanner.short_integer() {
@@ -226,6 +237,7 @@ impl ValueReader {
                 }
             };
         }
+
         // The common cases first; what falls through is decided by the kind of JSON value.
         match (&mut column.kind, first) {
             (Kind::I64(b), Some(b'-' | b'0'..=b'9')) => {
@@ -279,6 +291,7 @@ impl ValueReader {
             }
             _ => {}
         }
+
         let rules = TextRules { timestamps: self.options.timestamps, raw_bytes: false };
         match first {
             Some(b'"') => {
@@ -337,6 +350,7 @@ impl ValueReader {
             let value = self.value::<ENCODED>(scanner, values, depth + 1);
             key.and(value)?;
         }
+
         Ok(())
     }
 }
@@ -398,10 +412,12 @@ impl JsonLines {
         if flaw.code != Code::BadRecord {
             return Err(flaw);
         }
+
         if text.trim_start().starts_with('[') {
             self.discard_row(weights);
             return self.elements(text, weights);
         }
+
         let is_file = self.is_file;
         let advised = |mut flaw: Box<Flaw>| {
             if let Some(advice) = lenient::advice(text, is_file) {
@@ -409,8 +425,10 @@ impl JsonLines {
             }
             Err(flaw)
         };
+
         let Some(relaxed) = relaxed(text, &mut self.reader.names) else { return advised(flaw) };
         self.discard_row(weights);
+
         match self.reader.record(&relaxed) {
             Err(again) if again.code == Code::BadRecord => advised(flaw),
             answer => answer.map(|()| weights.push(1)),
@@ -421,12 +439,14 @@ impl JsonLines {
         let mut scratch = String::new();
         let mut scanner = Scanner::new(text);
         scanner.peek();
+
         let mut is_first = scanner.open(b'[', 0)?;
         while scanner.next_item(b']', &mut is_first)? {
             let element = scanner.skip(1, &mut scratch)?;
             self.reader.record(element)?;
             weights.push(1);
         }
+
         scanner.end()
     }
 
@@ -458,6 +478,7 @@ impl crate::format::lines::LineDecoder for JsonLines {
                  value.converter.schemas.enable=false in the connector",
             );
         }
+
         match result {
             Ok(()) if is_first && lenient::around_rows(text, &mut self.reader.names).is_some() => {
                 self.discard_row(weights);
@@ -526,12 +547,14 @@ mod tests {
     fn decode(schema: &SchemaRef, options: JsonOptions, input: &[u8], cuts: &[usize]) -> Decoded {
         let mut decoder = LineFramer::new(JsonLines::new(schema, schema, options).unwrap(), 1000);
         decoder.begin("t.json");
+
         let mut start = 0;
         for cut in cuts {
             let cut = (*cut).clamp(start, input.len());
             decoder.push(&input[start..cut]);
             start = cut;
         }
+
         decoder.push(&input[start..]);
         decoder.end();
         decoder.finish().unwrap()
@@ -601,6 +624,7 @@ mod tests {
                 assert_eq!(*batch.column(0).data_type(), data_type);
                 assert_eq!(batch.column(0).is_null(0), value == "null");
             }
+
             for (code, values) in [(Code::FieldType, wrong_type), (Code::FieldRange, out_of_range)] {
                 for value in values {
                     let bad = one(nullable("v", data_type.clone()), value).map_err(|bad| bad.code);
@@ -639,6 +663,7 @@ mod tests {
             nullable("l", list),
             Field::new("t", DataType::Utf8View, false),
         ]);
+
         let good = |id: i32| format!(r#"{{"id":{id},"s":{{"n":{id},"l":[1,2]}},"l":[{id}],"t":"t{id}"}}"#);
         let bad = [
             (Code::FieldType, r#"{"id":1,"s":{"n":1,"l":[1,"x"]},"l":[1],"t":"a"}"#),
@@ -656,6 +681,7 @@ mod tests {
             (Code::BadRecord, "null"),
             (Code::BadUtf8, "{\"id\":1,\"s\":{\"n\":1},\"t\":\"\u{1}\"}"),
         ];
+
         let mut input = Vec::new();
         for (i, (_, line)) in bad.iter().enumerate() {
             input.extend_from_slice(good(i as i32).as_bytes());
@@ -664,6 +690,7 @@ mod tests {
             input.extend(line.bytes().map(|b| if b == 1 { 0xFF } else { b }));
             input.push(b'\n');
         }
+
         input.extend_from_slice(good(bad.len() as i32).as_bytes());
         for cuts in [vec![], (0..input.len()).collect(), vec![1, 57, 58, 400]] {
             let decoded = decode(&schema, JsonOptions::default(), &input, &cuts);
@@ -671,9 +698,11 @@ mod tests {
             assert_eq!(ids, (0..=bad.len() as i32).collect::<Vec<_>>());
             let lists = decoded.rows.column(2).as_list::<i32>();
             assert!((0..ids.len()).all(|i| lists.value(i).as_primitive::<Int32Type>().values()[..] == [ids[i]]));
+
             let texts = decoded.rows.column(3).as_string_view();
             assert!((0..ids.len()).all(|i| texts.value(i) == format!("t{i}")));
             assert_eq!(decoded.lines, (0..=bad.len() as i64).map(|i| i * 3 + 1).collect::<Vec<_>>());
+
             let codes: Vec<_> = decoded.rejected.iter().map(|r| (r.code, r.position)).collect();
             let wanted: Vec<_> = bad.iter().enumerate().map(|(i, (code, _))| (*code, Some(i as u64 * 3 + 3))).collect();
             assert_eq!(codes, wanted);
@@ -687,9 +716,11 @@ mod tests {
         let input = b"{\"a\":1}\n{\"a\":1,\"b\":2,\"c\":3}\n";
         let decoded = decode(&table, JsonOptions::default(), input, &[]);
         assert_eq!((decoded.rows.num_rows(), decoded.rows.column(1).null_count()), (2, 1));
+
         let strict = JsonOptions { fail_on_missing_field: true, fail_on_unknown_field: true, ..JsonOptions::default() };
         let codes: Vec<_> = decode(&table, strict, input, &[]).rejected.iter().map(|r| r.code).collect();
         assert_eq!(codes, [Code::MissingField, Code::ExtraField]);
+
         // A column that the plan does not need is not an extra field.
         let needed = schema(vec![nullable("a", DataType::Int32)]);
         let mut lines = JsonLines::new(&needed, &table, strict).unwrap();
@@ -709,6 +740,7 @@ mod tests {
             assert_eq!((decoded.lines, decoded.rejected.len()), (vec![3], 2));
             assert!(decoded.rejected.iter().all(|bad| bad.message.contains("payload ROW<")));
         }
+
         let table = schema(vec![nullable("payload", DataType::Struct(vec![id].into()))]);
         assert_eq!(decode(&table, JsonOptions::default(), input, &[]).lines, [1, 2, 3]);
     }
@@ -718,6 +750,7 @@ mod tests {
         let table = schema(vec![nullable("a", DataType::Utf8View)]);
         let long = format!("{{\"a\":\"{}\"}}", "x".repeat(2000));
         let fits = format!("{{\"a\":\"{}\"}}", "x".repeat(1000 - 8));
+
         let input = format!("{{\"a\":\"1\"}}\n{long}\n{fits}\r\n{long}");
         for cuts in [vec![], (0..input.len()).collect::<Vec<_>>(), vec![2, 500, 1500, 2020]] {
             let decoded = decode(&table, JsonOptions::default(), input.as_bytes(), &cuts);
@@ -746,9 +779,11 @@ mod tests {
         fn text() -> impl Strategy<Value = Value> {
             "\\PC{0,20}|[\\x00-\\x7f]{0,20}".prop_map(Value::from)
         }
+
         fn float() -> impl Strategy<Value = Value> {
             (-1e9f64..1e9).prop_map(Value::from)
         }
+
         let some = |s: BoxedStrategy<Value>| prop_oneof![4 => s, 1 => Just(Value::Null)];
         let fields = (
             prop::option::of(some(any::<i64>().prop_map(Value::from).boxed())),
@@ -759,6 +794,7 @@ mod tests {
             prop::option::of((prop::option::of(text()), prop::option::of(float()))),
             prop::option::of(text()),
         );
+
         fields.prop_map(|(i, f, b, s, l, r, unknown)| {
             let pairs = [("i", i), ("f", f), ("b", b), ("s", s), ("l", l), ("unknown", unknown)];
             let mut object: serde_json::Map<_, _> = pairs.into_iter().filter_map(|(k, v)| Some((k.to_owned(), v?))).collect();
@@ -782,6 +818,7 @@ mod tests {
             1 => r#""r":\{("i":1,?){0,2}\}"#,
             4 => (r#""(x|x|x|x|I|s|schema|\\u0069|a_rather_long_name_[12]|a_name_that_is_too_long_to_expect)": ?"#, any).prop_map(|(name, value)| name + &value),
         ];
+
         let separator = prop_oneof![20 => Just(","), 4 => Just(", "), 1 => Just("{")];
         (prop::collection::vec(member, 0..4), separator)
             .prop_map(|(members, separator)| format!("{{{}}}", members.join(separator)))
@@ -816,6 +853,7 @@ mod tests {
                 let result = reader.record(record).inspect_err(|_| reader.fields().kill_from(0));
                 (result, reader.fields().finish().unwrap(), std::mem::take(&mut reader.values.saw_schema))
             };
+
             let mut experienced = reader();
             for record in records.iter().flat_map(|record| [record, record]) {
                 prop_assert_eq!(read(&mut experienced, record), read(&mut reader(), record), "{}", record);
@@ -832,11 +870,14 @@ mod tests {
                 input.push_str(&serde_json::to_string(record).unwrap());
                 input.push('\n');
             }
+
             let mut cuts = cuts;
             cuts.sort_unstable();
+
             let schema = oracle_schema();
             let ours = decode(&schema, JsonOptions::default(), input.as_bytes(), &cuts);
             prop_assert!(ours.rejected.is_empty(), "{:?}", ours.rejected);
+
             let mut reader = arrow::json::ReaderBuilder::new(schema).build(input.as_bytes()).unwrap();
             prop_assert_eq!(ours.rows, reader.next().unwrap().unwrap());
         }
@@ -858,10 +899,12 @@ mod tests {
             let input = lines.join(&b'\n');
             let mut cuts = cuts;
             cuts.sort_unstable();
+
             let decoded = decode(&oracle_schema(), JsonOptions::default(), &input, &cuts);
             let blank = |line: &[u8]| line.iter().all(|b| matches!(b, b' ' | b'\t' | b'\r'));
             let records = input.split(|b| *b == b'\n').filter(|l| !blank(l)).count();
             prop_assert_eq!(decoded.rows.num_rows() + decoded.rejected.len(), records);
+
             let whole = decode(&oracle_schema(), JsonOptions::default(), &input, &[]);
             prop_assert_eq!(whole.rows, decoded.rows);
             prop_assert_eq!(whole.rejected, decoded.rejected);

@@ -55,6 +55,7 @@ impl RecordWriter {
             out.truncate(if is_changed { end } else { start });
             out.extend(is_changed.then_some(','));
         }
+
         out.truncate(out.trim_end_matches(',').len());
         out.push('}');
     }
@@ -80,6 +81,7 @@ impl Encoder for JsonEncoder {
             line.push('\n');
             out.extend_from_slice(line.as_bytes());
         }
+
         Ok(())
     }
 }

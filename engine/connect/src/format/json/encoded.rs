@@ -98,6 +98,7 @@ impl ValueReader {
         let text = scanner.string(&mut self.scratch)?.trim();
         let reading = wire::reading(text, has_fraction, &mut shown);
         column.wire = Wire::Untold(shown);
+
         let (name, text) = match reading {
             Reading::Digits => return column.append_text(text, TextRules::default()),
             Reading::Binary | Reading::Either => (column.field.name(), value(format_args!("'{text}'"))),
@@ -106,6 +107,7 @@ impl ValueReader {
             Reading::Either => "could be a plain number or a decimal in Debezium's binary form",
             _ => "is a decimal in Debezium's binary form, but its scale is unknown",
         };
+
         flaw(
             Code::UntoldEncoding,
             format!(
@@ -139,6 +141,7 @@ impl ValueReader {
             }
             _ => return column.append_text(text, rules),
         }
+
         Ok(())
     }
 
@@ -163,6 +166,7 @@ fn counted(scanner: &mut Scanner<'_>, column: &mut Column) -> Decode<()> {
         (_, Kind::Date(dates)) => wire::date(text).map(|days| dates.append_value(days)),
         _ => Err(Misfit::Type),
     };
+
     answer.or_else(|_| {
         let name = column.field.name();
         let text = value(text);
@@ -193,6 +197,7 @@ fn other_type(scanner: &mut Scanner<'_>, column: &Column) -> Decode<()> {
         Wire::TimeOfDay(_) => "TIME",
         _ => "TIMESTAMP(6)",
     };
+
     let name = column.field.name();
     let ours = super::super::columns::sql_type(&column.field);
     flaw(

@@ -39,6 +39,7 @@ pub fn members<const ENCODED: bool>(
         let Some(lead) = names.expected(place, &bytes[at..]) else { break None };
         at += lead.len();
         place = lead.place;
+
         let end = match lead.target {
             Target::Column(index) if !ENCODED || columns[index].wire == Wire::Plain => {
                 append(&mut columns[index].kind, rows, text, marks, at).inspect(|_| filled += 1)
@@ -47,9 +48,11 @@ pub fn members<const ENCODED: bool>(
             Target::Unneeded | Target::Extra if bytes.get(at) == Some(&b'"') => string_end(bytes, marks, at),
             Target::Unneeded | Target::Extra => integer(bytes, at).map(|(_, end)| end),
         };
+
         let Some(end) = end else { break Some(lead.target) };
         at = end;
     };
+
     scanner.move_to(at);
     *progress = Progress { place, filled };
     pending
@@ -100,12 +103,14 @@ fn integer(bytes: &[u8], at: usize) -> Option<(i64, usize)> {
     let is_negative = *bytes.get(at)? == b'-';
     let start = at + usize::from(is_negative);
     let first = word(bytes, start)?;
+
     let (mut count, mut value) = leading_digits(first);
     if count == 8 {
         let (more, rest) = leading_digits(word(bytes, start + 8)?);
         value = value * POWERS_OF_TEN.get(more)? + rest;
         count = 8 + more;
     }
+
     let is_valid = count == 1 || count > 1 && first as u8 != b'0';
     (is_valid && matches!(bytes.get(start + count), Some(b',' | b'}')))
         .then(|| (if is_negative { -(value as i64) } else { value as i64 }, start + count))

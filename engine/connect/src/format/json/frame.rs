@@ -68,14 +68,17 @@ impl<D: LineDecoder> Decoder for JsonDecoder<D> {
         if self.form != Form::Unknown {
             return self.take(block);
         }
+
         self.head.extend_from_slice(block);
         self.form = form_of(&self.head);
         if D::HAS_KEYS && self.form == Form::Values && has_keys(&self.head) {
             self.form = Form::Lines;
         }
+
         if self.form == Form::Unknown && self.head.len() > HEAD_BYTES_MAX {
             self.form = Form::Lines;
         }
+
         if self.form != Form::Unknown {
             let head = std::mem::take(&mut self.head);
             self.take(&head);
@@ -87,6 +90,7 @@ impl<D: LineDecoder> Decoder for JsonDecoder<D> {
         if self.form == Form::Unknown {
             self.form = Form::Lines;
         }
+
         self.take(&head);
         if self.form == Form::Values {
             self.cutter.end(&mut self.records);
@@ -100,6 +104,7 @@ impl<D: LineDecoder> Decoder for JsonDecoder<D> {
             self.form = Form::Lines;
         }
         self.take(&head);
+
         match self.form {
             Form::Values => {
                 self.records.end();
@@ -134,12 +139,14 @@ fn has_keys(head: &[u8]) -> bool {
 fn form_of(head: &[u8]) -> Form {
     let next = |from: usize| head[from..].iter().copied().find(|byte| !byte.is_ascii_whitespace());
     let Some(start) = head.iter().position(|byte| !byte.is_ascii_whitespace()) else { return Form::Unknown };
+
     match (head[start], next(start + 1)) {
         (b'[', Some(b'{' | b'[' | b']')) => return Form::Values,
         (b'[', None) => return Form::Unknown,
         (b'{', _) => {}
         _ => return Form::Lines,
     }
+
     let mut depth = 0usize;
     let mut last = 0;
     let mut at = start;
@@ -176,10 +183,12 @@ fn form_of(head: &[u8]) -> Form {
             }
             _ => {}
         }
+
         if !byte.is_ascii_whitespace() {
             last = byte;
         }
     }
+
     Form::Unknown
 }
 
@@ -230,6 +239,7 @@ impl Cutter {
                 at = self.pass_text(block, at);
                 continue;
             }
+
             let is_outside = self.open.is_empty();
             match byte {
                 b'\n' => self.line += 1,
@@ -269,15 +279,18 @@ impl Cutter {
                 }
                 _ => {}
             }
+
             if !byte.is_ascii_whitespace() {
                 self.last = byte;
             }
             at += 1;
+
             // A value without brackets ends at whitespace or a comma.
             if self.open.first() == Some(&b'v') && !self.is_in_text && (byte == b',' || byte.is_ascii_whitespace()) {
                 self.emit(&block[start..at - 1], records);
             }
         }
+
         if !self.open.is_empty() {
             self.keep(&block[start..]);
         }
@@ -289,6 +302,7 @@ impl Cutter {
             return at + 1;
         }
         let Some(end) = memchr::memchr3(b'"', b'\\', b'\n', &block[at..]).map(|end| at + end) else { return block.len() };
+
         match block[end] {
             b'\\' => self.is_escaped = true,
             // A string ends with its line at the latest, so that a missing quote costs one record.
@@ -301,6 +315,7 @@ impl Cutter {
                 self.last = b'"';
             }
         }
+
         end + 1
     }
 
@@ -315,6 +330,7 @@ impl Cutter {
         if self.carry.is_empty() {
             return records.record(self.record_line, text);
         }
+
         self.keep(text);
         if self.carry.len() > self.record_bytes_max {
             let message = format!("the record is longer than {} bytes ('max-record-size')", self.record_bytes_max);
@@ -322,6 +338,7 @@ impl Cutter {
         } else {
             records.record(self.record_line, &self.carry);
         }
+
         self.carry.clear();
     }
 
@@ -357,10 +374,12 @@ mod tests {
         let schema = Arc::new(Schema::new(fields));
         let mut decoder = JsonDecoder::new(JsonLines::new(&schema, &schema, JsonOptions::default()).unwrap(), 200);
         decoder.begin("a.json");
+
         for block in input.chunks(block_bytes) {
             decoder.push(block);
         }
         decoder.end();
+
         let decoded = decoder.finish().unwrap();
         let ids = decoded.rows.column(0).as_primitive::<Int64Type>().values().to_vec();
         (ids, decoded.lines, decoded.rejected.iter().map(|bad| (bad.code, bad.position.unwrap())).collect())
@@ -399,6 +418,7 @@ mod tests {
                 );
             }
         }
+
         assert_eq!(read(b"[]", 1), (vec![], vec![], vec![]));
     }
 
@@ -420,6 +440,7 @@ mod tests {
                 assert_eq!(read(input.as_bytes(), block_bytes), (vec![1, 2], vec![2, 4], vec![(code, 3)]), "{bad}");
             }
         }
+
         let (ids, _, refused) = read(b"[{\"id\":1},\n{\"id\":2}", 4);
         assert_eq!((ids, refused), (vec![1, 2], vec![(Code::CorruptFile, 2)]));
     }

@@ -21,14 +21,17 @@ pub fn advice(text: &str, is_file: bool) -> Option<&'static str> {
     if text.starts_with(r"\n") || quotes.any(|(at, quote)| text[at + quote.len()..].starts_with(char::is_alphanumeric)) {
         return is_file.then_some("PostgreSQL's COPY doubles backslashes: write the file with psql -At -c 'SELECT …' instead");
     }
+
     if !text.starts_with(['{', '[', '"']) {
         return is_file.then_some(
             "if it is a title, a note or a comment, remove it from the file; for delimited text, start a new job with 'format' = 'csv'",
         );
     }
+
     if text.contains(['\u{201c}', '\u{201d}', '\u{201e}']) {
         return Some("names and strings must use straight quotes");
     }
+
     let has = |words: &[&str]| words.iter().any(|word| text.contains(word));
     has(&["{'", ": '", ": True", ": False", ": None"]).then_some("it looks like a printed Python value: write it with json.dumps")
 }
@@ -61,22 +64,26 @@ pub fn around_rows(text: &str, names: &mut NameTable) -> Option<String> {
     if scanner.peek() != Some(b'{') {
         return None;
     }
+
     let mut is_first = scanner.open(b'{', 0).ok()?;
     while scanner.next_item(b'}', &mut is_first).ok()? {
         let name = scanner.name(&mut scratch).ok()?.to_owned();
         if names.find(&mut Place::default(), &name) != Target::Extra {
             return None;
         }
+
         let value = scanner.skip(1, &mut scratch).ok()?;
         if value.starts_with('[') && value[1..].trim_start().starts_with('[') {
             let message = "the file is a single object with arrays of values: write one JSON object per row (in pandas: to_json(orient='records'))";
             return Some(message.to_owned());
         }
+
         let is_list = value.starts_with('[') && value[1..].trim_start().starts_with('{');
         if inner.is_none() && (is_list || value.starts_with('{')) {
             inner = Some((name.chars().take(80).collect::<String>(), is_list));
         }
     }
+
     let (field, is_list) = inner?;
     let name = column_name(&field);
     let instead = match is_list {
@@ -95,6 +102,7 @@ fn standard(text: &str) -> Option<String> {
     let mut is_changed = rest.len() < text.len();
     let mut at = 0;
     let mut copied = 0;
+
     while let Some(byte) = bytes.get(at) {
         match byte {
             b'"' => at = end_of_string(bytes, at),
@@ -120,6 +128,7 @@ fn standard(text: &str) -> Option<String> {
             _ => at += 1,
         }
     }
+
     out.push_str(&rest[copied..]);
     is_changed.then_some(out)
 }
@@ -134,6 +143,7 @@ fn end_of_string(bytes: &[u8], mut at: usize) -> usize {
             _ => 1,
         };
     }
+
     bytes.len()
 }
 
@@ -145,6 +155,7 @@ fn without_rivals(text: &str, names: &mut NameTable) -> Option<String> {
     if scanner.peek() != Some(b'{') {
         return None;
     }
+
     let mut is_first = scanner.open(b'{', 0).ok()?;
     while scanner.next_item(b'}', &mut is_first).ok()? {
         scanner.peek();
@@ -155,12 +166,14 @@ fn without_rivals(text: &str, names: &mut NameTable) -> Option<String> {
         scanner.skip(1, &mut scratch).ok()?;
         members.push((target, is_exact, scanner.since(start)));
     }
+
     scanner.end().ok()?;
     let is_rival = |(target, is_exact, _): &(Target, bool, &str)| {
         !is_exact
             && matches!(target, Target::Column(_))
             && members.iter().any(|(other, is_exact, _)| *is_exact && other == target)
     };
+
     let kept: Vec<&str> = members.iter().filter(|member| !is_rival(member)).map(|(_, _, text)| *text).collect();
     (kept.len() < members.len()).then(|| format!("{{{}}}", kept.join(",")))
 }
@@ -189,6 +202,7 @@ mod tests {
         ] {
             assert_eq!(relaxed(written, &mut names()).as_deref(), Some(read));
         }
+
         // Two loose matches are ambiguous.
         for clean in [r#"{"id":-1,"a":"NaN,}"}"#, r#"{"User Name":"x","USER-NAME":"y"}"#, "[1, 2]", ""] {
             assert_eq!(relaxed(clean, &mut names()), None, "{clean}");

@@ -58,6 +58,7 @@ impl JsonOptions {
                 .invalid(&key("ignore-parse-errors"), "must be false, or true for the table's own format")
                 .hint("'on_error' = 'dead_letter(<table>)' sends bad records to another table; 'skip' counts and drops them"));
         }
+
         Ok(Self {
             fail_on_unknown_field: options.bool(&key("fail-on-unknown-field"))?.unwrap_or(false),
             fail_on_missing_field: options.bool(&key("fail-on-missing-field"))?.unwrap_or(false),

@@ -46,6 +46,7 @@ pub(super) fn unescaped(byte: u8) -> Option<u8> {
         }
         table
     };
+
     let plain = TABLE[usize::from(byte)];
     (plain != 0).then_some(plain)
 }
@@ -173,6 +174,7 @@ impl<'a> Scanner<'a> {
         loop {
             scratch.push_str(&self.text[start..end]);
             self.at = end;
+
             match self.bytes.get(end) {
                 Some(b'"') => {
                     self.at = end + 1;
@@ -234,6 +236,7 @@ impl<'a> Scanner<'a> {
             }
             code = 0x1_0000 + ((code - 0xD800) << 10) + (low - 0xDC00);
         }
+
         char::from_u32(code).map_or_else(|| self.bad("unpaired surrogate"), Ok)
     }
 
@@ -260,6 +263,7 @@ impl<'a> Scanner<'a> {
             at = start + count;
             value = digits as i64;
         }
+
         while let Some(digit @ b'0'..=b'9') = self.bytes.get(at) {
             if at - start == 18 {
                 return None;
@@ -267,10 +271,12 @@ impl<'a> Scanner<'a> {
             value = value * 10 + i64::from(digit - b'0');
             at += 1;
         }
+
         let leading_zero = at - start > 1 && self.bytes[start] == b'0';
         if at == start || leading_zero || matches!(self.bytes.get(at), Some(b'.' | b'e' | b'E')) {
             return None;
         }
+
         self.at = at;
         Some(if negative { -value } else { value })
     }
@@ -279,16 +285,19 @@ impl<'a> Scanner<'a> {
     pub fn number(&mut self) -> Decode<&'a str> {
         let start = self.at;
         self.at += usize::from(self.bytes.get(self.at) == Some(&b'-'));
+
         let whole = self.digits();
         if whole == 0 || (whole > 1 && self.bytes[self.at - whole] == b'0') {
             return self.bad("expected a value");
         }
+
         if self.bytes.get(self.at) == Some(&b'.') {
             self.at += 1;
             if self.digits() == 0 {
                 return self.bad("expected a digit");
             }
         }
+
         if let Some(b'e' | b'E') = self.bytes.get(self.at) {
             self.at += 1;
             self.at += usize::from(matches!(self.bytes.get(self.at), Some(b'+' | b'-')));
@@ -296,6 +305,7 @@ impl<'a> Scanner<'a> {
                 return self.bad("expected a digit");
             }
         }
+
         Ok(self.since(start))
     }
 
@@ -311,6 +321,7 @@ impl<'a> Scanner<'a> {
     pub fn skip(&mut self, depth: usize, scratch: &mut String) -> Decode<&'a str> {
         let next = self.peek();
         let start = self.at;
+
         match next {
             Some(b'"') => {
                 self.at += 1;
@@ -338,6 +349,7 @@ impl<'a> Scanner<'a> {
             Some(_) => return self.bad("expected a value"),
             None => return self.bad("unexpected end of record"),
         }
+
         Ok(self.since(start))
     }
 
@@ -362,6 +374,7 @@ impl<'a> Scanner<'a> {
         if self.take(close) {
             return Ok(false);
         }
+
         match self.peek() {
             None => self.bad("unexpected end of record"),
             Some(_) => self.bad("',' expected"),
@@ -376,6 +389,7 @@ impl<'a> Scanner<'a> {
         if self.peek() != Some(b'"') {
             return self.bad("expected a field name");
         }
+
         let start = self.at + 1;
         let end = specials::find(self.marks, self.bytes, start);
         if self.bytes.get(end) == Some(&b'"') {
@@ -383,6 +397,7 @@ impl<'a> Scanner<'a> {
             self.colon()?;
             return Ok(&self.text[start..end]);
         }
+
         self.escaped_string(start, end, scratch)?;
         self.colon()?;
         Ok(scratch)

@@ -41,6 +41,7 @@ fn search(bytes: &[u8], mut at: usize) -> usize {
     while bytes.get(at..).and_then(|rest| rest.first_chunk()).is_some_and(is_plain) {
         at += 16;
     }
+
     while let Some(chunk) = bytes.get(at..).and_then(|rest| rest.first_chunk::<8>()) {
         let bits = special_bits(u64::from_le_bytes(*chunk));
         if bits != 0 {
@@ -48,12 +49,14 @@ fn search(bytes: &[u8], mut at: usize) -> usize {
         }
         at += 8;
     }
+
     while let Some(byte) = bytes.get(at) {
         if *byte == b'"' || *byte == b'\\' || *byte < 0x20 {
             return at;
         }
         at += 1;
     }
+
     at
 }
 

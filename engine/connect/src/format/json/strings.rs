@@ -35,11 +35,13 @@ impl Piece {
     #[inline(always)]
     fn of(vector: Vector, bytes: &[u8; PIECE_BYTES]) -> Self {
         const ODD: u128 = u128::MAX / 3 * 2;
+
         let a = vector.classes(chunk(bytes, 0));
         let b = vector.classes(chunk(bytes, LANES));
         let c = vector.classes(chunk(bytes, 2 * LANES));
         let join = |a: u32, b: u32, c: u32| u128::from(a) | u128::from(b) << LANES | u128::from(c) << (2 * LANES);
         let backslashes = join(a.backslashes, b.backslashes, c.backslashes);
+
         // Every other one of each run, as in simdjson: the borrow flips the runs that begin at an even index.
         let escapes = ((backslashes << 1 | ODD).wrapping_sub(backslashes) ^ ODD) & backslashes;
         Self { quotes: join(a.quotes, b.quotes, c.quotes), backslashes, unusual: join(a.unusual, b.unusual, c.unusual), escapes }
@@ -59,6 +61,7 @@ pub fn measure(vector: Vector, rest: &[u8]) -> Option<(usize, Escapes)> {
     if first.quotes.trailing_zeros() < (first.backslashes | first.unusual).trailing_zeros() {
         return Some((first.quotes.trailing_zeros() as usize, Escapes::None));
     }
+
     let mut at = 0;
     let mut has_escapes = false;
     loop {
@@ -69,10 +72,12 @@ pub fn measure(vector: Vector, rest: &[u8]) -> Option<(usize, Escapes)> {
         if (piece.unusual | escaped & !(piece.backslashes | piece.quotes)) & inside != 0 {
             return measure_unusual(rest);
         }
+
         has_escapes |= piece.escapes & inside != 0;
         if ends != 0 {
             return Some((at + inside.count_ones() as usize, if has_escapes { Escapes::Simple } else { Escapes::None }));
         }
+
         at += piece.whole_bytes();
     }
 }
@@ -85,6 +90,7 @@ fn measure_unusual(rest: &[u8]) -> Option<(usize, Escapes)> {
         end = specials::find(Marks::default(), rest, end + 2);
         escapes = Escapes::Any;
     }
+
     let text = std::str::from_utf8(&rest[..=end]).ok()?;
     (rest[end] == b'"' && (escapes == Escapes::None || Scanner::new(text).skip_rest_of_string().is_ok()))
         .then_some((end, escapes))
@@ -100,6 +106,7 @@ pub fn unescape_simple(vector: Vector, input: &[u8], mut text: Range<usize>, out
         let mut escapes = piece.escapes & !(u128::MAX << length);
         let mut start = out.len();
         out.extend_from_slice(&window[..PIECE_BYTES]);
+
         while escapes != 0 {
             let at = (escapes.wrapping_sub(1) & !escapes).count_ones() as usize;
             out.truncate(start.wrapping_add(at));
@@ -107,6 +114,7 @@ pub fn unescape_simple(vector: Vector, input: &[u8], mut text: Range<usize>, out
             escapes &= escapes - 1;
             start = start.wrapping_sub(1);
         }
+
         out.truncate(start.wrapping_add(length));
         text.start += length;
     }

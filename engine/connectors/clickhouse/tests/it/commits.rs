@@ -22,6 +22,7 @@ fn crash_while_losing(server: &ClickHouse, sql: &str, (part, statement): (&str, 
     until(&job, || server.losses() >= before + 2);
     await_status(&job, "ClickHouse at");
     crash(job);
+
     // A last try may still be on its way.
     server.sql("SELECT 1");
     server.lose(part, "");
@@ -33,6 +34,7 @@ fn equal_rows_are_appended_once_whatever_is_lost() {
     let mut expected = 0;
     server.sql(&format!("CREATE TABLE test.o (k Int32, v Int64) {APPENDS}"));
     std::fs::write(server.home.path().join("clickhouse/profile"), "deduplicate_insert=disable&insert_deduplicate=0").unwrap();
+
     for fault in [("request", RECORD), ("answer", RECORD), ("request", ROWS), ("answer", ROWS)] {
         crash_while_losing(&server, &appends(&server, "'sink.batch-size' = '2',"), fault, &[(1, 1); 5]);
         if fault == ("answer", ROWS) {
@@ -43,6 +45,7 @@ fn equal_rows_are_appended_once_whatever_is_lost() {
         expected += 7;
         assert_eq!(server.sql("SELECT count() FROM test.o"), expected.to_string(), "{fault:?}");
     }
+
     hand_over_a_row("clickhouse", &[("url", &server.url), ("database-name", "test"), ("table-name", "o")]);
     assert_eq!(server.sql("SELECT count() FROM test.o WHERE k = 7"), "1");
 }
@@ -52,12 +55,14 @@ fn an_insert_is_not_repeated_if_a_view_would_get_it_twice() {
     let server = ClickHouse::start();
     let resume = |options, rows: &[_]| resume_with(&appends(&server, options), server.home.path(), rows);
     let by = |key: &str| APPENDS.replace("ORDER BY", &format!("PARTITION BY {key} ORDER BY"));
+
     let fill = |definition: &str, values: &str| {
         server.sql(&format!(
             "DROP VIEW IF EXISTS test.filler; CREATE OR REPLACE TABLE test.filled (k Int32, {definition};
              CREATE MATERIALIZED VIEW test.filler TO test.filled AS SELECT {values} FROM test.o"
         ))
     };
+
     server.sql(&format!("CREATE TABLE test.o (k Int32, v Int64) {APPENDS}"));
     for (definition, values, why) in [
         ("t DateTime) ENGINE = Memory".to_owned(), "k", "engine Memory"),
@@ -84,6 +89,7 @@ fn an_insert_is_not_repeated_outside_the_window() {
     let resume = |options, rows: &[_]| resume_with(&appends(&server, options), server.home.path(), rows);
     let count = || server.sql("SELECT count() FROM test.o WHERE v = 1");
     server.sql("CREATE TABLE test.o (k Int32, v Int64) ENGINE = MergeTree PARTITION BY k ORDER BY () SETTINGS non_replicated_deduplication_window = 2");
+
     for (part, answer, expected) in
         [("answer", "'sink.on-unknown-commit' = 'was-sent',", "1"), ("request", "'sink.on-unknown-commit' = 'send-again',", "2")]
     {
@@ -93,6 +99,7 @@ fn an_insert_is_not_repeated_outside_the_window() {
         resume(answer, &[]).unwrap();
         assert_eq!(count(), expected);
     }
+
     assert_fails(resume("", &(0..120).map(|k| (k, 1)).collect::<Vec<_>>()), "TR-3270", "a part for each partition");
     server.sql("ALTER TABLE test.o MODIFY SETTING non_replicated_deduplication_window = 1000");
     resume("", &[]).unwrap();
@@ -105,6 +112,7 @@ fn too_many_parts_are_waited_out_and_an_altered_column_is_noticed() {
     server.sql(&format!(
         "CREATE TABLE test.o (k Int32, v Int64) {APPENDS}, parts_to_throw_insert = 1; INSERT INTO test.o SELECT 0, 0"
     ));
+
     let job = resume(&appends(&server, ""), server.home.path()).unwrap();
     add(&job, [(1, 1)]);
     await_status(&job, "Too many parts");
@@ -113,6 +121,7 @@ fn too_many_parts_are_waited_out_and_an_altered_column_is_noticed() {
     server.sql("ALTER TABLE test.o MODIFY COLUMN v UInt8");
     add(&job, [(2, 300)]);
     assert_fails(job.wait(), "TR-3270", "was altered");
+
     drop(job);
     server.sql("ALTER TABLE test.o MODIFY COLUMN v Int64");
     resume_with(&appends(&server, ""), server.home.path(), &[]).unwrap();
@@ -129,8 +138,10 @@ fn upserts_notice_lost_rows_and_old_checkpoints() {
             server.options("o")
         )
     };
+
     let resume = |options: &str, rows: &[_]| resume_with(&sql(options), server.home.path(), rows);
     let shell = |line| assert!(Command::new("sh").args(["-c", line]).current_dir(&server.home).status().unwrap().success());
+
     // Another writer's version is centuries ahead.
     let create = format!(
         "CREATE OR REPLACE TABLE test.o (k Int32, v Int64, {UPSERTS} PARTITION BY k % 2 ORDER BY k; INSERT INTO test.o SELECT 1, 9, 9e18, 0"
@@ -141,9 +152,11 @@ fn upserts_notice_lost_rows_and_old_checkpoints() {
     shell("cp -r state old");
     resume("", &[(1, 1), (2, -2)]).unwrap();
     assert_eq!(server.sql("INSERT INTO test.o SELECT * FROM test.late; SELECT k, v FROM test.o FINAL"), "1|2");
+
     shell("mv state new && mv old state");
     assert_fails(resume("", &[]), "TR-3274", "old copy");
     shell("rm -r state && mv new state");
+
     let mut accepted = String::new();
     for (loss, text) in
         [("TRUNCATE test.o", "truncated"), (&create, "created again"), ("DROP TABLE test.tiderace_commits", "restored")]
@@ -154,5 +167,6 @@ fn upserts_notice_lost_rows_and_old_checkpoints() {
             format!("'sink.accept-loss' = '{}',", error.split_once("accept-loss' = '").unwrap().1.split_once('\'').unwrap().0);
         resume(&accepted, &[(1, 1)]).unwrap();
     }
+
     assert_eq!(server.sql("SELECT k, v FROM test.o FINAL"), "1|5");
 }

@@ -32,12 +32,14 @@ impl ClickHouse {
         let line = r#"TIDERACE_E2E_DIST=${TIDERACE_E2E_DIST:-${XDG_CACHE_HOME:-$HOME/.cache}/tiderace-e2e/dist} exec "$0" "$@""#;
         let mut script = Command::new("sh");
         script.args(["-c", line]).arg(crate::root().join("e2e/services/clickhouse.sh")).args(arguments);
+
         let output = script
             .env("TIDERACE_E2E_HOME", self.home.path())
             .env("TIDERACE_CLICKHOUSE_PORT", self.port.to_string())
             .output()
             .unwrap();
         assert!(output.status.success(), "{output:?}");
+
         String::from_utf8(output.stdout).unwrap()
     }
 

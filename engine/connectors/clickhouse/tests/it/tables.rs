@@ -46,6 +46,7 @@ fn a_value_arrives_unchanged_or_is_rejected() {
     let mut theirs = String::new();
     let mut values = String::new();
     let mut last = 1;
+
     // Keys 0 and 1 fit. Each other key has one value that doesn't.
     for (at, (our_type, their_type, fit, _, unfit)) in TYPES.iter().enumerate() {
         ours += &format!(", `c {at}` {our_type}");
@@ -57,19 +58,23 @@ fn a_value_arrives_unchanged_or_is_rejected() {
         }
         values += &format!(" ELSE CAST({fit} AS {our_type}) END");
     }
+
     server.sql(&format!("CREATE TABLE test.`o'\\`` (k Int32, {theirs} other UInt8 DEFAULT 7, {UPSERTS} ORDER BY k"));
     let sql = format!(
         "{INPUT} CREATE TABLE o (k INT PRIMARY KEY NOT ENFORCED {ours}) WITH ({}, on_error = 'skip');
          INSERT INTO o SELECT k {values} FROM t GROUP BY k HAVING sum(v) > 0;",
         server.options("o''`")
     );
+
     let job = builder(&sql).start().unwrap();
     add(&job, (0..=last).map(|k| (k, 1)));
     job.flush().unwrap();
     add(&job, (1..=last).map(|k| (k, -1)));
     job.finish().unwrap();
+
     let shown: Vec<_> = TYPES.iter().map(|case| case.3).collect();
     assert_eq!(server.sql("SELECT * EXCEPT (version, deleted) FROM test.`o'\\`` FINAL"), format!("0|{}|7", shown.join("|")));
+
     // A new job's versions are higher than those of the deletes.
     let job = builder(&sql).start().unwrap();
     add(&job, (0..=last).map(|k| (k, 1)));
@@ -89,6 +94,7 @@ fn tables_that_would_give_wrong_rows_are_refused() {
     assert_fails(insert("v INT", ""), "TR-3270", "does not exist");
     assert_fails(insert("v TIME", ""), "TR-3005", "cannot be written to ClickHouse");
     assert!(!assert_fails(insert("v INT", "password = 'hunter2',"), "TR-3270", "Authentication failed").contains("hunter2"));
+
     let keyed = "v INT, PRIMARY KEY (k) NOT ENFORCED";
     for (columns, definition, text) in [
         ("v INT", "v Int32) ENGINE = MergeTree ORDER BY k", "no deduplication window"),
@@ -114,8 +120,10 @@ fn tables_that_would_give_wrong_rows_are_refused() {
         server.sql(&format!("CREATE OR REPLACE TABLE test.o (k Int32, {definition}"));
         assert_fails(insert(columns, ""), "TR-3270", text);
     }
+
     server.sql(&format!("CREATE OR REPLACE TABLE test.o (k Int32, v String) {APPENDS}"));
     assert_fails(insert("v STRING", "username = 'tiderace', password = 'tiderace',"), "TR-3106", "column 'v'");
+
     server.sql(&format!(
         "CREATE OR REPLACE TABLE test.o (k Int32, v Nullable(Int32), t Date, {UPSERTS} ORDER BY k TTL t + 7 WHERE deleted = 0"
     ));
@@ -126,6 +134,7 @@ fn tables_that_would_give_wrong_rows_are_refused() {
          CREATE MATERIALIZED VIEW test.first TO test.sums AS SELECT k FROM test.o"
     ));
     assert_fails(insert("v INT", ""), "TR-3270", "`sums` gets the sink's rows");
+
     server.sql("ALTER TABLE test.sums MODIFY SETTING non_replicated_deduplication_window = 100");
     insert("v INT", "").unwrap();
     server.sql("CREATE MATERIALIZED VIEW test.second ENGINE = MergeTree ORDER BY k AS SELECT k FROM test.sums");

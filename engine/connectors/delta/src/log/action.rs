@@ -60,6 +60,7 @@ impl Actions {
             actions.adds.extend(line.add);
             actions.removes.extend(line.remove);
         }
+
         Ok(actions)
     }
 }

@@ -43,6 +43,7 @@ impl Log {
         if root.contains(|c: char| c == '%' || c.is_control()) {
             return Err("cannot contain '%' or control characters; write it without escapes".to_owned());
         }
+
         let url = path::root_url(&root).map_err(|error| format!("is invalid: {error}"))?;
         Ok(Self {
             store,

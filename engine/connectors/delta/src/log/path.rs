@@ -35,6 +35,7 @@ pub(super) fn location(root: &str, uri: &str) -> Result<String, &'static str> {
     if let Some(local) = path.strip_prefix(LOCAL_SCHEME) {
         return store::normalize(&format!("file:{local}"));
     }
+
     let has_scheme = uri.split_once(":/").is_some_and(|(scheme, _)| scheme.bytes().all(|byte| byte.is_ascii_alphanumeric()));
     match has_scheme {
         true if path.starts_with("file:") || path.contains("://") => store::normalize(&path),
@@ -64,6 +65,7 @@ mod tests {
         ] {
             assert_eq!(location("s3://b/t", uri).as_deref(), Ok(expected));
         }
+
         assert!(location("/t", "dbfs:/f").is_err());
     }
 }

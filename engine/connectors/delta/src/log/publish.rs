@@ -18,13 +18,16 @@ impl Log {
         info["operationParameters"] = json!({});
         info["engineInfo"] = concat!("Tiderace/", env!("CARGO_PKG_VERSION")).into();
         info["txnId"] = Uuid::new_v4().to_string().into();
+
         let mut content = Vec::new();
         for action in [&Action::CommitInfo(info)].into_iter().chain(actions) {
             serde_json::to_writer(&mut content, action).map_err(Diagnostic::internal)?;
             content.push(b'\n');
         }
+
         let location = self.commit_file(version);
         let content = Bytes::from(content);
+
         // After a lost answer, the retry finds our own file; `txnId` makes its content unique.
         let is_ours = self.store.put_if_absent(&location, &content)? || self.store.get_if_exists(&location)? == Some(content);
         Ok(if is_ours { Outcome::Committed } else { Outcome::Unconfirmed })
@@ -35,8 +38,10 @@ impl Log {
         if store::is_local(&self.root) || self.has_conditional_writes.get().is_some() {
             return Ok(());
         }
+
         let probe = format!("{}/_tiderace-probe-{}", self.root, Uuid::new_v4());
         self.store.put_if_absent(&probe, &Bytes::from_static(b"first"))?;
+
         let overwrites = self.store.put_if_absent(&probe, &Bytes::from_static(b"second"))?;
         self.store.delete(&probe)?;
         if overwrites {
@@ -44,6 +49,7 @@ impl Log {
             return Err(Diagnostic::new(Code::TableUnsupported, message)
                 .hint("use a store that supports 'If-None-Match' on PUT, and check that no proxy removes this header"));
         }
+
         self.has_conditional_writes.get_or_init(|| ());
         Ok(())
     }

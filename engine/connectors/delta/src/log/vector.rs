@@ -23,10 +23,12 @@ impl Log {
         if self.vector_location(vector)?.is_some_and(|location| path::bucket(&location) != path::bucket(&self.root)) {
             return Err(self.unreadable("deletion vectors in another bucket are not supported"));
         }
+
         let rows = self.checked(descriptor(vector).and_then(|stored| stored.read(self.engine().storage_handler(), &self.url)))?;
         if rows.len() != vector.cardinality {
             return Err(self.corrupt(format!("a deletion vector has {} rows instead of {}", rows.len(), vector.cardinality)));
         }
+
         Ok(rows)
     }
 
@@ -49,12 +51,14 @@ impl Log {
             files.push(file);
             vectors = rest;
         }
+
         Ok(in_parallel(&files, REQUESTS_MAX.get(), |file| self.write_vector_file(file))?.concat())
     }
 
     fn write_vector_file(&self, vectors: &[&RoaringTreemap]) -> Result<Vec<Vector>> {
         let id = Uuid::new_v4();
         let mut content = Vec::new();
+
         let mut described = Vec::new();
         let mut writer = StreamingDeletionVectorWriter::new(&mut content);
         for rows in vectors {
@@ -67,11 +71,13 @@ impl Log {
                 cardinality: rows.len(),
             });
         }
+
         writer.finalize().map_err(Diagnostic::internal)?;
         self.store.put(&format!("{}/deletion_vector_{id}.bin", self.root), &content.into())?;
         for (vector, rows) in described.iter().zip(vectors) {
             self.written_deletes.put(vector.id(), rows);
         }
+
         Ok(described)
     }
 }

@@ -101,9 +101,11 @@ pub(crate) fn required_protocol(current: Option<&Protocol>, schema: &StructType,
         ("typeWidening", is_enabled(properties::TYPE_WIDENING)),
         ("timestampNtz", schema::all_types(schema).contains(&&DataType::TIMESTAMP_NTZ)),
     ];
+
     let mut features = current.map(features_of).unwrap_or_default();
     let count = features.len();
     features.extend(needs.iter().filter(|(_, is_needed)| *is_needed).map(|(name, _)| name));
+
     match current {
         Some(current) if features.len() == count => Ok(current.clone()),
         _ => lowest_protocol(&features),

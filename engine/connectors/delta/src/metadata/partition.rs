@@ -70,6 +70,7 @@ impl Partitioning {
             Ok(text) => return Ok(text),
             Err(_) => ("a date that is out of range", "replace such values in the query".to_owned()),
         };
+
         Err(Diagnostic::new(Code::TableUnsupported, format!("{}: partition column `{column}` cannot hold {problem}", self.table))
             .hint(hint))
     }
@@ -91,6 +92,7 @@ impl Partitioner for Partitioning {
             folders.push(folder_name(name, text.as_deref().unwrap_or(NULL_FOLDER), bytes_max));
             texts.insert(name.to_owned(), text);
         }
+
         Ok(Partition { key: serde_json::json!(texts).to_string(), folder: folders.join("/") })
     }
 }
@@ -114,6 +116,7 @@ fn parse(text: Option<&str>, data_type: &DataType) -> Option<ArrayRef> {
     let Some(text) = text.filter(|text| !text.is_empty() && !data_type.is_null()) else {
         return Some(new_null_array(data_type, 1));
     };
+
     match delta_type(data_type).ok()?.as_primitive_opt()?.parse_scalar(text) {
         Ok(value) => value.to_array(1).ok(),
         // A value from before the column was widened.

@@ -18,6 +18,7 @@ pub(super) const SIZED_TYPE: &str = "__CHAR_VARCHAR_TYPE_STRING";
 pub(super) fn to_arrow(config: &TableConfiguration) -> Schema {
     let schema = config.logical_schema();
     let mode = config.column_mapping_mode();
+
     // If mapping by name was enabled later, older files may have field IDs that mean something else.
     let was_always_mapped = schema.fields().all(|field| field.physical_name(mode).starts_with("col-"));
     let mapping = Mapping { mode, has_ids: mode == ColumnMappingMode::Id || was_always_mapped };
@@ -59,6 +60,7 @@ impl Mapping {
 
     fn data_type(&self, data_type: &DeltaType) -> Option<DataType> {
         use PrimitiveType::{IntervalDayTime, IntervalYearMonth, Void};
+
         let child = |name: &str, data_type, nullable| Some(Arc::new(Field::new(name, self.data_type(data_type)?, nullable)));
         Some(match data_type {
             DeltaType::Variant(_) | DeltaType::Primitive(Void | IntervalDayTime | IntervalYearMonth) => return None,
@@ -138,6 +140,7 @@ pub(super) fn all_types(schema: &StructType) -> Vec<&DeltaType> {
             DeltaType::Primitive(_) | DeltaType::Variant(_) => {}
         }
     }
+
     found
 }
 

@@ -43,11 +43,14 @@ pub(crate) fn maintain(state: &State, expires: bool) -> Result<()> {
     if state.version.saturating_sub(last.version) < interval.max(1) {
         return Ok(());
     }
+
     check_features(log, &state.metadata, false)?;
     let (content, size) = log.checked(encode(state.kernel()?.as_ref(), log.engine()))?;
+
     // The checkpoint drops expired tombstones, which are the only record of their files.
     // But a file that cannot be deleted must not prevent checkpoints.
     let removal = if expires { expiry::remove_files(state) } else { Ok(()) };
+
     let is_new = log.store.put_if_absent(&log.file(&format!("{:020}.checkpoint.parquet", state.version)), &content)?;
     if is_new && read_hint(log)?.version < state.version {
         log.store.put(&log.file(HINT_FILE), &serde_json::json!(Hint { version: state.version, size }).to_string().into())?;
@@ -55,6 +58,7 @@ pub(crate) fn maintain(state: &State, expires: bool) -> Result<()> {
             expiry::clean_log(state, last.version)?;
         }
     }
+
     removal
 }
 
@@ -71,11 +75,13 @@ fn encode(snapshot: &Snapshot, engine: &dyn Engine) -> KernelResult<(Bytes, u64)
     let settings =
         WriterProperties::builder().set_compression(Compression::SNAPPY).set_max_row_group_row_count(Some(ROW_GROUP_ROWS_MAX));
     let mut content = Vec::new();
+
     let mut writer =
         ArrowWriter::try_new_with_options(&mut content, first.schema(), writer_options().with_properties(settings.build()))?;
     for batch in [Ok(first)].into_iter().chain(batches) {
         writer.write(&batch?)?;
     }
+
     let size = writer.close()?.file_metadata().num_rows() as u64;
     Ok((content.into(), size))
 }

@@ -30,10 +30,12 @@ pub(crate) fn commit(state: &State, commit: &Commit) -> Result<Outcome> {
     for file in commit.removed.iter().chain(commit.deleted.iter().map(|(file, _)| file)) {
         actions.push(removal(action_of(file)?, data_change));
     }
+
     let new = commit.added.iter().map(|(file, deleted)| Addition::of_new(state, file, deleted));
     let old = commit.deleted.iter().map(|(file, deleted)| Addition::of_old(file, deleted));
     let mut additions = new.chain(old).collect::<Result<Vec<_>>>()?;
     actions.extend(row_tracking::assign(state, additions.iter_mut().map(|added| (&mut added.action, added.rows)))?);
+
     let vectors = attach_vectors(log, &mut additions)?;
     actions.extend(additions.into_iter().map(|added| Action::Add(FileAction { data_change: Some(data_change), ..added.action })));
 
@@ -42,11 +44,13 @@ pub(crate) fn commit(state: &State, commit: &Commit) -> Result<Outcome> {
         (true, false) => "MERGE",
         (false, _) => "OPTIMIZE",
     };
+
     let mut info = json!({"operation": operation, "isBlindAppend": is_append});
     if row_tracking::columns(&state.metadata).is_some() {
         // An upserted row gets a new ID.
         info["tags"] = json!({"delta.rowTracking.preserved": (is_append || !data_change).to_string()});
     }
+
     let outcome = publish_next(state, info, &actions)?;
     // Only another writer's commit in this place proves that nothing refers to the vectors.
     if outcome == Outcome::Unconfirmed && !vectors.is_empty() && is_taken_by_another(state, &vectors)? {
@@ -55,6 +59,7 @@ pub(crate) fn commit(state: &State, commit: &Commit) -> Result<Outcome> {
             log.store.delete(file)?;
         }
     }
+
     Ok(outcome)
 }
 
@@ -98,6 +103,7 @@ impl<'a> Addition<'a> {
         if !state.metadata.partitioning.fits(&values) {
             return Err(log.changed("was partitioned differently when the job wrote its files"));
         }
+
         let action = FileAction {
             path: path::relative_uri(&log.root, &file.location).ok_or_else(|| log.changed("has moved"))?,
             partition_values: Some(values),

@@ -28,9 +28,11 @@ pub(crate) fn create(log: &Log, definition: &Definition, mut set: Properties) ->
     if has_upserts {
         set.entry(DELETION_VECTORS.to_owned()).or_insert_with(|| "true".to_owned());
     }
+
     let fields = definition.schema.fields().iter().map(|field| schema::delta_field(field)).collect::<Result<_, _>>();
     let schema = with_mapping(log, fields.map_err(|reason| invalid(log, reason))?, &mut set)?;
     check_names(log, &schema, &set)?;
+
     let protocol = log.checked(features::required_protocol(None, &schema, &set))?;
     let partitions = definition.partition_columns.iter().map(|column| definition.schema.field(*column).name().clone()).collect();
     let metadata = log.checked(Metadata::try_new(None, None, Arc::new(schema), partitions, now_ms(), set))?;
@@ -42,10 +44,12 @@ pub(crate) fn alter(state: &State, changes: &[SchemaChange]) -> Result<Outcome> 
     let config = &state.metadata.config;
     let mut set = state.metadata.properties().clone();
     check_features(log, &state.metadata, false)?;
+
     let mut fields: Vec<_> = config.logical_schema().fields().cloned().collect();
     let old_count = fields.len();
     changes.iter().try_for_each(|change| apply(change, &mut fields)).map_err(|reason| invalid(log, reason))?;
     check_names(log, &StructType::new_unchecked(fields[old_count..].to_vec()), &set)?;
+
     let schema = with_mapping(log, fields, &mut set)?;
     let protocol = log.checked(features::required_protocol(Some(config.protocol()), &schema, &set))?;
     let metadata = replace(config.metadata(), json!(schema).to_string(), set);
@@ -92,6 +96,7 @@ fn with_mapping(log: &Log, fields: Vec<StructField>, set: &mut Properties) -> Re
     if !has_mapping(set) {
         return Ok(schema);
     }
+
     let recorded = set.get(MAX_COLUMN_ID).and_then(|id| id.parse().ok());
     let mut max_id = find_max_column_id_in_schema(&schema).max(recorded).unwrap_or(0);
     let schema = assign_column_mapping_metadata(&schema, &mut max_id, false).map_err(|error| invalid(log, error))?;

@@ -25,11 +25,13 @@ pub(super) fn remove_files(state: &State) -> Result<()> {
         }
         Ok(())
     })?;
+
     for file in state.files()? {
         for location in files_of(log, action_of(file)?)? {
             has_expired.remove(&location);
         }
     }
+
     let log_folder = log.file("");
     has_expired.retain(|location, expired| *expired && is_below(location, &log.root) && !location.starts_with(&log_folder));
     in_parallel(&Vec::from_iter(has_expired.keys()), REQUESTS_MAX.get(), |location| log.store.delete(location)).map(drop)
@@ -45,6 +47,7 @@ fn files_of(log: &Log, action: &FileAction) -> Result<impl Iterator<Item = Strin
 pub(super) fn clean_log(state: &State, previous_checkpoint: u64) -> Result<()> {
     let is_enabled = properties::is_true(state.metadata.properties(), LOG_CLEANUP);
     let Some(cutoff_ms) = cutoff_ms(state, LOG_RETENTION).filter(|_| is_enabled) else { return Ok(()) };
+
     let store = &state.log.store;
     let folder = state.log.file("");
     let mut expired = Vec::new();
@@ -53,10 +56,12 @@ pub(super) fn clean_log(state: &State, previous_checkpoint: u64) -> Result<()> {
         expired.extend(version.filter(|_| modified_ms <= cutoff_ms).map(|version| (version, location)));
         Ok(())
     })?;
+
     // Oldest first, so that the log never has a gap.
     expired.sort_unstable();
     let kept = expired.iter().rfind(|(version, file)| *version <= previous_checkpoint && file.ends_with(".checkpoint.parquet"));
     let Some((first_kept, _)) = kept else { return Ok(()) };
+
     expired
         .iter()
         .take_while(|(version, _)| version < first_kept)

@@ -42,8 +42,10 @@ fn publish_next(state: &State, mut info: Value, actions: &[Action]) -> Result<Ou
         let previous = state.log.read_commit(state.version)?.and_then(|actions| actions.in_commit_timestamp);
         info["inCommitTimestamp"] = now_ms().max(previous.unwrap_or(0).saturating_add(1)).into();
     }
+
     if !state.is_in_log()? {
         return Ok(Outcome::Unconfirmed);
     }
+
     state.log.publish(state.version + 1, info, actions)
 }

@@ -29,9 +29,11 @@ pub(super) fn assign<'a>(state: &State, files: impl Iterator<Item = (&'a mut Fil
     {
         return Ok(None);
     }
+
     let stored = state.domain(DOMAIN)?;
     let invalid = || state.log.corrupt("the highest row ID is invalid");
     let before = if stored.is_null() { -1 } else { stored[HIGHEST_ID].as_i64().ok_or_else(invalid)? };
+
     let mut highest = before;
     for (action, rows) in files {
         action.default_row_commit_version.get_or_insert((state.version + 1).cast_signed());
@@ -40,6 +42,7 @@ pub(super) fn assign<'a>(state: &State, files: impl Iterator<Item = (&'a mut Fil
             highest = highest.checked_add_unsigned(rows).ok_or_else(invalid)?;
         }
     }
+
     let configuration = Some(json!({HIGHEST_ID: highest}).to_string());
     Ok((highest > before).then(|| Action::DomainMetadata(Domain { domain: DOMAIN.to_owned(), configuration, removed: false })))
 }

@@ -29,6 +29,7 @@ fn expired_files_are_deleted_and_live_ones_stay() {
     fs::write(format!("{}/foreign.pending", table.path), "").unwrap();
     upsert(&table);
     table.assert_rows(peer, PLAIN, &pairs((0..100).map(|k| (k, if k < 8 { 8 } else { 1 }))));
+
     assert_eq!([".parquet", ".bin", ".pending"].map(|suffix| table.files("", suffix).len()), [2, 1, 1]);
     assert_eq!(table.files("_delta_log", ".json").len(), 3);
     assert_fails(table.read(PLAIN, ", 'versionAsOf' = '2'"), "TR-3302", "version 2");
@@ -65,11 +66,13 @@ fn a_file_expires_by_its_newest_tombstone_and_only_inside_the_table() {
         let time = chrono::Utc::now().timestamp_millis() - days * 86_400_000;
         json!({"remove": {"path": path, "dataChange": true, "deletionTimestamp": time}})
     };
+
     table.write_commit(1, &[("old.data", 31), ("twice.data", 31), ("../outside", 31)].map(remove));
     table.write_commit(2, &[("recent.data", 29), ("twice.data", 29)].map(remove));
     table.insert(PLAIN, "(1, 'a')").unwrap();
     assert_eq!(table.files("", ".data"), ["recent.data", "twice.data"]);
     assert!(fs::exists(table.scratch("outside")).unwrap());
+
     let Some(peer) = peer() else { return };
     assert_eq!(peer.call("tombstones", json!([table.path, 3])), json!(["recent.data", "twice.data"]));
 }
@@ -81,11 +84,13 @@ fn a_commit_does_not_read_earlier_commits_again() {
     for version in 1..4 {
         table.commit(&writer, &pairs([(0, version), (version, version)]));
     }
+
     let content = fs::read(table.commit_file(1)).unwrap();
     fs::write(table.commit_file(1), "unreadable").unwrap();
     table.commit(&writer, &pairs([(1, 4)]));
     writer.finish().unwrap();
     assert_fails(table.read(PLAIN, ""), "TR-3303", "invalid metadata");
+
     fs::write(table.commit_file(1), content).unwrap();
     assert_eq!(table.read(PLAIN, "").unwrap(), pairs([(0, 3), (1, 4), (2, 2), (3, 3)]));
 }

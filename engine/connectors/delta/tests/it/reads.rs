@@ -29,6 +29,7 @@ fn filters_find_rows_beyond_rounded_statistics() {
     let Some(peer) = peer() else { return };
     let table = Table::new("");
     peer.call("write_sample", json!([table.path, "types", false]));
+
     for (filter, k) in [
         ("clock = TIMESTAMP '2024-02-29 12:00:00.123456'", 0),
         ("clock = TIMESTAMP '1969-12-31 23:59:59.999001'", 1),
@@ -67,12 +68,14 @@ fn versions_and_times_select_where_to_start() {
             .set_modified(UNIX_EPOCH + Duration::from_secs(86_400 * (version + 1)))
             .unwrap();
     }
+
     for option in [", 'versionAsOf' = '1'", ", 'timestampAsOf' = '1970-01-03'", ", 'timestampAsOf' = '1970-01-04T00:00:00+01:00'"]
     {
         assert_eq!(table.read(PLAIN, option).unwrap(), pairs([(0, "a"), (1, "a")]), "{option}");
     }
     assert_fails(table.read(PLAIN, ", 'versionAsOf' = '3'"), "TR-3302", "version 3");
     assert_fails(table.read(PLAIN, ", 'timestampAsOf' = '1970-01-01'"), "TR-3302", "1970-01-01");
+
     for option in ["'startingVersion' = '1'", "'startingTimestamp' = '1970-01-02 12:00:00'"] {
         let job = builder(&table.view(PLAIN, &format!("{STREAMING}, {option}"))).start().unwrap();
         until(&job, || result(&job) == pairs([(1, "a"), (2, "a")]));
@@ -84,15 +87,18 @@ fn a_changelog_follows_foreign_compactions_and_deletes() {
     let Some(peer) = peer() else { return };
     let table = Table::new("");
     peer.call("append", json!([table.path, pairs([(1, "a"), (2, "b")])]));
+
     let job = builder(&table.view(PLAIN, &format!("{STREAMING}, 'scan.changelog' = 'true'"))).start().unwrap();
     until(&job, || result(&job) == pairs([(1, "a"), (2, "b")]));
     peer.call("append", json!([table.path, pairs([(3, "c")])]));
     peer.call("compact_and_delete", json!([table.path, "k = 2"]));
     peer.call("append", json!([table.path, pairs([(4, "d")])]));
     until(&job, || result(&job) == pairs([(1, "a"), (3, "c"), (4, "d")]));
+
     // Old writers record only the path.
     table.write_commit(5, &[json!({"remove": {"path": table.action(3, "add")["path"], "dataChange": true}})]);
     until(&job, || result(&job) == pairs([(4, "d")]));
+
     let features =
         json!({"minReaderVersion": 3, "minWriterVersion": 7, "readerFeatures": ["future"], "writerFeatures": ["future"]});
     table.write_commit(6, &[json!({"protocol": features})]);

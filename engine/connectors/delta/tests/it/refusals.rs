@@ -89,12 +89,14 @@ fn a_table_that_was_replaced_at_the_same_version_gets_no_commit() {
     let table = Table::new("");
     let other = Table::new("");
     other.insert(PLAIN, "(7, 'other')").unwrap();
+
     let writer = table.start_writer(PLAIN);
     table.commit(&writer, &pairs([(1, "a")]));
     writer.checkpoint().unwrap();
     for version in 0..2 {
         std::fs::rename(other.commit_file(version), table.commit_file(version)).unwrap();
     }
+
     let pushed = writer.input("src").and_then(|input| input.push_rows(&[json!({"k": 2})]));
     assert_fails(writer.finish().and(pushed).map_err(Into::into), "TR-3301", "table");
     assert_eq!(table.files("_delta_log", ".json").len(), 2);

@@ -50,11 +50,13 @@ fn accept_everything(stream: &TcpStream) -> std::io::Result<()> {
     let head: Vec<_> = reader.by_ref().lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
     let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     reader.read_exact(&mut vec![0; length.unwrap_or(0)])?;
+
     let (status, body) = match head.first().and_then(|line| line.split_once(' ')) {
         Some(("GET", target)) if target.contains("list-type") => (200, "<ListBucketResult></ListBucketResult>"),
         Some(("GET" | "HEAD", _)) => (404, ""),
         _ => (200, "<DeleteResult><Deleted><Key>probe</Key></Deleted></DeleteResult>"),
     };
+
     write!(
         reader.get_mut(),
         "HTTP/1.1 {status} \r\nETag: \"1\"\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",

@@ -162,6 +162,7 @@ impl Table {
         let schema = json!({"type": "struct", "fields": [
             {"name": "k", "type": "long", "nullable": true, "metadata": {}},
             {"name": "v", "type": "string", "nullable": true, "metadata": metadata_of_v}]});
+
         let table = Self::new("");
         let writer = [reader, writer].concat();
         let protocol = json!({"minReaderVersion": 3, "minWriterVersion": 7, "readerFeatures": reader, "writerFeatures": writer});

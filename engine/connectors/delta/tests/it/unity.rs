@@ -28,6 +28,7 @@ impl Unity {
                 _ = server.answer(&stream.unwrap());
             }
         });
+
         unity
     }
 
@@ -35,14 +36,17 @@ impl Unity {
         let mut reader = BufReader::new(stream);
         let mut request = String::new();
         while reader.read_line(&mut request)? > "\r\n".len() {}
+
         let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
         reader.take(length.unwrap_or(0)).read_to_string(&mut request)?;
         self.requests.lock().unwrap().push_str(&request);
+
         let keys = json!({
             "aws_temp_credentials": {"access_key_id": "for-s3", "secret_access_key": "s", "session_token": "t"},
             "azure_user_delegation_sas": {"sas_token": "sig=for-azure"},
             "gcp_oauth_token": {"oauth_token": "for-gcs"},
         });
+
         let (status, body) = match (request.split(' ').nth(1).unwrap_or_default(), self.entry.lock().unwrap().clone()) {
             ("/oidc/v1/token", _) if request.contains("client_secret=secret&scope=all-apis") => {
                 (200, json!({"access_token": "good"}))

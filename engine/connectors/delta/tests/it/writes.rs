@@ -13,6 +13,7 @@ fn write_sample(peer: &Peer, sample: &str, columns: &str, partitions: &str) -> T
         run(&format!("{declared} {} INSERT INTO t SELECT * FROM files", table.parquet(columns, &format!("in/{part}")))).unwrap();
     }
     assert!(!table.files("_delta_log", ".checkpoint.parquet").is_empty());
+
     run(&format!("{declared} {} INSERT INTO files SELECT * FROM t", table.parquet(columns, "out"))).unwrap();
     peer.call("assert_parquet", json!([table.scratch("out"), sample]));
     peer.call("assert_sample", json!([table.path, sample]));
@@ -49,6 +50,7 @@ fn upserts_use_vectors_or_rewrite_files() {
         table.assert_rows(peer, PLAIN, &pairs([(1, "c%"), (2, "d"), (3, "a b"), (4, "a b"), (5, "c%"), (6, "e")]));
         assert_eq!(table.files("", ".bin").is_empty(), !has_vectors);
         assert_eq!(table.action(0, "protocol")["minReaderVersion"], if has_vectors { 3 } else { 1 });
+
         let marker = table.action(3, "txn");
         assert_eq!(peer.call("marker", json!([table.path, marker["appId"]])), marker["version"]);
     }
@@ -59,6 +61,7 @@ fn upserts_find_foreign_rows_with_and_without_statistics() {
     let Some(peer) = peer() else { return };
     let table = Table::new("");
     peer.call("append", json!([table.path, pairs([(1, "a"), (2, "b")]), {"delta.enableDeletionVectors": "true"}]));
+
     let mut actions = ["add", "protocol", "metaData"].map(|kind| json!({kind: table.action(0, kind)}));
     actions[0]["add"]["stats"].take();
     table.write_commit(0, &actions);
@@ -92,6 +95,7 @@ fn columns_are_widened_only_if_the_table_allows_it() {
         table.insert(PLAIN, "(5000000000, 'b')")
     };
     assert_fails(widen(&Table::new(", 'sink.schema-evolution' = 'true'")), "TR-3305", "`k` is INT");
+
     let table = Table::new(", 'sink.schema-evolution' = 'true', 'delta.enableTypeWidening' = 'true'");
     widen(&table).unwrap();
     assert_eq!(table.read(PLAIN, "").unwrap(), pairs([(1, "a"), (5_000_000_000, "b")]));
@@ -107,6 +111,7 @@ fn unused_features_are_kept_and_commit_timestamps_increase() {
     let table = Table::foreign(&["v2Checkpoint"], &["checkConstraints", "inCommitTimestamp"], properties, json!({}));
     table.insert(PLAIN, "(1, 'a')").unwrap();
     assert_eq!(table.action(1, "commitInfo")["inCommitTimestamp"], 4_000_000_000_001_i64);
+
     std::fs::remove_file(table.commit_file(0)).unwrap();
     table.assert_rows(peer, PLAIN, &pairs([(1, "a")]));
     assert_eq!(

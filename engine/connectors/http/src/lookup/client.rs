@@ -53,6 +53,7 @@ impl Lookup {
         let compared = Arc::new(settings.schema.project(columns).map_err(Diagnostic::internal)?);
         let fields = settings.schema.fields().iter().enumerate().filter(|(at, _)| columns.contains(at));
         let names: Vec<_> = fields.map(|(_, field)| field.name().clone()).collect();
+
         let mut url = settings.url.clone();
         let mut body = settings.body.clone();
         if settings.endpoint.method != Method::GET {
@@ -65,6 +66,7 @@ impl Lookup {
                 url.add_parameter(name);
             }
         }
+
         let position = |name: &str| {
             compared.index_of(name).map_err(|_| {
                 let message =
@@ -72,6 +74,7 @@ impl Lookup {
                 Diagnostic::new(Code::Unsupported, message).hint("in ON, compare it with = to a column of the other table")
             })
         };
+
         let sent = url.columns().chain(settings.endpoint.columns()).chain(body.iter().flat_map(Template::columns));
         let sent = sent.map(position).collect::<Result<_>>()?;
         Ok(Self { settings: settings.clone(), url, body, compared, sent })
@@ -88,6 +91,7 @@ impl Lookup {
             }
             (row, in_head.values(row), body)
         });
+
         // Keys may differ only in a column that is not sent.
         let mut seen = HashSet::new();
         let parts: Vec<_> = parts.filter(|(_, values, body)| seen.insert((values.clone(), body.clone()))).collect();
@@ -105,6 +109,7 @@ impl Lookup {
                 Err(why) => rejected.push(endpoint.rejected(keys, *first, why)),
             }
         }
+
         Ok(Fetch::new(&self.settings, calls, rejected))
     }
 }
@@ -145,11 +150,13 @@ impl LookupClient for Client {
                 .hint("check the option 'url' and the server; raise 'lookup.max-retries' to wait longer")
                 .of_outage());
         }
+
         if settings.misses.add(fetch.answers.len(), fetch.misses) {
             let origin = &settings.endpoint.origin;
             tracing::warn!(table = settings.name, "no lookup at {origin} has found a row so far; check the path in 'url'");
         }
         self.rejected = fetch.rejected;
+
         let sent = keys.project(&self.lookup.sent).map_err(Diagnostic::internal)?;
         let compared = keys.schema_ref().fields().iter().map(|field| field.name().as_str());
         let unsent = Vec::from_iter(compared.filter(|name| sent.column_by_name(name).is_none()));

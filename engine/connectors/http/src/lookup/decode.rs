@@ -25,6 +25,7 @@ pub(super) fn rows(
     let invalid = |code, why: &str| {
         Diagnostic::new(code, format!("invalid response from {} for table `{}`: {why}", settings.endpoint.origin, settings.name))
     };
+
     let mut keys = Vec::new();
     for answer in answers {
         let objects = objects(settings, answer).map_err(|why| {
@@ -41,17 +42,20 @@ pub(super) fn rows(
             keys.push(key);
         }
     }
+
     let decoded = decoder.finish()?;
     let hint = "declare the columns as the server returns them";
     if let Some(bad) = decoded.rejected.first() {
         return Err(invalid(bad.code, &bad.message).hint(hint));
     }
+
     let keys = decoded.lines.iter().map(|ordinal| keys[*ordinal as usize]).collect();
     let rows = with_keys(&decoded.rows, sent, &keys).map_err(Diagnostic::internal)?;
     let mut columns = settings.schema.fields().iter().zip(rows.columns());
     if let Some((field, _)) = columns.find(|(field, array)| !field.is_nullable() && array.null_count() > 0) {
         return Err(invalid(Code::MissingField, &format!("field '{}' is missing, but is NOT NULL", field.name())).hint(hint));
     }
+
     RecordBatch::try_new(settings.schema.clone(), rows.columns().to_vec()).map_err(Diagnostic::internal)
 }
 
@@ -70,6 +74,7 @@ fn objects<'a>(settings: &Settings, answer: &'a Answer) -> Result<Vec<(u32, &'a 
     if results.len() != answer.keys.len() {
         return Err(format!("expected a result for each of {} keys, got {}", answer.keys.len(), results.len()));
     }
+
     let mut objects = Vec::new();
     for (key, result) in answer.keys.iter().zip(results).filter(|(_, result)| !is_batch || result.get() != "null") {
         let rows = if settings.is_array { elements(result)? } else { vec![result] };
@@ -91,5 +96,6 @@ fn with_keys(rows: &RecordBatch, sent: &RecordBatch, keys: &UInt32Array) -> Resu
             *is_match &= returned.is_null(row) || compare(row, row).is_eq();
         }
     }
+
     filter_record_batch(&RecordBatch::try_new(rows.schema(), columns)?, &matches.into())
 }

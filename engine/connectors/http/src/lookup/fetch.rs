@@ -78,6 +78,7 @@ impl Fetch {
                     }
                     tokio::time::sleep(pause).await;
                 }
+
                 let before = self.pending.len();
                 let Some(why) = self.round(&client).await? else { continue };
                 self.failed_rounds = if self.pending.len() < before { 0 } else { self.failed_rounds.saturating_add(1) };
@@ -86,6 +87,7 @@ impl Fetch {
                     return Ok((self, Some(why)));
                 }
             }
+
             Ok((self, None))
         })?
     }
@@ -98,6 +100,7 @@ impl Fetch {
         let mut failed = Vec::new();
         let mut failures_in_a_row = 0;
         let mut reason = None;
+
         loop {
             while running.len() + failures_in_a_row < settings.concurrency
                 && endpoint.pause().is_none()
@@ -105,6 +108,7 @@ impl Fetch {
             {
                 running.push(async move { (endpoint.send(client, &call.request).await, call) });
             }
+
             match running.next().await {
                 Some((Ok(outcome), call)) => {
                     failures_in_a_row = 0;
@@ -119,6 +123,7 @@ impl Fetch {
                 None => break,
             }
         }
+
         self.pending.extend(failed);
         Ok(reason)
     }
@@ -137,6 +142,7 @@ impl Fetch {
                 return Err(endpoint.refusal(&format!("a lookup in `{name}`"), &reply, &hint));
             }
         };
+
         let Some(body) = body.filter(|body| self.answer_bytes + body.len() <= ANSWER_BYTES_MAX) else {
             let message =
                 format!("responses for `{name}` exceed {RESPONSE_BYTES_MAX} bytes each, or {ANSWER_BYTES_MAX} bytes together");
@@ -144,6 +150,7 @@ impl Fetch {
             let hint = format!("have the server return fewer rows or fields, or lower '{LOOKUP_CONCURRENCY}'{batches}");
             return Err(Diagnostic::new(Code::LookupTooLarge, message).hint(hint));
         };
+
         self.answer_bytes += body.len();
         self.answers.push(Answer { keys: call.keys, body });
         Ok(())

@@ -51,6 +51,7 @@ impl Settings {
         let options = table.options;
         check_refused(options, &options::ALL)?;
         options::pass_over(options, options::SINK);
+
         for (key, value, why) in [
             ("lookup.cache", "FULL", "an endpoint cannot list its rows"),
             ("json.ignore-parse-errors", "true", "a failed lookup would look like a missing row"),
@@ -59,12 +60,14 @@ impl Settings {
                 return Err(options.invalid(key, format!("cannot be {value}: {why}")));
             }
         }
+
         let method = options.choice(LOOKUP_METHOD, LOOKUP_METHODS)?.unwrap_or("GET");
         if let Some(key) =
             [BODY_TEMPLATE, BODY_FIELDS, LOOKUP_BATCH].into_iter().find(|key| method == "GET" && options.contains(key))
         {
             return Err(options.invalid(key, format!("requires '{LOOKUP_METHOD}' = 'POST' or 'PUT'")));
         }
+
         let batch_keys = options::count(options, LOOKUP_BATCH, KEYS_MAX)?;
         let ignored = match batch_keys {
             // The status of a batch says nothing about one key.
@@ -72,24 +75,29 @@ impl Settings {
             None if options.contains(NO_ROW_CODES) => Ignored::Statuses(Codes::read(options, NO_ROW_CODES, "")?),
             None => Ignored::OwnNotFound,
         };
+
         let endpoint = Endpoint::read(table, LOOKUP_PREFIX, method, ignored)?;
         let fields = |key| options.text(key).map(|text| text.split(';').map(|name| name.trim().to_owned()).collect::<Vec<_>>());
         let mut url = endpoint.url.clone();
         for column in fields(QUERY_FIELDS).iter().flatten() {
             url.add_parameter(column);
         }
+
         url.check(options, QUERY_FIELDS, &table.physical)?;
         if batch_keys.is_some() && url.columns().chain(endpoint.columns()).next().is_some() {
             return Err(options.invalid(LOOKUP_BATCH, "cannot be used with columns in the URL or in headers"));
         }
+
         let body = Template::read_body(options, &table.physical)?.or_else(|| Some(Template::object(&fields(BODY_FIELDS)?)));
         if let Some(body) = &body {
             body.check(options, BODY_FIELDS, &table.physical)?;
         }
+
         let format = options::format(options, &["json"])?;
         let schema = nullable(&table.schema);
         let declared = nullable(&table.physical);
         let is_async = options.bool(IS_ASYNC)?.unwrap_or(true);
+
         Ok(Self {
             name: table.name.to_owned(),
             schema: table.schema.clone(),
@@ -131,6 +139,7 @@ impl Backoff {
         if options.choice(RETRY_STRATEGY, RETRY_STRATEGIES)? != Some("exponential-delay") {
             return Ok(Self { first: duration(FIXED_DELAY, 100)?, longest: PAUSE_MAX, factor: 1.0 });
         }
+
         let factor = options.parsed(DELAY_FACTOR, "at least 1", |text| text.parse().ok().filter(|factor| *factor >= 1.0))?;
         Ok(Self {
             first: duration(FIRST_DELAY, 1000)?,

@@ -110,6 +110,7 @@ impl CommitRecovery for HttpSink {
         if Outbox::records_in(&earlier.folder, pieces) == 0 {
             return Ok(());
         }
+
         let outbox = Outbox::open(&earlier.folder)?;
         let mut are_requests = true;
         if outbox.sent()? < earlier.version {
@@ -118,6 +119,7 @@ impl CommitRecovery for HttpSink {
                 Ok(())
             })?;
         }
+
         // Another connector's rows stay, and the runtime reports them.
         if are_requests { self.sender.require()?.publish(&outbox, earlier.version, pieces) } else { Ok(()) }
     }

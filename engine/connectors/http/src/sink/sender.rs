@@ -46,6 +46,7 @@ impl Sender {
         if pieces.is_empty() {
             return Ok(());
         }
+
         if outbox.sent()? < version {
             let mut queue = Queue::new(self.clone());
             outbox.read(pieces, &mut |record| {
@@ -53,6 +54,7 @@ impl Sender {
             })?;
             queue.flush()?;
         }
+
         outbox.note_sent(version, pieces)
     }
 
@@ -68,6 +70,7 @@ impl Sender {
         let request = endpoint.request(&endpoint.url, &message.values, &message.idempotency_key, Some(&message.media_type));
         let mut request = request.map_err(|why| edited(&why))?;
         request.body = message.body;
+
         let _permit = self.permits.acquire().await;
         let mut retries = 0;
         let outcome = loop {
@@ -80,6 +83,7 @@ impl Sender {
             }
             retries += 1;
         };
+
         match outcome {
             Outcome::Accepted(_) => {}
             Outcome::Ignored => _ = dropped_rows.fetch_add(message.rows, Ordering::Relaxed),
@@ -89,6 +93,7 @@ impl Sender {
                 return Err(endpoint.refusal("a request", &reply, &hint));
             }
         }
+
         progress.note_sent(message.rows);
         Ok(())
     }
@@ -121,6 +126,7 @@ impl Queue {
         if self.messages.is_empty() {
             return Ok(());
         }
+
         let mut lanes = Vec::<Vec<Message>>::new();
         let mut positions = HashMap::new();
         for message in self.messages.drain(..) {
@@ -130,6 +136,7 @@ impl Queue {
                 None => lanes.push(vec![message]),
             }
         }
+
         self.bytes = 0;
         let sender = self.sender.clone();
         let settings = &self.sender.settings;

@@ -57,6 +57,7 @@ impl Settings {
         let schema = table.schema.clone();
         check_refused(options, &options::ALL)?;
         options::pass_over(options, options::LOOKUP);
+
         let method = options.choice(INSERT_METHOD, INSERT_METHODS)?.unwrap_or("POST");
         let endpoint = Endpoint::read(table, SINK_PREFIX, method, Ignored::Statuses(Codes::read(options, DROP_CODES, "")?))?;
         let format = options::format(options, FORMATS)?;
@@ -64,27 +65,32 @@ impl Settings {
         if body.is_some() && format.spec.name != "json" {
             return Err(options.invalid(BODY_TEMPLATE, "requires 'format' = 'json'"));
         }
+
         let is_single = options.choice(MODE, MODES)? == Some("single");
         if !is_single && (format.spec.name == "raw" || endpoint.columns().next().is_some()) {
             let message = "a batch of rows cannot have the format 'raw', or placeholders in its URL or headers";
             return Err(Diagnostic::new(Code::InvalidOption, message).hint(format!("set '{MODE}' = 'single'")));
         }
+
         let is_changelog = !format.spec.is_append_only;
         let waits_for_checkpoint = options.bool(WAITS)?.unwrap_or(true);
         if is_changelog && !waits_for_checkpoint {
             return Err(options.invalid(WAITS, "must be true for a changelog: after a crash the job may compute other changes"));
         }
+
         if is_changelog && endpoint.has_row_keys() {
             let message =
                 "a changelog cannot set the header Idempotency-Key: a row's insert and its delete would have the same key";
             return Err(Diagnostic::new(Code::InvalidOption, message).hint("remove the header; the sink sets it"));
         }
+
         let media_type = match format.spec.name {
             "csv" => "text/csv; charset=utf-8",
             "raw" if schema.fields().iter().any(|field| *field.data_type() == DataType::Binary) => "application/octet-stream",
             "raw" => "text/plain; charset=utf-8",
             _ => JSON,
         };
+
         let key: Vec<_> = table.primary_key.iter().map(|at| schema.field(*at).name().clone()).collect();
         let records = RecordTable {
             schema: schema.clone(),
@@ -94,6 +100,7 @@ impl Settings {
             topic: None,
             options,
         };
+
         Ok(Self {
             schema,
             key: (!key.is_empty()).then(|| Template::object(&key)),

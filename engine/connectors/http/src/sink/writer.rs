@@ -43,6 +43,7 @@ impl Writer {
         let mut records = Records::default();
         let Some(body) = &self.settings.body else { return self.encoder.encode(rows, kinds, &mut records).map(|()| records) };
         let columns = Columns::new(rows, body.columns(), self.settings.standard)?;
+
         let mut text = String::new();
         for row in 0..rows.num_rows() {
             text.clear();
@@ -50,6 +51,7 @@ impl Writer {
             records.bytes.extend_from_slice(text.as_bytes());
             records.end(row);
         }
+
         Ok(records)
     }
 
@@ -60,6 +62,7 @@ impl Writer {
         {
             self.end_batch()?;
         }
+
         self.batch.extend_from_slice(if self.batch_rows == 0 { open } else { separator }.as_bytes());
         self.batch.extend_from_slice(record);
         self.batch_rows += 1;
@@ -85,6 +88,7 @@ impl Writer {
             values,
             body: body.into(),
         };
+
         self.settings.progress.note_taken(rows as usize);
         match &mut self.outlet {
             Outlet::Outbox(outbox) => outbox.append(&[message.head().as_bytes(), &message.body]),
@@ -100,6 +104,7 @@ impl SinkWriter for Writer {
         let rows = renamed(&changes.rows, &settings.schema)?;
         let in_head = Columns::new(&rows, endpoint.columns(), settings.standard)?;
         let in_key = Columns::new(&rows, settings.key.iter().flat_map(Template::columns), settings.standard)?;
+
         let mut key = String::new();
         for (row, record) in self.encode(&rows, changes.kinds.as_deref())?.iter() {
             let Some(record) = record.filter(|record| record.len() <= BODY_BYTES_MAX) else {
@@ -110,22 +115,26 @@ impl SinkWriter for Writer {
                 ));
                 continue;
             };
+
             if let Some(batching) = settings.batching {
                 self.add_to_batch(batching, record)?;
                 continue;
             }
+
             // What enters the outbox can no longer follow `on_error`.
             let values = in_head.values(row);
             if let Err(why) = endpoint.request(&endpoint.url, &values, "", None) {
                 self.rejected.push(endpoint.rejected(&rows, row, why));
                 continue;
             }
+
             key.clear();
             if let Some(template) = &settings.key {
                 template.write_json(&in_key, row, &mut key);
             }
             self.emit(XxHash3_64::oneshot(key.as_bytes()), 1, values, record.to_vec())?;
         }
+
         Ok(())
     }
 

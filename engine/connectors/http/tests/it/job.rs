@@ -73,6 +73,7 @@ pub fn hand_over_a_row(connector: &str, options: &[(&str, &str)]) {
         partitioned_by: vec![],
         options,
     };
+
     let revision =
         |job: &str, version| RunCheckpoints { job: job.into(), version, folder: folder.path().join(job), positions: vec![] };
     let [old, new] = ["old", "new"].map(|job| {
@@ -80,10 +81,12 @@ pub fn hand_over_a_row(connector: &str, options: &[(&str, &str)]) {
         sink.begin(&JobRun::default().with_checkpoints(revision(job, 0))).unwrap();
         sink
     });
+
     let mut writer = old.open(CoreInit { core: CoreId(0), cores: 1 }, rows.schema(), ChangelogMode::Append).unwrap();
     writer.write(Epoch(1), &Changes { rows, kinds: None }).unwrap();
     let mut other = Outbox::open(&folder.path().join("old")).unwrap().writer();
     other.append(&[b"SET k 7\n"]).unwrap();
+
     let own = writer.prepare().unwrap();
     let foreign = other.prepare().unwrap();
     for (version, pieces, left) in [(1, &own, 0), (1, &own, 0), (2, &foreign, 1)] {

@@ -26,6 +26,7 @@ fn a_token_is_shared_and_renewed_when_it_is_rejected() {
         ("client_secret=right", count) => reply(200, json!({"access_token": format!("t{count}"), "expires_in": 3600})),
         _ => reply(401, &request.body),
     });
+
     let server = Server::start(|request| reply(if request.header("authorization") == "Bearer t2" { 404 } else { 401 }, ""));
     let options = |secret| {
         format!(
@@ -51,5 +52,6 @@ fn both_sides_check_certificates() {
     let with = |options: &str| look_up(&server.url, &format!("{options} 'lookup.max-retries' = '0',"), 1, "");
     assert_fails(with(&identity), "TR-3006", "certificate");
     assert_fails(with(&trust), "TR-3006", "unavailable");
+
     with(&(trust + &identity)).unwrap();
 }

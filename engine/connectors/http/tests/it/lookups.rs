@@ -19,8 +19,10 @@ pub fn look_up(url: &str, options: &str, last: usize, condition: &str) -> Result
            CREATE MATERIALIZED VIEW joined AS SELECT concat(CAST(s.id AS STRING), '=', coalesce(v, 'NULL')) AS line
            FROM s LEFT JOIN r FOR SYSTEM_TIME AS OF s.seen ON r.id = s.id {condition};"#
     );
+
     let job = builder(&sql).cores(1).start()?;
     job.wait()?;
+
     let rows = job.rows("joined")?;
     let mut lines: Vec<_> = (0..rows.num_rows()).map(|row| array_value_to_string(rows.column(0), row).unwrap()).collect();
     lines.sort();
@@ -40,11 +42,14 @@ fn a_response_may_omit_its_key_but_not_change_it() {
         _ => reply(404, json!({"v": "not found"})),
     });
     assert_eq!(look_up(&server.url, "", 4, "").unwrap(), ["1=a", "2=b", "3=NULL", "4=NULL"]);
+
     let converted = look_up(&server.url, "", 1, "AND lower(r.tag) = s.tag").unwrap_err();
     assert!(converted.to_string().contains("would lack a value"), "{converted}");
+
     // The tag is not sent, so it must come from the response.
     let by_id = |server: &Server| look_up(&format!("{}/{{id}}", server.url), "", 1, "AND r.tag = s.dots");
     assert_fails(by_id(&server), "TR-3103", "neither in the request nor in the response");
+
     for (tag, expected) in [(json!(".."), "1=a"), (Value::Null, "1=NULL")] {
         assert_eq!(by_id(&Server::start(move |_| reply(200, json!({"tag": tag, "v": "a"})))).unwrap(), [expected]);
     }
@@ -77,10 +82,12 @@ fn values_stay_text() {
         server.requests().pop().unwrap()
     };
     assert_eq!(sent("/x?y=1", "").line, format!("GET /x?y=1&id=1&tag={escaped}"));
+
     let mapped = "'http.request.url-map' = 'tag:t', 'http.request.query-param-fields' = 'id', 'asyncPolling' = 'false',";
     assert_eq!(sent("/{t}", mapped).line, format!("GET /{escaped}?id=1"));
     assert_eq!(sent("", "'lookup-method' = 'PUT',").json(), json!({"id": 1, "tag": tag}));
     assert_eq!(sent("/{{tag}}", "'lookup-method' = 'PUT', 'http.request.body-fields' = 'id',").json(), json!({"id": 1}));
+
     let request = sent(
         "",
         r#"'lookup-method' = 'POST', 'http.source.lookup.header.X-Tag' = '<{{tag}}>',
@@ -111,6 +118,7 @@ fn a_failed_lookup_never_becomes_null() {
         assert!(!assert_fails(result, code, text).contains("hunter2"));
         assert_eq!((server.requests().len(), server.distinct().len()), (if status == 503 { 3 } else { 1 }, 1));
     }
+
     assert!(elsewhere.requests().is_empty());
 }
 
@@ -119,6 +127,7 @@ fn only_the_404_of_the_service_means_no_row() {
     const PAGE: &str = "<html>\r\n<head><title>404 Not Found</title></head><hr><center>nginx</center></html>";
     const HTML: (&str, &str) = ("content-type", "text/html");
     const TEXT: (&str, &str) = ("content-type", "text/plain");
+
     for (header, body, expected) in [
         (HTML, PAGE, "1=a"),
         (HTML, "<h1>Not Found</h1>", "1=a"),
@@ -212,11 +221,13 @@ fn thousands_of_keys_find_their_own_rows() {
 fn a_batch_has_a_result_for_each_key() {
     let options =
         "'lookup-method' = 'POST', 'http.source.lookup.request.batch.size' = '2', 'http.source.lookup.result-type' = 'array',";
+
     let server = Server::start(|request| {
         let results = json!([[{"v": "a"}, {"v": "b"}], null, [], [{"v": "c"}]]);
         let result = |key: &Value| results[key["id"].as_u64().unwrap() as usize - 1].clone();
         reply(200, request.json().as_array().unwrap().iter().map(result).collect::<Value>())
     });
+
     assert_eq!(look_up(&server.url, options, 4, "").unwrap(), ["1=a", "1=b", "2=NULL", "3=NULL", "4=c"]);
     assert_eq!(server.requests().len(), 2);
     assert_fails(look_up(&Server::start(|_| reply(200, "[]")).url, options, 2, ""), "TR-3100", "each of 2 keys, got 0");

@@ -35,6 +35,7 @@ fn unusable_options_are_refused() {
     ] {
         assert_fails(look_up(&server.url, &format!("{options},"), 1, ""), "TR-", text);
     }
+
     let table = |options| format!("CREATE TABLE o (v STRING) WITH (connector = 'http', url = '{}', {options});", server.url);
     for (options, text) in [
         ("format = 'json', 'http.sink.header.X' = '{{v}}'", "'single'"),
@@ -42,6 +43,7 @@ fn unusable_options_are_refused() {
     ] {
         assert_fails(run(&format!("{} INSERT INTO o VALUES ('a')", table(options))), "TR-3003", text);
     }
+
     assert_fails(run(&format!("{} SELECT * FROM o", table("format = 'json'"))), "TR-", "only be read by a lookup join");
     assert!(server.requests().is_empty());
 }

@@ -62,6 +62,7 @@ impl Server {
             log.push(Request { line, headers, body, arrived: Instant::now(), repeats });
             answer(&log[log.len() - 1]).into()
         });
+
         let handler = move |method: Method, uri: Uri, headers: HeaderMap, body: String| {
             let response: Option<Response> = record(format!("{method} {uri}"), headers, body);
             async move { if let Some(response) = response { response } else { std::future::pending().await } }
@@ -70,6 +71,7 @@ impl Server {
         let service = Router::new().fallback(handler).into_make_service();
         let url = format!("http{}://{}", if tls.is_some() { "s" } else { "" }, listener.local_addr().unwrap());
         listener.set_nonblocking(true).unwrap();
+
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         runtime.spawn(async move {
             match tls {
@@ -77,6 +79,7 @@ impl Server {
                 None => axum_server::from_tcp(listener).unwrap().serve(service).await,
             }
         });
+
         Self { url, requests, _runtime: runtime }
     }
 

@@ -38,6 +38,7 @@ fn bodies_have_the_format_and_the_size_of_the_options() {
             server.url
         ))
         .unwrap();
+
         let requests = server.distinct();
         assert_eq!(requests.iter().map(|request| &*request.body).collect::<Vec<_>>().join("|"), bodies);
         assert!(
@@ -58,6 +59,7 @@ fn rows_that_would_change_a_request_follow_on_error() {
         )
     };
     run(&sql("skip")).unwrap();
+
     let [request] = &server.requests()[..] else { panic!("{:?}", server.requests()) };
     assert_eq!((&*request.line, request.header("x")), ("POST /a/..%2F%252e%23", "é"));
     assert_fails(run(&sql("fail")), "TR-3106", "column 'p' cannot be sent in the URL");
@@ -74,9 +76,11 @@ fn a_request_keeps_its_key_and_body_through_a_crash_and_a_new_batch_size() {
     await_status(&job, "status 503");
     crash(job);
     assert_fails(resume_with(&copy(&server, "'sink.max-retries' = '1',"), folder.path(), &[]), "TR-3007", "503");
+
     status.store(200, Ordering::SeqCst);
     resume_with(&copy(&server, ""), folder.path(), &[(1, 1)]).unwrap();
     assert_eq!(server.distinct().iter().map(|request| request.json().as_array().unwrap().len()).sum::<usize>(), 11);
+
     let before = server.requests().len();
     resume_with(&copy(&server, ""), folder.path(), &[]).unwrap();
     assert_eq!(server.requests().len(), before);
@@ -118,6 +122,7 @@ fn alerts_that_skip_the_checkpoint_keep_a_key_that_is_made_of_columns() {
         until(&job, || server.requests().len() == run);
         crash(job);
     }
+
     assert_eq!(server.distinct().iter().map(|request| request.header("idempotency-key")).collect::<Vec<_>>(), ["a-7"]);
 }
 
@@ -132,12 +137,14 @@ fn a_retry_holds_back_the_later_changes_of_its_key() {
              INSERT INTO o SELECT k, sum(v) FROM t GROUP BY k;",
             server.url
         );
+
         let job = builder(&sql).checkpoints(folder.path()).start().unwrap();
         for _ in 0..4 {
             add(&job, (0..5).map(|k| (k, 1)));
             job.flush().unwrap();
         }
         job.stop().unwrap();
+
         let mut rows = BTreeMap::new();
         for body in server.requests().iter().filter(|request| !fails(request)).map(Request::json) {
             for change in body.as_array().cloned().unwrap_or_else(|| vec![body]) {
@@ -145,6 +152,7 @@ fn a_retry_holds_back_the_later_changes_of_its_key() {
                 assert_eq!(rows.insert(key, change["after"].clone()).unwrap_or(Value::Null), change["before"]);
             }
         }
+
         assert_eq!(rows, (0..5).map(|k| (k, json!({"k": k, "v": 4}))).collect());
     }
 }

@@ -63,6 +63,7 @@ impl Glue {
         let region = region.or_else(|| options.settings().get("s3.region").cloned());
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let region = region.or_else(|| ["AWS_REGION", "AWS_DEFAULT_REGION"].into_iter().find_map(variable));
+
         Ok(Self {
             http: Http::new(store.clone(), &PROTOCOL),
             account: options.text(ID).map(str::to_owned),
@@ -82,9 +83,11 @@ impl Glue {
         let region = self.region.clone().ok_or_else(missing)?;
         let domain = if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" };
         let url = self.endpoint.clone().unwrap_or_else(|| format!("https://glue.{region}.{domain}"));
+
         if let Some(account) = &self.account {
             body["CatalogId"] = json!(account);
         }
+
         Auth::SigV4 { service: "glue".to_owned(), region }.send(&self.http, action, |client| {
             let request = client.post(&url).header("x-amz-target", format!("AWSGlue.{operation}"));
             request.header("content-type", "application/x-amz-json-1.1").body(body.to_string())
@@ -142,6 +145,7 @@ impl Catalog for Glue {
         let mut known = lock(&self.known);
         let Some(entry) = self.entry()? else { return Ok(None) };
         let is_iceberg = entry["Parameters"]["table_type"].as_str().is_some_and(|kind| kind.eq_ignore_ascii_case("iceberg"));
+
         let path = entry["Parameters"][CURRENT].as_str().filter(|_| is_iceberg);
         let path =
             path.ok_or_else(|| unsupported("a Glue table in another format").hint("name an Iceberg table, or a new one"))?;
@@ -149,6 +153,7 @@ impl Catalog for Glue {
             let location = location_of(path)?;
             *known = Some((path.to_owned(), Arc::new(files::parse(&self.http.store.get(&location)?, &location)?)));
         }
+
         Ok(known.as_ref().map(|(_, metadata)| metadata.clone()))
     }
 
@@ -159,6 +164,7 @@ impl Catalog for Glue {
         if database.is_none() {
             self.create_if_absent("create the database", "CreateDatabase", json!({"DatabaseInput": {"Name": self.database}}))?;
         }
+
         let input = json!({
             "Name": self.table,
             "TableType": "EXTERNAL_TABLE",
@@ -173,20 +179,25 @@ impl Catalog for Glue {
         let Some((previous, _)) = known.clone().filter(|(_, old)| Arc::ptr_eq(old, base)) else {
             return Ok(Outcome::Unconfirmed);
         };
+
         let mut metadata = base.updated(updates)?;
         let obsolete = files::log_previous(&mut metadata, base, &location_of(&previous)?)?;
         let path = self.write(&metadata, &previous)?;
+
         // Read as late as possible, since a table that is created again counts its versions from the start.
         let Some(entry) = self.entry()?.filter(|entry| entry["Parameters"][CURRENT] == previous) else {
             return self.http.store.delete(&location_of(&path)?).map(|()| Outcome::Unconfirmed);
         };
+
         let version = entry["VersionId"].as_str().ok_or_else(|| corrupt("its entry in Glue has no version"))?;
         let mut input = Json::from_iter(KEPT_FIELDS.into_iter().filter_map(|field| Some((field, entry.get(field)?.clone()))));
         input["Parameters"][CURRENT] = json!(path);
         input["Parameters"][PREVIOUS] = json!(previous);
+
         if metadata.table.current_schema_id() != base.table.current_schema_id() {
             input["StorageDescriptor"] = storage_descriptor(&metadata, &entry["StorageDescriptor"]);
         }
+
         // An account has a quota of archived versions.
         let body = json!({"DatabaseName": self.database, "TableInput": input, "VersionId": version, "SkipArchive": true});
         let response = self.call("commit", "UpdateTable", body)?;
@@ -195,6 +206,7 @@ impl Catalog for Glue {
         } else if !self.has_won(&path, &previous)? {
             return Ok(Outcome::Unconfirmed);
         }
+
         let folder = metadata.folder()?;
         *known = Some((path, Arc::new(metadata)));
         files::delete_old(&self.http.store, &obsolete, |location| is_below(location, &folder) && location.ends_with(SUFFIX));
@@ -216,6 +228,7 @@ fn storage_descriptor(metadata: &Metadata, old: &Json) -> Json {
         });
         column
     };
+
     let mut descriptor = Json::Object(old.as_object().cloned().unwrap_or_default());
     descriptor["Location"] = metadata.table.location().into();
     descriptor["Columns"] = metadata.table.current_schema().as_struct().fields().iter().map(column).collect();

@@ -91,6 +91,7 @@ impl Hadoop {
                 return Ok(Some(Version { number, file, metadata: Arc::new(parse(&content, &location)?) }));
             }
         }
+
         Err(Diagnostic::new(self.access.unavailable(), "its metadata files are deleted before they can be read")
             .hint(format!("raise the table property '{OLD_METADATA_MAX}'")))
     }
@@ -117,6 +118,7 @@ impl Hadoop {
             }
             self.has_conditional_writes.get_or_init(|| ());
         }
+
         Ok(())
     }
 }
@@ -137,6 +139,7 @@ impl Catalog for Hadoop {
                 self.write_hint(version.number)?;
             }
         }
+
         Ok(known.as_ref().map(|version| version.metadata.clone()))
     }
 
@@ -152,15 +155,18 @@ impl Catalog for Hadoop {
     fn commit(&self, base: &Arc<Metadata>, _: Vec<TableRequirement>, updates: Vec<TableUpdate>) -> Result<Outcome> {
         let mut known = lock(&self.known);
         let Some(old) = known.clone().filter(|old| Arc::ptr_eq(&old.metadata, base)) else { return Ok(Outcome::Unconfirmed) };
+
         let number = old.number + 1;
         let mut metadata = base.updated(updates)?;
         let obsolete = log_previous(&mut metadata, base, &old.file.location)?;
         let location = self.file(number);
         let content = metadata.to_json()?.into();
+
         // After a long pause the name may be free again, because that version has been committed and deleted.
         if !(self.is_newest(&old)? && self.store.put_if_absent(&location, &content)? && self.still_exists(&old)?) {
             return Ok(Outcome::Unconfirmed);
         }
+
         self.write_hint(number)?;
         *known = self.store.head(&location)?.map(|file| Version { number, file, metadata: Arc::new(metadata) });
         files::delete_old(&self.store, &obsolete, |location| self.number_of(location).is_some());
@@ -172,12 +178,14 @@ impl Catalog for Hadoop {
         if let Some(codec) = metadata.property(METADATA_CODEC).filter(|codec| !codec.eq_ignore_ascii_case("none")) {
             return Err(unsupported(format!("writing with '{METADATA_CODEC}' = '{codec}'")).hint("set the property to 'none'"));
         }
+
         let resolve = |folder: &str| fs::canonicalize(folder).unwrap_or_else(|_| folder.into());
         let root = &metadata.layout.root;
         if *root != self.root && resolve(root) != resolve(&self.root) {
             return Err(unsupported(format!("writing to a table that was moved or copied from '{root}'"))
                 .hint("its metadata still names the old files: insert its rows into a new table"));
         }
+
         self.check_conditional_writes()
     }
 }

@@ -87,6 +87,7 @@ pub(crate) trait Catalog: Send + Sync {
 pub(crate) fn open(options: &Options, sql_name: &str, store: &Store, access: Access) -> Result<Arc<dyn Catalog>> {
     options.pass_over(NAME);
     options.choice(IO_CLASS, IO_CLASSES)?;
+
     let levels = public(options, DATABASE)?.unwrap_or(DEFAULT_DATABASE).split_terminator('.');
     let namespace = levels.map(|level| name(options, DATABASE, level)).collect::<Result<Vec<_>>>()?;
     let table = name(options, TABLE, public(options, TABLE)?.unwrap_or(sql_name))?;
@@ -99,6 +100,7 @@ pub(crate) fn open(options: &Options, sql_name: &str, store: &Store, access: Acc
         let path = Vec::from_iter(folder(options, WAREHOUSE)?.into_iter().chain(namespace).chain([table]));
         return Ok(Arc::new(Hadoop::new(store.clone(), path.join("/"), access)));
     }
+
     let database = name(options, DATABASE, &namespace.join("."))?;
     match kind {
         "glue" if namespace.len() > 1 => Err(options.invalid(DATABASE, "cannot have several levels in Glue")),

@@ -82,6 +82,7 @@ impl Rest {
             vended: Mutex::default(),
             renewal: Mutex::default(),
         });
+
         let weak = Arc::downgrade(&rest);
         let closed = || Diagnostic::internal("a file was accessed after its table was closed");
         store.set_credential_source(Arc::new(move || weak.upgrade().ok_or_else(closed)?.vended_options()));
@@ -108,6 +109,7 @@ impl Rest {
         if let Some(config) = self.config.get() {
             return Ok(config);
         }
+
         let query = self.warehouse.as_ref().map(|name| format!("?warehouse={}", escape(name))).unwrap_or_default();
         let config: Config =
             self.call("read the catalog's configuration", &format!("{}/config{query}", self.api), None)?.json()?;
@@ -166,6 +168,7 @@ impl Catalog for Rest {
         if response.status == StatusCode::NOT_FOUND {
             return Ok(None);
         }
+
         let loaded: Loaded<'_> = response.json()?;
         let metadata =
             Metadata::parse(loaded.metadata.get().as_bytes(), loaded.metadata_location.as_deref().unwrap_or("metadata"))?;
@@ -174,11 +177,13 @@ impl Catalog for Rest {
         if options.get("scan-planning-mode").is_some_and(|mode| mode == "server") {
             return Err(crate::error::unsupported("scan planning by the catalog"));
         }
+
         // New keys mean new connections, so good ones are kept.
         let mut vended = lock(&self.vended);
         if vended.as_ref().is_none_or(Vended::is_due) {
             *vended = Some(Vended::new(options, loaded.storage_credentials.unwrap_or_default(), &metadata.layout.root));
         }
+
         Ok(Some(Arc::new(metadata)))
     }
 
@@ -216,6 +221,7 @@ fn is_from_gateway(path: &str, response: &Response) -> bool {
 fn read_headers(options: &Options) -> Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     headers.insert("x-iceberg-access-delegation", HeaderValue::from_static("vended-credentials"));
+
     for (key, text) in options.with_prefix(HEADER) {
         let (Ok(name), Ok(mut value)) = (key[HEADER.len()..].parse::<HeaderName>(), text.trim().parse::<HeaderValue>()) else {
             return Err(options.invalid(&key, "is not a valid HTTP header"));
@@ -227,5 +233,6 @@ fn read_headers(options: &Options) -> Result<HeaderMap> {
             headers.insert(name, value);
         }
     }
+
     Ok(headers)
 }

@@ -64,10 +64,12 @@ pub(super) fn split_header(file: &[u8]) -> Option<(Header, &[u8])> {
         if count == 0 {
             return Some((header, rest));
         }
+
         // A negative count is followed by the block's size.
         if count < 0 {
             take_long(&mut rest)?;
         }
+
         for _ in 0..count.unsigned_abs() {
             header.insert(String::from_utf8(take_bytes(&mut rest)?).ok()?, take_bytes(&mut rest)?);
         }

@@ -51,8 +51,10 @@ pub(super) fn entries(content: &[u8], file: &ManifestFile, metadata: &Metadata) 
             file: entry.data_file,
         })
     };
+
     let live: Vec<_> =
         entries.into_iter().filter(|it| it.is_alive()).map(Arc::unwrap_or_clone).map(convert).collect::<Result<_>>()?;
+
     // An Avro file that is cut between two blocks still parses.
     let expected: usize = [file.added_files_count, file.existing_files_count].iter().flatten().map(|count| *count as usize).sum();
     if live.len() < expected { Err(format!("it has {} of {expected} entries", live.len()).into()) } else { Ok(live) }
@@ -76,12 +78,14 @@ fn simplify(header: &mut Header, metadata: &Metadata) -> Result<Vec<Stored>> {
     let ids = metadata.table.schemas_iter().flat_map(|schema| schema.field_id_to_name_map().keys().copied());
     let ids: BTreeSet<_> = ids.chain([FILE_PATH_ID, POSITION_ID]).collect();
     let column = |id, kind: &str| json!({"id": id, "name": name_of(id), "required": false, "type": kind});
+
     let mut columns = Vec::from_iter(ids.into_iter().map(|id| column(id, "binary")));
     let mut spec = Vec::new();
     for (id, field) in (STAND_IN_ID..).zip(&stored) {
         columns.push(column(id, &field.plain_type));
         spec.push(json!({"source-id": id, "field-id": id, "name": name_of(id), "transform": "identity"}));
     }
+
     let schema = json!({"type": "struct", "schema-id": 0, "fields": columns});
     // The library's schema for version 2 covers all versions.
     let replaced =
@@ -101,6 +105,7 @@ fn simplify_partition(entry: &mut Json) -> Option<Vec<Stored>> {
             Json::Array(union) => union.iter_mut().find(|kind| **kind != "null")?,
             kind => kind,
         };
+
         // The second use of a fixed type is only its name.
         let full = earlier.iter().find(|known| known["name"] == *kind).unwrap_or(kind).clone();
         let (plain, plain_type) = match full.get("type").unwrap_or(&full).as_str()? {
@@ -108,6 +113,7 @@ fn simplify_partition(entry: &mut Json) -> Option<Vec<Stored>> {
             "bytes" => ("bytes".into(), "binary"),
             name => (name.into(), name),
         };
+
         let size = full["size"].as_u64().map(|size| size as usize);
         let repeats = earlier.iter().filter(|known| known["size"] == full["size"]).count();
         let plain_type = size.map_or_else(|| plain_type.to_owned(), |size| fixed_type(size, repeats));
@@ -115,6 +121,7 @@ fn simplify_partition(entry: &mut Json) -> Option<Vec<Stored>> {
         stored.push(Stored { id: field_id, plain_type, size, is_decimal: full["logicalType"] == "decimal" });
         earlier.push(full);
     }
+
     Some(stored)
 }
 

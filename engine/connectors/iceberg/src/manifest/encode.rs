@@ -39,6 +39,7 @@ impl ManifestBuilder<'_> {
         let rows = |status| Some(with(status).map(|listed| listed.entry.file.record_count()).sum());
         let live: Vec<_> =
             files.iter().filter(|(status, _)| *status != ManifestStatus::Deleted).map(|(_, it)| it.clone()).collect();
+
         let file = ManifestFile {
             manifest_path: path,
             manifest_length: content.len() as i64,
@@ -76,12 +77,14 @@ impl ManifestBuilder<'_> {
                 block.optional(number, Encoder::long);
             }
             encode_file(&mut block, entry, types);
+
             if self.metadata.is_version_3() {
                 for number in [entry.first_row_id, entry.file.content_offset(), entry.file.content_size_in_bytes()] {
                     block.optional(number, Encoder::long);
                 }
             }
         }
+
         let mut out = Encoder::with_header(&self.header(types));
         let sync = Uuid::new_v4().into_bytes();
         out.0.extend(sync);
@@ -132,6 +135,7 @@ fn summarize(files: &[(ManifestStatus, Listed)], at: usize, kind: &PrimitiveType
     let values = || files.iter().map(|(_, listed)| &listed.entry.partition.values[at]);
     let ordered = || values().flatten().filter(|it| !value::is_nan(it));
     let bound = |it| value::to_bytes(it, kind).into();
+
     FieldSummary {
         contains_null: values().any(Option::is_none),
         contains_nan: Some(values().flatten().any(value::is_nan)),
@@ -148,14 +152,17 @@ fn encode_file(out: &mut Encoder, Entry { file, partition, .. }: &Entry, types: 
     for (value, kind) in partition.values.iter().zip(types) {
         out.optional(value.as_ref(), |out, value| encode_value(out, value, kind));
     }
+
     out.long(file.record_count() as i64);
     out.long(file.file_size_in_bytes() as i64);
     for counts in [file.column_sizes(), file.value_counts(), file.null_value_counts(), file.nan_value_counts()] {
         encode_map(out, counts.iter(), |out, count| out.long(*count as i64));
     }
+
     for bounds in [file.lower_bounds(), file.upper_bounds()] {
         encode_map(out, bounds.iter().filter_map(|(id, bound)| Some((id, bytes_of(bound)?))), Encoder::bytes);
     }
+
     out.optional(file.key_metadata(), Encoder::bytes);
     out.optional(file.split_offsets(), |out, offsets| out.array(offsets.iter().copied(), Encoder::long));
     out.optional(file.equality_ids(), |out, ids| out.array(ids.into_iter(), Encoder::long));
@@ -193,6 +200,7 @@ fn entry_schema(fields: &[PartitionField], types: &[PrimitiveType], is_version_3
         let pair = record(&format!("k{key}_v{}", key + 1), &[required(key, "key", "int"), required(key + 1, "value", kind)]);
         json!({"type": "array", "logicalType": "map", "items": pair})
     };
+
     let partition =
         fields.iter().zip(types).map(|(it, kind)| optional(it.field_id, &escape(&it.name), avro_type(it.field_id, kind)));
     let mut file = vec![
@@ -214,10 +222,12 @@ fn entry_schema(fields: &[PartitionField], types: &[PrimitiveType], is_version_3
         optional(140, "sort_order_id", "int"),
         optional(143, "referenced_data_file", "string"),
     ];
+
     if is_version_3 {
         let numbers = [(142, "first_row_id"), (144, "content_offset"), (145, "content_size_in_bytes")];
         file.extend(numbers.map(|(id, name)| optional(id, name, "long")));
     }
+
     let entry = [
         required(0, "status", "int"),
         optional(1, "snapshot_id", "long"),

@@ -60,6 +60,7 @@ impl Entry {
         let kind = column.field_type.as_primitive_type()?;
         let constant = || self.partition.identity(spec, column.id)?.clone();
         let bounds = self.bounds(column.id).map(|bytes| bytes.and_then(|bytes| value::from_bytes(bytes, kind)).or_else(constant));
+
         // Old writers let a NaN spoil both bounds.
         let [min, max] = if bounds.iter().flatten().any(value::is_nan) { [None, None] } else { bounds };
         let count = |counts: &HashMap<i32, u64>| counts.get(&column.id).copied();

@@ -90,10 +90,12 @@ pub(crate) fn read_list(snapshot: &Record, recent: &Recent<List>, store: &Store,
     if let Some(list) = recent.get(path) {
         return Ok(list);
     }
+
     let location = location_of(path)?;
     let list =
         parse_list(&store.get(&location)?, metadata.table.format_version()).map_err(|error| corrupt_file(&location, error))?;
     check_complete(&list, snapshot).map_err(|why| corrupt_file(&location, why))?;
+
     let lists = recent.values();
     let known: HashMap<_, _> = lists.iter().flat_map(|list| list.iter()).map(|manifest| (&manifest.file, manifest)).collect();
     let manifest = |file: &ManifestFile| match known.get(file) {
@@ -137,6 +139,7 @@ mod tests {
             ("added_snapshot_id", json!(["null", "long"])),
             ("added_data_files_count", json!(["null", "int"])),
         ];
+
         let fields = fields.map(|(name, kind)| json!({"name": name, "type": kind}));
         let schema = json!({"type": "record", "name": "manifest_file", "fields": fields});
         let mut block = Encoder::default();
@@ -145,11 +148,13 @@ mod tests {
         block.long(0);
         block.optional(Some(7), Encoder::long);
         block.optional(None::<i32>, Encoder::long);
+
         let mut file = Encoder::with_header(&[(avro::SCHEMA.to_owned(), schema.to_string().into_bytes())].into());
         file.0.extend([0; 16]);
         file.long(1);
         file.bytes(block.0);
         file.0.extend([0; 16]);
+
         for version in [FormatVersion::V1, FormatVersion::V2] {
             let list = parse_list(&file.0, version).expect("a valid list");
             let manifest = Manifest { file: list.entries()[0].clone(), live: OnceLock::new() };

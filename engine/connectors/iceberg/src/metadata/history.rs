@@ -76,12 +76,15 @@ impl History {
             log: or_default(log)?,
             files: or_default(files)?,
         };
+
         if let Some(id) = history.current_snapshot_id {
             history.refs.insert(MAIN_BRANCH.to_owned(), history.main_at(id));
         }
+
         if let Some((name, _)) = history.refs.iter().find(|(_, to)| history.find(to.snapshot_id).is_none()) {
             return Err(Error::custom(format!("the snapshot of '{name}' is missing")));
         }
+
         Ok(history)
     }
 

@@ -49,6 +49,7 @@ impl Metadata {
         }
         rest.insert(History::LAST_SEQUENCE.to_owned(), 0.into());
         rest.extend(fields.get(History::NEXT_ROW_ID).map(|_| (History::NEXT_ROW_ID.to_owned(), 0.into())));
+
         let rest = Json::Object(rest);
         check_features(&rest)?;
         Self::new(serde_json::from_value(rest).map_err(invalid)?, History::parse(&fields).map_err(invalid)?)
@@ -62,9 +63,11 @@ impl Metadata {
             #[serde(flatten)]
             history: &'a History,
         }
+
         let mut rest: Map<_, _> =
             serde_json::to_value(&self.table).and_then(serde_json::from_value).map_err(Diagnostic::internal)?;
         rest.retain(|key, _| !History::KEYS.contains(&key.as_str()));
+
         // Readers reject a file that is older than its logs, which another writer's clock may cause.
         rest.insert("last-updated-ms".to_owned(), self.updated_ms().into());
         serde_json::to_vec(&Document { rest, history: &self.history }).map_err(Diagnostic::internal)
@@ -90,6 +93,7 @@ impl Metadata {
                 other => table = other.apply(table).map_err(schema::rejected)?,
             }
         }
+
         Self::new(table.build().map_err(schema::rejected)?.metadata, history)
     }
 
@@ -150,6 +154,7 @@ fn layout(table: &TableMetadata) -> Result<Layout> {
     let root = location_of(table.location())?;
     let data_path = table.properties().get(properties::DATA_PATH);
     let is_key = |field: &NestedFieldRef| schema.identifier_field_ids().any(|id| id == field.id);
+
     Ok(Layout {
         schema: Arc::new(schema::to_arrow(table)?),
         unstored_columns: Vec::new(),
@@ -167,12 +172,14 @@ fn check_features(table: &Json) -> Result<()> {
     if let Some(version @ 4..) = table["format-version"].as_u64() {
         return Err(unsupported(format!("format version {version}")));
     }
+
     for field in items(&table["partition-specs"]).chain(items(&table["sort-orders"])).flat_map(|spec| items(&spec["fields"])) {
         let name = field["transform"].as_str().unwrap_or_default();
         if field["source-id"].is_null() || name.parse::<Transform>().is_err() {
             return Err(unsupported(format!("the transform '{name}'")));
         }
     }
+
     items(&table["schemas"]).try_for_each(check_type)
 }
 

@@ -73,6 +73,7 @@ impl Partitioner for SpecPartitioner {
             folders.push(format!("{}={}", label(&field.name), label(&shown.unwrap_or_default())));
             tuple.values.push(value);
         }
+
         Ok(Partition { key: tuple.key()?, folder: folders.join("/") })
     }
 }

@@ -102,6 +102,7 @@ fn murmur3(bytes: &[u8]) -> u32 {
     for word in words {
         hash = (hash ^ scramble(u32::from_le_bytes(*word))).rotate_left(13).wrapping_mul(5).wrapping_add(0xe654_6b64);
     }
+
     hash ^= scramble(tail.iter().rfold(0, |word, byte| word << 8 | u32::from(*byte))) ^ bytes.len() as u32;
     hash = (hash ^ hash >> 16).wrapping_mul(0x85eb_ca6b);
     hash = (hash ^ hash >> 13).wrapping_mul(0xc2b2_ae35);

@@ -18,16 +18,19 @@ pub(crate) fn load(shared: &Arc<Shared>, at: At) -> Result<Option<State>> {
     let Some(metadata) = shared.catalog.load(if at == At::Latest { shared.snapshots } else { Snapshots::All })? else {
         return Ok(None);
     };
+
     let history = &metadata.history;
     let name = &shared.reference;
     if name != MAIN_BRANCH && !history.refs.contains_key(name) {
         return Err(gone(format!("the branch or tag '{name}'")).hint("check its name"));
     }
+
     let record = match at {
         At::Version(id) => Some(find(history, id)?),
         At::Time(time_ms) => Some(find(history, id_at(history, name, time_ms)?)?),
         _ => history.head(name),
     };
+
     let metadata = match record.and_then(|record| record.schema_id) {
         Some(id) if shared.is_time_travel && id != metadata.table.current_schema_id() => Arc::new(metadata.with_schema(id)?),
         _ => metadata.clone(),
@@ -63,9 +66,11 @@ fn changes(state: &State, record: &Arc<Record>) -> Result<LogEntry> {
         Some("append") => appended(state, record)?,
         _ => None,
     };
+
     if let Some(added) = added {
         return Ok(LogEntry { version: record.id, added, removed: Vec::new() });
     }
+
     let parent = record.parent.map(|id| find(&state.metadata.history, id)).transpose()?;
     let (old, new) = (files::of(state, parent)?, files::of(state, Some(record))?);
     Ok(LogEntry { version: record.id, added: difference(&new, &old), removed: difference(&old, &new) })

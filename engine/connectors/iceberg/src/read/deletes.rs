@@ -25,6 +25,7 @@ pub(crate) fn positions(shared: &Shared, file: &DataFile) -> Result<RoaringTreem
     if file.deletes.is_none() {
         return Ok(all);
     }
+
     let handle = Handle::of(file)?;
     for deletes in &handle.position_deletes {
         if let Some(positions) = shared.written_deletes.get(&deletes.entry.name()) {
@@ -35,6 +36,7 @@ pub(crate) fn positions(shared: &Shared, file: &DataFile) -> Result<RoaringTreem
             all |= positions;
         }
     }
+
     Ok(all)
 }
 

@@ -40,6 +40,7 @@ pub(crate) fn constants(metadata: &Metadata, file: &DataFile) -> Result<Vec<(usi
                 .push((at, value::to_array(constant.as_ref(), metadata.layout.schema.field(at).data_type()).map_err(corrupt)?));
         }
     }
+
     Ok(constants)
 }
 
@@ -80,6 +81,7 @@ impl<'a> DeleteIndex<'a> {
                 self.equality.entry(scope).or_default().push((entry.sequence_number, deletes));
             }
         }
+
         Ok(())
     }
 
@@ -89,6 +91,7 @@ impl<'a> DeleteIndex<'a> {
         if position_deletes.is_empty() && equality_deletes.is_empty() {
             return data.file.clone();
         }
+
         let files = || position_deletes.iter().map(|listed| &listed.entry.file);
         let deletes = (!position_deletes.is_empty()).then(|| Deletes {
             id: Vec::from_iter(position_deletes.iter().map(|listed| listed.entry.name())).join(" "),
@@ -106,6 +109,7 @@ impl<'a> DeleteIndex<'a> {
         });
         let mut found: Vec<Listed> = self.by_target.get(path).into_iter().flatten().chain(shared).copied().cloned().collect();
         found.retain(|deletes| deletes.entry.sequence_number >= data.entry.sequence_number);
+
         // A vector replaces all delete files.
         let is_vector = |deletes: &Listed| deletes.entry.file.file_format() == DataFileFormat::Puffin;
         if found.iter().any(is_vector) {

@@ -19,6 +19,7 @@ pub(crate) fn files(state: &State, may_match: &dyn Fn(&DataFile) -> bool) -> Res
         let summaries = fields(manifest.file.partition_spec_id).zip(manifest.file.partitions.iter().flatten());
         may_match(&stand_in(summaries.filter_map(|(field, summary)| of_summary(metadata, field, summary))))
     });
+
     // A file that fails the same test may have deletes in a skipped manifest.
     let mut live = state.live(&manifests)?;
     live.retain(|listed| {
@@ -27,6 +28,7 @@ pub(crate) fn files(state: &State, may_match: &dyn Fn(&DataFile) -> bool) -> Res
             of_source(metadata, field, [value.clone(), value.clone()], Some(value.is_none().into()))
         })))
     });
+
     with_deletes(metadata, &live)
 }
 

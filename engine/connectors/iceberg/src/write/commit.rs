@@ -30,6 +30,7 @@ pub(crate) fn publish(base: &State, commit: &Commit) -> Result<Outcome> {
         changed.insert(properties::marker(&marker.key), marker.version.to_string());
         updates.push(TableUpdate::SetProperties { updates: changed });
     }
+
     match base.shared.catalog.commit(&base.metadata, base.unchanged(), updates)? {
         Outcome::Committed => Ok(Outcome::Committed),
         Outcome::Unconfirmed => settle(draft),
@@ -51,6 +52,7 @@ fn write_snapshot(draft: &Draft<'_>, commit: &Commit) -> Result<Snapshot> {
         .with_manifest_list(metadata.path_of(&location))
         .with_summary(summarize(base, commit.marker.is_none(), &added, &removed))
         .with_schema_id(metadata.table.current_schema_id());
+
     let snapshot = match metadata.history.next_row_id.filter(|_| metadata.is_version_3()) {
         Some(first) => snapshot.with_row_range(first, manifests::assign_row_ids(draft, &mut list, first)?).build(),
         None => snapshot.build(),
@@ -68,15 +70,18 @@ fn added_files(draft: &Draft<'_>, commit: &Commit) -> Result<Vec<Listed>> {
         deletes.push((listed.entry.clone(), positions));
         added.push(listed);
     }
+
     for (file, positions) in &commit.deleted {
         deletes.push((Handle::of(file)?.entry.clone(), positions));
     }
     deletes.retain(|(_, positions)| !positions.is_empty());
+
     let written = if draft.base.metadata.is_version_3() {
         vectors::write(draft, &deletes)?
     } else {
         in_parallel(&deletes, REQUESTS_MAX, |(data, positions)| files::delete_file(draft, data, positions))?
     };
+
     for (listed, (_, positions)) in written.iter().zip(deletes) {
         draft.base.shared.written_deletes.put(listed.entry.name(), positions);
     }
@@ -100,8 +105,10 @@ fn settle(draft: Draft<'_>) -> Result<Outcome> {
     if history.find(draft.id).is_some() {
         return Ok(Outcome::Committed);
     }
+
     if history.ancestors(newest.id()).any(|record| record.sequence_number == draft.sequence_number) {
         draft.discard();
     }
+
     Ok(Outcome::Unconfirmed)
 }

@@ -24,6 +24,7 @@ pub(crate) fn create(shared: &Shared, definition: &Definition) -> Result<()> {
     let is_declarable = key().all(|field| field.required && !field.field_type.is_floating_type());
     let key_ids = key().filter(|_| is_declarable).map(|field| field.id);
     let schema = Schema::builder().with_fields(fields.clone()).with_identifier_field_ids(key_ids).build().map_err(rejected)?;
+
     let identity = |at: &usize| partitioning::Field { column: fields[*at].name.clone(), transform: Transform::Identity };
     let columns = Vec::from_iter(definition.partition_columns.iter().map(identity));
     let spec = partitioning::bind(columns.iter().chain(&shared.partitioning), &schema)?;
@@ -40,6 +41,7 @@ pub(crate) fn check_partitioning(shared: &Shared, table: &TableSpec<'_>) -> Resu
     if !table.partitioned_by.is_empty() {
         return Err(table.options.invalid(partitioning::OPTION, "cannot be combined with PARTITIONED BY"));
     }
+
     let schema = Schema::builder().with_fields(fields).build().map_err(rejected)?;
     let spec =
         partitioning::bind(&shared.partitioning, &schema).map_err(|error| error.at(table.options.span(partitioning::OPTION)))?;
@@ -61,6 +63,7 @@ pub(crate) fn alter(base: &State, changes: &[SchemaChange]) -> Result<Outcome> {
             }
         }
     }
+
     let added = &fields[base.metadata.layout.schema.fields().len()..];
     let mapping = base.metadata.property(NAME_MAPPING).map(|mapping| extend_mapping(mapping, added)).transpose()?;
     let schema = Schema::builder()
@@ -83,12 +86,14 @@ pub(crate) fn check_writable(state: &State) -> Result<()> {
         FormatVersion::V3 => check_columns(table.current_schema())?,
     }
     check_options(state)?;
+
     let mut transforms = table.default_partition_spec().fields().iter().map(|field| field.transform);
     if let Some(transform) =
         transforms.find(|it| matches!(it, Transform::Unknown | Transform::Bucket(0) | Transform::Truncate(0)))
     {
         return Err(unsupported(format!("the transform '{transform}'")));
     }
+
     state.shared.catalog.check_writable(&state.metadata)
 }
 
@@ -118,5 +123,6 @@ fn check_columns(schema: &Schema) -> Result<()> {
             return Err(unsupported(format!("writing the nested field `{name}`, which has a default value,")));
         }
     }
+
     Ok(())
 }

@@ -28,8 +28,10 @@ pub(crate) fn run_if_due(state: &State) -> Result<()> {
     if last.is_some_and(|last| last.elapsed() < interval) || !state.metadata.parsed(GC)?.unwrap_or(true) {
         return Ok(());
     }
+
     *last = Some(Instant::now());
     let Some(state) = state.reload()? else { return Ok(()) };
+
     let expired = select(&state.metadata, now_ms())?;
     if expired.len() == SNAPSHOTS_MAX {
         *last = None;
@@ -47,6 +49,7 @@ fn select(metadata: &Metadata, now_ms: i64) -> Result<Vec<Arc<Record>>> {
     let age_ms = age_ms(metadata)?;
     let count = metadata.parsed(SNAPSHOTS_MIN)?.unwrap_or(1);
     let is_old = |record: &Record, age_ms: i64| record.timestamp_ms < now_ms.saturating_sub(age_ms);
+
     let mut retained = HashSet::new();
     for reference in history.refs.values() {
         retained.insert(reference.snapshot_id);
@@ -57,6 +60,7 @@ fn select(metadata: &Metadata, now_ms: i64) -> Result<Vec<Arc<Record>>> {
         let ancestors = (1..).zip(history.ancestors(Some(reference.snapshot_id)));
         retained.extend(ancestors.take_while(|(nth, it)| *nth < count || !is_old(it, age_ms)).filter_map(|(_, it)| it.parent));
     }
+
     let mut expired: Vec<_> =
         history.snapshots.iter().filter(|it| !retained.contains(&it.id) && is_old(it, age_ms)).cloned().collect();
     expired.sort_by_key(|record| record.sequence_number);
@@ -69,13 +73,16 @@ fn expire(state: &State, mut expired: Vec<Arc<Record>>) -> Result<()> {
     for (name, to) in &state.metadata.history.refs {
         requirements.push(TableRequirement::RefSnapshotIdMatch { r#ref: name.clone(), snapshot_id: Some(to.snapshot_id) });
     }
+
     // Older catalogs take only one snapshot per update.
     let updates = expired.iter().map(|record| TableUpdate::RemoveSnapshots { snapshot_ids: vec![record.id] }).collect();
+
     // Whatever the answer, only the table itself shows what is gone.
     let _outcome = state.shared.catalog.commit(&state.metadata, requirements, updates)?;
     let Some(state) = state.reload()? else { return Ok(()) };
     expired.retain(|record| state.metadata.history.find(record.id).is_none());
     let mut unused = unused_files(&state, &expired)?;
+
     // Imported files belong to someone else.
     let folders = [&state.metadata.layout.data_folder, &state.metadata.folder()?];
     unused.retain(|location| folders.iter().any(|folder| is_below(location, folder)));
@@ -88,20 +95,24 @@ fn unused_files(state: &State, expired: &[Arc<Record>]) -> Result<HashSet<String
     let mut dropped = manifests_of(state, expired)?;
     dropped.retain(|location, _| !kept.contains_key(location));
     let mut unused: HashSet<_> = dropped.keys().cloned().collect();
+
     // One at a time, to bound the memory.
     for manifest in dropped.into_values() {
         unused.extend(state.live(&[manifest])?.iter().map(|listed| listed.file.location.clone()));
     }
+
     for manifest in kept.into_values() {
         for listed in state.live(&[manifest])? {
             unused.remove(&listed.file.location);
         }
     }
+
     for record in expired {
         if state.metadata.history.snapshots.iter().all(|other| other.manifest_list != record.manifest_list) {
             unused.insert(location_of(list_path(record)?)?);
         }
     }
+
     Ok(unused)
 }
 

@@ -30,6 +30,7 @@ pub(super) fn data_file(draft: &Draft<'_>, new: &NewFile) -> Result<Listed> {
         let column = metadata.field(stats.field_id?).filter(|column| metadata.allows_bounds(&column.name))?;
         Some((column.id, Datum::binary(value::to_bytes(bound.as_ref()?, column.field_type.as_primitive_type()?))))
     };
+
     let mut file = DataFileBuilder::default();
     file.content(DataContentType::Data)
         .file_format(DataFileFormat::Parquet)
@@ -41,6 +42,7 @@ pub(super) fn data_file(draft: &Draft<'_>, new: &NewFile) -> Result<Listed> {
         .nan_value_counts(counts(&|stats| stats.nans))
         .lower_bounds(new.stats.iter().filter_map(|stats| bound(stats, &stats.min)).collect())
         .upper_bounds(new.stats.iter().filter_map(|stats| bound(stats, &stats.max)).collect());
+
     added(draft, &file, Tuple::from_key(&new.partition)?)
 }
 
@@ -49,6 +51,7 @@ pub(super) fn delete_file(draft: &Draft<'_>, data: &Entry, positions: &RoaringTr
     let target = data.file.file_path();
     let location = format!("{}/{}-deletes.parquet", metadata.layout.data_folder, Uuid::new_v4());
     let content = encode_positions(target, positions).map_err(Diagnostic::internal)?;
+
     // Older readers find the data file by these bounds.
     let bounds = HashMap::from([(FILE_PATH_ID, Datum::binary(target.bytes()))]);
     let mut file = DataFileBuilder::default();
@@ -60,6 +63,7 @@ pub(super) fn delete_file(draft: &Draft<'_>, data: &Entry, positions: &RoaringTr
         .referenced_data_file(Some(target.to_owned()))
         .lower_bounds(bounds.clone())
         .upper_bounds(bounds);
+
     draft.put(location, &content)?;
     added(draft, &file, data.partition.clone())
 }
@@ -86,13 +90,16 @@ fn encode_positions(target: &str, positions: &RoaringTreemap) -> parquet::errors
         .set_statistics_enabled(EnabledStatistics::None)
         .set_column_dictionary_enabled("pos".into(), false)
         .set_column_encoding("pos".into(), Encoding::DELTA_BINARY_PACKED);
+
     let schema = Arc::new(Schema::new(fields));
     let mut writer = ArrowWriter::try_new(Vec::new(), schema.clone(), Some(properties.build()))?;
     let paths = StringArray::from(vec![target; BATCH_ROWS.min(positions.len() as usize)]);
+
     let mut rest = positions.iter().map(|position| position as i64).peekable();
     while rest.peek().is_some() {
         let batch = Int64Array::from(Vec::from_iter(rest.by_ref().take(paths.len())));
         writer.write(&RecordBatch::try_new(schema.clone(), vec![Arc::new(paths.slice(0, batch.len())), Arc::new(batch)])?)?;
     }
+
     writer.into_inner().map(Bytes::from)
 }

@@ -46,11 +46,13 @@ pub(super) fn write(draft: &Draft<'_>, added: &[Listed], removed: &[&Entry]) -> 
     let mut unseen = removed.iter().map(|entry| entry.name()).collect::<HashSet<_>>();
     let removed: HashSet<_> = removed.iter().map(|entry| entry.key()).collect();
     let groups = groups(draft, added, &removed)?;
+
     let in_use = shared_files_in_use(draft, &removed)?;
     for ((content, spec), mut group) in groups {
         if metadata.parsed(MERGE_MANIFESTS)?.unwrap_or(true) {
             group.merge_small_manifests();
         }
+
         let mut files: Vec<_> = group.added.into_iter().map(|listed| (ManifestStatus::Added, listed)).collect();
         for listed in draft.base.live(&group.rewritten)? {
             let key = listed.entry.key();
@@ -61,6 +63,7 @@ pub(super) fn write(draft: &Draft<'_>, added: &[Listed], removed: &[&Entry]) -> 
                 files.push((ManifestStatus::Deleted, listed.clone()));
             }
         }
+
         let spec = metadata.spec(spec)?;
         let builder = ManifestBuilder { metadata, spec, content, snapshot_id: draft.id, sequence_number: draft.sequence_number };
         for files in files.chunks(ENTRIES_MAX) {
@@ -69,8 +72,10 @@ pub(super) fn write(draft: &Draft<'_>, added: &[Listed], removed: &[&Entry]) -> 
             draft.put(location, &bytes)?;
             list.push(manifest);
         }
+
         list.extend(group.kept);
     }
+
     match unseen.iter().next() {
         Some(path) => Err(Diagnostic::internal(format!("a commit removes '{path}', which is not in the table"))),
         None => Ok(list.into()),
@@ -104,6 +109,7 @@ pub(super) fn assign_row_ids(draft: &Draft<'_>, list: &mut List, first: u64) -> 
                 .fold(next, u64::saturating_add);
         }
     }
+
     Ok(next - first)
 }
 
@@ -118,6 +124,7 @@ fn groups(
         let content = if listed.entry.is_data() { ManifestContentType::Data } else { ManifestContentType::Deletes };
         groups.entry((content, listed.entry.partition.spec)).or_default().added.push(listed.clone());
     }
+
     let is_removed = |listed: &Listed| removed.contains(&listed.entry.key());
     for manifest in base.list(base.record.as_ref())?.iter().filter(|it| it.file.has_added_files() || it.file.has_existing_files())
     {
@@ -130,5 +137,6 @@ fn groups(
             group.kept.push(manifest.clone());
         }
     }
+
     Ok(groups)
 }

@@ -24,6 +24,7 @@ pub(super) fn summarize(base: &State, is_compaction: bool, added: &[Listed], rem
         0 => Operation::Delete,
         _ => Operation::Overwrite,
     };
+
     // Without a spec, the collector leaves out its figures for each partition.
     let schema = base.metadata.table.current_schema();
     let spec = || PartitionSpec::unpartition_spec().into();
@@ -31,13 +32,16 @@ pub(super) fn summarize(base: &State, is_compaction: bool, added: &[Listed], rem
     for listed in added {
         collector.add_file(&listed.entry.file, schema.clone(), spec());
     }
+
     for entry in removed {
         collector.remove_file(&entry.file, schema.clone(), spec());
     }
+
     let mut figures = collector.build();
     figures.remove("changed-partition-count");
     count_vectors(&mut figures, "added", &Vec::from_iter(added.iter().map(|listed| &*listed.entry)));
     count_vectors(&mut figures, "removed", removed);
+
     let previous = base.record.as_ref().map(|record| record.summary());
     for (name, verb) in TOTALS {
         let key = format!("total-{name}");
@@ -46,6 +50,7 @@ pub(super) fn summarize(base: &State, is_compaction: bool, added: &[Listed], rem
         let total = before.and_then(|total| total.checked_add(change("added"))?.checked_sub(change(verb)));
         figures.extend(total.map(|total| (key, total.to_string())));
     }
+
     Summary { operation, additional_properties: figures }
 }
 

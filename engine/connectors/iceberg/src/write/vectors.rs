@@ -39,6 +39,7 @@ fn write_file(draft: &Draft<'_>, deletes: &[(Arc<Entry>, &RoaringTreemap)]) -> R
         }));
         content.extend(blob);
     }
+
     let footer = json!({"blobs": blobs}).to_string();
     let flags = [0; 4];
     content.extend([PUFFIN_MAGIC, footer.as_bytes(), &(footer.len() as u32).to_le_bytes(), &flags, PUFFIN_MAGIC].concat());
@@ -50,6 +51,7 @@ fn write_file(draft: &Draft<'_>, deletes: &[(Arc<Entry>, &RoaringTreemap)]) -> R
         .file_path(metadata.path_of(&location))
         .file_size_in_bytes(content.len() as u64);
     draft.put(location, &content.into())?;
+
     let entries = deletes.iter().zip(blobs).map(|((data, positions), blob)| {
         file.record_count(positions.len())
             .referenced_data_file(Some(data.file.file_path().to_owned()))

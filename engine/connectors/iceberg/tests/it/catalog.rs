@@ -30,6 +30,7 @@ fn oauth_tokens_and_vended_keys_are_renewed() {
     skip_without_peer!();
     let table = behind_gateway("oauth").with("scope", "PRINCIPAL_ROLE:ALL");
     assert_fails(table.with("credential", "me:hunter2").read(PLAIN), "TR-3304", "invalid_client");
+
     let table = table.with("credential", "me:a&b:c");
     let job = table.writer(KEYED);
     commit(&job, 1, "a");
@@ -52,6 +53,7 @@ fn rows_are_committed_once_despite_lost_answers_conflicts_and_outages() {
         commit(&job, k, "a");
         until(&job, || table.read(PLAIN).unwrap().contains(&format!("{k}|a")));
     }
+
     for (k, outage) in [(3, "503"), (4, "404")] {
         peer!(gateway.inject("open", outage));
         std::thread::scope(|scope| {
@@ -62,6 +64,7 @@ fn rows_are_committed_once_despite_lost_answers_conflicts_and_outages() {
         });
         until(&job, || table.read(PLAIN).unwrap().contains(&format!("{k}|a")));
     }
+
     job.finish().unwrap();
     table.assert_all_read(PLAIN, &["0|a", "1|a", "2|a", "3|a", "4|a", "9|foreign"]);
 }
@@ -71,6 +74,7 @@ fn a_location_places_a_new_table_and_never_moves_one() {
     skip_without_peer!();
     let table = Table::rest("db.placed");
     table.with("location", "s3://tiderace/chosen/").insert(PLAIN, "(1, 'a')").unwrap();
+
     assert_fails(
         table.with("location", "s3://tiderace/other").insert(PLAIN, "(2, 'b')"),
         "TR-3305",

@@ -24,6 +24,7 @@ fn rows_are_committed_once_despite_lost_answers_conflicts_and_throttling() {
         commit(&job, k, "a");
         until(&job, || table.read(PLAIN).unwrap().contains(&format!("{k}|a")));
     }
+
     job.finish().unwrap();
     table.with("sink.schema-evolution", true).insert("(k INT, n ARRAY<DECIMAL(9, 2)>)", "(3, NULL)").unwrap();
     assert_eq!(peer!(glue.keys("busy.t") -> Vec<i32>), [0, 1, 2, 3, 9]);
@@ -36,10 +37,12 @@ fn a_new_table_needs_a_folder_and_other_formats_are_refused() {
     skip_without_peer!();
     let table = in_glue("owned");
     assert_fails(table.read(PLAIN), "TR-3304", "wrong signature");
+
     let table = table.with("glue.region", "eu-west-1");
     assert_fails(table.insert(PLAIN, "(1, 'a')"), "TR-", "'warehouse' or 'location'");
     peer!(glue.database_with_hive_table("owned", "s3://tiderace/owned"));
     assert_fails(table.with("catalog-table", "hive").insert(PLAIN, "(1, 'a')"), "TR-3300", "another format");
+
     table.insert(PLAIN, "(1, 'a')").unwrap();
     table.with("catalog-table", "Placed").with("location", "s3://tiderace/placed").insert(PLAIN, "(1, 'a')").unwrap();
     assert_eq!(

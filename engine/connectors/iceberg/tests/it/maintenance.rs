@@ -18,8 +18,10 @@ fn manifests_are_merged_and_old_metadata_files_deleted() {
         commit(&job, k, "a");
     }
     job.finish().unwrap();
+
     let expected = Vec::from_iter((10..90).map(|k| format!("{k}|a")));
     assert_eq!(peer!(rows(table.name) -> Vec<String>), expected);
+
     let metadata = table.metadata();
     assert_eq!(table.with("end-snapshot-id", &metadata["current-snapshot-id"]).read(PLAIN).unwrap(), expected);
     assert_eq!(metadata["snapshots"].as_array().unwrap().len(), 80);
@@ -35,6 +37,7 @@ fn expiry_deletes_exactly_the_files_that_no_tag_or_branch_needs() {
     peer!(foreign.tag(table.name, "first"));
     table.insert(KEYED, "(1, 'forked')").unwrap();
     peer!(foreign.append_to_branch(table.name));
+
     // The second run needs the marker, whose snapshot has expired by then.
     for values in [["a", "b", "c"], ["d", "e", "f"]] {
         let job = table.with(AGE, 1).writer(KEYED);
@@ -44,6 +47,7 @@ fn expiry_deletes_exactly_the_files_that_no_tag_or_branch_needs() {
         job.stop().unwrap();
         table.insert(KEYED, "(3, 'other')").unwrap();
     }
+
     assert!(peer!(check_files_and_count_snapshots(table.name) -> usize) <= 5);
     table.assert_all_read(PLAIN, &["1|f", "2|kept", "3|other"]);
     assert_eq!(table.with("tag", "first").read(PLAIN).unwrap(), ["1|tagged", "2|kept"]);
@@ -56,8 +60,10 @@ fn expiry_obeys_the_properties_and_the_retention_of_the_branch() {
     for k in 0..5 {
         table.with("gc.enabled", false).insert(KEYED, &format!("(1, '{k}')")).unwrap();
     }
+
     let first = table.with("snapshot-id", &table.metadata()["snapshots"][0]["snapshot-id"]);
     assert_eq!(first.read(PLAIN).unwrap(), ["1|0"]);
+
     table.edit(|metadata| metadata["refs"]["main"]["min-snapshots-to-keep"] = json!(3));
     table.with("gc.enabled", true).insert(KEYED, "(1, 'last')").unwrap();
     assert_eq!(table.metadata()["snapshot-log"].as_array().unwrap().len(), 3);
@@ -73,6 +79,7 @@ fn a_writer_does_not_reuse_the_name_of_a_deleted_version() {
     for k in 1..5 {
         table.insert(PLAIN, &format!("({k}, 'a')")).unwrap();
     }
+
     fs::write(table.hint(), "1").unwrap();
     commit(&job, 5, "a");
     job.finish().unwrap();
@@ -96,6 +103,7 @@ fn another_engines_table_loses_history_only_on_request() {
     let table = Table::local();
     table.insert(PLAIN, "(0, 'a')").unwrap();
     table.edit(|metadata| metadata["properties"] = json!({AGE: "1"}));
+
     let snapshots_after = |table: Table| {
         table.insert(PLAIN, "(1, 'a')").unwrap();
         table.metadata()["snapshots"].as_array().unwrap().len()
@@ -108,6 +116,7 @@ fn another_engines_table_loses_history_only_on_request() {
 fn a_sink_does_not_read_its_own_deletes_back() {
     let table = Table::local().with("auto-compaction", false);
     table.insert(KEYED, "(1, 'a'), (2, 'a'), (3, 'a'), (4, 'a'), (5, 'a'), (6, 'a')").unwrap();
+
     let job = table.writer(KEYED);
     for k in 1..=6 {
         for file in &table.files("data", "-deletes.parquet") {
@@ -115,6 +124,7 @@ fn a_sink_does_not_read_its_own_deletes_back() {
         }
         commit(&job, k, "b");
     }
+
     job.finish().unwrap();
     assert_eq!(table.read("(v STRING)").unwrap(), ["b"; 6]);
 }

@@ -21,6 +21,7 @@ fn declared_transforms_create_the_table_and_must_match_it_later() {
         peer!(check_partitions(table.name));
         assert_fails(table.insert("(d DATE) PARTITIONED BY (month(d))", "(DATE '2026-01-01')"), "TR-3305", "not by (month(d))");
     }
+
     assert_eq!(
         transforms(&local),
         "id:identity ts_day:day tz_hour:hour d_year:year big_bucket:bucket[16] 1 odd-name_trunc:truncate[2]"
@@ -40,6 +41,7 @@ fn invalid_transforms_create_no_table() {
         assert_fails(table.insert(&format!("{TIMED} PARTITIONED BY ({fields})"), ROW), code, text);
         assert!(!fs::exists(&table.name).unwrap());
     }
+
     let files = builder(&format!("CREATE TABLE t {TIMED} PARTITIONED BY (day(ts)) WITH (connector = 'filesystem')"));
     assert_fails(run(files), "TR-3005", "only Iceberg");
 }
@@ -66,6 +68,7 @@ fn a_query_needs_only_the_manifests_of_its_period() {
             table.insert(&format!("{TIMED} PARTITIONED BY ({field})"), &format!("({k}, {values})")).unwrap();
             earlier.push(table.files("metadata", "-m0.avro"));
         }
+
         let keys = |test: &str| {
             run(table.view(TIMED, &format!("{column} {test}")))
                 .map(|job| String::from_iter(rows(&job).iter().map(|row| &row[..1])))
@@ -74,6 +77,7 @@ fn a_query_needs_only_the_manifests_of_its_period() {
         for k in 0..3 {
             assert_eq!(keys(&format!("= {}", literal(k))).unwrap(), k.to_string(), "{field}");
         }
+
         for file in &earlier[2] {
             fs::remove_file(file).unwrap();
         }

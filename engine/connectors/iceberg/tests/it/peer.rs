@@ -15,6 +15,7 @@ static PEER: LazyLock<Option<Mutex<Child>>> = LazyLock::new(|| {
             code => assert_eq!(code, Some(0), "{name} is missing"),
         }
     }
+
     let arguments = ["python", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/peer.py")];
     Some(Mutex::new(
         script("lake-tools")
@@ -39,6 +40,7 @@ pub fn call<T: DeserializeOwned>(function: &str, arguments: &Value) -> T {
     writeln!(peer.stdin.as_mut().unwrap(), "{}", json!([function, arguments])).unwrap();
     BufReader::new(peer.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
     drop(peer);
+
     match serde_json::from_str::<Result<T, String>>(&line).unwrap() {
         Ok(value) => value,
         Err(trace) => panic!("{function}{arguments}: {trace}"),

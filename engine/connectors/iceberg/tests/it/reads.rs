@@ -38,12 +38,15 @@ fn options_select_snapshots() {
         (table.with("tag", "first"), "1"),
         (table.with("branch", "side"), "1 9"),
     ];
+
     for (table, expected) in bounded {
         assert_eq!(table.read("(k INT)").unwrap().join(" "), expected);
     }
+
     for (key, value) in [("snapshot-id", 1), ("as-of-timestamp", first_ms - 1), ("branch", 1)] {
         assert_fails(table.with(key, value).read(PLAIN), "TR-3302", "db.history");
     }
+
     let stream = table.with("streaming", true).with("monitor-interval", "100 ms");
     let from = |start| stream.with("starting-strategy", format!("INCREMENTAL_FROM_{start}"));
     let streams = [
@@ -51,11 +54,13 @@ fn options_select_snapshots() {
         (from("SNAPSHOT_ID").with("start-snapshot-id", second), "2 3"),
         (stream.with("scan.changelog", true), "1 2 3"),
     ];
+
     let [.., job] = streams.map(|(table, expected)| {
         let job = table.view("(k INT)", "TRUE").start().unwrap();
         until(&job, || rows(&job).join(" ") == expected);
         job
     });
+
     peer!(foreign.delete(table.name, "k = 2"));
     until(&job, || rows(&job) == ["1", "3"]);
     peer!(foreign.roll_back(table.name, first));

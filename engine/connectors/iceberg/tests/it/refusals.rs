@@ -11,6 +11,7 @@ fn unknown_features_are_refused_by_name() {
     let table = Table::local();
     table.insert(&format!("{PLAIN} PARTITIONED BY (k)"), "(1, 'a')").unwrap();
     let original = table.metadata();
+
     let cases = [
         ("/format-version", json!(4), "format version 4", false),
         ("/properties", json!({"encryption.key-id": "k"}), "encryption", false),
@@ -22,6 +23,7 @@ fn unknown_features_are_refused_by_name() {
         ("/properties", json!({"write.metadata.compression-codec": "gzip"}), "gzip", true),
         ("/location", json!(table.home.path().join("elsewhere")), "moved or copied", true),
     ];
+
     for (path, value, name, is_readable) in cases {
         table.edit(|metadata| {
             *metadata = original.clone();
@@ -44,6 +46,7 @@ fn the_folder_of_a_catalogs_table_is_not_taken_over() {
 fn truncated_metadata_is_an_error_and_not_an_empty_table() {
     let table = Table::local();
     table.insert(PLAIN, "(1, 'a')").unwrap();
+
     for path in table.files("metadata", ".avro").into_iter().chain([table.metadata_file().into()]) {
         let content = fs::read(&path).unwrap();
         let header_end = content.windows(16).position(|marker| content.ends_with(marker)).unwrap() + 16;
@@ -75,6 +78,7 @@ fn options_that_would_have_no_effect_are_refused() {
         (local.with("snapshot-id", 1).with("as-of-timestamp", 1), "cannot be combined"),
         (local.with("streaming", true).with("starting-strategy", "INCREMENTAL_FROM_SNAPSHOT_ID"), "start-snapshot-id"),
     ];
+
     for (table, text) in cases {
         assert_fails(table.insert(PLAIN, "(1, 'a')"), "TR-", text);
     }

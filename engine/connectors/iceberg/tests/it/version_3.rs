@@ -25,15 +25,19 @@ fn untouched_rows_keep_their_lineage_through_upserts_and_compactions() {
         upgraded.insert(KEYED, &values(keys, "old")).unwrap();
     }
     assert_fails(upgraded.with("format-version", 3).insert(KEYED, "(1, 'a')"), "TR-3305", "the table has 2");
+
     upgraded.edit(|metadata| {
         metadata["format-version"] = json!(3);
         metadata["next-row-id"] = json!(0);
     });
+
     let new = Table::rest("db.lineage").with("format-version", 3);
     new.insert(KEYED, &values(0..40, "old")).unwrap();
+
     for table in [upgraded, new] {
         table.insert(KEYED, &values(0..6, "new")).unwrap();
         let before = lineage(&table).split_off(&30);
+
         // Each round deletes enough of the old files for a compaction.
         for keys in [6..20, 20..30] {
             let job = table.writer(KEYED);
@@ -44,6 +48,7 @@ fn untouched_rows_keep_their_lineage_through_upserts_and_compactions() {
             table.insert(KEYED, "(0, 'new')").unwrap();
             assert_eq!(lineage(&table).split_off(&30), before);
         }
+
         let expected = BTreeSet::from_iter((0..40).map(|k| format!("{k}|{}", if k < 30 { "new" } else { "old" })));
         table.assert_all_read(PLAIN, &Vec::from_iter(expected.iter().map(String::as_str)));
     }

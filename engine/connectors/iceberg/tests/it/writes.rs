@@ -80,6 +80,7 @@ fn the_example_copies_postgres_across_a_crash() {
     let port = peer!(servers.postgres() -> String);
     let sql = include_str!("../../../../../examples/postgres-to-iceberg.sql");
     let sql = sql.replace("'checkpoints'", &format!("'{}'", table.home.path().display()));
+
     let changes = [
         "CREATE TABLE orders (id bigint PRIMARY KEY, status text, amount numeric(12, 2));
          ALTER TABLE orders REPLICA IDENTITY FULL;
@@ -87,6 +88,7 @@ fn the_example_copies_postgres_across_a_crash() {
         "UPDATE orders SET status = 'paid' WHERE id % 9 = 0; DELETE FROM orders WHERE id % 10 = 0;
          UPDATE orders SET id = 0 WHERE id = 1",
     ];
+
     for change in changes {
         let expected = peer!(servers.sql(format!("{change}; SELECT * FROM orders;")) -> Vec<String>);
         let job = s3_options().fold(builder(&sql), |job, (key, value)| job.setting(key, value)).secret("db", "tiderace");

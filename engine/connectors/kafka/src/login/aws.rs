@@ -40,12 +40,14 @@ impl Signer {
         let host = format!("kafka.{region}.amazonaws.com");
         let time = now.format("%Y%m%dT%H%M%SZ");
         let scope = format!("{}/{region}/{SERVICE}/aws4_request", now.format("%Y%m%d"));
+
         // Sorted by name, as signing requires.
         let query = format!(
             "Action=kafka-cluster%3AConnect&X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={}&X-Amz-Date={time}&X-Amz-Expires={LIFETIME_S}{}&X-Amz-SignedHeaders=host",
             escaped(&format!("{id}/{scope}")),
             session.as_ref().map(|session| format!("&X-Amz-Security-Token={}", escaped(session))).unwrap_or_default()
         );
+
         let sha256 = |text: &str| hex::encode(digest::digest(&digest::SHA256, text.as_bytes()));
         let request = format!("GET\n/\n{query}\nhost:{host}\n\nhost\n{}", sha256(""));
         let signed = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", sha256(&request));

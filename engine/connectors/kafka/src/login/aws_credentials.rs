@@ -64,11 +64,13 @@ impl Credentials {
             external_id: jaas.take("awsRoleExternalId"),
             region: jaas.take("awsStsRegion"),
         });
+
         let asks_instance = match given.take(INSTANCE_OPTION).filter(|_| given.is_known(INSTANCE_OPTION)) {
             None | Some("false") => false,
             Some("true") => true,
             Some(_) => return Err(given.invalid(INSTANCE_OPTION, "must be true or false")),
         };
+
         let mut either = |name: &str, field| given.take(name).map(str::to_owned).or_else(|| jaas.take(field));
         let mut keys = None;
         if let Some(id) = either("aws.access.key.id", "awsRoleAccessKeyId") {
@@ -76,6 +78,7 @@ impl Credentials {
             let secret = secret.ok_or_else(|| missing("aws.secret.access.key", "the access key"))?;
             keys = Some((id, secret, either("aws.session.token", "awsRoleSessionToken")));
         }
+
         Ok(Self { keys, asks_instance, role, cache: Mutex::default() })
     }
 
@@ -86,12 +89,14 @@ impl Credentials {
         if let Some((assumed, _)) = cache.assumed.as_ref().filter(is_fresh) {
             return Ok(assumed.clone());
         }
+
         // The provider would panic.
         if let Some(path) = environment(POD_TOKEN_FILE)
             && std::fs::read(&path).is_ok_and(|token| HeaderValue::from_bytes(&token).is_err())
         {
             return Err(format!("token file {path} contains a line break or another control character"));
         }
+
         let provider = match &cache.provider {
             Some(provider) => provider.clone(),
             None => cache.provider.insert(self.provider(region, environment)?).clone(),
@@ -101,6 +106,7 @@ impl Credentials {
             object_store::Error::Generic { source, .. } => format!("cannot get AWS credentials: {source}"),
             other => format!("cannot get AWS credentials: {other}"),
         })?;
+
         let Some(role) = &self.role else { return Ok(own) };
         let assumed = role.assume(&own, region, environment).map_err(|why| format!("cannot assume role {}: {why}", role.arn))?;
         Ok(cache.assumed.insert(assumed).0.clone())
@@ -112,9 +118,11 @@ impl Credentials {
         if let Some((key_id, secret_key, token)) = self.keys.clone().or_else(of_environment) {
             return Ok(Arc::new(StaticCredentialProvider::new(AwsCredential { key_id, secret_key, token })));
         }
+
         let settings = |keys: &&[Key]| -> Option<Vec<(Key, String)>> {
             keys.iter().map(|key| Some((*key, environment(&key.as_ref().to_ascii_uppercase())?))).collect()
         };
+
         // Without any of these settings the builder falls back to instance metadata.
         let mut settings = PROVIDERS.iter().find_map(settings).or(self.asks_instance.then(Vec::new)).ok_or(
             "no AWS credentials found in 'properties.aws.access.key.id', AWS_ACCESS_KEY_ID, AWS_WEB_IDENTITY_TOKEN_FILE or \
@@ -122,8 +130,10 @@ impl Credentials {
         )?;
         settings.push((Key::RoleSessionName, environment("AWS_ROLE_SESSION_NAME").unwrap_or_else(|| SESSION_NAME.to_owned())));
         settings.push((Key::StsEndpoint, sts_url(region, environment)));
+
         let instance_url = environment("AWS_EC2_METADATA_SERVICE_ENDPOINT");
         settings.extend(instance_url.map(|url| (Key::MetadataEndpoint, url.trim_end_matches('/').to_owned())));
+
         // Each call has a runtime of its own, which a pooled connection wouldn't outlive.
         let mut builder = Builder::new(RetryConfig { max_retries: 1, ..RetryConfig::default() })
             .with(Key::Client(ClientConfigKey::PoolMaxIdlePerHost), "0")
@@ -136,6 +146,7 @@ impl Credentials {
             }
             builder = builder.with(key, value);
         }
+
         builder.credentials().map_err(|error| error.to_string())
     }
 }
@@ -187,12 +198,14 @@ impl Role {
         {
             return Err("the access key id, session token or region contains a control character".to_owned());
         }
+
         let body = format!(
             "Action=AssumeRole&Version=2011-06-15&RoleArn={}&RoleSessionName={}{}",
             escaped(&self.arn),
             escaped(self.session_name.as_deref().unwrap_or(SESSION_NAME)),
             self.external_id.as_ref().map(|id| format!("&ExternalId={}", escaped(id))).unwrap_or_default()
         );
+
         let url = sts_url(region, environment);
         let mut request = request_to(&url)?;
         *request.method_mut() = reqwest::Method::POST;
@@ -200,6 +213,7 @@ impl Role {
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/x-www-form-urlencoded"));
         AwsAuthorizer::new(own, "sts", region).authorize(&mut request, None);
         let answer = send(|client| client.post(&url).headers(request.headers().clone()).body(body))?;
+
         // The parser's message could quote a secret.
         let malformed = "the response of AWS STS has no valid credentials";
         let response: AssumeRoleResponse = quick_xml::de::from_str(&answer).map_err(|_| malformed)?;

@@ -14,6 +14,7 @@ impl Jaas {
         let (_module, rest) = word(text.trim().trim_end_matches(';'));
         let (flag, mut rest) = word(rest);
         ["required", "requisite", "sufficient", "optional"].iter().find(|known| known.eq_ignore_ascii_case(flag))?;
+
         let mut fields = BTreeMap::new();
         while !rest.is_empty() {
             let (name, behind) = rest.split_once('=').filter(|(name, _)| !name.trim().contains(char::is_whitespace))?;
@@ -21,6 +22,7 @@ impl Jaas {
             fields.insert(name.trim().to_owned(), value);
             rest = behind.trim_start();
         }
+
         Some(Self(fields))
     }
 
@@ -50,6 +52,7 @@ fn value(text: &str) -> Option<(String, &str)> {
         let (bare, rest) = word(text);
         return Some((bare.to_owned(), rest));
     };
+
     let mut value = String::new();
     loop {
         match chars.next()? {

@@ -184,9 +184,11 @@ impl Login {
         // MSK throttles IAM logins, and asks for at least a second between them.
         let is_aws = matches!(self.tokens.as_deref(), Some(Tokens::Aws(_)));
         let (backoff_ms, backoff_max_ms) = if is_aws { ("1000", "10000") } else { ("100", "1000") };
+
         // librdkafka rejects a minimum above the maximum, so a user who sets either gets no default for the other.
         let has_backoff = self.all.keys().any(|name| name.starts_with("reconnect.backoff."));
         let backoff = [("reconnect.backoff.ms", backoff_ms), ("reconnect.backoff.max.ms", backoff_max_ms)];
+
         // Some clouds drop a connection after four idle minutes.
         let common =
             [("client.id", "tiderace"), ("socket.keepalive.enable", "true"), ("topic.metadata.refresh.interval.ms", "180000")];
@@ -195,6 +197,7 @@ impl Login {
             .chain(backoff.iter().filter(|_| !has_backoff))
             .chain(defaults)
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+
         let mut config = ClientConfig::new();
         config.extend(defaults.chain(self.all.clone()).chain(own.clone()));
         config
@@ -216,13 +219,16 @@ impl Login {
                 return Err(given.invalid(name, format!("has no effect with 'properties.security.protocol' = '{protocol}'")));
             }
         }
+
         login.tls(&mut given)?;
         if protocol.contains("SASL") {
             login.sasl(&mut given)?;
         }
+
         for (name, value) in std::mem::take(&mut given.rest) {
             login.other(&given, name, value)?;
         }
+
         Ok(login)
     }
 
@@ -234,10 +240,12 @@ impl Login {
                 Err(given.invalid(name, format!("cannot be changed: {because}")).hint("remove the option"))
             };
         }
+
         if let Some((_, because)) = WITHOUT_EFFECT.iter().find(|(ignored, _)| *ignored == name) {
             self.warnings.push(format!("'{PREFIX}{name}' has no effect: {because}"));
             return Ok(());
         }
+
         // Values that Java's client accepts, and librdkafka spells differently or rejects only when a client is created.
         let value = match (name, value.parse::<i64>()) {
             ("send.buffer.bytes" | "receive.buffer.bytes", Ok(-1)) => "0",
@@ -256,6 +264,7 @@ impl Login {
             }
             _ => value,
         };
+
         let (settings, own) = match (name, RENAMED.iter().find(|(java, _)| *java == name)) {
             (_, Some((_, own))) => (&mut self.all, *own),
             ("fetch.max.wait.ms", _) => (&mut self.consumers, "fetch.wait.max.ms"),
@@ -269,6 +278,7 @@ impl Login {
                 return Err(error.hint("remove the option; the Kafka guide lists the supported settings"));
             }
         };
+
         match ClientConfig::new().set(own, value).create_native_config() {
             Err(KafkaError::ClientConfig(_, because, ..)) if given.is_known(name) => {
                 Err(given.invalid(name, format!("is invalid: {because}")))
@@ -284,6 +294,7 @@ impl Login {
         if let Some(algorithm) = given.take("ssl.endpoint.identification.algorithm") {
             self.set("ssl.endpoint.identification.algorithm", if algorithm.is_empty() { "none" } else { algorithm });
         }
+
         match store(given, "ssl.truststore") {
             None => {}
             Some((path, Store::Pem)) => self.set("ssl.ca.location", path),
@@ -293,6 +304,7 @@ impl Login {
                     .hint("convert the store with: keytool -list -rfc -keystore STORE > ca.pem"));
             }
         }
+
         match store(given, "ssl.keystore") {
             None => {}
             Some((path, Store::Pem)) => {
@@ -310,6 +322,7 @@ impl Login {
                 );
             }
         }
+
         Ok(())
     }
 
@@ -321,6 +334,7 @@ impl Login {
                 .ok_or_else(|| given.invalid(JAAS, "must have the form: LoginModule required name=\"value\" …;"))?,
             None => Jaas::default(),
         };
+
         let mut is_aws = mechanism == "AWS_MSK_IAM";
         for name in ["sasl.login.callback.handler.class", "sasl.client.callback.handler.class"] {
             match given.take(name).and_then(|class| class.rsplit('.').next()) {
@@ -329,6 +343,7 @@ impl Login {
                 Some(_) => return Err(given.invalid(name, "names an unsupported Java class")),
             }
         }
+
         match mechanism.as_str() {
             "PLAIN" | "SCRAM-SHA-256" | "SCRAM-SHA-512" => {
                 for (field, name) in [("username", "sasl.username"), ("password", "sasl.password")] {
@@ -354,10 +369,12 @@ impl Login {
                 );
             }
         }
+
         if self.tokens.as_deref().is_some_and(Tokens::is_unencrypted) {
             self.warnings.push("the OAuth token endpoint uses http, so the client secret is sent unencrypted".to_owned());
         }
         self.set("sasl.mechanism", if self.tokens.is_some() { "OAUTHBEARER" } else { &mechanism });
+
         jaas.unused()
             .map_or(Ok(()), |field| Err(given.invalid(JAAS, format!("sets `{field}`, which is not supported with {mechanism}"))))
     }
@@ -366,10 +383,12 @@ impl Login {
 /// SASL extensions as Java's client takes them, `extension_NAME="value"`, and as librdkafka does, `NAME=value,…`.
 fn extensions(given: &mut RawProperties<'_>, jaas: &mut Jaas) -> Result<Vec<(String, String)>> {
     const LIST: &str = "sasl.oauthbearer.extensions";
+
     let listed = given.take(LIST).filter(|_| given.is_known(LIST)).into_iter().flat_map(|list| list.split(','));
     let listed = listed.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     let listed = Vec::from_iter(listed.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())));
     let of_jaas = jaas.take_all("extension_");
+
     // RFC 7628, section 3.1.
     let is_valid = |(name, value): &(String, String)| {
         let is_name = !name.is_empty() && name != "auth" && name.bytes().all(|byte| byte.is_ascii_alphabetic());
@@ -380,6 +399,7 @@ fn extensions(given: &mut RawProperties<'_>, jaas: &mut Jaas) -> Result<Vec<(Str
             "has an invalid SASL extension: it needs a name of letters other than 'auth', and a value of printable ASCII";
         return Err(given.invalid(option, reason));
     }
+
     Ok([listed, of_jaas].concat())
 }
 

@@ -30,6 +30,7 @@ pub fn start<C: Send + Sync + 'static, X: ClientContext + 'static>(
             if let Ok(token) = &token {
                 *lock(&login.token) = Some(token.value.clone());
             }
+
             let set = token.and_then(|token| ffi::set_token(inner(&alive), &token, &login.extensions).map(|()| token.expires_ms));
             let pause_ms = set.map_or_else(
                 |reason| {
@@ -38,6 +39,7 @@ pub fn start<C: Send + Sync + 'static, X: ClientContext + 'static>(
                 },
                 |expires_ms| (expires_ms - now_ms()) / 100 * RENEWAL_PERCENT,
             );
+
             drop(alive);
             let due_ms = now_ms().saturating_add(pause_ms);
             loop {

@@ -39,10 +39,12 @@ pub enum Tokens {
 impl Tokens {
     pub(super) fn read(given: &mut RawProperties<'_>, jaas: &mut Jaas, knows_jaas: bool) -> Result<Self> {
         const URL: &str = "sasl.oauthbearer.token.endpoint.url";
+
         let url = given.take(URL).ok_or_else(|| missing(URL, "OAUTHBEARER"))?;
         if let Some(path) = url.strip_prefix("file:") {
             return Ok(Self::File(path.to_owned()));
         }
+
         let mut either = |name: &str, field| given.take(name).map(str::to_owned).or_else(|| jaas.take(field));
         let scope = either("sasl.oauthbearer.scope", "scope");
         let mut needed = |name: &str, field| {
@@ -78,6 +80,7 @@ impl Tokens {
                 (token.to_owned(), answer["expires_in"].as_i64())
             }
         };
+
         let claims = token.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
         let claims: Value = claims.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default();
         let expires_s =

@@ -71,6 +71,7 @@ impl Header {
         let _magic: [u8; 1] = take_array(rest)?;
         let checksum = u32::from_be_bytes(take_array(rest)?);
         let attributes = i16::from_be_bytes(take_array(rest)?);
+
         let last_offset =
             base_offset.checked_add(i32::from_be_bytes(take_array(rest)?).into()).filter(|last| *last < i64::MAX)?;
         let base_time_ms = i64::from_be_bytes(take_array(rest)?);
@@ -79,6 +80,7 @@ impl Header {
         let _producer_epoch_and_sequence: [u8; 6] = take_array(rest)?;
         let records = i32::from_be_bytes(take_array(rest)?).try_into().ok()?;
         let bytes = batch.len();
+
         Some(Self {
             base_offset,
             last_offset,
@@ -123,6 +125,7 @@ impl Header {
         let _attributes = record.split_off_first()?;
         let time_delta = varint(record)?;
         let offset_delta = varint(record)?;
+
         Some(RawRecord {
             offset: self.base_offset.checked_add(offset_delta).filter(|offset| *offset <= self.last_offset)?,
             time_ms: if self.has_append_time() { self.max_time_ms } else { self.base_time_ms.wrapping_add(time_delta) },
@@ -156,6 +159,7 @@ fn varint(rest: &mut &[u8]) -> Option<i64> {
             return Some((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64));
         }
     }
+
     None
 }
 

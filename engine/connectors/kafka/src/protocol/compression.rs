@@ -62,6 +62,7 @@ fn xerial(mut blocks: &[u8], out: &mut Vec<u8>) -> Result<(), Unreadable> {
         let length = crate::frame::take_array(&mut blocks).map(u32::from_be_bytes);
         snappy(length.and_then(|length| blocks.split_off(..length as usize)).ok_or(Unreadable::Compression)?, out)?;
     }
+
     Ok(())
 }
 
@@ -79,6 +80,7 @@ mod tests {
         let mut out = Vec::new();
         assert!(Decompressor::default().decompress(2, &input, &mut out).is_ok());
         assert_eq!(out, b"one, two");
+
         let cut_header = &input[..stream("one, ").len() + XERIAL_HEADER_BYTES - 1];
         assert!(matches!(Decompressor::default().decompress(2, cut_header, &mut out), Err(Unreadable::Compression)));
     }

@@ -46,6 +46,7 @@ impl Stream {
     fn fill(&mut self, buffer: &mut Vec<u8>, length: usize) -> io::Result<bool> {
         let missing = length.saturating_sub(buffer.len());
         buffer.reserve_exact(missing);
+
         let read = match self {
             Self::Plain(socket) => socket.take(missing as u64).read_to_end(buffer),
             Self::Tls(stream) => stream.take(missing as u64).read_to_end(buffer),
@@ -129,10 +130,12 @@ impl Connection {
             .with_request_api_version(version)
             .with_correlation_id(self.correlation_id)
             .with_client_id(Some(self.client_id.clone()));
+
         let mut message = vec![0; LENGTH_BYTES];
         let encoded =
             header.encode(&mut message, R::header_version(version)).and_then(|()| request.encode(&mut message, version));
         encoded.map_err(|error| Failure::Unsupported(format!("cannot encode a request: {error}")))?;
+
         let length = (message.len() - LENGTH_BYTES) as u32;
         message[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
         self.unsent = message.into();
@@ -150,6 +153,7 @@ impl Connection {
                 Err(error) => return Err(error),
             }
         }
+
         Ok(())
     }
 
@@ -163,14 +167,17 @@ impl Connection {
             }
             return Ok(None);
         }
+
         self.active_at = Instant::now();
         self.last_response_bytes = self.received.len();
+
         let mut message = Bytes::from(std::mem::take(&mut self.received)).slice(LENGTH_BYTES..);
         let unreadable = |error| Failure::Unsupported(format!("cannot decode a response: {error}"));
         let header = ResponseHeader::decode(&mut message, R::Response::header_version(version)).map_err(unreadable)?;
         if header.correlation_id != self.correlation_id {
             return Err(Failure::Network("the broker answered a different request".to_owned()));
         }
+
         R::Response::decode(&mut message, version).map(Some).map_err(unreadable)
     }
 
@@ -189,6 +196,7 @@ impl Connection {
     pub fn call<R: Request>(&mut self, request: &R, version: i16, timeout: Duration) -> Result<R::Response, Failure> {
         let deadline = Instant::now() + timeout;
         self.send(request, version)?;
+
         loop {
             if let Some(response) = self.receive::<R>(version)? {
                 return Ok(response);

@@ -77,13 +77,16 @@ impl Dialer {
             Some(first) => Stream::Tls(Tls::new(&self.config).as_ref().unwrap_or(first).connect(&address.host, socket)?),
             None => Stream::Plain(socket),
         };
+
         let client_id = StrBytes::from_string(self.config.get("client.id").unwrap_or_default().to_owned());
         let mut connection = Connection::new(stream, client_id)?;
         let offered = connection.call(&ApiVersionsRequest::default(), 0, REQUEST)?.api_keys;
         connection.versions = Versions::agree(&offered)?;
+
         if self.has_sasl {
             sasl::authenticate(&mut connection, &offered, &self.config, &self.login)?;
         }
+
         Ok(connection)
     }
 
@@ -104,6 +107,7 @@ impl Dialer {
         socket.set_keepalive(true)?;
         socket.set_tcp_nodelay(true)?;
         socket.connect_timeout(&address.into(), timeout)?;
+
         // For the TLS handshake.
         socket.set_read_timeout(Some(timeout))?;
         socket.set_write_timeout(Some(timeout))?;

@@ -38,6 +38,7 @@ pub fn authenticate(
     if let Some(error) = ResponseError::try_from_code(connection.call(&handshake, HANDSHAKE_VERSION, REQUEST)?.error_code) {
         return Err(Failure::Login(format!("the broker rejected the mechanism {mechanism}: {error}")));
     }
+
     let mut send = |message: String| exchange(connection, version, message);
     match mechanism {
         "PLAIN" => send(format!("\0{user}\0{password}")).map(drop),
@@ -64,6 +65,7 @@ fn exchange(connection: &mut Connection, version: i16, message: String) -> Resul
         let reason = response.error_message.map_or_else(|| error.to_string(), |message| message.to_string());
         return Err(Failure::Login(format!("the broker rejected the login: {reason}")));
     }
+
     let lifetime = u64::try_from(response.session_lifetime_ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis);
     connection.expires_at = lifetime.and_then(|lifetime| sent_at.checked_add(lifetime.mul_f64(LIFETIME_SHARE)));
     Ok(String::from_utf8_lossy(&response.auth_bytes).into_owned())
@@ -93,9 +95,11 @@ impl Scram {
         ) else {
             return Err(Failure::Login("the broker's SCRAM challenge is invalid".to_owned()));
         };
+
         let hash = self.0.digest_algorithm();
         let mut salted = vec![0; hash.output_len()];
         pbkdf2::derive(self.1, iterations, &salt, password.as_bytes(), &mut salted);
+
         let sign = |key: &[u8], text: &str| hmac::sign(&hmac::Key::new(self.0, key), text.as_bytes());
         let last = format!("c=biws,r={nonces}");
         let transcript = format!("{first},{challenge},{last}");
@@ -104,6 +108,7 @@ impl Scram {
         let proof = Vec::from_iter(client_key.as_ref().iter().zip(signature.as_ref()).map(|(key, signature)| key ^ signature));
         let outcome = send(format!("{last},p={}", STANDARD.encode(proof)))?;
         let server_proof = attribute(&outcome, "v=").and_then(|proof| STANDARD.decode(proof).ok()).unwrap_or_default();
+
         hmac::verify(&hmac::Key::new(self.0, sign(&salted, "Server Key").as_ref()), transcript.as_bytes(), &server_proof)
             .map_err(|_| Failure::Login("the broker does not know the password: its SCRAM signature is wrong".to_owned()))
     }
@@ -126,6 +131,7 @@ mod tests {
             result.err().map(|failure| failure.to_string()).unwrap_or_default()
         };
         assert!(failure("r=ours+theirs,s=c2FsdA==,i=1").contains("signature is wrong"));
+
         for challenge in ["r=theirs,s=c2FsdA==,i=1", "r=ours+theirs,s=c2FsdA==,i=4000000000", "r=ours+theirs,i=1", ""] {
             assert!(failure(challenge).contains("challenge is invalid"), "{challenge}");
         }

@@ -70,6 +70,7 @@ impl BatchScan {
                 count -= 1;
                 has_room = record.offset < self.from || take(&self.batch, &record, buffer)?;
             }
+
             let end = self.unread.1.end;
             self.unread = (count, end - rest.len()..end);
             if !has_room {
@@ -93,6 +94,7 @@ impl BatchScan {
         if self.next > 0 {
             self.offset = self.batch.last_offset + 1;
         }
+
         let Some(batch) = Header::parse(&self.bytes[self.next..])? else { return Ok(false) };
         let (start, end) = (self.next, self.next + batch.bytes);
         self.batch = batch;
@@ -102,13 +104,16 @@ impl BatchScan {
         if self.checks_crcs && !batch.is_intact(&self.bytes[start..end]) {
             return Err(Unreadable::Corrupt);
         }
+
         while let Some((_, producer)) = self.aborted.pop_if(|(first, _)| *first <= batch.last_offset) {
             self.aborting.push(producer);
         }
+
         let is_aborted = batch.is_transactional() && self.aborting.contains(&batch.producer_id);
         if batch.records == 0 || is_aborted && !batch.is_control() {
             return Ok(true);
         }
+
         let mut records = start + HEADER_BYTES..end;
         if batch.codec() != 0 {
             let mut decompressed = Vec::with_capacity(self.decompressed.len().max(2 * records.len()));
@@ -116,6 +121,7 @@ impl BatchScan {
             self.decompressed = decompressed.into();
             records = 0..self.decompressed.len();
         }
+
         self.unread = (if batch.is_control() { 0 } else { batch.records }, records);
         if batch.is_control() {
             let marker = batch.record(&mut self.records()).ok_or(Unreadable::Corrupt)?;
@@ -123,6 +129,7 @@ impl BatchScan {
                 self.aborting.retain(|producer| *producer != batch.producer_id);
             }
         }
+
         Ok(true)
     }
 }
@@ -177,6 +184,7 @@ mod tests {
                     headers: [(StrBytes::from_static_str("h"), None)].into(),
                 }
             };
+
             let pending: &mut Vec<(i64, Option<Vec<u8>>)> = &mut open[producer as usize];
             let records = match step {
                 Step::Write(values) => {
@@ -191,9 +199,11 @@ mod tests {
                     vec![record(true, Some(vec![0, 0, 0, commits.into()]), None)]
                 }
             };
+
             let options = RecordEncodeOptions { version: 2, compression: Compression::None };
             RecordBatchEncoder::encode(&mut log.bytes, &records, &options).unwrap();
         }
+
         log.committed.sort();
         log
     }

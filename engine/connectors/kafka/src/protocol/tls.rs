@@ -52,16 +52,19 @@ fn trust(builder: &mut SslConnectorBuilder, config: &ClientConfig) -> Setup<()> 
     if path.is_none() && text.is_none() {
         return Ok(());
     }
+
     let mut store = X509StoreBuilder::new()?;
     for certificate in text.map_or(Ok(Vec::new()), |text| X509::stack_from_pem(text.as_bytes()))? {
         store.add_cert(certificate)?;
     }
     builder.set_cert_store(store.build());
+
     match path {
         Some(path) if path.is_dir() => builder.load_verify_locations(None, Some(path))?,
         Some(path) => builder.set_ca_file(path)?,
         None => {}
     }
+
     Ok(())
 }
 
@@ -71,6 +74,7 @@ fn identify(builder: &mut SslConnectorBuilder, config: &ClientConfig) -> Setup<(
         Some(text) => Ok(Some(text.as_bytes().to_vec())),
         None => config.get(&format!("ssl.{name}.location")).map(std::fs::read).transpose(),
     };
+
     let password = |name| config.get(name).unwrap_or_default();
     let (chain, key) = match config.get("ssl.keystore.location") {
         Some(path) => {
@@ -83,10 +87,12 @@ fn identify(builder: &mut SslConnectorBuilder, config: &ClientConfig) -> Setup<(
             (chain, pem("key")?.map(key).transpose()?)
         }
     };
+
     let mut chain = chain.into_iter();
     chain.next().map_or(Ok(()), |own| builder.set_certificate(&own))?;
     for issuer in chain {
         builder.add_extra_chain_cert(issuer)?;
     }
+
     Ok(key.map_or(Ok(()), |key| builder.set_private_key(&key))?)
 }

@@ -37,6 +37,7 @@ pub fn newest(offered: &[ApiVersion], key: ApiKey, known: RangeInclusive<i16>) -
     let is_offered = |version: &i16| {
         offered.iter().any(|api| api.api_key == key as i16 && (api.min_version..=api.max_version).contains(version))
     };
+
     known.clone().rev().find(is_offered).ok_or_else(|| {
         Failure::Unsupported(format!(
             "the broker supports none of the versions {} to {} of {key:?} requests",

@@ -178,12 +178,14 @@ impl Committer {
             // The marker was adopted.
             self.outbox.note_sent(marker.version, &[])?;
         }
+
         if !std::mem::replace(&mut self.is_open, true) {
             self.session.unsent.fetch_add(Outbox::records(held), Relaxed);
             if let Some((resync, (sender, _))) = self.resync.as_ref().zip(self.connected.as_ref()) {
                 resync.begin(sender, self.resumed_version() + 1)?;
             }
         }
+
         // The checkpoint's output is needed if the request is withdrawn. The next run removes it.
         if self.resync.is_some() { Ok(()) } else { self.outbox.clear_except(held) }
     }
@@ -206,6 +208,7 @@ impl Committer {
             if is_empty || version <= self.outbox.sent()? {
                 return Ok(());
             }
+
             if self.run.is_some() && version < self.resumed_version() {
                 let found = at_start(&self.session.run, || self.witness.marker(Isolation::Uncommitted))?;
                 if found.is_some_and(|found| found.version == self.resumed_version()) {
@@ -213,6 +216,7 @@ impl Committer {
                 }
             }
         }
+
         self.send_pieces(version, pieces)
     }
 
@@ -234,6 +238,7 @@ impl Committer {
         if files.is_empty() && beginning.is_none() && self.marked.is_some_and(|marked| marked.elapsed() < RENEWAL) {
             return Ok(());
         }
+
         let fresh = match files[..] {
             [] => Marker { version: sent, owner: self.owner, ..Marker::default() },
             _ => Marker {
@@ -243,8 +248,10 @@ impl Committer {
                 ..Marker::default()
             },
         };
+
         let load = Load { sent, files: &files, fresh, version, beginning };
         self.latest = Latest::read(&self.outbox, &self.folder, &files)?;
+
         if self.is_open {
             while let Err(error) = self.attempt(&load) {
                 if !matches!(error.code, Code::SinkUnavailable | Code::BrokerRefuses | Code::UnknownTopic) {
@@ -258,8 +265,10 @@ impl Committer {
         } else {
             at_start(&self.session.run.clone(), || self.attempt(&load))?;
         }
+
         self.latest = Latest::default();
         self.session.note_wait(None);
+
         if !files.is_empty() {
             step(&self.address.id, "committed")?;
             // Notes where these records are.
@@ -267,6 +276,7 @@ impl Committer {
             self.outbox.note_sent(version, &files)?;
             step(&self.address.id, "noted")?;
         }
+
         Ok(())
     }
 
@@ -285,21 +295,26 @@ impl Committer {
                 (sender, found)
             }
         };
+
         if let Some(resync) = self.resync.as_mut().filter(|_| load.beginning.is_none() && !load.files.is_empty()) {
             resync.wait_for_tombstones()?;
         }
+
         let start = self.start(found, load)?;
         let half = transaction_timeout(&self.session.login) / 2;
         let mut open = self.begin(&sender, found, start)?;
         let mut skipped = 0..start.records;
         let mut bytes = 0;
+
         self.outbox.clone().read(load.files, &mut |output_record| {
             if skipped.next().is_some() {
                 return Ok(());
             }
+
             step(&self.address.id, "manifest")?;
             self.send(&sender, &mut open, output_record, |_| true)?;
             bytes += output_record.len();
+
             if bytes >= CHECK_INTERVAL_BYTES || is_step(&self.address.id, "part") {
                 bytes = 0;
                 sender.flush(&open.receipts)?;
@@ -309,8 +324,10 @@ impl Committer {
                     open = self.begin(&sender, Some(marker), marker)?;
                 }
             }
+
             Ok(())
         })?;
+
         let marker = self.end(&sender, &mut open)?;
         if let Some(beginning) = &load.beginning {
             if SinkCapabilities::is_replacement(load.files) {
@@ -318,6 +335,7 @@ impl Committer {
             }
             self.resync.as_ref().map_or(Ok(()), |resync| resync.report(&sender, load.version))?;
         }
+
         self.connected = Some((sender, marker));
         self.marked = Some(Instant::now());
         Ok(())
@@ -329,13 +347,16 @@ impl Committer {
         if !resync.wait_for_shares(beginning)? {
             return Ok(());
         }
+
         let since = Instant::now();
         let ends = self.witness.ends(Isolation::Uncommitted, self.witness.partitions()?.into_iter())?;
         while let Some(open) = Some(self.witness.open_below(&ends)?).filter(|open| !open.is_empty()) {
             self.wait_for(&open, since)?;
         }
+
         let mut stale = resync.stale_keys(beginning, &ends, sender.partitions, &self.folder)?;
         step(&self.address.id, "listed")?;
+
         let mut open = self.begin(sender, Some(marker), marker)?;
         let mut count = 0;
         stale.read(|key, at, _| {
@@ -348,6 +369,7 @@ impl Committer {
             }
             Ok(true)
         })?;
+
         self.end(sender, &mut open)?;
         tracing::info!(topic = self.address.topic, tombstones = count, "resynchronized the topic");
         Ok(())
@@ -363,6 +385,7 @@ impl Committer {
                 .hint("run only one instance of the job, from the directory with its latest checkpoint"))
         };
         self.check_run(found)?;
+
         // A resynchronization drops the checkpoint's output, which the broker may have.
         let may_adopt = self.may_adopt() || self.resync.is_some() && self.marked.is_none();
         match (found, self.on_unknown) {
@@ -392,11 +415,13 @@ impl Committer {
     fn check_run(&self, found: Option<Marker>) -> Result<()> {
         let is_ordered = self.has_peers() && !self.may_adopt();
         let Some((found, run)) = found.zip(self.run).filter(|(found, run)| is_ordered && found.run > *run) else { return Ok(()) };
+
         let Address { topic, id } = &self.address;
         let message = format!(
             "run {} has taken over transactional id '{id}' and is writing to topic '{topic}'; this is run {run}",
             found.run
         );
+
         Err(Diagnostic::new(Code::SinkFenced, message)
             .hint("run only one instance of each worker, on the volume with its latest checkpoint"))
     }
@@ -429,32 +454,39 @@ impl Committer {
             Ok(found) => (found, false),
             Err(_) => (self.witness.marker(Isolation::Uncommitted)?, true),
         };
+
         // Check for fencing first: a superseded process must not abort anything.
         self.start(found, load)?;
+
         // Pieces leave the outbox only when their transactions have ended.
         let ends = match load.files {
             [] => Ends::new(),
             _ => self.witness.ends(Isolation::Uncommitted, 0..sender.partitions)?,
         };
+
         let mut open = self.witness.open_below(&ends)?;
         if self.has_peers() && !open.is_empty() && !is_marker_open {
             let spans = self.intent(load, found)?.map(|intent| intent.spans).unwrap_or_default();
             open = self.wait_for_peers(&spans, &ends)?;
         }
+
         if open.is_empty() && !is_marker_open {
             return Ok((sender, found));
         }
+
         if let Some(mut intent) = self.intent(load, found)? {
             let blockers = self.witness.blockers(&open, &intent.spans)?;
             let is_doubted = |at: &&i32| is_marker_open || blockers.get(at).is_some_and(|blocker| *blocker != Blocker::Newer);
             intent.doubted.extend(intent.spans.keys().filter(is_doubted));
             self.store_intent(&intent)?;
         }
+
         tracing::warn!(
             topic = self.address.topic,
             "found open transactions; aborting this sink's own and waiting for the others"
         );
         drop(sender);
+
         let since = Instant::now();
         loop {
             self.sweep(&open)?;
@@ -464,6 +496,7 @@ impl Committer {
                 self.wait_for(&open, since)?;
                 open = self.witness.open_below(&ends)?;
             }
+
             if open.is_empty() {
                 step(&self.address.id, "swept")?;
                 let sender = connect()?;
@@ -484,6 +517,7 @@ impl Committer {
             if open.is_empty() {
                 return Ok(open);
             }
+
             if since.elapsed() >= PEER_GRACE {
                 let blockers = self.witness.blockers(&open, spans)?;
                 let has = |wanted| blockers.values().any(|blocker| *blocker == wanted);
@@ -492,6 +526,7 @@ impl Committer {
                 }
                 step(&self.address.id, "hidden")?;
             }
+
             self.wait_for(&open, since)?;
         }
     }
@@ -501,10 +536,12 @@ impl Committer {
         let sender = self.connect(Purpose::Sweep(&self.address.id))?;
         let receipts = Arc::default();
         sender.call(Producer::begin_transaction)?;
+
         // The client adds a partition to the transaction when it gets a record for it; the abort drops the record unsent.
         for at in partitions.keys() {
             sender.send(OutputRecord { slot: Some(*at), time_ms: None, key: Some(&[]), value: None, headers: &[] }, &receipts)?;
         }
+
         self.mark(&sender, Marker::default())?;
         std::thread::sleep(RETRY);
         sender.call(|producer| producer.abort_transaction(REQUEST))
@@ -520,6 +557,7 @@ impl Committer {
             }
             self.session.note_wait(Some(if self.has_peers() { format!("{what}, perhaps another worker's") } else { what }));
         }
+
         std::thread::sleep((since.elapsed() / 2).clamp(Duration::from_millis(2), RETRY));
         self.session.check_abort()
     }
@@ -541,6 +579,7 @@ impl Committer {
         let doubted = torn.spans.iter().filter(|(at, _)| torn.doubted.contains(at));
         let fates = self.witness.fates(&doubted.map(|(at, (_, last))| (*at, *last)).collect())?;
         let by_marker = if found == Some(torn.after) { Fate::Committed } else { Fate::Aborted };
+
         let mut lacking = BTreeSet::new();
         for at in torn.spans.keys() {
             match (*fates.get(at).unwrap_or(&by_marker), self.on_unknown) {
@@ -552,9 +591,11 @@ impl Committer {
                 }
             }
         }
+
         let mut open = self.begin(sender, found, Marker { records: torn.first, ..load.fresh })?;
         open.is_repair = true;
         open.intent.partitions = torn.partitions;
+
         let mut skipped = 0..torn.first;
         self.outbox.read(load.files, &mut |output_record| {
             if skipped.next().is_some() || open.intent.after.records == torn.after.records {
@@ -562,6 +603,7 @@ impl Committer {
             }
             self.send(sender, &mut open, output_record, |at| lacking.contains(&at))
         })?;
+
         self.end(sender, &mut open).map(Some)
     }
 
@@ -590,8 +632,10 @@ impl Committer {
             (None, Some(key)) => crate::ffi::partition_of_key(key, *partitions),
             (None, None) => (after.pieces.wrapping_add(after.records / STICKY_RECORDS) % *partitions as u64) as i32,
         };
+
         let is_superseded = self.latest.supersedes(output_record.key, after.records);
         after.records += 1;
+
         // The limits may have changed since the record was written.
         match (self.limits.excess(bytes), self.limits.invalid_timestamp(output_record.time_ms)) {
             _ if is_superseded || !is_wanted(at) => {}
@@ -601,6 +645,7 @@ impl Committer {
             (_, Some(reason)) => return Err(Diagnostic::new(Code::FieldRange, reason).hint(TIMESTAMP_HINT)),
             (None, None) => sender.send(OutputRecord { slot: Some(at), ..output_record }, &open.receipts)?,
         }
+
         Ok(())
     }
 
@@ -612,28 +657,34 @@ impl Committer {
     fn end(&mut self, sender: &Sender, open: &mut Transaction) -> Result<Marker> {
         let intent = &mut open.intent;
         sender.flush(&open.receipts)?;
+
         // A broker may acknowledge a repeated batch without its offset. The next attempt aborts this one.
         let unreported = || Diagnostic::new(Code::SinkUnavailable, "the broker acknowledged a record without its offset");
         intent.spans = open.receipts.spans().ok_or_else(unreported)?;
+
         if open.is_repair {
             // The marker may already be committed, so it proves nothing about this transaction.
             intent.doubted.extend(intent.spans.keys());
         }
         self.mark(sender, intent.after)?;
+
         if let Some((stamps, history)) = self.stamps.as_mut().zip(self.session.run.write_history()) {
             let stamp = self.left_stamp.unwrap_or_else(|| history.published(intent.after.version));
             stamps.store_published(sender, (!intent.spans.is_empty()).then_some(stamp))?;
         }
+
         if !intent.spans.is_empty() {
             self.store_intent(intent)?;
             step(&self.address.id, "sent")?;
         }
+
         sender.commit(&open.receipts)?;
         self.session.too_large.add(&self.address.topic, open.too_large);
         self.session.invalid_timestamps.add(&self.address.topic, open.invalid_timestamps);
         if !intent.spans.is_empty() {
             step(&self.address.id, "asked")?;
         }
+
         self.confirm(&intent.spans)?;
         self.witness.marker(Isolation::Committed)?;
         Intent::remove(&self.folder)?;
@@ -650,6 +701,7 @@ impl Committer {
             if open.is_empty() {
                 return Ok(());
             }
+
             if since.elapsed() >= REQUEST {
                 let highs = self.witness.ends(Isolation::Uncommitted, open.keys().copied())?;
                 let blockers = self.witness.blockers(&open, spans)?;
@@ -659,6 +711,7 @@ impl Committer {
                 }
                 step(&self.address.id, "blocked")?;
             }
+
             self.wait_for(&open, since)?;
         }
     }

@@ -104,10 +104,12 @@ impl Fence {
                 _ => Err(error),
             },
         })?;
+
         let text = format!("{}\n{}\n{}\n{}", self.topic, self.table, self.rank, self.id_prefix);
         if let Some(folder) = folder.filter(|_| begun.is_ok() && stored.as_ref() != Some(&text)) {
             table_files::write(folder, FILE, &text)?;
         }
+
         Ok(begun)
     }
 
@@ -116,6 +118,7 @@ impl Fence {
     pub fn fence_retired(&self, is_used: bool) -> Result<()> {
         let run = &self.session.run;
         let Some(checkpoints) = &run.checkpoints else { return Ok(()) };
+
         for (folder, text) in table_files::read_in_all_tables(&checkpoints.folder, FILE)? {
             let [topic, table, rank, id_prefix] = text.splitn(4, '\n').collect::<Vec<_>>()[..] else { continue };
             let Ok(rank) = rank.parse() else { continue };
@@ -126,10 +129,12 @@ impl Fence {
             if topic != self.topic || !is_retired {
                 continue;
             }
+
             if self.retire(id_prefix, rank)? {
                 table_files::remove(&folder, FILE)?;
             }
         }
+
         Ok(())
     }
 
@@ -145,6 +150,7 @@ impl Fence {
         })?;
         let groups = groups.inspect_err(|error| self.warn(error)).unwrap_or_default();
         let middle = format!("-{job}-{}", self.topic);
+
         let end = format!("-{}-{}", self.rank, self.worker);
         let id_prefixes = groups.iter().filter_map(|group| group.strip_suffix(&end));
         let mut others = id_prefixes.filter(|id_prefix| id_prefix.ends_with(&middle) && *id_prefix != self.id_prefix);
@@ -186,13 +192,16 @@ impl Fence {
         let witness = Witness::new(&self.session, &address);
         let read = |isolation| witness.group_offset(isolation).map(|(_, metadata)| Claim::parse(&metadata));
         sender.call_timeout = FIRST_TIMEOUT;
+
         // This check only spares the successor an aborted transaction. The next one decides: whoever claims the id after it fences
         // this producer.
         self.check(read(Isolation::Uncommitted)?)?;
         sender.call(|producer| producer.init_transactions(REQUEST))?;
+
         // A broker may have left a claim's transaction open, which only the next claim ends.
         let found = read(Isolation::Committed).or_else(|_| read(Isolation::Uncommitted))?;
         self.check(found)?;
+
         if let Some(found) = found.filter(|_| (self.rank, self.worker) == (0, 0) && self.replaced.is_none()) {
             for rank in 0..found.tables.min(WORKERS_MAX) {
                 let first_unused = if rank < self.own.tables { self.own.workers } else { 0 };
@@ -201,6 +210,7 @@ impl Fence {
                 }
             }
         }
+
         self.store(&witness, &sender)?;
         self.replaced.get_or_insert(found);
         sender.call_timeout = transaction_timeout(&self.session.login).max(FIRST_TIMEOUT);
@@ -225,9 +235,11 @@ impl Fence {
         } else {
             self.replaced.is_some_and(|replaced| replaced != Some(found))
         };
+
         if !is_successor {
             return Ok(());
         }
+
         let Address { topic, id } = self.address();
         let message = format!("a later run has taken over transactional id '{id}' and is writing to topic '{topic}'");
         Err(Diagnostic::new(Code::SinkFenced, message).hint(format!(

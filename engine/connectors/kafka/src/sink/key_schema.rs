@@ -28,6 +28,7 @@ impl KeySchema {
             files.extend(table_files::read_in_revisions(folder, FILE)?);
             files.extend(table_files::read_in_other_tables(folder, FILE)?);
         }
+
         let earlier = files.iter().find_map(|text| text.strip_prefix(topic)?.strip_prefix(' ')?.parse().ok());
         Ok(Self { topic: topic.to_owned(), folder, earlier, stored: Mutex::default() })
     }
@@ -45,6 +46,7 @@ impl KeySchema {
             table_files::write(folder, FILE, &format!("{} {id}", self.topic))?;
             *stored = Some(id);
         }
+
         Ok(())
     }
 }

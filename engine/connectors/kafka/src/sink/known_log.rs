@@ -60,11 +60,13 @@ impl<'l> Search<'l> {
                 _ => self.missing.extend((own.value.is_some() && own.offset >= self.log.end).then_some(own)),
             }
         }
+
         match next {
             Some((_, epoch)) if offset < self.log.end && epoch > self.log.epoch => self.lost = Some(offset),
             Some((found, _)) => self.missing.retain(|own| own.key.is_none() || own.key != found.key),
             None => self.lost = self.missing.first().map(|own| own.offset),
         }
+
         next.is_none() || self.lost.is_some() || self.ahead.is_empty() && self.missing.is_empty()
     }
 }
@@ -77,6 +79,7 @@ mod tests {
     fn a_record_that_was_replaced_is_lost_and_one_that_was_compacted_is_not() {
         let record = |offset, key: u64| Delivered { offset, key: Some(key), value: Some(0) };
         let log = KnownLog { end: 7, epoch: 1, records: vec![record(4, 4), record(9, 9)] };
+
         // Each record's offset, key and epoch.
         let cases: [(&[(i64, u64, i32)], _); 6] = [
             (&[(4, 4, 1), (9, 9, 2)], None),
@@ -86,12 +89,14 @@ mod tests {
             (&[(4, 4, 1), (9, 0, 2)], Some(9)),
             (&[(4, 4, 1), (10, 0, 2)], Some(9)),
         ];
+
         for (records, lost) in cases {
             let mut search = Search::new(&log, 0);
             let found = records.iter().map(|&(offset, key, epoch)| Some((record(offset, key), epoch)));
             assert!(found.chain([None]).any(|next| search.compare(next)));
             assert_eq!(search.lost, lost, "{records:?}");
         }
+
         assert_eq!(Search::new(&log, 5).start(), Some(9));
     }
 }

@@ -35,9 +35,11 @@ impl KnownTopic {
         if !run.has_updates() {
             return Ok(None);
         }
+
         let client = Client::without_group(&session.login, run)?;
         let name = format!("topic '{topic}'");
         let mut found = at_start(run, || identify(&client, session, &topic))?;
+
         // A resynchronization forgets the topic's losses, but its keys must stay in their partitions.
         if run.is_resync()
             && let Some(earlier) = KnownTarget::load(&run.clone().with_resync(false), &name, &found, None)?
@@ -48,6 +50,7 @@ impl KnownTopic {
                 Err(error) => return Err(error),
             }
         }
+
         let Some(record) = KnownTarget::load(run, &name, &found, accepted)? else { return Ok(None) };
         let this = Self { record, session: session.clone(), address, client, asking: Mutex::default() };
         at_start(run, || this.compare(&found))?;
@@ -100,6 +103,7 @@ impl KnownTopic {
         self.add_deliveries(logs);
         let topic = &self.address.topic;
         let failed = |error| self.client.context().explain(&error, &format!("topic '{topic}'"), Code::SinkUnavailable);
+
         let ends = ffi::log_ends(&self.client, topic, self.record.partitions()).map_err(failed)?;
         let mut loss = None;
         let mut elected = Vec::new();
@@ -110,17 +114,20 @@ impl KnownTopic {
             }
             elected.extend((epoch != log.epoch).then_some(at));
         }
+
         if loss.is_none() && !elected.is_empty() {
             // The old leader may have acknowledged more during the lookup.
             self.add_deliveries(logs);
             loss = self.search(logs, &elected)?;
         }
+
         if let Some(evidence) = loss {
             // The same whichever partition shows the loss first.
             let (end, epoch) = logs.values().fold((0, 0), |sum, log| (sum.0 + log.end, sum.1 + i64::from(log.epoch)));
             self.record.report_loss(&format!("{epoch}:{end}"), &evidence)?;
             logs.clear();
         }
+
         for (at, (end, epoch)) in (0..).zip(ends) {
             let log = logs.entry(at).or_default();
             let checked = log.records.iter().filter(|record| record.offset < end).map(|record| record.offset).max();
@@ -128,6 +135,7 @@ impl KnownTopic {
             log.end = end;
             log.epoch = epoch;
         }
+
         Ok(())
     }
 
@@ -137,6 +145,7 @@ impl KnownTopic {
         if written.is_empty() {
             return Ok(None);
         }
+
         let witness = Witness::new(&self.session, &self.address);
         let isolation = Isolation::Uncommitted;
         let lows = witness.starts(isolation, written.iter().map(|(at, _)| **at))?;
@@ -157,6 +166,7 @@ impl KnownTopic {
             }
             read => read?,
         }
+
         let lost = searches.iter().find_map(|(at, search)| Some((at, search.lost?)));
         Ok(lost
             .map(|(at, offset)| format!("partition {at} was truncated, and no longer has what was written at offset {offset}")))

@@ -45,6 +45,7 @@ impl Latest {
                 Ok(())
             })?;
         }
+
         Ok(Self(last))
     }
 

@@ -50,11 +50,13 @@ impl Limits {
         let (of_topic, batch_bytes) = known.map_or((usize::MAX, CAUTIOUS_BATCH_BYTES), |bytes| (bytes, BATCH_BYTES));
         let request_bytes = if login.servers().contains(".servicebus.") { EVENT_HUBS_REQUEST_BYTES } else { REQUEST_BYTES };
         let is_append_time = settings.get("message.timestamp.type").is_some_and(|kind| kind == "LogAppendTime");
+
         // Before Kafka 3.6 one setting covered both directions.
         let time_limit = |side: &str| {
             let read = |side| settings.get(&format!("message.timestamp.{side}.max.ms"))?.parse().ok().filter(|ms| *ms < i64::MAX);
             read(side).or_else(|| read("difference")).filter(|_| !is_append_time).unwrap_or(i64::MAX)
         };
+
         Self {
             request_bytes: login.of_producers("message.max.bytes").unwrap_or(request_bytes) as usize,
             batch_bytes: (login.of_producers("batch.size").unwrap_or(batch_bytes) as usize).min(of_topic / 8 * 7).max(1),
@@ -71,9 +73,11 @@ impl Limits {
         if time_ms < 0 {
             return Some("the record's timestamp is before 1970, which Kafka cannot store".to_owned());
         }
+
         let ahead_ms = time_ms - chrono::Utc::now().timestamp_millis();
         let (limit_ms, direction, side) =
             if ahead_ms > 0 { (self.future_ms, "future", "after") } else { (self.past_ms, "past", "before") };
+
         (ahead_ms.abs() > limit_ms).then(|| {
             format!("the record's timestamp is more than {limit_ms} ms in the {direction} (the topic's message.timestamp.{side}.max.ms)")
         })

@@ -62,25 +62,30 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SinkRef> {
     if options.text("topic-pattern").is_some() {
         return Err(options.invalid("topic-pattern", "applies only to sources; a sink requires 'topic'"));
     }
+
     let Ok([topic]) = <[String; 1]>::try_from(options::topics(options)?) else {
         return Err(options
             .invalid("topic", "must be a single name for a sink")
             .hint("create a table and an INSERT for each topic"));
     };
+
     let properties = Properties::read(options)?;
     let layout = Layout::read(table, kind)?;
     let has_old_name = kind == Kind::Plain && options.text("sink.delivery-guarantee").is_none();
     let guarantee = options.choice(if has_old_name { "sink.semantic" } else { "sink.delivery-guarantee" }, GUARANTEES)?;
     let is_exactly_once = guarantee == Some("exactly-once");
+
     let takes = match kind {
         Kind::Upsert => ChangelogMode::Upsert,
         Kind::Plain if layout.value.format.spec.is_append_only => ChangelogMode::Append,
         Kind::Plain => ChangelogMode::Retract,
     };
+
     // Appended records replace nothing, so late ones are only duplicates, and none is corrected later.
     let has_updates = takes != ChangelogMode::Append;
     let is_fenced = options.bool(FENCING)?.unwrap_or(true) && has_updates;
     let has_whole_commits = !options.bool(PARTIAL_COMMITS)?.unwrap_or(false) && has_updates;
+
     // A resynchronization needs transactions, which the brokers of an unfenced sink may lack.
     let replaces_rows = has_whole_commits && kind == Kind::Upsert && (is_exactly_once || is_fenced);
     let delivery = match guarantee {
@@ -88,6 +93,7 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SinkRef> {
         Some("none") => "at least once, which 'none' gives, too",
         _ => "at least once",
     };
+
     Ok(Arc::new(KafkaSink {
         notes: [vec![delivery.to_owned()], layout.notes()].concat(),
         skips_invalid_timestamps: options.choice("sink.on-invalid-timestamp", REJECT_OR_SKIP)? == Some("skip"),
@@ -275,13 +281,16 @@ impl KafkaSink {
             self.topic
         );
         let hint = "set the topic's cleanup.policy to 'delete', or declare a PRIMARY KEY and name its columns in 'key.fields'";
+
         // A job that has run with this topic keeps running.
         if run.is_new_target() || run.checkpoints.as_ref().is_none_or(|checkpoints| checkpoints.version == 0) {
             return Err(Diagnostic::new(Code::InvalidOption, message).hint(hint));
         }
+
         if core == 0 {
             tracing::warn!(sink = self.table, hint, "{message}");
         }
+
         Ok(())
     }
 
@@ -312,6 +321,7 @@ impl KafkaSink {
         if !self.is_fenced || !run.has_updates() && !run.is_new_target() {
             return Ok(None);
         }
+
         match self.checked_stamps(session) {
             Err(error) if error.code == Code::SinkFenced => {
                 let witness = Witness::new(session, &self.address(&checkpoints.job, run.worker()));
@@ -337,6 +347,7 @@ impl KafkaSink {
                 }
             }
         }
+
         let sender = at_start(&session.run, || Sender::connect(session, &self.topic, session.limits, Purpose::AtLeastOnce))?;
         Ok(Delivery::AtLeastOnce(Arc::new(sender)))
     }
@@ -381,6 +392,7 @@ impl PlannedSink for KafkaSink {
                 Diagnostic::new(Code::InvalidOption, "'exactly-once' requires checkpoints, but the job has none configured");
             return Err(error.hint("enable checkpoints with SET 'checkpoint.directory' = '…'"));
         }
+
         let session = self.connect(run)?;
         let known = match &run.checkpoints {
             Some(own) => KnownTopic::open(&session, self.address(&own.job, run.worker()), self.accepted_loss.as_deref())?,
@@ -388,6 +400,7 @@ impl PlannedSink for KafkaSink {
         };
         let committed = run.checkpoints.as_ref().filter(|_| self.commits(run));
         let stamps = committed.map_or(Ok(None), |checkpoints| self.committed_stamps(&session, checkpoints))?;
+
         // This check spares a job that is still running. The one after the fence decides.
         if self.is_fenced
             && !self.commits(run)
@@ -397,6 +410,7 @@ impl PlannedSink for KafkaSink {
         {
             return Err(error);
         }
+
         if let Some(generation) = run.generation() {
             let own = Fence::new(&session, generation, &self.prefix, &self.table, &self.topic);
             own.fence_retired(self.is_fenced && !self.commits(run))?;
@@ -405,6 +419,7 @@ impl PlannedSink for KafkaSink {
                 own.fence_other_prefixes(&generation.job)?;
             }
         }
+
         let delivery = match committed {
             Some(checkpoints) => {
                 let address = self.address(&checkpoints.job, run.worker());
@@ -414,15 +429,18 @@ impl PlannedSink for KafkaSink {
                     let message = format!("the outbox in {} belongs to a later checkpoint", checkpoints.folder.display());
                     return Err(Diagnostic::new(Code::SinkFenced, message).hint("restore into an empty checkpoint directory"));
                 }
+
                 let mut committer = Committer::new(&session, address.clone(), &checkpoints.folder, limits, self.on_unknown)?;
                 committer.stamps = stamps;
                 committer.known = known.clone();
+
                 let first_id = self.address(&checkpoints.job, 0).id;
                 committer.resync = run.is_resync().then(|| Resync::new(&session, address.clone(), first_id));
                 Delivery::ExactlyOnce { outbox, address, committer: Arc::new(Mutex::new(committer)) }
             }
             None => self.at_least_once(&session)?,
         };
+
         *lock(&self.leftovers) = match &run.checkpoints {
             Some(own) if committed.is_none() && table_files::read(&own.folder, resync::FILE)?.is_some() => {
                 let address = self.address(&own.job, run.worker());
@@ -430,6 +448,7 @@ impl PlannedSink for KafkaSink {
             }
             _ => None,
         };
+
         *lock(&self.session) = Some(session);
         *lock(&self.delivery) = Some(delivery);
         *lock(&self.known) = known;
@@ -457,6 +476,7 @@ impl PlannedSink for KafkaSink {
         if mode == ChangelogMode::Retract && session.limits.needs_key && self.key_is_primary == Some(false) {
             self.check_compaction(&session.run, init.core.0.into())?;
         }
+
         let target = match delivery {
             Delivery::AtLeastOnce(sender) => Target::Broker { receipts: sender.receipts(), sender, counted: 0 },
             Delivery::Fenced(transactions) => Target::Queue(transactions, Default::default()),
@@ -480,6 +500,7 @@ impl TwoPhaseCommit for KafkaSink {
                 _ => Outbox::refuse_unsent(pieces),
             };
         }
+
         session.held.release();
         self.with_committer(|committer| committer.commit(version, pieces))
     }
@@ -494,9 +515,11 @@ impl TwoPhaseCommit for KafkaSink {
         else {
             return Ok(false);
         };
+
         if self.takes == ChangelogMode::Upsert {
             Latest::note_held(&checkpoints.folder, pieces)?;
         }
+
         session.held.hold(&self.table, pieces).map(|()| true)
     }
 
@@ -504,11 +527,13 @@ impl TwoPhaseCommit for KafkaSink {
         let session = self.running()?.0;
         self.with_committer(|committer| committer.open(&session.held.pieces()))?;
         let Some(own) = session.run.checkpoints.as_ref().filter(|_| !self.is_exactly_once) else { return Ok(()) };
+
         if session.run.is_resync() {
             table_files::write(&own.folder, resync::FILE, "")?;
         } else if lock(&self.leftovers).take().is_some() {
             table_files::remove(&own.folder, resync::FILE)?;
         }
+
         Ok(())
     }
 }
@@ -520,6 +545,7 @@ impl CommitRecovery for KafkaSink {
         let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| has_markers) else { return Ok(None) };
         let session = self.connect(run)?;
         let mut newest = 0;
+
         // Every worker writes a marker at its start, so the first one without is beyond the most that the job has had.
         for worker in 0..fence::WORKERS_MAX as usize {
             let witness = Witness::new(&session, &self.address(&checkpoints.job, worker));
@@ -533,23 +559,27 @@ impl CommitRecovery for KafkaSink {
                 None => break,
             }
         }
+
         Ok(Some(newest))
     }
 
     fn commit_earlier(&self, earlier: &RunCheckpoints, pieces: &[String]) -> Result<()> {
         let address = pieces.iter().find_map(|piece| Address::of_piece(piece));
         let Some(address) = address.filter(|_| Outbox::records_in(&earlier.folder, pieces) > 0) else { return Ok(()) };
+
         let session = self.running()?.0;
         let limits = at_start(&session.run, || Limits::fetch(&session.login, &session.run, &address.topic))?;
         let is_updated = self.is_fenced && session.run.has_updates() && address.topic == self.topic;
         let is_replaced = session.run.is_resync()
             && address.topic == self.topic
             && session.run.checkpoints.as_ref().is_some_and(|own| own.job != earlier.job);
+
         let mut committer = Committer::new(&session, address, &earlier.folder, limits, self.on_unknown)?;
         if let Some(history) = session.run.write_history().filter(|_| is_updated) {
             committer.left_stamp = Some(history.left_by(&earlier.job, &format!("topic '{}'", self.topic))?);
             committer.stamps = self.checked_stamps(&session)?;
         }
+
         match committer.commit(earlier.version, pieces) {
             // The marker has gone with a deleted topic, which now gets all rows anyway.
             Err(error) if error.code == Code::UnknownCommit && is_replaced => {

@@ -37,6 +37,7 @@ impl FromClientConfigAndContext<Context> for PolledProducer {
                 if ffi::has_events(own.client()) { own.poll(Duration::ZERO) } else { thread::park_timeout(SLEEP_MAX) }
             }
         };
+
         let thread = thread::Builder::new().name("kafka-reports".to_owned()).spawn(serve);
         let thread = thread.map_err(|error| KafkaError::ClientCreation(format!("cannot start a thread: {error}")))?;
         Ok(Self { producer, is_closed, thread: Some(thread) })

@@ -76,6 +76,7 @@ impl Queue {
             chunk.bytes.clear();
             self.changed.notify_all();
         }
+
         Ok(())
     }
 
@@ -113,6 +114,7 @@ impl Queue {
             if state.is_closed {
                 return None;
             }
+
             let is_pressed = self.presses(&state);
             let left = timeout.saturating_sub(since.elapsed());
             let lingers = state.waiting.front().map(|(_, arrived)| linger.saturating_sub(arrived.elapsed()));
@@ -122,8 +124,10 @@ impl Queue {
             if left.is_zero() || is_pressed && !was_pressed {
                 return Some(Vec::new());
             }
+
             state = self.wait(state, lingers.map_or(left, |lingers| lingers.min(left)));
         }
+
         let mut chunks = Vec::new();
         let mut bytes = 0;
         while bytes < bytes_max
@@ -132,6 +136,7 @@ impl Queue {
             bytes += chunk.bytes.len();
             chunks.push(chunk);
         }
+
         Some(chunks)
     }
 

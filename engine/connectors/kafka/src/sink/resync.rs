@@ -81,10 +81,12 @@ impl Resync {
         if self.is_done {
             return Ok(());
         }
+
         let run = &self.session.run;
         let witness = Witness::new(&self.session, &self.address);
         let ends = witness.ends(Isolation::Uncommitted, witness.partitions()?.into_iter())?;
         let beginning = Beginning { version, workers: run.workers(), topic_id: self.topic_id()?, ends };
+
         if run.worker() == 0 {
             self.report(sender, PENDING)?;
         }
@@ -151,8 +153,10 @@ impl Resync {
             let message = format!("topic '{topic}' was deleted and created again during its resynchronization");
             return Err(Diagnostic::new(Code::CommitMismatch, message).hint("ask again with `tiderace resync`"));
         }
+
         let mut starts = witness.starts(Isolation::Committed, ends.keys().copied())?;
         starts.retain(|at, start| ends.get(at).is_some_and(|end| *start < *end));
+
         let is_old = |at: i32, offset: i64| beginning.ends.get(&at).is_some_and(|end| offset < *end);
         let mut entries = Entries::new(folder)?;
         let mut written = Ok(());
@@ -160,12 +164,14 @@ impl Resync {
         if !starts.iter().any(|(at, start)| is_old(*at, *start)) {
             return Ok(entries);
         }
+
         self.session.note_wait(Some(format!("the keys of topic '{topic}', to resynchronize it")));
         witness.read(Isolation::Committed, &starts, |at, next| {
             let Some(record) = next else {
                 unread -= 1;
                 return true;
             };
+
             if let Some(key) = record.key().filter(|_| written.is_ok()) {
                 let state = match record.value() {
                     None => State::Deleted,
@@ -174,12 +180,15 @@ impl Resync {
                 };
                 written = entries.push(key, at, state);
             }
+
             written.is_err()
         })?;
+
         written?;
         if unread > 0 {
             return Err(Diagnostic::new(Code::SinkUnavailable, format!("records of topic '{topic}' expired while it was read")));
         }
+
         let mut stale = entries.stale(topic, partitions)?;
         if let Some(mut speller) = KeySpeller::new(&self.session)? {
             let mut has_other_spellings = false;
@@ -190,10 +199,12 @@ impl Resync {
                 }
                 Ok(true)
             })?;
+
             if has_other_spellings {
                 entries.stale(topic, partitions)?;
             }
         }
+
         Ok(stale)
     }
 }

@@ -120,16 +120,19 @@ impl Sender {
             ("queue.buffering.max.messages", &(half / RECORD_OVERHEAD_BYTES).to_string()),
         ]);
         config.set("batch.size", limits.batch_bytes.to_string());
+
         match purpose {
             // The client wants requests to time out before transactions do.
             Purpose::Transactions(id) | Purpose::Sweep(id) => config.set("transactional.id", id).remove("socket.timeout.ms"),
             Purpose::Fenced(id) => config.set("transactional.id", id).remove("socket.timeout.ms").remove("linger.ms"),
             Purpose::AtLeastOnce => config.set("message.timeout.ms", "0"),
         };
+
         if let Purpose::Sweep(_) = purpose {
             let linger_ms = (transaction_timeout(&session.login).as_millis() - 1).min(TRANSACTION_TIMEOUT_MS.into());
             config.set("linger.ms", linger_ms.to_string()).set("queue.buffering.max.messages", "0").remove("batch.size");
         }
+
         let producer = create::<PolledProducer>(&config, &session.login, |producer| producer.client())?;
         let mut sender = Self {
             producer,
@@ -149,10 +152,12 @@ impl Sender {
             .client()
             .fetch_metadata(Some(&self.topic), self.context().lookup_timeout())
             .map_err(|error| self.failed(&error))?;
+
         let found = metadata.topics().first().ok_or_else(|| unknown_topic(&self.topic, &self.session.login))?;
         if let Some(error) = found.error() {
             return Err(self.failed(&KafkaError::MetadataFetch(error.into())));
         }
+
         self.partitions = (found.partitions().len().max(1) as i32).min(self.key_partitions().unwrap_or(i32::MAX));
         Ok(())
     }
@@ -189,6 +194,7 @@ impl Sender {
 
     fn failed(&self, error: &KafkaError) -> Diagnostic {
         use RDKafkaErrorCode as E;
+
         let refused = |code, hint| Diagnostic::new(code, format!("topic '{}' rejected a record: {error}", self.topic)).hint(hint);
         match error.rdkafka_error_code() {
             Some(E::UnknownTopic | E::UnknownTopicOrPartition) => unknown_topic(&self.topic, &self.session.login),
@@ -225,6 +231,7 @@ impl Sender {
                 headers: (!output_record.headers.is_empty()).then(headers),
                 delivery_opaque: receipts.clone(),
             };
+
             match self.producer.send(record) {
                 Ok(()) => Ok(true),
                 Err((KafkaError::MessageProduction(RDKafkaErrorCode::QueueFull), _)) => Ok(false),
@@ -235,6 +242,7 @@ impl Sender {
                 }
             }
         })?;
+
         receipts.sent.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
@@ -272,6 +280,7 @@ impl Sender {
             }
         };
         std::thread::Builder::new().name("kafka-commit".to_owned()).spawn(calls).map_err(internal)?;
+
         let done = loop {
             match answers.recv_timeout(ABORT_CHECK_INTERVAL) {
                 Ok(done) => break done,
@@ -283,6 +292,7 @@ impl Sender {
             }
             self.session.check_abort()?;
         };
+
         done.map_err(|error| {
             self.context().explain(&error, &format!("transactional id '{}'", self.transactional_id), Code::SinkUnavailable)
         })
@@ -300,9 +310,11 @@ impl Sender {
             }
             std::thread::sleep(Duration::from_millis(if is_reported { 50 } else { 1 }));
         }
+
         if is_reported {
             self.session.note_wait(None);
         }
+
         Ok(())
     }
 }

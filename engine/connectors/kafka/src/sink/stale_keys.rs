@@ -49,6 +49,7 @@ impl Entries {
     pub fn read(&mut self, mut goes_on: impl FnMut(&[u8], i32, State) -> Result<bool>) -> Result<bool> {
         let failed = |error| failed(&self.folder, &error);
         self.file.rewind().map_err(failed)?;
+
         let mut file = BufReader::new(self.file.get_ref());
         let mut head = [[0; 4]; 3];
         let mut key = Vec::new();
@@ -61,6 +62,7 @@ impl Entries {
                 return Ok(false);
             }
         }
+
         Ok(true)
     }
 
@@ -80,10 +82,13 @@ impl Entries {
                     return Err(Diagnostic::new(Code::CommitMismatch, message)
                         .hint("delete the topic and create it again, then ask again with `tiderace resync`"));
                 }
+
                 stale.push(key, *at, State::Stale)?;
             }
+
             Ok(())
         })?;
+
         Ok(stale)
     }
 
@@ -101,9 +106,11 @@ impl Entries {
             }
             Ok(bytes <= bytes_max || keys.len() == 1)
         })?;
+
         if fits {
             return keys.iter().try_for_each(|(key, states)| each(key, states));
         }
+
         drop(keys);
         let mut parts = (0..PARTS).map(|_| Self::new(&self.folder)).collect::<Result<Vec<_>>>()?;
         let hasher = RandomState::new();
@@ -128,15 +135,18 @@ mod tests {
         for key in 0..=255 {
             entries.push(&[key], 0, State::Stale)?;
         }
+
         for key in 100..=255 {
             entries.push(&[key], 0, State::Live)?;
         }
+
         entries.reduce(4 * KEY_OVERHEAD_BYTES, &mut |key, states| {
             found.push((key[0], states == [(0, State::Live)]));
             Ok(())
         })?;
         found.sort_unstable();
         assert_eq!(found, Vec::from_iter((0..=255).map(|key| (key, key >= 100))));
+
         Ok(())
     }
 }

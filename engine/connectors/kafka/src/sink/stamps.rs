@@ -55,6 +55,7 @@ impl Stamps {
         let surplus = if run.worker() == 0 { run.workers()..WORKERS_MAX as usize } else { 0..0 };
         let name = format!("topic '{}'", self.topic);
         let mut is_stamped = false;
+
         // Also a first start reads its group, to find out whether it may.
         for job in history.jobs() {
             for worker in [run.worker()].into_iter().chain(surplus.clone()) {
@@ -70,13 +71,16 @@ impl Stamps {
                 }
             }
         }
+
         // Offsets expire. Only worker 0 is certain to have had a group.
         if run.has_updates() && run.worker() == 0 && !is_stamped && history.is_set_back() && self.own.has_records()? {
             history.check_unstamped(&name)?;
         }
+
         if !is_stamped && self.has_later_records(history)? {
             return Err(WriteHistory::later_rows(&name));
         }
+
         Ok(())
     }
 

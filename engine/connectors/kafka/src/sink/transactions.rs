@@ -53,6 +53,7 @@ impl Transactions {
             unconfirmed: VecDeque::new(),
             blocked: None,
         };
+
         let run = move || {
             let sent = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| thread.run(sender)));
             if let Err(failure) = sent.unwrap_or_else(|_| Err(internal("the thread of a Kafka sink has panicked"))) {
@@ -112,12 +113,14 @@ impl Thread {
                 // Readers would otherwise wait for the transaction until the next producer connects.
                 self.send_all(&sender).inspect_err(|_| drop(sender.producer.abort_transaction(CLOSE_TIMEOUT)))
             });
+
             match sent {
                 Err(error) if matches!(error.code, Code::SinkUnavailable | Code::UnknownTopic) => {
                     self.session.note_wait(Some(error.message));
                 }
                 done => return done,
             }
+
             self.queue.give_back(self.unconfirmed.drain(..).flat_map(|transaction| transaction.chunks).collect());
             self.bytes_max = (self.bytes_max / 2).max(1);
             self.blocked = None;
@@ -136,12 +139,14 @@ impl Thread {
         let mut claimed = Instant::now();
         let mut checked = Instant::now();
         self.renew_stamp(sender)?;
+
         loop {
             let timeout = match self.unconfirmed.front() {
                 None => RENEWAL.saturating_sub(claimed.elapsed()),
                 Some(oldest) if self.queue.is_pressed() => (oldest.committed.elapsed() / 2).clamp(CONFIRM_PAUSE_MIN, RETRY),
                 Some(_) => CONFIRM_INTERVAL.saturating_sub(checked.elapsed()),
             };
+
             let Some(chunks) = self.queue.take(self.bytes_max, linger, timeout) else { return Ok(()) };
             if !chunks.is_empty() {
                 self.session.check_abort()?;
@@ -151,10 +156,12 @@ impl Thread {
                 spans?;
                 self.bytes_max = (2 * self.bytes_max).min(self.queue.bytes_max / 3);
             }
+
             if !self.unconfirmed.is_empty() && (self.queue.is_pressed() || checked.elapsed() >= CONFIRM_INTERVAL) {
                 self.confirm(sender)?;
                 checked = Instant::now();
             }
+
             if claimed.elapsed() >= RENEWAL {
                 self.fence.renew(sender)?;
                 self.renew_stamp(sender)?;
@@ -177,6 +184,7 @@ impl Thread {
             sender.send(OutputRecord::read(record)?, &receipts)?;
         }
         sender.flush(&receipts)?;
+
         // The commit polls for 100 ms if a delivery report is still being handled.
         ffi::flush(sender.producer.client(), RETRY);
         if let Some(stamps) = self.stamps.as_mut().filter(|stamps| stamps.is_outdated()) {
@@ -184,6 +192,7 @@ impl Thread {
         }
         step(&self.fence.address().id, "sent")?;
         sender.commit(&receipts)?;
+
         // A broker may acknowledge a repeated batch without its offset.
         Ok(receipts.spans().unwrap_or_default())
     }
@@ -197,12 +206,14 @@ impl Thread {
             self.session.note_wait(Some(sender.context().brokers()));
             return self.session.check_abort();
         };
+
         while let Some(oldest) = self.unconfirmed.front() {
             let obstacles = oldest.spans.iter().filter_map(|(at, (first, _))| match stable.get(at)?.cmp(first) {
                 std::cmp::Ordering::Less => Some((Obstacle::Hidden, *at)),
                 std::cmp::Ordering::Equal => Some((Obstacle::Open, *at)),
                 std::cmp::Ordering::Greater => None,
             });
+
             let found = obstacles.max();
             let since =
                 |obstacle| self.blocked.filter(|(known, _)| *known == obstacle).map_or_else(Instant::now, |(_, since)| since);
@@ -217,9 +228,11 @@ impl Thread {
                 self.session.note_wait((since.elapsed() >= REPORT_AFTER).then(what));
                 return Ok(());
             }
+
             self.queue.confirm(&oldest.chunks);
             self.unconfirmed.pop_front();
         }
+
         self.session.note_wait(None);
         Ok(())
     }
@@ -231,6 +244,7 @@ fn stable_offsets(sender: &Sender, topic: &str, partitions: &BTreeSet<i32>) -> O
     if !partitions.is_empty() {
         ffi::list_offsets(sender.producer.client(), &mut offsets, REQUEST).ok()?;
     }
+
     let found = offsets.elements().into_iter().map(|one| match (one.error(), one.offset()) {
         (Ok(()), Offset::Offset(offset)) => Some((one.partition(), offset)),
         _ => None,

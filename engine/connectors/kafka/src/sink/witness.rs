@@ -223,13 +223,16 @@ impl Witness {
         mut is_done: impl FnMut(i32, Option<&Message<'_>>) -> bool,
     ) -> Result<()> {
         use RDKafkaErrorCode as E;
+
         let client = self.connect(isolation)?;
         let topic = self.address.topic.as_str();
         let mut queue = Queue::new(&client);
         let mut left = starts.clone();
         starts.keys().try_for_each(|at| queue.attach(topic, *at)).map_err(internal)?;
+
         let assigned = list(starts.iter().map(|(at, offset)| (topic, *at, Offset::Offset(*offset))));
         assigned.and_then(|all| client.consumer.incremental_assign(&all)).map_err(internal)?;
+
         let mut last_received = Instant::now();
         while !left.is_empty() {
             self.session.check_abort()?;
@@ -239,6 +242,7 @@ impl Witness {
             let Some(message) = queue.take(1, RETRY).pop() else { continue };
             let at = message.partition();
             let Some(start) = left.get(&at) else { continue };
+
             let is_over = match message.error() {
                 None if message.offset() >= *start => is_done(at, Some(&message)),
                 Some(E::PartitionEOF) if message.offset() > *start => is_done(at, None),
@@ -247,12 +251,14 @@ impl Witness {
                 // The client may skip records after an error, and they would seem aborted.
                 Some(error) => return Err(self.failed(&client, &KafkaError::MessageConsumption(error))),
             };
+
             last_received = Instant::now();
             if is_over {
                 left.remove(&at);
                 list([(topic, at, Offset::Invalid)]).and_then(|one| client.consumer.pause(&one)).map_err(internal)?;
             }
         }
+
         Ok(())
     }
 }

@@ -79,6 +79,7 @@ impl WritePlan {
                 }
             }
         }
+
         let part = |part: &Part, is_key| {
             let schema = part.schema(&part.columns);
             let encoders = table.options.below(part.options_prefix, |options| {
@@ -93,13 +94,16 @@ impl WritePlan {
                     options,
                 })
             });
+
             let columns = part.columns.iter().filter_map(|column| table.schema.index_of(column.name()).ok()).collect();
             encoders.map(|encoders| PartPlan { columns, schema, encoders })
         };
+
         let key = layout.key.as_ref().map(|key| part(key, true)).transpose()?;
         let key_decoders = layout.key.as_ref().filter(|_| kind == Kind::Upsert).and_then(|key| {
             let schema = key.schema(&key.columns);
             let declared = key.schema(&key.columns);
+
             // A copy, so that options which only readers take don't count as used.
             let decoders = table.options.clone().below(key.options_prefix, |options| {
                 (key.format.decoders)(&RecordTable {
@@ -113,6 +117,7 @@ impl WritePlan {
             });
             decoders.ok()
         });
+
         let (partitioner, buffer) = match kind {
             Kind::Plain => (partitioner(table.options, key.is_some())?, None),
             Kind::Upsert => (Partitioner::ByKey, buffer(table.options)?),
@@ -120,6 +125,7 @@ impl WritePlan {
         let is_keyless_changelog = key.is_none() && !layout.value.format.spec.is_append_only;
         let needs_order = is_keyless_changelog && !table.primary_key.is_empty() && matches!(partitioner, Partitioner::ByKey);
         let partition_key = needs_order.then(|| primary_key(table)).transpose()?;
+
         Ok(Self {
             topic: topic.to_owned(),
             kind,
@@ -153,6 +159,7 @@ fn primary_key(table: &TableSpec<'_>) -> Result<PartPlan> {
 
 fn partitioner(options: &Options, has_key: bool) -> Result<Partitioner> {
     const KEY: &str = "sink.partitioner";
+
     match options
         .choice(KEY, &["default", "fixed", "round-robin"])
         .map_err(|error| error.hint("Java classes are not supported"))?
@@ -173,6 +180,7 @@ fn buffer(options: &Options) -> Result<Option<(usize, Duration)>> {
             "and 'sink.buffer-flush.interval' must both be 0, or both be greater than 0",
         ));
     }
+
     Ok((rows > 0).then_some((rows, interval)))
 }
 
@@ -192,6 +200,7 @@ impl PartWriter {
         while let Some(what) = self.encoder.waits_for()? {
             pause_for(what, session)?;
         }
+
         let columns: Vec<ArrayRef> = self.plan.columns.iter().map(|at| rows.column(*at).clone()).collect();
         let fields = self
             .plan
@@ -200,6 +209,7 @@ impl PartWriter {
             .iter()
             .zip(&columns)
             .map(|(field, column)| field.as_ref().clone().with_data_type(column.data_type().clone()));
+
         let schema = Schema::new(fields.collect::<Vec<_>>());
         let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
         let own = RecordBatch::try_new_with_options(Arc::new(schema), columns, &options).map_err(internal)?;
@@ -251,6 +261,7 @@ fn encode_headers(column: &ArrayRef, omitted: &[&str], out: &mut Records) -> Res
     let names = bytes(0)?;
     let values = bytes(1)?;
     out.clear();
+
     for (row, ends) in offsets.windows(2).enumerate() {
         for at in (ends[0] as usize..ends[1] as usize).filter(|at| column.is_valid(row) && entries.is_valid(*at)) {
             if omitted.iter().any(|name| name.as_bytes() == names.value(at)) {
@@ -261,6 +272,7 @@ fn encode_headers(column: &ArrayRef, omitted: &[&str], out: &mut Records) -> Res
         }
         out.end(row);
     }
+
     Ok(())
 }
 
@@ -354,6 +366,7 @@ impl Writer {
         if let Some((keys, id)) = keys.as_mut().zip(session.key_schema.earlier) {
             keys.encoder.prefer_schema(id);
         }
+
         Ok(Self {
             plan: plan.clone(),
             session,
@@ -381,6 +394,7 @@ impl Writer {
             }
             None => rows,
         };
+
         let keys =
             self.keys.iter_mut().chain(&mut self.partition_keys).try_for_each(|keys| keys.encode(rows, None, &self.session));
         let error = match keys.and_then(|()| self.values.encode(with_values, of_values, &self.session)) {
@@ -388,6 +402,7 @@ impl Writer {
             Err(error) if error.code == Code::NotOfSchema && rows.num_rows() > 0 => error,
             Err(error) => return Err(error),
         };
+
         // Formats don't report which row failed, so bisect the batch. The two rows of an update stay together.
         let count = rows.num_rows();
         let half = rows.num_rows().div_ceil(2);
@@ -396,6 +411,7 @@ impl Writer {
             self.rejected.extend((0..count).map(|row| rejected(&self.plan, rows, row, error.code, error.message.clone())));
             return Ok(());
         };
+
         self.write_rows(&rows.slice(0, cut), kinds.map(|kinds| &kinds[..cut]))?;
         self.write_rows(&rows.slice(cut, count - cut), kinds.map(|kinds| &kinds[cut..]))
     }
@@ -404,17 +420,20 @@ impl Writer {
     fn write_records(&mut self, rows: &RecordBatch, kinds: Option<&[RowKind]>) -> Result<()> {
         let schema_ids = [self.keys.as_ref().and_then(|keys| keys.encoder.schema_id()), self.values.encoder.schema_id()];
         schema_ids[0].map_or(Ok(()), |id| self.session.key_schema.store(id))?;
+
         if let Some(at) = self.plan.headers {
             // A header copied from a source would override the schema id in front of our own bytes.
             let omitted =
                 Vec::from_iter(frame::SCHEMA_HEADERS.into_iter().zip(schema_ids).filter_map(|(name, id)| id.map(|_| name)));
             encode_headers(rows.column(at), &omitted, &mut self.headers)?;
         }
+
         let times = self.plan.time.map(|at| rows.column(at).as_primitive::<TimestampMicrosecondType>());
         let is_upsert = self.plan.kind == Kind::Upsert;
         let mut dropped = 0;
         let count = if is_upsert { rows.num_rows() } else { self.values.records.iter().count() };
         self.session.unsent.fetch_add(count as u64, Relaxed);
+
         let mut values = self.values.records.iter();
         for at in 0..count {
             let deletes = is_upsert && kinds.is_some_and(|kinds| kinds[at] == RowKind::Delete);
@@ -440,6 +459,7 @@ impl Writer {
                 headers: self.headers.get(row).unwrap_or_default(),
             };
             output_record.write(&mut self.output_record);
+
             // Reject here, before a checkpoint depends on the record.
             if let Some((code, message, skipped)) = rejection(&output_record, &self.output_record, &self.session) {
                 if let Some(skipped) = skipped.filter(|skipped| skipped.is_allowed) {
@@ -450,15 +470,18 @@ impl Writer {
                 dropped += 1;
                 continue;
             }
+
             let Some((keys_max, _)) = self.plan.buffer else {
                 self.target.put(&self.output_record)?;
                 continue;
             };
+
             dropped += u64::from(self.buffer.put(output_record.key.unwrap_or_default(), &self.output_record));
             if self.buffer.output_records.len() >= keys_max || self.buffer.bytes >= BUFFER_BYTES_MAX {
                 self.buffer.flush(&mut self.target)?;
             }
         }
+
         self.session.unsent.fetch_sub(dropped, Relaxed);
         Ok(())
     }
@@ -527,10 +550,12 @@ impl SinkWriter for Writer {
                 pieces.extend(self.session.announcement.take());
             }
         }
+
         // The committer checks for an outbox. Brokers that don't answer are asked again at the next checkpoint.
         if let Some(known) = self.known.as_ref().filter(|_| self.has_written && !matches!(self.target, Target::Outbox(..))) {
             self.has_written = !known.try_check()?;
         }
+
         self.target.count_deliveries(&self.session).map(|()| pieces)
     }
 

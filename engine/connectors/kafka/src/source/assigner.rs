@@ -95,11 +95,13 @@ impl Assigner {
         let restored = run.checkpoints.as_ref().filter(|checkpoints| checkpoints.version > 0 && shared.stage() != Stage::Waiting);
         let partitions = restored.map_or(Ok(Vec::new()), |checkpoints| scan.partitions(&checkpoints.positions))?;
         let excused = (0..partitions.len()).filter(|at| partitions[*at].accepted_loss < scan.accepted_loss).collect();
+
         let split = |position: PartitionOffset| {
             let accepted_loss = position.accepted_loss.max(scan.accepted_loss);
             let stamped_from = scan.has_stamps.then(|| position.stamped_from.unwrap_or(position.offset));
             Split::new(PartitionOffset { accepted_loss, stamped_from, ..position }, 0, 0)
         };
+
         let mut assigner = Self {
             client: connect(&shared.group, &login, run)?,
             scan: scan.clone(),
@@ -114,13 +116,16 @@ impl Assigner {
             probe: None,
         };
         at_start(run, || assigner.refresh(if restored.is_some() { Refresh::Restore } else { Refresh::FirstStart }))?;
+
         let thread = std::thread::Builder::new().name("kafka-assigner".to_owned()).spawn(move || assigner.watch());
         *lock(&shared.thread) = Some(thread.map_err(internal)?);
+
         let surveyor = Surveyor::new(shared.clone(), scan.clone(), run.clone());
         if let Err(error) = std::thread::Builder::new().name("kafka-surveyor".to_owned()).spawn(move || surveyor.serve()) {
             shared.close();
             return Err(internal(error));
         }
+
         Ok(shared)
     }
 
@@ -132,6 +137,7 @@ impl Assigner {
                 self.shared.surveys.close();
                 return self.shared.change(|assignment| assignment.client = None);
             }
+
             let is_wanted = self.shared.wants_discovery.swap(false, Relaxed);
             let discovers = self.scan.discovery.is_some_and(|interval| is_wanted || discovered.elapsed() >= interval);
             match self.refresh(if discovers { Refresh::Discovery } else { Refresh::Check }) {
@@ -165,9 +171,11 @@ impl Assigner {
                 Probe::start(&connect(&self.shared.group, &self.login, &self.run)?, splits).map_err(failed)?
             }
         };
+
         if !probe.advance().map_err(failed)? {
             self.probe = Some(probe);
         }
+
         Ok(())
     }
 
@@ -179,12 +187,14 @@ impl Assigner {
         // Read before the listing, which must be no older than the history.
         let stage = self.shared.stage();
         let point = self.switch_point();
+
         let assigns_new = match refresh {
             _ if stage != Stage::Reading => stage == Stage::Switching,
             Refresh::FirstStart => true,
             Refresh::Restore => self.scan.end.is_none(),
             Refresh::Discovery | Refresh::Check => self.scan.discovery.is_some(),
         };
+
         let listed_ms = now_ms();
         let listing = self.list(assigns_new && refresh != Refresh::Check)?;
         if let (Refresh::FirstStart, Topics::Named(names)) = (refresh, &self.scan.topics)
@@ -192,9 +202,11 @@ impl Assigner {
         {
             return Err(unknown_topic(name, &self.login));
         }
+
         if let Some(point) = point.filter(|_| stage != Stage::Reading) {
             self.check_switch(&point, &listing, stage)?;
         }
+
         // A partition without a leader has no offsets to start from. Discovery picks it up later, but from its beginning.
         let can_wait = self.scan.discovery.is_some() && (refresh != Refresh::FirstStart || self.scan.start == Bound::Earliest);
         let is_new = |key: &&(String, i32)| self.splits.iter().all(|split| split.start.key() != **key);
@@ -204,37 +216,45 @@ impl Assigner {
         {
             return Err(no_leader(topic, *partition));
         }
+
         if refresh == Refresh::Restore {
             self.follow_copies(&listing)?;
         }
+
         let before = self.splits.len();
         let mut has_jumped = false;
         for at in 0..before {
             has_jumped |= self.check(at, &listing, refresh)?;
         }
+
         if refresh == Refresh::Restore {
             for at in &self.excused {
                 self.splits[*at].is_excused.store(true, Relaxed);
             }
         }
+
         if has_jumped {
             // The old client has stopped fetching those partitions, or has fetched from the wrong topic.
             self.client = connect(&self.shared.group, &self.login, &self.run)?;
         }
+
         if assigns_new {
             let new = self.new_splits(&listing, refresh)?;
             self.seen.extend(before..before + new.len());
             self.splits.extend(new);
         }
+
         for split in self.splits.iter().filter(|_| self.scan.has_deletes) {
             let retention = self.retentions.of(&self.client, &split.start.topic, self.scan.kind);
             let end = listing.highs.get(&split.start.key()).copied();
             split.tombstones.observe(retention, split.offset.load(Relaxed), end, listed_ms);
         }
+
         let unknown =
             self.unlisted.keys().min().map(|at| format!("the brokers do not know partition {}", self.splits[*at].start.name()));
         *lock(&self.shared.outage) =
             listing.leaderless.first().map(|(topic, partition)| no_leader(topic, *partition).message).or(unknown);
+
         let has_changed = has_jumped || self.splits.len() > before;
         if refresh != Refresh::Check || has_changed {
             self.shared.change(|assignment| {
@@ -243,19 +263,23 @@ impl Assigner {
                 assignment.topics = listing.topics.into_keys().collect();
             });
         }
+
         let has_all_topics = match refresh {
             Refresh::FirstStart | Refresh::Restore => false,
             Refresh::Discovery => true,
             Refresh::Check => self.scan.discovery.is_none() || matches!(self.scan.topics, Topics::Named(_)),
         };
+
         if has_all_topics && !has_changed && lock(&self.shared.outage).is_none() {
             self.shared.frontier.set_listed(listed_ms);
         }
+
         if stage == Stage::Switching
             && let Some(standby) = &self.shared.standby
         {
             standby.mark_assigned();
         }
+
         Ok(())
     }
 
@@ -269,22 +293,27 @@ impl Assigner {
         if let Some((topic, partition)) = listing.leaderless.iter().find(|key| !known.contains(*key)) {
             return Err(no_leader(topic, *partition));
         }
+
         if known.is_empty() {
             standby::check_topics(&self.scan, point, &listing.topics)?;
         }
+
         let needed = match point {
             SwitchPoint::Offsets(next) => after_history(next, listing),
             SwitchPoint::Time(us) => self.offsets(&Bound::Time(us.div_euclid(1000).max(0)), listing)?,
         };
+
         let mut has_unlisted = false;
         for key in listing.partitions.iter().filter(|key| !known.contains(*key)) {
             let extent = Extent { key, low: listing.lows[key], high: listing.highs[key], needed: needed.offsets[key] };
             has_unlisted |= extent.is_unlisted(point);
             extent.check(&self.scan, point, stage)?;
         }
+
         if let Some(standby) = &self.shared.standby {
             standby.mark_checked(has_unlisted);
         }
+
         Ok(())
     }
 
@@ -292,6 +321,7 @@ impl Assigner {
         let mut names: BTreeSet<String> = self.splits.iter().map(|split| split.start.topic.clone()).collect();
         names.extend(lock(&self.shared.assignment).topics.iter().cloned());
         names.extend(self.scan.topics.names(&self.client, wants_new_topics).map_err(|e| self.failed(&e, "the list of topics"))?);
+
         let names = Vec::from_iter(names);
         let failed = |error| {
             self.failed(
@@ -299,10 +329,12 @@ impl Assigner {
                 &self.scan.topics.only().map_or_else(|| "the table's topics".to_owned(), |name| format!("topic '{name}'")),
             )
         };
+
         let topics = ffi::describe(&self.client, &names, self.client.lookup_timeout()).map_err(failed)?;
         if topics.iter().map(|topic| topic.partitions as usize).sum::<usize>() > PARTITIONS_MAX {
             return Err(Diagnostic::new(Code::InvalidOption, format!("the topics have more than {PARTITIONS_MAX} partitions")));
         }
+
         let mut partitions = Vec::new();
         let mut leaderless = BTreeSet::new();
         for topic in &topics {
@@ -314,6 +346,7 @@ impl Assigner {
                 }
             }
         }
+
         Ok(Listing {
             lows: self.client.offsets(&partitions, Offset::Beginning).map_err(failed)?,
             highs: self.client.offsets(&partitions, Offset::End).map_err(failed)?,
@@ -331,16 +364,19 @@ impl Assigner {
                 replaced.entry(topic.name.as_str()).or_default().push((at, split.position()));
             }
         }
+
         for (topic, splits) in replaced {
             if let Some((_, position)) = splits.iter().find(|(_, position)| listing.leaderless.contains(&position.key())) {
                 return Err(no_leader(topic, position.partition));
             }
+
             if self.scan.resume_offsets.keys().any(|(id, _)| *id == listing.topics[topic].id) {
                 for (at, position) in splits {
                     self.splits[at] = Split::new(self.given_offset(position, listing)?, 0, 0);
                 }
                 continue;
             }
+
             let reaches =
                 |position: &PartitionOffset| listing.highs.get(&position.key()).is_some_and(|high| *high >= position.offset);
             let is_retained =
@@ -353,6 +389,7 @@ impl Assigner {
                 true => mirror::has_last_records(&connect(&self.shared.group, &self.login, &self.run)?, &last)
                     .map_err(|error| self.failed(&error, &format!("topic '{topic}'")))?,
             };
+
             if is_copy {
                 tracing::info!(
                     table = self.scan.table,
@@ -364,6 +401,7 @@ impl Assigner {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -381,6 +419,7 @@ impl Assigner {
         if old.end.is_some() {
             return Err(invalid("cannot be combined with 'scan.bounded.mode'"));
         }
+
         tracing::info!(table = self.scan.table, "partition {name} is in a new topic; resuming at the given offset {offset}");
         Ok(PartitionOffset { topic_id, offset, last: None, epoch: None, ..old })
     }
@@ -404,6 +443,7 @@ impl Assigner {
         if self.unlisted.entry(at).or_insert_with(Instant::now).elapsed() < self.scan.missing_topic_timeout {
             return Ok(false);
         }
+
         let unread = self.splits[at].high.load(Relaxed) - position.offset;
         // The topics of a pattern come and go. While the job was stopped, one may have had more records.
         let was_seen = self.seen.contains(&at);
@@ -416,6 +456,7 @@ impl Assigner {
         } else {
             self.shared.lose(&position, "the partition no longer exists", unread, self.excused.contains(&at) && !was_seen)?;
         }
+
         self.unlisted.remove(&at);
         // If it comes back, only its id can show that the offset still applies.
         let position = if position.topic_id.is_empty() || position.end.is_some() {
@@ -441,6 +482,7 @@ impl Assigner {
             self.unlisted.remove(&at);
             return Ok(false);
         }
+
         let is_out_of_range = split.is_out_of_range.load(std::sync::atomic::Ordering::Acquire);
         let position = split.position();
         let key = split.start.key();
@@ -452,17 +494,20 @@ impl Assigner {
             }
             return Ok(false);
         }
+
         let (Some(topic), Some(&low), Some(&high)) =
             (listing.topics.get(&position.topic), listing.lows.get(&key), listing.highs.get(&key))
         else {
             return self.miss(at, position);
         };
+
         self.unlisted.remove(&at);
         let is_first_look = self.seen.insert(at) || refresh == Refresh::Restore;
         let is_back = position.is_missing;
         let position = PartitionOffset { is_missing: false, ..position };
         let is_recreated = position.topic_id == DELETED || has_other_id(&position, topic);
         let is_excused_at_start = self.excused.contains(&at) && is_first_look;
+
         // While the job runs, records below the first offset may have been fetched in time.
         let offset = if is_recreated {
             let what = "the topic was recreated, or this is a different cluster";
@@ -484,6 +529,7 @@ impl Assigner {
                 }
                 _ => Some(format!("the log was truncated or recreated, and has other records from offset {divergence} on")),
             };
+
             // After a restart, a job finds the truncation before it reads anything.
             let is_excused = split.is_excused.load(Relaxed) && position.offset == split.start.offset;
             what.map_or(Ok(()), |what| self.shared.lose(&position, &what, 0, is_excused))?;
@@ -498,12 +544,14 @@ impl Assigner {
             }
             return Ok(is_back);
         };
+
         let end = position.end.map(|end| end.min(high));
         self.splits[at] = Split::new(
             PartitionOffset { topic_id: topic.id.clone(), offset, end, last: None, epoch: None, ..position },
             low,
             high,
         );
+
         Ok(true)
     }
 
@@ -522,9 +570,11 @@ impl Assigner {
             (Some(SwitchPoint::Time(_)), given @ Bound::Time(_)) => self.offsets(given, listing)?,
             _ => self.offsets(start, listing)?,
         };
+
         let ends = self.scan.end.as_ref().map(|end| self.offsets(end, listing)).transpose()?;
         let group = &self.shared.group;
         let published = if refresh == Refresh::FirstStart { group.published_earlier()? } else { BTreeMap::new() };
+
         let mut splits = Vec::new();
         let mut without_offset = 0;
         for key in listing.partitions.iter().filter(|key| !known.contains(*key)) {
@@ -538,12 +588,14 @@ impl Assigner {
                 );
                 Diagnostic::new(Code::InvalidOption, message)
             };
+
             // A group's offset that has expired is no loss if the table says what to do without one.
             let has_expired = |offset: i64| *start == Bound::Group && self.scan.reset.is_some() && offset < low;
             let published = published.get(&format!("{topic}/{partition}"));
             let replaced = published.and_then(Option::as_ref).filter(|_| starts.foreign.contains(key));
             let found = starts.offsets.get(key).or(replaced).filter(|offset| !has_expired(**offset));
             without_offset += usize::from(found.is_none());
+
             let offset = match (found, self.scan.reset) {
                 (Some(offset), _) => *offset,
                 (None, Some("latest")) => high,
@@ -555,6 +607,7 @@ impl Assigner {
                 }
                 (None, _) => low,
             };
+
             let end = match ends.as_ref().map(|ends| ends.offsets.get(key)) {
                 Some(None) if offset < high => {
                     return Err(no_offset("end", "").hint(
@@ -563,6 +616,7 @@ impl Assigner {
                 }
                 end => end.map(|end| end.copied().unwrap_or(low)),
             };
+
             let topic_id = listing.topics[&topic].id.clone();
             let mut position = PartitionOffset {
                 layout: LAYOUT,
@@ -579,14 +633,17 @@ impl Assigner {
                 accepted_loss: self.scan.accepted_loss,
                 stamped_from: self.scan.has_stamps.then_some(0),
             };
+
             if offset < low {
                 position.offset = self.within(&position, low, self.scan.accepted_loss > 0)?;
             }
             splits.push(Split::new(position, low, high));
         }
+
         if matches!(start, Bound::Group | Bound::Offsets(_)) && !splits.is_empty() {
             self.log_start(without_offset, splits.len(), !starts.foreign.is_empty());
         }
+
         match (refresh, self.scan.kind == Kind::Upsert && !self.scan.has_stamps, splits.len()) {
             (Refresh::FirstStart, ..) | (.., 0) => {}
             _ if self.shared.stage() == Stage::Switching => {}
@@ -599,6 +656,7 @@ impl Assigner {
                 );
             }
         }
+
         Ok(splits)
     }
 
@@ -634,6 +692,7 @@ impl Assigner {
             foreign = committed.foreign;
             Ok(committed.offsets)
         };
+
         let offsets = match bound {
             Bound::Earliest => listing.lows.clone(),
             Bound::Latest => listing.highs.clone(),
@@ -648,6 +707,7 @@ impl Assigner {
                         format!("an offset is given for partition {partition}, but topic '{topic}' has only {count} partitions"),
                     ));
                 }
+
                 // As in Flink, the other partitions use the group's offsets.
                 let others = if given.len() < count as usize { of_group()? } else { Offsets::new() };
                 others

@@ -75,6 +75,7 @@ impl Auditor {
         };
         let waits_for = || format!("{} to read partition {} again", client.context().brokers(), of.name());
         let Some(first) = gaps.front() else { return Ok(Finding::Complete) };
+
         let reading = self.reading.take().map_or_else(|| Reading::start(&client, of, first.offsets.start), Ok);
         match reading.and_then(|mut reading| Ok((reading.compare(gaps, deadline)?, reading))) {
             Ok((Some(finding), _)) => Ok(finding),
@@ -103,6 +104,7 @@ pub fn divergence(shared: &SharedState, of: &PartitionOffset, mut offsets: Range
             _ => offsets.end = middle,
         }
     }
+
     Ok(offsets.end)
 }
 
@@ -119,6 +121,7 @@ fn connect(shared: &SharedState) -> Result<Arc<Client>> {
     ] {
         config.set(name, value);
     }
+
     Client::new(&shared.login, &shared.run, config, &shared.group.name)
 }
 
@@ -155,6 +158,7 @@ impl Reading {
             gap.offsets.start = gap.offsets.start.max(offset + 1);
             gaps.pop_front_if(|gap| gap.offsets.is_empty());
         }
+
         Ok(Some(Finding::Complete))
     }
 
@@ -162,6 +166,7 @@ impl Reading {
     /// doesn't discard those of an earlier audit.
     fn next_offset(&mut self, wanted: i64) -> KafkaResult<Option<i64>> {
         use RDKafkaErrorCode as E;
+
         let offset = match self.queue.step(&self.topic, self.partition, WAIT)? {
             Step::Message(offset, None) => offset,
             // A new leader's end may lag for a moment.
@@ -176,6 +181,7 @@ impl Reading {
                 }
             }
         };
+
         self.heard = Instant::now();
         Ok(Some(offset))
     }

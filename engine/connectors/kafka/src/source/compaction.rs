@@ -95,6 +95,7 @@ impl Tombstones {
         let caught_up = state.caught_up.get_or_insert(CaughtUp { time_ms, retention_ms, lag_ms });
         caught_up.retention_ms = caught_up.retention_ms.min(retention_ms);
         caught_up.lag_ms = caught_up.lag_ms.into_iter().chain(lag_ms).min();
+
         let is_due = state.samples.back().is_none_or(|(_, last_ms)| time_ms - last_ms >= caught_up.step_ms());
         state.samples.extend(end.filter(|_| is_due && state.samples.len() < SAMPLES_MAX).map(|end| (end, time_ms)));
         while let Some((_, time_ms)) = state.samples.pop_front_if(|(end, _)| *end <= offset) {
@@ -114,6 +115,7 @@ impl Tombstones {
         if behind_ms < retention_ms || state.reported_ms.is_some_and(|reported_ms| now_ms - reported_ms < REPORT_INTERVAL_MS) {
             return None;
         }
+
         Some(format!(
             "{what} may have been compacted away, because the job was stopped or behind for up to {} s and the topic's {setting} is {retention_ms}",
             (behind_ms + 999) / 1000
@@ -154,6 +156,7 @@ impl Retentions {
         if let Some((_, retention)) = known.filter(|(since, _)| since.elapsed() < SETTINGS_INTERVAL) {
             return retention;
         }
+
         let settings = ffi::topic_settings(client, topic, client.lookup_timeout()).unwrap_or_default();
         let setting = |name: &str| settings.get(name).and_then(|ms| ms.parse().ok());
         let only_tombstones = |tombstones_ms| Retention { tombstones_ms, changes_ms: None };

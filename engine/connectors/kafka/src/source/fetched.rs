@@ -96,6 +96,7 @@ impl Fetched {
             frame::push(&mut self.frames, record.key);
             self.frames.extend_from_slice(record.headers);
         }
+
         let (home, start) = match (record.value, buffer) {
             (None, _) => (Home::None, 0),
             (Some(value), Some(buffer)) => {
@@ -109,6 +110,7 @@ impl Fetched {
                 (Home::Copied, self.copied.len() - value.len())
             }
         };
+
         let length = record.value.map_or(0, <[u8]>::len);
         self.value_bytes += length;
         self.values.push(start..start + length);
@@ -120,6 +122,7 @@ impl Fetched {
         if self.shared.is_empty() {
             return;
         }
+
         for (entry, value) in self.entries.iter_mut().zip(&mut self.values) {
             if let Home::Shared(buffer) = entry.home {
                 let start = self.copied.len();
@@ -128,6 +131,7 @@ impl Fetched {
                 *value = start..self.copied.len();
             }
         }
+
         self.shared.clear();
     }
 
@@ -188,14 +192,17 @@ impl Fetched {
         self.values.drain(..count);
         self.frames.drain(..frame_bytes);
         self.detach();
+
         let starts = self.entries.iter().zip(&self.values).filter(|(entry, _)| entry.home == Home::Copied);
         let copied_bytes = starts.map(|(_, value)| value.start).min().unwrap_or(self.copied.len());
         self.copied.drain(..copied_bytes);
         self.value_bytes = self.values.iter().map(Range::len).sum();
+
         for (entry, value) in self.entries.iter_mut().zip(&mut self.values) {
             entry.frame_end -= frame_bytes;
             *value = value.start.saturating_sub(copied_bytes)..value.end.saturating_sub(copied_bytes);
         }
+
         Some(last)
     }
 }
@@ -242,6 +249,7 @@ mod tests {
                     prop_assert!(!is_shared || records.get(expected.len()).value.map(<[u8]>::as_ptr) == value.map(<[u8]>::as_ptr));
                     expected.push((offset, (key, value, headers)));
                 }
+
                 prop_assert_eq!(&Vec::from_iter(records.iter().map(|one| (one.head.offset, (one.key, one.value, one.headers)))), &expected);
             }
         }

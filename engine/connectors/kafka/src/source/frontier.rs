@@ -96,6 +96,7 @@ mod tests {
         let frontier = Frontier::new(2);
         let mut goal = Goal::default();
         frontier.set(1, Reached { time_s: 5, epoch: 0 });
+
         // Each poll has an epoch and a second of its own, and the partition grows by ten records in it.
         let mut poll = |number: u64, offset: i64, taken_polls: u64| {
             frontier.set_listed(number as i64 * 1000);
@@ -103,6 +104,7 @@ mod tests {
             goal.renew(&frontier, 0, (taken_polls, number), [(0, number as i64 * 10)].into_iter());
             frontier.time_s(number)
         };
+
         assert_eq!([poll(1, 0, 1), poll(2, 9, 2), poll(3, 10, 2), poll(4, 10, 3)], [0, 0, 0, 1]);
         assert_eq!(frontier.time_s(3), 0);
         assert_eq!([poll(6, 40, 6), poll(7, 60, 7)], [4, 5]);

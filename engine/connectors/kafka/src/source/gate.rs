@@ -74,8 +74,10 @@ impl Gate {
                     }
                 }
             }
+
             ticket.epoch = awaited;
         }
+
         let is_due = |ticket: &mut Ticket| ticket.epoch.is_some_and(|awaited| awaited <= epoch);
         self.ticket.take_if(is_due).map_or(Passage::Closed, |ticket| Passage::Open(ticket.earlier))
     }

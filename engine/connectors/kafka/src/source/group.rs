@@ -49,12 +49,14 @@ fn owner(folder: &Path, run: &JobRun) -> String {
     let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
     let hash =
         |scope: &str, path: &Path| format!("{:016x}", XxHash3_64::oneshot(format!("{scope} {}", path.display()).as_bytes()));
+
     let mut owner = OWNER_PREFIX.to_owned() + &hash(&std::env::var("POD_NAMESPACE").unwrap_or_default(), &directory);
     let targets = BTreeSet::from_iter(run.sink_targets.iter().flatten().map(String::as_str));
     if let Some(parent) = directory.parent().filter(|_| !targets.is_empty() && !table_files::has_revisions(folder)) {
         let working = std::env::current_dir().unwrap_or_default();
         owner += &format!(",{}", hash(&format!("{} {}", working.display(), Vec::from_iter(targets).join(" ")), parent));
     }
+
     owner
 }
 
@@ -82,6 +84,7 @@ impl Group {
         if partitions.is_empty() {
             return Ok(committed);
         }
+
         let asked = list(partitions.iter().map(|(topic, partition)| (topic.as_str(), *partition, Offset::Stored)))?;
         for one in client.consumer.committed_offsets(asked, client.lookup_timeout())?.elements() {
             one.error()?;
@@ -92,6 +95,7 @@ impl Group {
                 committed.offsets.insert((one.topic().to_owned(), one.partition()), offset);
             }
         }
+
         Ok(committed)
     }
 
@@ -106,18 +110,22 @@ impl Group {
             }
             client.consumer.commit(&offsets, CommitMode::Async)
         };
+
         if let Err(error) = commit() {
             tracing::warn!(%error, "cannot commit offsets to the consumer group; the job still resumes from its checkpoint");
         }
+
         // Only later revisions read the file.
         let Some(folder) = self.folder.as_ref().filter(|folder| table_files::has_revisions(folder)) else { return Ok(()) };
         let line = |one: &PartitionOffset| if self.is_named { one.name() } else { format!("{} {}", one.name(), one.offset) };
+
         let text = Vec::from_iter([self.name.clone()].into_iter().chain(partitions.iter().map(line))).join("\n");
         let mut recorded = lock(&self.recorded);
         if *recorded != text {
             table_files::write(folder, PUBLISHED_FILE, &text)?;
             *recorded = text;
         }
+
         Ok(())
     }
 
@@ -131,6 +139,7 @@ impl Group {
             let (name, offset) = line.split_once(' ').unwrap_or((line, ""));
             published.insert(name.to_owned(), offset.parse().ok());
         }
+
         Ok(published)
     }
 }

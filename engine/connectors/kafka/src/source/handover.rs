@@ -122,6 +122,7 @@ impl Handover {
                 *end = survey.ends.get(number).map_or(0, |now| *now.min(end));
             }
         }
+
         self.latest = Arc::new(survey);
         self.confirm();
     }
@@ -218,6 +219,7 @@ mod tests {
         carry(&mut here, &mut there);
         assert_eq!((here.take_requests(0), there.take_requests(1)), (Ends::new(), Ends::from([(1, 10)])));
         assert_eq!(here.confirmed, 0);
+
         there.promise(&promises(1, 10, 7));
         carry(&mut there, &mut here);
         assert_eq!((here.confirmed, here.epoch()), (1, 7));
@@ -230,6 +232,7 @@ mod tests {
         for sequence in 1..=3 {
             handover.add_survey(survey(sequence, &[(0, 10 * sequence as i64)]));
         }
+
         let confirmed = [10, 20, 30].map(|offset| {
             handover.promise(&promises(0, offset, 0));
             handover.confirmed

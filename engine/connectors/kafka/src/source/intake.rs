@@ -44,6 +44,7 @@ impl Intake<'_> {
         let partition = self.partitions.get_mut(&number)?;
         self.spares.lend(&mut partition.records);
         self.fetch_error.take_if(|(of, _)| *of == number);
+
         let buffered_bytes = partition.records.bytes();
         let mut inlet = Inlet { partition, needs: self.needs, taken: &mut self.taken, error: None };
         let result = deliver(&mut inlet);
@@ -51,11 +52,13 @@ impl Intake<'_> {
             *self.fetch_error = Some((number, format!("partition {}: {error}", partition.split.start.name())));
         }
         self.doubted.extend((!partition.gaps.is_empty()).then_some(number));
+
         if partition.records.bytes() > buffered_bytes {
             partition.watermarking.is_idle = false;
             partition.watermarking.active_at = self.waited;
             partition.split.needs_probe.store(false, Relaxed);
         }
+
         partition.last_received = Some(Instant::now());
         self.touched.insert(number);
         Some(result)

@@ -33,6 +33,7 @@ impl Metadata {
     /// Adds the column's requirements to `wanted`.
     pub fn new(key: &str, field: &FieldRef, wanted: &mut Wanted) -> Result<Self> {
         use DataType::{Int32, Int64, List, Map, Timestamp, Utf8, Utf8View};
+
         let metadata = match (key, field.data_type(), header_entry(field.data_type())) {
             ("topic", Utf8 | Utf8View, _) => Self::Topic,
             ("partition", Int32 | Int64 | Utf8 | Utf8View, _) => Self::Partition,
@@ -53,6 +54,7 @@ impl Metadata {
         rows: impl Iterator<Item = (&'a PartitionOffset, Record<'a>)>,
     ) -> Result<ArrayRef, ArrowError> {
         let kind = field.data_type();
+
         // A NOT NULL column keeps Kafka's −1 for a missing value.
         let known = |number: i64| (number != -1 || !field.is_nullable()).then_some(number);
         match self {
@@ -83,10 +85,12 @@ fn headers<'a>(kind: &DataType, entry: &FieldRef, rows: impl Iterator<Item = &'a
     let DataType::Struct(fields) = entry.data_type() else {
         return Err(ArrowError::CastError(format!("cannot store headers as {kind}")));
     };
+
     let mut names = StringBuilder::new();
     let mut values = BinaryBuilder::new();
     let mut offsets = vec![0];
     let mut own = Vec::new();
+
     for row in rows {
         own.extend(frame::headers(row));
         if matches!(kind, DataType::Map(..)) {
@@ -95,17 +99,20 @@ fn headers<'a>(kind: &DataType, entry: &FieldRef, rows: impl Iterator<Item = &'a
             own.sort_by(|one, other| one.0.cmp(&other.0));
             own.dedup_by(|one, other| one.0 == other.0);
         }
+
         for (name, value) in own.drain(..) {
             names.append_value(name);
             values.append_option(value);
         }
         offsets.push(names.len() as i32);
     }
+
     // Cast through Utf8, which turns invalid UTF-8 into NULL.
     let values = cast(&values.finish(), if fields[1].data_type().is_string() { &DataType::Utf8 } else { &DataType::Binary })?;
     let columns = vec![cast(&names.finish(), fields[0].data_type())?, cast(&values, fields[1].data_type())?];
     let entries = StructArray::try_new(fields.clone(), columns, None)?;
     let offsets = OffsetBuffer::new(offsets.into());
+
     Ok(match kind {
         DataType::Map(_, is_sorted) => Arc::new(MapArray::try_new(entry.clone(), offsets, entries, None, *is_sorted)?),
         _ => Arc::new(ListArray::try_new(entry.clone(), offsets, Arc::new(entries), None)?),

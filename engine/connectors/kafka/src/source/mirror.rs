@@ -16,6 +16,7 @@ use crate::ffi::{BATCH, Queue};
 pub fn has_last_records(client: &Arc<Client>, partitions: &[(&PartitionOffset, Fingerprint)]) -> KafkaResult<bool> {
     let starts = partitions.iter().map(|(position, last)| (position.topic.as_str(), position.partition, last.offset));
     let queue = Queue::reading(client, starts)?;
+
     let mut undecided: HashMap<u64, Fingerprint> = partitions.iter().map(|(position, last)| (position.number(), *last)).collect();
     let mut progressed = Instant::now();
     while !undecided.is_empty() {
@@ -28,13 +29,16 @@ pub fn has_last_records(client: &Arc<Client>, partitions: &[(&PartitionOffset, F
                 // The client retries.
                 Some(_) => continue,
             }
+
             client.consumer.pause(&list([(message.topic(), message.partition(), Offset::Invalid)])?)?;
             undecided.remove(&number);
             progressed = Instant::now();
         }
+
         if progressed.elapsed() > REQUEST {
             return Err(KafkaError::MessageConsumption(RDKafkaErrorCode::OperationTimedOut));
         }
     }
+
     Ok(true)
 }

@@ -69,6 +69,7 @@ pub fn plan(table: &TableSpec<'_>, kind: Kind) -> Result<SourceRef> {
     let properties = Properties::read(table.options)?;
     let layout = Layout::read(table, kind)?;
     scan.has_deletes |= !layout.value.format.spec.is_append_only;
+
     Ok(Arc::new(KafkaSource {
         rows: Arc::new(RowPlan::new(table, &layout, kind, scan.topics.only())?),
         scan: Arc::new(scan),
@@ -233,6 +234,7 @@ impl PeerMessages for KafkaSource {
         let to_peers = |(core, reached)| peers().map(move |worker| (worker, Message::Frontier(core, reached)));
         let frontiers = shared.frontier.take_unsent().into_iter().flat_map(to_peers);
         let handovers = shared.surveys.take_peer_messages().into_iter().map(|(worker, one)| (worker, Message::Handover(one)));
+
         handovers
             .chain(frontiers)
             .map(|(worker, message)| (worker, serde_json::json!(message).to_string().into_bytes()))

@@ -67,6 +67,7 @@ impl OrderCheck<'_> {
         if !has_doubts || self.rows.key.is_empty() || self.scan.continues_after_loss || accepted_loss < self.scan.accepted_loss {
             return Ok(());
         }
+
         let login = login()?;
         at_start(&JobRun::default(), || self.compare(&login, &stored)).map_err(|error| match error.code {
             Code::RecordsGone => error.hint(format!(
@@ -85,6 +86,7 @@ impl OrderCheck<'_> {
         if keys.len() < 2 {
             return Ok(());
         }
+
         let stored: HashMap<_, _> = stored.iter().map(|position| (position.key(), position)).collect();
         let offsets = |which| client.offsets(&keys, which).map_err(|error| failed(&client, &error));
         let lows = offsets(Offset::Beginning)?;
@@ -94,6 +96,7 @@ impl OrderCheck<'_> {
             let partition = PartitionOffset { topic: key.0.clone(), partition: key.1, ..PartitionOffset::default() };
             (!offsets.is_empty()).then_some(Span { partition, offsets })
         };
+
         let unread_of = |key: &(String, i32)| match stored.get(key) {
             Some(position) => span(key, position.offset..position.end.unwrap_or(i64::MAX)),
             None => span(key, 0..i64::MAX).filter(|_| self.scan.end.is_none()),
@@ -102,9 +105,11 @@ impl OrderCheck<'_> {
         if doubted.is_empty() {
             return Ok(());
         }
+
         let folder = self.context.scratch;
         let no_file = |error| self.no_file(&error);
         std::fs::create_dir_all(folder).map_err(no_file)?;
+
         let mut unread = StampFile::new(folder).map_err(no_file)?;
         let mut read = StampFile::new(folder).map_err(no_file)?;
         let mut oldest_ms = None::<i64>;
@@ -112,6 +117,7 @@ impl OrderCheck<'_> {
             oldest_ms = Some(oldest_ms.map_or(stamp.time_ms, |oldest_ms| oldest_ms.min(stamp.time_ms)));
             unread.push(&Entry { key, stamp, is_remembered: false })
         })?;
+
         let Some(oldest_ms) = oldest_ms else { return Ok(()) };
         let firsts = offsets(Offset::Offset(oldest_ms.max(0)))?;
         let mut unstamped = Vec::new();
@@ -121,21 +127,25 @@ impl OrderCheck<'_> {
             unstamped.extend(span(key, first..from));
             stamped.extend(span(key, first.max(from)..position.offset));
         }
+
         for (spans, has_stamps) in [(unstamped, false), (stamped, true)] {
             self.fetch_keys(login, &spans, "earlier", |key, stamp, is_delete| {
                 read.push(&Entry { key, stamp, is_remembered: has_stamps && !is_delete })
             })?;
         }
+
         let Some((outdated, newer)) = find_outdated(unread, read, folder).map_err(no_file)? else { return Ok(()) };
         let span = doubted.iter().find(|span| span.partition.number() == outdated.partition);
         let name = span.map(|span| span.partition.name()).unwrap_or_default();
         let unread_ms = outdated.time_ms;
         let read_ms = newer.time_ms;
+
         let effect = if newer.value_hash == NO_VALUE {
             "bring back a key that the job has deleted"
         } else {
             "replace a record of its key that the job has read from another partition"
         };
+
         let message = format!("an outdated record of partition {name} ({unread_ms} ms) would {effect} ({read_ms} ms)");
         Err(Diagnostic::new(Code::RecordsGone, message))
     }
@@ -144,6 +154,7 @@ impl OrderCheck<'_> {
     fn partitions(&self, client: &Arc<Client>, login: &Login, stored: &[PartitionOffset]) -> Result<Vec<(String, i32)>> {
         let failed = |error| failed(client, &error);
         let since = Instant::now();
+
         let mut has_reported = false;
         loop {
             self.check_wanted()?;
@@ -153,6 +164,7 @@ impl OrderCheck<'_> {
             let mut known = stored.iter().filter(|position| !position.is_missing && position.topic_id != DELETED);
             let gone = known.find(|position| counts.get(&position.topic).is_none_or(|count| *count <= position.partition));
             let is_added = |name: &&String| self.doubts(name) && stored.iter().all(|position| position.topic != **name);
+
             let (topic, error) = match (gone, names.iter().filter(|name| !counts.contains_key(name)).find(is_added)) {
                 (Some(gone), _) => {
                     let message = format!("partition {} no longer exists, so its keys cannot be compared", gone.name());
@@ -169,6 +181,7 @@ impl OrderCheck<'_> {
             if since.elapsed() >= self.scan.missing_topic_timeout {
                 return Err(error);
             }
+
             if !std::mem::replace(&mut has_reported, true) {
                 self.report(&format!("waiting for topic '{topic}', which the brokers do not know"));
             }
@@ -201,11 +214,14 @@ impl OrderCheck<'_> {
         if spans.is_empty() {
             return Ok(());
         }
+
         let count: i64 = spans.iter().map(|span| span.offsets.end - span.offsets.start).sum();
         self.report(&format!("reading the keys of {count} {kind} records"));
+
         let mut maker = RowMaker::new(self.rows)?;
         let mut keys = Keys::default();
         let mut codec = KeyCodec::new(&self.rows.schema, &self.rows.key)?;
+
         self.fetch(login, spans, |position, records| {
             let mut events = Vec::new();
             let since = Instant::now();
@@ -220,6 +236,7 @@ impl OrderCheck<'_> {
                     Some(_) => std::thread::sleep(RETRY),
                 }
             }
+
             for event in events {
                 let SourceEvent::Rows(batch) = event else { continue };
                 codec.encode(&batch.rows, &mut keys)?;
@@ -229,6 +246,7 @@ impl OrderCheck<'_> {
                     each(keys.hashes[at], stamp, is_delete).map_err(|error| self.no_file(&error))?;
                 }
             }
+
             Ok(())
         })
     }
@@ -248,16 +266,19 @@ impl OrderCheck<'_> {
         let starts =
             spans.iter().map(|Span { partition, offsets }| (partition.topic.as_str(), partition.partition, offsets.start));
         let queue = Queue::reading(&client, starts).map_err(failed)?;
+
         let mut open: HashMap<u64, &Span> = spans.iter().map(|span| (span.partition.number(), span)).collect();
         let mut headers = Vec::new();
         let mut progressed = Instant::now();
         let mut in_transaction = BTreeSet::new();
+
         while !open.is_empty() {
             self.check_wanted()?;
             for run in queue.take(BATCH, WAIT).chunk_by(Message::is_of_same_partition) {
                 let topic = run[0].topic();
                 let partition = run[0].partition();
                 let Some(span) = open.get(&number(topic, partition)).copied() else { continue };
+
                 let mut records = Fetched::default();
                 let mut is_over = false;
                 for message in run {
@@ -277,12 +298,14 @@ impl OrderCheck<'_> {
                         Some(_) => {}
                     }
                 }
+
                 if is_over {
                     list([(topic, partition, Offset::Invalid)]).and_then(|one| client.consumer.pause(&one)).map_err(failed)?;
                     open.remove(&span.partition.number());
                 } else if records.is_empty() {
                     continue;
                 }
+
                 // A run of records may end with the next transaction.
                 if is_over || run.last().is_some_and(|last| last.error().is_none()) {
                     in_transaction.remove(&span.partition.name());
@@ -290,6 +313,7 @@ impl OrderCheck<'_> {
                 each(&span.partition, &mut records)?;
                 progressed = Instant::now();
             }
+
             match in_transaction.first() {
                 Some(name) if progressed.elapsed() > TRANSACTION_TIMEOUT => {
                     let message = format!("timed out waiting for an open transaction in partition {name}");
@@ -300,6 +324,7 @@ impl OrderCheck<'_> {
                 _ => {}
             }
         }
+
         Ok(())
     }
 }

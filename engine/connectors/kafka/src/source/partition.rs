@@ -111,6 +111,7 @@ impl Partition {
         let last = split.position().last;
         let is_untouched =
             split.start.caught_up.is_none() && split.start.last.is_none() && split.offset.load(Relaxed) == split.start.offset;
+
         Self {
             id,
             split: split.clone(),
@@ -218,6 +219,7 @@ impl Partition {
                 if offset > self.fetched {
                     self.skip_to(offset, needs, is_known && record.value.is_none());
                 }
+
                 self.note_read(offset, needs);
                 self.records.push(record, buffer);
                 self.fetched = offset + 1;
@@ -244,10 +246,12 @@ impl Partition {
         self.is_untouched = false;
         let Some(backlog) = &mut self.backlog else { return };
         backlog.records += 1;
+
         match backlog.runs.last_mut() {
             Some(run) if run.end == offset => run.end += 1,
             _ => backlog.runs.push(offset..offset + 1),
         }
+
         if backlog.records > REREAD_RECORDS_MAX || offset >= self.split.first_high || matches!(needs, Needs::Nothing) {
             self.backlog = None;
         }
@@ -258,6 +262,7 @@ impl Partition {
         if offset <= self.fetched {
             return;
         }
+
         let offsets = std::mem::replace(&mut self.fetched, offset)..offset;
         let needs_all = match needs {
             Needs::Nothing => return,
@@ -266,6 +271,7 @@ impl Partition {
             Needs::Changes => true,
         };
         let Some(reason) = self.split.tombstones.overdue(now_ms(), needs_all).filter(|_| !self.is_untouched) else { return };
+
         // An audit reads forward only.
         let may_reread =
             !needs_all && offset <= self.split.first_high && self.gaps.back().is_none_or(|gap| gap.skipped.is_some());
@@ -273,6 +279,7 @@ impl Partition {
             self.gaps.push_back(Gap { offsets, skipped: None, reason });
             return;
         };
+
         let first = if self.gaps.is_empty() { 0 } else { backlog.audited };
         let gap = |run: &Range<i64>| Gap { offsets: run.clone(), skipped: Some(offsets.start), reason: reason.clone() };
         self.gaps.extend(backlog.runs[first..].iter().map(gap));
@@ -282,6 +289,7 @@ impl Partition {
     /// Handles a fetch error; returns it if the client can recover from it.
     pub fn fail(&mut self, error: RDKafkaErrorCode, offset: i64) -> Result<Option<RDKafkaErrorCode>> {
         use RDKafkaErrorCode as E;
+
         match error {
             _ if self.is_rewritten => {}
             E::AutoOffsetReset | E::OffsetOutOfRange | E::LogTruncation => self.is_out_of_range = true,
@@ -298,6 +306,7 @@ impl Partition {
             }
             _ => return Ok(Some(error)),
         }
+
         Ok(None)
     }
 }

@@ -54,12 +54,14 @@ impl Probe {
                     // An open transaction hides the rest, or the client retries.
                     Some(_) => continue,
                 }
+
                 split.has_only_aborted.store(has_reached_start, Relaxed);
                 split.needs_probe.store(false, Relaxed);
                 self.queue.client().consumer.pause(&list([(message.topic(), message.partition(), Offset::Invalid)])?)?;
                 self.undecided.remove(&number);
             }
         }
+
         self.undecided.retain(|_, split| split.needs_probe.load(Relaxed));
         Ok(self.undecided.is_empty())
     }

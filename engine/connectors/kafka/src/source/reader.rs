@@ -104,6 +104,7 @@ impl Reader {
         let maker = RowMaker::new(rows)?;
         let wakeup = Arc::new(Wakeup::new().map_err(internal)?);
         shared.surveys.add_reader(core, &wakeup);
+
         let mut reader = Self {
             gate: shared.scan.reads_new_records().then(|| Gate::new(core, shared.clone(), others)),
             needs: match (shared.scan.has_deletes, shared.scan.kind, shared.scan.is_read_as_upserts) {
@@ -146,6 +147,7 @@ impl Reader {
             was_drained: false,
             bytes: 0,
         };
+
         reader.sync_assignment()?;
         Ok(reader)
     }
@@ -155,13 +157,16 @@ impl Reader {
         if std::mem::replace(&mut self.generation, generation) == generation {
             return Ok(());
         }
+
         let assignment = lock(&self.shared.assignment).clone();
         assignment.failure.map_or(Ok(()), Err)?;
         let Some(client) = assignment.client else { return Ok(()) };
+
         let is_new = self.feed.take_if(|(_, old)| !Arc::ptr_eq(old, &client)).is_some();
         if self.feed.is_none() {
             self.feed = Some((feed::open(&self.shared, &client, &self.wakeup, self.wanted)?, client));
         }
+
         let mut assigned = Vec::new();
         for (at, split) in assignment.splits.iter().enumerate() {
             let number = split.start.number();
@@ -169,10 +174,12 @@ impl Reader {
             if offset::core_of(number, self.shared.cores) != self.core || old.is_some() && !is_new {
                 continue;
             }
+
             let mut partition = Partition::new(SplitId(at as u32), split);
             if let Some(old) = old {
                 partition.succeed(old);
             }
+
             partition.is_assigned = !partition.is_over();
             assigned.extend(partition.is_assigned.then(|| (&split.start, partition.first_to_fetch())));
             self.partitions.insert(number, partition);
@@ -182,6 +189,7 @@ impl Reader {
             self.touched.insert(number);
             self.moved.insert(number);
         }
+
         self.feed.as_mut().filter(|_| !assigned.is_empty()).map_or(Ok(()), |(feed, _)| feed.assign(&assigned))
     }
 
@@ -189,11 +197,13 @@ impl Reader {
     fn fall_back(&mut self, reason: &str) -> Result<()> {
         let Some((feed, client)) = &mut self.feed else { return Ok(()) };
         *feed = feed::fall_back(&self.shared, client, &self.wakeup, self.wanted, reason)?;
+
         for (number, partition) in &mut self.partitions {
             partition.is_assigned = !partition.is_over();
             partition.is_paused = false;
             self.touched.insert(*number);
         }
+
         let assigned = self.partitions.values().filter(|one| one.is_assigned);
         feed.assign(&Vec::from_iter(assigned.map(|one| (&one.split.start, one.first_to_fetch()))))
     }
@@ -204,6 +214,7 @@ impl Reader {
         if std::mem::replace(&mut self.checks, checks) == checks {
             return;
         }
+
         for (number, partition) in &mut self.partitions {
             if partition.history == History::Inferred && partition.split.has_only_aborted.load(Relaxed) {
                 partition.history = History::Empty;
@@ -229,6 +240,7 @@ impl Reader {
                 None => promises.offsets.extend([(number, NOT_READ)]),
             }
         }
+
         promises
     }
 
@@ -249,6 +261,7 @@ impl Reader {
                 return Some(reason);
             }
         }
+
         None
     }
 
@@ -257,6 +270,7 @@ impl Reader {
         let Some(gate) = &mut self.gate else { return };
         let mut covers = self.is_holding_watermark.then(|| gate.request());
         self.unsurveyed_bytes = 0;
+
         for number in &self.touched {
             let Some(partition) = self.partitions.get_mut(number).filter(|one| one.awaits_survey()) else { continue };
             if *covers.get_or_insert_with(|| gate.request()) {
@@ -273,14 +287,17 @@ impl Reader {
             if partition.watermarking.opened_in.is_some_and(|poll| poll > self.taken_polls) {
                 return true;
             }
+
             if partition.watermarking.opened_in.take().is_some() {
                 self.opened_by_epoch = self.epoch;
             }
+
             let offset = partition.promise(self.idle_timeout.is_some());
             partition.watermarking.promised = Some(offset);
             promises.offsets.insert(*number, offset);
             false
         });
+
         if !promises.is_empty() {
             self.shared.surveys.promise(&Promises { epoch: self.opened_by_epoch, ..promises });
         }
@@ -292,6 +309,7 @@ impl Reader {
         let now = Instant::now();
         let waited = self.waited.0 + (now - self.waited.1).min(WAITED_STEP_MAX);
         self.waited = (waited, now);
+
         for (number, partition) in self.partitions.iter_mut().filter(|(_, one)| one.watermarking.is_open) {
             if partition.has_unread() || is_held(&self.held, partition) {
                 partition.watermarking.active_at = waited;
@@ -320,8 +338,10 @@ impl Reader {
             waited: self.waited.0,
             taken: Taken { items: 0, items_max: rows_max, bytes: 0 },
         };
+
         let read = feed.read(&mut intake, wait)?;
         self.bytes += intake.taken.bytes as u64;
+
         match read {
             Read::Full => Ok(false),
             Read::Drained => Ok(true),
@@ -345,9 +365,11 @@ impl Reader {
                     partition.gaps.clear();
                 }
             }
+
             self.doubted.remove(&number);
             self.touched.insert(number);
         }
+
         Ok(None)
     }
 
@@ -358,11 +380,13 @@ impl Reader {
             if skips_gate {
                 partition.surveyed = partition.fetched;
             }
+
             partition.deliverable = match (partition.gaps.is_empty(), self.splits_updates) {
                 (false, _) => 0,
                 (true, true) => partition.end_of_whole_updates(),
                 (true, false) => partition.surveyed,
             };
+
             if partition.holds_watermark() && !std::mem::replace(&mut partition.watermarking.is_open, true) {
                 self.open_splits += 1;
                 partition.watermarking.opened_in = Some(self.polls);
@@ -370,20 +394,24 @@ impl Reader {
                 out.extend((partition.watermarking.was_closed && self.gate.is_some()).then(|| self.maker.empty(partition.id)));
             }
         }
+
         let touched = self.touched.iter().map(|number| &self.partitions[number]);
         let ready = touched.filter(|one| one.has_deliverable() && !is_held(&self.held, one));
         let runs: Vec<Run<'_>> = ready
             .map(|one| Run { split: one.id, position: &one.split.start, records: &one.records, end: one.deliverable })
             .collect();
         let numbers: Vec<u64> = runs.iter().map(|run| run.position.number()).collect();
+
         if self.goal.is_some() && !runs.is_empty() {
             let stamp = &mut self.maker.stamp;
             stamp.read_s = (now_ms() / 1000) as u32;
             stamp.complete_s = stamp.complete_s.max(self.shared.frontier.time_s(self.epoch));
         }
+
         let progress = self.maker.make(&runs, out)?;
         self.shared.tombstones.fetch_add(progress.tombstones, Relaxed);
         self.has_delivered = progress.taken.iter().any(|taken| *taken > 0);
+
         for (number, taken) in numbers.into_iter().zip(progress.taken) {
             if let Some(partition) = self.partitions.get_mut(&number)
                 && let Some((last, epoch)) = partition.records.skip(taken)
@@ -392,6 +420,7 @@ impl Reader {
                 partition.split.epoch.store(epoch, Relaxed);
             }
         }
+
         Ok(progress.waits_for)
     }
 
@@ -399,12 +428,14 @@ impl Reader {
     fn settle(&mut self, out: &mut Vec<SourceEvent>) -> Result<()> {
         let is_full = self.touched.iter().map(|number| self.partitions[number].records.bytes()).sum::<usize>()
             > self.shared.parked_bytes_max;
+
         let mut finished = Vec::new();
         for number in std::mem::take(&mut self.touched) {
             let (Some(partition), Some((feed, _))) = (self.partitions.get_mut(&number), &mut self.feed) else { continue };
             if partition.split.offset.swap(partition.offset(), Relaxed) != partition.offset() {
                 self.moved.insert(number);
             }
+
             let is_parked = !partition.records.is_empty();
             if is_parked {
                 partition.records.detach();
@@ -414,19 +445,23 @@ impl Reader {
                 partition.split.is_rewritten.store(partition.is_rewritten, Relaxed);
                 partition.split.is_out_of_range.store(partition.is_out_of_range || partition.is_rewritten, Release);
             }
+
             if !partition.holds_watermark() && std::mem::take(&mut partition.watermarking.is_open) {
                 self.open_splits -= 1;
                 partition.watermarking.was_closed = true;
                 finished.push(SourceEvent::SplitFinished(partition.id));
             }
+
             if self.gate.is_some() && partition.watermarking.promised != Some(partition.promise(self.idle_timeout.is_some())) {
                 self.unpromised.insert(number);
             }
+
             let pauses = partition.is_over() || partition.has_deliverable() && (is_full || partition.is_paused);
             if partition.is_assigned && std::mem::replace(&mut partition.is_paused, pauses) != pauses {
                 feed.set_paused(&partition.split.start, pauses)?;
             }
         }
+
         // The placeholder comes first, so that partitions that time out together leave the watermark at the slowest.
         match (std::mem::replace(&mut self.has_no_partition, self.open_splits == 0), self.has_no_partition) {
             (false, true) => {
@@ -436,6 +471,7 @@ impl Reader {
             (true, false) => out.push(SourceEvent::SplitFinished(NO_PARTITION)),
             _ => {}
         }
+
         out.append(&mut finished);
         Ok(())
     }
@@ -471,27 +507,33 @@ impl SourceReader for Reader {
         let awaits_survey = self.unsurveyed_bytes > 0;
         let timeout = if is_full || awaits_survey && self.was_drained { WAIT } else { Duration::ZERO };
         self.polls += 1;
+
         if self.polls == 1 && self.gate.is_some() && self.shared.standby.is_some() {
             // Other tables' records have passed their gates without a survey of this one.
             self.is_holding_watermark = true;
             out.push(SourceEvent::SplitOpened(UNSURVEYED));
         }
+
         let requests = self.gate.as_mut().map(|gate| gate.wait(timeout)).unwrap_or_default();
         self.sync_assignment()?;
         self.sync_checks();
+
         let may_deliver_more = self.has_delivered && self.has_pending();
         let may_wait = !may_deliver_more && !awaits_survey && requests.is_empty();
         let promises = self.accept(requests);
         let failure = self.check_gate(out);
+
         let wait = match (may_wait && out.is_empty(), self.has_pending() || !self.was_drained) {
             (false, _) => Duration::ZERO,
             (true, true) => WAIT,
             (true, false) => IDLE_WAIT,
         };
+
         let is_drained = !is_full && self.doubted.is_empty() && self.fetch(rows_max, wait)?;
         let failure_of_audit = self.audit()?;
         let is_drained = is_drained && self.doubted.is_empty();
         self.was_drained = is_drained;
+
         let waits_for = self.deliver(self.gate.is_none() || failure.is_some(), out)?;
         let waits_for = waits_for.or_else(|| self.fetch_error.clone().map(|(_, fetch_error)| fetch_error)).or(failure);
         let waits_for = waits_for.or(failure_of_audit).or_else(|| self.feed.as_ref()?.0.waits_for());
@@ -499,6 +541,7 @@ impl SourceReader for Reader {
         self.advance_frontier();
         self.promise(promises);
         self.request_survey();
+
         let is_over = self.shared.scan.end.is_some() && self.partitions.values().all(Partition::is_over);
         if is_over && self.unpromised.is_empty() {
             if self.gate.is_some() {
@@ -506,11 +549,13 @@ impl SourceReader for Reader {
             }
             return Ok(SourcePoll::Finished);
         }
+
         let is_idle = is_drained && waits_for.is_none() && self.has_caught_up();
         if is_idle {
             self.time_out();
         }
         lock(&self.shared.waits)[self.core] = waits_for;
+
         let was_cut_short = out.is_empty() && self.feed.is_some() && began.elapsed() < IDLE_POLL_MIN;
         Ok(if is_idle && !was_cut_short { SourcePoll::Idle } else { SourcePoll::More })
     }

@@ -70,8 +70,10 @@ impl RowPlan {
         let mut of_format = Vec::new();
         let mut columns = Vec::new();
         let mut wanted = Wanted::default();
+
         for (at, field) in table.schema.fields().iter().enumerate() {
             let metadata = table.metadata.iter().find(|(column, _)| *column == at).map(|(_, key)| key.as_str());
+
             // For a column in both key and value, Flink reads the value; but a delete has only the key.
             let in_value = layout.value.column(field.name()).filter(|_| kind == Kind::Plain || !table.primary_key.contains(&at));
             columns.push(if let Some(key) = metadata.and_then(|key| key.strip_prefix("value.")) {
@@ -96,6 +98,7 @@ impl RowPlan {
                 Column::Key(of_key.len() - 1)
             });
         }
+
         let decoders = |part: &Part, built: &[FieldRef], metadata, is_key| {
             let schema = part.schema(built);
             let declared = part.schema(&part.columns);
@@ -103,6 +106,7 @@ impl RowPlan {
                 (part.format.decoders)(&RecordTable { schema, declared, metadata, is_key, topic, options })
             })
         };
+
         let keys = layout.key.as_ref().map(|key| decoders(key, &of_key, Vec::new(), true)).transpose()?;
         Ok(Self {
             schema: table.schema.clone(),
@@ -233,9 +237,11 @@ impl RowMaker {
             progress.taken.push(taken);
             records.ends.push(records.count() + taken);
         }
+
         if records.count() == 0 {
             return Ok(progress);
         }
+
         let Decoded { rows, weights, lines, rejected } = self.finish(&records)?;
         let mut rejected = rejected.into_iter().peekable();
         let mut first = 0;
@@ -247,6 +253,7 @@ impl RowMaker {
                 message: rejection_message(&bad, bad.position.map(|record| records.get(record as usize).1).as_ref()),
                 ..bad
             };
+
             let rejected: Vec<_> =
                 std::iter::from_fn(|| rejected.next_if(|bad| bad.position < Some(end as u64))).map(located).collect();
             if count > 0 || !rejected.is_empty() {
@@ -257,8 +264,10 @@ impl RowMaker {
                     rejected,
                 }));
             }
+
             first += count;
         }
+
         Ok(progress)
     }
 
@@ -266,6 +275,7 @@ impl RowMaker {
     fn push_all(&mut self, run: &Run<'_>, first: usize, progress: &mut Progress) -> Result<usize> {
         let count = run.records.count_below(run.end);
         let mut at = 0;
+
         // The values from `at` on that are in one buffer, and the end of the records that may be decoded there.
         let mut input = &[][..];
         let mut values = &[][..];
@@ -274,9 +284,11 @@ impl RowMaker {
             if values.is_empty() {
                 (input, values) = run.records.adjacent_values(at..count);
             }
+
             if plain_end <= at {
                 plain_end = self.end_of_plain(run.records, at..at + values.len())?;
             }
+
             let decoded = self.values.push_run((first + at) as u64, input, &values[..plain_end - at]);
             if let Some(keys) = &mut self.keys {
                 let present = (at..at + decoded).filter_map(|at| Some((first + at, run.records.get(at).key?)));
@@ -284,11 +296,13 @@ impl RowMaker {
                     keys.push(ordinal as u64, key);
                 }
             }
+
             at += decoded;
             values = values.get(decoded + 1..).unwrap_or_default();
             if at == count {
                 break;
             }
+
             let record = run.records.get(at);
             if self.plan.ignores(&record) {
                 progress.tombstones += 1;
@@ -296,8 +310,10 @@ impl RowMaker {
                 progress.waits_for = Some(what);
                 break;
             }
+
             at += 1;
         }
+
         Ok(at)
     }
 
@@ -306,6 +322,7 @@ impl RowMaker {
         if self.plan.marks_unchanged || self.keys.as_ref().is_some_and(|keys| keys.reads_schema_header()) {
             return Ok(among.start);
         }
+
         if self.keys.is_some() || self.reads_schema_headers {
             for at in among.clone() {
                 let Record { key, headers, .. } = records.get(at);
@@ -315,6 +332,7 @@ impl RowMaker {
                 }
             }
         }
+
         Ok(among.end)
     }
 
@@ -328,15 +346,18 @@ impl RowMaker {
                 }
             }
         }
+
         for (decoder, bytes) in parts.iter_mut().flatten() {
             if let Some(what) = decoder.waits_for(bytes)? {
                 return Ok(Some(what));
             }
         }
+
         let [key, value] = parts;
         if let Some((decoder, bytes)) = key {
             decoder.push(ordinal, bytes);
         }
+
         match value {
             Some((decoder, bytes)) if self.plan.marks_unchanged => {
                 self.updates.extend(decoder.push_upsert(ordinal, bytes).map(|lacking| (ordinal as i64, lacking)));
@@ -344,6 +365,7 @@ impl RowMaker {
             Some((decoder, bytes)) => decoder.push(ordinal, bytes),
             None => {}
         }
+
         Ok(None)
     }
 
@@ -360,6 +382,7 @@ impl RowMaker {
             all.lines = joined.records;
             all.weights = Weights::from_vec(joined.weights);
         }
+
         let updates = std::mem::take(&mut self.updates);
         let lacking = || all.lines.iter().map(|line| Some(&updates[updates.binary_search_by_key(line, |(of, _)| *of).ok()?].1));
         let has_placeholders = updates.iter().any(|(_, lacking)| !lacking.is_empty());
@@ -380,6 +403,7 @@ impl RowMaker {
             Column::OfFormat(at) => Ok(of_value[self.plan.value_columns + at].clone()),
             Column::Metadata(metadata) => metadata.column(field, all.lines.iter().map(|record| records.get(*record as usize))),
         });
+
         let columns = columns.collect::<Result<Vec<_>, _>>();
         let options = RecordBatchOptions::new().with_row_count(Some(all.lines.len()));
         all.rows = columns
@@ -418,6 +442,7 @@ fn stamps(mut stamp: RecordStamp, values: &mut dyn RecordDecoder, records: &Cons
             }
             values.row_images(value, &mut images);
         }
+
         if images.len() == rows.len() {
             for image in &images {
                 bytes[RecordStamp::BYTES..].copy_from_slice(&image.encode());
@@ -429,6 +454,7 @@ fn stamps(mut stamp: RecordStamp, values: &mut dyn RecordDecoder, records: &Cons
             }
         }
     }
+
     Arc::new(column.finish())
 }
 
@@ -448,15 +474,18 @@ fn join(records: &Consumed<'_>, keys: &Decoded, values: &mut Decoded, plan: &Row
     let mut joined = Joined::default();
     let mut key = 0..0;
     let mut value = 0..0;
+
     for ordinal in 0..records.count() {
         let (_, record) = &records.get(ordinal);
         if plan.ignores(record) {
             continue;
         }
+
         let next =
             |lines: &[i64], from: usize| from..from + lines[from..].iter().take_while(|line| **line == ordinal as i64).count();
         key = next(&keys.lines, key.end);
         value = next(&values.lines, value.end);
+
         let position = Some(ordinal as u64);
         let rejection = match (bad_keys.next_if(|bad| bad.position == position), key.len()) {
             (Some(bad), _) => Some((bad.code, format!("invalid key: {}", bad.message))),
@@ -464,10 +493,12 @@ fn join(records: &Consumed<'_>, keys: &Decoded, values: &mut Decoded, plan: &Row
             (None, 0 | 1) => None,
             (None, _) => Some((Code::BadRecord, "the key decodes to more than one row".to_owned())),
         };
+
         if let Some((code, message)) = rejection {
             rejected.insert(position, Rejected { code, message, origin: String::new(), position, raw: excerpt(record) });
             continue;
         }
+
         let rows = value.clone().map(|row| (Some(row as u32), values.weights.get(row)));
         for (row, weight) in rows.chain(record.value.is_none().then_some((None, -1))) {
             joined.records.push(ordinal as i64);
@@ -476,6 +507,7 @@ fn join(records: &Consumed<'_>, keys: &Decoded, values: &mut Decoded, plan: &Row
             joined.weights.push(weight);
         }
     }
+
     values.rejected.extend(rejected.into_values());
     joined
 }
@@ -488,9 +520,11 @@ fn rejection_message(bad: &Rejected, record: Option<&Record<'_>>) -> String {
             "; it seems to start with a schema registry id: use the format 'avro-confluent', 'json-schema' or 'protobuf'",
         );
     }
+
     if let Some(key) = record.and_then(|record| record.key) {
         message.push_str(&format!("; key {}", value(String::from_utf8_lossy(&key[..key.len().min(REPORTED_KEY_BYTES_MAX)]))));
     }
+
     message
 }
 

@@ -122,6 +122,7 @@ impl Scan {
                 Some(pattern) => Topics::Pattern(pattern),
                 None => Topics::Named(options::topics(options)?),
             };
+
         let start = match kind {
             Kind::Upsert => Bound::Earliest,
             Kind::Plain => bound(options, "scan.startup", START_MODES, &topics)?.unwrap_or(Bound::Group),
@@ -131,6 +132,7 @@ impl Scan {
         let end = bound(options, "scan.bounded", END_MODES, &topics)?;
         let is_read_as_upserts =
             kind == Kind::Upsert || table.physical.fields().iter().any(|field| field.metadata().contains_key(UPSERT_KEY));
+
         Ok(Self {
             table: table.name.to_owned(),
             group: options.text("properties.group.id").map(str::to_owned),
@@ -167,6 +169,7 @@ fn bound(options: &Options, family: &str, modes: &[&str], topics: &Topics) -> Re
         let key = format!("{family}.{name}");
         options.required(&key).map(|_| key.clone())
     };
+
     Ok(match options.choice(&format!("{family}.mode"), modes)? {
         Some("earliest-offset") => Some(Bound::Earliest),
         Some("latest-offset") => Some(Bound::Latest),

@@ -137,6 +137,7 @@ impl SharedState {
         if !scan.reads_new_records() {
             surveys.disable();
         }
+
         Self {
             scan: scan.clone(),
             login: login.clone(),
@@ -198,6 +199,7 @@ impl SharedState {
             );
             return Err(Diagnostic::new(Code::RecordsGone, message).hint(hint));
         }
+
         tracing::warn!(table = self.scan.table, code = %Code::RecordsGone, "{message}");
         self.gone.fetch_add(records.max(0) as u64, Relaxed);
         Ok(())
@@ -223,6 +225,7 @@ impl SharedState {
         let behind = lock(&self.assignment).splits.iter().map(unread).sum();
         let outage = lock(&self.outage).clone();
         let of_reader = lock(&self.waits).iter().flatten().next().cloned();
+
         ConnectorStatus {
             behind: Some(behind),
             waits_for: outage.or(of_reader).or_else(|| self.surveys.waits_for()),

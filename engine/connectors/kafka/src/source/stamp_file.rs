@@ -76,6 +76,7 @@ impl StampFile {
                 _ => newest.insert(key, stamp),
             };
         }
+
         Ok(Some(newest))
     }
 }
@@ -89,6 +90,7 @@ pub fn find_outdated(unread: StampFile, read: StampFile, folder: &Path) -> io::R
             pending.extend(parts.map(|(unread, read)| (unread, read, used_bits + SPLIT_BITS)));
             continue;
         };
+
         for entry in unread.entries()? {
             let Entry { key, stamp, .. } = entry?;
             let differs = |last: &&RecordStamp| last.partition != stamp.partition && last.value_hash != stamp.value_hash;
@@ -97,6 +99,7 @@ pub fn find_outdated(unread: StampFile, read: StampFile, folder: &Path) -> io::R
             }
         }
     }
+
     Ok(None)
 }
 
@@ -115,6 +118,7 @@ mod tests {
             stamp.value_hash = time_ms as u32;
             file.push(&Entry { key, stamp, is_remembered }).unwrap();
         }
+
         file
     }
 

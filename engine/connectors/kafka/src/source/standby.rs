@@ -80,6 +80,7 @@ pub fn check_options(scan: &Scan, options: &Options, is_by_offsets: bool) -> Res
     if is_by_offsets && scan.topics.only().is_none() {
         return Err(options.invalid("topic", "must be a single topic for a switch by offsets"));
     }
+
     let may_start_there = !is_by_offsets && matches!(scan.start, Bound::Earliest | Bound::Time(_));
     let conflicts = [(!may_start_there).then_some("scan.startup.mode"), Some("properties.auto.offset.reset")];
     match conflicts.into_iter().flatten().find(|key| options.text(key).is_some()) {
@@ -105,6 +106,7 @@ pub fn check_topics(scan: &Scan, point: &SwitchPoint, listed: &HashMap<String, T
             )));
         }
     }
+
     Ok(())
 }
 
@@ -146,13 +148,16 @@ impl Extent<'_> {
             }
             SwitchPoint::Offsets(_) | SwitchPoint::Time(_) => return Ok(()),
         };
+
         let message = format!("partition {topic}/{partition} now starts at offset {low}, and {lost}");
         if !scan.continues_after_loss {
             return Err(Diagnostic::new(Code::RecordsGone, message).hint(LOSS_HINT));
         }
+
         if stage == Stage::Switching {
             tracing::warn!(table = scan.table, code = %Code::RecordsGone, "{message}");
         }
+
         Ok(())
     }
 }

@@ -161,6 +161,7 @@ mod tests {
         for (core, wakeup) in wakeups.iter().enumerate() {
             surveys.add_reader(core, wakeup);
         }
+
         let are_woken = || wakeups.each_ref().map(|one| connection::wait([], Some(one.as_fd()), Duration::ZERO) && one.take());
         surveys.finish(Ok(Survey { sequence: 1, ends: Ends::from([(0, 0), (1, 5)]), topics: Vec::new() }));
         assert_eq!(are_woken(), [false, true]);

@@ -63,6 +63,7 @@ impl Surveyor {
         let began = Instant::now();
         names.extend(self.scan.topics.names(&client, self.scan.discovery.is_some()).map_err(failed)?);
         self.listing_time = began.elapsed();
+
         let topics = ffi::describe(&client, &Vec::from_iter(names), client.lookup_timeout()).map_err(failed)?;
         let mut partitions = Vec::new();
         for topic in &topics {
@@ -76,6 +77,7 @@ impl Surveyor {
             }
             partitions.extend((0..topic.partitions).map(|at| (topic.name.clone(), at)));
         }
+
         let ends = client.offsets(&partitions, Offset::End).inspect_err(|_| self.known.clear()).map_err(failed)?;
         Ok(Survey { sequence, ends: ends.into_iter().map(|((topic, at), end)| (number(&topic, at), end)).collect(), topics })
     }

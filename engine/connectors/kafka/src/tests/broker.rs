@@ -52,12 +52,14 @@ fn shell(home: &Path, cluster: &Path, port: u16, script: &str) -> Command {
         .env("TIDERACE_KAFKA_JOIN", cluster)
         .env("TIDERACE_KAFKA_SESSION_MS", "12000")
         .env("TIDERACE_E2E_WAIT", "240");
+
     command.envs(
         ["", "SASL_", "SSL_", "CTRL_"]
             .iter()
             .zip(port..)
             .map(|(name, port)| (format!("TIDERACE_KAFKA_{name}PORT"), port.to_string())),
     );
+
     command
 }
 
@@ -89,6 +91,7 @@ impl Broker {
     fn start_in(cluster: PathBuf) -> Self {
         // Below the ephemeral port range, and apart from other crates' tests. A broker that starts or is down keeps its ports.
         static NEXT: AtomicU32 = AtomicU32::new(0);
+
         let next = || 24_000 + 4 * ((std::process::id() * 8 + NEXT.fetch_add(1, Relaxed)) % 1000) as u16;
         let are_free = |first: &u16| (*first..first + 4).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
         let port = std::iter::repeat_with(next).find(are_free).unwrap();
@@ -100,6 +103,7 @@ impl Broker {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
+
         let mut lines = BufReader::new(guard.stdout.take().unwrap()).lines().map(Result::unwrap);
         let is_ready = lines.any(|line| {
             println!("{line}");
@@ -107,6 +111,7 @@ impl Broker {
         });
         let broker = Self { home, cluster, port, admin: config(port).create().unwrap(), guard };
         assert!(is_ready, "the broker doesn't start; `make services` installs what it needs");
+
         broker
     }
 
@@ -133,6 +138,7 @@ impl Broker {
             (false, true) => "'connector' = 'kafka'",
             (false, false) => "'connector' = 'kafka', 'format' = 'json'",
         };
+
         let options = [&[own], options].concat().join(", ");
         format!(
             "CREATE TABLE {head} WITH ('topic' = '{topic}', 'properties.bootstrap.servers' = '127.0.0.1:{}', {options});\n",
@@ -176,6 +182,7 @@ impl Broker {
             self.config().set("transactional.id", topic).set("transaction.timeout.ms", "600000").create().unwrap();
         producer.init_transactions(TEST_TIMEOUT).unwrap();
         producer.begin_transaction().unwrap();
+
         for n in numbers {
             producer.send(BaseRecord::<(), _>::to(topic).partition(partition).payload(&format!("{{\"n\":{n}}}"))).unwrap();
         }
@@ -209,6 +216,7 @@ impl Broker {
             config.set("group.id", "reader").set("enable.auto.commit", "false").set("enable.partition.eof", "true");
             config.set("fetch.wait.max.ms", "10").set("isolation.level", level).create().unwrap()
         };
+
         let all = consumer("read_uncommitted");
         let committed = consumer(isolation);
         until(|| {
@@ -216,6 +224,7 @@ impl Broker {
                 all.fetch_watermarks(topic, at, ASK).is_ok_and(|ends| committed.fetch_watermarks(topic, at, ASK) == Ok(ends))
             })
         });
+
         committed.assign(&list((0..partitions).map(|at| (topic, at, Offset::Beginning))).unwrap()).unwrap();
         let mut records = Vec::new();
         let mut open = Vec::from_iter(0..partitions);
@@ -227,6 +236,7 @@ impl Broker {
                 _ => assert!(since.elapsed() < TEST_TIMEOUT),
             }
         }
+
         records
     }
 

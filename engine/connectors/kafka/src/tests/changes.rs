@@ -40,6 +40,7 @@ fn an_update_of_an_unread_row_stops_a_job_whose_sink_has_another_key() {
     for topic in &["midstream", "midstream-out"] {
         broker.topic(topic, 1);
     }
+
     let start = "'scan.startup.mode' = 'specific-offsets', 'scan.startup.specific-offsets' = 'partition:0,offset:1'";
     let sql = AS_UPSERTS.to_owned()
         + &broker.table(POSTS, "midstream", &[DEBEZIUM, BOUNDED, start])
@@ -48,6 +49,7 @@ fn an_update_of_an_unread_row_stops_a_job_whose_sink_has_another_key() {
     broker.send("midstream", [change("c", 1, "a", 10), change("c", 2, "b", 20), change("u", 2, "b", 21)]);
     run(job(&sql)).unwrap();
     broker.send("midstream", [change("u", 1, "a", 11)]);
+
     let error = run(job(&sql)).unwrap_err();
     assert!(error.message.contains("does not identify the sink row"), "{error}");
 }
@@ -56,14 +58,17 @@ fn an_update_of_an_unread_row_stops_a_job_whose_sink_has_another_key() {
 fn a_change_that_compaction_has_removed_stops_the_job() {
     let broker = &*SHARED;
     broker.topic_with("compacted-changes", 1, &COMPACTED);
+
     let sql = |set: &str, more: &[&str]| posts(set, "compacted-changes", more);
     let modes = [AS_CHANGES, AS_UPSERTS].map(|set| (set, tempfile::tempdir().unwrap()));
     broker.send("compacted-changes", [change("c", 1, "a", 0)]);
+
     for (set, directory) in &modes {
         let pipeline = kept(&sql(set, &[]), directory.path()).start().unwrap();
         until(|| view(&pipeline) == ["1 a"]);
         pipeline.stop().unwrap();
     }
+
     // Of a delete, only its tombstone remains.
     let delete = json!({ "op": "d", "before": { "id": 1, "body": "a" } }).to_string();
     broker.send("compacted-changes", [(0, "1", delete.as_str()), (0, "1", "NULL")]);
@@ -71,6 +76,7 @@ fn a_change_that_compaction_has_removed_stops_the_job() {
         broker.send("compacted-changes", [(0, "2", "NULL")]);
         broker.values("compacted-changes", 1).iter().all(|value| value == "NULL")
     });
+
     for (set, directory) in &modes {
         let error = run(kept(&sql(set, &[]), directory.path())).unwrap_err();
         assert!(error.code == Code::RecordsGone && error.message.contains("min.compaction.lag.ms is 0"), "{error}");
@@ -91,10 +97,12 @@ fn posts(set: &str, topic: &str, options: &[&str]) -> String {
 fn transaction_markers_and_aborted_records_are_not_taken_for_compaction() {
     let broker = &*SHARED;
     let directory = tempfile::tempdir().unwrap();
+
     // Its only segment is never compacted.
     broker.topic_with("marked", 1, &COMPACTED[..1]);
     let producer: BaseProducer = broker.config().set("transactional.id", "marked").create().unwrap();
     producer.init_transactions(TEST_TIMEOUT).unwrap();
+
     let write = |ids: std::ops::Range<i32>| {
         for id in ids {
             let (_, key, value) = change("c", id, "a", 0);
@@ -105,6 +113,7 @@ fn transaction_markers_and_aborted_records_are_not_taken_for_compaction() {
                 .unwrap();
         }
     };
+
     for round in 0..2 {
         write(12 * round..12 * round + 6);
         let pipeline = kept(&posts(AS_CHANGES, "marked", &[]), directory.path()).start().unwrap();
@@ -118,6 +127,7 @@ fn transaction_markers_and_aborted_records_are_not_taken_for_compaction() {
 fn a_gap_of_compaction_stops_a_job_that_has_only_just_begun() {
     let broker = &*SHARED;
     broker.topic_with("just-begun", 1, &COMPACTED);
+
     let delete = json!({ "op": "d", "before": { "id": 2, "body": "b" } }).to_string();
     broker.send(
         "just-begun",
@@ -127,8 +137,10 @@ fn a_gap_of_compaction_stops_a_job_that_has_only_just_begun() {
         broker.send("just-begun", [(0, "3", "NULL")]);
         broker.values("just-begun", 1).iter().filter(|value| *value != "NULL").count() == 1
     });
+
     let error = run(job(&posts(AS_CHANGES, "just-begun", &[BOUNDED]))).unwrap_err();
     assert!(error.code == Code::RecordsGone && error.message.contains("from offset 1:"), "{error}");
+
     // As upserts, the changes of a row that it never read don't matter.
     let pipeline = job(&posts(AS_UPSERTS, "just-begun", &[BOUNDED])).start().unwrap();
     ended(&pipeline).unwrap();
@@ -152,33 +164,40 @@ fn a_new_job_stops_only_if_a_row_of_its_backlog_is_deleted_unseen() {
     let topic = "slow-backlog";
     broker.topic_with(topic, 1, &[&COMPACTED[..], &[("delete.retention.ms", "1")]].concat());
     let key = |k: i32| format!(r#"{{"k":{k}}}"#);
+
     // More than the client fetches ahead. The tombstone is in the active segment, which is never compacted.
     let padding = " ".repeat(400_000);
     broker.send(topic, (0..20).map(|k| (0, key(k), format!(r#"{{"k":{k}{padding}}}"#))));
     broker.send(topic, [(0, key(0), "NULL")]);
+
     let table = |options: &[&str]| broker.table("t (k INT, PRIMARY KEY (k) NOT ENFORCED)", topic, options);
     let plan = Planner::new().connectors(connectors()).plan(&(table(&[]) + "SELECT * FROM t;")).unwrap();
     let source = plan.graph.sources().next().unwrap().1.clone();
     let mut run = JobRun::default();
     run.cores = 1;
     source.begin(&run).unwrap();
+
     let mut reader = source.open(CoreInit { core: CoreId(0), cores: 1 }).unwrap();
     reader.ignore_event_time();
     let mut events = Vec::new();
     until(|| reader.poll(1, &mut events).is_ok() && events.iter().any(|event| matches!(event, SourceEvent::Rows(_))));
+
     let mut fillers = 20..;
     until(|| {
         broker.send(topic, fillers.next().map(|k| (0, key(k), key(k))));
         broker.read(topic, 1).iter().all(|record| record.key() != Some(key(0).as_bytes()))
     });
+
     let mut polled = Ok(SourcePoll::More);
     until(|| {
         polled = reader.poll(100, &mut events);
         polled.is_err() || source.status().behind == Some(0)
     });
     source.end();
+
     let error = polled.err().unwrap();
     assert!(error.code == Code::RecordsGone && error.message.contains("from offset 0: deletes may have been"), "{error}");
+
     // The same gap is harmless for a job that never saw the row.
     assert_eq!(select(&table(&[BOUNDED]), "SELECT k FROM t", 1), sorted((1..fillers.start).map(|k| k.to_string())));
 }
@@ -189,9 +208,11 @@ fn repeated_changes_of_canal_count_once_and_are_written_as_maxwell_does() {
     for topic in &["canal", "maxwell"] {
         broker.topic(topic, 1);
     }
+
     let insert = r#"{"table":"t","data":[{"id":"1","n":"5"},{"id":"2","n":"6"}],"type":"INSERT"}"#;
     let update = r#"{"table":"t","data":[{"id":"1","n":"7"}],"old":[{"n":"5"}],"type":"UPDATE"}"#;
     broker.send("canal", [insert, insert, update, update].map(|value| (0, "t", value)));
+
     let columns = "t (id INT, n INT, name STRING METADATA FROM 'value.table', primary key (id) NOT ENFORCED)";
     let totals = broker.table("o (name STRING, n BIGINT)", "maxwell", &["'format' = 'maxwell-json'", BOUNDED]);
     let source = broker.table(columns, "canal", &["'format' = 'canal-json'", BOUNDED]);

@@ -65,6 +65,7 @@ fn a_delete_leaves_the_row_that_has_replaced_its_own() {
         (vec![insert(only_key(3)), update(Value::Null, seat(3, "c")), delete(only_key(3))], "2 30"),
         (vec![insert(only_key(3)), json!({ "op": "r", "after": seat(3, "c") }), delete(only_key(3))], "2 30"),
     ];
+
     for (at, (changes, expected)) in cases.into_iter().enumerate() {
         let topic = format!("displaced-{at}");
         SHARED.topic(&topic, 1);
@@ -86,6 +87,7 @@ fn transactions_tell_an_equal_row_from_a_repeated_insert() {
         // The table was truncated, which Debezium leaves out.
         ([of(2, vec![insert(seat(2, "a"))]), of(3, vec![delete(seat(2, "a"))])].concat(), "1 10"),
     ];
+
     for (at, (changes, expected)) in cases.into_iter().enumerate() {
         let topic = format!("displaced-equal-{at}");
         SHARED.topic(&topic, 1);
@@ -113,6 +115,7 @@ fn a_displaced_row_returns_if_the_new_one_leaves_within_its_transaction() {
         // The table was truncated, which Debezium leaves out.
         ([of(2, vec![insert(cheap(2))]), of(3, vec![delete(cheap(2))])].concat(), "1 10"),
     ];
+
     for (at, (changes, expected)) in cases.into_iter().enumerate() {
         let topic = format!("displaced-returns-{at}");
         SHARED.topic(&topic, 1);
@@ -126,6 +129,7 @@ fn a_displaced_row_is_remembered_through_a_rescale() {
     let directory = tempfile::tempdir().unwrap();
     let topic = "displaced-rescale";
     SHARED.topic(topic, 1);
+
     let sql = SHARED.table(SEATS, topic, &[DEBEZIUM]) + &format!("CREATE MATERIALIZED VIEW v AS {TOTALS};");
     let rounds = [
         (of(1, vec![insert(seat(1, "a")), insert(seat(2, "b"))]), "2 30"),
@@ -134,6 +138,7 @@ fn a_displaced_row_is_remembered_through_a_rescale() {
         (of(7, (2..=3).map(|id| insert(json!({ "id": id, "price": 1 }))).collect()), "2 5"),
         (of(7, (2..=3).map(|id| delete(json!({ "id": id, "price": 1 }))).collect()), "2 50"),
     ];
+
     for (cores, (changes, expected)) in [1, 2, 3, 1, 3].into_iter().zip(rounds) {
         send(topic, &changes);
         let pipeline = kept(&sql, directory.path()).cores(cores).start().unwrap();
@@ -153,6 +158,7 @@ fn swapped_keys_keep_their_rows_in_the_other_formats() {
             canal("UPDATE", json!([seat(2, "a"), seat(1, "b")]), json!([{ "id": 1 }, { "id": 2 }])),
         ],
     );
+
     let table = SHARED.table(SEATS, "displaced-canal", &["'format' = 'canal-json'", BOUNDED]);
     assert_eq!(select(&table, "SELECT id, owner FROM t", 1), ["1 b", "2 a"]);
 }

@@ -40,10 +40,12 @@ fn killed_again_and_again(cores: usize) {
     let directory = tempfile::tempdir().unwrap();
     let sums = format!("{name}-sums");
     broker.topic(&sums, 2);
+
     let sql = copying(broker, &name, &[ONCE])
         + &broker.table("s (k BIGINT, total BIGINT, PRIMARY KEY (k) NOT ENFORCED)", &sums, &[ONCE])
         + "INSERT INTO s SELECT n % 10, sum(n) FROM t GROUP BY n % 10;";
     let producer = broker.producer();
+
     let mut count = 0;
     for round in 0..std::env::var("TIDERACE_KILL_ROUNDS").map_or(rounds(8, 60), |text| text.parse().unwrap()) {
         // Some rounds wait for a checkpoint, so that a slow machine doesn't kill every process before its first.
@@ -55,18 +57,22 @@ fn killed_again_and_again(cores: usize) {
             count += 1;
             std::thread::sleep(Duration::from_millis(1));
         }
+
         if round == 1 {
             // However slow the machine, a process is killed after it has written.
             broker.send_numbers(&name, 5, count..count + 10);
             count += 10;
             until(|| producer.client().fetch_watermarks(&sums, 0, ASK).is_ok_and(|(_, end)| end > 0));
         }
+
         assert!(process.is_alive());
     }
+
     producer.flush(TEST_TIMEOUT).unwrap();
     assert_ne!(producer.client().fetch_watermarks(&sums, 0, TEST_TIMEOUT).unwrap(), (0, 0), "the killed ones have written");
     catch_up(&sql, directory.path(), cores);
     assert_eq!(broker.values(&format!("{name}-out"), 2), numbers(0..count));
+
     let sum = |k| format!("{{\"k\":{k},\"total\":{}}}", (k..count).step_by(10).sum::<i64>());
     assert_eq!(broker.latest(&sums, 2), sorted((0..10).map(sum)));
 }
@@ -92,6 +98,7 @@ fn a_crash_at_each_step_of_a_commit_repeats_and_loses_nothing() {
         drop(Process::at(step, &sql, directory.path(), 2));
         catch_up(&sql, directory.path(), 2);
     }
+
     assert_eq!(broker.values("steps-out", 2), numbers(0..count));
     let java =
         format!("tool consumer.ConsoleConsumer --bootstrap-server 127.0.0.1:{} --topic steps-out --from-beginning", broker.port);
@@ -108,16 +115,20 @@ fn of_two_processes_one_is_fenced_and_an_old_copy_is_refused() {
     broker.send_numbers("fenced", 5, 0..10);
     catch_up(&sql, &first, 1);
     assert!(std::process::Command::new("cp").arg("-r").args([&first, &second]).status().unwrap().success());
+
     let [old, new] = [&first, &second].map(|directory| {
         let pipeline = revision(&sql, directory, 1);
         until(|| pipeline.job().is_open());
         pipeline
     });
+
     broker.send_numbers("fenced", 5, 10..20);
     assert_eq!(ended(&old).unwrap_err().code, Code::SinkFenced);
+
     until(|| broker.values("fenced-out", 2).len() >= 20);
     let error = ended(&revision(&sql, &first, 1)).unwrap_err();
     assert!(error.code == Code::SinkFenced && error.message.contains("old copy"), "{error}");
+
     // The refused start only cost the running job its producer.
     broker.send_numbers("fenced", 5, 20..30);
     until(|| broker.values("fenced-out", 2).len() >= 30);
@@ -135,6 +146,7 @@ fn a_changed_job_sends_the_outbox_of_the_old_one_first() {
     drop(Process::at("manifest", &old, directory.path(), 1));
     catch_up(&old.replace("changed-out", "changed-new"), directory.path(), 1);
     assert_eq!((broker.values("changed-out", 2), broker.values("changed-new", 1)), (numbers(0..1), numbers(0..1)));
+
     catch_up(&old, directory.path(), 1);
     assert_eq!(broker.values("changed-out", 2), numbers(0..1), "changed back");
 }
@@ -148,10 +160,12 @@ fn a_commit_that_the_broker_has_forgotten_is_left_to_the_user() {
         broker.send_numbers(answer, 1, 0..1);
         drop(Process::at(step, &sql, directory.path(), 1));
         broker.read(&format!("{answer}-out"), 2);
+
         let job = std::fs::read_dir(directory.path()).unwrap().next().unwrap().unwrap().path().join("job.json");
         let group = format!("{answer}-{}-o", std::fs::read_to_string(job).unwrap().split('"').nth(1).unwrap());
         until(|| done(broker.admin.delete_groups(&[&group], &AdminOptions::new())).unwrap()[0].is_ok());
         assert_eq!(ended(&revision(&sql, directory.path(), 1)).unwrap_err().code, Code::UnknownCommit);
+
         catch_up(&sql.replace(ONCE, &format!("{ONCE}, 'sink.on-unknown-commit' = '{answer}'")), directory.path(), 1);
         assert_eq!(broker.values(&format!("{answer}-out"), 2), numbers(0..1));
     }
@@ -168,6 +182,7 @@ fn a_broker_that_is_away_longer_than_transactions_and_requests_last_costs_no_row
     let copy = copying(&broker, "away", &[ONCE, short]);
     broker.topic("plain", 1);
     broker.topic("aborted", 1);
+
     let start = |topic: &str, options: &[&str]| {
         let sql = format!("{counter} {} INSERT INTO o SELECT n FROM g;", broker.table("o (n BIGINT)", topic, options));
         kept(&sql, &folder.path().join(topic)).start().unwrap()
@@ -175,6 +190,7 @@ fn a_broker_that_is_away_longer_than_transactions_and_requests_last_costs_no_row
     let once = start("away", &[ONCE, short]);
     let plain = start("plain", &[]);
     let aborted = start("aborted", &[ONCE]);
+
     let copier = kept(&copy, &folder.path().join("copy")).start().unwrap();
     until(|| [&once, &plain, &aborted, &copier].iter().all(|pipeline| pipeline.job().is_open()));
     until(|| copier.progress().node("t").unwrap().rows_in > 0);
@@ -183,6 +199,7 @@ fn a_broker_that_is_away_longer_than_transactions_and_requests_last_costs_no_row
     until(|| status(&plain, "o").waits_for.is_some());
     until(|| status(&aborted, "o").waits_for.is_some());
     until(|| status(&copier, "t").waits_for.is_some());
+
     // It tells what isn't sent.
     until(|| status(&aborted, "o").behind > Some(0));
     aborted.abort();
@@ -191,15 +208,18 @@ fn a_broker_that_is_away_longer_than_transactions_and_requests_last_costs_no_row
         std::env::var("TIDERACE_OUTAGE_SECONDS").map_or(ASK, |seconds| Duration::from_secs(seconds.parse().unwrap())),
     );
     broker.script("start");
+
     let [count, of_plain] = [once, plain].map(|job| {
         job.job().stop();
         ended(&job).unwrap();
         job.progress().node("g").unwrap().rows_in
     });
+
     until(|| copier.progress().node("t").unwrap().rows_in >= count || copier.is_finished());
     copier.stop().unwrap();
     assert_eq!(broker.values("away", 5), numbers(0..count as i64));
     assert_eq!(broker.values("away-out", 2), numbers(0..count as i64));
+
     let mut at_least_once = broker.values("plain", 1);
     at_least_once.dedup();
     assert_eq!(at_least_once, numbers(0..of_plain as i64));
@@ -217,11 +237,13 @@ fn another_producers_transaction_is_waited_for_and_left_alone() {
     other.send(BaseRecord::<(), _>::to("shared-out").partition(0).payload(r#"{"n":0}"#)).unwrap();
     other.flush(TEST_TIMEOUT).unwrap();
     broker.send_numbers("shared", 1, 1..2);
+
     let pipeline = revision(&sql, directory.path(), 1);
     until(|| status(&pipeline, "o").waits_for.is_some_and(|what| what.contains("shared-out/0 from offset 0")));
     pipeline.abort();
     ended(&pipeline).unwrap();
     drop(pipeline);
+
     // The next start can't tell that transaction from one of its own: it writes an abort after two records and a commit.
     let reader: BaseConsumer = broker.config().set("isolation.level", "read_uncommitted").create().unwrap();
     std::thread::scope(|scope| {
@@ -229,6 +251,7 @@ fn another_producers_transaction_is_waited_for_and_left_alone() {
         until(|| reader.fetch_watermarks("shared-out", 0, ASK).is_ok_and(|(_, end)| end > 3));
         other.commit_transaction(TEST_TIMEOUT).unwrap();
     });
+
     assert_eq!(broker.values("shared-out", 2), numbers(0..2));
 }
 
@@ -240,14 +263,17 @@ fn a_record_in_the_outbox_that_has_become_too_large_waits_for_the_user() {
         broker.topic(topic, 1);
     }
     broker.send("large", ["x".repeat(5000), "small".to_owned()].map(|value| (0, "NULL", value)));
+
     let sql = |more: &[&str]| {
         broker.table("t (s STRING)", "large", &[EARLIEST, "'format' = 'raw'"])
             + &broker.table("o (s STRING)", "large-out", &[&[ONCE, "'format' = 'raw'"], more].concat())
             + "INSERT INTO o SELECT s FROM t;"
     };
     drop(Process::at("manifest", &sql(&[]), directory.path(), 1));
+
     let lower = "'properties.max.request.size' = '2000'";
     assert_eq!(ended(&revision(&sql(&[lower]), directory.path(), 1)).unwrap_err().code, Code::RecordTooLong);
+
     let pipeline = revision(&sql(&[lower, "'sink.on-too-large' = 'skip'"]), directory.path(), 1);
     broker.send("large", ["y".repeat(5000), "tiny".to_owned()].map(|value| (0, "NULL", value)));
     until(|| broker.values("large-out", 1) == ["small", "tiny"]);
@@ -265,6 +291,7 @@ fn no_damage_of_an_outbox_passes() {
         }
         writer.prepare().unwrap()
     };
+
     let read = |pieces: &[String]| {
         let mut records = Vec::new();
         let done = outbox.read(pieces, &mut |record| {
@@ -274,6 +301,7 @@ fn no_damage_of_an_outbox_passes() {
         done.map(|()| records).map_err(|error| error.code)
     };
     assert_eq!(read(&written(&numbers(0..50_000))), Ok(numbers(0..50_000)));
+
     let pieces = written(&numbers(0..9));
     let file = folder.path().join(pieces[0].split(':').next().unwrap());
     let bytes = std::fs::read(&file).unwrap();

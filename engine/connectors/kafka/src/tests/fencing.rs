@@ -71,6 +71,7 @@ fn last(topic: &str) -> [String; 2] {
 fn a_request_of_an_aborted_run_that_arrives_late_replaces_nothing() {
     let broker = &*SHARED;
     await_coordinators(broker);
+
     for (name, options, total) in [("late", [].as_slice(), 111), ("late-unfenced", &["'sink.fencing' = 'false'"], 11)] {
         let output = format!("{name}-out");
         let directory = tempfile::tempdir().unwrap();
@@ -78,12 +79,14 @@ fn a_request_of_an_aborted_run_that_arrives_late_replaces_nothing() {
         for topic in &[name, &output] {
             broker.topic(topic, 1);
         }
+
         let start = |port: u16| {
             let sink = broker.table(HEAD, &output, options).replace(&format!(":{}'", broker.port), &format!(":{port}'"));
             let sql =
                 broker.table("t (n BIGINT)", name, &[EARLIEST]) + &sink + "INSERT INTO o SELECT 0, sum(n) FROM t GROUP BY n > 0;";
             kept(&sql, directory.path()).start().unwrap()
         };
+
         let old = start(proxy.port);
         broker.send_numbers(name, 1, 1..2);
         until(|| broker.latest(&output, 1) == [row(0, 1)]);
@@ -91,6 +94,7 @@ fn a_request_of_an_aborted_run_that_arrives_late_replaces_nothing() {
         old.abort();
         old.wait().unwrap();
         drop(old);
+
         let new = start(broker.port);
         broker.send_numbers(name, 1, 100..101);
         until(|| broker.latest(&output, 1) == [row(0, 111)]);
@@ -108,6 +112,7 @@ fn a_paused_run_never_fences_its_successor_back() {
         (run_of(0, 1, "a", 7), run_of(0, 1, "a", 3), vec![]),
         (run_of(2, 3, "a", 7), run_of(0, 2, "b", 1), vec![run_of(0, 3, "a", 7)]),
     ];
+
     for (at, (old, new, peers)) in cases.iter().enumerate() {
         let topic = format!("paused-{at}");
         SHARED.topic(&topic, 1);
@@ -115,12 +120,14 @@ fn a_paused_run_never_fences_its_successor_back() {
         for peer in peers {
             start(peer).unwrap();
         }
+
         let zombie = start(old).unwrap();
         write(&zombie, &[(0, Some(1))]).unwrap();
         let successor = start(new).unwrap();
         write(&successor, &[(0, Some(3))]).unwrap();
         assert_eq!(write(&zombie, &[(0, Some(2))]).unwrap_err().code, Code::SinkFenced, "{topic}");
         assert_eq!(last(&topic), [row(0, 3), row(0, 3)], "{topic}");
+
         if at == 0 {
             assert_eq!(start(old).unwrap_err().code, Code::SinkFenced, "it was paused before its start");
         }
@@ -140,6 +147,7 @@ fn a_renamed_table_and_an_exactly_once_sink_fence_their_earlier_runs() {
             run.sink_tables = vec![table.to_owned()];
             run
         };
+
         let zombie = begun(&SHARED, topic, &[], &run("o", 1)).unwrap();
         write(&zombie, &[(0, Some(1))]).unwrap();
         let sql = SHARED.table(&HEAD.replacen('o', name, 1), topic, options) + &format!("INSERT INTO {name} VALUES (0, 0);");
@@ -160,11 +168,13 @@ fn renamed_and_removed_tables_are_fenced_without_checkpoints() {
         let sink = Planner::new().connectors(connectors()).plan(&sql).unwrap().graph.sinks()[0].1.clone();
         sink.begin(&run).map(|()| sink).unwrap()
     };
+
     await_coordinators(&SHARED);
     let zombies = ["a", "b"].map(|name| start(&["a", "b"], name));
     for zombie in &zombies {
         write(zombie, &[(0, Some(1))]).unwrap();
     }
+
     write(&start(&["c"], "c"), &[(0, Some(3))]).unwrap();
     for zombie in &zombies {
         assert_eq!(write(zombie, &[(0, Some(2))]).unwrap_err().code, Code::SinkFenced);
@@ -182,6 +192,7 @@ fn another_prefix_is_fenced_without_checkpoints() {
     let zombie = start("old", "own");
     let unrelated = start("old", "other");
     write(&zombie, &[(0, Some(1))]).unwrap();
+
     let successor = start("new", "own");
     write(&unrelated, &[(1, Some(1))]).unwrap();
     write(&successor, &[(0, Some(3))]).unwrap();
@@ -203,6 +214,7 @@ fn a_commit_behind_another_producers_transaction_is_never_trusted_unseen() {
         other.abort_transaction(TEST_TIMEOUT).unwrap();
         assert!(has_waited && writer.join().unwrap().is_ok());
     });
+
     assert_eq!(SHARED.values("unseen", 1), [row(0, 1)]);
 }
 
@@ -211,6 +223,7 @@ fn a_producer_that_the_broker_has_ended_connects_again_and_loses_nothing() {
     SHARED.topic("ended", 2);
     let sink = begun(&SHARED, "ended", &[], &run_of(0, 1, "a", 1)).unwrap();
     write(&sink, &[(0, Some(1)), (1, Some(1))]).unwrap();
+
     // To the sink this looks like a transaction's timeout.
     let other: BaseProducer = SHARED.config().set("transactional.id", "tiderace-job-ended-0-0").create().unwrap();
     other.init_transactions(TEST_TIMEOUT).unwrap();
@@ -253,6 +266,7 @@ fn an_older_copy_is_refused_after_the_stamps_have_expired() {
     let topic = "expired-stamps";
     let volume = tempfile::tempdir().unwrap();
     SHARED.topic(topic, 1);
+
     let now_ms = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
     let run = |table: &str, checkpoint_ms: i64| -> Result<()> {
         let history = Arc::new(WriteHistory::new("a", (0, 1), Some((checkpoint_ms * 1000, 1)), Vec::new()));
@@ -263,6 +277,7 @@ fn an_older_copy_is_refused_after_the_stamps_have_expired() {
         until(|| done(SHARED.admin.delete_groups(&[&group], &AdminOptions::new())).unwrap()[0].is_ok());
         Ok(())
     };
+
     // The newest state resumes, however long the job was stopped.
     for _ in 0..2 {
         run("own", now_ms()).unwrap();
@@ -272,9 +287,11 @@ fn an_older_copy_is_refused_after_the_stamps_have_expired() {
     let later_ms = now_ms() + 50 * 60 * 1000;
     producer.send(BaseRecord::to(topic).key("k").payload("v").timestamp(later_ms)).unwrap();
     producer.flush(TEST_TIMEOUT).unwrap();
+
     let refusal = run("own", now_ms()).unwrap_err();
     assert!(refusal.code == Code::SinkFenced && refusal.message.contains("newer than the job's checkpoint"), "{refusal}");
     run("own", later_ms).unwrap();
+
     // A job of a release that kept no stamps may share the topic with other writers.
     run("released", now_ms()).unwrap();
 }

@@ -46,26 +46,31 @@ fn the_advice_for_records_that_a_topic_rejects_keeps_the_checkpoint() {
         let directory = tempfile::tempdir().unwrap();
         SHARED.topic(&input, 1);
         SHARED.topic_with(&output, 1, case.topic);
+
         let start = |options: &[&str]| {
             let sql = SHARED.table("t (n BIGINT)", &input, &[EARLIEST])
                 + &SHARED.table(&format!("o (n BIGINT, {})", case.columns.0), &output, options)
                 + &format!("INSERT INTO o SELECT n, {} FROM t;", case.columns.1);
             kept(&sql, directory.path()).start().unwrap()
         };
+
         let written = || {
             let number = |value: &String| serde_json::from_str::<serde_json::Value>(value).unwrap()["n"].as_i64().unwrap();
             Vec::from_iter(SHARED.values(&output, 1).iter().map(number))
         };
         SHARED.send_numbers(&input, 1, 0..1);
+
         let first = start(case.options);
         until(|| written() == [0]);
         first.checkpoint().unwrap();
         SHARED.send_numbers(&input, 1, 1..2);
+
         let error = ended(&first).unwrap_err();
         let option = case.advised.split('\'').nth(1).unwrap();
         assert!(error.code == case.code && format!("{} {:?}", error.message, error.hint).contains(option), "{error}");
         drop(first);
         SHARED.send_numbers(&input, 1, 2..3);
+
         let second = start(&[case.advised]);
         until(|| written().contains(&2));
         second.stop().unwrap();
@@ -80,11 +85,13 @@ fn the_advice_for_a_topic_that_has_become_compacted_can_be_followed() {
         SHARED.topic(topic, 1);
     }
     SHARED.topic_with(keyed, 1, &[("cleanup.policy", "compact")]);
+
     let sql = |topic: &str, options: &[&str]| {
         SHARED.table("t (n BIGINT)", input, &[EARLIEST])
             + &SHARED.table("o (n BIGINT)", topic, options)
             + "INSERT INTO o SELECT n FROM t;"
     };
+
     let set_policy = |policy: &str| {
         let config = AlterConfig::new(ResourceSpecifier::Topic(output)).set("cleanup.policy", policy).set("retention.ms", "-1");
         done(SHARED.admin.alter_configs([&config], &AdminOptions::new())).unwrap().remove(0).unwrap();
@@ -95,6 +102,7 @@ fn the_advice_for_a_topic_that_has_become_compacted_can_be_followed() {
     SHARED.send_numbers(input, 1, 0..1);
     until(|| SHARED.values(output, 1).len() == 1);
     set_policy("compact");
+
     // The broker applies a change of policy some time later.
     let mut sent = 1;
     until(|| {
@@ -102,13 +110,16 @@ fn the_advice_for_a_topic_that_has_become_compacted_can_be_followed() {
         sent += 1;
         first.job().is_settled()
     });
+
     let error = ended(&first).unwrap_err();
     assert!(
         error.hint.as_ref().is_some_and(|hint| hint.contains("'delete' and resume, or in a new job set 'key.fields'")),
         "{error}"
     );
+
     drop(first);
     set_policy("delete");
+
     let mut resumed: Option<Pipeline> = None;
     until(|| {
         if resumed.as_ref().is_none_or(|job| job.job().is_settled()) {

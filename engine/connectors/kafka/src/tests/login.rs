@@ -23,6 +23,7 @@ fn mock(answer: fn(&str) -> String) -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (tell, requests) = channel();
     let url = format!("http://{}/", listener.local_addr().unwrap());
+
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten().map(BufReader::new) {
             let mut request = String::new();
@@ -34,6 +35,7 @@ fn mock(answer: fn(&str) -> String) -> (String, Receiver<String>) {
             write!(stream.get_mut(), "HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{answer}").unwrap();
         }
     });
+
     (url, requests)
 }
 
@@ -58,13 +60,16 @@ fn passwords_and_certificates_let_in_and_a_wrong_one_does_not() {
     for mechanism in ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"] {
         insert(mechanism, "tiderace-secret").unwrap();
     }
+
     let error = insert("PLAIN", "mistyped").unwrap_err();
     assert!(error.code == Code::BrokerRefuses && !error.to_string().contains("mistyped"), "{error}");
+
     let tls = format!(
         "'properties.security.protocol' = 'SSL', 'properties.ssl.truststore.location' = '{0}/ca.crt',
          'properties.ssl.keystore.location' = '{0}/client.p12', 'properties.ssl.keystore.password' = 'tiderace-secret'",
         SHARED.home.join("kafka/tls").display()
     );
+
     let read = |name: &str| std::fs::read_to_string(SHARED.home.join("kafka/tls").join(name)).unwrap();
     let inline = format!(
         "'properties.security.protocol' = 'SSL', 'properties.ssl.truststore.certificates' = '{}',
@@ -73,6 +78,7 @@ fn passwords_and_certificates_let_in_and_a_wrong_one_does_not() {
         read("client.crt"),
         read("client.key")
     );
+
     let logins = [(1, sasl("PLAIN")), (1, sasl("SCRAM-SHA-256")), (1, sasl("SCRAM-SHA-512")), (2, tls.clone()), (2, inline)];
     for ((listener, login), reader) in logins.iter().flat_map(|login| [(login, NATIVE), (login, LIBRDKAFKA)]) {
         let job = job(&(table("login", *listener, &[BOUNDED, login, reader]) + reading::TOTALS));
@@ -80,6 +86,7 @@ fn passwords_and_certificates_let_in_and_a_wrong_one_does_not() {
         ended(&pipeline).unwrap();
         assert_eq!(view(&pipeline), ["3 3"], "{reader}");
     }
+
     let error = run(job(&(table("login", 2, &[&tls.replace("ca.crt", "client.crt")]) + "SELECT n FROM t;"))).unwrap_err();
     assert_eq!(error.code, Code::BrokerRefuses, "{error}");
 }
@@ -97,6 +104,7 @@ fn the_native_reader_verifies_the_brokers_certificate() {
         Dialer::new(config, &Default::default()).unwrap().connect(&address).err()
     };
     assert!(connect(Some("ca.crt")).is_none());
+
     for authority in [Some("client.crt"), None] {
         assert!(matches!(connect(authority), Some(Failure::Login(reason)) if reason.contains("certificate verify failed")));
     }
@@ -112,11 +120,13 @@ fn sources_and_sinks_send_their_sasl_extensions() {
     SHARED.topic("extensions", 1);
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, unsigned_token(3600)).unwrap();
+
     let options = format!(
         "{}, 'properties.sasl.oauthbearer.token.endpoint.url' = 'file:{}', 'properties.sasl.oauthbearer.extensions' = 'identityPoolId=pool-2'",
         sasl("OAUTHBEARER"),
         file.path().display()
     );
+
     for statement in ["INSERT INTO t VALUES (1);", "CREATE MATERIALIZED VIEW v AS SELECT n FROM t;"] {
         // A relay in front of the broker records what clients send on their first connection.
         let relay = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -137,6 +147,7 @@ fn sources_and_sinks_send_their_sasl_extensions() {
                 });
             }
         });
+
         let table = table("extensions", 1, &[BOUNDED, &options]).replace(&format!(":{broker_port}'"), &format!(":{port}'"));
         run(job(&(table + statement)).secret("jaas", r#"M required extension_logicalCluster="lkc-1";"#)).unwrap();
         let sent: String = sent.try_iter().collect();
@@ -148,13 +159,16 @@ fn sources_and_sinks_send_their_sasl_extensions() {
 fn tokens_are_fetched_and_renewed() {
     let (url, requests) = mock(|_| format!(r#"{{"access_token":"{}"}}"#, unsigned_token(6)));
     SHARED.topic("tokens", 1);
+
     let table = table(
         "tokens",
         1,
         &[NATIVE, &sasl("OAUTHBEARER"), &format!("'properties.sasl.oauthbearer.token.endpoint.url' = '{url}'")],
     );
+
     let job = job(&format!("{table} CREATE MATERIALIZED VIEW v AS SELECT n FROM t;"));
     let pipeline = job.secret("jaas", "Module required clientId=me clientSecret=\"word\" scope=\"read\";").start().unwrap();
+
     for _ in 0..2 {
         let request = requests.recv_timeout(TEST_TIMEOUT).unwrap();
         assert!(request.contains(&STANDARD.encode("me:word")) && request.ends_with("grant_type=client_credentials&scope=read"));
@@ -171,6 +185,7 @@ fn aws(request: &str) -> String {
              <SessionToken>a/b+c=</SessionToken><Expiration>{expires}</Expiration></Credentials></{action}Result></{action}Response>"
         )
     };
+
     match request.split(' ').nth(1).unwrap() {
         path if path.contains("AssumeRoleWithWebIdentity") => xml("AssumeRoleWithWebIdentity", "test-id", "2200-01-01T00:00:00Z"),
         "/" => xml("AssumeRole", "assumed-id", "2026-01-01T01:00:00Z"),
@@ -191,6 +206,7 @@ fn msk(url: &str, options: &[(&str, &str)], variables: &[(&str, &str)]) -> impl 
     let common = [("AWS_REGION", "eu-west-1"), ("AWS_ENDPOINT_URL_STS", url), ("AWS_EC2_METADATA_SERVICE_ENDPOINT", url)];
     let variables =
         Vec::from_iter(variables.iter().chain(&common).map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
+
     move |time| {
         let Some(Tokens::Aws(signer)) = login.tokens.as_deref() else { panic!("not a login to MSK") };
         let environment = |name: &str| variables.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone());
@@ -208,9 +224,11 @@ fn msk_tokens_are_signed_as_botocore_signs_them_with_credentials_from_any_source
     let file = tempfile::NamedTempFile::new().unwrap();
     let of_keys = msk(&url, &[], KEYS)("00:00").unwrap();
     assert!(of_keys.contains("X-Amz-Signature=663e27cf7877280dad0f247268192130290bef8b99a9bed0674258fadfdd54c8&"), "{of_keys}");
+
     std::fs::write(&file, "identity").unwrap();
     let path = file.path().to_str().unwrap();
     let agent = format!("{url}pod");
+
     let of_pod = [("AWS_CONTAINER_CREDENTIALS_FULL_URI", agent.as_str()), ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", path)];
     for (signer, request) in [
         (
@@ -224,6 +242,7 @@ fn msk_tokens_are_signed_as_botocore_signs_them_with_credentials_from_any_source
         assert!(requests.try_iter().collect::<String>().contains(request), "{request}");
         assert_eq!((signer("00:00").unwrap(), requests.try_iter().count()), (of_keys.clone(), 0));
     }
+
     std::fs::write(&file, "identity\n").unwrap();
     for (variables, reason) in [
         (&[][..], "no AWS credentials"),
@@ -233,6 +252,7 @@ fn msk_tokens_are_signed_as_botocore_signs_them_with_credentials_from_any_source
     ] {
         assert!(msk(&url, &[], variables)("00:00").unwrap_err().contains(reason), "{reason}");
     }
+
     assert_eq!(requests.try_iter().count(), 0, "instance metadata is only asked if the table says so");
 }
 

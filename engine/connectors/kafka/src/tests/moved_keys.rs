@@ -73,6 +73,7 @@ fn the_newest_record_counts_through_crashes_rescales_and_edits() {
         until(|| status(&pipeline, "t").behind == Some(0) && SHARED.latest("moved-crashes-out", 1) == expected);
         pipeline.stop().unwrap();
     }
+
     assert_eq!(SHARED.latest("moved-crashes-out", 1), newest(history()));
 }
 
@@ -89,12 +90,14 @@ fn a_job_of_plan_version_2_keeps_its_rows_and_gains_the_order() {
     let directory = tempfile::tempdir().unwrap();
     let topic = "moved-upgrade";
     SHARED.topic(topic, 2);
+
     let job = || kept(&(table("t", topic, &[]) + TOTALS), directory.path()).cores(2);
     let rounds: [(_, &[Upsert], _); 3] = [
         (job().setting("plan.version", "2"), &[(0, 1, 1, Some(1)), (0, 1, 2, Some(10))], "2 11"),
         (job(), &[(1, 3, 1, Some(3))], "2 13"),
         (job(), &[(0, 2, 1, Some(2)), (0, 2, 3, Some(100))], "3 113"),
     ];
+
     for (job, upserts, expected) in rounds {
         write(topic, upserts);
         run_until(job, expected);
@@ -120,9 +123,11 @@ fn an_upgrade_is_refused_if_an_unread_record_is_outdated() {
     let directory = tempfile::tempdir().unwrap();
     let topic = "moved-behind";
     SHARED.topic(topic, 2);
+
     let job = |options| kept(&(table("t", topic, options) + TOTALS), directory.path()).cores(2);
     write(topic, &[(1, 5, 1, Some(5))]);
     run_until(job(&[]).setting("plan.version", "2"), "1 5");
+
     // The outdated record is not the first unread one.
     write(topic, &[(0, 9, 2, Some(10)), (0, 4, 1, Some(4))]);
     assert_refused(job(&[]), "moved-behind/0 (4 ms) would replace a record", 1);
@@ -136,6 +141,7 @@ fn an_added_topic_is_compared_with_what_was_read_before_an_upgrade() {
     for topic in &["unstamped", "unstamped-fine", "unstamped-old"] {
         SHARED.topic(topic, 1);
     }
+
     write("unstamped", &[(0, 10, 1, Some(1)), (0, 10, 2, Some(2))]);
     run_until(job("unstamped").setting("plan.version", "2"), "2 3");
     write("unstamped", &[(0, 20, 2, Some(20))]);
@@ -153,9 +159,11 @@ fn an_added_topic_is_refused_only_if_it_would_bring_back_a_deleted_key() {
         let topics = Vec::from_iter(topics.iter().map(|topic| format!("added-{topic}"))).join(";");
         kept(&(table("t", &topics, options) + TOTALS), directory.path()).cores(2)
     };
+
     for topic in &["main", "fine", "first", "last"] {
         SHARED.topic(&format!("added-{topic}"), 2);
     }
+
     // More deletes than are compared at a time. Key 1 comes back.
     let deletes = (2..250).map(|k| (0, 10, k, None));
     write("added-main", &Vec::from_iter([(0, 9, 1, None), (0, 20, 1, Some(1))].into_iter().chain(deletes)));
@@ -166,6 +174,7 @@ fn an_added_topic_is_refused_only_if_it_would_bring_back_a_deleted_key() {
     write("added-last", &[(0, 5, 249, Some(1000))]);
     assert_refused(job(&["main", "fine", "first"], &[]), "added-first/1 (5 ms) would bring back", 1);
     assert_refused(job(&["main", "fine", "last"], &[]), "added-last/0 (5 ms) would bring back", 1);
+
     // The job still has these deletes. The consent doesn't cover the next edit.
     let consent = ["'scan.accept-loss' = '1'"];
     run_until(job(&["main", "fine", "first"], &consent), "3 111");
@@ -186,6 +195,7 @@ fn an_added_topic_is_compared_once_its_open_transaction_has_ended() {
     let added = "behind-transaction-added";
     let job = edit_after_a_delete(directory.path(), "behind-transaction", &[]);
     SHARED.topic(added, 1);
+
     let producer = SHARED.begin_transaction(added, 0, [0]);
     write(added, &[(0, 5, 1, Some(1))]);
     std::thread::scope(|scope| {
@@ -212,6 +222,7 @@ fn an_edit_is_refused_if_the_topic_with_the_deletes_is_missing() {
     let job = edit_after_a_delete(directory.path(), "deletes-gone", &["'scan.missing-topic-timeout' = '2 s'"]);
     SHARED.topic("deletes-gone-added", 1);
     done(SHARED.admin.delete_topics(&["deletes-gone"], &AdminOptions::new())).unwrap();
+
     until(|| {
         SHARED
             .producer()
@@ -222,6 +233,7 @@ fn an_edit_is_refused_if_the_topic_with_the_deletes_is_missing() {
             .iter()
             .all(|one| one.name() != "deletes-gone")
     });
+
     assert_refused(job, "deletes-gone/0 no longer exists, so its keys cannot be compared", 1);
 }
 
@@ -232,6 +244,7 @@ fn different_values_with_the_same_timestamp_stop_the_job() {
     SHARED.topic(topic, 2);
     write(topic, &[(0, 5, 1, Some(1)), (1, 5, 1, Some(1))]);
     assert_eq!(select(&tables, "SELECT n FROM t", 1), ["1"]);
+
     write(topic, &[(0, 5, 2, Some(1)), (1, 5, 2, Some(2))]);
     let error = run(job(&(tables.clone() + TOTALS))).unwrap_err();
     assert!(error.message.contains("more than one partition") && error.message.contains("same timestamp"), "{error}");
@@ -242,14 +255,17 @@ fn different_values_with_the_same_timestamp_stop_the_job() {
 fn a_temporal_join_gets_every_version_or_stops() {
     SHARED.topic("moved-versions", 2);
     SHARED.topic("moved-probes", 1);
+
     // Whichever partition comes first, one key's older version is late.
     write("moved-versions", &[(0, 10, 1, Some(10)), (0, 30, 2, Some(30)), (1, 10, 2, Some(10)), (1, 30, 1, Some(30))]);
     write("moved-probes", &[(0, 20, 1, Some(20)), (0, 20, 2, Some(20)), (0, 40, 1, Some(40))]);
+
     let tables = |time: &str| {
         let columns = format!("k BIGINT, n BIGINT, ts {time}, WATERMARK FOR ts AS ts - INTERVAL '1' SECOND");
         SHARED.table(&format!("t ({columns}, PRIMARY KEY (k) NOT ENFORCED)"), "moved-versions", &[BOUNDED])
             + &SHARED.table(&format!("p ({columns})"), "moved-probes", &[BOUNDED])
     };
+
     let query = "SELECT p.k, t.n FROM p JOIN t FOR SYSTEM_TIME AS OF p.ts ON p.k = t.k";
     assert_eq!(select(&tables("TIMESTAMP_LTZ(3) METADATA FROM 'timestamp'"), query, 2), ["1 10", "1 30", "2 10"]);
     let error = run(job(&format!("{} CREATE MATERIALIZED VIEW v AS {query};", tables("AS TO_TIMESTAMP_LTZ(n, 3)")))).unwrap_err();
@@ -266,6 +282,7 @@ fn a_table_counts_as_read_only_up_to_its_last_search_for_topics() {
         source.begin(&JobRun::default()).unwrap();
         (source.open(CoreInit { core: CoreId(0), cores: 1 }).unwrap(), source, BTreeSet::new())
     });
+
     let mut polls = 0;
     until(|| {
         write("moved-search", &[(0, 1, 1, Some(1))]);
@@ -279,9 +296,11 @@ fn a_table_counts_as_read_only_up_to_its_last_search_for_topics() {
                 times.extend(stamps.filter_map(RecordStamp::decode).map(|stamp| stamp.complete_s).filter(|time| *time > 0));
             }
         }
+
         polls += 1;
         readings[..2].iter().all(|(.., times)| times.len() > 1)
     });
+
     assert_eq!(readings[2].2, BTreeSet::new());
     for (_, source, _) in &readings {
         source.end();

@@ -83,20 +83,24 @@ fn a_log_that_was_rewritten_while_the_job_was_stopped_is_noticed_without_topic_i
     let broker = &*SHARED;
     broker.topic("rewritten", 1);
     broker.send_numbers("rewritten", 1, 0..3);
+
     let mut reading = Reading::start("rewritten", None);
     let mut changed = Vec::new();
     reading.until_rows(3).unwrap();
     reading.reader.position(&mut changed);
     drop(reading);
     changed[0].1["topic_id"] = "".into();
+
     let resumed = |changed: &[_]| Reading::start("rewritten", Some(changed.iter().cloned().collect())).until_rows(1).map(drop);
     broker.send_numbers("rewritten", 1, 3..4);
     resumed(&changed).unwrap();
     done(broker.admin.delete_topics(&["rewritten"], &AdminOptions::new())).unwrap();
     broker.topic("rewritten", 1);
     broker.send_numbers("rewritten", 1, 10..20);
+
     let error = resumed(&changed).unwrap_err();
     assert!(error.code == Code::RecordsGone && error.message.contains("truncated or recreated"), "{error}");
+
     // As earlier releases stored it.
     changed[0].1.as_object_mut().unwrap().remove("last").unwrap();
     resumed(&changed).unwrap();
@@ -107,6 +111,7 @@ fn only_the_same_job_continues_from_its_default_group() {
     let broker = &*SHARED;
     let folder = tempfile::tempdir().unwrap();
     broker.topic("namesakes", 1);
+
     let sql = broker.table("t (n BIGINT)", "namesakes", &[]) + TOTALS;
     for (directory, end, expected) in [("first", 5, "5 10"), ("second", 6, "6 15"), ("second", 7, "1 6")] {
         broker.send_numbers("namesakes", 1, if end == 5 { 0..5 } else { end - 1..end });
@@ -127,6 +132,7 @@ fn a_job_with_a_new_directory_continues_only_for_the_same_target() {
     for topic in &["moved", "moved-a", "moved-b"] {
         broker.topic(topic, 1);
     }
+
     for (end, target, rows) in [(1, "moved-a", 1), (2, "moved-a", 2), (3, "moved-b", 3)] {
         broker.send_numbers("moved", 1, end - 1..end);
         let sql = broker.table("t (n BIGINT)", "moved", &[])
@@ -146,16 +152,19 @@ fn a_changed_job_whose_offsets_have_expired_does_not_repeat_its_output_unasked()
     for topic in &["expired", "expired-out"] {
         broker.topic(topic, 1);
     }
+
     let sql = |plus: i64, more: &[&str]| {
         broker.table("t (n BIGINT)", "expired", &[&["'properties.group.id' = 'expired'"], more].concat())
             + &broker.table("o (n BIGINT)", "expired-out", &[])
             + &format!("INSERT INTO o SELECT n + {plus} FROM t;")
     };
+
     broker.send_numbers("expired", 1, 0..3);
     let first = revision(&sql(0, &[]), directory.path(), 1);
     until_committed("expired", "expired", 3);
     first.stop().unwrap();
     drop(first);
+
     // A last commit may still be on its way, and would bring the group back.
     let mut error = None;
     let mut plus = 100;
@@ -166,9 +175,11 @@ fn a_changed_job_whose_offsets_have_expired_does_not_repeat_its_output_unasked()
         error = ended(&revision(&bounded, directory.path(), 1)).err();
         error.is_some()
     });
+
     assert!(error.as_ref().unwrap().message.contains("previous revision has expired"), "{error:?}");
     catch_up(&sql(3, &["'properties.auto.offset.reset' = 'earliest'"]), directory.path(), 1);
     assert_eq!(broker.values("expired-out", 1), numbers(0..6));
+
     let no_end = ["'scan.bounded.mode' = 'group-offsets', 'properties.group.id' = 'expired-misspelt'"];
     let error = run(job(&(broker.table("t (n BIGINT)", "expired", &no_end) + TOTALS))).unwrap_err();
     assert!(error.message.contains("no offset at which to end"), "{error}");
@@ -180,6 +191,7 @@ fn a_changed_job_continues_where_it_stopped_although_a_namesake_has_taken_its_gr
     let ours = tempfile::tempdir().unwrap();
     let theirs = tempfile::tempdir().unwrap();
     broker.topic("taken", 1);
+
     for (directory, plus, sent, expected) in [(&ours, 0, 0..3, 3), (&theirs, 0, 3..5, 5), (&ours, 1, 5..6, 3)] {
         broker.send_numbers("taken", 1, sent.clone());
         let query = format!("CREATE MATERIALIZED VIEW v AS SELECT n + {plus} AS n FROM taken;");
@@ -197,11 +209,13 @@ fn a_tombstone_that_may_be_gone_stops_the_job_until_that_is_accepted() {
     let settings =
         [("cleanup.policy", "compact"), ("segment.ms", "1"), ("min.cleanable.dirty.ratio", "0"), ("delete.retention.ms", "1")];
     broker.topic_with("tombstones", 1, &settings);
+
     let sql = |more: &[&str]| {
         broker.table("t (k INT, PRIMARY KEY (k) NOT ENFORCED)", "tombstones", more)
             + "CREATE MATERIALIZED VIEW v AS SELECT k FROM t;"
     };
     let key = |k: i32| format!(r#"{{"k":{k}}}"#);
+
     // A stop that is longer than the retention does no harm while nothing is compacted.
     for (k, expected) in [(1, &["1"][..]), (2, &["1", "2"])] {
         broker.send("tombstones", [(0, key(k), key(k))]);
@@ -209,15 +223,18 @@ fn a_tombstone_that_may_be_gone_stops_the_job_until_that_is_accepted() {
         until(|| view(&pipeline) == expected);
         pipeline.stop().unwrap();
     }
+
     broker.send("tombstones", [(0, key(1), "NULL")]);
     until(|| {
         broker.send("tombstones", [(0, key(3), key(3))]);
         broker.read("tombstones", 1).iter().all(|record| record.key() != Some(key(1).as_bytes()))
     });
+
     let error = run(kept(&sql(&[]), directory.path())).unwrap_err();
     assert!(error.code == Code::RecordsGone && error.message.contains("delete.retention.ms is 1"), "{error}");
     let option = "'scan.accept-loss' = '1'";
     assert!(error.hint.unwrap().contains(option));
+
     let pipeline = kept(&sql(&[option]), directory.path()).start().unwrap();
     until(|| view(&pipeline) == ["1", "2", "3"]);
 }

@@ -26,9 +26,11 @@ pub fn revision(sql: &str, directory: &Path, cores: usize) -> Pipeline {
 pub fn revision_with(sql: &str, directory: &Path, cores: usize, change: fn(&mut Vec<NodeSpec>)) -> Pipeline {
     let mut plan = Planner::new().cores(cores).connectors(crate::register(Connectors::default())).plan(sql).unwrap();
     change(&mut plan.graph.nodes);
+
     let definition = plan.definition().to_owned();
     let checkpoints = CheckpointOptions { directory: directory.to_owned(), interval_ms: 50, definition, reopens_finished: false };
     let options = JobOptions { cores, pin: false, interval_ms: 25, spin_us: 0, ..JobOptions::default() };
+
     Pipeline::run(
         plan,
         JobOptions { checkpoints: Some(checkpoints.for_revision(cores, options.max_parallelism).unwrap()), ..options },
@@ -43,6 +45,7 @@ pub fn is_step(name: &str) -> bool {
 /// The thread blocks at the step that the parent has named.
 pub fn step(name: &str) {
     static GOES_ON: AtomicBool = AtomicBool::new(false);
+
     if is_step(name) && !GOES_ON.load(Relaxed) {
         // The folder is gone if another thread was first.
         drop(std::fs::write(given("SIGNAL").unwrap(), name));
@@ -87,6 +90,7 @@ impl Process {
             .stdin(Stdio::piped())
             .stdout(Stdio::null());
         command.env("TIDERACE_CHILD_STEP", step).env("TIDERACE_CHILD_SQL", sql).env("TIDERACE_CHILD_CORES", cores.to_string());
+
         let mut process =
             Self(command.env("TIDERACE_CHILD_DIRECTORY", directory).env("TIDERACE_CHILD_SIGNAL", &signal).spawn().unwrap());
         until(|| {

@@ -42,6 +42,7 @@ fn send(producer: &BaseProducer, topic: &str, numbers: std::ops::Range<i64>) {
         let record = BaseRecord::to(topic).partition((n % 3) as i32).timestamp(1_700_000_000_000 - n * 7919 % 100_000);
         producer.send(BaseRecord { key: (n % 7 > 0).then_some(&key), ..record.payload(&value).headers(headers) }).unwrap();
     }
+
     producer.flush(TEST_TIMEOUT).unwrap();
 }
 
@@ -63,6 +64,7 @@ fn every_codec_is_read_from_producers_and_from_the_broker() {
 fn interleaved_transactions_are_read_alike_with_any_fetch_size_start_and_isolation() {
     let topic = "interleaved";
     SHARED.topic(topic, 3);
+
     let producers = ["a", "b"].map(|name| -> BaseProducer {
         let mut config = SHARED.config();
         config.set("transactional.id", format!("{topic}-{name}")).set("batch.num.messages", "4").create().unwrap()
@@ -71,14 +73,17 @@ fn interleaved_transactions_are_read_alike_with_any_fetch_size_start_and_isolati
         producer.init_transactions(TEST_TIMEOUT).unwrap();
     }
     let mut committed = 0;
+
     // Each combination of commit and abort follows another.
     for round in 0..8 {
         for producer in &producers {
             producer.begin_transaction().unwrap();
         }
+
         for turn in 0..4 {
             send(&producers[turn as usize % 2], topic, round * 80 + turn * 20..round * 80 + turn * 20 + 20);
         }
+
         for (at, producer) in producers.iter().enumerate() {
             if (round >> at) & 1 == 1 {
                 producer.commit_transaction(TEST_TIMEOUT).unwrap();
@@ -88,7 +93,9 @@ fn interleaved_transactions_are_read_alike_with_any_fetch_size_start_and_isolati
             }
         }
     }
+
     assert_eq!(SHARED.read(topic, 3).len(), committed);
+
     // Smaller than most batches, so that responses are cut off.
     let small = "'properties.fetch.max.bytes' = '1500', 'properties.max.partition.fetch.bytes' = '1000'";
     let later = "'scan.startup.mode' = 'specific-offsets',
@@ -167,14 +174,17 @@ fn older_versions_of_requests_give_the_same_rows() {
     send(&SHARED.producer(), topic, 0..300);
     SHARED.begin_transaction(topic, 1, 0..5).abort_transaction(TEST_TIMEOUT).unwrap();
     send(&SHARED.producer(), topic, 300..600);
+
     let small = "'properties.fetch.max.bytes' = '1500', 'properties.max.partition.fetch.bytes' = '1000'";
     let table = SHARED.table(TABLE, topic, &[RAW, BOUNDED, NATIVE, small]);
     let expected = read_both(&SHARED, topic, &[]);
     assert_eq!(expected.len(), 600);
+
     // The oldest, those of Event Hubs, the first with sessions, Kafka 2.3, names with ids, and the reverse.
     for (fetch, metadata) in [(4, 4), (6, 5), (7, 7), (11, 8), (12, 11), (13, 9)] {
         assert!(select(&through(&offering(fetch, metadata), &table), "SELECT * FROM t", 2) == expected, "{fetch}, {metadata}");
     }
+
     let error = run(job(&(behind(&offering(11, 3), topic, &[NATIVE]) + reading::TOTALS))).unwrap_err();
     assert!(error.message.contains("versions 4 to 12 of Metadata"), "{error}");
 }
@@ -192,6 +202,7 @@ fn idle_partitions_are_not_listed_and_an_evicted_session_is_replaced() {
             *error = kafka_protocol::ResponseError::FetchSessionIdNotFound.code() as u8;
         }
     });
+
     let table = through(&proxy, &SHARED.table("t (n BIGINT)", "sessions", &[NATIVE]));
     let pipeline = job(&(table + reading::TOTALS)).cores(1).start().unwrap();
     for count in [10, 20, 30] {
@@ -206,6 +217,7 @@ fn idle_partitions_are_not_listed_and_an_evicted_session_is_replaced() {
 fn librdkafka_takes_over_when_the_broker_names_a_preferred_replica() {
     SHARED.topic("preferred", 1);
     SHARED.send_numbers("preferred", 1, 0..30);
+
     let naming_once = || {
         // The last stable offset, the first offset, no aborted transactions, and no preferred replica.
         let usual = [&30_i64.to_be_bytes()[..], &[0; 8], &[1], &[0xff; 4]].concat();
@@ -217,6 +229,7 @@ fn librdkafka_takes_over_when_the_broker_names_a_preferred_replica() {
         })
     };
     assert_eq!(select(&behind(&naming_once(), "preferred", &[]), "SELECT count(*) AS c FROM t", 1), ["30"]);
+
     let error = run(job(&(behind(&naming_once(), "preferred", &[NATIVE]) + reading::TOTALS))).unwrap_err();
     assert!(error.message.contains("fetches from followers"), "{error}");
 }
@@ -225,12 +238,14 @@ fn librdkafka_takes_over_when_the_broker_names_a_preferred_replica() {
 fn lookups_take_as_long_as_the_request_timeout_allows() {
     SHARED.topic("slow-lookups", 1);
     SHARED.send_numbers("slow-lookups", 1, 0..10);
+
     let proxy = Proxy::changing(SHARED.port, |response| {
         let is_metadata_of_topic = find(response, b"127.0.0.1").and(find(response, b"slow-lookups")).is_some();
         if is_metadata_of_topic {
             std::thread::sleep(crate::client::REQUEST + Duration::from_millis(200));
         }
     });
+
     let table = behind(&proxy, "slow-lookups", &["'properties.request.timeout.ms' = '60000'"]);
     assert_eq!(select(&table, "SELECT count(*) AS c FROM t", 1), ["10"]);
 }
@@ -241,9 +256,11 @@ fn no_record_of_a_recreated_topic_is_delivered_at_the_old_offsets() {
     let topic = "recreated-longer";
     SHARED.topic(topic, 1);
     SHARED.send_numbers(topic, 1, 0..10);
+
     let table = |reader| SHARED.table("t (n BIGINT)", topic, &[reader, "'scan.on-data-loss' = 'continue'"]);
     let tables = [table(NATIVE), table(LIBRDKAFKA), through(&offering(11, 12), &table(NATIVE))];
     let pipelines = tables.map(|table| job(&(table + reading::TOTALS)).start().unwrap());
+
     let mut count = 10;
     let mut sum = 45;
     for length in [20, 30, 40] {
@@ -254,6 +271,7 @@ fn no_record_of_a_recreated_topic_is_delivered_at_the_old_offsets() {
         count += length;
         sum += length * (length - 1) / 2;
     }
+
     until(|| pipelines.iter().all(|pipeline| view(pipeline) == [format!("{count} {sum}")]));
 }
 

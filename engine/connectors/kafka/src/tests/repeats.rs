@@ -40,6 +40,7 @@ impl History {
                 history.move_keys(rng, first_id);
                 continue;
             }
+
             for _ in 0..=below(rng, 2) {
                 let id = first_id + below(rng, 2);
                 let version = if has_versions { history.events.len() } else { 0 };
@@ -48,6 +49,7 @@ impl History {
                 history.set(id, new.filter(|_| !is_delete));
             }
         }
+
         history
     }
 

@@ -25,6 +25,7 @@ impl Counting {
         await_coordinators(&SHARED);
         SHARED.topic(&format!("{name}-in"), 1);
         SHARED.topic(name, partitions);
+
         let prefix = format!("'sink.transactional-id-prefix' = '{name}'");
         let sql = SHARED.table("t (n BIGINT)", &format!("{name}-in"), &[EARLIEST])
             + &SHARED.table("o (k BIGINT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED)", name, &[options, &[&prefix]].concat())
@@ -105,6 +106,7 @@ fn keys_keep_their_partitions_and_one_that_is_in_two_is_refused() {
     SHARED.send(job.name, [(1, key(9), row(9, 0))]);
     job.count(job.job(1), 2, 2);
     assert_eq!(SHARED.read(job.name, 2).iter().filter(|record| record.partition() == 1).count(), 2);
+
     SHARED.send(job.name, [(1, key(2), row(2, 0))]);
     let error = run(job.job(2)).unwrap_err();
     assert!(error.code == Code::CommitMismatch && error.message.contains("partition 1 has a key"), "{error}");
@@ -148,12 +150,15 @@ fn a_snapshot_is_held_back_across_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     SHARED.topic(topic, 1);
     SHARED.send(topic, (0..3).map(|k| (0, key(k), row(k, 0))));
+
     let sink = start(topic, folder.path(), (0, 1), 0);
     sink.remove_uncommitted().unwrap();
     let mut pieces = replacing(write(&sink, &[(0, Some(1)), (1, Some(1)), (1, None)]).unwrap());
     assert!(sink.holds_back(&pieces).unwrap());
+
     let sink = start(topic, folder.path(), (0, 1), 1);
     assert!(sink.holds_back(&pieces).unwrap());
+
     sink.remove_uncommitted().unwrap();
     pieces.extend(write(&sink, &[(1, Some(2))]).unwrap());
     sink.commit_version(2, &pieces).unwrap();
@@ -166,10 +171,12 @@ fn workers_wait_for_each_other() {
     let folder = tempfile::tempdir().unwrap();
     SHARED.topic(topic, 1);
     SHARED.send(topic, (0..4).map(|k| (0, key(k), row(k, 0))));
+
     let sinks = [0, 1, 2].map(|worker| start(topic, folder.path(), (worker, 3), 0));
     for sink in &sinks {
         sink.remove_uncommitted().unwrap();
     }
+
     let waits_for = |worker: usize, other| until(|| sinks[worker].status().waits_for.is_some_and(|what| what.contains(other)));
     std::thread::scope(|scope| {
         scope.spawn(|| sinks[0].commit_version(1, &replacing(write(&sinks[0], &[(0, Some(1))]).unwrap())).unwrap());
@@ -180,5 +187,6 @@ fn workers_wait_for_each_other() {
         waits_for(0, "worker 2");
         sinks[2].commit_version(1, &write(&sinks[2], &[]).unwrap()).unwrap();
     });
+
     assert_eq!((SHARED.latest(topic, 1), tombstones(topic, 1)), ([0, 1, 2].map(|k| row(k, 1)).to_vec(), vec![key(2), key(3)]));
 }

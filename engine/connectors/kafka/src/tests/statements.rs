@@ -8,6 +8,7 @@ use crate::connect::{Connectors, Secrets};
 fn tables_as_flink_documents_them_are_planned_or_refused_with_the_reason() {
     let cases = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/statements.txt")).unwrap();
     let options = Planner::new().secrets(Secrets::named(["unknown".to_owned()]));
+
     let mut wrong = Vec::new();
     for case in cases.lines().filter(|line| !line.starts_with('#')) {
         let [expected, side, columns, with] = case.split('|').map(str::trim).collect::<Vec<_>>()[..] else { panic!("{case}") };
@@ -19,12 +20,14 @@ fn tables_as_flink_documents_them_are_planned_or_refused_with_the_reason() {
             "CREATE TABLE t (id BIGINT, s STRING {columns}) WITH ('properties.bootstrap.servers' = 'kafka.invalid:9092', {with}); {statement};"
         );
         let planned = options.clone().connectors(super::connectors()).plan(&sql);
+
         let told = planned.map_or_else(|errors| errors.to_string(), |_| "fine".to_owned());
         let (code, reason) = expected.split_once(' ').unwrap_or((expected, ""));
         if !told.starts_with(code) || !told.contains(reason) || told.lines().count() > 1 {
             wrong.push(format!("{case}\n    {told}"));
         }
     }
+
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
@@ -35,9 +38,11 @@ fn addresses_and_passwords_are_no_part_of_a_job() {
         let planner = Planner::new().connectors(crate::register(Connectors::default())).secrets(Secrets::named(["p".to_owned()]));
         planner.variable("x", x).plan(&sql).unwrap().definition().to_owned()
     };
+
     let moved = "'properties.bootstrap.servers' = '${x}', 'topic' = 'a'";
     assert_eq!(of(moved, "here"), of(&format!("{moved}, 'properties.sasl.password' = SECRET 'p'"), "there"));
     assert_ne!(of(moved, "here"), of(&format!("{moved}, 'properties.isolation.level' = 'read_uncommitted'"), "here"));
+
     let renamed = moved.replace("'a'", "'${x}'");
     assert_ne!(of(&renamed, "here"), of(&renamed, "there"));
 }
@@ -52,6 +57,7 @@ fn explain_tells_the_guarantee_and_that_bare_avro_does_not_evolve() {
         Planner::new().connectors(super::connectors()).plan(&sql).unwrap().explain(ExplainFormat::Text)
     };
     assert_eq!(explained("'format' = 'avro'").matches("can't evolve").count(), 2);
+
     let json = explained("'format' = 'json', 'sink.delivery-guarantee' = 'none'");
     assert!(json.contains("at least once") && !json.contains("evolve"), "{json}");
 }

@@ -25,8 +25,10 @@ fn topics_keep_their_offsets_when_others_are_added_and_when_they_come_back() {
     for topic in &["list-east", "list-west"] {
         broker.topic(topic, 2);
     }
+
     let table = |topics: &str| broker.table("t (n BIGINT)", topics, &[]) + TOTALS;
     let pattern = table("list-.*").replace("'topic' =", "'topic-pattern' =");
+
     // Each round writes 0 and 1 to the one, and 100 and 101 to the other.
     let rounds = [
         (table("list-east"), "2 1"),
@@ -34,6 +36,7 @@ fn topics_keep_their_offsets_when_others_are_added_and_when_they_come_back() {
         (table("list-west"), "10 605"),
         (pattern, "16 808"),
     ];
+
     for (cores, (sql, expected)) in [1, 2].into_iter().cycle().zip(rounds) {
         broker.send_numbers("list-east", 2, 0..2);
         broker.send_numbers("list-west", 2, 100..102);
@@ -48,6 +51,7 @@ fn a_job_resumes_on_a_copy_of_its_topic_and_on_no_other() {
     let broker = &*SHARED;
     let directory = tempfile::tempdir().unwrap();
     let topic = "mirrored";
+
     // The second partition stays empty.
     let create = |count: i64, time_ms: i64| {
         broker.topic(topic, 2);
@@ -58,20 +62,24 @@ fn a_job_resumes_on_a_copy_of_its_topic_and_on_no_other() {
         }
         producer.flush(TEST_TIMEOUT).unwrap();
     };
+
     let sql = broker.table("t (n BIGINT)", topic, &[]) + TOTALS;
     let read_until = |expected: &str| {
         let pipeline = kept(&sql, directory.path()).start().unwrap();
         until(|| view(&pipeline) == [expected] && status(&pipeline, "t").behind == Some(0));
         pipeline.stop().unwrap();
     };
+
     create(5, 1000);
     read_until("5 10");
+
     for (count, time_ms) in [(4, 1000), (9, 2000)] {
         delete(broker, topic);
         create(count, time_ms);
         let error = run(kept(&sql, directory.path())).unwrap_err();
         assert!(error.code == Code::RecordsGone && error.hint.as_ref().unwrap().contains("count twice"), "{error}");
     }
+
     delete(broker, topic);
     create(7, 1000);
     read_until("7 21");
@@ -79,6 +87,7 @@ fn a_job_resumes_on_a_copy_of_its_topic_and_on_no_other() {
     // A copy with two more records at its start.
     delete(broker, topic);
     create(10, 3000);
+
     let hint = run(kept(&sql, directory.path())).unwrap_err().hint.unwrap();
     let id = hint.split_once("'topic-id:").unwrap().1.split_once(',').unwrap().0;
     let given = |offsets: &str| {
@@ -86,6 +95,7 @@ fn a_job_resumes_on_a_copy_of_its_topic_and_on_no_other() {
         kept(&(broker.table("t (n BIGINT)", topic, &[&option]) + TOTALS), directory.path())
     };
     assert!(run(given("")).unwrap_err().message.contains("no offset for partition mirrored/1"));
+
     for _ in 0..2 {
         let pipeline = given(&format!(";topic-id:{id},partition:1,offset:0")).start().unwrap();
         until(|| view(&pipeline) == ["8 30"] && status(&pipeline, "t").behind == Some(0));
@@ -105,6 +115,7 @@ fn consent_to_one_loss_does_not_cover_the_next() {
     let directory = tempfile::tempdir().unwrap();
     let topic = "lost-twice";
     let job = |options: &[&str]| kept(&(broker.table("t (n BIGINT)", topic, options) + TOTALS), directory.path());
+
     let mut options = vec![EARLIEST.to_owned()];
     for expected in ["4 6", "8 12", "12 18"] {
         broker.topic(topic, 2);
@@ -126,9 +137,11 @@ fn a_log_that_was_truncated_and_has_grown_is_read_from_where_it_differs() {
     let topic = "diverged";
     broker.topic(topic, 1);
     broker.send_numbers(topic, 1, 0..5);
+
     let segment = broker.first_segment(topic);
     let length = segment.metadata().unwrap().len();
     broker.send_numbers(topic, 1, 5..10);
+
     let jobs = ["'scan.reader' = 'native'", "'scan.reader' = 'librdkafka'"].map(|reader| (reader, tempfile::tempdir().unwrap()));
     let job = |options: &[&str], directory| kept(&(broker.table("t (n BIGINT)", topic, options) + TOTALS), directory);
     for (reader, directory) in &jobs {
@@ -136,11 +149,13 @@ fn a_log_that_was_truncated_and_has_grown_is_read_from_where_it_differs() {
         until(|| view(&pipeline) == ["10 45"]);
         pipeline.stop().unwrap();
     }
+
     // As a replica that was behind and becomes the leader.
     broker.script("kill");
     std::fs::File::options().write(true).open(segment).unwrap().set_len(length).unwrap();
     broker.script("start");
     broker.send_numbers(topic, 1, 100..110);
+
     for (reader, directory) in &jobs {
         let error = run(job(&[EARLIEST, reader], directory.path())).unwrap_err();
         assert!(error.message.contains("other records from offset 5 on"), "{error}");
@@ -157,12 +172,14 @@ fn a_topic_of_a_pattern_may_be_deleted_after_it_was_read() {
         broker.topic(topic, 1);
     }
     broker.send_numbers("daily-1", 1, 0..5);
+
     let options = ["'scan.missing-topic-timeout' = '0'", "'scan.topic-partition-discovery.interval' = '200 ms'"];
     let table = broker.table("t (n BIGINT)", "daily-.", &options);
     let sql = table.replace("'topic' =", "'topic-pattern' =") + TOTALS;
     let pipeline = kept(&sql, directory.path()).start().unwrap();
     until(|| view(&pipeline) == ["5 10"]);
     done(broker.admin.delete_topics(&["daily-1"], &AdminOptions::new())).unwrap();
+
     // The listing that finds a new topic also misses the old one.
     broker.topic("daily-3", 1);
     broker.send_numbers("daily-3", 1, 5..6);
@@ -170,6 +187,7 @@ fn a_topic_of_a_pattern_may_be_deleted_after_it_was_read() {
     pipeline.stop().unwrap();
     drop(pipeline);
     broker.send_numbers("daily-2", 1, 6..7);
+
     let pipeline = kept(&sql, directory.path()).start().unwrap();
     until(|| view(&pipeline) == ["7 21"]);
 }
@@ -182,6 +200,7 @@ fn a_topic_that_is_unknown_for_a_while_is_resumed_at_its_offsets() {
     let topic = "forgotten";
     broker.topic(topic, 1);
     broker.send_numbers(topic, 1, 0..5);
+
     let table = |broker: &Broker, options: &[&str]| broker.table("t (n BIGINT)", topic, options) + TOTALS;
     let directory = tempfile::tempdir().unwrap();
     let pipeline = kept(&table(broker, &[]), directory.path()).start().unwrap();
@@ -191,6 +210,7 @@ fn a_topic_that_is_unknown_for_a_while_is_resumed_at_its_offsets() {
     let patient = kept(&table(&other, &["'scan.missing-topic-timeout' = '1 h'"]), directory.path()).start().unwrap();
     until(|| status(&patient, "t").waits_for.is_some_and(|what| what.contains("do not know partition forgotten/0")));
     patient.stop().unwrap();
+
     let impatient = "'scan.missing-topic-timeout' = '0'";
     let error = run(kept(&table(&other, &[impatient]), directory.path())).unwrap_err();
     assert!(error.code == Code::RecordsGone && error.message.contains("no longer exists"), "{error}");
@@ -200,6 +220,7 @@ fn a_topic_that_is_unknown_for_a_while_is_resumed_at_its_offsets() {
     until(|| pipeline.job().checkpoint_stats().is_some_and(|stats| stats.completed >= 2));
     pipeline.stop().unwrap();
     broker.send_numbers(topic, 1, 5..6);
+
     let pipeline = kept(&table(broker, &lenient), directory.path()).start().unwrap();
     until(|| view(&pipeline) != ["5 10"] && status(&pipeline, "t").behind == Some(0));
     assert_eq!(view(&pipeline), ["6 15"]);
@@ -220,11 +241,13 @@ fn counting(broker: &Broker, output: &str, options: &[&str]) -> String {
 fn keys_stay_in_their_partitions_when_a_topic_gains_more() {
     let broker = &*SHARED;
     await_coordinators(broker);
+
     for (name, option) in DELIVERIES {
         let output = format!("gains-{name}");
         let directory = tempfile::tempdir().unwrap();
         broker.topic(&format!("{output}-in"), 1);
         broker.topic(&output, 2);
+
         for (count, partitions) in [(1, 3), (2, 5)] {
             let pipeline = kept(&counting(broker, &output, &[option]), directory.path()).start().unwrap();
             done(broker.admin.create_partitions([&NewPartitions::new(&output, partitions)], &AdminOptions::new())).unwrap();
@@ -239,6 +262,7 @@ fn keys_stay_in_their_partitions_when_a_topic_gains_more() {
 fn a_topic_of_updates_that_is_created_again_stops_the_job_until_that_loss_is_accepted() {
     let broker = &*SHARED;
     await_coordinators(broker);
+
     for (name, option) in DELIVERIES {
         let output = format!("again-{name}");
         let directory = tempfile::tempdir().unwrap();
@@ -249,6 +273,7 @@ fn a_topic_of_updates_that_is_created_again_stops_the_job_until_that_loss_is_acc
             until(|| broker.latest(&output, 1).contains(&row(k, 1)));
             pipeline.stop().unwrap();
         };
+
         let refused_after_deletion = |options: &[&str]| {
             delete(broker, &output);
             broker.topic(&output, 1);
@@ -256,9 +281,11 @@ fn a_topic_of_updates_that_is_created_again_stops_the_job_until_that_loss_is_acc
             assert!(error.code == Code::CommitMismatch && error.message.contains(&output), "{error}");
             error.hint.unwrap().rsplit_once("set ").unwrap().1.to_owned()
         };
+
         broker.topic(&format!("{output}-in"), 1);
         broker.topic(&output, 1);
         write(&[option], 1);
+
         let consent = refused_after_deletion(&[option]);
         let accepting = [option, &consent, "'sink.on-unknown-commit' = 'send-again'"];
         write(&accepting, 2);
@@ -276,6 +303,7 @@ fn a_topic_of_updates_that_was_truncated_and_written_over_stops_the_job_and_a_ne
         for topic in [&format!("{output}-in"), &output] {
             broker.topic(topic, 1);
         }
+
         // At least once, the topic is then not checked between the write and the truncation.
         let interval = if name == "once" { Duration::from_millis(100) } else { TEST_TIMEOUT };
         let pipeline =
@@ -283,15 +311,18 @@ fn a_topic_of_updates_that_was_truncated_and_written_over_stops_the_job_and_a_ne
         broker.send_numbers(&format!("{output}-in"), 1, 0..3);
         (output, directory, option, is_lost, pipeline)
     }));
+
     for (output, ..) in &jobs {
         until(|| broker.latest(output, 1).len() == 3);
     }
+
     broker.script("kill");
     for (output, ..) in jobs.iter().filter(|job| job.3) {
         std::fs::write(broker.first_segment(output), "").unwrap();
     }
     broker.script("start");
     await_coordinators(broker);
+
     for (output, directory, option, is_lost, pipeline) in jobs {
         broker.send(&output, (0..20).map(|_| (0, "{\"k\":9}", "NULL")));
         drop((pipeline.stop(), pipeline));
@@ -301,6 +332,7 @@ fn a_topic_of_updates_that_was_truncated_and_written_over_stops_the_job_and_a_ne
             assert!(error.code == Code::CommitMismatch && error.message.contains("was truncated"), "{output}: {error}");
             error.hint.unwrap().rsplit_once("set ").unwrap().1.to_owned()
         });
+
         let pipeline = job(consent.as_deref().as_slice()).start().unwrap();
         broker.send_numbers(&format!("{output}-in"), 1, 0..1);
         until(|| !pipeline.is_finished() && broker.latest(&output, 1).contains(&row(0, 2)));
@@ -328,6 +360,7 @@ impl<'b> World<'b> {
         for topic in &topics {
             broker.topic(topic, 1);
         }
+
         // In metadata, an error code precedes a topic's name.
         let known = topics.clone().map(|topic| [&[0, 0, topic.len() as u8 + 1], topic.as_bytes()].concat());
         let counts = to_hide.clone();
@@ -340,6 +373,7 @@ impl<'b> World<'b> {
                 }
             }
         });
+
         let sink = "o".to_owned();
         let directory = tempfile::tempdir().unwrap();
         Self { broker, option, topics, partitions: [1, 1], sink, directory, proxy, to_hide }
@@ -358,18 +392,21 @@ impl<'b> World<'b> {
         for count in self.to_hide.iter() {
             count.store(if event == 4 { 3 } else { 0 }, Relaxed);
         }
+
         let pipeline = self.job(&[]).cores(cores).start().unwrap();
         if let Some(partitions) = self.partitions.get_mut(event) {
             *partitions += 1;
             let more = NewPartitions::new(&self.topics[event], *partitions);
             done(self.broker.admin.create_partitions([&more], &AdminOptions::new())).unwrap();
         }
+
         self.broker.send_numbers(&self.topics[0], self.partitions[0] as i64, 0..8);
         until(|| {
             assert!(!pipeline.is_finished(), "{}, round {count}: {:?}", self.topics[1], pipeline.wait().err());
             self.broker.latest(&self.topics[1], 1) == sorted((0..8).map(|k| row(k, count)))
         });
         assert!(self.to_hide.iter().all(|count| count.load(Relaxed) == 0), "{} was not hidden", self.topics[1]);
+
         if event == 2 {
             pipeline.abort();
             drop(pipeline.wait());
@@ -404,19 +441,23 @@ fn random_events_around_topics_give_the_right_rows_or_an_error() {
             worlds.push((world, lost, has_gone_back));
         }
     }
+
     broker.script("kill");
     for (world, lost, _) in worlds.iter().filter(|(_, _, has_gone_back)| *has_gone_back) {
         std::fs::write(broker.first_segment(&world.topics[*lost]), "").unwrap();
     }
     broker.script("start");
     await_coordinators(broker);
+
     for (world, lost, has_gone_back) in worlds {
         if !has_gone_back {
             delete(broker, &world.topics[lost]);
             broker.topic(&world.topics[lost], world.partitions[lost] as i32);
         }
+
         let error = run(world.job(&[])).unwrap_err();
         assert_eq!(error.code, [Code::RecordsGone, Code::CommitMismatch][lost], "{}: {error}", world.topics[1]);
+
         if lost == 1 && has_gone_back {
             let pipeline = world.job(&[error.hint.unwrap().rsplit_once("set ").unwrap().1]).start().unwrap();
             broker.send_numbers(&world.topics[0], 1, 8..9);

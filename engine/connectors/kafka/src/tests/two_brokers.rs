@@ -34,6 +34,7 @@ fn paused_workers(broker: &Broker, folder: &Path) -> [(Pause, std::thread::JoinH
         "'sink.transactional-id-prefix' = 'workers', 'sink.partitioner' = 'round-robin'",
         "'properties.transaction.timeout.ms' = '600000'",
     ];
+
     let table = broker.table("o (n BIGINT)", "workers", &options);
     [(0, 0..10), (1, 10..20)].map(|(worker, numbers)| {
         let sink = begun(&table, &folder.join(worker.to_string()), worker, 1).unwrap();
@@ -73,19 +74,23 @@ impl Case {
         let directory = tempfile::tempdir().unwrap();
         broker.topic_on(&topic, &[&[1], &[2]]);
         broker.topic_on(&format!("{topic}-in"), &[&[1]]);
+
         let options =
             "'format' = 'json', 'key.format' = 'json', 'key.fields' = 'n', 'properties.transaction.timeout.ms' = '600000'";
         let sql = broker.table("t (a ARRAY<BIGINT>)", &format!("{topic}-in"), &[EARLIEST])
             + &broker.table("o (n BIGINT)", &topic, &[ONCE, options])
             + "INSERT INTO o SELECT n FROM t CROSS JOIN UNNEST(a) AS u (n);";
         catch_up(&sql, directory.path(), 1);
+
         // The job gets a name that puts its marker on that node: Java's hash of a text is even if the sum of its bytes is.
         let mut names = (0..2).map(|n| (format!("\"{topic}{n}\""), format!("tiderace-{topic}{n}-o")));
         let (name, id) = names.find(|(_, id)| id.bytes().map(u32::from).sum::<u32>() % 2 + 1 == marker_node).unwrap();
+
         // Manifests have the name too, so the job starts again from an empty folder.
         let folder = std::fs::read_dir(directory.path()).unwrap().next().unwrap().unwrap().path();
         std::fs::remove_dir_all(&folder).and_then(|()| std::fs::create_dir(&folder)).unwrap();
         std::fs::write(folder.join("job.json"), format!("xxh3 {:016x}\n{name}\n", XxHash3_64::oneshot(name.as_bytes()))).unwrap();
+
         let mut case = Self { end, topic, id, sql, directory, process: None };
         case.send(broker, 0..20);
         case.process = Some(Process::at("sent", &case.sql, case.directory.path(), 1));
@@ -115,11 +120,13 @@ impl Case {
             }
         }
         self.send(broker, 20..40);
+
         match self.process {
             Some(_) => until(|| broker.values(&self.topic, 2).len() >= 40),
             None => catch_up(&self.sql, self.directory.path(), 1),
         }
         assert_eq!(broker.values(&self.topic, 2), numbers(0..40), "{}", self.topic);
+
         let all = broker.read_as("read_uncommitted", &self.topic, 2);
         assert!(all.len() > 40 && all.iter().all(|record| record.payload().is_some()), "rows were aborted, and nothing else");
     }
@@ -133,14 +140,17 @@ fn a_lost_leader_and_transactions_that_end_on_only_some_partitions_cost_no_row()
     first.topic_on("__transaction_state", &[&[1], &[1], &[1], &[1]]);
     first.topic_on("__consumer_offsets", &[&[1], &[2], &[1], &[2]]);
     fencing::await_coordinators(first);
+
     for topic in &["led", "led-once", "led-plain"] {
         first.topic_on(topic, &[&[2, 1], &[1, 2]]);
     }
+
     let copy = |topic: &str, guarantee, reader| {
         let sink = first.table("o (n BIGINT)", topic, &[guarantee, "'sink.partitioner' = 'round-robin'"]);
         let sql = first.table("t (n BIGINT)", "led", &[EARLIEST, reader]) + &sink + "INSERT INTO o SELECT n FROM t;";
         kept(&sql, &directory.path().join(topic)).start().unwrap()
     };
+
     let mut cases: Vec<Case> = std::thread::scope(|scope| {
         let of_end = |end| [1, 2].map(|node| scope.spawn(move || Case::new(first, end, node)));
         [End::Abort, End::Commit, End::CommitAndCrashes]
@@ -150,6 +160,7 @@ fn a_lost_leader_and_transactions_that_end_on_only_some_partitions_cost_no_row()
             .map(|case| case.join().unwrap())
             .collect()
     });
+
     let copies = [copy("led-once", ONCE, NATIVE), copy("led-plain", "'sink.delivery-guarantee' = 'at-least-once'", LIBRDKAFKA)];
     let workers = paused_workers(first, directory.path());
     let upserts = paused_upserts(first);
@@ -158,35 +169,43 @@ fn a_lost_leader_and_transactions_that_end_on_only_some_partitions_cost_no_row()
     first.send_numbers("leaderless", 2, 0..4);
     until(|| copies.iter().all(|copy| copy.job().is_open()));
     second.script("kill");
+
     let nodes = || Some(first.admin.inner().fetch_metadata(Some("led"), ASK).ok()?.brokers().len());
     until(|| nodes() == Some(1));
     for (pause, _) in workers.iter().chain([&upserts]) {
         pause.release();
     }
+
     for id in &["workers-job-o", "workers-job-o-1", "upserts-job-upserts-o-0-1"] {
         until_torn(first, id);
     }
+
     for case in &mut cases {
         case.end_transaction(first);
     }
     first.send_numbers("led", 2, 100..200);
     until(|| first.values("led-plain", 2).len() >= 200);
+
     let started = job(&(first.table("t (n BIGINT)", "leaderless", &[EARLIEST]) + super::reading::TOTALS)).start().unwrap();
     until(|| view(&started) == ["2 2"]);
     until(|| status(&started, "t").waits_for.is_some_and(|what| what == "partition leaderless/1 has no leader"));
     second.script("start");
     until(|| view(&started) == ["4 6"]);
+
     std::thread::scope(|scope| {
         for case in cases {
             scope.spawn(move || case.recover(first));
         }
     });
+
     for (_, thread) in workers {
         thread.join().unwrap();
     }
     assert_eq!(first.values("workers", 2), numbers(0..20));
+
     upserts.1.join().unwrap();
     assert_eq!(first.latest("upserts-o", 2), Vec::from_iter((0..10).map(|k| fencing::row(k, k))));
+
     for (copy, topic) in copies.into_iter().zip(["led-once", "led-plain"]) {
         until(|| copy.progress().node("t").unwrap().rows_in >= 200);
         copy.stop().unwrap();

@@ -39,9 +39,11 @@ fn a_crash_of_one_worker_at_each_step_repeats_and_loses_nothing() {
     let broker = &*SHARED;
     let directory = tempfile::tempdir().unwrap();
     let mut count = 0;
+
     // One worker has no partition to read.
     broker.topic("crashes", 2);
     broker.topic("crashes-sums", 2);
+
     let sql = broker.table("t (n BIGINT)", "crashes", &[EARLIEST])
         + &sink("crashes", 2)
         + &broker.table("s (k BIGINT, total BIGINT, PRIMARY KEY (k) NOT ENFORCED)", "crashes-sums", &[ONCE])
@@ -56,10 +58,12 @@ fn a_crash_of_one_worker_at_each_step_repeats_and_loses_nothing() {
         let error = run.failure().unwrap();
         assert!(error.message.contains("crash"), "{step}: {error}");
     }
+
     let run = group.start(&sql);
     until_caught_up(&run);
     run.stop();
     assert_eq!(broker.values("crashes-out", 2), numbers(0..count));
+
     let sum = |k| format!("{{\"k\":{k},\"total\":{}}}", (k..count).step_by(10).sum::<i64>());
     assert_eq!(broker.latest("crashes-sums", 2), sorted((0..10).map(sum)));
     let updates = broker.values("crashes-sums", 2);
@@ -88,11 +92,13 @@ fn workers_come_and_go_with_unpublished_output() {
 fn a_changelog_that_is_partitioned_by_core_cannot_be_rescaled() {
     let folder = tempfile::tempdir().unwrap();
     SHARED.topic("by-core", 2);
+
     let table =
         SHARED.table("o (k BIGINT, total BIGINT)", "by-core", &["'format' = 'debezium-json'", "'sink.partitioner' = 'fixed'"]);
     let sql = format!("{table} INSERT INTO o SELECT n % 3, sum(n) FROM t GROUP BY n % 3;");
     let job = MovingJob::new(folder.path(), connectors(), &sql);
     job.start(1, 1).stop();
+
     let refusal = job.refusal(1, 2);
     assert!(refusal.message.contains("'sink.partitioner' = 'fixed'"), "{refusal}");
     job.start(1, 1).stop();
@@ -111,6 +117,7 @@ fn unpublished_rows_are_not_dropped_by_a_change_of_the_guarantee_or_the_id() {
     let (mut job, read) = copying("regraded", folder.path());
     let run = job.start(1, 1);
     job.kill_during_an_outage(run);
+
     let original = job.sql.clone();
     for option in
         ["'sink.delivery-guarantee' = 'at-least-once'".to_owned(), format!("{ONCE}, 'sink.transactional-id-prefix' = 'x'")]
@@ -118,6 +125,7 @@ fn unpublished_rows_are_not_dropped_by_a_change_of_the_guarantee_or_the_id() {
         job.sql = original.replace(ONCE, &option);
         assert_eq!(job.refusal(1, 1).code, Code::CheckpointMismatch, "{option}");
     }
+
     job.sql = original;
     job.start(1, 1).stop();
     assert_eq!(["a", "b"].map(|table| read(table).len()), [24, 24]);
@@ -129,15 +137,18 @@ fn each_partition_has_one_reader_which_reports_its_lag_and_offset() {
     let directory = tempfile::tempdir().unwrap();
     broker.topic("owners", 3);
     broker.send_numbers("owners", 3, 0..30);
+
     let options = [EARLIEST, "'properties.group.id' = 'owners'", "'scan.topic-partition-discovery.interval' = '100 ms'"];
     let sql = broker.table("t (n BIGINT)", "owners", &options) + &sink("owners", 1) + "INSERT INTO o SELECT n FROM t;";
     let mut group = Group::new(2, connectors(), Some(directory.path()));
     group.cores = 2;
+
     let run = group.start(&sql);
     until_caught_up(&run);
     done(broker.admin.create_partitions([&NewPartitions::new("owners", 7)], &AdminOptions::new())).unwrap();
     broker.await_empty("owners", 3..7);
     broker.send_numbers("owners", 7, 30..100);
+
     let monitor: BaseConsumer = broker.config().set("group.id", "owners").create().unwrap();
     let committed = || {
         let found = monitor.committed_offsets(list((0..7).map(|at| ("owners", at, Offset::Invalid))).unwrap(), ASK).ok()?;
@@ -145,6 +156,7 @@ fn each_partition_has_one_reader_which_reports_its_lag_and_offset() {
     };
     run.until(|| committed() == Some([20, 20, 20, 10, 10, 10, 10].map(Offset::Offset).to_vec()));
     until_caught_up(&run);
+
     let names = sorted(run.sources.iter().flat_map(|source| source.assigned_splits()));
     assert_eq!(names, Vec::from_iter((0..7).map(|at| format!("owners/{at}"))));
     run.stop();
@@ -157,6 +169,7 @@ fn a_worker_without_partitions_holds_no_window_back() {
     let directory = tempfile::tempdir().unwrap();
     broker.topic("idle", 1);
     broker.send_numbers("idle", 1, 0..25);
+
     let sql = broker.table("t (n BIGINT, ts AS TO_TIMESTAMP_LTZ(n, 0), WATERMARK FOR ts AS ts)", "idle", &[EARLIEST])
         + &sink("idle", 1)
         + "INSERT INTO o SELECT sum(n) FROM TUMBLE(t, ts, INTERVAL '10' SECOND) GROUP BY window_start, window_end;";
@@ -170,14 +183,17 @@ fn starts_and_ends_are_those_of_one_worker() {
     let broker = &*SHARED;
     let producer = SHARED.producer();
     broker.topic("bounds", 2);
+
     for n in 0..10 {
         let record = BaseRecord::<(), _>::to("bounds").partition(n % 2).timestamp(1000 + i64::from(n));
         producer.send(record.payload(&format!("{{\"n\":{n}}}"))).unwrap();
     }
     producer.flush(TEST_TIMEOUT).unwrap();
+
     let time = |of, ms| format!("'scan.{of}.mode' = 'timestamp', 'scan.{of}.timestamp-millis' = '{ms}'");
     let offsets =
         "'scan.startup.mode' = 'specific-offsets', 'scan.startup.specific-offsets' = 'partition:0,offset:3;partition:1,offset:2'";
+
     let cases = [([time("startup", 1003), time("bounded", 1009)], 3..9), ([offsets.to_owned(), BOUNDED.to_owned()], 5..10)];
     for (at, ([start, end], expected)) in cases.into_iter().enumerate() {
         let output = format!("bounds-{at}");
@@ -198,16 +214,19 @@ fn latest_offset_is_resolved_once_despite_an_early_crash() {
         let name = format!("early{workers}");
         broker.topic(&name, 2);
         broker.send_numbers(&name, 2, 0..4);
+
         let sql = broker.table("t (n BIGINT)", &name, &["'scan.startup.mode' = 'latest-offset'"])
             + &sink(&name, 1)
             + "INSERT INTO o SELECT n FROM t;";
         let mut group = Group::new(workers, connectors(), Some(directory.path()));
         group.checkpoint_interval_ms = 3_600_000;
+
         let run = group.start(&sql);
         until_caught_up(&run);
         broker.send_numbers(&name, 2, 4..8);
         run.until(|| run.rows_read("t") == 4);
         run.abort(0);
+
         let run = group.start(&sql);
         until_caught_up(&run);
         run.stop();
@@ -289,6 +308,7 @@ fn a_lower_run_gives_up_without_aborting_its_successor() {
         pause.release();
         assert_eq!(errors.map(|error| error.map(|error| error.code)), [Some(Code::SinkFenced); 2]);
     });
+
     assert_eq!(SHARED.values("zombie-out", 1), numbers(0..5));
     assert_eq!(SHARED.read_as("read_uncommitted", "zombie-out", 1).len(), 5, "nothing was aborted");
 }
@@ -302,6 +322,7 @@ fn recovery_waits_for_an_older_transaction_of_another_worker() {
     let second = start(1, 1);
     let pause = Pause::new("sibling", 1);
     let of_first = prepare(&first, 0..5);
+
     let of_second = prepare(&second, 5..10);
     std::thread::scope(|scope| {
         scope.spawn(|| second.commit_version(1, &of_second).unwrap());
@@ -312,6 +333,7 @@ fn recovery_waits_for_an_older_transaction_of_another_worker() {
         let _hooks = [pause.release_at("sibling", "hidden"), Hook::new("sibling", 0, "swept", || Err(internal("it has swept")))];
         start(0, 2).commit_version(1, &of_first).unwrap();
     });
+
     assert_eq!(SHARED.values("sibling-out", 1), numbers(0..10));
 }
 
@@ -323,10 +345,12 @@ fn a_commit_waits_for_a_newer_transaction_of_another_worker() {
     let of_first = prepare(&first, 0..2);
     let of_second = prepare(&second, 2..4);
     let pause = Pause::new("newer", 1);
+
     let records = AtomicU32::new(0);
     let other = Arc::new(Mutex::new(None));
     let is_reached = pause.is_reached.clone();
     let thread = other.clone();
+
     // The second worker's transaction begins between the two records of the first.
     let between = Hook::new("newer", 0, "manifest", move || {
         let record = records.fetch_add(1, SeqCst);
@@ -340,6 +364,7 @@ fn a_commit_waits_for_a_newer_transaction_of_another_worker() {
         }
         Ok(())
     });
+
     let _hooks =
         [between, pause.release_at("newer", "blocked"), Hook::new("newer", 0, "swept", || Err(internal("it has swept")))];
     first.commit_version(1, &of_first).unwrap();

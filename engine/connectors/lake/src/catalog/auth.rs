@@ -67,9 +67,11 @@ impl Auth {
                 return Err(Diagnostic::new(Code::InvalidOption, message));
             }
         };
+
         if declared.is_some_and(|declared| declared != kind) {
             return Err(options.invalid(TYPE, format!("contradicts the other options, which imply '{kind}'")));
         }
+
         Ok(auth)
     }
 
@@ -131,6 +133,7 @@ impl OAuth {
             ("audience", options.text("audience")),
             ("resource", options.text("resource")),
         ];
+
         Ok(Self {
             url: options.text(SERVER).map_or_else(|| Ok(token_url.to_owned()), |url| parse_url(options, SERVER, url))?,
             form: form.into_iter().filter_map(|(key, value)| Some((key, value?.to_owned()))).collect(),
@@ -145,10 +148,12 @@ impl OAuth {
             #[serde(default)]
             expires_in: Json,
         }
+
         let mut known = lock(&self.token);
         if let Some((token, _)) = known.as_ref().filter(|(_, renew_at)| Instant::now() < *renew_at) {
             return Ok(token.clone());
         }
+
         let response = http.send("get an OAuth token", |client| finish(client.post(&self.url).form(&self.form)))?;
         let grant: Grant =
             response.json().map_err(|error| error.hint(format!("check '{CREDENTIAL}', 'scope' and '{SERVER}'")))?;

@@ -117,6 +117,7 @@ async fn execute(client: Client, request: Request, action: &'static str, protoco
     let mut stream = client.execute(request).await.map_err(|error| format!("the catalog is unreachable: {}", cause(error)))?;
     let body = read_body(&mut stream, RESPONSE_BYTES_MAX).await.map_err(cause)?;
     let body = body.ok_or_else(|| format!("the catalog's response exceeds {RESPONSE_BYTES_MAX} bytes"))?;
+
     let response = Response { status: stream.status(), body, action, options: protocol.options };
     match (response.status.as_u16(), (protocol.is_transient)(&path, &response)) {
         (404, true) => Err(format!("a gateway in front of the catalog returned {}", response.reason())),

@@ -33,6 +33,7 @@ impl Column {
             DataType::Map(entries, _) => ("MAP".to_owned(), Self::new(entries).children),
             simple => (simple.to_string(), Vec::new()),
         };
+
         Self {
             name: field.name().clone(),
             id: field.metadata().get(FIELD_ID).cloned(),

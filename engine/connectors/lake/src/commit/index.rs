@@ -98,6 +98,7 @@ impl<'a> Index<'a> {
                 index.push(key, *position)?;
             }
         }
+
         index.finish(())?.persist(path).map_err(disk_failed)
     }
 }

@@ -75,11 +75,13 @@ impl Committer {
         if descriptors.is_empty() && !replaces {
             return Ok(());
         }
+
         self.report(Some("waiting for a compaction"));
         let turn = self.target.take_turn();
         let result = self.publish(marker, descriptors, replaces).and_then(|()| self.maintain());
         drop(turn);
         self.report(None);
+
         result.map(|()| {
             if let Some(compactor) = &self.compactor {
                 compactor.wake();
@@ -113,17 +115,21 @@ impl Committer {
                 "retrying a conflicting commit"
             }));
             let snapshot = self.target.load()?;
+
             // A deposed leader may commit some or all of the descriptors at any time, and remove them.
             if std::mem::replace(&mut reached, snapshot.marker(&marker.key)?) != reached {
                 pending = None;
             }
+
             let due: Vec<_> =
                 descriptors.iter().filter(|(version, _)| Some(*version) > reached).map(|(_, at)| at.clone()).collect();
+
             // Once the table has some of the descriptors, its rows were replaced.
             let replaces = replaces && due.len() == descriptors.len();
             if due.is_empty() && !replaces || reached >= Some(marker.version) {
                 return Ok(());
             }
+
             let is_missing = |error: &Diagnostic| matches!(error.code, Code::PreparedFilesGone | Code::PathNotFound);
             match self.attempt(&*snapshot, marker, (&due, replaces), &mut pending) {
                 Ok(Outcome::Committed) => return Ok(()),
@@ -132,6 +138,7 @@ impl Committer {
                 Err(error) => return Err(error),
             }
         }
+
         let message =
             format!("cannot commit to {}: {ATTEMPTS_MAX} attempts conflicted or got no answer", self.target.table.name());
         Err(Diagnostic::new(Code::SinkUnavailable, message).hint("let the table's other writers commit less often"))
@@ -150,10 +157,12 @@ impl Committer {
             None => pending.insert(Pending::fetch(&self.target, self.index_folder.path(), descriptors)?),
         };
         let commit = Commit { marker: Some(marker.clone()), ..pending.plan(snapshot, replaces)? };
+
         let outcome = snapshot.commit(&commit)?;
         if outcome == Outcome::Committed {
             pending.discard_unused(snapshot, &commit);
         }
+
         Ok(outcome)
     }
 

@@ -38,6 +38,7 @@ impl<'a> Pending<'a> {
         for descriptor in &descriptors {
             target.check_id(&descriptor.header.table_id)?;
         }
+
         let pending = Self {
             target,
             index_folder,
@@ -55,16 +56,19 @@ impl<'a> Pending<'a> {
     pub fn plan(&mut self, snapshot: &dyn Snapshot, replaces: bool) -> Result<Commit> {
         let key = self.check_columns(snapshot)?;
         snapshot.check_writable(replaces || !key.is_empty())?;
+
         let mut commit = Commit::default();
         let mut to_rewrite = Vec::new();
         if replaces {
             commit.removed.extend(snapshot.files()?.iter().cloned());
         }
+
         if !key.is_empty() {
             let files = if replaces { Default::default() } else { snapshot.files()? };
             self.search(&Index::new(self.target, self.index_folder, snapshot, &key)?, &files)?;
             to_rewrite = self.delete_replaced(snapshot, &files, &mut commit)?;
         }
+
         to_rewrite.extend(self.add_prepared(snapshot, &mut commit));
         self.add_rewritten(snapshot, &to_rewrite, &mut commit)?;
         Ok(commit)
@@ -95,10 +99,12 @@ impl<'a> Pending<'a> {
             }
             keys.push(key.iter().map(locate).collect::<Result<Vec<_>>>()?);
         }
+
         keys.dedup();
         if keys.len() > 1 {
             return Err(Diagnostic::internal(format!("a commit to {} mixes several primary keys", self.target.table.name())));
         }
+
         Ok(keys.pop().unwrap_or_default())
     }
 
@@ -108,6 +114,7 @@ impl<'a> Pending<'a> {
         if unsearched.is_empty() && self.live.is_some() {
             return Ok(());
         }
+
         index.retain(files)?;
         let mut merge = Merge::default();
         let mut live = Vec::new();
@@ -117,18 +124,21 @@ impl<'a> Pending<'a> {
             }
             live.push(vec![RoaringTreemap::new(); descriptor.header.files.len()]);
         }
+
         let mut keep = |source: usize, value| {
             if let Some(row) = self.descriptors[source].row(value)? {
                 live[source][row.file as usize].insert(row.position);
             }
             Ok(())
         };
+
         while let Some(keys) = merge.next(self.target.write.buffer_bytes / 2, &mut keep)? {
             self.target.check_running()?;
             for (file, found) in unsearched.iter().zip(index.find(&unsearched, &keys)?) {
                 *self.replaced.entry_ref(file.location.as_str()).or_default() |= found;
             }
         }
+
         self.live = Some(live);
         Ok(())
     }
@@ -140,6 +150,7 @@ impl<'a> Pending<'a> {
         let grown = in_parallel(&affected, REQUESTS_MAX, |&(file, rows)| {
             deleted_rows(snapshot, file).map(|before| (!rows.is_subset(&before)).then(|| (file.clone(), before | rows)))
         })?;
+
         let mut to_rewrite = Vec::new();
         for (file, deleted) in grown.into_iter().flatten() {
             match file.rows {
@@ -152,6 +163,7 @@ impl<'a> Pending<'a> {
                 }
             }
         }
+
         Ok(to_rewrite)
     }
 
@@ -165,15 +177,18 @@ impl<'a> Pending<'a> {
                 deleted.insert_range(0..file.rows);
                 deleted -= live;
             }
+
             if deleted.len() == file.rows {
                 continue;
             }
+
             if deleted.is_empty() || snapshot.layout().has_position_deletes {
                 commit.added.push((file.clone(), deleted));
             } else {
                 to_rewrite.push(Input::new(uncommitted(file), deleted));
             }
         }
+
         to_rewrite
     }
 
@@ -190,6 +205,7 @@ impl<'a> Pending<'a> {
         })?;
         self.written.extend(rewrites.iter().flat_map(|rewrite| rewrite.outputs.clone()));
         self.rewrites.extend(due.iter().map(|input| input.file.location.clone()).zip(rewrites));
+
         let outputs = inputs.iter().flat_map(|input| &self.rewrites[&input.file.location].outputs);
         commit.added.extend(outputs.map(|file| (file.clone(), RoaringTreemap::new())));
         Ok(())

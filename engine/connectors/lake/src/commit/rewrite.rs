@@ -39,6 +39,7 @@ impl Rewrite {
         let columns: Vec<_> = (0..layout.schema.fields().len()).collect();
         let options = WriteOptions { buffer_bytes, ..target.write.clone() };
         let name = format!("rewritten-{}", Uuid::new_v4());
+
         let mut writer = DataWriter::new(target.store().clone(), layout.clone(), options, name)?;
         for input in &mut inputs {
             let reader =
@@ -50,6 +51,7 @@ impl Rewrite {
                 input.record(batch.positions.values(), &writer.write_tracked(&batch.rows)?);
             }
         }
+
         Ok(Self { inputs, outputs: writer.finish()? })
     }
 }

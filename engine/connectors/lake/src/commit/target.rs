@@ -117,6 +117,7 @@ impl Target {
         if missing.is_empty() {
             return Ok(found.into_iter().flatten().map(|entry| entry.bytes).collect());
         }
+
         let table = self.table.name();
         let shown = missing[..missing.len().min(NAMES_SHOWN_MAX)].join("', '");
         let message = format!("cannot commit to {table}: prepared files are missing ({} in all): '{shown}'", missing.len());

@@ -35,12 +35,14 @@ impl Bounds {
                 .find(|(at, _)| *at == column)
                 .map(|(_, value)| Self::of_constant(value));
         }
+
         let field = layout.schema.field(column);
         let id = field_id(field);
         let name = physical_name(field);
         let stats =
             file.stats.iter().find(|stats| if stats.field_id.is_some() { stats.field_id == id } else { stats.name == name })?;
         let [min, max] = [&stats.min, &stats.max].map(|value| as_array(value.as_ref()?, field.data_type()));
+
         Some(Self {
             min,
             max,
@@ -70,6 +72,7 @@ impl Bounds {
             // Old writers compared everything as signed.
             _ => !stats.is_min_max_deprecated(),
         };
+
         let [min, max] = [converter.row_group_mins([group]), converter.row_group_maxes([group])]
             .map(|value| conform(&value.ok().filter(|_| is_ordered)?, field).ok());
         let nulls = stats.null_count_opt();

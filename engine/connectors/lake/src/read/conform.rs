@@ -24,10 +24,12 @@ pub fn find(stored: &Fields, field: &Field) -> Option<usize> {
     if let Some(id) = field_id(field).filter(|_| stored.iter().any(|other| field_id(other).is_some())) {
         return stored.iter().position(|other| field_id(other) == Some(id));
     }
+
     // With a name mapping, the current name may have been another column's.
     if let Some(mapped) = field.metadata().get(FORMER_NAMES) {
         return serde_json::from_str::<Vec<String>>(mapped).ok()?.iter().find_map(|name| named(name));
     }
+
     let name = physical_name(field);
     named(name).or_else(|| stored.iter().position(|other| other.name().eq_ignore_ascii_case(name)))
 }

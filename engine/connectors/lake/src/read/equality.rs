@@ -34,6 +34,7 @@ impl Keys {
         if !file.has_all_columns() {
             return Err(file.mismatch(&"it lacks a column that it deletes by"));
         }
+
         let converter = converter(schema)?;
         let mut rows = converter.empty_rows(0, 0);
         for group in Vec::from_iter(file.groups()) {
@@ -43,10 +44,12 @@ impl Keys {
                 check_size(&deletes.location, rows.size())?;
             }
         }
+
         let mut index = HashTable::with_capacity(rows.num_rows());
         for (at, row) in rows.iter().enumerate() {
             index.entry(hash(row), |other| rows.row(*other) == row, |other| hash(rows.row(*other))).or_insert(at);
         }
+
         Ok(Self { schema: schema.clone(), rows, index })
     }
 
@@ -65,6 +68,7 @@ impl EqualityCache {
         if let Some(keys) = files.get(&deletes.location).filter(|keys| keys.schema == *schema) {
             return Ok(keys.clone());
         }
+
         let keys = Arc::new(Keys::read(store, deletes, schema)?);
         if files.values().chain([&keys]).map(|keys| keys.bytes()).sum::<usize>() > BYTES_MAX {
             files.clear();
@@ -94,6 +98,7 @@ impl EqualityFilter {
             check_size(&file.location, bytes)?;
             filter.0.entry(columns.into_iter().map(|column| find_or_add(read, column)).collect()).or_default().push(keys);
         }
+
         Ok(filter)
     }
 
@@ -109,6 +114,7 @@ impl EqualityFilter {
                 }
             }
         }
+
         Ok(())
     }
 }
@@ -163,6 +169,7 @@ mod tests {
         let mut writer = ArrowWriter::try_new(stored.as_file(), former.clone(), None).unwrap();
         writer.write(&RecordBatch::try_new(former, vec![Arc::new(Int32Array::from(vec![Some(2), None]))]).unwrap()).unwrap();
         writer.close().unwrap();
+
         let location = stored.path().display().to_string();
         let bytes = stored.as_file().metadata().unwrap().len();
         let schema = Schema::new(vec![field("k", DataType::Int64, 1), field("v", DataType::Int64, 2)]);
@@ -183,6 +190,7 @@ mod tests {
             };
             EqualityFilter::load(&store, &schema, &file, &mut read, &cache)
         };
+
         let columns = [vec![Some(2); 4], vec![Some(1), Some(2), None, Some(0)]]
             .map(|values| ("c", Arc::new(Int64Array::from(values)) as ArrayRef));
         let mut kept = BooleanBufferBuilder::new(4);

@@ -59,6 +59,7 @@ impl FileReader {
         });
         let schema = schema.project(columns).map_err(Diagnostic::internal)?;
         let file = ParquetFile::open(store, &file.location, file.bytes, Arc::new(schema), wanted)?;
+
         Ok(Self {
             groups: file.groups().collect(),
             file,
@@ -135,6 +136,7 @@ impl FileReader {
             kept.set_bit((position - positions.start) as usize, self.keeps_listed);
         }
         self.equality.apply(rows, &mut kept)?;
+
         let kept = BooleanArray::new(kept.finish(), None);
         let rows = rows.project(&Vec::from_iter(0..self.width)).and_then(|rows| filter_record_batch(&rows, &kept));
         let positions = UInt64Array::from_iter_values(kept.values().set_indices().map(|row| positions.start + row as u64));

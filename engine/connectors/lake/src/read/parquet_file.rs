@@ -77,6 +77,7 @@ impl ParquetFile {
         let input = store.parquet(location, bytes)?;
         let options = ArrowReaderOptions::new().with_skip_arrow_metadata(true);
         let metadata = load_metadata(&input, options).map_err(|error| undecodable(location, &input, &error))?;
+
         let mut columns = Vec::new();
         let mut roots = Vec::new();
         for (field, Wanted { is_stored, default }) in schema.fields().iter().zip(wanted) {
@@ -85,8 +86,10 @@ impl ParquetFile {
             columns.push(root.map_or_else(constant, Column::Stored));
             roots.extend(root);
         }
+
         roots.sort_unstable();
         roots.dedup();
+
         Ok(Self {
             store: store.clone(),
             location: location.to_owned(),
@@ -134,6 +137,7 @@ impl ParquetFile {
         let mask = ProjectionMask::roots(self.metadata.parquet_schema(), self.roots.iter().copied());
         let stored = self.metadata.metadata().row_group(group.index);
         input.select(stored.columns().iter().enumerate().filter(|(leaf, _)| mask.leaf_included(*leaf)).map(|(_, chunk)| chunk));
+
         let mut builder = ParquetRecordBatchReaderBuilder::new_with_metadata(input.clone(), self.metadata.clone())
             .with_projection(mask)
             .with_row_groups(vec![group.index])
@@ -141,6 +145,7 @@ impl ParquetFile {
         if position > group.rows.start {
             builder = builder.with_offset((position - group.rows.start) as usize);
         }
+
         let batches = builder.build().map_err(|error| undecodable(&self.location, &input, &error))?;
         Ok(GroupReader { batches, input, rows_left: group.rows.end - position })
     }
@@ -167,6 +172,7 @@ impl ParquetFile {
             };
             values.map_err(|error| self.mismatch(&format_args!("column `{}`: {error}", field.name())))
         });
+
         let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
         RecordBatch::try_new_with_options(self.schema.clone(), columns.collect::<Result<_>>()?, &options)
             .map_err(|error| self.mismatch(&error))

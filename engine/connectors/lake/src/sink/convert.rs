@@ -35,6 +35,7 @@ pub(super) fn origins(from: &Fields, to: &Fields) -> Vec<Option<usize>> {
 /// checked by value.
 pub(super) fn fits(from: &DataType, to: &DataType) -> bool {
     use DataType as T;
+
     match (from, to) {
         (T::Struct(from), T::Struct(to)) => {
             let origins = origins(from, to);
@@ -98,6 +99,7 @@ impl Converter {
             Some((from, None)) => rows.column(from).clone(),
             Some((from, Some(zone))) => in_utc(rows.column(from), zone, field)?,
         };
+
         // Arrow's message may quote the value.
         let converted = convert(&values, field.data_type()).ok();
         converted.filter(|values| field.is_nullable() || values.null_count() == 0).ok_or_else(|| {
@@ -125,6 +127,7 @@ fn in_utc(local: &ArrayRef, zone: Zone, field: &Field) -> Result<ArrayRef> {
 fn convert(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, ArrowError> {
     let cast = |values: &dyn Array, to| cast_with_options(values, to, &CastOptions { safe: false, ..CastOptions::default() });
     let nulls = values.nulls().cloned();
+
     Ok(match (values.data_type(), to) {
         (DataType::Struct(from), DataType::Struct(to)) => Arc::new(convert_struct(values.as_struct(), &origins(from, to), to)?),
         (DataType::List(_), DataType::List(element)) => {

@@ -41,6 +41,7 @@ impl Declared {
         if options.upserts == Some(true) && spec.primary_key.is_empty() {
             return Err(refuse("upserts need a primary key".to_owned(), "declare PRIMARY KEY (…) NOT ENFORCED"));
         }
+
         let key = if options.upserts == Some(false) { Vec::new() } else { spec.primary_key.clone() };
         let stored = |(at, field): (usize, &FieldRef)| {
             let unfit = |reason: &str| refuse(format!("column `{}`: {reason}", field.name()), "declare it with another type");
@@ -50,6 +51,7 @@ impl Declared {
             let data_type = table.stored_type(field.data_type()).map_err(|reason| unfit(&reason))?;
             Ok(Field::new(field.name(), data_type, field.is_nullable() && !key.contains(&at)))
         };
+
         let fields: Vec<Field> = spec.schema.fields().iter().enumerate().map(stored).collect::<Result<_>>()?;
         let definition = Definition {
             schema: Arc::new(Schema::new(fields)),
@@ -97,6 +99,7 @@ impl Declared {
             tracing::info!(sink = self.name, changes = changes.len(), ?outcome, "changing the schema of {}", self.table.name());
             snapshot = self.load()?;
         }
+
         let message = format!("cannot change the schema of {}: other writers keep committing first", self.table.name());
         Err(Diagnostic::new(Code::SinkUnavailable, message).hint("start the job again"))
     }
@@ -105,12 +108,14 @@ impl Declared {
         snapshot.check_writable(self.has_key())?;
         let mut differences = self.column_differences(snapshot);
         differences.extend(self.other_differences(snapshot.layout()).into_iter().map(|text| (text, None)));
+
         let (texts, changes): (Vec<_>, Vec<_>) = differences.into_iter().unzip();
         let hint = match changes.into_iter().collect::<Option<Vec<_>>>() {
             Some(changes) if may_change || changes.is_empty() => return Ok(changes),
             Some(_) => format!("declare the columns as the table has them, or set '{SCHEMA_EVOLUTION}' = 'true' to change it"),
             None => "declare the table as `tiderace schema` prints it, or write to a new table".to_owned(),
         };
+
         let message = format!("{} differs from its declaration: {}", self.table.name(), texts.join("; "));
         Err(Diagnostic::new(Code::TableMismatch, message).hint(hint))
     }
@@ -128,9 +133,11 @@ impl Declared {
                     format!("`{name}` is NOT NULL, but {}", if own.is_some() { "declared nullable" } else { "not declared" });
                 differences.push((text, (!layout.key.contains(&at)).then_some(SchemaChange::Relax(at))));
             }
+
             if own.is_none() && stored.metadata().contains_key(HAS_DEFAULT) {
                 differences.push((format!("`{name}` has a default value, but is not declared"), None));
             }
+
             let Some((own, stored)) = own.map(|own| (own.data_type(), stored.data_type())) else { continue };
             if is_unreadable(stored) {
                 differences.push((format!("`{name}` has a type that cannot be written"), None));
@@ -139,12 +146,14 @@ impl Declared {
                 differences.push((text, snapshot.can_widen(stored, own).then(|| SchemaChange::Widen(at, own.clone()))));
             }
         }
+
         for (at, own) in declared.iter().enumerate().filter(|(at, _)| !origins.contains(&Some(*at))) {
             // Existing rows would have no key.
             let can_add = !self.definition.key.contains(&at) && find(layout.schema.fields(), own.name()).is_none();
             let change = can_add.then(|| SchemaChange::Add(own.as_ref().clone().with_nullable(true)));
             differences.push((format!("it has no column `{}`", own.name()), change));
         }
+
         differences
     }
 
@@ -157,6 +166,7 @@ impl Declared {
         if !own.is_empty() && !own.eq_ignore_ascii_case(&stored) {
             differences.push(format!("it is partitioned by ({stored}), not by ({own})"));
         }
+
         if self.has_key()
             && !layout.key.is_empty()
             && BTreeSet::from_iter(&self.key_in(layout)) != BTreeSet::from_iter(&layout.key)
@@ -164,6 +174,7 @@ impl Declared {
             let stored = Vec::from_iter(layout.key.iter().map(|at| layout.schema.field(*at).name().as_str())).join(", ");
             differences.push(format!("its key is ({stored}), not ({})", self.names(&self.definition.key).join(", ")));
         }
+
         differences
     }
 

@@ -68,6 +68,7 @@ impl SinkOptions {
         if target_file_bytes == 0 {
             return Err(options.invalid(FILE_SIZE, "must be greater than 0"));
         }
+
         Ok(Self {
             target_file_bytes,
             compaction: options.bool(COMPACTION)?,

@@ -60,15 +60,18 @@ impl Publisher {
         if pieces.is_empty() {
             return Ok(());
         }
+
         let snapshot = self.declared.load()?;
         if !owns_all(&self.marker_key, &*snapshot, pieces) {
             return Err(self.declared.replaced());
         }
+
         let previous = self.marker_max.fetch_max(version, Ordering::Relaxed);
         let found = snapshot.marker(&self.marker_key)?;
         check_marker(&self.declared, found, previous)?;
         self.record.as_ref().map_or(Ok(()), |record| record.check(&self.declared, &*snapshot, found))?;
         check_versions(pieces, run, previous + 1..=version)?;
+
         let marker = Marker { key: self.marker_key.clone(), version };
         self.commit_as(&*snapshot, &marker, pieces, |stamps| stamps.before_commit(&*snapshot, version))?;
         self.record.as_ref().map_or(Ok(()), |record| record.confirm(&self.declared, version))
@@ -79,10 +82,12 @@ impl Publisher {
         let snapshot = self.declared.load()?;
         let sink = &self.declared.name;
         let marker = Marker { key: marker_key(&earlier.job, sink), version: earlier.version };
+
         // A revision that has handed its state on has handed its pieces on, too.
         if marker.key == self.marker_key {
             return Ok(());
         }
+
         if !owns_all(&marker.key, &*snapshot, pieces) {
             tracing::warn!(
                 sink,
@@ -90,6 +95,7 @@ impl Publisher {
             );
             return Ok(());
         }
+
         self.commit_as(&*snapshot, &marker, pieces, |stamps| stamps.before_earlier_commit(&*snapshot, &earlier.job))
     }
 
@@ -103,6 +109,7 @@ impl Publisher {
         if snapshot.marker(&marker.key)? >= Some(marker.version) {
             return Ok(());
         }
+
         self.stamps.as_ref().map_or(Ok(()), stamp)?;
         // Each has its own version: held pieces come again under a later one, even if another revision has committed them.
         let folder = descriptor_folder(snapshot);
@@ -135,10 +142,12 @@ impl Publisher {
         };
         search(&snapshot.layout().data_folder, &is_abandoned)?;
         search(&descriptor_folder(&*snapshot), &|origin| is_abandoned(origin) || Some(origin.version) <= committed)?;
+
         // Someone may have removed the marker and restored an old checkpoint.
         if !found.is_empty() && snapshot.files()?.iter().any(|file| found.contains(&file.location)) {
             return Ok(Vec::new());
         }
+
         Ok(found.into_iter().collect())
     }
 

@@ -76,6 +76,7 @@ impl TableRecord {
         if found >= confirmed || marker.is_none() && snapshot.property(MARKER_RETENTION).is_some() {
             return Ok(());
         }
+
         let message =
             format!("{} has lost rows: it had those of checkpoint {confirmed}, and now ends at checkpoint {found}", self.target);
         if declared.options.accepted_loss != Some(confirmed) {
@@ -84,6 +85,7 @@ impl TableRecord {
                  to go on without those rows, set '{ACCEPT_LOSS}' = '{confirmed}'"
             )));
         }
+
         tracing::warn!(sink = declared.name, code = %Code::CommitMismatch, "{message}");
         self.confirm(declared, found)
     }

@@ -46,6 +46,7 @@ pub(super) struct Session {
 impl Session {
     pub fn begin(declared: Arc<Declared>, run: &JobRun) -> Result<Self> {
         let checkpoints = run.checkpoints.as_ref();
+
         // Even a single commit needs a marker, in case its answer is lost.
         let job = checkpoints.map_or_else(|| Uuid::new_v4().simple().to_string(), |checkpoints| checkpoints.job.clone());
         let mut session = Self {
@@ -64,11 +65,13 @@ impl Session {
             finished: Mutex::default(),
             declared,
         };
+
         if run.worker() == 0 {
             let (snapshot, record) = open_table(&session.declared, run, &session.marker_key)?;
             session.publisher = Some(session.new_publisher(run, &*snapshot, record)?);
             session.snapshot = OnceLock::from(Ok(snapshot));
         }
+
         Ok(session)
     }
 
@@ -84,6 +87,7 @@ impl Session {
                 self.declared.table.name()
             );
         }
+
         let options = CommitOptions {
             write: self.write.clone(),
             compacts,
@@ -91,6 +95,7 @@ impl Session {
             cache_folder: run.checkpoints.as_ref().map(|checkpoints| checkpoints.folder.join(INDEX_FOLDER)),
             run: run.without_sinks(),
         };
+
         let committer = Committer::new(self.declared.table.clone(), snapshot, options)?;
         Ok(Publisher::new(self.declared.clone(), committer, self.marker_key.clone(), record, run))
     }

@@ -66,6 +66,7 @@ impl Stamps {
                 is_stamped = true;
             }
         }
+
         if !is_stamped && self.has_updates && !snapshot.files()?.is_empty() {
             self.history.check_unstamped(&target)
         } else {

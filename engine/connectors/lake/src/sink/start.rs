@@ -24,14 +24,17 @@ pub(super) fn open_table(declared: &Declared, run: &JobRun, marker_key: &str) ->
     {
         return Err(declared.replaced());
     }
+
     let snapshot = found.map_or_else(|| declared.table.create(&declared.definition).and_then(|()| declared.load()), Ok)?;
     let marker = snapshot.marker(marker_key)?;
     check_marker(declared, marker, resumed.map_or(0, |checkpoints| checkpoints.version))?;
     record.as_ref().map_or(Ok(()), |record| record.check(declared, &*snapshot, marker))?;
+
     if let (Some(checkpoints), Some(earlier @ TableRecord { sink: Some(sink), .. })) = (renamed, &earlier) {
         earlier.check(declared, &*snapshot, snapshot.marker(&names::marker_key(&checkpoints.job, sink))?)?;
     }
     Stamps::of(declared, run).map_or(Ok(()), |stamps| stamps.begin(&*snapshot))?;
+
     let snapshot = declared.evolve(snapshot)?;
     if let Some(checkpoints) = run.checkpoints.as_ref().filter(|_| record.is_none()) {
         if earlier.is_none() && !run.is_resync() && declared.has_key() && !snapshot.files()?.is_empty() {
@@ -41,6 +44,7 @@ pub(super) fn open_table(declared: &Declared, run: &JobRun, marker_key: &str) ->
         record = Some(TableRecord::create(declared, checkpoints, &*snapshot)?);
         run.persist_files()?;
     }
+
     Ok((snapshot, record))
 }
 

@@ -57,11 +57,13 @@ impl SinkWriter for Writer {
             Some(piece) => piece,
             None => self.piece.insert(Piece::new(&self.session, &self.input, self.version)?),
         };
+
         let mut refused = piece.without_partition(changes)?;
         refused.extend(piece.too_long(changes)?);
         if refused.is_empty() {
             return piece.write(changes);
         }
+
         let Changes { rows, kinds } = changes;
         let mut is_kept = vec![true; changes.rows.num_rows()];
         for (row, error) in refused {
@@ -77,6 +79,7 @@ impl SinkWriter for Writer {
                 raw,
             });
         }
+
         let kinds = kinds
             .as_ref()
             .map(|kinds| kinds.iter().zip(&is_kept).filter(|(_, is_kept)| **is_kept).map(|(kind, _)| *kind).collect());
@@ -105,12 +108,14 @@ impl Piece {
         let mut options = session.write_options();
         let layout = snapshot.layout().clone();
         let name = session.new_piece(&*snapshot, version);
+
         let key = session.declared.key_in(&layout);
         let mut changed = None;
         if !key.is_empty() {
             options.buffer_bytes /= 2;
             changed = Some(ChangedKeys::new(&layout, &key, options.buffer_bytes, &options.scratch)?);
         }
+
         let converter = Converter::new(input, layout.schema.clone());
         let data = DataWriter::new(session.declared.table.store().clone(), layout, options, name.clone())?;
         Ok(Self { name, snapshot, converter, data, key, changed })
@@ -130,6 +135,7 @@ impl Piece {
                 refused.extend(layout.partitioner.partition(&values, 0).err().map(|error| (row, error)));
             }
         }
+
         Ok(refused)
     }
 
@@ -150,6 +156,7 @@ impl Piece {
                 }
             }
         }
+
         Ok(refused)
     }
 
@@ -160,6 +167,7 @@ impl Piece {
             let keys = Vec::from_iter(self.key.iter().map(|at| rows.column(*at).clone()));
             return changed.record(&keys, self.data.write_tracked(&rows)?.into_iter().map(Some));
         };
+
         // A delete may have only its key, so the rest of it isn't converted.
         let is_kept = BooleanArray::from(Vec::from_iter(kinds.iter().map(|kind| *kind != RowKind::Delete)));
         let kept = filter_record_batch(rows, &is_kept).map_err(|error| Diagnostic::internal(error.to_string()))?;

@@ -58,6 +58,7 @@ impl Match<'_> {
         if let Some(change) = first.get(path).and_then(|first| self.change_since(first)) {
             return Err(scan.changed(&format!("has changed: column `{path}` {change}")));
         }
+
         let (code, message) = match self.stored {
             None => (Code::TableMismatch, format!("{table} has no column `{path}`")),
             Some(stored) if !is_readable(stored) => {

@@ -41,6 +41,7 @@ impl Log {
         if cursor.step == 0 {
             return self.base(scan, origin).map(Some);
         }
+
         let head = self.head(scan, origin, cursor)?;
         let has_news = head.snapshot.version() != cursor.after && self.commit_after(cursor.after).is_none();
         let is_known = self.compared == digest || self.commits.iter().any(|(.., cached)| *cached == digest);
@@ -50,13 +51,16 @@ impl Log {
             }
             self.compared = Some(digest);
         }
+
         if head.snapshot.version() == cursor.after {
             // The end of the history would otherwise hold the watermark forever.
             return if cursor.is_history { Err(scan.changed("was rolled back after the job started")) } else { Ok(None) };
         }
+
         if self.commit_after(cursor.after).is_none() {
             self.read_page(&head.snapshot, cursor.after)?;
         }
+
         let (commit, digest) = self.commit_after(cursor.after).ok_or_else(|| scan.rolled_back())?;
         let mut step = Step::of_commit(scan, head, commit)?;
         step.digest = digest;
@@ -67,6 +71,7 @@ impl Log {
         if let Some(step) = self.base.upgrade() {
             return Ok(step);
         }
+
         let snapshot = pinned(scan, origin, origin.base)?;
         let view = pinned_view(scan, origin, snapshot.clone())?;
         let files = match scan.filter(false).filter(|_| !self.is_resumable) {
@@ -74,10 +79,12 @@ impl Log {
             Some(filter) => snapshot.files_matching(&|file| view.may_match(scan, file, filter))?,
             None => snapshot.files()?,
         };
+
         let followed = origin.base.filter(|_| !scan.options.is_bounded());
         let digest = followed.map(|version| snapshot.commit_digest(version)).transpose()?.flatten();
         let mut step = Step::of_snapshot(scan, view, origin.base, &files);
         step.digest = digest;
+
         let step = Arc::new(step);
         self.base = Arc::downgrade(&step);
         Ok(step)

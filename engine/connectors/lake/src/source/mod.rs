@@ -49,9 +49,11 @@ pub fn describe(table: &dyn Table) -> Result<TableDescription> {
     let mut description = TableDescription::new(Arc::new(Schema::new(readable)));
     description.unsupported = others.iter().map(|field| field.name().clone()).collect();
     description.primary_key = layout.key.iter().map(|at| layout.schema.field(*at).name().clone()).collect();
+
     // A description has no transforms, and a partial list would not match the table.
     if layout.partitioned_by.iter().all(|name| description.schema.index_of(name).is_ok()) {
         description.partitioned_by.clone_from(&layout.partitioned_by);
     }
+
     Ok(description)
 }

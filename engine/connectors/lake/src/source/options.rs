@@ -99,20 +99,24 @@ impl SourceOptions {
             return Err(Diagnostic::new(Code::InvalidOption, "a streaming source cannot have a last snapshot")
                 .hint("remove one of the two options"));
         }
+
         if (self.skips_deletes || self.skips_overwrites) && (self.is_changelog || !self.reads_commits()) {
             return Err(Diagnostic::new(Code::InvalidOption, "only a source that follows appended rows can skip commits")
                 .hint(format!("turn streaming on and '{CHANGELOG}' off, or remove the option that skips them")));
         }
+
         if self.is_changelog && !self.reads_commits() {
             return Err(options
                 .invalid(CHANGELOG, "requires a source that follows commits")
                 .hint("turn streaming on, or remove the option"));
         }
+
         if self.is_changelog && !matches!(self.start, Start::Snapshot(_) | Start::Earliest) {
             return Err(options
                 .invalid(CHANGELOG, "cannot skip the table's earlier rows, since a commit may delete them")
                 .hint("start with a scan of the whole table"));
         }
+
         Ok(())
     }
 }

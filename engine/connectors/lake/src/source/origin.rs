@@ -33,6 +33,7 @@ impl Origin {
             Start::Since(time_ms) => (last_before(table, time_ms)?, None),
             Start::Earliest => (None, None),
         };
+
         let reads_base = snapshot.is_some();
         let is_last = options.end.is_none() && (options.is_bounded() || options.start == Start::Snapshot(At::Latest));
         let last = snapshot.filter(|_| is_last).map_or_else(|| load(table, options.end.map_or(At::Latest, At::Version)), Ok)?;
@@ -64,6 +65,7 @@ fn last_before(table: &dyn Table, time_ms: i64) -> Result<Option<Version>> {
         return Err(Diagnostic::new(Code::InvalidOption, format!("the starting time of {} is in the future", table.name()))
             .hint("check its unit and time zone"));
     }
+
     match load(table, At::Time(time_ms.saturating_sub(1))) {
         // If earlier commits have expired, reading from the first one fails.
         Err(error) if error.code == Code::SnapshotGone => Ok(None),

@@ -109,6 +109,7 @@ impl Pushdown for LakeSource {
                 "a commit may change rows of any age: remove the WATERMARK, and group by a truncated time instead of a window",
             ));
         }
+
         if hints.has_watermark && hints.time.is_none() && !self.scan.options.is_bounded() {
             return Err(Diagnostic::new(
                 Code::Unsupported,
@@ -116,6 +117,7 @@ impl Pushdown for LakeSource {
             )
             .hint("subtract a fixed interval from the event time"));
         }
+
         Ok(Some(Self::shared(Scan { hints: hints.clone(), ..Scan::clone(&self.scan) })))
     }
 }

@@ -100,9 +100,11 @@ impl Lanes {
             1 => lane.cursor.after != step.version || differs(lane.digest),
             _ => false,
         };
+
         if self.lanes.values().any(has_read_other) {
             return Err(scan.rolled_back());
         }
+
         Ok(Vec::from_iter(step.splits.iter().filter_map(|split| {
             let lane = self.lanes.get(&split.lane).filter(|lane| lane.cursor == cursor && !lane.done.contains(&split.number))?;
             Some((split.clone(), lane.partial.get(&split.number).copied().unwrap_or(0)))
@@ -125,12 +127,14 @@ impl Lanes {
         lane.reading = step.version;
         lane.reading_digest = step.digest;
         lane.current_us = lane.current_us.max(watermark_us);
+
         if let Some(position) = position {
             lane.partial.insert(split.number, position);
         } else {
             lane.partial.remove(&split.number);
             lane.done.insert(split.number);
         }
+
         self.changed.insert(split.lane);
     }
 
@@ -140,6 +144,7 @@ impl Lanes {
             after: step.version,
             is_history: cursor.is_history && step.version != self.origin.last,
         };
+
         for (number, lane) in self.lanes.iter_mut().filter(|(_, lane)| lane.cursor == cursor) {
             *lane = Lane { digest: step.digest, ..Lane::at(next, lane.earlier_us.max(lane.current_us)) };
             self.changed.insert(*number);

@@ -76,6 +76,7 @@ mod tests {
             fast.observe(step, step as i64);
         }
         fast.arrive(0, 1000, 7);
+
         for step in 1..=1000 {
             slow.merge(&fast);
             slow.arrive(1, step, 5);

@@ -55,6 +55,7 @@ impl Statistics<'_> {
         let Some((bounds, kind)) = self.column(column).filter(|(_, kind)| !value.is_null() && value.data_type() == **kind) else {
             return true;
         };
+
         let low = lower(&bounds, kind).and_then(|min| min.partial_cmp(value)).unwrap_or(Ordering::Less);
         let high = upper(&bounds, kind).and_then(|max| max.partial_cmp(value)).unwrap_or(Ordering::Greater);
         let is_in_range = match op {

@@ -48,6 +48,7 @@ impl Reader {
                 lock(&session.progress).observe(step, us);
             }
         }
+
         let floor = (session.run.is_some() && session.scan.hints.has_watermark).then(Floor::default);
         Ok(Self { session, init, lanes, share: None, next_split_id: 0, floor, polls: 0, has_moved: true, bytes_read: 0 })
     }
@@ -59,6 +60,7 @@ impl Reader {
             self.lanes = session.origin.get().map(|origin| Lanes::new(&session.scan, origin, self.init));
             self.has_moved |= self.lanes.is_some();
         }
+
         // Waiting for the origin must not count toward the idle timeout.
         let Some(lanes) = &self.lanes else { return Ok(SourcePoll::More) };
         let Some(cursor) = lanes.cursor(&session.scan) else { return Ok(SourcePoll::Finished) };
@@ -70,6 +72,7 @@ impl Reader {
         if self.share.is_some() {
             return self.read(out).map(|()| SourcePoll::More);
         }
+
         let answer = self.load_share()?;
         match (&mut self.share, &mut self.floor) {
             (Some(share), Some(floor)) if !share.is_empty() => floor.open(out),
@@ -79,6 +82,7 @@ impl Reader {
             }
             (None, _) => std::thread::sleep(WAIT),
         }
+
         Ok(answer)
     }
 
@@ -94,6 +98,7 @@ impl Reader {
                 return Ok(());
             }
         }
+
         lanes.finish_step(share.cursor, &share.step);
         self.share = None;
         self.has_moved = true;
@@ -121,6 +126,7 @@ impl SourceReader for Reader {
             }
             return Ok(SourcePoll::More);
         }
+
         match self.advance(out) {
             // A stop ends the wait for the store. The position matches what was delivered, and no poll follows.
             Err(error) if error.code == Code::SourceUnavailable && self.session.run.as_ref().is_some_and(JobRun::is_stopped) => {
@@ -162,6 +168,7 @@ impl SourceReader for Reader {
                 floor.arrive(self.polls, cursor.step);
             }
         }
+
         let least_unread_us = self.least_unread_us();
         progress.extend(self.floor.as_mut().and_then(|floor| floor.report(&lock(&self.session.progress), least_unread_us)));
     }

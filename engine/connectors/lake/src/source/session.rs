@@ -92,6 +92,7 @@ impl Session {
         if std::mem::replace(&mut *lock(&self.sent_progress), progress.clone()) != progress {
             messages.push(Message::Progress(progress));
         }
+
         let peers = (0..run.workers()).filter(|worker| *worker != run.worker());
         let encoded = messages.iter().map(|message| serde_json::json!(message).to_string().into_bytes());
         encoded.flat_map(|bytes| peers.clone().map(move |peer| (peer, bytes.clone()))).collect()

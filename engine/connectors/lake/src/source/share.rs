@@ -40,6 +40,7 @@ impl Share {
         let Some(step) = lock(&session.log).step(scan, &lanes.origin, cursor, lanes.digest(cursor))? else {
             return if lanes.has_passed(cursor) { Err(scan.rolled_back()) } else { Ok(None) };
         };
+
         let id = |number: u32| next_id.wrapping_add(number) % FLOOR.0;
         let unread = lanes.unread(scan, cursor, &step)?.into_iter();
         let mut queue = Vec::from_iter(unread.map(|(split, start)| Unread { id: SplitId(id(split.number)), split, start }));
@@ -83,6 +84,7 @@ impl Share {
                 unopened.insert(self.step.open(&session.scan, split, *start, &session.equality)?)
             }
         };
+
         let Some(rows) = reader.next().transpose()? else {
             let bytes = split.bytes.end - split.bytes.start;
             lanes.advance(&self.step, split, None, None);
@@ -92,11 +94,13 @@ impl Share {
             self.queue.pop_front();
             return Ok(bytes);
         };
+
         let batch = in_declared_types(&session.scan, *id, split, &rows)?;
         let watermark_us = greatest_us(&session.scan.hints, &batch.rows)?;
         if let Some(us) = watermark_us {
             lock(&session.progress).observe(self.cursor.step, us);
         }
+
         lanes.advance(&self.step, split, Some(reader.next_position()), watermark_us);
         out.extend((!rows.positions.is_empty()).then_some(SourceEvent::Rows(batch)));
         Ok(0)

@@ -83,9 +83,11 @@ impl Step {
                      '{CHANGELOG}' = 'true', {START_OVER}"
                 ))
             })?;
+
             scan.skipped.add(commit.version);
             return Ok(Self { version: Some(commit.version), digest: None, splits: Vec::new(), view, is_commit: true });
         }
+
         all.extend(changes(&commit.added, &commit.removed, false));
         Ok(Self { version: Some(commit.version), digest: None, splits: Vec::new(), view, is_commit: true }.with_splits(scan, all))
     }
@@ -108,6 +110,7 @@ impl Step {
                 number += 1;
             }
         }
+
         self
     }
 
@@ -122,6 +125,7 @@ impl Step {
             FileReader::open_with(scan.table.store(), snapshot, &snapshot.layout().schema, file, &self.view.columns, cache)?
                 .part(split.bytes.clone(), position)
                 .pruned(|bounds| filter.is_none_or(|filter| Statistics { schema: &scan.schema, bounds }.may_match(filter)));
+
         Ok(match other {
             Some(other) => reader.only(deleted(other)? - deleted(file)?),
             None => reader.without(deleted(file)?),

@@ -42,12 +42,14 @@ impl ReadOnly {
         let failed = |error| convert(path, error);
         let entry = self.store.head(&location).and_then(|entry| entry.ok_or_else(|| not_found(&location))).map_err(failed)?;
         let range = options.range.as_ref().map(|range| range.as_range(entry.bytes)).transpose().map_err(generic)?;
+
         // A hint file may be replaced between the two requests, so the size is taken from the content.
         let content = match &range {
             _ if options.head => Ok(bytes::Bytes::new()),
             Some(range) => self.store.get_range(&location, range.clone()),
             None => self.store.get(&location),
         };
+
         let content = content.map_err(failed)?;
         let range = range.unwrap_or(0..content.len() as u64);
         let payload = GetResultPayload::Stream(stream::iter([Ok(content)]).boxed());

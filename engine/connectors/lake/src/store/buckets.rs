@@ -46,6 +46,7 @@ impl Buckets {
         if clients.len() >= CLIENTS_MAX {
             clients.retain(|(_, name), _| name == bucket);
         }
+
         let connect = || {
             let source = self.source.clone();
             let vended = move || source.get().map_or_else(|| Ok(Arc::default()), |source| source());

@@ -49,6 +49,7 @@ impl File for LocalFile<'_> {
         let failed = |error| self.failed("write", &error);
         let content = fs::File::open(file).map_err(failed)?;
         self.synced(content.sync_all())?;
+
         match self.create_folder().and_then(|_| fs::rename(file, self.path)) {
             Ok(()) => self.sync_folders(),
             Err(error) if error.kind() == ErrorKind::CrossesDevices => {
@@ -73,6 +74,7 @@ impl File for LocalFile<'_> {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -117,6 +119,7 @@ impl LocalFile<'_> {
             }
             self.synced(folder.sync_all())?;
         }
+
         Ok(())
     }
 
@@ -143,6 +146,7 @@ fn read(path: &Path, range: Range<u64>) -> io::Result<Bytes> {
     if length > READ_BYTES_MAX {
         return Err(io::Error::other(format!("{length} bytes exceed the limit of {READ_BYTES_MAX}")));
     }
+
     let mut content = Vec::with_capacity(length as usize);
     file.seek(SeekFrom::Start(range.start))?;
     file.take(length).read_to_end(&mut content)?;

@@ -29,6 +29,7 @@ pub fn normalize(path: &str) -> Result<String, &'static str> {
         None => path,
     };
     let mut absolute = std::path::absolute(local).map_err(|_| "cannot be empty")?;
+
     // Metadata stores locations as URLs, which resolve `..` without the file system.
     for name in &std::mem::take(&mut absolute) {
         if name == ".." {
@@ -37,9 +38,11 @@ pub fn normalize(path: &str) -> Result<String, &'static str> {
             absolute.push(name);
         }
     }
+
     if absolute == Path::new("/") {
         return Err("cannot be the root folder");
     }
+
     absolute.into_os_string().into_string().map_err(|_| "must be valid UTF-8")
 }
 

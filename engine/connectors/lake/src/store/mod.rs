@@ -135,11 +135,13 @@ impl Store {
         if range.is_empty() {
             return Ok(Bytes::new());
         }
+
         let content = self.file(location)?.get(Some(range.clone()))?.ok_or_else(|| not_found(location))?;
         if content.len() as u64 != range.end - range.start {
             return Err(Diagnostic::new(Code::CorruptFile, format!("'{location}' ends before byte {}", range.end))
                 .hint("restore the file from a backup"));
         }
+
         Ok(content)
     }
 

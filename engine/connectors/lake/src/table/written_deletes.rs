@@ -36,6 +36,7 @@ impl WrittenDeletes {
         entries.by_name.insert(name.clone(), positions.clone());
         entries.queue.push_back((name, bytes));
         entries.bytes += bytes;
+
         while entries.bytes > BYTES_MAX
             && let Some((oldest, bytes)) = entries.queue.pop_front()
         {

@@ -78,6 +78,7 @@ impl Backlog {
         if self.bytes < self.bytes_max && self.batches.len() < BATCHES_MAX {
             return Ok(());
         }
+
         let file = self.spill.take().map_or_else(|| tempfile::tempfile_in(&self.folder), Ok).map_err(failed)?;
         let mut encoded = Vec::new();
         for queue in &mut self.queues {
@@ -91,6 +92,7 @@ impl Backlog {
                 Ok(())
             })?;
         }
+
         self.batches.clear();
         self.spill = Some(file);
         self.bytes = 0;
@@ -109,6 +111,7 @@ impl Backlog {
                 }
             }
         }
+
         gather(&self.batches, &queue.rows, write)
     }
 

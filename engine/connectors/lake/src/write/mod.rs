@@ -141,6 +141,7 @@ impl DataWriter {
         if rows.num_rows() == 0 {
             return Ok(());
         }
+
         let used = self.select(rows)?;
         let stored = rows.project(&self.schema.columns).map_err(failed)?;
         let row_bytes = rows_bytes(&stored).div_ceil(stored.num_rows()) as u64;
@@ -148,23 +149,28 @@ impl DataWriter {
         if self.encoders == 0 && unencoded_bytes() > UNENCODED_BYTES_MAX.min(self.options.file_bytes) {
             self.start_encoders()?;
         }
+
         if used.iter().any(|slot| *slot >= self.encoders) {
             self.backlog.push_batch(stored.clone());
         }
+
         for slot in used {
             let selected = std::mem::take(&mut self.slots[slot].selected);
             let first = self.reserve(slot, selected.len());
             placed(&selected, first);
+
             if slot < self.encoders {
                 self.encode(slot, first.file, &stored, selected)?;
             } else {
                 self.backlog.assign(slot, &selected);
                 self.slots[slot].bytes += (row_bytes * selected.len() as u64).div_ceil(COMPRESSION_RATIO);
             }
+
             if self.slots[slot].bytes >= self.options.file_bytes {
                 self.close(slot)?;
             }
         }
+
         self.limit_memory()
     }
 
@@ -176,9 +182,11 @@ impl DataWriter {
             self.backlog.drain(slot, |rows| encoder.write(rows))?;
             self.slots[slot].encoder = Some(encoder);
         }
+
         if self.slots.len() <= self.encoders {
             self.backlog.clear();
         }
+
         Ok(())
     }
 
@@ -190,6 +198,7 @@ impl DataWriter {
             self.slots[slot].selected.extend(0..rows.num_rows() as u32);
             return Ok(vec![slot]);
         }
+
         let fields = values.iter().map(|array| SortField::new(array.data_type().clone())).collect();
         let keys = RowConverter::new(fields).and_then(|converter| converter.convert_columns(&values)).map_err(failed)?;
         let mut used = Vec::new();
@@ -200,6 +209,7 @@ impl DataWriter {
             }
             self.slots[slot].selected.push(row as u32);
         }
+
         Ok(used)
     }
 
@@ -230,6 +240,7 @@ impl DataWriter {
         } else {
             encoder.write(&take_record_batch(rows, &UInt32Array::from(selected)).map_err(failed)?)?;
         }
+
         self.slots[slot].bytes = encoder.bytes();
         self.slots[slot].encoder = Some(encoder);
         Ok(())
@@ -255,11 +266,13 @@ impl DataWriter {
         if self.backlog.is_full() || self.slots.len() > PARTITIONS_MAX {
             return self.close_all();
         }
+
         let bytes_max = self.row_group_bytes();
         let encoders = self.slots.iter_mut().take(self.encoders).filter_map(|slot| slot.encoder.as_mut());
         for encoder in encoders {
             encoder.limit_row_group(bytes_max)?;
         }
+
         self.backlog.limit_memory()
     }
 

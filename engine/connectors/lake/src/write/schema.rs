@@ -52,6 +52,7 @@ fn named(field: &Field, name: &str) -> FieldRef {
         }
         other => other.clone(),
     };
+
     let id = field.metadata().get(FIELD_ID).map(|id| (FIELD_ID.to_owned(), id.clone()));
     Arc::new(Field::new(name, data_type, field.is_nullable()).with_metadata(id.into_iter().collect()))
 }

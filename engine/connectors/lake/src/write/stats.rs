@@ -68,9 +68,11 @@ fn bounds(statistics: &Statistics, data_type: &DataType) -> Option<(Value, Value
     fn both<T>(of: &ValueStatistics<T>, value: impl Fn(&T) -> Option<Value>) -> Option<(Value, Value)> {
         value(of.min_opt()?).zip(value(of.max_opt()?))
     }
+
     let is_decimal = matches!(data_type, DataType::Decimal128(..));
     let integer = |value: i64| Some(if is_decimal { Value::Decimal(value.into()) } else { Value::Int(value) });
     let float = |value: f64| (!value.is_nan()).then_some(Value::Float(value.to_bits()));
+
     let bytes = |value: &[u8]| match data_type {
         DataType::Utf8 => str::from_utf8(value).ok().map(|text| Value::Text(text.to_owned())),
         DataType::Decimal128(..) => {
@@ -79,6 +81,7 @@ fn bounds(statistics: &Statistics, data_type: &DataType) -> Option<(Value, Value
         }
         _ => Some(Value::Bytes(value.to_vec())),
     };
+
     match statistics {
         Statistics::Boolean(of) => both(of, |value| Some(Value::Bool(*value))),
         Statistics::Int32(of) => both(of, |value| integer((*value).into())),

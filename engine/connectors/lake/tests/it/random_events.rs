@@ -29,6 +29,7 @@ impl Site {
             true => ("PRIMARY KEY NOT ENFORCED", "SELECT n % 2, max(n) FROM t GROUP BY n % 2"),
             false => ("", "SELECT n % 2, n FROM t"),
         };
+
         let sink = &self.sink;
         let options = self.lake.options();
         let sql = format!(
@@ -40,10 +41,12 @@ impl Site {
         job.flush()?;
         job.stop()?;
         self.sent += 1;
+
         let first = if self.is_keyed { self.sent.saturating_sub(2) } else { 0 };
         let mut expected = Vec::from_iter((first..self.sent).map(|n| n.to_string()));
         expected.sort();
         assert_eq!(self.lake.read("n BIGINT"), expected);
+
         Ok(())
     }
 
@@ -77,6 +80,7 @@ fn random_events_around_a_table_give_the_right_rows_or_an_error() {
         let copy = site.lake.path("copy");
         site.step(1);
         assert!(Command::new("cp").arg("-a").args([&root, &copy]).status().unwrap().success());
+
         for _ in 0..rounds(3, 8) {
             if below(2) == 0 {
                 site.sink.push('x');
@@ -88,6 +92,7 @@ fn random_events_around_a_table_give_the_right_rows_or_an_error() {
             }
             site.step(1 + below(2));
         }
+
         fs::remove_dir_all(&root).unwrap();
         if below(2) == 0 {
             fs::rename(&copy, &root).unwrap();
@@ -95,6 +100,7 @@ fn random_events_around_a_table_give_the_right_rows_or_an_error() {
             let key = if is_keyed { "PRIMARY KEY NOT ENFORCED" } else { "" };
             site.lake.insert(&format!("(k BIGINT {key}, n BIGINT)"), "VALUES (0, -1)").unwrap();
         }
+
         site.sink.extend((below(2) == 0).then_some('y'));
         let error = site.write(1).unwrap_err();
         assert!([Code::CommitMismatch, Code::TableChanged].contains(&error.code), "{format:?}: {error}");

@@ -30,6 +30,7 @@ impl<'a> Collection<'a> {
         let connection = Connection::open(&settings.server, &settings.namespace.db, monitor, failures)?;
         let hello = connection.run(rawdoc! { "hello": 1 })?;
         check_server(settings, &hello)?;
+
         let (uuid, options) = describe(&connection, &settings.namespace, uuid)?;
         let has_images = options.get_document("changeStreamPreAndPostImages").and_then(|images| images.get_bool("enabled"));
         if settings.layout.has_images && !has_images.unwrap_or(false) {
@@ -39,6 +40,7 @@ impl<'a> Collection<'a> {
                 &format!("run db.runCommand({{collMod: {name:?}, changeStreamPreAndPostImages: {{enabled: true}}}})"),
             ));
         }
+
         let committed = hello.get_document("lastWrite").and_then(|last| last.get_document("majorityOpTime")?.get_timestamp("ts"));
         Ok(Self {
             settings,
@@ -80,15 +82,18 @@ fn describe(connection: &Connection, namespace: &Namespace, expected: Option<&st
             }
         });
     }
+
     let found = found.get_document(0)?;
     let kind = found.get_str("type")?;
     if kind != "collection" {
         return Err(not_set_up(format!("'{namespace}' is a {kind}, which has no change stream"), "name an ordinary collection"));
     }
+
     let uuid = base64(found.get_document("info")?.get_binary("uuid")?.bytes);
     if expected.is_some_and(|expected| expected != uuid) {
         return Err(changed(namespace, "replaced by another of the same name"));
     }
+
     Ok((uuid, found.get_document("options")?.to_owned()))
 }
 

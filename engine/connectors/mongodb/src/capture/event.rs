@@ -43,12 +43,14 @@ impl<'a> Event<'a> {
         let namespace = &settings.namespace;
         let has_images = settings.layout.has_images;
         let time_ms = self.fields.get_datetime("wallTime").map_or(i64::from(self.time.time) * 1000, DateTime::timestamp_millis);
+
         let image = |name: &str| {
             self.fields.get_document(name).map_err(|_| {
                 Diagnostic::new(Code::ChangesGone, format!("a change of '{namespace}' lacks its pre- or post-image"))
                     .hint(format!("the images have expired, or were disabled at the time; {START_OVER}"))
             })
         };
+
         match self.fields.get_str("operationType")? {
             "insert" => rows.insert(image("fullDocument")?, time_ms)?,
             "update" | "replace" if has_images => {
@@ -67,6 +69,7 @@ impl<'a> Event<'a> {
             "rename" => return Err(changed(namespace, "renamed, or replaced by a rename")),
             other => return Err(changed(namespace, &format!("changed by the unknown operation '{other}'"))),
         }
+
         Ok(())
     }
 }
@@ -86,6 +89,7 @@ impl Fragments {
         if self.0.as_bytes().len() + part.as_bytes().len() > EVENT_BYTES_MAX {
             return Err(Fault::Refused(format!("a change event exceeds {} MiB", EVENT_BYTES_MAX >> 20)));
         }
+
         let is_last = split.get_i32("fragment")? == split.get_i32("of")?;
         for field in part {
             let (name, value) = field?;
@@ -93,6 +97,7 @@ impl Fragments {
                 self.0.append(name, value);
             }
         }
+
         Ok(is_last.then(|| Cow::Owned(std::mem::take(&mut self.0))))
     }
 }

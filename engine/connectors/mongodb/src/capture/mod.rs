@@ -38,6 +38,7 @@ pub fn start(settings: Arc<Settings>, offset: Offset, run: &JobRun, monitor: Arc
             drop(sender.send(Err(fault.diagnose(&settings.server, &settings.namespace))));
         }
     })?;
+
     Ok(deliveries)
 }
 
@@ -46,6 +47,7 @@ pub fn check_resumable(settings: Arc<Settings>, offset: Offset) -> Result<()> {
     if offset.collection.is_none() || settings.start == Start::Snapshot {
         return Ok(());
     }
+
     // The caller may be on an async runtime, where another one cannot block.
     let thread = spawn(move || {
         Collection::open(&settings, offset.collection.as_deref(), Arc::default(), 0)
@@ -71,6 +73,7 @@ fn read_with_retries(settings: &Settings, monitor: &Arc<Monitor>, output: &mut O
             Err(Fault::SnapshotExpired) => "it has no snapshot to read from".to_owned(),
             outcome => return outcome,
         };
+
         let until = Instant::now() + (BACKOFF_MIN * (1 << output.failures.min(8))).min(BACKOFF_MAX);
         output.roll_back(format!("{}, which is unavailable: {why}", settings.server))?;
         while Instant::now() < until {

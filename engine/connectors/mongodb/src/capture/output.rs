@@ -66,6 +66,7 @@ impl<'a> Output<'a> {
             self.monitor.set_waiting(None);
         }
         self.offset.id_types = self.rows.id_types;
+
         let rows = self.rows.take()?;
         let is_due = self.delivered_at.elapsed() >= heartbeat || !self.delivered.is_consistent();
         if !rows.is_empty() || is_due && self.offset != self.delivered {
@@ -73,6 +74,7 @@ impl<'a> Output<'a> {
             self.delivered = self.offset.clone();
             self.delivered_at = Instant::now();
         }
+
         Ok(())
     }
 

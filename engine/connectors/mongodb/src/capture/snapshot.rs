@@ -27,15 +27,18 @@ pub fn read(collection: &Collection<'_>, output: &mut Output<'_>) -> Attempt<()>
             reply => reply,
         }?;
         let cursor = reply.get_document("cursor")?;
+
         let read_at = cursor.get_timestamp("atClusterTime")?;
         if time != Some(read_at) {
             advance(collection, output, read_at)?;
             advanced_at = Some(Instant::now());
         }
+
         let mut last = None;
         for document in stream::documents(cursor.get_array("firstBatch")?) {
             output.rows.insert(last.insert(document?), 0)?;
         }
+
         // A dropped collection looks like an empty one.
         let Some(last) = last else { return collection.check_not_replaced() };
         let id = last.get("_id")?.ok_or_else(|| Fault::Refused("a document has no _id".into()))?;
@@ -50,6 +53,7 @@ fn advance(collection: &Collection<'_>, output: &mut Output<'_>, time: Timestamp
     if time < offset.time {
         return Err(Fault::Unavailable("the member is behind the job's position".into()));
     }
+
     if offset.progress != Progress::NotStarted && (time > offset.time || offset.token.is_some()) {
         if collection.settings.start == Start::Snapshot {
             let namespace = &collection.settings.namespace;
@@ -58,6 +62,7 @@ fn advance(collection: &Collection<'_>, output: &mut Output<'_>, time: Timestamp
             stream::follow(collection, output, Some(time))?;
         }
     }
+
     output.offset.time = time;
     output.offset.token = None;
     output.offset.is_in_transaction = false;
@@ -71,11 +76,13 @@ fn find(collection: &Collection<'_>, progress: &Progress, time: Option<Timestamp
     if let Some(time) = time {
         concern.append(cstr!("atClusterTime"), time);
     }
+
     let filter = match progress {
         // Outside of `$expr`, `$gt` matches only ids of the same type.
         Progress::Through(id) => rawdoc! { "$expr": { "$gt": ["$_id", id.clone()] } },
         Progress::NotStarted | Progress::Complete => RawDocumentBuf::new(),
     };
+
     let size = i64::from(settings.chunk_documents);
     collection.connection.run(rawdoc! {
         "find": settings.namespace.coll.as_str(),

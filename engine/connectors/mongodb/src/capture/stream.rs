@@ -20,6 +20,7 @@ pub fn follow(collection: &Collection<'_>, output: &mut Output<'_>, until: Optio
     loop {
         let batch = collection.connection.next_batch(&mut cursor, settings.poll_wait)?;
         let events = batch.doc_slices()?;
+
         // No event marks the end of a transaction, so the previous batch may still wait for it.
         let mut is_held = output.offset.is_in_transaction;
         for part in documents(events) {
@@ -28,6 +29,7 @@ pub fn follow(collection: &Collection<'_>, output: &mut Output<'_>, until: Optio
             if until.is_some_and(|until| event.time > until) {
                 return Ok(());
             }
+
             if event.time != output.offset.time && std::mem::take(&mut is_held) {
                 output.offset.is_in_transaction = false;
                 output.deliver()?;
@@ -38,6 +40,7 @@ pub fn follow(collection: &Collection<'_>, output: &mut Output<'_>, until: Optio
             output.offset.last_change = Some(event.time);
             set_token(&mut output.offset, event.token)?;
         }
+
         if events.is_empty() && fragments.is_empty() {
             let token = batch.as_raw_document().get_document("cursor")?.get_document("postBatchResumeToken")?;
             output.offset.is_in_transaction = false;
@@ -48,6 +51,7 @@ pub fn follow(collection: &Collection<'_>, output: &mut Output<'_>, until: Optio
                 None => set_token(&mut output.offset, token)?,
             }
         }
+
         if !output.offset.is_in_transaction || output.is_full() {
             output.deliver_unless_idle(settings.heartbeat)?;
         }
@@ -78,6 +82,7 @@ fn has_change_at(collection: &Collection<'_>, time: Timestamp) -> Attempt<bool> 
         "cursor": { "batchSize": 1 },
         "readConcern": { "level": "majority" },
     };
+
     let mut cursor = collection.connection.tail(command, 1, settings.poll_wait)?;
     loop {
         let batch = collection.connection.next_batch(&mut cursor, settings.poll_wait)?;
@@ -97,6 +102,7 @@ pub fn open(collection: &Collection<'_>, offset: &Offset, until: Option<Timestam
         // The chunk may have come from a member that is further ahead.
         concern.append(cstr!("afterClusterTime"), until);
     }
+
     let command = rawdoc! {
         "aggregate": settings.namespace.coll.as_str(),
         "pipeline": pipeline(collection, offset),
@@ -114,16 +120,19 @@ fn pipeline(collection: &Collection<'_>, offset: &Offset) -> RawArrayBuf {
     } else {
         rawdoc! { "fullDocument": "updateLookup" }
     };
+
     let next = Timestamp { increment: offset.time.increment.saturating_add(1), ..offset.time };
     match &offset.token {
         Some(token) => stream.append(cstr!("resumeAfter"), token),
         None => stream.append(cstr!("startAtOperationTime"), next),
     }
+
     let mut stages = vec![rawdoc! { "$changeStream": stream }];
     if let Progress::Through(id) = &offset.progress {
         let is_passed = rawdoc! { "$expr": { "$lte": ["$documentKey._id", id.clone()] } };
         stages.push(rawdoc! { "$match": { "$or": [is_passed, { "documentKey": { "$exists": false } }] } });
     }
+
     stages.push(rawdoc! { "$project": event::projection(layout) });
     stages.extend(collection.can_split_events.then(|| rawdoc! { "$changeStreamSplitLargeEvent": {} }));
     stages.iter().collect()

@@ -76,11 +76,14 @@ impl Executor {
                     is_reported = true;
                 }
             }
+
             Err(Fault::Unavailable(format!("no answer within {} s", self.timeout.as_secs())))
         });
+
         if is_reported && result.is_ok() {
             self.monitor.set_waiting(None);
         }
+
         result
     }
 }
@@ -101,12 +104,14 @@ impl Connection {
             server: server.to_string(),
             timeout: REQUEST_TIMEOUT * (1 << failures.min(TIMEOUT_DOUBLINGS_MAX)),
         };
+
         let client = executor.wait(Duration::ZERO, async {
             let mut options = ClientOptions::parse(server.uri.as_str()).await?;
             options.app_name.get_or_insert_with(|| "tiderace".into());
             options.server_selection_timeout.get_or_insert(SELECTION_TIMEOUT);
             Client::with_options(options)
         })?;
+
         let preference = client.selection_criteria().cloned().unwrap_or(ReadPreference::Primary.into());
         Ok(Self { database: client.database(database), preference, executor })
     }

@@ -33,6 +33,7 @@ impl Server {
                 .invalid("hosts", "must be a list of host:port, not a connection string")
                 .hint("put the other parts into 'scheme', 'username', 'password' and 'connection.options'"));
         }
+
         let uri = format!("{scheme}://{}{hosts}/?{}", login(options)?, parameters(options)?);
         let keys = ["hosts", "username", "password", PARAMETERS];
         if keys.iter().all(|key| options.text(key) != Some(Secrets::UNKNOWN)) {
@@ -43,6 +44,7 @@ impl Server {
                 })?;
             }
         }
+
         Ok(Self { uri, shown: options.secret_name("hosts").map_or(hosts, |name| format!("SECRET '{name}'")) })
     }
 }
@@ -63,15 +65,18 @@ fn parameters(options: &Options) -> Result<&str> {
         let Some((key, value)) = pair.split_once('=') else {
             return Err(options.invalid(PARAMETERS, "must have the form name=value&name=value"));
         };
+
         if !KNOWN_PARAMETERS.split(", ").chain(WRITE_PARAMETERS.split(", ")).any(|known| known.eq_ignore_ascii_case(key)) {
             let error = options.invalid(PARAMETERS, format!("does not support '{key}'"));
             return Err(error.hint(format!("remove it; the supported options are {KNOWN_PARAMETERS}")));
         }
+
         if key.eq_ignore_ascii_case("authMechanism") && !MECHANISMS.contains(&value) {
             let error = options.invalid(PARAMETERS, format!("does not support the login mechanism {value}"));
             return Err(error.hint(format!("use one of {}", MECHANISMS.join(", "))));
         }
     }
+
     Ok(text)
 }
 

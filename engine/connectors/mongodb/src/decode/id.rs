@@ -43,6 +43,7 @@ pub fn append(column: &mut Column, id: RawBsonRef<'_>, text: &mut String) -> Dec
         (Kind::Text(_), _) => write_plain(id, text)?,
         _ => return mismatch(column, id),
     }
+
     column.append_text(text, TextRules::default())
 }
 

@@ -42,10 +42,12 @@ impl Layout {
         let id = physical().find(|(_, field)| field.name() == ID);
         let key = id.filter(|(at, _)| table.primary_key == [*at]);
         check_key(table.name, key.map(|(_, field)| field), is_upsert)?;
+
         let metadata = table.metadata.iter().map(|(at, key)| Ok((*at, metadata(table.schema.field(*at), key, has_images)?)));
         let is_required =
             |field: &Field| table.physical.field_with_name(field.name()).is_ok_and(|declared| !declared.is_nullable());
         let required = physical().filter(|(_, field)| field.is_nullable() && is_required(field));
+
         Ok(Self {
             schema: table.schema.clone(),
             has_images,

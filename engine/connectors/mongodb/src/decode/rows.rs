@@ -46,6 +46,7 @@ impl<'a> Rows<'a> {
         for column in &mut fields.columns {
             mark_json(column);
         }
+
         Ok(Self {
             id_types,
             layout,
@@ -89,6 +90,7 @@ impl<'a> Rows<'a> {
         let row = self.fields.rows();
         let decoded = self.append_id(document)?.and_then(|()| self.append_values(document, change, time_ms));
         let is_valid = decoded.is_ok();
+
         if let Err(flaw) = decoded {
             self.fields.kill_from(row);
             // A bad document was reported when it was written, and has no row to delete.
@@ -99,10 +101,12 @@ impl<'a> Rows<'a> {
             self.fields.end_row();
             self.weights.push(if change == Change::Delete { -1 } else { 1 });
         }
+
         self.open_bytes += document.as_bytes().len();
         if self.fields.rows() >= BATCH_ROWS_MAX || self.open_bytes >= BATCH_BYTES_MAX {
             self.seal()?;
         }
+
         Ok(is_valid)
     }
 
@@ -118,6 +122,7 @@ impl<'a> Rows<'a> {
                 Diagnostic::new(Code::UnsupportedSchema, message).hint("declare `_id` as JSON, which keeps each id's type")
             );
         }
+
         Ok(appended)
     }
 
@@ -135,15 +140,18 @@ impl<'a> Rows<'a> {
             };
             append(&mut columns[*at], value, &mut self.scratch)?;
         }
+
         if change == Change::Delete && !self.layout.has_images {
             let mut others = columns.iter_mut().filter(|column| column.len() == row);
             return others.try_for_each(|column| append(column, RawBsonRef::Null, &mut self.scratch));
         }
+
         for name in &self.layout.required {
             if matches!(document.get(name).map_err(malformed)?, None | Some(RawBsonRef::Null | RawBsonRef::Undefined)) {
                 return missing(name);
             }
         }
+
         append_fields(columns, row, document, &mut self.scratch)
     }
 

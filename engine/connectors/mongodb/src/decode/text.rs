@@ -59,6 +59,7 @@ pub fn write_plain(value: RawBsonRef<'_>, out: &mut String) -> Decode<()> {
             None => write_json(value, Numbers::Typed, out)?,
         },
     }
+
     Ok(())
 }
 
@@ -127,6 +128,7 @@ impl Json<'_> {
                 return flaw(Code::FieldType, format!("the deprecated BSON type {:?} is not supported", value.element_type()));
             }
         }
+
         Ok(())
     }
 
@@ -142,8 +144,10 @@ impl Json<'_> {
         if self.depth == DEPTH_MAX {
             return flaw(Code::BadRecord, format!("the document is nested more than {DEPTH_MAX} levels deep"));
         }
+
         self.depth += 1;
         self.out.push(if is_object { '{' } else { '[' });
+
         for (at, member) in members.enumerate() {
             let member = member.map_err(malformed)?;
             self.out.push_str(if at > 0 { ", " } else { "" });
@@ -153,6 +157,7 @@ impl Json<'_> {
             }
             self.value(member.value().map_err(malformed)?)?;
         }
+
         self.out.push(if is_object { '}' } else { ']' });
         self.depth -= 1;
         Ok(())
@@ -165,12 +170,15 @@ impl Json<'_> {
             put(self.out, whole);
             return Ok(());
         }
+
         let digits = |text: &str| text.split('E').next().unwrap_or_default().replace(['.', '-'], "").trim_matches('0').to_owned();
         let nearest: f64 = text.parse().unwrap_or(f64::NAN);
+
         // No double has more significant digits.
         if text.ends_with(char::is_alphabetic) || digits(&format!("{nearest:.767E}")) == digits(&text) {
             return self.value(nearest.into());
         }
+
         let (mantissa, exponent) = text.split_at(text.find('E').unwrap_or(text.len()));
         let mantissa = mantissa.trim_end_matches('0').trim_end_matches('.');
         self.tagged("$numberDecimal", format!("{mantissa}{exponent}").as_str().into())

@@ -57,6 +57,7 @@ fn try_append_fields(columns: &mut [Column], slot: usize, document: &RawDocument
             try_append(&mut columns[at], field.value().map_err(malformed)?, scratch)?;
         }
     }
+
     columns.iter_mut().filter(|column| column.len() == slot).try_for_each(|column| try_append(column, RawBsonRef::Null, scratch))
 }
 
@@ -90,14 +91,17 @@ fn try_append(column: &mut Column, value: RawBsonRef<'_>, scratch: &mut String) 
         }
         _ => convert(column, value, scratch)?,
     }
+
     Ok(())
 }
 
 /// Appends a value of another type than the column's.
 fn convert(column: &mut Column, value: RawBsonRef<'_>, scratch: &mut String) -> Decode<()> {
     use RawBsonRef::{Boolean, DateTime, Decimal128, Double, Int32, Int64, Timestamp};
+
     let is_numeric = column.field.data_type().is_numeric();
     scratch.clear();
+
     match (&column.kind, value) {
         (Kind::Json(_), _) => write_json(value, Numbers::Typed, scratch)?,
         (Kind::Text(_), _) => write_plain(value, scratch)?,
@@ -114,6 +118,7 @@ fn convert(column: &mut Column, value: RawBsonRef<'_>, scratch: &mut String) -> 
         (_, Int32(_) | Int64(_) | Double(_) | Decimal128(_)) if is_numeric => write_plain(value, scratch)?,
         _ => return mismatch(column, value),
     }
+
     column.append_text(scratch, TextRules::default())
 }
 
@@ -122,6 +127,7 @@ fn append_instant(column: &mut Column, value: RawBsonRef<'_>, scratch: &mut Stri
         write_plain(value, scratch)?;
         return column.misfit(Misfit::Range, scratch);
     };
+
     match &mut column.kind {
         Kind::Timestamp(out, _) => out.append_value(us),
         Kind::Date(out) => out.append_value(us.div_euclid(DAY_US) as i32),
@@ -130,6 +136,7 @@ fn append_instant(column: &mut Column, value: RawBsonRef<'_>, scratch: &mut Stri
         Kind::I32(_) => convert(column, (us / 1_000_000).into(), scratch)?,
         _ => return mismatch(column, value),
     }
+
     Ok(())
 }
 

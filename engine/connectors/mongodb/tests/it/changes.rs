@@ -48,9 +48,11 @@ fn crash_under_writes(has_images: bool, collation: &Document) {
         "shop",
         doc! { "create": "orders", "collation": collation, "changeStreamPreAndPostImages": { "enabled": has_images } },
     );
+
     let orders = &server.collection("orders");
     let server = &server;
     orders.insert_many((0..DOCUMENTS).map(|k| doc! { "_id": mixed_id(k), "k": k, "v": 0 })).run().unwrap();
+
     let options = server.options("orders", has_images) + ", 'batch.size' = '13', 'poll.max.batch.size' = '9'";
     let on_cores = |cores| totals(&options, &server.home.path().join("state")).cores(cores);
     let job = std::thread::scope(|scope| {
@@ -61,6 +63,7 @@ fn crash_under_writes(has_images: bool, collation: &Document) {
                 write(server, orders, step);
             }
         });
+
         // The crashes hit the snapshot, or the changes that it catches up with. One loses its progress.
         for (round, commands) in ["find", "find", "find getMore", "find", "find", "find getMore", "find"].into_iter().enumerate()
         {
@@ -75,6 +78,7 @@ fn crash_under_writes(has_images: bool, collation: &Document) {
             }
             crash(job);
         }
+
         server.fail("getMore", doc! { "times": 2 });
         for marker in ["-2", "-3"] {
             let job = on_cores(2).start().unwrap();
@@ -83,6 +87,7 @@ fn crash_under_writes(has_images: bool, collation: &Document) {
             job.checkpoint().unwrap();
             crash(job);
         }
+
         on_cores(3).start().unwrap()
     });
     await_totals(&job, orders);
@@ -110,19 +115,23 @@ fn a_resumed_snapshot_keeps_its_moment_and_scans_each_key_about_once() {
     let ids = (0..DOCUMENTS).map(mixed_id).chain([Bson::MinKey, Bson::Null, f64::NAN.into(), true.into(), Bson::MaxKey]);
     orders.insert_many(ids.map(|id| doc! { "_id": id, "v": 1 })).run().unwrap();
     server.run("shop", doc! { "profile": 2 });
+
     let options = server.options("orders", false) + ", 'batch.size' = '1', 'scan.startup.mode' = 'snapshot'";
     let start =
         || query("v INT", &options, "SELECT sum(v) FROM t").checkpoints(server.home.path().join("state")).start().unwrap();
     server.fail("find", doc! { "skip": 200 });
+
     let job = start();
     await_status(&job, "MaxTimeMSExpired");
     job.checkpoint().unwrap();
     crash(job);
     orders.update_many(doc! {}, doc! { "$set": { "v": 0 } }).run().unwrap();
     server.fail("find", "off");
+
     let job = start();
     job.wait().unwrap();
     assert_eq!(rows(&job, "answer"), [(DOCUMENTS + 5).to_string()]);
+
     let scans = |keys: i32| {
         let filter = doc! { "appName": "tiderace", "keysExamined": { "$gte": keys } };
         server.collection("system.profile").count_documents(filter).run().unwrap()
@@ -135,6 +144,7 @@ fn latest_offset_and_timestamp_skip_earlier_changes() {
     let Some(server) = Server::start() else { return };
     let orders = server.create("orders", false);
     orders.insert_many((1..=3).map(|k| doc! { "_id": k, "k": k, "v": 0 })).run().unwrap();
+
     let start = |mode: &str, state: &str| {
         let options = format!("{}, 'scan.startup.mode' = {mode}", server.options("orders", false));
         totals(&options, &server.home.path().join(state)).start().unwrap()
@@ -143,6 +153,7 @@ fn latest_offset_and_timestamp_skip_earlier_changes() {
     job.checkpoint().unwrap();
     crash(job);
     let second = (DateTime::now().timestamp_millis() / 1000 + 1) * 1000;
+
     // The server's clock is coarse.
     let tick = || server.run("shop", doc! { "insert": "other", "documents": [{}] }).get_timestamp("operationTime").unwrap();
     until(tick, |now| i64::from(now.time) * 1000 >= second);
@@ -158,6 +169,7 @@ fn a_part_of_a_transaction_is_never_visible() {
     let Some(server) = Server::start() else { return };
     let orders = server.create("orders", true);
     orders.insert_many((0..50).map(|k| doc! { "k": k, "v": 1 })).run().unwrap();
+
     let options = server.options("orders", true) + ", 'poll.max.batch.size' = '3'";
     let start =
         || query(COLUMNS, &options, "SELECT sum(v) FROM t").checkpoints(server.home.path().join("state")).start().unwrap();
@@ -165,14 +177,17 @@ fn a_part_of_a_transaction_is_never_visible() {
     await_rows(&job, &["50"]);
     job.checkpoint().unwrap();
     crash(job);
+
     let mut session = server.client.start_session().run().unwrap();
     let transaction = session.start_transaction();
     transaction.and_run(|session| orders.update_many(doc! {}, doc! { "$inc": { "v": 1 } }).session(session).run()).unwrap();
     server.fail("getMore", doc! { "skip": 5 });
+
     let job = start();
     await_status(&job, "MaxTimeMSExpired");
     job.checkpoint().unwrap();
     assert_eq!(rows(&job, "answer"), ["50"]);
+
     server.fail("getMore", "off");
     await_rows(&job, &["100"]);
 }
@@ -183,6 +198,7 @@ fn the_example_runs() {
     let orders = server.create("orders", false);
     let order = |status| doc! { "customer": { "name": "Ann", "country": "NO" }, "total": 12.5, "status": status };
     orders.insert_many([order("paid"), order("open")]).run().unwrap();
+
     let job = builder(include_str!("../../../../../examples/orders-from-mongodb.sql"));
     let job = job.variable("mongodb", format!("127.0.0.1:{}", server.port)).start().unwrap();
     until(|| rows(&job, "revenue"), |rows| rows == &["NO|12.50"]);

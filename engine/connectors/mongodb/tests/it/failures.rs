@@ -17,8 +17,10 @@ fn a_job_waits_for_a_restart_and_an_election() {
     server.script("kill");
     await_status(&job, "unavailable");
     job.checkpoint().unwrap();
+
     let impatient = options.replace("replicaSet=tiderace", "serverSelectionTimeoutMS=200");
     assert_fails(query(COLUMNS, &impatient, "SELECT * FROM t"), "TR-3006", "check 'hosts'");
+
     let await_primary = || until(|| server.collection("other").insert_one(doc! {}).run(), Result::is_ok);
     server.script("start");
     await_primary();
@@ -39,6 +41,7 @@ fn the_oplog_outruns_a_stopped_job_but_not_an_idle_one() {
     await_totals(&idle, &orders);
     stopped.checkpoint().unwrap();
     crash(stopped);
+
     let polls =
         || server.run("admin", doc! { "serverStatus": 1 }).get_document("opcounters").unwrap().get_i64("getmore").unwrap();
     let fill = || {
@@ -47,6 +50,7 @@ fn the_oplog_outruns_a_stopped_job_but_not_an_idle_one() {
         until(polls, |polls| *polls >= before + 2);
         reply.get_timestamp("operationTime").unwrap()
     };
+
     let first = fill();
     let oplog = server.client.database("local").collection::<Document>("oplog.rs");
     let oldest = || oplog.find_one(doc! {}).run().unwrap().unwrap().get_timestamp("ts").unwrap();
@@ -55,6 +59,7 @@ fn the_oplog_outruns_a_stopped_job_but_not_an_idle_one() {
     crash(idle);
     await_totals(&job("idle").start().unwrap(), &orders);
     assert_fails(job("stopped"), "TR-3272", "oplog");
+
     let early = server.options("orders", false) + ", 'scan.startup.mode' = 'timestamp', 'scan.startup.timestamp-millis' = '1000'";
     assert_fails(query(COLUMNS, &early, "SELECT v FROM t"), "TR-3272", "oplog");
 }
@@ -78,6 +83,7 @@ fn a_server_that_was_restored_stops_an_idle_job() {
     let running = job().start().unwrap();
     await_totals(&running, &orders);
     await_totals(&running, &orders);
+
     // The job's position moves on to a time without a change of its collection.
     server.collection("other").insert_one(doc! {}).run().unwrap();
     let polls =
@@ -105,6 +111,7 @@ fn what_cannot_be_followed_stops_the_job() {
         running.checkpoint().unwrap();
         running
     };
+
     for (name, database, command, text) in [
         ("a", "shop", doc! { "drop": "a" }, "dropped"),
         ("b", "admin", doc! { "renameCollection": "shop.b", "to": "shop.other" }, "renamed"),
@@ -116,6 +123,7 @@ fn what_cannot_be_followed_stops_the_job() {
         await_failure(running, "TR-3273", text);
         assert_fails(job(name), "TR-3273", text);
     }
+
     server.create("a", true);
     assert_fails(job("a"), "TR-3273", "replaced");
 
@@ -125,6 +133,7 @@ fn what_cannot_be_followed_stops_the_job() {
     await_failure(running, "TR-3272", "image");
     assert_fails(job("e"), "TR-3271", "collMod");
     assert_fails(job("missing"), "TR-3271", "does not exist");
+
     server.run("shop", doc! { "create": "f", "viewOn": "e" });
     assert_fails(job("f"), "TR-3271", "is a view");
     server.run("shop", doc! { "create": "g", "timeseries": { "timeField": "at" } });
@@ -143,9 +152,11 @@ fn a_collection_that_was_created_again_is_read_again_on_request() {
         running.checkpoint().unwrap();
         old.drop().run().unwrap();
         await_failure(running, "TR-3273", "dropped");
+
         let new = server.create(name, has_images);
         new.insert_one(doc! { "k": 2, "v": 2 }).run().unwrap();
         assert_fails(job(), "TR-3273", "replaced");
+
         // The second start resumes with the new collection.
         for _ in 0..2 {
             let running = job().setting("resync.t", "1").start().unwrap();

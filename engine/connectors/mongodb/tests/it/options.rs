@@ -11,6 +11,7 @@ fn unsupported_tables_are_refused_by_name() {
         "connector = 'mongodb-cdc', hosts = '{}', 'database' = 'shop', 'collection' = 'orders'",
         unused.local_addr().unwrap()
     );
+
     let refused =
         |columns: &str, options: &str, text: &str| assert_fails(query(columns, options, "SELECT * FROM t"), "TR-300", text);
     for (options, text) in [
@@ -25,6 +26,7 @@ fn unsupported_tables_are_refused_by_name() {
     ] {
         refused(COLUMNS, &format!("{base}, {options}"), text);
     }
+
     refused(COLUMNS, &base.replace("orders", "orders.*"), "regular expressions");
     refused(COLUMNS, &base.replace("127.", "mongodb://127."), "not a connection string");
     refused("_id STRING, k INT PRIMARY KEY NOT ENFORCED", &base, "must be `_id`");

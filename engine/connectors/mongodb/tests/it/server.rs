@@ -48,6 +48,7 @@ impl Server {
             eprintln!("skipped: neither mongod nor micromamba is installed");
             return None;
         }
+
         let port = free_port();
         let client = Client::with_uri_str(format!("mongodb://127.0.0.1:{port}/?directConnection=true")).unwrap();
         let server = Self { home: tempfile::tempdir().unwrap(), port, client, oplog_mb };

@@ -36,6 +36,7 @@ pub fn end_of_log<'a>(connection: &mut Connection, tables: impl Iterator<Item = 
         Err(Fault::Refused(_)) => connection.row("SHOW MASTER STATUS"),
         row => row,
     }?;
+
     for Settings { database, server, .. } in tables {
         let has = |list: &str| list.split(',').any(|name| name.eq_ignore_ascii_case(database));
         if if only.is_empty() { has(&ignored) } else { !has(&only) } {
@@ -43,6 +44,7 @@ pub fn end_of_log<'a>(connection: &mut Connection, tables: impl Iterator<Item = 
             return Err(error.hint("change the server's binlog-do-db or binlog-ignore-db").into());
         }
     }
+
     file_number(&file).zip(offset.parse().ok()).ok_or(Fault::Malformed("position of the log"))
 }
 
@@ -55,6 +57,7 @@ pub fn request(connection: &mut Connection, server: &Server, own_id: Option<u32>
         "SET @master_binlog_checksum = 'NONE', @master_heartbeat_period = {period}, @slave_uuid = '{uuid}', \
          @source_binlog_checksum = 'NONE', @source_heartbeat_period = {period}, @replica_uuid = '{uuid}'"
     ))?;
+
     let id = own_id.unwrap_or(uuid.as_fields().0 | 1 << 31);
     let gtids = gtids.encode();
     let flags = BY_GTIDS.to_le_bytes();
@@ -133,6 +136,7 @@ impl Events {
             let checked = event.split_last_chunk().filter(|(event, sum)| crc32fast::hash(event) == u32::from_le_bytes(**sum));
             event = checked.ok_or(Fault::Malformed("checksum of an event"))?.0;
         }
+
         let position = match kind {
             ROTATE => event.get(HEADER_BYTES + 8..).and_then(|name| file_number(&String::from_utf8_lossy(name))).zip(Some(0)),
             _ => Some(self.position.0).zip(event.get(13..).and_then(|end| Cursor(end).little(4))),
@@ -147,6 +151,7 @@ fn parse(event: &[u8]) -> Option<Event<'_>> {
     let seconds = body.little(4)?;
     let kind = body.byte()?;
     body.take(HEADER_BYTES - 5)?;
+
     Some(match kind {
         // A statement, or one that loads a file.
         2 | 18 => {
@@ -155,6 +160,7 @@ fn parse(event: &[u8]) -> Option<Event<'_>> {
             let _error_code = body.take(2)?;
             let status_bytes = body.little(2)?;
             body.take(if kind == 2 { 0 } else { 13 })?;
+
             let mode = match body.take(status_bytes as usize)? {
                 [0, _, _, _, _, 1, mode @ ..] | [1, mode @ ..] => Cursor(mode).little(8)?,
                 _ => 0,
@@ -173,17 +179,20 @@ fn parse(event: &[u8]) -> Option<Event<'_>> {
                 let extra_bytes = body.little(2)?.checked_sub(2)?;
                 body.take(extra_bytes as usize)?;
             }
+
             let weights: &[i64] = match kind {
                 23 | 30 => &[1],
                 25 | 32 => &[-1],
                 _ => &[-1, 1],
             };
+
             let columns = body.packed()?;
             let mut is_full = kind != 39;
             for _ in weights {
                 let present = body.take(columns.div_ceil(8))?;
                 is_full &= (0..columns).all(|at| present[at / 8] >> (at % 8) & 1 == 1);
             }
+
             Event::Rows(RowsEvent { table_id, time_us: seconds as i64 * 1_000_000, weights, is_full, rows: body })
         }
         26 => Event::Incident,
@@ -242,6 +251,7 @@ pub fn unpack(payload: &[u8], each: &mut dyn FnMut(Event<'_>) -> Attempt<()>) ->
     while payload.packed().ok_or_else(malformed)? != 0 {
         payload.counted().ok_or_else(malformed)?;
     }
+
     let mut plain = zstd::Decoder::with_buffer(payload.0).map_err(|_| malformed())?;
     let mut event = Vec::new();
     loop {
@@ -272,11 +282,13 @@ mod tests {
             (seed >> 33) as u8
         };
         let charsets = HashMap::from([(8, "latin1".to_owned())]);
+
         let mut rows = 0;
         for _ in 0..50_000 {
             let length = next() % 64;
             let mut bytes = Vec::from_iter((0..length).map(|_| [next(), next() % 16, 0, 0xFF][usize::from(next() % 4)]));
             json::write(&bytes, &mut Vec::new());
+
             let kind = [next() % 20, 242 + next() % 14][usize::from(next() % 2)];
             let meta = [next(), next() % 8, 247, 254];
             let meta = [meta[usize::from(next() % 4)], meta[usize::from(next() % 2)]];
@@ -284,12 +296,14 @@ mod tests {
             if let Ok(layout) = Layout::new(&TableMap::parse(&map).expect("a whole map"), &["c"], &charsets) {
                 rows += usize::from(layout.read(&mut Cursor(&bytes), &mut Row::default()).is_some());
             }
+
             TableMap::parse(&bytes).map(|map| Layout::new(&map, &[], &charsets));
             bytes.splice(..0, [0, 0, 0, 0, next() % 44].into_iter().chain([0; HEADER_BYTES - 5]));
             if let Some(Event::Compressed(payload)) = parse(&bytes) {
                 drop(unpack(payload, &mut |_| Ok(())));
             }
         }
+
         assert!(rows > 5000, "only {rows} rows were read");
     }
 }

@@ -43,6 +43,7 @@ impl Writer<'_> {
             15 => opaque(input.byte()?, Cursor(counted(&mut input)?), out)?,
             _ => return None,
         }
+
         (self.out.len() <= self.end_max).then_some(())
     }
 
@@ -53,6 +54,7 @@ impl Writer<'_> {
         let _size = entries.take(width)?;
         let mut keys = Cursor(entries.take(if is_object { count * (width + 2) } else { 0 })?);
         self.out.push(if is_object { b'{' } else { b'[' });
+
         for at in 0..count {
             self.out.extend(if at > 0 { &b", "[..] } else { b"" });
             if is_object {
@@ -61,12 +63,14 @@ impl Writer<'_> {
                 string(whole.get(offset..offset + length)?, self.out);
                 self.out.extend(b": ");
             }
+
             let kind = entries.byte()?;
             let field = entries.take(width)?;
             let is_inline = matches!(kind, 4..=6) || matches!(kind, 7 | 8) && width == 4;
             let value = if is_inline { field } else { whole.get(Cursor(field).little(width)? as usize..)? };
             self.value(kind, Cursor(value), depth + 1)?;
         }
+
         self.out.push(if is_object { b'}' } else { b']' });
         Some(())
     }
@@ -82,6 +86,7 @@ fn counted<'a>(input: &mut Cursor<'a>) -> Option<&'a [u8]> {
             return input.take(count);
         }
     }
+
     None
 }
 
@@ -95,6 +100,7 @@ fn string(text: &[u8], out: &mut Vec<u8>) {
             _ => out.push(byte),
         }
     }
+
     out.push(b'"');
 }
 
@@ -105,6 +111,7 @@ fn opaque(kind: u8, mut value: Cursor<'_>, out: &mut Vec<u8>) -> Option<()> {
         let scale = value.byte()?;
         return text::decimal(value.0, precision, scale, out);
     }
+
     out.push(b'"');
     if matches!(kind, 7 | 10..=12) {
         let time = value.signed(8)?;
@@ -120,6 +127,7 @@ fn opaque(kind: u8, mut value: Cursor<'_>, out: &mut Vec<u8>) -> Option<()> {
         let lines = Vec::from_iter(value.0.chunks(BASE64_LINE_BYTES).map(openssl::base64::encode_block));
         let _infallible = write!(out, "base64:type{kind}:{}", lines.join(r"\n"));
     }
+
     out.push(b'"');
     Some(())
 }

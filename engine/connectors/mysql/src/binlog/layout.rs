@@ -31,6 +31,7 @@ impl<'a> TableMap<'a> {
         let _terminator = body.byte()?;
         let table = body.prefixed(1)?;
         let _terminator = body.byte()?;
+
         let types = body.counted()?;
         let parameters = body.counted()?;
         body.take(types.len().div_ceil(8))?;
@@ -120,6 +121,7 @@ impl Layout {
                 }
             }
         }
+
         Some(())
     }
 }
@@ -134,6 +136,7 @@ fn describe(map: &TableMap<'_>, charsets: &HashMap<usize, String>) -> Option<Vec
     let mut enums = map.field(ENUM_LABELS);
     let mut sets = map.field(SET_LABELS);
     let form = |collation: usize| Form::of_charset(charsets.get(&collation)?);
+
     let column = |kind: &u8| {
         let mut parameter = |most: u8| parameters.byte().filter(|value| *value <= most).map(usize::from);
         let mut string = |prefix, length| {
@@ -239,6 +242,7 @@ impl Stored {
                 }
             }
         }
+
         Some(())
     }
 }

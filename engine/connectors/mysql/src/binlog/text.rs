@@ -34,6 +34,7 @@ pub fn double(number: f64, out: &mut Vec<u8>) {
     let start = out.len();
     let _infallible = write!(out, "{number:e}");
     let (mantissa, exponent) = std::str::from_utf8(&out[start..]).ok().and_then(|text| text.split_once('e')).unwrap_or_default();
+
     let count = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
     let point = exponent.parse().unwrap_or(0) + 1;
     if point > -PLAIN_DIGITS_MAX && (point <= PLAIN_DIGITS_MAX || count > point) {
@@ -59,13 +60,16 @@ pub fn decimal(stored: &[u8], precision: u8, scale: u8, out: &mut Vec<u8>) -> Op
         let sign = if std::mem::take(&mut is_first) { 1 << (bits - 1) } else { 0 };
         Some(input.big(bits / 8)? ^ sign ^ if is_negative { (1 << bits) - 1 } else { 0 })
     };
+
     let groups = |count: usize| std::iter::repeat_n(GROUP_DIGITS, count / GROUP_DIGITS);
     let rest = |count: usize| Some(count % GROUP_DIGITS).filter(|count| *count > 0);
     out.extend(is_negative.then_some(b'-'));
+
     let start = out.len();
     for count in rest(whole).into_iter().chain(groups(whole)) {
         digits(group(count)?, if out.len() > start { count } else { 0 }, out);
     }
+
     out.extend((out.len() == start).then_some(b'0'));
     out.extend((scale > 0).then_some(b'.'));
     groups(scale).chain(rest(scale)).try_for_each(|count| group(count).map(|group| digits(group, count, out)))
@@ -86,6 +90,7 @@ pub fn time(packed: u64, micros: u64, fraction_digits: usize, out: &mut Vec<u8>)
         out.push(b':');
         digits(part, 2, out);
     }
+
     if fraction_digits > 0 {
         out.push(b'.');
         digits(micros / 10_u64.pow(6 - fraction_digits as u32), fraction_digits, out);

@@ -87,6 +87,7 @@ pub fn follow(
     let charsets = charsets(&mut connection)?;
     let gtids = capture.log.as_ref().map(|log| log.gtids.clone()).unwrap_or_default();
     request(&mut connection, &capture.settings.server, capture.settings.server_id, &gtids)?;
+
     let end = catch_up.as_ref().map(|catch_up| catch_up.end);
     let counts = vec![0; capture.tables.len()];
     let mut events = Events::default();
@@ -103,6 +104,7 @@ pub fn follow(
         has_partial,
         row: Row::default(),
     };
+
     while let Some(packet) = connection.next_row()? {
         log.apply(events.parse(packet)?)?;
         if log.transaction.is_some() {
@@ -111,6 +113,7 @@ pub fn follow(
         if end.is_some_and(|end| events.position >= end) {
             return log.deliver();
         }
+
         let Capture { bytes, delivered_at, .. } = *log.capture;
         let is_due = match bytes {
             0 => delivered_at.elapsed() >= POSITION_DELAY_MAX && log.capture.log != log.capture.delivered,
@@ -122,6 +125,7 @@ pub fn follow(
             log.capture.note_progress();
         }
     }
+
     Err(Fault::Unavailable("it has stopped sending its log".to_owned()))
 }
 
@@ -155,6 +159,7 @@ impl Log<'_, '_> {
             Event::Incident => return Err(self.unlogged("has failed to log a change")),
             Event::TableMap(..) | Event::Other => {}
         }
+
         Ok(())
     }
 
@@ -184,6 +189,7 @@ impl Log<'_, '_> {
             transaction.xid = xid.unwrap_or_default().to_owned();
             return Ok(());
         }
+
         let is_last = !transaction.has_begun || sql == "COMMIT" || sql == "ROLLBACK";
         let mut forget = |xid: &str| self.capture.log.as_mut().is_some_and(|log| log.prepared.remove(xid));
         if let Some(xid) = sql.strip_prefix("XA ROLLBACK ") {
@@ -195,6 +201,7 @@ impl Log<'_, '_> {
                 "has rows in the log that may have been rolled back, beside changes of a table without transactions",
             )?;
         }
+
         let statement = Statement::new(sql, &String::from_utf8_lossy(database), is_strict);
         for at in Vec::from_iter((0..self.counts.len()).filter(|at| !self.is_left_to_snapshot(*at))) {
             let table = &mut self.capture.tables[at];
@@ -203,6 +210,7 @@ impl Log<'_, '_> {
                 table.offset_mut().alter(altered);
             }
         }
+
         if is_last { self.commit() } else { Ok(()) }
     }
 
@@ -233,6 +241,7 @@ impl Log<'_, '_> {
                 self.read_rows(*at, layout.as_ref().map_err(|why| table.changed(why))?, event)?;
             }
         }
+
         if self.capture.bytes >= self.capture.bytes_max { self.deliver() } else { Ok(()) }
     }
 
@@ -243,6 +252,7 @@ impl Log<'_, '_> {
         let partial = Some(&table.offset.partial).filter(|partial| !partial.is_empty()).zip(self.transaction.as_ref());
         let skipped = partial.and_then(|(partial, transaction)| partial.get(&transaction.gtid.to_string()).copied()).unwrap_or(0);
         self.touched.extend((*count == 0).then_some(at));
+
         let mut input = event.rows;
         let mut weights = event.weights.iter().copied().cycle();
         while let Some(weight) = weights.next().filter(|_| !input.0.is_empty()) {
@@ -251,6 +261,7 @@ impl Log<'_, '_> {
             if *count <= skipped {
                 continue;
             }
+
             self.capture.bytes += row.size();
             match self.catch_up.as_mut().filter(|_| !table.offset.is_complete()) {
                 None => table.batches.push(row, &layout.forms, weight, event.time_us)?,
@@ -263,6 +274,7 @@ impl Log<'_, '_> {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -271,6 +283,7 @@ impl Log<'_, '_> {
         for at in self.touched.drain(..) {
             self.counts[at] = 0;
         }
+
         if std::mem::take(&mut self.has_partial) {
             for table in self.capture.tables.iter_mut().filter(|table| !table.offset.partial.is_empty()) {
                 table.offset_mut().partial.remove(&gtid.to_string());
@@ -279,9 +292,11 @@ impl Log<'_, '_> {
                 self.capture.bytes += 1;
             }
         }
+
         if let Some(log) = &mut self.capture.log {
             log.gtids.insert(&gtid);
         }
+
         if self.maps.len() > TABLE_IDS_MAX {
             self.maps.clear();
         }
@@ -297,11 +312,13 @@ impl Log<'_, '_> {
                 *count = self.counts[*at].max(*count);
             }
         }
+
         if let Some(catch_up) = &mut self.catch_up {
             for table in &mut self.capture.tables {
                 table.decide(catch_up.connection)?;
             }
         }
+
         self.capture.deliver()
     }
 }

@@ -55,10 +55,12 @@ impl Capture {
             let hint = "give it the connection options that it had before, which differed from theirs";
             return Err(Diagnostic::new(Code::CheckpointMismatch, message).hint(hint));
         }
+
         if let Some(log) = log.as_mut().filter(|_| tables.iter().any(|(_, own)| own.is_none())) {
             // They may have changed the new table.
             log.prepared.clear();
         }
+
         Ok(Self {
             settings,
             monitor,
@@ -83,15 +85,18 @@ impl Capture {
             // The readers wait for their position, and need not wait for the server.
             self.deliver()?;
         }
+
         let mut refusals = 0;
         let mut refused_at = None;
         loop {
             let began = Instant::now();
             let outcome = self.read();
+
             // The server has recovered if the job has got further, or has long been waiting for changes.
             if refused_at != self.delivered || self.failures == 0 && began.elapsed() >= RECOVERY_TIME {
                 refusals = 0;
             }
+
             match outcome {
                 Err(_) if self.monitor.is_cancelled() => return Err(Fault::Cancelled),
                 // A server that has never answered is more likely a mistake than an outage.
@@ -139,19 +144,23 @@ impl Capture {
         if self.settings.start == Start::Snapshot {
             return snapshot::read(self, &mut connection, &variables);
         }
+
         self.await_position(&mut connection, &variables)?;
         restore::check(self, &variables)?;
         if self.settings.start.has_snapshot() {
             snapshot::read(self, &mut connection, &variables)?;
         }
+
         for table in &mut self.tables {
             table.complete();
             table.describe(&mut connection, &variables)?;
         }
+
         crate::binlog::end_of_log(&mut connection, self.tables.iter().map(|table| &*table.settings))?;
         if self.log != self.delivered || self.tables.iter().any(Table::has_moved) {
             self.deliver()?;
         }
+
         log::follow(self, connection, &variables, None)
     }
 
@@ -166,6 +175,7 @@ impl Capture {
                 Start::After(gtids) => gtids.clone(),
                 _ => executed.clone(),
             };
+
             let read = &self.log.get_or_insert_with(|| LogOffset { gtids: first(), prepared: BTreeSet::new(), last: None }).gtids;
             let mut partial =
                 self.tables.iter().flat_map(|table| table.offset.partial.keys()).filter_map(|gtid| GtidSet::parse(gtid));
@@ -179,11 +189,13 @@ impl Capture {
                 let hint = "read from a server that still has them, and raise binlog_expire_logs_seconds";
                 return Err(gone("has purged transactions that the job has not read", hint));
             }
+
             if variables.get("read_only") != "ON" && (!executed.shares_origin_with(read) || since.elapsed() > MISSING_TIME_MAX) {
                 let why =
                     "lacks transactions that the job has read: it is another server, or has lost them in a failover or restore";
                 return Err(gone(why, "check 'hostname' and 'port'"));
             }
+
             if since.elapsed() > BACKOFF_MAX {
                 // Looks again whether it is still a replica.
                 if variables.get("read_only") == "ON" {
@@ -192,6 +204,7 @@ impl Capture {
                 self.monitor.set_waiting(Some(format!("{server} to commit transactions that the job has read")));
                 self.failures = self.failures.max(1);
             }
+
             self.monitor.pause(TICK)?;
         }
     }
@@ -202,6 +215,7 @@ impl Capture {
         for table in &mut self.tables {
             table.deliver(entry.clone())?;
         }
+
         self.delivered = self.log.clone();
         self.delivered_at = Instant::now();
         self.bytes = 0;

@@ -16,6 +16,7 @@ pub fn check(capture: &mut Capture, variables: &Variables) -> Attempt<()> {
     let mut connection = capture.connect_again(variables)?;
     let (mut others, purged) = executed_and_purged(&mut connection)?;
     let Some(log) = &mut capture.log else { return Ok(()) };
+
     let gtid = match &log.last {
         Some(last) => Some(last.gtid.clone()),
         None => likely_last(&log.gtids, &purged, variables),
@@ -42,6 +43,7 @@ pub fn check(capture: &mut Capture, variables: &Variables) -> Attempt<()> {
     if log.last.get_or_insert(Commit { gtid: gtid.clone(), committed_us }).committed_us == committed_us {
         return Ok(());
     }
+
     let message = format!(
         "{server} lacks transactions that the job has read: it was restored or has lost the end of its log, and {gtid} is now \
          another transaction"

@@ -41,12 +41,15 @@ pub fn read(capture: &mut Capture, connection: &mut Connection, variables: &Vari
                     }
                 }
             }
+
             if chunks > 0 {
                 capture.deliver()?;
             }
         }
+
         connection.execute("COMMIT")?;
     }
+
     Ok(())
 }
 
@@ -58,11 +61,13 @@ fn open_view(capture: &mut Capture, connection: &mut Connection, variables: &Var
     connection.execute("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY")?;
     connection.execute("SAVEPOINT unlocked")?;
     let end = has_log.then(|| end_of_log(connection, capture.tables.iter().map(|table| &*table.settings))).transpose()?;
+
     for table in &mut capture.tables {
         table.recent.clear();
         table.describe(connection, variables)?;
     }
     connection.execute(UNLOCK)?;
+
     let Some((visible, end)) = visible.zip(end) else { return Ok(true) };
     let log = capture.connect_again(variables)?;
     let mut catch_up = CatchUp::new(connection, visible, end);
@@ -75,6 +80,7 @@ fn read_chunk(table: &mut Table, connection: &mut Connection, rows_max: usize, b
     let rows_max = rows_max.min(table.settings.chunk_rows);
     let last = if let Progress::Through(key) = &table.offset.progress { Some(key) } else { None };
     connection.begin_query(&table.description.select(&table.settings, last, rows_max))?;
+
     let mut row = Row::default();
     let mut rows = 0;
     let mut bytes = 0;
@@ -83,6 +89,7 @@ fn read_chunk(table: &mut Table, connection: &mut Connection, rows_max: usize, b
         if bytes >= bytes_max {
             continue;
         }
+
         row.reset(forms.len());
         for at in 0..forms.len() {
             if let Some(cell) = cells.cell().ok_or(Fault::Malformed("row"))? {
@@ -90,12 +97,14 @@ fn read_chunk(table: &mut Table, connection: &mut Connection, rows_max: usize, b
                 row.bytes.extend_from_slice(cell);
             }
         }
+
         rows += 1;
         bytes += row.size();
         if table.recent.is_empty() || !table.recent.contains_key(&table.description.key_of(&row)) {
             table.batches.push(&row, &forms, 1, 0)?;
         }
     }
+
     connection.execute(UNLOCK)?;
     if rows < rows_max && bytes < bytes_max {
         table.complete();

@@ -54,6 +54,7 @@ impl Table {
         let offset = Arc::new(offset);
         let batches = Batches::new(settings)?;
         let settings = settings.clone();
+
         Ok(Self {
             settings,
             delivered: offset.clone(),
@@ -95,20 +96,24 @@ impl Table {
     pub(super) fn describe(&mut self, connection: &mut Connection, variables: &Variables) -> Attempt<()> {
         let has_rows = self.delivered.progress != Progress::NotStarted;
         self.description = Description::read(connection, &self.settings, variables, has_rows, !self.offset.is_complete())?;
+
         let mut types = self.description.types(&self.settings);
         let order = self.description.order();
         if matches!(self.offset.progress, Progress::Through(_)) && self.offset.order != order {
             return Err(self.changed("has got another primary key or collation during its snapshot"));
         }
+
         // The log has yet to show how the types have changed since the job's position.
         for (name, kind) in types.iter_mut().filter(|_| has_rows) {
             if let Some(known) = self.offset.types.get(name) {
                 kind.clone_from(known);
             }
         }
+
         if !has_rows || self.offset.lists.is_empty() {
             self.offset_mut().lists = std::mem::take(&mut self.description.lists);
         }
+
         let offset = self.offset_mut();
         offset.types = types;
         offset.order = order;
@@ -121,6 +126,7 @@ impl Table {
                 "some characters differ from the server's, because the checkpoint is from an older release; `tiderace resync` corrects them"
             );
         }
+
         Ok(())
     }
 
@@ -134,6 +140,7 @@ impl Table {
                 self.recent.insert(change.key.clone(), change);
             }
         }
+
         Ok(())
     }
 

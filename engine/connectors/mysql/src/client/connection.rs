@@ -89,9 +89,11 @@ impl Connection {
                 let message = format!("MySQL has sent a row or an event of more than {} MiB", PACKET_BYTES_MAX >> 20);
                 return Err(Diagnostic::new(Code::RecordTooLong, message).into());
             }
+
             self.sequence = header[3].wrapping_add(1);
             self.packet.resize(start + length, 0);
             self.stream.read_exact(&mut self.packet[start..])?;
+
             match &self.packet[..] {
                 _ if length == PART_BYTES => {}
                 [0xFF, error @ ..] => return Err(Fault::of_server(Cursor(error))),

@@ -31,6 +31,7 @@ fn parse_greeting(mut packet: Cursor<'_>) -> Option<Greeting> {
     let _filler = packet.byte()?;
     let capabilities = packet.little(2)?;
     packet.take(16)?;
+
     let nonce = [first, packet.take(NONCE_BYTES - first.len())?].concat();
     Some(Greeting { version, offers_tls: capabilities as u32 & TLS != 0, nonce })
 }
@@ -45,9 +46,11 @@ pub(super) fn log_in(mut connection: Connection, server: &Server) -> Attempt<Con
         let message = format!("{server} has the version {version}, but 'mysql-cdc' needs MySQL 8.0.17 or later");
         return Err(Diagnostic::new(Code::CaptureNotSetUp, message).hint("read it through Debezium and Kafka instead").into());
     }
+
     if !offers_tls && server.tls >= TlsMode::Required {
         return Err(Fault::Refused("it does not offer TLS".to_owned()));
     }
+
     let is_encrypted = offers_tls && server.tls != TlsMode::Disabled;
     let capabilities = CAPABILITIES | if is_encrypted { TLS } else { 0 };
     let header = [&capabilities.to_le_bytes()[..], &(1_u32 << 30).to_le_bytes(), &[UTF8MB4], &[0; 23]].concat();
@@ -55,9 +58,11 @@ pub(super) fn log_in(mut connection: Connection, server: &Server) -> Attempt<Con
         connection.send(&header)?;
         connection = connection.encrypted(server)?;
     }
+
     let password = server.password.as_bytes();
     let proof = prove(SHA2, password, &nonce)?;
     connection.send(&[&header[..], server.user.as_bytes(), &[0, proof.len() as u8], &proof, SHA2, &[0]].concat())?;
+
     let terminated = [password, &[0]].concat();
     for _ in 0..EXCHANGES_MAX {
         let answer = match connection.receive()?.0 {
@@ -87,6 +92,7 @@ pub(super) fn log_in(mut connection: Connection, server: &Server) -> Attempt<Con
         };
         connection.send(&answer)?;
     }
+
     Err(Fault::Malformed("answer to the login"))
 }
 

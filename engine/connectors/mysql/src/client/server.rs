@@ -75,17 +75,21 @@ impl Server {
             (None, _) if ca.is_some() => TlsMode::VerifyIdentity,
             _ => TlsMode::Preferred,
         };
+
         if ca.is_some() && tls < TlsMode::VerifyCa {
             return Err(options.invalid(CA, format!("requires '{TLS_MODE}' = 'verify_ca' or 'verify_identity'")));
         }
+
         if certificate.is_some() != key.is_some() || key.is_some() && tls == TlsMode::Disabled {
             let given = if key.is_some() { PRIVATE_KEY } else { CERTIFICATE };
             return Err(options.invalid(given, format!("requires TLS, '{CERTIFICATE}' and '{PRIVATE_KEY}'")));
         }
+
         let time = |key, seconds| match options.duration(key)?.unwrap_or(Duration::from_secs(seconds)) {
             time if (Duration::from_millis(100)..=Duration::from_secs(3600)).contains(&time) => Ok(time),
             _ => Err(options.invalid(key, "must be between 100 ms and 1 h")),
         };
+
         Ok(Self {
             host: options.required("hostname")?.to_owned(),
             port: options.parsed("port", "a port number", |text| text.parse().ok())?.unwrap_or(3306),
@@ -114,6 +118,7 @@ impl Server {
             Some((chain, key)) => Some((pem(CERTIFICATE, chain)?, pem(PRIVATE_KEY, key)?)),
             None => None,
         };
+
         let session = || -> Result<Ssl, ErrorStack> {
             let mut builder = SslConnector::builder(SslMethod::tls_client())?;
             if self.tls < TlsMode::VerifyCa {
@@ -129,6 +134,7 @@ impl Server {
                 }
                 builder.set_cert_store(store.build());
             }
+
             if let Some((chain, key)) = &identity {
                 builder.set_certificate(X509::from_pem(chain)?.as_ref())?;
                 for issuer in X509::stack_from_pem(chain)?.into_iter().skip(1) {
@@ -136,6 +142,7 @@ impl Server {
                 }
                 builder.set_private_key(PKey::private_key_from_pem_passphrase(key, b"")?.as_ref())?;
             }
+
             builder.build().configure()?.verify_hostname(self.tls == TlsMode::VerifyIdentity).into_ssl(&self.host)
         };
         session().map_err(|error| Fault::Refused(format!("cannot load the TLS files: {error}")))

@@ -65,6 +65,7 @@ impl Socket {
         for address in (server.host.as_str(), server.port).to_socket_addrs()? {
             stream = stream.or_else(|_| TcpStream::connect_timeout(&address, server.timeout));
         }
+
         let stream = stream?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(TICK))?;
@@ -83,6 +84,7 @@ impl Socket {
                 return Err(io::Error::other(format!("no response for {:?}", self.silence_max)));
             }
         }
+
         Err(io::Error::other("the job has ended"))
     }
 }

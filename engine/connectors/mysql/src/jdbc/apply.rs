@@ -59,6 +59,7 @@ impl Table {
         if self.layout.key.is_empty() {
             return self.send(connection, &all);
         }
+
         let mut keys = HashSet::with_capacity(all.len());
         let mut last = Vec::from_iter(all.iter().rev().filter(|change| keys.insert(change.key())).cloned());
         last.reverse();
@@ -66,6 +67,7 @@ impl Table {
             sample::remember(&mut self.last_keys, change.key());
         }
         self.waiting.retain(|change| !keys.contains(change.key()));
+
         let (deletes, upserts): (Vec<_>, Vec<_>) = last.into_iter().partition(|change| change.is_delete);
         if self.layout.is_referenced {
             // They would cascade to rows that are about to get another parent.
@@ -73,6 +75,7 @@ impl Table {
         } else {
             self.send(connection, &deletes)?;
         }
+
         self.send(connection, &upserts)
     }
 
@@ -82,11 +85,13 @@ impl Table {
         if first.is_delete && changes.len() > DELETES_MAX {
             return changes.chunks(DELETES_MAX).try_for_each(|part| self.send(connection, part));
         }
+
         let statement = if first.is_delete { self.layout.delete(changes) } else { self.layout.statement(changes) };
         let is_too_long = statement.len() > self.statement_bytes_max;
         let Err(fault) = (if is_too_long { Err(self.too_long(statement.len())) } else { connection.execute(&statement) }) else {
             return Ok(());
         };
+
         drop(statement);
         let is_blocked = fault.has_number(BLOCKED) || !self.layout.key.is_empty() && fault.has_number(&[DUPLICATE, OTHER_KEY]);
         let is_skipped = self.skips_rows && (is_too_long || fault.has_number(INVALID));
@@ -102,6 +107,7 @@ impl Table {
             _ if fault.has_number(INVALID) => return Err(self.refusal(fault)),
             _ => return Err(fault),
         }
+
         Ok(())
     }
 
@@ -122,17 +128,20 @@ impl Table {
         if !self.can_replace() {
             return Ok(false);
         }
+
         let before = self.waiting.clone();
         let refused = self.refused;
         connection.execute("SAVEPOINT replacing")?;
         self.remove_blocked(connection)?;
         self.retry(connection, false)?;
+
         let is_done = self.refused == refused && self.waiting.iter().all(|change| change.is_delete);
         if !is_done {
             self.waiting = before;
             self.refused = refused;
             connection.execute("ROLLBACK TO replacing")?;
         }
+
         Ok(is_done)
     }
 
@@ -150,14 +159,17 @@ impl Table {
         if !self.layout.is_referenced || !self.layout.merges_keys() || self.waiting.iter().all(|change| change.is_delete) {
             return Ok(false);
         }
+
         let (deletes, upserts): (Vec<_>, Vec<_>) = self.waiting.iter().cloned().partition(|change| change.is_delete);
         connection.execute("SET foreign_key_checks = 0")?;
+
         for upserts in upserts.chunks(DELETES_MAX) {
             let is_taken = has_key(self.layout.key_columns(), self.layout.key_columns(), upserts.iter().map(Change::key));
             for deletes in deletes.chunks(DELETES_MAX) {
                 connection.execute(&format!("{} AND {is_taken}", self.layout.delete(deletes)))?;
             }
         }
+
         connection.execute("SET foreign_key_checks = 1").map(|()| false)
     }
 
@@ -192,6 +204,7 @@ impl Table {
             Fault::Refused(why) => without_value(&why),
             other => return other,
         };
+
         let error = Diagnostic::new(Code::DatabaseRefused, format!("table {} has refused a row: {why}", self.layout.table));
         error.hint(format!("{remedy}; or to lose such rows, set 'on_error' = 'skip' for the sink")).into()
     }
@@ -236,6 +249,7 @@ impl<'a> Changes<'a> {
                 last_keys: Vec::new(),
             });
         }
+
         self.tables[at].add(self.connection, batch)?;
         let waiting = self.tables.iter().flat_map(|table| &table.waiting).map(|change| CHANGE_BYTES + change.values.len());
         if waiting.sum::<usize>() > WAITING_BYTES_MAX { self.settle() } else { Ok(()) }
@@ -250,9 +264,11 @@ impl<'a> Changes<'a> {
         let table = &target.name;
         let mut keys = target.key_layout();
         keys.table = TableName { database: table.database.clone(), table: format!("tiderace_keys_{sink}") }.to_string();
+
         let name = keys.table.clone();
         let columns = keys.columns.join(", ");
         let is_referenced = std::mem::take(&mut keys.is_referenced);
+
         // Unlike other DDL, this commits nothing.
         let create = format!(
             "CREATE TEMPORARY TABLE {name} (PRIMARY KEY ({columns})) ENGINE = InnoDB SELECT {columns} FROM {table} WHERE FALSE"
@@ -265,10 +281,12 @@ impl<'a> Changes<'a> {
             ),
             other => other,
         })?;
+
         // The table itself refuses the keys that are skipped here.
         let mut kept = Changes::new(self.connection)?;
         kept.read(sink, true, outbox, pieces, Some(&keys))?;
         kept.settle()?;
+
         let is_kept = Vec::from_iter(keys.columns.iter().map(|column| format!("kept.{column} = target.{column}"))).join(" AND ");
         for column in keys.merging_columns() {
             // Rows that refer to a key also match its new spelling.
@@ -279,11 +297,13 @@ impl<'a> Changes<'a> {
             ))?;
             self.connection.execute("SET foreign_key_checks = 1")?;
         }
+
         let sweep = (format!("DELETE FROM {table} AS target WHERE NOT EXISTS (SELECT 1 FROM {name} kept WHERE {is_kept})"), name);
         if is_referenced {
             self.sweeps.push(sweep);
             return Ok(());
         }
+
         run_sweep(self.connection, &sweep)
     }
 
@@ -305,6 +325,7 @@ impl<'a> Changes<'a> {
             batch.push(&if keys.is_some() { Change { values: change.key().into(), ..change } } else { change });
             if fault.is_none() { Ok(()) } else { Err(Diagnostic::internal("a batch of rows was not written")) }
         });
+
         fault.map_or(Ok(()), Err)?;
         read?;
         flush(layout.as_ref(), &mut batch)
@@ -321,6 +342,7 @@ impl<'a> Changes<'a> {
                 applied[table.sink].last_keys = table.last_keys;
             }
         }
+
         Ok(applied)
     }
 
@@ -334,21 +356,25 @@ impl<'a> Changes<'a> {
                 self.tables.reverse();
                 has_moved || self.sweep()?
             };
+
             let is_replaced = (!has_moved || round % CHAIN_ROUNDS == 0) && self.each(Table::replace)?;
             if !has_moved && !is_replaced {
                 break;
             }
         }
+
         // What is left fails again, with the server's reason.
         for sweep in &std::mem::take(&mut self.sweeps) {
             run_sweep(self.connection, sweep)?;
         }
+
         for table in self.tables.iter_mut().filter(|table| !table.waiting.is_empty()) {
             if let Some(fault) = table.obstacle.take().filter(|_| !table.skips_rows) {
                 return Err(table.refusal(fault));
             }
             table.refused += std::mem::take(&mut table.waiting).len() as u64;
         }
+
         Ok(())
     }
 

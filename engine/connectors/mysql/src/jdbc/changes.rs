@@ -57,10 +57,12 @@ impl Layout {
         let rows = Vec::from_iter(changes.iter().map(|change| &*change.values)).join("),(");
         let insert = format!("INSERT INTO {} ({}) VALUES ({rows})", self.table, self.columns.join(", "));
         let ([first, others @ ..], 1..) = (&self.columns[..], self.key.len()) else { return insert };
+
         // The clause applies to a duplicate in any unique index. If that is another key's row, the sum overflows.
         let mut is_same = Vec::from_iter(self.key_columns().iter().map(|name| format!("{name} <=> VALUES({name})")));
         let spelled = self.merging_columns();
         is_same.extend(spelled.map(|name| format!("CAST({name} AS BINARY) <=> CAST(VALUES({name}) AS BINARY)")));
+
         let guarded = format!("{first} = IF(~0 + (NOT ({})), VALUES({first}), NULL)", is_same.join(" AND "));
         let updates = Vec::from_iter([guarded].into_iter().chain(others.iter().map(|name| format!("{name} = VALUES({name})"))));
         format!("{insert} ON DUPLICATE KEY UPDATE {}", updates.join(", "))

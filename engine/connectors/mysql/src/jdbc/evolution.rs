@@ -41,15 +41,18 @@ pub fn prepare(connection: &mut Connection, settings: &Settings, run: &JobRun) -
             .hint("rename it, or leave the table out of the job")
             .into());
     }
+
     let stored = Column::of_table(connection, &table.condition())?;
     if !stored.is_empty() {
         return Ok(!changes(settings, run, &stored)?.is_empty());
     }
+
     if has_written(settings, run)? {
         let message = format!("table {table} was dropped or renamed, so a new one would lack the rows that the job has written");
         let hint = "fill it again with `tiderace resync` or a new checkpoint directory; or restore the table";
         return Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint).into());
     }
+
     execute(connection, settings, &definition(settings)?).map(|()| false)
 }
 
@@ -70,6 +73,7 @@ fn definition(Settings { table, schema, key, .. }: &Settings) -> Attempt<String>
         let why = format!("can't have a key of type {} in its column '{}'", sql_type(field), field.name());
         return Err(refusal(table, &why, "declare another key, or leave the table out of the job"));
     }
+
     let unbounded = key_fields().filter(|field| matches!(Type::of(field), Type::Text | Type::Bytes)).count();
     let bytes = KEY_BYTES_MAX.saturating_sub((key.len() - unbounded) * FIXED_BYTES_MAX) / unbounded.max(1);
     let mut parts = Vec::from_iter(schema.fields().iter().enumerate().map(|(at, field)| {
@@ -79,6 +83,7 @@ fn definition(Settings { table, schema, key, .. }: &Settings) -> Attempt<String>
     if !key.is_empty() {
         parts.push(format!("PRIMARY KEY ({})", Vec::from_iter(key_fields().map(|field| identifier(field.name()))).join(", ")));
     }
+
     Ok(format!("CREATE TABLE IF NOT EXISTS {table} ({}) ENGINE = InnoDB ROW_FORMAT = DYNAMIC", parts.join(", ")))
 }
 
@@ -92,6 +97,7 @@ fn changes<'a>(settings: &'a Settings, run: &JobRun, stored: &'a HashMap<String,
     let Settings { table, schema, key, .. } = settings;
     let is_continued = !run.is_resync() && run.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.version > 0);
     let mismatch = |message: String, hint: &str| Err(Diagnostic::new(Code::TableMismatch, message).hint(hint.to_owned()));
+
     let mut changes = Vec::new();
     for (at, field) in schema.fields().iter().enumerate() {
         let name = field.name();
@@ -107,12 +113,14 @@ fn changes<'a>(settings: &'a Settings, run: &JobRun, stored: &'a HashMap<String,
             changes.push(Change::Add(field));
             continue;
         };
+
         let kind = Type::stored(column);
         let message = || {
             let stored = &column.full_type;
             let declared = sql_type(field);
             format!("column '{name}' of table {table} has type {stored}, which can't be widened to {declared}")
         };
+
         match kind.widened(declared) {
             Some(wider) if wider == kind => {}
             // Unpublished deletes and the record of the greatest key depend on how the server prints a key.
@@ -129,6 +137,7 @@ fn changes<'a>(settings: &'a Settings, run: &JobRun, stored: &'a HashMap<String,
             }
         }
     }
+
     Ok(changes)
 }
 
@@ -164,12 +173,14 @@ pub fn alter(session: &Session, settings: &Settings, run: &JobRun) -> Result<()>
 fn try_alter(connection: &mut Connection, settings: &Settings, run: &JobRun) -> Attempt<()> {
     let table = &settings.table;
     connection.execute(SETTINGS)?;
+
     // The server goes on with the statement of a process that was killed.
     let [is_alone] =
         connection.row(&format!("SELECT get_lock(left(sha2({}, 256), 48), 1)", literal(&format!("tiderace {table}"))))?;
     if is_alone != "1" {
         return Err(Fault::Unavailable("another run is still altering it".to_owned()));
     }
+
     let stored = Column::of_table(connection, &table.condition())?;
     let clauses = changes(settings, run, &stored)?.into_iter().map(|change| match change {
         Change::Add(field) => Ok(format!("ADD {} {}", identifier(field.name()), Type::of(field))),
@@ -177,10 +188,12 @@ fn try_alter(connection: &mut Connection, settings: &Settings, run: &JobRun) -> 
             Ok(format!("MODIFY {} {kind}{}", identifier(&column.name), attributes(connection, table, column)?))
         }
     });
+
     let clauses = clauses.collect::<Attempt<Vec<_>>>()?.join(", ");
     if clauses.is_empty() {
         return Ok(());
     }
+
     let statement = format!("ALTER TABLE {table} {clauses}");
     tracing::info!(sink = settings.name, "{statement}");
     execute(connection, settings, &statement)

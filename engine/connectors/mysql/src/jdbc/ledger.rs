@@ -100,6 +100,7 @@ impl Published {
             Some(found) => return Ok(found),
             None => format!("there is no row {record}: it was deleted, or this is a different database"),
         };
+
         let hint = "check 'url'; or fill the job's tables again with `tiderace resync`";
         Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint).into())
     }
@@ -122,6 +123,7 @@ impl Commits {
         let [found] = self.record.lock(connection)?.unwrap_or([0]);
         let text =
             self.folder.as_ref().filter(|_| is_resumed).map(|folder| table_files::read(folder, COMMITS_FILE)).transpose()?;
+
         let stored = text.flatten().and_then(|text| text.strip_suffix(&format!(" {}", self.record))?.parse().ok()).unwrap_or(0);
         if found < stored {
             let error = Self::loss(settings, stored - found);
@@ -133,6 +135,7 @@ impl Commits {
             }
             tracing::warn!(code = %error.code, "{}", error.message);
         }
+
         // The count skips the accepted loss, so that a later one has another name.
         let count = if found < stored { stored + 1 } else { found };
         self.confirmed.store(count, Ordering::Relaxed);
@@ -192,6 +195,7 @@ impl Ledger {
         let history = run.write_history().filter(|_| generation.is_some() && !key.is_empty());
         let name = table.to_string();
         let label = format!("table {table}");
+
         let owner = generation.map(|generation| Record::new(commit_table, &generation.job, &name, "owner"));
         if settings.evolves_schema && session.persist(0, |connection| evolution::prepare(connection, settings, run))? {
             // Ends the transaction of an earlier run, which would block the statement.
@@ -200,9 +204,11 @@ impl Ledger {
             })?;
             evolution::alter(&session, settings, run)?;
         }
+
         let target = session.persist(0, |connection| Target::read(connection, table, schema, key))?;
         // No identity of a table outlasts an `ALTER TABLE`, so the record `rows` stands in.
         let identity = TargetIdentity { id: String::new(), server: String::new(), storage: String::new(), partitions: 0 };
+
         // A parent's delete may cascade before the job's own deletes arrive.
         let known = match history.filter(|_| published.is_some() || target.parents.is_empty()) {
             Some(_) => KnownTarget::load(run, &label, &identity, delivery.accepted_loss.as_deref())?,
@@ -230,6 +236,7 @@ impl Ledger {
             pending: Mutex::default(),
             held: HeldPieces::default(),
         });
+
         this.session.persist(START_RETRIES, |connection| {
             if generation.is_some() || this.published.is_some() {
                 records::create(connection, commit_table)?;
@@ -237,9 +244,11 @@ impl Ledger {
             let check_run = |connection: &mut Connection| check_order(this.owner.as_ref(), run, connection, Record::peek);
             this.session.transact(connection, check_run, |connection| this.take_over(connection, run))
         })?;
+
         if this.published.is_some() {
             lock(&this.session.members).push(Arc::downgrade(&this));
         }
+
         this.store_commits().map(|()| this)
     }
 
@@ -250,18 +259,22 @@ impl Ledger {
         if let Some((record, generation)) = self.owner.as_ref().zip(run.generation()) {
             record.store(connection, &format!("{} {} {token}", generation.series, generation.run))?;
         }
+
         let created = self.target.open(connection)?;
         if run.has_updates() {
             connection.execute(&format!("DELETE FROM {} WHERE FALSE", self.target.name))?;
         }
+
         self.published.as_ref().map_or(Ok(()), |published| published.claim(connection, token, Some(run)))?;
         self.commits.as_ref().map_or(Ok(()), |commits| commits.claim(connection, &self.settings, is_resumed))?;
         self.check_history(connection, run)?;
+
         // A job without state writes all its rows again.
         let is_intact = is_resumed && self.check_rows(connection, &created)?;
         if let Some(sample) = self.sample.as_ref().filter(|_| !is_intact || run.is_resync()) {
             sample.clear(connection)?;
         }
+
         self.note(connection, &created, self.stamps.as_ref().map(|(_, history)| history.origin()))
     }
 
@@ -284,6 +297,7 @@ impl Ledger {
         let is_checked = self.owner.is_some() && delivery.keeps_records && !key.is_empty();
         let Some(history) = run.write_history().filter(|_| is_checked) else { return Ok(()) };
         let label = format!("table {table}");
+
         let mut is_stamped = false;
         for job in history.jobs() {
             if let Some(stamp) = read_stamp(connection, &Record::new(commit_table, job, &table.to_string(), "stamp"))? {
@@ -291,9 +305,11 @@ impl Ledger {
                 is_stamped = true;
             }
         }
+
         if run.has_updates() && !is_stamped && history.is_set_back() && self.target.has_row(connection, None)? {
             history.check_unstamped(&label)?;
         }
+
         Ok(())
     }
 
@@ -302,6 +318,7 @@ impl Ledger {
     fn check_rows(&self, connection: &mut Connection, created: &str) -> Attempt<bool> {
         let Some(((record, known), sample)) = self.rows.as_ref().zip(self.sample.as_ref()) else { return Ok(true) };
         let Some([was_created, hash, id]) = record.lock::<String, 3>(connection)? else { return Ok(true) };
+
         let is_same = was_created == created;
         let evidence = if hash != NO_ROWS && !self.target.has_row(connection, (!is_same).then_some(&hash))? {
             if is_same { "it was emptied" } else { "it was emptied or created again" }
@@ -342,6 +359,7 @@ impl Ledger {
         {
             record.store(connection, &stamp.to_string())?;
         }
+
         let Some((record, _)) = &self.rows else { return Ok(()) };
         let hash = self.target.last_key(connection)?;
         let [now] = connection.row("SELECT floor(unix_timestamp(now(3)) * 1000)")?;
@@ -357,13 +375,16 @@ impl Ledger {
             if !is_new {
                 return Ok((count, 0));
             }
+
             let created = self.before_write(connection)?;
             let mut changes = Changes::new(connection)?;
             changes.add(0, self.settings.skips_rows, layout, batch)?;
+
             let applied = &changes.finish(1)?[0];
             self.after_write(connection, &created, self.stamps.as_ref().and_then(|(_, history)| history.latest()), applied)?;
             Ok((count, applied.refused))
         };
+
         let refused = self.session.persist(self.settings.delivery.retries_max, |connection| {
             let (count, refused) =
                 self.session.transact(connection, |connection| self.check_owner(connection, Record::peek), work)?;
@@ -395,10 +416,12 @@ impl Ledger {
         self.check_committed()?;
         *lock(&self.pending) = Some((version, pieces.to_vec()));
         let is_ready = |member: Arc<Self>| lock(&member.pending).as_ref().is_some_and(|(of, _)| *of == version);
+
         // Begins with the sinks that get a version last.
         if !lock(&self.session.members).iter().rev().filter_map(Weak::upgrade).all(is_ready) {
             return Ok(());
         }
+
         let mut rest = self.members();
         let mut sorted = Vec::new();
         while !rest.is_empty() {
@@ -409,6 +432,7 @@ impl Ledger {
             let pieces = lock(&member.pending).take().map(|(_, pieces)| pieces).filter(|pieces| !pieces.is_empty());
             sorted.extend(pieces.map(|pieces| (member, pieces)));
         }
+
         let loads = sorted.iter().filter_map(|(ledger, pieces)| {
             let stamp = ledger.stamps.as_ref().map(|(_, history)| history.published(version));
             Some(Load { ledger, published: ledger.published.as_ref()?, pieces, stamp })
@@ -429,6 +453,7 @@ impl Ledger {
         if loads.is_empty() {
             return Ok(());
         }
+
         let work = |connection: &mut Connection| {
             let mut new = Vec::new();
             for (at, load) in loads.iter().enumerate() {
@@ -440,6 +465,7 @@ impl Ledger {
                     new.push((at, load, load.ledger.before_write(connection)?));
                 }
             }
+
             let mut changes = Changes::new(connection)?;
             for (at, Load { ledger, published, pieces, .. }, _) in &new {
                 if SinkCapabilities::is_replacement(pieces) {
@@ -447,15 +473,18 @@ impl Ledger {
                 }
                 changes.add_pieces(*at, ledger.settings.skips_rows, &published.outbox, pieces)?;
             }
+
             let applied = changes.finish(loads.len())?;
             for (at, load, created) in &new {
                 load.ledger.after_write(connection, created, load.stamp, &applied[*at])?;
             }
             Ok(applied)
         };
+
         let applied = self.session.persist(self.settings.delivery.retries_max, |connection| {
             self.session.transact(connection, |connection| self.check_owner(connection, Record::peek), work)
         })?;
+
         loads.iter().zip(applied).try_for_each(|(load, applied)| {
             load.ledger.settings.note_sent(Outbox::records(load.pieces), applied.refused);
             load.published.outbox.note_sent(version, load.pieces)

@@ -28,6 +28,7 @@ pub fn create(connection: &mut Connection, table: &TableName) -> Attempt<()> {
             other => other,
         })?;
     }
+
     check_engine(connection, table).map(drop)
 }
 

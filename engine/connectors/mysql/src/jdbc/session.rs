@@ -43,6 +43,7 @@ impl Session {
         let token = run.generation().map_or_else(|| RandomState::new().hash_one(0), |generation| generation.token);
         let mut sessions = lock(&SESSIONS);
         sessions.retain(|session| session.strong_count() > 0);
+
         let is_shared = |other: &Arc<Self>| other.token == token && other.server == *server && !other.monitor.is_cancelled();
         sessions.iter().filter_map(Weak::upgrade).find(is_shared).unwrap_or_else(|| {
             let job = run.generation().map_or_else(|| token.to_string(), |generation| generation.job.clone());
@@ -117,6 +118,7 @@ impl Session {
                 return Err(Fault::Unavailable("an earlier transaction of the job has not ended yet".to_owned()));
             }
         }
+
         connection.execute("BEGIN")?;
         let answer = work(connection)?;
         connection.execute("COMMIT")?;

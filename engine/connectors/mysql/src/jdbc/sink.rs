@@ -69,6 +69,7 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
         let error = options.invalid(DEAD_LETTER_TABLE, "is not supported for MySQL");
         return Err(error.hint(format!("remove it; '{ON_ERROR}' = 'skip' drops and counts the rows that the server refuses")));
     }
+
     let commit_table = match options.text(COMMIT_TABLE) {
         Some(_) => TableName::read(options, COMMIT_TABLE, &table.database)?,
         None => TableName { database: table.database.clone(), table: "tiderace_commits".to_owned() },
@@ -86,6 +87,7 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
         table,
         commit_table,
     };
+
     let target = format!("MySQL table '{}'", options.required("table-name")?);
     Ok(Arc::new(Sink { settings: Arc::new(settings), target, run: Mutex::default() }))
 }
@@ -141,8 +143,10 @@ impl PlannedSink for Sink {
         let settings = &self.settings;
         settings.delivery.check(run)?;
         settings.unsent.store(0, Ordering::Relaxed);
+
         let ledger = (run.worker() == 0).then(|| Ledger::claim(settings, run)).transpose()?;
         let mut merging = ledger.iter().flat_map(|ledger| ledger.target.merging_columns());
+
         // A replay could not tell a later spelling of its key from another key.
         if run.checkpoints.is_some()
             && settings.checkpoints(run).is_none()
@@ -156,6 +160,7 @@ impl PlannedSink for Sink {
                 "remove 'sink.delivery-guarantee' and 'sink.buffer-flush.*', or give the column the collation utf8mb4_0900_bin",
             ));
         }
+
         for Column { name, collation, .. } in merging.filter(|column| !column.collation.ends_with("_bin")) {
             tracing::warn!(
                 sink = settings.name,
@@ -163,6 +168,7 @@ impl PlannedSink for Sink {
                 "the collation {collation} of the key's column '{name}' may take different keys, such as 'a' and 'A', for one; the sink then refuses the second"
             );
         }
+
         *lock(&self.run) = Run { is_exactly_once: settings.checkpoints(run).is_some(), ledger };
         Ok(())
     }
@@ -298,15 +304,18 @@ impl SinkWriter for Writer {
         let printers = printers.collect::<Result<Vec<_>>>()?;
         let (key, others) = printers.split_at(key_count);
         self.settings.unsent.fetch_add(rows.num_rows() as u64, Ordering::Relaxed);
+
         for row in 0..rows.num_rows() {
             self.values.clear();
             print_row(key, row, &mut self.values)?;
             let is_delete = kinds.as_ref().is_some_and(|kinds| kinds[row] == RowKind::Delete);
             let key_bytes = self.values.len();
+
             if !is_delete && !others.is_empty() {
                 self.values.extend((key_count > 0).then_some(','));
                 print_row(others, row, &mut self.values)?;
             }
+
             let change = Change { is_delete, key_bytes, values: self.values.as_str().into() };
             match &mut self.outbox {
                 Some(outbox) if self.has_layout => change.store(&[], outbox)?,
@@ -315,6 +324,7 @@ impl SinkWriter for Writer {
             }
             self.has_layout = true;
         }
+
         let is_due = if self.layout.merges_keys() { self.batch.bytes() >= EPOCH_BYTES_MAX } else { self.is_full() };
         if is_due { self.flush() } else { Ok(()) }
     }

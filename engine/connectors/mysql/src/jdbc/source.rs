@@ -116,6 +116,7 @@ impl Query {
                     .push(Rejected { position: None, ..rejected(*flaw, &self.table.name.to_string(), 0, raw.as_bytes()) });
             }
         }
+
         Ok(Some(row.0.len() + CELL_BYTES * self.forms.len()))
     }
 }
@@ -133,6 +134,7 @@ impl Scan {
             out.extend([ROWS, REST].map(SourceEvent::SplitOpened));
             return query.connection.begin_query(&query.select);
         };
+
         let mut bytes = 0;
         while query.fields.rows() < rows_max && bytes < BATCH_BYTES_MAX && !self.is_finished {
             match query.read_row()? {
@@ -140,15 +142,18 @@ impl Scan {
                 None => self.is_finished = true,
             }
         }
+
         if bytes > 0 {
             let rows = query.fields.finish()?;
             let rejected = std::mem::take(&mut query.rejected);
             out.push(SourceEvent::Rows(SourceBatch { split: ROWS, weights: Weights::Ones(rows.num_rows()), rows, rejected }));
         }
+
         if self.is_finished {
             self.query = None;
             out.extend([ROWS, REST].map(SourceEvent::SplitFinished));
         }
+
         Ok(())
     }
 }
@@ -197,11 +202,13 @@ impl Client {
         if select.len() > self.statement_bytes_max && keys.len() > 1 {
             return halves.try_for_each(|half| self.fetch(half, bytes));
         }
+
         match self.query.connection.begin_query(&select) {
             // No row has that key; bisection finds it.
             Err(fault) if fault.has_number(NO_VALUE) => return halves.try_for_each(|half| self.fetch(half, bytes)),
             other => other?,
         }
+
         while let Some(size) = self.query.read_row()? {
             *bytes += size;
             if *bytes > ANSWER_BYTES_MAX {
@@ -211,6 +218,7 @@ impl Client {
                 return Err(Diagnostic::new(Code::MemoryExceeded, message).hint(hint).into());
             }
         }
+
         Ok(())
     }
 }

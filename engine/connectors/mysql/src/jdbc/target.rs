@@ -22,6 +22,7 @@ pub fn declared_columns(connection: &mut Connection, table: &TableName, schema: 
     if all.is_empty() {
         return Err(refusal(table, "does not exist", MISSING_HINT));
     }
+
     let find = |name: &String| {
         all.get(&name.to_lowercase()).cloned().ok_or_else(|| refusal(table, &format!("has no column '{name}'"), MISSING_HINT))
     };
@@ -81,12 +82,14 @@ impl Target {
                 column.name,
                 column.full_type
             );
+
             return Err(refusal(
                 name,
                 &why,
                 "declare the column with its type in the table; a key can't be a floating-point number",
             ));
         }
+
         let order = key.iter().copied().chain((0..found.len()).filter(|at| !key.contains(at)));
         let database = literal(&name.database);
         let table = literal(&name.table);
@@ -97,6 +100,7 @@ impl Target {
         let children = connection.rows::<1>(&format!(
             "SELECT 1 {constraints} unique_constraint_schema = {database} AND referenced_table_name = {table} LIMIT 1"
         ))?;
+
         Ok(Self {
             name: name.clone(),
             columns: order.map(|at| (schema.field(at).name().clone(), found[at].clone())).collect(),
@@ -150,9 +154,11 @@ impl Target {
         let columns = Vec::from_iter(self.columns.iter().map(|(_, column)| identifier(&column.name))).join(", ");
         let nulls = vec!["NULL"; self.columns.len()].join(", ");
         let tried = connection.execute(&format!("INSERT INTO {name} ({columns}) SELECT {nulls} FROM DUAL WHERE FALSE {update}"));
+
         // Another engine is the better explanation of a failure.
         let created = check_engine(connection, name)?;
         tried?;
+
         let key = Vec::from_iter(self.key().map(|column| literal(&column.name))).join(", ");
         let index = format!(
             "SELECT 1 FROM information_schema.statistics WHERE {} AND non_unique = 0 GROUP BY index_name \
@@ -160,10 +166,12 @@ impl Target {
             name.condition(),
             count = self.key_count
         );
+
         if self.key_count > 0 && connection.rows::<1>(&index)?.is_empty() {
             let why = format!("has no primary key or unique index of exactly the whole columns {key}");
             return Err(refusal(name, &why, "add one, or declare the table's own key as the PRIMARY KEY"));
         }
+
         Ok(created)
     }
 

@@ -85,6 +85,7 @@ impl Type {
     /// The type that a column of this one needs for `declared` values, besides those that it has; `None` if there is none.
     pub fn widened(self, declared: Self) -> Option<Self> {
         use Type::{Boolean, Bytes, Date, Decimal, Double, Float, Integer, Other, Text, Time, Timestamp};
+
         let wider = match (self, declared) {
             _ if self == declared => self,
             (_, Bytes) => return None,

@@ -64,14 +64,17 @@ impl TableName {
                 }
             }
         }
+
         let (database, table) = match &parts[..] {
             [table] => (database, table.as_str()),
             [database, table] => (database.as_str(), table.as_str()),
             _ => ("", ""),
         };
+
         if is_quoted || database.is_empty() || table.is_empty() {
             return Err(options.invalid(key, "must be `database.table`, or a table of the URL's database"));
         }
+
         Ok(Self { database: database.to_owned(), table: table.to_owned() })
     }
 }
@@ -91,16 +94,19 @@ impl Address {
             identity: None,
             has_url: true,
         };
+
         let url = options.required("url")?;
         let is_secret = options.secret_name("url").is_some();
         let mut this = Self { server, database: Secrets::UNKNOWN.to_owned(), zone: None };
         if is_secret && url == Secrets::UNKNOWN {
             return Ok(this);
         }
+
         this.parse(url.trim(), is_secret).map_err(|why| options.invalid("url", why))?;
         if this.server.user.is_empty() {
             options.required("username")?;
         }
+
         Ok(this)
     }
 
@@ -123,13 +129,16 @@ impl Address {
         if host.is_empty() || host.contains(['@', ',', '(']) {
             return Err(FORM.to_owned());
         }
+
         server.host = host.trim_matches(['[', ']']).to_owned();
         server.port = port;
         self.database = decoded(database).ok_or(FORM)?;
+
         let mut mode = None;
         let mut legacy_mode = None;
         let mut certificate = None;
         let mut key = None;
+
         for parameter in parameters.split('&').filter(|parameter| !parameter.is_empty()) {
             let (name, value) = parameter.split_once('=').unwrap_or((parameter, "true"));
             let wrong = || format!("has an invalid value for '{name}'");
@@ -159,6 +168,7 @@ impl Address {
                 _ => return Err(format!("has the unsupported parameter or value '{name}'")),
             }
         }
+
         server.tls = mode.or(legacy_mode).or(server.ca.as_ref().map(|_| TlsMode::VerifyIdentity)).unwrap_or(server.tls);
         if server.ca.is_some() && server.tls < TlsMode::VerifyCa {
             return Err("has ssl-ca, which requires the sslMode VERIFY_CA or VERIFY_IDENTITY".to_owned());
@@ -166,6 +176,7 @@ impl Address {
         if certificate.is_some() != key.is_some() || key.is_some() && server.tls == TlsMode::Disabled {
             return Err("must have TLS, and both ssl-cert and ssl-key or neither".to_owned());
         }
+
         server.identity = certificate.zip(key);
         Ok(())
     }

@@ -48,6 +48,7 @@ impl<'a> Printer<'a> {
         let micros = |kind| Ok::<Int64Array, Diagnostic>(to(&to(array, kind)?, DataType::Int64)?.as_primitive().clone());
         let size = column.size(0);
         let is_numeric = matches!(column.form(), Some(Form::Number | Form::Bits));
+
         let style = match field.data_type() {
             DataType::Boolean => {
                 let cells = Cells::new(&Field::new("", DataType::Int64, true), &to(array, DataType::Int64)?)?;
@@ -102,6 +103,7 @@ impl<'a> Printer<'a> {
                 quoted(out, |out| write_timestamp(us, false, TimestampStandard::Sql, out));
             }
         }
+
         Ok(())
     }
 

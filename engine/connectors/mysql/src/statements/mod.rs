@@ -54,6 +54,7 @@ fn tokens(mut rest: &str) -> Vec<Token> {
                     _ => break,
                 }
             }
+
             tokens.push(if first == '\'' { Text(text) } else { Name(text) });
             letters.as_str()
         } else {
@@ -61,6 +62,7 @@ fn tokens(mut rest: &str) -> Vec<Token> {
             &rest[1..]
         };
     }
+
     tokens
 }
 
@@ -150,6 +152,7 @@ impl Statement {
         let is_mentioned = || (0..rest.len()).filter(is_start).any(|at| is_first_of(&rest[at..]));
         let is_about = |kind| rest.first().is_some_and(|token| token.is(kind));
         let names = after(rest.get(1..).unwrap_or_default(), "if|exists");
+
         let (change, why) = match verb {
             _ if verb.is("truncate") && is_first_of(after(rest, "table")) => (Truncated, "was truncated"),
             _ if verb.is("drop") && is_about("table|tables") && clauses(names).any(is_first_of) => (Dropped, "was dropped"),
@@ -216,11 +219,13 @@ impl Statement {
                 let [column, rest @ ..] = after(&clause[1..], "column") else { return Ok(None) };
                 let lower = |token: &Token| token.name().unwrap_or_default().to_lowercase();
                 let Some((name, old)) = table.offset.types.get_key_value(&lower(column)) else { return Ok(None) };
+
                 let definition = match rest {
                     _ if verb.is("modify") => rest,
                     [same, definition @ ..] if verb.is("change") && lower(same) == *name => definition,
                     _ => return Err((Rewritten, format!("has lost its column '{name}'"))),
                 };
+
                 let new = Type::parse(definition);
                 &match Type::parse(&tokens(old)).fits(&new) && !has("as") {
                     true if self.is_strict => return Ok(Some((name.clone(), new.to_string()))),
@@ -347,6 +352,7 @@ mod tests {
         ] {
             assert!(check(sql).is_ok(), "{sql}: {:?}", check(sql));
         }
+
         for (sql, why) in [
             ("/* app */ truncate table `shop`.`t`", "truncated"),
             ("/*!40000 DROP TABLE IF EXISTS u, t */", "dropped"),

@@ -67,6 +67,7 @@ fn definitions(changes: &[Token]) -> BTreeMap<String, BTreeSet<String>> {
             lists.insert(name.to_lowercase(), values(&rest[..end.unwrap_or(rest.len())]));
         }
     }
+
     lists
 }
 

@@ -35,11 +35,13 @@ fn expected(server: &Server) -> Vec<String> {
 fn totals_are_right_after_crashes_during_the_snapshot_under_writes() {
     let Some(server) = Server::start() else { return };
     fill(&server, 1500);
+
     // Transactions are then in the log for a while before a snapshot sees them.
     server.sql("SET GLOBAL binlog_group_commit_sync_delay = 20000");
     let folder = tempfile::tempdir().unwrap();
     let is_done = AtomicBool::new(false);
     let start = |cores| totals(&server, ", 'scan.incremental.snapshot.chunk.size' = '5'").checkpoints(folder.path()).cores(cores);
+
     let transaction = |at: usize| {
         let id = at * 611 % 1500;
         let name = ["A", "b", "E", "z"][at % 4];
@@ -50,12 +52,14 @@ fn totals_are_right_after_crashes_during_the_snapshot_under_writes() {
             if at.is_multiple_of(9) { "ROLLBACK" } else { "COMMIT" }
         )
     };
+
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for first in (0..2000).step_by(50).take_while(|_| !is_done.load(Ordering::Relaxed)) {
                 server.sql(&format!("USE shop; {}", String::from_iter((first..first + 50).map(transaction))));
             }
         });
+
         let crashes = rounds(8, 30);
         for round in 1..=crashes {
             let running = start(1 + round % 3).start().unwrap();
@@ -66,8 +70,10 @@ fn totals_are_right_after_crashes_during_the_snapshot_under_writes() {
             );
             crash(running);
         }
+
         is_done.store(true, Ordering::Relaxed);
     });
+
     await_rows(&start(2).start().unwrap(), &expected(&server));
 }
 
@@ -75,6 +81,7 @@ fn totals_are_right_after_crashes_during_the_snapshot_under_writes() {
 fn a_transaction_that_exceeds_the_memory_resumes_in_its_middle() {
     let Some(server) = Server::start() else { return };
     fill(&server, 60_000);
+
     let folder = tempfile::tempdir().unwrap();
     let start = || {
         totals(&server, "")
@@ -82,9 +89,11 @@ fn a_transaction_that_exceeds_the_memory_resumes_in_its_middle() {
             .checkpoint_interval(Duration::from_millis(20))
             .checkpoints(folder.path())
     };
+
     let mut running = start().start().unwrap();
     await_rows(&running, &expected(&server));
     server.sql("USE shop; BEGIN; UPDATE a SET v = v + 1; UPDATE b SET k = k + 1; UPDATE a SET v = 2 * v; COMMIT");
+
     let wanted = expected(&server);
     for _ in 0..3 {
         let before = rows(&running, "answer");
@@ -92,6 +101,7 @@ fn a_transaction_that_exceeds_the_memory_resumes_in_its_middle() {
         crash(running);
         running = start().start().unwrap();
     }
+
     await_rows(&running, &wanted);
 }
 
@@ -128,6 +138,7 @@ fn each_startup_mode_reads_its_part() {
     server.sql("USE shop; CREATE TABLE t (id INT PRIMARY KEY, v INT); INSERT INTO t VALUES (1, 1), (2, 2)");
     let gtids = server.sql("SELECT @@gtid_executed").concat();
     server.sql("USE shop; UPDATE t SET v = 3 WHERE id = 2");
+
     let start = |mode: &str| {
         let table = server.table("t", "id INT PRIMARY KEY NOT ENFORCED, v INT", &format!(", 'scan.startup.mode' = {mode}"));
         job(&table, "SELECT * FROM t")
@@ -135,11 +146,13 @@ fn each_startup_mode_reads_its_part() {
     let snapshot = start("'snapshot'").start().unwrap();
     snapshot.wait().unwrap();
     assert_eq!(rows(&snapshot, "answer"), ["1|1", "2|3"]);
+
     await_rows(&start("'earliest-offset'").start().unwrap(), &["1|1", "2|3"]);
     await_rows(
         &start(&format!("'specific-offset', 'scan.startup.specific-offset.gtid-set' = '{gtids}'")).start().unwrap(),
         &["2|3"],
     );
+
     let latest = start("'latest-offset'").start().unwrap();
     until(|| (server.sql("UPDATE shop.t SET v = 7 + (v = 7) WHERE id = 1"), rows(&latest, "answer")).1, |rows| rows.len() == 1);
     server.sql("DELETE FROM shop.t WHERE id = 2; UPDATE shop.t SET id = 4, v = 4");

@@ -42,6 +42,7 @@ fn filled() -> Option<Server> {
          INSERT INTO `All types` VALUES (1, 2 {values}); CREATE VIEW v AS SELECT 1; CREATE TABLE tiderace_commits (a INT);
          CREATE TABLE odd (a INT, b TEXT CHARACTER SET swe7) ENGINE = MyISAM; CREATE TABLE copy LIKE `All types`"
     ));
+
     Some(server)
 }
 
@@ -63,10 +64,12 @@ fn the_tables_of_a_database_are_captured_as_declared() {
     let port = server.port.to_string();
     let of = |more: &[_]| declared(&[&[("connector", "mysql-cdc"), ("hostname", "127.0.0.1"), ("port", &*port)], more].concat());
     let [all_types, _copy, odd] = &of(&[("database-name", "shop")]).unwrap()[..] else { panic!("not three tables") };
+
     let sql = all_types.script("t");
     let columns = String::from_iter(TYPES.iter().enumerate().map(|(at, [_, kind, ..])| format!("  c{at} {kind},\n")));
     assert!(sql.contains(&format!("{columns}  PRIMARY KEY (\"order\", a) NOT ENFORCED")), "{sql}");
     await_rows(&job(&sql, "SELECT * FROM t").start().unwrap(), &the_row());
+
     let notes = odd.notes().join("\n");
     assert!(["InnoDB", "primary key", "unsupported types: b"].iter().all(|text| notes.contains(text)), "{notes}");
     assert_eq!(of(&[("database-name", "shop"), ("table-name", "copy")]).unwrap().len(), 1);
@@ -78,16 +81,19 @@ fn the_tables_of_a_database_are_captured_as_declared() {
 fn a_row_is_copied_between_the_tables_of_a_catalog() {
     let Some(server) = filled() else { return };
     server.sql("GRANT INSERT, UPDATE, DELETE, CREATE ON shop.* TO reader");
+
     let catalog = format!(
         "CREATE CATALOG my WITH ('type' = 'jdbc', 'base-url' = 'jdbc:mysql://127.0.0.1:{}', 'default-database' = 'shop',
            'username' = 'reader', 'password' = 'secret');",
         server.port
     );
+
     let planner = Planner::new().connectors(tiderace_mysql::register(Connectors::default()));
     let tables = planner.describe_tables(&catalog, "my.shop").unwrap();
     let sql = String::from_iter(tables.iter().map(|(name, table)| table.create_qualified(name) + ";"));
     assert!(tables.len() == 3 && !sql.contains("WITH"), "{sql}");
     assert_eq!(planner.describe_tables(&catalog, "my.shop.v").unwrap().len(), 1);
+
     let copy = format!(r#"{catalog} {sql} INSERT INTO my.shop.copy SELECT * FROM my.shop."All types";"#);
     job(&copy, "SELECT 1 AS one").start().unwrap().wait().unwrap();
     let checksums = server.sql("USE shop; CHECKSUM TABLE `All types`, copy");

@@ -32,6 +32,7 @@ fn changes_without_rows_in_the_log_stop_the_job_and_others_do_not() {
              XA START 'u'; DELETE FROM u; XA END 'u'; XA PREPARE 'u'; XA COMMIT 'u'; DROP TABLE u; FLUSH BINARY LOGS;
              XA START 'o'; UPDATE t SET v = 5000000000; XA END 'o'; XA COMMIT 'o' ONE PHASE",
         );
+
         await_rows(&running, &["1|5000000000"]);
         server.sql(&format!("USE shop; {change}"));
         await_failure(running, "TR-3273", why);
@@ -42,6 +43,7 @@ fn changes_without_rows_in_the_log_stop_the_job_and_others_do_not() {
 fn unsuitable_servers_and_tables_are_refused_and_lost_logs_are_noticed() {
     let Some(server) = Server::start() else { return };
     assert_fails(copy(&server, ""), "TR-3270", "shop.t does not exist");
+
     for (change, why) in [
         ("SET GLOBAL binlog_row_metadata = MINIMAL", "set binlog_row_metadata = 'FULL'"),
         ("SET GLOBAL binlog_row_metadata = FULL; ALTER TABLE t MODIFY id INT, DROP PRIMARY KEY", "has no primary key"),
@@ -50,10 +52,12 @@ fn unsuitable_servers_and_tables_are_refused_and_lost_logs_are_noticed() {
         server.sql(&format!("USE shop; {TABLE}; {change}"));
         assert_fails(copy(&server, ""), "TR-3271", why);
     }
+
     server.sql(&format!("{TABLE}; ALTER TABLE shop.t ADD FOREIGN KEY (w) REFERENCES shop.t (id) ON DELETE CASCADE"));
     if server.sql("SHOW VARIABLES LIKE 'innodb_native_foreign_keys'").is_empty() {
         assert_fails(copy(&server, ""), "TR-3271", "foreign key");
     }
+
     let folder = tempfile::tempdir().unwrap();
     let resumed = || copy(&server, ", 'scan.allow-cascading-keys' = 'true'").checkpoints(folder.path());
     let running = resumed().start().unwrap();
@@ -62,9 +66,11 @@ fn unsuitable_servers_and_tables_are_refused_and_lost_logs_are_noticed() {
     drop(running);
     server.script("kill", "");
     server.script("start", "");
+
     let file = server.sql("UPDATE shop.t SET v = 2; FLUSH BINARY LOGS; SHOW BINARY LOG STATUS").concat();
     server.sql(&format!("PURGE BINARY LOGS TO '{}'", file.split('|').next().unwrap()));
     assert_fails(resumed(), "TR-3272", "has purged");
+
     server.sql("RESET BINARY LOGS AND GTIDS");
     assert_fails(resumed(), "TR-3272", "lacks transactions");
 }
@@ -85,6 +91,7 @@ fn a_restored_server_that_has_reused_its_gtids_stops_the_job() {
     let following = resumed("following").start().unwrap();
     await_rows(&following, &["1|1"]);
     server.sql("UPDATE shop.t SET v = 2");
+
     let stopped = resumed("stopped").start().unwrap();
     await_rows(&stopped, &["1|2"]);
     stopped.stop().unwrap();
@@ -104,6 +111,7 @@ fn a_restored_server_that_has_reused_its_gtids_stops_the_job() {
 fn a_transaction_is_recognized_by_the_time_of_its_first_commit() {
     let Some(server) = Server::start() else { return };
     server.sql(TABLE);
+
     for origin in ["3e11fa47-71ca-11e1-9e33-c80aa9429562", "3e11fa47-71ca-11e1-9e33-c80aa9429562:tag"] {
         // As a replica applies it, at another time.
         let replay = |original_us: u64| {
@@ -134,6 +142,7 @@ fn a_reorganization_stops_the_job_only_if_it_omits_a_value() {
         "CREATE TABLE shop.t (id INT PRIMARY KEY, v INT) PARTITION BY LIST (id) (PARTITION a VALUES IN (1, 2));
          INSERT INTO shop.t VALUES (1, 1), (2, 2)",
     );
+
     let running = copy(&server, "").start().unwrap();
     await_rows(&running, &["1|1", "2|2"]);
     server.sql(
@@ -141,6 +150,7 @@ fn a_reorganization_stops_the_job_only_if_it_omits_a_value() {
          ALTER TABLE t REORGANIZE PARTITION a, b INTO (PARTITION a VALUES IN (1), PARTITION c VALUES IN (2, 3));
          INSERT INTO t VALUES (3, 3)",
     );
+
     await_rows(&running, &["1|1", "2|2", "3|3"]);
     server.sql("ALTER TABLE shop.t REORGANIZE PARTITION c INTO (PARTITION c VALUES IN (3))");
     await_failure(running, "TR-3273", "its partition 'c' was reorganized");
@@ -150,18 +160,22 @@ fn a_reorganization_stops_the_job_only_if_it_omits_a_value() {
 fn logins_and_certificates_are_checked() {
     let Some(server) = Server::start() else { return };
     server.sql(TABLE);
+
     let file = |name: &str| server.home.path().join("mysql/data").join(name).display().to_string();
     let plain = ", 'jdbc.properties.useSSL' = 'false'";
     let mode = ", 'debezium.database.ssl.mode' = 'verify_ca'";
     let works = |options: &str| await_rows(&copy(&server, options).start().unwrap(), &["1|1"]);
     assert_fails(copy(&server, plain), "TR-3270", "TLS is off");
+
     works(&format!("{plain}, 'jdbc.properties.allowPublicKeyRetrieval' = 'true'"));
     assert_fails(copy(&server, mode), "TR-3270", "not trusted");
     let ca = format!(", 'ssl.ca' = '{}'", file("ca.pem"));
     assert_fails(copy(&server, &ca), "TR-3270", "mismatch");
+
     server.sql("ALTER USER reader REQUIRE X509");
     assert_fails(copy(&server, ""), "TR-3270", "Access denied");
     works(&format!("{mode} {ca}, 'ssl.certificate' = '{}', 'ssl.key' = '{}'", file("client-cert.pem"), file("client-key.pem")));
+
     // MySQL 9 lacks this plugin.
     if server.sql("SELECT version()").concat().starts_with('8') {
         server.script("kill", "");
@@ -169,6 +183,7 @@ fn logins_and_certificates_are_checked() {
         server.sql("ALTER USER reader IDENTIFIED WITH mysql_native_password BY 'secret' REQUIRE NONE");
         works(plain);
     }
+
     server.sql("ALTER USER reader IDENTIFIED BY 'other' REQUIRE NONE");
     assert!(!assert_fails(copy(&server, ""), "TR-3270", "Access denied").contains("secret"));
     assert_fails(copy(&server, ", 'debezium.snapshot.mode' = 'never'"), "TR-3003", "Debezium is not used");

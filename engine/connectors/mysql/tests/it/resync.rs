@@ -15,6 +15,7 @@ fn copy(server: &Server, request: Option<(&str, &str)>) -> PipelineBuilder {
         server.table("t", columns, ""),
         server.port
     );
+
     let job = job(&tables, "SELECT count(*) AS n, sum(v) AS v FROM t").checkpoints(server.home.path().join("state"));
     request.into_iter().fold(job, |job, (key, value)| job.setting(key, value))
 }
@@ -26,17 +27,21 @@ fn a_truncated_table_and_a_purged_log_are_followed_by_a_new_snapshot() {
         "USE shop; CREATE USER writer IDENTIFIED BY 'secret'; GRANT ALL ON shop.* TO writer;
          CREATE TABLE t (id INT PRIMARY KEY, v INT); CREATE TABLE copy LIKE t; INSERT INTO t VALUES (1, 1), (2, 2), (3, 3)",
     );
+
     let await_copy = |running: &tiderace_engine::Pipeline| {
         await_rows(running, &server.sql("SELECT count(*), sum(v) FROM shop.t"));
         let expected = server.sql("TABLE shop.t ORDER BY id");
         until(|| server.sql("TABLE shop.copy ORDER BY id"), |rows| *rows == expected);
     };
+
     let running = copy(&server, None).start().unwrap();
     await_copy(&running);
     server.sql("TRUNCATE shop.t; INSERT INTO shop.t VALUES (2, 20), (4, 4)");
     await_failure(running, "TR-3273", "was truncated");
+
     let truncated = || copy(&server, Some(("resync.t", "1")));
     crash(truncated().start().unwrap());
+
     let running = truncated().start().unwrap();
     await_copy(&running);
     server.sql("INSERT INTO shop.t VALUES (5, 5)");
@@ -47,9 +52,11 @@ fn a_truncated_table_and_a_purged_log_are_followed_by_a_new_snapshot() {
     // The server purges no file that a connection still reads.
     server.script("kill", "");
     server.script("start", "");
+
     let file = server.sql("DELETE FROM shop.t WHERE id = 4; FLUSH BINARY LOGS; SHOW BINARY LOG STATUS").concat();
     server.sql(&format!("PURGE BINARY LOGS TO '{}'", file.split('|').next().unwrap()));
     assert_fails(truncated(), "TR-3272", "has purged");
+
     let running = copy(&server, Some(("resync", "1"))).start().unwrap();
     await_copy(&running);
     server.sql("UPDATE shop.t SET v = v + 1");

@@ -25,6 +25,7 @@ impl Server {
     pub fn empty() -> Option<Self> {
         // Below the ephemeral ports, so that it stays free while its server restarts.
         static NEXT: AtomicU32 = AtomicU32::new(0);
+
         let next = || 19_000 + ((std::process::id() * 32 + NEXT.fetch_add(1, Ordering::Relaxed)) % 1000) as u16;
         let port = std::iter::repeat_with(next).find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()).unwrap();
         let server = Self { home: tempfile::tempdir().unwrap(), port };
@@ -33,6 +34,7 @@ impl Server {
             eprintln!("SKIPPED: micromamba is not installed");
             return None;
         }
+
         server.script("start", "");
         Some(server)
     }

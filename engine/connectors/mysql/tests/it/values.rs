@@ -55,6 +55,7 @@ fn texts_are_those_of_the_server() {
     );
     server
         .sql(&format!("CREATE TABLE shop.t (id INT PRIMARY KEY, {}); {insert}", columns(&|at| format!("c{at} {}", TYPES[at].0))));
+
     let table = server.table("t", &format!("id INT, {}", columns(&|at| format!("C{at} STRING"))), "");
     let running = job(&table, "SELECT * FROM t").start().unwrap();
     for change in
@@ -73,10 +74,12 @@ fn values_get_their_declared_types() {
          SET sql_mode = '', time_zone = '+00:00'; SET @t = '2024-07-01 10:00:00.5';
          INSERT INTO shop.t VALUES (1, 2, 0, 258, 1.2345678, 'a', '0000-00-00', @t, @t, '1960-01-01 12:00:00')",
     );
+
     let columns = "id STRING, flag BOOLEAN, one BOOLEAN, bits INT, f FLOAT, b BYTES, d DATE, a TIMESTAMP_LTZ(3), c TIMESTAMP(3),
         e TIMESTAMP(0), name STRING METADATA FROM 'table_name'";
     let table = server.table("t", columns, ", 'server-time-zone' = 'Europe/Berlin'");
     let running = job(&table, "SELECT * FROM t").start().unwrap();
+
     let row = |id| {
         [format!(
             "{id}|true|false|258|1.2345678|610000|NULL|2024-07-01T10:00:00.500Z|2024-07-01T12:00:00.500|1960-01-01T12:00:00|t"
@@ -95,12 +98,14 @@ fn each_character_is_the_one_that_the_server_converts_it_to() {
         "euckr",
     ];
     let each = |text: &dyn Fn(&str) -> String| charsets.map(text).join(", ");
+
     // A row has all characters with one first byte, but those that the server has no Unicode for.
     let characters = |charset: &str| {
         let text = format!("CONVERT(code USING {charset})");
         let is_known = format!("char_length({text}) = 1 AND hex(CONVERT({text} USING utf32)) NOT IN ('0000003F', '0000FFFD')");
         format!("group_concat(if(hex({text}) = hex(code) AND {is_known}, {text}, NULL) SEPARATOR '')")
     };
+
     server.sql(&format!(
         "USE shop; SET sql_mode = '', group_concat_max_len = 4096; CREATE TABLE t (id INT PRIMARY KEY, {});
          INSERT INTO t WITH RECURSIVE bytes(n) AS (SELECT 64 UNION ALL SELECT n + 1 FROM bytes WHERE n < 255),

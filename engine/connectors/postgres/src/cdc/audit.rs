@@ -81,6 +81,7 @@ impl Audit {
             list(settings.cells(table).map(snapshot::column)),
             table.alone()
         ))?;
+
         let difference = table.checksum.unwrap_or(0).wrapping_neg();
         Ok(Self { subject, scan: Some(scan), seen: None, difference, end_lsn: u64::MAX })
     }
@@ -100,15 +101,18 @@ impl Audit {
             }
             _ => return Ok(Scanned::Nothing),
         }
+
         let cells = scan.cells()?;
         if self.seen.is_none() {
             let seen = self.seen.insert(parsed(cells.first().copied().flatten().ok_or_else(Fault::protocol)?)?);
             return Ok(if recent.0.iter().all(|xid| seen.sees(*xid)) { Scanned::Nothing } else { Scanned::Stale });
         }
+
         self.difference = self.difference.wrapping_add(hash(settings, table, &cells));
         if settings.upsert_key.is_none() || table.rewrite.as_ref().is_some_and(Rewrite::only_removes) {
             return Ok(Scanned::Nothing);
         }
+
         batch.push(table, &cells, None, if settings.start == Start::Initial { 1 } else { REFRESH_WEIGHT }, 0)?;
         Ok(Scanned::Bytes(scan.body().0.len()))
     }

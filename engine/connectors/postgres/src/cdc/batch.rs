@@ -61,11 +61,13 @@ impl Batch {
         let rows = self.fields.rows();
         let unchanged = update.unwrap_or_default();
         self.unchanged.clear();
+
         if !unchanged.is_empty() {
             let is_unchanged = |origin: &Origin| matches!(origin, Origin::Cell(at) if unchanged.contains(at));
             let byte = |origins: &[Origin]| origins.iter().rfold(0, |byte, origin| byte << 1 | u8::from(is_unchanged(origin)));
             self.unchanged.extend(settings.origins.chunks(8).map(byte));
         }
+
         let only_key = settings.upsert_key.as_ref().filter(|_| weight < 0);
         let answer = self.fields.columns.iter_mut().zip(&settings.origins).try_for_each(|(column, origin)| {
             match (*origin, &mut column.kind) {
@@ -81,8 +83,10 @@ impl Batch {
                 (Origin::Unchanged, Kind::Bytes(bitmaps)) if update.is_some() => bitmaps.append_value(&self.unchanged),
                 (Origin::Committed | Origin::Unchanged, _) => column.append_filler(),
             }
+
             Ok(())
         });
+
         match answer {
             Ok(()) => {
                 self.fields.end_row();
@@ -96,6 +100,7 @@ impl Batch {
                 self.rejected.push(Rejected { position: None, ..rejected(*flaw, &table.full_name(), 0, raw.as_bytes()) });
             }
         }
+
         self.bytes += cells.iter().flatten().map(|cell| cell.len()).sum::<usize>();
         if self.fields.rows() >= BATCH_ROWS || self.bytes >= BATCH_BYTES_MAX { self.seal() } else { Ok(()) }
     }

@@ -85,9 +85,11 @@ impl Capture {
             let has_overflowed = Arc::default();
             Lane { feed: feed.clone(), run, slot, is_temporary, has_claimed: false, has_overflowed, offset, outs }
         });
+
         let lanes: Vec<Lane> = lanes.collect();
         let watched = session.clone();
         let share = lanes[0].run.buffer_bytes / DELIVERIES_IN_FLIGHT;
+
         Self {
             delivery_bytes_max: share.saturating_mul(group.sources()).max(BATCH_BYTES_MAX),
             stop: Arc::new(move || watched.is_closed.load(Ordering::Relaxed)),
@@ -116,6 +118,7 @@ impl Capture {
         for lane in &self.lanes {
             lane.warn_of_padding();
         }
+
         let outcome = self.persist();
         if !matches!(outcome, Err(Fault::Stopped)) {
             let outcome = outcome.map_err(|fault| fault.diagnose(&self.lane().feed.settings().server, Code::SourceUnavailable));
@@ -146,6 +149,7 @@ impl Capture {
                 }
                 other => return other,
             }
+
             pause(self.failures, &self.stop)?;
             self.failures += 1;
         }
@@ -169,11 +173,13 @@ impl Capture {
             self.lane().find_tables(&mut sql, &mut offset.tables)?;
             return snapshot::read(self, &mut sql, &mut offset);
         }
+
         let mut opened = Vec::new();
         for at in 0..self.lanes.len() {
             let sql = self.connect(at)?;
             opened.push(self.lanes[at].open(sql, &self.group, &self.stop)?);
         }
+
         if self.lanes.iter().any(|lane| lane.offset.as_ref().is_none_or(|offset| offset.lacks_members(lane.outs.len()))) {
             if start == Start::Latest {
                 // No transaction may fall between the starts of two slots.
@@ -183,16 +189,19 @@ impl Capture {
                     opened.offset.log.lsn = latest;
                 }
             }
+
             let updates =
                 opened.iter().map(|opened| Some(Update { rows: Vec::new(), offset: &opened.offset, has_new_tables: true }));
             self.deliver(updates.collect(), None)?;
         }
+
         for (at, Opened { sql, offset, .. }) in opened.iter_mut().enumerate() {
             if offset.log.phase == Phase::Snapshot {
                 self.current = at;
                 snapshot::read(self, sql, offset)?;
             }
         }
+
         follow::follow(self, opened)
     }
 
@@ -221,6 +230,7 @@ impl Capture {
                 }
             }
         }
+
         self.failures = 0;
         self.group.waiting.set(None);
         failure
@@ -259,8 +269,10 @@ impl Lane {
             let phase = self.offset.as_ref().map_or(Phase::Snapshot, |offset| offset.log.phase);
             return members.map(|_| Delivery { rows: Vec::new(), entries: Vec::new(), phase }).collect();
         };
+
         let phase = offset.log.phase;
         let mut rows = rows.into_iter();
+
         // Only the sources whose tables differ store them, as a snapshot changes one of perhaps hundreds.
         let mut with_tables = vec![false; members.len()];
         match &mut self.offset {
@@ -279,6 +291,7 @@ impl Lane {
                 with_tables.fill(true);
             }
         }
+
         offset.entries(&with_tables).map(|entries| Delivery { rows: rows.next().unwrap_or_default(), entries, phase }).collect()
     }
 
@@ -286,10 +299,12 @@ impl Lane {
     fn open(&mut self, mut sql: Connection, group: &Group, stop: &Stop) -> PgResult<Opened> {
         let feed = self.feed.clone();
         let server = &feed.settings().server;
+
         // During a switchover, the address may lead to a standby that lacks the slot.
         if sql.value("SELECT pg_is_in_recovery()::text")? {
             return Err(Fault::Unavailable("it is a standby, and changes can only be captured on the primary".to_owned()));
         }
+
         let mut stream = Connection::open_replication(server, stop).map_err(|fault| {
             if !fault.has_state(setup::INSUFFICIENT_PRIVILEGE) {
                 return fault;
@@ -298,6 +313,7 @@ impl Lane {
             fault.diagnose(server, Code::SourceUnavailable).hint(hint).into()
         })?;
         stream.execute(&format!("SET wal_sender_timeout = {}", SENDER_TIMEOUT.as_millis()))?;
+
         let [system, timeline, _lsn, _database] = stream.rows("IDENTIFY_SYSTEM")?.pop().ok_or_else(Fault::protocol)?;
         let system = parsed(&system)?;
         let timeline = parsed(&timeline)?;
@@ -308,11 +324,13 @@ impl Lane {
         if offset.log.system != system {
             return Err(setup::gone(format!("{server} is not the database cluster that the job read before")));
         }
+
         setup::check_timeline(&mut stream, &offset.log, timeline)?;
         offset.log.timeline = timeline;
         setup::check_slot(&mut sql, &self.slot, offset.log.lsn)?;
         zombie::evict(&mut stream, &self.slot, &self.run)?;
         resume::fit_tables(&mut sql, &feed, &mut offset.tables)?;
+
         if offset.lacks_members(feed.members.len()) {
             offset.reopen_snapshot();
             self.find_tables(&mut sql, &mut offset.tables)?;
@@ -321,10 +339,12 @@ impl Lane {
             // The snapshot must see all that was written before the tables were published.
             setup::await_writers(&mut sql, &group.waiting, stop)?;
         }
+
         resume::bind(&mut offset, feed.settings())?;
         if !self.is_temporary {
             feed.retained.measure(&mut sql, feed.settings())?;
         }
+
         Ok(Opened { sql, stream, offset })
     }
 
@@ -358,12 +378,14 @@ impl Lane {
         let settings = feed.settings();
         let mut offset = Offset { log, tables: Vec::new() };
         self.find_tables(sql, &mut offset.tables)?;
+
         let comment = self.comment(group);
         if !self.is_temporary {
             self.claim_slot(sql, &comment)?;
         }
         publication::prepare(sql, settings, &offset.tables, &comment, !self.is_temporary)?;
         definition::check(sql, &feed, &mut offset)?;
+
         // Changes written before the publication existed can't be decoded.
         setup::await_writers(sql, &group.waiting, stop)?;
         if self.is_temporary {
@@ -373,16 +395,19 @@ impl Lane {
         } else {
             offset.log.lsn = setup::take_slot(sql, settings)?;
         }
+
         if settings.start != Start::Committed {
             offset.log.lsn = sql.value("SELECT pg_current_wal_flush_lsn() - '0/0'")?;
         }
         offset.log.phase = Phase::Log;
+
         if settings.start.has_snapshot() {
             // A commit is in the log before it is visible, much earlier with synchronous standbys. Both the snapshot and the
             // stream would miss it.
             setup::await_writers(sql, &group.waiting, stop)?;
             offset.log.phase = Phase::Snapshot;
         }
+
         Ok(offset)
     }
 
@@ -394,8 +419,10 @@ impl Lane {
         if settings.start == Start::Committed {
             return existing.map(drop).ok_or_else(|| setup::no_slot(slot));
         }
+
         // Covers a crash between the slot's creation and the first checkpoint.
         let folder = self.run.checkpoints.as_ref().map(|checkpoints| &checkpoints.folder);
+
         let marker: Option<PathBuf> =
             folder.filter(|folder| **folder != PathBuf::new()).map(|folder| folder.join(format!("slot-{slot}")));
         if let Some(existing) = existing
@@ -408,6 +435,7 @@ impl Lane {
                 // An administrator has made it for the job.
                 _ => setup::is_unread(sql, slot)?,
             };
+
             if !is_own && !self.feed.members.iter().any(|member| member.takes_over) {
                 let message = format!("replication slot '{slot}' already exists and may belong to another consumer");
                 let hint = format!(
@@ -416,16 +444,20 @@ impl Lane {
                 );
                 return Err(setup::not_set_up(message, hint));
             }
+
             if existing.is_active {
                 return Err(setup::in_use(slot));
             }
+
             tracing::warn!(slot, "taking over an existing replication slot; its unread changes are discarded");
         }
+
         self.has_claimed = true;
         if let Some(marker) = marker {
             let written = marker.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| std::fs::write(&marker, ""));
             written.map_err(|e| Diagnostic::new(Code::CheckpointFailed, format!("cannot write {}: {e}", marker.display())))?;
         }
+
         Ok(())
     }
 }

@@ -129,12 +129,14 @@ pub fn check(connection: &mut Connection, feed: &Feed, offset: &mut Offset) -> P
 fn compare(connection: &mut Connection, feed: &Feed, tables: &mut [Table], running_xid: Option<u32>) -> PgResult<bool> {
     check_identities(connection, feed, tables)?;
     check_columns(connection, feed, tables)?;
+
     let name = literal(&feed.settings().publication);
     let publication =
         match connection.rows(&format!("SELECT oid, xmin, pubowner FROM pg_publication WHERE pubname = {name}"))?.pop() {
             Some([oid, xmin, owner]) => Publication { oid: parsed(&oid)?, xmin: parsed(&xmin)?, owner: parsed(&owner)? },
             None => Publication::default(),
         };
+
     let memberships = memberships(connection, tables, publication.oid)?;
     let parts = memberships.into_iter().zip(trees(connection, tables)?).zip(types(connection, feed, tables)?);
     let found: Vec<_> = parts
@@ -146,6 +148,7 @@ fn compare(connection: &mut Connection, feed: &Feed, tables: &mut [Table], runni
     if let Some(table) = unpublished(connection, feed.settings(), tables)?.pop() {
         return Err(changed(table, "is no longer published in full: it was removed from the publication, or that was changed"));
     }
+
     let mut accepted = Vec::new();
     for (table, new) in tables.iter().zip(&found) {
         let settings = &feed.members[table.member];
@@ -156,11 +159,13 @@ fn compare(connection: &mut Connection, feed: &Feed, tables: &mut [Table], runni
             }
             continue;
         };
+
         let before = old.publication;
         let now = new.publication;
         if before.oid != now.oid {
             return Err(changed(table, "may have unpublished changes: its publication was recreated"));
         }
+
         // The catalog doesn't show whether the publication has had other settings in between.
         if before.xmin != now.xmin && before.owner == now.owner && settings.accepted_publication != Some(now.xmin.to_string()) {
             let message = format!("table {} may have unpublished changes: its publication was altered", table.full_name());
@@ -171,21 +176,25 @@ fn compare(connection: &mut Connection, feed: &Feed, tables: &mut [Table], runni
             );
             return Err(Diagnostic::new(Code::CapturedTableChanged, message).hint(hint).into());
         }
+
         if !old.memberships.is_empty() && !old.memberships.iter().any(|oid| new.memberships.contains(oid)) {
             return Err(changed(table, "may have unpublished changes: it was removed from the publication and added again"));
         }
+
         compare_types(table, &old.types, &new.types)?;
         if let Some(how) = tree_change(connection, settings, tables, table, &old.tree, &new.tree)? {
             accept(settings, &new.change_id(), format!("table {} {how}", table.full_name()))?;
             accepted.push(table.oid);
         }
     }
+
     for (table, new) in tables.iter_mut().zip(found) {
         let settings = &feed.members[table.member];
         if settings.ignores_unlogged && table.is_partitioned || accepted.contains(&table.oid) {
             table.checksum = None;
             table.used_partitions = None;
         }
+
         if let Some(old) = &table.definition
             && let Some(rewrite) = rewrite::find(connection, settings, table, (old, &new), running_xid)?
         {
@@ -193,6 +202,7 @@ fn compare(connection: &mut Connection, feed: &Feed, tables: &mut [Table], runni
         }
         table.definition = Some(new);
     }
+
     Ok(true)
 }
 
@@ -230,6 +240,7 @@ fn check_identities(connection: &mut Connection, feed: &Feed, tables: &[Table]) 
          FROM (VALUES {}) k(at, id, schema_name, table_name) JOIN pg_class c ON c.oid = id",
         list(known)
     );
+
     for (table, mut found) in tables.iter().zip(by_table(connection, tables, &sql)?) {
         let Some([_, identity, is_replaced, key]) = found.pop() else { return Err(changed(table, "was dropped")) };
         if is_replaced == "t" {
@@ -241,6 +252,7 @@ fn check_identities(connection: &mut Connection, feed: &Feed, tables: &[Table]) 
             return Err(changed(table, OTHER_KEY));
         }
     }
+
     Ok(())
 }
 
@@ -253,6 +265,7 @@ fn check_columns(connection: &mut Connection, feed: &Feed, tables: &[Table]) -> 
     if known.is_empty() {
         return Ok(());
     }
+
     let sql = format!(
         "SELECT column1, attname FROM pg_attribute JOIN (VALUES {known}) k \
            ON attrelid = column2::oid AND attname = column3::name WHERE attnum <> column4 LIMIT 1"
@@ -270,6 +283,7 @@ fn memberships(connection: &mut Connection, tables: &[Table], publication: u32) 
          SELECT at, oid::bigint, true FROM lineage JOIN pg_publication_rel ON prrelid = relid WHERE prpubid = {publication}",
         oids(tables)
     );
+
     if connection.version()? >= HAS_SCHEMA_PUBLICATIONS {
         // A table that leaves the schema and returns gets a new row in `pg_depend`.
         sql += &format!(
@@ -278,6 +292,7 @@ fn memberships(connection: &mut Connection, tables: &[Table], publication: u32) 
                 JOIN pg_publication_namespace n ON pnnspid = refobjid WHERE pnpubid = {publication}"
         );
     }
+
     let of_table = |rows: &Vec<[String; 3]>| {
         let ids = rows.iter().map(|[_, id, _]| parsed(id)).collect::<PgResult<_>>()?;
         Ok((ids, rows.iter().any(|[.., is_listed]| is_listed == "t")))
@@ -298,6 +313,7 @@ fn trees(connection: &mut Connection, tables: &[Table]) -> PgResult<Vec<BTreeMap
          FROM tree JOIN pg_class c ON c.oid = id ORDER BY xact",
         oids(tables)
     );
+
     let relative = |[_, oid, name, is_partition, is_logged, xid, command, file, columns]: [String; 9]| {
         let attached = (parsed(&xid)?, parsed(&command)?);
         let file = parsed(&file)?;
@@ -339,10 +355,12 @@ fn tree_change(
     if settings.ignores_unlogged {
         return Ok(None);
     }
+
     let is_known = |oid: u32| old.get(&oid).is_some_and(|old| old.is_logged == new[&oid].is_logged);
     if let Some((_, problem, _)) = uncaptured(settings, tables, table, new).find(|(oid, ..)| !is_known(*oid)) {
         return Ok(Some(problem));
     }
+
     for (oid, Relative { name, attached: (xid, command), .. }) in
         new.iter().filter(|(oid, new)| new.is_partition && !old.contains_key(oid))
     {
@@ -354,6 +372,7 @@ fn tree_change(
             return Ok(Some(format!("has gained the rows of partition {name}, which was not empty when it was attached")));
         }
     }
+
     Ok(None)
 }
 
@@ -362,9 +381,11 @@ pub fn rows_of(connection: &mut Connection, table: &Table, oid: u32, name: &str)
     if oid == table.oid {
         return Ok(format!("{} WHERE true", table.alone()));
     }
+
     let is_readable = connection.rows::<0>(&format!(
         "SELECT FROM pg_class WHERE oid = {oid} AND has_table_privilege(oid, 'SELECT') AND has_schema_privilege(relnamespace, 'USAGE')"
     ))?;
+
     // A privilege on the root doesn't extend to its partitions.
     let through_root = || format!("{} WHERE tableoid IN (SELECT relid FROM pg_partition_tree({oid}))", table.full_name());
     Ok(if is_readable.is_empty() { through_root() } else { format!("{name} WHERE true") })
@@ -379,6 +400,7 @@ fn types(connection: &mut Connection, feed: &Feed, tables: &[Table]) -> PgResult
     if types.is_empty() {
         return Ok(vec![Types::default(); tables.len()]);
     }
+
     let sql = format!(
         "WITH RECURSIVE types(at, id) AS (VALUES {types} UNION SELECT at, part FROM types JOIN pg_type t ON t.oid = id, \
            LATERAL (SELECT typbasetype UNION ALL SELECT typelem UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid \
@@ -388,6 +410,7 @@ fn types(connection: &mut Connection, feed: &Feed, tables: &[Table]) -> PgResult
          UNION ALL SELECT at, false, id, array_agg(attnum ORDER BY attnum)::text FROM types JOIN pg_type t ON t.oid = id \
            JOIN pg_attribute ON attrelid = typrelid AND attnum > 0 AND NOT attisdropped GROUP BY at, id"
     );
+
     let of_table = |rows: Vec<[String; 4]>| {
         let mut types = Types::default();
         for [_, is_label, oid, text] in rows {

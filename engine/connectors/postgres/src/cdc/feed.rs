@@ -43,15 +43,18 @@ impl Feed {
     pub fn combine(&self, offsets: Vec<Option<Offset>>) -> Result<Option<Offset>> {
         let logs: Vec<Option<LogOffset>> = offsets.iter().map(|offset| offset.as_ref().map(|offset| offset.log)).collect();
         let tables = offsets.into_iter().flatten().flat_map(|offset| offset.tables).collect();
+
         // A table without an offset joins the slot with a snapshot of its own.
         let first = logs.iter().copied().flatten().next();
         if logs.iter().all(|log| *log == first || log.is_none() && self.settings().start == Start::Initial) {
             return Ok(first.map(|log| Offset { log, tables }));
         }
+
         if self.settings().start == Start::Snapshot {
             // Older releases read such tables independently.
             return Ok(Some(Offset { log: LogOffset::default(), tables }));
         }
+
         if let Some(added) = logs.iter().position(Option::is_none) {
             let Settings { name, slot, span, .. } = &*self.members[added];
             let message = format!("table `{name}` cannot join slot '{slot}' without a snapshot, as the job has begun to read it");
@@ -59,6 +62,7 @@ impl Feed {
                 .at(*span)
                 .hint("give the new table its own 'slot.name'"));
         }
+
         let message = format!("the tables that share slot '{}' have different offsets in the checkpoint", self.settings().slot);
         Err(Diagnostic::new(Code::CheckpointDamaged, message))
     }
@@ -69,6 +73,7 @@ fn obstacle_to_merging(a: &Settings, b: &Settings) -> Option<String> {
     if a.is_aligned || b.is_aligned {
         return Some(format!("'{ALIGNMENT_DRIFT}' would pause one while the other waits for it"));
     }
+
     let differs = |key: &str| Some(format!("they differ in '{key}'"));
     match (a.start, b.start) {
         (a, b) if a != b => differs("scan.startup.mode"),
@@ -107,6 +112,7 @@ pub fn separate_slots(a: &Settings, b: &Settings) -> Option<Diagnostic> {
     if !a.server.is_same_database(&b.server) || can_share(a, b) {
         return None;
     }
+
     let (effect, remedy) = match obstacle_to_merging(a, b) {
         Some(why) => (
             format!("are read independently, so results can show part of a transaction that changes both: {why}"),
@@ -118,6 +124,7 @@ pub fn separate_slots(a: &Settings, b: &Settings) -> Option<Diagnostic> {
             "give them the same 'slot.name'",
         ),
     };
+
     let warning = Diagnostic::new(Code::CaptureNotSetUp, format!("tables `{}` and `{}` {effect}", a.name, b.name));
     Some(warning.at(b.span).hint(format!("{remedy}; an existing job then needs a new snapshot")))
 }

@@ -29,16 +29,19 @@ pub fn follow(capture: &mut Capture, opened: Vec<Opened>) -> PgResult<()> {
         let confirmed = setup::slot(&mut sql, &lane.slot)?.map_or(offset.log.lsn, |slot| slot.confirmed);
         let replay = Replay::new(&mut offset.log, confirmed);
         merge.streams.push(Stream::start(stream, lane, replay.start_lsn)?);
+
         // Only now is it certain that no other connection can advance the slot.
         setup::check_slot(&mut sql, &lane.slot, offset.log.lsn)?;
         if setup::slot(&mut sql, &lane.slot)?.is_some_and(|slot| slot.confirmed > replay.start_lsn) {
             return Err(setup::in_use(&lane.slot));
         }
+
         let mut log = Log::new(&lane.feed, sql, offset, replay, &capture.stop)?;
         log.check_catalog()?;
         log.report_unread_tables()?;
         logs.push(log);
     }
+
     let [mut delivered, mut checked, mut slots_checked] = [Instant::now(); 3];
     let mut messages = 0;
     let mut bytes = 0;
@@ -54,8 +57,10 @@ pub fn follow(capture: &mut Capture, opened: Vec<Opened>) -> PgResult<()> {
             messages += 1;
             bytes += size;
         }
+
         let now = Instant::now();
         let is_due = messages >= BATCH_ROWS || bytes >= BATCH_BYTES_MAX || messages > 0 && now - delivered >= LINGER;
+
         // Before the hand-over ends no offset is consistent, so nothing is gained by keeping a transaction whole.
         let has_handed_over = logs.iter().all(|log| log.offset.log.phase == Phase::Log);
         let is_full = bytes >= if has_handed_over { capture.delivery_bytes_max } else { BATCH_BYTES_MAX };
@@ -67,6 +72,7 @@ pub fn follow(capture: &mut Capture, opened: Vec<Opened>) -> PgResult<()> {
                     log.check_new_rows()?;
                 }
             }
+
             // The check may have found a rewrite.
             if may_end(&logs) {
                 let is_torn = !merge.order.is_aligned() || logs.iter().any(Log::is_in_doubt);
@@ -77,6 +83,7 @@ pub fn follow(capture: &mut Capture, opened: Vec<Opened>) -> PgResult<()> {
                 delivered = Instant::now();
             }
         }
+
         merge.report(now)?;
         if may_check && now - checked >= CHECK_INTERVAL {
             for log in &mut logs {
@@ -84,6 +91,7 @@ pub fn follow(capture: &mut Capture, opened: Vec<Opened>) -> PgResult<()> {
             }
             checked = Instant::now();
         }
+
         if now - slots_checked >= SLOT_CHECK_INTERVAL {
             for (log, lane) in logs.iter_mut().zip(&capture.lanes) {
                 setup::check_slot(&mut log.sql, &lane.slot, log.offset.log.lsn)?;
@@ -91,6 +99,7 @@ pub fn follow(capture: &mut Capture, opened: Vec<Opened>) -> PgResult<()> {
             }
             slots_checked = now;
         }
+
         if !logs.iter().any(Log::is_scanning) {
             for log in &mut logs {
                 log.advance_audit(&capture.group.waiting)?;

@@ -73,8 +73,10 @@ impl Group {
             indexes.push((feed, feeds[feed].len()));
             feeds[feed].push(source.clone());
         }
+
         let mut sinks: Vec<String> = sinks.iter().map(|name| (*name).to_owned()).collect();
         sinks.sort_unstable();
+
         let group = Arc::new(Self {
             feeds: feeds.into_iter().map(Feed::new).collect(),
             sinks,
@@ -110,8 +112,10 @@ impl Seat {
         if opening.readers.len() < self.group.sources() {
             return Ok((opening.session.clone(), None));
         }
+
         let Opening { session, mut readers } = std::mem::take(&mut *opening);
         readers.sort_by_key(|(indexes, ..)| *indexes);
+
         let by_feed = self.group.feeds.iter().map(|feed| {
             let (offsets, outs) = readers.drain(..feed.members.len()).map(|(_, offset, out)| (offset, out)).unzip();
             Ok((feed.combine(offsets)?, outs))

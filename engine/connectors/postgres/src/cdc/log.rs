@@ -91,6 +91,7 @@ fn fetch(
     while !sql.value::<Visibility>("SELECT txid_current_snapshot()")?.sees(xid) {
         pause(0, stop)?;
     }
+
     sql.send_query(&format!(
         "SELECT {} FROM {} t WHERE ({}) = ({}) AND t.xmin = '{xid}'::xid",
         list(settings.cells(table).map(column)),
@@ -98,6 +99,7 @@ fn fetch(
         list(table.key.iter().map(column)),
         typed(table, key)
     ))?;
+
     let found = match sql.row().map(|row| row.map(|cells| cells.iter().map(|cell| cell.map(str::to_owned)).collect())) {
         Ok(None) => return Ok(None),
         Err(fault) if fault.has_state(INSUFFICIENT_PRIVILEGE) => None,
@@ -156,6 +158,7 @@ impl Log {
                 let needs_old_rows = |root: &u32| {
                     self.offset.tables.iter().any(|of| of.oid == *root && self.feed.members[of.member].upsert_key.is_none())
                 };
+
                 let root = self.described.take();
                 if let Some(root) = root.filter(needs_old_rows) {
                     self.sparse.remove(&(root, table));
@@ -167,6 +170,7 @@ impl Log {
                         self.sparse.insert((root, table), identity.len());
                     }
                 }
+
                 let roots = self.offset.tables.iter_mut().filter(|of| Some(of.oid) == root);
                 for used in roots.filter_map(|root| root.used_partitions.as_mut()) {
                     self.has_new_tables |= used.insert(table);
@@ -186,6 +190,7 @@ impl Log {
             }
             Message::Change(change) => self.change(&change)?,
         }
+
         Ok(())
     }
 
@@ -204,6 +209,7 @@ impl Log {
                 layouts.push((index, None));
                 continue;
             }
+
             layouts.push((index, Some(cells?)));
             // A later change of type must keep the digits that were gained.
             for column in table.columns.iter_mut().chain(&mut table.key) {
@@ -213,9 +219,11 @@ impl Log {
             self.has_new_tables = true;
             self.described = table.is_partitioned.then_some(oid);
         }
+
         if !layouts.is_empty() {
             self.layouts.insert(oid, layouts);
         }
+
         Ok(())
     }
 
@@ -224,11 +232,13 @@ impl Log {
         let Some(readers) = self.layouts.get(&change.table).map(Vec::len) else { return Ok(()) };
         let (transaction, count) = self.open.as_mut().ok_or_else(Fault::protocol)?;
         *count += 1;
+
         let reached = Some((transaction.commit_lsn, *count));
         let transaction = *transaction;
         if self.replay.repeats(&transaction)? || reached <= self.offset.log.begun {
             return Ok(());
         }
+
         self.offset.log.begun = reached;
         (0..readers).try_for_each(|reader| self.emit(change, reader, transaction))
     }
@@ -241,22 +251,27 @@ impl Log {
         if table.has_seen(transaction.xid) == Some(true) {
             return Ok(());
         }
+
         let indexes =
             indexes.as_ref().ok_or_else(|| changed(table, "has changes without the columns or the key that the job reads"))?;
         let settings = &self.feed.members[table.member];
         let is_upsert = settings.upsert_key.is_some();
+
         let is_padded = |old: &Tuple<'a>| {
             let most = self.sparse.range((table.oid, 0)..=(table.oid, u32::MAX)).map(|(_, count)| *count).max();
             most.is_some_and(|most| old.iter().filter(|value| **value != Some(None)).count() <= most)
                 && indexes.iter().any(|at| old.get(*at) == Some(&Some(None)))
         };
+
         if !is_upsert && (change.lacks_old || change.old.as_ref().is_some_and(is_padded)) {
             return Err(partial(table, self.version, "its old row"));
         }
+
         // Adds a tuple's cells to `row`, and returns those that are unknown.
         let select = |tuple: &Option<Tuple<'a>>, row: &mut Row<'a>| -> PgResult<SmallVec<[usize; 4]>> {
             let mut unknown = SmallVec::new();
             let Some(tuple) = tuple.as_deref() else { return Ok(unknown) };
+
             // A value that wasn't sent is never NULL; NULL here marks the columns that an old key omits.
             let of_old = |at: usize| change.old.as_ref()?.get(at).copied()?.filter(Option::is_some);
             for at in indexes {
@@ -266,20 +281,24 @@ impl Log {
                 }
                 row.push(value.flatten());
             }
+
             Ok(unknown)
         };
+
         let mut old = Row::new();
         let mut new = Row::new();
         let key = settings.read.len();
         let unknown = select(&change.old, &mut old)?;
         let mut unchanged = select(&change.new, &mut new)?;
         let retracts = change.old.is_some() && !(is_upsert && change.new.is_some() && old[key..] == new[key..]);
+
         let is_insert = change.old.is_none() && !change.lacks_old;
         let replaces = !is_insert && !retracts;
         let lacks_value = || partial(table, self.version, "a TOASTed value that the update did not change");
         if retracts && !unknown.is_empty() || unchanged.iter().any(|at| !is_upsert || *at >= key) {
             return Err(lacks_value());
         }
+
         // The job's state has the missing values only under the old key.
         let mut fetched = None;
         let is_in_state = || replaces && settings.origins.contains(&Origin::Unchanged);
@@ -288,9 +307,11 @@ impl Log {
             fetched = Some(fetch(&mut self.sql, (settings, table), &key, transaction.xid, &self.stop)?.ok_or_else(lacks_value)?);
             unchanged.clear();
         }
+
         if retracts {
             self.add(Head { table: index, transaction, weight: -1, unchanged: SmallVec::new(), replaces: false }, &old)?;
         }
+
         let head = Head { table: index, transaction, weight: 1, unchanged, replaces };
         match fetched {
             Some(fetched) => self.add(head, &fetched.iter().map(Option::as_deref).collect::<Row<'_>>()),
@@ -316,6 +337,7 @@ impl Log {
                 audit.follow(head.table, head.transaction.xid, change);
             }
         }
+
         let update = head.replaces.then_some(&head.unchanged[..]);
         Ok(self.batches[table.member].push(table, cells, update, head.weight, head.transaction.committed_us)?)
     }
@@ -329,6 +351,7 @@ impl Log {
         let mut doubtful: Vec<usize> = (0..held.len()).filter(|at| seen[*at].is_none()).collect();
         let table_of = |at: &usize| held[*at].head.table;
         doubtful.sort_by_key(table_of);
+
         for rows in doubtful.chunk_by(|a, b| table_of(a) == table_of(b)).flat_map(|rows| rows.chunks(BATCH_ROWS)) {
             let table = &tables[table_of(&rows[0])];
             let key = |at: &usize| {
@@ -339,17 +362,20 @@ impl Log {
                 seen[*at] = Some(range.seen.sees(held[*at].head.transaction.xid));
             }
         }
+
         for (row, seen) in held.iter().zip(seen) {
             if !seen.ok_or_else(Fault::protocol)? {
                 self.push(&row.head, &row.cells.iter().map(Option::as_deref).collect::<Row<'_>>())?;
             }
         }
+
         if self.offset.log.lsn >= end {
             self.offset.log.phase = Phase::Log;
             for table in &mut self.offset.tables {
                 table.ranges.clear();
             }
         }
+
         Ok(())
     }
 
@@ -369,6 +395,7 @@ impl Log {
             {
                 continue;
             }
+
             let is_read =
                 |oid: &str| self.offset.tables.iter().any(|table| table.member == member && table.oid.to_string() == oid);
             for [oid, schema, name, _] in setup::matching(&mut self.sql, settings)? {
@@ -381,6 +408,7 @@ impl Log {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -426,6 +454,7 @@ impl Log {
         let lsn = self.offset.log.lsn;
         let table = &mut self.offset.tables[index];
         let Some(rewrite) = &table.rewrite else { return Ok(()) };
+
         let settings = &self.feed.members[table.member];
         match &self.audit {
             // Rows from before the rewrite must not replace those of the scan.
@@ -446,6 +475,7 @@ impl Log {
             }
             _ => return Ok(()),
         }
+
         table.rewrite = None;
         self.has_new_tables = true;
         self.find_rewritten();
@@ -465,6 +495,7 @@ impl Log {
                 pause(3, &self.stop)?;
             }
         }
+
         Ok(None)
     }
 }

@@ -45,6 +45,7 @@ impl Stream {
             lsn_text(lsn),
             identifier(&lane.feed.settings().publication).replace('\'', "''"),
         ))?;
+
         connection.until(b'W')?;
         let feed = lane.feed.clone();
         let is_temporary = lane.is_temporary;
@@ -59,14 +60,17 @@ impl Stream {
         if self.is_spooled {
             return Ok(Some(true));
         }
+
         let is_data = self.receive()?;
         let Some(spool) = self.spool.as_mut().filter(|_| is_data == Some(true)) else { return Ok(is_data) };
+
         match spool.take(self.connection.body().0)? {
             Taken::No => {}
             Taken::Stored => return Ok(Some(false)),
             Taken::Committed => self.is_spooled = true,
             Taken::Overflow(error) => return Err(self.overflow(&error)),
         }
+
         Ok(Some(true))
     }
 
@@ -105,6 +109,7 @@ impl Stream {
             self.connection.send_data(&status)?;
             self.reported = (safe.max(self.reported.0), if is_time { now } else { self.reported.1 });
         }
+
         Ok(())
     }
 }
@@ -152,6 +157,7 @@ impl Order {
             }
             _ => {}
         }
+
         Some(message)
     }
 
@@ -191,6 +197,7 @@ impl Merge {
         if let Some(transaction) = self.order.begin(slot) {
             return take(slot, Message::Begin(transaction)).map(|_| Some(0));
         }
+
         match stream.poll()? {
             Some(true) => {}
             Some(false) => return Ok(None),
@@ -200,15 +207,18 @@ impl Merge {
                 return stream.report(Instant::now(), false, is_behind && self.order.open.is_none()).map(|()| None);
             }
         }
+
         let body = stream.message();
         let bytes = body.0.len();
         let message = Message::read(body)?;
         let is_asked = matches!(message, Message::KeepAlive { wants_answer: true, .. });
         let received = self.order.note(slot, message).map(|message| take(slot, message)).transpose()?;
         stream.received = received.unwrap_or(stream.received);
+
         if is_asked {
             stream.report(Instant::now(), true, false)?;
         }
+
         Ok(Some(bytes))
     }
 

@@ -122,12 +122,15 @@ impl PlannedSource for CdcSource {
         if let Some(conflict) = self.conflict.get().filter(|_| run.checkpoints.is_some()) {
             return Err(conflict.clone());
         }
+
         if let Some(group) = self.own_group() {
             group.begin();
         }
+
         if let Some(feed) = self.own_feed() {
             feed.begin(run);
         }
+
         Ok(())
     }
 
@@ -199,6 +202,7 @@ impl LinkedSource for CdcSource {
         let all: Vec<(usize, &Self)> =
             sources.iter().enumerate().filter_map(|(at, source)| Some((at, source.as_any()?.downcast_ref()?))).collect();
         let Some(own) = all.iter().position(|(_, source)| std::ptr::eq(*source, self)) else { return Vec::new() };
+
         if self.seat.get().is_none() {
             let later = all[own + 1..].iter().map(|(_, source)| *source);
             let members: Vec<&Self> =
@@ -211,13 +215,16 @@ impl LinkedSource for CdcSource {
                 }
             }
         }
+
         if self.own_feed().is_none() {
             return Vec::new();
         }
+
         let mut earlier = all[..own].iter().map(|(_, source)| &*source.settings);
         if let Some(conflict) = earlier.clone().find_map(|other| feed::conflict(other, &self.settings)) {
             return vec![self.conflict.get_or_init(|| conflict).clone()];
         }
+
         earlier.find_map(|other| feed::separate_slots(other, &self.settings)).into_iter().collect()
     }
 

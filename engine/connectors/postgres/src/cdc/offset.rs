@@ -192,6 +192,7 @@ impl Offset {
         for table in &self.tables {
             members[table.member].push(table);
         }
+
         members.into_iter().zip(with_tables).map(move |(tables, with_tables)| {
             let mut log = log.clone();
             log[CHECKSUMS] = tables.iter().map(|table| table.checksum).collect();

@@ -194,16 +194,19 @@ impl Settings {
         options
             .choice("scan.incremental.snapshot.enabled", &["true"])
             .map_err(|e| e.hint("snapshots are always incremental; remove the option"))?;
+
         let slot = options.text("slot.name").map_or_else(|| default_slot(options), str::to_owned);
         if !(1..64).contains(&slot.len()) || !slot.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_')) {
             return Err(options.invalid("slot.name", "must consist of 1 to 63 lowercase letters, digits and underscores"));
         }
+
         let heartbeat = options.parsed(HEARTBEAT, "between 1 ms and 1 min", |text| {
             let time = text.parse().ok().map(Duration::from_millis).or_else(|| tiderace_connect::connect::parse_duration(text));
             time.filter(|time| (1..=60_000).contains(&time.as_millis()))
         })?;
         let declared: Vec<String> = table.physical.fields().iter().map(|field| field.name().clone()).collect();
         let physical = |at: usize| declared.iter().position(|name| name == table.schema.field(at).name());
+
         let mut read = Vec::new();
         let mut origins = Vec::new();
         for (at, field) in table.schema.fields().iter().enumerate() {
@@ -227,6 +230,7 @@ impl Settings {
                 }
             });
         }
+
         Ok(Self {
             name: table.name.to_owned(),
             span: options.span("slot.name"),

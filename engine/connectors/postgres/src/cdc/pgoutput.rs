@@ -58,6 +58,7 @@ impl<'a> Message<'a> {
         if tag == b'k' {
             return Ok(Self::KeepAlive { lsn, wants_answer: body.u8()? != 0 });
         }
+
         let _sent = body.u64()?;
         Ok(match body.u8()? {
             b'B' => Self::Begin(Transaction {
@@ -82,6 +83,7 @@ impl<'a> Message<'a> {
                     keys.extend((flags & 1 != 0).then_some(name));
                     Ok((name, (body.u32()?, body.u32()? as i32)))
                 });
+
                 let columns = columns.collect::<PgResult<_>>()?;
                 Self::Relation { table, columns, identity: (identity != b'f').then_some(keys) }
             }
@@ -98,6 +100,7 @@ impl<'a> Message<'a> {
                     };
                     read_tuple(&mut body, tuple.insert(Tuple::new()))?;
                 }
+
                 Self::Change(change)
             }
             b'T' => {
@@ -121,6 +124,7 @@ fn read_tuple<'a>(body: &mut Body<'a>, tuple: &mut Tuple<'a>) -> PgResult<()> {
             _ => return Err(Fault::protocol()),
         });
     }
+
     Ok(())
 }
 

@@ -47,7 +47,9 @@ pub fn prepare(
                     replication in its settings (Amazon RDS: rds.logical_replication = 1)";
         return Err(not_set_up(format!("{} has wal_level = {level}", settings.server), hint));
     }
+
     let name = identifier(&settings.publication);
+
     // A publication with another name may serve several slots.
     let comment_on = format!(
         "COMMENT ON PUBLICATION {name} IS {}",
@@ -74,6 +76,7 @@ pub fn prepare(
         }
         Some(_) => {}
     }
+
     if lacks_generated_columns(connection, settings)? {
         for table in tables {
             let query =
@@ -87,6 +90,7 @@ pub fn prepare(
             }
         }
     }
+
     let Some(table) = unpublished(connection, settings, tables)?.pop() else { return Ok(()) };
     Err(not_set_up(
         format!("publication {name} does not publish all changes of {}", table.full_name()),
@@ -107,6 +111,7 @@ fn create(connection: &mut Connection, settings: &Settings, tables: &[Table], co
         // Another job may be creating it, too.
         try_execute(connection, &format!("{create}; {comment_on}"), &[INSUFFICIENT_PRIVILEGE, "23505", "42710"])?;
     }
+
     comment(connection, settings)?.map(drop).ok_or_else(|| {
         let message = format!("publication {name} does not exist, and the job is not allowed to create it");
         not_set_up(message, format!("as the owner of the tables, run {create}"))

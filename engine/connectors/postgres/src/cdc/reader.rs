@@ -51,6 +51,7 @@ impl Reader {
         let awaits_start = feed.settings().start == Start::Latest && offset.is_none() && run.checkpoints.is_some();
         let entries = Vec::from_iter((offset.is_none() && feed.settings().start.has_snapshot()).then(awaits_snapshot));
         let (session, readers) = seat.join(offset, out)?;
+
         Ok(Self {
             capture: readers.map(|readers| Capture::new(seat.group.clone(), session.clone(), readers)),
             session,
@@ -84,22 +85,26 @@ impl SourceReader for Reader {
         if let Some(capture) = self.capture.take() {
             self.spawn(capture).map_err(|e| Diagnostic::new(Code::SourceUnavailable, format!("cannot start a thread: {e}")))?;
         }
+
         if !self.has_splits && self.awaits_start.is_none() {
             self.open_splits(out);
             return Ok(SourcePoll::More);
         }
+
         let mut received = self.deliveries.recv_timeout(self.wait);
         if let Some(run) = self.awaits_start.take() {
             while matches!(received, Err(RecvTimeoutError::Timeout)) && !run.is_stopped() && !run.is_aborted() {
                 received = self.deliveries.recv_timeout(TICK);
             }
         }
+
         match received {
             Ok(Delivery { rows, entries, phase }) => {
                 if let Some(thread) = self.session.thread.get() {
                     thread.unpark();
                 }
                 self.open_splits(out);
+
                 let answer = if rows.is_empty() && !self.is_in_lockstep { SourcePoll::Idle } else { SourcePoll::More };
                 out.extend(rows.into_iter().map(SourceEvent::Rows));
                 if phase == Phase::Log && std::mem::take(&mut self.holds_watermark) {

@@ -34,11 +34,13 @@ fn fit_table(sql: &mut Connection, settings: &Settings, table: &mut Table) -> Pg
             has_new |= stored.is_none();
             stored.map_or(now, Ok).cloned()
         };
+
         table.columns = settings.declared.iter().map(column).collect::<Result<_, _>>()?;
         if has_new && settings.start != Start::Snapshot {
             setup::check_logging(sql, settings, table)?;
         }
     }
+
     let read = settings.read_names(table);
     // The checksum of upserts covers only their keys.
     if settings.upsert_key.is_none() && table.read.as_ref().is_some_and(|before| *before != read) {
@@ -58,10 +60,12 @@ pub fn bind(offset: &mut Offset, settings: &Settings) -> PgResult<()> {
         let hint = "take the change back until the job has caught up, or read all tables again with `tiderace resync`";
         return Err(Diagnostic::new(Code::CheckpointMismatch, message).hint(hint).into());
     }
+
     if offset.log.counted.is_some_and(|before| before != counted) {
         // The last commit with changes may be another one for these tables.
         offset.log.last_commit = None;
     }
+
     offset.log.slot = Some(slot_hash(settings));
     offset.log.counted = Some(counted);
     Ok(())
@@ -78,16 +82,19 @@ pub fn check_savepoint(feed: &Feed, log: &LogOffset, is_new_job: bool) -> PgResu
     let slot = &settings.slot;
     let mut sql = Connection::open(&settings.server, &never)?;
     let is_same_slot = log.slot.is_none_or(|stored| stored == slot_hash(settings));
+
     let copy = |from: &str, to: &str| {
         format!(
             "before the original job continues, run SELECT pg_copy_logical_replication_slot({from}, {to}); then set 'slot.name' to \
              the copy, and 'debezium.publication.name' to the original's publication"
         )
     };
+
     if !is_same_slot && setup::slot(&mut sql, slot)?.is_none() {
         let message = format!("slot '{slot}' does not exist, and a new slot would lack the changes since the savepoint");
         return Err(not_set_up(message, copy("'<original slot>'", &literal(slot))));
     }
+
     setup::check_slot(&mut sql, slot, log.lsn)?;
     if is_new_job && is_same_slot && !feed.members.iter().any(|member| member.takes_over) {
         let message = format!(
@@ -97,5 +104,6 @@ pub fn check_savepoint(feed: &Feed, log: &LogOffset, is_new_job: bool) -> PgResu
             format!("{}; or, if that job will never run again, set '{TAKE_OVER}' = 'true'", copy(&literal(slot), "'<new slot>'"));
         return Err(not_set_up(message, hint));
     }
+
     Ok(())
 }

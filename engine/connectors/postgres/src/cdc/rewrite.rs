@@ -71,6 +71,7 @@ fn keeps_values(old: (u32, i32), new: (u32, i32), declared: Option<&DataType>) -
     const INTEGERS: &[u32] = &[20, 21, 23];
     const TEXTS: &[u32] = &[25, 1043];
     const TIMES: &[u32] = &[1083, 1114, 1184];
+
     // A modifier of -1 means no limit. Otherwise that of a numeric has the scale in 11 bits, with a sign.
     let scale = |modifier: i32| (((modifier - 4) & 0x7ff) ^ 0x400) - 0x400;
     match (old, new) {
@@ -100,12 +101,14 @@ pub fn find_cells(settings: &Settings, table: &Table, columns: &[(&str, (u32, i3
         }
     };
     let found: Vec<usize> = settings.cells(table).enumerate().map(find).collect::<PgResult<_>>()?;
+
     // Columns keep their order, so another one shows names that were swapped, even if they have been swapped back since.
     let mut numbers: Vec<_> = found.iter().zip(settings.cells(table)).filter_map(|(at, of)| Some((*at, of.number?))).collect();
     numbers.sort_unstable();
     if !numbers.is_sorted_by_key(|(_, number)| *number) {
         return Err(changed(table, "has changes from a time when its columns had each other's names"));
     }
+
     Ok(found)
 }
 
@@ -123,6 +126,7 @@ fn find_rewritten(
         if old.tree.get(oid).is_none_or(|old| old.file == 0 || old.file == relative.file) {
             continue;
         }
+
         // The log has the TRUNCATE of a whole table, and the server keeps a table logged if a publication lists it.
         let may_hide_changes = *oid != table.oid || !new.is_listed;
         let is_suspect = altered.is_some()
@@ -131,6 +135,7 @@ fn find_rewritten(
         if !is_suspect || has_old_row(connection, table, *oid, relative, running_xid)? {
             continue;
         }
+
         let cause = match altered {
             Some(column) => {
                 let all = attributes(connection, table.oid)?;
@@ -143,6 +148,7 @@ fn find_rewritten(
             None if *oid == table.oid => "it was rewritten, and may have been unlogged for a time".to_owned(),
             None => format!("partition {} was truncated or rewritten, which the log does not show", relative.name),
         };
+
         let earlier = table.rewrite.as_ref();
         return Ok(Some(Rewrite {
             cause,
@@ -155,6 +161,7 @@ fn find_rewritten(
             id: new.change_id(),
         }));
     }
+
     Ok(None)
 }
 
@@ -170,14 +177,17 @@ pub fn find(
     let Some((_, Relative { name, .. })) = old.departed(new).next().filter(|_| !settings.ignores_unlogged) else {
         return Ok(rewritten);
     };
+
     let earlier = rewritten.as_ref().or(table.rewrite.as_ref());
     let mut removed: Vec<u32> = old.departed(new).map(|(oid, _)| *oid).collect();
+
     // One that has returned may have been written to meanwhile.
     if removed.iter().any(|oid| new.tree.contains_key(oid)) || earlier.is_some_and(|earlier| !earlier.only_removes()) {
         removed.clear();
     } else {
         removed.extend(earlier.iter().flat_map(|earlier| &earlier.removed));
     }
+
     Ok(Some(Rewrite {
         cause: format!("partition {name}, which was dropped or detached, may have had rows"),
         is_of_column: false,
@@ -209,6 +219,7 @@ fn has_old_row(
 ) -> PgResult<bool> {
     let Some(xid) = running_xid else { return Ok(false) };
     let rows = rows_of(connection, table, oid, &relative.name)?;
+
     // The age of a frozen row may have wrapped around.
     let sql = format!(
         "SELECT EXISTS (SELECT FROM (SELECT age(xmin) FROM {rows} LIMIT {SAMPLE_ROWS}) r(age) \
@@ -229,6 +240,7 @@ pub fn triage(settings: &Settings, table: &mut Table) -> PgResult<()> {
         table.checksum = None;
         return Ok(());
     }
+
     let is_upsert = settings.upsert_key.is_some();
     let can_read_again = is_upsert && !rewrite.may_change_keys && settings.start != Start::Snapshot;
     let obstacle = if rewrite.has_removed_rows(table).is_some() {
@@ -242,6 +254,7 @@ pub fn triage(settings: &Settings, table: &mut Table) -> PgResult<()> {
     } else {
         return Ok(());
     };
+
     rewrite.accept(settings, table, "may differ", Some(obstacle))?;
     table.rewrite = None;
     table.checksum = None;

@@ -43,6 +43,7 @@ pub fn matching(connection: &mut Connection, settings: &Settings) -> PgResult<Ve
     let schemas = named(connection, "nspname", &settings.schema_name, "pg_namespace WHERE true")?;
     let candidates = format!("pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind IN ('r', 'p') AND {schemas}");
     let names = named(connection, "relname", &settings.table_name, &candidates)?;
+
     connection.rows(&format!(
         "WITH named AS (SELECT c.oid, nspname, relname, relkind FROM {candidates} AND {names}) \
          SELECT * FROM named t WHERE NOT EXISTS \
@@ -59,6 +60,7 @@ pub fn tables(connection: &mut Connection, settings: &Settings, member: usize) -
         let message = format!("{} has {count} named {}.{}", settings.server, settings.schema_name, settings.table_name);
         return Err(not_set_up(message, "'schema-name' and 'table-name' are case-sensitive names or regular expressions"));
     }
+
     let mut tables = Vec::new();
     for [oid, schema, name, kind] in found {
         let oid = parsed(&oid)?;
@@ -66,6 +68,7 @@ pub fn tables(connection: &mut Connection, settings: &Settings, member: usize) -
         let columns = settings.declared.iter().map(|column| find(&all, column, &name).cloned()).collect::<Result<_, _>>()?;
         let mut key: Vec<_> = all.into_iter().filter(|attribute| attribute.key_index.is_some()).collect();
         key.sort_by_key(|attribute| attribute.key_index);
+
         let mut table = Table {
             member,
             oid,
@@ -82,6 +85,7 @@ pub fn tables(connection: &mut Connection, settings: &Settings, member: usize) -
             checksum: (settings.start == Start::Initial).then_some(0),
         };
         table.read = Some(settings.read_names(&table));
+
         if table.is_partitioned && !settings.start.has_snapshot() {
             let used = format!("SELECT relid::oid FROM pg_partition_tree({oid}) WHERE pg_relation_size(relid) > 0");
             table.used_partitions = Some(connection.rows(&used)?.iter().map(|[oid]| parsed(oid)).collect::<PgResult<_>>()?);
@@ -92,6 +96,7 @@ pub fn tables(connection: &mut Connection, settings: &Settings, member: usize) -
         }
         tables.push(table);
     }
+
     Ok(tables)
 }
 
@@ -104,6 +109,7 @@ fn check_key(connection: &mut Connection, settings: &Settings, table: &Table) ->
              FROM pg_constraint WHERE conrelid = {} AND contype = 'p'",
             table.oid
         ))?;
+
         return Err(match deferrable.pop() {
             Some([constraint, columns]) => not_set_up(
                 format!("the primary key of {name} is deferrable, so it does not identify a row within a transaction"),
@@ -112,6 +118,7 @@ fn check_key(connection: &mut Connection, settings: &Settings, table: &Table) ->
             None => not_set_up(format!("table {name} has no primary key"), "add one; snapshots and upserts need it"),
         });
     }
+
     if let Some(declared) = &settings.upsert_key
         && (declared.len() != table.key.len() || declared.iter().any(|at| table.columns[*at].key_index.is_none()))
     {
@@ -119,6 +126,7 @@ fn check_key(connection: &mut Connection, settings: &Settings, table: &Table) ->
         let message = format!("the declared primary key differs from that of {name}, which is ({key})");
         return Err(not_set_up(message, "declare the same primary key as in PostgreSQL"));
     }
+
     Ok(())
 }
 
@@ -147,6 +155,7 @@ pub fn check_logging(connection: &mut Connection, settings: &Settings, table: &T
         let message = format!("cannot capture generated column '{}' of {name}", column.name);
         return Err(not_set_up(message, "declare it as a computed column: name AS expression"));
     }
+
     let parts = is_part_of(table.oid);
     let find_column = |connection: &mut Connection, condition: &str| {
         let from = format!("pg_class c JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 AND NOT attisdropped WHERE {parts}");
@@ -165,6 +174,7 @@ pub fn check_logging(connection: &mut Connection, settings: &Settings, table: &T
             "make the column STORED, or in a new job use REPLICA IDENTITY DEFAULT with 'changelog-mode' = 'upsert'",
         ));
     }
+
     let mut lacking = connection.rows(&format!(
         "SELECT oid::regclass FROM pg_class c WHERE relreplident <> 'f' AND NOT ({is_upsert} AND relreplident = 'd') AND {parts} LIMIT 1"
     ))?;
@@ -172,6 +182,7 @@ pub fn check_logging(connection: &mut Connection, settings: &Settings, table: &T
         let or = if is_upsert { "" } else { ", or in a new job set 'changelog-mode' = 'upsert', which keeps the rows as state" };
         return Err(not_set_up(format!("table {name} does not log old rows"), full_identity_hint(&name, version) + or));
     }
+
     let is_read = format!("attname = ANY (ARRAY[{}]::name[])", list(settings.cells(table).map(|column| literal(&column.name))));
     if omits_added_defaults(version)
         && !is_upsert
@@ -184,6 +195,7 @@ pub fn check_logging(connection: &mut Connection, settings: &Settings, table: &T
         );
         return Err(not_set_up(message, format!("upgrade to PostgreSQL 15.6, 16.2 or later, or run VACUUM FULL {name}")));
     }
+
     let has_toast = "EXISTS (SELECT WHERE pg_relation_size(nullif(reltoastrelid, 0)) > 0)";
     let has_all_rows = settings.start == Start::Initial && settings.origins.contains(&Origin::Unchanged);
     if is_upsert
@@ -194,6 +206,7 @@ pub fn check_logging(connection: &mut Connection, settings: &Settings, table: &T
         let hint = full_identity_hint(&name, version);
         tracing::warn!(table = name, column, "an update that leaves a TOASTed value unchanged may stop the job; {hint}");
     }
+
     Ok(())
 }
 
@@ -206,6 +219,7 @@ pub fn await_writers(connection: &mut Connection, waiting: &Waiting, stop: &Stop
         if oldest > newest {
             break;
         }
+
         if began.elapsed() >= WAIT_REPORTED {
             let mut found = connection.rows(&format!(
                 "SELECT format(' (process %s, database %s)', pid, datname) FROM pg_stat_activity WHERE backend_xid::text = '{}'",
@@ -214,8 +228,10 @@ pub fn await_writers(connection: &mut Connection, waiting: &Waiting, stop: &Stop
             let [session] = found.pop().unwrap_or_default();
             waiting.set(Some(format!("open transaction {oldest} in PostgreSQL{session} to end before the capture starts")));
         }
+
         pause((round / 16).min(3), stop)?;
     }
+
     waiting.set(None);
     Ok(())
 }
@@ -239,19 +255,23 @@ pub fn slot(connection: &mut Connection, name: &str) -> PgResult<Option<Slot>> {
            pg_current_wal_lsn() - restart_lsn FROM pg_replication_slots s WHERE slot_name = {}",
         literal(name)
     ))?;
+
     let Some([confirmed, active, is_lost, fits, retained]) = rows.pop() else { return Ok(None) };
     if fits != "t" {
         return Err(not_set_up(format!("slot '{name}' belongs to another database or plugin"), "use a different 'slot.name'"));
     }
+
     if is_lost == "t" {
         let message =
             format!("the server has invalidated slot '{name}' (see max_slot_wal_keep_size and idle_replication_slot_timeout)");
         let hint = format!("run SELECT pg_drop_replication_slot({}); then {NEW_SNAPSHOT}", literal(name));
         return Err(Diagnostic::new(Code::ChangesGone, message).hint(hint).into());
     }
+
     if let Some(retained_bytes) = retained.parse::<u64>().ok().filter(|bytes| *bytes > RETAINED_BYTES_WARNED) {
         tracing::warn!(slot = name, retained_bytes, "the replication slot retains more than 1 GiB of WAL");
     }
+
     Ok(Some(Slot { confirmed: parsed(&confirmed)?, is_active: active == "t" }))
 }
 
@@ -273,6 +293,7 @@ pub fn take_slot(connection: &mut Connection, settings: &Settings) -> PgResult<u
             "max_slot_wal_keep_size is not set, so PostgreSQL retains WAL without limit while this job is stopped"
         );
     }
+
     match slot(connection, name)? {
         Some(Slot { is_active: true, .. }) => Err(in_use(name)),
         Some(slot) => Ok(slot.confirmed),
@@ -319,10 +340,12 @@ pub fn check_timeline(stream: &mut Connection, read: &LogOffset, current: u32) -
     if read.timeline == 0 || read.timeline == current {
         return Ok(());
     }
+
     let mut history = String::new();
     if current > read.timeline {
         [_, history] = stream.rows(&format!("TIMELINE_HISTORY {current}"))?.pop().ok_or_else(Fault::protocol)?;
     }
+
     let fork = history.lines().find_map(|line| {
         let mut fields = line.split_whitespace();
         fields.next().filter(|timeline| timeline.parse() == Ok(read.timeline)).and(fields.next()).and_then(parse_lsn)
@@ -332,6 +355,7 @@ pub fn check_timeline(stream: &mut Connection, read: &LogOffset, current: u32) -
         Some(fork) => format!("forked from it at {}", lsn_text(fork)),
         None => "does not descend from it".to_owned(),
     };
+
     Err(gone(format!(
         "the job has read timeline {} up to {}, but the server's timeline {current} {how}: a failover or restore lost transactions",
         read.timeline,

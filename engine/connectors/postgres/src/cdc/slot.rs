@@ -57,6 +57,7 @@ pub fn watch(feeds: &[Arc<Feed>], stop: &Stop) {
             literal(&settings.slot)
         ))
     };
+
     loop {
         std::thread::park_timeout(MEASURE_INTERVAL);
         if stop() {
@@ -77,10 +78,12 @@ pub fn remove(settings: &Settings, retained: &Retained) -> PgResult<String> {
         let hint = format!("if it is no longer needed, run SELECT pg_drop_replication_slot({slot})");
         return Err(kept("was not dropped, because the job did not create it ('committed-offset')", hint).into());
     }
+
     if settings.has_default_slot && retained.slot(settings).is_none() {
         let hint = format!("if no other job reads this database without a 'slot.name', set 'slot.name' = {slot} and try again");
         return Err(kept("was not dropped, because it has the default name and may be another job's", hint).into());
     }
+
     let began = Instant::now();
     let stop: Stop = Arc::new(move || began.elapsed() > 2 * DROP_WAIT_MAX);
     let mut connection = Connection::open(&Server { connect_timeout: DROP_WAIT_MAX, ..settings.server.clone() }, &stop)?;
@@ -101,6 +104,7 @@ pub fn remove(settings: &Settings, retained: &Retained) -> PgResult<String> {
             other => break other?,
         }
     };
+
     let own: u64 = connection.value(&format!(
         "SELECT count(*) FROM pg_publication WHERE pubname = {slot} AND pg_has_role(pubowner, 'USAGE') \
            AND obj_description(oid, 'pg_publication') LIKE '{CREATED_HERE}%'"
@@ -108,5 +112,6 @@ pub fn remove(settings: &Settings, retained: &Retained) -> PgResult<String> {
     if own > 0 {
         connection.execute(&format!("DROP PUBLICATION IF EXISTS {}", identifier(&settings.slot)))?;
     }
+
     Ok(format!("{} {}", name(settings), if dropped.is_empty() { "does not exist" } else { "was dropped" }))
 }

@@ -67,6 +67,7 @@ pub fn read(capture: &mut Capture, connection: &mut Connection, offset: &mut Off
         }
         offset.log.phase = Phase::HandOver(setup::reachable_lsn(connection)?);
     }
+
     undelivered.deliver(capture, offset)
 }
 
@@ -98,11 +99,13 @@ fn read_range(
     let settings = capture.lane().feed.members[table.member].clone();
     let mut columns = Vec::from_iter(settings.cells(&table).map(column));
     let key = list(table.key.iter().map(column));
+
     // The server needn't print the key twice.
     let (read, of_key) = columns.split_at(settings.read.len());
     let repeated: Option<Vec<usize>> = of_key.iter().map(|part| read.iter().position(|column| column == part)).collect();
     let repeated = repeated.unwrap_or_default();
     columns.truncate(columns.len() - repeated.len());
+
     let columns = list(columns);
     let began = Instant::now();
     let mut last = table.ranges.last().and_then(|range| range.through.clone());
@@ -117,6 +120,7 @@ fn read_range(
         let is_due = undelivered.batches * READERS_PER_BATCH >= capture.group.sources() || undelivered.bytes >= BATCH_BYTES_MAX;
         if is_due { undelivered.deliver(capture, offset) } else { Ok(()) }
     };
+
     loop {
         let behind = last.as_ref().map(|last| format!("WHERE ({key}) > ({})", typed(&table, last))).unwrap_or_default();
         connection.send_query(&format!(
@@ -124,6 +128,7 @@ fn read_range(
             table.alone(),
             settings.chunk_rows
         ))?;
+
         let mut rows = 0_u64;
         let mut bytes = 0;
         while let Some(mut cells) = connection.row()? {
@@ -134,11 +139,13 @@ fn read_range(
             checksum = checksum.map(|sum| sum.wrapping_add(audit::hash(&settings, &table, &cells)));
             rows += 1;
             bytes += cells.iter().flatten().map(|cell| cell.len()).sum::<usize>();
+
             if rows == settings.chunk_rows || rows.is_multiple_of(BATCH_ROWS as u64) || bytes >= BATCH_BYTES_MAX {
                 last = Some(cells.iter().skip(settings.read.len()).map(|cell| cell.unwrap_or_default().to_owned()).collect());
                 deliver(&mut batch, last.clone(), checksum, std::mem::take(&mut bytes))?;
             }
         }
+
         if rows < settings.chunk_rows {
             return deliver(&mut batch, None, checksum, bytes);
         }

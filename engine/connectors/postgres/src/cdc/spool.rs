@@ -80,6 +80,7 @@ impl Spool {
                 let time = body.array::<8>()?;
                 let transaction = self.open.remove(&xid).ok_or_else(Fault::protocol)?;
                 self.message = [header, b"B", &lsn, &time, &xid.to_be_bytes()].concat();
+
                 return Ok(match transaction.read_back() {
                     Ok(messages) => {
                         self.committed = Some((messages, [header, b"C", commit].concat()));
@@ -106,6 +107,7 @@ impl Spool {
                 self.committed = Some((messages, commit));
             }
         }
+
         Ok(true)
     }
 
@@ -122,6 +124,7 @@ impl Spool {
             let file = BufWriter::new(tempfile::tempfile_in(&self.folder)?);
             self.open.insert(xid, Transaction { file, bytes: 0, starts: BTreeMap::new() });
         }
+
         self.current = Some(xid);
         Ok(())
     }
@@ -135,6 +138,7 @@ impl Spool {
             return Err(io::Error::other(format!("they have more than {SUBTRANSACTIONS_MAX} subtransactions")));
         }
         let Some(transaction) = self.open.get_mut(&xid) else { return Ok(()) };
+
         transaction.starts.entry(subtransaction).or_insert(transaction.bytes);
         transaction.bytes += 4 + length as u64;
         transaction.file.write_all(&(length as u32).to_be_bytes())?;
@@ -151,6 +155,7 @@ impl Spool {
             transaction.bytes = transaction.file.seek(SeekFrom::Start(start))?;
             transaction.starts.retain(|_, later| *later < start);
         }
+
         Ok(())
     }
 }

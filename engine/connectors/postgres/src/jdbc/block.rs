@@ -86,10 +86,12 @@ impl Block {
         if !self.head.target.key.is_empty() {
             let _infallible = write!(self.lines, "{}\t{}\t", self.rows, u8::from(is_deletion));
         }
+
         for column in columns {
             column.print_for_copy(row, &mut self.lines);
             self.lines.push('\t');
         }
+
         self.lines.pop();
         self.lines.push('\n');
         self.head.has_deletions |= is_deletion;
@@ -134,10 +136,12 @@ pub fn apply(connection: &mut Connection, Head { target, has_deletions, .. }: &H
     if key.is_empty() && accepts_copy(connection, table)? {
         return connection.copy(&format!("COPY {table} ({columns}) FROM STDIN"), lines);
     }
+
     let mut hasher = DefaultHasher::new();
     target.hash(&mut hasher);
     let stage = format!("pg_temp.tiderace_block_{:x}", hasher.finish());
     let prefix = if key.is_empty() { "" } else { "0 AS tiderace_number, false AS tiderace_deletes," };
+
     // It copies the target's column types, which can't change until the commit.
     let create = format!(
         "CREATE TEMPORARY TABLE IF NOT EXISTS {stage} ON COMMIT DROP AS SELECT {prefix} {columns} FROM {table} WITH NO DATA"
@@ -147,6 +151,7 @@ pub fn apply(connection: &mut Connection, Head { target, has_deletions, .. }: &H
         return connection
             .execute(&format!("INSERT INTO {table} ({columns}) OVERRIDING SYSTEM VALUE TABLE {stage}; TRUNCATE {stage}"));
     }
+
     let exact = target.exact_key();
     let mut last = format!("(SELECT DISTINCT ON ({exact}) * FROM {stage} ORDER BY {exact}, tiderace_number DESC) s");
     if *has_deletions {
@@ -157,11 +162,13 @@ pub fn apply(connection: &mut Connection, Head { target, has_deletions, .. }: &H
              SET LOCAL enable_hashjoin TO DEFAULT; SET LOCAL enable_mergejoin TO DEFAULT"
         ))?;
     }
+
     if !target.spelled.is_empty() {
         last = format!(
             "(SELECT DISTINCT ON ({key}) * FROM {last} WHERE NOT tiderace_deletes ORDER BY {key}, tiderace_number DESC) s"
         );
     }
+
     connection.execute(&format!(
         "INSERT INTO {table} ({columns}) OVERRIDING SYSTEM VALUE SELECT {columns} FROM {last} WHERE NOT tiderace_deletes {}; \
          TRUNCATE {stage}",

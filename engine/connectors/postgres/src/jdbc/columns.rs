@@ -51,6 +51,7 @@ impl Columns {
              FROM types JOIN pg_type ON oid = kind WHERE typtype <> 'd'",
             literal(&table)
         ))?;
+
         let mut all = Vec::new();
         for (field, attribute) in schema.fields().iter().zip(attributes) {
             let found = types.iter().find(|[name, ..]| *name == attribute.name);
@@ -65,6 +66,7 @@ impl Columns {
                 keeps_spelling,
             });
         }
+
         Ok(Self { table, all, key: key.to_vec() })
     }
 
@@ -105,6 +107,7 @@ impl Columns {
             columns.push(column.name.clone());
             conversions.push(Conversion { column: format!("{}.{}", self.table, column.name), form: column.form, zone });
         }
+
         Ok((Target { columns, ..self.target() }, conversions))
     }
 }
@@ -137,6 +140,7 @@ impl Conversion {
         let Some((zone, times)) = self.zone.zip(array.as_primitive_opt::<TimestampMicrosecondType>()) else {
             return Printer::new(field, array, self.form);
         };
+
         // Sessions are in UTC.
         let in_utc = times.try_unary::<_, TimestampMicrosecondType, _>(|local_us| {
             let instant_us = zone.instant_us(local_us).filter(|first| Some(*first) == zone.last_instant_us(local_us));

@@ -36,19 +36,23 @@ pub fn create(connection: &mut Connection, settings: &Settings, run: &JobRun) ->
             .hint("rename it, or leave the table out of the job")
             .into());
     }
+
     if let Some(found) = find(connection, table)? {
         return Ok(found);
     }
+
     if has_written(settings, run)? {
         let message = format!("table {table} was dropped or renamed, so a new one would lack the rows that the job has written");
         let hint = "fill it again with `tiderace resync` or a new checkpoint directory; or restore the table";
         return Err(Diagnostic::new(Code::CommitMismatch, message).hint(hint).into());
     }
+
     let columns = schema.fields().iter().map(|field| format!("{} {}", identifier(field.name()), Type::of(field)));
     let key =
         (!key.is_empty()).then(|| format!("PRIMARY KEY ({})", list(key.iter().map(|at| identifier(schema.field(*at).name())))));
     let name = Vec::from_iter(parts.iter().map(|part| identifier(part))).join(".");
     let create = format!("CREATE TABLE IF NOT EXISTS {name} ({})", list(columns.chain(key)));
+
     // Of two workers that create it at once, one would fail.
     let created = connection.execute(&format!("SELECT pg_advisory_xact_lock(hashtext('tiderace_commits')); {create}"));
     created.map_err(|fault| explained(fault, settings, &create))?;
@@ -74,10 +78,12 @@ pub fn changes(connection: &mut Connection, Settings { schema, key, .. }: &Setti
          SELECT name, shown, format_type(kind, modifier) FROM types WHERE (SELECT typtype FROM pg_type WHERE oid = kind) <> 'd'",
         literal(table)
     ))?;
+
     let mut clauses = Vec::new();
     for (at, field) in schema.fields().iter().enumerate() {
         let wanted = field.name();
         let declared = Type::of(field);
+
         // As in `catalog::find`, unless another declared column has that very name.
         let mut like = stored.iter().filter(|[name, ..]| name.eq_ignore_ascii_case(wanted));
         let only = like.next().filter(|[name, ..]| like.next().is_none() && schema.index_of(name).is_err());
@@ -90,6 +96,7 @@ pub fn changes(connection: &mut Connection, Settings { schema, key, .. }: &Setti
             clauses.push(format!("ADD {} {declared}", identifier(wanted)));
             continue;
         };
+
         let kind = Type::parse(base);
         match kind.widened(&declared) {
             Some(wider) if wider == kind => {}
@@ -106,6 +113,7 @@ pub fn changes(connection: &mut Connection, Settings { schema, key, .. }: &Setti
             }
         }
     }
+
     Ok(clauses)
 }
 
@@ -125,6 +133,7 @@ pub fn alter(connection: &mut Connection, settings: &Settings, table: &str, stop
             }
             connection.execute("COMMIT")
         });
+
         match altered {
             Err(Fault::Unavailable(_)) if u64::from(failures) < settings.delivery.retries_max => connection.until(b'Z')?,
             other => {
@@ -132,12 +141,14 @@ pub fn alter(connection: &mut Connection, settings: &Settings, table: &str, stop
                 return other.map_err(|fault| explained(fault, settings, &statement));
             }
         }
+
         connection.execute("ROLLBACK")?;
         let holders: String = connection.value(&format!(
             "SELECT string_agg(DISTINCT pid::text, ', ') FROM pg_locks WHERE relation = {}::regclass AND granted \
                AND database = (SELECT oid FROM pg_database WHERE datname = current_database())",
             literal(table)
         ))?;
+
         let blocked = if holders.is_empty() { holders } else { format!(", blocked by process {holders}") };
         settings.waiting.set(Some(format!("a lock to alter table {table} in {}{blocked}", settings.server)));
         pause(failures, stop)?;

@@ -53,12 +53,14 @@ impl Fence {
             let hint = format!("{remedy}; or accept the risk with '{FENCING}' = 'false'");
             unfenced(Diagnostic::new(Code::SinkNotFenced, message).hint(hint))
         };
+
         let mut this = Self {
             id: format!("{}, {}", literal(&generation.job), literal(target)),
             lock: format!("hashtext({})", literal(&format!("{} {target}", generation.job))),
             token: generation.token as i64,
             table: None,
         };
+
         match refusal(connection, |connection| this.store(connection, &table, generation))? {
             None => this.table = Some(table),
             Some(cause) => {
@@ -68,6 +70,7 @@ impl Fence {
                 )?;
             }
         }
+
         let Some(cause) = refusal(connection, |connection| this.evict(connection, target, stop))? else { return Ok(Some(this)) };
         report(cause, "grant EXECUTE on the advisory lock functions".to_owned())?;
         Ok(None)
@@ -87,6 +90,7 @@ impl Fence {
         let series = generation.series as i64;
         let run = generation.run as i64;
         connection.execute(BEGIN)?;
+
         let stored = connection.rows::<1>(&format!(
             "INSERT INTO {table} AS old VALUES ({id}, {series}, {run}, {token}) ON CONFLICT (job, target) \
              DO UPDATE SET series = excluded.series, run = excluded.run, token = excluded.token \
@@ -99,22 +103,26 @@ impl Fence {
     fn evict(&self, connection: &mut Connection, target: &str, stop: &Stop) -> PgResult<()> {
         let lock = &self.lock;
         let since = Instant::now();
+
         let mut attempts = 0;
         while !connection.value::<bool>(&format!("SELECT pg_try_advisory_xact_lock({LOCK_CLASS}, {lock})::text"))? {
             if since.elapsed() >= EVICT_TIMEOUT {
                 return Err(Fault::Unavailable(format!("a transaction of an earlier run is still writing to {target}")));
             }
+
             let terminate = format!(
                 "SELECT pg_terminate_backend(pid) FROM pg_locks JOIN pg_stat_activity USING (pid) \
                  WHERE locktype = 'advisory' AND mode = 'ShareLock' AND granted AND datname = current_database() \
                    AND (classid, objid, objsubid) = ({LOCK_CLASS}::oid, {lock}::oid, 2) \
                    AND xact_start < now() - interval '{EVICT_AFTER}'"
             );
+
             // Another role's transaction can only be waited for.
             refusal(connection, |connection| connection.execute(&terminate))?;
             pause(attempts.min(2), stop)?;
             attempts += 1;
         }
+
         Ok(())
     }
 

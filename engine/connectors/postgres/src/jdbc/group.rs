@@ -61,6 +61,7 @@ impl Member {
              WHERE contype = 'f' AND conrelid = {}::regclass AND confrelid <> conrelid",
             literal(table)
         ))?;
+
         let member = Arc::new(Self {
             settings: settings.clone(),
             ledger,
@@ -75,6 +76,7 @@ impl Member {
             held: HeldPieces::default(),
         });
         let mut members = MEMBERS.lock().unwrap_or_else(PoisonError::into_inner);
+
         // A sink of an earlier run may not have been dropped yet.
         let is_replaced = |old: &Self| old.settings.name == settings.name && old.job == member.job;
         members.retain(|old| old.upgrade().is_some_and(|old| !is_replaced(&old)));
@@ -90,6 +92,7 @@ impl Member {
         if self.has_peer(|other| other.pending().as_ref().is_none_or(|(of, _)| *of != version)) {
             return Ok(None);
         }
+
         let with_pieces = |member: Arc<Self>| {
             let pieces = member.pending().take().map(|(_, pieces)| pieces).unwrap_or_default();
             (member, pieces)
@@ -156,6 +159,7 @@ fn linked(mut rest: Vec<Arc<Member>>) -> Vec<Vec<Arc<Member>>> {
         while let Some(at) = rest.iter().position(|a| set.iter().any(|b| a.refers_to(b) || b.refers_to(a))) {
             set.push(rest.remove(at));
         }
+
         let mut sorted = Vec::new();
         while !set.is_empty() {
             // In a cycle any table may come first.
@@ -164,6 +168,7 @@ fn linked(mut rest: Vec<Arc<Member>>) -> Vec<Vec<Arc<Member>>> {
         }
         sets.push(sorted);
     }
+
     // A sink that skips rows makes deferred constraints immediate for the rest of the transaction.
     sets.sort_by_key(|set| set.iter().any(|member| member.refusals != Refusals::Fail));
     sets

@@ -42,6 +42,7 @@ fn identify(connection: &mut Connection, target: &str) -> PgResult<TargetIdentit
          FROM pg_class WHERE oid = {0}::regclass",
         literal(target)
     );
+
     let [id, server, storage] = connection.rows(&query)?.pop().ok_or_else(Fault::protocol)?;
     Ok(TargetIdentity { id, server, storage, partitions: 0 })
 }

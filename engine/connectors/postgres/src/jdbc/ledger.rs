@@ -44,6 +44,7 @@ fn find_commit_table(connection: &mut Connection, given: Option<&str>, target: &
             literal(target)
         ),
     })?;
+
     let exists = !connection.value::<String>(&format!("SELECT to_regclass({})", literal(&table)))?.is_empty();
     Ok((table, exists))
 }
@@ -68,6 +69,7 @@ pub fn commit_table(connection: &mut Connection, given: Option<&str>, target: &s
         let create = format!(
             "CREATE TABLE IF NOT EXISTS {table} (job text, sink text, checkpoint bigint NOT NULL, owner bigint NOT NULL, PRIMARY KEY (job, sink))"
         );
+
         // Of two jobs that create it at once, one would fail.
         match connection.execute(&format!("SELECT pg_advisory_xact_lock(hashtext('tiderace_commits')); {create}")) {
             Err(fault) if fault.has_state("42501") => {
@@ -80,6 +82,7 @@ pub fn commit_table(connection: &mut Connection, given: Option<&str>, target: &s
             other => other?,
         }
     }
+
     full_name(connection, &table)
 }
 
@@ -96,6 +99,7 @@ pub fn evict(
     let resumed = checkpoints.version;
     let began = Instant::now();
     let is_not_later = run.map_or_else(|| "true".to_owned(), |run| format!("owner >> {RUN_SHIFT} <= {run}"));
+
     // A row's `xmax` names the transaction that has locked it.
     let terminate = format!(
         "SELECT CASE WHEN xact_start < now() - interval '{EVICT_AFTER}' THEN pg_terminate_backend(pid) END \
@@ -103,6 +107,7 @@ pub fn evict(
          WHERE (job, sink) = ({job}, {sink}) AND checkpoint <= {resumed} AND {is_not_later} \
            AND (usename, application_name) = (session_user, current_setting('application_name'))"
     );
+
     while began.elapsed() < EVICT_TIMEOUT {
         let mut is_locked = false;
         refusal(connection, |connection| connection.rows::<1>(&terminate).map(|rows| is_locked = !rows.is_empty()))?;
@@ -111,6 +116,7 @@ pub fn evict(
         }
         std::thread::sleep(TICK);
     }
+
     Ok(())
 }
 
@@ -119,6 +125,7 @@ pub fn forgive_losses(connection: &mut Connection, table: &str, sink: &str, chec
     let job = literal(&checkpoints.job);
     let sink = literal(sink);
     let sent = Outbox::open(&checkpoints.folder)?.sent()?;
+
     // Reads first, so as not to wait for the lock of a run that has yet to be evicted.
     connection.execute(&format!(
         "INSERT INTO {table} AS ledger SELECT {job}, {sink}, {sent}, 0 \
@@ -150,15 +157,18 @@ impl Ledger {
         let sent = outbox.sent()?.min(resumed);
         let mut this = Self { outbox, table: table.to_owned(), id: id.clone(), owner: 0, resumed };
         evict(connection, table, sink, checkpoints, run.filter(|_| !is_new))?;
+
         // A dead-letter table may be added to a job that has checkpoints.
         if sent == 0 || is_new {
             connection.execute(&format!("INSERT INTO {table} VALUES ({id}, {sent}, 0) ON CONFLICT DO NOTHING"))?;
         }
         connection.execute(BEGIN)?;
+
         let owner = this.lock(connection, checkpoints.version)?.1;
         if let Some(run) = run.filter(|run| !is_new && *run < owner >> RUN_SHIFT) {
             return Err(mismatch(format!("run {} has taken over ({id}) in {table}; this is run {run}", owner >> RUN_SHIFT)));
         }
+
         this.owner = (run.unwrap_or(0) << RUN_SHIFT) | ((owner + 1) % (1 << RUN_SHIFT));
         connection.execute(&format!("UPDATE {table} SET owner = {} WHERE (job, sink) = ({id}); COMMIT", this.owner))?;
         Ok(this)
@@ -180,12 +190,14 @@ impl Ledger {
                 "{has}, but the job is at {version}: its checkpoint directory is an old copy, or a second process is running"
             )));
         }
+
         if checkpoint < sent {
             let message = format!("{has}, but {sent} was committed: the database was restored to an earlier state");
             return Err(Diagnostic::new(Code::CommitMismatch, message)
                 .hint("fill its tables again with `tiderace resync`")
                 .into());
         }
+
         Ok((checkpoint, parsed(&owner)?))
     }
 
@@ -197,6 +209,7 @@ impl Ledger {
             }
             if applied.is_ok() { Ok(()) } else { Err(Diagnostic::new(Code::Internal, "a batch of rows was not written")) }
         });
+
         applied?;
         Ok(read?)
     }
@@ -224,6 +237,7 @@ pub struct LoadSet<'a> {
 pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -> PgResult<Vec<u64>> {
     let mut refused = Vec::new();
     connection.execute(BEGIN)?;
+
     for LoadSet { server, loads, is_ordered } in sets {
         connection.execute(&server.set_search_path())?;
         let mut stages = Stages::default();
@@ -232,14 +246,17 @@ pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -
             let Ledger { table, id, .. } = ledger;
             let at = refused.len();
             refused.push(0);
+
             // A start repeats the last two commits, so the database may have the one after this.
             let (checkpoint, owner) = ledger.lock(connection, version.max(ledger.resumed))?;
             if owner != ledger.owner {
                 return Err(mismatch(format!("another process has taken over ({id}) in {table}")));
             }
+
             if let Some(stamp) = stamp.as_ref().filter(|_| checkpoint < version) {
                 connection.execute(stamp)?;
             }
+
             if checkpoint < version && is_ordered {
                 ledger.each_block(pieces, |bytes| stages.add(connection, at, refusals, bytes))?;
                 if SinkCapabilities::is_replacement(pieces) {
@@ -248,16 +265,20 @@ pub fn commit(connection: &mut Connection, version: u64, sets: &[LoadSet<'_>]) -
             } else if checkpoint < version {
                 ledger.each_block(pieces, |bytes| refusals.apply(connection, bytes).map(|rows| refused[at] += rows))?;
             }
+
             let checkpoint = checkpoint.max(version);
             connection.execute(&format!("UPDATE {table} SET checkpoint = {checkpoint} WHERE (job, sink) = ({id})"))?;
         }
+
         for (at, rows) in stages.apply(connection)? {
             refused[at] += rows;
         }
     }
+
     connection.execute("COMMIT")?;
     for load in sets.iter().flat_map(|set| &set.loads) {
         load.ledger.outbox.note_sent(version, load.pieces)?;
     }
+
     Ok(refused)
 }

@@ -37,10 +37,12 @@ impl Link {
         let owner = (generation.clone(), run.worker(), self.settings.server.clone());
         let mut shared = lock(&SHARED);
         shared.retain(|(_, kept)| kept.strong_count() > 0);
+
         match shared.iter().find(|(other, _)| *other == owner).and_then(|(_, kept)| kept.upgrade()) {
             Some(kept) => self.kept = kept,
             None => shared.push((owner, Arc::downgrade(&self.kept))),
         }
+
         self
     }
 

@@ -25,6 +25,7 @@ impl LookupTable for Lookup {
     fn connect(&self) -> Result<Box<dyn LookupClient>> {
         let (connection, table, attributes) = self.source.connect().map_err(|fault| self.source.diagnose(fault))?;
         let stored = |at: usize| format!("t.{}", identifier(&attributes[at].name));
+
         // Rows are matched to keys by their bytes, but the server may find 'A0…' equal to the `uuid` that it prints as 'a0…'. So a
         // key that is declared as text comes back as it was sent.
         let column = |at: usize| match self.key.iter().position(|key| *key == at) {
@@ -53,6 +54,7 @@ impl Client {
         if keys.is_empty() {
             return Ok(());
         }
+
         self.connection.send_query(&format!("{} (VALUES {}) k ON {}", self.select, keys.join(", "), self.condition))?;
         // An error before the columns are described comes from a literal. No row has a key that is invalid for its type, such as
         // a malformed UUID: bisection finds it.
@@ -64,6 +66,7 @@ impl Client {
             }
             other => other?,
         }
+
         while let Some(cells) = self.connection.row()? {
             *bytes += cells.iter().map(|cell| 16 + cell.map_or(0, str::len)).sum::<usize>();
             if *bytes > ANSWER_BYTES_MAX {
@@ -73,12 +76,14 @@ impl Client {
                     .hint("join on more selective columns; the changed job may lose its state")
                     .into());
             }
+
             if let Some(bad) = self.source.push(fields, &self.attributes, &cells) {
                 return Err(
                     Diagnostic::new(bad.code, format!("{} ({})", without_values(bad.code, &bad.message), bad.origin)).into()
                 );
             }
         }
+
         Ok(())
     }
 }
@@ -99,10 +104,12 @@ impl LookupClient for Client {
             });
             format!("({})", list(values))
         });
+
         // PostgreSQL text can't contain NUL.
         let mut tuples: Vec<String> = tuples.filter(|tuple| !tuple.contains('\0')).collect();
         tuples.sort_unstable();
         tuples.dedup();
+
         let mut fields = FieldSet::new(&self.source.schema)?;
         self.fetch(&tuples, &mut fields, &mut 0).map_err(|fault| self.source.diagnose(fault))?;
         fields.finish()

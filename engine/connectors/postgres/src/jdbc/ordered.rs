@@ -89,6 +89,7 @@ impl<'a> Stages<'a> {
         if found.is_none() {
             self.stages.push(Stage::create(connection, at, sink, refusals, &head.target)?);
         }
+
         let stage = &self.stages[at];
         let refused = refusals.sift(connection, &head, lines, &|connection, lines| {
             let mut numbered = Vec::with_capacity(lines.len());
@@ -113,6 +114,7 @@ impl<'a> Stages<'a> {
         if self.stages.iter().all(|stage| stage.sink != sink) {
             self.stages.push(Stage::create(connection, self.stages.len(), sink, refusals, target)?);
         }
+
         let own = Vec::from_iter(self.stages.iter().filter(|stage| stage.sink == sink));
         let table = &target.table;
         let key = target.key.join(", ");
@@ -124,6 +126,7 @@ impl<'a> Stages<'a> {
             connection.execute(&format!("ANALYZE {}", stage.name))?;
             is_stale += &format!(" AND NOT EXISTS (SELECT FROM {} s WHERE NOT tiderace_deletes AND {has_same_key})", stage.name);
         }
+
         let Stage { name, end, target: Target { columns, .. }, .. } = own[0];
         let count: u64 = connection.value(&format!(
             "WITH stale AS (INSERT INTO {name} (tiderace_number, tiderace_deletes, {key}) \
@@ -131,10 +134,12 @@ impl<'a> Stages<'a> {
              SELECT count(*) FROM stale",
             end.get()
         ))?;
+
         end.update(|end| end + count);
         if own.len() > 1 {
             return Ok(());
         }
+
         // Rows that are right already fire no triggers, and leave no dead versions. Not every type has an equality.
         let [staged, stored] = ["s", "t"].map(|alias| format!("ROW({})::text COLLATE \"C\"", of(alias, columns)));
         connection.execute(&format!(
@@ -147,16 +152,19 @@ impl<'a> Stages<'a> {
         for stage in &self.stages {
             stage.keep_last(connection)?;
         }
+
         // These may free unique values, and fail without harm.
         for stage in self.stages.iter().rev().filter(|stage| !stage.cascades && !stage.target.key.is_empty()) {
             try_part(connection, |connection| connection.execute(&stage.statement(Kind::Delete, &(0..stage.end.get()))))?;
         }
+
         loop {
             while self.round(connection, Kind::Upsert, false)? {}
             if !self.round(connection, Kind::Delete, false)? && !self.replace(connection)? {
                 break;
             }
         }
+
         // Deletes first: they must still see the blocked upserts.
         self.round(connection, Kind::Delete, true)?;
         self.round(connection, Kind::Upsert, true)?;
@@ -169,6 +177,7 @@ impl<'a> Stages<'a> {
         if kind == Kind::Delete {
             stages.reverse();
         }
+
         let mut has_moved = false;
         for stage in stages {
             let before = stage.count(connection, kind)?;
@@ -177,6 +186,7 @@ impl<'a> Stages<'a> {
                 has_moved |= stage.count(connection, kind)? < before;
             }
         }
+
         self.is_backward.update(|is_backward| is_backward != (kind == Kind::Upsert));
         Ok(has_moved)
     }
@@ -192,13 +202,16 @@ impl<'a> Stages<'a> {
         let Some((state, message)) = try_part(connection, |connection| self.attempt(connection, stage, kind, &range))? else {
             return Ok(());
         };
+
         let may_wait = !is_last && BLOCKED_STATES.contains(&state.as_str()) && self.blocked.get() < BLOCKED_MAX;
         if !may_wait && *stage.refusals == Refusals::Fail {
             return Err(Fault::Refused { state, message });
         }
+
         if !stage.is_indexed.replace(true) {
             connection.execute(&format!("CREATE INDEX ON {0} (tiderace_number); ANALYZE {0}", stage.name))?;
         }
+
         let middle = range.start.midpoint(range.end);
         if middle > range.start {
             let mut halves = [range.start..middle, middle..range.end];
@@ -207,10 +220,12 @@ impl<'a> Stages<'a> {
             }
             return halves.into_iter().try_for_each(|half| self.bisect(connection, stage, kind, half, is_last));
         }
+
         if may_wait {
             self.blocked.update(|count| count + 1);
             return Ok(());
         }
+
         stage.refuse(connection, kind, range.start, &refusal(&state, &message))
     }
 
@@ -220,6 +235,7 @@ impl<'a> Stages<'a> {
         if kind == Kind::Upsert || !stage.cascades {
             return connection.execute(&statement);
         }
+
         let counts = self.stages.iter().filter_map(|stage| Some(format!("(SELECT count(*) FROM {})", stage.updates()?)));
         let count = format!("SELECT {}", counts.collect::<Vec<_>>().join(" + "));
         let before: u64 = connection.value(&count)?;
@@ -227,8 +243,10 @@ impl<'a> Stages<'a> {
         if before == 0 || connection.value::<u64>(&count)? == before {
             return Ok(());
         }
+
         let message =
             format!("a delete from {} would cascade to a row whose update is blocked by a constraint", stage.target.table);
+
         // Raised by the server, so that it is handled like any other violation.
         let raise = format!("BEGIN RAISE foreign_key_violation USING MESSAGE = {}; END", literal(&message));
         connection.execute(&format!("DO {}", literal(&raise)))
@@ -241,12 +259,14 @@ impl<'a> Stages<'a> {
             if connection.value::<u64>(&format!("SELECT count(*) FROM {updates}"))? < 2 {
                 continue;
             }
+
             let Target { table, columns, key, .. } = &stage.target;
             let stored = attributes(connection, stage.oid)?.into_iter().filter(|attribute| !attribute.is_generated);
             let all = stored.map(|attribute| identifier(&attribute.name)).collect::<Vec<_>>();
             let key = key.join(", ");
             let values =
                 list(all.iter().map(|name| format!("{}.{name}", if columns.contains(name) { "staged" } else { "gone" })));
+
             // The count makes the server finish deleting before it inserts.
             let statement = format!(
                 "WITH staged AS (DELETE FROM {updates} RETURNING *), \
@@ -259,6 +279,7 @@ impl<'a> Stages<'a> {
                 return Ok(true);
             }
         }
+
         Ok(false)
     }
 }
@@ -279,6 +300,7 @@ impl<'a> Stage<'a> {
             "CREATE TEMPORARY TABLE {name} ON COMMIT DROP AS \
              SELECT 0::bigint AS tiderace_number, false AS tiderace_deletes, {columns} FROM {table} WITH NO DATA"
         ))?;
+
         let referrers = "SELECT FROM pg_constraint WHERE contype = 'f' AND confrelid = c.oid AND confdeltype <> 'a'";
         let facts = connection.rows(&format!(
             "SELECT oid, EXISTS ({referrers} AND confdeltype <> 'r'), \
@@ -288,10 +310,12 @@ impl<'a> Stage<'a> {
              FROM pg_class c WHERE oid = {}::regclass",
             literal(table)
         ));
+
         let [oid, cascades, may_replace] = facts?.pop().ok_or_else(Fault::protocol)?;
         let oid = parsed(&oid)?;
         let cascades = cascades == "t";
         let may_replace = may_replace == "t";
+
         Ok(Self {
             sink,
             name,
@@ -313,6 +337,7 @@ impl<'a> Stage<'a> {
         if key.is_empty() {
             return Ok(());
         }
+
         let remove_older = |key: &str, rows: &str| {
             format!(
                 "DELETE FROM {name} WHERE ctid = ANY (ARRAY(SELECT tiderace_row FROM \
@@ -365,11 +390,13 @@ impl<'a> Stage<'a> {
                 escapes.iter().fold(format!("{column}::text"), |text, (from, to)| format!("replace({text}, E'{from}', E'{to}')"));
             format!(r"coalesce({text}, E'\\N')")
         };
+
         let values: String = connection.value(&format!(
             r"DELETE FROM {} WHERE tiderace_number = {number} RETURNING array_to_string(ARRAY[{}], E'\t')",
             self.name,
             list(self.target.columns.iter().map(|column| format!("{} COLLATE \"C\"", escaped(column))))
         ))?;
+
         self.refused.update(|count| count + 1);
         self.refusals.keep(connection, &self.target.table, kind == Kind::Delete, message, &values)
     }

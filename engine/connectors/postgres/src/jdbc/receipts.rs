@@ -52,21 +52,25 @@ impl Receipts {
         let id = format!("{}, {}", literal(&format!("{} commits", history.job())), literal(target));
         let table = table_beside(connection, target, TABLE)?;
         let mut is_new = false;
+
         // A database without this row has never seen the worker: the target was moved there alone.
         let enrol = format!(
             "{BEGIN}; INSERT INTO {table} AS old VALUES ({id}, {}, '{{0}}') \
              ON CONFLICT (job, target, worker) DO UPDATE SET stamp = '{{1}}' RETURNING stamp[1]; COMMIT",
             -1 - run.worker() as i64
         );
+
         let refused = refusal(connection, |connection| {
             create_once(connection, &table, COLUMNS)?;
             is_new = connection.rows::<1>(&enrol)?.last().is_some_and(|[stamp]| stamp == "0");
             Ok(())
         })?;
+
         if refused.is_some() {
             tracing::warn!("the role may not use {table}, so the job will not notice if {target} loses commits in a failover");
             return Ok(None);
         }
+
         let text = table_files::read(&checkpoints.folder, FILE)?;
         let record = text.map(|text| serde_json::from_str::<Record>(&text)).transpose();
         let record = record.map_err(|error| table_files::damaged(&checkpoints.folder, FILE, &error))?;
@@ -80,6 +84,7 @@ impl Receipts {
             confirmed: Mutex::new(if is_new || checkpoints.version == 0 { Counts::new() } else { record.counts }),
             stored: Mutex::default(),
         };
+
         // A value accepts only what is missing at the first start with it.
         match this.loss(connection)? {
             Some(error) if accepted.is_none() || this.accepted == record.accepted => return Err(error.into()),
@@ -89,6 +94,7 @@ impl Receipts {
             }
             None => {}
         }
+
         this.store()?;
         Ok(Some(this))
     }
@@ -107,10 +113,12 @@ impl Receipts {
         if lost == 0 {
             return Ok(None);
         }
+
         let message = format!(
             "table {target} has lost rows: the database lacks {lost} of the job's commits, as after a restore or a failover"
         );
         let now: String = connection.value("SELECT (extract(epoch FROM clock_timestamp()) * 1000)::bigint")?;
+
         Ok(Some(Diagnostic::new(Code::CommitMismatch, message).hint(format!(
             "a restart writes the rows since the last checkpoint again; if it fails too, fill an empty table with a new \
              checkpoint directory, or to go on without those rows set '{ACCEPT_LOSS}' = '{now}'"
@@ -128,6 +136,7 @@ impl Receipts {
             let count: u64 = parsed(&count)?;
             lock(&self.confirmed).entry(core).and_modify(|known| *known = count.max(*known)).or_insert(count);
         }
+
         Ok(())
     }
 
@@ -141,6 +150,7 @@ impl Receipts {
             table_files::write(&self.folder, FILE, &text)?;
             *stored = Some(record.counts);
         }
+
         Ok(())
     }
 }

@@ -78,6 +78,7 @@ impl Refusals {
                  CREATE TABLE IF NOT EXISTS {table} (at timestamptz DEFAULT now(), origin text, code text, message text, raw text)"
             ))?;
         }
+
         connection.execute(&format!("INSERT INTO {table} (origin, code, message, raw) SELECT '', '', '', '' WHERE false"))?;
         full_name(connection, &table).map(Self::Keep)
     }
@@ -100,11 +101,13 @@ impl Refusals {
             return send(connection, lines).map(|()| 0);
         }
         let Some((state, message)) = try_part(connection, |connection| send(connection, lines))? else { return Ok(0) };
+
         let each = lines.split_inclusive(|byte| *byte == b'\n');
         let half: usize = each.clone().take(each.count() / 2).map(<[u8]>::len).sum();
         if half > 0 {
             return Ok(self.sift(connection, head, &lines[..half], send)? + self.sift(connection, head, &lines[half..], send)?);
         }
+
         let line = String::from_utf8_lossy(lines).replace('\0', r"\000");
         let (is_deletion, values) = head.change(line.trim_end_matches('\n'));
         self.keep(connection, &head.target.table, is_deletion, &refusal(&state, &message), values).map(|()| 1)

@@ -71,6 +71,7 @@ impl Settings {
                 return Ok(());
             }
         }
+
         Stamps::check(connection, table, history, run.has_updates())
     }
 
@@ -100,6 +101,7 @@ pub fn plan(spec: &TableSpec<'_>) -> Result<SinkRef> {
     if !server.fallbacks.is_empty() {
         server.preference = Preference::Require(false);
     }
+
     let delivery = Delivery::read(options)?;
     let settings = Settings {
         name: spec.name.to_owned(),
@@ -186,6 +188,7 @@ impl JdbcSink {
             let table = commit_table(&mut connection, self.settings.commit_table.as_deref(), &run.target.table)?;
             ledger::forgive_losses(&mut connection, &table, &self.settings.name, checkpoints)?;
         }
+
         let ledger = self.claim(&mut connection, &run.target, checkpoints, number, run.is_new_target)?;
         let refusals = run.refusals.clone();
         let guards = (run.stamps.clone(), run.known.clone());
@@ -202,6 +205,7 @@ impl JdbcSink {
         let table = evolution::find(&mut connection, &self.settings.table)?;
         table.as_ref().map_or(Ok(()), |table| self.settings.check_history(&mut connection, run, table))?;
         link.keep(connection);
+
         let columns = Columns::none(table.unwrap_or_else(|| self.settings.table.clone()));
         Ok(Run {
             target: columns.target(),
@@ -228,6 +232,7 @@ impl JdbcSink {
         if settings.evolves_schema && !is_writing {
             return self.stand_by(run, link);
         }
+
         let mut connection = link.take()?;
         let table = match settings.evolves_schema {
             true => evolution::create(&mut connection, settings, run)?,
@@ -237,9 +242,11 @@ impl JdbcSink {
         let is_altered = settings.evolves_schema && !evolution::changes(&mut connection, settings, &table)?.is_empty();
         let columns = (!is_altered).then(|| read_columns(&mut connection)).transpose()?;
         let history = run.write_history().filter(|_| settings.is_fenced());
+
         // This check only spares a job that is still running. The one after the fence decides.
         settings.check_history(&mut connection, run, &table)?;
         let unfenced = |refusal| run.report_unfenced(refusal, checkpoints.is_some());
+
         // Before any write, as a transaction of an earlier run may hold locks.
         let fence = match run.generation().filter(|_| settings.is_fenced()) {
             // A sink that has changed to exactly-once delivery still fences its earlier runs.
@@ -248,9 +255,11 @@ impl JdbcSink {
             }
             _ => None,
         };
+
         if fence.is_some() {
             settings.check_history(&mut connection, run, &table)?;
         }
+
         let accepted = settings.delivery.accepted_loss.as_deref();
         if is_altered {
             settings.evict(&mut connection, run, &table)?;
@@ -258,25 +267,32 @@ impl JdbcSink {
                 .map_or(Ok(()), |known| known.before_rewrite(&mut connection))?;
             evolution::alter(&mut connection, settings, &table, &stop)?;
         }
+
         let columns = columns.map_or_else(|| read_columns(&mut connection), Ok)?;
         let target = columns.target();
+
         // Detect a missing privilege or unique index now, not when a checkpoint has rows that can't be sent.
         connection.execute("BEGIN")?;
         Refusals::Fail.apply(&mut connection, &Block::new(target.clone()).take())?;
         connection.execute("ROLLBACK")?;
+
         let refusals = settings.refusals.open(&mut connection)?;
         settings.unsent.store(0, Ordering::Relaxed);
+
         let is_stamped = checkpoints.is_none() || run.has_updates() && run.worker() == 0;
         if is_stamped && history.is_some() {
             // A commit locks the stamp too.
             settings.evict(&mut connection, run, &table)?;
         }
+
         let stamps = history
             .filter(|_| is_stamped)
             .map_or(Ok(None), |history| Stamps::open(&mut connection, &target.table, history, &unfenced))?;
+
         // Only the workers that write keep their record up to date.
         let known =
             if is_writing { KnownTable::open(&mut connection, &target.table, run, accepted)?.map(Arc::new) } else { None };
+
         let role = match checkpoints {
             None if settings.delivery.keeps_records => {
                 Role::AtLeastOnce(fence, Receipts::open(&mut connection, &target.table, run, accepted)?.map(Arc::new))
@@ -285,10 +301,12 @@ impl JdbcSink {
             Some(checkpoints) if run.worker() == 0 => Role::Unclaimed(checkpoints.clone()),
             Some(_) => Role::Idle,
         };
+
         let is_ordered = ordered::is_needed(&mut connection, &target)?;
         if checkpoints.is_some() {
             link.keep(connection);
         }
+
         let mut started = Run {
             target,
             columns,
@@ -301,9 +319,11 @@ impl JdbcSink {
             role,
             link,
         };
+
         if let Some(checkpoints) = checkpoints.filter(|_| run.workers() == 1) {
             self.become_publisher(&mut started, checkpoints, None)?;
         }
+
         Ok(started)
     }
 }
@@ -366,6 +386,7 @@ impl PlannedSink for JdbcSink {
                 }
                 Role::Unclaimed(_) | Role::Idle => Outlet::None,
             };
+
             let (target, conversions) = match run.role {
                 Role::Idle => (run.target.clone(), Vec::new()),
                 _ => run.columns.select(&schema)?,
@@ -375,6 +396,7 @@ impl PlannedSink for JdbcSink {
                     conversion.warn_of_summer_time();
                 }
             }
+
             Ok(Writer {
                 settings: self.settings.clone(),
                 refusals: run.refusals.clone(),
@@ -407,15 +429,18 @@ impl TwoPhaseCommit for JdbcSink {
             if pieces.chunks(1).any(|piece| Outbox::records(piece) == 0 && !SinkCapabilities::is_replacement(piece)) {
                 Outbox::refuse_unsent(pieces)?;
             }
+
             let Some(mut group) = member.offer(version, pieces)? else { return Ok(()) };
             group.retain(|linked| linked.iter().any(|(_, pieces)| !pieces.is_empty()));
             if group.is_empty() {
                 return Ok(());
             }
+
             let refused = link.persist(|connection| {
                 for (member, _) in group.iter().flatten().filter(|(_, pieces)| !pieces.is_empty()) {
                     member.known.as_ref().map_or(Ok(()), |known| known.before_write(connection))?;
                 }
+
                 let mut sets = Vec::new();
                 for linked in &group {
                     let is_ordered = match &linked[..] {
@@ -432,11 +457,13 @@ impl TwoPhaseCommit for JdbcSink {
                     });
                     sets.push(LoadSet { server: &linked[0].0.settings.server, loads: loads.collect(), is_ordered });
                 }
+
                 ledger::commit(connection, version, &sets)
             })?;
             for ((member, pieces), refused) in group.iter().flatten().filter(|(_, pieces)| !pieces.is_empty()).zip(refused) {
                 member.settings.note_sent(Outbox::records(pieces), refused);
             }
+
             Ok(())
         })
     }
@@ -459,6 +486,7 @@ impl CommitRecovery for JdbcSink {
     fn published_version(&self, run: &JobRun) -> Result<Option<u64>> {
         let settings = &self.settings;
         let Some(checkpoints) = settings.checkpoints(run) else { return Ok(None) };
+
         let job = run.clone();
         let found = Link::new(settings, Arc::new(move || job.is_aborted())).take().and_then(|mut connection| {
             let table = match settings.evolves_schema {
@@ -475,6 +503,7 @@ impl CommitRecovery for JdbcSink {
         if Outbox::records_in(&earlier.folder, pieces) == 0 || Outbox::open(&earlier.folder)?.sent()? >= earlier.version {
             return Ok(());
         }
+
         let refused = self.with_run(|Run { target, refusals, is_ordered, stamps, link, .. }| {
             let stamp = stamps.as_ref().map(|stamps| stamps.of_revision(&earlier.job)).transpose()?;
             link.persist(|connection| {
@@ -543,9 +572,11 @@ impl Writer {
         if self.block.rows == 0 {
             return Ok(());
         }
+
         let rows = self.block.rows;
         let bytes = self.block.take();
         self.flushed = Instant::now();
+
         match &mut self.outlet {
             // An empty record for each further row: the outbox's record count is reported as the number of unsent rows.
             Outlet::Outbox(outbox) => outbox.append(&[&bytes]).and_then(|()| (1..rows).try_for_each(|_| outbox.append(&[]))),
@@ -579,12 +610,14 @@ impl SinkWriter for Writer {
             .map(|((field, array), conversion)| conversion.printer(field, array))
             .collect::<Result<Vec<_>>>()?;
         self.settings.unsent.fetch_add(rows.num_rows() as u64, Ordering::Relaxed);
+
         for row in 0..rows.num_rows() {
             self.block.push(&columns, row, kinds.as_ref().is_some_and(|kinds| kinds[row] == RowKind::Delete));
             if self.block.is_full() {
                 self.flush()?;
             }
         }
+
         match &self.outlet {
             Outlet::Server(link, ..) if self.block.rows >= link.settings.delivery.flush_rows => self.flush(),
             _ => Ok(()),

@@ -64,6 +64,7 @@ impl JdbcSource {
             fields.end_row();
             return None;
         };
+
         fields.kill_from(fields.rows());
         let named = self.schema.fields().iter().zip(cells).map(|(field, cell)| (field.name().clone(), Value::from(*cell)));
         let raw = Value::from(named.collect::<Map<_, _>>()).to_string();
@@ -110,6 +111,7 @@ impl Scan {
             out.extend([ROWS, REST].map(SourceEvent::SplitOpened));
             return self.connection.insert(connection).send_query(&select);
         };
+
         let mut fields = FieldSet::new(&self.source.schema)?;
         let mut rejected = Vec::new();
         let mut bytes = 0;
@@ -121,13 +123,16 @@ impl Scan {
             }
             bytes += connection.body().0.len();
         }
+
         if fields.rows() > 0 {
             let rows = fields.finish()?;
             out.push(SourceEvent::Rows(SourceBatch { split: ROWS, weights: Weights::Ones(rows.num_rows()), rows, rejected }));
         }
+
         if self.is_finished {
             out.extend([ROWS, REST].map(SourceEvent::SplitFinished));
         }
+
         Ok(())
     }
 }

@@ -37,9 +37,11 @@ impl Stamps {
                 is_stamped = true;
             }
         }
+
         if has_updates && !is_stamped && history.is_set_back() && may_have_rows(connection, target)? {
             history.check_unstamped(&name)?;
         }
+
         Ok(())
     }
 
@@ -56,11 +58,13 @@ impl Stamps {
             connection.execute(&format!("{BEGIN}; {}; COMMIT", this.upsert(history.origin())))
         })?;
         let Some(cause) = refused else { return Ok(Some(this)) };
+
         let hint = format!(
             "run CREATE TABLE IF NOT EXISTS {} ({COLUMNS}), and grant SELECT, INSERT, UPDATE on it; or accept the risk with \
              '{FENCING}' = 'false'",
             this.table
         );
+
         let message = format!("a start from a backup or savepoint may leave wrong rows in {target}: {cause}");
         unfenced(Diagnostic::new(Code::SinkNotFenced, message).hint(hint))?;
         Ok(None)

@@ -62,10 +62,12 @@ impl Type {
         if let Some(item) = text.strip_suffix("[]") {
             return Self::Array(Box::new(Self::parse(item)));
         }
+
         let (name, sizes, rest) = match text.split(['(', ')']).collect::<Vec<_>>()[..] {
             [name, sizes, rest] => (name, sizes, rest),
             _ => (text, "", ""),
         };
+
         let digits = sizes.parse().unwrap_or(TIME_DIGITS_MAX);
         match format!("{name}{rest}").as_str() {
             "boolean" => Self::Boolean,
@@ -91,6 +93,7 @@ impl Type {
     /// The type that a column of this one needs for `declared` values, besides those that it has; `None` if there is none.
     pub fn widened(&self, declared: &Self) -> Option<Self> {
         use Type::{AnyNumber, Array, Bytes, Date, Double, Integer, Numeric, Other, Real, Text, Time, Timestamp};
+
         Some(match (self, declared) {
             _ if self == declared => self.clone(),
             (Array(item), Array(declared)) => Array(Box::new(item.widened(declared)?)),

@@ -18,22 +18,27 @@ pub fn server(options: &Options) -> Result<Server> {
         is_secret: options.secret_name("url").is_some(),
         ..Server::default()
     };
+
     let url = options.required("url")?;
     if server.is_secret && url == Secrets::UNKNOWN {
         return Ok(server);
     }
+
     read(url.trim(), &mut server).map_err(|why| options.invalid("url", why))?;
     if server.user.is_empty() {
         options.required("username")?;
     }
+
     Ok(server)
 }
 
 fn read(url: &str, server: &mut Server) -> Result<(), String> {
     const FORM: &str = "must have the form jdbc:postgresql://host:port/database";
+
     if url.starts_with("jdbc:aws-wrapper:") {
         return Err(format!("must begin with jdbc:postgresql://, without the AWS wrapper; {NO_IAM_LOGIN}"));
     }
+
     let rest = url
         .strip_prefix("jdbc:postgresql://")
         .ok_or("must begin with jdbc:postgresql:// or jdbc:mysql://; other databases are not supported")?;
@@ -42,10 +47,12 @@ fn read(url: &str, server: &mut Server) -> Result<(), String> {
     server.fallbacks = hosts.split(',').map(address).collect::<Option<_>>().ok_or(FORM)?;
     (server.host, server.port) = server.fallbacks.remove(0);
     server.database = decoded(database).ok_or(FORM)?;
+
     let mut mode = None;
     for parameter in parameters.split('&').filter(|parameter| !parameter.is_empty()) {
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, "true"));
         let wrong = || format!("has an invalid value for '{name}'");
+
         let value = decoded(value).ok_or_else(wrong)?;
         match (name, value.as_str()) {
             ("user", _) => server.user = value,
@@ -94,6 +101,7 @@ fn read(url: &str, server: &mut Server) -> Result<(), String> {
             _ => return Err(format!("has the unsupported parameter '{name}'")),
         }
     }
+
     server.tls.mode = mode.unwrap_or(server.tls.mode);
     Ok(())
 }
@@ -120,6 +128,7 @@ fn read_settings(text: &str, server: &mut Server) -> Option<()> {
             _ => server.settings.push((name.to_owned(), value.to_owned())),
         }
     }
+
     Some(())
 }
 

@@ -44,15 +44,18 @@ fn write(sink: &SinkRef, kind: RowKind, v: i32) -> Result<()> {
 fn a_paused_run_cannot_write_or_start_after_its_successor() {
     let server = Server::start();
     server.sql("CREATE TABLE t (id int PRIMARY KEY, v int)");
+
     let start = |worker, run| begun(server.port as u16, OWNER, worker, run);
     let old = start(1, 1).unwrap();
     write(&old, RowKind::Insert, 1).unwrap();
+
     let new = [start(0, 2).unwrap(), start(1, 2).unwrap()];
     write(&new[1], RowKind::UpdateAfter, 3).unwrap();
     assert_eq!(write(&old, RowKind::UpdateAfter, 2).unwrap_err().code, Code::SinkFenced);
     assert_eq!(start(1, 1).unwrap_err().code, Code::SinkFenced);
     assert_eq!(server.sql("SELECT v FROM t"), "3");
     write(&new[0], RowKind::UpdateAfter, 4).unwrap();
+
     // As the hint advises after a restore.
     server.sql("DELETE FROM tiderace_fences");
     write(&start(1, 1).unwrap(), RowKind::UpdateAfter, 5).unwrap();
@@ -75,8 +78,10 @@ fn a_delayed_commit_brings_no_deleted_row_back_even_without_the_table() {
         "CREATE TABLE t (id int PRIMARY KEY, v int); REVOKE CREATE ON SCHEMA public FROM public;
          CREATE ROLE writer LOGIN PASSWORD 'writer'; GRANT ALL ON t TO writer",
     );
+
     let writer = "'username' = 'writer', 'password' = 'writer'";
     let unfenced = format!("{OWNER}, 'sink.fencing' = 'false'");
+
     // The role may not create the table; then it may not use the one that the owner has created.
     for (round, (options, rows)) in (0..).zip([(writer, "0"), (OWNER, "0"), (writer, "0"), (unfenced.as_str(), "1")]) {
         let proxy = Proxy::start(server.port as u16);
@@ -90,6 +95,7 @@ fn a_delayed_commit_brings_no_deleted_row_back_even_without_the_table() {
             write(&alone(server.port as u16, 2 * round + 2), RowKind::Delete, 1).unwrap();
             proxy.release();
         });
+
         assert_eq!(server.sql("SELECT count(*) FROM t"), rows, "{options}");
     }
 }
@@ -101,10 +107,12 @@ fn several_workers_start_only_with_a_fence_or_with_consent() {
         "CREATE TABLE t (id int PRIMARY KEY, v int); REVOKE CREATE ON SCHEMA public FROM public;
          CREATE ROLE writer LOGIN PASSWORD 'writer'; GRANT ALL ON t TO writer",
     );
+
     let port = server.port as u16;
     let writer = "'username' = 'writer', 'password' = 'writer'";
     let refusal = begun(port, writer, 0, 1).unwrap_err();
     assert_eq!(refusal.code, Code::SinkNotFenced);
+
     let hint = refusal.hint.unwrap();
     let create = hint.strip_prefix("run ").unwrap().split_once(", and grant").unwrap().0;
     let consent = hint.rsplit_once("with ").unwrap().1;

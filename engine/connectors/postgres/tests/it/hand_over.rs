@@ -33,6 +33,7 @@ impl Replica {
         }
         self.position.extend(changed);
         self.source.checkpointed(std::slice::from_ref(&self.position)).unwrap();
+
         for event in events {
             let SourceEvent::Rows(batch) = event else { continue };
             for at in 0..batch.rows.num_rows() {
@@ -43,6 +44,7 @@ impl Replica {
                     .map(|column| array_value_to_string(column, at).unwrap())
                     .collect::<Vec<_>>()
                     .join("|");
+
                 match batch.weights.get(at) {
                     1 => assert!(self.rows.insert(row.clone()), "twice: {row}"),
                     _ => assert!(self.rows.remove(&row), "never there: {row}"),
@@ -75,19 +77,23 @@ fn each_change_counts_once() {
         CREATE FUNCTION a_name() RETURNS text LANGUAGE sql AS $$ SELECT (ARRAY['a', 'B', 'ä', 'c''\', 'D', 'e'])[1 + floor(random() * 6)] $$;
         SELECT setseed(0); INSERT INTO t SELECT a_name(), n, 0 FROM generate_series(1, 400) n"#,
     );
+
     let columns = vec![
         Field::new("name", DataType::Utf8View, true),
         Field::new("n", DataType::Int32, true),
         Field::new("v", DataType::Int32, true),
     ];
+
     let options = format!(
         "hostname=127.0.0.1 port={} database-name=tiderace schema-name=public slot.name=s scan.incremental.snapshot.chunk.size=60",
         server.port
     );
     let source = plan("postgres-cdc", columns, &options, |spec, table| spec.source.unwrap()(table).unwrap());
     source.begin(&JobRun::default().with_checkpoints(RunCheckpoints::default())).unwrap();
+
     let mut replica = Replica { source, position: Position::new(), rows: BTreeSet::new() };
     replica.step();
+
     for round in 0..4 {
         // Open while a chunk is read, though later transactions are committed.
         let mut open = server.spawn("sql", "BEGIN; UPDATE t SET v = v + 1 WHERE n % 2 = 0; SELECT pg_advisory_xact_lock(1);\n");
@@ -98,12 +104,15 @@ fn each_change_counts_once() {
              BEGIN; SAVEPOINT a; INSERT INTO t SELECT a_name(), nextval('s'), 0 FROM generate_series(1, 20);
              SAVEPOINT b; DELETE FROM t WHERE n % 2 = 1; ROLLBACK TO b; COMMIT"
         ));
+
         replica.step();
         open.stdin.as_mut().unwrap().write_all(b"COMMIT;").unwrap();
         assert!(open.wait_with_output().unwrap().status.success());
     }
+
     assert_eq!(replica.rows.len(), 300, "it is still in the snapshot");
     assert!(!replica.is_consistent());
+
     while replica.position[&1]["phase"] == "Snapshot" {
         replica.step();
     }
@@ -113,14 +122,17 @@ fn each_change_counts_once() {
     let keep =
         |value: &mut Value, names: &str| value.as_object_mut().unwrap().retain(|name, _| names.split(' ').any(|of| of == name));
     keep(replica.position.get_mut(&1).unwrap(), "system lsn begun phase");
+
     let table = &mut replica.position.get_mut(&2).unwrap()[0];
     keep(table, "oid schema name is_partitioned columns key ranges");
+
     for list in ["columns", "key"] {
         for column in table[list].as_array_mut().unwrap().iter_mut() {
             keep(column, "name kind cast is_generated key_place number");
         }
     }
     assert_eq!(table["key"][1]["key_place"], 2);
+
     replica.position.remove(&3);
     replica.catch_up(&server, 3);
 
@@ -129,6 +141,7 @@ fn each_change_counts_once() {
     replica.step();
     assert!(replica.rows.len() < before + 120, "it stands inside of the transaction");
     assert!(!replica.is_consistent());
+
     replica.catch_up(&server, 2);
     assert!(replica.is_consistent());
 
@@ -136,6 +149,7 @@ fn each_change_counts_once() {
     let mut run = JobRun::default().with_checkpoints(RunCheckpoints::default());
     run.buffer_bytes = 256 << 20;
     replica.source.begin(&run).unwrap();
+
     let before = replica.rows.len();
     server.sql("INSERT INTO t SELECT 'whole', n, 0, repeat('x', 2500) FROM generate_series(1, 5000) n");
     replica.step();

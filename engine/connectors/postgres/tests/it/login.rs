@@ -23,6 +23,7 @@ fn refusal(url: &str) -> String {
 fn the_iam_login_of_amazon_rds_is_refused_by_name() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
+
     // Answers the startup message as RDS answers a role with rds_iam.
     std::thread::spawn(move || {
         for mut client in listener.incoming().map(Result::unwrap) {
@@ -33,6 +34,7 @@ fn the_iam_login_of_amazon_rds_is_refused_by_name() {
             client.write_all(&[&b"E"[..], &(body.len() as u32 + 4).to_be_bytes(), body].concat()).unwrap();
         }
     });
+
     for url in ["aws-wrapper:postgresql://#/d", "postgresql://#/d?wrapperPlugins=iam", "postgresql://#/d?sslmode=disable"] {
         let refusal = refusal(&format!("jdbc:{}", url.replace('#', &address.to_string())));
         assert!(refusal.contains("IAM login is not supported"), "{url}: {refusal}");

@@ -46,6 +46,7 @@ impl Site {
             self.query,
             sink = self.sink
         );
+
         let job = Pipeline::builder(&sql).connectors(connectors()).cores(2).setting("engine.tick", "20 ms");
         let job = job.checkpoints(self.folder.path().join("checkpoints")).checkpoint_interval(Duration::from_millis(100));
         job.start().map_err(|mut errors| errors.0.remove(0))
@@ -84,14 +85,17 @@ fn a_table_that_is_created_again_stops_the_job_until_that_loss_is_accepted() {
     for options in ["'sink.delivery-guarantee' = 'exactly-once'", AT_LEAST_ONCE] {
         let site = Site::new(COUNTS);
         let recreate = || site.server.sql(&format!("DROP TABLE t; {TABLE}"));
+
         // Nothing is lost before the first row.
         site.start(options).unwrap().stop().unwrap();
         recreate();
+
         let job = site.start(options).unwrap();
         site.write(&job, 1);
         job.stop().unwrap();
         drop(job);
         recreate();
+
         let accepting = site.refused(options, "created again");
         let job = site.start(&accepting).unwrap();
         site.write(&job, 2);
@@ -113,6 +117,7 @@ fn a_truncated_table_stops_the_job_and_a_rewritten_one_does_not() {
         job.stop().unwrap();
         drop(job);
         site.server.sql("TRUNCATE t");
+
         let job = site.start(&site.refused(options, "was truncated")).unwrap();
         site.write(&job, 3);
         site.server.sql("TRUNCATE t");
@@ -128,12 +133,14 @@ fn a_job_goes_on_in_a_copy_of_the_whole_schema() {
     site.write(&job, 1);
     job.stop().unwrap();
     drop(job);
+
     for table in ["t", "tiderace_writes", "tiderace_fences"] {
         site.server.sql(&format!(
             "CREATE TABLE copy (LIKE {table} INCLUDING ALL); INSERT INTO copy TABLE {table}; DROP TABLE {table};
              ALTER TABLE copy RENAME TO {table}"
         ));
     }
+
     site.write(&site.start(AT_LEAST_ONCE).unwrap(), 2);
 }
 
@@ -147,11 +154,13 @@ fn a_database_that_has_gone_back_stops_an_at_least_once_sink() {
         site.write(&job, 2);
         job.stop().unwrap();
         drop(job);
+
         let job = site.start(AT_LEAST_ONCE).unwrap();
         site.server.sql("DELETE FROM t WHERE k > 1; DELETE FROM tiderace_writes; INSERT INTO tiderace_writes TABLE backup");
         site.send(3);
         assert_eq!(failure(&job).code, Code::CommitMismatch, "{query}");
         drop(job);
+
         let accepting = site.refused(AT_LEAST_ONCE, "has lost rows");
         let job = site.start(&accepting).unwrap();
         until("the row since the checkpoint", || site.server.sql("SELECT string_agg(k::text, ' ' ORDER BY k) FROM t") == "1 3");
@@ -173,6 +182,7 @@ fn random_events_around_a_table_give_the_right_rows_or_an_error() {
             assert!(status.unwrap().success());
             site.server.run("start", "");
         };
+
         let mut sent = 0;
         let mut write = |site: &Site, job: &Pipeline| {
             sent += 1;
@@ -183,11 +193,13 @@ fn random_events_around_a_table_give_the_right_rows_or_an_error() {
                 site.server.sql(&format!("SELECT NOT EXISTS ({answer} EXCEPT TABLE t)")) == "t"
             });
         };
+
         let mut events: Vec<u64> = (0..rounds(7, 35)).map(|at| at % 7).collect();
         events.sort_by_cached_key(|_| {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             seed >> 33
         });
+
         for event in events {
             let job = site.start(options).unwrap();
             write(&site, &job);
@@ -202,9 +214,11 @@ fn random_events_around_a_table_give_the_right_rows_or_an_error() {
                 3 => shell(&site, "rm -rf copy && cp -a data copy"),
                 _ => {}
             }
+
             write(&site, &job);
             job.stop().unwrap();
             drop(job);
+
             match event {
                 3 => shell(&site, "rm -r data && mv copy data"),
                 4 => drop(site.server.sql(&format!("DROP TABLE t; {TABLE}"))),
@@ -212,6 +226,7 @@ fn random_events_around_a_table_give_the_right_rows_or_an_error() {
                 6 => site.sink.push('x'),
                 _ => {}
             }
+
             if (3..=5).contains(&event) {
                 let error = site.start(options).map_or_else(|error| error, |job| failure(&job));
                 assert_eq!(error.code, Code::CommitMismatch, "{options}, event {event}: {error}");

@@ -116,6 +116,7 @@ fn run(name: &str) {
     let mut job = Job::default();
     let mut background = Vec::new();
     let mut held = VecDeque::new();
+
     let version = server.sql("SHOW server_version_num").parse::<u32>().unwrap() / 10_000;
     for (at, line) in script.lines().enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
         let since = line.split_once("+ ").and_then(|(since, rest)| Some((since.parse::<u32>().ok()?, rest)));
@@ -123,6 +124,7 @@ fn run(name: &str) {
         if version < since {
             continue;
         }
+
         println!("{line:.160}");
         let (step, text) = line.split_once(' ').unwrap_or((line, ""));
         let text = names.iter().fold(text.to_owned(), |text, (name, value)| text.replace(&format!("@{name}@"), value));
@@ -197,6 +199,7 @@ fn run(name: &str) {
             other => panic!("no step '{other}'"),
         }
     }
+
     job.kill();
 }
 

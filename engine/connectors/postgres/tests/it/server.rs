@@ -32,6 +32,7 @@ impl Server {
     pub fn start() -> Self {
         static INSTALL: Once = Once::new();
         static NEXT: AtomicU32 = AtomicU32::new(0);
+
         // Below the ephemeral port range, so it is still free after a kill.
         let mut ports =
             std::iter::repeat_with(|| 14_000 + (std::process::id() * 16 + NEXT.fetch_add(1, Ordering::Relaxed)) % 2000);
@@ -39,6 +40,7 @@ impl Server {
         let server = Self { home: tempfile::tempdir().unwrap(), port };
         INSTALL.call_once(|| drop(server.run("install", "")));
         server.run("start", "");
+
         // The same password with few rounds of SCRAM: tests log in hundreds of times, unoptimized.
         server.sql(
             "ALTER ROLE tiderace PASSWORD 'SCRAM-SHA-256$16:dGlkZXJhY2UtdGVzdGluZw==$\

@@ -51,9 +51,11 @@ fn checkpoints_continue_while_the_database_is_down() {
     let mut job = copying(&server);
     let run = job.start(1, 2);
     server.run("stop", "");
+
     for _ in 0..3 {
         job.feed(&run);
     }
+
     run.until(|| run.jobs[0].connectors().iter().any(|(_, name, status)| name == "a" && status.waits_for.is_some()));
     server.run("start", "");
     run.stop();
@@ -64,6 +66,7 @@ fn checkpoints_continue_while_the_database_is_down() {
 fn keys_that_a_killed_run_has_written_are_reset_after_a_rescale() {
     let server = Server::start();
     server.sql("CREATE TABLE o (n bigint PRIMARY KEY, c bigint, d int)");
+
     let sql = jdbc(&server, "o (n BIGINT, c BIGINT, PRIMARY KEY (n) NOT ENFORCED)", ", 'sink.buffer-flush.interval' = '10 ms'")
         + "INSERT INTO o SELECT n, count(*) FROM t GROUP BY n;";
     let mut job = MovingJob::new(server.home.path(), connectors(), &sql);
@@ -71,6 +74,7 @@ fn keys_that_a_killed_run_has_written_are_reset_after_a_rescale() {
     job.feed(&run);
     run.stop();
     job.checkpoint_interval_ms = 3_600_000;
+
     for (workers, cores) in [(1, 2), (3, 1), (1, 3), (2, 1)] {
         let run = job.start(workers, cores);
         assert_eq!(numbers(&server, "o"), Vec::from_iter(0..12));
@@ -82,9 +86,11 @@ fn keys_that_a_killed_run_has_written_are_reset_after_a_rescale() {
             std::fs::remove_file(job.file(n)).unwrap();
         }
     }
+
     job.sql = sql.replace("c BIGINT,", "c BIGINT, d INT,").replace("count(*)", "count(*), 1");
     let refused = job.refusal(1, 2);
     assert!(refused.code == Code::CheckpointMismatch && refused.message.contains("cannot correct"), "{refused}");
+
     job.sql = sql;
     job.start(1, 2).stop();
     assert_eq!(numbers(&server, "o"), Vec::from_iter(0..12));
@@ -103,6 +109,7 @@ fn captured_transactions_are_committed_once_and_whole_across_aborts() {
            FOR EACH ROW EXECUTE FUNCTION balanced();
          INSERT INTO accounts SELECT n, 0 FROM generate_series(0, 99) n",
     );
+
     let cdc = |head: &str| {
         let name = head.split(' ').next().unwrap();
         let port = server.port;
@@ -111,9 +118,11 @@ fn captured_transactions_are_committed_once_and_whole_across_aborts() {
                'database-name' = 'tiderace', 'schema-name' = 'public', 'table-name' = '{name}', 'slot.name' = '{name}');"
         )
     };
+
     let sql = cdc("accounts (id INT, cents BIGINT)")
         + &jdbc(&server, "branches (id INT, cents BIGINT, PRIMARY KEY (id) NOT ENFORCED)", "")
         + "INSERT INTO branches SELECT id % 10, sum(cents) FROM accounts GROUP BY id % 10;";
+
     let group = Group::new(3, connectors(), Some(&server.home.path().join("state")));
     let is_current = || is_same(&server, "TABLE branches", "SELECT id % 10, sum(cents) FROM accounts GROUP BY 1");
     let transfers = "DO $$ BEGIN FOR n IN 1..100 LOOP
@@ -126,6 +135,7 @@ fn captured_transactions_are_committed_once_and_whole_across_aborts() {
         server.sql(transfers);
         run.abort(worker);
     }
+
     let end = server.sql("SELECT pg_current_wal_flush_lsn()");
     let run = group.start(&sql);
     run.until(is_current);
@@ -142,6 +152,7 @@ fn a_reader_never_sees_half_of_a_transfer_between_tables_of_one_slot() {
          ALTER TABLE a REPLICA IDENTITY FULL; ALTER TABLE b REPLICA IDENTITY FULL; CREATE TABLE seen (cents numeric); CREATE TABLE enough ();
          INSERT INTO a SELECT n, 5 FROM generate_series(0, 99) n; INSERT INTO b TABLE a",
     );
+
     let repeat = |body: &str| {
         let sql = format!(
             "DO $$ DECLARE n int := 0; BEGIN WHILE NOT EXISTS (TABLE enough) LOOP
@@ -150,10 +161,12 @@ fn a_reader_never_sees_half_of_a_transfer_between_tables_of_one_slot() {
         );
         server.spawn("sql", &sql)
     };
+
     let sessions = [
         repeat("UPDATE a SET cents = cents - n WHERE id = n % 100; UPDATE b SET cents = cents + n WHERE id = n * 7 % 99"),
         repeat("INSERT INTO seen SELECT sum(cents) FROM total EXCEPT TABLE seen"),
     ];
+
     let cdc = |name: &str| {
         format!(
             "CREATE TABLE {name} (id INT, cents BIGINT) WITH ('connector' = 'postgres-cdc', 'hostname' = '127.0.0.1', 'port' = '{}', {LOGIN},
@@ -162,11 +175,13 @@ fn a_reader_never_sees_half_of_a_transfer_between_tables_of_one_slot() {
             server.port
         )
     };
+
     let sql = [cdc("a"), cdc("b"), jdbc(&server, "total (id INT, cents BIGINT, PRIMARY KEY (id) NOT ENFORCED)", "")].concat()
         + "INSERT INTO total SELECT a.id % 10, sum(a.cents + b.cents) FROM a JOIN b ON a.id = b.id GROUP BY a.id % 10;";
     let mut group = Group::new(2, connectors(), Some(&server.home.path().join("state")));
     group.cores = 2;
     group.checkpoint_interval_ms = 25;
+
     for worker in [1, 0] {
         let run = group.start(&sql);
         for _ in 0..8 {
@@ -175,11 +190,13 @@ fn a_reader_never_sees_half_of_a_transfer_between_tables_of_one_slot() {
         }
         run.abort(worker);
     }
+
     let run = group.start(&sql);
     server.sql("INSERT INTO enough DEFAULT VALUES");
     for session in sessions {
         assert!(session.wait_with_output().unwrap().status.success());
     }
+
     run.until(|| is_same(&server, "TABLE total", "SELECT id % 10, sum(a.cents + b.cents) FROM a JOIN b USING (id) GROUP BY 1"));
     run.stop();
     assert_eq!(server.sql("SELECT cents FROM seen WHERE cents <> 1000"), "");
@@ -191,6 +208,7 @@ fn one_worker_publishes_a_changelog_of_captured_transactions() {
     server.sql(
         "CREATE TABLE a (id int PRIMARY KEY); ALTER TABLE a REPLICA IDENTITY FULL; INSERT INTO a SELECT generate_series(0, 99)",
     );
+
     let port = server.port;
     let home = server.home.path();
     let sql = format!(
@@ -200,11 +218,13 @@ fn one_worker_publishes_a_changelog_of_captured_transactions() {
          INSERT INTO o SELECT id, count(*) FROM a GROUP BY id;",
         home.display()
     );
+
     let published = |worker: usize| -> usize {
         let files = std::fs::read_dir(home.join(format!("out-{worker}"))).into_iter().flatten().flatten();
         let visible = files.filter(|file| file.file_name().to_string_lossy().starts_with("part-"));
         visible.map(|file| std::fs::read_to_string(file.path()).unwrap().lines().count()).sum()
     };
+
     let run = Group::new(2, connectors(), Some(&home.join("state"))).start(&sql);
     run.until(|| published(0) + published(1) == 100);
     run.stop();
@@ -218,6 +238,7 @@ fn a_table_is_scanned_once_and_looked_up_and_written_by_all_workers() {
         "CREATE TABLE numbers AS SELECT n FROM generate_series(0, 99) n; CREATE TABLE copy (n int, name text);
          CREATE TABLE names AS SELECT n, md5(n::text) AS name FROM generate_series(0, 9999) n",
     );
+
     let sql = [
         "CREATE TABLE g (n INT, pt AS PROCTIME()) WITH ('connector' = 'datagen', 'rows-per-second' = '0',
            'fields.n.kind' = 'sequence', 'fields.n.start' = '0', 'fields.n.end' = '9999');",
@@ -264,6 +285,7 @@ fn a_rewind_stops_if_a_table_with_rows_has_no_record_of_the_job() {
     job.feed(&run);
     run.stop();
     server.sql("DROP TABLE tiderace_writes");
+
     let saved = std::mem::replace(&mut job.directory, server.home.path().join("rewound"));
     let refusal = job.restore(&saved, true, (1, 1)).unwrap().failure().unwrap();
     assert!(refusal.code == Code::SinkFenced && refusal.message.contains("has no record of its last write"), "{refusal}");
@@ -276,17 +298,20 @@ fn a_savepoint_after_a_crash_waits_for_the_corrections() {
     let run = job.start(1, 1);
     job.feed(&run);
     run.stop();
+
     let saved = job.count;
     let interval_ms = std::mem::replace(&mut job.checkpoint_interval_ms, 3_600_000);
     let run = job.start(1, 1);
     let lost = job.add_files();
     run.until(|| total(&server) == job.count);
     run.abort(0);
+
     // The replay writes none of their keys again.
     for n in lost {
         std::fs::remove_file(job.file(n)).unwrap();
     }
     job.checkpoint_interval_ms = interval_ms;
+
     let run = job.start(1, 1);
     SavepointSource::open(&job.directory, &|_| {}).unwrap().pin(&|_| {}).unwrap();
     run.abort(0);

@@ -35,6 +35,7 @@ impl Read for Input {
             }
             Err(error) => error.into(),
         });
+
         Err(io::ErrorKind::Other.into())
     }
 }

@@ -46,6 +46,7 @@ impl From<ServerError> for Fault {
         let full = format!("{} {}", error.code(), error.details().unwrap_or_default());
         // An unknown command's arguments are quoted, and may be a password or a row.
         let message = full.split(", with args").next().unwrap_or_default();
+
         // EXEC wraps the error that would have stopped one of its commands.
         let message = message.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(message);
         let why: String = message.chars().take(MESSAGE_CHARS_MAX).collect();

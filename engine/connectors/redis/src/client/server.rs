@@ -63,15 +63,18 @@ impl Server {
             text => Url::parse(text, if sentinel.is_some() { DEFAULT_SENTINEL_PORT } else { DEFAULT_PORT })
                 .map_err(|reason| options.invalid(URL, reason))?,
         };
+
         if url.addresses.len() > 1 && sentinel.is_none() {
             let error = options.invalid(URL, "has several hosts, but Redis Cluster is not supported");
             return Err(error.hint(format!("name one server; if these are Sentinels, set '{SENTINEL_MASTER}'")));
         }
+
         url.login = read_login(options, [USERNAME, PASSWORD], url.login)?;
         let timeout = options.duration(TIMEOUT)?.unwrap_or(DEFAULT_TIMEOUT);
         if timeout < TIMEOUT_MIN {
             return Err(options.invalid(TIMEOUT, format!("must be at least {} ms", TIMEOUT_MIN.as_millis())));
         }
+
         Ok(Self { tls: Tls::read(options, url.has_tls)?, url, sentinel, timeout })
     }
 
@@ -90,6 +93,7 @@ impl Server {
                 Err(fault) => failure = Some(fault),
             }
         }
+
         Err(failure.unwrap_or_else(|| Fault::refused("the URL is unknown", "provide its secret")))
     }
 
@@ -108,6 +112,7 @@ impl Server {
         let mut connection = self.log_in(address, &self.url.login, waiter)?;
         // Unlike INFO and ROLE, HELLO needs no permission.
         let hello = connection.call_optional(&["HELLO", "2"])?.map(array).transpose()?.unwrap_or_default();
+
         let property =
             |name| hello.as_chunks::<2>().0.iter().find(|[key, _]| text(key) == Some(name)).and_then(|[_, value]| text(value));
         match (property("mode"), property("role")) {
@@ -116,9 +121,11 @@ impl Server {
             (_, Some("replica")) if needs_primary => return Err(Fault::Unavailable(format!("{address} is a replica"))),
             _ => {}
         }
+
         if self.url.database != 0 {
             connection.call(&["SELECT", &self.url.database.to_string()])?;
         }
+
         Ok(connection)
     }
 
@@ -133,6 +140,7 @@ impl Server {
             (None, Some(password)) => connection.call(&["AUTH", password])?,
             (None, None) => return Ok(connection),
         };
+
         Ok(connection)
     }
 }

@@ -25,6 +25,7 @@ impl Socket {
         for resolved in (address.host.as_str(), address.port).to_socket_addrs()? {
             stream = stream.or_else(|_| TcpStream::connect_timeout(&resolved, timeout.min(CONNECT_TIMEOUT_MAX)));
         }
+
         let stream = stream?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(TICK))?;
@@ -46,6 +47,7 @@ impl Socket {
                 self.waiter.waiting.set(Some(format!("a response of Redis at {}", self.address)));
             }
         }
+
         Err(io::Error::other("the job has ended"))
     }
 }

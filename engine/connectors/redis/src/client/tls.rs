@@ -25,6 +25,7 @@ impl Tls {
         if let Some(key) = keys.iter().find(|key| !is_enabled && options.text(key).is_some()) {
             return Err(options.invalid(key, "requires a URL that begins with rediss://"));
         }
+
         match keys.map(|key| options.text(key).map(str::to_owned)) {
             [_, Some(_), None] => Err(options.invalid(CERTIFICATE, format!("requires '{PRIVATE_KEY}'"))),
             [_, None, Some(_)] => Err(options.invalid(PRIVATE_KEY, format!("requires '{CERTIFICATE}'"))),

@@ -46,6 +46,7 @@ impl Url {
             }
             _ => return Err(EXPECTED),
         };
+
         let (login, rest) = match rest.rsplit_once('@') {
             Some((login, rest)) => (parse_login(login).ok_or("must have a percent-encoded user:password before '@'")?, rest),
             None => (Login::default(), rest),
@@ -53,6 +54,7 @@ impl Url {
         if rest.contains(['?', '#']) {
             return Err("cannot have parameters; use the table's options instead");
         }
+
         let (hosts, database) = rest.split_once('/').unwrap_or((rest, ""));
         let addresses = hosts.split(',').map(|host| parse_address(host, default_port)).collect::<Option<_>>().ok_or(EXPECTED)?;
         let database =
@@ -90,6 +92,7 @@ mod tests {
             (url.has_tls, url.database, url.login.username, url.login.password.as_deref()),
             (true, 3, None, Some("p@s/s"))
         );
+
         for text in
             ["a:1", "redis://", "redis://a:x", "redis://a/x", "redis://a?db=1", "redis://secret@a", "redis://[a", "unix:///a"]
         {

@@ -40,6 +40,7 @@ pub(super) fn cells(schema: &SchemaRef, stored: &[Stored]) -> Result<Values> {
             }
         }
     }
+
     Ok(Values { rows: fields.finish()?, keys, flaws })
 }
 
@@ -53,6 +54,7 @@ fn append(column: &mut Column, cell: Option<&[u8]>) -> Decode<()> {
             Err(_) => return flaw(Code::BadUtf8, format!("the value of column '{}' is not valid UTF-8", column.field.name())),
         },
     }
+
     Ok(())
 }
 
@@ -63,22 +65,26 @@ pub(super) fn records(decoder: &mut dyn RecordDecoder, stored: &[Stored]) -> Res
             decoder.push(at as u64, record);
         }
     }
+
     let decoded = decoder.finish()?;
     let mut counts = vec![0; stored.len()];
     for at in &decoded.lines {
         counts[*at as usize] += 1;
     }
+
     let mut flaws = BTreeMap::new();
     for bad in decoded.rejected {
         let at = bad.position.ok_or_else(|| Diagnostic::internal("a rejected value has no position"))? as usize;
         counts[at] += 1;
         flaws.insert(at, Flaw { code: bad.code, message: bad.message });
     }
+
     // A format may skip a blank record or split an array, but a key has exactly one row.
     for (at, _) in present(stored).filter(|(at, _)| counts[*at] != 1) {
         let message = format!("expected one record in the value, got {}", counts[at]);
         flaws.entry(at).or_insert(Flaw { code: Code::BadRecord, message });
     }
+
     let keys = decoded.lines.iter().map(|at| *at as usize);
     let is_single: Vec<bool> = keys.clone().map(|at| counts[at] == 1).collect();
     let rows = filter_record_batch(&decoded.rows, &is_single.into()).map_err(Diagnostic::internal)?;

@@ -30,6 +30,7 @@ pub(super) fn strings(connection: &mut Connection, keys: &[Vec<u8>]) -> Attempt<
     for key in keys {
         commands.push::<&[u8]>(&[b"GET", key]);
     }
+
     let stored = |reply: Value| {
         if is_wrong_type(&reply) {
             return Ok(Stored::WrongType);
@@ -48,6 +49,7 @@ pub(super) fn hashes(connection: &mut Connection, keys: &[Vec<u8>], fields: &[&s
         commands.push(&get);
         commands.push::<&[u8]>(&[b"EXISTS", key]);
     }
+
     let mut replies = connection.pipeline(&commands)?.into_iter();
     let mut found = Vec::with_capacity(keys.len());
     let mut unclear = Vec::new();
@@ -58,14 +60,17 @@ pub(super) fn hashes(connection: &mut Connection, keys: &[Vec<u8>], fields: &[&s
         }
         found.push(stored);
     }
+
     // These may have been created between the two commands, so one command decides. MULTI would fail while memory is full.
     commands.clear();
     for at in &unclear {
         commands.push::<&[u8]>(&[b"HGETALL", &keys[*at]]);
     }
+
     for (at, reply) in unclear.into_iter().zip(connection.pipeline(&commands)?) {
         found[at] = of_whole_hash(reply, fields)?;
     }
+
     Ok(found)
 }
 
@@ -84,10 +89,12 @@ fn of_whole_hash(reply: Value, fields: &[&str]) -> Attempt<Stored> {
     if is_wrong_type(&reply) {
         return Ok(Stored::WrongType);
     }
+
     let items = array(reply)?;
     if items.is_empty() {
         return Ok(Stored::Nothing);
     }
+
     let pairs = fields.iter().map(|field| items.as_chunks::<2>().0.iter().find(|[name, _]| text(name) == Some(*field)));
     pairs.map(|pair| pair.map_or(Ok(None), |[_, value]| cell(value.clone()))).collect::<Attempt<_>>().map(Stored::Cells)
 }

@@ -23,12 +23,14 @@ pub(crate) fn plan(spec: &TableSpec<'_>) -> Result<SourceRef> {
     if spec.primary_key.is_empty() {
         return Err(needs_key());
     }
+
     let options = spec.options;
     let server = Server::read(spec.options)?;
     let layout = Layout::read(spec)?;
     for option in OPTIONS.iter().filter(|option| option.key == TTL || option.key.starts_with("sink.")) {
         options.pass_over(option.key);
     }
+
     let decoders = match layout.encoding {
         Encoding::Record(format) => Some((format.decoders)(&layout.record_table(options))?),
         Encoding::Hash | Encoding::Raw => None,

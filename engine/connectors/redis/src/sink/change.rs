@@ -59,6 +59,7 @@ pub(super) fn encode(
         }
         (None, _) => Values::Raw(Printer::new(rows, layout.values[0])?),
     };
+
     let mut keys = Keys::new(&layout.prefix, rows, &layout.key)?;
     let mut commands = Commands::default();
     let mut rejected = Vec::new();
@@ -75,17 +76,21 @@ pub(super) fn encode(
                 } else {
                     values.replace(key, row, settings.ttl_ms.as_deref(), &mut commands);
                 }
+
                 if commands.bytes.len() <= ROW_BYTES_MAX {
                     emit(&[TAG, &[commands.count as u8], &commands.bytes])?;
                     continue;
                 }
+
                 (Code::RecordTooLong, format!("the row exceeds the limit of {} MiB", ROW_BYTES_MAX >> 20))
             }
         };
+
         let raw =
             row_json(rows.schema_ref().fields().iter().map(AsRef::as_ref).zip(rows.columns()), row, Rejected::RAW_BYTES_MAX);
         rejected.push(Rejected { code, message, origin: layout.target(), position: None, raw });
     }
+
     Ok(rejected)
 }
 
@@ -103,6 +108,7 @@ impl Values<'_> {
             Self::Raw(column) => column.get(row),
             Self::Records(records) => records.get(row),
         };
+
         match (value, ttl_ms) {
             (Some(value), Some(ttl_ms)) => commands.push::<&[u8]>(&[b"SET", key, value, b"PX", ttl_ms.as_bytes()]),
             (Some(value), None) => commands.push::<&[u8]>(&[b"SET", key, value]),
@@ -115,6 +121,7 @@ fn replace_hash(key: &[u8], fields: &mut [(&str, Printer)], row: usize, ttl_ms: 
     let mut set: Vec<&[u8]> = Vec::with_capacity(2 + 2 * fields.len());
     set.extend([b"HSET", key]);
     set.extend(fields.iter_mut().filter_map(|(name, column)| Some([name.as_bytes(), column.get(row)?])).flatten());
+
     // Removes the fields that have become NULL, and a value of another type.
     commands.push::<&[u8]>(&[b"DEL", key]);
     commands.push(&set);

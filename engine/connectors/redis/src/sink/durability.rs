@@ -15,9 +15,11 @@ pub(super) fn check_eviction(connection: &mut Connection, settings: &Settings) -
     if settings.allows_loss {
         return Ok(true);
     }
+
     let reply = connection.call_optional(&["INFO", "memory"])?.unwrap_or_default();
     let field = |name: &str| text(&reply)?.lines().find_map(|line| line.strip_prefix(name));
     let Some(policy) = field("maxmemory_policy:") else { return Ok(false) };
+
     let evicts = policy.starts_with("allkeys") || policy.starts_with("volatile") && settings.ttl_ms.is_some();
     if evicts && field("maxmemory:") != Some("0") {
         return Err(Fault::refused(
@@ -25,6 +27,7 @@ pub(super) fn check_eviction(connection: &mut Connection, settings: &Settings) -
             "set maxmemory-policy to noeviction; or set 'sink.allow-data-loss' = 'true' if the keys are a cache",
         ));
     }
+
     Ok(true)
 }
 
@@ -35,6 +38,7 @@ pub(super) fn await_replicas(connection: &mut Connection, settings: &Settings) -
     if required == 0 {
         return Ok(());
     }
+
     match connection.call(&["WAIT", &required.to_string(), &timeout.as_millis().to_string()])? {
         Value::Int(count) if u64::try_from(count).is_ok_and(|count| count >= required) => Ok(()),
         Value::Int(count) => Err(Fault::Unavailable(format!("{count} of {required} replicas have acknowledged the rows"))),

@@ -22,9 +22,11 @@ pub(super) fn check(connection: &mut Connection, settings: &Settings, run: &JobR
             is_stamped = true;
         }
     }
+
     if is_stamped || !history.is_set_back() {
         return Ok(());
     }
+
     if run.has_updates() && may_have_keys(connection, &settings.layout.prefix)? {
         history.check_unstamped(&target)?;
     }
@@ -47,5 +49,6 @@ fn may_have_keys(connection: &mut Connection, prefix: &str) -> Attempt<bool> {
             return Ok(false);
         }
     }
+
     Ok(true)
 }

@@ -49,6 +49,7 @@ impl Ledger {
         let job = generation.map_or_else(|| format!("{token:x}"), |generation| generation.job.clone());
         let id = run.checkpoints.as_ref().map_or(job.as_str(), |checkpoints| &checkpoints.job);
         let lineage = run.write_history().map_or(id, |history| history.job());
+
         // A job without a UID is known by its checkpoints, whose ID changes with a rewind.
         let fence = settings.fence_key(if job == id { lineage } else { &job });
         Self {
@@ -82,10 +83,12 @@ impl Ledger {
             {
                 return Err(superseded(&self.keys.fence));
             }
+
             if run.is_resync() {
                 // What Redis has lost is written again. Its record stays behind until then, in case the request is withdrawn.
                 self.confirmed = self.confirmed.min(found.commit.map_or(0, |commit| commit.complete));
             }
+
             let commit = Some(self.resume_from(found.commit, run)?);
             history::check(connection, &self.settings, run)?;
             let stamp = found.stamp.or(run.write_history().map(|history| history.origin()));
@@ -94,6 +97,7 @@ impl Ledger {
                 return Ok(());
             }
         }
+
         Err(interrupted())
     }
 
@@ -131,6 +135,7 @@ impl Ledger {
             // WAIT only covers the writes of its own connection.
             return self.write(connection, found, Commands::default(), start, None);
         }
+
         let applied_rows = if start.begun == batch.number { start.applied_rows } else { 0 };
         let mut commit = Commit { begun: batch.number, applied_rows, ..start };
         let mut rows = 0;
@@ -147,6 +152,7 @@ impl Ledger {
             rows += 1;
             if rows > applied_rows { Ok(change::append(record, &mut commands)?) } else { Ok(()) }
         };
+
         // The visitor can only return a diagnostic, which doesn't say whether to retry.
         let mut added = Ok(());
         let visited = (batch.records)(&mut |record| {
@@ -155,6 +161,7 @@ impl Ledger {
         });
         added?;
         visited?;
+
         if batch.replaces_rows {
             commit.applied_rows = rows;
             let mut apply = |connection: &mut Connection, commands| {
@@ -165,6 +172,7 @@ impl Ledger {
             apply(connection, std::mem::take(&mut commands))?;
             stale_keys::delete(connection, &self.settings.layout.prefix, batch, rows, apply)?;
         }
+
         self.write(connection, found, commands, self.completed(batch.number), batch.stamp)
     }
 
@@ -178,6 +186,7 @@ impl Ledger {
         if found.commit.is_some_and(|commit| is_successor(commit.owner, self.replaced.commit.map(|old| old.owner))) {
             return Err(superseded(&self.keys.commit));
         }
+
         let commit = found.commit.filter(|commit| self.has_checkpoints || commit.owner == self.token);
         Ok((found, self.check_loss(commit)?))
     }
@@ -206,17 +215,20 @@ impl Ledger {
         if commit.complete >= self.confirmed {
             return Ok(commit);
         }
+
         let state = match found {
             Some(_) => {
                 format!("has commit {} instead of {}, as after a crash, a failover or a restore", commit.complete, self.confirmed)
             }
             None => "is missing, so the database was emptied or is a different one".to_owned(),
         };
+
         let message = format!("{} has lost rows that the job wrote: key '{}' {state}", self.settings.server, self.keys.commit);
         if self.settings.allows_loss || self.settings.accepted_loss == Some(self.confirmed) {
             tracing::warn!(sink = self.settings.name, code = %Code::CommitMismatch, "{message}");
             return Ok(self.completed(self.confirmed));
         }
+
         let hint = format!(
             "write the keys again with `tiderace resync`, or delete them and run the job without its state; or, to continue with \
              missing or outdated keys, set '{ACCEPT_LOSS}' = '{}'",

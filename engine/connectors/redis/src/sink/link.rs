@@ -64,6 +64,7 @@ impl Link {
             }
             done => done?,
         };
+
         self.connection = Some(connection);
         self.waiter.waiting.set(None);
         Ok(answer)

@@ -82,8 +82,10 @@ impl MarkerKeys {
         commands.push(&["UNWATCH"]);
         commands.push(&["WATCH", &self.commit, &self.fence, &self.stamp]);
         commands.push(&["MGET", &self.commit, &self.fence, &self.stamp]);
+
         let values = array(connection.execute(&commands)?.pop().unwrap_or_default())?;
         let [commit, fence, stamp] = &values[..] else { return Err(Fault::protocol()) };
+
         Ok(Markers {
             commit: parse_commit(&self.commit, commit)?,
             fence: parse(&self.fence, fence, numbers)?.map(|[series, run, token]| Fence { series, run, token }),
@@ -98,13 +100,16 @@ impl MarkerKeys {
         if let Some(commit) = &markers.commit {
             commands.push(&["SET", &self.commit, &commit.to_string()]);
         }
+
         if let Some(fence) = &markers.fence {
             commands.push(&["SET", &self.fence, &fence.to_string()]);
         }
+
         if let Some(stamp) = &markers.stamp {
             commands.push(&["SET", &self.stamp, &stamp.to_string()]);
         }
         commands.push(&["EXEC"]);
+
         match connection.execute(&commands)?.pop().unwrap_or_default() {
             Value::Nil => Ok(false),
             replies => array(replies)?.into_iter().try_for_each(|reply| checked(reply).map(drop)).map(|()| true),

@@ -27,6 +27,7 @@ impl Publisher {
         if let Some(checkpoints) = &run.checkpoints {
             sent = outbox.insert(Outbox::open(&checkpoints.folder)?).sent()?.min(checkpoints.version);
         }
+
         let mut link = Link::new(settings, run);
         let mut ledger = Ledger::new(settings, run, sent);
         link.once(|connection| {
@@ -35,6 +36,7 @@ impl Publisher {
             }
             ledger.claim(connection, run)
         })?;
+
         Ok(Self { settings: settings.clone(), run: run.clone(), link, ledger, outbox })
     }
 
@@ -78,10 +80,12 @@ impl Publisher {
         if Outbox::records_in(&earlier.folder, pieces) == 0 {
             return Ok(());
         }
+
         let outbox = Outbox::open(&earlier.folder)?;
         let key = self.settings.commit_key(&earlier.job);
         let sent = outbox.sent()?;
         let commit = self.link.persist(|connection| read_commit(connection, &key))?;
+
         // Otherwise the rows are for another target, or follow rows that were lost. They stay, and the runtime reports them.
         let Some(commit) = commit.filter(|commit| commit.complete >= sent) else { return Ok(()) };
         let is_stamped = self.run.has_updates() && self.settings.is_fenced && commit.complete < earlier.version;

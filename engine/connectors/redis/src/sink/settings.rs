@@ -43,10 +43,12 @@ impl Settings {
                 .invalid(TTL, "must be between 1 ms and 36500 days")
                 .hint("without the option, keys never expire"));
         }
+
         let encoders = match layout.encoding {
             Encoding::Record(format) => Some((format.encoders)(&layout.record_table(options))?),
             Encoding::Hash | Encoding::Raw => None,
         };
+
         Ok(Self {
             name: spec.name.to_owned(),
             server,

@@ -51,6 +51,7 @@ pub(super) fn delete(
         let mut written = Vec::new();
         (batch.records)(&mut |record| change::key(record).map(|key| written.extend(hash(key))))?;
         written.sort_unstable();
+
         let mut cursor = "0".to_owned();
         loop {
             let reply = array(connection.call(&["SCAN", &cursor, "MATCH", &pattern, "COUNT", SCAN_COUNT])?)?;
@@ -63,6 +64,7 @@ pub(super) fn delete(
                     commands.push::<&[u8]>(&[b"DEL", key]);
                 }
             }
+
             if commands.count > 0 {
                 apply(connection, commands)?;
             }
@@ -72,5 +74,6 @@ pub(super) fn delete(
             }
         }
     }
+
     Ok(())
 }

@@ -67,6 +67,7 @@ impl Writer {
             }
             None => Outlet::None,
         };
+
         let encoder = settings.encoders.as_ref().map(|make| make()).transpose()?;
         Ok(Self { settings: settings.clone(), encoder, rejected: Vec::new(), outlet })
     }

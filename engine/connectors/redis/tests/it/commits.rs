@@ -35,6 +35,7 @@ fn start(port: u16, run: &JobRun, options: &[(&str, &str)]) -> Result<SinkRef> {
         partitioned_by: vec![],
         options,
     };
+
     let sink = tiderace_redis::register(Connectors::default()).connector("redis").unwrap().spec().sink.unwrap()(&table)?;
     sink.begin(run).map(|()| sink)
 }
@@ -63,28 +64,35 @@ fn a_crash_at_each_step_applies_each_row_once() {
     let server = Server::start();
     let resume = |version| start(server.port, &run_at(&server, "job", version), &[]);
     let shell = |line| assert!(Command::new("sh").args(["-c", line]).current_dir(&server.home).status().unwrap().success());
+
     // Before the manifest.
     prepare(&resume(0).unwrap(), 9000..9001, "abandoned");
     let first = resume(0).unwrap();
     first.remove_uncommitted().unwrap();
+
     let pieces = prepare(&first, 0..3000, "a");
     shell("cp -r job copy");
+
     // After the manifest; the first process isn't dead, though.
     let second = resume(1).unwrap();
     assert_fails(first.commit_version(1, &pieces), "TR-3203", "taken over");
+
     // Between two transactions: keys from 2000 on are forbidden.
     server.run("ACL SETUSER default resetkeys ~__tiderace:* ~? ~?? ~??? ~1???");
     assert_fails(second.commit_version(1, &pieces), "TR-3270", "NOPERM");
+
     server.run("ACL SETUSER default allkeys; SET 0 foreign");
     assert_eq!(server.keys("[0-9]*").len(), 1024);
     assert_eq!(second.published_version(&run_at(&server, "job", 0)).unwrap(), Some(1));
     assert_fails(resume(0), "TR-3274", "an old copy");
     resume(1).unwrap().commit_version(1, &pieces).unwrap();
+
     // After the last transaction, which the outbox doesn't know of.
     shell("rm -r job && mv copy job");
     let third = resume(1).unwrap();
     third.commit_version(1, &pieces).unwrap();
     third.commit_version(2, &prepare(&third, 1..2, "b")).unwrap();
+
     // A start repeats the last two commits.
     resume(2).unwrap().commit_version(1, &pieces).unwrap();
     assert_eq!(["0", "1", "1024", "2999"].map(|key| server.get(key)), ["foreign", "b", "a", "a"]);
@@ -106,6 +114,7 @@ fn a_delayed_transaction_of_a_deposed_run_is_rejected() {
         let mut delayed = None;
         let old = begin(proxy.port, old_job, 0);
         proxy.hold("late", || delayed = Some(std::thread::spawn(move || old.commit_version(1, &prepare(&old, 0..1, "late")))));
+
         let new = begin(server.port, new_job, 1);
         new.commit_version(2, &prepare(&new, 0..1, "new")).unwrap();
         proxy.release();
@@ -134,6 +143,7 @@ fn of_several_workers_only_the_first_publishes_and_a_lower_run_gives_up() {
     let first = begin(0, 2).unwrap();
     let other = begin(1, 2).unwrap();
     assert_fails(begin(0, 1), "TR-3203", "taken over");
+
     other.commit_version(1, &[]).unwrap();
     first.commit_version(1, &prepare(&first, 0..1, "a")).unwrap();
     assert_eq!(server.get("0"), "a");
@@ -146,12 +156,14 @@ fn a_rewind_behind_the_last_update_is_refused() {
     let sink = start(server.port, &run_at(&server, "job", 0).with_write_history(history.clone(), true), &[]).unwrap();
     history.begin_publishing(200);
     sink.commit_version(2, &prepare(&sink, 0..1, "a")).unwrap();
+
     let rewind = |time_us, version, options: &[(&str, &str)]| {
         let job = WriteHistory::descendant_id("job", "rewound");
         let history = WriteHistory::new(&job, (0, 1), Some((time_us, version)), Vec::new()).beside(Vec::new(), true);
         start(server.port, &run_at(&server, &job, version).with_write_history(Arc::new(history), true).with_new_target(), options)
     };
     assert_fails(rewind(100, 1, &[]), "TR-3203", "wrote after the checkpoint");
+
     rewind(200, 2, &[]).unwrap();
     rewind(100, 1, &[("key-prefix", "*")]).unwrap();
     server.run("DEL __tiderace:stamp:job:");
@@ -165,9 +177,11 @@ fn held_rows_survive_a_restart_and_a_later_revision_publishes_what_is_left() {
     let begin = |job, version, options: &[(&str, &str)]| start(server.port, &run_at(&server, job, version), options).unwrap();
     let pieces = prepare(&begin("job", 0, &[]), 0..1, "a");
     assert!(!begin("job", 1, &[("sink.allow-partial-commits", "true")]).holds_back(&pieces).unwrap());
+
     let sink = begin("job", 1, &[]);
     assert!(sink.holds_back(&pieces).unwrap());
     sink.remove_uncommitted().unwrap();
+
     for (prefix, expected) in [("other:", ""), ("", "a")] {
         begin("changed", 0, &[("key-prefix", prefix)]).commit_earlier(&checkpoints(&server, "job", 1), &pieces).unwrap();
         assert_eq!(server.get("0"), expected);
@@ -189,6 +203,7 @@ fn a_resync_that_is_cut_off_among_its_deletes_is_completed() {
     let sink = start(server.port, &run_at(&server, "job", 0), &[("key-prefix", "t:")]).unwrap();
     let proxy = Proxy::start(server.port);
     sink.commit_version(1, &prepare(&sink, 0..3000, "old")).unwrap();
+
     let resync = |port, version| {
         start(port, &run_at(&server, "job", version).with_resync(true), &[("key-prefix", "t:"), ("sink.max-retries", "0")])
             .unwrap()
@@ -205,5 +220,6 @@ fn a_resync_that_is_cut_off_among_its_deletes_is_completed() {
         proxy.release();
         assert_eq!(late.unwrap().join().unwrap().unwrap_err().code, Code::SinkFenced);
     });
+
     assert_eq!(server.keys("t:*"), ["t:0", "t:1", "t:2999"]);
 }

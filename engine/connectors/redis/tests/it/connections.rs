@@ -52,6 +52,7 @@ fn logins_need_only_the_documented_permissions() {
 fn plans_and_checkpoints_hold_no_password() {
     let server = Server::start();
     server.run("CONFIG SET requirepass hunter2");
+
     let url = format!("redis://:hunter2@127.0.0.1:{}", server.port);
     for options in
         [format!("url = '{url}'"), format!("url = '{}', password = 'hunter2'", server.url()), "url = SECRET 'url'".into()]
@@ -73,19 +74,23 @@ fn tls_checks_the_server_and_presents_a_client_certificate() {
     let port = free_port();
     let [own, client] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap());
     let home = server.home.path().display();
+
     for (name, pem) in
         [("own.crt", own.cert.pem()), ("own.key", own.signing_key.serialize_pem()), ("client.crt", client.cert.pem())]
     {
         std::fs::write(server.home.path().join(name), pem).unwrap();
     }
+
     server.script(&format!(
         "restart --tls-port {port} --tls-cert-file {home}/own.crt --tls-key-file {home}/own.key --tls-ca-cert-file {home}/client.crt"
     ));
+
     let url = format!("rediss://127.0.0.1:{port}");
     let ca = format!(", 'ssl.ca' = '{home}/own.crt'");
     let key = client.signing_key.serialize_pem();
     assert_works(&table(&url, &format!("{ca}, 'ssl.certificate' = '{home}/client.crt', 'ssl.private-key' = '{key}'")));
     assert!(write(&table(&url, &ca)).is_err());
+
     server.run("CONFIG SET tls-auth-clients no");
     assert_works(&table(&url, &ca));
     assert_fails(write(&table(&url, "")), "TR-3270", "UnknownIssuer");
@@ -110,10 +115,12 @@ fn a_failover_is_followed_and_unreplicated_rows_are_sent_again() {
     let [old, new] = [(); 2].map(|()| Server::with("--repl-diskless-sync-delay 0 --appendonly no"));
     let [gone, sentinel] = [(); 2].map(|()| Server::with("--sentinel"));
     gone.script("kill");
+
     let url = format!("{},127.0.0.1:{}", gone.url(), sentinel.port);
     let master = ", 'sentinel.master' = 'main'";
     assert_fails(write(&table(&sentinel.url(), "")), "TR-3270", "it is a Sentinel");
     assert_fails(write(&table(&sentinel.url(), master)), "TR-3007", "does not monitor");
+
     sentinel.run(&format!("SENTINEL MONITOR main 127.0.0.1 {} 2", old.port));
     assert_works(&table(&url, master));
 
@@ -127,6 +134,7 @@ fn a_failover_is_followed_and_unreplicated_rows_are_sent_again() {
     sentinel.run("SENTINEL REMOVE main");
     new.run("REPLICAOF NO ONE");
     add(&job, 2, 2);
+
     while_running(&job, || old.get("t:2") == "2");
     await_status(&job, "Redis 'main'");
     old.run(&format!("REPLICAOF 127.0.0.1 {}", new.port));

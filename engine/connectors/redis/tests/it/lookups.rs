@@ -47,6 +47,7 @@ fn a_wrong_type_or_value_is_a_bad_row_and_not_a_miss() {
 fn the_key_of_a_bad_value_reaches_the_dead_letters_of_the_job() {
     let server = Server::start();
     server.run("HSET p:1 age old; HSET p:2 age 5; SET p:3 text");
+
     let sql = format!(
         "SET 'on_error' = 'dead_letter(bad)'; {INPUT} CREATE TABLE r {};
          CREATE TABLE bad (origin STRING, `position` BIGINT, code STRING, message STRING, `raw` STRING PRIMARY KEY NOT ENFORCED)
@@ -55,10 +56,12 @@ fn the_key_of_a_bad_value_reaches_the_dead_letters_of_the_job() {
         people(&server, HASH),
         server.options()
     );
+
     let job = builder(&sql).start().unwrap();
     for k in 1..=4 {
         add(&job, k, 0);
     }
+
     job.finish().unwrap();
     assert_eq!(rows(&job), ["1|NULL", "2|5", "3|NULL", "4|NULL"]);
     assert_eq!(server.keys("bad:*"), ["bad:p:1", "bad:p:3"]);
@@ -80,6 +83,7 @@ fn many_keys_are_pipelined() {
 fn lookups_survive_a_restart_and_full_memory_and_only_a_cache_keeps_old_values() {
     let server = Server::start();
     server.run("HSET p:1 age 1; HSET p:2 age 2");
+
     let jobs = ["NONE", "PARTIAL"].map(|cache| {
         let table = people(&server, &format!("{HASH}, 'lookup.cache' = '{cache}', 'lookup.max-retries' = '100'"));
         let join = "SELECT v, age FROM t LEFT JOIN r FOR SYSTEM_TIME AS OF t.pt ON r.id = t.k";
@@ -89,18 +93,22 @@ fn lookups_survive_a_restart_and_full_memory_and_only_a_cache_keeps_old_values()
         job.flush().unwrap();
         job
     });
+
     server.run("HSET p:1 age 7");
     server.script("stop");
+
     for job in &jobs {
         for k in 1..=3 {
             add(job, k, 2);
         }
         await_status(job, "of 100 of a lookup");
     }
+
     server.script("start --maxmemory 1");
     for job in &jobs {
         while_running(job, || job.job().connectors().iter().all(|(.., status)| status.waits_for.is_none()));
     }
+
     let [fresh, cached] = jobs.map(|job| job.finish().map(|_| rows(&job)).unwrap());
     assert_eq!(fresh, ["1|1", "2|2", "2|7", "2|NULL"]);
     assert_eq!(cached, ["1|1", "2|1", "2|2", "2|NULL"]);

@@ -25,6 +25,7 @@ fn unusable_sinks_are_refused() {
     ] {
         assert_fails(insert(COLUMNS, options), code, text);
     }
+
     for (columns, text) in [
         ("id INT, v INT", "requires a primary key"),
         ("id DOUBLE PRIMARY KEY NOT ENFORCED, v INT", "cannot be part of a Redis key"),
@@ -34,6 +35,7 @@ fn unusable_sinks_are_refused() {
     ] {
         assert_fails(insert(columns, "format = 'raw'"), "TR-3005", text);
     }
+
     assert_eq!(server.query::<i64>("DBSIZE"), 0);
 }
 

@@ -8,6 +8,7 @@ fn the_sink_reports_each_outage_and_then_catches_up() {
     let server = Server::start();
     let gone = Server::start();
     gone.script("kill");
+
     let job = with_checkpoints(&totals(&server.options()), server.home.path()).start().unwrap();
     let mut total = 0;
     let mut catch_up = || {
@@ -15,8 +16,10 @@ fn the_sink_reports_each_outage_and_then_catches_up() {
         while_running(&job, || server.get("t:1") == total.to_string());
         while_running(&job, || job.job().connectors().iter().all(|(.., status)| status.waits_for.is_none()));
     };
+
     add(&job, 1, 1);
     catch_up();
+
     for (begin, status, end) in [
         ("CONFIG SET maxmemory 1", "OOM", "CONFIG SET maxmemory 0"),
         ("CONFIG SET min-replicas-to-write 1", "NOREPLICAS", "CONFIG SET min-replicas-to-write 0"),
@@ -28,6 +31,7 @@ fn the_sink_reports_each_outage_and_then_catches_up() {
         server.run(end);
         catch_up();
     }
+
     server.script("stop");
     add(&job, 1, 1);
     await_status(&job, &format!("Redis at 127.0.0.1:{}", server.port));
@@ -42,8 +46,10 @@ fn the_sink_reports_each_outage_and_then_catches_up() {
     job.abort();
     job.wait().unwrap();
     drop(job);
+
     let impatient = builder(&totals(&format!("{}, 'connection.timeout' = '100 ms'", server.options())));
     assert_fails(impatient.start().and_then(|job| Ok(job.wait()?)), "TR-3007", "is unavailable");
+
     server.run("CLIENT UNPAUSE");
     let job = with_checkpoints(&totals(&server.options()), server.home.path()).start().unwrap();
     while_running(&job, || server.get("t:1") == "6");
@@ -58,6 +64,7 @@ fn retries_can_be_limited_and_a_closed_idle_connection_is_not_one() {
         while_running(&job, || server.get("t:1") == total);
         server.run("CLIENT KILL TYPE normal");
     }
+
     server.script("kill");
     add(&job, 1, 1);
     assert_fails(job.finish(), "TR-3007", "is unavailable");
@@ -72,10 +79,12 @@ fn an_idle_job_notices_an_emptied_database_and_resumes_only_with_consent() {
         add(&job, 1, 1);
         while_running(&job, || server.get("t:1") == total);
     }
+
     server.run("FLUSHALL");
     until("the failure", || job.is_finished());
     assert_fails(job.wait(), "TR-3274", "has lost rows");
     drop(job);
+
     let refusal = |options: &str| format!("{:?}", start(options).and_then(|job| Ok(job.wait()?)).unwrap_err());
     let accepting: String = refusal("").rsplit_once(", set").unwrap().1.split_inclusive('\'').take(4).collect();
     let accepting = format!(",{accepting}");
@@ -86,6 +95,7 @@ fn an_idle_job_notices_an_emptied_database_and_resumes_only_with_consent() {
     drop(job);
     server.run("FLUSHALL");
     assert!(refusal(&accepting).contains("has lost rows"), "a second loss");
+
     for (options, total) in [(", 'sink.allow-data-loss' = 'true'", "4"), ("", "5")] {
         let job = start(options).unwrap();
         add(&job, 1, 1);

@@ -9,6 +9,7 @@ use crate::server::Server;
 fn a_row_replaces_the_whole_value_and_a_delete_removes_the_key() {
     let server = Server::start();
     server.run("RPUSH h:1 x; HSET j:1 x y; SET r:1 x EX 9999; SET other x");
+
     let table = |name: &str, options: &str| {
         format!(
             "CREATE TABLE {name} (k INT PRIMARY KEY NOT ENFORCED, v BIGINT) WITH ({}, 'key-prefix' = '{name}:', {options});
@@ -16,21 +17,26 @@ fn a_row_replaces_the_whole_value_and_a_delete_removes_the_key() {
             server.options()
         )
     };
+
     let tables = [
         table("h", "'data-type' = 'hash', ttl = '1 d'"),
         table("j", "format = 'json', ttl = '1 d'"),
         table("r", "format = 'raw'"),
     ];
+
     let job = builder(&format!("{INPUT} {}", tables.concat())).start().unwrap();
     add(&job, 1, 5);
     while_running(&job, || server.query::<String>("TYPE h:1") == "hash" && server.query::<String>("TYPE j:1") == "string");
+
     let values = || [server.hash("h:1"), server.get("j:1"), server.get("r:1")];
     while_running(&job, || values() == ["k=1 v=5", r#"{"v":5}"#, "5"]);
     assert_eq!(server.query::<i64>("TTL r:1"), -1);
+
     server.run("PERSIST h:1; PERSIST j:1");
     add(&job, 1, -2);
     while_running(&job, || values() == ["k=1", r#"{"v":null}"#, ""]);
     assert!(["TTL h:1", "TTL j:1"].iter().all(|command| (43_200..=86_400).contains(&server.query::<i64>(command))));
+
     add(&job, 1, -3);
     job.finish().unwrap();
     assert_eq!(server.keys("*"), ["other"]);
@@ -45,12 +51,14 @@ fn lookups_read_what_the_sink_writes() {
               PRIMARY KEY (region, id) NOT ENFORCED) WITH ({}, {options})",
             server.options()
         );
+
         run(&format!(
             "CREATE TABLE r {table}; INSERT INTO r VALUES
                (1, 'a:b', X'00FF0D0A', 'é,\"\r\n', 1.50, 0.1, true, TIMESTAMP '2024-02-29 01:02:03.000004', DATE '1969-12-31'),
                (2, 'a:b', NULL, NULL, NULL, NULL, NULL, NULL, NULL);"
         ))
         .unwrap();
+
         assert_eq!(server.keys("*"), [r"a\:b:1", r"a\:b:2"]);
         for region in ["CASE WHEN s.id > 0 THEN 'a:b' END", "'a:b'"] {
             assert_eq!(
@@ -76,6 +84,7 @@ fn rows_that_cannot_be_stored_follow_on_error() {
                 server.options()
             ))
         };
+
         server.run("FLUSHALL");
         insert("skip").unwrap();
         assert_eq!(server.keys("*"), ["good"]);
@@ -89,6 +98,7 @@ fn crashes_and_rescales_leave_the_batch_answer() {
     let input = server.home.path().join("in");
     let mut sums = BTreeMap::<String, i64>::new();
     std::fs::create_dir(&input).unwrap();
+
     let files = format!("'filesystem', path = '{}', format = 'csv', 'source.monitor-interval' = '20 ms'", input.display());
     let sql = totals(&server.options()).replace("'memory'", &files);
     for (round, cores) in (1..).zip([2, 2, 3, 1, 2]) {
@@ -103,6 +113,7 @@ fn crashes_and_rescales_leave_the_batch_answer() {
         job.abort();
         job.wait().unwrap();
     }
+
     sums.retain(|_, sum| *sum != 0);
     let job = with_checkpoints(&sql, server.home.path()).start().unwrap();
     while_running(&job, || {
@@ -110,6 +121,7 @@ fn crashes_and_rescales_leave_the_batch_answer() {
         let values: Vec<Option<i64>> = server.query(&format!("MGET {}", keys.join(" ")));
         keys.iter().eq(sums.keys()) && values.iter().flatten().eq(sums.values())
     });
+
     job.stop().unwrap();
 }
 
@@ -122,6 +134,7 @@ fn the_example_counts_orders_by_country() {
         server.run(command);
     }
     builder(example).variable("redis", server.url()).start().unwrap().wait().unwrap();
+
     let totals: Vec<_> = server.keys("country:*").iter().map(|key| server.hash(key)).collect();
     assert_eq!(totals, ["country=NO orders=250", "country=PT orders=250", "country=unknown orders=500"]);
 }

@@ -37,6 +37,7 @@ impl Unsent {
         let hstore = format!(r#"{{"{plain}":"{plain}"}}"#);
         let texts = [plain, &hstore].into_iter().chain(placeholder.encoded().iter().map(String::as_str));
         let texts = texts.map(|text| [&number(text.len()), text.as_bytes()].concat());
+
         // An array of integers has the bytes of the text, each perhaps in a union with null.
         let integers =
             [&[][..], &[2]].map(|branch| plain.bytes().flat_map(|byte| [branch, &number(byte.into())].concat()).collect());
@@ -75,6 +76,7 @@ fn split_fields<'a>(types: &'a Types, id: TypeId, bytes: &'a [u8]) -> Decode<Sma
         }
         input.end()?;
     }
+
     Ok(raw_fields)
 }
 
@@ -125,6 +127,7 @@ impl ChangeReader {
             })?;
             Root::new(&types, writer, reader.and_then(of), columns)
         };
+
         let (before, after) = (image("before")?, image("after")?);
         let is_upsert = columns.declared.iter().any(|column| column.metadata().contains_key(UPSERT_KEY));
         Ok(Self {
@@ -148,8 +151,10 @@ impl ChangeReader {
         if !matches!(named(&source, "connector").and_then(|name| datum(types, name)), Some(Datum::Text("postgresql"))) {
             return Ok(true);
         }
+
         let mut beside_key = split_fields(types, before.0.kind, before.1)?;
         beside_key.retain(|(field, _)| column(declared, field).is_none_or(Field::is_nullable));
+
         let is_filler = |raw: &RawField<'_>| match datum(types, *raw) {
             Some(Datum::Null | Datum::Decimal(0, _)) => true,
             Some(Datum::Text(text)) if matches!(text, "{}" | "00:00:00Z") || text.starts_with("1970-01-01T00:00:00") => true,
@@ -159,6 +164,7 @@ impl ChangeReader {
                     || super::write::default_bytes(types, raw.0).is_ok_and(|default| default == raw.1)
             }
         };
+
         // Without a declared key, a single value is assumed to be the key.
         let has_no_key = declared.iter().all(|column| column.is_nullable());
         if beside_key.iter().filter(|raw| !is_filler(raw)).count() > usize::from(has_no_key) {
@@ -167,6 +173,7 @@ impl ChangeReader {
         let Some((field, _)) = beside_key.iter().find(|raw| is_filler(raw) && column(built, raw.0).is_some()) else {
             return Ok(false);
         };
+
         flaw(
             Code::PartialRow,
             format!(
@@ -182,6 +189,7 @@ impl ChangeReader {
         if !self.unsent.is_in(row.1) {
             return Ok((Cow::Borrowed(row.1), Vec::new()));
         }
+
         let old = before.map(|before| split_fields(&self.types, before.0.kind, before.1)).transpose()?.unwrap_or_default();
         let new = split_fields(&self.types, row.0.kind, row.1)?;
         let mut whole = row.1[..row.1.len() - new.iter().map(|raw| raw.1.len()).sum::<usize>()].to_vec();
@@ -197,6 +205,7 @@ impl ChangeReader {
             }
             whole.extend_from_slice(bytes);
         }
+
         Ok((Cow::Owned(whole), lacking))
     }
 
@@ -218,10 +227,12 @@ impl ChangeReader {
         let Some(Datum::Text(op)) = named(&parts, "op").and_then(|op| datum(types, op)) else {
             return flaw(Code::BadRecord, "the envelope has no 'op'");
         };
+
         let image = |name: &str| match named(&parts, name).filter(|image| datum(types, *image).is_none()) {
             Some(image) => Ok(image),
             None => flaw(Code::PartialRow, format!("'{name}' is null in an event with op \"{op}\": {WHOLE_ROWS}")),
         };
+
         let mut add = |root: &Root, bytes: &[u8], weight: i64| {
             root.read(types, &mut Input::new(bytes), fields).map(|()| weights.push(weight))
         };
@@ -235,6 +246,7 @@ impl ChangeReader {
             "u" => {
                 let before = if self.is_upsert { image("before").ok() } else { Some(image("before")?) };
                 let (after, lacking) = self.completed(before, image("after")?)?;
+
                 // Only Debezium omits values, and its updates keep their key.
                 if self.is_upsert && accepts_unchanged && (before.is_none() || !lacking.is_empty()) {
                     let is_key = |at: &usize| {
@@ -244,6 +256,7 @@ impl ChangeReader {
                     self.refuse_lacking(lacking.iter().copied().filter(is_key))?;
                     return add(&self.after, &after, 1).map(|()| Some(lacking));
                 }
+
                 self.refuse_lacking(lacking.into_iter())?;
                 if let Some(before) = before {
                     add(&self.before, before.1, -1)?;
@@ -264,6 +277,7 @@ impl ChangeReader {
                 return flaw(Code::BadRecord, format!("unknown op {}; expected c, r, u or d", value(format_args!("'{op:.20}'"))));
             }
         }
+
         Ok(None)
     }
 }
@@ -315,6 +329,7 @@ impl RowWriter for ChangeWriter {
             StructArray::try_new(rows.schema().fields().clone(), rows.columns().to_vec(), Some(present))
                 .map(|image| Arc::new(image) as ArrayRef)
         };
+
         let op: ArrayRef =
             Arc::new(StringArray::from_iter_values((0..rows.num_rows()).map(|row| if is_old(row) { "d" } else { "c" })));
         let envelopes =

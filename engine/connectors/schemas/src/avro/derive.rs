@@ -41,6 +41,7 @@ impl Mapping {
             name.push('_');
         }
         taken.push(name.clone());
+
         let mut fields = Vec::new();
         for column in columns {
             let mut field =
@@ -50,6 +51,7 @@ impl Mapping {
             }
             fields.push(field);
         }
+
         Ok(json!({ "type": "record", "name": name, "fields": fields }))
     }
 

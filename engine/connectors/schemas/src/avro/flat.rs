@@ -64,6 +64,7 @@ impl Flat {
                     _ => return None,
                 }
             }
+
             let number = match value {
                 Value::SkippedNumber => long(rest).map(|_| 0)?,
                 Value::SkippedBytes => bytes(rest).map(|_| 0)?,
@@ -91,6 +92,7 @@ impl Flat {
                 stage.set_number(column, number)?;
             }
         }
+
         (input.len() - rest.len() == record.end).then(|| stage.end_rows(1))
     }
 }
@@ -113,6 +115,7 @@ impl Member {
             }
             _ => (step, None),
         };
+
         let Step::Plain(plain) = step else { return None };
         let value = match (plain, field.data_type()) {
             (Plain::Number { meaning, .. }, wanted) => number(*meaning, wanted)?,
@@ -138,6 +141,7 @@ impl Member {
             }
             _ => (id, None),
         };
+
         let value = match &types[id] {
             Type::Plain(Plain::Number { .. }) => Value::SkippedNumber,
             Type::Plain(Plain::String | Plain::Bytes { size: None, .. }) => Value::SkippedBytes,
@@ -156,6 +160,7 @@ fn number(meaning: Meaning, wanted: &DataType) -> Option<Value> {
         Unit::Micro => Some(1),
         Unit::Nano => None,
     };
+
     let (factor, range) = match (meaning, wanted) {
         (Meaning::None, DataType::Int8) => (1, i8::MIN.into()..=i8::MAX.into()),
         (Meaning::None, DataType::Int16) => (1, i16::MIN.into()..=i16::MAX.into()),
@@ -175,12 +180,14 @@ fn number(meaning: Meaning, wanted: &DataType) -> Option<Value> {
 #[inline(always)]
 fn long(rest: &mut &[u8]) -> Option<i64> {
     const MORE: u64 = 0x8080_8080_8080_8080;
+
     let word = u64::from_le_bytes(*rest.first_chunk()?);
     let ends = !word & MORE;
     let sevens = word & (ends ^ ends.wrapping_sub(1)) & !MORE;
     let pairs = sevens & 0x007f_007f_007f_007f | (sevens & 0x7f00_7f00_7f00_7f00) >> 1;
     let fours = pairs & 0x0000_3fff_0000_3fff | (pairs & 0x3fff_0000_3fff_0000) >> 2;
     let low = fours & 0x0fff_ffff | fours >> 32 << 28;
+
     let (length, high) = match rest[8..] {
         _ if ends != 0 => (ends.trailing_zeros() as usize / 8 + 1, 0),
         [ninth @ ..0x80, ..] => (9, ninth),

@@ -142,6 +142,7 @@ fn reader(written: &Registered, wanted: Option<&Registered>, columns: &Columns, 
     let mut types = Types::default();
     let writer = types.add(written)?;
     let reader = wanted.map(|wanted| types.add(wanted)).transpose()?;
+
     Ok(match shape {
         Shape::Rows if types.is_bytes(writer) => {
             Box::new(read::RawBytes { rows: Rows::new(types, writer, reader, columns)?, buffer: Vec::new() })
@@ -176,6 +177,7 @@ fn framed_encoders(table: &RecordTable<'_>, options: FormatOptions<'_>, has_chan
     let shape = if has_changes { Shape::Changes { are_whole: true, placeholder: Placeholder::default() } } else { Shape::Rows };
     let own = given_or_derived(options, &columns, true)?;
     writer(&own, &columns, &shape).map_err(unfit)?;
+
     let mut types = Types::default();
     let root = types.add(&own).map_err(unfit)?;
     let record = if let Type::Record { name, .. } = types.essence(root) { name.clone() } else { String::new() };
@@ -184,6 +186,7 @@ fn framed_encoders(table: &RecordTable<'_>, options: FormatOptions<'_>, has_chan
         return Err(Diagnostic::new(Code::UnsupportedSchema, format!("'{name}' is not a valid Avro field name"))
             .hint("rename the column: use only letters, digits and '_', and don't start with a digit"));
     }
+
     let proposal = Proposal { language: AVRO, record, schema: Ok(own.text), is_given };
     let registry = Registry::read(options)?;
     let subject = Subject::read(table, options)?;

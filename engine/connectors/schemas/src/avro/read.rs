@@ -112,6 +112,7 @@ impl Compiler<'_> {
         let types = self.types;
         let find = |among: &[Member], name: &str| position(among.iter().map(|field| field.name.as_str()), name, declared);
         let wanted = reader.map_or(&[][..], |id| types.members(id));
+
         let mut parts: Vec<Part> = fields.iter().map(|field| Part::Skip(field.kind)).collect();
         for (at, column) in columns.iter().enumerate() {
             let wanted = find(wanted, column.name()).map(|at| &wanted[at]);
@@ -119,6 +120,7 @@ impl Compiler<'_> {
             let is_alias = |field: &Member| {
                 wanted.is_some_and(|wanted| wanted.aliases.contains(&field.name)) || field.aliases.contains(column.name())
             };
+
             let renamed = || fields.iter().position(|field| is_alias(field) && declared.find(&field.name).is_none());
             match (find(fields, column.name()).or_else(renamed), wanted) {
                 (Some(found), _) if matches!(parts[found], Part::Skip(_)) => {
@@ -131,6 +133,7 @@ impl Compiler<'_> {
                 (None, _) => parts.push(Part::Absent(at, Step::Null, Vec::new())),
             }
         }
+
         Ok(parts)
     }
 
@@ -141,6 +144,7 @@ impl Compiler<'_> {
             Type::Array(inner) | Type::Map(inner) => Some(*inner),
             _ => None,
         });
+
         Ok(match (&types[writer], column.data_type()) {
             (Type::Null, _) => Step::Null,
             (Type::Union(branches), _) => {
@@ -202,9 +206,11 @@ fn items<'a>(input: &mut Input<'a>, mut each: impl FnMut(&mut Input<'a>) -> Deco
         if count == 0 {
             return Ok(());
         }
+
         if count < 0 {
             let _block_bytes = input.long()?;
         }
+
         for _ in 0..count.unsigned_abs() {
             input.count_value()?;
             each(input)?;
@@ -219,6 +225,7 @@ pub fn plain<'a: 'd, 'd>(kind: &'d Plain, input: &mut Input<'a>) -> Decode<Datum
         Unit::Micro => number,
         Unit::Nano => number.div_euclid(1000),
     };
+
     Ok(match kind {
         Plain::Boolean => match input.array()? {
             [byte @ (0 | 1)] => Datum::Bool(byte == 1),
@@ -270,6 +277,7 @@ fn read(types: &Types, mut step: &Step, input: &mut Input<'_>, column: &mut Colu
     while let Step::Union(branches) = step {
         step = pick(branches, input)?;
     }
+
     match (step, &mut column.kind) {
         (Step::Plain(kind), _) => plain(kind, input)?.append_to(column)?,
         (Step::Null, _) => Datum::Null.append_to(column)?,
@@ -296,6 +304,7 @@ fn read(types: &Types, mut step: &Step, input: &mut Input<'_>, column: &mut Colu
         (Step::Mismatch(found), _) => return mismatch(column, found),
         _ => return flaw(Code::Internal, "an Avro decoding step was compiled for a different column"),
     }
+
     Ok(())
 }
 

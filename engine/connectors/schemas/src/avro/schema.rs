@@ -123,6 +123,7 @@ impl Types {
         let full = |space: &str, name: &str| {
             if name.contains('.') || space.is_empty() { name.to_owned() } else { format!("{space}.{name}") }
         };
+
         let word = match json {
             Value::String(word) => word,
             Value::Array(branches) => {
@@ -136,15 +137,18 @@ impl Types {
                 inner => return self.parse(inner, space, names),
             },
         };
+
         let id = self.0.len();
         let mut name = String::new();
         self.0.push(Type::Null);
+
         // A bare word is a reference, even if a type is named `record`.
         let is_complex = json.is_object();
         if is_complex && matches!(word.as_str(), "record" | "error" | "enum" | "fixed") {
             name = full(json["namespace"].as_str().unwrap_or(space), json["name"].as_str().ok_or("a named type has no name")?);
             names.insert(name.clone(), id);
         }
+
         let precision = json["precision"].as_u64().unwrap_or(38).min(38) as u32;
         let decimal = (json["logicalType"] == "decimal").then(|| (precision, json["scale"].as_i64().unwrap_or(0)));
         self.0[id] = match word.as_str() {
@@ -184,6 +188,7 @@ impl Types {
                     .ok_or_else(|| format!("unknown type '{other}'"));
             }
         };
+
         Ok(id)
     }
 

@@ -54,12 +54,14 @@ impl Step {
             (Type::Union(branches), ..) => {
                 let null = branches.iter().position(|id| matches!(types[*id], Type::Null));
                 let mut others = Vec::from_iter(branches.iter().enumerate().filter(|(at, _)| Some(*at) != null));
+
                 // An integer is promoted, or a string parsed, only if no branch takes it as it is.
                 others.sort_by_key(|(_, id)| match types[**id] {
                     Type::Plain(Plain::Double) => column.data_type().is_integer(),
                     Type::Plain(Plain::Uuid) => column.data_type().is_string(),
                     _ => false,
                 });
+
                 others.into_iter().fold(unfit(), |found, (at, id)| {
                     found.or_else(|_| Self::new(types, *id, column, steps).map(|step| Self::Union(null, at, Box::new(step))))
                 })
@@ -89,6 +91,7 @@ impl Step {
                     parts[found] =
                         Some(Part::Column(at, column.name().clone(), Self::new(types, fields[found].kind, column, steps)?));
                 }
+
                 let parts = parts
                     .into_iter()
                     .zip(fields)
@@ -114,12 +117,14 @@ impl Step {
                 if !items.is_empty() {
                     write_long(items.len() as i64, out);
                 }
+
                 for item in items {
                     if has_keys {
                         plain(&Plain::String, view.children[0].get(item), out)?;
                     }
                     step.value(&view.children[usize::from(has_keys)], item, out)?;
                 }
+
                 out.push(0);
             }
             Self::Record(parts) => {
@@ -131,6 +136,7 @@ impl Step {
                 }
             }
         }
+
         Ok(())
     }
 }
@@ -161,6 +167,7 @@ impl RowWriter for RawBytes {
             out.bytes.extend_from_slice(bytes);
             out.end(row);
         }
+
         Ok(())
     }
 }
@@ -186,6 +193,7 @@ fn in_unit(us: i64, unit: Unit) -> Result<i64, &'static str> {
 
 fn plain(kind: &Plain, datum: Datum<'_>, out: &mut Vec<u8>) -> Result<(), &'static str> {
     const OTHER: &str = "the field has a different type or size";
+
     match (kind, datum) {
         (Plain::Boolean, Datum::Bool(value)) => out.push(value.into()),
         (Plain::Number { is_long, meaning }, _) => {
@@ -199,6 +207,7 @@ fn plain(kind: &Plain, datum: Datum<'_>, out: &mut Vec<u8>) -> Result<(), &'stat
             if !is_long && i32::try_from(number).is_err() {
                 return Err(OUT_OF_RANGE);
             }
+
             write_long(number, out);
         }
         (Plain::Float, Datum::Float(value)) => out.extend(value.to_le_bytes()),
@@ -244,6 +253,7 @@ fn plain(kind: &Plain, datum: Datum<'_>, out: &mut Vec<u8>) -> Result<(), &'stat
         }
         _ => return Err(OTHER),
     }
+
     Ok(())
 }
 
@@ -270,6 +280,7 @@ impl DefaultValue<'_> {
         let types = self.types;
         let start = self.out.len();
         self.steps += 1;
+
         match (&types[id], json) {
             _ if depth > DEPTH_MAX || self.steps > STEPS_MAX => None,
             (Type::Null, Value::Null) => Some(()),
@@ -307,12 +318,14 @@ impl DefaultValue<'_> {
         if !items.is_empty() {
             write_long(items.len() as i64, &mut self.out);
         }
+
         for (key, item) in items {
             if let Some(key) = key {
                 sized(key.as_bytes(), &mut self.out);
             }
             self.write(id, item, depth + 1)?;
         }
+
         self.out.push(0);
         Some(())
     }

@@ -88,6 +88,7 @@ fn without_custom_options(mut file: FileDescriptorProto) -> FileDescriptorProto 
 /// Removes these options and the source locations, which refer to them by index. Returns whether there were any.
 fn remove_options(file: &mut FileDescriptorProto, is_removed: impl Fn(&UninterpretedOption) -> bool) -> bool {
     let mut has_removed = false;
+
     macro_rules! strip {
         ($items:expr) => {
             for options in IntoIterator::into_iter($items).filter_map(|item| item.options.as_mut()) {
@@ -96,11 +97,13 @@ fn remove_options(file: &mut FileDescriptorProto, is_removed: impl Fn(&Uninterpr
             }
         };
     }
+
     file.source_code_info = None;
     strip!([&mut *file]);
     strip!(&mut file.extension);
     strip!(&mut file.service);
     strip!(file.service.iter_mut().flat_map(|service| &mut service.method));
+
     let mut messages = Vec::from_iter(&mut file.message_type);
     let mut enums = Vec::from_iter(&mut file.enum_type);
     while let Some(message) = messages.pop() {
@@ -111,10 +114,12 @@ fn remove_options(file: &mut FileDescriptorProto, is_removed: impl Fn(&Uninterpr
         messages.extend(&mut message.nested_type);
         enums.extend(&mut message.enum_type);
     }
+
     for one in enums {
         strip!([&mut *one]);
         strip!(&mut one.value);
     }
+
     has_removed
 }
 
@@ -125,16 +130,19 @@ pub fn compile(schema: &Registered, folder: Option<&Path>) -> Result<FileDescrip
         let mut files = ChainFileResolver::new();
         files.add(GoogleFileResolver::new());
         files.add(texts([(MAIN.to_owned(), schema.text.clone())].into_iter().chain(schema.references.clone()).collect()));
+
         for folder in folder.into_iter().flat_map(Path::ancestors) {
             files.add(IncludeFileResolver::new(folder.to_owned()));
         }
         files.add(DescriptorSetFileResolver::decode(GOOGLE_TYPES).map_err(|e| e.to_string())?);
         files.add(texts(CONFLUENT_TYPES.map(|(name, text)| (name.to_owned(), text.to_owned())).to_vec()));
         let mut compiler = protox::Compiler::with_file_resolver(ShallowOptions(files));
+
         // Its `Debug` form has file, line and column.
         compiler.open_file(MAIN).map_err(|e| format!("{e:?}"))?;
         compiler.descriptor_pool().get_file_by_name(MAIN).ok_or_else(|| "the file is empty".to_owned())
     };
+
     // Kafka Connect uses custom options without importing them. Removing them loses line numbers, so the first error is kept.
     attempt(true).or_else(|error| attempt(false).map_err(|_| error)).map_err(|error| {
         let has_edition = schema.text.lines().any(|line| line.split('=').next().is_some_and(|word| word.trim() == "edition"));
@@ -150,12 +158,14 @@ pub fn message(file: &FileDescriptor, class: Option<&str>) -> Result<MessageDesc
     if let Some(exact) = pool.get_message_by_name(&dotted[1..]) {
         return Ok(exact);
     }
+
     // Java puts a package of its own and an outer class in front.
     let inner =
         |message: &MessageDescriptor| format!(".{}", message.full_name()[message.package_name().len()..].trim_start_matches('.'));
     let mut like: Vec<_> = pool.all_messages().filter(|message| dotted.ends_with(&inner(message))).collect();
     let longest = like.iter().map(|message| inner(message).len()).max();
     like.retain(|message| Some(inner(message).len()) == longest);
+
     let names = |all: &[MessageDescriptor]| all.iter().map(MessageDescriptor::full_name).collect::<Vec<_>>().join(", ");
     match &like[..] {
         [only] => Ok(only.clone()),
@@ -190,6 +200,7 @@ impl DescriptorSource {
                 if path.metadata().map_err(unreadable)?.len() > FILE_BYTES_MAX {
                     return Err(unusable(format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20)));
                 }
+
                 let bytes = std::fs::read(path).map_err(unreadable)?;
                 if path.extension().is_none_or(|end| end != "proto") {
                     let hint = "unless its name ends in .proto, the file must be a descriptor set from protoc --include_imports --descriptor_set_out";
@@ -197,9 +208,11 @@ impl DescriptorSource {
                     let file = pool.files().last().ok_or_else(|| unusable("the file is empty".into()))?;
                     return Ok((message(&file, class).map_err(unusable)?, None));
                 }
+
                 (String::from_utf8_lossy(&bytes).into_owned(), path.parent())
             }
         };
+
         let file = compile(&Registered::alone(PROTOBUF, &text), folder).map_err(unusable)?;
         Ok((message(&file, class).map_err(unusable)?, Some(text)))
     }

@@ -61,6 +61,7 @@ impl Settings {
                 .invalid("ignore-parse-errors", "must be false, or true for the table's own format")
                 .hint("set 'on_error' = 'dead_letter(<table>)' to keep bad records, or 'skip' to drop and count them"));
         }
+
         let given = options.text("schema").map(|text| DescriptorSource::Text(text.to_owned()));
         let given = given.or_else(|| options.text("schema-file").map(|path| DescriptorSource::File(path.into())));
         let has_registry = options.text("url").is_some();
@@ -70,6 +71,7 @@ impl Settings {
                     "set 'protobuf.schema-file' to a .proto file, 'protobuf.schema' to its text, or 'protobuf.url' to a schema registry",
                 ));
         }
+
         Ok(Self { given, class: options.text("message-class-name").map(str::to_owned), has_registry })
     }
 }
@@ -77,6 +79,7 @@ impl Settings {
 fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
     let options = FormatOptions { all: table.options, format: "protobuf" };
     options.pass_over(&["write-null-string-literal"]);
+
     let Settings { given, class, has_registry } = Settings::read(options)?;
     let rules = Rules { reads_defaults: options.bool("read-default-values")?.unwrap_or(false), is_strict: !has_registry };
     let columns = table.schema.fields().clone();
@@ -95,6 +98,7 @@ fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
             }))
         });
     };
+
     let is_here = matches!(given, DescriptorSource::Text(_));
     let decoders = decoder::bare(table, options, move || {
         Ok(Box::new(Message::new(&given.load(class.as_deref())?.0, &columns, &declared, rules).map_err(unfit)?))
@@ -102,12 +106,14 @@ fn decoders(table: &RecordTable<'_>) -> Result<Decoders> {
     if is_here {
         decoders()?;
     }
+
     Ok(decoders)
 }
 
 fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
     let options = FormatOptions { all: table.options, format: "protobuf" };
     options.pass_over(&["read-default-values"]);
+
     let Settings { given, class, has_registry } = Settings::read(options)?;
     let columns = table.schema.fields().clone();
     let null_text = options.text("write-null-string-literal").unwrap_or_default().to_owned();
@@ -116,9 +122,11 @@ fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
     if let Some(given @ DescriptorSource::Text(_)) = &given {
         writer(&given.load(class.as_deref())?.0).map_err(unfit)?;
     }
+
     if let Some(given) = given.clone().filter(|_| !has_registry) {
         return Ok(encoder::bare(move || writer(&given.load(class.as_deref())?.0).map_err(unfit)));
     }
+
     let named = class.clone();
     let fit = move |schema: &Registered| {
         let file = compile(schema, None)?;
@@ -130,6 +138,7 @@ fn encoders(table: &RecordTable<'_>) -> Result<Encoders> {
             Err(format!("message {} is imported by the schema, not defined in it", message.full_name()))
         }
     };
+
     Ok(encoder::framed(
         Registry::read(options)?,
         Subject::read(table, options)?,

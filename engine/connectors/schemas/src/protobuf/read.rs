@@ -68,6 +68,7 @@ impl Message {
         let field = |(at, name): (usize, &String)| {
             if message.is_map_entry() { message.get_field(at as u32 + 1) } else { descriptor::field(message, name, declared) }
         };
+
         let fields: Vec<_> = columns.iter().map(|column| column.name()).enumerate().map(field).collect();
         let mut slots = Vec::new();
         for (at, (column, field)) in columns.iter().zip(&fields).enumerate() {
@@ -85,6 +86,7 @@ impl Message {
             };
             slots.push(Slot { shape, default, found: Vec::new() });
         }
+
         let slot = |field: &FieldDescriptor| fields.iter().position(|of| of.as_ref() == Some(field));
         let route = |field: FieldDescriptor| {
             let others = field
@@ -92,6 +94,7 @@ impl Message {
                 .map(|oneof| oneof.fields().filter(|of| *of != field).filter_map(|of| slot(&of)).collect());
             Route { number: field.number(), slot: slot(&field), displaces: others.unwrap_or_default() }
         };
+
         let mut routes: Vec<_> =
             message.fields().map(route).filter(|route| route.slot.is_some() || !route.displaces.is_empty()).collect();
         routes.sort_by_key(|route| route.number);
@@ -103,22 +106,26 @@ impl Message {
         for slot in &mut self.slots {
             slot.found.clear();
         }
+
         for part in parts {
             let mut input = Input::new(part.raw(record, SIZED)?.bytes);
             while !input.rest.is_empty() {
                 let (number, wire) = tag(&mut input)?;
                 let value = raw(wire, &mut input, 0)?;
                 let Ok(at) = self.routes.binary_search_by_key(&number, |route| route.number) else { continue };
+
                 let route = &self.routes[at];
                 let end = part.bytes.end - input.rest.len();
                 for other in &route.displaces {
                     self.slots[*other].found.clear();
                 }
+
                 if let Some(slot) = route.slot {
                     self.slots[slot].found.push(Found { wire, number: value.number, bytes: end - value.bytes.len()..end });
                 }
             }
         }
+
         Ok(())
     }
 
@@ -213,6 +220,7 @@ impl Shape {
                         item => item.fill(record, std::slice::from_ref(one), child)?,
                     }
                 }
+
                 close_list(child.len(), offsets, validity, true);
             }
             (Self::Map(entry), Kind::Map { keys, values, offsets, validity, .. }, _) => {
@@ -226,6 +234,7 @@ impl Shape {
                 }
                 order.sort_unstable();
                 order.dedup_by_key(|(key, _)| *key);
+
                 for (_, std::cmp::Reverse(at)) in order {
                     entry.scan(record, &found[at..=at])?;
                     entry.slots[0].fill(record, keys)?;
@@ -236,6 +245,7 @@ impl Shape {
             (Self::Mismatch(what), ..) => return mismatch(column, what),
             _ => return flaw(Code::Internal, "a Protobuf field was compiled for a different column"),
         }
+
         Ok(())
     }
 }
@@ -272,6 +282,7 @@ impl AnyMessage {
         if self.declared.iter().all(|column| descriptor::field(&message, column.name(), &self.declared).is_none()) {
             return Err(format!("{} has none of the table's columns", message.full_name()));
         }
+
         Message::new(&message, &self.columns, &self.declared, self.rules)
     }
 }
@@ -283,10 +294,12 @@ impl RowReader for AnyMessage {
         if depth > DEPTH_MAX {
             return damaged("invalid message index");
         }
+
         let path = (0..depth).map(|_| input.long().map(|at| at as usize)).collect::<Decode<SmallVec<[usize; 4]>>>()?;
         if let Some(message) = self.known.get_mut(&path[..]) {
             return message.read(input.rest, fields, weights);
         }
+
         let message =
             self.compile(&path).or_else(|why| flaw(Code::UnusableSchema, format!("cannot read the record's message: {why}")))?;
         self.known.entry(path.to_vec()).or_insert(message).read(input.rest, fields, weights)

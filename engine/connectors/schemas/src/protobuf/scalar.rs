@@ -58,6 +58,7 @@ pub fn raw<'a>(wire: u8, input: &mut Input<'a>, depth: usize) -> Decode<Raw<'a>>
         },
         _ => return damaged("invalid wire type"),
     }
+
     Ok(value)
 }
 
@@ -95,6 +96,7 @@ fn members(bytes: &[u8]) -> Decode<[Raw<'_>; 4]> {
             *member = value;
         }
     }
+
     Ok(members)
 }
 
@@ -227,6 +229,7 @@ impl Scalar {
             })?,
             _ => return Err("the field has a different type"),
         }
+
         Ok(())
     }
 
@@ -249,6 +252,7 @@ fn write_integer(kind: &Kind, number: i128, out: &mut Vec<u8>) -> Result<(), &'s
         Kind::Uint64 | Kind::Fixed64 => u64::try_from(number).is_ok(),
         _ => false,
     };
+
     match kind {
         _ if !fits => return Err("the value is out of range for the field"),
         Kind::Sint32 | Kind::Sint64 => write_long(number as i64, out),
@@ -256,5 +260,6 @@ fn write_integer(kind: &Kind, number: i128, out: &mut Vec<u8>) -> Result<(), &'s
         Kind::Fixed64 | Kind::Sfixed64 => out.extend((number as u64).to_le_bytes()),
         _ => write_varint(number as u64, out),
     }
+
     Ok(())
 }

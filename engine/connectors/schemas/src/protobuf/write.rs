@@ -52,6 +52,7 @@ fn parts(message: &MessageDescriptor, columns: &Fields) -> Result<Vec<Part>, Str
         } else {
             descriptor::field(message, column.name(), columns)
         };
+
         let field = field.filter(|field| parts.iter().all(|part| part.number != field.number()));
         let field = field.ok_or_else(|| format!("{} has no field '{}'", message.full_name(), column.name()))?;
         let (count, value) = match column.data_type() {
@@ -62,6 +63,7 @@ fn parts(message: &MessageDescriptor, columns: &Fields) -> Result<Vec<Part>, Str
             _ if field.is_required() => (Count::Required, column),
             _ => (if field.supports_presence() { Count::Optional } else { Count::Implicit }, column),
         };
+
         let is_alternative =
             |part: &&Part| field.containing_oneof().is_some_and(|oneof| oneof.fields().any(|of| of.number() == part.number));
         let alternatives = parts.iter().filter(is_alternative).map(|part| part.column).collect();
@@ -74,11 +76,13 @@ fn parts(message: &MessageDescriptor, columns: &Fields) -> Result<Vec<Part>, Str
             alternatives,
         });
     }
+
     if let Some(field) =
         message.fields().find(|field| field.is_required() && parts.iter().all(|part| part.number != field.number()))
     {
         return Err(format!("required field {} has no column", field.full_name()));
     }
+
     parts.sort_by_key(|part| part.number);
     Ok(parts)
 }
@@ -95,6 +99,7 @@ fn shape(field: &FieldDescriptor, column: &Field) -> Result<Shape, String> {
         Datum::Text(_) => Datum::Text("0"),
         other => other,
     };
+
     match (Scalar::new(field.kind(), column.data_type()), field.kind(), column.data_type()) {
         (Some(scalar), ..) if scalar.write(specimen, &mut Vec::new()).is_ok() => Ok(Shape::Scalar(scalar)),
         (_, Kind::Message(message), DataType::Struct(columns)) if !field.is_group() => {
@@ -118,10 +123,12 @@ impl Writer {
         if indexes == [0] {
             indexes.clear();
         }
+
         let mut path = Vec::new();
         for number in [indexes.len() as i64].into_iter().chain(indexes) {
             write_long(number, &mut path);
         }
+
         Ok(Self { path, parts: parts(message, columns)?, null_text: null_text.to_owned() })
     }
 

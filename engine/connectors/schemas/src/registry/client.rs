@@ -68,19 +68,23 @@ impl Registry {
                 .invalid(name, "is not supported: key stores and trust stores must be unencrypted PEM")
                 .hint(PEM_HINT));
         }
+
         if options.choice("basic-auth.credentials-source", &["USER_INFO", "URL"])? == Some("USER_INFO") {
             options.all.required(&options.key("basic-auth.user-info"))?;
         }
+
         let oauth = match options.choice("bearer-auth.credentials-source", BEARER_SOURCES)? {
             Some("OAUTHBEARER") => Some(OAuth::read(options)?),
             Some(_) => options.all.required(&options.key("bearer-auth.token")).map(|_| None)?,
             None => None,
         };
+
         let mut headers = Vec::new();
         for (name, header) in ROUTING {
             let Some(text) = options.text(name).filter(|text| *text != Secrets::UNKNOWN) else { continue };
             headers.push((header, text.trim().parse().map_err(|_| options.invalid(name, "contains a control character"))?));
         }
+
         let names = ["basic-auth.user-info", "bearer-auth.token", "ssl.truststore.location", "ssl.keystore.location"];
         let [user_info, token, truststore, keystore] = names.map(|name| options.text(name).map(str::to_owned));
         if user_info.is_some() && token.is_some() {
@@ -89,6 +93,7 @@ impl Registry {
         if oauth.is_some() && (user_info.is_some() || token.is_some()) {
             return Err(options.invalid("bearer-auth.credentials-source", "cannot be combined with basic-auth or a static token"));
         }
+
         let running = AtomicUsize::new(0);
         Ok(Arc::new(Self { urls, is_secret, user_info, token, oauth, headers, truststore, keystore, running }))
     }
@@ -140,6 +145,7 @@ impl<'a> Client<'a> {
             for (name, value) in query {
                 url.query_pairs_mut().append_pair(name, value);
             }
+
             match self.runtime.block_on(self.exchange(url, &path.join("/"), body)) {
                 Err(Failure::Transient(_)) if answer.is_ok() => {}
                 // This node may lag behind the others.
@@ -147,6 +153,7 @@ impl<'a> Client<'a> {
                 done => return done,
             }
         }
+
         answer
     }
 
@@ -162,6 +169,7 @@ impl<'a> Client<'a> {
                 found => return found?.map(|answer| self.complete(&answer, subject)).transpose(),
             }
         }
+
         self.call(&path, &[], None)?.map(|answer| self.complete(&answer, "")).transpose()
     }
 
@@ -172,19 +180,24 @@ impl<'a> Client<'a> {
             }
             None => self.http.get(url),
         };
+
         if let Some(info) = &self.registry.user_info {
             let (user, password) = info.split_once(':').unwrap_or((info, ""));
             request = request.basic_auth(user, Some(password));
         }
+
         if let Some(token) = &self.registry.token {
             request = request.bearer_auth(token.trim());
         }
+
         if let Some(oauth) = &self.registry.oauth {
             request = request.bearer_auth(oauth.token(&self.roots).await?);
         }
+
         for (name, value) in &self.registry.headers {
             request = request.header(*name, value);
         }
+
         Ok(request.send().await?)
     }
 
@@ -195,6 +208,7 @@ impl<'a> Client<'a> {
             oauth.forget();
             response = self.send(url, body).await?;
         }
+
         let too_large = || self.refusal(format!("returned more than {} MiB for /{path}", RESPONSE_BYTES_MAX >> 20));
         let status = response.status();
         let json = read_json(response).await?.ok_or_else(too_large)?;
@@ -236,6 +250,7 @@ impl<'a> Client<'a> {
             if !seen.insert(name.to_owned()) {
                 continue;
             }
+
             if seen.len() > REFERENCES_MAX || out.iter().map(|(_, text)| text.len()).sum::<usize>() > RESPONSE_BYTES_MAX {
                 return Err(self
                     .refusal(format!(
@@ -244,6 +259,7 @@ impl<'a> Client<'a> {
                     ))
                     .into());
             }
+
             let subject = &format!("{}{subject}", if context(subject).is_empty() { inherited } else { "" });
             let version = reference["version"].to_string();
             let since = Instant::now();
@@ -253,12 +269,14 @@ impl<'a> Client<'a> {
                     found => break found,
                 }
             };
+
             let found = found.ok_or_else(|| {
                 self.refusal(format!("has no version {version} of subject '{subject}', which another schema references"))
             })?;
             let text = self.gather(&found, subject, seen, out)?;
             out.push((name.to_owned(), text));
         }
+
         Ok(answer["schema"].as_str().ok_or_else(|| self.refusal("returned a response without a schema"))?.to_owned())
     }
 }

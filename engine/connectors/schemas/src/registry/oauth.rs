@@ -37,6 +37,7 @@ impl OAuth {
         if url != Secrets::UNKNOWN && !Url::parse(&url).is_ok_and(is_safe) {
             return Err(options.invalid(URL, "must begin with https://, because the client secret is sent there"));
         }
+
         Ok(Self {
             url,
             id: required("bearer-auth.client.id")?,
@@ -60,6 +61,7 @@ impl OAuth {
         if let Some((token, _)) = cached.filter(|(_, renew_at)| Instant::now() < *renew_at) {
             return Ok(token);
         }
+
         let (token, lifetime_s) = self.fetch(roots).await.map_err(|failure| match failure {
             Failure::Transient(why) => Failure::Transient(format!("cannot get an OAuth token: {why}")),
             other => other,
@@ -74,6 +76,7 @@ impl OAuth {
         form.extend(self.scope.as_deref().map(|scope| ("scope", scope)));
         let http = builder_with(tiderace_tls::client(Trust::SystemAnd(roots.to_vec())), CALL_TIMEOUT).build()?;
         let response = http.post(&self.url).basic_auth(&self.id, Some(&self.secret)).form(&form).send().await?;
+
         let status = response.status();
         let json = read_json(response).await?.unwrap_or(Value::Null);
         match (status.as_u16(), json["access_token"].as_str()) {

@@ -56,14 +56,17 @@ impl<T: Clone + Send + 'static> Request<T> {
             }
             self.last = Some((ended, Instant::now()));
         }
+
         let (waits, is_due) = match &self.last {
             Some((Ok(answer), _)) => return Ok(RequestStatus::Ready(answer.clone())),
             Some((Err(why), since)) => (format!("{}: {why}", self.registry), since.elapsed() >= PAUSE),
             None => (self.registry.to_string(), true),
         };
+
         if is_due && self.thread.is_none() && self.registry.running.load(Ordering::Relaxed) < RUNNING_MAX {
             self.start();
         }
+
         Ok(RequestStatus::Pending(waits))
     }
 
@@ -71,11 +74,13 @@ impl<T: Clone + Send + 'static> Request<T> {
         let registry = self.registry.clone();
         let work = self.work.clone();
         registry.running.fetch_add(1, Ordering::Relaxed);
+
         let thread = std::thread::Builder::new().name("schema-registry".into()).spawn(move || {
             let answer = Client::new(&registry).and_then(|client| work(&client));
             registry.running.fetch_sub(1, Ordering::Relaxed);
             answer
         });
+
         match thread {
             Ok(thread) => self.thread = Some(thread),
             Err(error) => {
@@ -104,6 +109,7 @@ impl SchemaCache {
         if matches!(id, SchemaId::Number(number) if i32::try_from(number).is_err()) {
             return Ok(RequestStatus::Ready(None));
         }
+
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
         if requests.len() == SCHEMAS_MAX && !requests.contains_key(&id) {
             requests.retain(|_, request| request.thread.is_some());
@@ -111,6 +117,7 @@ impl SchemaCache {
                 return Ok(RequestStatus::Pending(self.registry.to_string()));
             }
         }
+
         let request = requests.entry(id).or_insert_with(|| {
             let subject = self.subject.clone();
             let misses = self.misses.clone();
@@ -125,6 +132,7 @@ impl SchemaCache {
                     {
                         return Ok(found.map(Arc::new));
                     }
+
                     std::thread::sleep(NEW_ID_RETRY);
                     if since.elapsed() >= NEW_ID_GRACE {
                         was_missing.store(true, Ordering::Relaxed);
@@ -133,6 +141,7 @@ impl SchemaCache {
                 }
             })
         });
+
         request.last.take_if(|(answer, since)| matches!(answer, Ok(None)) && since.elapsed() >= MISSING_FOR);
         request.poll()
     }

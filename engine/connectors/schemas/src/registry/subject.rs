@@ -67,16 +67,19 @@ impl Subject {
                 .ok_or_else(|| client.refusal("returned a response without a schema id"))
         };
         let latest = client.call(&["subjects", &name, "versions", "latest"], &[], None)?;
+
         // A new version inherits the rules of the latest one.
         if let Some(answer) = &latest {
             check_rules(client, &name, answer)?;
         }
+
         let fit_registered = |schema: &Registered| schema.must_be(own.language).and_then(|()| fit(schema));
         if let Some(id) = earlier.filter(|_| !own.is_given)
             && let Some(Ok(writer)) = client.schema(SchemaId::Number(id), Some(&name))?.as_ref().map(fit_registered)
         {
             return Ok((id, writer));
         }
+
         let mut mismatch = String::new();
         if let Some(answer) = latest.filter(|_| !own.is_given) {
             match fit_registered(&client.complete(&answer, &name)?) {
@@ -84,18 +87,22 @@ impl Subject {
                 Err(why) => mismatch = format!("; the table does not match the subject's latest schema: {why}"),
             }
         }
+
         let lacks = |why: &str| client.refusal(format!("has no matching schema in subject '{name}', and {why}{mismatch}"));
         let text = own.schema.as_ref().map_err(|why| lacks(why))?;
         let writer = fit(&Registered::alone(own.language, text)).map_err(unfit)?;
         let body = json!({ "schemaType": own.language, "schema": text });
+
         // A lookup needs no write permission.
         let mut found = client.call(&["subjects", &name], &[], Some(&body));
         if self.may_register && matches!(found, Ok(None)) {
             found = client.call(&["subjects", &name, "versions"], &[], Some(&body));
         }
+
         if let Err(Failure::Final(error)) = &mut found {
             error.message.push_str(&mismatch);
         }
+
         let found = found?.ok_or_else(|| lacks("auto.register.schemas is false"))?;
         check_rules(client, &name, &found)?;
         Ok((id(&found)?, writer))

@@ -37,6 +37,7 @@ pub fn registry(case: &Case) -> (String, Arc<AtomicU16>) {
             drop(stream.write_all(format!("HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n{body}").as_bytes()));
         }
     });
+
     (url, status)
 }
 
@@ -58,14 +59,17 @@ pub fn decode(decoder: &mut dyn RecordDecoder, records: &[Vec<u8>]) -> (Decoded,
         until(|| decoder.waits_for(record).unwrap().is_none());
         decoder.push(ordinal, record);
     }
+
     let decoded = decoder.finish().unwrap();
     let mut outcomes = vec![json!([]); records.len()];
     for bad in &decoded.rejected {
         outcomes[bad.position.unwrap() as usize] = bad.code.to_string().into();
     }
+
     for (at, row) in json(&decoded.rows).into_iter().enumerate() {
         outcomes[decoded.lines[at] as usize].as_array_mut().unwrap().push(json!([decoded.weights.get(at), row]));
     }
+
     (decoded, outcomes)
 }
 
@@ -76,6 +80,7 @@ fn records_of_other_libraries_are_read_and_written() {
         let records = case.records(|at| at as u32);
         let (decoded, outcomes) = decode(&mut *decoder(&case, &url), &records);
         assert_eq!(outcomes, case.expected(), "{}: {:?}", case.name, decoded.rejected);
+
         if case.writes {
             let mut encoder = planned(&case, &url, |format, table| (format.encoders)(table).unwrap()().unwrap());
             until(|| encoder.waits_for().unwrap().is_none());
@@ -100,6 +105,7 @@ fn a_damaged_record_costs_only_itself() {
         let frame = if case.schemas.is_empty() { 0 } else { 5 };
         let mut good: Vec<_> = case.records(|at| at as u32).into_iter().zip(case.expected()).collect();
         good.retain(|(record, expected)| expected.is_array() && record.len() > frame);
+
         let mut records = Vec::new();
         for (record, _) in good.iter().cycle().take(600) {
             let mut damaged = record.clone();
@@ -111,8 +117,10 @@ fn a_damaged_record_costs_only_itself() {
             }
             records.extend([damaged, record.clone()]);
         }
+
         let (decoded, outcomes) = decode(&mut *decoder(&case, &registry(&case).0), &records);
         assert!(!decoded.rejected.is_empty() && decoded.rejected.iter().all(|bad| bad.code != Code::Internal));
+
         for (pair, (_, expected)) in outcomes.chunks(2).zip(good.iter().cycle()) {
             assert_eq!(pair[1], *expected, "{}", case.name);
         }
@@ -126,6 +134,7 @@ fn no_record_is_given_up_for_a_fault_of_the_registry() {
     let records = case.records(|at| at as u32);
     let mut decoder = decoder(&case, &url);
     decode(&mut *decoder, &records[..1]);
+
     for refusal in [401, 404] {
         status.store(refusal, Ordering::Relaxed);
         until(|| {
@@ -135,9 +144,11 @@ fn no_record_is_given_up_for_a_fault_of_the_registry() {
                 .is_err_and(|e| e.code == Code::RegistryRefused && !e.message.contains("hidden"))
         });
     }
+
     status.store(503, Ordering::Relaxed);
     until(|| decoder.waits_for(&records[1]).unwrap().unwrap().contains("HTTP status 503"));
     assert_eq!(decoder.waits_for(&records[0]).unwrap(), None, "a known schema doesn't wait");
+
     status.store(200, Ordering::Relaxed);
     assert_eq!(decode(&mut *decoder, &records).1, case.expected());
 }
@@ -148,16 +159,19 @@ fn https_with_a_certificate_and_a_token() {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = rustls::RootCertStore::empty();
     roots.add(other.cert.der().clone()).unwrap();
+
     let clients = rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build().unwrap();
     let config = rustls::ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     let key = rustls::pki_types::PrivateKeyDer::Pkcs8(ours.signing_key.serialize_der().into());
     let config =
         Arc::new(config.with_client_cert_verifier(clients).with_single_cert(vec![ours.cert.der().clone()], key).unwrap());
     let mut case = cases().into_iter().find(|case| case.name == "primitive").unwrap();
+
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let body = case.schemas[0].to_string();
     let url = format!("https://{}", listener.local_addr().unwrap());
     let records = case.records(|_| 1);
+
     std::thread::spawn(move || {
         for socket in listener.incoming().map(Result::unwrap) {
             let mut stream = rustls::StreamOwned::new(rustls::ServerConnection::new(config.clone()).unwrap(), socket);
@@ -166,9 +180,11 @@ fn https_with_a_certificate_and_a_token() {
             }
         }
     });
+
     case.options.insert("bearer-auth.token".into(), "token".into());
     case.options.insert("ssl.keystore.location".into(), other.cert.pem() + &other.signing_key.serialize_pem());
     case.options.insert("ssl.truststore.location".into(), other.cert.pem());
+
     let mut distrusting = decoder(&case, &url);
     until(|| distrusting.waits_for(&records[0]).unwrap().unwrap().contains("invalid peer certificate"));
     case.options.insert("ssl.truststore.location".into(), ours.cert.pem());
@@ -182,20 +198,26 @@ fn a_long_value_that_debezium_did_not_send_is_marked_for_upserts_and_otherwise_r
         { "name": "text", "type": "string" },
         { "name": "numbers", "type": { "type": "array", "items": ["null", "int"] } },
     ] });
+
     let envelope = json!({ "type": "record", "name": "Envelope", "fields": [
         { "name": "before", "type": ["null", row] },
         { "name": "after", "type": ["null", "Row"] },
         { "name": "op", "type": "string" },
     ] });
+
     let mut case = Case::new("debezium-avro-confluent", "id INT NOT NULL, text STRING, numbers ARRAY<INT>", &[]);
     case.schemas.push(json!({ "schema": envelope.to_string() }));
+
     const UNSENT: &[u8] = b"__debezium_unavailable_value";
+
     let numbers = UNSENT.iter().flat_map(|byte| [2, byte << 1 | 0x80, 1]);
     let numbers = Vec::from_iter([2 * UNSENT.len() as u8].into_iter().chain(numbers));
+
     // The frame, no old row, and a new one with the id 1.
     let record = |text: &[u8], numbers: &[u8], op: u8| {
         [&[0, 0, 0, 0, 0, 0, 2, 2, 2 * text.len() as u8], text, numbers, &[0, 2, op]].concat()
     };
+
     let mut upserts = planned(&case, &registry(&case).0, |format, table| {
         let key = [(tiderace_engine::connect::UPSERT_KEY.to_owned(), String::new())];
         let mut fields = table.declared.fields().to_vec();
@@ -204,10 +226,12 @@ fn a_long_value_that_debezium_did_not_send_is_marked_for_upserts_and_otherwise_r
         (format.decoders)(&RecordTable { declared, schema: table.schema.clone(), metadata: Vec::new(), ..*table }).unwrap()()
             .unwrap()
     });
+
     let inserts = [record(UNSENT, &[], b'c'), record(b"a", &numbers, b'c'), record(&[UNSENT, b"?"].concat(), &[], b'c')];
     let (_, outcomes) = decode(&mut *upserts, &inserts);
     assert_eq!(outcomes[..2], ["TR-3108", "TR-3108"]);
     assert!(outcomes[2].is_array());
+
     let updates = [record(b"a", &[], b'u'), record(UNSENT, &numbers, b'u'), record(b"a", &[], b'c')];
     let marks = Vec::from_iter((0..).zip(&updates).map(|(ordinal, record)| upserts.push_upsert(ordinal, record)));
     assert_eq!(marks, [Some(vec![]), Some(vec![1, 2]), None]);
@@ -230,9 +254,11 @@ fn a_debezium_row_has_the_same_image_as_a_new_row_and_as_an_old_one() {
         { "name": "op", "type": "string" },
         { "name": "source", "type": { "type": "record", "name": "Source", "fields": [{ "name": "txId", "type": "long" }] } },
     ] });
+
     let mut case = Case::new("debezium-avro-confluent", "id INT", &[]);
     case.schemas.push(json!({ "schema": envelope.to_string() }));
     let mut decoder = decoder(&case, &registry(&case).0);
+
     // After the frame, the rows (1, 1) and (1, 2): an insert of the first, its update to the second, and the delete of that.
     // The last two have one transaction.
     let changes: [&[u8]; 3] = [&[0, 0, 2, 2, 2, b'c', 2], &[2, 2, 2, 0, 2, 4, 2, b'u', 4], &[2, 2, 4, 2, 2, b'd', 4]];
@@ -243,6 +269,7 @@ fn a_debezium_row_has_the_same_image_as_a_new_row_and_as_an_old_one() {
     for record in &records {
         decoder.row_images(record, &mut images);
     }
+
     let [first, first_as_old, second, second_as_old] = images[..] else { panic!("{images:?}") };
     assert_eq!([first.hash, second.hash], [first_as_old.hash, second_as_old.hash]);
     assert_ne!(first.hash, second.hash);
@@ -256,6 +283,7 @@ fn flat_record(below: &mut impl FnMut(u64) -> u64) -> Vec<u8> {
     for (at, (.., kind, size)) in FLAT_FIELDS.into_iter().enumerate() {
         let is_null = below(12) == 0;
         record.push(if is_null == (at % 2 == 0) { 0 } else { 2 });
+
         match kind {
             _ if is_null => {}
             "string" | "bytes" => {
@@ -274,12 +302,14 @@ fn flat_record(below: &mut impl FnMut(u64) -> u64) -> Vec<u8> {
             }
         }
     }
+
     let at = below(record.len() as u64) as usize;
     match below(30) {
         0 => record.truncate(at),
         1..4 => record[at] = below(256) as u8,
         _ => {}
     }
+
     record
 }
 
@@ -304,6 +334,7 @@ fn avro_records_are_read_in_place_as_one_by_one() {
         branches.rotate_left(at % 2);
         json!({ "name": format!("c{at}"), "type": branches })
     });
+
     let schema = json!({ "type": "record", "name": "r", "fields": Vec::from_iter(fields) });
     for seed in 0..6 {
         let random = RandomStream::new(seed, 0);
@@ -312,6 +343,7 @@ fn avro_records_are_read_in_place_as_one_by_one() {
         let columns = (0..).zip(FLAT_FIELDS).filter(|(at, _)| at % 4 != seed).map(|(at, (sql, ..))| format!("c{at} {sql}, "));
         let mut case = Case::new("avro-confluent", &(String::from_iter(columns) + "absent ARRAY<INT>"), &[]);
         case.schemas.push(json!({ "schema": schema.to_string() }));
+
         let records = Vec::from_iter((0..1000).map(|_| [vec![0; 5], flat_record(&mut below)].concat()));
         let mut decoder = decoder(&case, &registry(&case).0);
         let (expected, _) = decode(&mut *decoder, &records);
@@ -332,6 +364,7 @@ fn avro_records_are_read_in_place_as_one_by_one() {
             at = at + count + 1;
             in_place += count;
         }
+
         let actual = decoder.finish().unwrap();
         assert!(in_place > 500 && in_place + 30 > actual.lines.len() && actual.rejected.len() > 50, "seed {seed}: {in_place}");
         assert_eq!(

@@ -23,6 +23,7 @@ pub fn mock(mut answer: impl FnMut(&str) -> Option<Value> + Send + 'static) -> S
             drop(stream.write_all(format!("HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n{body}").as_bytes()));
         }
     });
+
     url
 }
 
@@ -80,6 +81,7 @@ fn ids_and_references_are_resolved_in_the_context_of_the_subject() {
         "/schemas/ids/1" => Some(json!({ "schema": r#""int""# })),
         _ => None,
     });
+
     let in_context = Case::new("avro-confluent", "c STRING", &[("url", &url), ("subject", ":.other:t-value")]);
     assert_eq!(read(&in_context, framed(&[0])), json!({ "c": "RED" }));
     assert_eq!(read(&avro("c STRING", &url), framed(&[0])), json!({ "c": "0" }), "an id of another subject is still found");
@@ -116,6 +118,7 @@ fn a_header_names_the_schema_by_its_guid() {
         (path == "/schemas/guids/00010203-0405-0607-0809-0a0b0c0d0e0f")
             .then(|| json!({ "schemaType": "PROTOBUF", "schema": schema }))
     });
+
     let mut decoder = decoder(&Case::new("protobuf", "n INT", &[("url", &url)]), "");
     let header = Vec::from_iter([1].into_iter().chain(0..16).chain([2, 2]));
     for (header, expected) in [(&header[..], json!([[1, { "n": 7 }]])), (&header[..9], json!("TR-3100"))] {
@@ -134,6 +137,7 @@ fn protobuf_schemas_may_use_what_the_registry_takes_for_granted() {
            int32 small = 1 [(confluent.field_meta) = {{ params: [{{ key: 'connect.type', value: 'int8' }}] }}];
            google.type.Money price = 2; }}"
     );
+
     let case = Case::new("protobuf", "small INT, price ROW<units BIGINT>", &[("url", &serving("PROTOBUF", &schema))]);
     assert_eq!(read(&case, framed(&[0, 8, 3, 18, 2, 16, 5])), json!({ "small": 3, "price": { "units": 5 } }));
     let edition = Case::new("protobuf", "n INT", &[("schema", "edition = \"2023\"; message M { int32 n = 1; }")]);
@@ -154,12 +158,15 @@ fn avro_values_never_change_their_meaning() {
     assert_eq!(read(&bare("t TIMESTAMP(3)", &local), vec![0]), json!({ "t": "1970-01-01 00:00:00" }));
     assert_eq!(read(&bare("t TIMESTAMP_LTZ(3)", &local), vec![0]), json!(Code::FieldType.to_string()));
     assert_eq!(write(&bare("t TIMESTAMP_LTZ(3)", &local), &seven()).unwrap_err().code, Code::UnsupportedSchema);
+
     let decimal = bare("d DECIMAL(4, 1)", &json!({ "type": "bytes", "logicalType": "decimal", "precision": 4, "scale": 2 }));
     assert_eq!([120, 125].map(|digits| read(&decimal, vec![2, digits])), [json!({ "d": 1.2 }), json!({ "d": 1.3 })]);
+
     let fields = json!([{ "name": "n", "type": "double" }, { "name": "f", "type": "float", "default": "NaN" }]);
     let promoted = write(&bare("n INT", &json!({ "type": "record", "name": "R", "fields": fields })), &seven()).unwrap();
     assert_eq!(promoted, [&7_f64.to_le_bytes()[..], &f32::NAN.to_le_bytes()].concat());
     assert_eq!(write(&bare("n INT", &json!(["double", "int"])), &seven()).unwrap(), [2, 14]);
+
     let error = write(&avro("r ROW<`order-id` INT>", &mock(|_| None)), &seven()).unwrap_err();
     assert!(error.message.contains("'order-id' is not a valid Avro field name"), "{error}");
 }
@@ -180,6 +187,7 @@ fn uuids_and_big_decimals_are_read_and_written() {
         assert_eq!(read(&case, record.clone()), json!({ "v": value }));
         assert_eq!(write(&case, &rows(&case, record.clone())).unwrap(), record);
     }
+
     let letter = rows(&bare("v STRING", &json!("string")), vec![2, b'a']);
     assert!(write(&bare("v STRING", &uuid), &letter).unwrap_err().message.contains("not a UUID"));
     assert_eq!(write(&bare("v STRING", &json!([uuid, "string"])), &letter).unwrap(), [2, 2, b'a']);
@@ -189,6 +197,7 @@ fn uuids_and_big_decimals_are_read_and_written() {
 fn oauth_tokens_are_fetched_kept_and_replaced_when_refused() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
+
     // Accepts only the second token that it issues.
     std::thread::spawn(move || {
         let mut issued = 0;
@@ -197,6 +206,7 @@ fn oauth_tokens_are_fetched_kept_and_replaced_when_refused() {
             while stream.read_line(&mut request).unwrap() > 2 {}
             let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap_or("0").parse().unwrap();
             stream.by_ref().take(length).read_to_string(&mut request).unwrap();
+
             let has = |parts: &[&str]| parts.iter().all(|part| request.contains(part));
             let (status, body) = if has(&["POST /token", "Basic bWU6d29yZA==", "grant_type=client_credentials&scope=read"]) {
                 issued += 1;
@@ -209,6 +219,7 @@ fn oauth_tokens_are_fetched_kept_and_replaced_when_refused() {
             write!(stream.get_mut(), "HTTP/1.1 {status} X\r\nconnection: close\r\n\r\n{body}").unwrap();
         }
     });
+
     let case = |issuer: &str, secret| {
         let options = [
             ("url", url.as_str()),
@@ -222,10 +233,12 @@ fn oauth_tokens_are_fetched_kept_and_replaced_when_refused() {
         ];
         Case::new("avro-confluent", "n INT", &options)
     };
+
     let outcomes = decode(&mut *decoder(&case(&url, "word"), ""), &[framed(&[14]), vec![0, 0, 0, 0, 2, 16]]).1;
     assert_eq!(outcomes, [json!([[1, { "n": 7 }]]), json!([[1, { "n": 8 }]])]);
     let error = write(&case(&url, "mistyped"), &seven()).unwrap_err();
     assert!(error.code == Code::RegistryRefused && error.message.ends_with("invalid_client"), "{error}");
+
     let in_clear = planned(&case("http://issuer.invalid", "word"), "", |format, table| (format.decoders)(table).err());
     assert!(in_clear.unwrap().message.contains("https://"));
 }

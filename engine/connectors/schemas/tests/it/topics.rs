@@ -51,6 +51,7 @@ impl Servers {
             let output = servers.script(server, "start");
             assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         }
+
         servers
     }
 
@@ -119,18 +120,21 @@ impl Servers {
             let subject = if at + 1 == case.schemas.len() { format!("{name}-copy-value") } else { format!("{name}-{at}") };
             self.call("POST", &format!("/subjects/{subject}/versions"), &schema)["id"].as_u64().unwrap() as u32
         };
+
         let ids: Vec<u32> = case.schemas.iter().cloned().enumerate().map(register).collect();
         let records = case.records(|at| ids[at]);
         for record in &records {
             producer.send(BaseRecord::<(), _>::to(name).payload(record)).unwrap();
         }
         producer.flush(TIMEOUT).unwrap();
+
         let options: Vec<_> = case.options(&self.url()).iter().map(|(key, value)| format!(", '{key}' = '{value}'")).collect();
         let table = format!("({columns}) WITH ('format' = '{format}'{}, ${{topic}}", options.concat());
         let source = format!("CREATE TABLE a {table}'{name}', ${{bounded}}, 'on_error' = 'skip');");
         let expected =
             case.expected().into_iter().flat_map(|rows| serde_json::from_value::<Vec<(i64, Value)>>(rows).unwrap_or_default());
         assert_eq!(self.run(&format!("{source} SELECT * FROM a")).unwrap(), net(expected));
+
         if case.writes && !format.starts_with("debezium") {
             self.run(&format!("{source} CREATE TABLE b {table}'{name}-copy'); INSERT INTO b SELECT * FROM a")).unwrap();
             let copied = self.run(&format!(
@@ -147,11 +151,13 @@ impl Servers {
                 "CREATE TABLE {name} (n INT) WITH (${{topic}}'{name}', 'format' = 'avro-confluent', 'avro-confluent.url' = '${{url}}'"
             )
         };
+
         let (from, to) = (table("counted"), table("copied"));
         let numbers =
             "CREATE TABLE g (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '1000', 'fields.n.kind' = 'sequence',
             'fields.n.start' = '1', 'fields.n.end' = '4000');";
         let writer = self.job(&format!("{numbers} {from}); INSERT INTO counted SELECT n FROM g")).start().unwrap();
+
         let sql = format!(
             "{from}, 'scan.bounded.mode' = 'specific-offsets', 'scan.bounded.specific-offsets' = 'partition:0,offset:4000');
              {to}, 'sink.delivery-guarantee' = 'exactly-once'); INSERT INTO copied SELECT n FROM counted"
@@ -169,6 +175,7 @@ impl Servers {
             }
             job.wait().unwrap();
         }
+
         writer.wait().unwrap();
         // A transaction's marker may reach the partition after its commit has returned.
         let count = format!("{to}, ${{bounded}}); SELECT count(*) AS n, count(DISTINCT n) AS different FROM copied");
@@ -192,6 +199,7 @@ impl Servers {
              CREATE TABLE b (id INT, s STRING) WITH (${{topic}}'board', {format}, 'key.format' = 'avro-confluent', 'key.avro-confluent.url' = '${{url}}');
              INSERT INTO b SELECT 1, s FROM a"
         );
+
         let producer: BaseProducer = self.config().set("enable.idempotence", "true").create().unwrap();
         let ids = [("first", "b"), ("second", "b"), ("third", "renamed")].map(|(doc, sink)| {
             let id = register(doc);
@@ -204,6 +212,7 @@ impl Servers {
             id
         });
         assert_ne!(ids[0], ids[1]);
+
         let keys = self.run(&format!(
             "CREATE TABLE b (id BYTES, s STRING) WITH (${{topic}}'board', ${{bounded}}, {format}, 'key.format' = 'raw');
              SELECT count(*) AS n, count(DISTINCT id) AS different FROM b"
@@ -218,6 +227,7 @@ impl Servers {
         producer.send(BaseRecord::<(), _>::to("headers").payload(&[2_u8]).headers(headers)).unwrap();
         producer.send(BaseRecord::<(), _>::to("headers").payload(&[&id[..], &[4]].concat())).unwrap();
         producer.flush(TIMEOUT).unwrap();
+
         let table = |name: &str| {
             format!(
                 "CREATE TABLE {name} (n INT, h MAP<STRING, BYTES> METADATA FROM 'headers')
@@ -225,6 +235,7 @@ impl Servers {
             )
         };
         self.run(&format!("{} {} INSERT INTO forwarded SELECT * FROM headers", table("headers"), table("forwarded"))).unwrap();
+
         let rows = self.run(&format!("{} SELECT n FROM forwarded", table("forwarded")));
         assert_eq!(rows.unwrap(), net([1, 2].map(|n| (1, json!({ "n": n })))));
     }
@@ -251,11 +262,13 @@ fn formats_by_sql() {
         .map(str::to_owned);
     servers
         .create_topics(&cases.iter().flat_map(|case| [case.name.clone(), format!("{}-copy", case.name)]).chain(named).collect());
+
     let producer: BaseProducer = servers.config().set("enable.idempotence", "true").create().unwrap();
     for case in &cases {
         servers.check(case, &producer);
     }
     servers.call("PUT", "/config", &json!({ "compatibility": "BACKWARD" }));
+
     for job in jobs.split("\n\n").skip(1) {
         let (sql, expected) = job.trim().split_once("--> ").unwrap_or((job, "[]"));
         match (servers.run(sql), serde_json::from_str::<Vec<Value>>(expected)) {
@@ -267,6 +280,7 @@ fn formats_by_sql() {
             }
         }
     }
+
     servers.kills();
     servers.keys_keep_their_schema();
     servers.schema_ids_in_headers(&producer);

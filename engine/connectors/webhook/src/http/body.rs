@@ -43,6 +43,7 @@ impl BodyBudget {
                 sleep(SLOW_UPLOAD / 4).await;
             }
         };
+
         let reserved = tokio::select! {
             biased;
             reserved = self.bytes.clone().acquire_many_owned(bytes as u32) => reserved.ok(),
@@ -61,11 +62,13 @@ pub(super) async fn receive(body: &mut Body, budget: &BodyBudget) -> Result<(Vec
     if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
         return Err(too_large());
     }
+
     let slow_at = Instant::now() + SLOW_UPLOAD;
     let give_way = || async {
         sleep_until(slow_at).await;
         budget.shortage.notified().await;
     };
+
     let collect = async {
         let mut bytes = Vec::new();
         let mut reserved = budget.reserve(0).await?;
@@ -76,17 +79,21 @@ pub(super) async fn receive(body: &mut Body, budget: &BodyBudget) -> Result<(Vec
                 frame = body.frame() => frame,
                 () = give_way() => return Err(too_many()),
             };
+
             let Some(frame) = frame else { break };
             let frame = frame.map_err(|_| bad_body("the body is incomplete", Code::BadRecord))?;
             let Some(data) = frame.data_ref() else { continue };
             if bytes.len() + data.len() > BODY_BYTES_MAX {
                 return Err(too_large());
             }
+
             reserved.merge(budget.reserve(data.len()).await?);
             bytes.extend_from_slice(data);
         }
+
         Ok((bytes, reserved))
     };
+
     timeout(RECEIVE_TIMEOUT, collect).await.unwrap_or_else(|_| {
         let message = format!("the body did not arrive within {} seconds", RECEIVE_TIMEOUT.as_secs());
         Err(error(StatusCode::REQUEST_TIMEOUT, Code::ClientLimit, message, "send smaller requests"))

@@ -66,16 +66,19 @@ impl Endpoint {
             timeout(START_TIMEOUT, started(&table)).await.ok().flatten().ok_or_else(|| refused(name, Refusal::NotRunning))?;
         let (sent, reserved) = body::receive(body, &run.body_bytes).await?;
         let decoder = run.decoders.clone().acquire_owned().await.map_err(Diagnostic::internal)?;
+
         // The role may have been revoked while the body arrived.
         login.as_ref().map_or(Ok(()), |login| login.require_insert(name))?;
         let queue = run.queue.clone();
         let origin = run.origin;
+
         let submit = move || {
             // They are held here, because this goes on if the client disconnects.
             let _permits = (reserved, decoder);
             let request = validate(&table, &run, login.as_ref().map_or("", Login::role), &head.headers, sent)?;
             run.queue.submit(request).map_err(|refusal| refused(&table.name, refusal))
         };
+
         let accepted = tokio::task::spawn_blocking(submit).await.map_err(|_| unconfirmed(name))??;
         let is_durable = timeout(WRITE_TIMEOUT, queue.durable(accepted.receipt.sequence)).await.unwrap_or(false);
         if is_durable { Ok((accepted, token(origin, accepted.receipt.sequence))) } else { Err(unconfirmed(name)) }
@@ -92,6 +95,7 @@ impl Endpoint {
             signature.check_headers(&head.headers)?;
             return Ok((table.clone(), None));
         }
+
         let login = self.access.authenticate(head)?;
         login.require_insert(name)?;
         Ok((found.ok_or_else(|| unknown_table(name))?, Some(login)))

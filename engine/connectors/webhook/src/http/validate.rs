@@ -27,6 +27,7 @@ pub(super) fn validate(
     if let Some(signature) = &table.settings.signature {
         signature.verify(&table.format.hints, sent_headers, &sent)?;
     }
+
     let body = decompress(sent_headers, sent)?;
     let key = idempotency_key(table, role, sent_headers, &body)?;
     let headers = if table.format.reads_headers() { stored_headers(table, sent_headers)? } else { Headers::new() };
@@ -38,11 +39,13 @@ pub(super) fn validate(
     if table.format.lacks_line_ends(&body, &decoded) {
         return Err(no_line_end(&table.name));
     }
+
     if !run.skips_bad_records
         && let Some(bad) = table.format.first_bad_record(&decoded, &headers)?
     {
         return Err(bad_record(&table.name, &bad));
     }
+
     let receipt = Receipt { rows: decoded.rows.num_rows(), rejected: decoded.rejected.len(), key, ..Receipt::default() };
     Ok(Request { record: Record { receipt, headers, body: body.into_boxed_slice().into() }, decoded })
 }
@@ -73,5 +76,6 @@ fn stored_headers(table: &Table, sent: &HeaderMap) -> Result<Headers, HttpError>
             "send large values in the body",
         ));
     }
+
     Ok(headers)
 }

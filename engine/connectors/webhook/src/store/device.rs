@@ -43,9 +43,11 @@ impl Device for MirroredDevice {
             DeviceOp::Allocate { file, len } | DeviceOp::Truncate { file, len } => Some((file.clone(), *len..*len)),
             _ => None,
         };
+
         // A `FileDevice` has finished when this returns.
         let token = self.files.submit(op);
         self.files.poll(&mut self.done);
+
         if let Some(((file, range), mirror)) = written.zip(self.mirror.as_ref())
             && let Some(Completion { result: result @ Ok(_), .. }) = self.done.last_mut()
             && let Err(failure) = mirror.persist_write(&self.folder.join(file.as_str()), range)
@@ -53,6 +55,7 @@ impl Device for MirroredDevice {
             *result = Err(DeviceError::Io { what: format!("copy {file}"), message: failure.message.clone() });
             *lock(&self.failure) = Some(failure);
         }
+
         token
     }
 

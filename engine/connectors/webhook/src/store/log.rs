@@ -54,6 +54,7 @@ impl Log {
         if sync_segments(&folder).map_err(|error| failed(&folder, error))? == 0 && must_exist {
             return Err(failed(&folder, "its files are missing"));
         }
+
         let failure = device.failure.clone();
         let options = WalOptions { segment_bytes, ..WalOptions::new(RandomState::new().hash_one(&folder)) };
         let mut entries = VecDeque::new();
@@ -68,6 +69,7 @@ impl Log {
                 has_unknown = true;
             }
         });
+
         let wal = wal.map_err(|error| lock(&failure).take().unwrap_or_else(|| failed(&folder, error)))?;
         if has_unknown { Err(failed(&folder, UNKNOWN_RECORD)) } else { Ok(Self { folder, wal, entries }) }
     }
@@ -132,6 +134,7 @@ fn sync_segments(folder: &Path) -> io::Result<usize> {
             count += 1;
         }
     }
+
     sync_directory(folder)?;
     Ok(count)
 }
@@ -155,12 +158,15 @@ mod tests {
             body: vec![sequence as u8; 900_000].into(),
             ..Record::default()
         };
+
         assert_eq!(open(true).err().unwrap().code, Code::IngestLogFailed);
         let mut log = open(false).unwrap();
+
         // More than the `Wal` buffers.
         log.write(&Vec::from_iter((0..12).map(record))).unwrap();
         assert_eq!(log.release_before(9).unwrap(), 9 * record(0).charged_bytes() as u64);
         assert!(log.read(Lsn(0)).is_err());
+
         drop(log);
         let mut log = open(true).unwrap();
         let bodies = log.entries.clone().into_iter().map(|entry| log.read(entry.lsn).unwrap().body);

@@ -45,6 +45,7 @@ impl Manifest {
             read => read.map_err(|error| failed(folder, error))?,
         };
         let intact = text.trim_end().split_once('\n').filter(|(line, json)| *line == checksum(json));
+
         let (_, json) = intact.ok_or_else(|| failed(folder, format!("{FILE} is damaged")))?;
         match serde_json::from_str::<Self>(json) {
             Ok(manifest) if manifest.format == FORMAT => Ok(Some(manifest)),

@@ -64,11 +64,13 @@ impl Store {
             recovered.time_us = recovered.time_us.max(receipt.time_us);
             recovered.keys.insert(receipt);
         };
+
         let writers = options.cores.clamp(1, LOGS_MAX);
         let key_log = Log::open(folder.join("keys"), KEY_SEGMENT_BYTES, manifest.logs > 0, options.mirror.clone(), &mut found)?;
         let mut logs = open_logs(&folder, &manifest, writers, options.mirror.as_ref(), &mut found)?;
         let start = begin_run(&mut manifest, &logs, options, cursor)?;
         manifest.write(&folder)?;
+
         if let Some(mirror) = &options.mirror {
             mirror.persist()?;
         }
@@ -77,16 +79,19 @@ impl Store {
             recovered.keys.forget(lost);
         }
         recovered.next = logs.iter().map(Log::end).fold(start.next, u64::max);
+
         for log in &mut logs {
             log.release_before(manifest.checkpointed)?;
             recovered.log_bytes += log.entries.iter().map(|entry| entry.bytes).sum::<u64>();
         }
+
         let volume = folder.clone();
         let free_bytes = move || {
             let free = rustix::fs::statvfs(&volume).map_or(u64::MAX, |space| space.f_bavail.saturating_mul(space.f_frsize));
             // Each log may need a new segment at any moment.
             free.saturating_sub((writers as u64 + 1) * SEGMENT_BYTES)
         };
+
         let log = LogLimits { bytes_max: options.log.bytes_max, free_bytes: Box::new(free_bytes) };
         let limits = Limits { memory_bytes: options.memory_bytes, log: Some(log) };
         let mut store = Self {
@@ -99,6 +104,7 @@ impl Store {
             key_log: Mutex::new(key_log),
             writers: Vec::new(),
         };
+
         for index in 0..writers {
             store.spawn_writer(index)?;
         }
@@ -118,6 +124,7 @@ impl Store {
         if cursor.log != manifest.id || cursor.next < manifest.checkpointed {
             return Ok(());
         }
+
         if cursor.next > manifest.checkpointed {
             self.save_keys(cursor.next)?;
             manifest.checkpointed = cursor.next;
@@ -127,10 +134,12 @@ impl Store {
                 self.queue.released(bytes);
             }
         }
+
         // Only now would a later start notice that these logs are missing.
         if !cursor.is_drained {
             self.queue.open();
         }
+
         Ok(())
     }
 
@@ -184,6 +193,7 @@ pub(crate) fn check_other_tables(root: &Path, tables: &[&str]) -> Result<()> {
             return Err(unread_rows(&manifest.table, &format!("the job no longer reads its log in {}", folder.display())));
         }
     }
+
     Ok(())
 }
 
@@ -210,12 +220,15 @@ fn begin_run(manifest: &mut Manifest, logs: &[Log], options: &StoreOptions<'_>, 
             &format!("its format has changed from {} to {}", manifest.layout, options.layout),
         ));
     }
+
     if cursor.is_none() && start.next > 0 {
         tracing::warn!(table = options.table, "the table starts without state; rows in earlier checkpoints are not read again");
     }
+
     if !start.lost.is_empty() && !manifest.lost.contains(&start.lost) {
         manifest.lost.push(start.lost);
     }
+
     manifest.logs = logs.len();
     manifest.layout = options.layout.clone();
     Ok(Cursor { log: manifest.id.clone(), next: start.next, is_drained: false })

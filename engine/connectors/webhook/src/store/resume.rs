@@ -58,6 +58,7 @@ pub(super) fn decide(cursor: Option<&Cursor>, log: &str, kept: Range<u64>, accep
     } else {
         return Ok(start);
     };
+
     // It names this loss only, so the option does no harm if it stays in the SQL.
     let consent =
         format!("{:08x}", XxHash3_64::oneshot(format!("{} {} {}", cursor.log, cursor.next, kept.start).as_bytes()) >> 32);
@@ -65,6 +66,7 @@ pub(super) fn decide(cursor: Option<&Cursor>, log: &str, kept: Range<u64>, accep
         tracing::warn!(code = %Code::AcknowledgedRowsMissing, "{problem}; starting anyway because of '{ACCEPT_LOSS}'");
         return Ok(start);
     }
+
     let hint = format!("{remedy}; if the clients can send those rows again, set '{ACCEPT_LOSS}' = '{consent}' on the table");
     Err(Diagnostic::new(Code::AcknowledgedRowsMissing, problem).hint(hint))
 }
@@ -87,6 +89,7 @@ mod tests {
             let cursor = Cursor { log: "a".to_owned(), next: 5, is_drained };
             assert_eq!(decide(Some(&cursor), log, kept, Some("true")).ok().map(|start| start.next), expected, "{case}");
         }
+
         assert_eq!(decide(None, "a", 3..9, None), Ok(Start { next: 3, lost: 0..0 }));
     }
 }

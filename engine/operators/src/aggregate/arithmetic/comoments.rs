@@ -80,16 +80,19 @@ impl Comoments {
         else {
             return Some(f64::NAN);
         };
+
         let divisor = count - i64::from(function == PairFunction::SampleCovariance);
         if divisor <= 0 {
             return None;
         }
+
         let signed = |(is_negative, size): (bool, Magnitude)| {
             let size = size.over([count as u64, divisor as u64]).to_double();
             if is_negative { -size } else { size }
         };
         let covariance = Digits::joint_spread(count, [&y, &x], &products).map_or(0.0, signed);
         let variance = |of: &Exact<true>| of.variance(Numeric::Float, false, false).filter(|variance| *variance != 0.0);
+
         Some(match function {
             PairFunction::PopulationCovariance | PairFunction::SampleCovariance => covariance,
             PairFunction::Correlation => {

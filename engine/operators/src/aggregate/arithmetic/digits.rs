@@ -48,6 +48,7 @@ fn magnitude(digits: &mut [i128], exponent: i32) -> Option<(bool, Magnitude)> {
         }
     }
     carry(digits, false);
+
     let top = digits.iter().rposition(|d| *d != 0)?;
     let part =
         |from: usize| (from..from + 4).fold(0, |sum, i| sum << DIGIT_BITS | top.checked_sub(i).map_or(0, |i| digits[i] as u128));
@@ -62,12 +63,14 @@ impl Digits {
         if magnitude == 0 {
             return;
         }
+
         self.is_empty = false;
         let position = (exponent + POINT as i32 * DIGIT_BITS) as usize;
         let at = position / DIGIT_BITS as usize;
         let shift = position % DIGIT_BITS as usize;
         let sign = if is_negative { -1 } else { 1 };
         self.digits[at] += sign * i64::from((magnitude as u32) << shift);
+
         let mut rest = magnitude >> (DIGIT_BITS as usize - shift);
         for digit in &mut self.digits[at + 1..] {
             if rest == 0 {
@@ -76,6 +79,7 @@ impl Digits {
             *digit += sign * i64::from(rest as u32);
             rest >>= DIGIT_BITS;
         }
+
         self.added += 1;
         if self.added >= ADDED_MAX {
             self.carry();
@@ -121,6 +125,7 @@ impl Digits {
             }
             self.carry();
         }
+
         self.digits[POINT - 1] += 1 << 31;
         let mut wide = self.digits.map(i128::from);
         carry(&mut wide, false);
@@ -146,15 +151,18 @@ impl Digits {
             number.carry();
             number
         });
+
         let mut spread = vec![0_i128; 2 * DIGITS];
         for (i, digit) in products.digits.iter().enumerate() {
             spread[i + POINT] += i128::from(*digit) * i128::from(count);
         }
+
         for (i, a) in sum.digits.iter().enumerate().filter(|(_, a)| **a != 0) {
             for (j, b) in other.digits.iter().enumerate() {
                 spread[i + j] -= i128::from(*a) * i128::from(*b);
             }
         }
+
         magnitude(&mut spread, -2 * POINT as i32 * DIGIT_BITS)
     }
 
@@ -164,13 +172,16 @@ impl Digits {
         if self.is_empty {
             return Some((0, 0, i32::MAX));
         }
+
         let mut digits = self.digits.map(i128::from);
         carry(&mut digits, true);
         let Some(first) = digits.iter().position(|d| *d != 0) else { return Some((0, 0, i32::MAX)) };
+
         let last = digits.iter().rposition(|d| *d != 0)?;
         if last - first >= 7 {
             return None;
         }
+
         // 7 digits have 224 bits: the low 128 and the signed rest, which fits once trailing zeros are shifted out.
         let zeros = digits[first].trailing_zeros();
         let (mut low, mut high) = (0_u128, 0_i128);
@@ -184,10 +195,12 @@ impl Digits {
                 (true, false) => 1,
             };
         }
+
         if zeros > 0 {
             low = low >> zeros | (high as u128) << (128 - zeros);
             high >>= zeros;
         }
+
         let high = i64::try_from(high).ok().filter(|high| high.unsigned_abs() < 1 << 62)?;
         Some((low, high, (first as i32 - POINT as i32) * DIGIT_BITS + zeros as i32))
     }
@@ -197,8 +210,10 @@ impl Digits {
         if self.is_empty {
             return out.extend_from_slice(&[0, 0]);
         }
+
         let mut digits = self.clone();
         digits.carry();
+
         let first = digits.digits.iter().position(|d| *d != 0).unwrap_or(0);
         let end = digits.digits.iter().rposition(|d| *d != 0).map_or(0, |last| last + 1);
         out.extend_from_slice(&[first as u8, (end - first.min(end)) as u8]);

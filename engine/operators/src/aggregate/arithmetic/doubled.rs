@@ -17,11 +17,13 @@ fn two_sum(a: f64, b: f64) -> Doubled {
 /// Veltkamp's and Dekker's exact product: `a · b` is the sum of both, if nothing overflows.
 fn two_product(a: f64, b: f64) -> Doubled {
     const SPLIT: f64 = 134_217_729.0; // 2²⁷ + 1
+
     let split = |x: f64| {
         let t = SPLIT * x;
         let high = t - (t - x);
         (high, x - high)
     };
+
     let product = a * b;
     let (ah, al) = split(a);
     let (bh, bl) = split(b);
@@ -126,6 +128,7 @@ impl DoubledMoments {
         if self.infinite != 0 {
             return Some(f64::NAN);
         }
+
         let mean_square = divided(square(self.sum), count as f64);
         let rest = add(self.squares, (-mean_square.0, -mean_square.1));
         let rest = rest.0 + rest.1;

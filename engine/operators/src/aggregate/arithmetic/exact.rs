@@ -83,6 +83,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             self.exponent = Self::exponent_for(exponent);
             shift = exponent - self.exponent;
         }
+
         if shift < 0 || shift > shift_max || !value.is_finite() || !self.add_near(digits, shift as u32, value < 0.0, weight) {
             self.add_far_double(value, weight);
         }
@@ -109,12 +110,15 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         if weight != 1 && weight != -1 {
             return false;
         }
+
         let term = i128::from(digits) << shift;
         let Some(sum) = self.sum.checked_add(if is_negative == (weight > 0) { -term } else { term }) else { return false };
+
         if SQUARES {
             let square = u128::from(digits) * u128::from(digits);
             let low = square << (2 * shift);
             let high = (square >> 1 >> (127 - 2 * shift)) as i64;
+
             // Both are below 2⁶² before, so nothing wraps.
             let (low, high) = if weight > 0 {
                 let (low, over) = self.squares_low.overflowing_add(low);
@@ -126,9 +130,11 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             if high.unsigned_abs() >= I192::ROOM {
                 return false;
             }
+
             self.squares_low = low;
             self.squares_high = high;
         }
+
         self.sum = sum;
         self.count = self.count.wrapping_add(weight);
         true
@@ -158,6 +164,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             self.count = self.count.wrapping_add(weight);
             return;
         }
+
         if digits <= 1 << 63 && factor <= WEIGHT_MAX {
             // Integers stay at 2^0.
             let below = if exponent == 0 { 0 } else { exponent - Self::exponent_for(exponent) };
@@ -170,9 +177,11 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             self.add_window(one);
             return;
         }
+
         self.count = self.count.wrapping_add(weight);
         let far = self.far.get_or_insert_default();
         far.sum.add_product(digits, factor, exponent, is_taken);
+
         if SQUARES {
             let (low, high) = (digits & u128::from(u64::MAX), digits >> 64);
             far.squares.add_product(low * low, factor, 2 * exponent, weight < 0);
@@ -206,11 +215,13 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         if by == 0 {
             return Some((self.sum, self.squares()));
         }
+
         if by < 0 {
             let by = by.unsigned_abs();
             let fits = by < 64 && self.sum.trailing_zeros() >= by && (!SQUARES || self.squares().trailing_zeros() >= 2 * by);
             return fits.then(|| (self.sum >> by, self.squares().shifted_right(2 * by)));
         }
+
         let by = by.unsigned_abs();
         let sum = if self.sum == 0 { 0 } else { self.sum.checked_shl(by).filter(|sum| sum >> by == self.sum)? };
         Some((sum, if SQUARES { self.squares().shifted_left(2 * by)? } else { I192::default() }))
@@ -239,6 +250,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             let far = self.exponent_max().min(other.exponent_max());
             (far, self.at(far)?, other.at(far)?)
         };
+
         let mut joined = Self {
             sum: sum.checked_add(more)?,
             count: self.count.wrapping_add(other.count),
@@ -246,6 +258,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             form: self.form | other.form,
             ..Self::default()
         };
+
         if SQUARES {
             let squares = squares.add(more_squares);
             if squares.high.unsigned_abs() >= I192::ROOM {
@@ -253,6 +266,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             }
             joined.set_squares(squares);
         }
+
         Some(joined)
     }
 
@@ -276,8 +290,10 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         if self.is_blank() {
             return;
         }
+
         let far = self.far.get_or_insert_default();
         far.sum.add(self.sum.unsigned_abs(), self.exponent, self.sum < 0);
+
         if SQUARES {
             let squares = I192 { low: self.squares_low, high: self.squares_high };
             let is_negative = squares.high < 0;
@@ -285,6 +301,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             far.squares.add(size.low, 2 * self.exponent, is_negative);
             far.squares.add(size.high as u128, 2 * self.exponent + 128, is_negative);
         }
+
         self.sum = 0;
         self.squares_low = 0;
         self.squares_high = 0;
@@ -299,6 +316,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             far.positive = far.positive.wrapping_add(more.positive);
             far.negative = far.negative.wrapping_add(more.negative);
         }
+
         self.add_window(Self {
             sum: other.sum,
             squares_low: other.squares_low,
@@ -315,12 +333,15 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         if self.far.as_ref().is_none_or(|far| far.nan | far.positive | far.negative != 0) {
             return;
         }
+
         self.spill();
         let Some(far) = &self.far else { return };
+
         let (Some((sum, sum_high, sum_exponent)), Some((low, high, exponent))) = (far.sum.to_window(), far.squares.to_window())
         else {
             return;
         };
+
         let Some(sum) = (I192 { low: sum, high: sum_high }).to_i128() else { return };
         let most = sum_exponent.min(if exponent == i32::MAX { exponent } else { exponent.div_euclid(2) });
         if most == i32::MAX {
@@ -328,6 +349,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             self.far = None;
             return;
         }
+
         let sums = Self { sum, exponent: sum_exponent, ..Self::default() };
         // Integers use exponent 0.
         for exponent_now in [most.min(0), most] {
@@ -348,10 +370,12 @@ impl<const SQUARES: bool> Exact<SQUARES> {
     /// The window as bytes of a slot; `None` if it doesn't fit.
     fn to_slot(&self) -> Option<[u8; EXACT_BYTES]> {
         const COUNT_BITS: u32 = 40;
+
         let fits = self.count << (64 - COUNT_BITS) >> (64 - COUNT_BITS) == self.count;
         if self.far.is_some() || !fits {
             return None;
         }
+
         let mut slot = [0; EXACT_BYTES];
         slot[..16].copy_from_slice(&self.sum.to_le_bytes());
         slot[16..32].copy_from_slice(&self.squares_low.to_le_bytes());
@@ -371,6 +395,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             // A new group is all zeros, which is the empty state in every layout.
             return (last == 0 && slot[..40].iter().all(|byte| *byte == 0)).then(Self::default);
         }
+
         (form & WINDOW != 0).then(|| Self {
             sum: i128::from_le_bytes(array(slot, 0)),
             squares_low: u128::from_le_bytes(array(slot, 16)),
@@ -390,9 +415,11 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             // A state of layout 1 is rebuilt with the rest of its group's row.
             return is_exact(slot[FORM_AT]) || slot[..EXACT_BYTES].iter().all(|byte| *byte == 0);
         }
+
         if self.far.is_none() && slot[FORM_AT] == WINDOW && self.merge_near(slot) {
             return true;
         }
+
         let sum = if self.far.is_some() { None } else { Self::of_slot(slot) };
         let Some(bytes) = sum.and_then(|sum| sum.joined(self)).and_then(|sum| sum.to_slot()) else { return false };
         slot[..EXACT_BYTES].copy_from_slice(&bytes);
@@ -408,6 +435,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         if self.exponent != i32::from((last >> 40) as i16) || count << 24 >> 24 != count {
             return false;
         }
+
         if SQUARES {
             let (low, over) = u128::from_le_bytes(array(slot, 16)).overflowing_add(self.squares_low);
             let high = i64::from_le_bytes(array(slot, 32)) + self.squares_high + i64::from(over);
@@ -417,6 +445,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             slot[16..32].copy_from_slice(&low.to_le_bytes());
             slot[32..40].copy_from_slice(&high.to_le_bytes());
         }
+
         slot[..16].copy_from_slice(&sum.to_le_bytes());
         slot[40..45].copy_from_slice(&count.to_le_bytes()[..5]);
         true
@@ -455,9 +484,11 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         if let Some(handle) = far_handle(slot) {
             values.retire(table, handle);
         }
+
         if self.far.is_some() {
             self.return_near();
         }
+
         let bytes = self.to_slot().unwrap_or_else(|| {
             let mut bytes = [0; EXACT_BYTES];
             let mut far = Vec::new();
@@ -491,9 +522,11 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             for part in &[from.sum.0, from.sum.1] {
                 far.sum.add_double(*part);
             }
+
             for part in &[from.squares.0, from.squares.1] {
                 far.squares.add_double(*part);
             }
+
             if let Numeric::Whole | Numeric::Decimal(_) = of {
                 let scale = of.scale();
                 far.sum.scale_to_integer(scale);
@@ -504,6 +537,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
                 }
             }
         }
+
         Self { count: from.finite, form, far: Some(Box::new(far)), ..Self::default() }
     }
 
@@ -513,8 +547,10 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             out.extend_from_slice(&slot);
             return;
         }
+
         let mut all = self.clone();
         all.spill();
+
         let far = all.far.unwrap_or_default();
         out.push(self.form);
         for count in [self.count, far.nan, far.positive, far.negative] {
@@ -529,6 +565,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         if bytes.len() == EXACT_BYTES {
             return Self::of_slot(bytes).unwrap_or_default();
         }
+
         // Bytes lost to a device failure decode as an empty state; the shard reports the loss.
         let Some((head, digits)) = bytes.split_at_checked(33) else { return Self::default() };
         let long = |at: usize| i64::from_le_bytes(array(head, at));
@@ -561,12 +598,14 @@ impl<const SQUARES: bool> Exact<SQUARES> {
                 return f64::NEG_INFINITY;
             }
         }
+
         if self.form & LOST != 0 && self.count != 0 {
             return f64::NAN;
         }
         if far.is_none() {
             return near_over(self.sum, self.exponent, divisor);
         }
+
         let mut all = self.clone();
         all.spill();
         all.far.and_then(|far| far.sum.magnitude()).map_or(0.0, |(is_negative, sum)| signed(sum, is_negative, divisor))
@@ -584,6 +623,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         if infinite != 0 || self.form & LOST != 0 {
             return Some(f64::NAN);
         }
+
         let (spread, squares) = if far.is_none() {
             let squares = Magnitude::new(self.squares_high as u128, self.squares_low, 2 * self.exponent, false);
             (self.near_spread(), squares)
@@ -593,6 +633,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
             let far = all.far.unwrap_or_default();
             (Digits::spread(count, &far.sum, &far.squares), far.squares.magnitude().map(|squares| squares.1))
         };
+
         // A negative value is rounding noise.
         let Some((false, spread)) = spread else { return Some(0.0) };
         let count = count.unsigned_abs();
@@ -603,6 +644,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         {
             return Some(0.0);
         }
+
         let scale = 10_u64.pow(of.scale().min(19));
         let more_scale = 10_u64.pow(of.scale().saturating_sub(19));
         let variance = spread.over([count, divisor, scale, scale, more_scale, more_scale]);
@@ -614,10 +656,12 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         if self.squares_high < 0 {
             return None;
         }
+
         let count = u128::from(self.count.unsigned_abs());
         let low = (self.squares_low & u128::from(u64::MAX)) * count;
         let middle = (self.squares_low >> 64) * count + (low >> 64);
         let squares = (self.squares_high as u128 * count + (middle >> 64), middle << 64 | low & u128::from(u64::MAX));
+
         let sum = self.sum.unsigned_abs();
         let (a, b) = (sum >> 64, sum & u128::from(u64::MAX));
         let (square_low, over) = (b * b).overflowing_add((a * b) << 65);
@@ -625,6 +669,7 @@ impl<const SQUARES: bool> Exact<SQUARES> {
         if squares <= square {
             return None;
         }
+
         let (low, under) = squares.1.overflowing_sub(square.1);
         let high = squares.0 - square.0 - u128::from(under);
         Magnitude::new(high, low, 2 * self.exponent, false).map(|spread| (false, spread))

@@ -25,10 +25,12 @@ fn is_nearest(value: f64, numerator: &BigInt, denominator: &BigInt) -> bool {
         let beyond = (units(f64::MAX) + (BigInt::from(1) << (971 + UNIT - 1))) * denominator;
         return if value > 0.0 { *numerator >= beyond } else { -numerator >= beyond };
     }
+
     let distance = |to: f64| {
         let distance = units(to) * denominator - numerator;
         if distance < BigInt::from(0) { -distance } else { distance }
     };
+
     value.is_finite()
         && [value.next_up(), value.next_down()]
             .into_iter()
@@ -40,6 +42,7 @@ fn is_nearest(value: f64, numerator: &BigInt, denominator: &BigInt) -> bool {
 fn state<const SQUARES: bool>(rows: &[(f64, i64)], cuts: &[usize], of: Numeric, shard: &mut Shard) -> [u8; EXACT_BYTES] {
     let mut values = Values::new(TableId(0), CoreId(0));
     let table = shard.point(TableId(0), 0);
+
     let mut slot = [0; EXACT_BYTES];
     let mut part = Exact::<SQUARES>::default();
     for i in 0..=rows.len() {
@@ -54,10 +57,12 @@ fn state<const SQUARES: bool>(rows: &[(f64, i64)], cuts: &[usize], of: Numeric, 
             }
             part = Exact::default();
         }
+
         if let Some((value, weight)) = rows.get(i) {
             if of == Numeric::Float { part.add_double(*value, *weight) } else { part.add_integer(*value as i128, *weight) }
         }
     }
+
     slot
 }
 
@@ -113,6 +118,7 @@ proptest! {
             if of == Numeric::Whole && !(whole && changes.iter().all(|(v, _)| v.fract() == 0.0 && v.abs() < 1e18)) {
                 continue;
             }
+
             let mut shard = Shard::new(ShardOptions { budget_bytes: 1 << 20 });
             let slot = state::<true>(&changes, &cuts, of, &mut shard);
             let table = shard.point(TableId(0), 0);
@@ -121,8 +127,10 @@ proptest! {
                 prop_assert_eq!(divisor, 0);
                 continue;
             };
+
             let denominator = (BigInt::from(live.len()) * divisor) << UNIT;
             prop_assert!(is_nearest(variance, &spread(&live), &denominator), "{variance} of {live:?}");
+
             let deviation = variance_of(&slot, of, sample, true, table).unwrap();
             if variance.is_normal() {
                 prop_assert_eq!(deviation, variance.sqrt());
@@ -152,16 +160,20 @@ fn a_sum_of_layout_1_is_shown_as_it_was_and_gone_on_from() {
     slot[8..16].copy_from_slice(&0.3_f64.to_le_bytes());
     slot[16] = 3;
     assert_eq!(sum_of(&slot, 1, table), 1e17);
+
     let mut change = Exact::<false>::default();
     change.add_double(1e17, -1);
     assert!(!change.merge_into(&mut slot), "it isn't a window yet");
+
     change.merge_far(&mut slot, Numeric::Float, &mut values, table);
     assert_eq!(sum_of(&slot, 1, table), 0.3);
+
     let mut rest = Exact::<false>::default();
     rest.add_double(0.1, -1);
     rest.add_double(0.2, -1);
     assert!(rest.merge_into(&mut slot), "now it is");
     assert!(sum_of(&slot, 1, table) != 0.0, "0.1 and 0.2 are not the double 0.3");
+
     Exact::<false>::settle(&mut slot, Numeric::Float, &mut values, table);
     assert_eq!((sum_of(&slot, 1, table), table.len()), (0.0, 0), "without rows nothing is left");
 }

@@ -69,12 +69,14 @@ impl I192 {
         let negative = self.high < 0;
         let magnitude = if negative { self.negated() } else { self };
         let divisor = u128::from(count.unsigned_abs());
+
         // If the dividend fits in 128 bits, divide once instead of once per digit.
         let scaled = 10_u128.checked_pow(digits).and_then(|factor| magnitude.low.checked_mul(factor)?.checked_add(divisor / 2));
         if let (0, Some(scaled)) = (magnitude.high, scaled) {
             let result = i128::try_from(scaled / divisor).ok().filter(|r| *r < DECIMAL_END)?;
             return Some(if negative { -result } else { result });
         }
+
         let limbs = [magnitude.high as u64, (magnitude.low >> 64) as u64, magnitude.low as u64];
         let mut remainder = 0_u128;
         let mut quotient = [0_u64; 3];
@@ -83,18 +85,22 @@ impl I192 {
             *out = (part / divisor) as u64;
             remainder = part % divisor;
         }
+
         if quotient[0] != 0 {
             return None;
         }
+
         let mut result = (u128::from(quotient[1]) << 64) | u128::from(quotient[2]);
         for _ in 0..digits {
             remainder *= 10;
             result = result.checked_mul(10)?.checked_add(remainder / divisor)?;
             remainder %= divisor;
         }
+
         if remainder * 2 >= divisor {
             result = result.checked_add(1)?;
         }
+
         let result = i128::try_from(result).ok().filter(|r| *r < DECIMAL_END)?;
         Some(if negative { -result } else { result })
     }
@@ -154,6 +160,7 @@ mod tests {
         }
         assert_eq!(sum.to_i128(), None);
         assert_eq!(sum.average(70, 0), Some(big));
+
         sum = sum.add(I192::product(big, -69));
         assert_eq!(sum.to_i128(), Some(big));
     }

@@ -39,6 +39,7 @@ pub(in crate::aggregate) fn between(lower: &ArrayRef, upper: &ArrayRef, parts: &
         let middles = rows.map(|((low, high), part)| if *part == 0.0 { low } else { Some(low?.midpoint(high?)) });
         return Ok(Arc::new(middles.collect::<Decimal128Array>().with_data_type(lower.data_type().clone())));
     }
+
     let doubles = |column| cast(column, &DataType::Float64).map_err(Diagnostic::internal);
     let lows = doubles(lower)?;
     let highs = doubles(upper)?;

@@ -37,6 +37,7 @@ impl Magnitude {
                 divisor
             });
         }
+
         if last == 1 { quotient } else { quotient.divided_at_last(last) }
     }
 
@@ -45,9 +46,11 @@ impl Magnitude {
         let divisor = u128::from(divisor);
         let quotient = self.digits / divisor;
         let remainder = self.digits % divisor;
+
         // At most 64, and the remainder has 64 bits: nothing is lost.
         let zeros = quotient.leading_zeros();
         let rest = remainder << zeros;
+
         Self {
             digits: (quotient << zeros) | (rest / divisor),
             exponent: self.exponent - zeros as i32,
@@ -72,16 +75,19 @@ impl Magnitude {
         if power > POWER_MAX {
             return f64::INFINITY;
         }
+
         // Subnormals have fewer mantissa bits, down to none.
         let bits = MANTISSA_BITS - (POWER_MIN - power).max(0);
         if bits < 0 {
             return 0.0;
         }
+
         let cut = 128 - bits as u32;
         let (kept, rest) =
             if cut == 128 { (0, self.digits) } else { (self.digits >> cut, self.digits << (128 - cut) >> (128 - cut)) };
         let half = 1 << (cut - 1);
         let up = rest > half || rest == half && (self.more || kept & 1 == 1);
+
         // The leading bit increments the exponent, as does a carry from rounding.
         let exponent = (power - POWER_MIN).max(0) as u64;
         f64::from_bits((exponent << 52) + kept as u64 + u64::from(up))

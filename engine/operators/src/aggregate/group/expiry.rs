@@ -26,11 +26,13 @@ impl Forget for GroupAggregate {
         let table = cx.shard.point(self.groups, self.aggregates.record_width());
         let mut found = Vec::new();
         table.find(&keys.as_batch(), &mut found);
+
         let is_mortal = |record: &_| !self.is_total(table.key(*record), table.hash(*record));
         let records: Vec<_> = found.into_iter().flatten().filter(is_mortal).collect();
         for record in &records {
             self.dead.push(table.key(*record), table.hash(*record));
         }
+
         // The rows of SELECT DISTINCT are final.
         if self.aggregates.calls() > 0 && !records.is_empty() {
             let mut columns = self.codec.decode(records.iter().map(|record| table.key(*record)))?;
@@ -42,6 +44,7 @@ impl Forget for GroupAggregate {
                 batch_of(&self.schema, take_arrays(&columns, &emitted, None).map_err(Diagnostic::internal)?, emitted.len())?;
             out.emit(PORT_MAIN, DeltaBatch::new(rows, Weights::Ones(emitted.len()).negated()));
         }
+
         self.remove_dead(cx.shard);
         self.aggregates.release(cx.shard);
         Ok(())

@@ -38,6 +38,7 @@ impl GroupAggregate {
             for failure in &results.failures {
                 has_row[failure.row] = false;
             }
+
             let mut columns = self.codec.decode(groups.iter().map(|(_, key, _)| key))?;
             columns.extend(results.columns);
             visit(columns, groups.len(), (0..groups.len() as u32).filter(|row| has_row[*row as usize]).collect())
@@ -49,19 +50,23 @@ impl GroupAggregate {
         let map = edit.inputs.first().ok_or("its input is unknown")?;
         let rekey = Recode::of_keys(map, (&old.plan.input, &old.plan.keys), (&self.plan.input, &self.plan.keys))?;
         require(self.total_sets == old.total_sets, "it has other grouping sets")?;
+
         let mapping =
             Mapping::new((&old.aggregates, &old.plan.calls), (&self.aggregates, &self.plan.calls), map, NewCalls::CountFromNow)?;
         require(
             self.merges == old.merges || mapping.distincts.iter().all(Option::is_none),
             "its DISTINCT values are stored differently in one phase and in two",
         )?;
+
         let mut fit = mapping.fit.clone();
         if rekey.is_some() {
             fit = Fit::Convert("its key has a wider type, or another order".to_owned()).and(fit);
         }
+
         if self.withholds_empty_totals != old.withholds_empty_totals {
             fit = fit.and(Fit::Forward("it shows a total differently while that has no rows".to_owned()));
         }
+
         Ok((mapping, rekey, fit))
     }
 }
@@ -91,6 +96,7 @@ impl StoredState for GroupAggregate {
                 false => Ok(()),
             })?;
         }
+
         let tables = [old.groups, self.groups];
         *to.saved = self.aggregates.convert_groups(&old.aggregates, &mapping, rekey.as_ref(), tables, from.shard, to.shard)?;
         let before = old.aggregates.overflowing(from.shard, &tables[..1], rekey.as_ref())?;

@@ -30,6 +30,7 @@ impl CountedTable<'_> {
         let codec = codec(self.input, &ascending(self.keys))?;
         let mut keys = Keys::default();
         let mut counted = CountedRows::default();
+
         scan_ordered(shard, self.table, |shard, records| {
             keys.clear();
             if self.keys.is_empty() {
@@ -41,6 +42,7 @@ impl CountedTable<'_> {
                 let columns = codec.decode(records.iter().map(|(_, key, _)| key.get(VNODE_BYTES..).unwrap_or_default()))?;
                 codec.encode(&columns, records.len(), None, &mut keys)?;
             }
+
             let rows = records.iter().enumerate().map(|(at, (_, key, value))| {
                 counted.seek_to(keys.hashes[at], keys.key(at));
                 counted.read((key, value))
@@ -75,6 +77,7 @@ impl CountedTable<'_> {
         let mut buffer = Keys::default();
         let mut encoded = Rows::default();
         let mut counted = CountedRows::default();
+
         self.scan(from, |_, keys, rows| {
             let keys = Recode::keys(rekey, keys, &mut buffer)?;
             let table = to.ordered(table);

@@ -54,6 +54,7 @@ impl Gaps {
                 _ => slot.fill(0),
             }
         }
+
         slots
     }
 }
@@ -79,6 +80,7 @@ impl Aggregates {
         let gaps = source[width..].to_vec();
         let table = shard.point(into.0, width);
         let Some(mut record) = table.get(into.1, into.2).map(<[u8]>::to_vec) else { return };
+
         for (at, _) in gaps_in(&gaps) {
             if gaps_in(&record[width..]).all(|(known, _)| known != at) {
                 push_gap(&mut record, at, UNKNOWN);

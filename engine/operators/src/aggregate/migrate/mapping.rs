@@ -140,10 +140,12 @@ impl Mapping {
         let (old, calls_before) = old;
         let (new, calls) = new;
         require(old.append_only == new.append_only, "its input has changed between append-only and updating")?;
+
         let known = old_calls(calls_before, calls, map);
         let map = &carried(map, &old.input, &new.input, new.append_only)?;
         let mut this = Self { new_calls, ..Self::identity(new) };
         this.distincts.clear();
+
         for set in &new.distincts {
             let found = old.distincts.iter().position(|old| Some(old.column) == map.source(set.column));
             let origin = found.map(|at| -> Verdict<SetOrigin> {
@@ -154,8 +156,10 @@ impl Mapping {
             });
             this.distincts.push(origin.transpose()?);
         }
+
         let sources: Vec<Option<usize>> = new.sources.iter().map(|source| this.old_source(old, source, map)).collect();
         this.multisets.clear();
+
         for set in &new.multisets {
             let columns = order(map, &set.columns);
             let found = old
@@ -171,12 +175,14 @@ impl Mapping {
             });
             this.multisets.push(origin.transpose()?);
         }
+
         // A sketch holds hashes of its values' bytes.
         let sketches = new.sketches.iter().map(|set| {
             let column = map.source(set.column).filter(|_| keeps_bytes(map, set.column))?;
             old.sketches.iter().position(|old| old.column == column && Some(old.source) == sources[set.source])
         });
         this.sketches = sketches.collect();
+
         let states = new.states.iter().map(|state| this.origin(old, new, state, sources[state.source]?, map));
         this.states = states.map(|origin| origin.unwrap_or(Origin::Missing)).collect();
         this.fit = this.judge((old, calls_before), (new, calls), &known)?;
@@ -197,8 +203,10 @@ impl Mapping {
 
     fn origin(&self, old: &Aggregates, new: &Aggregates, state: &State, source: usize, map: &ColumnMap) -> Option<Origin> {
         use StateKind as K;
+
         let find = |kind: StateKind| old.states.iter().position(|state| state.kind == kind && state.source == source);
         let copy = |kind: StateKind| find(kind).map(Origin::Copied);
+
         // The same kind of state as before, or its counterpart for integers.
         let scale = |column: usize, same: StateKind, of_integers: StateKind| match (find(same), factor(map, column)?) {
             (Some(at), 1) => Some(Origin::Copied(at)),
@@ -261,24 +269,29 @@ impl Mapping {
                 }
                 continue;
             };
+
             let problem = match known {
                 Some(_) => format!("the stored values of `{name}` cannot be converted to their new type"),
                 None => format!("`{name}` does not follow from what is stored"),
             };
             require(new.append_only, &format!("{problem}, and the operator would have to subtract rows that it never counted"))?;
+
             // It would never see a value that is already in the set.
             let has_old_values =
                 |(set, lane): (usize, usize)| self.distincts[set].as_ref().is_some_and(|set| set.lanes[lane].is_some());
             require(!new.sources[missing.source].distinct.is_some_and(has_old_values), &problem)?;
+
             fit = fit.and(if self.new_calls == NewCalls::AreNull && known.is_none() && evaluation.can_be_null() {
                 Fit::Forward(format!("`{name}` is new, and NULL for the groups of open windows"))
             } else {
                 Fit::Partial(format!("{problem}, so it leaves out the rows before this change"))
             });
         }
+
         if let Some((_, dropped)) = calls_before.iter().enumerate().find(|(at, _)| !known.contains(&Some(*at))) {
             fit = fit.and(Fit::Convert(format!("`{}` is no longer computed", dropped.output.name())));
         }
+
         Ok(fit.and(if self.keeps_layout(old, new) {
             Fit::Same
         } else {
@@ -293,11 +306,13 @@ impl Mapping {
             let all = distincts.chain(of.multisets.iter().map(|set| set.table)).chain(of.sketches.iter().map(|set| set.table));
             all.map(|TableId(id)| id - of.values.table.0).collect()
         }
+
         let has_place =
             |(state, origin): (&State, &Origin)| matches!(origin, Origin::Copied(at) if old.states[*at].at == state.at);
         let is_unchanged = |at: usize, set: &Option<SetOrigin>, lanes: Option<usize>| {
             set.as_ref().zip(lanes).is_some_and(|(set, lanes)| set.is_unchanged(at, lanes))
         };
+
         old.record_width() == new.record_width()
             && tables(old) == tables(new)
             && new.states.iter().zip(&self.states).all(has_place)

@@ -81,6 +81,7 @@ impl Aggregates {
                 Ok(())
             })?;
         }
+
         hashes.sort_unstable();
         Ok(hashes)
     }

@@ -63,12 +63,14 @@ impl<'m> GroupMover<'m> {
             values.resume(next_value);
             Ok(Counters { next_id, values, has_far })
         });
+
         let count_of = |state: &State| {
             new.evaluations
                 .iter()
                 .map(|(evaluation, _)| evaluation.states())
                 .find_map(|(value, count)| count.filter(|_| value == state.at))
         };
+
         Ok(Self {
             old,
             new,
@@ -102,6 +104,7 @@ impl<'m> GroupMover<'m> {
                 groups.prefetch(&keys.hashes[at..]);
                 groups.put(*hash, keys.key(at), &self.record);
             }
+
             to.make_room()
         })
     }
@@ -114,6 +117,7 @@ impl<'m> GroupMover<'m> {
         counters.values.group_hash = Some(hash);
         record.clear();
         record.resize(new.record_width(), 0);
+
         let id = if old.has_sets() && new.has_sets() { u64::from_le_bytes(array(slot, ID_AT)) } else { 0 };
         if id != 0 {
             let number = in_group(hash, counters.next_id);
@@ -121,6 +125,7 @@ impl<'m> GroupMover<'m> {
             self.numbers.insert(id, number);
             record[ID_AT..ID_AT + 8].copy_from_slice(&number.to_le_bytes());
         }
+
         // A count comes before the states that use it.
         for ((state, origin), count) in new.states.iter().zip(&mapping.states).zip(&self.counts) {
             let rows = count.map_or(0, |at| i64::from_le_bytes(array(record, at)));
@@ -132,6 +137,7 @@ impl<'m> GroupMover<'m> {
                 }
                 continue;
             };
+
             let missed = gaps_in(gaps).find(|(at, _)| *at == before.at).map(|(_, missed)| missed);
             if let Some(missed) = missed {
                 if let Some((_, name)) = mapping.derived_counts.iter().find(|(at, _)| *at == state.at) {
@@ -139,6 +145,7 @@ impl<'m> GroupMover<'m> {
                 }
                 push_gap(record, state.at, missed);
             }
+
             let stored = &slot[before.at..][..before.kind.width()];
             let place = &mut record[state.at..][..state.kind.width()];
             let has_rows = missed != Some(UNKNOWN) && rows > missed.unwrap_or(0);
@@ -150,6 +157,7 @@ impl<'m> GroupMover<'m> {
                 }
                 _ => continue,
             }
+
             let is_far = state.kind.exact_of().is_some() && far_handle(stored).is_some();
             counters.has_far |= is_far;
             if is_far || matches!(state.kind, StateKind::Best { .. } | StateKind::SetValue { .. }) {
@@ -162,6 +170,7 @@ impl<'m> GroupMover<'m> {
                 place[..HANDLE_BYTES].copy_from_slice(&counters.values.store(to.point(new.values.table, 0), bytes));
             }
         }
+
         Ok(())
     }
 
@@ -178,6 +187,7 @@ impl<'m> GroupMover<'m> {
                 })
             })?;
         }
+
         for (set, origin) in self.new.multisets.iter().zip(&self.mapping.multisets) {
             let Some(origin) = origin else { continue };
             scan_ordered(from, self.old.multisets[origin.set].table, |_, records| {
@@ -186,6 +196,7 @@ impl<'m> GroupMover<'m> {
                 })
             })?;
         }
+
         for (set, origin) in self.new.sketches.iter().zip(&self.mapping.sketches) {
             let Some(origin) = origin else { continue };
             scan_point(from, self.old.sketches[*origin].table, |_, records| {
@@ -194,6 +205,7 @@ impl<'m> GroupMover<'m> {
                 })
             })?;
         }
+
         Ok(self.counters.iter().map(|counters| vec![counters.next_id, counters.values.next(), counters.has_far.into()]).collect())
     }
 
@@ -214,6 +226,7 @@ impl<'m> GroupMover<'m> {
                 live.push((*number, value));
             }
         }
+
         let mut buffer = Keys::default();
         let mut key = Vec::new();
         let rows = Recode::keys(recode, &rows, &mut buffer)?;
@@ -224,6 +237,7 @@ impl<'m> GroupMover<'m> {
             let core = to.owner(number);
             put(to.parts[core].shard, record_hash(number, &key), &key, value);
         }
+
         to.make_room()
     }
 }
@@ -236,6 +250,7 @@ fn scale(kind: &StateKind, stored: &[u8], factor: i64, place: &mut [u8]) -> Resu
         StateKind::SumDecimal(_) => (I192::read(stored).to_i128(), None),
         _ => (Some(i128::from_le_bytes(array(stored, 0))), None),
     };
+
     let too_large = || {
         Diagnostic::new(Code::CheckpointMismatch, "a stored sum is out of range for the new type of its argument")
             .hint("keep the argument's previous type")
@@ -245,6 +260,7 @@ fn scale(kind: &StateKind, stored: &[u8], factor: i64, place: &mut [u8]) -> Resu
         Some(least) => place.copy_from_slice(&rank128(scaled.to_i128().ok_or_else(too_large)?, least).to_le_bytes()),
         None => scaled.write(place),
     }
+
     Ok(())
 }
 

@@ -19,6 +19,7 @@ pub(super) fn carried(map: &ColumnMap, old: &SchemaRef, new: &SchemaRef, append_
         map.sources.len() == new.fields().len() && map.old.fields().len() == old.fields().len(),
         "its input has other columns",
     )?;
+
     let sources = new.fields().iter().zip(&map.sources).map(|(after, source)| {
         let before = old.fields().get((*source)?)?;
         let change = TypeChange::of(plain(before.data_type()), plain(after.data_type()))?;
@@ -61,6 +62,7 @@ impl Recode {
     /// For the key columns `old` and `new` of these inputs; `None` if keys keep their bytes.
     pub(crate) fn of_keys(map: &ColumnMap, old: (&SchemaRef, &[usize]), new: (&SchemaRef, &[usize])) -> Verdict<Option<Self>> {
         const OTHER_COLUMNS: &str = "its key has other columns";
+
         require(old.1.len() == new.1.len(), OTHER_COLUMNS)?;
         let mut picks = Vec::new();
         let mut sources = vec![None; new.0.fields().len()];
@@ -70,6 +72,7 @@ impl Recode {
             sources[*column] = Some(old.1[pick]);
             picks.push(pick);
         }
+
         // A key that is read again with more digits would start a second group.
         let map = carried(&ColumnMap::new(old.0.clone(), new.0.clone(), sources), old.0, new.0, false)?;
         require(new.1.iter().all(|column| map.source(*column).is_some()), "the type of its key has changed")?;
@@ -90,6 +93,7 @@ impl Recode {
         if picks.is_sorted() && new.iter().all(|(column, _)| keeps_bytes(map, *column)) {
             return Ok(None);
         }
+
         let kinds = new.iter().map(|(column, _)| plain(map.new.field(*column).data_type()).clone());
         Ok(Some(Self {
             old: codec(&map.old, old).map_err(|error| error.message)?,

@@ -43,10 +43,12 @@ impl Tag {
             let count = others.len();
             part.saved.truncate(count);
         }
+
         redistribute(StatePart::new(from.shard, &mut others.to_vec()), to)?;
         for part in &mut to.parts {
             *part.saved = self.join(std::mem::take(part.saved), greatest);
         }
+
         Ok(())
     }
 }

@@ -98,6 +98,7 @@ fn batch(schema: &SchemaRef, changes: &Changes) -> DeltaBatch {
         };
         cast(&values, field.data_type()).unwrap()
     };
+
     let rows = RecordBatch::try_new(schema.clone(), schema.fields().iter().map(column).collect()).unwrap();
     DeltaBatch::new(rows, Weights::from_vec(changes.iter().map(|(.., weight)| *weight).collect()))
 }
@@ -190,6 +191,7 @@ impl Job {
             let to = &mut Redistribution::new(parts, core, &owner);
             (self.query.make)(self.node, core).redistribute(StatePart::new(&mut shard, &mut saved), to).unwrap();
         }
+
         self.open(new, |_| {});
     }
 
@@ -202,6 +204,7 @@ impl Job {
             self.rescale(cores);
             return Ok(());
         }
+
         self.node.0 += 1;
         let mut converted = Vec::new();
         for (core, (mut old, mut from)) in std::mem::take(&mut self.cores).into_iter().enumerate() {
@@ -213,6 +216,7 @@ impl Job {
             (query.make)(self.node, CoreId(core as u16)).convert(old.as_mut(), &edit, from, to)?;
             converted.push((shard, saved));
         }
+
         self.deal(converted, cores);
         Ok(())
     }
@@ -227,6 +231,7 @@ impl Job {
             let batch = batch(&self.query.input, changes);
             let mut keys = Keys::default();
             KeyCodec::new(&self.query.input, &self.query.route).unwrap().encode(&batch.rows, &mut keys).unwrap();
+
             let owner = owner(&self.query, self.cores.len());
             let epoch = Epoch(self.epoch as u64);
             let last = self.epoch + 1 == EPOCHS as i64;
@@ -237,6 +242,7 @@ impl Job {
                 let watermark = Self::watermark(self.epoch);
                 let rows = &mut self.accounts;
                 let mut out = Output::default();
+
                 let cx = &mut OpCx {
                     shard,
                     core: CoreId(core as u16),
@@ -246,6 +252,7 @@ impl Job {
                     may_wait: false,
                     rows,
                 };
+
                 let mut rest = take_delta(&batch, &own).unwrap();
                 while !own.is_empty() && operator.on_part(0, &mut rest, cx, &mut out).unwrap() != Progress::Done {}
                 while operator.on_mark(&mark, cx, &mut out).unwrap() != Progress::Done {}
@@ -254,6 +261,7 @@ impl Job {
                     add(&mut self.result, batch);
                 }
             }
+
             self.epoch += 1;
             self.time_us = mark.time_us;
         }
@@ -268,6 +276,7 @@ impl Job {
             };
             operator.has_snapshot().then(|| operator.snapshot(shard, &mut emit).unwrap())?;
         }
+
         Some(table)
     }
 
@@ -281,6 +290,7 @@ impl Job {
             };
             assert!(operator.stored_rows(shard, &mut emit).unwrap());
         }
+
         parts
     }
 

@@ -73,6 +73,7 @@ fn windows(kind: Windows, input: &str, keys: &str, text: &str) -> Query {
         Windows::Cumulate => WindowSpec::cumulate_us(10 * SECOND, 70 * SECOND),
         _ => WindowSpec::tumble_us(25 * SECOND),
     };
+
     let GroupPlan { keys, calls, input, .. } = group_plan(input, keys, text, true);
     let plan = WindowPlan {
         windows: WindowSource::Assign { time: WindowTime::Column(input.index_of("t").unwrap()), spec: spec.unwrap() },
@@ -97,6 +98,7 @@ fn sessions(input: &str, text: Option<&str>, emits_open: bool) -> Query {
         emits_open,
         lateness_us: 0,
     };
+
     let route = plan.by.keys.clone();
     Query { input, route, make: Rc::new(move |node, core| Box::new(SessionWindows::new(&plan, node, core).unwrap())) }
 }
@@ -112,9 +114,11 @@ fn over(is_running: bool, input: &str, keys: &str, unbounded: &str, sliding: &st
             frame,
         })
     };
+
     let order = if is_running { Vec::new() } else { vec![(input.index_of("t").unwrap(), SortOptions::default())] };
     let by = Partitioning { input: input.clone(), keys: indexes(&input, keys), order };
     let plan = OverPlan { calls: over(unbounded, None).chain(over(sliding, Some(-3))).collect(), by };
+
     Query {
         input: input.clone(),
         route: plan.by.keys.clone(),
@@ -145,6 +149,7 @@ fn check_rescales(query: &Query, retracts: bool, rows: usize, has_device: bool) 
         assert_eq!(job.stored(), plain.stored());
         assert!(job.snapshot().is_none_or(|rows| rows == plain.result));
     }
+
     assert!(!plain.result.is_empty());
     assert_eq!(job.accounts.late, plain.accounts.late);
 }
@@ -171,6 +176,7 @@ fn groups_on_a_device_survive_rescales() {
         job.run(epochs);
         job.rescale(cores);
     }
+
     assert!(plain.cores[0].1.used_bytes() > 2 * job.cores[0].1.budget_bytes());
     assert_eq!(job.result, plain.result);
     assert_eq!(job.snapshot().unwrap(), plain.result);
@@ -190,6 +196,7 @@ fn sessions_over_and_expiry_survive_rescales() {
     for (calls, emits_open) in [(None, false), (Some(MERGING), false), (Some(MERGING), true), (Some(WITH_SETS), true)] {
         check_rescales(&sessions(ALL, calls, emits_open), false, 80, false);
     }
+
     for keys in ["k", ""] {
         check_rescales(&over(true, ALL, keys, MERGING, "max(s) count(!v)"), false, 30, false);
         check_rescales(&over(false, ALL, keys, "sum(f) max(s)", "count(!v)"), true, 20, false);
@@ -204,6 +211,7 @@ fn a_total_is_emitted_once_wherever_it_goes() {
     let input = plan.input.clone();
     let route = plan.keys.clone();
     let total = move |node, core| GroupAggregate::new(&plan, node, core).unwrap().with_totals(&[7]).unwrap();
+
     let totals = Query { input, route, make: Rc::new(move |node, core| Box::new(total(node, core))) };
     for query in [totals, groups("k", "", "count()", true)] {
         let mut job = Job::new(&query, 2, false);
@@ -222,6 +230,7 @@ fn a_total_is_emitted_once_wherever_it_goes() {
 fn check_exact(old: &Query, new: &Query, retracts: bool) -> Fit {
     let verdict = fit(old, new);
     assert!(matches!(verdict, Fit::Same | Fit::Convert(_)), "{verdict:?}");
+
     let script = script(60, retracts);
     let mut plain = Job::new(new, 1, false);
     let mut job = Job::new(old, 2, false);
@@ -231,12 +240,14 @@ fn check_exact(old: &Query, new: &Query, retracts: bool) -> Fit {
     job.edit(new, 3).unwrap();
     assert!(job.snapshot().is_none_or(|rows| rows == plain.result));
     assert_eq!(job.stored(), plain.stored());
+
     for job in [&mut plain, &mut job] {
         job.result.clear();
         job.run(after);
     }
     assert!(!plain.result.is_empty());
     assert_eq!(job.result, plain.result);
+
     verdict
 }
 
@@ -253,6 +264,7 @@ fn groups_convert_exactly() {
         (ALL, "", "sum(v) bool_and(b) sum(!v)", ALL, "", "avg(v) bool_or(b) avg(!v) count(!v)"),
         (ALL, "k s", WITH_SETS, "k s", "k s", ""),
     ];
+
     for append_only in [true, false] {
         for (input, keys, calls, new_input, new_keys, new_calls) in edits {
             let old = groups(input, keys, calls, append_only);
@@ -262,6 +274,7 @@ fn groups_convert_exactly() {
         let moved = groups("t b s f v k", "k", WITH_SETS, append_only);
         assert_eq!(check_exact(&groups(ALL, "k", WITH_SETS, append_only), &moved, !append_only), Fit::Same);
     }
+
     check_exact(&groups(ALL, "k", "min(v) min(s)", false), &groups(ALL, "k", "max(v) max(s) min(s)", false), true);
     let calls = "sum(v) avg(v) min(v) arg_min(s,v)";
     check_exact(&groups("k v:bigint s", "k", calls, true), &groups("k v:decimal s", "k", calls, true), false);
@@ -274,12 +287,14 @@ fn first_phases_keep_their_distinct_values() {
         let old = distinct_values(ALL, "count(!v) count(!v?b)", append_only);
         let new = distinct_values("b k:bigint v:bigint", "count(!v?b)", append_only);
         assert!(matches!(fit(&old, &new), Fit::Convert(_)));
+
         let script = script(200, !append_only);
         let mut plain = Job::new(&new, 1, false);
         let mut job = Job::new(&old, 2, false);
         plain.run(&script[..4]);
         job.run(&script[..4]);
         job.edit(&new, 1).unwrap();
+
         for job in [&mut plain, &mut job] {
             job.result.clear();
             job.run(&script[4..5]);
@@ -297,18 +312,22 @@ fn windows_sessions_and_over_convert_exactly() {
         check_exact(&windows(kind, ALL, "k", MERGING), &windows(kind, "t k:bigint v:bigint s f", "k", fewer), false);
         check_exact(&windows(kind, ALL, "k", WITH_SETS), &windows(kind, wider, "k", "avg(!v) array_agg(s)"), false);
     }
+
     check_exact(&sessions(ALL, Some(MERGING), false), &sessions(wider, Some(fewer), false), false);
     check_exact(&sessions(ALL, Some(MERGING), true), &sessions(wider, Some("max(s) min(v)"), true), false);
     check_exact(&sessions("k t v f s b", Some(WITH_SETS), false), &sessions(wider, Some("array_agg(v) max(f)"), false), false);
     check_exact(&sessions(ALL, None, false), &sessions("t k v:bigint", None, false), false);
+
     for calls in [fewer, "count()"] {
         check_exact(&sessions("k t v f s b", Some(WITH_SETS), false), &sessions(wider, Some(calls), false), false);
     }
+
     let running = over(true, ALL, "k", MERGING, "max(s) count(!v)");
     check_exact(&running, &over(true, wider, "k", fewer, "count(!v) min(s)"), false);
     check_exact(&running, &over(true, wider, "k", "", "max(s)"), false);
     check_exact(&running, &over(true, wider, "k", "sum(v)", ""), false);
     check_exact(&over(false, ALL, "k", "sum(f)", "max(s)"), &over(false, "t k v:bigint f", "k", "count(!v)", "sum(f)"), true);
+
     let expiring = |input, calls| with_ttl(groups(input, "k", calls, false), 15, true);
     check_exact(&expiring(ALL, WITH_SETS), &expiring("v:bigint k:bigint", "max(v)"), true);
 }
@@ -326,6 +345,7 @@ fn overlapping_windows_stay_whole_when_their_sets_are_dropped() {
             job.run(epochs);
             job.edit(query, 3).unwrap();
         }
+
         for job in [&mut plain, &mut job] {
             job.result.clear();
             job.run(&script[4..]);
@@ -342,14 +362,17 @@ fn a_new_aggregate_counts_from_the_edit_on() {
     let old = groups(input, "k", "count(v) count(f) count(b)", true);
     let new = groups(input, "k", &format!("count(v) {added}"), true);
     assert!(matches!(fit(&old, &new), Fit::Partial(_)));
+
     let script = script(25, false);
     let mut job = Job::new(&old, 2, true);
     let mut plain = Job::new(&new, 1, false);
     let mut late = Job::new(&new, 1, false);
+
     job.run(&script[..6]);
     job.edit(&new, 3).unwrap();
     job.result = job.snapshot().unwrap();
     job.run(&script[6..7]);
+
     // A second edit must remember what the first has left out.
     let new = groups("b s f n v k", "k", &format!("count(v) {added} sum(v)"), true);
     job.edit(&new, 2).unwrap();
@@ -357,9 +380,11 @@ fn a_new_aggregate_counts_from_the_edit_on() {
     job.run(&script[7..]);
     plain.run(&script);
     late.run(&script[6..]);
+
     let nothing = ["NULL", "NULL", "NULL", "NULL", "NULL", "NULL", "NULL", "0", "NULL"].map(String::from);
     assert!(late.result.len() < plain.result.len());
     assert_eq!(job.result.len(), plain.result.len());
+
     for ((row, weight), whole) in job.result.iter().zip(plain.result.keys()) {
         let since = late.result.keys().find(|since| since[0] == row[0]).map_or(&nothing[..], |since| &since[2..]);
         assert_eq!((&row[..2], &row[2..11], *weight), (&whole[..2], since, 1));
@@ -380,13 +405,16 @@ fn a_new_aggregate_is_null_in_open_windows() {
         plain.run(&script[..4]);
         job.run(&script[..4]);
         job.edit(&new, 3).unwrap();
+
         for job in [&mut plain, &mut job] {
             job.result.clear();
             job.run(&script[4..]);
         }
         assert_eq!(job.result.len(), plain.result.len());
+
         let differing: Vec<_> = job.result.keys().zip(plain.result.keys()).filter(|(row, whole)| row != whole).collect();
         assert!((1..job.result.len()).contains(&differing.len()));
+
         for (row, whole) in differing {
             assert_eq!((&row[..5], &row[5..]), (&whole[..5], &["NULL"; 3].map(String::from)[..]));
         }
@@ -421,9 +449,11 @@ fn what_cannot_be_converted_says_so() {
         (over(true, ALL, "k", "sum(v)", ""), over(true, ALL, "k", "", "sum(v)")),
         (over(false, ALL, "k", "sum(f)", ""), over(false, "k f t", "k", "sum(f)", "")),
     ];
+
     for (at, (old, new)) in incompatible.iter().enumerate() {
         assert!(matches!(fit(old, new), Fit::Incompatible(_)), "{at}: {:?}", fit(old, new));
     }
+
     let tumble = |input, calls| windows(Windows::Tumble, input, "k", calls);
     let sketch = |input| groups(input, "k", "approx_distinct(v)", true);
     let partial = [
@@ -431,6 +461,7 @@ fn what_cannot_be_converted_says_so() {
         (tumble("k v:bigint t", "max(v)"), tumble("k v t", "max(v)")),
         (sketch("k v"), sketch("k v:bigint")),
     ];
+
     for (at, (old, new)) in partial.iter().enumerate() {
         assert!(matches!(fit(old, new), Fit::Partial(_)), "{at}: {:?}", fit(old, new));
     }
@@ -446,12 +477,14 @@ fn a_time_to_live_is_added_changed_and_removed() {
         job.edit(then, 3).unwrap();
         job
     };
+
     let idle_epochs = |mut job: Job| {
         (1..EPOCHS).find(|_| {
             job.run(&[Vec::new()]);
             job.result.is_empty()
         })
     };
+
     let ttl = |seconds| with_ttl(plain.clone(), seconds, false);
     assert_eq!(idle_epochs(start(&plain, &ttl(25))), Some(4), "from the first mark after the edit");
     assert_eq!(idle_epochs(start(&ttl(15), &ttl(55))), Some(5));
@@ -483,11 +516,13 @@ fn an_added_operator_drops_windows_that_began_before_it() {
         job.run(&script[3..4]);
         job.rescale(3);
         job.run(&script[4..]);
+
         let first_us = after_us + if at < 3 { 0 } else { 5 * SECOND };
         let first = format!("1970-01-01T00:{:02}:{:02}", first_us / SECOND / 60, first_us / SECOND % 60);
         let complete: Table = plain.result.into_iter().filter(|(row, _)| row[1] > first).collect();
         assert!(!complete.is_empty());
         assert_eq!(job.result, complete, "{at}");
+
         if !matches!(at, 1 | 2) {
             let counted: u64 = job.result.keys().map(|row| row[4].parse::<u64>().unwrap()).sum();
             assert_eq!(counted + job.accounts.late, 600, "{at}: each row is in a result, or late");

@@ -55,6 +55,7 @@ impl StoredState for DistinctCount {
         let mut buffer = Keys::default();
         let mut lanes = Vec::new();
         *to.saved = self.aggregates.save();
+
         scan_point(from.shard, old.aggregates.table_of_values(old.set).0, |_, entries| {
             let keys = Recode::keys(rekey.as_ref(), &entries.keys, &mut buffer)?;
             for (at, value) in entries.values.iter().enumerate() {

@@ -66,6 +66,7 @@ impl StoredState for RestoreMetadata {
             }
             to.make_room()
         })?;
+
         to.merge_saved(&[greatest], greatest_count);
         Ok(())
     }
@@ -94,6 +95,7 @@ impl StoredState for RestoreMetadata {
             self.route.encode(&rows, &mut self.routes)?;
             self.identity.encode(&rows, &mut self.keys)?;
             metadata.rewrite(stored.iter().map(|row| row.metadata), &mut self.given)?;
+
             for (at, row) in stored.iter().enumerate() {
                 ordered_key(&mut self.name, self.routes.hashes[at], self.keys.key(at));
                 self.value.clear();
@@ -102,8 +104,10 @@ impl StoredState for RestoreMetadata {
                 self.inserts =
                     self.inserts.max(put_numbered(to.shard.ordered(self.inserted), &mut self.name, row.number, &self.value));
             }
+
             make_room(to.shard)
         })?;
+
         *to.saved = vec![self.inserts.max(old.inserts)];
         Ok(())
     }
@@ -117,6 +121,7 @@ impl StoredState for RestoreMetadata {
             let weights = Weights::from_vec(stored.iter().map(|row| i64::from_be_bytes(*row.weight)).collect());
             emit("rows", shown(&DeltaBatch::new(named(names.zip(columns), stored.len())?, weights), &[])?)
         })?;
+
         Ok(true)
     }
 }

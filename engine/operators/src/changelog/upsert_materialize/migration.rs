@@ -42,6 +42,7 @@ impl UpsertMaterialize {
     pub(super) fn reshape(&self, old: &Self, edit: &InputEdit) -> Verdict<Reshape> {
         let maps = edit.inputs.get(..self.inputs.len()).filter(|_| self.inputs.len() == old.inputs.len());
         let Some(maps @ [first, ..]) = maps else { return Err("other statements write its sink".to_owned()) };
+
         for ((map, new), old) in maps.iter().zip(&self.inputs).zip(&old.inputs) {
             require(map.filter.is_none(), "its stored rows cannot be filtered")?;
             require(map.sources == first.sources, "the statements that write its sink have changed in different ways")?;
@@ -50,6 +51,7 @@ impl UpsertMaterialize {
                 |at: usize| map.source(at).is_none_or(|source| new.columns.contains(&at) == old.columns.contains(&source));
             require((0..map.sources.len()).all(is_written_alike), "a statement writes other columns of its sink")?;
         }
+
         first.require_key(&old.key, &self.key)?;
         first.reshape_all(self.inputs.iter().all(|input| input.is_append_only))
     }
@@ -86,9 +88,11 @@ impl StoredState for UpsertMaterialize {
         let reshape = accepted(self.reshape(old, edit))?;
         let mut rows = Rows::default();
         to.saved.clone_from(from.saved);
+
         scan_ordered(from.shard, old.rows, |from, records| {
             let stored = old.parse(records)?;
             reshape.rewrite(stored.iter().map(|stored| stored.row), &mut rows)?;
+
             for (stored, row) in stored.iter().zip(rows.iter()) {
                 let mut is_newest = true;
                 if !self.inputs[stored.input].is_append_only {
@@ -101,14 +105,17 @@ impl StoredState for UpsertMaterialize {
                     table.put(hash, &self.name, [weight.to_be_bytes(), number.to_be_bytes()].as_flattened());
                     is_newest = before == 0;
                 }
+
                 if is_newest {
                     self.value.clear();
                     self.value.extend_from_slice(stored.epoch);
                     self.value.extend_from_slice(row);
                     to.shard.ordered(self.rows).put(stored.name, &self.value);
                 }
+
                 make_room_if_full(to.shard)?;
             }
+
             Ok(())
         })
     }
@@ -121,6 +128,7 @@ impl StoredState for UpsertMaterialize {
         let mut last_key = None::<Vec<u8>>;
         let mut current = Rows::default();
         let mut out = Output::default();
+
         scan_ordered(shard, self.rows, |shard, records| {
             for stored in self.parse(records)? {
                 if last_key.as_deref() != Some(stored.key.bytes) {

@@ -37,6 +37,7 @@ impl EquiJoin {
             JoinKind::Pairs => self.emit_pairs(shard, emit)?,
             JoinKind::Existence => {}
         }
+
         let plan = &self.plan;
         for (at, side) in self.sides.iter_mut().enumerate().filter(|(at, _)| plan.sides[*at].alone != Alone::Never) {
             side.scan(at, self.heads, shard, |_, stored| {
@@ -49,6 +50,7 @@ impl EquiJoin {
                 out.drain_into(emit)
             })?;
         }
+
         Ok(())
     }
 
@@ -56,6 +58,7 @@ impl EquiJoin {
         let [left, right] = &mut self.sides;
         let plan = &self.plan;
         right.texts.open(shard)?;
+
         left.scan(0, self.heads, shard, |shard, stored| {
             let weights = stored.weights();
             let mut delta = Delta::default();
@@ -64,14 +67,17 @@ impl EquiJoin {
             delta.key_columns = stored.key_columns;
             delta.value_columns = stored.value_columns;
             delta.group(&weights, false);
+
             for group in &mut delta.groups {
                 group.read(Some(stored.records.row(group.row as usize)), &mut delta.inline);
             }
+
             // A pair for which the condition fails was accounted for when it arose, and is no match.
             let rows = &mut RowAccounts { policy: RowPolicy::Skip, ..RowAccounts::default() };
             let core = CoreId(0);
             let epoch = Epoch(0);
             let watermark = Watermark::MIN;
+
             let mut cx = OpCx { shard, core, epoch, watermark, time_us: 0, may_wait: false, rows };
             let mut probe = Probe::read_only();
             let mut out = Output::default();

@@ -42,6 +42,7 @@ impl Index {
         let (table, mut tables) = IndexTable::new(layout)?;
         let deferred = ChangeQueue::new(&mut tables, "deferred changes", &layout.schema)?;
         let early_deletes = ChangeQueue::new(&mut tables, "early deletes", &layout.schema)?;
+
         Ok(Self {
             table,
             tables,
@@ -131,11 +132,13 @@ impl Operator for Index {
             }
             self.taken = queue.pop(cx)?.map(|changes| (changes, is_retry));
         }
+
         let Some((mut rest, is_retry)) = self.taken.take() else { return Ok(Progress::Waiting) };
         let progress = self.apply(&mut rest, is_retry, cx, out)?;
         if progress == Progress::Done {
             return Ok(Progress::More);
         }
+
         self.taken = Some((rest, is_retry));
         Ok(progress)
     }

@@ -78,6 +78,7 @@ impl IndexLookup {
         if let Some(nulls) = nulls.filter(|nulls| nulls.null_count() > 0) {
             [changes, _] = partition(&changes, |row| nulls.is_valid(row))?;
         }
+
         self.codec.encode(&changes.rows, &mut self.keys)?;
         self.groups.find(&self.keys.as_batch());
         self.groups.sort();
@@ -91,6 +92,7 @@ impl IndexLookup {
         let most = step_rows(cx).min(LOADED_RECORDS_MAX);
         let key = |group: usize| Key::of(&self.keys, self.groups.firsts[group] as usize);
         self.names.clear();
+
         if reads_keys {
             for key in (self.next_group..self.groups.firsts.len()).take(most).map(key) {
                 self.names.push(key.bytes, key.hash);
@@ -104,19 +106,23 @@ impl IndexLookup {
                 }
             }
         }
+
         let id = if reads_keys { self.table.keys } else { self.table.chunks.id() };
         if !cx.fetch(id, 0, &self.names.as_batch()) {
             return Ok(false);
         }
+
         let table = cx.shard.point(id, 0);
         self.records.clear();
         table.find(&self.names.as_batch(), &mut self.records);
+
         let mut rows = Vec::with_capacity(self.records.len());
         let mut bytes = 0;
         for record in self.records.iter().map(|record| record.map(|record| table.value(record))) {
             if rows.len() >= SLICE_ROWS || bytes >= SLICE_BYTES {
                 break;
             }
+
             let (group, stored) = if let Some((group, count)) = self.chunked.pop_if(|_| !reads_keys) {
                 self.chunked.extend((count > 1).then_some((group, count - 1)));
                 (group, Stored::Inline(record.unwrap_or_default()))
@@ -124,6 +130,7 @@ impl IndexLookup {
                 self.next_group += 1;
                 (self.next_group as u32 - 1, Stored::read(record))
             };
+
             match stored {
                 Stored::Chunked(head) => self.chunked.push((group, head.chunks)),
                 Stored::Inline(entries) => {
@@ -135,9 +142,11 @@ impl IndexLookup {
                 }
             }
         }
+
         if !rows.is_empty() {
             self.values = self.table.format.decode_columns(rows)?;
         }
+
         Ok(true)
     }
 
@@ -152,6 +161,7 @@ impl IndexLookup {
         let mut others = Vec::new();
         let mut weights = Vec::new();
         let mut bytes = 0;
+
         'slice: while let Some(partner) = self.partners.get(self.paired.0) {
             for row in &self.groups.rows(partner.group as usize)[self.paired.1..] {
                 if own.len() == SLICE_ROWS || bytes >= SLICE_BYTES {
@@ -164,8 +174,10 @@ impl IndexLookup {
                 weights.push(product(partner.weight, changes.weights.get(*row as usize))?);
                 self.paired.1 += 1;
             }
+
             self.paired = (self.paired.0 + 1, 0);
         }
+
         let own = UInt32Array::from(own);
         let others = UInt32Array::from(others);
         let keys = Vec::from_iter(self.plan.key.iter().map(|at| columns[*at].clone()));
@@ -179,11 +191,13 @@ impl IndexLookup {
         } else {
             out.emit(PORT_MAIN, pairs);
         }
+
         if self.paired.0 == self.partners.len() {
             self.partners.clear();
             self.values.clear();
             self.paired = (0, 0);
         }
+
         Ok(())
     }
 }
@@ -205,12 +219,15 @@ impl Operator for IndexLookup {
             None => self.begin(rest.take_front(front_rows(rest, SLICE_ROWS)))?,
         };
         let is_loaded = !self.partners.is_empty() || self.load(cx)?;
+
         if !self.partners.is_empty() {
             self.pair(&changes, cx, out)?;
         }
+
         if self.partners.is_empty() && self.chunked.is_empty() && self.next_group == self.groups.firsts.len() {
             return Ok(if rest.num_rows() > 0 { Progress::More } else { Progress::Done });
         }
+
         self.changes = Some(changes);
         Ok(if is_loaded { Progress::More } else { Progress::Waiting })
     }

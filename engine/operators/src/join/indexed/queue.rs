@@ -55,6 +55,7 @@ impl ChangeQueue {
                 self.block.clear();
             }
         }
+
         Ok(())
     }
 
@@ -64,12 +65,15 @@ impl ChangeQueue {
         for block in self.blocks.clone().take(TAKEN_BLOCKS_MAX) {
             self.names.push(&block.to_le_bytes(), hash_of_part(0, block));
         }
+
         if !cx.fetch(self.table, 0, &self.names.as_batch()) {
             return Ok(None);
         }
+
         let table = cx.shard.point(self.table, 0);
         let mut weights = Vec::new();
         self.rows.clear();
+
         for (at, hash) in self.names.hashes.iter().enumerate() {
             let mut rest = table.get(*hash, self.names.key(at)).unwrap_or_default();
             while let Some((first, copies)) = take_varint(&mut rest).zip(take_varint(&mut rest)) {
@@ -82,9 +86,11 @@ impl ChangeQueue {
                 break;
             }
         }
+
         if self.blocks.is_empty() && table.used_bytes() > IDLE_BYTES_MAX {
             table.clear();
         }
+
         batch(self.format.schema(), self.format.decode_columns(self.rows.iter())?, Weights::from_vec(weights)).map(Some)
     }
 }

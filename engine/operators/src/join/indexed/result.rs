@@ -97,5 +97,6 @@ fn follow(
         make_room(cx.shard)?;
         out.drain_into(&mut |pairs| follow(rest, pairs, cx, emit))?;
     }
+
     Ok(())
 }

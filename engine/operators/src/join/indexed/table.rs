@@ -88,10 +88,12 @@ impl IndexTable {
         if !cx.fetch(self.keys, 0, &delta.keys.as_batch()) {
             return false;
         }
+
         let table = cx.shard.point(self.keys, 0);
         self.found.clear();
         self.names.clear();
         table.find(&delta.keys.as_batch(), &mut self.found);
+
         let changes_max = if self.layout.append_only { 1 } else { usize::MAX };
         for (at, (group, record)) in delta.groups.iter().zip(&self.found).enumerate() {
             let Stored::Chunked(head) = Stored::read(record.map(|record| table.value(record))) else { continue };
@@ -102,9 +104,11 @@ impl IndexTable {
                 }
             }
         }
+
         if !cx.fetch(self.chunks.id(), 0, &self.names.as_batch()) {
             return false;
         }
+
         self.found.clear();
         self.chunks.open(cx.shard).find(&self.names.as_batch(), &mut self.found);
         true
@@ -118,15 +122,19 @@ impl IndexTable {
         if changes.is_empty() {
             return;
         }
+
         self.record.clear();
         self.record.extend_from_slice(shard.point(self.keys, 0).get(key.hash, key.bytes).unwrap_or(&[INLINE]));
+
         let mut done = 0;
         while self.record[0] == INLINE && done < changes.len() && self.change_inline(rows, &mut changes[done]) {
             done += 1;
         }
+
         if done < changes.len() {
             self.change_chunks(shard, key, rows, &mut changes[done..]);
         }
+
         let table = shard.point(self.keys, 0);
         if self.record.len() > 1 {
             table.put(key.hash, key.bytes, &self.record);
@@ -149,15 +157,18 @@ impl IndexTable {
                 break;
             }
         }
+
         if before > 0 {
             self.record.drain(entry);
         } else if change.weight > 0 && self.record.len() > INLINE_BYTES_MAX {
             return false;
         }
+
         change.effect = change.weight.max(-before);
         if before + change.effect > 0 {
             layout.push(&mut self.record, row, copies(before + change.effect));
         }
+
         true
     }
 
@@ -182,6 +193,7 @@ impl IndexTable {
                 self.chunks.set(table, key, &mut head, row, copies(before + change.effect));
             }
         }
+
         self.record.clear();
         if head.weight > 0 {
             self.record.resize(1 + Head::BYTES, CHUNKED);
@@ -212,8 +224,10 @@ impl IndexTable {
                     }
                 }
             }
+
             Ok(())
         })?;
+
         if slice.weights.is_empty() { Ok(()) } else { visit(shard, self.decode(slice)?) }
     }
 

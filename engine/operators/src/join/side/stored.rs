@@ -67,6 +67,7 @@ impl Side {
             slice.value_columns = texts.decode_columns(slice.rows.iter())?;
             visit(shard, slice)
         };
+
         let layout = rows.layout();
         let mut slice = StoredRows::default();
         scan_point(shard, heads, |shard, records| {
@@ -78,6 +79,7 @@ impl Side {
                 if layout.placement == Placement::Counted && own.weight > 0 {
                     slice.push(key, value, &[], Counts { weight: own.weight, matches, expiry_us: 0 });
                 }
+
                 // The last round is for the rows in the key's record.
                 for chunk in 0..=own.chunks {
                     if slice.counts.len() >= SLICE_ROWS || slice.keys.bytes.len() + slice.rows.byte_len() >= SLICE_BYTES {
@@ -91,8 +93,10 @@ impl Side {
                     make_room_if_full(shard)?;
                 }
             }
+
             Ok(())
         })?;
+
         if slice.counts.is_empty() { Ok(()) } else { flush(shard, slice) }
     }
 
@@ -120,6 +124,7 @@ impl Side {
         let count = stored.counts.len();
         let batch = reshape.apply(&[stored.key_columns.as_slice(), &stored.value_columns].concat(), count)?;
         self.texts.encode(&batch, shard, &mut self.unstamped)?;
+
         let passes = map.filter.as_ref().map(|filter| passing(filter, batch)).transpose()?;
         let kept: Vec<usize> = (0..count).filter(|row| passes.as_ref().is_none_or(|passes| passes[*row])).collect();
         let mut rows = Rows::default();
@@ -131,11 +136,13 @@ impl Side {
                 let stamp = if self.stamps_rows { old_stamp.unwrap_or(&[0; STAMP_BYTES]).as_slice() } else { &[] };
                 rows.push(concat(&mut self.name, &[self.unstamped.row(*row), stamp]));
             }
+
             let key = Key::of(&stored.keys, same[0]);
             let found = shard.point(heads, HEADS_BYTES).get(key.hash, key.bytes);
             let mut record = KeyRecord::read(found.map(|bytes| concat(&mut copy, &[bytes])));
             let mut head = record.heads[at];
             concat(&mut self.inline, &[record.inline[at]]);
+
             let counted = rows.iter().zip(same.iter().map(|row| stored.counts[*row]));
             if self.appends() {
                 let table = self.rows.open(shard);
@@ -145,6 +152,7 @@ impl Side {
                     self.merge(shard, key, &mut head, row, counts);
                 }
             }
+
             let table = shard.point(heads, HEADS_BYTES);
             if packs {
                 record.heads[at] = head;
@@ -153,8 +161,10 @@ impl Side {
             } else {
                 table.change(key.hash, key.bytes, |value, _| head.write(&mut value[at * Head::BYTES..]));
             }
+
             make_room_if_full(shard)?;
         }
+
         Ok(())
     }
 
@@ -167,6 +177,7 @@ impl Side {
             self.rows.get(table, key, *head, row)
         };
         counts.weight += before.weight;
+
         if self.ttl_us.is_some() {
             let name = concat(&mut self.name, &[&key::hash(row).to_le_bytes(), key.bytes]);
             if before.weight > 0 {
@@ -175,6 +186,7 @@ impl Side {
             }
             self.expiry.set(shard, counts.expiry_us, key.hash, name, &[]);
         }
+
         self.set(shard, key, head, row, counts);
     }
 

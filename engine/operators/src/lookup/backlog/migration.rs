@@ -31,6 +31,7 @@ impl Backlog {
     ) -> Result<()> {
         self.load(from)?;
         make_room(from)?;
+
         let mut keys = Keys::default();
         for Waiting { batch, watermark, attempts } in self.clear() {
             key.encode(&batch.rows, &mut keys)?;
@@ -38,6 +39,7 @@ impl Backlog {
             for (row, hash) in (0..).zip(&keys.hashes) {
                 shares[to.owner(*hash)].push(row);
             }
+
             for (part, rows) in to.parts.iter_mut().zip(shares).filter(|(_, rows)| !rows.is_empty()) {
                 let last = part.shard.ordered(self.table).range(Bound::Unbounded, Bound::Unbounded).next_back();
                 let number =
@@ -46,6 +48,7 @@ impl Backlog {
                 self.unload(part.shard)?;
             }
         }
+
         Ok(())
     }
 

@@ -22,11 +22,13 @@ impl LookupJoin {
         if self.is_stateless() && old.is_stateless() {
             return Ok(None);
         }
+
         let new = &self.plan;
         let old = &old.plan;
         let map = edit.only_map()?;
         require(new.right == old.right && new.is_outer == old.is_outer, "it reads other rows or columns of its lookup table")?;
         map.require_key(&old.left.keys, &new.left.keys)?;
+
         match (&old.retractions, &new.retractions) {
             (Retractions::SameTable, Retractions::SameTable) => Ok(None),
             (Retractions::Pinned(old, _), Retractions::Pinned(new, _)) => {

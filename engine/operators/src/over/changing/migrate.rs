@@ -51,12 +51,14 @@ impl ChangingOver {
         require(timing(old) == timing(self), "it has another window")?;
         now.require_partitions(before, map)?;
         let reshape = map.reshape_all(map.is_append_only)?;
+
         // Peers are ordered by their bytes, and the emitted results depend on that order.
         let equal: Vec<usize> = before.by.keys.iter().copied().chain(before.by.order.iter().map(|(column, _)| *column)).collect();
         require(
             self.window.is_some() || reshape.keeps_order(&equal) || now.calls.iter().all(ignores_ties),
             "rows that tie in its order would change places",
         )?;
+
         let fit = reshape.fit().and(now.fit_of_calls(before));
         Ok((reshape, fit))
     }
@@ -76,6 +78,7 @@ impl StoredState for ChangingOver {
         let (reshape, _) = accepted(self.conversion(old, edit))?;
         copy_table(from.shard, old.closing.table(), to.shard, self.closing.table())?;
         old.stored().convert(&reshape, None, from.shard, to.shard, self.rows)?;
+
         if self.window.is_none() {
             self.evaluator.open(to.shard);
             require_same_overflows(old.count_results(from.shard)? == self.count_results(to.shard)?)?;
@@ -99,6 +102,7 @@ impl StoredState for ChangingOver {
             this.emit(&mut cx, &mut out)?;
             out.batches.into_iter().try_for_each(|(_, batch)| emit(batch))
         };
+
         let by = self.plan.by.clone();
         let mut partition = None::<Vec<u8>>;
         CountedTable { table: self.rows, input: &by.input, keys: &by.keys }.scan(shard, |shard, keys, rows| {
@@ -112,8 +116,10 @@ impl StoredState for ChangingOver {
                 }
                 self.stretches.push(kept.order, kept.row, [0, kept.count])?;
             }
+
             Ok(())
         })?;
+
         flush(self, shard)
     }
 

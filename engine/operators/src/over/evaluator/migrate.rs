@@ -23,6 +23,7 @@ impl Evaluator {
         for part in &mut to.parts {
             part.saved.clear();
         }
+
         for (_, _, sliding) in &self.aggregates {
             let own = rests
                 .iter_mut()
@@ -32,6 +33,7 @@ impl Evaluator {
                 super::push_saved(part.saved, &saved);
             }
         }
+
         Ok(())
     }
 
@@ -46,6 +48,7 @@ impl Evaluator {
     /// Refuses unless all of its aggregates follow from the slots of `old`.
     pub(in crate::over) fn mappings(&self, old: &Self, map: &ColumnMap) -> Verdict<FrameMappings> {
         const NEW: &str = "a new aggregate does not follow from what is stored";
+
         // The row's position follows the input's columns.
         let sources = map.sources.iter().copied().chain([Some(map.old.fields().len())]).collect();
         let map = ColumnMap::new(old.plan.numbered_schema(), self.plan.numbered_schema(), sources);

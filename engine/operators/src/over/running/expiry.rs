@@ -18,6 +18,7 @@ impl Forget for RunningOver {
             if let Some(timer_us) = self.head.timer_us {
                 self.timers.cancel(cx.shard, timer_us, *hash, key);
             }
+
             for ordinal in (self.evaluator.needed_from(&self.head.cursor)..self.head.count).chain(self.pinned.iter().copied()) {
                 row.clear();
                 push_part(&mut row, *hash, key, ordinal);
@@ -25,6 +26,7 @@ impl Forget for RunningOver {
             }
             push_part(&mut self.forgotten, *hash, key, 0);
         }
+
         self.emit(None, cx, out)
     }
 }

@@ -49,15 +49,18 @@ impl RunningOver {
             "it has another order",
         )?;
         now.require_partitions(before, map)?;
+
         let reshape = map.reshape_all(true)?;
         let frames = self.evaluator.frames.iter().map(|frame| old.evaluator.frames.iter().position(|old| old == frame));
         let frames = frames.collect::<Option<Vec<_>>>().ok_or("it has a new frame")?;
         let is_gone = |frame: &Frame| frame.end > Some(0) && !self.evaluator.frames.contains(frame);
         require(!old.evaluator.frames.iter().any(is_gone), "its rows wait for a frame that it no longer has")?;
+
         let has_rows =
             now.calls.iter().filter_map(kept_row).all(|row| before.calls.iter().any(|call| kept_row(call) == Some(row)));
         let has_partitions = before.range_back().is_none() || now.range_back().is_some();
         require(has_rows && has_partitions, "a new function needs rows that it has not kept")?;
+
         let mappings = self.evaluator.mappings(&old.evaluator, map)?;
         let fit = reshape.fit().and(now.fit_of_calls(before));
         let fit = mappings.iter().fold(fit, |fit, (_, mapping)| fit.and(mapping.fit.clone()));
@@ -79,6 +82,7 @@ impl StoredState for RunningOver {
         let Conversion { frames, mappings, reshape, .. } = accepted(self.conversion(old, edit))?;
         copy_table(from.shard, old.timers.table(), to.shard, self.timers.table())?;
         *to.saved = self.evaluator.convert(&old.evaluator, &mappings, from.shard, to.shard)?;
+
         scan_point(from.shard, old.heads, |_, heads| {
             for (hash, key, head) in heads.iter() {
                 self.head.load(Some(head), &old.evaluator)?;
@@ -88,15 +92,18 @@ impl StoredState for RunningOver {
             }
             make_room(to.shard)
         })?;
+
         let mut encoded = Rows::default();
         scan_point(from.shard, old.rows, |_, records| {
             let rows = records.values.iter().map(|record| record.get(POSITION_BYTES..).ok_or_else(damaged));
             reshape.rewrite(rows.collect::<Result<Vec<_>>>()?, &mut encoded)?;
+
             for ((hash, key, record), row) in records.iter().zip(encoded.iter()) {
                 let (partition, ordinal) = key.split_last_chunk().ok_or_else(damaged)?;
                 let partition_hash = if self.plan.by.keys.is_empty() { 0 } else { crate::key::hash(partition) };
                 let head = to.shard.point(self.heads, 0).get(partition_hash, partition).ok_or_else(damaged)?;
                 self.head.load(Some(head), &self.evaluator)?;
+
                 // Nothing would ever remove a row that only the old calls needed.
                 let ordinal = i64::from_le_bytes(*ordinal);
                 if ordinal >= self.evaluator.needed_from(&self.head.cursor) || self.pinned.contains(&ordinal) {
@@ -106,6 +113,7 @@ impl StoredState for RunningOver {
                     to.shard.point(self.rows, 0).put(hash, key, &self.record);
                 }
             }
+
             make_room(to.shard)
         })
     }
@@ -118,11 +126,13 @@ impl StoredState for RunningOver {
             columns.push(Arc::new(Int64Array::from(counts)) as ArrayRef);
             emit("partitions", named(names.clone().zip(columns), heads.len())?)
         })?;
+
         scan_point(shard, self.rows, |_, records| {
             let rows =
                 self.format.decode(records.values.iter().map(|record| record.get(POSITION_BYTES..).unwrap_or_default()))?;
             emit("rows", shown(&DeltaBatch::append(rows), &self.plan.by.keys)?)
         })?;
+
         Ok(true)
     }
 }

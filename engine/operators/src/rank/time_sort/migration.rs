@@ -43,6 +43,7 @@ impl StoredState for TimeSort {
         let old = downcast_mut::<Self>(old)?;
         let reshape = accepted(self.reshape(old, edit))?;
         to.saved.clone_from(from.saved);
+
         scan_ordered(from.shard, old.waiting.table(), |_, records| {
             self.partitions.encode(&reshape.rewrite(records.values.iter(), &mut self.encoded)?)?;
             for (at, (_, record, _)) in records.iter().enumerate() {

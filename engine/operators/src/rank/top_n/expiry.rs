@@ -26,6 +26,7 @@ impl Forget for TopN {
                 self.emit(None, out)?;
             }
         }
+
         self.emit(None, out)
     }
 }

@@ -25,6 +25,7 @@ impl TopN {
         require(new.append_only == old.append_only, "its input has started or stopped retracting rows")?;
         require(Ranks { are_shown: old.ranks.are_shown, ..new.ranks } == old.ranks, "it keeps other ranks")?;
         require(new.ties == old.ties, "it breaks ties in another way")?;
+
         let is_same_window = match (&old.window, &new.window) {
             (Some(old), Some(new)) => new.continues(old, map),
             (old, new) => old.is_none() && new.is_none(),
@@ -32,6 +33,7 @@ impl TopN {
         require(is_same_window, "it has another window")?;
         new.by.require_same(&old.by, map)?;
         let reshape = map.reshape_all(new.append_only)?;
+
         // A delete finds its row by the row's bytes, so tied rows would have to be sorted again, and others would be the best.
         let equal: Vec<usize> = old.by.keys.iter().copied().chain(old.by.order.iter().map(|(column, _)| *column)).collect();
         let may_reorder = new.append_only || new.ranks.function != RankFunction::RowNumber;
@@ -46,10 +48,12 @@ impl TopN {
             rows.sort_by(|a, b| key_order::compare(a.order, b.order).then_with(|| self.texts.compare(a.row, b.row)));
         }
         self.ranking.load(&[])?;
+
         for same in rows.chunk_by(|a, b| is_by_row && self.texts.compare(a.row, b.row).is_eq()) {
             let entry = self.ranking.entry(same[0].order, same[0].row, same.iter().map(|row| row.count).sum());
             self.ranking.entries.push(entry);
         }
+
         Ok(())
     }
 
@@ -58,6 +62,7 @@ impl TopN {
         scan_prefix(from, old.reserve, old.reserved.prefix(), |_, records| {
             let stored = records.iter().map(|(_, key, value)| old.reserved.read((key, value))).collect::<Result<Vec<_>>>()?;
             self.partitions.encode(&reshape.rewrite(stored.iter().map(|stored| stored.row), &mut self.encoded)?)?;
+
             let table = to.ordered(self.reserve);
             for (at, stored) in stored.iter().enumerate() {
                 let order = self.partitions.orders.key(at);
@@ -71,6 +76,7 @@ impl TopN {
                     self.reserved.set(table, order, row, count);
                 }
             }
+
             make_room_if_full(to)
         })
     }
@@ -94,6 +100,7 @@ impl StoredState for TopN {
         let reshape = accepted(self.reshape(old, edit))?;
         old.texts.open(from.shard)?;
         self.texts.open(to.shard)?;
+
         scan_point(from.shard, old.best, |from, records| {
             // All rows of the slice are rewritten together, and then dealt back to their partitions.
             let mut rows = Rows::default();
@@ -107,29 +114,35 @@ impl StoredState for TopN {
                 }
                 ends.push((counts.len(), old.ranking.has_reserve));
             }
+
             let batch = reshape.rewrite(rows.iter(), &mut self.encoded)?;
             self.partitions.encode(&batch)?;
             self.texts.encode(&batch, to.shard, &mut self.encoded)?;
             let orders = std::mem::take(&mut self.partitions.orders);
             let rows = std::mem::take(&mut self.encoded);
+
             let mut start = 0;
             for ((hash, key, _), (end, has_reserve)) in records.iter().zip(ends) {
                 let ranked = (start..end).map(|at| CountedRow { order: orders.key(at), row: rows.row(at), count: counts[at] });
                 self.load_converted(ranked.collect())?;
                 start = end;
+
                 if has_reserve {
                     old.reserved.seek_to(hash, key);
                     self.reserved.seek_to(hash, key);
                     self.convert_reserve(old, &reshape, from, to.shard)?;
                 }
                 self.ranking.has_reserve = has_reserve;
+
                 let (count, counter) = self.ranking.rank();
                 self.ranking.write(count, &counter, &mut self.record)?;
                 to.shard.point(self.best, 0).put(hash, key, &self.record);
                 make_room_if_full(to.shard)?;
             }
+
             Ok(())
         })?;
+
         self.late_start.after_us = old.late_start.after_us;
         *to.saved = self.save();
         copy_table(from.shard, old.closing.table(), to.shard, self.closing.table())
@@ -153,8 +166,10 @@ impl StoredState for TopN {
                     out.drain_into(emit)?;
                 }
             }
+
             Ok(())
         })?;
+
         self.emit(None, &mut out)?;
         out.drain_into(emit)
     }
@@ -167,6 +182,7 @@ impl StoredState for TopN {
             let batch = DeltaBatch::new(batch_of(&self.plan.by.input, columns, rows.len())?, weights);
             emit(part, shown(&batch, &self.plan.by.keys)?)
         };
+
         let mut ranking = Ranking::new(self.plan.ranks);
         let mut reserved = CountedRows::default();
         scan_point(shard, self.best, |shard, records| {
@@ -178,6 +194,7 @@ impl StoredState for TopN {
                     rows.push(ranking.row(entry));
                     counts.push(entry.count);
                 }
+
                 if ranking.has_reserve {
                     reserved.seek_to(hash, key);
                     scan_prefix(shard, self.reserve, reserved.prefix(), |_, records| {
@@ -186,8 +203,10 @@ impl StoredState for TopN {
                     })?;
                 }
             }
+
             show("rows", &rows.iter().zip(counts).map(|(row, count)| CountedRow { order: &[], row, count }).collect::<Vec<_>>())
         })?;
+
         Ok(true)
     }
 }

@@ -60,6 +60,7 @@ pub(super) fn columns(fields: &Fields, rows: &mut [&[u8]], texts: &Rows) -> Resu
 
 fn column(data_type: &DataType, rows: &mut [&[u8]], texts: &Rows) -> Result<ArrayRef> {
     let nulls = &mut Nulls { rows: rows.len(), valid: None };
+
     // Arrow's messages may quote values.
     let converted = |plain: ArrayRef| cast(&plain, data_type).map_err(|_| damaged());
     match data_type {
@@ -121,6 +122,7 @@ fn bodies<'b, 'r: 'b>(rows: &mut [&'r [u8]], nulls: &mut Nulls, of_null: &'b [u8
             None => of_null,
         });
     }
+
     Ok(bodies)
 }
 
@@ -142,6 +144,7 @@ fn numbers(data_type: &DataType, rows: &mut [&[u8]], nulls: &mut Nulls) -> Resul
     fn narrow<T: ArrowNativeType>(rows: &mut [&[u8]], nulls: &mut Nulls, value: impl Fn(u64) -> T) -> Result<Buffer> {
         heads(rows, nulls, value).map(Buffer::from_vec)
     }
+
     let values = match (data_type, data_type.primitive_width().ok_or_else(damaged)?) {
         (DataType::Float32, _) => narrow(rows, nulls, |head| (head as u32).swap_bytes())?,
         (DataType::Float64, _) => narrow(rows, nulls, u64::swap_bytes)?,
@@ -161,6 +164,7 @@ fn numbers(data_type: &DataType, rows: &mut [&[u8]], nulls: &mut Nulls) -> Resul
             Buffer::from_vec(words)
         }
     };
+
     let data = ArrayData::builder(data_type.clone()).len(rows.len()).add_buffer(values).nulls(nulls.finish());
     data.align_buffers(true).build().map(make_array).map_err(|_| damaged())
 }
@@ -171,6 +175,7 @@ pub(super) fn skip(data_type: &DataType, bytes: &mut &[u8]) -> Option<()> {
         return skip(values, bytes);
     }
     let Some(head) = varint::read(bytes)? else { return Some(()) };
+
     match data_type.primitive_width() {
         Some(width) => (1..width / 8).try_for_each(|_| take_varint(bytes).map(drop)),
         None if *data_type == DataType::Boolean || head >= FIRST_REFERENCE => Some(()),
@@ -191,6 +196,7 @@ fn lists(data_type: &DataType, item: &FieldRef, rows: &mut [&[u8]], nulls: &mut 
         }
         lengths.push(elements.len() - before);
     }
+
     let values = column(item.data_type(), &mut elements, texts)?;
     let item = item.clone();
     let lengths = lengths.iter().copied();

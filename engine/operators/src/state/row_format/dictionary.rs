@@ -100,6 +100,7 @@ impl Dictionary {
         let Some(table) = self.table else { return Ok(()) };
         self.texts.clear();
         self.by_hash.clear();
+
         scan_ordered(shard, table, |_, records| {
             for (_, name, value) in records.iter() {
                 let number = self.texts.len() as u32;
@@ -125,6 +126,7 @@ impl Dictionary {
                 columns[trial.column].references = self.references(&columns[trial.column], count, trial, shard);
             }
         }
+
         self.trials = trials;
         write_rows(&columns, count, out);
         Ok(())
@@ -139,6 +141,7 @@ impl Dictionary {
             if row % HASHED_ROWS == 0 {
                 self.prepare(column, row..count, &mut hashes);
             }
+
             let text = column.text(row);
             let hash = hashes[row % HASHED_ROWS];
             if TEXT_BYTES.contains(&text.len()) {
@@ -148,6 +151,7 @@ impl Dictionary {
             }
             trial.rows += 1;
             trial.repeats += usize::from(*reference != 0);
+
             if trial.rows == TRIAL_ROWS {
                 if trial.repeats < TRIAL_ROWS / REPEATS_PART {
                     *trial = Trial { column: trial.column, resting_rows: RESTING_ROWS, ..Trial::default() };
@@ -157,6 +161,7 @@ impl Dictionary {
                 trial.repeats = 0;
             }
         }
+
         references
     }
 
@@ -181,6 +186,7 @@ impl Dictionary {
         if self.texts.byte_len() >= BYTES_MAX.min(shard.budget_bytes() / BUDGET_PART) || !repeats() {
             return None;
         }
+
         let number = self.texts.len() as u32;
         let mut value = Vec::new();
         push_varint(&mut value, text.len() as u64);
@@ -240,10 +246,12 @@ impl Dictionary {
         if self.texts.is_empty() {
             return to.deal_point(from, table);
         }
+
         let mut targets = vec![Self { table: self.table, ..Self::new(self.format.clone()) }; to.parts.len()];
         for (target, part) in targets.iter_mut().zip(&mut to.parts) {
             target.open(part.shard)?;
         }
+
         let mut rewritten = Vec::new();
         scan_point(from, table, |_, records| {
             for (hash, key, record) in records.iter() {
@@ -267,6 +275,7 @@ impl Dictionary {
                 None => out.extend_from_slice(value),
             }
         }
+
         Ok(())
     }
 }

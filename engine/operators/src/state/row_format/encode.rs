@@ -44,6 +44,7 @@ pub(super) fn write_rows(columns: &[Column], count: usize, out: &mut Rows) {
     out.ends.resize(count, 0);
     let room = columns.iter().map(|column| column.bytes_max(count)).sum::<usize>() + SPARE_BYTES;
     out.bytes.resize(room.max(out.bytes.len()), 0);
+
     let bytes = out.bytes.as_mut_slice();
     let mut at = 0;
     for (row, end) in out.ends.iter_mut().enumerate() {
@@ -125,6 +126,7 @@ impl Column {
             *at += 1;
             return;
         }
+
         let bytes = match &self.values {
             Values::Numbers(numbers) => return varint::write(out, at, numbers[row]),
             Values::Wide(numbers, words) => {
@@ -143,6 +145,7 @@ impl Column {
                 {
                     prefetch(long_text(views, *coming));
                 }
+
                 let view = views.views()[row];
                 let length = view as u32 as usize;
                 if length <= INLINE_BYTES_MAX {
@@ -151,9 +154,11 @@ impl Column {
                     *at += length;
                     return;
                 }
+
                 long_text(views, view)
             }
         };
+
         varint::write(out, at, bytes.len() as u64);
         out[*at..][..bytes.len()].copy_from_slice(bytes);
         *at += bytes.len();
@@ -193,10 +198,12 @@ fn numbers(array: &ArrayRef) -> Result<Values> {
     fn each<const N: usize>(bytes: &[u8], number: impl Fn([u8; N]) -> u64) -> Values {
         Values::Numbers(bytes.as_chunks::<N>().0.iter().map(|value| number(*value)).collect())
     }
+
     let width = array.data_type().primitive_width().ok_or_else(|| Diagnostic::internal(array.data_type()))?;
     let array = array.as_ref();
     let bytes =
         downcast_primitive_array!(array => array.values().inner().as_slice(), other => return Err(Diagnostic::internal(other)));
+
     Ok(match (array.data_type(), width) {
         (DataType::Float32, _) => each(bytes, |value| u32::from_be_bytes(value).into()),
         (DataType::Float64, _) => each(bytes, u64::from_be_bytes),

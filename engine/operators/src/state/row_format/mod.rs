@@ -97,6 +97,7 @@ impl RowFormat {
 
 fn can_keep(data_type: &DataType) -> bool {
     use DataType as T;
+
     match data_type {
         T::Null | T::Boolean | T::Utf8 | T::LargeUtf8 | T::Utf8View => true,
         T::Binary | T::LargeBinary | T::BinaryView | T::FixedSizeBinary(_) => true,

@@ -44,6 +44,7 @@ impl Number {
             }
             (Self::Whole(value), _) => push_varint(out, zigzag(value.try_into().ok()?)),
         }
+
         Some(())
     }
 }

@@ -50,10 +50,12 @@ impl Joined {
         if left.is_empty() {
             return Ok(());
         }
+
         let mut weights = if weights.is_empty() { Weights::Ones(left.len()) } else { Weights::from_vec(weights) };
         let with_partner = |partners: &[Option<u32>]| -> UInt32Array {
             UInt32Array::from_iter_values((0..partners.len() as u32).filter(|row| partners[*row as usize].is_some()))
         };
+
         let mut columns = sides[LEFT].format.decode_columns(left.iter())?;
         let mut versions = sides[RIGHT].format.decode_columns(right.iter())?;
         if let Some(condition) = &plan.condition {
@@ -64,6 +66,7 @@ impl Joined {
                 partners[rows.value(pair as usize) as usize] = Some(pair);
             }
         }
+
         if partners.contains(&None) {
             if !plan.is_outer {
                 let rows = with_partner(&partners);
@@ -74,6 +77,7 @@ impl Joined {
             }
             versions = taken(&versions, &partners.into())?;
         }
+
         columns.extend(versions);
         out.emit(PORT_MAIN, DeltaBatch::new(output_rows(plan, columns, times)?, weights));
         Ok(())
@@ -91,5 +95,6 @@ pub(super) fn output_rows(plan: &AsOfPlan, mut columns: Vec<ArrayRef>, times: Ve
         let asked = asked.with_data_type(columns[at].data_type().clone());
         columns.extend([Arc::new(offsets_ms) as ArrayRef, Arc::new(asked)]);
     }
+
     assemble(&plan.output, columns, count)
 }

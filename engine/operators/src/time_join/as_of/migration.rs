@@ -42,6 +42,7 @@ fn rewritten(records: &Records, side_of: SideOf, reshapes: &[Reshape; 2]) -> Res
     for side in [LEFT, RIGHT] {
         reshapes[side].rewrite(rows_of(records, side_of, side)?, &mut rows[side])?;
     }
+
     let mut values = Rows::default();
     let mut new = Vec::new();
     for (_, key, value) in records.iter() {
@@ -55,6 +56,7 @@ fn rewritten(records: &Records, side_of: SideOf, reshapes: &[Reshape; 2]) -> Res
         next[side] += 1;
         values.push(&new);
     }
+
     Ok(values)
 }
 
@@ -70,8 +72,10 @@ impl AsOfPlan {
             (plan.direction, discriminant(&plan.versions), plan.offsets_us.clone(), plan.is_outer, plan.clock, plan.slack_us)
         };
         require(form(self) == form(old), "it is another kind of join")?;
+
         let maps = edit.maps::<2>(false)?;
         require(maps[RIGHT].pairs(filters[0].as_slice(), filters[1].as_slice()), "its versions have another filter")?;
+
         // A retraction ends the version of its key, and isn't compared with the stored row.
         let reshape = |side: usize| self.inputs[side].reshape(&old.inputs[side], &maps[side]);
         Ok([reshape(LEFT)?, reshape(RIGHT)?])
@@ -95,6 +99,7 @@ impl StoredState for AsOfJoin {
         let old = downcast_mut::<Self>(old)?;
         let reshapes = accepted(self.plan.reshapes(&old.plan, [old.filter, self.filter], edit))?;
         to.saved.clone_from(from.saved);
+
         let queues = (old.queue.timers.table(), self.queue.timers.table());
         for ((old_table, table), side_of) in [(queues, in_queue as SideOf), ((old.parked, self.parked), |_, _| Some(LEFT))] {
             scan_ordered(from.shard, old_table, |_, records| {
@@ -106,6 +111,7 @@ impl StoredState for AsOfJoin {
                 make_room(to.shard)
             })?;
         }
+
         scan_point(from.shard, old.current, |_, records| {
             let values = rewritten(records, |_, _| Some(RIGHT), &reshapes)?;
             let table = to.shard.point(self.current, 0);
@@ -114,6 +120,7 @@ impl StoredState for AsOfJoin {
             }
             make_room(to.shard)
         })?;
+
         copy_table(from.shard, old.arrived, to.shard, self.arrived)
     }
 

@@ -27,6 +27,7 @@ fn rows_of(records: &Records) -> Result<Vec<StoredRow<'_>>> {
             rows.push(StoredRow { record, id, bytes });
         }
     }
+
     Ok(rows)
 }
 
@@ -56,17 +57,21 @@ impl Buckets {
     ) -> Result<()> {
         let mut rows = Rows::default();
         let mut chunk = Vec::new();
+
         scan_point(from, old.table, |from, records| {
             let stored = rows_of(records)?;
             let stays = rewrite(stored.iter().map(|row| row.bytes).collect(), &mut rows)?;
+
             let mut staying =
                 stored.iter().enumerate().filter(|(at, _)| stays.as_ref().is_none_or(|stays| stays[*at])).peekable();
             for (record, (hash, name, old_chunk)) in records.iter().enumerate() {
                 let header = Header::of(old_chunk)?;
                 let key = &name[..name.len().checked_sub(size_of::<i64>() + NUMBER_BYTES).ok_or_else(damaged)?];
+
                 // A chunk that loses all its rows is still needed to find those before it.
                 chunk.clear();
                 chunk.extend_from_slice(&old_chunk[..HEADER_BYTES]);
+
                 while let Some((at, stored)) = staying.next_if(|(_, stored)| stored.record == record) {
                     let row = rows.row(at);
                     let id = RowId { location: header.location(chunk.len()), ..stored.id };
@@ -75,10 +80,12 @@ impl Buckets {
                     chunk.extend_from_slice(row);
                     moved(from, to, Moved { key, from: stored.id, to: id, row });
                 }
+
                 to.point(self.table, 0).put(hash, name, &chunk);
                 make_room_if_full(from)?;
                 make_room_if_full(to)?;
             }
+
             Ok(())
         })
     }

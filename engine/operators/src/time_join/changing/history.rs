@@ -71,6 +71,7 @@ impl History {
         if time_us >= self.head(shard, key).hidden_from_us {
             return &[];
         }
+
         let table = &*shard.ordered(self.versions);
         let [from, to] = &mut self.bounds;
         let mut range = |first, last| table.range(Included(key.position(from, first)), Included(key.position(to, last)));
@@ -90,10 +91,12 @@ impl History {
             let before = table.range(Included(key.position(end, i64::MIN)), own).next_back();
             first = before.map_or(i64::MIN, |(name, _)| key.time_in(name) + 1);
         }
+
         if self.direction != Direction::Forward {
             let after = table.range(own, Included(key.position(end, i64::MAX))).next();
             last = after.map_or(i64::MAX, |(name, _)| key.time_in(name) - 1);
         }
+
         first..=last
     }
 }

@@ -61,6 +61,7 @@ impl StoredState for ChangingAsOfJoin {
             let table = to.shard.ordered(self.left);
             identity.rewrite(stored.iter().map(|(name, _)| name.row), &mut rows)?;
             whole.rewrite(stored.iter().map(|(name, emitted)| emitted.row(name)), &mut wholes)?;
+
             let versions = rewritten(stored.iter().map(|(_, emitted)| emitted.version), &right)?;
             for (at, (name, emitted)) in stored.iter().enumerate() {
                 let record = [name.position, rows.row(at)].concat();
@@ -69,8 +70,10 @@ impl StoredState for ChangingAsOfJoin {
                 Emitted { count: emitted.count + equal, whole, version: &versions[at] }.write(&mut self.value);
                 table.put(&record, &self.value);
             }
+
             make_room(to.shard)
         })?;
+
         scan_ordered(from.shard, old.history.versions, |_, records| {
             let versions = rewritten(records.values.iter(), &right)?;
             let table = to.shard.ordered(self.history.versions);
@@ -79,6 +82,7 @@ impl StoredState for ChangingAsOfJoin {
             }
             make_room(to.shard)
         })?;
+
         copy_table(from.shard, old.history.heads, to.shard, self.history.heads)
     }
 
@@ -93,6 +97,7 @@ impl StoredState for ChangingAsOfJoin {
             for (name, emitted) in &left_rows(records)? {
                 emitted.push(name, emitted.count, &mut joined);
             }
+
             // A pair whose condition fails was reported when it was joined.
             let rows = &mut RowAccounts { policy: RowPolicy::Skip, ..RowAccounts::default() };
             let mut cx =
@@ -109,6 +114,7 @@ impl StoredState for ChangingAsOfJoin {
             let counts = Weights::from_vec(stored.iter().map(|(_, emitted)| emitted.count).collect());
             emit("left", shown(&DeltaBatch::new(rows, counts), &[])?)
         })?;
+
         scan_ordered(shard, self.history.versions, |_, records| {
             self.sides[RIGHT].show(
                 "versions",
@@ -116,6 +122,7 @@ impl StoredState for ChangingAsOfJoin {
                 emit,
             )
         })?;
+
         Ok(true)
     }
 }

@@ -20,6 +20,7 @@ impl IntervalJoin {
         let form =
             |plan: &IntervalPlan| (plan.kind, plan.distance_us.clone(), plan.clock, plan.slack_us, plan.condition.is_some());
         require(form(new) == form(old), "it is another kind of join, or has other bounds")?;
+
         let maps = edit.maps::<2>(new.kind == JoinType::Inner)?;
         let reshape = |side: usize| {
             maps[side].require_filter_within(new.inputs[side].width)?;
@@ -67,6 +68,7 @@ impl StoredState for IntervalJoin {
                 },
             )?;
         }
+
         Ok(())
     }
 

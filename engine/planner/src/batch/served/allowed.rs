@@ -62,6 +62,7 @@ fn refusal(expr: &Expr) -> Option<String> {
         Expr::Cast(Cast { field, .. }) | Expr::TryCast(TryCast { field, .. }) => field.data_type().clone(),
         _ => return None,
     };
+
     (fixed_elements(&made) > FIXED_ELEMENTS_MAX)
         .then(|| format!("a type of fixed size has more than {FIXED_ELEMENTS_MAX} elements"))
 }
@@ -69,6 +70,7 @@ fn refusal(expr: &Expr) -> Option<String> {
 /// The most elements that a NULL of this type, or of one inside it, may hold.
 fn fixed_elements(kind: &DataType) -> usize {
     use DataType as T;
+
     let size = |size: i32| usize::try_from(size).unwrap_or(usize::MAX);
     let sum = |kinds: Vec<&DataType>| kinds.into_iter().map(fixed_elements).fold(0, usize::saturating_add);
     match kind {

@@ -36,6 +36,7 @@ fn as_list(search: &Expr, schema: &DFSchema, room: &mut usize) -> Option<Expr> {
     let Expr::ScalarFunction(call) = search else { return None };
     let ("array_has", [array, column @ Expr::Column(_)]) = (call.name(), &call.args[..]) else { return None };
     let ScalarValue::List(array) = constant(array).filter(|array| !array.is_null())? else { return None };
+
     let elements = array.value(0);
     let kind = column.get_type(schema).ok()?;
     let of_elements = elements.data_type();
@@ -43,6 +44,7 @@ fn as_list(search: &Expr, schema: &DFSchema, room: &mut usize) -> Option<Expr> {
     if !is_alike && (kind != *of_elements || !kind.is_primitive()) {
         return None;
     }
+
     *room = room.checked_sub(elements.len())?;
     // An element that the column's type lacks equals none of its values.
     let elements = arrow::compute::cast(&elements, &kind).ok()?;

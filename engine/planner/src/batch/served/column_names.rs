@@ -26,8 +26,10 @@ pub(super) fn of(query: &Query, width: usize) -> Vec<Option<String>> {
             _ => break &[][..],
         };
     };
+
     let is_one = |item: &&SelectItem| matches!(item, SelectItem::UnnamedExpr(_) | SelectItem::ExprWithAlias { .. });
     let mut names = vec![None; width];
+
     // A star stands for an unknown number of columns.
     if items.len() == width || !items.iter().all(|item| is_one(&item)) {
         for (name, item) in names.iter_mut().zip(items.iter().take_while(is_one)) {
@@ -37,15 +39,18 @@ pub(super) fn of(query: &Query, width: usize) -> Vec<Option<String>> {
             *name = of_item(item);
         }
     }
+
     // The planner tells apart columns that are selected twice.
     let column = |item: &SelectItem| match item {
         SelectItem::UnnamedExpr(expr @ (Expr::Identifier(_) | Expr::CompoundIdentifier(_))) => own_name(expr),
         _ => None,
     };
+
     let mut seen = HashSet::new();
     for (name, item) in names.iter_mut().zip(items).filter(|_| items.len() == width) {
         *name = column(item).filter(|column| !seen.insert(column.clone())).or(name.take());
     }
+
     names
 }
 

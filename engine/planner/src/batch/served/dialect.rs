@@ -55,6 +55,7 @@ pub(super) fn rewrite(query: &mut Query) {
                     "ntile" if call.over.is_some() => "INT",
                     _ => return ControlFlow::Continue(()),
                 };
+
                 if let Ok(mut cast) = expression_at(&format!("CAST(0 AS {kind})"), ast::Spanned::span(expr))
                     && let ast::Expr::Cast { expr: value, .. } = &mut cast
                 {
@@ -64,6 +65,7 @@ pub(super) fn rewrite(query: &mut Query) {
             }
             _ => {}
         }
+
         ControlFlow::Continue(())
     });
 }
@@ -88,6 +90,7 @@ pub(super) fn correct_values(query: &mut Query) -> crate::error::Result<()> {
         {
             return synonyms::filled(&template, &[value], expr).map(Some);
         }
+
         match plain_call(expr) {
             Some((name, args)) if name.value.eq_ignore_ascii_case("array_length") && args.len() == 2 => {
                 synonyms::filled("nullif(CAST($1 AS INT), 0)", &[expr], expr).map(Some)
@@ -109,6 +112,7 @@ pub(super) fn with_client_text(plan: LogicalPlan, client_text: &Arc<ScalarUDF>) 
             }
             is_written
         };
+
         let mut change = |expr: Expr| {
             expr.transform_up(|mut part| {
                 let is_changed = match &mut part {

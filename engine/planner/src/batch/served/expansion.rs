@@ -83,6 +83,7 @@ impl Visitor for Expansion<'_> {
         if first_size_argument(&names::last(name).to_lowercase()).is_none() {
             return ControlFlow::Continue(());
         }
+
         walk::expressions(factor, |expr| {
             if let Expr::Function(call) = expr
                 && let Ok(function) = self.functions.udf(&names::last(&call.name).to_lowercase())

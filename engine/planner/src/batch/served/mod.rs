@@ -94,12 +94,14 @@ impl QueryPlanner {
         let mut state = session_state(Some(environment), zone, PlanVersion::NEWEST).map_err(Diagnostic::internal)?;
         // Nothing spills, so sorts needn't reserve memory for it.
         *state.config_mut() = state.config().clone().with_batch_size(batch_rows).with_sort_spill_reservation_bytes(0);
+
         // It allocates for the whole LIMIT at once.
         state.config_mut().options_mut().optimizer.enable_topk_aggregation = false;
         state.config_mut().options_mut().sql_parser.enable_subquery_sort_elimination = false;
         for function in rounding::functions() {
             state.register_udf(Arc::new(function)).map_err(Diagnostic::internal)?;
         }
+
         Ok(Self { state, zone })
     }
 
@@ -122,26 +124,32 @@ impl QueryPlanner {
         let written = query_of(&mut statement)?.clone();
         let functions = adapt(query_of(&mut statement)?)?;
         rewrite::statement(&mut statement, true).into_iter().next().map_or(Ok(()), Err)?;
+
         let mut query = query_of(&mut statement)?.clone();
         let mut context = self.empty_context().map_err(Diagnostic::internal)?;
         if let Some(operators) = client_dialect.clone() {
             context.register_expr_planner(operators).map_err(Diagnostic::internal)?;
         }
+
         for function in &functions {
             context.register_udf(ScalarUDF::clone(function));
         }
+
         register_tables(&mut query, &context, resolve)?;
         numbers::write_out_numbers_of(&mut query);
         name_expressions(&mut query);
         dialect::rewrite(&mut query);
         dialect::correct_values(&mut query)?;
+
         let mut types = declared.to_vec();
         types.resize(parameters::count(&query)?.max(declared.len()), None);
+
         if types.contains(&None)
             && let Ok(plan) = self.logical(&context, query.clone(), &types, sql)
         {
             parameters::infer(&plan, &mut types).map_err(Diagnostic::internal)?;
         }
+
         let parameters = types.iter_mut().map(|known| known.get_or_insert(DataType::Utf8View).clone()).collect();
         let plan = self.logical(&context, query, &types, sql)?;
         let plan =
@@ -168,6 +176,7 @@ impl QueryPlanner {
     ) -> Result<(Arc<dyn ExecutionPlan>, Arc<TaskContext>)> {
         let mut state = self.state.clone();
         state.config_mut().set_extension(budget);
+
         let plan = parameters::bind(query.plan.clone(), values).and_then(array_search::as_lists);
         let context = SessionContext::new_with_state(state);
         let plan = runtime()?.block_on(async {
@@ -195,15 +204,19 @@ impl QueryPlanner {
         rewrite_functions(context, self.zone, &mut query).map_err(failed)?;
         dialect::search_interruptibly(&mut query);
         expansion::check(&query, context)?;
+
         let schema_of =
             |query: Box<Query>| Some(logical(&runtime, context, self.zone, *query).ok()?.inputs().first()?.schema().clone());
         scopes::rewrite(&mut query, &schema_of, &|name| context.udaf(name).is_ok());
+
         let plan = logical(&runtime, context, self.zone, query).map_err(failed)?;
         plan_size::check(&plan).map_err(failed)?;
+
         // `SELECT … INTO` and `WITH … INSERT` parse as queries.
         let reads_only = datafusion::prelude::SQLOptions::new().with_allow_ddl(false).with_allow_dml(false);
         reads_only.with_allow_statements(false).verify_plan(&plan).map_err(|_| not_a_query())?;
         allowed::check(&plan)?;
+
         let plan = subquery_order::keep(plan).and_then(self::types::apply).map_err(failed)?;
         let plan = crate::bind::types::json_columns::in_place_of_unions(plan, || true).map_err(failed)?;
         match context.udf(CLIENT_TEXT) {
@@ -249,10 +262,12 @@ fn query_of(statement: &mut Statement) -> Result<&mut Query> {
     if *emit != Emit::default() {
         return Err(Diagnostic::new(Code::EmitMisplaced, "EMIT is not supported here").hint("use SUBSCRIBE to follow a view"));
     }
+
     if size::steps(&**query, &mut |_| Ok(0))? > STEPS_MAX {
         return Err(Diagnostic::new(Code::QueryTooLarge, format!("the query has more than {STEPS_MAX} steps"))
             .hint("split it, or move a part of it into a materialized view"));
     }
+
     Ok(query)
 }
 
@@ -260,6 +275,7 @@ fn query_of(statement: &mut Statement) -> Result<&mut Query> {
 fn register_tables(query: &mut Query, context: &SessionContext, resolve: &mut Resolve<'_>) -> Result<()> {
     let mut count = 0;
     relations::window_inputs_as_subqueries(query);
+
     relations::change(query, |factor| {
         let TableFactor::Table { name, alias, args: None, .. } = factor else { return Ok(()) };
         let parts: Vec<Ident> = name.0.iter().filter_map(ObjectNamePart::as_ident).cloned().collect();

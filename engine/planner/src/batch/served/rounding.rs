@@ -24,6 +24,7 @@ pub(super) fn template(kind: &CastKind, to: &ast::DataType) -> Option<String> {
         ast::DataType::Timestamp(Some(digits @ 0..6), zone) => (digits, ast::DataType::Timestamp(Some(6), zone), false),
         _ => return None,
     };
+
     let round = if can_fail { ROUND_TIME } else { TRY_ROUND_TIME };
     let cast = if is_try { "TRY_CAST" } else { "CAST" };
     Some(format!("CAST({round}({cast}($1 AS {exact}), {}) AS {to})", 10_u64.pow(6 - digits as u32)))
@@ -70,6 +71,7 @@ impl ScalarUDFImpl for Round {
             let error = Diagnostic::new(Code::InvalidCast, "the time rounds to 24:00:00, which is out of range");
             return Err(external(error.hint("keep more digits, or use TRY_CAST to get NULL")));
         }
+
         let values: Int64Array = values.unary_opt(|us| is_valid(us).then_some(us));
         Ok(ColumnarValue::Array(cast(&values, call.return_type())?))
     }

@@ -48,6 +48,7 @@ fn with_ordered_calls(aggregate: Aggregate) -> Result<Aggregate> {
     let has_call = |test: &dyn Fn(&AggregateFunction) -> bool| {
         aggregate.aggr_expr.iter().any(|call| matches!(call.clone().unalias(), Expr::AggregateFunction(call) if test(&call)))
     };
+
     // DataFusion needs all calls of `string_agg` to have the same order.
     let orders_texts = !has_call(&|call| call.func.name() == "string_agg" && !call.params.order_by.is_empty());
     let lacks_order = |AggregateFunction { func, params }: &AggregateFunction| {
@@ -55,10 +56,12 @@ fn with_ordered_calls(aggregate: Aggregate) -> Result<Aggregate> {
             && params.order_by.is_empty()
             && !params.distinct
     };
+
     if !has_call(&lacks_order) {
         return Ok(aggregate);
     }
     let Some((input, order)) = with_sort_keys(&aggregate.input)? else { return Ok(aggregate) };
+
     let mut add_order = |call: Expr| {
         call.transform_down(|mut part| {
             if let Expr::AggregateFunction(call) = &mut part
@@ -69,6 +72,7 @@ fn with_ordered_calls(aggregate: Aggregate) -> Result<Aggregate> {
             Ok(Transformed::yes(part))
         })
     };
+
     let names = NamePreserver::new_for_projection();
     let calls = aggregate.aggr_expr.into_iter().map(|call| Ok(keep_names(&names, call, &mut add_order)?.data));
     Aggregate::try_new_with_schema(Arc::new(input), aggregate.group_expr, calls.collect::<Result<_>>()?, aggregate.schema)
@@ -78,6 +82,7 @@ fn with_ordered_calls(aggregate: Aggregate) -> Result<Aggregate> {
 fn with_ordered_rows(window: Window) -> Result<LogicalPlan> {
     let Some((input, order)) = with_sort_keys(&window.input)? else { return Ok(LogicalPlan::Window(window)) };
     let names = NamePreserver::new_for_projection();
+
     let mut others = Vec::new();
     let mut ordered = Vec::new();
     let mut has_own_order = false;
@@ -90,6 +95,7 @@ fn with_ordered_rows(window: Window) -> Result<LogicalPlan> {
             // DataFusion gives a RANGE frame a constant key.
             let mut keys = params.partition_by.iter().chain(params.order_by.iter().map(|key| &key.expr));
             has_own_order |= keys.any(|key| !matches!(key, Expr::Literal(..)));
+
             if params.order_by.is_empty()
                 && params.window_frame.units == WindowFrameUnits::Rows
                 && !BY_PEERS.contains(&fun.name())
@@ -98,15 +104,19 @@ fn with_ordered_rows(window: Window) -> Result<LogicalPlan> {
                 group = &mut ordered;
             }
         }
+
         group.push(name.restore(call));
     }
+
     let mut plan = unsorted(input)?.data;
     for calls in [others, ordered].into_iter().filter(|calls| !calls.is_empty()) {
         plan = LogicalPlan::Window(Window::try_new(calls, Arc::new(plan))?);
     }
+
     if !has_own_order {
         plan = LogicalPlan::Sort(Sort { expr: order, input: Arc::new(plan), fetch: None });
     }
+
     Ok(LogicalPlan::Projection(Projection::new_from_schema(Arc::new(plan), window.schema)))
 }
 
@@ -123,10 +133,12 @@ fn with_sort_keys(plan: &LogicalPlan) -> Result<Option<(LogicalPlan, Vec<SortExp
         let order = Vec::from_iter(sort.expr.iter().enumerate().map(|(at, key)| key.with_expr(ident(name(at)))));
         return Ok(Some((LogicalPlan::Sort(Sort { expr: order.clone(), input, fetch: sort.fetch }), order)));
     }
+
     if !keeps_order(plan) && !matches!(plan, LogicalPlan::Limit(_)) {
         return Ok(None);
     }
     let Some((input, order)) = with_sort_keys(plan.inputs()[0])? else { return Ok(None) };
+
     let plan = match plan {
         LogicalPlan::Projection(projection) => {
             let columns = projection.expr.iter().chain(order.iter().map(|key| &key.expr)).cloned().collect();
@@ -137,6 +149,7 @@ fn with_sort_keys(plan: &LogicalPlan) -> Result<Option<(LogicalPlan, Vec<SortExp
         }
         _ => plan.with_new_exprs(plan.expressions(), vec![input])?,
     };
+
     let columns = plan.schema().columns().split_off(plan.schema().fields().len() - order.len());
     let order = order.iter().zip(columns).map(|(key, column)| key.with_expr(Expr::Column(column))).collect();
     Ok(Some((plan, order)))

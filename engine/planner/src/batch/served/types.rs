@@ -127,6 +127,7 @@ fn correct(mut expr: Expr, schema: &DFSchema, is_numeric: &dyn Fn(&Expr) -> bool
         Expr::WindowFunction(call) if call.fun.name() == "avg" => leave_room_for_fraction(&mut call.params.args, schema),
         _ => false,
     };
+
     Ok(Transformed::new_transformed(expr, is_changed))
 }
 
@@ -182,6 +183,7 @@ fn with_typed_literals(union: &Union) -> Result<Option<Union>> {
             }
         }
     }
+
     is_changed.then(|| Union::try_new_with_loose_types(inputs)).transpose()
 }
 

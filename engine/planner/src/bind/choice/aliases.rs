@@ -46,10 +46,12 @@ fn can_be_repeated(value: &mut Expr, alias: &str) -> bool {
         }
         _ => ControlFlow::Continue(()),
     };
+
     let is_own_name = |part: &mut Expr| match part {
         Expr::Identifier(name) if name.value.eq_ignore_ascii_case(alias) => ControlFlow::Break(()),
         _ => ControlFlow::Continue(()),
     };
+
     walk::expressions(value, is_random).is_continue()
         && walk::outer_expressions_mut(value, is_own_name).is_continue()
         && value.to_string().len() <= ALIASED_BYTES_MAX

@@ -75,6 +75,7 @@ impl Visitor for ArrayUses {
             }
             _ => {}
         }
+
         ControlFlow::Continue(())
     }
 }

@@ -96,6 +96,7 @@ impl ExprPlanner for Chooser {
         let Some(choice) = [Choice::Spelling, Choice::InputSpelling, Choice::Fallback].into_iter().find(is_it) else {
             return Ok(PlannerResult::Original(expr));
         };
+
         let RawBinaryExpr { left: written, right: others, .. } = expr;
         let exists = scope_of(&written, schema).is_some();
         Ok(PlannerResult::Planned(match choice {
@@ -112,10 +113,12 @@ fn spelled(written: Expr, others: Expr, schema: &DFSchema, needs_own_scope: bool
     let mut found = split_binary_owned(others, Operator::Or);
     let scopes = found.iter().filter_map(|other| scope_of(other, schema));
     let Some(nearest) = scopes.min().filter(|scope| !needs_own_scope || *scope == Scope::Own) else { return Ok(written) };
+
     found.retain(|other| scope_of(other, schema) == Some(nearest));
     if found.len() == 1 {
         return Ok(found.remove(0));
     }
+
     let is_qualified = written.try_as_col().is_none_or(|column| column.relation.is_some());
     let name = |expr: &Expr| match expr {
         Expr::Column(column) | Expr::OuterReferenceColumn(_, column) if !is_qualified => format!("`{}`", column.name),

@@ -80,6 +80,7 @@ impl VisitorMut for Marker {
                 | ast::Expr::Cast { .. }
                 | ast::Expr::Nested(_)
         );
+
         if depth >= DEPTH && is_value {
             let null = || ast::Expr::Value(Value::Null.with_empty_span());
             let part = std::mem::replace(expr, null());
@@ -88,9 +89,11 @@ impl VisitorMut for Marker {
             self.has_marked = true;
             depth = 0;
         }
+
         if let Some(above) = self.depths.last_mut() {
             *above = (*above).max(depth);
         }
+
         ControlFlow::Continue(())
     }
 }
@@ -104,6 +107,7 @@ impl ExprPlanner for Parts {
         if !matches!(&expr.op, BinaryOperator::Custom(op) if op == MARK) {
             return Ok(PlannerResult::Original(expr));
         }
+
         // Don't hide expressions that the planner must inspect or can't type.
         let field = if is_of_row(&expr.left) { expr.left.to_field(schema).ok() } else { None };
         Ok(PlannerResult::Planned(match field {
@@ -145,6 +149,7 @@ pub(crate) fn columns_of(expr: &Expr) -> Vec<Column> {
         }
         Ok(TreeNodeRecursion::Continue)
     });
+
     columns
 }
 

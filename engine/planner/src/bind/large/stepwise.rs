@@ -66,6 +66,7 @@ pub(crate) fn cut(plan: LogicalPlan, config: &Arc<ConfigOptions>, zone: Zone) ->
         if !has_deep {
             return Ok(Transformed::no(node));
         }
+
         let schema = merge_schema(&node.inputs());
         let names = NamePreserver::new(&node);
         let cutter = Cutter { schema: &schema, config, zone, is_settled: false };
@@ -91,6 +92,7 @@ pub(crate) fn to_be_inlined(expr: Expr, schema: &DFSchema, config: &Arc<ConfigOp
     if parts <= INLINED_MAX || expr.exists(|part| Ok(!is_plain(part)))? {
         return Ok(expr);
     }
+
     Cutter { schema, config, zone, is_settled: true }.step(expr)
 }
 
@@ -99,6 +101,7 @@ fn is_deeper(expr: &Expr, levels: usize) -> bool {
     if levels == 0 {
         return true;
     }
+
     let mut found = false;
     let _always_walks = expr.apply_children(|child| {
         found = is_deeper(child, levels - 1);
@@ -160,6 +163,7 @@ impl Cutter<'_> {
             let terms = terms.into_iter().cloned().collect();
             return self.concatenation(terms);
         }
+
         let mut depth = 0;
         let mut is_plain = is_plain(&expr);
         let done = expr.map_children(|child| {
@@ -187,6 +191,7 @@ impl Cutter<'_> {
             is_plain: left.is_plain && right.is_plain,
             expr: Expr::BinaryExpr(BinaryExpr::new(Box::new(left.expr), Operator::StringConcat, Box::new(right.expr))),
         };
+
         let is_text =
             |term: &Cut| matches!(term.expr.get_type(self.schema), Ok(DataType::Utf8 | DataType::Utf8View | DataType::LargeUtf8));
         let whole = if terms.iter().all(is_text) {
@@ -203,6 +208,7 @@ impl Cutter<'_> {
     fn step(&self, expr: Expr) -> Result<Expr> {
         let mut before = Before::default();
         let expr = before.take(expr)?;
+
         let reads = columns_of(&expr);
         let mut fields = Vec::with_capacity(reads.len());
         for column in &reads {
@@ -215,9 +221,11 @@ impl Cutter<'_> {
                 }
             });
         }
+
         let schema = Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?);
         before.add(self.compiled(expr, reads, &schema)?);
         let args = before.inputs.iter().map(|(column, _)| Expr::Column(column.clone())).collect();
+
         let function = Stepwise {
             signature: of_columns(before.inputs.len()),
             steps: before.order,
@@ -236,11 +244,13 @@ impl Cutter<'_> {
                 None => (expr, field),
             });
         }
+
         let input = LogicalPlan::EmptyRelation(EmptyRelation { produce_one_row: false, schema: schema.clone() });
         let plan = LogicalPlan::Projection(Projection::try_new(vec![expr.alias("value")], Arc::new(input))?);
         let LogicalPlan::Projection(done) = bind::resolve_types(plan, self.config, self.zone)? else {
             return Err(DataFusionError::Internal("expected a projection after analysis".into()));
         };
+
         let field = done.schema.field(0).clone();
         let expr = done.expr.into_iter().next().ok_or_else(|| DataFusionError::Internal("missing step".into()))?;
         Ok((expr.unalias(), field))
@@ -249,6 +259,7 @@ impl Cutter<'_> {
     fn compiled(&self, expr: Expr, reads: Vec<Column>, schema: &DFSchemaRef) -> Result<Step> {
         let (expr, planned) = self.settle(expr, schema)?;
         constants::check_expr(&expr, schema, &sqlparser::ast::Expr::Value(sqlparser::ast::Value::Null.with_empty_span()))?;
+
         // `IS NULL` must read even a NOT NULL column, rather than be folded from the declaration.
         let nullable = schema.iter().map(|(q, f)| (q.cloned(), Arc::new(f.as_ref().clone().with_nullable(true)))).collect();
         let nullable = Arc::new(DFSchema::new_with_metadata(nullable, HashMap::new())?);
@@ -258,9 +269,11 @@ impl Cutter<'_> {
         let compiled = physical(&expr, schema)?;
         let mut hasher = DefaultHasher::new();
         (&expr, &reads).hash(&mut hasher);
+
         let name = format!("{:x}", hasher.finish());
         let kind = compiled.data_type(schema.as_arrow())?;
         let field = Field::new(&name, kind, planned.is_nullable()).with_metadata(planned.metadata().clone());
+
         Ok(Step {
             column: Column::new(Some(TableReference::bare(STEPS)), name),
             expr,
@@ -280,9 +293,11 @@ fn concatenated(expr: &Expr) -> Option<Vec<&Expr>> {
         terms.push(&**right);
         at = left;
     }
+
     if terms.len() < CHAIN_MAX {
         return None;
     }
+
     terms.push(at);
     terms.reverse();
     Some(terms)
@@ -326,9 +341,11 @@ impl Before {
             let is_over_columns =
                 function.inputs.iter().zip(&call.args).all(|((column, _), arg)| arg.try_as_col() == Some(column));
             let Some(last) = function.steps.last().filter(|_| is_over_columns) else { return Ok(expr) };
+
             for (column, field) in &function.inputs {
                 self.read(column.clone(), field);
             }
+
             for step in &function.steps {
                 if !self.steps.contains_key(&step.column) {
                     self.add(step.clone());
@@ -336,6 +353,7 @@ impl Before {
             }
             return Ok(Expr::Column(last.column.clone()));
         }
+
         match expr {
             Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::And | Operator::Or), right }) => {
                 Ok(Expr::BinaryExpr(BinaryExpr::new(Box::new(self.take(*left)?), op, right)))
@@ -413,6 +431,7 @@ pub(crate) fn written_out(expr: &Expr) -> Option<Result<Expr, &[Expr]>> {
         }
         sizes.insert(&step.column, size);
     }
+
     let mut values: HashMap<&Column, Expr> =
         function.inputs.iter().map(|(column, _)| column).zip(call.args.iter().cloned()).collect();
     for step in &function.steps {
@@ -425,6 +444,7 @@ pub(crate) fn written_out(expr: &Expr) -> Option<Result<Expr, &[Expr]>> {
         let Ok(value) = value else { return Some(Err(call.args.as_slice())) };
         values.insert(&step.column, value.data);
     }
+
     Some(function.steps.last().and_then(|step| values.remove(&step.column)).ok_or(call.args.as_slice()))
 }
 
@@ -484,17 +504,20 @@ impl ScalarUDFImpl for Stepwise {
         // With only constant arguments, the result is the same for all rows.
         let is_constant = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         let rows = if is_constant { 1 } else { args.number_rows };
+
         let mut values: Vec<ArrayRef> = Vec::with_capacity(args.args.len() + self.steps.len());
         for (arg, (_, field)) in args.args.iter().zip(&self.inputs) {
             let value = arg.to_array(rows)?;
             values.push(if value.data_type() == field.data_type() { value } else { cast(&value, field.data_type())? });
         }
+
         for (step, places) in self.steps.iter().zip(self.places()) {
             let columns = places.iter().map(|at| values[*at].clone()).collect();
             let options = RecordBatchOptions::new().with_row_count(Some(rows));
             let batch = RecordBatch::try_new_with_options(step.schema.clone(), columns, &options)?;
             values.push(step.compiled.evaluate(&batch)?.into_array(rows)?);
         }
+
         let value = values.pop().ok_or_else(|| DataFusionError::Internal("no step".into()))?;
         Ok(if is_constant { ColumnarValue::Scalar(ScalarValue::try_from_array(&value, 0)?) } else { ColumnarValue::Array(value) })
     }

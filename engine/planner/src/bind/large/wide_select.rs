@@ -40,9 +40,11 @@ fn parts(query: &Query) -> Option<Vec<Query>> {
         && select.having.is_none()
         && select.qualify.is_none()
         && select.named_window.is_empty();
+
     if select.projection.len() <= WIDE || !is_plain || !groups_by_columns(select) {
         return None;
     }
+
     let is_value = |item: &SelectItem| match item {
         SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => !spreads(expr),
         _ => false,
@@ -50,14 +52,17 @@ fn parts(query: &Query) -> Option<Vec<Query>> {
     if !select.projection.iter().all(is_value) {
         return None;
     }
+
     // The query without its select list, repeated for each part.
     let mut frame = query.clone();
     if let SetExpr::Select(select) = frame.body.as_mut() {
         select.projection = Vec::new();
     }
+
     if frame.to_string().len() > FRAME_BYTES_MAX {
         return None;
     }
+
     let part = |items: &[SelectItem]| {
         let mut part = frame.clone();
         if let SetExpr::Select(select) = part.body.as_mut() {
@@ -77,6 +82,7 @@ fn groups_by_columns(select: &Select) -> bool {
                 && !matches!(expr, ast::Expr::Identifier(column) if column.value == alias.value))
         })
     };
+
     let given: HashSet<String> = select
         .projection
         .iter()
@@ -85,6 +91,7 @@ fn groups_by_columns(select: &Select) -> bool {
             _ => None,
         })
         .collect();
+
     keys.iter().all(|key| match key {
         ast::Expr::Identifier(name) => !given.contains(&name.value.to_ascii_lowercase()) || !is_given(name),
         ast::Expr::CompoundIdentifier(_) => true,
@@ -109,6 +116,7 @@ fn side_by_side(plans: Vec<LogicalPlan>) -> Option<LogicalPlan> {
     let mut input: Option<Arc<LogicalPlan>> = None;
     let mut calls: Vec<Expr> = Vec::new();
     let mut known: HashSet<Expr> = HashSet::new();
+
     for plan in plans {
         let LogicalPlan::Projection(Projection { expr, input: below, .. }) = plan else { return None };
         exprs.extend(expr);
@@ -124,6 +132,7 @@ fn side_by_side(plans: Vec<LogicalPlan>) -> Option<LogicalPlan> {
             _ => {}
         }
     }
+
     let input = match input?.as_ref() {
         LogicalPlan::Aggregate(first) => {
             let whole = Aggregate::try_new(first.input.clone(), first.group_expr.clone(), calls).ok()?;

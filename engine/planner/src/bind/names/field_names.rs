@@ -29,6 +29,7 @@ pub(crate) fn name_expressions(query: &mut Query) {
             _ => {}
         }
     }
+
     in_body(&mut query.body);
 }
 
@@ -36,6 +37,7 @@ fn name_expression(item: &mut SelectItem) {
     let SelectItem::UnnamedExpr(expr) = item else { return };
     let mut text = expr.to_string();
     let lower = text.to_ascii_lowercase();
+
     // A field keeps its own name, regardless of its parent expression.
     if let Expr::CompoundFieldAccess { access_chain, .. } = expr
         && let Some(AccessExpr::Dot(Expr::Value(field))) = access_chain.last()
@@ -43,6 +45,7 @@ fn name_expression(item: &mut SelectItem) {
     {
         text = name;
     }
+
     let has_name = match expr {
         Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Wildcard(_) | Expr::QualifiedWildcard(..) => true,
         // `x::INT` and `CAST(x AS INT)` are called like `x`; UNNEST of a ROW gives several columns.
@@ -50,6 +53,7 @@ fn name_expression(item: &mut SelectItem) {
         Expr::Function(_) => lower == "count(*)" || lower.starts_with("unnest("),
         _ => false,
     };
+
     if !has_name {
         *item = SelectItem::ExprWithAlias { alias: Ident::with_quote('"', text), expr: expr.clone() };
     }

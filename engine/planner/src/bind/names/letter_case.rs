@@ -93,9 +93,11 @@ impl Spellings {
         if NUMBERED.iter().any(|start| lower.strip_prefix(start).is_some_and(|number| number.parse::<usize>().is_ok())) {
             all.insert(lower);
         }
+
         if name.quote_style.is_some() || all.is_empty() {
             return vec![name.value.clone()];
         }
+
         all.take(&name.value).into_iter().chain(all).collect()
     }
 
@@ -106,23 +108,27 @@ impl Spellings {
             Expr::CompoundIdentifier(parts) => parts.as_mut_slice(),
             _ => return,
         };
+
         let mut each: Vec<Vec<String>> = parts.iter().map(|part| self.of(part)).collect();
         if parts.len() > UNRESOLVED_PARTS_MAX {
             for spellings in &mut each[..2] {
                 spellings.truncate(1);
             }
         }
+
         if each.iter().all(|spellings| spellings.len() == 1) {
             for (part, spelling) in parts.iter_mut().zip(each.into_iter().flatten()) {
                 part.value = spelling;
             }
             return;
         }
+
         let mut all: Vec<Vec<&String>> = vec![Vec::new()];
         for spellings in &each {
             let longer = all.iter().flat_map(|start| spellings.iter().map(move |next| [start.as_slice(), &[next]].concat()));
             all = longer.take(SPELLINGS_MAX).collect();
         }
+
         let written: Vec<&String> = parts.iter().map(|part| &part.value).collect();
         // In quotes, a name is never resolved again.
         let exact = |spelling: &Vec<&String>| {
@@ -132,6 +138,7 @@ impl Spellings {
                 Err(path) => Expr::CompoundIdentifier(path),
             }
         };
+
         let others: Vec<Expr> = all.iter().filter(|other| **other != written && !except.contains(other[0])).map(exact).collect();
         if !others.is_empty() {
             *expr = choice.between(exact(&written), &others);
@@ -173,6 +180,7 @@ impl Visitor for Definitions<'_> {
         {
             self.spellings.add_alias(alias);
         }
+
         let call = window::as_window_call(factor).and_then(Result::ok);
         if let TableFactor::Table { name, .. } = call.as_ref().map_or(factor, |call| &call.input) {
             for part in name.0.iter().filter_map(|part| part.as_ident()) {
@@ -185,6 +193,7 @@ impl Visitor for Definitions<'_> {
                 self.spellings.add_columns(&columns);
             }
         }
+
         ControlFlow::Continue(())
     }
 
@@ -206,6 +215,7 @@ impl Visitor for Definitions<'_> {
                 }
             }
         }
+
         ControlFlow::Continue(())
     }
 }
@@ -238,11 +248,13 @@ impl Respeller<'_> {
             }
             ControlFlow::<()>::Continue(())
         };
+
         let _ = walk::outer_expressions_mut(&mut select.projection, &mut note);
         let _ = walk::outer_expressions_mut(&mut select.selection, &mut note);
         if shadowed.is_empty() {
             return;
         }
+
         let is_shadowed = |expr: &Expr| matches!(expr, Expr::Identifier(name) if shadowed.contains(&name.value));
         let as_input = |expr: &mut Expr| {
             if is_shadowed(expr) {
@@ -250,6 +262,7 @@ impl Respeller<'_> {
             }
             ControlFlow::<()>::Continue(())
         };
+
         let _ = walk::outer_expressions_mut(&mut select.group_by, as_input);
         let _ = walk::outer_expressions_mut(&mut select.having, as_input);
         let _ = walk::outer_expressions_mut(&mut select.qualify, as_input);
@@ -257,9 +270,11 @@ impl Respeller<'_> {
         if let Some(OrderBy { kind: OrderByKind::Expressions(order), .. }) = order {
             keys.extend(order.iter_mut().map(|key| &mut key.expr));
         }
+
         if let Some(Distinct::On(on)) = &mut select.distinct {
             keys.extend(on);
         }
+
         for key in keys.into_iter().filter(|key| !(is_shadowed(key) && self.rules.uses(PlanRule::OrderByAlias))) {
             let _ = walk::outer_expressions_mut(key, as_input);
         }
@@ -291,6 +306,7 @@ impl VisitorMut for Respeller<'_> {
     fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<()> {
         let args = window::arguments_mut(factor);
         self.in_window.push(args.is_some());
+
         for arg in args.into_iter().flatten() {
             if let FunctionArg::Named { name, arg: FunctionArgExpr::Expr(keys), .. } = arg
                 && name.value.eq_ignore_ascii_case("PARTITION_KEYS")
@@ -301,6 +317,7 @@ impl VisitorMut for Respeller<'_> {
                 })?;
             }
         }
+
         ControlFlow::Continue(())
     }
 
@@ -318,6 +335,7 @@ impl VisitorMut for Respeller<'_> {
             }
             _ => self.spellings.resolve(expr, Choice::Spelling, &HashSet::new()),
         }
+
         ControlFlow::Continue(())
     }
 }
@@ -334,6 +352,7 @@ pub(crate) fn as_written(error: Diagnostic, text: &str) -> Diagnostic {
             _ => part,
         }
     });
+
     let message = parts.collect::<Vec<_>>().join("`");
     Diagnostic { message, ..error }
 }
@@ -345,6 +364,7 @@ pub(crate) fn located<A: Visit>(ast: &A, error: DataFusionError) -> DataFusionEr
     let mut may_be_string = false;
     let is_quoted =
         |expr: &Expr| matches!(expr, Expr::Identifier(name) if name.quote_style == Some('"') && name.value == field.name);
+
     let _: ControlFlow<()> = walk::expressions(ast, |expr: &Expr| {
         may_be_string |= match expr {
             Expr::BinaryOp { op: BinaryOperator::Eq | BinaryOperator::NotEq, right, .. } => is_quoted(right),
@@ -352,6 +372,7 @@ pub(crate) fn located<A: Visit>(ast: &A, error: DataFusionError) -> DataFusionEr
             Expr::InList { list, .. } => list.iter().any(is_quoted),
             _ => false,
         };
+
         let ident = match expr {
             Expr::Identifier(ident) => Some(ident),
             Expr::CompoundIdentifier(idents) => idents.last(),
@@ -368,6 +389,7 @@ pub(crate) fn located<A: Visit>(ast: &A, error: DataFusionError) -> DataFusionEr
             }
             _ => None,
         };
+
         match ident.filter(|ident| ident.value == field.name) {
             Some(ident) => {
                 place = tokens::span_of(ident.span);
@@ -376,6 +398,7 @@ pub(crate) fn located<A: Visit>(ast: &A, error: DataFusionError) -> DataFusionEr
             None => ControlFlow::Continue(()),
         }
     });
+
     match place {
         Some(place) if may_be_string => {
             let error = schema(found).at(place);

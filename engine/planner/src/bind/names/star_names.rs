@@ -34,6 +34,7 @@ pub(crate) fn make(query: &mut Query, schema_of: &dyn Fn(&str) -> Option<SchemaR
         }
         ControlFlow::Continue(())
     });
+
     let mut names =
         Names { schema_of, is_batch, columns_used, assumed: HashSet::new(), with: Vec::new(), scopes: Vec::new(), refusal: None };
     names.query(query);
@@ -117,6 +118,7 @@ impl Names<'_> {
             }
             _ => return,
         };
+
         // `table.column` in any scope takes precedence over `column.field`.
         for length in (1..=parts.len().min(2)).rev() {
             for (level, scope) in self.scopes.iter().rev().enumerate() {
@@ -124,6 +126,7 @@ impl Names<'_> {
                     *expr = value;
                     return;
                 }
+
                 let mut found = Vec::new();
                 for relation in &scope.relations {
                     let name = relation.name.as_deref().unwrap_or_default();
@@ -134,15 +137,18 @@ impl Names<'_> {
                         );
                     }
                 }
+
                 let spelling = match found[..] {
                     [] => continue,
                     [spelling] if level > 0 || length == parts.len() => spelling,
                     _ => return,
                 };
+
                 let fields = parts.split_off(length);
                 for (part, spelled) in parts.iter_mut().zip(&spelling[2 - length..]) {
                     part.value = (*spelled).to_owned();
                 }
+
                 let column = if length == 1 { Expr::Identifier(parts.remove(0)) } else { Expr::CompoundIdentifier(parts) };
                 *expr = with_fields(column, fields);
                 return;
@@ -166,6 +172,7 @@ impl Names<'_> {
             let columns = renamed(self.query(&mut cte.query), Some(&cte.alias));
             self.with.push((cte.alias.name.value.clone(), columns));
         }
+
         let columns = match query.body.as_mut() {
             SetExpr::Select(select) => self.select(select, &mut query.order_by),
             other => self.body(other),
@@ -199,6 +206,7 @@ impl Names<'_> {
         let TableFactor::Table { name, alias, args: Some(args), .. } = factor else { return None };
         let function = names::last(name);
         let own = alias.as_ref().map_or(&function, |alias| &alias.name.value);
+
         // DataFusion's table function takes only constants. A parameter that has a type is a call of `$n`.
         let needs_array = |part: &Expr| match part {
             Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Subquery(_) => ControlFlow::Break(()),
@@ -206,11 +214,13 @@ impl Names<'_> {
             Expr::Function(call) if names::last(&call.name).starts_with('$') => ControlFlow::Break(()),
             _ => ControlFlow::Continue(()),
         };
+
         let has_column_list = alias.as_ref().is_some_and(|alias| !alias.columns.is_empty());
         let is_streamed = self.is_batch
             && matches!(function.as_str(), "generate_series" | "range")
             && walk::expressions(&args.args, needs_array).is_continue()
             && (has_column_list || own == "value" || !self.columns_used.contains(&own.to_lowercase()));
+
         is_streamed.then(|| Relation {
             name: Some(alias.as_ref().map_or_else(|| format!("{function}()"), |alias| alias.name.value.clone())),
             columns: renamed(Some(vec!["value".to_owned()]), alias.as_ref()),
@@ -225,17 +235,20 @@ impl Names<'_> {
                 scope.relations.push(relation);
                 continue;
             }
+
             series_as_unnest(factor);
             let is_lateral = matches!(factor, TableFactor::Derived { lateral: true, .. } | TableFactor::UNNEST { .. });
             if is_lateral {
                 self.scopes.push(std::mem::take(&mut scope));
             }
+
             let relation = self.relation(factor);
             if is_lateral {
                 scope = self.scopes.pop().unwrap_or_default();
             }
             scope.relations.push(relation);
         }
+
         scope
     }
 
@@ -254,6 +267,7 @@ impl Names<'_> {
             }
             has_using = false;
         }
+
         if has_using {
             let tables = Vec::from_iter(scope.relations.iter().map(|one| (one.name.as_ref(), one.columns.as_ref())));
             match using::choose_sides(select, &tables) {
@@ -261,14 +275,17 @@ impl Names<'_> {
                 Err(refusal) => self.refusal = Some(refusal),
             }
         }
+
         self.scopes.push(scope);
         self.clause(&mut select.selection, true);
         self.clause(&mut select.projection, true);
         self.clause(&mut select.having, false);
         self.clause(order, false);
+
         for join in select.from.iter_mut().flat_map(|from| &mut from.joins) {
             self.clause(&mut join.join_operator, true);
         }
+
         let Scope { relations, joined } = self.scopes.pop()?;
         let items: Vec<Vec<String>> =
             select.projection.iter().map(|item| names_of(item, &relations, self.is_batch)).collect::<Option<_>>()?;
@@ -281,15 +298,18 @@ impl Names<'_> {
                 }
             }
         }
+
         if has_using {
             return None;
         }
+
         for (item, names) in select.projection.iter().zip(&items) {
             if matches!(item, SelectItem::UnnamedExpr(expr) if !matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_)))
             {
                 self.assumed.extend(names.iter().cloned());
             }
         }
+
         let all: HashSet<&String> = items.iter().flatten().collect();
         let count = items.iter().map(Vec::len).sum::<usize>();
         if all.len() == count {
@@ -300,6 +320,7 @@ impl Names<'_> {
             }
             return Some(items.concat());
         }
+
         // Unnested elements keep their given name, which other clauses may use.
         let is_unnest = |item: &SelectItem| {
             matches!(item, SelectItem::UnnamedExpr(Expr::Function(call)) | SelectItem::ExprWithAlias { expr: Expr::Function(call), .. }
@@ -308,6 +329,7 @@ impl Names<'_> {
         if select.projection.iter().any(is_unnest) {
             return None;
         }
+
         let mut taken: HashSet<String> = HashSet::new();
         let mut numbering = Numbering::default();
         let mut fresh = |name: &String| {
@@ -319,6 +341,7 @@ impl Names<'_> {
             taken.insert(free.clone());
             free
         };
+
         let mut projection = Vec::with_capacity(select.projection.len());
         let mut columns = Vec::new();
         for (item, names) in std::mem::take(&mut select.projection).into_iter().zip(&items) {
@@ -334,8 +357,10 @@ impl Names<'_> {
                     projection.extend(listed.zip(&own).map(|(column, name)| named(column.value, name)));
                 }
             }
+
             columns.extend(own);
         }
+
         select.projection = projection;
         Some(columns)
     }
@@ -346,6 +371,7 @@ impl Names<'_> {
             let Some(columns) = relation.columns.as_ref().filter(|all| all.iter().any(|name| self.assumed.contains(name))) else {
                 continue;
             };
+
             let alias = match factor {
                 TableFactor::Derived { alias, .. } => alias,
                 TableFactor::Table { name, alias, args: None, .. }
@@ -355,6 +381,7 @@ impl Names<'_> {
                 }
                 _ => continue,
             };
+
             let name = quoted(relation.name.as_ref().unwrap_or(&format!("__from{at}")));
             alias.get_or_insert(TableAlias { explicit: true, name, columns: Vec::new(), at: None }).columns =
                 columns.iter().map(|name| TableAliasColumnDef { name: quoted(name), data_type: None }).collect();
@@ -374,11 +401,13 @@ impl Names<'_> {
                 columns.extend(WINDOW_COLUMNS.map(str::to_owned));
                 columns
             });
+
             return Relation {
                 name: alias.as_ref().map(|alias| alias.name.value.clone()),
                 columns: renamed(columns, alias.as_ref()),
             };
         }
+
         match factor {
             TableFactor::Table { name, alias, args: None, .. } => {
                 let own = name.0.last().and_then(|part| part.as_ident()).map(|name| name.value.clone());
@@ -509,5 +538,6 @@ fn columns_of(star: &SelectItem, relations: &[Relation], is_batch: bool) -> Opti
             Column { name: name.clone(), value, is_common: false }
         }));
     }
+
     wildcard::listed(options, all, is_batch)
 }

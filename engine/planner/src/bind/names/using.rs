@@ -32,11 +32,13 @@ pub(crate) fn prepare(select: &mut Select) -> bool {
     if !joins(&mut select.from).into_iter().any(has_common_columns) {
         return false;
     }
+
     for (at, relation) in select.from.iter_mut().flat_map(relations).enumerate() {
         if let TableFactor::Derived { alias: alias @ None, .. } = relation {
             *alias = Some(TableAlias { explicit: true, name: quoted(&format!("__from{at}")), columns: Vec::new(), at: None });
         }
     }
+
     true
 }
 
@@ -66,6 +68,7 @@ pub(crate) fn written_out(select: &Select, tables: &[(&String, &Vec<String>)], i
             _ => select.projection.push(old),
         }
     }
+
     resolve_common(&mut select, &all);
     Some((Select { from, ..select }, all))
 }
@@ -79,6 +82,7 @@ pub(crate) fn choose_sides(select: &mut Select, tables: &[Table<'_>]) -> Result<
     let mut listed = Vec::new();
     let mut outer_joins = Vec::new();
     let is_complete = tables.iter().all(|(name, columns)| name.is_some() && columns.is_some());
+
     let mut is_plain = true;
     let mut has_natural = false;
     for join in joins(&mut select.from) {
@@ -96,15 +100,19 @@ pub(crate) fn choose_sides(select: &mut Select, tables: &[Table<'_>]) -> Result<
             }
         }
     }
+
     if outer_joins.is_empty() {
         return Ok(Vec::new());
     }
+
     listed.sort();
     listed.dedup();
+
     let assumed = tables.iter().map(|(name, columns)| name.zip(columns.or((!has_natural).then_some(&listed))));
     if let Some(all) = assumed.collect::<Option<Vec<_>>>().and_then(|tables| replace_common(select, &tables)) {
         return Ok(all);
     }
+
     let has_star = select.projection.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
     let has_bare_name = walk::expressions(select, |expr| match expr {
         Expr::Identifier(name) if has_natural || listed.contains(&name.value) => ControlFlow::Break(()),
@@ -117,11 +125,13 @@ pub(crate) fn choose_sides(select: &mut Select, tables: &[Table<'_>]) -> Result<
         let [left, right] = sides.map(|side| qualifiers[side].iter());
         if is_right_preserved { has_star || has_bare_name.is_break() } else { has_star && right.min() < left.max() }
     });
+
     // If all is known, the query has a mistake, which the planner reports.
     if may_be_null && !(is_complete && is_plain) {
         return Err(Diagnostic::new(Code::UnsupportedJoin, "an outer join with USING or NATURAL is not supported here")
             .hint("write its condition with ON"));
     }
+
     Ok(Vec::new())
 }
 
@@ -148,11 +158,13 @@ fn joins(from: &mut [TableWithJoins]) -> Vec<Join<'_>> {
         }
         end
     }
+
     let mut all = Vec::new();
     let mut start = 0;
     for item in from {
         start = add(item, start, &mut all);
     }
+
     all
 }
 
@@ -160,6 +172,7 @@ fn joins(from: &mut [TableWithJoins]) -> Vec<Join<'_>> {
 fn replace_common(select: &mut Select, tables: &[(&String, &Vec<String>)]) -> Option<Vec<Column>> {
     let all = all_columns(&mut select.from.clone(), tables, false)?;
     let from = std::mem::take(&mut select.from);
+
     // For `*` it takes the table whose name sorts first.
     let first = tables.iter().map(|(name, _)| *name).min();
     let is_taken = |value: &Expr| matches!(value, Expr::CompoundIdentifier(path) if Some(&path[0].value) == first);
@@ -175,6 +188,7 @@ fn replace_common(select: &mut Select, tables: &[(&String, &Vec<String>)]) -> Op
             _ => {}
         }
     }
+
     resolve_common(select, &all);
     select.from = from;
     Some(all)
@@ -198,6 +212,7 @@ fn columns_of(from: &mut TableWithJoins, tables: &mut dyn Iterator<Item = Vec<Co
         Some(inner) => columns_of(inner, tables, is_batch),
         None => tables.next(),
     };
+
     let mut left = side(&mut from.relation)?;
     for join in &mut from.joins {
         let (on, outer) = constraint(&mut join.join_operator)?;
@@ -211,6 +226,7 @@ fn columns_of(from: &mut TableWithJoins, tables: &mut dyn Iterator<Item = Vec<Co
             });
         }
     }
+
     Some(left)
 }
 
@@ -233,6 +249,7 @@ fn joined(mut left: Vec<Column>, mut right: Vec<Column>, on: &mut JoinConstraint
         }
         JoinConstraint::None => return Some([left, right].concat()),
     };
+
     let binary = |left, op, right| Expr::BinaryOp { left: Box::new(left), op, right: Box::new(right) };
     let mut columns = Vec::new();
     let mut equalities = Vec::new();
@@ -240,6 +257,7 @@ fn joined(mut left: Vec<Column>, mut right: Vec<Column>, on: &mut JoinConstraint
         let a = left.remove(position(name, &left)?);
         let b = right.remove(position(name, &right)?);
         equalities.push(binary(a.value.clone(), BinaryOperator::Eq, b.value.clone()));
+
         let value = match outer {
             [_, false] => a.value,
             [false, true] => b.value,
@@ -253,6 +271,7 @@ fn joined(mut left: Vec<Column>, mut right: Vec<Column>, on: &mut JoinConstraint
         };
         columns.push(Column { name: a.name, value, is_common: true });
     }
+
     let condition = equalities.into_iter().reduce(|a, b| binary(a, BinaryOperator::And, b));
     *on = JoinConstraint::On(condition.unwrap_or(Expr::value(sqlparser::ast::Value::Boolean(true))));
     Some([columns, left, right].concat())

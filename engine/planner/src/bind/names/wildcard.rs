@@ -19,20 +19,24 @@ pub(crate) fn listed(options: &WildcardAdditionalOptions, mut columns: Vec<Colum
     if !is_batch && *options != WildcardAdditionalOptions::default() {
         return None;
     }
+
     let excepted = options.opt_except.iter().flat_map(|all| std::iter::once(&all.first_element).chain(&all.additional_elements));
     let excluded = match &options.opt_exclude {
         Some(ExcludeSelectItem::Single(one)) => std::slice::from_ref(one),
         Some(ExcludeSelectItem::Multiple(all)) => all,
         None => &[],
     };
+
     let excluded = excluded.iter().map(|name| names::last_ident(name).filter(|_| name.0.len() == 1));
     for name in excepted.map(Some).chain(excluded) {
         columns.remove(position(name?, &columns)?);
     }
+
     for one in options.opt_replace.iter().flat_map(|all| &all.items) {
         let at = position(&one.column_name, &columns)?;
         columns[at].value = one.expr.clone();
     }
+
     Some(columns)
 }
 

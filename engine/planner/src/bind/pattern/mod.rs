@@ -109,6 +109,7 @@ impl RelationPlanner for PatternPlanner {
         else {
             return Ok(RelationPlanning::Original(Box::new(relation)));
         };
+
         let shape = Shape::new(&pattern, after_match_skip.as_ref(), &symbols).map_err(external)?;
         let input = context.plan(*table)?;
         let all = all_variables(&shape);
@@ -116,12 +117,14 @@ impl RelationPlanner for PatternPlanner {
         let mut keys = Vec::new();
         let mut order = Vec::new();
         let mut values = Vec::new();
+
         let mut results = Vec::new();
         for key in partition_by {
             let Expr::Column(column) = plan(key)? else { return Err(external(not_a_column())) };
             results.push(ident(column_name(keys.len())).alias(&column.name));
             keys.push(Expr::Column(column));
         }
+
         for key in order_by {
             let expr = plan(key.expr)?;
             let is_ascending = key.options.asc.unwrap_or(true);
@@ -134,20 +137,24 @@ impl RelationPlanner for PatternPlanner {
                     "compute the value in a view or subquery",
                 )));
             }
+
             order.push(expr.sort(is_ascending, key.options.nulls_first.unwrap_or(!is_ascending)));
         }
+
         let mut conditions = vec![lit(true); shape.variables.len()];
         for symbol in symbols {
             if let Some(variable) = shape.variable(&symbol.symbol) {
                 conditions[variable] = navigation::bind(&plan(symbol.definition)?, all)?;
             }
         }
+
         for measure in measures {
             let result = navigation::replace(&navigation::bind(&plan(measure.expr)?, all)?, &mut |part| {
                 Ok(navigation::parts(part).map(|_| ident(column_name(keys.len() + index_in(&mut values, part)))))
             })?;
             results.push(result.alias(measure.alias.value));
         }
+
         let node =
             PatternMatch { schema: input.schema().clone(), input, shape, keys, order, conditions, values }.with_schema()?;
         let plan = project(LogicalPlan::Extension(Extension { node: Arc::new(node) }), results)?;

@@ -57,6 +57,7 @@ fn is_stored_value(expr: &Expr) -> bool {
 /// Puts every column under `First`, `Last`, `RowTime`, or an aggregate under `Of`. `all` is the set of all variables.
 pub(super) fn bind(expr: &Expr, all: Variables) -> Result<Expr> {
     use Navigation::{First, Last, Of, Previous, RowTime};
+
     replace(expr, &mut |part| {
         let mut variables = None;
         let (navigation, value, offset, back) = match parts(part) {
@@ -80,6 +81,7 @@ pub(super) fn bind(expr: &Expr, all: Variables) -> Result<Expr> {
             None if !is_stored_value(part) => return Ok(None),
             Some((Of, ..)) | None => (Last, part, 0, 0),
         };
+
         let value = of_one_row(value, all, &mut variables)?;
         let navigate = |value: Expr| {
             let value = if back == 0 { value } else { marked(Previous, value, &[back]) };
@@ -88,6 +90,7 @@ pub(super) fn bind(expr: &Expr, all: Variables) -> Result<Expr> {
         if is_stored_value(&value) {
             return Ok(Some(navigate(value)));
         }
+
         // Computed for the chosen row only, as it may fail for others.
         let value = replace(&value, &mut |part| Ok(is_stored_value(part).then(|| navigate(part.clone()))))?;
         when(navigate(lit(true)), value).end().map(Some)
@@ -106,10 +109,12 @@ fn of_one_row(expr: &Expr, all: Variables, variables: &mut Option<Variables>) ->
             (_, Expr::Column(_)) => (part, all),
             _ => return Ok(None),
         };
+
         if *variables.get_or_insert(own) != own {
             let what = "all columns inside FIRST, LAST, PREV or an aggregate must have the same variable";
             return Err(external(invalid(what, "write LAST(A.x) + LAST(B.x) instead of LAST(A.x + B.x)")));
         }
+
         Ok(Some(value.clone()))
     })
 }

@@ -36,6 +36,7 @@ impl TimeRules {
             }
             _ => None,
         };
+
         let inner = whole.map_or(inner, |text| Expr::Literal(ScalarValue::Utf8View(Some(text)), None));
         let from = inner.to_field(schema)?.1;
         let source = from.data_type();
@@ -48,15 +49,18 @@ impl TimeRules {
             let digits = digits(&inner, schema);
             return Ok(Transformed::yes(time_text(self.on_clock(inner, source)?, digits, target.clone())));
         }
+
         if is_interval(source) && is_text(target) {
             let text = builtin(INTERVAL_TEXT)?.call(vec![inner]);
             return Ok(Transformed::yes(if *target == DataType::Utf8View { text } else { cast(text, plain(&field)) }));
         }
+
         if let (text, DataType::Timestamp(_, Some(_)), false) = (source, target, self.zone.is_utc())
             && is_text(text)
         {
             return Ok(Transformed::yes(cut_to(read_instant(inner, self.zone, is_try), None, &field)));
         }
+
         let is_clock = |kind: &DataType| matches!(kind, DataType::Timestamp(_, None) | DataType::Date32 | DataType::Date64);
         let have = digits(&inner, schema);
         let is_moved = !self.zone.is_utc() || zone_of(source).is_some_and(|zone| zone != UTC);
@@ -68,6 +72,7 @@ impl TimeRules {
             let moved = if same { on_clock } else { cast(on_clock, plain(&field)) };
             return Ok(Transformed::yes(cut_to(moved, have, &field)));
         }
+
         if is_moved && is_clock(source) && matches!(target, DataType::Timestamp(_, Some(_))) {
             let reading = if matches!(source, DataType::Timestamp(..)) {
                 inner
@@ -77,11 +82,13 @@ impl TimeRules {
             let moved = self.at_zone(reading, &self.zone.to_string())?;
             return Ok(Transformed::yes(cut_to(moved, have, &field)));
         }
+
         // Truncate to the target's precision. The inner cast then needn't declare it.
         let is_cut = cuts_times(&field) && !(time_digits(&field).is_some() && have <= time_digits(&field) && have.is_some());
         if is_cut && source != &DataType::Null {
             return Ok(Transformed::yes(time_cut(cast(inner, plain(&field)), &field)));
         }
+
         Ok(Transformed::no(cast(inner, field)))
     }
 
@@ -90,16 +97,19 @@ impl TimeRules {
         let (Expr::Cast(Cast { expr: inner, field }) | Expr::TryCast(TryCast { expr: inner, field })) = &expr else {
             return Ok(expr);
         };
+
         let keeps_zone = match field.data_type() {
             DataType::Timestamp(_, zone) => zone.is_some(),
             DataType::Date32 => false,
             _ => return Ok(expr),
         };
         let is_done = matches!(inner.as_ref(), Expr::ScalarFunction(call) if call.func.name() == WRITTEN_TIME);
+
         // Outside UTC, instants have their own parser.
         if is_done || keeps_zone && !self.zone.is_utc() || !is_text(&inner.get_type(schema)?) {
             return Ok(expr);
         }
+
         let text = match inner.as_ref() {
             Expr::Literal(value, _) => match value.try_as_str().flatten().and_then(|text| as_written(text, keeps_zone)) {
                 Some(text) => Expr::Literal(ScalarValue::Utf8View(Some(text)), None),
@@ -107,6 +117,7 @@ impl TimeRules {
             },
             text => written_time(text.clone(), keeps_zone),
         };
+
         let text = Box::new(text);
         let field = field.clone();
         Ok(match expr {
@@ -121,6 +132,7 @@ impl TimeRules {
         if from.data_type() == to.data_type() && !cuts_times(to) {
             return Ok(value);
         }
+
         let field = Arc::new(Field::new("", to.data_type().clone(), true).with_metadata(to.metadata().clone()));
         if from.data_type() == to.data_type() {
             let have = digits(&value, schema);
@@ -129,6 +141,7 @@ impl TimeRules {
             let is_nested = time_digits(to).is_none();
             return Ok(if fits || is_nested { value } else { time_cut(value, &field) });
         }
+
         let cast = Expr::Cast(Cast { expr: Box::new(value), field });
         cast.transform_up(|expr| self.expr(expr, schema)).map(|done| done.data)
     }

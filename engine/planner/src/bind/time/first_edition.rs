@@ -26,6 +26,7 @@ fn type_of_first(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         }
         _ => None,
     };
+
     Ok(match wanted {
         Some(wanted) => Transformed::yes(Expr::Cast(Cast::new(Box::new(expr), wanted))),
         None => Transformed::no(expr),

@@ -57,6 +57,7 @@ impl TimeRules {
         if let LogicalPlan::TableScan(scan) = &plan {
             schema.merge(&DFSchema::try_from_qualified_schema(scan.table_name.clone(), &scan.source.schema())?);
         }
+
         let names = NamePreserver::new(&plan);
         let is_projection = matches!(plan, LogicalPlan::Projection(_));
         let mut change = |expr: Expr| {
@@ -66,11 +67,13 @@ impl TimeRules {
             };
             if is_projection { done.transform_data(|expr| declare_digits(expr, &schema)) } else { Ok(done) }
         };
+
         let done = plan.map_exprs(|expr| keep_names(&names, expr, &mut change))?;
         let done = match edition {
             Edition::First => done,
             _ => done.map_data(|plan| group_by_length(plan, &schema))?,
         };
+
         // The precision of input columns may have become known too.
         done.map_data(LogicalPlan::recompute_schema)
     }

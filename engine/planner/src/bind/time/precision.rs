@@ -27,6 +27,7 @@ pub(crate) fn digits(expr: &Expr, schema: &dyn ExprSchema) -> Option<u8> {
     if let Some(digits) = time_digits(&field) {
         return Some(digits);
     }
+
     let most = |exprs: &mut dyn Iterator<Item = &Expr>| -> Option<u8> {
         let mut found = None;
         for expr in exprs {
@@ -36,6 +37,7 @@ pub(crate) fn digits(expr: &Expr, schema: &dyn ExprSchema) -> Option<u8> {
         }
         found
     };
+
     match expr {
         Expr::Alias(alias) => digits(&alias.expr, schema),
         Expr::Cast(cast) if matches!(cast.expr.get_type(schema), Ok(DataType::Date32)) => Some(0),
@@ -97,9 +99,11 @@ pub(crate) fn declare_digits(expr: Expr, schema: &DFSchema) -> Result<Transforme
     if matches!(expr, Expr::Column(_)) {
         return Ok(Transformed::no(expr));
     }
+
     let field = expr.to_field(schema)?.1;
     let known = if time_digits(&field).is_some() { None } else { digits(&expr, schema) };
     let Some(known) = known else { return Ok(Transformed::no(expr)) };
+
     let metadata = [(PRECISION_METADATA.to_owned(), known.to_string())].into_iter().collect::<std::collections::HashMap<_, _>>();
     let (relation, name) = expr.qualified_name();
     let alias = match expr {

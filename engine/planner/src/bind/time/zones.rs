@@ -22,9 +22,11 @@ fn refuse_zone_pattern(function: &str, pattern: Option<&Expr>) -> Result<()> {
     else {
         return Ok(());
     };
+
     if !pattern_says_zone(text) {
         return Ok(());
     }
+
     let message = format!("{function}: the pattern '{text}' prints a time zone, which is only supported in UTC");
     Err(external(
         Diagnostic::new(Code::Unsupported, message)
@@ -55,6 +57,7 @@ impl TimeRules {
             }
             return Ok(Transformed::no(Expr::ScalarFunction(call)));
         }
+
         if name == "array_to_string"
             && let Some(list) = call.args.first()
             && let DataType::List(element) = list.get_type(schema)?
@@ -64,10 +67,12 @@ impl TimeRules {
             args[0] = list_text(args[0].clone(), self.zone);
             return Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(call.func, args))));
         }
+
         if matches!(name, "greatest" | "least") {
             let args = justified(call.args, schema)?;
             return Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(call.func, args))));
         }
+
         match properties_of(name).zone {
             ZoneUse::Fields | ZoneUse::Formats => self.localize_arguments(call, schema),
             _ if self.zone.is_utc() => Ok(Transformed::no(Expr::ScalarFunction(call))),
@@ -112,6 +117,7 @@ impl TimeRules {
         if !is_instant || count > if is_bin { 3 } else { 2 } {
             return Ok(Transformed::no(Expr::ScalarFunction(call)));
         }
+
         let mut args = call.args;
         if is_bin && count == 2 {
             args.push(Expr::Literal(ScalarValue::TimestampMicrosecond(Some(0), None), None));
@@ -127,6 +133,7 @@ impl TimeRules {
         if !matches!(short.get_type(schema)?, DataType::Interval(_) | DataType::Timestamp(..)) {
             return Ok(Transformed::no(Expr::BinaryExpr(binary)));
         }
+
         let kinds = (binary.left.get_type(schema)?, binary.right.get_type(schema)?);
         if let (DataType::Timestamp(..), DataType::Timestamp(..)) = &kinds
             && zone_of(&kinds.0).is_some() != zone_of(&kinds.1).is_some()
@@ -139,6 +146,7 @@ impl TimeRules {
                 right: Box::new(right),
             })));
         }
+
         let (time, kind, interval) = match &kinds {
             (kind @ DataType::Timestamp(_, Some(_)), DataType::Interval(_)) => (&binary.left, kind, &binary.right),
             (DataType::Interval(_), kind @ DataType::Timestamp(_, Some(_))) if binary.op == Operator::Plus => {
@@ -146,12 +154,15 @@ impl TimeRules {
             }
             _ => return Ok(Transformed::no(Expr::BinaryExpr(binary))),
         };
+
         if zone_of(kind) != Some(UTC) || is_time_alone(interval) {
             return Ok(Transformed::no(Expr::BinaryExpr(binary)));
         }
+
         let cast = |expr: &Expr, to: DataType, is_so: bool| {
             if is_so { expr.clone() } else { Expr::Cast(Cast::new(Box::new(expr.clone()), to)) }
         };
+
         let span = DataType::Interval(IntervalUnit::MonthDayNano);
         let is_micros = *kind == timestamp_ltz();
         let has_span = interval.get_type(schema)? == span;
@@ -171,6 +182,7 @@ impl TimeRules {
         if call.func.name() == "timestampdiff" && unit.is_some_and(is_unit_of_time) {
             return self.time_between(call, schema);
         }
+
         let mut is_changed = false;
         let mut args = Vec::with_capacity(call.args.len());
         for arg in &call.args {
@@ -182,12 +194,15 @@ impl TimeRules {
             args.push(if is_moved { self.on_clock(arg.clone(), &kind)? } else { arg.clone() });
             is_changed |= is_moved;
         }
+
         if !is_changed {
             return Ok(Transformed::no(Expr::ScalarFunction(call)));
         }
+
         if properties_of(call.func.name()).zone == ZoneUse::Formats {
             refuse_zone_pattern(call.func.name(), call.args.get(1))?;
         }
+
         Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(call.func, args))))
     }
 
@@ -198,12 +213,14 @@ impl TimeRules {
         if self.zone.is_utc() || instants != 1 {
             return Ok(Transformed::no(Expr::ScalarFunction(call)));
         }
+
         let mut args = call.args;
         for (arg, kind) in args.iter_mut().skip(1).zip(&kinds) {
             if zone_of(kind).is_none() {
                 *arg = self.at_zone(arg.clone(), &self.zone.to_string())?;
             }
         }
+
         Ok(Transformed::yes(Expr::ScalarFunction(ScalarFunction::new_udf(call.func, args))))
     }
 

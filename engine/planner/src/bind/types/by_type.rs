@@ -64,11 +64,13 @@ fn moved(sum: Expr, schema: &DFSchema) -> Result<Expr> {
     if !count.get_type(schema)?.is_integer() {
         return Ok(sum);
     }
+
     let is_date = matches!(time.as_ref(), Expr::Cast(date) if date.expr.get_type(schema)? == DataType::Date32);
     if is_date && is_whole_days(interval) {
         return Ok(cast(sum, DataType::Date32));
     }
     let Some(digits) = digits(&(time.as_ref().clone() + interval.clone()), schema) else { return Ok(sum) };
+
     let field = with_time_digits(Field::new("", time.get_type(schema)?, true), digits);
     Ok(Expr::Cast(Cast { expr: Box::new(sum), field: field.into() }))
 }
@@ -97,5 +99,6 @@ fn without_negative_subscripts(mut chain: Expr) -> Expr {
         }
         access = inner;
     }
+
     chain
 }

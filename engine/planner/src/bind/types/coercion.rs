@@ -73,6 +73,7 @@ fn node(plan: LogicalPlan, rules: &LogicalRules) -> Result<Transformed<LogicalPl
     if let LogicalPlan::TableScan(scan) = &plan {
         schema.merge(&DFSchema::try_from_qualified_schema(scan.table_name.clone(), &scan.source.schema())?);
     }
+
     let plan = match plan {
         LogicalPlan::Filter(mut filter) => {
             // `WHERE NULL`
@@ -94,12 +95,14 @@ fn node(plan: LogicalPlan, rules: &LogicalRules) -> Result<Transformed<LogicalPl
         }
         other => other,
     };
+
     let names = NamePreserver::new(&plan);
     let input = match &plan {
         LogicalPlan::Aggregate(aggregate) => Some(aggregate.input.clone()),
         LogicalPlan::Window(window) => Some(window.input.clone()),
         _ => None,
     };
+
     let types = Types { schema: &schema, aggregated: input.as_deref(), rules };
     plan.map_exprs(|expr| keep_names(&names, expr, &mut |expr| Ok(Transformed::yes(types.of(expr)?.0))))?
         .map_data(|plan| TypeCoercionRewriter::new(&schema).coerce_plan(plan))?
@@ -137,9 +140,11 @@ fn cast(expr: Expr, from: &DataType, field: &arrow::datatypes::FieldRef, is_try:
     {
         return Expr::Literal(value, metadata.clone());
     }
+
     if casts_numbers(from, to) {
         return number_cast(expr, to, is_try);
     }
+
     let expr = Box::new(expr);
     let field = field.clone();
     if is_try { Expr::TryCast(TryCast { expr, field }) } else { Expr::Cast(Cast { expr, field }) }
@@ -154,6 +159,7 @@ fn literal(value: ScalarValue) -> ScalarValue {
         ScalarValue::UInt64(Some(digits)) if i64::try_from(*digits).is_err() => (digits.to_string(), 0),
         _ => return value,
     };
+
     let text = format!("{digits}e{}", -i16::from(scale));
     match exact_decimal(&text) {
         Some((digits, precision, scale)) => ScalarValue::Decimal128(Some(digits), precision, scale),
@@ -237,6 +243,7 @@ impl Types<'_> {
             }
             _ => false,
         };
+
         Ok(Transformed::new_transformed(expr, is_changed))
     }
 
@@ -269,11 +276,13 @@ impl Types<'_> {
             above.push((op, *right));
             first = *left;
         }
+
         let (mut left, mut kind) = self.of(first)?;
         while let Some((op, right)) = above.pop() {
             let (right, right_kind) = self.of(right)?;
             (left, kind) = self.binary((left, kind), op, (right, right_kind))?;
         }
+
         Ok((left, kind))
     }
 
@@ -290,6 +299,7 @@ impl Types<'_> {
                 | Operator::IsDistinctFrom
                 | Operator::IsNotDistinctFrom
         );
+
         let (left, right) = if is_comparison { exact_texts(left, right) } else { (left, right) };
         let mut operands = [left.0, right.0];
         let from = left.1;
@@ -301,6 +311,7 @@ impl Types<'_> {
         if is_changed {
             return self.chain(joined(left, right));
         }
+
         if let Some(types) = arithmetic(op, (&from, constant(&left)), (&right_from, constant(&right))) {
             let args = (converted(left, &from, &types.left), converted(right, &right_from, &types.right));
             let expr = match types.by {
@@ -310,6 +321,7 @@ impl Types<'_> {
             };
             return Ok((expr, types.result));
         }
+
         if is_comparison {
             let both = match compared(&[(&from, constant(&left)), (&right_from, constant(&right))]) {
                 None if from == right_from && !from.is_null() => Some(from.clone()),
@@ -319,16 +331,19 @@ impl Types<'_> {
                 return Ok((joined(converted(left, &from, &both), converted(right, &right_from, &both)), DataType::Boolean));
             }
         }
+
         let is_logic = matches!(op, Operator::And | Operator::Or) && from == DataType::Boolean;
         let is_text = op == Operator::StringConcat && from == DataType::Utf8View;
         if from == right_from && (is_logic || is_text) {
             return Ok((joined(left, right), from));
         }
+
         let wanted = BinaryTypeCoercer::new(&from, &op, &right_from).get_input_types()?;
         if can_cast_types(&from, &wanted.0) && can_cast_types(&right_from, &wanted.1) {
             let kind = BinaryTypeCoercer::new(&wanted.0, &op, &wanted.1).get_result_type()?;
             return Ok((joined(self.cast_to(left, &from, &wanted.0)?, self.cast_to(right, &right_from, &wanted.1)?), kind));
         }
+
         // Dates and times with numbers.
         let expr = TypeCoercionRewriter::new(self.schema).f_up(joined(left, right))?.data;
         let kind = expr.get_type(self.schema)?;
@@ -403,6 +418,7 @@ impl Types<'_> {
                             Arc::new(LogicalPlanBuilder::from(plan).project([column.alias("x")])?.build()?);
                     }
                 }
+
                 Expr::InSubquery(within)
             }
             Expr::ScalarFunction(ScalarFunction { func, args }) => {
@@ -463,6 +479,7 @@ impl Types<'_> {
         let survives =
             |given: &ScalarValue| given.cast_to(from).and_then(|cast| cast.cast_to(other)).is_ok_and(|back| back == *given);
         let are_alike = kinds.iter().all(DataType::is_numeric) || kinds.iter().all(DataType::is_temporal);
+
         if are_alike
             && !constant(default).is_some_and(survives)
             && let Some(both) = float_of(&kinds).or_else(|| type_union_resolution(&kinds))
@@ -471,6 +488,7 @@ impl Types<'_> {
         {
             *value = converted(std::mem::take(value), from, &both);
         }
+
         Ok(())
     }
 
@@ -500,6 +518,7 @@ impl Types<'_> {
             when_then_expr.into_iter().map(|(when, then)| (*when, *then)).unzip();
         let has_else = else_expr.is_some();
         thens.extend(else_expr.map(|otherwise| *otherwise));
+
         let mut thens = self.of_one_kind(thens)?;
         let else_expr = if has_else { thens.pop().map(Box::new) } else { None };
         let mut operand = None;
@@ -508,6 +527,7 @@ impl Types<'_> {
             whens = self.comparable(whens)?;
             operand = whens.pop().map(Box::new);
         }
+
         let pairs = whens.into_iter().zip(thens).map(|(when, then)| (Box::new(when), Box::new(then))).collect();
         Ok(Expr::Case(Case::new(operand, pairs, else_expr)))
     }
@@ -533,11 +553,13 @@ impl Types<'_> {
         if !matches!(name, "ceil" | "floor" | "trunc" | "sign" | "round") {
             return Ok(expr);
         }
+
         let digits = match call.args.get(1).map(constant) {
             None => Some(0),
             Some(Some(ScalarValue::Int64(Some(digits)))) => Some((*digits).clamp(-38, 38) as i8),
             Some(_) => None,
         };
+
         let kind = call.args.first().map(|arg| arg.get_type(self.schema)).transpose()?;
         let (math, result) = match (name, kind, digits) {
             ("ceil", Some(DataType::Decimal128(precision, scale)), _) => (DecimalMath::Ceil, cut(precision, scale, 0, scale > 0)),
@@ -553,6 +575,7 @@ impl Types<'_> {
             }
             _ => return Ok(expr),
         };
+
         let Expr::ScalarFunction(call) = expr else { return Ok(expr) };
         Ok(math.call(call.args, result))
     }
@@ -571,6 +594,7 @@ fn exact_texts(left: (Expr, DataType), right: (Expr, DataType)) -> ((Expr, DataT
             None => side,
         }
     };
+
     let kinds = (left.1.clone(), right.1.clone());
     (number(left, &kinds.1), number(right, &kinds.0))
 }
@@ -611,6 +635,7 @@ fn union(union: Union) -> Result<Union> {
     if floats.iter().all(Option::is_none) {
         return Ok(union);
     }
+
     let inputs = union.inputs.iter().map(|input| {
         let schema = input.schema();
         let exprs: Vec<Expr> = floats
@@ -637,11 +662,13 @@ fn values(rows: Values, rules: &LogicalRules) -> Result<Values> {
     let Values { schema, mut values } = rows;
     let empty = DFSchema::empty();
     let types = Types { schema: &empty, aggregated: None, rules };
+
     let mut fields: Vec<Arc<Field>> = schema.fields().iter().cloned().collect();
     for (at, field) in fields.iter_mut().enumerate() {
         if !matches!(field.data_type(), DataType::Decimal128(..) | DataType::Decimal256(..) | DataType::UInt64) {
             continue;
         }
+
         let written = |cell: &Expr| match cell {
             Expr::Cast(cast) if cast.field.data_type() == field.data_type() => cast.expr.as_ref().clone(),
             other => other.clone(),
@@ -650,10 +677,12 @@ fn values(rows: Values, rules: &LogicalRules) -> Result<Values> {
         let is_null = |cell: &Expr| constant(cell).is_some_and(ScalarValue::is_null);
         let kinds: Vec<DataType> = cells.iter().filter(|(cell, _)| !is_null(cell)).map(|(_, kind)| kind.clone()).collect();
         let is_odd = !matches!(field.data_type(), DataType::Decimal128(_, 0..));
+
         // If all values are casts of floats, the user wrote those casts.
         let is_mixed = float_among(&kinds).is_some();
         let wanted = if is_mixed || is_odd { float_of(&kinds).or_else(|| type_union_resolution(&kinds)) } else { None };
         let Some(wanted) = wanted else { continue };
+
         for (row, (cell, kind)) in values.iter_mut().zip(cells) {
             row[at] = if is_null(&cell) {
                 Expr::Literal(ScalarValue::try_from(&wanted)?, None)
@@ -661,8 +690,10 @@ fn values(rows: Values, rules: &LogicalRules) -> Result<Values> {
                 converted(cell, &kind, &wanted)
             };
         }
+
         *field = Arc::new(field.as_ref().clone().with_data_type(wanted));
     }
+
     let schema = DFSchema::from_unqualified_fields(fields.into(), schema.metadata().clone())?;
     Ok(Values { schema: Arc::new(schema), values })
 }

@@ -31,9 +31,11 @@ fn marked(field: &FieldRef, is_embedded: bool) -> FieldRef {
         DataType::Map(entries, is_sorted) => DataType::Map(inner(entries), *is_sorted),
         other => other.clone(),
     });
+
     if is_declared_json(&field) {
         set_json(&mut field, is_embedded);
     }
+
     Arc::new(field)
 }
 
@@ -44,6 +46,7 @@ pub(crate) fn in_place_of_unions(plan: LogicalPlan, is_wanted: impl FnOnce() -> 
     if !schema.fields().iter().any(is_union) || !is_wanted() {
         return Ok(plan);
     }
+
     let (exprs, input) = match plan {
         LogicalPlan::Projection(projection) => (projection.expr, projection.input),
         other => (schema.columns().into_iter().map(Expr::Column).collect(), Arc::new(other)),

@@ -47,6 +47,7 @@ impl Property for IsLong {
         if !has_no_room(&type_of(expr)) {
             return Self(false);
         }
+
         match expr {
             Expr::Column(column) => inputs.column(column).unwrap_or_default(),
             Expr::ScalarSubquery(subquery) => of_columns(&subquery.subquery).first().copied().unwrap_or_default(),
@@ -60,6 +61,7 @@ impl Property for IsLong {
                     }
                     Ok(TreeNodeRecursion::Continue)
                 });
+
                 let is_null = expr.as_literal().is_some_and(ScalarValue::is_null);
                 of_numbers.unwrap_or(Self(!is_null))
             }

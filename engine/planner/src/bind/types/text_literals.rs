@@ -31,6 +31,7 @@ pub(crate) fn decode_bytea(syntax: &mut impl VisitMut, rules: &LogicalRules) -> 
                 _ => *expr = ast::Expr::value(value),
             }
         }
+
         ControlFlow::Continue(())
     });
     failure.break_value().map_or(Ok(()), |error| Err(external(error)))
@@ -101,14 +102,17 @@ pub(in crate::bind) fn adapt(values: &mut [Expr], kinds: &[&DataType], rules: &L
         Some(kind) if kind.is_binary() && texts.any(|text| text.contains('\\')) => |text| literals::bytea(text).map(lit),
         _ => return Ok(false),
     };
+
     if !rules.uses(PlanRule::TypedLiterals) {
         return Ok(false);
     }
+
     for value in values {
         if let Some(text) = text_of(value) {
             *value = read(text).map_err(external)?;
         }
     }
+
     Ok(true)
 }
 

@@ -47,6 +47,7 @@ impl ScalarUDFImpl for Elements {
                 None | Some(Err(_)) => out.append_null(),
             }
         }
+
         Ok(ColumnarValue::Array(Arc::new(out.finish()) as ArrayRef))
     }
 }

@@ -61,6 +61,7 @@ impl Declared {
                 format!("wrong number of arguments for `{name}`: {} instead of {}", args.arg_fields.len(), declared.len());
             return Err(Diagnostic::new(Code::TypeMismatch, message).hint(format!("it is {name}({})", declared.join(", "))));
         }
+
         for (at, (given, parameter)) in args.arg_fields.iter().zip(parameters).enumerate() {
             // As in PostgreSQL, a string literal can stand for a value of another type.
             let is_literal = given.data_type().is_string() && args.scalar_arguments.get(at).is_some_and(Option::is_some);
@@ -72,6 +73,7 @@ impl Declared {
                 return Err(Diagnostic::new(Code::TypeMismatch, message).hint(format!("write CAST(… AS {wanted})")));
             }
         }
+
         Ok(())
     }
 }
@@ -79,6 +81,7 @@ impl Declared {
 /// Whether a value is converted without a CAST.
 pub(super) fn is_assignable(from: &DataType, to: &DataType) -> bool {
     use DataType as T;
+
     match (from, to) {
         (T::Null, _) => true,
         (T::Dictionary(_, from), _) => is_assignable(from, to),

@@ -83,6 +83,7 @@ fn declare(session: &mut Session, definition: &FunctionDefinition, provided: &Pr
         let error = invalid("it is declared IMMUTABLE, but its result can vary between calls");
         return Err(error.at(immutable.span).hint("remove IMMUTABLE"));
     }
+
     let not_null = header.parameters.fields().iter().map(|field| ident(field.name()).is_not_null());
     if let Some(condition) = definition.clause(ClauseKind::Strict).and_then(|_| conjunction(not_null)) {
         body = Expr::Case(Case::new(None, vec![(Box::new(condition), Box::new(body))], None));
@@ -148,9 +149,11 @@ fn is_built_in(session: &Session, header: &Header) -> bool {
     if !header.columns.is_empty() {
         return name.starts_with("read_") || BUILT_IN_TABLES.split(' ').any(|own| own == name);
     }
+
     let call = format!("{name}({})", vec!["x"; header.parameters.fields().len()].join(", "));
     let is_rewritten = normalize::expression_at(&call, sqlparser::tokenizer::Span::empty())
         .is_ok_and(|mut parsed| synonyms::write_out_in_job(&mut parsed, &|_| false).is_err() || parsed.to_string() != call);
+
     is_rewritten && name.chars().all(|c| c.is_alphanumeric() || c == '_')
         || session.is_built_in(name)
         || synonyms::NAMES.split_whitespace().any(|own| own == name)
@@ -162,11 +165,13 @@ fn sql_body(session: &Session, header: &Header, written: &ast::Expr, span: Span)
     check_syntax(&header.name, written)?;
     table_check::without_subqueries(written, "a function").map_err(located)?;
     scalar_calls::check(written, |name| session.get_function_meta(name).is_some()).map_err(located)?;
+
     let mut syntax = written.clone();
     let schema = unqualified(&header.parameters).map_err(located)?;
     session.apply_semantics(&mut syntax).map_err(located)?;
     synonyms::write_out_in_job(&mut syntax, &|name| session.has_function(name))?;
     letter_case::resolve_expr(&mut syntax, &header.parameters);
+
     let body = SqlToRel::new(session).sql_to_expr(syntax, &schema, &mut PlannerContext::new()).map_err(located)?;
     let Size { nodes, depth } = size(&body);
     if nodes > SIZE_MAX.nodes || depth > SIZE_MAX.depth {
@@ -174,6 +179,7 @@ fn sql_body(session: &Session, header: &Header, written: &ast::Expr, span: Span)
         let message = format!("with the functions that it calls, it has more than {nodes} operations or {depth} levels");
         return Err(invalid(message).at(span).hint("compute a repeated call once, and pass its value as an argument"));
     }
+
     let found =
         table::plan_expr(session, written, &schema, "a function").and_then(|typed| typed.get_type(&schema)).map_err(located)?;
     if !is_assignable(&found, header.result.data_type()) {
@@ -182,6 +188,7 @@ fn sql_body(session: &Session, header: &Header, written: &ast::Expr, span: Span)
         let error = Diagnostic::new(Code::TypeMismatch, format!("it is declared to return {declared}, but returns {found}"));
         return Err(error.at(span).hint(format!("write RETURN CAST(… AS {declared})")));
     }
+
     Ok(inline::converted(body, &header.result, &schema))
 }
 
@@ -204,17 +211,20 @@ fn check_syntax(name: &str, body: &ast::Expr) -> Result<()> {
 fn size(expr: &Expr) -> Size {
     let own = Declared::called_by(expr).map(|function| function.size).unwrap_or_default();
     let mut below = Size::default();
+
     // `coalesce` and BETWEEN are rewritten to expressions that have their leading operands twice.
     let mut repeated = match expr {
         Expr::ScalarFunction(call) if call.func.short_circuits() => 1..call.args.len(),
         Expr::Between(_) => 0..1,
         _ => 0..0,
     };
+
     let _always_walks = expr.apply_children(|child| {
         let child = size(child);
         let copies = repeated.next().map_or(1, |_| 2);
         below = Size { nodes: below.nodes + copies * child.nodes.min(SIZE_MAX.nodes), depth: below.depth.max(child.depth) };
         Ok(TreeNodeRecursion::Continue)
     });
+
     Size { nodes: 1 + own.nodes + below.nodes, depth: 1 + own.depth + below.depth }
 }

@@ -47,11 +47,13 @@ fn limits(options: &Options) -> Result<Limits> {
         Some(_) => return Err(options.invalid("fuel", format!("must be between 1 and {FUEL_MAX}"))),
         None => {}
     }
+
     match options.bytes("memory")? {
         Some(bytes @ ..=MEMORY_BYTES_MAX) => limits.memory_bytes = bytes as usize,
         Some(_) => return Err(options.invalid("memory", format!("must be at most {} GiB", MEMORY_BYTES_MAX >> 30))),
         None => {}
     }
+
     Ok(limits)
 }
 

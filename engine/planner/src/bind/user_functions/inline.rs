@@ -43,6 +43,7 @@ fn replace_in(expr: Expr, schema: &DFSchema, analyze: Analyze<'_>) -> Result<Tra
     let (Expr::ScalarFunction(call), Some(function)) = (&expr, Declared::called_by(&expr)) else {
         return expr.map_children(|child| replace_in(child, schema, analyze));
     };
+
     // This checks the arguments.
     expr.to_field(schema)?;
     let parameters = function.header.parameters.fields();
@@ -113,6 +114,7 @@ fn compiled(function: &Declared, mut args: Vec<Expr>, analyze: Analyze<'_>) -> R
         args.push(part);
         Ok(Transformed::yes(ident(name)))
     });
+
     let body = body?.data;
     let schema = unqualified(&Schema::new(fields))?;
 

@@ -48,6 +48,7 @@ impl Calls<'_> {
             }
             _ => {}
         }
+
         Ok(())
     }
 }
@@ -114,6 +115,7 @@ impl<'f> TableCall<'f> {
             let error = Diagnostic::new(Code::InvalidArgument, format!("`{name}` is not a table function"));
             return Err(error.hint("call it in the select list, or in UNNEST(…) if it returns an ARRAY"));
         }
+
         let value = |arg: &FunctionArg| {
             if let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = arg { Some(expr.clone()) } else { None }
         };
@@ -124,12 +126,14 @@ impl<'f> TableCall<'f> {
             )
             .hint("pass its arguments in their order; to number its rows, let it return the number")
         })?;
+
         let own = TableAlias { explicit: true, name: self.name.clone(), columns: Vec::new(), at: None };
         let mut alias = self.alias.cloned().unwrap_or(own);
         let Some(unnamed) = columns.get(alias.columns.len()..) else {
             let message = format!("the alias lists {} columns, but `{name}` returns {}", alias.columns.len(), columns.len());
             return Err(Diagnostic::new(Code::ColumnCount, message).hint("remove the extra names"));
         };
+
         alias.columns.extend(unnamed.iter().map(|column| TableAliasColumnDef::from_name(column.name())));
         let alias = Some(alias);
         let array_exprs = vec![group_window::call(&function.call_name, self.name.span, args)];

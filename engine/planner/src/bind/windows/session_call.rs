@@ -53,6 +53,7 @@ impl SessionTvf {
                 Err(external(refusal.at(call.span).hint("compute it in a view or subquery")))
             }
         };
+
         let keys = match call.partition_keys.as_slice() {
             [sqlparser::ast::Expr::Identifier(only)] if only.value == KEYS_OF_GROUP_BY => None,
             keys => Some(keys.iter().map(column).collect::<Result<_>>()?),

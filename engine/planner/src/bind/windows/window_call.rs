@@ -41,13 +41,16 @@ impl WindowTvf {
         let Expr::Column(column) = &time else {
             return Err(DataFusionError::Internal("the time of a window is not a column".into()));
         };
+
         let kind = input.schema().field_from_column(column)?.data_type().clone();
         let mut fields: Vec<_> = input.schema().iter().map(|(q, f)| (q.cloned(), f.clone())).collect();
+
         // Millisecond precision as in Flink, unless the window's lengths are finer.
         let digits = if spec.is_whole_milliseconds() { 3 } else { TIME_DIGITS_MAX };
         for field in window_fields(&kind) {
             fields.push((None, Arc::new(with_time_digits(field, digits))));
         }
+
         let schema = Arc::new(DFSchema::new_with_metadata(fields, Default::default())?);
         Ok(Self { input, time, time_name, spec, span, schema })
     }
@@ -137,12 +140,14 @@ impl RelationPlanner for WindowTvfPlanner {
             Err(error) if call.time_column.is_none() => window_value::with_time(&input).ok_or_else(|| external(error))?,
             Err(error) => return Err(external(error)),
         };
+
         let time_name = time.name.clone();
         let (input, time) = with_free_names(input, time)?;
         if let CallKind::Session { gap } = call.kind {
             let plan = session_call::SessionTvf::plan(input, time, gap.micros, &call, context)?;
             return Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, call.alias.clone()))));
         }
+
         let kind = input.schema().field_from_column(&time)?.data_type().clone();
         // A TIMESTAMP is already in local time.
         let zone = if matches!(kind, DataType::Timestamp(_, Some(_))) { self.zone } else { Zone::UTC };
@@ -161,6 +166,7 @@ fn with_free_names(input: LogicalPlan, time: Column) -> Result<(LogicalPlan, Col
     if !WINDOW_COLUMNS.iter().any(|name| is_taken(name)) {
         return Ok((input, time));
     }
+
     let at = schema.index_of_column(&time)?;
     let exprs = schema.iter().map(|(qualifier, field)| {
         let column = Expr::Column(Column::from((qualifier, field)));
@@ -171,6 +177,7 @@ fn with_free_names(input: LogicalPlan, time: Column) -> Result<(LogicalPlan, Col
             _ => column,
         }
     });
+
     let renamed = LogicalPlan::Projection(Projection::try_new(exprs.collect(), Arc::new(input))?);
     let time = Column::from(renamed.schema().qualified_field(at));
     Ok((renamed, time))
@@ -191,15 +198,18 @@ fn time_column(input: &LogicalPlan, call: &WindowCall) -> crate::error::Result<C
             .hint("name it: TUMBLE(TABLE t, DESCRIPTOR(ts), INTERVAL '1' MINUTE)")),
         };
     };
+
     let wanted = ident.value.as_str();
     let exact = ident.quote_style.is_some();
     let matches = |same: &dyn Fn(&str) -> bool| -> Vec<Column> {
         schema.columns().into_iter().filter(|column| same(&column.name) || same(&column.flat_name())).collect()
     };
+
     let mut found = matches(&|name| name == wanted);
     if found.is_empty() && !exact {
         found = matches(&|name| name.eq_ignore_ascii_case(wanted));
     }
+
     let column = match found.as_slice() {
         [one] => one.clone(),
         [] => {
@@ -212,6 +222,7 @@ fn time_column(input: &LogicalPlan, call: &WindowCall) -> crate::error::Result<C
             return Err(Diagnostic::new(Code::AmbiguousName, message).at(call.span));
         }
     };
+
     let kind = schema.field_from_column(&column).map_err(|e| Diagnostic::new(Code::Internal, e.to_string()))?.data_type().clone();
     if !matches!(kind, arrow::datatypes::DataType::Timestamp(_, _)) {
         return Err(Diagnostic::new(
@@ -221,6 +232,7 @@ fn time_column(input: &LogicalPlan, call: &WindowCall) -> crate::error::Result<C
         .at(call.span)
         .hint("use a column with a watermark, or PROCTIME()"));
     }
+
     Ok(column)
 }
 
@@ -231,8 +243,10 @@ fn window_spec(call: &WindowCall, zone: Zone) -> crate::error::Result<WindowSpec
         CallKind::Hop { slide: fine, size } | CallKind::Cumulate { step: fine, size } => vec![fine, size],
         CallKind::Session { .. } => Vec::new(),
     };
+
     // Whole days are days of the zone, which need not have 24 hours.
     const DAY_US: i64 = 86_400_000_000;
+
     let days = |micros: i64| i32::try_from(micros / DAY_US).ok().filter(|_| micros % DAY_US == 0);
     let in_days = matches!(zone, Zone::Named(_))
         && !lengths.is_empty()
@@ -247,6 +261,7 @@ fn window_spec(call: &WindowCall, zone: Zone) -> crate::error::Result<WindowSpec
         CallKind::Cumulate { step, size } => WindowKind::Cumulate { step: interval(step), size: interval(size) },
         CallKind::Session { .. } => return Err(Diagnostic::new(Code::Internal, "session windows have no fixed bounds")),
     };
+
     let mut offset = interval(call.offset);
     let clock = match zone {
         Zone::Named(zone) if in_days => zone,
@@ -258,15 +273,18 @@ fn window_spec(call: &WindowCall, zone: Zone) -> crate::error::Result<WindowSpec
                 CallKind::Tumble { size } => size.micros,
                 CallKind::Session { .. } => 0,
             };
+
             let Some(ahead_us) = zone.steady_ahead_us(period_us.max(1)) else {
                 let message = format!("windows of this length would not start at fixed local times in {zone}");
                 return Err(Diagnostic::new(Code::InvalidWindow, message).at(call.span).hint(
                     "use a length that divides an hour or is a whole number of days, or use a TIMESTAMP column such as ts AS at AT TIME ZONE '…'",
                 ));
             };
+
             offset.micros = offset.micros.saturating_sub(ahead_us);
             chrono_tz::UTC
         }
     };
+
     WindowSpec::new(kind, offset, clock).map_err(|e| e.at(call.span))
 }

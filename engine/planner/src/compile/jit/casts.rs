@@ -9,6 +9,7 @@ const EXACT_IN_DOUBLE: i64 = 1 << 53;
 /// Arrow's CAST.
 pub(super) fn as_arrow(value: Expr, from: &DataType, to: &DataType) -> Option<Expr> {
     use DataType::{Boolean, Decimal128, Float32, Float64};
+
     Some(match (from, to) {
         _ if from == to => value,
         (Float32, Float64) => value,
@@ -31,6 +32,7 @@ pub(super) fn as_arrow(value: Expr, from: &DataType, to: &DataType) -> Option<Ex
 /// Our own casts, which round as PostgreSQL does.
 pub(super) fn rounding(value: Expr, from: &DataType, to: &DataType) -> Option<Expr> {
     use DataType::{Decimal128, Float32, Float64};
+
     Some(match (from, to) {
         (Float64, Float32) => value.unary(Unary::ToFloat32).unary(Unary::Finite),
         (Float32 | Float64, _) if to.is_integer() => fitted(value.unary(Unary::ToInteger), to),

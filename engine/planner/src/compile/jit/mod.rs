@@ -27,6 +27,7 @@ pub(crate) fn enable(chain: &mut FusedChain, compilation: Compilation) {
         Compilation::Always => Adaptive::always,
         Compilation::Never => return,
     };
+
     chain.set_evaluators(|step| {
         let computes = step.expressions().iter().any(|expr| !expr.children().is_empty());
         computes.then(|| Arc::new(StepEvaluator(adaptive(Expressions(step.expressions().to_vec())))) as Arc<dyn Evaluator>)

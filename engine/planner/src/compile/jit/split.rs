@@ -40,6 +40,7 @@ impl CompiledStep {
         if outputs.is_empty() {
             return None;
         }
+
         let inputs = translator.into_inputs();
         let types: Vec<DataType> = inputs.iter().map(|input| input.data_type(schema).ok()).collect::<Option<_>>()?;
         let program = Program::compile(&types, &outputs).ok()?;
@@ -69,6 +70,7 @@ impl Splitter<'_> {
         if expr.children().is_empty() {
             return Some(expr.clone());
         }
+
         let data_type = expr.data_type(self.translator.schema).ok()?;
         if let Some(column) = self.output(data_type, |translator| translator.operation(expr, false)) {
             return Some(column);
@@ -76,11 +78,13 @@ impl Splitter<'_> {
         if let Some(case) = expr.downcast_ref::<CaseExpr>() {
             return Some(self.by_branch_number(case).unwrap_or_else(|| expr.clone()));
         }
+
         // These compute all their arguments for all rows.
         if call_of(expr).is_some() || expr.is::<CastExpr>() || expr.is::<TryCastExpr>() {
             let arguments = expr.children().into_iter().map(|argument| self.split(argument)).collect::<Option<_>>()?;
             return expr.clone().with_new_children(arguments).ok();
         }
+
         Some(expr.clone())
     }
 
@@ -89,11 +93,13 @@ impl Splitter<'_> {
         if case.expr().is_some() {
             return None;
         }
+
         let number = self.output(DataType::Int32, |translator| {
             let numbered = case.when_then_expr().iter().zip(0..);
             let branches = numbered.map(|((when, _), at)| Some((translator.operand(when, at > 0)?, Expr::Integer(at))));
             Some(Expr::Case(branches.collect::<Option<_>>()?, Box::new(Expr::Integer(-1))))
         })?;
+
         let branches = case.when_then_expr().iter().zip(0_i32..).map(|((_, then), at)| (lit(at), then.clone())).collect();
         Some(Arc::new(CaseExpr::try_new(Some(number), branches, case.else_expr().cloned()).ok()?))
     }

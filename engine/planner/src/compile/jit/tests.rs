@@ -58,11 +58,13 @@ impl Random {
             let constants = "0|1|-1|3|7|100|0.5|-2.25|1e0|2147483647|4611686018427387904|CAST(NULL AS INT)|char_length(w)";
             return if self.below(4) == 0 { self.word(constants) } else { self.word(columns) }.to_owned();
         }
+
         let template = self.word(
             "(# + #)|(# - #)|(# * #)|(# + #)|(# - #)|(# * #)|(# / #)|(# % #)|(- #)|abs(#)|coalesce(#, #)|nullif(#, 0)|floor(#)|\
              CAST(# AS TYPE)|CAST(# AS TYPE)|TRY_CAST(# AS TYPE)|CAST(? AS INT)|CASE WHEN ? THEN # END|\
              CASE WHEN ? THEN # ELSE # END|CASE WHEN ? THEN # WHEN ? THEN # ELSE # END|CASE # WHEN 0 THEN # WHEN # THEN # END",
         );
+
         let types = "TINYINT|SMALLINT|INT|BIGINT|REAL|DOUBLE|DECIMAL(5, 1)|DECIMAL(18, 3)|DECIMAL(38, 6)";
         let template = template.replace("TYPE", self.word(types));
         let depth = self.below(depth);
@@ -115,6 +117,7 @@ impl Random {
                 Arc::new(Int64Array::from_iter_values(values.into_iter().map(|value| value as i64)))
             }
         };
+
         let array = cast(&array, data_type).unwrap();
         let nulls: BooleanArray = (0..rows).map(|_| Some(self.below(5) == 0)).collect();
         if has_nulls { nullif(&array, &nulls).unwrap() } else { array }
@@ -179,10 +182,12 @@ fn generated_expressions_give_the_values_and_errors_of_the_kernels() {
     let mut batches = 0;
     let mut compiled_batches = 0;
     let mut failed_rows = 0;
+
     for seed in seeds.clone() {
         let mut random = Random(seed);
         let query = random.query();
         let Some(chains) = Chains::of(&query) else { continue };
+
         // One declined row hides the others of its batch, so most batches with extremes are small.
         let large = [(64, usize::MAX), (131, usize::MAX), (70, 200)];
         for (rows, extreme_every) in large.into_iter().chain([(1, 2), (2, 4), (3, 8)].repeat(16)) {
@@ -192,11 +197,14 @@ fn generated_expressions_give_the_values_and_errors_of_the_kernels() {
             compiled_batches += usize::from(is_compiled);
             failed_rows += failed;
         }
+
         compiled_queries += usize::from(chains.compiled.compiled_rows() > 0);
     }
+
     let summary =
         format!("compiled {compiled_queries} queries, {compiled_batches} of {batches} batches; {failed_rows} rows failed");
     println!("{summary}");
+
     let is_thorough = compiled_queries * 4 > seeds.count() * 3 && compiled_batches * 2 > batches && failed_rows > 0;
     assert!(only.is_some() || is_thorough, "{summary}");
 }
@@ -211,6 +219,7 @@ fn each_operation_is_compiled_and_agrees_at_the_extremes() {
         CAST(n AS DECIMAL(9, 1))|CAST(i AS DECIMAL(9, 2))|j <> 0 AND i / j > 1|CASE WHEN c = 0 THEN 0 ELSE b / c END|\
         CASE WHEN e <> 0 THEN d / e END|CASE i WHEN 1 THEN b WHEN j THEN c END|CASE WHEN w = 'a' THEN i WHEN w LIKE 'b%' THEN -i END|\
         CASE WHEN d > 1 THEN 'high' WHEN d > 0 THEN 'low' ELSE 'none' END|round(d * e + 1, 2)|char_length(w) * i";
+
     let mut random = Random(0);
     for expression in expressions.split('|') {
         let chains = Chains::of(&format!("SELECT {expression} AS x FROM t")).expect(expression);
@@ -256,12 +265,14 @@ fn explain_analyze_marks_computed_columns_and_the_keys_and_arguments_of_aggregat
         let mark = |node: &Value| Some((node["kind"].as_str()?.to_owned(), node["measured"]["compiled_rows"].as_u64()?));
         told["nodes"].as_array().unwrap().iter().filter_map(mark).filter(|(_, rows)| *rows > 0).collect()
     };
+
     let all_rows_of = |kind: &str| (kind.to_owned(), 1000);
     assert_eq!(marked("always", TOTALS), [all_rows_of("Source"), all_rows_of("Chain")]);
     assert_eq!(marked("always", "SELECT count(*) FROM t GROUP BY k % 3"), [all_rows_of("Chain")]);
     assert_eq!(marked("always", "SELECT sum(k * k) FROM t"), [all_rows_of("Chain")]);
     assert_eq!(marked("always", "SELECT x.k FROM t x JOIN t y ON x.k = y.k AND x.k * y.k > 9"), [all_rows_of("Join")]);
     assert_eq!(marked("never", TOTALS), []);
+
     let text = |mode| planned(mode, &format!("EXPLAIN ANALYZE {TOTALS}")).analyses[0].run(options()).unwrap();
     assert!(text("always").contains("compiled: 1000 rows") && !text("never").contains("compiled"));
 }

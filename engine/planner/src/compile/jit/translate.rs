@@ -72,6 +72,7 @@ impl<'s> Translator<'s> {
         if known.is_none() && is_guarded && !is_cheap_and_infallible(expr) {
             return None;
         }
+
         Some(Expr::Input(known.unwrap_or_else(|| {
             self.inputs.push(expr.clone());
             self.inputs.len() - 1
@@ -101,11 +102,13 @@ impl<'s> Translator<'s> {
         if let Some(call) = call_of(expr) {
             return self.call(call, &result, is_guarded);
         }
+
         let child = *expr.children().last()?;
         if expr.is::<ScaledColumn>() || expr.is::<DecimalRange>() || expr.is::<TrueIfError>() {
             // They differ from their last child only for rows that the code declines.
             return self.operation(child, is_guarded);
         }
+
         if expr.is::<CastExpr>() || expr.is::<TryCastExpr>() {
             return casts::as_arrow(self.operand(child, is_guarded)?, &self.type_of(child)?, &result);
         }
@@ -118,6 +121,7 @@ impl<'s> Translator<'s> {
         if expr.is::<IsNullExpr>() || expr.is::<IsNotNullExpr>() {
             return Some(not_if(expr.is::<IsNotNullExpr>(), self.operand(child, is_guarded)?.unary(Unary::IsNull)));
         }
+
         None
     }
 
@@ -144,6 +148,7 @@ impl<'s> Translator<'s> {
             Operator::Or => Binary::Or,
             _ => return None,
         };
+
         let (left, right) = (binary.left(), binary.right());
         match op {
             Binary::And | Binary::Or => Some(self.typed(left, result, is_guarded)?.binary(op, self.typed(right, result, true)?)),
@@ -216,6 +221,7 @@ impl<'s> Translator<'s> {
                 conditions.collect::<Option<_>>()?
             }
         };
+
         let values: Vec<Expr> =
             case.when_then_expr().iter().map(|(_, then)| self.typed(then, result, true)).collect::<Option<_>>()?;
         let otherwise = match case.else_expr() {
@@ -276,6 +282,7 @@ fn constant(value: &ScalarValue, kind: Kind) -> Option<Expr> {
 /// Whether `expr` may be computed for rows that don't need it: a column, a field, or a test of those, such as `kind = 'bid'`.
 fn is_cheap_and_infallible(expr: &Physical) -> bool {
     use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq};
+
     let is_comparison =
         |binary: &BinaryExpr| matches!(binary.op(), Eq | NotEq | Lt | LtEq | Gt | GtEq | IsDistinctFrom | IsNotDistinctFrom);
     let is_simple = expr.is::<Column>()

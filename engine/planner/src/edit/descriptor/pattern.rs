@@ -12,6 +12,7 @@ impl Descriptor {
         self.clock(Some(*clock));
         self.parameters.extend([("pattern", pattern.to_string()), ("skip", format!("{skip:?}"))]);
         self.parameters.extend(within_us.map(|us| ("within", format!("{us} us"))));
+
         let input = &self.inputs[0];
         let terms: Vec<String> = operands.iter().map(|operand| call(operand).text(input)).collect();
         for (at, Variable { flag, condition }) in variables.iter().enumerate() {
@@ -24,6 +25,7 @@ impl Descriptor {
             let parts = flag.map(|column| input.columns[column].term.to_string()).into_iter().chain(rest);
             self.parameters.push(("define", format!("v{at}({})", joined(parts, " and "))));
         }
+
         self.parameters.push(("operands", terms.join(", ")));
         self.settings.extend(emits_event_time.then(|| ("event time", "of the last row".to_owned())));
         self.outputs.clear();

@@ -83,15 +83,18 @@ impl ScriptPlanner<'_> {
                 }
                 Some(Assembled { with_shared_views: outputs.iter().map(|output| output.plan.clone()).collect(), ..done })
             });
+
             let rejected_before = rejected.len();
             let errors = match shared.map_or_else(|| self.assemble(version, outputs, whole, &mut rejected), Ok) {
                 Ok(done) => return Ok(done),
                 Err(errors) => fewest.filter(|fewest| fewest.len() <= errors.len()).unwrap_or(errors),
             };
+
             // Version 1 plans a statement that lacks a window or a bound again, with implied bounds. One error can hide another.
             if version.has(PlanRule::ImpliedBounds) || rejected.len() == rejected_before {
                 return Err(errors);
             }
+
             fewest = Some(errors);
         }
     }
@@ -102,12 +105,14 @@ impl ScriptPlanner<'_> {
         let stored = &self.options.inherited.kept.shared_views;
         let is_shared = |view: &View, readers: usize| stored.get(&view.name).copied().unwrap_or(applies && readers > 1);
         let zone = self.session.zone();
+
         // An EMIT clause reaches into the views of its query.
         let shares = |output: &Output| {
             output.zone == zone
                 && output.early_fire_us.is_none()
                 && Emission::from_clause(&output.emit).is_ok_and(|e| e == Emission::default())
         };
+
         let mut views =
             SharedViews::choose(&self.views, outputs.iter().filter(|o| shares(o)).map(|o| &o.analyzed), zone, is_shared)?;
         let mut all = Vec::new();
@@ -119,6 +124,7 @@ impl ScriptPlanner<'_> {
                 (output.plan, output.moved) =
                     self.optimize(output.analyzed.clone(), &output.label, false, output.span, &Trace::default()).ok()?;
             }
+
             for SharedView { name, label, analyzed, span } in first {
                 let (plan, moved) = self.optimize(analyzed.clone(), &label, false, span, &Trace::default()).ok()?;
                 let destination = Destination::Shared { name, is_materialized: false };
@@ -126,6 +132,7 @@ impl ScriptPlanner<'_> {
             }
             all.push(output);
         }
+
         Some(all)
     }
 
@@ -141,6 +148,7 @@ impl ScriptPlanner<'_> {
             }
             unpruned.insert(output.label.clone(), is_wanted && version.has(PlanRule::ConsistentTies));
         }
+
         unpruned
     }
 
@@ -171,6 +179,7 @@ impl ScriptPlanner<'_> {
             };
             output.plan = orderer.query(&output.plan, name, is_shared).map_err(|error| vec![error.at(output.span)])?;
         }
+
         let delta_joins = orderer.delta_joins();
         let Orderer { chosen, reasons, .. } = orderer;
         builder.order_reasons = reasons;
@@ -193,6 +202,7 @@ impl ScriptPlanner<'_> {
         for output in outputs {
             usage::collect(&output.plan, &mut usages).map_err(|e| vec![diagnose(&e, output.span)])?;
         }
+
         if !self.settings.projects_sources {
             for (name, used) in &mut usages {
                 if let Some(table) = self.tables.get(name) {
@@ -200,6 +210,7 @@ impl ScriptPlanner<'_> {
                 }
             }
         }
+
         let tables = Tables { planned: &self.tables, usages, built: HashMap::new() };
         let mut builder = Builder::new(tables, self.settings.on_error.policy(), self.options.cores.max(1), &self.rules_met);
         builder.version = version;
@@ -209,17 +220,20 @@ impl ScriptPlanner<'_> {
         builder.allowed_future_us = self.settings.max_future_us;
         builder.joins = self.settings.joins.for_queries(outputs.iter().map(|output| &output.plan));
         builder.phases = self.settings.phases;
+
         builder.split_distincts.clone_from(&self.options.inherited.split_distincts);
         builder.join_keys.clone_from(&self.options.inherited.join_keys);
         builder.changelogs.prefilters.stored.clone_from(&self.options.inherited.prefilters);
         builder.changelogs.stored_checks.clone_from(&self.options.inherited.kept.checks);
         builder.lengths = self.settings.lengths;
+
         let (outputs, join_orders) = self.with_ordered_joins(&mut builder, outputs)?;
         let outputs = outputs.as_slice();
         for output in outputs.iter().filter(|output| output.emit.late_data_to.is_some()) {
             builder.late.want(&output.plan);
         }
         self.survey(&mut builder, outputs);
+
         let mut done = Assembled { join_orders, unpruned, ..Assembled::default() };
         let mut errors = Vec::new();
         let mut sinks: HashMap<String, Target> = HashMap::new();
@@ -228,6 +242,7 @@ impl ScriptPlanner<'_> {
             builder.is_retry = retries.contains(&output.span);
             builder.fires_early = output.early_fire_us.is_some();
             builder.times = TimeRules { zone: output.zone };
+
             if let Err(error) = self.output(&mut builder, output, &mut done, &mut sinks) {
                 if matches!(error.code, Code::UnboundedState | Code::SinkKind | Code::EmitNotPossible | Code::NoTimeAttribute) {
                     rejected.insert(output.span);
@@ -236,17 +251,21 @@ impl ScriptPlanner<'_> {
                 errors.push(error.at(place));
             }
         }
+
         if errors.is_empty()
             && let Err(error) = self.side_outputs(&mut builder, &mut sinks, whole)
         {
             errors.push(error);
         }
+
         if !self.is_set(|key| key.eq_ignore_ascii_case("on_error")) {
             crate::stream::io::posted_rows::skip_failures(&mut builder);
         }
+
         empty_totals::withhold(&mut builder);
         temporal_filter::bound_downstream(&mut builder.plan);
         crate::stream::row_times::warn_of_ttl(&builder);
+
         if self.settings.require_bound {
             for node in builder.plan.nodes.iter().filter(|node| node.bound == StateBound::Keys) {
                 rejected.extend(node.text.statement);
@@ -260,18 +279,22 @@ impl ScriptPlanner<'_> {
                 );
             }
         }
+
         self.check_options(&builder, outputs, &sinks, &mut errors);
         if !errors.is_empty() {
             return Err(errors);
         }
+
         crate::stream::io::decoder_filter::push_down(&mut builder);
         for chain in builder.plan.nodes.iter_mut().filter_map(|node| node.op.chain_mut()) {
             jit::enable(chain, self.compilation);
         }
+
         done.graph = crate::lower::lower(&builder.plan).map_err(|error| vec![error])?;
         for order in &mut done.join_orders {
             order.paths = builder.delta_joins.paths(&order.last);
         }
+
         done.has_untimed_windows = !builder.untimed_windows.is_empty();
         done.plan = builder.plan;
         done.prefilters = builder.changelogs.prefilters.chosen;
@@ -333,6 +356,7 @@ fn with_inputs(outputs: &[Output], statements: &HashSet<Span>) -> datafusion::co
             })?;
         }
     }
+
     Ok(all)
 }
 

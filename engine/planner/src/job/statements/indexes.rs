@@ -15,6 +15,7 @@ pub(super) fn attach(indexes: &[CreateIndex], views: &BTreeMap<String, ViewHandl
     if let Some(extra) = indexes.get(INDEXES_MAX) {
         return Err(Diagnostic::new(Code::InvalidArgument, format!("the job has more than {INDEXES_MAX} indexes")).at(extra.span));
     }
+
     let mut taken: HashSet<String> = views.keys().map(|view| view.to_lowercase()).collect();
     for index in indexes {
         let view = find_view(index, views)?;
@@ -28,6 +29,7 @@ pub(super) fn attach(indexes: &[CreateIndex], views: &BTreeMap<String, ViewHandl
             return Err(error.at(index.span).hint("choose another name"));
         }
     }
+
     Ok(())
 }
 
@@ -54,5 +56,6 @@ fn find_columns(index: &CreateIndex, view: &ViewHandle) -> Result<Vec<usize>> {
             Some(at) => columns.push(at),
         }
     }
+
     Ok(columns)
 }

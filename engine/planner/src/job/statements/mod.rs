@@ -174,6 +174,7 @@ pub(super) fn plan_script(
     if !parsed.is_whole {
         return Err(Diagnostics(parsed.errors));
     }
+
     let Qualified { mut statements, mut namespaces, hint_identity, notes, unused } =
         match qualify::job(parsed.script.statements, connectors, &options.config, &options.databases) {
             Ok(qualified) => qualified,
@@ -181,6 +182,7 @@ pub(super) fn plan_script(
             // A name may be missing only because its statement is invalid.
             Err(_) => return Err(Diagnostics(parsed.errors)),
         };
+
     let defaults = s3::of_job(&options.config, &statements)?;
     let mut unknown = Vec::new();
     for (at, statement) in statements.iter_mut().enumerate() {
@@ -189,6 +191,7 @@ pub(super) fn plan_script(
         unknown.extend(missing.into_iter().filter(|_| !unused.contains(&at) || program.is_some()));
     }
     unknown.extend(namespaces.copies.iter_mut().flat_map(|copy| copy.resolve(&options.secrets, connectors)));
+
     // The tables of a catalog share its secrets.
     unknown.sort_by_key(|error| error.span.map(|span| span.start));
     unknown.dedup();
@@ -196,20 +199,24 @@ pub(super) fn plan_script(
         parsed.errors.extend(unknown);
         return Err(Diagnostics(parsed.errors));
     }
+
     if edition != Edition::First {
         for statement in &mut statements {
             numbers::write_out_numbers(statement);
         }
     }
+
     let settings = Settings::from_config(&options.config).map_err(Diagnostics)?;
     let whole = Span { start: 0, end: text.len() };
     let mut session = Session::new(edition, rules.clone()).map_err(|e| diagnose(&e, whole))?;
     session.set_zone(settings.zone);
     session.semantics = Semantics::configured(&options.config);
+
     let mut array_uses = ArrayUses::default();
     for query in statements.iter().flat_map(queries_of) {
         array_uses.add(&query.query);
     }
+
     let mut planner = ScriptPlanner {
         text,
         options,
@@ -240,6 +247,7 @@ pub(super) fn plan_script(
         views: Vec::new(),
         broken: parsed.broken,
     };
+
     for statement in &statements {
         if let Err(error) = planner.statement(statement) {
             let place = error.span.unwrap_or(statement.span);
@@ -250,6 +258,7 @@ pub(super) fn plan_script(
             planner.logical_rules_met.entry(rule).or_insert(Some(statement.span));
         }
     }
+
     Ok((planner.version_setting.or(options.version), planner.finish(whole)))
 }
 
@@ -296,11 +305,13 @@ impl ScriptPlanner<'_> {
     fn reject(&mut self, mut error: Diagnostic) {
         // A hint may list names of any length, and later errors are only counted.
         const HINTED_ERRORS_MAX: usize = 100;
+
         error.hint = error.hint.filter(|_| self.errors.len() < HINTED_ERRORS_MAX);
         let mentions_broken_name = || {
             let sql = error.span.and_then(|span| self.text.get(span.start..span.end)).unwrap_or_default();
             self.broken.iter().any(|name| mentions(sql, name) || error.message.contains(&format!("`{name}`")))
         };
+
         let follows = matches!(error.code, Code::UnknownTable | Code::UnknownFunction) && mentions_broken_name();
         if !follows {
             let sql = error.span.and_then(|span| self.text.get(span.start..span.end)).unwrap_or_default();
@@ -313,6 +324,7 @@ impl ScriptPlanner<'_> {
             StatementKind::CreateTable(create) => {
                 self.prepare_replace(&create.name, create.or_replace)?;
                 let Some(def) = self.catalog.create_table(create)? else { return Ok(()) };
+
                 if self.settings.lengths != LengthPolicy::Ignore
                     && let Some(column) = def.columns.iter().find(|column| column.has_length_inside)
                 {
@@ -327,11 +339,13 @@ impl ScriptPlanner<'_> {
                     .at(column.span)
                     .hint("use STRING or BYTES there, or first SET 'table.exec.sink.type-length-enforcer' = 'ignore'"));
                 }
+
                 let planned = PlannedTable::new(&self.session, def.clone())?;
                 if planned.def.options.text("connector").is_some() {
                     let connector = table::connector_of(&planned.def)?;
                     check_clauses(create, &planned.def, connector)?;
                 }
+
                 let leaf = Leaf {
                     long_columns: Vec::new(),
                     name: planned.def.name.clone(),
@@ -394,11 +408,13 @@ impl ScriptPlanner<'_> {
                         "all statements of a script run together as one job; drop the dependent object first, or remove the DROP",
                     ));
                 }
+
                 if let Some(name) = self.catalog.drop(drop)? {
                     self.retire(&name);
                     self.session.forget(&name);
                     self.tables.remove(&name);
                 }
+
                 Ok(())
             }
             StatementKind::Show(ast::Show::Functions) => {
@@ -432,6 +448,7 @@ impl ScriptPlanner<'_> {
         tuning::set(&mut self.tuning, &set.key, &set.value);
         self.session.semantics = self.session.semantics.after(&set.key, &set.value);
         self.compilation = self.compilation.after(&set.key, &set.value);
+
         if set.key.eq_ignore_ascii_case(version::SETTING) {
             self.version_setting = PlanVersion::parse(&set.value);
         }
@@ -461,14 +478,17 @@ impl ScriptPlanner<'_> {
             return Err(Diagnostic::new(Code::Unsupported, "EXPLAIN ANALYZE is not supported in a Pipeline")
                 .hint("use `tiderace run`, or Pipeline::progress for each node's row counts and state size"));
         }
+
         let format = match explain.format {
             ast::ExplainFormat::Text => ExplainFormat::Text,
             ast::ExplainFormat::Json => ExplainFormat::Json,
             ast::ExplainFormat::Dot => ExplainFormat::Dot,
         };
+
         // The statement is planned like any other, then its outputs are removed: they are shown, not run.
         let before = self.outputs.len();
         self.statement(&explain.statement)?;
+
         let shown = self.outputs.split_off(before);
         self.explains.push((shown, format, explain.analyze));
         Ok(())
@@ -479,10 +499,12 @@ impl ScriptPlanner<'_> {
         for table in self.tables.values_mut() {
             table.changes_repeat = changes_repeat;
         }
+
         let is_interval_set = self.is_set(is_checkpoint_interval);
         for alignment in self.tables.values_mut().map(|table| &mut table.alignment) {
             alignment.idle_timeout_us = alignment.idle_timeout_us.or(self.settings.idle_timeout_us);
         }
+
         // Go in reverse, since validating a view also validates the earlier views that it reads.
         for view in self.views.clone().iter().rev() {
             // Avoid reporting an oversized query twice.
@@ -493,6 +515,7 @@ impl ScriptPlanner<'_> {
                 self.reject(error);
             }
         }
+
         let explains = std::mem::take(&mut self.explains);
         let mut analyses = Vec::new();
         for (outputs, format, runs) in explains {
@@ -500,6 +523,7 @@ impl ScriptPlanner<'_> {
             let mut all: Vec<Output> =
                 self.outputs.iter().filter(|o| matches!(o.destination, Destination::Shared { .. })).cloned().collect();
             all.extend(outputs);
+
             match self.assemble_versioned(&all, whole) {
                 Ok(Versioned { done: Assembled { graph, plan, .. }, withheld, .. }) if runs => {
                     let duration = self.settings.explain_duration;
@@ -516,11 +540,13 @@ impl ScriptPlanner<'_> {
                 }
             }
         }
+
         let unused_tables = self.unused_tables();
         let declared = self.tables.iter().map(|(name, table)| (name, &table.def.options));
         let all_options = declared.chain(self.sinks_of_own_columns.iter().map(|(name, sink)| (name, &sink.options)));
         let addresses = all_options.clone().map(|(name, options)| (name.clone(), roles::address(options))).collect();
         let table_options = all_options.map(|(name, options)| (name.clone(), roles::state_options(options))).collect();
+
         let uids = text::uids(self.text);
         for (at, _) in
             uids.iter().filter(|(at, _)| self.views.iter().any(|view| (view.span.start..view.span.end).contains(&at.start)))
@@ -528,6 +554,7 @@ impl ScriptPlanner<'_> {
             let error = Diagnostic::new(Code::Unsupported, "hint UID has no effect in a view, which is planned with its readers");
             self.errors.push(error.at(*at).hint("move it to the statement that reads the view"));
         }
+
         let outputs = std::mem::take(&mut self.outputs);
         let done = match self.assemble_versioned(&outputs, whole) {
             Ok(done) => Some(done),
@@ -538,25 +565,30 @@ impl ScriptPlanner<'_> {
                 None
             }
         };
+
         if let Some(versioned) = done.as_ref().filter(|_| self.errors.is_empty()) {
             self.errors.extend(indexes::attach(&self.namespaces.indexes, &versioned.done.views).err());
         }
+
         if outputs.is_empty() && self.texts.is_empty() && analyses.is_empty() && self.errors.is_empty() {
             self.errors.push(
                 Diagnostic::new(Code::NothingToRun, "the job has no statement that produces rows")
                     .hint("add INSERT INTO sink SELECT …, or a bare SELECT"),
             );
         }
+
         match done {
             Some(Versioned { done, version, withheld, met, warnings }) if self.errors.is_empty() => {
                 let mut planner = self.options.clone();
                 // Their files may change before the job is planned again.
                 planner.functions.modules = self.session.functions.modules.clone();
+
                 let history = History::new(planner, self.text, version, [&LogicalRules::of(self.session.options()).met(), &met]);
                 for plan in &done.with_shared_views {
                     self.trace.step("share_views", plan.display_indent());
                 }
                 self.trace.step("stream", structure::render(&done.plan));
+
                 let mut notes = if self.tables.is_empty() { Vec::new() } else { self.flink_notes.into_diagnostics() };
                 notes.extend(warnings);
                 notes.extend(done.notes);
@@ -565,12 +597,14 @@ impl ScriptPlanner<'_> {
                 notes.extend(notes::own_output(&done.graph));
                 notes.extend(self.setting_notes);
                 notes.extend(self.namespaces.copies.iter().flat_map(|copy| copy.notes(&self.options.databases)));
+
                 if !is_interval_set {
                     let preferred =
                         done.graph.sinks().iter().filter_map(|(_, sink)| sink.capabilities().checkpoint_interval).max();
                     self.settings.checkpoint_interval = preferred.unwrap_or(self.settings.checkpoint_interval);
                 }
                 self.tuning.clock_use = crate::stream::clock_use::of(&done.plan);
+
                 Ok(JobPlan {
                     graph: done.graph,
                     settings: self.settings,
@@ -631,6 +665,7 @@ fn is_checkpoint_interval(key: &str) -> bool {
 fn ordered_tables(tables: HashMap<String, PlannedTable>) -> Vec<JobTable> {
     let mut tables: Vec<_> = tables.into_values().collect();
     tables.sort_by_cached_key(|table| (table.def.span.start, table.def.name.clone()));
+
     let job_table = |PlannedTable { def, schema, .. }| JobTable {
         name: def.name,
         schema,

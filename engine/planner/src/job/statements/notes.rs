@@ -11,10 +11,12 @@ use crate::settings::text;
 pub(super) fn nanoseconds(sql: &str) -> Option<Diagnostic> {
     let mut tokens = text::tokens(sql);
     tokens.retain(|(token, _)| !matches!(token, Token::Whitespace(_)));
+
     tokens.windows(4).find_map(|window| {
         let [(kind, start), (Token::LParen, _), (Token::Number(digits, _), _), (Token::RParen, end)] = window else {
             return None;
         };
+
         let is_time = ["TIME", "TIMESTAMP", "TIMESTAMPTZ", "TIMESTAMP_LTZ"].iter().any(|word| is_word(kind, word));
         (is_time && matches!(digits.as_str(), "7" | "8" | "9")).then(|| {
             Diagnostic::new(

@@ -47,6 +47,7 @@ impl ScriptPlanner<'_> {
             let clocks = computed.filter(|(_, expr)| expr.as_ref().is_some_and(crate::expr::clock::needs_time));
             changelogs.readers.clocks.extend(clocks.map(|(field, _)| (name.clone(), field.name().clone())));
         }
+
         for output in outputs {
             let (reader, name) = match &output.destination {
                 Destination::Shared { name, is_materialized: true } => (Reader::Rows, Some(name)),
@@ -60,6 +61,7 @@ impl ScriptPlanner<'_> {
                 }
                 Destination::OwnColumns { .. } | Destination::Result => (Reader::Stateless, None),
             };
+
             let lateness_us = Emission::from_clause(&output.emit).map_or(0, |emission| emission.lateness_us);
             changelogs.lateness_us = changelogs.lateness_us.max(lateness_us);
             changelogs.readers.add(&output.plan, reader, name);
@@ -82,25 +84,31 @@ impl ScriptPlanner<'_> {
             Destination::Shared { name, .. } => row_identity::ttl_us_behind(builder, name),
             _ => None,
         };
+
         let stream = match output.destination {
             Destination::Shared { is_materialized: true, .. } => sort::view_rows(builder, &output.plan, &emission)?,
             _ => builder.build(&output.plan, &emission)?,
         };
         done.moved_conditions.push(moved_conditions(builder, output, stream.node));
+
         let untimed = untimed_windows::behind(builder, &stream).filter(|_| stream.kind == ChangeKind::Retract);
         if let Some(note) = &untimed {
             untimed_windows::check_emission(note, &emission)?;
         }
+
         let explain = |error| untimed_windows::explain(error, untimed.as_ref());
         expiry::check_hints(builder, &output.plan)?;
         expiry::check_subqueries(builder, &output.plan)?;
+
         let windowed = builder
             .plan
             .nodes
             .iter()
             .any(|node| matches!(node.op, StreamOp::WindowAggregate { .. } | StreamOp::SessionAggregate { .. }));
+
         let needs_window = matches!(emission.mode, emission::EmissionMode::OnWindowClose) || emission.lateness_us > 0;
         let last = &builder.plan[stream.node].op;
+
         // An interval join only emits final rows.
         let is_final_join =
             matches!(last, StreamOp::WindowJoin(_)) || (matches!(last, StreamOp::IntervalJoin(_)) && emission.lateness_us == 0);
@@ -116,6 +124,7 @@ impl ScriptPlanner<'_> {
             .at(output.emit.mode.as_ref().map_or(output.span, |m| m.span))
             .hint("group by the window_start and window_end of TUMBLE, HOP or CUMULATE"));
         }
+
         let selected = stream.schema.clone();
         let (stream, _) = row_identity::pass(builder, stream)?;
         let stream = sink::emit(builder, stream, &emission, windowed && reaches_window(&output.plan))?;
@@ -124,6 +133,7 @@ impl ScriptPlanner<'_> {
             let name = &self.catalog.sink(&late.value).map_err(|e| e.at(late.span))?.name;
             late_rows::plan(builder, stream.node, self.target(name, sinks)?, late.span)?;
         }
+
         match &output.destination {
             Destination::Table { name, columns } => {
                 let target = self.target(name, sinks)?;
@@ -147,6 +157,7 @@ impl ScriptPlanner<'_> {
             Destination::Result => {
                 let schema = display_schema(builder, &stream);
                 done.queries += 1;
+
                 let (sink, connector): (SinkRef, &str) = if let Some(program) = self.program {
                     (program.result(&format!("result{}", done.queries), &schema), "memory")
                 } else if self.options.collect_results {
@@ -160,6 +171,7 @@ impl ScriptPlanner<'_> {
                 } else {
                     (print_sink(&schema, output.span)?, "print")
                 };
+
                 let number = if self.program.is_some() { done.queries } else { done.results.len().max(1) };
                 let target = Target {
                     name: format!("result{number}"),
@@ -169,6 +181,7 @@ impl ScriptPlanner<'_> {
                     sink,
                     connector: connector.to_owned(),
                 };
+
                 let node = sink::write(builder, stream, &target, &emission, output.span)?;
                 if let (Some(result), StreamOp::Sink(SinkOp { spec, .. })) = (done.results.last_mut(), &builder.plan[node].op)
                     && spec.mode == crate::connect::ChangelogMode::Upsert
@@ -181,6 +194,7 @@ impl ScriptPlanner<'_> {
                 let placed = row_identity::hide(builder, placed, &selected)?;
                 builder.shared.insert(name.clone(), placed.clone());
                 builder.shared_plans.insert(name.clone(), output.plan.clone());
+
                 if *is_materialized {
                     let placed = builder.materialize(placed)?;
                     let placed = known_rows::checked(builder, placed)?;
@@ -201,6 +215,7 @@ impl ScriptPlanner<'_> {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -240,6 +255,7 @@ impl ScriptPlanner<'_> {
                 by_sink.entry(sink).or_default().push(node);
             }
         }
+
         // Dead letters of sinks come last, to stay compatible with checkpoints that lack them.
         for (name, nodes) in by_sink.into_iter().chain(sink::assign_policies(builder, sinks, &self.settings.on_error, first)) {
             let Some(found) = self.dead_letter_table(&name)?.cloned() else {
@@ -250,15 +266,19 @@ impl ScriptPlanner<'_> {
                 .at(whole)
                 .hint("create it with any of these columns: origin STRING, position BIGINT, code STRING, message STRING, raw STRING"));
             };
+
             let target = self.target(&found, sinks)?;
             let span = self.tables.get(&found).map_or(whole, |t| t.def.span);
+
             // The dead-letter sink's own path must not reject into itself.
             let before = builder.policy;
             builder.policy = crate::operators::RowPolicy::Fail;
+
             let done = sink::rejected(builder, &nodes, target, span);
             builder.policy = before;
             done?;
         }
+
         Ok(())
     }
 
@@ -307,9 +327,11 @@ fn space_early_results(
             .upstream(stream.node, |node| node.changes == ChangeKind::Retract && !matches!(node.op, StreamOp::EmitEvery { .. }));
         changing.any(|node| matches!(node.op, StreamOp::WindowAggregate { .. } | StreamOp::SessionAggregate { .. }))
     };
+
     let Some(delay_us) = delay_us.filter(|us| *us > 0 && has_open_windows()) else { return Ok(stream) };
     let mut stream =
         sink::emit(builder, stream, &Emission { mode: emission::EmissionMode::Every(delay_us), ..Emission::default() }, true)?;
+
     // The watermark doesn't wait for these rows.
     stream.roles.fill(properties::TimeRole::None);
     Ok(stream)
@@ -357,9 +379,11 @@ fn own_columns(name: &str, declared: &QuerySink, schema: SchemaRef, program: Opt
         Diagnostic::new(Code::InvalidOption, format!("cannot write to `{name}`: connector '{}' only supports reading", spec.name))
             .at(span)
     })?;
+
     if !declared.partitioned_by.is_empty() {
         table_check::takes_partitions(name, spec).map_err(|error| error.at(span))?;
     }
+
     let table = TableSpec {
         name,
         schema: schema.clone(),
@@ -369,10 +393,12 @@ fn own_columns(name: &str, declared: &QuerySink, schema: SchemaRef, program: Opt
         partitioned_by: declared.partitioned_by.clone(),
         options,
     };
+
     let sink = sink::connect(&table, program, make).map_err(|e| table::in_table(e, name, span))?;
     if let Err(mut unknown) = options.finish(&table_options::options_of(options)) {
         return Err(table::in_table(unknown.remove(0), name, span));
     }
+
     Ok(Target {
         name: name.to_owned(),
         schema,
@@ -394,6 +420,7 @@ fn print_sink(schema: &SchemaRef, span: Span) -> Result<SinkRef> {
         partitioned_by: Vec::new(),
         options: &options,
     };
+
     let print = connector("print")
         .and_then(|spec| spec.sink)
         .ok_or_else(|| Diagnostic::new(Code::Internal, "connector 'print' is missing").at(span))?;

@@ -74,6 +74,7 @@ impl ScriptPlanner<'_> {
     ) -> Result<(LogicalPlan, Conditions)> {
         let mut read = Vec::new();
         views::read_by(&analyzed, |view| read.extend(self.views.iter().find(|one| std::ptr::eq(one.as_ref(), view)).cloned()));
+
         match self.run_optimizer(analyzed, label, keeps_columns, self.session.zone(), trace) {
             Ok(optimized) => {
                 for view in &read {
@@ -109,13 +110,16 @@ impl ScriptPlanner<'_> {
                 Err(error) => Some(diagnose(&error, view.span)),
             }
         };
+
         if view.is_proven() {
             return None;
         }
+
         let error = alone(view)?;
         if error.code == Code::QueryTooLarge {
             return Some(error);
         }
+
         Some(views::first_unproven(view.plan(), &mut |inner: &View| alone(inner)).unwrap_or(error))
     }
 
@@ -125,24 +129,29 @@ impl ScriptPlanner<'_> {
         self.array_uses.keep(&mut ast);
         self.trace.step("normalize", &ast);
         self.passes(false, self.trace).rewrite(Phase::Functions, &mut ast).map_err(|e| diagnose(&e, span))?;
+
         let written = |ast: Query| {
             wide_select::plan(ast, |ast| {
                 SqlToRel::new(&self.session).sql_statement_to_plan(sqlparser::ast::Statement::Query(Box::new(ast)))
             })
         };
+
         let bind = |ast: &Query, trace: &Trace| -> Result<PlannedQuery, DataFusionError> {
             let mut ast = ast.clone();
             let passes = self.passes(false, trace);
             passes.rewrite(Phase::Names, &mut ast)?;
+
             let located = |error| letter_case::located(&ast, error);
             let plan = deep_syntax::plan(&ast, written).map_err(located)?;
             conditions::check(&plan)?;
             trace.step("bind", plan.display_indent());
+
             let analyzed = passes.run(Phase::Analysis, plan.clone()).map_err(located)?;
             constants::check(&analyzed, &ast)?;
             self.flink_notes.look(&plan, &ast, self.session.semantics);
             Ok(PlannedQuery { plan, analyzed })
         };
+
         bind(&ast, self.trace).map_err(|error| {
             let found = if has_place(&error) {
                 None
@@ -160,6 +169,7 @@ impl ScriptPlanner<'_> {
         let label = self.next_label(destination.name());
         let (plan, moved) = self.optimize(analyzed.clone(), &label, query.emit.late_data_to.is_some(), query.span, self.trace)?;
         Emission::from_clause(&query.emit)?;
+
         let early_fire_us = self.early_fire_us(query)?;
         Ok(Output {
             plan,
@@ -186,6 +196,7 @@ impl ScriptPlanner<'_> {
             Diagnostic::new(Code::UnknownTable, format!("`{}` is not a writable table", def.name)).at(insert.span)
         })?;
         let target = Target::table(planned, self.program)?;
+
         let columns = if insert.columns.is_empty() {
             (0..target.schema.fields().len()).collect()
         } else {
@@ -201,8 +212,10 @@ impl ScriptPlanner<'_> {
                 }
                 columns.push(at);
             }
+
             columns
         };
+
         let is_array =
             |at: usize| columns.get(at).is_some_and(|at| matches!(target.schema.field(*at).data_type(), DataType::List(_)));
         let mut query = insert.query.clone();
@@ -215,6 +228,7 @@ impl ScriptPlanner<'_> {
 fn identify_condition(condition: &Expr, step: &LogicalPlan, number: usize) -> String {
     let schema = step.schema();
     let mut shown = own_names(schema);
+
     // The name of a computed key has the aliases of its tables, which an edit may change.
     if let LogicalPlan::Aggregate(aggregate) = step {
         let input = aggregate.input.schema();
@@ -223,6 +237,7 @@ fn identify_condition(condition: &Expr, step: &LogicalPlan, number: usize) -> St
             *name = spell(key, Names { schema: input, shown: &columns });
         }
     }
+
     let text = spell(condition, Names { schema, shown: &shown });
     digest(&format!("{number}: {text}"))
 }

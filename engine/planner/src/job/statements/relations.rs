@@ -32,6 +32,7 @@ impl ScriptPlanner<'_> {
                 },
             )
         };
+
         let key = create.primary_key.iter().map(place).collect::<Result<Vec<_>>>()?;
         let partitioned_by = create.partitioned_by.iter().map(place).collect::<Result<Vec<_>>>()?;
         if !create.options.contains("connector") {
@@ -42,6 +43,7 @@ impl ScriptPlanner<'_> {
             .at(span)
             .hint("add WITH ('connector' = …) before AS; to keep the rows in the job, write CREATE MATERIALIZED VIEW"));
         }
+
         self.catalog.reserve(&create.name, create.span)?;
         self.sinks_of_own_columns
             .insert(name, QuerySink { options: create.options.clone(), key, partitioned_by, span: create.span });
@@ -53,16 +55,20 @@ impl ScriptPlanner<'_> {
         self.prepare_replace(&create.name, create.or_replace)?;
         let mut query = create.query.query.clone();
         name_expressions(&mut query);
+
         let planned = self.plan_query(&query, create.query.span)?;
         let renamed = |plan| rename(plan, create).map_err(|e| diagnose(&e, span));
         let plan = renamed(planned.plan)?;
         let analyzed = renamed(planned.analyzed)?;
+
         // Analysis determines time precisions, which are shown in the column types.
         let schema: SchemaRef = Arc::new(Schema::new(analyzed.schema().fields().iter().cloned().collect::<Vec<_>>()));
         let Some(name) = self.catalog.create_view(create, schema.clone())? else { return Ok(()) };
+
         self.catalog.keep_written_query(&name, self.text.get(create.query.span.start..create.query.span.end));
         self.client_names
             .insert(name.clone(), if create.columns.is_empty() { cast_columns(&query, &schema) } else { Vec::new() });
+
         match create.kind {
             ViewKind::View => {
                 // The view is validated when it is read, or at the end of the job's planning.
@@ -75,9 +81,11 @@ impl ScriptPlanner<'_> {
                 let (plan, moved) =
                     self.optimize(analyzed.clone(), &label, create.query.emit.late_data_to.is_some(), span, self.trace)?;
                 Emission::from_clause(&create.query.emit)?;
+
                 let long_columns = long_numbers::of_view(&analyzed);
                 let leaf = Leaf { name: name.clone(), kind: LeafKind::Shared, schema, event_time: None, long_columns };
                 self.session.define(&name, Relation::Leaf(Arc::new(leaf)));
+
                 let is_materialized = create.kind == ViewKind::Materialized;
                 let destination = Destination::Shared { name, is_materialized };
                 let zone = self.session.zone();
@@ -95,6 +103,7 @@ impl ScriptPlanner<'_> {
                 });
             }
         }
+
         Ok(())
     }
 
@@ -104,12 +113,14 @@ impl ScriptPlanner<'_> {
             return Ok(());
         }
         let Some(old) = self.catalog.key(name)? else { return Ok(()) };
+
         if let Some(reader) = self.user_of(&old) {
             let message = format!("cannot replace `{old}`: {reader} depends on it");
             return Err(Diagnostic::new(Code::StillInUse, message)
                 .at(names::span(name))
                 .hint("define it once before it is used, or give the new one another name"));
         }
+
         self.retire(&old);
         Ok(())
     }
@@ -119,6 +130,7 @@ impl ScriptPlanner<'_> {
         if let Some((view, _)) = self.session.views().filter(|(_, plan)| usage::reads(plan, name)).min_by_key(|(view, _)| *view) {
             return Some(format!("the view `{view}`"));
         }
+
         let explained = self.explains.iter().flat_map(|(outputs, ..)| outputs);
         self.outputs.iter().chain(explained).find_map(|output| {
             let late = output.emit.late_data_to.as_ref().and_then(|late| self.catalog.key(&late.value).ok().flatten());
@@ -129,6 +141,7 @@ impl ScriptPlanner<'_> {
             if !is_written && late.as_deref() != Some(name) && !usage::reads(&output.plan, name) {
                 return None;
             }
+
             Some(match &output.destination {
                 Destination::Table { name, .. } => format!("an INSERT INTO `{name}`"),
                 Destination::OwnColumns { name } => format!("the sink `{name}`"),
@@ -149,6 +162,7 @@ impl ScriptPlanner<'_> {
                 used.entry(name.clone()).or_default();
             }
         }
+
         // The identity knows a table only by the last part of its name.
         let is_unused = |name: &&String| {
             self.user_of(name).is_none() && !self.namespaces.has_namesake(name) && !self.namespaces.declarations.is_copied(name)
@@ -168,9 +182,11 @@ impl ScriptPlanner<'_> {
 
 fn rename(plan: LogicalPlan, create: &CreateView) -> Result<LogicalPlan, datafusion::common::DataFusionError> {
     use datafusion::logical_expr::{Expr, LogicalPlanBuilder};
+
     if create.columns.is_empty() {
         return Ok(plan);
     }
+
     let width = plan.schema().fields().len();
     if width != create.columns.len() {
         return Err(external(
@@ -181,6 +197,7 @@ fn rename(plan: LogicalPlan, create: &CreateView) -> Result<LogicalPlan, datafus
             .at(create.span),
         ));
     }
+
     let exprs: Vec<Expr> =
         create.columns.iter().enumerate().map(|(at, name)| expr::column_at(plan.schema(), at).alias(&name.value)).collect();
     LogicalPlanBuilder::from(plan).project(exprs)?.build()

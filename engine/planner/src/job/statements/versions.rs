@@ -45,6 +45,7 @@ impl ScriptPlanner<'_> {
         let logical = LogicalRules::of(self.session.options());
         let version = self.version_setting.or(self.options.version).unwrap_or(PlanVersion::NEWEST).min(logical.version);
         self.rules_met.take();
+
         let attempt = |version: PlanVersion| {
             let result = self.assemble_in(version, outputs, whole);
             Attempt { version, result, met: self.rules_met.take() }
@@ -53,6 +54,7 @@ impl ScriptPlanner<'_> {
         if logical.is_for_comparison {
             return Ok(Versioned { done: first.result?, version, withheld: Vec::new(), met: first.met, warnings: Vec::new() });
         }
+
         choose(first, version, attempt, |done| &done.plan)
     }
 }
@@ -70,6 +72,7 @@ fn choose<T>(
             attempts.push(attempt(version));
         }
     }
+
     let index = |version: PlanVersion| {
         attempts.iter().position(|made| made.holds_for(version)).expect("each version from the wanted one on was attempted")
     };
@@ -78,12 +81,14 @@ fn choose<T>(
         let has_earlier = !attempts[own].holds_for(PlanVersion::FIRST) && attempt(PlanVersion::FIRST).result.is_ok();
         return Err(if has_earlier { errors.iter().cloned().map(with_first_version_hint).collect() } else { errors.clone() });
     }
+
     let plan_of = |version: PlanVersion| attempts[index(version)].result.as_ref().ok().map(stream_of);
     let changes_plan = |version: PlanVersion| version.previous().is_some_and(|before| plan_of(before) != plan_of(version));
     let mut withheld: BTreeSet<PlanRule> = attempts.iter().flat_map(|made| &made.met).copied().collect();
     withheld.retain(|rule| {
         !wanted.has(*rule) && plan_of(wanted) != plan_of(PlanVersion::NEWEST) && changes_plan(rule.first_version())
     });
+
     let rejection = attempts[index(PlanVersion::NEWEST)].result.as_ref().err().and_then(|errors| errors.first());
     let warnings = withheld.iter().map(|rule| warning(*rule, wanted, rejection)).collect();
     let Attempt { result, met, .. } = attempts.swap_remove(own);
@@ -126,6 +131,7 @@ pub(super) fn plan_versioned(
         result: result.map_err(|errors| errors.0),
         met: rules.met(),
     };
+
     // The script itself may ask for a version.
     let newest = LogicalRules::new(PlanVersion::NEWEST);
     let (requested, result) = plan(newest.clone(), trace)?;
@@ -140,6 +146,7 @@ pub(super) fn plan_versioned(
         let result = plan(rules.clone(), trace).and_then(|(_, result)| result);
         attempted(rules, result)
     };
+
     let Versioned { mut done, withheld, warnings, .. } =
         choose(attempted(newest, result), wanted, attempt, |job| &job.stream).map_err(Diagnostics)?;
     done.notes.extend(warnings);

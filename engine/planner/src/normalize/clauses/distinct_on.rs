@@ -21,8 +21,10 @@ pub(crate) fn rewrite(select: &mut Select) -> Result<()> {
             let error = Diagnostic::new(Code::Unsupported, format!("DISTINCT ON position {position} is not in the select list"));
             return Err(error.at(span_of(*span)).hint("write the column's name"));
         };
+
         *key = column.clone();
     }
+
     Ok(())
 }
 
@@ -33,6 +35,7 @@ pub(crate) fn match_order(query: &mut Query) {
     else {
         return;
     };
+
     let Some(Distinct::On(keys)) = &mut select.distinct else { return };
     for at in 0..keys.len() {
         let Some(by) = order.get(at) else {

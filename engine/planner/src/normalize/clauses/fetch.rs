@@ -20,12 +20,14 @@ pub(crate) fn rewrite(query: &mut Query) -> Result<()> {
     if fetch.percent {
         return Err(refuse("FETCH with PERCENT is not supported", "write QUALIFY cume_dist() OVER (ORDER BY …) <= 0.1"));
     }
+
     if fetch.with_ties {
         return with_ties(query, count).ok_or_else(|| {
             let what = "WITH TIES requires a single SELECT with ORDER BY and without DISTINCT, QUALIFY or OFFSET";
             refuse(what, "write SELECT * FROM (…) ORDER BY column FETCH FIRST n ROWS WITH TIES")
         });
     }
+
     match query.limit_clause.get_or_insert(LimitClause::LimitOffset { limit: None, offset: None, limit_by: Vec::new() }) {
         LimitClause::LimitOffset { limit: limit @ None, .. } => {
             *limit = Some(count);
@@ -43,6 +45,7 @@ fn with_ties(query: &mut Query, count: Expr) -> Option<()> {
     if select.distinct.is_some() || select.qualify.is_some() || query.limit_clause.is_some() {
         return None;
     }
+
     let mut order_by = order.clone();
     for by in &mut order_by {
         if let Expr::Identifier(name) = &by.expr {
@@ -54,6 +57,7 @@ fn with_ties(query: &mut Query, count: Expr) -> Option<()> {
             continue;
         }
         let Expr::Value(position) = &by.expr else { continue };
+
         // Positions after a `*` aren't known yet.
         let mut columns = select.projection.iter().map_while(|item| match item {
             SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. } => Some(expr.clone()),
@@ -61,6 +65,7 @@ fn with_ties(query: &mut Query, count: Expr) -> Option<()> {
         });
         by.expr = columns.nth(position.to_string().parse::<usize>().ok()?.checked_sub(1)?)?;
     }
+
     // In QUALIFY, a SELECT alias would shadow a column of an unnamed subquery.
     let relations = select
         .from
@@ -71,6 +76,7 @@ fn with_ties(query: &mut Query, count: Expr) -> Option<()> {
             *alias = Some(TableAlias { explicit: true, name: Ident::new(format!("__from{at}")), columns: Vec::new(), at: None });
         }
     }
+
     let Expr::Function(mut rank) = call("rank", Span::empty(), Vec::new()) else { return None };
     rank.over =
         Some(WindowType::WindowSpec(WindowSpec { window_name: None, partition_by: Vec::new(), order_by, window_frame: None }));

@@ -30,6 +30,7 @@ pub(crate) fn rewrite(query: &mut Query) -> Result<()> {
             replace(&mut one.expr, Some(&call))?;
         }
     }
+
     Ok(())
 }
 
@@ -88,6 +89,7 @@ pub(crate) fn plain_call(expr: &Expr) -> Option<(&Ident, Vec<&Expr>)> {
         return None;
     };
     let [ObjectNamePart::Identifier(ident)] = name.0.as_slice() else { return None };
+
     let args = list.args.iter().map(|arg| match arg {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => Some(expr),
         _ => None,
@@ -117,6 +119,7 @@ fn as_part(expr: &Expr) -> Option<(GroupWindow, Part)> {
     let upper = ident.value.to_ascii_uppercase();
     let (window, part) = upper.split_once('_')?;
     let name = ["TUMBLE", "HOP", "CUMULATE", "SESSION"].into_iter().find(|name| *name == window)?;
+
     let part = match part {
         "START" => Part::Start,
         "END" => Part::End,
@@ -139,6 +142,7 @@ fn select(select: &mut Select) -> Result<Option<GroupWindow>> {
             }
         }
     }
+
     let call = found.as_ref();
     let mut takes_time = false;
     for item in projection.iter_mut() {
@@ -155,18 +159,23 @@ fn select(select: &mut Select) -> Result<Option<GroupWindow>> {
             _ => {}
         }
     }
+
     for expr in [&mut select.having, &mut select.qualify].into_iter().flatten() {
         takes_time |= replace(expr, call)?;
     }
+
     if let (true, Some(call), GroupByExpr::Expressions(exprs, _)) = (takes_time, call, &mut select.group_by) {
         group_by_time(exprs, call);
     }
+
     if let Some(expr) = &mut select.selection {
         replace(expr, None)?;
     }
+
     if let Some(call) = call {
         into_from(select, call)?;
     }
+
     Ok(found)
 }
 
@@ -176,6 +185,7 @@ fn group_by_time(exprs: &mut Vec<Expr>, window: &GroupWindow) {
     if let Some(at) = exprs.iter().position(|expr| *expr == end) {
         exprs.insert(at + 1, window.column("window_time"));
     }
+
     for expr in exprs {
         let (Expr::GroupingSets(sets) | Expr::Rollup(sets) | Expr::Cube(sets)) = expr else { continue };
         for set in sets {
@@ -207,19 +217,23 @@ fn keys(exprs: Vec<Expr>, projection: &[SelectItem], found: &mut Option<GroupWin
             },
             _ => None,
         };
+
         let Some(call) = as_group_window(named.unwrap_or(&expr)) else {
             out.push(expr);
             continue;
         };
+
         if let Some(other) = found.as_ref().filter(|other| !other.is_same(&call)) {
             let message = format!("GROUP BY has two windows, {} and {}", other.ident.value, call.ident.value);
             return Err(Diagnostic::new(Code::InvalidWindow, message)
                 .at(span_of(call.ident.span))
                 .hint("a query can group by only one window; move the other to a subquery"));
         }
+
         out.extend(call.keys());
         *found = Some(call);
     }
+
     Ok(out)
 }
 
@@ -245,6 +259,7 @@ impl Replacer<'_> {
             (None, Some(found)) => (found, None),
             (None, None) => return Ok(()),
         };
+
         let Some(window) = self.window.filter(|window| window.is_same(&found)) else {
             let error = Diagnostic::new(Code::InvalidWindow, format!("{} has no matching window in GROUP BY", found.ident.value));
             return Err(error.at(span_of(found.ident.span)).hint(match self.window {
@@ -252,6 +267,7 @@ impl Replacer<'_> {
                 None => format!("write GROUP BY {}({}), or read FROM {}(…)", found.name, join(&found.args), found.name),
             }));
         };
+
         *expr = match part {
             Some(Part::Start) => window.column("window_start"),
             Some(Part::End) => window.column("window_end"),
@@ -262,6 +278,7 @@ impl Replacer<'_> {
             Some(Part::ProcessingTime) => call("PROCTIME", window.ident.span, Vec::new()),
             None => window.as_struct(),
         };
+
         Ok(())
     }
 }
@@ -278,9 +295,11 @@ fn into_from(select: &mut Select, window: &GroupWindow) -> Result<()> {
         select.from =
             vec![TableWithJoins { relation: window::joined_input(std::mem::take(&mut select.from)), joins: Vec::new() }];
     }
+
     let [from] = select.from.as_mut_slice() else {
         return Err(Diagnostic::new(Code::InvalidWindow, format!("GROUP BY {} needs FROM", window.ident.value)).at(place));
     };
+
     let span = window.ident.span;
     let nothing = || query::table(ObjectName::from(vec![Ident::new("")]));
     let (data, alias) = match std::mem::replace(&mut from.relation, nothing()) {
@@ -300,6 +319,7 @@ fn into_from(select: &mut Select, window: &GroupWindow) -> Result<()> {
             .hint("name that relation with CREATE VIEW or WITH, then group it"));
         }
     };
+
     let is_implied = window.args.first().is_some_and(is_interval);
     let (time, lengths) = match window.args.split_first() {
         // Both sides may have a column of that name.
@@ -309,17 +329,20 @@ fn into_from(select: &mut Select, window: &GroupWindow) -> Result<()> {
         Some((time, lengths)) if !is_implied => (vec![time.clone()], lengths),
         _ => (Vec::new(), window.args.as_slice()),
     };
+
     if let Some(time) = time.first().filter(|time| !matches!(time, Expr::Identifier(_) | Expr::CompoundIdentifier(_))) {
         return Err(Diagnostic::new(Code::InvalidWindow, format!("{}: `{time}` is not a time column", window.ident.value))
             .at(span_of_node(time).or(place))
             .hint("compute the time as a column of the table (name AS expression) and declare WATERMARK FOR it"));
     }
+
     let args = [data, call("DESCRIPTOR", span, time)].into_iter().chain(lengths.iter().cloned());
     let keys = (window.name == "SESSION").then(|| FunctionArg::Named {
         name: Ident::with_span(span, "PARTITION_KEYS"),
         arg: FunctionArgExpr::Expr(window.column(window::KEYS_OF_GROUP_BY)),
         operator: FunctionArgOperator::RightArrow,
     });
+
     from.relation = TableFactor::Table {
         name: ObjectName::from(vec![window.ident.clone()]),
         alias,
@@ -335,6 +358,7 @@ fn into_from(select: &mut Select, window: &GroupWindow) -> Result<()> {
         sample: None,
         index_hints: Vec::new(),
     };
+
     // Invalid lengths are reported here, where the user wrote them.
     match window::as_window_call(&from.relation) {
         Some(Err(error)) => Err(error.at(place)),

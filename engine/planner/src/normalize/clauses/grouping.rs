@@ -75,6 +75,7 @@ fn in_select(select: &mut Select) {
                 *key = named.clone();
             }
         }
+
         let written = std::mem::take(sets);
         *expr = match &*expr {
             Expr::Rollup(_) if !written.iter().all(|part| part.len() == 1) || repeats(&written) => {
@@ -88,6 +89,7 @@ fn in_select(select: &mut Select) {
             _ => Expr::GroupingSets(written.into_iter().flat_map(nested).collect()),
         };
     }
+
     let is_total = |expr: &Expr| matches!(expr, Expr::Tuple(keys) if keys.is_empty());
     // `()` has no effect next to other keys. Alone it forms one group, even for empty input.
     if exprs.iter().all(is_total) {
@@ -104,6 +106,7 @@ fn in_select(select: &mut Select) {
 fn numbered<'p>(key: &Expr, projection: &'p [SelectItem]) -> Option<&'p Expr> {
     let Expr::Value(value) = key else { return None };
     let Value::Number(number, _) = &value.value else { return None };
+
     let at = number.parse::<usize>().ok()?.checked_sub(1)?;
     let mut place = None;
     for item in projection.get(..=at)? {
@@ -111,6 +114,7 @@ fn numbered<'p>(key: &Expr, projection: &'p [SelectItem]) -> Option<&'p Expr> {
         let (SelectItem::ExprWithAlias { expr, .. } | SelectItem::UnnamedExpr(expr)) = item else { return None };
         place = Some(expr);
     }
+
     place
 }
 
@@ -149,6 +153,7 @@ fn nested(one: Vec<Expr>) -> Vec<Vec<Expr>> {
         _ => None,
     };
     let Some((name, args)) = call else { return vec![set(std::iter::once(&one))] };
+
     let part = |arg: &Expr| match arg {
         Expr::Tuple(keys) => keys.clone(),
         key => vec![key.clone()],

@@ -23,6 +23,7 @@ pub(crate) fn rewrite(select: &mut Select) -> Result<()> {
         };
         select.named_window[at].1 = NamedWindowExpr::WindowSpec(whole);
     }
+
     write_out(&mut select.projection, &select.named_window)?;
     write_out(&mut select.qualify, &select.named_window)
 }
@@ -41,6 +42,7 @@ fn write_out(node: &mut impl VisitMut, windows: &[NamedWindowDefinition]) -> Res
             Some(WindowType::WindowSpec(spec)) => extended(spec, windows)?,
             None => return Ok(()),
         };
+
         // DataFusion would default to ROWS if it considers the order unique, as it wrongly does after UNNEST.
         if !spec.order_by.is_empty() && !WITHOUT_FRAME.contains(&names::last(&function.name).to_lowercase().as_str()) {
             spec.window_frame.get_or_insert_with(WindowFrame::default);
@@ -48,6 +50,7 @@ fn write_out(node: &mut impl VisitMut, windows: &[NamedWindowDefinition]) -> Res
         function.over = Some(WindowType::WindowSpec(spec));
         Ok(())
     };
+
     let flow = walk::expressions_mut(node, |expr| one(expr).map_or_else(ControlFlow::Break, ControlFlow::Continue));
     flow.break_value().map_or(Ok(()), Err)
 }
@@ -72,6 +75,7 @@ fn extended(spec: &WindowSpec, windows: &[NamedWindowDefinition]) -> Result<Wind
             .at(span_of(name.span))
             .hint("write the full window definition"));
     }
+
     whole.order_by.extend(spec.order_by.iter().cloned());
     whole.window_frame = whole.window_frame.or_else(|| spec.window_frame.clone());
     Ok(whole)

@@ -13,6 +13,7 @@ pub(crate) fn rewrite(query: &mut Query) {
     if matches!(&select.group_by, GroupByExpr::Expressions(groups, _) if groups.is_empty()) {
         return;
     }
+
     // Positions after a `*` aren't known yet.
     let is_column = |item: &&SelectItem| matches!(item, SelectItem::UnnamedExpr(_) | SelectItem::ExprWithAlias { .. });
     for key in keys {

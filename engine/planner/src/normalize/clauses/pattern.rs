@@ -87,12 +87,14 @@ impl Shape {
             has_default_skip: skip.is_none(),
             within_us: None,
         };
+
         shape.skip = match skip {
             None | Some(AfterMatchSkip::PastLastRow) => Skip::PastLastRow,
             Some(AfterMatchSkip::ToNextRow) => Skip::ToNextRow,
             Some(AfterMatchSkip::ToFirst(name)) => Skip::ToFirst(shape.required(name)?),
             Some(AfterMatchSkip::ToLast(name)) => Skip::ToLast(shape.required(name)?),
         };
+
         let mut is_defined = vec![false; shape.variables.len()];
         for SymbolDefinition { symbol, definition } in symbols {
             let refuse = |what: String, hint| Err(invalid(what, hint).at(span_of(symbol.span)));
@@ -105,6 +107,7 @@ impl Shape {
                 return refuse(format!("variable `{}` is defined twice", symbol.value), "combine its conditions with AND");
             }
         }
+
         Ok(shape)
     }
 
@@ -122,6 +125,7 @@ impl Shape {
 
 fn convert(pattern: &MatchRecognizePattern, variables: &mut Vec<String>) -> Result<Pattern> {
     use {MatchRecognizePattern as P, RepetitionQuantifier as Q};
+
     let mut all = |parts: &[P]| parts.iter().map(|part| convert(part, variables)).collect::<Result<Vec<_>>>();
     match pattern {
         P::Concat(parts) => all(parts).map(Pattern::Sequence),
@@ -147,6 +151,7 @@ fn convert(pattern: &MatchRecognizePattern, variables: &mut Vec<String>) -> Resu
             if matches!(**body, P::Repetition(..)) {
                 return Err(invalid(format!("`{pattern}` has several quantifiers"), "use parentheses, as in (A{2})+"));
             }
+
             let (min, max) = match *quantifier {
                 Q::ZeroOrMore => (0, None),
                 Q::OneOrMore => (1, None),
@@ -182,35 +187,42 @@ pub(crate) fn rewrite(factor: &mut TableFactor, is_batch: bool) -> Result<()> {
     else {
         return Ok(());
     };
+
     if is_batch {
         return Err(Diagnostic::new(Code::Unsupported, "MATCH_RECOGNIZE is only supported in jobs").hint("use `tiderace run`"));
     }
+
     if matches!(rows_per_match, Some(RowsPerMatch::AllRows(_))) {
         return Err(invalid(
             "ALL ROWS PER MATCH is not supported",
             "collect the rows with array_agg in MEASURES, and UNNEST them",
         ));
     }
+
     let Some(time) = order_by.first().map(|key| &key.expr) else {
         return Err(invalid("MATCH_RECOGNIZE needs ORDER BY", "order by the watermark column, or by a PROCTIME() column"));
     };
+
     let at_pattern = |error: Diagnostic| {
         let span = error.span.or_else(|| span_of(span_of_pattern(pattern)));
         error.at(span)
     };
     let shape = Shape::new(pattern, after_match_skip.as_ref(), symbols).map_err(at_pattern)?;
     Automaton::new(&shape.pattern, shape.skip).map_err(at_pattern)?;
+
     for expr in measures.iter_mut().map(|it| &mut it.expr).chain(symbols.iter_mut().map(|it| &mut it.definition)) {
         let flow =
             walk::expressions_mut(expr, |it| mark(it, &shape, time).map_or_else(ControlFlow::Break, ControlFlow::Continue));
         flow.break_value().map_or(Ok(()), Err)?;
     }
+
     if let TableFactor::Table { name, args: Some(args), alias, .. } = table.as_ref()
         && names::last(name) == INPUT
         && let [FunctionArg::Unnamed(FunctionArgExpr::Expr(Expr::Subquery(query)))] = &args.args[..]
     {
         **table = TableFactor::Derived { lateral: false, subquery: query.clone(), alias: alias.clone(), sample: None };
     }
+
     let projection = columns(partition_by, measures.iter().map(|measure| &measure.alias))?;
     let alias = alias.take();
     let mut subquery = select_all(ObjectName::from(vec![Ident::new(INPUT)])).query;
@@ -255,6 +267,7 @@ fn columns<'c>(keys: &'c [Expr], measures: impl Iterator<Item = &'c Ident>) -> R
             let hint = "the result has the columns of PARTITION BY, then the measures; rename or remove one";
             return Err(invalid(format!("the result has two columns named `{}`", name.value), hint).at(span_of(name.span)));
         }
+
         items.push(if items.len() < keys.len() {
             SelectItem::UnnamedExpr(Expr::Identifier(name.clone()))
         } else {
@@ -264,9 +277,11 @@ fn columns<'c>(keys: &'c [Expr], measures: impl Iterator<Item = &'c Ident>) -> R
             }
         });
     }
+
     if items.is_empty() {
         return Err(invalid("the result of MATCH_RECOGNIZE has no columns", "add MEASURES"));
     }
+
     Ok(items)
 }
 
@@ -300,6 +315,7 @@ fn mark(expr: &mut Expr, shape: &Shape, time: &Expr) -> Result<()> {
             {
                 *argument = FunctionArgExpr::Expr(rows);
             }
+
             let is_plain = list.clauses.is_empty()
                 && list.duplicate_treatment.is_none()
                 && null_treatment.is_none()
@@ -311,9 +327,11 @@ fn mark(expr: &mut Expr, shape: &Shape, time: &Expr) -> Result<()> {
         }
         _ => None,
     };
+
     if let Some(marked) = marked {
         *expr = marked;
     }
+
     Ok(())
 }
 
@@ -332,11 +350,13 @@ fn marked_call(name: &Ident, args: &[&Expr], time: &Expr) -> Result<Option<Expr>
         "MATCH_NUMBER" => return Err(invalid("MATCH_NUMBER is not supported", "number the matches with ROW_NUMBER() OVER (…)")),
         _ => return Ok(None),
     };
+
     let offset = match args {
         [_] => Some(default),
         [_, offset] => offset.to_string().parse().ok().filter(|offset| *offset <= OFFSET_MAX),
         _ => None,
     };
+
     let what = || format!("{upper} takes a value, and optionally a constant offset from 0 to {OFFSET_MAX}");
     let offset = offset.ok_or_else(|| invalid(what(), format!("write {upper}(A.price, 1)")))?;
     Ok(Some(navigation.around(args[0].clone(), offset, name.span)))
@@ -355,5 +375,6 @@ pub(crate) fn skip_as_in_flink(syntax: &mut impl VisitMut) {
             ControlFlow::Continue(())
         }
     }
+
     let _ = walk::tree_mut(syntax, &mut NextRow);
 }

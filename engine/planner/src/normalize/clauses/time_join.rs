@@ -41,6 +41,7 @@ fn temporal(from: &mut TableWithJoins) -> Result<()> {
             temporal(inner)?;
         }
     }
+
     for join in &mut from.joins {
         let TableFactor::Table { version, .. } = &mut join.relation else { continue };
         match version.take() {
@@ -49,6 +50,7 @@ fn temporal(from: &mut TableWithJoins) -> Result<()> {
             None => {}
         }
     }
+
     Ok(())
 }
 
@@ -69,6 +71,7 @@ fn take_hints(select: &mut Select, name: &str) -> Vec<String> {
         }
         hint.text = others;
     }
+
     found
 }
 
@@ -94,6 +97,7 @@ fn lookups(select: &mut Select) -> Result<()> {
                 mark(join, &format!("{LOOKUP}{text}"), Some(time))?;
             }
         }
+
         if !is_found {
             return Err(Diagnostic::new(
                 Code::UnknownHint,
@@ -103,6 +107,7 @@ fn lookups(select: &mut Select) -> Result<()> {
             .hint("write one hint for each table in JOIN … FOR SYSTEM_TIME AS OF PROCTIME()"));
         }
     }
+
     Ok(())
 }
 
@@ -122,13 +127,16 @@ fn broadcast(select: &mut Select) -> Result<()> {
             .at(span_of_node(select))
             .hint("write SELECT /*+ BROADCAST(b) */ … FROM a JOIN b ON …"));
         };
+
         mark(join, kind, None)?;
     }
+
     Ok(())
 }
 
 fn mark(join: &mut Join, kind: &str, time: Option<Expr>) -> Result<()> {
     use JoinOperator as J;
+
     let span = join.relation.span();
     let kind = Expr::Value(Value::SingleQuotedString(kind.to_owned()).with_span(span));
     let marker = call(MARKER, span, [kind].into_iter().chain(time).collect());
@@ -140,6 +148,7 @@ fn mark(join: &mut Join, kind: &str, time: Option<Expr>) -> Result<()> {
         J::Join(on) | J::Inner(on) | J::Left(on) | J::LeftOuter(on) | J::Right(on) | J::RightOuter(on) => Some(on),
         _ => None,
     };
+
     let Some(JoinConstraint::On(condition)) = constraint else {
         return Err(Diagnostic::new(
             Code::InvalidTimeJoin,
@@ -148,6 +157,7 @@ fn mark(join: &mut Join, kind: &str, time: Option<Expr>) -> Result<()> {
         .at(span_of(span))
         .hint("write JOIN … ON … or LEFT JOIN … ON …"));
     };
+
     let right = Box::new(Expr::Nested(Box::new(condition.clone())));
     *condition = Expr::BinaryOp { left: Box::new(marker), op: BinaryOperator::And, right };
     Ok(())

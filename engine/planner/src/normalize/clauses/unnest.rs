@@ -35,6 +35,7 @@ fn in_select(select: &mut Select, order: &mut Option<OrderBy>) {
     // A comma is a CROSS JOIN. Only an UNNEST after a single relation is handled here.
     let is_unnest = |factor: &TableFactor| matches!(factor, TableFactor::UNNEST { .. });
     let is_crossed = |join: &Join| matches!(join.join_operator, JoinOperator::CrossJoin(_)) && element(&join.relation).is_some();
+
     // Joins that follow the UNNEST joins read their result.
     let mut later = Vec::new();
     if let [only] = select.from.as_mut_slice()
@@ -43,6 +44,7 @@ fn in_select(select: &mut Select, order: &mut Option<OrderBy>) {
     {
         later = only.joins.split_off(at);
     }
+
     let commas = select.from.get(1..).unwrap_or_default();
     let is_ours = select.from.first().is_some_and(|first| !is_unnest(&first.relation) && first.joins.iter().all(is_crossed))
         && commas.iter().all(|item| element(&item.relation).is_some() && item.joins.iter().all(is_crossed))
@@ -50,12 +52,15 @@ fn in_select(select: &mut Select, order: &mut Option<OrderBy>) {
     if !is_ours {
         return;
     }
+
     let mut items = std::mem::take(&mut select.from).into_iter();
     let Some(first) = items.next() else { return };
+
     let mut relation = first.relation;
     let crossed = first.joins.into_iter().map(|join| join.relation);
     let more = items.flat_map(|item| std::iter::once(item.relation).chain(item.joins.into_iter().map(|join| join.relation)));
     let mut renamed = Vec::new();
+
     for element in crossed.chain(more).filter_map(|factor| element(&factor)) {
         in_wildcards(&mut select.projection, name_of(&relation), &element);
         if let Some(table) = element.table {
@@ -63,6 +68,7 @@ fn in_select(select: &mut Select, order: &mut Option<OrderBy>) {
         }
         relation = beside(relation, element.list, element.column);
     }
+
     let mut unqualify = Unqualify { renamed, table: name_of(&relation), is_joined: !later.is_empty(), inner: Vec::new() };
     select.from = vec![TableWithJoins { relation, joins: later }];
     let _: ControlFlow<()> = walk::tree_mut(select, &mut unqualify);
@@ -99,6 +105,7 @@ struct Element {
 fn element(factor: &TableFactor) -> Option<Element> {
     let TableFactor::UNNEST { alias, array_exprs, with_ordinality: false, .. } = factor else { return None };
     let [list] = array_exprs.as_slice() else { return None };
+
     let (table, column) = match alias {
         None => (None, Ident::new("unnest")),
         Some(alias) => match alias.columns.as_slice() {
@@ -138,11 +145,13 @@ fn beside(relation: TableFactor, list: Expr, column: Ident) -> TableFactor {
         over: None,
         within_group: Vec::new(),
     });
+
     let mut inner = select_all(ObjectName::from(vec![Ident::new("unnest")])).query;
     if let SetExpr::Select(select) = inner.body.as_mut() {
         select.projection.push(SelectItem::ExprWithAlias { expr: unnest, alias: column });
         select.from = vec![TableWithJoins { relation, joins: Vec::new() }];
     }
+
     let alias = name.map(|name| TableAlias { explicit: true, name, columns: Vec::new(), at: None });
     TableFactor::Derived { lateral: false, subquery: inner, alias, sample: None }
 }
@@ -186,6 +195,7 @@ impl VisitorMut for Unqualify {
                 _ => *expr = Expr::CompoundIdentifier(parts[1..].to_vec()),
             }
         }
+
         ControlFlow::Continue(())
     }
 }
@@ -193,20 +203,24 @@ impl VisitorMut for Unqualify {
 /// `generate_series(…)` in FROM is UNNEST of that list.
 pub(crate) fn series_as_unnest(factor: &mut TableFactor) {
     const NAME: &str = "generate_series";
+
     let (TableFactor::Table { name, alias, args: Some(TableFunctionArgs { args, .. }), with_ordinality: false, .. }
     | TableFactor::Function { name, alias, args, with_ordinality: false, .. }) = factor
     else {
         return;
     };
+
     let Some(name) = names::last_ident(name).filter(|name| name.value.eq_ignore_ascii_case(NAME)) else { return };
     let args = args
         .iter()
         .map(|arg| if let FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) = arg { Some(expr.clone()) } else { None });
     let Some(args) = args.collect() else { return };
+
     let mut alias = alias.take().unwrap_or(TableAlias { explicit: true, name: Ident::new(NAME), columns: Vec::new(), at: None });
     if alias.columns.is_empty() {
         alias.columns.push(TableAliasColumnDef::from_name(&alias.name.value));
     }
+
     let array_exprs = vec![group_window::call(NAME, name.span, args)];
     *factor = TableFactor::UNNEST {
         alias: Some(alias),

@@ -16,13 +16,16 @@ pub(crate) fn expand(expr: &Expr, is_job: bool) -> Result<Option<Expr>> {
         return operator(left, op, right, expr);
     }
     let Some(Call { name, args, has_clauses }) = Call::of(expr) else { return Ok(None) };
+
     if let (Some(operation), [value]) = (name.strip_prefix("bitmap_").and_then(|rest| rest.strip_suffix("_agg")), args.as_slice())
     {
         return bitmap_aggregate(operation, value, expr);
     }
+
     if has_clauses {
         return Ok(None);
     }
+
     let renamed = |name: &str, args: &[&Expr]| Ok(Some(call(name, expr.span(), args.iter().copied().cloned().collect())));
     let template = match (name.as_str(), args.as_slice()) {
         ("e", []) => "exp(CAST(1 AS DOUBLE))",
@@ -50,6 +53,7 @@ pub(crate) fn expand(expr: &Expr, is_job: bool) -> Result<Option<Expr>> {
         ("regexp_instr", [_, pattern]) if backtracks(pattern) => "regexp_match_position($1, $2)",
         _ => return unsupported(&name, args.len(), is_job).map_or(Ok(None), Err),
     };
+
     filled(template, &args, expr).map(Some)
 }
 
@@ -97,6 +101,7 @@ pub(super) fn overlaps(function: &str, left: &Expr, right: &Expr, whole: &Expr) 
         let d = ByType::PeriodEnd.with(d, c);
         return filled(&format!("{function}($1, $2, $3, $4)"), &[a, &b, c, &d], whole);
     }
+
     Err(Diagnostic::new(Code::InvalidArgument, "OVERLAPS compares two periods")
         .hint("write (start, end) OVERLAPS (start, interval)"))
 }
@@ -112,11 +117,13 @@ fn bitmap_aggregate(kind: &str, value: &Expr, whole: &Expr) -> Result<Option<Exp
         ("and" | "or" | "xor", false) => ("array_agg", "bitmap_reduce($1, $2)"),
         _ => return Ok(None),
     };
+
     let keeps_repeats = operation == "xor" && list.duplicate_treatment != Some(sqlparser::ast::DuplicateTreatment::Distinct);
     let mut values = filled(&format!("{inner}({} $1)", if keeps_repeats { "" } else { "DISTINCT" }), &[value], whole)?;
     if let Expr::Function(Function { filter, over, .. }) = &mut values {
         filter.clone_from(&written.filter);
         over.clone_from(&written.over);
     }
+
     filled(outer, &[&values, &string(operation)], whole).map(Some)
 }

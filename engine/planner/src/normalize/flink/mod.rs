@@ -25,12 +25,14 @@ impl<'e> Call<'e> {
         let Expr::Function(call @ Function { args: FunctionArguments::List(list), .. }) = expr else { return None };
         let args =
             list.args.iter().map(|arg| if let FunctionArg::Unnamed(FunctionArgExpr::Expr(arg)) = arg { Some(arg) } else { None });
+
         let has_clauses = call.over.is_some()
             || call.filter.is_some()
             || call.null_treatment.is_some()
             || !call.within_group.is_empty()
             || list.duplicate_treatment.is_some()
             || !list.clauses.is_empty();
+
         let name = (call.name.0.len() == 1).then(|| names::last(&call.name).to_ascii_lowercase())?;
         Some(Self { name, args: args.collect::<Option<_>>()?, has_clauses })
     }

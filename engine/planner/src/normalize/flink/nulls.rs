@@ -38,6 +38,7 @@ impl VisitorMut for Keys<'_> {
         if let Some(WindowType::WindowSpec(window)) = &mut call.over {
             self.complete(&mut window.order_by);
         }
+
         if let FunctionArguments::List(list) = &mut call.args {
             for clause in &mut list.clauses {
                 if let FunctionArgumentClause::OrderBy(keys) = clause {
@@ -45,6 +46,7 @@ impl VisitorMut for Keys<'_> {
                 }
             }
         }
+
         ControlFlow::Continue(())
     }
 }

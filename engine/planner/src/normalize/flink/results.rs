@@ -36,6 +36,7 @@ fn change_more_operands(expr: &mut Expr, is_exact: &dyn Fn() -> bool) {
             *text = ByType::Padded.of(text);
         }
     };
+
     let name = Call::of(expr).map(|call| call.name).unwrap_or_default();
     match expr {
         Expr::Cast { data_type, .. }
@@ -209,6 +210,7 @@ fn template(name: &str, args: &[&Expr]) -> Option<String> {
     let unless_null = |value: &str| format!("CASE WHEN {} IS NOT NULL THEN {value} END", joined(" IS NOT NULL AND "));
     let literal = args.get(1).and_then(|second| text_of(second));
     let regex = || format!("java_regex($2, {})", literal.is_some());
+
     Some(match (name, args.len()) {
         ("log", 1) => "ln($1)".into(),
         ("round", 1) => "round($1, 0)".into(),

@@ -24,6 +24,7 @@ pub(crate) fn expand(query: &mut Query) -> Result<()> {
             }
             _ => {}
         }
+
         match name.trim_start_matches("approx_") {
             "percentile" | "percentile_cont" | "percentile_disc" | "quantile" | "quantile_cont" | "quantile_disc" => {
                 percentiles(expr)
@@ -50,6 +51,7 @@ fn percentiles(expr: &Expr) -> Result<Option<Expr>> {
     let Expr::Function(call) = expr else { return Ok(None) };
     let at = usize::from(call.within_group.is_empty());
     let Some(Expr::Array(fractions)) = arguments(call).and_then(|all| all.get(at).copied()) else { return Ok(None) };
+
     let with_fraction = |fraction: &Expr| {
         let mut call = call.clone();
         if let FunctionArguments::List(list) = &mut call.args {
@@ -57,6 +59,7 @@ fn percentiles(expr: &Expr) -> Result<Option<Expr>> {
         }
         Expr::Function(call)
     };
+
     let Some(first) = fractions.elem.first().map(with_fraction) else { return Ok(None) };
     let all = group_window::call("make_array", expr.span(), fractions.elem.iter().map(with_fraction).collect());
     filled("CASE WHEN $1 IS NOT NULL THEN $2 END", &[&first, &all], expr).map(Some)
@@ -66,8 +69,10 @@ fn percentiles(expr: &Expr) -> Result<Option<Expr>> {
 fn json(name: &str, expr: &Expr) -> Result<Option<Expr>> {
     const ARRAY: &str = "concat('[', coalesce(array_to_string($1, ','), ''), ']')";
     const OBJECT: &str = "concat('{', coalesce(array_to_string($1, ','), ''), '}')";
+
     let Expr::Function(call @ Function { args: FunctionArguments::List(list), .. }) = expr else { return Ok(None) };
     let Some(arguments) = arguments(call).filter(|_| call.within_group.is_empty()) else { return Ok(None) };
+
     let (single, whole) = match (name, arguments.len()) {
         ("json_arrayagg", 1) => ("json_array($1)", ARRAY),
         ("json_arrayagg_null", 1) => ("json_array_null($1)", ARRAY),
@@ -76,6 +81,7 @@ fn json(name: &str, expr: &Expr) -> Result<Option<Expr>> {
         _ => return Ok(None),
     };
     let member = format!("nullif(left(substr({single}, 2), -1), '')");
+
     // Without an order, a batch query would keep that of its input, which a job doesn't have.
     let order = match list.duplicate_treatment {
         _ if call.over.is_some() || !list.clauses.is_empty() => String::new(),
@@ -83,6 +89,7 @@ fn json(name: &str, expr: &Expr) -> Result<Option<Expr>> {
         _ if whole == ARRAY => format!("ORDER BY TRY_CAST({member} AS DOUBLE), {member}"),
         _ => format!("ORDER BY $1, {member}"),
     };
+
     // Not `string_agg`: DataFusion needs all its calls in a query to have the same order.
     let mut members = filled(&format!("array_agg({member} {order})"), &arguments, expr)?;
     if let Expr::Function(Function { args: FunctionArguments::List(own), filter, over, null_treatment, .. }) = &mut members {
@@ -92,5 +99,6 @@ fn json(name: &str, expr: &Expr) -> Result<Option<Expr>> {
         filter.clone_from(&call.filter);
         over.clone_from(&call.over);
     }
+
     filled(whole, &[&members], expr).map(Some)
 }

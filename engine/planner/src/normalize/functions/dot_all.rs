@@ -24,6 +24,7 @@ pub(crate) fn own_search(name: &str) -> Option<&'static str> {
 /// Puts the flag before each pattern that may have a dot, if `applies`.
 pub(crate) fn apply(node: &mut impl VisitMut, is_flink: bool, applies: &dyn Fn() -> bool) -> Result<()> {
     use BinaryOperator::{PGRegexIMatch, PGRegexMatch, PGRegexNotIMatch, PGRegexNotMatch};
+
     replace(node, |expr| {
         match expr {
             Expr::BinaryOp { op: PGRegexMatch | PGRegexIMatch | PGRegexNotMatch | PGRegexNotIMatch, right, .. } => {
@@ -37,6 +38,7 @@ pub(crate) fn apply(node: &mut impl VisitMut, is_flink: bool, applies: &dyn Fn()
                     ("regexp_instr", _) => 4,
                     _ => return Ok(None),
                 };
+
                 let may_skip_group = |pattern: &mut Expr| {
                     text_of(pattern)
                         .is_none_or(|text| text.contains('(') && [")?", ")*", "){0", "|"].iter().any(|part| text.contains(part)))
@@ -47,6 +49,7 @@ pub(crate) fn apply(node: &mut impl VisitMut, is_flink: bool, applies: &dyn Fn()
                 {
                     name.0 = vec![ObjectNamePart::Identifier(Ident::new("regexp_match_groups"))];
                 }
+
                 // DataFusion cuts the text off at the start.
                 let looks_behind = |pattern: &mut Expr| {
                     let has = |text: String| {
@@ -54,6 +57,7 @@ pub(crate) fn apply(node: &mut impl VisitMut, is_flink: bool, applies: &dyn Fn()
                     };
                     text_of(pattern).is_none_or(has)
                 };
+
                 if let Some(ours) = own_search(&names::last(name))
                     && list.args.len() > 2
                     && list.args.get_mut(2).and_then(positional).is_some_and(|start| start.to_string() != "1")
@@ -62,6 +66,7 @@ pub(crate) fn apply(node: &mut impl VisitMut, is_flink: bool, applies: &dyn Fn()
                 {
                     name.0 = vec![ObjectNamePart::Identifier(Ident::new(ours))];
                 }
+
                 let flags = list.args.get_mut(flags_at).and_then(positional).cloned();
                 if let Some(pattern) = list.args.get_mut(1).and_then(positional) {
                     add_flag(pattern, flags, applies)?;
@@ -69,6 +74,7 @@ pub(crate) fn apply(node: &mut impl VisitMut, is_flink: bool, applies: &dyn Fn()
             }
             _ => {}
         }
+
         Ok(None)
     })
 }
@@ -84,12 +90,14 @@ fn add_flag(pattern: &mut Expr, flags: Option<Expr>, applies: &dyn Fn() -> bool)
     {
         literal.value = Value::SingleQuotedString(text.replace("[[:<:]]", r"\b{start}").replace("[[:>:]]", r"\b{end}"));
     }
+
     let text = text_of(pattern);
     let known_flags = flags.as_ref().map_or(Some(String::new()), text_of);
     let is_by_line = known_flags.as_ref().is_some_and(|flags| flags.contains(['m', 'n']));
     if is_by_line || text.as_deref().is_some_and(|text| !has_dot(text)) || !applies() {
         return Ok(());
     }
+
     match (flags.filter(|_| known_flags.is_none()), text, &mut *pattern) {
         (None, Some(text), Expr::Value(literal)) => literal.value = Value::SingleQuotedString(format!("(?s){text}")),
         (None, ..) => *pattern = filled("('(?s)' || $1)", &[pattern], pattern)?,
@@ -97,6 +105,7 @@ fn add_flag(pattern: &mut Expr, flags: Option<Expr>, applies: &dyn Fn() -> bool)
             *pattern = filled("(CASE WHEN $2 ~ '[mn]' THEN '' ELSE '(?s)' END || $1)", &[pattern, &flags], pattern)?;
         }
     }
+
     Ok(())
 }
 

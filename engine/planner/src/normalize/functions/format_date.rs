@@ -19,6 +19,7 @@ pub(crate) fn rewrite(pattern: &Expr, day: &Expr, span: Span) -> Result<Expr> {
             .at(span_of(span))
             .hint("write date_format(time, 'yyyy-MM-dd HH:mm')"));
     };
+
     let day =
         Expr::Cast { kind: CastKind::Cast, expr: Box::new(day.clone()), data_type: DataType::Date, array: false, format: None };
     Ok(call("date_format", span, vec![day, Expr::Value(Value::SingleQuotedString(translated).with_span(span))]))
@@ -43,6 +44,7 @@ fn java_pattern(text: &str) -> Option<String> {
             other => out.push(other),
         }
     }
+
     Some(out)
 }
 

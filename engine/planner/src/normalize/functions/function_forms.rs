@@ -68,6 +68,7 @@ pub(crate) fn rewrite(expr: &mut Expr) -> Result<()> {
                     **root = Expr::CompoundIdentifier(path);
                 }
             }
+
             for access in access_chain {
                 if let Some(name) = name(access) {
                     *access = AccessExpr::Dot(text(&name.value, name.span));
@@ -84,8 +85,10 @@ pub(crate) fn rewrite(expr: &mut Expr) -> Result<()> {
             else {
                 return Ok(());
             };
+
             let Some(CharacterLength::IntegerLength { length: characters, .. }) = *length else { return Ok(()) };
             *length = None;
+
             // Longer than any text can be.
             if characters < i32::MAX as u64 {
                 let number = Expr::Value(Value::Number(characters.to_string(), false).with_empty_span());
@@ -95,6 +98,7 @@ pub(crate) fn rewrite(expr: &mut Expr) -> Result<()> {
         }
         _ => {}
     }
+
     Ok(())
 }
 
@@ -107,11 +111,13 @@ fn among(value: &Expr, array: &Expr, negated: bool) -> Result<Option<Expr>> {
         (_, Some(text)) => literals::array_values(&text)?.into_iter().map(literal).collect(),
         _ => return Ok(None),
     };
+
     if list.is_empty() {
         // The value stays, as it may be an aggregate or name an unknown column.
         let constant = if negated { "(($1) IS NULL OR true)" } else { "(($1) IS NULL AND false)" };
         return super::synonyms::filled(constant, &[value], value).map(Some);
     }
+
     Ok(Some(Expr::InList { expr: Box::new(value.clone()), list, negated }))
 }
 
@@ -165,6 +171,7 @@ fn function_as_expr(name: &Ident, args: &[FunctionArg]) -> Result<Option<Expr>> 
             _ => None,
         })
         .collect();
+
     let Some(args) = args else { return Ok(None) };
     Ok(match (name.value.to_ascii_uppercase().as_str(), args.as_slice()) {
         ("IF", [condition, then, otherwise]) => Some(Expr::Case {
@@ -230,6 +237,7 @@ fn timestamp_add(count: &Expr, one: &str, time: &Expr) -> Result<Expr> {
         },
         _ => None,
     };
+
     let interval = |length: &str| {
         Box::new(Expr::Interval(Interval {
             value: Box::new(text(length, TokenSpan::empty())),
@@ -239,16 +247,19 @@ fn timestamp_add(count: &Expr, one: &str, time: &Expr) -> Result<Expr> {
             fractional_seconds_precision: None,
         }))
     };
+
     let nested = |expr: Expr| Box::new(Expr::Nested(Box::new(expr)));
     let moved = |by: Box<Expr>| Expr::BinaryOp { left: nested(time.clone()), op: BinaryOperator::Plus, right: by };
     let Some(number) = number else {
         let by = Expr::BinaryOp { left: nested(count.clone()), op: BinaryOperator::Multiply, right: interval(one) };
         return Ok(moved(nested(by)));
     };
+
     let (unit_count, unit) = one.split_once(' ').unwrap_or(("1", one));
     let total = unit_count.parse::<i64>().unwrap_or(1).checked_mul(number * sign);
     let Some(total) = total else {
         return Err(Diagnostic::new(Code::InvalidArgument, format!("TIMESTAMPADD: {number} is out of range")));
     };
+
     Ok(moved(interval(&format!("{total} {unit}"))))
 }

@@ -55,6 +55,7 @@ pub(in crate::normalize) fn rewrite(expr: &mut Expr) -> Result<()> {
         }
         _ => {}
     }
+
     Ok(())
 }
 
@@ -65,6 +66,7 @@ fn take_clauses(function: &mut Function) -> Result<Option<DataType>> {
     else {
         return Ok(None);
     };
+
     let lower = name.value.to_ascii_lowercase();
     let is_array = matches!(&*lower, "json_array" | "json_arrayagg");
     let is_object = matches!(&*lower, "json_object" | "json_objectagg");
@@ -72,6 +74,7 @@ fn take_clauses(function: &mut Function) -> Result<Option<DataType>> {
     if name.quote_style.is_some() || !(is_array || is_object || is_other) {
         return Ok(None);
     }
+
     let mut suffix = "";
     let mut returning = None;
     for clause in std::mem::take(&mut list.clauses) {
@@ -87,6 +90,7 @@ fn take_clauses(function: &mut Function) -> Result<Option<DataType>> {
             }
         }
     }
+
     for (at, arg) in list.args.iter_mut().enumerate() {
         let FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) = arg else { continue };
         let is_value = is_array || is_object && at % 2 == 1 || lower == "json_string";
@@ -97,6 +101,7 @@ fn take_clauses(function: &mut Function) -> Result<Option<DataType>> {
             *value = filled("('' || $1)", &[value], value)?;
         }
     }
+
     name.value = lower + suffix;
     Ok(returning)
 }
@@ -113,10 +118,12 @@ fn returning(text: &Expr, data_type: &DataType) -> Result<Expr> {
         function_forms::rewrite(&mut cast)?;
         Ok(cast)
     };
+
     let parts = plain_call(text).filter(|(name, _)| name.value.ends_with("_with"));
     let Some((name, [_, _, options, _, on_error])) = parts.as_ref().map(|(name, args)| (name, args.as_slice())) else {
         return cast(CastKind::TryCast, text);
     };
+
     if name.value == "json_query_with" && matches!(data_type, DataType::Array(_)) {
         cast(CastKind::Cast, &call("json_element_texts", name.span, vec![text.clone()]))
     } else if text_of(options).is_some_and(|options| options.contains(ERROR_ON_ERROR)) {

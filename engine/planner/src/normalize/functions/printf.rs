@@ -12,6 +12,7 @@ pub(crate) fn template(format: &str, values: usize) -> Result<String> {
     if values > VALUES_MAX {
         return Err(wrong(format!("more than {VALUES_MAX} values")));
     }
+
     let mut parts = Vec::new();
     let mut text = String::new();
     let mut rest = format;
@@ -22,6 +23,7 @@ pub(crate) fn template(format: &str, values: usize) -> Result<String> {
             rest = after;
             continue;
         }
+
         let (field, after) = after.split_at(after.find(|c: char| c.is_ascii_alphabetic()).map_or(after.len(), |at| at + 1));
         let value = conversion(field, parts.len() + 2).ok_or_else(|| {
             wrong(format!("format specifier %{field} is not supported")).hint("use %s, %d or %f, as in %-10s, %05d and %8.2f")
@@ -29,9 +31,11 @@ pub(crate) fn template(format: &str, values: usize) -> Result<String> {
         parts.push(format!("{} || {value} || ", literal(&std::mem::take(&mut text))));
         rest = after;
     }
+
     if parts.len() != values {
         return Err(wrong(format!("the format has {} specifiers for {values} values", parts.len())));
     }
+
     Ok(format!("({}{})", parts.concat(), literal(&(text + rest))))
 }
 
@@ -45,6 +49,7 @@ fn conversion(field: &str, at: usize) -> Option<String> {
         ("f", _) => format!("fixed_point(CAST(${at} AS DOUBLE), {})", decimals.unwrap_or("6").parse::<u8>().ok()?),
         _ => return None,
     };
+
     let Some(flag) = width.chars().next() else { return Some(value) };
     let missing = format!("{} - char_length({value})", width.trim_start_matches('-').parse::<u8>().ok()?);
     Some(match flag {

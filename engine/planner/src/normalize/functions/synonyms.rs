@@ -49,6 +49,7 @@ fn scalar(name: &str, arguments: &[&Expr]) -> Result<Option<String>> {
         text_of(expr)
             .ok_or_else(|| Diagnostic::new(Code::InvalidArgument, format!("{name} expects a string literal, got {expr}")))
     };
+
     let fixed = match (name, arguments) {
         ("strftime", [_, format]) => return Ok(Some(format!("date_format($1, {})", pattern(&text(format)?)?))),
         ("strptime", [_, format]) => return Ok(Some(format!("to_timestamp($1, {})", pattern(&text(format)?)?))),
@@ -186,6 +187,7 @@ fn written_out(expr: &Expr) -> Result<Option<Expr>> {
     {
         return filled(if *negated { "(NOT array_has($1, $2))" } else { "array_has($1, $2)" }, &[list, value], expr).map(Some);
     }
+
     let Expr::Function(call @ Function { args: FunctionArguments::List(list), .. }) = expr else { return Ok(None) };
     let plain = list.args.iter().map(|argument| match argument {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(argument)) => Some(argument),
@@ -195,6 +197,7 @@ fn written_out(expr: &Expr) -> Result<Option<Expr>> {
     if !call.within_group.is_empty() || call.null_treatment.is_some() {
         return Ok(None);
     }
+
     let name = names::last(&call.name).to_ascii_lowercase();
     let Some(template) = aggregate(&name, arguments.len()) else {
         if call.over.is_some() || call.filter.is_some() || list.duplicate_treatment.is_some() || !list.clauses.is_empty() {
@@ -202,6 +205,7 @@ fn written_out(expr: &Expr) -> Result<Option<Expr>> {
         }
         return scalar(&name, &arguments)?.map(|template| filled(&template, &arguments, expr)).transpose();
     };
+
     let mut ours = filled(template, &arguments, expr)?;
     if let Expr::Function(Function { args: FunctionArguments::List(own), filter, over, .. }) = &mut ours {
         if !own.clauses.is_empty() && (call.over.is_some() || !list.clauses.is_empty()) {
@@ -214,17 +218,20 @@ fn written_out(expr: &Expr) -> Result<Option<Expr>> {
         let both = |left, right| Box::new(Expr::BinaryOp { left, op: BinaryOperator::And, right });
         *filter = filter.take().into_iter().chain(call.filter.clone()).reduce(both);
     }
+
     if let ("listagg", [_, separator]) = (name.as_str(), arguments.as_slice()) {
         return filled("array_to_string($1, $2)", &[&ours, separator], expr).map(Some);
     }
     if name == "list" || !template.starts_with("array_agg") {
         return Ok(Some(ours));
     }
+
     // Each row would hold a copy of its whole frame.
     if call.over.is_some() {
         return Err(Diagnostic::new(Code::UnsupportedOver, format!("{name} does not support OVER"))
             .hint("compute it with GROUP BY, and join the result"));
     }
+
     let quantile = |fraction: &Expr| filled("__quantile($1, $2)", &[&ours, fraction], expr);
     Ok(Some(match arguments.get(1) {
         None => filled("__mode($1)", &[&ours], expr)?,
@@ -238,6 +245,7 @@ pub(crate) fn filled(template: &str, arguments: &[&Expr], call: &Expr) -> Result
         return Err(Diagnostic::new(Code::QueryTooLarge, format!("this call expands to more than {CALL_BYTES_MAX} bytes"))
             .hint("compute its arguments in a subquery"));
     }
+
     let mut ours = normalize::expression_at(template, call.span())?;
     let _: ControlFlow<()> = walk::expressions_mut(&mut ours, |part| {
         if let Expr::Value(value) = part
@@ -248,6 +256,7 @@ pub(crate) fn filled(template: &str, arguments: &[&Expr], call: &Expr) -> Result
         }
         ControlFlow::Continue(())
     });
+
     Ok(ours)
 }
 
@@ -269,15 +278,18 @@ fn pattern(format: &str) -> Result<String> {
         if after.is_empty() {
             break;
         }
+
         let Some((field, ours)) = FIELDS.iter().find(|(field, _)| after.starts_with(field)) else {
             let known: Vec<&str> = FIELDS.iter().map(|(field, _)| *field).collect();
             let field: String = after.chars().take(2).collect();
             return Err(Diagnostic::new(Code::InvalidArgument, format!("unknown specifier {field} in the time format"))
                 .hint(format!("supported specifiers: {}", known.join(" "))));
         };
+
         pattern += ours;
         rest = &after[field.len()..];
     }
+
     Ok(literal(&pattern))
 }
 

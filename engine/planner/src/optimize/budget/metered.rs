@@ -42,10 +42,12 @@ fn needs_single_rows(expr: &Expr) -> bool {
         return true;
     }
     let Expr::ScalarFunction(call) = expr else { return false };
+
     let is_small = |argument: &Expr| match argument {
         Expr::Cast(cast) => cast.field.data_type().is_string() && is_small_constant(&cast.expr),
         other => is_small_constant(other),
     };
+
     matches!(call.name(), "levenshtein" | "array_has_all" | "array_has_any")
         || first_size_argument(call.name()).is_some_and(|at| !call.args.iter().skip(at).all(is_small))
 }
@@ -131,6 +133,7 @@ impl Meter {
         self.budget.results.shrink(std::mem::take(&mut *result_bytes));
         let constants = arguments.iter().filter(|argument| matches!(argument, ColumnarValue::Scalar(_)));
         let constant_bytes: usize = constants.map(|constant| bytes(constant, 1)).sum();
+
         let mut parts = Vec::new();
         let mut start = 0;
         let mut count = (SLICE_BYTES_MAX / constant_bytes.max(1)).clamp(1, self.rows_max);
@@ -144,6 +147,7 @@ impl Meter {
                 count /= 2;
                 continue;
             }
+
             let part = outcome?;
             // A substring keeps the whole text that was computed for it.
             let part = if count < rows { compacted(&part)? } else { part };
@@ -153,6 +157,7 @@ impl Meter {
             parts.push(part);
             start += count;
         }
+
         Ok(concat(&parts.iter().map(AsRef::as_ref).collect::<Vec<_>>())?)
     }
 }
@@ -201,6 +206,7 @@ impl Metered {
         let values = [texts.evaluate(batch)?, patterns.evaluate(batch)?];
         let mut columns = Vec::new();
         syntax.check_search(&values[0], &values[1])?;
+
         let operands = values.map(|value| match value {
             ColumnarValue::Scalar(constant) => physical::lit(constant),
             ColumnarValue::Array(array) => {
@@ -208,6 +214,7 @@ impl Metered {
                 Arc::new(physical::Column::new("", columns.len() - 1))
             }
         });
+
         let batch = if columns.is_empty() { batch.clone() } else { RecordBatch::try_from_iter(columns)? };
         self.step.clone().with_new_children(operands.into())?.evaluate(&batch)
     }
@@ -233,13 +240,16 @@ impl PhysicalExpr for Metered {
         if let Some(syntax) = self.search {
             return self.search(syntax, batch);
         }
+
         let value = self.value(batch)?;
         let Meter { budget, intermediate, .. } = &*self.meter;
         budget.check()?;
+
         let added = bytes(&value, batch.num_rows());
         if batch.num_rows() > 1 && intermediate.size() + added > SLICE_BYTES_MAX {
             return resources_err!("the slice has too many rows");
         }
+
         intermediate.try_grow(added).map(|()| value)
     }
 

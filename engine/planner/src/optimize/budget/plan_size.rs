@@ -42,6 +42,7 @@ impl Terms {
         for field in node.schema().fields() {
             self.add_type(field.data_type())?;
         }
+
         node.apply_exprs(|expr| {
             expr.apply(|part| {
                 check_centroids(part)?;
@@ -66,6 +67,7 @@ fn check_centroids(expr: &Expr) -> Result<()> {
         Expr::WindowFunction(call) => (call.fun.name(), &call.params.args),
         _ => return Ok(()),
     };
+
     if name.starts_with("approx_percentile_cont")
         && let Some(Expr::Literal(last, _)) = arguments.last()
         && matches!(last.cast_to(&DataType::Float64), Ok(ScalarValue::Float64(Some(count))) if count > CENTROIDS_MAX)
@@ -73,5 +75,6 @@ fn check_centroids(expr: &Expr) -> Result<()> {
         let message = format!("{name} is limited to {CENTROIDS_MAX} centroids");
         return Err(external(Diagnostic::new(Code::ClientLimit, message).hint("lower its last argument")));
     }
+
     Ok(())
 }

@@ -29,6 +29,7 @@ pub(crate) fn correct_subqueries(plan: LogicalPlan) -> Result<LogicalPlan> {
         Ok(if needs_own_decorrelation(node) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue })
     })?;
     let plans_all = search == TreeNodeRecursion::Stop;
+
     // A FILTER must guard a subquery before that becomes a join.
     let plan = if plans_all { guard_filtered_arguments(plan, &LogicalRules::default())? } else { plan };
     let done = plan.transform_up_nested(|node| match node {
@@ -71,6 +72,7 @@ fn with_distinct_flags(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if !read.iter().all(|column| matches!(schema.data_type(column), Ok(DataType::Boolean))) {
         return Ok(Transformed::no(LogicalPlan::Join(join)));
     }
+
     let flags: Vec<Expr> = read.into_iter().cloned().map(Expr::Column).collect();
     join.right = Arc::new(match flags.is_empty() {
         true => LogicalPlanBuilder::from(join.right).limit(0, Some(1))?.build()?,

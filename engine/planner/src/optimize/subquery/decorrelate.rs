@@ -83,6 +83,7 @@ impl Fresh {
             input = extended;
             columns.push(column);
         }
+
         let plan = LogicalPlan::Aggregate(Aggregate::try_new(Arc::new(input), columns, self.named(calls))?);
         let columns = columns_of(plan.schema());
         Ok((plan, columns))
@@ -131,6 +132,7 @@ impl<'f> Outer<'f> {
         if correlation(plan, &self.plan)?.is_empty() && !is_single_row(plan) && !is_lateral(plan) {
             return self.independent(plan);
         }
+
         match plan {
             LogicalPlan::Subquery(subquery) => self.flatten(&subquery.subquery),
             LogicalPlan::SubqueryAlias(alias) => self.flatten(&alias.input),
@@ -196,6 +198,7 @@ impl<'f> Outer<'f> {
             // A column of a query further out is a constant here, until that query is joined.
             other => Ok(Transformed::no(other)),
         };
+
         let guarded = |part: Expr| match self.guard_of_outer(&part, schema) {
             Some(guard) => Ok(Transformed::new(when(guard, part.transform_up(bind)?.data).end()?, true, TreeNodeRecursion::Jump)),
             None => bind(part)
@@ -220,6 +223,7 @@ impl<'f> Outer<'f> {
                 None => flat.conditions.push(condition),
             }
         }
+
         Ok(flat)
     }
 
@@ -244,6 +248,7 @@ impl<'f> Outer<'f> {
         {
             return Ok((rows, links, exprs));
         }
+
         let read = exprs.iter().chain(&input.conditions).flat_map(Expr::column_refs);
         let read: BTreeSet<&Column> = read.filter(|column| !rows.schema().has_column(column)).collect();
         let outer: Vec<Expr> = read.into_iter().cloned().map(Expr::Column).collect();
@@ -253,6 +258,7 @@ impl<'f> Outer<'f> {
         };
         let exprs = replaced(exprs, &outer, &inner)?;
         let rows = join(values, rows, JoinType::Inner, replaced(input.conditions, &outer, &inner)?)?;
+
         Ok((
             rows,
             inner.into_iter().zip(outer).map(|(inner, outer)| (inner, Operator::IsNotDistinctFrom, outer)).collect(),
@@ -265,12 +271,14 @@ impl<'f> Outer<'f> {
         let flat = self.flatten(&window.input)?;
         let calls = self.bind(&window.window_expr, window.input.schema(), &flat)?;
         let mut columns = flat.columns.clone();
+
         let (rows, links, mut calls) = self.linked(flat, calls)?;
         for call in &mut calls {
             if let Expr::WindowFunction(call) = call {
                 call.params.partition_by.extend(links.iter().map(|link| link.0.clone()));
             }
         }
+
         let width = rows.schema().fields().len();
         let rows = LogicalPlan::Window(Window::try_new(self.fresh.named(calls), Arc::new(rows))?);
         columns.extend(columns_of(rows.schema()).split_off(width));
@@ -285,6 +293,7 @@ impl<'f> Outer<'f> {
                 "compare row_number() with the value instead",
             ));
         };
+
         // Projections drop the columns that only ORDER BY reads.
         let (above, input, sort) = match peel(&limit.input, false) {
             (above, LogicalPlan::Sort(sort)) => (above, &sort.input, sort.expr.as_slice()),
@@ -292,22 +301,26 @@ impl<'f> Outer<'f> {
         };
         let mut flat = self.flatten(input)?;
         let order = self.bind(&sort.iter().map(|by| by.expr.clone()).collect::<Vec<_>>(), input.schema(), &flat)?;
+
         for step in above {
             if let LogicalPlan::Projection(projection) = step {
                 flat.columns = self.bind(&projection.expr, projection.input.schema(), &flat)?;
             }
         }
+
         let columns = flat.columns.clone();
         let (rows, links, order) = self.linked(flat, order)?;
         let mut call = WindowFunction::new(Arc::new(window_function("row_number")), Vec::new());
         call.params.partition_by = links.iter().map(|link| link.0.clone()).collect();
         call.params.order_by = sort.iter().zip(order).map(|(by, expr)| by.with_expr(expr)).collect();
+
         let name = self.fresh.name();
         let ranked = LogicalPlan::Window(Window::try_new(vec![Expr::from(call).alias(&name)], Arc::new(rows))?);
         let rank = Expr::Column(Column::new_unqualified(name));
         let skip = skip as i64;
         let within = rank.clone().lt_eq(lit(fetch.map_or(i64::MAX, |fetch| skip.saturating_add(fetch as i64))));
         let within = if skip > 0 { within.and(rank.gt(lit(skip))) } else { within };
+
         Ok(Flat {
             rows: Some(LogicalPlanBuilder::from(ranked).filter(within)?.build()?),
             conditions: as_conditions(links),
@@ -324,11 +337,13 @@ impl<'f> Outer<'f> {
         let all_keys = links.iter().map(|link| link.0.clone()).chain(keys).collect();
         let (rows, mut linked) = self.fresh.aggregate(rows, all_keys, calls.clone())?;
         let mut columns = linked.split_off(links.len());
+
         let conditions: Vec<Expr> =
             links.into_iter().zip(linked).map(|((_, op, outer), key)| binary_expr(outer, op, key)).collect();
         if is_grouped {
             return Ok(Flat { rows: Some(rows), conditions, columns });
         }
+
         // Without GROUP BY each outer row has exactly one result, even if there is nothing to aggregate.
         if conditions.is_empty() {
             self.join(rows, JoinType::Inner, conditions)?;
@@ -339,6 +354,7 @@ impl<'f> Outer<'f> {
                 *column = when(column.clone().is_null(), lit(zero)).otherwise(column.clone())?;
             }
         }
+
         Ok(Flat { rows: None, conditions: Vec::new(), columns })
     }
 }
@@ -364,6 +380,7 @@ pub(crate) fn outer_columns(plan: &LogicalPlan) -> Result<BTreeSet<Column>> {
             })
         })
     })?;
+
     Ok(columns)
 }
 

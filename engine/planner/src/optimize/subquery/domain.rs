@@ -98,6 +98,7 @@ impl Domain<'_> {
             let names = names.get_or_insert_with(|| rows.schema().columns());
             branches.push(Arc::new(named_as(rows, columns, names.clone())?));
         }
+
         let rows = match branches.as_slice() {
             [only] => only.as_ref().clone(),
             _ => LogicalPlan::Union(Union::try_new_with_loose_types(branches)?),
@@ -107,8 +108,10 @@ impl Domain<'_> {
 
     fn join(&self, step: &Join) -> Result<Keyed> {
         use JoinType::{Full, LeftAnti, LeftMark, LeftSemi, Right, RightAnti, RightSemi};
+
         let kind = step.join_type;
         let leads_right = matches!(kind, Right | RightSemi | RightAnti);
+
         // A side whose unmatched rows are emitted must be replicated for each domain value.
         let side = |plan: &LogicalPlan, leads: bool| match leads || kind == Full || !correlation(plan, &self.0.plan)?.is_empty() {
             true => self.input(plan),
@@ -120,6 +123,7 @@ impl Domain<'_> {
         let pair = Flat { rows: None, conditions: Vec::new(), columns: [&left.columns[..], &right.columns].concat() };
         let on = self.0.bind(&conditions_of(step), &step.left.schema().join(step.right.schema())?, &pair)?;
         let conditions = [replaced(on, &self.keys(), &keys)?, same(&left.keys, &right.keys)].concat();
+
         let columns = match kind {
             LeftMark => {
                 let mut outer = Outer::new(left.rows, self.0.fresh);
@@ -130,6 +134,7 @@ impl Domain<'_> {
             RightSemi | RightAnti => right.columns,
             _ => pair.columns,
         };
+
         if kind == Full {
             keys = keys
                 .into_iter()
@@ -137,6 +142,7 @@ impl Domain<'_> {
                 .map(|(a, b)| when(a.clone().is_null(), b).otherwise(a))
                 .collect::<Result<_>>()?;
         }
+
         self.keyed(join(left.rows, right.rows, kind, conditions)?, keys, columns)
     }
 }

@@ -45,18 +45,21 @@ impl Outer<'_> {
             *part = self.values(std::mem::take(part))?.data;
             Ok(())
         };
+
         let mut missed = Vec::new();
         match &mut expr {
             Expr::Case(case) => {
                 if let Some(operand) = &mut case.expr {
                     replace(operand, &missed)?;
                 }
+
                 for (when, then) in &mut case.when_then_expr {
                     replace(when, &missed)?;
                     let matches = case.expr.as_deref().map_or(*when.clone(), |operand| operand.clone().eq(*when.clone()));
                     replace(then, &[&missed[..], &[matches.clone().is_true()]].concat())?;
                     missed.push(matches.is_not_true());
                 }
+
                 if let Some(otherwise) = &mut case.else_expr {
                     replace(otherwise, &missed)?;
                 }
@@ -81,6 +84,7 @@ impl Outer<'_> {
             },
             _ => {}
         }
+
         self.guard = before;
         Ok(expr)
     }
@@ -133,8 +137,10 @@ impl Outer<'_> {
         if !is_partial_for_rows(expr) {
             return Ok(None);
         }
+
         let is_inner = reads_only(expr, rows);
         let others: Vec<&Expr> = conditions.iter().filter(|other| is_inner || !is_partial_for_rows(other)).collect();
+
         // An equality stays a key unless there is another one. The join's other conditions guard any other pair.
         let is_needed = is_inner
             || if equality(expr).is_some() { others.iter().any(|other| equality(other).is_some()) } else { self.guard.is_some() };
@@ -146,6 +152,7 @@ impl Outer<'_> {
 /// `plan`, whose lowest partial step has no input while `asking` has no rows.
 fn gated(plan: LogicalPlan, asking: &LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     use LogicalPlan as P;
+
     if !matches!(
         plan,
         P::Projection(_)
@@ -159,10 +166,12 @@ fn gated(plan: LogicalPlan, asking: &LogicalPlan) -> Result<Transformed<LogicalP
     ) {
         return Ok(Transformed::no(plan));
     }
+
     let below = plan.map_children(|input| gated(input, asking))?;
     if below.transformed || !is_partial_node(&below.data) {
         return Ok(below);
     }
+
     below.data.map_children(|input| {
         // A step over one row moves above the join anyway, and behind a join a time window would never close.
         match is_single_row(&input) || input.exists(|node| Ok(matches!(node, P::Extension(_))))? {

@@ -32,8 +32,10 @@ impl Outer<'_> {
             self.plan = filtered(std::mem::take(&mut self.plan), replaced(on, &columns_of(right.schema()), &columns)?)?;
             return Ok(columns);
         }
+
         let Flat { rows, mut conditions, columns } = self.flatten(right)?;
         conditions.extend(replaced(on, &columns_of(right.schema()), &columns)?);
+
         let mut is_there = None;
         match (kind, rows) {
             (JoinType::Inner, Some(rows)) => self.join(rows, JoinType::Inner, conditions)?,
@@ -51,6 +53,7 @@ impl Outer<'_> {
                 ));
             }
         }
+
         match is_there {
             Some(is_there) => columns.into_iter().map(|column| when(is_there.clone(), column).end()).collect(),
             None => Ok(columns),
@@ -82,11 +85,13 @@ impl Outer<'_> {
                 "write one UNNEST in FROM for each array",
             ));
         }
+
         let mut lists: Vec<Column> = Vec::new();
         for (at, _) in &unnest.list_type_columns {
             (self.plan, columns[*at]) = self.fresh.extend(std::mem::take(&mut self.plan), columns[*at].clone())?;
             lists.extend(columns[*at].try_as_col().cloned());
         }
+
         let nulls = if pads { NullHandling::PreserveAndExpandEmpty } else { unnest.options.null_handling };
         let input = Arc::new(std::mem::take(&mut self.plan));
         self.plan = LogicalPlan::Unnest(Unnest::try_new(input, lists, UnnestOptions::new().with_null_handling(nulls))?);

@@ -32,9 +32,11 @@ pub(crate) fn to_joins(plan: LogicalPlan, rules: LogicalRules) -> Result<Logical
         }) => Err(unsupported("a RIGHT or FULL join with USING or NATURAL is not supported here", "write its condition with ON")),
         other => predicates::as_joins(other, &fresh),
     })?;
+
     if outer_columns(&done.data)?.is_empty() {
         return Ok(done.data);
     }
+
     // DataFusion doesn't mark a side as lateral if only a subquery or a join inside it reads the other side.
     let done = done.data.transform_up(|node| match node {
         LogicalPlan::Join(join) if !correlation(&join.right, &join.left)?.is_empty() => {
@@ -42,6 +44,7 @@ pub(crate) fn to_joins(plan: LogicalPlan, rules: LogicalRules) -> Result<Logical
         }
         other => Ok(Transformed::no(other)),
     })?;
+
     match outer_columns(&done.data)?.first() {
         Some(column) => Err(unsupported(
             &format!("a subquery refers to `{}`, which is not available at that point of the outer query", column.name),

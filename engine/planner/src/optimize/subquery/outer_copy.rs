@@ -25,6 +25,7 @@ impl Outer<'_> {
         let is_independent =
             is_guarded || self.fresh.is_batch || self.plan != self.base && rules.uses(PlanRule::IndependentSubqueries);
         let copy = if is_independent { self.asking(columns)? } else { self.plan.clone() };
+
         // A plan that is only compared is known to differ by now.
         let is_dispensable = rules.is_for_comparison && !is_independent && self.plan != self.base;
         check_size(&copy, if self.fresh.is_batch || is_dispensable { BATCH_NODES_MAX } else { JOB_NODES_MAX })?;
@@ -33,6 +34,7 @@ impl Outer<'_> {
             let hint = "store those rows first: in a materialized view, or in `tiderace query` with CREATE TABLE AS";
             return Err(external(Diagnostic::new(Code::UnsupportedJoin, message).hint(hint)));
         }
+
         self.fresh.aggregate(copy, columns.to_vec(), Vec::new())
     }
 
@@ -43,6 +45,7 @@ impl Outer<'_> {
         if !varies(&copy)? {
             return Ok(false);
         }
+
         // A volatile column that nothing reads does no harm.
         let read: BTreeSet<_> = exprs.iter().flat_map(Expr::column_refs).collect();
         let copy = project(copy, read.into_iter().cloned().map(Expr::Column).collect())?;
@@ -62,5 +65,6 @@ fn check_size(copy: &LogicalPlan, nodes_max: usize) -> Result<()> {
         let hint = "correlate them only by equalities, or compute several values in one LATERAL subquery";
         return Err(external(Diagnostic::new(Code::QueryTooLarge, message).hint(hint)));
     }
+
     Ok(())
 }

@@ -64,12 +64,14 @@ pub(crate) fn as_joins(node: LogicalPlan, fresh: &Fresh) -> Result<Transformed<L
 fn with_sorted_columns(node: LogicalPlan) -> Result<LogicalPlan> {
     let read = outer_columns(&node)?;
     let LogicalPlan::Sort(mut sort) = node else { return Ok(node) };
+
     if let LogicalPlan::Projection(select) = sort.input.as_ref() {
         let dropped =
             read.into_iter().filter(|column| !select.schema.has_column(column) && select.input.schema().has_column(column));
         let exprs = select.expr.iter().cloned().chain(dropped.map(Expr::Column)).collect();
         sort.input = Arc::new(project(select.input.as_ref().clone(), exprs)?);
     }
+
     Ok(LogicalPlan::Sort(sort))
 }
 
@@ -83,6 +85,7 @@ fn with_values(node: LogicalPlan, fresh: &Fresh) -> Result<LogicalPlan> {
 
 fn filter(mut outer: Outer<'_>, condition: Expr) -> Result<LogicalPlan> {
     let columns = columns_of(outer.plan.schema());
+
     // Conditions on an outer query stay on top, where they become keys. But if a subquery reads that query, too, its join is
     // computed for each outer value, and the conditions limit its input.
     // So they do for a correlated subquery that can fail.
@@ -98,8 +101,10 @@ fn filter(mut outer: Outer<'_>, condition: Expr) -> Result<LogicalPlan> {
         .partition(|part| is_in(part) || (part.contains_outer() && !reads_further_out));
     outer.plan = filtered(outer.plan, first)?;
     outer.base = outer.plan.clone();
+
     // A subquery that can fail sees only the rows that pass the other conditions.
     later.sort_by_cached_key(needs_guard);
+
     let mut rest: Vec<Expr> = Vec::new();
     for part in later {
         let earlier = rest.iter().filter(|other| !other.is_volatile() && !other.contains_outer());
@@ -108,6 +113,7 @@ fn filter(mut outer: Outer<'_>, condition: Expr) -> Result<LogicalPlan> {
             rest.push(outer.values(part)?.data);
             continue;
         };
+
         // WHERE treats NULL as false.
         let (kind, unknown) = if test.is_negated { (JoinType::LeftAnti, test.unknown) } else { (JoinType::LeftSemi, None) };
         for flat in std::iter::once(test.found).chain(unknown) {
@@ -116,8 +122,10 @@ fn filter(mut outer: Outer<'_>, condition: Expr) -> Result<LogicalPlan> {
                 None => rest.push(negated_if(test.is_negated, outer.has_rows(flat)?)),
             }
         }
+
         outer.base = outer.plan.clone();
     }
+
     project(filtered(outer.plan, rest)?, columns)
 }
 
@@ -142,11 +150,13 @@ fn outer_join(join: &Join, fresh: &Fresh) -> Result<LogicalPlan> {
             _ => Ok(Transformed::no(part)),
         }
     })?;
+
     if !is_in(&computed.data) {
         let [left, right] = sides.map(|side| side.plan);
         let joined = decorrelate::join(left, right, join.join_type, vec![computed.data])?;
         return project(as_joins(joined, fresh)?.data, columns_of(&join.schema));
     }
+
     // A subquery reads both sides, so plan the matches as a lateral subquery of the preserved side.
     let (kept, other) = match join.join_type {
         JoinType::Left => (&join.left, &join.right),
@@ -156,12 +166,14 @@ fn outer_join(join: &Join, fresh: &Fresh) -> Result<LogicalPlan> {
             return Err(unsupported(what, "write a LEFT JOIN, and add the other side's unmatched rows with UNION ALL"));
         }
     };
+
     let condition = condition.transform_up(|part| {
         Ok(match part.try_as_col().and_then(|column| Some((column.clone(), kept.schema().maybe_index_of_column(column)?))) {
             Some((column, at)) => Transformed::yes(Expr::OuterReferenceColumn(kept.schema().field(at).clone(), column)),
             None => Transformed::no(part),
         })
     })?;
+
     let matches = filter(Outer::new(other.as_ref().clone(), fresh), condition.data)?;
     let mut outer = Outer::new(kept.as_ref().clone(), fresh);
     let columns = outer.lateral(&matches, JoinType::Left, Vec::new())?;
@@ -202,12 +214,14 @@ impl Outer<'_> {
         if flat.rows.is_none() {
             return conjunction(flat.conditions).map_or(Ok(value.clone()), |is_there| when(is_there, value).end());
         }
+
         let only_value = match self.fresh.is_batch {
             false => planned_aggregate(AggregateFunction::Min).call(vec![value]),
             // DataFusion's `min` is faster, but cannot compare maps.
             true if subquery.schema().field(0).data_type().is_nested() => first_value(value, Vec::new()),
             true => min(value),
         };
+
         let calls = vec![only_value, count(lit(1_i64))];
         let columns = self.aggregate(Vec::new(), calls, flat)?.columns;
         Ok(single_value::call(columns[0].clone(), columns[1].clone()))
@@ -227,23 +241,28 @@ impl Outer<'_> {
             },
             _ => return Ok(None),
         };
+
         let op = op.ok_or_else(|| unsupported("ALL is not supported with this operator", "write NOT EXISTS"))?;
         let mut value = self.values(value.as_ref().clone())?.data;
         if let Some(guard) = self.guard.clone().filter(|_| is_partial(&value, self.plan.schema())) {
             value = when(guard, value).end()?;
         }
+
         let mut found = self.subquery(as_set(&subquery.subquery, false))?;
         let mut member = only_column(&found)?;
         let mut unknown = found.clone();
         let mut nulls = Vec::new();
+
         if let Some(rows) = &found.rows
             && let Some(guarded) = self.guarded(&member, rows, &found.conditions)?
         {
             member = guarded;
         }
+
         if value.nullable(self.plan.schema())? {
             nulls.push(value.clone().is_null());
         }
+
         if subquery.subquery.schema().field(0).is_nullable() {
             // Compute this as a column, so that the join keeps two distinct rows, not every member.
             match unknown.rows.take_if(|rows| reads_only(&member, rows)) {
@@ -255,6 +274,7 @@ impl Outer<'_> {
                 None => nulls.push(member.clone().is_null()),
             }
         }
+
         found.conditions.push(binary_expr(value, op, member));
         let unknown = disjunction(nulls).map(|any_is_null| {
             unknown.conditions.push(any_is_null);
@@ -271,6 +291,7 @@ impl Outer<'_> {
         let before = columns_of(rows.schema());
         let rows = LogicalPlanBuilder::from(rows).alias(self.fresh.name())?.build()?;
         let conditions = replaced(flat.conditions, &before, &columns_of(rows.schema()))?;
+
         // An outer column may also be called `mark`, so rename that column temporarily.
         let mut names = self.plan.schema().columns();
         let before = columns_of(self.plan.schema());

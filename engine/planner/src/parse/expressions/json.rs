@@ -33,8 +33,10 @@ fn has_clauses(parser: &Parser<'_>, name: &str) -> bool {
             _ if name == QUERY && is_any(token, &["WITH", "WITHOUT", "RETURNING"]) => return true,
             _ => {}
         }
+
         previous = token;
     }
+
     false
 }
 
@@ -54,10 +56,12 @@ fn parse(parser: &mut Parser<'_>, name: &str) -> Result<Expr, ParserError> {
     parser.expect_token(&Token::LParen)?;
     let json = parser.parse_expr()?;
     parser.expect_token(&Token::Comma)?;
+
     let path = parser.parse_expr()?;
     let returning = (name != EXISTS && accept(parser, "RETURNING")).then(|| parser.parse_data_type()).transpose()?;
     let mut options = Vec::from_iter(if name == QUERY { wrapper(parser)? } else { None });
     options.extend(matches!(returning, Some(DataType::Array(_))).then_some(ONLY_ARRAYS));
+
     let mut results = [None, None];
     while !parser.consume_token(&Token::RParen) {
         let result = behavior(parser, name)?;
@@ -69,6 +73,7 @@ fn parse(parser: &mut Parser<'_>, name: &str) -> Result<Expr, ParserError> {
         options.extend(result.is_none().then_some([ERROR_ON_EMPTY, ERROR_ON_ERROR][at]));
         results[at] = result.or_else(|| Some(Expr::value(Value::Null)));
     }
+
     let default = if name == EXISTS { string("false") } else { Expr::value(Value::Null) };
     let [on_empty, on_error] = results.map(|result| result.unwrap_or_else(|| default.clone()));
     let mut parsed = call(&format!("{name}_with"), span, vec![json, path, string(&options.join(",")), on_empty, on_error]);
@@ -76,6 +81,7 @@ fn parse(parser: &mut Parser<'_>, name: &str) -> Result<Expr, ParserError> {
         list.clauses
             .extend(returning.map(|data_type| FunctionArgumentClause::JsonReturningClause(JsonReturningClause { data_type })));
     }
+
     Ok(parsed)
 }
 
@@ -86,6 +92,7 @@ fn wrapper(parser: &mut Parser<'_>) -> Result<Option<&'static str>, ParserError>
         ("WITH UNCONDITIONAL", Some(WRAPPER)),
         ("WITH", Some(WRAPPER)),
     ];
+
     let Some((_, option)) = forms.into_iter().find(|(words, _)| accept(parser, words)) else { return Ok(None) };
     if accept(parser, "ARRAY WRAPPER") || accept(parser, "WRAPPER") {
         Ok(option)

@@ -62,6 +62,7 @@ fn elements(rest: &mut &str, dimension: usize) -> Option<Vec<Element>> {
             _ => unquoted(rest)?,
         });
     }
+
     Some(all)
 }
 
@@ -75,6 +76,7 @@ fn quoted(rest: &mut &str) -> Option<Element> {
             other => value.push(other),
         }
     }
+
     *rest = characters.as_str().trim_ascii_start();
     Some(Element::Value(Some(value)))
 }
@@ -92,6 +94,7 @@ fn unquoted(rest: &mut &str) -> Option<Element> {
             other => value.push(other),
         }
     }
+
     *rest = characters.as_str();
     value.truncate(value.trim_ascii_end().len().max(escaped_end));
     let is_null = escaped_end == 0 && value.eq_ignore_ascii_case("null");
@@ -123,5 +126,6 @@ fn escaped_bytes(mut rest: &[u8]) -> Option<Vec<u8>> {
             other => *other,
         });
     }
+
     Some(bytes)
 }

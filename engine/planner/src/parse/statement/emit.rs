@@ -54,12 +54,14 @@ fn mode(parser: &mut Parser<'_>) -> Parsed<EmitMode> {
     if take_word(parser, "EVERY") {
         return Ok(EmitMode::Every(length(parser)?));
     }
+
     let first = parser.peek_token();
     let error = Diagnostic::new(
         Code::Syntax,
         format!("unknown EMIT mode `{}`", format!("EMIT {first}").trim_end_matches("EOF").trim_end()),
     )
     .at(next_span(parser));
+
     let hint = "expected EMIT ON WINDOW CLOSE, EMIT ON UPDATE, EMIT AFTER WATERMARK, EMIT CHANGES or EMIT EVERY interval";
     Err(match closest(&first.to_string(), ["CHANGES", "AFTER", "EVERY"]) {
         Some(near) => error.hint(format!("did you mean EMIT {near}? {hint}")),
@@ -78,5 +80,6 @@ fn length(parser: &mut Parser<'_>) -> Parsed<Interval> {
             .at(span_since(parser, span))
             .into());
     }
+
     Ok(length)
 }

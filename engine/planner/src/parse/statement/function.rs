@@ -152,6 +152,7 @@ fn clause(parser: &mut Parser<'_>) -> Parsed<Option<(ClauseKind, String)>> {
         (ClauseKind::Strict, &["STRICT"]),
         (ClauseKind::Strict, &["RETURNS", "NULL", "ON", "NULL", "INPUT"]),
     ];
+
     Ok(if take_word(parser, "LANGUAGE") {
         Some((ClauseKind::Language, parser.parse_identifier()?.value.to_ascii_lowercase()))
     } else if take_word(parser, "AS") {

@@ -51,6 +51,7 @@ fn options(parser: &mut Parser<'_>) -> Parsed<Vec<(Strategy, String)>> {
         let Some((_, strategy)) = STRATEGIES.into_iter().find(|(word, _)| take_word(parser, word)) else {
             return Ok(parser.expected_ref("INCLUDING, EXCLUDING, OVERWRITING or `)`", parser.peek_token_ref())?);
         };
+
         let parts = if strategy == Strategy::Overwrite { OVERWRITABLE.to_vec() } else { [OTHER_PARTS, OVERWRITABLE].concat() };
         let Some(part) = parts.iter().find(|part| take_word(parser, part)) else {
             return Ok(parser.expected_ref(&format!("one of {}", parts.join(", ")), parser.peek_token_ref())?);
@@ -61,5 +62,6 @@ fn options(parser: &mut Parser<'_>) -> Parsed<Vec<(Strategy, String)>> {
         options.push((strategy, (*part).to_owned()));
         let _optional = parser.consume_token(&Token::Comma);
     }
+
     Ok(options)
 }

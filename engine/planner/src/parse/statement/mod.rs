@@ -67,20 +67,24 @@ pub(crate) fn parse(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind
     if take_word(parser, "SET") {
         return Ok(StatementKind::Set(set(parser, true)?));
     }
+
     if take_word(parser, "RESET") {
         let key = if is_end(&parser.peek_token_ref().token) { None } else { Some(set(parser, false)?) };
         return Ok(StatementKind::Reset(key));
     }
+
     if take_word(parser, "DROP") {
         return drop(parser);
     }
     if take_word(parser, "SHOW") {
         return show(parser);
     }
+
     if take_word(parser, "DESCRIBE") || take_word(parser, "DESC") {
         take_word(parser, "TABLE");
         return Ok(StatementKind::Describe(parser.parse_object_name(false)?));
     }
+
     if take_word(parser, "EXPLAIN") {
         let options = explain_options(parser)?;
         let start = next_span(parser).map_or(span.start, |s| s.start);
@@ -96,13 +100,16 @@ pub(crate) fn parse(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind
                 .hint("EXPLAIN takes SELECT, INSERT, a statement set, CREATE VIEW, CREATE MATERIALIZED VIEW or CREATE SINK … AS")
                 .into());
         }
+
         return Ok(StatementKind::Explain(options.of(statement)));
     }
+
     let token = parser.peek_token();
     let word = token.to_string();
     if let Some((name, hint)) = REFUSED.iter().find(|(name, _)| is_word(&token.token, name)) {
         return Err(Diagnostic::new(Code::Unsupported, format!("{name} is not supported")).at(first).hint(*hint).into());
     }
+
     let error = Diagnostic::new(Code::Syntax, format!("unknown statement `{word}`")).at(first);
     Err(match closest(&word, STATEMENT_WORDS.iter().copied()) {
         Some(near) => error.hint(format!("did you mean {near}?")),
@@ -148,17 +155,20 @@ pub(crate) fn explain_set(parser: &mut Parser<'_>) -> Parsed<Option<ExplainOptio
     if !is_word(&parser.peek_token_ref().token, "EXPLAIN") {
         return Ok(None);
     }
+
     let tokens = (1..24).map(|n| parser.peek_nth_token(n).token);
     let has_set =
         tokens.take_while(|t| !is_end(t) && !is_word(t, "SELECT") && !is_word(t, "INSERT")).any(|t| is_word(&t, "STATEMENT"));
     if !has_set {
         return Ok(None);
     }
+
     parser.advance_token();
     let options = explain_options(parser)?;
     if begin_set(parser)? {
         return Ok(Some(options));
     }
+
     parser.expected_ref("STATEMENT SET BEGIN", parser.peek_token_ref())?;
     Ok(None)
 }
@@ -184,6 +194,7 @@ fn explain_options(parser: &mut Parser<'_>) -> Parsed<ExplainOptions> {
             let _optional = parser.consume_token(&Token::Comma);
         }
     }
+
     take_words(parser, &["PLAN", "FOR"]);
     Ok(options)
 }
@@ -196,6 +207,7 @@ fn is_query_behind_parenthesis(parser: &Parser<'_>) -> bool {
 fn explain_option(parser: &mut Parser<'_>, options: &mut ExplainOptions, in_parentheses: bool) -> Parsed<()> {
     let span = next_span(parser);
     let token = parser.next_token();
+
     let word = token.to_string().to_ascii_uppercase();
     match word.as_str() {
         "CHANGELOG" | "CHANGELOG_MODE" => options.changelog = true,
@@ -224,6 +236,7 @@ fn explain_option(parser: &mut Parser<'_>, options: &mut ExplainOptions, in_pare
             token,
         )?,
     }
+
     Ok(())
 }
 
@@ -232,6 +245,7 @@ fn create(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind> {
     // A job's tables and views live as long as the job, so TEMPORARY is redundant.
     let _temporary = take_word(parser, "TEMPORARY") || take_word(parser, "TEMP");
     take_word(parser, "SYSTEM");
+
     let role = if take_word(parser, "TABLE") {
         Some(TableRole::Table)
     } else if take_word(parser, "SOURCE") {
@@ -243,9 +257,11 @@ fn create(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind> {
     } else {
         None
     };
+
     if let Some(role) = role {
         return table::parse(parser, &table::Head { role, or_replace, span });
     }
+
     let kind = if take_words(parser, &["MATERIALIZED", "VIEW"]) || take_words(parser, &["MATERIALIZED", "TABLE"]) {
         Some(ViewKind::Materialized)
     } else if take_word(parser, "VIEW") {
@@ -255,13 +271,16 @@ fn create(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind> {
     } else {
         None
     };
+
     if let Some(kind) = kind {
         return view(parser, kind, or_replace, span).map(StatementKind::CreateView);
     }
     if take_word(parser, "FUNCTION") {
         return function(parser, or_replace, span);
     }
+
     let token = parser.peek_token();
+
     const KINDS: [&str; 11] = [
         "TABLE",
         "SOURCE",
@@ -275,18 +294,21 @@ fn create(parser: &mut Parser<'_>, span: Span) -> Parsed<StatementKind> {
         "DATABASE",
         "CONNECTION",
     ];
+
     let place = next_span(parser);
     if ["CATALOG", "CONNECTION", "DATABASE", "INDEX"].iter().any(|word| is_word(&token.token, word)) {
         let words = if is_word(&token.token, "CONNECTION") { "no OR REPLACE" } else { "neither OR REPLACE nor TEMPORARY" };
         let error = Diagnostic::new(Code::Syntax, format!("CREATE {token} takes {words}"));
         return Err(error.at(place).hint(format!("write CREATE {token} IF NOT EXISTS")).into());
     }
+
     if ["SCHEMA", "UNIQUE", "SECRET", "TYPE", "ROLE", "MODEL"].iter().any(|word| is_word(&token.token, word)) {
         return Err(Diagnostic::new(Code::Unsupported, format!("CREATE {token} is not supported"))
             .at(place)
             .hint(format!("supported: CREATE {}", KINDS.join(", ")))
             .into());
     }
+
     let error = Diagnostic::new(Code::Syntax, format!("unknown statement CREATE {token}")).at(place);
     Err(match closest(&token.to_string(), KINDS) {
         Some(near) => error.hint(format!("did you mean CREATE {near}?")),
@@ -325,6 +347,7 @@ fn view(parser: &mut Parser<'_>, kind: ViewKind, or_replace: bool, span: Span) -
             .hint("only tables and sinks have options; continue with AS and the query")
             .into());
     }
+
     expect_word(parser, "AS")?;
     let query = match kind {
         ViewKind::View => query::parse_without_emit(parser, "a view")?,
@@ -341,20 +364,24 @@ fn function(parser: &mut Parser<'_>, or_replace: bool, span: Span) -> Parsed<Sta
         let definition = FunctionDefinition { if_not_exists, or_replace, ..function::parse(parser, &name, span)? };
         return Ok(StatementKind::DefineFunction(Box::new(definition)));
     }
+
     if !take_word(parser, "AS") {
         if !take_word(parser, "LANGUAGE") {
             parser.expected_ref::<()>("its parameters in parentheses", parser.peek_token_ref())?;
         }
         return Err(no_signature(&name).at(start).into());
     }
+
     let place = next_span(parser);
     let class = parser.parse_literal_string()?;
+
     if take_word(parser, "LANGUAGE") {
         let language = parser.next_token();
         if !["JAVA", "SCALA"].iter().any(|word| is_word(&language.token, word)) {
             return Err(no_signature(&name).at(last_span(parser)).into());
         }
     }
+
     if take_words(parser, &["USING", "JAR"]) {
         loop {
             parser.parse_literal_string()?;
@@ -363,6 +390,7 @@ fn function(parser: &mut Parser<'_>, or_replace: bool, span: Span) -> Parsed<Sta
             }
         }
     }
+
     match JAVA_CLASSES.iter().find(|(java, _)| *java == class) {
         Some((_, builtin)) => {
             Ok(StatementKind::CreateFunction(CreateFunction { name, if_not_exists, or_replace, builtin, span }))
@@ -389,8 +417,10 @@ fn insert(parser: &mut Parser<'_>, span: Span) -> Parsed<Insert> {
             .hint("INSERT INTO keeps the table's rows; to replace them, write to a new table, or upsert by a PRIMARY KEY")
             .into());
     }
+
     expect_word(parser, "INTO")?;
     take_word(parser, "TABLE");
+
     let table = parser.parse_object_name(false)?;
     if is_word(&parser.peek_token_ref().token, "PARTITION") {
         return Err(Diagnostic::new(Code::Unsupported, "INSERT INTO … PARTITION (…) is not supported")
@@ -398,16 +428,19 @@ fn insert(parser: &mut Parser<'_>, span: Span) -> Parsed<Insert> {
             .hint("select the partition columns in the query")
             .into());
     }
+
     let is_list = parser.peek_token_ref().token == Token::LParen && !is_query_behind_parenthesis(parser);
     let columns = if is_list { parser.parse_parenthesized_column_list(IsOptional::Mandatory, false)? } else { Vec::new() };
     let start = next_span(parser);
     if !query::begins(parser) {
         parser.expected_ref::<()>("SELECT, VALUES, or a subquery in the query body", parser.peek_token_ref())?;
     }
+
     let query = query::parse(parser)?;
     if matches!(query.query.body.as_ref(), SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_)) {
         return Err(Diagnostic::new(Code::Syntax, "expected a query").at(start).into());
     }
+
     Ok(Insert { table, columns, query, span })
 }
 
@@ -420,14 +453,17 @@ fn set(parser: &mut Parser<'_>, has_value: bool) -> Parsed<Set> {
             .hint("to change one, write SET 'key' = 'value'")
             .into());
     }
+
     let key = options::key(parser)?;
     let key_span = span_since(parser, start).unwrap_or(none);
     if !has_value {
         return Ok(Set { key, value: String::new(), key_span, value_span: key_span });
     }
+
     if !take_word(parser, "TO") {
         parser.expect_token(&Token::Eq)?;
     }
+
     let start = next_span(parser);
     let value = options::set_value(parser)?;
     Ok(Set { key, value, key_span, value_span: span_since(parser, start).unwrap_or(none) })
@@ -455,6 +491,7 @@ fn drop(parser: &mut Parser<'_>) -> Parsed<StatementKind> {
     } else {
         parser.expected_ref("TABLE, SOURCE, SINK, VIEW, STREAM, MATERIALIZED VIEW or FUNCTION", parser.peek_token_ref())?
     };
+
     let if_exists = parser.parse_keywords(&[Keyword::IF, Keyword::EXISTS]);
     let name = parser.parse_object_name(false)?;
     Ok(StatementKind::Drop(DropObject { kind, if_exists, name }))
@@ -499,5 +536,6 @@ fn show(parser: &mut Parser<'_>) -> Parsed<StatementKind> {
     } else {
         parser.expected_ref("TABLES, VIEWS, FUNCTIONS, CREATE TABLE or COLUMNS FROM", parser.peek_token_ref())?
     };
+
     Ok(StatementKind::Show(show))
 }

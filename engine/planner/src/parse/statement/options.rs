@@ -41,28 +41,34 @@ pub(crate) fn parse(parser: &mut Parser<'_>) -> Parsed<Options> {
             let start = next_span(parser);
             let name = key(parser)?;
             parser.expect_token(&Token::Eq)?;
+
             let secret = is_word(&parser.peek_token_ref().token, "SECRET")
                 && matches!(parser.peek_nth_token_ref(1).token, Token::SingleQuotedString(_));
             if secret {
                 parser.advance_token();
             }
+
             let value = value(parser)?;
             if !seen.insert(name.clone()) {
                 return Err(Diagnostic::new(Code::DuplicateName, format!("option '{name}' is specified more than once"))
                     .at(start)
                     .into());
             }
+
             if secret {
                 secrets.push((name, value, span_since(parser, start)));
             } else {
                 values.push((name, value, span_since(parser, start)));
             }
+
             if !parser.consume_token(&Token::Comma) {
                 break;
             }
         }
+
         parser.expect_token(&Token::RParen)?;
     }
+
     Ok(secrets.into_iter().fold(Options::new(values), |all, (key, name, span)| all.with_secret(key, name, span)))
 }
 
@@ -77,6 +83,7 @@ pub(crate) fn key(parser: &mut Parser<'_>) -> Result<String, ParserError> {
             Token::Number(part, _) if !text.is_empty() => text.push_str(&part),
             _ => return parser.expected("an option name", token),
         }
+
         match parser.peek_token_ref().token {
             Token::Period => text.push('.'),
             Token::Minus => text.push('-'),
@@ -114,6 +121,7 @@ pub(crate) fn set_value(parser: &mut Parser<'_>) -> Result<String, ParserError> 
             Token::Period | Token::Minus | Token::Colon | Token::Div | Token::Plus | Token::Comma => token.token.to_string(),
             _ => return Ok(text),
         };
+
         let span = next_span(parser);
         if span.map(|span| span.start) != end {
             text.push(' ');

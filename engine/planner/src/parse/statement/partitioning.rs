@@ -33,15 +33,18 @@ impl Partitioning {
         if self.fields.iter().all(|(_, arguments)| arguments.is_none()) {
             return Ok((self.fields.into_iter().map(|(column, _)| column).collect(), options));
         }
+
         if options.iter().any(|(key, value)| key == "connector" && !value.eq_ignore_ascii_case(ICEBERG)) {
             return Err(Diagnostic::new(Code::UnsupportedSchema, "only Iceberg tables can be partitioned by a transform")
                 .at(self.span)
                 .hint("partition by a column, and compute its value in the INSERT")
                 .into());
         }
+
         if options.contains(OPTION) {
             return Err(options.invalid(OPTION, "cannot be combined with PARTITIONED BY").into());
         }
+
         let texts = Vec::from_iter(self.fields.iter().map(|(name, arguments)| match arguments {
             Some(arguments) => format!("{}({})", name.value.to_ascii_lowercase(), arguments.join(", ")),
             None => name.to_string(),
@@ -54,6 +57,7 @@ fn arguments(parser: &mut Parser<'_>) -> Result<Option<Vec<String>>, ParserError
     if !parser.consume_token(&Token::LParen) {
         return Ok(None);
     }
+
     let arguments = parser.parse_comma_separated(|parser| match parser.peek_token_ref().token {
         Token::Number(..) => Ok(parser.next_token().to_string()),
         _ => Ok(parser.parse_identifier()?.to_string()),

@@ -42,6 +42,7 @@ pub(crate) fn parse_without_emit(parser: &mut Parser<'_>, what: &str) -> Parsed<
             .hint("move EMIT to the INSERT, SINK, STREAM or MATERIALIZED VIEW that reads it")
             .into());
     }
+
     Ok(query)
 }
 
@@ -75,6 +76,7 @@ pub(crate) fn select_all(name: ObjectName) -> StreamQuery {
         value_table_mode: None,
         flavor: SelectFlavor::Standard,
     };
+
     let query = Query {
         with: None,
         body: Box::new(SetExpr::Select(Box::new(select))),

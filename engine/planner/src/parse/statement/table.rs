@@ -39,12 +39,14 @@ pub(crate) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
     if parser.consume_token(&Token::LParen) {
         elements(parser, &mut body, &name)?;
     }
+
     let mut comment = None;
     let mut partitioning = Partitioning::default();
     let mut with: Option<Options> = None;
     let mut like = None;
     let mut from = None;
     let mut connection = None;
+
     loop {
         let start = next_span(parser);
         if take_word(parser, "COMMENT") {
@@ -75,6 +77,7 @@ pub(crate) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
             break;
         }
     }
+
     let (partitioned_by, options) = partitioning.resolve(options::with_connection(with.unwrap_or_default(), connection)?)?;
     let span = head.span;
     if let Some(query) = from {
@@ -84,9 +87,11 @@ pub(crate) fn parse(parser: &mut Parser<'_>, head: &Head) -> Parsed<StatementKin
                 .hint("remove the column list; rename columns with AS in the query")
                 .into());
         }
+
         if let Some(watermark) = body.watermark {
             return Err(Diagnostic::new(Code::Syntax, "a sink cannot have a watermark").at(watermark.span).into());
         }
+
         let Head { or_replace, .. } = *head;
         return Ok(StatementKind::CreateSink(CreateSink {
             name,
@@ -157,12 +162,15 @@ fn elements(parser: &mut Parser<'_>, body: &mut Body, table: &ObjectName) -> Par
                     .into());
             }
         }
+
         if parser.consume_token(&Token::RParen) {
             return Ok(());
         }
+
         if !parser.consume_token(&Token::Comma) {
             parser.expected_ref::<()>("`,` or `)`", parser.peek_token_ref())?;
         }
+
         // Allow a trailing comma, which is a common slip and unambiguous.
         if parser.consume_token(&Token::RParen) {
             return Ok(());
@@ -177,6 +185,7 @@ fn constraint(parser: &mut Parser<'_>, body: &mut Body, table: &ObjectName, star
             .hint("only PRIMARY KEY (…) NOT ENFORCED is supported")
             .into());
     }
+
     let key = parser.parse_parenthesized_column_list(sqlparser::parser::IsOptional::Mandatory, false)?;
     enforcement(parser)?;
     set_key(body, key, table, span_since(parser, start))
@@ -188,12 +197,14 @@ fn enforcement(parser: &mut Parser<'_>) -> Parsed<()> {
     if take_words(parser, &["NOT", "ENFORCED"]) {
         return Ok(());
     }
+
     if take_word(parser, "ENFORCED") {
         return Err(Diagnostic::new(Code::Unsupported, "ENFORCED primary keys are not supported")
             .at(start)
             .hint("write NOT ENFORCED")
             .into());
     }
+
     Ok(())
 }
 
@@ -263,6 +274,7 @@ fn column(parser: &mut Parser<'_>, body: &mut Body, table: &ObjectName) -> Parse
                     array: false,
                     format: None,
                 });
+
                 parser.expect_token(&Token::RParen)?;
                 if !take_word(parser, "STORED") {
                     take_word(parser, "VIRTUAL");
@@ -282,6 +294,7 @@ fn column(parser: &mut Parser<'_>, body: &mut Body, table: &ObjectName) -> Parse
                 parser.expected_ref::<()>("a column option, `,` or `)`", parser.peek_token_ref())?;
             }
         }
+
         match (computed, metadata) {
             (Some(_), Some(_)) => {
                 return Err(Diagnostic::new(
@@ -296,6 +309,7 @@ fn column(parser: &mut Parser<'_>, body: &mut Body, table: &ObjectName) -> Parse
             (None, None) => ColumnKind::Physical { data_type, not_null },
         }
     };
+
     let span = span_since(parser, start).unwrap_or(Span { start: 0, end: 0 });
     Ok(ColumnDef { name, kind, comment, span })
 }

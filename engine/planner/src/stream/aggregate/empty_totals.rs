@@ -27,6 +27,7 @@ pub(crate) fn withhold(builder: &mut Builder<'_>) {
     let plan = &builder.plan;
     let totals = plan.iter().filter(|(_, node)| !empty_rows(node).is_empty()).map(|(id, _)| id);
     let (mut failing, others): (Vec<NodeId>, Vec<NodeId>) = totals.partition(|total| fails(plan, &[*total]));
+
     // Some expressions fail only while several totals are empty. Withholding one of them is enough.
     if others.len() > 1 && fails(plan, &others) {
         let mut shown = Vec::new();
@@ -37,6 +38,7 @@ pub(crate) fn withhold(builder: &mut Builder<'_>) {
             }
         }
     }
+
     for node in failing {
         if builder.uses(PlanRule::TotalsAwaitInput)
             && let StreamOp::GroupAggregate(group) = &mut builder.plan[node].op
@@ -84,16 +86,19 @@ fn fails(plan: &StreamPlan, totals: &[NodeId]) -> bool {
             known.insert(id, rows);
         }
     }
+
     false
 }
 
 /// The rows that a node emits for these rows of its inputs.
 fn through_node(plan: &StreamPlan, node: &StreamNode, inputs: &[&[Row]]) -> Result<Vec<Row>, Fails> {
     use StreamOp as Op;
+
     let rows = inputs.iter().copied().flatten();
     if let (Some(join), [left, right]) = (node.op.as_join(), inputs) {
         return through_join(join, [left, right]);
     }
+
     match &node.op {
         Op::Chain { chain, .. } => {
             let schema = &plan[node.inputs[0].from].schema;
@@ -160,12 +165,15 @@ fn through_join(join: &JoinPlan, sides: [&[Row]; 2]) -> Result<Vec<Row>, Fails> 
             JoinColumn::Value(side, at) => pair[side].get(join.null_safe.len() + at)?.clone(),
             JoinColumn::Mark => None,
         };
+
         if let Some(residual) = &join.residual
             && through_chain(&residual.filter, &residual.input, residual.columns.iter().map(value).collect())?.is_none()
         {
             continue;
         }
+
         rows.push(join.columns.iter().map(value).collect());
     }
+
     Ok(rows)
 }

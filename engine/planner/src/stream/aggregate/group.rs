@@ -41,6 +41,7 @@ pub(crate) fn aggregate(
         untimed_windows::check_emission(note, emission)?;
     }
     check(builder, emission)?;
+
     let kind = input.kind;
     let has_watermark = input.has_watermark;
     let mut exprs: Vec<Expr> = keys.iter().chain(&calls.exprs).cloned().collect();
@@ -48,6 +49,7 @@ pub(crate) fn aggregate(
     let totals = calls.totals.clone();
     let key_names: Vec<String> = keys.iter().map(|key| spell(key, input.names())).collect();
     let is_of_fixed_size = calls.are_of_fixed_size(kind == ChangeKind::Append);
+
     // No TTL for a grand total over changing input: deletes would empty it, while its row remains.
     let expiring = Vec::from_iter(0..if kind == ChangeKind::Append || totals.is_empty() { keys.len() } else { 0 });
     let ttl_us = expiry::ttl_us(builder, &expiring);
@@ -58,13 +60,16 @@ pub(crate) fn aggregate(
         None => (input, None),
     };
     exprs.extend(identity.into_iter().flatten().filter(|at| !read.contains(at)).map(|at| column_at(&input.schema, at)));
+
     let names: Vec<String> =
         (0..keys.len()).map(|i| format!("__key{i}")).chain((0..exprs.len() - keys.len()).map(|i| format!("__arg{i}"))).collect();
     let placed = builder.columns(input, exprs, &names)?;
+
     // Expiry drops unknown deletes itself.
     let placed = if expires { placed } else { known_rows::checked(builder, placed)? };
     let columns = with_names(placed.base.as_arrow(), &key_names);
     let roles: Vec<TimeRole> = placed.roles[..keys.len()].to_vec();
+
     let plan = GroupPlan {
         input: columns.clone(),
         keys: (0..keys.len()).collect(),
@@ -72,6 +77,7 @@ pub(crate) fn aggregate(
         append_only: kind == ChangeKind::Append,
     };
     plan.check().map_err(|e| e.at(builder.statement))?;
+
     let changes = if plan.emits_append_only() { ChangeKind::Append } else { ChangeKind::Retract };
     let output = plan.output_schema();
     let route = if keys.is_empty() { Route::Single } else { Route::Hash((0..keys.len()).collect()) };
@@ -82,14 +88,17 @@ pub(crate) fn aggregate(
     );
     let shown: Vec<String> = key_names.iter().chain(&descriptions).cloned().collect();
     info = info.shown(&shown);
+
     if !descriptions.is_empty() {
         info = info.detail(descriptions.join(", "));
     }
+
     let kept = match (plan.append_only, is_of_fixed_size) {
         (false, _) => Kept::Changing,
         (true, false) => Kept::Growing,
         (true, true) => Kept::Fixed,
     };
+
     // All state of a group must expire at once, so it must be kept in one place.
     let may_split = kept == Kept::Fixed || !expires;
     let node = if may_split && splits(builder, &plan, keys)? {
@@ -98,13 +107,16 @@ pub(crate) fn aggregate(
         let edge = Edge { from: placed.node, port: placed.port, route };
         builder.add(group_op(plan, totals, false), vec![edge], output.clone(), info)
     };
+
     expiry::apply(builder, &expiring, kept)?;
     let base = with_types(schema, &output).map_err(|e| builder.refuse(&e))?;
+
     // Event time does not survive a grouping that may retract rows; processing time becomes an ordinary value.
     let mut all_roles: Vec<TimeRole> =
         roles.into_iter().map(|r| if changes == ChangeKind::Append { r } else { TimeRole::None }).collect();
     all_roles.resize(base.fields().len(), TimeRole::None);
     let mut stream = Stream::behind(node, base, all_roles, changes, has_watermark);
+
     // An expired key can be emitted again, in addition to its final row.
     if !expires || changes == ChangeKind::Retract {
         stream.unique_keys = vec![(0..keys.len()).collect()];
@@ -119,6 +131,7 @@ fn splits(builder: &Builder<'_>, plan: &GroupPlan, keys: &[Expr]) -> Result<bool
     if let Some(stored) = builder.split_distincts.get(&groupings(&builder.plan).len()) {
         return Ok(*stored && plan.splits()?);
     }
+
     match builder.phases {
         AggregatePhases::One => Ok(false),
         AggregatePhases::Two => plan.splits(),
@@ -155,6 +168,7 @@ fn two_phases(
     let partial = plan.partial_schema()?;
     let input = |route| Edge { from: placed.node, port: placed.port, route };
     let first_phase = || NodeInfo::default().changes(info.changes).detail("first phase").shown(key_names);
+
     let mut phases =
         vec![builder.add(StreamOp::LocalAggregate(plan.clone()), vec![input(Route::Local)], partial.clone(), first_phase())];
     for (set, column) in plan.distinct_columns()?.into_iter().enumerate() {
@@ -168,12 +182,14 @@ fn two_phases(
             from.from = builder.add(op, vec![input(Route::Local)], schema, info);
             from.port = PORT_MAIN;
         }
+
         let info = first_phase().state(
             reworded("the distinct values of each group", "the different values of each group"),
             keys_bound(key_names, false),
         );
         phases.push(builder.add(StreamOp::DistinctCount { plan: plan.clone(), set }, vec![from], partial.clone(), info));
     }
+
     let edges = phases.into_iter().map(|from| Edge { from, port: PORT_MAIN, route: plan.merging_route() }).collect();
     Ok(builder.add(
         group_op(plan.clone(), totals, true),
@@ -196,11 +212,13 @@ fn check(builder: &Builder<'_>, emission: &Emission) -> Result<()> {
             "group by the window_start and window_end of TUMBLE, HOP or CUMULATE, or remove EMIT",
         );
     }
+
     if emission.lateness_us > 0 {
         return refuse(
             "ALLOW LATENESS requires a window, but this GROUP BY has none".into(),
             "group by a window, or remove the clause",
         );
     }
+
     Ok(())
 }

@@ -41,11 +41,13 @@ impl Builder<'_> {
                 })
                 .collect(),
         };
+
         // Each set is a grouping of its own: over a window function it needs the window's bounds.
         let mut has_window = false;
         for list in &lists {
             has_window |= super::window::group_window(self, &input, list)?.is_some();
         }
+
         let (input, identity) = if has_window { (input, None) } else { row_identity::pass(self, input)? };
         let width = all.len();
         if width > KEYS_MAX {
@@ -56,20 +58,25 @@ impl Builder<'_> {
                 &format!("use at most {KEYS_MAX} different keys across all sets"),
             ));
         }
+
         let ids = set_ids(&all, &lists);
         let id_type = aggregate.schema.field(width).data_type().clone();
         let mask = (1_u64 << width) - 1;
+
         // DataFusion's type is too narrow for sets that name the same keys in another order.
         let fits = id_type.primitive_width().is_some_and(|bytes| ids.iter().all(|id| bytes == 8 || id >> (8 * bytes) == 0));
         let kept_type = if fits { id_type.clone() } else { DataType::UInt64 };
+
         // Keys that every set has keep their role (window bounds must be among them).
         let mut branches = Vec::new();
         let mut names: Vec<String> = (0..width).map(|i| format!("__key{i}")).collect();
         names.push(Aggregate::INTERNAL_GROUPING_ID.into());
+
         let others: Vec<Expr> = (0..input.schema.fields().len()).map(|at| column_at(&input.schema, at)).collect();
         for i in 0..others.len() {
             names.push(format!("__in{i}"));
         }
+
         let mut branch_schema = None;
         for (list, id) in lists.iter().zip(&ids) {
             let mut exprs = Vec::new();
@@ -82,27 +89,34 @@ impl Builder<'_> {
                     exprs.push(Expr::Literal(null, None));
                 }
             }
+
             let id = ScalarValue::UInt64(Some(*id)).cast_to(&kept_type).map_err(|e| self.refuse(&e))?;
             exprs.push(Expr::Literal(id, None));
             exprs.extend(others.iter().cloned());
+
             let branch = self.columns(input.clone(), exprs, &names)?;
             branch_schema.get_or_insert_with(|| branch.schema.clone());
             branches.push(branch);
         }
+
         let Some(schema) = branch_schema else {
             return Err(self.unsupported(Code::InvalidArgument, "GROUPING SETS is empty", "list at least one set"));
         };
+
         let mut united = self.union(branches, &schema)?;
         if ids.iter().any(|id| id & !mask != 0) {
             // This name lets us detect and reject checkpoints in which sets with the same keys shared one group.
             self.plan[united.node].name = format!("RepeatedSets#{}", united.node);
         }
+
         united.shown = all.iter().map(|key| spell(key, input.names())).collect();
         united.shown.push("grouping set".into());
         united.shown.extend(input.shown.iter().cloned());
         self.plan[united.node].text.shown.clone_from(&united.shown);
+
         let identity = identity.map(|columns| [width].into_iter().chain(columns.into_iter().map(|at| width + 1 + at)).collect());
         row_identity::note(self, &united, identity);
+
         let keys: Vec<Expr> = (0..=width).map(|at| column_at(&united.schema, at)).collect();
         let renames: HashMap<String, String> =
             (0..others.len()).map(|i| (others[i].to_string(), names[width + 1 + i].clone())).collect();
@@ -119,12 +133,14 @@ impl Builder<'_> {
                 })
                 .map(|t| t.data)
         };
+
         let calls = aggregate.aggr_expr.iter().map(rebind).collect::<Result<Vec<_>, _>>().map_err(|e| self.refuse(&e))?;
         let totals: Vec<u64> = ids.into_iter().filter(|id| id & mask == mask).collect();
         let grouped = self.aggregate_over(united, &keys, &calls, &aggregate.schema, emission, &totals)?;
         if fits {
             return Ok(grouped);
         }
+
         let exprs: Vec<Expr> = (0..grouped.schema.fields().len())
             .map(|at| {
                 let column = column_at(&grouped.schema, at);

@@ -47,6 +47,7 @@ pub(super) fn through_chain(chain: &FusedChain, input: &Schema, mut row: Row) ->
             }
         };
     }
+
     Ok(Some(row))
 }
 
@@ -87,9 +88,11 @@ impl Known {
             (true, false) => return self.evaluate(expr).map(Some).ok_or(Fails),
             (true, true) => {}
         }
+
         if let Some(case) = expr.downcast_ref::<CaseExpr>() {
             return self.case(case);
         }
+
         match expr.downcast_ref::<BinaryExpr>() {
             Some(binary) if matches!(binary.op(), Operator::And | Operator::Or) => {
                 let decisive = Some(ScalarValue::Boolean(Some(*binary.op() == Operator::Or)));
@@ -116,6 +119,7 @@ impl Known {
                 }
             }
         }
+
         Ok(case.else_expr().map_or(Ok(None), |otherwise| self.value(otherwise))?.filter(|_| is_reached))
     }
 
@@ -132,6 +136,7 @@ impl Known {
             });
             self.evaluate(&expr.clone().with_new_children(literals.collect::<Option<_>>()?).ok()?)
         };
+
         match result(true) {
             None if result(false).is_some() => Err(Fails),
             value if values.iter().all(Option::is_some) => Ok(value),

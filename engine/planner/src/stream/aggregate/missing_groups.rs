@@ -29,8 +29,10 @@ pub(crate) fn withhold(builder: &mut Builder<'_>, stream: Stream) -> Result<Stre
     if !may_fail_behind_outer_join(builder, &stream) {
         return Ok(stream);
     }
+
     let condition = waiting_rows(&stream).map_err(|e| builder.refuse(&e))?;
     let Some(waits) = condition.filter(|_| builder.uses(PlanRule::TotalsAwaitInput)) else { return Ok(stream) };
+
     let roles = vec![TimeRole::None; stream.base.fields().len()];
     let input = Stream {
         port: stream.port,
@@ -39,6 +41,7 @@ pub(crate) fn withhold(builder: &mut Builder<'_>, stream: Stream) -> Result<Stre
     let part = |condition: Expr, note: &str| Stream { notes: vec![note.into()], ..input.clone().filter(&condition) };
     let mut held = Partitioned::new(builder, part(waits.clone(), "rows that fail without a join partner"), &[], &[], &[])?;
     held.sort_in_the_end(builder)?;
+
     let others = part(!waits, "rows that need not wait for a join partner");
     let all = builder.union(vec![others, held.stream], &stream.base)?;
     Ok(Stream { node: all.node, port: all.port, base: all.base, partitioned_at: None, ..stream })
@@ -50,8 +53,10 @@ fn may_fail_behind_outer_join(builder: &Builder<'_>, stream: &Stream) -> bool {
         LogicalStep::Project(exprs, _) => exprs.iter().any(may_fail),
         LogicalStep::Rename(_) => false,
     };
+
     let pads =
         |node: &StreamNode| node.op.as_join().is_some_and(|join| join.sides.iter().any(|side| side.alone == Alone::Unmatched));
+
     stream.kind == ChangeKind::Retract
         && stream.steps.iter().any(is_partial)
         && builder.plan.upstream(stream.node, |node| node.changes == ChangeKind::Retract).any(pads)
@@ -67,6 +72,7 @@ fn waiting_rows(stream: &Stream) -> datafusion::common::Result<Option<Expr>> {
     };
     let nulls = (0..input.fields().len()).filter(is_fatal).map(|at| column_at(&stream.base, at).is_null());
     let Some(is_padded) = disjunction(nulls) else { return Ok(None) };
+
     let probe = probe(&stream.base, &stream.steps)?;
     probe.map(|probe| when(is_padded, Mark::TrueIfError.on(probe)).otherwise(lit(false))).transpose()
 }
@@ -86,6 +92,7 @@ fn probe(input: &DFSchemaRef, steps: &[LogicalStep]) -> datafusion::common::Resu
                 exprs.into_iter().filter(may_fail).fold(later, |later, expr| expr.is_null().and(lit(false)).or(later))
             }
         };
+
         let mut parts = 0;
         rest.apply(|_| {
             parts += 1;
@@ -95,5 +102,6 @@ fn probe(input: &DFSchemaRef, steps: &[LogicalStep]) -> datafusion::common::Resu
             return Ok(None);
         }
     }
+
     Ok(Some(rest))
 }

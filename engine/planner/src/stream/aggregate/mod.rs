@@ -52,6 +52,7 @@ impl Calls {
             let Expr::AggregateFunction(written @ AggregateExpr { func, params }) = &plain else {
                 return Err(Diagnostic::new(Code::Internal, format!("{plain} is not an aggregate call")));
             };
+
             let AggregateFunctionParams { args, distinct, filter, order_by, null_treatment } = params;
             let statistic = StatisticCall::of(written, &input.schema).map_err(|e| e.at(builder.statement))?;
             let (function, args, order_by) = match (&statistic, AggregateFunction::from_name(func.name())) {
@@ -66,12 +67,14 @@ impl Calls {
                     ));
                 }
             };
+
             let mut column = |expr: &Expr| {
                 exprs.iter().position(|e| e == expr).unwrap_or_else(|| {
                     exprs.push(expr.clone());
                     exprs.len() - 1
                 })
             };
+
             let mut constants = Vec::new();
             let mut columns = Vec::new();
             for (at, arg) in args.iter().enumerate() {
@@ -89,6 +92,7 @@ impl Calls {
                     _ => columns.push(column(arg)),
                 }
             }
+
             let filter = filter.as_ref().map(|f| column(f));
             // All rows of a tick have the same processing time.
             let is_by_clock =
@@ -102,6 +106,7 @@ impl Calls {
                 .map(|s| (column(&s.expr), arrow::compute::SortOptions { descending: !s.asc, nulls_first: s.nulls_first }))
                 .collect();
             let ignore_nulls = matches!(null_treatment, Some(datafusion::logical_expr::expr::NullTreatment::IgnoreNulls));
+
             // The output's type is determined when the input's columns are known. The name is only used in messages.
             let output = Arc::new(Field::new(spell(aggregate, input.names()), DataType::Null, true));
             let call =
@@ -111,6 +116,7 @@ impl Calls {
                 None => call,
             });
         }
+
         let shown = aggregates.iter().map(|aggregate| spell(aggregate, input.names())).collect();
         Ok(Self { exprs, calls, shown, totals: Vec::new() })
     }
@@ -118,6 +124,7 @@ impl Calls {
     /// Whether each call keeps a fixed number of values of a group, not each distinct value.
     pub(crate) fn are_of_fixed_size(&self, append_only: bool) -> bool {
         use AggregateFunction as F;
+
         self.calls.iter().all(|call| match call.function {
             F::ArrayAgg => {
                 call.statistic().is_some_and(|it| !it.keeps_values() && !call.distinct || is_rounded(&self.exprs[call.args[0]]))
@@ -140,6 +147,7 @@ impl Calls {
                 for (at, _) in &mut call.order_by {
                     *at += offset;
                 }
+
                 let types: Vec<DataType> = call.args.iter().map(|at| input.field(*at).data_type().clone()).collect();
                 let kind = call.return_type(&types)?;
                 call.output = Arc::new(Field::new(call.output.name(), kind, call.function != AggregateFunction::Count));
@@ -186,10 +194,12 @@ impl Builder<'_> {
         if let [Expr::GroupingSet(sets)] = aggregate.group_expr.as_slice() {
             return self.grouping_sets(aggregate, sets, input, emission);
         }
+
         let keys = aggregate.group_expr.clone();
         if let Some(end) = implied_bounds::DerivedEnd::of_keys(self, &input, &keys, true) {
             return end.aggregate(self, input, aggregate, emission);
         }
+
         self.aggregate_over(input, &keys, &aggregate.aggr_expr, &aggregate.schema, emission, &[])
     }
 

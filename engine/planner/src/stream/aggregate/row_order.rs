@@ -34,6 +34,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, node: &RowOrder, emission: &Emissi
     let is_window = |role| matches!(role, TimeRole::WindowEnd(_) | TimeRole::WindowTime(_) | TimeRole::WindowStart(_));
     let time = times.iter().find(|at| input.roles[**at] == TimeRole::Event);
     let time = time.or_else(|| times.iter().find(|at| is_window(input.roles[**at]))).copied();
+
     // A retraction must have the position of its insert, and an exchange interleaves rows differently on each run.
     let is_local = |node: &StreamNode| node.inputs.iter().all(|edge| edge.route == Route::Local);
     let has_arrival = input.kind == ChangeKind::Append && builder.plan.upstream(input.node, |_| true).all(is_local);
@@ -55,6 +56,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, node: &RowOrder, emission: &Emissi
             ));
         }
     };
+
     let shown = time.map_or_else(|| "arrival".to_owned(), |at| input.shown[at].clone());
     let mut stream = narrowed(builder, input, vec![order], &node.schema)?;
     stream.shown.pop();
@@ -117,6 +119,7 @@ impl ScalarUDFImpl for Position {
             first = i128::from(self.next.fetch_add(rows as i64, Ordering::Relaxed));
             step = 1;
         }
+
         let times = micros(&args.args[0])?;
         let times = times.as_primitive::<Int64Type>();
         let positions = (0i128..).zip(times.values()).map(|(row, time)| (i128::from(*time) << 63) + first + row * step);

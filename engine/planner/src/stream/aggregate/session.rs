@@ -67,6 +67,7 @@ fn input(builder: &mut Builder<'_>, node: &SessionTvf, mut session: Session) -> 
             false
         }
     };
+
     builder.next_window += 1;
     let number = builder.next_window - 1;
     Ok((input, WindowId { number, is_processing, is_cumulative: false, length_us: None, session: Some(session) }))
@@ -76,6 +77,7 @@ fn input(builder: &mut Builder<'_>, node: &SessionTvf, mut session: Session) -> 
 pub(crate) fn aggregate_input(builder: &mut Builder<'_>, aggregate: &Aggregate, emission: &Emission) -> Result<Stream> {
     let (steps, below) = peel(&aggregate.input, true);
     let Some(node) = as_session(below) else { return builder.build(&aggregate.input, &Emission::default()) };
+
     let schema = aggregate.input.schema();
     let width = node.input.schema().fields().len();
     let is_among = |key: &Expr, copies: &[usize]| plain_column(key).is_some() && reads(key, schema, copies);
@@ -92,21 +94,26 @@ pub(crate) fn aggregate_input(builder: &mut Builder<'_>, aggregate: &Aggregate, 
             && keys.iter().all(|key| is_among(key, &own.concat()))
             && own.iter().all(|copies| keys.iter().any(|key| is_among(key, copies)));
     }
+
     if !fuses {
         return builder.build(&aggregate.input, emission);
     }
+
     let (input, id) = input(builder, node, Session::Pending { gap_us: node.gap_us, never_closes: false })?;
     let mut stream = narrowed(builder, input, vec![node.time.clone(); 3], &node.schema)?;
     stream.roles = std::iter::repeat_n(TimeRole::None, width).chain(roles(id)).collect();
+
     let time = stream.shown[width].clone();
     let mut stream = replay(builder, stream, &steps)?;
     if bounds.iter().any(|at| stream.roles[*at] == TimeRole::None) {
         // A temporal filter is in between.
         return Err(changing(builder));
     }
+
     for at in &bounds {
         stream.shown[*at].clone_from(&time);
     }
+
     Ok(stream)
 }
 
@@ -119,6 +126,7 @@ pub(crate) fn assign(builder: &mut Builder<'_>, node: &SessionTvf, emission: &Em
             "use FROM SESSION(TABLE t PARTITION BY key, DESCRIPTOR(time), gap)",
         ));
     };
+
     if emission.mode.shows_open_windows() || builder.fires_early || emission.lateness_us > 0 {
         return Err(builder.unsupported(
             Code::EmitNotPossible,
@@ -126,12 +134,14 @@ pub(crate) fn assign(builder: &mut Builder<'_>, node: &SessionTvf, emission: &Em
             "group by window_start, window_end and exactly the keys of PARTITION BY, and filter before SESSION",
         ));
     }
+
     let (input, id) = input(builder, node, Session::Assigned)?;
     let mut rows = Partitioned::new(builder, input, keys, &[], std::slice::from_ref(&node.time))?;
     let clock = Clock { column: rows.more[0], delay_us: 1, is_processing: id.is_processing, emits_late: emission.wants_late };
     let plan = SessionPlan { by: rows.by.clone(), clock, gap_us: node.gap_us, calls: None, emits_open: false, lateness_us: 0 };
     let info = info(builder, &plan)?.shown(&WINDOW_COLUMNS.map(str::to_owned));
     rows.hold(None);
+
     let mut stream = rows.extend(builder, info, &plan.output_schema(), Some(clock), StreamOp::SessionAssign(plan))?;
     stream.roles.splice(rows.stream.roles.len().., roles(id));
     narrowed(builder, stream, Vec::new(), &node.schema)
@@ -149,21 +159,25 @@ pub(crate) fn aggregate(
 ) -> Result<Stream> {
     let gap_us = if let Some(Session::Pending { gap_us, .. }) = window.id.session { Some(gap_us) } else { None };
     let never_closes = matches!(window.id.session, Some(Session::Pending { never_closes: true, .. }));
+
     // Assigned bounds are ordinary keys. The group is complete at their end, which is treated as a session of one instant.
     let is_key = |at: &usize| gap_us.is_none() || window.bounds[*at].is_none();
     let time = window.bounds.iter().position(|bound| bound.is_some_and(|bound| gap_us.is_some() || bound != Bound::Start));
     let (Some(time), ChangeKind::Append) = (time, input.kind) else {
         return group::aggregate(builder, input, keys, calls, schema, emission);
     };
+
     let note = never_closes.then(|| untimed(builder, &spell(&keys[time], input.names())));
     let plain: Vec<usize> = (0..keys.len()).filter(is_key).collect();
     let mut exprs: Vec<Expr> = plain.iter().map(|at| &keys[*at]).chain([&keys[time]]).chain(&calls.exprs).cloned().collect();
     let mut names: Vec<String> = (0..exprs.len()).map(|at| format!("__arg{at}")).collect();
+
     // Assigned rows are never late.
     let emits_late = emission.wants_late && gap_us.is_some() && !never_closes;
     if emits_late {
         late_columns(&input, &mut exprs, &mut names);
     }
+
     let placed = builder.columns(input, exprs, &names)?;
     let count = plain.len();
     let has_watermark = placed.has_watermark;
@@ -172,6 +186,7 @@ pub(crate) fn aggregate(
     let own = Clock { column: count, delay_us: 1, is_processing: window.id.is_processing, emits_late };
     let clock = rows.clock(count).filter(|_| gap_us.is_none()).unwrap_or(own);
     let described = calls.shown.clone();
+
     let plan = SessionPlan {
         by: Partitioning { input: with_names(&rows.by.input, &rows.key_names()), ..rows.by.clone() },
         clock,
@@ -180,6 +195,7 @@ pub(crate) fn aggregate(
         emits_open: emission.mode.shows_open_windows() || never_closes,
         lateness_us: if never_closes { FOREVER_US } else { emission.lateness_us },
     };
+
     let changes = if plan.emits_open || plan.lateness_us > 0 { ChangeKind::Retract } else { ChangeKind::Append };
     let shown = [rows.key_names(), WINDOW_COLUMNS.map(str::to_owned).into(), described.clone()].concat();
     let described = (!described.is_empty()).then(|| described.join(", "));
@@ -197,6 +213,7 @@ pub(crate) fn aggregate(
         shown,
         ..Stream::behind(node, base.clone(), vec![TimeRole::None; output.fields().len()], changes, has_watermark)
     };
+
     let mut order = Vec::new();
     for (at, bound) in window.bounds.iter().enumerate() {
         let which = bound.map(|bound| bound as usize);
@@ -206,6 +223,7 @@ pub(crate) fn aggregate(
         }
         order.push(column_at(&base, column));
     }
+
     stream.unique_keys = match gap_us {
         Some(_) => [0, 1].map(|bound| (0..count).chain([count + bound]).collect()).into(),
         None => vec![(0..count).collect()],
@@ -220,6 +238,7 @@ fn info(builder: &Builder<'_>, plan: &SessionPlan) -> Result<NodeInfo> {
         0 => "a session is forgotten when the watermark passes its end".to_owned(),
         lateness_us => format!("a session is forgotten {} after the watermark has passed its end", literal(0, 0, lateness_us)),
     };
+
     Ok(NodeInfo::default()
         .detail(if plan.gap_us == 0 {
             "the sessions of its input".to_owned()

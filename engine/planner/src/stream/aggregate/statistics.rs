@@ -28,6 +28,7 @@ impl StatisticCall {
         let is_interval = |arg: &Expr| matches!(arg.get_type(schema), Ok(DataType::Interval(IntervalUnit::MonthDayNano)));
         let sum = (name == "sum" && args.iter().all(is_interval)).then_some(Statistic::IntervalSum);
         let Some(statistic) = sum.or(Statistic::from_name(name)) else { return Ok(None) };
+
         let is_descending = call.func.supports_within_group_clause() && call.params.order_by.first().is_some_and(|by| !by.asc);
         let mut this = Self { statistic, columns: args.clone(), fraction: None, is_descending };
         match statistic {
@@ -39,6 +40,7 @@ impl StatisticCall {
             }
             _ => {}
         }
+
         if call.params.distinct && this.columns.len() > 1 { Err(no_distinct(name)) } else { Ok(Some(this)) }
     }
 

@@ -57,6 +57,7 @@ fn bound_of(input: &Stream, expr: &Expr) -> Option<(WindowId, Bound)> {
 pub(crate) fn group_window(builder: &Builder<'_>, input: &Stream, keys: &[Expr]) -> Result<Option<GroupWindow>> {
     let found: Vec<Option<(WindowId, Bound)>> = keys.iter().map(|key| bound_of(input, key)).collect();
     let Some((id, _)) = found.iter().flatten().next().copied() else { return Ok(None) };
+
     // After a window join, the other side's bounds are keys like any other.
     let bounds: Vec<Option<Bound>> = found.into_iter().map(|f| f.filter(|(other, _)| *other == id).map(|(_, b)| b)).collect();
     let has = |b| bounds.contains(&Some(b));
@@ -65,6 +66,7 @@ pub(crate) fn group_window(builder: &Builder<'_>, input: &Stream, keys: &[Expr])
             .at(builder.statement)
             .hint("group by window_start and window_end"));
     }
+
     Ok(Some(GroupWindow { id, bounds }))
 }
 
@@ -78,10 +80,12 @@ fn without_window(window: &PendingWindow, steps: &[LogicalStep]) -> Result<Optio
     let mut bounds: BTreeSet<usize> = (width..width + 3).collect();
     let mut schema = window.output.clone();
     let mut done = Vec::new();
+
     // First: the input's columns, and the time column once more.
     let mut exprs: Vec<Expr> = (0..width).map(|at| column_at(&window.input, at)).collect();
     exprs.push(column_at(&window.input, window.time).alias(TIME_SOURCE));
     done.push(LogicalStep::Project(exprs, with_time(&schema, &bounds, window)?));
+
     for step in steps {
         match step {
             LogicalStep::Filter(predicate) => {
@@ -109,6 +113,7 @@ fn without_window(window: &PendingWindow, steps: &[LogicalStep]) -> Result<Optio
                         kept.push(expr.clone());
                     }
                 }
+
                 kept.push(Expr::Column(datafusion::common::Column::new_unqualified(TIME_SOURCE)));
                 schema = projected.clone();
                 bounds = after;
@@ -116,6 +121,7 @@ fn without_window(window: &PendingWindow, steps: &[LogicalStep]) -> Result<Optio
             }
         }
     }
+
     Ok(Some(done))
 }
 
@@ -139,12 +145,14 @@ pub(crate) fn aggregate(
 ) -> Result<Stream> {
     let kind = input.kind;
     let has_watermark = input.has_watermark;
+
     // KnownRows identifies rows by all their columns, and its checkpoints include late-row columns only at a statement's last
     // step.
     let is_checked = kind == ChangeKind::Retract && builder.consistency == crate::state::Consistency::Lenient;
     let emission = &if is_checked { builder.late.written(emission) } else { emission.clone() };
     let plain: Vec<&Expr> = keys.iter().zip(&window.bounds).filter(|(_, b)| b.is_none()).map(|(k, _)| k).collect();
     let exprs: Vec<Expr> = plain.iter().map(|k| (*k).clone()).chain(calls.exprs.iter().cloned()).collect();
+
     let key_count = plain.len();
     let names: Vec<String> =
         (0..key_count).map(|i| format!("__key{i}")).chain((0..calls.exprs.len()).map(|i| format!("__arg{i}"))).collect();
@@ -178,21 +186,26 @@ pub(crate) fn aggregate(
         late_rows: emission.wants_late,
     };
     plan.check().map_err(|e| e.at(builder.statement))?;
+
     let changes = if plan.emits_append_only() { ChangeKind::Append } else { ChangeKind::Retract };
     let output = plan.output_schema().map_err(|e| e.at(builder.statement))?;
+
     // Rows are routed by key. Without keys, core 0 holds all windows.
     let route = if key_count == 0 { Route::Single } else { Route::Hash((0..key_count).collect()) };
     let op = StreamOp::WindowAggregate { plan: plan.clone(), combines: builder.phases != AggregatePhases::One };
+
     let kept = if emission.lateness_us > 0 {
         let lateness = interval::literal(0, 0, emission.lateness_us);
         format!("a window is forgotten {lateness} after the watermark has passed its end")
     } else {
         "a window is forgotten when the watermark passes its end".into()
     };
+
     let mode = match emission.mode {
         EmissionMode::Default | EmissionMode::OnWindowClose | EmissionMode::AfterWatermark => "on window close",
         EmissionMode::OnUpdate | EmissionMode::Changes | EmissionMode::Every(_) => "changed open windows at each tick",
     };
+
     let bounds = ["window_start", "window_end", "window_time"].map(str::to_owned);
     let shown: Vec<String> = key_names.iter().cloned().chain(bounds).chain(described.iter().cloned()).collect();
     let info = NodeInfo::default()
@@ -204,12 +217,14 @@ pub(crate) fn aggregate(
         .keys(key_names)
         .time(format!("{time_name}{}", if window.id.is_processing { " (processing time)" } else { "" }))
         .state("a group's accumulators for each open window", Retention::watermark(kept));
+
     let edge = Edge { from: placed.node, port: placed.port, route };
     let node = builder.add(op, vec![edge], output.clone(), info);
     if emission.wants_late {
         let schema = plan.late_schema().map_err(|e| e.at(builder.statement))?;
         builder.late_outputs.push((node, schema));
     }
+
     // keys, start, end, time, results → the aggregate's own order, with all three bounds kept for parent nodes.
     let base = expr::unqualified(&Schema::new(unique_names(&output))).map_err(|e| builder.refuse(&e))?;
     let base = with_types(&base, &output).map_err(|e| builder.refuse(&e))?;
@@ -217,16 +232,20 @@ pub(crate) fn aggregate(
     roles[key_count] = TimeRole::WindowStart(window.id);
     roles[key_count + 1] = TimeRole::WindowEnd(window.id);
     roles[key_count + 2] = TimeRole::WindowTime(window.id);
+
     let mut stream = Stream::behind(node, base.clone(), roles, changes, has_watermark);
     stream.port = PORT_MAIN;
     stream.shown = shown;
+
     // The windows of CUMULATE share their start.
     let by_end = window.id.is_cumulative && builder.uses(PlanRule::CumulativeKeys);
     stream.unique_keys = vec![(0..key_count).chain([key_count + usize::from(by_end)]).collect()];
+
     if key_count > 0 && !by_end && !window.bounds.contains(&Some(Bound::Start)) {
         // The end identifies the window as well as the start does.
         stream.unique_keys.push((0..key_count).chain([key_count + 1]).collect());
     }
+
     stream.project(&output_order(window, &base, key_count), schema).map_err(|e| builder.refuse(&e))
 }
 
@@ -281,6 +300,7 @@ fn assigning_windows(
     let time = exprs.len();
     names.push(TIME_SOURCE.into());
     exprs.push(Expr::Column(datafusion::common::Column::new_unqualified(TIME_SOURCE)));
+
     if wants_late {
         late_columns(input, &mut exprs, &mut names);
     }
@@ -297,6 +317,7 @@ fn assigning_windows(
 
     let mut steps = all;
     steps.push(LogicalStep::Project(exprs, named.clone()));
+
     let mut chain = compile(&input.base, &steps).map_err(|e| builder.refuse(&e))?;
     if !pending.id.is_processing {
         chain = chain.with_event_time(time);
@@ -306,6 +327,7 @@ fn assigning_windows(
     let edge = Edge { from: input.node, port: input.port, route: Route::Local };
     let mut notes: Vec<_> = pending.notes.iter().chain(&input.notes).cloned().collect();
     notes.extend((!computed.is_empty()).then(|| format!("project {}", computed.join(", ")).into()));
+
     let time_name = pending.shown[pending.time].clone();
     shown.push(time_name.clone());
     let info = NodeInfo::default().notes(&notes).shown(&shown).changes(input.kind);
@@ -314,6 +336,7 @@ fn assigning_windows(
     let source_time = if pending.id.is_processing { WindowTime::Processing } else { WindowTime::Column(time) };
     let base = with_types(&named, &out).map_err(|e| builder.refuse(&e))?;
     let roles = vec![TimeRole::None; names.len()];
+
     Ok(Windowed {
         placed: Stream::behind(node, base, roles, input.kind, input.has_watermark),
         source: WindowSource::Assign { time: source_time, spec: pending.spec },
@@ -330,13 +353,16 @@ fn attached_windows(builder: &mut Builder<'_>, input: Stream, window: &GroupWind
             .at(builder.statement)
             .hint("windows measured in days vary in length; add window_end to GROUP BY"));
     };
+
     exprs.extend(bounds);
     let bounds_at = names.len();
     names.push("__window_start".into());
     names.push("__window_end".into());
+
     if wants_late {
         late_columns(&input, &mut exprs, &mut names);
     }
+
     Ok(Windowed {
         placed: builder.columns(input, exprs, &names)?,
         source: WindowSource::Attached {

@@ -155,6 +155,7 @@ impl Checks {
             Reader::Rows => lacks_key(&scan.columns),
             _ => false,
         });
+
         let needs_all = needs_all || stored.finds_unknown && stored.horizon_us.is_none();
         let windows = scans.iter().filter_map(|scan| if let Reader::Window(length_us) = scan.reader { length_us } else { None });
         let length_us = windows.max().map(|us| us.saturating_add(builder.changelogs.lateness_us)).or(stored.horizon_us);
@@ -168,6 +169,7 @@ impl Checks {
         } else if finds_unknown && builder.uses(PlanRule::UnknownDeletes) {
             identity.clone_from(&def.primary_key);
         }
+
         for column in identity {
             usage.add_column(column, ColumnUsage::Whole);
         }
@@ -196,6 +198,7 @@ impl Checks {
         if source.kind == ChangeKind::Append {
             return Ok(source);
         }
+
         let keeps_rows = self.finds_unknown && builder.version.has(PlanRule::UnknownDeletes);
         let restores = !self.restored.is_empty() && builder.uses(PlanRule::RetractedMetadata);
         if keeps_rows || restores {
@@ -203,6 +206,7 @@ impl Checks {
             let checks = TableChecks { is_upserts: false, finds_unknown: keeps_rows, horizon_us, columns: self.columns.clone() };
             builder.changelogs.checks.insert(table.def.name.clone(), checks);
         }
+
         let narrowed = if keeps_rows { prefilter::narrow(builder, table, wanted, &source, restores)? } else { None };
         let is_narrowed = narrowed.is_some();
         let Narrowed { stream: mut source, columns: wanted, has_result, has_flag } =
@@ -214,10 +218,12 @@ impl Checks {
             source = prefilter::without_flag(source).map_err(|e| builder.refuse(&e))?;
             schema = Arc::new(Schema::new(&schema.fields()[..source.roles.len()]));
         }
+
         let shown = is_narrowed.then(|| source.shown.clone());
         let position = |column: &usize| wanted.iter().position(|at| at == column);
         let is_comparable = |at: &usize| !varies(table, wanted[*at]) && KeyCodec::new(&schema, &[*at]).is_ok();
         let columns: Vec<usize> = (0..wanted.len()).filter(is_comparable).chain(has_result.then_some(wanted.len())).collect();
+
         // Routing by the primary key keeps its changes in order.
         let key: Option<Vec<usize>> = table.def.primary_key.iter().map(|at| position(at).filter(is_comparable)).collect();
         let mut rows = RowIdentity { route: key.filter(|key| !key.is_empty()).unwrap_or_else(|| columns.clone()), columns };
@@ -234,15 +240,18 @@ impl Checks {
             let which = if shown.is_some() { "passes the filter and is" } else { "is" };
             Retention::keys(format!("every row that {which} not deleted"))
         };
+
         let mut stream = source;
         if restores {
             let metadata: Vec<usize> = self.restored.iter().filter_map(position).collect();
             let info = info.clone().state(format!("the {} that each row came with", names(&metadata).join(", ")), every_row());
             stream = append(builder, stream, StreamOp::RestoreMetadata { rows: rows.clone(), metadata }, info);
         }
+
         let horizon = self.horizon.and_then(|(time, length_us)| Some((position(&time)?, length_us)));
         let time = horizon.map(|(time, _)| time).filter(|time| !rows.columns.contains(time));
         rows.columns.extend(time);
+
         if self.finds_unknown && !rows.columns.is_empty() && builder.uses(PlanRule::UnknownDeletes) {
             let retention =
                 horizon.map_or_else(every_row, |_| Retention::watermark("a row is kept until its windows close".into()));
@@ -253,6 +262,7 @@ impl Checks {
                 warn_of_ttl(builder, &table.def);
             }
         }
+
         Ok(stream)
     }
 }

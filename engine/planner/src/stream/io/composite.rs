@@ -25,6 +25,7 @@ pub(super) fn declaration(table: &PlannedTable, read: &Schema, watermark: Option
         };
         Some(DeclaredColumn { field: field.clone(), metadata, is_virtual })
     });
+
     let time = watermark.map_or(Ok(None), |(column, watermark)| time_exprs(table, read, column, watermark))?;
     Ok(Declaration { columns: columns.collect(), time })
 }
@@ -36,6 +37,7 @@ pub(super) fn time_exprs(table: &PlannedTable, read: &Schema, column: usize, wat
     if both.iter().any(|expr| expr.is_volatile() || clock::needs_time(expr)) {
         return Ok(None);
     }
+
     let is_input = |name: &str| both.iter().any(|expr| expr.column_refs().iter().any(|column| column.name == name));
     let inputs = Schema::new(Vec::from_iter(read.fields().iter().filter(|field| is_input(field.name())).cloned()));
     let schema = unqualified(&inputs)?;

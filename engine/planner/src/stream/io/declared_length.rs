@@ -66,10 +66,12 @@ impl Fit {
         {
             return if self.checks { Err(self.too_long(value.chars().count())) } else { Ok(&value[..end]) };
         }
+
         let missing = max - value.chars().count();
         if self.checks || !self.length.is_fixed || missing == 0 {
             return Ok(value);
         }
+
         filled.clear();
         filled.push_str(value);
         filled.extend(std::iter::repeat_n(' ', missing));
@@ -84,6 +86,7 @@ impl Fit {
         if self.checks || !self.length.is_fixed || value.len() == max {
             return Ok(value);
         }
+
         filled.clear();
         filled.extend_from_slice(value);
         filled.resize(max, 0);
@@ -125,17 +128,20 @@ impl ScalarUDFImpl for Fit {
         let value = args.args.into_iter().next().ok_or_else(|| DataFusionError::Internal("it takes one argument".into()))?;
         let array = value.into_array(rows)?;
         let wanted = array.data_type().clone();
+
         let fitted: ArrayRef = if self.length.is_bytes {
             let values = cast(&array, &DataType::Binary)?;
             let values = values.as_binary::<i32>();
             let mut out = BinaryBuilder::with_capacity(rows, values.value_data().len());
             let mut filled = Vec::new();
+
             for value in values {
                 match value {
                     Some(value) => out.append_value(self.bytes(value, &mut filled)?),
                     None => out.append_null(),
                 }
             }
+
             Arc::new(out.finish())
         } else {
             let values = cast(&array, &DataType::Utf8View)?;
@@ -147,6 +153,7 @@ impl ScalarUDFImpl for Fit {
                 // All values fit, so return the column unchanged.
                 return to_columnar(array, is_scalar);
             }
+
             let mut out = StringViewBuilder::with_capacity(rows);
             for value in values.as_string_view() {
                 match value {
@@ -154,6 +161,7 @@ impl ScalarUDFImpl for Fit {
                     None => out.append_null(),
                 }
             }
+
             Arc::new(out.finish())
         };
         to_columnar(cast(&fitted, &wanted)?, is_scalar)

@@ -31,6 +31,7 @@ pub(crate) fn push_down(builder: &mut Builder<'_>) {
     if builder.wrap_source.is_some() {
         return;
     }
+
     let filters = Vec::from_iter(builder.plan.iter().filter_map(|(id, node)| match &node.op {
         // A dead letter must have all values of its row.
         StreamOp::Source(source)
@@ -41,6 +42,7 @@ pub(crate) fn push_down(builder: &mut Builder<'_>) {
         }
         _ => None,
     }));
+
     for (id, filtered, texts) in filters {
         let node = &mut builder.plan[id];
         if let StreamOp::Source(source) = &mut node.op {
@@ -61,9 +63,11 @@ fn filter_of(plan: &StreamPlan, source: NodeId, spec: &SourceSpec) -> Option<Row
         }
         columns.origins = exprs.iter().map(|expr| columns.origin(expr)).collect();
     }
+
     if let Some(watermark) = &spec.watermark {
         columns.examine(&watermark.expr);
     }
+
     let delivered = columns.origins.clone();
     let mut readers = Vec::new();
     for node in plan.nodes.iter().filter(|node| node.inputs.iter().any(|input| input.from == source)) {
@@ -75,6 +79,7 @@ fn filter_of(plan: &StreamPlan, source: NodeId, spec: &SourceSpec) -> Option<Row
         let parts = Vec::from_iter(split_conjunction(predicate).into_iter().filter_map(|part| columns.condition(part)));
         readers.push((!parts.is_empty()).then_some(Condition::All(parts))?);
     }
+
     let texts = schema.fields().iter().filter(|field| field.data_type().is_string() && !columns.examined.contains(field.name()));
     let texts = Vec::from_iter(texts.map(|field| field.name().clone()));
     (!readers.is_empty() && !texts.is_empty()).then(|| RowFilter::new(Condition::Any(readers), texts))
@@ -104,6 +109,7 @@ impl<'a> Columns<'a> {
                 Step::Project { .. } => break,
             }
         }
+
         None
     }
 
@@ -118,11 +124,13 @@ impl<'a> Columns<'a> {
         if let Some(flag) = self.origin(expr) {
             return Some(Condition::Within(flag.name().clone(), 1..=1));
         }
+
         if let Some(among) = expr.downcast_ref::<InListExpr>().filter(|among| !among.negated()) {
             self.parts_left = self.parts_left.checked_sub(among.list().len())?;
             let parts = among.list().iter().map(|value| self.comparison(among.expr(), Operator::Eq, value));
             return parts.collect::<Option<_>>().map(Condition::Any);
         }
+
         let binary = expr.downcast_ref::<BinaryExpr>()?;
         let (left, right) = (binary.left(), binary.right());
         match *binary.op() {
@@ -147,9 +155,11 @@ impl<'a> Columns<'a> {
             _ if op == Operator::Eq => return Some(Condition::Equals(field.name().clone(), constant.try_as_str()??.to_owned())),
             _ => return None,
         };
+
         let within = |range| Condition::Within(field.name().clone(), range);
         let below = i64::MIN..=value.checked_sub(1)?;
         let above = value.checked_add(1)?..=i64::MAX;
+
         Some(match op {
             Operator::Eq => within(value..=value),
             Operator::NotEq => Condition::Any(vec![within(below), within(above)]),

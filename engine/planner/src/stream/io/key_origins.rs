@@ -38,6 +38,7 @@ impl KeyOrigin {
         if expr.is_volatile() || clock::needs_time(expr) {
             return None;
         }
+
         let known = |at: usize| self.columns.get(at)?.as_ref();
         let inlined = expr.clone().unalias_nested().data.transform_up(|part| {
             let Expr::Column(column) = &part else { return Ok(Transformed::no(part)) };
@@ -58,6 +59,7 @@ pub(crate) fn key_origins(builder: &Builder<'_>, plan: &LogicalPlan) -> Vec<KeyO
     if let Some(join) = TimeJoin::of(plan) {
         return key_origins(builder, &join.left);
     }
+
     let changed = |input: &LogicalPlan, change: &dyn Fn(KeyOrigin) -> KeyOrigin| -> Vec<KeyOrigin> {
         key_origins(builder, input).into_iter().map(change).collect()
     };
@@ -69,6 +71,7 @@ pub(crate) fn key_origins(builder: &Builder<'_>, plan: &LogicalPlan) -> Vec<KeyO
                     ..origin
                 });
             }
+
             let key = declared_key(builder, scan).filter(|(table, ..)| builder.changelogs.keyed.contains_key(*table));
             let Some((table, _, parts)) = key else { return Vec::new() };
             let columns = scan.projected_schema.fields().iter().zip(parts).map(|(field, exact)| {

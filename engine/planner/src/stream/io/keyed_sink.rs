@@ -69,6 +69,7 @@ pub(crate) fn insert(
         && builder.uses(PlanRule::PartialInserts);
     let written: Vec<usize> = all.filter(|at| !is_partial || is_written(at)).collect();
     let target = table.narrowed(&written);
+
     let columns: Vec<usize> = listed.iter().filter_map(|column| written.binary_search(column).ok()).collect();
     let mut rows = sink::fit(builder, stream, &target, &columns, span)?;
     let (mode, _) = sink::changelog(&rows.stream, &target, emission, span)?;
@@ -89,6 +90,7 @@ pub(crate) fn insert(
     let listed = listed.to_vec();
     let query = query.clone();
     let emission = emission.clone();
+
     let mut insert = Insert { table, written, listed, query, rows, steps, emission, times: builder.times, span, sink: None };
     if !has_key || insert.rows.stream.kind == ChangeKind::Append {
         let node = sink::write(builder, insert.rows.stream.clone(), &target, &insert.emission, span)?;
@@ -97,9 +99,11 @@ pub(crate) fn insert(
     } else if !(is_shared && builder.uses(PlanRule::UpsertMaterialize)) {
         return write_keyed(builder, &[insert], 0);
     }
+
     if is_shared {
         builder.changelogs.inserts.entry(target.name).or_default().push(insert);
     }
+
     Ok(())
 }
 
@@ -111,6 +115,7 @@ pub(crate) fn merge_inserts(builder: &mut Builder<'_>) -> Result<()> {
         if retracting.is_none() && !sink::needs_key_order(&inserts[0].table) {
             continue;
         }
+
         for insert in &mut inserts {
             // Nodes can't be removed, so the sink of an append-only statement now passes its rows on.
             let Some(id) = insert.sink else { continue };
@@ -122,17 +127,20 @@ pub(crate) fn merge_inserts(builder: &mut Builder<'_>) -> Result<()> {
             for edge in &mut node.inputs {
                 edge.route = Route::Local;
             }
+
             node.text.details = Vec::new();
             node.text.keys = Vec::new();
             insert.rows.stream.node = id;
             insert.rows.stream.port = PORT_MAIN;
         }
+
         builder.statement = inserts[retracting.unwrap_or(0)].span;
         match retracting {
             Some(first) => write_keyed(builder, &inserts, first)?,
             None => write_united(builder, &inserts)?,
         }
     }
+
     Ok(())
 }
 
@@ -201,6 +209,7 @@ fn write_keyed(builder: &mut Builder<'_>, inserts: &[Insert], first: usize) -> R
         && (deletes.is_empty() || all_upstream(builder, rows.stream.node, is_prompt));
     let is_unique = inserts.len() == 1 && is_direct && inserts[0].has_unique_key(builder);
     let materializes = !is_unique && builder.uses(PlanRule::UpsertMaterialize);
+
     // Nothing may store the rows on their way to the sink.
     let is_immediate = matches!(emission.mode, EmissionMode::Default | EmissionMode::OnUpdate)
         && builder.plan[rows.stream.node].inputs.iter().all(|edge| edge.from == steps.node);
@@ -214,6 +223,7 @@ fn write_keyed(builder: &mut Builder<'_>, inserts: &[Insert], first: usize) -> R
         };
         inserts.iter().any(of_insert) || !deletes.is_empty() && !key.contains(&at)
     };
+
     let typed = if materializes { target.schema.clone() } else { builder.plan[rows.stream.node].schema.clone() };
     let fields = typed.fields().iter().enumerate().map(|(at, field)| field.as_ref().clone().with_nullable(is_nullable(at)));
     let schema: SchemaRef = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
@@ -235,10 +245,12 @@ fn write_keyed(builder: &mut Builder<'_>, inserts: &[Insert], first: usize) -> R
             stream.schema = stream.base.clone();
         }
     }
+
     let node = sink::write_with_deletes(builder, stream, &by_key, &target, emission, *span)?;
     for insert in inserts {
         insert.mark_times(builder, node);
     }
+
     Ok(())
 }
 
@@ -254,6 +266,7 @@ fn all_upstream(builder: &Builder<'_>, node: NodeId, holds: fn(&StreamNode) -> b
 /// Whether a node passes on each key's changes in their order.
 fn keeps_order(node: &StreamNode) -> bool {
     use StreamOp::{Chain, KnownRows, RestoreMetadata, RowTimes, Source, UpsertNormalize, UpsertOrder};
+
     matches!(
         node.op,
         Source(_)
@@ -281,6 +294,7 @@ fn deletes_of(builder: &mut Builder<'_>, insert: &Insert) -> Vec<Deletes> {
     let is_read = |node: NodeId| {
         builder.plan.upstream(insert.rows.stream.node, |_| true).any(|upstream| std::ptr::eq(upstream, &builder.plan[node]))
     };
+
     let of_origin = |origin: KeyOrigin| {
         let Fitted { exprs, input, exact, .. } = &insert.rows;
         let key: Vec<KeyColumn> =
@@ -291,13 +305,16 @@ fn deletes_of(builder: &mut Builder<'_>, insert: &Insert) -> Vec<Deletes> {
         if read.len() < width {
             return None;
         }
+
         let is_exact = !origin.is_united && (0..width).all(|at| key.iter().any(|part| part.exact == Some(at)));
         let includes_upserts = origin.is_filtered && builder.changelogs.keyed[&origin.table].midstream_upserts.is_some();
         Some(Deletes { origin, key: key.into_iter().map(|part| part.expr).collect(), is_exact, includes_upserts })
     };
+
     if builder.changelogs.keyed.is_empty() {
         return Vec::new();
     }
+
     let deletes: Vec<Deletes> = key_origins(builder, &insert.query).into_iter().filter_map(of_origin).collect();
     let unreached = builder.changelogs.keyed.iter().filter(|(table, _)| deletes.iter().all(|d| d.origin.table != **table));
     let unreached: Vec<NodeId> =
@@ -305,11 +322,13 @@ fn deletes_of(builder: &mut Builder<'_>, insert: &Insert) -> Vec<Deletes> {
     if deletes.is_empty() && unreached.is_empty() || !builder.uses(PlanRule::DeletesByKey) {
         return Vec::new();
     }
+
     for node in unreached {
         if let StreamOp::UpsertNormalize { unknown_deletes, .. } = &mut builder.plan[node].op {
             *unknown_deletes = Some(builder.consistency);
         }
     }
+
     deletes
 }
 
@@ -374,6 +393,7 @@ fn materialize(
         edges.push(Edge { from: rows.node, port: rows.port, route: Route::Hash(key.to_vec()) });
         inputs.push(SinkInput::new((0..names.len()).filter(|at| own(*at).is_some()).collect(), rows.kind == ChangeKind::Append));
     }
+
     // An input that forgets rows without retracting them would leave them here for ever.
     let upstream = edges.iter().flat_map(|edge| builder.plan.upstream(edge.from, |_| true));
     let ttl_us = upstream.filter_map(StreamNode::ttl_us).max();
@@ -381,11 +401,13 @@ fn materialize(
 
     let mut retention = "every current row of the result".to_owned();
     retention.extend(ttl_us.map(|us| format!("; a key is forgotten {} after its last row", interval::literal(0, 0, us))));
+
     let info = NodeInfo::default()
         .changes(ChangeKind::Retract)
         .keys(key.iter().map(|at| names[*at].clone()).collect())
         .detail("passes on the newest row of each key, as the sink's key is not known to be unique")
         .state("the rows of each key", Retention::keys(retention));
+
     let node = builder.add(StreamOp::UpsertMaterialize { key: key.to_vec(), inputs }, edges, schema.clone(), info);
     builder.plan[node].expiry = ttl_us.map(|ttl_us| ExpiryPlan {
         input: schema.clone(),
@@ -395,6 +417,7 @@ fn materialize(
         retracts: false,
         keeps_rows: false,
     });
+
     let base = unqualified(schema).map_err(|e| builder.refuse(&e))?;
     let stream = Stream::behind(node, base, vec![TimeRole::None; names.len()], ChangeKind::Retract, false);
     Ok(Stream { partitioned_at: Some((node, key.to_vec())), ..stream })

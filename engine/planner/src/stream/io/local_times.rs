@@ -26,6 +26,7 @@ pub(crate) fn mark(builder: &mut Builder<'_>, node: NodeId, query: &LogicalPlan,
     if zone.is_utc() || !target.sink.capabilities().stores_instants {
         return;
     }
+
     let is_marked = |field: &FieldRef| {
         let from = columns.iter().position(|at| target.schema.field(*at).name() == field.name());
         let is_instant = |from: usize| matches!(query.schema().field(from).data_type(), DataType::Timestamp(_, Some(_)));
@@ -33,6 +34,7 @@ pub(crate) fn mark(builder: &mut Builder<'_>, node: NodeId, query: &LogicalPlan,
             && from.is_some_and(|from| is_instant(from) || is_local(builder, query, from))
             && builder.uses(PlanRule::LocalTimesKeepZone)
     };
+
     let marked = |field: &FieldRef| {
         let mut field_of_node = field.as_ref().clone();
         if is_marked(field) {
@@ -40,6 +42,7 @@ pub(crate) fn mark(builder: &mut Builder<'_>, node: NodeId, query: &LogicalPlan,
         }
         field_of_node
     };
+
     let fields: Vec<_> = builder.plan[node].schema.fields().iter().map(marked).collect();
     builder.plan[node].schema = Arc::new(Schema::new(fields));
 }

@@ -47,6 +47,7 @@ impl ScalarUDFImpl for NotNull {
         if has_null {
             return Err(DataFusionError::Execution(format!("NULL value in NOT NULL column {}", self.column)));
         }
+
         Ok(value)
     }
 }

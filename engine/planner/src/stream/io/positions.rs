@@ -30,10 +30,12 @@ pub(super) fn columns(builder: &Builder<'_>, def: &TableDef, spec: &ConnectorSpe
         "kafka" => [(SPLIT, DataType::Int32, "partition"), (POSITION, DataType::Int64, "offset")],
         _ => return Vec::new(),
     };
+
     let is_needed = builder.changelogs.readers.matched.contains(&def.name) && !has_changelog_format(def);
     if !is_needed || !builder.uses(PlanRule::TiesByPosition) {
         return Vec::new();
     }
+
     columns.into_iter().map(|(name, kind, key)| (Arc::new(Field::new(name, kind, true)), key)).collect()
 }
 

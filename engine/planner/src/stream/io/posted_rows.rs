@@ -12,6 +12,7 @@ pub(crate) fn skip_failures(builder: &mut Builder<'_>) {
         matches!(&node.op, StreamOp::Source(source) if source.connector == "webhook")
             && builder.tables.planned.get(&node.name).is_some_and(|table| table.on_error.is_none())
     };
+
     let mut reads_them: Vec<bool> = builder.plan.nodes.iter().map(is_posted).collect();
     for (at, node) in builder.plan.nodes.iter_mut().enumerate() {
         if node.inputs.iter().any(|input| reads_them[input.from.0 as usize]) {

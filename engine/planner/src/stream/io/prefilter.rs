@@ -83,16 +83,19 @@ impl Prefilters {
         if let Some((table, _)) = table_scan(plan) {
             return self.demands.entry(table.to_owned()).or_default().push(Demand::default());
         }
+
         if let LogicalPlan::Filter(filter) = plan
             && let Some((table, demand)) = demand_of(filter, above).filter(|_| may_filter)
         {
             return self.demands.entry(table.to_owned()).or_default().push(demand);
         }
+
         // A time join picks among all versions of a row before it filters.
         if let Some(join) = TimeJoin::of(plan) {
             self.walk(&join.left, None, may_filter);
             return self.walk(&join.right, None, false);
         }
+
         let projection = if let LogicalPlan::Projection(projection) = plan { Some(projection) } else { None };
         for input in plan.inputs() {
             self.walk(input, projection, may_filter);
@@ -122,6 +125,7 @@ fn demand_of<'p>(filter: &'p Filter, above: Option<&Projection>) -> Option<(&'p 
             (table, filter.predicate.clone(), Some(columns))
         }
     };
+
     let conditions = split_conjunction(&predicate).into_iter().map(unqualified).collect::<PlanResult<_>>().ok()?;
     Some((table, Demand { conditions, columns }))
 }
@@ -152,10 +156,12 @@ impl Condition {
     fn new(expr: &Expr, table: &PlannedTable, source: &Stream) -> Option<Self> {
         let columns: BTreeSet<usize> =
             expr.column_refs().iter().map(|column| table.schema.index_of(&column.name).ok()).collect::<Option<_>>()?;
+
         // A computed column may hide that a delete lacks its values.
         let hides_nulls = |at: usize| table.computed[at].is_some();
         let is_user_call = |part: &Expr| Ok(matches!(part, Expr::ScalarFunction(call) if UserCall::of(&call.func).is_some()));
         let is_repeatable = !expr.is_volatile() && !clock::needs_time(expr) && !expr.exists(is_user_call).unwrap_or(true);
+
         (is_repeatable && !columns.iter().any(|at| varies(table, *at) || hides_nulls(*at))).then(|| Self {
             expr: expr.clone(),
             digest: digest(&spell(expr, source.names())),
@@ -185,6 +191,7 @@ fn conditions_of(
 ) -> (Vec<Condition>, BTreeSet<BTreeSet<usize>>) {
     let is_allowed =
         |one: &Condition| stored.is_none_or(|stored| stored.alternatives.iter().any(|set| set.contains(&one.digest)));
+
     let mut all: Vec<Condition> = Vec::new();
     for expr in demands.iter().flat_map(|demand| &demand.conditions) {
         if all.len() < CONDITIONS_MAX && all.iter().all(|known| known.expr != *expr) {
@@ -192,6 +199,7 @@ fn conditions_of(
         }
     }
     all.sort_by(|a, b| a.digest.cmp(&b.digest));
+
     let of_reader = |demand: &Demand| (0..all.len()).filter(|at| demand.conditions.contains(&all[*at].expr)).collect();
     let readers = demands.iter().map(of_reader).collect();
     (all, readers)
@@ -225,14 +233,17 @@ pub(crate) fn narrow(
     let key = &table.def.primary_key;
     let has_flag = !key.is_empty();
     let is_routable = !key.iter().any(|at| varies(table, *at)) && KeyCodec::new(&table.schema, key).is_ok();
+
     // The node that restores metadata comes first, and would store all rows anyway.
     let is_possible = is_filtered && !(has_flag && (restores_metadata || !is_routable));
+
     // A job that lacks rows can't get them back, whatever its table says now.
     let is_wanted = || table.filters_changelog || stored.is_some() || !builder.uses(PlanRule::WholeChangelogs);
     if !(is_possible && builder.uses(PlanRule::FilteredChangelogs) && is_wanted()) {
         builder.changelogs.prefilters.chosen.insert(name.clone(), Prefilter::default());
         return Ok(None);
     }
+
     let is_widest = |own: &&BTreeSet<usize>| !readers.iter().any(|other| other != *own && other.is_subset(own));
     let alternatives: Vec<&BTreeSet<usize>> = readers.iter().filter(is_widest).collect();
     let predicate = alternatives.iter().filter_map(|own| conjunction(own.iter().map(|at| all[*at].lenient(table))));
@@ -252,6 +263,7 @@ pub(crate) fn narrow(
             demand.columns.as_ref().is_none_or(|columns| columns.contains(name))
                 || rest.flat_map(Expr::column_refs).any(|read| read.name == *name)
         };
+
         // Without a key, every column helps to tell rows apart.
         key.is_empty()
             || key.contains(&column)
@@ -259,23 +271,28 @@ pub(crate) fn narrow(
             || !folded.iter().any(|one| one.columns.contains(&column))
             || demands.iter().any(is_read)
     };
+
     let kept: Vec<usize> = (0..wanted.len()).filter(is_needed).collect();
     if kept.len() == wanted.len() {
         folded.clear();
     }
+
     let exprs: Vec<Expr> = folded.iter().map(|one| one.expr.clone()).collect();
     if has_flag {
         let result = conjunction(exprs.clone());
         stream = with_results(stream, &kept, result, wanted.len(), predicate).map_err(|e| builder.refuse(&e))?;
     }
+
     if !exprs.is_empty() {
         builder.changelogs.prefilters.folded.insert(name.clone(), (exprs, kept.len()));
     }
+
     let chosen = Prefilter {
         alternatives: alternatives.iter().map(|own| own.iter().map(|at| all[*at].digest.clone()).collect()).collect(),
         folded: folded.iter().map(|one| one.digest.clone()).collect(),
     };
     builder.changelogs.prefilters.chosen.insert(name.clone(), chosen);
+
     let columns = kept.iter().map(|at| wanted[*at]).collect();
     Ok(Some(Narrowed { stream: builder.materialize(stream)?, columns, has_result: !folded.is_empty(), has_flag }))
 }
@@ -308,11 +325,13 @@ pub(crate) fn filtered_scan(builder: &mut Builder<'_>, filter: &Filter) -> Resul
     let Some((table, scan)) = table_scan(&filter.input) else { return Ok(None) };
     let source = builder.source(table)?;
     let Some((folded, result)) = builder.changelogs.prefilters.folded.get(table) else { return Ok(None) };
+
     let is_open = |part: &&Expr| !unqualified(part).is_ok_and(|part| folded.contains(&part));
     let rest = conjunction(split_conjunction(&filter.predicate).into_iter().filter(is_open).cloned());
     let passes = column_at(&source.schema, *result);
     let stream = padded(source.filter(&passes), &scan.projected_schema).map_err(|e| builder.refuse(&e))?;
     let Some(rest) = rest else { return Ok(Some(stream)) };
+
     let rest = under_own_policy(builder, &stream, &rest)?;
     temporal_filter::filter(builder, stream, &rest).map(Some)
 }
@@ -326,6 +345,7 @@ fn padded(stream: Stream, schema: &DFSchema) -> PlanResult<Stream> {
         exprs.push(if is_kept { named(field.name()) } else { lit(ScalarValue::try_from(field.data_type())?) });
         fields.push((table.cloned(), Arc::new(field.as_ref().clone().with_nullable(field.is_nullable() || !is_kept))));
     }
+
     let notes = stream.notes.clone();
     let padded = stream.project(&exprs, &Arc::new(DFSchema::new_with_metadata(fields, HashMap::new())?))?;
     Ok(Stream { notes, ..padded })

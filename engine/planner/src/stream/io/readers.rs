@@ -81,6 +81,7 @@ impl Readers {
         {
             self.keep_behind_window(&query);
         }
+
         for input in plan.inputs() {
             self.keep_behind_window(input);
         }
@@ -101,6 +102,7 @@ impl Readers {
     fn is_untimed(&self, time: &Expr, input: &LogicalPlan) -> bool {
         let Some(column) = plain_column(time) else { return !clock::needs_time(time) && !is_time_of_window(time) };
         let Some(at) = input.schema().maybe_index_of_column(column) else { return false };
+
         let is_so_in = |plan: &LogicalPlan, at: usize| self.is_untimed(&column_at(plan.schema(), at), plan);
         match input {
             LogicalPlan::Projection(projection) => self.is_untimed(&projection.expr[at], &projection.input),
@@ -123,12 +125,14 @@ impl Readers {
             self.walk(&join.left, above, true);
             return self.walk(&join.right, if join.kind == Kind::Temporal { Reader::Versions } else { Reader::Stateless }, false);
         }
+
         if let LogicalPlan::SubqueryAlias(alias) = plan {
             let name = alias.alias.table();
             let hint_us = state_ttl::of_keys(name).or(state_ttl::of_alias(name)).filter(|us| *us > 0);
             self.shortest_hint_us = self.shortest_hint_us.into_iter().chain(hint_us).min();
         }
         self.matched.extend(PatternMatch::of(plan).and_then(positions::table_of).map(str::to_owned));
+
         let reader = match plan {
             LogicalPlan::TableScan(scan) => {
                 let Some(leaf) = scan.source.downcast_ref::<Leaf>() else { return };
@@ -163,6 +167,7 @@ impl Readers {
             _ if session_call::as_session(plan).is_some() => Reader::Window(None),
             _ => Reader::Rows,
         };
+
         for input in plan.inputs() {
             self.walk(input, reader, is_probe);
         }

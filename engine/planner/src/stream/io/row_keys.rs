@@ -94,6 +94,7 @@ pub(crate) fn unique_keys(builder: &Builder<'_>, plan: &LogicalPlan) -> Vec<Vec<
         _ if keeps_rows(plan) => unique_keys(builder, plan.inputs()[0]),
         _ => Vec::new(),
     };
+
     keys.extend(builder.changelogs.derived_keys.iter().filter(|(built, _)| built == plan).flat_map(|(_, keys)| keys.clone()));
     keys.sort_by(|a, b| (a.len(), a).cmp(&(b.len(), b)));
     keys.dedup();
@@ -122,15 +123,18 @@ fn of_join(
         JoinType::Full => return Vec::new(),
         JoinType::Inner | JoinType::Left | JoinType::Right => (kind != JoinType::Right, kind != JoinType::Left),
     };
+
     let width = left.schema().fields().len();
     let shifted: Vec<Vec<usize>> = of_right.iter().map(|key| key.iter().map(|at| at + width).collect()).collect();
     let mut keys: Vec<Vec<usize>> = of_left.iter().flat_map(|a| shifted.iter().map(move |b| [&a[..], b].concat())).collect();
     if keeps_right && matches_once(equal, right, left, &of_left) {
         keys.extend(shifted);
     }
+
     if keeps_left && matches_once(equal, left, right, &of_right) {
         keys.extend(of_left);
     }
+
     keys
 }
 

@@ -69,6 +69,7 @@ impl Target {
             })
             .map(|(at, _)| at)
             .collect();
+
         let schema: SchemaRef =
             Arc::new(Schema::new(kept.iter().map(|at| planned.schema.fields()[*at].clone()).collect::<Vec<_>>()));
         let place = |column: &usize| kept.iter().position(|k| k == column);
@@ -81,6 +82,7 @@ impl Target {
             )
             .at(def.span)
         })?;
+
         let metadata = kept
             .iter()
             .enumerate()
@@ -89,6 +91,7 @@ impl Target {
                 ColumnSource::Physical | ColumnSource::Computed(_) => None,
             })
             .collect();
+
         let table = TableSpec {
             name: &def.name,
             schema: schema.clone(),
@@ -98,6 +101,7 @@ impl Target {
             partitioned_by: def.partitioned_by.iter().filter_map(place).collect(),
             options: &def.options,
         };
+
         let sink = connect(&table, program, make).map_err(|e| in_table(e, &def.name, def.span))?;
         let lengths = kept.iter().map(|at| def.columns[*at].length).collect();
         Ok(Self { name: def.name.clone(), schema, primary_key, lengths, sink, connector: spec.name.to_owned() })
@@ -201,6 +205,7 @@ pub(crate) fn fit(builder: &mut Builder<'_>, stream: Stream, target: &Target, co
         .at(span)
         .hint("select these columns in this order, or list the target columns: INSERT INTO t (a, b)"));
     }
+
     let mut exprs = Vec::new();
     let mut exact = vec![None; target.schema.fields().len()];
     let mut is_identity = true;
@@ -215,6 +220,7 @@ pub(crate) fn fit(builder: &mut Builder<'_>, stream: Stream, target: &Target, co
             is_identity = false;
             continue;
         };
+
         let column = column_at(&stream.schema, from);
         let have = stream.schema.field(from);
         let mut expr = if have.data_type() == field.data_type() {
@@ -240,12 +246,14 @@ pub(crate) fn fit(builder: &mut Builder<'_>, stream: Stream, target: &Target, co
                 .at(span)
                 .hint("add an explicit CAST(… AS …)"));
             }
+
             is_identity = false;
             let renamed = row_casts::renamed(&column, have.data_type(), field.data_type(), &mut |rule| builder.uses(rule));
             let column = renamed.unwrap_or(column);
             let column = coercion::for_sink(column, have.data_type(), field.data_type());
             builder.times.convert(column, field, &stream.schema).map_err(|e| diagnose(&e, span))?
         };
+
         let is_window = matches!(stream.roles[from], TimeRole::WindowStart(_) | TimeRole::WindowEnd(_) | TimeRole::WindowTime(_));
         let is_converted = have.data_type() != field.data_type() && row_keys::is_lossless(have.data_type(), field.data_type());
         let mut is_exact = is_window || is_converted || matches!(expr, Expr::Column(_));
@@ -256,6 +264,7 @@ pub(crate) fn fit(builder: &mut Builder<'_>, stream: Stream, target: &Target, co
             is_identity &= fitted == expr;
             expr = fitted;
         }
+
         if !field.is_nullable() && have.is_nullable() {
             expr = not_null::guard(expr, &format!("{}.{}", target.name, field.name()));
             is_identity = false;
@@ -263,10 +272,12 @@ pub(crate) fn fit(builder: &mut Builder<'_>, stream: Stream, target: &Target, co
         exprs.push(expr);
         exact[at] = is_exact.then_some(from);
     }
+
     let input = stream.schema.clone();
     if is_identity {
         return Ok(Fitted { stream, input, exprs, exact });
     }
+
     let named: Vec<Expr> = exprs.iter().zip(target.schema.fields()).map(|(e, f)| e.clone().alias(f.name())).collect();
     let fields = target.schema.fields().iter().map(|f| (None, f.clone())).collect();
     let schema = DFSchema::new_with_metadata(fields, HashMap::new()).map_err(|e| diagnose(&e, span))?;
@@ -277,6 +288,7 @@ pub(crate) fn fit(builder: &mut Builder<'_>, stream: Stream, target: &Target, co
 /// Whether a column may be cast implicitly: numbers into numbers (checked at run time), text into text, times into times.
 pub(crate) fn fits(from: &DataType, to: &DataType) -> bool {
     use DataType as T;
+
     let text = |t: &DataType| matches!(t, T::Utf8 | T::Utf8View | T::LargeUtf8);
     let bytes = |t: &DataType| matches!(t, T::Binary | T::BinaryView | T::LargeBinary | T::FixedSizeBinary(_));
     let time = |t: &DataType| matches!(t, T::Timestamp(..) | T::Date32);
@@ -321,6 +333,7 @@ pub(crate) fn write_with_deletes(
     let (mode, key) = changelog(&stream, target, emission, span)?;
     let placed = builder.materialize(stream)?;
     let schema: SchemaRef = target.schema.clone();
+
     // Only an exchange can bring together keys that the target takes for equal (`PlannedSink::needs_one_writer`).
     let may_merge_keys =
         target.sink.capabilities().stores_by_key && !key.iter().all(|at| schema.field(*at).data_type().is_integer());
@@ -329,8 +342,10 @@ pub(crate) fn write_with_deletes(
             && rank::is_partitioned_by(builder, &placed, &key)
             && !(may_merge_keys && builder.uses(PlanRule::UpsertMaterialize))
     };
+
     let stays = mode == ChangelogMode::Append && !needs_key_order(target) || key.is_empty() || is_partitioned();
     let route = if stays { Route::Local } else { Route::Hash(key.clone()) };
+
     let mut info = NodeInfo::default()
         .changes(placed.kind)
         .keys(key.iter().map(|c| schema.field(*c).name().clone()).collect())
@@ -351,6 +366,7 @@ pub(crate) fn write_with_deletes(
             (mode, _) => mode.sql().into(),
         });
     info.text.details.extend(target.sink.planned().notes().into_iter().map(Into::into));
+
     let inputs = [(placed.node, placed.port)].into_iter().chain(deletes.iter().map(|node| (*node, PORT_MAIN)));
     let edges = inputs.map(|(from, port)| Edge { from, port, route: route.clone() }).collect();
     let op =
@@ -390,18 +406,22 @@ pub(crate) fn changelog(
     } else {
         target.primary_key.clone()
     };
+
     if stream.kind == ChangeKind::Append {
         // An append-only stream keeps its declared key, but all rows are emitted, not only the last of each epoch.
         return Ok((ChangelogMode::Append, key));
     }
+
     let refuse = |what: String, hint: &str| Err(Diagnostic::new(Code::SinkKind, what).at(span).hint(hint));
     let can = |mode| target.sink.planned().accepts(mode);
+
     // A lake table has no formats: its key decides whether it takes updates.
     let remedy = match (target.sink.capabilities().commits_globally, emission.mode) {
         (true, EmissionMode::Changes) => "remove EMIT CHANGES and declare PRIMARY KEY (…) NOT ENFORCED on the sink",
         (true, _) => "declare PRIMARY KEY (…) NOT ENFORCED on the sink and leave upserts enabled",
         (false, _) => "use a changelog format such as 'format' = 'debezium-json', or for a database declare a PRIMARY KEY",
     };
+
     match emission.mode {
         EmissionMode::OnUpdate | EmissionMode::Every(_) => {
             if key.is_empty() {
@@ -414,9 +434,11 @@ pub(crate) fn changelog(
                     "select the grouping columns, or declare PRIMARY KEY (…) NOT ENFORCED on the sink",
                 );
             }
+
             if can(ChangelogMode::Upsert) {
                 return Ok((ChangelogMode::Upsert, key));
             }
+
             refuse(
                 format!("`{}` ({}) does not support upserts", target.name, target.connector),
                 &format!("{remedy}, or EMIT ON WINDOW CLOSE"),
@@ -450,6 +472,7 @@ pub(crate) fn assign_policies(
         if !sink.capabilities().rejects_rows {
             continue;
         }
+
         let written = targets.values().find(|target| Arc::ptr_eq(&target.sink, sink)).map(|target| target.name.clone());
         let mut tables = written.into_iter().chain(builder.policy_table(&node.inputs));
         let on_error =
@@ -459,6 +482,7 @@ pub(crate) fn assign_policies(
             by_table.entry(table).or_default().push(NodeId(at as u32));
         }
     }
+
     by_table
 }
 
@@ -484,6 +508,7 @@ pub(crate) fn side(builder: &mut Builder<'_>, stream: Stream, target: &Target, s
             .iter()
             .position(|f| f.name() == field.name())
             .or_else(|| stream.schema.fields().iter().position(|f| f.name().eq_ignore_ascii_case(field.name())));
+
         let Some(at) = found else {
             let names = stream.schema.fields().iter().map(|f| f.name().as_str());
             let names: Vec<&str> = names.filter(|name| !name.starts_with("__")).collect();
@@ -494,6 +519,7 @@ pub(crate) fn side(builder: &mut Builder<'_>, stream: Stream, target: &Target, s
             .at(span)
             .hint(format!("available columns: {}", names.join(", "))));
         };
+
         let have = stream.schema.field(at).data_type();
         let column = column_at(&stream.schema, at);
         exprs.push(if have == field.data_type() {
@@ -515,6 +541,7 @@ pub(crate) fn side(builder: &mut Builder<'_>, stream: Stream, target: &Target, s
             .at(span));
         });
     }
+
     let exprs: Vec<Expr> = exprs.into_iter().zip(target.schema.fields()).map(|(e, f)| e.alias(f.name())).collect();
     let fields = target.schema.fields().iter().map(|f| (None, f.clone())).collect();
     let schema = DFSchema::new_with_metadata(fields, HashMap::new()).map_err(|e| diagnose(&e, span))?;

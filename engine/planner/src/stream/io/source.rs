@@ -57,13 +57,16 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         .planned
         .get(name)
         .ok_or_else(|| Diagnostic::new(Code::Internal, format!("the table `{name}` is not planned")))?;
+
     let span = planned.def.span;
     let mut usage = builder.tables.usages.get(name).cloned().unwrap_or_default();
     let upsert_key = upserts::key_of_planned(builder, name, planned)?;
     let checks = upsert_key.is_none().then(|| Checks::of(builder, name, planned, is_fed, &mut usage));
+
     for column in upsert_key.into_iter().flatten() {
         usage.add_column(*column, ColumnUsage::Whole);
     }
+
     // The columns that the source node emits: those read, and the time column.
     let mut wanted: Vec<usize> = usage.columns.keys().copied().collect();
     if let Some((time, expr)) = &planned.watermark {
@@ -72,8 +75,10 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         let all = unqualified(&planned.schema).map_err(|e| diagnose(&e, span))?;
         wanted.extend(references(std::iter::once(expr), &all).map_err(|e| diagnose(&e, span))?);
     }
+
     wanted.sort_unstable();
     wanted.dedup();
+
     // The columns that the connector must decode to produce them.
     let mut read: BTreeMap<usize, ColumnUsage> = BTreeMap::new();
     let mut add = |column: usize, usage: ColumnUsage| match read.get_mut(&column) {
@@ -82,6 +87,7 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
             read.insert(column, usage);
         }
     };
+
     for column in &wanted {
         match &planned.computed[*column] {
             Some(expr) => {
@@ -92,6 +98,7 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
             None => add(*column, usage.columns.get(column).cloned().unwrap_or(ColumnUsage::Whole)),
         }
     }
+
     let spec = connector_of(&planned.def)?;
     let make = spec.source.ok_or_else(|| {
         Diagnostic::new(Code::InvalidOption, format!("cannot read `{name}`: connector '{}' only supports writing", spec.name))
@@ -99,12 +106,14 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
     })?;
     let read: Vec<(usize, ColumnUsage)> = read.into_iter().collect();
     let policy = planned.on_error.as_ref().map_or(builder.policy, OnError::policy);
+
     // Appended after the table's columns, to locate rows that are rejected later.
     // Upserts are stored as they are read, and `on_error` must not change what is stored.
     let mut places = if policy == RowPolicy::DeadLetter && upsert_key.is_none() { place_columns(spec) } else { Vec::new() };
     if upsert_key.is_none() {
         places.extend(positions::columns(builder, &planned.def, spec));
     }
+
     let mut source_fields: Vec<FieldRef> =
         read.iter().map(|(at, usage)| narrowed(&planned.schema.fields()[*at], usage)).collect();
     if let Some(key) = upsert_key {
@@ -114,9 +123,11 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         }
         usage.only = None;
     }
+
     let shown_columns = source_fields.iter().map(|f| f.name().clone()).collect::<Vec<_>>().join(", ");
     source_fields.extend(places.iter().map(|(field, _)| field.clone()));
     let source_schema: SchemaRef = Arc::new(Schema::new(source_fields));
+
     let mut metadata: Vec<(usize, String)> = read
         .iter()
         .enumerate()
@@ -126,6 +137,7 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         })
         .collect();
     metadata.extend(places.iter().enumerate().map(|(at, (_, key))| (read.len() + at, (*key).to_owned())));
+
     let place = |column: usize| read.iter().position(|(c, _)| *c == column);
     let primary_key: Option<Vec<usize>> = planned.def.primary_key.iter().map(|c| place(*c)).collect();
     let only = usage.only.as_ref().and_then(|readers| {
@@ -136,6 +148,7 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         }
         Some((at, readers.iter().flat_map(|(_, values)| values.clone()).collect::<Vec<_>>()))
     });
+
     let declared: Vec<usize> =
         (0..planned.def.columns.len()).filter(|at| matches!(planned.def.columns[*at].source, ColumnSource::Physical)).collect();
     let table = TableSpec {
@@ -147,12 +160,14 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         partitioned_by: planned.def.partitioned_by.iter().filter_map(|c| declared.iter().position(|p| p == c)).collect(),
         options: &planned.def.options,
     };
+
     let of_program = builder.program.map_or(Ok(None), |program| program.source(&table));
     let is_of_connector = matches!(of_program, Ok(None));
     let delivered: Vec<usize> = read.iter().map(|(column, _)| *column).collect();
     let has_marks = upsert_key.is_some() && is_of_connector && upserts::fills_unchanged(builder, name, planned, &delivered);
     let needs_stamps = || checks.as_ref().is_none_or(|checks| checks.is_empty() && copies::needs_stamps(builder, name, planned));
     let has_stamps = is_of_connector && needs_stamps() && upserts::needs_order(builder, &planned.def);
+
     let mut source = match of_program {
         Ok(Some(source)) => Ok(source),
         Ok(None) => {
@@ -165,6 +180,7 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
                 table.schema = Arc::new(Schema::new([&table.schema.fields()[..], std::slice::from_ref(&field)].concat()));
                 places.push((field, key));
             }
+
             let source = match table.options.connectors().connector(spec.name).and_then(Connector::composite_planner) {
                 Some(compose) => {
                     let watermark = planned.watermark.clone().map(|(time, expr)| (time, without_calendar(expr)));
@@ -172,6 +188,7 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
                 }
                 None => make(&table).and_then(|source| with_hints(builder, planned, &usage, source)),
             };
+
             source.map(|source| match builder.wrap_source {
                 Some(wrap) => wrap(name, source),
                 None => source,
@@ -180,10 +197,12 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         Err(error) => Err(error),
     }
     .map_err(|e| in_table(e, name, span))?;
+
     // Its options don't show that, and the checks may need more columns.
     if !is_fed && spec.name == memory::SPEC.name && !source.capabilities().is_append_only {
         return build_as(builder, name, true);
     }
+
     // A program or a test may feed a table of changes with only inserts.
     let is_append_only = is_of_connector && spec.name != memory::SPEC.name && source.capabilities().is_append_only;
     if planned.filters_changelog && is_append_only {
@@ -192,6 +211,7 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
             .at(planned.def.options.span(CHANGELOG_FILTER).unwrap_or(span))
             .hint(format!("remove '{CHANGELOG_FILTER}'; the job keeps no rows of this table for their deletes")));
     }
+
     if !source.capabilities().is_append_only && row_identity::ttl_us_behind(builder, name).is_some() {
         let mut unread = row_identity::of_table(planned);
         unread.retain(|at| usage.columns.get(at) != Some(&ColumnUsage::Whole));
@@ -203,11 +223,13 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
             return build_as(builder, name, is_fed);
         }
     }
+
     if let Some((at, values)) = only
         && let Some(restricted) = source.capabilities().pushdown.and_then(|source| source.restrict(at, &values))
     {
         source = restricted;
     }
+
     let base = unqualified(&source.planned().schema()).map_err(|e| diagnose(&e, span))?;
     // Truncate times to their column's declared precision, unless the connector's precision is no higher.
     let finest = source.capabilities().time_digits;
@@ -221,6 +243,7 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
             _ => column,
         }
     };
+
     let is_cut = |name: &str| !matches!(cut(name), Expr::Column(_));
     let with_cuts = |expr: Expr| {
         expr.transform_up(|part| match &part {
@@ -232,8 +255,10 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         .map(|done| done.data)
         .map_err(|e| diagnose(&e, span))
     };
+
     let mut ahead = computed::volatile_inputs(planned, &wanted);
     ahead.retain(|_| builder.uses(PlanRule::ColumnsComputedOnce));
+
     // Evaluate computed columns, then keep only the wanted ones.
     let exprs: Vec<Expr> = wanted
         .iter()
@@ -251,6 +276,7 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         })
         .chain(places.iter().map(|(field, _)| Ok(Expr::Column(Column::new_unqualified(field.name())))))
         .collect::<Result<_>>()?;
+
     let has_lengths = builder.lengths == LengthPolicy::Error && wanted.iter().any(|at| planned.def.columns[*at].length.is_some());
     let has_cuts = wanted.iter().any(|at| planned.computed[*at].is_none() && is_cut(planned.schema.field(*at).name()));
     let is_identity =
@@ -263,14 +289,17 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         let schema = chain.output().clone();
         (Some(chain), schema)
     };
+
     let out = unqualified(&schema).map_err(|e| diagnose(&e, span))?;
     let mut roles = vec![TimeRole::None; wanted.len() + places.len()];
     let mut info = NodeInfo::default().detail(format!("connector {}", spec.name));
+
     for (at, column) in wanted.iter().enumerate() {
         if planned.computed[*column].as_ref().is_some_and(clock::is_proctime) {
             roles[at] = TimeRole::Processing;
         }
     }
+
     let watermark = match &planned.watermark {
         None => None,
         Some((time, expr)) => {
@@ -280,6 +309,7 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
             let own = own_names(&all);
             let spelled = spell(expr, Names { schema: &all, shown: &own });
             info = info.time(format!("{} (watermark {spelled})", planned.schema.field(*time).name()));
+
             Some(WatermarkSpec {
                 column: at,
                 expr: physical(&without_calendar(expr.clone()), out.as_ref()).map_err(|e| diagnose(&e, span))?,
@@ -289,9 +319,11 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
             })
         }
     };
+
     let has_watermark = watermark.is_some();
     let changes = if source.capabilities().is_append_only { ChangeKind::Append } else { ChangeKind::Retract };
     info = info.changes(changes).detail(format!("columns {shown_columns}"));
+
     if chain.is_some() {
         let own = own_names(&base);
         for column in ahead.iter().chain(wanted.iter().filter(|column| !ahead.contains(column))) {
@@ -301,19 +333,23 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
             }
         }
     }
+
     info.text.details.extend(source.planned().notes().into_iter().map(Into::into));
     if let Some(on_error) = &planned.on_error {
         info = info.detail(format!("on_error {on_error}"));
     } else if planned.skips_unreadable {
         info = info.detail(format!("on_error {}", OnError::SKIP_UNREADABLE));
     }
+
     let policy = planned.read_policy(builder.policy);
     let op = StreamOp::Source(SourceOp { connector: spec.name, spec: SourceSpec { source, chain, watermark } });
     let node = builder.add(op, Vec::new(), schema, info);
     name.clone_into(&mut builder.plan[node].name);
+
     if let Some(policy) = policy {
         builder.plan[node].policy = policy;
     }
+
     // Use the table's column names, so that scans find their columns by name.
     let mut stream = Stream::behind(node, out, roles, changes, has_watermark);
     let key = Vec::from_iter(planned.def.primary_key.iter().filter_map(|column| wanted.iter().position(|at| at == column)));
@@ -322,6 +358,7 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
     } else if has_stamps {
         builder.changelogs.copy_stamps.insert(node, stream.roles.len() - 1);
     }
+
     let source = stream.clone();
     let (stream, midstream_upserts) = match checks {
         Some(checks) => (checks.add(builder, planned, &wanted, stream)?, None),
@@ -333,9 +370,11 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
             (stream, node)
         }
     };
+
     if upsert_key.is_some() || changelog::has_changelog_format(&planned.def) && !planned.def.primary_key.is_empty() {
         builder.changelogs.keyed.insert(name.to_owned(), KeyedChanges { source, midstream_upserts });
     }
+
     Ok(stream)
 }
 
@@ -347,11 +386,14 @@ fn with_hints(builder: &Builder<'_>, table: &PlannedTable, usage: &TableUsage, s
     if pushdown.with_hints(&hints)?.is_none() {
         return Ok(source);
     }
+
     // Enforcing a length may change a value before the filter sees it.
     let has_lengths = builder.lengths == LengthPolicy::Error && table.def.columns.iter().any(|column| column.length.is_some());
     hints.filter = usage.filter.clone().filter(|_| !has_lengths);
+
     let condition = table.condition.as_ref().map(|(expr, columns)| physical(expr, columns));
     hints.condition = condition.transpose().map_err(|e| diagnose(&e, table.def.span))?;
+
     if let Some((time, watermark)) = table.watermark.clone() {
         let exprs = composite::time_exprs(table, &schema, time, without_calendar(watermark));
         hints.has_watermark = true;
@@ -359,6 +401,7 @@ fn with_hints(builder: &Builder<'_>, table: &PlannedTable, usage: &TableUsage, s
         hints.time_column = schema.index_of(table.schema.field(time).name()).ok();
         hints.max_future_us = builder.allowed_future_us;
     }
+
     Ok(pushdown.with_hints(&hints)?.unwrap_or(source))
 }
 
@@ -366,6 +409,7 @@ fn with_hints(builder: &Builder<'_>, table: &PlannedTable, usage: &TableUsage, s
 fn place_columns(spec: &ConnectorSpec) -> Vec<(FieldRef, &'static str)> {
     let [file, line, record] = PLACE_COLUMNS;
     let field = |name: &str, kind| Arc::new(Field::new(name, kind, true));
+
     // A request cannot be looked up later, so a dead letter has the only copy of its record.
     if spec.name == "webhook" {
         return vec![(field(record, DataType::Utf8View), FILE_RECORD)];
@@ -373,6 +417,7 @@ fn place_columns(spec: &ConnectorSpec) -> Vec<(FieldRef, &'static str)> {
     if !spec.metadata.iter().any(|(key, _)| *key == "file.line") {
         return Vec::new();
     }
+
     vec![
         (field(file, DataType::Utf8View), "file.path"),
         (field(line, DataType::Int64), "file.line"),
@@ -387,11 +432,13 @@ fn without_calendar(expr: Expr) -> Expr {
     let (Expr::Column(_), Expr::Literal(ScalarValue::IntervalMonthDayNano(Some(span)), _)) = (&**left, &**right) else {
         return expr;
     };
+
     let day_us = i64::from(span.days).checked_mul(86_400_000_000);
     let Some(delay_us) = day_us.and_then(|days| days.checked_add(span.nanoseconds / 1000)) else { return expr };
     if span.months != 0 || span.nanoseconds % 1000 != 0 {
         return expr;
     }
+
     let micros = Expr::Cast(Cast::new(left.clone(), DataType::Int64));
     let earlier = Expr::BinaryExpr(BinaryExpr {
         left: Box::new(micros),
@@ -411,13 +458,16 @@ fn fields_read(expr: &Expr, schema: &SchemaRef) -> Result<Vec<(usize, ColumnUsag
             }
             return Ok(TreeNodeRecursion::Jump);
         }
+
         if let Expr::Column(column) = e
             && let Ok(at) = schema.index_of(&column.name)
         {
             found.push((at, ColumnUsage::Whole));
         }
+
         Ok(TreeNodeRecursion::Continue)
     })?;
+
     Ok(found)
 }
 

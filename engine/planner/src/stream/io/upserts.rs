@@ -61,6 +61,7 @@ pub(crate) fn key_of_planned<'t>(builder: &Builder<'_>, name: &str, table: &'t P
             && (was_upserts || builder.changelogs.readers.of(name).iter().any(|scan| counts(scan.reader)))
             && builder.uses(PlanRule::RepeatedChanges)
     };
+
     let needs_old_rows = [
         (table.is_complete, CHANGELOG_COMPLETE, "are not a complete changelog"),
         (table.filters_changelog, CHANGELOG_FILTER, "cannot be filtered before they are kept"),
@@ -73,14 +74,17 @@ pub(crate) fn key_of_planned<'t>(builder: &Builder<'_>, name: &str, table: &'t P
             .at(def.options.span(option).unwrap_or(def.span))
             .hint(format!("remove '{option}'; the job keeps the last row of each key")));
     }
+
     if !has_changelog_format(def) || !table.changes_repeat.unwrap_or_else(repeats_by_default) {
         return key_of(def);
     }
+
     let lacks = match (is_topic(def), def.primary_key.is_empty()) {
         (true, false) => return Ok(Some(&def.primary_key)),
         (true, true) => "a PRIMARY KEY",
         (false, _) => "a topic, which preserves the order of each key's changes",
     };
+
     let message = format!("table `{}`: 'table.exec.source.cdc-events-duplicate' requires {lacks}", def.name);
     Err(Diagnostic::new(Code::UnsupportedSchema, message).at(def.span))
 }
@@ -94,10 +98,12 @@ pub(crate) fn fills_unchanged(builder: &Builder<'_>, name: &str, table: &Planned
         let is_value = matches!(def.columns[*at].source, ColumnSource::Physical) && !def.primary_key.contains(at);
         is_value && !kind.is_primitive() && *kind != DataType::Boolean
     };
+
     // A temporal join reads the upserts themselves if their time is metadata.
     let is_metadata = |(time, _): &(usize, _)| matches!(def.columns[*time].source, ColumnSource::Metadata { .. });
     let is_bypassed = table.watermark.as_ref().is_some_and(is_metadata)
         && builder.changelogs.readers.of(name).iter().any(|scan| scan.reader == Reader::Versions);
+
     connector.is_some_and(Connector::can_mark_unchanged)
         && (read.iter().any(may_be_long) || starts_midstream(def))
         && !is_bypassed
@@ -117,6 +123,7 @@ pub(crate) fn unchanged(table: &PlannedTable, read: &[usize], wanted: &[usize], 
             columns.filter_map(bit).collect::<BTreeSet<_>>().into_iter().chain(clock).collect()
         }
     };
+
     let mut bits: Vec<Vec<usize>> = wanted.iter().map(bits_of).collect();
     bits.resize(column + 1, Vec::new());
     Unchanged::new(table.def.name.clone(), column, bits)
@@ -135,6 +142,7 @@ pub(crate) fn order(builder: &mut Builder<'_>, mut source: Stream, key: &[usize]
     let mut fields = input.fields().to_vec();
     fields.remove(stamps);
     source.roles.remove(stamps);
+
     let schema = Arc::new(Schema::new_with_metadata(fields, input.metadata().clone()));
     let base = unqualified(&schema).map_err(|e| builder.refuse(&e))?;
     let retention = Retention::keys("a deleted key stays until all partitions are read past its delete".into());

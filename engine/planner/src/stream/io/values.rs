@@ -24,6 +24,7 @@ impl Builder<'_> {
             &arrow::array::RecordBatchOptions::new().with_row_count(Some(1)),
         )
         .map_err(|e| Diagnostic::new(Code::Internal, e.to_string()))?;
+
         let mut columns: Vec<Vec<ScalarValue>> = vec![Vec::with_capacity(rows.len()); arrow.fields().len()];
         for row in rows {
             for (at, expr) in row.iter().enumerate() {
@@ -35,6 +36,7 @@ impl Builder<'_> {
                 columns[at].push(value);
             }
         }
+
         let arrays = columns
             .into_iter()
             .zip(arrow.fields())
@@ -47,6 +49,7 @@ impl Builder<'_> {
             })
             .collect::<Result<Vec<_>, _>>()
             .map_err(|e| self.refuse(&e))?;
+
         let nullable: SchemaRef =
             Arc::new(Schema::new(arrow.fields().iter().map(|f| f.as_ref().clone().with_nullable(true)).collect::<Vec<_>>()));
         let batch = arrow::array::RecordBatch::try_new_with_options(

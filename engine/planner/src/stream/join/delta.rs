@@ -60,9 +60,11 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     if builder.identities.reader_ttl_us.is_some() {
         return Ok(None);
     }
+
     super::check_emission(builder, None, emission)?;
     let streams: Result<Vec<Stream>> = region.inputs.iter().map(|it| builder.build(&it.plan, &Emission::default())).collect();
     let streams = streams?;
+
     // Inputs that only grow are given a time to live sooner or later. Only pairwise joins keep their state through that edit.
     let only_grow = streams.iter().all(|stream| stream.kind == ChangeKind::Append);
     if only_grow && !region.is_required && builder.uses(PlanRule::ProvenJoins) {
@@ -81,10 +83,12 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     let shown = builder.plan[node].text.shown.clone();
     let has_watermark = planner.inputs.iter().all(|it| it.changes.has_watermark);
     let behind = Stream::behind(node, base, vec![TimeRole::None; shown.len()], kind, has_watermark);
+
     let mut stream = Stream { shown, unique_keys: planner.unique_keys(), ..behind };
     if kind == ChangeKind::Retract && builder.joins.nets_changes {
         stream.node = super::net_changes(builder, &stream);
     }
+
     Ok(Some(stream))
 }
 
@@ -95,6 +99,7 @@ fn index_inputs(builder: &mut Builder<'_>, region: &DeltaRegion, streams: &[Stre
         let mut keys = Vec::from_iter(region.indexes().into_iter().filter(|(of, _)| *of == path.start).map(|(_, key)| key));
         // The first lookup then needs no exchange.
         keys.sort_by_key(|key| !key.iter().eq(path.lookups[0].values.iter().map(|(_, column)| column)));
+
         let mut indexed = match builder.delta_joins.indexed.remove(&input.rows) {
             Some(indexed) => indexed,
             None => {
@@ -109,6 +114,7 @@ fn index_inputs(builder: &mut Builder<'_>, region: &DeltaRegion, streams: &[Stre
         }
         builder.delta_joins.indexed.insert(input.rows.clone(), indexed);
     }
+
     Ok(region.inputs.iter().map(|input| builder.delta_joins.indexed[&input.rows].clone()).collect())
 }
 
@@ -130,6 +136,7 @@ fn add_index(builder: &mut Builder<'_>, rows: &Stream, key: &[usize], role: Inde
         .shown(&rows.shown)
         .keys(key.iter().map(|at| rows.shown[*at].clone()).collect())
         .state(format!("rows ({})", rows.shown.join(", ")), Retention::keys("a row is kept until its input deletes it".into()));
+
     let op = StreamOp::Index { layout: layout.clone(), role, consistency: builder.consistency };
     builder.add(op, vec![Edge { from: rows.node, port: rows.port, route: Route::Hash(key.to_vec()) }], schema, info);
     layout
@@ -148,11 +155,13 @@ impl JoinPlanner<'_> {
         let schema = self.schema(&self.result);
         let mut paths = Vec::from_iter(&region.paths);
         paths.sort_by_key(|path| self.inputs[path.start].first.node);
+
         for later in &paths[1..] {
             if let StreamOp::Index { role, .. } = &mut builder.plan[self.inputs[later.start].first.node].op {
                 *role = IndexRole::Deferring;
             }
         }
+
         // A row and its retraction may take different paths, and must meet on one core.
         let hashed = Vec::from_iter((0..self.result.len()).filter(|at| KeyCodec::new(&schema, &[*at]).is_ok()));
         let route = match kind {
@@ -160,6 +169,7 @@ impl JoinPlanner<'_> {
             ChangeKind::Retract if hashed.is_empty() => Route::Single,
             ChangeKind::Retract => Route::Hash(hashed),
         };
+
         let first_lookup = builder.plan.next_id();
         let mut lookups = Vec::new();
         let mut edges = Vec::new();
@@ -168,6 +178,7 @@ impl JoinPlanner<'_> {
             edges.push(Edge { from, port: PORT_MAIN, route: route.clone() });
             lookups.push(plans);
         }
+
         // Only marks come this way. Without a reader, a secondary index would count as an output of the job.
         let secondary = region.indexes().into_iter().filter(|(input, key)| self.inputs[*input].first.key != *key);
         edges.extend(secondary.map(|(input, key)| Edge {
@@ -184,6 +195,7 @@ impl JoinPlanner<'_> {
         let mut info = NodeInfo::default().changes(kind).shown(&shown).detail(format!("inner, on {}", equalities.join(" AND ")));
         info.text.details.extend(text.map(|text| format!("rows match if {text}").into()));
         info.text.reasons.push(format!("delta join without intermediate rows, {reason}"));
+
         for path in &paths {
             let others = Vec::from_iter(path.lookups.iter().map(|lookup| region.inputs[lookup.input].name.as_str()));
             info.text.reasons.push(format!(
@@ -192,6 +204,7 @@ impl JoinPlanner<'_> {
                 others.join(", ")
             ));
         }
+
         let op = DeltaJoinOp {
             inputs: self.inputs.iter().map(|input| input.first.node).collect(),
             equal: region.classes.clone(),
@@ -211,6 +224,7 @@ impl JoinPlanner<'_> {
         let mut routed_by = Vec::from_iter(start.first.key.iter().map(|at| (path.start, *at)));
         let mut node = start.first.node;
         let mut plans = Vec::new();
+
         for (step, lookup) in path.lookups.iter().enumerate() {
             let other = &self.inputs[lookup.input];
             let later = &path.lookups[step + 1..];
@@ -227,6 +241,7 @@ impl JoinPlanner<'_> {
                 pairs.iter().map(|it| place(it).map_or_else(|| index.column(it.1), |at| JoinColumn::Value(0, at))).collect();
             let route = if routed_by == lookup.values { Route::Local } else { Route::Hash(key.clone()) };
             let mut plan = IndexLookupPlan::new(self.schema(&columns), key, index, sources, self.schema(&pairs));
+
             let filter = self.filter(&lookup.conditions, &lookup.equalities, &pairs, kept.len());
             let (filter, text) = filter.map_err(|e| builder.refuse(&e))?.unzip();
             plan.filter = filter;
@@ -237,12 +252,14 @@ impl JoinPlanner<'_> {
             let what = format!("finds {name} by {values} in {}", builder.plan[plan.index.node].name);
             let mut info = NodeInfo::default().changes(start.changes.kind).shown(&self.qualified(&kept)).detail(what);
             info.text.details.extend(text.map(|text| format!("pairs match if {text}").into()));
+
             let edge = Edge { from: node, port: PORT_MAIN, route };
             node = builder.add(StreamOp::IndexLookup(plan.clone()), vec![edge], self.schema(&kept), info);
             plans.push(plan);
             columns = kept;
             routed_by = lookup.values.clone();
         }
+
         Ok((node, plans))
     }
 
@@ -268,11 +285,13 @@ impl JoinPlanner<'_> {
             (relation, Arc::new(self.field(*column).as_ref().clone().with_name(name)))
         };
         let schema = DFSchema::new_with_metadata(columns.iter().map(field).collect(), HashMap::new())?;
+
         let mut all = conditions.to_vec();
         for [a, b] in equalities {
             // Equal keys may have different string layouts.
             all.push(Expr::Column(name(*a)).eq(Expr::Column(name(*b)).cast_to(self.field(*a).data_type(), &schema)?));
         }
+
         let Some(condition) = conjunction(all) else { return Ok(None) };
         let predicate = compile::physical(&condition.clone().unalias_nested().data, &schema)?;
         let step = Step::Filter { predicate, keep: (0..kept).collect(), schema: self.schema(&columns[..kept]) };
@@ -310,6 +329,7 @@ impl JoinPlanner<'_> {
             let classes = || self.region.classes.iter().filter(|class| class.iter().any(|(of, _)| known.contains(of)));
             keys_of(input).any(|key| key.iter().all(|at| classes().any(|class| class.contains(&(input, *at)))))
         };
+
         let own_key = |input: usize| -> Option<Vec<usize>> {
             keys_of(input).find_map(|key| key.iter().map(|at| self.result.iter().position(|it| *it == (input, *at))).collect())
         };
@@ -323,9 +343,11 @@ impl JoinPlanner<'_> {
                 known.push(next);
                 key.extend(columns);
             }
+
             key.sort_unstable();
             Some(key)
         };
+
         let mut keys = Vec::from_iter(BTreeSet::from_iter(inputs.clone().filter_map(from)));
         keys.sort_by_key(Vec::len);
         keys

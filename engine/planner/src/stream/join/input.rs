@@ -50,6 +50,7 @@ impl JoinInput {
         let keys = &condition.keys[side];
         let plain: Vec<Option<usize>> = keys.iter().map(|key| schema.maybe_index_of_column(plain_column(key)?)).collect();
         let read = read_by(condition.residual.as_ref(), schema);
+
         let mut places = vec![0; schema.fields().len()];
         let mut values = Vec::new();
         let mut unread = Vec::new();
@@ -62,30 +63,36 @@ impl JoinInput {
                 _ => unread.push(at),
             }
         }
+
         let (whole, identity) = match ttl_us {
             Some(ttl_us) => row_identity::carry(builder, logical.clone(), ttl_us, |at| !unread.contains(&at))?,
             None if is_shown => row_identity::pass(builder, logical.clone())?,
             None => (logical.clone(), None),
         };
+
         let width = places.len();
         let added: Vec<usize> = identity.iter().flatten().copied().filter(|at| *at >= width || unread.contains(at)).collect();
         unread.retain(|at| !added.contains(at));
         values.extend(added);
         places.resize(whole.roles.len(), 0);
+
         let mut exprs = keys.clone();
         for at in values.iter().chain(&unread) {
             places[*at] = exprs.len();
             exprs.push(column_at(&whole.schema, *at));
         }
+
         if !wants_late {
             exprs.truncate(keys.len() + values.len());
         }
+
         let names: Vec<String> = (0..exprs.len()).map(|at| format!("__join{at}")).collect();
         let qualified = schema.iter().zip(&logical.shown).map(|((table, field), shown)| match table {
             Some(table) if !table.table().starts_with("__") && shown == field.name() => format!("{}.{shown}", table.table()),
             _ => shown.clone(),
         });
         let qualified: Vec<String> = qualified.collect();
+
         Ok(Self {
             side,
             placed: builder.columns(whole, exprs, &names)?,

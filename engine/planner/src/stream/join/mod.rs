@@ -49,6 +49,7 @@ pub(crate) fn plan_inputs(builder: &mut Builder<'_>, join: &Join) -> Result<[Str
         builder.identities.add_reader(reader_ttl_us.filter(|_| is_shown));
         builder.build(plan, &Emission::default())
     };
+
     let streams = [input(&join.left, is_shown[0])?, input(&join.right, is_shown[1])?];
     builder.identities.reader_ttl_us = reader_ttl_us;
     Ok(streams)
@@ -66,6 +67,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     if let Some(filtered) = with_filter_behind(join, &streams).map_err(|e| builder.refuse(&e))? {
         return builder.build(&filtered, emission);
     }
+
     let mut condition = Condition::of(join).map_err(|e| builder.refuse(&e))?;
     partial_functions::test_keys_on_pairs(builder, join, &mut condition);
     builder.order_join_keys(&mut condition);
@@ -76,6 +78,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
             "compute it as a column of one side, in a subquery",
         ));
     }
+
     let (name, kind, alone) = kind_of(join.join_type);
     let is_shown = shown_sides(join.join_type);
     let derived = DerivedEnd::of_join(builder, &streams, &condition.keys, ttl::is_hinted(join));
@@ -85,6 +88,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
             keys.push(end.expr.clone());
         }
     }
+
     let has_window = |(stream, keys): (&Stream, &Vec<Expr>)| {
         let mut columns = keys.iter().filter_map(|key| stream.schema.maybe_index_of_column(plain_column(key)?));
         columns.any(|at| matches!(stream.roles[at], TimeRole::WindowEnd(_)))
@@ -101,9 +105,11 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
             partial_functions::explain_keys(builder, input.placed.node, keys, &input.logical, partial_functions::TEST_ON_PAIRS);
         }
     }
+
     for (input, end) in inputs.iter_mut().zip(derived.iter().flat_map(|(_, ends)| ends)) {
         input.placed.roles[input.key_count - 1] = TimeRole::WindowEnd(end.id);
     }
+
     let window = window_of(&inputs, emission);
     let ttls_us = match window {
         Some(_) => ttl::refuse_hints(builder, join).map(|()| [None; 2])?,
@@ -128,8 +134,10 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
         cross_rows_max: builder.joins.cross_rows_max,
         consistency: builder.consistency,
     };
+
     let mut info = describe(name, &plan, &inputs, rest).shown(&shown);
     info.text.reasons = builder.order_reasons.get(join).cloned().unwrap_or_default();
+
     let unique_keys = unique_keys(&plan, &inputs);
     let has_more = plan.columns.len() > join.schema.fields().len();
     let schema = if has_more { rank::widened(builder, &join.schema, &plan.output)? } else { join.schema.clone() };
@@ -137,6 +145,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     if stream.kind == ChangeKind::Retract && builder.joins.nets_changes {
         stream.node = net_changes(builder, &stream);
     }
+
     let stream = Stream { roles, unique_keys, ..stream };
     row_identity::note(builder, &stream, identity);
     if has_more { rank::narrowed(builder, stream, Vec::new(), &join.schema) } else { Ok(stream) }
@@ -156,6 +165,7 @@ impl Outputs {
         let mut fields = Vec::new();
         let mut roles = Vec::new();
         let mut shown = Vec::new();
+
         for (side, input) in inputs.iter().enumerate().filter(|(side, _)| is_shown[*side]) {
             let is_padded = alone[1 - side] != Alone::Never;
             for (at, role) in input.logical.roles.iter().enumerate() {
@@ -168,12 +178,14 @@ impl Outputs {
             }
             shown.extend_from_slice(&input.logical.shown);
         }
+
         if alone.contains(&Alone::Marked) {
             columns.push(JoinColumn::Mark);
             fields.push(Field::new("has_match", DataType::Boolean, false));
             roles.push(TimeRole::None);
             shown.push("has_match".to_owned());
         }
+
         Self { columns, fields, roles, shown }
     }
 
@@ -204,6 +216,7 @@ impl Outputs {
                 None => None,
             };
             identity = identity.filter(|_| places.is_some());
+
             for place in places.into_iter().flatten() {
                 let (column, field) = input.placed_column(*place);
                 let at = columns.iter().position(|known| *known == column).unwrap_or(columns.len());
@@ -216,6 +229,7 @@ impl Outputs {
                 identity = identity.filter(|_| at < columns.len()).map(|known| [known, vec![at]].concat());
             }
         }
+
         identity
     }
 }
@@ -230,12 +244,14 @@ fn with_filter_behind(join: &Join, sides: &[Stream; 2]) -> datafusion::common::R
         .cloned()
         .partition(|part| part.is_volatile() || (changes && partial_functions::may_fail(part)));
     let Some(behind) = conjunction(behind) else { return Ok(None) };
+
     let join = LogicalPlan::Join(Join { filter: conjunction(inside), ..join.clone() });
     Ok(Some(LogicalPlan::Filter(Filter::try_new(behind, Arc::new(join))?)))
 }
 
 fn kind_of(kind: JoinType) -> (&'static str, JoinKind, [Alone; 2]) {
     use Alone::{Marked, Matched, Never, Unmatched};
+
     match kind {
         JoinType::Inner => ("inner", JoinKind::Pairs, [Never, Never]),
         JoinType::Left => ("left outer", JoinKind::Pairs, [Unmatched, Never]),
@@ -281,9 +297,11 @@ fn late_rows(inputs: &[JoinInput; 2], end: usize) -> LateRows {
                 fields.push(field);
                 columns.push([None; 2]);
             }
+
             columns[column][side] = Some(*place);
         }
     }
+
     fields.push(Field::new("watermark", inputs[0].placed.base.field(end).data_type().clone(), false));
     LateRows { columns, schema: Arc::new(Schema::new(fields)) }
 }
@@ -301,8 +319,10 @@ fn residual(condition: &Expr, inputs: &[JoinInput; 2]) -> datafusion::common::Re
             shown.push(input.qualified[at].clone());
         }
     }
+
     let number = Arc::new(Field::new("__pair", DataType::UInt32, false));
     fields.push((None, number.clone()));
+
     let schema = DFSchema::new_with_metadata(fields, Default::default())?;
     let predicate = compile::physical(&condition.clone().unalias_nested().data, &schema)?;
     let step = Step::Filter { predicate, keep: vec![columns.len()], schema: Arc::new(Schema::new(vec![number])) };
@@ -317,22 +337,27 @@ fn unique_keys(plan: &JoinPlan, inputs: &[JoinInput; 2]) -> Vec<Vec<usize>> {
     if !plan.retracts_expired && plan.sides.iter().any(|side| side.ttl_us.is_some()) {
         return Vec::new();
     }
+
     let alone = plan.sides.each_ref().map(|side| side.alone != Alone::Never);
     if plan.kind == JoinKind::Existence {
         return inputs[usize::from(alone[1])].logical.unique_keys.clone();
     }
+
     let width = inputs[0].logical.roles.len();
     let of = |side: usize| {
         inputs[side].logical.unique_keys.iter().map(move |key| key.iter().map(|at| at + side * width).collect::<Vec<_>>())
     };
+
     let mut keys = Vec::new();
     for side in (0..2).filter(|side| !alone[1 - side] && inputs[1 - side].has_one_row_a_key) {
         keys.extend(of(side));
     }
+
     // In a full join, an unmatched row of each side may have a key of NULLs.
     if keys.is_empty() && alone != [true; 2] {
         keys.extend(of(0).zip(of(1)).map(|(left, right)| [left, right].concat()));
     }
+
     keys
 }
 
@@ -345,12 +370,14 @@ fn describe(name: &str, plan: &JoinPlan, inputs: &[JoinInput; 2], residual: Opti
     let mut info =
         NodeInfo::default().detail(if keys.is_empty() { name.to_owned() } else { format!("{name}, on {}", keys.join(" AND ")) });
     info.text.details.extend(residual.map(|condition| format!("pairs match if {condition}").into()));
+
     if keys.is_empty() && plan.visits_pairs() {
         info = info.detail(reworded(
             format!("the smaller side is limited to {} rows", plan.cross_rows_max),
             format!("the smaller side may have {} rows", plan.cross_rows_max),
         ));
     }
+
     let kept = inputs.each_ref().map(|input| match &input.placed.shown[input.key_count..][..input.value_count] {
         [] => "keys".to_owned(),
         values => format!("rows ({})", values.join(", ")),

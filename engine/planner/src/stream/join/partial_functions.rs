@@ -45,9 +45,11 @@ pub(crate) fn test_keys_on_pairs(builder: &Builder<'_>, join: &Join, condition: 
         let fixed: Vec<usize> = total.iter().filter_map(column).collect();
         row_keys::unique_keys(builder, sides[side]).iter().any(|key| key.iter().all(|column| fixed.contains(column)))
     };
+
     if partial.is_empty() || total.is_empty() || !(0..2).any(is_unique) || !builder.uses(PlanRule::GuardedExpressions) {
         return;
     }
+
     for at in partial.into_iter().rev() {
         let op = if condition.null_safe.remove(at) { Operator::IsNotDistinctFrom } else { Operator::Eq };
         let test = binary_expr(condition.keys[0].remove(at), op, condition.keys[1].remove(at));
@@ -83,6 +85,7 @@ pub(crate) fn explain_batch_keys(plan: &LogicalPlan) -> Option<String> {
                 }
             }
         }
+
         Ok(TreeNodeRecursion::Continue)
     });
     (visited.is_ok() && !names.is_empty()).then(|| key_hint(&names, TEST_ON_PAIRS))

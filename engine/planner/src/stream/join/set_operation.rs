@@ -19,6 +19,7 @@ impl SetOperation {
         let width = self.schema().fields().len();
         let keys = self.inputs.each_ref().map(|input| columns_of(input.schema()));
         let condition = Condition { keys, null_safe: vec![true; width], residual: None };
+
         // Its rows have only their values to tell them apart.
         builder.identities.reader_ttl_us = None;
         let mut place = |side: usize| {
@@ -28,6 +29,7 @@ impl SetOperation {
         let inputs = [place(0)?, place(1)?];
         let all = self.all;
         let kind = if self.is_except { JoinKind::Except { all } } else { JoinKind::Intersect { all } };
+
         let plan = JoinPlan {
             kind,
             sides: inputs.each_ref().map(|input| input.side(Alone::Never, None)),
@@ -40,6 +42,7 @@ impl SetOperation {
             cross_rows_max: u64::MAX,
             consistency: builder.consistency,
         };
+
         let info = NodeInfo::default().detail(if all { "all" } else { "distinct" }).shown(&inputs[0].placed.shown).state(
             reworded("the count of each row on each side", "how often each side has a row"),
             Retention::keys("one entry for each distinct row".into()).formerly("one entry for each different row"),

@@ -39,6 +39,7 @@ impl<'p> BoundedRank<'p> {
         let LogicalPlan::Filter(filter) = below else { return None };
         let (between, LogicalPlan::Window(window)) = peel(&filter.input, false) else { return None };
         let [call] = window.window_expr.as_slice() else { return None };
+
         let call = window_call(call).filter(|call| !call.params.distinct && call.params.null_treatment.is_none())?;
         let function = match call.fun.name() {
             "row_number" => RankFunction::RowNumber,
@@ -46,8 +47,10 @@ impl<'p> BoundedRank<'p> {
             "dense_rank" => RankFunction::DenseRank,
             _ => return None,
         };
+
         let (copies, is_used) = follow(window.input.schema().fields().len(), &between);
         let reads_rank = |expr: &Expr| reads(expr, filter.input.schema(), &copies);
+
         let mut from = 1;
         let mut to = i64::MAX;
         let mut rest = Vec::new();
@@ -61,8 +64,10 @@ impl<'p> BoundedRank<'p> {
                 rest.push(condition.clone());
             }
         }
+
         let is_read =
             is_used || rest.iter().any(reads_rank) || above.is_none_or(|above| above.expressions().iter().any(reads_rank));
+
         // A single rank is a constant.
         let ranks = Ranks { function, from: from as u64, to: to.max(0) as u64, are_shown: is_read && from < to };
         (ranks.to <= RANKS_MAX).then(|| Self { window, call, ranks, between, rest: conjunction(rest), above })

@@ -66,6 +66,7 @@ impl Partitioned {
         builder.check_deterministic(&input, keys.iter().chain(more).chain(order.iter().map(|sort| &sort.expr)))?;
         let mut exprs = columns(&input.schema);
         let width = exprs.len();
+
         let mut column = |expr: &Expr| {
             let plain = plain_column(expr).and_then(|column| input.schema.maybe_index_of_column(column));
             plain.or_else(|| exprs.iter().position(|known| known == expr)).unwrap_or_else(|| {
@@ -73,12 +74,14 @@ impl Partitioned {
                 exprs.len() - 1
             })
         };
+
         let order_text: Vec<String> = order.iter().map(|sort| sorted(sort, input.names())).collect();
         let order_text = Vec::from_iter((!order.is_empty()).then(|| format!("ORDER BY {}", order_text.join(", "))));
         let keys = keys.iter().map(&mut column).collect();
         let options = |sort: &SortExpr| SortOptions { descending: !sort.asc, nulls_first: sort.nulls_first };
         let order = order.iter().map(|sort| (column(&sort.expr), options(sort))).collect();
         let more = more.iter().map(&mut column).collect();
+
         let stream = if exprs.len() == width {
             input
         } else {
@@ -87,6 +90,7 @@ impl Partitioned {
             let schema = widened(builder, &input.schema, &Schema::new(fields))?;
             input.project(&exprs, &schema).map_err(|e| builder.refuse(&e))?
         };
+
         let stream = builder.materialize(stream)?;
         let by = Partitioning { input: Arc::new(stream.base.as_arrow().clone()), keys, order };
         Ok(Self { stream, by, more, wants_late: false, has_implied_window: false, is_routed: false, order_text })
@@ -120,6 +124,7 @@ impl Partitioned {
             TimeRole::WindowStart(id) => (id.length_us?, Some(id)),
             TimeRole::None | TimeRole::PaddedEvent | TimeRole::Processing | TimeRole::Window(_) => return None,
         };
+
         let is_processing = window.is_some_and(|id| id.is_processing);
         // A session closes an instant after its end, and epoch time can't be held back as the watermark is.
         let delay_us = delay_us + i64::from(is_processing && window.is_some_and(|id| id.session.is_some()));
@@ -193,11 +198,13 @@ impl Partitioned {
             keys if keys.is_empty() => Route::Single,
             keys => Route::Hash(keys.clone()),
         };
+
         if let Some(clock) = late {
             let kind = if clock.is_processing { " (processing time)" } else { "" };
             info = info.time(format!("{}{kind}", self.stream.shown[clock.column]));
             builder.late_outputs.extend(clock.emits_late.then(|| (node, clock.late_schema(&self.by.input))));
         }
+
         let edge = Edge { from: self.stream.node, port: self.stream.port, route };
         builder.add(op, vec![edge], output.clone(), info.keys(self.key_names()).notes(&self.order_text))
     }
@@ -215,6 +222,7 @@ impl Partitioned {
         stream.shown.append(&mut info.text.shown);
         stream.kind = info.changes;
         stream.roles.resize(output.fields().len(), TimeRole::None);
+
         stream.base = widened(builder, &stream.base, output)?;
         stream.schema = stream.base.clone();
         stream.node = self.node(builder, info.shown(&stream.shown), output, late, op);

@@ -33,6 +33,7 @@ pub(crate) fn over(builder: &mut Builder<'_>, window: &Window, emission: &Emissi
     let keys = calls.iter().map(|call| &call.params.partition_by[..]).find(|keys| !keys.is_empty()).unwrap_or_default();
     let (mut stream, wants_late) = partitioned_input(builder, &window.input, keys, emission)?;
     let late_outputs = builder.late_outputs.len();
+
     let mut results: Vec<Option<Expr>> = vec![None; calls.len()];
     while let Some(first) = results.iter().position(Option::is_none) {
         // The optimizer aliases only some occurrences of a common expression.
@@ -44,6 +45,7 @@ pub(crate) fn over(builder: &mut Builder<'_>, window: &Window, emission: &Emissi
                 by.order_by.iter().map(|sort| sort.with_expr(bare(&sort.expr))).collect(),
             )
         };
+
         let (numbers, alike): (Vec<usize>, Vec<_>) =
             calls.iter().copied().enumerate().filter(|(at, _)| by(*at) == by(first)).unzip();
         let wants_late = wants_late && builder.late_outputs.len() == late_outputs;
@@ -52,6 +54,7 @@ pub(crate) fn over(builder: &mut Builder<'_>, window: &Window, emission: &Emissi
             results[*number] = Some(column_at(&stream.schema, column));
         }
     }
+
     row_identity::note(builder, &stream, None);
     narrowed(builder, stream, results.into_iter().flatten().collect(), &window.schema)
 }
@@ -82,15 +85,18 @@ fn stage(
     });
     let by = &calls[0].params;
     let mut rows = Partitioned { wants_late, ..Partitioned::new(builder, input, &by.partition_by, &by.order_by, &exprs)? };
+
     let mut plan = OverPlan { by: rows.by.clone(), calls: Vec::new() };
     let mut columns = rows.more.iter().copied();
     for call in written {
         let columns: Vec<usize> = columns.by_ref().take(call.exprs.len()).collect();
         plan.calls.push(call.compile(builder, &plan, &columns)?);
     }
+
     let output = plan.output_schema();
     let window = rows.window(emission);
     let clock = rows.time_order();
+
     // Without an order all rows are peers, including future rows.
     let counts_rows = plan.calls.iter().all(|call| call.frame.units == FrameUnits::Rows);
     let is_by_arrival = rows.is_by_arrival() && (counts_rows || !rows.by.order.is_empty());
@@ -104,6 +110,7 @@ fn stage(
             let info = info.changes(ChangeKind::Retract).detail(format!("a change recomputes {reach}"));
             info.state("the rows in their order", Retention::keys("every current row of its input".into()))
         };
+
         let consistency = builder.consistency;
         rows.hold(window);
         let stream = rows.extend(builder, info, &output, window, StreamOp::ChangingOver { plan, window, consistency })?;
@@ -112,6 +119,7 @@ fn stage(
         }
         return Ok(stream);
     }
+
     match clock {
         Some(clock) => rows.sort_by_time(builder, clock)?,
         // Arrival order has no ties.
@@ -121,23 +129,27 @@ fn stage(
             }
         }
     }
+
     let looks_ahead = plan.calls.iter().any(|call| call.frame.end > Some(0));
     // Rows that wait for their successors would be lost.
     let may_expire = !looks_ahead && plan.range_back().is_none();
     if looks_ahead {
         rows.hold(None);
     }
+
     let bound = match plan.range_back() {
         Some(_) => Retention::watermark("a partition is forgotten when its frames have passed its last row".into()),
         None if are_of_fixed_size => rows.bound("one set of frames"),
         None => Retention::keys(format!("every distinct value{}", rows.for_each()))
             .formerly(format!("every different value{}", rows.for_each())),
     };
+
     let info = NodeInfo::default().notes(&details).shown(&texts).state("accumulators, and the rows of sliding frames", bound);
     let stream = rows.extend(builder, info, &output, None, StreamOp::RunningOver { plan, clock })?;
     if may_expire {
         expiry::apply(builder, &rows.by.keys, if are_of_fixed_size { Kept::Fixed } else { Kept::Growing })?;
     }
+
     Ok(stream)
 }
 
@@ -153,6 +165,7 @@ impl<'c> Written<'c> {
             let calls = Calls::collect(builder, input, &[Expr::AggregateFunction(plain)])?;
             return Ok(Self { call, exprs: calls.exprs.clone(), text: calls.shown.concat(), aggregate: Some(calls) });
         }
+
         // The value and the default; counts are constants.
         let exprs = params.args.iter().step_by(2).filter(|_| name != "ntile").cloned().collect();
         let nulls = if params.null_treatment == Some(NullTreatment::IgnoreNulls) { " IGNORE NULLS" } else { "" };
@@ -164,6 +177,7 @@ impl<'c> Written<'c> {
         if self.aggregate.is_none() && !self.call.fun.name().ends_with("_value") {
             return self.text.clone();
         }
+
         let offset =
             |offset: &ScalarValue| if offset.is_null() { "UNBOUNDED".to_owned() } else { spell(&lit(offset.clone()), names) };
         let bound = |bound: &WindowFrameBound| match bound {
@@ -171,6 +185,7 @@ impl<'c> Written<'c> {
             WindowFrameBound::CurrentRow => "CURRENT ROW".to_owned(),
             WindowFrameBound::Following(by) => format!("{} FOLLOWING", offset(by)),
         };
+
         let frame = &self.call.params.window_frame;
         format!("{} {} BETWEEN {} AND {}", self.text, frame.units, bound(&frame.start_bound), bound(&frame.end_bound))
     }
@@ -188,24 +203,30 @@ impl<'c> Written<'c> {
                 "order it by a column",
             ));
         }
+
         let aggregate = |mut call: AggregateCall, frame: Frame| {
             use AggregateFunction::{ArrayAgg, Count, FirstValue, LastValue, StringAgg};
+
             for at in call.args.iter_mut().chain(&mut call.filter) {
                 *at = columns[*at];
             }
+
             if matches!(call.function, ArrayAgg | StringAgg | FirstValue | LastValue)
                 && !call.distinct
                 && call.statistic().is_none()
             {
                 call.order_by = vec![(input.fields().len(), SortOptions::default())];
             }
+
             let types: Vec<DataType> = call.args.iter().map(|at| input.field(*at).data_type().clone()).collect();
             call.output = Arc::new(Field::new(&self.text, call.return_type(&types)?, call.function != Count));
             Ok(OverCall { output: call.output.clone(), function: OverFunction::Aggregate(call), frame })
         };
+
         if let Some(call) = self.aggregate.and_then(|mut calls| calls.calls.pop()) {
             return aggregate(call, frame);
         }
+
         if params.distinct {
             return Err(builder.unsupported(
                 Code::UnsupportedOver,
@@ -213,6 +234,7 @@ impl<'c> Written<'c> {
                 "remove DISTINCT",
             ));
         }
+
         let count = |at: usize, least: i64| match params.args.get(at).map(literal) {
             None => Ok(1),
             Some(Some(ScalarValue::Int64(Some(count)))) if *count >= least => Ok(*count),
@@ -221,11 +243,13 @@ impl<'c> Written<'c> {
                 Err(builder.unsupported(Code::InvalidArgument, &what, "use an integer literal"))
             }
         };
+
         let output = Arc::new(match (name, columns.first()) {
             (_, Some(value)) => Field::new(&self.text, input.field(*value).data_type().clone(), true),
             ("percent_rank" | "cume_dist", _) => Field::new(&self.text, DataType::Float64, false),
             _ => Field::new(&self.text, DataType::Int64, false),
         });
+
         let rows = |start, end| Frame { units: FrameUnits::Rows, start, end };
         if params.null_treatment == Some(NullTreatment::IgnoreNulls) {
             let is_next = columns.len() == 1 && count(1, 0)? == 1;
@@ -241,6 +265,7 @@ impl<'c> Written<'c> {
             };
             return aggregate(AggregateCall { ignore_nulls: true, ..AggregateCall::new(function, vec![0], output) }, frame);
         }
+
         let value = |nth| OverFunction::Value { column: columns[0], nth, default: columns.get(1).copied() };
         let (function, frame) = match name {
             "row_number" => (OverFunction::Place, Frame::ROW),
@@ -270,6 +295,7 @@ fn frame(builder: &Builder<'_>, frame: &WindowFrame) -> Result<Frame> {
         whole if whole.data_type().is_integer() => whole.to_string().parse().ok(),
         _ => None,
     };
+
     let bound = |bound: &WindowFrameBound| {
         let (value, sign) = match bound {
             WindowFrameBound::CurrentRow => return Ok(Some(0)),
@@ -282,10 +308,12 @@ fn frame(builder: &Builder<'_>, frame: &WindowFrame) -> Result<Frame> {
             builder.unsupported(Code::UnsupportedOver, what, "use an interval in days, or cast the ORDER BY column to DECIMAL")
         })
     };
+
     let (start, end) = (bound(&frame.start_bound)?, bound(&frame.end_bound)?);
     if start.zip(end).is_some_and(|(start, end)| start > end) {
         return Err(builder.unsupported(Code::UnsupportedOver, "the window frame ends before it starts", "swap its bounds"));
     }
+
     let units = match frame.units {
         WindowFrameUnits::Rows => FrameUnits::Rows,
         WindowFrameUnits::Range if [start, end].iter().flatten().any(|offset| *offset != 0) => FrameUnits::Range,

@@ -71,6 +71,7 @@ impl Partitioned {
         let info = NodeInfo::default().detail("emits when the input has ended").state("the rows in their order", bound);
         let by = self.by.clone();
         let consistency = builder.consistency;
+
         self.hold(None);
         self.stream = self.extend(builder, info, &self.by.input, None, StreamOp::FinalSort { by, consistency })?;
         self.by.order.clear();

@@ -44,12 +44,14 @@ pub(crate) fn bounded(builder: &mut Builder<'_>, plan: &LogicalPlan, emission: &
         }
     };
     builder.top_ns.insert(key, stream.clone());
+
     let rank = if ranks.are_shown { column_at(&stream.schema, stream.roles.len() - 1) } else { lit(ranks.from as i64) };
     let stream = narrowed(builder, stream, vec![rank], &window.schema)?;
     let mut stream = replay(builder, stream, &between)?;
     if let Some(rest) = rest {
         stream = temporal_filter::filter(builder, stream, &rest)?;
     }
+
     replay(builder, stream, above.as_slice()).map(Some)
 }
 
@@ -61,12 +63,14 @@ pub(crate) fn versions(builder: &mut Builder<'_>, plan: &LogicalPlan) -> Result<
     let Some(lowest) = steps.iter().position(|step| matches!(step, LogicalPlan::Filter(_))) else { return Ok(None) };
     let Some(found) = BoundedRank::of(steps[lowest]).filter(|found| found.ranks == FIRST) else { return Ok(None) };
     let [order] = found.call.params.order_by.as_slice() else { return Ok(None) };
+
     let mut stream = builder.build(&found.window.input, &Emission::default())?;
     let at = |expr| plain_column(expr).and_then(|column| stream.schema.maybe_index_of_column(column));
     let is_latest = !order.asc && at(&order.expr).is_some_and(|time| stream.roles[time] == TimeRole::Event);
     if !is_latest || stream.kind != ChangeKind::Append {
         return Ok(None);
     }
+
     let Some(key) = found.call.params.partition_by.iter().map(at).collect::<Option<Vec<_>>>() else {
         return Err(builder.unsupported(
             Code::UnsupportedJoin,
@@ -74,6 +78,7 @@ pub(crate) fn versions(builder: &mut Builder<'_>, plan: &LogicalPlan) -> Result<
             "compute the key before the deduplication",
         ));
     };
+
     stream.unique_keys = vec![key];
     let steps_before = stream.steps.len();
     let stream = narrowed(builder, stream, vec![lit(1_i64)], &found.window.schema)?;
@@ -81,6 +86,7 @@ pub(crate) fn versions(builder: &mut Builder<'_>, plan: &LogicalPlan) -> Result<
     if let Some(rest) = &found.rest {
         stream = temporal_filter::filter(builder, stream, rest)?;
     }
+
     Ok(Some((replay(builder, stream, &steps[lowest + 1..])?, steps_before)))
 }
 
@@ -90,19 +96,23 @@ pub(crate) fn limit(builder: &mut Builder<'_>, limit: &Limit, emission: &Emissio
         let what = "LIMIT and OFFSET must be non-negative constants";
         return Err(builder.unsupported(Code::InvalidArgument, what, "for example, LIMIT 10 OFFSET 20"));
     };
+
     if (skip, fetch) == (0, None) {
         return builder.build(&limit.input, emission);
     }
+
     let ranks = Ranks { from: skip as u64 + 1, to: fetch.map_or(u64::MAX, |fetch| skip as u64 + fetch as u64), ..FIRST };
     let (above, below, order) = match peel(&limit.input, false) {
         (above, LogicalPlan::Sort(sort)) => (above, &sort.input, sort.expr.as_slice()),
         _ => (Vec::new(), &limit.input, [].as_slice()),
     };
     let (stream, _) = partitioned_input(builder, below, &[], emission)?;
+
     let mut rows = Partitioned::new(builder, stream, &[], order, &[])?;
     if ranks.to > RANKS_MAX && !rows.is_by_arrival() && rows.is_bounded(builder) {
         rows.sort_in_the_end(builder)?;
     }
+
     if ranks.to > RANKS_MAX && !rows.is_by_arrival() {
         let what = format!(
             "over unbounded input that is sorted or changing, LIMIT is required and LIMIT plus OFFSET must be at most {RANKS_MAX}"
@@ -113,6 +123,7 @@ pub(crate) fn limit(builder: &mut Builder<'_>, limit: &Limit, emission: &Emissio
             "select fewer rows, or create a materialized view and sort when you query it",
         ));
     }
+
     let stream = top_n(builder, rows, ranks, emission)?;
     let stream = narrowed(builder, stream, Vec::new(), below.schema())?;
     replay(builder, stream, &above)
@@ -123,10 +134,12 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
     if ranks.from > ranks.to {
         return Ok(rows.stream.filter(&lit(false)));
     }
+
     let append_only = rows.stream.kind == ChangeKind::Append;
     let window = rows.window(emission);
     let is_numbered = ranks.function == RankFunction::RowNumber;
     let deduplicates = ranks == FIRST && !rows.by.keys.is_empty();
+
     let time = match rows.by.order[..] {
         [(column, options)] if append_only && matches!(rows.stream.roles[column], TimeRole::Event | TimeRole::Processing) => {
             Some(options)
@@ -142,10 +155,12 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
         }
         _ => None,
     };
+
     let waits = deduplicates && time.is_some() && window.is_none() && !emission.mode.shows_open_windows();
     let sorted_by = rows.time_order().filter(|_| waits);
     let output = ranks.output_schema(&rows.by.input);
     let counts = sorted_by.is_some() || is_numbered && window.is_none() && rows.is_by_arrival();
+
     let mut stream = if counts {
         if let Some(clock) = sorted_by {
             rows.sort_by_time(builder, clock)?;
@@ -160,6 +175,7 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
             Some(_) => Ties::Oldest,
             None => Ties::ByRow,
         };
+
         let bound = match window {
             Some(_) => Retention::watermark("a window is forgotten when the watermark passes its end".into()),
             None if !append_only => Retention::keys("every current row of its input".into()),
@@ -167,6 +183,7 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
             None if ranks.to == 1 => rows.bound("one row"),
             None => rows.bound(&format!("{} rows", ranks.to)),
         };
+
         let kept = if append_only { "the best rows" } else { "the best rows, and the others to replace them" };
         let op = match window {
             // Checkpoints identify state by the operator's name, and the same query has other state without the implied window.
@@ -174,16 +191,19 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
             _ if deduplicates => StreamOp::Deduplicate,
             _ => StreamOp::TopN,
         };
+
         let info = info(ranks).state(kept, bound);
         let info = if window.is_some() { info.detail("emits on window close") } else { info.changes(ChangeKind::Retract) };
         let plan = TopNPlan { by: rows.by.clone(), ranks, ties, append_only, window, consistency: builder.consistency };
         let start = window.and_then(|_| window_assign::start_of(&rows.stream.roles, rows.by.keys.iter().copied()));
+
         // The last row by event time is emitted when it arrives, so its time remains event time, as in a changelog.
         rows.hold(window.or_else(|| (deduplicates && ties == Ties::Newest).then(|| rows.clock(rows.by.order[0].0))?));
         let ranked = rows.extend(builder, info, &output, window, op(plan))?;
         builder.plan[ranked.node].window_start = start;
         ranked
     };
+
     if window.is_none() {
         let kept = match (append_only, is_numbered) {
             (false, _) => Kept::Changing,
@@ -193,12 +213,14 @@ fn top_n(builder: &mut Builder<'_>, mut rows: Partitioned, ranks: Ranks, emissio
         };
         expiry::apply(builder, &rows.by.keys, kept)?;
     }
+
     // An expired key can be emitted again, in addition to its final row.
     let repeats_keys = counts && expiry::ttl_us(builder, &rows.by.keys).is_some();
     if is_numbered && !repeats_keys && (ranks.are_shown || ranks.from == ranks.to && !rows.by.keys.is_empty()) {
         let rank = ranks.are_shown.then_some(rows.by.input.fields().len());
         stream.unique_keys.insert(0, rows.by.keys.iter().copied().chain(rank).collect());
     }
+
     Ok(stream)
 }
 
@@ -208,6 +230,7 @@ fn info(ranks: Ranks) -> NodeInfo {
         RankFunction::Rank => "rank()",
         RankFunction::DenseRank => "dense_rank()",
     };
+
     let detail = match (ranks.from, ranks.to) {
         (from, u64::MAX) => format!("{function} >= {from}"),
         (from, to) if from == to => format!("{function} = {to}"),

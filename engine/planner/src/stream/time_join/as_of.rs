@@ -55,14 +55,17 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission: &Emissi
         let what = "the STATE_TTL hint has no effect on an ASOF, temporal or lookup join";
         return Err(builder.unsupported(Code::Unsupported, what, "remove the hint"));
     }
+
     let left = builder.build(&join.left, &Emission::default())?;
     let (left, _) = row_identity::pass(builder, left)?;
+
     // Its results change only with their left rows.
     let reader_ttl_us = builder.identities.reader_ttl_us.take();
     let is_now =
         |time: &Expr| is_proctime(time) || position(time, &left.schema).is_some_and(|at| left.roles[at] == TimeRole::Processing);
     let is_processing = join.kind == Kind::Temporal && join.times.iter().all(is_now);
     let nodes_before = builder.plan.nodes.len();
+
     let mut join = join.clone();
     let mut versions = None;
     if join.kind == Kind::Temporal && !is_processing {
@@ -71,12 +74,14 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission: &Emissi
         }
         versions = top_n::versions(builder, &join.right)?;
     }
+
     let join = &join;
     let (right, deduplicated_at) = match versions {
         Some((right, at)) => (right, Some(at)),
         None => (builder.build(&join.right, &Emission::default())?, None),
     };
     builder.identities.reader_ttl_us = reader_ttl_us;
+
     let mut sides = Sides::new(builder, [left, right], Some(&join.condition))?;
     sides.find_keys();
     if (is_processing || join.kind == Kind::Broadcast)
@@ -84,10 +89,12 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, emission: &Emissi
     {
         return Ok(stream);
     }
+
     if join.hint.is_some() {
         let what = "the LOOKUP hint has no effect here: the table is read as a stream of versions, not looked up";
         return Err(builder.unsupported(Code::Unsupported, what, "remove the hint"));
     }
+
     let pick = match join.kind {
         Kind::Broadcast => {
             let what = "only a bounded, append-only table (such as files or a database) can be broadcast, optionally with filters and computed columns";
@@ -105,6 +112,7 @@ fn event(join: &TimeJoin, sides: &mut Sides) -> Result<Pick> {
         let hint = "for a changing table, use JOIN … FOR SYSTEM_TIME AS OF";
         return Err(invalid("the right side of an ASOF join or a probe must be append-only", hint));
     }
+
     let pick = |operator: fn(AsOfOp) -> StreamOp, times, direction, offsets_us, description| Pick {
         operator,
         times: Some(times),
@@ -114,12 +122,14 @@ fn event(join: &TimeJoin, sides: &mut Sides) -> Result<Pick> {
         first_filter: None,
         description,
     };
+
     let named = |left: usize, right: usize| {
         Some([
             position(join.times.get(left)?, &sides.streams[0].schema)?,
             position(join.times.get(right)?, &sides.streams[1].schema)?,
         ])
     };
+
     let picked = match (&join.kind, sides.residual.as_slice()) {
         (Kind::AsOf, [comparison]) => Bounds::of(comparison, &sides.pairs, sides.width(0)).and_then(|bounds| {
             let (direction, offset_us, which) = match (bounds.least_us, bounds.most_us, bounds.are_exact) {
@@ -141,6 +151,7 @@ fn event(join: &TimeJoin, sides: &mut Sides) -> Result<Pick> {
         }),
         _ => None,
     };
+
     sides.residual.clear();
     picked.ok_or_else(|| {
         invalid(
@@ -164,6 +175,7 @@ fn version(
         let what = "the right side of FOR SYSTEM_TIME AS OF cannot select the current time of a changing table";
         return Err(builder.unsupported(Code::NonDeterministic, what, "select it after the join"));
     }
+
     let columns: Vec<Option<usize>> = sides.keys.iter().map(|[_, key]| key_position(key, &right.schema)).collect();
     let joined = || columns.iter().flatten().copied();
     let declared = joined().find_map(|at| origin(&join.right, at)).and_then(|(name, _)| {
@@ -171,14 +183,17 @@ fn version(
         let find = |key: &usize| joined().find(|at| origin(&join.right, *at) == Some((name, table.schema.field(*key).name())));
         table.def.primary_key.iter().map(find).collect::<Option<Vec<usize>>>()
     });
+
     // An operator nets the changes of an epoch, so versions would be missing.
     let has_all_versions = is_processing || right.kind == ChangeKind::Append;
     let derived = right.unique_keys.iter().find(|key| has_all_versions && key.iter().all(|at| columns.contains(&Some(*at))));
+
     // No filter needs care if a key has only one version, or if the previous one is retracted and its time doesn't matter.
     let versioned_at =
         declared.as_ref().map(|_| 0).or(deduplicated_at).filter(|_| !is_processing || right.kind == ChangeKind::Append);
     let first_filter =
         versioned_at.and_then(|first| (first..right.steps.len()).find(|at| matches!(right.steps[*at], LogicalStep::Filter(_))));
+
     // A temporal filter drops versions before the join sees them. Only plain comparisons on a table with a key are allowed to.
     let is_or = |part: &Expr| matches!(part, Expr::BinaryExpr(binary) if binary.op == BinaryOperator::Or);
     let is_refused = |part: &Expr| has_present(part) && (deduplicated_at.is_some() || (declared.is_some() && is_or(part)));
@@ -192,12 +207,14 @@ fn version(
             "compare with the left row's time in ON instead",
         ));
     }
+
     let Some(key) = declared.or_else(|| derived.cloned()) else {
         return Err(invalid(
             "ON must have equalities for the whole primary key of the right side of FOR SYSTEM_TIME AS OF",
             "declare a PRIMARY KEY, or join a view that keeps the last row of each key with ROW_NUMBER; for events, use ASOF JOIN",
         ));
     };
+
     let mut times = None;
     if !is_processing {
         let Some(asked) = join.times.first().and_then(|time| position(time, &left.schema)) else {
@@ -209,6 +226,7 @@ fn version(
         let valid_from = right.roles.iter().position(|role| matches!(role, TimeRole::Event | TimeRole::PaddedEvent));
         times = Some([asked, valid_from.ok_or_else(|| no_time("the right side of FOR SYSTEM_TIME AS OF has no"))?]);
     }
+
     let changes = changes_as_read(builder, right.node);
     let versions = match times.and_then(|[_, time]| upserts(builder, join, right, time)) {
         Some(source) => {
@@ -224,6 +242,7 @@ fn version(
             Versions::Changes(builder.consistency)
         }
     };
+
     for ([left, right], column) in std::mem::take(&mut sides.keys).into_iter().zip(columns) {
         if column.is_some_and(|at| key.contains(&at)) {
             sides.keys.push([left, right])
@@ -231,6 +250,7 @@ fn version(
             sides.residual.push(left.eq(right))
         }
     }
+
     let description = if is_processing { "the newest version" } else { "the version at the left row's time" }.to_owned();
     Ok(Pick {
         operator: StreamOp::TemporalJoin,
@@ -274,16 +294,19 @@ fn slack_us(builder: &Builder<'_>, sides: &Sides, times: [usize; 2]) -> Result<i
         let is_timestamp = matches!(stream.schema.field(time).data_type(), DataType::Timestamp(TimeUnit::Microsecond, _));
         sides.streams[0].kind == ChangeKind::Retract && is_timestamp && stream.roles[time] != TimeRole::Processing
     };
+
     let of = |side: usize| match clock_of(sides.streams[side].roles[times[side]]) {
         _ if is_enough(side) => Ok(0),
         Some((Clock::Event, slack_us)) => Ok(slack_us),
         _ => Err(no_time(&format!("`{}` is not a", sides.name(side, times[side])))),
     };
+
     let slack_us = of(0)?.max(of(1)?);
     let [left, right] = [0, 1].map(|side| sides.streams[side].schema.field(times[side]).data_type());
     if left != right && !builder.times.zone.is_utc() {
         return Err(invalid("cannot join a TIMESTAMP with a TIMESTAMP_LTZ by time", "declare both with the same type"));
     }
+
     Ok(slack_us)
 }
 
@@ -297,6 +320,7 @@ fn compared_columns(builder: &Builder<'_>, join: &TimeJoin, sides: &Sides, is_pr
             "declare a PRIMARY KEY and select it from the join (in a CREATE STREAM, if you aggregate the result), or join by event time",
         ));
     }
+
     Ok(sides.repeated_columns())
 }
 
@@ -308,6 +332,7 @@ fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, em
         ChangeKind::Append => None,
         ChangeKind::Retract => Some((compared_columns(builder, join, sides, times.is_none())?, builder.consistency)),
     };
+
     let (left, left_edge) = sides.place(builder, 0, times.map(|[left, _]| left))?;
     let right_time = times.map(|[_, right]| right);
     let (right, mut right_edge) = match first_filter {
@@ -315,6 +340,7 @@ fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, em
         None => sides.place(builder, 1, right_time)?,
     };
     let filter = first_filter.map(|_| right.width);
+
     if times.is_none() {
         let info = NodeInfo::default()
             .changes(sides.streams[1].kind)
@@ -324,6 +350,7 @@ fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, em
         right_edge.from = builder.add(StreamOp::Untimed, vec![edge], right.schema.clone(), info);
         right_edge.port = PORT_MAIN;
     }
+
     let node = builder.plan.next_id();
     let kind = join.join_type();
     let schema = output(builder, &sides.planned(builder, join)?, [&left, &right], kind)?;
@@ -340,12 +367,14 @@ fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, em
         output: schema.inner().clone(),
         inputs: [left, right],
     };
+
     let bound = match direction {
         Direction::Backward if sides.keys.is_empty() => Retention::watermark("one right row stays".into()),
         Direction::Backward => Retention::keys("the newest right row of each key stays".into()),
         Direction::Forward => Retention::keys("a left row stays until its key has a later right row".into()),
         Direction::Nearest => Retention::keys("the newest right row of each key stays, and left rows whose key has none".into()),
     };
+
     let info = sides.info(kind).detail(description).changes(changes);
     let (info, roles) = match times {
         // A correction can have any age, so no time column remains.
@@ -377,5 +406,6 @@ fn add(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, pick: Pick, em
     if changes == ChangeKind::Retract && !matches!(join.kind, Kind::Probe(_)) {
         joined.unique_keys.clone_from(&sides.streams[0].unique_keys);
     }
+
     sides.without_identity(builder, join, joined)
 }

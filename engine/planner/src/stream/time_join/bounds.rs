@@ -54,6 +54,7 @@ impl Bounds {
             Operator::Gt => (right, left, 1),
             _ => return None,
         };
+
         let (lower, is_absolute) = match lower.as_ref() {
             Expr::ScalarFunction(call) if call.name() == "abs" && *op != Operator::Eq => (call.args.first()?, true),
             other => (other, false),
@@ -77,6 +78,7 @@ impl Bounds {
         if left >= width || right < width || sum.least_us.abs() > DISTANCE_US_MAX {
             return None;
         }
+
         let (least_us, most_us) = match (left_factor, right_factor) {
             (-1, 1) => (None, Some(-sum.least_us as i64)),
             (1, -1) => (Some(sum.least_us as i64), None),
@@ -185,6 +187,7 @@ impl Sum {
 fn counted(expr: &Expr, schema: &DFSchema) -> Option<(Sum, i128)> {
     let Expr::ScalarFunction(call) = expr else { return None };
     let ("timestampdiff", [unit, from, to]) = (call.name(), call.args.as_slice()) else { return None };
+
     let unit_us = i128::from(match literal(unit)?.try_as_str()??.to_ascii_lowercase().as_str() {
         "second" => SECOND_US,
         "minute" => 60 * SECOND_US,
@@ -192,6 +195,7 @@ fn counted(expr: &Expr, schema: &DFSchema) -> Option<(Sum, i128)> {
         "day" => DAY_US,
         _ => return None,
     });
+
     let distance = Sum::of(to, schema)?.plus(&Sum::of(from, schema)?.times(-1));
     Some((distance.plus(&Sum::constant(-unit_us, unit_us)), unit_us))
 }

@@ -21,6 +21,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     if join.null_aware || streams.iter().any(|side| side.kind != ChangeKind::Append) {
         return Ok(None);
     }
+
     // The sides of INTERSECT and EXCEPT may have the same names.
     let Ok(mut sides) = Sides::new(builder, streams, join.filter.as_ref()) else { return Ok(None) };
     sides.keys = join.on.iter().map(|(left, right)| [left.clone(), right.clone()]).collect();
@@ -28,6 +29,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     if is_window_join(&sides) {
         return Ok(None);
     }
+
     let explicit = narrowest(&sides, false);
     let implied = narrowest(&sides, true);
     let is_implied =
@@ -35,10 +37,12 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
     let Some(Interval { times, least_us, most_us, clock, slack_us }) = (if is_implied { implied } else { explicit }) else {
         return Ok(None);
     };
+
     let width = sides.width(0);
     sides
         .residual
         .retain(|part| !Bounds::of(part, &sides.pairs, width).is_some_and(|bounds| bounds.are_exact && bounds.times == times));
+
     let (left, left_edge) = sides.place(builder, 0, Some(times[0]))?;
     let (right, right_edge) = sides.place(builder, 1, Some(times[1]))?;
     let node = builder.plan.next_id();
@@ -54,10 +58,12 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
         output: schema.inner().clone(),
         inputs: [left, right],
     };
+
     let (by, delay) = match clock {
         Clock::Event => ("both watermarks are", format!("holds the watermark back by {}", length(plan.delay_us()))),
         Clock::Processing => ("the clock is", "processing time".to_owned()),
     };
+
     let [left_kept, right_kept] = [0, 1].map(|side| length(plan.reach_us(side)));
     let info = sides
         .info(kind)
@@ -81,6 +87,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &Join, emission: &Emission) 
         }
         roles
     });
+
     let roles = roles.collect();
     Ok(Some(behind(builder, node, schema, roles, sides.shown(kind))))
 }
@@ -101,11 +108,13 @@ fn narrowest(sides: &Sides, with_implied: bool) -> Option<Interval> {
         let width = sides.width(0);
         Bounds::of(part, pairs, width).or_else(|| Bounds::of_seconds(part, pairs, width).filter(|_| with_implied))
     };
+
     let clock_of = |role: TimeRole| match role {
         // A window's start is at most its length below the watermark.
         TimeRole::WindowStart(id) if with_implied && !id.is_processing => Some((Clock::Event, id.length_us?)),
         _ => clock_of(role),
     };
+
     let equalities: Vec<Expr> =
         sides.keys.iter().filter(|_| !sides.nulls_match).map(|[left, right]| left.clone().eq(right.clone())).collect();
     let all: Vec<Bounds> = sides.residual.iter().chain(&equalities).filter_map(bounds_of).collect();

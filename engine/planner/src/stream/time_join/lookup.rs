@@ -38,6 +38,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
     let node = &builder.plan[stream.node];
     let table_op = Box::new(node.op.clone());
     let (Some(spec), None) = (node.op.source(), &stream.window) else { return Ok(None) };
+
     let name = node.name.clone();
     let is_broadcast = join.kind == Kind::Broadcast;
     let (asked, columns) = asked_keys(join, sides, &spec.source);
@@ -49,6 +50,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
         let hint = "compare each column once, as it is; cast the other side to the column's type";
         return Err(builder.unsupported(Code::InvalidTimeJoin, &what, hint));
     }
+
     // A source that follows checkpoints belongs to a run, and can't be opened separately.
     let can_be_held = capabilities.is_bounded && capabilities.is_append_only && capabilities.checkpoint_listener.is_none();
     if by_key.is_none() && !can_be_held {
@@ -59,24 +61,29 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
         }
         return Ok(None);
     }
+
     let (mut options, policy) = read_options(builder, &name, is_broadcast, by_key.is_some())?;
     if by_key.is_none() && !is_broadcast && is_uncached_database(builder, &name, &spec.source) {
         options.cache = Caching::Full(Some(DEFAULT_RELOAD_INTERVAL));
     }
+
     let right = table_rows(builder, sides, &name, &stream, spec.chain, keys)?;
     let retracts = sides.streams[0].kind != ChangeKind::Append;
     if right.chains.iter().any(FusedChain::uses_time) || (retracts && Expr::is_volatile(&join.condition)) {
         let what = format!("the rows of `{name}` that this join reads depend on the current time or a random value");
         return Err(builder.unsupported(Code::NonDeterministic, &what, "compute that on the other side of the join"));
     }
+
     if stream.node.0 as usize >= nodes_before {
         builder.remove_last_source();
     }
+
     let (left, mut edge) = sides.place(builder, 0, None)?;
     let size = Retention::fixed(format!("at most {}, not checkpointed", phrase::size(options.bytes_max)))
         .formerly(format!("at most {} bytes, in no checkpoint", options.bytes_max));
     let operator = if is_broadcast { StreamOp::BroadcastJoin } else { StreamOp::LookupJoin };
     let info = sides.info(join.join_type()).changes(sides.streams[0].kind);
+
     let (access, mut info) = match (by_key, options.cache) {
         (Some(table), Caching::None | Caching::Partial(_)) => {
             let found =
@@ -85,6 +92,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
             let names = names.join(", ");
             let info = info.detail(reworded(format!("looks up {name} by {names}"), format!("asks {name} by {names}")));
             options.bytes_max /= builder.cores;
+
             let access = Access::ByKey { table, found, asked: asked.iter().map(|key| left.keys[*key]).collect() };
             if matches!(options.cache, Caching::None) {
                 (access, info)
@@ -103,6 +111,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
         }
         _ => return Err(invalid(format!("cannot load all rows of `{name}`"), "set 'lookup.cache' = 'PARTIAL'")),
     };
+
     let schema = output(builder, &sides.planned(builder, join)?, [&left, &right.input], join.join_type())?;
     let condition = sides.condition(builder, [&left, &right.input])?;
     let retractions = if retracts && !is_broadcast {
@@ -114,10 +123,12 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
         }
         if retracts { Retractions::SameTable } else { Retractions::None }
     };
+
     let deferral = join.hint.as_ref().and_then(|hint| hint.deferral);
     if let Some(deferral) = deferral {
         info = checked_deferral(builder, info, deferral, retracts)?;
     }
+
     let node = builder.plan.next_id();
     let output = schema.inner().clone();
     let plan = LookupPlan { left, retractions, right, access, options, policy, condition, is_outer: join.is_outer, output };
@@ -128,9 +139,11 @@ pub(crate) fn plan(builder: &mut Builder<'_>, join: &TimeJoin, sides: &Sides, no
         schema.inner().clone(),
         info.notes(&sides.streams[1].notes),
     );
+
     // Rows of two tables meet here, so the left one's `on_error` no longer applies.
     builder.policy_tables.remove(&node);
     builder.plan[node].policy = builder.policy;
+
     let joined = behind(builder, node, schema, sides.streams[0].roles.clone(), sides.shown(join.join_type()));
     sides.without_identity(builder, join, joined).map(Some)
 }
@@ -157,6 +170,7 @@ fn with_pinned_matches(mut info: NodeInfo, left: &JoinInput) -> Result<NodeInfo>
             "use a regular JOIN with the BROADCAST hint",
         ));
     }
+
     let cache = info.text.state.take().map(|cache| cache.then(", and ")).unwrap_or_default();
     Ok(info.state(
         cache.then(reworded("the matches of each left row", "what each left row got")),
@@ -173,6 +187,7 @@ fn checked_deferral(builder: &Builder<'_>, info: NodeInfo, deferral: Deferral, r
             "look up before the step that retracts rows, or remove the hint to look up keys in ordered batches",
         ));
     }
+
     Ok(deferred(info, deferral))
 }
 
@@ -185,6 +200,7 @@ fn with_flags_as_keys(builder: &Builder<'_>, join: &TimeJoin, sides: &Sides) -> 
         keyed.keys.extend(is_column.then(|| [lit(value), flag.clone()]));
         !is_column
     });
+
     let source = builder.plan[sides.streams[1].node].op.source().filter(|_| keyed.keys.len() > sides.keys.len())?.source;
     let (asked, columns) = asked_keys(join, &keyed, &source);
     let table = source.capabilities().lookups.filter(|_| asked.len() == keyed.keys.len())?.lookup(&columns).ok()??;
@@ -214,6 +230,7 @@ fn deferred(mut info: NodeInfo, deferral: Deferral) -> NodeInfo {
             format!("asks {attempts} times for a key without rows, {delay:?} apart"),
         ));
     }
+
     let cache = info.text.state.take().map(|cache| cache.then(", and ")).unwrap_or_default();
     let size = if info.bound == StateBound::Fixed { info.text.retention.clone().then("; ") } else { "".into() };
     let bound = Retention::fixed(format!("{size}{} rows per core", deferral.rows_max)).formerly(format!(
@@ -221,6 +238,7 @@ fn deferred(mut info: NodeInfo, deferral: Deferral) -> NodeInfo {
         size.released(),
         deferral.rows_max
     ));
+
     let order = match deferral.is_ordered {
         true => "rows keep their order".into(),
         false => reworded("emits rows as their lookups complete", "rows come out as they are answered"),
@@ -250,6 +268,7 @@ fn read_options(
         true => LookupOptions::with_cache(options, Caching::Full(None)),
         false => LookupOptions::read(options, is_asked),
     };
+
     // VALUES has no options.
     let Some(table) = builder.tables.planned.get(name) else { return Ok((read(&Options::default())?, None)) };
     let options = &table.def.options;

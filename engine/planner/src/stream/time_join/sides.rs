@@ -199,9 +199,11 @@ impl Sides {
                 exprs.len() - 1
             }));
         }
+
         if exprs.len() == self.width(side) {
             return Ok((stream, keys));
         }
+
         let fields = exprs.iter().map(|expr| expr.to_field(stream.schema.as_ref())).collect::<Result<Vec<_>, _>>();
         let schema = fields.and_then(|fields| DFSchema::new_with_metadata(fields, HashMap::new()));
         Ok((schema.and_then(|schema| stream.project(&exprs, &Arc::new(schema))).map_err(|e| builder.refuse(&e))?, keys))

@@ -34,21 +34,25 @@ pub(crate) fn inline_streams(builder: &Builder<'_>, plan: &LogicalPlan) -> PlanR
         }
         _ => return Ok(None),
     };
+
     let leaf = scan.source.downcast_ref::<Leaf>().filter(|leaf| leaf.kind == LeafKind::Shared);
     let shared = leaf.and_then(|leaf| builder.shared.get(&leaf.name).zip(builder.shared_plans.get(&leaf.name)));
     let Some((stream, query)) = shared else { return Ok(None) };
     let has_one_version = stream.kind == ChangeKind::Append && !stream.unique_keys.is_empty();
+
     // A second evaluation would give other values than the stream has.
     let is_volatile = query.exists(|node| Ok(node.expressions().iter().any(|expr| expr.is_volatile() && !is_proctime(expr))))?;
     if has_one_version || is_volatile {
         return Ok(None);
     }
+
     let query = inline_streams(builder, query)?.unwrap_or_else(|| query.clone());
     let mut columns = Vec::new();
     for (table, field) in scan.projected_schema.iter() {
         let at = stream.schema.as_arrow().index_of(field.name())?;
         columns.push(column_at(query.schema(), at).alias_qualified(table.cloned(), field.name()));
     }
+
     Ok(Some(LogicalPlan::Projection(Projection::try_new(columns, Arc::new(query))?)))
 }
 
@@ -71,11 +75,13 @@ fn filters_to_column(stream: &mut Stream, first_filter: usize) -> PlanResult<()>
     let extended = |schema: &DFSchemaRef| schema.join(&passes).map(Arc::new);
     // An expression may rely on the filters before it, as `10 / v` does on `v <> 0`.
     let guarded = |expr: &Expr| when(ident(PASSES), expr.clone().unalias_nested().data).end();
+
     let mut schema = stream.window.as_ref().map_or(&stream.base, |window| &window.output).clone();
     for (at, step) in std::mem::take(&mut stream.steps).into_iter().enumerate() {
         if let LogicalStep::Project(_, output) | LogicalStep::Rename(output) = &step {
             schema = output.clone();
         }
+
         match step {
             _ if at < first_filter => stream.steps.push(step),
             LogicalStep::Filter(predicate) => {
@@ -95,6 +101,7 @@ fn filters_to_column(stream: &mut Stream, first_filter: usize) -> PlanResult<()>
             LogicalStep::Rename(_) => stream.steps.push(LogicalStep::Rename(extended(&schema)?)),
         }
     }
+
     stream.schema = extended(&stream.schema)?;
     stream.roles.push(TimeRole::None);
     stream.shown.push("passes".into());

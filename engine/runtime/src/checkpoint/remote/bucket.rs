@@ -173,6 +173,7 @@ impl<'a> Bucket<'a> {
         if size_bytes > READ_BYTES_MAX {
             return Err(self.failed(&CheckpointStoreError::TooLarge { file: name, size_bytes, limit_bytes: READ_BYTES_MAX }));
         }
+
         match self.retry(|| block_on(self.store.create(&name, content.clone()))) {
             Ok(_) => Ok(true),
             Err(CheckpointStoreError::Exists { .. }) => Ok(false),
@@ -243,10 +244,12 @@ impl<'a> Bucket<'a> {
                 }
             };
             self.outage.set(Some(format!("{}: cannot {error}", self.url)));
+
             let waited = failing_since.get_or_insert_with(Instant::now).elapsed();
             if waited >= time_max || self.outage.is_given_up.load(Ordering::Relaxed) {
                 return Err(error);
             }
+
             if reported.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
                 reported = Some(Instant::now());
                 let seconds = (time_max - waited).as_secs_f64();
@@ -264,6 +267,7 @@ impl<'a> Bucket<'a> {
             return Diagnostic::new(Code::CheckpointStoreUnavailable, format!("{}: {error}", self.url))
                 .hint(format!("start the job again when the service is back; if it has never answered, check {endpoint}"));
         }
+
         Diagnostic::new(self.code, format!("{}: {error}", self.url))
             .hint(format!("check the bucket's name and permissions, {endpoint}{region} and the credentials; then try again"))
     }
@@ -288,13 +292,16 @@ mod tests {
         let at = |typed: &str, stored: &str| {
             Bucket::of_store(&format!("s3://b/{typed}"), store.with_exact_prefix(stored).unwrap(), Code::SavepointFailed, &|_| {})
         };
+
         let prefixes = ["all/a b", "all/copy~1", "all/own%7E1"];
         for prefix in prefixes {
             at(prefix, prefix).create("file", prefix.into()).unwrap();
         }
+
         let read = |bucket: Bucket<'_>| bucket.or_unencoded().unwrap().read("file").unwrap().unwrap();
         assert_eq!(read(at("all/own~1", "all/own%7E1")), "all/own%7E1");
         assert_eq!(read(at("all/copy~1", "all/copy%7E1")), "all/copy~1");
+
         let all = at("all", "all");
         assert_eq!(Vec::from_iter(all.folders().unwrap().iter().map(|name| read(all.folder(name).unwrap()))), prefixes);
     }

@@ -67,6 +67,7 @@ impl Temporary {
                 drop(Self(entry.path()));
             }
         }
+
         let path = all.join(format!("{}-{}", std::process::id(), unique()));
         create(&path).map(|()| Self(path))
     }

@@ -47,6 +47,7 @@ pub(super) fn download(bucket: &Bucket<'_>, folder: &Path, purpose: Purpose) -> 
         if is_usable {
             return Ok(downloaded);
         }
+
         volumes = newest_records(bucket, purpose)?;
         if sequences(&volumes) == downloaded {
             return missing.map_or(Ok(downloaded), Err);
@@ -55,6 +56,7 @@ pub(super) fn download(bucket: &Bucket<'_>, folder: &Path, purpose: Purpose) -> 
             return Ok(downloaded);
         }
     }
+
     Err(in_use(bucket.url()))
 }
 
@@ -98,6 +100,7 @@ fn fetch(bucket: &Bucket<'_>, volumes: &[Volume<'_>], folder: &Path, purpose: Pu
         });
         wanted.extend(files.map(|(path, entry)| (path.as_str(), (log, entry))));
     }
+
     keep_matching(folder, "", &mut wanted).map_err(|error| unusable(folder, &error))?;
     let progress = Progress::new("downloaded", wanted.values().map(|(_, entry)| entry.digest().bytes).sum(), bucket.say());
     let wanted: Vec<_> = wanted.into_iter().collect();
@@ -110,6 +113,7 @@ fn fetch(bucket: &Bucket<'_>, volumes: &[Volume<'_>], folder: &Path, purpose: Pu
                 return create(&target).and_then(|mut file| file.write_all(text.as_bytes())).map(|()| None).map_err(failed);
             }
         };
+
         let damaged = |because: &str| damaged(Path::new(log.data.url()), name, &format!("{because} (it holds {path})"));
         match log.data.download(name, expected.bytes, &target, &progress)? {
             Some(found) => found.difference(expected).map_or(Ok(None), |because| Err(damaged(&because))),
@@ -140,5 +144,6 @@ fn keep_matching(root: &Path, folder: &str, wanted: &mut BTreeMap<&str, (&Log<'_
             fs::remove_file(found.path())?;
         }
     }
+
     Ok(has_kept)
 }

@@ -143,6 +143,7 @@ pub(crate) fn in_parallel<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> Re
     let run = || -> Result<Vec<R>> {
         std::iter::from_fn(take).map(|item| work(item).inspect_err(|_| has_failed.store(true, Ordering::Relaxed))).collect()
     };
+
     std::thread::scope(|scope| {
         // Without further threads this one does it all.
         let spawn = |_| std::thread::Builder::new().name("copy".to_owned()).spawn_scoped(scope, run).ok();

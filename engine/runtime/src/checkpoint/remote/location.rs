@@ -86,12 +86,14 @@ impl WorkingDirectory {
         let bucket = Bucket::open(location, Code::CheckpointFailed, say)?;
         check_dedicated(&bucket, location)?;
         cache::create(&path)?;
+
         let lock = File::create(path.with_extension("lock")).map_err(|error| unusable(&path, &error))?;
         lock.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => in_use(bucket.url()),
             TryLockError::Error(error) => unusable(&path, &error),
         })?;
         Log::of(&bucket, worker).data.check_conditional_writes()?;
+
         Ok(Self {
             path,
             origin: Some(Origin { url: location.to_owned(), workers, worker, lacks_tables: false.into(), _lock: Lock(lock) }),
@@ -187,6 +189,7 @@ fn check_dedicated(bucket: &Bucket<'_>, location: &Path) -> Result<()> {
     if files.iter().any(|file| file == INDEX_FILE) {
         return Err(is_read_only(location));
     }
+
     match files.iter().chain(&folders).next() {
         Some(foreign) if folders.iter().all(|folder| Log::worker_of(folder).is_none()) => {
             Err(unusable(location, &format!("the prefix contains unrelated objects, such as `{foreign}`"))
@@ -210,6 +213,7 @@ impl LocalCopy {
             check_local(location)?;
             return Ok(Self { path: location.to_owned(), _download: None });
         }
+
         let bucket = Bucket::open(location, Code::CheckpointFailed, say)?.or_unencoded()?;
         let folder = Temporary::create()?;
         if bucket.connect()?.iter().any(|file| file == INDEX_FILE) {
@@ -217,6 +221,7 @@ impl LocalCopy {
         } else {
             download(&bucket, folder.path(), Purpose::Read)?;
         }
+
         Ok(Self { path: folder.path().to_owned(), _download: Some(folder) })
     }
 

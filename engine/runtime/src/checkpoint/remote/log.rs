@@ -114,6 +114,7 @@ impl<'a> Log<'a> {
             return Err(Diagnostic::new(Code::CheckpointMismatch, message)
                 .hint("resume with the version of Tiderace that wrote it, or a later one"));
         }
+
         let record: Record = decode(bytes).map_err(damaged)?;
         match record.files.iter().find(|(path, entry)| !is_plain(path) || !entry.object().is_none_or(is_plain)) {
             Some((path, _)) => Err(damaged(format!("invalid entry for `{path}`"))),
@@ -128,20 +129,24 @@ impl<'a> Log<'a> {
         if !self.records.create(&name(sequence), bytes)? {
             return Ok(false);
         }
+
         let sequences = self.sequences()?;
         if sequences.last() > Some(&sequence) {
             return Ok(false);
         }
+
         if !sequences.contains(&sequence) || sequence > 1 && !sequences.contains(&(sequence - 1)) {
             return Err(failed("objects that this job has just written are not listed")
                 .hint("nothing else may delete objects below the prefix, and the service must list new objects at once"));
         }
+
         if sequences.len() >= RECORDS_MAX {
             let old: Vec<_> = sequences[..sequences.len() - RECORDS_KEPT].iter().copied().map(name).collect();
             if let Err(error) = self.records.remove(&old) {
                 tracing::warn!("cannot remove old records: {}", error.message);
             }
         }
+
         Ok(true)
     }
 

@@ -91,6 +91,7 @@ impl Mirror {
             if newest != downloaded && found.owner != session {
                 break;
             }
+
             let sequence = newest + 1;
             let recorded = Record::new(session, run, found.files);
             if self.log.append(sequence, &recorded)? {
@@ -103,6 +104,7 @@ impl Mirror {
                 return Ok(());
             }
         }
+
         Err(self.log.in_use())
     }
 
@@ -125,11 +127,13 @@ impl Mirror {
         let mut state = self.state();
         let gone: Vec<String> = state.files.keys().filter(|path| may_drop(path) && self.is_gone(path)).cloned().collect();
         self.read_small_files(&mut state)?;
+
         // Some names come back.
         let gone: BTreeSet<String> = gone.into_iter().filter(|path| self.is_gone(path)).collect();
         let files = state.files.iter().filter(|(path, _)| !gone.contains(*path));
         let record = state.recorded.with_files(files.map(|(path, (entry, _))| (path.clone(), entry.clone())).collect());
         check(&record.files)?;
+
         if record != state.recorded {
             if !self.log.append(state.sequence + 1, &record)? {
                 return Err(self.log.superseded());
@@ -137,6 +141,7 @@ impl Mirror {
             state.sequence += 1;
             state.recorded = record;
         }
+
         state.files.retain(|path, _| !gone.contains(path));
         Ok(())
     }
@@ -150,6 +155,7 @@ impl Mirror {
             let used: BTreeSet<&str> = entries.filter_map(Entry::object).collect();
             state.objects.iter().filter(|name| !used.contains(name.as_str())).cloned().collect()
         };
+
         match self.log.data.remove(&unused) {
             Ok(()) => {
                 let mut state = self.state();
@@ -179,6 +185,7 @@ impl Mirror {
                 return Ok(());
             }
         }
+
         Err(unusable(&self.root, &"its files keep vanishing while they are read"))
     }
 
@@ -192,6 +199,7 @@ impl Mirror {
         };
         let found = file.metadata().map_err(failed)?;
         let bytes = found.len();
+
         let stamp = Some((found.ino(), found.len(), found.mtime(), found.mtime_nsec()));
         let done = |entry| Ok(Some((path.to_owned(), (entry, stamp))));
         if bytes <= TEXT_BYTES_MAX && !is_data(path) {
@@ -201,12 +209,14 @@ impl Mirror {
                 return done(Entry::Text(text));
             }
         }
+
         let silent = Progress::silent();
         match known.get(path) {
             Some((entry, known)) if *known == stamp => return done(entry.clone()),
             Some((entry, None)) if entry.digest() == digest(&file, &silent).map_err(failed)? => return done(entry.clone()),
             Some(_) | None => {}
         }
+
         let name = format!("{}-{}", self.claim.load(Ordering::Relaxed), self.uploads.fetch_add(1, Ordering::Relaxed));
         let digest = self.log.data.upload(&name, &file, bytes, &silent)?;
         done(Entry::Object { name, digest })
@@ -217,6 +227,7 @@ impl Mirror {
         let mut files = Vec::new();
         let mut folders = vec![format!("{}/", volume(self.worker))];
         folders.extend((self.worker == 0).then(String::new));
+
         while let Some(folder) = folders.pop() {
             let failed = |error: io::Error| unusable(&self.root.join(&folder), &error);
             let entries = match fs::read_dir(self.root.join(&folder)).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
@@ -235,6 +246,7 @@ impl Mirror {
                 }
             }
         }
+
         files.retain(|path| is_data(path) == wants_data);
         Ok(files)
     }

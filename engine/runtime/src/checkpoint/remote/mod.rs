@@ -85,6 +85,7 @@ impl Remote {
         let worker = (0..WORKERS_MAX).find(|worker| path == root.join(volume(*worker)));
         let (volume, worker) = worker.map_or((PathBuf::new(), 0), |worker| (volume(worker).into(), worker));
         let mirror = |worker| Mirror::new(root, worker, Log::of(&bucket, worker));
+
         let departed = session.downloaded.keys().filter(|other| worker == 0 && **other >= session.workers.max(1));
         let departed = departed.map(|other| (*other, mirror(*other))).collect();
         let own = mirror(worker);
@@ -123,12 +124,14 @@ impl super::mirror::Mirror for Remote {
         for (worker, mirror) in mirrors().rev() {
             mirror.claim(&self.session.id, run, self.session.downloaded.get(&worker).copied().unwrap_or(0))?;
         }
+
         for (_, mirror) in mirrors() {
             mirror.upload_data()?;
             // Only a commit can tell a file that is no longer needed from one that was lost, but what a start has removed from
             // a sink's folder must not come back.
             mirror.record(|path| path.contains(TABLE_PREFIX) && !is_piece(path), |_| self.check_not_lost())?;
         }
+
         Ok(())
     }
 
@@ -156,6 +159,7 @@ impl super::mirror::Mirror for Remote {
                 None => self.check_not_lost(),
             },
         )?;
+
         self.has_committed.store(true, Ordering::Relaxed);
         Ok(())
     }
@@ -166,12 +170,14 @@ impl FileMirror for Remote {
     fn persist(&self) -> Result<()> {
         self.own.record(|_| false, |_| self.check_not_lost())?;
         self.own.remove_unused();
+
         if self.has_committed.load(Ordering::Relaxed) {
             for (_, mirror) in self.departed.iter().filter(|(_, mirror)| mirror.is_removed()) {
                 mirror.record(|_| true, |_| self.check_not_lost())?;
                 mirror.remove_unused();
             }
         }
+
         Ok(())
     }
 }

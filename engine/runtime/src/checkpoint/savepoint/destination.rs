@@ -38,10 +38,12 @@ impl<'a> SavepointDestination<'a> {
                 checkpoints.canonicalize().is_ok_and(|checkpoints| parent.starts_with(checkpoints))
             }
         };
+
         if is_inside {
             let message = format!("{} is inside the job's checkpoint directory", location.display());
             return Err(Diagnostic::new(Code::SavepointFailed, message).hint("choose a place that the job doesn't clean up"));
         }
+
         Ok(this)
     }
 
@@ -60,12 +62,15 @@ impl<'a> SavepointDestination<'a> {
             let open = |path: &str| pinned.file(path)?.file.try_clone().map_err(|error| self.failed(&error));
             return objects::upload(bucket, unique(), &pinned.outline(), &open);
         }
+
         let parent = self.location.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
         create_directory(parent).map_err(|error| self.failed(&error))?;
+
         match fs::create_dir(&self.location) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Err(self.exists()),
             created => created.map_err(|error| self.failed(&error))?,
         }
+
         // If the rest can't be removed either, it is refused for lack of an index.
         self.fill_folder(pinned, parent).inspect_err(|_| drop(fs::remove_dir_all(&self.location)))
     }

@@ -89,6 +89,7 @@ impl Outline {
         for below in &folders {
             sync_directory(&folder.join(below))?;
         }
+
         let temporary = folder.join(format!(".{INDEX_FILE}"));
         let mut file = create(&temporary)?;
         file.write_all(index)?;
@@ -138,8 +139,10 @@ impl Index {
             Err(error) if error.kind() == io::ErrorKind::NotFound && folder.is_dir() => return Err(unfinished(folder)),
             Err(error) => return Err(unreadable(folder, INDEX_FILE, &error)),
         }
+
         let mut index = Self::decode(folder, &bytes)?;
         index.files.retain(|path, _| is_wanted(path));
+
         let progress = Progress::new("verified", index.bytes(), say);
         index.check_files(folder, |path, _| match File::open(folder.join(path)).and_then(|file| digest(&file, &progress)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -171,6 +174,7 @@ impl Index {
             return Err(Diagnostic::new(Code::CheckpointMismatch, message)
                 .hint("restore it with the version of Tiderace that wrote it, or a later one"));
         }
+
         let index: Self = decode(bytes).map_err(damaged)?;
         match index.files.keys().find(|path| !is_plain(path)) {
             Some(path) => Err(damaged(format!("invalid path `{path}`"))),

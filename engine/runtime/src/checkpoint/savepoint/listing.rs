@@ -41,6 +41,7 @@ pub fn list_savepoints(location: &Path, say: Say<'_>) -> Result<Vec<ListedSavepo
         let message = format!("{} has {} folders, and at most {FOLDERS_MAX} can be searched", bucket.url(), folders.len());
         return Err(Diagnostic::new(Code::SavepointFailed, message).hint("name the savepoint itself"));
     }
+
     let read = |name: &String| -> Result<Option<ListedSavepoint>> {
         let Some(folder) = bucket.folder(name) else { return Ok(None) };
         let Some(bytes) = folder.read(INDEX_FILE)? else { return Ok(None) };
@@ -55,6 +56,7 @@ pub fn list_savepoints(location: &Path, say: Say<'_>) -> Result<Vec<ListedSavepo
             Err(error) => ListedSavepoint { uri, error: Some(error.message), ..ListedSavepoint::default() },
         }))
     };
+
     let mut found: Vec<ListedSavepoint> = in_parallel(&folders, read)?.into_iter().flatten().collect();
     found.sort_by_key(|one| (Reverse((one.time_us, one.checkpoint)), one.uri.clone()));
     Ok(found)

@@ -66,6 +66,7 @@ impl Savepoint {
             check_local(location)?;
             (Index::verify(location, is_wanted, say)?, None)
         };
+
         let found = StoredCheckpoint::open(download.as_ref().map_or(location, Temporary::path))?;
         let checkpoint = found.filter(|found| found.job() == index.job && found.version() == index.version).ok_or_else(|| {
             damaged(location, INDEX_FILE, &format!("it names checkpoint {}, which is not the newest there", index.version))
@@ -92,6 +93,7 @@ impl Savepoint {
         let saved = &self.checkpoint;
         let location = self.location.display();
         let newest = target.version();
+
         let version = saved.version();
         match mode {
             RestoreMode::Rewind => Ok(()),

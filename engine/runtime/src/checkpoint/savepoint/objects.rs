@@ -47,17 +47,20 @@ pub(super) fn upload(bucket: &Bucket<'_>, owner: String, outline: &Outline, open
     if !bucket.create(UNFINISHED_FILE, encode(&reservation, Form::Dense).map_err(Diagnostic::internal)?)? {
         return Err(exists(bucket.url()));
     }
+
     // An object that stays does no harm.
     let release = || drop(bucket.remove(&[UNFINISHED_FILE.to_owned()]));
     if bucket.list()? != [UNFINISHED_FILE] {
         release();
         return Err(exists(bucket.url()));
     }
+
     let progress = Progress::new("uploaded", outline.bytes(), bucket.say());
     let index = outline.index(|path, bytes| bucket.upload(path, &open(path)?, bytes, &progress))?;
     if !bucket.create(INDEX_FILE, index)? {
         return Err(exists(bucket.url()));
     }
+
     release();
     Ok(())
 }
@@ -83,12 +86,15 @@ pub fn upload_savepoint(location: &Path, owner: &str, outline: &Outline, open: O
         let is_same = (&index.job, index.version, index.time_us) == (&outline.job, outline.version, outline.time_us);
         return if is_same { Ok(()) } else { Err(exists(bucket.url())) };
     }
+
     if let Some(earlier) = Reservation::read(&bucket)?.filter(|earlier| earlier.owner == owner) {
         remove(&bucket, &earlier.files, UNFINISHED_FILE)?;
     }
+
     if !bucket.list()?.is_empty() || !bucket.folders()?.is_empty() {
         return Err(exists(bucket.url()));
     }
+
     upload(&bucket, owner.to_owned(), outline, open)
 }
 
@@ -110,9 +116,11 @@ pub fn delete_savepoint(location: &Path, say: Say<'_>) -> Result<bool> {
     if let Some(reservation) = &reservation {
         remove(&bucket, &reservation.files, UNFINISHED_FILE)?;
     }
+
     if let Some(index) = &index {
         remove(&bucket, index.files.keys(), INDEX_FILE)?;
     }
+
     Ok(reservation.is_some() || index.is_some())
 }
 
@@ -123,8 +131,10 @@ fn remove<'a>(bucket: &Bucket<'_>, files: impl IntoIterator<Item = &'a String>, 
         let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
         folders.entry(folder).or_default().push(name.to_owned());
     }
+
     for (folder, names) in &folders {
         bucket.below(folder).remove(names)?;
     }
+
     bucket.remove(&[list.to_owned()])
 }

@@ -61,6 +61,7 @@ impl<'a> VolumePart<'a> {
                 Ok(_) | Err(_) => return Ok(false),
             }
         }
+
         Ok(true)
     }
 
@@ -107,15 +108,18 @@ impl<'a> VolumePart<'a> {
         for file in self.table_files()?.into_iter().chain(notes) {
             self.keep(Path::new(&file), folder).map_err(|error| unusable(&self.volume.join(&file), &error))?;
         }
+
         if !(VolumePart { volume: folder, ..*self }).is_present()? {
             return Err(damaged(self.volume, "", "a core's note belongs to another run than the manifest"));
         }
+
         let record = JobRecord::file(self.checkpoint.run);
         let manifest = manifest_name(self.checkpoint.version);
         self.keep_existing([record.as_str(), RECORD_FILE, manifest.as_str()].map(PathBuf::from), folder)?;
         if !folder.join(manifest.as_str()).exists() {
             write(&folder.join(manifest.as_str()), &Manifest::new(self.checkpoint))?;
         }
+
         write(&folder.join(JOB_FILE), &self.checkpoint.job)
     }
 
@@ -128,8 +132,10 @@ impl<'a> VolumePart<'a> {
             let message = "the job has ended before its sinks corrected the keys that they wrote before its last failure";
             return Err(Diagnostic::new(Code::SavepointFailed, message).hint("take another snapshot"));
         }
+
         let files =
             files_of_sinks(self.volume, version, is_running || has_gone_on).map_err(|error| unusable(self.volume, &error))?;
+
         // A sink's marker vanishes when it writes a later one.
         self.keep_existing(files, folder)?;
         write(&folder.join(shown_name(version).as_str()), &version)
@@ -146,10 +152,12 @@ impl<'a> VolumePart<'a> {
         let source = self.volume.join(file);
         let target = folder.join(file);
         target.parent().map_or(Ok(()), fs::create_dir_all)?;
+
         // Only data files never change. A link fails on another file system.
         if file.extension().is_some_and(|extension| extension == "data") && fs::hard_link(&source, &target).is_ok() {
             return Ok(());
         }
+
         let mut source = File::open(source)?;
         // An existing target may be a link to the source.
         fs::remove_file(&target).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;

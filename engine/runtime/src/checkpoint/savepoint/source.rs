@@ -92,6 +92,7 @@ impl PinnedCheckpoint {
                 // A marker vanishes when a later one is written.
                 self.files.extend(PinnedFile::open(directory, &relative.join(path))?);
             }
+
             // The manifest reaches the volumes one by one, and a marker without it would count as damage.
             for (name, bytes) in [(manifest_name(version), &manifest), (shown_name(version), &marker)] {
                 let path = relative.join(name.as_str());
@@ -100,6 +101,7 @@ impl PinnedCheckpoint {
                 }
             }
         }
+
         Ok(self)
     }
 
@@ -139,6 +141,7 @@ impl SavepointSource {
         if !is_remote(location) || is_locked(&directory) {
             return Ok(Self { location: location.to_owned(), directory, copy: None });
         }
+
         let copy = LocalCopy::open(location, say)?;
         for download in 1..DOWNLOADS_MAX {
             let Some(stored) = StoredCheckpoint::open(copy.path())?.filter(|stored| !is_published(stored)) else { break };
@@ -148,6 +151,7 @@ impl SavepointSource {
             std::thread::sleep(DOWNLOAD_PAUSE);
             copy.refresh(location, say)?;
         }
+
         Ok(Self { location: location.to_owned(), directory: copy.path().to_owned(), copy: Some(copy) })
     }
 
@@ -187,6 +191,7 @@ impl SavepointSource {
             }
             say("the job has ended; saving its last checkpoint");
         }
+
         self.read(|stored, is_running| {
             PinnedCheckpoint::open(self.check_published(self.check_found(stored)?)?)?.with_files_of_sinks(is_running)
         })
@@ -197,17 +202,20 @@ impl SavepointSource {
         let began_us = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as i64);
         let (seen, seen_us) =
             self.read(|stored, _| Ok(stored.map_or((0, i64::MIN), |found| (found.version(), found.time_us()))))?;
+
         // The next checkpoint may have been cut already, the one after it not. Its time tells, unless the job's clock is ahead.
         let is_recent = |stored: &StoredCheckpoint| {
             stored.version() > seen + 1 || stored.version() > seen && seen_us <= began_us && stored.time_us() > began_us
         };
         say("waiting for the job's next checkpoint");
+
         while self.is_running() {
             if let Some(pinned) = self.read(|stored, _| stored.filter(is_recent).map(PinnedCheckpoint::open).transpose())? {
                 return Ok(Some(pinned));
             }
             std::thread::sleep(POLL_INTERVAL);
         }
+
         Ok(None)
     }
 
@@ -233,6 +241,7 @@ impl SavepointSource {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
+
         true
     }
 
@@ -260,6 +269,7 @@ impl SavepointSource {
         if is_published(&stored) {
             return Ok(stored);
         }
+
         let version = stored.version();
         let location = self.location.display();
         Err(Diagnostic::new(
@@ -305,6 +315,7 @@ pub(super) fn files_of_sinks(volume: &Path, version: u64, is_running: bool) -> i
         if !(name.starts_with(TABLE_PREFIX) || name == UNDO_FOLDER && !is_running) {
             continue;
         }
+
         for file in fs::read_dir(folder.path())? {
             let file = file?;
             let name = file.file_name().to_string_lossy().into_owned();
@@ -317,5 +328,6 @@ pub(super) fn files_of_sinks(volume: &Path, version: u64, is_running: bool) -> i
             }
         }
     }
+
     Ok(files)
 }

@@ -93,6 +93,7 @@ impl UndoLog {
             };
             self.file = Some(replace().map_err(|error| self.failed(&error))?);
         }
+
         self.remove(|run, _| run != self.run)
     }
 
@@ -111,6 +112,7 @@ impl UndoLog {
             write(&mut file, rows).and_then(|()| file.sync_data())?;
             Ok((start..file.stream_position()?, file))
         };
+
         let (written, file) = file.and_then(append).map_err(|error| self.failed(&error))?;
         self.file = Some(file);
         self.mirror.as_ref().map_or(Ok(()), |mirror| mirror.persist_write(&self.path(self.run, self.version), written))
@@ -178,6 +180,7 @@ pub(super) fn log_files(folder: &Path) -> io::Result<Vec<LogFile>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         entries => entries?,
     };
+
     let parse = |entry: &fs::DirEntry| {
         let name = entry.file_name().into_string().ok()?;
         let (rest, version) = name.rsplit_once('-')?;
@@ -211,6 +214,7 @@ fn write(file: &mut File, rows: &RecordBatch) -> io::Result<()> {
         stream.write(&compact(rows.clone(), 1)?)?;
         stream.into_inner()
     };
+
     let payload = encode().map_err(io::Error::other)?;
     let bytes = u32::try_from(payload.len()).map_err(io::Error::other)?;
     file.write_all([bytes, crc32c::crc32c(&payload)].map(u32::to_le_bytes).as_flattened())?;
@@ -234,6 +238,7 @@ fn scan(path: &Path, records: &mut Vec<Record>) -> io::Result<()> {
         records.push(record);
         offset = end + HEADER_BYTES;
     }
+
     Ok(())
 }
 
@@ -250,5 +255,6 @@ pub(super) fn intact_bytes(content: &[u8]) -> Option<usize> {
         }
         rest = after;
     }
+
     Some(content.len() - rest.len())
 }

@@ -121,8 +121,10 @@ impl Corrector {
             started: now,
             last_write: now,
         };
+
         let mut bytes = 0;
         let mut has_written = false;
+
         // Newest first, so that the oldest row of each key wins.
         for record in this.log.records()?.iter().rev() {
             if bytes > PENDING_BYTES_MAX {
@@ -136,10 +138,12 @@ impl Corrector {
             bytes += rows_bytes(&rows) + rows.num_rows() * size_of::<(Vec<u8>, usize, usize)>();
             this.batches.push(rows);
         }
+
         if has_written {
             writer.end_epoch(Epoch(0))?;
             writer.prepare()?;
         }
+
         Ok(this)
     }
 
@@ -147,12 +151,14 @@ impl Corrector {
     pub(crate) fn log(&mut self, UndoRows(undo): &UndoRows) -> Result<()> {
         self.last_write = Instant::now();
         self.log.append(undo)?;
+
         if !self.pending.is_empty() {
             self.codec.encode(undo, &mut self.keys)?;
             for row in 0..undo.num_rows() {
                 self.pending.remove(self.keys.key(row));
             }
         }
+
         Ok(())
     }
 
@@ -195,6 +201,7 @@ impl Corrector {
             // The target has rejected these rows before, and they were counted then.
             writer.take_rejected();
         }
+
         self.pending = Default::default();
         self.batches = Default::default();
         Ok(())

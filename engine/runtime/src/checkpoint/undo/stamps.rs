@@ -48,12 +48,14 @@ impl Stamps {
         let is_rewound = start.is_some_and(|start| start.is_rewound);
         let checkpoint = found.map(|found| (found.time_us, found.version));
         let resumed = checkpoint.map(|(time_us, version)| format!("{time_us} {version}")).unwrap_or_default();
+
         // Each attempt to rewind has a new ID, and applies the undo logs of the one before.
         let is_own = |of: &str, of_resumed: &str| of == job || is_rewound && of_resumed == resumed;
         let mut logged = Vec::new();
         for folder in folders {
             logged.extend(read_all(folder, is_own).map_err(|error| unusable(folder, &error))?);
         }
+
         let history = WriteHistory::new(job, worker, checkpoint, logged).beside(others, is_rewound).beside_unknown(unknown);
         let history =
             Arc::new(if start.is_some_and(|start| start.allows_stale_rows) { history.allowing_stale_rows() } else { history });
@@ -78,6 +80,7 @@ impl Stamps {
             file.write_all_at(format!("{text}{}", checksum(text.as_bytes())).as_bytes(), 0)?;
             file.sync_data().map(|()| file)
         };
+
         let stored = file.take().map_or_else(|| self.create(stamp.worker), Ok).and_then(store);
         *file = Some(stored.map_err(|error| unusable(&self.folder, &error))?);
         if let Some(mirror) = &self.mirror {
@@ -114,6 +117,7 @@ fn read_all(folder: &Path, is_own: impl Fn(&str, &str) -> bool) -> io::Result<Ve
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         entries => entries?,
     };
+
     let mut stamps = Vec::new();
     for entry in entries.iter().filter(|entry| entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes())) {
         let mut bytes = Vec::new();
@@ -125,5 +129,6 @@ fn read_all(folder: &Path, is_own: impl Fn(&str, &str) -> bool) -> io::Result<Ve
             stamps.extend(WriteStamp::parse(stamp));
         }
     }
+
     Ok(stamps)
 }

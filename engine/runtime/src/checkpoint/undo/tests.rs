@@ -69,6 +69,7 @@ fn the_target_equals_the_job_after_any_crashes() {
         ((state >> 33) % limit) as i64
     };
     let folder = tempfile::tempdir().unwrap();
+
     let mut target = Target::default();
     let mut complete = (0, Table::new());
     for run in 1..=60 {
@@ -86,12 +87,14 @@ fn the_target_equals_the_job_after_any_crashes() {
                 _ => change(&mut corrector, &mut job, &mut target, below(9), Some(below(4)).filter(|value| *value > 0)),
             }
         }
+
         if run % 3 == 0 {
             corrector.end_epoch(Epoch(1), true, &mut target).unwrap();
             assert_eq!(target.rows, job, "run {run}");
         }
         assert!(log::log_files(&folder.path().join("undo")).unwrap().len() <= 2);
     }
+
     assert!(target.writes > 10);
 }
 
@@ -115,10 +118,12 @@ fn a_writer_is_marked_until_a_checkpoint_follows_its_corrections() {
     let mut crashed = open(folder.path(), 1, 0, &mut target).unwrap();
     change(&mut crashed, &mut Table::new(), &mut target, 1, Some(5));
     assert!(!is_marked());
+
     let mut corrector = open(folder.path(), 2, 0, &mut target).unwrap();
     corrector.prepared(1).unwrap();
     corrector.end_epoch(Epoch(1), true, &mut target).unwrap();
     assert!(is_marked(), "the writer may still buffer them");
+
     corrector.prepared(2).unwrap();
     assert!(!is_marked() && target.rows.is_empty());
 }
@@ -131,6 +136,7 @@ fn a_torn_record_is_ignored_and_a_damaged_one_refused() {
     for key in [1, 2] {
         change(&mut corrector, &mut Table::new(), &mut target, key, Some(5));
     }
+
     let whole = fs::read(folder.path().join("undo/w-1-0")).unwrap();
     let pending = |bytes: &[u8]| {
         let folder = tempfile::tempdir().unwrap();
@@ -138,8 +144,10 @@ fn a_torn_record_is_ignored_and_a_damaged_one_refused() {
         fs::write(folder.path().join("undo/w-1-0"), bytes).unwrap();
         open(folder.path(), 2, 0, &mut Target::default()).map(|corrector| corrector.pending.len()).map_err(|error| error.code)
     };
+
     let flipped = |at: usize| [&whole[..at], &[!whole[at]], &whole[at + 1..]].concat();
     assert_eq!(pending(&[&whole[..], &[0; 100]].concat()), Ok(2));
+
     for torn in [&whole[..whole.len() / 2 + 3], &whole[..whole.len() - 1], &flipped(whole.len() - 20)] {
         assert_eq!(pending(torn), Ok(1));
     }

@@ -41,6 +41,7 @@ impl Writers {
         let columns: Vec<_> =
             node.schema.fields().iter().map(|field| format!("{} {}", field.name(), field.data_type())).collect();
         let routes: Vec<_> = node.inputs.iter().map(|input| &input.route).collect();
+
         Some(Self {
             target: hash(spec.sink.planned().target().as_deref().unwrap_or(table)),
             table: hash(table),
@@ -121,6 +122,7 @@ impl UndoLogs {
                 if is_continued || UndoLog::new(folder.clone(), name.clone(), self.run, self.version).records()?.is_empty() {
                     continue;
                 }
+
                 let same_table = self.writers.iter().find(|writers| writers.target == target && writers.table == table);
                 let fits = |writers: &Writers| {
                     let is_heir = if same_table.is_some() { writers.table == table } else { writers.is_new };
@@ -135,6 +137,7 @@ impl UndoLogs {
                 }
             }
         }
+
         Ok(inherited)
     }
 

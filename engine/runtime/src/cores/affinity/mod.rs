@@ -23,6 +23,7 @@ pub(crate) fn cpus_for(options: &RunOptions, worker: usize) -> Vec<Cpu> {
         }
         return Vec::new();
     };
+
     choose(topology::describe(allowed.iter().map(|cpu| cpu.id), topology::read_sysfs), options.cores, worker)
 }
 
@@ -47,6 +48,7 @@ fn take(free: &mut Vec<Cpu>, count: usize) -> Vec<Cpu> {
         for cpu in free.iter().filter(|cpu| Some(cpu.sibling_rank) == rank) {
             by_node.entry(cpu.node).or_default().push(*cpu);
         }
+
         let missing = count - taken.len();
         let used = BTreeSet::from_iter(taken.iter().map(|cpu| cpu.node));
         let best = by_node.into_iter().min_by_key(|(node, cpus)| (!used.contains(node), Reverse(cpus.len().min(missing))));
@@ -54,6 +56,7 @@ fn take(free: &mut Vec<Cpu>, count: usize) -> Vec<Cpu> {
         taken.extend(cpus.into_iter().take(missing));
         free.retain(|cpu| !taken.contains(cpu));
     }
+
     taken
 }
 

@@ -99,9 +99,11 @@ impl Netting {
         if mode == ChangelogMode::Upsert && !keyed {
             return Err(Diagnostic::new(Code::Internal, "an upsert sink has no key"));
         }
+
         if keyed {
             comparators(&RecordBatch::new_empty(schema.clone()))?;
         }
+
         Ok(Self {
             mode,
             keyed,
@@ -156,13 +158,16 @@ impl Netting {
             return Err(Diagnostic::new(Code::MemoryExceeded, "more than four billion rows changed within one tick")
                 .hint("lower 'engine.tick'"));
         }
+
         self.key_codec.encode(&batch.rows, &mut self.keys)?;
         let at = self.batches.len() as u32;
+
         // An epoch that starts out large will likely match the last one. Reserve now, as growing costs as much as filling.
         if self.slots.len() >= self.last_keys / 16 {
             let more = std::mem::take(&mut self.last_keys).saturating_sub(self.slots.len());
             self.table.reserve(more, |slot| self.slots[*slot as usize].hash);
         }
+
         for row in 0..batch.num_rows() {
             // The top bits of the hashes on one core are alike, and the table takes its tags from there.
             let hash = self.keys.hashes[row].rotate_left(24);
@@ -184,6 +189,7 @@ impl Netting {
                     new as usize
                 }
             };
+
             let slot = &mut slots[slot];
             let weight = batch.weights.get(row);
             if !self.keyed && slot.head != NONE {
@@ -192,15 +198,18 @@ impl Netting {
                 change.weight = change.weight.saturating_add(weight);
                 continue;
             }
+
             self.changes.push(Change { batch: at, row: row as u32, weight, next: slot.head });
             slot.head = self.changes.len() as u32 - 1;
             slot.changes += 1;
         }
+
         self.held_bytes += batch.charged_bytes();
         self.batches.push(batch.rows);
         if self.spill.as_ref().is_some_and(|spill| spill.is_needed(self.held_bytes())) {
             self.write_out()?;
         }
+
         Ok(())
     }
 
@@ -214,6 +223,7 @@ impl Netting {
                 partitions[partition_of(slot.hash)].extend(changes.iter().filter(|change| change.weight != 0).copied());
             }
         }
+
         let batches: Vec<&RecordBatch> = self.batches.iter().collect();
         for (partition, changes) in partitions.iter().enumerate().filter(|(_, changes)| !changes.is_empty()) {
             let at: Vec<_> = changes.iter().map(|change| (change.batch as usize, change.row as usize)).collect();
@@ -221,6 +231,7 @@ impl Netting {
             let batch = DeltaBatch::new(rows, Weights::from_vec(changes.iter().map(|change| change.weight).collect()));
             self.spill.as_mut().map_or(Ok(()), |spill| spill.write(partition, &batch))?;
         }
+
         self.clear(0);
         self.last_keys = 0;
         Ok(())
@@ -234,6 +245,7 @@ impl Netting {
             } else if !self.batches.is_empty() {
                 return Ok(true);
             }
+
             let Some(blocks) = self.spill.as_mut().map(Spill::next_partition).transpose()?.flatten() else { return Ok(false) };
             for block in blocks {
                 if let Some(batch) = self.spill.as_mut().map(|spill| spill.read(block)).transpose()? {
@@ -275,6 +287,7 @@ impl Netting {
                 return self.assemble(&picked).map(Some);
             }
         }
+
         self.clear(if self.slots.len() + self.last_keys == 0 { IDLE_BYTES_MAX } else { KEPT_BYTES_MAX });
         Ok(None)
     }
@@ -283,6 +296,7 @@ impl Netting {
         self.last_keys = self.slots.len();
         self.batches.clear();
         self.held_bytes = 0;
+
         // Keep the buffers of a typical epoch; free those of a large one.
         if self.held_bytes() > kept_bytes_max {
             self.keys = Keys::default();
@@ -291,6 +305,7 @@ impl Netting {
             self.slots = Vec::new();
             self.changes = Vec::new();
         }
+
         self.key_bytes.clear();
         self.table.clear();
         self.slots.clear();
@@ -315,6 +330,7 @@ impl Netting {
                 picked.push(change, kind);
             }
         }
+
         Ok(picked)
     }
 
@@ -347,6 +363,7 @@ impl Netting {
     fn resolve(&mut self, slots: Range<usize>) -> Result<()> {
         self.resolved.clear();
         self.resolved_ends.clear();
+
         let mut all: Vec<Change> = Vec::new();
         let mut ends = Vec::new();
         for slot in self.slots[slots].iter().filter(|slot| slot.changes > 1) {
@@ -357,9 +374,11 @@ impl Netting {
             }
             ends.push(all.len());
         }
+
         if all.is_empty() {
             return Ok(());
         }
+
         let batches: Vec<&RecordBatch> = self.batches.iter().collect();
         let at: Vec<(usize, usize)> = all.iter().map(|change| (change.batch as usize, change.row as usize)).collect();
         let rows = interleave_rows(&batches, &at).map_err(|e| not_comparable(&e))?;
@@ -367,6 +386,7 @@ impl Netting {
         let order = |a: &usize, b: &usize| {
             columns.iter().map(|compare| compare(*a, *b)).find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
         };
+
         let mut group: Vec<usize> = Vec::new();
         let mut start = 0;
         for end in ends {
@@ -374,6 +394,7 @@ impl Netting {
             group.extend((start..end).filter(|row| all[*row].weight != DELETE_BY_KEY));
             group.sort_unstable_by(order);
             let first = self.resolved.len();
+
             for (i, row) in group.iter().enumerate() {
                 match self.resolved.last_mut() {
                     Some(last) if i > 0 && order(&group[i - 1], row).is_eq() => {
@@ -382,6 +403,7 @@ impl Netting {
                     _ => self.resolved.push(all[*row]),
                 }
             }
+
             let mut kept = first;
             for i in first..self.resolved.len() {
                 if self.resolved[i].weight != 0 {
@@ -389,11 +411,13 @@ impl Netting {
                     kept += 1;
                 }
             }
+
             self.resolved.truncate(kept);
             self.resolved.extend(all[start..end].iter().find(|change| change.weight == DELETE_BY_KEY));
             self.resolved_ends.push(self.resolved.len());
             start = end;
         }
+
         Ok(())
     }
 
@@ -406,6 +430,7 @@ impl Netting {
         if let Some(row) = old.or(new).or(group.first()).filter(|_| self.overwritten.is_some()) {
             picked.overwritten.push(((row.batch as usize, row.row as usize), old.is_none()));
         }
+
         let update = self.mode == ChangelogMode::Retract;
         if update {
             // A key has had several rows if an edit has only now made it unique.
@@ -416,6 +441,7 @@ impl Netting {
                 }
             }
         }
+
         match (old, new) {
             (Some(old), Some(new)) => {
                 if update {
@@ -432,12 +458,14 @@ impl Netting {
                 }
             }
         }
+
         let twice = new.filter(|new| new.weight > 1).into_iter().map(|new| (new, new.weight - 1));
         for (extra, times) in twice.chain(came.map(|change| (change, change.weight))) {
             for _ in 0..multiplicity(times)? {
                 rows.reject(self.duplicate(extra, &rows.node))?;
             }
         }
+
         Ok(())
     }
 
@@ -480,6 +508,7 @@ fn interleave_rows(batches: &[&RecordBatch], at: &[(usize, usize)]) -> Result<Re
     let Some(first) = batches.first().filter(|first| batches.iter().any(|other| other.schema_ref() != first.schema_ref())) else {
         return interleave_record_batch(batches, at);
     };
+
     let mut fields = Vec::new();
     let mut columns = Vec::new();
     for (index, field) in first.schema_ref().fields().iter().enumerate() {
@@ -487,6 +516,7 @@ fn interleave_rows(batches: &[&RecordBatch], at: &[(usize, usize)]) -> Result<Re
         fields.push(field.as_ref().clone().with_nullable(field.is_nullable() || values.null_count() > 0));
         columns.push(values);
     }
+
     RecordBatch::try_new(Schema::new(fields).into(), columns)
 }
 
@@ -533,6 +563,7 @@ mod tests {
                 all.push((changes.kinds.as_ref().map_or(RowKind::Insert, |kinds| kinds[row]), (k, v)));
             }
         }
+
         assert_eq!((net.changes.len(), net.batches.len()), (0, 0), "the next epoch begins empty");
         Ok(all)
     }
@@ -544,6 +575,7 @@ mod tests {
     #[test]
     fn an_update_carries_both_images_and_what_cancels_is_left_out() {
         use RowKind::{Delete, Insert, UpdateAfter, UpdateBefore};
+
         let input =
             [((1, 10), -1), ((1, 11), 1), ((2, 20), 1), ((3, 30), -1), ((4, 40), 1), ((4, 40), -1), ((1, 11), -1), ((1, 12), 1)];
         for (mode, expected) in [
@@ -615,6 +647,7 @@ mod tests {
         let rows: Vec<(Row, i64)> = (1..=n).map(|k| ((k, k), 1)).collect();
         net.add(batch(&rows)).expect("added");
         assert!(net.held_bytes() > 0);
+
         let mut rows = RowAccounts::default();
         let mut sizes = Vec::new();
         while let Some(changes) = net.drain(&mut rows).expect("drained") {
@@ -626,6 +659,7 @@ mod tests {
     #[test]
     fn a_spilled_epoch_gives_the_same_changes_within_its_memory() {
         const BYTES_MAX: usize = 16 << 10;
+
         let folder = tempfile::tempdir().expect("a folder");
         // Each key is inserted, then updated, deleted or left alone; one changes all the time.
         let keys = 1..=12_000;
@@ -634,6 +668,7 @@ mod tests {
             input.extend([((k, 0), -1), ((k, 1), 1)].into_iter().take(k as usize % 3));
             input.extend([((0, k - 1), -1), ((0, k), 1)]);
         }
+
         for key in [&[0][..], &[]] {
             let mut results = Vec::new();
             for spills in [false, true] {
@@ -641,6 +676,7 @@ mod tests {
                 if spills {
                     net.spill_to(folder.path().join("spill"), BYTES_MAX);
                 }
+
                 for epoch in [&input[..], &input[..7]] {
                     let mut peak = 0;
                     for rows in epoch.chunks(50) {
@@ -653,15 +689,19 @@ mod tests {
                     let rest = drain(&mut net, &mut RowAccounts::default()).expect("drained");
                     assert_eq!(first + rest.len(), if epoch.len() == 7 { 7 } else { 8002 });
                 }
+
                 for rows in input.chunks(50) {
                     net.add(batch(rows)).expect("added");
                 }
+
                 let mut changes = drain(&mut net, &mut RowAccounts::default()).expect("drained");
                 changes.sort_by_key(|(_, row)| *row);
                 results.push(changes);
             }
+
             assert!(results[0] == results[1], "key {key:?}");
         }
+
         assert_eq!(std::fs::read_dir(folder.path()).expect("listed").count(), 0);
     }
 
@@ -688,6 +728,7 @@ mod tests {
                     for part in deltas.chunks(3) {
                         net.add(batch(part)).expect("added");
                     }
+
                     let mut changes = drain(&mut net, &mut RowAccounts::default()).expect("no duplicates").into_iter();
                     let mut touched = Vec::new();
                     while let Some((kind, (k, v))) = changes.next() {
@@ -706,6 +747,7 @@ mod tests {
                             }
                         }
                     }
+
                     prop_assert_eq!(&written, &table);
                     let changed: Vec<i64> = (1..6).filter(|k| before.get(k) != table.get(k)).collect();
                     touched.sort_unstable();

@@ -91,10 +91,12 @@ impl Spill {
             self.level = partition.level;
             return Ok(Some(partition.blocks));
         }
+
         self.level = 0;
         if std::mem::take(&mut self.length) > 0 {
             self.file().and_then(|file| file.set_len(0)).map_err(|error| self.failed("truncate", &error))?;
         }
+
         Ok(None)
     }
 

@@ -169,6 +169,7 @@ impl SourceStage {
         if spec.watermark.is_none() {
             reader.ignore_event_time();
         }
+
         let idle_timeout_us = spec.watermark.as_ref().and_then(|watermark| watermark.idle_timeout_us);
         let idle_timeout = idle_timeout_us.map(|us| Duration::from_micros(us.max(0).unsigned_abs()));
         let manages_idleness = spec.watermark.is_some() && reader.manage_idleness(idle_timeout);
@@ -176,6 +177,7 @@ impl SourceStage {
         let keeps_watermarks = position.is_some() && spec.watermark.is_some();
         let keeps_time = capabilities.ring == Ring::Core && reader.epoch_end_us().is_some();
         let waker = if capabilities.ring == Ring::Core { CoreWaker::offer(&mut *reader, control, init.core) } else { None };
+
         let input = match capabilities.ring {
             Ring::Core => Input::Core(reader),
             Ring::Io => {
@@ -188,21 +190,25 @@ impl SourceStage {
                     keeps_watermarks,
                     follows_checkpoints: position.is_some() && capabilities.checkpoint_listener.is_some(),
                 };
+
                 // Aligned splits must not be decoded far ahead.
                 let polls_max = if drift.is_some() { POLLS_OF_ALIGNED_MAX } else { POLLS_MAX };
                 Input::Io(IoReader::spawn(node, reader, polls, polls_max, control)?)
             }
         };
+
         let mut splits = SplitWatermarks::new(idle_timeout_us.filter(|_| !manages_idleness));
         let (watermark, saved) = match resume {
             Resume::From(from) => (from.watermark_us.map_or(Watermark::MIN, Watermark), Saved::read(&from.numbers)),
             Resume::Never | Resume::Start => (Watermark::MIN, Saved::read(&[])),
         };
+
         // An exhausted reader reports the end of input again.
         if watermark < Watermark::MAX {
             splits.resume(watermark.max(saved.reached));
             splits.resume_splits(saved.splits);
         }
+
         let steps = (pace == Pace::Steps).then(|| Steps::new(watermark, splits.current().0));
         Ok(Self {
             source: spec.source.clone(),
@@ -377,10 +383,12 @@ impl SourceStage {
         self.held_back = true;
         // A retry time in the past would keep the core from sleeping.
         self.not_before_us = i64::MIN;
+
         // Rows that arrive meanwhile don't count for `has_news`.
         if let Input::Io(io) = &mut self.input {
             io.was_empty = false;
         }
+
         if let Some(waker) = &mut self.waker {
             waker.is_waiting = false;
         }
@@ -433,10 +441,12 @@ impl SourceStage {
         if self.ending.is_some() || self.reported_end_us.is_some() || now_us < self.not_before_us {
             return Ok(Polled::Nothing);
         }
+
         if self.waits_for_turn() {
             self.hold_back();
             return Ok(Polled::Nothing);
         }
+
         if let Some(drift) = self.drift.as_ref().filter(|_| !self.is_stopping) {
             self.holds_changed |= self.splits.hold_beyond(drift.limit_us());
             if self.holds_changed {
@@ -449,6 +459,7 @@ impl SourceStage {
                     Input::Io(io) => !io.hold(held),
                 };
             }
+
             // Other cores may be waiting for this one to take a split that has woken up.
             let may_wake = self.manages_idleness && matches!(&self.input, Input::Io(io) if !io.ring.is_empty());
             if self.splits.is_held() && !may_wake {
@@ -457,25 +468,30 @@ impl SourceStage {
                 return Ok(Polled::Nothing);
             }
         }
+
         self.not_before_us = i64::MIN;
         let mut events = std::mem::take(&mut self.events);
         let polled = self.read_events(now_us, rows_to_ask(rows_max, self.rows_in, self.bytes_in), &mut events)?;
         if let (true, Input::Core(reader)) = (self.keeps_time, &self.input) {
             self.reported_end_us = reader.epoch_end_us();
         }
+
         let has_events = !events.is_empty();
         self.awaits_end &= !has_events;
         for event in events.drain(..) {
             self.take(event, env, rows, out)?;
         }
+
         self.events = events;
         for (split, key) in self.reports.keys.drain(..) {
             self.splits.identify(split, key);
         }
+
         if has_events {
             // A reader's first events announce all its splits.
             self.splits.forget_unopened();
         }
+
         for (split, time) in self.reports.times.drain(..) {
             match time {
                 EventTime::Reached(us) if split == FUTURE_SPLITS => self.splits.resume(Watermark(us)),
@@ -483,16 +499,20 @@ impl SourceStage {
                 EventTime::Idle => self.splits.rest(split),
             }
         }
+
         if self.ending == Some(Ending::Finished) {
             self.splits.finish_all();
         }
+
         if let Some(steps) = self.steps.as_mut().filter(|_| polled == Polled::Some) {
             steps.advance(self.splits.current().0, self.ending == Some(Ending::Finished));
         }
+
         if let Some(drift) = &self.drift {
             let (watermark, idle) = self.splits.current();
             drift.publish((!idle && self.ending.is_none()).then_some(watermark));
         }
+
         Ok(polled)
     }
 
@@ -503,6 +523,7 @@ impl SourceStage {
                     self.starved = true;
                     return Ok(Polled::Nothing);
                 }
+
                 let polled = reader.poll(rows_max, events)?;
                 self.reports.collect(&mut **reader, events, self.keeps_watermarks);
                 self.time_reports += self.reports.times.len() as u64;
@@ -510,10 +531,12 @@ impl SourceStage {
                 if let Some(control) = self.unanswered.take() {
                     control.has_opened();
                 }
+
                 if let Some(position) = &mut self.position {
                     reader.position(&mut self.changed);
                     position.move_on(self.changed.drain(..));
                 }
+
                 match polled {
                     SourcePoll::More => self.retry_us = 0,
                     SourcePoll::Idle => {
@@ -549,6 +572,7 @@ impl SourceStage {
                 IoTaken::End(ending) => self.ending = Some(ending),
             },
         }
+
         Ok(Polled::Some)
     }
 
@@ -563,16 +587,19 @@ impl SourceStage {
                 if weights.len() != batch.num_rows() {
                     return Err(Diagnostic::new(Code::Internal, "the reader returned different numbers of rows and weights"));
                 }
+
                 self.rows_in += batch.num_rows() as u64 + rejected.len() as u64;
                 self.bytes_in += rows_bytes(&batch) as u64;
                 for bad in rejected {
                     rows.reject(bad)?;
                 }
+
                 let batch = DeltaBatch::new(batch, weights);
                 let mut parts = match &self.chain {
                     Some(chain) => chain.apply(batch, &mut ChainCx { time_us: self.time_us, watermark: self.watermark, rows })?,
                     None => vec![batch],
                 };
+
                 let mut watermark_us = None;
                 if let Some(spec) = &self.watermark_spec {
                     for part in &mut parts {
@@ -586,16 +613,19 @@ impl SourceStage {
                         }
                     }
                 }
+
                 self.has_skipped |= self.marks_unchanged && !rows.rejected.is_empty();
                 if self.has_skipped && self.marks_unchanged && parts.iter().any(lacks_values) {
                     return Err(stale_value());
                 }
+
                 self.splits.advance(split, watermark_us);
                 for part in parts {
                     out.emit(PORT_MAIN, part);
                 }
             }
         }
+
         Ok(())
     }
 
@@ -624,6 +654,7 @@ impl SourceStage {
         // A reader that controls time is polled once per epoch, however long it was held back before.
         let held_back = std::mem::take(&mut self.held_back) && !self.keeps_time;
         let starved = std::mem::take(&mut self.starved) & !held_back;
+
         let time_us = if self.keeps_time {
             self.not_before_us = i64::MIN;
             self.reported_end_us.take().unwrap_or(self.time_us)
@@ -634,6 +665,7 @@ impl SourceStage {
             self.tick = tick.next();
             self.schedule.time_us(tick)
         };
+
         self.ends_early = false;
         let (mut watermark, idle) = self.splits.cut(time_us.saturating_sub(self.time_us), starved);
         if let Some(steps) = &self.steps {
@@ -641,17 +673,20 @@ impl SourceStage {
         } else if self.watermark_spec.is_none() {
             watermark = if self.ending == Some(Ending::Finished) { Watermark::MAX } else { Watermark::MIN };
         }
+
         let mark =
             EpochMark { epoch: self.epoch, time_us, watermark: watermark.max(self.watermark), last: self.ending.is_some() };
         if let Some(drift) = &self.drift {
             drift.publish((!idle && self.ending.is_none()).then_some(mark.watermark));
         }
+
         self.source.planned().watermark_reached(mark.watermark.0);
         self.closed = mark.last;
         self.epoch = self.epoch.next();
         if let Input::Io(io) = &self.input {
             io.shared.epoch.store(self.epoch.0, Ordering::Release);
         }
+
         self.time_us = mark.time_us;
         self.watermark = mark.watermark;
         self.is_idle = idle && self.watermark_spec.is_some();
@@ -678,6 +713,7 @@ fn greatest(spec: &WatermarkSpec, batch: &DeltaBatch) -> Result<Option<i64>> {
     if batch.num_rows() == 0 {
         return Ok(None);
     }
+
     let values = spec.expr.evaluate(&batch.rows).and_then(|value| value.into_array(batch.num_rows())).map_err(|e| {
         let why = classify_without_values(&e).1;
         Diagnostic::new(Code::RowExpression, format!("cannot compute the watermark: {why}"))
@@ -706,17 +742,20 @@ fn refuse_future(
     if max(times).is_none_or(|latest| latest <= limit_us) {
         return Ok(batch);
     }
+
     let fits: Vec<bool> = (0..times.len()).map(|row| times.is_null(row) || times.value(row) <= limit_us).collect();
     for row in (0..fits.len()).filter(|row| !fits[*row]) {
         let message = format!("the event time is more than {} s ahead of the job's time", max_future_us / 1_000_000);
         rows.reject(refused(&batch.rows, row, &rows.node, Code::FutureEventTime, message))?;
     }
+
     let weights = match &batch.weights {
         Weights::Ones(_) => Weights::Ones(fits.iter().filter(|fits| **fits).count()),
         Weights::Signed(weights) => {
             Weights::Signed(weights.iter().zip(&fits).filter(|(_, fits)| **fits).map(|(weight, _)| *weight).collect())
         }
     };
+
     let rows = filter_record_batch(&batch.rows, &BooleanArray::from(fits))
         .map_err(|e| Diagnostic::new(Code::Internal, e.to_string()))?;
     Ok(DeltaBatch::new(rows, weights))
@@ -732,6 +771,7 @@ fn check_time_column(node: &NodeSpec, spec: &SourceSpec) -> Result<()> {
             format!("expected a time column of TIMESTAMP in microseconds, found {found}"),
         ));
     }
+
     Ok(())
 }
 

@@ -163,11 +163,13 @@ impl IoReader {
             Some(Step::Wait) => return IoTaken::Nothing,
             Some(Step::Take) | None => {}
         }
+
         let mut rows = 0;
         let mut bytes = 0;
         let mut any = false;
         let mut ending = None;
         let mut ended_step = false;
+
         // The reader may refill the ring as fast as it is emptied, and alignment is checked only between calls.
         let mut polls_left = self.ring.buffer().capacity();
         while polls_left > 0 && rows < rows_max && ending.is_none() && !ended_step && !(any && step.is_some()) {
@@ -178,18 +180,21 @@ impl IoReader {
                         // Rows have arrived since, so the idle report is stale.
                         reports.times.retain(|(_, time)| *time != EventTime::Idle);
                     }
+
                     for event in &handed.events {
                         // Reports apply after all events, and one of an earlier poll would open the split again.
                         if let SourceEvent::SplitFinished(finished) = event {
                             reports.times.retain(|(split, _)| split != finished);
                         }
                     }
+
                     self.time_reports += handed.reports.times.len() as u64;
                     reports.times.extend(handed.reports.times);
                     reports.keys.extend(handed.reports.keys);
                     events.extend(handed.events);
                     rows += handed.rows;
                     bytes += handed.bytes;
+
                     if let Some(position) = position {
                         position.move_on(handed.changed.into_iter());
                     }
@@ -201,11 +206,13 @@ impl IoReader {
                 Err(_) => break,
             }
         }
+
         self.was_empty = !any && ending.is_none();
         if any {
             self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             self.shared.wake.notify();
         }
+
         match ending {
             Some(why) => IoTaken::End(why),
             None if ended_step => IoTaken::Step,
@@ -257,6 +264,7 @@ fn read_on(
     let mut number = 0;
     let mut rows_max = polls.rows;
     io.wake.attach();
+
     let is_over = || control.is_aborted() || io.closed.load(Ordering::Acquire);
     loop {
         while ring.is_full() || io.queued_bytes.load(Ordering::Relaxed) >= QUEUED_BYTES_MAX {
@@ -266,39 +274,47 @@ fn read_on(
             let has_room = || !ring.is_full() && io.queued_bytes.load(Ordering::Relaxed) < QUEUED_BYTES_MAX;
             io.wake.sleep(Duration::from_millis(100), || has_room() || is_over());
         }
+
         if is_over() {
             return Ok(());
         }
+
         let mut ending = (control.is_stopped() && !reader.drain()).then_some(Ending::Stopped);
         if ending.is_none() {
             while let Ok(held) = holds.pop() {
                 reader.hold(&held);
             }
+
             // The epoch is read last, so it is no earlier than that of these polls.
             let taken_polls = io.taken_polls.load(Ordering::Acquire);
             reader.acknowledge(taken_polls, io.epoch.load(Ordering::Acquire).max(1));
             number += 1;
+
             let asked = Instant::now();
             let mut events = Vec::new();
             let mut reports = Reports::default();
             let answer = reader.poll(rows_max, &mut events)?;
             reports.collect(&mut *reader, &events, polls.keeps_watermarks);
+
             let was_first = std::mem::take(&mut is_first);
             if was_first {
                 control.has_opened();
             }
+
             if polls.keeps_position {
                 reader.position(&mut changed);
             }
             io.idle.store(answer == SourcePoll::Idle, Ordering::Relaxed);
             io.rows_left_out.store(reader.rows_left_out(), Ordering::Relaxed);
             io.report_split_name(&*reader);
+
             let has_position = polls.follows_checkpoints && (was_first || !changed.is_empty());
             let is_empty = if polls.is_in_lockstep {
                 answer == SourcePoll::Idle
             } else {
                 events.is_empty() && reports.times.is_empty() && !has_position
             };
+
             if !is_empty {
                 last_rows = asked;
                 let sizes = events.iter().map(|event| match event {
@@ -308,11 +324,13 @@ fn read_on(
                     }
                     SourceEvent::SplitOpened(_) | SourceEvent::SplitFinished(_) => (0, 0),
                 });
+
                 let (rows, bytes) = sizes.fold((0, 0), |sum, size| (sum.0 + size.0, sum.1 + size.1));
                 io.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
                 if rows > 0 {
                     rows_max = rows_to_ask(polls.rows, rows as u64, bytes as u64);
                 }
+
                 // A change of position without events goes with the next ones, as nothing was delivered in between.
                 let changed = std::mem::take(&mut changed);
                 let read_before = io.bytes_read.load(Ordering::Relaxed);
@@ -323,8 +341,10 @@ fn read_on(
                     io,
                     control,
                 );
+
                 control.wake_core(core);
             }
+
             io.bytes_read.store(reader.bytes_read(), Ordering::Release);
             match answer {
                 SourcePoll::Finished => ending = Some(Ending::Finished),
@@ -336,6 +356,7 @@ fn read_on(
                 SourcePoll::Idle | SourcePoll::More => {}
             }
         }
+
         if let Some(why) = ending {
             hand_over(&mut ring, IoMessage::End(why), io, control);
             control.wake_core(core);

@@ -60,15 +60,18 @@ pub(crate) fn redistribute(spec: &SourceSpec, old: &[NodeState], cores: usize, w
     let least = old.iter().map(watermark).min().unwrap_or(Watermark::MIN);
     let reached = old.iter().zip(&saved).map(|(state, saved)| saved.reached.max(watermark(state))).min();
     let mut splits: Vec<(u64, i64)> = saved.iter().flat_map(|saved| &saved.splits).copied().collect();
+
     // A core that was stopped before its first poll still has the watermarks of others.
     splits.sort_unstable_by_key(|(key, us)| (*key, std::cmp::Reverse(*us)));
     splits.dedup_by_key(|(key, _)| *key);
+
     let merged = Saved {
         reached: reached.filter(|reached| *reached > least).unwrap_or(Watermark::MIN),
         greatest_us: old.iter().filter_map(greatest_event_time).max(),
         has_skipped: saved.iter().any(|saved| saved.has_skipped),
         splits,
     };
+
     let first = old.first().cloned().unwrap_or_default();
     let common = NodeState { watermark_us: Some(least.0), numbers: merged.numbers(), position: Position::new(), ..first };
     let dealt = spec.source.capabilities().require_resumable()?.redistribute(&positions(old), cores, workers)?;
@@ -103,10 +106,12 @@ mod tests {
         let spec = SourceSpec { source, chain: None, watermark: None };
         let state = |us: i64, numbers: Vec<u64>| NodeState { watermark_us: Some(us), numbers, ..NodeState::default() };
         let ahead = Saved { greatest_us: Some(95), has_skipped: true, splits: vec![(7, 90), (8, -3)], ..Saved::NOTHING };
+
         // The last is in a step, as earlier versions stored it.
         let old = [state(i64::MAX, Vec::new()), state(80, ahead.numbers()), state(10, vec![20])];
         let new = redistribute(&spec, &redistribute(&spec, &old, 7, 1).unwrap(), 2, 1).unwrap();
         assert_eq!(new.len(), 2);
+
         for state in &new {
             assert_eq!((state.watermark_us, greatest_event_time(state)), (Some(10), Some(95)));
             assert_eq!(Saved::read(&state.numbers), Saved { reached: Watermark(20), ..ahead.clone() });

@@ -170,6 +170,7 @@ impl Query {
             };
             format!("{prefix}{at} AS ({query})")
         };
+
         let steps: Vec<String> = self.0.iter().enumerate().map(step).collect();
         format!("WITH {}\nSELECT k, a, b FROM {prefix}{}", steps.join(",\n  "), self.last())
     }
@@ -196,6 +197,7 @@ impl Query {
     pub fn needed(&self) -> Vec<BTreeSet<usize>> {
         let mut needed = vec![BTreeSet::new(); self.0.len()];
         needed[self.last()].extend(0..COLUMNS.len());
+
         for (at, step) in self.0.iter().enumerate().rev() {
             let own = needed[at].clone();
             let read: Vec<usize> = match step {
@@ -215,6 +217,7 @@ impl Query {
             };
             needed[at - 1].extend(read);
         }
+
         needed
     }
 
@@ -223,6 +226,7 @@ impl Query {
         if let Some((_, rows)) = given.filter(|(step, _)| *step == at) {
             return rows.clone();
         }
+
         let of = |step: usize| -> Vec<Row> {
             let copies = |(row, weight): (Row, i64)| vec![row; weight.max(0) as usize];
             self.rows(step, input, given).into_iter().flat_map(copies).collect()
@@ -235,6 +239,7 @@ impl Query {
             }
             groups.into_iter().filter(|((_, end), _)| end.is_none_or(|end| end <= input.watermark)).map(|(_, group)| group)
         };
+
         let rows: Vec<Row> = match &self.0[at] {
             Step::Table(table) => return input.tables[*table].clone(),
             Step::Nothing => of(at - 1),

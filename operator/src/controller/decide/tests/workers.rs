@@ -14,8 +14,10 @@ impl Three {
         let mut world = running(json!({"storage": {"size": "1Gi"}}));
         world.change(json!({"replicas": 3}));
         world.set.as_mut().unwrap().replicas = 3;
+
         let pod = world.pods[0].clone();
         world.pods = (0..3).map(|n| PodFacts { name: format!("orders-{n}"), uid: format!("pod-{n}"), ..pod.clone() }).collect();
+
         let mut three = Self { world, replies: Replies::new() };
         three.answer([WorkerState::Running; 3]);
         three.pass();
@@ -79,8 +81,10 @@ fn the_worker_that_the_majority_misses_is_named() {
     three.miss(2, &[0, 1], since);
     three.pass();
     three.pass();
+
     let message = &find(&three.world.status.conditions, "WorkerMissing").unwrap().message;
     assert_eq!(*message, format!("worker 2 (pod orders-2) has been missing since {since}: the other workers cannot reach it"));
+
     three.answer([WorkerState::Running; 3]);
     three.pass();
     assert!(find(&three.world.status.conditions, "WorkerMissing").is_none());
@@ -93,10 +97,12 @@ fn a_worker_that_is_loading_its_state_is_not_missing() {
     three.answer([WorkerState::Starting; 3]);
     three.miss(0, &[2], since);
     three.miss(1, &[2], since);
+
     three.reply(2).cluster = None;
     three.reply(2).standing_still = Some("waiting for its state from worker 0".to_owned());
     three.pass();
     three.pass();
+
     let conditions = &three.world.status.conditions;
     assert_eq!(find(conditions, "WorkerMissing"), None);
     assert_eq!(find(conditions, "Ready").unwrap().message, "orders-2 is waiting for its state from worker 0");
@@ -121,6 +127,7 @@ fn the_status_says_why_nobody_takes_over() {
     three.replies.insert(2, Err("timeout".into()));
     three.reply(1).cluster.as_mut().unwrap().takeover_obstacle = Some("the folder is not shared".to_owned());
     three.pass();
+
     for kind in ["WorkerMissing", "Ready"] {
         let message = &find(&three.world.status.conditions, kind).unwrap().message;
         assert!(message.ends_with("; no worker takes over: the folder is not shared"), "{message}");

@@ -110,6 +110,7 @@ impl World {
             (Some(_), _, _) => Worker::Unreachable("timeout".into()),
             (None, ..) => Worker::None,
         };
+
         Observed {
             target,
             image: "tiderace:1".into(),
@@ -148,6 +149,7 @@ impl World {
             reply.started_from = Some(from);
             reply.checkpoints_completed = self.checkpoints;
         }
+
         reply
     }
 
@@ -162,12 +164,15 @@ impl World {
         if acts == 0 {
             return decision;
         }
+
         self.status = decision.status.clone();
         self.events.extend(decision.events.clone());
+
         for action in decision.actions.iter().take(acts - 1) {
             self.log.push(format!("{action:?}"));
             self.act(action);
         }
+
         decision
     }
 
@@ -175,11 +180,13 @@ impl World {
         for action in &decision.actions {
             assert!(!action.touches_workers() || decision.status.operation.is_some(), "{action:?} without an operation");
         }
+
         let orders = decision.status.operation.iter().filter_map(|operation| operation.order.as_ref());
         for order in orders.chain(&decision.status.state.order) {
             assert!(!self.follows_orders || order.policy == StatePolicy::Keep, "nobody agreed to {order:?}");
         }
         assert!(decision.status.epoch >= self.status.epoch, "the epoch went back");
+
         for list in [&decision.status.conditions] {
             let is_true = |kind: &str| super::is_true(list, kind);
             assert!(!(is_true("Stalled") && is_true("Reconciling")), "both Stalled and Reconciling");
@@ -212,6 +219,7 @@ impl World {
                 if self.set.as_ref().map(|set| set.resource_version.clone()) != *seen {
                     return; // refused by the API server
                 }
+
                 let claim_size = match &self.set {
                     Some(set) => set.claim_size.clone(),
                     None => self.job.spec.storage.as_ref().map(|s| s.size.to_string()),
@@ -295,9 +303,11 @@ impl World {
                     column: Some(8),
                 }]
             };
+
             let mut reply = PlanCheckReply::new(self.plan_is_good, "0.1.0");
             reply.plan_hash = self.plan_is_good.then(|| "sha256:1".into());
             reply.errors = errors;
+
             if self.follows_orders {
                 let outcome = if self.revision.ends_with(['1', '3']) { StateOutcome::Dropped } else { StateOutcome::Kept };
                 reply.checkpoint_format = Some(CHECKPOINT_FORMAT);
@@ -305,10 +315,12 @@ impl World {
             }
             self.check = Check::Done(reply);
         }
+
         let replicas = self.set.as_ref().map_or(0, |set| set.replicas);
         if !self.node_is_lost {
             self.pods.retain(|p| !p.is_deleting);
         }
+
         if replicas == 0 && self.set.is_some() {
             for pod in &mut self.pods {
                 pod.is_deleting = true;
@@ -316,6 +328,7 @@ impl World {
             }
             return;
         }
+
         if self.pods.is_empty() && replicas > 0 {
             let set = self.set.clone().unwrap();
             self.uids += 1;
@@ -327,6 +340,7 @@ impl World {
                 created_at: Some(self.now),
                 ..PodFacts::default()
             });
+
             if let Some(size) = set.claim_size
                 && self.claims.is_empty()
             {
@@ -360,6 +374,7 @@ impl World {
                 }
             }
         }
+
         let epochs: BTreeSet<u64> = self.pods.iter().map(|p| p.epoch).collect();
         assert!(epochs.len() <= 1, "two epochs alive: {epochs:?}\n{}", self.log.join("\n"));
     }

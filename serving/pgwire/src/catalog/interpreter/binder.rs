@@ -194,6 +194,7 @@ impl Binder {
                 return Ok(Scalar::column(table.columns[at].1.clone(), table.slot, at));
             }
         }
+
         Err(Error::new(Code::UnknownColumn, format!("column `{}` does not exist", ObjectName::from(path.to_vec()))))
     }
 }

@@ -43,6 +43,7 @@ impl Binder {
             (FunctionArguments::List(list), None) => list,
             _ => return Err(unsupported(call)),
         };
+
         let arguments = self.arguments(&list.args)?;
         let Some((pg_type, fold)) = aggregate(&name, &arguments)? else {
             if call.filter.is_some() || !list.clauses.is_empty() || list.duplicate_treatment.is_some() {
@@ -53,17 +54,20 @@ impl Binder {
             self.scope.sets.push((slot, list));
             return Ok(Scalar::column(element, slot, 0));
         };
+
         let order = match &list.clauses[..] {
             [] => &[][..],
             [FunctionArgumentClause::OrderBy(order)] => order,
             _ => return Err(unsupported(call)),
         };
+
         let keys = self.all(order.iter().map(|key| &key.expr))?;
         let sorting = Sorting::new(order);
         let slot = self.new_slot()?;
         let filter = call.filter.as_ref().map(|filter| self.typed(filter, &Type::BOOL)).transpose()?;
         let is_distinct = list.duplicate_treatment == Some(DuplicateTreatment::Distinct);
         let keeps_nulls = name == "array_agg";
+
         let compute = move |state: &mut State, frames: &[Frame]| {
             let mut rows = Vec::new();
             let mut seen = BTreeSet::new();
@@ -73,6 +77,7 @@ impl Binder {
                     rows.push((row(state, &keys)?, row(state, &arguments)?));
                 }
             }
+
             rows.retain(|(_, row)| (keeps_nulls || !row[0].is_null()) && (!is_distinct || seen.insert(row.clone())));
             rows.sort_by(|a, b| {
                 sorting.compare(&a.0, &b.0).then_with(|| is_distinct.then_some(&a.1).cmp(&is_distinct.then_some(&b.1)))
@@ -88,6 +93,7 @@ impl Binder {
         let keys = self.all(window.order_by.iter().map(|key| &key.expr))?;
         let sorting = Sorting::new(&window.order_by);
         let slot = self.new_slot()?;
+
         let compute = move |state: &mut State, frames: &[Frame]| {
             let mut partitions = BTreeMap::<_, Vec<_>>::new();
             let mut numbers = vec![Value::Null; frames.len()];
@@ -95,12 +101,14 @@ impl Binder {
                 enter(state, frame);
                 partitions.entry(row(state, &partition)?).or_default().push((row(state, &keys)?, at));
             }
+
             for mut rows in partitions.into_values() {
                 rows.sort_by(|a, b| sorting.compare(&a.0, &b.0));
                 for (number, (_, at)) in (1..).zip(rows) {
                     numbers[at] = Value::Number(number);
                 }
             }
+
             Ok(numbers)
         };
         self.scope.windows.push((slot, Box::new(compute)));
@@ -112,6 +120,7 @@ impl Binder {
         let list = |body: Box<dyn Fn(&[Value]) -> Option<Value>>, all: Vec<Scalar>| {
             Scalar::call(Type::RECORD, all, move |_, all| Ok(body(all).into()))
         };
+
         Ok(Some(match (name, arguments, arguments.first().map(|first| Kind::of(&first.pg_type))) {
             ("unnest", [array], Some(Kind::List { element, .. })) => (element, array.clone()),
             ("generate_subscripts", [_, _], Some(Kind::List { is_vector, .. })) => {

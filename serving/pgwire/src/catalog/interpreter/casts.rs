@@ -56,6 +56,7 @@ impl Binder {
             }
             _ => {}
         }
+
         Ok(Scalar::call(to.clone(), vec![value], move |state, values| cast(&state.objects, &values[0], &from, &to)))
     }
 
@@ -113,6 +114,7 @@ fn text(objects: &Objects, value: &Value, pg_type: &Type) -> String {
             || !item.is_null() && plain.eq_ignore_ascii_case("null");
         if needs_quotes { format!("\"{}\"", plain.replace('\\', r"\\").replace('"', "\\\"")) } else { plain }
     };
+
     match (value, Kind::of(pg_type)) {
         (Value::Null, _) => "NULL".to_owned(),
         (Value::Flag(flag), _) => flag.to_string(),

@@ -72,6 +72,7 @@ impl Binder {
         let is =
             |value: Scalar, wanted: Value| Scalar::new(Type::BOOL, move |state| Ok(((value.value)(state)? == wanted).into()));
         let is_negated = matches!(expr, Expr::IsNotNull(_) | Expr::IsNotTrue(_) | Expr::IsNotFalse(_) | Expr::IsDistinctFrom(..));
+
         Ok(match expr {
             Expr::UnaryOp { op: UnaryOperator::Not, expr } => (self.typed(expr, &Type::BOOL)?, true),
             Expr::IsNull(inner) | Expr::IsNotNull(inner) => (is(self.scalar(inner)?, Value::Null), is_negated),
@@ -147,10 +148,12 @@ impl Binder {
                     .filter(|number| (1..=PARAMETERS_MAX).contains(number))
                     .ok_or_else(|| unsupported(name))?;
                 self.parameters.resize(self.parameters.len().max(number), None);
+
                 let pg_type = self.parameters[number - 1].clone().unwrap_or(Type::UNKNOWN);
                 if Kind::of(&pg_type) == Kind::Other || pg_type == Type::FLOAT4 {
                     return Err(unsupported(pg_type));
                 }
+
                 let missing = move || Error::request("42P02", format!("there is no value for parameter ${number}"));
                 let value = Scalar::new(pg_type, move |state| state.parameters.get(number - 1).cloned().ok_or_else(missing));
                 return Ok(Scalar { shape: Shape::Parameter(number - 1), ..value });
@@ -166,6 +169,7 @@ impl Binder {
             path.push(name.clone());
             chain = rest;
         }
+
         let mut value = if path.is_empty() { self.scalar(root) } else { self.column(&path) }?;
         for access in chain {
             let (pg_type, index, first) = match (access, Kind::of(&value.pg_type)) {
@@ -178,11 +182,13 @@ impl Binder {
                 }
                 _ => return Err(unsupported(access)),
             };
+
             let item = move |both: &[Value]| {
                 both[0].items()?.get(usize::try_from(both[1].number()?).ok()?.checked_sub(first.into())?).cloned()
             };
             value = Scalar::call(pg_type, vec![value, index], move |_, both| Ok(item(both).into()));
         }
+
         Ok(value)
     }
 
@@ -195,8 +201,10 @@ impl Binder {
                 None => self.coerce(condition, &Type::BOOL)?,
             });
         }
+
         let (pg_type, results) =
             self.all(branches.iter().map(|branch| &branch.result).chain(otherwise)).and_then(|all| self.unify(all))?;
+
         Ok(Scalar::new(pg_type, move |state| {
             for (at, result) in results.iter().enumerate() {
                 if conditions.get(at).map_or(Ok(true), |condition| condition.holds(state))? {

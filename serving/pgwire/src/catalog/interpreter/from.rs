@@ -52,12 +52,14 @@ pub(super) fn run(joins: &[Join], state: &mut State, emit: &mut Emit<'_>) -> Res
         has_match |= is_match;
         if is_match { pass(state) } else { Ok(()) }
     })?;
+
     if join.is_outer && !has_match {
         for slot in &join.slots {
             state.slots[*slot] = Row::default();
         }
         pass(state)?;
     }
+
     Ok(())
 }
 
@@ -71,6 +73,7 @@ impl Join {
             Input::Nested(joins) => return run(joins, state, emit),
             Input::Table(relation, index) => (relation, index),
         };
+
         let mut rows = (relation.rows)(state)?;
         if let Some((at, key)) = self.lookup().filter(|_| relation.outer.is_empty()) {
             state.charge(if index.get().is_none() { 4 * size_of_val(&*rows) } else { 0 })?;
@@ -81,6 +84,7 @@ impl Join {
             });
             rows = index.get(&(key.value)(state)?).cloned().unwrap_or_default();
         }
+
         rows.iter().try_for_each(|row| {
             state.slots[self.slots[0]] = row.clone();
             state.charge(0).and_then(|()| emit(state))
@@ -93,6 +97,7 @@ impl Join {
             .conditions
             .iter()
             .filter_map(|condition| if let Shape::Equality(both) = &condition.shape { Some(both) } else { None });
+
         equalities.flat_map(|both| [(&both[0], &both[1]), (&both[1], &both[0])]).find_map(|(own, key)| {
             match (&own.shape, &key.shape) {
                 (Shape::Column { slot, at }, Shape::Column { slot: other, .. }) if *slot == self.slots[0] && other != slot => {
@@ -118,6 +123,7 @@ impl Binder {
         for tables in from {
             joins.extend(self.joins(tables)?);
         }
+
         for part in condition.into_iter().flat_map(conjuncts) {
             let first_use = self.used.len();
             let condition = self.typed(part, &Type::BOOL)?;
@@ -125,6 +131,7 @@ impl Binder {
             let join = &mut joins[last.unwrap_or(0)];
             if join.is_outer { &mut join.filters } else { &mut join.conditions }.push(condition);
         }
+
         Ok(joins)
     }
 
@@ -136,6 +143,7 @@ impl Binder {
                 JoinOperator::Left(on) | JoinOperator::LeftOuter(on) => (true, on),
                 _ => return Err(unsupported(written)),
             };
+
             let join = self.factor(&written.relation)?;
             let conditions: Result<_> = match constraint {
                 JoinConstraint::On(condition) => {
@@ -149,6 +157,7 @@ impl Binder {
             };
             joins.push(Join { is_outer, conditions: conditions?, ..join });
         }
+
         Ok(joins)
     }
 
@@ -196,6 +205,7 @@ impl Binder {
             ),
             other => return Err(unsupported(other)),
         };
+
         let name = alias.as_ref().map_or(name, |alias| rename(&mut relation, alias));
         let slot = self.new_slot()?;
         self.count_columns(relation.columns.len())?;
@@ -209,10 +219,12 @@ impl Binder {
             self.used.extend(&relation.outer);
             return Ok(relation.clone());
         }
+
         let table = Definition::find(schema.as_deref(), &name)
             .ok_or_else(|| Error::new(Code::UnknownView, "not a table of the catalog"))?;
         let columns = table.columns.iter().map(|(name, pg_type, _)| (*name, pg_type.clone())).chain(SYSTEM_COLUMNS);
         let columns = columns.map(|(name, pg_type)| (name.to_owned(), pg_type)).collect();
+
         let rows = move |state: &mut State| {
             let whole = |row: Row| row.iter().cloned().chain([table.oid.into(), 1.into()]).collect();
             let rows = Vec::from_iter(crate::catalog::rows(&state.objects, table).into_iter().map(whole));
@@ -242,12 +254,14 @@ impl Binder {
                 ("unnest", _) => arguments.chunks(1).collect(),
                 _ => vec![&arguments[..]],
             };
+
             for arguments in calls {
                 let as_list = |one: Scalar| {
                     (one.pg_type.clone(), Scalar::call(Type::RECORD, vec![one], |_, one| Ok(Value::List(one.into()))))
                 };
                 let (pg_type, list) =
                     binder.set(name, arguments)?.map_or_else(|| binder.function(name, arguments.to_vec()).map(as_list), Ok)?;
+
                 let own = if name == "pg_partition_ancestors" {
                     "relid".to_owned()
                 } else {
@@ -256,6 +270,7 @@ impl Binder {
                 columns.push((own, pg_type));
                 lists.push(list);
             }
+
             columns.extend(is_numbered.then(|| ("ordinality".to_owned(), Type::INT8)));
             let rows = move |state: &mut State| {
                 let lists = values(state, &lists)?;

@@ -75,6 +75,7 @@ impl Interpreted {
         for value in parameters {
             state.parameters.extend(Value::from_array(&value.to_array().map_err(Error::protocol)?)?);
         }
+
         let rows = (self.relation.rows)(&mut state)?;
         let schema = self.schema();
         let mut columns = Vec::new();
@@ -82,6 +83,7 @@ impl Interpreted {
             let values = rows.iter().map(|row| casts::cast(&state.objects, &row[at], pg_type, &sent(pg_type)));
             columns.push(Value::to_array(&Vec::from_iter(&values.collect::<Result<Vec<_>>>()?), schema.field(at).data_type())?);
         }
+
         let options = RecordBatchOptions::new().with_row_count(Some(rows.len()));
         Ok((RecordBatch::try_new_with_options(Arc::new(schema), columns, &options)?, state.assignments))
     }

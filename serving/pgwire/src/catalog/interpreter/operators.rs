@@ -64,6 +64,7 @@ impl Binder {
             "@>" => return self.function("arraycontains", vec![left, right]),
             _ => return self.arithmetic(left, symbol, right),
         };
+
         let (_, both) = self.unify(vec![left, right])?;
         let shape = if symbol == "=" { Shape::Equality(Rc::new([both[0].clone(), both[1].clone()])) } else { Shape::Other };
         let compared = Scalar::call(Type::BOOL, both, move |_, both| {
@@ -89,6 +90,7 @@ impl Binder {
             "<<" => |a, b| Some(a << (b & 63)),
             _ => return Err(unsupported(symbol)),
         };
+
         Ok(Scalar::call(pg_type, both, move |_, both| match *both {
             [Value::Number(a), Value::Number(b)] => compute(a, b).map(Value::Number).ok_or_else(|| match b {
                 0 => Error::new(Code::DivisionByZero, "division by zero"),
@@ -119,6 +121,7 @@ impl Binder {
                 Ok(both.iter().map(Value::text).collect::<Option<String>>().into())
             }));
         }
+
         let (pg_type, both) = self.unify(vec![left, right])?;
         Ok(Scalar::call(pg_type, both, |_, both| match both {
             [Value::Null, Value::Null] => Ok(Value::Null),
@@ -139,6 +142,7 @@ impl Binder {
                 }
             }
         };
+
         let slot = self.new_slot()?;
         let test = self.operator(left, symbol, Scalar::column(element, slot, 0))?;
         Ok(Scalar::call(Type::BOOL, vec![list], move |state, list| {

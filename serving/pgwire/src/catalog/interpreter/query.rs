@@ -25,11 +25,13 @@ impl Binder {
             Some(OrderByKind::Expressions(order)) => &order[..],
             None => &[],
         };
+
         let bounds = match &query.limit_clause {
             Some(LimitClause::LimitOffset { limit, offset, .. }) => [offset.as_ref().map(|offset| &offset.value), limit.as_ref()],
             Some(other) => return Err(unsupported(other)),
             None => [None; 2],
         };
+
         self.relation(|binder| {
             let outer_names = binder.named.len();
             if let Some(with) = &query.with {
@@ -37,6 +39,7 @@ impl Binder {
                     binder.define(named, with.recursive)?;
                 }
             }
+
             let (columns, rows) = binder.ordered(&query.body, order)?;
             let [offset, limit] = bounds.map(|bound| {
                 bound.map_or(Ok(Scalar::constant(Type::INT8, Value::Null)), |bound| binder.typed(bound, &Type::INT8))
@@ -44,6 +47,7 @@ impl Binder {
             let offset = offset?.value;
             let limit = limit?.value;
             binder.named.truncate(outer_names);
+
             let limited = move |state: &mut State| {
                 let [offset, limit] =
                     [offset(state)?, limit(state)?].map(|bound| bound.number().map(|count| count.max(0) as usize));
@@ -73,11 +77,13 @@ impl Binder {
             Rc::new(move |state: &mut State| Ok(state.slots[slot].iter().filter_map(Value::items).map(Row::from).collect()));
         let mut previous = Relation { columns: first.0.clone(), rows, outer: vec![slot] };
         self.named.push((rename(&mut previous, &named.alias), previous));
+
         let (columns, parts) = aligned(vec![first, self.ordered(next, &[])?])?;
         self.named.pop();
         if !self.used[first_use..].contains(&slot) || named.query.order_by.is_some() || named.query.limit_clause.is_some() {
             return Err(unsupported(named));
         }
+
         let rows = move |state: &mut State| {
             let mut all = Vec::new();
             let mut seen = BTreeSet::new();
@@ -122,6 +128,7 @@ impl Binder {
             }
             other => return Err(unsupported(other)),
         }
+
         let (columns, parts) = aligned(parts)?;
         let sorting = Sorting::new(order);
         let keys = order
@@ -137,6 +144,7 @@ impl Binder {
                 Some(SetOperator::Intersect) => Vec::from_iter(&set(0) & &set(1)),
                 Some(SetOperator::Except | SetOperator::Minus) => Vec::from_iter(&set(0) - &set(1)),
             };
+
             let key = |row: &Row| Vec::from_iter(keys.iter().map(|at| row[*at].clone()));
             rows.sort_by(|a, b| sorting.compare(&key(a), &key(b)));
             Ok(rows)
@@ -156,6 +164,7 @@ fn aligned(parts: Vec<Bound>) -> Result<(Columns, Vec<Compute<Vec<Row>>>)> {
             common(so_far, own).map(|wider| *so_far = wider)?;
         }
     }
+
     let converted = Vec::from_iter(parts.into_iter().map(|(own, rows)| {
         let casts = Vec::from_iter(own.into_iter().zip(&columns).map(|((_, from), (_, to))| (from, to.clone())));
         Rc::new(move |state: &mut State| {

@@ -16,6 +16,7 @@ impl Binder {
             Error::new(Code::UnknownFunction, format!("function `{name}` with these arguments does not exist for the catalog"))
         };
         let kinds = Vec::from_iter(all.iter().map(|one| Kind::of(&one.pg_type)));
+
         let (pg_type, body): (Type, Body) = match (name, &kinds[..]) {
             ("pg_typeof", [_]) => return Ok(Scalar::constant(Type::REGTYPE, all[0].pg_type.oid().into())),
             ("set_config", [_, _, _]) => {
@@ -81,6 +82,7 @@ fn of_array(name: &str, count: usize) -> Option<Body> {
     fn length(call: Call<'_>) -> Option<i64> {
         Some(items(call)?.len() as i64).filter(|length| *length > 0 && call.number(1) == Some(1))
     }
+
     let body: Body = match (name, count) {
         ("cardinality", 1) => |call| some(items(call)?.len() as i64),
         ("array_length", 2) => |call| some(length(call)),
@@ -124,6 +126,7 @@ fn of_text(name: &str, count: usize) -> Option<(Vec<Type>, Type, Body)> {
         }),
         _ => return None,
     };
+
     let parameters = match name {
         "array_to_string" => vec![Type::TEXT_ARRAY, Type::TEXT],
         "substring" | "substr" => vec![Type::TEXT, Type::INT4],
@@ -157,6 +160,7 @@ fn json_object(call: Call<'_>) -> Option<Value> {
             other => other.text().into(),
         }
     }
+
     some(format!("{{{}}}", joined(call.arguments.chunks(2).map(|pair| format!("{} : {}", json(&pair[0]), json(&pair[1]))), ", ")))
 }
 

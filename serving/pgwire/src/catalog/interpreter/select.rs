@@ -60,12 +60,15 @@ impl Binder {
             && select.qualify.is_none()
             && select.named_window.is_empty()
             && select.sort_by.is_empty();
+
         let GroupByExpr::Expressions(grouped, _) = &select.group_by else { return Err(unsupported(&select.group_by)) };
         self.outer_scopes.push(std::mem::take(&mut self.scope));
+
         let joins = self.from(&select.from, select.selection.as_ref())?;
         if !is_plain || self.scope.aggregates.len() + self.scope.windows.len() + self.scope.sets.len() > 0 {
             return Err(unsupported(select));
         }
+
         let items = select.projection.iter().map(|item| self.item(item)).collect::<Result<Vec<_>>>()?;
         let (columns, outputs): (Columns, Vec<_>) =
             items.into_iter().flatten().map(|(name, value)| ((name, value.pg_type.clone()), value)).unzip();
@@ -78,11 +81,13 @@ impl Binder {
         let groups = grouped.iter().map(group).collect::<Result<_>>()?;
         let having = select.having.as_ref().map(|having| self.typed(having, &Type::BOOL)).transpose()?;
         let keys = order.iter().map(|one| key(self, &one.expr)).collect::<Result<_>>()?;
+
         let distinct = match &select.distinct {
             None | Some(Distinct::All) => Vec::new(),
             Some(Distinct::Distinct) => outputs.clone(),
             Some(Distinct::On(all)) => all.iter().map(|one| key(self, one)).collect::<Result<_>>()?,
         };
+
         let scope = std::mem::replace(&mut self.scope, self.outer_scopes.pop().unwrap_or_default());
         let select = Select { joins, scope, groups, having, outputs, distinct, keys, sorting: Sorting::new(order) };
         Ok((columns, Rc::new(move |state| select.run(state))))
@@ -103,6 +108,7 @@ impl Binder {
             SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), _) => Some(parts(name).1),
             _ => return Err(unsupported(item)),
         };
+
         let mut all = Vec::new();
         for table in self.scope.tables.iter().filter(|table| wanted.as_ref().is_none_or(|name| *name == table.name)) {
             let shown =
@@ -110,6 +116,7 @@ impl Binder {
             let shown = shown.filter(|(_, (name, _))| from::SYSTEM_COLUMNS.iter().all(|(system, _)| system != name));
             all.extend(shown.map(|(at, (name, pg_type))| (name.clone(), Scalar::column(pg_type.clone(), table.slot, at))));
         }
+
         if all.is_empty() { Err(unsupported(item)) } else { self.count_columns(all.len()).map(|()| all) }
     }
 }
@@ -122,16 +129,20 @@ impl Select {
             frames.push(tables.iter().map(|table| (table.slot, state.slots[table.slot].clone())).collect());
             state.charge(size_of::<Frame>() * (2 + tables.len() + 3 * (aggregates.len() + windows.len())))
         })?;
+
         if !aggregates.is_empty() || !self.groups.is_empty() || self.having.is_some() {
             frames = self.group(state, frames)?;
         }
+
         for (slot, window) in windows {
             for (value, frame) in window(state, &frames)?.into_iter().zip(&mut frames) {
                 frame.push((*slot, [value].into()));
             }
         }
+
         let mut rows = Vec::new();
         let mut seen = BTreeSet::new();
+
         for frame in &frames {
             enter(state, frame);
             let lists = sets.iter().map(|(_, list)| (list.value)(state)).collect::<Result<Vec<_>>>()?;
@@ -142,6 +153,7 @@ impl Select {
                 rows.push([row(state, &self.keys)?, row(state, &self.distinct)?, row(state, &self.outputs)?]);
             }
         }
+
         rows.sort_by(|[a, ..], [b, ..]| self.sorting.compare(a, b));
         Ok(rows
             .into_iter()
@@ -153,10 +165,12 @@ impl Select {
     fn group(&self, state: &mut State, frames: Vec<Frame>) -> Result<Vec<Frame>> {
         let mut groups = BTreeMap::<Row, Vec<Frame>>::from_iter(self.groups.is_empty().then(Default::default));
         let mut passed = Vec::new();
+
         for frame in frames {
             enter(state, &frame);
             groups.entry(row(state, &self.groups)?).or_default().push(frame);
         }
+
         for frames in groups.values() {
             let mut group = frames.first().cloned().unwrap_or_default();
             for (slot, aggregate) in &self.scope.aggregates {
@@ -165,6 +179,7 @@ impl Select {
             enter(state, &group);
             passed.extend(self.having.as_ref().map_or(Ok(true), |having| having.holds(state))?.then_some(group));
         }
+
         Ok(passed)
     }
 }

@@ -84,6 +84,7 @@ impl State {
             }
             self.patterns.insert(text.to_owned(), built.map_err(|error| Error::new(Code::InvalidArgument, error.to_string()))?);
         }
+
         Ok(&self.patterns[text])
     }
 }

@@ -28,6 +28,7 @@ fn writer(array: &ArrayRef, has_documents: bool, style: Style) -> Result<Writer>
             style,
         )
     };
+
     let range = |offsets: &[i32], row: usize| offsets[row] as usize..offsets[row + 1] as usize;
     let write: Writer = match array.data_type() {
         DataType::List(item) => {
@@ -62,6 +63,7 @@ fn writer(array: &ArrayRef, has_documents: bool, style: Style) -> Result<Writer>
             })
         }
     };
+
     let nulls = array.logical_nulls();
     Ok(Box::new(move |row, out| {
         match &nulls {

@@ -143,9 +143,11 @@ impl<'a> Json<'a> {
                 return Ok(());
             }
         };
+
         let new_line =
             |depth, out: &mut String| out.extend((form == Form::Pretty).then(|| format!("\n{}", "    ".repeat(depth))));
         out.push(open);
+
         for (at, (key, value)) in
             parts.filter(|(key, value)| form != Form::Stripped || key.is_none() || *value != "null").enumerate()
         {
@@ -158,6 +160,7 @@ impl<'a> Json<'a> {
             part(value, out)?;
             check_length(out.len())?;
         }
+
         new_line(depth, out);
         out.push(close);
         Ok(())
@@ -202,6 +205,7 @@ pub(super) fn sort_key(text: &str, depth: usize, out: &mut String) -> Result<()>
             }
         }
     }
+
     check_length(out.len())
 }
 
@@ -225,6 +229,7 @@ impl Number {
         let exponent =
             exponent.ok_or_else(|| Error::new(Code::Overflow, format!("the JSON number {text:.40} is out of range")))?;
         let all = [whole, fraction].concat();
+
         let scale = fraction.len() as i64 - exponent;
         let digits = all.trim_matches('0').to_owned();
         let point = if digits.is_empty() { 0 } else { all.trim_start_matches('0').len() as i64 - scale };

@@ -67,12 +67,14 @@ pub(super) fn function(name: &str, style: Style) -> Option<Function> {
         "json_set" => (Type::JSONB, 3..=4, replace),
         _ => return None,
     };
+
     let result = match pg_type {
         Type::RECORD_ARRAY => Field::new(name, DataType::new_list(DataType::Struct(member_fields()), true), true),
         _ => types::field(name, &pg_type),
     };
     let function =
         Function::new(result, Volatility::Immutable, move |input| body(&Call { input, style, is_text })).taking(counts);
+
     // It stands in for a column, whose mark must stay.
     Some(if name == "json_unique" { function.returning(|_| types::field("unique", &Type::JSON)) } else { function })
 }
@@ -141,6 +143,7 @@ impl Call<'_> {
                 let text = cell(texts, row).unwrap_or("null");
                 let is_key = open == "{" && at.is_multiple_of(2);
                 out.extend((at > 0).then_some(if at.is_multiple_of(2) { separator } else { link }));
+
                 if is_key && (text.starts_with(['n', '[', '{']) || at + 1 == columns.len()) {
                     return Err(Error::new(
                         Code::InvalidArgument,
@@ -151,8 +154,10 @@ impl Call<'_> {
                 } else {
                     out.push_str(text);
                 }
+
                 check_length(out.len())?;
             }
+
             out.push_str(close);
             Ok(true)
         })
@@ -172,6 +177,7 @@ fn without_element(call: &Call<'_>) -> Result<ArrayRef> {
     let keys = call.keys(1)?;
     let unwanted = call.input.texts(2)?;
     let (item, offsets, texts, nulls) = lists.into_parts();
+
     let mut is_kept = vec![false; texts.len()];
     let mut lengths = Vec::new();
     for row in 0..call.input.rows {
@@ -181,6 +187,7 @@ fn without_element(call: &Call<'_>) -> Result<ArrayRef> {
         }
         lengths.push(own.iter().filter(|kept| **kept).count());
     }
+
     Ok(Arc::new(ListArray::try_new(item, OffsetBuffer::from_lengths(lengths), filter(&texts, &is_kept.into())?, nulls)?))
 }
 
@@ -228,10 +235,12 @@ fn parts(call: &Call<'_>, has_keys: bool) -> Result<ArrayRef> {
     let mut values = StringViewBuilder::new();
     let mut lengths = Vec::new();
     let mut bytes = 0;
+
     for text in &call.documents(0)? {
         // An element of two bytes takes 16.
         bytes += 8 * text.map_or(0, str::len);
         check_length(bytes)?;
+
         let parts = match text.map(Json::read) {
             Some(Json::Array(items)) if !has_keys => items,
             Some(Json::Object(members)) if has_keys => {
@@ -246,10 +255,12 @@ fn parts(call: &Call<'_>, has_keys: bool) -> Result<ArrayRef> {
         lengths.push(parts.len());
         values.extend(parts.into_iter().map(|part| shown(part, call.is_text)));
     }
+
     let mut items: ArrayRef = Arc::new(values.finish());
     if has_keys {
         items = Arc::new(StructArray::try_new(member_fields(), vec![Arc::new(keys.finish()), items], None)?);
     }
+
     let item = Arc::new(Field::new_list_field(items.data_type().clone(), true));
     Ok(Arc::new(ListArray::try_new(item, OffsetBuffer::from_lengths(lengths), items, None)?))
 }

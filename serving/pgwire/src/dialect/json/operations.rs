@@ -51,6 +51,7 @@ pub(super) fn includes(whole: &str, part: &str, depth: usize, total: &mut usize)
             .find(|found| !matches!(found, Ok(false)))
             .unwrap_or(Ok(false))
     };
+
     let is_missing = |found: &Result<bool>| !matches!(found, Ok(true));
     match (Json::sorted(whole), Json::sorted(part)) {
         (Json::Object(whole), Json::Object(part)) => {
@@ -105,6 +106,7 @@ pub(super) fn replace(document: &str, path: &[Option<&str>], new: Option<&str>, 
         found.filter(|_| !rest.is_empty()).map(|(_, part)| replace(part, rest, new, may_add, deeper(depth)?)).transpose()?;
     let new = changed.as_deref().or(new).filter(|_| found.is_some() || may_add && rest.is_empty());
     let range = |end: usize| found.map_or(end..end, |(at, _)| at..at + 1);
+
     let mut value = value;
     match &mut value {
         Json::Object(members) => drop(members.splice(range(0), new.map(|new| (key.to_owned(), new)))),
@@ -112,5 +114,6 @@ pub(super) fn replace(document: &str, path: &[Option<&str>], new: Option<&str>, 
         other if depth == 0 => return Err(other.unexpected("object or array")),
         _ => {}
     }
+
     value.text()
 }

@@ -40,6 +40,7 @@ fn compares_operands(expr: &Expr) -> bool {
 impl Typing<'_> {
     pub(super) fn expr(&mut self, mut expr: Expr) -> Result<(Expr, Kind)> {
         use Operator::{Eq, Gt, GtEq, IsDistinctFrom, IsNotDistinctFrom, Lt, LtEq, NotEq, StringConcat};
+
         // The planner reads `text[n]` as a slice, of a cast that would hide JSON.
         if let Expr::ScalarFunction(call) = &mut expr
             && let ("__slice", [text, _, _]) = (call.func.name(), &mut call.args[..])
@@ -49,6 +50,7 @@ impl Typing<'_> {
         {
             *text = take(&mut *cast.expr);
         }
+
         let mut kinds = Vec::new();
         let operand =
             |operand| self.expr(operand).inspect(|(_, kind)| kinds.push(*kind)).map(|(operand, _)| Transformed::yes(operand));
@@ -60,9 +62,11 @@ impl Typing<'_> {
                 kind => (expr, kind.unwrap_or(Kind::Unknown)),
             });
         }
+
         if compares_operands(&expr) {
             Kind::check_by_value(&kinds)?;
         }
+
         let kind = match &mut expr {
             Expr::Column(column) => self.column(column).unwrap_or(Kind::Other),
             Expr::OuterReferenceColumn(field, column) => self.column(column).unwrap_or(Kind::of(field)),
@@ -106,6 +110,7 @@ impl Typing<'_> {
                 if parts.distinct && !parts.order_by.is_empty() && kinds.iter().any(|kind| kind.is_json()) {
                     return plan_err!("an aggregate cannot sort distinct JSON; apply DISTINCT and ORDER BY to its input in FROM");
                 }
+
                 // PostgreSQL finds distinct values by sorting them.
                 if let ("array_agg", [value], [], true) = (call.func.name(), &parts.args[..], &parts.order_by[..], parts.distinct)
                     && self.type_of(value).is_some_and(|data_type| !data_type.is_nested())
@@ -113,6 +118,7 @@ impl Typing<'_> {
                     parts.order_by.push(value.clone().sort(true, false));
                     kinds.push(kinds[0]);
                 }
+
                 Kind::check_by_value(&kinds[kinds.len() - parts.order_by.len()..])?;
                 let order = parts.order_by.iter_mut().map(|order| &mut order.expr).rev().zip(kinds.iter().rev());
                 let distinct = parts.args.iter_mut().zip(&kinds).filter(|_| parts.distinct);
@@ -256,6 +262,7 @@ impl Typing<'_> {
                 self.convert(take(operand), *kind, common)
             };
         }
+
         Kind::Other
     }
 }

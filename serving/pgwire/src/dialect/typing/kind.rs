@@ -97,6 +97,7 @@ impl Kind {
             Self::Uuid => (Type::UUID, Type::UUID_ARRAY),
             _ => return types::of_data_type(data_type),
         };
+
         match data_type {
             DataType::List(item) if item.data_type().is_string() => array,
             _ if data_type.is_string() => scalar,

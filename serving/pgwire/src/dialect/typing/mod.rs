@@ -58,6 +58,7 @@ fn change_columns(
             None => Expr::Column(column),
         }
     }));
+
     match columns.iter().all(|column| matches!(column, Expr::Column(_))) {
         true => Ok(plan),
         false => Projection::try_new(columns, Arc::new(plan)).map(LogicalPlan::Projection),
@@ -97,6 +98,7 @@ impl Typing<'_> {
             inputs.push(kinds);
             Ok(Transformed::yes(input))
         });
+
         let typed = self.node(plan?.data, inputs);
         self.scopes.truncate(depth);
         typed
@@ -144,6 +146,7 @@ impl Typing<'_> {
     fn with_expressions(&mut self, plan: LogicalPlan) -> Result<(LogicalPlan, Vec<Kind>)> {
         let names = NamePreserver::new(&plan);
         let schema = plan.schema().clone();
+
         // The positions of the expressions that are compared among rows.
         let (function, compared) = match &plan {
             LogicalPlan::Aggregate(aggregate) => ("json_unique", [0..aggregate.group_expr.len(), 0..0]),
@@ -154,6 +157,7 @@ impl Typing<'_> {
             }
             _ => ("", [0..0, 0..0]),
         };
+
         let has_names = matches!(
             plan,
             LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) | LogicalPlan::Distinct(_)
@@ -162,22 +166,27 @@ impl Typing<'_> {
         let mut kinds = Vec::new();
         let mut named = HashMap::new();
         let mut count = 0;
+
         let plan = plan.map_expressions(|expr| {
             let is_compared = compared.iter().any(|range| range.contains(&count));
             count += 1;
+
             let mut one = |expr: Expr| {
                 let name = (has_names && !(is_compared && function == "json_sort_key"))
                     .then(|| (names.save(&expr), expr.qualified_name()));
+
                 // The planner has cast the constants of VALUES to their column's type.
                 let constant = if let (true, Expr::Cast(cast)) = (is_values, &expr) {
                     cast.expr.as_literal().map(Kind::of_literal)
                 } else {
                     None
                 };
+
                 let (expr, kind) = self.expr(expr)?;
                 if is_compared {
                     Kind::check_by_value(&[kind])?;
                 }
+
                 let expr = if is_compared { self.by_value(function, expr, kind) } else { expr };
                 kinds.push(constant.unwrap_or(kind));
                 let Some((saved, name)) = name else { return Ok(Transformed::yes(expr)) };
@@ -186,6 +195,7 @@ impl Typing<'_> {
             };
             if matches!(expr, Expr::GroupingSet(_)) { expr.map_children(one) } else { one(expr) }
         });
+
         let mut plan = plan?.data;
         let kinds = match &mut plan {
             LogicalPlan::Projection(_) => kinds,

@@ -54,6 +54,7 @@ impl Keys {
                 values.extend(Some(ScalarValue::try_from_array(batch.column(0), row)?).filter(|value| !value.is_null()).map(lit));
             }
         }
+
         Ok(None)
     }
 }
@@ -76,6 +77,7 @@ impl Restriction {
 pub(super) fn narrow(plan: &LogicalPlan, budget: &Budget) -> Result<()> {
     let mut open = restrictions(plan)?;
     let mut room_bytes = KEYS_BYTES_MAX;
+
     // A scan that was narrowed may be the small side of the next join, or have a use for the next column of its order.
     while let Some(at) = open.iter().position(|one| budget.check().is_ok() && one.pays()) {
         let Restriction { scan, column, keys } = open.remove(at);
@@ -84,6 +86,7 @@ pub(super) fn narrow(plan: &LogicalPlan, budget: &Budget) -> Result<()> {
         let filter = Expr::Column(Column::new_unqualified(path.schema().field(column).name())).in_list(values, false);
         *path = path.joined(filter).map_err(external)?;
     }
+
     budget.check()
 }
 
@@ -107,8 +110,10 @@ fn restrictions(plan: &LogicalPlan) -> Result<Vec<Restriction>> {
                 }
             }
         }
+
         Ok(TreeNodeRecursion::Continue)
     })?;
+
     Ok(all)
 }
 

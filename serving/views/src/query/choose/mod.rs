@@ -46,6 +46,7 @@ fn by_filters_and_sorts(plan: LogicalPlan, snapshot: &Snapshot, budget: &Budget)
             }
             _ => {}
         }
+
         Ok(Transformed::yes(node))
     });
     Ok(done?.data)

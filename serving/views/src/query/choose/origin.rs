@@ -43,6 +43,7 @@ fn column_of(expr: &Expr, node: &LogicalPlan) -> Option<usize> {
 
 fn in_input(node: &LogicalPlan, column: usize) -> Option<(usize, usize)> {
     use datafusion::logical_expr::JoinType::{RightAnti, RightMark, RightSemi};
+
     match node {
         LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_) | LogicalPlan::Sort(_) | LogicalPlan::Limit(_) => {
             Some((0, column))

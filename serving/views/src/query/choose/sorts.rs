@@ -25,18 +25,22 @@ fn sortable<'a>(expr: &Expr, input: &'a LogicalPlan) -> Option<Origin<'a>> {
 pub(super) fn first_rows(input: &LogicalPlan, keys: &[SortExpr], rows: usize) -> Result<Option<LogicalPlan>> {
     let Some(origin) = keys.first().and_then(|key| sortable(&key.expr, input)) else { return Ok(None) };
     let Some((scan, _)) = origin.scan() else { return Ok(None) };
+
     let of_view = Vec::from_iter(keys.iter().map_while(|key| {
         Some((sortable(&key.expr, input)?.scan()?.1, SortOptions { descending: !key.asc, nulls_first: key.nulls_first }))
     }));
     let mut path = lock(&scan.path);
     let Some((sorted, has_all)) = path.sorted(&of_view, rows).map_err(external)? else { return Ok(None) };
+
     *path = sorted;
     if !has_all || of_view.len() < keys.len() {
         return Ok(None);
     }
+
     if !origin.steps.iter().any(|(node, _)| matches!(node, LogicalPlan::Filter(_))) {
         path.limit = Some(rows);
     }
+
     LogicalPlanBuilder::from(input.clone()).limit(0, Some(rows.min(isize::MAX as usize)))?.build().map(Some)
 }
 
@@ -45,12 +49,14 @@ pub(super) fn extremes(aggregate: &Aggregate, copy: &dyn Fn() -> Result<LogicalP
     if !aggregate.group_expr.is_empty() || aggregate.aggr_expr.len() > EXTREMES_MAX {
         return Ok(None);
     }
+
     let mut inputs = Vec::new();
     for call in &aggregate.aggr_expr {
         let Some(key) = extreme(call).filter(|key| is_repeatable(&key.expr, &aggregate.input)) else { return Ok(None) };
         let Some(first) = first_rows(&copy()?, &[key], 1)? else { return Ok(None) };
         inputs.push(Arc::new(first));
     }
+
     let schema = aggregate.input.schema().clone();
     Ok(if inputs.len() > 1 { Some(Arc::new(LogicalPlan::Union(Union { inputs, schema }))) } else { inputs.pop() })
 }

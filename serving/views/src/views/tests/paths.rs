@@ -27,6 +27,7 @@ async fn the_first_rows_are_those_of_a_sort() {
         "name < 'b' AND n <> 1",
         "k > 5 AND k < 2",
     ];
+
     for _ in 0..100 {
         let columns = [&["k", "name", "n"][..], &["name", "n", "k"], &["n", "k"], &["k", "n"]][random.below(4)];
         let columns = &columns[..=random.below(columns.len())];
@@ -36,11 +37,13 @@ async fn the_first_rows_are_those_of_a_sort() {
             Vec::from_iter(columns.iter().map(|name| format!("{name} {}", ways.get(random.below(8)).unwrap_or(&ways[usual]))));
         let filter = filters[random.below(filters.len())];
         let rows = [1, 7, 90, 5000][random.below(4)];
+
         let skipped = random.below(3);
         let columns = columns.join(", ");
         let keys = keys.join(", ");
         job.check(&format!("SELECT {columns} FROM $v v WHERE {filter} ORDER BY {keys} LIMIT {rows} OFFSET {skipped}")).await;
     }
+
     for filter in filters {
         for calls in ["max(k)", "min(name), max(name), max(k)", "max(n)", "min(k), count(*)", "max(k) FILTER (WHERE k < 3)"] {
             job.check(&format!("SELECT {calls} FROM $v v WHERE {filter}")).await;
@@ -54,6 +57,7 @@ async fn small_queries_read_few_rows_and_others_all_that_they_need() {
     let row = |k: i32| ((Some(k), Some(format!("{:03}", k / 2)), i64::from(k + 100)), 1);
     let rows = |keys: Vec<i32>| Vec::from_iter(keys.into_iter().map(row).chain([((None, None, 0), 2)]));
     job.epoch(&rows((0..600).collect()), &rows(vec![7, 7, 300, 900]));
+
     for sql in [
         "SELECT * FROM $v v ORDER BY name DESC NULLS LAST, n DESC LIMIT 3",
         "SELECT * FROM $v v ORDER BY name DESC, k LIMIT 5",
@@ -74,6 +78,7 @@ async fn small_queries_read_few_rows_and_others_all_that_they_need() {
         let read = job.check(sql).await;
         assert!(read <= 50, "{sql} read {read} rows");
     }
+
     for from in [
         "$v v LEFT JOIN $w w ON v.k = w.k",
         "$w w RIGHT JOIN $v v ON v.k = w.k",
@@ -95,9 +100,11 @@ async fn small_queries_read_few_rows_and_others_all_that_they_need() {
 async fn an_array_parameter_is_looked_up() {
     let mut job = Fixture::new(1, 1 << 30);
     job.epoch(&numbered(0..100, 1, 1), &[]);
+
     let array = |values: &[Option<i64>]| {
         ScalarValue::List(Arc::new(arrow::array::ListArray::from_iter_primitive::<Int64Type, _, _>([Some(values.to_vec())])))
     };
+
     let some = [Some(3), None, Some(3), Some(1 << 40), Some(9)];
     for (filter, values, found, read) in [
         ("k = ANY($1)", &some[..], 2, 2),

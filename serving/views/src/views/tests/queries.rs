@@ -46,6 +46,7 @@ async fn conditions_find_the_rows_of_the_model_and_read_no_others() {
         ("name IS NULL AND n = 1", true, |_, name, n| name.is_none() && n == 1),
         ("k = 1 AND name < 'b'", true, |k, name, _| k == Some(1) && name.is_some_and(|name| name < "b")),
     ];
+
     for (condition, is_exact, keep) in cases {
         let before = job.views.status()[1].rows_read;
         let statement = job.prepare(&format!("SELECT * FROM v WHERE {condition}")).await.unwrap();
@@ -63,6 +64,7 @@ async fn prepared_lookups_match_the_model() {
     let by_index = job.prepare("SELECT * FROM v x WHERE $2 = n AND x.name = $1 LIMIT 5000").await.unwrap();
     assert!(by_key.is_lookup() && by_index.is_lookup());
     assert_eq!(by_index.parameters(), [DataType::Utf8View, DataType::Int64]);
+
     let snapshot = job.latest().await;
     let mut random = Random(7);
     for (k, name, n) in (0..60).map(|_| random.row()) {
@@ -80,6 +82,7 @@ async fn queries_have_the_semantics_of_batch_queries() {
     assert_eq!(job.text("SELECT k FROM v WHERE k > $1 ORDER BY k LIMIT $2", &["10", "2"]).await.unwrap(), "11;12");
     assert_eq!(job.text("SELECT n FROM v LIMIT 1 OFFSET 1", &[]).await.unwrap(), "2");
     assert!(job.views.status()[1].rows_read < 100, "limits end the scan");
+
     let cases: [(&str, &[&str], &str); 11] = [
         ("SELECT sum(n) OVER (ORDER BY k), count(*) OVER () FROM w", &[], "5|2;10|2"),
         ("SELECT k FROM v ORDER BY k DESC LIMIT 2", &[], ";999"),
@@ -93,6 +96,7 @@ async fn queries_have_the_semantics_of_batch_queries() {
         ("SELECT '${HOME}'", &[], "${HOME}"),
         ("SELECT now() > TIMESTAMP '2020-01-01 00:00:00'", &[], "true"),
     ];
+
     for (sql, parameters, expected) in cases {
         assert_eq!(job.text(sql, parameters).await.as_deref(), Ok(expected), "{sql}");
     }
@@ -104,6 +108,7 @@ async fn queries_have_the_semantics_of_batch_queries() {
 async fn only_allowed_views_can_be_read() {
     let job = Fixture::new(1, 1 << 30);
     let _of_another_client = job.views.prepare("SELECT * FROM hidden", &[], Arc::new(|_: &str| true)).await.unwrap();
+
     for (sql, code) in [
         ("SELECT * FROM hidden", Some(Code::PermissionDenied)),
         ("SELECT 1 FROM v WHERE EXISTS (SELECT 1 FROM public.HIDDEN)", Some(Code::PermissionDenied)),
@@ -120,5 +125,6 @@ async fn only_allowed_views_can_be_read() {
         let error = job.prepare(sql).await.map(drop).expect_err(sql);
         assert!(code.is_none_or(|code| code == error.code), "{sql}: {error}");
     }
+
     assert!(!job.prepare("SELECT * FROM hiddn").await.map(drop).unwrap_err().to_string().contains("hidden"));
 }

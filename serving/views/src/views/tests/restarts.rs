@@ -56,6 +56,7 @@ async fn a_view_on_disk_is_read_in_both_orders_and_directions_and_shrinks_again(
         job.epoch(&numbered(n * 1000..n * 1000 + 1000, n.into(), 1), &[]);
     }
     assert!(job.views.status()[1].disk_bytes > 200_000, "{:?}", job.views.status());
+
     for (sql, expected) in [
         ("SELECT count(*), sum(k) FROM v", "8000|31996000"),
         ("SELECT n FROM v WHERE k = 4321", "4"),
@@ -64,6 +65,7 @@ async fn a_view_on_disk_is_read_in_both_orders_and_directions_and_shrinks_again(
     ] {
         assert_eq!(job.text(sql, &[]).await.unwrap(), expected, "{sql}");
     }
+
     for n in 0..8 {
         job.epoch(&numbered(n * 1000..n * 1000 + 999, n.into(), -1), &[]);
     }
@@ -76,6 +78,7 @@ async fn a_subscriber_resumes_at_any_row_after_restarts_that_lose_the_last_check
         let folder = tempfile::tempdir().unwrap();
         let mut random = Random(seed << 32);
         let options = options(folder.path()).keep_history_in(Some(folder.path().join("history")));
+
         let mut model = Model::new();
         let mut subscriber = Default::default();
         let mut checkpoint = 1;
@@ -89,6 +92,7 @@ async fn a_subscriber_resumes_at_any_row_after_restarts_that_lose_the_last_check
             }
             checkpoint = job.epoch + 1;
         }
+
         resume(&restore(options, &model, checkpoint).views, &mut subscriber, usize::MAX).await;
         assert_eq!(subscriber.1, model, "seed {seed}");
     }
@@ -117,11 +121,13 @@ async fn a_reader_keeps_its_last_version_through_cut_streams_and_new_runs() {
     let mut model = Model::new();
     let mut subscriber = Default::default();
     let mut checkpoint = 1;
+
     for run in 0..6 {
         let before = model.clone();
         let mut committed = Model::new();
         random.changes(&mut model, 100);
         let mut job = restore(Options::new(1 << 20), &model, checkpoint);
+
         // The later runs have another catalog.
         let mut stream = job.views.replicate("job", |view| view != "w" || run > 2);
         let mut bytes = ready_bytes(&mut stream);
@@ -129,18 +135,21 @@ async fn a_reader_keeps_its_last_version_through_cut_streams_and_new_runs() {
             follower.follow(&mut &bytes[..bytes.len() - 700], &mut |_| panic!("nothing is complete")).unwrap();
             assert_eq!(select(views, "SELECT * FROM v", Read::Latest).await, before);
         }
+
         for epoch in 0..6 {
             committed.clone_from(&model);
             job.epoch(&random.changes(&mut model, 30), &[]);
             job.views.write_listener()(1, job.epoch + 1, job.epoch);
             bytes.extend(if epoch == 5 || random.below(2) == 0 { ready_bytes(&mut stream) } else { Vec::new() });
         }
+
         let mut report = |event: Followed<'_>| {
             if let Followed::Views(_, views) = event {
                 all_views.push(views.clone())
             }
         };
         follower.follow(&mut &bytes[..], &mut report).unwrap();
+
         let views = all_views.last().unwrap();
         for (read, expected) in [(Read::Latest, &model), (Read::Committed, &committed)] {
             assert_eq!(&select(views, "SELECT * FROM v", read).await, expected);
@@ -149,10 +158,12 @@ async fn a_reader_keeps_its_last_version_through_cut_streams_and_new_runs() {
             let last_write = [WriteToken::parse(&format!("1.{}", job.epoch)).unwrap()];
             assert_eq!(views.snapshot_after(read, &last_write).now_or_never().is_some(), read == Read::Latest);
         }
+
         resume(views, &mut subscriber, usize::MAX).await;
         assert_eq!(subscriber.1, committed);
         checkpoint = job.epoch + 1;
     }
+
     assert_eq!(all_views.len(), 2);
 }
 
@@ -164,6 +175,7 @@ async fn committed_reads_and_subscribers_skip_checkpoints_within_a_snapshot() {
         let options = options(folder.path()).keep_history_in(Some(folder.path().join("history")));
         let mut model = Model::new();
         random.changes(&mut model, 50);
+
         let mut subscriber = Default::default();
         let mut job = restore(options.clone(), &model, 1);
         resume(&job.views, &mut subscriber, usize::MAX).await;
@@ -175,6 +187,7 @@ async fn committed_reads_and_subscribers_skip_checkpoints_within_a_snapshot() {
         let mut job = Fixture::with(1, options);
         job.epoch = epoch - 1;
         model.clear();
+
         let mut committed = None;
         for step in 0..12 {
             let is_consistent = step > 2 && random.below(3) == 0 || step == 10;
@@ -222,6 +235,7 @@ fn any_block_that_parses_can_be_read() {
     for entry in [(&b"a"[..], 1), (b"bc", -2), (b"def", 1)] {
         entries.push(entry);
     }
+
     let valid = entries.seal().unwrap().bytes().to_vec();
     for _ in 0..2000 {
         let mut bytes = valid[..valid.len() - random.below(2)].to_vec();

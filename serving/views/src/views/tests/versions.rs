@@ -16,6 +16,7 @@ const EPOCHS_PER_CHECKPOINT: u64 = 4;
 fn script(random: &mut Random, cores: usize) -> (Vec<VecDeque<FeedEvent>>, Vec<[Model; 2]>) {
     let ends: Vec<u64> =
         (0..2 * cores).map(|lane| if lane == 0 { EPOCHS } else { EPOCHS.min(5 + random.below(40) as u64) }).collect();
+
     let mut lanes: Vec<_> = ends.iter().map(|_| VecDeque::new()).collect();
     let mut models = <[Model; 2]>::default();
     let mut states = Vec::new();
@@ -30,6 +31,7 @@ fn script(random: &mut Random, cores: usize) -> (Vec<VecDeque<FeedEvent>>, Vec<[
         }
         states.push(models.clone());
     }
+
     (lanes, states)
 }
 
@@ -52,6 +54,7 @@ async fn follow(mut subscription: Subscription, mut model: Model) -> Vec<(u64, O
             }
         }
     }
+
     seen
 }
 
@@ -69,14 +72,17 @@ async fn check_run(mut random: Random, cores: usize) {
     let mut pinned = BTreeMap::new();
     let mut followers = Vec::new();
     let mut complete = 0;
+
     while !lanes.is_empty() {
         let lane = random.below(lanes.len());
         job.apply(lanes[lane].pop_front().unwrap());
         lanes.retain(|events| !events.is_empty());
+
         // The news of a checkpoint may overtake its rows, or lag far behind.
         complete = (complete + u64::from(random.below(15 * cores) == 0)).min(EPOCHS / EPOCHS_PER_CHECKPOINT);
         job.apply(FeedEvent::Committed(complete));
         tokio::task::yield_now().await;
+
         for read in [Read::Latest, Read::Committed] {
             let Some(Ok(snapshot)) = job.views.snapshot(read).now_or_never() else { continue };
             assert!(read == Read::Latest || snapshot.time <= complete);
@@ -87,15 +93,18 @@ async fn check_run(mut random: Random, cores: usize) {
             }
         }
     }
+
     job.apply(FeedEvent::Committed(EPOCHS / EPOCHS_PER_CHECKPOINT));
     job.views.store.end(Ok(()));
     assert!(pinned.len() > 10 && followers.len() == 2);
+
     for (view, sql) in ["SELECT * FROM v", "SELECT * FROM w"].into_iter().enumerate() {
         let statement = job.prepare(sql).await.unwrap();
         for ((epoch, _), snapshot) in &pinned {
             assert_eq!(collect(&statement, snapshot, Vec::new()).await.unwrap(), states[*epoch][view], "epoch {epoch}");
         }
     }
+
     for (read, follower) in followers {
         let seen = follower.await.unwrap();
         assert_eq!(epoch_of(read, seen.last().unwrap().0), EPOCHS as usize);
@@ -117,8 +126,10 @@ async fn a_token_resumes_only_the_same_rows_of_the_same_view() {
         job.epoch(&[], &[]);
         job.views
     };
+
     let first = run(1).subscribe("v", Read::Committed, Start::Now).await.unwrap().next().await;
     let Ok(Some(Change::Progress { time: 1, token: Some(token) })) = first else { panic!("{first:?}") };
+
     let gone = Some(Code::HistoryGone);
     for (n, view, read, token, expected) in [
         (1, "v", Read::Committed, token.clone(), None),
@@ -152,11 +163,13 @@ async fn a_filtered_subscription_follows_the_rows_that_pass() {
         ("k = NULL", |_| false),
         ("k > 5 AND k < 2", |_| false),
     ];
+
     let mut job = Fixture::new(1, 1 << 30);
     let mut random = Random(7);
     let mut model = Model::new();
     let mut states = vec![Model::new()];
     let mut subscriptions = Vec::new();
+
     for epoch in 1..=12 {
         job.epoch(&random.changes(&mut model, 150), &[]);
         states.push(model.clone());
@@ -164,6 +177,7 @@ async fn a_filtered_subscription_follows_the_rows_that_pass() {
             subscriptions.push(filtered(&job, condition, Read::Committed, Start::Snapshot).await.expect(condition));
         }
     }
+
     job.views.store.end(Ok(()));
     for ((condition, passes), subscription) in conditions.into_iter().zip(subscriptions) {
         let seen = follow(subscription, Model::new()).await;
@@ -174,6 +188,7 @@ async fn a_filtered_subscription_follows_the_rows_that_pass() {
         assert_eq!(follow(resume(condition).await.unwrap(), seen[3].2.clone()).await, seen[3..]);
         assert_eq!(resume("k = 9").await.unwrap_err().code, Code::HistoryGone);
     }
+
     for (condition, why) in [
         ("name LIKE '%a'", "a function or a pattern"),
         ("repeat(name, n) = 'a'", "a function or a pattern"),
@@ -197,14 +212,17 @@ async fn an_epoch_that_exceeds_the_history_reaches_those_who_wait_for_it() {
         for (row, _) in &mut burst {
             row.1 = Some("x".repeat(1200));
         }
+
         for _ in 0..2 {
             job.epoch(&[], &[]);
         }
+
         let subscription = job.views.subscribe("v", read, Start::Now).await.unwrap();
         job.epoch(&burst, &[]);
         job.epoch(&[], &numbered(0..1, 0, 1));
         job.views.store.end(Ok(()));
         assert_eq!(follow(subscription, Model::new()).await.pop().unwrap().2, Model::from_iter(burst));
+
         job.epoch(&[], &[]);
         assert_eq!(job.views.store.published.borrow().timeline(read).histories[1].memory_bytes(), 0);
     }

@@ -65,9 +65,11 @@ fn content(shard: &Shard) -> Content {
             all.insert((id.0, number(key)), table.get(hash(number(key)), key).unwrap().to_vec());
         }
     }
+
     for (id, table) in shard.ordered_tables() {
         table.for_each(|key, value| drop(all.insert((id.0, number(key)), value.to_vec())));
     }
+
     all
 }
 
@@ -127,6 +129,7 @@ impl Owner {
             Change::Clear(table) => self.shard.point(TableId(table), 8).clear(),
             Change::Drop(table) => self.shard.drop_table(TableId(table)),
         }
+
         if let Change::Clear(table) | Change::Drop(table) = change {
             self.model.retain(|(of, _), _| of != table);
         }
@@ -137,10 +140,12 @@ impl Owner {
         let version = base.unwrap_or(0) + 1;
         let mut blocks = Vec::new();
         let kind = self.shard.begin_capture(version, base).unwrap();
+
         for change in meanwhile {
             self.shard.capture_slice(200, &mut blocks);
             self.change(change);
         }
+
         (version, kind, blocks)
     }
 
@@ -150,11 +155,13 @@ impl Owner {
         while self.shard.capture_slice(1 << 20, &mut blocks) {
             self.shard.make_room().unwrap();
         }
+
         let mut writer = self.checkpoints.begin(version, VNODES).unwrap();
         writer.begin_all(kind);
         for block in &blocks {
             writer.push(block).unwrap();
         }
+
         writer.compact().unwrap();
         self.written.drain(..self.written.len().saturating_sub(1));
         self.written.push((writer.commit(model.len() as u64, b"").unwrap(), model));
@@ -173,9 +180,11 @@ impl Owner {
     fn roll_back(&mut self, drops_last: bool) -> u64 {
         let shard = std::mem::replace(&mut self.shard, Shard::new(OPTIONS));
         self.written.truncate(if drops_last { 1 } else { 2 });
+
         let loaded = LoadedShard::rolled_back(shard, self.written.last().unwrap().0.clone());
         let (loaded, bytes) = self.update(loaded);
         let (last, model) = self.written.last().unwrap();
+
         self.shard = loaded.into_shard();
         self.model = model.clone();
         self.shard.keep_old_records(true);
@@ -191,6 +200,7 @@ fn any_change() -> impl Strategy<Value = Change> {
         let range = (900_u64..1300, 0_u64..200).prop_map(|(from, count)| Vec::from_iter(from..from + count));
         prop_oneof![range, prop::collection::vec(900_u64..1400, 0..12)]
     };
+
     prop_oneof![
         10 => (tables.clone(), keys(), prop_oneof![Just(8), 0_usize..40]).prop_map(|(table, keys, bytes)| Change::Put(table, keys, bytes)),
         6 => (tables.clone(), keys()).prop_map(|(table, keys)| Change::Remove(table, keys)),
@@ -235,6 +245,7 @@ proptest! {
                 Step::Follow => follower = owner.update(follower).0,
             }
         }
+
         owner.checkpoint(&[]);
         owner.update(LoadedShard::new(Shard::new(OPTIONS)));
     }
@@ -275,12 +286,14 @@ fn a_merged_vnode_is_overwritten_until_one_has_lost_keys() {
         let first_block = |owner: &Owner| by_part(&owner.written.last().unwrap().0)[&Part::Vnode(0)][0];
         let before = first_block(&owner);
         owner.change(&Change::Remove(0, removed));
+
         for _ in 0..4 {
             for table in 1..FIRST_ORDERED {
                 owner.change(&Change::Put(table, (0..1000).collect(), 8));
             }
             owner.checkpoint(&[]);
         }
+
         assert!(first_block(&owner) != before, "the vnode was merged");
         follower = owner.update(follower).0;
         assert_eq!(follower.has_lost_keys, has_lost_keys);
@@ -293,14 +306,17 @@ fn state_beyond_the_memory_is_rolled_back_and_followed_by_its_changes() {
     let mut owner = Owner::new(shard(), 0..0);
     owner.change(&Change::Put(0, (1000..41_000).collect(), 200));
     owner.checkpoint(&[]);
+
     let (follower, whole_bytes) = owner.update(LoadedShard::new(shard()));
     assert!(whole_bytes > 8 << 20);
+
     let scattered = |first: u64| Vec::from_iter((first..45_000).step_by(40));
     let changes = [Change::Put(0, scattered(1000), 200), Change::Remove(0, scattered(1001)), Change::Fetch(0, scattered(1002))];
     for change in &changes {
         owner.change(change);
     }
     assert_eq!(owner.roll_back(false), 0);
+
     for change in &changes {
         owner.change(change);
     }
@@ -311,8 +327,10 @@ fn state_beyond_the_memory_is_rolled_back_and_followed_by_its_changes() {
         owner.change(change);
     }
     owner.checkpoint(&[]);
+
     let mut follower = follower;
     follower.shard.make_room().unwrap();
+
     let before = follower.shard.store_counts().pages_waited_for;
     let (follower, bytes) = follower.update(&mut owner.checkpoints, &owner.written[1].0).unwrap();
     assert!(bytes < whole_bytes / 20, "{bytes} of {whole_bytes}");

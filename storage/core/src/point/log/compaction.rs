@@ -16,6 +16,7 @@ impl Log {
     pub(in crate::point) fn compact_step(&mut self, visits: usize, mut moved: impl FnMut(u64, u64, u64)) {
         let Some(mut victim) = self.victim.or_else(|| self.choose_victim()) else { return };
         self.victim = Some(victim);
+
         for _ in 0..visits {
             let used = self.page(victim.page).used;
             if victim.offset + RECORD_BYTES_MIN > used {
@@ -29,10 +30,12 @@ impl Log {
                 self.victim = Some(victim);
                 continue;
             }
+
             let from = self.address(victim.page, victim.offset);
             let lengths = self.lengths(from);
             let size = lengths.size();
             self.prefetch_walk(victim.page, victim.offset, size);
+
             if !victim.unlinked {
                 if lengths.is(LINKED) {
                     self.unlink(from);
@@ -40,6 +43,7 @@ impl Log {
             } else if lengths.is(LIVE | TOMBSTONE) {
                 self.move_record(from, size, victim.page, victim.offset, &mut moved);
             }
+
             victim.offset += size;
             self.victim = Some(victim);
         }
@@ -50,23 +54,29 @@ impl Log {
         if self.touch != 0 {
             self.note_move(from);
         }
+
         let to = self.allocate(size);
         let Some(mut buffer) = self.pages[page_no].buffer.take() else { return };
         let record = &mut buffer.bytes_mut()[offset..offset + size];
         self.from_mut(to)[..size].copy_from_slice(record);
+
         let is_live = Lengths(Self::word(record, 0)).is(LIVE);
         Self::set_word(record, 0, Lengths::free(size).0);
+
         let page = self.page_mut(page_no);
         page.live -= size;
         page.buffer = OnceCell::from(buffer);
+
         let latest = page.latest_stamp_us;
         let (to_page, _) = self.split(to);
         let to_page = self.page_mut(to_page);
         to_page.live += size;
         to_page.latest_stamp_us = to_page.latest_stamp_us.max(latest);
+
         if self.touch != 0 {
             self.note_moved(to);
         }
+
         if is_live {
             moved(self.hash(to), from, to);
         }
@@ -77,10 +87,12 @@ impl Log {
             let may = p.in_use && p.number >= self.sealed_below && !p.oversize && p.waste() > 0;
             may.then(|| (p.waste(), slot))
         };
+
         let (_, slot) = self.pages.iter().enumerate().filter_map(of).max()?;
         if Some(slot) == self.tail {
             self.start_page(0);
         }
+
         Some(Victim { page: slot, offset: 0, unlinked: false })
     }
 }

@@ -27,15 +27,18 @@ impl Log {
             Self::set_word(self.from_mut(address), 0, word);
             return;
         }
+
         let list = size_class(size);
         if self.lists.is_none() {
             self.lists = Some(Box::new([0; LISTS]));
             self.allocated_bytes += LISTS * 8;
         }
+
         let head = self.lists.as_ref().map_or(0, |l| l[list]);
         let bytes = self.from_mut(address);
         Self::set_word(bytes, 0, word | LINKED);
         Self::set_word(bytes, 8, head);
+
         if head != 0 {
             self.set_link(head, PREVIOUS_OFFSET, address);
         }
@@ -72,13 +75,16 @@ impl Log {
         let bytes = self.from_mut(address);
         let lengths = Lengths(Self::word(bytes, 0));
         debug_assert!(lengths.is(LINKED) && !lengths.is(LIVE));
+
         let links = Self::word(bytes, 8);
         let next = links & LINK_LIMIT;
         let previous = links >> 32;
         Self::set_word(bytes, 0, lengths.0 & !LINKED);
+
         if next != 0 {
             self.set_link(next, PREVIOUS_OFFSET, previous);
         }
+
         if previous == 0 {
             self.set_head(size_class(lengths.size()), next);
         } else {
@@ -92,12 +98,14 @@ impl Log {
         if head == 0 || self.lengths(head).size() != size {
             return None;
         }
+
         self.unlink(head);
         // The next record of this size goes there.
         let (page, offset) = self.split(self.lists.as_ref().map_or(0, |lists| lists[size_class(size)]));
         if let Some(buffer) = self.page(page).buffer.get() {
             prefetch_span(buffer, offset, size);
         }
+
         Some(head)
     }
 
@@ -106,12 +114,14 @@ impl Log {
         let lists = self.lists.as_ref()?;
         let least = size + RECORD_BYTES_MIN;
         let list = size_class(least);
+
         // All space on lists after `list_of(least)` is large enough; on that list itself only the first few are tried.
         let head = if list < EXACT_UNITS && self.exact >> list != 0 {
             lists[list + (self.exact >> list).trailing_zeros() as usize]
         } else {
             lists[list.max(EXACT_UNITS)..].iter().copied().find(|head| *head != 0 && self.lengths(*head).size() >= least)?
         };
+
         let whole = self.lengths(head).size();
         self.unlink(head);
         self.release(head + (size / 8) as u64, whole - size);

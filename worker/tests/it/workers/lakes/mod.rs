@@ -113,6 +113,7 @@ fn job(outside: &Outside, endpoint: &str, uri: &str) -> String {
              INSERT INTO {table} {query};"
         )
     });
+
     let source = outside.source(", 'source.monitor-interval' = '100 ms'");
     format!("{ON_S3} SET 'checkpoint.interval' = '500 ms'; {source} {}", statements.concat())
 }
@@ -136,15 +137,18 @@ fn foreign_readers_get_the_batch_answer_after_kills_lost_answers_a_failover_and_
         return;
     }
     let Some((s3, mut pods)) = pods_with_s3(3) else { return };
+
     let endpoint = pods.environment[0].1.clone();
     let (_catalog, uri) = start_catalog(&s3);
     let delta = unreliable(&endpoint, |request| request.starts_with("PUT") && request.contains("_delta_log/0"));
     let iceberg = unreliable(&uri, |request| request.starts_with("POST") && request.contains("/tables/"));
+
     let mut outside = Outside::start(pods.root().join("in"), &endpoint, &uri);
     let sql = job(&outside, &delta.0.endpoint(), &iceberg.0.endpoint());
     pods.set_job(&sql);
     pods.start_all();
     await_all_at_home(&pods);
+
     for worker in [2, 0] {
         outside.feed();
         outside.append_foreign_rows();
@@ -164,6 +168,7 @@ fn foreign_readers_get_the_batch_answer_after_kills_lost_answers_a_failover_and_
         outside.feed();
         await_all_at_home(pods);
     };
+
     // The committer wakes up after another worker has taken over.
     block(&delta, &mut outside, &pods);
     pods.signal(0, Signal::STOP);
@@ -179,10 +184,12 @@ fn foreign_readers_get_the_batch_answer_after_kills_lost_answers_a_failover_and_
     for worker in pods.all() {
         lose_with_volume(&mut pods, worker);
     }
+
     iceberg.1.store(false, SeqCst);
     pods.resize(2);
     pods.set_job(&sql);
     pods.epoch += 1;
+
     order(&mut pods, json!({"id": "rescale", "state": "AllowDropped", "expectsState": true}));
     pods.start_all();
     outside.feed();

@@ -23,6 +23,7 @@ fn a_restore_is_not_applied_again_after_other_changes_and_a_deletion() {
     job.drain();
     job.launch(&sql, (1, 1), restore("first", "pin:good"));
     assert_says(&job.commit(), "Savepoint", "restored");
+
     numbers.make_progress();
     job.launch(&sql, (2, 1), json!({"appliedRestores": ["known to the operator"]}));
     job.commit();
@@ -47,6 +48,7 @@ fn a_bucket_is_taken_over_only_on_request_and_from_a_job_that_has_stopped() {
     let mut job = Deployment::on_s3(&environment);
     let mut copy = Deployment::on_s3(&environment);
     let mut numbers = Numbers::new(&job);
+
     let on_s3 = |sql: String| format!("SET 'checkpoint.directory' = 's3://tiderace/job'; {sql}");
     let sql = on_s3(numbers.sql());
     job.launch(&sql, (1, 1), json!({"owner": "shop/orders"}));
@@ -56,6 +58,7 @@ fn a_bucket_is_taken_over_only_on_request_and_from_a_job_that_has_stopped() {
     copy.pods.uid = "copy";
     // The long interval gives a busy machine time for the owner's next checkpoint.
     let patient = on_s3(numbers.sql_with_maximum().replace(FAST_CHECKPOINTS, "SET 'checkpoint.interval' = '1 min';"));
+
     let take_over = json!({"owner": "new/orders", "takeOverFrom": "shop/orders"});
     for (order, words) in [
         (json!({"owner": "shop/clicks", "state": "KeepOrEmpty"}), "takeOverFrom to shop/orders"),
@@ -66,16 +69,19 @@ fn a_bucket_is_taken_over_only_on_request_and_from_a_job_that_has_stopped() {
         let refusal = copy.refusal(&patient, order);
         assert!(refusal.starts_with("TR-4013") && refusal.contains(words), "{refusal}");
     }
+
     numbers.make_progress();
     assert_eq!(job.pods.status(0)["startedFrom"]["source"], "Empty", "the owner has never restarted");
 
     job.recreate("again");
     job.launch(&sql, (1, 1), json!({"owner": "shop/orders"}));
     assert_says(&job.commit(), "Checkpoint", "resumed");
+
     job.drain();
     job.kill();
     copy.launch(&sql, (1, 1), take_over);
     assert_says(&copy.commit(), "Checkpoint", "resumed");
+
     numbers.make_progress();
     assert!(job.refusal(&sql, json!({"owner": "shop/orders"})).contains("the checkpoints of the job new/orders"));
 }
@@ -91,6 +97,7 @@ fn a_lost_job_is_recovered_from_its_newest_snapshot() {
     let database = Server::start();
     let mut job = Deployment::on_s3(&environment);
     database.run("sql", "CREATE TABLE totals (k bigint PRIMARY KEY, total bigint)");
+
     let mut numbers = Numbers::new(&job);
     let sql = format!(
         "{FAST_CHECKPOINTS}
@@ -102,6 +109,7 @@ fn a_lost_job_is_recovered_from_its_newest_snapshot() {
         database.port,
         Numbers::TOTALS
     );
+
     let mut make_progress = || {
         numbers.feed();
         let total = |key: u64| (0..numbers.files * ROWS_PER_FILE).filter(|id| id % KEYS == key).sum::<u64>();
@@ -111,6 +119,7 @@ fn a_lost_job_is_recovered_from_its_newest_snapshot() {
             holds(found == expected, found)
         });
     };
+
     job.change(&sql, (1, 1), "Keep");
     for (name, owner) in [("z", "shop/orders"), ("newest", "shop/orders"), ("other", "shop/clicks")] {
         make_progress();
@@ -121,6 +130,7 @@ fn a_lost_job_is_recovered_from_its_newest_snapshot() {
             holds(reply["state"] == "Complete", reply)
         });
     }
+
     job.kill();
     let mut list = std::process::Command::new(env!("CARGO_BIN_EXE_tiderace"));
     let listed = list.args(["inspect", "savepoints", "s3://tiderace/backups"]).envs(environment.clone()).output().unwrap();
@@ -130,11 +140,14 @@ fn a_lost_job_is_recovered_from_its_newest_snapshot() {
 
     let mut job = Deployment::on_s3(&environment);
     job.pods.uid = "recovered";
+
     let order = |consent: bool| json!({"restore": {"id": "1", "uri": "s3://tiderace/backups", "newestOf": "orders", "mode": "Rewind", "allowStaleRows": consent}});
     let refusal = job.refusal(&sql, order(false));
     assert!(refusal.starts_with("TR-3203") && refusal.contains("allowStaleRows"), "{refusal}");
+
     job.launch(&sql, (1, 1), order(true));
     assert_says(&job.commit(), "Savepoint", "s3://tiderace/backups/newest");
+
     // Later starts need no consent.
     assert_says(&job.change(&sql, (1, 1), "Keep"), "Checkpoint", "resumed");
     make_progress();

@@ -21,11 +21,13 @@ fn totals_survive_changes_a_new_password_and_a_restart_during_an_outage() {
          'properties.sasl.username' = 'tiderace', 'properties.sasl.password' = SECRET 'password'",
         port + 1
     );
+
     let sql = orders.sql().replacen(&format!(":{port}'"), &login, 1);
     let password = job.pods.path(0, "secrets/password");
     fs::create_dir_all(password.parent().unwrap()).unwrap();
     fs::write(&password, "tiderace-secret").unwrap();
     job.change(&sql, (1, 1), "KeepOrEmpty");
+
     let filtered = sql.replace("FROM orders GROUP", "FROM orders WHERE id >= 0 GROUP");
     for (sql, cores) in [(sql.replace("sum(", "SUM("), 2), (filtered, 1)] {
         orders.make_progress();
@@ -45,6 +47,7 @@ fn totals_survive_changes_a_new_password_and_a_restart_during_an_outage() {
     on_broker(&orders, "\"$0\" start >/dev/null 2>&1 </dev/null");
     job.await_status(0, |status| status["standingStill"].as_str().is_some_and(|why| why.contains("authentication")));
     until("the cause in the log", || holds(job.pods.log(0).contains("authentication"), ()));
+
     fs::write(&password, "second-secret").unwrap();
     orders.make_progress();
     job.await_status(0, |status| status["standingStill"].is_null() && status["behindRecords"] == 0);

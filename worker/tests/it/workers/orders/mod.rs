@@ -55,12 +55,14 @@ impl Deployment {
         if let Some((job, _)) = &self.committed {
             fs::write(self.pods.root().join("previous/job.yaml"), job).unwrap();
         }
+
         self.pods.resize(workers.max(before));
         self.pods.donors = before.saturating_sub(workers);
         self.pods.cores = cores;
         self.pods.set_job(sql);
         self.changes += 1;
         self.pods.epoch += 1;
+
         let usual = json!({"id": format!("change-{}", self.changes), "previousWorkers": before, "expectsState": before > 0, "hasVolume": true});
         for (key, value) in usual.as_object().unwrap() {
             order.as_object_mut().unwrap().entry(key).or_insert_with(|| value.clone());
@@ -100,6 +102,7 @@ impl Deployment {
         let workers = self.pods.all().len() - self.pods.donors;
         let is_committed = |status: &Value| status["startedFrom"]["isCommitted"] == true;
         let statuses: Vec<Value> = (0..workers).map(|worker| self.await_status(worker, is_committed)).collect();
+
         for donor in workers..self.pods.all().len() {
             assert_eq!(self.pods.get(donor, "/readyz").0, 200);
             self.pods.kill(donor);
@@ -242,6 +245,7 @@ fn ordinary_changes_keep_the_state_and_repeat_nothing() {
     let mut numbers = Numbers::new(&job);
     let sql = numbers.sql();
     assert_says(&job.change(&sql, (1, 1), "KeepOrEmpty"), "Empty", "empty state");
+
     let shouted = sql.replace("sum(", "SUM(");
     let filtered = sql.replace("FROM t GROUP", "FROM t WHERE id >= 0 GROUP");
     for (sql, cores, policy, words) in [
@@ -258,13 +262,16 @@ fn ordinary_changes_keep_the_state_and_repeat_nothing() {
         assert_says(&started, "Checkpoint", words);
         assert_eq!(started["dropped"], Value::Null);
     }
+
     numbers.make_progress();
 
     job.kill();
     job.pods.start(0);
+
     let status = job.await_status(0, |status| status["lastCheckpointVersion"].is_u64());
     assert_says(&status["startedFrom"], "Checkpoint", "resumed from checkpoint");
     assert_eq!((&status["checkpointFormat"], &status["startedFrom"]["orderId"]), (&json!(4), &json!("change-6")));
+
     numbers.make_progress();
     assert_eq!(job.folders().len(), 1);
 }
@@ -275,6 +282,7 @@ fn workers_are_added_and_removed_with_their_state() {
     let mut numbers = Numbers::new(&job);
     let sql = numbers.sql();
     job.change(&sql, (1, 1), "Keep");
+
     for (sql, workers) in [(sql.clone(), 3), (sql.replace("sum(", "SUM("), 3), (sql.clone(), 2), (sql, 1)] {
         numbers.make_progress();
         numbers.feed();
@@ -284,6 +292,7 @@ fn workers_are_added_and_removed_with_their_state() {
         job.pods.kill(workers - 1);
         job.pods.start(workers - 1);
     }
+
     numbers.make_progress();
 }
 
@@ -296,32 +305,38 @@ fn state_is_dropped_only_with_consent_and_can_be_restored_from_its_pin() {
     job.change(&sql, (1, 1), "Keep");
     numbers.make_progress();
     job.drain();
+
     let refusal = job.refusal(&without_totals, json!({"state": "Keep"}));
     assert!(refusal.starts_with("TR-4002") && refusal.contains("spec.upgrade.allowDroppedState"), "{refusal}");
     job.launch(&sql, (1, 1), json!({"state": "Keep", "pin": "upgrade"}));
     assert_eq!(job.commit()["pin"], "upgrade");
+
     numbers.make_progress();
     job.drain();
 
     let started = job.change(&without_totals, (1, 1), "AllowDropped");
     assert_says(&started, "Checkpoint", "restore pin:before-change-4 in mode Rewind");
     assert_eq!((started["dropped"].as_array().unwrap().len(), &started["changes"][0]["verdict"]), (1, &json!("dropped")));
+
     numbers.await_copies(|_| 1);
     job.drain();
 
     let restore = |mode: &str| json!({"state": "Keep", "restore": {"id": mode, "uri": "pin:before-change-4", "mode": mode}});
     let refusal = job.refusal(&sql, restore("Continue"));
     assert!(refusal.contains("pin:before-change-4") && refusal.contains("spec.restoreFrom.mode"), "{refusal}");
+
     job.launch(&sql, (1, 2), restore("Rewind"));
     assert_says(&job.commit(), "Savepoint", "output since then is written again");
     let copies = |file| if file == 2 { 2 } else { 1 };
     numbers.await_copies(copies);
+
     // Neither a restart nor a later order with the same restore goes back again.
     job.kill();
     job.pods.start(0);
     numbers.await_copies(copies);
     job.launch(&sql, (1, 1), restore("Rewind"));
     assert_says(&job.commit(), "Checkpoint", "resumed");
+
     numbers.await_copies(copies);
     let total = |key: u64| (0..numbers.files * ROWS_PER_FILE).filter(|id| id % KEYS == key).sum::<u64>();
     await_rows(&numbers.root.join("totals"), (0..KEYS).map(|key| (json!({"k": key, "total": total(key)}), 1)));
@@ -345,9 +360,11 @@ fn without_a_mode_a_misfit_starts_empty_and_taking_it_back_finds_the_old_state()
     job.change(&numbers.sql(), (1, 1), "KeepOrEmpty");
     numbers.make_progress();
     job.drain();
+
     let started = job.change(&numbers.sql_with_maximum(), (1, 1), "KeepOrEmpty");
     assert_says(&started, "Empty", "started without the state of checkpoint");
     assert!(started["dropped"][0].is_string() && started["pin"] == "before-change-2", "{started}");
+
     numbers.await_copies(|file| if file == 0 { 2 } else { 1 });
     job.drain();
     assert_says(&job.change(&numbers.sql(), (1, 1), "KeepOrEmpty"), "EarlierCheckpoint", "output repeats");
@@ -378,12 +395,15 @@ fn a_clock_that_goes_back_does_not_make_an_earlier_folder_the_newest() {
     job.drain();
     job.kill();
     set_clock_ahead(&job.folders()[0]);
+
     let sql = numbers.sql_with_maximum();
     assert_says(&job.change(&sql, (1, 1), "KeepOrEmpty"), "Empty", "started without the state");
+
     let copies = |file| if file == 0 { 2 } else { 1 };
     numbers.await_copies(copies);
     job.kill();
     job.pods.start(0);
+
     let status = job.await_status(0, |status| status["lastCheckpointVersion"].is_u64());
     assert_says(&status["startedFrom"], "Checkpoint", "resumed");
     assert_says(&job.change(&sql, (2, 1), "Keep"), "Checkpoint", "rescaled");
@@ -397,6 +417,7 @@ fn a_pin_continues_a_job_that_has_written_nothing_since_and_starts_a_fork() {
     let sql = numbers.sql();
     job.change(&sql, (1, 1), "Keep");
     numbers.make_progress();
+
     let restore = |pin: &str, mode: &str| json!({"restore": {"id": mode, "uri": format!("pin:{pin}"), "mode": mode}});
     let pin_last = |job: &mut Deployment, name: &str| {
         job.drain();
@@ -406,6 +427,7 @@ fn a_pin_continues_a_job_that_has_written_nothing_since_and_starts_a_fork() {
             holds(reply["state"] == "Pinned", reply)
         });
     };
+
     pin_last(&mut job, "first");
     job.launch(&sql, (2, 1), restore("first", "Continue"));
     assert_says(&job.commit(), "Savepoint", "restored checkpoint");
@@ -418,12 +440,15 @@ fn a_pin_continues_a_job_that_has_written_nothing_since_and_starts_a_fork() {
     let forked = sql.replace("/copied'", "/forked'");
     job.launch(&forked, (2, 1), restore("second", "Fork"));
     assert!(job.pods.exit(0).1.contains("a fork needs an empty checkpoint directory"));
+
     job.launch(&format!("SET 'checkpoint.directory' = 'fork'; {forked}"), (2, 1), restore("second", "Fork"));
     assert_says(&job.commit(), "Savepoint", "this is a new job");
     numbers.feed();
+
     let mut expected: Vec<String> = (files * ROWS_PER_FILE..(files + 1) * ROWS_PER_FILE).map(|id| id.to_string()).collect();
     expected.sort_unstable();
     until("the rows of the fork", || holds(lines(&root.join("forked")) == expected, lines(&root.join("forked"))));
+
     let total = |key: u64| (0..numbers.files * ROWS_PER_FILE).filter(|id| id % KEYS == key).sum::<u64>();
     await_rows(&root.join("totals"), (0..KEYS).map(|key| (json!({"k": key, "total": total(key)}), 1)));
     assert_eq!(lines(&root.join("copied")).len() as u64, files * ROWS_PER_FILE);
@@ -467,25 +492,30 @@ fn checkpoints_are_turned_off_only_with_consent_and_resume_when_turned_on_again(
 fn files_that_a_moved_pod_has_left_behind_are_reported() {
     let mut job = Deployment::new();
     let mut numbers = Numbers::new(&job);
+
     // The stop's checkpoint is then the only one with files.
     let sql = numbers.sql().replace(FAST_CHECKPOINTS, "SET 'checkpoint.interval' = '1 h';");
     numbers.feed();
     job.launch(&sql, (1, 1), json!({}));
+
     let copied = numbers.root.join("copied");
     let names = || fs::read_dir(&copied).into_iter().flatten().map(|file| file.unwrap().file_name().into_string().unwrap());
     until("a file", || holds(names().count() > 0, "none"));
     job.await_status(0, |status| status["state"] == "Running");
     job.drain();
     job.kill();
+
     // As if it had crashed before it published them, and had come back on another node.
     let left = names().max().unwrap();
     fs::remove_dir_all(&copied).unwrap();
+
     let files = fs::read_dir(&job.folders()[0]).unwrap().map(|entry| entry.unwrap().path());
     for path in files.filter(|path| path.to_str().unwrap().ends_with("-shown.json")) {
         fs::remove_file(path).unwrap();
     }
     job.pods.epoch += 1;
     job.pods.start(0);
+
     let is_reported =
         |notice: &Value| notice["condition"] == "OutputMissing" && notice["message"].as_str().unwrap().contains(&left);
     job.await_status(0, |status| status["notices"].as_array().is_some_and(|notices| notices.iter().any(is_reported)));
@@ -507,6 +537,7 @@ fn stateless_changes_start_empty_and_leave_a_bounded_number_of_folders_and_pins(
         numbers.await_copies(|file| change + 1 - file as usize);
         job.drain();
     }
+
     let pins = fs::read_dir(job.pods.path(0, "work/.pins")).unwrap().count();
     assert_eq!((job.folders().len(), pins), (3, 3));
     let remedy = format!("SET 'on_error' = 'skip'; {}", sql.replace("FROM t GROUP", "FROM t WHERE id > -5 GROUP"));
@@ -528,9 +559,11 @@ fn a_module_that_is_changed_in_place_waits_for_the_next_change() {
         );
         fs::write(&module, text).unwrap();
     };
+
     let function =
         format!("CREATE FUNCTION f(n BIGINT) RETURNS BIGINT IMMUTABLE LANGUAGE wasm USING FILE '{}';", module.display());
     let sql = function + &numbers.sql().replace("sum(id)", "f(sum(id))");
+
     write_module("local.get 1");
     job.change(&sql, (2, 1), "Stateless");
     numbers.make_progress();
@@ -550,6 +583,7 @@ fn the_advice_for_a_bad_record_keeps_the_state() {
     numbers.make_progress();
     numbers.add("not a number\n");
     assert!(job.pods.exit(0).1.contains("on_error"));
+
     let settings =
         "SET 'on_error' = 'skip'; SET 'table.exec.source.idle-timeout' = '1 min'; SET 'engine.aggregate-phases' = 'two';";
     assert_says(&job.change(&format!("{settings} {}", numbers.sql()), (1, 1), "KeepOrEmpty"), "Checkpoint", "resumed");
@@ -561,10 +595,12 @@ fn a_lost_volume_or_another_directory_never_passes_silently() {
     let mut job = Deployment::new();
     let numbers = Numbers::new(&job);
     job.change(&numbers.sql(), (1, 1), "Keep");
+
     let moved = format!("SET 'checkpoint.directory' = 'other'; {}", numbers.sql());
     assert!(job.refusal(&moved, json!({"state": "Keep"})).starts_with("TR-4002"));
     assert_says(&job.change(&moved, (1, 1), "KeepOrEmpty"), "Empty", "'checkpoint.directory' has changed");
     assert_says(&job.change(&numbers.sql(), (1, 1), "KeepOrEmpty"), "EarlierCheckpoint", "output repeats");
+
     job.kill();
     fs::remove_dir_all(job.pods.path(0, "work")).unwrap();
     assert!(job.refusal(&numbers.sql(), json!({"state": "AllowDropped"})).starts_with("TR-5003"));
@@ -632,17 +668,21 @@ fn a_job_that_only_the_first_plan_version_accepts_resumes() {
          CREATE TABLE a (k INT) WITH (connector = 'datagen', 'rows-per-second' = '1');
          SELECT k, n FROM (SELECT k, count(*) AS n FROM a GROUP BY k) v WHERE random() < 0.5"
     );
+
     let mut job = Deployment::new();
     let check = |job: &Deployment| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tiderace"));
         command.args(["check", "job", "--format", "json"]).envs(job.pods.environment.clone()).current_dir(job.pods.path(0, ""));
         serde_json::from_slice::<Value>(&command.output().unwrap().stdout).unwrap()
     };
+
     job.refusal(&sql, json!({}));
     assert_eq!(check(&job)["valid"], false);
+
     job.change(&format!("SET 'plan.version' = '1'; {sql}"), (1, 1), "Keep");
     assert_says(&job.change(&sql, (1, 2), "Keep"), "Checkpoint", "rescaled");
     assert_eq!(job.pods.status(0)["planVersion"], 1);
+
     let reply = check(&job);
     assert_eq!((&reply["valid"], &reply["state"]["outcome"]), (&json!(true), &json!("Kept")), "{reply}");
 }
@@ -658,21 +698,26 @@ fn a_job_on_s3_needs_no_volume() {
         job.kill();
         fs::remove_dir_all(job.pods.path(0, "work")).unwrap();
     };
+
     job.change(&sql, (1, 1), "Keep");
     numbers.make_progress();
     lose_pod(&mut job);
     job.pods.start(0);
     numbers.make_progress();
+
     let status = job.pods.status(0);
     assert!(status["hasSharedCheckpoints"] == true && status["startedFrom"]["source"] == "Checkpoint", "{status}");
+
     numbers.feed();
     lose_pod(&mut job);
     assert_says(&job.change(&sql.replace("sum(", "SUM("), (1, 2), "Keep"), "Checkpoint", "rescaled");
+
     numbers.make_progress();
     job.drain();
 
     let files = numbers.files;
     assert_says(&job.change(&on_s3(numbers.sql_with_maximum()), (1, 1), "KeepOrEmpty"), "Empty", "pin:before-change-3");
+
     numbers.await_copies(|file| if file < files { 2 } else { 1 });
     lose_pod(&mut job);
     job.pods.start(0);

@@ -61,6 +61,7 @@ fn a_capture_is_edited_and_rolled_back() {
     let filtered = database.job("SELECT k, sum(v) FROM t WHERE k >= 0 GROUP BY k");
     database.write();
     job.change(&first, (1, 1), "KeepOrEmpty");
+
     let having = database.job(&format!("{QUERY} HAVING sum(v) > 0"));
     for (sql, cores) in [(&having, 1), (&first, 1), (&first, 2)] {
         database.make_progress();
@@ -73,6 +74,7 @@ fn a_capture_is_edited_and_rolled_back() {
     // The totals can't be rebuilt with a filter before them. The refusal leaves the slot alone.
     job.drain();
     assert!(job.refusal(&filtered, json!({"state": "Keep"})).starts_with("TR-4002"));
+
     database.write();
     assert_says(&job.change(&first, (1, 1), "Keep"), "Checkpoint", "resumed");
     database.make_progress();
@@ -90,6 +92,7 @@ fn a_capture_is_edited_and_rolled_back() {
     // The advice leads to a target without the deleted key.
     job.drain();
     database.0.run("sql", "DELETE FROM t WHERE k = 0; CREATE TABLE fresh (LIKE totals INCLUDING ALL)");
+
     let moved = first.replace("'table-name' = 'totals'", "'table-name' = 'fresh'");
     assert_says(&job.change(&moved, (1, 1), "Stateless"), "Empty", "started without the state");
     let expected = database.0.run("sql", &format!("{QUERY} ORDER BY k"));

@@ -39,10 +39,12 @@ fn edit_and_kill(mut job: Deployment, settings: &str, shapes: &[(usize, usize)])
     let mut numbers = Numbers::new(&job);
     job.change(&revision(&numbers, settings, 0), (3, 1), "Keep");
     make_progress(&mut numbers, 0);
+
     for (n, shape) in (1..).zip(shapes) {
         job.drain();
         let victim = n as usize % shape.0;
         let before = Vec::from_iter((0..shape.0).map(|worker| rewrites(&job, worker)));
+
         job.launch(&revision(&numbers, settings, n), *shape, json!({"state": "Keep"}));
         until("the rewrite", || holds(rewrites(&job, victim) > before[victim], job.pods.log(0)));
         std::thread::sleep(Duration::from_millis(n * 40));

@@ -24,11 +24,13 @@ fn start(root: &str) -> Option<(Bucket, Proxy)> {
                 || request.starts_with("POST") && request.contains("uploadId");
         (is_decisive && seen.lock().unwrap().insert(request.split([' ', '?']).nth(1)?.to_owned())).then_some(Fault::Cut)
     });
+
     site.environment = vec![
         ("STORAGE_EMULATOR_HOST", proxy.endpoint()),
         ("AZURE_STORAGE_ENDPOINT", format!("{}/tide", proxy.endpoint())),
         ("AZURE_STORAGE_ACCOUNT_KEY", "dGlkZXJhY2Utc2VjcmV0".to_owned()),
     ];
+
     Some((Bucket { endpoint: server.url(), server, site }, proxy))
 }
 
@@ -45,12 +47,15 @@ fn files_are_written_in_parts_and_read_by_globs() {
         );
         bucket.run(&sql, super::RESUMABLE).succeeds();
         assert_eq!(proxy.faults(), 1);
+
         let sums = bucket.query(&format!("SELECT p, count(*), sum(id) FROM '{root}/out' GROUP BY p ORDER BY p"));
         assert_eq!(sums, ["a/ü+%,1,0", "large,999,499500"]);
+
         let options = format!("connector = 'filesystem', path = '{root}/out/p=a*/*.json', format = 'json'");
         let file = format!("CREATE TABLE f (id INT, url STRING METADATA FROM 'file.path') WITH ({options}); SELECT url FROM f");
         let file = bucket.query(&file).concat();
         assert_eq!(bucket.query(&format!("SELECT id FROM '{file}*'")), ["0"]);
+
         let missing = root.replace("tiderace", "missing");
         bucket.start_query(&format!("FROM '{missing}/out'")).fails_with(&["TR-3008", "bucket does not exist"]);
     }
@@ -64,16 +69,19 @@ fn a_job_is_taken_over_killed_and_restored_from_a_savepoint() {
         let mut first = site.start_on("first", &run);
         site.advance(&mut first, "out");
         first.signal(Signal::STOP);
+
         let mut second = site.start_on("second", &run);
         site.advance(&mut second, "out");
         site.feed();
         first.signal(Signal::CONT);
         first.fails_with(&["TR-4004", "taken over"]);
         drop(second);
+
         let mut third = site.start(&run);
         site.advance(&mut third, "out");
         site.start(&format!("savepoint job {root}/saved/v1 --stop")).succeeds();
         third.succeeds();
+
         let mut restored = site.start(&format!("run job.sql --cores 2 --checkpoint-dir local --restore-from {root}/saved/v1"));
         site.advance(&mut restored, "out");
         restored.stop();
@@ -103,6 +111,7 @@ fn two_jobs_upsert_into_one_lake_table() {
                 job.succeeds();
             }
         }
+
         for table in ["d", "i"] {
             assert_eq!(bucket.query(&format!("SELECT count(*), sum(v) FROM '{root}/default_database/{table}'")), ["9,3"]);
         }
@@ -119,11 +128,14 @@ fn the_example_logs_in_with_a_signature_and_wrong_logins_are_explained() {
     let signature = bucket.server.run(r#""$0" sas"#);
     run(&bucket, &format!("SET 'adls.sas-token' = '{signature}';")).succeeds();
     assert_eq!(bucket.query(&format!("SELECT count(*) FROM '{AZURE}/orders'")), ["1000"]);
+
     let notes = run(&bucket, &format!("SET 'adls.sas-token' = '{signature}hunter2';")).fails_with(&["TR-3007", "403"]);
     assert!(!notes.contains("hunter2"), "{notes}");
+
     bucket.site.environment.pop();
     run(&bucket, "").fails_with(&["no Azure credentials found", "AZURE_STORAGE_ACCOUNT_KEY"]);
     bucket.start_query("FROM 'abfss://tiderace/orders'").fails_with(&["CONTAINER@ACCOUNT"]);
+
     let mixed = example.replace("'format'", "'s3.region' = 'eu', 'format'");
     bucket.run(&mixed, "-D container=tiderace -D account=tide").fails_with(&["only to a path that starts with s3://"]);
 }

@@ -33,6 +33,7 @@ impl Proxy {
                 std::thread::spawn(move || forward(&client, server, &*fault));
             }
         });
+
         proxy
     }
 
@@ -50,12 +51,15 @@ fn forward(mut client: &TcpStream, server: SocketAddr, fault: &dyn Fn(&str) -> O
     let mut request = BufReader::new(client);
     let mut head = String::new();
     while request.read_line(&mut head)? > "\r\n".len() {}
+
     let mut body = vec![0; head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok()).unwrap_or(0)];
     request.read_exact(&mut body)?;
+
     let fault = fault(&head);
     if fault == Some(Fault::Throttle) {
         return client.write_all(b"HTTP/1.1 503 Slow Down\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
     }
+
     let mut server = TcpStream::connect(server)?;
     let mut response = Vec::new();
     server.write_all(&[head.trim_end().as_bytes(), b"\r\nconnection: close\r\n\r\n", &body].concat())?;

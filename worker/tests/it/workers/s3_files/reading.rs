@@ -49,6 +49,7 @@ fn a_replaced_object_is_never_skipped_as_a_bad_record() {
             }
             None
         });
+
         let table = table("t (id BIGINT, pad STRING)", key, format, ", on_error = 'skip'");
         bucket.start_query(&format!("{table} SELECT max(pad) FROM t")).fails_with(&["TR-3006", "was replaced"]);
     }
@@ -80,12 +81,14 @@ fn a_watched_object_that_was_found_but_not_opened_at_a_stop_is_read_later() {
     let Some(mut bucket) = Bucket::start() else { return };
     let proxy = bucket.disturb(|request| request.starts_with("GET /tiderace/in/a").then_some(Fault::Throttle));
     let mut job = bucket.run(&copy_job("parquet", WATCHED), RESUMABLE);
+
     bucket.put("in/b", parquet(0..5));
     job.until("the first rows", || bucket.output().len() >= 5);
     bucket.put("in/a", parquet(5..10));
     job.until("a request for the footer", || proxy.faults() > 0);
     job.stop();
     bucket.site.environment[0].1.clone_from(&bucket.endpoint);
+
     let mut job = bucket.run(&copy_job("parquet", WATCHED), RESUMABLE);
     job.until("the other rows", || bucket.output().len() >= 10);
     job.stop();

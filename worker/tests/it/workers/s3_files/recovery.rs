@@ -16,22 +16,26 @@ fn the_target_equals_the_batch_answer_after_kills_a_failover_and_a_rescale_besid
     let endpoint = pods.environment[0].1.clone();
     let is_down = Arc::new(AtomicBool::new(false));
     let flag = is_down.clone();
+
     // Only one partition is refused, so commits stop halfway, while checkpoints go on.
     let proxy = Proxy::start(&endpoint, move |request| {
         (flag.load(SeqCst) && request.starts_with("PUT") && request.contains("odd/part-")).then_some(Fault::Throttle)
     });
     put(&endpoint, "names.csv", b"0,even\n1,odd\n");
+
     let tables = [
         table("i (id BIGINT, pad STRING, k AS id % 2, seen AS PROCTIME())", "in", "csv", WATCHED),
         table("names (k BIGINT, name STRING)", "names.csv", "csv", ""),
         table("o (id BIGINT, p STRING) PARTITIONED BY (p)", "out", "csv", &format!(", 's3.endpoint' = '{}'", proxy.endpoint())),
     ];
+
     let sql = format!(
         "{ON_S3} {FAST_CHECKPOINTS} {}
          INSERT INTO o SELECT id, name FROM i JOIN names FOR SYSTEM_TIME AS OF i.seen AS n ON n.k = i.k",
         tables.concat()
     );
     pods.set_job(&sql);
+
     let mut expected = Vec::new();
     let mut feed = || {
         // Enough files for every worker to get some, each with an earlier key than the last.
@@ -44,9 +48,11 @@ fn the_target_equals_the_batch_answer_after_kills_a_failover_and_a_rescale_besid
         expected.push("-1,p=odd".to_owned());
         expected.len()
     };
+
     let await_rows = |count: usize| until("all rows", || holds(rows(&server).len() >= count, (rows(&server).len(), count)));
     pods.start_all();
     await_rows(feed());
+
     for worker in [pods.leader(), 2] {
         let count = feed();
         pods.kill(worker);
@@ -63,6 +69,7 @@ fn the_target_equals_the_batch_answer_after_kills_a_failover_and_a_rescale_besid
         until("a blocked commit", || holds(waits() > before, pods.log(worker)));
         count
     };
+
     let count = block_commit(&pods, 1);
     lose_with_volume(&mut pods, 1);
     is_down.store(false, SeqCst);
@@ -75,10 +82,12 @@ fn the_target_equals_the_batch_answer_after_kills_a_failover_and_a_rescale_besid
     for worker in pods.all() {
         lose_with_volume(&mut pods, worker);
     }
+
     is_down.store(false, SeqCst);
     pods.resize(2);
     pods.set_job(&sql);
     pods.epoch += 1;
+
     order(&mut pods, json!({"id": "rescale", "state": "AllowDropped", "expectsState": true}));
     pods.start_all();
     await_rows(feed());

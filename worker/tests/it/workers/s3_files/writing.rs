@@ -35,6 +35,7 @@ fn a_large_file_is_copied_in_parts_although_responses_get_lost() {
     let Some(mut bucket) = Bucket::start() else { return };
     let content: String = (0..1800).map(|line| format!("{line:010000}\n")).collect();
     bucket.put("in/a.gz", gzip(content.as_bytes()));
+
     let requests = AtomicUsize::new(0);
     let completions = Arc::new(AtomicUsize::new(0));
     let counted = completions.clone();
@@ -46,6 +47,7 @@ fn a_large_file_is_copied_in_parts_although_responses_get_lost() {
         3 => Some(Fault::Throttle),
         _ => None,
     });
+
     let tables = table("i (line STRING)", "in", "raw", "") + &table("o (line STRING)", "out", "raw", "");
     bucket.run(&(tables + "INSERT INTO o SELECT * FROM i"), "--cores 1").succeeds();
     let [file] = files_in(&bucket.server.objects("out")).try_into().unwrap();
@@ -56,11 +58,13 @@ fn a_large_file_is_copied_in_parts_although_responses_get_lost() {
 fn a_sink_outlasts_an_outage_and_refuses_damaged_files_and_old_savepoints() {
     let Some(mut bucket) = Bucket::start() else { return };
     bucket.site.write_sql("job", &(table("o (id BIGINT)", "out", "csv", "") + "INSERT INTO o SELECT * FROM ids"));
+
     let run = format!("run job.sql {RESUMABLE}");
     let mut job = bucket.site.start(&run);
     let mut count = bucket.site.feed();
     job.until("the first rows", || bucket.output().len() as u64 >= count);
     bucket.site.start("savepoint job saved").succeeds();
+
     let checkpoints = bucket.site.path("checkpoints");
     let pieces = || files_in(&checkpoints).into_iter().filter(|file| file.extension().is_some_and(|end| end == "out"));
     for outages in 1..=2 {
@@ -75,8 +79,10 @@ fn a_sink_outlasts_an_outage_and_refuses_damaged_files_and_old_savepoints() {
             until("its end", || holds(job.notes().contains("has resumed") && bucket.output().len() as u64 >= count, job.notes()));
         }
     }
+
     drop(job);
     bucket.server.run(r#""$0" start"#);
+
     let reverse_pieces = || {
         for file in pieces() {
             fs::write(&file, Vec::from_iter(fs::read(&file).unwrap().into_iter().rev())).unwrap();
@@ -85,6 +91,7 @@ fn a_sink_outlasts_an_outage_and_refuses_damaged_files_and_old_savepoints() {
     reverse_pieces();
     bucket.site.start(&run).fails_with(&["checksum mismatch"]);
     reverse_pieces();
+
     let mut job = bucket.site.start(&run);
     job.until("all rows", || bucket.output().len() as u64 >= count);
     job.stop();

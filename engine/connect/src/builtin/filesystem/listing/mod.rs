@@ -116,6 +116,7 @@ impl Pattern {
         } else {
             self.glob(&self.base, &self.parts, 0, &mut found)?;
         }
+
         Ok(found.sorted())
     }
 
@@ -154,6 +155,7 @@ None => "relative paths start at the job's working directory; files whose names 
                 continue;
             }
             let Some(metadata) = self.metadata(&path)? else { continue };
+
             if metadata.is_dir() {
                 if self.is_recursive {
                     self.folder(&path, depth + 1, found)?;
@@ -162,6 +164,7 @@ None => "relative paths start at the job's working directory; files whose names 
                 self.add(path, found, |path| info(path, &metadata))?;
             }
         }
+
         Ok(())
     }
 
@@ -173,6 +176,7 @@ None => "relative paths start at the job's working directory; files whose names 
             if rest.is_empty() {
                 return self.folder(folder, depth, found);
             }
+
             for (path, name) in self.entries(folder, depth, found)? {
                 if !is_hidden(&name, || true) && self.metadata(&path)?.is_some_and(|m| m.is_dir()) {
                     self.glob(&path, parts, depth + 1, found)?;
@@ -180,6 +184,7 @@ None => "relative paths start at the job's working directory; files whose names 
             }
             return Ok(());
         };
+
         for (path, name) in self.entries(folder, depth, found)? {
             if !matches_name(part, &name, || path.is_dir()) {
                 continue;
@@ -192,6 +197,7 @@ None => "relative paths start at the job's working directory; files whose names 
                 (false, false) => {}
             }
         }
+
         Ok(())
     }
 
@@ -200,6 +206,7 @@ None => "relative paths start at the job's working directory; files whose names 
             let message = format!("'{}' is nested more than {DEPTH_MAX} folders deep", folder.display());
             return Err(Diagnostic::new(Code::SourceUnavailable, message).hint("check for a symbolic link loop"));
         }
+
         let mut read = || -> io::Result<Vec<(PathBuf, String)>> {
             let mut entries = Vec::new();
             for entry in fs::read_dir(folder)? {
@@ -211,8 +218,10 @@ None => "relative paths start at the job's working directory; files whose names 
                     entries.push((path, entry.file_name().to_string_lossy().into_owned()));
                 }
             }
+
             Ok(entries)
         };
+
         let mut entries = read().map_err(|e| self.unreadable(folder, &e))?;
         entries.sort();
         Ok(entries)
@@ -231,10 +240,12 @@ None => "relative paths start at the job's working directory; files whose names 
         if (found.skips)(&path) {
             return Ok(());
         }
+
         if found.files.len() >= FILES_MAX {
             return Err(Diagnostic::new(Code::SourceUnavailable, format!("'{}' matches more than {FILES_MAX} files", self.text))
                 .hint("use a narrower path"));
         }
+
         found.files.push(describe(path));
         Ok(())
     }
@@ -260,6 +271,7 @@ fn info(path: PathBuf, metadata: &fs::Metadata) -> FileInfo {
         let facts = [metadata.ino(), made, metadata.mtime() as u64, metadata.mtime_nsec() as u64, metadata.len()];
         XxHash3_64::oneshot(facts.map(u64::to_le_bytes).as_flattened())
     });
+
     FileInfo {
         path,
         size: metadata.len(),
@@ -279,6 +291,7 @@ pub fn strip_scheme(text: &str) -> std::result::Result<&str, String> {
             None => rest,
         });
     }
+
     if rest.starts_with("//") {
         Err(format!("has the unsupported scheme '{scheme}://'; only local files, s3://, gs:// and abfss:// are supported"))
     } else {
@@ -303,6 +316,7 @@ fn parse_glob(plain: &str) -> std::result::Result<(PathBuf, Vec<Option<Regex>>),
     if plain.starts_with('/') {
         base.push("/");
     }
+
     for part in plain.split('/').filter(|p| !p.is_empty()) {
         if parts.is_empty() && !part.contains(GLOB_CHARACTERS) {
             base.push(part);
@@ -312,9 +326,11 @@ fn parse_glob(plain: &str) -> std::result::Result<(PathBuf, Vec<Option<Regex>>),
             parts.push(Some(glob_regex(part)?));
         }
     }
+
     if base.as_os_str().is_empty() {
         base.push(".");
     }
+
     Ok((base, parts))
 }
 
@@ -342,6 +358,7 @@ fn glob_regex(part: &str) -> std::result::Result<Regex, String> {
                     chars.next();
                     out.push('^');
                 }
+
                 loop {
                     match chars.next() {
                         Some(']') => break,
@@ -350,14 +367,17 @@ fn glob_regex(part: &str) -> std::result::Result<Regex, String> {
                         None => return Err(format!("has an unclosed '[' in '{part}'")),
                     }
                 }
+
                 out.push(']');
             }
             other => out.push_str(&regex::escape(&other.to_string())),
         }
     }
+
     if in_braces {
         return Err(format!("has an unclosed '{{' in '{part}'; alternatives cannot contain '/'"));
     }
+
     out.push('$');
     Regex::new(&out).map_err(|e| format!("is not a valid glob: {e}"))
 }

@@ -49,9 +49,11 @@ impl Pattern {
             let is_match = |below: &str| self.matches(&self.parts, &Vec::from_iter(below.split('/')));
             if object.key().strip_prefix(folder).is_some_and(is_match) { visit(object) } else { Ok(()) }
         });
+
         if is_folder || listed.as_ref().is_err_and(|failure| failure.kind != Kind::Denied) {
             return Ok(listed.map(|()| true)?);
         }
+
         // A policy may allow only the one object, or only what is below the prefix.
         match client.head(key) {
             Ok(Some(object)) => visit(object).map(|()| true),

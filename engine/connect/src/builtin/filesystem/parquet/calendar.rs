@@ -45,6 +45,7 @@ impl LegacyCalendar {
         if rows.num_columns() == 0 {
             return Ok(rows.clone());
         }
+
         let columns = rows.columns().iter().map(|column| self.column(column)).collect::<Result<_, _>>();
         columns.and_then(|columns| RecordBatch::try_new(rows.schema(), columns)).map_err(|error| {
             let reason = if let ArrowError::ComputeError(reason) = error { reason } else { error.to_string() };
@@ -92,6 +93,7 @@ fn gregorian(day: i64) -> Option<i64> {
     if day >= FIRST_GREGORIAN_DAY {
         return Some(day);
     }
+
     // Years begin on 1 March here, so that a leap day is the last of four years.
     let since_year_0 = day + 719_470;
     let year = (4 * since_year_0 + 3).div_euclid(1461);

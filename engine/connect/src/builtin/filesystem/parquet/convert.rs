@@ -42,6 +42,7 @@ pub fn fits(from: &DataType, to: &Field) -> bool {
         Binary, BinaryView, Date32, Date64, Decimal32, Decimal64, Decimal128, Decimal256, Dictionary, FixedSizeBinary, Float16,
         Float32, Float64, LargeBinary, LargeUtf8, List, Map, Null, Struct, Time32, Time64, Timestamp, Utf8, Utf8View,
     };
+
     match (from, to.data_type()) {
         (a, b) if a == b => true,
         // A column without any value, as pandas writes it.
@@ -118,11 +119,13 @@ pub fn convert(given: &ArrayRef, to: &Field) -> Result<Converted, ArrowError> {
         }
         (_, to) => (cast_or_null(given, to)?, None),
     };
+
     let column = within_calendar(column)?;
     let may_miss = !to.is_nullable() && column.null_count() > 0;
     if inside.is_none() && !may_miss && column.null_count() == given.logical_null_count() {
         return Ok((column, None));
     }
+
     let had_value = given.logical_nulls();
     let had_value = |slot: usize| had_value.as_ref().is_none_or(|nulls| nulls.is_valid(slot));
     let mut slots = inside.unwrap_or_else(|| vec![Slot::Whole; column.len()]);
@@ -134,6 +137,7 @@ pub fn convert(given: &ArrayRef, to: &Field) -> Result<Converted, ArrowError> {
             false => Slot::Whole,
         };
     }
+
     let is_whole = slots.iter().all(|slot| *slot == Slot::Whole);
     Ok((column, (!is_whole).then_some(slots)))
 }
@@ -141,6 +145,7 @@ pub fn convert(given: &ArrayRef, to: &Field) -> Result<Converted, ArrowError> {
 /// Replaces dates and timestamps that no calendar function can handle with NULL.
 fn within_calendar(column: ArrayRef) -> Result<ArrayRef, ArrowError> {
     const DAY_US: i64 = 86_400_000_000;
+
     // With a margin for time zones.
     let days = i64::from(NaiveDate::MIN.to_epoch_days()) + 2..i64::from(NaiveDate::MAX.to_epoch_days());
     let micros = days.start * DAY_US..days.end * DAY_US;
@@ -168,6 +173,7 @@ fn uuids(given: &ArrayRef) -> ArrayRef {
         // Ends the value written above.
         texts.append_option(value.map(|_| ""));
     }
+
     Arc::new(texts.finish())
 }
 
@@ -204,6 +210,7 @@ fn map(given: &MapArray, entries: &FieldRef, is_sorted: bool) -> Result<Converte
     let DataType::Struct(pair) = entries.data_type() else {
         return Err(ArrowError::CastError("expected map entries with a key and a value".to_owned()));
     };
+
     let (keys, key_slots) = inner(given.keys(), &pair[0])?;
     let (values, value_slots) = inner(given.values(), &pair[1])?;
     let slots = either(of_lists(key_slots, given.offsets()), of_lists(value_slots, given.offsets()));
@@ -223,6 +230,7 @@ fn row(given: &StructArray, from: &Fields, to: &Fields) -> Result<Converted, Arr
         columns.push(column);
         slots = either(slots, its);
     }
+
     let rows = StructArray::try_new_with_length(to.clone(), columns, given.nulls().cloned(), given.len())?;
     Ok((Arc::new(rows), slots))
 }
@@ -252,10 +260,12 @@ mod tests {
         let given: ArrayRef = Arc::new(FixedSizeListArray::from_iter_primitive::<Int64Type, _, _>(values, 2));
         let to = list_of(DataType::Int32, true);
         assert!(fits(given.data_type(), &to));
+
         let (lists, slots) = convert(&given, &to).unwrap();
         assert_eq!(lists.as_list::<i32>().value(0).as_primitive::<Int32Type>().values().to_vec(), [1, 2]);
         assert!(lists.is_null(1));
         assert_eq!(slots, Some(vec![Slot::Whole, Slot::Whole, Slot::OutOfRange]));
+
         let (_, slots) = convert(&given, &list_of(DataType::Int64, false)).unwrap();
         assert_eq!(slots, Some(vec![Slot::Whole, Slot::Whole, Slot::Missing]));
     }
@@ -276,6 +286,7 @@ mod tests {
         let wanted = vec![Field::new("note", DataType::Utf8View, true), Field::new("id", DataType::Int32, true)];
         let to = Field::new("r", DataType::Struct(wanted.into()), true);
         assert!(fits(given.data_type(), &to));
+
         let (rows, slots) = convert(&given, &to).unwrap();
         assert_eq!(rows.as_struct().column(1).as_primitive::<Int32Type>().values().to_vec(), [7, 8]);
         assert_eq!((rows.as_struct().column(0).null_count(), slots), (2, None));

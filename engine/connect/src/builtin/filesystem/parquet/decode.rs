@@ -30,15 +30,18 @@ pub fn decode(
             columns.push(new_null_array(field.data_type(), rows));
             continue;
         };
+
         let (column, slots) = convert(batch.column(*index), field)
             .map_err(|e| Diagnostic::internal(format!("file '{origin}', column '{}': {e}", field.name())))?;
         columns.push(column);
         let Some(slots) = slots else { continue };
+
         bad.resize(rows, None);
         for (bad, slot) in bad.iter_mut().zip(slots).filter(|(bad, _)| bad.is_none()) {
             *bad = why(field, slot);
         }
     }
+
     let (columns, lines, rejected, rows) = if bad.is_empty() {
         (columns, lines, Vec::new(), rows)
     } else {
@@ -53,6 +56,7 @@ pub fn decode(
             let position = Some(lines[row] as u64);
             Some(Rejected { code, message, origin: origin.to_owned(), position, raw: raw(row) })
         });
+
         let rejected: Vec<_> = rejected.collect();
         let kept = columns.iter().map(|c| filter(c, &alive)).collect::<std::result::Result<Vec<_>, _>>();
         let kept = kept.map_err(|e| Diagnostic::internal(format!("file '{origin}': {e}")))?;
@@ -60,6 +64,7 @@ pub fn decode(
         let rows = rows - rejected.len();
         (kept, lines, rejected, rows)
     };
+
     let options = RecordBatchOptions::new().with_row_count(Some(rows));
     let rows = RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options)
         .map_err(|e| Diagnostic::internal(format!("file '{origin}': {e}")))?;

@@ -14,6 +14,7 @@ pub fn read(file: &ParquetInput) -> Result<ParquetMetaData> {
     if rows == head.num_rows() && !groups.iter().flat_map(RowGroupMetaData::columns).any(has_false_dictionary) {
         return Ok(found);
     }
+
     let head = FileMetaData::new(
         head.version(),
         rows,

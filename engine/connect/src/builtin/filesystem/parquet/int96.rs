@@ -25,6 +25,7 @@ pub fn load(file: &ParquetInput, options: ArrowReaderOptions) -> Result<ArrowRea
     if !physical.contains(&PhysicalType::INT96) {
         return Ok(found);
     }
+
     let mut leaves = physical.into_iter();
     let fields: Fields = found.schema().fields().iter().map(|field| in_micros(field, &mut leaves)).collect();
     let schema = Arc::new(Schema::new_with_metadata(fields, found.schema().metadata().clone()));

@@ -70,6 +70,7 @@ fn open(file: &FileInfo) -> Result<(ParquetRecordBatchReaderBuilder<ParquetInput
             _ => Diagnostic::new(Code::SourceUnavailable, format!("cannot read file '{}': {e}", file.path.display())),
         })
     })?;
+
     let metadata = int96::load(&input, ArrowReaderOptions::new()).map_err(|e| undecodable(&input, &e))?;
     Ok((ParquetRecordBatchReaderBuilder::new_with_metadata(input.clone(), metadata), input))
 }
@@ -105,6 +106,7 @@ impl GroupReader {
         let origin = file.path.display().to_string();
         let in_file = Arc::clone(builder.schema());
         let mut roots = Vec::new();
+
         let names = in_file.fields().iter().map(|field| field.name().as_str());
         for field in schema.fields() {
             let name = field.name();
@@ -118,6 +120,7 @@ impl GroupReader {
                 }
                 Target::Unneeded | Target::Extra => None,
             };
+
             match root.map(|root| in_file.field(root)) {
                 Some(found) if !fits(found.data_type(), field) => {
                     return Err(Failure::Other(type_mismatch(&origin, found, field)));
@@ -131,9 +134,11 @@ impl GroupReader {
                 _ => roots.push(root),
             }
         }
+
         let mut read: Vec<usize> = roots.iter().flatten().copied().collect();
         read.sort_unstable();
         read.dedup();
+
         let indexes = roots.iter().map(|root| root.and_then(|root| read.binary_search(&root).ok())).collect();
         let mask = ProjectionMask::roots(builder.parquet_schema(), read);
         let groups = builder.metadata().row_groups();
@@ -141,6 +146,7 @@ impl GroupReader {
         if range.end > groups.len() {
             return Err(corrupt(&"it has fewer row groups than when it was listed"));
         }
+
         let first_row = |group: usize| groups[..group].iter().map(|g| g.num_rows().max(0) as u64).fold(1, u64::saturating_add);
         let row = first_row(range.start);
         let end = first_row(range.end);
@@ -149,10 +155,12 @@ impl GroupReader {
             let message = "LZO compression is not supported: rewrite the file with zstd, snappy, gzip, lz4 or Brotli".to_owned();
             return Err(Failure::Damaged(Damage { message }));
         }
+
         let chunks = groups[range.clone()].iter().flat_map(|group| group.columns().iter().enumerate());
         input.select(chunks.filter(|(leaf, _)| mask.leaf_included(*leaf)).map(|(_, chunk)| chunk));
         let calendar = LegacyCalendar::of(builder.metadata());
         let reader = builder.with_projection(mask).with_row_groups(range.collect()).with_batch_size(BATCH_ROWS).build();
+
         Ok(Self {
             reader: reader.map_err(|e| undecodable(&input, &e))?,
             input,
@@ -181,10 +189,12 @@ impl GroupReader {
                 )),
             };
         };
+
         let mut batch = batch.map_err(|e| undecodable(&self.input, &e))?;
         if let Some(calendar) = self.calendar {
             batch = calendar.convert(&batch, &self.origin).map_err(Failure::Other)?;
         }
+
         let lines = (self.row as i64..).take(batch.num_rows()).collect();
         self.row += batch.num_rows() as u64;
         decode(&batch, &self.indexes, &self.schema, &self.origin, lines).map(Some).map_err(Failure::Other)
@@ -197,7 +207,9 @@ fn type_mismatch(origin: &str, found: &Field, field: &Field) -> Diagnostic {
     let given = sql_type(found);
     let name = field.name();
     let message = format!("file '{origin}': column '{name}' is {given}, but the table declares {wanted}");
+
     use DataType::{Duration, Interval, RunEndEncoded, Union};
+
     let can_be_declared = !matches!(found.data_type(), Duration(_) | Interval(_) | RunEndEncoded(..) | Union(..));
     Diagnostic::new(Code::FieldType, message).hint(match can_be_declared {
         true => format!("declare the column as {given} and CAST it in the query"),

@@ -122,10 +122,12 @@ impl Bucket {
                 Err(error) => return Err(damaged(&upload.file, &error.to_string())),
             }
         }
+
         let at_once = if self.is_ordered { 1 } else { usize::MAX };
         for uploads in uploads.chunks(at_once) {
             s3::upload_all(&self.client, uploads)?;
         }
+
         outbox.note_sent(version, pieces)
     }
 
@@ -160,6 +162,7 @@ impl Destination for Bucket {
             *self.run() = Run { staging: Some(temporary.path().to_owned()), temporary: Some(temporary), ..Run::default() };
             return Ok(());
         };
+
         let (newest, markers) = self.read_markers(job)?;
         *self.run() =
             Run { staging: Some(folder.clone()), temporary: None, worker: run.worker(), resumed_version: *version, markers };
@@ -211,6 +214,7 @@ impl Destination for Bucket {
         let is_repeated = version <= self.run().resumed_version;
         self.send(&self.staging()?, pieces, version, is_repeated)?;
         self.run().markers.push(marker);
+
         // Only lower ones, so that a process that was paused can't remove the newest.
         let obsolete = self.run().markers.extract_if(.., |key| version_of(key) < Some(version)).collect();
         self.client.discard(obsolete);

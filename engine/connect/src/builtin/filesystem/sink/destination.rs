@@ -58,11 +58,13 @@ pub(super) fn check_published(root: &Path, prefix: &str, newest: u64, version: u
     if newest <= version {
         return Ok(());
     }
+
     let message = format!(
         "folder '{}' has files of checkpoint {newest}, but the job resumes from checkpoint {version}: its checkpoint directory \
          is an old copy, and rows would be written twice",
         root.display()
     );
+
     Err(Diagnostic::new(Code::SinkFenced, message).hint(format!(
         "use the newest checkpoint directory; if it is lost, move the files '{prefix}*-vN*' with N above {version} out of the \
          folder, and the job writes their rows again"

@@ -50,6 +50,7 @@ impl Folder {
         if files.len() > NAMED_FILES_MAX {
             names.push(format!("and {} more", files.len() - NAMED_FILES_MAX));
         }
+
         let message = format!(
             "sink `{}`: files of a completed checkpoint are not in folder '{}', so their rows are missing unless a reader has \
              taken them: {}",
@@ -57,9 +58,11 @@ impl Folder {
             self.root.display(),
             names.join(", ")
         );
+
         let hint = "if the job has moved to another node or disk, find each file on the old one as '.NAME.inprogress' and \
                     rename it to NAME; write to a volume that moves with the job";
         tracing::warn!(code = %Code::OutputNotKept, hint, "{message}");
+
         let warning = Diagnostic::new(Code::OutputNotKept, message).hint(hint);
         self.missing.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(warning);
     }
@@ -110,10 +113,12 @@ impl Destination for Folder {
                 tracing::debug!(sink = self.table, %error, "cannot record the checkpoint in the folder's attributes");
             }
         }
+
         let missing = part::publish(pieces, &self.root)?;
         if !missing.is_empty() && !is_repeated_here {
             self.warn_of_missing(&missing);
         }
+
         Ok(())
     }
 
@@ -132,12 +137,14 @@ impl Destination for Folder {
     fn remove_uncommitted(&self, job: &str, own_run: u64, _held: &[String]) -> Result<()> {
         let prefix = parts_of(job);
         let has_peers = self.has_peers.load(Ordering::Relaxed);
+
         // A process that was paused here may wake up when a later run is already writing to the same folder.
         let is_earlier = |rest: &str| match rest.split('-').next().and_then(|run| run.parse::<u64>().ok()) {
             Some(run) if run != own_run => run < own_run,
             // Another worker may be writing already.
             _ => !has_peers,
         };
+
         // Parts of the checkpoint that are still hidden are held back, perhaps by another sink or worker in this folder.
         let resumed = self.resumed_version.load(Ordering::Relaxed);
         let is_held = |name: &str| version_of(name).is_some_and(|version| version <= resumed);

@@ -84,14 +84,17 @@ impl FileSink {
         let options = spec.options;
         // A table may be both read and written, so source options are accepted but unused.
         super::pass_over(options, &["source."]);
+
         let mut path = options.required("path")?;
         let client = super::s3_client(options, Access::Write)?;
         if client.is_none() {
             path = strip_scheme(path).map_err(|reason| options.invalid("path", reason))?;
         }
+
         if path.is_empty() || path.contains(['*', '?']) {
             return Err(options.invalid("path", "must be a folder for a sink"));
         }
+
         if let Some((_, key)) = spec.metadata.first() {
             return Err(Diagnostic::new(
                 Code::UnsupportedSchema,
@@ -99,6 +102,7 @@ impl FileSink {
             )
             .hint("remove the column from the sink table"));
         }
+
         let format = TableFormat::read(options)?;
         let compression = match options.choice("compression", compression::WORDS)?.and_then(Compression::from_word) {
             Some(compression) if compression != Compression::None && matches!(format.kind, FormatKind::Parquet(_)) => {
@@ -108,16 +112,20 @@ impl FileSink {
             }
             compression => compression.unwrap_or(Compression::None),
         };
+
         let columns = spec.schema.fields();
         let is_partition = |i: &usize| spec.partitioned_by.contains(i);
         let data_columns: Vec<usize> = (0..columns.len()).filter(|i| !is_partition(i)).collect();
         let data: SchemaRef = Arc::new(Schema::new(data_columns.iter().map(|i| Arc::clone(&columns[*i])).collect::<Vec<_>>()));
+
         for index in &spec.partitioned_by {
             cells::check_type(&columns[*index], false)?;
         }
+
         if data_columns.is_empty() {
             return Err(Diagnostic::new(Code::UnsupportedSchema, format!("table '{}' has only partition columns", spec.name)));
         }
+
         format.check_sink(&data, options)?;
         let partition_names: Vec<String> = spec.partitioned_by.iter().map(|i| columns[*i].name().clone()).collect();
         let commit = CommitRule::read(options, &partition_names)?.map(|rule| (rule, Commits::default()));
@@ -125,16 +133,19 @@ impl FileSink {
             Some(Duration::ZERO) => Err(options.invalid(key, "must be greater than 0")),
             value => Ok(value.unwrap_or(default)),
         };
+
         let rollover = "sink.rolling-policy.rollover-interval";
         let check = "sink.rolling-policy.check-interval";
         let partitions_open_max = options.integer("sink.open-partitions-max")?.unwrap_or(64);
         if !(1..=4096).contains(&partitions_open_max) {
             return Err(options.invalid("sink.open-partitions-max", "must be between 1 and 4096"));
         }
+
         let file_bytes = options.bytes("sink.rolling-policy.file-size")?.unwrap_or(128 << 20);
         if file_bytes == 0 {
             return Err(options.invalid("sink.rolling-policy.file-size", "must be greater than 0"));
         }
+
         let shared = Shared {
             table: spec.name.to_owned(),
             destination: match client {
@@ -226,10 +237,12 @@ impl PlannedSink for FileSink {
                 format!("table '{}': the plan does not match the sink's schema", self.shared.table),
             ));
         }
+
         if let Some((_, commits)) = &self.shared.commit {
             commits.join(usize::from(init.core.0), init.cores);
         }
         self.shared.destination.open();
+
         Ok(Box::new(Writer {
             shared: Arc::clone(&self.shared),
             core: usize::from(init.core.0),
@@ -333,11 +346,13 @@ impl Writer {
         if self.has_failed {
             return Err(Diagnostic::new(Code::SinkPoisoned, format!("table '{}': an earlier write failed", self.shared.table)));
         }
+
         let answer = step(self);
         if answer.is_err() {
             self.has_failed = true;
             self.open.clear();
         }
+
         answer
     }
 
@@ -349,15 +364,18 @@ impl Writer {
             folder.push(format!("{}={value}", partition::escape_column(name)));
         }
         self.writes += 1;
+
         if !self.open.contains_key(&folder) {
             if self.open.len() >= shared.partitions_open_max {
                 let oldest = self.open.iter().min_by_key(|(_, open)| open.used).map(|(folder, _)| folder.clone());
                 oldest.map_or(Ok(()), |folder| self.close(&folder))?;
             }
+
             let due_us = match &shared.commit {
                 Some((rule, commits)) => commits.expect(&folder, rule.due_us(&shared.partition_names, values, self.wall_us())?),
                 None => i64::MAX,
             };
+
             // Counted over all writers of the table: several statements may write it on one core.
             let number = shared.files.fetch_add(1, Ordering::Relaxed);
             let core = self.core;
@@ -370,9 +388,11 @@ impl Writer {
             let part = PartFile::create(&local_folder, &local_name, &shared.format, &shared.data, shared.compression)?;
             self.open.insert(folder.clone(), OpenPart { part, path: folder.join(name), due_us, used: 0 });
         }
+
         let Some(open) = self.open.get_mut(&folder) else {
             return Err(Diagnostic::internal(format!("partition '{}' is not open", folder.display())));
         };
+
         open.used = self.writes;
         open.part.write(rows, kinds)?;
         if open.part.size_bytes() >= shared.file_bytes { self.close(&folder) } else { Ok(()) }
@@ -411,6 +431,7 @@ impl Writer {
         let columns = shared.partition_columns.iter().map(|i| Cells::new(schema.field(*i), changes.rows.column(*i)));
         let columns = columns.collect::<Result<Vec<_>>>()?;
         let mut shares: BTreeMap<Vec<Option<String>>, Vec<u32>> = BTreeMap::new();
+
         // Adjacent rows usually share a partition, so its name is built once per run of rows.
         let runs = arrow::compute::partition(project(&changes.rows, &shared.partition_columns)?.columns());
         let runs = runs.map_or_else(|_| (0..changes.rows.num_rows()).map(|row| row..row + 1).collect(), |runs| runs.ranges());
@@ -424,6 +445,7 @@ impl Writer {
             let values: Vec<_> = columns.iter().map(|cells| (!cells.is_null(row)).then(|| value(cells))).collect();
             shares.entry(values).or_default().extend(row as u32..run.end as u32);
         }
+
         let data = project(&changes.rows, &shared.data_columns)?;
         for (values, rows) in shares {
             let kinds: Option<Vec<RowKind>> =
@@ -432,6 +454,7 @@ impl Writer {
                 .map_err(|e| Diagnostic::internal(format!("table '{}': {e}", shared.table)))?;
             self.write_part(&values, &share, kinds.as_deref())?;
         }
+
         Ok(())
     }
 }
@@ -449,6 +472,7 @@ impl Shared {
             FormatKind::Parquet(_) => ".parquet",
             FormatKind::Raw => "",
         };
+
         let compression = match self.compression {
             Compression::None => "",
             Compression::Gzip => ".gz",
@@ -484,11 +508,13 @@ impl SinkWriter for Writer {
                 let interval = writer.shared.rollover_interval;
                 writer.close_where(|open| open.part.opened().elapsed() >= interval)?;
             }
+
             let clock_us = match writer.shared.commit.as_ref().map(|(rule, _)| &rule.trigger) {
                 Some(Trigger::PartitionTime { .. }) => writer.watermark.0,
                 Some(Trigger::ProcessTime) => writer.wall_us(),
                 None => return Ok(()),
             };
+
             // The end of the input completes partitions only in `finish`.
             writer.commit(clock_us.min(i64::MAX - 1))
         })

@@ -13,6 +13,7 @@ use super::known::name_of;
 pub fn spread(bytes: &[u64], cores: usize) -> Vec<usize> {
     let mut order: Vec<usize> = (0..bytes.len()).collect();
     order.sort_by_key(|i| (std::cmp::Reverse(bytes[*i]), *i));
+
     let mut load = vec![0u64; cores];
     let mut owner = vec![0; bytes.len()];
     for index in order {
@@ -21,6 +22,7 @@ pub fn spread(bytes: &[u64], cores: usize) -> Vec<usize> {
         load[core] += bytes[index].max(4096);
         owner[index] = core;
     }
+
     owner
 }
 
@@ -36,6 +38,7 @@ pub(super) fn hashed_owner(split: &Split, is_watched: bool, cores: usize) -> usi
 /// that hexadecimal ids keep their order.
 pub(super) fn numbered(path: &Path) -> Vec<Vec<u8>> {
     const DIGITS: usize = 20;
+
     let padded = |name: &[u8]| {
         let mut key = Vec::with_capacity(name.len());
         for word in name.chunk_by(|a, b| a.is_ascii_alphanumeric() && b.is_ascii_alphanumeric()) {

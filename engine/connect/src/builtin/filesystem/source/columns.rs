@@ -85,9 +85,11 @@ impl Shared {
                 }
                 ColumnOrigin::Partition(name) => return self.partition_column(field, name, file, rows),
             };
+
             arrow::compute::cast(&built, field.data_type())
                 .map_err(|e| Diagnostic::internal(format!("metadata column '{}': {e}", field.name())))
         });
+
         let columns = columns.collect::<Result<Vec<_>>>()?;
         RecordBatch::try_new_with_options(
             Arc::clone(&self.schema),
@@ -114,6 +116,7 @@ impl Shared {
             return Err(Diagnostic::new(Code::MissingField, format!("file '{path}' is not in a folder '{name}=…'"))
                 .hint("the table is PARTITIONED BY that column, so its value must appear in the path"));
         };
+
         let mut column = crate::format::columns::Column::new(field)?;
         let value = partition::unescape(value);
         for _ in 0..rows {
@@ -126,6 +129,7 @@ impl Shared {
                     .map_err(|flaw| Diagnostic::new(flaw.code, format!("path '{path}': {}", with_values(&flaw.message))))?;
             }
         }
+
         column.finish().map_err(|e| Diagnostic::internal(format!("partition column '{name}': {e}")))
     }
 }

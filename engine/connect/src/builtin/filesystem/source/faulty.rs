@@ -34,6 +34,7 @@ impl FaultyFiles {
                 text = table_files::read(&checkpoints.folder, FILE)?;
             }
         }
+
         let keys = text.unwrap_or_default().lines().filter_map(|line| line.parse().ok()).collect();
         Ok(Self { run: run.clone(), keys: Mutex::new((keys, 0)) })
     }
@@ -54,9 +55,11 @@ impl FaultyFiles {
         if *added == ADDED_MAX || keys.contains(&key) {
             return Ok(());
         }
+
         *added += 1;
         keys.push(key);
         keys.drain(..keys.len().saturating_sub(KEYS_MAX));
+
         let lines: Vec<_> = keys.iter().map(u64::to_string).collect();
         table_files::write(&checkpoints.folder, FILE, &lines.join("\n"))?;
         self.run.persist_files()

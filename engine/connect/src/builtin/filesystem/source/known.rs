@@ -157,6 +157,7 @@ impl KnownFiles {
                 }
             }
         }
+
         if !self.is_own(name) {
             if self.of_others.len() >= NAMES_MAX {
                 self.of_others.clear();
@@ -164,10 +165,12 @@ impl KnownFiles {
             self.of_others.insert(name);
             return false;
         }
+
         let earlier = self.earlier_horizons_us.iter().filter_map(|each| each.get(name.checked_rem(each.len() as u64)? as usize));
         if file.changed_us <= earlier.copied().fold(self.horizon_us, i64::max) {
             return false;
         }
+
         self.remember(name, file.changed_us);
         !is_renamed
     }
@@ -202,11 +205,13 @@ impl KnownFiles {
             let renamed = self.rename_pieces.with_times().map(|(us, [_, name])| (us, name));
             self.name_pieces.with_times().map(|(us, [name])| (us, name)).chain(renamed)
         };
+
         let newest_us = names().map(|(us, _)| us).max().unwrap_or(i64::MIN);
         let mut missing: HashSet<u64> = names().map(|(_, name)| name).filter(|name| !present.contains(name)).collect();
         for (_, name) in names().filter(|(us, _)| *us >= newest_us.saturating_sub(REMOVED_KEPT_US)) {
             missing.remove(&name);
         }
+
         let (before_us, mut removed) = std::mem::replace(&mut self.swept, (newest_us, missing));
         removed.retain(|name| newest_us > before_us && self.swept.1.contains(name));
         self.forget(&removed);
@@ -252,10 +257,12 @@ impl KnownFiles {
             let next_id = rest["next_id"].as_u64().and_then(|id| usize::try_from(id).ok()).ok_or_else(invalid_position)?;
             return Ok((known, next_id));
         }
+
         let rest: Rest = serde_json::from_value(rest.clone()).map_err(|_| invalid_position())?;
         if rest.is_ordered {
             known = Self::on_first_core(init);
         }
+
         known.name_pieces.resume(position).ok_or_else(invalid_position)?;
         known.rename_pieces.resume(position).ok_or_else(invalid_position)?;
         known.names = known.name_pieces.items().map(|[name]| *name).collect();
@@ -263,6 +270,7 @@ impl KnownFiles {
         known.horizon_us = rest.horizon_us;
         known.next_horizon_us = rest.horizon_us;
         known.earlier_horizons_us.clone_from(&rest.earlier_horizons_us);
+
         let next_id = rest.next_id;
         known.reported = Some(rest);
         Ok((known, next_id))
@@ -275,6 +283,7 @@ impl KnownFiles {
         let mut renames = Vec::new();
         let mut horizons_us = Vec::new();
         let mut earlier_horizons_us = Vec::new();
+
         for (core, position) in positions.iter().enumerate() {
             let (mut old, _) = Self::resume(position, init(core, positions.len()))?;
             old.follow_renames(files);
@@ -286,6 +295,7 @@ impl KnownFiles {
             // The same on all cores.
             earlier_horizons_us = old.earlier_horizons_us;
         }
+
         match earlier_horizons_us.iter_mut().find(|each| each.len() == horizons_us.len()) {
             Some(each) => {
                 for (us, later) in each.iter_mut().zip(horizons_us) {
@@ -295,17 +305,21 @@ impl KnownFiles {
             None if horizons_us.iter().all(is_never) => {}
             None => earlier_horizons_us.push(horizons_us),
         }
+
         names.sort_by_key(|(us, _)| *us);
         renames.sort_by_key(|(us, _)| *us);
+
         let deal = |core: usize| {
             let mut known = if is_ordered { Self::on_first_core(init(core, cores)) } else { Self::new(init(core, cores)) };
             // An eviction moves the horizon, so it has to wait for a scan: an old core may have been behind the others.
             known.name_pieces.items_max = usize::MAX;
+
             for &(us, [name]) in &names {
                 if known.is_own(name) {
                     known.remember(name, us);
                 }
             }
+
             for &(us, item) in &renames[renames.len().saturating_sub(RENAMES_MAX)..] {
                 known.rename_pieces.push(item, us);
             }
@@ -319,6 +333,7 @@ impl KnownFiles {
     fn follow_renames(&mut self, files: &[FileInfo]) {
         let named: Vec<(u64, &FileInfo)> = files.iter().map(|file| (name_of(&file.path), file)).collect();
         let present: HashSet<(u64, Option<u64>)> = named.iter().map(|(name, file)| (*name, file.identity)).collect();
+
         // Log rotation frees one name in each round.
         for _ in 0..=files.len() {
             let mut freed = HashSet::new();
@@ -330,9 +345,11 @@ impl KnownFiles {
                     self.see(file, true);
                 }
             }
+
             if freed.is_empty() {
                 break;
             }
+
             self.forget(&freed);
         }
     }
@@ -385,15 +402,18 @@ impl<const N: usize> Pieces<N> {
         if self.pieces.back().is_none_or(|piece| piece.items.len() >= PIECE_ITEMS) {
             self.pieces.push_back(Piece { items: Vec::with_capacity(PIECE_ITEMS), newest_us: i64::MIN });
         }
+
         if let Some(piece) = self.pieces.back_mut() {
             piece.items.push(item);
             piece.newest_us = piece.newest_us.max(changed_us);
         }
         self.changed.insert(self.first + self.pieces.len() as u64 - 1);
+
         // The last piece is never full.
         if (self.pieces.len() - 1) * PIECE_ITEMS <= self.items_max.max(PIECE_ITEMS) {
             return None;
         }
+
         self.changed.insert(self.first);
         self.first += 1;
         self.pieces.pop_front()
@@ -407,6 +427,7 @@ impl<const N: usize> Pieces<N> {
                 self.changed.insert(number);
             }
         }
+
         while self.pieces.len() > 1 && self.pieces.pop_front_if(|piece| piece.items.is_empty()).is_some() {
             self.changed.insert(self.first);
             self.first += 1;
@@ -437,15 +458,19 @@ impl<const N: usize> Pieces<N> {
                 .chunks(16)
                 .map(|digits| u64::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok())
                 .collect::<Option<_>>()?;
+
             let (items, rest) = numbers.as_chunks::<N>();
             if self.pieces.is_empty() {
                 self.first = number - self.base;
             }
+
             if !rest.is_empty() || self.base + self.first + self.pieces.len() as u64 != *number {
                 return None;
             }
+
             self.pieces.push_back(Piece { items: items.to_vec(), newest_us: stored.newest_us });
         }
+
         Some(())
     }
 }
@@ -468,6 +493,7 @@ mod tests {
         let mut changed = Vec::new();
         known.drain_changes(7, &mut changed);
         let count = changed.len();
+
         for (number, value) in changed {
             if value.is_null() {
                 position.remove(&number);
@@ -475,6 +501,7 @@ mod tests {
                 position.insert(number, value);
             }
         }
+
         count
     }
 
@@ -486,6 +513,7 @@ mod tests {
             assert!(known.see(&file(&format!("/in/{number}"), number, number as i64), false));
             assert!(keep(&mut known, &mut position) <= 3);
         }
+
         let (again, next_id) = KnownFiles::resume(&position, ALONE).unwrap();
         assert_eq!(next_id, 7);
         assert!((0..600).all(|number| again.has(Path::new(&format!("/in/{number}")))) && !again.has(Path::new("/in/600")));
@@ -500,17 +528,21 @@ mod tests {
         let mut position = Position::new();
         let of = |number: u64| file(&format!("/in/{number}"), number, number as i64 * REMOVED_KEPT_US / 1000);
         let present = HashSet::from([name_of(&of(300).path)]);
+
         for number in 0..4000 {
             assert!(known.see(&of(number), false));
         }
+
         for () in &[(); 2] {
             known.sweep(&present);
         }
         assert!(known.has(&of(0).path), "no file has come between the sweeps");
+
         known.see(&of(4000), false);
         known.sweep(&present);
         keep(&mut known, &mut position);
         assert!(serde_json::to_string(&position).unwrap().len() < 1300 * 64);
+
         let (again, _) = KnownFiles::resume(&position, ALONE).unwrap();
         assert_eq!([0, 300, 2000, 3100].map(|number| again.has(&of(number).path)), [false, true, false, true]);
     }
@@ -520,6 +552,7 @@ mod tests {
         let mut known = KnownFiles::new(ALONE);
         let mut position = Position::new();
         known.name_pieces.items_max = 2 * PIECE_ITEMS;
+
         let of = |number: u64| file(&format!("/in/{number}"), number, number as i64 * 10);
         for number in 0..3000 {
             assert!(known.see(&of(number), false), "{number}");
@@ -528,6 +561,7 @@ mod tests {
                 keep(&mut known, &mut position);
             }
         }
+
         assert!(known.names.len() <= 4 * PIECE_ITEMS && position.len() < 60, "{} {}", known.names.len(), position.len());
         let (mut again, _) = KnownFiles::resume(&position, ALONE).unwrap();
         for known in [&mut known, &mut again] {
@@ -565,6 +599,7 @@ mod tests {
             keep(&mut known, &mut position);
             position
         };
+
         let dealt = KnownFiles::redistribute(&Vec::from_iter(known.into_iter().map(store)), files, cores, false).unwrap();
         let resume = |(core, known)| KnownFiles::resume(&store(known), CoreInit { core: CoreId(core), cores }).unwrap().0;
         (0..).zip(dealt).map(resume).collect()
@@ -581,13 +616,16 @@ mod tests {
         let of = |number: u64| FileInfo { identity: None, ..file(&format!("/in/{number}"), 0, number as i64) };
         let mut known = spread(2);
         known[0].name_pieces.items_max = PIECE_ITEMS;
+
         // Core 1 has not scanned at all.
         let taken: Vec<bool> = (0..3000).map(|number| known[0].see(&of(number), false)).collect();
         known[0].end_scan();
         assert!(known[0].horizon_us > 1000);
+
         for cores in [7, 2, 3] {
             known = rescaled(known, &[], cores);
         }
+
         for (number, is_taken) in (0..).zip(taken) {
             assert_eq!(readers(&mut known, &of(number)), usize::from(!is_taken), "{number}");
         }
@@ -615,8 +653,10 @@ mod tests {
         assert_eq!(next_id, 12);
         assert!(known.has(Path::new("/in/a")) && known.has(&StoredPath::Bytes(b"/in/\xff".to_vec()).path()));
         assert!(known.see(&file("/in/c", 1, 0), false));
+
         let mut reported = position;
         keep(&mut known, &mut reported);
+
         let (again, _) = KnownFiles::resume(&reported, ALONE).unwrap();
         assert!(again.has(Path::new("/in/b")) && again.has(Path::new("/in/c")));
         assert!(KnownFiles::resume(&BTreeMap::from([(REST, Value::from(3))]), ALONE).is_err());

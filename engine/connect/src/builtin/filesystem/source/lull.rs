@@ -90,15 +90,18 @@ impl Follower {
             (true, false) => _ = self.lull.busy.fetch_sub(1, Relaxed),
             _ => {}
         }
+
         if has_files {
             self.noted = None;
             self.due_us = None;
             return;
         }
+
         if let Some((watermark_us, _)) = self.noted.take_if(|(_, at)| *at + self.grace <= began) {
             self.reported_us = watermark_us;
             self.due_us = Some(watermark_us);
         }
+
         if self.noted.is_none() {
             self.noted = self.lull.watermark_us().filter(|us| *us > self.reported_us).map(|us| (us, Instant::now()));
         }
@@ -118,6 +121,7 @@ mod tests {
     fn a_watermark_is_taken_over_only_after_a_lull_and_a_later_scan_without_files() {
         let lull = Lull::new();
         lull.begin(0, 2);
+
         let [mut quiet, mut other] = [0, 1].map(|_| Follower::new(lull.clone(), Duration::ZERO));
         let scan = |follower: &mut Follower, has_files| {
             follower.scanned(Instant::now(), has_files);
@@ -126,6 +130,7 @@ mod tests {
         lull.reach(50);
         assert_eq!([scan(&mut quiet, false), scan(&mut quiet, false)], [None, None], "another core has files");
         assert_eq!([scan(&mut other, false), scan(&mut quiet, false), scan(&mut quiet, false)], [None; 3], "so may a peer");
+
         lull.receive(1, (false, 70));
         assert_eq!([scan(&mut quiet, false), scan(&mut quiet, true)], [None, None], "a file had arrived for it");
         assert_eq!([scan(&mut quiet, false), scan(&mut quiet, false), scan(&mut quiet, false)], [None, Some(70), None]);

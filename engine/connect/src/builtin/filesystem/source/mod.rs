@@ -104,6 +104,7 @@ impl FileSource {
         let options = spec.options;
         // A table may be both read and written, so sink options are accepted but unused.
         super::pass_over(options, &["sink.", "partition."]);
+
         let path = options.required("path")?;
         let is_recursive = options.bool("source.recursive")?.unwrap_or(true);
         let pattern = match super::s3_client(options, Access::Read)? {
@@ -114,10 +115,12 @@ impl FileSource {
         let format = TableFormat::read(options)?;
         let text = TextOptions::read(options, &format)?;
         let compression = options.choice("compression", compression::WORDS)?.and_then(Compression::from_word);
+
         let monitor_interval = options.duration("source.monitor-interval")?;
         if monitor_interval.is_some_and(|interval| interval < Duration::from_millis(1)) {
             return Err(options.invalid("source.monitor-interval", "must be at least 1 ms"));
         }
+
         let partitions: Vec<&str> = spec.partitioned_by.iter().map(|i| spec.physical.field(*i).name().as_str()).collect();
         let mut origins = Vec::with_capacity(spec.schema.fields().len());
         let mut data = Vec::new();
@@ -143,6 +146,7 @@ impl FileSource {
                 }
             });
         }
+
         let in_files = spec.physical.fields().iter().filter(|f| !partitions.contains(&f.name().as_str())).cloned();
         let shared = Shared {
             table: spec.name.to_owned(),
@@ -161,12 +165,14 @@ impl FileSource {
             default_name: options.text("partition.default-name").unwrap_or(partition::DEFAULT_NAME).to_owned(),
             splits: OnceLock::new(),
         };
+
         // Reject columns that the format doesn't support at planning time, not when the first file is opened.
         if !matches!(shared.format.kind, FormatKind::Parquet(_)) {
             shared.decoder()?;
         } else if compression.is_some_and(|c| c != Compression::None) {
             return Err(options.invalid("compression", "does not apply to Parquet, which has its own compression"));
         }
+
         Ok(Self::from_shared(shared))
     }
 
@@ -256,6 +262,7 @@ impl Shared {
             }
             self.splits_of_all(files)
         };
+
         match self.splits.get_or_init(list) {
             Ok(splits) => Ok(splits),
             Err(error) => Err(error.clone()),
@@ -268,6 +275,7 @@ impl Shared {
             let paths: HashSet<_> = Positions::files(position)?.into_iter().map(|(path, _)| path).collect();
             return self.splits_of_all(self.pattern.objects_among(client, &|path| paths.contains(path))?);
         }
+
         let mut by_identity: Option<HashMap<u64, FileInfo>> = None;
         let mut splits = Vec::new();
         for (path, identity) in Positions::files(position)? {
@@ -281,8 +289,10 @@ impl Shared {
                 }
                 file = by_identity.as_ref().and_then(|files| files.get(&identity)).cloned().or(file);
             }
+
             splits.extend(file.map_or(Ok(Vec::new()), |file| self.splits_of(file))?);
         }
+
         Ok(splits)
     }
 
@@ -333,6 +343,7 @@ impl Shared {
         if !matches!(self.format.kind, FormatKind::Parquet(_)) {
             return Ok(vec![Split { bytes: file.size, file, group: None, damage: None }]);
         }
+
         match parquet::row_groups(&file) {
             Ok(groups) => {
                 let has_several = groups.len() > 1;
@@ -389,6 +400,7 @@ impl PlannedSource for FileSource {
         let known = || if self.shared.is_changelog() { KnownFiles::on_first_core(init) } else { KnownFiles::new(init) };
         let watch = self.shared.monitor_interval.map(|interval| Watch::new(interval, init, known(), splits, self.verifier(init)));
         let watch = watch.map(|watch| self.following(watch));
+
         Ok(Box::new(Reader::new(
             Arc::clone(&self.shared),
             Positions::new(&queue, self.shared.traits()),

@@ -144,14 +144,17 @@ impl Skip {
             drop_first(&mut decoded, rows.min(rows_max), rejected.min(rejected_max));
             return decoded;
         }
+
         if self.old != Delivered::default() {
             let (rows, rejected) = self.pass_old(&decoded);
             drop_first(&mut decoded, rows, rejected);
         }
+
         if self.old == Delivered::default() && self.since != Delivered::default() {
             let (rows, rejected) = self.pass_since(&decoded);
             drop_first(&mut decoded, rows, rejected);
         }
+
         decoded
     }
 
@@ -172,14 +175,17 @@ impl Skip {
                     Some(_) | None => self.since.rows > 0,
                 },
             };
+
             let Delivered { rows: rows_left, rejected: rejected_left } = &mut self.since;
             let (own, other) = if is_row { (rows_left, rejected_left) } else { (rejected_left, rows_left) };
             if *own == 0 && is_row && is_retraction(rows) {
                 break;
             }
+
             *(if *own > 0 { own } else { other }) -= 1;
             *(if is_row { &mut rows } else { &mut rejected }) += 1;
         }
+
         (rows, rejected)
     }
 
@@ -192,6 +198,7 @@ impl Skip {
             let row = decoded.lines.get(rows).copied();
             let bad = decoded.rejected.get(rejected).map(|bad| bad.position.map_or(i64::MAX, |line| line as i64));
             let Some(line) = row.into_iter().chain(bad).min() else { break };
+
             if self.counts_gaps && line != i64::MAX {
                 left = left.saturating_sub(u64::try_from(line - self.line - 1).unwrap_or(0));
                 self.line = line;
@@ -199,6 +206,7 @@ impl Skip {
                     break;
                 }
             }
+
             if bad == Some(line) {
                 rejected += 1
             } else {
@@ -206,6 +214,7 @@ impl Skip {
             }
             left -= 1;
         }
+
         self.old = Delivered { rows: left, rejected: 0 };
         (rows, rejected)
     }
@@ -226,6 +235,7 @@ fn drop_first(decoded: &mut Decoded, rows: usize, rejected: usize) {
             Weights::Signed(weights) => Weights::Signed(weights.slice(rows, left)),
         };
     }
+
     decoded.rejected.drain(..rejected);
 }
 
@@ -313,12 +323,14 @@ impl SplitPosition {
             // Other row groups may be finished, and a rewritten file divides its rows differently.
             Some(group) => splits.get(group).filter(|_| is_same).map(|split| Split { group: self.group, ..split.clone() }),
         };
+
         let path = file.path.display();
         let message = match split {
             Some(split) if self.is_unread() || self.has_read_part(file, compression)? => return Ok(split),
             None if file.size != self.size => format!("{}, and some of its row groups may have been read", self.resized(file)),
             Some(_) | None => format!("file '{path}' was replaced or changed after part of it was read"),
         };
+
         Err(Diagnostic::new(Code::CorruptFile, message).hint(
             "restore the original file under this name; the job then resumes from its checkpoint, and 'on_error' gets it past bad \
              records",
@@ -334,10 +346,12 @@ impl SplitPosition {
         if file.size >= self.size {
             return Ok(());
         }
+
         if traits.allows_shorter_files || faulty.contains(self.fault_key(traits)) {
             tracing::warn!("{}; its unread part is read as it is now", self.resized(file));
             return Ok(());
         }
+
         Err(Diagnostic::new(Code::CorruptFile, format!("{}, so unread rows may be lost", self.resized(file))).hint(format!(
             "restore the original file under this name; or, if it was shortened on purpose, set '{ALLOW_SHORTER}' = 'true'. Either \
              way the job resumes from its checkpoint"
@@ -450,6 +464,7 @@ impl Positions {
         let Some(entry) = self.of.get_mut(&batch.split).filter(|_| self.traits.has_updates) else { return };
         let last = lines.last().map(|line| *line as u64).max(batch.rejected.last().and_then(|bad| bad.position));
         let Some(number) = last else { return };
+
         let (rows, rejected) = count_before(lines, &batch.rejected, number);
         let before = match entry.last_line {
             Some(last) if last.number == number => last.delivered,
@@ -457,6 +472,7 @@ impl Positions {
             None if rows + rejected == 0 && !entry.is_unread() => return,
             Some(_) | None => Delivered::default(),
         };
+
         let delivered = Delivered {
             rows: before.rows + (lines.len() - rows) as u64,
             rejected: before.rejected + (batch.rejected.len() - rejected) as u64,
@@ -520,11 +536,13 @@ impl Positions {
         let files = || splits.chunk_by(|a, b| Arc::ptr_eq(&a.file, &b.file));
         let by_name: HashMap<&Path, &[Split]> = files().map(|splits| (splits[0].file.path.as_path(), splits)).collect();
         let by_identity: HashMap<u64, &[Split]> = files().filter_map(|splits| Some((splits[0].file.identity?, splits))).collect();
+
         let mut positions = Self { traits, ..Self::default() };
         let mut queue = VecDeque::new();
         for (number, value) in position.iter().filter(|(number, _)| KnownFiles::is_split(**number)) {
             let id = u32::try_from(*number).map(SplitId).map_err(|_| invalid_position())?;
             let mut entry = SplitPosition::deserialize(value).map_err(|_| invalid_position())?;
+
             // The identity comes first: another file may have taken the name.
             let named = by_name.get(entry.path.path().as_path()).copied();
             let same = || by_identity.get(&entry.identity?).copied();
@@ -533,12 +551,14 @@ impl Positions {
                 faulty.map_or(Ok(()), |faulty| faulty.add(entry.fault_key(traits)))?;
                 return Err(entry.missing());
             };
+
             let split = entry.split_in(splits, compression(&splits[0].file.path))?;
             faulty.map_or(Ok(()), |faulty| entry.check_length(&split.file, traits, faulty))?;
             entry.size = split.file.size;
             if split.file.object.is_some() {
                 entry.identity = split.file.identity;
             }
+
             let skip = match entry.last_line {
                 Some(last) => Skip { since: last.delivered, last_line: Some(last.number), ..Skip::default() },
                 None => Skip { old: entry.old, since: entry.since, counts_gaps: traits.has_tombstones, ..Skip::default() },
@@ -547,6 +567,7 @@ impl Positions {
             positions.of.insert(id, entry);
             queue.push_back((id, split));
         }
+
         // Partly read splits come first, as in the previous run.
         queue.make_contiguous().sort_by_key(|(id, _)| positions.of.get(id).is_none_or(SplitPosition::is_unread));
         Ok((positions, queue))
@@ -582,6 +603,7 @@ mod tests {
             position: Some(*line),
             raw: String::new(),
         };
+
         Decoded {
             rows: arrow::array::RecordBatch::try_from_iter([("n", column)]).unwrap(),
             weights: Weights::Ones(rows.len()),
@@ -628,6 +650,7 @@ mod tests {
             let since = Delivered { rows: 1, rejected: 0 };
             assert_eq!(left(Skip { since, ..old }.apply(decoded(&rows, &rejected))), (vec![8], 0));
         }
+
         // Line 2 was refused, and is no record now.
         let mut tombstones = Skip { old: Delivered { rows: 3, rejected: 1 }, counts_gaps: true, ..Skip::default() };
         assert_eq!(left(tombstones.apply(decoded(&[1, 3], &[]))), (vec![], 0));

@@ -117,12 +117,15 @@ impl SourceReader for Reader {
                 format!("table '{}': file reader was polled after an error", self.shared.table),
             ));
         }
+
         if self.is_interrupted {
             return Ok(SourcePoll::Idle);
         }
+
         if let Some(client) = self.shared.pattern.client() {
             client.retries.wait_out_outages();
         }
+
         let mut ready = std::mem::take(&mut self.ready);
         let answer = if ready.is_empty() { self.try_poll(rows_max, &mut ready) } else { Ok(self.answer) };
         if answer.as_ref().is_err_and(|error| error.code == Code::SourceUnavailable)
@@ -134,6 +137,7 @@ impl SourceReader for Reader {
             self.positions = Positions::default();
             return Ok(SourcePoll::More);
         }
+
         let noted = ready
             .faulty_splits()
             .filter_map(|split| self.positions.fault_key(split))
@@ -241,13 +245,16 @@ impl Reader {
         for id in self.announce.drain(..) {
             out.push(SourceEvent::SplitOpened(id));
         }
+
         if let Some(watch) = &mut self.watch {
             watch.verify_sharing()?;
         }
+
         if self.watch.as_ref().is_some_and(Watch::is_outdated) {
             self.discover_files(out)?;
         }
         self.put_aside();
+
         loop {
             let Some(current) = self.current.take().or_else(|| self.free_aside().map(|at| self.aside.swap_remove(at))) else {
                 let Some((id, split)) = self.queue.pop_front() else {
@@ -257,12 +264,15 @@ impl Reader {
                         (None, false) => Ok(SourcePoll::Idle),
                     };
                 };
+
                 self.begin(id, split, out)?;
                 if self.current.is_none() && (out.records() >= rows_max || started.elapsed() > POLL_TIME) {
                     return Ok(SourcePoll::More);
                 }
+
                 continue;
             };
+
             match current {
                 Current::Text(file) => {
                     self.read_block(file, out)?;
@@ -273,6 +283,7 @@ impl Reader {
                         }
                         continue;
                     };
+
                     let is_enough = file.decoder.rows() >= rows_max || file.decoder.rejections() >= REJECTIONS_MAX;
                     if is_enough || started.elapsed() > POLL_TIME {
                         self.shared.deliver(file, out)?;
@@ -293,6 +304,7 @@ impl Reader {
                         }
                         Err(Failure::Other(error)) => return Err(error),
                     };
+
                     let decoded = self.positions.skip(id).apply(decoded);
                     let rows = self.shared.assemble(&decoded.rows, &decoded.lines, &split.file)?;
                     let batch = SourceBatch { split: id, rows, weights: decoded.weights, rejected: decoded.rejected };
@@ -332,9 +344,11 @@ impl Reader {
                 Ok(None) => true,
                 Err(_) => false,
             };
+
         if is_moved && let Ok(Some(file)) = self.shared.renamed(split.file.identity) {
             split.file = Arc::new(file);
         }
+
         self.open_split(id, split, out)
     }
 
@@ -343,6 +357,7 @@ impl Reader {
             self.abandon_split(id, &split, damage, None, out);
             return Ok(());
         }
+
         let path = &split.file.path;
         if matches!(self.shared.format.kind, FormatKind::Parquet(_)) {
             match parquet::GroupReader::open(&split.file, split.group, &self.shared.data) {
@@ -356,8 +371,10 @@ impl Reader {
                 Err(Failure::Damaged(damage)) => self.abandon_split(id, &split, damage, None, out),
                 Err(Failure::Other(error)) => return Err(error),
             }
+
             return Ok(());
         }
+
         let compression = self.shared.compression_of(path);
         let content = split.file.open().and_then(|file| compression.reader(file, Arc::clone(&self.read_bytes)));
         let content = match content.map_err(|e| read_error(path, compression, &e)) {
@@ -368,16 +385,19 @@ impl Reader {
             }
             Err(Failure::Other(error)) => return Err(error),
         };
+
         let mut decoder = match self.spare.pop() {
             Some(decoder) => decoder,
             None => self.shared.decoder()?,
         };
         decoder.begin(&path.display().to_string());
+
         let skip = std::mem::take(self.positions.skip(id));
         let decoded = Box::default();
         if skip.has_old_counts() {
             decoder.keep_old_record_boundaries();
         }
+
         let file =
             OpenFile { id, file: split.file, skip, retraction: None, content, content_bytes: 0, decoded, compression, decoder };
         self.current = Some(Current::Text(file));
@@ -394,12 +414,14 @@ impl Reader {
             position: row,
             raw: String::new(),
         };
+
         out.push(SourceEvent::Rows(SourceBatch {
             split: id,
             rows: RecordBatch::new_empty(Arc::clone(&self.shared.schema)),
             weights: Weights::Ones(0),
             rejected: vec![rejected],
         }));
+
         out.push(SourceEvent::SplitFinished(id));
     }
 
@@ -419,6 +441,7 @@ impl Reader {
                 Ok(n) => break n,
             }
         };
+
         if n > 0 {
             if file.content_bytes == 0 {
                 self.positions.set_head(file.id, Head::of(&self.block[..n]));
@@ -430,6 +453,7 @@ impl Reader {
             self.current = Some(Current::Text(file));
             return Ok(());
         }
+
         if file.compression == Compression::None && file.content_bytes < file.file.size {
             let path = file.file.path.display();
             let read = file.content_bytes;
@@ -438,6 +462,7 @@ impl Reader {
             return Err(Diagnostic::new(Code::CorruptFile, message)
                 .hint("restore the file and resume; write files under another name, and rename them when they are complete"));
         }
+
         file.decoder.end();
         self.end_file(file, out)
     }
@@ -458,13 +483,16 @@ impl Shared {
         if file.decoder.rows() == 0 && file.decoder.rejections() == 0 {
             return Ok(());
         }
+
         let decoded = file.skip.apply(file.decoder.finish()?);
         if decoded.rows.num_rows() == 0 && decoded.rejected.is_empty() {
             return Ok(());
         }
+
         let rows = self.assemble(&decoded.rows, &decoded.lines, &file.file)?;
         let count = rows.num_rows();
         file.flush_retraction(out);
+
         let batch = SourceBatch { split: file.id, rows, weights: decoded.weights, rejected: decoded.rejected };
         let mut rows = Rows { batch, lines: decoded.lines };
         if count > 0 && rows.batch.weights.get(count - 1) < 0 {

@@ -32,6 +32,7 @@ impl Rows {
             weights: weights.slice(at, count),
             rejected: rejected.split_off(before),
         };
+
         *rows = rows.slice(0, at);
         *weights = weights.slice(0, at);
         Self { batch: rest, lines }
@@ -99,12 +100,14 @@ impl Ready {
                     (SourceEvent::Rows(rows.batch), end.is_some())
                 }
             };
+
             positions.note(std::slice::from_ref(&event));
             out.push(event);
             if ends_step {
                 return true;
             }
         }
+
         false
     }
 

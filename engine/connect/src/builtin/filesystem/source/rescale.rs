@@ -12,6 +12,7 @@ pub(super) fn redistribute(shared: &Shared, positions: &[Position], cores: usize
         let (_, queue) = shared.resume(position, None)?;
         left.extend(queue.into_iter().map(|(id, split)| (id.0, &position[&u64::from(id.0)], split)));
     }
+
     // Splits are read in the order of their numbers, which need not have been unique across workers.
     left.sort_by_key(|(id, ..)| *id);
     let (entries, splits): (Vec<_>, Vec<Split>) = left.into_iter().map(|(_, entry, split)| (entry, split)).unzip();
@@ -19,10 +20,12 @@ pub(super) fn redistribute(shared: &Shared, positions: &[Position], cores: usize
         Some(core) => vec![core; splits.len()],
         None => shared.owners(&splits, cores, has_workers),
     };
+
     let mut dealt = vec![Position::new(); cores];
     for ((number, entry), core) in (0..).zip(entries).zip(owners) {
         dealt[core].insert(number, entry.clone());
     }
+
     if shared.monitor_interval.is_some() {
         let known = KnownFiles::redistribute(positions, &shared.pattern.list()?, cores, shared.is_changelog())?;
         for (core, (position, mut known)) in dealt.iter_mut().zip(known).enumerate() {
@@ -31,6 +34,7 @@ pub(super) fn redistribute(shared: &Shared, positions: &[Position], cores: usize
             position.extend(entries);
         }
     }
+
     Ok(dealt)
 }
 

@@ -127,6 +127,7 @@ impl Mailbox {
         if let Some(activity) = message.activity {
             lull.receive(from, activity);
         }
+
         let mut queues = self.queues();
         for question in message.questions {
             queues.questions.entry(self.core_of(question.name)).or_default().push((from, question));
@@ -228,11 +229,13 @@ impl Verifier {
                 self.backlog.push_back(path);
                 break;
             }
+
             let Some(fingerprint) = fingerprint(&path)? else { continue };
             let question = Question { name, path: StoredPath::of(path.strip_prefix(&self.folder).unwrap_or(&path)), fingerprint };
             self.mailbox.queues().outgoing.entry(self.mailbox.worker_of(name)).or_default().questions.push(question);
             self.asked.insert(name, (path, fingerprint));
         }
+
         Ok(())
     }
 
@@ -243,6 +246,7 @@ impl Verifier {
             let is_final = due.is_some();
             let Some((from, question)) = due.or_else(|| self.received.pop_front()) else { break };
             let relative = question.path.path();
+
             // The table's path may name a single file.
             let path = if relative.as_os_str().is_empty() { self.folder.clone() } else { self.folder.join(relative) };
             let answer = match fingerprint(&path)? {
@@ -252,12 +256,14 @@ impl Verifier {
                 None if known.has_taken(question.name) => Answer::Same,
                 None => Answer::Missing,
             };
+
             if answer == Answer::Same || is_final {
                 self.mailbox.queues().outgoing.entry(from).or_default().answers.push((question.name, answer));
             } else {
                 self.deferred.push_back((now + self.grace, from, question));
             }
         }
+
         Ok(())
     }
 
@@ -269,6 +275,7 @@ impl Verifier {
                 Answer::Missing | Answer::Different => self.denied.push_back((now + self.grace, name, answer)),
             }
         }
+
         for _ in 0..LOOKUPS_MAX {
             let Some((_, name, answer)) = self.denied.pop_front_if(|(due, ..)| *due <= now) else { break };
             let Some((path, sent)) = self.asked.remove(&name) else { continue };
@@ -279,6 +286,7 @@ impl Verifier {
                 None => {}
             }
         }
+
         Ok(())
     }
 
@@ -292,6 +300,7 @@ impl Verifier {
             self.folder.display(),
             path.display()
         );
+
         Diagnostic::new(Code::InputDiffers, message).hint(
             "mount one volume (NFS, or a ReadWriteMany claim) with all the files at this path on every worker; the job then \
              resumes from its checkpoint",
@@ -313,7 +322,9 @@ fn fingerprint(path: &Path) -> Result<Option<u64>> {
         hash.write(&sample);
         Ok(hash.finish())
     };
+
     use io::ErrorKind::{IsADirectory, NotADirectory, NotFound, StaleNetworkFileHandle};
+
     match read() {
         Ok(hash) => Ok(Some(hash)),
         Err(error) if matches!(error.kind(), NotFound | StaleNetworkFileHandle | NotADirectory | IsADirectory) => Ok(None),
@@ -349,6 +360,7 @@ mod tests {
                 let init = CoreInit { core: CoreId(worker as u16), cores: 2 };
                 (Verifier::new(Arc::new(Mailbox::new(&run)), init, folders[worker].path()), KnownFiles::new(init))
             });
+
             let name = (0..).map(|n| format!("{n}.csv")).find(|name| name_of(&folders[0].path().join(name)) % 2 == 1).unwrap();
             let paths = [0, 1].map(|worker| folders[worker].path().join(&name));
             let mut pair = Self { _folders: folders, workers, paths, now: Instant::now() };

@@ -59,6 +59,7 @@ impl Watch {
         if let Some(verifier) = verifier.as_ref().filter(|_| known.is_ordered()) {
             verifier.expect_first_core();
         }
+
         Self {
             interval,
             known,
@@ -117,9 +118,11 @@ impl Watch {
         if is_waiting || self.verifier.as_ref().is_some_and(Verifier::is_full) {
             return Ok(Vec::new());
         }
+
         let began = Instant::now();
         self.listed_at = Some(began);
         self.is_outdated = false;
+
         let mut present = (self.swept_at.elapsed() >= SWEEP_INTERVAL).then(HashSet::new);
         let mut files = shared.pattern.list_unless(&mut |path| {
             if let Some(present) = &mut present {
@@ -128,6 +131,7 @@ impl Watch {
             self.known.has(path)
         })?;
         shared.sort(&mut files);
+
         let earlier = paths_of(shared, &files.iter().filter_map(|file| self.known.name_before(file)).collect())?;
         let mut own = Vec::new();
         let mut freed = HashSet::new();
@@ -145,18 +149,22 @@ impl Watch {
                 own.push(file);
             }
         }
+
         let splits = shared.splits_of_all(own)?.into_iter().map(|split| Ok((self.take_id(&shared.table)?, split)));
         let splits = splits.collect::<Result<Vec<_>>>()?;
         // A file that takes the name of a renamed one, as in log rotation, is a new file.
         self.known.forget(&freed);
+
         if let Some(present) = present {
             self.known.sweep(&present);
             self.swept_at = began;
         }
+
         self.known.end_scan();
         if let Some(follower) = &mut self.follower {
             follower.scanned(began, is_reading || !splits.is_empty());
         }
+
         Ok(splits)
     }
 
@@ -181,6 +189,7 @@ fn paths_of(shared: &Shared, names: &HashSet<u64>) -> Result<HashMap<u64, PathBu
             true
         })?;
     }
+
     Ok(paths)
 }
 

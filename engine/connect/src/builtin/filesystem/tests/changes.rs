@@ -11,6 +11,7 @@ fn no_poll_ends_inside_an_update() {
     let update =
         format!("{{\"data\":{{\"id\":1}},\"op\":\"-U\"}}\n{{\"data\":{{\"id\":1}},\"op\":\"+U\"}}{}\n", " ".repeat(5000));
     fs::write(dir.path().join("a.json"), update.repeat(300) + "{\"data\":{\"id\":1},\"op\":\"-D\"}\n").unwrap();
+
     let path = dir.path().display().to_string();
     let mut reader =
         Table::new(&table(), &[("path", &path), ("format", "changelog-json")]).source().unwrap().open(ONE_CORE).unwrap();
@@ -25,6 +26,7 @@ fn no_poll_ends_inside_an_update() {
             }
         }
     }
+
     assert_eq!(weights, [[-1, 1].repeat(300), vec![-1]].concat());
 }
 
@@ -37,6 +39,7 @@ fn debezium_files_offer_the_time_of_each_change() {
         {"schema":{},"payload":{"before":{"id":1},"after":{"id":2},"op":"u","source":{"ts_ms":3000}}}
         {"before":{"id":2},"op":"d","source":{"ts_ms":4000}}"#;
     fs::write(dir.path().join("a.json"), records).unwrap();
+
     let path = dir.path().display().to_string();
     let time = Field::new("at", DataType::Timestamp(TimeUnit::Microsecond, None), true);
     let schema: SchemaRef = Arc::new(Schema::new(vec![time, Field::new("id", DataType::Int32, false)]));
@@ -45,6 +48,7 @@ fn debezium_files_offer_the_time_of_each_change() {
         Table { physical: Arc::new(schema.project(&[1]).unwrap()), metadata: vec![(0, "source.timestamp")], ..table }.source()
     };
     let read = read(&source("debezium-json").unwrap(), 1).unwrap();
+
     let expected = [(1, 1, 1), (3, 1, -1), (3, 2, 1), (4, 2, -1)];
     assert_eq!(read.rows, expected.map(|(second, id, weight)| (format!("| 1970-01-01T00:00:0{second} | {id} |"), weight)));
     assert_eq!(read.rejected.len(), 1);
@@ -57,6 +61,7 @@ fn available(reader: &mut Box<dyn SourceReader>) -> (Vec<i32>, crate::connect::P
     let mut changed = Vec::new();
     while reader.poll(1, &mut events).unwrap() == SourcePoll::More {}
     reader.position(&mut changed);
+
     let ids = events.iter().flat_map(|event| match event {
         SourceEvent::Rows(batch) => batch.rows.column(0).as_primitive::<arrow::datatypes::Int32Type>().values().to_vec(),
         SourceEvent::SplitOpened(_) | SourceEvent::SplitFinished(_) => Vec::new(),
@@ -79,6 +84,7 @@ fn watched(folder: &Path, format: &str) -> SourceRef {
 fn the_first_core_reads_all_files_of_a_changelog_in_order() {
     let dir = tempfile::tempdir().unwrap();
     write_changes(dir.path(), 0..12);
+
     for (core, workers) in [(0, 1), (1, 1), (0, 2), (1, 2)] {
         let source =
             Table::new(&table(), &[("path", dir.path().to_str().unwrap()), ("format", "changelog-json")]).source().unwrap();
@@ -96,9 +102,11 @@ fn a_watched_changelog_stays_on_the_first_core_and_the_others_are_idle() {
         write_changes(dir.path(), 0..5);
         let (mut ids, position) = available(&mut watched(dir.path(), "changelog-json").open(init).unwrap());
         write_changes(dir.path(), 5..25);
+
         let mut resumed = watched(dir.path(), "changelog-json").reopen(init, &position).unwrap();
         ids.extend(available(&mut resumed).0);
         assert_eq!(ids, Vec::from_iter(0..if core == 0 { 25 } else { 0 }));
+
         let mut times = Vec::new();
         resumed.event_time(&mut times);
         assert_eq!(matches!(times[..], [(_, crate::connect::EventTime::Idle)]), core == 1);
@@ -110,9 +118,11 @@ fn a_watched_changelog_that_was_spread_over_cores_resumes_without_reading_a_file
     let dir = tempfile::tempdir().unwrap();
     write_changes(dir.path(), 0..20);
     let cores = [0, 1].map(|core| CoreInit { core: CoreId(core), cores: 2 });
+
     // Positions don't name the format, and `json` spreads files as earlier versions did for all.
     let positions = cores.map(|init| available(&mut watched(dir.path(), "json").open(init).unwrap()).1);
     write_changes(dir.path(), 20..40);
+
     let resume = |(init, position)| available(&mut watched(dir.path(), "changelog-json").reopen(init, position).unwrap()).0;
     let mut ids: Vec<i32> = cores.into_iter().zip(&positions).flat_map(resume).collect();
     ids.sort_unstable();

@@ -56,6 +56,7 @@ impl Job {
             let mut events = Vec::new();
             let mut ids = Vec::<i32>::new();
             let answer = reader.poll(1, &mut events).map_err(|error| error.to_string())?;
+
             for event in events {
                 let SourceEvent::Rows(batch) = event else { continue };
                 if let Some(bad) = batch.rejected.first() {
@@ -63,6 +64,7 @@ impl Job {
                 }
                 ids.extend(batch.rows.column(0).as_primitive::<arrow::datatypes::Int32Type>().values());
             }
+
             self.ids.extend(ids);
             self.take_checkpoint(&mut *reader);
             if answer != SourcePoll::More {
@@ -187,6 +189,7 @@ fn a_file_is_refused_if_its_read_part_has_changed() {
             job.write("a", changed);
             job.fails_with("was replaced or changed after part of it was read");
         }
+
         job.write("a", json(0..900));
         let mut without_hash = job.checkpoint.clone();
         assert!(without_hash.get_mut(&0).unwrap().as_object_mut().unwrap().remove("decoded").is_some());
@@ -250,6 +253,7 @@ fn a_rewritten_parquet_file_is_read_whole_or_refused() {
         job.write("a", parquet(0..30, 10));
         job.ends_with(0..30);
     }
+
     for mut job in Job::both(&[("format", "parquet")], "a", &parquet(0..30, 15)) {
         job.write("a", parquet(0..30, 5));
         job.fails_with("some of its row groups may have been read");

@@ -24,10 +24,12 @@ fn held_parts_survive_a_restart_and_later_ones_do_not() {
     let sink = begun(dir.path(), &changelog, 1);
     let neighbour = begun(dir.path(), &[("format", "json")], 1);
     assert!(sink.holds_back(&held).unwrap() && !neighbour.holds_back(&[]).unwrap());
+
     for sink in &[&sink, &neighbour] {
         sink.remove_uncommitted().unwrap();
     }
     assert!(visible(dir.path()).is_empty());
+
     sink.commit(&[held.clone(), uncommitted].concat()).unwrap();
     assert_eq!(visible(dir.path()), held);
     let impatient = begun(dir.path(), &[changelog[0], ("sink.allow-partial-commits", "true")], 1);

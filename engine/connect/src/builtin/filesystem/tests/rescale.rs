@@ -44,6 +44,7 @@ impl Runs {
         } else {
             self.source().redistribute(&self.positions, cores, workers).unwrap()
         };
+
         let open = |core: usize| {
             let source = self.source();
             let mut run = JobRun::default().on_worker(core / (cores / workers), workers, 0);
@@ -52,10 +53,12 @@ impl Runs {
             let init = CoreInit { core: CoreId(core as u16), cores };
             if is_first { source.open(init) } else { source.reopen(init, &self.positions[core]) }.unwrap()
         };
+
         let mut readers: Vec<_> = (0..cores).map(open).collect();
         for (core, reader) in readers.iter_mut().enumerate() {
             self.keep(core, &mut **reader);
         }
+
         readers
     }
 
@@ -69,12 +72,14 @@ impl Runs {
     fn poll(&mut self, core: usize, reader: &mut dyn SourceReader) -> SourcePoll {
         let mut events = Vec::new();
         let answer = reader.poll(1, &mut events).unwrap();
+
         for event in events {
             if let SourceEvent::Rows(batch) = event {
                 let ids = batch.rows.column(0).as_primitive::<arrow::datatypes::Int32Type>().values();
                 self.ids.extend(ids.iter().enumerate().map(|(row, id)| id * batch.weights.get(row) as i32));
             }
         }
+
         self.keep(core, reader);
         answer
     }
@@ -123,6 +128,7 @@ fn half_read_files_and_new_ones_are_read_once_on_any_cores_and_workers() {
             }
             runs.run(cores, workers);
         }
+
         assert!((1..6000).contains(&runs.ids.len()));
         runs.finish(3, 6000);
         assert_eq!(runs.sorted_ids(), Vec::from_iter(0..6000));
@@ -145,6 +151,7 @@ fn a_single_file_moves_to_the_core_on_which_the_runtime_expects_it() {
     let mut runs = Runs::new("json", false);
     write(runs.dir.path(), "only.json", 0..1000);
     runs.run(1, 1);
+
     for (cores, workers) in SHAPES {
         let source = runs.source();
         let mut run = JobRun::default().on_worker(0, workers, 0);
@@ -184,6 +191,7 @@ fn a_position_in_debezium_records_holds_when_other_columns_make_them_valid_or_ba
         fs::write(runs.dir.path().join("a.json"), (1..=600).map(update).collect::<String>()).unwrap();
         runs.run(1, 1);
         assert!((10..1000).contains(&runs.ids.len()));
+
         runs.schema = second;
         runs.finish(1, 1198);
         runs.ids.retain(|id| id.abs() != 5);

@@ -47,6 +47,7 @@ impl Runs {
             let mut events = Vec::new();
             let mut changed = Vec::new();
             reader.poll(1, &mut events).unwrap();
+
             for event in events {
                 if let SourceEvent::Rows(batch) = event {
                     self.ids.extend(batch.rows.column(0).as_primitive::<arrow::datatypes::Int32Type>().values());
@@ -114,6 +115,7 @@ fn a_checkpoint_that_is_older_than_the_published_files_is_refused() {
             sink.begin(&JobRun::default().with_checkpoints(checkpoints))?;
             sink.begin_checkpoints(job, 1).map(|_| sink)
         };
+
         let sink = begin("job", 8).unwrap();
         let mut writer = writer(&sink, 0, 1, ChangelogMode::Append, &table());
         let parts = [9, 10, 11].map(|id| {
@@ -121,9 +123,11 @@ fn a_checkpoint_that_is_older_than_the_published_files_is_refused() {
             writer.prepare().unwrap()
         });
         sink.commit(&parts[..2].concat()).unwrap();
+
         let error = begin("job", 9).unwrap_err();
         assert!(error.code == Code::SinkFenced && error.message.contains("files of checkpoint 10"), "{error}");
         assert!(begin("job", 10).is_ok() && begin("other", 0).is_ok());
+
         // As the hint advises.
         fs::remove_file(dir.path().join(&parts[1][0])).unwrap();
         assert!(begin("job", 9).is_ok());

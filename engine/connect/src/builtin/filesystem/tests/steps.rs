@@ -18,12 +18,15 @@ fn steps(mut reader: Box<dyn SourceReader>, rows_max: usize) -> (Vec<(usize, usi
                 counts = (counts.0 + batch.rows.num_rows(), counts.1 + batch.rejected.len());
             }
         }
+
         if ends.is_empty() {
             reader.position(&mut changed);
         }
+
         if reader.ended_step() || answer == SourcePoll::Finished {
             ends.push(counts);
         }
+
         if answer == SourcePoll::Finished {
             return (ends, changed.into_iter().collect());
         }
@@ -43,6 +46,7 @@ fn steps_end_at_the_same_rows_whatever_the_size_of_polls_and_after_a_resume() {
     let text = format!("x\n{}x\n{}", "1\n".repeat(100_001), "1\n".repeat(100_002));
     fs::write(&plain, &text).unwrap();
     fs::write(&packed, zstd::encode_all(text.as_bytes(), 1).unwrap()).unwrap();
+
     for (path, rows_max) in [(&plain, 1), (&packed, 1 << 20)] {
         let (ends, position) = steps(source(path, "csv").open(ONE_CORE).unwrap(), rows_max);
         assert_eq!(ends, [(100_000, 1), (200_000, 2), (200_003, 2)]);

@@ -50,6 +50,7 @@ fn files_that_arrive_while_workers_start_are_read_once() {
         }
         readers.push(open(dir.path(), &[("source.monitor-interval", "1 h")], worker));
     }
+
     let mut rows = Vec::from_iter(readers.iter_mut().flat_map(available_rows));
     let mut expected = rows_of(&batch(0..90));
     rows.sort();
@@ -67,11 +68,13 @@ fn a_late_worker_removes_only_parts_of_earlier_runs() {
         sink.begin_checkpoints("job", run).unwrap();
         sink
     };
+
     let parts = [8, 9, 10].map(|run| {
         let mut writer = writer(&begun(0, run), 0, WORKERS, ChangelogMode::Append, &table());
         writer.write(Epoch(1), &Changes { rows: batch(0..1), kinds: None }).unwrap();
         writer.prepare().unwrap().remove(0)
     });
+
     begun(1, 9).remove_uncommitted().unwrap();
     begun(0, 10).commit(&parts).unwrap();
     assert_eq!(visible(dir.path()), [parts[2].as_str(), parts[1].as_str()]);
@@ -90,6 +93,7 @@ fn parts_left_on_another_disk_are_reported_and_those_that_a_reader_took_are_not(
             sink.begin_checkpoints("job", 1).unwrap();
             sink
         };
+
         let mut writer = writer(&begun(old_disk.path()), 0, workers, ChangelogMode::Append, &table());
         writer.write(Epoch(1), &Changes { rows: batch(0..7), kinds: None }).unwrap();
         let parts = writer.prepare().unwrap();
@@ -100,6 +104,7 @@ fn parts_left_on_another_disk_are_reported_and_those_that_a_reader_took_are_not(
             assert_eq!(sink.take_missing_output(), None);
             warning
         };
+
         let warning = commit(new_disk.path()).unwrap();
         let code = warning.code;
         let message = &warning.message;
@@ -108,9 +113,11 @@ fn parts_left_on_another_disk_are_reported_and_those_that_a_reader_took_are_not(
 
         assert_eq!([commit(old_disk.path()), commit(old_disk.path())], [None, None]);
         assert_eq!(visible(old_disk.path()).len(), 7);
+
         for part in &parts {
             fs::remove_file(old_disk.path().join(part)).unwrap();
         }
+
         // Not every file system has extended attributes.
         let is_noted = super::super::part::noted_version(old_disk.path(), "job") > 0;
         assert_eq!(commit(old_disk.path()).is_none(), is_noted && workers == 1);

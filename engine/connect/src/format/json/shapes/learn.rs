@@ -52,10 +52,12 @@ impl Shapes {
             rows: 0,
             steps: Vec::new(),
         };
+
         let Some(steps) = learner.record() else { return };
         if self.steps.len() + steps.len() > STEPS_MAX {
             self.clear();
         }
+
         let mut at = 0;
         let mut new = &steps[..];
         while let (Some(known), Some((step, was_null))) = (self.steps.get(at), new.first()) {
@@ -70,6 +72,7 @@ impl Shapes {
                 at = known.other as usize;
             }
         }
+
         self.steps.extend(new.iter().map(|(step, _)| *step));
     }
 }
@@ -105,10 +108,12 @@ impl Learner<'_> {
     fn step(&mut self, value: Value) -> Option<&mut (Step, bool)> {
         let mut rest = self.scanner.since(self.covered).as_bytes();
         self.covered = self.scanner.place();
+
         while self.steps.len() < STEPS_MAX {
             let length = rest.len().min(LANES - 1);
             let mut text = [0; LANES];
             text[..length].copy_from_slice(rest.split_off(..length)?);
+
             let value = if rest.is_empty() { value } else { Value::Nothing };
             let mask = !(u32::MAX << length);
             let step =
@@ -118,6 +123,7 @@ impl Learner<'_> {
                 return self.steps.last_mut();
             }
         }
+
         None
     }
 
@@ -164,6 +170,7 @@ impl Learner<'_> {
                 self.pass()?;
             }
         }
+
         Some(())
     }
 
@@ -176,6 +183,7 @@ impl Learner<'_> {
                 self.value(depth + 1, false)?;
                 continue;
             };
+
             let column = &self.columns[index];
             let first = self.scanner.peek()?;
             let value = match first {
@@ -183,12 +191,14 @@ impl Learner<'_> {
                 b'n' => self.reading(column, false).or_else(|| self.reading(column, true)).unwrap_or(Value::Null),
                 _ => self.reading(column, first == b'"')?,
             };
+
             let (step, was_null) = self.step(value)?;
             step.cell = (index * ROWS_MAX + row) as u32;
             step.is_nullable = column.field.is_nullable();
             *was_null = first == b'n';
             self.pass()?;
         }
+
         self.rows += 1;
         Some(())
     }

@@ -169,16 +169,19 @@ fn decode(
                 if !run.take(found.end, found.has_old_row, found.has_new_row) {
                     break;
                 }
+
                 // Its texts come from a `str`, and its strings were checked.
                 if let Some(column) = record_column.filter(|_| length <= Rejected::RAW_BYTES_MAX) {
                     cells[column * ROWS_MAX] = text_cell(start, length, Escapes::None);
                 }
+
                 if let Some(observer) = observer.as_mut().filter(|_| found.has_new_row) {
                     observer.saw_new_row(&input[new_row.clone()]);
                 }
                 stage.end_rows(usize::from(found.has_old_row) + usize::from(found.has_new_row));
                 matches += 1;
             }
+
             matches
         },
     )
@@ -202,6 +205,7 @@ fn read(
         if unread.len() < WINDOW_BYTES {
             return None;
         }
+
         if vector.differences(chunk(unread, 0), &step.text) & step.mask == 0 {
             let rest = &unread[usize::from(step.length) % LANES..];
             let at = input.len() - rest.len();
@@ -210,6 +214,7 @@ fn read(
                 cells[step.cell as usize] = cell;
                 Some(length)
             };
+
             let length = match &step.value {
                 Value::BigInt => store(values::integer(vector, rest)),
                 Value::Skipped if rest[0] == b'"' => strings::measure(vector, &rest[1..]).map(|(length, _)| length + 2),
@@ -237,11 +242,13 @@ fn read(
                 &Value::End { has_old_row, has_new_row } => return Some(Match { end: at, has_old_row, has_new_row }),
                 Value::Text | Value::Quoted(_) | Value::Null | Value::NewRowStart => None,
             };
+
             if let Some(length) = length.or_else(|| (step.is_nullable && rest.starts_with(b"null")).then_some(4)) {
                 unread = rest.get(length..)?;
                 continue;
             }
         }
+
         next = steps.get(usize::from(step.other)..)?.iter();
     }
 }

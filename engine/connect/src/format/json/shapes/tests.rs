@@ -90,6 +90,7 @@ impl Generator {
             2 => return r#"{"k":1,"i":null,"s":null}"#.to_owned(),
             _ => {}
         }
+
         let blank = if layout == 1 { " " } else { "" };
         format!("{{{}}}", Vec::from_iter(names.iter().map(|name| format!("\"{name}\":{blank}{}", self.value(name)))).join(","))
     }
@@ -114,6 +115,7 @@ impl Generator {
             4 => record.push(self.pick(b"\r }")),
             _ => {}
         }
+
         record
     }
 }
@@ -176,10 +178,12 @@ fn decode(decoder: impl LineDecoder, records: &[Vec<u8>], is_file: bool) -> Deco
             at += 1;
         }
     }
+
     let decoded = Decoder::finish(&mut framer).unwrap();
     for column in decoded.rows.columns() {
         column.to_data().validate_full().unwrap();
     }
+
     decoded
 }
 
@@ -193,6 +197,7 @@ fn compare<D: LineDecoder>(make: impl Fn() -> D, records: &[Vec<u8>], seed: u64)
     assert_eq!((&actual.rejected, &actual.lines), (&expected.rejected, &expected.lines), "seed {seed}");
     assert!((0..actual.lines.len()).all(|row| actual.weights.get(row) == expected.weights.get(row)), "seed {seed}");
     assert_eq!(actual.rows, expected.rows, "seed {seed}");
+
     all - left
 }
 
@@ -285,6 +290,7 @@ fn a_filter_leaves_out_only_the_texts_of_rows_that_fail_it() {
     decoder
         .fields()
         .set_filter(&RowFilter::new(Condition::All(vec![any, Condition::Within("offset".into(), 0..=0)]), vec!["t".into()]));
+
     let rows = decode(decoder, &records, true).rows;
     let texts = |name: &str| Vec::from_iter(rows[name].as_string_view().iter().skip(100).take(5).flatten());
     let skipped = if Vector::detect().is_some() { "" } else { "text" };

@@ -128,6 +128,7 @@ pub fn integer(vector: Vector, rest: &[u8]) -> Read {
     if let Some(read) = short_natural(vector, chunk(rest, 0)) {
         return Some(read);
     }
+
     let sign = usize::from(rest[0] == b'-');
     let (mut count, mut value) = vector.digits(chunk(rest, sign));
     if count == 16 {
@@ -135,6 +136,7 @@ pub fn integer(vector: Vector, rest: &[u8]) -> Read {
         value = value.checked_mul(POWERS_OF_TEN[more])?.checked_add(low)?;
         count = 16 + more;
     }
+
     (count > 0 && rest[sign] != b'0' && value != NULL).then_some((if sign == 1 { -value } else { value }, sign + count))
 }
 
@@ -147,6 +149,7 @@ fn decimal(vector: Vector, rest: &[u8], precision: u8, scale: i8) -> Read {
     if digits + scale > DIGITS_MAX {
         return None;
     }
+
     let mut value = whole * POWERS_OF_TEN[scale];
     let mut length = sign + digits;
     if rest[length] == b'.' {
@@ -154,6 +157,7 @@ fn decimal(vector: Vector, rest: &[u8], precision: u8, scale: i8) -> Read {
         value += fraction * POWERS_OF_TEN[scale.checked_sub(count)?];
         length = length + 1 + count;
     }
+
     let fits = value < POWERS_OF_TEN[usize::from(precision).min(DIGITS_MAX)] && !matches!(rest[length], b'e' | b'E');
     fits.then_some((if sign == 1 { -value } else { value }, length))
 }
@@ -173,6 +177,7 @@ pub fn skip_unquoted(vector: Vector, rest: &[u8]) -> Option<usize> {
             _ => {}
         }
     }
+
     match rest {
         [b't', b'r', b'u', b'e', ..] | [b'n', b'u', b'l', b'l', ..] => Some(4),
         [b'f', b'a', b'l', b's', b'e', ..] => Some(5),

@@ -74,6 +74,7 @@ mod tests {
         for bound in ["abc", "abc\u{fffd}", "abc\x7f"] {
             assert!(matches!(range(&json!(bound), &DataType::Utf8), Some((_, Value::Text(high))) if high.as_str() > "abc🌊"));
         }
+
         let instant = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
         for (bound, real) in [
             ("2024-05-01T12:00:00.123+02:00", "2024-05-01T10:00:00.123999Z"),

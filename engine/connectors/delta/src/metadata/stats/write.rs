@@ -26,6 +26,7 @@ pub(crate) fn write(file: &NewFile, schema: &Schema) -> String {
             maxes.push(format!("{name}:{max}"));
         }
     }
+
     let [mins, maxes, nulls] = [mins, maxes, nulls].map(|members| members.join(","));
     format!(r#"{{"numRecords":{},"minValues":{{{mins}}},"maxValues":{{{maxes}}},"nullCount":{{{nulls}}}}}"#, file.rows)
 }
@@ -40,6 +41,7 @@ pub(crate) fn with_deletes(stats: Option<&str>, rows: u64) -> String {
         Some(_) => text.strip_suffix(r#","tightBounds":true}"#),
         None => text.strip_suffix('}'),
     };
+
     match members {
         Some(members) => format!(r#"{members},"tightBounds":false}}"#),
         None => json!({"numRecords": rows, "tightBounds": false}).to_string(),

@@ -101,6 +101,7 @@ impl Broker {
                 return Ok(());
             }
         };
+
         let request = request(&mut self.session, connection.versions.fetch);
         connection.send(&request, self.session.version())?;
         self.state = State::Fetching(connection);
@@ -131,6 +132,7 @@ impl Broker {
             }
             other => return self.wait_in(other, timeout),
         };
+
         self.state = State::Ready(connection);
         self.failure = None;
         Ok(Some(fetched))

@@ -44,6 +44,7 @@ impl Chunk {
                 let head = &Head { offset: record.offset, time_ms: record.time_ms, is_append_time, leader_epoch };
                 Ok(inlet.record(&Record { head, key: record.key, value: record.value, headers }, Some(buffer)))
             });
+
             match read {
                 Ok(true) => {}
                 Ok(false) => return Ok(Read::Full),
@@ -52,6 +53,7 @@ impl Chunk {
                 Err(Unreadable::Compression) => inlet.error(RDKafkaErrorCode::BadCompression, batches.offset())?,
             }
         }
+
         if let Some(offset) = self.end {
             inlet.end(offset);
         }

@@ -111,6 +111,7 @@ impl Cursor {
             }
             (Some(error), _) => self.fail(error),
         }
+
         Chunk::default()
     }
 
@@ -122,6 +123,7 @@ impl Cursor {
     fn accept_records(&mut self, data: PartitionData, rules: Rules) -> Chunk {
         let bytes = data.records.unwrap_or_default();
         let from = self.next;
+
         let first = Header::parse(&bytes);
         if let (Ok(Some(first)), Some(epoch)) = (&first, self.batch_epoch) {
             match self.check {
@@ -136,6 +138,7 @@ impl Cursor {
                 }
             }
         }
+
         // An unreadable batch ends this loop, and is reported when the scan reaches it.
         let mut rest = &bytes[..];
         while let Ok(Some(batch)) = Header::parse(rest) {
@@ -143,10 +146,12 @@ impl Cursor {
             self.batch_epoch = Some(batch.leader_epoch);
             rest = &rest[batch.bytes..];
         }
+
         let readable = if rules.reads_committed { data.last_stable_offset } else { data.high_watermark };
         let readable = if readable < 0 { data.high_watermark } else { readable };
         let end = Some(self.next).filter(|next| (0..=*next).contains(&readable) && self.reported_end != Some(*next));
         self.reported_end = end.or(self.reported_end);
+
         let aborted = data.aborted_transactions.into_iter().flatten().filter(|_| rules.reads_committed);
         let aborted = aborted.map(|transaction| (transaction.first_offset, transaction.producer_id.0)).collect();
         let batches = (!matches!(first, Ok(None))).then(|| BatchScan::new(bytes, from, aborted, rules.checks_crcs));

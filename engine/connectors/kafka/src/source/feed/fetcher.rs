@@ -61,6 +61,7 @@ impl Settings {
             reads_committed: config.get("isolation.level").ok()? == "read_committed",
             checks_crcs: config.get("check.crcs").ok()? == "true",
         };
+
         Some(Self {
             request: FetchRequest::default()
                 .with_max_wait_ms(number("fetch.wait.max.ms")?)
@@ -111,6 +112,7 @@ impl Fetcher {
         if config.get("client.rack").is_some_and(|rack| !rack.is_empty()) {
             return Err(Failure::Unsupported("'properties.client.rack' asks for fetches from followers".to_owned()));
         }
+
         let settings = Settings::read(&config).ok_or_else(|| Failure::Unsupported("a client setting is invalid".to_owned()))?;
         let dialer = Arc::new(Dialer::new(config, login)?);
         Ok(Self {
@@ -138,11 +140,13 @@ impl Fetcher {
             Some(Err(failure)) => self.lookup_failure = Some(format!("cannot look up leaders: {}", self.tolerate(failure)?)),
             None => {}
         }
+
         let has_received = self.receive()?;
         self.send()?;
         if !self.topics.is_empty() && self.lookup.is_due() {
             self.lookup.start(self.topics.iter(), self.brokers.values().map(|broker| broker.address.clone()));
         }
+
         Ok(has_received)
     }
 
@@ -177,6 +181,7 @@ impl Fetcher {
             self.brokers
                 .insert(id, same.unwrap_or_else(|| Broker::new(address, self.settings.backoff.clone(), self.settings.idle_max)));
         }
+
         for topic in response.topics {
             let name = topic.name.as_ref().map_or("", |name| name.as_str());
             // The assigner decides about a topic that was deleted or recreated.
@@ -186,6 +191,7 @@ impl Fetcher {
                 }
                 continue;
             }
+
             for partition in topic.partitions {
                 let Some(cursor) = self.cursors.get_mut(&offset::number(name, partition.partition_index)) else { continue };
                 if cursor.topic_id.is_nil() {
@@ -219,6 +225,7 @@ impl Fetcher {
                 Err(failure) => self.lose(id, failure)?,
             }
         }
+
         Ok(false)
     }
 
@@ -227,11 +234,13 @@ impl Fetcher {
         self.failures_left = None;
         self.responses += 1;
         self.brokers.entry(broker).and_modify(|broker| broker.throttle(fetched.throttle_ms));
+
         if let Some(error) = fetched.error {
             for cursor in self.cursors.values_mut().filter(|cursor| cursor.leader() == Some(broker)) {
                 cursor.fail(error);
             }
         }
+
         for Answer { number, offset, data } in fetched.answers {
             let is_current = |cursor: &&mut Cursor| cursor.leader() == Some(broker) && cursor.offset() == offset;
             let Some(cursor) = self.cursors.get_mut(&number).filter(is_current).filter(|one| one.is_active()) else {
@@ -254,6 +263,7 @@ impl Fetcher {
                 None => self.lookup.is_needed = true,
             }
         }
+
         let mut failures = Vec::new();
         for (id, cursors) in by_leader {
             let Some(broker) = self.brokers.get_mut(&id).filter(|broker| broker.may_fetch()) else { continue };
@@ -261,6 +271,7 @@ impl Fetcher {
                 broker.fetch(&self.dialer, &self.wakeup, |session, newest| request(session, newest, cursors, &self.settings));
             failures.extend(sent.err().map(|failure| (id, failure)));
         }
+
         failures.into_iter().try_for_each(|(id, failure)| self.lose(id, failure))
     }
 
@@ -309,19 +320,23 @@ impl Feed for Fetcher {
                 }
                 continue;
             }
+
             if intake.taken.items > 0 && self.responses - earlier_responses >= POLL_RESPONSES_MAX {
                 break;
             }
+
             let has_received = match self.advance() {
                 Ok(has_received) => has_received,
                 Err(reason) => return Ok(Read::Unsupported(reason)),
             };
             let left = deadline.saturating_duration_since(Instant::now());
+
             // Ending with an empty response saves waking once more for the deadline.
             let is_over = left.is_zero() || has_received && left < wait / 2;
             if self.chunks.is_empty() && (is_over || intake.taken.items > 0) {
                 return Ok(Read::Drained);
             }
+
             let connections = self.brokers.values().filter_map(Broker::fetching);
             if !has_received
                 && connection::wait(connections, Some(self.wakeup.as_fd()), left.min(self.next_step()))
@@ -330,6 +345,7 @@ impl Feed for Fetcher {
                 deadline = Instant::now();
             }
         }
+
         Ok(Read::Full)
     }
 
@@ -358,6 +374,7 @@ mod tests {
         let mut fetcher = Fetcher::new(ClientConfig::new(), &Arc::default(), &wakeup, Wanted::default(), false).unwrap();
         let stored = serde_json::json!({ "layout": 1, "topic": "t", "topic_id": topic_id, "partition": 0, "offset": 0 });
         fetcher.assign(&[(&serde_json::from_value(stored).unwrap(), 0)]).unwrap();
+
         let topic = MetadataResponseTopic::default()
             .with_name(Some(StrBytes::from_static_str("t").into()))
             .with_topic_id(Uuid::from_u128(0xab))

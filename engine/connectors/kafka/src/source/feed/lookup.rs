@@ -64,10 +64,12 @@ impl Lookup {
         let addresses = Vec::from_iter(self.dialer.bootstrap_servers().chain(known));
         let address = addresses.get(self.turn % addresses.len().max(1)).cloned();
         self.started_at = Instant::now();
+
         if self.connection.is_none() {
             self.turn += 1;
             self.connected_at = self.started_at;
         }
+
         let dialer = self.dialer.clone();
         let connection = self.connection.take();
         self.task = Some(Task::start(&self.wakeup, move || {

@@ -53,6 +53,7 @@ impl QueueFeed {
         let mut bytes = 0;
         self.is_confirmed = false;
         self.was_drained = false;
+
         while bytes < self.held_bytes_max && !self.was_drained {
             // Use smaller batches for large records, based on the sizes so far. The first has one, so that a wait ends with it.
             let fitting = (self.held_bytes_max - bytes) * self.queue.held().len() / bytes.max(1);
@@ -90,20 +91,24 @@ impl Feed for QueueFeed {
             let message = "the Kafka client delivered a record outside the queues of the cores";
             return Err(Diagnostic::new(Code::SourceUnavailable, message));
         }
+
         let deadline = Instant::now() + wait.min(WAIT_MAX);
         let remaining = || deadline.saturating_duration_since(Instant::now());
         if self.queue.held().is_empty() {
             self.fill(remaining());
         }
+
         self.is_confirmed = self.is_confirmed || self.check.confirms(&self.expected_ids(intake), remaining());
         if !self.is_confirmed {
             return Ok(Read::Drained);
         }
+
         let mut delivered = 0;
         for run in self.queue.held().chunk_by(Message::is_of_same_partition) {
             if !intake.taken.has_room() {
                 break;
             }
+
             let deliver_run = |inlet: &mut Inlet<'_>| -> Result<usize> {
                 for (at, message) in run.iter().enumerate() {
                     if !deliver(message, self.wanted, &mut self.headers, inlet)? {
@@ -114,6 +119,7 @@ impl Feed for QueueFeed {
             };
             delivered += intake.partition(number_of(&run[0]), deliver_run).transpose()?.unwrap_or(run.len());
         }
+
         self.queue.release(delivered);
         Ok(if self.queue.held().is_empty() && self.was_drained { Read::Drained } else { Read::Full })
     }
@@ -147,6 +153,7 @@ fn deliver(message: &Message<'_>, wanted: Wanted, headers: &mut Vec<u8>, inlet: 
             Err(error) => inlet.error(error, offset)?,
         },
     }
+
     Ok(true)
 }
 
@@ -164,6 +171,7 @@ pub fn with_record<T>(
             frame::push(headers, value);
         })?;
     }
+
     let (time_ms, is_append_time) = message.timestamp();
     let head = &Head { offset: message.offset(), time_ms, is_append_time, leader_epoch: message.leader_epoch() };
     Ok(take(&Record { head, key: message.key(), value: message.value(), headers }))

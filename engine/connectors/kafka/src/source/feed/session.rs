@@ -81,10 +81,12 @@ impl Session {
             self.restart();
         }
         self.version = version;
+
         let mut unwanted = std::mem::take(&mut self.entries);
         if self.epoch == 0 {
             unwanted.clear();
         }
+
         for (number, cursor) in cursors {
             let offset = cursor.offset();
             let leader_epoch = cursor.leader_epoch;
@@ -98,6 +100,7 @@ impl Session {
             }
             self.entries.insert(*number, entry);
         }
+
         let forgotten = |old: Entry| {
             ForgottenTopic::default().with_topic(old.topic).with_topic_id(old.topic_id).with_partitions(vec![old.partition])
         };
@@ -109,6 +112,7 @@ impl Session {
     pub fn answer(&mut self, response: FetchResponse) -> Fetched {
         let was_full = self.epoch == 0;
         let error = ResponseError::try_from_code(response.error_code);
+
         // Before that version, the broker has already held the response back.
         let throttle_ms = if self.version < FETCH_THROTTLED_BY_CLIENT { 0 } else { response.throttle_time_ms };
         if let Some(error) = error {
@@ -118,6 +122,7 @@ impl Session {
             let is_of_session = matches!(error, FetchSessionIdNotFound | InvalidFetchSessionEpoch | FetchSessionTopicIdError);
             return Fetched { answers: Vec::new(), throttle_ms, error: (was_full || !is_of_session).then_some(error) };
         }
+
         self.id = response.session_id;
         self.epoch = if self.id == 0 { 0 } else { self.epoch.checked_add(1).unwrap_or(1) };
 
@@ -128,6 +133,7 @@ impl Session {
             let name = names.get(&topic.topic_id).copied().unwrap_or(&topic.topic);
             listed.extend(topic.partitions.into_iter().map(|data| (offset::number(name, data.partition_index), data)));
         }
+
         let mut silent: BTreeMap<u64, &mut Entry> = self.entries.iter_mut().map(|(number, entry)| (*number, entry)).collect();
         let mut answers = Vec::with_capacity(silent.len());
         for (number, data) in listed {
@@ -135,12 +141,14 @@ impl Session {
             entry.ends = (data.error_code == 0).then_some([data.high_watermark, data.last_stable_offset]);
             answers.push(Answer { number, offset: entry.offset, data });
         }
+
         // The broker reports an end only once, although the reader may have been paused then.
         answers.extend(silent.into_iter().filter_map(|(number, entry)| {
             let [high, stable] = entry.ends?;
             let data = PartitionData::default().with_high_watermark(high).with_last_stable_offset(stable);
             Some(Answer { number, offset: entry.offset, data })
         }));
+
         Fetched { answers, throttle_ms, error: None }
     }
 
@@ -153,6 +161,7 @@ impl Session {
         let mut names = Vec::from_iter(entries.map(|entry| &entry.topic));
         names.sort();
         names.dedup();
+
         let topics = Vec::from_iter(names.into_iter().map(|name| MetadataRequestTopic::default().with_name(Some(name.clone()))));
         (!topics.is_empty()).then(|| MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(false))
     }
@@ -179,6 +188,7 @@ impl Entry {
             .with_current_leader_epoch(self.leader_epoch)
             .with_fetch_offset(self.offset)
             .with_partition_max_bytes(bytes_max);
+
         match topics.last_mut().filter(|last| last.topic == self.topic) {
             Some(last) => last.partitions.push(partition),
             None => topics.push(
@@ -208,6 +218,7 @@ mod tests {
             cursor.has_listed_id = true;
             cursor
         };
+
         let cursors = Vec::from_iter(wanted.iter().map(cursor));
         let numbered = Vec::from_iter(cursors.iter().map(|cursor| (offset::number("t", cursor.partition), cursor)));
         let request = session.request(FetchRequest::default(), &numbered, 1, version);
@@ -250,9 +261,11 @@ mod tests {
         ask(session, 13, &[(0, 0)]);
         session.answer(response(13, 5, &[0]));
         ask(session, 13, &[(0, 0)]);
+
         let evicted = || FetchResponse::default().with_error_code(ResponseError::FetchSessionIdNotFound.code());
         assert_eq!(session.answer(evicted()).error, None);
         assert_eq!(ask(session, 13, &[(0, 0)]), (5, 0, vec![0], vec![]));
+
         // Repeating this request at once would not help.
         assert!(session.answer(evicted()).error.is_some());
         for (version, epoch) in [(13, 0), (6, -1)] {
@@ -272,10 +285,12 @@ mod tests {
             session.confirm(&mut fetched, &MetadataResponse::default().with_topics(vec![topic.with_name(Some(name()))]));
             Some(ResponseError::try_from_code(fetched.answers[0].data.error_code))
         };
+
         let with_id = |id| MetadataResponseTopic::default().with_topic_id(id);
         assert_eq!(error_after(13, with_id(ID)), None);
         assert_eq!(error_after(11, with_id(ID)), Some(None));
         assert_eq!(error_after(11, with_id(Uuid::from_u128(0xcd))), Some(Some(ResponseError::InconsistentTopicId)));
+
         let deleted = ResponseError::UnknownTopicOrPartition;
         assert_eq!(error_after(11, with_id(Uuid::nil()).with_error_code(deleted.code())), Some(Some(deleted)));
     }

@@ -19,6 +19,7 @@ impl<T: Send + 'static> Task<T> {
             drop(sender.send(work()));
             wakeup.wake();
         };
+
         // Without a thread the channel closes, which `result` reports.
         drop(std::thread::Builder::new().name("kafka-connect".to_owned()).spawn(run));
         Self(receiver)

@@ -38,10 +38,12 @@ impl TopicCheck {
             self.failure = None;
             return true;
         }
+
         if self.failure.as_ref().is_some_and(|(_, retry_at)| Instant::now() < *retry_at) {
             std::thread::sleep(wait);
             return false;
         }
+
         let lookup = self.lookup.get_or_insert_with(|| {
             let client = self.client.clone();
             let names = Vec::from_iter(expected.keys().cloned());
@@ -50,6 +52,7 @@ impl TopicCheck {
                 ffi::describe(&client, &names, client.lookup_timeout()).map_err(failed)
             })
         });
+
         let Some(result) = lookup.wait(wait) else { return false };
         let reason = result.map_or_else(|failure| Some(failure.to_string()), |found| mismatch(expected, &found));
         self.lookup = None;

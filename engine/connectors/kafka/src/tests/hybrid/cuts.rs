@@ -18,6 +18,7 @@ fn begin(sql: &str, positions: &[Position], worker: usize, workers: usize) -> So
     let mut run = JobRun::default().on_worker(worker, workers, 0);
     run.cores = positions.len();
     run.buffer_bytes = 64 << 20;
+
     let version = u64::from(!positions[0].is_empty());
     let local = |core| if run.local_cores().contains(&core) { positions[core].clone() } else { Position::new() };
     let checkpoints = RunCheckpoints { version, positions: (0..run.cores).map(local).collect(), ..RunCheckpoints::default() };
@@ -37,16 +38,19 @@ fn read_until(phase: &str, sql: &str, positions: &mut [Position], workers: usize
         let init = CoreInit { core: CoreId(core as u16), cores };
         Some(if position.is_empty() { source.open(init) } else { source.reopen(init, position) }.unwrap())
     }));
+
     until(|| {
         for (slot, position) in readers.iter_mut().zip(&mut *positions) {
             let Some(reader) = slot else { continue };
             let mut events = Vec::new();
             let mut changed = Vec::new();
             reader.acknowledge(polls, polls + 1);
+
             let answer = reader.poll(1000, &mut events).unwrap();
             reader.position(&mut changed);
             position.extend(changed);
             position.retain(|_, entry| !entry.is_null());
+
             for event in events {
                 let SourceEvent::Rows(batch) = event else { continue };
                 numbers.extend(batch.rows["n"].as_primitive::<Int64Type>().values().iter().copied());
@@ -56,17 +60,21 @@ fn read_until(phase: &str, sql: &str, positions: &mut [Position], workers: usize
                 return true;
             }
         }
+
         polls += 1;
         for (from, source) in sources.iter().enumerate() {
             for (to, message) in &source.take_peer_messages() {
                 sources[*to].receive_peer_message(from, message).unwrap();
             }
         }
+
         readers.iter().all(Option::is_none)
     });
+
     for source in &sources {
         source.end();
     }
+
     numbers
 }
 
@@ -76,6 +84,7 @@ fn cores_that_were_in_different_phases_resume_together() {
         let archive = Archive::new(&format!("cuts-{workers}-{rescales}"), 200);
         archive.store(0..100);
         let sql = archive.table(&[BY_OFFSETS, TO_END]) + WINDOWS;
+
         let mut positions = vec![Position::new(); 3];
         let mut numbers = Vec::new();
         for (phase, added, cores) in [("history", 100..120, 6), ("live", 120..140, 3)] {
@@ -86,6 +95,7 @@ fn cores_that_were_in_different_phases_resume_together() {
                 positions = source(&sql).redistribute(&positions, cores, workers).unwrap();
             }
         }
+
         numbers.extend(read_until("the end", &sql, &mut positions, workers));
         numbers.sort_unstable();
         assert_eq!(numbers, Vec::from_iter(0..200));

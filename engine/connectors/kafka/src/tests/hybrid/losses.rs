@@ -12,9 +12,11 @@ fn expired_records_are_noticed_before_the_first_row() {
     let archive = Archive::new("expired", 90);
     archive.store(0..30);
     archive.expire(60);
+
     let pipeline = hybrid(&(archive.table(&[BY_OFFSETS]) + WINDOWS)).start().unwrap();
     assert_fails(ended(&pipeline), "starts at offset 20, and the history ends before offset 10, so 10 records are lost");
     assert_eq!(pipeline.progress().node("t").unwrap().rows_in, 0);
+
     let advice = "'live.scan.on-data-loss' = 'continue'";
     for switch in [BY_OFFSETS, &by_time(30)] {
         assert_fails(count(&archive, &[switch]), advice);
@@ -55,10 +57,12 @@ fn an_incomplete_history_or_that_of_another_topic_is_refused() {
     assert_eq!(count(&archive, &[BY_OFFSETS, ignore]).unwrap(), ["88"]);
     assert_fails(count(&archive, &[&by_time(60)]), "the history lacks at least");
     assert_eq!(count(&archive, &[&by_time(31)]).unwrap(), ["90"]);
+
     // Row 31 is both after the history's last row and missing from its counts, and either check may come first.
     assert_fails(count(&archive, &[&by_time(32)]), "choose a time up to which the history is complete");
     assert_eq!(count(&archive, &[&by_time(61), ignore]).unwrap(), ["87"]);
     assert_fails(count(&archive, &["'switch.offset-columns' = 'off,part'", ignore]), "has only 3 partitions");
+
     archive.store([28, 37]);
     assert_fails(count(&archive, &[BY_OFFSETS]), "repeats offsets of partition 1");
     archive.store(60..91);
@@ -79,6 +83,7 @@ fn skipped_rows_are_counted_once_across_restarts_and_cores() {
     // So far from the switch, all these rows share an interval, and only their sum is too high.
     let archive = Archive::new("recount", 0);
     archive.store((0..30).filter(|n| *n != 7));
+
     let sql = archive.table(&[&by_time(80_000)]) + WINDOWS;
     for (cores, numbers) in [(3, 0..12), (3, 12..20), (2, 20..29)] {
         archive.send(numbers.clone());
@@ -86,6 +91,7 @@ fn skipped_rows_are_counted_once_across_restarts_and_cores() {
         until(|| status(&pipeline, "t").counts.contains(&("before_switch", numbers.clone().count() as u64)));
         pipeline.stop().unwrap();
     }
+
     archive.send(29..30);
     assert_fails(finished(archive.kept(&sql).cores(1)), "the history lacks at least 1 of");
 }
@@ -94,6 +100,7 @@ fn skipped_rows_are_counted_once_across_restarts_and_cores() {
 fn a_bad_record_excuses_only_an_offset_that_it_can_have() {
     let archive = Archive::new("excuses", 10);
     let sql = archive.table(&[BY_OFFSETS, TO_END, "on_error = 'skip'"]).replace("parquet", "csv") + WINDOWS;
+
     // All lack the row 4,1,1.
     for (files, is_excused) in [
         (["0,0,0\nbad\n3,0,1\n", "1,1,0\n7,1,2\n"], false),

@@ -28,6 +28,7 @@ fn errors_name_options_as_the_user_writes_them() {
     ] {
         assert_fails(plan(&sql(&[BY_OFFSETS, option])), expected);
     }
+
     for (valid, invalid, expected) in [
         (BY_OFFSETS, "on_error = 'fail'", "'switch.offset-columns' or 'switch.timestamp' is missing"),
         (BY_OFFSETS, "'switch.timestamp' = '2024-01-01 00:00:00'", "with a zone"),
@@ -44,6 +45,7 @@ fn errors_name_options_as_the_user_writes_them() {
     ] {
         assert_fails(plan(&sql(&[BY_OFFSETS]).replace(valid, invalid)), expected);
     }
+
     let unused = |option| plan(&sql(&[BY_OFFSETS, option]).replace(WINDOWS, "SELECT 1;"));
     unused("'live.scan.reader' = 'auto'").unwrap();
     assert_fails(unused("'live.scan.raeder' = 'auto'"), "did you mean 'live.scan.reader'?");

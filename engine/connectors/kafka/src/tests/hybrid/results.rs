@@ -10,6 +10,7 @@ fn survives_crashes(name: &str, switch: &str) {
     let is_archived = |n: &i64| *n < 3000 + 200 * (n % PARTITIONS);
     archive.store((0..4000).filter(is_archived));
     archive.expire(2400);
+
     let mut unarchived = (0..4000).filter(|n| !is_archived(n));
     let sql = archive.table(&[switch, ALIGNED]) + WINDOWS + &archive.pacer();
     let mut crash_after = |run: &dyn Fn(&Pipeline)| {
@@ -19,6 +20,7 @@ fn survives_crashes(name: &str, switch: &str) {
         pipeline.abort();
     };
     crash_after(&|pipeline| pipeline.checkpoint().unwrap());
+
     for second in [500, 1200] {
         archive.allow(second);
         crash_after(&|pipeline| {
@@ -27,16 +29,19 @@ fn survives_crashes(name: &str, switch: &str) {
             assert!(view(pipeline).len() < 290 && status(pipeline, "t").behind > Some(0), "the history is held");
         });
     }
+
     archive.allow(9000);
     for second in [2900, 2990, 3500] {
         crash_after(&|pipeline| until_closed(pipeline, second));
     }
+
     crash_after(&|pipeline| {
         until_closed(pipeline, 3990);
         pipeline.checkpoint().unwrap();
     });
     std::fs::remove_dir_all(archive.folder()).unwrap();
     archive.send(4000..4206);
+
     let pipeline = archive.kept(&sql).start().unwrap();
     until_closed(&pipeline, 4200);
     assert_eq!(view(&pipeline), windows(4200));
@@ -67,10 +72,12 @@ fn the_end_of_the_history_closes_only_complete_windows() {
     let archive = Archive::new("quiet", 96);
     archive.store(0..96);
     archive.expire(96);
+
     let pipeline = hybrid(&(archive.table(&[BY_OFFSETS]) + WINDOWS)).start().unwrap();
     until_closed(&pipeline, 90);
     pipeline.flush().unwrap();
     assert_eq!(view(&pipeline), windows(90));
+
     archive.send(96..126);
     until_closed(&pipeline, 120);
     assert_eq!(view(&pipeline), windows(120));
@@ -112,6 +119,7 @@ fn a_switch_by_time_counts_the_overlap() {
 fn each_source_fills_the_columns_that_a_query_reads() {
     let archive = Archive::new("columns", 5);
     std::fs::write(archive.folder().join("a.csv"), "stored,0,0,0\nstored,1,1,0\n").unwrap();
+
     let columns = "topic STRING METADATA, part INT METADATA FROM 'partition' VIRTUAL, n BIGINT, off BIGINT,
         name STRING METADATA FROM 'file.name', kind STRING METADATA FROM 'timestamp-type' VIRTUAL";
     let table = archive.table(&[BY_OFFSETS, TO_END]).replace(COLUMNS, columns).replace("parquet", "csv");
@@ -127,6 +135,7 @@ fn bad_rows_follow_the_policy_once_and_a_corrected_file_is_indexed_again() {
     let write = |text: &str| std::fs::write(archive.folder().join("a.csv"), text).unwrap();
     let sql = |policy: &str| archive.table(&[BY_OFFSETS, TO_END, policy]).replace("parquet", "csv") + WINDOWS;
     write("0,0,0\nthree,0,1\n6,0,2\n1,1,\n");
+
     let letters = "CREATE TABLE bad (code STRING, raw STRING) WITH (connector = 'blackhole');";
     for policy in ["on_error = 'skip'", "on_error = 'dead_letter(bad)'"] {
         let pipeline = finished(hybrid(&format!("{letters} {}", sql(policy)))).unwrap();
@@ -134,6 +143,7 @@ fn bad_rows_follow_the_policy_once_and_a_corrected_file_is_indexed_again() {
         let rejected = pipeline.progress().node("t").unwrap().rejected.clone();
         assert!([Code::FieldType, Code::MissingField].iter().all(|code| rejected.contains(&(*code, 1))), "{rejected:?}");
     }
+
     let strict = || finished(archive.kept(&sql("on_error = 'fail'")).cores(2));
     assert_fails(strict(), "TR-3105");
     write("0,0,0\n3,0,1\n6,0,2\n1,1,0\n");
@@ -155,8 +165,10 @@ fn the_example_runs() {
     let order = |hour: i64| format!(r#""amount":{hour},"placed":"2024-03-{:02} {:02}:00:00""#, 1 + hour / 24, hour % 24);
     SHARED.topic("shop-orders", 1);
     SHARED.send("shop-orders", (0..50).map(|hour| (0, "NULL", format!("{{{}}}", order(hour)))));
+
     let lines = Vec::from_iter((0..30).map(|hour| format!("{{{},\"part\":0,\"off\":{hour}}}\n", order(hour))));
     std::fs::write(root.path().join("old.json"), lines.concat()).unwrap();
+
     let example = include_str!("../../../../../../examples/backfill-orders.sql");
     let job = hybrid(&format!("{example} CREATE MATERIALIZED VIEW v AS SELECT orders, revenue FROM daily;"));
     let job = job.variable("archive", root.path().to_str().unwrap()).variable("brokers", format!("127.0.0.1:{}", SHARED.port));

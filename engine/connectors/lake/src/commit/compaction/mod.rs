@@ -44,6 +44,7 @@ impl Compactor {
         let mut schedule = lock(&self.schedule);
         schedule.is_due = true;
         let Some(rounds) = schedule.rounds.take() else { return };
+
         let target = self.target.clone();
         let shared = self.schedule.clone();
         let thread = std::thread::Builder::new().name("lake-compaction".to_owned());
@@ -86,5 +87,6 @@ fn serve(target: &Target, shared: &Mutex<Schedule>, mut rounds: Rounds) {
             Err(_) => schedule.not_before = Instant::now() + RETRY_INTERVAL,
         }
     }
+
     schedule.rounds = Some(rounds);
 }

@@ -26,12 +26,14 @@ pub(super) fn choose(files: &[FileRef], target_bytes: u64, unmergeable: &HashSet
         let class = size_class(file.bytes, target_bytes).filter(|_| !unmergeable.contains(&file.location));
         classes.entry((&file.partition, class)).or_default().push(file);
     }
+
     let mut partitions = BTreeMap::<_, Vec<_>>::new();
     for ((partition, class), files) in classes {
         let is_crowded = class.is_some() && files.len() >= CLASS_FILES_MAX;
         let due = files.into_iter().filter(|file| is_crowded || has_many_deletes(file));
         partitions.entry(partition).or_default().extend(due.cloned());
     }
+
     let mut groups: Vec<_> = partitions.into_values().collect();
     groups.sort_by_key(|group| Reverse(group.len()));
     limit(groups, target_bytes.saturating_mul(ROUND_TARGETS_MAX))
@@ -53,6 +55,7 @@ fn limit(mut groups: Vec<Vec<FileRef>>, bytes_max: u64) -> Vec<Vec<FileRef>> {
         });
         !group.is_empty() && (is_first || group.len() == whole)
     });
+
     groups
 }
 
@@ -89,6 +92,7 @@ mod tests {
     #[test]
     fn a_thousand_commits_leave_few_files_and_rewrite_each_byte_a_few_times() {
         const TARGET: u64 = 128 << 20;
+
         for bytes in [10 << 10, 1 << 20, 60 << 20] {
             let mut files = Vec::new();
             let mut rewritten = 0;
@@ -102,6 +106,7 @@ mod tests {
                 }
                 assert!(files.iter().filter(|file| file.bytes <= TARGET / 2).count() <= 28);
             }
+
             assert!(rewritten <= 5 * 1000 * bytes, "{rewritten} for files of {bytes}");
         }
     }

@@ -30,10 +30,12 @@ impl Rounds {
         let files = base.files()?;
         let present: HashSet<_> = files.iter().map(|file| &file.location).collect();
         self.unmergeable.retain(|location| present.contains(location));
+
         let groups = policy::choose(&files, target.write.file_bytes, &self.unmergeable);
         if groups.is_empty() {
             return Ok(false);
         }
+
         base.check_writable(false)?;
         // Upserts that rewrite files might take the inputs away every time, so after one such loss they wait.
         let turn = (self.has_lost && !base.layout().has_position_deletes).then_some(turn);
@@ -44,6 +46,7 @@ impl Rounds {
         })?;
         let futile = rewrites.iter().filter(|rewrite| is_futile(rewrite));
         self.unmergeable.extend(futile.flat_map(|rewrite| &rewrite.outputs).map(|file| file.location.clone()));
+
         let _turn = turn.unwrap_or_else(|| target.take_turn());
         let replaced = commit(target, &*base, &rewrites)?;
         self.has_lost = replaced < groups.iter().map(Vec::len).sum();
@@ -71,6 +74,7 @@ fn commit(target: &Target, base: &dyn Snapshot, rewrites: &[Rewrite]) -> Result<
         {
             break;
         }
+
         snapshot.check_writable(false)?;
         let files = files.iter().map(|file| (file.location.as_str(), file)).collect();
         let mut commit = Commit::default();
@@ -81,13 +85,16 @@ fn commit(target: &Target, base: &dyn Snapshot, rewrites: &[Rewrite]) -> Result<
         if replaced == 0 {
             break;
         }
+
         offered.extend(commit.added.iter().map(|(file, _)| file.location.clone()));
         is_committed = snapshot.commit(&commit)? == Outcome::Committed;
         if is_committed {
             break;
         }
+
         target.back_off(attempt)?;
     }
+
     let outputs = rewrites.iter().flat_map(|rewrite| &rewrite.outputs);
     target.discard(base, &Vec::from_iter(outputs.filter(|file| !offered.contains(&file.location))));
     Ok(if is_committed { replaced } else { 0 })
@@ -113,12 +120,14 @@ fn replace_inputs(
             input.delete_all_copies(&mut deleted);
         }
     }
+
     let added: Vec<_> =
         rewrite.outputs.iter().cloned().zip(deleted).filter(|(file, deleted)| deleted.len() < file.rows).collect();
     if snapshot.layout().has_position_deletes || added.iter().all(|(_, deleted)| deleted.is_empty()) {
         commit.added.extend(added);
         commit.removed.extend(removed);
     }
+
     Ok(())
 }
 

@@ -63,6 +63,7 @@ impl Entries {
             let number = u128::from_be_bytes(bytes);
             ((number >> 64) as u64, number as u64)
         };
+
         let mut order: Vec<_> = (0..self.len()).map(|at| (prefix(self.key(at)), at)).collect();
         order.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| (self.key(a.1), a.1).cmp(&(self.key(b.1), b.1))));
         order.into_iter().map(|(_, at)| at)
@@ -93,6 +94,7 @@ impl Entries {
         for end in &self.ends {
             stored.extend_from_slice(&end.to_le_bytes());
         }
+
         for value in &self.values {
             stored.extend_from_slice(&value.to_le_bytes());
         }

@@ -90,10 +90,12 @@ impl KeyFileWriter {
         if entries.is_empty() {
             return Ok(());
         }
+
         let mut block = Entries::default();
         let mut directory = Entries::default();
         let mut last = &[][..];
         let mut order = entries.sorted().peekable();
+
         while let Some(at) = order.next() {
             last = entries.key(at);
             if self.purpose == Purpose::Merge && order.peek().is_some_and(|next| entries.key(*next) == last) {
@@ -106,11 +108,13 @@ impl KeyFileWriter {
                 block.clear();
             }
         }
+
         self.runs.push(Run { blocks: directory.value(0)..self.offset, first: directory.key(0).to_vec(), last: last.to_vec() });
         if self.purpose == Purpose::Probe {
             self.write_frame(&directory.encode())?;
             self.write_frame(&filter_of(&entries)?)?;
         }
+
         Ok(())
     }
 
@@ -161,11 +165,13 @@ impl KeyFile {
         if self.read_array(trailer + 8)? != MAGIC {
             return Err(self.corrupt());
         }
+
         let version = u32::from_le_bytes(self.read_array(trailer + 12)?);
         if version != VERSION {
             return Err(Diagnostic::new(Code::CheckpointMismatch, format!("'{}' has the unknown version {version}", self.name))
                 .hint("run the job with the release that wrote the checkpoint"));
         }
+
         let json = self.frame(&mut u64::from_le_bytes(self.read_array(trailer)?))?;
         let footer: Footer<T> = serde_json::from_slice(&json).map_err(|_| self.corrupt())?;
         Ok((footer.header, footer.runs))
@@ -194,10 +200,12 @@ impl KeyFile {
         let [a, b, c, d, checksum @ ..] = self.read_array::<{ FRAME_HEADER_BYTES as usize }>(*offset)?;
         let length = u64::from(u32::from_le_bytes([a, b, c, d]));
         let content = self.read(*offset + FRAME_HEADER_BYTES, length)?;
+
         // A zeroed page would pass for an empty frame.
         if content.is_empty() || crc32c::crc32c(&content).to_le_bytes() != checksum {
             return Err(self.corrupt());
         }
+
         *offset += FRAME_HEADER_BYTES + length;
         Ok(content)
     }

@@ -45,10 +45,12 @@ impl<'a> Merge<'a> {
                 batch.push(cursor.key(), value);
                 visit(cursor.source, value)?;
             }
+
             if !cursor.advance()? {
                 PeekMut::pop(cursor);
             }
         }
+
         Ok((!batch.is_empty()).then_some(batch))
     }
 }
@@ -67,6 +69,7 @@ impl Cursor<'_> {
             self.block = self.file.entries(&mut self.unread.start)?;
             self.at = 0;
         }
+
         Ok(true)
     }
 }

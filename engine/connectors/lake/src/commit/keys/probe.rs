@@ -48,12 +48,14 @@ impl<'a> Probe<'a> {
                 values.extend((0..block.len()).filter(|at| set.contains(block.key(*at))).map(|at| block.value(at)));
                 continue;
             }
+
             let mut likely = in_range.map(|at| self.keys.key(at)).filter(|key| filter.check(*key)).peekable();
             if likely.peek().is_some() {
                 let block = read()?;
                 values.extend(likely.flat_map(|key| block.between(key, key)).map(|at| block.value(at)));
             }
         }
+
         Ok(values)
     }
 }

@@ -51,6 +51,7 @@ fn sparse_and_dense_probes_find_all_duplicates() {
     let file = KeyFile::open(&write(&entries, Purpose::Probe)).unwrap();
     let ((), runs) = file.footer().unwrap();
     assert!(runs.len() > 1);
+
     for count in [1, 30, 3_000, 70_000] {
         let wanted = BTreeSet::from_iter(sample(count).into_iter().map(|(key, _)| key));
         let mut keys = Entries::default();
@@ -67,6 +68,7 @@ fn every_changed_or_missing_byte_is_detected() {
     let path = write(&sample(5), Purpose::Merge);
     let intact = std::fs::read(&path).unwrap();
     assert!(merged(&path).is_ok());
+
     for at in 0..intact.len() {
         let mut changed = intact.clone();
         changed[at] ^= 0x10;

@@ -20,11 +20,13 @@ fn every_type_is_read_back() {
         ("MAP<STRING, ARRAY<INT>>", "MAP['a', ARRAY[1, 2]]"),
         ("ROW<a INT, b ROW<c STRING, d TIMESTAMP(6)>>", "ROW(1, ROW('x', TIMESTAMP '2026-01-01 00:00:00'))"),
     ];
+
     let list = |item: &dyn Fn(usize, &str, &str) -> String| {
         Vec::from_iter(values.iter().enumerate().map(|(at, (kind, value))| item(at, kind, value))).join(", ")
     };
     let columns = list(&|at, kind, _| format!("c{at} {kind}"));
     let selected = list(&|at, kind, value| format!("CASE WHEN n > 1 THEN CAST({value} AS {kind}) END AS c{at}"));
+
     // Enough partitions for some rows to wait in the backlog.
     let source = super::numbers(12);
     let query = format!("SELECT n, {selected} FROM g");
@@ -57,6 +59,7 @@ fn a_local_time_keeps_its_instant() {
             ))
         };
         insert(1000).unwrap();
+
         // Half an hour before clocks were set back in 2023.
         assert_fails(insert(1_698_539_400_000), "TR-3005", "occurs twice");
         assert_eq!(lake.read("ts TIMESTAMP_LTZ(3)"), ["1970-01-01T00:00:00Z", "1970-01-01T00:00:01Z"]);
@@ -78,6 +81,7 @@ fn differences_are_refused_or_evolved() {
         ] {
             assert_fails(lake.insert(definition, &format!("VALUES ({row})")), "TR-3305", difference);
         }
+
         assert_eq!(lake.snapshot().layout().schema.fields().len(), 2);
         evolving.insert("(b INT NOT NULL, p STRING)", "VALUES (2, 'y')").unwrap();
         assert_eq!(lake.read("a INT, p STRING, b INT"), ["1|x|NULL", "NULL|y|2"]);
@@ -90,6 +94,7 @@ fn an_iceberg_key_can_be_widened_but_not_replaced() {
     lake.insert("(k INT PRIMARY KEY NOT ENFORCED, v INT)", "VALUES (1, 1), (2, 1)").unwrap();
     lake.insert("(k BIGINT PRIMARY KEY NOT ENFORCED, v INT)", "VALUES (1, 2), (5000000000, 2)").unwrap();
     assert_eq!(lake.read("k BIGINT, v INT"), ["1|2", "2|1", "5000000000|2"]);
+
     assert_fails(
         lake.insert("(k BIGINT NOT NULL, v INT PRIMARY KEY NOT ENFORCED)", "VALUES (1, 2)"),
         "TR-3305",

@@ -23,6 +23,7 @@ fn a_thousand_partitions_get_one_file_each_with_little_memory() {
         numbers(20_014),
         lake.options()
     );
+
     let job = builder(&sql).cores(1).memory_bytes(16 << 20).start().unwrap();
     let mut open_max = 0;
     while !job.is_finished() {
@@ -30,6 +31,7 @@ fn a_thousand_partitions_get_one_file_each_with_little_memory() {
         open_max = open_max.max(open.iter().filter(|path| path.starts_with(lake.root())).count());
         std::thread::sleep(std::time::Duration::from_millis(10));
     }
+
     job.wait().unwrap();
     assert!(open_max < 50, "{open_max} open files");
     assert_eq!(lake.snapshot().files().unwrap().len(), 1000);
@@ -62,15 +64,18 @@ fn statistics_cover_all_row_groups() {
         lake.with("parquet.compression", "uncompressed").options()
     );
     builder(&sql).cores(1).memory_bytes(8 << 20).start().unwrap().wait().unwrap();
+
     let [file] = lake.snapshot().files().unwrap().try_into().unwrap();
     let footer = footer(&file.location);
     assert!(footer.num_row_groups() > 1);
     assert!(footer.file_metadata().schema_descr().columns().iter().all(|leaf| leaf.self_type().get_basic_info().has_id()));
+
     let of = |name: &str| file.stats.iter().find(|stats| stats.name == name).unwrap().clone();
     let bounds = |name: &str| [of(name).min.unwrap(), of(name).max.unwrap()];
     assert_eq!((of("late").nulls, bounds("late")), (Some(19_000), [19_000, 19_999].map(Value::Int)));
     assert_eq!((of("f").nans, bounds("f")), (Some(200), [-19_999.0, -1.0].map(f64::to_bits).map(Value::Float)));
     assert_eq!(bounds("d"), [-30_000, 1_969_900].map(Value::Decimal));
+
     let [Value::Text(min), Value::Text(max)] = bounds("s") else { panic!("{:?}", of("s")) };
     assert!(min <= "é".repeat(100) + "0" && max >= "é".repeat(100) + "9999" && max.len() < 100);
 }

@@ -69,6 +69,7 @@ fn an_unbounded_job_needs_checkpoints_and_takes_one_a_minute() {
         assert_fails(run(&sql), "TR-4005", "would never commit");
         assert_fails(run(&format!("{tables} INSERT INTO t SELECT count(*) FROM g")), "append-only", "PRIMARY KEY");
         assert!(!lake.root().exists());
+
         let interval = |sql: &str| Planner::new().connectors(connectors()).plan(sql).unwrap().settings.checkpoint_interval;
         assert_eq!(interval(&sql), Duration::from_secs(60));
         assert_eq!(interval(&format!("SET 'checkpoint.interval' = '10 s'; {sql}")), Duration::from_secs(10));
@@ -83,6 +84,7 @@ fn the_last_row_of_a_key_wins_whichever_core_or_statement_has_read_it() {
     let table = format!("CREATE TABLE o (k BIGINT PRIMARY KEY NOT ENFORCED, n BIGINT) WITH ({});", lake.options());
     let mut job = MovingJob::new(&lake.path("job"), connectors(), &[table, insert(0), insert(1)].concat());
     job.checkpoint_interval_ms = 3_600_000;
+
     let run = job.start(2, 1);
     for n in 0..10 {
         fs::write(lake.path("next"), format!("{n}\n")).unwrap();
@@ -90,6 +92,7 @@ fn the_last_row_of_a_key_wins_whichever_core_or_statement_has_read_it() {
         let written = || run.jobs.iter().flat_map(|job| job.progress().nodes).filter(|node| node.name.starts_with('o'));
         run.until(|| written().map(|node| node.rows_in).sum::<u64>() == 3 * (n as u64 + 1));
     }
+
     run.stop();
     assert_eq!(read_numbers(&lake), Vec::from_iter((0..10).chain([9, 9])));
 }

@@ -64,11 +64,14 @@ fn a_new_revision_publishes_what_the_old_one_has_left_and_a_rollback_does_not_re
     let revisions = lakes[0].path("revisions");
     fs::create_dir(&revisions).unwrap();
     fs::write(revisions.join(".revisions"), "").unwrap();
+
     let old = (revisions.join("a".repeat(16)), job.sql.clone());
     job.directory.clone_from(&old.0);
+
     let run = job.start(1, 2);
     job.kill_during_an_outage(run);
     assert!(read("b").is_empty());
+
     for revision in [(revisions.join("b".repeat(16)), job.sql.replace("FROM t", "FROM t WHERE n < 0")), old] {
         (job.directory, job.sql) = revision;
         job.start(1, 2).stop();
@@ -111,6 +114,7 @@ fn a_table_that_has_lost_commits_stops_the_job_until_that_loss_is_accepted() {
             fs::remove_dir_all(to).ok();
             assert!(Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
         };
+
         let append = |lake: &Lake, n: i64| -> Result<(), Diagnostic> {
             let sql = format!(
                 "CREATE TABLE t (n BIGINT) WITH ('connector' = 'memory'); CREATE TABLE o (n BIGINT) WITH ({});
@@ -123,6 +127,7 @@ fn a_table_that_has_lost_commits_stops_the_job_until_that_loss_is_accepted() {
             job.flush().unwrap();
             job.stop().map(drop)
         };
+
         append(&lake, 1).unwrap();
         copy(&lake.root(), &backup);
         append(&lake, 2).unwrap();
@@ -167,16 +172,20 @@ fn only_files_that_no_checkpoint_can_name_are_removed() {
         let [committed, held, abandoned] = prepare(&first, [1, 2, -3]);
         let foreign = prepare(&neighbour, [10, 11, 12]);
         first.commit_version(1, &[committed]).unwrap();
+
         let replaced = begin(&lake, "job", 2, 2);
         let current = begin(&lake, "job", 3, 2);
         assert!(current.holds_back(std::slice::from_ref(&held)).unwrap());
+
         let [new] = prepare(&current, [3]);
         assert_eq!(files_below(&lake.root(), &abandoned).len(), 2);
         replaced.remove_uncommitted().unwrap();
         assert!(files_below(&lake.root(), &abandoned).is_empty());
+
         current.commit_version(3, &[held, new]).unwrap();
         neighbour.commit_version(3, &foreign).unwrap();
         assert_fails(replaced.commit_version(3, &prepare(&replaced, [-4])), "TR-3274", "runs twice");
+
         // A writer that is opened late counts from the wrong checkpoint.
         assert_eq!(current.commit_version(4, &prepare(&current, [-5])).unwrap_err().code, Code::Internal);
         assert_eq!((read_numbers(&lake), commits_with_rows(&lake)), (vec![1, 2, 3, 10, 11, 12], 3));

@@ -37,9 +37,11 @@ fn compactions_and_new_columns_pass_but_a_delete_stops_every_run() {
             Outcome::Committed
         );
         assert_eq!(lake.read("x STRING"), ["NULL"; 120]);
+
         append(&lake, 120..130);
         await_rows(&job, 0..130);
         job.checkpoint().unwrap();
+
         let version = delete(&lake, 0, [7]);
         assert_fails(job.wait(), "TR-3301", &format!("commit {version} of"));
         drop(job);
@@ -53,10 +55,12 @@ fn each_start_selects_its_commits_once() {
         append(&lake, 0..10);
         // The times of files lag the clock by a few milliseconds.
         std::thread::sleep(Duration::from_millis(50));
+
         let between = chrono::Utc::now();
         std::thread::sleep(Duration::from_millis(50));
         let second = append(&lake, 10..20);
         append(&lake, 20..30);
+
         let strategy = |name: &str| streaming(&lake).with("starting-strategy", format!("INCREMENTAL_FROM_{name}"));
         let mut starts = match lake.format {
             Format::Delta => vec![
@@ -73,6 +77,7 @@ fn each_start_selects_its_commits_once() {
             ],
         };
         starts.push((from_commit(&lake, second), 10));
+
         for end in [30, 40] {
             for (number, (table, first)) in starts.iter().enumerate() {
                 let job = with_checkpoints(&sql(table, COLUMNS, ALL), &lake.path(&format!("state-{number}"))).start().unwrap();
@@ -121,6 +126,7 @@ fn an_option_that_skips_deletes_can_be_added_to_a_job_with_state() {
         delete(&lake, 0, 0..25);
         commit(&lake, &Commit { removed: vec![file_from(&lake, 50)], ..adding([]) });
         append(&lake, 100..110);
+
         let job = start(&followed(&lake).with("ignoreDeletes", true)).unwrap();
         await_rows(&job, 0..110);
         job.stop().unwrap();
@@ -169,10 +175,12 @@ fn a_table_that_was_restored_from_a_copy_and_has_grown_again_stops_the_job() {
 fn commits_that_expire_unread_stop_the_job() {
     let lake = Lake::new(Format::Delta);
     create(&lake.with("delta.checkpointInterval", 4), fields());
+
     let source = read_and_stop(&lake);
     for n in 10..13 {
         append(&lake, n..n + 1);
     }
+
     lake.snapshot().maintain(false).unwrap();
     for version in 0..3 {
         std::fs::remove_file(lake.root().join(format!("_delta_log/{version:020}.json"))).unwrap();
@@ -185,11 +193,13 @@ fn commits_that_expire_unread_stop_the_job() {
 fn a_widened_column_stops_the_job_unless_it_was_declared_so() {
     let lake = Lake::new(Format::Iceberg);
     lake.insert("(n INT)", "VALUES (1)").unwrap();
+
     let [narrow, wide] = ["n INT", "n BIGINT"]
         .map(|column| builder(&sql(&followed(&lake).with("on_error", "skip"), column, ALL)).start().unwrap());
     for job in [&narrow, &wide] {
         await_rows(job, [1]);
     }
+
     lake.with("sink.schema-evolution", true).insert("(n BIGINT)", "VALUES (5000000000)").unwrap();
     assert_fails(narrow.wait(), "TR-3301", "column `n` is now BIGINT");
     await_rows(&wide, [1, 5_000_000_000i64]);

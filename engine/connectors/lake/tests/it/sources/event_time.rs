@@ -21,6 +21,7 @@ fn history_is_not_late_and_cores_without_files_hold_no_window_open() {
             (followed(&lake).with("scan.watermark.idle-timeout", "10 ms"), COMPUTED),
             (from_commit(&lake, first), STORED),
         ];
+
         let mut end = 605;
         for (number, (table, columns)) in tables.iter().enumerate() {
             for cores in [3, 2] {
@@ -29,6 +30,7 @@ fn history_is_not_late_and_cores_without_files_hold_no_window_open() {
                     .start()
                     .unwrap();
                 await_rows(&job, windows(end - 5));
+
                 for added in [20, 200] {
                     append(&lake, end..end + added);
                     end += added;
@@ -37,6 +39,7 @@ fn history_is_not_late_and_cores_without_files_hold_no_window_open() {
                 job.stop().unwrap();
             }
         }
+
         append(&lake, end..end + 15);
         assert_eq!(rows(&run(&sql(&lake, STORED, WINDOWS)).unwrap(), "v"), windows(end));
     }

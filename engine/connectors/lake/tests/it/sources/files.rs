@@ -15,6 +15,7 @@ fn write_like_hive(file: File) {
     let mut column = group.next_column().unwrap().unwrap();
     column.typed::<Int96Type>().write_batch(&[Int96::from(vec![0, 0, 5_373_120])], Some(&[1]), None).unwrap();
     column.close().unwrap();
+
     let mut column = group.next_column().unwrap().unwrap();
     column.typed::<Int32Type>().write_batch(&[1, 2], Some(&[2, 2]), Some(&[0, 1])).unwrap();
     column.close().unwrap();
@@ -37,8 +38,10 @@ fn ids_win_over_names_at_any_depth() {
     let lake = Lake::new(Format::Iceberg);
     let children = ["a", "b", "c"].map(|name| Field::new(name, DataType::Int64, true));
     create(&lake, vec![Field::new_struct("r", children.to_vec(), true)]);
+
     let row = lake.snapshot().layout().schema.field(0).clone();
     let DataType::Struct(children) = row.data_type().clone() else { panic!("not a row") };
+
     let child = |at: usize, name: &str| {
         let field = Field::clone(&children[at]).with_name(name).with_data_type(DataType::Int32);
         (Arc::new(field), Arc::new(Int32Array::from(vec![at as i32])) as ArrayRef)

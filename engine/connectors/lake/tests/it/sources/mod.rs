@@ -69,6 +69,7 @@ fn numbers(lake: &Lake, range: Range<i64>, group_rows: usize) -> NewFile {
     let times = TimestampMicrosecondArray::from_iter_values(range.clone().rev().map(|n| n * SECOND_US)).with_timezone("UTC");
     let rows =
         RecordBatch::try_new(schema.clone(), vec![Arc::new(Int64Array::from_iter_values(range.clone().rev())), Arc::new(times)]);
+
     let stats = schema.fields().iter().zip([1, SECOND_US]).map(|(field, unit)| ColumnStats {
         field_id: field.metadata().get(FIELD_ID).map(|id| id.parse().unwrap()),
         name: field.name().clone(),

@@ -32,15 +32,18 @@ impl Cluster {
     fn restart(&mut self, workers: usize, cores: usize, mut meanwhile: impl FnMut()) {
         let plan = || Planner::new().connectors(connectors()).plan(&self.sql).unwrap().graph.sources().next().unwrap().1.clone();
         self.workers = (0..workers).map(|_| plan()).collect();
+
         let mut positions = Vec::from_iter(self.cores.drain(..).map(|core| core.position));
         self.workers[0].check_positions(&positions, false).unwrap();
         if positions.len() != cores {
             positions = self.workers[0].redistribute(&positions, cores, workers).unwrap();
         }
+
         for (worker, source) in self.workers.iter().enumerate() {
             let mut run = JobRun::default().on_worker(worker, workers, 0);
             run.cores = cores;
             source.begin(&run).unwrap();
+
             for core in run.local_cores() {
                 let mut position = positions[core].clone();
                 let mut changed = Vec::new();
@@ -49,6 +52,7 @@ impl Cluster {
                 position.extend(changed);
                 self.cores.push(Core { reader, position, polls: 0, watermark_us: i64::MIN });
             }
+
             meanwhile();
         }
     }
@@ -60,25 +64,30 @@ impl Cluster {
         let mut changed = Vec::new();
         reader.acknowledge(*polls, 1);
         *polls += 1;
+
         let answer = reader.poll(1000, &mut events).unwrap();
         reader.event_time(&mut times);
         reader.position(&mut changed);
         position.extend(changed);
+
         for event in events {
             let SourceEvent::Rows(batch) = event else { continue };
             let numbers = batch.rows["n"].as_primitive::<Int64Type>().values();
             assert!(numbers.iter().all(|n| n * SECOND_US > *watermark_us), "a row is late");
             self.numbers.extend(numbers.iter());
         }
+
         for (_, time) in times {
             let EventTime::Reached(us) = time else { continue };
             *watermark_us = us.max(*watermark_us);
         }
+
         for (from, source) in self.workers.iter().enumerate() {
             for (to, message) in &source.take_peer_messages() {
                 self.workers[*to].receive_peer_message(from, message).unwrap();
             }
         }
+
         answer
     }
 
@@ -124,6 +133,7 @@ fn cores_at_different_commits_can_be_rescaled_again_and_again() {
             }
             assert!(cluster.numbers.len() < end as usize);
         }
+
         cluster.assert_reads_to(end);
         cluster.restart(2, 2, || ());
         for _ in 0..3 {
@@ -138,12 +148,14 @@ fn a_restored_table_is_noticed_after_any_poll_of_any_core() {
     for polls in [1, 3, 100] {
         let lake = Lake::new(Format::Delta);
         create(&lake, fields());
+
         let mut cluster = Cluster::new(&followed(&lake));
         let restore = back_up(&lake);
         cluster.restart(1, 2, || ());
         append(&lake, 0..1000);
         cluster.restart(1, 2, || ());
         assert!((0..100).any(|_| cluster.poll(1) == SourcePoll::More && !cluster.numbers.is_empty()));
+
         for _ in 1..polls {
             cluster.poll(1);
         }
@@ -160,6 +172,7 @@ fn a_restored_table_is_noticed_after_any_poll_of_any_core() {
 fn the_watermark_follows_the_oldest_unread_file() {
     // Delta's statistics are less exact around 1970.
     const FIRST: i64 = 1_700_000_000;
+
     for lake in empty_tables() {
         append(&lake, FIRST..FIRST + 500);
         let mut cluster = Cluster::new(&lake);
@@ -174,9 +187,11 @@ fn the_watermark_follows_the_oldest_unread_file() {
 #[test]
 fn cores_share_a_large_file_and_resume_inside_its_row_groups() {
     const ROWS: i64 = 1_200_000;
+
     let lake = empty_tables().next().unwrap();
     commit(&lake, &adding([numbers(&lake, 0..ROWS, 100_000)]));
     delete(&lake, 0, ROWS - 10_000..ROWS);
+
     let mut cluster = Cluster::new(&lake);
     for core in [0, 1, 0, 1] {
         let before = cluster.numbers.len();
@@ -186,5 +201,6 @@ fn cores_share_a_large_file_and_resume_inside_its_row_groups() {
         }
         assert!(cluster.numbers.len() > before);
     }
+
     cluster.assert_reads_to(ROWS - 10_000);
 }

@@ -35,6 +35,7 @@ fn filters_skip_row_groups_but_no_matching_row() {
         append(&lake, 0..200);
         // Reading this file would fail.
         std::fs::remove_file(&file_from(&lake, 150).location).unwrap();
+
         for (filter, matches, read) in [
             ("n = 49", 1, 10),
             ("n >= 59 AND 70 >= n", 12, 30),
@@ -48,6 +49,7 @@ fn filters_skip_row_groups_but_no_matching_row() {
             assert_eq!((rows(&job, "v").len(), job.progress().node("t").unwrap().rows_in), (matches, read), "{filter}");
             assert_eq!(query(&lake, COLUMNS, &format!("SELECT count(*) FROM t WHERE {filter}")), matches.to_string());
         }
+
         let both =
             |other: &str| run(&(sql(&lake, COLUMNS, "SELECT n FROM t WHERE n = 1") + "CREATE MATERIALIZED VIEW w AS " + other));
         assert_eq!(["v", "w"].map(|view| rows(&both("SELECT n FROM t WHERE n = 99").unwrap(), view)), [["1"], ["99"]]);
@@ -62,6 +64,7 @@ fn pruning_allows_for_partitions_nulls_nan_and_truncated_times() {
         let values = "VALUES ('a', CAST('NaN' AS DOUBLE), -1.50, TIMESTAMP '2020-01-01 00:00:00.700900'), ('a', 1, 2.25, NULL),
             (NULL, 2, NULL, NULL), ('b', 3, 7, TIMESTAMP '2021-01-01 00:00:00')";
         lake.insert(&format!("({columns}) PARTITIONED BY (p)"), values).unwrap();
+
         let select = |columns: &str, filter: &str| {
             rows(&run(&sql(&lake, columns, &format!("SELECT d FROM t WHERE {filter}"))).unwrap(), "v")
         };
@@ -69,6 +72,7 @@ fn pruning_allows_for_partitions_nulls_nan_and_truncated_times() {
         assert_eq!(select(columns, "m < 0"), ["NaN"]);
         assert_eq!(select(columns, "ts > TIMESTAMP '2020-01-01 00:00:00.700800'"), ["3.0", "NaN"]);
         assert_eq!(select(&columns.replace("(6)", "(0)"), "ts = TIMESTAMP '2020-01-01 00:00:00'"), ["NaN"]);
+
         std::fs::remove_file(&files_below(&lake.root(), "p=a")[0]).unwrap();
         assert_eq!(select(columns, "p IS NULL OR p = 'b'"), ["2.0", "3.0"]);
         assert_eq!(select(columns, "p <> 'a'"), ["3.0"]);

@@ -66,6 +66,7 @@ fn several_checkpoints_commit_in_order_after_a_rescale() {
         }
         release.send(()).unwrap();
         assert_fails(job.wait(), "TR-3009", "simulated crash");
+
         drop(job);
         run(copy(&lake, KEYED, &table.options()).cores(2), &Vec::from_iter((20..25).map(|k| (k, 4)))).unwrap();
         assert_eq!(lake.read(COLUMNS), lines((0..25).map(|k| (k, i64::from(k / 5)))));
@@ -86,10 +87,12 @@ fn deposed_leader_commits_the_first_of_two_checkpoints() {
         }
         snapshot.commit(commit)
     });
+
     let job = copy(&lake, UNKEYED, &table.options()).start().unwrap();
     for v in 0..5 {
         prepare(&job, v, &[(0, v)]);
     }
+
     drop(release);
     job.finish().unwrap();
     assert_eq!(was_split.try_recv(), Ok(Outcome::Committed));
@@ -102,6 +105,7 @@ fn missing_or_damaged_prepared_files_stop_the_job_until_they_are_restored() {
         let table = Interceptor::once(&lake, |_, _, _| crash());
         let job = || copy(&lake, KEYED, &table.options());
         assert_fails(run(job(), &[(1, 1)]), "TR-3009", "simulated crash");
+
         for (text, code) in [(".parquet", "TR-3306"), ("_tiderace/part-", "TR-3306"), ("_tiderace/part-", "TR-3107")] {
             let path = files_below(&lake.root(), text).remove(0);
             let content = fs::read(&path).unwrap();
@@ -109,6 +113,7 @@ fn missing_or_damaged_prepared_files_stop_the_job_until_they_are_restored() {
             assert_fails(run(job(), &[]), code, path.file_name().unwrap().to_str().unwrap());
             fs::write(&path, content).unwrap();
         }
+
         run(job(), &[]).unwrap();
         assert_eq!(lake.read(COLUMNS), ["1|1"]);
     }
@@ -135,6 +140,7 @@ fn changed_column_stops_the_commit() {
         (r#"\"v\""#, r#"\"w\""#, "column `v` was dropped"),
         (r#""partitionColumns":[]"#, r#""partitionColumns":["v"]"#, "partitioning by column `v`"),
     ];
+
     for (from, to, message) in changes {
         let lake = Lake::new(Format::Delta);
         let table = Interceptor::once(&lake, move |lake, snapshot, commit| {

@@ -128,6 +128,7 @@ impl Snapshot for Hooked<SnapshotRef> {
                 Arc::make_mut(file).equality_deletes.push(Arc::new(deletes));
             }
         }
+
         Ok(files)
     }
 

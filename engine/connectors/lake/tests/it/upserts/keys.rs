@@ -91,6 +91,7 @@ fn changed_keys_exceed_the_memory() {
         );
         builder(&sql).memory_bytes(32 << 20).start().unwrap().wait().unwrap();
     }
+
     let sql = format!(
         "CREATE TABLE t (k STRING, v BIGINT) WITH ({}); CREATE MATERIALIZED VIEW n AS SELECT v, count(*) FROM t GROUP BY v;",
         lake.options()

@@ -61,6 +61,7 @@ fn resume(job: &Pipeline, steps: &[Step], random: &mut Random) -> Result<bool, D
             _ => job.flush()?,
         }
     }
+
     job.stop()?;
     Ok(true)
 }
@@ -74,6 +75,7 @@ fn write_with_crashes(lake: &Lake, steps: &[Step], mut random: Random) {
             let end = job.wait();
             result.map_err(|error| end.err().map_or(error, Diagnostics::from))
         });
+
         match result {
             Ok(true) => return,
             Ok(false) => {}
@@ -109,6 +111,7 @@ fn table_equals_the_sums_after_crashes_beside_a_second_writer() {
             });
             write_with_crashes(&lake, &own, Random(random.0));
         });
+
         other.finish().unwrap();
         let mut expected = BTreeMap::new();
         for (k, v) in own.iter().chain(&others).flatten() {
@@ -118,6 +121,7 @@ fn table_equals_the_sums_after_crashes_beside_a_second_writer() {
         assert_eq!(lake.read(COLUMNS), lines(expected.clone()));
         results.push((lake, lines(expected).join(" ") + "\n"));
     }
+
     if let Some(found) = read_with_polars(results.iter().map(|(lake, _)| lake)) {
         assert_eq!(found, results.iter().map(|(_, line)| line.as_str()).collect::<String>());
     }

@@ -33,11 +33,13 @@ fn check_repair(lake: &Lake, crashes: Option<bool>, damage: impl FnOnce()) {
         }
         if arrives.is_some() { crash() } else { Ok(Outcome::Committed) }
     });
+
     let resync = || totals(&watched).setting("resync.t", "1").start();
     if crashes.is_some() {
         assert_fails(resync().unwrap().wait(), "TR-3009", "simulated crash");
     }
     resync().unwrap().stop().unwrap();
+
     let mut snapshots = Vec::from_iter(snapshots.try_iter());
     snapshots.dedup();
     assert_eq!(snapshots, [lines([(1, 1), (2, 2), (3, 3)])]);

@@ -50,11 +50,13 @@ impl Sink {
             partitioned_by: vec![],
             options,
         };
+
         let sink = tiderace_mysql::register(Connectors::default()).connector("jdbc").unwrap().spec().sink.unwrap()(&table)?;
         let mut run = run.clone();
         if let Some(checkpoints) = &mut run.checkpoints {
             checkpoints.folder.push(table.name);
         }
+
         sink.planned().begin(&run).map(|()| Self(sink))
     }
 
@@ -100,15 +102,18 @@ fn acceptance(hint: &str) -> String {
 fn a_crash_at_each_step_leaves_each_row_once() {
     let Some(server) = start() else { return };
     shop(&server, "CREATE TABLE t (k TEXT, v TEXT)");
+
     let begin = |port, version| Sink::begin(port, &run(&server, "job", version), "key=none");
     let first = begin(server.port, 0).unwrap();
     let pieces = first.prepare("a=1").unwrap();
     let _uncommitted = first.prepare("lost=1").unwrap();
     let second = begin(server.port, 1).unwrap();
     assert_error(first.publish(1, &pieces), Code::SinkFenced, "a later run has taken over");
+
     for _ in 0..2 {
         second.publish(1, &pieces).unwrap();
     }
+
     // A process is paused before its commit, with all its locks.
     let proxy = Proxy::start(server.port);
     let paused = begin(proxy.port, 1).unwrap();
@@ -120,10 +125,12 @@ fn a_crash_at_each_step_leaves_each_row_once() {
         proxy.release();
         assert_error(late.unwrap().join().unwrap(), Code::SinkFenced, "a later run");
     });
+
     assert_eq!(rows(&server, "t"), "a=1 b=2");
     assert_error(begin(server.port, 1), Code::CommitMismatch, "an old copy");
     shop(&server, "UPDATE tiderace_commits SET value = '1 0' WHERE kind = 'checkpoint'");
     assert_error(begin(server.port, 2), Code::CommitMismatch, "restored to an earlier state");
+
     shop(&server, "DROP TABLE tiderace_commits");
     assert_error(begin(server.port, 2), Code::CommitMismatch, "a different database");
 
@@ -137,6 +144,7 @@ fn a_crash_at_each_step_leaves_each_row_once() {
 fn a_commit_whose_answer_is_lost_counts_once() {
     let Some(server) = start() else { return };
     shop(&server, "CREATE TABLE t (k TEXT, v TEXT)");
+
     for (job, options) in [("a", ""), ("b", BUFFERED)] {
         let proxy = Proxy::start(server.port);
         let sink = Sink::begin(proxy.port, &run(&server, job, 0), &format!("key=none {options}")).unwrap();
@@ -148,6 +156,7 @@ fn a_commit_whose_answer_is_lost_counts_once() {
             proxy.release();
         });
     }
+
     assert_eq!(rows(&server, "t"), "a=1 b=1");
 }
 
@@ -155,6 +164,7 @@ fn a_commit_whose_answer_is_lost_counts_once() {
 fn a_target_that_has_lost_rows_stops_the_job_until_that_is_accepted() {
     let Some(server) = start() else { return };
     shop(&server, &format!("ALTER DATABASE shop COLLATE utf8mb4_0900_bin; {KEYED}"));
+
     for (job, options) in [("once", ""), ("buffered", BUFFERED)] {
         let begin = |version, more: &str| Sink::begin(server.port, &run(&server, job, version), &format!("{options} {more}"));
         // The server keeps the time of a table's creation in seconds.
@@ -166,6 +176,7 @@ fn a_target_that_has_lost_rows_stops_the_job_until_that_is_accepted() {
         sink.commit(3, "a=1 b=1").unwrap();
         shop(&server, "TRUNCATE t");
         assert_error(sink.commit(4, "c=1"), Code::CommitMismatch, "was emptied");
+
         let accepted = acceptance(&assert_error(begin(3, ""), Code::CommitMismatch, "was emptied"));
         begin(3, &accepted).unwrap().commit(4, "c=1").unwrap();
         shop(&server, &format!("{}; DROP TABLE t; {KEYED}; INSERT INTO t VALUES ('a', 0)", later(20)));
@@ -177,6 +188,7 @@ fn a_target_that_has_lost_rows_stops_the_job_until_that_is_accepted() {
     sink.commit(1, "a=1").unwrap();
     shop(&server, "UPDATE tiderace_commits SET value = '0' WHERE (job, kind) = ('job', 'commits')");
     assert_error(sink.commit(2, "a=2"), Code::CommitMismatch, "lacks 1 of the job's commits");
+
     let accepted = acceptance(&assert_error(begin(1, ""), Code::CommitMismatch, "lacks 1 of"));
     begin(1, &accepted).unwrap().commit(2, "a=2").unwrap();
 
@@ -187,6 +199,7 @@ fn a_target_that_has_lost_rows_stops_the_job_until_that_is_accepted() {
     history.record(history.next(9, 2));
     sink.commit(3, "a=3").unwrap();
     assert_error(begin(2, ""), Code::SinkFenced, "wrote after the checkpoint");
+
     sink.commit(4, "a=4").unwrap();
     begin(2, "sink.fencing=false").unwrap();
 }
@@ -195,6 +208,7 @@ fn a_target_that_has_lost_rows_stops_the_job_until_that_is_accepted() {
 fn an_older_dump_is_told_from_a_rebuilt_table() {
     let Some(server) = start() else { return };
     shop(&server, &format!("ALTER DATABASE shop COLLATE utf8mb4_0900_bin; {KEYED}"));
+
     let cases = [("update", "", "a=2"), ("delete", "", "a"), ("insert", BUFFERED, "b=1")];
     for ((job, options, change), seconds) in cases.into_iter().zip((100..).step_by(100)) {
         let begin = |version, more: &str| Sink::begin(server.port, &run(&server, job, version), &format!("{options} {more}"));
@@ -225,9 +239,11 @@ fn an_older_dump_is_told_from_a_rebuilt_table() {
 fn unique_indexes_collations_and_foreign_keys_leave_each_key_its_own_row() {
     let Some(server) = start() else { return };
     shop(&server, &format!("{KEYED}; ALTER TABLE t ADD UNIQUE (v)"));
+
     let begin = |version, options| Sink::begin(server.port, &run(&server, "job", version), options).unwrap();
     let sink = begin(0, "");
     assert!(sink.0.planned().needs_one_writer());
+
     for (version, (changes, expected)) in (1..).zip([
         ("a=1 b=2 c=3", "a=1 b=2 c=3"),
         ("d=1 a=2 b=3 c=4", "a=2 b=3 c=4 d=1"),
@@ -238,9 +254,11 @@ fn unique_indexes_collations_and_foreign_keys_leave_each_key_its_own_row() {
         sink.commit(version, changes).unwrap();
         assert_eq!(rows(&server, "t"), expected);
     }
+
     let pieces = sink.prepare("e=3 f=7 g=far_too_long").unwrap();
     assert_error(sink.publish(6, &pieces), Code::DatabaseRefused, "has refused a row");
     assert_eq!(rows(&server, "t"), "A=3 B=2 d=6");
+
     let sink = begin(6, "on_error=skip");
     sink.publish(6, &pieces).unwrap();
     assert_eq!((rows(&server, "t").as_str(), sink.0.planned().status().counts), ("A=3 B=2 d=6 f=7", vec![("refused", 2)]));
@@ -251,10 +269,12 @@ fn unique_indexes_collations_and_foreign_keys_leave_each_key_its_own_row() {
         "CREATE TABLE child (k VARCHAR(9) PRIMARY KEY, v VARCHAR(9), FOREIGN KEY (v) REFERENCES t (k) ON DELETE CASCADE);
          CREATE TABLE other (k VARCHAR(9), v VARCHAR(9), FOREIGN KEY (v) REFERENCES child (k) ON DELETE CASCADE)",
     );
+
     let run = run(&server, "job", 6);
     let [child, parent] = ["table-name=child", ""].map(|options| Sink::begin(server.port, &run, options).unwrap());
     child.commit(7, "x=p y=q").unwrap();
     assert_eq!(rows(&server, "child"), "", "the tables of a checkpoint commit together");
+
     parent.commit(7, "p=8 q=9").unwrap();
     shop(&server, "INSERT INTO other VALUES (1, 'x'), (2, 'y')");
     child.commit(8, "x=r").unwrap();
@@ -267,22 +287,26 @@ fn keys_that_a_collation_would_merge_are_refused() {
     let Some(server) = start() else { return };
     shop(&server, &format!("{KEYED}; GRANT CREATE TEMPORARY TABLES ON shop.* TO writer"));
     shop(&server, "CREATE TABLE child LIKE t; ALTER TABLE child ADD FOREIGN KEY (v) REFERENCES t (k) ON DELETE CASCADE");
+
     let begin = |version| Sink::begin(server.port, &run(&server, "job", version), "").unwrap();
     let sink = begin(0);
     sink.commit(1, "a=1").unwrap();
     shop(&server, "INSERT INTO child VALUES ('x', 'a')");
     sink.commit(2, "A=2 a").unwrap();
     assert_eq!(["t", "child"].map(|table| rows(&server, table)), ["A=2", "x=a"]);
+
     drop(sink);
     for changes in ["a=3", "e=1 é=2"] {
         let hint = assert_error(begin(2).commit(3, changes), Code::DatabaseRefused, "the collation takes for the same");
         assert!(hint.contains("utf8mb4_0900_bin"), "{hint}");
     }
+
     let replace = |changes| {
         let sink = Sink::begin(server.port, &run(&server, "job", 2).with_resync(true), "")?;
         sink.publish(3, &[sink.prepare(changes)?, vec![SinkCapabilities::REPLACE_ROWS.to_owned()]].concat())
     };
     assert_error(replace("a=4 A=5"), Code::DatabaseRefused, "the collation takes for the same");
+
     replace("a=4").unwrap();
     assert_eq!(["t", "child"].map(|table| rows(&server, table)), ["a=4", "x=a"]);
 
@@ -301,17 +325,20 @@ fn a_resync_replaces_the_rows_of_a_database_that_has_lost_its_commits() {
             "{KEYED}; ALTER TABLE t ADD UNIQUE (v); CREATE TABLE child LIKE t; ALTER TABLE child ADD FOREIGN KEY (v) REFERENCES t (k)"
         ),
     );
+
     let begin = |run: &JobRun| ["", "table-name=child"].map(|options| Sink::begin(server.port, run, options).unwrap());
     for (sink, changes) in begin(&run(&server, "job", 0)).iter().zip(["a=1 b=2 c=3", "x=a y=b"]) {
         sink.commit(1, changes).unwrap();
     }
     shop(&server, "UPDATE tiderace_commits SET value = '0 0' WHERE kind = 'checkpoint'");
+
     let replace = |version| {
         begin(&run(&server, "job", 1).with_resync(true)).iter().zip(["a=9 c=3 c d=2", "z=a"]).try_for_each(|(sink, changes)| {
             sink.publish(version, &[sink.prepare(changes)?, vec![SinkCapabilities::REPLACE_ROWS.to_owned()]].concat())
         })
     };
     assert!(assert_error(replace(2), Code::DatabaseRefused, "temporary table").contains("grant"));
+
     shop(&server, "GRANT CREATE TEMPORARY TABLES ON shop.* TO writer");
     replace(2).unwrap();
     assert_eq!(["t", "child"].map(|table| rows(&server, table)), ["a=9 d=2", "z=a"]);
@@ -324,6 +351,7 @@ fn long_batches_deadlocks_and_a_read_only_server_are_outlasted() {
         &server,
         "CREATE TABLE t (k VARCHAR(9) PRIMARY KEY, v TEXT); CREATE TABLE u LIKE t; SET GLOBAL max_allowed_packet = 16384",
     );
+
     let begin = |version| Sink::begin(server.port, &run(&server, "job", version), "").unwrap();
     let sink = begin(0);
     let all = |value| Vec::from_iter((0..5000).map(|key| format!("{key}={value}"))).join(" ");
@@ -347,9 +375,11 @@ fn long_batches_deadlocks_and_a_read_only_server_are_outlasted() {
                  END // CALL rival()",
             )
         });
+
         await_query("SELECT is_used_lock('ready') IS NOT NULL");
         sink.commit(3, "a=3 b=3 c=3").unwrap();
     });
+
     assert_eq!(rows(&server, "t"), "a=3 b=3 c=3");
 
     shop(&server, "SET GLOBAL read_only = ON");
@@ -361,8 +391,10 @@ fn long_batches_deadlocks_and_a_read_only_server_are_outlasted() {
         );
         shop(&server, "SET GLOBAL read_only = OFF");
     });
+
     assert_eq!(rows(&server, "t"), "a=4 b=3 c=3");
     assert_error(sink.commit(5, &format!("a={}", "x".repeat(20_000))), Code::RecordTooLong, "more than the server accepts");
+
     for (change, why) in [("ENGINE = MyISAM", "another engine"), ("ENGINE = InnoDB, DROP PRIMARY KEY", "has no primary key")] {
         shop(&server, "DROP TABLE t; CREATE TABLE t LIKE u");
         let sink = Sink::begin(server.port, &run(&server, change, 0), "").unwrap();

@@ -71,16 +71,19 @@ fn values_of_all_types_survive_a_copy() {
             Vec::from_iter((0..5).map(row)).join(", ")
         ),
     );
+
     let declared = format!("{}, id INT, PRIMARY KEY (id) NOT ENFORCED", columns(&|at| format!("C{at} {}", TYPES[at].1)));
     let copy =
         format!("{} {} INSERT INTO b SELECT * FROM a", table(&server, "a", &declared, ""), table(&server, "b", &declared, ""));
     let differing = format!("SELECT id, {} FROM a JOIN b USING (id)", columns(&|at| format!("a.c{at} <=> b.c{at}")));
     let expected = Vec::from_iter((0..5).map(|id| format!("{id}{}", "|1".repeat(TYPES.len()))));
+
     // The second copy updates each row.
     for parameters in ["", "?serverTimezone=Asia/Shanghai&sslMode=REQUIRED"] {
         finished(&copy.replace("/shop", &format!("/shop{parameters}")));
         assert_eq!(shop(&server, &differing), expected);
     }
+
     let times = table(&server, "a", "id INT, c15 TIMESTAMP_LTZ(3), c16 TIMESTAMP(3)", "")
         .replace("/shop", "/shop?serverTimezone=Asia/Shanghai");
     let job = finished(&format!("{times} CREATE MATERIALIZED VIEW answer AS SELECT c15, c16 FROM a WHERE id = 0"));
@@ -92,30 +95,36 @@ fn keys_of_all_types_are_deleted_and_looked_up() {
     let Some(server) = start() else { return };
     let declared =
         "a BOOLEAN, b BIGINT, c DECIMAL(9, 2), d DATE, e TIME(3), f TIMESTAMP(3), g TIMESTAMP_LTZ(3), h STRING, i BYTES, v INT";
+
     shop(
         &server,
         "CREATE TABLE a (a BOOL, b BIGINT, c DECIMAL(9, 2), d DATE, e TIME(3), f DATETIME(3), g TIMESTAMP(3), h CHAR(9) CHARSET latin1,
            i BINARY(2), v INT); CREATE TABLE b LIKE a; ALTER TABLE b ADD PRIMARY KEY (i, h, g, f, e, d, c, b, a);
          ALTER TABLE a ADD id INT AUTO_INCREMENT PRIMARY KEY",
     );
+
     let insert = |b: &str| {
         let time = "'2020-01-02 03:04:05.678'";
         format!("INSERT INTO a VALUES (1, {b}, 1.5, '2020-01-02', '01:02:03.4', {time}, {time}, 'é''', x'ff', 7, NULL);")
     };
     shop(&server, &(insert("9007199254740992") + &insert("9007199254740993")));
+
     let b = table(&server, "b", &format!("{declared}, PRIMARY KEY (a, b, c, d, e, f, g, h, i) NOT ENFORCED"), "");
     let copy = job(&format!("{} {b} INSERT INTO b SELECT * FROM a", server.table("a", declared, ""))).start().unwrap();
     until(|| shop(&server, "SELECT count(*) FROM b"), |count| count == &["2"]);
+
     let on = Vec::from_iter(('a'..='i').map(|name| format!("a.{name} = b.{name}"))).join(" AND ");
     let a = table(&server, "a", &format!("{declared}, pt AS PROCTIME()"), "");
     let join = finished(&format!(
         "{a} {b} CREATE MATERIALIZED VIEW answer AS SELECT b.b FROM a JOIN b FOR SYSTEM_TIME AS OF a.pt ON {on}"
     ));
     assert_eq!(rows(&join, "answer"), ["9007199254740992", "9007199254740993"]);
+
     shop(&server, "DELETE FROM a WHERE id = 1");
     until(|| shop(&server, "SELECT b FROM b"), |keys| keys == &["9007199254740993"]);
     shop(&server, "ALTER TABLE b MODIFY f DATETIME");
     crash(copy);
+
     assert_fails(
         job(&format!("{} {b} INSERT INTO b SELECT * FROM a", table(&server, "a", declared, ""))),
         "TR-3270",
@@ -133,6 +142,7 @@ fn lookups_match_what_a_join_would() {
          INSERT INTO probes VALUES ('a'), ('A'), ('b'), ('é'''), ('😀'), ('bad'), (NULL);
          INSERT INTO probes WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 900) SELECT sha2(i, 256) FROM s",
     );
+
     for cache in ["NONE", "FULL"] {
         let job = finished(&format!(
             "{} {} CREATE MATERIALIZED VIEW answer AS SELECT p.name, n FROM probes p JOIN names FOR SYSTEM_TIME AS OF p.pt ON p.name = names.name",
@@ -152,6 +162,7 @@ fn targets_equal_the_batch_answer_after_crashes_of_the_job_and_the_server() {
          CREATE TABLE totals (k INT PRIMARY KEY, v BIGINT, note TEXT DEFAULT ('kept')); CREATE TABLE buffered LIKE totals;
          INSERT INTO a WITH RECURSIVE s(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM s WHERE i < 300) SELECT i, i % 40, i FROM s",
     );
+
     let totals = "k INT, v BIGINT, PRIMARY KEY (k) NOT ENFORCED";
     let select = "SELECT k, sum(v) FROM a GROUP BY k";
     let sql = [
@@ -166,6 +177,7 @@ fn targets_equal_the_batch_answer_after_crashes_of_the_job_and_the_server() {
              INSERT INTO numbers SELECT n FROM g; INSERT INTO copy SELECT * FROM a; INSERT INTO totals {select}; INSERT INTO buffered {select};"
         ),
     ];
+
     let folder = tempfile::tempdir().unwrap();
     let begin = |cores| job(&sql.concat()).checkpoints(folder.path()).cores(cores).start().unwrap();
     let change = |round: usize| {
@@ -178,6 +190,7 @@ fn targets_equal_the_batch_answer_after_crashes_of_the_job_and_the_server() {
         };
         shop(&server, &String::from_iter((0..8).map(step)));
     };
+
     for round in 0..rounds(3, 12) {
         let running = begin(1 + round % 3);
         change(round);
@@ -185,12 +198,14 @@ fn targets_equal_the_batch_answer_after_crashes_of_the_job_and_the_server() {
         change(round + 100);
         crash(running);
     }
+
     let running = begin(2);
     running.checkpoint().unwrap();
     server.script("kill", "");
     await_status(&running, "MySQL at");
     server.script("start", "");
     change(200);
+
     let expected = shop(&server, &format!("TABLE a; {select} ORDER BY k; {select} ORDER BY k; SELECT 5000, 5000"));
     let found = "SELECT * FROM copy ORDER BY id; SELECT k, v FROM totals WHERE note = 'kept'; SELECT k, v FROM buffered;
                  SELECT count(*), count(DISTINCT n) FROM numbers";
@@ -208,6 +223,7 @@ fn unsuitable_tables_and_options_are_refused_at_the_start() {
             table(&server, "t", &format!("k {columns}, PRIMARY KEY (k) NOT ENFORCED"), options)
         )
     };
+
     let sql = sink("DECIMAL(9, 1)", "");
     let folder = tempfile::tempdir().unwrap();
     for (change, why) in [
@@ -225,10 +241,12 @@ fn unsuitable_tables_and_options_are_refused_at_the_start() {
         shop(&server, change);
         assert_fails(job(&sql).checkpoints(folder.path()), "TR-3270", why);
     }
+
     finished(&sql);
     shop(&server, "REVOKE UPDATE ON shop.* FROM writer");
     assert_fails(job(&sql), "TR-3270", "UPDATE command denied");
     assert!(!assert_fails(job(&sql.replace("secret", "hidden")), "TR-3270", "Access denied").contains("hidden"));
+
     for (sql, why) in [
         (sink("INT", ", 'sink.dead-letter-table' = 'bad'"), "not supported for MySQL"),
         (sink("INT", ", on_error = 'dead_letter(bad)'"), "on_error"),
@@ -267,6 +285,7 @@ fn a_created_table_holds_all_values_and_keeps_keys_apart() {
          FROM (VALUES ('a'), ('A'), ('a ')) AS t(k)",
         table(&server, "made", columns, EVOLVES)
     ));
+
     assert_eq!(
         shop(
             &server,
@@ -274,6 +293,7 @@ fn a_created_table_holds_all_values_and_keeps_keys_apart() {
         ),
         [format!("3|00FF|1|-128|{fraction}|0.5|0001-01-01|23:59:59.99|2100-01-01 00:00:00.123000|280000")]
     );
+
     let name = "n".repeat(65);
     let long = table(&server, &name, "id INT", EVOLVES);
     assert_fails(job(&format!("{long} INSERT INTO {name} VALUES (1)")), "TR-3005", "64 characters");
@@ -287,6 +307,7 @@ fn columns_are_added_and_widened_and_a_dropped_table_is_noticed() {
         "GRANT ALTER, CREATE TEMPORARY TABLES ON shop.* TO writer; CREATE TABLE a (id INT PRIMARY KEY); INSERT INTO a VALUES (100000);
          CREATE TABLE b (id SMALLINT AUTO_INCREMENT PRIMARY KEY, n DECIMAL(5, 2) NOT NULL DEFAULT 1 COMMENT 'é''\\n,', j JSON, v INT UNSIGNED)",
     );
+
     let folder = tempfile::tempdir().unwrap();
     let copy = |settings: &str, v: &str| {
         let columns = format!("ID INT, n DECIMAL(9, 1), j STRING, fresh DATE, v {v}, PRIMARY KEY (ID) NOT ENFORCED");
@@ -294,6 +315,7 @@ fn columns_are_added_and_widened_and_a_dropped_table_is_noticed() {
         let b = table(&server, "b", &columns, EVOLVES);
         job(&format!("{settings} {a} {b} INSERT INTO b (ID, n) SELECT id, 12345678.9 FROM a")).checkpoints(folder.path())
     };
+
     let definition = || {
         let fields = "column_type, is_nullable, column_default, extra, hex(column_comment)";
         let query = format!(
@@ -301,9 +323,11 @@ fn columns_are_added_and_widened_and_a_dropped_table_is_noticed() {
         );
         Vec::from_iter(shop(&server, &query).iter().map(|line| line.trim().to_owned())).join("; ")
     };
+
     let before = definition();
     assert_fails(copy("", "STRING"), "TR-3305", "has type int unsigned, which can't be widened to STRING");
     assert_eq!(definition(), before);
+
     let fill = |settings| {
         let running = copy(settings, "BIGINT").start().unwrap();
         running.checkpoint().unwrap();
@@ -312,6 +336,7 @@ fn columns_are_added_and_widened_and_a_dropped_table_is_noticed() {
     };
     fill("");
     assert_eq!(definition(), "int NO auto_increment; decimal(10,2) NO 1.00  C3A9270A2C; json YES; int unsigned YES; date YES");
+
     shop(&server, "DROP TABLE b");
     assert_fails(copy("", "BIGINT"), "TR-3274", "dropped");
     fill("SET 'resync.b' = '1';");

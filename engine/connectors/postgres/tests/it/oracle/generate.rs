@@ -266,6 +266,7 @@ impl Generator {
     fn expand(&mut self, mut text: &str, scope: &str, depth: usize) -> String {
         let productions = |symbol: &str| GRAMMAR.iter().find(|(name, _)| *name == symbol).map(|(_, all)| *all);
         let table = char::from(scope.as_bytes()[self.below(scope.len())]);
+
         let mut out = String::new();
         while let Some(first) = text.chars().next() {
             text = &text[1..];
@@ -287,6 +288,7 @@ impl Generator {
                 (other, _) => out.push(other),
             }
         }
+
         out
     }
 }

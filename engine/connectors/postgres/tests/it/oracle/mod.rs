@@ -81,6 +81,7 @@ fn compare(check: fn(&str, &[Case], usize) -> Result<(), Failure>) {
     let count = variable("TIDERACE_QUERIES", rounds(200, 1000));
     let seed = variable("TIDERACE_SEED", 1);
     let server = start();
+
     let mut failures = Vec::new();
     let mut judged = 0;
     let mut covered = [0; FEATURES.len()];
@@ -90,6 +91,7 @@ fn compare(check: fn(&str, &[Case], usize) -> Result<(), Failure>) {
         for (feature, queries) in FEATURES.iter().zip(&mut covered) {
             *queries += round.cases.iter().filter(|(query, _)| query.contains(feature)).count() as u64;
         }
+
         for some in round.cases.chunks(QUERIES_PER_JOB) {
             let cores = 1 + round.generator.below(CORES_MAX);
             let Err(together) = check(&round.tables, some, cores) else { continue };
@@ -98,11 +100,13 @@ fn compare(check: fn(&str, &[Case], usize) -> Result<(), Failure>) {
             failures.extend(found.iter().map(|(kind, text)| format!("{kind:?} in round {first}, on {cores} cores: {text}")));
         }
     }
+
     failures.sort_by_key(String::len);
     let shown = failures[..failures.len().min(FAILURES_SHOWN_MAX)].join("\n\n");
     println!("TIDERACE_SEED={seed}: PostgreSQL answered {judged} of {count} queries");
     assert!(failures.is_empty(), "TIDERACE_SEED={seed}: {} of {judged} queries differ\n\n{shown}", failures.len());
     assert!(judged * 100 >= count * 97, "PostgreSQL answered only {judged} of {count} queries");
+
     for (feature, queries) in FEATURES.iter().zip(covered) {
         assert!(queries * 100 >= judged, "only {queries} of {judged} queries have `{feature}`");
     }
@@ -123,9 +127,11 @@ fn generated_joins_have_the_rows_of_postgresql_in_every_order_and_strategy() {
                  WHERE x.{a} = y.{b} AND y.{c} = z.{d} AND z.{text} = x.{text} AND x.{e} {op} z.{f}"
             )
         };
+
         let mut attempts = (0..10).map(|_| with_answers(&server, (0..6).map(|_| query()).collect()));
         let cases = attempts.find(|cases| cases.iter().any(|(_, rows)| !rows.is_empty())).unwrap_or_default();
         assert_eq!(cases.len(), 6, "seed {seed}");
+
         let orders =
             ["x, y", "y, x", "x, z", "z, x", "y, z", "z, y"].map(|order| ("auto", format!("/*+ JOIN_ORDER({order}) */")));
         for (strategy, hint) in ["auto", "delta", "pairwise"].map(|strategy| (strategy, String::new())).into_iter().chain(orders)
@@ -144,6 +150,7 @@ fn the_same_queries_show_the_faults_of_plan_version_1() {
     let round = Round::new(&start(), 1 << 32, QUERIES_PER_ROUND);
     let tables = format!("SET 'plan.version' = '1';\n{}", round.tables);
     let mut missing = vec![Kind::WrongRows, Kind::Error];
+
     // A series is an array there, which any comparison would notice.
     for case in round.cases.chunks(1).filter(|case| !case[0].0.contains("generate_series")) {
         if let Err((kind, _)) = check_job(&tables, case, 1) {
@@ -153,6 +160,7 @@ fn the_same_queries_show_the_faults_of_plan_version_1() {
             return;
         }
     }
+
     panic!("no query shows {missing:?}");
 }
 
@@ -193,6 +201,7 @@ fn load(server: &Server, generator: &mut Generator, folder: &Path) -> String {
         for (at, half) in rows.chunks(rows.len() / 2).enumerate() {
             std::fs::write(path.join(format!("{at}.json")), half.join("\n")).unwrap();
         }
+
         write!(
             inserts,
             "DROP TABLE IF EXISTS {table}; CREATE TABLE {table} ({COLUMNS});
@@ -200,9 +209,11 @@ fn load(server: &Server, generator: &mut Generator, folder: &Path) -> String {
             rows.join(",")
         )
         .unwrap();
+
         let options = format!("connector = 'filesystem', path = '{}', format = 'json'", path.display());
         writeln!(declarations, "CREATE TABLE {table} ({COLUMNS}) WITH ({options});").unwrap();
     }
+
     server.sql(&inserts);
     declarations
 }
@@ -217,11 +228,14 @@ fn with_answers(server: &Server, queries: Vec<String>) -> Vec<Case> {
         let query = query.replace("lag(x.i, 1, ", "lag(x.i::numeric, 1, 0::numeric + ");
         format!("SELECT judge($q${}$q$);\n", query.replace("TRY_CAST(", "try_int(").replace(" AS INTEGER)", ")"))
     };
+
     // Through a file, since `psql` would block on its output while its input is still being written.
     let script = server.home.path().join("queries.sql");
     std::fs::write(&script, queries.iter().map(ask).collect::<String>()).unwrap();
+
     let answers = server.sql(&format!("SET jit = off;\n\\i {}\n", script.display()));
     assert_eq!(answers.lines().count(), queries.len());
+
     let rows = |answer: &str| {
         let rows = answer.strip_prefix("rows")?.trim().split_terminator(';');
         Some(sorted(rows.map(|row| row_text(row[1..row.len() - 1].split(','))).collect()))
@@ -267,13 +281,16 @@ fn check_job(tables: &str, cases: &[Case], cores: usize) -> Result<(), Failure> 
     let queries = cases.iter().fold(String::new(), |all, (query, _)| all + query + ";\n");
     let planner = Planner::new().cores(cores).collect_results(true);
     let plan = planner.plan(&format!("{tables}{queries}")).map_err(|error| (Kind::Refused, format!("{queries}{error}")))?;
+
     // Short epochs, so that results are also updated, and the job doesn't wait for its last tick.
     let job = Job::start(plan.graph, JobOptions { cores, pin: false, interval_ms: 10, ..JobOptions::default() });
     job.wait().map_err(|error| (Kind::Error, format!("{queries}{error}")))?;
+
     for ((query, expected), result) in cases.iter().zip(&plan.results) {
         let actual = rows_of(&result.rows().map_err(|error| (Kind::Error, format!("{query}\n{error}")))?);
         check_rows(query, expected, &actual)?;
     }
+
     Ok(())
 }
 
@@ -298,6 +315,7 @@ fn batch_rows(session: &mut BatchSession, sql: &str) -> Result<Vec<String>, Diag
             }
         }
     }
+
     Ok(sorted(rows))
 }
 

@@ -62,6 +62,7 @@ impl Tables<'_> {
             has_time |= matches!(node, LogicalPlan::Extension(_)) || any_expression(node, clock::needs_time);
             Ok(TreeNodeRecursion::Continue)
         });
+
         Facts { tables, has_time, ..self.estimate(plan) }
     }
 
@@ -78,6 +79,7 @@ impl Tables<'_> {
             },
             None => self.shared.get(&leaf.name).cloned().unwrap_or_else(|| Facts { has_time: true, ..Facts::default() }),
         };
+
         let columns: Vec<_> =
             scan.projected_schema.fields().iter().map(|field| leaf.schema.index_of(field.name()).ok()).collect();
         Facts { keys: moved(&whole.keys, &columns), ..whole }
@@ -135,5 +137,6 @@ fn filtered(mut facts: Facts, filter: &Filter) -> Facts {
         };
         facts.share = (facts.share * share).max(SHARE_MIN);
     }
+
     facts
 }

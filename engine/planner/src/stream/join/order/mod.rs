@@ -123,6 +123,7 @@ impl<'a, 't> Orderer<'a, 't> {
         if is_shared {
             self.tables.shared.insert(output.to_owned(), self.tables.facts(query));
         }
+
         let mut has_joins = false;
         let mut hints = 0;
         let _always_walks = query.apply(|node| {
@@ -132,11 +133,13 @@ impl<'a, 't> Orderer<'a, 't> {
             );
             Ok(TreeNodeRecursion::Continue)
         });
+
         let done = if has_joins { self.visit(query.clone(), None) } else { Ok(Transformed::no(query.clone())) };
         let done = done.map_err(|e| self.builder.refuse(&e))?;
         if self.hinted < hints {
             return Err(not_movable());
         }
+
         Ok(if done.transformed { done.data } else { query.clone() })
     }
 
@@ -147,6 +150,7 @@ impl<'a, 't> Orderer<'a, 't> {
         {
             return Ok(Transformed::yes(self.visit(lowered, read)?.data));
         }
+
         if !matches!(plan, LogicalPlan::Join(_)) || !region::is_part(&plan, &self.tables) {
             let read = match &plan {
                 LogicalPlan::Projection(projection) => references(projection.expr.iter(), projection.input.schema()).ok(),
@@ -154,6 +158,7 @@ impl<'a, 't> Orderer<'a, 't> {
             };
             return plan.map_children(|input| self.visit(input, read.as_ref()));
         }
+
         if let Some((region, steps)) = Region::with_avoidable_cross_joins(&plan, &self.tables)
             && !region.joins().any(|join| self.expires(join))
             && self.builder.uses(PlanRule::JoinOrder)
@@ -161,6 +166,7 @@ impl<'a, 't> Orderer<'a, 't> {
             let connected = region.rebuild(&steps, needed_columns(&plan, read))?;
             return Ok(Transformed::yes(self.visit(connected, None)?.data));
         }
+
         self.visit_inputs(plan)?.transform_data(|plan| {
             let ordered = match Region::of(&plan, &self.tables) {
                 Some(region) => self.order(&region, &plan, read).map_err(external)?,
@@ -198,6 +204,7 @@ impl<'a, 't> Orderer<'a, 't> {
         if best.is_none() && !is_written_allowed && !hinted.is_empty() {
             return Err(not_movable());
         }
+
         let best = best.filter(|steps| !is_written_allowed || search.is_better(steps, &as_written));
         let best = best.filter(|steps| steps.iter().any(|step| !as_written.contains(step)));
         let best = best.filter(|_| !hinted.is_empty() || self.builder.uses(PlanRule::JoinOrder));
@@ -216,6 +223,7 @@ impl<'a, 't> Orderer<'a, 't> {
             None if expires => Some("as written, because rows expire".to_owned()),
             None => Some("as written: no other order is known to store much less".to_owned()),
         };
+
         let joins = self.joins_of(ordered.as_ref().unwrap_or(written));
         let last = joins.first().cloned().ok_or_else(|| Diagnostic::internal("a region has no join"))?;
         if let Some(why) = why {
@@ -223,15 +231,18 @@ impl<'a, 't> Orderer<'a, 't> {
             let lines = [Some(format!("join order {}, {why}", spelled(&steps, &names))), known.map(|known| known.join("; "))];
             self.reasons.insert(last.clone(), lines.into_iter().flatten().collect());
         }
+
         let delta = match DeltaRegion::new(region, &facts, &names) {
             _ if expires => Err("rows expire".to_owned()),
             _ if !hinted.is_empty() => Err("a hint orders the joins".to_owned()),
             delta => delta,
         };
+
         if let (Err(why), JoinStrategy::Delta) = (&delta, self.builder.joins.strategy) {
             self.reasons.entry(last.clone()).or_default().push(format!("not a delta join, because {why}"));
         }
         self.propose(delta.ok(), joins, &search, &steps, &needed);
+
         let inputs = names.into_iter().zip(facts).zip(&region.inputs);
         self.chosen.push(JoinOrder {
             output: self.output.clone(),
@@ -244,6 +255,7 @@ impl<'a, 't> Orderer<'a, 't> {
             last,
             paths: None,
         });
+
         Ok(ordered)
     }
 
@@ -256,6 +268,7 @@ impl<'a, 't> Orderer<'a, 't> {
         if is_unused || is_limited || !self.builder.uses(PlanRule::ProvenJoins) {
             return Some(estimated);
         }
+
         let limited = search.complete(fixed, &|joined| search.is_limited(joined));
         limited.or_else(|| Some(if is_written_allowed { written.to_vec() } else { estimated }))
     }
@@ -281,11 +294,13 @@ impl<'a, 't> Orderer<'a, 't> {
             (JoinStrategy::Delta, _) => (delta, Some("by the setting join.strategy".to_owned())),
             (JoinStrategy::Auto, stored) => (delta, stored.map(|_| "as stored with the job".to_owned())),
         };
+
         let with_paths = |delta: DeltaRegion| {
             let paths = stored.and_then(|paths| delta.paths_for(paths.as_ref()?)).or_else(|| delta.paths_for(&search.paths()))?;
             Some(DeltaRegion { paths, is_required: reason.is_some(), ..delta })
         };
         let Some(delta) = delta.and_then(with_paths) else { return self.pairwise.extend(joins) };
+
         let mut candidate = Candidate::new(delta, joins, search, steps, result);
         candidate.reason = reason;
         self.candidates.push(candidate);
@@ -298,6 +313,7 @@ impl<'a, 't> Orderer<'a, 't> {
         if !hints.keys().copied().eq((0..hints.len()).map(|place| (place, hints.len()))) {
             return Err(not_movable());
         }
+
         self.hinted += hints.len();
         let mut joined = 0;
         let mut steps = Vec::new();
@@ -313,6 +329,7 @@ impl<'a, 't> Orderer<'a, 't> {
             }
             joined |= 1 << input;
         }
+
         Ok(steps)
     }
 }

@@ -86,6 +86,7 @@ impl DeltaRegion {
         if region.written.iter().any(|join| join.equalities.is_empty() || join.equalities.len() < join.keys.len()) {
             return Err("a key is not a plain equality between two inputs".to_owned());
         }
+
         let mut columns: Vec<Vec<Expr>> = region.inputs.iter().map(|input| expr::columns(input.schema())).collect();
         let of_operands = region.classes();
         let mut classes = vec![Vec::new(); region.operands.len()];
@@ -99,6 +100,7 @@ impl DeltaRegion {
             own.extend((column == own.len()).then(|| operand.expr.clone()));
             classes[of_operands.of(at)].push((operand.input, column));
         }
+
         classes.retain(|class| !class.is_empty());
         let mut inputs: Vec<DeltaInput> = Vec::new();
         for (at, (plan, columns)) in region.inputs.iter().zip(columns).enumerate() {
@@ -107,6 +109,7 @@ impl DeltaRegion {
             while inputs.iter().any(|earlier| earlier.rows == rows) {
                 rows.repetition += 1;
             }
+
             inputs.push(DeltaInput {
                 name: names[at].clone(),
                 plan: Arc::clone(plan),
@@ -115,6 +118,7 @@ impl DeltaRegion {
                 keys: facts[at].keys.clone(),
             });
         }
+
         let conditions = region.written.iter().flat_map(|join| join.others.clone()).collect();
         Ok(Self { inputs, classes, conditions, paths: Vec::new(), is_required: false })
     }
@@ -149,6 +153,7 @@ impl DeltaRegion {
                 let others = class.iter().filter(|column| order[..=step].contains(&column.0) && compared.insert(**column));
                 equalities.extend(others.map(|other| [*other, known]));
             }
+
             // A unique key finds the same row, and its index serves more paths.
             let DeltaInput { plan, columns, keys, .. } = &self.inputs[input];
             let source = |[own, _]: &[InputColumn; 2]| exact_column(&columns[own.1], plan.schema());
@@ -157,11 +162,13 @@ impl DeltaRegion {
                 equalities.extend(key.extract_if(.., |pair| source(pair).is_none_or(|column| !unique.contains(&column))));
             }
             key.sort_unstable();
+
             let (key, values): (Vec<usize>, Vec<InputColumn>) = key.into_iter().map(|[own, known]| (own.1, known)).unzip();
             let joined = order[..=step].iter().fold(0, |all: Inputs, input| all | 1 << input);
             let conditions = waiting.extract_if(.., |(_, read)| *read & !joined == 0).map(|(condition, _)| condition).collect();
             lookups.push((!key.is_empty()).then_some(Lookup { input, key, values, equalities, conditions })?);
         }
+
         Some(Path { start: order[0], lookups })
     }
 

@@ -48,6 +48,7 @@ pub(super) fn has_movable_condition(join: &Join, pairs: &DFSchema, tables: &Tabl
         fields.into_iter().any(|field| matches!(field.data_type(), DataType::Timestamp(..) | DataType::Struct(_)))
             && tables.facts(side).has_time
     };
+
     join.null_equality == NullEquality::NullEqualsNothing
         // In another order, a condition is computed for other rows.
         && !conditions().any(|expr| expr.is_volatile() || clock::needs_time(expr) || can_fail(expr, pairs))
@@ -127,6 +128,7 @@ impl<'p> Region<'p> {
             joined |= step[1];
             steps.push(step);
         }
+
         (steps != region.steps()).then_some((region, steps))
     }
 
@@ -164,6 +166,7 @@ impl<'p> Region<'p> {
                 written.others.push((left.clone().eq(right.clone()), sides[0] | sides[1]));
             }
         }
+
         for condition in join.filter.iter().flat_map(split_conjunction) {
             if let Some((a, b, _)) = equality(condition) {
                 let sides = [self.read_by(a)?, self.read_by(b)?];
@@ -171,6 +174,7 @@ impl<'p> Region<'p> {
             }
             written.others.push((condition.clone(), self.read_by(condition)?));
         }
+
         self.written.push(written);
         Some(step[0] | step[1])
     }
@@ -211,6 +215,7 @@ impl<'p> Region<'p> {
     fn conditions(&self, steps: &[Step]) -> Vec<Conditions> {
         let classes = self.classes();
         let mut equal = Classes::new(self.operands.len());
+
         // The parts that are joined as written keep their conditions, and so their state in an edit.
         let mut as_written = HashSet::new();
         let mut placed = HashSet::new();
@@ -225,9 +230,11 @@ impl<'p> Region<'p> {
                 placed.extend((0..written.others.len()).map(|other| (at, other)));
                 return (written.join.on.clone(), written.join.filter.clone());
             }
+
             let of_side = |side: Inputs| (0..self.operands.len()).filter(move |at| side >> self.operands[*at].input & 1 == 1);
             let mut pairs: Vec<[usize; 2]> = of_side(left).flat_map(|a| of_side(right).map(move |b| [a, b])).collect();
             pairs.retain(|[a, b]| classes.of(*a) == classes.of(*b));
+
             let stated = || self.written.iter().flat_map(|written| &written.equalities);
             pairs.sort_by_cached_key(|&[a, b]| !stated().any(|pair| *pair == [a, b] || *pair == [b, a]));
             pairs.retain(|pair| equal.unite(*pair));
@@ -241,6 +248,7 @@ impl<'p> Region<'p> {
                     }
                 }
             }
+
             (keys.collect(), conjunction(rest))
         };
         steps.iter().map(of_step).collect()
@@ -268,11 +276,13 @@ impl<'p> Region<'p> {
                 }
                 Ok(Arc::new(LogicalPlan::Projection(Projection::try_new(columns.into_iter().map(Expr::Column).collect(), plan)?)))
             };
+
             let kind = JoinType::Inner;
             let nulls = NullEquality::NullEqualsNothing;
             let join = Join::try_new(side(left)?, side(right)?, keys, rest, kind, JoinConstraint::On, nulls, false)?;
             parts.insert(left | right, Arc::new(LogicalPlan::Join(join)));
         }
+
         let (_, last) = parts.pop_first().ok_or_else(|| internal_datafusion_err!("a join order has no inputs"))?;
         Projection::try_new(result.into_iter().map(Expr::Column).collect(), last).map(LogicalPlan::Projection)
     }

@@ -59,11 +59,13 @@ impl<'a> Search<'a> {
         for (at, operand) in region.operands.iter().enumerate() {
             *classes.entry(of_operands.of(at)).or_default() |= 1 << operand.input;
         }
+
         let equal_to = |input: usize, column: usize| {
             let own = region.operands.iter().enumerate().filter(|(_, operand)| operand.input == input);
             let same = own.filter(|(_, operand)| exact_column(operand.expr, region.inputs[input].schema()) == Some(column));
             same.fold(0, |all, (at, _)| all | classes[&of_operands.of(at)])
         };
+
         let keys_of = |(input, facts): (usize, &Facts)| {
             facts.keys.iter().map(|key| key.iter().map(|column| equal_to(input, *column)).collect()).collect()
         };
@@ -77,12 +79,14 @@ impl<'a> Search<'a> {
         let inputs = 0..self.facts.len();
         let refers = |from: usize, to: usize| self.finds_one(1 << from, 1 << to) && !self.finds_one(1 << to, 1 << from);
         let largest = self.facts.iter().filter_map(|facts| facts.rows).fold(ROWS_DEFAULT, f64::max);
+
         let mut guessed = vec![largest; inputs.len()];
         for _ in 0..REFERRED_LEVELS {
             let smaller =
                 |to: usize| inputs.clone().filter(move |from| refers(*from, to)).map(|from| guessed[from] * REFERRED_SHARE);
             guessed = inputs.clone().map(|to| smaller(to).fold(largest, f64::min)).collect();
         }
+
         self.facts.iter().zip(guessed).map(|(facts, guessed)| facts.rows.unwrap_or(guessed)).collect()
     }
 
@@ -148,9 +152,11 @@ impl<'a> Search<'a> {
             // One side is likely to have a key that isn't declared.
             _ => (of_left.max(of_right), false),
         };
+
         let is_new = |inputs: Inputs| inputs & !(left | right) == 0 && inputs & left != 0 && inputs & right != 0;
         let others = written.iter().flat_map(|join| &join.others).filter(|(_, inputs)| is_new(*inputs));
         let share = others.fold(1.0, |share, _| share * OTHER_SHARE);
+
         Part {
             rows: rows.min(a.rows.max(1.0) * b.rows.max(1.0)) * share,
             share: a.share * b.share * share,
@@ -181,6 +187,7 @@ impl<'a> Search<'a> {
             }
             is_possible
         });
+
         steps
     }
 
@@ -192,6 +199,7 @@ impl<'a> Search<'a> {
         for step in fixed {
             self.join(&mut parts, *step);
         }
+
         while parts.len() > 1 {
             let pairs = parts.keys().flat_map(|left| parts.keys().map(|right| [*left, *right]));
             // The side that comes first in the text is the left one.
@@ -203,6 +211,7 @@ impl<'a> Search<'a> {
             self.join(&mut parts, step);
             steps.push(step);
         }
+
         Some(steps)
     }
 
@@ -225,6 +234,7 @@ impl<'a> Search<'a> {
             );
             self.join(&mut parts, [left, right]);
         }
+
         stored
     }
 
@@ -233,6 +243,7 @@ impl<'a> Search<'a> {
         let inputs = self.inputs();
         let mut starts = Vec::from_iter(0..self.facts.len());
         starts.sort_by(|a, b| inputs[&(1 << b)].rows.total_cmp(&inputs[&(1 << a)].rows));
+
         let path = |start: usize| {
             let mut parts: Parts = inputs.clone();
             let mut joined: Inputs = 1 << start;

@@ -36,10 +36,12 @@ impl Orderer<'_, '_> {
         {
             return None;
         }
+
         if region::is_part(plan, &self.tables) {
             let lower = |input| Ok(self.lowered(semi, &input).map_or(Transformed::no(input), Transformed::yes));
             return plan.clone().map_children(lower).ok().filter(|done| done.transformed).map(|done| done.data);
         }
+
         let compared = Vec::from_iter(Condition::of(semi).ok()?.keys[0].iter().filter_map(|key| exact_column(key, schema)));
         let has_key = self.tables.facts(plan).keys.iter().any(|key| key.iter().all(|column| compared.contains(column)));
         (has_key && !compared.is_empty() && hint_of(plan).is_none())

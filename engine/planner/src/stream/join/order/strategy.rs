@@ -49,6 +49,7 @@ impl Candidate {
             columns.extend(region.conditions.iter().filter(|(_, read)| read & !part != 0).flat_map(|(it, _)| region.read_by(it)));
             ROW_BYTES + columns.into_iter().filter(is_inside).map(bytes).sum::<f64>()
         };
+
         let stored = search.stored_rows(steps);
         let side_bytes = |part: Inputs, records_per_key: f64, is_unique: bool| {
             stored[&part].0 * (row_bytes(part) + RECORD_BYTES * records_per_key / if is_unique { 1.0 } else { ROWS_PER_KEY })
@@ -77,11 +78,13 @@ pub(super) fn choose(
     candidates.sort_by_key(|candidate| candidate.reason.is_none());
     let mut seen = HashSet::new();
     candidates.retain(|candidate| seen.insert(candidate.joins[0].clone()));
+
     loop {
         let mut readers = HashMap::<_, f64>::new();
         for (index, _) in candidates.iter().flat_map(Candidate::indexes) {
             *readers.entry(index).or_default() += 1.0;
         }
+
         let reason = |it: &Candidate| {
             let share = it.indexes().map(|(index, bytes)| bytes / readers[&index]).sum::<f64>() / it.pairwise_bytes;
             let estimate = || format!("estimated to store {:.0} % of what pairwise joins would", (share * 100.0).ceil());
@@ -90,10 +93,12 @@ pub(super) fn choose(
             let stores_less = has_use && share <= BYTES_SHARE_MAX && !pairwise.contains(&it.joins[0]);
             it.reason.clone().or_else(|| (stores_less && (it.reads_no_more || !needs_proof())).then(estimate))
         };
+
         let reasons: Vec<Option<String>> = candidates.iter().map(reason).collect();
         if !reasons.contains(&None) {
             return candidates.into_iter().zip(reasons).map(|(candidate, reason)| Candidate { reason, ..candidate }).collect();
         }
+
         let mut reasons = reasons.into_iter();
         pairwise.extend(candidates.extract_if(.., |_| reasons.next().flatten().is_none()).flat_map(|candidate| candidate.joins));
     }

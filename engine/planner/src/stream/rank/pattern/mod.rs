@@ -34,6 +34,7 @@ use crate::tree::Walk;
 
 pub(crate) fn plan(builder: &mut Builder<'_>, node: &PatternMatch, emission: &Emission) -> Result<Stream> {
     note_differences_from_flink(builder, &node.shape);
+
     // A pattern needs final rows, whatever the statement emits.
     let (stream, wants_late) = input(builder, &node.input, &Emission { wants_late: emission.wants_late, ..Emission::default() })?;
     let (stream, ties) = Ties::choose(builder, node, stream)?;
@@ -61,6 +62,7 @@ pub(crate) fn plan(builder: &mut Builder<'_>, node: &PatternMatch, emission: &Em
         PatternPlan { by: rows.by.clone(), clock, pattern, variables, operands, measures, skip, within_us, emits_event_time };
     let output = plan.output_schema();
     let shown: Vec<String> = output.fields().iter().map(|field| field.name().clone()).collect();
+
     let info = describe(&node.shape, &rows).notes(&definitions).shown(&shown);
     let id = rows.node(builder, info, &output, Some(clock), StreamOp::MatchRecognize(plan));
     let schema = with_types(&node.schema, &output).map_err(|e| builder.refuse(&e))?;
@@ -75,6 +77,7 @@ fn note_differences_from_flink(builder: &Builder<'_>, shape: &Shape) {
             "write AFTER MATCH SKIP PAST LAST ROW, or SKIP TO NEXT ROW for Flink's result",
         );
     }
+
     if can_give_rows_back(&shape.pattern, false) {
         note(
             "a greedy quantifier gives rows back if the rest of the pattern needs them; in Flink it keeps them, and misses that match",
@@ -104,6 +107,7 @@ fn sort(builder: &mut Builder<'_>, rows: &mut Partitioned, shape: &Shape, ties: 
         rows.sort_by_time_and(builder, clock, ties)?;
         return Ok(clock);
     }
+
     let is_append_only = rows.stream.kind == ChangeKind::Append;
     let first = rows.by.order.first().filter(|(_, options)| !options.descending).map(|(column, _)| *column);
     if is_append_only && first.is_some_and(|column| rows.stream.roles[column] == TimeRole::Processing) {
@@ -114,6 +118,7 @@ fn sort(builder: &mut Builder<'_>, rows: &mut Partitioned, shape: &Shape, ties: 
         }
         return Ok(clock);
     }
+
     let time = first.filter(|column| matches!(rows.by.input.field(*column).data_type(), DataType::Timestamp(..)));
     let (what, hint) = match rows.is_bounded(builder) {
         false if !is_append_only => (
@@ -136,6 +141,7 @@ fn sort(builder: &mut Builder<'_>, rows: &mut Partitioned, shape: &Shape, ties: 
             };
         }
     };
+
     Err(invalid(what, hint).at(builder.statement))
 }
 
@@ -164,9 +170,11 @@ fn add_previous_values(builder: &mut Builder<'_>, rows: &mut Partitioned, exprs:
             Ok(TreeNodeRecursion::Continue)
         });
     }
+
     if found.is_empty() {
         return Ok(());
     }
+
     let (values, offsets): (Vec<Expr>, Vec<u64>) =
         found.iter().filter_map(parts).map(|(_, value, [offset, _])| (value.clone(), offset)).unzip();
     let mut calls = Vec::new();
@@ -182,16 +190,19 @@ fn add_previous_values(builder: &mut Builder<'_>, rows: &mut Partitioned, exprs:
         });
         shown.push(name);
     }
+
     let plan = OverPlan { by: rows.by.clone(), calls };
     let width = rows.by.input.fields().len();
     let info = NodeInfo::default().notes(&shown).shown(&shown).state("the rows that PREV reads", rows.bound("the last rows"));
     rows.stream = rows.extend(builder, info, &plan.output_schema(), None, StreamOp::RunningOver { plan, clock: None })?;
     rows.is_routed = true;
     expiry::apply(builder, &rows.by.keys, Kept::Fixed)?;
+
     let column = |part: &Expr| Some(column_at(&rows.stream.schema, width + found.iter().position(|known| known == part)?));
     for expr in exprs {
         *expr = replace(expr, &mut |part| Ok(column(part))).map_err(|e| builder.refuse(&e))?;
     }
+
     Ok(())
 }
 
@@ -202,6 +213,7 @@ fn describe(shape: &Shape, rows: &Partitioned) -> NodeInfo {
         Skip::ToFirst(variable) => format!("TO FIRST {}", shape.variables[variable]),
         Skip::ToLast(variable) => format!("TO LAST {}", shape.variables[variable]),
     };
+
     let bound = match shape.within_us {
         Some(us) => Retention::watermark(format!("a partial match ends {} after its first row", interval::literal(0, 0, us))),
         None => Retention::keys(format!("every row since the oldest partial match{}; WITHIN would end them", rows.for_each())),

@@ -56,16 +56,19 @@ impl Operands {
             let what = format!("DEFINE compares more than {OPERANDS_MAX} values of different rows");
             return Err(invalid(what, "combine some of them in a view").at(builder.statement));
         }
+
         let written = read.iter().chain(values).map(|expr| Written::new(builder, &input, shape, &split, expr));
         let written = written.collect::<Result<Vec<_>>>()?;
         let exprs = written.iter().flat_map(|one| &one.exprs).chain(split.iter().flat_map(|one| &one.flag));
         let mut columns = add_columns(builder, rows, &Vec::from_iter(exprs.cloned()))?.into_iter();
         let mut operands = written.into_iter().map(|one| one.over(&rows.by.input, &mut columns)).collect::<Result<Vec<_>>>()?;
+
         let keys = rows.by.keys.iter().map(|key| Operand {
             variables: all_variables(shape),
             function: Function::Last { column: *key, offset: 0 },
             output: Arc::new(rows.by.input.field(*key).clone().with_name(&input.shown[*key])),
         });
+
         let measures = keys.chain(operands.split_off(read.len())).collect();
         let mut variables = Vec::new();
         let mut definitions = Vec::new();
@@ -75,6 +78,7 @@ impl Operands {
             definitions.extend(texts.map(|text| format!("{name} requires {text}")));
             variables.push(Variable { flag: definition.flag.and_then(|_| columns.next()), condition });
         }
+
         Ok(Self { variables, read: operands, measures, definitions })
     }
 }
@@ -97,6 +101,7 @@ impl Definition {
             let what = format!("the definition of `{name}` must be BOOLEAN, not {}", data_type_name(&kind).to_uppercase());
             return Err(external(Diagnostic::new(Code::TypeMismatch, what).hint("compare it with a value")));
         }
+
         let has_marker = |expr: &Expr| expr.exists(|part| Ok(parts(part).is_some()));
         let mut flags = Vec::new();
         let mut rest = Vec::new();
@@ -107,11 +112,13 @@ impl Definition {
                 Some((Navigation::RowTime, time, _)) => Ok(Some(time.clone())),
                 _ => Ok(None),
             })?;
+
             // A flag is computed for all rows, also where the pattern or another term would rule the variable out.
             if !has_marker(&of_row)? && (!is_partial(&of_row, schema) || of_row.is_volatile()) {
                 flags.push(of_row);
                 continue;
             }
+
             rest.push(replace(term, &mut |part| {
                 // A match is tested twice, so a function such as now() is computed once, with its row.
                 if parts(part).is_none() && part.is_volatile_node() && has_marker(part)? {
@@ -123,6 +130,7 @@ impl Definition {
                 Ok(at.map(|at| ident(operand_name(at))))
             })?);
         }
+
         Ok(Self { flag: conjunction(flags), rest: conjunction(rest), operands: operands.into_iter().collect() })
     }
 
@@ -134,6 +142,7 @@ impl Definition {
         let fields = named.fields().iter().zip(self.operands.iter().copied().chain([all.len()]));
         let schema = Schema::new(Vec::from_iter(fields.map(|(field, at)| field.as_ref().clone().with_name(operand_name(at)))));
         let number = unqualified(&schema.project(&[last])?)?;
+
         let schema = unqualified(&schema)?;
         let steps = [LogicalStep::Filter(rest.clone()), LogicalStep::Project(vec![column_at(&schema, last)], number)];
         let shown: Vec<String> = named.fields().iter().map(|field| field.name().clone()).collect();
@@ -162,6 +171,7 @@ impl Written {
             Some((navigation, value, [offset, variables])) => (navigation, value, offset, variables),
             None => (Navigation::Last, expr, 0, all),
         };
+
         let variable = (variables != all).then(|| variables.trailing_zeros() as usize);
         let prefix = variable.map(|at| format!("{}.", shape.variables[at])).unwrap_or_default();
         let shown: Vec<String> = input.shown.iter().map(|name| format!("{prefix}{name}")).collect();
@@ -175,14 +185,17 @@ impl Written {
                     deferred(calls.remove(0), &exprs, &input.schema, &text).map_err(|e| builder.refuse(&e))?;
                 return Ok(Self { variables, function, exprs, text });
             }
+
             if let Some(flag) = variable.and_then(|at| definitions[at].flag.as_ref()).filter(|flag| !flag.is_volatile()) {
                 for expr in exprs.iter_mut().filter(|expr| can_fail(expr, &input.schema)) {
                     *expr = when(flag.clone(), expr.clone()).end().map_err(|e| builder.refuse(&e))?;
                 }
             }
+
             let text = if exprs.is_empty() { format!("count({prefix}*)") } else { text };
             return Ok(Self { variables, function: Function::Aggregate(calls.remove(0)), exprs, text });
         }
+
         let (function, text) = match (navigation, offset) {
             (Navigation::First, 0) => (Function::First { column: 0, offset }, format!("FIRST({text})")),
             (Navigation::First, _) => (Function::First { column: 0, offset }, format!("FIRST({text}, {offset})")),

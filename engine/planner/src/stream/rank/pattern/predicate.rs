@@ -20,6 +20,7 @@ pub(super) fn predicate(condition: &Expr, operands: &[Operand]) -> Option<Predic
         Expr::BinaryExpr(binary) => binary,
         _ => return None,
     };
+
     let both = || Some(Box::new([predicate(left, operands)?, predicate(right, operands)?]));
     let accepted: &'static [Ordering] = match op {
         Operator::And => return both().map(Predicate::And),
@@ -32,6 +33,7 @@ pub(super) fn predicate(condition: &Expr, operands: &[Operand]) -> Option<Predic
         Operator::GtEq => &[Greater, Equal],
         _ => return None,
     };
+
     let (left, left_type) = term(left, operands)?;
     let (right, right_type) = term(right, operands)?;
     (left_type == right_type).then_some(Predicate::Compare { left, right, accepted })

@@ -35,10 +35,12 @@ impl Ties {
         if is_by_processing_time || !builder.uses(PlanRule::TiesByPosition) {
             return Ok((input, Self::default()));
         }
+
         if has_order_of_source(builder, &input) {
             let (input, columns) = positions::carry(builder, pattern, input)?;
             return Ok((input, Self { columns, is_by_arrival: true }));
         }
+
         // Rows that are equal in all that the conditions read can change places without changing a match.
         let read = pattern.conditions.iter().flat_map(Expr::column_refs);
         let columns: BTreeSet<usize> = read.filter_map(|column| input.schema.maybe_index_of_column(column)).collect();
