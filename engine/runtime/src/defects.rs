@@ -1,4 +1,4 @@
-//! Defects of earlier releases, which the simulator puts back to show that it finds them (`docs/design/simulator.md`).
+//! Defects of earlier releases, which the simulator puts back to show that it finds them (`docs/contributing/testing.md`).
 //!
 //! No flag, setting or variable leads here, and builds without debug assertions compile the defects out.
 

@@ -1,4 +1,4 @@
-//! HTTP and object store clients for storage and connectors; see `docs/design/clients.md`. Nothing here is process-wide.
+//! HTTP and object store clients for storage and connectors; see `docs/design/connectors.md`. Nothing here is process-wide.
 
 pub mod http;
 pub mod objects;

@@ -1,4 +1,4 @@
-//! The TLS configurations of all clients and servers that use rustls; see `docs/design/clients.md`.
+//! The TLS configurations of all clients and servers that use rustls; see `docs/design/connectors.md`.
 //!
 //! Errors are reasons, to which callers add their own code. They never quote a certificate or a key. The arguments `ca`,
 //! `certificate` and `key` are the contents of a Secret's `ca.crt`, `tls.crt` and `tls.key`.

@@ -1,4 +1,4 @@
-//! Copies of each worker's volume on other workers, for failover without a bucket. See `docs/design/copies.md`.
+//! Copies of each worker's volume on other workers, for failover without a bucket. See `docs/design/failover.md`.
 //!
 //! ```text
 //! run ─▶ Holder ── new files, writes to logs ──▶ standbys ─┐

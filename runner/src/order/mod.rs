@@ -1,4 +1,4 @@
-//! Chooses the state of a job in pods, as the operator's start order says. See `docs/design/start-orders.md`.
+//! Chooses the state of a job in pods, as the operator's start order says. See `docs/design/restore.md`.
 
 pub mod changes;
 mod choice;

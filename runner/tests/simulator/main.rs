@@ -1,4 +1,4 @@
-//! The deterministic simulator: real jobs on a simulated machine, with faults from a seed. See `docs/design/simulator.md`.
+//! The deterministic simulator: real jobs on a simulated machine, with faults from a seed. See `docs/contributing/testing.md`.
 //!
 //! ```text
 //! simulator [FILTER]                    the tests

@@ -1,5 +1,5 @@
 //! Arrow Flight SQL on the SQL port, and the connector `tiderace`, which reads another job's view through it.
-//! See `docs/design/flight.md`.
+//! See `docs/design/serving.md`.
 
 #![forbid(unsafe_code)]
 

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! It holds no rows and plans no queries of views, which `tiderace-views` does, and it cannot change the job.
-//! `docs/design/pgwire.md` gives the reasons for its design.
+//! `docs/design/serving.md` gives the reasons for its design.
 
 #![forbid(unsafe_code)]
 

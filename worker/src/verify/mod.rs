@@ -1,4 +1,4 @@
-//! `tiderace verify`: compares a job's keyed targets with its result. `docs/design/verify.md` has the reasons.
+//! `tiderace verify`: compares a job's keyed targets with its result. `docs/design/databases.md` has the reasons.
 //!
 //! ```text
 //! job ─▶ tables ─┬─ expected: recomputed, or from a checkpoint ─┬─▶ digest ─▶ sorter ─▶ compare ─▶ rounds ─▶ report

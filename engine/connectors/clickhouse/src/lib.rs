@@ -1,6 +1,6 @@
 //! The connector `clickhouse`: a sink for appends and upserts.
 //!
-//! See `docs/design/clickhouse.md` for why each row arrives once.
+//! See `docs/design/sinks.md` for why each row arrives once.
 
 mod block;
 mod client;

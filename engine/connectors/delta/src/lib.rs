@@ -4,7 +4,7 @@
 //! unity ─▶ table ─▶ snapshot ─▶ history, write ─▶ state ─▶ metadata ─▶ log
 //! ```
 //!
-//! See `docs/design/delta.md` for which parts are Delta Kernel's.
+//! See `docs/design/lakes.md` for which parts are Delta Kernel's.
 
 mod history;
 mod log;

@@ -1,6 +1,6 @@
 //! The connectors `http`, a lookup table and a sink, and `http-async-sink`, which is Flink's name for the sink.
 //!
-//! See `docs/design/http.md` for why a request keeps its idempotency key.
+//! See `docs/design/sinks.md` for why a request keeps its idempotency key.
 
 #[doc(hidden)]
 pub mod client;

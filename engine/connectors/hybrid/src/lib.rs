@@ -6,7 +6,7 @@
 //!                              └── waits for all cores of all workers ┘
 //! ```
 //! Pass `tiderace_hybrid::register(tiderace_kafka::register(Connectors::default()))` to `PipelineBuilder::connectors`. The design
-//! is in `docs/design/backfill.md`. Tests through SQL are in `tiderace-kafka`, where they share a broker.
+//! is in `docs/design/connectors.md`. Tests through SQL are in `tiderace-kafka`, where they share a broker.
 
 mod backfill;
 mod barriers;

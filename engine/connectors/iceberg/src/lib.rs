@@ -4,7 +4,7 @@
 //! table ─▶ write ─▶ read ─▶ state ─▶ catalog, manifest ─▶ metadata
 //! ```
 //!
-//! See `docs/design/iceberg.md` for which parts are the `iceberg` crate's.
+//! See `docs/design/lakes.md` for which parts are the `iceberg` crate's.
 
 mod catalog;
 mod error;

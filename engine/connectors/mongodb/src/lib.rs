@@ -3,7 +3,7 @@
 //! ```text
 //! server ─▶ client ─▶ capture (a thread) ─▶ decode ─▶ deliveries ─▶ the reader of core 0
 //! ```
-//! See `docs/design/mongodb.md` for why each change counts once.
+//! See `docs/design/cdc.md` for why each change counts once.
 
 mod capture;
 mod client;

@@ -3,7 +3,7 @@
 //! ```text
 //! server ─▶ client ─▶ binlog ─▶ capture (a thread for each server) ─▶ a delivery to each table's reader on core 0
 //! ```
-//! See `docs/design/mysql.md` for why each change counts once.
+//! See `docs/design/cdc.md` for why each change counts once.
 
 mod binlog;
 mod capture;

@@ -1,6 +1,6 @@
 //! PostgreSQL: change data capture (`postgres-cdc`), and a sink, lookups and scans (`jdbc`).
 //!
-//! See `docs/design/postgres.md` for why each row arrives once.
+//! See `docs/design/cdc.md` and `docs/design/sinks.md` for why each row arrives once.
 
 mod catalog;
 mod cdc;

@@ -1,6 +1,6 @@
 //! The connector `redis`: a lookup table and an upsert sink.
 //!
-//! See `docs/design/redis.md` for why the keys are right after a crash.
+//! See `docs/design/sinks.md` for why the keys are right after a crash.
 
 mod client;
 mod key;

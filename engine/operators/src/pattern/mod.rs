@@ -1,4 +1,4 @@
-//! `MATCH_RECOGNIZE` over rows that arrive sorted within their partition. See `docs/design/patterns.md`.
+//! `MATCH_RECOGNIZE` over rows that arrive sorted within their partition. See `docs/design/ranks.md`.
 //!
 //! ```text
 //! Pattern ─▶ Automaton

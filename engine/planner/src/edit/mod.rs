@@ -1,4 +1,4 @@
-//! Decides what an edit of a job does to its state, before anything runs. `docs/design/descriptors.md` has the rules.
+//! Decides what an edit of a job does to its state, before anything runs. `docs/design/state.md` has the rules.
 //!
 //! ```text
 //! stream plan ─▶ terms and flows ─▶ descriptors ─▶ pairing ─▶ a decision for each node ─▶ the runtime's migration

@@ -1,4 +1,4 @@
-//! Resynchronization: which nodes start again, so that a sink gets its whole result. See `docs/design/resync.md`.
+//! Resynchronization: which nodes start again, so that a sink gets its whole result. See `docs/design/databases.md`.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The current time in a select list over rows that may be retracted. See `docs/design/row-times.md`.
+//! The current time in a select list over rows that may be retracted. See `docs/design/ranks.md`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

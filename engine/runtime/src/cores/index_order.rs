@@ -1,6 +1,6 @@
 //! Alternates between an index and the lookups that read its tables, so that each lookup sees all of an epoch's changes or none.
 //!
-//! `docs/design/delta-joins.md` shows why these waits can't deadlock.
+//! `docs/design/joins.md` shows why these waits can't deadlock.
 
 use super::{Core, Node, Stage};
 

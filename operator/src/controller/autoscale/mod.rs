@@ -1,4 +1,4 @@
-//! Chooses a job's number of workers. `docs/design/autoscaling.md` gives the reasons.
+//! Chooses a job's number of workers. `docs/design/operator.md` gives the reasons.
 //!
 //! ```text
 //! metrics ─▶ reading ─▶ monitor ─▶ load ─▶ sizing ─┬─▶ step, with history ─▶ status.autoscale

@@ -1,5 +1,5 @@
 //! A job on plain machines. Its workers find each other from one address, and work out the flags that the operator would set.
-//! `docs/design/machines.md` has the reasons.
+//! `docs/design/cluster.md` has the reasons.
 
 mod gossip;
 mod missed;

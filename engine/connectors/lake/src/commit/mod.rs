@@ -4,7 +4,7 @@
 //! descriptors ─▶ last row of each key ─▶ index: its older rows ─▶ conditional commit ─▶ maintenance, compaction
 //! ```
 //!
-//! See `docs/design/lake-upserts.md`.
+//! See `docs/design/lakes.md`.
 
 mod columns;
 mod compaction;

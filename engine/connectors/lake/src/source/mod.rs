@@ -1,4 +1,4 @@
-//! Reads a snapshot of a table, its commits, or both. See `docs/design/lake-sources.md`.
+//! Reads a snapshot of a table, its commits, or both. See `docs/design/lakes.md`.
 //!
 //! ```text
 //! planned ─▶ reader ─▶ share ─▶ session ─▶ log ─▶ step ─▶ scan ─▶ columns, prune

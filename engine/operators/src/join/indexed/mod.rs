@@ -7,7 +7,7 @@
 //! b ─▶ Index b ─▶ IndexLookup a (after) ────────────▶ IndexLookup c (before) ─┼─▶ DeltaJoin
 //! c ─▶ Index c ─▶ IndexLookup b (after) ────────────▶ IndexLookup a (after) ──┘
 //! ```
-//! See `docs/design/delta-joins.md` for the rationale.
+//! See `docs/design/joins.md` for the rationale.
 
 mod index;
 mod lookup;

@@ -1,4 +1,4 @@
-//! The functions that a script defines. `docs/design/user-functions.md` has the reasons.
+//! The functions that a script defines. `docs/design/expressions.md` has the reasons.
 //!
 //! ```text
 //! CREATE FUNCTION ─ define ─▶ Declared: parameters, and a body over them; for a module or Rust, a call of that code

@@ -1,4 +1,4 @@
-//! Runs the numeric parts of a chain's steps as machine code. See `docs/design/compiled-expressions.md`.
+//! Runs the numeric parts of a chain's steps as machine code. See `docs/design/expressions.md`.
 //!
 //! The steps themselves stay as planned. Nothing is translated until a step is compiled.
 

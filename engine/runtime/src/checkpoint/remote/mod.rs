@@ -5,7 +5,7 @@
 //! start:       download ─▶ plan, stage, load ─▶ begin: claim the log ─▶ sinks begin
 //! checkpoint:  cores and sinks write ─▶ prepare ─▶ Prepared ─▶ manifest ─▶ commit ─▶ Stored ─▶ publish ─▶ persist
 //! ```
-//! `docs/design/object-stores.md` has the reasons.
+//! `docs/design/checkpoints.md` has the reasons.
 
 pub(super) mod bucket;
 pub(super) mod cache;

@@ -1,4 +1,4 @@
-//! Part files on S3. They wait in the sink's outbox, and a commit uploads them under their final names; see `docs/design/s3.md`.
+//! Part files on S3. They wait in the sink's outbox, and a commit uploads them under their final names; see `docs/design/connectors.md`.
 
 use std::fs::{self, File, Permissions};
 use std::hash::{BuildHasher, RandomState};
