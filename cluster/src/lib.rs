@@ -8,6 +8,7 @@
 //!                      └─ upgrade ───▶ frames                    threads "links"
 //! ```
 //! Start with [`Node::start`]. `docs/design/cluster.md` describes the protocol.
+#![doc(hidden)]
 
 mod client;
 mod config;

@@ -8,8 +8,8 @@
 //! A manifest file is validated against the schema that an API server uses, so a cluster accepts what runs on a laptop. A field
 //! that has no effect yet is not in the schema, and so is an error. This crate runs nothing and knows no SQL.
 //!
-//! Use the types in [`v1alpha1`] and [`admin::v1`]. Those of the same names outside these modules are the deprecated types of
-//! version 0.1, which cannot gain fields; `From` converts between the two.
+//! Use the types in [`v1alpha1`]. The types of version 0.1, which cannot gain fields, are hidden at the root of the crate; `From`
+//! converts between the two.
 #![forbid(unsafe_code)]
 
 // The derive macros refer to `::kube`. Depending on `kube` itself would add the operator's client to the worker's build.
@@ -17,6 +17,7 @@ extern crate self as kube;
 use kube_core as core;
 use kube_derive::KubeSchema;
 
+#[doc(hidden)]
 pub mod admin;
 mod autoscale;
 mod definition;
@@ -25,6 +26,7 @@ pub mod include;
 mod legacy;
 mod manifest;
 mod problem;
+#[doc(hidden)]
 pub mod quantity;
 mod resources;
 mod schema;
@@ -70,8 +72,11 @@ pub mod v1alpha1 {
     pub use crate::workers_status::{Checkpointed, Discarded, MemberStatus, WorkersStatus};
 }
 
-pub use definition::{DEFINITION_BYTES_MAX, definitions, missing_fields, streaming_job_yaml, streaming_snapshot_yaml};
+#[doc(hidden)]
+pub use definition::{DEFINITION_BYTES_MAX, missing_fields};
+pub use definition::{definitions, streaming_job_yaml, streaming_snapshot_yaml};
 #[allow(deprecated, reason = "released paths")]
+#[doc(hidden)]
 pub use legacy::{
     Deletion, Deployed, JobSpec, Manifest, Monitoring, Operation, OperationKind, Phase, Plan, Resources, Step, Storage,
     StreamingJob, StreamingJobSpec, StreamingJobStatus, StreamingSnapshot, StreamingSnapshotSpec, StreamingSnapshotStatus,
@@ -81,8 +86,10 @@ pub use manifest::{MANIFEST_BYTES_MAX, SqlText};
 pub use problem::{ManifestError, Place, Problem};
 #[doc(hidden)]
 pub use state_spec::bucket_of;
+#[doc(hidden)]
 pub use status::FAILURES_MAX;
 pub use streaming_job::RESTART_ANNOTATION;
+#[doc(hidden)]
 pub use v1alpha1::{
     ConfigMapKey, Cores, DesiredState, DisruptionBudgetSettings, Lag, MemorySize, NetworkPolicyMode, NetworkPolicySettings,
     ObjectName, Outcome, OutcomeKind, RestartPolicy, Restarts, Retention, Rollback, Rows, Seccomp, SecretKey, Sql, UpgradeMode,

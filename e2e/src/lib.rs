@@ -11,6 +11,7 @@
 //!
 //! Scenarios wait for conditions with a deadline ([`wait::until`]), never for a fixed time. Jobs are read as plain JSON, as users
 //! and GitOps tools see them. SQL is tested elsewhere, without a cluster.
+#![doc(hidden)]
 
 pub mod bench;
 pub mod chaos;

@@ -1,9 +1,5 @@
 //! Tiderace's engine: SQL in, a dataflow on pinned cores out.
 //!
-//! ```text
-//! SQL ─ sql ─▶ Statement ─ catalog, plan ─▶ LogicalPlan (DataFusion) ─ plan ─▶ Graph ─ runtime ─▶ rows
-//!                                                                     nodes: operators, connect
-//! ```
 //! To run SQL inside your program, use [`Pipeline`]:
 //!
 //! ```
@@ -31,7 +27,10 @@
 //! }
 //! ```
 //!
-//! The rest of this page is about how it works inside. Ring 0 is one pinned thread per core: synchronous, no
+//! [`RustFunction`] adds a function to the SQL, [`connect`] has the traits of connectors, and [`mod@format`] those of formats.
+//! What is documented here is the supported API. Other public items serve Tiderace's own crates.
+//!
+//! Ring 0 is one pinned thread per core: synchronous, no
 //! lock, no await, no allocation per row. Sources and sinks that block live on Ring 1 threads behind bounded rings. The engine
 //! depends on neither Kubernetes nor clients of external systems.
 
@@ -39,14 +38,21 @@ pub mod embed;
 
 pub use arrow;
 pub use embed::{ChangeBatch, Input, InputBatch, Pipeline, PipelineBuilder, Subscription, TryPushError};
-#[doc(hidden)]
-pub use tiderace_base::sync;
-pub use tiderace_base::{batch, error, ids, key, time};
-pub use tiderace_connect::{connect, format, infer};
-pub use tiderace_functions::functions;
-pub use tiderace_operators::{operators, state};
+pub use tiderace_base::{error, ids};
+pub use tiderace_connect::{connect, format};
 pub use tiderace_planner::plan::{FunctionError, RustFunction, TableRows};
+
+#[doc(hidden)]
+pub use tiderace_base::{batch, key, sync, time};
+#[doc(hidden)]
+pub use tiderace_connect::infer;
+#[doc(hidden)]
+pub use tiderace_functions::functions;
+#[doc(hidden)]
+pub use tiderace_operators::{operators, state};
+#[doc(hidden)]
 pub use tiderace_planner::{catalog, plan, sql};
+#[doc(hidden)]
 pub use tiderace_runtime::runtime;
 
 /// The SQL parser's version must be DataFusion's own: their syntax trees are one type.

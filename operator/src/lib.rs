@@ -4,6 +4,7 @@
 //! StreamingJob, pods, … ──observe──▶ facts ──decide (pure)──▶ Decision ──execute──▶ status, then children, worker calls
 //! ```
 //! It links no planner and no engine: a plan is checked by the job's own image. `kubectl tiderace`, the plugin, is here too.
+#![doc(hidden)]
 #![forbid(unsafe_code)]
 
 mod cli;

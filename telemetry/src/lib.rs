@@ -8,6 +8,7 @@
 //! This crate depends on neither Kubernetes nor the engine.
 //!
 //! [`listener`] serves the ports for probes, metrics and APIs, within the limits of [`connections`].
+#![doc(hidden)]
 #![forbid(unsafe_code)]
 
 pub mod connections;

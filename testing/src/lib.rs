@@ -1,4 +1,5 @@
 //! What the tests of several crates share.
+#![doc(hidden)]
 
 /// How often a seeded loop runs: `quick` times, or `full` times under `make test-all`, which sets `TIDERACE_ALL_TESTS`.
 pub fn rounds<T>(quick: T, full: T) -> T {

@@ -7,6 +7,7 @@
 //! ```
 //! Rows and listings go to stdout, everything else to stderr, so that a pipe gets only rows. Arguments, environment and
 //! signals are read once and passed down as values.
+#![doc(hidden)]
 #![forbid(unsafe_code)]
 
 mod cli;

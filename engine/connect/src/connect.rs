@@ -10,14 +10,15 @@
 //! bounded ring; one that only computes (generators, `blackhole`) declares [`Ring::Core`] and is called on the pinned core
 //! itself, where it must never block.
 
+pub use tiderace_base::batch::Weights;
 pub use tiderace_base::row::{Rejected, RowKind};
+pub use tiderace_base::time::Watermark;
 
 #[doc(hidden)]
-pub use crate::builtin::random;
-pub use crate::builtin::{blackhole, datagen, filesystem, memory, nexmark, print, values};
+pub use crate::builtin::{blackhole, datagen, filesystem, memory, nexmark, print, random, values};
 #[doc(hidden)]
 pub use crate::held::{HeldPieces, PARTIAL_COMMITS};
-#[doc(inline)]
+#[doc(hidden)]
 pub use crate::outbox;
 #[doc(hidden)]
 pub use crate::s3;
@@ -29,6 +30,7 @@ pub use crate::table::edits::{EditRules, KeepsPosition, OptionEffect};
 pub use crate::table::options::{OptionSpec, OptionType, Options, parse_bytes, parse_duration};
 pub use crate::table::registry::{ConnectorSpec, TableSpec, connector, connectors};
 pub use crate::table::secrets::Secrets;
+#[doc(hidden)]
 pub use crate::table::table_options;
 #[doc(hidden)]
 pub use crate::table::{connectors::matches_pattern, jdbc, roles::Role as OptionRole};

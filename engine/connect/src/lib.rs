@@ -7,6 +7,7 @@
 //! | `connect`, `traits`, `table`, `format`, `builtin`, `held`, `outbox`, `s3`, `socket`, `table_files` | the traits, a table's options, and the formats and connectors that its registry has |
 //! | `infer` | reads files and tables to find their columns |
 //! | `legacy` | adapts connectors that were written for earlier releases |
+#![doc(hidden)]
 
 mod builtin;
 pub mod connect;
@@ -14,14 +15,10 @@ pub mod format;
 mod held;
 pub mod infer;
 mod legacy;
-#[doc(hidden)]
 pub mod outbox;
-#[doc(hidden)]
 pub mod s3;
-#[doc(hidden)]
 pub mod socket;
 mod table;
-#[doc(hidden)]
 pub mod table_files;
 mod traits;
 

@@ -5,6 +5,7 @@
 //! `Diagnostic` inside `DataFusionError::External`.
 //!
 //! Some functions are only another way to write an expression (`IF`, `MOD`, `FLOOR(ts TO DAY)`, …); the parser rewrites those.
+#![doc(hidden)]
 
 mod call;
 mod collection;

@@ -6,6 +6,7 @@
 //!
 //! Compiled code never reports an error. It declines a batch that it cannot compute exactly, such as one with an overflow.
 //! [`Adaptive`] decides when to compile, and whether the code is worth running. See `docs/design/expressions.md`.
+#![doc(hidden)]
 
 mod adaptive;
 mod background;

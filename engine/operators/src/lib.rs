@@ -10,6 +10,7 @@
 //!                     ▲                                                                       │ in the next turn, when there is room
 //!                     └───────────────────────────────────────────────────────────────────────┘
 //! ```
+#![doc(hidden)]
 
 pub mod aggregate;
 #[cfg(test)]
@@ -28,7 +29,6 @@ pub mod lookup;
 pub mod materialize;
 mod operator;
 pub mod over;
-#[doc(hidden)]
 pub mod pattern;
 pub mod rank;
 mod row_weights;
@@ -44,7 +44,6 @@ pub mod window;
 use tiderace_base::{batch, error, ids, key, prefetch, route, time, types};
 use tiderace_connect::{connect, format};
 
-#[doc(hidden)]
 pub use failures::in_final_result;
 pub use operator::{
     Combiner, LastRejected, OpCx, Operator, Output, PORT_LATE, PORT_MAIN, PORT_REJECTED, Port, Progress, RowAccounts, RowPolicy,
@@ -55,7 +54,6 @@ pub use time::{EpochMark, Watermark};
 /// The operators of a dataflow and their contract with the runtime, as `tiderace-engine` exports them.
 pub mod operators {
     pub use crate::operator::*;
-    #[doc(hidden)]
     pub use crate::pattern;
     pub use crate::{
         EpochMark, Watermark, aggregate, chain, changelog, emit, expiry, join, known_rows, late_inserts, lookup, materialize,

@@ -35,6 +35,7 @@
 //! | `sql` | public paths of the parser |
 //!
 //! `docs/design/planning.md` shows where each SQL feature is handled.
+#![doc(hidden)]
 
 #[cfg(test)]
 #[path = "../../operators/src/allocation_watch.rs"]

@@ -5,6 +5,7 @@
 //! ```
 //! [`State::apply`] is a pure function, without I/O or a clock. The leader keeps nothing of its own, so an election ends no run.
 //! `docs/design/cluster.md` explains why each barrier is needed.
+#![doc(hidden)]
 
 mod checkpoint;
 mod command;

@@ -26,23 +26,21 @@
 //!
 //! Lanes, marks and epochs are counted by edge and sending core of the whole job, so that the exchange alone knows which cores
 //! are in this process. Programs use this crate through `tiderace-engine`.
+#![doc(hidden)]
 
 mod checkpoint;
 mod cluster;
 mod control;
 mod cores;
-#[doc(hidden)]
 pub mod defects;
 mod exchange;
 mod feed;
-#[doc(hidden)]
 pub mod graph;
 mod job;
 mod legacy;
 mod options;
 mod placement;
 mod progress;
-#[doc(hidden)]
 pub mod restore;
 pub mod runtime;
 mod spill;

@@ -25,3 +25,5 @@ pub use columns::to_serde;
 pub use input::{Input, InputBatch, TryPushError};
 pub use pipeline::Pipeline;
 pub use subscription::Subscription;
+pub use tiderace_planner::plan::{OperatorVerdict, Verdict};
+pub use tiderace_runtime::runtime::{CoreProgress, JobProgress, JobReport, NodeProgress};

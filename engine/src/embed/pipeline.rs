@@ -61,6 +61,7 @@ impl Pipeline {
 
     /// Runs a job that was [planned](crate::plan::plan) before, with all options of the runtime. All its tables use their
     /// connectors; the program feeds or reads none. [`wait`](Self::wait) reports errors, including those at startup.
+    #[doc(hidden)]
     #[must_use]
     pub fn run(plan: impl Into<Arc<JobPlan>>, options: JobOptions) -> Self {
         let tables = Tables::new(Arc::default(), Vec::new(), PipelineBuilder::INPUT_BYTES, PipelineBuilder::OUTPUT_BYTES);
@@ -383,12 +384,14 @@ impl Pipeline {
     }
 
     /// The plan itself.
+    #[doc(hidden)]
     #[must_use]
     pub fn plan(&self) -> &JobPlan {
         &self.run.plan
     }
 
     /// The underlying job, for runtime details or to stop it without waiting.
+    #[doc(hidden)]
     #[must_use]
     pub fn job(&self) -> &Job {
         &self.run.job

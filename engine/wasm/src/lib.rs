@@ -5,6 +5,7 @@
 //! ```
 //! `docs/reference/user-functions.md` specifies what a module exports, and the layout of columns.
 
+#![doc(hidden)]
 #![forbid(unsafe_code)]
 
 mod arguments;
@@ -15,7 +16,6 @@ mod layout;
 mod module;
 mod results;
 
-#[doc(hidden)]
 pub use self::{
     error::Error,
     function::Function,

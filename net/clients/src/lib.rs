@@ -1,4 +1,5 @@
 //! HTTP and object store clients for storage and connectors; see `docs/design/connectors.md`. Nothing here is process-wide.
+#![doc(hidden)]
 
 pub mod http;
 pub mod objects;

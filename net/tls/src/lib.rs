@@ -2,6 +2,7 @@
 //!
 //! Errors are reasons, to which callers add their own code. They never quote a certificate or a key. The arguments `ca`,
 //! `certificate` and `key` are the contents of a Secret's `ca.crt`, `tls.crt` and `tls.key`.
+#![doc(hidden)]
 
 mod pem;
 mod trust;

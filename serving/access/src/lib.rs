@@ -6,6 +6,7 @@
 //! ```
 //!
 //! This crate opens no ports and reads no files.
+#![doc(hidden)]
 
 mod access;
 mod http;

@@ -5,6 +5,7 @@
 //!                                                                          query box ─▶ QueryFn
 //! ```
 //! It cannot change the job, and knows the engine only through [`Plan`], [`Sample`] and [`QueryFn`].
+#![doc(hidden)]
 
 mod assets;
 mod bottleneck;

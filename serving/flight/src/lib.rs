@@ -10,4 +10,5 @@ mod messages;
 mod server;
 
 pub use connector::register;
+#[doc(hidden)]
 pub use server::accept;

@@ -9,6 +9,7 @@
 //! It holds no rows and plans no queries of views, which `tiderace-views` does, and it cannot change the job.
 //! `docs/design/serving.md` gives the reasons for its design.
 
+#![doc(hidden)]
 #![forbid(unsafe_code)]
 
 mod catalog;

@@ -5,6 +5,7 @@
 //!                    └────▶ history ──▶ Subscription
 //! ```
 //! Readers never touch a core. The crate knows no protocol and no roles; see `docs/design/serving.md`.
+#![doc(hidden)]
 
 mod options;
 mod query;
@@ -20,6 +21,5 @@ pub use replica::{Followed, Follower, ReplicaStream};
 pub use status::{ViewInfo, ViewState, ViewStatus};
 pub use store::{Read, Snapshot, WriteToken};
 pub use subscription::{Change, Delivered, Start, Subscription};
-#[doc(hidden)]
 pub use tiderace_planner::plan::served::{CLIENT_TEXT, Dialect};
 pub use views::Views;

@@ -8,6 +8,7 @@
 //! ```
 //!
 //! Other programs should depend on `tiderace-storage`, which re-exports this crate and adds a concurrent key-value store.
+#![doc(hidden)]
 #![deny(unsafe_op_in_unsafe_fn, clippy::undocumented_unsafe_blocks)]
 
 mod bugs;
@@ -43,7 +44,9 @@ pub use device::{
     Backend, Completion, Device, DeviceError, DeviceOp, DeviceOptions, DirectIo, Done, Fault, FileDevice, FileName, Opened,
     ReadOnlyDevice, SimDevice, ThreadsDevice, Token, UringDevice, open_checkpoint_device, open_device, open_device_with,
 };
-pub use durable_names::{create_directory, remove_file, rename_new, replace_file, sync_directory};
+pub use durable_names::{create_directory, rename_new, sync_directory};
+#[doc(hidden)]
+pub use durable_names::{remove_file, replace_file};
 pub use log::{ITERATOR_NAME_BYTES_MAX, ITERATORS_MAX, Log, LogRecord, LogScan, OpenForReading, OwnedLog, ReadOnlyLog};
 pub use ordered::{OrderedRange, OrderedTable};
 pub use page_store::{StoreCounts, StoreError, StoreOptions};

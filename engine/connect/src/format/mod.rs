@@ -15,6 +15,7 @@ mod changelog;
 pub mod columns;
 pub(crate) mod csv;
 pub(crate) mod debezium;
+#[doc(hidden)]
 pub mod encoding;
 pub(crate) mod envelope;
 #[doc(hidden)]

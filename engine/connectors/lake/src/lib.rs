@@ -7,8 +7,8 @@
 //! ```
 //!
 //! See `docs/design/lakes.md`. The crate is internal to the two connectors, and promises no stable interface.
+#![doc(hidden)]
 
-#[doc(hidden)]
 pub mod catalog;
 mod commit;
 mod read;

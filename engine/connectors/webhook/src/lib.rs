@@ -24,6 +24,7 @@ mod webhooks;
 use tiderace_base::sync::lock;
 use tiderace_connect::connect::{Connector, ConnectorSpec, Connectors, EditRules};
 
+#[doc(hidden)]
 pub use webhooks::{FOLDER, Webhooks, check, check_unused, has_signature_check, signature_header, tables};
 
 const SPEC: ConnectorSpec = ConnectorSpec {
