@@ -25,12 +25,14 @@ help: ## Show this list
 setup: ## Check for the compiler and tools; as root, install missing Debian packages
 	@.ci/setup
 
-services: ## Also install the servers, clients and browser that tests use
+services: ## Also install the servers and clients that make test uses (FEATURES=full adds the others, and a browser)
 	@.ci/setup services
 	@e2e/services/kafka.sh install
 	@e2e/services/schema-registry.sh install
 	@e2e/services/postgres.sh install
 	@e2e/services/redis.sh install
+	@e2e/services/sql-clients.sh install psql psycopg jdbc python
+ifdef FEATURES
 	@e2e/services/s3.sh install
 	@e2e/services/gcs.sh install
 	@e2e/services/azurite.sh install
@@ -40,8 +42,9 @@ services: ## Also install the servers, clients and browser that tests use
 	@e2e/services/mysql.sh install
 	@e2e/services/iceberg-rest.sh install
 	@e2e/services/lake-tools.sh install
-	@e2e/services/sql-clients.sh install
+	@e2e/services/sql-clients.sh install pgx node
 	@e2e/services/browser.sh install
+endif
 
 run: setup ## Build in release mode and run an example job (FEATURES=full adds ClickHouse, Delta Lake, Flight SQL, HTTP, Iceberg, MongoDB and MySQL)
 	cargo build --release --locked -p tiderace-worker --bin tiderace $(if $(FEATURES),--features $(FEATURES))
@@ -50,16 +53,16 @@ run: setup ## Build in release mode and run an example job (FEATURES=full adds C
 	@examples/what-next "$(TIDERACE)"
 
 # Steps run in this order. Everything is compiled before the first test starts, as some tests have timeouts that load would break.
-test: ## Run every crate's tests, with their real servers (KEEP_GOING=1 continues after a failure)
+test: ## Test the default features, with their real servers (FEATURES=full tests all; KEEP_GOING=1 continues after a failure)
 	@.ci/setup services
 	+@.ci/steps --early services build-tests services test-rust
 
-test-all: ## Also run the lints, rustdoc, slow tests, all seeds, Kubernetes, mutation tests, the arm64 check, the package, the release and cargo install
+test-all: ## Test all features, and run the lints, rustdoc, slow tests, all seeds, Kubernetes, mutation tests, the arm64 check, the package, the release and cargo install
 	@.ci/setup services
-	+@TIDERACE_ALL_TESTS=1 TIDECLUSTER_FROM=source .ci/steps --early test-tools check-format build-tests test-tools lint rustdoc test-rust test-doc \
+	+@FEATURES=full TIDERACE_ALL_TESTS=1 TIDECLUSTER_FROM=source .ci/steps --early test-tools check-format build-tests test-tools lint rustdoc test-rust test-doc \
 	  test-tpc test-spark test-postgres-versions test-mysql-versions e2e mutants check-arm64 test-package lint-workflows test-release test-deploy try-install
 
-test-crate: setup ## Run one crate's tests (CRATE=planner, optionally TEST=filter)
+test-crate: setup ## Run one crate's tests (CRATE=planner, optionally TEST=filter; FEATURES=full for all of the worker's)
 	@.ci/test-crate $(CRATE) $(if $(CRATE),$(TEST))
 
 slt: setup ## Run the SQL tests of one file in engine/tests/slt (FILE=join), or of all
@@ -80,14 +83,20 @@ lint-scripts:
 rustdoc:
 	RUSTDOCFLAGS="-D warnings -A rustdoc::private_intra_doc_links" cargo doc --workspace --no-deps --locked
 
+# Incremental state takes gigabytes, and only helps after an edit. Cargo keeps builds with and without it apart.
+ifndef FEATURES
+build-tests test-rust: export CARGO_INCREMENTAL ?= 0
+endif
+
 build-tests:
-	@[ -d "$(CARGO_TARGET_DIR)/debug" ] || echo "The first run compiles for about 30 minutes on two cores, and needs up to 30 GiB of disk, most of it in $(CACHE)."
-	cargo build --workspace --locked --bins --tests
+	@[ -d "$(CARGO_TARGET_DIR)/debug" ] || echo "The first run compiles everything, into $(CACHE). README.md says how much time and disk that takes."
+	cargo build $$(.ci/crates) --locked --bins --tests
 
 build-all:
 	cargo build --workspace --locked --keep-going --lib --bins --tests --examples --bench '*'
 
-test-tools: services
+test-tools:
+	@$(MAKE) --no-print-directory services FEATURES=full
 	e2e/run --build-only
 
 test-rust:
@@ -133,7 +142,7 @@ test-deploy:
 	cargo build --workspace --bins --locked
 	release/test cluster "$(CARGO_TARGET_DIR)/debug"
 
-compat: ## Check compatibility with earlier releases: Rust API, jobs, options, checkpoints (make test runs all but the slow ones)
+compat: ## Check compatibility with earlier releases: Rust API, jobs, options, checkpoints (CI runs all but the slow ones)
 	cargo build --workspace --bin tiderace --locked
 	cargo test --workspace --locked --quiet --test released --test items --test engine_programs --test storage_programs
 

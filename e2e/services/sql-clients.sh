@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Real PostgreSQL clients, for the tests of serving. The checks are in e2e/clients.
 #
-#   sql-clients.sh install
+#   sql-clients.sh install CLIENT…
 #   sql-clients.sh psql ARGUMENT…
 #   sql-clients.sh psycopg|jdbc|pgx URL   runs that driver's checks against e2e/clients/job.sql
 #   sql-clients.sh libraries|flight|node URL   the same for Python's libraries, ADBC's Flight SQL, and Node's libraries
@@ -88,9 +88,9 @@ case ${1:-} in
     exec "$DIST/bin/python" "$CHECKS/superset_checks.py" "$2" >&2 ;;
   node) NODE_PATH=$DIST/node_modules exec node "$CHECKS/node_checks.cjs" "$2" >&2 ;;
   pgx) exec "$DIST/checks" "$2" ;;
-  install) for client in psql psycopg jdbc pgx python node; do if available $client; then install $client; fi; done ;;
+  install) for client in "${@:2}"; do if available "$client"; then install "$client"; fi; done ;;
   lint)
     "$HERE/lake-tools.sh" python -m ruff check --quiet --no-cache "$CHECKS" || [ $? = 77 ]
     if available pgx; then diff "$CHECKS/pgx/main.go" <(gofmt "$CHECKS/pgx/main.go"); fi ;;
-  *) die "usage: ${0##*/} install|lint|psql|python ARGUMENT…|CLIENT URL" ;;
+  *) die "usage: ${0##*/} install CLIENT…|lint|psql|python ARGUMENT…|CLIENT URL" ;;
 esac

@@ -14,3 +14,4 @@ mod formats;
 mod kv;
 mod log;
 mod scenarios;
+mod store_contract;

@@ -26,10 +26,17 @@ fn dependencies(selection: &str, edges: &str) -> BTreeSet<String> {
     crates.map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
 }
 
+/// The crates that `make test` selects.
+fn default_tier() -> String {
+    let output = Command::new(Path::new(ROOT).join(".ci/crates")).env_remove("FEATURES").output().unwrap();
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
+}
+
 /// The crates that the Makefile and its scripts select in their calls of cargo.
 fn selections() -> BTreeSet<String> {
-    let mut selections = BTreeSet::new();
-    for file in ["Makefile", ".ci/soak", ".ci/test-crate"] {
+    // The last is what `.ci/test-crate` selects at least, for any crate but the worker.
+    let mut selections = BTreeSet::from([default_tier(), "-p tiderace-compat".to_owned()]);
+    for file in ["Makefile", ".ci/soak"] {
         let text = fs::read_to_string(Path::new(ROOT).join(file)).unwrap();
         let builds = |line: &&str| ["build", "test", "bench", "run"].iter().any(|verb| line.contains(&format!("cargo {verb} ")));
         for line in text.lines().filter(builds) {
@@ -62,6 +69,20 @@ fn every_make_target_builds_dependencies_with_the_same_features() {
             }
         }
     }
+}
+
+#[test]
+fn make_test_builds_nothing_that_only_full_needs() {
+    let ours = |selection: &str, edges: &str| -> BTreeSet<String> {
+        let tree = cargo(&format!("tree {selection} --edges {edges} --prefix none --format {{p}}"));
+        let names = tree.lines().filter_map(|line| line.split(' ').next());
+        names.filter(|name| name.starts_with("tiderace-")).map(str::to_owned).collect()
+    };
+    let only_full = &ours("-p tiderace-worker --features full", "normal") - &ours("-p tiderace-worker", "normal");
+    assert!(!only_full.is_empty());
+
+    let built = &ours(&default_tier(), "normal,build,dev") & &only_full;
+    assert!(built.is_empty(), "`make test` builds {built:?}: exclude them in .ci/crates, and from the other crates' tests");
 }
 
 /// Visits the units below `unit`, each with whether only the build uses it.

@@ -72,6 +72,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(feature = "full"), ignore = "needs all connectors: FEATURES=full")]
     fn generated_pages_are_up_to_date() {
         let mut stale = Vec::new();
         for (path, wanted) in pages() {

@@ -45,6 +45,9 @@ const ELSEWHERE: &[(&str, &str, &str)] = &[
 /// Programs that examples may run here, in a folder of their own. For others add a line to [`ELSEWHERE`].
 const PROGRAMS: &[&str] = &["cat", "cp", "curl", "export", "kill", "mkdir", "openssl", "psql", "sed", "tiderace", "truncate"];
 
+/// Pages whose examples need the feature `full`, and are not run without it.
+const NEED_FULL: &[&str] = &["guide/catalogs.md", "guide/database-to-lake.md"];
+
 /// The job that pages call `job.sql` and `job.yaml` without showing it.
 const JOB: &str = "CREATE TABLE t (id BIGINT, k STRING) WITH (connector = 'datagen', 'number-of-rows' = '20');
 CREATE MATERIALIZED VIEW totals AS SELECT k, count(*) AS n FROM t GROUP BY k;
@@ -130,6 +133,10 @@ fn free_port() -> u16 {
 
 /// Runs a page's commands and returns the failures.
 fn run(page: &Path) -> Vec<String> {
+    if !cfg!(feature = "full") && NEED_FULL.iter().any(|name| page.ends_with(name)) {
+        return Vec::new();
+    }
+
     let text = std::fs::read_to_string(page).unwrap();
     let of_error = page.file_stem().and_then(|name| name.to_str()).filter(|name| name.starts_with("TR-"));
     let mut wrong = Vec::new();

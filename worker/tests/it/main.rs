@@ -25,6 +25,8 @@ mod queries;
 mod released;
 mod reporting;
 mod rescale;
+#[cfg(feature = "full")]
+mod s3_store;
 mod savepoints;
 mod serve;
 mod serving;

@@ -31,6 +31,10 @@ impl Service {
 
     /// `None` on a machine that can't install it.
     pub(crate) fn if_available(name: &'static str) -> Option<Self> {
+        if !cfg!(feature = "full") {
+            panic!("the default tests must not need {name}: ignore this one without the feature `full`");
+        }
+
         let status = Command::new(crate::root().join(format!("e2e/services/{name}.sh"))).arg("available").status().unwrap();
         (status.code() != Some(77)).then(|| Self::start(name))
     }
@@ -50,7 +54,7 @@ impl Service {
         let script = format!(r#"trap '' INT PIPE; {variables} "$0" start >/dev/null </dev/null && echo ready && cat; "$0" kill"#);
         let guard = service.guard.insert(service.shell(&script).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
         let is_ready = BufReader::new(guard.stdout.take().unwrap()).lines().any(|line| line.unwrap() == "ready");
-        assert!(is_ready, "{name} doesn't start; `make services` installs what it needs");
+        assert!(is_ready, "{name} doesn't start; `make services FEATURES=full` installs what it needs");
 
         service
     }
@@ -127,6 +131,7 @@ fn site_with_s3() -> Option<(Service, Site)> {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn a_killed_job_resumes_on_an_empty_or_outdated_machine_in_any_shape() {
     let Some((s3, mut site)) = site_with_s3() else { return };
     let shapes = ["--cores 1", "--cores 1", "--cores 2", "--workers 2 --cores 1", "--workers 2 --cores 1", "--cores 1"];
@@ -164,6 +169,7 @@ fn a_killed_job_resumes_on_an_empty_or_outdated_machine_in_any_shape() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn of_two_processes_on_one_prefix_only_one_publishes() {
     let Some((_s3, mut site)) = site_with_s3() else { return };
     let mut first = site.start(&format!("run {ON_S3}"));
@@ -192,6 +198,7 @@ fn of_two_processes_on_one_prefix_only_one_publishes() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn a_job_outlasts_an_outage_and_the_loss_of_its_working_directory() {
     let Some((s3, mut site)) = site_with_s3() else { return };
     let mut job = site.start(&format!("run {ON_S3}"));
@@ -207,6 +214,7 @@ fn a_job_outlasts_an_outage_and_the_loss_of_its_working_directory() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn savepoints_move_between_folders_and_buckets() {
     let Some((s3, mut site)) = site_with_s3() else { return };
     site.stop_with_savepoint("--cores 1 --checkpoint-dir local", "s3://tiderace/saved/first");
@@ -244,6 +252,7 @@ fn savepoints_move_between_folders_and_buckets() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn wrong_settings_and_damaged_objects_are_named() {
     let Some((s3, mut site)) = site_with_s3() else { return };
     site.run_once_more(ON_S3, "out");
@@ -265,6 +274,7 @@ fn wrong_settings_and_damaged_objects_are_named() {
 
 #[cfg(feature = "postgres")]
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn the_outbox_of_a_database_sink_survives_its_machine() {
     let Some((_s3, mut site)) = site_with_s3() else { return };
     let database = Service::start("postgres");
@@ -331,6 +341,7 @@ fn the_outbox_of_a_database_sink_survives_its_machine() {
 
 #[cfg(feature = "kafka")]
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn a_topic_gets_each_row_once_across_lost_machines_and_a_savepoint() {
     let Some((_s3, mut site)) = site_with_s3() else { return };
     let broker = Service::start("kafka");

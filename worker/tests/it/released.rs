@@ -53,6 +53,7 @@ fn a_savepoint_is_restored() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn a_job_resumes_from_its_bucket() {
     for format in FORMATS {
         let Some((s3, environment)) = start_s3() else { return };

@@ -313,6 +313,7 @@ fn a_process_serves_its_clients_again_after_a_rescale() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn only_the_worker_with_the_log_takes_over_from_others() {
     let Some((_s3, pods)) = failover::pods_with_s3(3) else { return };
     let mut job = Deployed::start(pods, &format!("{ON_S3} SET 'checkpoint.interval' = '1 s'; {SHOP}"));

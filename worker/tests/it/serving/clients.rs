@@ -46,7 +46,7 @@ fn order(job: &Served, amount: u32, total: u32) {
 #[test]
 fn drivers_pass_their_checks() {
     let (_folder, job) = start(1);
-    for driver in ["psycopg", "jdbc", "pgx"] {
+    for driver in ["psycopg", "jdbc"].into_iter().chain(cfg!(feature = "full").then_some("pgx")) {
         run_client(driver, &job, &[]);
     }
 }
@@ -54,8 +54,12 @@ fn drivers_pass_their_checks() {
 #[test]
 fn libraries_pass_their_checks() {
     let (_folder, job) = start(1);
-    for checks in ["libraries", "node"].into_iter().chain(cfg!(feature = "flight").then_some("flight")) {
-        run_client(checks, &job, &[]);
+    run_client("libraries", &job, &[]);
+    if cfg!(feature = "full") {
+        run_client("node", &job, &[]);
+    }
+    if cfg!(feature = "flight") {
+        run_client("flight", &job, &[]);
     }
 }
 

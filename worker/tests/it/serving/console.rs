@@ -44,6 +44,7 @@ fn the_example_shows_rates_and_watermarks() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs Chromium: FEATURES=full")]
 fn every_page_works_in_chromium_and_markup_stays_text() {
     let browser = || Command::new(crate::root().join("e2e/services/browser.sh"));
     if browser().arg("available").status().unwrap().code() == Some(77) {

@@ -102,6 +102,7 @@ fn an_edit_needs_only_a_majority_even_without_worker_0() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn with_a_bucket_an_edit_needs_only_a_majority_too() {
     for lost in 0..tiderace_testing::rounds(1, 2) {
         let Some((_s3, pods)) = pods_with_s3(3) else { return };
@@ -161,6 +162,7 @@ fn the_host_of_worker_0_keeps_a_pin_for_it() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn with_a_bucket_the_host_of_worker_0_keeps_a_pin_too() {
     let Some((_s3, pods)) = pods_with_s3(3) else { return };
     pin_without_worker_0(pods, ON_S3);

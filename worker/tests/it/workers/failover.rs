@@ -55,6 +55,7 @@ pub(crate) fn await_all_at_home(pods: &Pods) {
 
 #[cfg(feature = "kafka")]
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn every_order_is_counted_once_when_workers_are_lost_or_come_back_as_zombies() {
     let Some((_s3, mut pods)) = pods_with_s3(3) else { return };
     let mut orders = super::kafka::Orders::new(&pods.root());
@@ -99,6 +100,7 @@ fn every_order_is_counted_once_when_workers_are_lost_or_come_back_as_zombies() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn a_minority_waits_and_an_order_stops_hosted_seats_too() {
     let Some((_s3, mut pods)) = pods_with_s3(3) else { return };
     let mut job = JoinJob::new(&pods.root());
@@ -142,6 +144,7 @@ fn a_minority_waits_and_an_order_stops_hosted_seats_too() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn two_workers_of_three_go_on_after_both_have_lost_their_volumes() {
     let Some((_s3, mut pods)) = pods_with_s3(3) else { return };
     let mut job = JoinJob::new(&pods.root());
@@ -168,6 +171,7 @@ fn two_workers_of_three_go_on_after_both_have_lost_their_volumes() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn a_job_is_edited_and_rescaled_from_the_bucket_alone() {
     let Some((_s3, mut pods)) = pods_with_s3(1) else { return };
     let mut job = JoinJob::new(&pods.root());
@@ -202,6 +206,7 @@ fn a_job_is_edited_and_rescaled_from_the_bucket_alone() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn a_survivor_without_memory_for_two_seats_stays_up_and_waits() {
     let Some((_s3, mut pods)) = pods_with_s3(3) else { return };
     // A state directory needs 4 MiB for each core.
@@ -225,6 +230,7 @@ fn a_survivor_without_memory_for_two_seats_stays_up_and_waits() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn a_job_that_writes_to_its_own_volumes_says_that_it_has_no_failover() {
     let Some((_s3, mut pods)) = pods_with_s3(3) else { return };
     pods.set_job(&format!(
@@ -239,6 +245,7 @@ fn a_job_that_writes_to_its_own_volumes_says_that_it_has_no_failover() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn no_worker_takes_over_from_one_whose_output_folder_it_does_not_share() {
     let Some((_s3, mut pods)) = pods_with_s3(3) else { return };
     let mut job = JoinJob::new(&pods.root());
@@ -271,6 +278,7 @@ fn no_worker_takes_over_from_one_whose_output_folder_it_does_not_share() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn a_worker_that_returns_to_a_finished_job_without_its_volume_is_finished_too() {
     // Only three have a majority without it.
     for workers in [2, 3] {
@@ -294,6 +302,7 @@ fn a_worker_that_returns_to_a_finished_job_without_its_volume_is_finished_too() 
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn a_job_reads_on_while_its_bucket_is_down_and_says_what_it_waits_for() {
     let Some((s3, mut pods)) = pods_with_s3(1) else { return };
     let mut job = JoinJob::new(&pods.root());

@@ -248,6 +248,7 @@ fn moving_vnodes_are_reported_until_the_first_checkpoint() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn with_a_bucket_workers_keep_their_processes_too() {
     let Some((_s3, pods)) = pods_with_s3(4) else { return };
     let (mut pods, mut job) = start(pods, ON_S3);

@@ -29,6 +29,7 @@ pub(crate) mod pods;
 pub(crate) mod postgres;
 #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]
 mod redis;
+#[cfg(feature = "full")]
 mod s3_files;
 mod serve;
 #[cfg(all(feature = "kafka", feature = "postgres", feature = "redis"))]

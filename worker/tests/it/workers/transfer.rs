@@ -235,6 +235,7 @@ fn each_worker_fetches_its_new_vnodes_from_the_pods_that_had_them() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn with_a_bucket_worker_0_downloads_no_state_of_workers_that_stay() {
     let Some((_s3, environment)) = start_s3() else { return };
     let mut site = Deployment::new(environment);
@@ -555,6 +556,7 @@ fn the_oldest_pins_are_removed_from_every_volume_whatever_the_clock_says() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn an_interrupted_upload_is_repeated_or_deleted() {
     let Some((s3, environment)) = start_s3() else { return };
     let mut site = Deployment::new(environment);
@@ -629,6 +631,7 @@ fn bad_snapshot_requests_are_refused() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn a_snapshot_moves_a_job_from_volumes_to_s3_and_is_deleted_alone() {
     let Some((s3, environment)) = start_s3() else { return };
     let mut site = Deployment::new(environment);

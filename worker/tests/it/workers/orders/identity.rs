@@ -43,6 +43,7 @@ fn a_restore_is_not_applied_again_after_other_changes_and_a_deletion() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn a_bucket_is_taken_over_only_on_request_and_from_a_job_that_has_stopped() {
     let Some((_s3, environment)) = start_s3() else { return };
     let mut job = Deployment::on_s3(&environment);
@@ -88,6 +89,7 @@ fn a_bucket_is_taken_over_only_on_request_and_from_a_job_that_has_stopped() {
 
 #[cfg(feature = "postgres")]
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn a_lost_job_is_recovered_from_its_newest_snapshot() {
     use super::super::postgres::Server;
     use super::super::{holds, until};

@@ -688,6 +688,7 @@ fn a_job_that_only_the_first_plan_version_accepts_resumes() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn a_job_on_s3_needs_no_volume() {
     let Some((_s3, environment)) = crate::object_stores::start_s3() else { return };
     let mut job = Deployment::on_s3(&environment);

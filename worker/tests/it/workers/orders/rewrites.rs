@@ -62,6 +62,7 @@ fn each_worker_rewrites_its_share_of_the_state_and_may_restart_meanwhile() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
 fn with_a_bucket_each_worker_rewrites_its_share_too() {
     let Some((_s3, environment)) = start_s3() else { return };
     edit_and_kill(

@@ -90,7 +90,6 @@ fn a_job_is_taken_over_killed_and_restored_from_a_savepoint() {
     }
 }
 
-#[cfg(feature = "full")]
 #[test]
 fn two_jobs_upsert_into_one_lake_table() {
     for root in [GCS, AZURE] {

@@ -1,0 +1,108 @@
+//! What every checkpoint store must do.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use tiderace_storage::{CheckpointStore, CheckpointStoreError, Created, FileName, ObjectCheckpointStore, publish};
+
+pub fn name(text: &str) -> FileName {
+    FileName::new(text).unwrap()
+}
+
+pub async fn conforms(store: Arc<dyn CheckpointStore>) {
+    let one = name("shard-1.data");
+    let two = name("manifest-1");
+    assert_eq!(store.list("").await.unwrap(), []);
+    assert_eq!(store.create(&one, Bytes::from_static(b"0123456789")).await.unwrap(), Created::Now);
+    assert_eq!(store.create(&one, Bytes::from_static(b"0123456789")).await.unwrap(), Created::Before);
+
+    for other in [&b"012345678"[..], b"0123456789x", b"x123456789"] {
+        let refused = store.create(&one, Bytes::from_static(other)).await;
+        assert!(matches!(&refused, Err(CheckpointStoreError::Exists { file }) if *file == one), "{refused:?}");
+    }
+    assert_eq!(store.read(&one, 10).await.unwrap(), "0123456789");
+
+    let too_large = store.read(&one, 9).await;
+    assert!(matches!(too_large, Err(CheckpointStoreError::TooLarge { size_bytes: 10, limit_bytes: 9, .. })), "{too_large:?}");
+    assert_eq!(store.read_part(&one, 3, 4).await.unwrap(), "3456");
+    assert_eq!(store.read_part(&one, 8, 100).await.unwrap(), "89");
+    assert_eq!(store.read_part(&one, 10, 5).await.unwrap(), "");
+    assert_eq!(store.read_part(&one, u64::MAX / 4, 5).await.unwrap(), "");
+    assert!(matches!(store.read(&two, 10).await, Err(CheckpointStoreError::NotFound { .. })));
+    assert!(matches!(store.read_part(&two, 0, 10).await, Err(CheckpointStoreError::NotFound { .. })));
+    assert_eq!(store.create(&two, Bytes::new()).await.unwrap(), Created::Now);
+    assert_eq!(store.list("").await.unwrap(), [(two.clone(), 0), (one.clone(), 10)]);
+    assert_eq!(store.list("shard-").await.unwrap(), [(one.clone(), 10)]);
+
+    store.remove(&two).await.unwrap();
+    store.remove(&two).await.unwrap();
+    assert_eq!(store.list("").await.unwrap(), [(one.clone(), 10)]);
+    assert_eq!(store.create(&two, Bytes::from_static(b"again")).await.unwrap(), Created::Now);
+
+    store.remove(&one).await.unwrap();
+    store.remove(&two).await.unwrap();
+}
+
+/// Exactly one of many racing commits of a version succeeds; the others get an error.
+pub async fn fences(store: Arc<dyn CheckpointStore>) {
+    for version in 0..10 {
+        let tasks: Vec<_> = (0..8)
+            .map(|writer: u32| {
+                let store = Arc::clone(&store);
+                tokio::spawn(async move {
+                    let data = name(&format!("data-{version}-{writer}"));
+                    let manifest = name(&format!("manifest-{version}"));
+                    let text = Bytes::from(format!("{manifest} names {data}"));
+                    let files = [(data.clone(), Bytes::from(vec![writer as u8; 5000]))];
+                    (data, text.clone(), publish(&*store, &files, (&manifest, text)).await)
+                })
+            })
+            .collect();
+
+        let mut committed = Vec::new();
+        for task in tasks {
+            let (data, text, result) = task.await.unwrap();
+            match result {
+                Ok(Created::Now) => committed.push((data, text)),
+                Err(CheckpointStoreError::Exists { .. }) => {}
+                other => panic!("{other:?}"),
+            }
+        }
+
+        assert_eq!(committed.len(), 1);
+        assert_eq!(store.read(&name(&format!("manifest-{version}")), 1000).await.unwrap(), committed[0].1);
+        assert_eq!(store.read(&committed[0].0, 10_000).await.unwrap().len(), 5000);
+    }
+
+    for (file, _) in store.list("").await.unwrap() {
+        store.remove(&file).await.unwrap();
+    }
+}
+
+pub fn run(test: impl Future<Output = ()>) {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build().unwrap().block_on(test);
+}
+
+/// An executor other than Tokio.
+pub fn block_on<T>(work: impl Future<Output = T>) -> T {
+    let mut work = std::pin::pin!(work);
+    loop {
+        match work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(done) => return done,
+            Poll::Pending => std::thread::sleep(std::time::Duration::from_millis(1)),
+        }
+    }
+}
+
+/// A client with static keys, so that it asks nobody else for credentials.
+pub fn client(endpoint: &str, url: &str, secret: &str) -> ObjectCheckpointStore {
+    let settings = [
+        ("aws_endpoint_url_s3", endpoint),
+        ("aws_allow_http", "true"),
+        ("aws_region", "us-east-1"),
+        ("aws_access_key_id", "tiderace"),
+        ("aws_secret_access_key", secret),
+    ];
+    ObjectCheckpointStore::s3(url, settings).unwrap()
+}
