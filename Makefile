@@ -144,7 +144,7 @@ test-deploy:
 
 compat: ## Check compatibility with earlier releases: Rust API, jobs, options, checkpoints (CI runs all but the slow ones)
 	cargo build --workspace --bin tiderace --locked
-	cargo test --workspace --locked --quiet --test released --test items --test engine_programs --test storage_programs
+	cargo test --workspace --locked --quiet --test released --test engine_programs --test storage_programs
 
 e2e: ## Run all scenarios on a local Kubernetes; needs root and Go (E2E="bad_image --keep" selects some)
 	cargo build --workspace --bins --locked

@@ -38,7 +38,7 @@ case ${1:-} in
   lint)
     install 0
     cd "$HERE/../.."
-    "$DIST/bin/ruff" check --quiet --no-cache engine/connectors/{lake,delta,iceberg,mongodb,webhook} worker/{tests,benches} e2e/services .ci/test-rust
+    "$DIST/bin/ruff" check --quiet --no-cache engine/connectors/{lake,mongodb,webhook} worker/{tests,benches} e2e/services .ci/test-rust
     "$DIST/bin/mypy" --strict --no-site-packages --cache-dir /dev/null engine/connectors/webhook/bench.py e2e/services/gcs_xml.py .ci/test-rust
     "$DIST/bin/mypy" --strict --ignore-missing-imports --no-site-packages --cache-dir /dev/null engine/connectors/lake/*.py \
       worker/benches/{,tpc/}*.py ;;

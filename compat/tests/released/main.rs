@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 
 mod answers;
+mod items;
 mod jobs;
 mod offered;
 mod queries;

@@ -143,19 +143,3 @@ impl HttpConnector for AllowHttp {
         ReqwestConnector::default().connect(&options.clone().with_allow_http(true))
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_endpoint_is_a_url_or_a_host() {
-        let build = |endpoint: &str| {
-            let keys = [Key::Bucket, Key::Region, Key::AccessKeyId, Key::SecretAccessKey];
-            let builder = keys.into_iter().fold(Builder::new(RetryConfig::default()), |builder, key| builder.with(key, "x"));
-            builder.with(Key::Endpoint, endpoint).build().map(|store| format!("{store:?}"))
-        };
-        assert!(build("127.0.0.1:9").is_ok_and(|store| store.contains("https://127.0.0.1:9/x")));
-        assert!(build("127.0.0.1:port").is_err());
-    }
-}

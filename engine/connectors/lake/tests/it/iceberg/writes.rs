@@ -1,6 +1,6 @@
 //! Others read what we write.
 
-use crate::table::{KEYED, PLAIN, Table, builder, commit, s3_options, until};
+use super::table::{KEYED, PLAIN, Table, builder, commit, s3_options, until};
 
 #[test]
 fn all_types_and_their_statistics_are_readable() {
@@ -78,7 +78,7 @@ fn the_example_copies_postgres_across_a_crash() {
     skip_without_peer!();
     let table = Table::rest("shop.orders");
     let port = peer!(servers.postgres() -> String);
-    let sql = include_str!("../../../../../examples/postgres-to-iceberg.sql");
+    let sql = include_str!("../../../../../../examples/postgres-to-iceberg.sql");
     let sql = sql.replace("'checkpoints'", &format!("'{}'", table.home.path().display()));
 
     let changes = [

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::table::{KEYED, PLAIN, Table, assert_fails, pairs};
+use super::table::{KEYED, PLAIN, Table, assert_fails, pairs};
 
 #[test]
 fn rules_that_the_sink_cannot_enforce_only_prevent_writing() {

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::peer::{Peer, peer};
-use crate::table::{KEYED, PARTITIONS, PLAIN, TYPES, Table, assert_fails, builder, pairs, run};
+use super::peer::{Peer, peer};
+use super::table::{KEYED, PARTITIONS, PLAIN, TYPES, Table, assert_fails, builder, pairs, run};
 
 /// Writes each part of a sample in a commit of its own, and reads the table back with all readers.
 fn write_sample(peer: &Peer, sample: &str, columns: &str, partitions: &str) -> Table {
@@ -135,7 +135,7 @@ fn the_example_keeps_one_row_for_each_customer() {
     let Some(peer) = peer() else { return };
     let table = Table::new("");
     for _ in 0..2 {
-        let job = builder(include_str!("../../../../../examples/totals-in-delta.sql")).cores(2).variable("path", &table.path);
+        let job = builder(include_str!("../../../../../../examples/totals-in-delta.sql")).cores(2).variable("path", &table.path);
         job.start().unwrap().wait().unwrap();
     }
     let row = |id: usize| json!({"customer": id, "region": (["north", "south"][id % 2]), "amount": id % 10 * 10});

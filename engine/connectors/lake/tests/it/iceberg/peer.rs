@@ -16,7 +16,7 @@ static PEER: LazyLock<Option<Mutex<Child>>> = LazyLock::new(|| {
         }
     }
 
-    let arguments = ["python", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/peer.py")];
+    let arguments = ["python", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/iceberg/peer.py")];
     Some(Mutex::new(
         script("lake-tools")
             .args(arguments)
@@ -51,13 +51,13 @@ pub fn call<T: DeserializeOwned>(function: &str, arguments: &Value) -> T {
 macro_rules! peer {
     ($($function:ident).+($($argument:expr),*)) => { peer!($($function).+($($argument),*) -> ()) };
     ($($function:ident).+($($argument:expr),*) -> $result:ty) => {
-        crate::peer::call::<$result>(&[$(stringify!($function)),+].join("."), &serde_json::json!([$($argument),*]))
+        crate::iceberg::peer::call::<$result>(&[$(stringify!($function)),+].join("."), &serde_json::json!([$($argument),*]))
     };
 }
 
 macro_rules! skip_without_peer {
     () => {
-        if !crate::peer::is_available() {
+        if !crate::iceberg::peer::is_available() {
             return;
         }
     };

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from pyiceberg.catalog.rest import RestCatalog
 
-SCRIPTS = Path(__file__).parents[5] / "e2e/services"
+SCRIPTS = Path(__file__).parents[6] / "e2e/services"
 HOME = Path(tempfile.mkdtemp(prefix="tiderace-iceberg-"))
 CACHE = os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")
 DIST = os.environ.get("TIDERACE_E2E_HOME", f"{CACHE}/tiderace-e2e") + "/dist"

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::table::{KEYED, Table, assert_fails, result, run};
+use super::table::{KEYED, Table, assert_fails, result, run};
 
 fn clustered_by(path: &[&str]) -> Table {
     let properties = json!({

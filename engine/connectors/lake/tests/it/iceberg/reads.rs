@@ -1,6 +1,6 @@
 //! We read what others write, and write on top of it.
 
-use crate::table::{KEYED, PLAIN, Table, assert_fails, rows, until};
+use super::table::{KEYED, PLAIN, Table, assert_fails, rows, until};
 
 #[test]
 fn all_types_of_both_format_versions_are_read_and_filtered() {

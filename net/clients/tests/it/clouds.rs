@@ -1,5 +1,4 @@
 //! Logins to Google Cloud and Azure, and servers that lack a request, against a mock on loopback.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpListener;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 
-use crate::table::{KEYED, PLAIN, Table, assert_fails, commit};
+use super::table::{KEYED, PLAIN, Table, assert_fails, commit};
 
 fn values(keys: impl IntoIterator<Item = usize>, value: &str) -> String {
     Vec::from_iter(keys.into_iter().map(|k| format!("({k}, '{value}')"))).join(", ")

@@ -5,7 +5,7 @@ use std::io::Write as _;
 
 use serde_json::json;
 
-use crate::table::{KEYED, PLAIN, Table, assert_fails, commit};
+use super::table::{KEYED, PLAIN, Table, assert_fails, commit};
 
 const AGE: &str = "history.expire.max-snapshot-age-ms";
 

@@ -4,8 +4,8 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::peer::peer;
-use crate::table::{KEYED, PLAIN, Table, assert_fails, pairs};
+use super::peer::peer;
+use super::table::{KEYED, PLAIN, Table, assert_fails, pairs};
 
 const OFTEN: &str = ", 'delta.checkpointInterval' = '2'";
 

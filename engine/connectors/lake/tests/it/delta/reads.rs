@@ -5,8 +5,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::json;
 
-use crate::peer::peer;
-use crate::table::{PARTITIONS, PLAIN, TYPES, Table, assert_fails, builder, pairs, result, run, until};
+use super::peer::peer;
+use super::table::{PARTITIONS, PLAIN, TYPES, Table, assert_fails, builder, pairs, result, run, until};
 
 const STREAMING: &str = ", mode = 'streaming', 'updateCheckIntervalMillis' = '10'";
 

@@ -17,7 +17,7 @@ pub fn service(name: &str) -> Option<String> {
 pub fn peer() -> Option<&'static Peer> {
     static PEER: LazyLock<Option<Peer>> = LazyLock::new(|| {
         let mut command = Command::new(service("lake-tools")?);
-        command.args(["python", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/peer.py")]);
+        command.args(["python", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/delta/peer.py")]);
         Some(Peer(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap().into()))
     });
     PEER.as_ref()

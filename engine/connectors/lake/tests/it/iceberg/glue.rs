@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::table::{PLAIN, Table, assert_fails, builder, commit, run, s3_options, until};
+use super::table::{PLAIN, Table, assert_fails, builder, commit, run, s3_options, until};
 
 /// The gateway has the database's name.
 fn in_glue(database: &str) -> Table {
@@ -55,7 +55,7 @@ fn a_new_table_needs_a_folder_and_other_formats_are_refused() {
 fn the_example_creates_its_table() {
     skip_without_peer!();
     let endpoint = format!("'glue.endpoint' = '{}', 'catalog-type'", peer!(glue.start("shop") -> String));
-    let sql = include_str!("../../../../../examples/orders-in-glue.sql").replace("'catalog-type'", &endpoint);
+    let sql = include_str!("../../../../../../examples/orders-in-glue.sql").replace("'catalog-type'", &endpoint);
     let sql = sql.replace("${bucket}", "tiderace").replace("${region}", "eu-west-1");
     run(s3_options().fold(builder(&sql), |job, (key, value)| job.setting(&key, &value))).unwrap();
     let metadata = &peer!(glue.entry("shop", "archive") -> Value)["Parameters"]["metadata_location"];

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 
-use crate::table::{KEYED, PLAIN, Table, assert_fails, builder, pairs, result, run, until};
+use super::table::{KEYED, PLAIN, Table, assert_fails, builder, pairs, result, run, until};
 
 const INSERT: &str = "INSERT INTO t VALUES (1, 'new')";
 const READ: &str = "CREATE MATERIALIZED VIEW result AS SELECT * FROM t";

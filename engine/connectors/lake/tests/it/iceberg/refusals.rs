@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::json;
 
-use crate::table::{PLAIN, Table, assert_fails};
+use super::table::{PLAIN, Table, assert_fails};
 
 #[test]
 fn unknown_features_are_refused_by_name() {

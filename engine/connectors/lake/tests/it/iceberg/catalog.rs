@@ -1,6 +1,6 @@
 //! Logins and failures, through a gateway in front of the catalog and S3.
 
-use crate::table::{KEYED, PLAIN, Table, assert_fails, commit, until};
+use super::table::{KEYED, PLAIN, Table, assert_fails, commit, until};
 
 /// The gateway's login is the table's name.
 fn behind_gateway(login: &str) -> Table {

@@ -1,5 +1,4 @@
 //! The connector through SQL, against the reference REST catalog, pyiceberg, Polars and Iceberg's Java library.
-#![allow(clippy::unwrap_used)]
 
 #[macro_use]
 mod peer;

@@ -10,7 +10,7 @@ use tiderace_engine::connect::Connectors;
 use tiderace_engine::embed::{PipelineBuilder, to_serde};
 use tiderace_engine::error::Diagnostics;
 
-use crate::peer::Peer;
+use super::peer::Peer;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 

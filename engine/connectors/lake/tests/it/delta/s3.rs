@@ -6,8 +6,8 @@ use std::process::{Command, Stdio};
 
 use serde_json::json;
 
-use crate::peer::{peer, service};
-use crate::table::{KEYED, PLAIN, Table, assert_fails, pairs};
+use super::peer::{peer, service};
+use super::table::{KEYED, PLAIN, Table, assert_fails, pairs};
 
 /// Runs the server until its input closes, however the test ends.
 const SERVE: &str = r#"export TIDERACE_E2E_DIST=${TIDERACE_E2E_DIST:-${XDG_CACHE_HOME:-$HOME/.cache}/tiderace-e2e/dist}

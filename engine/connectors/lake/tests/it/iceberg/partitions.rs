@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::table::{Table, assert_fails, builder, rows, run};
+use super::table::{Table, assert_fails, builder, rows, run};
 
 const TIMED: &str = "(k INT, ts TIMESTAMP(6), d DATE)";
 const ROW: &str = "(1, TIMESTAMP '2026-03-01 10:00:00', DATE '2026-03-01')";

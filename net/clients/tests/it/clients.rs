@@ -1,5 +1,4 @@
 //! The clients, against mock servers on loopback.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
@@ -127,4 +126,15 @@ fn a_runtime_ends_with_its_last_owner_even_if_that_is_its_own_task() {
     sender.send(runtime).unwrap();
     block_on(last_owner).unwrap();
     assert!(block_on(endless).unwrap_err().is_cancelled());
+}
+
+#[test]
+fn an_endpoint_is_a_url_or_a_host() {
+    let build = |endpoint: &str| {
+        let keys = [Key::Bucket, Key::Region, Key::AccessKeyId, Key::SecretAccessKey];
+        let builder = keys.into_iter().fold(Builder::new(RetryConfig::default()), |builder, key| builder.with(key, "x"));
+        builder.with(Key::Endpoint, endpoint).build().map(|store| format!("{store:?}"))
+    };
+    assert!(build("127.0.0.1:9").is_ok_and(|store| store.contains("https://127.0.0.1:9/x")));
+    assert!(build("127.0.0.1:port").is_err());
 }
