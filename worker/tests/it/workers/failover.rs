@@ -30,7 +30,7 @@ pub(crate) fn lose_with_volume(pods: &mut Pods, worker: usize) {
     std::fs::remove_dir_all(pods.path(worker, "work")).unwrap();
 }
 
-/// Waits until the job runs without `lost`, and returns the worker that has its seat.
+/// Waits until the job runs without `lost`, and returns the worker that has taken over from it.
 #[track_caller]
 pub(crate) fn await_takeover(pods: &Pods, lost: usize) -> usize {
     let host = |status: &Value| status["cluster"]["workers"][lost]["hostedBy"].as_u64();
@@ -42,7 +42,7 @@ pub(crate) fn await_takeover(pods: &Pods, lost: usize) -> usize {
     host(&pods.await_status((lost + 1) % 3, is_taken_over)).unwrap() as usize
 }
 
-/// Waits until each worker runs its own seat alone, and the group has a checkpoint since.
+/// Waits until each worker runs only its own share, and the group has a checkpoint since.
 #[track_caller]
 pub(crate) fn await_all_at_home(pods: &Pods) {
     let is_home =
@@ -101,7 +101,7 @@ fn every_order_is_counted_once_when_workers_are_lost_or_come_back_as_zombies() {
 
 #[test]
 #[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
-fn a_minority_waits_and_an_order_stops_hosted_seats_too() {
+fn a_minority_waits_and_an_order_stops_hosted_workers_too() {
     let Some((_s3, mut pods)) = pods_with_s3(3) else { return };
     let mut job = JoinJob::new(&pods.root());
     pods.set_job(&format!("{ON_S3} {}", job.sql()));
@@ -207,7 +207,7 @@ fn a_job_is_edited_and_rescaled_from_the_bucket_alone() {
 
 #[test]
 #[cfg_attr(not(feature = "full"), ignore = "needs S3: FEATURES=full")]
-fn a_survivor_without_memory_for_two_seats_stays_up_and_waits() {
+fn a_survivor_without_memory_for_two_workers_stays_up_and_waits() {
     let Some((_s3, mut pods)) = pods_with_s3(3) else { return };
     // A state directory needs 4 MiB for each core.
     pods.set_job(&format!(

@@ -73,9 +73,9 @@ impl Run {
 
     /// Whether worker 0 has its own state, a copy of that of worker 2, and the records without which it has no vote.
     fn is_at_home(&self) -> bool {
-        let record = |seat: usize| {
+        let record = |worker: usize| {
             let text =
-                std::fs::read_to_string(self.directory().join(format!("worker-0/copies/worker-{seat}/record.json"))).ok()?;
+                std::fs::read_to_string(self.directory().join(format!("worker-0/copies/worker-{worker}/record.json"))).ok()?;
             serde_json::from_str::<Value>(text.split_once('\n')?.1).ok().map(|stored| stored["record"].clone())
         };
         record(0).is_some_and(|own| own["holder"] == 0)

@@ -13,7 +13,7 @@ fn appends(server: &ClickHouse, options: &str) -> String {
 }
 
 /// Leaves the rows in the outbox, after two tries.
-fn crash_while_losing(server: &ClickHouse, sql: &str, (part, statement): (&str, &str), rows: &[(i32, i64)]) {
+fn crash_while_losing(server: &ClickHouse, sql: &str, part: &str, statement: &str, rows: &[(i32, i64)]) {
     let job = resume(sql, server.home.path()).unwrap();
     let before = server.losses();
     job.checkpoint().unwrap();
@@ -35,15 +35,15 @@ fn equal_rows_are_appended_once_whatever_is_lost() {
     server.sql(&format!("CREATE TABLE test.o (k Int32, v Int64) {APPENDS}"));
     std::fs::write(server.home.path().join("clickhouse/profile"), "deduplicate_insert=disable&insert_deduplicate=0").unwrap();
 
-    for fault in [("request", RECORD), ("answer", RECORD), ("request", ROWS), ("answer", ROWS)] {
-        crash_while_losing(&server, &appends(&server, "'sink.batch-size' = '2',"), fault, &[(1, 1); 5]);
-        if fault == ("answer", ROWS) {
+    for (part, statement) in [("request", RECORD), ("answer", RECORD), ("request", ROWS), ("answer", ROWS)] {
+        crash_while_losing(&server, &appends(&server, "'sink.batch-size' = '2',"), part, statement, &[(1, 1); 5]);
+        if part == "answer" && statement == ROWS {
             server.script(&["kill"]);
             server.script(&["start"]);
         }
         resume_with(&appends(&server, ""), server.home.path(), &[(1, 1); 2]).unwrap();
         expected += 7;
-        assert_eq!(server.sql("SELECT count() FROM test.o"), expected.to_string(), "{fault:?}");
+        assert_eq!(server.sql("SELECT count() FROM test.o"), expected.to_string(), "{part} of {statement}");
     }
 
     hand_over_a_row("clickhouse", &[("url", &server.url), ("database-name", "test"), ("table-name", "o")]);
@@ -78,7 +78,7 @@ fn an_insert_is_not_repeated_if_a_view_would_get_it_twice() {
     }
 
     fill(&format!("t DateTime DEFAULT now(), seen DateTime) {}", by("t")), "k, toDateTime(v) AS t, now() AS seen");
-    crash_while_losing(&server, &appends(&server, ""), ("answer", ROWS), &[(1, 1)]);
+    crash_while_losing(&server, &appends(&server, ""), "answer", ROWS, &[(1, 1)]);
     resume("", &[]).unwrap();
     assert_eq!(server.sql("SELECT count() FROM test.filled; SELECT count() FROM test.o"), "1\n4");
 }
@@ -93,7 +93,7 @@ fn an_insert_is_not_repeated_outside_the_window() {
     for (part, answer, expected) in
         [("answer", "'sink.on-unknown-commit' = 'was-sent',", "1"), ("request", "'sink.on-unknown-commit' = 'send-again',", "2")]
     {
-        crash_while_losing(&server, &appends(&server, ""), (part, ROWS), &[(1, 1)]);
+        crash_while_losing(&server, &appends(&server, ""), part, ROWS, &[(1, 1)]);
         server.sql(&format!("INSERT INTO test.o SELECT number, -{expected} FROM numbers(3)"));
         assert_fails(resume("", &[]), "TR-3204", "may or may not");
         resume(answer, &[]).unwrap();
@@ -147,7 +147,7 @@ fn upserts_notice_lost_rows_and_old_checkpoints() {
         "CREATE OR REPLACE TABLE test.o (k Int32, v Int64, {UPSERTS} PARTITION BY k % 2 ORDER BY k; INSERT INTO test.o SELECT 1, 9, 9e18, 0"
     );
     server.sql(&create);
-    crash_while_losing(&server, &sql(""), ("answer", ROWS), &[(1, 1), (2, 2)]);
+    crash_while_losing(&server, &sql(""), "answer", ROWS, &[(1, 1), (2, 2)]);
     server.sql("CREATE TABLE test.late ENGINE = Memory AS SELECT * FROM test.o");
     shell("cp -r state old");
     resume("", &[(1, 1), (2, -2)]).unwrap();

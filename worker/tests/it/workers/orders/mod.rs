@@ -354,7 +354,7 @@ fn dropped_state_that_becomes_a_snapshot_is_named_as_one() {
 }
 
 #[test]
-fn without_a_mode_a_misfit_starts_empty_and_taking_it_back_finds_the_old_state() {
+fn without_a_mode_an_incompatible_edit_starts_empty_and_taking_it_back_finds_the_old_state() {
     let mut job = Deployment::new();
     let mut numbers = Numbers::new(&job);
     job.change(&numbers.sql(), (1, 1), "KeepOrEmpty");
