@@ -61,13 +61,13 @@ struct Shared {
     schema: SchemaRef,
     cores: OnceLock<usize>,
     keeps_final_rows: AtomicBool,
-    parts: Mutex<BTreeMap<CoreId, Part>>,
+    parts: Mutex<BTreeMap<CoreId, ViewPart>>,
     key: OnceLock<Vec<usize>>,
     indexes: Mutex<Vec<(String, Vec<usize>)>>,
 }
 
 #[derive(Debug)]
-struct Part {
+struct ViewPart {
     requests: SyncSender<Request>,
     /// The content at the last mark.
     ended: Option<(Epoch, Vec<DeltaBatch>)>,
@@ -189,7 +189,7 @@ impl ViewHandle {
         }
     }
 
-    fn parts(&self) -> std::sync::MutexGuard<'_, BTreeMap<CoreId, Part>> {
+    fn parts(&self) -> std::sync::MutexGuard<'_, BTreeMap<CoreId, ViewPart>> {
         // Parts are inserted or replaced whole, so a panic elsewhere leaves them consistent.
         self.shared.parts.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -209,7 +209,7 @@ impl ViewHandle {
         let part = |core| {
             (
                 CoreId(core as u16),
-                Part {
+                ViewPart {
                     requests: sync_channel(0).0,
                     ended: Some((Epoch(0), std::mem::take(&mut rows))),
                     is_discarded: false,
@@ -378,7 +378,7 @@ pub struct Materialize {
     collected: Vec<DeltaBatch>,
     /// Whether this mark is the last, and its content stays readable.
     keeps_copy: bool,
-    /// See [`Part::unstarted`].
+    /// See [`ViewPart::unstarted`].
     unstarted: Option<Arc<()>>,
     /// Dropped once the view is known not to be served.
     feed: Option<Feed>,
@@ -423,7 +423,7 @@ impl Materialize {
         let unstarted = Arc::default();
         handle
             .parts()
-            .insert(core, Part { requests: sender, ended: None, is_discarded: false, unstarted: Arc::clone(&unstarted) });
+            .insert(core, ViewPart { requests: sender, ended: None, is_discarded: false, unstarted: Arc::clone(&unstarted) });
 
         let mut tables = Tables::starting_at(state);
         let state = tables.local("rows", 1);

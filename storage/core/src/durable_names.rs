@@ -11,12 +11,12 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 pub fn create_directory(path: &Path) -> io::Result<()> {
     for step in steps(path, Path::is_dir) {
         match step {
-            Step::Create(folder) => match fs::create_dir(&folder) {
+            FolderStep::Create(folder) => match fs::create_dir(&folder) {
                 // Another process created it first.
                 Err(e) if e.kind() == io::ErrorKind::AlreadyExists && folder.is_dir() => {}
                 made => made?,
             },
-            Step::Sync(folder) => match sync_directory(&folder) {
+            FolderStep::Sync(folder) => match sync_directory(&folder) {
                 // A process that can't read this directory hasn't created an entry in it.
                 Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {}
                 synced => synced?,
@@ -28,7 +28,7 @@ pub fn create_directory(path: &Path) -> io::Result<()> {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Step {
+enum FolderStep {
     Create(PathBuf),
     /// Makes the names in this folder durable.
     Sync(PathBuf),
@@ -36,13 +36,19 @@ enum Step {
 
 /// The steps that create a directory: each parent is durable before its child is created. The deepest existing directory is
 /// synced, too: a process may have been killed before it did so.
-fn steps(path: &Path, exists: impl Fn(&Path) -> bool) -> Vec<Step> {
+fn steps(path: &Path, exists: impl Fn(&Path) -> bool) -> Vec<FolderStep> {
     let mut missing: Vec<&Path> = path.ancestors().take_while(|folder| !folder.as_os_str().is_empty()).collect();
     let there = missing.iter().position(|folder| exists(folder)).unwrap_or(missing.len());
     let deepest = missing.get(there).copied();
     missing.truncate(there);
-    let made = missing.iter().rev().flat_map(|folder| [Step::Create(folder.to_path_buf()), Step::Sync(parent(folder))]);
-    deepest.filter(|folder| folder.parent().is_some()).map(|folder| Step::Sync(parent(folder))).into_iter().chain(made).collect()
+    let made =
+        missing.iter().rev().flat_map(|folder| [FolderStep::Create(folder.to_path_buf()), FolderStep::Sync(parent(folder))]);
+    deepest
+        .filter(|folder| folder.parent().is_some())
+        .map(|folder| FolderStep::Sync(parent(folder)))
+        .into_iter()
+        .chain(made)
+        .collect()
 }
 
 /// The parent folder of a path.
@@ -147,8 +153,8 @@ mod tests {
 
     #[test]
     fn each_folder_is_durable_before_there_is_one_in_it() {
-        let create = |path: &str| Step::Create(path.into());
-        let sync = |path: &str| Step::Sync(path.into());
+        let create = |path: &str| FolderStep::Create(path.into());
+        let sync = |path: &str| FolderStep::Sync(path.into());
         let made =
             steps(Path::new("/a/b/c/d"), |path| path.starts_with("/a/b") && path.iter().count() == 3 || path == Path::new("/"));
         assert_eq!(made, [sync("/a"), create("/a/b/c"), sync("/a/b"), create("/a/b/c/d"), sync("/a/b/c")]);

@@ -72,7 +72,7 @@ pub(super) fn has_codec(data_type: &DataType) -> bool {
 }
 
 /// A column that is being encoded.
-enum Part {
+enum KeyPart {
     Narrow {
         values: Numbers,
         width: usize,
@@ -92,7 +92,7 @@ enum Part {
 }
 
 struct Column {
-    part: Part,
+    part: KeyPart,
     nulls: Option<NullBuffer>,
     options: SortOptions,
 }
@@ -151,14 +151,14 @@ fn prepare(data_type: &DataType, options: SortOptions, array: &ArrayRef) -> Resu
             let array = cast(array, values).map_err(cannot_encode)?;
             return prepare(values, options, &array);
         }
-        DataType::Null => Part::Nothing,
+        DataType::Null => KeyPart::Nothing,
         DataType::Struct(_) => {
             let fields = array.as_struct();
             let kinds: Vec<_> = fields.columns().iter().map(|c| (c.data_type().clone(), ASCENDING)).collect();
             let mut bytes = Vec::new();
             let mut offsets = Vec::new();
             rows(&kinds, fields.columns(), array.len(), None, &mut bytes, &mut offsets)?;
-            Part::Nested { bytes, offsets }
+            KeyPart::Nested { bytes, offsets }
         }
         DataType::List(_) => {
             list_part(array.as_list::<i32>().values(), array.as_list::<i32>().offsets().iter().map(|o| *o as usize))?
@@ -176,16 +176,16 @@ fn prepare(data_type: &DataType, options: SortOptions, array: &ArrayRef) -> Resu
             list_part(list.values(), (0..=array.len()).map(|i| i * size))?
         }
         _ => match fixed_width(data_type) {
-            Some((16, _)) => Part::Wide(numbers(array, View::Ordinal128)?),
-            Some((width, signed)) => Part::Narrow { values: numbers(array, View::Ordinal64)?, width, signed },
-            None => Part::Strings { array: array.clone(), escapes: any_special(array)? },
+            Some((16, _)) => KeyPart::Wide(numbers(array, View::Ordinal128)?),
+            Some((width, signed)) => KeyPart::Narrow { values: numbers(array, View::Ordinal64)?, width, signed },
+            None => KeyPart::Strings { array: array.clone(), escapes: any_special(array)? },
         },
     };
 
     Ok(Column { part, nulls, options })
 }
 
-fn list_part(values: &ArrayRef, ends: impl Iterator<Item = usize>) -> Result<Part> {
+fn list_part(values: &ArrayRef, ends: impl Iterator<Item = usize>) -> Result<KeyPart> {
     let mut items = Vec::new();
     let mut item_offsets = Vec::new();
     rows(
@@ -212,7 +212,7 @@ fn list_part(values: &ArrayRef, ends: impl Iterator<Item = usize>) -> Result<Par
         start = Some(end);
     }
 
-    Ok(Part::Nested { bytes, offsets })
+    Ok(KeyPart::Nested { bytes, offsets })
 }
 
 fn too_long() -> Diagnostic {
@@ -222,7 +222,7 @@ fn too_long() -> Diagnostic {
 impl Column {
     /// The column, if it takes the fast path: ascending string views without NULLs or escapes.
     fn plain_views(&self) -> Option<&StringViewArray> {
-        let Part::Strings { array, escapes: false } = &self.part else { return None };
+        let KeyPart::Strings { array, escapes: false } = &self.part else { return None };
         array.as_string_view_opt().filter(|_| self.nulls.is_none() && !self.options.descending)
     }
 
@@ -233,10 +233,10 @@ impl Column {
     /// Bytes of each row, when they are the same for all.
     fn width(&self) -> Option<usize> {
         match &self.part {
-            Part::Narrow { width, .. } => Some(1 + width),
-            Part::Wide(_) => Some(17),
-            Part::Nothing => Some(1),
-            Part::Strings { .. } | Part::Nested { .. } => None,
+            KeyPart::Narrow { width, .. } => Some(1 + width),
+            KeyPart::Wide(_) => Some(17),
+            KeyPart::Nothing => Some(1),
+            KeyPart::Strings { .. } | KeyPart::Nested { .. } => None,
         }
     }
 
@@ -248,7 +248,7 @@ impl Column {
         }
 
         match &self.part {
-            Part::Strings { array, escapes } => {
+            KeyPart::Strings { array, escapes } => {
                 let escapes = *escapes;
                 for_each_string(array, |row, bytes| {
                     lengths[row] += 1;
@@ -257,7 +257,7 @@ impl Column {
                     }
                 })?;
             }
-            Part::Nested { offsets, .. } => {
+            KeyPart::Nested { offsets, .. } => {
                 for (row, length) in lengths.iter_mut().enumerate() {
                     *length += 1 + if self.is_null(row) { 0 } else { u64::from(offsets[row + 1] - offsets[row]) };
                 }
@@ -277,32 +277,32 @@ impl Column {
     fn write_fixed(&self, out: &mut [u8], stride: usize, at: usize) {
         let turn = if self.options.descending { u8::MAX } else { 0 };
         match &self.part {
-            Part::Narrow { values, width: 8, signed: true } => {
+            KeyPart::Narrow { values, width: 8, signed: true } => {
                 let sign = (1_u64 << 63) ^ if turn == 0 { 0 } else { u64::MAX };
                 for (row, value) in out.chunks_exact_mut(stride).zip(values.as_i64()) {
                     row[at] = VALUE;
                     row[at + 1..at + 9].copy_from_slice(&(*value as u64 ^ sign).to_be_bytes());
                 }
             }
-            Part::Narrow { values, width, signed } => {
+            KeyPart::Narrow { values, width, signed } => {
                 for (row, value) in out.chunks_exact_mut(stride).zip(values.as_i64()) {
                     row[at] = VALUE;
                     put_narrow(&mut row[at + 1..at + 1 + width], *value, *signed, turn);
                 }
             }
-            Part::Wide(values) => {
+            KeyPart::Wide(values) => {
                 let sign = (1_u128 << 127) ^ if turn == 0 { 0 } else { u128::MAX };
                 for (row, value) in out.chunks_exact_mut(stride).zip(values.as_i128()) {
                     row[at] = VALUE;
                     row[at + 1..at + 17].copy_from_slice(&(*value as u128 ^ sign).to_be_bytes());
                 }
             }
-            Part::Nothing => {
+            KeyPart::Nothing => {
                 for row in out.chunks_exact_mut(stride) {
                     row[at] = null_mark(self.options);
                 }
             }
-            Part::Strings { .. } | Part::Nested { .. } => {}
+            KeyPart::Strings { .. } | KeyPart::Nested { .. } => {}
         }
 
         if let (Some(nulls), Some(width)) = (&self.nulls, self.width()) {
@@ -324,7 +324,7 @@ impl Column {
 
         let turn = if self.options.descending { u8::MAX } else { 0 };
         match &self.part {
-            Part::Strings { array, escapes } => {
+            KeyPart::Strings { array, escapes } => {
                 let escapes = *escapes;
                 for_each_string(array, |row, bytes| {
                     let at = places[row] as usize;
@@ -362,7 +362,7 @@ impl Column {
                     places[row] = end as u32;
                 })?;
             }
-            Part::Nested { bytes, offsets } => {
+            KeyPart::Nested { bytes, offsets } => {
                 for (row, place) in places.iter_mut().enumerate() {
                     let at = *place as usize;
                     if self.is_null(row) {
@@ -384,7 +384,7 @@ impl Column {
                     *place += 1 + value.len() as u32;
                 }
             }
-            Part::Narrow { values, width, signed } => {
+            KeyPart::Narrow { values, width, signed } => {
                 for (row, (place, value)) in places.iter_mut().zip(values.as_i64()).enumerate() {
                     let at = *place as usize;
                     let target = &mut out[at..=at + width];
@@ -398,7 +398,7 @@ impl Column {
                     *place += 1 + *width as u32;
                 }
             }
-            Part::Wide(values) => {
+            KeyPart::Wide(values) => {
                 let sign = (1_u128 << 127) ^ if turn == 0 { 0 } else { u128::MAX };
                 for (row, (place, value)) in places.iter_mut().zip(values.as_i128()).enumerate() {
                     let target = &mut out[*place as usize..*place as usize + 17];
@@ -412,7 +412,7 @@ impl Column {
                     *place += 17;
                 }
             }
-            Part::Nothing => {
+            KeyPart::Nothing => {
                 for place in places.iter_mut() {
                     out[*place as usize] = null_mark(self.options);
                     *place += 1;

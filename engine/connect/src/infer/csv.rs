@@ -1,7 +1,7 @@
 //! Infers the delimiter and header of a CSV file, and samples its cells.
 
 use super::given::Given;
-use super::header::{Record, has_rival, is_value, looks_like_names, names_years, table_start};
+use super::header::{LeadingRecord, has_rival, is_value, looks_like_names, names_years, table_start};
 use super::kind::Kind;
 use super::texts::Texts;
 use super::{Column, Sample};
@@ -36,7 +36,7 @@ fn texts<'t>(text: &'t str, cells: &[Cell]) -> Vec<&'t str> {
 }
 
 /// Up to `most` records from the start of `text`, without blank lines.
-fn records(marks: Marks, text: &str, from: usize, is_last: bool, most: usize) -> Vec<Record<'_>> {
+fn records(marks: Marks, text: &str, from: usize, is_last: bool, most: usize) -> Vec<LeadingRecord<'_>> {
     let mut at = from;
     let mut cells = Vec::new();
     let mut found = Vec::new();
@@ -55,7 +55,7 @@ fn records(marks: Marks, text: &str, from: usize, is_last: bool, most: usize) ->
             let is_prose = marks.delimiter == b','
                 && record.len() > 1
                 && text[at..next].split(',').skip(1).all(|rest| rest.starts_with(' '));
-            found.push(Record { range: at..next, cells: record, is_prose });
+            found.push(LeadingRecord { range: at..next, cells: record, is_prose });
         }
 
         at = next;
@@ -65,7 +65,7 @@ fn records(marks: Marks, text: &str, from: usize, is_last: bool, most: usize) ->
 }
 
 /// Returns the number of records with the most common cell count, the total number, and that cell count.
-fn evenness(records: &[Record<'_>]) -> (usize, usize, usize) {
+fn evenness(records: &[LeadingRecord<'_>]) -> (usize, usize, usize) {
     let mut counts: Vec<usize> = records.iter().map(|record| record.cells.len()).collect();
     counts.sort_unstable();
     let runs = counts.chunk_by(|a, b| a == b).map(|run| (run.len(), run[0]));

@@ -3,7 +3,7 @@
 use super::texts::Texts;
 
 /// A non-blank record at the start of a file.
-pub struct Record<'t> {
+pub struct LeadingRecord<'t> {
     /// Its byte range, including the line end.
     pub range: std::ops::Range<usize>,
     /// Its cells, trimmed.
@@ -12,7 +12,7 @@ pub struct Record<'t> {
     pub is_prose: bool,
 }
 
-impl Record<'_> {
+impl LeadingRecord<'_> {
     /// The number of non-empty cells. The unnamed index column that pandas writes counts, too.
     fn filled(&self) -> usize {
         let filled = self.cells.iter().filter(|cell| !cell.is_empty()).count();
@@ -32,17 +32,18 @@ pub fn is_value(cell: &str) -> bool {
 /// The index of the table's first record, which may be its header.
 ///
 /// A fuller line is not enough to make titles of the lines above it: it may be a row with a remark or an unquoted delimiter.
-pub fn table_start(records: &[Record<'_>]) -> usize {
+pub fn table_start(records: &[LeadingRecord<'_>]) -> usize {
     (1..records.len()).fold(0, |first, at| if starts_table(records, first, at) { at } else { first })
 }
 
 /// Whether the record `at` starts the table, rather than the earlier record `first`.
-fn starts_table(records: &[Record<'_>], first: usize, at: usize) -> bool {
+fn starts_table(records: &[LeadingRecord<'_>], first: usize, at: usize) -> bool {
     let title = &records[first];
     let record = &records[at];
     let below = &records[at + 1..];
-    let mostly =
-        |test: &dyn Fn(&Record<'_>) -> bool| !below.is_empty() && 2 * below.iter().filter(|row| test(row)).count() >= below.len();
+    let mostly = |test: &dyn Fn(&LeadingRecord<'_>) -> bool| {
+        !below.is_empty() && 2 * below.iter().filter(|row| test(row)).count() >= below.len()
+    };
     let is_above_values = |column: usize| mostly(&|row| row.cells.get(column).is_some_and(|cell| is_value(cell)));
     let names_values = || {
         let is_name = |column: usize| !record.cells[column].is_empty() && Texts::one(record.cells[column]).is_word();
@@ -93,7 +94,7 @@ fn starts_table(records: &[Record<'_>], first: usize, at: usize) -> bool {
 }
 
 /// Whether at least half of the records `above` have values of the same types as those `below`.
-fn are_rows(above: &[Record<'_>], below: &[Record<'_>]) -> bool {
+fn are_rows(above: &[LeadingRecord<'_>], below: &[LeadingRecord<'_>]) -> bool {
     let fits = |(column, cell): (usize, &&str)| {
         let mut values = Texts::default();
         for cell in below.iter().filter_map(|row| row.cells.get(column)).filter(|cell| is_value(cell)) {
@@ -102,37 +103,38 @@ fn are_rows(above: &[Record<'_>], below: &[Record<'_>]) -> bool {
         (values.is_typed() && !cell.is_empty()).then(|| values.would_take(cell))
     };
 
-    let is_row = |row: &&Record<'_>| row.cells.iter().enumerate().filter_map(fits).reduce(|a, b| a && b) == Some(true);
+    let is_row = |row: &&LeadingRecord<'_>| row.cells.iter().enumerate().filter_map(fits).reduce(|a, b| a && b) == Some(true);
     !above.is_empty() && 2 * above.iter().filter(is_row).count() >= above.len()
 }
 
 /// Whether the records are one column whose only blank lines lie between two words at its top.
-fn is_apart_from_one_column(records: &[Record<'_>]) -> bool {
+fn is_apart_from_one_column(records: &[LeadingRecord<'_>]) -> bool {
     records.len() > 2
         && records.iter().all(|record| record.cells.len() == 1)
-        && !records[..2].iter().any(Record::has_value)
+        && !records[..2].iter().any(LeadingRecord::has_value)
         && records.windows(2).enumerate().all(|(at, pair)| (pair[0].range.end < pair[1].range.start) == (at == 0))
 }
 
 /// Whether the first record of an all-text table differs in style from the others. If it recurs, it is then the header of
 /// concatenated files rather than a duplicate row.
-pub fn looks_like_names(records: &[Record<'_>]) -> bool {
+pub fn looks_like_names(records: &[LeadingRecord<'_>]) -> bool {
     let Some((first, below)) = records.split_first().filter(|(first, _)| first.cells.len() > 1) else { return false };
     let rows: Vec<_> = below.iter().filter(|row| row.cells != first.cells).collect();
-    let only_first = |test: &dyn Fn(&Record<'_>) -> bool| test(first) && !rows.is_empty() && !rows.iter().any(|row| test(row));
+    let only_first =
+        |test: &dyn Fn(&LeadingRecord<'_>) -> bool| test(first) && !rows.is_empty() && !rows.iter().any(|row| test(row));
     only_first(&|record| !record.cells.iter().any(|cell| cell.contains(char::is_uppercase)))
         || only_first(&|record| record.cells.iter().any(|cell| cell.eq_ignore_ascii_case("name")))
 }
 
 /// Whether the second record could be the header as well as the first.
-pub fn has_rival(records: &[Record<'_>]) -> bool {
+pub fn has_rival(records: &[LeadingRecord<'_>]) -> bool {
     matches!(records, [first, second, ..] if second.filled() > first.filled() && !second.has_value())
         || is_apart_from_one_column(records)
 }
 
 /// Whether the first record is like `country,2023,2024`: its values are evenly spaced years, unlike those below.
-pub fn names_years(records: &[Record<'_>]) -> bool {
-    let years = |record: &Record<'_>| -> Option<Vec<i32>> {
+pub fn names_years(records: &[LeadingRecord<'_>]) -> bool {
+    let years = |record: &LeadingRecord<'_>| -> Option<Vec<i32>> {
         let values = record.cells.iter().filter(|cell| is_value(cell));
         let years = values.map(|cell| cell.parse().ok().filter(|year| (1900..=2100).contains(year)));
         years.collect::<Option<Vec<i32>>>().filter(|years| years.len() > 1)

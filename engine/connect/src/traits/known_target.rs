@@ -30,7 +30,7 @@ pub struct TargetIdentity {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Record {
+struct TargetRecord {
     name: String,
     identity: TargetIdentity,
     is_written: bool,
@@ -44,7 +44,7 @@ struct Record {
 pub struct KnownTarget {
     folder: PathBuf,
     accepted: Option<String>,
-    record: Mutex<Record>,
+    record: Mutex<TargetRecord>,
 }
 
 impl KnownTarget {
@@ -58,10 +58,10 @@ impl KnownTarget {
         let mut files = table_files::read_in_revisions(&checkpoints.folder, Self::FILE)?;
         files.extend(table_files::read(&checkpoints.folder, Self::FILE)?);
 
-        let records = files.iter().map(|text| serde_json::from_str::<Record>(text)).collect::<Result<Vec<_>, _>>();
+        let records = files.iter().map(|text| serde_json::from_str::<TargetRecord>(text)).collect::<Result<Vec<_>, _>>();
         let own = records.map_err(|error| table_files::damaged(&checkpoints.folder, Self::FILE, &error))?;
         let is_here =
-            |old: &Record| old.identity.id == found.id || !found.server.is_empty() && old.identity.server == found.server;
+            |old: &TargetRecord| old.identity.id == found.id || !found.server.is_empty() && old.identity.server == found.server;
 
         let mut earlier = own.into_iter().find(|old| old.name == name);
         if earlier.is_none() {
@@ -72,7 +72,7 @@ impl KnownTarget {
 
         // A job without state writes all its rows again.
         let earlier = earlier.filter(|old| checkpoints.version > 0 || old.identity.id == found.id);
-        let new = || Record { name: name.to_owned(), identity: found.clone(), is_written: false, contents: Value::Null };
+        let new = || TargetRecord { name: name.to_owned(), identity: found.clone(), is_written: false, contents: Value::Null };
         let mut record = earlier.filter(|_| !run.is_resync()).unwrap_or_else(new);
         if checkpoints.version == 0 {
             record.contents = Value::Null;
@@ -168,11 +168,11 @@ impl KnownTarget {
         )))
     }
 
-    fn record(&self) -> MutexGuard<'_, Record> {
+    fn record(&self) -> MutexGuard<'_, TargetRecord> {
         self.record.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn store(&self, record: &Record) -> Result<()> {
+    fn store(&self, record: &TargetRecord) -> Result<()> {
         let text = serde_json::to_string(record).map_err(|error| Diagnostic::internal(error.to_string()))?;
         table_files::write(&self.folder, Self::FILE, &text)
     }

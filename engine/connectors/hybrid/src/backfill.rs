@@ -33,7 +33,7 @@ pub struct Polls {
 
 /// The steps after the boundary is known.
 #[derive(Clone, Copy)]
-enum Step {
+enum BackfillStep {
     CheckTopic,
     AwaitChecks,
     Read { watermark_max_us: i64 },
@@ -51,7 +51,7 @@ pub struct Backfill {
     /// The index has passed on a bad record that ends the job. It must not settle the boundary before the file is corrected.
     has_failed: bool,
     boundary: Option<Arc<Boundary>>,
-    step: Step,
+    step: BackfillStep,
     is_held: bool,
     /// Yet to be reported.
     watermark_us: Option<i64>,
@@ -90,7 +90,7 @@ impl Backfill {
             index: Index::default(),
             has_failed: false,
             boundary: None,
-            step: Step::CheckTopic,
+            step: BackfillStep::CheckTopic,
             is_held: false,
             watermark_us: None,
             changed,
@@ -99,7 +99,7 @@ impl Backfill {
 
     /// The boundary, once the live source may be opened.
     pub fn finished(&self) -> Option<Arc<Boundary>> {
-        self.boundary.clone().filter(|_| matches!(self.step, Step::Done))
+        self.boundary.clone().filter(|_| matches!(self.step, BackfillStep::Done))
     }
 
     pub fn poll(&mut self, rows_max: usize, polls: Polls, out: &mut Vec<SourceEvent>) -> Result<SourcePoll> {
@@ -107,8 +107,11 @@ impl Backfill {
             out.extend(SPLITS.map(SourceEvent::SplitOpened));
         }
 
-        let activity =
-            if matches!(self.step, Step::CheckTopic | Step::AwaitChecks) { Activity::Indexing } else { Activity::Reading };
+        let activity = if matches!(self.step, BackfillStep::CheckTopic | BackfillStep::AwaitChecks) {
+            Activity::Indexing
+        } else {
+            Activity::Reading
+        };
         self.run.progress.note(&self.run.table.name, activity);
         if self.has_failed {
             return Ok(self.wait());
@@ -178,16 +181,16 @@ impl Backfill {
         let Run { table, barriers, .. } = &*self.run.clone();
         let checked = table.ask_live(|live| live.watch(&boundary.point))?;
         let next = match self.step {
-            Step::CheckTopic => checked.map(|has_unlisted| {
+            BackfillStep::CheckTopic => checked.map(|has_unlisted| {
                 barriers.report(Report::Checked { has_unlisted });
-                Step::AwaitChecks
+                BackfillStep::AwaitChecks
             }),
-            Step::AwaitChecks => barriers.has_unlisted().map(|has_unlisted| {
+            BackfillStep::AwaitChecks => barriers.has_unlisted().map(|has_unlisted| {
                 let is_unknown = has_unlisted || table.switch.time.is_none();
-                Step::Read { watermark_max_us: if is_unknown { i64::MIN } else { boundary.watermark_us } }
+                BackfillStep::Read { watermark_max_us: if is_unknown { i64::MIN } else { boundary.watermark_us } }
             }),
-            Step::Read { .. } if self.is_held => return Ok(SourcePoll::Idle),
-            Step::Read { watermark_max_us } => {
+            BackfillStep::Read { .. } if self.is_held => return Ok(SourcePoll::Idle),
+            BackfillStep::Read { watermark_max_us } => {
                 let answer = self.read(boundary, rows_max, out)?;
                 // The report also has the core acknowledge a last poll without rows.
                 if answer != SourcePoll::Idle || !out.is_empty() {
@@ -197,14 +200,14 @@ impl Backfill {
                     return Ok(answer);
                 }
                 self.watermark_us = Some(watermark_max_us);
-                Some(Step::AwaitCore { last_poll: polls.current })
+                Some(BackfillStep::AwaitCore { last_poll: polls.current })
             }
-            Step::AwaitCore { last_poll } => (polls.taken >= last_poll).then(|| {
+            BackfillStep::AwaitCore { last_poll } => (polls.taken >= last_poll).then(|| {
                 barriers.report(Report::Finished { epoch: polls.epoch });
-                Step::AwaitSwitch
+                BackfillStep::AwaitSwitch
             }),
-            Step::AwaitSwitch | Step::Done => {
-                (barriers.may_switch(polls.epoch) && table.ask_live(|live| live.switch())?).then_some(Step::Done)
+            BackfillStep::AwaitSwitch | BackfillStep::Done => {
+                (barriers.may_switch(polls.epoch) && table.ask_live(|live| live.switch())?).then_some(BackfillStep::Done)
             }
         };
 

@@ -8,7 +8,7 @@ use tiderace_base::ids::SplitId;
 const STEP_ROWS_MIN: u64 = 4096;
 
 /// Until `end` rows of a split are read, its least unread time is `least_us`.
-struct Step {
+struct UnreadStep {
     end: u64,
     least_us: i64,
 }
@@ -16,7 +16,7 @@ struct Step {
 #[derive(Default)]
 struct Split {
     /// Ascending in both fields.
-    steps: VecDeque<Step>,
+    steps: VecDeque<UnreadStep>,
     read: u64,
 }
 
@@ -32,7 +32,7 @@ impl Split {
         }
         match self.steps.back_mut() {
             Some(last) if last.end / STEP_ROWS_MIN == end / STEP_ROWS_MIN => last.end = end,
-            _ => self.steps.push_back(Step { end, least_us }),
+            _ => self.steps.push_back(UnreadStep { end, least_us }),
         }
     }
 

@@ -14,7 +14,7 @@ use tiderace_lake::table::WrittenDeletes;
 use crate::catalog::{Catalog, Snapshots};
 use crate::manifest::{self, List, Listed, Manifest};
 use crate::metadata::Metadata;
-use crate::metadata::history::Record;
+use crate::metadata::history::SnapshotRecord;
 use crate::partitioning;
 use crate::recent::Recent;
 
@@ -59,7 +59,7 @@ pub(crate) struct State {
     pub shared: Arc<Shared>,
     pub metadata: Arc<Metadata>,
     /// `None` before the first commit.
-    pub record: Option<Arc<Record>>,
+    pub record: Option<Arc<SnapshotRecord>>,
 }
 
 impl State {
@@ -68,7 +68,7 @@ impl State {
     }
 
     /// The manifests of any snapshot, or of the empty table.
-    pub fn list(&self, record: Option<&Arc<Record>>) -> Result<List> {
+    pub fn list(&self, record: Option<&Arc<SnapshotRecord>>) -> Result<List> {
         let Some(record) = record else { return Ok(List::default()) };
         let list = self.list_once(record)?;
         self.shared.lists.put(manifest::list_path(record)?, &list);
@@ -76,7 +76,7 @@ impl State {
     }
 
     /// Doesn't push other lists out of the cache.
-    pub fn list_once(&self, record: &Record) -> Result<List> {
+    pub fn list_once(&self, record: &SnapshotRecord) -> Result<List> {
         manifest::read_list(record, &self.shared.lists, &self.shared.store, &self.metadata)
     }
 

@@ -101,7 +101,7 @@ impl Queue {
 
 /// What [`Queue::step`] has taken from the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum QueueStep {
     /// The queue was empty.
     Nothing,
     /// A record or a partition's event, with its offset.
@@ -113,16 +113,16 @@ pub enum Step {
 impl Queue {
     /// Takes one entry. All other calls pass over transaction markers silently. The queue must have only this partition, and its
     /// client `consume.callback.max.messages` = 1.
-    pub fn step(&self, topic: &str, partition: i32, wait: Duration) -> KafkaResult<Step> {
+    pub fn step(&self, topic: &str, partition: i32, wait: Duration) -> KafkaResult<QueueStep> {
         unsafe extern "C" fn note(message: *mut c::rd_kafka_message_t, step: *mut c_void) {
             // SAFETY: the message is alive during the call, and `step` is the caller's local variable.
-            let (message, step) = unsafe { (&*message, &mut *step.cast::<Step>()) };
+            let (message, step) = unsafe { (&*message, &mut *step.cast::<QueueStep>()) };
             let error = (message.err != c::rd_kafka_resp_err_t::RD_KAFKA_RESP_ERR_NO_ERROR).then(|| message.err.into());
-            *step = Step::Message(message.offset, error);
+            *step = QueueStep::Message(message.offset, error);
         }
 
         let name = CString::new(topic)?;
-        let mut step = Step::Hidden;
+        let mut step = QueueStep::Hidden;
         // SAFETY: the client is alive; the topic's handle is ours, and destroyed once; `note` runs before the call returns.
         let taken = unsafe {
             let topic = c::rd_kafka_topic_new(self.client.native(), name.as_ptr(), ptr::null_mut());
@@ -136,7 +136,7 @@ impl Queue {
 
         match taken {
             ..0 => Err(KafkaError::Global(RDKafkaErrorCode::UnknownPartition)),
-            0 => Ok(Step::Nothing),
+            0 => Ok(QueueStep::Nothing),
             1.. => Ok(step),
         }
     }

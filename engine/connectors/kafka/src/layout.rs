@@ -11,7 +11,7 @@ use crate::number;
 use crate::options::{FIELDS_INCLUDE, Kind};
 
 /// The key or the value.
-pub struct Part {
+pub struct RecordPart {
     pub format: RecordFormat,
     /// The prefix of the format's options.
     pub options_prefix: &'static str,
@@ -21,7 +21,7 @@ pub struct Part {
     names_prefix: String,
 }
 
-impl Part {
+impl RecordPart {
     pub fn column(&self, name: &str) -> Option<&FieldRef> {
         self.columns.iter().find(|column| column.name() == name)
     }
@@ -36,8 +36,8 @@ impl Part {
 }
 
 pub struct Layout {
-    pub key: Option<Part>,
-    pub value: Part,
+    pub key: Option<RecordPart>,
+    pub value: RecordPart,
 }
 
 impl Layout {
@@ -69,11 +69,11 @@ impl Layout {
 
         let options_prefix = if has_short_name { "" } else { "value." };
         let format = number::for_columns(format(options, options_prefix, kind == Kind::Upsert)?, &columns);
-        Ok(Self { key, value: Part { format, options_prefix, columns, names_prefix: String::new() } })
+        Ok(Self { key, value: RecordPart { format, options_prefix, columns, names_prefix: String::new() } })
     }
 }
 
-fn key(table: &TableSpec<'_>, kind: Kind, physical: &[FieldRef]) -> Result<Option<Part>> {
+fn key(table: &TableSpec<'_>, kind: Kind, physical: &[FieldRef]) -> Result<Option<RecordPart>> {
     let options = table.options;
     let names: Vec<&str> = match kind {
         Kind::Upsert if table.primary_key.is_empty() => {
@@ -98,7 +98,7 @@ fn key(table: &TableSpec<'_>, kind: Kind, physical: &[FieldRef]) -> Result<Optio
         columns.push(column.clone());
     }
 
-    Ok(Some(Part {
+    Ok(Some(RecordPart {
         format: number::for_columns(format(options, "key.", true)?, &columns),
         options_prefix: "key.",
         columns,

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::keys::Keys;
 use crate::options::LOG_SIZE;
-use crate::record::{Receipt, Record};
+use crate::record::{Receipt, RequestRecord};
 use crate::{lock, now_us};
 
 /// The wait for the first checkpoint is reported only if it takes longer than this.
@@ -45,7 +45,7 @@ impl Recovered {
 }
 
 pub(crate) struct Request {
-    pub record: Record,
+    pub record: RequestRecord,
     pub decoded: Decoded,
 }
 
@@ -101,7 +101,7 @@ struct State {
     next: u64,
     time_us: i64,
     keys: Keys,
-    unwritten: Vec<Record>,
+    unwritten: Vec<RequestRecord>,
     /// The first request of each group that is being written.
     writing: BTreeSet<u64>,
     /// Each with the memory that it takes.
@@ -199,7 +199,7 @@ impl Queue {
     }
 
     /// Waits for requests to write, and takes all of them. `None` once the run has ended.
-    pub fn take_group(&self) -> Option<Vec<Record>> {
+    pub fn take_group(&self) -> Option<Vec<RequestRecord>> {
         let waits = |state: &mut State| state.unwritten.is_empty() && self.progress().phase < Phase::Closed;
         let mut state = self.writable.wait_while(lock(&self.state), waits).unwrap_or_else(PoisonError::into_inner);
         let group = std::mem::take(&mut state.unwritten);
@@ -208,7 +208,7 @@ impl Queue {
     }
 
     /// Reports that a group from [`Self::take_group`] is on disk.
-    pub fn written(&self, group: &[Record]) {
+    pub fn written(&self, group: &[RequestRecord]) {
         let mut state = lock(&self.state);
         state.writing.remove(&group[0].receipt.sequence);
         self.publish(&state);
@@ -313,7 +313,7 @@ mod tests {
     fn submit(queue: &Queue) -> Result<u64, Refusal> {
         let rows = RecordBatch::new_empty(Schema::empty().into());
         let decoded = Decoded { rows, weights: Weights::Ones(0), lines: Vec::new(), rejected: Vec::new() };
-        queue.submit(Request { record: Record::default(), decoded }).map(|accepted| accepted.receipt.sequence)
+        queue.submit(Request { record: RequestRecord::default(), decoded }).map(|accepted| accepted.receipt.sequence)
     }
 
     fn answer(queue: &Queue, sequence: u64) -> Poll<bool> {
@@ -341,7 +341,7 @@ mod tests {
 
     #[test]
     fn a_log_that_outgrows_the_free_space_takes_no_request_until_a_checkpoint() {
-        let bytes = Record::default().charged_bytes() as u64;
+        let bytes = RequestRecord::default().charged_bytes() as u64;
         let queue = queue(usize::MAX, bytes);
         assert_eq!([(); 3].map(|()| submit(&queue)), [Ok(0), Ok(1), Err(Refusal::VolumeFull)]);
         assert!(queue.status().waits_for.unwrap().contains("volume"));

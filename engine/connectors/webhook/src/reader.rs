@@ -148,7 +148,7 @@ mod tests {
 
     use super::*;
     use crate::options::Settings;
-    use crate::record::Record;
+    use crate::record::RequestRecord;
     use crate::store::StoreOptions;
 
     #[tokio::test]
@@ -191,7 +191,7 @@ mod tests {
             let store = open(cores);
             store.checkpointed(&store.start).unwrap();
             for body in bodies {
-                let record = Record { body: body.into(), ..Record::default() };
+                let record = RequestRecord { body: body.into(), ..RequestRecord::default() };
                 let accepted = store.queue.submit(Request { decoded: format.decode(&record.body, 1).unwrap(), record }).unwrap();
                 assert!(store.queue.durable(accepted.receipt.sequence).await);
             }

@@ -43,14 +43,14 @@ impl Key {
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Record {
+pub(crate) struct RequestRecord {
     pub receipt: Receipt,
     pub headers: Headers,
     #[serde(skip)]
     pub body: Bytes,
 }
 
-impl Record {
+impl RequestRecord {
     /// What it counts towards the size of the log.
     pub fn charged_bytes(&self) -> usize {
         OVERHEAD_BYTES + header_bytes(&self.headers) + self.body.len()

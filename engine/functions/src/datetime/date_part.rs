@@ -22,7 +22,7 @@ pub(crate) const DOC: &str = "A part of a time: YEAR, QUARTER, MONTH, WEEK (ISO)
 
 /// A field that can be extracted from a time.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Part {
+enum TimePart {
     Unit(Unit),
     IsoYear,
     DayOfYear,
@@ -34,7 +34,7 @@ enum Part {
     Julian,
 }
 
-impl Part {
+impl TimePart {
     fn parse(text: &str) -> Option<Self> {
         // EXTRACT('year' FROM …) passes the name with its quotes.
         let text = text.trim_matches(['\'', '"']);
@@ -68,30 +68,30 @@ enum Value {
 use Value::{Fraction, Whole};
 
 /// Parts of a time of day, or of the time of an interval; `hours` may exceed a day.
-fn of_time(part: Part, time_us: i64) -> Option<Value> {
+fn of_time(part: TimePart, time_us: i64) -> Option<Value> {
     Some(match part {
-        Part::Unit(Unit::Hour) => Whole(time_us / HOUR_US),
-        Part::Unit(Unit::Minute) => Whole(time_us % HOUR_US / MINUTE_US),
-        Part::Unit(Unit::Second) => Fraction((time_us % MINUTE_US) as f64 / 1e6),
-        Part::Unit(Unit::Millisecond) => Fraction((time_us % MINUTE_US) as f64 / 1e3),
-        Part::Unit(Unit::Microsecond) => Whole(time_us % MINUTE_US),
-        Part::Unit(Unit::Nanosecond) => Whole(time_us % MINUTE_US * 1000),
+        TimePart::Unit(Unit::Hour) => Whole(time_us / HOUR_US),
+        TimePart::Unit(Unit::Minute) => Whole(time_us % HOUR_US / MINUTE_US),
+        TimePart::Unit(Unit::Second) => Fraction((time_us % MINUTE_US) as f64 / 1e6),
+        TimePart::Unit(Unit::Millisecond) => Fraction((time_us % MINUTE_US) as f64 / 1e3),
+        TimePart::Unit(Unit::Microsecond) => Whole(time_us % MINUTE_US),
+        TimePart::Unit(Unit::Nanosecond) => Whole(time_us % MINUTE_US * 1000),
         _ => return None,
     })
 }
 
 /// Extracts a field from a local time, given in µs since 1970.
-fn of_timestamp(part: Part, time_us: i64) -> Option<Value> {
+fn of_timestamp(part: TimePart, time_us: i64) -> Option<Value> {
     if let Some(value) = of_time(part, time_us.rem_euclid(DAY_US)) {
         return Some(value);
     }
-    if part == Part::Epoch {
+    if part == TimePart::Epoch {
         return Some(Fraction(time_us as f64 / 1e6));
     }
 
     let days = time_us.div_euclid(DAY_US);
     // 1970-01-01 is day 2440588.
-    if part == Part::Julian {
+    if part == TimePart::Julian {
         return Some(Fraction((days + 2_440_588) as f64 + time_us.rem_euclid(DAY_US) as f64 / DAY_US as f64));
     }
 
@@ -100,32 +100,32 @@ fn of_timestamp(part: Part, time_us: i64) -> Option<Value> {
     let counted = |length: i64| if year > 0 { (year + length - 1) / length } else { -((length - year) / length) };
 
     Some(Whole(match part {
-        Part::Unit(Unit::Year) => {
+        TimePart::Unit(Unit::Year) => {
             if year > 0 {
                 year
             } else {
                 year - 1
             }
         }
-        Part::Unit(Unit::Quarter) => (month + 2) / 3,
-        Part::Unit(Unit::Month) => month,
-        Part::Unit(Unit::Week) => iso_week(days).1,
-        Part::Unit(Unit::Day) => day,
-        Part::Unit(Unit::Decade) => year.div_euclid(10),
-        Part::Unit(Unit::Century) => counted(100),
-        Part::Unit(Unit::Millennium) => counted(1000),
-        Part::IsoYear => match iso_week(days).0 {
+        TimePart::Unit(Unit::Quarter) => (month + 2) / 3,
+        TimePart::Unit(Unit::Month) => month,
+        TimePart::Unit(Unit::Week) => iso_week(days).1,
+        TimePart::Unit(Unit::Day) => day,
+        TimePart::Unit(Unit::Decade) => year.div_euclid(10),
+        TimePart::Unit(Unit::Century) => counted(100),
+        TimePart::Unit(Unit::Millennium) => counted(1000),
+        TimePart::IsoYear => match iso_week(days).0 {
             year @ 1.. => year,
             year => year - 1,
         },
-        Part::DayOfYear => day_of_year(days),
-        Part::DayOfWeek => weekday(days),
-        Part::IsoDayOfWeek => (weekday(days) + 6) % 7 + 1,
+        TimePart::DayOfYear => day_of_year(days),
+        TimePart::DayOfWeek => weekday(days),
+        TimePart::IsoDayOfWeek => (weekday(days) + 6) % 7 + 1,
         _ => return None,
     }))
 }
 
-fn of_interval(part: Part, span: IntervalMonthDayNano) -> Option<Value> {
+fn of_interval(part: TimePart, span: IntervalMonthDayNano) -> Option<Value> {
     let months = i64::from(span.months);
     let days = i64::from(span.days);
     let time_us = span.nanoseconds / 1000;
@@ -135,25 +135,25 @@ fn of_interval(part: Part, span: IntervalMonthDayNano) -> Option<Value> {
 
     Some(Whole(match part {
         // A year has 365.25 days here, a month 30.
-        Part::Epoch => {
+        TimePart::Epoch => {
             let day_quarters = (months / 12) * 1461 + (months % 12) * 120 + days * 4;
             return Some(Fraction((day_quarters * 21_600) as f64 + time_us as f64 / 1e6));
         }
-        Part::Unit(Unit::Day) => days,
-        Part::Unit(Unit::Month) => months % 12,
-        Part::Unit(Unit::Quarter) => months % 12 / 3 + 1,
-        Part::Unit(Unit::Year) => months / 12,
-        Part::Unit(Unit::Decade) => months / 120,
-        Part::Unit(Unit::Century) => months / 1200,
-        Part::Unit(Unit::Millennium) => months / 12_000,
+        TimePart::Unit(Unit::Day) => days,
+        TimePart::Unit(Unit::Month) => months % 12,
+        TimePart::Unit(Unit::Quarter) => months % 12 / 3 + 1,
+        TimePart::Unit(Unit::Year) => months / 12,
+        TimePart::Unit(Unit::Decade) => months / 120,
+        TimePart::Unit(Unit::Century) => months / 1200,
+        TimePart::Unit(Unit::Millennium) => months / 12_000,
         _ => return None,
     }))
 }
 
 /// The difference of two times.
-fn of_duration(part: Part, duration_us: i64) -> Option<Value> {
+fn of_duration(part: TimePart, duration_us: i64) -> Option<Value> {
     let days = i32::try_from(duration_us / DAY_US).ok()?;
-    if part == Part::Epoch {
+    if part == TimePart::Epoch {
         return Some(Fraction(duration_us as f64 / 1e6));
     }
     of_interval(part, IntervalMonthDayNano { months: 0, days, nanoseconds: duration_us % DAY_US * 1000 })
@@ -171,14 +171,14 @@ impl DatePart {
     }
 }
 
-fn part_of(value: Option<&ScalarValue>) -> Result<Part> {
+fn part_of(value: Option<&ScalarValue>) -> Result<TimePart> {
     let hint = "for example, EXTRACT(HOUR FROM time); the parts are YEAR, QUARTER, MONTH, WEEK, DAY, HOUR, MINUTE, SECOND, DOW, \
          ISODOW, DOY, EPOCH, ISOYEAR, DECADE, CENTURY, MILLENNIUM, JULIAN, MILLISECOND and MICROSECOND";
     let Some(text) = value.and_then(|value| value.try_as_str().flatten()) else {
         return Err(error_with_hint(Code::InvalidArgument, "date_part: the part must be a string literal", hint));
     };
 
-    Part::parse(text).ok_or_else(|| {
+    TimePart::parse(text).ok_or_else(|| {
         let shown: String = text.chars().take(80).collect();
         error_with_hint(Code::InvalidArgument, format!("date_part: unknown part '{shown}'"), hint)
     })
@@ -283,7 +283,7 @@ impl ScalarUDFImpl for DatePart {
                 values(times.as_primitive::<Date32Type>(), &kind, |day| found(of_timestamp(part, i64::from(day) * DAY_US)))?
             }
             DataType::Time64(_) => values(times.as_primitive::<Time64MicrosecondType>(), &kind, |time| {
-                found(if part == Part::Epoch { Some(Fraction(time as f64 / SECOND_US as f64)) } else { of_time(part, time) })
+                found(if part == TimePart::Epoch { Some(Fraction(time as f64 / SECOND_US as f64)) } else { of_time(part, time) })
             })?,
             DataType::Interval(_) => {
                 values(times.as_primitive::<IntervalMonthDayNanoType>(), &kind, |span| found(of_interval(part, span)))?

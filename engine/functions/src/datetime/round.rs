@@ -85,14 +85,14 @@ pub(crate) const FUNCTIONS: &[Function] = &[
 
 /// The spacing of boundaries.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Step {
+enum RoundingStep {
     /// A fixed number of µs from a start.
     Fixed { step_us: i64, start_us: i64 },
     /// A number of months, counted from January of year 0.
     Months { step: i64, start: i64 },
 }
 
-impl Step {
+impl RoundingStep {
     /// Weeks begin on `first_weekday`.
     fn of(unit: Unit, first_weekday: i64) -> Self {
         let fixed = |step_us| Self::Fixed { step_us, start_us: 0 };
@@ -157,11 +157,11 @@ fn out_of_range() -> DataFusionError {
 struct Steps<'u> {
     function: &'static str,
     first_weekday: i64,
-    last: Option<(&'u str, Step)>,
+    last: Option<(&'u str, RoundingStep)>,
 }
 
 impl<'u> Steps<'u> {
-    fn get(&mut self, text: &'u str) -> Result<Step> {
+    fn get(&mut self, text: &'u str) -> Result<RoundingStep> {
         if let Some((known, step)) = self.last
             && known == text
         {
@@ -169,7 +169,7 @@ impl<'u> Steps<'u> {
         }
 
         let unit = Unit::parse(text).ok_or_else(|| no_unit(self.function, text))?;
-        let step = Step::of(unit, self.first_weekday);
+        let step = RoundingStep::of(unit, self.first_weekday);
         self.last = Some((text, step));
         Ok(step)
     }
@@ -265,14 +265,14 @@ mod tests {
             ("CENTURY", "2001-01-01T00:00:00Z", "2101-01-01T00:00:00Z"),
             ("millennium", "2001-01-01T00:00:00Z", "3001-01-01T00:00:00Z"),
         ] {
-            let parsed = Step::of(Unit::parse(unit).unwrap(), SUNDAY);
+            let parsed = RoundingStep::of(Unit::parse(unit).unwrap(), SUNDAY);
             assert_eq!(parsed.round(time, false), Some(us(floor)), "{unit}");
             assert_eq!(parsed.round(time, true), Some(us(ceil)), "{unit}");
             assert_eq!(parsed.round(us(floor), true), Some(us(floor)), "{unit}");
         }
 
-        assert_eq!(Step::of(Unit::Year, SUNDAY).round(-1, false), Some(us("1969-01-01T00:00:00Z")));
-        assert_eq!(Step::of(Unit::Second, SUNDAY).round(i64::MIN, false), None);
+        assert_eq!(RoundingStep::of(Unit::Year, SUNDAY).round(-1, false), Some(us("1969-01-01T00:00:00Z")));
+        assert_eq!(RoundingStep::of(Unit::Second, SUNDAY).round(i64::MIN, false), None);
         assert_eq!(Unit::parse("FORTNIGHT"), None);
     }
 
@@ -281,7 +281,7 @@ mod tests {
         fn a_time_lies_between_its_boundaries(seconds in -60_000_000_000i64..200_000_000_000, micros in 0i64..SECOND_US) {
             let time = seconds * SECOND_US + micros;
             for unit in ["SECOND", "HOUR", "DAY", "WEEK", "MONTH", "QUARTER", "YEAR", "DECADE", "CENTURY", "MILLENNIUM"] {
-                let parsed = Step::of(Unit::parse(unit).unwrap(), SUNDAY);
+                let parsed = RoundingStep::of(Unit::parse(unit).unwrap(), SUNDAY);
                 let floor = parsed.round(time, false).unwrap();
                 let ceil = parsed.round(time, true).unwrap();
                 prop_assert!(floor <= time && time <= ceil, "{}", unit);

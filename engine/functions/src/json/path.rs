@@ -13,7 +13,7 @@ use crate::rows::ELEMENT_BYTES;
 
 /// One step. Negative indexes count from the end.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Step {
+enum PathStep {
     Field(String),
     Index(i64),
     Indexes(Vec<i64>),
@@ -27,7 +27,7 @@ enum Step {
 /// A parsed path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Path {
-    steps: Vec<Step>,
+    steps: Vec<PathStep>,
     pub is_lax: bool,
 }
 
@@ -47,12 +47,12 @@ impl Path {
 
     /// The value at this path.
     pub(super) fn follow<'v>(&self, call: &Call<'_>, root: &'v Value<'v>) -> Result<Option<Cow<'v, Value<'v>>>> {
-        let single = self.steps.iter().take_while(|step| matches!(step, Step::Field(_) | Step::Index(_))).count();
+        let single = self.steps.iter().take_while(|step| matches!(step, PathStep::Field(_) | PathStep::Index(_))).count();
         let (head, tail) = self.steps.split_at(single);
         let start = head.iter().try_fold(root, |value, step| step.one(value));
         let Some(first) = tail.first() else { return Ok(start.map(Cow::Borrowed)) };
 
-        let start = start.filter(|value| value.is_array() || matches!(first, Step::Children | Step::Descendants));
+        let start = start.filter(|value| value.is_array() || matches!(first, PathStep::Children | PathStep::Descendants));
         if start.is_none() && !self.is_lax {
             return Ok(None);
         }
@@ -76,12 +76,12 @@ impl Path {
     }
 }
 
-fn steps(text: &str) -> Option<Vec<Step>> {
+fn steps(text: &str) -> Option<Vec<PathStep>> {
     let mut rest = text.strip_prefix('$')?;
     let mut steps = Vec::new();
     while !rest.is_empty() {
         if rest.starts_with("..") {
-            steps.push(Step::Descendants);
+            steps.push(PathStep::Descendants);
             rest = &rest[1..];
         }
 
@@ -96,7 +96,7 @@ fn steps(text: &str) -> Option<Vec<Step>> {
             if name.is_empty() || name.contains(['(', '?', '@']) {
                 return None;
             }
-            steps.push(if written == "*" { Step::Children } else { Step::Field(name.to_owned()) });
+            steps.push(if written == "*" { PathStep::Children } else { PathStep::Field(name.to_owned()) });
             rest = after;
         }
     }
@@ -104,22 +104,22 @@ fn steps(text: &str) -> Option<Vec<Step>> {
     Some(steps)
 }
 
-fn in_brackets(text: &str) -> Option<Step> {
+fn in_brackets(text: &str) -> Option<PathStep> {
     if let Some(name) = ['\'', '"'].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote)) {
-        return Some(Step::Field(name.to_owned()));
+        return Some(PathStep::Field(name.to_owned()));
     }
 
     let number = |text: &str| text.trim().parse().ok();
     let bound = |text: &str, default| if text.trim().is_empty() { Some(default) } else { number(text) };
     Some(match text.split_once(':') {
-        Some((from, to)) => Step::Slice(bound(from, 0)?, bound(to, i64::MAX)?),
-        None if text.trim() == "*" => Step::Children,
-        None if text.contains(',') => Step::Indexes(text.split(',').map(number).collect::<Option<_>>()?),
-        None => Step::Index(number(text)?),
+        Some((from, to)) => PathStep::Slice(bound(from, 0)?, bound(to, i64::MAX)?),
+        None if text.trim() == "*" => PathStep::Children,
+        None if text.contains(',') => PathStep::Indexes(text.split(',').map(number).collect::<Option<_>>()?),
+        None => PathStep::Index(number(text)?),
     })
 }
 
-impl Step {
+impl PathStep {
     fn one<'v>(&self, value: &'v Value<'v>) -> Option<&'v Value<'v>> {
         match self {
             Self::Field(name) => value.as_object()?.get(name.as_str()),

@@ -80,7 +80,7 @@ fn rescaled(unscaled: i128, from: usize, to: usize) -> i128 {
 
 /// A pattern element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Part {
+enum PatternPart {
     /// `9`, or `0` where zeros are shown.
     Digit {
         zero: bool,
@@ -99,7 +99,7 @@ enum Part {
 /// A parsed pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NumberPattern {
-    parts: Vec<Part>,
+    parts: Vec<PatternPart>,
     /// `FM`: no leading blanks and no trailing zeros in the fraction.
     fill: bool,
     whole_digits: usize,
@@ -132,25 +132,25 @@ impl NumberPattern {
                     taken = 2;
                 }
                 ("MI", _) => {
-                    read.parts.push(Part::Minus);
+                    read.parts.push(PatternPart::Minus);
                     taken = 2;
                 }
                 ("PR", _) => {
-                    read.parts.push(Part::Brackets);
+                    read.parts.push(PatternPart::Brackets);
                     taken = 2;
                 }
                 (_, '9' | '0') => {
-                    read.parts.push(Part::Digit { zero: ch == '0' });
+                    read.parts.push(PatternPart::Digit { zero: ch == '0' });
                     *(if has_point { &mut read.fraction_digits } else { &mut read.whole_digits }) += 1;
                 }
                 (_, '.' | 'D' | 'd') if has_point => return Err(refuse("more than one decimal point")),
                 (_, '.' | 'D' | 'd') => {
                     has_point = true;
-                    read.parts.push(Part::Point);
+                    read.parts.push(PatternPart::Point);
                 }
-                (_, ',' | 'G' | 'g') => read.parts.push(Part::Group),
-                (_, 'S' | 's') => read.parts.push(Part::Sign),
-                (_, ' ' | '$' | '%' | '-' | '/' | ':' | '(' | ')') => read.parts.push(Part::Literal(ch)),
+                (_, ',' | 'G' | 'g') => read.parts.push(PatternPart::Group),
+                (_, 'S' | 's') => read.parts.push(PatternPart::Sign),
+                (_, ' ' | '$' | '%' | '-' | '/' | ':' | '(' | ')') => read.parts.push(PatternPart::Literal(ch)),
                 _ => return Err(refuse(&format!("unknown character '{ch}'"))),
             }
 
@@ -186,9 +186,9 @@ impl NumberPattern {
 
         // Digits left of `from` are blank: the number has no digit there, and no 0 in the pattern forces one.
         let leading = self.whole_digits.saturating_sub(whole.len());
-        let is_digit = |part: &&Part| matches!(part, Part::Digit { .. });
+        let is_digit = |part: &&PatternPart| matches!(part, PatternPart::Digit { .. });
         let first_zero =
-            self.parts.iter().filter(is_digit).take(self.whole_digits).position(|p| *p == Part::Digit { zero: true });
+            self.parts.iter().filter(is_digit).take(self.whole_digits).position(|p| *p == PatternPart::Digit { zero: true });
 
         let mut from = first_zero.map_or(leading, |zero| zero.min(leading));
         if from == self.whole_digits && self.whole_digits > 0 && self.fraction_digits == 0 {
@@ -196,15 +196,16 @@ impl NumberPattern {
         }
 
         // With FM, a 9 after the point shows no trailing zero.
-        let behind: Vec<&Part> = self.parts.iter().filter(is_digit).skip(self.whole_digits).collect();
-        let forced = behind.iter().rposition(|part| **part == Part::Digit { zero: true });
+        let behind: Vec<&PatternPart> = self.parts.iter().filter(is_digit).skip(self.whole_digits).collect();
+        let forced = behind.iter().rposition(|part| **part == PatternPart::Digit { zero: true });
         let kept = if self.fill {
             fraction.trim_end_matches('0').len().max(forced.map_or(0, |at| at + 1))
         } else {
             self.fraction_digits
         };
 
-        let has_own_sign = self.parts.iter().any(|part| matches!(part, Part::Sign | Part::Minus | Part::Brackets));
+        let has_own_sign =
+            self.parts.iter().any(|part| matches!(part, PatternPart::Sign | PatternPart::Minus | PatternPart::Brackets));
         let mut sign_is_due = !has_own_sign;
         let start = out.len();
 
@@ -219,7 +220,7 @@ impl NumberPattern {
         let mut behind_point = false;
         for part in &self.parts {
             match part {
-                Part::Digit { .. } if behind_point => {
+                PatternPart::Digit { .. } if behind_point => {
                     if overflows {
                         out.push('#');
                     } else if at_fraction < kept {
@@ -227,7 +228,7 @@ impl NumberPattern {
                     }
                     at_fraction += 1;
                 }
-                Part::Digit { .. } => {
+                PatternPart::Digit { .. } => {
                     if overflows || at_whole >= from {
                         if std::mem::take(&mut sign_is_due) {
                             put_sign(out);
@@ -243,25 +244,25 @@ impl NumberPattern {
 
                     at_whole += 1;
                 }
-                Part::Group => {
+                PatternPart::Group => {
                     if overflows || at_whole > from {
                         out.push(',');
                     } else if !self.fill {
                         out.push(' ');
                     }
                 }
-                Part::Point => {
+                PatternPart::Point => {
                     if std::mem::take(&mut sign_is_due) {
                         put_sign(out);
                     }
                     behind_point = true;
                     out.push('.');
                 }
-                Part::Sign => out.push(if negative { '-' } else { '+' }),
-                Part::Minus if negative => out.push('-'),
-                Part::Minus if !self.fill => out.push(' '),
-                Part::Minus => {}
-                Part::Brackets => {
+                PatternPart::Sign => out.push(if negative { '-' } else { '+' }),
+                PatternPart::Minus if negative => out.push('-'),
+                PatternPart::Minus if !self.fill => out.push(' '),
+                PatternPart::Minus => {}
+                PatternPart::Brackets => {
                     let (open, close) = if negative { ('<', '>') } else { (' ', ' ') };
                     if negative || !self.fill {
                         let at = out[start..].find(|ch| ch != ' ').map_or(out.len(), |at| start + at);
@@ -269,7 +270,7 @@ impl NumberPattern {
                         out.push(close);
                     }
                 }
-                Part::Literal(ch) => out.push(*ch),
+                PatternPart::Literal(ch) => out.push(*ch),
             }
         }
     }

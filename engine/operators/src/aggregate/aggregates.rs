@@ -15,7 +15,7 @@ use super::evaluate::{Evaluated, Evaluation};
 use super::migrate::Gaps;
 use super::numbers::in_group;
 use super::sets::{DistinctSet, Multiset, SketchSet};
-use super::state::{HANDLE_BYTES, Locals, Part, StateKind, WeightSlice};
+use super::state::{HANDLE_BYTES, Locals, MultisetPart, StateKind, WeightSlice};
 use super::value::{Handle, Values};
 use crate::SLICE_ROWS;
 use crate::batch::{DeltaBatch, Weights};
@@ -712,14 +712,16 @@ impl Aggregates {
                         made.clear();
 
                         match part {
-                            Part::First | Part::Last => self.multisets[set].end(shard, id, part == Part::Last, &mut made),
-                            Part::All => self.multisets[set].all(shard, id, &mut made),
-                            Part::Rank(_) | Part::Mode => {
+                            MultisetPart::First | MultisetPart::Last => {
+                                self.multisets[set].end(shard, id, part == MultisetPart::Last, &mut made)
+                            }
+                            MultisetPart::All => self.multisets[set].all(shard, id, &mut made),
+                            MultisetPart::Rank(_) | MultisetPart::Mode => {
                                 let mut cursor = Cursor::read(&slot[at..]);
                                 made.extend_from_slice(Values::bytes(shard.point(self.values.table, 0), &old));
                                 let rows = shard.ordered(self.multisets[set].table);
                                 match part {
-                                    Part::Rank(rank) => cursor.seek_rank(rows, id, rank, &mut made),
+                                    MultisetPart::Rank(rank) => cursor.seek_rank(rows, id, rank, &mut made),
                                     _ => cursor.seek_mode(rows, id, &mut made),
                                 }
                                 cursor.write(&mut shard.point(groups, self.width + self.extra).value_mut(*record)[at..]);

@@ -10,7 +10,7 @@ use super::call::{AggregateCall, AggregateFunction, plain};
 use super::cursor::Rank;
 use super::evaluate::Evaluation;
 use super::sets::{DistinctSet, LANES_MAX, Multiset, SketchSet};
-use super::state::{Part, StateKind};
+use super::state::{MultisetPart, StateKind};
 use super::statistic::Statistic;
 use crate::error::{Code, Diagnostic, Result};
 use crate::key::RowCodec;
@@ -102,7 +102,10 @@ impl Aggregates {
             self.state(StateKind::Best { order, last }, source)
         } else {
             let set = self.multiset(columns, source, tables)?;
-            self.state(StateKind::SetValue { set, part: if last { Part::Last } else { Part::First } }, Source::default())
+            self.state(
+                StateKind::SetValue { set, part: if last { MultisetPart::Last } else { MultisetPart::First } },
+                Source::default(),
+            )
         };
         Ok(Evaluation::Row { handle, codec, result })
     }
@@ -124,11 +127,11 @@ impl Aggregates {
                 let set = self.multiset(order, Source { frequency: call.args.get(1).copied(), ..present }, tables)?;
                 let mut read = |part| self.state(StateKind::SetValue { set, part }, Source::default());
                 if statistic == Statistic::Mode {
-                    return Ok(Evaluation::Row { handle: read(Part::Mode), codec, result });
+                    return Ok(Evaluation::Row { handle: read(MultisetPart::Mode), codec, result });
                 }
                 let rank = Rank { fraction: call.fraction(), is_discrete: statistic == Statistic::PercentileDisc };
                 let is_median = statistic == Statistic::Median;
-                Evaluation::Percentile { handle: read(Part::Rank(rank)), codec, result, rank, is_median }
+                Evaluation::Percentile { handle: read(MultisetPart::Rank(rank)), codec, result, rank, is_median }
             }
             Statistic::BitAnd | Statistic::BitOr | Statistic::BitXor => {
                 let is_set: fn(i64, i64) -> bool = match statistic {
@@ -339,7 +342,7 @@ impl Aggregates {
         let order: Vec<_> = call.order_by.iter().copied().chain([(column, ASCENDING)]).collect();
         let codec = self.codec(&order)?;
         let set = self.multiset(order, source, tables)?;
-        let handle = self.state(StateKind::SetValue { set, part: Part::All }, Source::default());
+        let handle = self.state(StateKind::SetValue { set, part: MultisetPart::All }, Source::default());
         let once = call.distinct;
 
         Ok(match (call.function, call.output.data_type()) {

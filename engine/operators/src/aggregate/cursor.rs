@@ -15,7 +15,7 @@ use tiderace_storage::{OrderedTable, RecordRef, Shard, TableId};
 use super::arithmetic::numeric::array;
 use super::arithmetic::percentile::{continuous_position, discrete_position};
 use super::sets::Multiset;
-use super::state::{HANDLE_BYTES, Part, WeightSlice, each_row};
+use super::state::{HANDLE_BYTES, MultisetPart, WeightSlice, each_row};
 use super::value::{Handle, Values};
 use crate::state::Rows;
 
@@ -126,7 +126,7 @@ pub(super) struct Added<'a> {
 
 impl Added<'_> {
     /// Updates the cursor at offset `at` of each group.
-    pub(super) fn update_cursors(&self, shard: &mut Shard, part: Part, at: usize, values: &mut Values) {
+    pub(super) fn update_cursors(&self, shard: &mut Shard, part: MultisetPart, at: usize, values: &mut Values) {
         let table = shard.point(self.table.0, self.table.1);
         let states = self.groups.iter().map(|group| &table.value(*group)[at..]);
         let (mut handles, mut cursors): (Vec<Handle>, Vec<Cursor>) =
@@ -142,7 +142,7 @@ impl Added<'_> {
             return;
         }
 
-        if part == Part::Mode {
+        if part == MultisetPart::Mode {
             let modes = self.modes(shard.ordered(self.set.table), &known, &mut cursors);
             for (group, mode) in modes.into_iter().enumerate().filter(|(group, mode)| *mode != known.row(*group)) {
                 values.group_hash = Some(shard.point(self.table.0, self.table.1).hash(self.groups[group]));

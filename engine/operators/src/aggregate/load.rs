@@ -11,7 +11,7 @@ use super::cursor::neighbours;
 use super::numbers::in_group;
 use super::sets::id_keys;
 use super::sketch::REGISTERS;
-use super::state::{HANDLE_BYTES, Part, StateKind};
+use super::state::{HANDLE_BYTES, MultisetPart, StateKind};
 use super::value::Values;
 use crate::error::Result;
 use crate::key::Keys;
@@ -161,7 +161,7 @@ impl Aggregates {
                 let first = id.to_be_bytes();
                 let end = (id + 1).to_be_bytes();
                 let value = Values::bytes(loader.cx.shard.point(self.values.table, 0), &slot[state.at..]);
-                if removes || part == Part::All || part.has_cursor() && value.is_empty() {
+                if removes || part == MultisetPart::All || part.has_cursor() && value.is_empty() {
                     loader.range(table, &first, &end, usize::MAX);
                     continue;
                 }
@@ -169,7 +169,7 @@ impl Aggregates {
                 from.clear();
                 from.extend_from_slice(&first);
                 let mut blocks = 2;
-                if let Part::Rank(_) = part {
+                if let MultisetPart::Rank(_) = part {
                     // The cursor may move either way.
                     from.extend_from_slice(neighbours(value)[0]);
                     if let Some(before) = loader.cx.shard.ordered(table).block_before(&from) {

@@ -42,14 +42,14 @@ pub(crate) enum StateKind {
     /// How many entries of a multiset have a negative weight.
     NegativeRows(usize),
     /// A result computed from a multiset when the group settles: a handle into the value table.
-    SetValue { set: usize, part: Part },
+    SetValue { set: usize, part: MultisetPart },
     /// An estimate computed from a sketch when the group settles.
     Estimate(usize),
 }
 
 /// What is read from a multiset.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Part {
+pub(crate) enum MultisetPart {
     First,
     Last,
     All,
@@ -57,7 +57,7 @@ pub(crate) enum Part {
     Mode,
 }
 
-impl Part {
+impl MultisetPart {
     /// Whether a [cursor](super::cursor) follows the handle.
     pub(crate) fn has_cursor(self) -> bool {
         matches!(self, Self::Rank(_) | Self::Mode)

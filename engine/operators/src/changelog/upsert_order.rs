@@ -275,9 +275,9 @@ mod tests {
     const SETTLED_S: u32 = READ_S + MARGIN_S as u32;
 
     /// The key, the partition, the timestamp, `+`, `-` or `~` for an update that omits a value, and `complete_s`.
-    type Record = (i64, u64, i64, char, u32);
+    type UpsertRecord = (i64, u64, i64, char, u32);
 
-    fn batch((key, partition, time_ms, kind, complete_s): Record) -> DeltaBatch {
+    fn batch((key, partition, time_ms, kind, complete_s): UpsertRecord) -> DeltaBatch {
         let mut stamp = RecordStamp::default();
         stamp.partition = partition;
         stamp.time_ms = time_ms;
@@ -294,7 +294,7 @@ mod tests {
     }
 
     /// Gives each record an epoch. Returns whether the last one has passed, and the number of stored keys.
-    fn run(records: &[Record]) -> Result<(bool, usize), Code> {
+    fn run(records: &[UpsertRecord]) -> Result<(bool, usize), Code> {
         let plan = UpsertOrderPlan::new("t".into(), batch(records[0]).rows.schema(), vec![0], 1, Consistency::Strict);
         let mut operator = UpsertOrder::new(&plan, NodeId(0)).unwrap();
         let shard = &mut Shard::new(ShardOptions { budget_bytes: 8 << 20 });

@@ -8,9 +8,9 @@ const TRACE_BYTES_MAX: usize = 16 << 20;
 
 /// The steps so far, each with its name and the plan after it. The default records nothing.
 #[derive(Default)]
-pub(crate) struct Trace(Option<RefCell<Vec<Step>>>);
+pub(crate) struct Trace(Option<RefCell<Vec<TraceStep>>>);
 
-struct Step {
+struct TraceStep {
     name: String,
     /// `None` if the step changed nothing.
     plan: Option<String>,
@@ -43,7 +43,7 @@ impl Trace {
 
         let plan = Some(plan.to_string()).filter(|plan| Some(plan) != steps.iter().rev().find_map(|step| step.plan.as_ref()));
         if plan.is_some() || lists_unchanged {
-            steps.push(Step { name: name.to_owned(), total_bytes: bytes + plan.as_ref().map_or(0, String::len), plan });
+            steps.push(TraceStep { name: name.to_owned(), total_bytes: bytes + plan.as_ref().map_or(0, String::len), plan });
         }
     }
 

@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::stream::join::order::{Inputs, JoinOrder, JoinedInput, Paths, Step, Strategies, members};
+use crate::stream::join::order::{Inputs, JoinOrder, JoinStep, JoinedInput, Paths, Strategies, members};
 
 /// For each region of `new` that has a choice, by position: the joins of its predecessor whose inputs it still has. Also the
 /// strategy of each that has a predecessor.
-pub(super) fn stored_joins(new: &[JoinOrder], old: &[JoinOrder]) -> (BTreeMap<usize, Vec<Step>>, Strategies) {
+pub(super) fn stored_joins(new: &[JoinOrder], old: &[JoinOrder]) -> (BTreeMap<usize, Vec<JoinStep>>, Strategies) {
     let mut candidates = Vec::new();
     for (at, own) in new.iter().enumerate() {
         for (from, stored) in old.iter().enumerate() {

@@ -17,7 +17,7 @@ use crate::settings::roles::is_secret;
 use crate::settings::version::PlanVersion;
 use crate::stream::aggregate::group::split_distincts;
 use crate::stream::io::prefilter::Prefilter;
-use crate::stream::join::order::{Step, Strategies};
+use crate::stream::join::order::{JoinStep, Strategies};
 use crate::stream::phrase::digest;
 use crate::user_functions::modules::Modules;
 
@@ -57,7 +57,7 @@ pub(super) struct JobRecord {
     join_keys: BTreeMap<usize, Vec<usize>>,
     /// The order of each region of three or more joined inputs, by its position among the regions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    join_orders: BTreeMap<usize, Vec<Step>>,
+    join_orders: BTreeMap<usize, Vec<JoinStep>>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     join_strategies: Strategies,
     /// Which rows of a changelog are stored, by table.

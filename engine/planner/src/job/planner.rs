@@ -18,7 +18,7 @@ use crate::settings::edition::Edition;
 use crate::settings::version::PlanVersion;
 use crate::stream::io::changelog::TableChecks;
 use crate::stream::io::prefilter::Prefilter;
-use crate::stream::join::order::{Step, Strategies};
+use crate::stream::join::order::{JoinStep, Strategies};
 use crate::stream::program::{Program, WrapSource};
 use crate::user_functions::Provided;
 use crate::user_functions::modules::Modules;
@@ -55,7 +55,7 @@ pub(crate) struct Inherited {
     /// The order of a join's keys, by its position among the joins.
     pub join_keys: BTreeMap<usize, Vec<usize>>,
     /// The joins that a region must have, by its position among the regions.
-    pub join_orders: BTreeMap<usize, Vec<Step>>,
+    pub join_orders: BTreeMap<usize, Vec<JoinStep>>,
     pub join_strategies: Strategies,
     /// The sizes of tables at a job's first start. Only the orders that follow from them are stored.
     pub table_rows: BTreeMap<String, u64>,

@@ -39,7 +39,7 @@ use crate::time::Zone;
 use crate::workarounds::{declared_not_null, empty_subquery, scalar_calls, unnest_keys};
 
 /// A named rewrite.
-enum Step {
+enum RewriteStep {
     /// Of a syntax tree.
     Syntax { name: &'static str, phase: Phase, scope: Scope, run: fn(&mut Query, &Context<'_>) -> Result<()> },
     /// Of a logical plan.
@@ -64,10 +64,10 @@ enum Scope {
 }
 
 #[rustfmt::skip]
-const PASSES: &[Step] = {
+const PASSES: &[RewriteStep] = {
     use Phase::{Analysis, Functions, Names, Optimization};
     use Scope::{All, Batch, Jobs};
-    use Step::{Pass, Syntax};
+    use RewriteStep::{Pass, Syntax};
 
     &[
         Syntax { name: "split_group_keys", phase: Functions, scope: All, run: split_group_keys },
@@ -181,7 +181,7 @@ impl Context<'_> {
     /// Runs the passes of one phase over a syntax tree.
     pub(crate) fn rewrite(&self, wanted: Phase, query: &mut Query) -> Result<()> {
         for step in PASSES {
-            if let Step::Syntax { name, phase, scope, run } = step
+            if let RewriteStep::Syntax { name, phase, scope, run } = step
                 && *phase == wanted
                 && self.includes(*scope)
             {
@@ -196,7 +196,7 @@ impl Context<'_> {
     /// Runs the passes of one phase over a logical plan.
     pub(crate) fn run(&self, wanted: Phase, mut plan: LogicalPlan) -> Result<LogicalPlan> {
         for step in PASSES {
-            if let Step::Pass { name, phase, scope, run } = step
+            if let RewriteStep::Pass { name, phase, scope, run } = step
                 && *phase == wanted
                 && self.includes(*scope)
             {

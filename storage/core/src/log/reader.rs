@@ -14,7 +14,7 @@ const LIST_ATTEMPTS_MAX: usize = 8;
 
 /// The record at a position.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Step {
+pub(super) struct ReaderStep {
     /// The payload, in the reader's buffer.
     pub(super) payload: Range<usize>,
     pub(super) is_control: bool,
@@ -57,7 +57,7 @@ impl<D: Device> Reader<D> {
     }
 
     /// The record at a position; `None` when there is no valid one (yet).
-    pub(super) fn step(&mut self, position: u64) -> Result<Option<Step>, LogError> {
+    pub(super) fn step(&mut self, position: u64) -> Result<Option<ReaderStep>, LogError> {
         if self.segment.as_ref().is_some_and(|s| s.header.base <= position) {
             match self.try_step(position) {
                 Ok(None) | Err(LogError::Device(DeviceError::NotFound { .. })) => {}
@@ -122,7 +122,7 @@ impl<D: Device> Reader<D> {
         }
     }
 
-    fn try_step(&mut self, position: u64) -> Result<Option<Step>, LogError> {
+    fn try_step(&mut self, position: u64) -> Result<Option<ReaderStep>, LogError> {
         let Some(salt) = self.segment.as_ref().map(|s| s.header.salt) else { return Ok(None) };
         self.fill(position, RECORD_HEADER_BYTES)?;
         let Some(length) = length_at(self.window(position), salt, position) else { return Ok(None) };
@@ -136,7 +136,7 @@ impl<D: Device> Reader<D> {
         let Some(record) = record_at(self.window(position), salt, position) else { return Ok(None) };
         let start = (position - self.buffer_at) as usize + RECORD_HEADER_BYTES;
 
-        Ok(Some(Step {
+        Ok(Some(ReaderStep {
             payload: start..start + record.payload.len(),
             is_control: record.is_control,
             is_filler: record.is_filler,

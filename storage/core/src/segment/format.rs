@@ -212,7 +212,7 @@ pub(super) fn filler(salt: u64, position: u64, bytes: u64) -> Option<Vec<u8>> {
 
 /// A valid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Record<'a> {
+pub(crate) struct SegmentRecord<'a> {
     pub(crate) payload: &'a [u8],
     /// Where the write of this record began.
     pub(crate) batch_start: u64,
@@ -235,7 +235,7 @@ pub(crate) fn length_at(record: &[u8], salt: u64, position: u64) -> Option<usize
 }
 
 /// The record at the beginning of `record`, which is at `position`, if it is valid.
-pub(crate) fn record_at(record: &[u8], salt: u64, position: u64) -> Option<Record<'_>> {
+pub(crate) fn record_at(record: &[u8], salt: u64, position: u64) -> Option<SegmentRecord<'_>> {
     let length = length_at(record, salt, position)?;
     let fits = |record: &[u8]| checksum(position_crc(salt, position), record, length) == u32_at(record, 4);
     if length > record.len() - 8 || !(fits(record) || bugs::is_on(Bug::TrustsRecords)) {
@@ -253,7 +253,7 @@ pub(crate) fn record_at(record: &[u8], salt: u64, position: u64) -> Option<Recor
         false => (record_bytes(payload.len()) as u64, position - distance),
     };
 
-    Some(Record {
+    Some(SegmentRecord {
         payload,
         batch_start,
         is_first: flags & FIRST_OF_GROUP != 0,

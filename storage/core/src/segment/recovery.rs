@@ -203,7 +203,7 @@ pub(super) fn next_valid(
     bytes: &[u8],
     header: &SegmentHeader,
     from: usize,
-    accepts: impl Fn(&super::format::Record<'_>) -> bool,
+    accepts: impl Fn(&super::format::SegmentRecord<'_>) -> bool,
 ) -> Option<usize> {
     let position = |at: usize| header.base + (at - HEADER_BYTES) as u64;
     (from..bytes.len().max(from)).step_by(8).find(|at| {

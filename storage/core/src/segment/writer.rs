@@ -30,7 +30,7 @@ struct Chunk {
 }
 
 #[derive(Debug)]
-enum Step {
+enum WriterStep {
     Prepare(DeviceOp),
     /// The last step of creating a segment.
     Created {
@@ -97,7 +97,7 @@ pub(crate) struct Writer {
     chunks: VecDeque<Chunk>,
     /// A buffer kept for reuse: allocating a new one costs more than copying records into it.
     spare: Vec<u8>,
-    steps: VecDeque<Step>,
+    steps: VecDeque<WriterStep>,
     out: Option<Out>,
     tail: u64,
     durable: u64,
@@ -186,19 +186,23 @@ impl Writer {
     }
 
     /// The steps of creating a segment. Its name and header are durable before the first record is written.
-    fn creation(&self, segment: &Segment) -> [Step; 6] {
+    fn creation(&self, segment: &Segment) -> [WriterStep; 6] {
         let file = || segment.file.clone();
         let file_bytes = self.options.segment_bytes;
         let header = SegmentHeader { salt: segment.salt, base: segment.base, file_bytes, may_ignore: 0 };
 
         [
-            Step::Prepare(DeviceOp::Create { file: file() }),
-            Step::Prepare(DeviceOp::Allocate { file: file(), len: file_bytes }),
+            WriterStep::Prepare(DeviceOp::Create { file: file() }),
+            WriterStep::Prepare(DeviceOp::Allocate { file: file(), len: file_bytes }),
             // So a file shorter than its header declares must have been truncated.
-            Step::Prepare(DeviceOp::Sync { file: file() }),
-            Step::Prepare(DeviceOp::WriteSync { file: file(), offset: 0, data: header.encode(self.kind) }),
-            Step::Prepare(if bugs::is_on(Bug::ForgetsDirectory) { DeviceOp::Sync { file: file() } } else { DeviceOp::SyncDir }),
-            Step::Created { base: segment.base },
+            WriterStep::Prepare(DeviceOp::Sync { file: file() }),
+            WriterStep::Prepare(DeviceOp::WriteSync { file: file(), offset: 0, data: header.encode(self.kind) }),
+            WriterStep::Prepare(if bugs::is_on(Bug::ForgetsDirectory) {
+                DeviceOp::Sync { file: file() }
+            } else {
+                DeviceOp::SyncDir
+            }),
+            WriterStep::Created { base: segment.base },
         ]
     }
 
@@ -338,16 +342,16 @@ impl Writer {
     pub(crate) fn next_task(&mut self) -> Option<Task> {
         while self.out.is_none() && self.poisoned.is_none() {
             match self.steps.pop_front() {
-                Some(Step::Created { base }) => {
+                Some(WriterStep::Created { base }) => {
                     for s in self.segments.iter_mut().filter(|s| s.base == base) {
                         s.created = true;
                     }
                 }
-                Some(Step::Prepare(op)) => {
+                Some(WriterStep::Prepare(op)) => {
                     self.out = Some(Out::Prepare);
                     return Some(Task::Op(op));
                 }
-                Some(Step::Batch { task, end }) => {
+                Some(WriterStep::Batch { task, end }) => {
                     self.out = Some(Out::Batch { end });
                     return Some(task);
                 }
@@ -420,7 +424,7 @@ impl Writer {
             let creation = self.creation(&segment);
             self.steps.extend(creation);
         }
-        self.steps.push_back(Step::Batch { task, end });
+        self.steps.push_back(WriterStep::Batch { task, end });
         true
     }
 
@@ -432,8 +436,8 @@ impl Writer {
                 break;
             }
             if let Some(gone) = self.segments.pop_front() {
-                self.steps.push_back(Step::Prepare(DeviceOp::Remove { file: gone.file }));
-                self.steps.push_back(Step::Prepare(DeviceOp::SyncDir));
+                self.steps.push_back(WriterStep::Prepare(DeviceOp::Remove { file: gone.file }));
+                self.steps.push_back(WriterStep::Prepare(DeviceOp::SyncDir));
             }
         }
     }

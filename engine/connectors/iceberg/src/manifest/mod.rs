@@ -15,7 +15,7 @@ use tiderace_lake::store::{Store, in_parallel};
 pub(crate) use self::encode::{ManifestBuilder, encode_list};
 pub(crate) use self::entry::{Entry, FILE_PATH_ID, Handle, Listed, POSITION_ID};
 use crate::error::{corrupt_file, unsupported};
-use crate::metadata::history::Record;
+use crate::metadata::history::SnapshotRecord;
 use crate::metadata::{Metadata, location_of};
 use crate::recent::Recent;
 
@@ -80,12 +80,12 @@ pub(crate) fn live_files<'a>(manifests: &'a [Arc<Manifest>], store: &Store, meta
     Ok(manifests.iter().filter_map(|manifest| manifest.live.get()).flatten().collect())
 }
 
-pub(crate) fn list_path(snapshot: &Record) -> Result<&str> {
+pub(crate) fn list_path(snapshot: &SnapshotRecord) -> Result<&str> {
     snapshot.manifest_list.as_deref().ok_or_else(|| unsupported("a snapshot without a manifest list"))
 }
 
 /// A snapshot's list, which shares its manifests with the recent lists.
-pub(crate) fn read_list(snapshot: &Record, recent: &Recent<List>, store: &Store, metadata: &Metadata) -> Result<List> {
+pub(crate) fn read_list(snapshot: &SnapshotRecord, recent: &Recent<List>, store: &Store, metadata: &Metadata) -> Result<List> {
     let path = list_path(snapshot)?;
     if let Some(list) = recent.get(path) {
         return Ok(list);
@@ -118,7 +118,7 @@ fn parse_list(content: &[u8], version: FormatVersion) -> iceberg::Result<Manifes
 }
 
 /// An Avro file that ends after its header still parses. Only that is checked, as some writers get the totals wrong.
-fn check_complete(list: &ManifestList, snapshot: &Record) -> Result<(), &'static str> {
+fn check_complete(list: &ManifestList, snapshot: &SnapshotRecord) -> Result<(), &'static str> {
     let has_files = || snapshot.summary()["added-data-files"].as_str().is_some_and(|count| count != "0");
     if list.entries().is_empty() && has_files() { Err("it lists no manifests") } else { Ok(()) }
 }

@@ -14,7 +14,7 @@ use serde_json::{Error, Result, Value as Json};
 /// A snapshot in the metadata file.
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) struct Record {
+pub(crate) struct SnapshotRecord {
     #[serde(rename = "snapshot-id")]
     pub id: i64,
     #[serde(rename = "parent-snapshot-id")]
@@ -30,7 +30,7 @@ pub(crate) struct Record {
     json: Box<RawValue>,
 }
 
-impl Record {
+impl SnapshotRecord {
     fn parse(json: Box<RawValue>) -> Result<Arc<Self>> {
         let record: Self = serde_json::from_str(json.get())?;
         Ok(Arc::new(Self { json, parent: record.parent.filter(is_snapshot), ..record }))
@@ -52,7 +52,7 @@ pub(crate) struct History {
     current_snapshot_id: Option<i64>,
     pub refs: BTreeMap<String, SnapshotReference>,
     #[serde(serialize_with = "verbatim")]
-    pub snapshots: Vec<Arc<Record>>,
+    pub snapshots: Vec<Arc<SnapshotRecord>>,
     #[serde(rename = "snapshot-log")]
     pub log: Vec<SnapshotLog>,
     #[serde(rename = "metadata-log")]
@@ -72,7 +72,7 @@ impl History {
             next_row_id: or_default(row_id)?,
             current_snapshot_id: or_default::<Option<i64>>(current)?.filter(is_snapshot),
             refs: or_default(refs)?,
-            snapshots: or_default::<Vec<_>>(snapshots)?.into_iter().map(Record::parse).collect::<Result<_>>()?,
+            snapshots: or_default::<Vec<_>>(snapshots)?.into_iter().map(SnapshotRecord::parse).collect::<Result<_>>()?,
             log: or_default(log)?,
             files: or_default(files)?,
         };
@@ -88,17 +88,17 @@ impl History {
         Ok(history)
     }
 
-    pub fn find(&self, id: i64) -> Option<&Arc<Record>> {
+    pub fn find(&self, id: i64) -> Option<&Arc<SnapshotRecord>> {
         self.snapshots.iter().rfind(|record| record.id == id)
     }
 
     /// The snapshot of a branch or tag.
-    pub fn head(&self, name: &str) -> Option<&Arc<Record>> {
+    pub fn head(&self, name: &str) -> Option<&Arc<SnapshotRecord>> {
         self.find(self.refs.get(name)?.snapshot_id)
     }
 
     /// A snapshot and its ancestors that have not expired, newest first.
-    pub fn ancestors(&self, id: Option<i64>) -> impl Iterator<Item = &Arc<Record>> {
+    pub fn ancestors(&self, id: Option<i64>) -> impl Iterator<Item = &Arc<SnapshotRecord>> {
         // Removing the visited ones ends a cycle in a damaged file.
         let mut by_id: HashMap<_, _> = self.snapshots.iter().map(|record| (record.id, record)).collect();
         iter::successors(id.and_then(|id| by_id.remove(&id)), move |record| by_id.remove(&record.parent?))
@@ -112,7 +112,7 @@ impl History {
 
     /// The library serializes a snapshot only as part of its update.
     pub(super) fn add(&mut self, update: &TableUpdate) -> Result<()> {
-        let record = Record::parse(to_raw_value(&serde_json::to_value(update)?["snapshot"])?)?;
+        let record = SnapshotRecord::parse(to_raw_value(&serde_json::to_value(update)?["snapshot"])?)?;
         self.last_sequence_number = record.sequence_number;
         self.next_row_id = record.first_row_id.zip(record.added_rows).map(|(first, count)| first + count);
         self.snapshots.push(record);
@@ -145,6 +145,6 @@ fn or_default<T: DeserializeOwned + Default>(json: Option<&RawValue>) -> Result<
     serde_json::from_str::<Option<T>>(json.map_or("null", RawValue::get)).map(Option::unwrap_or_default)
 }
 
-fn verbatim<S: Serializer>(records: &[Arc<Record>], serializer: S) -> std::result::Result<S::Ok, S::Error> {
+fn verbatim<S: Serializer>(records: &[Arc<SnapshotRecord>], serializer: S) -> std::result::Result<S::Ok, S::Error> {
     serializer.collect_seq(records.iter().map(|record| &record.json))
 }

@@ -11,7 +11,7 @@ use tiderace_lake::table::{At, FileRef, LogEntry};
 use super::files;
 use crate::catalog::Snapshots;
 use crate::error::gone;
-use crate::metadata::history::{History, Record};
+use crate::metadata::history::{History, SnapshotRecord};
 use crate::state::{Shared, State};
 
 pub(crate) fn load(shared: &Arc<Shared>, at: At) -> Result<Option<State>> {
@@ -38,7 +38,7 @@ pub(crate) fn load(shared: &Arc<Shared>, at: At) -> Result<Option<State>> {
     Ok(Some(State { shared: shared.clone(), record: record.cloned(), metadata }))
 }
 
-fn find(history: &History, id: i64) -> Result<&Arc<Record>> {
+fn find(history: &History, id: i64) -> Result<&Arc<SnapshotRecord>> {
     history.find(id).ok_or_else(|| gone(format!("snapshot {id}")))
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn after(state: &State, after: Option<i64>, limit: usize) -> Result<V
     newer.into_iter().rev().take(limit).map(|record| changes(state, record)).collect()
 }
 
-fn changes(state: &State, record: &Arc<Record>) -> Result<LogEntry> {
+fn changes(state: &State, record: &Arc<SnapshotRecord>) -> Result<LogEntry> {
     let added = match record.summary()["operation"].as_str() {
         Some("replace") => Some(Vec::new()),
         Some("append") => appended(state, record)?,
@@ -77,7 +77,7 @@ fn changes(state: &State, record: &Arc<Record>) -> Result<LogEntry> {
 }
 
 /// Reads only the snapshot's own manifests. `None` if they may delete rows, whatever the summary says.
-fn appended(state: &State, record: &Arc<Record>) -> Result<Option<Vec<FileRef>>> {
+fn appended(state: &State, record: &Arc<SnapshotRecord>) -> Result<Option<Vec<FileRef>>> {
     let own: Vec<_> = state.list(Some(record))?.iter().filter(|it| it.file.added_snapshot_id == record.id).cloned().collect();
     if own.iter().any(|it| it.file.content == ManifestContentType::Deletes || it.file.has_deleted_files()) {
         return Ok(None);

@@ -10,13 +10,13 @@ use tiderace_lake::table::{DataFile, Deletes, EqualityDeletes, FileRef};
 
 use crate::error::{corrupt, corrupt_file, unsupported};
 use crate::manifest::{FILE_PATH_ID, Handle, Listed};
-use crate::metadata::history::Record;
+use crate::metadata::history::SnapshotRecord;
 use crate::metadata::partition::Tuple;
 use crate::metadata::{Metadata, value};
 use crate::state::State;
 
 /// The data files of any snapshot, or of the empty table.
-pub(crate) fn of(state: &State, record: Option<&Arc<Record>>) -> Result<Vec<FileRef>> {
+pub(crate) fn of(state: &State, record: Option<&Arc<SnapshotRecord>>) -> Result<Vec<FileRef>> {
     with_deletes(&state.metadata, &state.live(&state.list(record)?)?)
 }
 

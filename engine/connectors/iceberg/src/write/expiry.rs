@@ -11,7 +11,7 @@ use tiderace_base::sync::lock;
 use tiderace_lake::store::{in_parallel, is_below};
 
 use crate::manifest::{Manifest, REQUESTS_MAX, list_path};
-use crate::metadata::history::{History, Record};
+use crate::metadata::history::{History, SnapshotRecord};
 use crate::metadata::properties::{GC, SNAPSHOT_AGE_MAX, SNAPSHOTS_MIN};
 use crate::metadata::{Metadata, location_of, now_ms};
 use crate::state::State;
@@ -44,11 +44,11 @@ fn age_ms(metadata: &Metadata) -> Result<i64> {
 }
 
 /// The oldest snapshots that no branch or tag retains.
-fn select(metadata: &Metadata, now_ms: i64) -> Result<Vec<Arc<Record>>> {
+fn select(metadata: &Metadata, now_ms: i64) -> Result<Vec<Arc<SnapshotRecord>>> {
     let history = &metadata.history;
     let age_ms = age_ms(metadata)?;
     let count = metadata.parsed(SNAPSHOTS_MIN)?.unwrap_or(1);
-    let is_old = |record: &Record, age_ms: i64| record.timestamp_ms < now_ms.saturating_sub(age_ms);
+    let is_old = |record: &SnapshotRecord, age_ms: i64| record.timestamp_ms < now_ms.saturating_sub(age_ms);
 
     let mut retained = HashSet::new();
     for reference in history.refs.values() {
@@ -68,7 +68,7 @@ fn select(metadata: &Metadata, now_ms: i64) -> Result<Vec<Arc<Record>>> {
     Ok(expired)
 }
 
-fn expire(state: &State, mut expired: Vec<Arc<Record>>) -> Result<()> {
+fn expire(state: &State, mut expired: Vec<Arc<SnapshotRecord>>) -> Result<()> {
     let mut requirements = vec![TableRequirement::UuidMatch { uuid: state.metadata.table.uuid() }];
     for (name, to) in &state.metadata.history.refs {
         requirements.push(TableRequirement::RefSnapshotIdMatch { r#ref: name.clone(), snapshot_id: Some(to.snapshot_id) });
@@ -89,7 +89,7 @@ fn expire(state: &State, mut expired: Vec<Arc<Record>>) -> Result<()> {
     in_parallel(&Vec::from_iter(unused), REQUESTS_MAX, |location| state.shared.store.delete(location)).map(drop)
 }
 
-fn unused_files(state: &State, expired: &[Arc<Record>]) -> Result<HashSet<String>> {
+fn unused_files(state: &State, expired: &[Arc<SnapshotRecord>]) -> Result<HashSet<String>> {
     let Some(newest) = expired.last() else { return Ok(HashSet::new()) };
     let kept = manifests_of(state, &guards(&state.metadata.history, newest.sequence_number))?;
     let mut dropped = manifests_of(state, expired)?;
@@ -117,9 +117,9 @@ fn unused_files(state: &State, expired: &[Arc<Record>]) -> Result<HashSet<String
 }
 
 /// The snapshots to check for files up to a sequence number. The others can only have inherited them from one of these.
-fn guards(history: &History, sequence_number: i64) -> Vec<Arc<Record>> {
+fn guards(history: &History, sequence_number: i64) -> Vec<Arc<SnapshotRecord>> {
     let ids: HashSet<_> = history.snapshots.iter().map(|record| record.id).collect();
-    let is_guard = |record: &&Arc<Record>| {
+    let is_guard = |record: &&Arc<SnapshotRecord>| {
         record.sequence_number <= sequence_number
             || record.parent.is_none_or(|parent| !ids.contains(&parent))
             || history.refs.values().any(|to| to.snapshot_id == record.id)
@@ -129,7 +129,7 @@ fn guards(history: &History, sequence_number: i64) -> Vec<Arc<Record>> {
 }
 
 /// By location.
-fn manifests_of(state: &State, records: &[Arc<Record>]) -> Result<HashMap<String, Arc<Manifest>>> {
+fn manifests_of(state: &State, records: &[Arc<SnapshotRecord>]) -> Result<HashMap<String, Arc<Manifest>>> {
     let lists = in_parallel(records, REQUESTS_MAX, |record| state.list_once(record))?;
     lists.iter().flat_map(|list| list.iter()).map(|it| Ok((location_of(&it.file.manifest_path)?, it.clone()))).collect()
 }

@@ -146,7 +146,7 @@ mod tests {
 
     /// The records of one producer, or the marker that commits or aborts them.
     #[derive(Clone, Debug)]
-    enum Step {
+    enum ProducerStep {
         Write(Vec<Option<Vec<u8>>>),
         End { commits: bool },
     }
@@ -160,11 +160,11 @@ mod tests {
     }
 
     /// Producer 0 uses no transactions.
-    fn log(steps: Vec<(i64, Step)>) -> Log {
+    fn log(steps: Vec<(i64, ProducerStep)>) -> Log {
         let mut log = Log::default();
         let mut open = [const { Vec::new() }; 3];
         let mut offset = 0;
-        for (producer, step) in steps.into_iter().chain([1, 2].map(|producer| (producer, Step::End { commits: true }))) {
+        for (producer, step) in steps.into_iter().chain([1, 2].map(|producer| (producer, ProducerStep::End { commits: true }))) {
             let mut record = |control, key: Option<Vec<u8>>, value: Option<Vec<u8>>| {
                 // Gaps, as compaction leaves them.
                 offset += 2;
@@ -187,13 +187,13 @@ mod tests {
 
             let pending: &mut Vec<(i64, Option<Vec<u8>>)> = &mut open[producer as usize];
             let records = match step {
-                Step::Write(values) => {
+                ProducerStep::Write(values) => {
                     let records = Vec::from_iter(values.iter().map(|value| record(false, None, value.clone())));
                     let visible = if producer == 0 { &mut log.committed } else { pending };
                     visible.extend(records.iter().map(|record| record.offset).zip(values));
                     records
                 }
-                Step::End { commits } => {
+                ProducerStep::End { commits } => {
                     log.aborted.extend(pending.first().filter(|_| !commits).map(|(first, _)| (*first, producer)));
                     log.committed.extend(pending.drain(..).filter(|_| commits));
                     vec![record(true, Some(vec![0, 0, 0, commits.into()]), None)]
@@ -208,9 +208,10 @@ mod tests {
         log
     }
 
-    fn logs() -> impl Strategy<Value = Vec<(i64, Step)>> {
+    fn logs() -> impl Strategy<Value = Vec<(i64, ProducerStep)>> {
         let values = prop::collection::vec(prop::option::of(prop::collection::vec(any::<u8>(), 0..200)), 1..5);
-        let step = prop_oneof![values.prop_map(Step::Write), any::<bool>().prop_map(|commits| Step::End { commits })];
+        let step =
+            prop_oneof![values.prop_map(ProducerStep::Write), any::<bool>().prop_map(|commits| ProducerStep::End { commits })];
         prop::collection::vec((0..3i64, step), 0..20)
     }
 
@@ -229,7 +230,7 @@ mod tests {
     #[test]
     fn a_corrupt_header_is_not_blamed_on_the_previous_batch() {
         // Their offsets are 2 and 4, and 6.
-        let Log { bytes, .. } = log(vec![(0, Step::Write(vec![None, None])), (0, Step::Write(vec![None]))]);
+        let Log { bytes, .. } = log(vec![(0, ProducerStep::Write(vec![None, None])), (0, ProducerStep::Write(vec![None]))]);
         let second = Header::parse(&bytes).unwrap().unwrap().bytes;
         for (start, offset) in [(0, 2), (second, 5)] {
             let mut bytes = bytes.clone();

@@ -23,7 +23,7 @@ use crate::connect::outbox::OutboxWriter;
 use crate::connect::{Changes, Options, Rejected, RowKind, SinkWriter, TableSpec};
 use crate::error::{Code, Diagnostic, Result};
 use crate::format::records::{Decoders, Encoders, RecordDecoder, RecordEncoder, RecordTable, Records};
-use crate::layout::{Layout, Part, header_entry, wrong_metadata};
+use crate::layout::{Layout, RecordPart, header_entry, wrong_metadata};
 use crate::options::{self, Kind};
 use crate::{ffi, frame, internal};
 
@@ -80,7 +80,7 @@ impl WritePlan {
             }
         }
 
-        let part = |part: &Part, is_key| {
+        let part = |part: &RecordPart, is_key| {
             let schema = part.schema(&part.columns);
             let encoders = table.options.below(part.options_prefix, |options| {
                 let declared = schema.clone();

@@ -17,7 +17,7 @@ use super::offset::PartitionOffset;
 use super::shared::SharedState;
 use crate::client::{Client, list};
 use crate::error::{Code, Result};
-use crate::ffi::{Queue, Step};
+use crate::ffi::{Queue, QueueStep};
 
 /// How long one step waits for the broker.
 const WAIT: Duration = Duration::from_millis(10);
@@ -168,12 +168,12 @@ impl Reading {
         use RDKafkaErrorCode as E;
 
         let offset = match self.queue.step(&self.topic, self.partition, WAIT)? {
-            Step::Message(offset, None) => offset,
+            QueueStep::Message(offset, None) => offset,
             // A new leader's end may lag for a moment.
-            Step::Message(end, Some(E::PartitionEOF)) if end > wanted => end,
-            Step::Message(_, Some(E::AutoOffsetReset | E::OffsetOutOfRange)) => i64::MAX,
-            Step::Nothing | Step::Message(..) => return Ok(None),
-            Step::Hidden => {
+            QueueStep::Message(end, Some(E::PartitionEOF)) if end > wanted => end,
+            QueueStep::Message(_, Some(E::AutoOffsetReset | E::OffsetOutOfRange)) => i64::MAX,
+            QueueStep::Nothing | QueueStep::Message(..) => return Ok(None),
+            QueueStep::Hidden => {
                 let positions = self.queue.client().consumer.position()?;
                 match positions.find_partition(&self.topic, self.partition).map(|found| found.offset()) {
                     Some(Offset::Offset(after)) if after == wanted + 1 => wanted,

@@ -27,7 +27,7 @@ pub struct Head {
 }
 
 #[derive(Clone, Copy)]
-pub struct Record<'a> {
+pub struct FetchedRecord<'a> {
     pub head: &'a Head,
     pub key: Option<&'a [u8]>,
     pub value: Option<&'a [u8]>,
@@ -91,7 +91,7 @@ impl Spares {
 impl Fetched {
     /// `buffer`: the one that has the record's value, if that may stay there.
     #[inline(always)]
-    pub fn push(&mut self, record: &Record<'_>, buffer: Option<&Bytes>) {
+    pub fn push(&mut self, record: &FetchedRecord<'_>, buffer: Option<&Bytes>) {
         if record.key.is_some() || !record.headers.is_empty() {
             frame::push(&mut self.frames, record.key);
             self.frames.extend_from_slice(record.headers);
@@ -144,14 +144,14 @@ impl Fetched {
     }
 
     #[inline]
-    pub fn get(&self, at: usize) -> Record<'_> {
+    pub fn get(&self, at: usize) -> FetchedRecord<'_> {
         let Entry { head, home, frame_end } = &self.entries[at];
         let mut frame = &self.frames[at.checked_sub(1).map_or(0, |before| self.entries[before].frame_end)..*frame_end];
         let value = self.buffer(*home).map(|buffer| &buffer[self.values[at].clone()]);
-        Record { head, key: frame::take(&mut frame).flatten(), value, headers: frame }
+        FetchedRecord { head, key: frame::take(&mut frame).flatten(), value, headers: frame }
     }
 
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = Record<'_>> {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = FetchedRecord<'_>> {
         (0..self.entries.len()).map(|at| self.get(at))
     }
 
@@ -185,7 +185,7 @@ impl Fetched {
 
     /// Removes the first `count` records, and returns the fingerprint and leader epoch of the last of them.
     pub fn skip(&mut self, count: usize) -> Option<(Fingerprint, i32)> {
-        let Record { head, value, .. } = self.get(count.checked_sub(1)?);
+        let FetchedRecord { head, value, .. } = self.get(count.checked_sub(1)?);
         let last = (Fingerprint::new(head.offset, head.time_ms, value), head.leader_epoch);
         let frame_bytes = self.entries[count - 1].frame_end;
         self.entries.drain(..count);
@@ -245,7 +245,7 @@ mod tests {
                     let value = (number > 0).then(|| &buffer[number..number + length]);
                     let head = &Head { offset, time_ms: 0, is_append_time: false, leader_epoch: 0 };
                     let headers = &b"h"[number % 2..];
-                    records.push(&Record { head, key, value, headers }, is_shared.then_some(buffer));
+                    records.push(&FetchedRecord { head, key, value, headers }, is_shared.then_some(buffer));
                     prop_assert!(!is_shared || records.get(expected.len()).value.map(<[u8]>::as_ptr) == value.map(<[u8]>::as_ptr));
                     expected.push((offset, (key, value, headers)));
                 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rdkafka::error::RDKafkaErrorCode;
 
-use super::fetched::{POLL_BYTES, Record, Spares};
+use super::fetched::{FetchedRecord, POLL_BYTES, Spares};
 use super::partition::{Needs, Partition};
 use crate::error::Result;
 
@@ -77,7 +77,7 @@ pub struct Inlet<'a> {
 impl Inlet<'_> {
     /// Returns whether the poll has room for more. `buffer`: the one that has the record's value, if it can be shared.
     #[inline(always)]
-    pub fn record(&mut self, record: &Record<'_>, buffer: Option<&Bytes>) -> bool {
+    pub fn record(&mut self, record: &FetchedRecord<'_>, buffer: Option<&Bytes>) -> bool {
         self.partition.take(record, buffer, self.needs);
         self.taken.items += 1;
         self.taken.bytes += record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);

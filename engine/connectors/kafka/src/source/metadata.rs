@@ -11,7 +11,7 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, FieldRef, TimeUnit};
 use arrow::error::ArrowError;
 
-use super::fetched::{Record, Wanted};
+use super::fetched::{FetchedRecord, Wanted};
 use super::offset::PartitionOffset;
 use crate::error::Result;
 use crate::frame;
@@ -51,7 +51,7 @@ impl Metadata {
     pub fn column<'a>(
         &self,
         field: &FieldRef,
-        rows: impl Iterator<Item = (&'a PartitionOffset, Record<'a>)>,
+        rows: impl Iterator<Item = (&'a PartitionOffset, FetchedRecord<'a>)>,
     ) -> Result<ArrayRef, ArrowError> {
         let kind = field.data_type();
 

@@ -12,7 +12,7 @@ use tiderace_base::ids::SplitId;
 
 use super::audit::Gap;
 use super::compaction::{CaughtUp, ReadKeys, now_ms};
-use super::fetched::{Fetched, Record};
+use super::fetched::{Fetched, FetchedRecord};
 use super::handover::{ALWAYS_HOLDS, NOT_READ};
 use super::offset::{DELETED, Fingerprint};
 use super::rows::is_update_before;
@@ -185,7 +185,7 @@ impl Partition {
 
     /// Moves the limit of `surveyed` so that it doesn't separate the two records of an update, as an epoch could end between them.
     pub fn end_of_whole_updates(&self) -> i64 {
-        let is_surveyed = |record: &Record<'_>| record.head.offset < self.surveyed;
+        let is_surveyed = |record: &FetchedRecord<'_>| record.head.offset < self.surveyed;
         let Some(old) = self.records.iter().take_while(is_surveyed).last().filter(is_update_before) else { return self.surveyed };
         let has_waited = self.is_at_end && self.last_received.is_some_and(|received| received.elapsed() >= UPDATE_TIMEOUT);
         match self.records.iter().find(|record| !is_surveyed(record)) {
@@ -200,7 +200,7 @@ impl Partition {
     }
 
     #[inline(always)]
-    pub fn take(&mut self, record: &Record<'_>, buffer: Option<&Bytes>, needs: &mut Needs) {
+    pub fn take(&mut self, record: &FetchedRecord<'_>, buffer: Option<&Bytes>, needs: &mut Needs) {
         let offset = record.head.offset;
         match self.split.start.end {
             _ if self.is_rewritten => {}

@@ -16,7 +16,7 @@ use tiderace_base::ids::SplitId;
 use tiderace_base::record_stamp::{RECORD_STAMP, RecordStamp, RowImage};
 use twox_hash::XxHash3_64;
 
-use super::fetched::{Fetched, Record, Wanted};
+use super::fetched::{Fetched, FetchedRecord, Wanted};
 use super::metadata::Metadata;
 use super::offset::PartitionOffset;
 use crate::connect::{Rejected, SourceBatch, SourceEvent, TableSpec, UNCHANGED};
@@ -25,7 +25,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::format::Decoded;
 use crate::format::filter::RowFilter;
 use crate::format::records::{Decoders, RecordDecoder, RecordTable};
-use crate::layout::{Layout, Part};
+use crate::layout::{Layout, RecordPart};
 use crate::options::Kind;
 use crate::{frame, internal};
 
@@ -99,7 +99,7 @@ impl RowPlan {
             });
         }
 
-        let decoders = |part: &Part, built: &[FieldRef], metadata, is_key| {
+        let decoders = |part: &RecordPart, built: &[FieldRef], metadata, is_key| {
             let schema = part.schema(built);
             let declared = part.schema(&part.columns);
             table.options.below(part.options_prefix, |options| {
@@ -142,7 +142,7 @@ impl RowPlan {
         column.into_iter().flat_map(|at| rows.column(at).as_binary_view()).flatten().filter_map(RecordStamp::decode)
     }
 
-    fn ignores(&self, record: &Record<'_>) -> bool {
+    fn ignores(&self, record: &FetchedRecord<'_>) -> bool {
         record.value.is_none() && self.kind == Kind::Plain
     }
 
@@ -175,7 +175,7 @@ impl<'a> Consumed<'a> {
         self.ends.last().copied().unwrap_or(0)
     }
 
-    fn get(&self, ordinal: usize) -> (&'a PartitionOffset, Record<'a>) {
+    fn get(&self, ordinal: usize) -> (&'a PartitionOffset, FetchedRecord<'a>) {
         let at = self.ends.partition_point(|end| *end <= ordinal);
         let first = at.checked_sub(1).map_or(0, |before| self.ends[before]);
         (self.runs[at].position, self.runs[at].records.get(ordinal - first))
@@ -325,7 +325,7 @@ impl RowMaker {
 
         if self.keys.is_some() || self.reads_schema_headers {
             for at in among.clone() {
-                let Record { key, headers, .. } = records.get(at);
+                let FetchedRecord { key, headers, .. } = records.get(at);
                 let waits_for = self.keys.as_mut().zip(key).map_or(Ok(None), |(keys, key)| keys.waits_for(key))?;
                 if waits_for.is_some() || frame::headers(headers).any(|(name, _)| frame::SCHEMA_HEADERS.contains(&&*name)) {
                     return Ok(at);
@@ -337,7 +337,7 @@ impl RowMaker {
     }
 
     /// Gives a record to the formats, unless one waits for something.
-    fn push(&mut self, ordinal: u64, record: &Record<'_>) -> Result<Option<String>> {
+    fn push(&mut self, ordinal: u64, record: &FetchedRecord<'_>) -> Result<Option<String>> {
         let mut parts = [self.keys.as_mut().zip(record.key), Some(&mut self.values).zip(record.value)];
         if self.reads_schema_headers {
             for (part, wanted) in parts.iter_mut().zip(frame::SCHEMA_HEADERS) {
@@ -413,7 +413,7 @@ impl RowMaker {
     }
 }
 
-fn set_schema_header(decoder: &mut dyn RecordDecoder, record: &Record<'_>, header: &str) {
+fn set_schema_header(decoder: &mut dyn RecordDecoder, record: &FetchedRecord<'_>, header: &str) {
     let found = frame::headers(record.headers).filter(|(name, _)| name == header).last();
     decoder.set_schema_header(found.and_then(|(_, value)| value));
 }
@@ -459,7 +459,7 @@ fn stamps(mut stamp: RecordStamp, values: &mut dyn RecordDecoder, records: &Cons
 }
 
 /// Whether a record of `changelog-json` has the old row of an update.
-pub fn is_update_before(record: &Record<'_>) -> bool {
+pub fn is_update_before(record: &FetchedRecord<'_>) -> bool {
     #[derive(serde::Deserialize)]
     struct Envelope<'a> {
         op: &'a str,
@@ -513,7 +513,7 @@ fn join(records: &Consumed<'_>, keys: &Decoded, values: &mut Decoded, plan: &Row
 }
 
 /// The message about a bad record, with its key.
-fn rejection_message(bad: &Rejected, record: Option<&Record<'_>>) -> String {
+fn rejection_message(bad: &Rejected, record: Option<&FetchedRecord<'_>>) -> String {
     let mut message = bad.message.clone();
     if bad.raw.starts_with("\0\0") {
         message.push_str(
@@ -529,7 +529,7 @@ fn rejection_message(bad: &Rejected, record: Option<&Record<'_>>) -> String {
 }
 
 /// Key and value with a tab between them.
-fn excerpt(record: &Record<'_>) -> String {
+fn excerpt(record: &FetchedRecord<'_>) -> String {
     let parts = [record.key, record.value]
         .map(|part| part.map_or(&b"null"[..], |bytes| &bytes[..bytes.len().min(Rejected::RAW_BYTES_MAX)]));
     crate::format::raw_text(&parts.join(&b'\t'))

@@ -10,7 +10,7 @@ use super::columns::bind;
 use super::origin::Origin;
 use super::position::Cursor;
 use super::scan::Scan;
-use super::step::{Step, View};
+use super::step::{ReadStep, View};
 use crate::table::{At, LogEntry, SnapshotRef, Version};
 
 /// How many commits are requested at once.
@@ -22,7 +22,7 @@ const CACHED_COMMITS_MAX: usize = 64;
 pub struct Log {
     /// The newest snapshot to read up to, and when it was loaded.
     head: Option<(View, Instant)>,
-    base: Weak<Step>,
+    base: Weak<ReadStep>,
     /// Each with the version before it, and its digest.
     commits: VecDeque<(Option<Version>, LogEntry, Option<u64>)>,
     /// The digest that this run has compared last. Cores may have read different commits under one version.
@@ -37,7 +37,7 @@ impl Log {
     }
 
     /// The step at `cursor`; `None` until it is committed. `digest` is that of the step before it.
-    pub fn step(&mut self, scan: &Scan, origin: &Origin, cursor: Cursor, digest: Option<u64>) -> Result<Option<Arc<Step>>> {
+    pub fn step(&mut self, scan: &Scan, origin: &Origin, cursor: Cursor, digest: Option<u64>) -> Result<Option<Arc<ReadStep>>> {
         if cursor.step == 0 {
             return self.base(scan, origin).map(Some);
         }
@@ -62,12 +62,12 @@ impl Log {
         }
 
         let (commit, digest) = self.commit_after(cursor.after).ok_or_else(|| scan.rolled_back())?;
-        let mut step = Step::of_commit(scan, head, commit)?;
+        let mut step = ReadStep::of_commit(scan, head, commit)?;
         step.digest = digest;
         Ok(Some(Arc::new(step)))
     }
 
-    fn base(&mut self, scan: &Scan, origin: &Origin) -> Result<Arc<Step>> {
+    fn base(&mut self, scan: &Scan, origin: &Origin) -> Result<Arc<ReadStep>> {
         if let Some(step) = self.base.upgrade() {
             return Ok(step);
         }
@@ -82,7 +82,7 @@ impl Log {
 
         let followed = origin.base.filter(|_| !scan.options.is_bounded());
         let digest = followed.map(|version| snapshot.commit_digest(version)).transpose()?.flatten();
-        let mut step = Step::of_snapshot(scan, view, origin.base, &files);
+        let mut step = ReadStep::of_snapshot(scan, view, origin.base, &files);
         step.digest = digest;
 
         let step = Arc::new(step);

@@ -10,7 +10,7 @@ use tiderace_connect::connect::{CoreInit, Position};
 
 use super::origin::Origin;
 use super::scan::Scan;
-use super::step::{Split, Step};
+use super::step::{ReadStep, Split};
 use crate::table::Version;
 
 /// The keys below it are lanes.
@@ -93,7 +93,7 @@ impl Lanes {
     }
 
     /// The unread splits of the step at `cursor`, each with the position to start at.
-    pub fn unread(&self, scan: &Scan, cursor: Cursor, step: &Step) -> Result<Vec<(Split, u64)>> {
+    pub fn unread(&self, scan: &Scan, cursor: Cursor, step: &ReadStep) -> Result<Vec<(Split, u64)>> {
         let differs = |digest: Option<u64>| digest.zip(step.digest).is_some_and(|(read, found)| read != found);
         let has_read_other = |lane: &Lane| match lane.cursor.step - cursor.step {
             0 => lane.cursor != cursor || lane.reading.is_some() && lane.reading != step.version || differs(lane.reading_digest),
@@ -122,7 +122,7 @@ impl Lanes {
     }
 
     /// Records that a split is read up to `position`; `None`: completely.
-    pub fn advance(&mut self, step: &Step, split: &Split, position: Option<u64>, watermark_us: Option<i64>) {
+    pub fn advance(&mut self, step: &ReadStep, split: &Split, position: Option<u64>, watermark_us: Option<i64>) {
         let Some(lane) = self.lanes.get_mut(&split.lane) else { return };
         lane.reading = step.version;
         lane.reading_digest = step.digest;
@@ -138,7 +138,7 @@ impl Lanes {
         self.changed.insert(split.lane);
     }
 
-    pub fn finish_step(&mut self, cursor: Cursor, step: &Step) {
+    pub fn finish_step(&mut self, cursor: Cursor, step: &ReadStep) {
         let next = Cursor {
             step: cursor.step + 1,
             after: step.version,

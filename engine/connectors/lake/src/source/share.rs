@@ -13,7 +13,7 @@ use super::lock;
 use super::position::{Cursor, Lanes};
 use super::scan::Scan;
 use super::session::Session;
-use super::step::{Split, Step};
+use super::step::{ReadStep, Split};
 use super::watermark::{FLOOR, greatest_us};
 use crate::read::{FileReader, FileRows};
 
@@ -25,7 +25,7 @@ struct Unread {
 
 pub struct Share {
     pub cursor: Cursor,
-    pub step: Arc<Step>,
+    pub step: Arc<ReadStep>,
     /// By least event time, unless [`Self::sort`] was called.
     queue: VecDeque<Unread>,
     /// Reads the first split.

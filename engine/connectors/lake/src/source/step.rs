@@ -55,7 +55,7 @@ pub struct Split {
     pub least_us: i64,
 }
 
-pub struct Step {
+pub struct ReadStep {
     /// The table's version after it.
     pub version: Option<Version>,
     /// See [`Snapshot::commit_digest`](crate::table::Snapshot::commit_digest).
@@ -66,7 +66,7 @@ pub struct Step {
     is_commit: bool,
 }
 
-impl Step {
+impl ReadStep {
     pub fn of_snapshot(scan: &Scan, view: View, version: Option<Version>, files: &[FileRef]) -> Self {
         Self { version, digest: None, splits: Vec::new(), view, is_commit: false }.with_splits(scan, changes(files, &[], false))
     }

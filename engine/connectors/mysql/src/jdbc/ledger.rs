@@ -24,7 +24,7 @@ use tiderace_connect::table_files;
 use super::apply::{Applied, Changes};
 use super::changes::{Batch, Layout};
 use super::evolution;
-use super::records::{self, Record};
+use super::records::{self, CommitRecord};
 use super::sample::Sample;
 use super::session::Session;
 use super::sink::Settings;
@@ -46,14 +46,14 @@ fn mismatch(message: String) -> Fault {
 /// The checkpoints of one job that an exactly-once sink has published.
 pub struct Published {
     pub outbox: Outbox,
-    record: Record,
+    record: CommitRecord,
     /// The checkpoint that the run resumes from.
     resumed: u64,
 }
 
 impl Published {
-    pub fn record(settings: &Settings, job: &str) -> Record {
-        Record::new(&settings.commit_table, job, &settings.name, "checkpoint")
+    pub fn record(settings: &Settings, job: &str) -> CommitRecord {
+        CommitRecord::new(&settings.commit_table, job, &settings.name, "checkpoint")
     }
 
     fn new(settings: &Settings, checkpoints: &RunCheckpoints) -> Result<Self> {
@@ -109,7 +109,7 @@ impl Published {
 /// The transactions of an at-least-once sink. Their count shows whether one whose answer was lost has committed, and whether the
 /// database has lost some.
 struct Commits {
-    record: Record,
+    record: CommitRecord,
     confirmed: AtomicU64,
     /// `None` without checkpoints.
     folder: Option<PathBuf>,
@@ -168,9 +168,9 @@ pub struct Ledger {
     pub target: Target,
     pub published: Option<Published>,
     commits: Option<Commits>,
-    owner: Option<Record>,
-    stamps: Option<(Record, Arc<WriteHistory>)>,
-    rows: Option<(Record, KnownTarget)>,
+    owner: Option<CommitRecord>,
+    stamps: Option<(CommitRecord, Arc<WriteHistory>)>,
+    rows: Option<(CommitRecord, KnownTarget)>,
     sample: Option<Sample>,
     /// The version and pieces that wait for the session's other sinks.
     pending: Mutex<Option<(u64, Vec<String>)>>,
@@ -196,11 +196,15 @@ impl Ledger {
         let name = table.to_string();
         let label = format!("table {table}");
 
-        let owner = generation.map(|generation| Record::new(commit_table, &generation.job, &name, "owner"));
+        let owner = generation.map(|generation| CommitRecord::new(commit_table, &generation.job, &name, "owner"));
         if settings.evolves_schema && session.persist(0, |connection| evolution::prepare(connection, settings, run))? {
             // Ends the transaction of an earlier run, which would block the statement.
             session.persist(START_RETRIES, |connection| {
-                session.transact(connection, |connection| check_order(owner.as_ref(), run, connection, Record::peek), |_| Ok(()))
+                session.transact(
+                    connection,
+                    |connection| check_order(owner.as_ref(), run, connection, CommitRecord::peek),
+                    |_| Ok(()),
+                )
             })?;
             evolution::alter(&session, settings, run)?;
         }
@@ -216,7 +220,7 @@ impl Ledger {
         };
         let this = Arc::new(Self {
             commits: generation.filter(|_| published.is_none()).map(|generation| Commits {
-                record: Record::new(commit_table, &generation.job, &format!("{} {table}", settings.name), "commits"),
+                record: CommitRecord::new(commit_table, &generation.job, &format!("{} {table}", settings.name), "commits"),
                 confirmed: AtomicU64::new(0),
                 folder: run.checkpoints.as_ref().map(|checkpoints| checkpoints.folder.clone()),
                 stored: Mutex::default(),
@@ -224,11 +228,11 @@ impl Ledger {
             owner,
             stamps: history
                 .filter(|_| delivery.keeps_records && (published.is_none() || run.has_updates()))
-                .map(|history| (Record::new(commit_table, history.job(), &name, "stamp"), history.clone())),
+                .map(|history| (CommitRecord::new(commit_table, history.job(), &name, "stamp"), history.clone())),
             sample: history
                 .filter(|_| known.is_some())
-                .map(|history| Sample::new(Record::new(commit_table, history.job(), &name, "sample"))),
-            rows: history.map(|history| Record::new(commit_table, history.job(), &name, "rows")).zip(known),
+                .map(|history| Sample::new(CommitRecord::new(commit_table, history.job(), &name, "sample"))),
+            rows: history.map(|history| CommitRecord::new(commit_table, history.job(), &name, "rows")).zip(known),
             settings: settings.clone(),
             session,
             target,
@@ -241,7 +245,7 @@ impl Ledger {
             if generation.is_some() || this.published.is_some() {
                 records::create(connection, commit_table)?;
             }
-            let check_run = |connection: &mut Connection| check_order(this.owner.as_ref(), run, connection, Record::peek);
+            let check_run = |connection: &mut Connection| check_order(this.owner.as_ref(), run, connection, CommitRecord::peek);
             this.session.transact(connection, check_run, |connection| this.take_over(connection, run))
         })?;
 
@@ -255,7 +259,7 @@ impl Ledger {
     fn take_over(&self, connection: &mut Connection, run: &JobRun) -> Attempt<()> {
         let token = self.session.token;
         let is_resumed = run.checkpoints.as_ref().is_some_and(|checkpoints| checkpoints.version > 0);
-        check_order(self.owner.as_ref(), run, connection, Record::lock)?;
+        check_order(self.owner.as_ref(), run, connection, CommitRecord::lock)?;
         if let Some((record, generation)) = self.owner.as_ref().zip(run.generation()) {
             record.store(connection, &format!("{} {} {token}", generation.series, generation.run))?;
         }
@@ -281,7 +285,7 @@ impl Ledger {
     fn check_owner(
         &self,
         connection: &mut Connection,
-        read: impl Fn(&Record, &mut Connection) -> Attempt<Option<[u64; 3]>>,
+        read: impl Fn(&CommitRecord, &mut Connection) -> Attempt<Option<[u64; 3]>>,
     ) -> Attempt<()> {
         let Some(record) = &self.owner else { return Ok(()) };
         if read(record, connection)?.is_some_and(|[.., token]| token != self.session.token) {
@@ -300,7 +304,7 @@ impl Ledger {
 
         let mut is_stamped = false;
         for job in history.jobs() {
-            if let Some(stamp) = read_stamp(connection, &Record::new(commit_table, job, &table.to_string(), "stamp"))? {
+            if let Some(stamp) = read_stamp(connection, &CommitRecord::new(commit_table, job, &table.to_string(), "stamp"))? {
                 history.check(job, stamp, &label)?;
                 is_stamped = true;
             }
@@ -369,7 +373,7 @@ impl Ledger {
     /// Writes rows of an at-least-once sink.
     pub fn write(&self, layout: &Layout, batch: &Batch) -> Result<()> {
         let work = |connection: &mut Connection| {
-            self.check_owner(connection, Record::lock)?;
+            self.check_owner(connection, CommitRecord::lock)?;
             let (count, is_new) =
                 self.commits.as_ref().map_or(Ok((0, true)), |commits| commits.advance(connection, &self.settings))?;
             if !is_new {
@@ -387,7 +391,7 @@ impl Ledger {
 
         let refused = self.session.persist(self.settings.delivery.retries_max, |connection| {
             let (count, refused) =
-                self.session.transact(connection, |connection| self.check_owner(connection, Record::peek), work)?;
+                self.session.transact(connection, |connection| self.check_owner(connection, CommitRecord::peek), work)?;
             if let Some(commits) = &self.commits {
                 commits.confirmed.store(count, Ordering::Relaxed);
             }
@@ -457,7 +461,7 @@ impl Ledger {
         let work = |connection: &mut Connection| {
             let mut new = Vec::new();
             for (at, load) in loads.iter().enumerate() {
-                load.ledger.check_owner(connection, Record::lock)?;
+                load.ledger.check_owner(connection, CommitRecord::lock)?;
                 if needs_claim {
                     load.published.claim(connection, self.session.token, None)?;
                 }
@@ -482,7 +486,7 @@ impl Ledger {
         };
 
         let applied = self.session.persist(self.settings.delivery.retries_max, |connection| {
-            self.session.transact(connection, |connection| self.check_owner(connection, Record::peek), work)
+            self.session.transact(connection, |connection| self.check_owner(connection, CommitRecord::peek), work)
         })?;
 
         loads.iter().zip(applied).try_for_each(|(load, applied)| {
@@ -521,22 +525,22 @@ impl Ledger {
 
 /// Of several workers, a lower run gives up.
 fn check_order(
-    owner: Option<&Record>,
+    owner: Option<&CommitRecord>,
     run: &JobRun,
     connection: &mut Connection,
-    read: impl Fn(&Record, &mut Connection) -> Attempt<Option<[u64; 3]>>,
+    read: impl Fn(&CommitRecord, &mut Connection) -> Attempt<Option<[u64; 3]>>,
 ) -> Attempt<()> {
     let Some((record, own)) = owner.zip(run.generation()) else { return Ok(()) };
     let is_later = |[series, number, _]: [u64; 3]| series != 0 && series == own.series && number > own.run;
     if read(record, connection)?.is_some_and(is_later) { Err(superseded(record)) } else { Ok(()) }
 }
 
-fn read_stamp(connection: &mut Connection, record: &Record) -> Attempt<Option<WriteStamp>> {
+fn read_stamp(connection: &mut Connection, record: &CommitRecord) -> Attempt<Option<WriteStamp>> {
     let words = record.lock::<String, 4>(connection)?;
     words.map(|words| WriteStamp::parse(&words.join(" ")).ok_or(Fault::Malformed("stamp"))).transpose()
 }
 
-fn superseded(record: &Record) -> Fault {
+fn superseded(record: &CommitRecord) -> Fault {
     let error = Diagnostic::new(Code::SinkFenced, format!("a later run has taken over {record}"));
     error.hint("run only one instance of the job; if all its volumes were restored from a backup, delete that row").into()
 }

@@ -33,19 +33,19 @@ pub fn create(connection: &mut Connection, table: &TableName) -> Attempt<()> {
 }
 
 /// A row of the commit table. Its value is a list of words.
-pub struct Record {
+pub struct CommitRecord {
     table: String,
     /// The key, as literals.
     id: String,
 }
 
-impl std::fmt::Display for Record {
+impl std::fmt::Display for CommitRecord {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "({}) in {}", self.id, self.table)
     }
 }
 
-impl Record {
+impl CommitRecord {
     pub fn new(table: &TableName, job: &str, name: &str, kind: &str) -> Self {
         Self { table: table.to_string(), id: [job, name, kind].map(literal).join(", ") }
     }

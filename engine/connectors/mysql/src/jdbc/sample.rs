@@ -4,7 +4,7 @@ use std::sync::Mutex;
 
 use tiderace_base::sync::lock;
 
-use super::records::Record;
+use super::records::CommitRecord;
 use super::target::Target;
 use crate::catalog::Column;
 use crate::client::{Attempt, Connection, identifier, literal};
@@ -18,7 +18,7 @@ const NONE: &str = "- - -";
 
 /// Its record has a hash of the columns' types, the hashes of the keys, and a sum of the hashes of their rows.
 pub struct Sample {
-    record: Record,
+    record: CommitRecord,
     /// As literals, the newest last.
     keys: Mutex<Vec<String>>,
 }
@@ -31,7 +31,7 @@ pub fn remember(keys: &mut Vec<String>, key: &str) {
 }
 
 impl Sample {
-    pub fn new(record: Record) -> Self {
+    pub fn new(record: CommitRecord) -> Self {
         Self { record, keys: Mutex::default() }
     }
 

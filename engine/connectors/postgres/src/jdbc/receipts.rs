@@ -19,14 +19,14 @@ use super::stamps::{COLUMNS, TABLE};
 use crate::connection::{Connection, literal, parsed, refusal};
 use crate::fault::PgResult;
 
-/// Holds a [`Record`].
+/// Holds a [`ReceiptRecord`].
 const FILE: &str = "receipts-1.json";
 
 /// Commits by core.
 type Counts = BTreeMap<i64, u64>;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Record {
+struct ReceiptRecord {
     id: String,
     counts: Counts,
     /// The value of [`ACCEPT_LOSS`] at the last start.
@@ -72,7 +72,7 @@ impl Receipts {
         }
 
         let text = table_files::read(&checkpoints.folder, FILE)?;
-        let record = text.map(|text| serde_json::from_str::<Record>(&text)).transpose();
+        let record = text.map(|text| serde_json::from_str::<ReceiptRecord>(&text)).transpose();
         let record = record.map_err(|error| table_files::damaged(&checkpoints.folder, FILE, &error))?;
         let record = record.filter(|record| record.id == id).unwrap_or_default();
         let this = Self {
@@ -145,7 +145,7 @@ impl Receipts {
         let mut stored = lock(&self.stored);
         let confirmed = lock(&self.confirmed).clone();
         if stored.as_ref() != Some(&confirmed) {
-            let record = Record { id: self.id.clone(), counts: confirmed, accepted: self.accepted.clone() };
+            let record = ReceiptRecord { id: self.id.clone(), counts: confirmed, accepted: self.accepted.clone() };
             let text = serde_json::to_string(&record).map_err(|error| Diagnostic::internal(error.to_string()))?;
             table_files::write(&self.folder, FILE, &text)?;
             *stored = Some(record.counts);

@@ -18,7 +18,7 @@ use tiderace_connect::format::records::Records;
 
 use super::read::{Columns, Root, pick, plain, skip};
 use super::schema::{Member, Type, TypeId, Types};
-use super::write::Step;
+use super::write::WriteStep;
 use crate::datum::Datum;
 use crate::decoder::RowReader;
 use crate::encoder::RowWriter;
@@ -319,7 +319,7 @@ impl RowReader for ChangeReader {
 }
 
 /// Writes an update as a deletion and an insertion, as Flink does: each goes to the partition of its own key.
-pub struct ChangeWriter(pub Step);
+pub struct ChangeWriter(pub WriteStep);
 
 impl RowWriter for ChangeWriter {
     fn write(&self, frame: &[u8], rows: &RecordBatch, kinds: Option<&[RowKind]>, out: &mut Records) -> Result<()> {

@@ -7,7 +7,7 @@ use tiderace_connect::format::columns::is_json;
 use tiderace_connect::format::scalar::DAY_US;
 use tiderace_connect::format::stage::Stage;
 
-use super::read::{Part, Root, Step};
+use super::read::{ReadPart, ReadStep, Root};
 use super::schema::{Meaning, Plain, Type, TypeId, Types, Unit};
 use crate::datum::{DAYS, Datum};
 use crate::input::unzigzag;
@@ -43,10 +43,10 @@ impl Flat {
     pub fn new(types: &Types, root: &Root, columns: &Fields) -> Option<Self> {
         let Root::Parts(parts) = root else { return None };
         let members = parts.iter().filter_map(|part| match part {
-            Part::Read(at, step) => Some(Member::read(step, *at, &columns[*at])),
-            Part::Skip(id) => Some(Member::skipped(types, *id)),
-            Part::Absent(at, Step::Null, _) if columns[*at].is_nullable() => None,
-            Part::Absent(..) => Some(None),
+            ReadPart::Read(at, step) => Some(Member::read(step, *at, &columns[*at])),
+            ReadPart::Skip(id) => Some(Member::skipped(types, *id)),
+            ReadPart::Absent(at, ReadStep::Null, _) if columns[*at].is_nullable() => None,
+            ReadPart::Absent(..) => Some(None),
         });
         members.collect::<Option<_>>().filter(|_| parts.len() <= FIELDS_MAX).map(Self)
     }
@@ -107,16 +107,16 @@ fn optional<T>(branches: &[T], is_null: impl Fn(&T) -> bool) -> Option<(&T, u8, 
 }
 
 impl Member {
-    fn read(step: &Step, column: usize, field: &Field) -> Option<Self> {
+    fn read(step: &ReadStep, column: usize, field: &Field) -> Option<Self> {
         let (step, branches) = match step {
-            Step::Union(branches) => {
-                let (step, present, null) = optional(branches, |step| matches!(step, Step::Null))?;
+            ReadStep::Union(branches) => {
+                let (step, present, null) = optional(branches, |step| matches!(step, ReadStep::Null))?;
                 (step, Some((present, field.is_nullable().then_some(null))))
             }
             _ => (step, None),
         };
 
-        let Step::Plain(plain) = step else { return None };
+        let ReadStep::Plain(plain) = step else { return None };
         let value = match (plain, field.data_type()) {
             (Plain::Number { meaning, .. }, wanted) => number(*meaning, wanted)?,
             (Plain::String, wanted) if wanted.is_string() && !is_json(field) => Value::Text,

@@ -157,7 +157,7 @@ fn reader(written: &Registered, wanted: Option<&Registered>, columns: &Columns, 
 fn writer(schema: &Registered, columns: &Fields, shape: &Shape) -> Fitted {
     let mut types = Types::default();
     let root = types.add(schema)?;
-    let step = write::Step::root(&types, root, columns)?;
+    let step = write::WriteStep::root(&types, root, columns)?;
     Ok(match shape {
         Shape::Changes { .. } => Arc::new(ChangeWriter(step)),
         Shape::Rows if types.is_bytes(root) => Arc::new(write::RawBytes),

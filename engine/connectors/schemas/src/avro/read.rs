@@ -16,32 +16,32 @@ use crate::input::{DEPTH_MAX, Input, damaged, write_long};
 use crate::view::entry;
 
 /// How one value gets into its column.
-pub enum Step {
+pub enum ReadStep {
     Null,
     Plain(Plain),
     /// Debezium's record of a scale and digits.
     VariableDecimal,
     /// A UUID as text.
     Uuid,
-    Array(Box<Step>),
-    Map(Box<Step>),
-    Union(Vec<Step>),
-    Record(Vec<Part>),
+    Array(Box<ReadStep>),
+    Map(Box<ReadStep>),
+    Union(Vec<ReadStep>),
+    Record(Vec<ReadPart>),
     /// The schema's incompatible type. Only records that have such a value are bad.
     Mismatch(&'static str),
 }
 
 /// A step of reading a record. The fields' steps come first, in order.
-pub enum Part {
-    Read(usize, Step),
+pub enum ReadPart {
+    Read(usize, ReadStep),
     Skip(TypeId),
     /// A column that the writer didn't know, with the bytes of its default.
-    Absent(usize, Step, Vec<u8>),
+    Absent(usize, ReadStep, Vec<u8>),
 }
 
 /// How a whole row is read.
 pub enum Root {
-    Parts(Vec<Part>),
+    Parts(Vec<ReadPart>),
     Union(Vec<Root>),
     /// Why such a record can't be read as a row.
     Bad(&'static str),
@@ -85,7 +85,7 @@ impl Compiler<'_> {
         Ok(match (&types[writer], columns.built.first()) {
             (Type::Record { fields, .. }, _) => {
                 let all = self.parts(fields, reader, &columns.declared, &columns.declared)?;
-                if all.iter().any(|part| matches!(part, Part::Read(..))) || columns.declared.is_empty() {
+                if all.iter().any(|part| matches!(part, ReadPart::Read(..))) || columns.declared.is_empty() {
                     Root::Parts(self.parts(fields, reader, &columns.built, &columns.declared)?)
                 } else {
                     Root::Bad("the record's schema has none of the table's columns")
@@ -96,8 +96,8 @@ impl Compiler<'_> {
             }
             _ if columns.declared.len() != 1 => Root::Bad("the record is a single value, but the table expects several columns"),
             // A bare value rather than a record, as is common for keys.
-            (_, Some(only)) => Root::Parts(vec![Part::Read(0, self.step(writer, None, only)?)]),
-            (_, None) => Root::Parts(vec![Part::Skip(writer)]),
+            (_, Some(only)) => Root::Parts(vec![ReadPart::Read(0, self.step(writer, None, only)?)]),
+            (_, None) => Root::Parts(vec![ReadPart::Skip(writer)]),
         })
     }
 
@@ -107,13 +107,13 @@ impl Compiler<'_> {
         reader: Option<TypeId>,
         columns: &Fields,
         declared: &Fields,
-    ) -> Result<Vec<Part>, String> {
+    ) -> Result<Vec<ReadPart>, String> {
         self.count(fields.len() + columns.len())?;
         let types = self.types;
         let find = |among: &[Member], name: &str| position(among.iter().map(|field| field.name.as_str()), name, declared);
         let wanted = reader.map_or(&[][..], |id| types.members(id));
 
-        let mut parts: Vec<Part> = fields.iter().map(|field| Part::Skip(field.kind)).collect();
+        let mut parts: Vec<ReadPart> = fields.iter().map(|field| ReadPart::Skip(field.kind)).collect();
         for (at, column) in columns.iter().enumerate() {
             let wanted = find(wanted, column.name()).map(|at| &wanted[at]);
             // Renamed since the record was written, or since the table was declared.
@@ -123,21 +123,21 @@ impl Compiler<'_> {
 
             let renamed = || fields.iter().position(|field| is_alias(field) && declared.find(&field.name).is_none());
             match (find(fields, column.name()).or_else(renamed), wanted) {
-                (Some(found), _) if matches!(parts[found], Part::Skip(_)) => {
-                    parts[found] = Part::Read(at, self.step(fields[found].kind, wanted.map(|wanted| wanted.kind), column)?);
+                (Some(found), _) if matches!(parts[found], ReadPart::Skip(_)) => {
+                    parts[found] = ReadPart::Read(at, self.step(fields[found].kind, wanted.map(|wanted| wanted.kind), column)?);
                 }
                 (Some(found), _) => return Err(format!("field '{}' matches two columns", fields[found].name)),
                 (None, Some(wanted)) if wanted.default.is_some() => {
-                    parts.push(Part::Absent(at, self.step(wanted.kind, None, column)?, default_bytes(types, wanted)?));
+                    parts.push(ReadPart::Absent(at, self.step(wanted.kind, None, column)?, default_bytes(types, wanted)?));
                 }
-                (None, _) => parts.push(Part::Absent(at, Step::Null, Vec::new())),
+                (None, _) => parts.push(ReadPart::Absent(at, ReadStep::Null, Vec::new())),
             }
         }
 
         Ok(parts)
     }
 
-    fn step(&mut self, writer: TypeId, reader: Option<TypeId>, column: &Field) -> Result<Step, String> {
+    fn step(&mut self, writer: TypeId, reader: Option<TypeId>, column: &Field) -> Result<ReadStep, String> {
         self.count(1)?;
         let types = self.types;
         let inner = reader.and_then(|id| match types.essence(id) {
@@ -146,12 +146,12 @@ impl Compiler<'_> {
         });
 
         Ok(match (&types[writer], column.data_type()) {
-            (Type::Null, _) => Step::Null,
+            (Type::Null, _) => ReadStep::Null,
             (Type::Union(branches), _) => {
-                Step::Union(branches.iter().map(|id| self.step(*id, reader, column)).collect::<Result<_, _>>()?)
+                ReadStep::Union(branches.iter().map(|id| self.step(*id, reader, column)).collect::<Result<_, _>>()?)
             }
             (Type::Plain(Plain::Number { meaning: Meaning::LocalTimestamp(_), .. }), DataType::Timestamp(_, Some(_))) => {
-                Step::Mismatch("a timestamp without a time zone")
+                ReadStep::Mismatch("a timestamp without a time zone")
             }
             (Type::Plain(Plain::Number { is_long, meaning }), wanted) => {
                 // A bare number is read as in Flink; a numeric column takes any number unchanged.
@@ -162,27 +162,27 @@ impl Compiler<'_> {
                     _ if wanted.is_numeric() => Meaning::None,
                     _ => *meaning,
                 };
-                Step::Plain(Plain::Number { is_long: *is_long, meaning })
+                ReadStep::Plain(Plain::Number { is_long: *is_long, meaning })
             }
             (Type::Plain(Plain::Bytes { size, .. }), DataType::Binary | DataType::BinaryView) => {
-                Step::Plain(Plain::Bytes { size: *size, decimal: None })
+                ReadStep::Plain(Plain::Bytes { size: *size, decimal: None })
             }
             (Type::Plain(Plain::BigDecimal), DataType::Binary | DataType::BinaryView) => {
-                Step::Plain(Plain::Bytes { size: None, decimal: None })
+                ReadStep::Plain(Plain::Bytes { size: None, decimal: None })
             }
-            (Type::Plain(Plain::Uuid), wanted) if wanted.is_string() => Step::Uuid,
-            (Type::Plain(plain), _) => Step::Plain(plain.clone()),
-            (Type::Array(items), DataType::List(item)) => Step::Array(Box::new(self.step(*items, inner, item)?)),
-            (Type::Array(_), _) => Step::Mismatch("an array"),
+            (Type::Plain(Plain::Uuid), wanted) if wanted.is_string() => ReadStep::Uuid,
+            (Type::Plain(plain), _) => ReadStep::Plain(plain.clone()),
+            (Type::Array(items), DataType::List(item)) => ReadStep::Array(Box::new(self.step(*items, inner, item)?)),
+            (Type::Array(_), _) => ReadStep::Mismatch("an array"),
             (Type::Map(values), wanted) => match entry(wanted) {
-                Some((_, value)) => Step::Map(Box::new(self.step(*values, inner, value)?)),
-                None => Step::Mismatch("a map"),
+                Some((_, value)) => ReadStep::Map(Box::new(self.step(*values, inner, value)?)),
+                None => ReadStep::Mismatch("a map"),
             },
             (Type::Record { fields, .. }, DataType::Struct(columns)) => {
-                Step::Record(self.parts(fields, reader, columns, columns)?)
+                ReadStep::Record(self.parts(fields, reader, columns, columns)?)
             }
-            (Type::Record { name, .. }, _) if name == "io.debezium.data.VariableScaleDecimal" => Step::VariableDecimal,
-            (Type::Record { .. }, _) => Step::Mismatch("a record"),
+            (Type::Record { name, .. }, _) if name == "io.debezium.data.VariableScaleDecimal" => ReadStep::VariableDecimal,
+            (Type::Record { .. }, _) => ReadStep::Mismatch("a record"),
         })
     }
 }
@@ -265,43 +265,43 @@ fn uuid_text(bytes: [u8; UUID_BYTES as usize]) -> [u8; 36] {
     text
 }
 
-fn read_parts(types: &Types, parts: &[Part], input: &mut Input<'_>, columns: &mut [Column]) -> Decode<()> {
+fn read_parts(types: &Types, parts: &[ReadPart], input: &mut Input<'_>, columns: &mut [Column]) -> Decode<()> {
     parts.iter().try_for_each(|part| match part {
-        Part::Read(at, step) => read(types, step, input, &mut columns[*at]),
-        Part::Skip(id) => skip(types, *id, input, 0),
-        Part::Absent(at, step, default) => read(types, step, &mut Input::new(default), &mut columns[*at]),
+        ReadPart::Read(at, step) => read(types, step, input, &mut columns[*at]),
+        ReadPart::Skip(id) => skip(types, *id, input, 0),
+        ReadPart::Absent(at, step, default) => read(types, step, &mut Input::new(default), &mut columns[*at]),
     })
 }
 
-fn read(types: &Types, mut step: &Step, input: &mut Input<'_>, column: &mut Column) -> Decode<()> {
-    while let Step::Union(branches) = step {
+fn read(types: &Types, mut step: &ReadStep, input: &mut Input<'_>, column: &mut Column) -> Decode<()> {
+    while let ReadStep::Union(branches) = step {
         step = pick(branches, input)?;
     }
 
     match (step, &mut column.kind) {
-        (Step::Plain(kind), _) => plain(kind, input)?.append_to(column)?,
-        (Step::Null, _) => Datum::Null.append_to(column)?,
-        (Step::VariableDecimal, _) => {
+        (ReadStep::Plain(kind), _) => plain(kind, input)?.append_to(column)?,
+        (ReadStep::Null, _) => Datum::Null.append_to(column)?,
+        (ReadStep::VariableDecimal, _) => {
             let scale = input.long()?;
             Datum::decimal(bytes(input)?, scale)?.append_to(column)?;
         }
-        (Step::Uuid, _) => Datum::text(&uuid_text(input.array()?))?.append_to(column)?,
-        (Step::Array(item), Kind::List { child, offsets, validity }) => {
+        (ReadStep::Uuid, _) => Datum::text(&uuid_text(input.array()?))?.append_to(column)?,
+        (ReadStep::Array(item), Kind::List { child, offsets, validity }) => {
             items(input, |input| read(types, item, input, child))?;
             close_list(child.len(), offsets, validity, true);
         }
-        (Step::Map(value), Kind::Map { keys, values, offsets, validity, .. }) => {
+        (ReadStep::Map(value), Kind::Map { keys, values, offsets, validity, .. }) => {
             items(input, |input| {
                 Datum::text(bytes(input)?)?.append_to(keys)?;
                 read(types, value, input, values)
             })?;
             close_list(keys.len(), offsets, validity, true);
         }
-        (Step::Record(parts), Kind::Struct { children, validity, .. }) => {
+        (ReadStep::Record(parts), Kind::Struct { children, validity, .. }) => {
             read_parts(types, parts, input, children)?;
             validity.append_non_null();
         }
-        (Step::Mismatch(found), _) => return mismatch(column, found),
+        (ReadStep::Mismatch(found), _) => return mismatch(column, found),
         _ => return flaw(Code::Internal, "an Avro decoding step was compiled for a different column"),
     }
 

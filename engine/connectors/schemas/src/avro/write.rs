@@ -20,27 +20,27 @@ const NOT_NULLABLE: &str = "the value is NULL, but the field is not nullable";
 const DECIMAL_BYTES_MAX: u64 = 64;
 
 /// How a value is written.
-pub enum Step {
+pub enum WriteStep {
     Plain(Plain),
-    Array(Box<Step>),
-    Map(Box<Step>),
+    Array(Box<WriteStep>),
+    Map(Box<WriteStep>),
     /// The branch for NULL, and that for all other values.
-    Union(Option<usize>, usize, Box<Step>),
-    Record(Vec<Part>),
+    Union(Option<usize>, usize, Box<WriteStep>),
+    Record(Vec<WritePart>),
 }
 
-pub enum Part {
-    Column(usize, String, Step),
+pub enum WritePart {
+    Column(usize, String, WriteStep),
     /// The default of a field that the table doesn't have.
     Constant(Vec<u8>),
 }
 
-impl Step {
+impl WriteStep {
     /// For whole rows.
     pub fn root(types: &Types, id: TypeId, columns: &Fields) -> Result<Self, String> {
         match &columns[..] {
             [only] if types.members(id).is_empty() => {
-                Ok(Self::Record(vec![Part::Column(0, only.name().clone(), Self::new(types, id, only, &mut 0)?)]))
+                Ok(Self::Record(vec![WritePart::Column(0, only.name().clone(), Self::new(types, id, only, &mut 0)?)]))
             }
             _ => Self::new(types, id, &Field::new_struct("the row", columns.clone(), false), &mut 0),
         }
@@ -82,20 +82,20 @@ impl Step {
                 _ => unfit(),
             },
             (Type::Record { fields, .. }, DataType::Struct(columns), _) => {
-                let mut parts: Vec<Option<Part>> = fields.iter().map(|_| None).collect();
+                let mut parts: Vec<Option<WritePart>> = fields.iter().map(|_| None).collect();
                 for (at, column) in columns.iter().enumerate() {
                     let found = position(fields.iter().map(|field| field.name.as_str()), column.name(), columns);
                     let found = found
                         .filter(|at| parts[*at].is_none())
                         .ok_or_else(|| format!("the schema has no field '{}'", column.name()))?;
                     parts[found] =
-                        Some(Part::Column(at, column.name().clone(), Self::new(types, fields[found].kind, column, steps)?));
+                        Some(WritePart::Column(at, column.name().clone(), Self::new(types, fields[found].kind, column, steps)?));
                 }
 
                 let parts = parts
                     .into_iter()
                     .zip(fields)
-                    .map(|(part, field)| part.map_or_else(|| default_bytes(types, field).map(Part::Constant), Ok));
+                    .map(|(part, field)| part.map_or_else(|| default_bytes(types, field).map(WritePart::Constant), Ok));
                 Ok(Self::Record(parts.collect::<Result<_, _>>()?))
             }
             _ => unfit(),
@@ -130,8 +130,10 @@ impl Step {
             Self::Record(parts) => {
                 for part in parts {
                     match part {
-                        Part::Column(at, name, step) => step.value(&view.children[*at], row, out).map_err(|e| e.within(name))?,
-                        Part::Constant(bytes) => out.extend_from_slice(bytes),
+                        WritePart::Column(at, name, step) => {
+                            step.value(&view.children[*at], row, out).map_err(|e| e.within(name))?
+                        }
+                        WritePart::Constant(bytes) => out.extend_from_slice(bytes),
                     }
                 }
             }
@@ -141,7 +143,7 @@ impl Step {
     }
 }
 
-impl RowWriter for Step {
+impl RowWriter for WriteStep {
     fn write(&self, frame: &[u8], rows: &RecordBatch, _kinds: Option<&[RowKind]>, out: &mut Records) -> Result<()> {
         let view = View::of_rows(rows)?;
         for row in 0..rows.num_rows() {

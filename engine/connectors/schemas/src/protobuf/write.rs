@@ -18,7 +18,7 @@ use crate::view::{View, specimen};
 
 enum Shape {
     Scalar(Scalar),
-    Message(Vec<Part>),
+    Message(Vec<MessagePart>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,7 @@ enum Count {
     Map,
 }
 
-struct Part {
+struct MessagePart {
     column: usize,
     name: String,
     number: u32,
@@ -44,8 +44,8 @@ struct Part {
     alternatives: Vec<usize>,
 }
 
-fn parts(message: &MessageDescriptor, columns: &Fields) -> Result<Vec<Part>, String> {
-    let mut parts: Vec<Part> = Vec::new();
+fn parts(message: &MessageDescriptor, columns: &Fields) -> Result<Vec<MessagePart>, String> {
+    let mut parts: Vec<MessagePart> = Vec::new();
     for (at, column) in columns.iter().enumerate() {
         let field = if message.is_map_entry() {
             message.get_field(at as u32 + 1)
@@ -64,10 +64,11 @@ fn parts(message: &MessageDescriptor, columns: &Fields) -> Result<Vec<Part>, Str
             _ => (if field.supports_presence() { Count::Optional } else { Count::Implicit }, column),
         };
 
-        let is_alternative =
-            |part: &&Part| field.containing_oneof().is_some_and(|oneof| oneof.fields().any(|of| of.number() == part.number));
+        let is_alternative = |part: &&MessagePart| {
+            field.containing_oneof().is_some_and(|oneof| oneof.fields().any(|of| of.number() == part.number))
+        };
         let alternatives = parts.iter().filter(is_alternative).map(|part| part.column).collect();
-        parts.push(Part {
+        parts.push(MessagePart {
             column: at,
             name: column.name().clone(),
             number: field.number(),
@@ -112,7 +113,7 @@ fn shape(field: &FieldDescriptor, column: &Field) -> Result<Shape, String> {
 pub struct Writer {
     /// The index path of the message in its file, for the registry.
     path: Vec<u8>,
-    parts: Vec<Part>,
+    parts: Vec<MessagePart>,
     /// For a NULL among the strings of an array or map.
     null_text: String,
 }
@@ -132,11 +133,11 @@ impl Writer {
         Ok(Self { path, parts: parts(message, columns)?, null_text: null_text.to_owned() })
     }
 
-    fn message(&self, parts: &[Part], columns: &[View], row: usize, out: &mut Vec<u8>) -> Result<(), Unwritable> {
+    fn message(&self, parts: &[MessagePart], columns: &[View], row: usize, out: &mut Vec<u8>) -> Result<(), Unwritable> {
         parts.iter().try_for_each(|part| self.field(part, columns, row, out).map_err(|e| e.within(&part.name)))
     }
 
-    fn field(&self, part: &Part, columns: &[View], row: usize, out: &mut Vec<u8>) -> Result<(), Unwritable> {
+    fn field(&self, part: &MessagePart, columns: &[View], row: usize, out: &mut Vec<u8>) -> Result<(), Unwritable> {
         let view = &columns[part.column];
         let wire = if let Shape::Scalar(scalar) = &part.shape { scalar.wire() } else { SIZED };
         match (part.count, &part.shape) {

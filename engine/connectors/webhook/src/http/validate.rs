@@ -9,7 +9,7 @@ use super::errors::{bad_body, bad_record, error, no_line_end};
 use crate::metadata::joined_headers;
 use crate::options::IDEMPOTENCY_KEY;
 use crate::queue::Request;
-use crate::record::{Headers, Key, Receipt, Record, header_bytes};
+use crate::record::{Headers, Key, Receipt, RequestRecord, header_bytes};
 use crate::source::{Run, Table};
 
 const ROWS_MAX: usize = 100_000;
@@ -47,7 +47,7 @@ pub(super) fn validate(
     }
 
     let receipt = Receipt { rows: decoded.rows.num_rows(), rejected: decoded.rejected.len(), key, ..Receipt::default() };
-    Ok(Request { record: Record { receipt, headers, body: body.into_boxed_slice().into() }, decoded })
+    Ok(Request { record: RequestRecord { receipt, headers, body: body.into_boxed_slice().into() }, decoded })
 }
 
 fn idempotency_key(table: &Table, role: &str, headers: &HeaderMap, body: &[u8]) -> Result<Option<Key>, HttpError> {

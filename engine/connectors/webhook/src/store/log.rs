@@ -15,7 +15,7 @@ use tiderace_storage::{Lsn, Wal, WalEntry, WalError, WalOptions, sync_directory}
 
 use super::device::MirroredDevice;
 use crate::lock;
-use crate::record::{Receipt, Record};
+use crate::record::{Receipt, RequestRecord};
 
 const SYNC_TIMEOUT: Duration = Duration::from_secs(600);
 const UNKNOWN_RECORD: &str = "a record has an unknown format";
@@ -29,7 +29,7 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    fn new(record: &Record, lsn: Lsn) -> Self {
+    fn new(record: &RequestRecord, lsn: Lsn) -> Self {
         Self { sequence: record.receipt.sequence, lsn, bytes: record.charged_bytes() as u64 }
     }
 }
@@ -61,7 +61,7 @@ impl Log {
         let mut has_unknown = false;
         let wal = Wal::open(device, options, |lsn, entry| {
             if let WalEntry::Record(bytes) = entry
-                && let Some(record) = Record::decode(&Bytes::copy_from_slice(bytes))
+                && let Some(record) = RequestRecord::decode(&Bytes::copy_from_slice(bytes))
             {
                 entries.push_back(Entry::new(&record, lsn));
                 found(record.receipt);
@@ -80,16 +80,16 @@ impl Log {
     }
 
     /// Appends records, and makes them durable.
-    pub fn write(&mut self, records: &[Record]) -> Result<()> {
+    pub fn write(&mut self, records: &[RequestRecord]) -> Result<()> {
         let appended = records.iter().try_for_each(|record| self.append(record));
         appended
             .and_then(|()| self.sync())
             .map_err(|error| lock(&self.wal.device_mut().failure).clone().unwrap_or_else(|| failed(&self.folder, error)))
     }
 
-    pub fn read(&mut self, lsn: Lsn) -> Result<Record> {
+    pub fn read(&mut self, lsn: Lsn) -> Result<RequestRecord> {
         let bytes = self.wal.read(lsn).map_err(|error| failed(&self.folder, error))?;
-        Record::decode(&bytes.into()).ok_or_else(|| failed(&self.folder, UNKNOWN_RECORD))
+        RequestRecord::decode(&bytes.into()).ok_or_else(|| failed(&self.folder, UNKNOWN_RECORD))
     }
 
     /// Discards the records before `sequence`, and returns their size. Only whole segments leave the disk.
@@ -100,7 +100,7 @@ impl Log {
         Ok(bytes)
     }
 
-    fn append(&mut self, record: &Record) -> Result<(), WalError> {
+    fn append(&mut self, record: &RequestRecord) -> Result<(), WalError> {
         let bytes = record.encode();
         let lsn = match self.wal.append(&bytes) {
             Err(WalError::Full { .. }) => self.sync().and_then(|()| self.wal.append(&bytes)),
@@ -153,10 +153,10 @@ mod tests {
     fn released_segments_leave_the_disk_and_the_rest_can_be_read() {
         let folder = tempfile::tempdir().unwrap();
         let open = |must_exist| Log::open(folder.path().to_owned(), 2 << 20, must_exist, None, &mut drop);
-        let record = |sequence| Record {
+        let record = |sequence| RequestRecord {
             receipt: Receipt { sequence, ..Receipt::default() },
             body: vec![sequence as u8; 900_000].into(),
-            ..Record::default()
+            ..RequestRecord::default()
         };
 
         assert_eq!(open(true).err().unwrap().code, Code::IngestLogFailed);

@@ -22,7 +22,7 @@ use crate::keys::{KeyLimits, Keys};
 use crate::lock;
 use crate::options::LogSettings;
 use crate::queue::{Limits, LogLimits, Queue, Recovered};
-use crate::record::{BODY_BYTES_MAX, Receipt, Record};
+use crate::record::{BODY_BYTES_MAX, Receipt, RequestRecord};
 
 /// The logs share one disk, and each takes at least a segment of it.
 const LOGS_MAX: usize = 8;
@@ -113,7 +113,7 @@ impl Store {
     }
 
     /// The next unread request of an earlier run.
-    pub fn replay(&self) -> Result<Option<Record>> {
+    pub fn replay(&self) -> Result<Option<RequestRecord>> {
         let next = lock(&self.backlog).pop_front();
         next.map(|(index, entry)| lock(&self.logs[index]).read(entry.lsn)).transpose()
     }
@@ -147,7 +147,7 @@ impl Store {
     fn save_keys(&self, end: u64) -> Result<()> {
         let mut log = lock(&self.key_log);
         let (receipts, oldest) = self.queue.with_keys(|keys| (keys.within(log.end().min(end)..end), keys.oldest().copied()));
-        log.write(&Vec::from_iter(receipts.into_iter().map(|receipt| Record { receipt, ..Record::default() })))?;
+        log.write(&Vec::from_iter(receipts.into_iter().map(|receipt| RequestRecord { receipt, ..RequestRecord::default() })))?;
         log.release_before(oldest.map_or(end, |receipt| receipt.sequence)).map(drop)
     }
 

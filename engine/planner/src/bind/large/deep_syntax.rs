@@ -111,7 +111,7 @@ impl ExprPlanner for Parts {
         // Don't hide expressions that the planner must inspect or can't type.
         let field = if is_of_row(&expr.left) { expr.left.to_field(schema).ok() } else { None };
         Ok(PlannerResult::Planned(match field {
-            Some((_, field)) => Part::instead_of(expr.left, field),
+            Some((_, field)) => ExprPart::instead_of(expr.left, field),
             None => expr.left,
         }))
     }
@@ -160,7 +160,7 @@ pub(crate) fn of_columns(count: usize) -> Signature {
 
 /// A function of columns that stands for an expression over them.
 #[derive(Debug)]
-struct Part {
+struct ExprPart {
     expr: Expr,
     /// The columns of `expr` that correspond to the arguments.
     columns: Vec<Column>,
@@ -169,7 +169,7 @@ struct Part {
     hash: u64,
 }
 
-impl Part {
+impl ExprPart {
     fn instead_of(expr: Expr, field: FieldRef) -> Expr {
         let columns = columns_of(&expr);
         let mut hasher = DefaultHasher::new();
@@ -197,7 +197,7 @@ impl Part {
 
 fn put_together(expr: Expr) -> Result<Transformed<Expr>> {
     if let Expr::ScalarFunction(call) = &expr
-        && let Some(part) = call.func.inner().downcast_ref::<Part>()
+        && let Some(part) = call.func.inner().downcast_ref::<ExprPart>()
     {
         return Ok(Transformed::yes(part.over(&call.args)?));
     }
@@ -210,7 +210,7 @@ pub(crate) fn whole(plan: LogicalPlan) -> Result<LogicalPlan> {
         let names = NamePreserver::new(&node);
         node.map_exprs(|expr| {
             let has_part = expr.exists(|part| {
-                Ok(matches!(part, Expr::ScalarFunction(call) if call.func.inner().downcast_ref::<Part>().is_some()))
+                Ok(matches!(part, Expr::ScalarFunction(call) if call.func.inner().downcast_ref::<ExprPart>().is_some()))
             })?;
             if !has_part {
                 return Ok(Transformed::no(expr));
@@ -222,21 +222,21 @@ pub(crate) fn whole(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(done.data)
 }
 
-impl PartialEq for Part {
+impl PartialEq for ExprPart {
     fn eq(&self, other: &Self) -> bool {
         self.hash == other.hash && self.columns == other.columns && self.expr == other.expr
     }
 }
 
-impl Eq for Part {}
+impl Eq for ExprPart {}
 
-impl Hash for Part {
+impl Hash for ExprPart {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.hash.hash(state);
     }
 }
 
-impl ScalarUDFImpl for Part {
+impl ScalarUDFImpl for ExprPart {
     fn name(&self) -> &str {
         "part"
     }

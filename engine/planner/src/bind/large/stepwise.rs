@@ -256,7 +256,7 @@ impl Cutter<'_> {
         Ok((expr.unalias(), field))
     }
 
-    fn compiled(&self, expr: Expr, reads: Vec<Column>, schema: &DFSchemaRef) -> Result<Step> {
+    fn compiled(&self, expr: Expr, reads: Vec<Column>, schema: &DFSchemaRef) -> Result<ExprStep> {
         let (expr, planned) = self.settle(expr, schema)?;
         constants::check_expr(&expr, schema, &sqlparser::ast::Expr::Value(sqlparser::ast::Value::Null.with_empty_span()))?;
 
@@ -274,7 +274,7 @@ impl Cutter<'_> {
         let kind = compiled.data_type(schema.as_arrow())?;
         let field = Field::new(&name, kind, planned.is_nullable()).with_metadata(planned.metadata().clone());
 
-        Ok(Step {
+        Ok(ExprStep {
             column: Column::new(Some(TableReference::bare(STEPS)), name),
             expr,
             reads,
@@ -306,7 +306,7 @@ fn concatenated(expr: &Expr) -> Option<Vec<&Expr>> {
 /// The steps that come before another, and the columns that they read.
 #[derive(Default)]
 struct Before {
-    order: Vec<Arc<Step>>,
+    order: Vec<Arc<ExprStep>>,
     steps: HashMap<Column, usize>,
     inputs: Vec<(Column, FieldRef)>,
     known: HashSet<Column>,
@@ -319,7 +319,7 @@ impl Before {
         }
     }
 
-    fn add(&mut self, step: impl Into<Arc<Step>>) {
+    fn add(&mut self, step: impl Into<Arc<ExprStep>>) {
         let step = step.into();
         if !self.steps.contains_key(&step.column) {
             self.steps.insert(step.column.clone(), self.order.len());
@@ -375,7 +375,7 @@ impl Before {
 
 /// One step of a deep expression.
 #[derive(Debug)]
-struct Step {
+struct ExprStep {
     /// The name of the step's value in later steps: a digest of its definition.
     column: Column,
     expr: Expr,
@@ -389,7 +389,7 @@ struct Step {
 /// A function of columns whose value is that of a deep expression over them.
 #[derive(Debug)]
 struct Stepwise {
-    steps: Vec<Arc<Step>>,
+    steps: Vec<Arc<ExprStep>>,
     /// Its arguments.
     inputs: Vec<(Column, FieldRef)>,
     /// For each step, the indexes of its columns in the list of arguments followed by step values.

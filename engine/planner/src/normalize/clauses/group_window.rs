@@ -107,24 +107,24 @@ fn as_group_window(expr: &Expr) -> Option<GroupWindow> {
 
 /// What a helper such as `TUMBLE_START` stands for.
 #[derive(Clone, Copy, PartialEq)]
-enum Part {
+enum WindowPart {
     Start,
     End,
     EventTime,
     ProcessingTime,
 }
 
-fn as_part(expr: &Expr) -> Option<(GroupWindow, Part)> {
+fn as_part(expr: &Expr) -> Option<(GroupWindow, WindowPart)> {
     let (ident, args) = plain_call(expr)?;
     let upper = ident.value.to_ascii_uppercase();
     let (window, part) = upper.split_once('_')?;
     let name = ["TUMBLE", "HOP", "CUMULATE", "SESSION"].into_iter().find(|name| *name == window)?;
 
     let part = match part {
-        "START" => Part::Start,
-        "END" => Part::End,
-        "ROWTIME" => Part::EventTime,
-        "PROCTIME" => Part::ProcessingTime,
+        "START" => WindowPart::Start,
+        "END" => WindowPart::End,
+        "ROWTIME" => WindowPart::EventTime,
+        "PROCTIME" => WindowPart::ProcessingTime,
         _ => return None,
     };
     Some((GroupWindow { name, ident: ident.clone(), args: args.into_iter().cloned().collect() }, part))
@@ -269,13 +269,13 @@ impl Replacer<'_> {
         };
 
         *expr = match part {
-            Some(Part::Start) => window.column("window_start"),
-            Some(Part::End) => window.column("window_end"),
-            Some(Part::EventTime) => {
+            Some(WindowPart::Start) => window.column("window_start"),
+            Some(WindowPart::End) => window.column("window_end"),
+            Some(WindowPart::EventTime) => {
                 self.takes_time = true;
                 window.column("window_time")
             }
-            Some(Part::ProcessingTime) => call("PROCTIME", window.ident.span, Vec::new()),
+            Some(WindowPart::ProcessingTime) => call("PROCTIME", window.ident.span, Vec::new()),
             None => window.as_struct(),
         };
 

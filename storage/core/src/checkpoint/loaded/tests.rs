@@ -29,7 +29,7 @@ enum Change {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum TestStep {
     Change(Change),
     /// With the changes between its slices.
     Checkpoint(Vec<Change>),
@@ -210,15 +210,15 @@ fn any_change() -> impl Strategy<Value = Change> {
     ]
 }
 
-fn any_step() -> impl Strategy<Value = Step> {
+fn any_step() -> impl Strategy<Value = TestStep> {
     prop_oneof![
-        8 => any_change().prop_map(Step::Change),
-        5 => prop::collection::vec(any_change(), 0..4).prop_map(Step::Checkpoint),
-        3 => prop::bool::weighted(0.4).prop_map(Step::RollBack),
-        2 => prop::collection::vec(any_change(), 0..4).prop_map(Step::Interrupt),
-        1 => Just(Step::Confirm),
-        1 => any::<bool>().prop_map(Step::KeepOldRecords),
-        3 => Just(Step::Follow),
+        8 => any_change().prop_map(TestStep::Change),
+        5 => prop::collection::vec(any_change(), 0..4).prop_map(TestStep::Checkpoint),
+        3 => prop::bool::weighted(0.4).prop_map(TestStep::RollBack),
+        2 => prop::collection::vec(any_change(), 0..4).prop_map(TestStep::Interrupt),
+        1 => Just(TestStep::Confirm),
+        1 => any::<bool>().prop_map(TestStep::KeepOldRecords),
+        3 => Just(TestStep::Follow),
     ]
 }
 
@@ -233,16 +233,16 @@ proptest! {
         let mut follower = LoadedShard::new(shard());
         for step in steps {
             match step {
-                Step::Change(change) => owner.change(&change),
-                Step::Checkpoint(meanwhile) => owner.checkpoint(&meanwhile),
-                Step::RollBack(drops_last) => _ = owner.roll_back(drops_last),
-                Step::Interrupt(meanwhile) => {
+                TestStep::Change(change) => owner.change(&change),
+                TestStep::Checkpoint(meanwhile) => owner.checkpoint(&meanwhile),
+                TestStep::RollBack(drops_last) => _ = owner.roll_back(drops_last),
+                TestStep::Interrupt(meanwhile) => {
                     owner.cut(&meanwhile);
                     owner.roll_back(false);
                 }
-                Step::Confirm => owner.shard.confirm_cut(),
-                Step::KeepOldRecords(keeps) => owner.shard.keep_old_records(keeps),
-                Step::Follow => follower = owner.update(follower).0,
+                TestStep::Confirm => owner.shard.confirm_cut(),
+                TestStep::KeepOldRecords(keeps) => owner.shard.keep_old_records(keeps),
+                TestStep::Follow => follower = owner.update(follower).0,
             }
         }
 

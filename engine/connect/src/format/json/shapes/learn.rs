@@ -1,7 +1,7 @@
 //! Turns a record into the steps of its shape, and adds them to the tree.
 
 use super::values::Conversion;
-use super::{STEPS_MAX, Shapes, Step, Value};
+use super::{STEPS_MAX, ShapeStep, Shapes, Value};
 use crate::format::columns::{Column, FieldSet, Kind};
 use crate::format::json::scan::Scanner;
 use crate::format::names::{NameTable, Place, Target};
@@ -65,7 +65,7 @@ impl Shapes {
             if is_same_value && (known.text, known.length) == (step.text, step.length) {
                 at += 1;
                 new = &new[1..];
-            } else if known.other == Step::NO_OTHER {
+            } else if known.other == ShapeStep::NO_OTHER {
                 self.steps[at].other = self.steps.len() as u16;
                 break;
             } else {
@@ -89,11 +89,11 @@ struct Learner<'a> {
     /// How many rows were found.
     rows: usize,
     /// Each with whether its column was null, which any step of that column matches.
-    steps: Vec<(Step, bool)>,
+    steps: Vec<(ShapeStep, bool)>,
 }
 
 impl Learner<'_> {
-    fn record(mut self) -> Option<Vec<(Step, bool)>> {
+    fn record(mut self) -> Option<Vec<(ShapeStep, bool)>> {
         let has_old_row = self.example.old_row.is_some();
         let has_new_row = self.example.new_row.is_some();
         self.value(0, true)?;
@@ -105,7 +105,7 @@ impl Learner<'_> {
     }
 
     /// Adds the steps for the text up to the scanner, and returns the last one, which has `value`.
-    fn step(&mut self, value: Value) -> Option<&mut (Step, bool)> {
+    fn step(&mut self, value: Value) -> Option<&mut (ShapeStep, bool)> {
         let mut rest = self.scanner.since(self.covered).as_bytes();
         self.covered = self.scanner.place();
 
@@ -116,8 +116,15 @@ impl Learner<'_> {
 
             let value = if rest.is_empty() { value } else { Value::Nothing };
             let mask = !(u32::MAX << length);
-            let step =
-                Step { text, length: length as u8, mask, value, is_nullable: false, cell: u32::MAX, other: Step::NO_OTHER };
+            let step = ShapeStep {
+                text,
+                length: length as u8,
+                mask,
+                value,
+                is_nullable: false,
+                cell: u32::MAX,
+                other: ShapeStep::NO_OTHER,
+            };
             self.steps.push((step, false));
             if rest.is_empty() {
                 return self.steps.last_mut();

@@ -56,7 +56,7 @@ enum Value {
 
 #[derive(Clone, Copy)]
 #[repr(align(64))]
-struct Step {
+struct ShapeStep {
     /// Its first `length` bytes count, which are fewer than all. `mask` has a bit for each.
     text: [u8; LANES],
     length: u8,
@@ -69,7 +69,7 @@ struct Step {
     other: u16,
 }
 
-impl Step {
+impl ShapeStep {
     const NO_OTHER: u16 = u16::MAX;
 }
 
@@ -84,7 +84,7 @@ pub trait Observer {
 /// The shapes of a decoder's records, as a tree of steps.
 #[derive(Default)]
 pub struct Shapes {
-    steps: Vec<Step>,
+    steps: Vec<ShapeStep>,
     /// The columns' encodings that the steps are for.
     wires: Vec<Wire>,
     /// The cost of recent misses, less what matches have saved.
@@ -150,7 +150,7 @@ impl Shapes {
 #[inline(never)]
 fn decode(
     vector: Vector,
-    steps: &[Step],
+    steps: &[ShapeStep],
     run: &mut Run<'_>,
     stage: &mut Stage<'_>,
     record_column: Option<usize>,
@@ -191,7 +191,7 @@ fn decode(
 #[inline(always)]
 fn read(
     vector: Vector,
-    steps: &[Step],
+    steps: &[ShapeStep],
     input: &[u8],
     start: usize,
     cells: &mut [i64],

@@ -6,7 +6,7 @@ use super::Read;
 use crate::error::Result;
 use crate::protocol::batch::Unreadable;
 use crate::protocol::scan::{BatchScan, Decompressor};
-use crate::source::fetched::{Head, Record};
+use crate::source::fetched::{FetchedRecord, Head};
 use crate::source::intake::Inlet;
 
 #[derive(Default)]
@@ -42,7 +42,7 @@ impl Chunk {
                 let is_append_time = batch.has_append_time();
                 let leader_epoch = batch.leader_epoch;
                 let head = &Head { offset: record.offset, time_ms: record.time_ms, is_append_time, leader_epoch };
-                Ok(inlet.record(&Record { head, key: record.key, value: record.value, headers }, Some(buffer)))
+                Ok(inlet.record(&FetchedRecord { head, key: record.key, value: record.value, headers }, Some(buffer)))
             });
 
             match read {

@@ -12,7 +12,7 @@ use super::{Feed, Read};
 use crate::client::{Client, RECORD_OVERHEAD_BYTES, list};
 use crate::error::{Code, Diagnostic, Result};
 use crate::ffi::{BATCH, Message, Queue};
-use crate::source::fetched::{Head, Record, Wanted};
+use crate::source::fetched::{FetchedRecord, Head, Wanted};
 use crate::source::intake::{Inlet, Intake};
 use crate::source::offset::{self, PartitionOffset};
 use crate::source::shared::SharedState;
@@ -162,7 +162,7 @@ pub fn with_record<T>(
     message: &Message<'_>,
     wanted: Wanted,
     headers: &mut Vec<u8>,
-    take: impl FnOnce(&Record<'_>) -> T,
+    take: impl FnOnce(&FetchedRecord<'_>) -> T,
 ) -> Result<T, RDKafkaErrorCode> {
     headers.clear();
     if wanted.headers {
@@ -174,5 +174,5 @@ pub fn with_record<T>(
 
     let (time_ms, is_append_time) = message.timestamp();
     let head = &Head { offset: message.offset(), time_ms, is_append_time, leader_epoch: message.leader_epoch() };
-    Ok(take(&Record { head, key: message.key(), value: message.value(), headers }))
+    Ok(take(&FetchedRecord { head, key: message.key(), value: message.value(), headers }))
 }

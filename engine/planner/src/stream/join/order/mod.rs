@@ -35,7 +35,7 @@ use crate::tree::Walk;
 /// A set of a region's inputs: a bit for each, in the order of the text.
 pub(crate) type Inputs = u64;
 /// One join: its left and its right side.
-pub(crate) type Step = [Inputs; 2];
+pub(crate) type JoinStep = [Inputs; 2];
 /// The paths of a delta join: an input, then the others in the order in which its changes look them up.
 pub(crate) type Paths = Vec<Vec<usize>>;
 /// For regions by their position: the paths of a delta join, which are chosen anew if they don't fit; `None` for pairwise joins.
@@ -50,7 +50,7 @@ pub(crate) struct JoinOrder {
     /// The names of the columns that its keys read.
     pub key_columns: BTreeSet<String>,
     /// The joins, each after those of its sides.
-    pub steps: Vec<Step>,
+    pub steps: Vec<JoinStep>,
     /// Whether the sizes of its tables could change it.
     pub is_estimated: bool,
     /// The join that gives its result.
@@ -72,7 +72,7 @@ pub(crate) struct Orderer<'a, 't> {
     builder: &'a Builder<'t>,
     tables: Tables<'a>,
     /// The joins that the job's state has, by the position of their region.
-    stored: &'a BTreeMap<usize, Vec<Step>>,
+    stored: &'a BTreeMap<usize, Vec<JoinStep>>,
     strategies: &'a Strategies,
     output: String,
     /// How many tables of the current query were placed by a hint.
@@ -89,7 +89,7 @@ impl<'a, 't> Orderer<'a, 't> {
     /// `rows`: the sizes of the tables that were measured.
     pub(crate) fn new(
         builder: &'a Builder<'t>,
-        stored: &'a BTreeMap<usize, Vec<Step>>,
+        stored: &'a BTreeMap<usize, Vec<JoinStep>>,
         strategies: &'a Strategies,
         rows: &'a BTreeMap<String, u64>,
     ) -> Self {
@@ -260,7 +260,7 @@ impl<'a, 't> Orderer<'a, 't> {
     }
 
     /// The order that begins with `fixed` and is estimated to store least, among those that can't store far more than `written`.
-    fn best_order(&self, search: &Search<'_>, fixed: &[Step], written: &[Step]) -> Option<Vec<Step>> {
+    fn best_order(&self, search: &Search<'_>, fixed: &[JoinStep], written: &[JoinStep]) -> Option<Vec<JoinStep>> {
         let estimated = search.complete(fixed, &|_| true)?;
         let is_written_allowed = fixed.iter().all(|step| written.contains(step));
         let is_unused = is_written_allowed && !search.is_better(&estimated, written);
@@ -287,7 +287,14 @@ impl<'a, 't> Orderer<'a, 't> {
     }
 
     /// Makes the current region a candidate for a delta join, unless the setting or the job's state rules that out.
-    fn propose(&mut self, delta: Option<DeltaRegion>, joins: Vec<Join>, search: &Search<'_>, steps: &[Step], result: &[Column]) {
+    fn propose(
+        &mut self,
+        delta: Option<DeltaRegion>,
+        joins: Vec<Join>,
+        search: &Search<'_>,
+        steps: &[JoinStep],
+        result: &[Column],
+    ) {
         let stored = self.strategies.get(&self.chosen.len());
         let (delta, reason) = match (self.builder.joins.strategy, stored) {
             (JoinStrategy::Pairwise, _) | (JoinStrategy::Auto, Some(None)) => (None, None),
@@ -307,7 +314,7 @@ impl<'a, 't> Orderer<'a, 't> {
     }
 
     /// The joins that a hint asks for.
-    fn hinted_steps(&mut self, region: &Region<'_>, search: &Search<'_>, names: &[String]) -> Result<Vec<Step>> {
+    fn hinted_steps(&mut self, region: &Region<'_>, search: &Search<'_>, names: &[String]) -> Result<Vec<JoinStep>> {
         let hints = region.inputs.iter().enumerate().filter_map(|(input, plan)| Some((hint_of(plan)?, input)));
         let hints: BTreeMap<(usize, usize), usize> = hints.collect();
         if !hints.keys().copied().eq((0..hints.len()).map(|place| (place, hints.len()))) {
@@ -366,7 +373,7 @@ fn name_of(input: &LogicalPlan, facts: &Facts) -> String {
 }
 
 /// Such as `((a, b), c)`.
-fn spelled(steps: &[Step], names: &[String]) -> String {
+fn spelled(steps: &[JoinStep], names: &[String]) -> String {
     let mut texts: BTreeMap<Inputs, String> = names.iter().enumerate().map(|(at, name)| (1 << at, name.clone())).collect();
     for [left, right] in steps {
         let [first, second] = [left, right].map(|side| texts.remove(side).unwrap_or_default());

@@ -9,7 +9,7 @@ use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{Expr, ExprSchemable, Join, JoinType, LogicalPlan, Projection};
 
 use super::facts::Tables;
-use super::{Inputs, Step};
+use super::{Inputs, JoinStep};
 use crate::expr::clock;
 use crate::expr::fallible::can_fail;
 use crate::optimize::join_condition::{Condition, equality};
@@ -64,13 +64,13 @@ pub(super) struct Operand<'p> {
 /// A join as the query has it.
 pub(super) struct Written<'p> {
     join: &'p Join,
-    pub step: Step,
+    pub step: JoinStep,
     /// Its equalities between two operands.
     pub equalities: Vec<[usize; 2]>,
     /// Its other conditions, each with the inputs that it reads.
     pub others: Vec<(Expr, Inputs)>,
     /// For each of its keys, the inputs that the two sides read.
-    pub keys: Vec<Step>,
+    pub keys: Vec<JoinStep>,
 }
 
 /// Sets of operands that are equal.
@@ -118,9 +118,9 @@ impl<'p> Region<'p> {
     /// Likewise with its cross joins, and an order that needs none of them. `None` if it has none, or if there is no such order.
     ///
     /// The optimizer leaves them where the equalities are outside the query that lists the tables, as after decorrelation.
-    pub(super) fn with_avoidable_cross_joins(plan: &'p LogicalPlan, tables: &Tables<'_>) -> Option<(Self, Vec<Step>)> {
+    pub(super) fn with_avoidable_cross_joins(plan: &'p LogicalPlan, tables: &Tables<'_>) -> Option<(Self, Vec<JoinStep>)> {
         let region = Self::of_joins(plan, &|join| is_movable(join, tables)).filter(|region| !region.joins().all(has_key))?;
-        let is_keyed = |step: &Step| region.written.iter().flat_map(|written| &written.keys).any(|key| crosses(*key, *step));
+        let is_keyed = |step: &JoinStep| region.written.iter().flat_map(|written| &written.keys).any(|key| crosses(*key, *step));
         let mut joined = 1;
         let mut steps = Vec::new();
         while steps.len() < region.written.len() {
@@ -194,7 +194,7 @@ impl<'p> Region<'p> {
         self.written.iter().map(|written| written.join)
     }
 
-    pub(super) fn steps(&self) -> Vec<Step> {
+    pub(super) fn steps(&self) -> Vec<JoinStep> {
         self.written.iter().map(|written| written.step).collect()
     }
 
@@ -212,14 +212,14 @@ impl<'p> Region<'p> {
     }
 
     /// The conditions of each step. Each condition goes to the first join that has its inputs.
-    fn conditions(&self, steps: &[Step]) -> Vec<Conditions> {
+    fn conditions(&self, steps: &[JoinStep]) -> Vec<Conditions> {
         let classes = self.classes();
         let mut equal = Classes::new(self.operands.len());
 
         // The parts that are joined as written keep their conditions, and so their state in an edit.
         let mut as_written = HashSet::new();
         let mut placed = HashSet::new();
-        let of_step = |&[left, right]: &Step| {
+        let of_step = |&[left, right]: &JoinStep| {
             let is_unchanged = [left, right].iter().all(|side| side.is_power_of_two() || as_written.contains(side));
             if let Some(at) = self.written.iter().position(|written| is_unchanged && written.step == [left, right]) {
                 let written = &self.written[at];
@@ -255,7 +255,7 @@ impl<'p> Region<'p> {
     }
 
     /// The joins in the order of `steps`, below a projection to `result`.
-    pub(super) fn rebuild(&self, steps: &[Step], result: Vec<Column>) -> Result<LogicalPlan> {
+    pub(super) fn rebuild(&self, steps: &[JoinStep], result: Vec<Column>) -> Result<LogicalPlan> {
         let conditions = self.conditions(steps);
         let mut last_use: HashMap<Column, usize> = HashMap::new();
         for (at, (keys, rest)) in conditions.iter().enumerate() {
@@ -289,7 +289,7 @@ impl<'p> Region<'p> {
 }
 
 /// Whether an equality whose operands read these inputs is a key of `step`.
-pub(super) fn crosses([a, b]: Step, [left, right]: Step) -> bool {
+pub(super) fn crosses([a, b]: JoinStep, [left, right]: JoinStep) -> bool {
     let is_within = |part: Inputs, side: Inputs| part != 0 && part & !side == 0;
     is_within(a, left) && is_within(b, right) || is_within(a, right) && is_within(b, left)
 }

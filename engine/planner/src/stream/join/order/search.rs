@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::facts::{Facts, OTHER_SHARE};
 use super::region::{Region, crosses};
-use super::{Inputs, Paths, Step, members};
+use super::{Inputs, JoinStep, Paths, members};
 use crate::stream::io::row_keys::exact_column;
 
 /// The rows of a table of unknown size, unless a known one is larger.
@@ -25,7 +25,7 @@ const COST_SHARE_MAX: f64 = 0.75;
 
 /// The result of joining some inputs.
 #[derive(Clone, Copy)]
-struct Part {
+struct PartialJoin {
     rows: f64,
     /// The share of its rows that conditions keep.
     share: f64,
@@ -33,13 +33,13 @@ struct Part {
     is_proven: bool,
 }
 
-impl Part {
+impl PartialJoin {
     fn cost(self) -> f64 {
         if self.is_proven { self.rows } else { self.rows * UNPROVEN_WEIGHT }
     }
 }
 
-type Parts = BTreeMap<Inputs, Part>;
+type Parts = BTreeMap<Inputs, PartialJoin>;
 
 pub(super) struct Search<'a> {
     region: &'a Region<'a>,
@@ -122,7 +122,7 @@ impl<'a> Search<'a> {
 
     /// Whether a change reads no more rows along its path than it does in the pairwise joins `steps`. Each lookup before the last
     /// must find one row, or give the rows of one of those joins. Otherwise it may find many that a later one drops.
-    pub(super) fn reads_no_more(&self, path: &[usize], steps: &[Step]) -> bool {
+    pub(super) fn reads_no_more(&self, path: &[usize], steps: &[JoinStep]) -> bool {
         let mut joined = 0;
         path[..path.len() - 1].iter().all(|input| {
             let before = joined;
@@ -131,12 +131,12 @@ impl<'a> Search<'a> {
         })
     }
 
-    pub(super) fn has_key(&self, step @ [left, right]: Step) -> bool {
+    pub(super) fn has_key(&self, step @ [left, right]: JoinStep) -> bool {
         self.classes.values().any(|class| class & left != 0 && class & right != 0)
             || self.region.written.iter().flat_map(|written| &written.keys).any(|key| crosses(*key, step))
     }
 
-    fn estimate(&self, parts: &Parts, step @ [left, right]: Step) -> Part {
+    fn estimate(&self, parts: &Parts, step @ [left, right]: JoinStep) -> PartialJoin {
         let a = parts[&left];
         let b = parts[&right];
         let written = &self.region.written;
@@ -157,7 +157,7 @@ impl<'a> Search<'a> {
         let others = written.iter().flat_map(|join| &join.others).filter(|(_, inputs)| is_new(*inputs));
         let share = others.fold(1.0, |share, _| share * OTHER_SHARE);
 
-        Part {
+        PartialJoin {
             rows: rows.min(a.rows.max(1.0) * b.rows.max(1.0)) * share,
             share: a.share * b.share * share,
             is_proven: is_proven && a.is_proven && b.is_proven,
@@ -165,11 +165,11 @@ impl<'a> Search<'a> {
     }
 
     fn inputs(&self) -> Parts {
-        let part = |(facts, rows): (&Facts, &f64)| Part { rows: rows * facts.share, share: facts.share, is_proven: true };
+        let part = |(facts, rows): (&Facts, &f64)| PartialJoin { rows: rows * facts.share, share: facts.share, is_proven: true };
         self.facts.iter().zip(&self.rows).map(part).enumerate().map(|(at, part)| (1 << at, part)).collect()
     }
 
-    fn join(&self, parts: &mut Parts, step: Step) -> Part {
+    fn join(&self, parts: &mut Parts, step: JoinStep) -> PartialJoin {
         let joined = self.estimate(parts, step);
         parts.retain(|inputs, _| !step.contains(inputs));
         parts.insert(step[0] | step[1], joined);
@@ -177,7 +177,7 @@ impl<'a> Search<'a> {
     }
 
     /// Those of `steps` that still join two parts by a key.
-    pub(super) fn possible(&self, steps: &[Step]) -> Vec<Step> {
+    pub(super) fn possible(&self, steps: &[JoinStep]) -> Vec<JoinStep> {
         let mut parts = self.inputs();
         let mut steps = steps.to_vec();
         steps.retain(|step| {
@@ -192,7 +192,7 @@ impl<'a> Search<'a> {
     }
 
     /// An order that begins with `fixed`; `None` if it would need a join without a key, or one that it doesn't `allow`.
-    pub(super) fn complete(&self, fixed: &[Step], allow: &dyn Fn(Inputs) -> bool) -> Option<Vec<Step>> {
+    pub(super) fn complete(&self, fixed: &[JoinStep], allow: &dyn Fn(Inputs) -> bool) -> Option<Vec<JoinStep>> {
         let mut parts = self.inputs();
         let mut steps = fixed.to_vec();
         let written = self.region.steps();
@@ -216,8 +216,8 @@ impl<'a> Search<'a> {
     }
 
     /// Whether `steps` stores clearly fewer intermediate rows than `other`.
-    pub(super) fn is_better(&self, steps: &[Step], other: &[Step]) -> bool {
-        let cost = |steps: &[Step]| {
+    pub(super) fn is_better(&self, steps: &[JoinStep], other: &[JoinStep]) -> bool {
+        let cost = |steps: &[JoinStep]| {
             let mut parts = self.inputs();
             steps[..steps.len() - 1].iter().map(|step| self.join(&mut parts, *step).cost()).sum::<f64>()
         };
@@ -225,7 +225,7 @@ impl<'a> Search<'a> {
     }
 
     /// The rows that `steps` store for each of their sides, and whether each has a key of its own.
-    pub(super) fn stored_rows(&self, steps: &[Step]) -> BTreeMap<Inputs, (f64, bool)> {
+    pub(super) fn stored_rows(&self, steps: &[JoinStep]) -> BTreeMap<Inputs, (f64, bool)> {
         let mut parts = self.inputs();
         let mut stored = BTreeMap::new();
         for &[left, right] in steps {
@@ -261,7 +261,7 @@ impl<'a> Search<'a> {
     }
 
     /// What the estimates of `steps` rest on, for EXPLAIN.
-    pub(super) fn known(&self, steps: &[Step], names: &[String]) -> Vec<String> {
+    pub(super) fn known(&self, steps: &[JoinStep], names: &[String]) -> Vec<String> {
         let list = |inputs: Inputs| Vec::from_iter(members(inputs).map(|input| names[input].as_str())).join(", ");
         let found = steps.iter().flat_map(|[left, right]| [[*left, *right], [*right, *left]]);
         let keyed = found.filter(|[from, to]| self.finds_one(*from, *to)).fold(0, |all, [_, to]| all | to);

@@ -7,7 +7,7 @@ use datafusion::logical_expr::{ExprSchemable, Join};
 
 use super::paths::{DeltaRegion, IndexedRows, InputColumn};
 use super::search::Search;
-use super::{Inputs, Step};
+use super::{Inputs, JoinStep};
 
 /// What a stored row, a value of fixed width, and any other value are taken to need.
 const ROW_BYTES: f64 = 2.0;
@@ -36,7 +36,7 @@ pub(super) struct Candidate {
 
 impl Candidate {
     /// `steps` are the pairwise joins, and `result` the columns that they deliver.
-    pub(super) fn new(region: DeltaRegion, joins: Vec<Join>, search: &Search<'_>, steps: &[Step], result: &[Column]) -> Self {
+    pub(super) fn new(region: DeltaRegion, joins: Vec<Join>, search: &Search<'_>, steps: &[JoinStep], result: &[Column]) -> Self {
         let bytes = |(input, column): InputColumn| {
             let kind = region.inputs[input].columns[column].get_type(region.inputs[input].plan.schema());
             if kind.is_ok_and(|kind| kind.is_primitive()) { NUMBER_BYTES } else { TEXT_BYTES }
