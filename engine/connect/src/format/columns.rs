@@ -17,9 +17,9 @@ use arrow::datatypes::{
 
 use super::builders::{Texts, Values};
 use super::filter::RowFilter;
-use super::misfit::advice;
-use super::scalar::{self, Misfit, TimestampStandard};
+use super::scalar::{self, TimestampStandard, ValueError};
 use super::stage::Cells;
+use super::type_hints::advice;
 use super::wire::Wire;
 use crate::error::record::value;
 use crate::error::{Code, Diagnostic, Result};
@@ -278,30 +278,34 @@ impl Column {
     /// Parses and appends `text`; appends filler on error.
     pub fn append_text(&mut self, text: &str, rules: TextRules) -> Decode<()> {
         let answer = self.try_append_text(text, rules);
-        answer.or_else(|misfit| {
+        answer.or_else(|error| {
             self.append_filler();
-            self.misfit(misfit, text)
+            self.invalid_value(error, text)
         })
     }
 
     /// The error for a text that does not fit this column.
-    pub fn misfit<T>(&self, misfit: Misfit, text: &str) -> Decode<T> {
+    pub fn invalid_value<T>(&self, error: ValueError, text: &str) -> Decode<T> {
         let shown: String = text.chars().take(80).collect();
         let more = if shown.len() < text.len() { "…" } else { "" };
         let name = self.field.name();
         let wanted = sql_type(&self.field);
         let shown = value(format_args!("'{shown}{more}'"));
-        let advice = advice(&self.field, misfit, text).map(|advice| format!(": {advice}")).unwrap_or_default();
-        match misfit {
-            Misfit::Type => flaw(Code::FieldType, format!("field '{name}': cannot parse {shown} as {wanted}{advice}")),
-            Misfit::Range => flaw(Code::FieldRange, format!("field '{name}': {shown} is out of range for {wanted}{advice}")),
+        let advice = advice(&self.field, error, text).map(|advice| format!(": {advice}")).unwrap_or_default();
+        match error {
+            ValueError::TypeMismatch => {
+                flaw(Code::FieldType, format!("field '{name}': cannot parse {shown} as {wanted}{advice}"))
+            }
+            ValueError::OutOfRange => {
+                flaw(Code::FieldRange, format!("field '{name}': {shown} is out of range for {wanted}{advice}"))
+            }
         }
     }
 
-    fn try_append_text(&mut self, text: &str, rules: TextRules) -> std::result::Result<(), Misfit> {
+    fn try_append_text(&mut self, text: &str, rules: TextRules) -> std::result::Result<(), ValueError> {
         macro_rules! integer {
             ($b:expr) => {
-                $b.append_value(scalar::parse_integer(text)?.try_into().map_err(|_| Misfit::Range)?)
+                $b.append_value(scalar::parse_integer(text)?.try_into().map_err(|_| ValueError::OutOfRange)?)
             };
         }
 
@@ -310,7 +314,7 @@ impl Column {
             Kind::Bool(b) => b.append_value(match text {
                 _ if text.eq_ignore_ascii_case("true") || text == "t" => true,
                 _ if text.eq_ignore_ascii_case("false") || text == "f" => false,
-                _ => return Err(Misfit::Type),
+                _ => return Err(ValueError::TypeMismatch),
             }),
             Kind::I8(b) => integer!(b),
             Kind::I16(b) => integer!(b),
@@ -323,9 +327,9 @@ impl Column {
             Kind::F32(b) => {
                 let wide = scalar::parse_double(text)?;
                 // Parse directly: going through f64 would round twice.
-                let value: f32 = if wide.is_finite() { text.parse().map_err(|_| Misfit::Type)? } else { wide as f32 };
+                let value: f32 = if wide.is_finite() { text.parse().map_err(|_| ValueError::TypeMismatch)? } else { wide as f32 };
                 if wide.is_finite() && !value.is_finite() {
-                    return Err(Misfit::Range);
+                    return Err(ValueError::OutOfRange);
                 }
                 b.append_value(value);
             }
@@ -336,7 +340,7 @@ impl Column {
             Kind::Timestamp(b, zoned) => b.append_value(scalar::parse_timestamp(text, *zoned, rules.timestamps)?),
             Kind::Text(b) => b.append_value(text),
             Kind::Json(b) => {
-                serde_json::from_str::<serde::de::IgnoredAny>(text).map_err(|_| Misfit::Type)?;
+                serde_json::from_str::<serde::de::IgnoredAny>(text).map_err(|_| ValueError::TypeMismatch)?;
                 b.append_value(text);
             }
             Kind::Bytes(b) if rules.raw_bytes => b.append_value(text.as_bytes()),
@@ -346,9 +350,9 @@ impl Column {
                     Some(digits) => scalar::parse_hex(digits),
                     None => scalar::parse_base64(text),
                 };
-                b.append_value(bytes.ok_or(Misfit::Type)?);
+                b.append_value(bytes.ok_or(ValueError::TypeMismatch)?);
             }
-            Kind::Null(_) | Kind::List { .. } | Kind::Struct { .. } | Kind::Map { .. } => return Err(Misfit::Type),
+            Kind::Null(_) | Kind::List { .. } | Kind::Struct { .. } | Kind::Map { .. } => return Err(ValueError::TypeMismatch),
         }
 
         Ok(())

@@ -23,7 +23,6 @@ pub mod filter;
 pub(crate) mod json;
 pub(crate) mod lines;
 mod marks;
-mod misfit;
 pub(crate) mod names;
 mod parquet;
 mod raw;
@@ -37,6 +36,7 @@ pub mod stage;
 mod table_format;
 mod text_options;
 pub(crate) mod text_records;
+mod type_hints;
 mod vector;
 pub(crate) mod wire;
 

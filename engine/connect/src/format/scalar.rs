@@ -3,11 +3,11 @@
 
 /// Why a text can't be parsed as a type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Misfit {
+pub enum ValueError {
     /// The text is malformed.
-    Type,
+    TypeMismatch,
     /// The value is out of the type's range.
-    Range,
+    OutOfRange,
 }
 
 /// Microseconds of a day.
@@ -83,7 +83,7 @@ impl Number {
     }
 
     /// The value times `10^scale` as an integer; `round`: half away from zero, else a lost digit is `None`. `Err` when it is too large.
-    fn scaled(&self, scale: i64, round: bool) -> Result<Option<i128>, Misfit> {
+    fn scaled(&self, scale: i64, round: bool) -> Result<Option<i128>, ValueError> {
         let shift = self.exponent + scale;
         let kept = self.digits.len() as i64 + shift;
         if self.digits.is_empty() {
@@ -93,42 +93,42 @@ impl Number {
             return Ok(None);
         }
         if kept > 39 {
-            return Err(Misfit::Range);
+            return Err(ValueError::OutOfRange);
         }
 
         let mut value = 0i128;
         for i in 0..kept.max(0) {
             let digit = self.digits.get(i as usize).copied().unwrap_or(0);
-            value = value.checked_mul(10).and_then(|v| v.checked_add(i128::from(digit))).ok_or(Misfit::Range)?;
+            value = value.checked_mul(10).and_then(|v| v.checked_add(i128::from(digit))).ok_or(ValueError::OutOfRange)?;
         }
 
         // `kept >= 0` and the next digit decides; with `kept < 0` the value is below a tenth of the last place.
         if kept >= 0 && self.digits.get(kept as usize).is_some_and(|d| *d >= 5) {
-            value = value.checked_add(1).ok_or(Misfit::Range)?;
+            value = value.checked_add(1).ok_or(ValueError::OutOfRange)?;
         }
 
         Ok(Some(if self.negative { -value } else { value }))
     }
 }
 
-/// A whole number. `1e3` and `2.0` are whole, `1.5` is a [`Misfit::Type`].
-pub fn parse_integer(text: &str) -> Result<i128, Misfit> {
+/// A whole number. `1e3` and `2.0` are whole, `1.5` is a [`ValueError::TypeMismatch`].
+pub fn parse_integer(text: &str) -> Result<i128, ValueError> {
     if let Ok(plain) = text.parse::<i64>() {
         return Ok(plain.into());
     }
-    let number = Number::parse(text.as_bytes()).ok_or(Misfit::Type)?;
-    number.scaled(0, false)?.ok_or(Misfit::Type)
+    let number = Number::parse(text.as_bytes()).ok_or(ValueError::TypeMismatch)?;
+    number.scaled(0, false)?.ok_or(ValueError::TypeMismatch)
 }
 
 /// A decimal of `precision` digits, `scale` of them after the point, as its unscaled integer. More digits after the point are
-/// rounded half away from zero, as PostgreSQL and Flink do; a number that needs more digits before it is a [`Misfit::Range`].
-pub fn parse_decimal(text: &str, precision: u8, scale: i8) -> Result<i128, Misfit> {
+/// rounded half away from zero, as PostgreSQL and Flink do; a number that needs more digits before it is a [`ValueError::OutOfRange`].
+pub fn parse_decimal(text: &str, precision: u8, scale: i8) -> Result<i128, ValueError> {
     if let Some(value) = plain_decimal(text.as_bytes(), precision, scale) {
         return Ok(value.into());
     }
-    let number = Number::parse(text.as_bytes()).ok_or(Misfit::Type)?;
-    let value = number.scaled(i64::from(scale), true)?.ok_or(Misfit::Type)?;
-    if value.unsigned_abs() < 10u128.pow(u32::from(precision.min(38))) { Ok(value) } else { Err(Misfit::Range) }
+    let number = Number::parse(text.as_bytes()).ok_or(ValueError::TypeMismatch)?;
+    let value = number.scaled(i64::from(scale), true)?.ok_or(ValueError::TypeMismatch)?;
+    if value.unsigned_abs() < 10u128.pow(u32::from(precision.min(38))) { Ok(value) } else { Err(ValueError::OutOfRange) }
 }
 
 /// A short decimal with exactly `scale` digits after its point, as databases print them.
@@ -164,8 +164,8 @@ pub fn as_text(bytes: &[u8]) -> Option<&str> {
     if is_ascii { Some(unsafe { std::str::from_utf8_unchecked(bytes) }) } else { std::str::from_utf8(bytes).ok() }
 }
 
-/// A finite double; one that is too large is a [`Misfit::Range`]. `NaN`, `Infinity` and `-Infinity` are accepted.
-pub fn parse_double(text: &str) -> Result<f64, Misfit> {
+/// A finite double; one that is too large is a [`ValueError::OutOfRange`]. `NaN`, `Infinity` and `-Infinity` are accepted.
+pub fn parse_double(text: &str) -> Result<f64, ValueError> {
     match text {
         "NaN" => return Ok(f64::NAN),
         "Infinity" => return Ok(f64::INFINITY),
@@ -174,11 +174,11 @@ pub fn parse_double(text: &str) -> Result<f64, Misfit> {
     }
 
     if !text.bytes().any(|b| b.is_ascii_digit()) {
-        return Err(Misfit::Type); // "inf", "nan" and their like
+        return Err(ValueError::TypeMismatch); // "inf", "nan" and their like
     }
 
-    let value: f64 = text.parse().map_err(|_| Misfit::Type)?;
-    if value.is_finite() { Ok(value) } else { Err(Misfit::Range) }
+    let value: f64 = text.parse().map_err(|_| ValueError::TypeMismatch)?;
+    if value.is_finite() { Ok(value) } else { Err(ValueError::OutOfRange) }
 }
 
 fn two_digits(text: &[u8]) -> Option<i64> {
@@ -202,23 +202,23 @@ fn civil_from_days(days: i64) -> (i64, i64, i64) {
 }
 
 /// `yyyy-MM-dd`, years 0000 to 9999, as days since 1970-01-01.
-pub fn parse_date(text: &str) -> Result<i32, Misfit> {
+pub fn parse_date(text: &str) -> Result<i32, ValueError> {
     days_of_date(text.as_bytes())
 }
 
 /// [`parse_date`] for bytes. No branch depends on which valid date it is, as it would often be mispredicted.
 #[inline]
-pub(super) fn days_of_date(text: &[u8]) -> Result<i32, Misfit> {
+pub(super) fn days_of_date(text: &[u8]) -> Result<i32, ValueError> {
     const DAYS_BEFORE_MONTH: [u32; 13] = [0, 31, 59, 90, 120, 151, 181, 212, 243, 273, 304, 334, 365];
     const DAYS_BEFORE_1970: i32 = 719_528;
 
-    let [y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2] = *text else { return Err(Misfit::Type) };
-    let part = |a: u8, b: u8| two_digits(&[a, b]).map(|number| number as u32).ok_or(Misfit::Type);
+    let [y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2] = *text else { return Err(ValueError::TypeMismatch) };
+    let part = |a: u8, b: u8| two_digits(&[a, b]).map(|number| number as u32).ok_or(ValueError::TypeMismatch);
     let year = part(y1, y2)? * 100 + part(y3, y4)?;
     let month = part(m1, m2)? as usize;
     let day = part(d1, d2)?;
     if !(1..=12).contains(&month) {
-        return Err(Misfit::Range);
+        return Err(ValueError::OutOfRange);
     }
 
     let days_before = |month: usize| {
@@ -229,7 +229,7 @@ pub(super) fn days_of_date(text: &[u8]) -> Result<i32, Misfit> {
 
     let first = days_before(month);
     if day == 0 || first + day > days_before(month + 1) {
-        return Err(Misfit::Range);
+        return Err(ValueError::OutOfRange);
     }
 
     Ok((first + day - 1) as i32 - DAYS_BEFORE_1970)
@@ -237,13 +237,13 @@ pub(super) fn days_of_date(text: &[u8]) -> Result<i32, Misfit> {
 
 /// `HH:mm:ss` with up to 9 digits of a second's fraction, as microseconds of the day; digits after the sixth are cut off. `HH:mm`
 /// is how Java writes a full minute.
-pub fn parse_time(text: &str) -> Result<i64, Misfit> {
+pub fn parse_time(text: &str) -> Result<i64, ValueError> {
     let bytes = text.as_bytes();
     let Some(([h1, h2, b':', m1, m2, b':', s1, s2], fraction)) = bytes.split_first_chunk::<8>() else {
-        return if bytes.len() == 5 { parse_time(&format!("{text}:00")) } else { Err(Misfit::Type) };
+        return if bytes.len() == 5 { parse_time(&format!("{text}:00")) } else { Err(ValueError::TypeMismatch) };
     };
 
-    let part = |a: &u8, b: &u8| two_digits(&[*a, *b]).ok_or(Misfit::Type);
+    let part = |a: &u8, b: &u8| two_digits(&[*a, *b]).ok_or(ValueError::TypeMismatch);
     let hour = part(h1, h2)?;
     let minute = part(m1, m2)?;
     let second = part(s1, s2)?;
@@ -251,7 +251,7 @@ pub fn parse_time(text: &str) -> Result<i64, Misfit> {
     let mut micros = 0i64;
     if let Some((point, digits)) = fraction.split_first() {
         if !matches!(point, b'.' | b',') || digits.is_empty() || digits.len() > 9 || !digits.iter().all(u8::is_ascii_digit) {
-            return Err(Misfit::Type);
+            return Err(ValueError::TypeMismatch);
         }
         for i in 0..6 {
             micros = micros * 10 + digits.get(i).map_or(0, |d| i64::from(d - b'0'));
@@ -259,7 +259,7 @@ pub fn parse_time(text: &str) -> Result<i64, Misfit> {
     }
 
     if hour > 23 || minute > 59 || second > 59 {
-        return Err(Misfit::Range);
+        return Err(ValueError::OutOfRange);
     }
 
     Ok(((hour * 60 + minute) * 60 + second) * 1_000_000 + micros)
@@ -276,17 +276,17 @@ pub enum TimestampStandard {
 
 /// A timestamp as µs since 1970. `zoned`: it must end in `Z`, `UTC` or an offset such as `+02:00`, `+0200` or `+02`
 /// (TIMESTAMP_LTZ), else it must not (TIMESTAMP). `standard`: the required separator between date and time; `None`: either.
-pub fn parse_timestamp(text: &str, zoned: bool, standard: Option<TimestampStandard>) -> Result<i64, Misfit> {
+pub fn parse_timestamp(text: &str, zoned: bool, standard: Option<TimestampStandard>) -> Result<i64, ValueError> {
     let (Some(date), Some(separator), Some(rest)) = (text.get(..10), text.as_bytes().get(10), text.get(11..)) else {
-        return Err(Misfit::Type);
+        return Err(ValueError::TypeMismatch);
     };
 
     match (separator, standard) {
         (b' ', None | Some(TimestampStandard::Sql)) | (b'T', None | Some(TimestampStandard::Iso8601)) => {}
-        _ => return Err(Misfit::Type),
+        _ => return Err(ValueError::TypeMismatch),
     }
 
-    let (time, offset_us) = if zoned { split_zone(rest).ok_or(Misfit::Type)? } else { (rest, 0) };
+    let (time, offset_us) = if zoned { split_zone(rest).ok_or(ValueError::TypeMismatch)? } else { (rest, 0) };
     let days = i64::from(parse_date(date)?);
     Ok(days * DAY_US + parse_time(time)? - offset_us)
 }
@@ -500,13 +500,13 @@ mod tests {
     fn integers_are_exact_or_refused() {
         assert_eq!(parse_integer("1e3"), Ok(1000));
         assert_eq!(parse_integer("-2.50e1"), Ok(-25));
-        assert_eq!(parse_integer("1.5"), Err(Misfit::Type));
+        assert_eq!(parse_integer("1.5"), Err(ValueError::TypeMismatch));
         assert_eq!(parse_integer("0e999999999999"), Ok(0));
-        assert_eq!(parse_integer("1e999999999999"), Err(Misfit::Range));
-        assert_eq!(parse_integer("1e-400"), Err(Misfit::Type));
+        assert_eq!(parse_integer("1e999999999999"), Err(ValueError::OutOfRange));
+        assert_eq!(parse_integer("1e-400"), Err(ValueError::TypeMismatch));
 
         for wrong in ["", "-", "+", ".", "e1", "1e", "1e+", "1.2.3", "0x10", " 1", "1 ", "--1", "1_0"] {
-            assert_eq!(parse_integer(wrong), Err(Misfit::Type), "{wrong:?}");
+            assert_eq!(parse_integer(wrong), Err(ValueError::TypeMismatch), "{wrong:?}");
         }
     }
 
@@ -521,10 +521,10 @@ mod tests {
         assert_eq!(parse_decimal("0.0049", 10, 2), Ok(0));
         assert_eq!(parse_decimal("0.005", 10, 2), Ok(1));
         assert_eq!(parse_decimal("0.0005", 10, 2), Ok(0));
-        assert_eq!(parse_decimal("99.999", 4, 2), Err(Misfit::Range));
+        assert_eq!(parse_decimal("99.999", 4, 2), Err(ValueError::OutOfRange));
         assert_eq!(parse_decimal("99999999999999999999999999999999999999", 38, 0), Ok(10i128.pow(38) - 1));
-        assert_eq!(parse_decimal("1e38", 38, 0), Err(Misfit::Range));
-        assert_eq!(parse_decimal("12345678901234567890123456789012345678901234567890", 38, 0), Err(Misfit::Range));
+        assert_eq!(parse_decimal("1e38", 38, 0), Err(ValueError::OutOfRange));
+        assert_eq!(parse_decimal("12345678901234567890123456789012345678901234567890", 38, 0), Err(ValueError::OutOfRange));
     }
 
     #[test]
@@ -544,26 +544,30 @@ mod tests {
             };
             let text = format!("2023-11-14T22:13:20{zone}");
             assert_eq!(parse_timestamp(&text, true, None), Ok((1_700_000_000 - hours) * 1_000_000), "{text}");
-            assert_eq!(parse_timestamp(&text, false, None), Err(Misfit::Type), "{text}");
+            assert_eq!(parse_timestamp(&text, false, None), Err(ValueError::TypeMismatch), "{text}");
         }
 
         assert_eq!(parse_timestamp("2023-11-14T22:13", false, None), Ok(1_699_999_980_000_000));
         for zone in ["+2", "+19:00", "+02:60", "+02:0", "CET", "-", ""] {
-            assert_eq!(parse_timestamp(&format!("2023-11-14T22:13:20{zone}"), true, None), Err(Misfit::Type), "{zone}");
+            assert_eq!(
+                parse_timestamp(&format!("2023-11-14T22:13:20{zone}"), true, None),
+                Err(ValueError::TypeMismatch),
+                "{zone}"
+            );
         }
 
-        assert_eq!(parse_timestamp("2023-11-14 22:13:20", true, None), Err(Misfit::Type));
-        assert_eq!(parse_timestamp("2023-11-14T22:13:20", false, Some(TimestampStandard::Sql)), Err(Misfit::Type));
-        assert_eq!(parse_timestamp("2023-02-29 00:00:00", false, None), Err(Misfit::Range));
-        assert_eq!(parse_timestamp("2023-02-28 24:00:00", false, None), Err(Misfit::Range));
-        assert_eq!(parse_timestamp("2023-02-2é 00:00:00", false, None), Err(Misfit::Type));
+        assert_eq!(parse_timestamp("2023-11-14 22:13:20", true, None), Err(ValueError::TypeMismatch));
+        assert_eq!(parse_timestamp("2023-11-14T22:13:20", false, Some(TimestampStandard::Sql)), Err(ValueError::TypeMismatch));
+        assert_eq!(parse_timestamp("2023-02-29 00:00:00", false, None), Err(ValueError::OutOfRange));
+        assert_eq!(parse_timestamp("2023-02-28 24:00:00", false, None), Err(ValueError::OutOfRange));
+        assert_eq!(parse_timestamp("2023-02-2é 00:00:00", false, None), Err(ValueError::TypeMismatch));
     }
 
     #[test]
     fn special_doubles_go_both_ways_and_large_ones_are_refused() {
         assert!(parse_double("NaN").unwrap().is_nan());
-        assert_eq!(parse_double("1e400"), Err(Misfit::Range));
-        assert_eq!(parse_double("inf"), Err(Misfit::Type));
+        assert_eq!(parse_double("1e400"), Err(ValueError::OutOfRange));
+        assert_eq!(parse_double("inf"), Err(ValueError::TypeMismatch));
         assert_eq!(parse_double("-0.5e-3"), Ok(-0.0005));
     }
 

@@ -1,7 +1,7 @@
 //! JSON encodings that differ from a column's type, as Debezium's connectors send by default.
 
 use super::columns::{Column, Kind};
-use super::scalar::{self, DAY_US, Misfit};
+use super::scalar::{self, DAY_US, ValueError};
 
 /// How the values of a column are encoded in the input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -70,38 +70,38 @@ impl Unit {
 pub const DAYS: std::ops::RangeInclusive<i64> = -719_162..=2_932_896;
 
 /// Parses a date given as days since 1970.
-pub fn date(days: &str) -> Result<i32, Misfit> {
-    let days = i64::try_from(scalar::parse_integer(days)?).map_err(|_| Misfit::Range)?;
-    i32::try_from(days).ok().filter(|_| DAYS.contains(&days)).ok_or(Misfit::Range)
+pub fn date(days: &str) -> Result<i32, ValueError> {
+    let days = i64::try_from(scalar::parse_integer(days)?).map_err(|_| ValueError::OutOfRange)?;
+    i32::try_from(days).ok().filter(|_| DAYS.contains(&days)).ok_or(ValueError::OutOfRange)
 }
 
 /// µs of the day.
-pub fn time_of_day(number: &str, unit: Unit) -> Result<i64, Misfit> {
-    let number = i64::try_from(scalar::parse_integer(number)?).map_err(|_| Misfit::Range)?;
-    unit.micros(number).filter(|us| (0..DAY_US).contains(us)).ok_or(Misfit::Range)
+pub fn time_of_day(number: &str, unit: Unit) -> Result<i64, ValueError> {
+    let number = i64::try_from(scalar::parse_integer(number)?).map_err(|_| ValueError::OutOfRange)?;
+    unit.micros(number).filter(|us| (0..DAY_US).contains(us)).ok_or(ValueError::OutOfRange)
 }
 
 /// µs since 1970.
-pub fn clock_time(number: &str, unit: Unit) -> Result<i64, Misfit> {
-    let number = i64::try_from(scalar::parse_integer(number)?).map_err(|_| Misfit::Range)?;
-    unit.micros(number).filter(|us| DAYS.contains(&us.div_euclid(DAY_US))).ok_or(Misfit::Range)
+pub fn clock_time(number: &str, unit: Unit) -> Result<i64, ValueError> {
+    let number = i64::try_from(scalar::parse_integer(number)?).map_err(|_| ValueError::OutOfRange)?;
+    unit.micros(number).filter(|us| DAYS.contains(&us.div_euclid(DAY_US))).ok_or(ValueError::OutOfRange)
 }
 
 /// Decodes a base64 unscaled decimal to plain notation.
-pub fn decimal(text: &str, scale: i32) -> Result<String, Misfit> {
-    let bytes = scalar::parse_base64(text).filter(|bytes| !bytes.is_empty()).ok_or(Misfit::Type)?;
+pub fn decimal(text: &str, scale: i32) -> Result<String, ValueError> {
+    let bytes = scalar::parse_base64(text).filter(|bytes| !bytes.is_empty()).ok_or(ValueError::TypeMismatch)?;
     let sign = if bytes[0] & 0x80 == 0 { 0 } else { 0xFF };
     let start = bytes.len().saturating_sub(16);
 
     // Bytes beyond an i128 may only repeat the sign.
     if bytes[..start].iter().any(|byte| *byte != sign) || (bytes[start] & 0x80) != (sign & 0x80) {
-        return Err(Misfit::Range);
+        return Err(ValueError::OutOfRange);
     }
 
     let mut wide = [sign; 16];
     wide[16 - (bytes.len() - start)..].copy_from_slice(&bytes[start..]);
 
-    let scale = i8::try_from(scale).map_err(|_| Misfit::Range)?;
+    let scale = i8::try_from(scale).map_err(|_| ValueError::OutOfRange)?;
     let mut out = String::new();
     scalar::write_decimal(i128::from_be_bytes(wide), scale, &mut out);
     Ok(out)
@@ -178,10 +178,10 @@ mod tests {
             ("AQ==", -3, Ok("1000")),
             // 2^127 - 1, 2^127, and -2^127 with a redundant sign byte.
             ("f////////////////////w==", 0, Ok("170141183460469231731687303715884105727")),
-            ("AIAAAAAAAAAAAAAAAAAAAAA=", 0, Err(Misfit::Range)),
+            ("AIAAAAAAAAAAAAAAAAAAAAA=", 0, Err(ValueError::OutOfRange)),
             ("/4AAAAAAAAAAAAAAAAAAAAA=", 0, Ok("-170141183460469231731687303715884105728")),
-            ("", 2, Err(Misfit::Type)),
-            ("12.34", 2, Err(Misfit::Type)),
+            ("", 2, Err(ValueError::TypeMismatch)),
+            ("12.34", 2, Err(ValueError::TypeMismatch)),
         ] {
             assert_eq!(decimal(text, scale), number.map(str::to_owned), "{text}");
         }
@@ -190,16 +190,16 @@ mod tests {
     #[test]
     fn times_are_counted_in_their_unit_and_infinity_is_none() {
         assert_eq!(date("19700"), Ok(19_700));
-        assert_eq!(date("2147483647"), Err(Misfit::Range));
+        assert_eq!(date("2147483647"), Err(ValueError::OutOfRange));
         assert_eq!(time_of_day("36000000", Unit::Milli), Ok(36_000_000_000));
-        assert_eq!(time_of_day("86400000000", Unit::Micro), Err(Misfit::Range));
+        assert_eq!(time_of_day("86400000000", Unit::Micro), Err(ValueError::OutOfRange));
 
         let at = 1_714_557_600_123_456;
         assert_eq!(clock_time("1714557600123456789", Unit::Nano), Ok(at));
         assert_eq!(clock_time("1714557600123", Unit::Milli), Ok(at - 456));
-        assert_eq!(clock_time("9223372036825200000", Unit::Micro), Err(Misfit::Range));
+        assert_eq!(clock_time("9223372036825200000", Unit::Micro), Err(ValueError::OutOfRange));
         assert_eq!(clock_time("-62135596800000", Unit::Milli), Ok(-62_135_596_800_000_000));
-        assert_eq!(clock_time("9223372036854775807", Unit::Milli), Err(Misfit::Range));
+        assert_eq!(clock_time("9223372036854775807", Unit::Milli), Err(ValueError::OutOfRange));
     }
 
     #[test]

@@ -183,9 +183,9 @@ pub fn append(column: &mut Column, cell: Option<&[u8]>, form: Form, zone: Option
         (Form::Local | Form::Instant, Kind::Timestamp(values, is_instant)) => match parse_timestamp(&text, false, None) {
             Ok(us) if *is_instant == (form == Form::Instant) => values.append_value(us),
             Ok(us) => values.append_value(zone.and_then(|zone| shift(us, zone, *is_instant)).unwrap_or(us)),
-            Err(misfit) => {
+            Err(error) => {
                 column.append_filler();
-                return column.misfit(misfit, &text);
+                return column.invalid_value(error, &text);
             }
         },
         _ => return column.append_text(&text, TextRules::default()),

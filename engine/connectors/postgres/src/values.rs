@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tiderace_base::error::{Code, Diagnostic, Result};
 use tiderace_connect::format::cells::{self, Cells};
 use tiderace_connect::format::columns::{Column, Decode, Kind, TextRules, close_list, flaw, sql_type};
-use tiderace_connect::format::scalar::{Misfit, TimestampStandard};
+use tiderace_connect::format::scalar::{TimestampStandard, ValueError};
 
 use crate::message::Cell;
 
@@ -81,7 +81,7 @@ pub fn append(column: &mut Column, cell: Cell<'_>, form: TextForm) -> Decode<()>
         }
         Kind::List { .. } => {
             let mut rest = text.strip_prefix('[').and_then(|rest| rest.split_once('=')).map_or(text, |(_, rest)| rest);
-            array(column, &mut rest, form).unwrap_or_else(|| column.misfit(Misfit::Type, text))
+            array(column, &mut rest, form).unwrap_or_else(|| column.invalid_value(ValueError::TypeMismatch, text))
         }
         _ => column.append_text(text, rules),
     }

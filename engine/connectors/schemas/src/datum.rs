@@ -3,7 +3,7 @@
 use arrow::datatypes::Fields;
 use tiderace_base::error::Code;
 use tiderace_connect::format::columns::{Column, Decode, Kind, TextRules, close_list, flaw, sql_type};
-use tiderace_connect::format::scalar::{self, DAY_US, Misfit, TimestampStandard};
+use tiderace_connect::format::scalar::{self, DAY_US, TimestampStandard, ValueError};
 
 /// The years 1 to 9999, as days since 1970.
 pub const DAYS: std::ops::RangeInclusive<i64> = -719_162..=2_932_896;
@@ -96,14 +96,16 @@ impl<'a> Datum<'a> {
             (Self::Date(number), Kind::Date(_))
             | (Self::Time(number), Kind::Time(_))
             | (Self::Timestamp(number), Kind::Timestamp(..)) => {
-                return column.misfit(Misfit::Range, &number.to_string());
+                return column.invalid_value(ValueError::OutOfRange, &number.to_string());
             }
             (Self::Bool(value), _) => text = value.to_string(),
             (Self::Int(value), _) => text = value.to_string(),
             (Self::Float(value), _) => text = value.to_string(),
             (Self::Double(value), _) => text = value.to_string(),
             (Self::Decimal(digits, scale), _) => scalar::write_decimal(digits, scale, &mut text),
-            (Self::Date(days), _) if !DAYS.contains(&days) => return column.misfit(Misfit::Range, &days.to_string()),
+            (Self::Date(days), _) if !DAYS.contains(&days) => {
+                return column.invalid_value(ValueError::OutOfRange, &days.to_string());
+            }
             (Self::Date(days), _) => scalar::write_date(days, &mut text),
             (Self::Time(us), _) => scalar::write_time(us, &mut text),
             (Self::Timestamp(us), _) => scalar::write_timestamp(us, false, TimestampStandard::Sql, &mut text),

@@ -14,6 +14,7 @@ use crate::format::columns::{Column, Decode, FieldSet, Flaw, Kind, TextRules, cl
 use crate::format::marks::Marker;
 use crate::format::names::{NameTable, Place, Target};
 use crate::format::run::Run;
+use crate::format::scalar::ValueError;
 use crate::format::wire::Wire;
 
 /// Fills columns from the objects of a JSON text.
@@ -232,7 +233,7 @@ impl ValueReader {
                 if let Some(value) = scanner.short_integer() {
                     return match value.try_into() {
                         Ok(value) => Ok($b.append_value(value)),
-                        Err(_) => column.misfit(crate::format::scalar::Misfit::Range, &value.to_string()),
+                        Err(_) => column.invalid_value(ValueError::OutOfRange, &value.to_string()),
                     };
                 }
             };
@@ -303,7 +304,7 @@ impl ValueReader {
                 match column.kind {
                     // A number is not a date; its unit would be a guess.
                     Kind::Date(_) | Kind::Time(_) | Kind::Timestamp(..) | Kind::Bytes(_) | Kind::Bool(_) => {
-                        column.misfit(crate::format::scalar::Misfit::Type, text)
+                        column.invalid_value(ValueError::TypeMismatch, text)
                     }
                     _ => column.append_text(text, rules),
                 }
@@ -311,7 +312,7 @@ impl ValueReader {
             Some(b't' | b'f') => {
                 let text = scanner.skip(depth, &mut self.scratch)?;
                 if matches!(column.kind, Kind::Bytes(_)) {
-                    return column.misfit(crate::format::scalar::Misfit::Type, text); // "true" is base64, too
+                    return column.invalid_value(ValueError::TypeMismatch, text); // "true" is base64, too
                 }
                 column.append_text(text, rules)
             }
@@ -320,7 +321,7 @@ impl ValueReader {
                 let text = scanner.skip(depth, &mut self.scratch)?;
                 match &column.kind {
                     Kind::Text(_) => column.append_text(text, rules),
-                    _ => column.misfit(crate::format::scalar::Misfit::Type, text),
+                    _ => column.invalid_value(ValueError::TypeMismatch, text),
                 }
             }
         }

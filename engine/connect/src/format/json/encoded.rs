@@ -7,7 +7,7 @@ use super::scan::Scanner;
 use crate::error::Code;
 use crate::error::record::value;
 use crate::format::columns::{Column, Decode, Kind, TextRules, flaw};
-use crate::format::scalar::{self, Misfit};
+use crate::format::scalar::{self, ValueError};
 use crate::format::wire::{self, Numbers, Reading, Wire};
 
 /// The connector setting that makes numbers decodable.
@@ -71,7 +71,7 @@ impl ValueReader {
         let text = scanner.string(&mut self.scratch)?;
         match wire::decimal(text, scale) {
             Ok(number) => column.append_text(&number, TextRules::default()),
-            Err(misfit) => column.misfit(misfit, text),
+            Err(error) => column.invalid_value(error, text),
         }
     }
 
@@ -83,8 +83,8 @@ impl ValueReader {
         });
         match number {
             Some(Ok(number)) => column.append_text(&number, TextRules::default()),
-            Some(Err(misfit)) => column.misfit(misfit, text),
-            None => column.misfit(Misfit::Type, text),
+            Some(Err(error)) => column.invalid_value(error, text),
+            None => column.invalid_value(ValueError::TypeMismatch, text),
         }
     }
 
@@ -136,7 +136,7 @@ impl ValueReader {
             Kind::Bytes(bytes) if has_latin1_bytes => {
                 match text.chars().map(u8::try_from).collect::<Result<SmallVec<[u8; 256]>, _>>() {
                     Ok(value) => bytes.append_value(value),
-                    Err(_) => return column.misfit(Misfit::Type, text),
+                    Err(_) => return column.invalid_value(ValueError::TypeMismatch, text),
                 }
             }
             _ => return column.append_text(text, rules),
@@ -164,7 +164,7 @@ fn counted(scanner: &mut Scanner<'_>, column: &mut Column) -> Decode<()> {
         (Wire::TimeOfDay(unit), Kind::Time(times)) => wire::time_of_day(text, unit).map(|us| times.append_value(us)),
         (Wire::ClockTime(unit), Kind::Timestamp(times, _)) => wire::clock_time(text, unit).map(|us| times.append_value(us)),
         (_, Kind::Date(dates)) => wire::date(text).map(|days| dates.append_value(days)),
-        _ => Err(Misfit::Type),
+        _ => Err(ValueError::TypeMismatch),
     };
 
     answer.or_else(|_| {

@@ -1,8 +1,8 @@
 //! Accepts common non-standard JSON. Only tried after strict parsing fails, so valid records pay nothing.
 
 use super::scan::Scanner;
-use crate::format::misfit::column_name;
 use crate::format::names::{NameTable, Place, Target};
+use crate::format::type_hints::column_name;
 
 /// Non-finite numbers as Python and JavaScript write them; invalid in JSON.
 const NUMBERS: [&str; 4] = ["NaN", "Infinity", "-Infinity", "+Infinity"];

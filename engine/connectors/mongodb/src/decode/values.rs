@@ -4,7 +4,7 @@ use mongodb::bson::{RawBsonRef, RawDocument};
 use tiderace_base::error::Code;
 use tiderace_base::types::{JSON, TYPE_METADATA};
 use tiderace_connect::format::columns::{Column, Decode, Kind, TextRules, close_list, flaw, sql_type};
-use tiderace_connect::format::scalar::{DAY_US, Misfit};
+use tiderace_connect::format::scalar::{DAY_US, ValueError};
 
 use super::text::{Numbers, instant_us, malformed, write_json, write_plain};
 
@@ -125,7 +125,7 @@ fn convert(column: &mut Column, value: RawBsonRef<'_>, scratch: &mut String) -> 
 fn append_instant(column: &mut Column, value: RawBsonRef<'_>, scratch: &mut String) -> Decode<()> {
     let Some(us) = instant_us(value) else {
         write_plain(value, scratch)?;
-        return column.misfit(Misfit::Range, scratch);
+        return column.invalid_value(ValueError::OutOfRange, scratch);
     };
 
     match &mut column.kind {

@@ -27,7 +27,7 @@ pub struct Group {
 
 /// A source's membership of a group.
 #[derive(Clone, Debug)]
-pub struct Seat {
+pub struct Membership {
     pub group: Arc<Group>,
     /// The index of its feed, and its own among that feed's members.
     pub feed: usize,
@@ -63,8 +63,8 @@ pub struct Delivery {
 pub type Readers = (Option<Offset>, Vec<SyncSender<Delivery>>);
 
 impl Group {
-    /// Forms a group of sources that [can be merged](feed::can_merge); returns their seats.
-    pub fn seat(sources: &[Arc<Settings>], sinks: &[&str]) -> Vec<Seat> {
+    /// Forms a group of sources that [can be merged](feed::can_merge); returns their memberships.
+    pub fn form(sources: &[Arc<Settings>], sinks: &[&str]) -> Vec<Membership> {
         let mut feeds: Vec<Vec<Arc<Settings>>> = Vec::new();
         let mut indexes = Vec::new();
         for source in sources {
@@ -83,7 +83,7 @@ impl Group {
             waiting: Waiting::default(),
             opening: Mutex::default(),
         });
-        indexes.into_iter().map(|(feed, member)| Seat { group: group.clone(), feed, member }).collect()
+        indexes.into_iter().map(|(feed, member)| Membership { group: group.clone(), feed, member }).collect()
     }
 
     pub fn sources(&self) -> usize {
@@ -100,7 +100,7 @@ impl Group {
     }
 }
 
-impl Seat {
+impl Membership {
     pub fn feed(&self) -> &Feed {
         &self.group.feeds[self.feed]
     }

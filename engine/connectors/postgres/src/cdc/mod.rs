@@ -39,7 +39,7 @@ use tiderace_connect::connect::{
 };
 
 use feed::Feed;
-use group::{Group, Seat};
+use group::{Group, Membership};
 use offset::LogOffset;
 pub use offset::Offset;
 pub use options::{ONLY_OWN_ROWS, RUNTIME_OPTIONS, is_upsert};
@@ -55,7 +55,7 @@ pub const SPEC: ConnectorSpec = ConnectorSpec {
     source: Some(|table| {
         Ok(Arc::new(CdcSource {
             settings: Arc::new(Settings::read(table)?),
-            seat: OnceLock::new(),
+            membership: OnceLock::new(),
             lockstep_group: OnceLock::new(),
             conflict: OnceLock::new(),
         }))
@@ -72,7 +72,7 @@ const SNAPSHOT: SplitId = SplitId(1);
 #[derive(Debug)]
 struct CdcSource {
     settings: Arc<Settings>,
-    seat: OnceLock<Seat>,
+    membership: OnceLock<Membership>,
     /// Set if its group has other sources.
     lockstep_group: OnceLock<usize>,
     /// Set if another source names the same slot but can't share it. Only temporary slots let both run.
@@ -81,18 +81,20 @@ struct CdcSource {
 
 impl CdcSource {
     /// A source that was never linked has a group to itself.
-    fn seat(&self) -> &Seat {
-        self.seat.get_or_init(|| Group::seat(std::slice::from_ref(&self.settings), &[]).swap_remove(0))
+    fn membership(&self) -> &Membership {
+        self.membership.get_or_init(|| Group::form(std::slice::from_ref(&self.settings), &[]).swap_remove(0))
     }
 
     /// The feed, if this source speaks for it.
     fn own_feed(&self) -> Option<&Feed> {
-        Some(self.seat()).filter(|seat| seat.member == 0).map(Seat::feed)
+        Some(self.membership()).filter(|membership| membership.member == 0).map(Membership::feed)
     }
 
     /// The group, if this source speaks for it.
     fn own_group(&self) -> Option<&Group> {
-        Some(self.seat()).filter(|seat| (seat.feed, seat.member) == (0, 0)).map(|seat| &*seat.group)
+        Some(self.membership())
+            .filter(|membership| (membership.feed, membership.member) == (0, 0))
+            .map(|membership| &*membership.group)
     }
 
     fn is_bounded(&self) -> bool {
@@ -146,8 +148,8 @@ impl PlannedSource for CdcSource {
         if init.core.0 != 0 {
             return Ok(Box::new(NoRows));
         }
-        let seat = self.seat();
-        Ok(Box::new(Reader::open(seat, Offset::read(position, seat.member)?)?))
+        let membership = self.membership();
+        Ok(Box::new(Reader::open(membership, Offset::read(position, membership.member)?)?))
     }
 }
 
@@ -163,7 +165,7 @@ impl Resumable for CdcSource {
 
     fn check_positions(&self, positions: &[Position], is_new_job: bool) -> Result<()> {
         let Some(log) = positions.iter().find_map(LogOffset::read).filter(|_| !self.is_bounded()) else { return Ok(()) };
-        resume::check_savepoint(self.seat().feed(), &log, is_new_job)
+        resume::check_savepoint(self.membership().feed(), &log, is_new_job)
             .map_err(|fault| fault.diagnose(&self.settings.server, Code::SourceUnavailable))
     }
 }
@@ -175,7 +177,7 @@ impl CheckpointListener for CdcSource {
 
     fn checkpointed(&self, positions: &[Position]) -> Result<()> {
         if let Some(offset) = positions.iter().find_map(LogOffset::read) {
-            self.seat().feed().checkpointed.store(offset.lsn, Ordering::Release);
+            self.membership().feed().checkpointed.store(offset.lsn, Ordering::Release);
         }
         Ok(())
     }
@@ -203,13 +205,13 @@ impl LinkedSource for CdcSource {
             sources.iter().enumerate().filter_map(|(at, source)| Some((at, source.as_any()?.downcast_ref()?))).collect();
         let Some(own) = all.iter().position(|(_, source)| std::ptr::eq(*source, self)) else { return Vec::new() };
 
-        if self.seat.get().is_none() {
+        if self.membership.get().is_none() {
             let later = all[own + 1..].iter().map(|(_, source)| *source);
             let members: Vec<&Self> =
                 std::iter::once(self).chain(later.filter(|other| feed::can_merge(&self.settings, &other.settings))).collect();
             let settings: Vec<_> = members.iter().map(|member| member.settings.clone()).collect();
-            for (source, seat) in members.iter().zip(Group::seat(&settings, sinks)) {
-                source.seat.get_or_init(|| seat);
+            for (source, membership) in members.iter().zip(Group::form(&settings, sinks)) {
+                source.membership.get_or_init(|| membership);
                 if members.len() > 1 {
                     source.lockstep_group.get_or_init(|| all[own].0);
                 }

@@ -12,7 +12,7 @@ use tiderace_base::ids::SplitId;
 use tiderace_connect::connect::{JobRun, SourceEvent, SourcePoll, SourceReader};
 
 use super::capture::Capture;
-use super::group::{Delivery, Seat, Session};
+use super::group::{Delivery, Membership, Session};
 use super::offset::{Offset, Phase, awaits_snapshot};
 use super::options::Start;
 use super::{ROWS, SNAPSHOT};
@@ -44,23 +44,23 @@ pub struct Reader {
 }
 
 impl Reader {
-    pub fn open(seat: &Seat, offset: Option<Offset>) -> Result<Self> {
-        let feed = seat.feed();
+    pub fn open(membership: &Membership, offset: Option<Offset>) -> Result<Self> {
+        let feed = membership.feed();
         let (out, deliveries) = sync_channel(DELIVERIES_MAX);
         let run = feed.run();
         let awaits_start = feed.settings().start == Start::Latest && offset.is_none() && run.checkpoints.is_some();
         let entries = Vec::from_iter((offset.is_none() && feed.settings().start.has_snapshot()).then(awaits_snapshot));
-        let (session, readers) = seat.join(offset, out)?;
+        let (session, readers) = membership.join(offset, out)?;
 
         Ok(Self {
-            capture: readers.map(|readers| Capture::new(seat.group.clone(), session.clone(), readers)),
+            capture: readers.map(|readers| Capture::new(membership.group.clone(), session.clone(), readers)),
             session,
             deliveries,
             thread: None,
             watcher: None,
             awaits_start: awaits_start.then_some(run),
-            is_in_lockstep: seat.group.sources() > 1,
-            wait: (WAIT_PER_READER * seat.group.sources() as u32).clamp(TICK, WAIT_MAX),
+            is_in_lockstep: membership.group.sources() > 1,
+            wait: (WAIT_PER_READER * membership.group.sources() as u32).clamp(TICK, WAIT_MAX),
             has_splits: false,
             holds_watermark: true,
             entries,

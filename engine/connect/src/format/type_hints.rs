@@ -3,10 +3,10 @@
 use arrow::datatypes::{DataType, Field};
 
 use super::columns::sql_type;
-use super::scalar::{Misfit, parse_date, parse_decimal, parse_timestamp};
+use super::scalar::{ValueError, parse_date, parse_decimal, parse_timestamp};
 
 /// Why `text` is invalid for `field` and how to fix it, to follow "… is no INT: "; `None` if there is no hint.
-pub fn advice(field: &Field, misfit: Misfit, text: &str) -> Option<String> {
+pub fn advice(field: &Field, error: ValueError, text: &str) -> Option<String> {
     let name = column_name(field.name());
     let is_number = parse_decimal(text, 38, 0).is_ok();
     if let Some((key, _)) = text.trim_start().strip_prefix("{\"$").and_then(|rest| rest.split_once('"')) {
@@ -46,7 +46,9 @@ pub fn advice(field: &Field, misfit: Misfit, text: &str) -> Option<String> {
         DataType::Date32 if parse_timestamp(text, true, None).is_ok() => Some(format!(
             "it is a timestamp with a time zone: declare the column TIMESTAMP_LTZ(3), and write CAST({name} AS DATE) for its date in the session time zone"
         )),
-        DataType::Timestamp(..) | DataType::Date32 if misfit == Misfit::Type && text.bytes().any(|b| b.is_ascii_digit()) => {
+        DataType::Timestamp(..) | DataType::Date32
+            if error == ValueError::TypeMismatch && text.bytes().any(|b| b.is_ascii_digit()) =>
+        {
             let (function, pattern) = match field.data_type() {
                 DataType::Date32 => ("TO_DATE", date_pattern(text)),
                 _ => ("TO_TIMESTAMP", date_pattern(text)),
@@ -57,12 +59,12 @@ pub fn advice(field: &Field, misfit: Misfit, text: &str) -> Option<String> {
                 column_name(&format!("{}_read", field.name())),
             ))
         }
-        kind if is_numeric(kind) && misfit == Misfit::Type => not_a_number(field, &name, text),
-        DataType::Int8 | DataType::Int16 | DataType::Int32 if misfit == Misfit::Range => {
+        kind if is_numeric(kind) && error == ValueError::TypeMismatch => not_a_number(field, &name, text),
+        DataType::Int8 | DataType::Int16 | DataType::Int32 if error == ValueError::OutOfRange => {
             Some("declare the column BIGINT".to_owned())
         }
-        DataType::Int64 if misfit == Misfit::Range => Some("declare the column DECIMAL(38, 0)".to_owned()),
-        DataType::Decimal128(precision, scale) if misfit == Misfit::Range && *precision < 38 => {
+        DataType::Int64 if error == ValueError::OutOfRange => Some("declare the column DECIMAL(38, 0)".to_owned()),
+        DataType::Decimal128(precision, scale) if error == ValueError::OutOfRange && *precision < 38 => {
             Some(format!("increase the precision, up to DECIMAL(38, {scale})"))
         }
         DataType::Boolean if is_number => Some(format!("declare the column INT, and compare it, as in {name} = 1")),
@@ -70,7 +72,7 @@ pub fn advice(field: &Field, misfit: Misfit, text: &str) -> Option<String> {
         DataType::Time64(_) if text.ends_with('Z') || parse_timestamp(&format!("2000-01-01 {text}"), true, None).is_ok() => {
             Some("it has a time zone, but TIME has none: declare the column STRING".to_owned())
         }
-        DataType::Time64(_) if misfit == Misfit::Type && text.contains(':') => {
+        DataType::Time64(_) if error == ValueError::TypeMismatch && text.contains(':') => {
             Some(format!("declare the column STRING, and write CAST({name} AS TIME)"))
         }
         DataType::Binary | DataType::BinaryView | DataType::LargeBinary => {
@@ -352,13 +354,15 @@ mod tests {
             (&DataType::BinaryView, "00ff", "base64"),
             (&DataType::Struct(arrow::datatypes::Fields::empty()), r#"{"a": 1}"#, "json_value(v, '$.key')"),
         ] {
-            let told = advice(&Field::new("v", kind.clone(), true), Misfit::Type, text).unwrap();
+            let told = advice(&Field::new("v", kind.clone(), true), ValueError::TypeMismatch, text).unwrap();
             assert!(told.contains(wanted), "{kind} {text:?}: {told}");
         }
 
-        assert!(advice(&Field::new("v", DataType::Int32, true), Misfit::Range, "3000000000").unwrap().contains("BIGINT"));
+        assert!(
+            advice(&Field::new("v", DataType::Int32, true), ValueError::OutOfRange, "3000000000").unwrap().contains("BIGINT")
+        );
         for other in ["abc", "room 12", "12 of 15"] {
-            let told = advice(&Field::new("v", DataType::Int32, true), Misfit::Type, other);
+            let told = advice(&Field::new("v", DataType::Int32, true), ValueError::TypeMismatch, other);
             assert_eq!(told, None, "{other}");
         }
     }
