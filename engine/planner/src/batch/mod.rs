@@ -48,7 +48,7 @@ use crate::connect::Connectors;
 use crate::error::{Code, Diagnostic, Diagnostics, Result, Span};
 use crate::normalize;
 use crate::normalize::functions::synonyms;
-use crate::parse::ast::{DropKind, Emit, Set, Show, Statement, StatementKind, ViewKind};
+use crate::parse::ast::{CreateView, DropKind, DropObject, Emit, Set, Show, Statement, StatementKind, ViewKind};
 use crate::parse::script;
 use crate::qualify::namespaces::Namespaces;
 use crate::settings::assignments::Assignments;
@@ -248,28 +248,7 @@ impl BatchSession {
                 Reply::Done
             }
             StatementKind::CreateView(create) if create.kind == ViewKind::View => {
-                let query = create.query.query.clone();
-                if !create.columns.is_empty() {
-                    return Err(Diagnostic::new(
-                        Code::Unsupported,
-                        "a column list after a view's name is only supported in jobs",
-                    )
-                    .hint("name them in the query: SELECT a AS b"));
-                }
-
-                if let Some(old) = self.catalog.key(&create.name)?
-                    && relations::reads(&query, &old, &self.views)
-                {
-                    let message = format!("cannot replace `{old}`: the new query reads it");
-                    return Err(Diagnostic::new(Code::StillInUse, message).hint("give the new view another name"));
-                }
-
-                let schema = self.columns(&query, statement.span, reading, true)?;
-                if let Some(name) = self.catalog.create_view(create, schema)? {
-                    self.forget(&name);
-                    self.views.insert(name, query);
-                }
-
+                self.create_view(create, statement.span, reading)?;
                 Reply::Done
             }
             StatementKind::CreateView(_) => return Err(job("a stream or materialized view")),
@@ -295,13 +274,7 @@ impl BatchSession {
                 Reply::Done
             }
             StatementKind::Reset(key) => {
-                let remaining = self.assignments.reset(key.as_ref())?;
-                self.settings = Settings::from_config(&self.options.config).map_err(|mut errors| errors.remove(0))?;
-                self.s3_settings = s3::configured(&self.options.config);
-                self.version = version::configured(&self.options.config).unwrap_or(PlanVersion::NEWEST);
-                for set in &remaining {
-                    self.set(set)?;
-                }
+                self.reset(key.as_ref())?;
                 Reply::Done
             }
             StatementKind::Drop(drop) if drop.kind == DropKind::Function => {
@@ -309,15 +282,7 @@ impl BatchSession {
                 Reply::Done
             }
             StatementKind::Drop(drop) => {
-                let mut drop = drop.clone();
-                if matches!(drop.kind, DropKind::Table(_))
-                    && self.catalog.key(&drop.name)?.is_some_and(|name| self.stored.contains_key(&name))
-                {
-                    drop.kind = DropKind::View(ViewKind::View);
-                }
-                if let Some(name) = self.catalog.drop(&drop)? {
-                    self.forget(&name);
-                }
+                self.drop_relation(drop)?;
                 Reply::Done
             }
             StatementKind::Show(Show::Tables) => Reply::Text(self.names().collect::<Vec<_>>().join("\n"), &[]),
@@ -338,6 +303,54 @@ impl BatchSession {
                 }
             }
         })
+    }
+
+    fn create_view(&mut self, create: &CreateView, span: Span, reading: &Arc<Reading>) -> Result<()> {
+        let query = create.query.query.clone();
+        if !create.columns.is_empty() {
+            return Err(Diagnostic::new(Code::Unsupported, "a column list after a view's name is only supported in jobs")
+                .hint("name them in the query: SELECT a AS b"));
+        }
+
+        if let Some(old) = self.catalog.key(&create.name)?
+            && relations::reads(&query, &old, &self.views)
+        {
+            let message = format!("cannot replace `{old}`: the new query reads it");
+            return Err(Diagnostic::new(Code::StillInUse, message).hint("give the new view another name"));
+        }
+
+        let schema = self.columns(&query, span, reading, true)?;
+        if let Some(name) = self.catalog.create_view(create, schema)? {
+            self.forget(&name);
+            self.views.insert(name, query);
+        }
+
+        Ok(())
+    }
+
+    fn reset(&mut self, key: Option<&Set>) -> Result<()> {
+        let remaining = self.assignments.reset(key)?;
+        self.settings = Settings::from_config(&self.options.config).map_err(|mut errors| errors.remove(0))?;
+        self.s3_settings = s3::configured(&self.options.config);
+        self.version = version::configured(&self.options.config).unwrap_or(PlanVersion::NEWEST);
+        for set in &remaining {
+            self.set(set)?;
+        }
+        Ok(())
+    }
+
+    fn drop_relation(&mut self, drop: &DropObject) -> Result<()> {
+        let mut drop = drop.clone();
+        if matches!(drop.kind, DropKind::Table(_))
+            && self.catalog.key(&drop.name)?.is_some_and(|name| self.stored.contains_key(&name))
+        {
+            drop.kind = DropKind::View(ViewKind::View);
+        }
+
+        if let Some(name) = self.catalog.drop(&drop)? {
+            self.forget(&name);
+        }
+        Ok(())
     }
 }
 

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use arrow::array::RecordBatch;
 use arrow::compute::SortOptions;
-use arrow::datatypes::{DataType, FieldRef};
+use arrow::datatypes::{DataType, FieldRef, SchemaRef};
 
 use super::flow::{Flow, clock_columns, conditions};
 use super::sources;
@@ -18,6 +18,8 @@ use crate::catalog::ColumnSource;
 use crate::job::JobPlan;
 use crate::operators::PORT_MAIN;
 use crate::operators::aggregate::{AggregateCall, GroupPlan};
+use crate::operators::chain::FusedChain;
+use crate::operators::changelog::{SinkInput, Unchanged};
 use crate::operators::expiry::ExpiryPlan;
 use crate::operators::join::{IndexRole, JoinColumn, JoinPlan, JoinSide, JoinWindow, Residual};
 use crate::operators::lookup::{LookupPlan, Retractions, TableRows};
@@ -151,20 +153,12 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
 
     let mut it = Descriptor { kind: op.kind(), keys: vec![Vec::new(); inputs.len()], inputs, ..Descriptor::default() };
     match op {
-        StreamOp::Chain { chain, is_behind_join: _ } => {
-            // A backfill would have another time than the retractions that meet it in its epoch.
-            let is_transient = first.is_transient || first.retracts && chain.uses_time();
-            return Described::Step(Flow { is_transient, ..first.through(chain) });
-        }
+        StreamOp::Chain { chain, is_behind_join: _ } => return Described::Step(behind_chain(first, chain)),
         StreamOp::Union => return Described::Step(Flow::union(it.inputs, schema)),
         StreamOp::Unnest(unnest) => return Described::Step(first.unnested(unnest, schema)),
         StreamOp::WindowAssign { input: _, time, spec } => return Described::Step(first.with_windows(*time, *spec, schema)),
         // Its state goes with that of the `UpsertNormalize` behind it.
-        StreamOp::UpsertOrder(plan) => {
-            let mut columns = first.columns.to_vec();
-            columns.remove(plan.stamps);
-            return Described::Step(Flow { columns: columns.into(), ..first });
-        }
+        StreamOp::UpsertOrder(plan) => return Described::Step(without_column(first, plan.stamps)),
         // It is empty at a checkpoint, and drops the column of stamps.
         StreamOp::LastChanges { .. } => {
             let columns = first.columns[..schema.fields().len()].into();
@@ -183,61 +177,16 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
         StreamOp::Source(source) => it.source(job, node, source),
         StreamOp::Values(rows) => it.values(rows),
         StreamOp::Sink(sink) => it.sink(job, at, sink),
-        StreamOp::Materialize(view) => {
-            it.table = Some(view.name().to_owned());
-            it.passes(Class::Results);
-        }
+        StreamOp::Materialize(view) => it.view(view.name()),
 
-        StreamOp::UpsertNormalize { key, unknown_deletes: _, unchanged } => {
-            // An upsert names its row by key, so it needn't match what is stored.
-            it.inputs[0].retracts = false;
-            it.keys[0].clone_from(key);
-            it.settings.extend(unchanged.as_ref().map(|marks| ("unchanged values", marks.column.to_string())));
-            it.passes(Class::Rows);
-        }
-        StreamOp::KnownRows { rows, consistency: _, horizon, filters } => {
-            if *filters {
-                it.inputs[0] = first.filtered_by_last_column();
-            }
-            it.identity(rows);
-            if let Some((column, length_us)) = horizon {
-                it.time(*column);
-                it.settings.push(("horizon", format!("{length_us} us")));
-            }
-        }
-        StreamOp::RestoreMetadata { rows, metadata } => {
-            it.identity(rows);
-            it.settings.push(("metadata", first.terms(metadata).join(", ")));
-        }
-        StreamOp::RowTimes { key } => {
-            it.keys[0].clone_from(key);
-            it.passes(Class::Results);
-            it.add_output("time");
-        }
-        StreamOp::UpsertMaterialize { key, inputs } => {
-            // The other inputs are deletes by key.
-            it.inputs.truncate(inputs.len());
-            it.keys = vec![key.clone(); inputs.len()];
-            let statements = inputs.iter().map(|input| format!("{:?}{}", input.columns, flag(input.is_append_only, " append")));
-            it.settings.push(("writes", joined(statements, ", ")));
-            it.outputs = passed(&Flow::union(it.inputs.clone(), schema).columns);
-            it.class = Class::Results;
-        }
-        StreamOp::EmitEvery { interval_us } => {
-            it.settings.push(("interval", format!("{interval_us} us")));
-            it.passes(Class::Buffer);
-        }
-        StreamOp::EmitAfterWatermark { time } => {
-            it.time(*time);
-            it.passes(Class::Buffer);
-        }
-        StreamOp::TemporalFilter(TemporalFilterPlan { input: _, column, present, expires, passes_equal }) => {
-            let present = Scope::new(&clock_columns()).term(present);
-            let change = if *expires { "leaves" } else { "enters" };
-            it.keys[0] = vec![*column];
-            it.parameters.push(("condition", format!("{change} {} {present}", if *passes_equal { "at" } else { "after" })));
-            it.passes(Class::Rows);
-        }
+        StreamOp::UpsertNormalize { key, unknown_deletes: _, unchanged } => it.upsert_normalize(key, unchanged.as_ref()),
+        StreamOp::KnownRows { rows, consistency: _, horizon, filters } => it.known_rows(rows, *horizon, *filters),
+        StreamOp::RestoreMetadata { rows, metadata } => it.restore_metadata(rows, first.terms(metadata).join(", ")),
+        StreamOp::RowTimes { key } => it.row_times(key),
+        StreamOp::UpsertMaterialize { key, inputs } => it.upsert_materialize(key, inputs, schema),
+        StreamOp::EmitEvery { interval_us } => it.emit_every(*interval_us),
+        StreamOp::EmitAfterWatermark { time } => it.emit_after_watermark(*time),
+        StreamOp::TemporalFilter(plan) => it.temporal_filter(plan),
 
         StreamOp::GroupAggregate(group) | StreamOp::Distinct(group) => it.group(group),
         StreamOp::WindowAggregate { plan, combines: _ } => it.window(plan),
@@ -269,18 +218,8 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
             it.clock(Some(*clock));
         }
         StreamOp::FinalSort { by, consistency: _ } => it.partitioning(by),
-        StreamOp::FirstRows { by, ranks } => {
-            it.partitioning(by);
-            it.ranks(*ranks);
-            it.depends_on_time = true;
-        }
-        StreamOp::TopN(plan) | StreamOp::Deduplicate(plan) | StreamOp::WindowTopN(plan) => {
-            let TopNPlan { by, ranks, ties, append_only: _, window, consistency: _ } = plan;
-            it.partitioning(by);
-            it.ranks(*ranks);
-            it.parameters.push(("ties", format!("{ties:?}")));
-            it.clock(*window);
-        }
+        StreamOp::FirstRows { by, ranks } => it.first_rows(by, *ranks),
+        StreamOp::TopN(plan) | StreamOp::Deduplicate(plan) | StreamOp::WindowTopN(plan) => it.top_n(plan),
         StreamOp::RunningOver { plan, clock } => {
             it.over(plan, *clock);
             it.depends_on_time = true;
@@ -289,9 +228,8 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
         StreamOp::MatchRecognize(plan) => it.pattern(plan),
     }
 
-    if let Some(ExpiryPlan { input: _, keys: _, ttl_us, renews, retracts, keeps_rows }) = expiry {
-        let flags = [flag(*renews, ", renewed"), flag(*retracts, ", retracted"), flag(*keeps_rows, ", with rows")];
-        it.settings.push((TTL, format!("{ttl_us} us{}", flags.concat())));
+    if let Some(expiry) = expiry {
+        it.expiry(expiry);
     }
 
     if *changes == ChangeKind::Retract && it.class != Class::Sink {
@@ -299,6 +237,18 @@ pub(super) fn describe(job: &JobPlan, at: usize, flows: &[Flow]) -> Described {
     }
 
     Described::Node(Box::new(it))
+}
+
+fn behind_chain(input: Flow, chain: &FusedChain) -> Flow {
+    // A backfill would have another time than the retractions that meet it in its epoch.
+    let is_transient = input.is_transient || input.retracts && chain.uses_time();
+    Flow { is_transient, ..input.through(chain) }
+}
+
+fn without_column(input: Flow, column: usize) -> Flow {
+    let mut columns = input.columns.to_vec();
+    columns.remove(column);
+    Flow { columns: columns.into(), ..input }
 }
 
 fn flag(is_set: bool, text: &'static str) -> &'static str {
@@ -523,6 +473,90 @@ impl Descriptor {
             self.add_output(bound);
         }
         self.depends_on_time = true;
+    }
+
+    fn view(&mut self, name: &str) {
+        self.table = Some(name.to_owned());
+        self.passes(Class::Results);
+    }
+
+    fn upsert_normalize(&mut self, key: &[usize], unchanged: Option<&Unchanged>) {
+        // An upsert names its row by key, so it needn't match what is stored.
+        self.inputs[0].retracts = false;
+        self.keys[0] = key.to_vec();
+        self.settings.extend(unchanged.map(|marks| ("unchanged values", marks.column.to_string())));
+        self.passes(Class::Rows);
+    }
+
+    fn known_rows(&mut self, rows: &RowIdentity, horizon: Option<(usize, i64)>, filters: bool) {
+        if filters {
+            self.inputs[0] = self.inputs[0].filtered_by_last_column();
+        }
+        self.identity(rows);
+        if let Some((column, length_us)) = horizon {
+            self.time(column);
+            self.settings.push(("horizon", format!("{length_us} us")));
+        }
+    }
+
+    fn restore_metadata(&mut self, rows: &RowIdentity, metadata: String) {
+        self.identity(rows);
+        self.settings.push(("metadata", metadata));
+    }
+
+    fn row_times(&mut self, key: &[usize]) {
+        self.keys[0] = key.to_vec();
+        self.passes(Class::Results);
+        self.add_output("time");
+    }
+
+    fn upsert_materialize(&mut self, key: &[usize], inputs: &[SinkInput], schema: &SchemaRef) {
+        // The other inputs are deletes by key.
+        self.inputs.truncate(inputs.len());
+        self.keys = vec![key.to_vec(); inputs.len()];
+        let statements = inputs.iter().map(|input| format!("{:?}{}", input.columns, flag(input.is_append_only, " append")));
+        self.settings.push(("writes", joined(statements, ", ")));
+        self.outputs = passed(&Flow::union(self.inputs.clone(), schema).columns);
+        self.class = Class::Results;
+    }
+
+    fn emit_every(&mut self, interval_us: i64) {
+        self.settings.push(("interval", format!("{interval_us} us")));
+        self.passes(Class::Buffer);
+    }
+
+    fn emit_after_watermark(&mut self, time: usize) {
+        self.time(time);
+        self.passes(Class::Buffer);
+    }
+
+    fn temporal_filter(&mut self, plan: &TemporalFilterPlan) {
+        let TemporalFilterPlan { input: _, column, present, expires, passes_equal } = plan;
+        let present = Scope::new(&clock_columns()).term(present);
+        let change = if *expires { "leaves" } else { "enters" };
+        self.keys[0] = vec![*column];
+        self.parameters.push(("condition", format!("{change} {} {present}", if *passes_equal { "at" } else { "after" })));
+        self.passes(Class::Rows);
+    }
+
+    fn first_rows(&mut self, by: &Partitioning, ranks: Ranks) {
+        self.partitioning(by);
+        self.ranks(ranks);
+        self.depends_on_time = true;
+    }
+
+    fn top_n(&mut self, plan: &TopNPlan) {
+        let TopNPlan { by, ranks, ties, append_only: _, window, consistency: _ } = plan;
+        self.partitioning(by);
+        self.ranks(*ranks);
+        self.parameters.push(("ties", format!("{ties:?}")));
+        self.clock(*window);
+    }
+
+    fn expiry(&mut self, plan: &ExpiryPlan) {
+        let ExpiryPlan { input: _, keys: _, ttl_us, renews, retracts, keeps_rows } = plan;
+        let flags = [flag(*renews, ", renewed"), flag(*retracts, ", retracted"), flag(*keeps_rows, ", with rows")];
+        self.settings.push((TTL, format!("{ttl_us} us{}", flags.concat())));
     }
 
     fn group(&mut self, op: &GroupOp) {

@@ -321,43 +321,7 @@ impl ScriptPlanner<'_> {
 
     fn statement(&mut self, statement: &Statement) -> Result<()> {
         match &statement.kind {
-            StatementKind::CreateTable(create) => {
-                self.prepare_replace(&create.name, create.or_replace)?;
-                let Some(def) = self.catalog.create_table(create)? else { return Ok(()) };
-
-                if self.settings.lengths != LengthPolicy::Ignore
-                    && let Some(column) = def.columns.iter().find(|column| column.has_length_inside)
-                {
-                    return Err(Diagnostic::new(
-                        Code::Unsupported,
-                        format!(
-                            "column `{}` of `{}`: length limits inside a ROW, ARRAY or MAP are not supported",
-                            column.field.name(),
-                            def.name
-                        ),
-                    )
-                    .at(column.span)
-                    .hint("use STRING or BYTES there, or first SET 'table.exec.sink.type-length-enforcer' = 'ignore'"));
-                }
-
-                let planned = PlannedTable::new(&self.session, def.clone())?;
-                if planned.def.options.text("connector").is_some() {
-                    let connector = table::connector_of(&planned.def)?;
-                    check_clauses(create, &planned.def, connector)?;
-                }
-
-                let leaf = Leaf {
-                    long_columns: Vec::new(),
-                    name: planned.def.name.clone(),
-                    kind: LeafKind::Table,
-                    schema: planned.schema.clone(),
-                    event_time: planned.watermark.as_ref().map(|(time, _)| *time),
-                };
-                self.session.define(&planned.def.name, Relation::Leaf(Arc::new(leaf)));
-                self.catalog.learn_types(&planned.def.name, &planned.schema);
-                self.tables.insert(planned.def.name.clone(), planned);
-                Ok(())
-            }
+            StatementKind::CreateTable(create) => self.create_table(create),
             StatementKind::CreateSink(create) => self.create_sink(create, statement.span),
             StatementKind::CreateView(create) => self.create_view(create, statement.span),
             StatementKind::CreateFunction(create) => {
@@ -399,24 +363,7 @@ impl ScriptPlanner<'_> {
             }
             StatementKind::Reset(key) => self.reset(key.as_ref()),
             StatementKind::Drop(drop) if drop.kind == DropKind::Function => self.session.functions.remove(drop),
-            StatementKind::Drop(drop) => {
-                if let Some(name) = self.catalog.key(&drop.name)?
-                    && let Some(reader) = self.user_of(&name)
-                {
-                    let message = format!("cannot drop `{name}`: {reader} depends on it");
-                    return Err(Diagnostic::new(Code::StillInUse, message).at(names::span(&drop.name)).hint(
-                        "all statements of a script run together as one job; drop the dependent object first, or remove the DROP",
-                    ));
-                }
-
-                if let Some(name) = self.catalog.drop(drop)? {
-                    self.retire(&name);
-                    self.session.forget(&name);
-                    self.tables.remove(&name);
-                }
-
-                Ok(())
-            }
+            StatementKind::Drop(drop) => self.drop_relation(drop),
             StatementKind::Show(ast::Show::Functions) => {
                 self.texts.push(self.session.functions.show_all());
                 Ok(())
@@ -440,6 +387,63 @@ impl ScriptPlanner<'_> {
             | StatementKind::CreateIndex(_)
             | StatementKind::Catalog(_) => Err(Diagnostic::internal("a statement has not been qualified")),
         }
+    }
+
+    fn create_table(&mut self, create: &ast::CreateTable) -> Result<()> {
+        self.prepare_replace(&create.name, create.or_replace)?;
+        let Some(def) = self.catalog.create_table(create)? else { return Ok(()) };
+
+        if self.settings.lengths != LengthPolicy::Ignore
+            && let Some(column) = def.columns.iter().find(|column| column.has_length_inside)
+        {
+            return Err(Diagnostic::new(
+                Code::Unsupported,
+                format!(
+                    "column `{}` of `{}`: length limits inside a ROW, ARRAY or MAP are not supported",
+                    column.field.name(),
+                    def.name
+                ),
+            )
+            .at(column.span)
+            .hint("use STRING or BYTES there, or first SET 'table.exec.sink.type-length-enforcer' = 'ignore'"));
+        }
+
+        let planned = PlannedTable::new(&self.session, def.clone())?;
+        if planned.def.options.text("connector").is_some() {
+            let connector = table::connector_of(&planned.def)?;
+            check_clauses(create, &planned.def, connector)?;
+        }
+
+        let leaf = Leaf {
+            long_columns: Vec::new(),
+            name: planned.def.name.clone(),
+            kind: LeafKind::Table,
+            schema: planned.schema.clone(),
+            event_time: planned.watermark.as_ref().map(|(time, _)| *time),
+        };
+        self.session.define(&planned.def.name, Relation::Leaf(Arc::new(leaf)));
+        self.catalog.learn_types(&planned.def.name, &planned.schema);
+        self.tables.insert(planned.def.name.clone(), planned);
+        Ok(())
+    }
+
+    fn drop_relation(&mut self, drop: &ast::DropObject) -> Result<()> {
+        if let Some(name) = self.catalog.key(&drop.name)?
+            && let Some(reader) = self.user_of(&name)
+        {
+            let message = format!("cannot drop `{name}`: {reader} depends on it");
+            return Err(Diagnostic::new(Code::StillInUse, message).at(names::span(&drop.name)).hint(
+                "all statements of a script run together as one job; drop the dependent object first, or remove the DROP",
+            ));
+        }
+
+        if let Some(name) = self.catalog.drop(drop)? {
+            self.retire(&name);
+            self.session.forget(&name);
+            self.tables.remove(&name);
+        }
+
+        Ok(())
     }
 
     fn set(&mut self, set: &ast::Set) -> Result<()> {
@@ -505,6 +509,109 @@ impl ScriptPlanner<'_> {
             alignment.idle_timeout_us = alignment.idle_timeout_us.or(self.settings.idle_timeout_us);
         }
 
+        self.check_views();
+        let analyses = self.plan_explains(whole);
+
+        let unused_tables = self.unused_tables();
+        let declared = self.tables.iter().map(|(name, table)| (name, &table.def.options));
+        let all_options = declared.chain(self.sinks_of_own_columns.iter().map(|(name, sink)| (name, &sink.options)));
+        let addresses = all_options.clone().map(|(name, options)| (name.clone(), roles::address(options))).collect();
+        let table_options = all_options.map(|(name, options)| (name.clone(), roles::state_options(options))).collect();
+
+        let uids = text::uids(self.text);
+        self.check_uids(&uids);
+
+        let outputs = std::mem::take(&mut self.outputs);
+        let done = match self.assemble_versioned(&outputs, whole) {
+            Ok(done) => Some(done),
+            Err(errors) => {
+                for error in errors {
+                    self.reject(error);
+                }
+                None
+            }
+        };
+
+        if let Some(versioned) = done.as_ref().filter(|_| self.errors.is_empty()) {
+            self.errors.extend(indexes::attach(&self.namespaces.indexes, &versioned.done.views).err());
+        }
+
+        if outputs.is_empty() && self.texts.is_empty() && analyses.is_empty() && self.errors.is_empty() {
+            self.errors.push(
+                Diagnostic::new(Code::NothingToRun, "the job has no statement that produces rows")
+                    .hint("add INSERT INTO sink SELECT …, or a bare SELECT"),
+            );
+        }
+
+        let Some(Versioned { done, version, withheld, met, warnings }) = done.filter(|_| self.errors.is_empty()) else {
+            return Err(ordered_errors(self.errors, whole));
+        };
+
+        let mut planner = self.options.clone();
+        // Their files may change before the job is planned again.
+        planner.functions.modules = self.session.functions.modules.clone();
+
+        let history = History::new(planner, self.text, version, [&LogicalRules::of(self.session.options()).met(), &met]);
+        for plan in &done.with_shared_views {
+            self.trace.step("share_views", plan.display_indent());
+        }
+        self.trace.step("stream", structure::render(&done.plan));
+
+        let mut notes = if self.tables.is_empty() { Vec::new() } else { self.flink_notes.into_diagnostics() };
+        notes.extend(warnings);
+        notes.extend(done.notes);
+        notes.extend(done.graph.link_sources());
+        notes.extend(notes::nanoseconds(self.text));
+        notes.extend(notes::own_output(&done.graph));
+        notes.extend(self.setting_notes);
+        notes.extend(self.namespaces.copies.iter().flat_map(|copy| copy.notes(&self.options.databases)));
+
+        if !is_interval_set {
+            let preferred = done.graph.sinks().iter().filter_map(|(_, sink)| sink.capabilities().checkpoint_interval).max();
+            self.settings.checkpoint_interval = preferred.unwrap_or(self.settings.checkpoint_interval);
+        }
+        self.tuning.clock_use = crate::stream::clock_use::of(&done.plan);
+
+        Ok(JobPlan {
+            graph: done.graph,
+            settings: self.settings,
+            tuning: self.tuning,
+            views: done.views,
+            results: done.results,
+            texts: self.texts,
+            analyses,
+            notes,
+            tables: ordered_tables(self.tables),
+            stream: done.plan,
+            history,
+            rules_met: met.into_iter().map(|rule| (rule, None)).chain(self.logical_rules_met).collect(),
+            edition: self.options.edition,
+            is_version_set: self.version_setting.is_some(),
+            withheld,
+            definition: OnceLock::new(),
+            modules: self.session.functions.modules,
+            identity: OnceLock::new(),
+            hint_identity: self.hint_identity,
+            copies: self.namespaces.copies.into(),
+            unused_tables,
+            table_options,
+            addresses,
+            connectors: self.options.connectors.clone(),
+            resync_requests: resync::requests(&self.options.config, &self.assignments),
+            uids,
+            incomplete: BTreeMap::new(),
+            join_keys: self.options.inherited.join_keys.clone(),
+            join_orders: done.join_orders,
+            prefilters: done.prefilters,
+            checks: done.checks,
+            shared_views: done.shared_views,
+            unpruned: done.unpruned,
+            moved_conditions: done.moved_conditions,
+            padded_columns: BTreeMap::new(),
+        })
+    }
+
+    fn check_views(&mut self) {
         // Go in reverse, since validating a view also validates the earlier views that it reads.
         for view in self.views.clone().iter().rev() {
             // Avoid reporting an oversized query twice.
@@ -515,7 +622,10 @@ impl ScriptPlanner<'_> {
                 self.reject(error);
             }
         }
+    }
 
+    /// Adds the text of each `EXPLAIN`, and returns the jobs that `EXPLAIN ANALYZE` has to run.
+    fn plan_explains(&mut self, whole: Span) -> Vec<Analysis> {
         let explains = std::mem::take(&mut self.explains);
         let mut analyses = Vec::new();
         for (outputs, format, runs) in explains {
@@ -541,120 +651,29 @@ impl ScriptPlanner<'_> {
             }
         }
 
-        let unused_tables = self.unused_tables();
-        let declared = self.tables.iter().map(|(name, table)| (name, &table.def.options));
-        let all_options = declared.chain(self.sinks_of_own_columns.iter().map(|(name, sink)| (name, &sink.options)));
-        let addresses = all_options.clone().map(|(name, options)| (name.clone(), roles::address(options))).collect();
-        let table_options = all_options.map(|(name, options)| (name.clone(), roles::state_options(options))).collect();
+        analyses
+    }
 
-        let uids = text::uids(self.text);
+    fn check_uids(&mut self, uids: &[(Span, String)]) {
         for (at, _) in
             uids.iter().filter(|(at, _)| self.views.iter().any(|view| (view.span.start..view.span.end).contains(&at.start)))
         {
             let error = Diagnostic::new(Code::Unsupported, "hint UID has no effect in a view, which is planned with its readers");
             self.errors.push(error.at(*at).hint("move it to the statement that reads the view"));
         }
-
-        let outputs = std::mem::take(&mut self.outputs);
-        let done = match self.assemble_versioned(&outputs, whole) {
-            Ok(done) => Some(done),
-            Err(errors) => {
-                for error in errors {
-                    self.reject(error);
-                }
-                None
-            }
-        };
-
-        if let Some(versioned) = done.as_ref().filter(|_| self.errors.is_empty()) {
-            self.errors.extend(indexes::attach(&self.namespaces.indexes, &versioned.done.views).err());
-        }
-
-        if outputs.is_empty() && self.texts.is_empty() && analyses.is_empty() && self.errors.is_empty() {
-            self.errors.push(
-                Diagnostic::new(Code::NothingToRun, "the job has no statement that produces rows")
-                    .hint("add INSERT INTO sink SELECT …, or a bare SELECT"),
-            );
-        }
-
-        match done {
-            Some(Versioned { done, version, withheld, met, warnings }) if self.errors.is_empty() => {
-                let mut planner = self.options.clone();
-                // Their files may change before the job is planned again.
-                planner.functions.modules = self.session.functions.modules.clone();
-
-                let history = History::new(planner, self.text, version, [&LogicalRules::of(self.session.options()).met(), &met]);
-                for plan in &done.with_shared_views {
-                    self.trace.step("share_views", plan.display_indent());
-                }
-                self.trace.step("stream", structure::render(&done.plan));
-
-                let mut notes = if self.tables.is_empty() { Vec::new() } else { self.flink_notes.into_diagnostics() };
-                notes.extend(warnings);
-                notes.extend(done.notes);
-                notes.extend(done.graph.link_sources());
-                notes.extend(notes::nanoseconds(self.text));
-                notes.extend(notes::own_output(&done.graph));
-                notes.extend(self.setting_notes);
-                notes.extend(self.namespaces.copies.iter().flat_map(|copy| copy.notes(&self.options.databases)));
-
-                if !is_interval_set {
-                    let preferred =
-                        done.graph.sinks().iter().filter_map(|(_, sink)| sink.capabilities().checkpoint_interval).max();
-                    self.settings.checkpoint_interval = preferred.unwrap_or(self.settings.checkpoint_interval);
-                }
-                self.tuning.clock_use = crate::stream::clock_use::of(&done.plan);
-
-                Ok(JobPlan {
-                    graph: done.graph,
-                    settings: self.settings,
-                    tuning: self.tuning,
-                    views: done.views,
-                    results: done.results,
-                    texts: self.texts,
-                    analyses,
-                    notes,
-                    tables: ordered_tables(self.tables),
-                    stream: done.plan,
-                    history,
-                    rules_met: met.into_iter().map(|rule| (rule, None)).chain(self.logical_rules_met).collect(),
-                    edition: self.options.edition,
-                    is_version_set: self.version_setting.is_some(),
-                    withheld,
-                    definition: OnceLock::new(),
-                    modules: self.session.functions.modules,
-                    identity: OnceLock::new(),
-                    hint_identity: self.hint_identity,
-                    copies: self.namespaces.copies.into(),
-                    unused_tables,
-                    table_options,
-                    addresses,
-                    connectors: self.options.connectors.clone(),
-                    resync_requests: resync::requests(&self.options.config, &self.assignments),
-                    uids,
-                    incomplete: BTreeMap::new(),
-                    join_keys: self.options.inherited.join_keys.clone(),
-                    join_orders: done.join_orders,
-                    prefilters: done.prefilters,
-                    checks: done.checks,
-                    shared_views: done.shared_views,
-                    unpruned: done.unpruned,
-                    moved_conditions: done.moved_conditions,
-                    padded_columns: BTreeMap::new(),
-                })
-            }
-            _ => {
-                let mut errors = self.errors;
-                if errors.is_empty() {
-                    // Every error was suppressed as a consequence of another. Never fail silently.
-                    errors.push(Diagnostic::new(Code::Internal, "cannot plan the job").at(whole));
-                }
-                errors.sort_by_key(|error| error.span.map_or(usize::MAX, |span| span.start));
-                errors.dedup();
-                Err(Diagnostics(errors))
-            }
-        }
     }
+}
+
+/// The errors of a job that has failed to plan, in the order of its text.
+fn ordered_errors(mut errors: Vec<Diagnostic>, whole: Span) -> Diagnostics {
+    if errors.is_empty() {
+        // Every error was suppressed as a consequence of another. Never fail silently.
+        errors.push(Diagnostic::new(Code::Internal, "cannot plan the job").at(whole));
+    }
+
+    errors.sort_by_key(|error| error.span.map_or(usize::MAX, |span| span.start));
+    errors.dedup();
+    Diagnostics(errors)
 }
 
 fn is_checkpoint_interval(key: &str) -> bool {

@@ -34,7 +34,7 @@ use crate::stream::plan::NodeInfo;
 use crate::stream::plan::NotCompared;
 use crate::stream::plan::Retention;
 use crate::stream::program::Program;
-use crate::stream::properties::{self, ChangeKind};
+use crate::stream::properties::{self, ChangeKind, Stream};
 use crate::stream::rank::{self, sort};
 use crate::stream::{expiry, known_rows, late_rows, row_identity, untimed_windows};
 
@@ -106,24 +106,7 @@ impl ScriptPlanner<'_> {
             .iter()
             .any(|node| matches!(node.op, StreamOp::WindowAggregate { .. } | StreamOp::SessionAggregate { .. }));
 
-        let needs_window = matches!(emission.mode, emission::EmissionMode::OnWindowClose) || emission.lateness_us > 0;
-        let last = &builder.plan[stream.node].op;
-
-        // An interval join only emits final rows.
-        let is_final_join =
-            matches!(last, StreamOp::WindowJoin(_)) || (matches!(last, StreamOp::IntervalJoin(_)) && emission.lateness_us == 0);
-        if needs_window
-            && !is_final_join
-            && !reaches_window(&output.plan)
-            && !rank::implements_emit(&output.plan, &stream, &emission)
-        {
-            return Err(Diagnostic::new(
-                Code::EmitNotPossible,
-                "this EMIT clause requires a window aggregation, but the query has none",
-            )
-            .at(output.emit.mode.as_ref().map_or(output.span, |m| m.span))
-            .hint("group by the window_start and window_end of TUMBLE, HOP or CUMULATE"));
-        }
+        check_emit_has_window(builder, output, &stream, &emission)?;
 
         let selected = stream.schema.clone();
         let (stream, _) = row_identity::pass(builder, stream)?;
@@ -137,8 +120,7 @@ impl ScriptPlanner<'_> {
         match &output.destination {
             Destination::Table { name, columns } => {
                 let target = self.target(name, sinks)?;
-                keyed_sink::insert(builder, (&output.plan, stream), (target, columns), &emission, output.span)
-                    .map_err(explain)?;
+                keyed_sink::insert(builder, &output.plan, stream, target, columns, &emission, output.span).map_err(explain)?;
             }
             Destination::OwnColumns { name } => {
                 let declared = &self.sinks_of_own_columns[name];
@@ -151,44 +133,9 @@ impl ScriptPlanner<'_> {
                     Schema::new_with_metadata(Vec::from_iter(shown.fields().iter().map(stored)), shown.metadata().clone());
                 let target = own_columns(name, declared, Arc::new(schema), self.program)?;
                 let columns: Vec<usize> = (0..target.schema.fields().len()).collect();
-                keyed_sink::insert(builder, (&output.plan, stream), (&target, &columns), &emission, output.span)
-                    .map_err(explain)?;
+                keyed_sink::insert(builder, &output.plan, stream, &target, &columns, &emission, output.span).map_err(explain)?;
             }
-            Destination::Result => {
-                let schema = display_schema(builder, &stream);
-                done.queries += 1;
-
-                let (sink, connector): (SinkRef, &str) = if let Some(program) = self.program {
-                    (program.result(&format!("result{}", done.queries), &schema), "memory")
-                } else if self.options.collect_results {
-                    let memory = MemoryOutput::default();
-                    let order = ResultOrder::of(&output.plan, stream.kind);
-                    let schema = schema.clone();
-                    let zone = output.zone;
-                    let output = memory.clone();
-                    done.results.push(QueryResult { schema, output, upsert_key: None, zone, order });
-                    (memory.sink(), "result")
-                } else {
-                    (print_sink(&schema, output.span)?, "print")
-                };
-
-                let number = if self.program.is_some() { done.queries } else { done.results.len().max(1) };
-                let target = Target {
-                    name: format!("result{number}"),
-                    schema,
-                    primary_key: Vec::new(),
-                    lengths: Vec::new(),
-                    sink,
-                    connector: connector.to_owned(),
-                };
-
-                let node = sink::write(builder, stream, &target, &emission, output.span)?;
-                if let (Some(result), StreamOp::Sink(SinkOp { spec, .. })) = (done.results.last_mut(), &builder.plan[node].op)
-                    && spec.mode == crate::connect::ChangelogMode::Upsert
-                {
-                    result.upsert_key = Some(spec.key.clone());
-                }
-            }
+            Destination::Result => self.add_result(builder, output, stream, &emission, done)?,
             Destination::Shared { name, is_materialized } => {
                 let placed = builder.materialize(stream)?;
                 let placed = row_identity::hide(builder, placed, &selected)?;
@@ -196,26 +143,78 @@ impl ScriptPlanner<'_> {
                 builder.shared_plans.insert(name.clone(), output.plan.clone());
 
                 if *is_materialized {
-                    let placed = builder.materialize(placed)?;
-                    let placed = known_rows::checked(builder, placed)?;
-                    let schema: SchemaRef = Arc::new(placed.base.as_arrow().clone());
-                    let handle = ViewHandle::new(name.clone(), self.with_client_names(name, &schema));
-                    handle.start(builder.cores);
-                    handle.set_key(placed.unique_keys.iter().min_by_key(|key| key.len()).cloned().unwrap_or_default());
-                    done.views.insert(name.clone(), handle.clone());
-
-                    let bound = if placed.kind == ChangeKind::Append { "every row" } else { "the query's current rows" };
-                    let info = NodeInfo::default()
-                        .changes(placed.kind)
-                        .detail(format!("view {name}"))
-                        .shown(&placed.shown)
-                        .state("the view's rows", Retention::keys(bound.into()));
-                    let edge = Edge { from: placed.node, port: placed.port, route: Route::Local };
-                    builder.add(StreamOp::Materialize(NotCompared(handle)), vec![edge], schema, info);
+                    self.add_view(builder, name, placed, done)?;
                 }
             }
         }
 
+        Ok(())
+    }
+
+    /// Adds the sink of a bare query.
+    fn add_result(
+        &self,
+        builder: &mut Builder<'_>,
+        output: &Output,
+        stream: Stream,
+        emission: &Emission,
+        done: &mut Assembled,
+    ) -> Result<()> {
+        let schema = display_schema(builder, &stream);
+        done.queries += 1;
+
+        let (sink, connector): (SinkRef, &str) = if let Some(program) = self.program {
+            (program.result(&format!("result{}", done.queries), &schema), "memory")
+        } else if self.options.collect_results {
+            let memory = MemoryOutput::default();
+            let order = ResultOrder::of(&output.plan, stream.kind);
+            let schema = schema.clone();
+            let zone = output.zone;
+            let output = memory.clone();
+            done.results.push(QueryResult { schema, output, upsert_key: None, zone, order });
+            (memory.sink(), "result")
+        } else {
+            (print_sink(&schema, output.span)?, "print")
+        };
+
+        let number = if self.program.is_some() { done.queries } else { done.results.len().max(1) };
+        let target = Target {
+            name: format!("result{number}"),
+            schema,
+            primary_key: Vec::new(),
+            lengths: Vec::new(),
+            sink,
+            connector: connector.to_owned(),
+        };
+
+        let node = sink::write(builder, stream, &target, emission, output.span)?;
+        if let (Some(result), StreamOp::Sink(SinkOp { spec, .. })) = (done.results.last_mut(), &builder.plan[node].op)
+            && spec.mode == crate::connect::ChangelogMode::Upsert
+        {
+            result.upsert_key = Some(spec.key.clone());
+        }
+
+        Ok(())
+    }
+
+    /// Adds the node that stores the rows of a materialized view.
+    fn add_view(&self, builder: &mut Builder<'_>, name: &str, rows: Stream, done: &mut Assembled) -> Result<()> {
+        let rows = builder.materialize(rows)?;
+        let rows = known_rows::checked(builder, rows)?;
+        let schema: SchemaRef = Arc::new(rows.base.as_arrow().clone());
+        let handle = ViewHandle::new(name.to_owned(), self.with_client_names(name, &schema));
+        handle.start(builder.cores);
+        handle.set_key(rows.unique_keys.iter().min_by_key(|key| key.len()).cloned().unwrap_or_default());
+        done.views.insert(name.to_owned(), handle.clone());
+
+        let bound = if rows.kind == ChangeKind::Append { "every row" } else { "the query's current rows" };
+        let info = NodeInfo::default()
+            .changes(rows.kind)
+            .detail(format!("view {name}"))
+            .shown(&rows.shown)
+            .state("the view's rows", Retention::keys(bound.into()));
+        let edge = Edge { from: rows.node, port: rows.port, route: Route::Local };
+        builder.add(StreamOp::Materialize(NotCompared(handle)), vec![edge], schema, info);
         Ok(())
     }
 
@@ -309,6 +308,26 @@ impl ScriptPlanner<'_> {
     }
 }
 
+/// Rejects an `EMIT` clause that waits for a window if the query has none.
+fn check_emit_has_window(builder: &Builder<'_>, output: &Output, stream: &Stream, emission: &Emission) -> Result<()> {
+    let needs_window = matches!(emission.mode, emission::EmissionMode::OnWindowClose) || emission.lateness_us > 0;
+    let last = &builder.plan[stream.node].op;
+
+    // An interval join only emits final rows.
+    let is_final_join =
+        matches!(last, StreamOp::WindowJoin(_)) || (matches!(last, StreamOp::IntervalJoin(_)) && emission.lateness_us == 0);
+    if needs_window && !is_final_join && !reaches_window(&output.plan) && !rank::implements_emit(&output.plan, stream, emission) {
+        return Err(Diagnostic::new(
+            Code::EmitNotPossible,
+            "this EMIT clause requires a window aggregation, but the query has none",
+        )
+        .at(output.emit.mode.as_ref().map_or(output.span, |m| m.span))
+        .hint("group by the window_start and window_end of TUMBLE, HOP or CUMULATE"));
+    }
+
+    Ok(())
+}
+
 /// What the optimizer has moved in a statement whose last node is `last`.
 fn moved_conditions(builder: &Builder<'_>, output: &Output, last: NodeId) -> MovedConditions {
     let nodes = builder.plan.upstream_ids(last, |_| !output.moved.is_empty()).into_iter().map(|node| node.0 as usize).collect();
@@ -316,11 +335,7 @@ fn moved_conditions(builder: &Builder<'_>, output: &Output, last: NodeId) -> Mov
 }
 
 /// Emits the changes of a statement whose windows fire early once per delay.
-fn space_early_results(
-    builder: &mut Builder<'_>,
-    stream: properties::Stream,
-    delay_us: Option<i64>,
-) -> Result<properties::Stream> {
+fn space_early_results(builder: &mut Builder<'_>, stream: Stream, delay_us: Option<i64>) -> Result<Stream> {
     let has_open_windows = || {
         let mut changing = builder
             .plan
@@ -338,7 +353,7 @@ fn space_early_results(
 }
 
 /// A bare query's schema. Unnamed columns are named by their expression in SQL syntax rather than DataFusion's.
-fn display_schema(builder: &Builder<'_>, stream: &properties::Stream) -> SchemaRef {
+fn display_schema(builder: &Builder<'_>, stream: &Stream) -> SchemaRef {
     let fields = stream.schema.fields();
     let is_alone = |name: &String| {
         stream.shown.iter().filter(|other| *other == name).count() == 1 && fields.iter().filter(|f| f.name() == name).count() <= 1

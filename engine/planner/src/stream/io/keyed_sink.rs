@@ -56,8 +56,10 @@ pub(crate) struct Insert {
 /// Writes `stream`, the rows of `query`, to the columns `listed` of `table`.
 pub(crate) fn insert(
     builder: &mut Builder<'_>,
-    (query, stream): (&LogicalPlan, Stream),
-    (table, listed): (&Target, &[usize]),
+    query: &LogicalPlan,
+    stream: Stream,
+    table: &Target,
+    listed: &[usize],
     emission: &Emission,
     span: Span,
 ) -> Result<()> {

@@ -1,11 +1,11 @@
 //! Turns `CREATE TABLE` into a source node: the columns that the job reads, computed columns, the watermark, `on_error`.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef, TimeUnit};
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
-use datafusion::common::{Column, DataFusionError, ScalarValue};
+use datafusion::common::{Column, DFSchemaRef, DataFusionError, ScalarValue};
 use datafusion::logical_expr::{BinaryExpr, Cast, Expr, Operator};
 use tiderace_base::record_stamp::RECORD_STAMP;
 
@@ -23,7 +23,7 @@ use crate::error::{Code, Diagnostic, Result};
 use crate::expr::{self, clock, references, unqualified};
 use crate::functions::{cuts_times, least_digits, time_cut};
 use crate::operators::RowPolicy;
-use crate::operators::chain::PLACE_COLUMNS;
+use crate::operators::chain::{FusedChain, PLACE_COLUMNS};
 use crate::optimize::usage::{ColumnUsage, TableUsage};
 use crate::runtime::graph::SourceSpec;
 use crate::settings::version::PlanRule;
@@ -58,7 +58,6 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         .get(name)
         .ok_or_else(|| Diagnostic::new(Code::Internal, format!("the table `{name}` is not planned")))?;
 
-    let span = planned.def.span;
     let mut usage = builder.tables.usages.get(name).cloned().unwrap_or_default();
     let upsert_key = upserts::key_of_planned(builder, name, planned)?;
     let checks = upsert_key.is_none().then(|| Checks::of(builder, name, planned, is_fed, &mut usage));
@@ -67,44 +66,13 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         usage.add_column(*column, ColumnUsage::Whole);
     }
 
-    // The columns that the source node emits: those read, and the time column.
-    let mut wanted: Vec<usize> = usage.columns.keys().copied().collect();
-    if let Some((time, expr)) = &planned.watermark {
-        wanted.push(*time);
-        usage.add_column(*time, ColumnUsage::Whole);
-        let all = unqualified(&planned.schema).map_err(|e| diagnose(&e, span))?;
-        wanted.extend(references(std::iter::once(expr), &all).map_err(|e| diagnose(&e, span))?);
-    }
-
-    wanted.sort_unstable();
-    wanted.dedup();
-
-    // The columns that the connector must decode to produce them.
-    let mut read: BTreeMap<usize, ColumnUsage> = BTreeMap::new();
-    let mut add = |column: usize, usage: ColumnUsage| match read.get_mut(&column) {
-        Some(all) => all.add(usage),
-        None => {
-            read.insert(column, usage);
-        }
-    };
-
-    for column in &wanted {
-        match &planned.computed[*column] {
-            Some(expr) => {
-                for (column, usage) in fields_read(expr, &planned.schema).map_err(|e| diagnose(&e, span))? {
-                    add(column, usage);
-                }
-            }
-            None => add(*column, usage.columns.get(column).cloned().unwrap_or(ColumnUsage::Whole)),
-        }
-    }
-
+    let wanted = wanted_columns(planned, &mut usage)?;
+    let read = read_columns(planned, &wanted, &usage)?;
     let spec = connector_of(&planned.def)?;
     let make = spec.source.ok_or_else(|| {
         Diagnostic::new(Code::InvalidOption, format!("cannot read `{name}`: connector '{}' only supports writing", spec.name))
-            .at(span)
+            .at(planned.def.span)
     })?;
-    let read: Vec<(usize, ColumnUsage)> = read.into_iter().collect();
     let policy = planned.on_error.as_ref().map_or(builder.policy, OnError::policy);
 
     // Appended after the table's columns, to locate rows that are rejected later.
@@ -114,89 +82,14 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         places.extend(positions::columns(builder, &planned.def, spec));
     }
 
-    let mut source_fields: Vec<FieldRef> =
-        read.iter().map(|(at, usage)| narrowed(&planned.schema.fields()[*at], usage)).collect();
-    if let Some(key) = upsert_key {
-        // A delete has nothing but its key. No row may be skipped, as it replaces another.
-        for (field, _) in source_fields.iter_mut().zip(&read).filter(|(_, (at, _))| !key.contains(at)) {
-            Arc::make_mut(field).set_nullable(true);
-        }
+    if upsert_key.is_some() {
+        // No row may be skipped, as it replaces another.
         usage.only = None;
     }
 
-    let shown_columns = source_fields.iter().map(|f| f.name().clone()).collect::<Vec<_>>().join(", ");
-    source_fields.extend(places.iter().map(|(field, _)| field.clone()));
-    let source_schema: SchemaRef = Arc::new(Schema::new(source_fields));
-
-    let mut metadata: Vec<(usize, String)> = read
-        .iter()
-        .enumerate()
-        .filter_map(|(at, (column, _))| match &planned.def.columns[*column].source {
-            ColumnSource::Metadata { key, .. } => Some((at, key.clone())),
-            ColumnSource::Physical | ColumnSource::Computed(_) => None,
-        })
-        .collect();
-    metadata.extend(places.iter().enumerate().map(|(at, (_, key))| (read.len() + at, (*key).to_owned())));
-
-    let place = |column: usize| read.iter().position(|(c, _)| *c == column);
-    let primary_key: Option<Vec<usize>> = planned.def.primary_key.iter().map(|c| place(*c)).collect();
-    let only = usage.only.as_ref().and_then(|readers| {
-        let (first, _) = readers.first()?;
-        let at = place(*first)?;
-        if readers.iter().any(|(column, _)| column != first) || planned.computed[*first].is_some() {
-            return None;
-        }
-        Some((at, readers.iter().flat_map(|(_, values)| values.clone()).collect::<Vec<_>>()))
-    });
-
-    let declared: Vec<usize> =
-        (0..planned.def.columns.len()).filter(|at| matches!(planned.def.columns[*at].source, ColumnSource::Physical)).collect();
-    let table = TableSpec {
-        name,
-        schema: source_schema.clone(),
-        physical: Arc::new(Schema::new(declared.iter().map(|at| planned.schema.fields()[*at].clone()).collect::<Vec<_>>())),
-        metadata,
-        primary_key: primary_key.unwrap_or_default(),
-        partitioned_by: planned.def.partitioned_by.iter().filter_map(|c| declared.iter().position(|p| p == c)).collect(),
-        options: &planned.def.options,
-    };
-
-    let of_program = builder.program.map_or(Ok(None), |program| program.source(&table));
-    let is_of_connector = matches!(of_program, Ok(None));
-    let delivered: Vec<usize> = read.iter().map(|(column, _)| *column).collect();
-    let has_marks = upsert_key.is_some() && is_of_connector && upserts::fills_unchanged(builder, name, planned, &delivered);
-    let needs_stamps = || checks.as_ref().is_none_or(|checks| checks.is_empty() && copies::needs_stamps(builder, name, planned));
-    let has_stamps = is_of_connector && needs_stamps() && upserts::needs_order(builder, &planned.def);
-
-    let mut source = match of_program {
-        Ok(Some(source)) => Ok(source),
-        Ok(None) => {
-            let physical = declared.iter().map(|at| for_connector(planned, *at, upsert_key.unwrap_or_default()));
-            let mut table = TableSpec { physical: Arc::new(Schema::new(physical.collect::<Vec<_>>())), ..table };
-            let hidden = [has_stamps.then_some(("__stamp", RECORD_STAMP)), has_marks.then_some(("__unchanged", UNCHANGED))];
-            for (name, key) in hidden.into_iter().flatten() {
-                let field = Arc::new(Field::new(name, DataType::BinaryView, true));
-                table.metadata.push((table.schema.fields().len(), key.to_owned()));
-                table.schema = Arc::new(Schema::new([&table.schema.fields()[..], std::slice::from_ref(&field)].concat()));
-                places.push((field, key));
-            }
-
-            let source = match table.options.connectors().connector(spec.name).and_then(Connector::composite_planner) {
-                Some(compose) => {
-                    let watermark = planned.watermark.clone().map(|(time, expr)| (time, without_calendar(expr)));
-                    compose(&table, &composite::declaration(planned, &table.schema, watermark).map_err(|e| diagnose(&e, span))?)
-                }
-                None => make(&table).and_then(|source| with_hints(builder, planned, &usage, source)),
-            };
-
-            source.map(|source| match builder.wrap_source {
-                Some(wrap) => wrap(name, source),
-                None => source,
-            })
-        }
-        Err(error) => Err(error),
-    }
-    .map_err(|e| in_table(e, name, span))?;
+    let mut scan =
+        Scan { name, planned, connector: spec, upsert_key, usage, wanted, read, places, has_stamps: false, has_marks: false };
+    let (mut source, is_of_connector) = scan.create_source(builder, make, checks.as_ref())?;
 
     // Its options don't show that, and the checks may need more columns.
     if !is_fed && spec.name == memory::SPEC.name && !source.capabilities().is_append_only {
@@ -208,13 +101,13 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
     if planned.filters_changelog && is_append_only {
         let message = format!("table `{name}` is append-only, so '{CHANGELOG_FILTER}' has no effect");
         return Err(Diagnostic::new(Code::InvalidOption, message)
-            .at(planned.def.options.span(CHANGELOG_FILTER).unwrap_or(span))
+            .at(planned.def.options.span(CHANGELOG_FILTER).unwrap_or(planned.def.span))
             .hint(format!("remove '{CHANGELOG_FILTER}'; the job keeps no rows of this table for their deletes")));
     }
 
     if !source.capabilities().is_append_only && row_identity::ttl_us_behind(builder, name).is_some() {
         let mut unread = row_identity::of_table(planned);
-        unread.retain(|at| usage.columns.get(at) != Some(&ColumnUsage::Whole));
+        unread.retain(|at| scan.usage.columns.get(at) != Some(&ColumnUsage::Whole));
         if !unread.is_empty() && builder.uses(PlanRule::ExpiringRowIdentity) {
             let usage = builder.tables.usages.entry(name.to_owned()).or_default();
             for at in unread {
@@ -224,158 +117,360 @@ fn build_as(builder: &mut Builder<'_>, name: &str, is_fed: bool) -> Result<Strea
         }
     }
 
-    if let Some((at, values)) = only
+    if let Some((at, values)) = scan.only_values()
         && let Some(restricted) = source.capabilities().pushdown.and_then(|source| source.restrict(at, &values))
     {
         source = restricted;
     }
 
-    let base = unqualified(&source.planned().schema()).map_err(|e| diagnose(&e, span))?;
-    // Truncate times to their column's declared precision, unless the connector's precision is no higher.
-    let finest = source.capabilities().time_digits;
-    let by_name: HashMap<&str, &FieldRef> = base.fields().iter().map(|field| (field.name().as_str(), field)).collect();
-    let cut = |name: &str| {
-        let column = Expr::Column(Column::new_unqualified(name));
-        match by_name.get(name) {
-            Some(field) if cuts_times(field) && finest.is_none_or(|finest| finest > least_digits(field)) => {
-                time_cut(column, field)
-            }
-            _ => column,
-        }
-    };
+    let stream = scan.add_source(builder, source)?;
+    scan.add_changelog_nodes(builder, stream, checks)
+}
 
-    let is_cut = |name: &str| !matches!(cut(name), Expr::Column(_));
-    let with_cuts = |expr: Expr| {
-        expr.transform_up(|part| match &part {
-            Expr::Column(column) if is_cut(&column.name) => {
-                Ok(Transformed::new(cut(&column.name), true, TreeNodeRecursion::Jump))
-            }
-            _ => Ok(Transformed::no(part)),
-        })
-        .map(|done| done.data)
-        .map_err(|e| diagnose(&e, span))
-    };
-
-    let mut ahead = computed::volatile_inputs(planned, &wanted);
-    ahead.retain(|_| builder.uses(PlanRule::ColumnsComputedOnce));
-
-    // Evaluate computed columns, then keep only the wanted ones.
-    let exprs: Vec<Expr> = wanted
-        .iter()
-        .map(|at| {
-            let name = planned.schema.field(*at).name();
-            Ok(match (computed::definition(planned, *at, &ahead), planned.def.columns[*at].length) {
-                _ if ahead.contains(at) => cut(name),
-                (Some(expr), _) => with_cuts(expr.clone())?.alias(name),
-                (None, Some(length)) if builder.lengths == LengthPolicy::Error => {
-                    of_source(cut(name), length, builder.lengths, &format!("{}.{name}", planned.def.name)).alias(name)
-                }
-                (None, _) if is_cut(name) => cut(name).alias(name),
-                (None, _) => cut(name),
-            })
-        })
-        .chain(places.iter().map(|(field, _)| Ok(Expr::Column(Column::new_unqualified(field.name())))))
-        .collect::<Result<_>>()?;
-
-    let has_lengths = builder.lengths == LengthPolicy::Error && wanted.iter().any(|at| planned.def.columns[*at].length.is_some());
-    let has_cuts = wanted.iter().any(|at| planned.computed[*at].is_none() && is_cut(planned.schema.field(*at).name()));
-    let is_identity =
-        !has_lengths && !has_cuts && wanted.len() == read.len() && wanted.iter().zip(&read).all(|(w, (r, _))| w == r);
-    let (chain, schema) = if is_identity {
-        (None, source.planned().schema())
-    } else {
-        let first = ahead.iter().map(|at| Ok(with_cuts(planned.volatile[at].clone())?.alias(planned.schema.field(*at).name())));
-        let chain = computed::chain(&base, first.collect::<Result<_>>()?, exprs).map_err(|e| diagnose(&e, span))?;
-        let schema = chain.output().clone();
-        (Some(chain), schema)
-    };
-
-    let out = unqualified(&schema).map_err(|e| diagnose(&e, span))?;
-    let mut roles = vec![TimeRole::None; wanted.len() + places.len()];
-    let mut info = NodeInfo::default().detail(format!("connector {}", spec.name));
-
-    for (at, column) in wanted.iter().enumerate() {
-        if planned.computed[*column].as_ref().is_some_and(clock::is_proctime) {
-            roles[at] = TimeRole::Processing;
-        }
+/// The columns that the source node emits: those read, and the time column, which is added to `usage`.
+fn wanted_columns(planned: &PlannedTable, usage: &mut TableUsage) -> Result<Vec<usize>> {
+    let span = planned.def.span;
+    let mut wanted: Vec<usize> = usage.columns.keys().copied().collect();
+    if let Some((time, expr)) = &planned.watermark {
+        wanted.push(*time);
+        usage.add_column(*time, ColumnUsage::Whole);
+        let all = unqualified(&planned.schema).map_err(|e| diagnose(&e, span))?;
+        wanted.extend(references(std::iter::once(expr), &all).map_err(|e| diagnose(&e, span))?);
     }
 
-    let watermark = match &planned.watermark {
-        None => None,
-        Some((time, expr)) => {
-            let at = wanted.iter().position(|w| w == time).unwrap_or_default();
-            roles[at] = TimeRole::Event;
-            let all = unqualified(&planned.schema).map_err(|e| diagnose(&e, span))?;
-            let own = own_names(&all);
-            let spelled = spell(expr, Names { schema: &all, shown: &own });
-            info = info.time(format!("{} (watermark {spelled})", planned.schema.field(*time).name()));
+    wanted.sort_unstable();
+    wanted.dedup();
+    Ok(wanted)
+}
 
-            Some(WatermarkSpec {
-                column: at,
-                expr: physical(&without_calendar(expr.clone()), out.as_ref()).map_err(|e| diagnose(&e, span))?,
-                idle_timeout_us: planned.alignment.idle_timeout_us,
-                max_future_us: builder.allowed_future_us,
-                max_drift: planned.alignment.max_drift.clone(),
-            })
-        }
-    };
-
-    let has_watermark = watermark.is_some();
-    let changes = if source.capabilities().is_append_only { ChangeKind::Append } else { ChangeKind::Retract };
-    info = info.changes(changes).detail(format!("columns {shown_columns}"));
-
-    if chain.is_some() {
-        let own = own_names(&base);
-        for column in ahead.iter().chain(wanted.iter().filter(|column| !ahead.contains(column))) {
-            if let Some(expr) = computed::definition(planned, *column, &ahead) {
-                let name = planned.schema.field(*column).name();
-                info = info.detail(format!("{name} AS {}", spell(expr, Names { schema: &base, shown: &own })));
-            }
-        }
-    }
-
-    info.text.details.extend(source.planned().notes().into_iter().map(Into::into));
-    if let Some(on_error) = &planned.on_error {
-        info = info.detail(format!("on_error {on_error}"));
-    } else if planned.skips_unreadable {
-        info = info.detail(format!("on_error {}", OnError::SKIP_UNREADABLE));
-    }
-
-    let policy = planned.read_policy(builder.policy);
-    let op = StreamOp::Source(SourceOp { connector: spec.name, spec: SourceSpec { source, chain, watermark } });
-    let node = builder.add(op, Vec::new(), schema, info);
-    name.clone_into(&mut builder.plan[node].name);
-
-    if let Some(policy) = policy {
-        builder.plan[node].policy = policy;
-    }
-
-    // Use the table's column names, so that scans find their columns by name.
-    let mut stream = Stream::behind(node, out, roles, changes, has_watermark);
-    let key = Vec::from_iter(planned.def.primary_key.iter().filter_map(|column| wanted.iter().position(|at| at == column)));
-    if has_stamps && upsert_key.is_some() {
-        stream = upserts::order(builder, stream, &key, wanted.len())?;
-    } else if has_stamps {
-        builder.changelogs.copy_stamps.insert(node, stream.roles.len() - 1);
-    }
-
-    let source = stream.clone();
-    let (stream, midstream_upserts) = match checks {
-        Some(checks) => (checks.add(builder, planned, &wanted, stream)?, None),
+/// The columns that the connector must decode to produce the `wanted` ones.
+fn read_columns(planned: &PlannedTable, wanted: &[usize], usage: &TableUsage) -> Result<Vec<(usize, ColumnUsage)>> {
+    let mut read: BTreeMap<usize, ColumnUsage> = BTreeMap::new();
+    let mut add = |column: usize, usage: ColumnUsage| match read.get_mut(&column) {
+        Some(all) => all.add(usage),
         None => {
-            builder.changelogs.checks.entry(name.to_owned()).or_default().is_upserts = true;
-            let unchanged = has_marks.then(|| upserts::unchanged(planned, &delivered, &wanted, wanted.len()));
-            let stream = upserts::normalize(builder, stream, key, unchanged);
-            let node = changelog::starts_midstream(&planned.def).then_some(stream.node);
-            (stream, node)
+            read.insert(column, usage);
         }
     };
 
-    if upsert_key.is_some() || changelog::has_changelog_format(&planned.def) && !planned.def.primary_key.is_empty() {
-        builder.changelogs.keyed.insert(name.to_owned(), KeyedChanges { source, midstream_upserts });
+    for column in wanted {
+        match &planned.computed[*column] {
+            Some(expr) => {
+                for (column, usage) in fields_read(expr, &planned.schema).map_err(|e| diagnose(&e, planned.def.span))? {
+                    add(column, usage);
+                }
+            }
+            None => add(*column, usage.columns.get(column).cloned().unwrap_or(ColumnUsage::Whole)),
+        }
     }
 
-    Ok(stream)
+    Ok(read.into_iter().collect())
+}
+
+/// How a job reads one table.
+struct Scan<'t> {
+    name: &'t str,
+    planned: &'t PlannedTable,
+    connector: &'static ConnectorSpec,
+    upsert_key: Option<&'t [usize]>,
+    usage: TableUsage,
+    /// The table's columns that the source node emits.
+    wanted: Vec<usize>,
+    /// The table's columns that the connector decodes.
+    read: Vec<(usize, ColumnUsage)>,
+    /// The hidden columns after the table's, with their metadata keys.
+    places: Vec<(FieldRef, &'static str)>,
+    /// Whether a hidden column has the stamps of records.
+    has_stamps: bool,
+    /// Whether a hidden column marks the values that an update has omitted.
+    has_marks: bool,
+}
+
+impl<'t> Scan<'t> {
+    /// The fields of the columns that the connector decodes.
+    fn read_fields(&self) -> Vec<FieldRef> {
+        let mut fields: Vec<FieldRef> =
+            self.read.iter().map(|(at, usage)| narrowed(&self.planned.schema.fields()[*at], usage)).collect();
+        if let Some(key) = self.upsert_key {
+            // A delete has nothing but its key.
+            for (field, _) in fields.iter_mut().zip(&self.read).filter(|(_, (at, _))| !key.contains(at)) {
+                Arc::make_mut(field).set_nullable(true);
+            }
+        }
+        fields
+    }
+
+    fn read_indexes(&self) -> Vec<usize> {
+        self.read.iter().map(|(column, _)| *column).collect()
+    }
+
+    /// The index of a table's column among those that the connector decodes.
+    fn read_position(&self, column: usize) -> Option<usize> {
+        self.read.iter().position(|(read, _)| *read == column)
+    }
+
+    /// If all readers keep only some values of one decoded column: its index and those values.
+    fn only_values(&self) -> Option<(usize, Vec<ScalarValue>)> {
+        let readers = self.usage.only.as_ref()?;
+        let (first, _) = readers.first()?;
+        let at = self.read_position(*first)?;
+        if readers.iter().any(|(column, _)| column != first) || self.planned.computed[*first].is_some() {
+            return None;
+        }
+        Some((at, readers.iter().flat_map(|(_, values)| values.clone()).collect()))
+    }
+
+    /// The table as its source sees it. `declared` are its physical columns.
+    fn table_spec(&self, declared: &[usize]) -> TableSpec<'t> {
+        let Self { name, planned, .. } = *self;
+        let mut fields = self.read_fields();
+        fields.extend(self.places.iter().map(|(field, _)| field.clone()));
+
+        let mut metadata: Vec<(usize, String)> = self
+            .read
+            .iter()
+            .enumerate()
+            .filter_map(|(at, (column, _))| match &planned.def.columns[*column].source {
+                ColumnSource::Metadata { key, .. } => Some((at, key.clone())),
+                ColumnSource::Physical | ColumnSource::Computed(_) => None,
+            })
+            .collect();
+        metadata.extend(self.places.iter().enumerate().map(|(at, (_, key))| (self.read.len() + at, (*key).to_owned())));
+
+        let primary_key: Option<Vec<usize>> = planned.def.primary_key.iter().map(|c| self.read_position(*c)).collect();
+        TableSpec {
+            name,
+            schema: Arc::new(Schema::new(fields)),
+            physical: Arc::new(Schema::new(declared.iter().map(|at| planned.schema.fields()[*at].clone()).collect::<Vec<_>>())),
+            metadata,
+            primary_key: primary_key.unwrap_or_default(),
+            partitioned_by: planned.def.partitioned_by.iter().filter_map(|c| declared.iter().position(|p| p == c)).collect(),
+            options: &planned.def.options,
+        }
+    }
+
+    /// Creates the source, and adds the hidden columns that it has to deliver. Also returns whether it is the connector's, and not
+    /// one that a program supplies.
+    fn create_source(
+        &mut self,
+        builder: &Builder<'_>,
+        make: fn(&TableSpec<'_>) -> Result<SourceRef>,
+        checks: Option<&Checks>,
+    ) -> Result<(SourceRef, bool)> {
+        let Self { name, planned, upsert_key, .. } = *self;
+        let span = planned.def.span;
+        let declared: Vec<usize> = (0..planned.def.columns.len())
+            .filter(|at| matches!(planned.def.columns[*at].source, ColumnSource::Physical))
+            .collect();
+        let table = self.table_spec(&declared);
+
+        let of_program = builder.program.map_or(Ok(None), |program| program.source(&table));
+        if let Some(source) = of_program.map_err(|e| in_table(e, name, span))? {
+            return Ok((source, false));
+        }
+
+        self.has_marks = upsert_key.is_some() && upserts::fills_unchanged(builder, name, planned, &self.read_indexes());
+        let needs_stamps = checks.is_none_or(|checks| checks.is_empty() && copies::needs_stamps(builder, name, planned));
+        self.has_stamps = needs_stamps && upserts::needs_order(builder, &planned.def);
+
+        let physical = declared.iter().map(|at| for_connector(planned, *at, upsert_key.unwrap_or_default()));
+        let mut table = TableSpec { physical: Arc::new(Schema::new(physical.collect::<Vec<_>>())), ..table };
+        let hidden = [self.has_stamps.then_some(("__stamp", RECORD_STAMP)), self.has_marks.then_some(("__unchanged", UNCHANGED))];
+        for (name, key) in hidden.into_iter().flatten() {
+            let field = Arc::new(Field::new(name, DataType::BinaryView, true));
+            table.metadata.push((table.schema.fields().len(), key.to_owned()));
+            table.schema = Arc::new(Schema::new([&table.schema.fields()[..], std::slice::from_ref(&field)].concat()));
+            self.places.push((field, key));
+        }
+
+        let source = match table.options.connectors().connector(self.connector.name).and_then(Connector::composite_planner) {
+            Some(compose) => {
+                let watermark = planned.watermark.clone().map(|(time, expr)| (time, without_calendar(expr)));
+                compose(&table, &composite::declaration(planned, &table.schema, watermark).map_err(|e| diagnose(&e, span))?)
+            }
+            None => make(&table).and_then(|source| with_hints(builder, planned, &self.usage, source)),
+        };
+
+        let source = source.map_err(|e| in_table(e, name, span))?;
+        let source = match builder.wrap_source {
+            Some(wrap) => wrap(name, source),
+            None => source,
+        };
+        Ok((source, true))
+    }
+
+    /// The steps from the source's columns, `base`, to the wanted ones, if they differ. `ahead` are computed first.
+    fn chain(
+        &self,
+        builder: &Builder<'_>,
+        source: &SourceRef,
+        base: &DFSchemaRef,
+        ahead: &BTreeSet<usize>,
+    ) -> Result<Option<FusedChain>> {
+        let Self { planned, wanted, read, places, .. } = self;
+        let span = planned.def.span;
+
+        // Truncate times to their column's declared precision, unless the connector's precision is no higher.
+        let finest = source.capabilities().time_digits;
+        let by_name: HashMap<&str, &FieldRef> = base.fields().iter().map(|field| (field.name().as_str(), field)).collect();
+        let cut = |name: &str| {
+            let column = Expr::Column(Column::new_unqualified(name));
+            match by_name.get(name) {
+                Some(field) if cuts_times(field) && finest.is_none_or(|finest| finest > least_digits(field)) => {
+                    time_cut(column, field)
+                }
+                _ => column,
+            }
+        };
+
+        let is_cut = |name: &str| !matches!(cut(name), Expr::Column(_));
+        let with_cuts = |expr: Expr| {
+            expr.transform_up(|part| match &part {
+                Expr::Column(column) if is_cut(&column.name) => {
+                    Ok(Transformed::new(cut(&column.name), true, TreeNodeRecursion::Jump))
+                }
+                _ => Ok(Transformed::no(part)),
+            })
+            .map(|done| done.data)
+            .map_err(|e| diagnose(&e, span))
+        };
+
+        // Evaluate computed columns, then keep only the wanted ones.
+        let exprs: Vec<Expr> = wanted
+            .iter()
+            .map(|at| {
+                let name = planned.schema.field(*at).name();
+                Ok(match (computed::definition(planned, *at, ahead), planned.def.columns[*at].length) {
+                    _ if ahead.contains(at) => cut(name),
+                    (Some(expr), _) => with_cuts(expr.clone())?.alias(name),
+                    (None, Some(length)) if builder.lengths == LengthPolicy::Error => {
+                        of_source(cut(name), length, builder.lengths, &format!("{}.{name}", planned.def.name)).alias(name)
+                    }
+                    (None, _) if is_cut(name) => cut(name).alias(name),
+                    (None, _) => cut(name),
+                })
+            })
+            .chain(places.iter().map(|(field, _)| Ok(Expr::Column(Column::new_unqualified(field.name())))))
+            .collect::<Result<_>>()?;
+
+        let has_lengths =
+            builder.lengths == LengthPolicy::Error && wanted.iter().any(|at| planned.def.columns[*at].length.is_some());
+        let has_cuts = wanted.iter().any(|at| planned.computed[*at].is_none() && is_cut(planned.schema.field(*at).name()));
+        let is_identity =
+            !has_lengths && !has_cuts && wanted.len() == read.len() && wanted.iter().zip(read).all(|(w, (r, _))| w == r);
+        if is_identity {
+            return Ok(None);
+        }
+
+        let first = ahead.iter().map(|at| Ok(with_cuts(planned.volatile[at].clone())?.alias(planned.schema.field(*at).name())));
+        computed::chain(base, first.collect::<Result<_>>()?, exprs).map(Some).map_err(|e| diagnose(&e, span))
+    }
+
+    /// Adds the source node.
+    fn add_source(&self, builder: &mut Builder<'_>, source: SourceRef) -> Result<Stream> {
+        let Self { name, planned, connector, ref wanted, ref places, .. } = *self;
+        let span = planned.def.span;
+        let base = unqualified(&source.planned().schema()).map_err(|e| diagnose(&e, span))?;
+        let mut ahead = computed::volatile_inputs(planned, wanted);
+        ahead.retain(|_| builder.uses(PlanRule::ColumnsComputedOnce));
+
+        let chain = self.chain(builder, &source, &base, &ahead)?;
+        let schema = chain.as_ref().map_or_else(|| source.planned().schema(), |chain| chain.output().clone());
+
+        let out = unqualified(&schema).map_err(|e| diagnose(&e, span))?;
+        let mut roles = vec![TimeRole::None; wanted.len() + places.len()];
+        let mut info = NodeInfo::default().detail(format!("connector {}", connector.name));
+
+        for (at, column) in wanted.iter().enumerate() {
+            if planned.computed[*column].as_ref().is_some_and(clock::is_proctime) {
+                roles[at] = TimeRole::Processing;
+            }
+        }
+
+        let watermark = match &planned.watermark {
+            None => None,
+            Some((time, expr)) => {
+                let at = wanted.iter().position(|w| w == time).unwrap_or_default();
+                roles[at] = TimeRole::Event;
+                let all = unqualified(&planned.schema).map_err(|e| diagnose(&e, span))?;
+                let own = own_names(&all);
+                let spelled = spell(expr, Names { schema: &all, shown: &own });
+                info = info.time(format!("{} (watermark {spelled})", planned.schema.field(*time).name()));
+
+                Some(WatermarkSpec {
+                    column: at,
+                    expr: physical(&without_calendar(expr.clone()), out.as_ref()).map_err(|e| diagnose(&e, span))?,
+                    idle_timeout_us: planned.alignment.idle_timeout_us,
+                    max_future_us: builder.allowed_future_us,
+                    max_drift: planned.alignment.max_drift.clone(),
+                })
+            }
+        };
+
+        let has_watermark = watermark.is_some();
+        let changes = if source.capabilities().is_append_only { ChangeKind::Append } else { ChangeKind::Retract };
+        let shown_columns = self.read_fields().iter().map(|field| field.name().clone()).collect::<Vec<_>>().join(", ");
+        info = info.changes(changes).detail(format!("columns {shown_columns}"));
+
+        if chain.is_some() {
+            let own = own_names(&base);
+            for column in ahead.iter().chain(wanted.iter().filter(|column| !ahead.contains(column))) {
+                if let Some(expr) = computed::definition(planned, *column, &ahead) {
+                    let name = planned.schema.field(*column).name();
+                    info = info.detail(format!("{name} AS {}", spell(expr, Names { schema: &base, shown: &own })));
+                }
+            }
+        }
+
+        info.text.details.extend(source.planned().notes().into_iter().map(Into::into));
+        if let Some(on_error) = &planned.on_error {
+            info = info.detail(format!("on_error {on_error}"));
+        } else if planned.skips_unreadable {
+            info = info.detail(format!("on_error {}", OnError::SKIP_UNREADABLE));
+        }
+
+        let policy = planned.read_policy(builder.policy);
+        let op = StreamOp::Source(SourceOp { connector: connector.name, spec: SourceSpec { source, chain, watermark } });
+        let node = builder.add(op, Vec::new(), schema, info);
+        name.clone_into(&mut builder.plan[node].name);
+
+        if let Some(policy) = policy {
+            builder.plan[node].policy = policy;
+        }
+
+        // Use the table's column names, so that scans find their columns by name.
+        Ok(Stream::behind(node, out, roles, changes, has_watermark))
+    }
+
+    /// Adds the nodes that check the source's changes, or that turn its upserts into changes if there are no `checks`.
+    fn add_changelog_nodes(&self, builder: &mut Builder<'_>, mut stream: Stream, checks: Option<Checks>) -> Result<Stream> {
+        let Self { name, planned, upsert_key, has_stamps, has_marks, .. } = *self;
+        let wanted = &self.wanted;
+        let key = Vec::from_iter(planned.def.primary_key.iter().filter_map(|column| wanted.iter().position(|at| at == column)));
+        if has_stamps && upsert_key.is_some() {
+            stream = upserts::order(builder, stream, &key, wanted.len())?;
+        } else if has_stamps {
+            builder.changelogs.copy_stamps.insert(stream.node, stream.roles.len() - 1);
+        }
+
+        let source = stream.clone();
+        let (stream, midstream_upserts) = match checks {
+            Some(checks) => (checks.add(builder, planned, wanted, stream)?, None),
+            None => {
+                builder.changelogs.checks.entry(name.to_owned()).or_default().is_upserts = true;
+                let unchanged = has_marks.then(|| upserts::unchanged(planned, &self.read_indexes(), wanted, wanted.len()));
+                let stream = upserts::normalize(builder, stream, key, unchanged);
+                let node = changelog::starts_midstream(&planned.def).then_some(stream.node);
+                (stream, node)
+            }
+        };
+
+        if upsert_key.is_some() || changelog::has_changelog_format(&planned.def) && !planned.def.primary_key.is_empty() {
+            builder.changelogs.keyed.insert(name.to_owned(), KeyedChanges { source, midstream_upserts });
+        }
+
+        Ok(stream)
+    }
 }
 
 /// Tells a source that has statistics which rows the job needs, and how it computes event times.
