@@ -71,7 +71,8 @@ fn main() {
     let rates = number("--rate").map_or(RATES.to_vec(), |rate| vec![rate]);
     let seconds = number("--seconds").unwrap_or(5);
     for &rate in &rates {
-        print("no job", "spinning", rate, (in_thread(|| measure_machine(rate, seconds)), Vec::new()));
+        let from_due_ns = in_thread(|| measure_machine(rate, seconds));
+        print("no job", "spinning", rate, Latencies { from_due_ns, from_push_ns: Vec::new() });
         print("empty call", "inline", rate, in_thread(|| measure_empty_call(rate, seconds)));
     }
 
@@ -85,8 +86,12 @@ fn main() {
     }
 }
 
-/// Times from when events were due, and from their pushes if those return with the results, ns.
-type Latencies = (Vec<i64>, Vec<i64>);
+struct Latencies {
+    /// Times from when events were due.
+    from_due_ns: Vec<i64>,
+    /// Times from their pushes, if those return with the results.
+    from_push_ns: Vec<i64>,
+}
 
 /// An empty list whose memory has been touched, so that page faults don't count.
 fn touched(capacity: i64) -> Vec<i64> {
@@ -95,7 +100,8 @@ fn touched(capacity: i64) -> Vec<i64> {
     list
 }
 
-fn print(query: &str, mode: &str, rate: i64, (mut latencies, mut calls): Latencies) {
+fn print(query: &str, mode: &str, rate: i64, measured: Latencies) {
+    let Latencies { from_due_ns: mut latencies, from_push_ns: mut calls } = measured;
     calls.sort_unstable();
     let call = calls.get(calls.len() * 99 / 100).map_or_else(String::new, |ns| format!("{:.1}", *ns as f64 / 1e3));
     latencies.sort_unstable();
@@ -164,7 +170,7 @@ fn measure_empty_call(rate: i64, seconds: i64) -> Latencies {
         calls.push(returned_ns - called_ns);
     }
 
-    (latencies, calls)
+    Latencies { from_due_ns: latencies, from_push_ns: calls }
 }
 
 fn measure(sql: &str, is_inline: bool, answers: Answers, rate: i64, seconds: i64) -> Latencies {
@@ -209,7 +215,7 @@ fn measure(sql: &str, is_inline: bool, answers: Answers, rate: i64, seconds: i64
         }
     }
 
-    (log.latencies, calls)
+    Latencies { from_due_ns: log.latencies, from_push_ns: calls }
 }
 
 fn event(events: &Input, number: i64, time_us: i64) -> RecordBatch {

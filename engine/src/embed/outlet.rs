@@ -139,20 +139,20 @@ impl Outlet {
     }
 
     fn write(&self, changes: &Changes) -> Result<()> {
-        let batch = queued(changes);
-        self.put(self.wait_for_reader(self.queue.look(), |waiting| self.has_capacity(waiting))?, batch);
+        let (batch, bytes) = queued(changes);
+        self.put(self.wait_for_reader(self.queue.look(), |waiting| self.has_capacity(waiting))?, batch, bytes);
         Ok(())
     }
 
     fn try_write(&self, changes: &Changes) -> bool {
-        let batch = queued(changes);
+        let (batch, bytes) = queued(changes);
         let waiting = if self.life.is_inline { Some(self.queue.look()) } else { self.queue.try_look() };
         let Some(waiting) = waiting.filter(|waiting| self.has_capacity(waiting)) else { return false };
-        self.put(waiting, batch);
+        self.put(waiting, batch, bytes);
         true
     }
 
-    fn put(&self, mut waiting: MutexGuard<'_, Waiting<ChangeBatch>>, (batch, bytes): (ChangeBatch, usize)) {
+    fn put(&self, mut waiting: MutexGuard<'_, Waiting<ChangeBatch>>, batch: ChangeBatch, bytes: usize) {
         if !waiting.is_abandoned && !self.life.is_aborted() {
             waiting.put(batch, bytes);
             self.put.fetch_add(1, Ordering::AcqRel);

@@ -134,7 +134,7 @@ impl WriteHistory {
     pub fn is_set_back(&self) -> bool {
         self.is_rewound
             || self.unknown.is_some()
-            || self.others.iter().any(|(_, time_us)| time_us.is_some_and(|time_us| !self.has((time_us, 0))))
+            || self.others.iter().any(|(_, time_us)| time_us.is_some_and(|time_us| !self.has(time_us, 0)))
     }
 
     /// A stamp before all writes, by which a target shows that it has kept a record.
@@ -157,7 +157,7 @@ impl WriteHistory {
     /// The stamp for the unpublished updates of the revision `job`. Fails if they are later than this run's checkpoint.
     pub fn left_by(&self, job: &str, target: &str) -> Result<WriteStamp> {
         let time_us = self.others.iter().filter(|(other, _)| other == job).find_map(|(_, time_us)| *time_us).unwrap_or(0);
-        if self.has((time_us, 0)) {
+        if self.has(time_us, 0) {
             return Ok(WriteStamp { time_us, ..self.origin() });
         }
         Err(outdated(&format!("a later revision of the job has unpublished rows for {target}")))
@@ -188,7 +188,7 @@ impl WriteHistory {
         self.check_unknown(target)?;
         let is_own = found.worker == self.worker || self.worker == 0 && found.worker >= self.workers;
         let is_logged = job == self.job && self.logged.iter().any(|logged| logged.worker == found.worker && *logged >= found);
-        if !is_own || is_logged || self.has((found.time_us, found.version)) {
+        if !is_own || is_logged || self.has(found.time_us, found.version) {
             return Ok(());
         }
         Err(outdated(&format!("{target} has rows that the job wrote after the checkpoint or savepoint that it starts from")))
@@ -230,8 +230,8 @@ impl WriteHistory {
     }
 
     /// Whether the checkpoint has a write of this time and version. A job without one starts anew, whatever was written.
-    fn has(&self, write: (i64, u64)) -> bool {
-        self.checkpoint.is_none_or(|checkpoint| write < checkpoint)
+    fn has(&self, time_us: i64, version: u64) -> bool {
+        self.checkpoint.is_none_or(|checkpoint| (time_us, version) < checkpoint)
     }
 }
 

@@ -66,8 +66,12 @@ struct Field<'f> {
     conversion: char,
 }
 
-/// The fields of a format, each with the text before it, and the text at the end.
-type Format<'f> = (Vec<(&'f str, Field<'f>)>, &'f str);
+struct Format<'f> {
+    /// Each with the text before it.
+    fields: Vec<(&'f str, Field<'f>)>,
+    /// The text after the last field.
+    end: &'f str,
+}
 
 fn parse(mut rest: &str) -> Option<Format<'_>> {
     let number = |text: &str| text.parse::<u32>().ok().map(|number| number as usize);
@@ -96,7 +100,7 @@ fn parse(mut rest: &str) -> Option<Format<'_>> {
         rest = &tail[1..];
     }
 
-    Some((fields, rest))
+    Some(Format { fields, end: rest })
 }
 
 fn format_string(call: &Call<'_>) -> Result<ArrayRef> {
@@ -146,8 +150,8 @@ enum Body {
 }
 
 impl Printer {
-    fn print(&mut self, call: &Call<'_>, (fields, end): &Format<'_>, row: usize, out: &mut String) -> Result<bool> {
-        for (before, field) in fields {
+    fn print(&mut self, call: &Call<'_>, format: &Format<'_>, row: usize, out: &mut String) -> Result<bool> {
+        for (before, field) in &format.fields {
             if "tTaAhH".contains(field.conversion) {
                 let message = format!("printf: %{} is not supported", field.conversion);
                 return Err(error_with_hint(Code::InvalidArgument, message, "use %s, and date_format for times"));
@@ -159,7 +163,7 @@ impl Printer {
             pad(field, &kind, &mut self.body, out);
         }
 
-        out.push_str(end);
+        out.push_str(format.end);
         Ok(true)
     }
 

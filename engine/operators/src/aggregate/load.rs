@@ -111,7 +111,7 @@ impl Aggregates {
 
         let mut ids: Vec<u64> = slots.chunks_exact(self.width).map(|slot| u64::from_le_bytes(array(slot, ID_AT))).collect();
         for set in &self.sketches {
-            loader.records((set.table, REGISTERS), &id_keys(&ids));
+            loader.records(set.table, REGISTERS, &id_keys(&ids));
         }
 
         if let Access::Add(rows) = access {
@@ -130,7 +130,8 @@ impl Aggregates {
         let mut keys = Keys::default();
         for set in &self.distincts {
             set.keys_of(&columns.array(set.column)?, ids, &mut keys)?;
-            loader.records(set.table(), &keys);
+            let (table, width) = set.table();
+            loader.records(table, width, &keys);
         }
 
         for set in &self.multisets {

@@ -178,7 +178,7 @@ impl DistinctSet {
     /// Adds the rows; `groups` says which of the batch's `count` groups a row belongs to.
     pub(crate) fn apply(&mut self, shard: &mut Shard, groups: &[u32], count: usize, weights: &Weights) {
         let rows = groups.len();
-        self.sweep.keep_pace(shard, self.table(), self.selected.len());
+        self.sweep.keep_pace(shard, self.table, self.value_width(), self.selected.len());
 
         let table = shard.point(self.table, self.value_width());
         self.entries.clear();
@@ -271,13 +271,13 @@ impl DistinctSet {
     pub(crate) fn forget_others(&self, shard: &mut Shard, ids: &HashSet<u64>) {
         let mut cursor = Some(0);
         while let Some(at) = cursor {
-            (cursor, _) = remove_some(shard, self.table(), at, false, |id| !ids.contains(&id));
+            (cursor, _) = remove_some(shard, self.table, self.value_width(), at, false, |id| !ids.contains(&id));
         }
     }
 
     /// Removes entries of dead groups, a limited number per call, once there are more of them than live ones.
     pub(crate) fn sweep(&mut self, shard: &mut Shard) {
-        self.sweep.step(shard, self.table());
+        self.sweep.step(shard, self.table, self.value_width());
     }
 }
 
@@ -303,10 +303,10 @@ struct Sweep {
 
 impl Sweep {
     /// Sweeps in proportion to the `rows` about to be added. Steps at the ends of epochs alone fall behind fast input.
-    fn keep_pace(&mut self, shard: &mut Shard, table: (TableId, usize), rows: usize) {
+    fn keep_pace(&mut self, shard: &mut Shard, table: TableId, width: usize, rows: usize) {
         self.credit += rows * SWEEP_VISITS_PER_ROW;
         while self.credit >= SWEEP_ENTRIES {
-            let visited = self.step(shard, table);
+            let visited = self.step(shard, table, width);
             self.credit -= visited;
             if visited < SWEEP_ENTRIES {
                 break;
@@ -315,9 +315,9 @@ impl Sweep {
     }
 
     /// Returns the credit that it has used, which is less than [`SWEEP_ENTRIES`] if it waits for the device.
-    fn step(&mut self, shard: &mut Shard, table: (TableId, usize)) -> usize {
+    fn step(&mut self, shard: &mut Shard, table: TableId, width: usize) -> usize {
         if self.dying.is_empty() {
-            if self.dead.is_empty() || self.dead_entries * 2 < shard.point(table.0, table.1).len() {
+            if self.dead.is_empty() || self.dead_entries * 2 < shard.point(table, width).len() {
                 return SWEEP_ENTRIES;
             }
             self.dying = std::mem::take(&mut self.dead);
@@ -326,7 +326,7 @@ impl Sweep {
         }
 
         let may_wait = self.credit < SWEEP_CREDIT_MAX;
-        let (next, visited) = remove_some(shard, table, self.cursor, may_wait, |id| self.dying.contains(&id));
+        let (next, visited) = remove_some(shard, table, width, self.cursor, may_wait, |id| self.dying.contains(&id));
         match next {
             Some(cursor) => self.cursor = cursor,
             None => self.dying = HashSet::new(),
@@ -339,14 +339,15 @@ impl Sweep {
 /// Removes entries of some groups, resuming after `cursor`. Returns the next cursor, or `None` at the end, and how many it visited.
 fn remove_some(
     shard: &mut Shard,
-    table: (TableId, usize),
+    table: TableId,
+    width: usize,
     cursor: u64,
     may_wait: bool,
     is_dead: impl Fn(u64) -> bool,
 ) -> (Option<u64>, usize) {
     let mut keys = Keys::default();
-    let next = scan_keys(shard, table, cursor, SWEEP_ENTRIES, may_wait, &mut keys);
-    let table = shard.point(table.0, table.1);
+    let next = scan_keys(shard, table, width, cursor, SWEEP_ENTRIES, may_wait, &mut keys);
+    let table = shard.point(table, width);
     for (i, hash) in keys.hashes.iter().enumerate() {
         if is_dead(u64::from_be_bytes(array(keys.key(i), 0))) {
             table.remove(*hash, keys.key(i));

@@ -124,7 +124,7 @@ impl Values {
         for (_, number) in long.iter().take_while(|(length, _)| loader.admits(*length)) {
             keys.push(number, hash(number));
         }
-        loader.records((self.table, 0), &keys);
+        loader.records(self.table, 0, &keys);
     }
 
     /// Frees up to `max` retired values, once they are loaded.

@@ -80,7 +80,7 @@ impl Expiring {
         require(before.keeps_rows == now.keeps_rows, "its input has changed between append-only and updating")?;
 
         // After a first phase, the input has the keys in the same columns as the rows before it.
-        let rekey = Recode::of_keys(map, (&before.input, &before.keys), (&now.input, &now.keys))?;
+        let rekey = Recode::of_keys(map, &before.input, &before.keys, &now.input, &now.keys)?;
         let mut fit =
             if rekey.is_some() { Fit::Convert("its key has a wider type, or another order".to_owned()) } else { Fit::Same };
         let mut reshape = None;

@@ -5,6 +5,7 @@ mod stored;
 use arrow::array::RecordBatch;
 use tiderace_storage::{PointTable, Shard, TableId};
 
+pub(super) use self::stored::HeadsLayout;
 use super::delta::{Delta, Group, Origin};
 use super::key_record::{HEADS_BYTES, INLINE_BYTES_MAX, KeyRecord};
 use super::plan::JoinPlan;

@@ -109,7 +109,7 @@ impl Windows {
         }
 
         for (side, names) in sides.iter().zip(&names) {
-            loader.records((side.rows.id(), 0), names);
+            loader.records(side.rows.id(), 0, names);
         }
 
         loader.is_ready().then_some(most)

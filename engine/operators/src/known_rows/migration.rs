@@ -90,7 +90,7 @@ impl StoredState for KnownRows {
 
             let keyed = self.filter.as_ref().zip(self.route.as_ref().map(|(_, keys)| keys));
             for (row, hash) in self.keys.hashes.iter().enumerate() {
-                add_weight(to.shard, self.rows, (*hash, self.keys.key(row)), weights.get(row))?;
+                add_weight(to.shard, self.rows, *hash, self.keys.key(row), weights.get(row))?;
                 if let Some((filter, keys)) = keyed {
                     filter.add(to.shard, keys.hashes[row], keys.key(row), weights.get(row));
                 }

@@ -317,7 +317,7 @@ impl ChangingOver {
                 let part = parts.hashes.len() as i64;
                 push_part(&mut parts, *hash, &[], part);
                 self.evaluator.rewind(&mut cursor);
-                self.evaluator.walk((*hash, &[], part), &mut cursor, sequence.len() as i64, &mut sequence)?;
+                self.evaluator.walk(*hash, &[], part, &mut cursor, sequence.len() as i64, &mut sequence)?;
             }
         }
 

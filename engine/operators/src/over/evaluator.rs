@@ -124,7 +124,9 @@ impl Evaluator {
     /// Records the rows from the cursor up to position `end`. The partition's slots are its part `part`, see [`push_part`].
     pub(super) fn walk(
         &mut self,
-        (hash, key, part): (u64, &[u8], i64),
+        hash: u64,
+        key: &[u8],
+        part: i64,
         cursor: &mut Cursor,
         end: i64,
         rows: &mut impl Sequence,

@@ -219,7 +219,7 @@ impl RunningOver {
         }
 
         let kept_from = evaluator.needed_from(&head.cursor);
-        evaluator.walk((hash, key, 0), &mut head.cursor, end, &mut rows)?;
+        evaluator.walk(hash, key, 0, &mut head.cursor, end, &mut rows)?;
 
         let expiry_us = self.plan.range_back().map(|back| clamped(head.last.value.saturating_add(back)));
         let expires = due_us.is_none() && expiry_us.is_some_and(|expiry| expiry <= complete);

@@ -4,7 +4,7 @@ use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{Field, SchemaRef};
 use tiderace_storage::{PointTable, RecordRef, Shard, TableId};
 
-use crate::aggregate::migrate::Mapping;
+use crate::aggregate::migrate::{GroupLocation, Mapping};
 use crate::aggregate::{Access, AggregateCall, Aggregates, Evaluated};
 use crate::batch::DeltaBatch;
 use crate::chain::refused;
@@ -107,9 +107,11 @@ impl Slots {
         self.table(shard).value_mut(into)[..sum.len()].copy_from_slice(sum);
     }
 
-    /// Call after [`merge`](Self::merge), with the hashes and keys of its slots. Invalidates references to `into`.
-    pub(crate) fn merge_gaps(&self, shard: &mut Shard, from: (u64, &[u8]), into: (u64, &[u8])) {
-        self.aggregates.merge_gaps(shard, (self.table, from.0, from.1), (self.table, into.0, into.1));
+    /// Call after [`merge`](Self::merge), with the hashes and keys of its slots. Invalidates references to the second.
+    pub(crate) fn merge_gaps(&self, shard: &mut Shard, from_hash: u64, from_key: &[u8], into_hash: u64, into_key: &[u8]) {
+        let from = GroupLocation { table: self.table, hash: from_hash, key: from_key };
+        let into = GroupLocation { table: self.table, hash: into_hash, key: into_key };
+        self.aggregates.merge_gaps(shard, from, into);
     }
 
     /// Deals out the slots. Takes and returns what their aggregates save on each new core.

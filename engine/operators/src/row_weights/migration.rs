@@ -37,14 +37,14 @@ pub(crate) fn deal_weights(table: TableId, from: &mut Shard, to: &mut Redistribu
     scan_point(from, table, |_, records| {
         for (hash, key, value) in records.iter() {
             let core = to.owner(hash);
-            add_weight(to.parts[core].shard, table, (hash, key), weight_of(value)?)?;
+            add_weight(to.parts[core].shard, table, hash, key, weight_of(value)?)?;
         }
         to.make_room()
     })
 }
 
 /// Adds to the weight of a key in a point table, and removes the key if the sum is 0.
-pub(crate) fn add_weight(shard: &mut Shard, table: TableId, (hash, key): (u64, &[u8]), weight: i64) -> Result<()> {
+pub(crate) fn add_weight(shard: &mut Shard, table: TableId, hash: u64, key: &[u8], weight: i64) -> Result<()> {
     let table = shard.point(table, WEIGHT_BYTES);
     match sum(table.get(hash, key), weight)? {
         0 => _ = table.remove(hash, key),

@@ -29,7 +29,7 @@ impl SessionWindows {
 
         let keys = &self.partitions.row_keys;
         let clock = self.plan.clock;
-        loader.records((self.lists, 0), keys);
+        loader.records(self.lists, 0, keys);
         if !loader.is_ready() {
             return Ok(false);
         }
@@ -81,7 +81,7 @@ impl SessionWindows {
         let Some(mut loader) = Loader::new(cx) else { return Ok(true) };
 
         let keys = &self.firing.due.keys;
-        loader.records((self.lists, 0), keys);
+        loader.records(self.lists, 0, keys);
         if !loader.is_ready() {
             return Ok(false);
         }
@@ -114,7 +114,7 @@ impl SessionWindows {
     }
 
     fn load_sessions(&mut self, mut loader: Loader<'_, '_>, sessions: &Keys, access: Access<'_>) -> Result<bool> {
-        loader.records((self.emitted, 0), sessions);
+        loader.records(self.emitted, 0, sessions);
         let has_slots = self.slots.as_mut().map_or(Ok(true), |slots| slots.load(loader.cx, sessions, access))?;
         Ok(has_slots && loader.is_ready())
     }

@@ -58,7 +58,7 @@ impl SessionWindows {
         let calls = now.calls.as_deref().unwrap_or_default();
         let (contents, mut fit) = match old.slots.as_ref().zip(self.slots.as_ref()).filter(|_| !old.keeps_rows) {
             Some((old, new)) => {
-                let mapping = Mapping::new((&old.aggregates, calls_before), (&new.aggregates, calls), map, NewCalls::AreNull)?;
+                let mapping = Mapping::new(&old.aggregates, calls_before, &new.aggregates, calls, map, NewCalls::AreNull)?;
                 let fit = mapping.fit.clone();
                 (Contents::Slots(mapping), fit)
             }

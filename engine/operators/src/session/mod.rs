@@ -289,7 +289,7 @@ impl SessionWindows {
             for (at, run) in joined.absorbed_by.iter().enumerate() {
                 let absorbed = &joined.absorbed;
                 let runs = &joined.runs;
-                slots.merge_gaps(cx.shard, (absorbed.hashes[at], absorbed.key(at)), (runs.hashes[*run], runs.key(*run)));
+                slots.merge_gaps(cx.shard, absorbed.hashes[at], absorbed.key(at), runs.hashes[*run], runs.key(*run));
             }
             slots.remove(cx.shard, &joined.absorbed);
         }

@@ -42,7 +42,8 @@ pub(crate) fn step_rows_of(shard: &Shard, rows: &RecordBatch, row_bytes: usize) 
 /// Sets `keys` to the next keys of a scan, and returns the next cursor. It stops early at an evicted page if it `may_wait`.
 pub(crate) fn scan_keys(
     shard: &mut Shard,
-    (table, width): (TableId, usize),
+    table: TableId,
+    width: usize,
     cursor: u64,
     max: usize,
     may_wait: bool,
@@ -99,7 +100,7 @@ impl<'c, 'a> Loader<'c, 'a> {
     }
 
     /// Requests records of a point table.
-    pub(crate) fn records(&mut self, (table, width): (TableId, usize), keys: &Keys) {
+    pub(crate) fn records(&mut self, table: TableId, width: usize, keys: &Keys) {
         self.is_ready &= keys.hashes.is_empty() || self.cx.fetch(table, width, &keys.as_batch());
     }
 

@@ -13,7 +13,7 @@ use super::panes::{PaneKind, Panes};
 use super::spec::{Window, WindowCursor, WindowKind};
 use crate::aggregate::Access;
 use crate::aggregate::group::same_rows;
-use crate::aggregate::migrate::Gaps;
+use crate::aggregate::migrate::{Gaps, GroupLocation};
 use crate::batch::{DeltaBatch, Weights};
 use crate::connect::Rejected;
 use crate::error::{Code, Diagnostic, Result};
@@ -195,7 +195,7 @@ impl WindowAggregate {
 
         let (keys, next) = self.firing.scanned.get_or_insert_with(|| {
             let mut keys = Keys::default();
-            let next = scan_keys(cx.shard, (table, aggregates.record_width()), *cursor, rows_max, cx.may_wait, &mut keys);
+            let next = scan_keys(cx.shard, table, aggregates.record_width(), *cursor, rows_max, cx.may_wait, &mut keys);
             (keys, next)
         });
 
@@ -460,7 +460,7 @@ impl WindowAggregate {
         }
 
         for (hash, key) in with_gaps.into_iter().map(|at| (keys.hashes[at], keys.key(at))) {
-            self.aggregates.merge_gaps(shard, (from, hash, key), (into, hash, key));
+            self.aggregates.merge_gaps(shard, GroupLocation { table: from, hash, key }, GroupLocation { table: into, hash, key });
         }
 
         next

@@ -75,8 +75,8 @@ impl WindowAggregate {
             "its windows share slices, which cannot hold DISTINCT values, lists or sketches",
         )?;
 
-        let rekey = Recode::of_keys(map, (&before.input, &before.keys), (&now.input, &now.keys))?;
-        let mapping = Mapping::new((&old.aggregates, &before.calls), (&self.aggregates, &now.calls), map, NewCalls::AreNull)?;
+        let rekey = Recode::of_keys(map, &before.input, &before.keys, &now.input, &now.keys)?;
+        let mapping = Mapping::new(&old.aggregates, &before.calls, &self.aggregates, &now.calls, map, NewCalls::AreNull)?;
         let keys =
             if rekey.is_some() { Fit::Convert("its key has a wider type, or another order".to_owned()) } else { Fit::Same };
         let layout =

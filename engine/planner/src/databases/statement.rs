@@ -89,9 +89,12 @@ pub(crate) struct DatabaseCopy {
 impl DatabaseCopy {
     /// `of_catalog` has the options that the source's catalog gives to the tables of its database.
     pub(crate) fn new(
-        (source, of_catalog): (DatabaseName, Options),
-        (target, kind): (DatabaseName, TargetKind),
-        (clause, options): (&CopyClause, &Options),
+        source: DatabaseName,
+        of_catalog: Options,
+        target: DatabaseName,
+        kind: TargetKind,
+        clause: &CopyClause,
+        options: &Options,
         span: Span,
     ) -> Result<Self> {
         let hint = clause.hint()?;

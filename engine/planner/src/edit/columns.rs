@@ -37,15 +37,22 @@ fn fits(old: &Column, new: &Column) -> bool {
 
 /// Also maps columns whose expression was edited: the argument of an aggregate, or a column of a result. Returns whether there are
 /// any. Only for input that never retracts.
-pub(super) fn add_edited(map: &mut ColumnMap, was: (&Outline<'_>, &Entry), is: (&Outline<'_>, &Entry), input: usize) -> bool {
-    let (old, new) = (&was.1.descriptor, &is.1.descriptor);
-    let (old_node, new_node) = (was.0.node(was.1.node), is.0.node(is.1.node));
+pub(super) fn add_edited(
+    map: &mut ColumnMap,
+    old_plan: &Outline<'_>,
+    was: &Entry,
+    new_plan: &Outline<'_>,
+    is: &Entry,
+    input: usize,
+) -> bool {
+    let (old, new) = (&was.descriptor, &is.descriptor);
+    let (old_node, new_node) = (old_plan.node(was.node), new_plan.node(is.node));
 
     let (before, after) = (&old.inputs[input], &new.inputs[input]);
     let mut is_edited = false;
     for at in (0..after.columns.len()).filter(|at| !new.keys[input].contains(at)) {
         let continues = |from: &usize| match new.class {
-            Class::Aggregate => continues_calls(was, is, &map.sources, *from, at),
+            Class::Aggregate => continues_calls(old_plan, was, new_plan, is, &map.sources, *from, at),
             Class::Results | Class::Buffer => {
                 let names = old_node.schema.fields().get(*from).zip(new_node.schema.fields().get(at));
                 names.is_some_and(|(old, new)| old.name() == new.name())
@@ -70,8 +77,10 @@ pub(super) fn add_edited(map: &mut ColumnMap, was: (&Outline<'_>, &Entry), is: (
 /// Whether the new column `at` is an edit of the old column `from`: it reads some of the same table columns, and each call over it
 /// replaces the same call over `from`, at the same position and with the same steps after it.
 fn continues_calls(
-    (old_plan, was): (&Outline<'_>, &Entry),
-    (new_plan, is): (&Outline<'_>, &Entry),
+    old_plan: &Outline<'_>,
+    was: &Entry,
+    new_plan: &Outline<'_>,
+    is: &Entry,
     sources: &[Option<usize>],
     from: usize,
     at: usize,

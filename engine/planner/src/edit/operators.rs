@@ -116,7 +116,7 @@ impl Comparison<'_> {
                 return Err("it needs a new or changed column of rows that can be retracted".into());
             }
 
-            if !is.retracts && add_edited(&mut map, (self.old, before), (self.new, entry), input) {
+            if !is.retracts && add_edited(&mut map, self.old, before, self.new, entry, input) {
                 decision.add(Verdict::Forward, "an expression has changed, and earlier rows keep their old values");
             }
             maps.push(map);

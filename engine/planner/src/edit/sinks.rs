@@ -46,7 +46,7 @@ impl Comparison<'_> {
         let predecessor = if let Writer::Table(name) = writer { Some(name) } else { None };
         let sinks: Vec<&Entry> = new.sinks_of(table).collect();
         let mut left: Vec<&Entry> = predecessor.into_iter().flat_map(|name| old.sinks_of(name)).collect();
-        let changed = predecessor.map(|name| changed_options((old.job, name), (new.job, table))).unwrap_or_default();
+        let changed = predecessor.map(|name| changed_options(old.job, name, new.job, table)).unwrap_or_default();
         let format = changed.iter().find(|key| key.ends_with("format"));
         let has_moved = predecessor != Some(table) && old.sinks_of(table).next().is_some();
 

@@ -26,8 +26,14 @@ fn options_of<'j>(job: &'j JobPlan, table: &str) -> &'j BTreeMap<String, String>
 }
 
 /// The options that differ between two tables, each with its job. Values aren't shown, as they may be sensitive.
-pub(super) fn changed_options<'j>(old: (&'j JobPlan, &str), new: (&'j JobPlan, &str)) -> BTreeSet<&'j str> {
-    let [before, after] = [old, new].map(|(job, table)| options_of(job, table));
+pub(super) fn changed_options<'j>(
+    old_job: &'j JobPlan,
+    old_table: &str,
+    new_job: &'j JobPlan,
+    new_table: &str,
+) -> BTreeSet<&'j str> {
+    let before = options_of(old_job, old_table);
+    let after = options_of(new_job, new_table);
     before.keys().chain(after.keys()).filter(|key| before.get(*key) != after.get(*key)).map(String::as_str).collect()
 }
 
@@ -72,7 +78,7 @@ impl Comparison<'_> {
             rules.column_of(key).is_some_and(|column| declares(jobs[0], table, column) != declares(jobs[1], table, column))
         };
 
-        let changed = changed_options((jobs[0], table), (jobs[1], table));
+        let changed = changed_options(jobs[0], table, jobs[1], table);
         let with = |wanted: OptionEffect| changed.iter().find(|key| rules.effect(key) == wanted && !is_of_other_column(key));
         let retracts = [old, new].map(|source| source.parameter("emits").is_some());
         let moved = changed.iter().find(|key| old_rules.is_location(key) || rules.is_location(key));

@@ -25,7 +25,7 @@ impl Planner {
         stored: &StoredJobs,
     ) -> Result<(Option<JobPlan>, CheckpointLocation), Diagnostics> {
         match find(&self.text_of(sql, fresh), fresh, &resumable_rules(fresh), stored) {
-            Some((rules, location)) => Ok((self.plan_again(sql, fresh, rules)?, location)),
+            Some(((edition, version), location)) => Ok((self.plan_again(sql, fresh, edition, version)?, location)),
             None => Ok((None, stored.location(fresh.definition(), fresh.identity()))),
         }
     }
@@ -39,7 +39,10 @@ impl Planner {
         has_checkpoint: impl Fn(&str) -> bool,
     ) -> Result<Option<JobPlan>, Diagnostics> {
         let is_stored = |(edition, version): &Rules| has_checkpoint(&self.definition(*edition, *version, sql, &fresh.modules));
-        resumable_rules(fresh).into_iter().find(is_stored).map_or(Ok(None), |rules| self.plan_again(sql, fresh, rules))
+        resumable_rules(fresh)
+            .into_iter()
+            .find(is_stored)
+            .map_or(Ok(None), |(edition, version)| self.plan_again(sql, fresh, edition, version))
     }
 
     /// Whether a job that [`plan`](Self::plan) rejects has a checkpoint of plan version 1, and so must be planned with that version.
@@ -53,8 +56,10 @@ impl Planner {
     /// The plan that wrote the checkpoint among `stored`, if its definition is that of `sql`.
     pub(crate) fn recognize(&self, sql: &str, stored: &StoredJobs) -> Result<Option<JobPlan>, Diagnostics> {
         let Ok(plan) = self.plan(sql).or_else(|_| self.clone().version(PlanVersion::FIRST).plan(sql)) else { return Ok(None) };
-        let Some((rules, _)) = find(&self.text_of(sql, &plan), &plan, &resumable_rules(&plan), stored) else { return Ok(None) };
-        Ok(Some(self.plan_again(sql, &plan, rules)?.unwrap_or(plan)))
+        let Some(((edition, version), _)) = find(&self.text_of(sql, &plan), &plan, &resumable_rules(&plan), stored) else {
+            return Ok(None);
+        };
+        Ok(Some(self.plan_again(sql, &plan, edition, version)?.unwrap_or(plan)))
     }
 
     pub(super) fn identity(&self, sql: &str, plan: &JobPlan) -> String {
@@ -72,8 +77,14 @@ impl Planner {
         JobText::new(&context, sql, &self.variables, &self.config_with(&plan.modules))
     }
 
-    /// The plan for checkpoints that were written with `rules`, unless it is `fresh`.
-    fn plan_again(&self, sql: &str, fresh: &JobPlan, (edition, version): Rules) -> Result<Option<JobPlan>, Diagnostics> {
+    /// The plan for checkpoints that were written with this edition and version, unless it is `fresh`.
+    fn plan_again(
+        &self,
+        sql: &str,
+        fresh: &JobPlan,
+        edition: Edition,
+        version: PlanVersion,
+    ) -> Result<Option<JobPlan>, Diagnostics> {
         if edition == Edition::First {
             // Without state, nothing needs the old types.
             let planned = if fresh.keeps_state() { edition } else { fresh.edition };

@@ -58,8 +58,8 @@ pub(crate) fn parse_batch(text: &str, nesting: usize) -> Result<Script, Diagnost
 
 /// Parses generated statements that stand in for the user's text at `place`. They have no variables.
 pub(crate) fn parse_generated(text: String, place: Span) -> Result<Vec<Statement>> {
-    let text = (Substituted::generated(text, place), Vec::new());
-    let parsed = script::parse_substituted(text, script::SHALLOW_MAX, false, rewrite::statement);
+    let text = Substituted::generated(text, place);
+    let parsed = script::parse_substituted(text, Vec::new(), script::SHALLOW_MAX, false, rewrite::statement);
     parsed.errors.into_iter().next().map_or(Ok(parsed.script.statements), Err)
 }
 

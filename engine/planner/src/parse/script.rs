@@ -76,12 +76,14 @@ pub(crate) fn parse_up_to(
     is_batch: bool,
     normalize: Normalize,
 ) -> Partial {
-    parse_substituted(variables::substitute(source, variables), nesting, is_batch, normalize)
+    let (substituted, errors) = variables::substitute(source, variables);
+    parse_substituted(substituted, errors, nesting, is_batch, normalize)
 }
 
 /// The same for a text whose variables have been replaced, with the errors of that.
 pub(crate) fn parse_substituted(
-    (substituted, mut errors): (Substituted, Vec<Diagnostic>),
+    substituted: Substituted,
+    mut errors: Vec<Diagnostic>,
     nesting: usize,
     is_batch: bool,
     normalize: Normalize,

@@ -202,7 +202,7 @@ impl Namespaces {
             });
         let options = source.1.capture_options(&source.0, connectors)?;
         let kind = target.1.as_target(&target.0)?;
-        let copy = DatabaseCopy::new((source.0, options), (target.0, kind), (clause, &statement.options), span)?;
+        let copy = DatabaseCopy::new(source.0, options, target.0, kind, clause, &statement.options, span)?;
         copy.check_beside(&self.copies)?;
         self.copies.push(copy);
         Ok(())

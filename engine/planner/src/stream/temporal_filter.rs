@@ -82,7 +82,7 @@ pub(crate) fn filter(builder: &mut Builder<'_>, mut stream: Stream, predicate: &
 
     // Apply entry conditions before expiry conditions, so that no row is stored twice.
     all.sort_by_key(|(_, op, _)| matches!(op, Operator::Gt | Operator::GtEq));
-    all.into_iter().try_fold(stream, |stream, comparison| compare(builder, stream, comparison))
+    all.into_iter().try_fold(stream, |stream, (value, op, present)| compare(builder, stream, value, op, present))
 }
 
 /// `timed OR plain`. Rows that satisfy `plain` bypass the operator, so they are never stored.
@@ -191,7 +191,7 @@ fn grows(expr: &Expr) -> bool {
     }
 }
 
-fn compare(builder: &mut Builder<'_>, input: Stream, (value, op, present): Comparison) -> Result<Stream> {
+fn compare(builder: &mut Builder<'_>, input: Stream, value: Expr, op: Operator, present: Expr) -> Result<Stream> {
     let schema = input.schema.clone();
     let text = spell(&binary_expr(value.clone(), op, present.clone()), input.names());
     let present = unqualified(&Schema::new(hidden_fields().to_vec()))

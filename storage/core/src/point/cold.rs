@@ -49,7 +49,7 @@ fn checksums_of(page: &[u8]) -> PageChecksums {
 }
 
 /// A page by its number and its slot; the slot has been reused if the numbers differ.
-type PageId = (u64, usize);
+pub(crate) type PageId = (u64, usize);
 
 /// A page of a fold-over checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

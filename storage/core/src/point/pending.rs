@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 
-use super::cold::PageImage;
+use super::cold::{PageId, PageImage};
 use super::log::{HAS_OLDER, LIVE, Lengths, Log, RECORD_BYTES_MIN, TOMBSTONE};
 use super::merging::Compacted;
 use super::{KeyBatch, MemoryUse, PointTable};
@@ -267,7 +267,7 @@ impl PointTable {
     }
 
     /// An upper bound on the memory for copying the rest of a page being compacted.
-    pub(crate) fn memory_for_compaction(&self, id: (u64, usize), records_max: usize) -> usize {
+    pub(crate) fn memory_for_compaction(&self, id: PageId, records_max: usize) -> usize {
         let live = self.log.address_in(id, 0).map_or(0, |_| self.log.pages[id.1].live);
         self.memory_for_copies((live / RECORD_BYTES_MIN).min(records_max), live)
     }
@@ -298,13 +298,13 @@ impl PointTable {
     }
 
     /// Begins to read a page for compaction, unless it is in memory.
-    pub(crate) fn read_victim(&self, id: (u64, usize)) -> Option<ReadTicket> {
+    pub(crate) fn read_victim(&self, id: PageId) -> Option<ReadTicket> {
         let at = self.log.address_in(id, 0)?;
         if self.log.is_resident(at) { None } else { self.log.start_read(at).map(|(ticket, _)| ticket) }
     }
 
     /// The bytes of the page to compact, if it is in memory.
-    pub(crate) fn victim_bytes(&self, id: (u64, usize)) -> Option<Vec<u8>> {
+    pub(crate) fn victim_bytes(&self, id: PageId) -> Option<Vec<u8>> {
         let at = self.log.address_in(id, 0)?;
         self.log.is_resident(at).then(|| self.log.page_bytes_of(id.1).to_vec())
     }
@@ -313,7 +313,7 @@ impl PointTable {
     /// end. Adds their number to `copied`.
     pub(crate) fn compact_page(
         &mut self,
-        id: (u64, usize),
+        id: PageId,
         page: &[u8],
         from: usize,
         records_max: usize,
@@ -342,7 +342,7 @@ impl PointTable {
         next
     }
 
-    fn copy_live(&mut self, id: (u64, usize), page: &[u8], from: usize, records_max: usize, copied: &mut u64) -> Option<usize> {
+    fn copy_live(&mut self, id: PageId, page: &[u8], from: usize, records_max: usize, copied: &mut u64) -> Option<usize> {
         let mut offset = from;
         for _ in 0..records_max {
             let Some(lengths) = Lengths::at(page, offset) else { break };

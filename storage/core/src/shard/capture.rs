@@ -146,16 +146,16 @@ struct OpenBlock {
 impl OpenBlock {
     /// Adds a run, which fits into one block or is a single record.
     #[inline(always)]
-    fn add(&mut self, is_removed: bool, run: &[u8], table: (TableId, usize), out: &mut Vec<CapturedBlock>) {
+    fn add(&mut self, is_removed: bool, run: &[u8], table: TableId, value_width: usize, out: &mut Vec<CapturedBlock>) {
         if self.is_removed != is_removed || self.bytes.capacity() - self.bytes.len() < run.len() {
-            self.next(is_removed, run.len(), table, out);
+            self.next(is_removed, run.len(), table, value_width, out);
         }
         self.bytes.extend_from_slice(run);
     }
 
     #[cold]
-    fn next(&mut self, is_removed: bool, run_bytes: usize, table: (TableId, usize), out: &mut Vec<CapturedBlock>) {
-        self.close(table, out);
+    fn next(&mut self, is_removed: bool, run_bytes: usize, table: TableId, value_width: usize, out: &mut Vec<CapturedBlock>) {
+        self.close(table, value_width, out);
         self.is_removed = is_removed;
         if self.bytes.capacity() == 0 && run_bytes <= BLOCK_BYTES {
             self.bytes = self.pool.take().unwrap_or_default();
@@ -163,7 +163,7 @@ impl OpenBlock {
         self.bytes.reserve_exact(run_bytes.max(BLOCK_BYTES));
     }
 
-    fn close(&mut self, (table, value_width): (TableId, usize), out: &mut Vec<CapturedBlock>) {
+    fn close(&mut self, table: TableId, value_width: usize, out: &mut Vec<CapturedBlock>) {
         if self.bytes.is_empty() {
             return;
         }
@@ -387,14 +387,14 @@ impl Shard {
             let more = table.capture_slice(left, &mut running.reads, |captured| match captured {
                 // Precedes all other blocks of the table.
                 Captured::Cleared => out.push(of_point(id, width, CapturedPieces::Cleared)),
-                Captured::Removed(keys) => open.add(true, keys, (id, width), out),
-                Captured::Records(records) => open.add(false, records, (id, width), out),
+                Captured::Removed(keys) => open.add(true, keys, id, width, out),
+                Captured::Records(records) => open.add(false, records, id, width, out),
             });
             if more {
                 return true;
             }
 
-            open.close((id, width), out);
+            open.close(id, width, out);
             running.point.pop_front();
             if let Some(at) = running.dropped.iter().position(|(dropped, _)| *dropped == id) {
                 self.retired.push_back(running.dropped.swap_remove(at).1);

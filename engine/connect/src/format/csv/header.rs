@@ -120,10 +120,10 @@ pub struct Start {
 }
 
 impl Start {
-    /// Refuses a header that may cost a row, with all lines from `from`, the offset and the line where the search began.
-    pub fn strict(self, names: &HeaderNames, buffer: &[u8], from: (usize, u64), allows_comments: bool) -> Self {
+    /// Refuses a header that may cost a row, with all lines from where the search began: offset `from_at`, line `from_line`.
+    pub fn strict(self, names: &HeaderNames, buffer: &[u8], from_at: usize, from_line: u64, allows_comments: bool) -> Self {
         let is_ignored = |line: &[u8]| line.trim_ascii().is_empty() || (allows_comments && line.starts_with(b"#"));
-        let is_first = buffer[from.0..self.header_at].split(|byte| *byte == b'\n').all(is_ignored);
+        let is_first = buffer[from_at..self.header_at].split(|byte| *byte == b'\n').all(is_ignored);
         let is_certain = match &self.columns {
             // A row with a value that equals a column's name has neither all columns nor only columns.
             Ok(columns) => [names.names.len(), columns.len()].contains(&columns.iter().flatten().count()),
@@ -138,7 +138,13 @@ impl Start {
             "the first line must be a header with all of the table's columns ({}), or with some and no other names",
             names.names.join(", ")
         );
-        Self { header_at: from.0, at: from.0, line: from.1, columns: Err(Flaw { code: Code::MissingField, message }), ..self }
+        Self {
+            header_at: from_at,
+            at: from_at,
+            line: from_line,
+            columns: Err(Flaw { code: Code::MissingField, message }),
+            ..self
+        }
     }
 }
 

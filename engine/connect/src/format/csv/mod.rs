@@ -170,7 +170,7 @@ impl CsvDecoder {
         if self.options.header {
             let mut start = header::find(&self.names, marks, buffer, at, line, is_last, self.record_bytes_max)?;
             if !self.is_file {
-                start = start.strict(&self.names, buffer, (at, line), self.reading.allows_comments);
+                start = start.strict(&self.names, buffer, at, line, self.reading.allows_comments);
             }
             marks = start.marks;
             at = start.at;

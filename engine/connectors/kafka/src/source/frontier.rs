@@ -70,13 +70,7 @@ impl Goal {
     }
 
     /// The core has taken `polls` polls by `epoch`. If they reach the goal, reports that and takes `ends` as the next.
-    pub fn renew(
-        &mut self,
-        frontier: &Frontier,
-        core: usize,
-        (polls, epoch): (u64, u64),
-        ends: impl Iterator<Item = (u64, i64)>,
-    ) {
+    pub fn renew(&mut self, frontier: &Frontier, core: usize, polls: u64, epoch: u64, ends: impl Iterator<Item = (u64, i64)>) {
         let time_s = frontier.listed_s.load(Ordering::Acquire);
         if self.reached_in.is_some_and(|poll| poll <= polls) && time_s != self.time_s {
             let reached = Reached { time_s: self.time_s, epoch };
@@ -101,7 +95,7 @@ mod tests {
         let mut poll = |number: u64, offset: i64, taken_polls: u64| {
             frontier.set_listed(number as i64 * 1000);
             goal.check(number, |_, end| offset >= end);
-            goal.renew(&frontier, 0, (taken_polls, number), [(0, number as i64 * 10)].into_iter());
+            goal.renew(&frontier, 0, taken_polls, number, [(0, number as i64 * 10)].into_iter());
             frontier.time_s(number)
         };
 

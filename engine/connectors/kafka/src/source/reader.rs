@@ -483,7 +483,7 @@ impl Reader {
             self.partitions.get(&number).is_none_or(|one| one.is_over() || one.offset() >= end.min(one.split.high.load(Relaxed)))
         });
         let ends = self.partitions.iter().map(|(number, one)| (*number, one.split.high.load(Relaxed)));
-        goal.renew(&self.shared.frontier, self.core, (self.taken_polls, self.epoch), ends);
+        goal.renew(&self.shared.frontier, self.core, self.taken_polls, self.epoch, ends);
     }
 
     /// Whether all available records have been read.

@@ -131,7 +131,7 @@ fn a_sink_without_transactions_is_refused() {
     assert!(error.message.contains("cannot replace its rows"), "{error}");
 }
 
-fn start(topic: &str, folder: &Path, (worker, workers): (usize, usize), version: u64) -> SinkRef {
+fn start(topic: &str, folder: &Path, worker: usize, workers: usize, version: u64) -> SinkRef {
     let folder = folder.join(worker.to_string()).join("o");
     let checkpoints = RunCheckpoints { job: topic.to_owned(), version, folder, positions: Vec::new() };
     let run = run_of(worker, workers, topic, version + 1).with_checkpoints(checkpoints).with_resync(true);
@@ -151,12 +151,12 @@ fn a_snapshot_is_held_back_across_a_restart() {
     SHARED.topic(topic, 1);
     SHARED.send(topic, (0..3).map(|k| (0, key(k), row(k, 0))));
 
-    let sink = start(topic, folder.path(), (0, 1), 0);
+    let sink = start(topic, folder.path(), 0, 1, 0);
     sink.remove_uncommitted().unwrap();
     let mut pieces = replacing(write(&sink, &[(0, Some(1)), (1, Some(1)), (1, None)]).unwrap());
     assert!(sink.holds_back(&pieces).unwrap());
 
-    let sink = start(topic, folder.path(), (0, 1), 1);
+    let sink = start(topic, folder.path(), 0, 1, 1);
     assert!(sink.holds_back(&pieces).unwrap());
 
     sink.remove_uncommitted().unwrap();
@@ -172,7 +172,7 @@ fn workers_wait_for_each_other() {
     SHARED.topic(topic, 1);
     SHARED.send(topic, (0..4).map(|k| (0, key(k), row(k, 0))));
 
-    let sinks = [0, 1, 2].map(|worker| start(topic, folder.path(), (worker, 3), 0));
+    let sinks = [0, 1, 2].map(|worker| start(topic, folder.path(), worker, 3, 0));
     for sink in &sinks {
         sink.remove_uncommitted().unwrap();
     }

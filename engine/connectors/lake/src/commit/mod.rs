@@ -131,7 +131,7 @@ impl Committer {
             }
 
             let is_missing = |error: &Diagnostic| matches!(error.code, Code::PreparedFilesGone | Code::PathNotFound);
-            match self.attempt(&*snapshot, marker, (&due, replaces), &mut pending) {
+            match self.attempt(&*snapshot, marker, &due, replaces, &mut pending) {
                 Ok(Outcome::Committed) => return Ok(()),
                 Ok(Outcome::Unconfirmed) => self.target.back_off(attempt)?,
                 Err(error) if is_missing(&error) && self.target.load()?.marker(&marker.key)? != reached => pending = None,
@@ -148,7 +148,8 @@ impl Committer {
         &'a self,
         snapshot: &dyn Snapshot,
         marker: &Marker,
-        (descriptors, replaces): (&[String], bool),
+        descriptors: &[String],
+        replaces: bool,
         pending: &mut Option<Pending<'a>>,
     ) -> Result<Outcome> {
         self.check_no_column_dropped(snapshot)?;

@@ -119,7 +119,7 @@ fn opaque(kind: u8, mut value: Cursor<'_>, out: &mut Vec<u8>) -> Option<()> {
         let micros = time.unsigned_abs() % (1 << 24);
         out.extend((time < 0).then_some(b'-'));
         match kind {
-            10 => text::date(text::unpack_date(packed), out),
+            10 => text::packed_date(packed, out),
             11 => text::time(packed, micros, 6, out),
             _ => text::date_time(packed, micros, 6, out),
         }

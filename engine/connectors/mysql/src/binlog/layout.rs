@@ -211,7 +211,7 @@ impl Stored {
             Self::Float(4) => text::double(f32::from_bits(value.little(4)? as u32).into(), out),
             Self::Float(_) => text::double(f64::from_bits(value.little(8)?), out),
             Self::Decimal(precision, scale) => text::decimal(value.0, precision, scale, out)?,
-            Self::Date => value.little(3).map(|date| text::date((date >> 9, date >> 5 & 15, date & 31), out))?,
+            Self::Date => value.little(3).map(|date| text::date(date >> 9, date >> 5 & 15, date & 31, out))?,
             Self::Time(digits) => {
                 let bits = 8 * digits.div_ceil(2);
                 let time = value.big(3 + bits / 8)? as i64 - (0x80_0000 << bits);

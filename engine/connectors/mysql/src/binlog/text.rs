@@ -75,7 +75,7 @@ pub fn decimal(stored: &[u8], precision: u8, scale: u8, out: &mut Vec<u8>) -> Op
     groups(scale).chain(rest(scale)).try_for_each(|count| group(count).map(|group| digits(group, count, out)))
 }
 
-pub fn date((year, month, day): (u64, u64, u64), out: &mut Vec<u8>) {
+pub fn date(year: u64, month: u64, day: u64, out: &mut Vec<u8>) {
     digits(year, 4, out);
     for part in [month, day] {
         out.push(b'-');
@@ -98,12 +98,12 @@ pub fn time(packed: u64, micros: u64, fraction_digits: usize, out: &mut Vec<u8>)
 }
 
 /// The date of a packed value: after 17 bits for the time, 5 for the day, and then 13 months for each year.
-pub fn unpack_date(packed: u64) -> (u64, u64, u64) {
-    ((packed >> 22) / 13, (packed >> 22) % 13, packed >> 17 & 31)
+pub fn packed_date(packed: u64, out: &mut Vec<u8>) {
+    date((packed >> 22) / 13, (packed >> 22) % 13, packed >> 17 & 31, out);
 }
 
 pub fn date_time(packed: u64, micros: u64, fraction_digits: usize, out: &mut Vec<u8>) {
-    date(unpack_date(packed), out);
+    packed_date(packed, out);
     out.push(b' ');
     time(packed % (1 << 17), micros, fraction_digits, out);
 }

@@ -223,8 +223,8 @@ pub struct Changes<'a> {
     connection: &'a mut Connection,
     statement_bytes_max: usize,
     tables: Vec<Table>,
-    /// For each table whose rows are replaced, the statement that deletes its other rows, and the temporary table that it reads.
-    sweeps: Vec<(String, String)>,
+    /// One for each table whose rows are replaced.
+    sweeps: Vec<Sweep>,
 }
 
 impl<'a> Changes<'a> {
@@ -298,7 +298,8 @@ impl<'a> Changes<'a> {
             self.connection.execute("SET foreign_key_checks = 1")?;
         }
 
-        let sweep = (format!("DELETE FROM {table} AS target WHERE NOT EXISTS (SELECT 1 FROM {name} kept WHERE {is_kept})"), name);
+        let delete = format!("DELETE FROM {table} AS target WHERE NOT EXISTS (SELECT 1 FROM {name} kept WHERE {is_kept})");
+        let sweep = Sweep { delete, keys_table: name };
         if is_referenced {
             self.sweeps.push(sweep);
             return Ok(());
@@ -395,7 +396,13 @@ impl<'a> Changes<'a> {
     }
 }
 
-fn run_sweep(connection: &mut Connection, (delete, keys): &(String, String)) -> Attempt<()> {
-    connection.execute(delete)?;
-    connection.execute(&format!("DROP TEMPORARY TABLE {keys}"))
+/// Deletes the rows whose keys are not in a temporary table.
+struct Sweep {
+    delete: String,
+    keys_table: String,
+}
+
+fn run_sweep(connection: &mut Connection, sweep: &Sweep) -> Attempt<()> {
+    connection.execute(&sweep.delete)?;
+    connection.execute(&format!("DROP TEMPORARY TABLE {}", sweep.keys_table))
 }

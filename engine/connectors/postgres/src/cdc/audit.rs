@@ -50,8 +50,9 @@ impl Recent {
 
 /// First scans the table, while the log is not read; then follows the log until it has all that the scan saw.
 pub struct Audit {
-    /// The table's index, and the [LSN](super::rewrite::Rewrite::before_lsn) that identifies its rewrite.
-    pub subject: (usize, u64),
+    pub table_index: usize,
+    /// The [LSN](super::rewrite::Rewrite::before_lsn) that identifies the table's rewrite.
+    pub rewrite_lsn: u64,
     /// `None` after the scan.
     scan: Option<Connection>,
     seen: Option<Visibility>,
@@ -72,7 +73,14 @@ pub enum Scanned {
 }
 
 impl Audit {
-    pub fn begin(settings: &Settings, table: &Table, subject: (usize, u64), waiting: &Waiting, stop: &Stop) -> PgResult<Self> {
+    pub fn begin(
+        settings: &Settings,
+        table: &Table,
+        table_index: usize,
+        rewrite_lsn: u64,
+        waiting: &Waiting,
+        stop: &Stop,
+    ) -> PgResult<Self> {
         tracing::warn!(table = table.full_name(), "the table has changed outside the log; reading it again to check its rows");
         let mut scan = Connection::open(&settings.server, stop)?.reporting_to(waiting);
         scan.send_query(&format!(
@@ -83,7 +91,7 @@ impl Audit {
         ))?;
 
         let difference = table.checksum.unwrap_or(0).wrapping_neg();
-        Ok(Self { subject, scan: Some(scan), seen: None, difference, end_lsn: u64::MAX })
+        Ok(Self { table_index, rewrite_lsn, scan: Some(scan), seen: None, difference, end_lsn: u64::MAX })
     }
 
     pub fn is_scanning(&self) -> bool {
@@ -119,7 +127,7 @@ impl Audit {
 
     /// Notes a change of the checksum of the table with this index.
     pub fn follow(&mut self, table: usize, xid: u32, change: u64) {
-        if table == self.subject.0 && self.seen.as_ref().is_some_and(|seen| seen.sees(xid)) {
+        if table == self.table_index && self.seen.as_ref().is_some_and(|seen| seen.sees(xid)) {
             self.difference = self.difference.wrapping_sub(change);
         }
     }

@@ -82,7 +82,8 @@ fn partial(table: &Table, version: u32, what: &str) -> Fault {
 /// The cells of the row with this key as a transaction left it; `None` if another has changed it since.
 fn fetch(
     sql: &mut Connection,
-    (settings, table): (&Settings, &Table),
+    settings: &Settings,
+    table: &Table,
     key: &[&str],
     xid: u32,
     stop: &Stop,
@@ -304,7 +305,7 @@ impl Log {
         let is_in_state = || replaces && settings.origins.contains(&Origin::Unchanged);
         if !unchanged.is_empty() && !is_in_state() {
             let key: Vec<&str> = new[key..].iter().flatten().copied().collect();
-            fetched = Some(fetch(&mut self.sql, (settings, table), &key, transaction.xid, &self.stop)?.ok_or_else(lacks_value)?);
+            fetched = Some(fetch(&mut self.sql, settings, table, &key, transaction.xid, &self.stop)?.ok_or_else(lacks_value)?);
             unchanged.clear();
         }
 
@@ -431,7 +432,8 @@ impl Log {
     fn find_rewritten(&mut self) {
         let tables = &self.offset.tables;
         // A later rewrite of the same table needs a later scan.
-        self.audit.take_if(|audit| tables[audit.subject.0].rewrite.as_ref().is_none_or(|of| of.before_lsn != audit.subject.1));
+        self.audit
+            .take_if(|audit| tables[audit.table_index].rewrite.as_ref().is_none_or(|of| of.before_lsn != audit.rewrite_lsn));
         self.rewritten = tables.iter().position(|table| table.rewrite.is_some());
         if self.rewritten.is_none() {
             self.recent = Recent::default();
@@ -450,7 +452,7 @@ impl Log {
     /// Begins or concludes an audit, if the log has come far enough.
     pub fn advance_audit(&mut self, waiting: &Waiting) -> PgResult<()> {
         let Some(next) = self.rewritten.filter(|_| self.is_in_doubt() && self.open.is_none()) else { return Ok(()) };
-        let index = self.audit.as_ref().map_or(next, |audit| audit.subject.0);
+        let index = self.audit.as_ref().map_or(next, |audit| audit.table_index);
         let lsn = self.offset.log.lsn;
         let table = &mut self.offset.tables[index];
         let Some(rewrite) = &table.rewrite else { return Ok(()) };
@@ -462,7 +464,7 @@ impl Log {
                 Some(true) => rewrite.accept(settings, table, "may differ", None)?,
                 Some(false) => {}
                 None => {
-                    self.audit = Some(Audit::begin(settings, table, (index, rewrite.before_lsn), waiting, &self.stop)?);
+                    self.audit = Some(Audit::begin(settings, table, index, rewrite.before_lsn, waiting, &self.stop)?);
                     return Ok(());
                 }
             },
@@ -485,7 +487,7 @@ impl Log {
     /// Continues the audit's scan; returns how many bytes it added to the batch.
     pub fn scan(&mut self) -> PgResult<Option<usize>> {
         let Some(audit) = &mut self.audit else { return Ok(None) };
-        let table = &self.offset.tables[audit.subject.0];
+        let table = &self.offset.tables[audit.table_index];
         match audit.scan(&self.feed.members[table.member], table, &self.recent, &mut self.batches[table.member])? {
             Scanned::Bytes(bytes) => return Ok(Some(bytes)),
             Scanned::Nothing => {}

@@ -44,6 +44,12 @@ pub struct Member {
 /// Members whose tables are linked by foreign keys, with their pieces of one checkpoint; referenced tables first.
 pub type Linked = Vec<(Arc<Member>, Vec<String>)>;
 
+/// What tells a sink that its table is not as it has left it.
+pub struct TargetChecks {
+    pub stamps: Option<Stamps>,
+    pub known: Option<Arc<KnownTable>>,
+}
+
 impl Member {
     /// Registers a sink until the result is dropped.
     pub fn join(
@@ -53,8 +59,9 @@ impl Member {
         checkpoints: &RunCheckpoints,
         ledger: Ledger,
         refusals: Refusals,
-        (stamps, known): (Option<Stamps>, Option<Arc<KnownTable>>),
+        checks: TargetChecks,
     ) -> PgResult<Arc<Self>> {
+        let TargetChecks { stamps, known } = checks;
         let table = &target.table;
         let parents = connection.rows::<1>(&format!(
             "SELECT DISTINCT format('%s.%I', relnamespace::regnamespace, relname) FROM pg_constraint JOIN pg_class c ON c.oid = confrelid \

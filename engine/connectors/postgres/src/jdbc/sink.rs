@@ -20,7 +20,7 @@ use super::block::{Block, Target};
 use super::columns::{Columns, Conversion};
 use super::evolution;
 use super::fence::Fence;
-use super::group::Member;
+use super::group::{Member, TargetChecks};
 use super::known_table::KnownTable;
 use super::ledger::{self, BEGIN, Ledger, Load, LoadSet, commit_table};
 use super::link::Link;
@@ -191,8 +191,8 @@ impl JdbcSink {
 
         let ledger = self.claim(&mut connection, &run.target, checkpoints, number, run.is_new_target)?;
         let refusals = run.refusals.clone();
-        let guards = (run.stamps.clone(), run.known.clone());
-        let member = Member::join(&mut connection, &self.settings, &run.target, checkpoints, ledger, refusals, guards)?;
+        let checks = TargetChecks { stamps: run.stamps.clone(), known: run.known.clone() };
+        let member = Member::join(&mut connection, &self.settings, &run.target, checkpoints, ledger, refusals, checks)?;
         *self.member.lock().unwrap_or_else(PoisonError::into_inner) = Arc::downgrade(&member);
         run.role = Role::Publisher(member);
         run.link.keep(connection);

@@ -48,11 +48,11 @@ impl GroupAggregate {
     /// How the groups of `old` become its own.
     pub(super) fn conversion(&self, old: &Self, edit: &InputEdit) -> Verdict<(Mapping, Option<Recode>, Fit)> {
         let map = edit.inputs.first().ok_or("its input is unknown")?;
-        let rekey = Recode::of_keys(map, (&old.plan.input, &old.plan.keys), (&self.plan.input, &self.plan.keys))?;
+        let rekey = Recode::of_keys(map, &old.plan.input, &old.plan.keys, &self.plan.input, &self.plan.keys)?;
         require(self.total_sets == old.total_sets, "it has other grouping sets")?;
 
         let mapping =
-            Mapping::new((&old.aggregates, &old.plan.calls), (&self.aggregates, &self.plan.calls), map, NewCalls::CountFromNow)?;
+            Mapping::new(&old.aggregates, &old.plan.calls, &self.aggregates, &self.plan.calls, map, NewCalls::CountFromNow)?;
         require(
             self.merges == old.merges || mapping.distincts.iter().all(Option::is_none),
             "its DISTINCT values are stored differently in one phase and in two",

@@ -59,6 +59,14 @@ impl Gaps {
     }
 }
 
+/// Where a group's record is stored.
+#[derive(Clone, Copy)]
+pub(crate) struct GroupLocation<'k> {
+    pub table: TableId,
+    pub hash: u64,
+    pub key: &'k [u8],
+}
+
 impl Aggregates {
     /// Adds the gaps of groups whose slots are gathered from index `first` on.
     pub(crate) fn gather_gaps(&self, shard: &mut Shard, groups: TableId, records: &[RecordRef], first: usize, out: &mut Gaps) {
@@ -72,20 +80,21 @@ impl Aggregates {
         }
     }
 
-    /// After one group was merged into another, gives the second the gaps of the first. Each is named by its table, hash and key.
-    /// The second's record may move.
-    pub(crate) fn merge_gaps(&self, shard: &mut Shard, from: (TableId, u64, &[u8]), into: (TableId, u64, &[u8])) {
+    /// After one group was merged into another, gives the second the gaps of the first. The second's record may move.
+    pub(crate) fn merge_gaps(&self, shard: &mut Shard, from: GroupLocation<'_>, into: GroupLocation<'_>) {
         let width = self.record_width();
-        let Some(source) = shard.point(from.0, width).get(from.1, from.2).filter(|value| value.len() > width) else { return };
+        let Some(source) = shard.point(from.table, width).get(from.hash, from.key).filter(|value| value.len() > width) else {
+            return;
+        };
         let gaps = source[width..].to_vec();
-        let table = shard.point(into.0, width);
-        let Some(mut record) = table.get(into.1, into.2).map(<[u8]>::to_vec) else { return };
+        let table = shard.point(into.table, width);
+        let Some(mut record) = table.get(into.hash, into.key).map(<[u8]>::to_vec) else { return };
 
         for (at, _) in gaps_in(&gaps) {
             if gaps_in(&record[width..]).all(|(known, _)| known != at) {
                 push_gap(&mut record, at, UNKNOWN);
             }
         }
-        table.put(into.1, into.2, &record);
+        table.put(into.hash, into.key, &record);
     }
 }

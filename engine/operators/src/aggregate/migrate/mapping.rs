@@ -132,13 +132,13 @@ impl Mapping {
 
     /// From `old` to `new`, each with the calls that it was compiled from.
     pub(crate) fn new(
-        old: (&Aggregates, &[AggregateCall]),
-        new: (&Aggregates, &[AggregateCall]),
+        old: &Aggregates,
+        calls_before: &[AggregateCall],
+        new: &Aggregates,
+        calls: &[AggregateCall],
         map: &ColumnMap,
         new_calls: NewCalls,
     ) -> Verdict<Self> {
-        let (old, calls_before) = old;
-        let (new, calls) = new;
         require(old.append_only == new.append_only, "its input has changed between append-only and updating")?;
 
         let known = old_calls(calls_before, calls, map);
@@ -185,7 +185,7 @@ impl Mapping {
 
         let states = new.states.iter().map(|state| this.origin(old, new, state, sources[state.source]?, map));
         this.states = states.map(|origin| origin.unwrap_or(Origin::Missing)).collect();
-        this.fit = this.judge((old, calls_before), (new, calls), &known)?;
+        this.fit = this.judge(old, calls_before, new, calls, &known)?;
         Ok(this)
     }
 
@@ -249,8 +249,10 @@ impl Mapping {
     /// The verdict. `known`: the old call of each new one.
     fn judge(
         &mut self,
-        (old, calls_before): (&Aggregates, &[AggregateCall]),
-        (new, calls): (&Aggregates, &[AggregateCall]),
+        old: &Aggregates,
+        calls_before: &[AggregateCall],
+        new: &Aggregates,
+        calls: &[AggregateCall],
         known: &[Option<usize>],
     ) -> Verdict<Fit> {
         let mut fit = Fit::Same;

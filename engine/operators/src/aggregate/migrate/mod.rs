@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 
 use tiderace_storage::{RecordRef, Shard, TableId};
 
-pub(crate) use self::gaps::Gaps;
+pub(crate) use self::gaps::{Gaps, GroupLocation};
 pub(crate) use self::mapping::{Mapping, NewCalls, SetOrigin, old_calls};
 pub(crate) use self::mover::GroupMover;
 pub(crate) use self::recode::Recode;

@@ -59,24 +59,30 @@ pub(crate) struct Recode {
 }
 
 impl Recode {
-    /// For the key columns `old` and `new` of these inputs; `None` if keys keep their bytes.
-    pub(crate) fn of_keys(map: &ColumnMap, old: (&SchemaRef, &[usize]), new: (&SchemaRef, &[usize])) -> Verdict<Option<Self>> {
+    /// For these key columns of these inputs; `None` if keys keep their bytes.
+    pub(crate) fn of_keys(
+        map: &ColumnMap,
+        old_input: &SchemaRef,
+        old_keys: &[usize],
+        new_input: &SchemaRef,
+        new_keys: &[usize],
+    ) -> Verdict<Option<Self>> {
         const OTHER_COLUMNS: &str = "its key has other columns";
 
-        require(old.1.len() == new.1.len(), OTHER_COLUMNS)?;
+        require(old_keys.len() == new_keys.len(), OTHER_COLUMNS)?;
         let mut picks = Vec::new();
-        let mut sources = vec![None; new.0.fields().len()];
-        for column in new.1 {
-            let is_source = |at: &usize| map.source(*column) == Some(old.1[*at]) && !picks.contains(at);
-            let pick = (0..old.1.len()).find(is_source).ok_or(OTHER_COLUMNS)?;
-            sources[*column] = Some(old.1[pick]);
+        let mut sources = vec![None; new_input.fields().len()];
+        for column in new_keys {
+            let is_source = |at: &usize| map.source(*column) == Some(old_keys[*at]) && !picks.contains(at);
+            let pick = (0..old_keys.len()).find(is_source).ok_or(OTHER_COLUMNS)?;
+            sources[*column] = Some(old_keys[pick]);
             picks.push(pick);
         }
 
         // A key that is read again with more digits would start a second group.
-        let map = carried(&ColumnMap::new(old.0.clone(), new.0.clone(), sources), old.0, new.0, false)?;
-        require(new.1.iter().all(|column| map.source(*column).is_some()), "the type of its key has changed")?;
-        Self::new(&map, &ascending(old.1), &ascending(new.1), picks)
+        let map = carried(&ColumnMap::new(old_input.clone(), new_input.clone(), sources), old_input, new_input, false)?;
+        require(new_keys.iter().all(|column| map.source(*column).is_some()), "the type of its key has changed")?;
+        Self::new(&map, &ascending(old_keys), &ascending(new_keys), picks)
     }
 
     /// For carried columns in the same positions.

@@ -22,10 +22,10 @@ impl DistinctCount {
     pub(super) fn conversion(&self, old: &Self, edit: &InputEdit) -> Verdict<(SetOrigin, Option<Recode>, Fit)> {
         let map = edit.inputs.first().ok_or("its input is unknown")?;
         let mut mapping =
-            Mapping::new((&old.aggregates, &old.plan.calls), (&self.aggregates, &self.plan.calls), map, NewCalls::CountFromNow)?;
+            Mapping::new(&old.aggregates, &old.plan.calls, &self.aggregates, &self.plan.calls, map, NewCalls::CountFromNow)?;
         let origin = mapping.distincts[self.set].take().filter(|origin| origin.set == old.set);
         let origin = origin.ok_or("it holds the distinct values of another column, or of another type")?;
-        let rekey = Recode::of_keys(map, (&old.plan.input, &old.columns()), (&self.plan.input, &self.columns()))?;
+        let rekey = Recode::of_keys(map, &old.plan.input, &old.columns(), &self.plan.input, &self.columns())?;
         let fit = if origin.lanes.contains(&None) {
             Fit::Partial("a new FILTER leaves out the values before this change".to_owned())
         } else if mapping.fit == Fit::Same && rekey.is_none() {

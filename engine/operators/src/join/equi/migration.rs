@@ -9,6 +9,7 @@ use crate::batch::DeltaBatch;
 use crate::error::Result;
 use crate::failures::Withheld;
 use crate::join::plan::{Alone, JoinKind, JoinPlan};
+use crate::join::side::HeadsLayout;
 use crate::state::edit::{Verdict, accepted, downcast_mut, require};
 use crate::state::redistribution::latest_time;
 use crate::state::reshape::{Reshape, filtered, is_exact_key};
@@ -76,7 +77,8 @@ impl StoredState for EquiJoin {
                         counts.matches = counts.matches.min(1);
                     }
                 }
-                side.put_converted((at, self.heads, self.packed.is_some()), (map, reshape), &rows, were_stamped, to.shard)
+                let layout = HeadsLayout { side: at, table: self.heads, packs: self.packed.is_some() };
+                side.put_converted(layout, map, reshape, &rows, were_stamped, to.shard)
             })?;
         }
 

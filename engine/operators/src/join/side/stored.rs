@@ -51,6 +51,16 @@ impl StoredRows {
     }
 }
 
+/// Where a side finds the heads of its keys.
+#[derive(Clone, Copy)]
+pub(in crate::join) struct HeadsLayout {
+    /// The side's index in a record of heads.
+    pub side: usize,
+    pub table: TableId,
+    /// Whether the join packs rows.
+    pub packs: bool,
+}
+
 impl Side {
     /// Calls `visit` with all rows of this side, which is side `at`.
     pub(in crate::join) fn scan(
@@ -115,12 +125,14 @@ impl Side {
     /// Stores rows of the side's predecessor, which had stamped them if `were_stamped`.
     pub(in crate::join) fn put_converted(
         &mut self,
-        (at, heads, packs): (usize, TableId, bool),
-        (map, reshape): (&ColumnMap, &Reshape),
+        layout: HeadsLayout,
+        map: &ColumnMap,
+        reshape: &Reshape,
         stored: &StoredRows,
         were_stamped: bool,
         shard: &mut Shard,
     ) -> Result<()> {
+        let HeadsLayout { side: at, table: heads, packs } = layout;
         let count = stored.counts.len();
         let batch = reshape.apply(&[stored.key_columns.as_slice(), &stored.value_columns].concat(), count)?;
         self.texts.encode(&batch, shard, &mut self.unstamped)?;

@@ -58,8 +58,10 @@ impl Evaluator {
             let calls_before = old.calls_of(calls_before);
             let calls = self.calls_of(calls);
             let mapping = Mapping::new(
-                (&before.slots.aggregates, &calls_before),
-                (&sliding.slots.aggregates, &calls),
+                &before.slots.aggregates,
+                &calls_before,
+                &sliding.slots.aggregates,
+                &calls,
                 &map,
                 NewCalls::CountFromNow,
             )?;

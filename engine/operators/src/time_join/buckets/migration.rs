@@ -51,7 +51,8 @@ impl Buckets {
     pub(in crate::time_join) fn take_over(
         &self,
         old: &Self,
-        (from, to): (&mut Shard, &mut Shard),
+        from: &mut Shard,
+        to: &mut Shard,
         mut rewrite: impl FnMut(Vec<&[u8]>, &mut Rows) -> Result<Option<Vec<bool>>>,
         mut moved: impl FnMut(&mut Shard, &mut Shard, Moved<'_>),
     ) -> Result<()> {

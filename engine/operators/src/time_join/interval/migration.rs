@@ -50,7 +50,8 @@ impl StoredState for IntervalJoin {
             let is_emitted = self.plan.emits_alone(side, false);
             self.stored[side].take_over(
                 &old.stored[side],
-                (&mut *from.shard, &mut *to.shard),
+                from.shard,
+                to.shard,
                 |rows, out| {
                     let rows = reshape.rewrite(rows, out)?;
                     edit.inputs[side].filter.as_ref().map(|filter| passing(filter, rows)).transpose()

@@ -49,7 +49,7 @@ impl Lull {
         (self.busy.load(Relaxed) > 0, self.reached_us.load(Relaxed))
     }
 
-    pub fn receive(&self, worker: usize, (is_busy, reached_us): Activity) {
+    pub fn receive(&self, worker: usize, is_busy: bool, reached_us: i64) {
         if is_busy {
             self.busy_peers().insert(worker);
         } else {
@@ -131,7 +131,7 @@ mod tests {
         assert_eq!([scan(&mut quiet, false), scan(&mut quiet, false)], [None, None], "another core has files");
         assert_eq!([scan(&mut other, false), scan(&mut quiet, false), scan(&mut quiet, false)], [None; 3], "so may a peer");
 
-        lull.receive(1, (false, 70));
+        lull.receive(1, false, 70);
         assert_eq!([scan(&mut quiet, false), scan(&mut quiet, true)], [None, None], "a file had arrived for it");
         assert_eq!([scan(&mut quiet, false), scan(&mut quiet, false), scan(&mut quiet, false)], [None, Some(70), None]);
     }

@@ -124,8 +124,8 @@ impl Mailbox {
     pub fn receive(&self, from: usize, message: &[u8], lull: &Lull) -> Result<()> {
         let message: Message = serde_json::from_slice(message)
             .map_err(|error| Diagnostic::new(Code::BadFrame, format!("invalid message about a watched folder: {error}")))?;
-        if let Some(activity) = message.activity {
-            lull.receive(from, activity);
+        if let Some((is_busy, reached_us)) = message.activity {
+            lull.receive(from, is_busy, reached_us);
         }
 
         let mut queues = self.queues();
