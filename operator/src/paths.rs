@@ -7,12 +7,12 @@ pub use tiderace_crds::quantity;
 pub use crate::cli::check;
 pub use crate::cluster::{count_requests, election, managed_fields, node_affinity, rbac, server_time, time_limit};
 pub use crate::controller::render::job_labels;
-pub use crate::server::{health, listener, metrics, webhook};
+pub use crate::server::{health, listener, webhook};
 pub use crate::workers::certificates;
 
 /// The command line of `tiderace-operator`.
 pub mod command {
-    pub use crate::cli::command::*;
+    pub use crate::args::*;
     pub use crate::cli::main_with_arguments;
 }
 
@@ -60,8 +60,8 @@ pub mod job_memory {
 
 /// Names and labels of a job's objects.
 pub mod names {
-    pub use crate::controller::render::names::*;
     pub use crate::legacy::{authority_secret, equal_revisions, revision, worker_spec};
+    pub use crate::model::names::*;
 }
 
 /// Deprecated: observations are internal.

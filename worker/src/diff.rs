@@ -9,12 +9,13 @@ use tiderace_engine::plan::{OperatorVerdict, PreviousJob, RestoreOptions, Restor
 use tiderace_engine::runtime::remote::{LocalCopy, is_remote};
 use tiderace_engine::runtime::restore::{Shape, StoredCheckpoint};
 
-use crate::cli::args::{CheckFormat, JobArgs};
-use crate::cli::exit::Exit;
-use crate::job::job_file::JobFile;
+use crate::args::restore::ConsentArgs;
+use crate::args::{CheckFormat, JobArgs};
+use crate::exit::Exit;
 use crate::job::planning::{self, Demand, Given};
-use crate::job::restore::{ConsentArgs, previous_job};
+use crate::job::restore::previous_job;
 use crate::job::{machine, plan_check};
+use crate::job_file::JobFile;
 use crate::output::console::Console;
 use crate::output::layout::printable;
 use crate::output::report::Located;

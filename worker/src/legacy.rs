@@ -7,10 +7,11 @@ use std::path::PathBuf;
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use tiderace_crds::{MemorySize, admin};
 
-use crate::cli::args::{
-    self, CheckArgs, CompletionArgs, ConnectorArgs, ErrorArgs, InspectArgs, JobArgs, ListArgs, LogFormat, ManArgs, PlanFormat,
+use crate::args::{
+    CheckArgs, CompletionArgs, ConnectorArgs, ErrorArgs, InspectArgs, JobArgs, ListArgs, LogFormat, ManArgs, PlanFormat,
     QueryArgs, SchemaArgs, TestArgs, TopArgs, memory,
 };
+use crate::cli;
 
 /// The command line. Its definition is the program's own; parsing keeps what [`Command`] can hold.
 #[derive(Debug)]
@@ -24,11 +25,11 @@ pub struct Cli {
 
 impl CommandFactory for Cli {
     fn command() -> clap::Command {
-        args::Cli::command()
+        cli::command::Cli::command()
     }
 
     fn command_for_update() -> clap::Command {
-        args::Cli::command_for_update()
+        cli::command::Cli::command_for_update()
     }
 }
 
@@ -46,11 +47,11 @@ impl FromArgMatches for Cli {
 
 impl Args for Cli {
     fn augment_args(command: clap::Command) -> clap::Command {
-        args::Cli::augment_args(command)
+        cli::command::Cli::augment_args(command)
     }
 
     fn augment_args_for_update(command: clap::Command) -> clap::Command {
-        args::Cli::augment_args_for_update(command)
+        cli::command::Cli::augment_args_for_update(command)
     }
 }
 

@@ -10,7 +10,7 @@ use tiderace_engine::runtime::remote::is_remote;
 use tiderace_engine::runtime::savepoint::SavepointSource;
 use tiderace_runner::first_error;
 
-use crate::cli::exit::Exit;
+use crate::exit::Exit;
 use crate::job::connectors;
 use crate::output::console::Console;
 use crate::savepoint::checkpoints_of;

@@ -8,10 +8,10 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomRe
 use kube::Client;
 use kube::api::{Api, DynamicObject, ListParams, PostParams};
 
-use crate::cli::command::CheckArgs;
+use crate::args::CheckArgs;
 use crate::cluster::rbac::{RIGHTS, Right, Scope};
 use crate::controller::context::resource;
-use crate::controller::render::names::API_VERSION;
+use crate::model::names::API_VERSION;
 
 /// The maximum age of the Lease's last renewal by the local clock, in seconds: twice its duration, to allow for clock skew.
 const LEASE_SECONDS_MAX: i64 = 30;

@@ -1,7 +1,6 @@
 //! The commands of `tiderace-operator`.
 
 pub mod check;
-pub mod command;
 pub mod run;
 
 use std::io::{Read, Write};
@@ -10,15 +9,16 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, bail};
 use tiderace_crds::v1alpha1::Manifest;
 
-use self::command::{Command, RenderArgs};
+use crate::args::{Command, RenderArgs};
 use crate::cluster::rbac;
 use crate::controller::render::job_labels::JobLabels;
-use crate::controller::render::{RENDERER_VERSION, Scale, TemplateInput, names};
+use crate::controller::render::{RENDERER_VERSION, Scale, TemplateInput};
+use crate::model::names;
 
 /// Runs the command line of `tiderace-operator`.
 #[must_use]
 pub fn main_with_arguments() -> ExitCode {
-    let (cli, defaults) = command::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    let (cli, defaults) = crate::args::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
     let result = match cli.command {
         Command::Run(args) => tokio::runtime::Builder::new_multi_thread()
             .enable_all()

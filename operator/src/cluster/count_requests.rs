@@ -10,7 +10,7 @@ use tower::{Layer, Service};
 
 use crate::cluster::server_time::ServerTime;
 use crate::cluster::time_limit::TimeLimit;
-use crate::server::metrics::Metrics;
+use crate::metrics::Metrics;
 
 /// A client whose requests are counted.
 pub fn client(config: Config, metrics: Metrics) -> Result<Client, kube::Error> {

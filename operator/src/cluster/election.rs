@@ -16,7 +16,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::api::{Api, ObjectMeta, PostParams};
 use tokio_util::sync::CancellationToken;
 
-use crate::controller::render::names;
+use crate::model::names;
 
 /// How long a Lease is valid after its last change.
 pub const LEASE_DURATION: Duration = Duration::from_secs(15);

@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
 use kube::runtime::events::{Event as Published, EventType, Recorder, Reporter};
 
-use crate::controller::decide::{Event, Job};
-use crate::controller::render::names::API_VERSION;
+use crate::model::names::API_VERSION;
+use crate::model::{Event, Job};
 
 /// The burst size of events per job.
 const BURST: f64 = 20.0;

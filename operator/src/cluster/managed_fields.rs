@@ -6,7 +6,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{FieldsV1, ManagedFieldsEntr
 use kube::core::ObjectMeta;
 use serde_json::{Map, Value};
 
-use crate::controller::render::names::FIELD_MANAGER;
+use crate::model::names::FIELD_MANAGER;
 
 /// The fields that this operator owns, by whatever kind of write.
 fn ours(metadata: &ObjectMeta) -> Value {

@@ -3,8 +3,8 @@
 use kube::api::DynamicObject;
 use kube::core::ObjectMeta;
 
-use crate::controller::decide::Reason;
-use crate::controller::render::names::{FIELD_MANAGER, JOB_LABEL, MANAGED_BY_LABEL, RENDERED_ANNOTATION, second_owner};
+use crate::model::Reason;
+use crate::model::names::{FIELD_MANAGER, JOB_LABEL, MANAGED_BY_LABEL, RENDERED_ANNOTATION, second_owner};
 
 /// Reports a conflict if `object` has another owner.
 pub fn foreign(object: &DynamicObject, uid: &str) -> Option<Reason> {

@@ -13,8 +13,9 @@ use crate::controller::decide::{
 };
 use crate::controller::execute::{ExecuteError, at, gone, only};
 use crate::controller::observe::Observation;
-use crate::controller::render::{Scale, names};
-use crate::snapshots::{self, Pin, Trigger, Wanted};
+use crate::controller::render::Scale;
+use crate::controller::snapshots::{self, Pin, Trigger, Wanted};
+use crate::model::names;
 
 impl Context {
     /// Reads the facts of a change. A job that is not changing, and has no automatic snapshots, costs no call.

@@ -17,7 +17,7 @@ use crate::cluster::permits::Permits;
 use crate::cluster::server_time::ServerTime;
 use crate::controller::autoscale::Monitor;
 use crate::controller::cache::{JobCache, JobKey};
-use crate::server::metrics::Metrics;
+use crate::metrics::Metrics;
 use crate::workers::backoff::WorkerBackoff;
 use crate::workers::certificates::{self, CertificateError, Contents, Issued, Lifetimes};
 use crate::workers::client::WorkerApi;
@@ -59,7 +59,7 @@ pub struct Context {
     pub options: Options,
     /// The client for workers and planners, in its released form. See [`Self::worker_api`].
     #[allow(deprecated, reason = "a released field")]
-    pub workers: Arc<dyn crate::legacy::Workers>,
+    pub workers: Arc<dyn crate::workers::legacy::Workers>,
     /// Publishes Events.
     pub teller: EventRecorder,
     /// Prometheus metrics.
@@ -157,7 +157,7 @@ impl Context {
     #[must_use]
     #[allow(deprecated, reason = "a released field")]
     pub fn worker_api(&self) -> &dyn WorkerApi {
-        crate::legacy::as_api(&self.workers)
+        crate::workers::legacy::as_api(&self.workers)
     }
 
     pub(crate) fn events(&self) -> &EventRecorder {

@@ -9,11 +9,12 @@ use tiderace_crds::v1alpha1::{OperationKind, OrderStage, OutcomeKind, Phase, Ste
 
 use crate::controller::cache::{JobKey, StoredStatus};
 use crate::controller::context::Context;
-use crate::controller::decide::{Job, Reason, SNAPSHOT_FAILING, STATE_DROPPED, UNDER_REPLICATED, WORKER_MISSING};
+use crate::controller::decide::{Job, Reason, UNDER_REPLICATED, WORKER_MISSING};
 use crate::controller::execute::{ExecuteError, at};
 use crate::controller::render::RENDERER_VERSION;
-use crate::controller::render::names;
-use crate::controller::render::names::{FIELD_MANAGER, STATUS_MANAGER};
+use crate::model::conditions::{SNAPSHOT_FAILING, STATE_DROPPED};
+use crate::model::names;
+use crate::model::names::{FIELD_MANAGER, STATUS_MANAGER};
 
 /// The types of conditions that this operator writes.
 const CONDITIONS: [&str; 14] = [

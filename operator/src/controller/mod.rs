@@ -14,5 +14,6 @@ pub mod reconcile;
 pub mod render;
 pub mod revisions;
 mod serving;
+pub(crate) mod snapshots;
 pub mod validation;
 pub mod watches;

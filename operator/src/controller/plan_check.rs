@@ -16,9 +16,9 @@ use crate::controller::execute::{ExecuteError, at, gone, only, uid_of};
 use crate::controller::observe::pod_facts;
 use crate::controller::observe::{EVENTS_AFTER_SECONDS, Observation};
 use crate::controller::preflight::Room;
-use crate::controller::render::names;
-use crate::controller::render::names::{FIELD_MANAGER, JOB_LABEL};
 use crate::controller::render::{CHECK_SIZES, CheckSize, module_mounts};
+use crate::model::names;
+use crate::model::names::{FIELD_MANAGER, JOB_LABEL};
 
 /// How long a small check pod waits for a node, as an autoscaler may add one.
 const ROOM_WAIT: SignedDuration = SignedDuration::from_secs(20);

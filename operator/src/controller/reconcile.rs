@@ -23,8 +23,8 @@ use crate::controller::context::Context;
 use crate::controller::decide::{Action, Decision, EARLY, Event, Job, POLL_EARLY_MS, Target, Worker, after, decide, is_true};
 use crate::controller::execute::ExecuteError;
 use crate::controller::job_status::{apply_status, read_status, unknown_part, write_conditions};
-use crate::controller::render::names;
-use crate::controller::render::names::FINALIZER;
+use crate::model::names;
+use crate::model::names::FINALIZER;
 use crate::workers::client::{CallError, Progress, progress_of};
 
 /// The longest wait after a pass that failed.

@@ -13,7 +13,7 @@ use crate::controller::decide::Job;
 use crate::controller::execute::{ExecuteError, at, gone, only, uid_of};
 use crate::controller::observe::Observation;
 use crate::controller::render::TemplateInput;
-use crate::controller::render::names::{self, JOB_LABEL};
+use crate::model::names::{self, JOB_LABEL};
 
 /// How many unused revisions keep their ConfigMaps.
 const REVISIONS_KEPT: usize = 3;

@@ -19,7 +19,7 @@ use crate::controller::decide::{Job, Reason};
 use crate::controller::execute::{ExecuteError, at, gone, only, uid_of};
 use crate::controller::observe::{both, contents};
 use crate::controller::render::TemplateInput;
-use crate::controller::render::names::{self, RENDERED_ANNOTATION};
+use crate::model::names::{self, RENDERED_ANNOTATION};
 use crate::workers::certificates::{self, CA_CERTIFICATE, CERTIFICATE, Contents, KEY};
 
 const PASSWORD_BYTES_MAX: usize = 1024;

@@ -2,7 +2,7 @@
 
 use tiderace_crds::v1alpha1::StreamingJobSpec;
 
-use crate::snapshots::check_schedule;
+use crate::controller::snapshots::check_schedule;
 
 /// Why `spec` can't run, and what to change; `None` if it is valid. `tiderace check` applies the same rules, except the schedule's.
 pub(crate) fn invalid(spec: &StreamingJobSpec) -> Option<String> {

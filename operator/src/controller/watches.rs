@@ -31,7 +31,7 @@ use crate::controller::cache::JobKey;
 use crate::controller::context::{Context, resource};
 use crate::controller::reconcile::{ReconcileError, after_error, reconcile_job};
 use crate::controller::render::job_labels::is_inherited;
-use crate::controller::render::names::{API_VERSION, CHECK_LABEL, FIELD_MANAGER, JOB_LABEL, MANAGED_BY_LABEL};
+use crate::model::names::{API_VERSION, CHECK_LABEL, FIELD_MANAGER, JOB_LABEL, MANAGED_BY_LABEL};
 
 /// How often to check whether a missing optional kind has been installed.
 const MISSING_KIND_RETRY: Duration = Duration::from_secs(60);

@@ -12,7 +12,7 @@ use kube::api::DynamicObject;
 use serde_json::Value;
 use tiderace_crds::{StreamingJobSpec, StreamingJobStatus, mirror, v1alpha1};
 
-use super::{Check, Decision, Job, Observed, TemplateInput, Workers};
+use super::{Check, Decision, Job, Observed, TemplateInput};
 use crate::cluster::election::Leadership;
 use crate::cluster::events::EventRecorder;
 use crate::cluster::server_time::ServerTime;
@@ -23,9 +23,10 @@ use crate::controller::execute::ExecuteError;
 use crate::controller::job_status::read_status;
 use crate::controller::observe::Observation;
 use crate::controller::render::job_labels::JobLabels;
-use crate::server::metrics::Metrics;
+use crate::metrics::Metrics;
 use crate::workers::certificates::Contents;
 use crate::workers::client::Target;
+use crate::workers::legacy::Workers;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthPoll {

@@ -5,12 +5,12 @@
 mod context;
 mod facts;
 mod render;
-mod workers;
 
 pub use context::*;
 pub use facts::*;
 pub use render::*;
-pub use workers::*;
+
+pub use crate::workers::legacy::Workers;
 
 pub type Happening = crate::controller::decide::Event;
 pub type Trouble = crate::controller::decide::Reason;

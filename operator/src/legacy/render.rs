@@ -6,7 +6,8 @@ use serde_json::Value;
 use tiderace_crds::{DesiredState, JobSpec, StreamingJobSpec};
 
 use crate::controller::render::job_labels::JobLabels;
-use crate::controller::render::{self as new, CheckSize, RenderError, Scale, names};
+use crate::controller::render::{self as new, CheckSize, RenderError, Scale};
+use crate::model::names;
 
 /// Declares [`TemplateInput`], whose methods convert its spec and call those of today's type.
 macro_rules! template_input {

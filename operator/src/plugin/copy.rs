@@ -10,7 +10,7 @@ use tiderace_crds::admin::WORK_DIRECTORY;
 use super::cli::CopyArgs;
 use super::format::bytes;
 use super::{Outcome, Session};
-use crate::controller::render::names::{self, WORKER_CONTAINER};
+use crate::model::names::{self, WORKER_CONTAINER};
 
 /// Runs the command. The destination appears only once it is complete.
 pub(crate) fn run(session: &Session, arguments: &CopyArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {

@@ -17,8 +17,8 @@ use crate::controller::autoscale;
 use crate::controller::decide::Job;
 use crate::controller::decide::state_owner;
 use crate::controller::reconcile::job_of;
-use crate::controller::render::names;
 use crate::controller::revisions;
+use crate::model::names;
 
 /// The newest checkpoint format of an image that reports none.
 const RELEASED_FORMAT: u32 = 2;

@@ -12,7 +12,7 @@ use serde_json::{Map, Value};
 use super::cli::LogsArgs;
 use super::status::pods;
 use super::{Outcome, Session, explain_error};
-use crate::controller::render::names::WORKER_CONTAINER;
+use crate::model::names::WORKER_CONTAINER;
 
 /// How long `--follow` waits for a worker to start, and how often it polls.
 const WORKER_WAIT: Duration = Duration::from_secs(30);

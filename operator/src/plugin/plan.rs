@@ -17,7 +17,7 @@ use tiderace_crds::v1alpha1::{Manifest, StreamingJob};
 use super::cli::{CheckArgs, ExplainArgs, PlanningArgs};
 use super::status::jobs;
 use super::{Outcome, Session, explain_error};
-use crate::controller::render::names;
+use crate::model::names;
 
 /// How often the pod is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);

@@ -17,7 +17,7 @@ use super::archive::Archive;
 use super::cli::ReportArgs;
 use super::{Outcome, Session, explain_error, redact, scrape};
 use crate::controller::context::resource;
-use crate::controller::render::names;
+use crate::model::names;
 
 /// Labels that the chart gives to the operator's pods.
 const OPERATOR: &str = "app.kubernetes.io/name=tiderace,app.kubernetes.io/component=operator";

@@ -12,7 +12,7 @@ use super::cli::{SnapshotArgs, SnapshotListArgs};
 use super::format::{age, bytes, table};
 use super::status::one_line;
 use super::{Outcome, Session, explain_error};
-use crate::snapshots::{Trigger, message_of, phase_of, trigger_of};
+use crate::controller::snapshots::{Trigger, message_of, phase_of, trigger_of};
 
 /// Takes a snapshot.
 pub(crate) async fn create(session: &Session, arguments: &SnapshotArgs, out: &mut dyn Write) -> anyhow::Result<Outcome> {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::mock::{self, Call, Calls, job, list, object};
 use super::tests::{cluster, command};
 use super::{Outcome, Session};
-use crate::controller::render::names;
+use crate::model::names;
 
 fn spec(sql: &str) -> Value {
     json!({"sql": {"inline": sql}, "storage": {"size": "1Gi"}})

@@ -14,7 +14,7 @@ use super::cli::StatusArgs;
 use super::format::{age, bytes, count, seconds, short, table};
 use super::scrape::{self, Page};
 use super::{Outcome, Session, explain_error};
-use crate::controller::render::names;
+use crate::model::names;
 
 /// How often `--watch` refreshes.
 const WATCH: Duration = Duration::from_secs(2);

@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
 
-use crate::server::metrics::Metrics;
+use crate::metrics::Metrics;
 
 /// The state that the probes report.
 #[derive(Clone)]

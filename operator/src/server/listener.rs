@@ -18,7 +18,7 @@ use tiderace_telemetry::listener::{self, Observer};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-use crate::server::metrics::Metrics;
+use crate::metrics::Metrics;
 
 /// Limits on the clients of a port.
 #[derive(Clone, Copy, Debug)]

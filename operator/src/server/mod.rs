@@ -1,6 +1,5 @@
-//! What the operator serves: probes, metrics and the admission webhook.
+//! What the operator serves: probes with metrics, and the admission webhook.
 
 pub mod health;
 pub mod listener;
-pub mod metrics;
 pub mod webhook;

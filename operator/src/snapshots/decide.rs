@@ -15,9 +15,11 @@ use tiderace_crds::admin::snapshots::{SnapshotReply, SnapshotState};
 use tiderace_crds::v1alpha1::{DeletionPolicy, SnapshotPhase, SnapshotSource, StreamingSnapshot, StreamingSnapshotStatus};
 
 use super::location::{self, Location};
-use super::object::{Trigger, id_of, is_of, phase_of, pin_of, trigger_of};
-use crate::controller::decide::{WantedCondition, find, problems_text, transition};
-use crate::controller::render::names::FINALIZER;
+use crate::controller::decide::problems_text;
+use crate::controller::snapshots::helpers::Helper;
+use crate::controller::snapshots::object::{self, Trigger, id_of, is_of, phase_of, pin_of, trigger_of};
+use crate::model::conditions::{Wanted as WantedCondition, find, transition};
+use crate::model::names::FINALIZER;
 
 /// The shortest and the longest wait between polls. In between it is a tenth of the time waited so far.
 const POLL: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
@@ -52,16 +54,6 @@ pub(super) enum Answer {
     /// Asking again may help.
     Unavailable(String),
     Refused(String),
-}
-
-/// How a Job that copies or deletes a snapshot stands.
-#[derive(Clone, Debug)]
-pub(super) enum Helper {
-    /// With what keeps it from running, if known.
-    Running(Option<String>),
-    /// With its termination message.
-    Succeeded(String),
-    Failed(String),
 }
 
 /// What a pass knows. The optional results are filled in by the steps that produce them.
@@ -275,7 +267,7 @@ impl Decider<'_> {
 
     fn delete(self, deleted_at: Timestamp) -> Step {
         let waited = self.now.duration_since(deleted_at);
-        let is_expired = self.snapshot.annotations().contains_key(super::object::EXPIRED_ANNOTATION);
+        let is_expired = self.snapshot.annotations().contains_key(object::EXPIRED_ANNOTATION);
         let is_kept = self.snapshot.spec.deletion_policy == Some(DeletionPolicy::Retain) && !is_expired
             || self.snapshot.finalizers().iter().any(|finalizer| finalizer == "orphan");
         if let Some(job) = &self.facts.restorer {

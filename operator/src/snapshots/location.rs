@@ -5,7 +5,7 @@ use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 use tiderace_crds::v1alpha1::{SnapshotPhase, StreamingSnapshot, StreamingSnapshotStatus};
 
-use super::object::phase_of;
+use crate::controller::snapshots::object::phase_of;
 
 /// Holds a [`Location`] as JSON.
 pub(super) const ANNOTATION: &str = "tiderace.dev/location";

@@ -13,17 +13,18 @@ use serde_json::json;
 use tiderace_crds::admin::snapshots::SnapshotRequest;
 use tiderace_crds::v1alpha1::{Manifest, Phase, SnapshotPhase, StreamingJobStatus, StreamingSnapshot, StreamingSnapshotStatus};
 
-use super::decide::{Answer, Facts, Helper, JobFacts, Step, decide};
-use super::helpers::{self, ensure, ensure_leading};
-use super::jobs::{read_job, restorer};
-use super::object::{self, KIND, has_ended, is_of, message_of, phase_of, pin_name_of, pin_of};
-use super::{location, render};
+use super::decide::{Answer, Facts, JobFacts, Step, decide};
+use super::location;
 use crate::controller::context::Context;
 use crate::controller::decide::Job;
 use crate::controller::execute::{ExecuteError, at};
 use crate::controller::observe::pod_facts;
 use crate::controller::reconcile::{ReconcileError, job_of};
-use crate::controller::render::names::{self, API_VERSION, FIELD_MANAGER, FINALIZER, JOB_LABEL, STATUS_MANAGER};
+use crate::controller::snapshots::helpers::{self, Helper, ensure, ensure_leading};
+use crate::controller::snapshots::jobs::{read_job, restorer};
+use crate::controller::snapshots::object::{self, KIND, has_ended, is_of, message_of, phase_of, pin_name_of, pin_of};
+use crate::controller::snapshots::render;
+use crate::model::names::{self, API_VERSION, FIELD_MANAGER, FINALIZER, JOB_LABEL, STATUS_MANAGER};
 use crate::workers::certificates::{self, HelperRole};
 use crate::workers::client::{CallError, SnapshotCall, Target};
 

@@ -5,9 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::DateTime;
-use croner::Cron;
-use croner::parser::{CronParser, Seconds, Year};
 use jiff::Timestamp;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, DynamicObject, Patch, PatchParams, Preconditions};
@@ -15,14 +12,14 @@ use kube::runtime::controller::Action;
 use serde_json::json;
 use tiderace_crds::v1alpha1::{DeletionPolicy, Phase, SnapshotPhase, StreamingSnapshot};
 
-use super::helpers::ensure_leading;
-use super::jobs::{create, restorer};
-
-use super::object::{self, Trigger, created_at, has_ended, id_of, phase_of, pin_of, trigger_of};
 use crate::controller::context::Context;
 use crate::controller::execute::{ExecuteError, at, gone};
 use crate::controller::reconcile::{ReconcileError, job_of};
-use crate::controller::render::names::API_VERSION;
+use crate::controller::snapshots::cron::Schedule;
+use crate::controller::snapshots::helpers::ensure_leading;
+use crate::controller::snapshots::jobs::{create, restorer};
+use crate::controller::snapshots::object::{self, Trigger, created_at, has_ended, id_of, phase_of, pin_of, trigger_of};
+use crate::model::names::API_VERSION;
 
 /// How many complete snapshots of each trigger are kept, unless the job sets `snapshots.keep`.
 const KEEP_DEFAULT: u32 = 3;
@@ -32,38 +29,6 @@ const FAILED_KEPT: usize = 2;
 const RETRY: Duration = Duration::from_secs(30);
 /// The longest wait of a job with a schedule or a maximum age.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
-
-/// A cron expression with five fields, in UTC.
-struct Schedule(Cron);
-
-impl Schedule {
-    fn parse(text: &str) -> Result<Self, String> {
-        let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
-        parser.parse(text).map(Self).map_err(|error| error.to_string())
-    }
-
-    /// The last time at or before `now`, and the first after it.
-    fn around(&self, now: Timestamp) -> (Option<Timestamp>, Option<Timestamp>) {
-        let Some(now) = DateTime::from_timestamp(now.as_second(), 0) else { return (None, None) };
-        let convert = |time: DateTime<chrono::Utc>| Timestamp::from_second(time.timestamp()).ok();
-        (
-            self.0.find_previous_occurrence(&now, true).ok().and_then(convert),
-            self.0.find_next_occurrence(&now, false).ok().and_then(convert),
-        )
-    }
-}
-
-/// Checks `spec.snapshots.schedule`.
-pub(crate) fn check_schedule(text: &str) -> Result<(), String> {
-    let invalid = |why: &str| format!("invalid schedule '{text}': {why}; expected five cron fields, such as '0 3 * * *'");
-    let schedule = Schedule::parse(text).map_err(|error| invalid(&error))?;
-    schedule.around(Timestamp::UNIX_EPOCH).1.map(drop).ok_or_else(|| invalid("it matches no date"))
-}
-
-/// The last time at or before `now` at which a snapshot was due.
-pub(super) fn last_due(schedule: &str, now: Timestamp) -> Option<Timestamp> {
-    Schedule::parse(schedule).ok()?.around(now).0
-}
 
 /// Whether the snapshot that was due at `due` is still to be taken. Of several missed ones, only the last is.
 fn is_owed(due: Timestamp, job_created_at: Timestamp, snapshots: &[StreamingSnapshot]) -> bool {
@@ -180,18 +145,6 @@ mod tests {
             "spec": {"jobRef": {"name": "orders"}}, "status": {"phase": phase},
         }))
         .unwrap()
-    }
-
-    #[test]
-    fn schedules_are_those_of_cron() {
-        // A Saturday; day 0 is Sunday.
-        let around = |text: &str| Schedule::parse(text).unwrap().around(at("2026-11-21T12:00:30Z"));
-        assert_eq!(around("0 3 * * 0"), (Some(at("2026-11-15T03:00:00Z")), Some(at("2026-11-22T03:00:00Z"))));
-        assert_eq!(around("@hourly"), (Some(at("2026-11-21T12:00:00Z")), Some(at("2026-11-21T13:00:00Z"))));
-        assert_eq!(check_schedule("*/15 * * * *"), Ok(()));
-        for invalid in ["", "often", "* * * * * *", "61 * * * *", "0 0 30 2 *"] {
-            assert!(check_schedule(invalid).is_err(), "{invalid}");
-        }
     }
 
     #[test]

@@ -13,12 +13,12 @@ use kube::{Client, ResourceExt};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::object::{KIND, TRIGGER_LABEL};
 use super::{reconcile_schedule, reconcile_snapshot};
 use crate::controller::context::{Context, resource};
 use crate::controller::reconcile::ReconcileError;
-use crate::controller::render::names::{API_VERSION, JOB_LABEL};
+use crate::controller::snapshots::object::{KIND, TRIGGER_LABEL};
 use crate::controller::watches::{dynamic_api, paged, watch_backoff, without_errors};
+use crate::model::names::{API_VERSION, JOB_LABEL};
 
 /// How many passes of each controller run concurrently.
 const CONCURRENCY: u16 = 4;

@@ -23,7 +23,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::pem::Pem;
 
-use crate::controller::render::names;
+use crate::model::names;
 
 /// How long certificates live, seconds.
 #[derive(Clone, Copy, Debug)]

@@ -3,3 +3,4 @@
 pub mod backoff;
 pub mod certificates;
 pub mod client;
+pub(crate) mod legacy;

@@ -9,7 +9,8 @@ use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::format::encoding::text_of;
 use toml_edit::{DocumentMut, Value};
 
-use super::args::{Cli, Command, ServeArgs};
+use super::command::{Cli, Command};
+use crate::args::ServeArgs;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 

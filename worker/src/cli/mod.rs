@@ -1,10 +1,8 @@
 //! The entry point: parses the arguments, dispatches the command and writes its output.
 
-pub(crate) mod args;
+pub(crate) mod command;
 mod config_file;
-pub mod exit;
 mod help;
-pub(crate) mod serving;
 
 use std::io::{self, IsTerminal};
 use std::path::Path;
@@ -15,11 +13,12 @@ use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::plan::{ExplainFormat, JobPlan};
 use tiderace_engine::runtime::graph::Role;
 
-use self::args::{CheckCommand, CheckFormat, Cli, Command, ExplainArgs, InspectSubject, JobArgs, LogFormat, PlanFormat};
-use self::exit::{Exit, Outcome};
-use crate::job::job_file::JobFile;
+use self::command::{Cli, Command, InspectSubject};
+use crate::args::{self, CheckCommand, CheckFormat, ExplainArgs, JobArgs, LogFormat, PlanFormat};
+use crate::exit::{Exit, Outcome};
 use crate::job::planning::{self, Demand, Given};
 use crate::job::{checkpoints, machine, plan_check, slots};
+use crate::job_file::JobFile;
 use crate::output::console::Console;
 use crate::output::layout::printable;
 use crate::output::plan_picture;

@@ -16,8 +16,8 @@ use tiderace_storage::inspect::{
 };
 use tiderace_storage::{FileDevice, Log, ReadOnlyDevice, RepairPolicy, RepairReport, Wal};
 
-use crate::cli::args::{InspectArgs, InspectKind, RepairKind};
-use crate::cli::exit::Exit;
+use crate::args::{InspectArgs, InspectKind, RepairKind};
+use crate::exit::Exit;
 use crate::output::console::Console;
 use crate::output::text_table::TextTable;
 use crate::serve::volume::exceptions;

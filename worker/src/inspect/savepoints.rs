@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::json;
 use tiderace_engine::runtime::savepoint::list_savepoints;
 
-use crate::cli::exit::Exit;
+use crate::exit::Exit;
 use crate::output::console::Console;
 use crate::output::progress::{bytes, timestamp};
 use crate::output::text_table::TextTable;

@@ -12,13 +12,13 @@ use tiderace_engine::runtime::graph::Role;
 use tiderace_engine::runtime::restore::{Scratch, StoredCheckpoint, StoredNode};
 
 use super::stored_rows::StoredRows;
-use crate::cli::args::{self, JobArgs, RowsShown};
-use crate::cli::exit::Exit;
+use crate::args::{self, JobArgs, RowsShown};
 use crate::diff::{open_stored, shape_json};
-use crate::job::job_file::JobFile;
+use crate::exit::Exit;
 use crate::job::machine;
 use crate::job::planning::{self, Given};
 use crate::job::restore::previous_job;
+use crate::job_file::JobFile;
 use crate::output::console::Console;
 use crate::output::progress::{bytes, counted, grouped, timestamp};
 use crate::output::text_table::{TextTable, shown};

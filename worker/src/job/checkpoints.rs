@@ -8,7 +8,7 @@ use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::graph::{NodeSpec, Role};
 use tiderace_engine::runtime::remote::is_remote;
 
-use crate::job::job_file::JobFile;
+use crate::job_file::JobFile;
 
 /// The checkpoint directory of a job that names none, relative to the working directory.
 pub(crate) const DIRECTORY_DEFAULT: &str = "checkpoints";

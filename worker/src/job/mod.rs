@@ -3,11 +3,10 @@
 pub(crate) mod checkpoints;
 pub(crate) mod connectors;
 pub(crate) mod counters;
-pub mod job_file;
+pub(crate) mod ingest;
 pub mod machine;
 pub(crate) mod plan_check;
 pub(crate) mod planning;
-pub(crate) mod pod_folders;
 pub(crate) mod pod_memory;
 pub(crate) mod restore;
 pub(crate) mod secret_files;

@@ -12,12 +12,12 @@ use tiderace_engine::runtime::graph::{NodeSpec, Role};
 use tiderace_engine::runtime::remote::{self, is_remote};
 use tiderace_runner::order::changes::cut_to;
 
-use crate::cli::args::CheckCommand;
-use crate::job::job_file::{JobFile, SourceText};
+use crate::args::CheckCommand;
+use crate::job::ingest;
 use crate::job::planning::{self, Given};
 use crate::job::state_diff::{self, Previous};
 use crate::job::{checkpoints, pod_memory};
-use crate::serving::ingest;
+use crate::job_file::{JobFile, SourceText};
 
 /// The maximum number of errors in a reply.
 pub(crate) const PROBLEMS_MAX: usize = 50;

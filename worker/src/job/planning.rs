@@ -10,9 +10,9 @@ use tiderace_engine::runtime::{RunOptions, StoredJobs};
 use tiderace_protocol::WORKERS_MAX;
 pub(crate) use tiderace_runner::first_error;
 
-use crate::cli::args::JobArgs;
-use crate::job::job_file::JobFile;
+use crate::args::JobArgs;
 use crate::job::secret_files;
+use crate::job_file::JobFile;
 
 /// The number of cores of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -198,7 +198,7 @@ fn is_bounded(graph: &Graph) -> bool {
 mod tests {
     #![allow(clippy::unwrap_used, reason = "tests")]
     use super::*;
-    use crate::job::job_file::SourceText;
+    use crate::job_file::SourceText;
 
     fn manifest(cores: u16, max_parallelism: u32) -> JobFile {
         let text = format!(

@@ -5,7 +5,7 @@ use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::{CoreProgress, RunOptions};
 
-use crate::job::job_file::JobFile;
+use crate::job_file::JobFile;
 use crate::output::progress::bytes;
 
 /// The percentage of memory available to state; the rest is for in-flight rows, sources and sinks.

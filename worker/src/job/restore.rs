@@ -1,74 +1,22 @@
-//! The flags of `run` that choose a job's stored state, and what it tells about that state.
+//! Chooses the stored state that `run` starts from, and tells about that state.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
-use clap::Args;
-use tiderace_engine::error::{Code, Diagnostic, Diagnostics};
+use tiderace_engine::error::{Diagnostic, Diagnostics};
 use tiderace_engine::plan::{JobPlan, OperatorVerdict, Planner, PreviousJob, Verdict};
 use tiderace_engine::runtime::remote::WorkingDirectory;
 use tiderace_engine::runtime::restore::{Prepared, StoredCheckpoint, Target};
-use tiderace_engine::runtime::savepoint::{RestoreMode, Savepoint};
+use tiderace_engine::runtime::savepoint::Savepoint;
 use tiderace_runner::{Restore, StatePolicy};
 
-use super::job_file::JobFile;
 use super::planning::{self, Given};
+use crate::args::restore::RestoreArgs;
+use crate::job_file::JobFile;
 use crate::output::console::Console;
 
 /// A preparation that takes longer than this reports its steps.
 const QUIET_TIME: Duration = Duration::from_secs(2);
-
-/// What the user tells about an edit.
-#[derive(Args, Clone, Debug, Default)]
-pub(crate) struct ConsentArgs {
-    /// Start even if the edit drops state or leaves results incomplete; optionally only for these operators, as `diff` names them
-    #[arg(long, value_name = "OPERATORS", num_args = 0.., value_delimiter = ',', require_equals = true)]
-    pub allow_dropped_state: Option<Vec<String>>,
-
-    /// The job before the edit, if its checkpoint is from a release that did not record the SQL
-    #[arg(long, value_name = "JOB")]
-    pub previous: Option<PathBuf>,
-}
-
-/// Where a job's state comes from.
-#[derive(Args, Clone, Debug, Default)]
-#[command(next_help_heading = "Edits and savepoints")]
-pub(crate) struct RestoreArgs {
-    #[command(flatten)]
-    pub consent: ConsentArgs,
-
-    /// Start from a savepoint, in a folder or at s3://bucket/prefix. The job must have published nothing since
-    #[arg(long, value_name = "SAVEPOINT")]
-    pub restore_from: Option<PathBuf>,
-
-    /// With --restore-from: go back to the savepoint, and write the output since then again
-    #[arg(long, requires = "restore_from", conflicts_with = "fork")]
-    pub rewind: bool,
-
-    /// With --restore-from: run beside the original job, with another checkpoint directory and other sinks
-    #[arg(long, requires = "restore_from")]
-    pub fork: bool,
-}
-
-impl RestoreArgs {
-    fn mode(&self) -> RestoreMode {
-        match (self.rewind, self.fork) {
-            (true, _) => RestoreMode::Rewind,
-            (_, true) => RestoreMode::Fork,
-            _ => RestoreMode::Continue,
-        }
-    }
-
-    /// Refuses flags that would have no effect on a job without a checkpoint directory.
-    pub fn check_unused(&self) -> Result<(), Diagnostic> {
-        let flag = match (&self.restore_from, &self.consent.previous) {
-            (Some(_), _) => "--restore-from",
-            (_, Some(_)) => "--previous",
-            _ => return Ok(()),
-        };
-        Err(Diagnostic::new(Code::InvalidConfig, format!("{flag} needs a checkpoint directory")).hint("add --checkpoint-dir DIR"))
-    }
-}
 
 /// The job that is to start.
 pub(crate) struct Starting<'a> {

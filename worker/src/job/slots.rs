@@ -8,8 +8,8 @@ use tiderace_engine::runtime::graph::Graph;
 use tiderace_engine::runtime::remote::{LocalCopy, is_remote};
 use tiderace_engine::runtime::restore::StoredCheckpoint;
 
-use crate::cli::args::JobArgs;
-use crate::cli::exit::Exit;
+use crate::args::JobArgs;
+use crate::exit::Exit;
 use crate::job::planning::{self, Given};
 use crate::output::console::Console;
 use crate::output::report::Located;

@@ -9,9 +9,9 @@ use tiderace_engine::plan::{JobPlan, PlanVersion, PreviousJob, Verdict};
 use tiderace_engine::runtime::graph::Role;
 use tiderace_runner::order::changes::{ALL_OPERATORS, change, changes, outcome};
 
-use super::job_file::JobFile;
 use super::planning::{self, Given};
 use super::{checkpoints, plan_check};
+use crate::job_file::JobFile;
 
 /// The revision that wrote a job's state.
 #[derive(Clone, Debug)]

@@ -16,8 +16,8 @@ use tiderace_engine::runtime::graph::{NodeSpec, Role};
 use tiderace_engine::sql;
 
 use super::stand_in::StandIn;
-use crate::job::job_file::JobFile;
 use crate::job::planning::{self, Given};
+use crate::job_file::JobFile;
 use crate::output::report::Located;
 
 /// The placeholder for variables that only a connector needs. It is valid as a path, a number or a name.

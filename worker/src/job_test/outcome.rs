@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::builder::styling::{AnsiColor, Style};
 use serde_json::json;
 
-use crate::cli::args::LogFormat;
+use crate::args::LogFormat;
 use crate::output::progress::counted;
 
 /// One case.

@@ -5,9 +5,9 @@ use std::io::{self, IsTerminal, Write};
 use tiderace_engine::error::{Class, Code, Diagnostic, Diagnostics};
 
 use super::report::{self, Located, Style};
-use crate::cli::args::{JobArgs, LogFormat};
-use crate::cli::exit::Exit;
-use crate::job::job_file::{JobFile, SourceText};
+use crate::args::{JobArgs, LogFormat};
+use crate::exit::Exit;
+use crate::job_file::{JobFile, SourceText};
 
 /// Where a command writes.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use tiderace_engine::error::Code;
 use tiderace_engine::operators::LastRejected;
 use tiderace_engine::runtime::{JobProgress, NodeProgress};
 
-use crate::cli::args::LogFormat;
+use crate::args::LogFormat;
 use crate::output::progress::grouped;
 
 /// The nodes that dropped more rows than they kept; never empty.

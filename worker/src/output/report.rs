@@ -10,8 +10,8 @@ use tiderace_engine::error::{Diagnostic, Diagnostics};
 
 use super::excerpt::Excerpt;
 use super::layout::{printable, truncate};
-use crate::cli::args::LogFormat;
-use crate::job::job_file::{JobFile, SourceText};
+use crate::args::LogFormat;
+use crate::job_file::{JobFile, SourceText};
 
 /// The most errors that are shown; the rest is counted.
 pub const ERRORS_SHOWN_MAX: usize = 50;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tiderace_engine::error::Code;
 
-use crate::cli::args::LogFormat;
+use crate::args::LogFormat;
 use crate::output::progress::{bytes, duration, grouped, short_count};
 
 /// The totals of a job that has ended.

@@ -10,7 +10,7 @@ use tiderace_engine::functions::with_interval_texts;
 use tiderace_engine::plan::batch::Answer;
 use tiderace_engine::time::Zone;
 
-use crate::cli::args::RowsShown;
+use crate::args::RowsShown;
 use crate::output::layout::Layout;
 use crate::output::progress::{counted, grouped};
 use crate::output::result_table::{formatters, to_local_time};

@@ -22,7 +22,7 @@ impl Interrupt {
     /// Handles SIGINT and SIGTERM from now on. `signals_max` is the number of signals a query gets before the process exits.
     pub fn listen(signals_max: u8) -> Self {
         let interrupt = Self::default();
-        let Some(signals) = crate::run::listen() else { return interrupt };
+        let Some(signals) = crate::signals::listen() else { return interrupt };
 
         let shared = interrupt.0.clone();
         let wait = move || {

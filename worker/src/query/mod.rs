@@ -27,9 +27,9 @@ use self::grid::Screen;
 use self::interrupt::Interrupt;
 use self::stdin::Input;
 use self::target::Target;
-use crate::cli::args::{AnswerFormat, QueryArgs, format_extension};
-use crate::cli::exit::Exit;
-use crate::job::job_file::SourceText;
+use crate::args::{AnswerFormat, QueryArgs, format_extension};
+use crate::exit::Exit;
+use crate::job_file::SourceText;
 use crate::output::console::Console;
 
 /// Runs the interactive shell.

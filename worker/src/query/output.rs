@@ -16,7 +16,7 @@ use tiderace_engine::plan::batch::{Answer, Reply};
 use super::grid::{Grid, Screen};
 use super::target::Target;
 use super::waiting::Waiting;
-use crate::cli::args::AnswerFormat;
+use crate::args::AnswerFormat;
 use crate::output::console::Console;
 use crate::output::text_table::TextTable;
 

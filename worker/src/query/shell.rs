@@ -14,9 +14,9 @@ use super::grid::Screen;
 use super::interrupt::Interrupt;
 use super::target::Target;
 use super::words::{Words, is_command, is_stray_command, is_whole};
-use crate::cli::args::{AnswerFormat, SchemaArgs};
-use crate::cli::exit::Exit;
-use crate::job::job_file::SourceText;
+use crate::args::{AnswerFormat, SchemaArgs};
+use crate::exit::Exit;
+use crate::job_file::SourceText;
 use crate::output::console::Console;
 
 /// The maximum number of history entries.

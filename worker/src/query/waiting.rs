@@ -8,7 +8,7 @@ use std::time::Duration;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use tiderace_engine::plan::batch::Reading;
 
-use crate::cli::args::LogFormat;
+use crate::args::LogFormat;
 use crate::output::console::Console;
 use crate::output::progress::grouped;
 

@@ -2,7 +2,7 @@
 
 use tiderace_engine::error::Code;
 
-use crate::cli::args::ListFormat;
+use crate::args::ListFormat;
 use crate::reference::listing;
 use crate::serve;
 

@@ -9,7 +9,7 @@ use tiderace_engine::functions;
 use tiderace_engine::operators::aggregate::{AggregateFunction, statistic};
 use tiderace_engine::plan::SETTINGS;
 
-use crate::cli::args::ListFormat;
+use crate::args::ListFormat;
 use crate::output::text_table::TextTable;
 
 fn connectors() -> Vec<ConnectorSpec> {

@@ -8,7 +8,7 @@ use tiderace_engine::error::{Diagnostic, Result};
 use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::{Job, ViewFeed};
 
-use crate::cli::args::LogFormat;
+use crate::args::LogFormat;
 use crate::output::console::Console;
 use crate::output::events::Events;
 use crate::serving::local::{ANNOUNCE_AFTER, FINISHED_NOTE, Listen};

@@ -10,9 +10,9 @@ use tiderace_engine::runtime::restore::StoredCheckpoint;
 use tiderace_runner::{Restore, Run, RunEnd, Stop, StopSignal};
 
 use super::listening::Listening;
-use super::restart::Restarts;
 use super::startup::Startup;
-use super::{STOP_REQUESTED, Screen, Totals};
+use crate::foreground::restart::Restarts;
+use crate::foreground::{STOP_REQUESTED, Screen, Totals};
 use crate::job::connectors::{self, Waits};
 use crate::output::console::Console;
 use crate::output::events::Events;

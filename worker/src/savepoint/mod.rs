@@ -9,8 +9,8 @@ use tiderace_engine::error::{Code, Diagnostic};
 use tiderace_engine::runtime::remote::is_remote;
 use tiderace_engine::runtime::savepoint::{PinnedCheckpoint, SavepointDestination, SavepointSource};
 
-use crate::cli::args::LogFormat;
-use crate::cli::exit::Exit;
+use crate::args::LogFormat;
+use crate::exit::Exit;
 use crate::output::console::Console;
 use crate::output::progress::{bytes, counted, timestamp};
 use crate::top::{self, Sample};

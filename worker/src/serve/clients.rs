@@ -17,7 +17,7 @@ use super::credentials::Credentials;
 use super::forwarder::Forwarder;
 use super::host::Host;
 use super::http::listener;
-use crate::cli::args::ServeArgs;
+use crate::args::ServeArgs;
 use crate::serving::{self, Listeners, Server};
 use crate::transfer::Transfer;
 

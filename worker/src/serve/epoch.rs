@@ -20,10 +20,10 @@ use super::machines::Machines;
 use super::peers::{self, Membership, Role};
 use super::setup::{self, Orders};
 use super::{Process, STACK_BYTES, Signals, runs, start};
-use crate::cli::args::ServeArgs;
-use crate::cli::exit::Exit;
-use crate::job::job_file::{JobFile, Unusable};
+use crate::args::ServeArgs;
+use crate::exit::Exit;
 use crate::job::plan_check;
+use crate::job_file::{JobFile, Unusable};
 use crate::transfer::{self, Transfer};
 
 /// How long a failed process stays up, so that the cause can be read from its status.

@@ -4,7 +4,7 @@ use tiderace_engine::error::Result;
 
 use super::credentials::Credentials;
 use super::http::listener;
-use crate::cli::args::ServeArgs;
+use crate::args::ServeArgs;
 use crate::serving::{Listeners, Ports, Upstream};
 
 #[derive(Default)]

@@ -10,7 +10,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _};
 
 use super::secrets::Hidden;
-use crate::cli::args::{LogFormat, ServeArgs};
+use crate::args::{LogFormat, ServeArgs};
 
 /// Starts logging to stderr, and sends spans to the collector of `arguments` through the returned exporter. `Err` explains an
 /// invalid filter. Has no effect if logging is already set up.

@@ -46,10 +46,10 @@ use tiderace_runner::first_error;
 pub use http::metrics::{METRICS, MetricKind, MetricSpec, metrics_markdown};
 pub use http::openapi::{document_text as openapi_text, markdown as openapi_markdown};
 
-use crate::cli::args::ServeArgs;
-use crate::cli::exit::Exit;
-use crate::job::job_file::{JobFile, Unusable};
+use crate::args::ServeArgs;
+use crate::exit::Exit;
 use crate::job::plan_check;
+use crate::job_file::{JobFile, Unusable};
 use crate::output::console::Console;
 
 use self::epoch::End;

@@ -15,7 +15,7 @@ use super::host::Host;
 use super::http::listener;
 use super::http::tls::Certificates;
 use super::start::Start;
-use crate::cli::args::ServeArgs;
+use crate::args::ServeArgs;
 use crate::transfer::Hosts;
 
 /// Stands for a worker's ordinal in `--peers`.
@@ -227,7 +227,7 @@ mod tests {
     use clap::{CommandFactory, FromArgMatches};
 
     use super::*;
-    use crate::cli::args::Cli;
+    use crate::cli::command::Cli;
 
     fn place(arguments: &str) -> Result<(usize, Vec<String>, u16), String> {
         let matches = Cli::command().get_matches_from(format!("tiderace serve {arguments}").split(' '));

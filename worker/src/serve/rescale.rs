@@ -4,7 +4,7 @@ use tiderace_crds::admin::WORKERS_MAX;
 use tiderace_crds::admin::v1::{AbsentWorker, RESCALE_VARIABLE, RescaleRequest};
 use tiderace_engine::error::{Code, Diagnostic, Result};
 
-use crate::cli::args::ServeArgs;
+use crate::args::ServeArgs;
 use crate::transfer::problem_with;
 
 /// Why no worker can follow `request`, if so.

@@ -16,10 +16,11 @@ use super::peers::Membership;
 use super::setup::{Orders, Problems, Setup, one};
 use super::start::Start;
 use super::volume::{end_mark, exceptions, fence, owner, work_directory};
-use crate::cli::args::ServeArgs;
-use crate::job::job_file::JobFile;
+use crate::args::ServeArgs;
+use crate::job::ingest;
 use crate::job::plan_check;
-use crate::serving::{Resources, ingest};
+use crate::job_file::JobFile;
+use crate::serving::Resources;
 
 /// Runs the job to its end, unless it has ended before. Blocks.
 pub(crate) fn run_job(

@@ -25,12 +25,13 @@ use super::start::Start;
 use super::state::ordered;
 use super::state::{copies, folders, unordered};
 use super::volume::{owner, work_directory};
-use crate::cli::args::ServeArgs;
-use crate::job::job_file::JobFile;
+use crate::args::ServeArgs;
+use crate::job::ingest;
 use crate::job::planning::{self, Demand, Given};
 use crate::job::slots::Slots;
 use crate::job::{checkpoints, machine, plan_check, pod_memory, secret_files};
-use crate::serving::{Resources, ingest};
+use crate::job_file::JobFile;
+use crate::serving::Resources;
 use crate::transfer::{Checkpoints, Transfer, problem_with};
 
 /// How often a pod that is not a worker checks whether it is asked to stop.

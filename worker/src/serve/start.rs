@@ -2,8 +2,8 @@
 
 use sha2::{Digest, Sha256};
 
-use crate::cli::args::ServeArgs;
-use crate::job::job_file::JobFile;
+use crate::args::ServeArgs;
+use crate::job_file::JobFile;
 
 /// A job that is deleted and recreated has the same name and deploy epochs, and may have the same volume: only the uid tells them
 /// apart.

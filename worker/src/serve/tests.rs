@@ -29,8 +29,8 @@ use super::http::health::{self, Health};
 use super::http::listener::{self, Limits};
 use super::http::tls::Certificates;
 use super::http::{admin, answer};
-use crate::job::job_file::{JobFile, SourceText};
 use crate::job::planning::{self, Given};
+use crate::job_file::{JobFile, SourceText};
 
 /// How long anything may take on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -11,9 +11,10 @@ use tiderace_access::{Access, Role, random_password};
 use tiderace_engine::error::{Code, Diagnostic, Result};
 use tiderace_engine::plan::JobPlan;
 
-use super::{Listeners, Resources, Server, ingest};
-use crate::cli::args::LogFormat;
-use crate::cli::serving::ListenArgs;
+use super::{Listeners, Resources, Server};
+use crate::args::LogFormat;
+use crate::args::serving::ListenArgs;
+use crate::job::ingest;
 use crate::job::machine;
 
 pub(crate) const ROLE: &str = "tiderace";

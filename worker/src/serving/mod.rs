@@ -8,7 +8,6 @@
 //! The ports, the roles and the console last as long as the process; views and SQL connections as long as a run.
 
 mod forward;
-pub(crate) mod ingest;
 pub(crate) mod local;
 mod ports;
 mod sampler;

@@ -17,7 +17,8 @@ use tiderace_views::{Options, ViewStatus, Views};
 use tiderace_webhook::Webhooks;
 
 use super::ports::{Listeners, Ports, sql_server};
-use super::{ingest, samples};
+use super::samples;
+use crate::job::ingest;
 
 /// How long SQL clients may take at the end to get their last changes, and the reason why they are disconnected.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);

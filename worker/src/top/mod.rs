@@ -11,8 +11,8 @@ use std::time::Duration;
 use tiderace_engine::error::{Code, Diagnostic};
 use unicode_width::UnicodeWidthStr;
 
-use crate::cli::args::TopArgs;
-use crate::cli::exit::Exit;
+use crate::args::TopArgs;
+use crate::exit::Exit;
 use crate::output::console::Console;
 
 pub(crate) use sample::Sample;

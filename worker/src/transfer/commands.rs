@@ -17,7 +17,7 @@ use super::client::{Client, Server};
 use super::files::{self, failed};
 use super::wait::Watcher;
 use super::{archive, lock, pins, routes};
-use crate::cli::exit::Exit;
+use crate::exit::Exit;
 use crate::job::plan_check::problem;
 use crate::output::console::Console;
 use crate::serve::http::answer;

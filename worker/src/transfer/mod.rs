@@ -53,7 +53,7 @@ use self::pins::Pins;
 use self::prefetch::Prefetch;
 use self::snapshots::Snapshots;
 use self::start::Announcement;
-use crate::cli::args::ServeArgs;
+use crate::args::ServeArgs;
 use crate::serve::host::Host;
 
 /// Holds what a start needs until the job's first checkpoint; in the working directory.

@@ -9,7 +9,7 @@ use tiderace_engine::error::{Code, Diagnostic, Result};
 
 use super::client::{Client, Server};
 use super::lock;
-use crate::cli::args::ServeArgs;
+use crate::args::ServeArgs;
 use crate::serve::host::Host;
 
 /// Request header with the caller's ordinal and address, `2 10.0.0.7`. DNS may still have that of its predecessor.

@@ -7,7 +7,7 @@ use tiderace_engine::sync::lock;
 use super::compare::{Kind, Suspect};
 use super::digest::Collector;
 use super::session::Session;
-use crate::cli::args::LogFormat;
+use crate::args::LogFormat;
 use crate::output::progress::{counted, grouped};
 use crate::output::text_table::shown;
 

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use tiderace_engine::error::{Code, Diagnostic, Result};
 
 use super::VerifyArgs;
-use crate::job::job_file::JobFile;
 use crate::job::machine;
 use crate::job::planning::{Demand, Given};
+use crate::job_file::JobFile;
 use crate::output::console::Console;
 use crate::output::events::Events;
 use crate::output::progress::{bytes, duration};
@@ -55,7 +55,7 @@ impl<'a> Session<'a> {
             given,
             cores: cores.min(affordable),
             memory_bytes: usize::try_from(memory_bytes).unwrap_or(usize::MAX),
-            signals: crate::run::listen(),
+            signals: crate::signals::listen(),
             signal: Cell::new(None),
             progress_shown: Cell::new(Instant::now()),
         })

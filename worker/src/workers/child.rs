@@ -25,16 +25,17 @@ use tiderace_storage::create_directory;
 use super::directory::WorkerDirectory;
 use super::messages::{self, Assignment, Counts, End, Order, Report};
 use super::{copies, results};
-use crate::cli::exit::Exit;
+use crate::exit::Exit;
 use crate::job::connectors::{self, Waits};
-use crate::job::job_file::JobFile;
+use crate::job::ingest;
 use crate::job::planning::{self, Given};
 use crate::job::slots::Slots;
 use crate::job::{plan_check, secret_files};
+use crate::job_file::JobFile;
 use crate::output::events::Events;
 use crate::output::progress::Silences;
-use crate::run;
-use crate::serving::{self, Sampler, Server, ingest};
+use crate::serving::{self, Sampler, Server};
+use crate::{foreground, signals};
 
 /// The first argument of a worker process. It is not for users, so the command line's parser doesn't know it.
 pub(crate) const COMMAND: &str = "run-worker";
@@ -96,7 +97,7 @@ pub(crate) fn main() -> Exit {
 impl Child {
     fn connect() -> io::Result<Self> {
         // First, so that Ctrl-C, which the terminal sends to all processes, reaches only the parent.
-        let signals = run::listen();
+        let signals = signals::listen();
         let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
         let mut reader = BufReader::new(socket.try_clone()?);
         let assignment = messages::receive(&mut reader)?;
@@ -235,7 +236,7 @@ impl Child {
                 notes.extend(
                     connectors::at_end(&run.job.connectors()).iter().map(|text| format!("worker {}: {text}", job.ordinal)),
                 );
-                notes.extend(Slots::of(&run.plan.graph).taken().iter().map(|(_, slot)| run::slot_note(slot, &given)));
+                notes.extend(Slots::of(&run.plan.graph).taken().iter().map(|(_, slot)| foreground::slot_note(slot, &given)));
                 has_views = job.exports_views && end >= End::Stopped && results::export_views(&run.plan, &own)?;
             }
 

@@ -9,8 +9,8 @@ use tiderace_engine::runtime::remote::is_remote;
 use tiderace_runner::copies::{Layout, Place, Settings, recover_all};
 
 use super::directory::{self, Directory, Record, WorkerDirectory};
-use crate::cli::args::RunArgs;
-use crate::job::job_file::JobFile;
+use crate::args::RunArgs;
+use crate::job_file::JobFile;
 
 /// How many copies the flag or the manifest asks for.
 pub(super) fn wanted(file: &JobFile, arguments: &RunArgs, workers: usize, location: &Path) -> Result<usize> {

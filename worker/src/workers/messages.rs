@@ -14,7 +14,7 @@ use tiderace_engine::operators::{LastRejected, Watermark};
 use tiderace_engine::runtime::{CoreProgress, Job, JobProgress, NodeProgress};
 use tiderace_runner::group::Pem;
 
-use crate::job::job_file::JOB_BYTES_MAX;
+use crate::job_file::JOB_BYTES_MAX;
 use crate::output::progress::silence_text;
 use crate::serving::local::Listen;
 

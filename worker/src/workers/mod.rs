@@ -35,20 +35,20 @@ pub(crate) use self::directory::check_one_process;
 use self::directory::{Directory, Record, Shape, WorkerDirectory};
 use self::messages::{Assignment, End};
 use self::supervisor::Supervisor;
-use crate::cli::args::{LogFormat, RunArgs};
-use crate::cli::exit::Exit;
-use crate::job::job_file::JobFile;
+use crate::args::{LogFormat, RunArgs};
+use crate::exit::Exit;
+use crate::foreground::restart::Restarts;
+use crate::foreground::{self, Screen, Totals};
 use crate::job::planning::{self, Demand, Given};
 use crate::job::restore::Starting;
 use crate::job::{machine, plan_check};
+use crate::job_file::JobFile;
 use crate::output::console::Console;
 use crate::output::dropped_rows::LeftOut;
 use crate::output::layout::printable;
 use crate::output::progress::{bytes, counted, grouped};
 use crate::output::report::Located;
 use crate::output::summary::{Ending, Summary};
-use crate::run::restart::Restarts;
-use crate::run::{self, Screen, Totals};
 use crate::serving::local::{FINISHED_NOTE, Listen};
 use crate::top::{self, Sample, Socket};
 
@@ -224,12 +224,12 @@ impl<'a> Launch<'a> {
         copies::forget_former_workers(&directory, self.stored_workers)?;
         directory.share_results(self.copies > 1)?;
 
-        let options = run::job_options(self.file, arguments, &self.plan, self.shape.workers, self.shape.cores);
+        let options = foreground::job_options(self.file, arguments, &self.plan, self.shape.workers, self.shape.cores);
         let target = self.restore.target(&self.plan, &options, Some(self.shape.workers))?;
         let starting = Starting { console, file: self.file, given: &self.given, arguments: &arguments.restore };
         let prepared = starting.prepare(&self.restore, &self.plan, &target)?;
         if let Some(stored) = self.restore.stored() {
-            console.info(&run::resume_note(stored, &prepared, !self.queries.is_empty() || self.listen.is_some()));
+            console.info(&foreground::resume_note(stored, &prepared, !self.queries.is_empty() || self.listen.is_some()));
         }
 
         let mut supervisor = Supervisor::start(self.assignment(arguments, options, &directory, &prepared)?, &self.plan.graph)?;
@@ -285,9 +285,9 @@ impl<'a> Launch<'a> {
         }
         self.note_traffic(&supervisor);
 
-        let summary = run::summary(self.file, self.shape.workers * self.shape.cores, &progress, ending);
+        let summary = foreground::summary(self.file, self.shape.workers * self.shape.cores, &progress, ending);
         let memory_peak_bytes = supervisor.counts().map(|counts| counts.memory_peak_bytes).sum();
-        run::show_summary(console, &Summary { memory_peak_bytes, ..summary }, LeftOut::of(&progress));
+        foreground::show_summary(console, &Summary { memory_peak_bytes, ..summary }, LeftOut::of(&progress));
         Ok(exit)
     }
 
@@ -411,7 +411,7 @@ impl<'a> Launch<'a> {
                 }
                 None if workers.is_stopping => {}
                 None if socket.as_ref().is_some_and(Socket::is_asked_to_stop) => {
-                    screen.say(console, run::STOP_REQUESTED);
+                    screen.say(console, foreground::STOP_REQUESTED);
                     workers.stop();
                 }
                 None if workers.counts().any(|counts| counts.is_complete) => workers.stop(),
@@ -463,7 +463,7 @@ impl<'a> Launch<'a> {
         };
 
         let show = || match self.import(supervisor, directory) {
-            Ok(()) => run::show_results(self.console, &self.plan, &self.queries),
+            Ok(()) => foreground::show_results(self.console, &self.plan, &self.queries),
             Err(error) => fail(error),
         };
         match outcome {

@@ -5,7 +5,7 @@ use tiderace_crds::admin::{CORES_MAX, WORKERS_MAX};
 use tiderace_crds::v1alpha1::{Autoscale, StreamingJobSpec};
 
 use super::load::Load;
-use crate::controller::render::names;
+use crate::model::names;
 
 const TARGET_PERCENT: u32 = 70;
 const LAG_SECONDS: u32 = 300;

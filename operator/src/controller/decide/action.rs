@@ -4,7 +4,7 @@ use tiderace_crds::admin::StopMode;
 use tiderace_crds::admin::v1::PrefetchRequest;
 use tiderace_crds::v1alpha1::StreamingJobStatus;
 
-use super::PodFacts;
+use super::{Event, PodFacts};
 
 /// One thing to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,17 +141,6 @@ pub enum StateAction {
     DeleteClaim { name: String, uid: String },
     /// Removes the pod of a hosted worker from a lost node, which will never confirm its end.
     ForceDeletePod { name: String, uid: String },
-}
-
-/// A Kubernetes Event of the job.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
-    /// Whether the Event's type is Warning.
-    pub is_warning: bool,
-    /// One word.
-    pub reason: &'static str,
-    /// A sentence.
-    pub message: String,
 }
 
 /// What to do now. The status is written first; if that fails, nothing else is done.

@@ -4,8 +4,8 @@ use jiff::Timestamp;
 use tiderace_crds::admin::{Notice, StopMode, WorkerState};
 use tiderace_crds::v1alpha1::{Operation, Step};
 
-use super::conditions::{Wanted, find};
 use super::{Action, Event, Pass, Reason, Worker, after};
+use crate::model::conditions::{Wanted, find};
 
 /// A worker whose pod is being deleted exits at the deadline by itself, so it is queried this many seconds earlier.
 const LAST_ASKED_SECONDS: i64 = 3;

@@ -7,8 +7,8 @@ use tiderace_crds::v1alpha1::{OrderStage, Plan, UpgradeMode};
 use super::order::{UNREPORTED_FORMAT, allows_dropping, awaits_snapshot, has_checkpoint, state_owner, wants_restore};
 use super::verdict::Verdict;
 use super::{Pass, Reason, find, is_among, ordered_absent};
-use crate::controller::render::names;
-use crate::snapshots::RestoreFacts;
+use crate::controller::snapshots::RestoreFacts;
+use crate::model::names;
 
 /// How long a change waits for a snapshot that is being copied from the workers.
 const COPY_WAIT: SignedDuration = SignedDuration::from_secs(300);

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use tiderace_crds::admin::{ClusterStatus, WorkerState};
 use tiderace_crds::v1alpha1::{Discarded, WorkersStatus};
 
-use super::conditions::{Wanted, find};
 use super::{Event, Pass, PodFacts, REQUEUE_MS, Reason, StateAction};
-use crate::controller::render::names;
+use crate::model::conditions::{Wanted, find};
+use crate::model::names;
 
 /// The type of the condition that names the workers whose state has too few copies.
 pub(crate) const UNDER_REPLICATED: &str = "UnderReplicated";

@@ -5,35 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 
 use tiderace_crds::admin::v1::{PlanCheckReply, StatusReply};
-use tiderace_crds::v1alpha1::{Retention, ServingStatus, StreamingJobSpec};
+use tiderace_crds::v1alpha1::{Retention, ServingStatus};
 
-use super::{ChangeFacts, Replies};
+use super::{ChangeFacts, Job, Reason, Replies};
 use crate::controller::autoscale;
-
-/// The job as its manifest declares it.
-#[derive(Clone, Debug)]
-pub struct Job {
-    /// `metadata.name`.
-    pub name: String,
-    /// `metadata.namespace`.
-    pub namespace: String,
-    /// `metadata.uid`.
-    pub uid: String,
-    /// `metadata.labels`.
-    pub labels: BTreeMap<String, String>,
-    /// `metadata.generation`.
-    pub generation: i64,
-    /// `metadata.deletionTimestamp`.
-    pub deleted_at: Option<Timestamp>,
-    /// Whether its deletion orphans the objects it owns.
-    pub is_orphaning: bool,
-    /// Whether the operator's finalizer is on it.
-    pub has_finalizer: bool,
-    /// The annotation that asks for a restart.
-    pub restart_nonce: Option<String>,
-    /// The spec. With `autoscale`, its `replicas` is the size that the autoscaler has chosen.
-    pub spec: StreamingJobSpec,
-}
 
 /// What the manifest wants the workers to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,22 +19,6 @@ pub enum Target {
     Refused(Reason),
     /// A prerequisite is missing.
     Missing(Reason),
-}
-
-/// Reason and message of a condition: why things aren't as they should be.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reason {
-    /// Reason of conditions and events.
-    pub reason: &'static str,
-    /// A sentence that names the object.
-    pub message: String,
-}
-
-impl Reason {
-    /// Creates a reason with its message.
-    pub fn new(reason: &'static str, message: impl Into<String>) -> Self {
-        Self { reason, message: message.into() }
-    }
 }
 
 /// The job's StatefulSet.

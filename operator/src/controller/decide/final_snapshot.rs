@@ -5,8 +5,8 @@ use tiderace_crds::v1alpha1::{OperationKind, StreamingJobStatus};
 
 use super::order::has_checkpoint;
 use super::{Event, Job, Pass, REQUEUE_MS, StateAction, after};
-use crate::controller::render::names;
-use crate::snapshots::FinalSnapshot;
+use crate::controller::snapshots::FinalSnapshot;
+use crate::model::names;
 
 /// How long after its drain timeout a deletion waits for the snapshot, in seconds.
 const SNAPSHOT_SECONDS: i64 = 900;

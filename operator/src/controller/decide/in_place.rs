@@ -14,7 +14,8 @@ use tiderace_crds::v1alpha1::{MemberStatus, Operation, OrderStage, Restarts};
 use super::{
     MISSING_MS, Pass, PodFacts, REQUEUE_MS, Reason, SetFacts, StateAction, Target, find, is_among, pod_count, wants_restore,
 };
-use crate::controller::render::{IN_PLACE_VERSION, RENDERER_VERSION, can_grow_in_place, names};
+use crate::controller::render::{IN_PLACE_VERSION, RENDERER_VERSION, can_grow_in_place};
+use crate::model::names;
 
 /// How long after rows began to flow a rescale waits for the end of the change before it. After that it replaces the pods.
 const PREVIOUS_CHANGE_WAIT: SignedDuration = SignedDuration::from_secs(60);

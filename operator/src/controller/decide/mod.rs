@@ -13,7 +13,6 @@
 
 mod absent;
 mod action;
-mod conditions;
 mod connectors;
 mod consent;
 mod copies;
@@ -47,12 +46,10 @@ use tiderace_crds::v1alpha1::{
 };
 
 pub(crate) use absent::{away, is_among, ordered_absent};
-pub use action::{Action, Decision, Event, StateAction};
-pub(crate) use conditions::{Wanted as WantedCondition, transition};
-pub use conditions::{find, is_true};
+pub use action::{Action, Decision, StateAction};
 pub(crate) use consent::losses_text;
 pub(crate) use copies::{SINGLE_COPY, UNDER_REPLICATED, keeps_copies};
-pub use facts::{Check, ClaimFacts, Job, Observed, PodFacts, Reason, SetFacts, Target, Worker};
+pub use facts::{Check, ClaimFacts, Observed, PodFacts, SetFacts, Target, Worker};
 pub(crate) use final_snapshot::final_snapshot_name;
 pub use order::ChangeFacts;
 pub(crate) use order::{
@@ -60,13 +57,16 @@ pub(crate) use order::{
     wants_restore,
 };
 pub(crate) use replies::{Replies, combine, hosts};
-pub(crate) use resumed::{SNAPSHOT_FAILED, SNAPSHOT_FAILING, STATE_DROPPED};
+pub(crate) use resumed::SNAPSHOT_FAILED;
 use verdict::Verdict;
 pub(crate) use verdict::checked_plan;
 pub use wording::problems_text;
 pub(crate) use workers::{WORKER_MISSING, worker_count};
 
-use crate::controller::render::{exceptional_budget, names};
+use crate::controller::render::exceptional_budget;
+pub use crate::model::conditions::{find, is_true};
+use crate::model::names;
+pub use crate::model::{Event, Job, Reason};
 
 /// The poll interval for a running job's worker, in milliseconds.
 pub const POLL_MS: u64 = 15_000;

@@ -14,8 +14,8 @@ use super::consent::IN_USE_CODE;
 use super::rescale::image_of_return;
 use super::verdict::Verdict;
 use super::{Job, Pass, Replies, worker_count};
-use crate::controller::render::names;
-use crate::snapshots::{RestoreFacts, SnapshotFacts};
+use crate::controller::snapshots::{RestoreFacts, SnapshotFacts};
+use crate::model::names;
 
 /// The newest checkpoint format of images that do not report one.
 pub(super) const UNREPORTED_FORMAT: u32 = 2;

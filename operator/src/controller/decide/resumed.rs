@@ -6,18 +6,14 @@ use tiderace_crds::admin::WorkerState;
 use tiderace_crds::admin::v1::{StartSource, StartedFrom, StatusReply};
 use tiderace_crds::v1alpha1::{Deployed, DroppedState, LastCheckpoint, Order, OrderStage, ResumedFrom};
 
-use super::conditions::Wanted;
 use super::consent::losses_text;
 use super::order::{UNREPORTED_FORMAT, allows_dropping, start_order};
 use super::{Event, MISSING_MS, Pass, REQUEUE_MS, Reason, StateAction};
-use crate::controller::render::names;
+use crate::model::conditions::{SNAPSHOT_FAILING, STATE_DROPPED, Wanted};
+use crate::model::names;
 
-/// The type of the condition, and the reason of the event, about state that a change dropped.
-pub(crate) const STATE_DROPPED: &str = "StateDropped";
 /// The reason of the warning about a snapshot that the API server rejected.
 pub(crate) const SNAPSHOT_FAILED: &str = "SnapshotFailed";
-/// The type of the condition about automatic snapshots that fail or are overdue.
-pub(crate) const SNAPSHOT_FAILING: &str = "SnapshotFailing";
 /// How many applied values of `restoreFrom` the status remembers.
 const RESTORES_KEPT: usize = 16;
 /// The size limit of a worker's text in the status.

@@ -3,7 +3,7 @@
 use tiderace_crds::admin::WorkerState;
 
 use super::Pass;
-use crate::controller::render::names;
+use crate::model::names;
 
 /// How often workers are asked while clients may have to move. No watch reports a takeover or a return.
 const MOVING_MS: u64 = 2_000;

@@ -8,7 +8,7 @@ use tiderace_crds::v1alpha1::{Deployed, Operation, OperationKind, Restarts, Step
 use super::verdict::Verdict;
 use super::{Action, Event, MISSING_MS, Pass, PodFacts, RECHECK_MS, REQUEUE_MS, STOPPED, Worker, after, find, pod_count};
 use crate::controller::render::RENDERER_VERSION;
-use crate::controller::render::names;
+use crate::model::names;
 
 /// How long a change waits for settings that were applied successfully but still differ.
 const SETTINGS_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);

@@ -12,7 +12,7 @@ use tiderace_crds::v1alpha1::{Checkpointed, Operation, OperationKind, OutcomeKin
 use super::verdict::Verdict;
 use super::{Action, Event, MISSING_MS, Pass, PodFacts, REQUEUE_MS, starts_workers};
 use crate::controller::render::CHECKPOINT_MARKER_VERSION;
-use crate::controller::render::names;
+use crate::model::names;
 
 /// The reason of the outcome and of its conditions.
 pub(super) const STATE_LOST: &str = "StateLost";

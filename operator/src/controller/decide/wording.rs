@@ -7,11 +7,11 @@ use tiderace_crds::admin::WorkerState;
 use tiderace_crds::admin::v1::StartSource;
 use tiderace_crds::v1alpha1::{OperationKind, OutcomeKind, Phase, Step};
 
-use super::conditions::{Wanted, find, is_true, transition};
 use super::order::has_checkpoint;
 use super::state_lost::STATE_LOST;
 use super::verdict::Verdict;
 use super::{Event, Pass, Reason, WORKER_MISSING, Worker, starts_workers};
+use crate::model::conditions::{Wanted, find, is_true, transition};
 
 /// A worker that has never been ready is reported as needing attention after this many failures.
 const START_FAILURES_MAX: u32 = 3;

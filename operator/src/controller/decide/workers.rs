@@ -6,11 +6,11 @@ use tiderace_crds::admin::v1::StatusReply;
 use tiderace_crds::admin::{WORKERS_MAX, WorkerState};
 use tiderace_crds::v1alpha1::{MemberStatus, Operation, OperationKind, Restarts, Step, WorkersStatus};
 
-use super::conditions::Wanted;
 use super::resumed::shortened;
 use super::verdict::Verdict;
 use super::{Action, ClaimFacts, Event, Pass, PodFacts, Target, UNREACHABLE_SECONDS, is_true};
-use crate::controller::render::names;
+use crate::model::conditions::Wanted;
+use crate::model::names;
 
 /// The type of the condition that names missing workers.
 pub(crate) const WORKER_MISSING: &str = "WorkerMissing";

@@ -13,9 +13,9 @@ use crate::controller::decide::{Job, start_order};
 use crate::controller::execute::{ExecuteError, at, gone, only, uid_of};
 use crate::controller::observe::Observation;
 use crate::controller::observe::drift::{DISPENSABLE_KINDS, OPTIONAL_KINDS, STATEFUL_SET};
-use crate::controller::render::names;
-use crate::controller::render::names::{FIELD_MANAGER, INSTANCE_LABEL, JOB_LABEL};
 use crate::controller::render::{Scale, Start, TemplateInput, owner_reference};
+use crate::model::names;
+use crate::model::names::{FIELD_MANAGER, INSTANCE_LABEL, JOB_LABEL};
 
 impl Context {
     pub(crate) async fn apply_settings(

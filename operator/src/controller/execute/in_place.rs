@@ -11,7 +11,7 @@ use super::{ExecuteError, at, gone};
 use crate::controller::context::Context;
 use crate::controller::decide::{Job, PodFacts, start_order, worker_count};
 use crate::controller::observe::Observation;
-use crate::controller::render::names::{EPOCH_LABEL, FIELD_MANAGER, RESCALE_ANNOTATION, REVISION_ANNOTATION};
+use crate::model::names::{EPOCH_LABEL, FIELD_MANAGER, RESCALE_ANNOTATION, REVISION_ANNOTATION};
 
 impl Context {
     /// The next pass asks again, so a failure only delays the rescale.

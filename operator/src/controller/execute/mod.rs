@@ -21,8 +21,8 @@ use crate::controller::context::Context;
 use crate::controller::decide::{Action, Decision, Event, Job, PodFacts, Reason, StateAction, is_among, ordered_absent};
 use crate::controller::observe::Observation;
 use crate::controller::render::Scale;
-use crate::controller::render::names;
-use crate::controller::render::names::{FIELD_MANAGER, FINALIZER};
+use crate::model::names;
+use crate::model::names::{FIELD_MANAGER, FINALIZER};
 
 /// Why a pass ended.
 #[derive(Debug, thiserror::Error)]

@@ -11,8 +11,8 @@ use crate::cluster::managed_fields;
 use crate::cluster::ownership::{is_orphan, is_owned_by};
 use crate::controller::context::Context;
 use crate::controller::decide::Job;
-use crate::controller::render::names::{self, FIELD_MANAGER, JOB_LABEL, MANAGED_BY_LABEL};
 use crate::controller::render::owner_reference;
+use crate::model::names::{self, FIELD_MANAGER, JOB_LABEL, MANAGED_BY_LABEL};
 
 /// What running workers need.
 const KINDS: [(&str, &str); 6] = [

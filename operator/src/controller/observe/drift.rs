@@ -15,9 +15,9 @@ use crate::controller::context::Context;
 use crate::controller::decide::{Job, Reason};
 use crate::controller::observe::both;
 use crate::controller::render::job_labels::JobLabels;
-use crate::controller::render::names::RENDERED_ANNOTATION;
 use crate::controller::render::{RENDERER_VERSION, Scale, TemplateInput};
 use crate::controller::revisions::revision;
+use crate::model::names::RENDERED_ANNOTATION;
 
 /// The kinds of optional settings, which are named after the job.
 pub(crate) const OPTIONAL_KINDS: [(&str, &str); 3] =

@@ -11,7 +11,7 @@ use tiderace_crds::v1alpha1::StreamingJobStatus;
 use crate::cluster::node_affinity::is_selected;
 use crate::controller::context::Context;
 use crate::controller::decide::{Job, Observed, hosts, keeps_copies};
-use crate::controller::render::names;
+use crate::model::names;
 
 /// How long a node may be away before its volumes are given up. A reboot takes less.
 const LOST_AFTER: SignedDuration = SignedDuration::from_mins(5);

@@ -37,12 +37,12 @@ use crate::controller::observe::object_facts::{claim_facts, epoch_of, set_facts}
 use crate::controller::observe::workers::Queried;
 use crate::controller::plan_check::needs_check;
 use crate::controller::render::job_labels::JobLabels;
-use crate::controller::render::names;
-use crate::controller::render::names::{JOB_LABEL, REVISION_ANNOTATION};
 use crate::controller::render::{START_ORDER_VERSION, TemplateInput, beyond_restricted, order_of, workers_of};
 use crate::controller::revisions::{is_at_size, revision};
 use crate::controller::serving::{self, ServingChanges};
 use crate::controller::validation::invalid;
+use crate::model::names;
+use crate::model::names::{JOB_LABEL, REVISION_ANNOTATION};
 use crate::workers::certificates;
 use crate::workers::certificates::Contents;
 use crate::workers::client;

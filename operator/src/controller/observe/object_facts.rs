@@ -7,8 +7,8 @@ use kube::core::ObjectMeta;
 use serde_json::Value;
 
 use crate::controller::decide::{ClaimFacts, Reason, SetFacts};
-use crate::controller::render::names;
-use crate::controller::render::names::{EPOCH_LABEL, INSTANCE_LABEL, RESTARTED_ANNOTATION, REVISION_ANNOTATION};
+use crate::model::names;
+use crate::model::names::{EPOCH_LABEL, INSTANCE_LABEL, RESTARTED_ANNOTATION, REVISION_ANNOTATION};
 use tiderace_crds::quantity;
 
 pub(crate) fn set_facts(set: &DynamicObject) -> SetFacts {

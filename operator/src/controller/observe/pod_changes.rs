@@ -9,8 +9,8 @@ use tiderace_crds::quantity;
 use tiderace_crds::v1alpha1::StreamingJobSpec;
 
 use crate::controller::decide::Reason;
-use crate::controller::render::names::{EPOCH_LABEL, JOB_LABEL, WORKER_CONTAINER};
 use crate::controller::render::{amounts_of, has_shared_checkpoints};
+use crate::model::names::{EPOCH_LABEL, JOB_LABEL, WORKER_CONTAINER};
 
 fn worker(pod: &Pod) -> Option<&Container> {
     pod.spec.as_ref()?.containers.iter().find(|container| container.name == WORKER_CONTAINER)

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod, PodCondition};
 use kube::ResourceExt;
 
 use crate::controller::decide::{PodFacts, Reason};
-use crate::controller::render::names::{EPOCH_LABEL, RESTARTED_ANNOTATION, WORKER_CONTAINER};
+use crate::model::names::{EPOCH_LABEL, RESTARTED_ANNOTATION, WORKER_CONTAINER};
 
 /// Seconds that a pod may stay unscheduled, while its volumes are bound, before this counts as a problem.
 const SCHEDULING_SECONDS: i64 = 5;

@@ -12,7 +12,7 @@ use tiderace_crds::v1alpha1::StreamingJobSpec;
 use crate::controller::context::Context;
 use crate::controller::decide::{Job, Reason};
 use crate::controller::observe::drift::Relabel;
-use crate::controller::render::names;
+use crate::model::names;
 
 /// Annotation on a worker's pod with a digest of the Secrets that it started with.
 const SECRETS_ANNOTATION: &str = "tiderace.dev/secrets";

@@ -12,7 +12,7 @@ use tiderace_crds::v1alpha1::StreamingJobStatus;
 use crate::cluster::permits::Permits;
 use crate::controller::context::Context;
 use crate::controller::decide::{Job, PodFacts, Replies, Worker};
-use crate::controller::render::names;
+use crate::model::names;
 use crate::workers::certificates;
 use crate::workers::certificates::Contents;
 use crate::workers::client::Target;

@@ -11,7 +11,8 @@ use super::{Amounts, NODE_RESOURCES, allocatable, amount_text, amounts, node_of}
 use crate::cluster::node_affinity::{admits, is_selected};
 use crate::controller::context::Context;
 use crate::controller::decide::Reason;
-use crate::controller::render::{TemplateInput, has_shared_checkpoints, names};
+use crate::controller::render::{TemplateInput, has_shared_checkpoints};
+use crate::model::names;
 
 /// The most nodes whose pods are listed for one change. If they don't settle it, it is left to the scheduler.
 const NODES_READ_MAX: usize = 64;

@@ -18,7 +18,7 @@ use crate::controller::decide::Reason;
 use crate::controller::execute::{ExecuteError, at};
 use crate::controller::observe::pod_changes::broken_part;
 use crate::controller::render::TemplateInput;
-use crate::controller::render::names::{self, FIELD_MANAGER};
+use crate::model::names::{self, FIELD_MANAGER};
 use tiderace_crds::quantity;
 
 /// Amounts by the names that a ResourceQuota gives them, in thousandths.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
 
-use crate::controller::render::names::{INHERITED_ANNOTATION, PART_OF, PART_OF_LABEL, VERSION_LABEL};
+use crate::model::names::{INHERITED_ANNOTATION, PART_OF, PART_OF_LABEL, VERSION_LABEL};
 
 /// Label domains that Kubernetes and pruning tools use to mark ownership. With such a label, a tool would mistake the job's
 /// Service for an obsolete object of its own.

@@ -11,7 +11,6 @@
 
 pub mod job_labels;
 mod merge;
-pub mod names;
 mod pod;
 mod readers;
 mod restricted;
@@ -30,7 +29,7 @@ use tiderace_crds::v1alpha1::{NetworkPolicyMode, StreamingJobSpec, StreamingJobS
 
 use crate::controller::decide::{SINGLE_COPY, UNDER_REPLICATED, find, keeps_copies};
 use crate::controller::render::job_labels::JobLabels;
-use crate::controller::render::names::{RENDERED_ANNOTATION, REVISION_ANNOTATION, WORK_VOLUME};
+use crate::model::names::{self, RENDERED_ANNOTATION, REVISION_ANNOTATION, WORK_VOLUME};
 
 /// The version used for new epochs. Raise it with every change of [`pod`] or of the StatefulSet, and keep the old one.
 pub const RENDERER_VERSION: u32 = 5;

@@ -14,7 +14,7 @@ use tiderace_crds::v1alpha1::StreamingJobSpec;
 
 use super::merge::merge;
 use super::{CHECKPOINT_MARKER_VERSION, IN_PLACE_VERSION, START_ORDER_VERSION, Start, TemplateInput, job_files};
-use crate::controller::render::names::{self, EPOCH_LABEL, JOB_LABEL, REVISION_ANNOTATION, WORK_VOLUME, WORKER_CONTAINER};
+use crate::model::names::{self, EPOCH_LABEL, JOB_LABEL, REVISION_ANNOTATION, WORK_VOLUME, WORKER_CONTAINER};
 
 /// The minimum drain time on SIGTERM, in seconds. From version 2 on the worker gets `deletion.timeoutSeconds`, because foreground
 /// deletion, which GitOps tools use, removes the pod before the operator can order a drain.

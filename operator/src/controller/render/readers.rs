@@ -5,7 +5,8 @@ use tiderace_crds::admin::{HEALTH_PORT, HTTPS_PORT, RoleEntry, SERVING_DIRECTORY
 use tiderace_crds::v1alpha1::{NetworkPolicyMode, ServingSpec};
 
 use super::pod::{self, SAFE_TO_EVICT_ANNOTATION};
-use super::{RENDERER_VERSION, Start, TemplateInput, names, serving, with_metadata};
+use super::{RENDERER_VERSION, Start, TemplateInput, serving, with_metadata};
+use crate::model::names;
 
 /// What readers take from a worker's pod, so that they are admitted and scheduled alike. They get none of its secrets or rights.
 const SHARED_FIELDS: [&str; 6] =

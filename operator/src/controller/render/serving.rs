@@ -4,8 +4,9 @@ use serde_json::{Value, json};
 use tiderace_crds::admin::{HTTPS_PORT, SERVING_DIRECTORY, SQL_PORT};
 use tiderace_crds::v1alpha1::ServingSpec;
 
+use super::TemplateInput;
 use super::pod::{SERVING_VOLUME, push};
-use super::{TemplateInput, names};
+use crate::model::names;
 
 const PORTS: [(&str, u16); 2] = [("sql", SQL_PORT), ("https", HTTPS_PORT)];
 

@@ -18,7 +18,7 @@ use tokio::sync::{Mutex, oneshot};
 use tokio_rustls::TlsConnector;
 
 use super::trust;
-use crate::controller::render::names;
+use crate::model::names;
 use crate::plugin::Session;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);

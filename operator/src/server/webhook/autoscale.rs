@@ -7,7 +7,7 @@ use super::review::Verdict;
 use crate::controller::context::Context;
 use crate::controller::decide::worker_count;
 use crate::controller::job_status::read_status;
-use crate::controller::render::names;
+use crate::model::names;
 
 const ADVICE: &str = "change its minReplicas or maxReplicas, or remove it";
 

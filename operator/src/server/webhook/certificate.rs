@@ -9,10 +9,10 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, Patch, PatchParams, PostParams};
 use serde_json::json;
 
-use crate::cli::command::RunArgs;
+use crate::args::RunArgs;
 use crate::controller::context::Context;
-use crate::controller::render::names;
-use crate::controller::render::names::FIELD_MANAGER;
+use crate::model::names;
+use crate::model::names::FIELD_MANAGER;
 use crate::workers::certificates;
 
 /// Where the certificate comes from.

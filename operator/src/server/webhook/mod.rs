@@ -21,7 +21,7 @@ use axum_server::tls_rustls::RustlsConfig;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::command::RunArgs;
+use crate::args::RunArgs;
 use crate::controller::context::Context;
 use crate::server::listener;
 use crate::server::listener::Limits;

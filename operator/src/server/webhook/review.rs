@@ -19,9 +19,9 @@ use crate::controller::decide;
 use crate::controller::decide::{Job, allows_dropping, has_checkpoint, losses_text, upgrade_mode, wants_restore};
 use crate::controller::job_status::read_status;
 use crate::controller::plan_check::plan_request;
-use crate::controller::render::names;
 use crate::controller::revisions::revision;
 use crate::controller::validation::invalid;
+use crate::model::names;
 
 /// The API server's timeout if the request doesn't specify one.
 const ANSWER_TIME: Duration = Duration::from_secs(5);

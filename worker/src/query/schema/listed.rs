@@ -8,7 +8,7 @@ use tiderace_engine::error::Result;
 use tiderace_engine::infer::{self, FoundTable};
 
 use super::url::{REGISTRY, System, Url, Values, invalid};
-use crate::cli::args::SchemaCommand;
+use crate::args::SchemaCommand;
 use crate::job::{connectors, secret_files};
 use crate::output::console::Console;
 

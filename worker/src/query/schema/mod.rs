@@ -8,8 +8,8 @@ use tiderace_engine::infer::{self, FoundTable, Given};
 
 use self::url::{Url, invalid};
 use super::stdin::Input;
-use crate::cli::args::{JobArgs, SchemaArgs, SchemaCommand};
-use crate::cli::exit::Exit;
+use crate::args::{JobArgs, SchemaArgs, SchemaCommand};
+use crate::exit::Exit;
 use crate::job::{connectors, planning};
 use crate::output::console::Console;
 use crate::output::report::Located;

@@ -16,10 +16,11 @@ use tracing::span::EnteredSpan;
 use super::{Host, lock, now_ms};
 use crate::job::connectors::{self, Waits, gist};
 use crate::job::counters::without_state;
+use crate::job::ingest;
 use crate::job::{machine, pod_memory};
 use crate::serve::peers;
 use crate::serve::volume::exceptions::Refused;
-use crate::serving::{Resources, ingest};
+use crate::serving::Resources;
 
 /// A job that is open but whose first epoch takes longer counts as running: its tick may be long.
 const FIRST_EPOCH_WAIT: Duration = Duration::from_secs(1);

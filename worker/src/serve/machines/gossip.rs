@@ -21,7 +21,7 @@ use tokio::sync::watch;
 
 use super::missed::Missed;
 use super::roster::{Agreement, Own, Roster};
-use crate::cli::args::ServeArgs;
+use crate::args::ServeArgs;
 use crate::serve::http::answer::{self, Refusal};
 use crate::transfer::{self, Client, Fault, Server};
 

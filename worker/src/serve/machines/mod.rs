@@ -28,9 +28,9 @@ use super::http::answer;
 use super::http::listener::{self, Limits};
 use super::http::tls::Certificates;
 use super::{Requests, Signals, setup};
-use crate::cli::args::{ServeArgs, TERMINATION_LOG};
-use crate::job::job_file::JobFile;
+use crate::args::{ServeArgs, TERMINATION_LOG};
 use crate::job::plan_check;
+use crate::job_file::JobFile;
 use crate::transfer::Transfer;
 
 /// The fields of a manifest that ask for something that only the operator does.

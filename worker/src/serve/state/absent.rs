@@ -13,10 +13,10 @@ use tiderace_runner::order::Outcome;
 
 use super::folders;
 use super::ordered::{Ordered, Place, decision};
-use crate::cli::args::ServeArgs;
+use crate::args::ServeArgs;
+use crate::job::ingest;
 use crate::serve::STACK_BYTES;
 use crate::serve::setup::{Context, Problems, one};
-use crate::serving::ingest;
 use crate::transfer::Transfer;
 
 /// Has the downloads of absent workers' checkpoints, relative to the working directory.

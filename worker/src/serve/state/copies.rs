@@ -8,9 +8,9 @@ use tiderace_engine::runtime::remote::is_remote;
 use tiderace_runner::copies::{Copies, Layout, Place, Settings};
 use tiderace_runner::group::takeover_time;
 
-use crate::cli::args::ServeArgs;
+use crate::args::ServeArgs;
 use crate::job::checkpoints;
-use crate::job::job_file::JobFile;
+use crate::job_file::JobFile;
 use crate::serve::peers::Membership;
 use crate::serve::setup::Orders;
 use crate::serve::start::Start;

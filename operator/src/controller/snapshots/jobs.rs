@@ -17,7 +17,7 @@ use crate::controller::context::Context;
 use crate::controller::decide::Job;
 use crate::controller::execute::{ExecuteError, at, gone};
 use crate::controller::reconcile::job_of;
-use crate::controller::render::names::{self, API_VERSION, FIELD_MANAGER, JOB_LABEL, MANAGED_BY_LABEL};
+use crate::model::names::{self, API_VERSION, FIELD_MANAGER, JOB_LABEL, MANAGED_BY_LABEL};
 use crate::workers::certificates::HelperRole;
 
 /// How many of a snapshot's restoring jobs are looked up.
@@ -259,7 +259,7 @@ pub(crate) async fn end_restore(context: &Context, job: &Job) -> Result<(), Exec
 }
 
 /// A job that this version can parse.
-pub(super) async fn read_job(
+pub(crate) async fn read_job(
     context: &Context,
     namespace: &str,
     name: &str,
@@ -269,7 +269,7 @@ pub(super) async fn read_job(
 }
 
 /// The `namespace/name` of a job that is restoring the snapshot. A mark counts only while its job exists and names the snapshot.
-pub(super) async fn restorer(context: &Context, snapshot: &StreamingSnapshot) -> Result<Option<String>, kube::Error> {
+pub(crate) async fn restorer(context: &Context, snapshot: &StreamingSnapshot) -> Result<Option<String>, kube::Error> {
     let own = (snapshot.namespace().unwrap_or_default(), snapshot.name_any());
     let marks: Vec<_> =
         snapshot.annotations().iter().filter(|(key, _)| key.starts_with(RESTORER_PREFIX)).take(RESTORERS_MAX).collect();

@@ -21,7 +21,7 @@ pub(crate) struct ListenArgs {
     pub http_port: Option<u16>,
 
     /// Memory limit for served views and queries, in addition to --memory [default: a quarter of the available memory]
-    #[arg(long, value_name = "SIZE", requires = "listen", value_parser = super::args::memory)]
+    #[arg(long, value_name = "SIZE", requires = "listen", value_parser = super::memory)]
     pub serving_memory: Option<MemorySize>,
 }
 

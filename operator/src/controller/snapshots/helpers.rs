@@ -5,23 +5,32 @@ use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, PostParams};
 use serde_json::Value;
 
-use super::decide::Helper;
 use super::render::{self, CONTAINER, POD_OF_LABEL};
 use crate::controller::context::Context;
 use crate::controller::decide::Job;
 use crate::controller::execute::{ExecuteError, at, gone};
 use crate::controller::observe::pod_facts;
-use crate::controller::render::names::{self, FIELD_MANAGER};
 use crate::controller::render::{CHECK_SIZES, CheckSize};
+use crate::model::names::{self, FIELD_MANAGER};
 use crate::workers::certificates::{self, Contents, HelperRole};
 
+/// How a Job that copies or deletes a snapshot stands.
+#[derive(Clone, Debug)]
+pub(crate) enum Helper {
+    /// With what keeps it from running, if known.
+    Running(Option<String>),
+    /// With its termination message.
+    Succeeded(String),
+    Failed(String),
+}
+
 /// A pass must not write after another operator has taken over.
-pub(super) fn ensure_leading(context: &Context) -> Result<(), ExecuteError> {
+pub(crate) fn ensure_leading(context: &Context) -> Result<(), ExecuteError> {
     if context.leadership.is_held() { Ok(()) } else { Err(ExecuteError::NotLeading) }
 }
 
 /// Creates an object unless it exists, and returns it.
-pub(super) async fn ensure(context: &Context, namespace: &str, object: Value) -> Result<DynamicObject, ExecuteError> {
+pub(crate) async fn ensure(context: &Context, namespace: &str, object: Value) -> Result<DynamicObject, ExecuteError> {
     let text = |pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
     let kind = text("/kind");
     let name = text("/metadata/name");
@@ -36,19 +45,19 @@ pub(super) async fn ensure(context: &Context, namespace: &str, object: Value) ->
     api.create(&params, &object).await.or_else(at(format!("creating the {kind} {name}")))
 }
 
-pub(super) async fn find(context: &Context, namespace: &str, name: &str) -> Result<Option<DynamicObject>, ExecuteError> {
+pub(crate) async fn find(context: &Context, namespace: &str, name: &str) -> Result<Option<DynamicObject>, ExecuteError> {
     context.api("batch/v1", "Job", namespace).get_opt(name).await.or_else(at(format!("reading the Job {name}")))
 }
 
 /// Deletes a Job, and with it its pods, Secret and Service.
-pub(super) async fn delete(context: &Context, namespace: &str, name: &str) -> Result<(), ExecuteError> {
+pub(crate) async fn delete(context: &Context, namespace: &str, name: &str) -> Result<(), ExecuteError> {
     ensure_leading(context)?;
     let deleted = context.api("batch/v1", "Job", namespace).delete(name, &DeleteParams::background()).await;
     gone(deleted.map(drop)).or_else(at(format!("deleting the Job {name}")))
 }
 
 /// The job's check pod in the smallest size that the namespace admits. Helper pods derive from it.
-pub(super) async fn base_pod(context: &Context, job: &Job, image: &str) -> Result<Value, ExecuteError> {
+pub(crate) async fn base_pod(context: &Context, job: &Job, image: &str) -> Result<Value, ExecuteError> {
     let input = context.render_input(job, &job.spec, "", &job.name, image);
     // The operator's ServiceAccount is deleted with the job, and a pod cannot be created without its account.
     let accounts = context.api("v1", "ServiceAccount", &job.namespace);
@@ -74,7 +83,7 @@ pub(super) async fn base_pod(context: &Context, job: &Job, image: &str) -> Resul
 }
 
 /// The contents of the Secret with the job's CA; empty if it is missing.
-pub(super) async fn authority(context: &Context, job: &Job) -> Result<Contents, ExecuteError> {
+pub(crate) async fn authority(context: &Context, job: &Job) -> Result<Contents, ExecuteError> {
     let secrets = Api::<Secret>::namespaced(context.client.clone(), &job.namespace);
     let secret = secrets.get_opt(&names::ca_secret(&job.name)).await.or_else(at("reading the job's certificates"))?;
     let data = secret.and_then(|secret| secret.data).unwrap_or_default();
@@ -82,7 +91,7 @@ pub(super) async fn authority(context: &Context, job: &Job) -> Result<Contents, 
 }
 
 /// Gives a Job its certificate, unless it has one or the job has no CA yet.
-pub(super) async fn certify(
+pub(crate) async fn certify(
     context: &Context,
     job: &Job,
     helper: &DynamicObject,
@@ -100,12 +109,12 @@ pub(super) async fn certify(
 }
 
 /// A Job's condition of this type, if it is true.
-pub(super) fn condition<'a>(helper: &'a DynamicObject, kind: &str) -> Option<&'a Value> {
+pub(crate) fn condition<'a>(helper: &'a DynamicObject, kind: &str) -> Option<&'a Value> {
     helper.data["status"]["conditions"].as_array()?.iter().find(|c| c["type"] == kind && c["status"] == "True")
 }
 
 /// How a Job stands.
-pub(super) async fn state(context: &Context, helper: &DynamicObject) -> Result<Helper, ExecuteError> {
+pub(crate) async fn state(context: &Context, helper: &DynamicObject) -> Result<Helper, ExecuteError> {
     let name = helper.name_any();
     let now = context.now();
     let api = Api::<Pod>::namespaced(context.client.clone(), &helper.namespace().unwrap_or_default());

@@ -6,6 +6,10 @@
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
+/// The type of the condition, and the reason of the event, about state that a change dropped.
+pub(crate) const STATE_DROPPED: &str = "StateDropped";
+/// The type of the condition about automatic snapshots that fail or are overdue.
+pub(crate) const SNAPSHOT_FAILING: &str = "SnapshotFailing";
 /// The message size limit. The API server accepts 32 KiB, but that is more than anyone reads.
 const MESSAGE_BYTES_MAX: usize = 4096;
 

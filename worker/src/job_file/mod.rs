@@ -1,5 +1,7 @@
 //! Reads a job: a manifest or bare SQL, from a file or stdin, and remembers the location of its SQL.
 
+pub(crate) mod pod_folders;
+
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::ops::Range;
@@ -10,7 +12,7 @@ use tiderace_crds::{include, validation};
 use tiderace_engine::error::{Code, Diagnostic, Diagnostics, Span};
 use tiderace_engine::format::encoding::{text_of, with_plain_line_ends};
 
-use crate::job::pod_folders::PodFolders;
+use self::pod_folders::PodFolders;
 
 /// The largest job file that is read.
 pub const JOB_BYTES_MAX: u64 = 16 << 20;

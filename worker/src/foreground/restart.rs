@@ -8,8 +8,8 @@ use tiderace_engine::error::Result;
 use tiderace_engine::plan::JobPlan;
 use tiderace_runner::{Restore, TableWatch};
 
-use crate::cli::args::RunArgs;
-use crate::cli::exit::Exit;
+use crate::args::RunArgs;
+use crate::exit::Exit;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The next start says how.
@@ -42,7 +42,7 @@ impl Restarts {
 
     /// From the first call on, signals no longer end the process.
     pub fn signals(&self) -> Option<&Receiver<u8>> {
-        self.signals.get_or_init(super::listen).as_ref()
+        self.signals.get_or_init(crate::signals::listen).as_ref()
     }
 
     /// Call it before each start.

@@ -10,16 +10,16 @@ use tiderace_crds::admin::{ADMIN_PORT, TLS_DIRECTORY};
 use tiderace_crds::v1alpha1::{DeletionPolicy, StreamingJobSpec, StreamingSnapshot};
 
 use super::object::{KIND, id_of, pin_name_of};
-use crate::controller::render::names::{self, API_VERSION, CHECK_LABEL, FIELD_MANAGER, MANAGED_BY_LABEL, WORKER_CONTAINER};
+use crate::model::names::{self, API_VERSION, CHECK_LABEL, FIELD_MANAGER, MANAGED_BY_LABEL, WORKER_CONTAINER};
 
 /// The only container of these pods.
-pub(super) const CONTAINER: &str = "snapshot";
+pub(crate) const CONTAINER: &str = "snapshot";
 /// Label with the job's name. The job's NetworkPolicy admits pods that have it.
 const COPY_LABEL: &str = "tiderace.dev/snapshot-of";
 /// Label with the name of the job that restores a snapshot, on the Job that serves it.
-pub(super) const RESTORE_LABEL: &str = "tiderace.dev/restore-of";
+pub(crate) const RESTORE_LABEL: &str = "tiderace.dev/restore-of";
 /// The label that Kubernetes gives the pods of a Job.
-pub(super) const POD_OF_LABEL: &str = "batch.kubernetes.io/job-name";
+pub(crate) const POD_OF_LABEL: &str = "batch.kubernetes.io/job-name";
 
 const VOLUME_DIRECTORY: &str = "/snapshot";
 /// Below the volume's root, which may hold `lost+found`.
@@ -30,11 +30,11 @@ const DISPOSAL_RETRIES: u32 = 1;
 /// How long the deletion of files in S3 may take, and so how long it can delay that of the object.
 const DISPOSAL_SECONDS_MAX: u32 = 600;
 
-pub(super) fn copy_name(snapshot: &StreamingSnapshot) -> String {
+pub(crate) fn copy_name(snapshot: &StreamingSnapshot) -> String {
     format!("{}-copy", id_of(snapshot))
 }
 
-pub(super) fn disposal_name(snapshot: &StreamingSnapshot) -> String {
+pub(crate) fn disposal_name(snapshot: &StreamingSnapshot) -> String {
     format!("{}-delete", id_of(snapshot))
 }
 
@@ -58,12 +58,12 @@ fn owned_by(snapshot: &StreamingSnapshot) -> Option<Value> {
 }
 
 /// A copy of a revision's ConfigMap.
-pub(super) fn config_map(snapshot: &StreamingSnapshot, data: &BTreeMap<String, String>) -> Value {
+pub(crate) fn config_map(snapshot: &StreamingSnapshot, data: &BTreeMap<String, String>) -> Value {
     object("v1", "ConfigMap", &id_of(snapshot), owned_by(snapshot), json!({"immutable": true, "data": data}))
 }
 
 /// The snapshot's volume claim, with a quarter to spare for the file system.
-pub(super) fn claim(snapshot: &StreamingSnapshot, job: &StreamingJobSpec) -> Value {
+pub(crate) fn claim(snapshot: &StreamingSnapshot, job: &StreamingJobSpec) -> Value {
     let bytes = snapshot.status.as_ref().and_then(|status| status.bytes).unwrap_or(0);
     let size = format!("{}Gi", bytes.saturating_add(bytes / 4).div_ceil(1 << 30).max(1));
     let mut spec =
@@ -125,7 +125,7 @@ fn mount_data(template: &mut Value, name: &str, claim: &str, is_read_only: bool)
 }
 
 /// The Job that pulls the pin from worker 0 into the snapshot's volume.
-pub(super) fn copy_job(snapshot: &StreamingSnapshot, check: &Value) -> Value {
+pub(crate) fn copy_job(snapshot: &StreamingSnapshot, check: &Value) -> Value {
     let id = id_of(snapshot);
     let name = copy_name(snapshot);
     let job = &snapshot.spec.job_ref.name;
@@ -139,7 +139,7 @@ pub(super) fn copy_job(snapshot: &StreamingSnapshot, check: &Value) -> Value {
 }
 
 /// The Job that deletes a snapshot from S3. It gets what the job's `template` gives the worker, as credentials are among that.
-pub(super) fn disposal_job(snapshot: &StreamingSnapshot, uri: &str, check: &Value, job: &StreamingJobSpec) -> Value {
+pub(crate) fn disposal_job(snapshot: &StreamingSnapshot, uri: &str, check: &Value, job: &StreamingJobSpec) -> Value {
     let mut template = template(check, &["snapshot-delete", uri]);
     let user = job.pod_template().unwrap_or_default();
     let items = |list: &Value| list.as_array().cloned().unwrap_or_default();
@@ -160,7 +160,7 @@ pub(super) fn disposal_job(snapshot: &StreamingSnapshot, uri: &str, check: &Valu
 }
 
 /// The Job that serves a snapshot's volume to the workers of `job`, until it is deleted.
-pub(super) fn server_job(name: &str, (job, job_uid): (&str, &str), claim: &str, check: &Value) -> Value {
+pub(crate) fn server_job(name: &str, (job, job_uid): (&str, &str), claim: &str, check: &Value) -> Value {
     let mut template = template(check, &["snapshot-serve", DATA_DIRECTORY]);
     mount_data(&mut template, name, claim, true);
     template["spec"]["restartPolicy"] = json!("OnFailure");
@@ -172,7 +172,7 @@ pub(super) fn server_job(name: &str, (job, job_uid): (&str, &str), claim: &str, 
 }
 
 /// The Service and the NetworkPolicy of a serving Job, which owns them.
-pub(super) fn server_network(name: &str, uid: &str, job: &str) -> [Value; 2] {
+pub(crate) fn server_network(name: &str, uid: &str, job: &str) -> [Value; 2] {
     let pods = json!({POD_OF_LABEL: name});
     let ports = json!([{"port": ADMIN_PORT, "protocol": "TCP"}]);
     let service = json!({"spec": {"clusterIP": "None", "selector": pods, "ports": ports}});
@@ -183,6 +183,6 @@ pub(super) fn server_network(name: &str, uid: &str, job: &str) -> [Value; 2] {
 }
 
 /// The certificate of a Job, which owns it.
-pub(super) fn secret(name: &str, uid: &str, data: &BTreeMap<&str, String>) -> Value {
+pub(crate) fn secret(name: &str, uid: &str, data: &BTreeMap<&str, String>) -> Value {
     object("v1", "Secret", name, owner("batch/v1", "Job", name, uid), json!({"type": "Opaque", "stringData": data}))
 }

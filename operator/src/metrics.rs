@@ -8,7 +8,8 @@ use prometheus::{
 };
 use tiderace_crds::v1alpha1::{Lag, Phase, Rescale, StreamingJobStatus};
 
-use crate::controller::decide::{Job, SNAPSHOT_FAILING, STATE_DROPPED};
+use crate::model::Job;
+use crate::model::conditions::{self, SNAPSHOT_FAILING, STATE_DROPPED};
 
 /// Conditions that every job has a series of, 0 or 1.
 const CONDITIONS: [&str; 5] = ["Ready", "Reconciling", "Stalled", "Running", "PlanValid"];
@@ -257,7 +258,7 @@ impl Metrics {
             self.0.job_phase.with_label_values(&[labels[0], labels[1], &format!("{phase:?}")]).set(1);
         }
 
-        let is_true = |kind| crate::controller::decide::is_true(&status.conditions, kind);
+        let is_true = |kind| conditions::is_true(&status.conditions, kind);
         for kind in CONDITIONS {
             self.0.job_condition.with_label_values(&[labels[0], labels[1], kind]).set(i64::from(is_true(kind)));
         }

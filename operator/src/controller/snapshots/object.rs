@@ -7,21 +7,21 @@ use tiderace_crds::v1alpha1::{SnapshotPhase, StreamingSnapshot};
 
 use crate::controller::context::Context;
 use crate::controller::decide::Job;
-use crate::controller::render::names::{self, API_VERSION, JOB_LABEL};
+use crate::model::names::{self, API_VERSION, JOB_LABEL};
 
-pub(super) const KIND: &str = "StreamingSnapshot";
+pub(crate) const KIND: &str = "StreamingSnapshot";
 /// Label of the snapshots that the operator creates, with the [`Trigger`].
-pub(super) const TRIGGER_LABEL: &str = "tiderace.dev/trigger";
+pub(crate) const TRIGGER_LABEL: &str = "tiderace.dev/trigger";
 /// Annotations with the fields of a [`Pin`].
-pub(super) const PIN_ANNOTATIONS: [&str; 3] = ["tiderace.dev/pin", "tiderace.dev/pin-revision", "tiderace.dev/pin-image"];
+pub(crate) const PIN_ANNOTATIONS: [&str; 3] = ["tiderace.dev/pin", "tiderace.dev/pin-revision", "tiderace.dev/pin-image"];
 /// Present if [`Pin::is_replaced`].
-pub(super) const REPLACED_ANNOTATION: &str = "tiderace.dev/replaced-state";
+pub(crate) const REPLACED_ANNOTATION: &str = "tiderace.dev/replaced-state";
 /// Present if retention has deleted the snapshot, whose data then goes despite `deletionPolicy: Retain`.
-pub(super) const EXPIRED_ANNOTATION: &str = "tiderace.dev/expired";
+pub(crate) const EXPIRED_ANNOTATION: &str = "tiderace.dev/expired";
 /// The UID of the job that the operator has created the snapshot for.
-pub(super) const JOB_UID_ANNOTATION: &str = "tiderace.dev/job-uid";
+pub(crate) const JOB_UID_ANNOTATION: &str = "tiderace.dev/job-uid";
 /// Followed by a job's UID, this annotation has the `namespace/name` of a job that is restoring the snapshot.
-pub(super) const RESTORER_PREFIX: &str = "restore.tiderace.dev/";
+pub(crate) const RESTORER_PREFIX: &str = "restore.tiderace.dev/";
 
 /// How much of a snapshot's name goes into its ID. With the hash and a suffix it must fit a label value.
 const STEM_BYTES_MAX: usize = 45;
@@ -63,7 +63,7 @@ pub(crate) fn trigger_of(snapshot: &StreamingSnapshot) -> Option<Trigger> {
     [Trigger::Schedule, Trigger::Upgrade, Trigger::Deletion].into_iter().find(|trigger| trigger.word() == word)
 }
 
-pub(super) fn pin_of(snapshot: &StreamingSnapshot) -> Option<Pin> {
+pub(crate) fn pin_of(snapshot: &StreamingSnapshot) -> Option<Pin> {
     let [name, revision, image] = PIN_ANNOTATIONS.map(|key| snapshot.annotations().get(key).cloned());
     Some(Pin {
         name: name?,
@@ -74,12 +74,12 @@ pub(super) fn pin_of(snapshot: &StreamingSnapshot) -> Option<Pin> {
 }
 
 /// Whether the snapshot is of the job with this UID, or may yet be. A job of the same name that was created later is another job.
-pub(super) fn is_of(snapshot: &StreamingSnapshot, job_uid: &str) -> bool {
+pub(crate) fn is_of(snapshot: &StreamingSnapshot, job_uid: &str) -> bool {
     let source = snapshot.status.as_ref().and_then(|status| status.source.as_ref());
     source.map(|source| &source.job_uid).or(snapshot.annotations().get(JOB_UID_ANNOTATION)).is_none_or(|uid| uid == job_uid)
 }
 
-pub(super) fn created_at(snapshot: &StreamingSnapshot) -> Timestamp {
+pub(crate) fn created_at(snapshot: &StreamingSnapshot) -> Timestamp {
     snapshot.creation_timestamp().map(|time| time.0).unwrap_or_default()
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn phase_of(snapshot: &StreamingSnapshot) -> SnapshotPhase {
     snapshot.status.as_ref().and_then(|status| status.phase).unwrap_or(SnapshotPhase::Pending)
 }
 
-pub(super) fn has_ended(snapshot: &StreamingSnapshot) -> bool {
+pub(crate) fn has_ended(snapshot: &StreamingSnapshot) -> bool {
     matches!(phase_of(snapshot), SnapshotPhase::Complete | SnapshotPhase::Failed)
 }
 
@@ -98,23 +98,23 @@ pub(crate) fn message_of(snapshot: &StreamingSnapshot) -> &str {
 }
 
 /// Names the snapshot's volume and folder in S3. A later snapshot of the same name gets another ID.
-pub(super) fn id_of(snapshot: &StreamingSnapshot) -> String {
+pub(crate) fn id_of(snapshot: &StreamingSnapshot) -> String {
     let name = snapshot.name_any().replace('.', "-");
     let stem = name[..name.floor_char_boundary(STEM_BYTES_MAX)].trim_end_matches('-');
     format!("{stem}-{}", &names::hash_text(&snapshot.uid().unwrap_or_default())[..8])
 }
 
 /// What the workers call the snapshot. It is also the name of its pin, which a worker can thus release after a restart.
-pub(super) fn pin_name_of(snapshot: &StreamingSnapshot) -> String {
+pub(crate) fn pin_name_of(snapshot: &StreamingSnapshot) -> String {
     pin_of(snapshot).map_or_else(|| id_of(snapshot), |pin| pin.name)
 }
 
-pub(super) fn api(context: &Context, namespace: &str) -> Api<StreamingSnapshot> {
+pub(crate) fn api(context: &Context, namespace: &str) -> Api<StreamingSnapshot> {
     Api::namespaced(context.client.clone(), namespace)
 }
 
 /// The snapshots of a job, except those that a newer version wrote and this one cannot parse.
-pub(super) async fn list(context: &Context, job: &Job) -> Result<Vec<StreamingSnapshot>, kube::Error> {
+pub(crate) async fn list(context: &Context, job: &Job) -> Result<Vec<StreamingSnapshot>, kube::Error> {
     let selector = ListParams::default().labels(&format!("{JOB_LABEL}={}", job.name));
     let found = context.api(API_VERSION, KIND, &job.namespace).list(&selector).await?;
     let parsed = found.items.into_iter().filter_map(|object: DynamicObject| object.try_parse::<StreamingSnapshot>().ok());

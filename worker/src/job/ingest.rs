@@ -7,7 +7,7 @@ use tiderace_engine::error::Result;
 use tiderace_engine::plan::JobPlan;
 use tiderace_engine::runtime::remote::{is_remote, location_of};
 
-pub(super) fn sources(plan: &JobPlan) -> impl Iterator<Item = &SourceRef> {
+pub(crate) fn sources(plan: &JobPlan) -> impl Iterator<Item = &SourceRef> {
     plan.graph.sources().map(|(_, source)| source)
 }
 

@@ -4,8 +4,8 @@ use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt;
 use tiderace_crds::v1alpha1::{DesiredState, SnapshotPhase, StreamingJobStatus, StreamingSnapshot};
 
+use super::cron::last_due;
 use super::object::{created_at, has_ended, message_of, phase_of, trigger_of};
-use super::schedule::last_due;
 use crate::controller::decide::{Job, Reason, SNAPSHOT_FAILED};
 
 /// How long after its due time a scheduled snapshot must have begun.

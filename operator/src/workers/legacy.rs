@@ -1,4 +1,6 @@
 //! The released trait for calls to workers, and adapters between it and [`WorkerApi`].
+#![deprecated(since = "0.2.0", note = "run the controller with `Context::with_api`, `WorkerApi` and `reconcile_job`")]
+#![allow(deprecated, missing_docs, clippy::useless_conversion, reason = "the replacements have the documentation")]
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
