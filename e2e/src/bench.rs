@@ -450,7 +450,7 @@ async fn simulate_workers(certificates: Arc<Certificates>, workers: Workers) -> 
             let request = String::from_utf8_lossy(&request[..length]);
             let worker = workers.lock().unwrap_or_else(PoisonError::into_inner).get(&address).cloned();
             let (code, body) = match worker {
-                Some(worker) if request.starts_with("GET /v1/status") => ("200 OK", status_reply(&worker, "Running")),
+                Some((job, epoch)) if request.starts_with("GET /v1/status") => ("200 OK", status_reply(&job, epoch, "Running")),
                 Some(_) if request.starts_with("POST /v1/stop") => ("202 Accepted", json!({})),
                 _ => ("404 Not Found", json!({})),
             };
@@ -501,7 +501,7 @@ fn rows_by_now() -> i64 {
     jiff::Timestamp::now().as_millisecond() % 100_000_000_000
 }
 
-fn status_reply((job, epoch): &(String, u64), state: &str) -> Value {
+fn status_reply(job: &str, epoch: u64, state: &str) -> Value {
     let rows = rows_by_now();
     json!({
         "job": job, "epoch": epoch, "state": state, "planHash": "sha256:0", "cores": 1, "rowsIn": rows, "rowsOut": rows / 100,

@@ -42,7 +42,8 @@ pub struct Restore {
 impl Restore {
     /// Plans the job for the state that `policy` chooses. `fresh` is its plan for a first start. Changes nothing on disk.
     pub fn plan(
-        (planner, sql): (&Planner, &str),
+        planner: &Planner,
+        sql: &str,
         fresh: Result<JobPlan, Diagnostics>,
         working: WorkingDirectory,
         StatePolicy { savepoint, previous, allow_dropped_state }: StatePolicy<'_>,

@@ -37,11 +37,18 @@ async fn scale(ns: &Namespace) -> Result<Value> {
     Ok(serde_json::to_value(ns.api(API_VERSION, "StreamingJob").get_scale(NAME).await?)?)
 }
 
+/// How many rows the job had counted at a time.
+#[derive(Clone, Copy)]
+struct Count {
+    rows: u64,
+    at: Timestamp,
+}
+
 /// Waits until the workers print the sum of the numbers from 1 to their count, and returns that count with the time. What they
 /// have printed since the time of an earlier count must begin above that.
-async fn counted(ns: &Namespace, (before, since): (u64, Timestamp)) -> Result<(u64, Timestamp)> {
+async fn counted(ns: &Namespace, before: Count) -> Result<Count> {
     // A pod that a rescale keeps has the earlier rows in its log too.
-    let since = format!("--since-time={:.0}", since + secs(1));
+    let since = format!("--since-time={:.0}", before.at + secs(1));
     let selector = format!("tiderace.dev/job={NAME},app.kubernetes.io/component=worker");
     let row = |line: &str| {
         let (count, sum) = line.split_once("+I[")?.1.strip_suffix(']')?.split_once(", ")?;
@@ -56,9 +63,9 @@ async fn counted(ns: &Namespace, (before, since): (u64, Timestamp)) -> Result<(u
         Ok((first, last))
     })
     .await?;
-    ensure!(first > before, "the job had counted {before} rows, and began again at {first}");
+    ensure!(first > before.rows, "the job had counted {} rows, and began again at {first}", before.rows);
 
-    Ok((last, Timestamp::now()))
+    Ok(Count { rows: last, at: Timestamp::now() })
 }
 
 /// Moves the autoscaler's bounds, and waits until the job runs on that many workers.
@@ -97,7 +104,7 @@ pub async fn autoscaler_rescales_with_state(ns: Namespace) -> Result<()> {
 
     let selector = scale(&ns).await?["status"]["selector"].as_str().context("the scale has no selector")?.to_owned();
     let steps = async {
-        let count = counted(&ns, (0, Timestamp::UNIX_EPOCH)).await?;
+        let count = counted(&ns, Count { rows: 0, at: Timestamp::UNIX_EPOCH }).await?;
         rescale(&ns, &job, 2).await?;
         let count = counted(&ns, count).await?;
 

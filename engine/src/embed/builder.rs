@@ -305,7 +305,7 @@ impl PipelineBuilder {
         policy.previous = Some(&previous);
         policy.allow_dropped_state = self.allows_dropped_state.then(Vec::new);
 
-        let (restore, plan) = Restore::plan((planner, sql), fresh, WorkingDirectory::open(&location, 1, &|_| {})?, policy)?;
+        let (restore, plan) = Restore::plan(planner, sql, fresh, WorkingDirectory::open(&location, 1, &|_| {})?, policy)?;
         check(&plan)?;
         restore.prepare(&plan, &restore.target(&plan, &self.job_options(&plan, None), None)?, &|_| {})?;
         Ok((plan, Some(Restored { working: restore.working, verdicts: restore.verdicts })))

@@ -11,7 +11,7 @@ use crate::controller::decide::{
     ChangeFacts, ClaimFacts, Job, Observed, SNAPSHOT_FAILED, StateAction, Target, accepted_image, awaits_snapshot,
     final_snapshot_name, state_owner, upgrade_mode, wants_restore,
 };
-use crate::controller::execute::{ExecuteError, at, gone, only};
+use crate::controller::execute::{ExecuteError, SetVersion, at, gone, only};
 use crate::controller::observe::Observation;
 use crate::controller::render::Scale;
 use crate::controller::snapshots::{self, Pin, Trigger, Wanted};
@@ -142,7 +142,15 @@ impl Context {
                 let epoch = deployed.epoch;
                 let renderer_version = deployed.renderer_version;
                 let scale = Scale { epoch, replicas: *replicas, claim_size, renderer_version };
-                self.apply_set(job, observation, status, (&deployed.revision, &deployed.image), scale, Some(seen)).await
+                self.apply_set(
+                    job,
+                    observation,
+                    status,
+                    SetVersion { revision: &deployed.revision, image: &deployed.image },
+                    scale,
+                    Some(seen),
+                )
+                .await
             }
             StateAction::DeleteClaim { name, uid } => {
                 let claims = Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &job.namespace);

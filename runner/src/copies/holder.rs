@@ -204,7 +204,8 @@ impl Holder {
     pub fn stage_data(
         &self,
         link: &Link<'_>,
-        (worker, view): (usize, &View),
+        worker: usize,
+        view: &View,
         staged: &mut Staged,
         pace: &dyn Fn(usize),
     ) -> Outcome<u64> {
@@ -236,7 +237,8 @@ impl Holder {
         &self,
         link: &Link<'_>,
         state: &mut State,
-        (worker, view): (usize, &mut View),
+        worker: usize,
+        view: &mut View,
         staged: Option<&Staged>,
         may_remove: Option<&dyn Fn() -> bool>,
     ) -> Outcome<()> {
@@ -366,7 +368,7 @@ impl Holder {
             let views = self.turn(link)?.standbys.clone();
             for (worker, view) in views.iter().filter_map(|(worker, view)| Some((*worker, view.as_ref()?))) {
                 let began = Instant::now();
-                match self.stage_data(link, (worker, view), staged.entry(worker).or_default(), &|_| {}) {
+                match self.stage_data(link, worker, view, staged.entry(worker).or_default(), &|_| {}) {
                     Err(Trouble::Peer(reason)) if began.elapsed() >= QUICK_FAILURE => failed.push((worker, reason)),
                     Ok(_) | Err(Trouble::Peer(_) | Trouble::InUse) => {}
                     Err(trouble) => return Err(trouble),
@@ -388,7 +390,7 @@ impl Holder {
         self.for_each_standby(link, &mut state, |state, (worker, view), is_listed| {
             let none = Staged::new();
             let staged = if is_listed { Some(&none) } else { has_data.then(|| staged.get(&worker).unwrap_or(&none)) };
-            self.update(link, state, (worker, view), staged, may_remove)
+            self.update(link, state, worker, view, staged, may_remove)
         })?;
 
         let position = (self.generation, state.batches);
@@ -416,7 +418,7 @@ impl Holder {
         self.for_each_standby(link, &mut state, |state, (worker, view), is_listed| {
             let (file, found) = self.open(path)?;
             if is_listed || !self.has(view, path, &found)? {
-                return self.update(link, state, (worker, view), is_listed.then(Staged::new).as_ref(), None);
+                return self.update(link, state, worker, view, is_listed.then(Staged::new).as_ref(), None);
             }
             for offset in (range.start..range.end.max(range.start + 1)).step_by(CONTENT_BYTES_MAX) {
                 let content = self.read(&file, offset, CONTENT_BYTES_MAX.min((range.end - offset) as usize))?;

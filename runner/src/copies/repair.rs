@@ -172,7 +172,7 @@ fn add(holder: &Holder, link: &Link<'_>, worker: usize) -> Outcome<()> {
     let view = holder.view_of(link, worker, false)?;
     let pace = |bytes: usize| thread::sleep(Duration::from_secs_f64(bytes as f64 / REPAIR_BYTES_PER_SECOND));
     for _ in 0..PASSES_MAX {
-        let added = holder.stage_data(link, (worker, &view), &mut staged, &pace)?;
+        let added = holder.stage_data(link, worker, &view, &mut staged, &pace)?;
         bytes += added;
         if added <= QUICK_BYTES_MAX {
             break;
@@ -182,7 +182,7 @@ fn add(holder: &Holder, link: &Link<'_>, worker: usize) -> Outcome<()> {
     let mut state = holder.turn(link)?;
     let mut view = holder.view_of(link, worker, true)?;
     let mut attempts = 0..PASSES_MAX;
-    while let Err(trouble) = holder.update(link, &mut state, (worker, &mut view), Some(&staged), Some(&|| true)) {
+    while let Err(trouble) = holder.update(link, &mut state, worker, &mut view, Some(&staged), Some(&|| true)) {
         if !matches!(trouble, Trouble::Changed) || attempts.next().is_none() {
             return Err(trouble);
         }

@@ -330,13 +330,7 @@ impl Replica {
         self.has_staged = false;
     }
 
-    pub fn write_log(
-        &self,
-        base: Option<Position>,
-        path: &str,
-        (offset, bytes): (u64, u64),
-        content: &[u8],
-    ) -> Result<(), Error> {
+    pub fn write_log(&self, base: Option<Position>, path: &str, offset: u64, bytes: u64, content: &[u8]) -> Result<(), Error> {
         self.check_base(base)?;
         let file = File::options().read(true).write(true).open(self.file(path)?).map_err(refused)?;
         file.write_all_at(content, offset).map_err(refused)?;

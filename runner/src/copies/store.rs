@@ -304,7 +304,7 @@ impl Copies {
                 replica.stage(generation, chunks, content)?;
                 batch.iter().try_for_each(|batch| replica.commit(generation, batch))
             }
-            Operation::WriteLog { base, path, offset, bytes } => replica.write_log(*base, path, (*offset, *bytes), content),
+            Operation::WriteLog { base, path, offset, bytes } => replica.write_log(*base, path, *offset, *bytes, content),
             Operation::Unstage => {
                 replica.unstage();
                 Ok(())

@@ -190,7 +190,7 @@ fn copy(claim: &Claim, scope: CopyScope<'_>) -> Result<()> {
     claim.standbys().copy(scope, &|| false)
 }
 
-fn append(job: &Job, (worker, claim): (usize, &Claim), offset: u64, content: &[u8]) -> Result<()> {
+fn append(job: &Job, worker: usize, claim: &Claim, offset: u64, content: &[u8]) -> Result<()> {
     let file = job.file(worker, 0, LOG);
     File::options().write(true).open(&file).unwrap().write_all_at(content, offset).unwrap();
     claim.standbys().copy_write(&file, offset..offset + content.len() as u64, &|| false)
@@ -324,7 +324,7 @@ fn the_scrub_finds_a_damaged_log() {
 #[test]
 fn a_standby_takes_over_with_every_write_and_fences_the_holder() {
     let (job, zombie) = Job::running(3, 2);
-    append(&job, (0, &zombie), 2, b"acknowledged").unwrap();
+    append(&job, 0, &zombie, 2, b"acknowledged").unwrap();
     job.cut_off(&[0]);
 
     let heir = job.run(1, 0).unwrap();
@@ -333,7 +333,7 @@ fn a_standby_takes_over_with_every_write_and_fences_the_holder() {
 
     job.expect_standbys(1, &[2]);
     job.cut_off(&[]);
-    assert_eq!(append(&job, (0, &zombie), 14, b"late").unwrap_err().code, Code::RunInterrupted);
+    assert_eq!(append(&job, 0, &zombie, 14, b"late").unwrap_err().code, Code::RunInterrupted);
     assert!(zombie.is_superseded() && !heir.is_superseded());
     assert!([1, 2].iter().all(|worker| job.read(*worker, 0, LOG).unwrap() == b"\0\0acknowledged"));
 }
@@ -352,7 +352,7 @@ fn a_holder_that_is_cut_off_cannot_go_on_without_its_standby() {
 fn an_outdated_copy_is_never_used() {
     let (job, claim) = Job::running(3, 2);
     job.cut_off(&[1]);
-    append(&job, (0, &claim), 0, b"only on 0 and 2").unwrap();
+    append(&job, 0, &claim, 0, b"only on 0 and 2").unwrap();
     job.expect_standbys(0, &[2]);
     drop(claim);
     job.cut_off(&[0]);
@@ -534,7 +534,7 @@ fn a_backup_from_before_the_last_claim_is_brought_up_to_date_before_a_start_read
 fn a_smaller_job_finds_a_state_that_only_a_donor_has() {
     let (mut job, claim) = Job::running(3, 2);
     job.cut_off(&[1]);
-    append(&job, (0, &claim), 0, b"only on 0 and 2").unwrap();
+    append(&job, 0, &claim, 0, b"only on 0 and 2").unwrap();
     job.expect_standbys(0, &[2]);
     drop(claim);
     job.cut_off(&[]);

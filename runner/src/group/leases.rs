@@ -22,10 +22,17 @@ pub(super) struct Leases {
     pub numbers: BTreeMap<usize, u64>,
 }
 
+/// Tells a worker's lease from all its others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LeaseId {
+    process: u64,
+    pub number: u64,
+}
+
 impl Leases {
-    /// Tells a worker's lease from all its others; `None` if this process doesn't hold it.
-    pub fn of(&self, worker: usize) -> Option<(u64, u64)> {
-        self.numbers.get(&worker).map(|lease| (self.process, *lease))
+    /// `None` if this process doesn't hold the worker's lease.
+    pub fn of(&self, worker: usize) -> Option<LeaseId> {
+        self.numbers.get(&worker).map(|number| LeaseId { process: self.process, number: *number })
     }
 }
 

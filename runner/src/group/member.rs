@@ -14,7 +14,7 @@ use tiderace_planner::plan::JobPlan;
 use tiderace_runtime::runtime::remote::{StorageProbe, WorkingDirectory};
 use tiderace_runtime::runtime::{Job, RunOptions, Worker};
 
-use super::leases::Leases;
+use super::leases::{LeaseId, Leases};
 use super::{Group, OutputFolders, WORKERS_MIN, build, maintenance, preload, self_check, standby};
 use crate::copies::Claim;
 use crate::runner::{self, IDLE_POLL_INTERVAL, Membership};
@@ -169,13 +169,13 @@ pub(super) struct LeaseHolder<'a> {
     /// What the process held when it joined the current run.
     joined_with: Leases,
     /// The identity with which it joins runs, and the lease that it was made for.
-    pub identity: Option<((u64, u64), Worker)>,
+    pub identity: Option<(LeaseId, Worker)>,
     /// See [`OVERWRITES_MAX`].
     overwrites: u32,
     /// With copies: its right to the seat's files, and the lease that it was taken under.
-    claim: Option<((u64, u64), Claim)>,
+    claim: Option<(LeaseId, Claim)>,
     /// A run under this lease could not read those files.
-    suspected: Option<(u64, u64)>,
+    suspected: Option<LeaseId>,
 }
 
 impl<'a> LeaseHolder<'a> {
@@ -200,7 +200,7 @@ impl<'a> LeaseHolder<'a> {
     }
 
     /// A process waits for its own lease, which without failover it always holds, but not for that of another worker.
-    fn await_lease(&mut self, stop: &StopSignal, events: &mut dyn Events) -> Result<Option<(u64, u64)>> {
+    fn await_lease(&mut self, stop: &StopSignal, events: &mut dyn Events) -> Result<Option<LeaseId>> {
         let group = self.member.group;
         let is_own = self.ordinal == self.member.group.ordinal;
         while !stop.is_requested() {
@@ -239,7 +239,7 @@ impl<'a> LeaseHolder<'a> {
     }
 
     /// With copies, waits until this process has the seat's files. Returns false if its leases have changed first.
-    fn claim_files(&mut self, lease: (u64, u64), stop: &StopSignal, events: &mut dyn Events) -> Result<bool> {
+    fn claim_files(&mut self, lease: LeaseId, stop: &StopSignal, events: &mut dyn Events) -> Result<bool> {
         let group = self.member.group;
         let events = RefCell::new(events);
         let Some(copies) = group.copies().filter(|_| self.claim.is_none()) else { return Ok(true) };
@@ -281,7 +281,7 @@ impl Membership for LeaseHolder<'_> {
 
         let (_, worker) = self.identity.get_or_insert_with(|| {
             let node = member.group.node();
-            let worker = Worker::new(ordinal, member.group.workers, lease.1, node.log(), node.network_of(ordinal));
+            let worker = Worker::new(ordinal, member.group.workers, lease.number, node.log(), node.network_of(ordinal));
             let worker = worker.with_plan(&build(), member.plan_hash).with_job_uid(member.job_uid.clone());
             (lease, worker.expecting_checkpoint(member.expects_checkpoint).with_warm_state(member.group.warm.clone()))
         });

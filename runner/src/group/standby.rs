@@ -11,7 +11,7 @@ use tiderace_runtime::runtime::remote::{WorkingDirectory, location_of};
 use tiderace_runtime::runtime::restore::worker_volume;
 use tiderace_runtime::runtime::{RunOptions, Worker};
 
-use super::leases::Leases;
+use super::leases::{LeaseId, Leases};
 use super::member::LeaseHolder;
 use super::{Failover, Group, Member, PreparedBucket};
 use crate::runner::IDLE_POLL_INTERVAL;
@@ -72,7 +72,7 @@ fn take_over(
     member: &Member<'_>,
     failover: &Failover<'_>,
     ordinal: usize,
-    identity: &mut Option<((u64, u64), Worker)>,
+    identity: &mut Option<(LeaseId, Worker)>,
 ) -> Result<()> {
     let group = member.group;
     failover.output.check_markers(group)?;

@@ -128,7 +128,7 @@ pub fn take_savepoint(location: &Path, destination: &Path) -> Result<Exit> {
     Ok(Exit::Finished)
 }
 
-fn copies_settings(location: &Path, ordinal: usize, (workers, wanted): (usize, usize), start: String) -> copies::Settings {
+fn copies_settings(location: &Path, ordinal: usize, workers: usize, wanted: usize, start: String) -> copies::Settings {
     let folder = location.join(format!("worker-{ordinal}"));
     let layout = copies::Layout::of_process(&folder, Path::new("checkpoints"));
     copies::Settings { ordinal, workers, wanted, start, folder: folder.join("copies"), layout, place: Place::default() }
@@ -138,8 +138,7 @@ fn copies_settings(location: &Path, ordinal: usize, (workers, wanted): (usize, u
 fn bring_home(location: &Path) -> Result<()> {
     let workers = COPYING_WORKERS.load(Ordering::Relaxed);
     let start = format!("at {}", scheduler::now_us());
-    let volumes =
-        Vec::from_iter((0..workers).map(|ordinal| copies_settings(location, ordinal, (workers, workers), start.clone())));
+    let volumes = Vec::from_iter((0..workers).map(|ordinal| copies_settings(location, ordinal, workers, workers, start.clone())));
     if volumes.iter().any(|volume| volume.folder.exists()) { recover_all(volumes.into_iter(), 0..0) } else { Ok(()) }
 }
 
@@ -195,8 +194,7 @@ impl Deployment {
             policy.savepoint = Some((Savepoint::open(savepoint, &say)?, RestoreMode::Continue));
         }
 
-        let (restore, plan) =
-            Restore::plan((planner, &self.sql), planner.plan(&self.sql), working, policy).map_err(first_error)?;
+        let (restore, plan) = Restore::plan(planner, &self.sql, planner.plan(&self.sql), working, policy).map_err(first_error)?;
         if restore.verdicts.iter().any(|one| one.verdict == Verdict::Rebuild) {
             trace::count("rebuilding edits");
         }
@@ -304,7 +302,7 @@ impl Launch {
         config.peers = Some(Peers::new(worker, addresses, listener, tls));
 
         let Deployment { layout, location, .. } = &self.deployment;
-        let settings = copies_settings(location, worker, (layout.processes(), layout.copies), epoch.number.to_string());
+        let settings = copies_settings(location, worker, layout.processes(), layout.copies, epoch.number.to_string());
         Group::start(config, (layout.copies > 1).then(|| Copies::open(settings)).transpose()?)
     }
 }

@@ -39,7 +39,7 @@ impl Starting<'_> {
         policy.savepoint = savepoint.transpose()?.map(|savepoint| (savepoint, arguments.mode()));
         policy.previous = Some(&previous);
         policy.allow_dropped_state.clone_from(&arguments.consent.allow_dropped_state);
-        Restore::plan((planner, &file.sql), planner.plan(&file.sql), working, policy)
+        Restore::plan(planner, &file.sql, planner.plan(&file.sql), working, policy)
     }
 
     /// Tells what happens to the state, and prepares it.

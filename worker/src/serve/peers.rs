@@ -88,17 +88,17 @@ impl Membership {
         self.failover_timeout.unwrap_or(if has_copies { COPIES_FAILOVER_TIMEOUT } else { FAILOVER_TIMEOUT })
     }
 
-    /// Starts this worker's Raft node. `checkpoint` is the newest on its volume, and `is_remote` says that a bucket has them all.
-    /// `hosts` are those of the `absent` workers.
+    /// Starts this worker's Raft node. `hosts` are those of the `absent` workers.
     pub fn join(
         &mut self,
         host: &Host,
         start: &Start,
         work: &Path,
-        (checkpoint, is_remote): (u64, bool),
-        copies: Arc<Copies>,
-        (hosts, absent): (Hosts, Absent),
+        stored: StoredState,
+        hosts: Hosts,
+        absent: Absent,
     ) -> Result<Arc<Group>, Diagnostic> {
+        let StoredState { checkpoint, is_remote, copies } = stored;
         let has_copies = copies.wanted() > 1;
         let link_timeout = self.link_timeout.unwrap_or(if has_copies { COPIES_LINK_TIMEOUT } else { LINK_TIMEOUT_DEFAULT });
         let mut config = Config::new(start.identity(), start.epoch, group::build(), work.join(RAFT_DIRECTORY));
@@ -114,6 +114,15 @@ impl Membership {
         host.set_group(group.clone());
         Ok(group)
     }
+}
+
+/// The state that a worker joins its group with.
+pub(super) struct StoredState {
+    /// The newest on its volume.
+    pub checkpoint: u64,
+    /// A bucket has all checkpoints.
+    pub is_remote: bool,
+    pub copies: Arc<Copies>,
 }
 
 /// Whether the pod can follow a rescale: it finds any number of peers, and a restart of its container doesn't undo it.

@@ -19,7 +19,7 @@ use tiderace_runner::order::hash_of;
 
 use super::host::retry::Retry;
 use super::host::{self, Host, Planned};
-use super::peers::Membership;
+use super::peers::{Membership, StoredState};
 use super::secrets;
 use super::start::Start;
 use super::state::ordered;
@@ -193,7 +193,7 @@ impl<'a> Setup<'a> {
         let directory = checkpoints::directory(&first, workers, has_volume);
         checkpoints::check_allowed(file, directory.as_deref()).map_err(one)?;
 
-        let copies = copies::open((file, arguments), membership, orders, directory.as_deref(), has_ended).map_err(one)?;
+        let copies = copies::open(file, arguments, membership, orders, directory.as_deref(), has_ended).map_err(one)?;
         let ingest_folder =
             ingest::folder(&arguments.work_directory).filter(|_| directory.is_some() && file.has_checkpoint_volume());
         ingest::check_start(&first, file.serving.is_some(), ingest_folder.as_deref()).map_err(one)?;
@@ -247,9 +247,8 @@ impl<'a> Setup<'a> {
                 log_resume_point(found.version, found.time_us, found.finished);
             }
             let version = found.map_or(0, |found| found.version);
-            let stored = (version, mirror.is_some());
-            let absent = (orders.transfer.absent(), absent);
-            membership.join(host, start, &arguments.work_directory, stored, copies, absent).map_err(one)?;
+            let stored = StoredState { checkpoint: version, is_remote: mirror.is_some(), copies };
+            membership.join(host, start, &arguments.work_directory, stored, orders.transfer.absent(), absent).map_err(one)?;
         }
 
         let options = RunOptions { checkpoints, pin: membership.pin, ..pod_options(&plan, file, arguments, cores, budget_bytes) };
@@ -324,7 +323,7 @@ pub(super) fn donate(
     let given = Given { secrets: read_secrets(host, &arguments.secrets_directory, file)?, ..Given::default() };
     let plan = planning::plan_in_any_version(file, &given, 1, 1).map_err(|errors| plan_check::problems_in(&errors, file))?;
     let directory = plan.settings.checkpoint_directory.as_deref().unwrap_or(Path::new(checkpoints::DIRECTORY_DEFAULT));
-    copies::open((file, arguments), membership, orders, Some(directory), false).map_err(one)?;
+    copies::open(file, arguments, membership, orders, Some(directory), false).map_err(one)?;
 
     let work = &arguments.work_directory;
     let ordinal = membership.ordinal();

@@ -42,7 +42,7 @@ impl Transfer {
 
     /// Answers for an absent worker from now on, whose files are in the working directory `work`.
     pub fn host(&self, worker: usize, work: &Path) -> Arc<Self> {
-        let part = Self::of_worker(self.host.clone(), (worker, self.workers), self.peers.clone(), &self.tls_directory, work);
+        let part = Self::of_worker(self.host.clone(), worker, self.workers, self.peers.clone(), &self.tls_directory, work);
         part.set_absent(self.absent());
         // The pins of worker 0 must outlast this copy of its volume.
         let pins = if worker == 0 { &self.pins } else { &part.pins }.clone();

@@ -95,6 +95,15 @@ impl Server {
     }
 }
 
+/// A file that another worker serves.
+#[derive(Clone, Copy)]
+pub(crate) struct RemoteFile<'a> {
+    /// The route of its folder.
+    pub root: &'a str,
+    pub path: &'a str,
+    pub length: u64,
+}
+
 /// Keeps one connection to a server.
 pub(crate) struct Client {
     server: Server,
@@ -159,7 +168,8 @@ impl Client {
 
         for (path, length) in listing {
             let target = files::below(folder, path)?;
-            self.copy(root, (path, *length), (&mut files::create(&target)?, &target), (what, watcher), &mut progress)?;
+            let file = RemoteFile { root, path, length: *length };
+            self.copy(file, &mut files::create(&target)?, &target, what, watcher, &mut progress)?;
         }
 
         Ok(())
@@ -168,12 +178,14 @@ impl Client {
     /// Appends a file of a known length to `target`, whose path is for messages.
     pub fn copy(
         &mut self,
-        root: &str,
-        (path, length): (&str, u64),
-        (target, target_path): (&mut File, &Path),
-        (what, watcher): (&str, Watcher<'_>),
+        file: RemoteFile<'_>,
+        target: &mut File,
+        target_path: &Path,
+        what: &str,
+        watcher: Watcher<'_>,
         progress: &mut dyn FnMut(u64),
     ) -> Result<()> {
+        let RemoteFile { root, path, length } = file;
         let mut offset = 0;
         while offset < length {
             let chunk = watcher.retry(what, || self.chunk(root, path, offset))?;

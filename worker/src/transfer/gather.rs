@@ -295,8 +295,9 @@ impl order::Gathered for Gathered<'_> {
         self.fetch_from(&stored, &|worker| !holders.contains(&worker), &Selection::Tables(stored.checkpoint().clone()))?;
 
         let restored = lock(&self.savepoint).clone();
-        let names = (name, if let Some(SavepointSource::Pin(name, _)) = &restored { Some(name.as_str()) } else { None });
-        transfer.watched(|watcher| transfer.pin_at_start(names, &stored, (&self.volumes.folder, &holders), watcher))?;
+        let restored_pin = if let Some(SavepointSource::Pin(name, _)) = &restored { Some(name.as_str()) } else { None };
+        transfer
+            .watched(|watcher| transfer.pin_at_start(name, restored_pin, &stored, &self.volumes.folder, &holders, watcher))?;
         Ok(true)
     }
 }

@@ -115,10 +115,10 @@ impl Transfer {
     pub fn new(arguments: &ServeArgs, host: Arc<Host>, ordinal: usize, previous_workers: usize) -> Arc<Self> {
         let workers = usize::from(arguments.workers);
         let peers = Peers::new(arguments, &host, ordinal, workers.max(previous_workers));
-        Arc::new(Self::of_worker(host, (ordinal, workers), peers, &arguments.tls_directory, &arguments.work_directory))
+        Arc::new(Self::of_worker(host, ordinal, workers, peers, &arguments.tls_directory, &arguments.work_directory))
     }
 
-    fn of_worker(host: Arc<Host>, (ordinal, workers): (usize, usize), peers: Peers, tls_directory: &Path, work: &Path) -> Self {
+    fn of_worker(host: Arc<Host>, ordinal: usize, workers: usize, peers: Peers, tls_directory: &Path, work: &Path) -> Self {
         Self {
             peers,
             host,

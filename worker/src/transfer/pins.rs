@@ -249,9 +249,11 @@ impl Transfer {
     /// has `restored` stays, as the workers have yet to read it.
     pub(super) fn pin_at_start(
         &self,
-        (name, restored): (&str, Option<&str>),
+        name: &str,
+        restored: Option<&str>,
         stored: &StoredCheckpoint,
-        (folder, holders): (&str, &[usize]),
+        folder: &str,
+        holders: &[usize],
         watcher: Watcher<'_>,
     ) -> Result<()> {
         let checkpoint = stored.checkpoint();
@@ -360,7 +362,8 @@ impl Transfer {
     /// Copies the files of a pin that `is_wanted` accepts to `folder`, and returns their lengths.
     pub(super) fn fetch_pin(
         &self,
-        (name, record): (&str, &PinRecord),
+        name: &str,
+        record: &PinRecord,
         folder: &Path,
         is_wanted: Wanted<'_>,
         watcher: Watcher<'_>,

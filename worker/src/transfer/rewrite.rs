@@ -53,17 +53,17 @@ impl Transfer {
                     let is_wanted = |path: &str| tables.iter().any(|(_, folder)| Path::new(path).parent() == Some(folder));
                     self.fetch_savepoint(savepoint, pending.stored().directory(), &is_wanted, watcher)?;
                 }
-                None => self.add_tables(&pending, (volume, folder), watcher)?,
+                None => self.add_tables(&pending, volume, folder, watcher)?,
             }
-            let receive = |step: RewriteStep, worker: usize| self.receive((folder, step, worker), &received, watcher);
-            pending.run((&plan.graph, &migration), scratch, &|step| (watcher.report)(&format!("its state: {step}")), &receive)
+            let receive = |step: RewriteStep, worker: usize| self.receive(folder, step, worker, &received, watcher);
+            pending.run(&plan.graph, &migration, scratch, &|step| (watcher.report)(&format!("its state: {step}")), &receive)
         })?;
 
         files::remove(&received)
     }
 
     /// Fetches what a worker has for this one in a step. With a bucket, one that restarts makes those files anew.
-    fn receive(&self, (folder, step, worker): (&str, RewriteStep, usize), to: &Path, watcher: Watcher<'_>) -> Result<PathBuf> {
+    fn receive(&self, folder: &str, step: RewriteStep, worker: usize, to: &Path, watcher: Watcher<'_>) -> Result<PathBuf> {
         let mut client = self.start_client(worker)?;
         let root = routes::volume(folder);
         let selection = Selection::Rewritten(step, self.ordinal);
@@ -84,7 +84,7 @@ impl Transfer {
     }
 
     /// Links the stored tables that are on this volume, and fetches those of donors.
-    fn add_tables(&self, pending: &PendingRewrite, (volume, folder): (&Path, &str), watcher: Watcher<'_>) -> Result<()> {
+    fn add_tables(&self, pending: &PendingRewrite, volume: &Path, folder: &str, watcher: Watcher<'_>) -> Result<()> {
         let stored = pending.stored();
         let mut donors = BTreeSet::new();
         for (worker, tables) in pending.tables() {

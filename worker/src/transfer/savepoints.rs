@@ -58,7 +58,7 @@ impl Transfer {
                 listing.retain(|path, _| is_wanted(path));
                 client.download(routes::SAVEPOINT, &listing, folder, &what, watcher).map(|()| listing)
             }
-            SavepointSource::Pin(name, record) => self.fetch_pin((name, record), folder, is_wanted, watcher),
+            SavepointSource::Pin(name, record) => self.fetch_pin(name, record, folder, is_wanted, watcher),
         }
     }
 }

@@ -16,6 +16,7 @@ use tiderace_engine::runtime::restore::StoredCheckpoint;
 use tiderace_engine::runtime::savepoint::{Outline, SavepointSource, newest_on_volume, upload_savepoint};
 use tiderace_protocol::Checkpoint;
 
+use super::client::RemoteFile;
 use super::files::{self, failed};
 use super::pins::{self, PinRecord, PinRequest, check_name, local_parts, no_such_pin, part_of};
 use super::wait::{Fault, RETRY_PAUSE, Watcher};
@@ -245,21 +246,23 @@ impl Transfer {
 
         let open = |path: &str| {
             watcher.retry(&what, || Ok(()))?;
-            self.open_pinned(name, record, (path, outline.files.get(path).copied().unwrap_or(0)), watcher)
+            self.open_pinned(name, record, path, outline.files.get(path).copied().unwrap_or(0), watcher)
         };
         let owner = format!("{} {}", self.host.uid().unwrap_or(self.host.job()), snapshot.request.name);
         upload_savepoint(Path::new(uri), &owner, outline, &open, &|text| (watcher.report)(&format!("{what}: {text}")))
     }
 
     /// Another worker's file is fetched to an unnamed one first, as an upload may have to read it again.
-    fn open_pinned(&self, name: &str, record: &PinRecord, file: (&str, u64), watcher: Watcher<'_>) -> Result<File> {
+    fn open_pinned(&self, name: &str, record: &PinRecord, path: &str, length: u64, watcher: Watcher<'_>) -> Result<File> {
         let own = self.pins.files(name)?;
-        let Some(worker) = record.holder_of(file.0) else {
-            let path = files::below(&own, file.0)?;
+        let Some(worker) = record.holder_of(path) else {
+            let path = files::below(&own, path)?;
             return File::open(&path).map_err(|error| failed(&path, &error));
         };
         let mut copy = tempfile::tempfile_in(&own).map_err(|error| failed(&own, &error))?;
-        self.peers.client(worker)?.copy(&routes::pin(name), file, (&mut copy, &own), (&part_of(worker), watcher), &mut |_| {})?;
+        let root = routes::pin(name);
+        let file = RemoteFile { root: &root, path, length };
+        self.peers.client(worker)?.copy(file, &mut copy, &own, &part_of(worker), watcher, &mut |_| {})?;
         Ok(copy)
     }
 

@@ -295,7 +295,7 @@ impl Child {
             _ = self.witness.set(file);
         }
 
-        let settings = copies::settings(&job.directory, job.ordinal, (job.addresses.len(), job.copies), job.epoch.to_string());
+        let settings = copies::settings(&job.directory, job.ordinal, job.addresses.len(), job.copies, job.epoch.to_string());
         Group::start(config, Some(Copies::open(settings)?))
     }
 }

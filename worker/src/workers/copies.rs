@@ -25,7 +25,7 @@ pub(super) fn wanted(file: &JobFile, arguments: &RunArgs, workers: usize, locati
     Err(Diagnostic::new(Code::InvalidConfig, format!("cannot keep {copies} copies: {why}")).hint(hint))
 }
 
-pub(super) fn settings(directory: &Path, ordinal: usize, (workers, wanted): (usize, usize), start: String) -> Settings {
+pub(super) fn settings(directory: &Path, ordinal: usize, workers: usize, wanted: usize, start: String) -> Settings {
     let own = WorkerDirectory::of(directory, ordinal);
     let layout = Layout::of_process(own.path(), Path::new(directory::CHECKPOINTS));
     Settings { ordinal, workers, wanted, start, folder: own.copies(), layout, place: Place::default() }
@@ -40,7 +40,7 @@ pub(super) fn bring_home(directory: &Path, record: &Record, is_optional: bool) -
     // No start has this name, so every state is claimed.
     let start = format!("after {} in {}", record.epoch, std::process::id());
     let workers = record.shape.workers;
-    let volumes = (0..record.folders()).map(|ordinal| settings(directory, ordinal, (workers, workers), start.clone()));
+    let volumes = (0..record.folders()).map(|ordinal| settings(directory, ordinal, workers, workers, start.clone()));
     recover_all(volumes, if is_optional { 0..record.folders() } else { record.rescaled.clone() })
 }
 
@@ -84,7 +84,7 @@ fn remove_folders(directory: &Path, mut ordinals: Range<usize>) -> Result<()> {
 pub(super) fn forget_former_workers(directory: &Directory, stored_workers: usize) -> Result<()> {
     let folders = directory.record.folders();
     (0..folders).try_for_each(|ordinal| {
-        let volume = settings(&directory.path, ordinal, (folders, folders), String::new());
+        let volume = settings(&directory.path, ordinal, folders, folders, String::new());
         (stored_workers..folders).try_for_each(|seat| directory::remove_folder(&volume.folder_of(seat)))
     })
 }

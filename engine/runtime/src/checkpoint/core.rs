@@ -147,7 +147,8 @@ pub(crate) fn restore_tables(
 fn restore_kept(
     folder: &Path,
     checkpoints: &mut Checkpoints<impl Device>,
-    (kept, vnodes): (&Share, u32),
+    kept: &Share,
+    vnodes: u32,
     state: &mut CoreState,
 ) -> Result<Vec<u32>> {
     let tables = checkpoints.load(kept.version).map_err(|e| tables_failed(folder, &e))?;
@@ -185,7 +186,7 @@ fn restore_kept(
 /// Makes `state` hold the `tables` in `folder` with the help of what the process has loaded. Returns false if they must be read whole.
 fn restore_warm(folder: &Path, checkpoints: &mut Checkpoints<impl Device>, tables: &Checkpoint, state: &mut CoreState) -> bool {
     let CoreState { shard, folder: spill, warm, .. } = state;
-    warm.as_mut().is_some_and(|warm| warm.restore(folder, checkpoints, tables, (shard, spill)))
+    warm.as_mut().is_some_and(|warm| warm.restore(folder, checkpoints, tables, shard, spill))
 }
 
 fn complete_note(folder: &Path, tables: &Checkpoint, note: &mut CoreNote, records: u64) -> Result<()> {
@@ -252,7 +253,7 @@ impl CoreFolder {
         if let Some((_, mut note)) = found {
             if directory.moves().is_some() {
                 if let Some(kept) = kept {
-                    dropped = restore_kept(&folder, &mut checkpoints, (kept, vnodes), state)?;
+                    dropped = restore_kept(&folder, &mut checkpoints, kept, vnodes, state)?;
                     version = kept.version;
                     is_base = true;
                 }

@@ -46,17 +46,19 @@ impl Drop for CoreState {
 impl CoreState {
     /// The empty state of one core.
     pub(crate) fn open(options: &RunOptions, core: CoreId) -> Result<Self> {
-        open_shard(options, core, &format!("core-{core}")).map(Self::of)
+        let (shard, folder) = open_shard(options, core, &format!("core-{core}"))?;
+        Ok(Self::of(shard, folder))
     }
 
     /// Like [`open`](Self::open), for state that outlasts its run.
     pub(crate) fn open_warm(options: &RunOptions, warm: WarmCore) -> Result<Self> {
-        let mut this = Self::of(warm.open_shard(options)?);
+        let (shard, folder) = warm.open_shard(options)?;
+        let mut this = Self::of(shard, folder);
         this.warm = Some(warm);
         Ok(this)
     }
 
-    pub(crate) fn of((shard, folder): (Shard, Option<SpillFolder>)) -> Self {
+    pub(crate) fn of(shard: Shard, folder: Option<SpillFolder>) -> Self {
         Self { memory_bytes: shard.budget_bytes(), shard, folder, warm: None }
     }
 

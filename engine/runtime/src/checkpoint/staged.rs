@@ -26,7 +26,8 @@ const DEVICE_WAIT: Duration = Duration::from_millis(1);
 pub(crate) fn write_core(
     start: &Path,
     core: CoreId,
-    (version, vnodes): (u64, u32),
+    version: u64,
+    vnodes: u32,
     shard: &mut Shard,
     note: &CoreNote,
 ) -> Result<CorePart> {

@@ -111,7 +111,8 @@ impl Slot {
     fn update(
         &self,
         volume: &Path,
-        (core, version): (CoreId, u64),
+        core: CoreId,
+        version: u64,
         is_cancelled: Arc<AtomicBool>,
         prepare: impl FnOnce(Option<Preloaded>, &Checkpoint) -> Result<Option<Preloaded>>,
     ) -> Result<u64> {
@@ -158,7 +159,8 @@ impl WarmState {
     pub(crate) fn preload(
         &self,
         loaded: Option<Preloaded>,
-        (core, tables): (CoreId, &Checkpoint),
+        core: CoreId,
+        tables: &Checkpoint,
         options: &RunOptions,
         empty: fn(Shard) -> LoadedShard,
     ) -> Result<Option<Preloaded>> {
@@ -191,8 +193,8 @@ impl WarmState {
     /// Fails soon after `is_cancelled` is set.
     pub fn follow(&self, worker: usize, volume: &Path, options: &RunOptions, is_cancelled: &Arc<AtomicBool>) -> Result<()> {
         newest_tables(worker, volume)?.into_iter().try_for_each(|(core, version)| {
-            let prepare = |loaded, tables: &Checkpoint| self.preload(loaded, (core, tables), options, LoadedShard::new);
-            self.slot(worker, core).update(volume, (core, version), is_cancelled.clone(), prepare).map(drop)
+            let prepare = |loaded, tables: &Checkpoint| self.preload(loaded, core, tables, options, LoadedShard::new);
+            self.slot(worker, core).update(volume, core, version, is_cancelled.clone(), prepare).map(drop)
         })
     }
 
@@ -231,7 +233,8 @@ impl WarmState {
         if matches!(*slot.wait_for_content(core), Content::Returned(..)) {
             // The run reports what is wrong with the volume.
             let own = newest_tables(worker, volume).unwrap_or_default().into_iter().find(|(of, _)| *of == core);
-            let read_bytes = own.and_then(|own| slot.update(volume, own, Arc::default(), |loaded, _| Ok(loaded)).ok());
+            let read_bytes =
+                own.and_then(|(core, version)| slot.update(volume, core, version, Arc::default(), |loaded, _| Ok(loaded)).ok());
             slot.read_bytes.fetch_add(read_bytes.unwrap_or(0), Ordering::Relaxed);
         }
     }
@@ -265,7 +268,8 @@ impl WarmCore {
         folder: &Path,
         checkpoints: &mut Checkpoints<impl Device>,
         tables: &Checkpoint,
-        (shard, spill): (&mut Shard, &mut Option<SpillFolder>),
+        shard: &mut Shard,
+        spill: &mut Option<SpillFolder>,
     ) -> bool {
         // Later checkpoints build on the files, so a volume that has lost one must fail as it would without the memory.
         let has_file = |(file, bytes): &(FileName, u64)| folder.join(file.as_str()).metadata().is_ok_and(|it| it.len() >= *bytes);
@@ -368,8 +372,8 @@ mod tests {
     }
 
     fn load(warm: &WarmState, volume: &Path, options: &RunOptions) -> u64 {
-        let prepare = |loaded, tables: &Checkpoint| warm.preload(loaded, (CoreId(1), tables), options, LoadedShard::new);
-        warm.slot(1, CoreId(1)).update(volume, (CoreId(1), 1), Arc::default(), prepare).unwrap()
+        let prepare = |loaded, tables: &Checkpoint| warm.preload(loaded, CoreId(1), tables, options, LoadedShard::new);
+        warm.slot(1, CoreId(1)).update(volume, CoreId(1), 1, Arc::default(), prepare).unwrap()
     }
 
     #[test]
@@ -411,8 +415,8 @@ mod tests {
         warm.clear();
         assert_eq!(budget_and_folders(), (memory_bytes, 1));
 
-        let prepare = |loaded, tables: &Checkpoint| warm.preload(loaded, (CoreId(1), tables), &options, LoadedShard::new);
-        let cancelled = warm.slot(1, CoreId(1)).update(volume.path(), (CoreId(1), 1), Arc::new(true.into()), prepare);
+        let prepare = |loaded, tables: &Checkpoint| warm.preload(loaded, CoreId(1), tables, &options, LoadedShard::new);
+        let cancelled = warm.slot(1, CoreId(1)).update(volume.path(), CoreId(1), 1, Arc::new(true.into()), prepare);
         assert!(cancelled.unwrap_err().message.contains("cancelled"));
         assert_eq!(budget_and_folders(), (memory_bytes, 1));
     }

@@ -8,7 +8,7 @@ use tiderace_storage::read_import;
 
 use super::CorePlan;
 use crate::checkpoint::core_state::CoreState;
-use crate::checkpoint::{Catalog, Moves, NodeState, PrefixSet, Preloaded, damaged, expected_bytes, tables_failed};
+use crate::checkpoint::{Catalog, Coordinator, Moves, NodeState, PrefixSet, Preloaded, damaged, expected_bytes, tables_failed};
 use crate::control::at_node;
 use crate::error::Result;
 use crate::graph::Role;
@@ -28,11 +28,13 @@ const RECORDS_PER_BLOCK: u32 = 4096;
 /// Merges each import of `core` into `shard`, and into the numbers of `nodes`. Drops the `operators` that get any records.
 pub(super) fn merge(
     plan: &CorePlan,
-    (volume, moves): (&Path, &Moves),
-    (core, catalog): (CoreId, &Catalog),
-    (nodes, operators): (&mut [NodeState], &mut [Option<Box<dyn Operator>>]),
+    core: CoreId,
+    catalog: &Catalog,
+    nodes: &mut [NodeState],
+    operators: &mut [Option<Box<dyn Operator>>],
     CoreState { shard, warm, .. }: &mut CoreState,
 ) -> Result<()> {
+    let Some((volume, moves)) = plan.checkpoints.as_deref().and_then(Coordinator::moves) else { return Ok(()) };
     let Some(own) = moves.cores.get(&core.0) else { return Ok(()) };
     let blocks_read = plan.control.blocks_read();
     let merged = Cell::new(0_u32);
@@ -99,7 +101,8 @@ fn load(plan: &CorePlan, folder: &Path, loaded: Option<Preloaded>, core: CoreId,
             loaded.set_budget(if loaded.directory().is_some() { budget_bytes.max(loaded.used_bytes()) } else { usize::MAX });
             loaded.update(|shard| shard.update(&mut checkpoints, &tables)).map(|(loaded, read_bytes)| {
                 tracing::info!(core = core.0, read_bytes, "merging vnodes that are already loaded");
-                CoreState::of(loaded.into_parts())
+                let (shard, folder) = loaded.into_parts();
+                CoreState::of(shard, folder)
             })
         }
         None => {

@@ -88,8 +88,8 @@ impl LoadedCore {
             this.down_since_us = down_since_us;
         }
 
-        if let Some((moves, nodes)) = plan.checkpoints.as_deref().and_then(Coordinator::moves).zip(this.saved.as_mut()) {
-            import::merge(plan, moves, (id, &this.catalog), (nodes, &mut this.operators), &mut this.state)?;
+        if let Some(nodes) = this.saved.as_mut() {
+            import::merge(plan, id, &this.catalog, nodes, &mut this.operators, &mut this.state)?;
         }
 
         if let Some(warm) = &this.state.warm {

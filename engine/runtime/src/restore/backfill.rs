@@ -70,6 +70,13 @@ impl StoredCheckpoint {
     }
 }
 
+/// The input of a node that a file's rows are for.
+#[derive(Clone, Copy)]
+struct NodeInput {
+    node: usize,
+    input: usize,
+}
+
 /// What happens to rows on their way from a snapshot to a file.
 enum Step<'a> {
     Route(&'a Route),
@@ -101,12 +108,12 @@ impl<'a> BackfillWriter<'a> {
 
     /// Adds the files that another worker has written to `folder` for a core.
     pub fn append(&mut self, folder: &Path, core: usize, backfills: &[Backfill]) -> Result<()> {
-        for to in BTreeSet::from_iter(backfills.iter().map(Backfill::target)) {
-            let path = folder.join(Start::backfill_name(CoreId(core as u16), to.0, to.1));
+        for (node, input) in BTreeSet::from_iter(backfills.iter().map(Backfill::target)) {
+            let path = folder.join(Start::backfill_name(CoreId(core as u16), node, input));
             match File::open(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 file => {
-                    let own = self.file(core, to)?.1;
+                    let own = self.file(core, NodeInput { node, input })?.1;
                     file.and_then(|mut file| io::copy(&mut file, own)).map_err(|error| unusable(&path, &error))?;
                 }
             }
@@ -161,7 +168,7 @@ impl<'a> BackfillWriter<'a> {
 
         // The stored core may be gone, and rows that aren't routed can go to any.
         let place = usize::from(core.id.0) % self.owners.cores();
-        self.add_snapshot(core, old, first, place, &mut steps, (node, input))
+        self.add_snapshot(core, old, first, place, &mut steps, NodeInput { node, input })
     }
 
     /// Adds a new core's part of a [`Backfill::Insert`].
@@ -199,7 +206,7 @@ impl<'a> BackfillWriter<'a> {
                 }
             }
 
-            self.add_snapshot(core, graph, from, usize::from(core.id.0), &mut steps, (node, input))?;
+            self.add_snapshot(core, graph, from, usize::from(core.id.0), &mut steps, NodeInput { node, input })?;
             for step in &steps {
                 step.check_complete()?;
             }
@@ -220,7 +227,7 @@ impl<'a> BackfillWriter<'a> {
         at: usize,
         place: usize,
         steps: &mut [Step<'_>],
-        to: (usize, usize),
+        to: NodeInput,
     ) -> Result<()> {
         let name = &graph.nodes[at].name;
         let mut operator = core.opened(graph, at)?.filter(|operator| operator.has_snapshot());
@@ -237,7 +244,7 @@ impl<'a> BackfillWriter<'a> {
         passed.map_err(|failure| at_node(failure, "operator", name))
     }
 
-    fn pass(&mut self, steps: &mut [Step<'_>], core: usize, batch: DeltaBatch, to: (usize, usize)) -> Result<()> {
+    fn pass(&mut self, steps: &mut [Step<'_>], core: usize, batch: DeltaBatch, to: NodeInput) -> Result<()> {
         if batch.num_rows() == 0 {
             return Ok(());
         }
@@ -268,17 +275,17 @@ impl<'a> BackfillWriter<'a> {
         }
     }
 
-    fn write(&mut self, core: usize, batch: &DeltaBatch, to: (usize, usize)) -> Result<()> {
+    fn write(&mut self, core: usize, batch: &DeltaBatch, to: NodeInput) -> Result<()> {
         if let Some(reader) = &mut self.reader {
-            return reader(to.0, batch);
+            return reader(to.node, batch);
         }
         let (path, file) = self.file(core, to)?;
         file.write_all(&encode_frame(batch)?).map_err(|error| unusable(&path, &error))
     }
 
-    fn file(&mut self, core: usize, (node, input): (usize, usize)) -> Result<(PathBuf, &mut BufWriter<File>)> {
+    fn file(&mut self, core: usize, to: NodeInput) -> Result<(PathBuf, &mut BufWriter<File>)> {
         let folder = &self.folders[self.target.shape.worker_of(core)];
-        let path = folder.join(Start::backfill_name(CoreId(core as u16), node, input));
+        let path = folder.join(Start::backfill_name(CoreId(core as u16), to.node, to.input));
         let file = match self.files.entry(path.clone()) {
             Entry::Occupied(open) => open.into_mut(),
             Entry::Vacant(new) => {

@@ -81,7 +81,7 @@ impl ExpectedImport {
             copy.writer.sync().map_err(failed)?;
             let tables = copy.writer.checkpoint().map_err(failed)?;
             let loaded = copy.loaded.take().filter(|_| warm.has_room(&tables, options));
-            let loaded = warm.preload(loaded, (CoreId(self.0.core as u16), &tables), options, LoadedShard::for_import)?;
+            let loaded = warm.preload(loaded, CoreId(self.0.core as u16), &tables, options, LoadedShard::for_import)?;
             let updated = loaded.map(|loaded| loaded.update(|shard| copy.writer.load(shard))).transpose().map_err(failed)?;
             copy.loaded = updated.map(|(loaded, _)| loaded);
         }

@@ -63,18 +63,17 @@ impl CoreImage {
     pub fn load(stored: &StoredCheckpoint, core: usize, graph: &Graph, scratch: &Scratch, shares: usize) -> Result<Self> {
         let note = stored.note(core)?;
         let owners = VnodeMap::new(stored.checkpoint().owners.clone(), stored.shape().cores).by_prefix(note.routes_by_prefix);
-        Self::load_from(
-            stored.tables_of(core),
-            (CoreId(core as u16), note, owners),
-            graph,
-            open_state(scratch, shares, STORED_FOLDER)?,
-        )
+        let (folder, version) = stored.tables_of(core);
+        Self::load_from(folder, version, CoreId(core as u16), note, owners, graph, open_state(scratch, shares, STORED_FOLDER)?)
     }
 
     /// Loads the tables of a `version` in `folder` into an empty `state`.
     pub fn load_from(
-        (folder, version): (PathBuf, u64),
-        (id, mut note, owners): (CoreId, CoreNote, VnodeMap),
+        folder: PathBuf,
+        version: u64,
+        id: CoreId,
+        mut note: CoreNote,
+        owners: VnodeMap,
         graph: &Graph,
         mut state: CoreState,
     ) -> Result<Self> {

@@ -335,7 +335,7 @@ fn stage(
             (move_vnodes(request, stored, target, &rescale, version)?, Work { moves: rescale.moves, rewrites: Vec::new() })
         }
         None => {
-            let (cores, rewrites) = rewrite::rewrite(request, stored, target, (&owners, version))?;
+            let (cores, rewrites) = rewrite::rewrite(request, stored, target, &owners, version)?;
             (cores, Work { moves: Vec::new(), rewrites })
         }
     };

@@ -62,7 +62,7 @@ impl Rescale {
             return Ok(None);
         }
 
-        let shares = Shares::new(stored, (graph, &catalog, &origins), target.shape, owners);
+        let shares = Shares::new(stored, graph, &catalog, &origins, target.shape, owners);
         let mut cores = vec![CoreMoves::default(); target.shape.cores];
         for (core, states) in old.iter().enumerate() {
             let volume = target.volumes.get(target.shape.worker_of(core));

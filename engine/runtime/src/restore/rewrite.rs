@@ -74,7 +74,8 @@ pub(super) fn rewrite(
     request: Request<'_>,
     stored: &StoredCheckpoint,
     target: &Target,
-    (owners, version): (&[u16], u64),
+    owners: &[u16],
+    version: u64,
 ) -> Result<(Vec<CorePart>, Vec<RewriteOrder>)> {
     let Request { graph, migration, progress, .. } = request;
     let old = old_plan(stored, migration)?;
@@ -90,14 +91,14 @@ pub(super) fn rewrite(
     if !is_spread {
         (request.fetch)()?;
         let folders = Vec::from_iter(target.volumes.iter().map(|volume| Start::folder(volume)));
-        let mut transfer = Transfer::new(stored, old, graph, migration, target, (owners, 0..target.shape.cores))?;
+        let mut transfer = Transfer::new(stored, old, graph, migration, target, owners, 0..target.shape.cores)?;
         transfer.backfills.write_to(folders.clone());
         let states = add_cores(&mut transfer, 0..stored.shape().cores, stored, progress)?;
-        let nodes = deal_nodes(stored, (graph, migration), target, &states)?;
-        return Ok((transfer.write_cores(nodes, (&folders, version), progress)?, Vec::new()));
+        let nodes = deal_nodes(stored, graph, migration, target, &states)?;
+        return Ok((transfer.write_cores(nodes, &folders, version, progress)?, Vec::new()));
     }
 
-    let orders = orders(request, stored, target, (owners, version))?;
+    let orders = orders(request, stored, target, owners, version)?;
     let cores = vec![CorePart { version, checksum: None }; target.shape.cores];
     if request.exporters.is_none() {
         (request.fetch)()?;
@@ -145,7 +146,8 @@ fn orders(
     request: Request<'_>,
     stored: &StoredCheckpoint,
     target: &Target,
-    (owners, version): (&[u16], u64),
+    owners: &[u16],
+    version: u64,
 ) -> Result<Vec<RewriteOrder>> {
     let Request { graph, migration, exporters, .. } = request;
     let from = stored.shape();
@@ -158,7 +160,7 @@ fn orders(
         Ok((states(note), stays))
     };
 
-    let nodes = deal_nodes(stored, (graph, migration), target, &(0..from.cores).map(of_core).collect::<Result<Vec<_>>>()?)?;
+    let nodes = deal_nodes(stored, graph, migration, target, &(0..from.cores).map(of_core).collect::<Result<Vec<_>>>()?)?;
     let converter = |core: usize| match from.worker_of(core) {
         _ if stored.directory() != target.directory => core * to.workers / from.cores,
         // Its tables are here already.
@@ -188,9 +190,10 @@ fn rewrite_here(request: Request<'_>, stored: &StoredCheckpoint, target: &Target
     let scratch = Scratch { memory_bytes: target.scratch.memory_bytes / orders.len(), ..target.scratch.clone() };
     let places =
         Vec::from_iter(orders.iter().map(|order| Place::new(&target.volumes[order.worker], order, target.shape, &scratch)));
-    let plans = (request.graph, request.migration);
-    let mut parts =
-        places.iter().map(|place| Part::convert(place, stored, plans, request.progress)).collect::<Result<Vec<_>>>()?;
+    let mut parts = places
+        .iter()
+        .map(|place| Part::convert(place, stored, request.graph, request.migration, request.progress))
+        .collect::<Result<Vec<_>>>()?;
     let receive = |to: usize| move |step: RewriteStep, from: usize| Ok(step.output(&target.volumes[from], to));
     for (worker, part) in parts.iter_mut().enumerate() {
         part.merge(&receive(worker), request.progress)?;
@@ -231,18 +234,19 @@ impl PendingRewrite {
     /// Does this worker's part, durably. `graph` and `migration` are planned from [`Self::stored`], as the start's were.
     pub fn run(
         &self,
-        plans: (&Graph, &Migration),
+        graph: &Graph,
+        migration: &Migration,
         scratch: &Scratch,
         progress: &dyn Fn(&str),
         receive: Receive<'_>,
     ) -> Result<()> {
-        if hash_of(&self.stored, plans.0, plans.1) != self.order.migration {
+        if hash_of(&self.stored, graph, migration) != self.order.migration {
             let message = format!("workers 0 and {} have planned the change of the job's state differently", self.order.worker);
             return Err(Diagnostic::new(Code::PeerMismatch, message).hint("start all workers with the same image and job"));
         }
 
         let place = Place::new(&self.volume, &self.order, self.shape, scratch);
-        let mut part = Part::convert(&place, &self.stored, plans, progress)?;
+        let mut part = Part::convert(&place, &self.stored, graph, migration, progress)?;
         part.merge(receive, progress)?;
         part.collect(receive)?;
 
@@ -327,7 +331,8 @@ impl<'a> Part<'a> {
     fn convert(
         place: &'a Place<'a>,
         stored: &'a StoredCheckpoint,
-        (graph, migration): (&'a Graph, &'a Migration),
+        graph: &'a Graph,
+        migration: &'a Migration,
         progress: &dyn Fn(&str),
     ) -> Result<Self> {
         let Place { order, target } = place;
@@ -340,14 +345,14 @@ impl<'a> Part<'a> {
         }
 
         let mut transfer =
-            Transfer::new(stored, old_plan(stored, migration)?, graph, migration, target, (&order.owners, own.clone()))?;
+            Transfer::new(stored, old_plan(stored, migration)?, graph, migration, target, &order.owners, own.clone())?;
         transfer.backfills.write_to(folders.clone());
         add_cores(&mut transfer, order.stored_cores.iter().copied(), stored, progress)?;
 
         for mut core in transfer.cores.extract_if(.., |core| !own.contains(&usize::from(core.id.0))) {
             let folder = &folders[target.shape.worker_of(usize::from(core.id.0))];
             let note = core.note();
-            staged::write_core(folder, core.id, (order.version, target.shape.max_parallelism), &mut core.state.shard, &note)?;
+            staged::write_core(folder, core.id, order.version, target.shape.max_parallelism, &mut core.state.shard, &note)?;
         }
         transfer.backfills.flush()?;
         place.publish(RewriteStep::Records).map(|()| Self { place, migration, transfer })
@@ -366,7 +371,7 @@ impl<'a> Part<'a> {
         let folders = self.place.begin(RewriteStep::Rows)?;
         let nodes = order.nodes.iter().map(|core| core.iter().cloned().map(NodeState::from).collect()).collect();
         self.transfer.backfills.write_to(folders.clone());
-        self.transfer.write_cores(nodes, (&folders, order.version), progress)?;
+        self.transfer.write_cores(nodes, &folders, order.version, progress)?;
         self.place.publish(RewriteStep::Rows)
     }
 

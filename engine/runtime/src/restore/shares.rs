@@ -36,7 +36,9 @@ impl<'a> Shares<'a> {
     /// `owners` are those of a run in the shape `to`.
     pub fn new(
         stored: &'a StoredCheckpoint,
-        (graph, catalog, origins): (&Graph, &'a Catalog, &'a [Option<usize>]),
+        graph: &Graph,
+        catalog: &'a Catalog,
+        origins: &'a [Option<usize>],
         to: Shape,
         owners: &[u16],
     ) -> Self {
@@ -105,7 +107,7 @@ impl ExpectedImport {
 
         let (_, catalog) = make_operators(graph, CoreId(0))?;
         let origins = Vec::from_iter((0..graph.nodes.len()).map(Some));
-        let shares = Shares::new(&stored, (graph, &catalog, &origins), shape, &owners);
+        let shares = Shares::new(&stored, graph, &catalog, &origins, shape, &owners);
 
         let mut cores = vec![CoreMoves::default(); shape.cores];
         for core in from * each..(from + 1) * each {

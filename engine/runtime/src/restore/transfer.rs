@@ -47,7 +47,8 @@ impl<'a> Transfer<'a> {
         graph: &'a Graph,
         migration: &'a Migration,
         target: &'a Target,
-        (owners, own): (&[u16], Range<usize>),
+        owners: &[u16],
+        own: Range<usize>,
     ) -> Result<Self> {
         let others = target.shape.cores - own.len();
         let shares = own.len() + others.min(1) + 2;
@@ -100,8 +101,9 @@ impl<'a> Transfer<'a> {
         let graph = self.graph;
         let core = &mut self.cores[index];
         let state = open_state(&self.target.scratch, self.shares, STORED_FOLDER)?;
-        let image = (core.id, staged::read_note(folder, core.id, version)?, core.owners.clone());
-        let mut part = CoreImage::load_from((folder.join(format!("core-{}", core.id)), version), image, graph, state)?;
+        let note = staged::read_note(folder, core.id, version)?;
+        let tables = folder.join(format!("core-{}", core.id));
+        let mut part = CoreImage::load_from(tables, version, core.id, note, core.owners.clone(), graph, state)?;
         let with_tables = Vec::from_iter(part.state.shard.table_bytes().map(|(table, _)| TableIds::node_of(table).0 as usize));
         for at in 0..graph.nodes.len() {
             let has_state = with_tables.contains(&at) || !part.nodes[at].numbers.is_empty();
@@ -167,7 +169,8 @@ impl<'a> Transfer<'a> {
     pub fn write_cores(
         &mut self,
         nodes: Vec<Vec<NodeState>>,
-        (folders, version): (&[PathBuf], u64),
+        folders: &[PathBuf],
+        version: u64,
         progress: &dyn Fn(&str),
     ) -> Result<Vec<CorePart>> {
         let shape = self.target.shape;
@@ -182,7 +185,7 @@ impl<'a> Transfer<'a> {
             }
             let folder = &folders[shape.worker_of(usize::from(core.id.0))];
             let note = core.note();
-            parts.push(staged::write_core(folder, core.id, (version, shape.max_parallelism), &mut core.state.shard, &note)?);
+            parts.push(staged::write_core(folder, core.id, version, shape.max_parallelism, &mut core.state.shard, &note)?);
         }
 
         // Last, as it opens their operators.
@@ -200,7 +203,8 @@ impl<'a> Transfer<'a> {
 /// The watermark and the position of each node on each core of the next run, given the states of all stored cores.
 pub(super) fn deal_nodes(
     stored: &StoredCheckpoint,
-    (graph, migration): (&Graph, &Migration),
+    graph: &Graph,
+    migration: &Migration,
     target: &Target,
     old: &[StoredStates],
 ) -> Result<Vec<Vec<NodeState>>> {

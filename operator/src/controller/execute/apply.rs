@@ -10,7 +10,7 @@ use crate::cluster::managed_fields;
 use crate::cluster::ownership::{foreign, is_orphan};
 use crate::controller::context::Context;
 use crate::controller::decide::{Job, start_order};
-use crate::controller::execute::{ExecuteError, at, gone, only, uid_of};
+use crate::controller::execute::{ExecuteError, SetVersion, at, gone, only, uid_of};
 use crate::controller::observe::Observation;
 use crate::controller::observe::drift::{DISPENSABLE_KINDS, OPTIONAL_KINDS, STATEFUL_SET};
 use crate::controller::render::{Scale, Start, TemplateInput, owner_reference};
@@ -169,10 +169,11 @@ impl Context {
         job: &Job,
         observation: &Observation,
         status: &StreamingJobStatus,
-        (revision, image): (&str, &str),
+        version: SetVersion<'_>,
         scale: Scale<'_>,
         seen: Option<&str>,
     ) -> Result<(), ExecuteError> {
+        let SetVersion { revision, image } = version;
         let (spec, statements) = self.stored(job, observation, revision).await?;
         let input = self.render_input(job, &spec, &statements, revision, image);
         self.apply_certificates(&input, observation).await?;

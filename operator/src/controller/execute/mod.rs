@@ -24,6 +24,13 @@ use crate::controller::render::Scale;
 use crate::model::names;
 use crate::model::names::{FIELD_MANAGER, FINALIZER};
 
+/// What a StatefulSet's pods run.
+#[derive(Clone, Copy)]
+pub(crate) struct SetVersion<'a> {
+    pub revision: &'a str,
+    pub image: &'a str,
+}
+
 /// Why a pass ended.
 #[derive(Debug, thiserror::Error)]
 pub enum ExecuteError {
@@ -182,7 +189,7 @@ impl Context {
             Action::ApplySet { revision, image, epoch, replicas, renderer_version, seen } => {
                 let claim_size = observation.observed.set.as_ref().and_then(|set| set.claim_size.as_deref());
                 let scale = Scale { epoch: *epoch, replicas: *replicas, claim_size, renderer_version: *renderer_version };
-                self.apply_set(job, observation, status, (revision, image), scale, seen.as_deref()).await?;
+                self.apply_set(job, observation, status, SetVersion { revision, image }, scale, seen.as_deref()).await?;
                 self.add_second_owner(job).await?;
                 self.forget_old_revisions(job, status, &observation.mounted).await
             }

@@ -228,7 +228,7 @@ pub(crate) async fn serve_restore(context: &Context, job: &Job) -> Result<(), Ex
         None => {
             let image = job.spec.image.as_deref().unwrap_or(&context.options.default_image);
             let pod = helpers::base_pod(context, job, image).await?;
-            ensure(context, namespace, render::server_job(&name, (&job.name, &job.uid), claim, &pod)).await?
+            ensure(context, namespace, render::server_job(&name, &job.name, &job.uid, claim, &pod)).await?
         }
     };
 

@@ -160,7 +160,7 @@ pub(crate) fn disposal_job(snapshot: &StreamingSnapshot, uri: &str, check: &Valu
 }
 
 /// The Job that serves a snapshot's volume to the workers of `job`, until it is deleted.
-pub(crate) fn server_job(name: &str, (job, job_uid): (&str, &str), claim: &str, check: &Value) -> Value {
+pub(crate) fn server_job(name: &str, job: &str, job_uid: &str, claim: &str, check: &Value) -> Value {
     let mut template = template(check, &["snapshot-serve", DATA_DIRECTORY]);
     mount_data(&mut template, name, claim, true);
     template["spec"]["restartPolicy"] = json!("OnFailure");

@@ -194,7 +194,7 @@ replace! {
     fn epoll_ctl(epoll: c_int, operation: c_int, file: c_int, event: *mut epoll_event) -> c_int {
         match object_of(epoll).zip(object_of(file)) {
             Some((_, object)) if operation == libc::EPOLL_CTL_DEL => network().unwatch(object, file),
-            Some((epoll, object)) => network().watch(object, (epoll, file, (*event).u64)),
+            Some((epoll, object)) => network().watch(object, epoll, file, (*event).u64),
             // Tokio's pipe for signals is real, and stays silent.
             None => {}
         }

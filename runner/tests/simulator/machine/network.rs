@@ -43,8 +43,15 @@ struct Object {
     port: Option<u16>,
     peer: Option<Peer>,
     inbox: VecDeque<Segment>,
-    /// The `epoll` instance that it was last added to, by which descriptor, and the token to report.
-    watcher: Option<(usize, c_int, u64)>,
+    watcher: Option<Watcher>,
+}
+
+/// The `epoll` instance that an object was last added to, by which descriptor, and the token to report.
+#[derive(Clone, Copy)]
+struct Watcher {
+    epoll: usize,
+    descriptor: c_int,
+    token: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -85,7 +92,9 @@ pub(super) fn poll(epoll: usize, events_max: usize, deadline_us: u64) -> Vec<epo
         let mut next_us = deadline_us;
         let mut events = Vec::new();
         for object in network().objects.values_mut() {
-            let Some((.., token)) = object.watcher.filter(|(watcher, ..)| *watcher == epoll && events.len() < events_max) else {
+            let Some(Watcher { token, .. }) =
+                object.watcher.filter(|watcher| watcher.epoll == epoll && events.len() < events_max)
+            else {
                 continue;
             };
 
@@ -278,12 +287,12 @@ impl Network {
     }
 
     pub(super) fn unwatch(&mut self, object: usize, descriptor: c_int) {
-        self.get(object).watcher.take_if(|(_, added, _)| *added == descriptor);
+        self.get(object).watcher.take_if(|watcher| watcher.descriptor == descriptor);
     }
 
-    pub(super) fn watch(&mut self, object: usize, watcher: (usize, c_int, u64)) {
+    pub(super) fn watch(&mut self, object: usize, epoll: usize, descriptor: c_int, token: u64) {
         let object = self.get(object);
-        object.watcher = Some(watcher);
+        object.watcher = Some(Watcher { epoll, descriptor, token });
         for segment in &mut object.inbox {
             segment.is_reported = false;
         }
@@ -302,7 +311,7 @@ impl Object {
     }
 
     fn wake(&self, at_us: u64) {
-        if let Some((epoll, ..)) = self.watcher {
+        if let Some(Watcher { epoll, .. }) = self.watcher {
             scheduler::bring_forward(Event::Poll(epoll), at_us);
         }
     }

@@ -24,9 +24,15 @@ const STATEMENT: u8 = b'S';
 /// About what is kept for each column and parameter.
 const ITEM_BYTES: usize = 16;
 
+/// The SQL and the parameter types as the client sent them.
+#[derive(PartialEq)]
+struct ParseRequest {
+    sql: String,
+    type_oids: Vec<u32>,
+}
+
 pub(super) struct Prepared {
-    /// The SQL and the parameter types as the client sent them.
-    request: (String, Vec<u32>),
+    request: ParseRequest,
     command: Arc<Command>,
     description: Description,
     parameters: Vec<Type>,
@@ -35,7 +41,7 @@ pub(super) struct Prepared {
 impl Session<'_> {
     pub(super) async fn parse(&mut self, parse: Parse) -> Result<()> {
         let name = check_name(parse.name.unwrap_or_default())?;
-        let request = (parse.query, parse.type_oids);
+        let request = ParseRequest { sql: parse.query, type_oids: parse.type_oids };
         if !name.is_empty() && self.prepared.contains_key(&name) {
             return Err(Error::request("42P05", format!("prepared statement '{name}' already exists")));
         }
@@ -54,11 +60,11 @@ impl Session<'_> {
         self.wire.send(ParseComplete::new())
     }
 
-    async fn prepare(&mut self, request: (String, Vec<u32>)) -> Result<Prepared> {
-        let mut command = parse_one(&request.0)?;
+    async fn prepare(&mut self, request: ParseRequest) -> Result<Prepared> {
+        let mut command = parse_one(&request.sql)?;
         self.check_not_failed(&command)?;
 
-        let declared: Vec<_> = request.1.iter().copied().map(parameters::declared).collect::<Result<_>>()?;
+        let declared: Vec<_> = request.type_oids.iter().copied().map(parameters::declared).collect::<Result<_>>()?;
         if let Command::Read(Source::Query(query), _) = &mut command {
             query.declared.clone_from(&declared);
         }
@@ -159,7 +165,8 @@ impl Session<'_> {
 
 impl Prepared {
     fn size_bytes(&self) -> usize {
-        self.request.0.len() + ITEM_BYTES * (self.request.1.len().max(self.parameters.len()) + self.description.columns.len())
+        self.request.sql.len()
+            + ITEM_BYTES * (self.request.type_oids.len().max(self.parameters.len()) + self.description.columns.len())
     }
 
     fn values(&self, sent: &[Option<Bytes>], formats: &Formats, zone: Zone) -> Result<Vec<ScalarValue>> {

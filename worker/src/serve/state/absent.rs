@@ -42,9 +42,11 @@ pub(super) fn hosted(job: &Context<'_>, ordered: &Ordered<'_>) -> Vec<(usize, Pa
 
 /// Answers for the `hosted` workers in a start that has a checkpoint already, in `volume`. The others may lack its manifest.
 pub(super) fn announce(
-    (job, ordered): (&Context<'_>, &Ordered<'_>),
+    job: &Context<'_>,
+    ordered: &Ordered<'_>,
     hosted: &[(usize, PathBuf, Arc<Transfer>)],
-    (outcome, volume): (&Outcome, &Path),
+    outcome: &Outcome,
+    volume: &Path,
 ) -> Result<(), Problems> {
     for (worker, work, transfer) in hosted {
         transfer.donate(&folders::base(work, ordered.directory, *worker, job.shape.workers));
@@ -55,7 +57,8 @@ pub(super) fn announce(
 
 /// Calls `own`, and meanwhile starts each of the `hosted` workers on a thread: all of them wait for worker 0, which may be any.
 pub(super) fn start_with<T>(
-    (job, ordered): (&Context<'_>, &Ordered<'_>),
+    job: &Context<'_>,
+    ordered: &Ordered<'_>,
     hosted: &[(usize, PathBuf, Arc<Transfer>)],
     own: impl FnOnce() -> Result<T, Problems>,
 ) -> Result<(T, BTreeMap<usize, PreparedBucket>), Problems> {

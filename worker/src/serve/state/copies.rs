@@ -22,7 +22,8 @@ const DIRECTORY: &str = ".copies";
 /// Opens the copies, also those that a job has left which now keeps none. Unless the job `has_ended`, it then brings this worker's
 /// state home. `directory` is the job's checkpoint directory.
 pub(in crate::serve) fn open(
-    (file, arguments): (&JobFile, &ServeArgs),
+    file: &JobFile,
+    arguments: &ServeArgs,
     membership: &Membership,
     orders: &Orders,
     directory: Option<&Path>,

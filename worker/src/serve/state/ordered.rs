@@ -65,11 +65,11 @@ pub(in crate::serve) fn locate(
     let mut hosted = absent::hosted(job, ordered);
     if let Some(own) = &own {
         // From then on, absent workers are taken over like any that are lost.
-        absent::announce((job, ordered), &std::mem::take(&mut hosted), (&own.as_outcome(order), &place.volume(&own.folder)))?;
+        absent::announce(job, ordered, &std::mem::take(&mut hosted), &own.as_outcome(order), &place.volume(&own.folder))?;
     }
 
     let ((outcome, is_prepared_alone), buckets) =
-        absent::start_with((job, ordered), &hosted, || ordered.prepare(job, &place, own))?;
+        absent::start_with(job, ordered, &hosted, || ordered.prepare(job, &place, own))?;
     let (planner, plan) = ordered.plan(job, &place, &outcome)?;
     let checkpoints = checkpoint_options(&plan, place.volume(&outcome.folder), outcome.reopens_finished);
     let mirror = match place {

@@ -30,8 +30,15 @@ async fn select(views: &Views, sql: &str, read: Read) -> Model {
     collect(&statement, &views.snapshot(read).await.unwrap(), Vec::new()).await.unwrap()
 }
 
+#[derive(Default)]
+struct Subscriber {
+    delivered: Delivered,
+    copy: Model,
+}
+
 /// Subscribes anew, and applies up to `count` rows to `copy`.
-async fn resume(views: &Views, (delivered, copy): &mut (Delivered, Model), mut count: usize) {
+async fn resume(views: &Views, subscriber: &mut Subscriber, mut count: usize) {
+    let Subscriber { delivered, copy } = subscriber;
     let mut subscription = views.subscribe_at("v", delivered.clone()).await.unwrap();
     while let Some(change) = tokio::task::unconstrained(subscription.next()).now_or_never() {
         match change.unwrap().unwrap() {
@@ -80,7 +87,7 @@ async fn a_subscriber_resumes_at_any_row_after_restarts_that_lose_the_last_check
         let options = options(folder.path()).keep_history_in(Some(folder.path().join("history")));
 
         let mut model = Model::new();
-        let mut subscriber = Default::default();
+        let mut subscriber = Subscriber::default();
         let mut checkpoint = 1;
         for _ in 0..5 {
             random.changes(&mut model, 80);
@@ -94,7 +101,7 @@ async fn a_subscriber_resumes_at_any_row_after_restarts_that_lose_the_last_check
         }
 
         resume(&restore(options, &model, checkpoint).views, &mut subscriber, usize::MAX).await;
-        assert_eq!(subscriber.1, model, "seed {seed}");
+        assert_eq!(subscriber.copy, model, "seed {seed}");
     }
 }
 
@@ -102,10 +109,10 @@ async fn a_subscriber_resumes_at_any_row_after_restarts_that_lose_the_last_check
 async fn without_a_history_a_token_resumes_only_over_the_same_rows() {
     let run =
         |rows, checkpoint| restore(Options::new(MEMORY_BYTES), &Model::from_iter(numbered(0..rows, 0, 1)), checkpoint).views;
-    let mut subscriber = Default::default();
+    let mut subscriber = Subscriber::default();
     resume(&run(3, 1), &mut subscriber, usize::MAX).await;
-    assert!(run(3, 9).subscribe_at("v", subscriber.0.clone()).await.is_ok());
-    assert!(run(4, 9).subscribe_at("v", subscriber.0).await.is_err());
+    assert!(run(3, 9).subscribe_at("v", subscriber.delivered.clone()).await.is_ok());
+    assert!(run(4, 9).subscribe_at("v", subscriber.delivered).await.is_err());
 }
 
 fn ready_bytes(stream: &mut ReplicaStream) -> Vec<u8> {
@@ -119,7 +126,7 @@ async fn a_reader_keeps_its_last_version_through_cut_streams_and_new_runs() {
     let mut follower = Follower::new(options(folder.path()));
     let mut all_views = Vec::new();
     let mut model = Model::new();
-    let mut subscriber = Default::default();
+    let mut subscriber = Subscriber::default();
     let mut checkpoint = 1;
 
     for run in 0..6 {
@@ -160,7 +167,7 @@ async fn a_reader_keeps_its_last_version_through_cut_streams_and_new_runs() {
         }
 
         resume(views, &mut subscriber, usize::MAX).await;
-        assert_eq!(subscriber.1, committed);
+        assert_eq!(subscriber.copy, committed);
         checkpoint = job.epoch + 1;
     }
 
@@ -176,7 +183,7 @@ async fn committed_reads_and_subscribers_skip_checkpoints_within_a_snapshot() {
         let mut model = Model::new();
         random.changes(&mut model, 50);
 
-        let mut subscriber = Default::default();
+        let mut subscriber = Subscriber::default();
         let mut job = restore(options.clone(), &model, 1);
         resume(&job.views, &mut subscriber, usize::MAX).await;
         job.epoch(&[], &[]);
@@ -201,7 +208,7 @@ async fn committed_reads_and_subscribers_skip_checkpoints_within_a_snapshot() {
                 Some(expected) => {
                     assert_eq!(&select(&job.views, "SELECT * FROM v", Read::Committed).await, expected, "seed {seed}");
                     resume(&job.views, &mut subscriber, usize::MAX).await;
-                    assert_eq!(&subscriber.1, expected, "seed {seed}");
+                    assert_eq!(&subscriber.copy, expected, "seed {seed}");
                 }
                 None => assert!(job.views.snapshot(Read::Committed).now_or_never().is_none(), "seed {seed}"),
             }
